@@ -46,10 +46,9 @@ const (
 //
 // In each round every program has one turn, on a mount made for it, so that a machine
 // which gets slower hurts all alike. Numbers are medians of the rounds, MB-peak is the
-// most. speed/sdk is how many times as fast as the SDK a program is. ms-own and ms-calls
-// are processor time for each 100 MiB: of the program's own code and of its system calls;
-// ms-reader and ms-server are all that the process which reads or writes the file used,
-// and the server.
+// most. speed/sdk is how many times as fast as the SDK a program is. s-own and s-calls
+// are processor time: of the program's own code and of its system calls. s-reader and
+// s-server are all that the process which uses the files took, and the server.
 func BenchmarkBucket(b *testing.B) {
 	x := benchmark{server: startServer(b), local: filepath.Join(b.TempDir(), "local"), bytes: 1 << 30, files: 10_000}
 	quick := os.Getenv("NODE_MOUNTS_BENCH_QUICK") != ""
@@ -90,7 +89,7 @@ func (x benchmark) store(b *testing.B, key string, content []byte) {
 type task struct {
 	name    string
 	rounds  int    // more of what is short
-	bytes   int64  // that it moves, where speed and processor time are of interest
+	bytes   int64  // that it moves, where MB/s are of interest
 	beside  string // the program that all are compared with
 	sdk     func(context.Context, *s3.Client) error
 	mounted func(dir string) error
@@ -105,7 +104,7 @@ func (x benchmark) measure(b *testing.B, t task) {
 	programs := []program{{"sdk", nil}, {"node-mounts-s3", mountOurs}, {"rclone", mountRclone}, {"s3fs", mountS3FS}}
 	programs = slices.DeleteFunc(programs, func(p program) bool {
 		_, err := exec.LookPath(p.name)
-		return p.name == "sdk" && t.sdk == nil || (p.name == "rclone" || p.name == "s3fs") && err != nil
+		return (p.name == "rclone" || p.name == "s3fs") && err != nil
 	})
 	turns := map[string]map[string][]float64{} // by program and unit
 	for _, p := range programs {
@@ -159,20 +158,14 @@ func (x benchmark) turn(b *testing.B, t task, p program) map[string]float64 {
 		b.Fatalf("%s: %v", p.name, err)
 	}
 	took := time.Since(began).Seconds()
-	result := map[string]float64{"s": took}
+	userNow, systemNow := processorTime(b, pid)
+	result := map[string]float64{"s": took, "s-own": userNow - user, "s-calls": systemNow - system, "s-server": allTime(b, x.pid) - served}
 	if p.mount != nil {
+		result["s-reader"] = allTime(b, self) - reader
 		result["MB-peak"] = float64(peak(pid)) / 1e6
 	}
 	if t.bytes > 0 {
-		userNow, systemNow := processorTime(b, pid)
-		each := float64(t.bytes) / (100 << 20)
 		result["MB/s"] = float64(t.bytes) / 1e6 / took
-		result["ms-own"] = (userNow - user) / each
-		result["ms-calls"] = (systemNow - system) / each
-		result["ms-server"] = (allTime(b, x.pid) - served) / each
-		if pid != self {
-			result["ms-reader"] = (allTime(b, self) - reader) / each
-		}
 	}
 	return result
 }
@@ -191,8 +184,8 @@ func (s *scope) end() {
 	}
 }
 
-// processorTime is what a process has used, in milliseconds: in its own code, and in the
-// kernel for it.
+// processorTime is what a process and its finished children have used, in seconds: in their
+// own code, and in the kernel.
 func processorTime(b *testing.B, pid int) (user, system float64) {
 	b.Helper()
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
@@ -201,14 +194,14 @@ func processorTime(b *testing.B, pid int) (user, system float64) {
 	}
 	// After the name, which may have spaces in it, come the 3rd field and the others.
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	ticks := func(field int) float64 {
+	seconds := func(field int) float64 {
 		n, err := strconv.Atoi(fields[field-3])
 		if err != nil {
 			b.Fatal(err)
 		}
-		return float64(n) * 10 // USER_HZ is 100 everywhere
+		return float64(n) / 100 // USER_HZ is 100 everywhere
 	}
-	return ticks(14), ticks(15)
+	return seconds(14) + seconds(16), seconds(15) + seconds(17)
 }
 
 func allTime(b *testing.B, pid int) float64 {
@@ -321,8 +314,11 @@ func (x benchmark) stored() error {
 	}
 }
 
-// readObjects reads what readAll does, many at a time.
+// readObjects lists and reads what readAll does, many at a time.
 func (x benchmark) readObjects(ctx context.Context, client *s3.Client) error {
+	if err := x.list(ctx, client); err != nil {
+		return err
+	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(expected)
 	for i := range x.files {

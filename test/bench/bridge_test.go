@@ -20,7 +20,7 @@ sshfs believes for 20 seconds what it has seen once, so it is fast when it is as
 		cells := []any{distance}
 		for _, job := range []string{"read", "write", "find", "status", "read-small", "write-small"} {
 			v := m[distance+"/"+job]
-			cells = append(cells, fmt.Sprintf("%.2f", v["s"])+unlessZero(" (%.1f)", v["speed/sshfs"]))
+			cells = append(cells, fmt.Sprintf("%.2f (%.1f)", v["s"], v["speed/sshfs"]))
 		}
 		r.row(cells...)
 	}

@@ -99,7 +99,7 @@ The S3 server is versitygw on the same cores. The programs took turns, each time
 - *write*: a new file of 1 GiB in blocks of 1 MiB, until it is closed and stored. rclone has %[1]s--vfs-write-back 0%[1]s for it.
   A new file first goes to the node's disk, and is stored when it is closed, as fast as by the SDK: it takes the time of both.
   Here that disk has the server's objects too.
-- *small*: 10,000 files of 1 KiB in one folder, as %[1]scat folder/*%[1]s reads them. The SDK reads 16 at a time.
+- *small*: 10,000 files of 1 KiB in one folder, as %[1]scat folder/*%[1]s reads them. The SDK lists them, and reads 16 at a time.
 - *list*: %[1]sls -l%[1]s of that folder.
 - *sdk* is no filesystem: the AWS SDK for Go downloads the object in parallel to nowhere, uploads a file of the local disk in
   parallel, and asks for the same names.
@@ -108,9 +108,8 @@ The S3 server is versitygw on the same cores. The programs took turns, each time
 	read, write, small, list := m.programs["read/"+ours], m.programs["write/"+ours], m.programs["small/"+ours], m.programs["list/"+ours]
 	r.row("reading at 90 % of the SDK's speed", yes(read["speed/sdk"] >= 0.9), fmt.Sprintf("%.0f %%", 100*read["speed/sdk"]))
 	r.row("writing at 80 % of the SDK's speed", yes(write["speed/sdk"] >= 0.8), fmt.Sprintf("%.0f %%", 100*write["speed/sdk"]))
-	if times, there := small["speed/s3fs"]; there {
-		r.row("small files 5 times as fast as s3fs", yes(times >= 5), fmt.Sprintf("%.1f times; the SDK alone: %.1f", times, m.programs["small/sdk"]["speed/s3fs"]))
-	}
+	r.row("small files 5 times as fast as s3fs", yes(small["speed/s3fs"] >= 5),
+		fmt.Sprintf("%.1f times; the SDK alone: %.1f", small["speed/s3fs"], m.programs["small/sdk"]["speed/s3fs"]))
 	r.row("a listing within 1.3 times the SDK's", yes(1/list["speed/sdk"] <= 1.3), fmt.Sprintf("%.2f times", 1/list["speed/sdk"]))
 	peaks := make(map[string]float64)
 	for _, program := range programs {
@@ -123,39 +122,36 @@ The S3 server is versitygw on the same cores. The programs took turns, each time
 	r.say("\nIn brackets: how many times as fast as the SDK. Memory is the most that the process had resident.\n")
 	r.table("Program", "read, MB/s", "write, MB/s", "small, s", "list, s", "memory, MB")
 	for _, program := range programs {
-		if m.programs["read/"+program] == nil {
-			continue // it is not installed
-		}
 		cells := []any{program}
 		for _, task := range tasks {
 			cells = append(cells, m.programs[task+"/"+program].speed())
 		}
 		r.row(append(cells, unlessZero("%.0f", peaks[program]))...)
 	}
-	r.processors(m, programs)
+	r.processors(m, tasks, programs)
 	r.say(`
 A grant of a bucket to a running Pod, without the API's time, in milliseconds (median and most): until the answer %.0f (%.0f), until the sandbox has a file's first
 byte %.0f (%.0f); its revocation, until no path leads there, %.0f (%.0f). In it a process starts, asks the server for one key, and answers.
 `, m.grant["ready-p50-ms"], m.grant["ready-max-ms"], m.grant["first-byte-p50-ms"], m.grant["first-byte-max-ms"], m.grant["revoked-p50-ms"], m.grant["revoked-max-ms"])
 }
 
-// processors says what the cores did for each 100 MiB, and how fast that can be.
-func (r *report) processors(m bucketResult, programs []string) {
+// processors says what the cores did for each task, and how fast that can be.
+func (r *report) processors(m bucketResult, tasks, programs []string) {
 	r.say(`
-Processor time for each 100 MiB, in milliseconds: of the program's own code, of the kernel for its system calls, of the process that reads or writes the file,
-which is the kernel's too, and of the server. *At most* is the speed if the %d cores did nothing else all the time.
+What limits the speed? This is the processor time of each task, in seconds: for *read* and *write* that is about nanoseconds for each byte.
+*System calls* is the kernel's work for the program, and *reader or writer* is mostly the kernel's too. *At least* is their sum, shared among
+%d cores. Where a task took little more than that, the cores are the limit. Where it took much more, it waited: for the disk, or for each answer.
 `, runtime.NumCPU())
-	r.table("", "own code", "system calls", "reader or writer", "server", "at most, MB/s", "reached, MB/s")
-	for _, task := range []string{"read", "write"} {
+	r.table("", "own code", "system calls", "reader or writer", "server", "at least", "took")
+	for _, task := range tasks {
 		for _, program := range programs {
 			v := m.programs[task+"/"+program]
-			if v == nil {
-				continue
+			own, calls, reader, server := v["s-own"], v["s-calls"], v["s-reader"], v["s-server"]
+			cells := []any{task + ", " + program}
+			for _, seconds := range []float64{own, calls, reader, server, (own + calls + reader + server) / float64(runtime.NumCPU()), v["s"]} {
+				cells = append(cells, unlessZero("%.2f", seconds))
 			}
-			own, calls, reader, server := v["ms-own"], v["ms-calls"], v["ms-reader"], v["ms-server"]
-			limit := float64(100<<20) / 1e3 * float64(runtime.NumCPU()) / (own + calls + reader + server)
-			r.row(task+", "+program, fmt.Sprintf("%.0f", own), fmt.Sprintf("%.0f", calls), unlessZero("%.0f", reader), fmt.Sprintf("%.0f", server),
-				fmt.Sprintf("%.0f", limit), fmt.Sprintf("%.0f", v["MB/s"]))
+			r.row(cells...)
 		}
 	}
 }
