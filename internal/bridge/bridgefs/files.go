@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
@@ -16,6 +17,7 @@ import (
 type handle struct {
 	of      *node
 	entries []wire.Entry // of a folder, as they were when it was opened, or read again from the beginning
+	asked   time.Time    // for these entries
 	isRead  bool         // somebody has begun to read them
 
 	reader   reader

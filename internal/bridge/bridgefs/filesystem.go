@@ -61,6 +61,7 @@ type filesystem struct {
 	mu      sync.Mutex
 	last    uint64
 	handles map[uint64]*handle
+	named   time.Time // when a name was last made, changed or removed here
 
 	stale     map[wire.ID]bool // what the kernel is to read anew
 	someStale chan struct{}    // has room for one
@@ -194,6 +195,12 @@ func (f *filesystem) askIn(t *talk, n *node, q *wire.Request) (*wire.Reply, erro
 		return nil, err
 	}
 	r, err := t.call(q)
+	switch q.Operation {
+	case wire.Create, wire.Mkdir, wire.Symlink, wire.Link, wire.Rename, wire.Remove, wire.Rmdir:
+		f.mu.Lock()
+		f.named = time.Now()
+		f.mu.Unlock()
+	}
 	if errors.Is(err, syscall.EBADF) {
 		return f.askIn(t, n, q) // that descriptor was closed meanwhile
 	}

@@ -157,3 +157,14 @@ func TestAFolderThatCannotBeReadCannotBeOpened(t *testing.T) {
 		}
 	}
 }
+
+func TestAFolderHasWhatWasMadeBetweenOpeningAndReadingIt(t *testing.T) {
+	c := start(t, 0)
+	dir, err := os.Open(c.mount)
+	must(t, err)
+	defer dir.Close()
+	write(t, filepath.Join(c.mount, "new"), "content")
+	if names, err := dir.Readdirnames(-1); len(names) != 1 {
+		t.Errorf("it has %q, %v", names, err)
+	}
+}

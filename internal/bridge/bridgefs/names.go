@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
@@ -209,6 +210,7 @@ func (f *filesystem) readNames(h *handle) fuse.Status {
 	if t == nil {
 		return fuse.Status(errGone)
 	}
+	h.asked = time.Now()
 	f.list(t, h.of)
 	entries, known := t.view.entries(h.of.id)
 	if !known {
@@ -225,6 +227,14 @@ func (f *filesystem) readNames(h *handle) fuse.Status {
 	slices.SortFunc(entries, func(a, b wire.Entry) int { return strings.Compare(a.Name, b.Name) }) // as next gives them
 	h.entries = append([]wire.Entry{{Name: ".", Attributes: folder}, {Name: "..", Attributes: folder}}, entries...)
 	return fuse.OK
+}
+
+// isOutdated says whether to ask again for the names that OpenDir has got. The kernel holds back
+// renames while a folder is read, but not while it is opened.
+func (f *filesystem) isOutdated(h *handle) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.named.After(h.asked) || time.Since(h.asked) > time.Second
 }
 
 // ReleaseDir implements [fuse.RawFileSystem].
@@ -261,8 +271,8 @@ func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 // there now.
 func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *node, *wire.Attributes) bool) fuse.Status {
 	h := f.handle(in.Fh)
-	if in.Offset == 0 && h.isRead { // again
-		if s := f.readNames(h); !s.Ok() {
+	if in.Offset == 0 && (h.isRead || f.isOutdated(h)) {
+		if s := f.readNames(h); !s.Ok() && h.isRead { // the first time it has those of OpenDir
 			return s
 		}
 	}

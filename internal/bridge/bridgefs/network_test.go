@@ -2,6 +2,7 @@ package bridgefs_test
 
 import (
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -110,4 +111,27 @@ func TestAFileThatWasEmptiedHasLostNothing(t *testing.T) {
 	must(t, err)
 	must(t, f.Sync())
 	must(t, f.Close())
+}
+
+// Linux 7.3 keeps the bytes of a failed write in its pages; 6.18 drops them itself.
+func TestTheBytesOfAFailedWriteDoNotStay(t *testing.T) {
+	c := start(t, 0)
+	page := make([]byte, os.Getpagesize())
+	write(t, filepath.Join(c.laptop, "file"), string(page))
+	f, err := os.OpenFile(filepath.Join(c.mount, "file"), os.O_RDWR, 0)
+	must(t, err)
+	defer f.Close()
+	c.near.Cut()
+	<-time.After(newsTime)
+	page[0] = 1
+	if _, err := f.WriteAt(page, 0); err == nil && f.Sync() == nil {
+		t.Fatal("it was written without a link")
+	}
+	c.near.Mend()
+	c.eventually(t, func() error {
+		if _, err := f.ReadAt(page, 0); err != nil || page[0] == 0 {
+			return err
+		}
+		return errors.New("the sandbox reads what the laptop does not have")
+	})
 }

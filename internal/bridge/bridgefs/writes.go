@@ -167,22 +167,32 @@ func (w *writes) takeLate(h *handle) *talk {
 	return t
 }
 
-// Write implements [fuse.RawFileSystem]. Where the end of a file is the other computer
-// knows, so whoever appends waits for it; pages of a mapping have their place.
+// Write implements [fuse.RawFileSystem].
 func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
-	h, t := f.handle(in.Fh), f.remote.now()
+	h := f.handle(in.Fh)
+	if err := f.write(h, in, data); err != nil {
+		f.changed([]wire.ID{h.of.id}) // the kernel may keep what was not written
+		return 0, status(err)
+	}
+	return uint32(len(data)), fuse.OK
+}
+
+// write sends what was written. Only the other computer knows where a file ends, so whoever
+// appends waits for it; pages of a mapping have their place.
+func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
+	t := f.remote.now()
 	w := &h.of.writes
 	isPage := in.WriteFlags&fuse.WRITE_CACHE != 0 // of a mapping: no program hears what this returns
 	if !isPage {
 		if err := w.failed(h, true); err != nil {
-			return 0, status(err)
+			return err
 		}
 	}
 	if t == nil {
 		if isPage {
 			w.ended(h, nil, nil, errGone)
 		}
-		return 0, fuse.Status(errGone)
+		return errGone
 	}
 	if in.Flags&syscall.O_APPEND != 0 && !isPage {
 		w.settle()
@@ -190,7 +200,7 @@ func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 		if err == nil {
 			w.ended(h, t, r, nil)
 		}
-		return uint32(len(data)), status(err)
+		return err
 	}
 	_ = f.underWay.Acquire(context.Background(), int64(len(data))) // it has no end that could come first
 	for added := false; !added; {
@@ -198,7 +208,7 @@ func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 		now, added = w.add(h, in.Offset, data)
 		f.send(now)
 	}
-	return uint32(len(data)), fuse.OK
+	return nil
 }
 
 // send sends a piece, and what comes after it.
