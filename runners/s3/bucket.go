@@ -27,8 +27,8 @@ type bucket struct {
 	turn
 	client *s3.Client
 	name   string
-	prefix string // "" or ends in "/"
-	plain  bool   // the server refuses conditions on changes
+	prefix string          // "" or ends in "/"
+	plain  map[string]bool // the operations for which the server refuses conditions
 	late   map[lateChange]time.Time
 }
 
@@ -75,7 +75,7 @@ func openBucket(ctx context.Context, o options, b *broker, over *transport) (*bu
 	if o.endpointURL != "" {
 		settings.BaseEndpoint = &o.endpointURL
 	}
-	opened := &bucket{client: s3.New(settings), name: o.bucket, prefix: o.prefix, late: map[lateChange]time.Time{}}
+	opened := &bucket{client: s3.New(settings), name: o.bucket, prefix: o.prefix, plain: map[string]bool{}, late: map[lateChange]time.Time{}}
 	over.list = func(ctx context.Context) error {
 		_, err := opened.page(ctx, "", "", 1, nil)
 		return err
@@ -84,7 +84,7 @@ func openBucket(ctx context.Context, o options, b *broker, over *transport) (*bu
 	if err != nil {
 		return nil, o.explain(err)
 	}
-	if o.prefix != "" && len(answer.Contents) == 0 {
+	if o.prefix != "" && len(answer.Contents) == 0 && !*answer.IsTruncated {
 		file := strings.TrimSuffix(o.prefix, "/")
 		// Whoever may read the folder alone is refused this.
 		if _, err := opened.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: &o.bucket, Key: &file}); err == nil {
@@ -128,6 +128,16 @@ func (b *bucket) page(ctx context.Context, begin, delimiter string, most int32, 
 	return out, nil
 }
 
+// first asks for the first key that begins with something. Empty pages may come before it, as
+// where a bucket with versions has many removed ones.
+func (b *bucket) first(ctx context.Context, begin, delimiter string) (*s3.ListObjectsV2Output, error) {
+	page, err := b.page(ctx, begin, delimiter, 1, nil)
+	for err == nil && *page.IsTruncated && len(page.Contents)+len(page.CommonPrefixes) == 0 {
+		page, err = b.page(ctx, begin, delimiter, 1, page.NextContinuationToken)
+	}
+	return page, err
+}
+
 // names returns what is in a folder. Where one name alone is of interest, and there are many,
 // it is what that name has; else it is all, which makes the next question unnecessary.
 func (b *bucket) names(folder, name string, many bool) (is map[string]entry, all bool, err error) {
@@ -146,8 +156,8 @@ func (b *bucket) names(folder, name string, many bool) (is map[string]entry, all
 	}
 	var file, inFolder *s3.ListObjectsV2Output
 	group, ctx := errgroup.WithContext(context.Background())
-	group.Go(func() (err error) { file, err = b.page(ctx, begin+name, "/", 1, nil); return err })
-	group.Go(func() (err error) { inFolder, err = b.page(ctx, begin+name+"/", "", 1, nil); return err })
+	group.Go(func() (err error) { file, err = b.first(ctx, begin+name, "/"); return err })
+	group.Go(func() (err error) { inFolder, err = b.first(ctx, begin+name+"/", ""); return err })
 	if err := group.Wait(); err != nil {
 		return nil, false, err
 	}
@@ -171,7 +181,7 @@ func (b *bucket) add(to map[string]entry, begin string, page *s3.ListObjectsV2Ou
 	for _, o := range page.Contents {
 		name := strings.TrimPrefix(aws.ToString(o.Key), begin)
 		if isName(name) && !to[name].isFolder {
-			to[name] = entry{object: object{aws.ToString(o.ETag), aws.ToInt64(o.Size)}, modified: aws.ToTime(o.LastModified)}
+			to[name] = entry{object: object{quoted(o.ETag), aws.ToInt64(o.Size)}, modified: aws.ToTime(o.LastModified)}
 		}
 	}
 }
@@ -190,7 +200,7 @@ func (b *bucket) fetch(ctx context.Context, at string, is object, off int64, to 
 			return replaced(err)
 		}
 		begins := off == 0 && out.ContentRange == nil || strings.HasPrefix(aws.ToString(out.ContentRange), fmt.Sprintf("bytes %d-", off))
-		if aws.ToString(out.ETag) != is.etag || aws.ToInt64(out.ContentLength) != int64(len(to)) || !begins {
+		if quoted(out.ETag) != is.etag || aws.ToInt64(out.ContentLength) != int64(len(to)) || !begins {
 			_ = out.Body.Close()
 			return errNotS3
 		}
@@ -225,7 +235,7 @@ func (b *bucket) stands(at string) (is object, writer string, err error) {
 	case errors.Is(replaced(err), errReplaced):
 		return object{}, "", nil
 	case errors.Is(err, errNotS3): // perhaps it is: the answer has no text. A listing has one.
-		page, err := b.page(context.Background(), at, "", 1, nil)
+		page, err := b.first(context.Background(), at, "")
 		if err == nil && len(page.Contents) > 0 && aws.ToString(page.Contents[0].Key) == b.prefix+at {
 			err = errNotS3
 		}
@@ -241,7 +251,16 @@ func made(etag *string, size int64) (object, error) {
 	if aws.ToString(etag) == "" {
 		return object{}, errNotS3
 	}
-	return object{*etag, size}, nil
+	return object{quoted(etag), size}, nil
+}
+
+// quoted is an ETag as HTTP has it. Some servers leave out the quotes in some of their answers.
+func quoted(etag *string) string {
+	text := aws.ToString(etag)
+	if text == "" || strings.HasSuffix(text, `"`) {
+		return text
+	}
+	return `"` + text + `"`
 }
 
 // put stores content in place of a version. Whole or in parts it has another ETag, and it is
@@ -257,7 +276,7 @@ func (b *bucket) put(at string, content io.ReaderAt, size int64, is object, writ
 		}
 	}
 	key, metadata := aws.String(b.prefix+at), map[string]string{writerKey: writer}
-	err = b.change(at, is, writer, func(only condition) error {
+	err = b.change("put", at, is, writer, func(only condition) error {
 		if part > 0 {
 			stored, err = b.putParts(key, metadata, content, size, part, only)
 			return err
@@ -340,7 +359,7 @@ func (b *bucket) copy(from string, is object, to string, there object) (copied o
 		return object{}, syscall.EXDEV // mv copies it itself, and it is stored in another way
 	}
 	source := strings.NewReplacer("+", "%20", "%2F", "/").Replace(url.QueryEscape(b.name + "/" + b.prefix + from))
-	err = b.change(to, there, is.etag, func(only condition) error {
+	err = b.change("copy", to, there, is.etag, func(only condition) error {
 		out, err := b.client.CopyObject(context.Background(), &s3.CopyObjectInput{
 			Bucket: &b.name, Key: aws.String(b.prefix + to), CopySource: &source, CopySourceIfMatch: &is.etag, IfMatch: only.match, IfNoneMatch: only.noneMatch,
 		})
@@ -357,7 +376,7 @@ func (b *bucket) copy(from string, is object, to string, there object) (copied o
 
 // remove removes one version of an object.
 func (b *bucket) remove(at string, is object) error {
-	return b.change(at, is, "", func(only condition) error {
+	return b.change("remove", at, is, "", func(only condition) error {
 		_, err := b.client.DeleteObject(context.Background(), &s3.DeleteObjectInput{Bucket: &b.name, Key: aws.String(b.prefix + at), IfMatch: only.match})
 		return err
 	})

@@ -12,13 +12,13 @@ import (
 type condition struct{ match, noneMatch *string }
 
 // change makes a change that is bound to a version, and leaves another one. Where the server
-// knows no such conditions, the version is compared before.
-func (b *bucket) change(at string, is object, leaves string, do func(condition) error) error {
+// knows no such conditions for the operation, the version is compared before.
+func (b *bucket) change(operation, at string, is object, leaves string, do func(condition) error) error {
 	ask := func(only condition) error {
 		defer b.wait()()
 		return replaced(do(only))
 	}
-	if !b.plain {
+	if !b.plain[operation] {
 		only := condition{match: &is.etag}
 		if is.etag == "" {
 			only = condition{noneMatch: aws.String("*")}
@@ -30,7 +30,7 @@ func (b *bucket) change(at string, is object, leaves string, do func(condition) 
 		if codeOf(err) != "NotImplemented" {
 			return err
 		}
-		b.plain = true
+		b.plain[operation] = true
 	}
 	now, _, err := b.stands(at)
 	if err == nil && now.etag != is.etag {

@@ -179,9 +179,6 @@ func (f *filesystem) spoil(n *inode, err error) error {
 	if e := n.edit; e == nil || e.writer == "" || e.whole {
 		return f.lose(n, errno)
 	}
-	// What a mapping has changed is in the kernel's pages, and who opens the file next would
-	// read it.
-	go f.server.InodeNotify(n.id, 0, 0)
 	return errno
 }
 

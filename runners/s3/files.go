@@ -14,9 +14,9 @@ import (
 type file struct {
 	of     *inode
 	writes bool
-	reader *reader  // of the object, if what is written here does not come first
-	names  []string // in the folder, as they were when it was opened, or read again from the beginning
-	isRead bool     // somebody has begun to read them
+	reader *reader   // of the object, if what is written here does not come first
+	names  []string  // in the folder, as they were when it was opened, or last read from the beginning
+	listed time.Time // when opening the folder listed it; zero once it has been read
 }
 
 // Create implements [fuse.RawFileSystem]. The bucket has the file when it is closed, if it
@@ -231,6 +231,11 @@ func (f *filesystem) read(opened *file, buf []byte, off int64) (fuse.ReadResult,
 func (f *filesystem) Writev(_ <-chan struct{}, in *fuse.WriteIn, data [][]byte) (uint32, fuse.Status) {
 	defer f.take()()
 	written, err := f.write(f.files[in.Fh].of, data, int64(in.Offset))
+	if err != nil {
+		// The kernel's pages keep these bytes: those of a mapping always, and all on Linux 7.3. It may
+		// hold a page until it has the answer, so that cannot wait.
+		go f.server.InodeNotify(in.NodeId, int64(in.Offset), int64(in.Size))
+	}
 	return uint32(written), f.status("write", err)
 }
 

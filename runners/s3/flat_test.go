@@ -220,6 +220,35 @@ func TestAStoreThatRefusesConditionsStores(t *testing.T) {
 	}
 }
 
+func TestAStoreThatRefusesConditionsOnRemovalsStillGetsThemOnUploads(t *testing.T) {
+	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+		hasCondition := r.Header.Get("If-Match")+r.Header.Get("If-None-Match") != ""
+		if r.Method == http.MethodDelete && hasCondition {
+			f.refuse(w, http.StatusNotImplemented, "NotImplemented")
+			return
+		}
+		if r.Method == http.MethodPut && !hasCondition {
+			t.Errorf("%s is stored over whatever another Pod has put there", r.URL.Path)
+		}
+		f.ServeHTTP(w, r)
+	}, "old")
+	must(t, m.shell("rm old; mkdir lock; echo new >file"))
+}
+
+// SeaweedFS answers a copy so.
+func TestAnETagWithoutQuotesIsTheSameVersion(t *testing.T) {
+	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+		answer := httptest.NewRecorder()
+		f.ServeHTTP(answer, r)
+		maps.Copy(w.Header(), answer.Header())
+		w.WriteHeader(answer.Code)
+		_, _ = strings.NewReplacer(`"`, "", "&quot;", "").WriteString(w, answer.Body.String())
+	}, "listed")
+	m.wantContent("listed", "work")
+	must(t, m.shell("echo hello >new; mv new renamed"))
+	m.wantContent("renamed", "hello\n")
+}
+
 // A folder hides a file of its name.
 func TestMkdirOfAFileThatAnotherNodeHasJustMade(t *testing.T) {
 	s, _ := startFlat(t)

@@ -23,7 +23,13 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 		return fuse.ENOENT // whoever makes it is told why it cannot be
 	}
 	defer f.take()()
-	n, err := f.find(f.inodes[in.NodeId], name)
+	dir, believed := f.inodes[in.NodeId], listingTime
+	// The kernel asks again for a name that it knows when a program wants to make it. That may be a
+	// lock which another Pod has given up.
+	if n := dir.folder.children[name]; n != nil && n.lookups > 0 {
+		believed = absentTime
+	}
+	n, err := f.find(dir, name, believed)
 	f.forgetStale()
 	if err != nil && (n == nil || n.folder == nil) { // who stands in a folder that fails would have lost it
 		return f.status("lookup", err)
@@ -100,7 +106,7 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
 	defer f.take()()
 	dir := f.inodes[in.NodeId]
-	n, err := f.find(dir, name)
+	n, err := f.find(dir, name, listingTime)
 	switch {
 	case errors.Is(err, syscall.ENOENT):
 		return fuse.OK // the kernel has seen it: it went with the last file in it
@@ -123,7 +129,7 @@ func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fu
 func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
 	defer f.take()()
 	dir := f.inodes[in.NodeId]
-	n, err := f.find(dir, name)
+	n, err := f.find(dir, name, listingTime)
 	if err == nil && n.folder != nil {
 		err = syscall.EISDIR
 	}
@@ -155,13 +161,14 @@ func (f *filesystem) remove(n, dir *inode) (err error) {
 
 // keep has a folder stay when the last file in it goes. Without an object of its own it would go
 // too, and who puts two files there later would write the second over the first, in its place.
+// Any file may be the last: other Pods remove files too.
 func (f *filesystem) keep(dir *inode) {
 	at, ok := f.path(dir)
-	if !ok || at == "" || dir.folder.stays || len(dir.folder.children) > 1 {
+	if !ok || at == "" || dir.folder.stays {
 		return
 	}
 	goOn := f.wait()
-	first, err := f.bucket.page(context.Background(), at+"/", "", 1, nil)
+	first, err := f.bucket.first(context.Background(), at+"/", "")
 	goOn()
 	if err != nil || len(first.Contents) == 0 { // others have removed all of it
 		return
@@ -180,10 +187,10 @@ func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName 
 	to, err := f.newPath(dir, newName)
 	var n, there *inode
 	if err == nil {
-		n, err = f.find(from, name)
+		n, err = f.find(from, name, listingTime)
 	}
 	if err == nil {
-		if there, err = f.find(dir, newName); errors.Is(err, syscall.ENOENT) {
+		if there, err = f.find(dir, newName, listingTime); errors.Is(err, syscall.ENOENT) {
 			err = nil
 		}
 	}
@@ -272,26 +279,47 @@ func (f *filesystem) move(n, there, dir *inode, name string, is object) {
 }
 
 // OpenDir implements [fuse.RawFileSystem]. Where a folder is gone, the kernel looks its name up again.
-// It asks for the names: BusyBox takes a folder that it can open and not read for an empty one, and its
-// mv would remove what it has not copied.
+//
+// For opendir(3) it asks for the names at once: BusyBox takes a folder that it can open and not read for
+// an empty one, and its mv would remove what it has not copied. Without O_DIRECTORY a folder is mostly
+// opened for fsync(2), as by SQLite at each commit.
 func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	defer f.take()()
 	n := f.inodes[in.NodeId]
-	names, err := f.list(n)
-	if err != nil {
-		return f.status("opendir", err)
+	if _, ok := f.path(n); !ok {
+		return fuse.Status(syscall.ESTALE)
+	}
+	lists := in.Flags&syscall.O_DIRECTORY != 0
+	if lists {
+		if err := f.ask(n, ""); err != nil {
+			return f.status("opendir", err)
+		}
 	}
 	out.Fh = f.opened(n, false)
-	f.files[out.Fh].names = names
+	if opened := f.files[out.Fh]; lists {
+		opened.names, opened.listed = slices.Collect(maps.Keys(n.folder.children)), time.Now()
+	}
 	return fuse.OK
 }
 
-// list returns the names in a folder as they are now: who copies it and removes it must not find a
-// file then that was there and not listed.
-func (f *filesystem) list(n *inode) ([]string, error) {
-	err := f.ask(n, "")
-	n.folder.order = slices.Sorted(maps.Keys(n.folder.children))
-	return append([]string{".", ".."}, n.folder.order...), err
+// rewind gives an open folder the names that it has now: who copies it and removes it must not find a
+// file then that was there and not listed. OpenDir cannot do that: the kernel holds back renames while a
+// folder is read, but not while it is opened.
+func (f *filesystem) rewind(opened *file) error {
+	dir, wasListed := opened.of.folder, !opened.listed.IsZero()
+	if time.Since(opened.listed) > absentTime {
+		if err := f.ask(opened.of, ""); err != nil && !wasListed { // see OpenDir
+			return err
+		}
+	}
+	names := slices.Collect(maps.Keys(dir.children))
+	if wasListed { // a file that others have replaced since is no child until the next listing
+		names = append(names, opened.names...)
+	}
+	slices.Sort(names)
+	dir.order = slices.Compact(names)
+	opened.names, opened.listed = append([]string{".", ".."}, dir.order...), time.Time{}
+	return nil
 }
 
 // ReleaseDir implements [fuse.RawFileSystem].
@@ -318,13 +346,11 @@ func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *inode) bo
 	defer f.take()()
 	opened := f.files[in.Fh]
 	dir := opened.of.folder
-	if in.Offset == 0 && opened.isRead { // again
-		var err error
-		if opened.names, err = f.list(opened.of); err != nil {
+	if in.Offset == 0 {
+		if err := f.rewind(opened); err != nil {
 			return f.status("readdir", err)
 		}
 	}
-	opened.isRead = true
 	for i := in.Offset; i < uint64(len(opened.names)); i++ {
 		e, n := fuse.DirEntry{Name: opened.names[i], Off: i + 1}, dir.children[opened.names[i]]
 		switch {

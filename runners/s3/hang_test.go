@@ -164,7 +164,7 @@ func TestAFolderThatCannotBeReadCannotBeOpened(t *testing.T) {
 	m := start(t, s, startEndpoint(t, s.Credentials))
 	must(t, statfs(m.path("dir")))
 	s.fault("refuse")
-	if dir, err := os.Open(m.path("dir")); err == nil {
+	if dir, err := openFolder(m.path("dir")); err == nil {
 		_, err = dir.ReadDir(-1)
 		t.Errorf("it was opened, and reading it returned %v", err)
 	}

@@ -437,7 +437,6 @@ func prepareAt(t testing.TB, dir string, s *server, e *endpoint, args ...string)
 		// What must not be looked at.
 		"AWS_ACCESS_KEY_ID=AKIAWRONG", "AWS_SECRET_ACCESS_KEY=wrong", "AWS_CA_BUNDLE=/nothing", "AWS_REGION=eu-nowhere-1",
 		"AWS_CONTAINER_CREDENTIALS_RELATIVE_URI=/nothing", "HTTPS_PROXY=http://127.0.0.1:9", "HTTP_PROXY=http://127.0.0.1:9", "ALL_PROXY=http://127.0.0.1:9",
-		"RCLONE_BWLIMIT=1B", "RCLONE_S3_ENDPOINT=http://127.0.0.1:9", "RCLONE_S3_ACCESS_KEY_ID=AKIAWRONG", "RCLONE_S3_SECRET_ACCESS_KEY=wrong", "RCLONE_LOG_LEVEL=DEBUG",
 	}
 	m.command.ExtraFiles = []*os.File{device}
 	m.command.Stderr = m.stderr

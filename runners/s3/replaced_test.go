@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"testing"
 )
@@ -58,4 +59,23 @@ func TestMovingAFolderTakesWhatAnotherNodeHasPutThere(t *testing.T) {
 	must(t, b.shell("mv run run.old"))
 	s.wantObject("run.old/report", "precious")
 	s.wantObject("run.old/deep/report", "precious too")
+}
+
+// Linux 7.3 keeps the bytes of a failed write in its pages; 6.18 drops them itself.
+func TestTheBytesOfAFailedWriteDoNotStay(t *testing.T) {
+	m, other := mountFlat(t, (*flat).ServeHTTP, "file")
+	f, err := os.OpenFile(m.path("file"), os.O_RDWR, 0)
+	must(t, err)
+	defer f.Close()
+	must(t, readAt(f, []byte("work"), 0))
+	other.write("file", "theirs")
+	if _, err := f.WriteAt([]byte("f"), 0); err == nil {
+		t.Fatal("a part of a file that is gone was changed")
+	}
+	eventually(t, "the kernel forgets it", func() error {
+		if readAt(f, []byte("fork"), 0) == nil {
+			return errors.New("it is read")
+		}
+		return nil
+	}, nil)
 }

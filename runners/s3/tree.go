@@ -83,10 +83,10 @@ func (f *filesystem) path(n *inode) (at string, hasName bool) {
 
 func (n *inode) hasName() bool { return n.parent != nil && n.parent.folder.children[n.name] == n }
 
-// find returns what has a name in a folder, or ENOENT.
-func (f *filesystem) find(dir *inode, name string) (n *inode, err error) {
+// find returns what has a name in a folder, or ENOENT. What was seen there is believed for so long.
+func (f *filesystem) find(dir *inode, name string, believed time.Duration) (n *inode, err error) {
 	n = dir.folder.children[name]
-	if n == nil && time.Since(dir.folder.listed) > absentTime || n != nil && time.Since(n.seen) > listingTime && !n.isOurs() {
+	if n == nil && time.Since(dir.folder.listed) > absentTime || n != nil && time.Since(n.seen) > believed && !n.isOurs() {
 		err = f.ask(dir, name)
 		n = dir.folder.children[name]
 	}
@@ -169,6 +169,9 @@ func (f *filesystem) settle(dir *inode, name string, is entry, begun time.Time) 
 		if !is.isFolder { // that has no time, and must not seem old: scripts remove what is
 			n.written = is.modified
 		}
+	}
+	if dir.folder.asking > 0 {
+		dir.folder.changed[name] = begun // whoever has asked later knows better
 	}
 }
 

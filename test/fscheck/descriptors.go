@@ -128,8 +128,9 @@ func (c *crew) written(d *descriptor, q call) bool {
 	f := d.file
 	a := c.through(d, q)
 	if a.refused {
-		// A page of a mapping keeps what the store has refused.
-		f.broken = f.broken || q.Do == "map"
+		// The kernel's pages keep what was refused until the filesystem has them dropped, which it
+		// can do only after its answer.
+		f.broken = true
 		return false
 	}
 	if c.InPlace {

@@ -1,0 +1,191 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// mountFlat mounts a flat bucket twice. Its keys have the content "work". The first mount's
+// requests are answered by serve.
+func mountFlat(t *testing.T, serve func(*flat, http.ResponseWriter, *http.Request), keys ...string) (m, other *mount) {
+	t.Helper()
+	s, f := startFlat(t)
+	for _, key := range keys {
+		f.put(key, []byte("work"), "")
+	}
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serve(f, w, r) }))
+	t.Cleanup(proxy.Close)
+	e := startEndpoint(t, s.Credentials)
+	return start(t, s, e, "--endpoint-url", proxy.URL), start(t, s, e)
+}
+
+// openFolder opens a folder as opendir(3) does.
+func openFolder(name string) (*os.File, error) {
+	return os.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY, 0)
+}
+
+func TestAFileThatIsBeingRenamedMovesWithItsFolder(t *testing.T) {
+	copying, renamed := make(chan struct{}), make(chan error, 1)
+	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("X-Amz-Copy-Source") != "" {
+			close(copying)
+			<-time.After(absentTime / 2) // it is large
+		}
+		f.ServeHTTP(w, r)
+	}, "dir/a")
+	go func() { renamed <- os.Rename(m.path("dir/a"), m.path("dir/b")) }()
+	<-copying
+	to := t.TempDir()
+	must(t, errors.Join(m.shell("mv dir "+to), <-renamed))
+	_, err := os.Stat(filepath.Join(to, "dir/b"))
+	must(t, err)
+}
+
+func TestAFolderHasWhatWasMadeBetweenOpeningAndReadingIt(t *testing.T) {
+	m, other := mountFlat(t, (*flat).ServeHTTP)
+	for _, c := range []struct {
+		name  string
+		by    *mount
+		after time.Duration
+	}{{"ours", m, 0}, {"theirs", other, absentTime}} {
+		dir, err := openFolder(m.dir)
+		must(t, err)
+		c.by.write(c.name, "x")
+		<-time.After(c.after)
+		if names, err := dir.Readdirnames(-1); !slices.Contains(names, c.name) {
+			t.Errorf("%s is not among %q, %v", c.name, names, err)
+		}
+		must(t, dir.Close())
+	}
+}
+
+// BusyBox would take it for empty.
+func TestAFolderThatWasOpenedIsReadOnceWithoutTheStore(t *testing.T) {
+	s := startServer(t)
+	s.put("file", []byte("x"))
+	dir, err := openFolder(start(t, s, startEndpoint(t, s.Credentials)).dir)
+	must(t, err)
+	defer dir.Close()
+	s.fault("refuse")
+	<-time.After(absentTime)
+	if names, err := dir.Readdirnames(-1); len(names) != 1 || err != nil {
+		t.Errorf("it has %q, %v", names, err)
+	}
+	_, err = dir.Seek(0, io.SeekStart)
+	must(t, err)
+	if names, err := dir.Readdirnames(-1); !errors.Is(err, syscall.EIO) {
+		t.Errorf("the second time it has %q, %v", names, err)
+	}
+}
+
+// SQLite does so at each commit, and the folder may be large.
+func TestAFolderThatIsOpenedOnlyToSyncItIsNotListed(t *testing.T) {
+	var requests atomic.Int32
+	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+		requests.Add(1)
+		f.ServeHTTP(w, r)
+	})
+	requests.Store(0)
+	must(t, m.shell("sync ."))
+	if n := requests.Load(); n > 0 {
+		t.Errorf("it took %d request(s)", n)
+	}
+}
+
+func TestAFolderThatTwoPodsEmptyStays(t *testing.T) {
+	a, b := mountFlat(t, (*flat).ServeHTTP, "inbox/1", "inbox/2")
+	a.names("inbox")
+	b.names("inbox")
+	must(t, errors.Join(os.Remove(a.path("inbox/1")), os.Remove(b.path("inbox/2"))))
+	if got := b.names(""); got != "inbox" {
+		t.Errorf("there are %q", got)
+	}
+}
+
+func TestAFolderWhoseLastFileWasNeverStoredStays(t *testing.T) {
+	m, _ := mountFlat(t, (*flat).ServeHTTP, "inbox/1")
+	lock, err := os.Create(m.path("inbox/lock"))
+	must(t, err)
+	must(t, errors.Join(os.Remove(m.path("inbox/1")), os.Remove(lock.Name()), lock.Close()))
+	if got := m.names(""); got != "inbox" {
+		t.Errorf("there are %q", got)
+	}
+}
+
+func TestAnEmptyPageIsNotTheEndOfAListing(t *testing.T) {
+	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+		if q := r.URL.Query(); q.Has("list-type") && !q.Has("continuation-token") {
+			fmt.Fprint(w, "<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>a</NextContinuationToken></ListBucketResult>")
+			return
+		}
+		f.ServeHTTP(w, r)
+	}, "dir/sub.csv", "dir/sub/file")
+	m.wantContent("dir/sub/file", "work")
+	must(t, os.Remove(m.path("dir/sub/file")))
+	if got := m.names("dir"); got != "sub sub.csv" {
+		t.Errorf("there are %q", got)
+	}
+}
+
+func TestAnOlderListingTakesNothingFromANewerOne(t *testing.T) {
+	var holds atomic.Int32
+	came := make(chan chan struct{})
+	m, other := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+		f.ServeHTTP(w, r) // so short an answer is sent on return
+		if holds.Add(-1) >= 0 {
+			goOn := make(chan struct{})
+			came <- goOn
+			<-goOn
+		}
+	}, "result")
+	holds.Store(2)
+	list := func() (finish func() string) {
+		names := make(chan string)
+		go func() { names <- m.names("") }()
+		goOn := <-came
+		return func() string { close(goOn); return <-names }
+	}
+	must(t, os.Remove(other.path("result")))
+	older := list()
+	other.write("result", "new")
+	newer := list()
+	older()
+	if got := newer(); got != "result" {
+		t.Errorf("there are %q", got)
+	}
+}
+
+func TestALockThatAnotherPodHasGivenUpIsFreeAfterASecond(t *testing.T) {
+	for name, lock := range map[string]func(string) error{
+		"folder": func(at string) error { return os.Mkdir(at, 0o755) },
+		"file": func(at string) error {
+			f, err := os.OpenFile(at, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+			if err != nil {
+				return err
+			}
+			return f.Close()
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			m, other := mountFlat(t, (*flat).ServeHTTP)
+			must(t, lock(other.path("lock")))
+			<-time.After(absentTime)
+			if err := lock(m.path("lock")); !errors.Is(err, os.ErrExist) {
+				t.Fatalf("the second Pod got %v", err)
+			}
+			must(t, os.Remove(other.path("lock")))
+			<-time.After(absentTime)
+			must(t, lock(m.path("lock")))
+		})
+	}
+}
