@@ -11,35 +11,36 @@ import (
 // condition binds a change to the version that it replaces, nothing included.
 type condition struct{ match, noneMatch *string }
 
-// change makes a change that is bound to a version, and leaves another one. Where the server
-// knows no such conditions for the operation, the version is compared before.
+// change makes a change that is bound to a version, and leaves another one. A server that refuses
+// the conditions of one operation may ignore those of the others: there the version is compared before.
 func (b *bucket) change(operation, at string, is object, leaves string, do func(condition) error) error {
 	ask := func(only condition) error {
 		defer b.wait()()
 		return replaced(do(only))
 	}
-	if !b.plain[operation] {
-		only := condition{match: &is.etag}
-		if is.etag == "" {
-			only = condition{noneMatch: aws.String("*")}
-		}
-		err := ask(only)
-		if isUnanswered(err) {
-			b.late[lateChange{at, is.etag, leaves}] = time.Now()
-		}
-		if codeOf(err) != "NotImplemented" {
+	if len(b.plain) > 0 {
+		if now, _, err := b.stands(at); err != nil {
 			return err
+		} else if now.etag != is.etag {
+			return errReplaced
 		}
+	}
+	if b.plain[operation] {
+		return ask(condition{})
+	}
+	only := condition{match: &is.etag}
+	if is.etag == "" {
+		only = condition{noneMatch: aws.String("*")}
+	}
+	err := ask(only)
+	if isUnanswered(err) {
+		b.late[lateChange{at, is.etag, leaves}] = time.Now()
+	}
+	if codeOf(err) == "NotImplemented" {
 		b.plain[operation] = true
+		return b.change(operation, at, is, leaves, do)
 	}
-	now, _, err := b.stands(at)
-	if err == nil && now.etag != is.etag {
-		err = errReplaced
-	}
-	if err != nil {
-		return err
-	}
-	return ask(condition{})
+	return err
 }
 
 // mostReplaced is how often in a row another version may stand where one is to be changed.

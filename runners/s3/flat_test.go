@@ -235,6 +235,23 @@ func TestAStoreThatRefusesConditionsOnRemovalsStillGetsThemOnUploads(t *testing.
 	must(t, m.shell("rm old; mkdir lock; echo new >file"))
 }
 
+func TestAStoreThatRefusesSomeConditionsIsNotTrustedWithTheOthers(t *testing.T) {
+	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+		f.plain = true
+		if r.Method == http.MethodDelete {
+			r.Header.Del("If-Match")
+		}
+		f.ServeHTTP(w, r)
+		if _, err := f.object("b"); err == nil && r.Method == http.MethodPut {
+			f.put("a", []byte("newer"), "") // between the copy and the removal
+		}
+	}, "a")
+	must(t, os.Rename(m.path("a"), m.path("b")))
+	if got := m.names(""); got != "a b" {
+		t.Errorf("there are %q", got)
+	}
+}
+
 // SeaweedFS answers a copy so.
 func TestAnETagWithoutQuotesIsTheSameVersion(t *testing.T) {
 	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {

@@ -161,10 +161,10 @@ func (f *filesystem) remove(n, dir *inode) (err error) {
 
 // keep has a folder stay when the last file in it goes. Without an object of its own it would go
 // too, and who puts two files there later would write the second over the first, in its place.
-// Any file may be the last: other Pods remove files too.
+// Other Pods may remove the rest, so this is done for the first file that goes, too.
 func (f *filesystem) keep(dir *inode) {
 	at, ok := f.path(dir)
-	if !ok || at == "" || dir.folder.stays {
+	if !ok || at == "" || dir.folder.kept && len(dir.folder.children) > 1 {
 		return
 	}
 	goOn := f.wait()
@@ -174,9 +174,9 @@ func (f *filesystem) keep(dir *inode) {
 		return
 	}
 	if aws.ToString(first.Contents[0].Key) != f.bucket.prefix+at+"/" {
-		_, err = f.bucket.put(at+"/", strings.NewReader(""), 0, object{}, "")
+		_, _ = f.bucket.put(at+"/", strings.NewReader(""), 0, object{}, "") // a full bucket can still be emptied
 	}
-	dir.folder.stays = err == nil
+	dir.folder.kept = true
 }
 
 // Rename implements [fuse.RawFileSystem]: a copy on the server and a removal. A folder

@@ -122,6 +122,19 @@ func TestAFolderWhoseLastFileWasNeverStoredStays(t *testing.T) {
 	}
 }
 
+func TestAFolderThatOthersHaveRemovedAndFilledAgainStays(t *testing.T) {
+	s, f := startFlat(t)
+	f.put("inbox/1", nil, "")
+	m := start(t, s, startEndpoint(t, s.Credentials))
+	must(t, os.Remove(m.path("inbox/1")))
+	clear(f.objects)
+	f.put("inbox/2", nil, "")
+	must(t, m.shell("rm inbox/*"))
+	if got := m.names(""); got != "inbox" {
+		t.Errorf("there are %q", got)
+	}
+}
+
 func TestAnEmptyPageIsNotTheEndOfAListing(t *testing.T) {
 	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
 		if q := r.URL.Query(); q.Has("list-type") && !q.Has("continuation-token") {
@@ -137,31 +150,45 @@ func TestAnEmptyPageIsNotTheEndOfAListing(t *testing.T) {
 	}
 }
 
-func TestAnOlderListingTakesNothingFromANewerOne(t *testing.T) {
-	var holds atomic.Int32
-	came := make(chan chan struct{})
-	m, other := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
-		f.ServeHTTP(w, r) // so short an answer is sent on return
-		if holds.Add(-1) >= 0 {
+// Another Pod makes a file between the store's answers to two listings. The second arrives last,
+// whichever the store has answered first.
+func TestListingsThatOverlapMissNoFile(t *testing.T) {
+	for _, overtaken := range []bool{false, true} {
+		var holds atomic.Int32
+		came := make(chan chan struct{})
+		hold := func() {
 			goOn := make(chan struct{})
 			came <- goOn
 			<-goOn
 		}
-	}, "result")
-	holds.Store(2)
-	list := func() (finish func() string) {
-		names := make(chan string)
-		go func() { names <- m.names("") }()
-		goOn := <-came
-		return func() string { close(goOn); return <-names }
-	}
-	must(t, os.Remove(other.path("result")))
-	older := list()
-	other.write("result", "new")
-	newer := list()
-	older()
-	if got := newer(); got != "result" {
-		t.Errorf("there are %q", got)
+		m, other := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+			if left := holds.Add(-1); left == 1 && overtaken {
+				hold()
+			} else if left >= 0 {
+				defer hold() // so short an answer is sent on return
+			}
+			f.ServeHTTP(w, r)
+		}, "result")
+		list := func() (finish func() string) {
+			names := make(chan string)
+			go func() { names <- m.names("") }()
+			goOn := <-came
+			return func() string { close(goOn); return <-names }
+		}
+		must(t, os.Remove(other.path("result")))
+		holds.Store(2)
+		first := list()
+		if !overtaken {
+			other.write("result", "new")
+		}
+		second := list()
+		if overtaken {
+			other.write("result", "new")
+		}
+		first()
+		if got := second(); got != "result" {
+			t.Errorf("overtaken %t: there are %q", overtaken, got)
+		}
 	}
 }
 

@@ -53,7 +53,7 @@ type folder struct {
 	children map[string]*inode
 	listed   time.Time // when the server was last asked for all names
 	large    bool      // the names did not fit into one page
-	stays    bool      // it has an object of its own: it is there without a file too
+	kept     bool      // keep has looked after it
 	order    []string  // of the names when somebody read them last
 	next     int       // of order, after the file that was opened last
 
@@ -169,9 +169,8 @@ func (f *filesystem) settle(dir *inode, name string, is entry, begun time.Time) 
 		if !is.isFolder { // that has no time, and must not seem old: scripts remove what is
 			n.written = is.modified
 		}
-	}
-	if dir.folder.asking > 0 {
-		dir.folder.changed[name] = begun // whoever has asked later knows better
+	} else if dir.folder.asking > 0 {
+		dir.folder.changed[name] = begun // whoever has asked later may find it again
 	}
 }
 

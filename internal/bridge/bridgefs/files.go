@@ -18,6 +18,7 @@ type handle struct {
 	of      *node
 	entries []wire.Entry // of a folder, as they were when it was opened, or read again from the beginning
 	asked   time.Time    // for these entries
+	got     time.Time    // when they came
 	isRead  bool         // somebody has begun to read them
 
 	reader   reader

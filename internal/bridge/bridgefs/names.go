@@ -226,6 +226,7 @@ func (f *filesystem) readNames(h *handle) fuse.Status {
 	folder := wire.Attributes{ID: h.of.id, Kind: wire.Folder}
 	slices.SortFunc(entries, func(a, b wire.Entry) int { return strings.Compare(a.Name, b.Name) }) // as next gives them
 	h.entries = append([]wire.Entry{{Name: ".", Attributes: folder}, {Name: "..", Attributes: folder}}, entries...)
+	h.got = time.Now()
 	return fuse.OK
 }
 
@@ -234,7 +235,7 @@ func (f *filesystem) readNames(h *handle) fuse.Status {
 func (f *filesystem) isOutdated(h *handle) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.named.After(h.asked) || time.Since(h.asked) > time.Second
+	return f.named.After(h.asked) || time.Since(h.got) > time.Second
 }
 
 // ReleaseDir implements [fuse.RawFileSystem].
