@@ -232,8 +232,8 @@ func (f *filesystem) Writev(_ <-chan struct{}, in *fuse.WriteIn, data [][]byte) 
 	defer f.take()()
 	written, err := f.write(f.files[in.Fh].of, data, int64(in.Offset))
 	if err != nil {
-		// The kernel's pages keep these bytes: those of a mapping always, and all on Linux 7.3. It may
-		// hold a page until it has the answer, so that cannot wait.
+		// The kernel's pages keep these bytes: those of a mapping always, and all on Linux 7.3. The answer
+		// must not wait until they are dropped: the kernel may keep a page locked until it has the answer.
 		go f.server.InodeNotify(in.NodeId, int64(in.Offset), int64(in.Size))
 	}
 	return uint32(written), f.status("write", err)

@@ -154,6 +154,9 @@ func (b *bucket) rename(from, to string) syscall.Errno {
 	if i.broken {
 		return syscall.EIO
 	}
+	if rand.IntN(4) == 0 && !b.bad && b.put(i) == 0 {
+		return syscall.EXDEV // it is stored, and then cannot be copied
+	}
 	data := i.data
 	if errno := b.change(to, func() { b.store.files[to] = data }); errno != 0 {
 		return errno

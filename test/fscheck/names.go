@@ -210,7 +210,9 @@ func (c *crew) rename(from, to *name) {
 		if !c.InPlace && c.weather.mayFail(a.start) {
 			from.mayHave(had) // a store that did not confirm the removal has both
 		}
-	case !a.known && !a.refused && from.file != nil:
+	case a.refused:
+		from.add(from.shown()) // it may have been stored for the rename
+	case !a.known && from.file != nil:
 		c.abandon(from)
 		c.abandon(to)
 		perhapsMoved(from, to)
