@@ -168,7 +168,7 @@ docs: ## write docs/reference/ from the code's own tables
 
 .PHONY: bench
 bench: kubernetes ## compare a grant with the bare calls and a bare round trip: docs/performance.md (root)
-	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -run '^$$' -bench '^BenchmarkReport$$' -benchtime 1x -timeout 30m \
+	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -run '^$$' -bench '^BenchmarkReport$$' -benchtime 1x -timeout 90m \
 		./test/bench -args -report "$(CURDIR)/docs/performance.md"
 
 .PHONY: fuzz

@@ -34,7 +34,7 @@ func measureBuckets(b *testing.B) bucketResult {
 // their names.
 func benchmarks(b *testing.B, dir, prefix, times string) map[string]measured {
 	b.Helper()
-	cmd := exec.Command("go", "test", "-run", "^$", "-bench", "^"+strings.TrimSuffix(prefix, "/")+"$", "-benchtime", times, "-timeout", "20m", ".")
+	cmd := exec.Command("go", "test", "-run", "^$", "-bench", "^"+strings.TrimSuffix(prefix, "/")+"$", "-benchtime", times, "-timeout", "60m", ".")
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	var problems bytes.Buffer
