@@ -24,7 +24,7 @@ timed. Microseconds.
 	}
 	r.say("\n%d measurements in each way at each size.\n", bindsEach)
 	r.say(`
-The target of twice the raw calls is met by *mount* and not by *delivery*, and a grant costs a delivery. What it does beside
+A grant costs a *delivery*, which is more than a *mount*. What it does beside
 the bind: it opens the claim and looks whether that is still mounted; opens the folder, or makes it; lists it and asks its
 filesystem whether it can be written; makes the mount point in the tree and opens it; and asks the storage again through the
 mount. What asks the storage runs on threads that may be lost, twice a delivery, so that storage which hangs costs a thread
