@@ -1,0 +1,47 @@
+// Package audit writes the audit trail: one structured log line for each mount,
+// unmount and refusal. docs/tasks/audit.md documents the fields, which are a contract.
+package audit
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// Action is what happened to a mount.
+type Action string
+
+// Actions.
+const (
+	Mount   Action = "mount"
+	Unmount Action = "unmount"
+	Refuse  Action = "refuse"
+)
+
+// Record is one line of the audit trail.
+type Record struct {
+	Action                       Action
+	Node, Namespace, Pod, PodUID string
+	// Mount is the grant. Its UID names the originating object. Its Source must have
+	// passed grant.Clean, or be empty: an invalid URL may contain a password.
+	Mount grant.Mount
+	// Code is why the mount was refused; empty for other actions.
+	Code grant.Code
+}
+
+// Log writes r to log with the message "audit". It ignores the log level, so that a
+// quieter log does not end the audit trail.
+func Log(log *slog.Logger, r Record) {
+	line := slog.NewRecord(time.Now(), slog.LevelInfo, "audit", 0)
+	line.Add("action", r.Action, "node", r.Node, "namespace", r.Namespace, "pod", r.Pod, "pod_uid", r.PodUID,
+		"kind", r.Mount.Kind, "source", r.Mount.Source, "target", r.Mount.Target, "mode", r.Mount.Mode, "origin", r.Mount.UID)
+	if r.Mount.Revision != "" {
+		line.Add("revision", r.Mount.Revision)
+	}
+	if r.Code != "" {
+		line.Add("code", r.Code)
+	}
+	_ = log.Handler().Handle(context.Background(), line) // a log that cannot be written has nowhere to report it
+}
