@@ -11,11 +11,11 @@ import (
 
 // Node is one node as its agent sees it.
 type Node struct {
-	Node      string `json:"node"`
-	Namespace string `json:"namespace,omitempty"` // whose Pods are served; "" is all
-	Version   string `json:"version"`
-	Ready     bool   `json:"ready"`
-	Reason    string `json:"reason,omitempty"` // why it is not
+	Node       string   `json:"node"`
+	Namespaces []string `json:"namespaces,omitempty"` // whose Pods are served; empty is all
+	Version    string   `json:"version"`
+	Ready      bool     `json:"ready"`
+	Reason     string   `json:"reason,omitempty"` // why it is not
 
 	MountPath   string       `json:"mount_path"`
 	VolumeName  string       `json:"volume_name"`

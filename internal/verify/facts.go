@@ -142,7 +142,10 @@ func (f Facts) served() []string {
 	}
 	var all []string
 	for _, d := range f.documents() {
-		all = append(all, d.Namespace)
+		if len(d.Namespaces) == 0 {
+			return []string{""}
+		}
+		all = append(all, d.Namespaces...)
 	}
 	if len(all) == 0 {
 		for _, ds := range f.DaemonSets.Value {

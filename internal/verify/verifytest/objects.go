@@ -41,7 +41,7 @@ func Node(name string) corev1.Node {
 // Document is what the agent of a healthy node tells.
 func Document(node string) *nodeview.Node {
 	return &nodeview.Node{
-		Node: node, Namespace: Runtimes, Version: "v1.2.3", Ready: true, KubeletDir: "/var/lib/kubelet",
+		Node: node, Namespaces: []string{Runtimes}, Version: "v1.2.3", Ready: true, KubeletDir: "/var/lib/kubelet",
 		Root: nodeview.DefaultRoot, VolumeName: grant.DefaultVolumeName,
 		Facts: nodeview.Facts{
 			Kernel: "6.8.0-1057-aws", MountSetattr: true, KubeletPropagation: nodeview.Shared, RootPropagation: nodeview.Shared, KubeletFound: true,
