@@ -62,7 +62,7 @@ func Codes() []CodeInfo {
 		},
 		{
 			Code: CodeSecretRefused, Meaning: "The Secret named by the grant was not used: its name is not valid, it does not exist, the Pod does not own it, the agent may not read it, or the server refuses what is in it.",
-			Remedy: "Make the Secret with `node-mounts secret`, and turn nodeMountGateway.credentials on.",
+			Remedy: "Read the message for the cause; `node-mounts secret` creates a Secret that the Pod owns.",
 		},
 		{
 			Code: CodeMountFailed, Meaning: "The mount was attempted and did not happen, or could not be seen from the container.",

@@ -41,6 +41,8 @@ var (
 	ErrConflict = errors.New("the Pod has changed since it was read")
 	// ErrGone: the Pod, with this uid, no longer exists.
 	ErrGone = errors.New("the Pod no longer exists")
+	// ErrForbidden: the agent may not read Pods in the Pod's namespace.
+	ErrForbidden = errors.New("the agent has no Role in the Pod's namespace")
 )
 
 // API is what the agent needs of Kubernetes.

@@ -89,6 +89,13 @@ func (p *pass) ending(ctx context.Context) (time.Duration, error) {
 // itself has said that it does not exist on this node.
 func (p *pass) vanished(ctx context.Context) (time.Duration, error) {
 	pod, found, err := p.API.Confirm(ctx, p.j.Ref())
+	if errors.Is(err, ErrForbidden) {
+		// The namespace is being deleted or is no longer served, so the API will never confirm
+		// anything. Once the Pod has no processes, its mounts only keep it in Terminating.
+		if alive, err := p.Processes.Has(p.j.UID); err == nil && !alive {
+			return p.release(ctx, false)
+		}
+	}
 	if err != nil {
 		return 0, fmt.Errorf("confirming that the Pod is gone: %w", err)
 	}

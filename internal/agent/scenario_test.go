@@ -209,7 +209,7 @@ func podCommands() []command {
 			w.queue.event(a.uid())
 		}),
 		quiet("api", func(w *world, a args) {
-			w.api.Down(map[string]error{"up": nil, "down": errors.New("the API server does not answer")}[a.word(0)])
+			w.api.Down(map[string]error{"up": nil, "forbidden": agent.ErrForbidden, "down": errors.New("the API server does not answer")}[a.word(0)])
 		}),
 	}
 }

@@ -35,7 +35,7 @@ func newGateway(env func(string) (string, bool)) *cobra.Command {
 whether it can serve, what the node is, and what is mounted for which Pod. It
 names folders and Secrets, so the agent answers it on loopback alone: run this in
 the agent's container.`,
-		Example: `  kubectl -n datalayer-runtimes exec ds/datalayer-node-mounts -c driver -- node-mounts-agent gateway`,
+		Example: `  kubectl -n node-mounts-system exec ds/datalayer-node-mounts -c driver -- node-mounts-agent gateway`,
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := resolveThese(options, lookUp(cmd), env)

@@ -39,7 +39,7 @@ type Option struct {
 type settings struct {
 	node                             string
 	sharedRoot, root, kubelet, mount string
-	namespace                        string
+	namespaces                       []string // empty: all
 	maxPerPod, maxPerNode            int
 	healthPort                       int
 	logLevel                         string
@@ -94,9 +94,9 @@ func nodeOptions() []Option {
 			set:  func(s *settings, v string) error { return absolute(&s.kubelet, v) },
 		},
 		{
-			Flag: "namespace", Env: "DATALAYER_RUNTIMES_NAMESPACE", Default: nodeview.DefaultNamespace, Type: "name", EmptyCounts: true,
-			Help: "namespace whose Pods are served; empty: all namespaces",
-			set:  func(s *settings, v string) error { return optional(label, &s.namespace, v) },
+			Flag: "namespace", Env: "DATALAYER_RUNTIMES_NAMESPACE", Default: nodeview.DefaultNamespace, Type: "list", EmptyCounts: true,
+			Help: "namespaces whose Pods are served, separated by commas; empty: all namespaces",
+			set:  func(s *settings, v string) error { return optional(labels, &s.namespaces, v) },
 		},
 	}
 }
@@ -267,6 +267,20 @@ func label(to *string, v string) error {
 	if err := name(to, v, 63); err != nil || strings.Contains(v, ".") {
 		return errors.New("want a name of at most 63 lower-case letters, digits and dashes")
 	}
+	return nil
+}
+
+// labels parses a comma-separated list. An empty item is an error: dropping it would turn
+// "," into all namespaces.
+func labels(to *[]string, v string) error {
+	items := strings.Split(v, ",")
+	for i, item := range items {
+		if err := label(&items[i], strings.TrimSpace(item)); err != nil {
+			return err
+		}
+	}
+	slices.Sort(items)
+	*to = slices.Compact(items)
 	return nil
 }
 

@@ -48,7 +48,7 @@ func TestTheDefaultsAreThoseOfTheEarlierAgent(t *testing.T) {
 	got := settle(t, map[string]string{"node-id": "node-a"}, nil)
 	want := settings{
 		node: "node-a", sharedRoot: "/mnt/shared-fs", root: "/var/lib/datalayer/node-mount-gateway",
-		kubelet: "/var/lib/kubelet", mount: "/mnt/datalayer", namespace: "datalayer-runtimes",
+		kubelet: "/var/lib/kubelet", mount: "/mnt/datalayer", namespaces: []string{"datalayer-runtimes"},
 		maxPerPod: 32, maxPerNode: 512, healthPort: 9808, logLevel: "info", events: true,
 		prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, sandboxed: []string{"kata"},
@@ -63,7 +63,7 @@ func TestTheDefaultsAreThoseOfTheEarlierAgent(t *testing.T) {
 func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 	env := map[string]string{
 		"NODE_ID": "env-node", "DATALAYER_SHARED_FS_MOUNT_PATH": "/env/shared", "DATALAYER_NODE_MOUNT_GATEWAY_ROOT": "/env/root",
-		"DATALAYER_KUBELET_DIR": "/env/kubelet", "DATALAYER_RUNTIMES_NAMESPACE": "env-ns", "DATALAYER_MAX_MOUNTS_PER_POD": "3",
+		"DATALAYER_KUBELET_DIR": "/env/kubelet", "DATALAYER_RUNTIMES_NAMESPACE": "env-ns, b,env-ns", "DATALAYER_MAX_MOUNTS_PER_POD": "3",
 		"DATALAYER_MAX_MOUNTS_PER_NODE": "4", "DATALAYER_LOCAL_CSI_HEALTH_PORT": "5", "DATALAYER_LOG_LEVEL": "warn", "KUBECONFIG": "/env/config",
 		"DATALAYER_NODE_MOUNT_GATEWAY_EVENTS": "false", "DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS": "true", "DATALAYER_NODE_MOUNT_GATEWAY_NFS": "true",
 		"DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS": "filer", "DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT": "1m",
@@ -83,7 +83,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 	maps.Copy(flags, bucketFlags())
 	maps.Copy(flags, bridgeFlags())
 	fromEnv := settings{
-		node: "env-node", sharedRoot: "/env/shared", root: "/env/root", kubelet: "/env/kubelet", mount: "/mnt/datalayer", namespace: "env-ns",
+		node: "env-node", sharedRoot: "/env/shared", root: "/env/root", kubelet: "/env/kubelet", mount: "/mnt/datalayer", namespaces: []string{"b", "env-ns"},
 		maxPerPod: 3, maxPerNode: 4, healthPort: 5, logLevel: "warn", prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, kubeconfig: "/env/config", sandboxed: []string{"kata"},
 		credentials: true, nfs: true, nfsServers: servers(t, "filer"), nfsTimeout: time.Minute, git: gitOfVariables(),
@@ -91,7 +91,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		endpoint: "unix:///csi/csi.sock",
 	}
 	fromFlags := settings{
-		node: "flag-node", sharedRoot: "/flag/shared", root: "/flag/root", kubelet: "/flag/kubelet", mount: "/mnt/x", namespace: "flag-ns",
+		node: "flag-node", sharedRoot: "/flag/shared", root: "/flag/root", kubelet: "/flag/kubelet", mount: "/mnt/x", namespaces: []string{"flag-ns"},
 		maxPerPod: 6, maxPerNode: 7, healthPort: 0, logLevel: "ERROR", events: true, prefix: "example.org", volume: "gateway",
 		owner: beneath.Owner{}, kubeconfig: "/flag/config", sandboxed: []string{"a", "b"},
 		nfs: true, nfsServers: servers(t, "10.0.0.0/8", "filer.example.org", "fd00::1"), nfsTimeout: 5 * time.Second, git: gitOfFlags(),
@@ -122,7 +122,7 @@ func TestAnEmptyVariableIsUnsetExceptWhereEmptyMeansSomething(t *testing.T) {
 		}
 	}
 	want := settle(t, map[string]string{"node-id": "a"}, nil)
-	want.namespace, want.sharedRoot = "", "" // all of them, and no claim
+	want.namespaces, want.sharedRoot = nil, "" // all of them, and no claim
 	if got := settle(t, nil, env); !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
@@ -138,7 +138,7 @@ func TestNonsenseIsRefusedWithWhatToDo(t *testing.T) {
 		"shared-root":         {"relative", "/", "//", "/a/..", "a/../b", "/\x00"},
 		"root":                {"", ".", "/", "/mnt/shared-fs", "/mnt/shared-fs/x", "/var/lib/kubelet", "/var/lib/kubelet/pods", "/var/lib", "/mnt"},
 		"kubelet-dir":         {"", "/", "/mnt/shared-fs/kubelet", "/var/lib/datalayer/node-mount-gateway/kubelet"},
-		"namespace":           {"A", "a.b", long, "a/b", " "},
+		"namespace":           {"A", "a.b", long, "a/b", " ", ",", "a,", "a,B"},
 		"max-mounts-per-pod":  {"", "0", "-1", "1001", "abc", "1.5", "1e3", "99999999999999999999"},
 		"max-mounts-per-node": {"", "0", "20001"},
 		"health-port":         {"", "-1", "65536", "http"},

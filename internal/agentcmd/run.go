@@ -65,7 +65,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, edit
 	}
 	names := grant.NamesFor(s.prefix)
 	controller, err := kube.New(kube.Config{
-		Client: client, Node: s.node, Namespace: s.namespace, Names: names, Volume: s.volume, Log: log,
+		Client: client, Node: s.node, Namespaces: s.namespaces, Names: names, Volume: s.volume, Log: log,
 	})
 	if err != nil {
 		return err
@@ -116,7 +116,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, edit
 	if err := n.listen(ctx, group, recorder); err != nil {
 		return err
 	}
-	log.Info("starting", "version", version, "node", s.node, "namespace", s.namespace, "kernel", obs.KernelRelease(),
+	log.Info("starting", "version", version, "node", s.node, "namespaces", s.namespaces, "kernel", obs.KernelRelease(),
 		"annotation", names.Mounts, "shared_root", s.sharedRoot, "root", s.root, "kubelet_dir", s.kubelet)
 	group.Go(func() error { return n.serve(ctx, group) })
 	err = group.Wait()
@@ -150,7 +150,7 @@ func policy(s settings) (plan.Policy, error) {
 		pol.Serves[k.Kind] = isOn[k.Switch]
 	}
 	pol.Credentials = s.credentials
-	if home := os.Getenv("POD_NAMESPACE"); home != nodeview.DefaultNamespace {
+	if home := os.Getenv("POD_NAMESPACE"); home != nodeview.DefaultReleaseNamespace {
 		pol.Release = home
 	}
 	var err error

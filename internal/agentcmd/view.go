@@ -2,7 +2,6 @@ package agentcmd
 
 import (
 	"context"
-	"strings"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/nodeview"
@@ -19,7 +18,7 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 	defer n.describing.Unlock()
 	s := n.settings
 	v := nodeview.Node{
-		Node: s.node, Namespaces: strings.FieldsFunc(s.namespace, func(r rune) bool { return r == ',' }), Version: n.version, Ready: true,
+		Node: s.node, Namespaces: s.namespaces, Version: n.version, Ready: true,
 		MountPath: s.mount, VolumeName: s.volume, Root: s.root, KubeletDir: s.kubelet,
 		Serves: served(n.config.Policy), Credentials: n.config.Policy.Credentials,
 	}

@@ -244,7 +244,7 @@ func (w *world) granted(ts *testscript.TestScript, _ bool, args []string) {
 // would. It mounts nothing.
 func (w *world) agent(ts *testscript.TestScript, _ bool, args []string) {
 	c, err := kube.New(kube.Config{
-		Client: w.api, Node: args[0], Namespace: namespaceOf(ts), Names: grant.NamesFor(""), Volume: grant.DefaultVolumeName,
+		Client: w.api, Node: args[0], Namespaces: []string{namespaceOf(ts)}, Names: grant.NamesFor(""), Volume: grant.DefaultVolumeName,
 		Log: slog.New(slog.NewTextHandler(io.Discard, nil)),
 	})
 	ts.Check(err)

@@ -102,7 +102,7 @@ func (n *node) startPod() error {
 func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 	ctx, cancel := context.WithCancel(ctx)
 	controller, err := kube.New(kube.Config{
-		Client: n.client, Node: nodeName, Namespace: namespace, Names: n.names, Volume: grant.DefaultVolumeName, Log: log,
+		Client: n.client, Node: nodeName, Namespaces: []string{namespace}, Names: n.names, Volume: grant.DefaultVolumeName, Log: log,
 	})
 	if err != nil {
 		cancel()

@@ -31,8 +31,8 @@ const fieldManager = "node-mounts-agent"
 
 // Confirm asks the API, past every cache, whether the Pod exists: (pod, true)
 // when it does, (zero, false) when it does not or when another Pod has its name.
-// An error means that it is not known. Where the namespace or the name is not
-// known, it looks through the node's Pods.
+// An error means that it is not known; agent.ErrForbidden is one. Where the namespace
+// or the name is not known, it looks through the node's Pods.
 func (c *Controller) Confirm(ctx context.Context, ref plan.Ref) (plan.Pod, bool, error) {
 	if ref.UID == "" {
 		return plan.Pod{}, false, errors.New("kube: confirm a pod: no uid")
@@ -44,6 +44,9 @@ func (c *Controller) Confirm(ctx context.Context, ref plan.Ref) (plan.Pod, bool,
 		find = c.search
 	}
 	p, err := find(ctx, ref)
+	if apierrors.IsForbidden(err) {
+		err = fmt.Errorf("%w: %w", agent.ErrForbidden, err)
+	}
 	if err != nil {
 		return plan.Pod{}, false, fmt.Errorf("kube: confirm pod %s: %w", ref.UID, err)
 	}
@@ -67,11 +70,24 @@ func (c *Controller) get(ctx context.Context, ref plan.Ref) (*corev1.Pod, error)
 	return p, nil
 }
 
-// search is get for a Pod of which only the UID is known.
+// search is get for a Pod of which only the UID is known. The Pod is absent only if every
+// namespace could be listed.
 func (c *Controller) search(ctx context.Context, ref plan.Ref) (*corev1.Pod, error) {
+	var errs []error
+	for _, namespace := range c.cfg.Namespaces {
+		p, err := c.searchIn(ctx, namespace, ref)
+		if p != nil {
+			return p, nil
+		}
+		errs = append(errs, err)
+	}
+	return nil, errors.Join(errs...)
+}
+
+func (c *Controller) searchIn(ctx context.Context, namespace string, ref plan.Ref) (*corev1.Pod, error) {
 	// One page: a list that continues may expire between two, and a node holds
 	// few hundred Pods.
-	list, err := c.cfg.Client.CoreV1().Pods(c.cfg.Namespace).List(ctx, metav1.ListOptions{FieldSelector: c.onNode()})
+	list, err := c.cfg.Client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{FieldSelector: c.onNode()})
 	if err != nil {
 		return nil, err
 	}

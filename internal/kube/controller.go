@@ -46,8 +46,8 @@ type Config struct {
 	Client Client
 	// Node is the name of this node: only its Pods are watched.
 	Node string
-	// Namespace restricts the watch to one namespace, "" watches all.
-	Namespace string
+	// Namespaces are watched one by one, so that a Role in each is enough. Empty watches all.
+	Namespaces []string
 	// Names are the annotations of grants and answers.
 	Names grant.Names
 	// Volume is the name of the gateway volume in a Pod.
@@ -60,7 +60,7 @@ type Config struct {
 // Run.
 type Controller struct {
 	cfg   Config
-	pods  cache.SharedIndexInformer
+	pods  map[string]cache.SharedIndexInformer // by namespace; "" is all
 	queue workqueue.TypedRateLimitingInterface[string]
 
 	refused refusals
@@ -84,42 +84,57 @@ func New(cfg Config) (*Controller, error) {
 		return nil, errors.New("kube: no logger")
 	}
 	c := &Controller{
-		cfg: cfg,
+		cfg: cfg, pods: map[string]cache.SharedIndexInformer{},
 		queue: workqueue.NewTypedRateLimitingQueue(
 			workqueue.NewTypedItemExponentialFailureRateLimiter[string](backoffFirst, backoffLimit)),
 	}
-	informer, err := c.newInformer()
-	if err != nil {
-		return nil, fmt.Errorf("kube: prepare the watch of pods: %w", err)
+	if len(cfg.Namespaces) == 0 {
+		c.cfg.Namespaces = []string{corev1.NamespaceAll}
 	}
-	c.pods = informer
+	for _, namespace := range c.cfg.Namespaces {
+		informer, err := c.newInformer(namespace)
+		if err != nil {
+			return nil, fmt.Errorf("kube: prepare the watch of pods: %w", err)
+		}
+		c.pods[namespace] = informer
+	}
 	return c, nil
 }
 
 // Run watches the node's Pods and reconciles them until ctx ends; it returns nil
 // then, after the passes in flight (which see ctx end) have returned. A
 // Controller runs once. An API that cannot be reached is no error: Run goes on
-// asking, and reconciles nothing before the first complete list.
+// asking, and reconciles nothing before the first complete list of one namespace. It does
+// not wait for the others: a namespace may have been deleted, and its Role with it.
 func (c *Controller) Run(ctx context.Context, r Reconciler) error {
-	// Handlers only enqueue; what they enqueue waits for the workers, and those
-	// for the sync.
-	handled, err := c.pods.AddEventHandler(c.handler())
-	if err != nil {
-		return fmt.Errorf("kube: watch pods: %w", err)
-	}
-
 	var passes sync.WaitGroup
 	defer passes.Wait()
 	defer c.queue.ShutDown()
-	// Not waited for: while the API is away the reflector sleeps up to 30 s without
-	// looking at its context, and it holds nothing that has to be put away.
-	go c.pods.RunWithContext(withLogger(ctx, c.cfg.Log))
+	synced := make(chan struct{}, len(c.pods))
+	for namespace, informer := range c.pods {
+		// Handlers only enqueue; what they enqueue waits for the workers, and those
+		// for the sync.
+		handled, err := informer.AddEventHandler(c.handler())
+		if err != nil {
+			return fmt.Errorf("kube: watch pods: %w", err)
+		}
+		// Not waited for: while the API is away the reflector sleeps up to 30 s without
+		// looking at its context, and it holds nothing that has to be put away.
+		go informer.RunWithContext(withLogger(ctx, c.cfg.Log))
+		go func() {
+			select {
+			case <-ctx.Done():
+			case <-handled.HasSyncedChecker().Done():
+				c.cfg.Log.Info("watching the node's pods", "node", c.cfg.Node, "namespace", namespace, "pods", len(informer.GetStore().ListKeys()))
+				synced <- struct{}{}
+			}
+		}()
+	}
 	select {
 	case <-ctx.Done():
 		return nil
-	case <-handled.HasSyncedChecker().Done():
+	case <-synced:
 	}
-	c.cfg.Log.Info("watching the node's pods", "node", c.cfg.Node, "namespace", c.cfg.Namespace, "pods", len(c.pods.GetStore().ListKeys()))
 	for range workers {
 		passes.Go(func() {
 			for c.next(ctx, r) {
@@ -176,21 +191,28 @@ func (c *Controller) guarded(ctx context.Context, r Reconciler, uid string) (aft
 // asked before that.
 func (c *Controller) Enqueue(uid string) { c.queue.Add(uid) }
 
-// Synced tells whether the informer has held the node's Pods completely once.
+// Synced reports whether the Pods of at least one namespace have been listed.
 // It stays true when the API goes away: what was read is then old, and
 // Controller.Confirm fails.
-func (c *Controller) Synced() bool { return c.pods.HasSynced() }
+func (c *Controller) Synced() bool {
+	for _, informer := range c.pods {
+		if informer.HasSynced() {
+			return true
+		}
+	}
+	return false
+}
 
 // Pod returns the informer's copy of a Pod. That it is not there does not mean
 // that the Pod is gone: see Confirm.
 func (c *Controller) Pod(uid string) (plan.Pod, bool) {
-	found, err := c.pods.GetIndexer().ByIndex(uidIndex, uid)
-	if err != nil || len(found) == 0 { // the only error is an index that New did not make
-		return plan.Pod{}, false
+	for _, informer := range c.pods {
+		found, _ := informer.GetIndexer().ByIndex(uidIndex, uid) // the only error is an index that New did not make
+		for _, obj := range found {
+			if p, ok := obj.(*corev1.Pod); ok {
+				return podfacts.Read(p, c.cfg.Names, c.cfg.Volume), true
+			}
+		}
 	}
-	p, ok := found[0].(*corev1.Pod)
-	if !ok {
-		return plan.Pod{}, false
-	}
-	return podfacts.Read(p, c.cfg.Names, c.cfg.Volume), true
+	return plan.Pod{}, false
 }

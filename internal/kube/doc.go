@@ -8,8 +8,8 @@
 //   - What the informer lacks is not gone. Its list may come from a lagging API
 //     server, so a release is preceded by Controller.Confirm, which asks the
 //     quorum. A failed request never reads as absence.
-//   - Nothing is reconciled before the first complete list: an agent that starts
-//     while the API is away leaves the node as it found it.
+//   - Nothing is reconciled before the first complete list of a namespace: an agent
+//     that starts while the API is away leaves the node as it found it.
 //   - An answer is bound to the Pod and to the grant it answers: it carries the
 //     UID and the resource version that were reconciled, and the API refuses it
 //     when either has changed.

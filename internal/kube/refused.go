@@ -52,7 +52,7 @@ func (c *Controller) Answerable() error {
 	c.refused.mu.Lock()
 	defer c.refused.mu.Unlock()
 	for namespace, r := range c.refused.in {
-		if found, err := c.pods.GetIndexer().ByIndex(uidIndex, r.uid); err == nil && len(found) == 0 {
+		if _, found := c.Pod(r.uid); !found {
 			delete(c.refused.in, namespace)
 			continue
 		}

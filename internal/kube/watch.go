@@ -20,11 +20,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/kube/podfacts"
 )
 
-// newInformer lists and watches the Pods of the node, as strip leaves them, by
+// newInformer lists and watches the Pods of the node in one namespace, as strip leaves them, by
 // UID. It never resyncs: the agent sweeps what it has, which is more.
-func (c *Controller) newInformer() (cache.SharedIndexInformer, error) {
-	pods := c.cfg.Client.CoreV1().Pods(c.cfg.Namespace)
-	state := &connection{log: c.cfg.Log}
+func (c *Controller) newInformer(namespace string) (cache.SharedIndexInformer, error) {
+	pods := c.cfg.Client.CoreV1().Pods(namespace)
+	state := &connection{log: c.cfg.Log.With("namespace", namespace)}
 	lw := &cache.ListWatch{
 		ListWithContextFunc: func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
 			o.FieldSelector = c.onNode()

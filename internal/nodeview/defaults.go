@@ -5,6 +5,8 @@ package nodeview
 const (
 	// DefaultNamespace is the one whose Pods are served.
 	DefaultNamespace = "datalayer-runtimes"
+	// DefaultReleaseNamespace is the one in which the agents run.
+	DefaultReleaseNamespace = "node-mounts-system"
 	// DefaultRoot is the agent's own folder on the node.
 	DefaultRoot = "/var/lib/datalayer/node-mount-gateway"
 	// DefaultSharedRoot is where the agent has the shared claim.

@@ -85,7 +85,7 @@ func (r *Reader) Current(ctx context.Context, ref Ref, keys ...string) (Data, er
 	case errors.Is(err, ErrNotFound):
 		return Data{}, refuse(err, "the Secret %q does not exist in the Pod's namespace: make it with `node-mounts secret`", ref.Name)
 	case errors.Is(err, ErrForbidden):
-		return Data{}, refuse(err, "the agent may not read Secrets in the Pod's namespace: give its service account secrets: get there (nodeMountGateway.credentials)")
+		return Data{}, refuse(err, "the agent may not read Secrets in the namespace %s: it needs a Role with secrets: get there, which the chart creates for each of nodeMountGateway.namespaces", ref.Namespace)
 	case err != nil:
 		return Data{}, fmt.Errorf("%w %q: %w", ErrUnavailable, ref.Name, err)
 	case !owned(stored.Owners, ref.PodUID):

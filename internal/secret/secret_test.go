@@ -73,7 +73,7 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 		t.Error("a Secret was read for no Pod")
 	}
 	a.err = secret.ErrForbidden
-	refused(t, "forbidden", r, ref("mine"), "may not read")
+	refused(t, "forbidden", r, ref("mine"), "may not read Secrets in the namespace sandboxes: it needs a Role")
 }
 
 func refused(t *testing.T, what string, r *secret.Reader, ref secret.Ref, says string, keys ...string) {
