@@ -73,7 +73,8 @@ func (k *Keeper) dial(ctx context.Context, uid string) (net.Conn, error) {
 	return keeper.DialSocket(filepath.Join(k.Kubelet, "pods", uid, "volumes", "kubernetes.io~empty-dir", KeeperVolume, KeeperSocket))(ctx)
 }
 
-// find asks the API for the newest keeper on the node that is not on its way out.
+// find returns the uid of the node's only live keeper Pod. The keeper receives /dev/fuse and the
+// credentials of every Pod, and its DaemonSet never runs two on a node, so a second one is an error.
 func (k *Keeper) find(ctx context.Context) (uid string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -89,6 +90,13 @@ func (k *Keeper) find(ctx context.Context) (uid string, err error) {
 	if len(items) == 0 {
 		return "", ErrNoKeeperPod
 	}
-	newest := slices.MaxFunc(items, func(a, b corev1.Pod) int { return a.CreationTimestamp.Compare(b.CreationTimestamp.Time) })
-	return string(newest.UID), nil
+	if len(items) > 1 {
+		var names []string
+		for _, p := range items {
+			names = append(names, p.Namespace+"/"+p.Name)
+		}
+		slices.Sort(names)
+		return "", fmt.Errorf("several Pods on this node have the keeper's labels, so none is used: %s: delete those that its DaemonSet did not create", strings.Join(names, ", "))
+	}
+	return string(items[0].UID), nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -39,7 +40,7 @@ func listenAt(t *testing.T, kubelet, uid string) {
 	t.Cleanup(func() { _ = l.Close() })
 }
 
-func TestTheKeeperIsTheNewestPodOfItsNamespaceThatIsNotOnItsWayOut(t *testing.T) {
+func TestTheKeeperIsTheOnlyLivePodOfItsNamespace(t *testing.T) {
 	kubelet, err := os.MkdirTemp("", "kubelet") // a socket's path is short
 	if err != nil {
 		t.Fatal(err)
@@ -50,13 +51,13 @@ func TestTheKeeperIsTheNewestPodOfItsNamespaceThatIsNotOnItsWayOut(t *testing.T)
 	failed.Status.Phase = corev1.PodFailed
 	other := keeperPod("system", "other-labels", 6)
 	other.Labels = nil
-	client := fake.NewClientset(leaving, failed, tenant, other, keeperPod("system", "old", 1), keeperPod("system", "new", 2))
+	client := fake.NewClientset(leaving, failed, tenant, other, keeperPod("system", "new", 2))
 	var asked clienttesting.ListRestrictions
 	client.PrependReactor("list", "pods", func(a clienttesting.Action) (bool, runtime.Object, error) {
 		asked = a.(clienttesting.ListAction).GetListRestrictions()
 		return false, nil, nil
 	})
-	for _, uid := range []string{"leaving", "failed", "tenant", "other-labels", "old", "new"} {
+	for _, uid := range []string{"leaving", "failed", "tenant", "other-labels", "new"} {
 		if err := os.MkdirAll(filepath.Join(kubelet, "pods", uid, "volumes", "kubernetes.io~empty-dir", KeeperVolume), 0o755); err != nil {
 			t.Fatal(err)
 		}
@@ -84,5 +85,14 @@ func TestANodeWithoutAKeeperIsSaidToHaveNone(t *testing.T) {
 	k := &Keeper{Client: fake.NewClientset(keeperPod("runtimes", "tenant", 1)), Namespace: "system", Selector: "app=keeper", Node: "node-a", Kubelet: t.TempDir()}
 	if _, err := k.Dial(context.Background()); !errors.Is(err, ErrNoKeeperPod) {
 		t.Errorf("%v", err)
+	}
+}
+
+func TestANewerPodWithTheKeepersLabelsDoesNotTakeItsPlace(t *testing.T) {
+	client := fake.NewClientset(keeperPod("system", "real", 1), keeperPod("system", "impostor", 2))
+	k := &Keeper{Client: client, Namespace: "system", Selector: "app=keeper", Node: "node-a", Kubelet: t.TempDir()}
+	uid, err := k.find(t.Context())
+	if uid != "" || err == nil || !strings.Contains(err.Error(), "system/keeper-impostor, system/keeper-real") {
+		t.Errorf("find = %q, %v", uid, err)
 	}
 }
