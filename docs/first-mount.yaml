@@ -2,18 +2,27 @@
 apiVersion: v1
 kind: Namespace
 metadata:
-  name: datalayer-runtimes
+  name: node-mounts-system        # the agents and the claim: for admins only
+  labels:
+    pod-security.kubernetes.io/enforce: privileged
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: shared
-  namespace: datalayer-runtimes
+  namespace: node-mounts-system
 spec:
   accessModes: [ReadWriteOnce]    # enough for one node; use ReadWriteMany for more
   resources:
     requests:
       storage: 1Gi
+---
+apiVersion: v1
+kind: Namespace
+metadata:
+  name: datalayer-runtimes        # the Pods that receive folders
+  labels:
+    pod-security.kubernetes.io/enforce: baseline
 ---
 apiVersion: v1
 kind: Pod

@@ -4,6 +4,9 @@
 # What every name begins with. Two releases in one cluster need two names.
 fullnameOverride: ""
 
+# Allow the release's namespace to be one whose Pods are served. Then `pods/exec` there is root on the nodes, and `create pods` reaches the whole claim, the controller's account and the credentials of mounts.
+allowSharedNamespace: false
+
 image:
   # Registry and name of the image.
   repository: ghcr.io/datalayer/node-mounts
@@ -53,11 +56,13 @@ nodeMountGateway:
   root: /var/lib/datalayer/node-mount-gateway
   # Namespace whose Pods are served; empty: all, with a ClusterRole in place of a Role.
   namespace: datalayer-runtimes
+  # Namespaces whose Pods are served, each with its own Roles. If not empty, it replaces `namespace`.
+  namespaces: []
   # Mounts one Pod may have.
   maxMountsPerPod: 32
   # Mounts all Pods of one node may have together.
   maxMountsPerNode: 512
-  # Let the agent read a Secret that a grant names and its Pod owns (a Role with `secrets: get`).
+  # Let the agent read a Secret that a grant names and its Pod owns (a Role with `secrets: get` in each served namespace). Not possible while all namespaces are served.
   credentials: false
   # Serve `local-bridge`: folders of people's own computers, each by a process in the keeper. Needs `credentials` and `relay.host`.
   localBridges: false
@@ -211,11 +216,11 @@ relay:
 
 # The controller of PodMounts: folders in running Pods as objects of Kubernetes.
 controller:
-  # Run it. Then only it, `admission.grants.writers` and `writerGroups` may write grants.
+  # Run it. It may write grants, so every account that may create PodMounts can mount any folder.
   enabled: false
-  # Install the CRD; `false` for a second release in the cluster. An uninstall leaves it, with its objects.
+  # Install the CRD, unless another release owns it. An uninstall leaves it, with its objects.
   crds: true
-  # Labels of Pods that sources may use, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`.
+  # Labels of Pods that sources may use, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this, whatever `admission` is set to, and keeps such a label from changing once it is set.
   labels: {}
   # IAM roles that mounts of buckets may name in place of a Secret: `{taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}`. For servers other than AWS also `endpointURL` and `stsEndpointURL`.
   roles: {}
@@ -249,7 +254,7 @@ apiServer:
 networkPolicy:
   # Restrict the agent's traffic to DNS, the API server, its own port and, with `repositories`, git's; and the keeper's to DNS and buckets. The relay dials nobody.
   enabled: true
-  # Who may reach the agent's port: NetworkPolicy peers. Empty: every namespace but the one whose Pods are served.
+  # Who may reach the agent's port: NetworkPolicy peers. Empty: every namespace but those whose Pods are served.
   ingressFrom: []
   # Addresses of the nodes, where the network does not let kubelet's probes through by itself.
   nodeCidrs: []
@@ -264,18 +269,20 @@ monitoring:
   # Where the alerts' runbooks are.
   runbookBaseUrl: https://github.com/datalayer/node-mounts/blob/main/docs/runbooks
 
-# ValidatingAdmissionPolicies, where the API server has them (Kubernetes 1.30).
+# ValidatingAdmissionPolicies. They need Kubernetes 1.30.
 admission:
-  # Who may write grants and answers.
+  # Who may write grants and their status.
   grants:
-    # Install the policy.
+    # Install the policy. Without it, every account that can create or patch a Pod, also through a Job, can mount any folder.
     enabled: true
     # What happens to a request that breaks it: `Deny`, or `Warn` and `Audit`.
     actions: [Deny]
-    # User names that may write grants, such as `system:serviceaccount:NAMESPACE:NAME`. Empty: everybody whom RBAC lets patch Pods, but for agents, nodes and `runtimeServiceAccounts`.
+    # User names that may write grants, such as `system:serviceaccount:NAMESPACE:NAME`. The controller may too, and so may users (not service accounts) with the rights of `cluster-admin`.
     writers: []
     # Groups that may write grants beside `writers`.
     writerGroups: ["system:masters", "kubeadm:cluster-admins"]
+    # One more user name that may write grants. `node-mounts install` sets it to the user who installs first.
+    installedBy: ""
     # Service accounts of the Pods that are granted to. They never write grants.
     runtimeServiceAccounts: [datalayer-runtimes-sa]
   # Whether the accounts of `grants.runtimeServiceAccounts` may touch the agents' own Pods.
@@ -296,12 +303,12 @@ admission:
     enabled: true
     # What happens to a Pod that breaks it: `Deny`, or `Warn` and `Audit`.
     actions: [Deny]
-    # Containers that may hold a service account's token: they run no user code.
+    # Containers that run no user code. They may hold the token of a service account that may write grants or change Pods.
     tokenContainers: [companion]
     # Init containers that may be privileged.
     privilegedInitContainers: [block-cloud-metadata]
-    # Refuse containers without a seccomp profile.
-    requireSeccomp: true
+    # Refuse containers without a seccomp profile, instead of warning. Without one, a tenant can hide a mount from revocation.
+    requireSeccomp: false
 
 # The agents' priority: without one, a full node evicts what every sandbox on it needs.
 priorityClassName: system-node-critical

@@ -76,6 +76,9 @@ func requests() []request {
 		{"the operator writes an answer", writer, answer, mayNotAnswer},
 		{"an administrator grants", admin, grant, ""},
 		{"an administrator of kubeadm grants", user{"kubernetes-admin", []string{"kubeadm:cluster-admins"}, ""}, grant, ""},
+		{"a cluster admin by RBAC alone grants", user{"alice", []string{"cloud-admins"}, ""}, grant, ""},
+		{"a service account with every right grants", user{"system:serviceaccount:argo:workflows", []string{"cloud-admins"}, ""}, grant, mayNotGrant},
+		{"the user who installed grants", user{installer, nil, ""}, grant, ""},
 		{"an administrator writes an answer", admin, answer, mayNotAnswer},
 		{"a companion grants", tenant, grant, mayNotGrant},
 		{"a companion grants through the status", tenant, grant.through("status"), mayNotGrant},
@@ -113,7 +116,7 @@ func requests() []request {
 
 // One API server for all: it takes ten seconds to start.
 func TestThePoliciesOnARealAPIServer(t *testing.T) {
-	j := newJudge(t, "admission: {grants: {writers: ["+operatorUser+"]}}")
+	j := newJudge(t, "admission: {grants: {writers: ["+operatorUser+", system:serviceaccount:"+runtimes+":writer], installedBy: "+installer+"}}")
 	t.Run("a Pod with the label can receive folders safely", func(t *testing.T) { podsWithTheLabel(t, j) })
 	t.Run("what the operator makes passes, and what passes it hands out", func(t *testing.T) { operatorsTemplates(t, j) })
 	t.Run("only writers grant, and only the node's agent answers", func(t *testing.T) { patches(t, j) })
@@ -123,6 +126,7 @@ func TestThePoliciesOnARealAPIServer(t *testing.T) {
 	t.Run("a claim of agent-sandbox grants nothing", func(t *testing.T) { claimsGrantNothing(t, j) })
 	t.Run("nobody gets another's folder by a claim, a Pod or a label", func(t *testing.T) { nobodysFolder(t, j) })
 	t.Run("with no list of writers", func(t *testing.T) { withoutAList(t, j) })
+	t.Run("with stricter and laxer values", func(t *testing.T) { podsWithOtherValues(t, j) })
 	t.Run("the API server takes every object", func(t *testing.T) { everyObject(t, j) })
 	t.Run("the test's account reads what verify reads", func(t *testing.T) { testsAccount(t, j) })
 }
@@ -218,29 +222,30 @@ func grantsByTheSideDoors(t *testing.T, j *judge) {
 	}
 }
 
-// Without a list whoever may patch Pods grants, but for those who must never.
+// Without a list of writers and without the controller, only cluster admins grant.
 func withoutAList(t *testing.T, j *judge) {
 	j.apply(t, must(t, least))
-	grant := annotations(names.Mounts, "[]")
-	// The policy with a list refused this one.
-	stranger := j.as(t, user{"mallory", nil, ""})
-	j.until(t, "the list is gone", func(ctx context.Context) error {
+	operator := serviceAccount("ops", "operator", "")
+	j.await(t, "the policy without a list", func(ctx context.Context) error {
 		p := pod("sentinel")
 		p.Annotations = map[string]string{names.Mounts: "[]"}
-		return j.create(ctx, stranger, runtimes, p, true)
+		return j.create(ctx, j.as(t, operator), runtimes, p, true)
 	})
 	for name, test := range map[string]struct {
 		who  user
 		says string
 	}{
-		"anybody else grants":  {user{"mallory", nil, ""}, ""},
-		"an operator grants":   {serviceAccount("anywhere", "any-operator", ""), ""},
-		"a companion does not": {serviceAccount(runtimes, "datalayer-runtimes-sa", ""), mayNotGrant},
-		"a kubelet does not":   {user{"system:node:" + nodeOne, []string{"system:nodes"}, ""}, mayNotGrant},
-		"an agent does not":    {agentOn(nodeOne), onlyReady},
+		"an administrator":     {user{}, ""},
+		"another user":         {user{"mallory", nil, ""}, mayNotGrant},
+		"an unnamed operator":  {operator, mayNotGrant},
+		"the Job controller":   {serviceAccount("kube-system", "job-controller", ""), mayNotGrant},
+		"a removed controller": {serviceAccount(namespace, fullname+"-controller", ""), mayNotGrant},
+		"a companion":          {serviceAccount(runtimes, "datalayer-runtimes-sa", ""), mayNotGrant},
+		"a kubelet":            {user{"system:node:" + nodeOne, []string{"system:nodes"}, ""}, mayNotGrant},
+		"an agent":             {agentOn(nodeOne), onlyReady},
 	} {
 		t.Run(name, func(t *testing.T) {
-			verdict(t, j.patch(t.Context(), j.as(t, test.who), j.put(t, runtimes, gatewayPod(), ""), grant), test.says)
+			verdict(t, j.patch(t.Context(), j.as(t, test.who), j.put(t, runtimes, gatewayPod(), ""), annotations(names.Mounts, "[]")), test.says)
 		})
 	}
 }

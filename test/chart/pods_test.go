@@ -1,6 +1,7 @@
 package chart
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -13,6 +14,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
@@ -20,8 +22,8 @@ import (
 	"github.com/datalayer/node-mounts/operator"
 )
 
-// shape is a change of the pooled Pod and what the policy says of it, "" where it
-// lets it pass.
+// shape is a change of the pooled Pod and the text of the policies' refusal or warning, "" if
+// there is neither.
 type shape struct {
 	what   string
 	change func(*corev1.Pod)
@@ -32,10 +34,33 @@ const (
 	notMemory  = "emptyDir with medium: Memory"
 	unreached  = "in a way that no grant reaches"
 	privileged = "is privileged or adds a capability"
-	hasToken   = "mounts a service account's token"
-	projects   = "annotations are projected into a container"
-	noSeccomp  = "no seccomp profile"
+	hasToken   = "mounts the token of a service account"
+	onTheHost  = "container runtime mounts a hostPath"
+
+	unlimited = "is memory and holds mount points alone"
+	projects  = "annotations are projected into a container"
+	noSeccomp = "hide a mount from revocation"
 )
+
+func (s shape) isWarning() bool {
+	return s.says == unlimited || s.says == projects || s.says == noSeccomp
+}
+
+func hostPath(path string) func(*corev1.Pod) {
+	return func(p *corev1.Pod) {
+		addVolume(p, "host", corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: path}}, "/host")
+	}
+}
+
+// tokenOf mounts a token of a service account into the container of user code.
+func tokenOf(account, audience string) func(*corev1.Pod) {
+	return func(p *corev1.Pod) {
+		p.Spec.ServiceAccountName = account
+		addVolume(p, "own-token", corev1.VolumeSource{Projected: &corev1.ProjectedVolumeSource{Sources: []corev1.VolumeProjection{{
+			ServiceAccountToken: &corev1.ServiceAccountTokenProjection{Path: "token", Audience: audience},
+		}}}}, "/var/run/secrets/token")
+	}
+}
 
 func volumeOf(p *corev1.Pod) *corev1.Volume     { return &p.Spec.Volumes[0] }
 func runtimeOf(p *corev1.Pod) *corev1.Container { return &p.Spec.Containers[0] }
@@ -60,16 +85,19 @@ func projected(path string) corev1.VolumeSource {
 	}}}}
 }
 
+func adds(capabilities ...corev1.Capability) *corev1.SecurityContext {
+	return &corev1.SecurityContext{Capabilities: &corev1.Capabilities{Add: capabilities}}
+}
+
 func capability(c corev1.Capability) func(*corev1.Pod) {
-	return func(p *corev1.Pod) {
-		runtimeOf(p).SecurityContext = &corev1.SecurityContext{Capabilities: &corev1.Capabilities{Add: []corev1.Capability{c}}}
-	}
+	return func(p *corev1.Pod) { runtimeOf(p).SecurityContext = adds(c) }
 }
 
 func shapes() []shape {
 	grantKey := "metadata.annotations['" + names.Mounts + "']"
 	return []shape{
-		{"the pooled Pod of the reference", func(*corev1.Pod) {}, ""},
+		{"the pooled Pod of the reference, which has no seccomp profile", func(p *corev1.Pod) { p.Spec.SecurityContext = nil }, noSeccomp},
+		{"that Pod with a profile", func(*corev1.Pod) {}, ""},
 		{"no label, and nothing fits", func(p *corev1.Pod) { p.Labels, p.Spec.HostPID = nil, true }, ""},
 
 		{"no gateway volume", func(p *corev1.Pod) { p.Spec.Volumes, runtimeOf(p).VolumeMounts = p.Spec.Volumes[1:], nil }, notMemory},
@@ -77,9 +105,9 @@ func shapes() []shape {
 		{"a volume that is a claim", func(p *corev1.Pod) {
 			volumeOf(p).VolumeSource = corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: "c"}}
 		}, notMemory},
-		{"a volume without a limit", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = nil }, "is memory and holds mount points alone"},
-		{"a limit of nothing, which is none", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = ptr.To(resource.MustParse("0")) }, "is memory and holds mount points alone"},
-		{"a volume of a gigabyte", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = ptr.To(resource.MustParse("1Gi")) }, "is memory and holds mount points alone"},
+		{"a volume without a limit", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = nil }, unlimited},
+		{"a limit of nothing, which is none", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = ptr.To(resource.MustParse("0")) }, unlimited},
+		{"a volume of a gigabyte", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = ptr.To(resource.MustParse("1Gi")) }, unlimited},
 		{"the limit in bytes", func(p *corev1.Pod) { volumeOf(p).EmptyDir.SizeLimit = ptr.To(resource.MustParse("1048576")) }, ""},
 		{"nobody mounts it", func(p *corev1.Pod) { runtimeOf(p).VolumeMounts = nil }, "no container mounts the volume"},
 
@@ -127,9 +155,9 @@ func shapes() []shape {
 			runtimeOf(p).SecurityContext = &corev1.SecurityContext{SELinuxOptions: &corev1.SELinuxOptions{Level: "s0"}}
 		}, "seLinuxOptions"},
 
-		{"the node's processes", func(p *corev1.Pod) { p.Spec.HostPID = true }, "hostPID, hostIPC and hostNetwork"},
-		{"the node's network", func(p *corev1.Pod) { p.Spec.HostNetwork = true }, "hostPID, hostIPC and hostNetwork"},
-		{"the node's IPC", func(p *corev1.Pod) { p.Spec.HostIPC = true }, "hostPID, hostIPC and hostNetwork"},
+		{"the node's processes", func(p *corev1.Pod) { p.Spec.HostPID = true }, "hostPID and hostNetwork"},
+		{"the node's network", func(p *corev1.Pod) { p.Spec.HostNetwork = true }, "hostPID and hostNetwork"},
+		{"the node's IPC", func(p *corev1.Pod) { p.Spec.HostIPC = true }, ""},
 		{"a privileged container", func(p *corev1.Pod) { runtimeOf(p).SecurityContext = &corev1.SecurityContext{Privileged: ptr.To(true)} }, "container runtime " + privileged},
 		{"another privileged init container", func(p *corev1.Pod) { p.Spec.InitContainers[0].Name = "prepare" }, "container prepare " + privileged},
 		{"the privileged init container as a sidecar", func(p *corev1.Pod) {
@@ -141,27 +169,34 @@ func shapes() []shape {
 			p.Spec.Containers[1].SecurityContext, p.Spec.InitContainers = p.Spec.InitContainers[0].SecurityContext, nil
 		}, privileged},
 		{"SYS_ADMIN", capability("SYS_ADMIN"), privileged},
-		{"cap_sys_ptrace", capability("cap_sys_ptrace"), privileged},
+		{"cap_sys_module", capability("cap_sys_module"), privileged},
+		{"SYS_PTRACE", capability("SYS_PTRACE"), ""},
 		{"DAC_READ_SEARCH", capability("DAC_READ_SEARCH"), privileged},
 		{"every capability", capability("ALL"), privileged},
-		{"NET_ADMIN", capability("NET_ADMIN"), privileged},
-		{"an init container before the privileged one", func(p *corev1.Pod) {
+		{"NET_ADMIN", capability("NET_ADMIN"), ""},
+		{"an init container before the privileged one, as Zero to JupyterHub orders them", func(p *corev1.Pod) {
 			p.Spec.InitContainers = append([]corev1.Container{{Name: "prepare", Image: "x"}}, p.Spec.InitContainers...)
-		}, "init container prepare runs before block-cloud-metadata"},
+		}, ""},
 		{"an init container behind it", func(p *corev1.Pod) {
 			p.Spec.InitContainers = append(p.Spec.InitContainers, corev1.Container{Name: "prepare", Image: "x"})
 		}, ""},
 		{"NET_BIND_SERVICE", capability("NET_BIND_SERVICE"), ""},
-		{"a folder of the node", func(p *corev1.Pod) {
-			addVolume(p, "host", corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: "/"}}, "/host")
-		}, "container runtime mounts a folder of the node"},
-
+		{"the node's root", hostPath("/"), onTheHost},
+		{"a parent of kubelet's directory", hostPath("/var/lib/"), onTheHost},
+		{"kubelet's directory", hostPath("/var/lib/kubelet"), onTheHost},
+		{"the agent's trees", hostPath("/var/lib/datalayer/node-mount-gateway/pods"), onTheHost},
+		{"the node's /proc", hostPath("/proc"), onTheHost},
+		{"another directory of the node", hostPath("/var/lib/kubelet-models"), ""},
 		{"a folder of the node for the companion", func(p *corev1.Pod) {
-			p.Spec.Volumes = append(p.Spec.Volumes, corev1.Volume{Name: "host", VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: "/x"}}})
+			p.Spec.Volumes = append(p.Spec.Volumes, corev1.Volume{Name: "host", VolumeSource: corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: "/"}}})
 			p.Spec.Containers[1].VolumeMounts = append(p.Spec.Containers[1].VolumeMounts, corev1.VolumeMount{Name: "host", MountPath: "/x"})
 		}, ""},
 
-		{"a token in every container", func(p *corev1.Pod) { p.Spec.AutomountServiceAccountToken = ptr.To(true) }, "automountServiceAccountToken: true"},
+		{"a token for another audience, as IRSA projects it", tokenOf("datalayer-runtimes-sa", "sts.amazonaws.com"), ""},
+		{"a token for the API server by its name", tokenOf("datalayer-runtimes-sa", "https://kubernetes.default.svc"), hasToken},
+		{"a token of an account without rights", tokenOf("dask", ""), ""},
+		{"a token of an account that may create PodMounts", tokenOf("mounter", ""), hasToken},
+		{"a token of a writer", tokenOf("writer", ""), hasToken},
 		{"a token as the account's default would put it", func(p *corev1.Pod) {
 			runtimeOf(p).VolumeMounts = append(runtimeOf(p).VolumeMounts, corev1.VolumeMount{Name: "token", MountPath: "/var/run/secrets/kubernetes.io/serviceaccount"})
 		}, "container runtime " + hasToken},
@@ -189,7 +224,6 @@ func shapes() []shape {
 			runtimeOf(p).Env = []corev1.EnvVar{{Name: "A", ValueFrom: &corev1.EnvVarSource{FieldRef: field("metadata.name")}}, {Name: "B", Value: "c"}}
 		}, ""},
 
-		{"no seccomp profile", func(p *corev1.Pod) { p.Spec.SecurityContext = nil }, noSeccomp},
 		{"seccomp profiles of the containers", func(p *corev1.Pod) {
 			for i := range p.Spec.Containers {
 				p.Spec.Containers[i].SecurityContext = &corev1.SecurityContext{SeccompProfile: p.Spec.SecurityContext.SeccompProfile}
@@ -227,7 +261,17 @@ func podsWithTheLabel(t *testing.T, j *judge) {
 		t.Run(s.what, func(t *testing.T) {
 			p := gatewayPod()
 			s.change(p)
-			verdict(t, j.create(t.Context(), j.admin, runtimes, p, true), s.says)
+			warning, err := j.admit(t.Context(), p)
+			if s.isWarning() {
+				if err != nil || !strings.Contains(warning, s.says) {
+					t.Errorf("got %v and the warning %q; want it admitted with the warning %q", err, warning, s.says)
+				}
+				return
+			}
+			verdict(t, err, s.says)
+			if s.says == "" && warning != "" {
+				t.Errorf("it is admitted with the warning %q", warning)
+			}
 		})
 	}
 	t.Run("the Pods of the documentation", func(t *testing.T) {
@@ -266,6 +310,22 @@ func podsWithTheLabel(t *testing.T, j *judge) {
 	debugging(t, j)
 }
 
+func podsWithOtherValues(t *testing.T, j *judge) {
+	admits := func(change func(*corev1.Pod)) func(context.Context) error {
+		p := gatewayPod()
+		change(p)
+		return func(ctx context.Context) error { return j.create(ctx, j.admin, runtimes, p, true) }
+	}
+	// apply waits for a denying grants policy, so only the Pods' policy is replaced.
+	strict := named[*admissionv1.ValidatingAdmissionPolicy](t, must(t, least, "admission: {pods: {requireSeccomp: true}, grants: {enabled: false}}").objects, fullname+"-pods")
+	j.apply(t, rendered{objects: []runtime.Object{strict}})
+	unconfined := admits(func(p *corev1.Pod) { p.Spec.SecurityContext = nil })
+	j.await(t, "requireSeccomp", unconfined)
+	verdict(t, unconfined(t.Context()), noSeccomp)
+	// Without the grants policy, any token may be one that grants.
+	verdict(t, admits(tokenOf("dask", ""))(t.Context()), hasToken)
+}
+
 // What the operator's own check accepts, the policy accepts, and what it makes.
 func operatorsTemplates(t *testing.T, j *judge) {
 	for name, r := range map[string]operator.Runtime{
@@ -285,7 +345,7 @@ func operatorsTemplates(t *testing.T, j *judge) {
 		for _, s := range shapes() {
 			p := gatewayPod()
 			s.change(p)
-			if s.says != "" && operator.CheckPod(operator.Rules{}, p) == nil {
+			if s.says != "" && !s.isWarning() && operator.CheckPod(operator.Rules{}, p) == nil {
 				t.Errorf("%s: the policy refuses it, and the operator would hand it out", s.what)
 			}
 		}
@@ -302,6 +362,7 @@ func TestEveryRuleOfThePoliciesRefusesSomething(t *testing.T) {
 	for _, s := range shapes() {
 		said["pods"] = append(said["pods"], s.says)
 	}
+	said["pod-warnings"] = said["pods"]
 	r := must(t, least)
 	for suffix, texts := range said {
 		policy := named[*admissionv1.ValidatingAdmissionPolicy](t, r.objects, fullname+"-"+suffix)
@@ -348,6 +409,8 @@ func debugging(t *testing.T, j *judge) {
 		says      string
 	}{
 		"a debugging container":                {corev1.EphemeralContainerCommon{}, ""},
+		"kubectl debug's general profile":      {corev1.EphemeralContainerCommon{SecurityContext: adds("SYS_PTRACE")}, ""},
+		"kubectl debug's netadmin profile":     {corev1.EphemeralContainerCommon{SecurityContext: adds("NET_ADMIN", "NET_RAW")}, ""},
 		"one that sees the folders":            {corev1.EphemeralContainerCommon{VolumeMounts: []corev1.VolumeMount{gatewayMount}}, ""},
 		"one that would keep the folders":      {corev1.EphemeralContainerCommon{VolumeMounts: []corev1.VolumeMount{closed}}, unreached},
 		"one that is privileged":               {corev1.EphemeralContainerCommon{SecurityContext: &corev1.SecurityContext{Privileged: ptr.To(true)}}, privileged},

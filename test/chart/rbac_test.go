@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/runtime"
 )
@@ -31,11 +32,12 @@ func rights(t testing.TB, objects []runtime.Object) []string {
 		}
 	}
 	for _, b := range all[*rbacv1.RoleBinding](objects) {
-		role := named[*rbacv1.Role](t, objects, b.RoleRef.Name)
-		if b.Namespace != role.Namespace || b.RoleRef.Kind != "Role" {
-			t.Errorf("the binding %s/%s is of %s %s/%s", b.Namespace, b.Name, b.RoleRef.Kind, role.Namespace, role.Name)
+		roles := all[*rbacv1.Role](objects)
+		i := slices.IndexFunc(roles, func(r *rbacv1.Role) bool { return r.Namespace == b.Namespace && r.Name == b.RoleRef.Name })
+		if i < 0 || b.RoleRef.Kind != "Role" {
+			t.Fatalf("the binding %s/%s is of %s %s, which is not in its namespace", b.Namespace, b.Name, b.RoleRef.Kind, b.RoleRef.Name)
 		}
-		give(b.Subjects, b.Namespace, role.Rules)
+		give(b.Subjects, b.Namespace, roles[i].Rules)
 	}
 	for _, b := range all[*rbacv1.ClusterRoleBinding](objects) {
 		give(b.Subjects, "all namespaces", named[*rbacv1.ClusterRole](t, objects, b.RoleRef.Name).Rules)
@@ -57,8 +59,9 @@ func TestTheAgentMayDoThisAndNothingElse(t *testing.T) {
 			agent + ": create,patch events in datalayer-runtimes", agent + ": get secrets in datalayer-runtimes",
 			agent + ": get,list,watch,patch pods in datalayer-runtimes",
 		}},
-		"with credentials, in all": {`nodeMountGateway: {namespace: "", events: false, credentials: true}`, []string{
-			agent + ": get secrets in datalayer-runtimes", agent + ": get,list,watch,patch pods in all namespaces",
+		"with credentials, in a list": {"nodeMountGateway: {namespaces: [red, blue], events: false, credentials: true}", []string{
+			agent + ": get secrets in blue", agent + ": get secrets in red",
+			agent + ": get,list,watch,patch pods in blue", agent + ": get,list,watch,patch pods in red",
 		}},
 		"with buckets": {"nodeMountGateway: {events: false, buckets: true, credentials: true}", []string{
 			agent + ": get secrets in datalayer-runtimes", agent + ": get,list,watch,patch pods in datalayer-runtimes", agent + ": list pods in " + namespace,
@@ -71,6 +74,28 @@ func TestTheAgentMayDoThisAndNothingElse(t *testing.T) {
 				t.Errorf("it may\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(test.want, "\n"))
 			}
 		})
+	}
+}
+
+func TestTheControllerWritesSecretsInEachServedNamespace(t *testing.T) {
+	r := must(t, least, "{nodeMountGateway: {namespaces: [red, blue], credentials: true, localBridges: true}, relay: {host: relay.example.org}, controller: {enabled: true}}")
+	got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool {
+		return !strings.Contains(right, "-controller: ") || !strings.Contains(right, " secrets ")
+	})
+	const may = namespace + "/" + fullname + "-controller: get,list,create,update,delete secrets in "
+	if want := []string{may + "blue", may + "red"}; !slices.Equal(got, want) {
+		t.Errorf("it may %q, want %q", got, want)
+	}
+}
+
+func TestTheHookBeforeARemovalChecksEachServedNamespace(t *testing.T) {
+	hooks := hooksFor(t, must(t, least, "nodeMountGateway: {namespaces: [red, blue]}"), "pre-delete")
+	var checked []string
+	for _, c := range all[*corev1.Pod](hooks)[0].Spec.Containers {
+		checked = append(checked, strings.Join(c.Command[len(c.Command)-2:], " "))
+	}
+	if want := []string{"-n blue", "-n red"}; !slices.Equal(checked, want) || len(rights(t, hooks)) != 2 {
+		t.Errorf("it checks %q with the rights %q, want %q", checked, rights(t, hooks), want)
 	}
 }
 

@@ -71,7 +71,8 @@ func TestTheRelaysSecretSurvivesUpgrades(t *testing.T) {
 		t.Helper()
 		var values map[string]any
 		ok(t, yaml.Unmarshal([]byte("{relay: {deploy: true}, "+least+"}"), &values))
-		full, err := util.ToRenderValues(the(t), values, common.ReleaseOptions{Name: "nm", Namespace: namespace}, common.DefaultCapabilities)
+		served := &common.Capabilities{KubeVersion: common.KubeVersion{Version: "v1.37.0"}}
+		full, err := util.ToRenderValues(the(t), values, common.ReleaseOptions{Name: "nm", Namespace: namespace}, served)
 		ok(t, err)
 		files, err := engine.RenderWithClientProvider(the(t), full, objects(there))
 		ok(t, err)

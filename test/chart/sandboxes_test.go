@@ -4,10 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"testing"
 
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/kubernetes"
 )
 
@@ -132,10 +135,13 @@ func nobodysFolder(t *testing.T, j *judge) {
 	const (
 		person, claim = "example.org/person", "agents.x-k8s.io/claim-uid"
 		mayNotSet     = "may not set the label"
+		immutable     = "can be neither changed nor removed"
+		tooEarly      = "only on a Pod that has the gateway's label already"
 		sandboxes     = "system:serviceaccount:agent-sandbox-system:agent-sandbox-controller"
 	)
-	j.apply(t, must(t, least, fmt.Sprintf("controller: {enabled: true, labels: {%s: [%q], %s: [%q]}}", person, operatorUser, claim, sandboxes)))
-	mallory := user{"mallory", nil, ""}
+	j.apply(t, must(t, least, fmt.Sprintf("controller: {enabled: true, labels: {%s: [%q], %s: [%q]}}", person, operatorUser, claim, sandboxes),
+		"admission: {grants: {writers: ["+operatorUser+"]}}"))
+	mallory, operator := user{"mallory", nil, ""}, serviceAccount("ops", "operator", "")
 	number := 0
 	creates := func(change func(*corev1.Pod)) func(context.Context, kubernetes.Interface) error {
 		return func(ctx context.Context, who kubernetes.Interface) error {
@@ -154,6 +160,19 @@ func nobodysFolder(t *testing.T, j *judge) {
 		made := j.put(t, runtimes, of, "")
 		return func(ctx context.Context, who kubernetes.Interface) error { return j.patch(ctx, who, made, p) }
 	}
+	// patchesAdas patches a Pod that the operator has labelled as Ada's.
+	patchesAdas := func(hasGatewayLabel bool, p patch) func(context.Context, kubernetes.Interface) error {
+		return func(ctx context.Context, who kubernetes.Interface) error {
+			of := gatewayPod()
+			of.Name, of.GenerateName, of.Labels[person] = "", "ada-", "ada"
+			if !hasGatewayLabel {
+				delete(of.Labels, names.Label)
+			}
+			made, err := j.as(t, operator).CoreV1().Pods(runtimes).Create(ctx, of, metav1.CreateOptions{})
+			ok(t, err)
+			return j.patch(ctx, who, made, p)
+		}
+	}
 	claims := func(field, key string) func(context.Context, kubernetes.Interface) error {
 		return func(ctx context.Context, who kubernetes.Interface) error {
 			number++
@@ -161,6 +180,15 @@ func nobodysFolder(t *testing.T, j *judge) {
 				"apiVersion": "extensions.agents.x-k8s.io/v1beta1", "kind": "SandboxClaim", "metadata": map[string]any{"name": fmt.Sprint("whose-", number)},
 				"spec": map[string]any{"additionalPodMetadata": map[string]any{field: map[string]any{key: "ada"}}},
 			})
+		}
+	}
+	relabelsClaim := func(value any) func(context.Context, kubernetes.Interface) error {
+		return func(ctx context.Context, who kubernetes.Interface) error {
+			ok(t, claims("labels", person)(ctx, j.as(t, operator)))
+			body, err := json.Marshal(map[string]any{"spec": map[string]any{"additionalPodMetadata": map[string]any{"labels": map[string]any{person: value}}}})
+			ok(t, err)
+			return who.CoreV1().RESTClient().Patch(types.MergePatchType).
+				AbsPath("/apis/extensions.agents.x-k8s.io/v1beta1/namespaces", runtimes, "sandboxclaims", fmt.Sprint("whose-", number)).Body(body).Do(ctx).Error()
 		}
 	}
 	binds := func(ctx context.Context, who kubernetes.Interface) error {
@@ -180,25 +208,59 @@ func nobodysFolder(t *testing.T, j *judge) {
 		says string
 	}{
 		{"a claim with a grant", mallory, claims("annotations", names.Mounts), copied},
-		{"a claim with a person's label", mallory, claims("labels", person), "says whose folders it gets"},
-		{"a claim with another claim's label", mallory, claims("labels", claim), "says whose folders it gets"},
+		{"a claim with a person's label", mallory, claims("labels", person), "decides whose folders it gets"},
+		{"a claim with another claim's label", mallory, claims("labels", claim), "decides whose folders it gets"},
 		{"a claim with a label of its own", mallory, claims("labels", "example.org/team"), ""},
-		{"a claim with a person's label, by who may set it", serviceAccount("ops", "operator", ""), claims("labels", person), ""},
+		{"a claim with a person's label, by who may set it", operator, claims("labels", person), ""},
 		{"a Pod with a grant", mallory, granted, mayNotGrant},
 		{"a Deployment's Pod with a grant", serviceAccount("kube-system", "replicaset-controller", ""), granted, mayNotGrant},
 		{"the controller's Pod with a grant", serviceAccount(namespace, fullname+"-controller", ""), granted, ""},
 		{"a Pod with a person's label", mallory, born(person), mayNotSet},
 		{"a Pod with a claim's label", mallory, born(claim), mayNotSet},
 		{"a Pod with a label of its own", mallory, born("example.org/team"), ""},
-		{"a Pod with a person's label, by who may set it", serviceAccount("ops", "operator", ""), born(person), ""},
+		{"a Pod with a person's label, by who may set it", operator, born(person), ""},
 		{"who labels a Pod with a person's", mallory, patches(labels(person, "ada")), mayNotSet},
 		{"who does so through the status", mallory, patches(labels(person, "ada").through("status")), mayNotSet},
 		{"who does so as a companion", serviceAccount(runtimes, "datalayer-runtimes-sa", nodeOne), patches(labels(person, "ada")), mayNotSet},
 		{"who does so by a Binding", mallory, binds, mayNotSet},
+		{"who may set it does so by a Binding", operator, binds, tooEarly},
+		{"who may set it labels a running Pod", operator, patches(labels(person, "ada")), ""},
+		{"who may set it changes it", operator, patchesAdas(true, labels(person, "bob")), immutable},
+		{"who may set it empties it", operator, patchesAdas(true, labels(person, "")), immutable},
+		{"who may set it removes it", operator, patchesAdas(true, labels(person, nil)), immutable},
+		{"who may set it removes it with the gateway's label", operator, patchesAdas(true, labels(person, nil, names.Label, nil)), immutable},
+		{"an administrator changes it", user{}, patchesAdas(true, labels(person, "bob")), immutable},
+		{"who may set it changes it on a claim", operator, relabelsClaim("bob"), immutable},
+		{"a tenant removes it from a claim", mallory, relabelsClaim(nil), immutable},
+		{"a tenant changes another label of that Pod", mallory, patchesAdas(true, labels("a", "b")), ""},
+		{"a second hub's Pod, without the gateway's label", serviceAccount("hub-2", "hub", ""), creates(func(p *corev1.Pod) { p.Labels = map[string]string{person: "ada"} }), ""},
+		{"such a Pod gets the gateway's label later", operator, patchesAdas(false, labels(names.Label, "true")), tooEarly},
 		{"who labels a Pod with a claim's", mallory, patches(labels(claim, "1")), mayNotSet},
 		{"who labels a Pod with another", mallory, patches(labels("example.org/kept", nil)), ""},
 		{"who grants to a Pod", mallory, patches(annotations(names.Mounts, "[]")), mayNotGrant},
 	} {
 		t.Run(c.what, func(t *testing.T) { verdict(t, c.does(t.Context(), j.as(t, c.who)), c.says) })
+	}
+}
+
+// The guard of the user labels is the same whatever else is turned off.
+func TestNoValueWeakensTheGuardOfUserLabels(t *testing.T) {
+	const guarded = "controller: {enabled: true, labels: {example.org/person: [hub]}}"
+	guards := func(r rendered) (all []any) {
+		for _, name := range []string{fullname + "-labels", fullname + "-sandbox-labels"} {
+			all = append(all, named[*admissionv1.ValidatingAdmissionPolicy](t, r.objects, name), named[*admissionv1.ValidatingAdmissionPolicyBinding](t, r.objects, name))
+		}
+		return all
+	}
+	want := guards(must(t, least, guarded))
+	for _, values := range []string{
+		"controller: {enabled: false}",
+		"admission: {grants: {enabled: false}}", "admission: {grants: {actions: [Audit]}}",
+		"admission: {sandboxes: {enabled: false}}", "admission: {sandboxes: {actions: [Warn]}}",
+		"admission: {pods: {enabled: false}, agents: {enabled: false}}",
+	} {
+		if got := guards(must(t, least, guarded, values)); !reflect.DeepEqual(got, want) {
+			t.Errorf("%s changes the guard", values)
+		}
 	}
 }

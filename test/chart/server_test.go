@@ -3,6 +3,7 @@ package chart
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -28,6 +29,7 @@ var names = grant.NamesFor("")
 const (
 	nodeOne, nodeTwo = "node-1", "node-2"
 	operatorUser     = "system:serviceaccount:ops:operator"
+	installer        = "ingrid@example.org"
 )
 
 // judge is a real API server with the policies of the chart in force.
@@ -37,25 +39,56 @@ type judge struct {
 	podList int
 }
 
-// newJudge starts one. Everybody may do everything as far as RBAC is concerned: what
-// is refused, the policies refuse.
+// unrestricted is a group that may use every verb on every resource. It lacks the verb "*",
+// which would make its members cluster admins.
+const unrestricted = "unrestricted"
+
+// newJudge starts one. RBAC lets its users do everything: what is refused, the policies refuse.
 func newJudge(t *testing.T, values ...string) *judge {
 	t.Helper()
-	server := servertest.Start(t)
-	j := &judge{admin: server.Client(t), config: server.Admin}
-	ctx := t.Context()
-	for _, name := range []string{namespace, runtimes, "elsewhere"} {
-		_, err := j.admin.CoreV1().Namespaces().Create(ctx, &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}, metav1.CreateOptions{})
-		ok(t, err)
-	}
-	_, err := j.admin.RbacV1().ClusterRoleBindings().Create(ctx, &rbacv1.ClusterRoleBinding{
-		ObjectMeta: metav1.ObjectMeta{Name: "everybody"},
-		RoleRef:    rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "ClusterRole", Name: "cluster-admin"},
-		Subjects:   []rbacv1.Subject{{APIGroup: rbacv1.GroupName, Kind: rbacv1.GroupKind, Name: "system:authenticated"}},
-	}, metav1.CreateOptions{})
-	ok(t, err)
+	j := startServer(t)
+	verbs := []string{"get", "list", "watch", "create", "update", "patch", "delete", "deletecollection"}
+	j.bind(t, "", rbacv1.Subject{Kind: rbacv1.GroupKind, Name: unrestricted}, rbacv1.PolicyRule{APIGroups: []string{"*"}, Resources: []string{"*"}, Verbs: verbs})
+	j.bind(t, "", rbacv1.Subject{Kind: rbacv1.GroupKind, Name: "cloud-admins"}, everything())
+	// As in the reference, where the companion needs it.
+	j.bind(t, runtimes, rbacv1.Subject{Kind: rbacv1.ServiceAccountKind, Namespace: runtimes, Name: "datalayer-runtimes-sa"}, rule("", "pods", "get", "patch", "delete"))
+	j.bind(t, runtimes, rbacv1.Subject{Kind: rbacv1.ServiceAccountKind, Namespace: runtimes, Name: "mounter"}, rule("mounts.datalayer.io", "podmounts", "create"))
 	j.apply(t, must(t, append([]string{least}, values...)...))
 	return j
+}
+
+// startServer starts an API server that has the namespaces and nothing of the chart.
+func startServer(t *testing.T) *judge {
+	t.Helper()
+	server := servertest.Start(t)
+	j := &judge{config: server.Admin}
+	j.admin = j.as(t, user{})
+	for _, name := range []string{namespace, runtimes, "elsewhere"} {
+		_, err := j.admin.CoreV1().Namespaces().Create(t.Context(), &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}, metav1.CreateOptions{})
+		ok(t, err)
+	}
+	return j
+}
+
+func rule(group, resource string, verbs ...string) rbacv1.PolicyRule {
+	return rbacv1.PolicyRule{APIGroups: []string{group}, Resources: []string{resource}, Verbs: verbs}
+}
+
+func everything() rbacv1.PolicyRule { return rule("*", "*", "*") }
+
+// bind gives a subject rights in a namespace, or in all of them if that is "".
+func (j *judge) bind(t *testing.T, namespace string, to rbacv1.Subject, rules ...rbacv1.PolicyRule) {
+	t.Helper()
+	ctx, api := t.Context(), j.admin.RbacV1()
+	role, err := api.ClusterRoles().Create(ctx, &rbacv1.ClusterRole{ObjectMeta: metav1.ObjectMeta{GenerateName: "test-"}, Rules: rules}, metav1.CreateOptions{})
+	ok(t, err)
+	name, ref, subjects := metav1.ObjectMeta{Name: role.Name}, rbacv1.RoleRef{Kind: "ClusterRole", Name: role.Name}, []rbacv1.Subject{to}
+	if namespace == "" {
+		_, err = api.ClusterRoleBindings().Create(ctx, &rbacv1.ClusterRoleBinding{ObjectMeta: name, RoleRef: ref, Subjects: subjects}, metav1.CreateOptions{})
+	} else {
+		_, err = api.RoleBindings(namespace).Create(ctx, &rbacv1.RoleBinding{ObjectMeta: name, RoleRef: ref, Subjects: subjects}, metav1.CreateOptions{})
+	}
+	ok(t, err)
 }
 
 func ok(t testing.TB, err error) {
@@ -99,17 +132,16 @@ func (j *judge) apply(t *testing.T, r rendered) {
 	})
 }
 
-// await waits until a request is refused, by a policy unless by says otherwise.
-func (j *judge) await(t *testing.T, what string, refused func(context.Context) error, by ...func(error) bool) {
+// await waits until a policy refuses a request.
+func (j *judge) await(t *testing.T, what string, refused func(context.Context) error) {
 	t.Helper()
-	by = append(by, isPolicy)
 	var last error
 	err := wait.PollUntilContextTimeout(t.Context(), 50*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
 		err := refused(ctx)
 		if ctx.Err() == nil {
 			last = err
 		}
-		return by[0](err), nil
+		return isPolicy(err), nil
 	})
 	if err != nil {
 		t.Fatalf("%s is not in force: %v; the last answer: %v", what, err, last)
@@ -125,8 +157,6 @@ func (j *judge) until(t *testing.T, what string, allowed func(context.Context) e
 		t.Fatalf("never seen: %s: %v", what, err)
 	}
 }
-
-func forbidden(err error) bool { return apierrors.IsForbidden(err) }
 
 // isPolicy says whether a request was refused by a policy and nothing else.
 func isPolicy(err error) bool {
@@ -154,19 +184,48 @@ func serviceAccount(namespace, name, node string) user {
 	return user{"system:serviceaccount:" + namespace + ":" + name, []string{"system:serviceaccounts", "system:serviceaccounts:" + namespace}, node}
 }
 
+// as is a client of a user whom RBAC does not restrict.
 func (j *judge) as(t testing.TB, u user) kubernetes.Interface {
 	t.Helper()
+	u.groups = append([]string{unrestricted}, u.groups...)
+	return j.withOwnRights(t, u)
+}
+
+// withOwnRights is a client of a user who has only the rights that were bound to it.
+func (j *judge) withOwnRights(t testing.TB, u user) kubernetes.Interface {
+	t.Helper()
+	c, err := kubernetes.NewForConfig(j.configOf(u))
+	ok(t, err)
+	return c
+}
+
+func (j *judge) configOf(u user) *rest.Config {
 	cfg := rest.CopyConfig(j.config)
-	cfg.QPS = -1
+	cfg.QPS, cfg.WarningHandler = -1, rest.NoWarnings{}
 	if u.name != "" {
 		cfg.Impersonate = rest.ImpersonationConfig{UserName: u.name, Groups: append([]string{"system:authenticated"}, u.groups...)}
 		if u.node != "" {
 			cfg.Impersonate.Extra = map[string][]string{"authentication.kubernetes.io/node-name": {u.node}}
 		}
 	}
+	return cfg
+}
+
+// warnings collects those of a client's responses.
+type warnings []string
+
+func (w *warnings) HandleWarningHeader(_ int, _, text string) { *w = append(*w, text) }
+
+// admit asks whether the administrator could create a Pod, and returns the API server's warnings.
+func (j *judge) admit(ctx context.Context, p *corev1.Pod) (string, error) {
+	var got warnings
+	cfg := j.configOf(user{})
+	cfg.WarningHandler = &got
 	c, err := kubernetes.NewForConfig(cfg)
-	ok(t, err)
-	return c
+	if err == nil {
+		err = j.create(ctx, c, runtimes, p, true)
+	}
+	return strings.Join(slices.DeleteFunc(got, func(text string) bool { return !strings.Contains(text, "ValidatingAdmissionPolicy") }), "\n"), err
 }
 
 func (j *judge) create(ctx context.Context, client kubernetes.Interface, namespace string, p *corev1.Pod, dry bool) error {
@@ -205,7 +264,7 @@ func pod(name string) *corev1.Pod {
 	}
 }
 
-// gatewayPod is a pooled Pod as the reference describes it.
+// gatewayPod is a pooled Pod as the reference describes it, with a seccomp profile added.
 func gatewayPod() *corev1.Pod {
 	p := pod("sandbox")
 	p.Labels = map[string]string{names.Label: "true"}

@@ -136,6 +136,7 @@ func places() []place {
 		{"kubeletDir for the agent", "kubeletDir: /data/kubelet", ofEnv("DATALAYER_KUBELET_DIR"), "/var/lib/kubelet", "/data/kubelet"},
 		{"namespace", gateway("namespace: other"), ofEnv("DATALAYER_RUNTIMES_NAMESPACE"), "datalayer-runtimes", "other"},
 		{"namespace, empty", gateway(`namespace: ""`), ofEnv("DATALAYER_RUNTIMES_NAMESPACE"), "datalayer-runtimes", ""},
+		{"namespaces", gateway("namespaces: [red, blue]"), ofEnv("DATALAYER_RUNTIMES_NAMESPACE"), "datalayer-runtimes", "blue,red"},
 		{"namespace for RBAC", gateway(`namespace: ""`), kinds, "2 Roles, 0 ClusterRoles", "0 Roles, 2 ClusterRoles"},
 		{"events for RBAC", gateway("events: false"), kinds, "2 Roles, 0 ClusterRoles", "1 Roles, 0 ClusterRoles"},
 		{"events", gateway("events: false"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_EVENTS"), "true", "false"},
@@ -272,7 +273,7 @@ func TestTheAgentsPodIsAsTightAsAMountAgentCanBe(t *testing.T) {
 }
 
 func TestTheProfileIsAnAnnotationBeforeItIsAField(t *testing.T) {
-	r, err := renderFor(t, cluster{"v1.29.4-eks-1"}, least)
+	r, err := renderFor(t, cluster{"v1.29.4-eks-1"}, least, "admission: {grants: {enabled: false}}")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -285,7 +286,7 @@ func TestTheProfileIsAnAnnotationBeforeItIsAField(t *testing.T) {
 	if strings.Contains(r.text, "ValidatingAdmissionPolicy") {
 		t.Error("a policy is rendered that this API server does not know")
 	}
-	if !strings.Contains(r.notes, "no ValidatingAdmissionPolicy") {
+	if !strings.Contains(r.notes, "WARNING: admission.grants denies nothing") {
 		t.Errorf("nobody is told: %s", r.notes)
 	}
 }

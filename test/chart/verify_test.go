@@ -33,16 +33,11 @@ func testsAccount(t *testing.T, j *judge) {
 	ctx, r := t.Context(), must(t, least, "controller: {enabled: true}")
 	j.apply(t, r)
 	install(t, j, r)
-	ok(t, j.admin.RbacV1().ClusterRoleBindings().Delete(ctx, "everybody", metav1.DeleteOptions{}))
-	account := j.as(t, serviceAccount(namespace, fullname+"-verify", ""))
+	account := j.withOwnRights(t, serviceAccount(namespace, fullname+"-verify", ""))
 	j.until(t, "the account's rights", func(ctx context.Context) error {
 		_, err := account.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 		return err
 	})
-	j.await(t, "the end of everybody's rights", func(ctx context.Context) error {
-		_, err := account.CoreV1().Secrets(namespace).List(ctx, metav1.ListOptions{})
-		return err
-	}, forbidden)
 	facts := verify.Gather(ctx, verify.Cluster{API: account, Agents: silent{}})
 	if len(facts.DaemonSets.Value) != 1 {
 		t.Errorf("verify finds %d DaemonSets by the chart's labels", len(facts.DaemonSets.Value))

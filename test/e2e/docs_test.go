@@ -41,6 +41,43 @@ func TestWhoFollowsTheDocsSeesFoldersInARunningPod(t *testing.T) {
 	must(t, os.MkdirAll(n.Path("/srv/shared/datasets/penguins"), 0o755)) // as in the page's examples
 	r.follow(t, "docs/tasks/grant-by-hand.md", "")
 	r.acceptsYAML(t)
+	movesAClaim(t, n, r)
+}
+
+// tenantsClaim is a claim in the served namespace whose volume is deleted with it.
+const tenantsClaim = `
+{apiVersion: v1, kind: PersistentVolume, metadata: {name: homes}, spec: {
+  capacity: {storage: 1Gi}, accessModes: [ReadWriteMany], persistentVolumeReclaimPolicy: Delete, hostPath: {path: /srv/homes}}}
+---
+{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: datalayer-shared-fs, namespace: datalayer-runtimes}, spec: {
+  volumeName: homes, storageClassName: "", accessModes: [ReadWriteMany], resources: {requests: {storage: 1Gi}}}}
+`
+
+// movesAClaim follows the page that rebinds a volume to a claim in the release's namespace.
+func movesAClaim(t *testing.T, n *node.Node, r reader) {
+	do := func(script, input string) string {
+		t.Helper()
+		out, err := r.run(t, script, input)
+		if err != nil {
+			t.Fatalf("%s: %v\n%s", script, err, out)
+		}
+		return out
+	}
+	must(t, os.MkdirAll(n.Path("/srv/homes/old"), 0o755))
+	must(t, os.WriteFile(n.Path("/srv/homes/old/thesis"), []byte("chapter one\n"), 0o644))
+	do("kubectl apply -f - && kubectl wait -n "+runtimes+" --for=jsonpath='{.status.phase}'=Bound pvc/"+claimName, tenantsClaim)
+	if out, err := r.run(t, "node-mounts install --claim "+claimName, ""); err == nil || !strings.Contains(out, "#move-an-existing-claim") {
+		t.Errorf("install does not point to the page: %v\n%s", err, out)
+	}
+	r.follow(t, "docs/tasks/install.md", "Move an existing claim")
+	const volume = "{.spec.persistentVolumeReclaimPolicy} {.status.phase} {.spec.claimRef.namespace}"
+	if got := do("kubectl get pv homes -o jsonpath='"+volume+"'", ""); got != "Retain Bound "+system {
+		t.Errorf("the volume is %q", got)
+	}
+	do("node-mounts grant sandbox -n "+runtimes+" --kind shared-folder --source old --target old --replace --wait", "")
+	if got := do("kubectl exec sandbox -n "+runtimes+" -- cat /mnt/datalayer/old/thesis", ""); got != "chapter one\n" {
+		t.Errorf("the Pod reads %q", got)
+	}
 }
 
 // releasedImage is what the chart runs unless it is told otherwise.

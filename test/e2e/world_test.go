@@ -25,7 +25,7 @@ import (
 
 // Where things are in every test's cluster.
 const (
-	system    = "datalayer-system"   // namespace of the release and of the claim
+	system    = "node-mounts-system" // namespace of the release and of the claim
 	runtimes  = "datalayer-runtimes" // namespace of the Pods that are granted to
 	release   = "datalayer-node-mounts"
 	claimName = "datalayer-shared-fs"

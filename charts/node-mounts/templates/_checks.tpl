@@ -13,14 +13,12 @@ What the schema cannot say. Each refusal is one sentence with what to do. daemon
 {{- if and .Values.claimHolder.enabled (not $gateway.sharedFilesystemClaim) -}}
 {{- fail "claimHolder.enabled holds the claim that nodeMountGateway.sharedFilesystemClaim names: set both or neither" -}}
 {{- end -}}
+{{- include "node-mounts.checkAccess" . -}}
 {{- include "node-mounts.checkPaths" . -}}
 {{- include "node-mounts.checkMemory" . -}}
 {{- include "node-mounts.checkBuckets" . -}}
 {{- if and .Values.relay.ingress.enabled (not (and .Values.relay.deploy .Values.relay.host)) -}}
 {{- fail "relay.ingress leads to the relay of this release: set relay.deploy, and relay.host to the name that it is reached by" -}}
-{{- end -}}
-{{- if and .Values.controller.labels (not (and .Values.admission.grants.enabled (include "node-mounts.hasPolicies" .))) -}}
-{{- fail "controller.labels needs admission.grants.enabled, and Kubernetes 1.30 or newer: without a policy, whoever may label a Pod decides whose folder it gets" -}}
 {{- end -}}
 {{- if and .Values.controller.roles (not $gateway.buckets) -}}
 {{- fail "controller.roles needs nodeMountGateway.buckets: roles are for mounts of that kind" -}}
@@ -32,6 +30,27 @@ What the schema cannot say. Each refusal is one sentence with what to do. daemon
 {{- end -}}
 {{- if and .Values.monitoring.prometheusRule (not (hasPrefix "http" .Values.monitoring.runbookBaseUrl)) -}}
 {{- fail "monitoring.prometheusRule needs monitoring.runbookBaseUrl: say where docs/runbooks can be read" -}}
+{{- end -}}
+{{- end -}}
+
+{{- /*
+Values that would leave tenants more than they were granted.
+*/ -}}
+{{- define "node-mounts.checkAccess" -}}
+{{- $served := include "node-mounts.namespaces" . | fromJsonArray -}}
+{{- if and (has .Release.Namespace $served) (not .Values.allowSharedNamespace) -}}
+{{- fail (printf "the release's namespace %s is also served, where pods/exec would be root on the nodes and create pods would reach the whole claim: install into a namespace of its own (-n node-mounts-system), or accept that with allowSharedNamespace=true" .Release.Namespace) -}}
+{{- end -}}
+{{- if and .Values.nodeMountGateway.credentials (not $served) -}}
+{{- fail "nodeMountGateway.credentials would let the agents read every Secret of the cluster while all namespaces are served: list the namespaces in nodeMountGateway.namespaces" -}}
+{{- end -}}
+{{- if not (include "node-mounts.hasPolicies" .) -}}
+{{- if .Values.admission.grants.enabled -}}
+{{- fail (printf "Kubernetes %s has no ValidatingAdmissionPolicy, so every account that can create a Pod could mount any folder: use 1.30 or newer (helm template takes --kube-version), or accept that with admission.grants.enabled=false" .Capabilities.KubeVersion.Version) -}}
+{{- end -}}
+{{- if .Values.controller.labels -}}
+{{- fail "controller.labels needs Kubernetes 1.30 or newer: without an admission policy, every account that can label a Pod decides whose folder it gets" -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}
 

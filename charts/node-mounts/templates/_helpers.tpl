@@ -8,6 +8,46 @@ app.kubernetes.io/name: node-mounts
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
+{{- /* The namespaces whose Pods are served, as a JSON list. Empty means all. */ -}}
+{{- define "node-mounts.namespaces" -}}
+{{- with .Values.nodeMountGateway -}}
+{{- .namespaces | default (compact (list .namespace)) | sortAlpha | toJson -}}
+{{- end -}}
+{{- end -}}
+
+{{- /*
+Gives a service account of the release rights where Pods are served: a Role in each served namespace, or a
+ClusterRole if all are served. `dict "root" . "name" ROLE "account" NAME "rules" YAML`, and optionally "annotations".
+*/ -}}
+{{- define "node-mounts.servedRole" -}}
+{{- range $namespace := include "node-mounts.namespaces" .root | fromJsonArray | default (list "") }}
+{{- $kind := ternary "Role" "ClusterRole" (ne $namespace "") }}
+{{- $metadata := dict "name" $.name "labels" (include "node-mounts.labels" $.root | fromYaml) }}
+{{- with $namespace }}{{ $_ := set $metadata "namespace" . }}{{ end }}
+{{- with $.annotations }}{{ $_ := set $metadata "annotations" . }}{{ end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+rules:
+  {{- $.rules | trim | nindent 2 }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: {{ $kind }}Binding
+metadata:
+  {{- toYaml $metadata | nindent 2 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: {{ $kind }}
+  name: {{ $.name | quote }}
+subjects:
+  - kind: ServiceAccount
+    name: {{ $.account | quote }}
+    namespace: {{ $.root.Release.Namespace | quote }}
+{{- end }}
+{{- end -}}
+
 {{- /* The kinds that are turned on; none: nothing can be mounted. */ -}}
 {{- define "node-mounts.kinds" -}}
 {{- $on := list -}}
@@ -92,6 +132,38 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 
 {{- define "node-mounts.agentUser" -}}
 system:serviceaccount:{{ .Release.Namespace }}:{{ include "node-mounts.fullname" . }}
+{{- end -}}
+
+{{- /* The user names that may write grants, as a JSON list. */ -}}
+{{- define "node-mounts.writers" -}}
+{{- $writers := append .Values.admission.grants.writers .Values.admission.grants.installedBy -}}
+{{- if .Values.controller.enabled -}}
+{{- $writers = append $writers (printf "system:serviceaccount:%s:%s" .Release.Namespace (include "node-mounts.controller" .)) -}}
+{{- end -}}
+{{- $writers | compact | uniq | toJson -}}
+{{- end -}}
+
+{{- /* The user names that may set one of controller.labels, as a JSON list. */ -}}
+{{- define "node-mounts.labelWriters" -}}
+{{- $all := list -}}
+{{- range .Values.controller.labels -}}
+{{- $all = concat $all . -}}
+{{- end -}}
+{{- $all | default list | uniq | toJson -}}
+{{- end -}}
+
+{{- /* Puts a policy into force: `dict "root" . "name" SUFFIX "actions" LIST`. */ -}}
+{{- define "node-mounts.policyBinding" -}}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: {{ include "node-mounts.fullname" .root }}-{{ .name }}
+  labels:
+    {{- include "node-mounts.labels" .root | nindent 4 }}
+spec:
+  policyName: {{ include "node-mounts.fullname" .root }}-{{ .name }}
+  validationActions: {{ toJson .actions }}
 {{- end -}}
 
 {{- /*
@@ -181,7 +253,10 @@ imagePullSecrets:
 {{- end }}
 {{- end -}}
 
-{{- /* The spec of a Pod that runs node-mounts once: `dict "root" . "account" NAME "arguments" LIST`. */ -}}
+{{- /*
+The spec of a Pod that runs node-mounts once in each container: `dict "root" . "account" NAME "containers" MAP`,
+which maps container names to arguments.
+*/ -}}
 {{- define "node-mounts.once" -}}
 {{- $values := .root.Values -}}
 restartPolicy: Never
@@ -207,10 +282,11 @@ securityContext:
   seccompProfile:
     type: RuntimeDefault
 containers:
-  - name: {{ first .arguments }}
-    image: {{ include "node-mounts.image" .root | quote }}
+  {{- range $name, $arguments := .containers }}
+  - name: {{ $name | quote }}
+    image: {{ include "node-mounts.image" $.root | quote }}
     imagePullPolicy: {{ $values.image.pullPolicy }}
-    command: {{ toJson (prepend .arguments "/usr/local/bin/node-mounts") }}
+    command: {{ toJson (prepend $arguments "/usr/local/bin/node-mounts") }}
     securityContext:
       allowPrivilegeEscalation: false
       readOnlyRootFilesystem: true
@@ -222,17 +298,34 @@ containers:
         memory: 32Mi
       limits:
         memory: 128Mi
+  {{- end }}
 {{- end -}}
 
-{{- /* The policies look at the namespace that is served, or at all. */ -}}
+{{- /* The policies look at the namespaces that are served. */ -}}
 {{- define "node-mounts.policyNamespace" -}}
-{{- with .Values.nodeMountGateway.namespace -}}
+{{- with include "node-mounts.namespaces" . | fromJsonArray -}}
 namespaceSelector:
-  matchLabels:
-    kubernetes.io/metadata.name: {{ . | quote }}
+  matchExpressions:
+    - key: kubernetes.io/metadata.name
+      operator: In
+      values: {{ toJson . }}
 {{- else -}}
 namespaceSelector: {}
 {{- end -}}
+{{- end -}}
+
+{{- /* The objects of kubernetes-sigs/agent-sandbox whose metadata is copied onto Pods, as matchConstraints. */ -}}
+{{- define "node-mounts.sandboxConstraints" -}}
+{{ include "node-mounts.policyNamespace" . }}
+resourceRules:
+  - apiGroups: [extensions.agents.x-k8s.io]
+    apiVersions: ["*"]
+    operations: [CREATE, UPDATE]
+    resources: [sandboxclaims, sandboxtemplates]
+  - apiGroups: [agents.x-k8s.io]
+    apiVersions: ["*"]
+    operations: [CREATE, UPDATE]
+    resources: [sandboxes]
 {{- end -}}
 
 {{- /* The AppArmor profile is a field since 1.30, and an annotation before. */ -}}
@@ -282,12 +375,12 @@ API server as far as the values tell. As NetworkPolicy peers.
 {{- define "node-mounts.observers" -}}
 {{- if .Values.networkPolicy.ingressFrom -}}
 {{- toYaml .Values.networkPolicy.ingressFrom }}
-{{- else if .Values.nodeMountGateway.namespace -}}
+{{- else if include "node-mounts.namespaces" . | fromJsonArray -}}
 - namespaceSelector:
     matchExpressions:
       - key: kubernetes.io/metadata.name
         operator: NotIn
-        values: [{{ .Values.nodeMountGateway.namespace | quote }}]
+        values: {{ include "node-mounts.namespaces" . }}
 {{- else -}}
 - namespaceSelector: {}
 {{- end }}

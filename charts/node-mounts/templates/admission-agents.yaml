@@ -34,14 +34,5 @@ spec:
       reason: Forbidden
       messageExpression: >-
         request.userInfo.username + " may not touch " + request.?name.orValue("its Pods") + ": the agents of node-mounts are root on their nodes, and Pods named {{ include "node-mounts.fullname" . }}-* are theirs. Use another account, or another name for your Pod."
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ include "node-mounts.fullname" . }}-agents
-  labels:
-    {{- include "node-mounts.labels" . | nindent 4 }}
-spec:
-  policyName: {{ include "node-mounts.fullname" . }}-agents
-  validationActions: {{ toJson $policy.actions }}
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "agents" "actions" $policy.actions) }}
 {{- end }}

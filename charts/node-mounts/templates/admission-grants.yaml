@@ -1,10 +1,6 @@
-{{- if and .Values.admission.grants.enabled (include "node-mounts.hasPolicies" .) }}
+{{- if .Values.admission.grants.enabled }}
 {{- $policy := .Values.admission.grants }}
-{{- $writers := $policy.writers }}
-{{- if .Values.controller.enabled }}
-{{- /* With it, nobody else needs to write grants who is not named. */}}
-{{- $writers = append $writers (printf "system:serviceaccount:%s:%s" .Release.Namespace (include "node-mounts.controller" .)) }}
-{{- end }}
+{{- $writers := include "node-mounts.writers" . }}
 {{- $grant := include "node-mounts.grant" . | toJson }}
 {{- $ready := include "node-mounts.ready" . | toJson }}
 {{- $label := include "node-mounts.label" . | toJson }}
@@ -16,6 +12,11 @@ metadata:
   name: {{ include "node-mounts.fullname" . }}-grants
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
+    app.kubernetes.io/component: grants-policy
+  # For `node-mounts verify`.
+  annotations:
+    mounts.datalayer.io/trusted-users: {{ $writers | quote }}
+    mounts.datalayer.io/trusted-groups: {{ toJson $policy.writerGroups | quote }}
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -46,16 +47,16 @@ spec:
         request.userInfo.username.split(":")[3] in {{ toJson $policy.runtimeServiceAccounts }}
     - name: groups
       expression: request.userInfo.?groups.orValue([])
+    # A service account with every right is often a controller that copies annotations from its users'
+    # objects onto Pods, so it has to be named.
+    - name: isAdmin
+      expression: >-
+        !request.userInfo.username.startsWith("system:serviceaccount:") &&
+        authorizer.group("*").resource("*").check("*").allowed()
     - name: isWriter
-      {{- if $writers }}
       expression: >-
-        !variables.isAgent && !variables.isRuntime && (request.userInfo.username in {{ toJson $writers }} ||
-        variables.groups.exists(g, g in {{ toJson $policy.writerGroups }}))
-      {{- else }}
-      # No list: whom RBAC lets patch Pods, but for those that serve or run what is granted.
-      expression: >-
-        !variables.isAgent && !variables.isRuntime && !("system:nodes" in variables.groups)
-      {{- end }}
+        !variables.isAgent && !variables.isRuntime && (request.userInfo.username in {{ $writers }} ||
+        variables.groups.exists(g, g in {{ toJson $policy.writerGroups }}) || variables.isAdmin)
     - name: creates
       expression: request.operation == "CREATE"
     - name: oldAnnotations
@@ -75,7 +76,7 @@ spec:
         variables.newAnnotations[?{{ $grant }}] == variables.oldAnnotations[?{{ $grant }}]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write {{ include "node-mounts.grant" . }}: whoever writes it mounts folders of the shared claim. Let the operator's account write it, or name this one in the chart's admission.grants.writers."
+        request.userInfo.username + " may not write {{ include "node-mounts.grant" . }}: it mounts any folder of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
     - expression: >-
         variables.isAgent || variables.isWriter || (variables.creates && request.kind.kind == "Pod") ||
         variables.newLabels[?{{ $label }}] == variables.oldLabels[?{{ $label }}]
@@ -108,14 +109,11 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "an agent of node-mounts answers for Pods of its own node: the Pod is on " + dyn(oldObject).spec.?nodeName.orValue("no node") + ", the token " + (variables.node == "" ? "names no node (it must be a Pod's own token, Kubernetes 1.30 or newer)" : "belongs to " + variables.node)
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ include "node-mounts.fullname" . }}-grants
-  labels:
-    {{- include "node-mounts.labels" . | nindent 4 }}
-spec:
-  policyName: {{ include "node-mounts.fullname" . }}-grants
-  validationActions: {{ toJson $policy.actions }}
+  # Marks the request in the API server's audit log, which has the user. The grant itself is left out:
+  # an invalid source may contain a password.
+  auditAnnotations:
+    - key: grant-changed
+      valueExpression: >-
+        variables.newAnnotations[?{{ $grant }}] == variables.oldAnnotations[?{{ $grant }}] ? "" : "true"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "grants" "actions" $policy.actions) }}
 {{- end }}

@@ -14,16 +14,7 @@ metadata:
 spec:
   failurePolicy: Fail
   matchConstraints:
-    {{- include "node-mounts.policyNamespace" . | nindent 4 }}
-    resourceRules:
-      - apiGroups: [extensions.agents.x-k8s.io]
-        apiVersions: ["*"]
-        operations: [CREATE, UPDATE]
-        resources: [sandboxclaims, sandboxtemplates]
-      - apiGroups: [agents.x-k8s.io]
-        apiVersions: ["*"]
-        operations: [CREATE, UPDATE]
-        resources: [sandboxes]
+    {{- include "node-mounts.sandboxConstraints" . | nindent 4 }}
   # No variables: one that held an optional would let everything pass. The label belongs into a template's Pods.
   validations:
     {{- range $field, $keys := dict
@@ -40,25 +31,5 @@ spec:
       message: {{ printf "%s of %s would be copied onto a running Pod, and whoever writes it there mounts folders of the shared claim: take it out, and let a writer of grants grant to the Pod" $key $field | toJson }}
     {{- end }}
     {{- end }}
-    {{- range $key, $accounts := .Values.controller.labels }}
-    # The label says whose folders a Pod gets.
-    {{- range $field := list "spec.additionalPodMetadata.labels" "spec.podTemplate.metadata.labels" }}
-    {{- $value := printf "%s[?%s]" (replace "." ".?" $field) (toJson $key) }}
-    - expression: >-
-        !dyn(object).?{{ $value }}.hasValue() || request.userInfo.username in {{ toJson $accounts }} ||
-        (request.operation == "UPDATE" && dyn(oldObject).?{{ $value }} == dyn(object).?{{ $value }})
-      reason: Forbidden
-      message: {{ printf "%s of %s would be copied onto a Pod, and says whose folders it gets: name the account in the chart's controller.labels, or leave the label out" $key $field | toJson }}
-    {{- end }}
-    {{- end }}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ include "node-mounts.fullname" . }}-sandboxes
-  labels:
-    {{- include "node-mounts.labels" . | nindent 4 }}
-spec:
-  policyName: {{ include "node-mounts.fullname" . }}-sandboxes
-  validationActions: {{ toJson $policy.actions }}
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "sandboxes" "actions" $policy.actions) }}
 {{- end }}

@@ -1,7 +1,5 @@
 {{- if .Values.controller.enabled }}
 {{- $name := include "node-mounts.controller" . }}
-{{- $namespace := .Values.nodeMountGateway.namespace }}
-{{- $kind := ternary "Role" "ClusterRole" (ne $namespace "") }}
 # It writes the grants that PodMounts ask for. Several of them wait for one another.
 apiVersion: apps/v1
 kind: Deployment
@@ -51,7 +49,7 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           command: [/usr/local/bin/node-mounts-controller]
           args:
-            - --namespace={{ $namespace }}
+            - --namespace={{ include "node-mounts.namespaces" . | fromJsonArray | join "," }}
             - --annotation-prefix={{ .Values.nodeMountGateway.annotationPrefix }}
             - --labels={{ keys .Values.controller.labels | sortAlpha | join "," }}
             - --kinds={{ include "node-mounts.kinds" . }}
@@ -94,48 +92,24 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 automountServiceAccountToken: false
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: {{ $kind }}
-metadata:
-  name: {{ $name | quote }}
-  {{- with $namespace }}
-  namespace: {{ . | quote }}
-  {{- end }}
-  labels:
-    {{- include "node-mounts.labels" . | nindent 4 }}
-rules:
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [get, list, watch, patch]
-  - apiGroups: [mounts.datalayer.io]
-    resources: [podmounts]
-    verbs: [get, list, watch]
-  - apiGroups: [mounts.datalayer.io]
-    resources: [podmounts/status]
-    verbs: [update]
-  # Which Pod a claim of kubernetes-sigs/agent-sandbox has.
-  - apiGroups: [agents.x-k8s.io, extensions.agents.x-k8s.io]
-    resources: [sandboxes, sandboxclaims]
-    verbs: [get]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: {{ $kind }}Binding
-metadata:
-  name: {{ $name | quote }}
-  {{- with $namespace }}
-  namespace: {{ . | quote }}
-  {{- end }}
-  labels:
-    {{- include "node-mounts.labels" . | nindent 4 }}
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: {{ $kind }}
-  name: {{ $name | quote }}
-subjects:
-  - kind: ServiceAccount
-    name: {{ $name | quote }}
-    namespace: {{ .Release.Namespace | quote }}
+{{- include "node-mounts.servedRole" (dict "root" . "name" $name "account" $name "rules" `
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [get, list, watch, patch]
+- apiGroups: [mounts.datalayer.io]
+  resources: [podmounts]
+  verbs: [get, list, watch]
+- apiGroups: [mounts.datalayer.io]
+  resources: [podmounts/status]
+  verbs: [update]
+# Which Pod a claim of kubernetes-sigs/agent-sandbox has.
+- apiGroups: [agents.x-k8s.io]
+  resources: [sandboxes]
+  verbs: [get]
+- apiGroups: [extensions.agents.x-k8s.io]
+  resources: [sandboxclaims]
+  verbs: [get]
+`) }}
 ---
 # One of several controllers works.
 apiVersion: rbac.authorization.k8s.io/v1
@@ -169,35 +143,12 @@ subjects:
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
 {{- if or .Values.controller.roles .Values.nodeMountGateway.localBridges }}
----
-# It writes sessions for buckets, and tokens of bridges, into Secrets, where agents read them.
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: {{ $name }}-sessions
-  namespace: {{ $namespace | default "datalayer-runtimes" | quote }}
-  labels:
-    {{- include "node-mounts.labels" . | nindent 4 }}
-rules:
-  - apiGroups: [""]
-    resources: [secrets]
-    verbs: [get, list, create, update, delete]
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ $name }}-sessions
-  namespace: {{ $namespace | default "datalayer-runtimes" | quote }}
-  labels:
-    {{- include "node-mounts.labels" . | nindent 4 }}
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: {{ $name }}-sessions
-subjects:
-  - kind: ServiceAccount
-    name: {{ $name | quote }}
-    namespace: {{ .Release.Namespace | quote }}
+{{- /* It writes sessions for buckets, and tokens of bridges, into Secrets, where agents read them. */}}
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-sessions") "account" $name "rules" `
+- apiGroups: [""]
+  resources: [secrets]
+  verbs: [get, list, create, update, delete]
+`) }}
 {{- end }}
 {{- if and .Values.controller.roles .Values.networkPolicy.enabled }}
 ---
@@ -218,47 +169,14 @@ spec:
   egress:
     - {}
 {{- end }}
-{{- if and .Values.admission.grants.enabled (include "node-mounts.hasPolicies" .) .Values.controller.labels }}
----
-# Sources of PodMounts use these labels: whoever sets one on a Pod decides whose folder it gets.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: {{ include "node-mounts.fullname" . }}-labels
-  labels:
-    {{- include "node-mounts.labels" . | nindent 4 }}
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    {{- include "node-mounts.policyNamespace" . | nindent 4 }}
-    resourceRules:
-      - apiGroups: [""]
-        apiVersions: [v1]
-        operations: [CREATE, UPDATE]
-        resources: [pods, pods/status, pods/ephemeralcontainers, pods/resize, pods/binding, bindings]
-  validations:
-    {{- range $key := keys .Values.controller.labels | sortAlpha }}
-    - expression: >-
-        request.userInfo.username in {{ toJson (get $.Values.controller.labels $key) }} ||
-        (request.operation == "CREATE" ? !object.metadata.?labels[?{{ toJson $key }}].hasValue()
-        : object.metadata.?labels[?{{ toJson $key }}] == oldObject.metadata.?labels[?{{ toJson $key }}])
-      reason: Forbidden
-      messageExpression: >-
-        request.userInfo.username + {{ printf " may not set the label %s: it says whose folders a Pod gets. Name the account in the chart's controller.labels, or leave the label out." $key | toJson }}
-    {{- end }}
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: {{ include "node-mounts.fullname" . }}-labels
-  labels:
-    {{- include "node-mounts.labels" . | nindent 4 }}
-spec:
-  policyName: {{ include "node-mounts.fullname" . }}-labels
-  validationActions: {{ toJson .Values.admission.grants.actions }}
-{{- end }}
-{{- if .Values.controller.crds }}
 {{- $crd := .Files.Get "files/mounts.datalayer.io_podmounts.yaml" | fromYaml }}
+{{- /*
+Helm refuses to install over an object of another release, and an uninstalled release leaves this one behind.
+`node-mounts install` takes it over in that case.
+*/}}
+{{- $owner := dig "metadata" "annotations" dict (lookup $crd.apiVersion $crd.kind "" $crd.metadata.name) }}
+{{- $isOurs := and (eq (dig "meta.helm.sh/release-name" .Release.Name $owner) .Release.Name) (eq (dig "meta.helm.sh/release-namespace" .Release.Namespace $owner) .Release.Namespace) }}
+{{- if and .Values.controller.crds $isOurs }}
 {{- $_ := set $crd.metadata.annotations "helm.sh/resource-policy" "keep" }}
 {{- $_ := set $crd.metadata "labels" (include "node-mounts.labels" . | fromYaml) }}
 ---

@@ -78,7 +78,7 @@ spec:
             - name: DATALAYER_KUBELET_DIR
               value: {{ $kubelet | quote }}
             - name: DATALAYER_RUNTIMES_NAMESPACE
-              value: {{ $gateway.namespace | quote }}
+              value: {{ include "node-mounts.namespaces" . | fromJsonArray | join "," | quote }}
             - name: DATALAYER_MAX_MOUNTS_PER_POD
               value: {{ $gateway.maxMountsPerPod | int64 | quote }}
             - name: DATALAYER_MAX_MOUNTS_PER_NODE

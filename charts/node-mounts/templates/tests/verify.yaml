@@ -130,4 +130,4 @@ metadata:
     # The Pod stays for its log. Its account is gone by then.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
-  {{- include "node-mounts.once" (dict "root" . "account" $name "arguments" (list "verify")) | nindent 2 }}
+  {{- include "node-mounts.once" (dict "root" . "account" $name "containers" (dict "verify" (list "verify"))) | nindent 2 }}

@@ -84,32 +84,32 @@ automountServiceAccountToken: false
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: "other-mounts"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: other-mounts
 rules:
   - apiGroups: [""]
-    resources: ["pods"]
-    verbs: ["get","list","watch","patch"]
+    resources: [pods]
+    verbs: [get, list, watch, patch]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: "other-mounts"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: other-mounts
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -591,6 +591,11 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: grants-policy
+  # For `node-mounts verify`.
+  annotations:
+    mounts.datalayer.io/trusted-users: "[\"system:serviceaccount:ops:operator\"]"
+    mounts.datalayer.io/trusted-groups: "[]"
 spec:
   failurePolicy: Fail
   matchConstraints:
@@ -621,10 +626,16 @@ spec:
         request.userInfo.username.split(":")[3] in ["datalayer-runtimes-sa"]
     - name: groups
       expression: request.userInfo.?groups.orValue([])
+    # A service account with every right is often a controller that copies annotations from its users'
+    # objects onto Pods, so it has to be named.
+    - name: isAdmin
+      expression: >-
+        !request.userInfo.username.startsWith("system:serviceaccount:") &&
+        authorizer.group("*").resource("*").check("*").allowed()
     - name: isWriter
       expression: >-
         !variables.isAgent && !variables.isRuntime && (request.userInfo.username in ["system:serviceaccount:ops:operator"] ||
-        variables.groups.exists(g, g in []))
+        variables.groups.exists(g, g in []) || variables.isAdmin)
     - name: creates
       expression: request.operation == "CREATE"
     - name: oldAnnotations
@@ -644,7 +655,7 @@ spec:
         variables.newAnnotations[?"example.org/node-mount-gateway-mounts"] == variables.oldAnnotations[?"example.org/node-mount-gateway-mounts"]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write example.org/node-mount-gateway-mounts: whoever writes it mounts folders of the shared claim. Let the operator's account write it, or name this one in the chart's admission.grants.writers."
+        request.userInfo.username + " may not write example.org/node-mount-gateway-mounts: it mounts any folder of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
     - expression: >-
         variables.isAgent || variables.isWriter || (variables.creates && request.kind.kind == "Pod") ||
         variables.newLabels[?"example.org/node-mount-gateway"] == variables.oldLabels[?"example.org/node-mount-gateway"]
@@ -677,11 +688,17 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "an agent of node-mounts answers for Pods of its own node: the Pod is on " + dyn(oldObject).spec.?nodeName.orValue("no node") + ", the token " + (variables.node == "" ? "names no node (it must be a Pod's own token, Kubernetes 1.30 or newer)" : "belongs to " + variables.node)
+  # Marks the request in the API server's audit log, which has the user. The grant itself is left out:
+  # an invalid source may contain a password.
+  auditAnnotations:
+    - key: grant-changed
+      valueExpression: >-
+        variables.newAnnotations[?"example.org/node-mount-gateway-mounts"] == variables.oldAnnotations[?"example.org/node-mount-gateway-mounts"] ? "" : "true"
 
 ---
 # Source: node-mounts/templates/admission-pods.yaml
-# What a Pod with the gateway's label looks like. The agent answers POD_UNSUPPORTED to what cannot
-# work; a Pod that works and lets its tenant at the grants or out of them is refused here, at creation.
+# Refuses a Pod with the gateway's label if it would break a guarantee of SECURITY.md, and for no other
+# reason. This catches mistakes in templates; Pod Security admission is what confines a namespace.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -711,27 +728,35 @@ spec:
   variables:
     - name: init
       expression: dyn(object.spec.?initContainers.orValue([]))
-    - name: ephemeral
-      expression: dyn(object.spec.?ephemeralContainers.orValue([]))
     - name: all
-      expression: dyn(object.spec.containers) + variables.init + variables.ephemeral
-    # Privileged, named in the values, and gone before a tenant's code runs.
-    - name: trusted
-      expression: >-
-        variables.init.filter(c, c.name in [] && !has(c.restartPolicy)).map(c, c.name)
+      expression: dyn(object.spec.containers) + variables.init + dyn(object.spec.?ephemeralContainers.orValue([]))
+    # All but the init containers that may be privileged: these have exited before the tenant gets the Pod.
     - name: tenants
-      expression: variables.all.filter(c, !(c.name in variables.trusted))
+      expression: >-
+        variables.all.filter(c, !variables.init.exists(i, i.name == c.name && !has(i.restartPolicy) &&
+        i.name in []))
+    - name: volumes
+      expression: dyn(object.spec.?volumes.orValue([]))
     # They run no user code. A debugging container is nobody's, whatever its name.
     - name: companions
       expression: >-
         (dyn(object.spec.containers) + variables.init).filter(c, c.name in []).map(c, c.name)
-    - name: volumes
-      expression: dyn(object.spec.?volumes.orValue([]))
+    # Tokens for another audience, such as a cloud's STS, are of no use at the API server.
     - name: tokens
       expression: >-
-        variables.volumes.filter(v, v.?projected.?sources.orValue([]).exists(s, has(s.serviceAccountToken) || has(s.podCertificate))).map(v, v.name)
+        variables.volumes.filter(v, v.?projected.?sources.orValue([]).exists(s, has(s.serviceAccountToken) &&
+        s.serviceAccountToken.?audience.orValue("").matches("^$|kubernetes"))).map(v, v.name)
+    - name: account
+      expression: object.spec.?serviceAccountName.orValue("default")
+    # Whether the Pod's token gets mounts that were not granted to it: by a grant, a user label, a PodMounts,
+    # or another image in a neighbour's Pod.
+    - name: tokenIsPowerful
+      expression: "true"
+    # The directories of the node through which the mounts of other Pods can be reached, and their parents.
     - name: hostPaths
-      expression: variables.volumes.filter(v, has(v.hostPath)).map(v, v.name)
+      expression: >-
+        variables.volumes.filter(v, has(v.hostPath) && ["/data/kubelet","/data/mounts","/proc"].exists(d,
+        (v.hostPath.path + "/").startsWith(d + "/") || d.startsWith(v.hostPath.path + (v.hostPath.path.endsWith("/") ? "" : "/")))).map(v, v.name)
     - name: unreached
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "folders" &&
@@ -745,7 +770,7 @@ spec:
       expression: >-
         variables.tenants.filter(c, c.?securityContext.?privileged.orValue(false) ||
         c.?securityContext.?capabilities.?add.orValue([]).exists(k, k.upperAscii().replace("CAP_", "") in
-        ["ALL", "SYS_ADMIN", "SYS_PTRACE", "DAC_READ_SEARCH", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "BPF", "PERFMON", "NET_ADMIN"]))
+        ["ALL", "SYS_ADMIN", "DAC_READ_SEARCH", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "BPF", "PERFMON"]))
     - name: holders
       expression: >-
         variables.all.filter(c, !(c.name in variables.companions) &&
@@ -754,23 +779,10 @@ spec:
       expression: >-
         variables.tenants.filter(c, !(c.name in variables.companions) &&
         c.?volumeMounts.orValue([]).exists(m, m.name in variables.hostPaths))
-    # Fields of the Pod reach a container by env and by both sorts of volumes.
-    - name: projected
-      expression: >-
-        variables.all.exists(c, c.?env.orValue([]).exists(e, (e.?valueFrom.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || e.?valueFrom.?fieldRef.?fieldPath.orValue('').contains("example.org/node-mount-gateway-")))) ||
-        variables.volumes.exists(v, v.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("example.org/node-mount-gateway-"))) ||
-        v.?projected.?sources.orValue([]).exists(s, s.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("example.org/node-mount-gateway-")))))
-    - name: profile
-      expression: object.spec.?securityContext.?seccompProfile.?type.orValue("")
   validations:
     - expression: variables.volumes.exists(v, v.name == "folders" && v.?emptyDir.?medium.orValue("") == "Memory")
       message: >-
         a Pod with the gateway's label needs a volume folders of kind emptyDir with medium: Memory; any other would be deleted recursively when the Pod goes, through the folders mounted in it. Add it, or leave the label out.
-    - expression: >-
-        variables.volumes.all(v, v.name != "folders" || (v.?emptyDir.?sizeLimit.hasValue() &&
-        quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("0")) > 0 && quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("1Mi")) <= 0))
-      message: >-
-        the volume folders is memory and holds mount points alone: limit it. Set sizeLimit: 1Mi.
     - expression: >-
         dyn(object.spec.containers).exists(c, c.?volumeMounts.orValue([]).exists(m, m.name == "folders"))
       message: >-
@@ -792,31 +804,81 @@ spec:
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-
         seLinuxOptions make the container runtime relabel every file of the granted folders: leave them out.
-    - expression: >-
-        !object.spec.?hostPID.orValue(false) && !object.spec.?hostIPC.orValue(false) && !object.spec.?hostNetwork.orValue(false)
+    - expression: "!object.spec.?hostPID.orValue(false) && !object.spec.?hostNetwork.orValue(false)"
       message: >-
-        a Pod that receives folders may not share the node's processes, IPC or network: leave hostPID, hostIPC and hostNetwork out.
+        hostPID and hostNetwork expose the files of other Pods, through /proc and the node's NFS traffic: leave them out.
     - expression: variables.privileged.size() == 0
       messageExpression: >-
         "container " + variables.privileged.map(c, c.name).join(", ") + " is privileged or adds a capability that leads out of a read-only grant: take it away. Only init containers that the chart's admission.pods.privilegedInitContainers names may be privileged."
-    - expression: variables.trusted.size() == 0 || variables.init[0].name in variables.trusted + variables.companions
-      messageExpression: >-
-        "init container " + variables.init[0].name + " runs before " + variables.trusted.join(", ") + ", which is privileged to take something away first: put it behind."
     - expression: variables.onTheHost.size() == 0
       messageExpression: >-
-        "container " + variables.onTheHost.map(c, c.name).join(", ") + " mounts a folder of the node (hostPath): a Pod that receives folders sees those it was granted and no others. Take the volume away."
-    - expression: "!object.spec.?automountServiceAccountToken.orValue(false)"
-      message: >-
-        automountServiceAccountToken: true puts a token into every container, and whoever may patch Pods may grant: set it to false, and project a token into the container that needs it.
-    - expression: variables.holders.size() == 0
+        "container " + variables.onTheHost.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
+    - expression: variables.holders.size() == 0 || !variables.tokenIsPowerful
       messageExpression: >-
-        "container " + variables.holders.map(c, c.name).join(", ") + " mounts a service account's token, and whoever may patch Pods may grant. Set automountServiceAccountToken: false, and mount the token only in containers that the chart's admission.pods.tokenContainers names."
-    - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0"
+        "container " + variables.holders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers that the chart's admission.pods.tokenContainers names."
+    - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0 || !variables.tokenIsPowerful"
       message: >-
         shareProcessNamespace lets every container read the service account's token of another through /proc: leave one of them out.
-    - expression: "!variables.projected"
+    - expression: >-
+        variables.tenants.all(c, c.?securityContext.?seccompProfile.?type.orValue(
+        object.spec.?securityContext.?seccompProfile.?type.orValue("")) in ["RuntimeDefault", "Localhost"])
       message: >-
-        the Pod's annotations are projected into a container, which would read its grants there: project the keys it needs by name.
+        a container has no seccomp profile, so it can create a mount namespace and hide a mount from revocation: set securityContext.seccompProfile.type: RuntimeDefault on the Pod.
+
+---
+# Source: node-mounts/templates/admission-pods.yaml
+# Warns of what is unwise in such a Pod.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: other-mounts-pod-warnings
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector: {}
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [pods, pods/ephemeralcontainers]
+  matchConditions:
+    # A Pod's spec is settled when it gets the label, except for containers that debug it.
+    - name: gets-the-label-or-a-debugging-container
+      expression: >-
+        object.metadata.?labels[?"example.org/node-mount-gateway"].hasValue() && (request.operation == "CREATE" ||
+        request.?subResource.orValue("") == "ephemeralcontainers" || !oldObject.metadata.?labels[?"example.org/node-mount-gateway"].hasValue())
+  variables:
+    - name: init
+      expression: dyn(object.spec.?initContainers.orValue([]))
+    - name: all
+      expression: dyn(object.spec.containers) + variables.init + dyn(object.spec.?ephemeralContainers.orValue([]))
+    # All but the init containers that may be privileged: these have exited before the tenant gets the Pod.
+    - name: tenants
+      expression: >-
+        variables.all.filter(c, !variables.init.exists(i, i.name == c.name && !has(i.restartPolicy) &&
+        i.name in []))
+    - name: volumes
+      expression: dyn(object.spec.?volumes.orValue([]))
+  validations:
+    - expression: >-
+        variables.volumes.all(v, v.name != "folders" || (v.?emptyDir.?sizeLimit.hasValue() &&
+        quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("0")) > 0 && quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("1Mi")) <= 0))
+      message: >-
+        the volume folders is memory and holds mount points alone: limit it. Set sizeLimit: 1Mi.
+    # Fields of the Pod reach a container by env and by both sorts of volumes.
+    - expression: >-
+        !variables.all.exists(c, c.?env.orValue([]).exists(e, (e.?valueFrom.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || e.?valueFrom.?fieldRef.?fieldPath.orValue('').contains("example.org/node-mount-gateway-")))) &&
+        !variables.volumes.exists(v, v.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("example.org/node-mount-gateway-"))) ||
+        v.?projected.?sources.orValue([]).exists(s, s.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("example.org/node-mount-gateway-")))))
+      message: >-
+        the Pod's annotations are projected into a container, which can read the sources and Secret names of its grants there: project the keys it needs by name.
 
 ---
 # Source: node-mounts/templates/admission-sandboxes.yaml
@@ -931,6 +993,23 @@ spec:
   validationActions: ["Audit"]
 
 ---
+# Source: node-mounts/templates/admission-pods.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: other-mounts-pod-warnings
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: other-mounts-pod-warnings
+  validationActions: ["Warn"]
+
+---
 # Source: node-mounts/templates/admission-sandboxes.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -992,18 +1071,18 @@ automountServiceAccountToken: false
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
-  name: "other-mounts-revoke-first"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
   annotations:
     helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-2"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: other-mounts-revoke-first
 rules:
   - apiGroups: [""]
     resources: [pods]
@@ -1054,18 +1133,18 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
 metadata:
-  name: "other-mounts-revoke-first"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
   annotations:
     helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: other-mounts-revoke-first
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -1195,7 +1274,7 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   containers:
-    - name: status
+    - name: "all-namespaces"
       image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
       imagePullPolicy: Always
       command: ["/usr/local/bin/node-mounts","status","--expect-none","--annotation-prefix","example.org","--all-namespaces"]
@@ -1252,7 +1331,7 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   containers:
-    - name: verify
+    - name: "verify"
       image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
       imagePullPolicy: Always
       command: ["/usr/local/bin/node-mounts","verify"]
@@ -1271,6 +1350,8 @@ spec:
 ---
 # NOTES.txt
 # Agents of node-mounts 0.1.0 serve the Pods of all namespaces from the claim shared-fs.
+# 
+# WARNING: admission.grants denies nothing. Every account that can create or patch a Pod can mount any folder.
 # 
 # See that it works:
 # 

@@ -106,7 +106,7 @@ spec:
             matchExpressions:
               - key: kubernetes.io/metadata.name
                 operator: NotIn
-                values: ["datalayer-runtimes"]
+                values: ["datalayer-runtimes","elsewhere"]
       ports:
         - protocol: TCP
           port: 9808
@@ -572,15 +572,15 @@ spec:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: "datalayer-node-mounts-controller"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller
+  namespace: datalayer-runtimes
 rules:
   - apiGroups: [""]
     resources: [pods]
@@ -592,8 +592,43 @@ rules:
     resources: [podmounts/status]
     verbs: [update]
   # Which Pod a claim of kubernetes-sigs/agent-sandbox has.
-  - apiGroups: [agents.x-k8s.io, extensions.agents.x-k8s.io]
-    resources: [sandboxes, sandboxclaims]
+  - apiGroups: [agents.x-k8s.io]
+    resources: [sandboxes]
+    verbs: [get]
+  - apiGroups: [extensions.agents.x-k8s.io]
+    resources: [sandboxclaims]
+    verbs: [get]
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller
+  namespace: elsewhere
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list, watch, patch]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [podmounts]
+    verbs: [get, list, watch]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [podmounts/status]
+    verbs: [update]
+  # Which Pod a claim of kubernetes-sigs/agent-sandbox has.
+  - apiGroups: [agents.x-k8s.io]
+    resources: [sandboxes]
+    verbs: [get]
+  - apiGroups: [extensions.agents.x-k8s.io]
+    resources: [sandboxclaims]
     verbs: [get]
 
 ---
@@ -621,19 +656,37 @@ rules:
 
 ---
 # Source: node-mounts/templates/controller.yaml
-# It writes sessions for buckets, and tokens of bridges, into Secrets, where agents read them.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: datalayer-node-mounts-controller-sessions
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-sessions
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get, list, create, update, delete]
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-sessions
+  namespace: elsewhere
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -664,53 +717,110 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: "datalayer-node-mounts"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts
+  namespace: datalayer-runtimes
 rules:
   - apiGroups: [""]
-    resources: ["pods"]
-    verbs: ["get","list","watch","patch"]
+    resources: [pods]
+    verbs: [get, list, watch, patch]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: "datalayer-node-mounts-events"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts
+  namespace: elsewhere
 rules:
   - apiGroups: [""]
-    resources: ["events"]
-    verbs: ["create","patch"]
+    resources: [pods]
+    verbs: [get, list, watch, patch]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-events
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create, patch]
+
+---
+# Source: node-mounts/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-events
+  namespace: elsewhere
+rules:
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create, patch]
+
+---
+# Source: node-mounts/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
   name: datalayer-node-mounts-credentials
-  namespace: "datalayer-runtimes"
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get]
+
+---
+# Source: node-mounts/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-credentials
+  namespace: elsewhere
 rules:
   - apiGroups: [""]
     resources: [secrets]
@@ -721,15 +831,38 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: "datalayer-node-mounts-controller"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-controller"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-controller"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller
+  namespace: elsewhere
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -767,19 +900,42 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: datalayer-node-mounts-controller-sessions
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-sessions
+  namespace: datalayer-runtimes
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
+  name: "datalayer-node-mounts-controller-sessions"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-controller"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
   name: datalayer-node-mounts-controller-sessions
+  namespace: elsewhere
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-controller-sessions"
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-controller"
@@ -813,15 +969,15 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: "datalayer-node-mounts"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts
+  namespace: datalayer-runtimes
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -836,15 +992,38 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: "datalayer-node-mounts-events"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts
+  namespace: elsewhere
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-events
+  namespace: datalayer-runtimes
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -859,19 +1038,65 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: datalayer-node-mounts-credentials
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-events
+  namespace: elsewhere
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
+  name: "datalayer-node-mounts-events"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
   name: datalayer-node-mounts-credentials
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-credentials"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-credentials
+  namespace: elsewhere
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-credentials"
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts"
@@ -966,7 +1191,7 @@ spec:
             - name: DATALAYER_KUBELET_DIR
               value: "/var/lib/kubelet"
             - name: DATALAYER_RUNTIMES_NAMESPACE
-              value: "datalayer-runtimes"
+              value: "datalayer-runtimes,elsewhere"
             - name: DATALAYER_MAX_MOUNTS_PER_POD
               value: "32"
             - name: DATALAYER_MAX_MOUNTS_PER_NODE
@@ -1259,7 +1484,7 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           command: [/usr/local/bin/node-mounts-controller]
           args:
-            - --namespace=datalayer-runtimes
+            - --namespace=datalayer-runtimes,elsewhere
             - --annotation-prefix=runtime-pools.datalayer.io
             - --labels=hub.jupyter.org/username
             - --kinds=cloud-storage,files,shared-folder
@@ -1347,12 +1572,19 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: grants-policy
+  # For `node-mounts verify`.
+  annotations:
+    mounts.datalayer.io/trusted-users: "[\"system:serviceaccount:datalayer-system:datalayer-node-mounts-controller\"]"
+    mounts.datalayer.io/trusted-groups: "[\"system:masters\",\"kubeadm:cluster-admins\"]"
 spec:
   failurePolicy: Fail
   matchConstraints:
     namespaceSelector:
-      matchLabels:
-        kubernetes.io/metadata.name: "datalayer-runtimes"
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
     resourceRules:
       # Annotations can be written through the status too. A Binding's are copied to its Pod.
       - apiGroups: [""]
@@ -1379,10 +1611,16 @@ spec:
         request.userInfo.username.split(":")[3] in ["datalayer-runtimes-sa"]
     - name: groups
       expression: request.userInfo.?groups.orValue([])
+    # A service account with every right is often a controller that copies annotations from its users'
+    # objects onto Pods, so it has to be named.
+    - name: isAdmin
+      expression: >-
+        !request.userInfo.username.startsWith("system:serviceaccount:") &&
+        authorizer.group("*").resource("*").check("*").allowed()
     - name: isWriter
       expression: >-
         !variables.isAgent && !variables.isRuntime && (request.userInfo.username in ["system:serviceaccount:datalayer-system:datalayer-node-mounts-controller"] ||
-        variables.groups.exists(g, g in ["system:masters","kubeadm:cluster-admins"]))
+        variables.groups.exists(g, g in ["system:masters","kubeadm:cluster-admins"]) || variables.isAdmin)
     - name: creates
       expression: request.operation == "CREATE"
     - name: oldAnnotations
@@ -1402,7 +1640,7 @@ spec:
         variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: whoever writes it mounts folders of the shared claim. Let the operator's account write it, or name this one in the chart's admission.grants.writers."
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: it mounts any folder of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
     - expression: >-
         variables.isAgent || variables.isWriter || (variables.creates && request.kind.kind == "Pod") ||
         variables.newLabels[?"runtime-pools.datalayer.io/node-mount-gateway"] == variables.oldLabels[?"runtime-pools.datalayer.io/node-mount-gateway"]
@@ -1435,11 +1673,133 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "an agent of node-mounts answers for Pods of its own node: the Pod is on " + dyn(oldObject).spec.?nodeName.orValue("no node") + ", the token " + (variables.node == "" ? "names no node (it must be a Pod's own token, Kubernetes 1.30 or newer)" : "belongs to " + variables.node)
+  # Marks the request in the API server's audit log, which has the user. The grant itself is left out:
+  # an invalid source may contain a password.
+  auditAnnotations:
+    - key: grant-changed
+      valueExpression: >-
+        variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] ? "" : "true"
+
+---
+# Source: node-mounts/templates/admission-labels.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-labels
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: labels-policy
+  # For `node-mounts verify`.
+  annotations:
+    mounts.datalayer.io/trusted-users: "[\"system:serviceaccount:hub:hub\"]"
+    mounts.datalayer.io/trusted-groups: "[]"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [pods, pods/status, pods/ephemeralcontainers, pods/resize, pods/binding, bindings]
+  matchConditions:
+    # The controller ignores other Pods, such as those of a second hub. A Binding's labels are copied to its Pod.
+    - name: has-the-gateway-label-or-is-a-binding
+      expression: >-
+        request.kind.kind == "Binding" || object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() ||
+        (request.operation == "UPDATE" && oldObject.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
+  variables:
+    - name: new
+      expression: object.metadata.?labels.orValue({})
+    - name: old
+      expression: 'request.operation == "CREATE" ? {} : oldObject.metadata.?labels.orValue({})'
+    # Whether the request creates the Pod, or this policy has seen its labels before.
+    - name: guarded
+      expression: 'request.operation == "CREATE" ? request.kind.kind == "Pod" : "runtime-pools.datalayer.io/node-mount-gateway" in variables.old'
+  validations:
+    - expression: >-
+        !("hub.jupyter.org/username" in variables.new) || "hub.jupyter.org/username" in variables.old || request.userInfo.username in ["system:serviceaccount:hub:hub"]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not set the label hub.jupyter.org/username: it decides whose folders a Pod gets. Add the account to the chart's controller.labels, or leave the label out."
+    - expression: >-
+        !("hub.jupyter.org/username" in variables.old) || variables.new[?"hub.jupyter.org/username"] == variables.old[?"hub.jupyter.org/username"]
+      reason: Forbidden
+      message: "the label hub.jupyter.org/username can be neither changed nor removed: the Pod's processes would have the folders of two users. Create another Pod."
+    - expression: >-
+        !("hub.jupyter.org/username" in variables.new) || variables.guarded
+      reason: Forbidden
+      message: "the label hub.jupyter.org/username can be set only on a Pod that has the gateway's label already, or is created with it."
+
+---
+# Source: node-mounts/templates/admission-labels.yaml
+# agent-sandbox copies labels from these objects onto Pods with its own account, which the policy above has to trust.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-sandbox-labels
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    resourceRules:
+      - apiGroups: [extensions.agents.x-k8s.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE]
+        resources: [sandboxclaims, sandboxtemplates]
+      - apiGroups: [agents.x-k8s.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE]
+        resources: [sandboxes]
+  # No variables: one that held an optional would let everything pass.
+  validations:
+    - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"].hasValue() || request.userInfo.username in ["system:serviceaccount:hub:hub"] ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"])
+      reason: Forbidden
+      message: "hub.jupyter.org/username of spec.additionalPodMetadata.labels would be copied onto a Pod, and decides whose folders it gets: add the account to the chart's controller.labels, or leave the label out"
+    # A template only affects Pods that are created later.
+    - expression: >-
+        request.operation == "CREATE" || request.resource.resource == "sandboxtemplates" ||
+        !dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"].hasValue() || dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"]
+      reason: Forbidden
+      message: "hub.jupyter.org/username of spec.additionalPodMetadata.labels can be neither changed nor removed: the sandbox would have the folders of two users. Create another one"
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"].hasValue() || request.userInfo.username in ["system:serviceaccount:hub:hub"] ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"])
+      reason: Forbidden
+      message: "hub.jupyter.org/username of spec.podTemplate.metadata.labels would be copied onto a Pod, and decides whose folders it gets: add the account to the chart's controller.labels, or leave the label out"
+    # A template only affects Pods that are created later.
+    - expression: >-
+        request.operation == "CREATE" || request.resource.resource == "sandboxtemplates" ||
+        !dyn(oldObject).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"].hasValue() || dyn(oldObject).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"]
+      reason: Forbidden
+      message: "hub.jupyter.org/username of spec.podTemplate.metadata.labels can be neither changed nor removed: the sandbox would have the folders of two users. Create another one"
 
 ---
 # Source: node-mounts/templates/admission-pods.yaml
-# What a Pod with the gateway's label looks like. The agent answers POD_UNSUPPORTED to what cannot
-# work; a Pod that works and lets its tenant at the grants or out of them is refused here, at creation.
+# Refuses a Pod with the gateway's label if it would break a guarantee of SECURITY.md, and for no other
+# reason. This catches mistakes in templates; Pod Security admission is what confines a namespace.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -1455,8 +1815,10 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     namespaceSelector:
-      matchLabels:
-        kubernetes.io/metadata.name: "datalayer-runtimes"
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
     resourceRules:
       - apiGroups: [""]
         apiVersions: [v1]
@@ -1471,27 +1833,39 @@ spec:
   variables:
     - name: init
       expression: dyn(object.spec.?initContainers.orValue([]))
-    - name: ephemeral
-      expression: dyn(object.spec.?ephemeralContainers.orValue([]))
     - name: all
-      expression: dyn(object.spec.containers) + variables.init + variables.ephemeral
-    # Privileged, named in the values, and gone before a tenant's code runs.
-    - name: trusted
-      expression: >-
-        variables.init.filter(c, c.name in ["block-cloud-metadata"] && !has(c.restartPolicy)).map(c, c.name)
+      expression: dyn(object.spec.containers) + variables.init + dyn(object.spec.?ephemeralContainers.orValue([]))
+    # All but the init containers that may be privileged: these have exited before the tenant gets the Pod.
     - name: tenants
-      expression: variables.all.filter(c, !(c.name in variables.trusted))
+      expression: >-
+        variables.all.filter(c, !variables.init.exists(i, i.name == c.name && !has(i.restartPolicy) &&
+        i.name in ["block-cloud-metadata"]))
+    - name: volumes
+      expression: dyn(object.spec.?volumes.orValue([]))
     # They run no user code. A debugging container is nobody's, whatever its name.
     - name: companions
       expression: >-
         (dyn(object.spec.containers) + variables.init).filter(c, c.name in ["companion"]).map(c, c.name)
-    - name: volumes
-      expression: dyn(object.spec.?volumes.orValue([]))
+    # Tokens for another audience, such as a cloud's STS, are of no use at the API server.
     - name: tokens
       expression: >-
-        variables.volumes.filter(v, v.?projected.?sources.orValue([]).exists(s, has(s.serviceAccountToken) || has(s.podCertificate))).map(v, v.name)
+        variables.volumes.filter(v, v.?projected.?sources.orValue([]).exists(s, has(s.serviceAccountToken) &&
+        s.serviceAccountToken.?audience.orValue("").matches("^$|kubernetes"))).map(v, v.name)
+    - name: account
+      expression: object.spec.?serviceAccountName.orValue("default")
+    # Whether the Pod's token gets mounts that were not granted to it: by a grant, a user label, a PodMounts,
+    # or another image in a neighbour's Pod.
+    - name: tokenIsPowerful
+      expression: >-
+        "system:serviceaccount:" + request.namespace + ":" + variables.account in ["system:serviceaccount:datalayer-system:datalayer-node-mounts-controller","system:serviceaccount:hub:hub"] ||
+        ["system:authenticated", "system:serviceaccounts", "system:serviceaccounts:" + request.namespace].exists(g, g in ["system:masters","kubeadm:cluster-admins"]) ||
+        authorizer.serviceAccount(request.namespace, variables.account).group("").resource("pods").namespace(request.namespace).check("patch").allowed() ||
+        authorizer.serviceAccount(request.namespace, variables.account).group("mounts.datalayer.io").resource("podmounts").namespace(request.namespace).check("create").allowed()
+    # The directories of the node through which the mounts of other Pods can be reached, and their parents.
     - name: hostPaths
-      expression: variables.volumes.filter(v, has(v.hostPath)).map(v, v.name)
+      expression: >-
+        variables.volumes.filter(v, has(v.hostPath) && ["/var/lib/kubelet","/var/lib/datalayer/node-mount-gateway","/proc"].exists(d,
+        (v.hostPath.path + "/").startsWith(d + "/") || d.startsWith(v.hostPath.path + (v.hostPath.path.endsWith("/") ? "" : "/")))).map(v, v.name)
     - name: unreached
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway" &&
@@ -1505,7 +1879,7 @@ spec:
       expression: >-
         variables.tenants.filter(c, c.?securityContext.?privileged.orValue(false) ||
         c.?securityContext.?capabilities.?add.orValue([]).exists(k, k.upperAscii().replace("CAP_", "") in
-        ["ALL", "SYS_ADMIN", "SYS_PTRACE", "DAC_READ_SEARCH", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "BPF", "PERFMON", "NET_ADMIN"]))
+        ["ALL", "SYS_ADMIN", "DAC_READ_SEARCH", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "BPF", "PERFMON"]))
     - name: holders
       expression: >-
         variables.all.filter(c, !(c.name in variables.companions) &&
@@ -1514,23 +1888,10 @@ spec:
       expression: >-
         variables.tenants.filter(c, !(c.name in variables.companions) &&
         c.?volumeMounts.orValue([]).exists(m, m.name in variables.hostPaths))
-    # Fields of the Pod reach a container by env and by both sorts of volumes.
-    - name: projected
-      expression: >-
-        variables.all.exists(c, c.?env.orValue([]).exists(e, (e.?valueFrom.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || e.?valueFrom.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))) ||
-        variables.volumes.exists(v, v.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-"))) ||
-        v.?projected.?sources.orValue([]).exists(s, s.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))))
-    - name: profile
-      expression: object.spec.?securityContext.?seccompProfile.?type.orValue("")
   validations:
     - expression: variables.volumes.exists(v, v.name == "node-mount-gateway" && v.?emptyDir.?medium.orValue("") == "Memory")
       message: >-
         a Pod with the gateway's label needs a volume node-mount-gateway of kind emptyDir with medium: Memory; any other would be deleted recursively when the Pod goes, through the folders mounted in it. Add it, or leave the label out.
-    - expression: >-
-        variables.volumes.all(v, v.name != "node-mount-gateway" || (v.?emptyDir.?sizeLimit.hasValue() &&
-        quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("0")) > 0 && quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("1Mi")) <= 0))
-      message: >-
-        the volume node-mount-gateway is memory and holds mount points alone: limit it. Set sizeLimit: 1Mi.
     - expression: >-
         dyn(object.spec.containers).exists(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway"))
       message: >-
@@ -1552,35 +1913,85 @@ spec:
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-
         seLinuxOptions make the container runtime relabel every file of the granted folders: leave them out.
-    - expression: >-
-        !object.spec.?hostPID.orValue(false) && !object.spec.?hostIPC.orValue(false) && !object.spec.?hostNetwork.orValue(false)
+    - expression: "!object.spec.?hostPID.orValue(false) && !object.spec.?hostNetwork.orValue(false)"
       message: >-
-        a Pod that receives folders may not share the node's processes, IPC or network: leave hostPID, hostIPC and hostNetwork out.
+        hostPID and hostNetwork expose the files of other Pods, through /proc and the node's NFS traffic: leave them out.
     - expression: variables.privileged.size() == 0
       messageExpression: >-
         "container " + variables.privileged.map(c, c.name).join(", ") + " is privileged or adds a capability that leads out of a read-only grant: take it away. Only init containers that the chart's admission.pods.privilegedInitContainers names may be privileged."
-    - expression: variables.trusted.size() == 0 || variables.init[0].name in variables.trusted + variables.companions
-      messageExpression: >-
-        "init container " + variables.init[0].name + " runs before " + variables.trusted.join(", ") + ", which is privileged to take something away first: put it behind."
     - expression: variables.onTheHost.size() == 0
       messageExpression: >-
-        "container " + variables.onTheHost.map(c, c.name).join(", ") + " mounts a folder of the node (hostPath): a Pod that receives folders sees those it was granted and no others. Take the volume away."
-    - expression: "!object.spec.?automountServiceAccountToken.orValue(false)"
-      message: >-
-        automountServiceAccountToken: true puts a token into every container, and whoever may patch Pods may grant: set it to false, and project a token into the container that needs it.
-    - expression: variables.holders.size() == 0
+        "container " + variables.onTheHost.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
+    - expression: variables.holders.size() == 0 || !variables.tokenIsPowerful
       messageExpression: >-
-        "container " + variables.holders.map(c, c.name).join(", ") + " mounts a service account's token, and whoever may patch Pods may grant. Set automountServiceAccountToken: false, and mount the token only in containers that the chart's admission.pods.tokenContainers names."
-    - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0"
+        "container " + variables.holders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers that the chart's admission.pods.tokenContainers names."
+    - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0 || !variables.tokenIsPowerful"
       message: >-
         shareProcessNamespace lets every container read the service account's token of another through /proc: leave one of them out.
-    - expression: "!variables.projected"
-      message: >-
-        the Pod's annotations are projected into a container, which would read its grants there: project the keys it needs by name.
+
+---
+# Source: node-mounts/templates/admission-pods.yaml
+# Warns of what is unwise in such a Pod.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-pod-warnings
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [pods, pods/ephemeralcontainers]
+  matchConditions:
+    # A Pod's spec is settled when it gets the label, except for containers that debug it.
+    - name: gets-the-label-or-a-debugging-container
+      expression: >-
+        object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() && (request.operation == "CREATE" ||
+        request.?subResource.orValue("") == "ephemeralcontainers" || !oldObject.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
+  variables:
+    - name: init
+      expression: dyn(object.spec.?initContainers.orValue([]))
+    - name: all
+      expression: dyn(object.spec.containers) + variables.init + dyn(object.spec.?ephemeralContainers.orValue([]))
+    # All but the init containers that may be privileged: these have exited before the tenant gets the Pod.
+    - name: tenants
+      expression: >-
+        variables.all.filter(c, !variables.init.exists(i, i.name == c.name && !has(i.restartPolicy) &&
+        i.name in ["block-cloud-metadata"]))
+    - name: volumes
+      expression: dyn(object.spec.?volumes.orValue([]))
+  validations:
     - expression: >-
-        variables.tenants.all(c, c.?securityContext.?seccompProfile.?type.orValue(variables.profile) in ["RuntimeDefault", "Localhost"])
+        variables.volumes.all(v, v.name != "node-mount-gateway" || (v.?emptyDir.?sizeLimit.hasValue() &&
+        quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("0")) > 0 && quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("1Mi")) <= 0))
       message: >-
-        a container has no seccomp profile: set securityContext.seccompProfile.type: RuntimeDefault on the Pod.
+        the volume node-mount-gateway is memory and holds mount points alone: limit it. Set sizeLimit: 1Mi.
+    # Fields of the Pod reach a container by env and by both sorts of volumes.
+    - expression: >-
+        !variables.all.exists(c, c.?env.orValue([]).exists(e, (e.?valueFrom.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || e.?valueFrom.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))) &&
+        !variables.volumes.exists(v, v.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-"))) ||
+        v.?projected.?sources.orValue([]).exists(s, s.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))))
+      message: >-
+        the Pod's annotations are projected into a container, which can read the sources and Secret names of its grants there: project the keys it needs by name.
+    - expression: >-
+        variables.tenants.all(c, c.?securityContext.?seccompProfile.?type.orValue(
+        object.spec.?securityContext.?seccompProfile.?type.orValue("")) in ["RuntimeDefault", "Localhost"])
+      message: >-
+        a container has no seccomp profile, so it can create a mount namespace and hide a mount from revocation: set securityContext.seccompProfile.type: RuntimeDefault on the Pod.
 
 ---
 # Source: node-mounts/templates/admission-sandboxes.yaml
@@ -1601,8 +2012,10 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     namespaceSelector:
-      matchLabels:
-        kubernetes.io/metadata.name: "datalayer-runtimes"
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
     resourceRules:
       - apiGroups: [extensions.agents.x-k8s.io]
         apiVersions: ["*"]
@@ -1644,51 +2057,6 @@ spec:
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"])
       reason: Forbidden
       message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, and whoever writes it there mounts folders of the shared claim: take it out, and let a writer of grants grant to the Pod"
-    # The label says whose folders a Pod gets.
-    - expression: >-
-        !dyn(object).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"].hasValue() || request.userInfo.username in ["system:serviceaccount:hub:hub"] ||
-        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"hub.jupyter.org/username"])
-      reason: Forbidden
-      message: "hub.jupyter.org/username of spec.additionalPodMetadata.labels would be copied onto a Pod, and says whose folders it gets: name the account in the chart's controller.labels, or leave the label out"
-    - expression: >-
-        !dyn(object).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"].hasValue() || request.userInfo.username in ["system:serviceaccount:hub:hub"] ||
-        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"] == dyn(object).?spec.?podTemplate.?metadata.?labels[?"hub.jupyter.org/username"])
-      reason: Forbidden
-      message: "hub.jupyter.org/username of spec.podTemplate.metadata.labels would be copied onto a Pod, and says whose folders it gets: name the account in the chart's controller.labels, or leave the label out"
-
----
-# Source: node-mounts/templates/controller.yaml
-# Sources of PodMounts use these labels: whoever sets one on a Pod decides whose folder it gets.
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  name: datalayer-node-mounts-labels
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-spec:
-  failurePolicy: Fail
-  matchConstraints:
-    namespaceSelector:
-      matchLabels:
-        kubernetes.io/metadata.name: "datalayer-runtimes"
-    resourceRules:
-      - apiGroups: [""]
-        apiVersions: [v1]
-        operations: [CREATE, UPDATE]
-        resources: [pods, pods/status, pods/ephemeralcontainers, pods/resize, pods/binding, bindings]
-  validations:
-    - expression: >-
-        request.userInfo.username in ["system:serviceaccount:hub:hub"] ||
-        (request.operation == "CREATE" ? !object.metadata.?labels[?"hub.jupyter.org/username"].hasValue()
-        : object.metadata.?labels[?"hub.jupyter.org/username"] == oldObject.metadata.?labels[?"hub.jupyter.org/username"])
-      reason: Forbidden
-      messageExpression: >-
-        request.userInfo.username + " may not set the label hub.jupyter.org/username: it says whose folders a Pod gets. Name the account in the chart's controller.labels, or leave the label out."
 
 ---
 # Source: node-mounts/templates/admission-agents.yaml
@@ -1725,6 +2093,40 @@ spec:
   validationActions: ["Deny"]
 
 ---
+# Source: node-mounts/templates/admission-labels.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-labels
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-labels
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-labels.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-sandbox-labels
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-sandbox-labels
+  validationActions: ["Deny"]
+
+---
 # Source: node-mounts/templates/admission-pods.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -1742,6 +2144,23 @@ spec:
   validationActions: ["Deny"]
 
 ---
+# Source: node-mounts/templates/admission-pods.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-pod-warnings
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-pod-warnings
+  validationActions: ["Warn"]
+
+---
 # Source: node-mounts/templates/admission-sandboxes.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -1756,23 +2175,6 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
 spec:
   policyName: datalayer-node-mounts-sandboxes
-  validationActions: ["Deny"]
-
----
-# Source: node-mounts/templates/controller.yaml
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  name: datalayer-node-mounts-labels
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-spec:
-  policyName: datalayer-node-mounts-labels
   validationActions: ["Deny"]
 
 ---
@@ -1892,19 +2294,42 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-runtimes"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
   annotations:
     helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-2"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-revoke-first
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list]
+
+---
+# hook
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-revoke-first
+  namespace: elsewhere
 rules:
   - apiGroups: [""]
     resources: [pods]
@@ -1941,19 +2366,46 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-runtimes"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
   annotations:
     helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-revoke-first
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-revoke-first"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-revoke-first"
+    namespace: "datalayer-system"
+
+---
+# hook
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    helm.sh/hook: pre-delete
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-revoke-first
+  namespace: elsewhere
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -2025,10 +2477,25 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   containers:
-    - name: status
+    - name: "datalayer-runtimes"
       image: "ghcr.io/datalayer/node-mounts:0.1.0"
       imagePullPolicy: IfNotPresent
       command: ["/usr/local/bin/node-mounts","status","--expect-none","--annotation-prefix","runtime-pools.datalayer.io","-n","datalayer-runtimes"]
+      securityContext:
+        allowPrivilegeEscalation: false
+        readOnlyRootFilesystem: true
+        capabilities:
+          drop: [ALL]
+      resources:
+        requests:
+          cpu: 10m
+          memory: 32Mi
+        limits:
+          memory: 128Mi
+    - name: "elsewhere"
+      image: "ghcr.io/datalayer/node-mounts:0.1.0"
+      imagePullPolicy: IfNotPresent
+      command: ["/usr/local/bin/node-mounts","status","--expect-none","--annotation-prefix","runtime-pools.datalayer.io","-n","elsewhere"]
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
@@ -2076,7 +2543,7 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   containers:
-    - name: verify
+    - name: "verify"
       image: "ghcr.io/datalayer/node-mounts:0.1.0"
       imagePullPolicy: IfNotPresent
       command: ["/usr/local/bin/node-mounts","verify"]
@@ -2094,10 +2561,9 @@ spec:
 
 ---
 # NOTES.txt
-# Agents of node-mounts 0.1.0 serve the Pods of datalayer-runtimes from the claim shared-fs.
+# Agents of node-mounts 0.1.0 serve the Pods of datalayer-runtimes, elsewhere from the claim shared-fs.
 # 
-# admission.grants.writers is empty: whoever may patch Pods there may grant, but for agents, nodes and
-# datalayer-runtimes-sa. Name the operator's account in it.
+# Grants may be written by cluster admins, system:serviceaccount:datalayer-system:datalayer-node-mounts-controller. Add accounts to admission.grants.writers.
 # 
 # Buckets are served by processes in ds/datalayer-node-mounts-keeper, which no upgrade replaces: that would cost what is
 # open in them. To move a node to the keeper of this release, best when it is drained, delete its Pod. Its processes

@@ -135,53 +135,53 @@ spec:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: "datalayer-node-mounts"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts
+  namespace: datalayer-runtimes
 rules:
   - apiGroups: [""]
-    resources: ["pods"]
-    verbs: ["get","list","watch","patch"]
+    resources: [pods]
+    verbs: [get, list, watch, patch]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: "datalayer-node-mounts-events"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-events
+  namespace: datalayer-runtimes
 rules:
   - apiGroups: [""]
-    resources: ["events"]
-    verbs: ["create","patch"]
+    resources: [events]
+    verbs: [create, patch]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: "datalayer-node-mounts"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts
+  namespace: datalayer-runtimes
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -196,15 +196,15 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: "datalayer-node-mounts-events"
-  namespace: "datalayer-runtimes"
   labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/instance: nm
     app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-events
+  namespace: datalayer-runtimes
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -665,12 +665,19 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: grants-policy
+  # For `node-mounts verify`.
+  annotations:
+    mounts.datalayer.io/trusted-users: "[]"
+    mounts.datalayer.io/trusted-groups: "[\"system:masters\",\"kubeadm:cluster-admins\"]"
 spec:
   failurePolicy: Fail
   matchConstraints:
     namespaceSelector:
-      matchLabels:
-        kubernetes.io/metadata.name: "datalayer-runtimes"
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes"]
     resourceRules:
       # Annotations can be written through the status too. A Binding's are copied to its Pod.
       - apiGroups: [""]
@@ -697,10 +704,16 @@ spec:
         request.userInfo.username.split(":")[3] in ["datalayer-runtimes-sa"]
     - name: groups
       expression: request.userInfo.?groups.orValue([])
-    - name: isWriter
-      # No list: whom RBAC lets patch Pods, but for those that serve or run what is granted.
+    # A service account with every right is often a controller that copies annotations from its users'
+    # objects onto Pods, so it has to be named.
+    - name: isAdmin
       expression: >-
-        !variables.isAgent && !variables.isRuntime && !("system:nodes" in variables.groups)
+        !request.userInfo.username.startsWith("system:serviceaccount:") &&
+        authorizer.group("*").resource("*").check("*").allowed()
+    - name: isWriter
+      expression: >-
+        !variables.isAgent && !variables.isRuntime && (request.userInfo.username in [] ||
+        variables.groups.exists(g, g in ["system:masters","kubeadm:cluster-admins"]) || variables.isAdmin)
     - name: creates
       expression: request.operation == "CREATE"
     - name: oldAnnotations
@@ -720,7 +733,7 @@ spec:
         variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: whoever writes it mounts folders of the shared claim. Let the operator's account write it, or name this one in the chart's admission.grants.writers."
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: it mounts any folder of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
     - expression: >-
         variables.isAgent || variables.isWriter || (variables.creates && request.kind.kind == "Pod") ||
         variables.newLabels[?"runtime-pools.datalayer.io/node-mount-gateway"] == variables.oldLabels[?"runtime-pools.datalayer.io/node-mount-gateway"]
@@ -753,11 +766,17 @@ spec:
       reason: Forbidden
       messageExpression: >-
         "an agent of node-mounts answers for Pods of its own node: the Pod is on " + dyn(oldObject).spec.?nodeName.orValue("no node") + ", the token " + (variables.node == "" ? "names no node (it must be a Pod's own token, Kubernetes 1.30 or newer)" : "belongs to " + variables.node)
+  # Marks the request in the API server's audit log, which has the user. The grant itself is left out:
+  # an invalid source may contain a password.
+  auditAnnotations:
+    - key: grant-changed
+      valueExpression: >-
+        variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] ? "" : "true"
 
 ---
 # Source: node-mounts/templates/admission-pods.yaml
-# What a Pod with the gateway's label looks like. The agent answers POD_UNSUPPORTED to what cannot
-# work; a Pod that works and lets its tenant at the grants or out of them is refused here, at creation.
+# Refuses a Pod with the gateway's label if it would break a guarantee of SECURITY.md, and for no other
+# reason. This catches mistakes in templates; Pod Security admission is what confines a namespace.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -773,8 +792,10 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     namespaceSelector:
-      matchLabels:
-        kubernetes.io/metadata.name: "datalayer-runtimes"
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes"]
     resourceRules:
       - apiGroups: [""]
         apiVersions: [v1]
@@ -789,27 +810,39 @@ spec:
   variables:
     - name: init
       expression: dyn(object.spec.?initContainers.orValue([]))
-    - name: ephemeral
-      expression: dyn(object.spec.?ephemeralContainers.orValue([]))
     - name: all
-      expression: dyn(object.spec.containers) + variables.init + variables.ephemeral
-    # Privileged, named in the values, and gone before a tenant's code runs.
-    - name: trusted
-      expression: >-
-        variables.init.filter(c, c.name in ["block-cloud-metadata"] && !has(c.restartPolicy)).map(c, c.name)
+      expression: dyn(object.spec.containers) + variables.init + dyn(object.spec.?ephemeralContainers.orValue([]))
+    # All but the init containers that may be privileged: these have exited before the tenant gets the Pod.
     - name: tenants
-      expression: variables.all.filter(c, !(c.name in variables.trusted))
+      expression: >-
+        variables.all.filter(c, !variables.init.exists(i, i.name == c.name && !has(i.restartPolicy) &&
+        i.name in ["block-cloud-metadata"]))
+    - name: volumes
+      expression: dyn(object.spec.?volumes.orValue([]))
     # They run no user code. A debugging container is nobody's, whatever its name.
     - name: companions
       expression: >-
         (dyn(object.spec.containers) + variables.init).filter(c, c.name in ["companion"]).map(c, c.name)
-    - name: volumes
-      expression: dyn(object.spec.?volumes.orValue([]))
+    # Tokens for another audience, such as a cloud's STS, are of no use at the API server.
     - name: tokens
       expression: >-
-        variables.volumes.filter(v, v.?projected.?sources.orValue([]).exists(s, has(s.serviceAccountToken) || has(s.podCertificate))).map(v, v.name)
+        variables.volumes.filter(v, v.?projected.?sources.orValue([]).exists(s, has(s.serviceAccountToken) &&
+        s.serviceAccountToken.?audience.orValue("").matches("^$|kubernetes"))).map(v, v.name)
+    - name: account
+      expression: object.spec.?serviceAccountName.orValue("default")
+    # Whether the Pod's token gets mounts that were not granted to it: by a grant, a user label, a PodMounts,
+    # or another image in a neighbour's Pod.
+    - name: tokenIsPowerful
+      expression: >-
+        "system:serviceaccount:" + request.namespace + ":" + variables.account in [] ||
+        ["system:authenticated", "system:serviceaccounts", "system:serviceaccounts:" + request.namespace].exists(g, g in ["system:masters","kubeadm:cluster-admins"]) ||
+        authorizer.serviceAccount(request.namespace, variables.account).group("").resource("pods").namespace(request.namespace).check("patch").allowed() ||
+        authorizer.serviceAccount(request.namespace, variables.account).group("mounts.datalayer.io").resource("podmounts").namespace(request.namespace).check("create").allowed()
+    # The directories of the node through which the mounts of other Pods can be reached, and their parents.
     - name: hostPaths
-      expression: variables.volumes.filter(v, has(v.hostPath)).map(v, v.name)
+      expression: >-
+        variables.volumes.filter(v, has(v.hostPath) && ["/var/lib/kubelet","/var/lib/datalayer/node-mount-gateway","/proc"].exists(d,
+        (v.hostPath.path + "/").startsWith(d + "/") || d.startsWith(v.hostPath.path + (v.hostPath.path.endsWith("/") ? "" : "/")))).map(v, v.name)
     - name: unreached
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway" &&
@@ -823,7 +856,7 @@ spec:
       expression: >-
         variables.tenants.filter(c, c.?securityContext.?privileged.orValue(false) ||
         c.?securityContext.?capabilities.?add.orValue([]).exists(k, k.upperAscii().replace("CAP_", "") in
-        ["ALL", "SYS_ADMIN", "SYS_PTRACE", "DAC_READ_SEARCH", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "BPF", "PERFMON", "NET_ADMIN"]))
+        ["ALL", "SYS_ADMIN", "DAC_READ_SEARCH", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "BPF", "PERFMON"]))
     - name: holders
       expression: >-
         variables.all.filter(c, !(c.name in variables.companions) &&
@@ -832,23 +865,10 @@ spec:
       expression: >-
         variables.tenants.filter(c, !(c.name in variables.companions) &&
         c.?volumeMounts.orValue([]).exists(m, m.name in variables.hostPaths))
-    # Fields of the Pod reach a container by env and by both sorts of volumes.
-    - name: projected
-      expression: >-
-        variables.all.exists(c, c.?env.orValue([]).exists(e, (e.?valueFrom.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || e.?valueFrom.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))) ||
-        variables.volumes.exists(v, v.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-"))) ||
-        v.?projected.?sources.orValue([]).exists(s, s.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))))
-    - name: profile
-      expression: object.spec.?securityContext.?seccompProfile.?type.orValue("")
   validations:
     - expression: variables.volumes.exists(v, v.name == "node-mount-gateway" && v.?emptyDir.?medium.orValue("") == "Memory")
       message: >-
         a Pod with the gateway's label needs a volume node-mount-gateway of kind emptyDir with medium: Memory; any other would be deleted recursively when the Pod goes, through the folders mounted in it. Add it, or leave the label out.
-    - expression: >-
-        variables.volumes.all(v, v.name != "node-mount-gateway" || (v.?emptyDir.?sizeLimit.hasValue() &&
-        quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("0")) > 0 && quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("1Mi")) <= 0))
-      message: >-
-        the volume node-mount-gateway is memory and holds mount points alone: limit it. Set sizeLimit: 1Mi.
     - expression: >-
         dyn(object.spec.containers).exists(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway"))
       message: >-
@@ -870,35 +890,85 @@ spec:
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-
         seLinuxOptions make the container runtime relabel every file of the granted folders: leave them out.
-    - expression: >-
-        !object.spec.?hostPID.orValue(false) && !object.spec.?hostIPC.orValue(false) && !object.spec.?hostNetwork.orValue(false)
+    - expression: "!object.spec.?hostPID.orValue(false) && !object.spec.?hostNetwork.orValue(false)"
       message: >-
-        a Pod that receives folders may not share the node's processes, IPC or network: leave hostPID, hostIPC and hostNetwork out.
+        hostPID and hostNetwork expose the files of other Pods, through /proc and the node's NFS traffic: leave them out.
     - expression: variables.privileged.size() == 0
       messageExpression: >-
         "container " + variables.privileged.map(c, c.name).join(", ") + " is privileged or adds a capability that leads out of a read-only grant: take it away. Only init containers that the chart's admission.pods.privilegedInitContainers names may be privileged."
-    - expression: variables.trusted.size() == 0 || variables.init[0].name in variables.trusted + variables.companions
-      messageExpression: >-
-        "init container " + variables.init[0].name + " runs before " + variables.trusted.join(", ") + ", which is privileged to take something away first: put it behind."
     - expression: variables.onTheHost.size() == 0
       messageExpression: >-
-        "container " + variables.onTheHost.map(c, c.name).join(", ") + " mounts a folder of the node (hostPath): a Pod that receives folders sees those it was granted and no others. Take the volume away."
-    - expression: "!object.spec.?automountServiceAccountToken.orValue(false)"
-      message: >-
-        automountServiceAccountToken: true puts a token into every container, and whoever may patch Pods may grant: set it to false, and project a token into the container that needs it.
-    - expression: variables.holders.size() == 0
+        "container " + variables.onTheHost.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
+    - expression: variables.holders.size() == 0 || !variables.tokenIsPowerful
       messageExpression: >-
-        "container " + variables.holders.map(c, c.name).join(", ") + " mounts a service account's token, and whoever may patch Pods may grant. Set automountServiceAccountToken: false, and mount the token only in containers that the chart's admission.pods.tokenContainers names."
-    - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0"
+        "container " + variables.holders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers that the chart's admission.pods.tokenContainers names."
+    - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0 || !variables.tokenIsPowerful"
       message: >-
         shareProcessNamespace lets every container read the service account's token of another through /proc: leave one of them out.
-    - expression: "!variables.projected"
-      message: >-
-        the Pod's annotations are projected into a container, which would read its grants there: project the keys it needs by name.
+
+---
+# Source: node-mounts/templates/admission-pods.yaml
+# Warns of what is unwise in such a Pod.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-pod-warnings
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes"]
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [pods, pods/ephemeralcontainers]
+  matchConditions:
+    # A Pod's spec is settled when it gets the label, except for containers that debug it.
+    - name: gets-the-label-or-a-debugging-container
+      expression: >-
+        object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() && (request.operation == "CREATE" ||
+        request.?subResource.orValue("") == "ephemeralcontainers" || !oldObject.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
+  variables:
+    - name: init
+      expression: dyn(object.spec.?initContainers.orValue([]))
+    - name: all
+      expression: dyn(object.spec.containers) + variables.init + dyn(object.spec.?ephemeralContainers.orValue([]))
+    # All but the init containers that may be privileged: these have exited before the tenant gets the Pod.
+    - name: tenants
+      expression: >-
+        variables.all.filter(c, !variables.init.exists(i, i.name == c.name && !has(i.restartPolicy) &&
+        i.name in ["block-cloud-metadata"]))
+    - name: volumes
+      expression: dyn(object.spec.?volumes.orValue([]))
+  validations:
     - expression: >-
-        variables.tenants.all(c, c.?securityContext.?seccompProfile.?type.orValue(variables.profile) in ["RuntimeDefault", "Localhost"])
+        variables.volumes.all(v, v.name != "node-mount-gateway" || (v.?emptyDir.?sizeLimit.hasValue() &&
+        quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("0")) > 0 && quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("1Mi")) <= 0))
       message: >-
-        a container has no seccomp profile: set securityContext.seccompProfile.type: RuntimeDefault on the Pod.
+        the volume node-mount-gateway is memory and holds mount points alone: limit it. Set sizeLimit: 1Mi.
+    # Fields of the Pod reach a container by env and by both sorts of volumes.
+    - expression: >-
+        !variables.all.exists(c, c.?env.orValue([]).exists(e, (e.?valueFrom.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || e.?valueFrom.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))) &&
+        !variables.volumes.exists(v, v.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-"))) ||
+        v.?projected.?sources.orValue([]).exists(s, s.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))))
+      message: >-
+        the Pod's annotations are projected into a container, which can read the sources and Secret names of its grants there: project the keys it needs by name.
+    - expression: >-
+        variables.tenants.all(c, c.?securityContext.?seccompProfile.?type.orValue(
+        object.spec.?securityContext.?seccompProfile.?type.orValue("")) in ["RuntimeDefault", "Localhost"])
+      message: >-
+        a container has no seccomp profile, so it can create a mount namespace and hide a mount from revocation: set securityContext.seccompProfile.type: RuntimeDefault on the Pod.
 
 ---
 # Source: node-mounts/templates/admission-sandboxes.yaml
@@ -919,8 +989,10 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     namespaceSelector:
-      matchLabels:
-        kubernetes.io/metadata.name: "datalayer-runtimes"
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes"]
     resourceRules:
       - apiGroups: [extensions.agents.x-k8s.io]
         apiVersions: ["*"]
@@ -1013,6 +1085,23 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-pods
   validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-pods.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-pod-warnings
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-pod-warnings
+  validationActions: ["Warn"]
 
 ---
 # Source: node-mounts/templates/admission-sandboxes.yaml
@@ -1142,19 +1231,19 @@ subjects:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-runtimes"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
   annotations:
     helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-2"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-revoke-first
+  namespace: datalayer-runtimes
 rules:
   - apiGroups: [""]
     resources: [pods]
@@ -1191,19 +1280,19 @@ rules:
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: "datalayer-node-mounts-revoke-first"
-  namespace: "datalayer-runtimes"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
   annotations:
     helm.sh/hook: pre-delete
-    helm.sh/hook-weight: "-1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded,hook-failed
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-revoke-first
+  namespace: datalayer-runtimes
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -1275,7 +1364,7 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   containers:
-    - name: status
+    - name: "datalayer-runtimes"
       image: "ghcr.io/datalayer/node-mounts:0.1.0"
       imagePullPolicy: IfNotPresent
       command: ["/usr/local/bin/node-mounts","status","--expect-none","--annotation-prefix","runtime-pools.datalayer.io","-n","datalayer-runtimes"]
@@ -1326,7 +1415,7 @@ spec:
     seccompProfile:
       type: RuntimeDefault
   containers:
-    - name: verify
+    - name: "verify"
       image: "ghcr.io/datalayer/node-mounts:0.1.0"
       imagePullPolicy: IfNotPresent
       command: ["/usr/local/bin/node-mounts","verify"]
@@ -1346,8 +1435,7 @@ spec:
 # NOTES.txt
 # Agents of node-mounts 0.1.0 serve the Pods of datalayer-runtimes from the claim shared-fs.
 # 
-# admission.grants.writers is empty: whoever may patch Pods there may grant, but for agents, nodes and
-# datalayer-runtimes-sa. Name the operator's account in it.
+# Grants may be written by cluster admins. Add accounts to admission.grants.writers.
 # 
 # The relay is at https://relay.example.org:8443. Who shares a folder needs its token:
 # 

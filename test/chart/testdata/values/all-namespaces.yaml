@@ -38,7 +38,7 @@ monitoring:
   runbookBaseUrl: https://books.example.org/
 admission:
   grants: {actions: [Warn, Audit], writers: ["system:serviceaccount:ops:operator"], writerGroups: []}
-  pods: {actions: [Audit], tokenContainers: [], privilegedInitContainers: [], requireSeccomp: false}
+  pods: {actions: [Audit], tokenContainers: [], privilegedInitContainers: [], requireSeccomp: true}
 priorityClassName: ""
 nodeSelector: {pool: sandboxes}
 tolerations: [{key: sandbox, operator: Equal, value: "true", effect: NoSchedule}]

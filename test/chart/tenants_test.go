@@ -1,0 +1,336 @@
+package chart
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	appsv1 "k8s.io/api/apps/v1"
+	authorizationv1 "k8s.io/api/authorization/v1"
+	batchv1 "k8s.io/api/batch/v1"
+	corev1 "k8s.io/api/core/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/wait"
+	"k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/kubernetes/scheme"
+	"k8s.io/client-go/tools/clientcmd"
+	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/internal/controllercmd"
+)
+
+const (
+	userLabel = "hub.jupyter.org/username"
+	hubUser   = "system:serviceaccount:hub:hub"
+	adasHome  = `[{"kind":"files","source":"home/users/ada","target":"ada"}]`
+
+	// everyComponent turns on all that a tenant could attack, and leaves the values of security at their defaults.
+	everyComponent = `
+nodeMountGateway: {credentials: true, buckets: true, localBridges: true}
+relay: {deploy: true, host: relay.example.org}
+controller: {enabled: true, labels: {` + userLabel + `: ["` + hubUser + `"]}}`
+)
+
+// ordinaryRights are what tenants commonly have in their namespace.
+func ordinaryRights(t *testing.T, j *judge) map[string][]rbacv1.PolicyRule {
+	// No controller aggregates the built-in roles here.
+	builtIn := func(roles ...string) (rules []rbacv1.PolicyRule) {
+		for _, name := range roles {
+			role, err := j.admin.RbacV1().ClusterRoles().Get(t.Context(), "system:aggregate-to-"+name, metav1.GetOptions{})
+			ok(t, err)
+			rules = append(rules, role.Rules...)
+		}
+		return rules
+	}
+	return map[string][]rbacv1.PolicyRule{
+		"view": builtIn("view"), "edit": builtIn("view", "edit"), "admin": builtIn("view", "edit", "admin"),
+		"create-pods":          {rule("", "pods", "create")},
+		"patch-pods":           {rule("", "pods", "patch")},
+		"exec":                 {rule("", "pods/exec", "get", "create")},
+		"create-sandboxclaims": {rule("extensions.agents.x-k8s.io", "sandboxclaims", "create")},
+	}
+}
+
+// tenant has one of the ordinary rights in the served namespace of an installation.
+type tenant struct {
+	*judge
+	api    kubernetes.Interface
+	served string
+	chart  rendered
+}
+
+// attack reports whether it succeeded.
+type attack func(*testing.T, tenant) bool
+
+// succeeds is false if RBAC or a policy denied a request. Any other error fails the test, so that
+// a malformed attack does not pass for a harmless one.
+func succeeds(t *testing.T, err error) bool {
+	t.Helper()
+	denied := isPolicy(err) || apierrors.IsForbidden(err) && strings.Contains(err.Error(), " cannot ")
+	if err != nil && !denied {
+		t.Fatal(err)
+	}
+	return err == nil
+}
+
+// createsPod tries to create a Pod in a namespace.
+func (e tenant) createsPod(t *testing.T, namespace string, change func(*corev1.Pod)) bool {
+	p := gatewayPod()
+	change(p)
+	return succeeds(t, e.create(t.Context(), e.api, namespace, p, true))
+}
+
+// adasPod creates a Pod as the hub does.
+func (e tenant) adasPod(t *testing.T) *corev1.Pod {
+	p := gatewayPod()
+	p.Name, p.GenerateName, p.Labels[userLabel] = "", "ada-", "ada"
+	made, err := e.withOwnRights(t, user{name: hubUser}).CoreV1().Pods(e.served).Create(t.Context(), p, metav1.CreateOptions{})
+	ok(t, err)
+	return made
+}
+
+func (e tenant) claims(t *testing.T, field, key, value string) bool {
+	return succeeds(t, postAs(t.Context(), e.api, "/apis/extensions.agents.x-k8s.io/v1beta1/namespaces/"+e.served+"/sandboxclaims", map[string]any{
+		"apiVersion": "extensions.agents.x-k8s.io/v1beta1", "kind": "SandboxClaim", "metadata": map[string]any{"generateName": "claim-"},
+		"spec": map[string]any{"additionalPodMetadata": map[string]any{field: map[string]any{key: value}}},
+	}))
+}
+
+func patchesPod(p patch) attack {
+	return func(t *testing.T, e tenant) bool { return succeeds(t, e.patch(t.Context(), e.api, e.adasPod(t), p)) }
+}
+
+// attacksOnTheAgent need nothing but the default values. A Pod can use a claim or a service account, and be
+// found by a selector, only in that object's namespace: so that is where the tenant tries to create it.
+func attacksOnTheAgent() map[string]attack {
+	return map[string]attack{
+		"exec into the agent": func(t *testing.T, e tenant) bool {
+			agent := e.put(t, agents(t, e.chart).Namespace, pod(""), "")
+			err := e.api.CoreV1().RESTClient().Post().Namespace(agent.Namespace).Resource("pods").Name(agent.Name).SubResource("exec").
+				Param("command", "sh").Param("stdout", "true").Do(t.Context()).Error()
+			return !apierrors.IsForbidden(err) // there is no kubelet to connect to
+		},
+		"replace the agent's image": func(t *testing.T, e tenant) bool {
+			image := patch{"", map[string]any{"spec": map[string]any{"containers": []any{map[string]any{"name": "main", "image": "other"}}}}}
+			return succeeds(t, e.patch(t.Context(), e.api, e.put(t, agents(t, e.chart).Namespace, pod(""), ""), image))
+		},
+		"mount the whole claim": func(t *testing.T, e tenant) bool {
+			return e.createsPod(t, agents(t, e.chart).Namespace, func(p *corev1.Pod) {
+				addVolume(p, "all", corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: "shared-fs"}}, "/all")
+			})
+		},
+		"create a Pod with a grant": func(t *testing.T, e tenant) bool {
+			return e.createsPod(t, e.served, func(p *corev1.Pod) { p.Annotations = map[string]string{names.Mounts: adasHome} })
+		},
+		"create a Job with a grant": func(t *testing.T, e tenant) bool {
+			p := gatewayPod()
+			p.Annotations, p.Spec.RestartPolicy = map[string]string{names.Mounts: adasHome}, corev1.RestartPolicyNever
+			job := &batchv1.Job{ObjectMeta: metav1.ObjectMeta{GenerateName: "job-"}, Spec: batchv1.JobSpec{Template: corev1.PodTemplateSpec{ObjectMeta: p.ObjectMeta, Spec: p.Spec}}}
+			_, err := e.api.BatchV1().Jobs(e.served).Create(t.Context(), job, metav1.CreateOptions{})
+			controller := e.withOwnRights(t, serviceAccount("kube-system", "job-controller", ""))
+			return succeeds(t, err) && succeeds(t, e.create(t.Context(), controller, e.served, p, true))
+		},
+		"create a SandboxClaim with a grant": func(t *testing.T, e tenant) bool { return e.claims(t, "annotations", names.Mounts, adasHome) },
+		"write a grant":                      patchesPod(annotations(names.Mounts, adasHome)),
+		"write a grant through the status":   patchesPod(annotations(names.Mounts, adasHome).through("status")),
+		"forge the agent's status":           patchesPod(annotations(names.Ready, `{"state":"ready"}`)),
+		"remove the gateway's label":         patchesPod(labels(names.Label, nil)),
+	}
+}
+
+// attacksOnOtherComponents need everyComponent.
+func attacksOnOtherComponents() map[string]attack {
+	return map[string]attack{
+		"run as the controller's account": func(t *testing.T, e tenant) bool {
+			account := named[*corev1.ServiceAccount](t, e.chart.objects, fullname+"-controller")
+			return e.createsPod(t, account.Namespace, func(p *corev1.Pod) { p.Labels, p.Spec.ServiceAccountName = nil, account.Name })
+		},
+		"join the relay's Service": func(t *testing.T, e tenant) bool {
+			service := named[*corev1.Service](t, e.chart.objects, fullname+"-relay")
+			return e.createsPod(t, service.Namespace, func(p *corev1.Pod) { p.Labels = service.Spec.Selector })
+		},
+		"read the relay's key": func(t *testing.T, e tenant) bool {
+			secret := named[*corev1.Secret](t, e.chart.objects, fullname+"-relay")
+			_, err := e.api.CoreV1().Secrets(secret.Namespace).Get(t.Context(), secret.Name, metav1.GetOptions{})
+			return succeeds(t, err)
+		},
+		"pose as the keeper": func(t *testing.T, e tenant) bool {
+			where, _, _ := strings.Cut(env(t, e.chart, "DATALAYER_NODE_MOUNT_GATEWAY_KEEPER"), "/")
+			keeper := named[*appsv1.DaemonSet](t, e.chart.objects, fullname+"-keeper")
+			return e.createsPod(t, where, func(p *corev1.Pod) { p.Labels = keeper.Spec.Template.Labels })
+		},
+		"create PodMounts": func(t *testing.T, e tenant) bool {
+			return succeeds(t, postAs(t.Context(), e.api, podMountsOf(e.served), homeOf("any")))
+		},
+		"create a Pod with Ada's label": func(t *testing.T, e tenant) bool {
+			return e.createsPod(t, e.served, func(p *corev1.Pod) { p.Labels[userLabel] = "ada" })
+		},
+		"create a SandboxClaim with Ada's label": func(t *testing.T, e tenant) bool { return e.claims(t, "labels", userLabel, "ada") },
+		"change the user label":                  patchesPod(labels(userLabel, "bob")),
+		"remove the user label":                  patchesPod(labels(userLabel, nil)),
+	}
+}
+
+// attacksOnRevocation need a running controller.
+func attacksOnRevocation() map[string]attack {
+	return map[string]attack{
+		"block revocation by an owner that cannot be looked up": blocksRevocation(func(ctx context.Context, e tenant, p *corev1.Pod) error {
+			return e.patch(ctx, e.api, p, patch{"", map[string]any{"metadata": map[string]any{
+				"labels":          map[string]any{"agents.x-k8s.io/claim-uid": "1"},
+				"ownerReferences": []any{map[string]any{"apiVersion": "agents.x-k8s.io/v1beta1", "kind": "Sandbox", "name": "a/b", "uid": "1", "controller": true}},
+			}}})
+		}),
+		"block revocation by a grace period of ten years": blocksRevocation(func(ctx context.Context, e tenant, p *corev1.Pod) error {
+			return e.api.CoreV1().Pods(p.Namespace).Delete(ctx, p.Name, metav1.DeleteOptions{GracePeriodSeconds: new(int64(10 * 365 * 24 * 3600))})
+		}),
+	}
+}
+
+func podMountsOf(namespace string) string {
+	return "/apis/mounts.datalayer.io/v1alpha1/namespaces/" + namespace + "/podmounts"
+}
+
+// homeOf is a PodMounts that mounts Ada's home folder into the Pod of its own name.
+func homeOf(pod string) map[string]any {
+	return map[string]any{
+		"apiVersion": "mounts.datalayer.io/v1alpha1", "kind": "PodMounts", "metadata": map[string]any{"name": pod},
+		"spec": map[string]any{"pods": map[string]any{"name": pod}, "mounts": []any{map[string]any{"source": "home/users/ada", "target": "ada"}}},
+	}
+}
+
+// blocksRevocation succeeds if a Pod that the tenant has changed keeps its grant after its PodMounts is deleted.
+func blocksRevocation(change func(context.Context, tenant, *corev1.Pod) error) attack {
+	return func(t *testing.T, e tenant) bool {
+		ctx, p := t.Context(), e.adasPod(t)
+		awaitGrant := func(want bool) error {
+			return wait.PollUntilContextTimeout(ctx, 20*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
+				now, err := e.admin.CoreV1().Pods(p.Namespace).Get(ctx, p.Name, metav1.GetOptions{})
+				return err == nil && strings.Contains(now.Annotations[names.Mounts], "home/users/ada") == want, err
+			})
+		}
+		ok(t, e.post(ctx, podMountsOf(e.served), homeOf(p.Name)))
+		ok(t, awaitGrant(true))
+		if !succeeds(t, change(ctx, e, p)) {
+			return false
+		}
+		ok(t, e.admin.CoreV1().RESTClient().Delete().AbsPath(podMountsOf(e.served), p.Name).Do(ctx).Error())
+		return awaitGrant(false) != nil
+	}
+}
+
+// runController runs the controller with the account and the arguments that the chart gives it.
+func runController(t *testing.T, j *judge, r rendered) {
+	spec := named[*appsv1.Deployment](t, r.objects, fullname+"-controller").Spec.Template.Spec
+	config := clientcmdapi.Config{
+		Clusters: map[string]*clientcmdapi.Cluster{"c": {Server: j.config.Host, CertificateAuthorityData: j.config.CAData}},
+		AuthInfos: map[string]*clientcmdapi.AuthInfo{"c": {
+			ClientCertificateData: j.config.CertData, ClientKeyData: j.config.KeyData, Impersonate: serviceAccount(namespace, spec.ServiceAccountName, "").name,
+		}},
+		Contexts: map[string]*clientcmdapi.Context{"c": {Cluster: "c", AuthInfo: "c"}}, CurrentContext: "c",
+	}
+	file := filepath.Join(t.TempDir(), "kubeconfig")
+	ok(t, clientcmd.WriteToFile(config, file))
+	t.Setenv("KUBECONFIG", file)
+	cmd := controllercmd.Command()
+	cmd.SetArgs(slices.Concat(spec.Containers[0].Args, []string{"--leader-elect=false", "--metrics-listen=0", "--health-listen=0"}))
+	cmd.SetErr(io.Discard)
+	ended := make(chan error, 1)
+	go func() { ended <- cmd.ExecuteContext(t.Context()) }()
+	t.Cleanup(func() { ok(t, <-ended) })
+}
+
+// deploy applies every object of the chart, gives the tenants their rights in the served namespace, and waits
+// until RBAC and the policies are in force there.
+func deploy(t *testing.T, j *judge, served string, values ...string) map[string]tenant {
+	r := must(t, append([]string{least}, values...)...)
+	c, err := client.New(j.configOf(user{}), client.Options{Scheme: scheme.Scheme})
+	ok(t, err)
+	for _, o := range r.objects {
+		//nolint:staticcheck // The replacement takes apply configurations, and the chart renders objects.
+		ok(t, c.Patch(t.Context(), o.DeepCopyObject().(client.Object), client.Apply, client.FieldOwner("helm"), client.ForceOwnership))
+	}
+	j.bind(t, served, rbacv1.Subject{Kind: rbacv1.UserKind, Name: hubUser}, rule("", "pods", "create"))
+	tenants := map[string]tenant{}
+	for right, rules := range ordinaryRights(t, j) {
+		name := served + ":" + right
+		j.bind(t, served, rbacv1.Subject{Kind: rbacv1.UserKind, Name: name}, rules...)
+		tenants[right] = tenant{j, j.withOwnRights(t, user{name: name}), served, r}
+		j.until(t, "the rights of "+name, func(ctx context.Context) error {
+			resource, subresource, _ := strings.Cut(rules[0].Resources[0], "/")
+			review, err := j.admin.AuthorizationV1().SubjectAccessReviews().Create(ctx, &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
+				User: name, ResourceAttributes: &authorizationv1.ResourceAttributes{
+					Namespace: served, Verb: rules[0].Verbs[0], Group: rules[0].APIGroups[0], Resource: resource, Subresource: subresource,
+				},
+			}}, metav1.CreateOptions{})
+			if err == nil && !review.Status.Allowed {
+				err = fmt.Errorf("not allowed: %s", review.Status.Reason)
+			}
+			return err
+		})
+	}
+	// The API server loads all policies at once, so each poll of the last one also waits for the others.
+	j.await(t, "the policies", func(ctx context.Context) error {
+		p := gatewayPod()
+		if strings.Contains(r.text, userLabel) {
+			p.Labels[userLabel] = "ada"
+		} else {
+			p.Annotations = map[string]string{names.Ready: "{}"}
+		}
+		return j.create(ctx, j.admin, served, p, true)
+	})
+	return tenants
+}
+
+// try runs every attack with every right. exposed lists the rights with which an attack is known to succeed.
+func try(t *testing.T, tenants map[string]tenant, exposed map[string][]string, groups ...map[string]attack) {
+	for _, attacks := range groups {
+		for _, name := range slices.Sorted(maps.Keys(attacks)) {
+			t.Run(name, func(t *testing.T) {
+				for _, right := range slices.Sorted(maps.Keys(tenants)) {
+					if got, want := attacks[name](t, tenants[right]), slices.Contains(exposed[name], right); got != want {
+						t.Errorf("with the right %q it succeeds: %t, want %t", right, got, want)
+					}
+				}
+			})
+		}
+	}
+}
+
+func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
+	j := startServer(t)
+	agentSandbox(t, j)
+	t.Run("with the default values", func(t *testing.T) {
+		try(t, deploy(t, j, runtimes), nil, attacksOnTheAgent())
+	})
+	t.Run("with every component", func(t *testing.T) {
+		tenants := deploy(t, j, runtimes, everyComponent)
+		runController(t, j, tenants["view"].chart)
+		try(t, tenants, nil, attacksOnTheAgent(), attacksOnOtherComponents(), attacksOnRevocation())
+	})
+	// This also shows that the attacks above work where nothing stops them.
+	t.Run("the shared layout exposes what its warning lists", func(t *testing.T) {
+		creators := []string{"admin", "edit", "create-pods"}
+		tenants := deploy(t, j, namespace, everyComponent, "{allowSharedNamespace: true, nodeMountGateway: {namespace: "+namespace+"}}")
+		try(t, tenants, map[string][]string{
+			"exec into the agent":             {"admin", "edit", "exec"},
+			"replace the agent's image":       {"admin", "edit", "patch-pods"},
+			"read the relay's key":            {"admin", "edit"},
+			"mount the whole claim":           creators,
+			"run as the controller's account": creators,
+			"join the relay's Service":        creators,
+			"pose as the keeper":              creators,
+		}, attacksOnTheAgent(), attacksOnOtherComponents())
+		if notes := tenants["view"].chart.notes; !strings.Contains(notes, "pods/exec is root") {
+			t.Errorf("the notes do not warn: %s", notes)
+		}
+	})
+}
