@@ -38,6 +38,9 @@ type Rules struct {
 	// Blocker is the name of the init container that blocks the metadata service,
 	// the only one that may be privileged; empty means DefaultBlocker.
 	Blocker string
+	// Strict also refuses what is unwise but breaks no guarantee, such as a missing
+	// seccomp profile. The chart's admission policy admits such Pods.
+	Strict bool
 }
 
 func (r Rules) withDefaults() Rules {
@@ -120,6 +123,13 @@ func (c *checker) add(reason Reason, field, format string, args ...any) {
 	})
 }
 
+// addIfStrict notes a problem that breaks no guarantee.
+func (c *checker) addIfStrict(reason Reason, field, format string, args ...any) {
+	if c.rules.Strict {
+		c.add(reason, field, format, args...)
+	}
+}
+
 func (c *checker) err() error {
 	if len(c.problems) == 0 {
 		return nil
@@ -185,7 +195,7 @@ func (c *checker) namespaces() {
 	}{
 		{"hostNetwork", c.spec.HostNetwork},
 		{"hostPID", c.spec.HostPID},
-		{"hostIPC", c.spec.HostIPC},
+		{"hostIPC", c.spec.HostIPC && c.rules.Strict},
 	} {
 		if host.on {
 			c.add(ReasonHostNamespace, "spec."+host.field, "the Pod is in a namespace of the node")
@@ -226,9 +236,9 @@ func (c *checker) gatewayVolume() {
 	// kubelet takes a limit of zero for none.
 	switch limit := dir.SizeLimit; {
 	case limit == nil || limit.Sign() <= 0:
-		c.add(ReasonVolumeSize, field+".emptyDir.sizeLimit", "the volume %q has no size limit", c.rules.Volume)
+		c.addIfStrict(ReasonVolumeSize, field+".emptyDir.sizeLimit", "the volume %q has no size limit", c.rules.Volume)
 	case limit.Cmp(resource.MustParse(volumeLimit)) > 0:
-		c.add(ReasonVolumeSize, field+".emptyDir.sizeLimit", "the volume %q may hold %s", c.rules.Volume, limit)
+		c.addIfStrict(ReasonVolumeSize, field+".emptyDir.sizeLimit", "the volume %q may hold %s", c.rules.Volume, limit)
 	}
 	// A container that reaches it in another way than it should has a problem of
 	// its own; this one is for a Pod in which nobody tries.
@@ -262,7 +272,7 @@ func (c *checker) projections() {
 func (c *checker) downward(field string, items []corev1.DownwardAPIVolumeFile) {
 	for i, item := range items {
 		if item.FieldRef != nil && c.projectsGrant(item.FieldRef.FieldPath) {
-			c.add(ReasonAnnotationInReach, fmt.Sprintf("%s.items[%d].fieldRef.fieldPath", field, i), "the volume shows %s", item.FieldRef.FieldPath)
+			c.addIfStrict(ReasonAnnotationInReach, fmt.Sprintf("%s.items[%d].fieldRef.fieldPath", field, i), "the volume shows %s", item.FieldRef.FieldPath)
 		}
 	}
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
+
+	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 // The lists of containers that a Pod's spec has.
@@ -62,7 +64,7 @@ func (c *checker) list() []container {
 
 func (c *checker) container(k container) {
 	if k.section == sectionEphemeral {
-		c.add(ReasonEphemeral, k.field, "%q is an ephemeral container", k.Name)
+		c.addIfStrict(ReasonEphemeral, k.field, "%q is an ephemeral container", k.Name)
 	}
 	c.unknownVolumes(k)
 	c.gatewayMounts(k)
@@ -127,7 +129,7 @@ func within(file, folder string) bool {
 func (c *checker) environment(k container) {
 	for i, e := range k.Env {
 		if e.ValueFrom != nil && e.ValueFrom.FieldRef != nil && c.projectsGrant(e.ValueFrom.FieldRef.FieldPath) {
-			c.add(ReasonAnnotationInReach, fmt.Sprintf("%s.env[%d].valueFrom.fieldRef.fieldPath", k.field, i), "%q has %s in its environment",
+			c.addIfStrict(ReasonAnnotationInReach, fmt.Sprintf("%s.env[%d].valueFrom.fieldRef.fieldPath", k.field, i), "%q has %s in its environment",
 				k.Name, e.ValueFrom.FieldRef.FieldPath)
 		}
 	}
@@ -146,7 +148,7 @@ func (c *checker) powers(k container) {
 		}
 		if own.Capabilities != nil {
 			for i, added := range own.Capabilities.Add {
-				if what := power(added); what != "" {
+				if what, strictOnly := power(added); what != "" && (c.rules.Strict || !strictOnly) {
 					c.add(ReasonCapability, fmt.Sprintf("%s.capabilities.add[%d]", field, i), "%q has %s (%s)", k.Name, added, what)
 				}
 			}
@@ -160,30 +162,31 @@ func (c *checker) powers(k container) {
 	}
 	// A Localhost profile is the deployment's own choice of a filter.
 	if profile == nil || profile.Type != corev1.SeccompProfileTypeRuntimeDefault && profile.Type != corev1.SeccompProfileTypeLocalhost {
-		c.add(ReasonSeccomp, field+".seccompProfile", "%q runs without a seccomp filter", k.Name)
+		c.addIfStrict(ReasonSeccomp, field+".seccompProfile", "%q runs without a seccomp filter", k.Name)
 	}
 }
 
 // power says what a capability is refused for, "" where it is not. Those that
-// the runtimes give to every container are not here.
-func power(capability corev1.Capability) string {
+// the runtimes give to every container are not here. strictOnly is true for one
+// that has no effect outside the Pod.
+func power(capability corev1.Capability) (what string, strictOnly bool) {
 	switch strings.TrimPrefix(strings.ToUpper(string(capability)), "CAP_") {
 	case "ALL":
-		return "all of them"
+		return "all of them", false
 	case "SYS_ADMIN":
-		return "it mounts, and makes a read-only grant writable"
+		return "it mounts, and makes a read-only grant writable", false
 	case "SYS_PTRACE":
-		return "it reads the memory and the files of other processes"
+		return "it reads the memory and the files of other processes", true
 	case "DAC_READ_SEARCH":
 		// open_by_handle_at(2) takes a handle on any file of the filesystem, and a
 		// grant is enough to name the filesystem.
-		return "it opens any file of the filesystem that a granted folder is on"
+		return "it opens any file of the filesystem that a granted folder is on", false
 	case "SYS_MODULE", "BPF", "PERFMON", "SYS_RAWIO", "SYS_BOOT":
-		return "it is power over the node's kernel"
+		return "it is power over the node's kernel", false
 	case "NET_ADMIN":
-		return "it takes the block of the metadata service away"
+		return "it takes the block of the metadata service away", true
 	}
-	return ""
+	return "", false
 }
 
 // reach is about what a container's user code can read.
@@ -191,7 +194,7 @@ func (c *checker) reach(k container) {
 	for i, m := range k.VolumeMounts {
 		field := fmt.Sprintf("%s.volumeMounts[%d]", k.field, i)
 		v := c.volumes[m.Name]
-		if v.HostPath != nil {
+		if v.HostPath != nil && (c.rules.Strict || exposesMounts(v.HostPath.Path)) {
 			c.add(ReasonHostPath, field, "%q mounts the node's %s", k.Name, v.HostPath.Path)
 		}
 		if v.Projected != nil && slices.ContainsFunc(v.Projected.Sources, credential) {
@@ -200,10 +203,19 @@ func (c *checker) reach(k container) {
 	}
 }
 
+// exposesMounts reports whether a directory of the node leads to other Pods' mounts,
+// on a node with the default directories.
+func exposesMounts(hostPath string) bool {
+	return slices.ContainsFunc([]string{"/var/lib/kubelet", nodeview.DefaultRoot, "/proc"}, func(dir string) bool {
+		return within(hostPath, dir) || within(dir, hostPath)
+	})
+}
+
 // credential tells whether a projected source is one that the API server takes:
-// a token, or a certificate in the Pod's name.
+// a token for its audience, or a certificate in the Pod's name.
 func credential(s corev1.VolumeProjection) bool {
-	return s.ServiceAccountToken != nil || s.PodCertificate != nil
+	token := s.ServiceAccountToken
+	return token != nil && (token.Audience == "" || strings.Contains(token.Audience, "kubernetes")) || s.PodCertificate != nil
 }
 
 // order sees to it that nothing of the user's runs before the metadata service
@@ -212,7 +224,7 @@ func (c *checker) order() {
 	blocker := slices.IndexFunc(c.containers, func(k container) bool { return k.blocker })
 	for i, k := range c.containers {
 		if i < blocker && k.userCode() {
-			c.add(ReasonMetadataOpen, k.field, "%q runs before %q", k.Name, c.rules.Blocker)
+			c.addIfStrict(ReasonMetadataOpen, k.field, "%q runs before %q", k.Name, c.rules.Blocker)
 		}
 	}
 }

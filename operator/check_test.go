@@ -286,6 +286,11 @@ func refusedContainers() []shape {
 			initContainer(p, true, corev1.Container{Name: "prepare"})
 		}},
 	}
+	for _, dir := range []string{"/", "/var/lib", "/var/lib/kubelet/pods", "/var/lib/datalayer", "/proc/"} {
+		all = append(all, shape{"the node's " + dir, operator.ReasonHostPath, runtimeField + ".volumeMounts[1]", func(p *podTemplate) {
+			mounts(p, "/host", corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: dir}})
+		}})
+	}
 	for _, c := range []corev1.Capability{
 		"ALL", "SYS_ADMIN", "SYS_PTRACE", "DAC_READ_SEARCH", "SYS_MODULE", "BPF", "PERFMON", "SYS_RAWIO", "SYS_BOOT", "NET_ADMIN",
 	} {
@@ -351,6 +356,11 @@ func accepted() []shape {
 		{"a projected volume without a credential", operator.ReasonTokenInReach, "", func(p *podTemplate) {
 			mounts(p, "/c", projected(corev1.VolumeProjection{ConfigMap: &corev1.ConfigMapProjection{}}))
 		}},
+		{"a token for another audience", operator.ReasonTokenInReach, "", func(p *podTemplate) {
+			irsa := token()
+			irsa.ServiceAccountToken.Audience = "sts.amazonaws.com"
+			mounts(p, "/t", projected(irsa))
+		}},
 		{"other annotations and fields", operator.ReasonAnnotationInReach, "", func(p *podTemplate) {
 			runtimeOf(p).Env = append(runtimeOf(p).Env, fieldEnv("metadata.annotations['example.org/theme']"), fieldEnv("metadata.name"))
 			mounts(p, "/a", corev1.VolumeSource{DownwardAPI: &corev1.DownwardAPIVolumeSource{Items: downward("metadata.labels")}})
@@ -394,12 +404,25 @@ func problems(t testing.TB, err error) []operator.Problem {
 	return e.Problems
 }
 
+// breaksNoGuarantee reports whether only strict rules refuse a shape.
+func breaksNoGuarantee(s shape) bool {
+	return slices.Contains([]operator.Reason{
+		operator.ReasonSeccomp, operator.ReasonEphemeral, operator.ReasonMetadataOpen, operator.ReasonVolumeSize, operator.ReasonAnnotationInReach,
+	}, s.reason) || slices.Contains([]string{
+		"the node's IPC", "capability SYS_PTRACE", "capability NET_ADMIN", "a capability of the companion", "a folder of the node",
+	}, s.name)
+}
+
 func TestATemplateThatBreaksARuleIsRefusedForIt(t *testing.T) {
 	for _, s := range refused() {
 		t.Run(s.name, func(t *testing.T) {
 			p := template(t)
 			s.change(p)
-			found := problems(t, operator.CheckTemplate(operator.Rules{}, p))
+			err := operator.CheckTemplate(operator.Rules{}, p)
+			if admitted := breaksNoGuarantee(s); admitted != (err == nil) {
+				t.Errorf("without Strict it should pass: %t, got %v", admitted, err)
+			}
+			found := problems(t, operator.CheckTemplate(operator.Rules{Strict: true}, p))
 			i := slices.IndexFunc(found, func(p operator.Problem) bool { return p.Reason == s.reason && p.Field == s.field })
 			if i < 0 {
 				t.Fatalf("%s at %s expected, got %v", s.reason, s.field, found)
@@ -424,7 +447,7 @@ func TestATemplateThatComesCloseToARulePasses(t *testing.T) {
 		t.Run(s.name, func(t *testing.T) {
 			p := template(t)
 			s.change(p)
-			if err := operator.CheckTemplate(operator.Rules{}, p); err != nil {
+			if err := operator.CheckTemplate(operator.Rules{Strict: true}, p); err != nil {
 				t.Error(err)
 			}
 		})

@@ -119,10 +119,10 @@ type Companion struct {
 	Mounts bool
 }
 
-// Rules are what the Pods of this runtime are checked against.
+// Rules are what the Pods of this runtime are checked against. They are strict.
 func (r Runtime) Rules() Rules {
 	r = r.withDefaults()
-	rules := Rules{Names: r.Names, Volume: r.Volume, SandboxedRuntimes: r.SandboxedRuntimes, Trusted: []string{}}
+	rules := Rules{Names: r.Names, Volume: r.Volume, SandboxedRuntimes: r.SandboxedRuntimes, Trusted: []string{}, Strict: true}
 	if r.Companion != nil {
 		rules.Trusted = []string{r.Companion.Name}
 	}

@@ -63,7 +63,7 @@ func ExampleCheckTemplate() {
 		Volumes: []corev1.Volume{{Name: "node-mount-gateway", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}}},
 	}
 	var e *operator.TemplateError
-	if err := operator.CheckTemplate(operator.Rules{}, template); errors.As(err, &e) {
+	if err := operator.CheckTemplate(operator.Rules{Strict: true}, template); errors.As(err, &e) {
 		for _, p := range e.Problems {
 			fmt.Printf("%-18s %s: %s\n", p.Reason, p.Field, p.Fix)
 		}
