@@ -14,6 +14,8 @@ import (
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/pager"
+
+	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 // Cluster is a cluster that is asked by its API server.
@@ -22,44 +24,82 @@ type Cluster struct {
 	// Config is what Client was made from: a command in a container has a connection
 	// of its own.
 	Config *rest.Config
-	// Namespace is the agents' one, "" for any.
+	// Namespace is the agents' one; "" is those that Namespaces finds.
 	Namespace string
 }
 
 var _ Agents = (*Cluster)(nil)
 
-// DaemonSets are those of the agents, in all namespaces.
-func DaemonSets(ctx context.Context, client kubernetes.Interface) ([]appsv1.DaemonSet, error) {
-	list, err := client.AppsV1().DaemonSets(metav1.NamespaceAll).List(ctx, metav1.ListOptions{LabelSelector: Selector})
-	if err != nil {
-		return nil, err
+// ReleaseNamespaceAnnotation is where Helm records the namespace of an object's release.
+const ReleaseNamespaceAnnotation = "meta.helm.sh/release-namespace"
+
+// Namespaces returns the namespaces in which to look for agents: the given one, or
+// else those of the releases that own the chart's admission policies, or else the
+// default. If the policies cannot be listed, it returns the default with the error.
+//
+// Labels alone prove nothing, because a tenant can put them on its own Pods and
+// DaemonSets. The policies are cluster-scoped, so a tenant cannot write them.
+func Namespaces(ctx context.Context, client kubernetes.Interface, given string) ([]string, error) {
+	if given != "" {
+		return []string{given}, nil
 	}
-	return list.Items, nil
+	fallback := []string{nodeview.DefaultReleaseNamespace}
+	policies, err := client.AdmissionregistrationV1().ValidatingAdmissionPolicies().List(ctx, metav1.ListOptions{LabelSelector: NameLabel + "=" + Name})
+	if err != nil {
+		return fallback, err
+	}
+	var found []string
+	for _, p := range policies.Items {
+		if ns := p.Annotations[ReleaseNamespaceAnnotation]; ns != "" {
+			found = append(found, ns)
+		}
+	}
+	if len(found) == 0 {
+		return fallback, nil
+	}
+	slices.Sort(found)
+	return slices.Compact(found), nil
+}
+
+// DaemonSets returns the agents' DaemonSets in the namespaces.
+func DaemonSets(ctx context.Context, client kubernetes.Interface, namespaces []string) ([]appsv1.DaemonSet, error) {
+	var all []appsv1.DaemonSet
+	for _, ns := range namespaces {
+		list, err := client.AppsV1().DaemonSets(ns).List(ctx, metav1.ListOptions{LabelSelector: Selector})
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, list.Items...)
+	}
+	return all, nil
 }
 
 // Agents implements Agents. Which nodes should have an agent needs the right to list
 // DaemonSets and nodes; without it that is said, and the agents are found all the
 // same.
 func (c *Cluster) Agents(ctx context.Context) (Found, error) {
+	namespaces, _ := Namespaces(ctx, c.Client, c.Namespace) // the default is still worth a look
 	byNode := map[string]corev1.Pod{}
-	pods := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-		return c.Client.CoreV1().Pods(c.Namespace).List(ctx, o)
-	})
-	err := pods.EachListItem(ctx, metav1.ListOptions{LabelSelector: Selector}, func(object runtime.Object) error {
-		p := *object.(*corev1.Pod)
-		if old, taken := byNode[p.Spec.NodeName]; p.Spec.NodeName != "" && (!taken || better(p, old)) {
-			byNode[p.Spec.NodeName] = p
+	for _, ns := range namespaces {
+		pods := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+			return c.Client.CoreV1().Pods(ns).List(ctx, o)
+		})
+		err := pods.EachListItem(ctx, metav1.ListOptions{LabelSelector: Selector}, func(object runtime.Object) error {
+			p := *object.(*corev1.Pod)
+			if old, taken := byNode[p.Spec.NodeName]; p.Spec.NodeName != "" && (!taken || better(p, old)) {
+				byNode[p.Spec.NodeName] = p
+			}
+			return nil
+		})
+		if err != nil {
+			return Found{}, fmt.Errorf("list the agents' Pods in namespace %s: %w", ns, err)
 		}
-		return nil
-	})
-	if err != nil {
-		return Found{}, fmt.Errorf("list the agents' Pods%s: %w", inNamespace(c.Namespace), err)
 	}
 	var found Found
 	for _, p := range byNode {
 		found.Agents = append(found.Agents, described(p))
 	}
-	missing, err := c.missing(ctx, byNode)
+	missing, err := c.missing(ctx, namespaces, byNode)
 	if err != nil {
 		found.Unknown = append(found.Unknown, fmt.Sprintf("which nodes have no agent: %v", err))
 	}
@@ -128,9 +168,9 @@ func notReady(p corev1.Pod) string {
 }
 
 // missing are the nodes that a DaemonSet covers and that have no agent.
-func (c *Cluster) missing(ctx context.Context, byNode map[string]corev1.Pod) ([]Agent, error) {
-	sets, err := c.Client.AppsV1().DaemonSets(c.Namespace).List(ctx, metav1.ListOptions{LabelSelector: Selector})
-	if err != nil || len(sets.Items) == 0 {
+func (c *Cluster) missing(ctx context.Context, namespaces []string, byNode map[string]corev1.Pod) ([]Agent, error) {
+	sets, err := DaemonSets(ctx, c.Client, namespaces)
+	if err != nil || len(sets) == 0 {
 		return nil, err
 	}
 	var missing []Agent
@@ -139,7 +179,7 @@ func (c *Cluster) missing(ctx context.Context, byNode map[string]corev1.Pod) ([]
 	})
 	err = nodes.EachListItem(ctx, metav1.ListOptions{}, func(object runtime.Object) error {
 		n := object.(*corev1.Node)
-		if _, has := byNode[n.Name]; !has && wanted(sets.Items, n) {
+		if _, has := byNode[n.Name]; !has && wanted(sets, n) {
 			missing = append(missing, Agent{Node: n.Name, Reason: "no Pod of the DaemonSet is on it"})
 		}
 		return nil
@@ -149,11 +189,4 @@ func (c *Cluster) missing(ctx context.Context, byNode map[string]corev1.Pod) ([]
 
 func wanted(sets []appsv1.DaemonSet, n *corev1.Node) bool {
 	return slices.ContainsFunc(sets, func(d appsv1.DaemonSet) bool { return Covers(d.Spec.Template.Spec, n) })
-}
-
-func inNamespace(namespace string) string {
-	if namespace == "" {
-		return " in all namespaces"
-	}
-	return " in namespace " + namespace
 }

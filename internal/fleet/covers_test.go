@@ -144,7 +144,7 @@ func TestANodeThatTheDaemonSetIsKeptOffLacksNoAgent(t *testing.T) {
 	tainted("gpu", corev1.TaintEffectNoSchedule)(taken)
 	tainted(corev1.TaintNodeDiskPressure, corev1.TaintEffectNoSchedule)(sick)
 	client := fake.NewClientset(windows, taken, sick, daemonSet(nil))
-	if got := found(t, &fleet.Cluster{Client: client}); len(got.Agents) != 1 || got.Agents[0].Node != "sick" {
+	if got := found(t, &fleet.Cluster{Client: client, Namespace: "agents"}); len(got.Agents) != 1 || got.Agents[0].Node != "sick" {
 		t.Errorf("got %+v", got.Agents)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -80,7 +81,7 @@ func TestAgentsAreFoundByTheirLabelsAndNodesWithoutOneAreNamed(t *testing.T) {
 		agentPod("unscheduled", "", unready),
 		node("node-a", nil), node("node-b", nil), node("node-c", nil), daemonSet(nil),
 	)
-	got := found(t, &fleet.Cluster{Client: client})
+	got := found(t, &fleet.Cluster{Client: client, Namespace: "agents"})
 	want := []fleet.Agent{
 		{Node: "node-a", Namespace: "agents", Pod: "a", Ready: true, Version: "v0.3.0"},
 		{Node: "node-b", Namespace: "agents", Pod: "b", Version: "v0.3.0", Reason: "its container waits: CrashLoopBackOff"},
@@ -99,7 +100,7 @@ func TestANodeThatTheDaemonSetDoesNotChooseLacksNoAgent(t *testing.T) {
 		agentPod("a", "node-a", nil), node("node-a", map[string]string{"pool": "sandboxes"}), node("node-b", map[string]string{"pool": "gpu"}),
 		daemonSet(map[string]string{"pool": "sandboxes"}),
 	)
-	if got := found(t, &fleet.Cluster{Client: client}); len(got.Agents) != 1 || got.Agents[0].Node != "node-a" {
+	if got := found(t, &fleet.Cluster{Client: client, Namespace: "agents"}); len(got.Agents) != 1 || got.Agents[0].Node != "node-a" {
 		t.Errorf("got %+v", got.Agents)
 	}
 }
@@ -112,9 +113,26 @@ func TestOfTwoAgentsOfANodeTheOneThatServesIsAsked(t *testing.T) {
 	} {
 		for _, order := range [][]string{{"a", "b"}, {"b", "a"}} {
 			client := fake.NewClientset(agentPod(order[0], "node-a", nil), agentPod(order[1], "node-a", other))
-			if got := found(t, &fleet.Cluster{Client: client}).Agents; len(got) != 1 || got[0].Pod != order[0] {
+			if got := found(t, &fleet.Cluster{Client: client, Namespace: "agents"}).Agents; len(got) != 1 || got[0].Pod != order[0] {
 				t.Errorf("beside one that is %s: %+v, want %s", name, got, order[0])
 			}
+		}
+	}
+}
+
+func TestATenantCannotPoseAsAnAgent(t *testing.T) {
+	policy := &admissionv1.ValidatingAdmissionPolicy{ObjectMeta: metav1.ObjectMeta{
+		Name: "grants", Labels: map[string]string{fleet.NameLabel: fleet.Name}, Annotations: map[string]string{fleet.ReleaseNamespaceAnnotation: "agents"},
+	}}
+	in := func(namespace string) func(*corev1.Pod) { return func(p *corev1.Pod) { p.Namespace = namespace } }
+	forged := daemonSet(nil)
+	forged.Namespace = "tenants"
+	for home, policies := range map[string][]runtime.Object{"agents": {policy}, nodeview.DefaultReleaseNamespace: nil} {
+		client := fake.NewClientset(append(policies,
+			agentPod("real", "node-a", in(home)), agentPod("a-forged", "node-a", in("tenants")), agentPod("b-forged", "node-b", in("tenants")),
+			forged, node("node-a", nil), node("node-b", nil))...)
+		if got := found(t, &fleet.Cluster{Client: client}).Agents; len(got) != 1 || got[0].Pod != "real" {
+			t.Errorf("with the release in %s: %+v", home, got)
 		}
 	}
 }
@@ -128,7 +146,7 @@ func forbid(client *fake.Clientset, resource string) {
 func TestWhatMayNotBeLookedAtIsSaidAndTheAgentsAreFoundAllTheSame(t *testing.T) {
 	client := fake.NewClientset(agentPod("a", "node-a", nil), daemonSet(nil))
 	forbid(client, "nodes")
-	got := found(t, &fleet.Cluster{Client: client})
+	got := found(t, &fleet.Cluster{Client: client, Namespace: "agents"})
 	if len(got.Agents) != 1 || len(got.Unknown) != 1 || !strings.HasPrefix(got.Unknown[0], "which nodes have no agent: ") {
 		t.Errorf("got %+v", got)
 	}

@@ -27,13 +27,16 @@ type Settings struct {
 	Volume string
 	// Namespace is that of the runtimes; "" is what the agents say they serve.
 	Namespace string
-	// AgentNamespace is that of the agents; "" is wherever they are found.
+	// AgentNamespace is that of the agents; "" is where fleet.Namespaces finds them.
 	AgentNamespace string
 	// Operator is the name of the Operator's Deployment, looked for in
 	// OperatorNamespace, "" for all.
 	Operator, OperatorNamespace string
 	// AgentOnly: the Operator's half is not expected to be on yet.
 	AgentOnly bool
+	// OpenGrants means that the grants policy was turned off on purpose, so its absence
+	// is a warning and not a failure.
+	OpenGrants bool
 	// RuntimeAccount is the service account that runtimes use.
 	RuntimeAccount string
 	// Companions are the containers that run no user code and may have a token.
@@ -74,9 +77,23 @@ type Account struct {
 
 func (a Account) String() string { return a.Namespace + "/" + a.Name }
 
+const (
+	accountPrefix = "system:serviceaccount:"
+	accountsGroup = "system:serviceaccounts"
+)
+
+// user is the name under which the API server authenticates the account.
+func (a Account) user() string { return accountPrefix + a.Namespace + ":" + a.Name }
+
+// groups are those that the account's token has.
+func (a Account) groups() []string {
+	return []string{accountsGroup, accountsGroup + ":" + a.Namespace, "system:authenticated"}
+}
+
 // Question is one thing that an account may or may not do.
 type Question struct {
 	Account
+	// Resource has its API group after a dot, as in kubectl.
 	Verb, Resource, Subresource string
 	// In is the namespace, "" for all of them.
 	In string
@@ -92,6 +109,8 @@ type Address struct {
 type Facts struct {
 	Settings Settings
 
+	// Searched are the namespaces in which agents were looked for.
+	Searched []string
 	// DaemonSets are the agents'; Others are all others in their namespaces.
 	DaemonSets Known[[]appsv1.DaemonSet]
 	Others     Known[[]appsv1.DaemonSet]
@@ -110,11 +129,15 @@ type Facts struct {
 	// API server is.
 	Policies Known[[]networkingv1.NetworkPolicy]
 	API      Known[[]Address]
+	// Admission are the chart's admission policies that deny requests.
+	Admission Known[[]admissionv1.ValidatingAdmissionPolicy]
+	// Namespaces are the served namespaces that exist.
+	Namespaces Known[[]corev1.Namespace]
 	// Controllers are those of PodMounts. The rest is looked up where there is one: the CRD,
-	// nil where it does not exist, and the admission policies that refuse requests.
+	// nil where it does not exist, and the service accounts of the served namespaces.
 	Controllers Known[[]appsv1.Deployment]
 	Definition  Known[*metav1.PartialObjectMetadata]
-	Admission   Known[[]admissionv1.ValidatingAdmissionPolicy]
+	Accounts    Known[[]Account]
 	// Relays are those for folders of people's computers.
 	Relays Known[[]appsv1.Deployment]
 	// Automount is what each account of the runtimes says, nil where the account
@@ -135,11 +158,16 @@ func (f Facts) documents() []nodeview.Node {
 	return docs
 }
 
-// served are the namespaces whose Pods the agents serve; [""] is all.
+// served are the namespaces to check; [""] is all.
 func (f Facts) served() []string {
 	if f.Settings.Namespace != "" {
 		return []string{f.Settings.Namespace}
 	}
+	return f.agentsServe()
+}
+
+// agentsServe returns the namespaces whose Pods the agents serve; [""] is all.
+func (f Facts) agentsServe() []string {
 	var all []string
 	for _, d := range f.documents() {
 		if len(d.Namespaces) == 0 {
@@ -148,15 +176,11 @@ func (f Facts) served() []string {
 		all = append(all, d.Namespaces...)
 	}
 	if len(all) == 0 {
-		for _, ds := range f.DaemonSets.Value {
-			if ns, ok := setting(ds, "DATALAYER_RUNTIMES_NAMESPACE", "namespace"); ok {
-				all = append(all, ns)
-			}
-		}
+		all = Served(f.DaemonSets.Value)
 	}
 	switch {
 	case len(all) == 0:
-		return []string{DefaultNamespace}
+		return []string{cmp.Or(f.Settings.Namespace, DefaultNamespace)}
 	case slices.Contains(all, ""):
 		return []string{""}
 	}
@@ -169,11 +193,13 @@ func (f Facts) served() []string {
 func Served(sets []appsv1.DaemonSet) []string {
 	var all []string
 	for _, ds := range sets {
-		ns, ok := setting(ds, "DATALAYER_RUNTIMES_NAMESPACE", "namespace")
+		list, ok := setting(ds, "DATALAYER_RUNTIMES_NAMESPACE", "namespace")
 		if !ok {
 			return nil
 		}
-		all = append(all, ns)
+		for ns := range strings.SplitSeq(list, ",") {
+			all = append(all, strings.TrimSpace(ns))
+		}
 	}
 	slices.Sort(all)
 	return slices.Compact(all)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
@@ -56,7 +57,9 @@ type Cluster struct {
 // reason, and costs the rest nothing.
 func Gather(ctx context.Context, c Cluster) Facts {
 	f := Facts{Settings: c.Settings, Automount: map[Account]Known[*bool]{}, May: map[Question]Known[bool]{}}
-	f.DaemonSets = known(c.daemonSets(ctx, c.Settings.AgentNamespace, fleet.Selector))
+	homes, _ := fleet.Namespaces(ctx, c.API, c.Settings.AgentNamespace) // f.Admission has the same error
+	f.Searched = homes
+	f.DaemonSets = known(fleet.DaemonSets(ctx, c.API, homes))
 	f.Answers = known(c.Agents.Nodes(ctx))
 	for i, a := range f.Answers.Value {
 		if a.Document == nil && a.Err == nil {
@@ -75,9 +78,11 @@ func Gather(ctx context.Context, c Cluster) Facts {
 	f.Claim = known(c.claim(ctx, f))
 	f.Controllers = known(c.deployments(ctx, f.agentNamespaces(), fleet.ControllerSelector))
 	f.Relays = known(c.deployments(ctx, f.agentNamespaces(), fleet.RelaySelector))
+	f.Admission = known(c.admission(ctx))
+	f.Namespaces = known(c.namespaces(ctx, f.served()))
 	if len(f.Controllers.Value) > 0 {
 		f.Definition = known(c.definition(ctx))
-		f.Admission = known(c.admission(ctx))
+		f.Accounts = known(c.accounts(ctx, f))
 	}
 	for _, a := range f.runtimeAccounts() {
 		f.Automount[a] = known(c.automount(ctx, a))
@@ -113,8 +118,8 @@ func list[T any](ctx context.Context, opts metav1.ListOptions, read func(context
 	return all, err
 }
 
-func (c Cluster) daemonSets(ctx context.Context, namespace, selector string) ([]appsv1.DaemonSet, error) {
-	return list[appsv1.DaemonSet](ctx, metav1.ListOptions{LabelSelector: selector}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+func (c Cluster) daemonSets(ctx context.Context, namespace string) ([]appsv1.DaemonSet, error) {
+	return list[appsv1.DaemonSet](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
 		return c.API.AppsV1().DaemonSets(namespace).List(ctx, o)
 	})
 }
@@ -123,7 +128,7 @@ func (c Cluster) daemonSets(ctx context.Context, namespace, selector string) ([]
 func (c Cluster) others(ctx context.Context, f Facts) ([]appsv1.DaemonSet, error) {
 	var all []appsv1.DaemonSet
 	for _, ns := range f.agentNamespaces() {
-		found, err := c.daemonSets(ctx, ns, "")
+		found, err := c.daemonSets(ctx, ns)
 		if err != nil {
 			return nil, err
 		}
@@ -274,7 +279,7 @@ func (c Cluster) definition(ctx context.Context) (*metav1.PartialObjectMetadata,
 	return &crd, json.Unmarshal(text, &crd)
 }
 
-// admission are the policies whose binding denies. A cluster before 1.30 has none.
+// admission are the chart's policies whose binding denies. A cluster before 1.30 has none.
 func (c Cluster) admission(ctx context.Context) ([]admissionv1.ValidatingAdmissionPolicy, error) {
 	api := c.API.AdmissionregistrationV1()
 	bindings, err := api.ValidatingAdmissionPolicyBindings().List(ctx, metav1.ListOptions{})
@@ -284,15 +289,46 @@ func (c Cluster) admission(ctx context.Context) ([]admissionv1.ValidatingAdmissi
 	if err != nil {
 		return nil, err
 	}
-	policies, err := api.ValidatingAdmissionPolicies().List(ctx, metav1.ListOptions{})
+	policies, err := api.ValidatingAdmissionPolicies().List(ctx, metav1.ListOptions{LabelSelector: fleet.NameLabel + "=" + fleet.Name})
 	if err != nil {
 		return nil, err
 	}
 	return slices.DeleteFunc(policies.Items, func(p admissionv1.ValidatingAdmissionPolicy) bool {
 		return !slices.ContainsFunc(bindings.Items, func(b admissionv1.ValidatingAdmissionPolicyBinding) bool {
-			return b.Spec.PolicyName == p.Name && slices.Contains(b.Spec.ValidationActions, admissionv1.Deny)
+			return b.Spec.PolicyName == p.Name && slices.Contains(b.Spec.ValidationActions, admissionv1.Deny) && !narrows(b.Spec.MatchResources)
 		})
 	}), nil
+}
+
+// narrows reports whether a binding exempts requests from its policy. The chart's do not.
+func narrows(m *admissionv1.MatchResources) bool {
+	return m != nil && m.NamespaceSelector.Size()+m.ObjectSelector.Size()+len(m.ResourceRules)+len(m.ExcludeResourceRules) > 0
+}
+
+func (c Cluster) namespaces(ctx context.Context, served []string) ([]corev1.Namespace, error) {
+	all, err := list[corev1.Namespace](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+		return c.API.CoreV1().Namespaces().List(ctx, o)
+	})
+	return slices.DeleteFunc(all, func(n corev1.Namespace) bool { return !slices.Contains(served, "") && !slices.Contains(served, n.Name) }), err
+}
+
+// accounts returns the service accounts that tenants can run Pods as.
+func (c Cluster) accounts(ctx context.Context, f Facts) ([]Account, error) {
+	var all []Account
+	for _, ns := range f.served() {
+		found, err := list[corev1.ServiceAccount](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+			return c.API.CoreV1().ServiceAccounts(ns).List(ctx, o)
+		})
+		if err != nil {
+			return nil, err
+		}
+		for _, a := range found {
+			if f.hasTenants(a.Namespace) {
+				all = append(all, Account{a.Namespace, a.Name})
+			}
+		}
+	}
+	return all, nil
 }
 
 func (c Cluster) automount(ctx context.Context, a Account) (*bool, error) {
@@ -329,11 +365,11 @@ func (c Cluster) ask(ctx context.Context, f Facts) {
 
 // may asks for an account of this cluster, with the groups that its token has.
 func (c Cluster) may(ctx context.Context, q Question) (bool, error) {
+	resource, group, _ := strings.Cut(q.Resource, ".")
 	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
-		User:   "system:serviceaccount:" + q.Account.Namespace + ":" + q.Name,
-		Groups: []string{"system:serviceaccounts", "system:serviceaccounts:" + q.Account.Namespace, "system:authenticated"},
+		User: q.user(), Groups: q.groups(),
 		ResourceAttributes: &authorizationv1.ResourceAttributes{
-			Namespace: q.In, Verb: q.Verb, Resource: q.Resource, Subresource: q.Subresource,
+			Namespace: q.In, Verb: q.Verb, Group: group, Resource: resource, Subresource: q.Subresource,
 		},
 	}}
 	answer, err := c.API.AuthorizationV1().SubjectAccessReviews().Create(ctx, review, metav1.CreateOptions{})

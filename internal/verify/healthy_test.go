@@ -17,6 +17,7 @@ const (
 	agentNamespace = verifytest.AgentNamespace
 	runtimes       = verifytest.Runtimes
 	volume         = grant.DefaultVolumeName
+	podMounts      = "podmounts.mounts.datalayer.io"
 )
 
 var agentAccount, runtimeAccount = verifytest.AgentAccount(), verifytest.RuntimeAccount()
@@ -53,9 +54,11 @@ func healthy() verify.Facts {
 		Definition: verify.Known[*metav1.PartialObjectMetadata]{Value: &metav1.PartialObjectMetadata{
 			ObjectMeta: metav1.ObjectMeta{Labels: verifytest.ControllerDeployment().Labels},
 		}},
-		Admission: verify.Known[[]admissionv1.ValidatingAdmissionPolicy]{Value: []admissionv1.ValidatingAdmissionPolicy{verifytest.WritersPolicy()}},
-		Automount: map[verify.Account]verify.Known[*bool]{runtimeAccount: {Value: ptr.To(false)}},
-		May:       map[verify.Question]verify.Known[bool]{},
+		Admission:  verify.Known[[]admissionv1.ValidatingAdmissionPolicy]{Value: []admissionv1.ValidatingAdmissionPolicy{verifytest.GrantsPolicy()}},
+		Namespaces: verify.Known[[]corev1.Namespace]{Value: []corev1.Namespace{verifytest.Namespace(runtimes)}},
+		Accounts:   verify.Known[[]verify.Account]{Value: []verify.Account{runtimeAccount}},
+		Automount:  map[verify.Account]verify.Known[*bool]{runtimeAccount: {Value: ptr.To(false)}},
+		May:        map[verify.Question]verify.Known[bool]{},
 	}
 	for _, verb := range []string{"get", "list", "watch", "patch"} {
 		may(agentAccount, verb, "pods", "", runtimes, true)(&f)
@@ -68,6 +71,7 @@ func healthy() verify.Facts {
 	for _, verb := range []string{"patch", "update", "create"} {
 		may(runtimeAccount, verb, "pods", "", runtimes, verb == "patch")(&f)
 		may(runtimeAccount, verb, "pods", "status", runtimes, false)(&f)
+		may(runtimeAccount, verb, podMounts, "", runtimes, false)(&f)
 	}
 	return f
 }

@@ -14,10 +14,16 @@ func (f Facts) questions() []Question {
 	var all []Question
 	for _, a := range f.agentAccounts() {
 		all = append(all, podQuestions(a, f.served())...)
-		all = append(all, secretQuestions(a, f.served())...)
+		all = append(all, f.secretQuestions(a)...)
 	}
 	for _, a := range f.runtimeAccounts() {
 		all = append(all, grantQuestions(a)...)
+		if !slices.Contains(f.Accounts.Value, a) {
+			all = append(all, f.podMountsQuestions(a)...)
+		}
+	}
+	for _, a := range f.Accounts.Value {
+		all = append(all, f.podMountsQuestions(a)...)
 	}
 	return all
 }
@@ -47,7 +53,7 @@ func grantQuestions(a Account) []Question {
 
 // secretQuestions are what the agent may need where it serves, then what it must
 // not have.
-func secretQuestions(a Account, served []string) []Question {
+func (f Facts) secretQuestions(a Account) []Question {
 	var all []Question
 	ask := func(verb, ns string) {
 		q := Question{Account: a, Verb: verb, Resource: "secrets", In: ns}
@@ -55,12 +61,12 @@ func secretQuestions(a Account, served []string) []Question {
 			all = append(all, q)
 		}
 	}
-	for _, ns := range served {
+	for _, ns := range f.served() {
 		for _, verb := range []string{"get", "list", "watch"} {
 			ask(verb, ns)
 		}
 	}
-	for _, ns := range elsewhere(a, served) {
+	for _, ns := range elsewhere(a, slices.Concat(f.served(), f.agentsServe())) {
 		ask("get", ns)
 		ask("list", ns)
 	}
@@ -155,7 +161,7 @@ func secretAccess(f Facts) []Result {
 	served := f.served()
 	var wrong []string
 	for _, a := range accounts {
-		yes, err := f.allowed(secretQuestions(a, served))
+		yes, err := f.allowed(f.secretQuestions(a))
 		if err != nil {
 			return unread(rights, err)
 		}
@@ -195,14 +201,13 @@ func mayNotGrant(f Facts) []Result {
 // accountGrants judges one account of runtimes: what it may, then who has its
 // token.
 func (f Facts) accountGrants(a Account) Result {
-	yes, err := f.allowed(grantQuestions(a))
+	what, err := f.grantRights(a)
 	if err != nil {
 		return unread(rights, err)[0]
 	}
-	if len(yes) == 0 {
+	if what == "" {
 		return Result{Status: OK, Detail: a.Name + " can patch pods: no"}
 	}
-	what := fmt.Sprintf("%s can %s pods: yes; ", a.Name, verbs(yes))
 	var within []string
 	pods, automount := 0, f.Automount[a]
 	for _, p := range f.Pods.Value {
@@ -230,6 +235,35 @@ func (f Facts) accountGrants(a Account) Result {
 		return Result{Status: Warn, Detail: what + "no Pod of it is there, and one that says nothing would get its token in every container"}
 	}
 	return Result{Status: Warn, Detail: what + "no Pod of it is there, and none gets its token unasked"}
+}
+
+// grantRights describes the rights with which an account could get at a mount, "" if it
+// has none. Patching Pods counts even under the grants policy, because it can replace
+// the image of another user's Pod. Creating Pods counts only if the new Pod could carry
+// a grant, or run as a trusted account.
+func (f Facts) grantRights(a Account) (string, error) {
+	pods, err := f.allowed(grantQuestions(a))
+	if err != nil {
+		return "", err
+	}
+	objects, err := f.allowed(f.podMountsQuestions(a))
+	if err != nil {
+		return "", err
+	}
+	if verbs(pods) == "create" && f.guard(GrantsPolicy, f.Settings.Names.Mounts, a.Namespace) != nil {
+		trusted, err := f.trustedIn(func(ns string) bool { return ns == a.Namespace })
+		if err == nil && f.Accounts.Err == nil && len(trusted) == 0 {
+			pods = nil
+		}
+	}
+	what := ""
+	if len(pods) > 0 {
+		what = fmt.Sprintf("%s can %s pods: yes; ", a.Name, verbs(pods))
+	}
+	if len(objects) > 0 {
+		what += fmt.Sprintf("%s can %s PodMounts: yes; ", a.Name, verbs(objects))
+	}
+	return what, nil
 }
 
 func verbs(questions []Question) string {

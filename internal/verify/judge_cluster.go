@@ -19,7 +19,7 @@ func daemonSet(f Facts) []Result {
 	case f.DaemonSets.Err != nil:
 		return unread("the agents' DaemonSet", f.DaemonSets.Err)
 	case len(f.DaemonSets.Value) == 0:
-		return one(Fail, "there is none with the labels "+fleet.Selector+inNamespace(f.Settings.AgentNamespace))
+		return one(Fail, "there is none with the labels "+fleet.Selector+" in namespace "+strings.Join(f.Searched, ", ")+" (--agent-namespace names another)")
 	}
 	var all []Result
 	for _, ds := range f.DaemonSets.Value {

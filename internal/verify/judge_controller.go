@@ -4,10 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 
-	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 
@@ -72,30 +69,7 @@ func isStarting(d appsv1.Deployment) bool {
 	})
 }
 
-func namedWriters(f Facts) []Result {
-	if r := f.noController(); r != nil {
-		return r
-	}
-	if f.Admission.Err != nil {
-		return unread("the admission policies", f.Admission.Err)
-	}
-	for _, d := range f.Controllers.Value {
-		account := "system:serviceaccount:" + d.Namespace + ":" + d.Spec.Template.Spec.ServiceAccountName
-		if !slices.ContainsFunc(f.Admission.Value, func(p admissionv1.ValidatingAdmissionPolicy) bool { return lists(p, account) }) {
-			return one(Warn, "no admission policy says who may: everybody who may patch Pods can")
-		}
-	}
-	return one(OK, "the controller, and whom admission.grants names")
-}
-
-// lists tells whether a policy is the chart's for grants, with a list of writers that has the account.
-func lists(p admissionv1.ValidatingAdmissionPolicy, account string) bool {
-	return slices.ContainsFunc(p.Spec.Variables, func(v admissionv1.Variable) bool {
-		return v.Name == "isWriter" && strings.Contains(v.Expression, strconv.Quote(account))
-	})
-}
-
-// noController is the verdict of both where there is none. Who may not look for one is told nothing new.
+// noController is the verdict where there is none. Who may not look for one is told nothing new.
 func (f Facts) noController() []Result {
 	switch {
 	case f.Controllers.Err != nil:

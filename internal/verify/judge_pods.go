@@ -144,10 +144,11 @@ func seccomp(f Facts) []Result {
 			switch profile := profileOf(p, c); {
 			case c.SecurityContext != nil && c.SecurityContext.Privileged != nil && *c.SecurityContext.Privileged:
 				return fmt.Sprintf("container %q is privileged", c.Name), true
+			case unset != "":
 			case profile == corev1.SeccompProfileTypeUnconfined:
-				return fmt.Sprintf("container %q is Unconfined", c.Name), true
-			case profile == "" && unset == "":
-				unset = fmt.Sprintf("container %q has no seccompProfile: it is Unconfined unless kubelet runs with seccompDefault", c.Name)
+				unset = fmt.Sprintf("container %q is Unconfined: a tenant can hide a mount from revocation", c.Name)
+			case profile == "":
+				unset = fmt.Sprintf("container %q has no seccompProfile: unless kubelet runs with seccompDefault, a tenant can hide a mount from revocation", c.Name)
 			}
 		}
 		return unset, false

@@ -88,6 +88,9 @@ const (
 	controller    = "Controller of PodMounts"
 	writers       = "Only named writers may grant"
 	relay         = "Relay there"
+	ownNamespace  = "Release has its own namespace"
+	trusted       = "No trusted account among tenants"
+	podSecurity   = "Pod Security in served namespaces"
 )
 
 // story is one thing that differs from a healthy cluster, and what one row says.
@@ -104,6 +107,7 @@ func stories() map[string]map[string]story {
 		"pod": podStories(), "network": networkStories(), "nodes": coverageStories(), "keeper": keeperStories(),
 		"controller": controllerStories(),
 		"relay":      relayStories(),
+		"writers":    writerStories(), "tenants": tenantStories(),
 	}
 }
 

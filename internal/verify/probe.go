@@ -93,7 +93,7 @@ type step struct {
 func steps() []step {
 	return []step{
 		{"a Pod runs", "`kubectl describe pod` and the node's events say more; verify --probe-image names another image.", runPod},
-		{"a folder is granted", "`node-mounts explain CODE`, and the agent's log on that node. Where an admission policy guards grants, verify as an account that it lists.", grantFolder},
+		{"a folder is granted", "`node-mounts explain CODE`, and the agent's log on that node. If the admission policy denies the grant, run verify as the user who installed, or as one of admission.grants.writers.", grantFolder},
 		{"a file is written and read", "The claim is not writable for the sandbox's user: look at its export options and at who owns the folder.", writeFile},
 		{"nosuid, nodev, owner", "Compare the agent's version with this program's.", checkFlags},
 		{"a read-only grant refuses a write", "Compare the agent's version with this program's.", refuseWrite},

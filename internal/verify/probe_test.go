@@ -234,7 +234,7 @@ func TestTheProbeSuitsWhatTheAgentsSay(t *testing.T) {
 		t.Errorf("%v", nodes)
 	}
 	for i := range f.Answers.Value {
-		f.Answers.Value[i].Document.Namespace = ""
+		f.Answers.Value[i].Document.Namespaces = nil
 	}
 	if p := verify.ProbeOf(f); p.Namespace != metav1.NamespaceDefault {
 		t.Errorf("agents that serve all: %q", p.Namespace)

@@ -36,7 +36,12 @@ func all(changes ...func(*verify.Facts)) func(*verify.Facts) {
 
 func accessStories() map[string]story {
 	reads := may(agentAccount, "get", "secrets", "", runtimes, true)
+	createsPods := all(noRights, automounted, may(runtimeAccount, "create", "pods", "", runtimes, true))
 	return map[string]story{
+		"Secrets of a served namespace that is not checked": {secretAccess, all(credentials, reads, serves(runtimes, "default"), may(agentAccount, "get", "secrets", "", "default", true),
+			func(f *verify.Facts) { f.Settings.Namespace = runtimes }), verify.OK, "credentials on"},
+		"a second namespace without a Role": {mayPatch, all(serves(runtimes, "team"), may(agentAccount, "get", "pods", "", "team", false), may(agentAccount, "list", "pods", "", "team", false),
+			may(agentAccount, "watch", "pods", "", "team", false), may(agentAccount, "patch", "pods", "", "team", false)), verify.Fail, "may not get pods in team"},
 		"the agent may not patch":                  {mayPatch, may(agentAccount, "patch", "pods", "", runtimes, false), verify.Fail, "may not patch pods in datalayer-runtimes"},
 		"the agent may not watch":                  {mayPatch, may(agentAccount, "watch", "pods", "", runtimes, false), verify.Fail, "may not watch pods"},
 		"nobody tells what the agent may":          {mayPatch, func(f *verify.Facts) { clear(f.May) }, verify.Fail, "was not asked"},
@@ -55,7 +60,10 @@ func accessStories() map[string]story {
 
 		"a runtime that may not patch":            {runtimeGrants, noRights, verify.OK, "can patch pods: no"},
 		"a runtime that may write the status":     {runtimeGrants, all(noRights, may(runtimeAccount, "patch", "pods", "status", runtimes, true)), verify.Warn, "can patch pods: yes"},
-		"a runtime that may create Pods":          {runtimeGrants, all(noRights, automounted, may(runtimeAccount, "create", "pods", "", runtimes, true)), verify.Fail, "can create pods: yes"},
+		"a runtime that may create Pods":          {runtimeGrants, all(createsPods, noPolicies), verify.Fail, "can create pods: yes"},
+		"one that may create Pods without grants": {runtimeGrants, createsPods, verify.OK, "can patch pods: no"},
+		"one that may create Pods as a writer":    {runtimeGrants, all(createsPods, trusts(verify.TrustedUsersAnnotation, hub)), verify.Fail, "can create pods: yes"},
+		"a runtime that may create PodMounts":     {runtimeGrants, all(noRights, automounted, may(runtimeAccount, "create", podMounts, "", runtimes, true)), verify.Fail, "can create PodMounts: yes"},
 		"a token in every container":              {runtimeGrants, automounted, verify.Fail, "automountServiceAccountToken is on"},
 		"a Pod's word against its account's":      {runtimeGrants, func(f *verify.Facts) { f.Pods.Value[0].Spec.AutomountServiceAccountToken = ptr.To(true) }, verify.Fail, "automountServiceAccountToken is on"},
 		"an account's word against its Pod's":     {runtimeGrants, all(automounted, func(f *verify.Facts) { f.Pods.Value[0].Spec.AutomountServiceAccountToken = ptr.To(false) }), verify.Warn, "not in any container that runs user code"},
@@ -172,8 +180,8 @@ func podStories() map[string]story {
 		"a runtime class like any other":    {runtimeClass, all(class("nvidia"), handler("nvidia", "nvidia")), verify.OK, "1 Pod"},
 		"a runtime class that is not known": {runtimeClass, class("nvidia"), verify.Warn, "could not be read"},
 		"a user namespace":                  {runtimeClass, spec(func(p *corev1.PodSpec) { p.HostUsers = ptr.To(false) }), verify.Fail, "hostUsers"},
-		"no seccomp profile":                {seccomp, spec(func(p *corev1.PodSpec) { p.SecurityContext = nil }), verify.Warn, `container "runtime" has no seccompProfile`},
-		"an unconfined container":           {seccomp, spec(unconfined), verify.Fail, `container "companion" is Unconfined`},
+		"no seccomp profile":                {seccomp, spec(func(p *corev1.PodSpec) { p.SecurityContext = nil }), verify.Warn, `container "runtime" has no seccompProfile: unless kubelet runs with seccompDefault, a tenant can hide a mount from revocation`},
+		"an unconfined container":           {seccomp, spec(unconfined), verify.Warn, `container "companion" is Unconfined: a tenant can hide a mount from revocation`},
 		"a privileged container":            {seccomp, spec(func(p *corev1.PodSpec) { privileged(&p.Containers[0]) }), verify.Fail, `container "runtime" is privileged`},
 		"a privileged init container":       {seccomp, spec(func(p *corev1.PodSpec) { privileged(&p.InitContainers[0]) }), verify.OK, "filtered"},
 		"a privileged sidecar":              {seccomp, spec(privilegedSidecar), verify.Fail, `container "sidecar" is privileged`},
@@ -337,11 +345,6 @@ func controllerStories() map[string]story {
 		"a CRD that somebody else has made": {controller, func(f *verify.Facts) { f.Definition.Value.Labels = nil }, verify.Warn, "an unknown one"},
 		"no controller":                     {controller, none, verify.Skip, "controller.enabled is off"},
 		"a controller that cannot be seen":  {controller, hidden, verify.Skip, "not known"},
-		"nothing says who may grant":        {writers, func(f *verify.Facts) { f.Admission.Value = nil }, verify.Warn, "everybody who may patch Pods"},
-		"another account is listed":         {writers, func(f *verify.Facts) { f.Controllers.Value[0].Spec.Template.Spec.ServiceAccountName = "other" }, verify.Warn, "no admission policy"},
-		"policies that cannot be read":      {writers, func(f *verify.Facts) { f.Admission.Err = errForbidden }, verify.Fail, "forbidden"},
-		"writers where no controller is":    {writers, none, verify.Skip, "off"},
-		"writers of a controller not seen":  {writers, hidden, verify.Skip, "not known"},
 	}
 }
 

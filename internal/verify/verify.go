@@ -48,7 +48,7 @@ type Check struct {
 // line, the documentation and the tests are made from it.
 func Checks() []Check {
 	var all []Check
-	for _, part := range [][]Check{firstChecks(), accessChecks(), podChecks(), controllerChecks(), relayChecks(), nodeChecks()} {
+	for _, part := range [][]Check{firstChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), relayChecks(), nodeChecks()} {
 		all = append(all, part...)
 	}
 	return all
@@ -151,9 +151,41 @@ func podChecks() []Check {
 		},
 		{
 			Name:  "Seccomp",
-			What:  "User code may call the kernel unfiltered.",
+			What:  "Without a seccomp profile a tenant can hide a mount from revocation, in a mount namespace of its own.",
 			Do:    "Set seccompProfile.type: RuntimeDefault on the Pod; only an init container may be privileged.",
 			judge: seccomp,
+		},
+	}
+}
+
+// tenantChecks are about what ordinary rights in a served namespace lead to.
+func tenantChecks() []Check {
+	return []Check{
+		{
+			Name: "Only named writers may grant",
+			What: "Anyone who may patch a Pod, or create a Pod, Job or Deployment, can mount any user's folder.",
+			Do: "Set admission.grants.enabled, with Deny among its actions, and name who may grant in its writers. It needs Kubernetes 1.30. " +
+				"If it is off on purpose, verify --open-grants makes this a warning.",
+			judge: namedWriters,
+		},
+		{
+			Name:  "Release has its own namespace",
+			What:  "The privileged Pods and the claim are in a served namespace: " + SharedExposure + ".",
+			Do:    SharedRemedy,
+			judge: ownNamespace,
+		},
+		{
+			Name:  "No trusted account among tenants",
+			What:  "A service account that may grant, set user labels or write PodMounts is in a served namespace: anyone who may create Pods there can run as it.",
+			Do:    "Move the account and its workload to a namespace that is not served, or let only trusted users create Pods and exec into them there.",
+			judge: trustedAccounts,
+		},
+		{
+			Name: "Pod Security in served namespaces",
+			What: "A tenant who may create Pods can start one with a hostPath volume or a privileged container, and read every mount on the node.",
+			Do: "Label the namespace " + EnforceLabel + "=baseline. That also refuses a privileged init container such as block-cloud-metadata: " +
+				"if you need one, let only trusted users create Pods there. Other policy engines and cluster-wide defaults are not checked.",
+			judge: podSecurity,
 		},
 	}
 }
@@ -167,12 +199,6 @@ func controllerChecks() []Check {
 			Do: "Look at what keeps the controller's Pod from being ready: `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=controller. " +
 				"To update the CRD, run `node-mounts install` with --set controller.crds=true.",
 			judge: controllerThere,
-		},
-		{
-			Name:  "Only named writers may grant",
-			What:  "Whoever may patch a Pod can mount anybody's folder into it, also without the right to create PodMounts.",
-			Do:    "Set admission.grants.enabled, with Deny among its actions, and name who may grant beside the controller in its writers. It needs Kubernetes 1.30.",
-			judge: namedWriters,
 		},
 	}
 }

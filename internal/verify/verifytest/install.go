@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	nodev1 "k8s.io/api/node/v1"
@@ -19,11 +20,21 @@ import (
 // their parts are written too.
 func Install(ctx context.Context, api kubernetes.Interface) error {
 	for _, ns := range []string{AgentNamespace, OperatorNamespace, Runtimes} {
-		if _, err := api.CoreV1().Namespaces().Create(ctx, &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: ns}}, metav1.CreateOptions{}); err != nil {
+		if _, err := api.CoreV1().Namespaces().Create(ctx, new(Namespace(ns)), metav1.CreateOptions{}); err != nil {
 			return err
 		}
 	}
-	return errors.Join(agents(ctx, api), others(ctx, api), claim(ctx, api), rights(ctx, api), pods(ctx, api))
+	return errors.Join(agents(ctx, api), others(ctx, api), claim(ctx, api), rights(ctx, api), pods(ctx, api), admission(ctx, api))
+}
+
+func admission(ctx context.Context, api kubernetes.Interface) error {
+	policy := GrantsPolicy()
+	_, err := api.AdmissionregistrationV1().ValidatingAdmissionPolicies().Create(ctx, &policy, metav1.CreateOptions{})
+	_, bindingErr := api.AdmissionregistrationV1().ValidatingAdmissionPolicyBindings().Create(ctx, &admissionv1.ValidatingAdmissionPolicyBinding{
+		ObjectMeta: policy.ObjectMeta,
+		Spec:       admissionv1.ValidatingAdmissionPolicyBindingSpec{PolicyName: policy.Name, ValidationActions: []admissionv1.ValidationAction{admissionv1.Deny}},
+	}, metav1.CreateOptions{})
+	return errors.Join(err, bindingErr)
 }
 
 func agents(ctx context.Context, api kubernetes.Interface) error {

@@ -116,11 +116,40 @@ func ControllerDeployment() appsv1.Deployment {
 	}
 }
 
-// WritersPolicy is the chart's policy that lets the controller write grants, as far as verify reads it.
-func WritersPolicy() admissionv1.ValidatingAdmissionPolicy {
-	return admissionv1.ValidatingAdmissionPolicy{Spec: admissionv1.ValidatingAdmissionPolicySpec{Variables: []admissionv1.Variable{{
-		Name: "isWriter", Expression: `request.userInfo.username in ["system:serviceaccount:datalayer-system:datalayer-node-mounts-controller"]`,
-	}}}}
+// GrantsPolicy is the chart's policy that lets the controller write grants, as far as verify reads it.
+func GrantsPolicy() admissionv1.ValidatingAdmissionPolicy {
+	return Policy(verify.GrantsPolicy, grant.NamesFor("").Mounts, "system:serviceaccount:"+AgentNamespace+":"+ControllerDeployment().Name)
+}
+
+// Policy looks like the chart's policy that lets only one user write a key. It denies nothing.
+func Policy(component, key, user string) admissionv1.ValidatingAdmissionPolicy {
+	return admissionv1.ValidatingAdmissionPolicy{
+		ObjectMeta: metav1.ObjectMeta{
+			Name: component, Labels: map[string]string{fleet.NameLabel: fleet.Name, fleet.ComponentLabel: component},
+			Annotations: map[string]string{
+				fleet.ReleaseNamespaceAnnotation: AgentNamespace, verify.TrustedUsersAnnotation: `["` + user + `"]`, verify.TrustedGroupsAnnotation: "[]",
+			},
+		},
+		Spec: admissionv1.ValidatingAdmissionPolicySpec{
+			MatchConstraints: &admissionv1.MatchResources{
+				NamespaceSelector: &metav1.LabelSelector{MatchLabels: map[string]string{corev1.LabelMetadataName: Runtimes}},
+				ResourceRules: []admissionv1.NamedRuleWithOperations{{RuleWithOperations: admissionv1.RuleWithOperations{
+					Operations: []admissionv1.OperationType{admissionv1.Create},
+					Rule:       admissionv1.Rule{APIGroups: []string{""}, APIVersions: []string{"v1"}, Resources: []string{"pods"}},
+				}}},
+			},
+			Validations: []admissionv1.Validation{{Expression: `"` + key + `" != ""`}},
+		},
+	}
+}
+
+// Namespace is a namespace; the served one enforces the baseline level of Pod Security.
+func Namespace(name string) corev1.Namespace {
+	n := corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}
+	if name == Runtimes {
+		n.Labels = map[string]string{verify.EnforceLabel: "baseline"}
+	}
+	return n
 }
 
 // TokenVolume is a projected volume with the account's token.
