@@ -28,8 +28,10 @@ type asking struct {
 
 // bind adds the flags to a command.
 func (a *asking) bind(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&a.namespace, "agent-namespace", "", "namespace of the agents; without it any, which needs the right to list Pods everywhere")
+	cmd.Flags().StringVar(&a.namespace, "agent-namespace", "", agentNamespaceUsage)
 }
+
+const agentNamespaceUsage = "namespace of the agents; without it that of the release that owns the admission policies, or " + nodeview.DefaultReleaseNamespace
 
 // check looks at the flags alone.
 func (a *asking) check() error { return checkNamespace("--agent-namespace", a.namespace) }
@@ -45,7 +47,7 @@ func (a *asking) allowed(err error) error {
 // rights are those that asking the agents needs.
 func (a *asking) rights() string {
 	if a.namespace == "" {
-		return "to find the agents wherever they are needs list on pods in all namespaces: with --agent-namespace it needs list on pods, and create on pods/exec, in that one alone"
+		return "to ask the agents needs list on pods and create on pods/exec in their namespace: --agent-namespace names it"
 	}
 	return "to ask the agents needs list on pods and create on pods/exec in namespace " + a.namespace
 }
@@ -55,7 +57,7 @@ func (a *asking) bindNot(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&a.not, "no-agents", false, "do not ask the agents: what only they know is shown as -")
 }
 
-// agents are the cluster's in a namespace, "" for any.
+// agents are the cluster's in a namespace; "" is where fleet.Namespaces finds them.
 func (s *session) agents(namespace string) fleet.Agents {
 	return &fleet.Cluster{Client: s.client, Config: s.config, Namespace: namespace}
 }
@@ -75,7 +77,7 @@ func look(ctx context.Context, agents fleet.Agents, nodes []string) sight {
 	out := sight{nodes: map[string]fleet.Answer{}}
 	found, err := agents.Agents(ctx)
 	if err == nil && len(found.Agents) == 0 {
-		err = errors.New("no agents are found (" + fleet.Selector + ")")
+		err = errors.New("no agents are found (" + fleet.Selector + "): --agent-namespace names their namespace")
 	}
 	if err != nil {
 		out.unknown = []string{fmt.Sprintf("the agents were not asked: %v", err)}

@@ -88,8 +88,8 @@ func TestAHeldMountThatTheAnswerHasIsNotCountedTwice(t *testing.T) {
 
 func TestWithoutAgentsOneLineSaysWhy(t *testing.T) {
 	for want, f := range map[string]*fleettest.Fleet{
-		"the agents were not asked: no rights":                                    {Err: errors.New("no rights")},
-		"the agents were not asked: no agents are found (" + fleet.Selector + ")": {},
+		"the agents were not asked: no rights": {Err: errors.New("no rights")},
+		"the agents were not asked: no agents are found (" + fleet.Selector + "): --agent-namespace names their namespace": {},
 	} {
 		if s := look(t.Context(), f, []string{"node-a", "node-b"}); len(s.unknown) != 1 || s.unknown[0] != want {
 			t.Errorf("%q, want %q", s.unknown, want)

@@ -80,7 +80,7 @@ func (d *debugging) run(ctx context.Context, out, errOut io.Writer, arg string) 
 		d.file = name + ".tar.gz"
 	}
 	redact := redactorFor(p)
-	c := collector{session: s, pod: p, agents: s.agents(d.asking.namespace), strict: redact, into: bundle.New(name, now, redact)}
+	c := collector{session: s, pod: p, agentNamespace: d.asking.namespace, strict: redact, into: bundle.New(name, now, redact)}
 	c.collect(ctx, d.version)
 	if err := c.into.Write(d.file); err != nil {
 		err = fmt.Errorf("write the bundle: %w", err)
@@ -99,8 +99,9 @@ func (d *debugging) run(ctx context.Context, out, errOut io.Writer, arg string) 
 // collector collects about one Pod.
 type collector struct {
 	*session
-	pod    *corev1.Pod
-	agents fleet.Agents
+	pod *corev1.Pod
+	// agentNamespace is the value of --agent-namespace.
+	agentNamespace string
 	// strict is for what kubelet says of the Pod's containers.
 	strict *bundle.Redactor
 	into   *bundle.Bundle
@@ -171,7 +172,7 @@ func (c *collector) agent(ctx context.Context) *fleet.Answer {
 		c.into.Miss("agent.json", errors.New("the Pod is on no node yet"))
 		return nil
 	}
-	seen := look(ctx, c.agents, []string{c.pod.Spec.NodeName})
+	seen := look(ctx, c.agents(c.agentNamespace), []string{c.pod.Spec.NodeName})
 	for _, u := range seen.unknown {
 		c.into.Miss("agent-view.json", errors.New(u))
 	}
@@ -281,7 +282,8 @@ func (c *collector) node(ctx context.Context) {
 
 func (c *collector) daemonSets(ctx context.Context) {
 	const name = "daemonsets.json"
-	list, err := fleet.DaemonSets(ctx, c.client)
+	namespaces, _ := fleet.Namespaces(ctx, c.client, c.agentNamespace) // the default is still worth a look
+	list, err := fleet.DaemonSets(ctx, c.client, namespaces)
 	if err != nil {
 		c.into.Miss(name, err)
 		return

@@ -109,6 +109,14 @@ func hintOf(err error, command string) string {
 // forbidden says what is needed for what the API server refuses.
 func forbidden(err error) string {
 	const look = "`kubectl auth can-i --list` shows what your account may do"
+	// The API server names the policy in the message and nowhere else.
+	if _, policy, denied := strings.Cut(err.Error(), "ValidatingAdmissionPolicy '"); denied {
+		if name, _, _ := strings.Cut(policy, "'"); !strings.HasSuffix(name, "-grants") {
+			return "an admission policy denies this, not RBAC: its message says what to change"
+		}
+		return "only named writers may grant: an administrator adds your user name (`kubectl auth whoami`) to the chart's admission.grants.writers, " +
+			"or your group to admission.grants.writerGroups, with `node-mounts install --set`"
+	}
 	var status apierrors.APIStatus
 	if errors.As(err, &status) && status.Status().Details != nil {
 		if what := status.Status().Details.Kind; what != "" && what != "pods" {

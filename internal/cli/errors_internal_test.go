@@ -5,7 +5,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/datalayer/node-mounts/internal/advice"
 	"github.com/datalayer/node-mounts/internal/demo"
@@ -42,6 +46,19 @@ func TestWhatIsReportedIsSafeForATerminalAndComplete(t *testing.T) {
 		var out bytes.Buffer
 		if report(&out, "kubectl node-mounts", "kubectl node-mounts wait", c.err); out.String() != c.want {
 			t.Errorf("%v: %q, want %q", c.err, out.String(), c.want)
+		}
+	}
+}
+
+func TestADenialByAdmissionIsNotBlamedOnRBAC(t *testing.T) {
+	for cause, want := range map[string]string{
+		"ValidatingAdmissionPolicy 'nm-grants' with binding 'nm-grants' denied request: ada may not write": "admission.grants.writers",
+		"ValidatingAdmissionPolicy 'nm-pods' with binding 'nm-pods' denied request: no volume":             "an admission policy denies this",
+		`User "ada" cannot patch resource "pods"`:                                                          "needs get, list, watch and patch on pods",
+	} {
+		err := fmt.Errorf("grant: %w", apierrors.NewForbidden(corev1.Resource("pods"), "sandbox", errors.New(cause)))
+		if hint := hintOf(err, "grant"); !strings.Contains(hint, want) {
+			t.Errorf("%s: the hint is %q", cause, hint)
 		}
 	}
 }

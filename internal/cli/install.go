@@ -32,7 +32,7 @@ type releasing struct {
 func (r *releasing) bind(cmd *cobra.Command, operator string) {
 	c, f := &r.cluster, cmd.Flags()
 	c.prefix = grant.DefaultPrefix
-	c.bindNamespace(cmd, install.DefaultNamespace, "namespace of the release: that of the shared claim")
+	c.bindNamespace(cmd, install.DefaultNamespace, "namespace of the release and of the shared claim")
 	c.bindServer(cmd)
 	f.DurationVar(&r.timeout, "timeout", install.DefaultTimeout, "how long each wait for the nodes may take")
 	f.StringVar(&r.operator, "operator", "", operator)
@@ -88,6 +88,12 @@ be repeated: the second time it upgrades, or says that there is nothing to chang
 The agents come first, the operator's half after them: with --operator it is turned
 on when everything else is well, and never before.
 
+The release gets a namespace of its own, which is created if it is missing. The shared
+claim must be in it; install never creates, changes or deletes a claim.
+
+Only named writers may grant. The first install adds you, as the value
+admission.grants.installedBy; --set admission.grants.installedBy= removes you.
+
 An upgrade keeps the values that were set before, and lists those that change.
 
 Values of the chart come from these variables, then --values, then --set, then
@@ -133,10 +139,11 @@ Values of the chart come from these variables, then --values, then --set, then
 	bindValues(cmd, &settings)
 	f := cmd.Flags()
 	f.BoolVar(&request.ResetValues, "reset-values", false, "begin with the chart's own values, and not with those of the release")
-	f.BoolVar(&request.CreateNamespace, "create-namespace", false, "make the namespace of the Pods to serve where it does not exist")
+	f.BoolVar(&request.CreateNamespace, "create-namespace", false, "create the served namespaces that do not exist")
+	f.BoolVar(&request.KeepGrants, "keep-grants", false, "accept grants and user labels that Pods already have, although no admission policy has checked them")
 	f.BoolVar(&request.SkipPreflight, "skip-preflight", false, "look at nothing before installing")
 	f.BoolVar(&request.ForceConflicts, "force-conflicts", false, "take back fields of the release's objects that others have set, such as by kubectl edit")
-	f.BoolVar(&dryRun, "dry-run", false, "write the manifests to standard output, and ask no cluster: what was set before is not in them")
+	f.BoolVar(&dryRun, "dry-run", false, "write the manifests to standard output, and ask no cluster: earlier values and your user name are not in them")
 	return cmd
 }
 
@@ -172,7 +179,14 @@ func (r *releasing) install(cmd *cobra.Command, request install.Request) error {
 	if err != nil {
 		return err
 	}
+	flags := session.elsewhere
+	if request.Namespace != install.DefaultNamespace {
+		flags += given("agent-namespace", request.Namespace)
+	}
 	request.Verify = func(ctx context.Context, s install.Serving) ([]install.Row, error) {
+		if s.OpenGrants {
+			flags += " --open-grants"
+		}
 		return verify.Judge(verify.Gather(ctx, verify.Cluster{API: c.Client, Agents: askedAgents{c.Agents}, Settings: s})), nil
 	}
 	// The first Ctrl-C ends it within seconds. The next ones must not end it before it
@@ -185,7 +199,7 @@ func (r *releasing) install(cmd *cobra.Command, request install.Request) error {
 		return werr
 	}
 	if err == nil && r.form == readable {
-		fmt.Fprintf(cmd.OutOrStdout(), "Next, try it on every node: %s verify --probe%s\n", cmd.Root().CommandPath(), session.elsewhere)
+		fmt.Fprintf(cmd.OutOrStdout(), "Next, try it on every node: %s verify --probe%s\n", cmd.Root().CommandPath(), flags)
 	}
 	return err
 }
@@ -212,6 +226,7 @@ func (r *releasing) writeReport(out io.Writer, report install.Report, err error)
 		what = strings.ToUpper(string(report.Change[:1])) + string(report.Change[1:]) + ": " + what
 	}
 	fmt.Fprintf(out, what, report.Revision, report.Release, report.Namespace)
+	fmt.Fprintf(out, "Who may grant: %s.\n", advice.Plain(report.Writers))
 	if report.Operator != "" {
 		fmt.Fprintf(out, "The operator's half is on: %s.\n", report.Operator)
 	}

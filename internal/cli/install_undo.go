@@ -24,7 +24,8 @@ was not told to turn off: without agents nobody takes a mount away, and nobody m
 one that is asked for.
 
 On the nodes the agents' own folder stays: their records, and an empty tmpfs for each
-living Pod that had mounts.`,
+living Pod that had mounts. In the cluster the namespace, the shared claim and the
+CRD of PodMounts stay.`,
 		Example: `  node-mounts uninstall
   node-mounts uninstall --operator datalayer/datalayer-operator`,
 		Args: takes(0, 0, ""),

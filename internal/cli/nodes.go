@@ -44,7 +44,7 @@ func listNodes(ctx context.Context, out, errOut io.Writer, agents fleet.Agents, 
 		return writeDocument(out, form, map[string]any{"nodes": rows})
 	}
 	if len(rows) == 0 {
-		fmt.Fprintf(errOut, "No agents are found (%s).\n", fleet.Selector)
+		fmt.Fprintf(errOut, "No agents are found (%s): --agent-namespace names their namespace.\n", fleet.Selector)
 		return nil
 	}
 	if err := writeNodes(out, rows); err != nil {

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -25,12 +26,16 @@ import (
 // The API server here has the agents' DaemonSet, and no Pod: whoever goes on to wait
 // is told that it is gone.
 func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
-	for serves, refused := range map[string]bool{"runtimes": true, "mine": false, "": false} {
+	for serves, refused := range map[string]bool{"runtimes": true, "runtimes,team": true, "mine": false, "runtimes,mine": false, "": false} {
 		ds := verifytest.AgentDaemonSet()
 		ds.Spec.Template.Spec.Containers[0].Env = []corev1.EnvVar{{Name: "DATALAYER_RUNTIMES_NAMESPACE", Value: serves}}
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
-			if r.URL.Path != "/apis/apps/v1/daemonsets" {
+			if strings.HasSuffix(r.URL.Path, "/validatingadmissionpolicies") {
+				_ = json.NewEncoder(w).Encode(admissionv1.ValidatingAdmissionPolicyList{Items: []admissionv1.ValidatingAdmissionPolicy{verifytest.GrantsPolicy()}})
+				return
+			}
+			if r.URL.Path != "/apis/apps/v1/namespaces/"+ds.Namespace+"/daemonsets" {
 				w.WriteHeader(http.StatusNotFound)
 				_ = json.NewEncoder(w).Encode(metav1.Status{Status: metav1.StatusFailure, Reason: metav1.StatusReasonNotFound, Code: http.StatusNotFound})
 				return
@@ -52,7 +57,7 @@ func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
 		if err == nil {
 			t.Fatalf("%q: no error", serves)
 		}
-		const says, hint = "no agent serves the namespace mine, only runtimes", "--set nodeMountGateway.namespace=mine`"
+		says, hint := "no agent serves the namespace mine, only runtimes", "--set 'nodeMountGateway.namespaces={"+serves+",mine}'`"
 		if strings.Contains(err.Error(), says) != refused || strings.Contains(advice.Hint(err), hint) != refused {
 			t.Errorf("agents serve %q: %v\nhint: %s", serves, err, advice.Hint(err))
 		}

@@ -53,13 +53,14 @@ folder, writes to it, is restarted, loses it again, and is deleted.`,
 func (v *verification) bind(cmd *cobra.Command) {
 	v.cluster.bind(cmd)
 	f := cmd.Flags()
-	f.Lookup("namespace").Usage = "namespace of the runtimes; without it the one that the agents serve"
+	f.Lookup("namespace").Usage = "namespace of the runtimes; without it those that the agents serve"
 	f.Lookup("annotation-prefix").Usage += "; unless given, what the agents are started with counts"
 	s := &v.settings
-	f.StringVar(&s.AgentNamespace, "agent-namespace", "", "namespace of the agents; without it all are searched")
+	f.StringVar(&s.AgentNamespace, "agent-namespace", "", agentNamespaceUsage)
 	f.StringVar(&s.Operator, "operator", verify.DefaultOperator, "name of the Operator's Deployment")
 	f.StringVar(&s.OperatorNamespace, "operator-namespace", "", "namespace of the Operator; without it all are searched")
 	f.BoolVar(&s.AgentOnly, "agent-only", false, "the Operator's half is not on yet, and need not be")
+	f.BoolVar(&s.OpenGrants, "open-grants", false, "the grants policy is off on purpose: warn, and do not fail")
 	f.StringVar(&s.RuntimeAccount, "runtime-account", verify.DefaultRuntimeAccount, "service account of the runtimes")
 	f.StringSliceVar(&s.Companions, "companion", []string{operator.DefaultCompanion}, "containers that run no user code and may have a token")
 	f.StringVar(&s.Volume, "volume-name", "", "name of the gateway volume; without it what the agents say")

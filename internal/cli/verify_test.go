@@ -128,7 +128,7 @@ func healthyIsOK(t *testing.T, v *verified) {
 		"\nA runtime may NOT grant itself a mount  warn  -  datalayer-runtimes-sa can patch pods: yes; its token is not in any container that runs user code\n",
 		"\nAgent Secret access matches config  ok  -  can-i get secrets: no; credentials off\n",
 		"\nNo leaked mounts  ok  2 nodes  0 mounts would not unmount\n",
-		"\n26 checks: 22 ok, 1 warn, 0 fail, 3 skip\n",
+		"\n29 checks: 26 ok, 1 warn, 0 fail, 2 skip\n",
 	} {
 		if !strings.Contains(got.out, part) {
 			t.Errorf("no %q in\n%s", part, got.out)
@@ -138,7 +138,7 @@ func healthyIsOK(t *testing.T, v *verified) {
 		t.Errorf("on standard error: %s", got.err)
 	}
 	v.documents(t, 0, func(d document) {
-		if !d.OK || d.Summary["ok"] != 22 || d.Summary["warn"] != 1 {
+		if !d.OK || d.Summary["ok"] != 26 || d.Summary["warn"] != 1 {
 			t.Errorf("%+v", d)
 		}
 	})
@@ -317,7 +317,8 @@ func readerRules() []rbacv1.PolicyRule {
 		return rbacv1.PolicyRule{APIGroups: []string{group}, Resources: resources, Verbs: []string{"get", "list"}}
 	}
 	return []rbacv1.PolicyRule{
-		reads("", "nodes", "pods", "services", "serviceaccounts", "persistentvolumeclaims"),
+		reads("admissionregistration.k8s.io", "validatingadmissionpolicies", "validatingadmissionpolicybindings"),
+		reads("", "namespaces", "nodes", "pods", "services", "serviceaccounts", "persistentvolumeclaims"),
 		reads("apps", "daemonsets", "deployments"),
 		reads("networking.k8s.io", "networkpolicies"),
 		reads("discovery.k8s.io", "endpointslices"),

@@ -281,18 +281,23 @@ func (s *session) known(p *corev1.Pod) (fact, hint string) {
 
 // unserved is the error of a wait for an answer that no agent gives, because those of
 // the cluster serve other namespaces. It is nil where that is not known, as to an
-// account that may not list DaemonSets.
+// account that may not list admission policies and DaemonSets.
 func (s *session) unserved(ctx context.Context, pod operator.Pod) error {
-	sets, err := fleet.DaemonSets(ctx, s.client)
+	namespaces, err := fleet.Namespaces(ctx, s.client, "")
+	if err != nil {
+		return nil
+	}
+	sets, err := fleet.DaemonSets(ctx, s.client, namespaces)
 	if err != nil || len(sets) == 0 {
 		return nil
 	}
-	served, home := verify.Served(sets), sets[0].Namespace
+	served := verify.Served(sets)
 	if len(served) == 0 || slices.Contains(served, metav1.NamespaceAll) || slices.Contains(served, pod.Namespace) {
 		return nil
 	}
+	widened := strings.Join(append(verify.Served(sets[:1]), pod.Namespace), ",")
 	return advice.With(
 		fmt.Errorf("it is written, and no answer comes: no agent serves the namespace %s, only %s", pod.Namespace, strings.Join(served, ", ")),
-		"`node-mounts install -n "+home+s.elsewhere+" --set nodeMountGateway.namespace="+pod.Namespace+"` has them serve it instead; with nothing after the last = they serve all",
+		"revoke the grant, add the namespace with `node-mounts install -n "+sets[0].Namespace+s.elsewhere+" --set 'nodeMountGateway.namespaces={"+widened+"}'`, and grant again",
 	)
 }

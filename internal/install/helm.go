@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"log"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,6 +23,7 @@ import (
 	"helm.sh/helm/v4/pkg/storage/driver"
 	appsv1 "k8s.io/api/apps/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/rest"
 	"k8s.io/kubectl/pkg/validation"
@@ -83,26 +85,37 @@ type todo struct {
 	unchanged bool
 	objects   []unstructured.Unstructured
 	agent     *appsv1.DaemonSet
+	orphan    *metav1.PartialObjectMetadata // the CRD, if it is to be adopted
 }
 
 // prepare renders the chart for this cluster and compares it with what is there.
-func (h *Helm) prepare(ctx context.Context, r Request) (*todo, error) {
-	c, err := load(r.Chart)
+func (c Cluster) prepare(ctx context.Context, r Request) (*todo, error) {
+	h := c.Helm
+	loaded, err := load(r.Chart)
 	if err != nil {
 		return nil, err
 	}
 	t := &todo{values: r.Values}
-	if t.all, err = sound(c, t.values); err != nil { // before anything is asked
+	if _, err = sound(loaded, t.values); err != nil { // before anything is asked
 		return nil, err
 	}
 	if t.last, err = h.newest(); err != nil {
+		return nil, err
+	}
+	if installed(t.last) && !r.ResetValues {
+		t.values = loader.MergeMaps(t.last.Config, t.values)
+	}
+	if t.values, err = c.withInstaller(ctx, t.values); err != nil {
+		return nil, err
+	}
+	if t.all, err = sound(loaded, t.values); err != nil {
 		return nil, err
 	}
 	if installed(t.last) {
 		if err := h.takeOver(t.last); err != nil {
 			return nil, err
 		}
-		if err := t.follow(c, r.ResetValues); err != nil {
+		if err := t.compare(loaded); err != nil {
 			return nil, err
 		}
 	}
@@ -117,21 +130,17 @@ func (h *Helm) prepare(ctx context.Context, r Request) (*todo, error) {
 	if t.agent, err = findAgent(t.objects); err != nil {
 		return nil, err
 	}
-	if len(t.changes) == 0 {
+	if t.orphan, err = c.orphanedCRD(ctx, t); err != nil {
+		return nil, err
+	}
+	if len(t.changes) == 0 && t.orphan == nil {
 		t.unchanged, err = h.same(ctx, t.last, made)
 	}
 	return t, err
 }
 
-// follow puts the values given over those of the release that is there, unless they
-// are to be reset, and finds out what changes.
-func (t *todo) follow(c *chart.Chart, reset bool) (err error) {
-	if !reset {
-		t.values = loader.MergeMaps(t.last.Config, t.values)
-	}
-	if t.all, err = sound(c, t.values); err != nil {
-		return err
-	}
+// compare finds out what changes against the installed release.
+func (t *todo) compare(c *chart.Chart) (err error) {
 	if t.was, t.before, err = settingsOf(t.last); err != nil {
 		return err
 	}
@@ -145,9 +154,11 @@ func (t *todo) follow(c *chart.Chart, reset bool) (err error) {
 // servingOf reads what the agents are told out of all values of a chart.
 func servingOf(all map[string]any, namespace string) Serving {
 	sandboxed, _, _ := unstructured.NestedStringSlice(all, "nodeMountGateway", "sandboxedRuntimes")
+	actions, _, _ := unstructured.NestedStringSlice(all, "admission", "grants", "actions")
 	return Serving{
-		Names: grant.NamesFor(text(all, "nodeMountGateway.annotationPrefix")), Volume: text(all, "nodeMountGateway.volumeName"),
-		Namespace: text(all, namespaceValue), AgentNamespace: namespace, SandboxedRuntimes: sandboxed,
+		OpenGrants: look(all, "admission.grants.enabled") != true || !slices.Contains(actions, "Deny"),
+		Names:      grant.NamesFor(text(all, prefixValue)), Volume: text(all, "nodeMountGateway.volumeName"),
+		AgentNamespace: namespace, SandboxedRuntimes: sandboxed,
 		AgentOnly: true, Operator: verify.DefaultOperator, RuntimeAccount: verify.DefaultRuntimeAccount, Companions: []string{operator.DefaultCompanion},
 	}
 }

@@ -25,7 +25,7 @@ import (
 // Names of what is installed, and where without being told.
 const (
 	ReleaseName      = "datalayer-node-mounts"
-	DefaultNamespace = nodeview.DefaultNamespace // beside the Pods that are served
+	DefaultNamespace = nodeview.DefaultReleaseNamespace
 	DefaultTimeout   = 10 * time.Minute
 )
 
@@ -86,10 +86,11 @@ type Request struct {
 	// ResetValues begins with the chart's own values, and not with those of the release
 	// that is there.
 	ResetValues bool
-	// CreateNamespace makes the namespace of the Pods to serve. The release's own must
-	// be there: the claim is in it.
+	// CreateNamespace creates the served namespaces. The release's own is always created.
 	CreateNamespace bool
-	SkipPreflight   bool
+	// KeepGrants accepts the grants and user labels that Pods had before a policy guarded them.
+	KeepGrants    bool
+	SkipPreflight bool
 	// ForceConflicts takes back the fields that others have set.
 	ForceConflicts bool
 	// Timeout bounds the rollout.
@@ -122,6 +123,8 @@ type Report struct {
 	Preflight []Row  `json:"preflight"`
 	Rollout   []Row  `json:"rollout"`
 	Checks    []Row  `json:"checks"`
+	// Writers describes who may grant.
+	Writers string `json:"writers,omitempty"`
 	// Operator is the Deployment that was turned on, NAMESPACE/NAME.
 	Operator string `json:"operator,omitempty"`
 }
@@ -155,7 +158,7 @@ func interrupted(r Report) error {
 }
 
 func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
-	todo, err := c.Helm.prepare(ctx, r)
+	todo, err := c.prepare(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -171,11 +174,6 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	} else if err := c.preflight(ctx, r, todo, report); err != nil {
 		return err
 	}
-	if r.CreateNamespace {
-		if err := c.createNamespace(ctx, todo.serving.Namespace); err != nil {
-			return err
-		}
-	}
 	var operator Operator
 	if r.Operator != nil { // before anything is sent: it may be misspelt
 		if operator, _, err = c.half(ctx, *r.Operator); err != nil {
@@ -185,9 +183,16 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
+	if err := c.createNamespaces(ctx, r, todo); err != nil {
+		return err
+	}
+	if err := c.adoptCRD(ctx, todo); err != nil {
+		return err
+	}
 	if report.Revision, report.Change, err = c.Helm.apply(ctx, r, todo, c.tell); err != nil {
 		return err
 	}
+	report.Writers = todo.writers()
 	if err := c.rollout(ctx, r, todo, report); err != nil {
 		return err
 	}

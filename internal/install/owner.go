@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
-	"slices"
 	"strings"
 
 	"github.com/datalayer/node-mounts/internal/advice"
@@ -37,18 +36,18 @@ func (h *Helm) owned(err error) error {
 }
 
 // elsewhere says where the release is that is not in this namespace. Who may not list
-// DaemonSets is told how to find it.
+// admission policies and DaemonSets is told how to find it.
 func (c Cluster) elsewhere(ctx context.Context) string {
-	sets, err := fleet.DaemonSets(ctx, c.Client)
+	homes, _ := fleet.Namespaces(ctx, c.Client, "") // the default is still worth a look
+	sets, err := fleet.DaemonSets(ctx, c.Client, homes)
 	var found []string
 	for _, s := range sets {
-		if s.Annotations["meta.helm.sh/release-name"] == ReleaseName {
+		if s.Annotations[releaseNameAnnotation] == ReleaseName {
 			found = append(found, "`node-mounts uninstall -n "+s.Namespace+"`")
 		}
 	}
 	if err != nil || len(found) == 0 {
 		return "-n chooses the namespace of the release: `helm list -A` shows where it is"
 	}
-	slices.Sort(found)
 	return "it is in another namespace: " + strings.Join(found, " or ")
 }

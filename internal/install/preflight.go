@@ -8,7 +8,6 @@ import (
 
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/internal/advice"
@@ -22,11 +21,9 @@ const (
 	rowNamespace = "Release namespace"
 	rowRuntimes  = "Runtimes namespace"
 	rowClaim     = "Shared filesystem claim"
+	rowGrants    = "Existing grants"
 	rowRights    = "Your permissions"
 )
-
-// enforceLabel is what a namespace enforces of its Pods.
-const enforceLabel = "pod-security.kubernetes.io/enforce"
 
 // preflight finds out what would go wrong. Nothing of the release has been sent.
 func (c Cluster) preflight(ctx context.Context, r Request, t *todo, report *Report) error {
@@ -38,7 +35,8 @@ func (c Cluster) preflight(ctx context.Context, r Request, t *todo, report *Repo
 	nodes = slices.DeleteFunc(nodes, func(n corev1.Node) bool { return !fleet.Covers(t.agent.Spec.Template.Spec, &n) })
 	for _, check := range []func() ([]Row, error){
 		func() ([]Row, error) { return c.checkNamespaces(ctx, r, t) },
-		func() ([]Row, error) { return c.checkClaims(ctx, t.agent, len(nodes)) },
+		func() ([]Row, error) { return c.checkClaims(ctx, t, len(nodes)) },
+		func() ([]Row, error) { return c.checkGrants(ctx, r, t) },
 		func() ([]Row, error) { return c.checkRights(ctx, r, t) },
 	} {
 		rows, err := check()
@@ -64,60 +62,6 @@ func (c Cluster) nodes(ctx context.Context) ([]corev1.Node, error) {
 	return list.Items, nil
 }
 
-func (c Cluster) checkNamespaces(ctx context.Context, r Request, t *todo) ([]Row, error) {
-	own, err := c.namespace(ctx, r.Namespace)
-	if err != nil {
-		return nil, err
-	}
-	row := Row{Check: rowNamespace, Status: verify.OK, Detail: r.Namespace}
-	if own == nil {
-		row.Status, row.Detail = verify.Fail, r.Namespace+" does not exist"
-		row.Hint = "the release goes where the claim is: choose that namespace with -n, or make it and the claim"
-	} else if level := own.Labels[enforceLabel]; level != "" && level != "privileged" {
-		row.Status, row.Detail = verify.Fail, fmt.Sprintf("%s enforces the Pod Security level %q, and the agent is privileged", r.Namespace, level)
-		row.Hint = fmt.Sprintf("`kubectl label namespace %s --overwrite %s=privileged`, or install into a namespace of its own with a claim of its own", r.Namespace, enforceLabel)
-	}
-	rows := []Row{row}
-	if t.serving.Namespace == "" || t.serving.Namespace == r.Namespace {
-		return rows, nil
-	}
-	other, err := c.namespace(ctx, t.serving.Namespace)
-	if err != nil {
-		return rows, err
-	}
-	row = Row{Check: rowRuntimes, Status: verify.OK, Detail: t.serving.Namespace}
-	if other == nil && r.CreateNamespace {
-		row.Detail += " is made"
-	} else if other == nil {
-		row.Status, row.Detail = verify.Fail, t.serving.Namespace+" does not exist"
-		row.Hint = "`kubectl create namespace " + t.serving.Namespace + "`, or --create-namespace; --set " + namespaceValue + " serves another one"
-	}
-	return append(rows, row), nil
-}
-
-// namespace is nil where it does not exist.
-func (c Cluster) namespace(ctx context.Context, name string) (*corev1.Namespace, error) {
-	found, err := c.Client.CoreV1().Namespaces().Get(ctx, name, metav1.GetOptions{})
-	if absence.Said(err, "namespaces", name) {
-		return nil, nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("looking for the namespace %s: %w", name, err)
-	}
-	return found, nil
-}
-
-func (c Cluster) createNamespace(ctx context.Context, name string) error {
-	if name == "" {
-		return nil
-	}
-	_, err := c.Client.CoreV1().Namespaces().Create(ctx, &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}, metav1.CreateOptions{})
-	if err != nil && !apierrors.IsAlreadyExists(err) {
-		return fmt.Errorf("making the namespace %s: %w", name, err)
-	}
-	return nil
-}
-
 // claimsOf are the claims that the agents mount.
 func claimsOf(set *appsv1.DaemonSet) []string {
 	var names []string
@@ -129,16 +73,14 @@ func claimsOf(set *appsv1.DaemonSet) []string {
 	return names
 }
 
-func (c Cluster) checkClaims(ctx context.Context, a *appsv1.DaemonSet, nodes int) ([]Row, error) {
+func (c Cluster) checkClaims(ctx context.Context, t *todo, nodes int) ([]Row, error) {
+	a := t.agent
 	var rows []Row
 	for _, name := range claimsOf(a) {
 		claim, err := c.Client.CoreV1().PersistentVolumeClaims(a.Namespace).Get(ctx, name, metav1.GetOptions{})
 		switch {
 		case absence.Said(err, "persistentvolumeclaims", name):
-			rows = append(rows, rowOf(
-				rowClaim, "", verify.Fail, fmt.Sprintf("%s does not exist in namespace %s", name, a.Namespace),
-				"a Pod mounts claims of its own namespace alone: make the claim there, or choose the claim's namespace with -n",
-			))
+			rows = append(rows, c.missingClaim(ctx, t, name))
 		case err != nil:
 			return rows, fmt.Errorf("looking for the claim %s: %w", name, err)
 		default:
@@ -146,6 +88,26 @@ func (c Cluster) checkClaims(ctx context.Context, a *appsv1.DaemonSet, nodes int
 		}
 	}
 	return rows, nil
+}
+
+// missingClaim is the row for a claim that the release's namespace lacks. The reference
+// has it in the served namespace, so that is where to look.
+func (c Cluster) missingClaim(ctx context.Context, t *todo, name string) Row {
+	home := t.agent.Namespace
+	row := rowOf(rowClaim, "", verify.Fail, fmt.Sprintf("%s does not exist in namespace %s", name, home),
+		"a Pod mounts only claims of its own namespace: create the claim in "+home+" (and first the namespace, if it is missing), or choose the claim's namespace with -n")
+	for _, namespace := range served(t.all) {
+		// An error only costs the better hint.
+		list, err := c.Client.CoreV1().PersistentVolumeClaims(namespace).List(ctx, metav1.ListOptions{FieldSelector: "metadata.name=" + name})
+		if err == nil && len(list.Items) > 0 {
+			there := list.Items[0].Namespace
+			row.Detail += ", but in the served namespace " + there
+			row.Hint = "move its volume to a claim in " + home + ": docs/tasks/install.md#move-an-existing-claim; or install next to the tenants with `--set allowSharedNamespace=true -n " +
+				there + "`, but " + verify.SharedExposure
+			break
+		}
+	}
+	return row
 }
 
 // judgeClaim says whether a claim can be mounted on every node. Whether one that is

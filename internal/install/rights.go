@@ -40,6 +40,16 @@ func (c Cluster) checkRights(ctx context.Context, r Request, t *todo) ([]Row, er
 		needed[right{verb, "", "secrets", r.Namespace}] = ""
 	}
 	needed[right{"list", "", "pods", r.Namespace}] = "" // the rollout
+	toCreate, err := c.missingNamespaces(ctx, r, t)
+	if err != nil {
+		return nil, err
+	}
+	if len(toCreate) > 0 {
+		needed[right{"create", "", "namespaces", ""}] = ""
+	}
+	if t.orphan != nil {
+		needed[right{"patch", crdGroup, crdResource, ""}] = ""
+	}
 	if r.Operator != nil {
 		needed[right{"get", "apps", "deployments", r.Operator.Namespace}] = ""
 		needed[right{"patch", "apps", "deployments", r.Operator.Namespace}] = ""

@@ -239,8 +239,9 @@ func newPlace(t *testing.T, api kubernetes.Interface, cfg *rest.Config, namespac
 		request: install.Request{
 			Chart: chart, Namespace: namespace, Timeout: time.Minute,
 			Values: map[string]any{
-				"fullnameOverride": namespace, // cluster-wide objects of parallel releases
-				"nodeMountGateway": map[string]any{"enabled": true, "sharedFilesystemClaim": "homes", "namespace": namespace},
+				"fullnameOverride":     namespace, // cluster-wide objects of parallel releases
+				"allowSharedNamespace": true,
+				"nodeMountGateway":     map[string]any{"enabled": true, "sharedFilesystemClaim": "homes", "namespace": namespace},
 			},
 			Operator: &install.Operator{Namespace: namespace, Name: "datalayer-operator"},
 		},
@@ -327,6 +328,10 @@ func TestOnAServer(t *testing.T) {
 		{"an upgrade keeps what was set, and says what changes", kept},
 		{"a release in another namespace is named", claimed},
 		{"helm uninstall refuses while Pods have mounts, and leaves nothing of that", unhelmed},
+		{"the release's namespace is created, and the kept CRD follows a reinstall", moved},
+		{"a claim in a served namespace is pointed out, and the shared layout warns", shared},
+		{"the first installer may grant, and no later one", installer},
+		{"namespaces are added unless they hold unchecked grants, and removed when unused", listed},
 	} {
 		t.Run(story.name, func(t *testing.T) {
 			name := "place-" + strings.ToLower(strings.Fields(story.name)[len(strings.Fields(story.name))-1]) + fmt.Sprint(len(story.name))

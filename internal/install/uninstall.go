@@ -69,7 +69,7 @@ func (c Cluster) Uninstall(ctx context.Context, r Removal) (Removed, error) {
 		return done, err
 	}
 	done.Stays = cmp.Or(text(all, "nodeMountGateway.root"), nodeview.DefaultRoot)
-	u, err := c.using(ctx, s)
+	u, err := c.using(ctx, s, served(all), nil)
 	if err != nil {
 		return done, err
 	}

@@ -9,7 +9,6 @@ import (
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 
 	"github.com/datalayer/node-mounts/internal/advice"
@@ -65,7 +64,7 @@ func (u use) advice() string {
 // InUse is an error while Pods have mounts, as far as their annotations tell. The
 // chart's hook asks it before `helm uninstall`, and may do no more than list Pods.
 func InUse(ctx context.Context, client kubernetes.Interface, s Serving) error {
-	u, err := Cluster{Client: client}.using(ctx, s)
+	u, err := Cluster{Client: client}.using(ctx, s, namespaces{s.Namespace}, nil)
 	if err != nil || u.none() {
 		return err
 	}
@@ -77,14 +76,18 @@ func InUse(ctx context.Context, client kubernetes.Interface, s Serving) error {
 // revocation removes the answer at once, and an agent that is dead takes nothing
 // away. So the agents are asked, and one that does not answer counts where a Pod of
 // its node carries the gateway volume: nothing can stand for any other Pod.
-func (c Cluster) using(ctx context.Context, s Serving) (use, error) {
-	list, err := c.Client.CoreV1().Pods(s.Namespace).List(ctx, metav1.ListOptions{})
+// Pods in the namespaces of except do not count.
+func (c Cluster) using(ctx context.Context, s Serving, in, except namespaces) (use, error) {
+	list, err := c.pods(ctx, in)
 	if err != nil {
 		return use{}, fmt.Errorf("looking for Pods with mounts: %w", err)
 	}
 	pods, matter := map[string]bool{}, map[string]string{}
-	for i := range list.Items {
-		p := &list.Items[i]
+	for i := range list {
+		p := &list[i]
+		if except.has(p.Namespace) {
+			continue
+		}
 		if hasMounts(p, s.Names) {
 			pods[p.Namespace+"/"+p.Name] = true
 		}
@@ -108,7 +111,7 @@ func (c Cluster) using(ctx context.Context, s Serving) (use, error) {
 		}
 		delete(matter, a.Node)
 		for _, p := range a.View.Pods {
-			if stands(p) {
+			if stands(p) && !except.has(p.Namespace) {
 				pods[nameOf(p)] = true
 			}
 		}
@@ -147,16 +150,24 @@ func hasVolume(p *corev1.Pod, name string) bool {
 }
 
 // settled refuses a change of what the agents find their mounts by while some stand:
-// the agents of after would know nothing of them.
+// the agents of after would know nothing of them. The same goes for a namespace that
+// is no longer served, but only its own Pods count.
 func (c Cluster) settled(ctx context.Context, t *todo) error {
 	if !installed(t.last) {
 		return nil
 	}
 	changes := changed(t.before, t.all)
+	var unaffected namespaces
+	if len(changes) == 0 {
+		unaffected = served(t.all)
+	}
+	if len(served(t.before).without(served(t.all))) > 0 {
+		changes = append(changes, fmt.Sprintf("the served namespaces would change from %s to %s", served(t.before), served(t.all)))
+	}
 	if len(changes) == 0 {
 		return nil
 	}
-	u, err := c.using(ctx, t.was)
+	u, err := c.using(ctx, t.was, served(t.before), unaffected)
 	if err != nil || u.none() {
 		return err
 	}
@@ -169,10 +180,8 @@ func (c Cluster) settled(ctx context.Context, t *todo) error {
 // changed are the values that mounts are found by and that would be others.
 func changed(before, after map[string]any) []string {
 	var out []string
-	for _, path := range []string{"nodeMountGateway.root", "kubeletDir", "nodeMountGateway.annotationPrefix", "nodeMountGateway.volumeName", namespaceValue} {
-		from, to := look(before, path), look(after, path)
-		widened := path == namespaceValue && (to == nil || to == "") // all namespaces, that one too
-		if !widened && fmt.Sprint(from) != fmt.Sprint(to) {
+	for _, path := range []string{"nodeMountGateway.root", "kubeletDir", prefixValue, "nodeMountGateway.volumeName"} {
+		if text(before, path) != text(after, path) {
 			out = append(out, fmt.Sprintf("%s would change from %q to %q", path, text(before, path), text(after, path)))
 		}
 	}

@@ -23,13 +23,16 @@ type Variable struct {
 }
 
 const (
-	variablePrefix  = "DATALAYER_NODE_MOUNT"
-	enabledVariable = "DATALAYER_NODE_MOUNTS_ENABLED"
-	gatewayVariable = verify.EnabledVariable
-	claimVariable   = "DATALAYER_SHARED_FS_VOLUME_CLAIM_NAME"
-	enabledValue    = "nodeMountGateway.enabled"
-	claimValue      = "nodeMountGateway.sharedFilesystemClaim"
-	namespaceValue  = "nodeMountGateway.namespace"
+	variablePrefix   = "DATALAYER_NODE_MOUNT"
+	enabledVariable  = "DATALAYER_NODE_MOUNTS_ENABLED"
+	gatewayVariable  = verify.EnabledVariable
+	claimVariable    = "DATALAYER_SHARED_FS_VOLUME_CLAIM_NAME"
+	enabledValue     = "nodeMountGateway.enabled"
+	claimValue       = "nodeMountGateway.sharedFilesystemClaim"
+	namespaceValue   = "nodeMountGateway.namespace"
+	namespacesValue  = "nodeMountGateway.namespaces"
+	prefixValue      = "nodeMountGateway.annotationPrefix"
+	installedByValue = "admission.grants.installedBy"
 )
 
 // Variables is the table of environment variables.
