@@ -109,7 +109,7 @@ func moved(t *testing.T, s *servertest.Server, p *place) {
 	_, err = first.Uninstall(ctx, removal)
 	must(t, err)
 	outdated := crd()
-	outdated.SetLabels(nil)
+	unstructured.RemoveNestedField(outdated.Object, "metadata", "labels", "app.kubernetes.io/version")
 	_, err = crds.Update(ctx, outdated, metav1.UpdateOptions{})
 	must(t, err)
 	p.mustInstall(t)
@@ -212,4 +212,21 @@ func listed(t *testing.T, _ *servertest.Server, p *place) {
 	p.mustInstall(t)
 	p.with(t, "controller.enabled=true", "controller.crds=false", "controller.labels.user={hub}")
 	unchecked(a + "/labelled")
+
+	p.request.KeepGrants = true
+	p.request.Verify = func(ctx context.Context, s install.Serving) ([]install.Row, error) {
+		rows := verify.Judge(verify.Gather(ctx, verify.Cluster{API: p.api, Agents: noAgents{}, Settings: s}))
+		return slices.DeleteFunc(rows, func(r install.Row) bool { return r.Check != "Only named writers may grant" }), nil
+	}
+	if rows := p.mustInstall(t).Checks; len(rows) != 1 || rows[0].Status != verify.OK {
+		t.Errorf("verify does not recognize the chart's policies: %+v", rows)
+	}
+	p.with(t, "admission.grants.enabled=false")
+	if report := p.mustInstall(t); verify.Worst(report.Checks) != verify.Warn || !strings.HasPrefix(report.Writers, "anyone") {
+		t.Errorf("with the policy off on purpose %s may grant: %+v", report.Writers, report.Checks)
+	}
 }
+
+type noAgents struct{}
+
+func (noAgents) Nodes(context.Context) ([]verify.NodeAnswer, error) { return nil, nil }

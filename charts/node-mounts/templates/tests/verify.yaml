@@ -4,6 +4,10 @@
 `helm test` asks what `node-mounts verify` asks, from inside. To run a command in an agent's
 container is to be root on its node: the rights come with the test and go with it.
 */ -}}
+{{- $arguments := list "verify" "--agent-namespace" .Release.Namespace -}}
+{{- if not (and .Values.admission.grants.enabled (has "Deny" .Values.admission.grants.actions)) -}}
+{{- $arguments = append $arguments "--open-grants" -}}
+{{- end -}}
 {{- $away := "before-hook-creation,hook-succeeded" -}}
 apiVersion: v1
 kind: ServiceAccount
@@ -30,7 +34,7 @@ metadata:
     helm.sh/hook-delete-policy: {{ $away }}
 rules:
   - apiGroups: [""]
-    resources: [nodes, pods]
+    resources: [namespaces, nodes, pods, serviceaccounts]
     verbs: [list]
   - apiGroups: [""]
     resources: [serviceaccounts, services]
@@ -51,10 +55,10 @@ rules:
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     verbs: [get]
+  {{- end }}
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
     verbs: [list]
-  {{- end }}
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
     verbs: [create]
@@ -130,4 +134,4 @@ metadata:
     # The Pod stays for its log. Its account is gone by then.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
-  {{- include "node-mounts.once" (dict "root" . "account" $name "containers" (dict "verify" (list "verify"))) | nindent 2 }}
+  {{- include "node-mounts.once" (dict "root" . "account" $name "containers" (dict "verify" $arguments)) | nindent 2 }}
