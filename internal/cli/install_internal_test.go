@@ -13,7 +13,7 @@ import (
 
 func TestAReportIsTablesWithWhatToDoBeneath(t *testing.T) {
 	report := install.Report{
-		Release: "r", Namespace: "n", Revision: 2, Change: install.Upgraded, Operator: "o/d",
+		Release: "r", Namespace: "n", Revision: 2, Change: install.Upgraded, Operator: "o/d", Writers: "ada, cluster administrators",
 		Preflight: []install.Row{
 			{Check: "Claim", Status: verify.OK, Detail: "homes"},
 			{Check: "Node", Node: "one", Status: verify.Warn, Detail: "silent", Hint: "repeat"},
@@ -35,6 +35,7 @@ ROLLOUT   STATUS   NODE   DETAIL
 Agent     ok       two    -
 
 Upgraded: revision 2 of r in n, and every node has its agent.
+Who may grant: ada, cluster administrators.
 The operator's half is on: o/d.
 `
 	if out.String() != want {

@@ -22,10 +22,12 @@ import (
 // withInstaller returns the values with the caller as admission.grants.installedBy,
 // unless they set it already. A null becomes "", which Helm keeps for later upgrades.
 func (c Cluster) withInstaller(ctx context.Context, values map[string]any) (map[string]any, error) {
-	user := text(values, installedByValue)
-	if value, isSet, _ := unstructured.NestedFieldNoCopy(values, strings.Split(installedByValue, ".")...); value != nil {
+	value, isSet, _ := unstructured.NestedFieldNoCopy(values, strings.Split(installedByValue, ".")...)
+	if value != nil {
 		return values, nil
-	} else if !isSet {
+	}
+	user := ""
+	if !isSet {
 		review, err := c.Client.AuthenticationV1().SelfSubjectReviews().Create(ctx, &authenticationv1.SelfSubjectReview{}, metav1.CreateOptions{})
 		if apierrors.IsNotFound(err) { // before Kubernetes 1.28, which has no admission policies either
 			return values, nil
@@ -53,9 +55,6 @@ func (t *todo) writers() string {
 // userLabels returns the keys of the Pod labels that decide whose folders a Pod gets.
 func userLabels(all map[string]any) []string {
 	labels, _ := look(all, "controller.labels").(map[string]any)
-	if look(all, "controller.enabled") != true {
-		return nil
-	}
 	return slices.Sorted(maps.Keys(labels))
 }
 

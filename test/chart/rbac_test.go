@@ -110,8 +110,9 @@ func TestTheTestsRightsAreHooksThatGo(t *testing.T) {
 		account + ": list daemonsets,deployments.apps in all namespaces",
 		account + ": list endpointslices.discovery.k8s.io in all namespaces",
 		account + ": list networkpolicies.networking.k8s.io in all namespaces",
-		account + ": list nodes,pods in all namespaces",
+		account + ": list namespaces,nodes,pods,serviceaccounts in all namespaces",
 		account + ": list runtimeclasses.node.k8s.io in all namespaces",
+		account + ": list validatingadmissionpolicies,validatingadmissionpolicybindings.admissionregistration.k8s.io in all namespaces",
 	}
 	tests := hooksFor(t, r, "test")
 	if got := rights(t, tests); !slices.Equal(got, want) {

@@ -38,7 +38,7 @@ func testsAccount(t *testing.T, j *judge) {
 		_, err := account.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 		return err
 	})
-	facts := verify.Gather(ctx, verify.Cluster{API: account, Agents: silent{}})
+	facts := verify.Gather(ctx, verify.Cluster{API: account, Agents: silent{}, Settings: verify.Settings{AgentNamespace: namespace}})
 	if len(facts.DaemonSets.Value) != 1 {
 		t.Errorf("verify finds %d DaemonSets by the chart's labels", len(facts.DaemonSets.Value))
 	}

@@ -124,7 +124,9 @@ func verified(t *testing.T, w *world) {
 	for _, r := range rows {
 		// No kind that is served here needs a keeper.
 		without := r.Status == "skip" && strings.Contains(strings.ToLower(r.Check), "keeper")
-		if r.Status != "ok" && !without && !r.isOff() {
+		// Pooled Pods have a privileged init container, so their namespace enforces no level.
+		admitsPrivileged := r.Status == "warn" && r.Check == "Pod Security in served namespaces"
+		if r.Status != "ok" && !without && !admitsPrivileged && !r.isOff() {
 			t.Errorf("%+v", r)
 		}
 	}
