@@ -71,15 +71,7 @@ func (r *releasing) open(cmd *cobra.Command) (install.Cluster, *session, error) 
 	return install.Cluster{Client: s.client, Helm: helm, Agents: s.agents(s.namespace), Progress: progress}, s, err
 }
 
-func newInstall() *cobra.Command {
-	var r releasing
-	var request install.Request
-	var settings install.Settings
-	var dryRun bool
-	cmd := &cobra.Command{
-		Use:   "install",
-		Short: "Install or upgrade the agents in a cluster, checked before and after",
-		Long: `install puts the agents of this version on the nodes: it looks at the cluster first,
+const installHelp = `install puts the agents of this version on the nodes: it looks at the cluster first,
 installs the chart as Helm does (release ` + install.ReleaseName + `; helm list, upgrade,
 rollback and uninstall work on it), waits for the agent of every node, and checks
 what it made. What cannot work ends it within half a minute, with what to do. It may
@@ -99,7 +91,17 @@ An upgrade keeps the values that were set before, and lists those that change.
 Values of the chart come from these variables, then --values, then --set, then
 --claim; what is later wins:
 
-` + variables(),
+`
+
+func newInstall() *cobra.Command {
+	var r releasing
+	var request install.Request
+	var settings install.Settings
+	var dryRun bool
+	cmd := &cobra.Command{
+		Use:   "install",
+		Short: "Install or upgrade the agents in a cluster, checked before and after",
+		Long: installHelp + variables(),
 		Example: `  node-mounts install --claim datalayer-shared-fs
   node-mounts install --claim datalayer-shared-fs --operator datalayer/datalayer-operator
   node-mounts install --claim datalayer-shared-fs --dry-run >manifests.yaml`,
