@@ -101,7 +101,7 @@ func newInstall() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "install",
 		Short: "Install or upgrade the agents in a cluster, checked before and after",
-		Long: installHelp + variables(),
+		Long:  installHelp + variables(),
 		Example: `  node-mounts install --claim datalayer-shared-fs
   node-mounts install --claim datalayer-shared-fs --operator datalayer/datalayer-operator
   node-mounts install --claim datalayer-shared-fs --dry-run >manifests.yaml`,

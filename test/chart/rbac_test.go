@@ -109,8 +109,8 @@ func TestTheTestsRightsAreHooksThatGo(t *testing.T) {
 		account + ": get,create pods/exec in " + namespace,
 		account + ": list daemonsets,deployments.apps in all namespaces",
 		account + ": list endpointslices.discovery.k8s.io in all namespaces",
-		account + ": list networkpolicies.networking.k8s.io in all namespaces",
 		account + ": list namespaces,nodes,pods,serviceaccounts in all namespaces",
+		account + ": list networkpolicies.networking.k8s.io in all namespaces",
 		account + ": list runtimeclasses.node.k8s.io in all namespaces",
 		account + ": list validatingadmissionpolicies,validatingadmissionpolicybindings.admissionregistration.k8s.io in all namespaces",
 	}

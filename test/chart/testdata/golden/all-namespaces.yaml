@@ -1107,7 +1107,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 rules:
   - apiGroups: [""]
-    resources: [nodes, pods]
+    resources: [namespaces, nodes, pods, serviceaccounts]
     verbs: [list]
   - apiGroups: [""]
     resources: [serviceaccounts, services]
@@ -1123,6 +1123,9 @@ rules:
     verbs: [list]
   - apiGroups: [node.k8s.io]
     resources: [runtimeclasses]
+    verbs: [list]
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
     verbs: [list]
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
@@ -1334,7 +1337,7 @@ spec:
     - name: "verify"
       image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
       imagePullPolicy: Always
-      command: ["/usr/local/bin/node-mounts","verify"]
+      command: ["/usr/local/bin/node-mounts","verify","--agent-namespace","datalayer-system","--open-grants"]
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true

@@ -2236,7 +2236,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 rules:
   - apiGroups: [""]
-    resources: [nodes, pods]
+    resources: [namespaces, nodes, pods, serviceaccounts]
     verbs: [list]
   - apiGroups: [""]
     resources: [serviceaccounts, services]
@@ -2546,7 +2546,7 @@ spec:
     - name: "verify"
       image: "ghcr.io/datalayer/node-mounts:0.1.0"
       imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","verify"]
+      command: ["/usr/local/bin/node-mounts","verify","--agent-namespace","datalayer-system"]
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true

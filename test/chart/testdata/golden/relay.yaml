@@ -1179,7 +1179,7 @@ metadata:
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 rules:
   - apiGroups: [""]
-    resources: [nodes, pods]
+    resources: [namespaces, nodes, pods, serviceaccounts]
     verbs: [list]
   - apiGroups: [""]
     resources: [serviceaccounts, services]
@@ -1195,6 +1195,9 @@ rules:
     verbs: [list]
   - apiGroups: [node.k8s.io]
     resources: [runtimeclasses]
+    verbs: [list]
+  - apiGroups: [admissionregistration.k8s.io]
+    resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
     verbs: [list]
   - apiGroups: [authorization.k8s.io]
     resources: [subjectaccessreviews]
@@ -1418,7 +1421,7 @@ spec:
     - name: "verify"
       image: "ghcr.io/datalayer/node-mounts:0.1.0"
       imagePullPolicy: IfNotPresent
-      command: ["/usr/local/bin/node-mounts","verify"]
+      command: ["/usr/local/bin/node-mounts","verify","--agent-namespace","datalayer-system"]
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
