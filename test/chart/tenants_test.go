@@ -2,6 +2,7 @@ package chart
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -18,6 +19,7 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/kubernetes/scheme"
@@ -26,6 +28,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/internal/controllercmd"
+	"github.com/datalayer/node-mounts/internal/verify"
 )
 
 const (
@@ -248,16 +251,37 @@ func runController(t *testing.T, j *judge, r rendered) {
 	t.Cleanup(func() { ok(t, <-ended) })
 }
 
-// deploy applies every object of the chart, gives the tenants their rights in the served namespace, and waits
-// until RBAC and the policies are in force there.
-func deploy(t *testing.T, j *judge, served string, values ...string) map[string]tenant {
+// applyChart creates or updates every object of the chart.
+func applyChart(t *testing.T, j *judge, values ...string) rendered {
 	r := must(t, append([]string{least}, values...)...)
 	c, err := client.New(j.configOf(user{}), client.Options{Scheme: scheme.Scheme})
 	ok(t, err)
 	for _, o := range r.objects {
-		//nolint:staticcheck // The replacement takes apply configurations, and the chart renders objects.
-		ok(t, c.Patch(t.Context(), o.DeepCopyObject().(client.Object), client.Apply, client.FieldOwner("helm"), client.ForceOwnership))
+		body, err := json.Marshal(o)
+		ok(t, err)
+		apply := client.RawPatch(types.ApplyPatchType, body)
+		ok(t, c.Patch(t.Context(), o.DeepCopyObject().(client.Object), apply, client.FieldOwner("helm"), client.ForceOwnership))
 	}
+	return r
+}
+
+// wantVerdicts runs verify, and compares the verdicts of some checks.
+func wantVerdicts(t *testing.T, j *judge, want map[string]verify.Status) {
+	t.Helper()
+	facts := verify.Gather(t.Context(), verify.Cluster{API: j.admin, Agents: silent{}, Settings: verify.Settings{AgentNamespace: namespace}})
+	results := verify.Judge(facts)
+	for check, status := range want {
+		got := slices.DeleteFunc(slices.Clone(results), func(r verify.Result) bool { return r.Check != check })
+		if len(got) != 1 || got[0].Status != status {
+			t.Errorf("%s: got %+v, want %s", check, got, status)
+		}
+	}
+}
+
+// deploy applies the chart, gives the tenants their rights in the served namespace, and waits until RBAC and the
+// policies are in force there.
+func deploy(t *testing.T, j *judge, served string, values ...string) map[string]tenant {
+	r := applyChart(t, j, values...)
 	j.bind(t, served, rbacv1.Subject{Kind: rbacv1.UserKind, Name: hubUser}, rule("", "pods", "create"))
 	tenants := map[string]tenant{}
 	for right, rules := range ordinaryRights(t, j) {
@@ -277,7 +301,7 @@ func deploy(t *testing.T, j *judge, served string, values ...string) map[string]
 			return err
 		})
 	}
-	// The API server loads all policies at once, so each poll of the last one also waits for the others.
+	// The API server reloads all policies at once, so waiting for one is enough.
 	j.await(t, "the policies", func(ctx context.Context) error {
 		p := gatewayPod()
 		if strings.Contains(r.text, userLabel) {
@@ -306,6 +330,7 @@ func try(t *testing.T, tenants map[string]tenant, exposed map[string][]string, g
 }
 
 func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
+	const ownNamespace = "Release has its own namespace"
 	j := startServer(t)
 	agentSandbox(t, j)
 	t.Run("with the default values", func(t *testing.T) {
@@ -315,6 +340,15 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 		tenants := deploy(t, j, runtimes, everyComponent)
 		runController(t, j, tenants["view"].chart)
 		try(t, tenants, nil, attacksOnTheAgent(), attacksOnOtherComponents(), attacksOnRevocation())
+	})
+	t.Run("verify warns of what we cannot prevent", func(t *testing.T) {
+		const writers, trusted, podSecurity = "Only named writers may grant", "No trusted account among tenants", "Pod Security in served namespaces"
+		wantVerdicts(t, j, map[string]verify.Status{writers: verify.OK, ownNamespace: verify.OK, trusted: verify.OK, podSecurity: verify.Warn})
+		baseline := `{"metadata": {"labels": {"` + verify.EnforceLabel + `": "baseline"}}}`
+		_, err := j.admin.CoreV1().Namespaces().Patch(t.Context(), "elsewhere", types.MergePatchType, []byte(baseline), metav1.PatchOptions{})
+		ok(t, err)
+		applyChart(t, j, "{nodeMountGateway: {namespace: elsewhere}, admission: {grants: {writers: ['system:serviceaccount:elsewhere:operator']}}}")
+		wantVerdicts(t, j, map[string]verify.Status{writers: verify.OK, trusted: verify.Warn, podSecurity: verify.OK})
 	})
 	// This also shows that the attacks above work where nothing stops them.
 	t.Run("the shared layout exposes what its warning lists", func(t *testing.T) {
@@ -332,5 +366,6 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 		if notes := tenants["view"].chart.notes; !strings.Contains(notes, "pods/exec is root") {
 			t.Errorf("the notes do not warn: %s", notes)
 		}
+		wantVerdicts(t, j, map[string]verify.Status{ownNamespace: verify.Warn})
 	})
 }
