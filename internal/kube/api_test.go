@@ -303,7 +303,7 @@ func TestAnAgentThatMayNotWriteAnswersKnowsIt(t *testing.T) {
 			_, pod := stored(t, client, "sandbox")
 			controller := newController(t, client, io.Discard)
 			watched, _ := stored(t, client, "sandbox")
-			if err := controller.pods.GetStore().Add(watched); err != nil {
+			if err := controller.pods[""].GetStore().Add(watched); err != nil {
 				t.Fatal(err)
 			}
 			failing(client, "patch", c.first)
@@ -322,7 +322,7 @@ func TestAnAgentThatMayNotWriteAnswersKnowsIt(t *testing.T) {
 			if text := err.Error(); !strings.Contains(text, "runtimes") || !strings.Contains(text, "pods: patch") {
 				t.Errorf("it says %q", text)
 			}
-			if err := controller.pods.GetStore().Delete(watched); err != nil {
+			if err := controller.pods[""].GetStore().Delete(watched); err != nil {
 				t.Fatal(err)
 			}
 			if err := controller.Answerable(); err != nil {
