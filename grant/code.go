@@ -89,7 +89,7 @@ func Codes() []CodeInfo {
 			Remedy: "Read the message for what is missing, and create the Pod from the documented template.",
 		},
 		{
-			Code: CodeNotReady, Meaning: "The Pod's volume is not there yet, or what it mounts is still being made: the content is fetched, or the process is started.",
+			Code: CodeNotReady, Meaning: "After a minute the Pod still has no volume or no running container, or the agent cannot reach the processes of its mounts.",
 			Remedy: "Wait, because the agent goes on trying; if it lasts, look at the Pod's events.",
 			Passes: true,
 		},

@@ -20,12 +20,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/kube/absence"
 )
 
-// Wait returns the answer to the set when it is final: everything is there, or
-// something has failed. What only takes its time ([grant.Code.Passes]: kubelet has not
-// made the volume yet, a repository is being fetched) ends no wait, because the agent
-// answers again by itself. With targets only these count, and what is said of the
-// whole set: who adds a folder does not wait for those of others. An answer that
-// reports failures is no error: look at its State.
+// Wait returns the status of the set when it is final: everything is mounted, or
+// something has failed. The agent writes none while a mount is pending, so a slow
+// repository delays the status of the whole set. A Pod whose container is late
+// ([grant.Code.Passes]) does not end the wait, because another status follows. With
+// targets, failures of other targets do not end it either. A status that reports
+// failures is no error: look at its State.
 //
 // It waits through the end of a watch and through an API that is away for a
 // while, until ctx ends. Errors: ErrGone, ErrEnding, ErrSuperseded, that of ctx
@@ -38,8 +38,8 @@ func (c *Client) Wait(ctx context.Context, asked Asked, targets ...string) (gran
 	return w.wait(ctx)
 }
 
-// WaitFirst is Wait for the first answer, also one that is not final: what it says of
-// may be there before long, and whoever shows a progress need not wait for all of it.
+// WaitFirst is like Wait, but also returns the status in which the agent reports, after
+// a minute, that the Pod has not started.
 func (c *Client) WaitFirst(ctx context.Context, asked Asked) (grant.Status, error) {
 	w := waiter{c: c, asked: asked, missing: func(grant.Status) []string { return nil }}
 	return w.wait(ctx)

@@ -120,6 +120,8 @@ type Config struct {
 	// Checkouts opens the store of git's checkouts, once the agent has its folder for
 	// itself; nil where the policy serves none.
 	Checkouts func(ctx context.Context) (delivery.Checkouts, error)
+	// CloneTimeout is how long that store lets one checkout take.
+	CloneTimeout time.Duration
 	// Keeper runs filesystems that are processes, and Runners say how, by kind; nil
 	// where the policy serves none.
 	Keeper  delivery.Keeper
@@ -178,6 +180,8 @@ type podState struct {
 	// counted: how long it took until all was there is measured, or never will be. It is
 	// set by the pass that sees the answer, without which no other answer follows.
 	counted bool
+	// progress is the last Event about the pending request.
+	progress string
 	// failures are grants that failed, and when each is tried again.
 	failures map[string]failure
 	// jobs make mounts, by target, and jobDone says that another one is done.

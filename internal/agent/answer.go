@@ -70,13 +70,9 @@ func (p *pass) reply(ctx context.Context, st grant.Status) error {
 		return err
 	}
 	p.answeredIn = p.pod.ResourceVersion
-	p.tell(p.pod, st)
-	for target, code := range st.Failed {
-		// A target that is not ready is under way; a whole set that is not waits for kubelet
-		// longer than it should.
-		if code != grant.CodeNotReady || target == grant.WholeSet {
-			p.Metrics.Failed(code)
-		}
+	p.tell(st)
+	for _, code := range st.Failed {
+		p.Metrics.Failed(code)
 	}
 	if st.State == grant.StateReady && !p.counted {
 		p.Metrics.Ready(p.Clock.Since(p.since))
@@ -89,28 +85,30 @@ func (p *pass) reply(ctx context.Context, st grant.Status) error {
 // whoever changes it, and by whoever removes the answer to it or puts that of another
 // in its place. An answer that is not there yet is not asked for again by each of the
 // Pod's versions that lack it, nor is one that the watch has not brought back.
-func (s *podState) noteRequest(p plan.Pod, now time.Time) {
-	state, answered := answerTo(p.Ready, grant.Decode(*p.Grant).Hash)
+// It reports whether the request is new to this agent.
+func (s *podState) noteRequest(p plan.Pod, now time.Time) (isNew bool) {
+	st, answered := statusFor(p.Ready, grant.Decode(*p.Grant).Hash)
 	again := !answered && s.answeredIn != "" && s.answeredIn != p.ResourceVersion
-	if s.since.IsZero() || s.asked != *p.Grant || again {
+	if isNew = s.since.IsZero() || s.asked != *p.Grant || again; isNew {
 		// Nobody knows any more since when an answer was waited for that is there.
 		s.asked, s.since, s.answeredIn, s.counted = *p.Grant, now, "", answered
 	}
 	if answered {
-		s.answeredIn, s.counted = p.ResourceVersion, s.counted || state == grant.StateReady
+		s.answeredIn, s.counted = p.ResourceVersion, s.counted || st.State == grant.StateReady
 	}
+	return isNew
 }
 
-// answerTo is the state that the Pod's answer to this set has, where it has one.
-func answerTo(ready *string, hash string) (state grant.State, ok bool) {
+// statusFor decodes the ready annotation, and reports whether it is a status for this hash.
+func statusFor(ready *string, hash string) (st grant.Status, ok bool) {
 	if ready == nil {
-		return "", false
+		return st, false
 	}
 	st, err := grant.DecodeStatus(*ready)
-	return st.State, err == nil && st.Hash == hash
+	return st, err == nil && st.Hash == hash
 }
 
-// retract removes the answer of a Pod that no longer has mounts.
+// retract removes the Pod's status.
 func (p *pass) retract(ctx context.Context) error {
 	if p.pod.Ready == nil {
 		return nil
@@ -135,6 +133,7 @@ type failure struct {
 	code     grant.Code
 	message  string
 	count    int
+	since    time.Time // of the first failure in a row
 	retryAt  time.Time
 	// tried is the Secret that was refused, and rereadAt when it is read again to see
 	// whether it is still that one; zero where a Secret was not the reason.
@@ -156,7 +155,10 @@ func (p *pass) fail(m result, err error) {
 		return
 	}
 	target, now := m.grant.Target(), p.Clock.Now()
-	f := failure{identity: m.grant.Identity(), count: p.failures[target].count + 1}
+	f := failure{identity: m.grant.Identity(), count: 1, since: now}
+	if last, failed := p.failures[target]; failed {
+		f.count, f.since = last.count+1, last.since
+	}
 	f.code, f.message = delivery.Explain(err)
 	pause := delivery.Pause(err, f.count)
 	if pause == 0 {

@@ -2,10 +2,12 @@ package agent
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -14,6 +16,7 @@ const (
 	ReasonReady    = "NodeMountsReady"
 	ReasonDegraded = "NodeMountsDegraded"
 	ReasonFailed   = "NodeMountsFailed"
+	ReasonPending  = nodeview.ReasonPending
 	ReasonHeld     = "NodeMountHeld"
 	ReasonFetching = "NodeMountFetching"
 	ReasonLost     = "NodeMountContentLost"
@@ -33,27 +36,30 @@ type NoEvents struct{}
 func (NoEvents) Event(plan.Pod, bool, string, string) {}
 
 // tell makes an event of an answer that has been written.
-func (a *Agent) tell(p plan.Pod, st grant.Status) {
-	mounted := "nothing is mounted"
-	if len(st.Mounted) > 0 {
-		mounted = "mounted: " + strings.Join(st.Mounted, ", ")
+func (p *pass) tell(st grant.Status) {
+	reason := map[grant.State]string{grant.StateReady: ReasonReady, grant.StateDegraded: ReasonDegraded, grant.StateFailed: ReasonFailed}[st.State]
+	p.Events.Event(p.pod, st.State != grant.StateReady, reason, p.describe(st))
+}
+
+// describe formats a status for an Event: its failures, then its mounts with their sources.
+func (s *podState) describe(st grant.Status) string {
+	var parts, mounted []string
+	for _, key := range slices.Sorted(maps.Keys(st.Failed)) {
+		parts = append(parts, fmt.Sprintf("%s: %s (%s)", subject(key), st.Messages[key], st.Failed[key]))
 	}
-	if st.State == grant.StateReady {
-		a.Events.Event(p, false, ReasonReady, mounted)
-		return
+	for _, target := range st.Mounted {
+		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, s.j.Find(target).Identity.Source))
 	}
-	reason := ReasonDegraded
-	if st.State == grant.StateFailed {
-		reason = ReasonFailed
+	if len(mounted) == 0 {
+		return strings.Join(append(parts, "nothing is mounted"), "; ")
 	}
-	var why []string
-	for key, code := range st.Failed {
-		name := key
-		if key == grant.WholeSet {
-			name = "the set"
-		}
-		why = append(why, fmt.Sprintf("%s: %s (%s)", name, st.Messages[key], code))
+	return strings.Join(append(parts, "mounted: "+strings.Join(mounted, ", ")), "; ")
+}
+
+// subject is how an Event names a key of Status.Failed.
+func subject(key string) string {
+	if key == grant.WholeSet {
+		return "the set"
 	}
-	slices.Sort(why)
-	a.Events.Event(p, true, reason, strings.Join(why, "; ")+"; "+mounted)
+	return key
 }

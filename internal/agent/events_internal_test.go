@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/journal"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -20,7 +21,9 @@ func (t *told) Event(_ plan.Pod, warning bool, reason, message string) {
 
 func TestAnAnswerIsToldInWordsThatNameEveryTarget(t *testing.T) {
 	var events told
-	a := &Agent{Config: Config{Events: &events}}
+	p := &pass{Agent: &Agent{Config: Config{Events: &events}}, podState: newState(journal.Pod{Mounts: []journal.Entry{
+		{Target: "ada", Identity: plan.Identity{Source: "home/ada"}}, {Target: "mnist", Identity: plan.Identity{Source: "data/mnist"}},
+	}})}
 	for _, st := range []grant.Status{
 		{State: grant.StateReady},
 		{State: grant.StateReady, Mounted: []string{"ada", "mnist"}},
@@ -30,12 +33,12 @@ func TestAnAnswerIsToldInWordsThatNameEveryTarget(t *testing.T) {
 		},
 		{State: grant.StateFailed, Failed: map[string]grant.Code{"*": "C"}, Messages: map[string]string{"*": "why"}},
 	} {
-		a.tell(plan.Pod{}, st)
+		p.tell(st)
 	}
 	want := []string{
 		"normal NodeMountsReady: nothing is mounted",
-		"normal NodeMountsReady: mounted: ada, mnist",
-		"warning NodeMountsDegraded: a: why a (C1); b: why b (C2); mounted: ada",
+		"normal NodeMountsReady: mounted: ada (home/ada), mnist (data/mnist)",
+		"warning NodeMountsDegraded: a: why a (C1); b: why b (C2); mounted: ada (home/ada)",
 		"warning NodeMountsFailed: the set: why (C); nothing is mounted",
 	}
 	if !slices.Equal(events, want) {

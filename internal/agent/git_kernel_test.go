@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"maps"
 	"net/http"
 	"net/netip"
 	"os"
@@ -267,11 +266,6 @@ func TestFoldersAreThereWhileAClonesServerStalls(t *testing.T) {
 	if m.Progress.Phase != checkout.PhaseFetching || m.Source != n.server.URL(n.repo.Name) {
 		t.Errorf("/gateway shows %+v, %+v", m, m.Progress)
 	}
-	// Who waits for the home does not wait for the server.
-	st := n.answered(p, func(*grant.Status) bool { return true })
-	if st.State != grant.StateDegraded || len(st.Mounted) != 1 || !failedWith("code", "NOT_READY")(st) {
-		t.Errorf("the answer is %+v", st)
-	}
 	if got := n.Metric("failed_total"); got != 0 {
 		t.Errorf("%v failures are counted while a clone is under way", got)
 	}
@@ -403,7 +397,7 @@ func TestAPrivateRepositoryNeedsACredentialAndItIsShownNowhere(t *testing.T) {
 	q.Pass()
 	// Neither does one with a Secret that the server does not accept.
 	q.Grant(withSecret(n.repository("code"), "bad"))
-	st := n.answered(q, func(st *grant.Status) bool { return !failedWith("code", "NOT_READY")(st) })
+	st := n.answered(q, anyStatus)
 	if !failedWith("code", "SECRET_REFUSED")(st) || len(st.Mounted) != 0 {
 		t.Errorf("a wrong Secret is answered %+v", st)
 	}
@@ -450,9 +444,10 @@ func TestWhatKeepsARepositoryFromBeingFetchedIsSaid(t *testing.T) {
 	metadata := n.repository("metadata")
 	metadata.Source = "https://169.254.169.254/x.git"
 	p.Grant(commit, private, metadata, n.repository("good"))
-	st := n.answered(p, func(st *grant.Status) bool {
-		return len(st.Mounted) == 1 && len(st.Failed) == 3 && !slices.Contains(slices.Collect(maps.Values(st.Failed)), grant.CodeNotReady)
-	})
+	st := n.answered(p, anyStatus)
+	if !slices.Equal(st.Mounted, []string{"good"}) {
+		t.Errorf("the first status is %+v", st)
+	}
 	for target, want := range map[string][2]string{
 		"commit": {"MOUNT_FAILED", "does not have this commit"}, "metadata": {"INVALID_SOURCE", "does not fetch from"},
 		"private": {"MOUNT_FAILED", "cannot be resolved"},
@@ -522,9 +517,9 @@ func TestAfterARebootTheAnswerDoesNotClaimWhatIsStillBeingFetched(t *testing.T) 
 	rebooted.Store(true)
 	n.BootID = "boot-2"
 	n.Restart()
-	st := n.answered(p, func(st *grant.Status) bool { return st.State != grant.StateReady })
-	if len(st.Mounted) != 0 || !failedWith("code", "NOT_READY")(st) {
-		t.Errorf("the answer is %+v", st)
+	p.Pass()
+	if st := p.Status(); st != nil {
+		t.Errorf("the status is %+v", st)
 	}
 	<-held.came
 	held.let()

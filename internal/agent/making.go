@@ -244,29 +244,6 @@ func (p *pass) abandon(asked []plan.Mount) {
 	}
 }
 
-// answerPatience is how long the answer to a set waits for what is being made, where
-// there is something else to answer: most repositories and buckets are there by then,
-// and whoever waits for a home folder of the same set does not wait longer.
-const answerPatience = 5 * time.Second
-
-// awaitMaking says how long the answer waits for what is being made, 0 when it is to be
-// given now. A set of which nothing else is to be told waits for it to the end, which has
-// a limit of its own: an answer that says "not yet" would only be taken for one that says
-// no.
-func (p *pass) awaitMaking() time.Duration {
-	missing := false
-	for _, w := range p.jobs {
-		missing = missing || w.dead == nil // what is dead has its answer
-	}
-	if _, answered := answerTo(p.pod.Ready, p.plan.Hash); answered || !missing || p.overstates() {
-		return 0
-	}
-	if len(p.j.Mounts)+len(p.j.Held)+len(p.failed)+len(p.failures) == 0 {
-		return lastRetry
-	}
-	return max(0, answerPatience-p.Clock.Since(p.since))
-}
-
 // tellFetching makes an event of each content that has begun to be fetched. The answer
 // is the event of its end.
 func (p *pass) tellFetching() {

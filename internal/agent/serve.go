@@ -52,12 +52,11 @@ type pass struct {
 
 // serve brings the Pod to what its annotation asks for, and answers once.
 func (p *pass) serve(ctx context.Context) (time.Duration, error) {
-	p.noteRequest(p.pod, p.Clock.Now())
 	p.plan, p.failed = plan.Build(grant.Decode(*p.pod.Grant), p.Policy), outcome{}
 	p.forgetFailures(p.plan.Mounts)
 	p.abandon(p.plan.Mounts)
-	if p.pod.Ready == nil {
-		p.retryNow()
+	if p.noteRequest(p.pod, p.Clock.Now()) {
+		p.startRequest()
 	}
 	if err := p.rebuild(ctx); err != nil {
 		return p.conclude(ctx, err)
@@ -171,19 +170,11 @@ func (s *podState) noteDead(target string, err error) {
 // what is asked.
 func (p *pass) conclude(ctx context.Context, err error) (time.Duration, error) {
 	code, message, failure := grant.CodeMountFailed, "", err
-	if notYet, ok := errors.AsType[notYetError](err); ok {
-		if pause := p.awaitKubelet(); pause > 0 {
-			p.show(phaseWaiting, nil)
-			return pause, nil
-		}
-		code, message, failure = grant.CodeNotReady, notYet.Error(), nil
-	}
+	kubelet, _ := errors.AsType[notYetError](err)
 	switch {
 	case err == nil:
-		if pause := p.awaitMaking(); pause > 0 {
-			p.show(phaseWaiting, nil)
-			return pause, nil
-		}
+	case kubelet != "":
+		code, message, failure = grant.CodeNotReady, kubelet.Error(), nil
 	case ctx.Err() != nil:
 		return 0, err
 	case errors.Is(err, errTreeLost):
@@ -197,10 +188,15 @@ func (p *pass) conclude(ctx context.Context, err error) (time.Duration, error) {
 		code, message = delivery.Explain(err)
 		p.Log.Warn("preparing the Pod's tree", "pod", p.j.Ref(), "error", err)
 	}
+	p.addFailures()
+	if err == nil || kubelet != "" {
+		if again, err := p.withhold(ctx, kubelet); again > 0 {
+			return again, err
+		}
+	}
 	if message != "" {
 		p.failed.add(grant.WholeSet, code, message)
 	}
-	p.addFailures()
 	if err := p.reply(ctx, status(p.plan.Hash, &p.j, p.failed, p.hidden)); err != nil {
 		return 0, errors.Join(failure, err)
 	}
@@ -209,11 +205,10 @@ func (p *pass) conclude(ctx context.Context, err error) (time.Duration, error) {
 
 // awaitKubelet says when to look again at a Pod that is not ready for its mounts, 0 when
 // it is to be told what it waits for. Until then nothing is written: the answer is either
-// what was asked or a reason, not a progress report. Only an answer that is no longer true
-// is replaced at once.
+// what was asked or a reason, not a progress report.
 func (p *pass) awaitKubelet() time.Duration {
 	waited := p.Clock.Since(p.since)
-	if waited >= patience || p.overstates() {
+	if waited >= patience {
 		return 0
 	}
 	if p.j.Publication == nil {
@@ -222,20 +217,7 @@ func (p *pass) awaitKubelet() time.Duration {
 	return min(max(firstLook, waited/4), lastLook)
 }
 
-// overstates tells whether the answer that the Pod has calls something mounted
-// that does not stand: after a reboot, until kubelet has started the Pod again.
-func (p *pass) overstates() bool {
-	if p.pod.Ready == nil {
-		return false
-	}
-	st, err := grant.DecodeStatus(*p.pod.Ready)
-	return err == nil && st.Hash == p.plan.Hash && slices.ContainsFunc(st.Mounted, func(target string) bool {
-		e := p.j.Find(target)
-		return e == nil || e.State != journal.Mounted
-	})
-}
-
-// addFailures adds what is known of single grants: what is dead, on its way, held or failed.
+// addFailures adds what is known of single grants: what is dead, failed, timed out or held.
 func (p *pass) addFailures() {
 	for target, why := range p.dead {
 		if f, tried := p.failures[target]; tried && f.message != why {
@@ -243,12 +225,16 @@ func (p *pass) addFailures() {
 		}
 		p.failed.add(target, grant.CodeMountDead, why)
 	}
-	for target, w := range p.jobs {
-		// It says no numbers: each would be another answer.
-		p.failed.add(target, grant.CodeNotReady, p.ways[w.mount.Delivery()].doing+": the agent goes on, and answers again when it is there")
-	}
 	for target, f := range p.failures {
+		if f.code.Passes() { // only reported after its timeout
+			f.code = grant.CodeMountFailed
+		}
 		p.failed.add(target, f.code, f.message)
+	}
+	for target, w := range p.jobs {
+		if p.timeLeft(w) <= 0 {
+			p.failed.add(target, grant.CodeMountFailed, "timed out: "+p.ways[w.mount.Delivery()].doing+": the agent keeps trying")
+		}
 	}
 	for _, m := range p.plan.Mounts {
 		if p.j.Find(m.Target()) == nil && p.isConfused(m) {
@@ -295,9 +281,7 @@ func (s *podState) forgetFailures(asked []plan.Mount) {
 	})
 }
 
-// retryNow makes every failed grant due: what was wrong may have been put right. A Pod
-// without an answer was asked for anew, perhaps for the same set, and the answer to that
-// is not the last attempt's.
+// retryNow makes every failed grant due: what was wrong may have been put right.
 func (s *podState) retryNow() {
 	for target, f := range s.failures {
 		f.retryAt = time.Time{}

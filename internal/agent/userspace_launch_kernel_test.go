@@ -8,8 +8,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
+
+	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/agent/agenttest"
@@ -123,17 +126,25 @@ func TestPodsThatWaitForTheirProcessesHoldUpNobody(t *testing.T) {
 	}
 }
 
-func TestWhatElseAPodAskedForIsToldBeforeItsProcessServes(t *testing.T) {
-	t.Parallel() // the answer waits a while
+func TestTheStatusWaitsForAProcessThatStartsUntilItsTimeout(t *testing.T) {
+	t.Parallel()
 	n, g := gatedNode(t)
+	clock := clocktesting.NewFakeClock(time.Now())
+	n.Clock = clock
+	n.Restart()
 	g.shut()
 	n.Home("h/p", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(bucketGrant("bucket", "data", grant.ReadWrite), home("h/p", "ada"))
-	st := p.Answered(func(*grant.Status) bool { return true })
-	if st.State != grant.StateDegraded || st.Failed["data"] != grant.CodeNotReady || len(st.Mounted) != 1 ||
-		!strings.Contains(st.Messages["data"], "process is being started") {
-		t.Errorf("the answer is %+v", st)
+	p.Pass()
+	clock.Step(59 * time.Second)
+	if again := p.Pass(); p.Status() != nil || again != time.Second {
+		t.Errorf("the status is %+v, and the next reconcile after %s", p.Status(), again)
+	}
+	clock.Step(time.Second)
+	st := p.MustAnswer(grant.StateDegraded, []string{"ada"}, codes("data", "MOUNT_FAILED"))
+	if !strings.Contains(st.Messages["data"], "process is being started") {
+		t.Errorf("the status is %+v", st)
 	}
 	g.open()
 	p.Answered(isReady)

@@ -83,8 +83,8 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, edit
 		Table: &mnt.Kernel{}, Processes: procs.New(procDir), API: controller, Budget: &deadline.Budget{},
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
 		NFS:       s.exports(),
-		Checkouts: s.checkouts(boot, log),
-		Secrets:   &secret.Reader{Source: kube.Secrets{Client: client}},
+		Checkouts: s.checkouts(boot, log), CloneTimeout: s.git.Limits.Timeout,
+		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
 	}
 	if err := errors.Join(s.processes(ctx, &cfg, kube.NewKeeper(client, s.keeper, s.node, s.kubelet).Dial, log), s.tells(ctx, &cfg, version)); err != nil {
 		return err

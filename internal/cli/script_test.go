@@ -116,7 +116,7 @@ func TestScripts(t *testing.T) {
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": exits, "shows": shows, "pod": w.pod, "agent": w.agent, "annotate": w.annotate, "finish": w.finish, "end": w.end, "delete": w.delete, "granted": w.granted,
-			"driver": drivers.driver, "keeper": drivers.component("keeper"), "controller": drivers.component("controller"), "leaky": drivers.leaky, "nowhere": nowhere,
+			"driver": drivers.driver, "keeper": drivers.component("keeper"), "controller": drivers.component("controller"), "leaky": drivers.leaky, "pending": w.pending, "nowhere": nowhere,
 		},
 	})
 }
@@ -237,6 +237,19 @@ func (w *world) granted(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(json.Unmarshal(text, &o))
 	_, err = operator.New(w.api.CoreV1(), grant.NamesFor("")).Add(ctx, operator.Pod{Namespace: ns, Name: args[1]},
 		grant.Mount{UID: v1alpha1.GrantUID + string(o.UID), Source: "of/" + args[0], Target: args[2]})
+	ts.Check(err)
+}
+
+// pending POD MESSAGE: the agent has emitted an Event about why the Pod has no status.
+func (w *world) pending(ts *testscript.TestScript, _ bool, args []string) {
+	ctx, ns := context.Background(), namespaceOf(ts)
+	p, err := w.api.CoreV1().Pods(ns).Get(ctx, args[0], metav1.GetOptions{})
+	ts.Check(err)
+	_, err = w.api.CoreV1().Events(ns).Create(ctx, &corev1.Event{
+		ObjectMeta:     metav1.ObjectMeta{GenerateName: p.Name},
+		InvolvedObject: corev1.ObjectReference{Kind: "Pod", Namespace: ns, Name: p.Name, UID: p.UID},
+		Reason:         "NodeMountsPending", Message: args[1],
+	}, metav1.CreateOptions{})
 	ts.Check(err)
 }
 

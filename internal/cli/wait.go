@@ -15,10 +15,12 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/fields"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/advice"
 	"github.com/datalayer/node-mounts/internal/fleet"
+	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/verify"
 	"github.com/datalayer/node-mounts/operator"
 )
@@ -39,8 +41,8 @@ func newWait() *cobra.Command {
 		Use:   "wait POD",
 		Short: "Wait until the agent has answered what a Pod asks for",
 		Long: `wait waits until everything that the Pod asks for is mounted, and everything that was
-revoked is gone. It fails as soon as something cannot be mounted. If something only
-needs more time (` + shortCode(grant.CodeNotReady) + `), it waits on.`,
+revoked is gone. The agent reports when every mount has succeeded or failed, so a slow
+repository delays the result. If the Pod has not started yet (` + shortCode(grant.CodeNotReady) + `), it keeps waiting.`,
 		Example: `  node-mounts wait sandbox --timeout 10s`,
 		Args:    takes(1, 1, "a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -150,7 +152,7 @@ func (s *session) await(ctx context.Context, cmd *cobra.Command, form output, w 
 		return unanswered(out, form, document(w.asked, nil), err)
 	}
 	seen := make(chan sighting, 1)
-	defer s.glance(ctx, w.asked.Pod, seen).Stop()
+	defer s.glance(ctx, w.asked, seen).Stop()
 	asked, st, err := s.follow(ctx, w.asked, w.targets())
 	late := over(cmd.Context(), ctx, err)
 	switch {
@@ -235,18 +237,37 @@ func (r result) write(out io.Writer, form output) error {
 
 // sighting is a Pod as it was shortly before a wait for its answer ended.
 type sighting struct {
-	pod *corev1.Pod
-	err error
+	pod      *corev1.Pod
+	progress string // of the agent's last Event about the set, "" if there is none
+	err      error
 }
 
 // glance looks at the Pod shortly before ctx ends.
-func (s *session) glance(ctx context.Context, pod operator.Pod, seen chan<- sighting) *time.Timer {
+func (s *session) glance(ctx context.Context, asked operator.Asked, seen chan<- sighting) *time.Timer {
 	end, _ := ctx.Deadline()
 	left := time.Until(end)
 	return time.AfterFunc(left-min(left/2, lookBound), func() {
-		p, err := s.api.Pods(pod.Namespace).Get(ctx, pod.Name, metav1.GetOptions{})
-		seen <- sighting{p, err}
+		p, err := s.api.Pods(asked.Namespace).Get(ctx, asked.Name, metav1.GetOptions{})
+		seen <- sighting{p, s.progress(ctx, asked), err}
 	})
+}
+
+// progress returns the agent's last Event about why the set has no status yet, or "" if there is
+// none or Events cannot be listed.
+func (s *session) progress(ctx context.Context, asked operator.Asked) string {
+	events, err := s.api.Events(asked.Namespace).List(ctx, metav1.ListOptions{
+		FieldSelector: fields.Set{"involvedObject.uid": string(asked.UID), "reason": nodeview.ReasonPending}.String(),
+	})
+	if err != nil {
+		return ""
+	}
+	var last corev1.Event
+	for _, e := range events.Items {
+		if strings.Contains(e.Message, asked.Hash) && !e.LastTimestamp.Before(&last.LastTimestamp) {
+			last = e
+		}
+	}
+	return advice.Plain(last.Message)
 }
 
 // late says what is known of an answer that did not come: of the API, of the Pod,
@@ -255,6 +276,9 @@ func (s *session) late(asked operator.Asked, timeout time.Duration, why error, s
 	err := fmt.Errorf("no answer within %s to the set %s of Pod %s/%s", timeout, asked.Hash, asked.Namespace, asked.Name)
 	if seen.err != nil {
 		return advice.Late(fmt.Errorf("%w: %w", err, why), "the API server does not answer: try again when it does")
+	}
+	if seen.progress != "" {
+		return advice.Late(fmt.Errorf("%w: %s", err, seen.progress), "the agent continues: `node-mounts wait "+s.mine(asked.Pod)+" --timeout 5m` waits longer")
 	}
 	known, hint := s.known(seen.pod)
 	return advice.Late(fmt.Errorf("%w: %s", err, known), hint)

@@ -139,3 +139,7 @@ type Held struct {
 	Target string `json:"target"`
 	Why    string `json:"why"`
 }
+
+// ReasonPending is the reason of the Event that says why a Pod has no status yet. Its message
+// contains the hash of the set.
+const ReasonPending = "NodeMountsPending"

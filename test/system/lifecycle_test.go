@@ -149,8 +149,8 @@ func reboot(t *testing.T, c *cluster, meanwhile func(*node, *pod)) {
 	}
 	n.boot = "the second boot"
 	n.startAgent(agentOptions{})
-	eventually(t, "the answer to say what is true now", func() string {
-		if st := p.ready(); st == nil || st.State != grant.StateFailed || st.Failed["*"] != grant.CodeNotReady || len(st.Mounted) > 0 {
+	eventually(t, "the status of the last boot to be removed", func() string {
+		if st := p.ready(); st != nil {
 			return fmt.Sprintf("it is %+v", st)
 		}
 		return ""
