@@ -66,6 +66,7 @@ func checkDecoded(t *testing.T, set Set) {
 func FuzzStatus(f *testing.F) {
 	f.Add(`{"failed":{"t":"NODE_MOUNT_GATEWAY_HELD"},"hash":"h","messages":{"t":"m"},"mounted":["a"],"state":"degraded"}`)
 	f.Add(`{"state":"failed","failed":{"*":"","":"x"},"messages":{"\ud800":"\u0000"},"hash":" h "}`)
+	f.Add(`{"state":"ready","mounted":["a"],"containers":["a","","\u0000","b","c","d","e"]}`)
 	f.Add(`{"state":"ready","mounted":["b","a","a"],"messages":null}`)
 	f.Fuzz(func(t *testing.T, annotation string) {
 		s, err := DecodeStatus(annotation)

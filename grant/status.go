@@ -27,6 +27,9 @@ const (
 	maxStatus  = 64 << 10 // all of it, encoded
 	maxMessage = 512      // one message, before it is encoded
 	noteRoom   = 160      // the note about what was left out, encoded
+
+	maxContainers  = 4   // IDs in Containers
+	maxContainerID = 128 // one of them; containerd's have 77 bytes
 )
 
 // Status is the agent's answer to one set.
@@ -38,6 +41,19 @@ type Status struct {
 	// Messages are one sentence each, by the keys of Failed. One for a target that is
 	// only in Mounted says what is to be known of it: that its folder is new.
 	Messages map[string]string
+	// Containers are the IDs of containers that ran when the status was written, as in the
+	// Pod's status.containerStatuses, or NoContainer. A reboot ends them together with the
+	// mounts. It is empty where nothing is mounted. At most four are encoded.
+	Containers []string
+}
+
+// NoContainer is in Status.Containers if no container of the Pod was running.
+const NoContainer = "none"
+
+// Outlived reports whether none of the status's containers is among running: the IDs of the Pod's
+// running containers, or NoContainer. A status that names no containers is never outlived.
+func (s Status) Outlived(running []string) bool {
+	return len(s.Containers) > 0 && !slices.ContainsFunc(s.Containers, func(id string) bool { return slices.Contains(running, id) })
 }
 
 // Encode writes the ready annotation: keys and lists sorted, compact, ASCII, and
@@ -55,7 +71,8 @@ func (s Status) Encode() string {
 		state = StateFailed
 	}
 	hash := saneHash(s.Hash)
-	room := maxStatus - len(appendStatus(nil, hash, state, nil, nil, []part{})) - noteRoom
+	containers := s.containerParts()
+	room := maxStatus - len(appendStatus(nil, hash, state, containers, nil, nil, []part{})) - noteRoom
 
 	failed, room, failedLeft := fit(s.failedParts(), room)
 	mounted, room, mountedLeft := fit(s.mountedParts(), room)
@@ -70,7 +87,7 @@ func (s Status) Encode() string {
 	for _, parts := range [][]part{failed, mounted, messages} {
 		slices.SortFunc(parts, byKey)
 	}
-	return string(appendStatus(nil, hash, state, failed, mounted, messages))
+	return string(appendStatus(nil, hash, state, containers, failed, mounted, messages))
 }
 
 // part is one item of a list or object of the annotation.
@@ -127,6 +144,16 @@ func (s Status) mountedParts() []part {
 	return parts
 }
 
+func (s Status) containerParts() []part {
+	var parts []part
+	for _, id := range s.Containers {
+		if len(parts) < maxContainers && within(id, maxContainerID, isPrintable) {
+			parts = append(parts, part{text: string(appendString(nil, id))})
+		}
+	}
+	return parts
+}
+
 // messageParts returns the messages, the one of the whole set first, then the
 // shortest: the longest are those that find no room.
 func (s Status) messageParts() []part {
@@ -149,10 +176,15 @@ func (s Status) messageParts() []part {
 	return parts
 }
 
-// appendStatus writes the annotation from its parts. Messages are left out where
-// there are none.
-func appendStatus(b []byte, hash string, state State, failed, mounted, messages []part) []byte {
-	b = append(b, `{"failed":{`...)
+// appendStatus writes the annotation from its parts. Containers and messages are
+// left out where there are none.
+func appendStatus(b []byte, hash string, state State, containers, failed, mounted, messages []part) []byte {
+	b = append(b, '{')
+	if containers != nil {
+		b = append(b, `"containers":[`...)
+		b = append(appendParts(b, containers), `],`...)
+	}
+	b = append(b, `"failed":{`...)
 	b = append(appendParts(b, failed), '}')
 	b = appendNext(b, "hash", hash)
 	if messages != nil {
@@ -189,7 +221,7 @@ func DecodeStatus(annotation string) (Status, error) {
 	if !json.Valid(raw) {
 		return refuse("it is not valid JSON")
 	}
-	top, ok := members(raw, "hash", "state", "mounted", "failed", "messages")
+	top, ok := members(raw, "hash", "state", "mounted", "failed", "messages", "containers")
 	if !ok {
 		return refuse("it is not an object")
 	}
@@ -209,6 +241,9 @@ func DecodeStatus(annotation string) (Status, error) {
 	}
 	if !lenient(top["messages"], &s.Messages) {
 		s.Messages = nil
+	}
+	if !lenient(top["containers"], &s.Containers) || len(s.Containers) == 0 {
+		s.Containers = nil
 	}
 	slices.Sort(s.Mounted)
 	return s.normal(), nil

@@ -18,6 +18,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/kube/absence"
+	"github.com/datalayer/node-mounts/internal/kube/podfacts"
 )
 
 // Wait returns the status of the set when it is final: everything is mounted, or
@@ -25,7 +26,7 @@ import (
 // repository delays the status of the whole set. A Pod whose container is late
 // ([grant.Code.Passes]) does not end the wait, because another status follows. With
 // targets, failures of other targets do not end it either. A status that reports
-// failures is no error: look at its State.
+// failures is no error: look at its State. A [Stale] status counts as none.
 //
 // It waits through the end of a watch and through an API that is away for a
 // while, until ctx ends. Errors: ErrGone, ErrEnding, ErrSuperseded, that of ctx
@@ -43,6 +44,13 @@ func (c *Client) Wait(ctx context.Context, asked Asked, targets ...string) (gran
 func (c *Client) WaitFirst(ctx context.Context, asked Asked) (grant.Status, error) {
 	w := waiter{c: c, asked: asked, missing: func(grant.Status) []string { return nil }}
 	return w.wait(ctx)
+}
+
+// Stale reports whether the mounts that st lists may be gone, although the annotation is still
+// on the Pod: the containers it was written for no longer run, as after a reboot, or the node is
+// down. Treat a stale status like none. After a mere container restart the agent writes it again.
+func Stale(p *corev1.Pod, st grant.Status) bool {
+	return st.Outlived(podfacts.Containers(p.Status)) || len(st.Mounted) > 0 && podfacts.NodeLost(p.Status)
 }
 
 // missing are the keys of what is not there yet by an answer that is not final, and
@@ -174,7 +182,7 @@ func (w *waiter) answer(p *corev1.Pod) (done bool, err error) {
 	w.last = grant.Status{}
 	if text := annotation(p, w.c.names.Ready); text != nil {
 		// What cannot be read is not the agent's.
-		if st, err := grant.DecodeStatus(*text); err == nil && st.Hash == w.asked.Hash {
+		if st, err := grant.DecodeStatus(*text); err == nil && st.Hash == w.asked.Hash && !Stale(p, st) {
 			w.last = st
 			if len(w.missing(st)) == 0 {
 				return true, nil

@@ -54,10 +54,18 @@ func status(hash string, j *journal.Pod, failed outcome, hidden map[string]bool)
 	return st
 }
 
-// reply writes the answer where it differs from the one the Pod has.
+// reply writes the status where it differs from the one the Pod has.
 func (p *pass) reply(ctx context.Context, st grant.Status) error {
+	p.show(phaseServed, new(st))
+	old, reported := statusFor(p.pod.Ready, st.Hash)
+	if len(st.Mounted) > 0 {
+		st.Containers = p.pod.Containers
+		// While no container runs, an outlived status must stay so: the node may be shutting down.
+		if reported && old.Containers != nil && (!old.Outlived(st.Containers) || slices.Contains(st.Containers, grant.NoContainer)) {
+			st.Containers = old.Containers
+		}
+	}
 	value := st.Encode()
-	p.show(phaseServed, &st)
 	if p.pod.Ready != nil && *p.pod.Ready == value {
 		return nil
 	}
@@ -70,6 +78,9 @@ func (p *pass) reply(ctx context.Context, st grant.Status) error {
 		return err
 	}
 	p.answeredIn = p.pod.ResourceVersion
+	if old.Containers = st.Containers; reported && old.Encode() == value { // only a container has restarted
+		return nil
+	}
 	p.tell(st)
 	for _, code := range st.Failed {
 		p.Metrics.Failed(code)

@@ -105,6 +105,8 @@ func (w *world) tellAnswer(uid string) []string {
 		head += " although nothing is asked"
 	case grant.Decode(*p.Grant).Hash != st.Hash:
 		head += " to another set"
+	case st.Outlived(p.Containers):
+		head += " (stale)"
 	}
 	if len(st.Mounted) > 0 {
 		head += ": " + strings.Join(st.Mounted, " ")

@@ -183,7 +183,18 @@ func (w *world) change(uid string, edit func(p *plan.Pod)) {
 	if _, ok, err := w.api.Confirm(w.t.Context(), plan.Ref{UID: uid}); err == nil && !ok {
 		w.t.Fatalf("there is no Pod %s in this story", uid)
 	}
-	w.api.Change(uid, edit)
+	w.api.Change(uid, func(p *plan.Pod) {
+		edit(p)
+		p.Containers = nil
+		for _, u := range p.Uses {
+			if u.ID != "" {
+				p.Containers = append(p.Containers, u.ID)
+			}
+		}
+		if p.Containers == nil {
+			p.Containers = []string{grant.NoContainer}
+		}
+	})
 	w.queue.event(uid)
 }
 

@@ -35,7 +35,8 @@ func newStatus() *cobra.Command {
 		Use:   "status [POD]",
 		Short: "Show what Pods ask for and what is mounted",
 		Long: `status lists the Pods into which folders are mounted, or can be. With a Pod it shows
-each folder, and why one is not there. A stale answer is one to an earlier request.
+each folder, and why one is not there. A stale status is for an earlier request, or from
+before the node went down or the containers stopped.
 
 It also asks the agents of the Pods' nodes, which needs create on pods/exec in their
 namespace. What is not known is shown as -, with the reason on standard error.

@@ -290,9 +290,12 @@ func (s *session) known(p *corev1.Pod) (fact, hint string) {
 	agents := "is an agent running on the node, is it ready, does it serve this namespace, and may it patch Pods there? `kubectl get pods -A -o wide --field-selector spec.nodeName=" + node + s.elsewhere + "`"
 	describe := "`kubectl describe pod " + s.at(operator.Pod{Namespace: p.Namespace, Name: p.Name}) + "` tells why"
 	sum := summarize(p, s.names)
+	last, _ := grant.DecodeStatus(p.Annotations[s.names.Ready]) // the zero value is not stale
 	switch {
 	case node == "":
 		return fmt.Sprintf("it is on no node yet (phase %s)", p.Status.Phase), describe
+	case operator.Stale(p, last):
+		return fmt.Sprintf("its status is stale: since it was written, its containers have stopped or node %s has gone down", node), describe + "; then: " + agents
 	case sum.Answer == answerStale:
 		return fmt.Sprintf("the answer it has, by the agent on node %s, is to an earlier set", node), agents
 	case p.Status.Phase == corev1.PodPending:

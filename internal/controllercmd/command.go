@@ -32,6 +32,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/advice"
+	"github.com/datalayer/node-mounts/internal/kube/podfacts"
 	"github.com/datalayer/node-mounts/internal/obs"
 	"github.com/datalayer/node-mounts/internal/podmounts"
 	"github.com/datalayer/node-mounts/internal/program"
@@ -166,7 +167,7 @@ func lighten(o any) (any, error) {
 	if p, ok := o.(*corev1.Pod); ok {
 		p.ManagedFields = nil
 		p.Spec = corev1.PodSpec{NodeName: p.Spec.NodeName}
-		p.Status = corev1.PodStatus{Phase: p.Status.Phase}
+		p.Status = podfacts.StripStatus(p.Status)
 	}
 	return o, nil
 }

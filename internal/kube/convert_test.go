@@ -66,6 +66,7 @@ func runtimeFacts(name, uid string) plan.Pod {
 		Volume:     &plan.Volume{Memory: true},
 		Uses:       []plan.Use{{Container: "runtime", ID: "c0ffee", Path: testPath, HostToContainer: true}},
 		OtherPaths: []string{"/scratch"},
+		Containers: []string{"containerd://c0ffee"},
 		HostUsers:  true,
 	}
 }
@@ -79,6 +80,7 @@ type conversion struct {
 func conversions() []conversion {
 	deadline := time.Date(2026, 3, 4, 5, 6, 7, 0, time.UTC)
 	mount := func(p *corev1.Pod) *corev1.VolumeMount { return &p.Spec.Containers[0].VolumeMounts[1] }
+	stopped := func(w *plan.Pod) { w.Uses[0].ID, w.Containers = "", []string{grant.NoContainer} }
 	return []conversion{
 		{"a running sandbox", func(*corev1.Pod) {}, func(*plan.Pod) {}},
 		{"no annotations", func(p *corev1.Pod) { p.Annotations = nil }, func(w *plan.Pod) { w.Grant = nil }},
@@ -154,25 +156,25 @@ func conversions() []conversion {
 			func(p *corev1.Pod) {
 				p.Status.ContainerStatuses[0].State = corev1.ContainerState{Waiting: &corev1.ContainerStateWaiting{Reason: "CrashLoopBackOff"}}
 			},
-			func(w *plan.Pod) { w.Uses[0].ID = "" },
+			stopped,
 		},
 		{
 			"a container that has ended has no id",
 			func(p *corev1.Pod) {
 				p.Status.ContainerStatuses[0].State = corev1.ContainerState{Terminated: &corev1.ContainerStateTerminated{ContainerID: "containerd://c0ffee"}}
 			},
-			func(w *plan.Pod) { w.Uses[0].ID = "" },
+			stopped,
 		},
-		{"no status yet", func(p *corev1.Pod) { p.Status = corev1.PodStatus{} }, func(w *plan.Pod) { w.Uses[0].ID = "" }},
+		{"no status yet", func(p *corev1.Pod) { p.Status = corev1.PodStatus{} }, stopped},
 		{
 			"CRI-O names its ids otherwise",
 			func(p *corev1.Pod) { p.Status.ContainerStatuses[0].ContainerID = "cri-o://c0ffee" },
-			func(*plan.Pod) {},
+			func(w *plan.Pod) { w.Containers[0] = "cri-o://c0ffee" },
 		},
 		{
 			"an id without a scheme",
 			func(p *corev1.Pod) { p.Status.ContainerStatuses[0].ContainerID = "c0ffee" },
-			func(*plan.Pod) {},
+			func(w *plan.Pod) { w.Containers[0] = "c0ffee" },
 		},
 		{
 			"a sidecar that has the volume",
@@ -188,6 +190,7 @@ func conversions() []conversion {
 			},
 			func(w *plan.Pod) {
 				w.Uses = append([]plan.Use{{Container: "sidecar", ID: "51de", Init: true, Path: "/gateway"}}, w.Uses...)
+				w.Containers = append(w.Containers, "containerd://51de")
 			},
 		},
 		{
@@ -201,6 +204,7 @@ func conversions() []conversion {
 			},
 			func(w *plan.Pod) {
 				w.Uses = append(w.Uses, plan.Use{Container: "debugger", ID: "deb6", Path: "/debug", HostToContainer: true})
+				w.Containers = append(w.Containers, "containerd://deb6")
 			},
 		},
 		{

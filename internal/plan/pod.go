@@ -22,6 +22,8 @@ type Pod struct {
 	Grace       time.Duration
 	// Grant and Ready are the two annotations, nil where absent.
 	Grant, Ready *string
+	// Containers are the running containers, as grant.Status names them.
+	Containers []string
 
 	Volume       *Volume  // the gateway volume, nil when the Pod has none
 	Uses         []Use    // every volumeMount of it, in every container

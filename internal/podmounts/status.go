@@ -17,6 +17,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/operator"
 )
 
 // mostPods is how many Pods a status names.
@@ -97,7 +98,7 @@ func (c *Controller) unfit(p *corev1.Pod, wishes []wish) (problems []problem) {
 func (c *Controller) answer(p *corev1.Pod) (answer grant.Status, isAnswered bool) {
 	text := p.Annotations[c.Names.Mounts]
 	answer, err := grant.DecodeStatus(p.Annotations[c.Names.Ready])
-	return answer, text == "" || err == nil && answer.Hash == grant.Decode(text).Hash
+	return answer, text == "" || err == nil && answer.Hash == grant.Decode(text).Hash && !operator.Stale(p, answer)
 }
 
 // mostText is how many characters the message of a Pod has: the API server refuses statuses with very long ones.

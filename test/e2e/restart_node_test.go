@@ -2,7 +2,6 @@ package e2e_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -100,8 +99,18 @@ func fsGroupWalk(t *testing.T, w *world) {
 	}
 	unmoved("after the Pods were made")
 
+	old, err := w.answer(t.Context(), pods[0])
+	must(t, err)
 	start := time.Now()
 	must(t, w.Reboot(within(t, 5*time.Minute)))
+	// Whenever the agent comes back, the old status is stale once kubelet has reported.
+	must(t, node.Until(within(t, 5*time.Minute), "the status of the last boot to be stale", func(ctx context.Context) error {
+		now, err := w.api.CoreV1().Pods(runtimes).Get(ctx, pods[0].Name, metav1.GetOptions{})
+		if err == nil && !operator.Stale(now, old) {
+			err = fmt.Errorf("%+v is current", old)
+		}
+		return err
+	}))
 	for i := range pods {
 		pods[i] = w.settled(t, pods[i], node.Restarted(pods[i]), pods[i].Name, "mnist")
 		if n := w.mountsOnNode(t, pods[i]); n != counts[i] {
@@ -122,24 +131,13 @@ func fsGroupWalk(t *testing.T, w *world) {
 	unmoved("after the Pods were deleted")
 }
 
-// settled waits until a Pod is as the condition says, and has each of the targets
-// inside, answered, and once. It returns the Pod.
+// settled waits until a Pod is as the condition says and operator.Wait returns. Each target must
+// be mounted by then, once. It returns the Pod.
 func (w *world) settled(t *testing.T, p *corev1.Pod, condition func(*corev1.Pod) error, targets ...string) *corev1.Pod {
 	t.Helper()
 	ctx := within(t, 5*time.Minute)
 	now, err := w.WaitPod(ctx, p.Namespace, p.Name, condition)
 	must(t, err)
-	must(t, node.Until(ctx, "the folders of "+p.Name, func(ctx context.Context) error {
-		answer, err := w.answer(ctx, p)
-		if err == nil && len(answer.Mounted) != len(targets) {
-			err = fmt.Errorf("the answer is %+v", answer)
-		}
-		// An answer of before the boot may stand still.
-		if err == nil && len(w.mountsInside(t, p)) < len(targets) {
-			err = errors.New("they are not inside")
-		}
-		return err
-	}))
 	w.answered(t, p)
 	w.insideOnce(t, p, targets...)
 	return now

@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/mnt"
+	"github.com/datalayer/node-mounts/operator"
 )
 
 func twoFolders() []grant.Mount {
@@ -137,8 +138,7 @@ func reboot(t *testing.T, c *cluster, meanwhile func(*node, *pod)) {
 	n.startAgent(agentOptions{})
 	set := append(twoFolders(), home("home/users/bob", "bob"))
 	p.grant(set...)
-	answered, err := p.get()
-	must(t, err)
+	before := *p.ready()
 
 	n.agent.Kill()
 	must(t, p.ctr.Stop())
@@ -146,6 +146,10 @@ func reboot(t *testing.T, c *cluster, meanwhile func(*node, *pod)) {
 	n.powerFails()
 	if !p.known() {
 		t.Fatal("the journal is gone too")
+	}
+	p.report(corev1.PodRunning, corev1.ContainerState{Terminated: &corev1.ContainerStateTerminated{ExitCode: 255}})
+	if now, err := p.get(); err != nil || !operator.Stale(now, before) {
+		t.Errorf("before the agent is back, the status %+v is not stale (%v)", before, err)
 	}
 	n.boot = "the second boot"
 	n.startAgent(agentOptions{})
@@ -158,11 +162,10 @@ func reboot(t *testing.T, c *cluster, meanwhile func(*node, *pod)) {
 	must(t, p.SetUpVolume(false))
 	p.startContainer()
 	eventually(t, "the mounts to be made again", func() string { return p.differs(set) })
-	eventually(t, "the answer to be what it was", func() string {
-		now, err := p.get()
-		must(t, err)
-		if now.Annotations[c.names.Ready] != answered.Annotations[c.names.Ready] {
-			return now.Annotations[c.names.Ready]
+	before.Containers = []string{"containerd://" + p.ctr.ID()}
+	eventually(t, "the status to be what it was, for the new container", func() string {
+		if now := p.ready(); now == nil || now.Encode() != before.Encode() {
+			return fmt.Sprintf("it is %+v", now)
 		}
 		return ""
 	})

@@ -29,6 +29,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		Grant:           annotation(p, names.Mounts),
 		Ready:           annotation(p, names.Ready),
 		Volume:          gatewayVolume(p, volume),
+		Containers:      Containers(p.Status),
 		HostUsers:       p.Spec.HostUsers == nil || *p.Spec.HostUsers,
 	}
 	if p.DeletionTimestamp != nil {
@@ -144,12 +145,7 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 		Spec: corev1.PodSpec{
 			NodeName: p.Spec.NodeName, RuntimeClassName: p.Spec.RuntimeClassName, HostUsers: p.Spec.HostUsers,
 		},
-		Status: corev1.PodStatus{
-			Phase:                      p.Status.Phase,
-			ContainerStatuses:          stripStatuses(p.Status.ContainerStatuses),
-			InitContainerStatuses:      stripStatuses(p.Status.InitContainerStatuses),
-			EphemeralContainerStatuses: stripStatuses(p.Status.EphemeralContainerStatuses),
-		},
+		Status: StripStatus(p.Status),
 	}
 	for _, name := range []string{names.Mounts, names.Ready, corev1.MirrorPodAnnotationKey} {
 		if v, ok := p.Annotations[name]; ok {
