@@ -82,6 +82,7 @@ type Metrics interface {
 	SetPods(n int)
 	SetMounts(n int)
 	SetLeaked(n int)
+	SetHeld(n int)
 }
 
 // Journal keeps the records of Pods. *journal.Store is one.
@@ -193,6 +194,8 @@ type podState struct {
 	seen map[string]map[string]bool
 	// stuck are mounts that would not go, and are counted as leaked.
 	stuck map[string]bool
+	// volumeStuck: the Pod has ended, and its publication will not unmount. That is a leak too.
+	volumeStuck bool
 	// searchTook is how long the last search for holders of held mounts took.
 	searchTook time.Duration
 	// dead are standing mounts whose storage stopped answering, and renewed says when one

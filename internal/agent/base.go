@@ -255,6 +255,20 @@ func (p *pass) removeBase(ctx context.Context) error {
 	return nil
 }
 
+// noteVolumeStuck counts a publication that could not be unmounted as leaked, once. While the
+// Pod has processes it is no leak: one may keep the volume busy, and kubelet is about to kill it.
+func (p *pass) noteVolumeStuck(failed bool) {
+	stuck := failed && (p.j.Publication != nil || len(p.j.Stale) > 0)
+	if stuck {
+		alive, _ := p.Processes.Has(p.j.UID) // in doubt it is a leak
+		stuck = !alive
+	}
+	if stuck && !p.volumeStuck {
+		p.Metrics.Leaked()
+	}
+	p.volumeStuck = stuck
+}
+
 // maxStacked bounds how many publications are taken off one volume. There is
 // never more than one unless something else than the agent put it there.
 const maxStacked = 8

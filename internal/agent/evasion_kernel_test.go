@@ -55,7 +55,7 @@ func TestARevokedGrantWithAFilesystemBeneathItsSourceIsNotHeld(t *testing.T) {
 	p.MustAnswer(grant.StateReady, []string{"deep", "u2"}, nil)
 	p.Grant(home("h/u2", "u2"))
 	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
-	if n.Metric("leaked_total") != 0 {
+	if n.Metric("leaked_total")+n.Metric("held") != 0 {
 		t.Errorf("leaked %v", n.Metric("leaked_total"))
 	}
 }
@@ -91,7 +91,7 @@ func TestAPodWithThousandsOfMountsCostsLittleAndIsAnsweredRightlyOnceTheyHaveGon
 
 	tenant.letGo()
 	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
-	if n.Metric("leaked") != 0 || n.Metric("revoked_total") != 2 {
-		t.Errorf("leaked %v, revoked %v", n.Metric("leaked"), n.Metric("revoked_total"))
+	if n.Metric("held") != 0 || n.Metric("revoked_total") != 2 {
+		t.Errorf("held %v, revoked %v", n.Metric("held"), n.Metric("revoked_total"))
 	}
 }

@@ -60,8 +60,8 @@ func TestAGrantThatTheNodeHasMountedIntoIsRevokedOnceThatHasGone(t *testing.T) {
 	before := n.Table.Lists()
 	for range 2 {
 		p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
-		if n.Metric("leaked") != 1 {
-			t.Errorf("leaked %v", n.Metric("leaked"))
+		if n.Metric("held") != 1 {
+			t.Errorf("held %v", n.Metric("held"))
 		}
 	}
 	if lists := n.Table.Lists() - before; lists != 0 {

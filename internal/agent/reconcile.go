@@ -208,6 +208,7 @@ func (p *pass) release(ctx context.Context, lives bool) (time.Duration, error) {
 	p.reserve(len(p.j.Mounts))
 	if err == nil {
 		err = p.removeBase(ctx)
+		p.noteVolumeStuck(err != nil && !lives && ctx.Err() == nil)
 	}
 	if had && p.j.Tree == nil {
 		// Also with a mount that is held: nothing of the Pod is in kubelet's way.

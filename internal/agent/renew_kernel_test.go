@@ -50,7 +50,7 @@ func TestADeadGrantIsMountedAnewWhenItsStorageIsBack(t *testing.T) {
 			if now["u2"] != before["u2"] || now["gone"] != before["gone"] || len(seenBy(t, p.Ctr)["u1"]) != 1 {
 				t.Errorf("mounted as %v, was %v", now, before)
 			}
-			if n.Metric("leaked_total") != 0 {
+			if n.Metric("leaked_total")+n.Metric("held") != 0 {
 				t.Errorf("leaked %v", n.Metric("leaked_total"))
 			}
 		})

@@ -91,7 +91,6 @@ func (p *pass) revokeAll(ctx context.Context, targets []string) error {
 func (p *pass) hold(ctx context.Context, taken []journal.Held) {
 	for _, h := range p.heldOf(ctx, taken) {
 		p.j.Held = append(p.j.Held, h)
-		p.Metrics.Leaked()
 		p.Events.Event(p.pod, true, ReasonHeld, fmt.Sprintf("%s was revoked, but %s", h.Target, h.Why))
 		p.Log.Error("mount is held", "pod", p.j.Ref(), "target", h.Target, "why", h.Why)
 	}

@@ -55,8 +55,8 @@ func mustHold(t *testing.T, n *agenttest.Node, p *agenttest.Pod, letGo func()) {
 		if !strings.Contains(st.Messages["u1"], "process ") {
 			t.Errorf("the message names nobody: %q", st.Messages["u1"])
 		}
-		if n.Metric("leaked") != 1 || n.Metric("leaked_total") != 1 || n.Metric("revoked_total") != 0 {
-			t.Errorf("leaked %v, ever %v, revoked %v", n.Metric("leaked"), n.Metric("leaked_total"), n.Metric("revoked_total"))
+		if n.Metric("held") != 1 || n.Metric("leaked")+n.Metric("leaked_total") != 0 || n.Metric("revoked_total") != 0 {
+			t.Errorf("held %v, ever leaked %v, revoked %v", n.Metric("held"), n.Metric("leaked_total"), n.Metric("revoked_total"))
 		}
 		mustBeQuick(t, p)
 	}
@@ -65,8 +65,8 @@ func mustHold(t *testing.T, n *agenttest.Node, p *agenttest.Pod, letGo func()) {
 	p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	letGo()
 	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
-	if n.Metric("leaked") != 0 || n.Metric("revoked_total") != 1 {
-		t.Errorf("leaked %v, revoked %v", n.Metric("leaked"), n.Metric("revoked_total"))
+	if n.Metric("held") != 0 || n.Metric("revoked_total") != 1 {
+		t.Errorf("held %v, revoked %v", n.Metric("held"), n.Metric("revoked_total"))
 	}
 	p.Annotate(nil)
 	p.Pass()
@@ -194,7 +194,7 @@ func TestAGrantWithMountsOfTheTenantsInsideAndOverItIsRevoked(t *testing.T) {
 	if seen := seenBy(t, p.Ctr); len(seen) != 0 {
 		t.Errorf("the sandbox sees %v", seen)
 	}
-	if n.Metric("leaked_total") != 0 {
+	if n.Metric("leaked_total")+n.Metric("held") != 0 {
 		t.Errorf("leaked %v", n.Metric("leaked_total"))
 	}
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
@@ -227,7 +227,7 @@ func TestAShellInTheVolumeItselfKeepsNoGrant(t *testing.T) {
 	// The volume itself cannot go; nothing is mounted in it, and nothing is held.
 	p.Annotate(nil)
 	mustBeQuick(t, p)
-	if st := p.Status(); st != nil || n.Metric("leaked_total") != 0 {
+	if st := p.Status(); st != nil || n.Metric("leaked_total")+n.Metric("held") != 0 {
 		t.Errorf("answered %+v, leaked %v", st, n.Metric("leaked_total"))
 	}
 	if released := n.Metric("released_total"); released != 0 {
@@ -373,12 +373,11 @@ func TestARecursiveGrantIsRevokedAlthoughUmountCallsItBusy(t *testing.T) {
 
 	q.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
 	q.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
-	leaked := n.Metric("leaked_total")
 	q.Grant(home("h/u2", "u2"))
 	mustBeQuick(t, q)
 	q.MustHave(grant.StateReady, []string{"u2"}, nil)
-	if n.Metric("leaked_total") != leaked {
-		t.Error("it was counted as leaked")
+	if n.Metric("leaked_total")+n.Metric("held") != 0 {
+		t.Error("it was counted as leaked or held")
 	}
 }
 
@@ -455,8 +454,8 @@ func TestManyHeldGrantsAreRevokedWithinTheSameBound(t *testing.T) {
 	p.Grant()
 	mustBeQuick(t, p)
 	st := p.Status()
-	if len(st.Failed) != 16 || len(st.Mounted) != 0 || n.Metric("leaked") != 16 {
-		t.Errorf("answered %+v, leaked %v", st, n.Metric("leaked"))
+	if len(st.Failed) != 16 || len(st.Mounted) != 0 || n.Metric("held") != 16 {
+		t.Errorf("answered %+v, held %v", st, n.Metric("held"))
 	}
 	if _, err := os.Stat(filepath.Join(treeOf(n, p), "t0")); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("a folder is left in the tree: %v", err)
@@ -466,7 +465,7 @@ func TestManyHeldGrantsAreRevokedWithinTheSameBound(t *testing.T) {
 	n.API.Delete(p.UID)
 	p.Pass()
 	clean(t, n, p)
-	if n.Metric("leaked") != 0 {
-		t.Errorf("leaked %v", n.Metric("leaked"))
+	if n.Metric("held") != 0 {
+		t.Errorf("held %v", n.Metric("held"))
 	}
 }

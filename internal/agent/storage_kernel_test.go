@@ -255,7 +255,7 @@ func TestADeadStorageIsReportedLeftStandingAndRevocable(t *testing.T) {
 	if !strings.Contains(st.Messages["new"], "ENOTCONN") {
 		t.Errorf("the message is %q", st.Messages["new"])
 	}
-	if n.Metric("leaked_total") != 0 || n.Metric("revoked_total") != 2 {
+	if n.Metric("leaked_total")+n.Metric("held") != 0 || n.Metric("revoked_total") != 2 {
 		t.Errorf("leaked %v, revoked %v", n.Metric("leaked_total"), n.Metric("revoked_total"))
 	}
 	// The storage is mounted again, and the grant succeeds.

@@ -86,16 +86,16 @@ func TestAPodThatDoesNotEndIsReleasedHalfAMinuteAfterItsGracePeriod(t *testing.T
 	if seen := seenBy(t, p.Ctr); len(seen) != 0 || len(n.Left()) != 0 {
 		t.Errorf("the sandbox sees %v, left: %v", seen, n.Left())
 	}
-	if n.Metric("leaked") != 1 || n.Metric("released_total") != 1 {
-		t.Errorf("leaked %v, released %v", n.Metric("leaked"), n.Metric("released_total"))
+	if n.Metric("held") != 1 || n.Metric("released_total") != 1 {
+		t.Errorf("held %v, released %v", n.Metric("held"), n.Metric("released_total"))
 	}
 	// kubelet is not kept from its volume by what the process still has.
 	tearDown(t, p)
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
 	p.Pass()
-	if n.Metric("leaked") != 0 || n.Metric("released_total") != 1 {
-		t.Errorf("leaked %v, released %v", n.Metric("leaked"), n.Metric("released_total"))
+	if n.Metric("held") != 0 || n.Metric("released_total") != 1 {
+		t.Errorf("held %v, released %v", n.Metric("held"), n.Metric("released_total"))
 	}
 	clean(t, n, p)
 }

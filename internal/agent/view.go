@@ -79,11 +79,14 @@ func (p *pass) show(phase string, answer *grant.Status) {
 	v := nodeview.Pod{
 		UID: p.j.UID, Namespace: p.j.Namespace, Name: p.j.Name, Phase: phase,
 		Published: p.j.Publication != nil && p.j.Publication.Record != nil,
-		Mounts:    []nodeview.Mount{}, Answer: answer, Leaked: len(p.j.Held),
+		Mounts:    []nodeview.Mount{}, Answer: answer,
+	}
+	if p.volumeStuck {
+		v.Leaked++
 	}
 	for _, e := range p.j.Mounts {
 		v.Mounts = append(v.Mounts, viewed(e))
-		if e.State == journal.Revoking {
+		if e.State == journal.Revoking && p.stuck[e.Target] {
 			v.Leaked++
 		}
 	}
@@ -146,7 +149,7 @@ func (a *Agent) withProgress(mounts []nodeview.Mount) []nodeview.Mount {
 
 // count sets the gauges. a.mu is held.
 func (a *Agent) count() {
-	pods, mounts, leaked := 0, 0, 0
+	var pods, mounts, leaked, held int
 	for _, s := range a.known {
 		if s.view.Published || len(s.view.Mounts) > 0 {
 			pods++
@@ -157,10 +160,12 @@ func (a *Agent) count() {
 			}
 		}
 		leaked += s.view.Leaked
+		held += len(s.view.Held)
 	}
 	a.Metrics.SetPods(pods)
 	a.Metrics.SetMounts(mounts)
 	a.Metrics.SetLeaked(leaked)
+	a.Metrics.SetHeld(held)
 }
 
 // Bridges is how many folders of people's own computers are mounted, and how many of them cannot be

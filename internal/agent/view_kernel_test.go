@@ -94,9 +94,8 @@ func TestANodeThatMadeItsMountsPrivateSinceIsNotReadyAndTellsTheSame(t *testing.
 	wantFault(false)
 }
 
-// What is told per Pod and in all is what the gauge counts: a mount that a process
-// still has, and one that would not go.
-func TestWhatIsHeldIsToldAsLeakedAsTheGaugeCountsIt(t *testing.T) {
+// A held mount is unmounted, so it does not keep the Pod in Terminating.
+func TestAHeldMountIsReportedAsHeldAndNotAsLeaked(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Home("home/ada", 0o755, "f")
 	p := n.RunningPod("pod")
@@ -107,10 +106,10 @@ func TestWhatIsHeldIsToldAsLeakedAsTheGaugeCountsIt(t *testing.T) {
 	p.Grant()
 	p.Pass()
 	_, pods := n.Agent.Describe(t.Context())
-	if len(pods) != 1 || pods[0].Leaked != 1 || len(pods[0].Held) != 1 || pods[0].Held[0].Target != "ada" || pods[0].Held[0].Why == "" {
+	if len(pods) != 1 || pods[0].Leaked != 0 || len(pods[0].Held) != 1 || pods[0].Held[0].Target != "ada" || pods[0].Held[0].Why == "" {
 		t.Errorf("%+v", pods)
 	}
-	if gauge := n.Metric("leaked"); gauge != 1 {
+	if gauge := n.Metric("held"); gauge != 1 {
 		t.Errorf("the gauge says %v", gauge)
 	}
 	must(t, p.Ctr.Drop(h))

@@ -29,7 +29,7 @@ type Node struct {
 	Keeper *Keeper `json:"keeper,omitempty"`
 	// LostThreads wait in calls to storage that does not answer.
 	LostThreads int `json:"lost_threads"`
-	// Leaked are the mounts that should be gone and are not, now.
+	// Leaked are the mounts that will not unmount, now. Held mounts are not among them.
 	Leaked int   `json:"leaked"`
 	Pods   []Pod `json:"pods"`
 }
@@ -106,7 +106,7 @@ type Pod struct {
 	Held   []Held        `json:"held,omitempty"`
 	Answer *grant.Status `json:"answer,omitempty"`
 	Phase  string        `json:"phase,omitempty"`
-	// Leaked are the Pod's mounts that should be gone and are not.
+	// Leaked are the Pod's mounts that will not unmount, and keep it in Terminating.
 	Leaked int `json:"leaked"`
 }
 

@@ -20,6 +20,7 @@ const (
 
 	leakedTotal   = prefix + "leaked_total"
 	leaked        = prefix + "leaked"
+	held          = prefix + "held"
 	failedTotal   = prefix + "failed_total"
 	mounts        = prefix + "mounts"
 	pods          = prefix + "pods"
@@ -53,8 +54,9 @@ type Info struct {
 // Metrics is the table of the agent's own metrics.
 func Metrics() []Info {
 	return []Info{
-		{leakedTotal, counter, "Mounts that would not unmount, or that a process still held when they were revoked. Each may keep its Pod in Terminating.", nil},
-		{leaked, gauge, "Mounts that should be gone and are not, now.", nil},
+		{leakedTotal, counter, "Mounts that would not unmount. Each one keeps its Pod in Terminating.", nil},
+		{leaked, gauge, "Mounts that will not unmount, now.", nil},
+		{held, gauge, "Revoked mounts that a process may still use, now. They are unmounted, and do not keep a Pod in Terminating.", nil},
 		{failedTotal, counter, "Grants answered as failed, by code. A sandbox runs without a folder it asked for.", []string{"code"}},
 		{mounts, gauge, "Grants mounted now.", nil},
 		{pods, gauge, "Pods that have a tree on this node now.", nil},
@@ -94,7 +96,7 @@ type Recorder struct {
 	registry *prometheus.Registry
 
 	leakedTotal, granted, revoked, released prometheus.Counter
-	leaked, mounts, pods                    prometheus.Gauge
+	leaked, held, mounts, pods              prometheus.Gauge
 	bridges, disconnected                   sum
 	ready                                   prometheus.Observer
 	failed                                  map[grant.Code]prometheus.Counter
@@ -125,7 +127,7 @@ func NewRecorder(version, kernel string) *Recorder {
 		return g
 	}
 	r.leakedTotal, r.granted, r.revoked, r.released = count(leakedTotal), count(grantedTotal), count(revokedTotal), count(releasedTotal)
-	r.leaked, r.mounts, r.pods = measure(leaked), measure(mounts), measure(pods)
+	r.leaked, r.held, r.mounts, r.pods = measure(leaked), measure(held), measure(mounts), measure(pods)
 	r.registry.MustRegister(
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: bridges, Help: help[bridges].Help}, r.bridges.value),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: disconnected, Help: help[disconnected].Help}, r.disconnected.value))
@@ -194,8 +196,11 @@ func (r *Recorder) SetMounts(n int) { r.mounts.Set(float64(n)) }
 // SetPods says how many Pods have a tree now.
 func (r *Recorder) SetPods(n int) { r.pods.Set(float64(n)) }
 
-// SetLeaked says how many mounts should be gone and are not.
+// SetLeaked sets how many mounts will not unmount.
 func (r *Recorder) SetLeaked(n int) { r.leaked.Set(float64(n)) }
+
+// SetHeld sets how many revoked mounts are still in use.
+func (r *Recorder) SetHeld(n int) { r.held.Set(float64(n)) }
 
 // CountBridges adds somebody who knows how many folders of people's own computers are mounted now,
 // and how many of them cannot be reached. It is asked at each scrape.

@@ -151,10 +151,10 @@ datalayer_mount_gateway_build_info{goversion=%q,kernel="6.1.0",version="v1"} 1
 # HELP datalayer_mount_gateway_granted_total Grants mounted since the agent started.
 # TYPE datalayer_mount_gateway_granted_total counter
 datalayer_mount_gateway_granted_total %d
-# HELP datalayer_mount_gateway_leaked Mounts that should be gone and are not, now.
+# HELP datalayer_mount_gateway_leaked Mounts that will not unmount, now.
 # TYPE datalayer_mount_gateway_leaked gauge
 datalayer_mount_gateway_leaked 1
-# HELP datalayer_mount_gateway_leaked_total Mounts that would not unmount, or that a process still held when they were revoked. Each may keep its Pod in Terminating.
+# HELP datalayer_mount_gateway_leaked_total Mounts that would not unmount. Each one keeps its Pod in Terminating.
 # TYPE datalayer_mount_gateway_leaked_total counter
 datalayer_mount_gateway_leaked_total 1
 # HELP datalayer_mount_gateway_mounts Grants mounted now.

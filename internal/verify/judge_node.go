@@ -91,12 +91,16 @@ func leaked(f Facts) []Result {
 		held := 0
 		for _, p := range n.Pods {
 			held += len(p.Held)
-			if p.Leaked > 0 {
-				pods = append(pods, fmt.Sprintf("%s: %d", podName(p), p.Leaked))
+			count := p.Leaked
+			if n.Leaked == 0 {
+				count = len(p.Held)
+			}
+			if count > 0 {
+				pods = append(pods, fmt.Sprintf("%s: %d", podName(p), count))
 			}
 		}
 		switch {
-		case n.Leaked > held:
+		case n.Leaked > 0:
 			r.Status = Fail
 		case held > 0: // they go with the processes that have them
 			r.Status, r.Detail = Warn, advice.Count(held, "revoked mount is", "revoked mounts are")+" still in use"

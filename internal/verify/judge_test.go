@@ -213,8 +213,11 @@ func nodeStories() map[string]story {
 		"an agent that could not be asked": {enabled, unaskable, verify.Skip, "not asked"},
 		"a leaked mount":                   {leaked, on(func(n *nodeview.Node) { n.Leaked, n.Pods[0].Leaked = 2, 2 }), verify.Fail, "2 mounts would not unmount (datalayer-runtimes/sandbox: 2)"},
 		"a revoked mount that is in use": {leaked, on(func(n *nodeview.Node) {
-			n.Leaked, n.Pods[0].Leaked, n.Pods[0].Held = 1, 1, []nodeview.Held{{Target: "ada"}}
+			n.Pods[0].Held = []nodeview.Held{{Target: "ada"}}
 		}), verify.Warn, "1 revoked mount is still in use (datalayer-runtimes/sandbox: 1)"},
+		"a leak beside a mount that is in use": {leaked, on(func(n *nodeview.Node) {
+			n.Leaked, n.Pods[0].Leaked, n.Pods[0].Held = 1, 1, []nodeview.Held{{Target: "ada"}}
+		}), verify.Fail, "1 mount would not unmount"},
 		"a leak of a Pod that is forgotten": {leaked, on(func(n *nodeview.Node) { n.Leaked = 1 }), verify.Fail, "1 mount would not unmount"},
 		"a tree on the disk":                {trees, on(func(n *nodeview.Node) { n.Pods[0].Tree = "ext4" }), verify.Fail, "sandbox is ext4"},
 		"no trees yet":                      {trees, func(f *verify.Facts) { f.Answers.Value[0].Document.Pods, f.Answers.Value[1].Document.Pods = nil, nil }, verify.Skip, "no Pod has a tree"},

@@ -203,7 +203,7 @@ func agentMayNotReadSecrets(t *testing.T, w *world) {
 // programKeepsMount: the folder is taken away, and a program still has it open. The node
 // serves on.
 func programKeepsMount(t *testing.T, w *world) {
-	p, stop := w.leak(t, "keeper")
+	p, stop := w.hold(t, "keeper")
 	must(t, node.Until(within(t, time.Minute), "verify to warn", func(ctx context.Context) error {
 		v, err := w.judge(ctx)
 		isTold := func(r verify.Result) bool {
@@ -224,9 +224,9 @@ func programKeepsMount(t *testing.T, w *world) {
 	w.leftNothing(t, p)
 }
 
-// leak has a Pod's program keep a file open in a folder that is revoked then. stop
+// hold has a Pod's program keep a file open in a folder that is revoked then. stop
 // ends the program.
-func (w *world) leak(t *testing.T, name string) (p *corev1.Pod, stop func()) {
+func (w *world) hold(t *testing.T, name string) (p *corev1.Pod, stop func()) {
 	t.Helper()
 	p = w.run(t, pooled(t, name, nil))
 	w.mustGrant(t, p, home(name))

@@ -15,9 +15,10 @@ import (
 	"testing"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/yaml"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -47,25 +48,34 @@ func TestALeakIsAlertedWhileItLasts(t *testing.T) {
 	prometheus := w.prometheus(t, target)
 	prometheus.wantValue(t, `datalayer_mount_gateway_mounts`, "1")
 	prometheus.wantValue(t, `datalayer_mount_gateway_build_info`, "1")
+	leaky, stop := w.hold(t, "leaky")
+	prometheus.wantValue(t, `datalayer_mount_gateway_held`, "1")
 	for _, alert := range []string{chartsAlert, quickAlert} {
 		if state := prometheus.state(t, alert); state != "inactive" {
 			t.Errorf("%s is %s before there is a leak", alert, state)
 		}
 	}
+	stop()
+	prometheus.wantValue(t, `datalayer_mount_gateway_held`, "0")
 
-	leaky, stop := w.leak(t, "leaky")
+	// A mount of the node on the Pod's volume keeps the Pod in Terminating.
+	w.mustGrant(t, leaky, home("leaky"))
+	foreign := w.VolumePath(leaky, grant.DefaultVolumeName) + "/leaky/foreign"
+	host(t, w.Node, "mkdir", foreign)
+	host(t, w.Node, "mount", "-t", "tmpfs", "foreign", foreign)
+	must(t, w.api.CoreV1().Pods(leaky.Namespace).Delete(t.Context(), leaky.Name, metav1.DeleteOptions{}))
 	for _, alert := range []string{chartsAlert, quickAlert} {
 		prometheus.wantState(t, alert, "firing")
 	}
 	prometheus.wantValue(t, `datalayer_mount_gateway_leaked`, "1")
-	stop()
+	host(t, w.Node, "umount", foreign)
 	prometheus.wantValue(t, `datalayer_mount_gateway_leaked`, "0")
 	prometheus.wantState(t, quickAlert, "inactive")
 	prometheus.wantValue(t, `datalayer_mount_gateway_leaked_total`, "1")
-	for _, pod := range []*corev1.Pod{leaky, p} {
-		w.remove(t, pod)
-		w.leftNothing(t, pod)
-	}
+	must(t, w.WaitGone(within(t, 3*time.Minute), leaky.Namespace, leaky.Name))
+	w.leftNothing(t, leaky)
+	w.remove(t, p)
+	w.leftNothing(t, p)
 }
 
 // The chart's alert looks back ten minutes, so that a leak between two scrapes is
