@@ -66,6 +66,30 @@ func decode(annotation string) (Set, []json.RawMessage) {
 	return decodeSet(items, hash), items
 }
 
+// Entries returns the valid fields of each entry of an annotation, by the keys that a refusal
+// can have: "#<index>", and the target. It is for reporting what was refused: the mounts are
+// incomplete, and must not be mounted.
+func Entries(annotation string) map[string]Mount {
+	_, items := decode(annotation)
+	entries := make(map[string]Mount, 2*len(items))
+	for i, item := range items {
+		e := decodeEntry(item)
+		m := Mount{UID: tidyUID(e.uid.text)}
+		m.Target, _ = e.targetKey()
+		m.Mode, _ = e.access()
+		if info, problem := e.kindInfo(); problem == "" {
+			m.Kind = info.Kind
+			m.Source, _ = e.cleanSource(info)
+			m.Revision, _ = e.cleanRevision(info.Kind)
+		}
+		entries[indexKey(i)] = m
+		if _, taken := entries[m.Target]; !taken && m.Target != "" {
+			entries[m.Target] = m
+		}
+	}
+	return entries
+}
+
 // SetFields are the names that the object of an annotation has. Readers pass over any
 // other.
 func SetFields() []string { return []string{"hash", "mounts"} }

@@ -25,7 +25,7 @@ type sameRoot func(target string, rec mnt.Record) (root string, ok bool)
 func reconciled(j journal.Pod, mounts []mnt.Mount, at places, bootID string, renamed sameRoot) journal.Pod {
 	if j.BootID != bootID {
 		// Mounts do not survive a reboot. Whatever stands is not from this record.
-		j = journal.Pod{UID: j.UID, Namespace: j.Namespace, Name: j.Name}
+		j = journal.Pod{UID: j.UID, Namespace: j.Namespace, Name: j.Name, Node: j.Node}
 	}
 	j.BootID = bootID
 	j.Mounts, j.Held = slices.Clone(j.Mounts), slices.Clone(j.Held)

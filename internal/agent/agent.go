@@ -133,6 +133,8 @@ type Config struct {
 	Metrics Metrics
 	Clock   clock.Clock
 	Log     *slog.Logger
+	// AuditLog receives the audit trail; nil is Log.
+	AuditLog *slog.Logger
 }
 
 // Agent is the state of the node's gateway. Make one with New, Start it, then
@@ -185,6 +187,8 @@ type podState struct {
 	progress string
 	// failures are grants that failed, and when each is tried again.
 	failures map[string]failure
+	// refused are the current refusals, which are in the audit trail.
+	refused []refusal
 	// jobs make mounts, by target, and jobDone says that another one is done.
 	jobs    map[string]*job
 	jobDone chan struct{}
@@ -222,6 +226,7 @@ type podState struct {
 func New(ctx context.Context, cfg Config) (*Agent, error) {
 	a := &Agent{Config: cfg, known: make(map[string]*podState), store: cfg.Journal}
 	a.life, a.end = context.WithCancel(ctx)
+	a.AuditLog = cmp.Or(a.AuditLog, a.Log)
 	if a.Events == nil {
 		a.Events = NoEvents{}
 	}

@@ -179,6 +179,7 @@ func (p *pass) treeLost(ctx context.Context) error {
 	if err := p.unpublish(ctx); err != nil {
 		return errors.Join(errTreeLost, err)
 	}
+	p.auditUnmounted(p.j.Mounts...)
 	p.j.Tree, p.j.Mounts = nil, nil
 	clear(p.seen)
 	p.note()

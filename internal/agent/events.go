@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -48,7 +49,8 @@ func (s *podState) describe(st grant.Status) string {
 		parts = append(parts, fmt.Sprintf("%s: %s (%s)", subject(key), st.Messages[key], st.Failed[key]))
 	}
 	for _, target := range st.Mounted {
-		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, s.j.Find(target).Identity.Source))
+		id := s.j.Find(target).Identity
+		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, audit.Source(id.Kind, id.Source)))
 	}
 	if len(mounted) == 0 {
 		return strings.Join(append(parts, "nothing is mounted"), "; ")

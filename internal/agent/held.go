@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/deadline"
 	"github.com/datalayer/node-mounts/internal/journal"
 	"github.com/datalayer/node-mounts/internal/mnt"
@@ -55,6 +56,7 @@ func (p *pass) heldOf(ctx context.Context, taken []journal.Held) []journal.Held 
 	return slices.DeleteFunc(found, func(h journal.Held) bool {
 		if h.Why == "" {
 			p.isRevoked(h.Target)
+			p.audit(audit.Unmount, h.Grant, "")
 		}
 		return h.Why == ""
 	})

@@ -206,7 +206,7 @@ func (p *pass) due(missing []plan.Mount) []plan.Mount {
 func (p *pass) isConfused(m plan.Mount) bool {
 	flags := delivery.Grant{Mount: m}.Flags()
 	return slices.ContainsFunc(p.j.Held, func(h journal.Held) bool {
-		same := grant.Overlap(h.Source, m.Source()) || h.Source == "" && h.Target == m.Target()
+		same := grant.Overlap(h.Grant.Identity.Source, m.Source()) || h.Grant.Identity.Source == "" && h.Target == m.Target()
 		return same && (h.Record.Flags^flags)&(mnt.ReadOnly|mnt.NoExec) != 0
 	}) && slices.ContainsFunc(p.Processes.Known(p.j.UID), func(q procs.Process) bool { return q.Gofer })
 }

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/beneath"
 	"github.com/datalayer/node-mounts/internal/bug"
 	"github.com/datalayer/node-mounts/internal/deadline"
@@ -34,7 +35,9 @@ func (p *pass) attachAll(ctx context.Context, results []result) error {
 		}
 		attachable = append(attachable, m)
 		if m.dead == nil {
-			p.j.Mounts = append(p.j.Mounts, journal.Entry{Target: m.grant.Target(), Identity: m.grant.Identity(), State: journal.Granting})
+			p.j.Mounts = append(p.j.Mounts, journal.Entry{
+				Target: m.grant.Target(), Identity: m.grant.Identity(), State: journal.Granting, Origin: m.grant.Origin(), MountedAt: p.Clock.Now().UTC(),
+			})
 		}
 	}
 	if len(attachable) == 0 {
@@ -70,9 +73,14 @@ func (p *pass) attachAll(ctx context.Context, results []result) error {
 			continue
 		}
 		rec.Note = m.Note
+		old := *p.j.Find(m.grant.Target())
 		p.stands(m, rec)
-		if m.dead != nil && !p.ways[m.grant.Delivery()].cut {
-			p.hold(ctx, []journal.Held{{Target: m.grant.Target(), Source: m.grant.Source(), Record: *m.dead}})
+		switch {
+		case m.dead == nil:
+		case p.ways[m.grant.Delivery()].cut:
+			p.auditUnmounted(old)
+		default:
+			p.hold(ctx, []journal.Held{{Target: old.Target, Grant: old, Record: *m.dead}})
 		}
 	}
 	p.note()
@@ -89,7 +97,9 @@ func (p *pass) stands(m result, rec mnt.Record) {
 	if m.dead != nil {
 		p.renewed[target] = p.Clock.Now()
 		p.forgetSeen(target)
+		e.Origin, e.MountedAt = m.grant.Origin(), p.Clock.Now().UTC()
 	}
+	p.audit(audit.Mount, *e, "")
 	p.Metrics.Granted(m.grant.Kind(), m.took)
 	p.Log.Info("granted", "pod", p.j.Ref(), "target", target, "kind", m.grant.Kind(), "flags", rec.Flags.String(), "took", m.took, "anew", m.dead != nil)
 }

@@ -176,6 +176,7 @@ func (a *Agent) prepares(p plan.Pod) bool { return p.Pooled && p.Unsupported(a.P
 // that is published later.
 func (p *pass) prepare(ctx context.Context) (time.Duration, error) {
 	p.abandon(nil)
+	p.refused = nil
 	if err := errors.Join(p.rebuild(ctx), p.revokeAll(ctx, p.targets())); err != nil || len(p.j.Held) > 0 {
 		return 0, errors.Join(err, p.unreleased(ctx, true))
 	}

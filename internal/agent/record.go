@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -15,7 +16,7 @@ import (
 // come to be, or an agent that is killed leaves what nobody knows. The error is an
 // *unwritableError, and is the node's fault until a sweep finds it gone.
 func (p *pass) save() error {
-	p.j.BootID = p.BootID
+	p.j.BootID, p.j.Node = p.BootID, cmp.Or(p.Policy.Node, p.j.Node)
 	err := p.store.Save(&p.j)
 	p.unsaved = err != nil
 	return p.unwritable(err)

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/beneath"
 	"github.com/datalayer/node-mounts/internal/bug"
 	"github.com/datalayer/node-mounts/internal/delivery"
@@ -29,7 +31,10 @@ func (p *pass) revokeAll(ctx context.Context, targets []string) error {
 	tree, err := p.pods.Open(p.j.UID)
 	if errors.Is(err, fs.ErrNotExist) {
 		// No tree: nothing can stand in it.
-		p.j.Mounts = slices.DeleteFunc(p.j.Mounts, func(e journal.Entry) bool { return slices.Contains(targets, e.Target) })
+		for _, t := range targets {
+			p.auditUnmounted(*p.j.Find(t))
+			p.j.Drop(t)
+		}
 		p.note()
 		return nil
 	}
@@ -91,6 +96,7 @@ func (p *pass) revokeAll(ctx context.Context, targets []string) error {
 func (p *pass) hold(ctx context.Context, taken []journal.Held) {
 	for _, h := range p.heldOf(ctx, taken) {
 		p.j.Held = append(p.j.Held, h)
+		p.audit(audit.Unmount, h.Grant, grant.CodeHeld)
 		p.Events.Event(p.pod, true, ReasonHeld, fmt.Sprintf("%s was revoked, but %s", h.Target, h.Why))
 		p.Log.Error("mount is held", "pod", p.j.Ref(), "target", h.Target, "why", h.Why)
 	}
@@ -118,7 +124,7 @@ func (p *pass) standing(tree *beneath.Dir, targets []string) []journal.Held {
 			now.Root = stands[i].Root
 			known = &now
 		}
-		out = append(out, journal.Held{Target: t, Source: e.Identity.Source, Record: *known})
+		out = append(out, journal.Held{Target: t, Grant: *e, Record: *known})
 	}
 	return out
 }
@@ -158,6 +164,7 @@ func (p *pass) hasGone(e journal.Entry, inUse bool) {
 	p.giveBack(e, inUse)
 	if p.wayOf(e).cut { // nobody is looked for who still has it
 		p.isRevoked(e.Target)
+		p.auditUnmounted(e)
 	}
 	p.j.Drop(e.Target)
 	delete(p.stuck, e.Target)

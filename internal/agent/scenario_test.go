@@ -30,7 +30,7 @@ import (
 //	agent, node, fault, disk, mount, umount, lose, blind        what goes wrong
 //	hide, api, meanwhile, forge, unanswer                       what the API does
 //	answer, sees, table, folders, journal, metrics, patches,    questions
-//	readyz, log
+//	readyz, log, audit
 //
 // With -rewrite the files are written anew: read the difference, and commit only
 // what you understand.
@@ -438,6 +438,7 @@ func questions() []command {
 		{"metrics", func(w *world, _ args) []string { return w.tellMetrics() }},
 		{"readyz", func(w *world, _ args) []string { return []string{cmp.Or(w.paths(w.agent.Fault()), "ready")} }},
 		{"log", func(w *world, _ args) []string { return orNothing(w.log.take(w.paths)) }},
+		{"audit", func(w *world, _ args) []string { return w.tellAudit() }},
 		{"patches", func(w *world, _ args) []string { return []string{strconv.Itoa(w.api.Answers())} }},
 	}
 }

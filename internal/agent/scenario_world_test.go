@@ -26,6 +26,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/mnt/mnttest"
 	"github.com/datalayer/node-mounts/internal/obs"
 	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/test/textlog"
 )
 
 // world is what a story happens in: a node whose mounts are in memory, a
@@ -41,6 +42,8 @@ type world struct {
 	policy               plan.Policy
 	disk                 disk
 	log                  logbook
+	audit                textlog.Log
+	audited              int // bytes of audit that the story has shown
 	queue                queue
 	pods                 map[string]bool // uids of all Pods that there ever were
 
@@ -133,7 +136,7 @@ func (w *world) startAgent() {
 		Claim:   agent.Claim{Path: w.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Bound: 5 * time.Second},
 		Policy:  w.policy, Root: w.root, Kubelet: w.kubelet, BootID: fmt.Sprintf("boot-%d", w.boots),
 		Table: mortal{Table: w.table, death: w.death, moved: w.moved}, Processes: w.cast, API: w.api, Budget: &deadline.Budget{},
-		Metrics: w.metrics, Clock: w.clock, Log: slog.New(&w.log),
+		Metrics: w.metrics, Clock: w.clock, Log: slog.New(&w.log), AuditLog: slog.New(slog.NewJSONHandler(&w.audit, nil)),
 	})
 	w.must(err)
 	w.agent = a

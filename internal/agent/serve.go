@@ -189,6 +189,7 @@ func (p *pass) conclude(ctx context.Context, err error) (time.Duration, error) {
 		p.Log.Warn("preparing the Pod's tree", "pod", p.j.Ref(), "error", err)
 	}
 	p.addFailures()
+	defer p.auditRefusals()
 	if err == nil || kubelet != "" {
 		if again, err := p.withhold(ctx, kubelet); again > 0 {
 			return again, err

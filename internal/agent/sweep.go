@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/beneath"
 	"github.com/datalayer/node-mounts/internal/bug"
 	"github.com/datalayer/node-mounts/internal/deadline"
@@ -169,6 +170,14 @@ func (p *pass) adopt(ctx context.Context, table []mnt.Mount) {
 	for _, e := range was.Mounts {
 		if now := p.j.Find(e.Target); e.Record != nil && (now == nil || now.Record.Dev != e.Record.Dev) {
 			p.giveBack(e, false) // others have taken it away
+		}
+		if p.j.Find(e.Target) == nil || was.BootID != p.BootID { // else revokeAll logs it
+			p.auditUnmounted(e)
+		}
+	}
+	if was.BootID != p.BootID {
+		for _, h := range was.Held {
+			p.audit(audit.Unmount, h.Grant, "")
 		}
 	}
 	if reflect.DeepEqual(was, p.j) {

@@ -43,7 +43,7 @@ func OpenOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*ag
 	o, err := agent.OpenOffline(ctx, agent.Config{
 		Policy: plan.Policy{VolumeName: s.volume}, Root: s.root, Kubelet: s.kubelet, BootID: boot,
 		Table: &mnt.Kernel{}, Processes: procs.New(procDir), Budget: &deadline.Budget{},
-		Metrics: obs.NewRecorder("", ""), Clock: clock.RealClock{}, Log: log,
+		Metrics: obs.NewRecorder("", ""), Clock: clock.RealClock{}, Log: log, AuditLog: slog.New(slog.NewJSONHandler(cmd.ErrOrStderr(), nil)),
 	})
 	switch {
 	case errors.Is(err, journal.ErrLocked):

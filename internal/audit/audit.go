@@ -5,6 +5,7 @@ package audit
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -27,21 +28,36 @@ type Record struct {
 	// Mount is the grant. Its UID names the originating object. Its Source must have
 	// passed grant.Clean, or be empty: an invalid URL may contain a password.
 	Mount grant.Mount
-	// Code is why the mount was refused; empty for other actions.
+	// Code is why the mount was refused, or grant.CodeHeld for an unmount of something still in use.
 	Code grant.Code
+	// MountedAt is when the mount was made, and pairs it with its unmount. It is zero for a refusal.
+	MountedAt time.Time
 }
 
 // Log writes r to log with the message "audit". It ignores the log level, so that a
 // quieter log does not end the audit trail.
 func Log(log *slog.Logger, r Record) {
-	line := slog.NewRecord(time.Now(), slog.LevelInfo, "audit", 0)
+	line := slog.NewRecord(time.Now().UTC(), slog.LevelInfo, "audit", 0)
 	line.Add("action", r.Action, "node", r.Node, "namespace", r.Namespace, "pod", r.Pod, "pod_uid", r.PodUID,
-		"kind", r.Mount.Kind, "source", r.Mount.Source, "target", r.Mount.Target, "mode", r.Mount.Mode, "origin", r.Mount.UID)
-	if r.Mount.Revision != "" {
+		"kind", r.Mount.Kind, "source", Source(r.Mount.Kind, r.Mount.Source), "target", r.Mount.Target, "mode", r.Mount.Mode, "origin", r.Mount.UID)
+	if r.Mount.Kind == grant.KindGit { // other kinds accept any text there
 		line.Add("revision", r.Mount.Revision)
+	}
+	if !r.MountedAt.IsZero() {
+		line.Add("mounted_at", r.MountedAt.UTC())
 	}
 	if r.Code != "" {
 		line.Add("code", r.Code)
 	}
 	_ = log.Handler().Handle(context.Background(), line) // a log that cannot be written has nowhere to report it
+}
+
+// Source returns a valid source as it may be logged. A URL with a password is a valid path, so one
+// that was granted under the wrong kind is redacted.
+func Source(kind grant.Kind, source string) string {
+	first, _, _ := strings.Cut(source, "/")
+	if kind != grant.KindGit && kind != grant.KindNFS && strings.Contains(first, ":") {
+		return "(redacted)"
+	}
+	return source
 }

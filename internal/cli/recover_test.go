@@ -80,8 +80,11 @@ data    taken down   datasets/ada
 home    taken down   home/ada
 Nothing of sandboxes/ada (%s) is mounted on this node. kubelet removes the volume at its next attempt.
 `, p.UID)
-	if got.status != 0 || got.out != want || got.err != "" {
+	if got.status != 0 || got.out != want || strings.Count(got.err, "\n") != 2 {
 		t.Errorf("%+v, want\n%s", got, want)
+	}
+	if strings.Count(got.err, `"msg":"audit","action":"unmount","node":"`+agenttest.NodeName+`"`) != 2 || !strings.Contains(got.err, `"source":"home/ada"`) {
+		t.Errorf("the audit lines are\n%s", got.err)
 	}
 	if how, err := p.TearDownVolume(); how != "tmpfs" || err != nil {
 		t.Errorf("kubelet took the branch %q: %v", how, err)

@@ -18,6 +18,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 	"k8s.io/utils/keymutex"
+	"k8s.io/utils/lru"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/bridge/runner"
@@ -60,11 +61,13 @@ type Driver struct {
 	working keymutex.KeyMutex
 	volumes volumes
 	budget  deadline.Budget
+	// refusals has the last audited grant.Code by volume ID.
+	refusals *lru.Cache
 }
 
 // New is a driver that knows what an earlier one has published.
 func New(ctx context.Context, o Options) (*Driver, error) {
-	d := &Driver{Options: o, working: keymutex.NewHashed(0)}
+	d := &Driver{Options: o, working: keymutex.NewHashed(0), refusals: lru.New(maxRefusals)}
 	if err := d.volumes.open(o.File, o.Log); err != nil {
 		return nil, err
 	}

@@ -1,6 +1,7 @@
 package csi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
+	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/beneath"
 	"github.com/datalayer/node-mounts/internal/deadline"
 	"github.com/datalayer/node-mounts/internal/delivery"
@@ -26,7 +28,12 @@ const targetMode = 0o750
 const statsTime = 5 * time.Second
 
 // NodePublishVolume implements [csi.NodeServer].
-func (d *Driver) NodePublishVolume(ctx context.Context, q *csi.NodePublishVolumeRequest) (*csi.NodePublishVolumeResponse, error) {
+func (d *Driver) NodePublishVolume(ctx context.Context, q *csi.NodePublishVolumeRequest) (_ *csi.NodePublishVolumeResponse, err error) {
+	defer func() {
+		if err != nil {
+			d.auditRefusal(q, err)
+		}
+	}()
 	v, g, err := d.read(q)
 	if err != nil {
 		return nil, err
@@ -42,7 +49,12 @@ func (d *Driver) NodePublishVolume(ctx context.Context, q *csi.NodePublishVolume
 	case known && d.stands(had):
 		return &csi.NodePublishVolumeResponse{}, nil
 	case known:
+		d.auditUnmounted(had)
 		d.release(had)
+		had.Ended = cmp.Or(had.Ended, "it was unmounted")
+		if err := d.volumes.put(had); err != nil {
+			return nil, status.Error(codes.Internal, err.Error())
+		}
 	}
 	if err := d.publish(ctx, v, g); err != nil {
 		return nil, err
@@ -69,6 +81,7 @@ func (d *Driver) publish(ctx context.Context, v volume, g delivery.Grant) error 
 		v.Record, err = d.attach(made.Detached, in, name)
 	}
 	if err == nil {
+		v.MountedAt = time.Now()
 		err = d.volumes.put(v)
 	}
 	if made.Settle != nil {
@@ -77,6 +90,8 @@ func (d *Driver) publish(ctx context.Context, v volume, g delivery.Grant) error 
 	if err != nil {
 		return status.Errorf(codes.Internal, "the folder could not be attached: %v", errors.Join(err, d.clear(in, name)))
 	}
+	d.refusals.Remove(v.ID)
+	d.audit(audit.Mount, v, "")
 	return nil
 }
 
@@ -205,6 +220,7 @@ func (d *Driver) NodeUnpublishVolume(_ context.Context, q *csi.NodeUnpublishVolu
 		if err := d.volumes.drop(v.ID); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
+		d.auditUnmounted(v)
 		d.release(v)
 	}
 	return &csi.NodeUnpublishVolumeResponse{}, nil
@@ -229,6 +245,7 @@ func (d *Driver) heard(bridge string) {
 		if v.Ended != "" || !d.process.Ended(v.Record.Dev) {
 			continue
 		}
+		d.auditUnmounted(v)
 		v.Ended = "its process has ended"
 		if why := d.process.Fault(v.Record.Dev); why != nil {
 			v.Ended = strings.TrimSuffix(why.Error(), ": another one is started") // here kubelet has to ask for one

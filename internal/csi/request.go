@@ -77,7 +77,7 @@ func (d *Driver) read(q *csi.NodePublishVolumeRequest) (volume, delivery.Grant, 
 		return refuse(invalid("%s: %v", admin.KeyMountToken, err))
 	}
 	policy := plan.Policy{Serves: map[grant.Kind]bool{grant.KindLocalBridge: true}}
-	v := volume{ID: q.GetVolumeId(), Target: q.GetTargetPath(), Bridge: wanted.Source, Mode: mode, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
+	v := volume{ID: q.GetVolumeId(), Target: q.GetTargetPath(), Pod: podOf(q), Bridge: wanted.Source, Mode: mode, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
 	return v, delivery.Grant{
 		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{wanted}}, policy).Mounts[0],
 		UID:   wanted.Source, // the process is the bridge's, and no Pod's

@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/delivery"
@@ -26,6 +27,9 @@ type volume struct {
 	Mode   grant.Mode `json:"mode"`
 	Key    string     `json:"key"` // a hash of the bridge's: who has another one does not get its mount
 	Record mnt.Record `json:"record"`
+	// Pod and MountedAt are for the audit trail.
+	Pod       plan.Ref  `json:"pod"`
+	MountedAt time.Time `json:"mounted_at"`
 	// Ended says why the bridge's process has ended, and the volume is not mounted any more.
 	Ended string `json:"ended,omitempty"`
 }

@@ -16,6 +16,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/beneath"
@@ -37,6 +38,8 @@ type Pod struct {
 	UID       string `json:"uid"`
 	Namespace string `json:"namespace,omitempty"`
 	Name      string `json:"name,omitempty"`
+	// Node is for the audit lines of `node-mounts recover`, which has no other way to know it.
+	Node string `json:"node,omitempty"`
 
 	// Tree and Publication are the two mounts every grant needs, nil where they
 	// are not wanted.
@@ -78,6 +81,9 @@ type Entry struct {
 	Record *mnt.Record `json:"record,omitempty"`
 	// Proven: a container of the Pod has been seen to have it.
 	Proven bool `json:"proven,omitempty"`
+	// Origin and MountedAt are those of the mount's audit line, which its unmount repeats.
+	Origin    string    `json:"origin,omitempty"`
+	MountedAt time.Time `json:"mounted_at,omitzero"`
 }
 
 // Delivery is what the grant's kind is delivered by, "" for a kind that is not known.
@@ -88,8 +94,9 @@ func (e Entry) Delivery() grant.Delivery {
 
 // Held is a mount that was taken from the tree while a process still has it.
 type Held struct {
-	Target string     `json:"target"`
-	Source string     `json:"source,omitempty"` // as the grant named it, "" where that is not known
+	Target string `json:"target"`
+	// Grant is the mount's entry before it was revoked.
+	Grant  Entry      `json:"grant,omitzero"`
 	Record mnt.Record `json:"record"`
 	// Nested are the mounts that stood beneath it: device and root only.
 	Nested []mnt.Record `json:"nested,omitempty"`

@@ -26,12 +26,16 @@ type Identity struct {
 // nobody has validated cannot be handed to a delivery.
 type Mount struct {
 	target   string
+	origin   string
 	identity Identity
 	info     grant.KindInfo
 }
 
 // Target is the mount's place in the Pod's volume.
 func (m Mount) Target() string { return m.target }
+
+// Origin is the uid that the writer gave the grant.
+func (m Mount) Origin() string { return m.origin }
 
 // Identity is what the journal remembers m by.
 func (m Mount) Identity() Identity { return m.identity }
@@ -100,6 +104,7 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	}
 	return Mount{
 		target: m.Target,
+		origin: m.UID,
 		info:   info,
 		identity: Identity{
 			Kind: m.Kind, Source: m.Source, Mode: m.Mode, AllowExec: m.AllowExec,

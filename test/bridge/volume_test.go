@@ -27,6 +27,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/runner"
 	"github.com/datalayer/node-mounts/internal/csi"
 	"github.com/datalayer/node-mounts/internal/mnt"
+	"github.com/datalayer/node-mounts/test/textlog"
 )
 
 // kubelet calls the CSI driver of a node.
@@ -34,7 +35,8 @@ type kubelet struct {
 	*world
 	spec.NodeClient
 	socket, program string
-	end             func() // of the driver
+	end             func()      // of the driver
+	log             textlog.Log // of all drivers
 }
 
 func newKubelet(t *testing.T) *kubelet {
@@ -53,7 +55,7 @@ func (k *kubelet) startDriver() {
 	driver, err := csi.New(ctx, csi.Options{
 		Version: "test", Node: "node", Kubelet: k.Kubelet, File: filepath.Join(filepath.Dir(k.socket), "volumes.json"), Table: &mnt.Kernel{}, Keeper: k.Keeper,
 		Bridges: &runner.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owner: beneath.Owner{UID: 1000, GID: 100}},
-		Log:     slog.New(slog.DiscardHandler),
+		Log:     slog.New(slog.NewJSONHandler(&k.log, nil)),
 	})
 	must(k.t, err)
 	ended := make(chan error, 1)
@@ -166,8 +168,10 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 	}
 	thief := k.volume("mallory", grant.ReadWrite)
 	thief.Secrets = map[string]string{admin.KeyMountToken: "x#" + strings.Repeat("A", 43)}
-	if _, err := k.NodePublishVolume(t.Context(), thief); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "not one of the bridge") {
-		t.Errorf("another token opens what is mounted: %v", err)
+	for range 2 { // kubelet retries
+		if _, err := k.NodePublishVolume(t.Context(), thief); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "not one of the bridge") {
+			t.Errorf("another token opens what is mounted: %v", err)
+		}
 	}
 	if _, err := k.NodePublishVolume(t.Context(), k.volume("c", grant.ReadOnly)); status.Code(err) != codes.InvalidArgument {
 		t.Errorf("another mode of one bridge: %v", err)
@@ -221,6 +225,15 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 	}
 	if _, err := granted.ReadFile(chapter); err == nil {
 		t.Error("the Pod with a grant reads it")
+	}
+	for _, c := range []struct {
+		action, pod string
+		want        int
+	}{{"mount", "a", 2}, {"unmount", "a", 2}, {"mount", "b", 1}, {"unmount", "b", 1}, {"refuse", "mallory", 1}} {
+		line := `"action":"` + c.action + `","node":"node","namespace":"","pod":"` + c.pod + `","pod_uid":"","kind":"local-bridge","source":"` + k.bridge.UID
+		if got := strings.Count(k.log.String(), line); got != c.want || strings.Contains(k.log.String(), k.bridge.MountToken) {
+			t.Errorf("%d audit lines for %+v in\n%s", got, c, &k.log)
+		}
 	}
 }
 

@@ -1,0 +1,54 @@
+package csi
+
+import (
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/audit"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// maxRefusals is how many refused volumes are remembered. kubelet need not unpublish them.
+const maxRefusals = 1024
+
+// podOf returns the Pod that kubelet publishes a volume for.
+func podOf(q *csi.NodePublishVolumeRequest) plan.Ref {
+	attributes := q.GetVolumeContext()
+	return plan.Ref{UID: attributes[ofKubelet+"pod.uid"], Namespace: attributes[ofKubelet+"pod.namespace"], Name: attributes[ofKubelet+"pod.name"]}
+}
+
+func (d *Driver) audit(action audit.Action, v volume, code grant.Code) {
+	audit.Log(d.Log, audit.Record{
+		Action: action, Node: d.Node, Namespace: v.Pod.Namespace, Pod: v.Pod.Name, PodUID: v.Pod.UID, Code: code, MountedAt: v.MountedAt,
+		Mount: grant.Mount{UID: v.ID, Kind: grant.KindLocalBridge, Source: v.Bridge, Target: v.Target, Mode: v.Mode},
+	})
+}
+
+// auditUnmounted logs that a volume is gone, unless that was logged when its bridge ended.
+func (d *Driver) auditUnmounted(v volume) {
+	if v.Ended == "" {
+		d.audit(audit.Unmount, v, "")
+	}
+}
+
+// auditRefusal logs a failed publish once, however often kubelet retries it.
+func (d *Driver) auditRefusal(q *csi.NodePublishVolumeRequest, err error) {
+	code := grant.CodeInvalidGrant
+	if c := status.Code(err); c != codes.InvalidArgument && c != codes.FailedPrecondition && c != codes.AlreadyExists {
+		code = grant.CodeMountFailed
+	}
+	if last, _ := d.refusals.Get(q.GetVolumeId()); last == code {
+		return
+	}
+	d.refusals.Add(q.GetVolumeId(), code)
+	v := volume{ID: q.GetVolumeId(), Target: q.GetTargetPath(), Pod: podOf(q)}
+	attributes := q.GetVolumeContext()
+	if m, err := grant.Clean(grant.Mount{
+		Kind: grant.KindLocalBridge, Source: attributes[attributeBridge], Target: "volume", Mode: grant.Mode(attributes[attributeMode]),
+	}); err == nil {
+		v.Bridge, v.Mode = m.Source, m.Mode
+	}
+	d.audit(audit.Refuse, v, code)
+}
