@@ -30,7 +30,8 @@ func TestASecretThatIsPutRightIsTriedWithinItsPollInterval(t *testing.T) {
 		for late := time.After(time.Minute); ; {
 			enqueued := n.API.Enqueued()
 			after := p.Pass()
-			if st := p.Status(); st != nil && failedWith("code", "SECRET_REFUSED")(st) {
+			retrying := len(n.Agent.Views()[0].Mounts) > 0 // the status keeps the last failure meanwhile
+			if st := p.Status(); st != nil && failedWith("code", "SECRET_REFUSED")(st) && !retrying {
 				return after
 			}
 			select {

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/internal/checkout"
 	"github.com/datalayer/node-mounts/internal/simnode"
 )
 
@@ -25,6 +26,9 @@ const atOnce = "6"
 func isTried(nth int) bool { return nth%3 == 0 || os.Getenv("NODE_MOUNTS_SOAK") != "" }
 
 func TestMain(m *testing.M) {
+	if code, ours := checkout.Main(os.Args); ours {
+		os.Exit(code)
+	}
 	simnode.Main()
 	if os.Getenv(roleEnv) != "" {
 		os.Exit(agentRole())
@@ -69,6 +73,8 @@ func TestSystem(t *testing.T) {
 		"a hundred restarts double nothing":         manyRestarts,
 		"nor do they where host paths overlap":      overlappingRestarts,
 		"an answer is what the agent says":          answersAreTheAgents,
+		"the first status for a hash is complete":   firstStatusIsComplete,
+		"a deleted namespace stops no other":        deletedNamespace,
 		"a change costs one patch":                  onePatchForEachChange,
 		"one grant that fails costs no other":       oneFailsForEver,
 		"two writers at once lose nothing":          twoWriters,
