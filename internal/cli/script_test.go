@@ -71,7 +71,7 @@ func TestScripts(t *testing.T) {
 	objects := rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"podmounts"}, Verbs: []string{"get", "list", "create"}}
 	_, user := s.User(t, "writer", objects,
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
-		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"namespaces"}, Verbs: []string{"list"}})
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"namespaces", "events"}, Verbs: []string{"list"}})
 	_, stranger := s.User(t, "stranger")
 	_, reader := s.User(t, "reader",
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list"}})

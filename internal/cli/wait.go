@@ -300,11 +300,15 @@ func (s *session) known(p *corev1.Pod) (fact, hint string) {
 		return fmt.Sprintf("the answer it has, by the agent on node %s, is to an earlier set", node), agents
 	case p.Status.Phase == corev1.PodPending:
 		return fmt.Sprintf("no container of it runs on node %s yet, and mounts come after the first", node), describe + "; then: " + agents
+	case sum.Answer == answerNone && slices.ContainsFunc(sum.Targets, isRepository):
+		return fmt.Sprintf("it runs on node %s, where a repository may still be fetched", node), describe + "; then: " + agents
 	case sum.Answer == answerGarbled:
 		return fmt.Sprintf("the answer it has on node %s is not an agent's", node), agents
 	}
 	return fmt.Sprintf("it runs on node %s, and nothing there has answered", node), agents
 }
+
+func isRepository(t target) bool { return t.Kind != nil && *t.Kind == string(grant.KindGit) }
 
 // unserved is the error of a wait for an answer that no agent gives, because those of
 // the cluster serve other namespaces. It is nil where that is not known, as to an
