@@ -3,6 +3,9 @@ package agent
 import (
 	"slices"
 	"testing"
+	"time"
+
+	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/journal"
@@ -57,5 +60,21 @@ func TestWhatIsDeadForTheReasonThatKeepsItSoIsExplainedOnce(t *testing.T) {
 		if got := p.failed["thesis"].Message; got != want {
 			t.Errorf("%q", got)
 		}
+	}
+}
+
+// As when a new agent has not reached the processes of its node yet.
+func TestATransientFailureIsPendingUntilItsTimeout(t *testing.T) {
+	clock := clocktesting.NewFakeClock(time.Now())
+	p := &pass{Agent: &Agent{Config: Config{Clock: clock}}, podState: newState(journal.Pod{}), failed: outcome{}}
+	p.failures["data"] = failure{code: grant.CodeNotReady, message: "why", since: clock.Now()}
+	p.failures["other"] = failure{code: grant.CodeMountFailed, message: "why", since: clock.Now()}
+	if pending, timeout := p.pendingMounts(); len(pending) != 1 || pending["data"] != "why" || timeout != mountTimeout {
+		t.Errorf("pending %v for %s", pending, timeout)
+	}
+	clock.Step(mountTimeout)
+	p.addFailures()
+	if pending, _ := p.pendingMounts(); len(pending) != 0 || p.failed["data"].Code != grant.CodeMountFailed {
+		t.Errorf("after the timeout: pending %v, failed %v", pending, p.failed)
 	}
 }

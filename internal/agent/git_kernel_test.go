@@ -488,7 +488,8 @@ func TestANodeWithoutGitServesEverythingElseAndGitOnceItIsThere(t *testing.T) {
 
 func TestACheckoutThatWasRemovedByHandIsMadeAnew(t *testing.T) {
 	t.Parallel()
-	n := newGitNode(t, &gitserver.HTTPS{})
+	heard := &listener{TB: t}
+	n := newGitNode(heard, &gitserver.HTTPS{})
 	p := n.RunningPod("pod")
 	p.Grant(n.repository("code"))
 	n.ready(p)
@@ -498,6 +499,12 @@ func TestACheckoutThatWasRemovedByHandIsMadeAnew(t *testing.T) {
 		_, err := p.Ctr.ReadFile(in + "code/README.md")
 		return err == nil
 	})
+	heard.mu.Lock()
+	log := heard.log.String()
+	heard.mu.Unlock()
+	if strings.Count(log, "msg=audit action=mount ") != 2 || strings.Count(log, "msg=audit action=unmount ") != 1 {
+		t.Errorf("the audit trail of a replaced mount is\n%s", log)
+	}
 }
 
 func TestAfterARebootTheAnswerDoesNotClaimWhatIsStillBeingFetched(t *testing.T) {
