@@ -106,7 +106,7 @@ nodeMountGateway:
   s3:
     # What serves a bucket as a filesystem: a file of the image. `mount-s3` is used as Mountpoint for Amazon S3.
     program: /usr/local/bin/node-mounts-s3
-    # Region of buckets whose Secret names none.
+    # Region of buckets whose Secret names none. Empty: it is detected.
     region: ""
     # Endpoint of buckets whose Secret names none; empty: Amazon's.
     endpointURL: ""
@@ -222,7 +222,7 @@ controller:
   crds: true
   # Labels of Pods that sources may use, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this, whatever `admission` is set to, and keeps such a label from changing once it is set.
   labels: {}
-  # IAM roles that mounts of buckets may name in place of a Secret: `{taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}`. For servers other than AWS also `endpointURL` and `stsEndpointURL`.
+  # IAM roles that mounts of buckets may name in place of a Secret: `{taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}`. `region` is optional. For servers other than AWS also `endpointURL` and `stsEndpointURL`.
   roles: {}
   serviceAccount:
     # Annotations of the controller's service account, such as the IAM role with which it may assume the others.

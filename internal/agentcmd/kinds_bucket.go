@@ -71,7 +71,7 @@ func bucketServerOptions() []Option {
 	return []Option{
 		{
 			Flag: "bucket-region", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_REGION", Type: "region",
-			Help: "region of buckets whose Secret names none; empty: a Secret for Amazon's has to name one",
+			Help: "region of buckets whose Secret names none; empty: it is detected",
 			set:  func(s *settings, v string) error { s.buckets.Region = v; return nil },
 		},
 		{

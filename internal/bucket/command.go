@@ -49,7 +49,7 @@ const (
 // asked is what a grant and its Secret come to.
 type asked struct {
 	bucket, prefix   string // prefix: "" or ending in "/"
-	region, endpoint string // endpoint: "" for that of AWS
+	region, endpoint string // region: "" lets the program detect it; endpoint: "" for that of AWS
 	pathStyle        bool
 	readOnly         bool
 }
@@ -95,12 +95,7 @@ func (s Settings) asked(m plan.Mount, session awscreds.Session) (asked, error) {
 	if err != nil {
 		return asked{}, err
 	}
-	if a.region = cmp.Or(session.Region, s.Region); a.region == "" {
-		if e.host == "" || e.amazon() {
-			return asked{}, refuse("the Secret %q has no %q, and this node has none for it: add that key", m.Identity().Secret, awscreds.KeyRegion)
-		}
-		a.region = defaultRegion
-	}
+	a.region = cmp.Or(session.Region, s.Region)
 	if e.host != "" {
 		a.endpoint = e.String()
 		_, err := netip.ParseAddr(e.host)
@@ -146,7 +141,9 @@ func (s Settings) environment(a asked, at Place) []string {
 		"AWS_EC2_METADATA_DISABLED=true",
 		"AWS_CONFIG_FILE=/dev/null",
 		"AWS_SHARED_CREDENTIALS_FILE=/dev/null",
-		"AWS_REGION=" + a.region,
+	}
+	if a.region != "" {
+		env = append(env, "AWS_REGION="+a.region)
 	}
 	if s.MountS3 && len(s.CA) > 0 {
 		// By its flag it would be refused by versions before 1.23 before TLS is.
@@ -172,7 +169,9 @@ func (s Settings) builtIn(a asked, at Place) []string {
 	if a.prefix != "" {
 		args = append(args, "--prefix="+a.prefix)
 	}
-	args = append(args, "--region="+a.region)
+	if a.region != "" {
+		args = append(args, "--region="+a.region)
+	}
 	if a.endpoint != "" {
 		args = append(args, "--endpoint-url="+a.endpoint)
 	}
@@ -193,7 +192,10 @@ func (s Settings) builtIn(a asked, at Place) []string {
 }
 
 func (s Settings) mountS3(a asked, at Place) []string {
-	args := []string{a.bucket, "/dev/fd/3", "--foreground", "--allow-other", "--region=" + a.region}
+	args := []string{a.bucket, "/dev/fd/3", "--foreground", "--allow-other"}
+	if a.region != "" {
+		args = append(args, "--region="+a.region)
+	}
 	if a.prefix != "" {
 		args = append(args, "--prefix="+a.prefix)
 	}

@@ -130,7 +130,7 @@ func TestEachProgramIsGivenWhatItUnderstands(t *testing.T) {
 		"a server that knows no regions": {
 			base(func(s *bucket.Settings) { s.Region = "" }), "photos", grant.ReadWrite, session(t, "endpoint-url", "https://s3.example.com/storage/v1"),
 			bucket.Place{},
-			"node-mounts-s3 --fuse-fd=3 --bucket=photos --region=us-east-1 --endpoint-url=https://s3.example.com/storage/v1 --uid=1000 --gid=100",
+			"node-mounts-s3 --fuse-fd=3 --bucket=photos --endpoint-url=https://s3.example.com/storage/v1 --uid=1000 --gid=100",
 		},
 		"mount-s3, the least": {
 			mountS3(nil), "photos", grant.ReadWrite, session(t),
@@ -276,13 +276,15 @@ func TestASourceThatIsNoBucketIsRefused(t *testing.T) {
 	}
 }
 
-func TestWithoutARegionTheSecretIsToldToHaveOne(t *testing.T) {
+func TestWithoutARegionTheProgramDetectsIt(t *testing.T) {
 	s := settings()
 	s.Region = ""
-	for _, endpoint := range []string{"", "https://s3.amazonaws.com"} {
-		_, err := s.Command(bucketAt(t, "photos"), session(t, "endpoint-url", endpoint), place())
-		if refused, ok := errors.AsType[*secret.RefusedError](err); !ok || !strings.Contains(refused.Reason, `"region"`) {
-			t.Errorf("%q: %v", endpoint, err)
+	for _, s.MountS3 = range []bool{false, true} {
+		for _, endpoint := range []string{"", "https://s3.amazonaws.com"} {
+			got, err := s.Command(bucketAt(t, "photos"), session(t, "endpoint-url", endpoint), place())
+			if all := strings.Join(append(got.Args, got.Env...), " "); err != nil || strings.Contains(strings.ToLower(all), "region") {
+				t.Errorf("%q: %s, %v", endpoint, all, err)
+			}
 		}
 	}
 }

@@ -21,7 +21,7 @@ type Settings struct {
 	MountS3 bool
 
 	// Region and EndpointURL are for Secrets that have none. Without an endpoint it is
-	// that of AWS in the region.
+	// that of AWS in the region. Without a region the program detects it.
 	Region, EndpointURL string
 	// PathStyle puts the bucket into the path of a URL and not before the host's
 	// name, which most servers but those of AWS need. It changes nothing there.
@@ -48,8 +48,6 @@ const (
 	mebibyte = 1 << 20
 	// leastTarget is the smallest that mount-s3 takes.
 	leastTarget = 512 * mebibyte
-	// defaultRegion is what S3's servers elsewhere take where they know no regions.
-	defaultRegion = "us-east-1"
 	// mountS3Lifetime is 10 seconds, by which its runtime comes back early, and one
 	// minute.
 	mountS3Lifetime = 70 * time.Second

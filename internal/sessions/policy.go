@@ -26,7 +26,7 @@ func policy(r Role, m grant.Mount) string {
 	if prefix != "" {
 		prefix += "/" // "taxi" is not "taxi2"
 	}
-	partition := strings.Split(r.ARN, ":")[1] // "aws", or that of China
+	partition, isAWS := r.partition()
 	keys := literal.Replace(prefix) + "*"
 	list := statement{Effect: "Allow", Action: []string{"s3:ListBucket"}, Resource: fmt.Sprintf("arn:%s:s3:::%s", partition, bucket)}
 	objects := statement{Effect: "Allow", Action: []string{"s3:GetObject"}, Resource: list.Resource + "/" + keys}
@@ -37,7 +37,7 @@ func policy(r Role, m grant.Mount) string {
 		objects.Action = append(objects.Action, "s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload")
 	}
 	all := []statement{list, objects}
-	if r.STSEndpointURL == "" {
+	if isAWS && r.STSEndpointURL == "" {
 		// At AWS, S3 decrypts objects in the name of whoever asks. Other servers refuse these actions.
 		all = append(all, statement{"Allow", []string{"kms:Decrypt", "kms:GenerateDataKey"}, "*", map[string]map[string]string{"StringLike": {"kms:ViaService": "s3.*"}}})
 	}

@@ -3,6 +3,7 @@
 package sessions
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -26,11 +27,22 @@ const longest = 3600
 // Role is one that mounts may name. The administrator writes it.
 type Role struct {
 	ARN string `json:"arn"`
-	// Region is where the buckets are.
-	Region string `json:"region"`
+	// Region is where the buckets are. Without it each mount detects the region of its bucket.
+	Region string `json:"region,omitempty"`
 	// EndpointURL is the server of the buckets, and STSEndpointURL that of sessions. Without them it is AWS.
+	// For an ARN that is not of AWS, STSEndpointURL defaults to EndpointURL, as MinIO serves both.
 	EndpointURL    string `json:"endpointURL,omitempty"`
 	STSEndpointURL string `json:"stsEndpointURL,omitempty"`
+}
+
+// partition returns the AWS partition of the role, such as "aws" or "aws-cn", and false for another server's
+// ARN. Those servers name buckets in the partition "aws", even if their roles are "arn:minio:…".
+func (r Role) partition() (name string, isAWS bool) {
+	name, _, _ = strings.Cut(strings.TrimPrefix(r.ARN, "arn:"), ":")
+	if name == "aws" || strings.HasPrefix(name, "aws-") {
+		return name, true
+	}
+	return "aws", false
 }
 
 // Parse reads roles by their names, as the chart writes them.
@@ -42,8 +54,8 @@ func Parse(text string) (map[string]Role, error) {
 		return nil, err
 	}
 	for name, r := range roles {
-		if !strings.HasPrefix(r.ARN, "arn:") || r.Region == "" {
-			return nil, fmt.Errorf("the role %q needs an arn and a region", name)
+		if !strings.HasPrefix(r.ARN, "arn:") {
+			return nil, fmt.Errorf("the role %q needs an arn", name)
 		}
 	}
 	return roles, nil
@@ -65,11 +77,15 @@ func New(ctx context.Context, roles map[string]Role) (*Issuer, error) {
 // [*grant.Refusal] for whoever reads the object; the rest is for the log.
 func (i *Issuer) Session(ctx context.Context, pod operator.Pod, role string, m grant.Mount) (data map[string][]byte, ends time.Time, err error) {
 	r := i.roles[role]
+	if _, isAWS := r.partition(); !isAWS {
+		r.STSEndpointURL = cmp.Or(r.STSEndpointURL, r.EndpointURL)
+	}
 	name := pod.Name + "@" + pod.Namespace // CloudTrail shows it
 	out, err := i.client.AssumeRole(ctx, &sts.AssumeRoleInput{
 		RoleArn: &r.ARN, RoleSessionName: aws.String(name[:min(len(name), 64)]), DurationSeconds: aws.Int32(longest), Policy: aws.String(policy(r, m)),
 	}, func(o *sts.Options) {
-		if o.Region = r.Region; r.STSEndpointURL != "" {
+		o.Region = cmp.Or(r.Region, o.Region, "us-east-1") // a session is valid in every region of its partition
+		if r.STSEndpointURL != "" {
 			o.BaseEndpoint = &r.STSEndpointURL
 		}
 	})

@@ -2,7 +2,11 @@ package sessions_test
 
 import (
 	"errors"
+	"io"
 	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"slices"
 	"strings"
 	"testing"
@@ -89,6 +93,34 @@ func TestAPolicyNamesOnePartOfOneBucket(t *testing.T) {
 	}
 }
 
+// MinIO serves STS at its S3 endpoint, has no region by default, and accepts only arn:aws:s3 as a resource.
+func TestAMinIORoleNeedsOnlyItsEndpoint(t *testing.T) {
+	s, _ := start(t, "")
+	t.Setenv("AWS_REGION", "")
+	t.Setenv("AWS_ENDPOINT_URL_STS", "http://127.0.0.1:9")
+	t.Setenv("AWS_ACCESS_KEY_ID", "minio")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "minio")
+	var asked url.Values
+	minio := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = r.ParseForm()
+		asked = r.PostForm
+		_, _ = io.WriteString(w, `<AssumeRoleResponse><AssumeRoleResult><Credentials><AccessKeyId>A</AccessKeyId><SecretAccessKey>s</SecretAccessKey>
+<Expiration>2030-01-31T09:30:00Z</Expiration></Credentials></AssumeRoleResult></AssumeRoleResponse>`)
+	}))
+	defer minio.Close()
+	i, err := sessions.New(t.Context(), map[string]sessions.Role{"minio": {ARN: "arn:minio:iam:::role/reader", EndpointURL: minio.URL}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	data, _, err := i.Session(t.Context(), pod, "minio", bucket("datasets", grant.ReadOnly))
+	if err != nil || data["region"] != nil || len(s.Asked()) > 0 {
+		t.Fatalf("the region is %q, %v", data["region"], err)
+	}
+	if policy := asked.Get("Policy"); !strings.Contains(policy, `"arn:aws:s3:::datasets/*"`) || strings.Contains(policy, "minio") || strings.Contains(policy, "kms") {
+		t.Errorf("the policy is %s", policy)
+	}
+}
+
 func TestARefusalIsToldInFewWordsAndLoggedInMany(t *testing.T) {
 	s, i := start(t, "eu-central-1")
 	s.Refuse(true)
@@ -105,8 +137,9 @@ func TestARefusalIsToldInFewWordsAndLoggedInMany(t *testing.T) {
 func TestRolesAreReadAsTheChartWritesThem(t *testing.T) {
 	for text, says := range map[string]string{
 		`{"a":{"arn":"` + reader + `","region":"eu-west-1"}}`: "",
-		`{}`:                             "",
-		`{"a":{"arn":"` + reader + `"}}`: "a region",
+		`{}`:                                     "",
+		`{"a":{"arn":"` + reader + `"}}`:         "",
+		`{"a":{"arn":"arn:minio:iam:::role/x"}}`: "",
 		`{"a":{"arn":"reader","region":"eu-west-1"}}`:                      "an arn",
 		`{"a":{"arn":"` + reader + `","region":"eu-west-1","regoin":"x"}}`: "regoin",
 		`a`: "invalid",

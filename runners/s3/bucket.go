@@ -63,6 +63,10 @@ const (
 // openBucket asks the server for one key, so that what is wrong is said now and a wrong
 // bucket is never an empty folder.
 func openBucket(ctx context.Context, o options, b *broker, over *transport) (*bucket, error) {
+	detectRegion := o.region == ""
+	if detectRegion {
+		o.region = "us-east-1" // AWS names the right one from there, and servers without regions accept it
+	}
 	settings := s3.Options{
 		Region: o.region, UsePathStyle: o.pathStyle, Credentials: b,
 		// A session may end while a request is on its way: the next attempt has the next one.
@@ -81,6 +85,10 @@ func openBucket(ctx context.Context, o options, b *broker, over *transport) (*bu
 		return err
 	}
 	answer, err := opened.page(ctx, "", "", 1, nil)
+	if named := regionOf(err); detectRegion && named != "" && named != o.region {
+		o.region = named
+		return openBucket(ctx, o, b, over)
+	}
 	if err != nil {
 		return nil, o.explain(err)
 	}

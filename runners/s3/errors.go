@@ -122,6 +122,22 @@ var (
 	isRegion  = regexp.MustCompile(`^[a-z0-9-]{1,64}$`)
 )
 
+// regionOf returns the bucket's region if the server's error names a valid one, else "".
+func regionOf(err error) (region string) {
+	if response, ok := errors.AsType[*smithyhttp.ResponseError](err); ok && response.Response != nil {
+		region = response.Response.Header.Get("X-Amz-Bucket-Region")
+	}
+	if api, ok := errors.AsType[smithy.APIError](err); ok {
+		if m := expecting.FindStringSubmatch(api.ErrorMessage()); m != nil {
+			region = m[1]
+		}
+	}
+	if !isRegion.MatchString(region) {
+		return ""
+	}
+	return region
+}
+
 // explain turns the server's answer into a status and a sentence. It takes a server's words
 // for what they are: anybody's, who may be no S3 at all.
 func (o options) explain(err error) error {
@@ -130,25 +146,22 @@ func (o options) explain(err error) error {
 		where = o.endpointURL
 	}
 	var (
-		status      int // 0: it said nothing
-		said, other string
+		status int // 0: it said nothing
+		said   string
 	)
 	if ours, ok := errors.AsType[exitError](err); ok {
 		return ours
 	}
 	if response, ok := errors.AsType[*smithyhttp.ResponseError](err); ok && response.Response != nil {
-		status, other = response.HTTPStatusCode(), response.Response.Header.Get("X-Amz-Bucket-Region")
+		status = response.HTTPStatusCode()
 		said = fmt.Sprintf("status %d", status)
 	}
 	code := codeOf(err)
 	if api, _ := errors.AsType[smithy.APIError](err); code != "" {
 		said = code + ", " + plain(api.ErrorMessage(), 200)
-		if m := expecting.FindStringSubmatch(said); m != nil {
-			other = m[1]
-		}
 	}
-	switch {
-	case other != o.region && isRegion.MatchString(other):
+	switch other := regionOf(err); {
+	case other != "" && other != o.region:
 		return exit(exitBucketWrong, "the bucket %s is in region %s, not in %s: set region to %s", o.bucket, other, o.region, other)
 	case code == "NoSuchBucket", code == "InvalidBucketName":
 		return exit(exitBucketWrong, "%s has no bucket %s: correct the source of the grant, or region and endpoint-url of its Secret", where, o.bucket)

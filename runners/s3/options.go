@@ -26,7 +26,7 @@ func parse(args []string) (options, error) {
 	flags.IntVar(&o.fuseFD, "fuse-fd", 0, "the `descriptor` of /dev/fuse, of a mount that has no server yet")
 	flags.StringVar(&o.bucket, "bucket", "", "the bucket's `name`")
 	flags.StringVar(&o.prefix, "prefix", "", "serve the keys that begin with this `prefix` and a slash")
-	flags.StringVar(&o.region, "region", "", "the bucket's `region`")
+	flags.StringVar(&o.region, "region", "", "the bucket's `region`; without it, the one that the server names")
 	flags.StringVar(&o.endpointURL, "endpoint-url", "", "the `URL` of an S3 server other than AWS")
 	flags.BoolVar(&o.pathStyle, "path-style", false, "ask ENDPOINT/BUCKET, not BUCKET.ENDPOINT")
 	flags.UintVar(&o.uid, "uid", 0, "the owner of everything, a `number`")
@@ -41,7 +41,7 @@ func parse(args []string) (options, error) {
 	if err != nil {
 		return o, exit(exitUsage, "%v", err)
 	}
-	for _, name := range []string{"fuse-fd", "bucket", "region", "uid", "gid", "cache-dir"} {
+	for _, name := range []string{"fuse-fd", "bucket", "uid", "gid", "cache-dir"} {
 		if value := flags.Lookup(name).Value.String(); value == "" || value == "0" {
 			return o, exit(exitUsage, "--%s is missing, or 0", name)
 		}

@@ -171,7 +171,6 @@ func TestItStopsWhereItCannotServe(t *testing.T) {
 		{"nobody there", s, whole, []string{"--endpoint-url", "http://127.0.0.1:9"}, exitFailed, "connection refused"},
 		{"an unknown authority", secure, startEndpoint(t, secure.Credentials), nil, exitFailed, "certificate"},
 		{"no such cache", s, whole, []string{"--cache-dir", "/proc/nothing"}, exitFailed, "cannot be written"},
-		{"no region", s, whole, []string{"--region", ""}, exitUsage, "--region is missing"},
 		{"a file", s, whole, []string{"--prefix", "data.csv"}, exitBucketWrong, "\"data.csv\" is a file"},
 		{"a prefix that leaves", s, whole, []string{"--prefix", "a/../b"}, exitBucketWrong, "prefix"},
 	} {
@@ -194,6 +193,14 @@ func TestItStopsWhereItCannotServe(t *testing.T) {
 				t.Error("the mount answers")
 			}
 		})
+	}
+}
+
+func TestWithoutARegionTheServerNamesIt(t *testing.T) {
+	for _, region := range []string{"us-east-1", "eu-north-1"} {
+		s := startServer(t, "--region", region)
+		s.put("data.csv", []byte("a,b"))
+		start(t, s, startEndpoint(t, s.Credentials), "--region", "").wantContent("data.csv", "a,b")
 	}
 }
 

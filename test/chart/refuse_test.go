@@ -19,7 +19,7 @@ func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
 		"the Secrets of all namespaces":      {`nodeMountGateway: {namespace: "", credentials: true}`, "list the namespaces in nodeMountGateway.namespaces"},
 		"an empty name among the namespaces": {`nodeMountGateway: {namespaces: [""]}`, "namespaces"},
 		"roles without buckets":              {`controller: {roles: {a: {arn: "arn:aws:iam::1:role/a", region: eu-west-1}}}`, "controller.roles needs nodeMountGateway.buckets"},
-		"a role without a region":            {`controller: {roles: {a: {arn: "arn:aws:iam::1:role/a"}}}`, "region"},
+		"a role without an ARN":              {`controller: {roles: {a: {region: eu-west-1}}}`, "arn"},
 		"the CSI driver":                     {"driver: {gatewayOnly: false}", "driver.gatewayOnly=false needs relay.host"},
 		"bridges without Secrets":            {"{nodeMountGateway: {localBridges: true}, relay: {host: relay.example.org}}", "nodeMountGateway.localBridges needs nodeMountGateway.credentials"},
 		"bridges without a relay":            {"nodeMountGateway: {localBridges: true, credentials: true}", "nodeMountGateway.localBridges needs relay.host"},
