@@ -35,7 +35,7 @@ func promtool(t *testing.T, stdin io.Reader, args ...string) {
 }
 
 // withAlerts are the values for every alert.
-const withAlerts = "{monitoring: {prometheusRule: true, runbookBaseUrl: 'https://books.example.org/'}, nodeMountGateway: {" + buckets + "}}"
+const withAlerts = "{monitoring: {prometheusRule: true, runbookBaseUrl: 'https://books.example.org/'}, controller: {enabled: true}, nodeMountGateway: {" + buckets + "}}"
 
 // ruleFile writes the alerts as Prometheus itself reads them.
 func ruleFile(t *testing.T) string {
@@ -89,7 +89,7 @@ func TestAlertsAskForMetricsThatAreServed(t *testing.T) {
 
 func TestEveryAlertHasItsRunbook(t *testing.T) {
 	const books = "../../docs/runbooks"
-	alerts := must(t, least, "{monitoring: {prometheusRule: true}, nodeMountGateway: {"+buckets+"}}").rules.alerts()
+	alerts := must(t, least, "{monitoring: {prometheusRule: true}, controller: {enabled: true}, nodeMountGateway: {"+buckets+"}}").rules.alerts()
 	known := map[string]bool{"README.md": true}
 	for _, a := range alerts {
 		known[a.Alert+".md"] = true
@@ -122,6 +122,14 @@ func TestNobodyIsWarnedOfAKeeperThatIsNotInstalled(t *testing.T) {
 	for _, a := range must(t, least, "monitoring: {prometheusRule: true}").rules.alerts() {
 		if strings.Contains(a.Alert+a.Expr, "eeper") {
 			t.Errorf("there is %s: %s", a.Alert, a.Expr)
+		}
+	}
+}
+
+func TestThereIsNoControllerAlertWithoutAController(t *testing.T) {
+	for _, a := range must(t, least, "{monitoring: {prometheusRule: true}, controller: {enabled: false}}").rules.alerts() {
+		if strings.Contains(a.Alert, "Controller") {
+			t.Errorf("there is %s", a.Alert)
 		}
 	}
 }

@@ -64,6 +64,22 @@ spec:
             description: No bucket is mounted on their nodes, and those that stood answer with errors.
             runbook_url: {{ $books }}/NodeMountKeeperNotReady.md
         {{- end }}
+        {{- if .Values.controller.enabled }}
+        {{- $controller := printf "namespace=%q, deployment=%q" .Release.Namespace (include "node-mounts.controller" .) }}
+        # The second line is for a Deployment that was deleted: the agents' series shows that kube-state-metrics runs.
+        - alert: NodeMountControllerDown
+          expr: |-
+            max by (namespace, deployment) (kube_deployment_status_replicas_available{ {{- $controller -}} }) == 0
+            or (absent(kube_deployment_status_replicas_available{ {{- $controller -}} })
+            and on () kube_daemonset_status_number_ready{ {{- $daemonset -}} })
+          for: 5m
+          labels:
+            severity: critical
+          annotations:
+            summary: No controller of node-mounts is available
+            description: PodMounts are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
+            runbook_url: {{ $books }}/NodeMountControllerDown.md
+        {{- end }}
         - alert: NodeMountAgentsAbsent
           expr: absent(datalayer_mount_gateway_build_info)
           for: 10m

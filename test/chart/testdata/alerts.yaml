@@ -120,6 +120,60 @@ tests:
               description: No bucket is mounted on their nodes, and those that stood answer with errors.
               runbook_url: https://books.example.org/NodeMountKeeperNotReady.md
       - {eval_time: 20m, alertname: NodeMountAgentNotReady, exp_alerts: []}
+  - name: no controller is available for five minutes
+    interval: 1m
+    input_series:
+      - series: kube_deployment_status_replicas_available{namespace="datalayer-system", deployment="datalayer-node-mounts-controller"}
+        values: 1x5 0x60
+      - series: kube_daemonset_status_number_ready{namespace="datalayer-system", daemonset="datalayer-node-mounts"}
+        values: 5x60
+    alert_rule_test:
+      - {eval_time: 10m, alertname: NodeMountControllerDown, exp_alerts: []}
+      - eval_time: 12m
+        alertname: NodeMountControllerDown
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: datalayer-system, deployment: datalayer-node-mounts-controller}
+            exp_annotations:
+              summary: No controller of node-mounts is available
+              description: PodMounts are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
+              runbook_url: https://books.example.org/NodeMountControllerDown.md
+  - name: the controller's Deployment is deleted
+    interval: 1m
+    input_series:
+      - series: kube_deployment_status_replicas_available{namespace="datalayer-system", deployment="datalayer-node-mounts-controller"}
+        values: 1x5 stale
+      - series: kube_daemonset_status_number_ready{namespace="datalayer-system", daemonset="datalayer-node-mounts"}
+        values: 5x60
+    alert_rule_test:
+      - {eval_time: 10m, alertname: NodeMountControllerDown, exp_alerts: []}
+      - eval_time: 12m
+        alertname: NodeMountControllerDown
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: datalayer-system, deployment: datalayer-node-mounts-controller}
+            exp_annotations:
+              summary: No controller of node-mounts is available
+              description: PodMounts are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
+              runbook_url: https://books.example.org/NodeMountControllerDown.md
+  - name: one of two controllers is down
+    interval: 1m
+    input_series:
+      - series: kube_deployment_status_replicas_available{namespace="datalayer-system", deployment="datalayer-node-mounts-controller"}
+        values: 2x5 1x60
+      - series: kube_daemonset_status_number_ready{namespace="datalayer-system", daemonset="datalayer-node-mounts"}
+        values: 5x60
+    alert_rule_test:
+      - {eval_time: 10m, alertname: NodeMountControllerDown, exp_alerts: []}
+      - {eval_time: 30m, alertname: NodeMountControllerDown, exp_alerts: []}
+  - name: kube-state-metrics is down, not the controller
+    interval: 1m
+    input_series:
+      - series: kube_deployment_status_replicas_available{namespace="datalayer-system", deployment="datalayer-node-mounts-controller"}
+        values: 1x5 stale
+      - series: kube_daemonset_status_number_ready{namespace="datalayer-system", daemonset="datalayer-node-mounts"}
+        values: 5x5 stale
+    alert_rule_test:
+      - {eval_time: 10m, alertname: NodeMountControllerDown, exp_alerts: []}
+      - {eval_time: 30m, alertname: NodeMountControllerDown, exp_alerts: []}
   - name: nobody is scraped
     interval: 1m
     input_series:
