@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -122,11 +123,14 @@ func (p *pass) vanished(ctx context.Context) (time.Duration, error) {
 func (p *pass) terminating(ctx context.Context) (time.Duration, error) {
 	p.abandon(nil)
 	p.show(phaseTerminating, nil)
+	var desired plan.Plan // empty without the annotation
 	if p.pod.Grant != nil {
-		steps := plan.Diff(p.j.Standing(), plan.Build(grant.Decode(*p.pod.Grant), p.Policy))
-		if err := p.revokeAll(ctx, steps.Revoke); err != nil {
-			p.Log.Error("revoking while the Pod terminates", "pod", p.j.Ref(), "error", err)
-		}
+		desired = plan.Build(grant.Decode(*p.pod.Grant), p.Policy)
+	}
+	steps := plan.Diff(p.j.Standing(), desired)
+	stuck := p.revokeAll(ctx, steps.Revoke)
+	if stuck != nil {
+		p.Log.Error("revoking while the Pod terminates", "pod", p.j.Ref(), "error", stuck)
 	}
 	if p.dying.IsZero() {
 		p.dying = p.Clock.Now()
@@ -140,9 +144,48 @@ func (p *pass) terminating(ctx context.Context) (time.Duration, error) {
 	}
 	if left > 0 && (alive || err != nil) {
 		p.watchEnd()
+		unwritten := p.reportTerminating(ctx, desired, steps)
+		if unwritten != nil && !errors.Is(unwritten, ErrConflict) {
+			p.Log.Warn("writing the status while the Pod terminates", "pod", p.j.Ref(), "error", unwritten)
+		}
+		if stuck != nil || unwritten != nil {
+			return min(left, firstRecheck), nil // the tenant chooses the grace period: no retry waits for it
+		}
 		return left, nil
 	}
 	return p.release(ctx, false)
+}
+
+// reportTerminating writes the status of a terminating Pod whose grants have changed, or that holds or held a
+// revoked mount, so that a revocation can be confirmed. Any other status stays as it is.
+func (p *pass) reportTerminating(ctx context.Context, desired plan.Plan, steps plan.Steps) error {
+	defer p.show(phaseTerminating, nil)
+	failed := outcome{}
+	failed.addHeld(&p.j)
+	var last grant.Status
+	if p.pod.Ready != nil {
+		last, _ = grant.DecodeStatus(*p.pod.Ready) // an unreadable one is replaced
+	}
+	switch {
+	case len(failed) > 0:
+	case p.pod.Grant == nil:
+		return p.retract(ctx)
+	case p.j.Tree == nil, last.Hash == desired.Hash && !slices.Contains(slices.Collect(maps.Values(last.Failed)), grant.CodeHeld):
+		return nil
+	}
+	if r := desired.Whole; r != nil {
+		failed.add(grant.WholeSet, r.Code, r.Message)
+	}
+	for _, r := range desired.Refused {
+		failed.add(r.Key, r.Code, r.Message)
+	}
+	for _, m := range steps.Grant {
+		failed.add(m.Target(), grant.CodeMountFailed, "the Pod is terminating and gets no new mounts")
+	}
+	for target, why := range p.dead {
+		failed.add(target, grant.CodeMountDead, why)
+	}
+	return p.reply(ctx, status(desired.Hash, &p.j, failed, nil))
 }
 
 // watchEnd asks for a pass when the Pod's processes have ended. kubelet's first

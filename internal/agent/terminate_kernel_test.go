@@ -105,17 +105,22 @@ func TestATerminatingPodIsGrantedNothingNewAndRevokedWhatItNoLongerAsks(t *testi
 	n, p := granted(t)
 	terminate(n, p)
 	p.Grant(home("h/u2", "u2"), home("h/u3", "u3"))
-	answers := n.API.Answers()
 	p.Pass()
 	if names, err := p.Ctr.ReadDir(in); err != nil || len(names) != 1 || names[0] != "u2" {
 		t.Errorf("the sandbox lists %v, %v", names, err)
 	}
 	absent(t, filepath.Join(n.Claim, "h/u3"))
-	// Not even its wish for nothing at all is answered.
+	if st := p.Status(); st == nil || len(st.Mounted) != 1 || len(st.Failed) != 1 || st.Failed["u3"] == "" {
+		t.Errorf("the status is %+v", st)
+	}
+	// Removing the annotation revokes everything.
 	p.Annotate(nil)
 	p.Pass()
-	if st := p.Status(); st != nil || n.API.Answers() != answers {
-		t.Errorf("answered %+v", st)
+	if names, err := p.Ctr.ReadDir(in); err != nil || len(names) != 0 {
+		t.Errorf("the sandbox lists %v, %v", names, err)
+	}
+	if st := p.Status(); st != nil {
+		t.Errorf("the status is %+v", st)
 	}
 	must(t, p.Ctr.Stop())
 	p.Pass()

@@ -2,6 +2,7 @@
 package podfacts
 
 import (
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -34,7 +35,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 	}
 	if p.DeletionTimestamp != nil {
 		pod.Terminating = true
-		pod.Grace = time.Duration(ptr.Deref(p.DeletionGracePeriodSeconds, 0)) * time.Second
+		pod.Grace = time.Duration(min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32)) * time.Second // more could overflow
 	}
 	if p.Spec.RuntimeClassName != nil {
 		pod.RuntimeClass = *p.Spec.RuntimeClassName
