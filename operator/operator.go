@@ -4,7 +4,9 @@
 // Three rules make it safe to have several writers and to reuse names:
 //
 //   - A write carries the uid and the resource version that were read. Of two
-//     writers at once one is told to look again, and none loses anything.
+//     writers at once one is told to look again, and none loses anything. A
+//     revocation that met a conflict is conditional on the grant annotation instead,
+//     so that a tenant who keeps changing the Pod cannot block it.
 //   - A Pod that was made again under its name is another Pod. What was meant for
 //     the first is never granted to the second.
 //   - A write removes the old answer. Two equal sets in a row have the same hash,
@@ -29,14 +31,15 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/kube/absence"
+	"github.com/datalayer/node-mounts/internal/kube/revocation"
 )
 
 // Errors of this package. Those of the API are wrapped, as they came.
 var (
 	// ErrGone: the Pod does not exist, or another one has its name.
 	ErrGone = errors.New("the Pod does not exist")
-	// ErrEnding: the Pod is being deleted or has finished. It gets no new mounts
-	// and no new answer.
+	// ErrEnding: the Pod is being deleted or has finished. It gets no new mounts.
+	// Wait still waits for a revocation until the Pod has finished.
 	ErrEnding = errors.New("the Pod is ending and gets no new mounts")
 	// ErrNoGrant: the Pod has no grant annotation, so nothing will be answered.
 	ErrNoGrant = errors.New("the Pod has no grant annotation")
@@ -88,6 +91,15 @@ type Asked struct {
 	Annotation string
 	// Before is what the annotation was before the call that has written this one.
 	Before string
+}
+
+// onlyRevokes reports whether the write added nothing. The agent of a terminating Pod still confirms such a set.
+func (a Asked) onlyRevokes() bool { return a.Before != "" && addsNothing(a.Before, a.Annotation) }
+
+// addsNothing reports whether every mount of the annotation after is also in before.
+func addsNothing(before, after string) bool {
+	mounts := grant.Decode(before).Mounts
+	return !slices.ContainsFunc(grant.Decode(after).Mounts, func(m grant.Mount) bool { return !slices.Contains(mounts, m) })
 }
 
 // Grant asks for exactly this set; an empty one asks for no mounts. Errors: a
@@ -218,7 +230,7 @@ func (c *Client) edit(ctx context.Context, pod Pod, e edit) (Asked, error) {
 	var lost error // the last conflict
 	began := time.Now()
 	for pause := pauses(); ; {
-		a, err := c.try(ctx, &pod, e)
+		a, err := c.try(ctx, &pod, e, lost != nil)
 		switch {
 		case err == nil:
 			return a, nil
@@ -240,21 +252,26 @@ func (c *Client) edit(ctx context.Context, pod Pod, e edit) (Asked, error) {
 }
 
 // try is one attempt. It binds the name to the Pod that it finds.
-func (c *Client) try(ctx context.Context, pod *Pod, e edit) (Asked, error) {
+func (c *Client) try(ctx context.Context, pod *Pod, e edit, conflicted bool) (Asked, error) {
 	p, err := c.get(ctx, *pod)
 	if err != nil {
 		return Asked{}, err
 	}
 	pod.UID = p.UID // whoever has the name at the next attempt
-	if ending(p) && !e.ends {
-		return Asked{}, ErrEnding
-	}
 	before := p.Annotations[c.names.Mounts]
 	text, err := e.change(annotation(p, c.names.Mounts))
-	if err != nil {
+	revokes := err == nil && before != "" && (text == nil || *text != before && addsNothing(before, *text))
+	switch {
+	case ending(p) && !e.ends && !revokes:
+		return Asked{}, ErrEnding
+	case err != nil:
 		return Asked{}, err
-	}
-	if !e.keeps || text == nil || *text != before {
+	case revokes && conflicted:
+		p, err = c.pods.Pods(p.Namespace).Patch(ctx, p.Name, types.JSONPatchType, revocation.Patch(p, c.names, text), metav1.PatchOptions{})
+		if revocation.IsStale(err) {
+			err = apierrors.NewConflict(corev1.Resource("pods"), pod.Name, err)
+		}
+	case !e.keeps || text == nil || *text != before:
 		p, err = c.patch(ctx, p, text)
 	}
 	if absence.PodSaid(err, pod.Name) {
@@ -283,7 +300,11 @@ func (c *Client) patch(ctx context.Context, p *corev1.Pod, text *string) (*corev
 
 // ending tells whether the agent has stopped granting to the Pod.
 func ending(p *corev1.Pod) bool {
-	return p.DeletionTimestamp != nil || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
+	return p.DeletionTimestamp != nil || finished(p)
+}
+
+func finished(p *corev1.Pod) bool {
+	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
 }
 
 func annotation(p *corev1.Pod, name string) *string {

@@ -13,6 +13,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/kube"
@@ -31,6 +32,7 @@ func suite() map[string]func(*testing.T, *pod) {
 		"a grant removes the old answer":                          grantRemovesTheOldAnswer,
 		"a removed grant takes the answer with it":                clearTakesTheAnswerWithIt,
 		"writers at once lose nothing":                            writersAtOnceLoseNothing,
+		"a Pod that keeps changing loses its mounts":              aChangingPodLosesItsMounts,
 		"what another writer granted stays":                       othersGrantsStay,
 		"a writer replaces what is its own":                       aWriterReplacesItsOwnAlone,
 		"removing what is not granted writes nothing":             removingWhatIsNotGrantedWritesNothing,
@@ -463,5 +465,41 @@ func nothingToWaitFor(t *testing.T, p *pod) {
 	got, err := p.client.Asked(t.Context(), p.Pod)
 	if err != nil || got != want {
 		t.Errorf("asked %+v, %v, want %+v", got, err, want)
+	}
+}
+
+// interfering calls before ahead of each patch.
+type interfering struct {
+	corev1client.PodInterface
+	before func()
+}
+
+func (i interfering) Pods(string) corev1client.PodInterface { return i }
+
+func (i interfering) Patch(ctx context.Context, name string, kind types.PatchType, data []byte, o metav1.PatchOptions, sub ...string) (*corev1.Pod, error) {
+	i.before()
+	return i.PodInterface.Patch(ctx, name, kind, data, o, sub...)
+}
+
+func aChangingPodLosesItsMounts(t *testing.T, p *pod) {
+	p.answer(ready(p.grants(home("ada"), home("bob")), "ada", "bob"))
+	patches := 0
+	client := operator.New(interfering{p.api.CoreV1().Pods(namespace), func() {
+		patches++
+		p.set("tenant", new(fmt.Sprint(patches)))
+		if patches == 2 { // another writer's grant must not be lost
+			_, err := p.client.Add(t.Context(), p.Pod, home("carol"))
+			must(t, err)
+		}
+	}}, names)
+	asked, err := client.Remove(t.Context(), p.Pod, "bob")
+	must(t, err)
+	if targets := grant.Decode(asked.Annotation).Targets(); !slices.Equal(targets, []string{"ada", "carol"}) {
+		t.Errorf("the Pod has %v", targets)
+	}
+	p.answer(ready(asked, "ada", "carol"))
+	must(t, client.Clear(t.Context(), p.Pod))
+	if annotations := p.now().Annotations; len(annotations) != 2 {
+		t.Errorf("the Pod has %v", annotations)
 	}
 }

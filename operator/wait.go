@@ -189,7 +189,7 @@ func (w *waiter) answer(p *corev1.Pod) (done bool, err error) {
 			}
 		}
 	}
-	if ending(p) {
+	if finished(p) || ending(p) && !w.asked.onlyRevokes() {
 		return true, ErrEnding
 	}
 	return false, nil

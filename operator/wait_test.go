@@ -149,6 +149,28 @@ func TestAWaitThatEndsWithoutAnAnswerHasNone(t *testing.T) {
 	})
 }
 
+func TestARevocationOnATerminatingPodIsWaitedFor(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, _ := inMemory(t)
+		granted := p.grants(home("ada"), home("code"))
+		now := p.now()
+		now.DeletionTimestamp = new(metav1.Now())
+		_, err := p.api.CoreV1().Pods(namespace).Update(t.Context(), now, metav1.UpdateOptions{})
+		must(t, err)
+		_, err = p.waits(granted)()
+		wants(t, err, operator.ErrEnding)
+
+		asked, err := p.client.Remove(t.Context(), p.Pod, "code")
+		must(t, err)
+		result := p.waits(asked)
+		synctest.Wait()
+		p.answer(ready(asked, "ada"))
+		if st, err := result(); err != nil || st.State != grant.StateReady {
+			t.Errorf("%+v, %v", st, err)
+		}
+	})
+}
+
 func TestAPodThatEndsBeforeAllIsThereGetsNothingMore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := inMemory(t)

@@ -8,8 +8,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/http"
 	"strconv"
 
+	jsonpatch "gopkg.in/evanphx/json-patch.v4"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -128,8 +130,15 @@ func (s *server) update(action clienttesting.Action) (bool, runtime.Object, erro
 
 func (s *server) patch(action clienttesting.Action) (bool, runtime.Object, error) {
 	a, ok := action.(clienttesting.PatchAction)
+	if ok && a.GetPatchType() == types.JSONPatchType {
+		handled, p, err := s.replace(a.GetNamespace(), a.GetName(), func(now *corev1.Pod) (*corev1.Pod, error) { return jsonPatch(now, a.GetPatch()) })
+		if apierrors.IsBadRequest(err) { // as the API server reports a patch that does not apply
+			err = apierrors.NewGenericServerResponse(http.StatusUnprocessableEntity, "", schema.GroupResource{}, "", err.Error(), 0, false)
+		}
+		return handled, p, err
+	}
 	if !ok || a.GetPatchType() != types.MergePatchType {
-		return true, nil, errors.New("kubetest: merge patches only")
+		return true, nil, errors.New("kubetest: merge patches and JSON patches only")
 	}
 	return s.replace(a.GetNamespace(), a.GetName(), func(now *corev1.Pod) (*corev1.Pod, error) {
 		return merge(now, a.GetPatch())
@@ -221,6 +230,22 @@ func merge(p *corev1.Pod, patch []byte) (*corev1.Pod, error) {
 		return nil, err
 	}
 	if doc, err = json.Marshal(merged(target, change)); err != nil {
+		return nil, err
+	}
+	out := new(corev1.Pod)
+	return out, json.Unmarshal(doc, out)
+}
+
+func jsonPatch(p *corev1.Pod, patch []byte) (*corev1.Pod, error) {
+	operations, err := jsonpatch.DecodePatch(patch)
+	if err != nil {
+		return nil, err
+	}
+	doc, err := json.Marshal(p)
+	if err == nil {
+		doc, err = operations.Apply(doc)
+	}
+	if err != nil {
 		return nil, err
 	}
 	out := new(corev1.Pod)
