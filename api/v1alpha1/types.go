@@ -5,17 +5,51 @@
 package v1alpha1
 
 import (
+	"crypto/sha256"
+	"fmt"
+	"strings"
+
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
 )
 
 // GroupVersion is that of the objects here.
 var GroupVersion = schema.GroupVersion{Group: "mounts.datalayer.io", Version: "v1alpha1"}
 
-// GrantUID is how the "uid" begins of what a Pod is granted by an object. The object's own UID follows.
+// GrantUID is the prefix of the "uid" of every grant that an object makes. See [PodMounts.Origin].
 const GrantUID = "podmounts/"
+
+// TemplatePattern matches sources that look like a template but would be mounted literally, and so give
+// every user the same directory: {user}, {{ .User }}, ${USER}, $USER, $(user, %s, %(user)s, %USER%, <user>,
+// [user] and :user. The CRD's validation rules repeat it.
+const TemplatePattern = `[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels`
+
+// maxOriginName is what the 128 bytes of a grant's uid leave for the object's name.
+const maxOriginName = 72
+
+// Origin is the "uid" of the object's grants, which the audit trail shows: "podmounts/UID/NAME", with the
+// name cut to 72 bytes. For a sandboxClaim, "@" and a digest of the claim's name follow.
+func (o *PodMounts) Origin() string {
+	origin := fmt.Sprintf("%s%s/%.*s", GrantUID, o.UID, maxOriginName, o.Name)
+	if claim := o.Spec.Pods.SandboxClaim; claim != "" {
+		digest := sha256.Sum256([]byte(claim))
+		origin += fmt.Sprintf("@%x", digest[:4])
+	}
+	return origin
+}
+
+// OriginUID returns the UID of the object that a grant's "uid" names, or "" if it names none.
+func OriginUID(origin string) types.UID {
+	rest, ok := strings.CutPrefix(origin, GrantUID)
+	if !ok {
+		return ""
+	}
+	uid, _, _ := strings.Cut(rest, "/")
+	return types.UID(uid)
+}
 
 // AddToScheme makes clients know the objects.
 func AddToScheme(s *runtime.Scheme) error {
@@ -111,6 +145,7 @@ func (p Pods) Mean(pod metav1.Object) bool {
 // Mount is one folder.
 //
 // +kubebuilder:validation:XValidation:rule="!has(self.role) || self.kind == 'cloud-storage' && !has(self.secret)",message="a role is for a mount of kind cloud-storage that names no secret"
+// +kubebuilder:validation:XValidation:rule="!self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
 type Mount struct {
 	// What the source is: "files" (a home folder, made when it is first mounted), "shared-folder" (a dataset), "nfs", "git", "cloud-storage" or "local-bridge".
 	//
@@ -160,6 +195,7 @@ type Mount struct {
 // Attachment is a source of the Contents service, and how it reaches the Pod. A home folder (kind "files") and a bucket ("cloud-storage") are mounted if the delivery is "mount", and a folder of somebody's computer if it is "local-bridge". Everything else is told on the Pod, and not mounted.
 //
 // +kubebuilder:validation:XValidation:rule="has(self.target) || !(self.delivery == 'local-bridge' || self.delivery == 'mount' && self.kind in ['files', 'cloud-storage'])",message="an attachment that is mounted needs a target"
+// +kubebuilder:validation:XValidation:rule="!has(self.source) || self.delivery != 'mount' || !(self.kind in ['files', 'cloud-storage']) || !self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
 type Attachment struct {
 	// The attachment's uid in the Contents service.
 	//
@@ -204,7 +240,7 @@ type Attachment struct {
 
 // PodMountsStatus says what has come of it.
 type PodMountsStatus struct {
-	// Ready says whether all Pods have all folders. Its reason is the code of the first failure.
+	// Ready says whether all Pods have all folders, and none still has a removed one. Its reason is the code of the first failure.
 	//
 	// +listType=map
 	// +listMapKey=type
@@ -232,4 +268,9 @@ type PodStatus struct {
 	//
 	// +optional
 	Message string `json:"message,omitempty"`
+	// The targets of this object in the Pod, including removed ones until their unmount is confirmed.
+	//
+	// +listType=atomic
+	// +optional
+	Targets []string `json:"targets,omitempty"`
 }

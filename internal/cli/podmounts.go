@@ -36,7 +36,7 @@ func (s *session) objects(ctx context.Context, namespace, annotation string) map
 	all, _ := s.podMounts(ctx, namespace)
 	for _, o := range all {
 		for _, m := range mounts {
-			if m.UID == v1alpha1.GrantUID+string(o.UID) {
+			if v1alpha1.OriginUID(m.UID) == o.UID {
 				names[m.Target] = o.Name
 			}
 		}

@@ -236,7 +236,7 @@ func (w *world) granted(ts *testscript.TestScript, _ bool, args []string) {
 	var o v1alpha1.PodMounts
 	ts.Check(json.Unmarshal(text, &o))
 	_, err = operator.New(w.api.CoreV1(), grant.NamesFor("")).Add(ctx, operator.Pod{Namespace: ns, Name: args[1]},
-		grant.Mount{UID: v1alpha1.GrantUID + string(o.UID), Source: "of/" + args[0], Target: args[2]})
+		grant.Mount{UID: o.Origin(), Source: "of/" + args[0], Target: args[2]})
 	ts.Check(err)
 }
 

@@ -162,7 +162,7 @@ func answers(c cluster) {
 	}{
 		{nil, grant.WholeSet, grant.CodePodUnsupported, string(grant.CodePodUnsupported), "answered: home: why; photos: why"},
 		{[]string{"home"}, "photos", grant.CodeNotReady, string(grant.CodeNotReady), "answered: photos: why"},
-		{[]string{"home", "photos"}, "home", grant.CodeHeld, "Mounted", "1 of 1"},
+		{[]string{"home", "photos"}, "home", grant.CodeHeld, string(grant.CodeHeld), "answered: home: why"},
 	} {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		before := p.DeepCopy()

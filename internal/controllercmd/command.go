@@ -3,6 +3,7 @@ package controllercmd
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -16,9 +17,11 @@ import (
 	"github.com/go-logr/logr"
 	"github.com/spf13/cobra"
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/selection"
+	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/client-go/kubernetes"
 	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/client-go/rest"
@@ -37,11 +40,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/podmounts"
 	"github.com/datalayer/node-mounts/internal/program"
 	"github.com/datalayer/node-mounts/internal/sessions"
+	"github.com/datalayer/node-mounts/operator"
 )
 
 // uploads is how long files may still be uploaded after a bucket was unmounted: 30 seconds, and the way
 // there. Tests shorten it.
 var uploads = 40 * time.Second
+
+// claimGracePeriod covers the default termination grace period of 30 seconds and the garbage collector's lag,
+// and keeps every revocation under a minute. Tests shorten it.
+var claimGracePeriod = 40 * time.Second
 
 type settings struct {
 	namespace, prefix, metrics, health, logLevel string
@@ -75,6 +83,9 @@ annotations of the Pods that they mean. The agents mount them.`,
 			if s.roles, err = sessions.Parse(roles); err != nil {
 				return program.Usage(cmd, fmt.Errorf("--roles: %w", err))
 			}
+			if s.namespace != "" && len(s.namespaces()) == 0 {
+				return program.Usage(cmd, fmt.Errorf("--namespace %q names no namespace", s.namespace))
+			}
 			rest, err := config.GetConfig()
 			if err != nil {
 				return advice.With(err, "run it in a Pod with a service account, or set KUBECONFIG")
@@ -83,7 +94,7 @@ annotations of the Pods that they mean. The agents mount them.`,
 		},
 	}, version)
 	f := cmd.Flags()
-	f.StringVar(&s.namespace, "namespace", "datalayer-runtimes", "`namespace` whose Pods and PodMounts are served; empty: all")
+	f.StringVar(&s.namespace, "namespace", "datalayer-runtimes", "comma-separated `namespaces` whose Pods and PodMounts are served; empty: all")
 	f.StringVar(&s.prefix, "annotation-prefix", grant.DefaultPrefix, "`domain` of the annotations and the label")
 	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources may use; admission must guard them")
 	f.StringSliceVar(&s.kinds, "kinds", allKinds(), "`kinds` of mounts that the agents serve")
@@ -111,7 +122,23 @@ func scheme() (*runtime.Scheme, error) {
 
 // lease is what controllers of the same Pods share: one of them works. Those of another release do not wait for it.
 func (s settings) lease() string {
-	return strings.TrimSuffix("node-mounts-controller-"+s.namespace, "-")
+	const name = "node-mounts-controller"
+	switch all := s.namespaces(); len(all) {
+	case 0:
+		return name
+	case 1:
+		return name + "-" + all[0]
+	default:
+		digest := sha256.Sum256([]byte(strings.Join(all, ",")))
+		return fmt.Sprintf("%s-%s-%x", name, all[0], digest[:4])
+	}
+}
+
+// namespaces returns the served namespaces, sorted; none means all.
+func (s settings) namespaces() []string {
+	all := strings.Fields(strings.ReplaceAll(s.namespace, ",", " "))
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) error {
@@ -129,11 +156,14 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 		Scheme: known, LeaderElection: s.elect, LeaderElectionID: s.lease(), LeaderElectionReleaseOnCancel: true,
 		Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health,
 		Cache: cache.Options{ByObject: map[client.Object]cache.ByObject{
-			&corev1.Pod{}: {Label: labels.NewSelector().Add(*pooled), Transform: lighten},
+			&corev1.Pod{}: {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
 		}},
 	}
 	if s.namespace != "" {
-		o.Cache.DefaultNamespaces = map[string]cache.Config{s.namespace: {}}
+		o.Cache.DefaultNamespaces = map[string]cache.Config{}
+	}
+	for _, name := range s.namespaces() {
+		o.Cache.DefaultNamespaces[name] = cache.Config{}
 	}
 	m, err := ctrl.NewManager(to, o)
 	if err != nil {
@@ -152,7 +182,7 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 		serves = append(serves, grant.Kind(k))
 	}
 	c := &podmounts.Controller{
-		Names: names, Labels: s.labels,
+		Names: names, Labels: s.labels, ClaimGracePeriod: claimGracePeriod, Log: log,
 		Roles: slices.Collect(maps.Keys(s.roles)), Issuer: issuer, Secrets: api.CoreV1(), Serves: serves, Uploads: uploads,
 	}
 	if err := errors.Join(c.Add(m), m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping)); err != nil {
@@ -160,6 +190,25 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 	}
 	log.Info("starting", "namespace", s.namespace, "annotation", names.Mounts)
 	return m.Start(ctx)
+}
+
+// transform drops the metadata that the controller does not read, before lighten: tenants could fill the
+// cache with it.
+func transform(names grant.Names) func(any) (any, error) {
+	return func(o any) (any, error) {
+		if p, ok := o.(*corev1.Pod); ok {
+			maps.DeleteFunc(p.Annotations, func(key, _ string) bool {
+				return key != names.Mounts && key != names.Ready && key != operator.AttachmentsAnnotation
+			})
+			p.Annotations, p.Finalizers = maps.Collect(maps.All(p.Annotations)), nil // a map keeps the space of deleted keys
+			owner := metav1.GetControllerOf(p)
+			p.OwnerReferences = nil
+			if owner != nil && len(owner.Name) <= validation.DNS1123SubdomainMaxLength {
+				p.OwnerReferences = []metav1.OwnerReference{*owner}
+			}
+		}
+		return lighten(o)
+	}
 }
 
 // lighten leaves of a Pod what the controller looks at: there may be tens of thousands.

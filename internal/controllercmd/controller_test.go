@@ -197,9 +197,9 @@ func TestPodMounts(t *testing.T) {
 	t.Parallel() // it waits most of the time
 	c := startCluster(t)
 	for name, test := range map[string]func(cluster){
+		"a status from before a reboot is stale": rebootedNode,
 		"folders come and go with the object":    comeAndGo,
 		"a changed folder is ready when there":   changedFolder,
-		"a status from before a reboot is stale": rebootedNode,
 		"what others have granted stays":         othersStay,
 		"each Pod gets its own person's folder":  ownFolders,
 		"of two objects the older one counts":    olderCounts,
@@ -222,6 +222,12 @@ func TestPodMounts(t *testing.T) {
 		"a bridge's token is corrected":          correctedBridge,
 		"others tell of attachments as well":     othersTell,
 		"programs run unless that is refused":    programsRun,
+		"a tenant cannot block revocation":       tenantsCannotBlockRevocation,
+		"removing a label revokes":               labelsRemoved,
+		"an invalid code freezes no status":      invalidCodeInStatus,
+		"templates are refused":                  templates,
+		"a grant names its object":               originNamesTheObject,
+		"a deleted claim delays no revocation":   deletedClaimDelaysNothing,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t)) })
 	}

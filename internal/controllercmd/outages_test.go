@@ -13,6 +13,7 @@ import (
 
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/validation"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -22,6 +23,19 @@ import (
 func TestControllersOfTwoReleasesDoNotWaitForEachOther(t *testing.T) {
 	if one, other := (settings{namespace: "hub"}).lease(), (settings{namespace: "agents"}).lease(); one == other {
 		t.Errorf("both wait for the lease %s", one)
+	}
+}
+
+func TestTheLeaseOfSeveralNamespacesHasAValidName(t *testing.T) {
+	many := strings.Repeat("a", 63)
+	for i := range 50 {
+		many += fmt.Sprint(",namespace-", i)
+	}
+	if problems := validation.IsDNS1123Subdomain(settings{namespace: many}.lease()); len(problems) > 0 {
+		t.Error(problems)
+	}
+	if ab, ba, ac := (settings{namespace: "a,b"}).lease(), (settings{namespace: "b, a"}).lease(), (settings{namespace: "a,c"}).lease(); ab != ba || ab == ac {
+		t.Errorf("the leases are %s, %s and %s", ab, ba, ac)
 	}
 }
 
@@ -38,13 +52,16 @@ func TestControllers(t *testing.T) {
 		{"folders need no right to read Secrets", noRightToReadSecrets},
 		{"an object is made anew while the watch is away", madeAnewMeanwhile},
 		{"a claim says that it has a Pod while that is looked at", claimSaysMeanwhile},
+		{"a Pod that changes before each write loses its mounts", podChangesBeforeEachWrite},
+		{"revocation needs no claim lookup", claimLookupFails},
+		{"an object is not ready while a removed mount is held", notReadyWhileHeld},
 		{"Pods that claim to be claimed keep nobody waiting", forgedClaims},
 	} {
 		t.Run(story.name, func(t *testing.T) { story.test(c.on(t)) })
 	}
 }
 
-// The chart lets the controller read Secrets in one namespace, also where it serves all.
+// A controller that serves all namespaces may not read Secrets.
 func noRightToReadSecrets(c cluster) {
 	p := c.pod("elsewhere", nil)
 	o := c.mounts("elsewhere", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Kind: "local-bridge", Source: "b7", Target: "thesis"})

@@ -29,7 +29,7 @@ import (
 const runVariable = "CONTROLLER_TEST_RUN"
 
 func TestMain(m *testing.M) {
-	uploads = 4 * time.Second
+	uploads, claimGracePeriod = 4*time.Second, 10*time.Second
 	if os.Getenv(runVariable) != "" {
 		os.Exit(Main("test", os.Args[1:], os.Stdout, os.Stderr))
 	}
@@ -57,10 +57,11 @@ type issuing struct {
 const canary = "canary-5be20c"
 
 // run runs the controller, until it is killed.
-func (c issuing) run() (kill func()) {
+func (c issuing) run(args ...string) (kill func()) {
 	c.Helper()
 	roles := fmt.Sprintf(`{"reader": {"arn": "arn:aws:iam::111122223333:role/reader", "region": "eu-west-1", "stsEndpointURL": %q}}`, c.sts.URL)
 	cmd := exec.Command(os.Args[0], "--namespace="+namespace, "--metrics-listen=0", "--health-listen=0", "--roles="+roles)
+	cmd.Args = append(cmd.Args, args...)
 	cmd.Env = append(os.Environ(), runVariable+"=1", "KUBECONFIG="+c.kubeconfig)
 	cmd.Stderr = io.MultiWriter(c.log, os.Stderr)
 	c.must(cmd.Start())
@@ -81,7 +82,7 @@ func (c issuing) session(p *corev1.Pod, target string, holds func(*corev1.Secret
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), &now))
 		for _, m := range grant.Decode(now.Annotations[names.Mounts]).Mounts {
 			if m.Target == target {
-				return cmp.Or(c.Get(c.Context(), types.NamespacedName{Namespace: namespace, Name: m.Secret}, &s), holds(&s))
+				return cmp.Or(c.Get(c.Context(), types.NamespacedName{Namespace: p.Namespace, Name: m.Secret}, &s), holds(&s))
 			}
 		}
 		return errors.New("it is not granted")
@@ -128,6 +129,9 @@ func TestRoles(t *testing.T) {
 		{"a Secret goes with its mount", goes},
 		{"others' Secrets stay", othersSecrets},
 		{"what STS refuses is said, tried again, and keeps no other folder waiting", refused},
+		{"a terminating Pod's session is renewed", renewedWhileTerminating},
+		{"each refusal is audited once, without credentials", refusalsAreAudited},
+		{"sessions are issued in each listed namespace", severalNamespaces},
 	} {
 		t.Run(story.name, func(t *testing.T) {
 			i.cluster = c.on(t)

@@ -33,21 +33,22 @@ func (c *Controller) folders(o *v1alpha1.PodMounts) (folders []folder, attached 
 	for _, a := range o.Spec.Attachments {
 		told := operator.Attachment{
 			UID: a.UID, Kind: a.Kind, Delivery: a.Delivery, Source: a.Source, Target: a.Target, Mode: grant.Mode(a.Mode),
-			Bridge: a.Bridge, By: v1alpha1.GrantUID + string(o.UID),
+			Bridge: a.Bridge, By: o.Origin(),
 		}
 		m, isMounted := told.Mount()
 		told.Source = ""
+		f := folder{v1alpha1.Mount{
+			Kind: string(m.Kind), Source: m.Source, Target: a.Target, Mode: string(m.Mode), AllowExec: &m.AllowExec, Role: a.Role,
+		}, o, true}
 		switch {
 		case !isMounted:
 			told.Target = ""
 		case !slices.Contains(c.Serves, m.Kind):
-			problems = append(problems, problem{o.UID, a.Target, grant.CodeGatewayKindOff, "no agent here mounts the kind " + string(m.Kind), true})
+			problems = append(problems, f.problem(grant.Mount{}, grant.CodeGatewayKindOff, "no agent here mounts the kind "+string(m.Kind)))
 		case m.Kind == grant.KindLocalBridge && a.Bridge == "":
-			problems = append(problems, problem{o.UID, a.Target, grant.CodeBridgeNotPrepared, "it has no bridge yet", true})
+			problems = append(problems, f.problem(grant.Mount{}, grant.CodeBridgeNotPrepared, "it has no bridge yet"))
 		default:
-			folders = append(folders, folder{v1alpha1.Mount{
-				Kind: string(m.Kind), Source: m.Source, Target: a.Target, Mode: string(m.Mode), AllowExec: &m.AllowExec, Role: a.Role,
-			}, o, true})
+			folders = append(folders, f)
 		}
 		attached = append(attached, told)
 	}
@@ -65,7 +66,7 @@ func (c *Controller) tellAttached(ctx context.Context, p *corev1.Pod, w wanted) 
 	problems := slices.Concat(w.problems, c.refused(p, w.wishes))
 	for _, a := range w.attached {
 		for _, pr := range problems {
-			if a.By == v1alpha1.GrantUID+string(pr.of) && a.Target == pr.target {
+			if v1alpha1.OriginUID(a.By) == pr.of && a.Target == pr.target {
 				a.Code = pr.code
 			}
 		}
@@ -82,7 +83,8 @@ func (c *Controller) tellAttached(ctx context.Context, p *corev1.Pod, w wanted) 
 		}
 		text = string(all)
 	}
-	return c.annotate(ctx, p, map[string]string{operator.AttachmentsAnnotation: text})
+	_, err := c.annotate(ctx, p, map[string]string{operator.AttachmentsAnnotation: text})
+	return err
 }
 
 // bridgeLife is the longest that a relay keeps a bridge: its token is not renewed.

@@ -1,9 +1,11 @@
 package podmounts
 
 import (
+	"strings"
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 )
 
@@ -20,5 +22,13 @@ func TestAPodWaitsAMinuteAtMostAfterAnOutage(t *testing.T) {
 func TestAWarmPodThatHasWaitedForDaysGetsItsClaimsFoldersSoon(t *testing.T) {
 	if again := untilClaimed(48 * time.Hour); again > 10*time.Second {
 		t.Errorf("it is looked at again after %s", again)
+	}
+}
+
+// The installed CRD may be older than the controller, and lack the validation rule.
+func TestTheControllerRefusesTemplatesItself(t *testing.T) {
+	_, err := new(Controller).expand("home/users/{username}", &corev1.Pod{})
+	if err == nil || !strings.Contains(err.Error(), "$(metadata.labels['KEY'])") {
+		t.Errorf("got %v", err)
 	}
 }

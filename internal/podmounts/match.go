@@ -5,12 +5,9 @@ package podmounts
 import (
 	"cmp"
 	"context"
-	"errors"
 	"slices"
-	"sync"
 	"time"
 
-	"golang.org/x/sync/singleflight"
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
@@ -18,9 +15,13 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/validation"
 	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/log"
+	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
 )
 
 // What kubernetes-sigs/agent-sandbox calls things.
@@ -35,64 +36,62 @@ var (
 	claimKind   = schema.GroupVersionKind{Group: "extensions.agents.x-k8s.io", Version: "v1beta1", Kind: "SandboxClaim"}
 )
 
-// matcher says which claim has a Pod.
-type matcher struct {
-	live   client.Reader
-	asking singleflight.Group // each loop wants to know at the same time
+// claimTimeout limits one lookup of a Sandbox or a SandboxClaim.
+const claimTimeout = 5 * time.Second
 
-	mu     sync.Mutex
-	claims map[types.UID]claim     // of Pods: the claim that has each for good
-	lost   map[types.UID]time.Time // when that was seen to have gone
-}
-
+// claim identifies a SandboxClaim. The zero value means that a Pod has none.
 type claim struct {
 	name string
 	uid  types.UID
 }
 
-// claimOf is the claim that has a Pod, one without a name where none has. The Pod's label comes last of all
-// steps, and proves nothing: anybody who may label the Pod can write it, and who makes a Sandbox says whose
-// it is. So the Pod must be its Sandbox's, and the claim itself must name that.
-func (m *matcher) claimOf(ctx context.Context, p *corev1.Pod) (claim, error) {
-	if by, err := m.remembered(ctx, p); err == nil {
-		return by, nil
-	}
-	found, err, _ := m.asking.Do(string(p.UID), func() (any, error) { return m.find(ctx, p) })
-	by := found.(claim)
-	if by.name != "" {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		if m.claims == nil {
-			m.claims = map[types.UID]claim{}
-		}
-		m.claims[p.UID] = by
-	}
-	return by, err
-}
-
-var errNotKnown = errors.New("it is not known yet which claim has the Pod")
-
-// remembered is claimOf without asking anybody.
-func (m *matcher) remembered(_ context.Context, p *corev1.Pod) (claim, error) {
+// claimOf returns the claim that has a Pod, from memory. known is false until reconcileClaim has looked it up.
+func (c *Controller) claimOf(p *corev1.Pod) (has claim, known bool) {
 	if p.Labels[claimLabel] == "" {
-		return claim{}, nil
+		return claim{}, true
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	by, isKnown := m.claims[p.UID]
-	if !isKnown {
-		return claim{}, errNotKnown
-	}
-	return by, nil
+	return c.claims.get(p)
 }
 
-// find asks the API server which claim has a Pod.
-func (m *matcher) find(ctx context.Context, p *corev1.Pod) (claim, error) {
-	sandbox, err := m.owner(ctx, p, sandboxKind)
+// reconcileClaim looks up which claim has a Pod, and remembers it for the life of the Pod. It is a loop of its
+// own, because a tenant chooses what is looked up: a slow or failing lookup must hold up nothing else.
+func (c *Controller) reconcileClaim(ctx context.Context, r reconcile.Request) (reconcile.Result, error) {
+	var p corev1.Pod
+	if err := c.client.Get(ctx, r.NamespacedName, &p); err != nil {
+		c.claims.delete(r.NamespacedName)
+		return reconcile.Result{}, client.IgnoreNotFound(err)
+	}
+	before, known := c.claimOf(&p)
+	if before.name != "" || p.Labels[claimLabel] == "" {
+		return reconcile.Result{}, nil
+	}
+	found, err := c.findClaim(ctx, &p)
+	if err != nil {
+		return reconcile.Result{}, err
+	}
+	if !known || found != before {
+		c.claims.set(&p, found)
+		notify(ctx, &p, c.toGrant, c.toTell, c.toRenew)
+	}
+	if found.name != "" || isEnding(&p) {
+		return reconcile.Result{}, nil
+	}
+	return reconcile.Result{RequeueAfter: untilClaimed(time.Since(p.CreationTimestamp.Time))}, nil
+}
+
+// untilClaimed is when to look again at a Pod of an age whose claim does not say yet that it has it: no event
+// tells of that. A warm Pod may have waited for days.
+func untilClaimed(age time.Duration) time.Duration { return min(max(age, time.Second), 10*time.Second) }
+
+// findClaim asks the API server which claim has a Pod. The Pod's label proves nothing: any account that may
+// label the Pod can write it, and the creator of a Sandbox chooses its owner. So the Pod must belong to its
+// Sandbox, and the claim itself must name that Sandbox.
+func (c *Controller) findClaim(ctx context.Context, p *corev1.Pod) (claim, error) {
+	sandbox, err := c.owner(ctx, p, sandboxKind)
 	if err != nil || sandbox == nil || cmp.Or(sandbox.GetAnnotations()[podNameAnnotation], sandbox.GetName()) != p.Name {
 		return claim{}, err
 	}
-	by, err := m.owner(ctx, sandbox, claimKind)
+	by, err := c.owner(ctx, sandbox, claimKind)
 	if err != nil || by == nil || string(by.GetUID()) != p.Labels[claimLabel] {
 		return claim{}, err
 	}
@@ -100,6 +99,20 @@ func (m *matcher) find(ctx context.Context, p *corev1.Pod) (claim, error) {
 		return claim{}, nil
 	}
 	return claim{by.GetName(), by.GetUID()}, nil
+}
+
+// selects reports whether an object applies to a Pod. While the Pod's claim is unknown, as after a restart,
+// the Pod's own grants show which objects applied: their uid covers the claim's name.
+func (c *Controller) selects(o *v1alpha1.PodMounts, p *corev1.Pod) bool {
+	if o.Spec.Pods.SandboxClaim == "" {
+		return o.Spec.Pods.Mean(p)
+	}
+	if has, known := c.claimOf(p); known {
+		return isFor(o, has)
+	}
+	uid := o.Origin()
+	return isFor(o, claim{o.Spec.Pods.SandboxClaim, types.UID(p.Labels[claimLabel])}) &&
+		slices.ContainsFunc(c.entries(p), func(m grant.Mount) bool { return m.UID == uid })
 }
 
 // isFor says whether an object is about the claim that has a Pod. One that a claim owns goes with it, and is
@@ -110,52 +123,85 @@ func isFor(o *v1alpha1.PodMounts, has claim) bool {
 	})
 }
 
-// lostSince is when it was first seen that a Pod's claim has gone or is going, zero where it stays. The
-// claim's name may be another person's by now.
-func (m *matcher) lostSince(ctx context.Context, p *corev1.Pod) (time.Time, error) {
-	was, err := m.claimOf(ctx, p)
-	if was.name == "" || err != nil {
-		return time.Time{}, err
+type claimState int
+
+const (
+	claimUnknown claimState = iota
+	claimActive
+	claimTerminating // held by a finalizer: the garbage collector leaves its dependents alone
+	claimCollected   // gone, or deleted in the foreground: the garbage collector deletes its dependents
+)
+
+// claimState reads the current state of the claim that has a Pod.
+func (c *Controller) claimState(ctx context.Context, p *corev1.Pod) (claimState, error) {
+	has, _ := c.claimOf(p)
+	if has.name == "" {
+		return claimUnknown, nil
 	}
-	is, err := m.get(ctx, claimKind, p.Namespace, was.name, was.uid)
-	if is != nil && is.GetDeletionTimestamp() == nil || err != nil {
-		return time.Time{}, err
+	o, err := c.get(ctx, claimKind, p.Namespace, has.name, has.uid)
+	switch {
+	case err != nil:
+		return claimUnknown, err
+	case o != nil && o.GetDeletionTimestamp() == nil:
+		return claimActive, nil
+	case o != nil && !slices.Contains(o.GetFinalizers(), metav1.FinalizerDeleteDependents):
+		return claimTerminating, nil
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.lost == nil {
-		m.lost = map[types.UID]time.Time{}
+	return claimCollected, nil
+}
+
+// trackOwned lets objects that were garbage-collected with a Pod's claim grant for another ClaimGracePeriod:
+// the Pod is deleted at the same moment, and saves its files on SIGTERM. Any other deletion is a revocation,
+// and so is one for which the claim cannot be read. It returns the time left, 0 if there is no grace period.
+func (c *Controller) trackOwned(ctx context.Context, p *corev1.Pod, objects []v1alpha1.PodMounts) time.Duration {
+	state, _ := c.states.get(p)
+	deleted := slices.DeleteFunc(slices.Clone(state.owned), func(o v1alpha1.PodMounts) bool {
+		var now v1alpha1.PodMounts
+		return c.client.Get(ctx, client.ObjectKeyFromObject(&o), &now) == nil && now.UID == o.UID ||
+			slices.ContainsFunc(objects, func(listed v1alpha1.PodMounts) bool { return listed.UID == o.UID })
+	})
+	if len(deleted) > 0 {
+		is, err := c.claimState(ctx, p)
+		if err != nil {
+			log.FromContext(ctx).Error(err, "revoking without a grace period")
+		}
+		if is == claimCollected {
+			state.collected = slices.Concat(state.collected, deleted)
+			state.deadline = cmp.Or(state.deadline, time.Now().Add(c.ClaimGracePeriod))
+		}
 	}
-	if m.lost[p.UID].IsZero() {
-		m.lost[p.UID] = time.Now()
+	left := max(time.Until(state.deadline), 0)
+	if left == 0 {
+		state.collected = nil
 	}
-	return m.lost[p.UID], nil
+	state.owned = nil
+	for _, o := range objects {
+		if o.Spec.Pods.SandboxClaim != "" && slices.ContainsFunc(o.OwnerReferences, func(by metav1.OwnerReference) bool { return by.Kind == claimKind.Kind }) {
+			state.owned = append(state.owned, o)
+		}
+	}
+	c.states.set(p, state)
+	return left
 }
 
 // owner reads the controller of an object, nil where that is none of a kind.
-func (m *matcher) owner(ctx context.Context, of client.Object, kind schema.GroupVersionKind) (*unstructured.Unstructured, error) {
+func (c *Controller) owner(ctx context.Context, of client.Object, kind schema.GroupVersionKind) (*unstructured.Unstructured, error) {
 	is := metav1.GetControllerOf(of)
-	if is == nil || is.Kind != kind.Kind {
+	if is == nil || is.Kind != kind.Kind || len(validation.IsDNS1123Subdomain(is.Name)) > 0 { // the API server accepts any name here
 		return nil, nil
 	}
-	return m.get(ctx, kind, of.GetNamespace(), is.Name, is.UID)
+	return c.get(ctx, kind, of.GetNamespace(), is.Name, is.UID)
 }
 
 // get reads an object, nil where it has gone. Another one may have its name.
-func (m *matcher) get(ctx context.Context, kind schema.GroupVersionKind, namespace, name string, uid types.UID) (*unstructured.Unstructured, error) {
+func (c *Controller) get(ctx context.Context, kind schema.GroupVersionKind, namespace, name string, uid types.UID) (*unstructured.Unstructured, error) {
+	ctx, cancel := context.WithTimeout(ctx, claimTimeout)
+	defer cancel()
 	o := &unstructured.Unstructured{}
 	o.SetGroupVersionKind(kind)
-	err := m.live.Get(ctx, client.ObjectKey{Namespace: namespace, Name: name}, o)
+	err := c.live.Get(ctx, client.ObjectKey{Namespace: namespace, Name: name}, o)
 	if apierrors.IsNotFound(err) || meta.IsNoMatchError(err) || err == nil && o.GetUID() != uid {
 		return nil, nil
 	}
 	return o, err
-}
-
-// forget is that a Pod has gone.
-func (m *matcher) forget(uid types.UID) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	delete(m.claims, uid)
-	delete(m.lost, uid)
 }

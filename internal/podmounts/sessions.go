@@ -17,7 +17,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/event"
 	"sigs.k8s.io/controller-runtime/pkg/log"
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
@@ -107,7 +106,7 @@ func (c *Controller) findSecrets(ctx context.Context, namespace string) error {
 	for page := (metav1.ListOptions{Limit: 500}); ; {
 		all, err := c.Secrets.Secrets(namespace).List(ctx, page)
 		if apierrors.IsForbidden(err) {
-			break // the chart gives the right in one namespace, and there are none in the others
+			break // the chart gives the right only in namespaces that it lists
 		}
 		if err != nil {
 			return err
@@ -135,7 +134,7 @@ func (c *Controller) ready(p *corev1.Pod, wishes []wish) []grant.Mount {
 	var mounts []grant.Mount
 	all, has := c.sessions.ofPod(p), c.entries(p)
 	for _, w := range wishes {
-		if !w.hasSecret || all[w.Secret].isThere || slices.Contains(has, w.Mount) {
+		if !w.hasSecret || all[w.Secret].isThere || containsMount(has, w.Mount) {
 			mounts = append(mounts, w.Mount)
 		}
 	}
@@ -148,7 +147,7 @@ func (c *Controller) refused(p *corev1.Pod, wishes []wish) []problem {
 	all := c.sessions.ofPod(p)
 	for _, w := range wishes {
 		if s := all[w.Secret]; w.hasSecret && s.refusal != nil && time.Now().After(s.ends) {
-			problems = append(problems, problem{w.from.of.UID, w.from.Target, s.refusal.Code, s.refusal.Message, w.from.isAttached})
+			problems = append(problems, w.from.problem(w.Mount, s.refusal.Code, s.refusal.Message))
 		}
 	}
 	return problems
@@ -159,7 +158,7 @@ func (c *Controller) refused(p *corev1.Pod, wishes []wish) []problem {
 func (c *Controller) renew(ctx context.Context, r reconcile.Request) (reconcile.Result, error) {
 	var p corev1.Pod
 	err := c.client.Get(ctx, r.NamespacedName, &p)
-	if apierrors.IsNotFound(err) || err == nil && isEnding(&p) { // its Secrets go with it
+	if apierrors.IsNotFound(err) { // its Secrets go with it
 		c.sessions.change(r.NamespacedName, func(all map[string]session) { clear(all) })
 		return reconcile.Result{}, nil
 	}
@@ -179,7 +178,7 @@ func (c *Controller) renew(ctx context.Context, r reconcile.Request) (reconcile.
 	}
 	answer, _ := c.answer(&p)
 	for _, w := range want.wishes {
-		if !w.hasSecret {
+		if !w.hasSecret || isFinished(&p) {
 			continue
 		}
 		s := c.sessions.ofPod(&p)[w.Secret]
@@ -192,7 +191,7 @@ func (c *Controller) renew(ctx context.Context, r reconcile.Request) (reconcile.
 		}
 		c.sessions.change(r.NamespacedName, func(all map[string]session) { all[w.Secret] = s })
 		if isDue {
-			c.wake(ctx, &p)
+			notify(ctx, &p, c.toGrant, c.toTell)
 		}
 		if first.IsZero() || s.next.Before(first) {
 			first = s.next
@@ -202,16 +201,6 @@ func (c *Controller) renew(ctx context.Context, r reconcile.Request) (reconcile.
 		return reconcile.Result{}, nil
 	}
 	return reconcile.Result{RequeueAfter: max(time.Until(first), time.Millisecond)}, nil
-}
-
-// wake has the other loops look at a Pod, and at the objects that are about it.
-func (c *Controller) wake(ctx context.Context, p *corev1.Pod) {
-	for _, loop := range []chan event.GenericEvent{c.toGrant, c.toTell} {
-		select {
-		case loop <- event.GenericEvent{Object: p}:
-		case <-ctx.Done():
-		}
-	}
 }
 
 // remove removes the Secrets of a Pod that no mount needs any more, and says when the next one goes.

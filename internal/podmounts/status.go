@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"reflect"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -31,10 +32,14 @@ const (
 	reasonWaiting = "Waiting"
 )
 
+// validReason matches codes that the API server accepts as a reason. Any other would block the object's status.
+var validReason = regexp.MustCompile(`^[A-Z][A-Z0-9_]{0,126}[A-Z0-9]$`)
+
 // tell writes what has come of an object.
 func (c *Controller) tell(ctx context.Context, r reconcile.Request) (reconcile.Result, error) {
 	var o v1alpha1.PodMounts
 	if err := c.client.Get(ctx, r.NamespacedName, &o); err != nil {
+		delete(c.tracked, r.NamespacedName)
 		return reconcile.Result{}, client.IgnoreNotFound(err)
 	}
 	rows, codes, err := c.rows(ctx, &o)
@@ -52,23 +57,36 @@ func (c *Controller) tell(ctx context.Context, r reconcile.Request) (reconcile.R
 
 // rows are the Pods of an object, and the codes of their failures by their names. The first is the one to tell of.
 func (c *Controller) rows(ctx context.Context, o *v1alpha1.PodMounts) (rows []v1alpha1.PodStatus, codes map[string]grant.Code, err error) {
-	pods, err := c.pods(ctx, o, c.matcher.claimOf)
+	before := c.trackedOf(o)
+	pods, err := c.podsWith(ctx, o, before.byPod)
 	if err != nil {
 		return nil, nil, err
 	}
 	codes = map[string]grant.Code{}
+	tracked := trackedTargets{o.UID, map[string][]string{}}
 	for i := range pods {
 		p := &pods[i]
-		if isEnding(p) {
-			continue
-		}
 		want, err := c.wanted(ctx, p)
 		if err != nil {
 			return nil, nil, err
 		}
-		row, code := c.row(o, p, want.wishes, slices.Concat(want.problems, c.refused(p, want.wishes), c.unfit(p, want.wishes)))
-		rows, codes[p.Name] = append(rows, row), code
+		targets, unmounting := c.removals(o, p, want.wishes, before.byPod[p.Name])
+		if len(targets) > 0 {
+			tracked.byPod[p.Name] = targets
+		}
+		var row v1alpha1.PodStatus
+		switch {
+		case c.selects(o, p) && !isEnding(p):
+			row, codes[p.Name] = c.row(o, p, want.wishes, slices.Concat(c.problems(p, want), unmounting))
+		case len(unmounting) > 0:
+			row, codes[p.Name] = c.row(o, p, nil, unmounting)
+		default:
+			continue
+		}
+		row.Targets = targets
+		rows = append(rows, row)
 	}
+	c.tracked[client.ObjectKeyFromObject(o)] = tracked
 	slices.SortFunc(rows, func(a, b v1alpha1.PodStatus) int {
 		rank := func(r v1alpha1.PodStatus) int { // failures first, then who waits
 			return map[bool]int{true: 2}[r.Ready] + map[bool]int{true: 1}[codes[r.Name] == ""]
@@ -81,14 +99,14 @@ func (c *Controller) rows(ctx context.Context, o *v1alpha1.PodMounts) (rows []v1
 // unfit are the mounts that a Pod's grants cannot take, such as too many of them.
 func (c *Controller) unfit(p *corev1.Pod, wishes []wish) (problems []problem) {
 	has, mounts := c.entries(p), c.ready(p, wishes)
-	if isSame(has, mounts) {
+	if !slices.ContainsFunc(mounts, func(m grant.Mount) bool { return !containsMount(has, m) }) {
 		return nil
 	}
 	_, err := c.merge(p, mounts)
 	refusal, isRefused := errors.AsType[*grant.Refusal](err)
 	for _, w := range wishes {
-		if isRefused && !slices.Contains(has, w.Mount) {
-			problems = append(problems, problem{w.from.of.UID, w.from.Target, refusal.Code, refusal.Message, w.from.isAttached})
+		if isRefused && !containsMount(has, w.Mount) {
+			problems = append(problems, w.from.problem(w.Mount, refusal.Code, refusal.Message))
 		}
 	}
 	return problems
@@ -130,11 +148,14 @@ func (c *Controller) row(o *v1alpha1.PodMounts, p *corev1.Pod, wishes []wish, pr
 		code := answer.Failed[key]
 		switch {
 		case !isAnswered, w.from.of.UID != o.UID, slices.ContainsFunc(problems, func(pr problem) bool { return pr.of == o.UID && pr.target == w.from.Target }):
-		case !slices.Contains(has, w.Mount), code == "" && !isMounted: // another folder may have the target still
+		case !containsMount(has, w.Mount), code == "" && !isMounted: // another folder may have the target still
 			missing, isReady = append(missing, w.Target+": not there yet"), false
-		case code != "" && (code != grant.CodeHeld || !isMounted): // else a program holds the folder before
-			fail(w.Target, code, cmp.Or(answer.Messages[key], string(code)), w.from.isAttached && !code.Passes())
+		case code != "": // HELD at a mounted target: a process holds the mount that it replaced
+			fail(w.Target, code, cmp.Or(answer.Messages[key], string(code)), w.from.isAttached && !code.Passes() && code != grant.CodeHeld)
 		}
+	}
+	if first != "" && !validReason.MatchString(string(first)) {
+		first = grant.CodeMountFailed
 	}
 	return v1alpha1.PodStatus{Name: p.Name, Ready: isReady, Message: fmt.Sprintf("%.*s", mostText, strings.Join(missing, "; "))}, first
 }

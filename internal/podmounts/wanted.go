@@ -26,7 +26,21 @@ type problem struct {
 	target     string
 	code       grant.Code
 	message    string
-	isOptional bool // the Pod starts without it
+	isOptional bool        // the Pod starts without it
+	mount      grant.Mount // for the audit trail: it has a source only if that is valid
+}
+
+// problem returns the refusal of a folder. m is its cleaned mount, or the zero value if it is invalid.
+func (f folder) problem(m grant.Mount, code grant.Code, message string) problem {
+	if m.Target == "" {
+		m = grant.Mount{UID: f.of.Origin(), Kind: grant.Kind(f.Kind), Target: f.Target, Mode: f.mode()}
+	}
+	return problem{f.of.UID, f.Target, code, message, f.isAttached, m}
+}
+
+func (f folder) mode() grant.Mode {
+	info, _ := grant.Kind(f.Kind).Info()
+	return cmp.Or(grant.Mode(f.Mode), info.UsualMode())
 }
 
 // wish is what a folder comes to for a Pod.
@@ -43,20 +57,31 @@ type wanted struct {
 	attached []operator.Attachment
 }
 
-// wanted finds it out. Where two objects want one target, the older one has it; what somebody else has
-// granted stays.
-func (c *Controller) wanted(ctx context.Context, p *corev1.Pod) (w wanted, err error) {
-	about, err := c.objects(ctx, p)
-	if err != nil {
-		return w, err
-	}
+// wanted is desired for the objects that select the Pod now.
+func (c *Controller) wanted(ctx context.Context, p *corev1.Pod) (wanted, error) {
+	objects, err := c.objects(ctx, p)
+	return c.desired(p, objects), err
+}
+
+// problems returns every reason why a mount is not granted to a Pod.
+func (c *Controller) problems(p *corev1.Pod, w wanted) []problem {
+	return slices.Concat(w.problems, c.refused(p, w.wishes), c.unfit(p, w.wishes))
+}
+
+// desired computes the mounts of a Pod from the objects that select it. Where two objects have the same target,
+// the older one wins; other writers' grants stay. A terminating or finished Pod gets nothing new.
+func (c *Controller) desired(p *corev1.Pod, objects []v1alpha1.PodMounts) (w wanted) {
+	state, _ := c.states.get(p)
+	about := slices.Concat(objects, state.collected)
+	slices.SortFunc(about, byAge)
 	var folders []folder
 	for i := range about {
 		more, attached, problems := c.folders(&about[i])
 		folders, w.attached, w.problems = append(folders, more...), append(w.attached, attached...), append(w.problems, problems...)
 	}
 	taken, homes := map[string]string{}, []string{} // who has a target, and which home folders were asked for
-	for _, m := range grant.Decode(p.Annotations[c.Names.Mounts]).Mounts {
+	granted := grant.Decode(p.Annotations[c.Names.Mounts]).Mounts
+	for _, m := range granted {
 		if !isOurs(m.UID) {
 			taken[m.Target] = "somebody else, who has granted it by the annotation or the command"
 			if m.Kind == grant.KindFiles {
@@ -76,13 +101,16 @@ func (c *Controller) wanted(ctx context.Context, p *corev1.Pod) (w wanted, err e
 			continue
 		}
 		if refusal != nil {
-			w.problems = append(w.problems, problem{f.of.UID, f.Target, refusal.Code, refusal.Message, f.isAttached})
+			w.problems = append(w.problems, f.problem(one.Mount, refusal.Code, refusal.Message))
+			continue
+		}
+		if isEnding(p) && !containsMount(granted, one.Mount) {
 			continue
 		}
 		taken[one.Target] = fmt.Sprintf("the PodMounts %q, which has %s already", f.of.Name, one.Target)
 		w.wishes = append(w.wishes, one)
 	}
-	return w, nil
+	return w
 }
 
 // wish is what a folder comes to for a Pod, or why it cannot be.
@@ -91,16 +119,15 @@ func (c *Controller) wish(p *corev1.Pod, f folder, taken map[string]string) (wis
 	if err != nil {
 		return wish{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: err.Error()}
 	}
-	info, _ := grant.Kind(f.Kind).Info()
 	m, err := grant.Clean(grant.Mount{
-		UID: v1alpha1.GrantUID + string(f.of.UID), Kind: grant.Kind(f.Kind), Source: source, Target: f.Target, Mode: cmp.Or(grant.Mode(f.Mode), info.UsualMode()),
+		UID: f.of.Origin(), Kind: grant.Kind(f.Kind), Source: source, Target: f.Target, Mode: f.mode(),
 		AllowExec: f.AllowExec == nil || *f.AllowExec, Revision: f.Revision, Secret: f.Secret,
 	})
 	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
 		return wish{}, refusal
 	}
 	if f.Role != "" && !slices.Contains(c.Roles, f.Role) {
-		return wish{}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: fmt.Sprintf("the role %s is not known: the chart's controller.roles says which are", f.Role)}
+		return wish{Mount: m}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: fmt.Sprintf("the role %s is not known: the chart's controller.roles says which are", f.Role)}
 	}
 	beside := slices.Sorted(maps.Keys(taken))
 	if i := slices.IndexFunc(beside, func(other string) bool { return grant.Overlap(other, m.Target) }); i >= 0 {
@@ -116,18 +143,26 @@ func (c *Controller) wish(p *corev1.Pod, f folder, taken map[string]string) (wis
 // reference is a label of the Pod in a source.
 var reference = regexp.MustCompile(`\$\(([^)]*)\)`)
 
+var template = regexp.MustCompile(v1alpha1.TemplatePattern)
+
 const labelForm = "metadata.labels['"
 
 // expand puts the Pod's labels into a source. Nothing on a Pod proves who wrote a label: only those
 // count that the cluster's admission guards. One that is missing or empty would make another folder of
 // the source, such as everybody's.
 func (c *Controller) expand(source string, p *corev1.Pod) (string, error) {
+	if template.MatchString(source) {
+		return "", errors.New("the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form")
+	}
 	var problem error
 	expanded := reference.ReplaceAllStringFunc(source, func(text string) string {
 		inner := text[2 : len(text)-1]
 		key, isLabel := strings.CutPrefix(strings.TrimSuffix(inner, "']"), labelForm)
 		switch value := p.Labels[key]; {
 		case !isLabel || !strings.HasSuffix(inner, "']"):
+			if strings.ContainsAny(source, "@:?#=&%") { // a URL: the text may be part of a password
+				text = "$(…)"
+			}
 			problem = fmt.Errorf("%s is not known: write a label as $(metadata.labels['KEY'])", text)
 		case !slices.Contains(c.Labels, key):
 			problem = fmt.Errorf("the label %s may not be used in a source: the chart's controller.labels says which may", key)

@@ -128,6 +128,12 @@ spec:
                   - message: an attachment that is mounted needs a target
                     rule: has(self.target) || !(self.delivery == 'local-bridge' ||
                       self.delivery == 'mount' && self.kind in ['files', 'cloud-storage'])
+                  - fieldPath: .source
+                    message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
+                      is expanded: write a label in that form'
+                    rule: '!has(self.source) || self.delivery != ''mount'' || !(self.kind
+                      in [''files'', ''cloud-storage'']) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
+                      -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -205,6 +211,11 @@ spec:
                   - message: a role is for a mount of kind cloud-storage that names
                       no secret
                     rule: '!has(self.role) || self.kind == ''cloud-storage'' && !has(self.secret)'
+                  - fieldPath: .source
+                    message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
+                      is expanded: write a label in that form'
+                    rule: '!self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
+                      -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -292,8 +303,8 @@ spec:
             description: PodMountsStatus says what has come of it.
             properties:
               conditions:
-                description: Ready says whether all Pods have all folders. Its reason
-                  is the code of the first failure.
+                description: Ready says whether all Pods have all folders, and none
+                  still has a removed one. Its reason is the code of the first failure.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -367,6 +378,13 @@ spec:
                     ready:
                       description: Whether it has all folders.
                       type: boolean
+                    targets:
+                      description: The targets of this object in the Pod, including
+                        removed ones until their unmount is confirmed.
+                      items:
+                        type: string
+                      type: array
+                      x-kubernetes-list-type: atomic
                   required:
                   - name
                   - ready
