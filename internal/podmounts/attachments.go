@@ -63,7 +63,7 @@ func (c *Controller) tellAttached(ctx context.Context, p *corev1.Pod, w wanted) 
 	}
 	before := operator.Attached(p)
 	now := slices.DeleteFunc(slices.Clone(before), func(a operator.Attachment) bool { return isOurs(a.By) })
-	problems := slices.Concat(w.problems, c.refused(p, w.wishes))
+	problems := slices.Concat(w.problems, c.refused(p, w.desiredMounts))
 	for _, a := range w.attached {
 		for _, pr := range problems {
 			if v1alpha1.OriginUID(a.By) == pr.of && a.Target == pr.target {

@@ -48,7 +48,7 @@ func (c *Controller) reconcileGrants(ctx context.Context, r reconcile.Request) (
 	}
 	requeue := c.trackOwned(ctx, &p, objects)
 	want := c.desired(&p, objects)
-	err = c.writeGrants(ctx, &p, want.wishes)
+	err = c.writeGrants(ctx, &p, want.desiredMounts)
 	if errors.Is(err, errStale) {
 		return reconcile.Result{RequeueAfter: time.Second}, nil
 	}
@@ -78,11 +78,11 @@ func (c *Controller) revokeUnlabelled(ctx context.Context, name types.Namespaced
 
 // writeGrants replaces the controller's entries in a Pod's grants. Adding entries can fail for many reasons
 // that a tenant controls, so entries that are no longer desired are then revoked on their own.
-func (c *Controller) writeGrants(ctx context.Context, p *corev1.Pod, wishes []wish) (err error) {
-	current, desired := c.entries(p), c.ready(p, wishes)
+func (c *Controller) writeGrants(ctx context.Context, p *corev1.Pod, desiredMounts []desiredMount) (err error) {
+	current, desired := c.entries(p), c.ready(p, desiredMounts)
 	if !isEnding(p) && slices.ContainsFunc(desired, func(m grant.Mount) bool { return !slices.Contains(current, m) }) {
 		var written bool
-		if written, err = c.add(ctx, p, wishes); written {
+		if written, err = c.add(ctx, p, desiredMounts); written {
 			return nil
 		}
 	}
@@ -90,15 +90,17 @@ func (c *Controller) writeGrants(ctx context.Context, p *corev1.Pod, wishes []wi
 }
 
 // add writes the full desired set, provided that the Pod is still as it was read.
-func (c *Controller) add(ctx context.Context, p *corev1.Pod, wishes []wish) (written bool, err error) {
+func (c *Controller) add(ctx context.Context, p *corev1.Pod, desiredMounts []desiredMount) (written bool, err error) {
 	current := c.entries(p)
-	if slices.ContainsFunc(wishes, func(w wish) bool { return w.from.of.Spec.Pods.SandboxClaim != "" && !containsMount(current, w.Mount) }) {
+	if slices.ContainsFunc(desiredMounts, func(w desiredMount) bool {
+		return w.from.of.Spec.Pods.SandboxClaim != "" && !containsMount(current, w.Mount)
+	}) {
 		// The name of a deleted claim may belong to another user by now.
 		if state, err := c.claimState(ctx, p); state != claimActive {
 			return false, err
 		}
 	}
-	text, err := c.merge(p, c.ready(p, wishes))
+	text, err := c.merge(p, c.ready(p, desiredMounts))
 	if err == nil {
 		written, err = c.annotate(ctx, p, map[string]string{c.Names.Mounts: text, c.Names.Ready: ""})
 	}

@@ -53,9 +53,9 @@ func (c *Controller) podsWith(ctx context.Context, o *v1alpha1.PodMounts, tracke
 
 // removals returns the targets to track from now on, and a problem for each removed mount of the object
 // that the Pod may still have.
-func (c *Controller) removals(o *v1alpha1.PodMounts, p *corev1.Pod, wishes []wish, before []string) (targets []string, unmounting []problem) {
+func (c *Controller) removals(o *v1alpha1.PodMounts, p *corev1.Pod, desiredMounts []desiredMount, before []string) (targets []string, unmounting []problem) {
 	var desired []grant.Mount
-	for _, w := range wishes {
+	for _, w := range desiredMounts {
 		desired = append(desired, w.Mount)
 		if w.from.of.UID == o.UID {
 			targets = append(targets, w.Target)

@@ -130,10 +130,10 @@ func (c *Controller) findSecrets(ctx context.Context, namespace string) error {
 
 // ready are the mounts that need no session, or have one. A controller that has just started does not know
 // yet which there are: what is granted has one.
-func (c *Controller) ready(p *corev1.Pod, wishes []wish) []grant.Mount {
+func (c *Controller) ready(p *corev1.Pod, desiredMounts []desiredMount) []grant.Mount {
 	var mounts []grant.Mount
 	all, has := c.sessions.ofPod(p), c.entries(p)
-	for _, w := range wishes {
+	for _, w := range desiredMounts {
 		if !w.hasSecret || all[w.Secret].isThere || containsMount(has, w.Mount) {
 			mounts = append(mounts, w.Mount)
 		}
@@ -142,10 +142,10 @@ func (c *Controller) ready(p *corev1.Pod, wishes []wish) []grant.Mount {
 }
 
 // refused are the mounts whose session could not be got, and has ended if there was one.
-func (c *Controller) refused(p *corev1.Pod, wishes []wish) []problem {
+func (c *Controller) refused(p *corev1.Pod, desiredMounts []desiredMount) []problem {
 	var problems []problem
 	all := c.sessions.ofPod(p)
-	for _, w := range wishes {
+	for _, w := range desiredMounts {
 		if s := all[w.Secret]; w.hasSecret && s.refusal != nil && time.Now().After(s.ends) {
 			problems = append(problems, w.from.problem(w.Mount, s.refusal.Code, s.refusal.Message))
 		}
@@ -172,12 +172,12 @@ func (c *Controller) renew(ctx context.Context, r reconcile.Request) (reconcile.
 	if err := c.findSecrets(ctx, p.Namespace); err != nil {
 		return reconcile.Result{}, err
 	}
-	first, err := c.remove(ctx, &p, want.wishes) // when there is something to do again
+	first, err := c.remove(ctx, &p, want.desiredMounts) // when there is something to do again
 	if err != nil {
 		return reconcile.Result{}, err
 	}
 	answer, _ := c.answer(&p)
-	for _, w := range want.wishes {
+	for _, w := range want.desiredMounts {
 		if !w.hasSecret || isFinished(&p) {
 			continue
 		}
@@ -204,9 +204,9 @@ func (c *Controller) renew(ctx context.Context, r reconcile.Request) (reconcile.
 }
 
 // remove removes the Secrets of a Pod that no mount needs any more, and says when the next one goes.
-func (c *Controller) remove(ctx context.Context, p *corev1.Pod, wishes []wish) (next time.Time, err error) {
+func (c *Controller) remove(ctx context.Context, p *corev1.Pod, desiredMounts []desiredMount) (next time.Time, err error) {
 	has := c.entries(p)
-	for _, w := range wishes {
+	for _, w := range desiredMounts {
 		has = append(has, w.Mount)
 	}
 	_, isAnswered := c.answer(p)
@@ -236,7 +236,7 @@ func (c *Controller) remove(ctx context.Context, p *corev1.Pod, wishes []wish) (
 
 // another gets another session for a mount, and writes it into the mount's Secret. One that an earlier
 // controller has got is good for as long as it says.
-func (c *Controller) another(ctx context.Context, p *corev1.Pod, w wish, s session) session {
+func (c *Controller) another(ctx context.Context, p *corev1.Pod, w desiredMount, s session) session {
 	within, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	if s.isThere && s.next.IsZero() {

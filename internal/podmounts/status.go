@@ -70,14 +70,14 @@ func (c *Controller) rows(ctx context.Context, o *v1alpha1.PodMounts) (rows []v1
 		if err != nil {
 			return nil, nil, err
 		}
-		targets, unmounting := c.removals(o, p, want.wishes, before.byPod[p.Name])
+		targets, unmounting := c.removals(o, p, want.desiredMounts, before.byPod[p.Name])
 		if len(targets) > 0 {
 			tracked.byPod[p.Name] = targets
 		}
 		var row v1alpha1.PodStatus
 		switch {
 		case c.selects(o, p) && !isEnding(p):
-			row, codes[p.Name] = c.row(o, p, want.wishes, slices.Concat(c.problems(p, want), unmounting))
+			row, codes[p.Name] = c.row(o, p, want.desiredMounts, slices.Concat(c.problems(p, want), unmounting))
 		case len(unmounting) > 0:
 			row, codes[p.Name] = c.row(o, p, nil, unmounting)
 		default:
@@ -97,14 +97,14 @@ func (c *Controller) rows(ctx context.Context, o *v1alpha1.PodMounts) (rows []v1
 }
 
 // unfit are the mounts that a Pod's grants cannot take, such as too many of them.
-func (c *Controller) unfit(p *corev1.Pod, wishes []wish) (problems []problem) {
-	has, mounts := c.entries(p), c.ready(p, wishes)
+func (c *Controller) unfit(p *corev1.Pod, desiredMounts []desiredMount) (problems []problem) {
+	has, mounts := c.entries(p), c.ready(p, desiredMounts)
 	if !slices.ContainsFunc(mounts, func(m grant.Mount) bool { return !containsMount(has, m) }) {
 		return nil
 	}
 	_, err := c.merge(p, mounts)
 	refusal, isRefused := errors.AsType[*grant.Refusal](err)
-	for _, w := range wishes {
+	for _, w := range desiredMounts {
 		if isRefused && !containsMount(has, w.Mount) {
 			problems = append(problems, w.from.problem(w.Mount, refusal.Code, refusal.Message))
 		}
@@ -123,7 +123,7 @@ func (c *Controller) answer(p *corev1.Pod) (answer grant.Status, isAnswered bool
 const mostText = 2000
 
 // row is what a Pod has of an object, by the answer of its agent.
-func (c *Controller) row(o *v1alpha1.PodMounts, p *corev1.Pod, wishes []wish, problems []problem) (v1alpha1.PodStatus, grant.Code) {
+func (c *Controller) row(o *v1alpha1.PodMounts, p *corev1.Pod, desiredMounts []desiredMount, problems []problem) (v1alpha1.PodStatus, grant.Code) {
 	var missing []string
 	var first grant.Code
 	isReady := true
@@ -140,7 +140,7 @@ func (c *Controller) row(o *v1alpha1.PodMounts, p *corev1.Pod, wishes []wish, pr
 	if !isAnswered {
 		missing, isReady = append(missing, "waiting for the agent of its node"), false
 	}
-	for _, w := range wishes {
+	for _, w := range desiredMounts {
 		key, isMounted := w.Target, slices.Contains(answer.Mounted, w.Target)
 		if answer.Failed[key] == "" && !isMounted {
 			key = grant.WholeSet

@@ -43,8 +43,8 @@ func (f folder) mode() grant.Mode {
 	return cmp.Or(grant.Mode(f.Mode), info.UsualMode())
 }
 
-// wish is what a folder comes to for a Pod.
-type wish struct {
+// desiredMount is what a folder comes to for a Pod.
+type desiredMount struct {
 	grant.Mount
 	from      folder
 	hasSecret bool // that is made here
@@ -52,9 +52,9 @@ type wish struct {
 
 // wanted is what all objects together ask for a Pod, and what of it cannot be.
 type wanted struct {
-	wishes   []wish
-	problems []problem
-	attached []operator.Attachment
+	desiredMounts []desiredMount
+	problems      []problem
+	attached      []operator.Attachment
 }
 
 // wanted is desired for the objects that select the Pod now.
@@ -65,7 +65,7 @@ func (c *Controller) wanted(ctx context.Context, p *corev1.Pod) (wanted, error) 
 
 // problems returns every reason why a mount is not granted to a Pod.
 func (c *Controller) problems(p *corev1.Pod, w wanted) []problem {
-	return slices.Concat(w.problems, c.refused(p, w.wishes), c.unfit(p, w.wishes))
+	return slices.Concat(w.problems, c.refused(p, w.desiredMounts), c.unfit(p, w.desiredMounts))
 }
 
 // desired computes the mounts of a Pod from the objects that select it. Where two objects have the same target,
@@ -95,7 +95,7 @@ func (c *Controller) desired(p *corev1.Pod, objects []v1alpha1.PodMounts) (w wan
 		}
 	}
 	for _, f := range folders {
-		one, refusal := c.wish(p, f, taken)
+		one, refusal := c.resolve(p, f, taken)
 		if f.OnlyWithHome && (len(homes) == 0 || slices.Contains(homes, one.Source)) {
 			w.problems = append(w.problems, problem{of: f.of.UID, target: f.Target})
 			continue
@@ -108,36 +108,36 @@ func (c *Controller) desired(p *corev1.Pod, objects []v1alpha1.PodMounts) (w wan
 			continue
 		}
 		taken[one.Target] = fmt.Sprintf("the PodMounts %q, which has %s already", f.of.Name, one.Target)
-		w.wishes = append(w.wishes, one)
+		w.desiredMounts = append(w.desiredMounts, one)
 	}
 	return w
 }
 
-// wish is what a folder comes to for a Pod, or why it cannot be.
-func (c *Controller) wish(p *corev1.Pod, f folder, taken map[string]string) (wish, *grant.Refusal) {
+// resolve returns the mount that a folder becomes in a Pod, or why it is refused.
+func (c *Controller) resolve(p *corev1.Pod, f folder, taken map[string]string) (desiredMount, *grant.Refusal) {
 	source, err := c.expand(f.Source, p)
 	if err != nil {
-		return wish{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: err.Error()}
+		return desiredMount{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: err.Error()}
 	}
 	m, err := grant.Clean(grant.Mount{
 		UID: f.of.Origin(), Kind: grant.Kind(f.Kind), Source: source, Target: f.Target, Mode: f.mode(),
 		AllowExec: f.AllowExec == nil || *f.AllowExec, Revision: f.Revision, Secret: f.Secret,
 	})
 	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
-		return wish{}, refusal
+		return desiredMount{}, refusal
 	}
 	if f.Role != "" && !slices.Contains(c.Roles, f.Role) {
-		return wish{Mount: m}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: fmt.Sprintf("the role %s is not known: the chart's controller.roles says which are", f.Role)}
+		return desiredMount{Mount: m}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: fmt.Sprintf("the role %s is not known: the chart's controller.roles says which are", f.Role)}
 	}
 	beside := slices.Sorted(maps.Keys(taken))
 	if i := slices.IndexFunc(beside, func(other string) bool { return grant.Overlap(other, m.Target) }); i >= 0 {
-		return wish{Mount: m}, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: fmt.Sprintf("the target belongs to %s: choose another one", taken[beside[i]])}
+		return desiredMount{Mount: m}, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: fmt.Sprintf("the target belongs to %s: choose another one", taken[beside[i]])}
 	}
 	isBridge := m.Kind == grant.KindLocalBridge && m.Secret == "" && slices.Contains(c.Serves, m.Kind)
 	if f.Role != "" || isBridge {
 		m.Secret = secretOf(p, f.Role, m)
 	}
-	return wish{m, f, f.Role != "" || isBridge}, nil
+	return desiredMount{m, f, f.Role != "" || isBridge}, nil
 }
 
 // reference is a label of the Pod in a source.
