@@ -185,6 +185,7 @@ func (p *pass) reportTerminating(ctx context.Context, desired plan.Plan, steps p
 	for target, why := range p.dead {
 		failed.add(target, grant.CodeMountDead, why)
 	}
+	p.counted = true // a revocation is no sample of the time to ready
 	return p.reply(ctx, status(desired.Hash, &p.j, failed, nil))
 }
 
