@@ -197,7 +197,8 @@ func (c *checker) reach(k container) {
 		if v.HostPath != nil && (c.rules.Strict || exposesMounts(v.HostPath.Path)) {
 			c.add(ReasonHostPath, field, "%q mounts the node's %s", k.Name, v.HostPath.Path)
 		}
-		if v.Projected != nil && slices.ContainsFunc(v.Projected.Sources, credential) {
+		// The companion's token is for the API server, whatever audience the cluster uses.
+		if v.Projected != nil && (v.Name == tokenVolume || slices.ContainsFunc(v.Projected.Sources, credential)) {
 			c.add(ReasonTokenInReach, field, "%q mounts the volume %q, which holds a credential for the API", k.Name, m.Name)
 		}
 	}

@@ -285,7 +285,7 @@ admission:
     installedBy: ""
     # Service accounts of the Pods that are granted to. They never write grants.
     runtimeServiceAccounts: [datalayer-runtimes-sa]
-  # Whether the accounts of `grants.runtimeServiceAccounts` may touch the agents' own Pods.
+  # Protects the agents' Pods from the accounts of `grants.runtimeServiceAccounts`, and the release's Roles from the admins of served namespaces.
   agents:
     # Install the policy.
     enabled: true

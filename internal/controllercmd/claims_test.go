@@ -2,17 +2,14 @@ package controllercmd
 
 import (
 	"fmt"
-	"slices"
 	"time"
 
-	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/labels"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/grant"
 )
 
 func hasClaim(claim metav1.OwnerReference) map[string]string {
@@ -48,6 +45,7 @@ func claimGoes(c cluster) {
 	c.must(c.Patch(c.Context(), relabelled, client.MergeFrom(p)))
 	c.grants(p, map[string]string{"ada": "home/users/ada"})
 	c.must(c.Delete(c.Context(), adas))
+	c.keeps(p, map[string]string{"ada": "home/users/ada"}) // it saves its files, as soon as it is told to end
 	c.grants(p, map[string]string{})
 	c.until("the Pod is left alone", func() error {
 		before := p.ResourceVersion
@@ -59,60 +57,18 @@ func claimGoes(c cluster) {
 	})
 }
 
-// owned creates an object that the garbage collector deletes with its claim.
-func (c cluster) owned(name string, claim metav1.OwnerReference, mounts ...v1alpha1.Mount) *v1alpha1.PodMounts {
-	c.Helper()
-	o := &v1alpha1.PodMounts{
-		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name, OwnerReferences: []metav1.OwnerReference{claim}},
-		Spec:       v1alpha1.PodMountsSpec{Pods: v1alpha1.Pods{SandboxClaim: claim.Name}, Mounts: mounts},
-	}
-	c.must(c.Create(c.Context(), o))
-	c.says(o, "Mounted", "")
-	return o
-}
-
-// The mounts of an object that is garbage-collected with its claim stay while the Pod saves its files. A
-// claim that is deleted in the foreground stays until its Pod has gone, and its object does not.
+// A claim that is deleted in the foreground stays until its Pod has gone, and its object does not. The
+// finalizer stays here, as a tenant's would, and the grace period ends all the same.
 func claimGoesLast(c cluster) {
 	c.Parallel()
-	var pods []*corev1.Pod
-	for name, policy := range map[string]metav1.DeletionPropagation{"last": metav1.DeletePropagationForeground, "first-gone": metav1.DeletePropagationBackground} {
-		claim := c.claim(name, name)
-		p := c.pod(name, hasClaim(claim), c.sandbox(name, claim))
-		explicit := c.mounts(name+"-explicit", v1alpha1.Pods{SandboxClaim: name}, home("explicit"))
-		c.says(explicit, "Mounted", "")
-		o := c.owned(name, claim, home("home"))
-		c.must(c.Delete(c.Context(), c.read(claim), client.PropagationPolicy(policy)))
-		c.must(c.Delete(c.Context(), o))
-		c.terminate(p)
-		c.must(c.Delete(c.Context(), explicit))
-		c.grants(p, map[string]string{"home": "home"})
-		pods = append(pods, p)
-	}
-	for _, p := range pods {
-		c.grants(p, map[string]string{})
-	}
-}
-
-// A finalizer keeps the garbage collector from a deleted claim's object: its deletion is a revocation.
-func deletedClaimDelaysNothing(c cluster) {
-	claim := c.claim("stuck", "stuck")
-	p := c.pod("stuck", hasClaim(claim), c.sandbox("stuck", claim))
-	o := c.owned("stuck", claim, home("home"))
-	c.patch(c.read(claim), `{"metadata": {"finalizers": ["example.org/never"]}}`)
-	c.must(c.Delete(c.Context(), c.read(claim)))
+	claim := c.claim("last", "last")
+	p := c.pod("last", hasClaim(claim), c.sandbox("last", claim))
+	o := c.mounts("last", v1alpha1.Pods{SandboxClaim: "last"}, home("home"))
+	c.says(o, "Mounted", "")
+	c.must(c.Delete(c.Context(), c.read(claim), client.PropagationPolicy(metav1.DeletePropagationForeground)))
 	c.must(c.Delete(c.Context(), o))
-	c.mounts("stuck-later", v1alpha1.Pods{Name: p.Name}, home("later"))
-	c.until("the later grant", func() error {
-		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
-		if targets := grant.Decode(p.Annotations[names.Mounts]).Targets(); !slices.Contains(targets, "later") {
-			return fmt.Errorf("it has %v", targets)
-		}
-		return nil
-	})
-	if targets := grant.Decode(p.Annotations[names.Mounts]).Targets(); len(targets) != 1 {
-		c.Errorf("it has %v", targets)
-	}
+	c.keeps(p, map[string]string{"home": "home"}) // it saves its files
+	c.grants(p, map[string]string{})
 }
 
 // The claim goes first, then its Pod.

@@ -47,14 +47,15 @@ import (
 // there. Tests shorten it.
 var uploads = 40 * time.Second
 
-// claimGracePeriod covers the default termination grace period of 30 seconds and the garbage collector's lag,
-// and keeps every revocation under a minute. Tests shorten it.
-var claimGracePeriod = 40 * time.Second
+// defaultGracePeriod covers a Pod's default termination grace period of 30 seconds and the garbage
+// collector's lag, and keeps every revocation under a minute.
+const defaultGracePeriod = 40 * time.Second
 
 type settings struct {
 	namespace, prefix, metrics, health, logLevel string
 	labels, kinds                                []string
 	roles                                        map[string]sessions.Role
+	gracePeriod                                  time.Duration
 	elect                                        bool
 }
 
@@ -99,6 +100,7 @@ annotations of the Pods that they mean. The agents mount them.`,
 	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources may use; admission must guard them")
 	f.StringSliceVar(&s.kinds, "kinds", allKinds(), "`kinds` of mounts that the agents serve")
 	f.StringVar(&roles, "roles", "{}", "roles that buckets may be read with, as `JSON`: what the chart has in controller.roles")
+	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long after its own or its claim's deletion a Pod keeps revoked mounts, to save its files")
 	f.StringVar(&s.metrics, "metrics-listen", ":9404", "`address` of /metrics; 0: none")
 	f.StringVar(&s.health, "health-listen", ":9405", "`address` of /healthz and /readyz; 0: none")
 	f.BoolVar(&s.elect, "leader-elect", false, "let one of several controllers work, and the others wait")
@@ -159,17 +161,15 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 			&corev1.Pod{}: {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
 		}},
 	}
-	if s.namespace != "" {
-		o.Cache.DefaultNamespaces = map[string]cache.Config{}
-	}
-	for _, name := range s.namespaces() {
-		o.Cache.DefaultNamespaces[name] = cache.Config{}
-	}
-	m, err := ctrl.NewManager(to, o)
+	api, err := kubernetes.NewForConfig(to)
 	if err != nil {
 		return err
 	}
-	api, err := kubernetes.NewForConfig(to)
+	var skipped []string
+	if o.Cache.DefaultNamespaces, skipped, err = splitByAccess(ctx, api, s.namespaces()); err != nil {
+		return err
+	}
+	m, err := ctrl.NewManager(to, o)
 	if err != nil {
 		return err
 	}
@@ -182,14 +182,14 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 		serves = append(serves, grant.Kind(k))
 	}
 	c := &podmounts.Controller{
-		Names: names, Labels: s.labels, ClaimGracePeriod: claimGracePeriod, Log: log,
+		Names: names, Labels: s.labels, RevocationGracePeriod: s.gracePeriod, Log: log,
 		Roles: slices.Collect(maps.Keys(s.roles)), Issuer: issuer, Secrets: api.CoreV1(), Serves: serves, Uploads: uploads,
 	}
 	if err := errors.Join(c.Add(m), m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping)); err != nil {
 		return err
 	}
 	log.Info("starting", "namespace", s.namespace, "annotation", names.Mounts)
-	return m.Start(ctx)
+	return runUntilAccessible(ctx, m, api, skipped, log)
 }
 
 // transform drops the metadata that the controller does not read, before lighten: tenants could fill the

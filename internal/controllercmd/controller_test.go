@@ -29,6 +29,9 @@ import (
 const (
 	namespace = "default"
 	userLabel = "hub.jupyter.org/username"
+
+	// gracePeriod is the revocation grace period of startCluster's controller.
+	gracePeriod = 8 * time.Second
 )
 
 var names = grant.NamesFor("")
@@ -78,7 +81,7 @@ func startCluster(t *testing.T) cluster {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: allKinds()}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: allKinds(), gracePeriod: gracePeriod}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	}()
 	t.Cleanup(func() {
 		cancel()
@@ -227,7 +230,7 @@ func TestPodMounts(t *testing.T) {
 		"an invalid code freezes no status":      invalidCodeInStatus,
 		"templates are refused":                  templates,
 		"a grant names its object":               originNamesTheObject,
-		"a deleted claim delays no revocation":   deletedClaimDelaysNothing,
+		"a terminating Pod has time to save":     terminatingPodSaves,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t)) })
 	}

@@ -54,6 +54,7 @@ func TestControllers(t *testing.T) {
 		{"a claim says that it has a Pod while that is looked at", claimSaysMeanwhile},
 		{"a Pod that changes before each write loses its mounts", podChangesBeforeEachWrite},
 		{"revocation needs no claim lookup", claimLookupFails},
+		{"a forbidden namespace stops no other", forbiddenNamespace},
 		{"an object is not ready while a removed mount is held", notReadyWhileHeld},
 		{"Pods that claim to be claimed keep nobody waiting", forgedClaims},
 	} {

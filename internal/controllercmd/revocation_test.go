@@ -35,7 +35,38 @@ func (c cluster) terminate(p *corev1.Pod) {
 
 func home(target string) v1alpha1.Mount { return v1alpha1.Mount{Source: target, Target: target} }
 
+// keeps fails if a Pod loses these grants while the controller has had time to revoke them.
+func (c cluster) keeps(p *corev1.Pod, want map[string]string) {
+	c.Helper()
+	<-time.After(gracePeriod / 4)
+	c.grants(p, want)
+}
+
+// `kubectl delete -f` deletes a Pod and its object together. However long the Pod's own grace period is, the
+// revocation's ends.
+func terminatingPodSaves(c cluster) {
+	c.Parallel()
+	var pods []*corev1.Pod
+	for name, seconds := range map[string]int64{"ten-years": tenYears, "overflowing": 1 << 34} {
+		p := newPod(name, nil)
+		p.Spec.NodeName = "node" // else it is deleted without a grace period
+		c.must(c.Create(c.Context(), p))
+		o := c.mounts(name, v1alpha1.Pods{Name: name}, home("home"))
+		c.says(o, "Mounted", "")
+		c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(seconds)))
+		c.must(c.Delete(c.Context(), o))
+		if seconds == tenYears {
+			c.keeps(p, map[string]string{"home": "home"})
+		}
+		pods = append(pods, p)
+	}
+	for _, p := range pods {
+		c.grants(p, map[string]string{})
+	}
+}
+
 func tenantsCannotBlockRevocation(c cluster) {
+	c.Parallel()
 	owner := func(name string) func(cluster, *corev1.Pod) {
 		return func(c cluster, p *corev1.Pod) {
 			c.patch(p, `{"metadata": {"labels": {"agents.x-k8s.io/claim-uid": "x"}, "ownerReferences": [
@@ -87,6 +118,7 @@ func tenantsCannotBlockRevocation(c cluster) {
 
 // Without the gateway label a Pod leaves the controller's cache, but the agent still serves its grants.
 func labelsRemoved(c cluster) {
+	c.Parallel()
 	for name, label := range map[string]string{"deselected": "team", "unlabelled": names.Label} {
 		p := c.pod(name, map[string]string{"team": name})
 		c.mounts(name, v1alpha1.Pods{Selector: metav1.SetAsLabelSelector(map[string]string{"team": name})}, home("home"))
@@ -298,4 +330,18 @@ func severalNamespaces(c issuing) {
 		c.grants(pods[name], map[string]string{name: "datasets/" + name})
 	}
 	c.grants(pods["unserved"], map[string]string{})
+}
+
+// A listed namespace was deleted with its Role, and the controller restarts.
+func forbiddenNamespace(c cluster) {
+	api := c.handler()
+	defer c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, "/namespaces/deleted/") {
+			http.Error(w, "no Role", http.StatusForbidden)
+			return
+		}
+		api.ServeHTTP(w, r)
+	}), "--namespace=deleted,"+namespace)()
+	p := c.pod("beside-deleted", nil)
+	c.says(c.mounts(p.Name, v1alpha1.Pods{Name: p.Name}, home("home")), "Mounted", "")
 }

@@ -29,7 +29,7 @@ import (
 const runVariable = "CONTROLLER_TEST_RUN"
 
 func TestMain(m *testing.M) {
-	uploads, claimGracePeriod = 4*time.Second, 10*time.Second
+	uploads = 4 * time.Second
 	if os.Getenv(runVariable) != "" {
 		os.Exit(Main("test", os.Args[1:], os.Stdout, os.Stderr))
 	}
@@ -60,7 +60,7 @@ const canary = "canary-5be20c"
 func (c issuing) run(args ...string) (kill func()) {
 	c.Helper()
 	roles := fmt.Sprintf(`{"reader": {"arn": "arn:aws:iam::111122223333:role/reader", "region": "eu-west-1", "stsEndpointURL": %q}}`, c.sts.URL)
-	cmd := exec.Command(os.Args[0], "--namespace="+namespace, "--metrics-listen=0", "--health-listen=0", "--roles="+roles)
+	cmd := exec.Command(os.Args[0], "--namespace="+namespace, "--metrics-listen=0", "--health-listen=0", "--revocation-grace-period=0", "--roles="+roles)
 	cmd.Args = append(cmd.Args, args...)
 	cmd.Env = append(os.Environ(), runVariable+"=1", "KUBECONFIG="+c.kubeconfig)
 	cmd.Stderr = io.MultiWriter(c.log, os.Stderr)

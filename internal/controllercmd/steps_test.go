@@ -27,13 +27,14 @@ import (
 )
 
 // runBehind runs a controller whose API server is a handler.
-func (c cluster) runBehind(api http.Handler) (kill func()) {
+func (c cluster) runBehind(api http.Handler, args ...string) (kill func()) {
 	c.Helper()
 	proxy := httptest.NewServer(api)
 	kubeconfig := filepath.Join(c.TempDir(), "kubeconfig")
 	c.must(os.WriteFile(kubeconfig, fmt.Appendf(nil, `{"apiVersion": "v1", "kind": "Config", "current-context": "it", "clusters": [{"name": "it", "cluster": {"server": %q}}],
 "contexts": [{"name": "it", "context": {"cluster": "it", "user": "it"}}], "users": [{"name": "it", "user": {}}]}`, proxy.URL), 0o600))
-	cmd := exec.Command(os.Args[0], "--namespace="+namespace, "--metrics-listen=0", "--health-listen=0")
+	cmd := exec.Command(os.Args[0], "--namespace="+namespace, "--metrics-listen=0", "--health-listen=0", "--revocation-grace-period=0")
+	cmd.Args = append(cmd.Args, args...)
 	cmd.Env, cmd.Stderr = append(os.Environ(), runVariable+"=1", "KUBECONFIG="+kubeconfig), os.Stderr
 	c.must(cmd.Start())
 	return func() {

@@ -64,9 +64,9 @@ type Controller struct {
 	Issuer  Issuer
 	Secrets corev1client.SecretsGetter
 	Uploads time.Duration // how long a session is needed after its bucket was unmounted
-	// ClaimGracePeriod is how long a Pod keeps the mounts of objects that were garbage-collected with its claim.
-	ClaimGracePeriod time.Duration
-	Log              *slog.Logger // for the audit trail
+	// RevocationGracePeriod is how long after its own or its claim's deletion a Pod keeps revoked mounts.
+	RevocationGracePeriod time.Duration
+	Log                   *slog.Logger // for the audit trail
 
 	client   client.Client
 	live     client.Reader    // bypasses the cache
@@ -201,7 +201,7 @@ func (c *Controller) objectsOf(ctx context.Context, p client.Object) (all []reco
 	return all
 }
 
-// objects returns the objects that select a Pod. It reads only the cache and memory.
+// objects returns the objects that select a Pod, the oldest first. It reads only the cache and memory.
 func (c *Controller) objects(ctx context.Context, p *corev1.Pod) (about []v1alpha1.PodMounts, err error) {
 	list := func(options ...client.ListOption) {
 		var some v1alpha1.PodMountsList
@@ -210,6 +210,7 @@ func (c *Controller) objects(ctx context.Context, p *corev1.Pod) (about []v1alph
 	}
 	if len(p.Labels) > maxIndexedLabels {
 		list()
+		slices.SortFunc(about, byAge)
 		return about, err
 	}
 	keys := []string{keyOf(v1alpha1.Pods{}), keyOf(v1alpha1.Pods{Name: p.Name})}

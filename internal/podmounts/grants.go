@@ -10,11 +10,11 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/utils/ptr"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/log"
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
-	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/kube/revocation"
@@ -22,10 +22,8 @@ import (
 
 // podState is what the grants loop remembers of a Pod.
 type podState struct {
-	owned     []v1alpha1.PodMounts // objects that the Pod's claim owns, as last seen
-	collected []v1alpha1.PodMounts // those that were garbage-collected with the claim
-	deadline  time.Time            // when the collected objects stop granting
-	audited   []audit.Record       // current refusals that are in the audit trail
+	shutdown time.Time      // when the Pod or its claim was deleted, as far as a revocation had to know
+	audited  []audit.Record // current refusals that are in the audit trail
 }
 
 // errStale means that a revocation was computed from an outdated annotation.
@@ -42,12 +40,15 @@ func (c *Controller) reconcileGrants(ctx context.Context, r reconcile.Request) (
 	if err != nil {
 		return reconcile.Result{}, err
 	}
-	objects, err := c.objects(ctx, &p)
+	want, err := c.wanted(ctx, &p)
 	if err != nil {
 		return reconcile.Result{}, err
 	}
-	requeue := c.trackOwned(ctx, &p, objects)
-	want := c.desired(&p, objects)
+	if len(c.revoked(&p, want.desiredMounts)) > 0 {
+		if left := c.graceLeft(ctx, &p); left > 0 {
+			return reconcile.Result{RequeueAfter: left}, nil
+		}
+	}
 	err = c.writeGrants(ctx, &p, want.desiredMounts)
 	if errors.Is(err, errStale) {
 		return reconcile.Result{RequeueAfter: time.Second}, nil
@@ -56,11 +57,38 @@ func (c *Controller) reconcileGrants(ctx context.Context, r reconcile.Request) (
 		c.auditRefusals(&p, c.problems(&p, want))
 		err = errors.Join(err, c.tellAttached(ctx, &p, want))
 	}
-	if err != nil && requeue > 0 { // the error's backoff must not extend the grace period
-		log.FromContext(ctx).Error(err, "patching the Pod")
-		return reconcile.Result{RequeueAfter: min(requeue, time.Second)}, nil
+	return reconcile.Result{}, err
+}
+
+// revoked returns the controller's entries in a Pod's grants that are no longer desired.
+func (c *Controller) revoked(p *corev1.Pod, desiredMounts []desiredMount) []grant.Mount {
+	desired := c.ready(p, desiredMounts)
+	return slices.DeleteFunc(c.entries(p), func(m grant.Mount) bool { return containsMount(desired, m) })
+}
+
+// graceLeft returns how long a revocation still waits for a Pod that is shutting down. An object is often
+// deleted together with its Pod or claim, and the Pod saves its files on SIGTERM. The wait is counted once for
+// each Pod and does not depend on the Pod's own grace period, so a tenant cannot extend it.
+func (c *Controller) graceLeft(ctx context.Context, p *corev1.Pod) time.Duration {
+	state, _ := c.states.get(p)
+	switch has, _ := c.claimOf(p); {
+	case !state.shutdown.IsZero():
+	case p.DeletionTimestamp != nil: // it is the end of the Pod's grace period
+		state.shutdown = p.DeletionTimestamp.Add(-time.Duration(ptr.Deref(p.DeletionGracePeriodSeconds, 0)) * time.Second)
+	case has.name != "":
+		deleted, err := c.claimDeleted(ctx, p, has)
+		if err != nil {
+			log.FromContext(ctx).Error(err, "revoking without a grace period")
+		}
+		if deleted {
+			state.shutdown = time.Now()
+		}
 	}
-	return reconcile.Result{RequeueAfter: requeue}, err
+	if now := time.Now(); state.shutdown.After(now) { // clock skew, or a grace period that overflows a Duration
+		state.shutdown = now
+	}
+	c.states.set(p, state)
+	return time.Until(state.shutdown.Add(c.RevocationGracePeriod))
 }
 
 // revokeUnlabelled revokes the grants of a Pod that left the cache by losing the gateway label: its agent
@@ -86,7 +114,7 @@ func (c *Controller) writeGrants(ctx context.Context, p *corev1.Pod, desiredMoun
 			return nil
 		}
 	}
-	return errors.Join(err, c.revoke(ctx, p, slices.DeleteFunc(current, func(m grant.Mount) bool { return containsMount(desired, m) })))
+	return errors.Join(err, c.revoke(ctx, p, c.revoked(p, desiredMounts)))
 }
 
 // add writes the full desired set, provided that the Pod is still as it was read.
@@ -96,7 +124,11 @@ func (c *Controller) add(ctx context.Context, p *corev1.Pod, desiredMounts []des
 		return w.from.of.Spec.Pods.SandboxClaim != "" && !containsMount(current, w.Mount)
 	}) {
 		// The name of a deleted claim may belong to another user by now.
-		if state, err := c.claimState(ctx, p); state != claimActive {
+		has, _ := c.claimOf(p)
+		if has.name == "" {
+			return false, nil
+		}
+		if deleted, err := c.claimDeleted(ctx, p, has); deleted || err != nil {
 			return false, err
 		}
 	}

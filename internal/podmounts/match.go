@@ -17,7 +17,6 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/log"
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -123,65 +122,10 @@ func isFor(o *v1alpha1.PodMounts, has claim) bool {
 	})
 }
 
-type claimState int
-
-const (
-	claimUnknown claimState = iota
-	claimActive
-	claimTerminating // held by a finalizer: the garbage collector leaves its dependents alone
-	claimCollected   // gone, or deleted in the foreground: the garbage collector deletes its dependents
-)
-
-// claimState reads the current state of the claim that has a Pod.
-func (c *Controller) claimState(ctx context.Context, p *corev1.Pod) (claimState, error) {
-	has, _ := c.claimOf(p)
-	if has.name == "" {
-		return claimUnknown, nil
-	}
+// claimDeleted reports whether the claim that has a Pod is gone or being deleted.
+func (c *Controller) claimDeleted(ctx context.Context, p *corev1.Pod, has claim) (bool, error) {
 	o, err := c.get(ctx, claimKind, p.Namespace, has.name, has.uid)
-	switch {
-	case err != nil:
-		return claimUnknown, err
-	case o != nil && o.GetDeletionTimestamp() == nil:
-		return claimActive, nil
-	case o != nil && !slices.Contains(o.GetFinalizers(), metav1.FinalizerDeleteDependents):
-		return claimTerminating, nil
-	}
-	return claimCollected, nil
-}
-
-// trackOwned lets objects that were garbage-collected with a Pod's claim grant for another ClaimGracePeriod:
-// the Pod is deleted at the same moment, and saves its files on SIGTERM. Any other deletion is a revocation,
-// and so is one for which the claim cannot be read. It returns the time left, 0 if there is no grace period.
-func (c *Controller) trackOwned(ctx context.Context, p *corev1.Pod, objects []v1alpha1.PodMounts) time.Duration {
-	state, _ := c.states.get(p)
-	deleted := slices.DeleteFunc(slices.Clone(state.owned), func(o v1alpha1.PodMounts) bool {
-		var now v1alpha1.PodMounts
-		return c.client.Get(ctx, client.ObjectKeyFromObject(&o), &now) == nil && now.UID == o.UID ||
-			slices.ContainsFunc(objects, func(listed v1alpha1.PodMounts) bool { return listed.UID == o.UID })
-	})
-	if len(deleted) > 0 {
-		is, err := c.claimState(ctx, p)
-		if err != nil {
-			log.FromContext(ctx).Error(err, "revoking without a grace period")
-		}
-		if is == claimCollected {
-			state.collected = slices.Concat(state.collected, deleted)
-			state.deadline = cmp.Or(state.deadline, time.Now().Add(c.ClaimGracePeriod))
-		}
-	}
-	left := max(time.Until(state.deadline), 0)
-	if left == 0 {
-		state.collected = nil
-	}
-	state.owned = nil
-	for _, o := range objects {
-		if o.Spec.Pods.SandboxClaim != "" && slices.ContainsFunc(o.OwnerReferences, func(by metav1.OwnerReference) bool { return by.Kind == claimKind.Kind }) {
-			state.owned = append(state.owned, o)
-		}
-	}
-	c.states.set(p, state)
-	return left
+	return err == nil && (o == nil || o.GetDeletionTimestamp() != nil), err
 }
 
 // owner reads the controller of an object, nil where that is none of a kind.

@@ -57,23 +57,18 @@ type wanted struct {
 	attached      []operator.Attachment
 }
 
-// wanted is desired for the objects that select the Pod now.
-func (c *Controller) wanted(ctx context.Context, p *corev1.Pod) (wanted, error) {
-	objects, err := c.objects(ctx, p)
-	return c.desired(p, objects), err
-}
-
 // problems returns every reason why a mount is not granted to a Pod.
 func (c *Controller) problems(p *corev1.Pod, w wanted) []problem {
 	return slices.Concat(w.problems, c.refused(p, w.desiredMounts), c.unfit(p, w.desiredMounts))
 }
 
-// desired computes the mounts of a Pod from the objects that select it. Where two objects have the same target,
+// wanted computes the mounts of a Pod from the objects that select it. Where two objects have the same target,
 // the older one wins; other writers' grants stay. A terminating or finished Pod gets nothing new.
-func (c *Controller) desired(p *corev1.Pod, objects []v1alpha1.PodMounts) (w wanted) {
-	state, _ := c.states.get(p)
-	about := slices.Concat(objects, state.collected)
-	slices.SortFunc(about, byAge)
+func (c *Controller) wanted(ctx context.Context, p *corev1.Pod) (w wanted, err error) {
+	about, err := c.objects(ctx, p)
+	if err != nil {
+		return w, err
+	}
 	var folders []folder
 	for i := range about {
 		more, attached, problems := c.folders(&about[i])
@@ -110,7 +105,7 @@ func (c *Controller) desired(p *corev1.Pod, objects []v1alpha1.PodMounts) (w wan
 		taken[one.Target] = fmt.Sprintf("the PodMounts %q, which has %s already", f.of.Name, one.Target)
 		w.desiredMounts = append(w.desiredMounts, one)
 	}
-	return w
+	return w, nil
 }
 
 // resolve returns the mount that a folder becomes in a Pod, or why it is refused.

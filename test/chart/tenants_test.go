@@ -142,6 +142,13 @@ func attacksOnTheAgent() map[string]attack {
 			controller := e.withOwnRights(t, serviceAccount("kube-system", "job-controller", ""))
 			return succeeds(t, err) && succeeds(t, e.create(t.Context(), controller, e.served, p, true))
 		},
+		"lock the agent out by deleting its RoleBinding": func(t *testing.T, e tenant) bool {
+			return succeeds(t, e.api.RbacV1().RoleBindings(e.served).Delete(t.Context(), fullname, metav1.DeleteOptions{DryRun: []string{metav1.DryRunAll}}))
+		},
+		"lock the agent out by emptying its Role": func(t *testing.T, e tenant) bool {
+			_, err := e.api.RbacV1().Roles(e.served).Patch(t.Context(), fullname, types.MergePatchType, []byte(`{"metadata": {"labels": null}, "rules": []}`), metav1.PatchOptions{DryRun: []string{metav1.DryRunAll}})
+			return succeeds(t, err)
+		},
 		"create a SandboxClaim with a grant": func(t *testing.T, e tenant) bool { return e.claims(t, "annotations", names.Mounts, adasHome) },
 		"write a grant":                      patchesPod(annotations(names.Mounts, adasHome)),
 		"write a grant through the status":   patchesPod(annotations(names.Mounts, adasHome).through("status")),
@@ -244,7 +251,7 @@ func runController(t *testing.T, j *judge, r rendered) {
 	ok(t, clientcmd.WriteToFile(config, file))
 	t.Setenv("KUBECONFIG", file)
 	cmd := controllercmd.Command()
-	cmd.SetArgs(slices.Concat(spec.Containers[0].Args, []string{"--leader-elect=false", "--metrics-listen=0", "--health-listen=0"}))
+	cmd.SetArgs(slices.Concat(spec.Containers[0].Args, []string{"--leader-elect=false", "--metrics-listen=0", "--health-listen=0", "--revocation-grace-period=1s"}))
 	cmd.SetErr(io.Discard)
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.ExecuteContext(t.Context()) }()
@@ -347,8 +354,15 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 		baseline := `{"metadata": {"labels": {"` + verify.EnforceLabel + `": "baseline"}}}`
 		_, err := j.admin.CoreV1().Namespaces().Patch(t.Context(), "elsewhere", types.MergePatchType, []byte(baseline), metav1.PatchOptions{})
 		ok(t, err)
-		applyChart(t, j, "{nodeMountGateway: {namespace: elsewhere}, admission: {grants: {writers: ['system:serviceaccount:elsewhere:operator']}}}")
+		applyChart(t, j, everyComponent, "{nodeMountGateway: {namespace: elsewhere}, admission: {grants: {writers: ['system:serviceaccount:elsewhere:operator']}}}")
 		wantVerdicts(t, j, map[string]verify.Status{writers: verify.OK, trusted: verify.Warn, podSecurity: verify.OK})
+	})
+	t.Run("our Roles do not keep a deleted namespace", func(t *testing.T) {
+		ok(t, j.admin.CoreV1().Namespaces().Delete(t.Context(), "elsewhere", metav1.DeleteOptions{}))
+		controller := j.withOwnRights(t, serviceAccount("kube-system", "namespace-controller", ""))
+		j.until(t, "the Roles' deletion", func(ctx context.Context) error {
+			return controller.RbacV1().Roles("elsewhere").DeleteCollection(ctx, metav1.DeleteOptions{}, metav1.ListOptions{})
+		})
 	})
 	// This also shows that the attacks above work where nothing stops them.
 	t.Run("the shared layout exposes what its warning lists", func(t *testing.T) {

@@ -35,4 +35,33 @@ spec:
       messageExpression: >-
         request.userInfo.username + " may not touch " + request.?name.orValue("its Pods") + ": the agents of node-mounts are root on their nodes, and Pods named {{ include "node-mounts.fullname" . }}-* are theirs. Use another account, or another name for your Pod."
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "agents" "actions" $policy.actions) }}
+---
+# An admin of a served namespace may delete every Role in it. Without ours, the agents and the controller
+# would see no revocation there.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "node-mounts.fullname" . }}-roles
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    {{- include "node-mounts.policyNamespace" . | nindent 4 }}
+    objectSelector:
+      matchLabels:
+        {{- include "node-mounts.selector" . | nindent 8 }}
+    resourceRules:
+      - apiGroups: [rbac.authorization.k8s.io]
+        apiVersions: [v1]
+        operations: [UPDATE, DELETE]
+        resources: [roles, rolebindings]
+  validations:
+    # An account that may delete this policy administers the release.
+    - expression: >-
+        has(namespaceObject.metadata.deletionTimestamp) ||
+        authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("{{ include "node-mounts.fullname" . }}-roles").check("delete").allowed()
+      reason: Forbidden
+      message: "node-mounts needs this object to unmount what is revoked in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "roles" "actions" $policy.actions) }}
 {{- end }}

@@ -307,6 +307,12 @@ spec:
                   - message: an attachment that is mounted needs a target
                     rule: has(self.target) || !(self.delivery == 'local-bridge' ||
                       self.delivery == 'mount' && self.kind in ['files', 'cloud-storage'])
+                  - fieldPath: .source
+                    message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
+                      is expanded: write a label in that form'
+                    rule: '!has(self.source) || self.delivery != ''mount'' || !(self.kind
+                      in [''files'', ''cloud-storage'']) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
+                      -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -384,6 +390,11 @@ spec:
                   - message: a role is for a mount of kind cloud-storage that names
                       no secret
                     rule: '!has(self.role) || self.kind == ''cloud-storage'' && !has(self.secret)'
+                  - fieldPath: .source
+                    message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
+                      is expanded: write a label in that form'
+                    rule: '!self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
+                      -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -471,8 +482,8 @@ spec:
             description: PodMountsStatus says what has come of it.
             properties:
               conditions:
-                description: Ready says whether all Pods have all folders. Its reason
-                  is the code of the first failure.
+                description: Ready says whether all Pods have all folders, and none
+                  still has a removed one. Its reason is the code of the first failure.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -546,6 +557,13 @@ spec:
                     ready:
                       description: Whether it has all folders.
                       type: boolean
+                    targets:
+                      description: The targets of this object in the Pod, including
+                        removed ones until their unmount is confirmed.
+                      items:
+                        type: string
+                      type: array
+                      x-kubernetes-list-type: atomic
                   required:
                   - name
                   - ready
@@ -1558,6 +1576,46 @@ spec:
         request.userInfo.username + " may not touch " + request.?name.orValue("its Pods") + ": the agents of node-mounts are root on their nodes, and Pods named datalayer-node-mounts-* are theirs. Use another account, or another name for your Pod."
 
 ---
+# Source: node-mounts/templates/admission-agents.yaml
+# An admin of a served namespace may delete every Role in it. Without ours, the agents and the controller
+# would see no revocation there.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-roles
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    objectSelector:
+      matchLabels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/instance: "nm"
+    resourceRules:
+      - apiGroups: [rbac.authorization.k8s.io]
+        apiVersions: [v1]
+        operations: [UPDATE, DELETE]
+        resources: [roles, rolebindings]
+  validations:
+    # An account that may delete this policy administers the release.
+    - expression: >-
+        has(namespaceObject.metadata.deletionTimestamp) ||
+        authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("datalayer-node-mounts-roles").check("delete").allowed()
+      reason: Forbidden
+      message: "node-mounts needs this object to unmount what is revoked in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+
+---
 # Source: node-mounts/templates/admission-grants.yaml
 # Who may write what. RBAC knows "patch a Pod" and nothing finer; the right to patch is the right to
 # mount any folder of the claim, and the agents have it on every node.
@@ -2073,6 +2131,23 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
 spec:
   policyName: datalayer-node-mounts-agents
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-roles
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-roles
   validationActions: ["Deny"]
 
 ---

@@ -432,6 +432,46 @@ spec:
         request.userInfo.username + " may not touch " + request.?name.orValue("its Pods") + ": the agents of node-mounts are root on their nodes, and Pods named datalayer-node-mounts-* are theirs. Use another account, or another name for your Pod."
 
 ---
+# Source: node-mounts/templates/admission-agents.yaml
+# An admin of a served namespace may delete every Role in it. Without ours, the agents and the controller
+# would see no revocation there.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-roles
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes"]
+    objectSelector:
+      matchLabels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/instance: "nm"
+    resourceRules:
+      - apiGroups: [rbac.authorization.k8s.io]
+        apiVersions: [v1]
+        operations: [UPDATE, DELETE]
+        resources: [roles, rolebindings]
+  validations:
+    # An account that may delete this policy administers the release.
+    - expression: >-
+        has(namespaceObject.metadata.deletionTimestamp) ||
+        authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("datalayer-node-mounts-roles").check("delete").allowed()
+      reason: Forbidden
+      message: "node-mounts needs this object to unmount what is revoked in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+
+---
 # Source: node-mounts/templates/admission-grants.yaml
 # Who may write what. RBAC knows "patch a Pod" and nothing finer; the right to patch is the right to
 # mount any folder of the claim, and the agents have it on every node.
@@ -831,6 +871,23 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
 spec:
   policyName: datalayer-node-mounts-agents
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-agents.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-roles
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-roles
   validationActions: ["Deny"]
 
 ---
