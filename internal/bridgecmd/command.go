@@ -35,7 +35,7 @@ func Command() *cobra.Command { return command("", new(settings), nil) }
 
 // Main runs the command and returns its exit status.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
-	s := &settings{token: os.Getenv(admin.TokenVariable)}
+	s := &settings{token: os.Getenv(admin.TokenVariable), mount: bridgefs.Options{Log: stderr}}
 	cmd := command(version, s, func(cmd *cobra.Command) error { return s.run(cmd.Context(), stdout) })
 	return statusOf(program.Run(cmd, args, stdout, stderr))
 }

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/bug"
 	"github.com/datalayer/node-mounts/internal/deadline"
+	"github.com/datalayer/node-mounts/internal/fuselog"
 	"github.com/datalayer/node-mounts/internal/keeper"
 	"github.com/datalayer/node-mounts/internal/mnt"
 	"github.com/datalayer/node-mounts/internal/procs"
@@ -111,9 +113,12 @@ func (d *Process) ending(kind grant.Kind, e keeper.Exit) Ending {
 	return Ending{Why: &ProcessError{Code: grant.CodeMountDead, Reason: why}, Unstored: why + ": what it had not stored by then is lost"}
 }
 
-// lastSentence is what a program ended with: "error: SENTENCE".
+// lastSentence is what a program ended with: "error: SENTENCE". Lines of its FUSE log are no reason.
 func lastSentence(words string) string {
-	lines := strings.Split(strings.TrimSpace(words), "\n")
+	lines := slices.DeleteFunc(strings.Split(strings.TrimSpace(words), "\n"), func(line string) bool { return strings.HasPrefix(line, fuselog.Prefix) })
+	if len(lines) == 0 {
+		return ""
+	}
 	for i := len(lines) - 1; i >= 0; i-- {
 		if text, ok := strings.CutPrefix(lines[i], "error: "); ok {
 			return text

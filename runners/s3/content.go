@@ -38,16 +38,16 @@ const releaseTime = time.Second
 const block = 4 << 10
 
 func (f *filesystem) newEdit() (*edit, error) {
-	goOn := f.wait()
-	file, err := os.CreateTemp(f.cacheDir, "edit-")
-	if err == nil {
-		_ = os.Remove(file.Name()) // whoever is killed leaves nothing
-	}
-	goOn()
+	e := &edit{}
+	var err error
+	f.withoutLock(func() {
+		if e.file, err = os.CreateTemp(f.cacheDir, "edit-"); err == nil {
+			_ = os.Remove(e.file.Name()) // whoever is killed leaves nothing
+		}
+	})
 	if err != nil {
 		return nil, err
 	}
-	e := &edit{file: file}
 	if err := f.reserve(e, 0); err != nil {
 		f.drop(e)
 		return nil, err
@@ -61,9 +61,7 @@ func (f *filesystem) cut(e *edit, size int64) error {
 }
 
 func (f *filesystem) drop(e *edit) {
-	goOn := f.wait()
-	_ = e.file.Close()
-	goOn()
+	f.withoutLock(func() { _ = e.file.Close() })
 	f.room += e.room
 }
 
@@ -74,9 +72,7 @@ func (f *filesystem) reserve(e *edit, size int64) error {
 		if time.Since(begun) > releaseTime {
 			return syscall.ENOSPC
 		}
-		goOn := f.wait()
-		time.Sleep(10 * time.Millisecond)
-		goOn()
+		f.withoutLock(func() { time.Sleep(10 * time.Millisecond) })
 	}
 	f.room -= more
 	e.room += more
@@ -91,13 +87,12 @@ func (f *filesystem) changing(n *inode) (changed func()) {
 	}
 	n.changing = true
 	return func() {
+		defer func() { n.changing = false; f.changed.Broadcast() }()
 		if e := n.edit; e != nil && n.handles == 0 && (!e.unstored || !n.hasName()) {
 			n.edit = nil
 			delete(f.edited, n)
 			f.drop(e)
 		}
-		n.changing = false
-		f.changed.Broadcast()
 	}
 }
 

@@ -186,10 +186,9 @@ func (f *filesystem) expect(n *inode) {
 func (f *filesystem) newReader(n *inode) *reader {
 	r := &reader{is: n.object, begun: time.Now(), buffers: &f.buffers}
 	r.fetch = func(ctx context.Context, off int64, to []byte) error {
-		end := f.take()
-		at, _ := f.path(n)
-		is := n.object
-		end()
+		var at string
+		var is object
+		f.withLock(func() { at, _ = f.path(n); is = n.object })
 		return f.bucket.fetch(ctx, at, is, off, to)
 	}
 	return r
@@ -218,9 +217,9 @@ func (f *filesystem) read(opened *file, buf []byte, off int64) (fuse.ReadResult,
 		if e != nil {
 			return fuse.ReadResultFd(e.file.Fd(), off, int(max(0, min(int64(len(buf)), n.length-off)))), nil
 		}
-		goOn := f.wait()
-		got, err := opened.reader.ReadAt(buf, off)
-		goOn()
+		var got int
+		var err error
+		f.withoutLock(func() { got, err = opened.reader.ReadAt(buf, off) })
 		if n.edit == nil && (!errors.Is(err, errReplaced) || f.isLost(n, begun)) { // else part of it may be new
 			return fuse.ReadResultData(buf[:got]), err
 		}

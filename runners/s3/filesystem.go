@@ -3,13 +3,13 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
-	"log"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
+
+	"github.com/datalayer/node-mounts/internal/fuselog"
 )
 
 const (
@@ -55,7 +55,7 @@ type filesystem struct {
 
 // serve answers the kernel until the mount is gone or ctx ends, and stores what is not
 // in the bucket by then.
-func serve(ctx context.Context, o options, b *bucket, over *transport) error {
+func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuselog.Log) error {
 	f := &filesystem{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(), turn: &b.turn, bucket: b, over: over,
 		uid: uint32(o.uid), gid: uint32(o.gid), cacheDir: o.cacheDir, room: o.cacheSize,
@@ -76,7 +76,7 @@ func serve(ctx context.Context, o options, b *bucket, over *transport) error {
 		// The pages of an inode are of its content alone.
 		ExplicitDataCacheControl: true, ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC,
 		DisableXAttrs: true,
-		Logger:        log.New(io.Discard, "", 0), // it may name files
+		Logger:        log.Logger, PanicHandler: func(v any) fuse.Status { log.Recovered(v); return fuse.EIO },
 	})
 	if err != nil {
 		return fmt.Errorf("the kernel does not speak FUSE on descriptor %d: %w", o.fuseFD, err)
@@ -89,9 +89,7 @@ func serve(ctx context.Context, o options, b *bucket, over *transport) error {
 		case <-again.C:
 			f.storeLeft(false)
 		case <-tidy.C:
-			end := f.take()
-			f.root.tidy()
-			end()
+			f.withLock(func() { f.root.tidy() })
 			f.buffers.trim()
 		case <-gone:
 			return f.end()
@@ -218,9 +216,8 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 func (f *filesystem) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	defer f.take()()
 	if time.Since(f.good) > goodFor {
-		goOn := f.wait()
-		err := f.over.ask(healthTimeout)
-		goOn()
+		var err error
+		f.withoutLock(func() { err = f.over.ask(healthTimeout) })
 		if err != nil {
 			f.say("statfs", err)
 			return fuse.EIO

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 )
@@ -167,9 +168,9 @@ func (f *filesystem) keep(dir *inode) {
 	if !ok || at == "" || dir.folder.kept && len(dir.folder.children) > 1 {
 		return
 	}
-	goOn := f.wait()
-	first, err := f.bucket.first(context.Background(), at+"/", "")
-	goOn()
+	var first *s3.ListObjectsV2Output
+	var err error
+	f.withoutLock(func() { first, err = f.bucket.first(context.Background(), at+"/", "") })
 	if err != nil || len(first.Contents) == 0 { // others have removed all of it
 		return
 	}

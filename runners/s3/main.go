@@ -14,6 +14,8 @@ import (
 	"os/signal"
 	"runtime/debug"
 	"syscall"
+
+	"github.com/datalayer/node-mounts/internal/fuselog"
 )
 
 // Exit statuses.
@@ -70,5 +72,5 @@ func run(args []string) error {
 	if err != nil {
 		return err
 	}
-	return serve(ctx, o, b, over)
+	return serve(ctx, o, b, over, fuselog.New(os.Stderr))
 }

@@ -27,6 +27,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/test/fscheck"
+	"github.com/datalayer/node-mounts/test/textlog"
 )
 
 // The test binary is the runner where runVariable is set, and a test in a mount namespace of
@@ -337,7 +338,7 @@ func (e *endpoint) silence(until chan struct{}) {
 type mount struct {
 	dir     string
 	command *exec.Cmd
-	stderr  *bytes.Buffer
+	stderr  *textlog.Log
 	ended   chan struct{} // closed when the runner has ended
 	t       testing.TB
 }
@@ -422,7 +423,7 @@ func prepare(t testing.TB, s *server, e *endpoint, args ...string) *mount {
 
 func prepareAt(t testing.TB, dir string, s *server, e *endpoint, args ...string) *mount {
 	t.Helper()
-	m := &mount{t: t, dir: dir, stderr: &bytes.Buffer{}, ended: make(chan struct{})}
+	m := &mount{t: t, dir: dir, stderr: &textlog.Log{}, ended: make(chan struct{})}
 	device := newMount(t, m.dir)
 	all := []string{"--fuse-fd", "3", "--region", s.Region, "--endpoint-url", s.Endpoint, "--path-style", "--uid", fmt.Sprint(owner), "--gid", fmt.Sprint(group)}
 	for name, value := range map[string]string{"--bucket": bucketName, "--cache-dir": cacheDir(t)} {
@@ -456,6 +457,7 @@ func (m *mount) begin() {
 	m.t.Cleanup(func() {
 		_ = m.command.Process.Kill()
 		<-m.ended
+		textlog.FailOnCrash(m.t, m.stderr.String())
 		if m.t.Failed() {
 			m.t.Logf("the runner said:\n%s", m.stderr)
 		}

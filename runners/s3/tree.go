@@ -11,9 +11,14 @@ import (
 // disk. What is known of files changes only in somebody's turn.
 type turn struct{ sync.Mutex }
 
-// take begins a turn, and wait interrupts it, until what they return is called.
+// take begins a turn, and wait interrupts it, until what they return is called. Always defer that
+// call: go-fuse recovers a handler's panic, and the filesystem keeps running.
 func (t *turn) take() (end func())  { t.Lock(); return t.Unlock }
 func (t *turn) wait() (goOn func()) { t.Unlock(); return t.Lock }
+
+// withLock calls do with the lock held, and withoutLock with the lock released.
+func (t *turn) withLock(do func())    { defer t.take()(); do() }
+func (t *turn) withoutLock(do func()) { defer t.wait()(); do() }
 
 // listingTime is for how long an answer of the server about names is believed. Tests
 // shorten it.

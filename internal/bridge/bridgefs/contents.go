@@ -91,7 +91,7 @@ func (c *contents) ask(files []wire.Attributes, fetch func() (*wire.Reply, error
 	}
 	go func() {
 		r, err := fetch()
-		if err == nil && len(r.Listings) > 0 {
+		if err == nil {
 			for _, e := range r.Listings[0].Entries {
 				if b := coming[e.Attributes.ID]; b != nil {
 					b.is, b.data = e.Attributes, e.Data

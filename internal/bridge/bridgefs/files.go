@@ -2,7 +2,6 @@ package bridgefs
 
 import (
 	"errors"
-	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -66,9 +65,7 @@ func (f *filesystem) opened(n *node, flags wire.Flags, lost *loss, t *talk, r *w
 	if flags&wire.Emptied != 0 {
 		n.writes.emptied(lost)
 	}
-	f.nodes.mu.Lock()
-	n.open = append(n.open, h)
-	f.nodes.mu.Unlock()
+	f.nodes.addHandle(h)
 	return f.keep(h)
 }
 
@@ -128,7 +125,11 @@ func (f *filesystem) hasWhole(t *talk, n *node) bool {
 	if !known || is.Size == 0 || is.Size > smallFile {
 		return false
 	}
-	at := f.nodes.namesOf(n)[0]
+	links := f.nodes.namesOf(n)
+	if len(links) == 0 { // it was unlinked just now
+		return false
+	}
+	at := links[0]
 	if names, files := t.view.next(at.in.id, at.name); len(names) > 0 {
 		f.contents.ask(files, func() (*wire.Reply, error) {
 			return f.askIn(t, at.in, &wire.Request{Operation: wire.Contents, Names: names, Size: smallFile})
@@ -152,12 +153,10 @@ func (f *filesystem) hasWhole(t *talk, n *node) bool {
 // replaced is the content of a file that had been opened without asking when others removed
 // it or put another one in its place, nil if that is not known.
 func (f *filesystem) replaced(t *talk, n *node, err error) *block {
-	if !errors.Is(err, syscall.ESTALE) {
+	if t == nil || !errors.Is(err, syscall.ESTALE) {
 		return nil
 	}
-	f.nodes.mu.Lock()
-	b := n.whole
-	f.nodes.mu.Unlock()
+	b := f.nodes.content(n)
 	if b == nil || !t.view.isLast(&b.is) {
 		return nil
 	}
@@ -170,10 +169,7 @@ func (f *filesystem) openFully(n *node) {
 	if n == nil {
 		return
 	}
-	f.nodes.mu.Lock()
-	open := slices.Clone(n.open)
-	f.nodes.mu.Unlock()
-	for _, h := range open {
+	for _, h := range f.nodes.handles(n) {
 		_, _ = f.numberOf(h, f.remote.now()) // whoever reads hears of an error
 	}
 }
@@ -181,9 +177,7 @@ func (f *filesystem) openFully(n *node) {
 // Release implements [fuse.RawFileSystem].
 func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	h := f.take(in.Fh)
-	f.nodes.mu.Lock()
-	h.of.open = slices.DeleteFunc(h.of.open, func(other *handle) bool { return other == h })
-	f.nodes.mu.Unlock()
+	f.nodes.removeHandle(h)
 	go func() { // nobody waits for it
 		h.of.writes.settle() // of a mapping too
 		h.opening.Lock()

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"sync"
 	"syscall"
 	"time"
@@ -32,7 +33,8 @@ type Options struct {
 	FuseFD   int    // an open /dev/fuse, whose mount somebody else has made
 	Folder   string // or where to mount
 	ReadOnly bool
-	UID, GID int // whom all files seem to belong to
+	UID, GID int       // whom all files seem to belong to
+	Log      io.Writer // for go-fuse's messages and for panics; not nil
 	Dial     func(context.Context) (*link.Link, error)
 	// Connected is called when the folder can be reached for the first time. May be nil.
 	Connected func()
@@ -67,8 +69,7 @@ type filesystem struct {
 	someStale chan struct{}    // has room for one
 }
 
-// Serve answers the kernel until the mount is gone, ctx ends or the relay refuses.
-func Serve(ctx context.Context, o Options) error {
+func newFilesystem(o *Options) *filesystem {
 	f := &filesystem{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(), remote: remote{dial: o.Dial, id: newID()}, nodes: newNodes(),
 		uid: uint32(o.UID), gid: uint32(o.GID), underWay: semaphore.NewWeighted(mostUnderWay), handles: map[uint64]*handle{},
@@ -78,6 +79,12 @@ func Serve(ctx context.Context, o Options) error {
 		f.nodes.hear(n)
 		f.changed(changed)
 	}
+	return f
+}
+
+// Serve answers the kernel until the mount is gone, ctx ends or the relay refuses.
+func Serve(ctx context.Context, o Options) error {
+	f := newFilesystem(&o)
 	told := ctx
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)

@@ -23,6 +23,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/share"
 	"github.com/datalayer/node-mounts/internal/simnode"
 	"github.com/datalayer/node-mounts/test/fscheck"
+	"github.com/datalayer/node-mounts/test/textlog"
 )
 
 func TestMain(m *testing.M) {
@@ -112,10 +113,11 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 	}
 	connected, ended := make(chan struct{}), make(chan struct{})
 	c.end = func() { cancel(); <-ended }
-	t.Cleanup(c.end)
+	var log textlog.Log
+	t.Cleanup(func() { c.end(); textlog.FailOnCrash(t, log.String()) })
 	go func() {
 		defer close(ended)
-		err := bridgefs.Serve(ctx, bridgefs.Options{FuseFD: device, Dial: dial(c.near, link.Mount, c.bridge.MountToken), Connected: func() { close(connected) }, MostKnown: known})
+		err := bridgefs.Serve(ctx, bridgefs.Options{FuseFD: device, Log: &log, Dial: dial(c.near, link.Mount, c.bridge.MountToken), Connected: func() { close(connected) }, MostKnown: known})
 		t.Log("the filesystem has ended:", err)
 	}()
 	select {

@@ -3,8 +3,6 @@ package bridgefs
 import (
 	"errors"
 	"fmt"
-	"io"
-	"log"
 	"os"
 	"os/exec"
 	"syscall"
@@ -12,6 +10,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/fuselog"
 )
 
 func (f *filesystem) mount(o *Options) error {
@@ -19,11 +19,12 @@ func (f *filesystem) mount(o *Options) error {
 	if err != nil {
 		return err
 	}
+	log := fuselog.New(o.Log)
 	f.server, err = fuse.NewServer(f, at, &fuse.MountOptions{
 		FsName: "bridge", Name: "node-mounts", Options: o.mountOptions(),
 		MaxWrite: largestWrite, MaxReadAhead: largestWrite, MaxBackground: 48,
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC, DisableXAttrs: true,
-		Logger: log.New(io.Discard, "", 0), // it may name files
+		Logger: log.Logger, PanicHandler: func(v any) fuse.Status { log.Recovered(v); return fuse.EIO },
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoFUSE, err)

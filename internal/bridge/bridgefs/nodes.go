@@ -39,7 +39,8 @@ type name struct {
 	name string
 }
 
-// nodes is everything that the kernel knows.
+// nodes is everything that the kernel knows. mu is always released by defer: go-fuse recovers a
+// handler's panic, and the filesystem keeps running.
 type nodes struct {
 	mu       sync.Mutex
 	last     uint64
@@ -205,10 +206,34 @@ func (t *nodes) hear(news *wire.News) {
 	for i := range news.Notices {
 		at := &news.Notices[i]
 		in, n := t.byID[at.Folder], t.byID[at.Attributes.ID]
-		if at.Name != "" && in != nil && n != nil && n.number != 1 && in.children[at.Name] != n {
+		if at.Name != "" && in != nil && in.kind == wire.Folder && n != nil && n.number != 1 && in.children[at.Name] != n {
 			t.name(n, in, at.Name)
 		}
 	}
+}
+
+func (t *nodes) addHandle(h *handle) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	h.of.open = append(h.of.open, h)
+}
+
+func (t *nodes) removeHandle(h *handle) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	h.of.open = slices.DeleteFunc(h.of.open, func(other *handle) bool { return other == h })
+}
+
+func (t *nodes) handles(n *node) []*handle {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Clone(n.open)
+}
+
+func (t *nodes) content(n *node) *block {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return n.whole
 }
 
 // isOnlyRead says whether nobody here has a file open to write to it.

@@ -205,17 +205,22 @@ func (t *talk) begin(q *wire.Request) (wait func() (*wire.Reply, error), err err
 		t.end()
 		return nil, errGone
 	}
-	return func() (*wire.Reply, error) {
-		r := t.wait(answer, patience)
-		if r == nil {
-			return nil, errGone
-		}
-		t.view.answered(q, r)
-		if errno := r.Error.Errno(); errno != 0 {
-			return nil, errno
-		}
-		return r, nil
-	}, nil
+	return func() (*wire.Reply, error) { return t.result(q, t.wait(answer, patience)) }, nil
+}
+
+// result checks the response to a request, nil if none came, and caches what it reports.
+func (t *talk) result(q *wire.Request, r *wire.Reply) (*wire.Reply, error) {
+	if r == nil {
+		return nil, errGone
+	}
+	if r.Error == 0 && len(r.Listings) == 0 && (q.Operation == wire.List || q.Operation == wire.Contents) {
+		return nil, syscall.EIO // the client is not trusted to follow the protocol
+	}
+	t.view.answered(q, r)
+	if errno := r.Error.Errno(); errno != 0 {
+		return nil, errno
+	}
+	return r, nil
 }
 
 // wait returns an answer, nil where the talk ends first. Whoever gives up a request gives up the talk.

@@ -216,24 +216,35 @@ func (f *filesystem) send(p *piece) {
 	if p == nil {
 		return
 	}
-	w, t := &p.by.of.writes, f.remote.now()
+	t := f.remote.now()
+	wait := func() (*wire.Reply, error) { return nil, syscall.EIO }
+	// After a panic too: every later call on the file waits for this piece.
+	defer func() { go f.finish(p, t, wait) }()
+	wait = f.beginWrite(p, t)
+}
+
+// beginWrite sends a piece, and returns a function that waits for the result.
+func (f *filesystem) beginWrite(p *piece, t *talk) (wait func() (*wire.Reply, error)) {
 	number, err := f.numberOf(p.by, t)
-	var wait func() (*wire.Reply, error)
 	if err == nil {
 		wait, err = t.begin(&wire.Request{Operation: wire.Write, At: wire.Place{Handle: number}, Offset: p.from, Data: p.data})
 	}
-	go func() {
-		var r *wire.Reply
-		if err == nil {
-			r, err = wait()
-		}
-		f.underWay.Release(int64(len(p.data)))
-		if err != nil {
-			f.changed([]wire.ID{p.by.of.id}) // the kernel has what was not stored
-		}
-		w.ended(p.by, t, r, err)
-		f.send(w.answered(p))
-	}()
+	if err != nil {
+		return func() (*wire.Reply, error) { return nil, err }
+	}
+	return wait
+}
+
+// finish records the result of a piece, and sends the next one.
+func (f *filesystem) finish(p *piece, t *talk, wait func() (*wire.Reply, error)) {
+	r, err := wait()
+	f.underWay.Release(int64(len(p.data)))
+	if err != nil {
+		f.changed([]wire.ID{p.by.of.id}) // the kernel has what was not stored
+	}
+	w := &p.by.of.writes
+	w.ended(p.by, t, r, err)
+	f.send(w.answered(p))
 }
 
 // Flush implements [fuse.RawFileSystem].
