@@ -14,6 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/credentials"
 	"github.com/datalayer/node-mounts/internal/delivery"
 	"github.com/datalayer/node-mounts/internal/keeper"
+	"github.com/datalayer/node-mounts/internal/obs"
 )
 
 // keeperTimeout is how long the keeper may take for one answer.
@@ -52,3 +53,19 @@ func (s settings) processes(ctx context.Context, cfg *agent.Config, find keeperD
 
 // keeperDial connects to the keeper.
 type keeperDial = func(context.Context) (net.Conn, error)
+
+// scrapeTimeout is how long a scrape of the metrics waits for the keeper.
+const scrapeTimeout = time.Second
+
+// exportPanics adds the keeper's count of panics to the agent's metrics. k is nil without a keeper.
+func exportPanics(ctx context.Context, r *obs.Recorder, k delivery.Keeper) {
+	if k == nil {
+		return
+	}
+	r.CountPanics(func() (uint64, error) {
+		ctx, cancel := context.WithTimeout(ctx, scrapeTimeout)
+		defer cancel()
+		info, _, err := k.List(ctx)
+		return info.Panics, err
+	})
+}

@@ -94,6 +94,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, edit
 			return err
 		}
 	}
+	exportPanics(ctx, recorder, cfg.Keeper)
 	n := &node{settings: s, version: version, config: cfg, controller: controller, began: time.Now()}
 	if err := n.serveVolumes(ctx, group, recorder); err != nil {
 		return err

@@ -140,7 +140,7 @@ func (s *service) launch(o *order, files rights) (*child, error) {
 		}
 	}
 	k := &child{id: rand.Text(), order: o, started: time.Now(), done: make(chan struct{})}
-	k.words = &words{prefix: o.Use + " " + k.id + ": ", to: s.Output}
+	k.words = &words{prefix: o.Use + " " + k.id + ": ", to: s.Output, panics: &s.panics}
 	k.cmd = &exec.Cmd{
 		Args: asStrings(o.Args), Env: asStrings(o.Env), Dir: "/", Stdout: k.words, Stderr: k.words,
 		ExtraFiles: append(slices.Clone(files[1:]), files[0]),

@@ -270,3 +270,15 @@ func TestNeitherThoseThatRunNorThoseThatHaveEndedGrowWithoutBound(t *testing.T) 
 		}
 	}
 }
+
+func TestThePanicsOfAllChildrenAreCounted(t *testing.T) {
+	w := newWorld(t)
+	for _, output := range []string{
+		"fuse: panic: one\nfuse: \tmain.f panic.go:1\nfuse: panic: two\n", "panic: a crash", "fatal error: concurrent map writes\n", "store failed: panic: none\n",
+	} {
+		w.waitFor(w.start(nil, "exit", "0", output))
+	}
+	if info, _, err := w.List(t.Context()); err != nil || info.Panics != 4 {
+		t.Errorf("%d panics, want 4: %v", info.Panics, err)
+	}
+}

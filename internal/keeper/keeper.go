@@ -18,6 +18,9 @@ type Info struct {
 	Instance  string `json:"instance"`            // random at the keeper's start
 	Version   string `json:"version"`             // of the keeper's program
 	CacheRoot string `json:"cacheRoot,omitempty"` // where children may keep files; "" none
+	// Panics counts the panics that children have reported on their output since the keeper started,
+	// recovered or not.
+	Panics uint64 `json:"panics,omitempty"`
 }
 
 // The bounds of what can be asked for.

@@ -8,6 +8,8 @@ import (
 	"time"
 	"unicode"
 	"unicode/utf8"
+
+	"github.com/datalayer/node-mounts/internal/fuselog"
 )
 
 const (
@@ -81,6 +83,7 @@ func (o *Output) Close(within time.Duration) {
 type words struct {
 	prefix string
 	to     *Output
+	panics *atomic.Uint64 // counts the lines that report one; may be nil
 
 	line []byte // the line under way
 	tail []byte // the last MaxWords bytes
@@ -108,6 +111,9 @@ func (w *words) Write(p []byte) (int, error) {
 func (w *words) flush() {
 	if len(w.line) == 0 {
 		return
+	}
+	if w.panics != nil && fuselog.IsPanic(string(w.line)) {
+		w.panics.Add(1)
 	}
 	line := make([]byte, 0, len(w.prefix)+len(w.line)+1)
 	line = append(line, w.prefix...)

@@ -9,6 +9,7 @@ import (
 	"net"
 	"os"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -49,6 +50,7 @@ type service struct {
 	listener *net.TCPListener
 	root     *os.Root       // CacheRoot; nil: none
 	work     sync.WaitGroup // removals of caches, and children whose end is being recorded
+	panics   atomic.Uint64  // see Info.Panics
 
 	mu       sync.Mutex
 	children []*child        // the oldest first
@@ -180,6 +182,7 @@ func (s *service) serve(c *net.UnixConn) {
 // answer sends one packet of an answer and says whether it was taken.
 func (s *service) answer(c *net.UnixConn, a answer, descriptors ...int) bool {
 	a.Info = s.info
+	a.Panics = s.panics.Load()
 	err := c.SetWriteDeadline(time.Now().Add(requestTime))
 	if err == nil {
 		err = send(c, a, descriptors...)

@@ -29,6 +29,7 @@ const (
 	releasedTotal = prefix + "released_total"
 	grantDuration = prefix + "grant_duration_seconds"
 	readySeconds  = prefix + "ready_seconds"
+	panicsTotal   = prefix + "filesystem_panics_total"
 	buildInfo     = prefix + "build_info"
 
 	bridges      = "datalayer_local_csi_bridges"
@@ -65,6 +66,7 @@ func Metrics() []Info {
 		{releasedTotal, counter, "Pods released since the agent started.", nil},
 		{grantDuration, histogram, "Time to deliver one grant, by kind.", []string{"kind"}},
 		{readySeconds, histogram, "Time from the agent's first sight of a request, which is a grant annotation that has no answer yet, to the answer that all of it is there. Each request counts once; a mount that died and is there again is none.", nil},
+		{panicsTotal, counter, "Panics in the filesystem processes of buckets and bridges since the keeper started. Each is a bug that failed a request with EIO or ended a process; the keeper's log has the stack. Absent while the keeper is unreachable.", nil},
 		{bridges, gauge, "Folders of people's own computers that are mounted now.", nil},
 		{disconnected, gauge, "Those of them that cannot be reached.", nil},
 		{buildInfo, gauge, "Always 1. The labels say what runs.", []string{"version", "goversion", "kernel"}},
@@ -98,6 +100,7 @@ type Recorder struct {
 	leakedTotal, granted, revoked, released prometheus.Counter
 	leaked, held, mounts, pods              prometheus.Gauge
 	bridges, disconnected                   sum
+	panics                                  remoteCounter
 	ready                                   prometheus.Observer
 	failed                                  map[grant.Code]prometheus.Counter
 	durations                               map[grant.Kind]prometheus.Observer
@@ -131,6 +134,9 @@ func NewRecorder(version, kernel string) *Recorder {
 	r.registry.MustRegister(
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: bridges, Help: help[bridges].Help}, r.bridges.value),
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: disconnected, Help: help[disconnected].Help}, r.disconnected.value))
+
+	r.panics.desc = prometheus.NewDesc(panicsTotal, help[panicsTotal].Help, nil, nil)
+	r.registry.MustRegister(&r.panics)
 
 	failed := prometheus.NewCounterVec(prometheus.CounterOpts{Name: failedTotal, Help: help[failedTotal].Help}, help[failedTotal].Labels)
 	for _, c := range grant.Codes() {

@@ -30,6 +30,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/keeper/keepertest"
 	"github.com/datalayer/node-mounts/internal/relaycmd"
 	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/test/textlog"
 )
 
 // TestMain is each of the programs, by the name it is called.
@@ -76,8 +77,15 @@ func run(t *testing.T, script string, env ...string) *program {
 	cmd.Stdout, cmd.Stderr = in, in
 	must(t, cmd.Start())
 	_ = in.Close()
-	p := &program{t, cmd, bufio.NewScanner(out)}
-	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait(); _ = out.Close() })
+	var log textlog.Log
+	p := &program{t, cmd, bufio.NewScanner(io.TeeReader(out, &log))}
+	t.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+		_, _ = io.Copy(&log, out)
+		_ = out.Close()
+		textlog.FailOnCrash(t, log.String())
+	})
 	return p
 }
 

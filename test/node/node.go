@@ -276,6 +276,21 @@ func (n *Node) Logs(component string) (string, error) {
 // KubeletLog is what kubelet has written.
 func (n *Node) KubeletLog() (string, error) { return n.Logs(Kubelet) }
 
+// ContainerLogs returns the logs that kubelet still has of all containers with this name, "" while the
+// node is down.
+func (n *Node) ContainerLogs(container string) string {
+	if n.machine == nil {
+		return ""
+	}
+	files, _ := filepath.Glob(n.Path("/var/log/pods/*", container, "*.log")) // the pattern is valid
+	var all []byte
+	for _, name := range files {
+		text, _ := os.ReadFile(name) // kubelet may have removed it
+		all = append(all, text...)
+	}
+	return string(all)
+}
+
 func (n *Node) disk(elem ...string) string {
 	return filepath.Join(append([]string{n.o.Dir, "disk"}, elem...)...)
 }

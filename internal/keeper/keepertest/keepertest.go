@@ -19,6 +19,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/keeper"
+	"github.com/datalayer/node-mounts/test/textlog"
 )
 
 // folderEnv makes the test binary a keeper in this folder.
@@ -62,9 +63,10 @@ type Process struct {
 	dir   string
 	cmd   *exec.Cmd
 	ended chan struct{}
+	log   textlog.Log // of every start, with the output of the children
 }
 
-// Start starts a keeper. It ends with the test.
+// Start starts a keeper. It ends with the test, which fails if a child has reported a panic or a data race.
 func Start(t testing.TB) *Process {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "keeper")
@@ -79,6 +81,7 @@ func Start(t testing.TB) *Process {
 	k.Start()
 	t.Cleanup(func() {
 		k.Kill()
+		textlog.FailOnCrash(t, k.log.String())
 		_ = os.RemoveAll(dir)
 	})
 	return k
@@ -94,7 +97,7 @@ func (k *Process) Start() {
 	}
 	k.cmd = exec.Command("/proc/self/exe")
 	k.cmd.Env = append(os.Environ(), folderEnv+"="+k.dir)
-	k.cmd.Stderr = os.Stderr
+	k.cmd.Stderr = io.MultiWriter(os.Stderr, &k.log)
 	k.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := k.cmd.StdoutPipe()
 	if err != nil {
