@@ -61,7 +61,7 @@ func Codes() []CodeInfo {
 			Remedy: "Use a name of at most 127 letters, digits, '.', '_' and '-' that starts with a letter, a digit or '_', or up to three such names with slashes between them.",
 		},
 		{
-			Code: CodeSecretRefused, Meaning: "The Secret named by the grant was not used: its name is not valid, it does not exist, the Pod does not own it, the agent may not read it, or the server refuses what is in it.",
+			Code: CodeSecretRefused, Meaning: "The Secret named by the grant was not used: its name is not valid, it does not exist, the Pod does not own it, the agent may not read it, its bridge is bound to another sandbox, or the server refuses what is in it.",
 			Remedy: "Read the message for the cause; `node-mounts secret` creates a Secret that the Pod owns.",
 		},
 		{

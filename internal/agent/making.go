@@ -260,5 +260,5 @@ func (p *pass) tellFetching() {
 
 // secretOf is the Secret of a grant; it has no name where the grant names none.
 func secretOf(j *journal.Pod, grant plan.Identity) secret.Ref {
-	return secret.Ref{Namespace: j.Namespace, PodUID: j.UID, Name: grant.Secret}
+	return secret.Ref{Namespace: j.Namespace, PodUID: j.UID, PodName: j.Name, Name: grant.Secret}
 }

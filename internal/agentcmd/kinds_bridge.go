@@ -15,6 +15,7 @@ type bridges struct {
 	on, insecure bool
 	relayHost    string
 	caFile       string
+	owners       runner.Owners // set once there is a client
 }
 
 const (
@@ -57,7 +58,7 @@ func bridgeOptions() []Option {
 func (s settings) bridgeRunner(c *credentials.Endpoint) (*runner.Runner, error) {
 	r := &runner.Runner{
 		Program: bridgeProgram, RelayHost: s.bridges.relayHost, Insecure: s.bridges.insecure,
-		Owner: s.owner, Memory: bridgeMemory, Credentials: c,
+		Owner: s.owner, Memory: bridgeMemory, Credentials: c, Owners: s.bridges.owners,
 	}
 	if s.bridges.caFile == "" {
 		return r, nil

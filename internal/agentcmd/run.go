@@ -63,6 +63,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, edit
 	case err != nil:
 		return refuse(err, "check --kubeconfig, or the service account of the agent's Pod")
 	}
+	s.bridges.owners = kube.Sandboxes{Client: client}.Owners
 	names := grant.NamesFor(s.prefix)
 	controller, err := kube.New(kube.Config{
 		Client: client, Node: s.node, Namespaces: s.namespaces, Names: names, Volume: s.volume, Log: log,

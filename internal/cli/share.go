@@ -35,6 +35,7 @@ type sharing struct {
 	caFile   string
 	client   *http.Client // that trusts it
 	readOnly bool
+	sandbox  string
 	life     time.Duration
 	patterns []string
 	files    []string
@@ -66,6 +67,7 @@ its address, and ` + relayTokenVariable + ` its admin token.`,
 	f.StringArrayVar(&s.patterns, "exclude", nil, "hide what matches this pattern, as a .gitignore in FOLDER would have it; may be repeated")
 	f.StringArrayVar(&s.files, "exclude-from", nil, "file of such patterns; those of --exclude count more; may be repeated")
 	f.DurationVar(&s.life, "for", 24*time.Hour, "end by itself after this time")
+	f.StringVar(&s.sandbox, "sandbox", "", "without --pod, let only this sandbox mount the folder: a Pod's NAMESPACE/NAME, or the uid of a Pod, Sandbox or SandboxClaim")
 	s.in.bind(cmd)
 	cmd.ValidArgsFunction = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)
 	return cmd
@@ -103,6 +105,8 @@ func (s *sharing) run(cmd *cobra.Command, dir string) error {
 		return advice.Usage(fmt.Errorf("the relay's address %.200q has no https:// before it", s.relay), "a relay without TLS has http://")
 	case s.in.pod == "" && s.in.target != "":
 		return advice.Usage(errors.New("--target names the folder in a Pod: say in which one with --pod"), "")
+	case s.in.pod != "" && s.sandbox != "":
+		return advice.Usage(errors.New("--pod binds the folder to that Pod: leave out --sandbox"), "")
 	case token == "":
 		return advice.Usage(errors.New(relayTokenVariable+" is not set"), "set it to the relay's admin token")
 	}
@@ -122,6 +126,11 @@ func (s *sharing) run(cmd *cobra.Command, dir string) error {
 	want := admin.Wanted{Folder: nameOfFolder(dir), Owner: sharer(), Mode: "rw", Life: int64((s.life + endTime) / time.Second)}
 	if s.readOnly {
 		want.Mode = "ro"
+	}
+	if want.Sandbox = s.sandbox; s.in.pod != "" {
+		if want.Sandbox, err = s.in.uid(cmd.Context()); err != nil {
+			return err
+		}
 	}
 	b, err := relay.Make(cmd.Context(), want)
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {

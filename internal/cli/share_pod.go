@@ -41,6 +41,21 @@ func (p *inPod) bind(cmd *cobra.Command) {
 // secretOf is the name of a bridge's Secret. It says whose the bridge is.
 func secretOf(b admin.Bridge) string { return "bridge-" + b.Owner + "-" + b.UID }
 
+// uid returns the Pod's uid, to bind the bridge to.
+func (p *inPod) uid(ctx context.Context) (string, error) {
+	s, pod, err := p.open(p.pod)
+	if err != nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, defaultWait)
+	defer cancel()
+	is, err := s.read(ctx, pod)
+	if err != nil {
+		return "", err
+	}
+	return string(is.UID), nil
+}
+
 // mount grants a bridge, with a Secret of its own. What it returns takes both away.
 func (p *inPod) mount(cmd *cobra.Command, relay admin.Client, b admin.Made) (unmount func() error, err error) {
 	m, err := grant.Clean(grant.Mount{

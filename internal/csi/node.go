@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/deadline"
 	"github.com/datalayer/node-mounts/internal/delivery"
 	"github.com/datalayer/node-mounts/internal/mnt"
+	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // targetMode is that of the folder that a volume is mounted on.
@@ -97,12 +98,22 @@ func (d *Driver) publish(ctx context.Context, v volume, g delivery.Grant) error 
 
 // make is another mount of a bridge that is mounted on this node, or the first one.
 func (d *Driver) make(ctx context.Context, v volume, g delivery.Grant) (delivery.Mount, error) {
+	if err := d.Bridges.CheckSandbox(ctx, g.Credential.Data, g.Credential.Ref); err != nil {
+		code := codes.Unavailable
+		if _, refused := errors.AsType[*secret.RefusedError](err); refused {
+			code = codes.PermissionDenied
+		}
+		return delivery.Mount{}, status.Error(code, err.Error())
+	}
 	for _, other := range d.volumes.of(v.Bridge) {
 		if other.ID == v.ID || !d.stands(other) {
 			continue
 		}
 		if other.Key != v.Key {
 			return delivery.Mount{}, invalid("the mount-token is not one of the bridge %s", v.Bridge)
+		}
+		if other.Sandbox != v.Sandbox { // the relay has verified only the first volume's token
+			return delivery.Mount{}, status.Error(codes.PermissionDenied, "the bridge is bound to another sandbox than the mount-token: use the token that the relay issued")
 		}
 		if other.Mode != v.Mode {
 			return delivery.Mount{}, invalid("the bridge %s is mounted %s on this node: a bridge has one mode", v.Bridge, other.Mode)

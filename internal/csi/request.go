@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"maps"
+	"path"
 	"slices"
 	"strings"
 
@@ -76,13 +77,17 @@ func (d *Driver) read(q *csi.NodePublishVolumeRequest) (volume, delivery.Grant, 
 	if err != nil {
 		return refuse(invalid("%s: %v", admin.KeyMountToken, err))
 	}
+	sandbox := link.Sandbox(token)
+	if named := attributes[attributeSandbox]; sandbox != "" && named != "" && named != path.Base(sandbox) {
+		return refuse(status.Errorf(codes.PermissionDenied, "the bridge is bound to another sandbox than %s: use that sandbox's bridge, or correct the attribute", attributeSandbox))
+	}
 	policy := plan.Policy{Serves: map[grant.Kind]bool{grant.KindLocalBridge: true}}
-	v := volume{ID: q.GetVolumeId(), Target: q.GetTargetPath(), Pod: podOf(q), Bridge: wanted.Source, Mode: mode, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
+	v := volume{ID: q.GetVolumeId(), Target: q.GetTargetPath(), Pod: podOf(q), Bridge: wanted.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
 	return v, delivery.Grant{
 		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{wanted}}, policy).Mounts[0],
 		UID:   wanted.Source, // the process is the bridge's, and no Pod's
 		Credential: delivery.Credential{
-			Ref:  secret.Ref{Name: "nodePublishSecretRef"},
+			Ref:  secret.Ref{Namespace: v.Pod.Namespace, PodName: v.Pod.Name, PodUID: v.Pod.UID, Name: "nodePublishSecretRef"},
 			Data: secret.NewData(map[string][]byte{admin.KeyMountToken: []byte(token), admin.KeyRelayURL: []byte(relay)}),
 		},
 	}, nil

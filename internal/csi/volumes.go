@@ -30,6 +30,8 @@ type volume struct {
 	// Pod and MountedAt are for the audit trail.
 	Pod       plan.Ref  `json:"pod"`
 	MountedAt time.Time `json:"mounted_at"`
+	// Sandbox is the one that the token is bound to, "" for none.
+	Sandbox string `json:"sandbox,omitempty"`
 	// Ended says why the bridge's process has ended, and the volume is not mounted any more.
 	Ended string `json:"ended,omitempty"`
 }

@@ -33,6 +33,7 @@ var ErrUnavailable = errors.New("the API could not be asked for the Secret")
 // Ref names a Secret by the Pod that it is read for.
 type Ref struct {
 	Namespace, PodUID string
+	PodName           string
 	Name              string
 }
 

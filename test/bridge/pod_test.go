@@ -66,7 +66,7 @@ func newWorld(t *testing.T) *world {
 	reader := &secret.Reader{Source: w.secrets}
 	w.Secrets, w.Keeper = reader, keeper
 	w.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &runner.Runner{
-		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owner: beneath.Owner{UID: 1000, GID: 100},
+		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100},
 		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: log}, Listener: keeper.Listener, Log: log, Life: life},
 	}}
 	w.Restart()
@@ -90,9 +90,10 @@ func (w *world) share() {
 	ctx, cancel := context.WithCancel(context.Background())
 	w.stop = func() { cancel(); _ = folder.Close() }
 	w.t.Cleanup(w.stop)
+	bridge := w.bridge // tests replace it
 	go func() {
 		_ = folder.Run(ctx, func(ctx context.Context) (*link.Link, error) {
-			return link.Dial(ctx, w.relay.HTTP, w.bridge.RelayURL, w.bridge.ClientToken, link.Client)
+			return link.Dial(ctx, w.relay.HTTP, bridge.RelayURL, bridge.ClientToken, link.Client)
 		})
 	}()
 }

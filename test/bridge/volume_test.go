@@ -54,7 +54,7 @@ func (k *kubelet) startDriver() {
 	ctx, cancel := context.WithCancel(context.Background())
 	driver, err := csi.New(ctx, csi.Options{
 		Version: "test", Node: "node", Kubelet: k.Kubelet, File: filepath.Join(filepath.Dir(k.socket), "volumes.json"), Table: &mnt.Kernel{}, Keeper: k.Keeper,
-		Bridges: &runner.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owner: beneath.Owner{UID: 1000, GID: 100}},
+		Bridges: &runner.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100}},
 		Log:     slog.New(slog.NewJSONHandler(&k.log, nil)),
 	})
 	must(k.t, err)
@@ -81,6 +81,7 @@ func (k *kubelet) volume(pod string, mode grant.Mode) *spec.NodePublishVolumeReq
 		VolumeCapability: &spec.VolumeCapability{AccessType: &spec.VolumeCapability_Mount{Mount: &spec.VolumeCapability_MountVolume{}}},
 		VolumeContext: map[string]string{
 			"csi.storage.k8s.io/ephemeral": "true", "csi.storage.k8s.io/pod.name": pod,
+			"csi.storage.k8s.io/pod.namespace": "sandboxes", "csi.storage.k8s.io/pod.uid": "uid-of-" + pod,
 			"bridge-uid": k.bridge.UID, "sandbox-uid": pod, "mount-mode": string(mode), "relay-url": k.bridge.RelayURL,
 		},
 		Secrets: map[string]string{admin.KeyMountToken: k.bridge.MountToken},

@@ -50,8 +50,10 @@ type Bridge struct {
 
 // Wanted is what a bridge is asked for with.
 type Wanted struct {
-	Folder  string `json:"folder"`
-	Owner   string `json:"owner,omitempty"` // who shares it, for the relay's limits; "" is one person too
+	Folder string `json:"folder"`
+	Owner  string `json:"owner,omitempty"` // who shares it, for the relay's limits; "" is one person too
+	// Sandbox binds the bridge: the uid of a Pod, a Sandbox or a SandboxClaim, or a Pod's NAMESPACE/NAME.
+	// "": any Pod that has the token can mount it.
 	Sandbox string `json:"sandbox_uid"`
 	Mode    string `json:"mode"`       // ro or rw; "": rw
 	Life    int64  `json:"expires_in"` // in seconds; 0: a day

@@ -116,6 +116,18 @@ func SplitToken(token string) (signed string, key []byte, err error) {
 	return signed, key, nil
 }
 
+// Sandbox returns the sandbox that a token is bound to, "" if it is bound to none or is malformed. Only
+// the relay can verify the token.
+func Sandbox(token string) string {
+	encoded, _, _ := strings.Cut(strings.TrimSpace(token), ".")
+	text, _ := base64.RawURLEncoding.DecodeString(encoded)
+	var claims struct {
+		Sandbox string `json:"sandbox_uid"`
+	}
+	_ = json.Unmarshal(text, &claims) // the relay refuses a malformed token
+	return claims.Sandbox
+}
+
 func meet(ctx context.Context, socket *websocket.Conn, first First, bridge string, key []byte) (*Link, error) {
 	hello, err := json.Marshal(first)
 	if err != nil {

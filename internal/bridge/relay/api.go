@@ -69,7 +69,7 @@ func (r *Relay) make(w http.ResponseWriter, q *http.Request) {
 		return
 	}
 	token := func(role link.Role) string {
-		return Sign(r.settings.Key, Grant{Bridge: b.UID, Role: role, Expires: b.Expires.Unix()})
+		return Sign(r.settings.Key, Grant{Bridge: b.UID, Role: role, Expires: b.Expires.Unix(), Sandbox: b.Sandbox})
 	}
 	r.settings.Log.Info("a bridge was made", "bridge", b.UID, "mode", b.Mode, "expires", b.Expires)
 	answer(w, http.StatusCreated, admin.Made{

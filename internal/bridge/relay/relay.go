@@ -136,6 +136,10 @@ func (r *Relay) admit(ctx context.Context, socket *websocket.Conn, bridge string
 	if err == nil && (g.Bridge != bridge || g.Role != first.Role) {
 		err = errors.New("the token is for another bridge or role")
 	}
+	// Nodes enforce the binding that they read in a mount token.
+	if b, ok := r.bridges.find(bridge); err == nil && ok && g.Role == link.Mount && g.Sandbox != b.Sandbox {
+		err = errors.New("the token is not for the sandbox that the bridge is bound to")
+	}
 	return g, err
 }
 

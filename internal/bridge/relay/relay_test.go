@@ -90,10 +90,15 @@ func TestOnlyTheRightTokenLetsIn(t *testing.T) {
 	if err := c.Revoke(t.Context(), gone.UID); err != nil {
 		t.Fatal(err)
 	}
+	bound, err := c.Make(t.Context(), admin.Wanted{Sandbox: "ada"})
+	if err != nil || link.Sandbox(bound.MountToken) != "ada" {
+		t.Fatalf("a bound bridge has a token for %q: %v", link.Sandbox(bound.MountToken), err)
+	}
 	for what, try := range map[string]struct {
 		url, token string
 		status     websocket.StatusCode
 	}{
+		"without a sandbox":  {bound.RelayURL, sign(relay.Grant{Bridge: bound.UID, Role: link.Mount, Expires: later}, "the key"), link.StatusToken},
 		"expired":            {b.RelayURL, sign(relay.Grant{Bridge: b.UID, Role: link.Mount, Expires: time.Now().Unix() - 1}, "the key"), link.StatusToken},
 		"forged":             {b.RelayURL, sign(right, "another key"), link.StatusToken},
 		"of another bridge":  {b.RelayURL, other.MountToken, link.StatusToken},

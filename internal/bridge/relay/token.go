@@ -17,6 +17,8 @@ type Grant struct {
 	Bridge  string    `json:"bridge"`
 	Role    link.Role `json:"role"`
 	Expires int64     `json:"expires"` // in seconds since 1970
+	// Sandbox is the one that the bridge is bound to. Nodes read it with [link.Sandbox].
+	Sandbox string `json:"sandbox_uid,omitempty"`
 }
 
 var errToken = errors.New("the token is not valid")

@@ -31,6 +31,7 @@ type Runner struct {
 	Owner       beneath.Owner
 	Memory      int64                 // bytes, 0 for no limit
 	Credentials *credentials.Endpoint // nil: the process is given its token once, when it starts
+	Owners      Owners                // nil: a Pod is known by its uid and name alone
 }
 
 var _ delivery.Runner = (*Runner)(nil)
@@ -56,6 +57,9 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	}
 	relay, err := r.relay(c, m.Source())
 	if err != nil {
+		return nil, err
+	}
+	if err := r.CheckSandbox(ctx, c.Data, c.Ref); err != nil {
 		return nil, err
 	}
 	mode := grant.ReadWrite
@@ -95,7 +99,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	}
 	opens := credentials.NewToken()
 	run.Env, run.Note = append(run.Env, admin.TokenVariable+"="+opens), []byte(opens)
-	run.End = r.Credentials.Open(opens, c.Ref, parse, tell)
+	run.End = r.Credentials.Open(opens, c.Ref, parseBoundTo(sandboxOf(c.Data)), tell)
 	return run, nil
 }
 
