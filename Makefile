@@ -89,7 +89,18 @@ test: $(TOOLS)/gotestsum kubernetes ## run every test, on the kernel and a real 
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs -r $(SQLITE) sqlite3
 	@tools/debs -r $(PYTHON) python3-minimal
-	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) PROMTOOL=$(PROMETHEUS)/usr/bin/promtool SQLITE=$(SQLITE) PYTHON=$(PYTHON) tools/test $(TOOLS)/gotestsum
+	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) PROMTOOL=$(PROMETHEUS)/usr/bin/promtool SQLITE=$(SQLITE) PYTHON=$(PYTHON) tools/test $(TOOLS)/gotestsum tools/gotest
+
+.PHONY: race need-cc
+race: need-cc $(TOOLS)/gotestsum kubernetes ## run the tests of the concurrent packages under the race detector (root, gcc)
+	@tools/debs -r $(SQLITE) sqlite3
+	@tools/debs -r $(PYTHON) python3-minimal
+	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) SQLITE=$(SQLITE) PYTHON=$(PYTHON) tools/test $(TOOLS)/gotestsum tools/race
+
+need-cc:
+	@echo '#include <stdlib.h>' | $$($(GO) env CC) -E - >/dev/null 2>&1 || { \
+		echo "make race: the race detector needs cgo, and so a C compiler and the C library's headers." >&2; \
+		echo "hint: on Debian and Ubuntu, run 'apt-get install gcc libc6-dev'." >&2; exit 1; }
 
 # runc and the network plugins as Debian has them, unpacked beside it.
 NODE_DEBS := $(CACHE)/debs-runc
