@@ -66,6 +66,10 @@ func TestTheAgentMayDoThisAndNothingElse(t *testing.T) {
 		"with buckets": {"nodeMountGateway: {events: false, buckets: true, credentials: true}", []string{
 			agent + ": get secrets in datalayer-runtimes", agent + ": get,list,watch,patch pods in datalayer-runtimes", agent + ": list pods in " + namespace,
 		}},
+		"with bridges": {"{nodeMountGateway: {events: false, localBridges: true, credentials: true}, relay: {host: relay.example.org}}", []string{
+			agent + ": get sandboxclaims.extensions.agents.x-k8s.io in datalayer-runtimes", agent + ": get sandboxes.agents.x-k8s.io in datalayer-runtimes",
+			agent + ": get secrets in datalayer-runtimes", agent + ": get,list,watch,patch pods in datalayer-runtimes", agent + ": list pods in " + namespace,
+		}},
 		"without events":                      {"nodeMountGateway: {events: false}", []string{agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
 		"with a holder, which may do nothing": {"{nodeMountGateway: {events: false}, claimHolder: {enabled: true}}", []string{agent + ": get,list,watch,patch pods in datalayer-runtimes"}},
 	} {

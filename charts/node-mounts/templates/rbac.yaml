@@ -32,3 +32,14 @@ automountServiceAccountToken: false
   verbs: [get]
 `) }}
 {{- end }}
+{{- if include "node-mounts.hasBridges" . }}
+{{- /* To check that a Pod belongs to the Sandbox or SandboxClaim that a bridge is bound to. */}}
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-sandboxes") "account" $name "rules" `
+- apiGroups: [agents.x-k8s.io]
+  resources: [sandboxes]
+  verbs: [get]
+- apiGroups: [extensions.agents.x-k8s.io]
+  resources: [sandboxclaims]
+  verbs: [get]
+`) }}
+{{- end }}

@@ -163,6 +163,28 @@ rules:
     verbs: [create, patch]
 
 ---
+# Source: node-mounts/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-sandboxes
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [agents.x-k8s.io]
+    resources: [sandboxes]
+    verbs: [get]
+  - apiGroups: [extensions.agents.x-k8s.io]
+    resources: [sandboxclaims]
+    verbs: [get]
+
+---
 # Source: node-mounts/templates/keeper.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -226,6 +248,29 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: "datalayer-node-mounts-events"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/rbac.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-sandboxes
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-sandboxes"
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts"
