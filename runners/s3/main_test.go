@@ -43,6 +43,9 @@ const (
 
 func TestMain(m *testing.M) {
 	fscheck.Main()
+	if os.Getenv(panicsVariable) != "" {
+		os.Exit(status(serveWithoutClient()))
+	}
 	if os.Getenv(runVariable) != "" {
 		if os.Getenv(forgetsVariable) != "" {
 			listingTime = time.Second

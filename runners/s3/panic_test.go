@@ -1,37 +1,43 @@
 package main
 
 import (
+	"context"
 	"errors"
+	"os"
 	"strings"
 	"syscall"
 	"testing"
-
-	"golang.org/x/sys/unix"
+	"time"
 
 	"github.com/datalayer/node-mounts/internal/fuselog"
-	"github.com/datalayer/node-mounts/test/textlog"
 )
 
-// Without a transport, statfs(2) panics while it has released the lock.
-func TestAPanicInAHandlerIsLoggedAndFailsOnlyItsRequest(t *testing.T) {
-	dir := t.TempDir()
-	device := newMount(t, dir)
-	fd, err := unix.Dup(int(device.Fd())) // go-fuse closes it
-	if err := errors.Join(err, device.Close()); err != nil {
-		t.Fatal(err)
+// Where panicsVariable is set, the runner has no S3 client: every request that needs the server panics,
+// while it has released the lock.
+const panicsVariable = "NODE_MOUNTS_S3_TEST_PANICS"
+
+func serveWithoutClient() error {
+	o, err := parse(os.Args[1:])
+	if err != nil {
+		return err
 	}
-	var log textlog.Log
-	o := options{fuseFD: fd, cacheDir: t.TempDir(), cacheSize: 1 << 20}
-	go func() { _ = serve(t.Context(), o, &bucket{}, nil, fuselog.New(&log)) }()
+	return serve(context.Background(), o, &bucket{}, nil, fuselog.New(os.Stderr))
+}
+
+func TestAPanicInAHandlerIsLoggedAndFailsOnlyItsRequest(t *testing.T) {
+	m := prepare(t, &server{Region: "eu-west-1", Endpoint: "http://127.0.0.1:9"}, &endpoint{})
+	m.command.Env = []string{panicsVariable + "=1"}
+	must(t, m.command.Start()) // m.begin would fail the test for the panics
+	defer func() { _ = m.command.Process.Kill() }()
+	must(t, m.command.ExtraFiles[0].Close())
 	for range 2 { // the second needs the lock
-		if err := unix.Statfs(dir, &unix.Statfs_t{}); !errors.Is(err, syscall.EIO) {
-			t.Errorf("statfs: %v", err)
+		if err := within(t, time.Minute, "mkdir", func() error { return os.Mkdir(m.path("a"), 0o755) }); !errors.Is(err, syscall.EIO) {
+			t.Errorf("mkdir: %v", err)
 		}
 	}
-	if !fuselog.IsPanic(log.String()) || !strings.Contains(log.String(), "(*filesystem).StatFs") {
-		t.Errorf("the log is %q", log.String())
-	}
-	if err := unix.Stat(dir, &unix.Stat_t{}); err != nil {
-		t.Errorf("the next request: %v", err)
+	must(t, syscall.Unmount(m.dir, 0))
+	must(t, m.command.Wait())
+	if log := m.stderr.String(); strings.Count(log, "fuse: panic: ") < 2 || !strings.Contains(log, "(*filesystem).Lookup") {
+		t.Errorf("the log is %q", log)
 	}
 }
