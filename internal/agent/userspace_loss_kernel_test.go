@@ -72,7 +72,7 @@ func TestAPodThatIsGoneIsToldOfItsLoss(t *testing.T) {
 // question how it ended.
 type tended struct {
 	delivery.Keeper
-	sweep func()
+	sweep atomic.Value // of func()
 	lists atomic.Int64
 }
 
@@ -82,8 +82,8 @@ func (w *tended) List(ctx context.Context) (keeper.Info, []keeper.Child, error) 
 }
 
 func (w *tended) Child(ctx context.Context, id string) (keeper.Child, error) {
-	if w.sweep != nil {
-		w.sweep()
+	if sweep, ok := w.sweep.Load().(func()); ok {
+		sweep()
 	}
 	return w.Keeper.Child(ctx, id)
 }
@@ -95,13 +95,13 @@ func TestASweepThatComesBetweenTheEndOfAProcessAndTheQuestionForgetsNothing(t *t
 	n.Keeper = w
 	events := n.listening()
 	p, _ := n.running("bucket", grant.ReadWrite)
-	w.sweep = sync.OnceFunc(func() {
+	w.sweep.Store(sync.OnceFunc(func() {
 		// What it does about processes it does beside, and it may be at it still after one.
 		for range 5 {
 			before := w.lists.Load()
 			must(t, n.Agent.Sweep(t.Context()))
 			within(t, "the keeper was asked what runs", func() bool { return w.lists.Load() > before })
 		}
-	})
+	}))
 	n.mustTellNothingLost(p, events, func() {})
 }

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/checkout"
+	"github.com/datalayer/node-mounts/test/race"
 )
 
 // probeName is a name under which this program is a git that tries its limits.
@@ -118,7 +119,7 @@ func nameOf(err error) string {
 
 const (
 	fileSize = 3 << 20
-	memory   = 200 << 20
+	memory   = 200 << 20 * race.MemoryFactor // the probe is this binary
 )
 
 // tries runs the probe as a job runs git.

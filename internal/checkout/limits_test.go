@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/checkout"
 	"github.com/datalayer/node-mounts/internal/checkout/checkouttest"
 	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/race"
 	"golang.org/x/sys/unix"
 )
 
@@ -76,7 +77,8 @@ func TestAFileLargerThanTheMemoryOfGitIsFetched(t *testing.T) {
 	repo.Git("config", "core.compression", "0") // to compress it takes the server ten seconds
 	sha := repo.Files("main", map[string]string{"big": strings.Repeat(noise(1<<20), 132)})
 	server := w.https(&gitserver.HTTPS{})
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Memory = 128 << 20 })
+	// This binary sets the limit on itself before it executes git.
+	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Memory = 128 << 20 * race.MemoryFactor })
 	c := w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha})
 	if info, err := os.Stat(filepath.Join(c.Path, "big")); err != nil || info.Size() != 132<<20 {
 		t.Errorf("%v, %v", info, err)

@@ -49,7 +49,7 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(m.Run())
 	}
-	os.Exit(child(os.Args[1:]))
+	syscall.Exit(child(os.Args[1:])) // under the race detector, os.Exit sleeps for a second
 }
 
 // roleChild is the name under which this program is a child of the keeper.

@@ -78,6 +78,15 @@ func (f *flat) holds(w http.ResponseWriter, r *http.Request, key string) bool {
 	return false
 }
 
+// reset leaves the bucket with one empty object.
+func (f *flat) reset(key string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	clear(f.objects)
+	f.put(key, nil, "")
+}
+
+// put is called with mu held, or before the first request.
 func (f *flat) put(key string, content []byte, writer string) string {
 	etag := fmt.Sprintf(`"%x"`, md5.Sum(content))
 	f.objects[key] = flatObject{content, etag, time.Now(), writer}

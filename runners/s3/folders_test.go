@@ -124,11 +124,10 @@ func TestAFolderWhoseLastFileWasNeverStoredStays(t *testing.T) {
 
 func TestAFolderThatOthersHaveRemovedAndFilledAgainStays(t *testing.T) {
 	s, f := startFlat(t)
-	f.put("inbox/1", nil, "")
+	f.reset("inbox/1")
 	m := start(t, s, startEndpoint(t, s.Credentials))
 	must(t, os.Remove(m.path("inbox/1")))
-	clear(f.objects)
-	f.put("inbox/2", nil, "")
+	f.reset("inbox/2")
 	must(t, m.shell("rm inbox/*"))
 	if got := m.names(""); got != "inbox" {
 		t.Errorf("there are %q", got)

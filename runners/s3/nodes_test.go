@@ -834,11 +834,11 @@ func TestAListingEndsWhateverIsReplaced(t *testing.T) {
 	const files = 10
 	content := pattern(4 << 20)
 	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
-	var open []*os.File
+	open := make(chan *os.File, files)
 	replace := func() {
-		if len(open) > 0 {
-			f := open[0]
-			open = open[1:]
+		select {
+		default:
+		case f := <-open:
 			s.put(filepath.Base(f.Name()), []byte("new"))
 			if readAt(f, content[3<<20:3<<20+100], 3<<20) == nil {
 				t.Error("what was replaced can be read")
@@ -864,7 +864,9 @@ func TestAListingEndsWhateverIsReplaced(t *testing.T) {
 		must(t, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM))
 		all = append(all, f)
 	}
-	open = all
+	for _, f := range all {
+		open <- f
+	}
 	replace() // so it is listed anew
 	m.names("")
 	if len(open) < files/2 {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -106,6 +107,21 @@ func TestUnmountingEndsTheRunner(t *testing.T) {
 	}
 }
 
+// copyLibraries adds the shared libraries of a program to its root. It has some only if it was built with
+// cgo, as for the race detector.
+func copyLibraries(t *testing.T, root, program string) {
+	t.Helper()
+	needed, _ := exec.Command("ldd", filepath.Join(root, program)).Output() // it fails for a static program
+	for word := range strings.FieldsSeq(string(needed)) {
+		if filepath.IsAbs(word) {
+			library, err := os.ReadFile(word)
+			must(t, err)
+			must(t, os.MkdirAll(filepath.Join(root, filepath.Dir(word)), 0o755))
+			must(t, os.WriteFile(filepath.Join(root, word), library, 0o755))
+		}
+	}
+}
+
 // On a root that has nothing but the program, the cache and /dev/null, and is read-only.
 func TestItNeedsNothingButItsDescriptors(t *testing.T) {
 	s := startServer(t)
@@ -116,6 +132,7 @@ func TestItNeedsNothingButItsDescriptors(t *testing.T) {
 	program, err := os.ReadFile(runnerProgram())
 	must(t, err)
 	must(t, os.WriteFile(filepath.Join(root, "program"), program, 0o755))
+	copyLibraries(t, root, "program")
 	must(t, os.Mkdir(filepath.Join(root, "cache"), 0o700))
 	must(t, os.Chown(filepath.Join(root, "cache"), runnerUID, runnerUID))
 	must(t, os.Mkdir(filepath.Join(root, "dev"), 0o755))

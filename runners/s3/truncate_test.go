@@ -5,6 +5,8 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/race"
 )
 
 // A node has made a file, and still reads it. Another one replaces it.
@@ -76,7 +78,7 @@ func TestManyOpenFilesTakeLittleMemory(t *testing.T) {
 		defer f.Close()
 		must(t, readAt(f, content[:100], 0))
 	}
-	if peak := peak(m.command.Process.Pid); peak > 300<<20 {
+	if peak := peak(m.command.Process.Pid); peak > 300<<20*race.MemoryFactor {
 		t.Errorf("it takes %d MiB", peak>>20)
 	}
 }

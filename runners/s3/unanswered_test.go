@@ -11,6 +11,7 @@ import (
 	"os"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -212,18 +213,18 @@ func TestANewFileReplacesWhatWasToBeRenamed(t *testing.T) {
 // connection at the end of one save, and another one in the next.
 func TestASaveFollowsOneWhoseOldNameIsStillThere(t *testing.T) {
 	s := startServer(t)
-	second := false
+	var second atomic.Bool
 	between := *s
 	between.Endpoint, _ = executesLate(t, s, isMethod("DELETE"))
 	url, _ := executesLate(t, &between, func(r *http.Request) bool {
-		return second && r.Method == http.MethodPut && strings.HasSuffix(r.URL.Path, "/state.new")
+		return second.Load() && r.Method == http.MethodPut && strings.HasSuffix(r.URL.Path, "/state.new")
 	})
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	for _, state := range []string{"first", "second"} {
 		m.write("state.new", state)
 		must(t, os.Rename(m.path("state.new"), m.path("state")))
 		s.wantObject("state", state)
-		second = true
+		second.Store(true)
 	}
 }
 

@@ -186,8 +186,10 @@ func (t *nodes) begin(root wire.ID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.byNumber[1]
-	delete(t.byID, n.id)
-	n.id = root
+	if n.id != root { // after a reconnect it is the same, and handlers read it without the lock
+		delete(t.byID, n.id)
+		n.id = root
+	}
 	t.byID[root] = n
 }
 

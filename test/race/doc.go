@@ -1,0 +1,3 @@
+// Package race adapts tests to the race detector. Multiply a limit on the memory of an instrumented
+// process by MemoryFactor: the detector's shadow memory counts against it.
+package race
