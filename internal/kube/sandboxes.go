@@ -30,7 +30,7 @@ type sandboxObject struct {
 
 // Owners returns the uid of a Pod's Sandbox and of that Sandbox's SandboxClaim, as far as they exist. Both
 // outlive the Pod when the sandbox is suspended. An owner counts only if it names the object in return:
-// whoever creates an object can write any owner reference.
+// the creator of an object can write any owner reference.
 func (s Sandboxes) Owners(ctx context.Context, namespace, name, uid string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

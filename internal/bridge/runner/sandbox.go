@@ -33,7 +33,7 @@ func (r *Runner) CheckSandbox(ctx context.Context, data secret.Data, ref secret.
 			return nil
 		}
 	}
-	// The sandbox is not named: whoever reads this may have no right to the Secret.
+	// The sandbox is not named: the reader of this message may have no right to the Secret.
 	return &secret.RefusedError{Reason: fmt.Sprintf(
 		"the bridge is bound to another sandbox: create a bridge whose sandbox_uid is %s/%s, or the uid of this Pod, its Sandbox or its SandboxClaim",
 		ref.Namespace, ref.PodName)}
