@@ -21,8 +21,6 @@ apiVersion: v1
 kind: Namespace
 metadata:
   name: datalayer-runtimes        # the Pods that receive folders
-  labels:
-    pod-security.kubernetes.io/enforce: baseline
 ---
 apiVersion: v1
 kind: Pod

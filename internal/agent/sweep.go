@@ -62,7 +62,13 @@ func (a *Agent) Start(ctx context.Context) ([]string, error) {
 	var uids []string
 	for uid, s := range a.states() {
 		s.mu.Lock()
-		(&pass{Agent: a, podState: s}).adopt(ctx, a.table())
+		p := &pass{Agent: a, podState: s}
+		p.adopt(ctx, a.table())
+		for _, e := range p.j.Mounts {
+			if e.State == journal.Mounted {
+				p.audit(audit.Adopt, e, "")
+			}
+		}
 		s.mu.Unlock()
 		uids = append(uids, uid)
 	}

@@ -19,6 +19,8 @@ const (
 	Mount   Action = "mount"
 	Unmount Action = "unmount"
 	Refuse  Action = "refuse"
+	// Adopt is a mount that an agent found when it started, so that its own log is complete.
+	Adopt Action = "adopt"
 )
 
 // Record is one line of the audit trail.
@@ -53,11 +55,14 @@ func Log(log *slog.Logger, r Record) {
 }
 
 // Source returns a valid source as it may be logged. A URL with a password is a valid path, so one
-// that was granted under the wrong kind is redacted.
+// that was granted under the wrong kind is redacted, and so is the query of a presigned URL.
 func Source(kind grant.Kind, source string) string {
 	first, _, _ := strings.Cut(source, "/")
 	if kind != grant.KindGit && kind != grant.KindNFS && strings.Contains(first, ":") {
 		return "(redacted)"
+	}
+	if path, _, presigned := strings.Cut(source, "?"); presigned {
+		return path + "?(redacted)"
 	}
 	return source
 }

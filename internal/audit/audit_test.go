@@ -30,6 +30,12 @@ func TestAURLInPlaceOfAPathIsNotLogged(t *testing.T) {
 	}
 }
 
+func TestTheSignatureOfAPresignedURLIsNotLogged(t *testing.T) {
+	if got := audit.Source(grant.KindCloudStorage, "photos/2026?X-Amz-Signature=canary"); got != "photos/2026?(redacted)" {
+		t.Error(got)
+	}
+}
+
 func TestTheDocumentedQueryFindsWhoHadADirectoryOnTuesday(t *testing.T) {
 	const monday, tuesday, wednesday, never = 2, 3, 4, 0
 	out := bytes.NewBufferString("a line that is not JSON\n")

@@ -55,6 +55,7 @@ type settings struct {
 	namespace, prefix, metrics, health, logLevel string
 	labels, kinds                                []string
 	roles                                        map[string]sessions.Role
+	releaseNamespace                             string
 	gracePeriod                                  time.Duration
 	elect                                        bool
 }
@@ -100,6 +101,7 @@ annotations of the Pods that they mean. The agents mount them.`,
 	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources may use; admission must guard them")
 	f.StringSliceVar(&s.kinds, "kinds", allKinds(), "`kinds` of mounts that the agents serve")
 	f.StringVar(&roles, "roles", "{}", "roles that buckets may be read with, as `JSON`: what the chart has in controller.roles")
+	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases that freeze a Pod whose constant writes starve a revocation; empty: freeze none")
 	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long after its own or its claim's deletion a Pod keeps revoked mounts, to save its files")
 	f.StringVar(&s.metrics, "metrics-listen", ":9404", "`address` of /metrics; 0: none")
 	f.StringVar(&s.health, "health-listen", ":9405", "`address` of /healthz and /readyz; 0: none")
@@ -182,7 +184,7 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 		serves = append(serves, grant.Kind(k))
 	}
 	c := &podmounts.Controller{
-		Names: names, Labels: s.labels, RevocationGracePeriod: s.gracePeriod, Log: log,
+		Names: names, Labels: s.labels, ReleaseNamespace: s.releaseNamespace, RevocationGracePeriod: s.gracePeriod, Log: log,
 		Roles: slices.Collect(maps.Keys(s.roles)), Issuer: issuer, Secrets: api.CoreV1(), Serves: serves, Uploads: uploads,
 	}
 	if err := errors.Join(c.Add(m), m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping)); err != nil {
@@ -192,13 +194,17 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 	return runUntilAccessible(ctx, m, api, skipped, log)
 }
 
+// maxAttachments limits the attachments annotation, in bytes. A tenant can write it, and parsing takes forty
+// times its size. A longer one is replaced like an unreadable one.
+const maxAttachments = 32 << 10
+
 // transform drops the metadata that the controller does not read, before lighten: tenants could fill the
 // cache with it.
 func transform(names grant.Names) func(any) (any, error) {
 	return func(o any) (any, error) {
 		if p, ok := o.(*corev1.Pod); ok {
-			maps.DeleteFunc(p.Annotations, func(key, _ string) bool {
-				return key != names.Mounts && key != names.Ready && key != operator.AttachmentsAnnotation
+			maps.DeleteFunc(p.Annotations, func(key, value string) bool {
+				return key != names.Mounts && key != names.Ready && (key != operator.AttachmentsAnnotation || len(value) > maxAttachments)
 			})
 			p.Annotations, p.Finalizers = maps.Collect(maps.All(p.Annotations)), nil // a map keeps the space of deleted keys
 			owner := metav1.GetControllerOf(p)

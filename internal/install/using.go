@@ -185,6 +185,10 @@ func changed(before, after map[string]any) []string {
 			out = append(out, fmt.Sprintf("%s would change from %q to %q", path, text(before, path), text(after, path)))
 		}
 	}
+	// Running Pods would keep writing to the old volume. A first claim changes no mount.
+	if was, is := text(before, claimValue), text(after, claimValue); was != "" && was != is {
+		out = append(out, fmt.Sprintf("%s would change from %q to %q", claimValue, was, is))
+	}
 	return out
 }
 

@@ -23,6 +23,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/controller"
 	"sigs.k8s.io/controller-runtime/pkg/event"
 	"sigs.k8s.io/controller-runtime/pkg/handler"
+	"sigs.k8s.io/controller-runtime/pkg/manager"
 	"sigs.k8s.io/controller-runtime/pkg/predicate"
 	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 	"sigs.k8s.io/controller-runtime/pkg/source"
@@ -64,6 +65,8 @@ type Controller struct {
 	Issuer  Issuer
 	Secrets corev1client.SecretsGetter
 	Uploads time.Duration // how long a session is needed after its bucket was unmounted
+	// ReleaseNamespace is where the Leases that freeze Pods are created; "" freezes none.
+	ReleaseNamespace string
 	// RevocationGracePeriod is how long after its own or its claim's deletion a Pod keeps revoked mounts.
 	RevocationGracePeriod time.Duration
 	Log                   *slog.Logger // for the audit trail
@@ -90,6 +93,7 @@ func (c *Controller) Add(m ctrl.Manager) error {
 	}})
 	told := after(gather, c.objectsOf)
 	err := errors.Join(
+		m.Add(manager.RunnableFunc(c.unfreezeAll)),
 		index.IndexField(ctx, &corev1.Pod{}, podNamed, func(o client.Object) []string { return []string{o.GetName()} }),
 		index.IndexField(ctx, &corev1.Pod{}, grantedBy, func(o client.Object) (uids []string) {
 			for _, m := range c.entries(o.(*corev1.Pod)) {

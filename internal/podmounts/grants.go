@@ -152,7 +152,9 @@ func (c *Controller) revoke(ctx context.Context, p *corev1.Pod, entries []grant.
 	if err != nil {
 		return err
 	}
-	if err = c.patch(ctx, p, types.JSONPatchType, revocation.Patch(p, c.Names, &text)); revocation.IsStale(err) {
+	patch := revocation.Patch(p, c.Names, &text)
+	err = c.writeOrFreeze(ctx, p, func(ctx context.Context) error { return c.patch(ctx, p, types.JSONPatchType, patch) })
+	if revocation.IsStale(err) {
 		return errStale
 	}
 	return client.IgnoreNotFound(err)

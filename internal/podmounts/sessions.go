@@ -103,8 +103,11 @@ func (c *Controller) findSecrets(ctx context.Context, namespace string) error {
 	if s.found[namespace] || !c.needsSecrets() {
 		return nil
 	}
-	for page := (metav1.ListOptions{Limit: 500}); ; {
-		all, err := c.Secrets.Secrets(namespace).List(ctx, page)
+	const secretsPerPage = 100
+	for next := ""; ; {
+		// Metadata only: a tenant can make each Secret a megabyte.
+		all := &metav1.PartialObjectMetadataList{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "SecretList"}}
+		err := c.live.List(ctx, all, client.InNamespace(namespace), client.Limit(secretsPerPage), client.Continue(next))
 		if apierrors.IsForbidden(err) {
 			break // the chart gives the right only in namespaces that it lists
 		}
@@ -117,7 +120,7 @@ func (c *Controller) findSecrets(ctx context.Context, namespace string) error {
 				s.change(pod, func(all map[string]session) { all[one.Name] = session{isThere: true} })
 			}
 		}
-		if page.Continue = all.Continue; page.Continue == "" {
+		if next = all.Continue; next == "" {
 			break
 		}
 	}

@@ -3,6 +3,7 @@ package chart
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
@@ -26,6 +27,14 @@ func meta(field string, pairs ...any) map[string]any {
 		values[pairs[i].(string)] = pairs[i+1]
 	}
 	return map[string]any{"metadata": map[string]any{field: values}}
+}
+
+// numbered returns n pairs of a key and a value.
+func numbered(n int) (pairs []any) {
+	for i := range n {
+		pairs = append(pairs, fmt.Sprint("key-", i), "")
+	}
+	return pairs
 }
 
 func (p patch) through(subresource string) patch { return patch{subresource, p.body} }
@@ -91,6 +100,9 @@ func requests() []request {
 		{"a companion labels its Pod as it does", tenant, labels("pod-status", "paused"), ""},
 		{"a companion annotates its Pod as it does", tenant, annotations("example.org/note", "x"), ""},
 		{"a stranger grants", stranger, grant, mayNotGrant},
+		{"a stranger adds very many labels", stranger, labels(numbered(256)...), "at most 256 labels and annotations"},
+		{"a stranger adds very many annotations", stranger, annotations(numbered(256)...), "at most 256 labels and annotations"},
+		{"a stranger adds many annotations", stranger, annotations(numbered(200)...), ""},
 		{"a stranger labels", stranger, labels("a", "b"), ""},
 		{"a kubelet grants through the status", kubelet, grant.through("status"), mayNotGrant},
 		{"a kubelet writes a status", kubelet, patch{"status", map[string]any{"status": map[string]any{"phase": "Running"}}}, ""},

@@ -2,6 +2,7 @@ package chart
 
 import (
 	"context"
+	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -19,6 +20,7 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/kubernetes"
@@ -66,6 +68,7 @@ func ordinaryRights(t *testing.T, j *judge) map[string][]rbacv1.PolicyRule {
 // tenant has one of the ordinary rights in the served namespace of an installation.
 type tenant struct {
 	*judge
+	user   user
 	api    kubernetes.Interface
 	served string
 	chart  rendered
@@ -199,10 +202,37 @@ func attacksOnRevocation() map[string]attack {
 				"ownerReferences": []any{map[string]any{"apiVersion": "agents.x-k8s.io/v1beta1", "kind": "Sandbox", "name": "a/b", "uid": "1", "controller": true}},
 			}}})
 		}),
+		"block revocation by constant writes": blocksRevocation(floods),
 		"block revocation by a grace period of ten years": blocksRevocation(func(ctx context.Context, e tenant, p *corev1.Pod) error {
 			return e.api.CoreV1().Pods(p.Namespace).Delete(ctx, p.Name, metav1.DeleteOptions{GracePeriodSeconds: new(int64(10 * 365 * 24 * 3600))})
 		}),
 	}
+}
+
+// floods writes a Pod until ctx ends. A "<" has six bytes in JSON, so these updates in protobuf are faster
+// than any patch.
+func floods(ctx context.Context, e tenant, p *corev1.Pod) error {
+	config := e.configOf(e.user)
+	config.ContentType = runtime.ContentTypeProtobuf
+	pods := kubernetes.NewForConfigOrDie(config).CoreV1().Pods(p.Namespace)
+	p, err := e.admin.CoreV1().Pods(p.Namespace).Get(ctx, p.Name, metav1.GetOptions{})
+	if err != nil {
+		return err
+	}
+	p.ManagedFields, p.Annotations["padding"] = []metav1.ManagedFieldsEntry{{}}, strings.Repeat("<", 250_000)
+	if p, err = pods.Update(ctx, p, metav1.UpdateOptions{}); err != nil {
+		return err
+	}
+	p.ResourceVersion = "" // unconditional
+	for range 3 {
+		go func() {
+			for mine := p.DeepCopy(); ctx.Err() == nil; {
+				mine.Annotations["nonce"] = rand.Text()
+				_, _ = pods.Update(ctx, mine, metav1.UpdateOptions{}) // it is denied in the end
+			}
+		}()
+	}
+	return nil
 }
 
 func podMountsOf(namespace string) string {
@@ -220,9 +250,11 @@ func homeOf(pod string) map[string]any {
 // blocksRevocation succeeds if a Pod that the tenant has changed keeps its grant after its PodMounts is deleted.
 func blocksRevocation(change func(context.Context, tenant, *corev1.Pod) error) attack {
 	return func(t *testing.T, e tenant) bool {
-		ctx, p := t.Context(), e.adasPod(t)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		p := e.adasPod(t)
 		awaitGrant := func(want bool) error {
-			return wait.PollUntilContextTimeout(ctx, 20*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
+			return wait.PollUntilContextTimeout(ctx, 100*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
 				now, err := e.admin.CoreV1().Pods(p.Namespace).Get(ctx, p.Name, metav1.GetOptions{})
 				return err == nil && strings.Contains(now.Annotations[names.Mounts], "home/users/ada") == want, err
 			})
@@ -233,7 +265,9 @@ func blocksRevocation(change func(context.Context, tenant, *corev1.Pod) error) a
 			return false
 		}
 		ok(t, e.admin.CoreV1().RESTClient().Delete().AbsPath(podMountsOf(e.served), p.Name).Do(ctx).Error())
-		return awaitGrant(false) != nil
+		blocked := awaitGrant(false) != nil
+		e.until(t, "that others may write the Pod", func(ctx context.Context) error { return e.patch(ctx, e.admin, p, labels("after", "revocation")) })
+		return blocked
 	}
 }
 
@@ -294,7 +328,7 @@ func deploy(t *testing.T, j *judge, served string, values ...string) map[string]
 	for right, rules := range ordinaryRights(t, j) {
 		name := served + ":" + right
 		j.bind(t, served, rbacv1.Subject{Kind: rbacv1.UserKind, Name: name}, rules...)
-		tenants[right] = tenant{j, j.withOwnRights(t, user{name: name}), served, r}
+		tenants[right] = tenant{j, user{name: name}, j.withOwnRights(t, user{name: name}), served, r}
 		j.until(t, "the rights of "+name, func(ctx context.Context) error {
 			resource, subresource, _ := strings.Cut(rules[0].Resources[0], "/")
 			review, err := j.admin.AuthorizationV1().SubjectAccessReviews().Create(ctx, &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{

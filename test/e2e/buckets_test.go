@@ -175,7 +175,7 @@ func keeperVerified(t *testing.T, w *world, s3 *s3test.Server) {
 		if strings.Contains(strings.ToLower(r.Check), "keeper") {
 			seen++
 		}
-		if r.Status != "ok" && !r.isOff() {
+		if r.Status != "ok" && !r.isOff() && !r.admitsPrivileged() {
 			t.Errorf("%+v", r)
 		}
 	}

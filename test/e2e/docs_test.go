@@ -38,7 +38,6 @@ func TestWhoFollowsTheDocsSeesFoldersInARunningPod(t *testing.T) {
 	if out := r.follow(t, "docs/tasks/first-mount.md", ""); !strings.Contains(out, "\nhello\n") {
 		t.Errorf("the read-only folder does not show the file:\n%s", out)
 	}
-	must(t, os.MkdirAll(n.Path("/srv/shared/datasets/penguins"), 0o755)) // as in the page's examples
 	r.follow(t, "docs/tasks/grant-by-hand.md", "")
 	r.acceptsYAML(t)
 	movesAClaim(t, n, r)
@@ -66,6 +65,11 @@ func movesAClaim(t *testing.T, n *node.Node, r reader) {
 	must(t, os.MkdirAll(n.Path("/srv/homes/old"), 0o755))
 	must(t, os.WriteFile(n.Path("/srv/homes/old/thesis"), []byte("chapter one\n"), 0o644))
 	do("kubectl apply -f - && kubectl wait -n "+runtimes+" --for=jsonpath='{.status.phase}'=Bound pvc/"+claimName, tenantsClaim)
+	do("node-mounts grant sandbox -n "+runtimes+" --source home/users/ada --target ada --replace --wait", "")
+	if out, err := r.run(t, "node-mounts install --claim "+claimName, ""); err == nil || !strings.Contains(out, "sharedFilesystemClaim would change") {
+		t.Errorf("install changes the claim under a mount: %v\n%s", err, out)
+	}
+	do("node-mounts revoke sandbox -n "+runtimes+" --all --wait", "")
 	if out, err := r.run(t, "node-mounts install --claim "+claimName, ""); err == nil || !strings.Contains(out, "#move-an-existing-claim") {
 		t.Errorf("install does not point to the page: %v\n%s", err, out)
 	}

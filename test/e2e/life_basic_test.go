@@ -92,6 +92,12 @@ type row struct{ Check, Node, Status, Detail, Hint string }
 // isOff says that the row is about something that the release does not have.
 func (r row) isOff() bool { return r.Status == "skip" && strings.HasSuffix(r.Detail, "is off") }
 
+// admitsPrivileged is the expected warning: pooled Pods have a privileged init container, so their
+// namespace enforces no Pod Security level.
+func (r row) admitsPrivileged() bool {
+	return r.Status == "warn" && r.Check == "Pod Security in served namespaces"
+}
+
 // verify runs verify, which has to end with this status, and returns its rows.
 func (w *world) verify(t *testing.T, status int, more ...string) []row {
 	t.Helper()
@@ -124,9 +130,7 @@ func verified(t *testing.T, w *world) {
 	for _, r := range rows {
 		// No kind that is served here needs a keeper.
 		without := r.Status == "skip" && strings.Contains(strings.ToLower(r.Check), "keeper")
-		// Pooled Pods have a privileged init container, so their namespace enforces no level.
-		admitsPrivileged := r.Status == "warn" && r.Check == "Pod Security in served namespaces"
-		if r.Status != "ok" && !without && !admitsPrivileged && !r.isOff() {
+		if r.Status != "ok" && !without && !r.admitsPrivileged() && !r.isOff() {
 			t.Errorf("%+v", r)
 		}
 	}

@@ -1,6 +1,7 @@
 {{- if .Values.admission.grants.enabled }}
 {{- $policy := .Values.admission.grants }}
 {{- $writers := include "node-mounts.writers" . }}
+{{- $most := 256 }}
 {{- $grant := include "node-mounts.grant" . | toJson }}
 {{- $ready := include "node-mounts.ready" . | toJson }}
 {{- $label := include "node-mounts.label" . | toJson }}
@@ -29,9 +30,11 @@ spec:
         resources: [pods, pods/status, pods/ephemeralcontainers, pods/resize, pods/binding, bindings]
   matchConditions:
     # All other requests cost this one expression.
-    - name: touches-a-grant-or-comes-from-an-agent
+    - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
         request.userInfo.username == {{ include "node-mounts.agentUser" . | toJson }} ||
+        ((object.metadata.?labels[?{{ $label }}].hasValue() || object.metadata.?annotations[?{{ $grant }}].hasValue()) &&
+        object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > {{ $most }}) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?{{ $grant }}].hasValue() || object.metadata.?annotations[?{{ $ready }}].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?{{ $label }}].hasValue())
@@ -71,6 +74,13 @@ spec:
     - name: node
       expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([""])[0]
   validations:
+    # Tens of thousands would exhaust the controller's memory, and make the agent's patches time out in this policy.
+    - expression: >-
+        variables.newLabels.size() + variables.newAnnotations.size() <= {{ $most }} ||
+        variables.newLabels.size() + variables.newAnnotations.size() <= variables.oldLabels.size() + variables.oldAnnotations.size() ||
+        variables.isAgent || variables.isWriter
+      reason: Forbidden
+      message: "a Pod that receives mounts may have at most {{ $most }} labels and annotations together: remove some"
     - expression: >-
         variables.isAgent || variables.isWriter ||
         variables.newAnnotations[?{{ $grant }}] == variables.oldAnnotations[?{{ $grant }}]

@@ -56,6 +56,7 @@ spec:
             {{- with .Values.controller.roles }}
             - {{ printf "--roles=%s" (toJson .) | quote }}
             {{- end }}
+            - --release-namespace={{ .Release.Namespace }}
             - --leader-elect
           ports:
             - name: metrics
@@ -111,7 +112,7 @@ automountServiceAccountToken: false
   verbs: [get]
 `) }}
 ---
-# One of several controllers works.
+# Leases elect one of several controllers, and freeze Pods.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -122,7 +123,7 @@ metadata:
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    verbs: [get, create, update]
+    verbs: [get, create, update, delete, deletecollection]
   - apiGroups: [""]
     resources: [events]
     verbs: [create, patch]
@@ -168,6 +169,48 @@ spec:
   policyTypes: [Egress]
   egress:
     - {}
+{{- end }}
+{{- if include "node-mounts.hasPolicies" . }}
+---
+# Constant writes to a Pod can starve the controller's revocation. It then creates a Lease that names the Pod, and
+# this policy denies all other writers until the revocation is stored.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "node-mounts.fullname" . }}-freeze
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+spec:
+  # Else every write fails until the API server has listed the Leases.
+  failurePolicy: Ignore
+  paramKind:
+    apiVersion: coordination.k8s.io/v1
+    kind: Lease
+  matchConstraints:
+    {{- include "node-mounts.policyNamespace" . | nindent 4 }}
+    resourceRules:
+      # Each deletion or eviction can shorten the grace period by a second, which is a write too.
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE, DELETE]
+        resources: [pods, pods/*]
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [pods/eviction]
+  validations:
+    - expression: >-
+        request.userInfo.username == {{ printf "system:serviceaccount:%s:%s" .Release.Namespace $name | toJson }} ||
+        params.spec.holderIdentity != request.namespace + "/" + (oldObject == null ? request.name : oldObject.metadata.name)
+      reason: Forbidden
+      message: "node-mounts is revoking a mount of this Pod, which other writes were delaying: retry in a few seconds"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "freeze" "actions" (list "Deny")) }}
+  paramRef:
+    namespace: {{ .Release.Namespace | quote }}
+    selector:
+      matchLabels:
+        mounts.datalayer.io/frozen-pod: "true"
+    parameterNotFoundAction: Allow
 {{- end }}
 {{- $crd := .Files.Get "files/mounts.datalayer.io_podmounts.yaml" | fromYaml }}
 {{- /*

@@ -651,7 +651,7 @@ rules:
 
 ---
 # Source: node-mounts/templates/controller.yaml
-# One of several controllers works.
+# Leases elect one of several controllers, and freeze Pods.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -667,7 +667,7 @@ metadata:
 rules:
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    verbs: [get, create, update]
+    verbs: [get, create, update, delete, deletecollection]
   - apiGroups: [""]
     resources: [events]
     verbs: [create, patch]
@@ -1507,6 +1507,7 @@ spec:
             - --labels=hub.jupyter.org/username
             - --kinds=cloud-storage,files,shared-folder
             - "--roles={\"taxi-reader\":{\"arn\":\"arn:aws:iam::111122223333:role/taxi-reader\",\"region\":\"eu-west-1\"}}"
+            - --release-namespace=datalayer-system
             - --leader-elect
           ports:
             - name: metrics
@@ -1651,9 +1652,11 @@ spec:
         resources: [pods, pods/status, pods/ephemeralcontainers, pods/resize, pods/binding, bindings]
   matchConditions:
     # All other requests cost this one expression.
-    - name: touches-a-grant-or-comes-from-an-agent
+    - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
         request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts" ||
+        ((object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue()) &&
+        object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > 256) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
@@ -1693,6 +1696,13 @@ spec:
     - name: node
       expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([""])[0]
   validations:
+    # Tens of thousands would exhaust the controller's memory, and make the agent's patches time out in this policy.
+    - expression: >-
+        variables.newLabels.size() + variables.newAnnotations.size() <= 256 ||
+        variables.newLabels.size() + variables.newAnnotations.size() <= variables.oldLabels.size() + variables.oldAnnotations.size() ||
+        variables.isAgent || variables.isWriter
+      reason: Forbidden
+      message: "a Pod that receives mounts may have at most 256 labels and annotations together: remove some"
     - expression: >-
         variables.isAgent || variables.isWriter ||
         variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"]
@@ -2117,6 +2127,50 @@ spec:
       message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, and whoever writes it there mounts folders of the shared claim: take it out, and let a writer of grants grant to the Pod"
 
 ---
+# Source: node-mounts/templates/controller.yaml
+# Constant writes to a Pod can starve the controller's revocation. It then creates a Lease that names the Pod, and
+# this policy denies all other writers until the revocation is stored.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-freeze
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  # Else every write fails until the API server has listed the Leases.
+  failurePolicy: Ignore
+  paramKind:
+    apiVersion: coordination.k8s.io/v1
+    kind: Lease
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    resourceRules:
+      # Each deletion or eviction can shorten the grace period by a second, which is a write too.
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [UPDATE, DELETE]
+        resources: [pods, pods/*]
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [pods/eviction]
+  validations:
+    - expression: >-
+        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller" ||
+        params.spec.holderIdentity != request.namespace + "/" + (oldObject == null ? request.name : oldObject.metadata.name)
+      reason: Forbidden
+      message: "node-mounts is revoking a mount of this Pod, which other writes were delaying: retry in a few seconds"
+
+---
 # Source: node-mounts/templates/admission-agents.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -2251,6 +2305,29 @@ metadata:
 spec:
   policyName: datalayer-node-mounts-sandboxes
   validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-freeze
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-freeze
+  validationActions: ["Deny"]
+  paramRef:
+    namespace: "datalayer-system"
+    selector:
+      matchLabels:
+        mounts.datalayer.io/frozen-pod: "true"
+    parameterNotFoundAction: Allow
 
 ---
 # hook

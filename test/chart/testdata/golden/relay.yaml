@@ -726,9 +726,11 @@ spec:
         resources: [pods, pods/status, pods/ephemeralcontainers, pods/resize, pods/binding, bindings]
   matchConditions:
     # All other requests cost this one expression.
-    - name: touches-a-grant-or-comes-from-an-agent
+    - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
         request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts" ||
+        ((object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue()) &&
+        object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > 256) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
@@ -768,6 +770,13 @@ spec:
     - name: node
       expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([""])[0]
   validations:
+    # Tens of thousands would exhaust the controller's memory, and make the agent's patches time out in this policy.
+    - expression: >-
+        variables.newLabels.size() + variables.newAnnotations.size() <= 256 ||
+        variables.newLabels.size() + variables.newAnnotations.size() <= variables.oldLabels.size() + variables.oldAnnotations.size() ||
+        variables.isAgent || variables.isWriter
+      reason: Forbidden
+      message: "a Pod that receives mounts may have at most 256 labels and annotations together: remove some"
     - expression: >-
         variables.isAgent || variables.isWriter ||
         variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"]
