@@ -68,8 +68,8 @@ func shell(b *testing.B, dir, variable, script string) time.Duration {
 	b.Helper()
 	ctx, cancel := context.WithTimeout(b.Context(), 2*time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "sh", "-ec", script)
-	cmd.Dir, cmd.Env = dir, append(os.Environ(), variable)
+	cmd := shellIn(ctx, dir, script)
+	cmd.Env = append(os.Environ(), variable)
 	begun := time.Now()
 	if out, err := cmd.CombinedOutput(); err != nil {
 		b.Fatalf("%s: %v\n%s", script, err, out)

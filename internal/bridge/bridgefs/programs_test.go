@@ -14,13 +14,19 @@ import (
 	"github.com/datalayer/node-mounts/test/unpacked"
 )
 
+// shellIn is a shell that enters dir by itself. With Cmd.Dir, the chdir comes between vfork and exec, while a
+// thread of this process cannot be stopped: a garbage collection would wait for that thread, the chdir for
+// the filesystem, and the filesystem, which runs in this process, for the collection.
+func shellIn(ctx context.Context, dir, script string) *exec.Cmd {
+	return exec.CommandContext(ctx, "sh", "-ec", `cd "$1"; shift; `+script, "sh", dir)
+}
+
 // sh runs a script in a folder and returns what it prints.
 func sh(t *testing.T, dir, script string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, "sh", "-ec", script)
-	cmd.Dir = dir
+	cmd := shellIn(ctx, dir, script)
 	cmd.Env = append(os.Environ(), "GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=safe.directory", "GIT_CONFIG_VALUE_0=*",
 		"GIT_AUTHOR_NAME=a", "GIT_AUTHOR_EMAIL=a@example.org", "GIT_COMMITTER_NAME=a", "GIT_COMMITTER_EMAIL=a@example.org")
 	out, err := cmd.CombinedOutput()
