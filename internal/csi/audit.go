@@ -36,7 +36,9 @@ func (d *Driver) auditUnmounted(v volume) {
 // auditRefusal logs a failed publish once, however often kubelet retries it.
 func (d *Driver) auditRefusal(q *csi.NodePublishVolumeRequest, err error) {
 	code := grant.CodeInvalidGrant
-	if c := status.Code(err); c != codes.InvalidArgument && c != codes.FailedPrecondition && c != codes.AlreadyExists {
+	if c := status.Code(err); c == codes.PermissionDenied {
+		code = grant.CodeSecretRefused
+	} else if c != codes.InvalidArgument && c != codes.FailedPrecondition && c != codes.AlreadyExists {
 		code = grant.CodeMountFailed
 	}
 	if last, _ := d.refusals.Get(q.GetVolumeId()); last == code {
