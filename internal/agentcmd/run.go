@@ -56,12 +56,9 @@ type node struct {
 // mount is left standing: the next agent adopts them.
 func run(ctx context.Context, version string, s settings, log *slog.Logger, edits ...Edit) error {
 	kube.RouteLogs(log)
-	client, err := kube.Connect(s.kubeconfig, "node-mounts-agent/"+version)
-	switch {
-	case errors.Is(err, kube.ErrNoCluster):
-		return refuse(err, "run it in a Pod with a service account, or set --kubeconfig or KUBECONFIG")
-	case err != nil:
-		return refuse(err, "check --kubeconfig, or the service account of the agent's Pod")
+	client, err := s.connect(version)
+	if err != nil {
+		return err
 	}
 	s.bridges.owners = kube.Sandboxes{Client: client}.Owners
 	names := grant.NamesFor(s.prefix)
@@ -95,7 +92,6 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, edit
 			return err
 		}
 	}
-	exportPanics(ctx, recorder, cfg.Keeper)
 	n := &node{settings: s, version: version, config: cfg, controller: controller, began: time.Now()}
 	if err := n.serveVolumes(ctx, group, recorder); err != nil {
 		return err
@@ -124,6 +120,18 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, edit
 	err = group.Wait()
 	log.Info("stopped: every mount is left standing")
 	return err
+}
+
+// connect creates the Kubernetes client.
+func (s settings) connect(version string) (kube.Client, error) {
+	client, err := kube.Connect(s.kubeconfig, "node-mounts-agent/"+version)
+	switch {
+	case errors.Is(err, kube.ErrNoCluster):
+		return nil, refuse(err, "run it in a Pod with a service account, or set --kubeconfig or KUBECONFIG")
+	case err != nil:
+		return nil, refuse(err, "check --kubeconfig, or the service account of the agent's Pod")
+	}
+	return client, nil
 }
 
 // tells sets up events, where they are on.
@@ -188,6 +196,7 @@ func (n *node) listen(ctx context.Context, group *errgroup.Group, r *obs.Recorde
 	if n.settings.healthPort == 0 {
 		return nil
 	}
+	exportPanics(ctx, r, n.config.Keeper)
 	addr := net.JoinHostPort("", strconv.Itoa(n.settings.healthPort))
 	listener, err := net.Listen("tcp", addr)
 	if err != nil {
