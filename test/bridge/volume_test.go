@@ -231,7 +231,7 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 		action, pod string
 		want        int
 	}{{"mount", "a", 2}, {"unmount", "a", 2}, {"mount", "b", 1}, {"unmount", "b", 1}, {"refuse", "mallory", 1}} {
-		line := `"action":"` + c.action + `","node":"node","namespace":"","pod":"` + c.pod + `","pod_uid":"","kind":"local-bridge","source":"` + k.bridge.UID
+		line := `"action":"` + c.action + `","node":"node","namespace":"sandboxes","pod":"` + c.pod + `","pod_uid":"uid-of-` + c.pod + `","kind":"local-bridge","source":"` + k.bridge.UID
 		if got := strings.Count(k.log.String(), line); got != c.want || strings.Contains(k.log.String(), k.bridge.MountToken) {
 			t.Errorf("%d audit lines for %+v in\n%s", got, c, &k.log)
 		}
