@@ -66,9 +66,10 @@ func (f *Filesystem) Make(ctx context.Context, g Grant) (Mount, error) {
 	if err != nil {
 		return Mount{}, err
 	}
-	made, err := deadline.Do(ctx, f.Budget, 2*f.Bound,
+	timeout := f.Bound // the call may outlive Make
+	made, err := deadline.Do(ctx, f.Budget, 2*timeout,
 		func() (mnt.Detached, error) {
-			return f.NFS.mount(f.Table, export, addresses, f.Bound, g.ReadOnly(), g.Flags())
+			return f.NFS.mount(f.Table, export, addresses, timeout, g.ReadOnly(), g.Flags())
 		},
 		mnt.Detached.Close,
 		deadline.Key{Name: "export:" + g.Source(), Limit: threadsPerExport},
