@@ -28,7 +28,7 @@ func TestSignalsEndAnInstallationWhichSaysHowToGoOn(t *testing.T) {
 	kubeconfig := s.Kubeconfig(t, "admin")
 
 	const here = "default"
-	p := newProcess(t, "install", "--skip-preflight", "--claim", "homes", "-n", here, "--set", "nodeMountGateway.namespace="+here, "--kubeconfig", kubeconfig)
+	p := newProcess(t, "install", "--skip-preflight", "--claim", "homes", "-n", here, "--set", "allowSharedNamespace=true,nodeMountGateway.namespace="+here, "--kubeconfig", kubeconfig)
 	var told textlog.Log
 	p.Stderr = &told
 	must(t, p.Start())

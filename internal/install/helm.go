@@ -111,6 +111,9 @@ func (c Cluster) prepare(ctx context.Context, r Request) (*todo, error) {
 	if t.all, err = sound(loaded, t.values); err != nil {
 		return nil, err
 	}
+	if err := checkEffective(r.Values, t.all); err != nil {
+		return nil, err
+	}
 	if installed(t.last) {
 		if err := h.takeOver(t.last); err != nil {
 			return nil, err

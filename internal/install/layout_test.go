@@ -210,6 +210,11 @@ func listed(t *testing.T, _ *servertest.Server, p *place) {
 	}
 	serve(a)
 	p.mustInstall(t)
+	single := p.request
+	single.Values = map[string]any{"nodeMountGateway": map[string]any{"namespace": b}}
+	if _, err := p.cluster.Install(ctx, single); err == nil || !strings.Contains(err.Error(), "has no effect") {
+		t.Errorf("a namespace that the list replaces: %v", err)
+	}
 	p.with(t, "controller.enabled=true", "controller.crds=false", "controller.labels.user={hub}")
 	unchecked(a + "/labelled")
 

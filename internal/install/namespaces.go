@@ -10,6 +10,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
+	"github.com/datalayer/node-mounts/internal/advice"
 	"github.com/datalayer/node-mounts/internal/kube/absence"
 	"github.com/datalayer/node-mounts/internal/verify"
 )
@@ -23,6 +24,16 @@ func served(all map[string]any) namespaces {
 		return list
 	}
 	return namespaces{text(all, namespaceValue)}
+}
+
+// checkEffective refuses a namespace that the request sets while the release's list replaces it.
+func checkEffective(requested, all map[string]any) error {
+	name, isSet := look(requested, namespaceValue).(string)
+	if !isSet || look(requested, namespacesValue) != nil || slices.Equal(served(all), namespaces{name}) {
+		return nil
+	}
+	return advice.Usage(fmt.Errorf("%s has no effect: the release has %s=%s", namespaceValue, namespacesValue, served(all)),
+		"change that list instead, or empty it with a values file that has namespaces: []")
 }
 
 func (n namespaces) String() string {

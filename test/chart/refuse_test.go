@@ -16,7 +16,6 @@ func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
 		"a holder of no claim":               {`{nodeMountGateway: {sharedFilesystemClaim: "", nfs: true}, claimHolder: {enabled: true}}`, "claimHolder.enabled holds the claim"},
 		"the release among its tenants":      {"nodeMountGateway: {namespace: " + namespace + "}", "or accept that with allowSharedNamespace=true"},
 		"the release in a list of tenants":   {"nodeMountGateway: {namespaces: [red, " + namespace + "]}", "or accept that with allowSharedNamespace=true"},
-		"a namespace that the list hides":    {"nodeMountGateway: {namespace: jhub, namespaces: [red]}", "has no effect while nodeMountGateway.namespaces is set"},
 		"the Secrets of all namespaces":      {`nodeMountGateway: {namespace: "", credentials: true}`, "list the namespaces in nodeMountGateway.namespaces"},
 		"an empty name among the namespaces": {`nodeMountGateway: {namespaces: [""]}`, "namespaces"},
 		"roles without buckets":              {`controller: {roles: {a: {arn: "arn:aws:iam::1:role/a", region: eu-west-1}}}`, "controller.roles needs nodeMountGateway.buckets"},

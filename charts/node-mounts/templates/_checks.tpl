@@ -41,10 +41,6 @@ Values that would leave tenants more than they were granted.
 {{- if and (has .Release.Namespace $served) (not .Values.allowSharedNamespace) -}}
 {{- fail (printf "the release's namespace %s is also served, where pods/exec would be root on the nodes and create pods would reach the whole claim: install into a namespace of its own (-n node-mounts-system), or accept that with allowSharedNamespace=true" .Release.Namespace) -}}
 {{- end -}}
-{{- $single := .Values.nodeMountGateway.namespace -}}
-{{- if not (has $single (concat $served (list "" "datalayer-runtimes"))) -}}
-{{- fail (printf "nodeMountGateway.namespace (%s) has no effect while nodeMountGateway.namespaces is set: add it to that list, or set it to \"\"" $single) -}}
-{{- end -}}
 {{- if and .Values.nodeMountGateway.credentials (not $served) -}}
 {{- fail "nodeMountGateway.credentials would let the agents read every Secret of the cluster while all namespaces are served: list the namespaces in nodeMountGateway.namespaces" -}}
 {{- end -}}
