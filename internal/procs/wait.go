@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -65,8 +67,9 @@ func (f *Finder) waitOne(ctx context.Context, p Process) error {
 	}
 	pidfd := os.NewFile(uintptr(fd), "pidfd")
 	defer pidfd.Close()
-	// Only now is the number known to be still, or no longer, that process's.
-	d, err := f.reopen(p)
+	// Check for pid reuse after opening the pidfd. Only the pidfd decides whether the process
+	// has exited: a listing of /proc/PID/task can miss threads while others are exiting.
+	d, _, err := openDir(filepath.Join(f.dir, strconv.Itoa(p.PID)))
 	if errors.Is(err, ErrGone) {
 		return nil
 	}
@@ -74,6 +77,9 @@ func (f *Finder) waitOne(ctx context.Context, p Process) error {
 		return err
 	}
 	d.Close()
+	if d.start != p.Start {
+		return nil
+	}
 	return Ended(ctx, pidfd)
 }
 
