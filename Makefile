@@ -81,7 +81,7 @@ test-images: ## build the images of the tests' Pods into bin/test-images/
 demo: ## mount folders into a running sandbox, on this machine and without a cluster (root)
 	@[ "$$(id -u)" = 0 ] || { echo "the demo mounts filesystems, which needs root: become root and repeat this" >&2; exit 1; }
 	@echo "compiling the agent and the demo: 2 to 3 minutes on two cores the first time, seconds after that"
-	@$(GO) build -o bin/demo ./internal/demo/alone
+	@$(GO) build -o bin/demo ./internal/dev/demo/alone
 	@bin/demo
 
 .PHONY: test
@@ -163,7 +163,7 @@ check-modules:
 
 .PHONY: check-docs
 check-docs:
-	$(GO) run ./internal/docgen -check
+	$(GO) run ./internal/dev/docgen -check
 
 .PHONY: format
 format: $(TOOLS)/gofumpt ## gofumpt every Go file
@@ -175,7 +175,7 @@ generate: ## write the CRD of PodMounts from its Go types
 
 .PHONY: docs
 docs: ## write docs/reference/ from the code's own tables
-	$(GO) run ./internal/docgen
+	$(GO) run ./internal/dev/docgen
 
 .PHONY: bench
 bench: kubernetes ## compare a grant with the bare calls and a bare round trip: docs/performance.md (root)
@@ -189,7 +189,7 @@ fuzz: ## run every fuzz target for a few seconds (FUZZTIME=10s)
 .PHONY: soak
 soak: kubernetes ## repeat what only shows after many sessions, kills and random operations (root; some hours)
 	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m ./test/buckets ./internal/bridge/...
-	NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -count=1 -timeout 60m -run 'ManyPods|System' ./internal/controllercmd ./test/system
+	NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -count=1 -timeout 60m -run 'ManyPods|System' ./internal/controller/controllercmd ./test/system
 	NODE_MOUNTS_SOAK=1 $(GO) -C runners/s3 test -count=1 -parallel 4 -timeout 2h .
 	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad/claims'"
 

@@ -15,8 +15,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/kube/kubetest"
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/dev/kubetest"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 

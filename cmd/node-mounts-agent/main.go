@@ -5,9 +5,9 @@ package main
 import (
 	"os"
 
-	"github.com/datalayer/node-mounts/internal/agentcmd"
-	"github.com/datalayer/node-mounts/internal/checkout"
-	"github.com/datalayer/node-mounts/internal/program"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/node/agentcmd"
+	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 )
 
 func main() {
@@ -16,5 +16,5 @@ func main() {
 	if code, ours := checkout.Main(os.Args); ours {
 		os.Exit(code)
 	}
-	os.Exit(agentcmd.Main(program.Version(), os.Args[1:], os.Stdout, os.Stderr))
+	os.Exit(agentcmd.Main(cmdline.Version(), os.Args[1:], os.Stdout, os.Stderr))
 }

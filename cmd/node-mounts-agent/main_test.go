@@ -21,10 +21,10 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/kube"
-	"github.com/datalayer/node-mounts/internal/kube/kubetest"
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/dev/kubetest"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/node/kube"
 	"github.com/datalayer/node-mounts/test/ports"
 )
 

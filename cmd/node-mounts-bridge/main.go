@@ -4,8 +4,8 @@ package main
 import (
 	"os"
 
-	"github.com/datalayer/node-mounts/internal/bridgecmd"
-	"github.com/datalayer/node-mounts/internal/program"
+	"github.com/datalayer/node-mounts/internal/bridge/bridgecmd"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-func main() { os.Exit(bridgecmd.Main(program.Version(), os.Args[1:], os.Stdout, os.Stderr)) }
+func main() { os.Exit(bridgecmd.Main(cmdline.Version(), os.Args[1:], os.Stdout, os.Stderr)) }

@@ -4,8 +4,8 @@ package main
 import (
 	"os"
 
-	"github.com/datalayer/node-mounts/internal/controllercmd"
-	"github.com/datalayer/node-mounts/internal/program"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 )
 
-func main() { os.Exit(controllercmd.Main(program.Version(), os.Args[1:], os.Stdout, os.Stderr)) }
+func main() { os.Exit(controllercmd.Main(cmdline.Version(), os.Args[1:], os.Stdout, os.Stderr)) }

@@ -5,9 +5,9 @@ package main
 import (
 	"os"
 
-	"github.com/datalayer/node-mounts/internal/keeper"
-	"github.com/datalayer/node-mounts/internal/keepercmd"
-	"github.com/datalayer/node-mounts/internal/program"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/node/keeper"
+	"github.com/datalayer/node-mounts/internal/node/keepercmd"
 )
 
 func main() {
@@ -15,5 +15,5 @@ func main() {
 	if code, ours := keeper.Main(os.Args); ours {
 		os.Exit(code)
 	}
-	os.Exit(keepercmd.Main(program.Version(), os.Args[1:], os.Stdout, os.Stderr))
+	os.Exit(keepercmd.Main(cmdline.Version(), os.Args[1:], os.Stdout, os.Stderr))
 }

@@ -17,8 +17,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/keeper"
-	"github.com/datalayer/node-mounts/internal/keepercmd"
+	"github.com/datalayer/node-mounts/internal/node/keeper"
+	"github.com/datalayer/node-mounts/internal/node/keepercmd"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 

@@ -5,8 +5,8 @@ package main
 import (
 	"os"
 
-	"github.com/datalayer/node-mounts/internal/link"
-	"github.com/datalayer/node-mounts/internal/program"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/sandbox/link"
 )
 
-func main() { os.Exit(link.Main(program.Version(), os.Args[1:], os.Stdout, os.Stderr)) }
+func main() { os.Exit(link.Main(cmdline.Version(), os.Args[1:], os.Stdout, os.Stderr)) }

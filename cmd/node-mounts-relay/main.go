@@ -5,8 +5,8 @@ package main
 import (
 	"os"
 
-	"github.com/datalayer/node-mounts/internal/program"
-	"github.com/datalayer/node-mounts/internal/relaycmd"
+	"github.com/datalayer/node-mounts/internal/bridge/relaycmd"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-func main() { os.Exit(relaycmd.Main(program.Version(), os.Args[1:], os.Stdout, os.Stderr)) }
+func main() { os.Exit(relaycmd.Main(cmdline.Version(), os.Args[1:], os.Stdout, os.Stderr)) }

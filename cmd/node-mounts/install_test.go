@@ -10,12 +10,12 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
+	"github.com/datalayer/node-mounts/test/apiserver"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
 func TestSignalsEndAnInstallationWhichSaysHowToGoOn(t *testing.T) {
-	s := servertest.Start(t)
+	s := apiserver.Start(t)
 	api := s.Client(t)
 	_, err := api.RbacV1().ClusterRoleBindings().Create(t.Context(), &rbacv1.ClusterRoleBinding{
 		ObjectMeta: metav1.ObjectMeta{Name: "admin"},

@@ -13,7 +13,7 @@ import (
 	"k8s.io/klog/v2"
 
 	"github.com/datalayer/node-mounts/internal/cli"
-	"github.com/datalayer/node-mounts/internal/program"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 func main() {
@@ -21,7 +21,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), ending()...)
 	context.AfterFunc(ctx, stop)                      // the second signal ends the process at once
 	klog.SetSlogLogger(slog.New(slog.DiscardHandler)) // what matters of it comes back as an error
-	status := cli.Run(ctx, cli.Invocation{Args: os.Args, In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Version: program.Version()})
+	status := cli.Run(ctx, cli.Invocation{Args: os.Args, In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Version: cmdline.Version()})
 	stop()
 	os.Exit(status)
 }

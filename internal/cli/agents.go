@@ -15,8 +15,8 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/fleet"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
@@ -41,7 +41,7 @@ func (a *asking) allowed(err error) error {
 	if !apierrors.IsForbidden(err) {
 		return err
 	}
-	return advice.With(err, a.rights())
+	return cmdline.With(err, a.rights())
 }
 
 // rights are those that asking the agents needs.
@@ -57,15 +57,15 @@ func (a *asking) bindNot(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&a.not, "no-agents", false, "do not ask the agents: what only they know is shown as -")
 }
 
-// agents are the cluster's in a namespace; "" is where fleet.Namespaces finds them.
-func (s *session) agents(namespace string) fleet.Agents {
-	return &fleet.Cluster{Client: s.client, Config: s.config, Namespace: namespace}
+// agents are the cluster's in a namespace; "" is where agentclient.Namespaces finds them.
+func (s *session) agents(namespace string) agentclient.Agents {
+	return &agentclient.Cluster{Client: s.client, Config: s.config, Namespace: namespace}
 }
 
 // sight is what the agents see.
 type sight struct {
 	// nodes are the answers, by the node's name.
-	nodes map[string]fleet.Answer
+	nodes map[string]agentclient.Answer
 	// unknown says what could not be seen, and why: a line each.
 	unknown []string
 	// refused: the agents may not be listed.
@@ -73,27 +73,27 @@ type sight struct {
 }
 
 // look asks the agents of the nodes.
-func look(ctx context.Context, agents fleet.Agents, nodes []string) sight {
-	out := sight{nodes: map[string]fleet.Answer{}}
+func look(ctx context.Context, agents agentclient.Agents, nodes []string) sight {
+	out := sight{nodes: map[string]agentclient.Answer{}}
 	found, err := agents.Agents(ctx)
 	if err == nil && len(found.Agents) == 0 {
-		err = errors.New("no agents are found (" + fleet.Selector + "): --agent-namespace names their namespace")
+		err = errors.New("no agents are found (" + agentclient.Selector + "): --agent-namespace names their namespace")
 	}
 	if err != nil {
 		out.unknown = []string{fmt.Sprintf("the agents were not asked: %v", err)}
 		out.refused = apierrors.IsForbidden(err)
 		return out
 	}
-	var wanted []fleet.Agent
+	var wanted []agentclient.Agent
 	for _, name := range nodes {
-		agent := fleet.Agent{Node: name, Reason: "none is found"}
-		if i := slices.IndexFunc(found.Agents, func(a fleet.Agent) bool { return a.Node == name }); i >= 0 {
+		agent := agentclient.Agent{Node: name, Reason: "none is found"}
+		if i := slices.IndexFunc(found.Agents, func(a agentclient.Agent) bool { return a.Node == name }); i >= 0 {
 			agent = found.Agents[i]
 		}
 		wanted = append(wanted, agent)
 	}
-	why := map[string][]fleet.Answer{}
-	for _, a := range fleet.Ask(ctx, agents, wanted, fleet.DefaultBound) {
+	why := map[string][]agentclient.Answer{}
+	for _, a := range agentclient.Ask(ctx, agents, wanted, agentclient.DefaultBound) {
 		out.nodes[a.Node] = a
 		if a.Err != nil {
 			// Without what differs from one node to the next: many that fail alike are one line.

@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/fleet"
-	"github.com/datalayer/node-mounts/internal/fleet/fleettest"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
@@ -37,7 +37,7 @@ func seen() nodeview.Node {
 }
 
 func TestWhatAnAgentSeesIsAddedToItsPodsAlone(t *testing.T) {
-	var f fleettest.Fleet
+	var f agentclienttest.Fleet
 	f.Answers(seen())
 	f.Fails("node-b", errors.New("agent-node-b is broken"))
 	f.Fails("node-c", errors.New("agent-node-c is broken"))
@@ -76,7 +76,7 @@ func TestWhatAnAgentSeesIsAddedToItsPodsAlone(t *testing.T) {
 }
 
 func TestAHeldMountThatTheAnswerHasIsNotCountedTwice(t *testing.T) {
-	var f fleettest.Fleet
+	var f agentclienttest.Fleet
 	f.Answers(seen())
 	sum := summary{UID: "u1", Node: "node-a", Held: 1, Targets: []target{{Target: "old", State: targetHeld, Code: string(grant.CodeHeld)}}}
 	s := look(t.Context(), &f, []string{"node-a"})
@@ -87,9 +87,9 @@ func TestAHeldMountThatTheAnswerHasIsNotCountedTwice(t *testing.T) {
 }
 
 func TestWithoutAgentsOneLineSaysWhy(t *testing.T) {
-	for want, f := range map[string]*fleettest.Fleet{
+	for want, f := range map[string]*agentclienttest.Fleet{
 		"the agents were not asked: no rights": {Err: errors.New("no rights")},
-		"the agents were not asked: no agents are found (" + fleet.Selector + "): --agent-namespace names their namespace": {},
+		"the agents were not asked: no agents are found (" + agentclient.Selector + "): --agent-namespace names their namespace": {},
 	} {
 		if s := look(t.Context(), f, []string{"node-a", "node-b"}); len(s.unknown) != 1 || s.unknown[0] != want {
 			t.Errorf("%q, want %q", s.unknown, want)
@@ -98,7 +98,7 @@ func TestWithoutAgentsOneLineSaysWhy(t *testing.T) {
 }
 
 func TestNodesAreShownWithWhatIsBoundOnThem(t *testing.T) {
-	var f fleettest.Fleet
+	var f agentclienttest.Fleet
 	f.Answers(seen())
 	f.Answers(nodeview.Node{Node: "node-b", Reason: "run `mount --make-rshared /`", Pods: []nodeview.Pod{{UID: "u9"}}})
 	f.Fails("node-c", errors.New("the connection broke"))

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/datalayer/node-mounts/internal/advice"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // programName is what the command is called, and pluginName what kubectl looks
@@ -59,7 +59,7 @@ func Run(ctx context.Context, inv Invocation) int {
 		err = fmt.Errorf("write the result: %w", out.err)
 	}
 	report(inv.Err, name, cmd.CommandPath(), err)
-	return advice.Status(err)
+	return cmdline.Status(err)
 }
 
 // outlet remembers that a result could not be written: a command must not succeed
@@ -100,12 +100,12 @@ mounts the folders, and answers.`,
 		cmd.SuggestionsMinimumDistance = 2
 		err := fmt.Errorf("unknown command %q", args[0])
 		if like := cmd.SuggestionsFor(args[0]); len(like) > 0 {
-			err = advice.With(err, "did you mean `"+programName+" "+like[0]+"`?")
+			err = cmdline.With(err, "did you mean `"+programName+" "+like[0]+"`?")
 		}
 		return err
 	}
 	root.SetVersionTemplate(fmt.Sprintf("%s %s (%s, %s/%s)\n", programName, version, runtime.Version(), runtime.GOOS, runtime.GOARCH))
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return advice.Usage(err, "") })
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
 	root.AddCommand(
 		newGrant(), newRevoke(), newWait(), newStatus(), newDebug(version),
 		newExplain(), newRecover(), newDemo(), newVerify(),
@@ -150,7 +150,7 @@ func asUsage(check cobra.PositionalArgs) cobra.PositionalArgs {
 	}
 	return func(cmd *cobra.Command, args []string) error {
 		if err := check(cmd, args); err != nil {
-			return advice.Usage(err, "")
+			return cmdline.Usage(err, "")
 		}
 		return nil
 	}

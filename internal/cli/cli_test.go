@@ -27,7 +27,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli"
-	"github.com/datalayer/node-mounts/internal/kube/kubetest"
+	"github.com/datalayer/node-mounts/internal/dev/kubetest"
 )
 
 func must(t testing.TB, err error) {

@@ -25,9 +25,9 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // defaultRequestTimeout bounds one request, so that an API server that accepts
@@ -76,7 +76,7 @@ type session struct {
 	config    *rest.Config
 	client    kubernetes.Interface
 	api       corev1client.CoreV1Interface
-	operator  *operator.Client
+	operator  *client.Client
 	namespace string // "" is all of them
 	names     grant.Names
 	// elsewhere are the flags that lead to this cluster, for the commands that hints
@@ -86,11 +86,11 @@ type session struct {
 
 // at names the Pod for a command of kubectl that a hint gives: pasted, it must find
 // the same Pod. mine does so for a command of this program.
-func (s *session) at(pod operator.Pod) string {
+func (s *session) at(pod client.Pod) string {
 	return pod.Name + " -n " + pod.Namespace + s.elsewhere
 }
 
-func (s *session) mine(pod operator.Pod) string { return s.at(pod) + s.prefixed }
+func (s *session) mine(pod client.Pod) string { return s.at(pod) + s.prefixed }
 
 // given is a flag as it was given, for a command that is pasted into a shell.
 func given(flag, value string) string {
@@ -126,11 +126,11 @@ func (c *cluster) connect() (*session, error) {
 	if namespaceProblem(namespace) != "" {
 		return nil, c.unusable(fmt.Errorf("its namespace %.80q is no name of one", namespace))
 	}
-	client, err := kubernetes.NewForConfig(cfg)
+	clientset, err := kubernetes.NewForConfig(cfg)
 	if err != nil {
 		return nil, c.unusable(err)
 	}
-	s := &session{config: cfg, client: client, api: client.CoreV1(), namespace: namespace, names: grant.NamesFor(c.prefix)}
+	s := &session{config: cfg, client: clientset, api: clientset.CoreV1(), namespace: namespace, names: grant.NamesFor(c.prefix)}
 	if c.everywhere {
 		s.namespace = metav1.NamespaceAll
 	}
@@ -138,17 +138,17 @@ func (c *cluster) connect() (*session, error) {
 	if c.prefix != grant.DefaultPrefix {
 		s.prefixed = given("annotation-prefix", c.prefix)
 	}
-	s.operator = operator.New(s.api, s.names)
+	s.operator = client.New(s.api, s.names)
 	return s, nil
 }
 
 // check looks at the flags alone.
 func (c *cluster) check() error {
 	if problems := validation.IsDNS1123Subdomain(c.prefix); len(problems) > 0 {
-		return advice.Usage(fmt.Errorf("--annotation-prefix %.80q is no domain: %s", c.prefix, problems[0]), "")
+		return cmdline.Usage(fmt.Errorf("--annotation-prefix %.80q is no domain: %s", c.prefix, problems[0]), "")
 	}
 	if c.timeout < 0 {
-		return advice.Usage(fmt.Errorf("--request-timeout %s is no time: 0 is for ever", c.timeout), "")
+		return cmdline.Usage(fmt.Errorf("--request-timeout %s is no time: 0 is for ever", c.timeout), "")
 	}
 	return checkNamespace("--namespace", c.namespace)
 }
@@ -160,7 +160,7 @@ func checkNamespace(flag, value string) error {
 		return nil
 	}
 	if problem := namespaceProblem(value); problem != "" {
-		return advice.Usage(fmt.Errorf("%s %.80q is no name of a namespace: %s", flag, value, problem), "")
+		return cmdline.Usage(fmt.Errorf("%s %.80q is no name of a namespace: %s", flag, value, problem), "")
 	}
 	return nil
 }
@@ -231,13 +231,13 @@ func (c *cluster) unusable(err error) error {
 	}
 	switch named := c.kubeconfig == "" && files != ""; {
 	case named && !slices.ContainsFunc(filepath.SplitList(files), exists):
-		return advice.With(fmt.Errorf("KUBECONFIG names %s, which does not exist", files), correct)
+		return cmdline.With(fmt.Errorf("KUBECONFIG names %s, which does not exist", files), correct)
 	case named && empty:
-		return advice.With(fmt.Errorf("there is no cluster in %s, which KUBECONFIG names", files), correct)
+		return cmdline.With(fmt.Errorf("there is no cluster in %s, which KUBECONFIG names", files), correct)
 	case empty:
-		return advice.With(errors.New("there is no kubeconfig, and this is not a Pod"), "set --kubeconfig or KUBECONFIG")
+		return cmdline.With(errors.New("there is no kubeconfig, and this is not a Pod"), "set --kubeconfig or KUBECONFIG")
 	}
-	return advice.With(fmt.Errorf("the kubeconfig cannot be used: %w", err), "check --kubeconfig, --context and KUBECONFIG: `kubectl config view` shows what is in them")
+	return cmdline.With(fmt.Errorf("the kubeconfig cannot be used: %w", err), "check --kubeconfig, --context and KUBECONFIG: `kubectl config view` shows what is in them")
 }
 
 // podName is the name of the Pod that an argument names: "sandbox", or "pod/sandbox" as
@@ -245,22 +245,22 @@ func (c *cluster) unusable(err error) error {
 func podName(arg string) (string, error) {
 	name := strings.TrimPrefix(strings.TrimPrefix(arg, "pods/"), "pod/")
 	if problems := validation.IsDNS1123Subdomain(name); len(problems) > 0 {
-		return "", advice.Usage(fmt.Errorf("%.80q is no name of a Pod", arg), "give its name alone; -n chooses the namespace")
+		return "", cmdline.Usage(fmt.Errorf("%.80q is no name of a Pod", arg), "give its name alone; -n chooses the namespace")
 	}
 	return name, nil
 }
 
 // open connects and finds out which Pod is meant.
-func (c *cluster) open(arg string) (*session, operator.Pod, error) {
+func (c *cluster) open(arg string) (*session, client.Pod, error) {
 	name, err := podName(arg)
 	if err != nil {
-		return nil, operator.Pod{}, err
+		return nil, client.Pod{}, err
 	}
 	s, err := c.connect()
 	if err != nil {
-		return nil, operator.Pod{}, err
+		return nil, client.Pod{}, err
 	}
-	return s, operator.Pod{Namespace: s.namespace, Name: name}, nil
+	return s, client.Pod{Namespace: s.namespace, Name: name}, nil
 }
 
 // namespaces and contexts are for completion.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/datalayer/node-mounts/internal/advice"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 func TestAMissingKubeconfigIsNamed(t *testing.T) {
@@ -23,8 +23,8 @@ func TestAMissingKubeconfigIsNamed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv("KUBECONFIG", c.variable)
 			_, err := (&cluster{context: c.context, prefix: "example.org"}).connect()
-			if err == nil || !strings.Contains(err.Error(), c.says) || !strings.Contains(advice.Hint(err), c.hint) {
-				t.Errorf("%v\nhint: %s", err, advice.Hint(err))
+			if err == nil || !strings.Contains(err.Error(), c.says) || !strings.Contains(cmdline.Hint(err), c.hint) {
+				t.Errorf("%v\nhint: %s", err, cmdline.Hint(err))
 			}
 		})
 	}

@@ -19,9 +19,9 @@ import (
 	"k8s.io/apimachinery/pkg/fields"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/bundle"
-	"github.com/datalayer/node-mounts/internal/fleet"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/bundle"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // debugging are the flags of debug.
@@ -85,14 +85,14 @@ func (d *debugging) run(ctx context.Context, out, errOut io.Writer, arg string) 
 	if err := c.into.Write(d.file); err != nil {
 		err = fmt.Errorf("write the bundle: %w", err)
 		if errors.Is(err, fs.ErrExist) {
-			return advice.With(err, "-o chooses another name")
+			return cmdline.With(err, "-o chooses another name")
 		}
 		return err
 	}
 	for _, m := range c.into.Missing() {
-		fmt.Fprintln(errOut, advice.Plain("left out: "+m))
+		fmt.Fprintln(errOut, cmdline.Plain("left out: "+m))
 	}
-	fmt.Fprintf(out, "%s: %s. Its README.txt says what is in it.\n", d.file, advice.Count(c.into.Len(), "file", "files"))
+	fmt.Fprintf(out, "%s: %s. Its README.txt says what is in it.\n", d.file, cmdline.Count(c.into.Len(), "file", "files"))
 	return nil
 }
 
@@ -165,7 +165,7 @@ func (c *collector) podMounts(ctx context.Context) {
 
 // agent collects about the agent of the Pod's node, and what the Pod's status is with
 // what it sees. It returns the agent, nil where there is none.
-func (c *collector) agent(ctx context.Context) *fleet.Answer {
+func (c *collector) agent(ctx context.Context) *agentclient.Answer {
 	sum := summarize(c.pod, c.names)
 	defer func() { c.into.Document("status.json", "what the Pod asks for and what became of it", sum) }()
 	if c.pod.Spec.NodeName == "" {
@@ -187,7 +187,7 @@ func (c *collector) agent(ctx context.Context) *fleet.Answer {
 	if p, err := c.api.Pods(a.Namespace).Get(ctx, a.Pod, metav1.GetOptions{}); err != nil {
 		c.into.Miss("agent.json", err)
 	} else {
-		c.component(ctx, p, "agent", fleet.Container)
+		c.component(ctx, p, "agent", agentclient.Container)
 	}
 	c.keeper(ctx, a)
 	c.controller(ctx, a.Namespace)
@@ -202,7 +202,7 @@ const (
 // component collects about an agent, a keeper or a controller.
 func (c *collector) component(ctx context.Context, p *corev1.Pod, name, container string) {
 	c.into.Document(name+".json", "the "+name+"'s Pod", saidStrictly(reducedPod(p, c.names), redactorFor(p)))
-	at := fleet.Place{Namespace: p.Namespace, Pod: p.Name, Container: container}
+	at := agentclient.Place{Namespace: p.Namespace, Pod: p.Name, Container: container}
 	c.log(ctx, at, name+".log", "the end of the "+name+"'s log: what is about this Pod or about none", false)
 	if slices.ContainsFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.RestartCount > 0 }) {
 		c.log(ctx, at, name+"-before.log", "the same of the "+name+"'s container before its last restart", true)
@@ -210,9 +210,9 @@ func (c *collector) component(ctx context.Context, p *corev1.Pod, name, containe
 }
 
 // keeper collects about the keeper of the agent's node, where there is one.
-func (c *collector) keeper(ctx context.Context, a fleet.Answer) {
+func (c *collector) keeper(ctx context.Context, a agentclient.Answer) {
 	list, err := c.api.Pods(a.Namespace).List(ctx, metav1.ListOptions{
-		LabelSelector: fleet.KeeperSelector, FieldSelector: fields.OneTermEqualSelector("spec.nodeName", a.Node).String(),
+		LabelSelector: agentclient.KeeperSelector, FieldSelector: fields.OneTermEqualSelector("spec.nodeName", a.Node).String(),
 	})
 	if err != nil {
 		c.into.Miss("keeper.json", err)
@@ -220,13 +220,13 @@ func (c *collector) keeper(ctx context.Context, a fleet.Answer) {
 	}
 	if len(list.Items) > 0 {
 		p := slices.MaxFunc(list.Items, func(a, b corev1.Pod) int { return a.CreationTimestamp.Compare(b.CreationTimestamp.Time) })
-		c.component(ctx, &p, "keeper", fleet.KeeperContainer)
+		c.component(ctx, &p, "keeper", agentclient.KeeperContainer)
 	}
 }
 
 // controller collects about the controller of PodMounts, where there is one. One of several works.
 func (c *collector) controller(ctx context.Context, namespace string) {
-	list, err := c.api.Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: fleet.ControllerSelector})
+	list, err := c.api.Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: agentclient.ControllerSelector})
 	if err != nil {
 		c.into.Miss("controller.json", err)
 		return
@@ -236,12 +236,12 @@ func (c *collector) controller(ctx context.Context, namespace string) {
 		if i > 0 {
 			name = fmt.Sprintf("controller-%d", i+1)
 		}
-		c.component(ctx, &list.Items[i], name, fleet.ControllerContainer)
+		c.component(ctx, &list.Items[i], name, agentclient.ControllerContainer)
 	}
 }
 
 // log adds the end of a container's log: what is about this Pod or about none.
-func (c *collector) log(ctx context.Context, at fleet.Place, name, about string, before bool) {
+func (c *collector) log(ctx context.Context, at agentclient.Place, name, about string, before bool) {
 	lines, most := int64(logLines), int64(logBytes)
 	in, err := c.api.Pods(at.Namespace).GetLogs(at.Pod, &corev1.PodLogOptions{
 		Container: at.Container, Previous: before, TailLines: &lines, LimitBytes: &most,
@@ -282,8 +282,8 @@ func (c *collector) node(ctx context.Context) {
 
 func (c *collector) daemonSets(ctx context.Context) {
 	const name = "daemonsets.json"
-	namespaces, _ := fleet.Namespaces(ctx, c.client, c.agentNamespace) // the default is still worth a look
-	list, err := fleet.DaemonSets(ctx, c.client, namespaces)
+	namespaces, _ := agentclient.Namespaces(ctx, c.client, c.agentNamespace) // the default is still worth a look
+	list, err := agentclient.DaemonSets(ctx, c.client, namespaces)
 	if err != nil {
 		c.into.Miss(name, err)
 		return
@@ -298,7 +298,7 @@ func (c *collector) daemonSets(ctx context.Context) {
 	c.into.Document(name, "the agents' DaemonSet", sets)
 }
 
-func (c *collector) versions(version string, agent *fleet.Answer) {
+func (c *collector) versions(version string, agent *agentclient.Answer) {
 	v := map[string]string{"command": version, "platform": runtime.GOOS + "/" + runtime.GOARCH}
 	server, err := c.client.Discovery().ServerVersion()
 	if err != nil {

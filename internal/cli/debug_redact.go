@@ -6,7 +6,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/datalayer/node-mounts/internal/bundle"
+	"github.com/datalayer/node-mounts/internal/cli/bundle"
 )
 
 // redactorFor takes out what the Pod itself says is not for others, wherever it shows

@@ -11,8 +11,8 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/bundle"
-	"github.com/datalayer/node-mounts/internal/fleet"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/bundle"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
@@ -125,7 +125,7 @@ func reducedContainer(c corev1.Container) corev1.Container {
 		out.Command = append(out.Command, bundle.Removed)
 	}
 	for _, a := range c.Args {
-		if c.Name != fleet.Container || !isSetting(a) {
+		if c.Name != agentclient.Container || !isSetting(a) {
 			a = bundle.Removed
 		}
 		out.Args = append(out.Args, a)

@@ -3,7 +3,7 @@ package cli
 import (
 	"github.com/spf13/cobra"
 
-	"github.com/datalayer/node-mounts/internal/demo"
+	"github.com/datalayer/node-mounts/internal/dev/demo"
 )
 
 func newDemo() *cobra.Command {

@@ -14,9 +14,9 @@ import (
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // ExitStatus is one row of the table of exit statuses.
@@ -28,11 +28,11 @@ type ExitStatus struct {
 // ExitStatuses is the table of exit statuses.
 func ExitStatuses() []ExitStatus {
 	return []ExitStatus{
-		{advice.StatusOK, "done; with --wait: everything is as you asked"},
-		{advice.StatusError, "an error, or at least one mount is not as you asked"},
-		{advice.StatusUsage, "the command line is wrong"},
-		{advice.StatusChecks, "a check failed"},
-		{advice.StatusTimeout, "no final answer in time"},
+		{cmdline.StatusOK, "done; with --wait: everything is as you asked"},
+		{cmdline.StatusError, "an error, or at least one mount is not as you asked"},
+		{cmdline.StatusUsage, "the command line is wrong"},
+		{cmdline.StatusChecks, "a check failed"},
+		{cmdline.StatusTimeout, "no final answer in time"},
 	}
 }
 
@@ -43,21 +43,21 @@ func report(w io.Writer, name, command string, err error) {
 		fmt.Fprintln(w, "error: interrupted")
 		told = beside(err, context.Canceled)
 	}
-	if errors.Is(err, advice.ErrOutput) && errors.Is(err, syscall.EPIPE) {
-		told = beside(err, advice.ErrOutput) // `demo | head`: whoever reads has seen enough
+	if errors.Is(err, cmdline.ErrOutput) && errors.Is(err, syscall.EPIPE) {
+		told = beside(err, cmdline.ErrOutput) // `demo | head`: whoever reads has seen enough
 	}
-	advice.Print(w, told, func(err error) string {
+	cmdline.Print(w, told, func(err error) string {
 		return strings.ReplaceAll(hintOf(err, command), "`"+programName, "`"+name)
 	})
 }
 
 // beside are the errors joined to one: what could not be put away when something
 // was interrupted.
-func beside(err, one error) advice.Several {
+func beside(err, one error) cmdline.Several {
 	joined, ok := err.(interface{ Unwrap() []error }) // at the top alone: what is wrapped deeper is its wrapper's
 	switch {
 	case ok:
-		var out advice.Several
+		var out cmdline.Several
 		for _, e := range joined.Unwrap() {
 			out = append(out, beside(e, one)...)
 		}
@@ -65,14 +65,14 @@ func beside(err, one error) advice.Several {
 	case errors.Is(err, one):
 		return nil
 	}
-	return advice.Several{err}
+	return cmdline.Several{err}
 }
 
 // hintOf says what to do about an error, "" where the error says it.
 func hintOf(err error, command string) string {
 	var refusal *grant.Refusal
 	var unreachable *url.Error
-	hint := advice.Hint(err)
+	hint := cmdline.Hint(err)
 	switch {
 	case hint != "":
 		return hint
@@ -80,15 +80,15 @@ func hintOf(err error, command string) string {
 		return "" // before anything is sent its name alone is looked at
 	case errors.As(err, &refusal):
 		return remedy(refusal.Code)
-	case advice.Status(err) == advice.StatusUsage:
+	case cmdline.Status(err) == cmdline.StatusUsage:
 		return "see `" + command + " --help`"
-	case errors.Is(err, operator.ErrGone):
+	case errors.Is(err, client.ErrGone):
 		return "`kubectl get pods` lists the Pods; -n chooses the namespace"
-	case errors.Is(err, operator.ErrNoGrant):
+	case errors.Is(err, client.ErrNoGrant):
 		return "`node-mounts grant` asks for a mount"
-	case errors.Is(err, operator.ErrEnding):
+	case errors.Is(err, client.ErrEnding):
 		return "grant on another Pod"
-	case errors.Is(err, operator.ErrSuperseded):
+	case errors.Is(err, client.ErrSuperseded):
 		return "`node-mounts wait` waits for the set that the Pod asks for now"
 	case apierrors.IsConflict(err):
 		return "something writes the Pod all the time: `kubectl get pod POD -o yaml --show-managed-fields` shows what; try again when it has ended"

@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // codePrefix begins every code. On the command line it may be left out.
@@ -56,7 +56,7 @@ func findCodes(args []string) ([]grant.CodeInfo, error) {
 		wanted := shortCode(strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(arg), "-", "_")))
 		i := slices.Index(known, wanted)
 		if i < 0 {
-			return nil, advice.Usage(fmt.Errorf("there is no code %.80q", arg), advice.Meant(wanted, known, len(wanted)/3, "`node-mounts explain` lists them"))
+			return nil, cmdline.Usage(fmt.Errorf("there is no code %.80q", arg), cmdline.Meant(wanted, known, len(wanted)/3, "`node-mounts explain` lists them"))
 		}
 		found = append(found, grant.Codes()[i])
 	}

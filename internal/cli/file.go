@@ -15,7 +15,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // parseMounts reads a file of mounts: what an annotation may hold, and stricter
@@ -30,7 +30,7 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 	case len(docs) == 0:
 		return nil, nil, errors.New("it is empty")
 	case len(docs) > 1:
-		return nil, nil, advice.With(errors.New("it has more than one document"), "put all mounts into one list")
+		return nil, nil, cmdline.With(errors.New("it has more than one document"), "put all mounts into one list")
 	}
 	written, err := readEntries(docs[0])
 	if err != nil {
@@ -40,7 +40,7 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 	if set.Whole != nil {
 		return nil, nil, set.Whole
 	}
-	var errs advice.Several
+	var errs cmdline.Several
 	for i := range set.Refused {
 		errs = append(errs, &set.Refused[i])
 	}
@@ -123,8 +123,8 @@ func readEntries(text []byte) (map[string]map[string]any, error) {
 	written := map[string]map[string]any{}
 	for i, item := range items {
 		if name := unknown(item, grant.Fields()); name != "" {
-			return nil, advice.With(fmt.Errorf("%.80q of mount %d has no meaning", name, i),
-				advice.Meant(name, grant.Fields(), 2, "the names are "+strings.Join(grant.Fields(), ", ")))
+			return nil, cmdline.With(fmt.Errorf("%.80q of mount %d has no meaning", name, i),
+				cmdline.Meant(name, grant.Fields(), 2, "the names are "+strings.Join(grant.Fields(), ", ")))
 		}
 		target, _ := item["target"].(string)
 		written[strings.TrimSpace(target)] = item
@@ -152,7 +152,7 @@ func readInput(stdin io.Reader, file string, most int64, hint string) ([]byte, e
 	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
-			return nil, advice.With(err, hint)
+			return nil, cmdline.With(err, hint)
 		}
 		defer f.Close()
 		in = f

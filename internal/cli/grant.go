@@ -9,9 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // granting are the flags of grant.
@@ -91,7 +91,7 @@ func (g *granting) run(cmd *cobra.Command, arg string) error {
 		return err
 	}
 	for _, note := range g.notes {
-		fmt.Fprintln(cmd.ErrOrStderr(), advice.Plain(note))
+		fmt.Fprintln(cmd.ErrOrStderr(), cmdline.Plain(note))
 	}
 	s, pod, err := g.open(arg)
 	if err != nil {
@@ -119,9 +119,9 @@ func (g *granting) run(cmd *cobra.Command, arg string) error {
 }
 
 // mendable adds what to do where a Pod's annotation is in the way.
-func (s *session) mendable(pod operator.Pod, err error) error {
-	if errors.Is(err, operator.ErrUnreadable) {
-		return advice.With(err, "`node-mounts grant "+s.mine(pod)+" -f FILE --replace` writes the whole set anew")
+func (s *session) mendable(pod client.Pod, err error) error {
+	if errors.Is(err, client.ErrUnreadable) {
+		return cmdline.With(err, "`node-mounts grant "+s.mine(pod)+" -f FILE --replace` writes the whole set anew")
 	}
 	return err
 }
@@ -144,14 +144,14 @@ func (g *granting) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 	if g.file == "" {
 		switch {
 		case g.source == "" && g.target == "":
-			return nil, advice.Usage(errors.New("what to mount is not said: give --source and --target, or -f"), "")
+			return nil, cmdline.Usage(errors.New("what to mount is not said: give --source and --target, or -f"), "")
 		case g.source == "":
-			return nil, advice.Usage(errors.New("--source is missing: what to mount"), "")
+			return nil, cmdline.Usage(errors.New("--source is missing: what to mount"), "")
 		case g.target == "":
-			return nil, advice.Usage(errors.New("--target is missing: the name of the folder in the Pod"), "")
+			return nil, cmdline.Usage(errors.New("--target is missing: the name of the folder in the Pod"), "")
 		}
 		if !cmd.Flags().Changed("kind") && strings.Contains(g.source, ":/") {
-			return nil, advice.Usage(errors.New("--source is an address, and not a folder of the shared volume: say --kind git, cloud-storage or nfs"), "")
+			return nil, cmdline.Usage(errors.New("--source is an address, and not a folder of the shared volume: say --kind git, cloud-storage or nfs"), "")
 		}
 		return g.one()
 	}
@@ -162,7 +162,7 @@ func (g *granting) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 		}
 	}
 	if len(given) > 0 {
-		return nil, advice.Usage(fmt.Errorf("with -f the file says what to mount: leave out %s", strings.Join(given, ", ")), "")
+		return nil, cmdline.Usage(fmt.Errorf("with -f the file says what to mount: leave out %s", strings.Join(given, ", ")), "")
 	}
 	text, err := readInput(cmd.InOrStdin(), g.file, grant.MaxAnnotationBytes, "-f takes a file with the mounts, or - for standard input")
 	if errors.Is(err, errTooLarge) {
@@ -177,7 +177,7 @@ func (g *granting) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 		return nil, fmt.Errorf("%s: %w", g.file, err)
 	}
 	if len(mounts) == 0 {
-		return nil, advice.With(fmt.Errorf("%s has no mounts", g.file), "`node-mounts revoke POD --all` revokes everything")
+		return nil, cmdline.With(fmt.Errorf("%s has no mounts", g.file), "`node-mounts revoke POD --all` revokes everything")
 	}
 	return mounts, nil
 }
@@ -186,24 +186,24 @@ func (g *granting) one() ([]grant.Mount, error) {
 	kind := grant.Kind(strings.TrimSpace(g.kind))
 	info, ok := kind.Info()
 	if !ok {
-		return nil, advice.Usage(fmt.Errorf("--kind %.80q: it is one of %s, or \"\"", g.kind, kindNames()), "")
+		return nil, cmdline.Usage(fmt.Errorf("--kind %.80q: it is one of %s, or \"\"", g.kind, kindNames()), "")
 	}
 	if mode := strings.ToLower(strings.TrimSpace(g.mode)); mode != "" && mode != string(grant.ReadOnly) && mode != string(grant.ReadWrite) {
-		return nil, advice.Usage(fmt.Errorf("--mode %.80q: it is one of %s, %s", g.mode, grant.ReadWrite, grant.ReadOnly), "")
+		return nil, cmdline.Usage(fmt.Errorf("--mode %.80q: it is one of %s, %s", g.mode, grant.ReadWrite, grant.ReadOnly), "")
 	}
 	m := grant.Mount{
 		Kind: kind, Source: g.source, Target: g.target, Mode: cmp.Or(grant.Mode(g.mode), info.UsualMode()),
 		AllowExec: !g.noExec, Revision: g.revision, Secret: g.secret,
 	}
 	if problem := g.unsuited(info); problem != "" {
-		return nil, advice.Usage(errors.New(problem), "")
+		return nil, cmdline.Usage(errors.New(problem), "")
 	}
 	m, err := grant.Clean(m)
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok && refusal.Key == "#0" { // a set's word for a place in it
 		refusal.Key = "--target"
 	}
 	if err != nil {
-		return nil, advice.Usage(err, "")
+		return nil, cmdline.Usage(err, "")
 	}
 	g.notes = noteRooted(nil, g.source, m)
 	return []grant.Mount{m}, nil

@@ -15,9 +15,9 @@ import (
 
 	"github.com/datalayer/node-mounts/charts"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/install"
-	"github.com/datalayer/node-mounts/internal/verify"
+	"github.com/datalayer/node-mounts/internal/cli/install"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // releasing is what install and uninstall have in common.
@@ -67,7 +67,7 @@ func (r *releasing) open(cmd *cobra.Command) (install.Cluster, *session, error) 
 		logs = cmd.ErrOrStderr()
 	}
 	helm, err := install.NewHelm(s.config, s.namespace, logs)
-	progress := func(line string) { fmt.Fprintln(cmd.ErrOrStderr(), advice.Plain(line)) }
+	progress := func(line string) { fmt.Fprintln(cmd.ErrOrStderr(), cmdline.Plain(line)) }
 	return install.Cluster{Client: s.client, Helm: helm, Agents: s.agents(s.namespace), Progress: progress}, s, err
 }
 
@@ -108,7 +108,7 @@ func newInstall() *cobra.Command {
 		Args: takes(0, 0, ""),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if dryRun && cmd.Flags().Changed("output") {
-				return advice.Usage(errors.New("--dry-run writes manifests, and -o chooses the form of a report"), "")
+				return cmdline.Usage(errors.New("--dry-run writes manifests, and -o chooses the form of a report"), "")
 			}
 			half, err := r.half()
 			if err != nil {
@@ -117,7 +117,7 @@ func newInstall() *cobra.Command {
 			settings.Environ = os.Environ()
 			values, warnings, err := settings.Values()
 			for _, w := range warnings {
-				fmt.Fprintln(cmd.ErrOrStderr(), "warning:", advice.Plain(w))
+				fmt.Fprintln(cmd.ErrOrStderr(), "warning:", cmdline.Plain(w))
 			}
 			if err != nil {
 				return err
@@ -228,7 +228,7 @@ func (r *releasing) writeReport(out io.Writer, report install.Report, err error)
 		what = strings.ToUpper(string(report.Change[:1])) + string(report.Change[1:]) + ": " + what
 	}
 	fmt.Fprintf(out, what, report.Revision, report.Release, report.Namespace)
-	fmt.Fprintf(out, "Who may grant: %s.\n", advice.Plain(report.Writers))
+	fmt.Fprintf(out, "Who may grant: %s.\n", cmdline.Plain(report.Writers))
 	if report.Operator != "" {
 		fmt.Fprintf(out, "The operator's half is on: %s.\n", report.Operator)
 	}
@@ -248,7 +248,7 @@ func writeRows(out io.Writer, title string, rows []install.Row) error {
 	for _, row := range results {
 		if row.Hint != "" && (row.Status == verify.Fail || row.Status == verify.Warn) {
 			where := strings.TrimSuffix(row.Check+", "+row.on(), ", ")
-			todo = append(todo, advice.Plain("  "+where+": "+row.Hint))
+			todo = append(todo, cmdline.Plain("  "+where+": "+row.Hint))
 		}
 	}
 	if len(todo) > 0 {

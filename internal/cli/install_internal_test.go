@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/install"
-	"github.com/datalayer/node-mounts/internal/verify"
+	"github.com/datalayer/node-mounts/internal/cli/install"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 func TestAReportIsTablesWithWhatToDoBeneath(t *testing.T) {
@@ -55,16 +55,16 @@ func TestAnInstallationEndsWithTheStatusOfWhatStoppedIt(t *testing.T) {
 		status int
 		lines  int
 	}{
-		"nothing":                           {nil, advice.StatusOK, 0},
-		"a node that is late":               {late, advice.StatusTimeout, 1},
-		"a check":                           {check, advice.StatusChecks, 1},
-		"a check, with the operator on":     {advice.Several{check, errors.New("it is on")}, advice.StatusChecks, 2},
-		"a late node, with the operator on": {advice.Several{late, errors.New("it is on")}, advice.StatusTimeout, 2},
+		"nothing":                           {nil, cmdline.StatusOK, 0},
+		"a node that is late":               {late, cmdline.StatusTimeout, 1},
+		"a check":                           {check, cmdline.StatusChecks, 1},
+		"a check, with the operator on":     {cmdline.Several{check, errors.New("it is on")}, cmdline.StatusChecks, 2},
+		"a late node, with the operator on": {cmdline.Several{late, errors.New("it is on")}, cmdline.StatusTimeout, 2},
 	} {
 		err := test.err
 		var told strings.Builder
 		report(&told, programName, programName, err)
-		if got := advice.Status(err); got != test.status || strings.Count(told.String(), "error: ") != test.lines {
+		if got := cmdline.Status(err); got != test.status || strings.Count(told.String(), "error: ") != test.lines {
 			t.Errorf("%s: %d\n%s", name, got, told.String())
 		}
 	}

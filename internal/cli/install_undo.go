@@ -7,8 +7,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/install"
+	"github.com/datalayer/node-mounts/internal/cli/install"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 func newUninstall() *cobra.Command {
@@ -66,10 +66,10 @@ func (r *releasing) writeRemoved(cmd *cobra.Command, done install.Removed) error
 	say("Uninstalled: %s in %s. Its history is gone too.\n", done.Release, done.Namespace)
 	if n := len(done.Using); n > 0 {
 		say("%s: %s. When one is deleted it hangs in Terminating until its mounts are taken down on its node (`node-mounts recover POD`).\n",
-			advice.Count(n, "Pod keeps its mounts", "Pods keep their mounts"), advice.Plain(strings.Join(done.Using, ", ")))
+			cmdline.Count(n, "Pod keeps its mounts", "Pods keep their mounts"), cmdline.Plain(strings.Join(done.Using, ", ")))
 	}
 	if len(done.Unasked) > 0 {
-		say("What is still mounted is not known where no agent answered: %s.\n", advice.Plain(strings.Join(done.Unasked, ", ")))
+		say("What is still mounted is not known where no agent answered: %s.\n", cmdline.Plain(strings.Join(done.Unasked, ", ")))
 	}
 	say("What stays on the nodes is %[1]s: the agents' records, and a tmpfs in %[1]s/pods for each living Pod that had mounts. Agents that are installed again take it over. To remove it for good, once those Pods are gone: `umount %[1]s/pods/*` and `rm -r --one-file-system %[1]s` on the node.\n", done.Stays)
 	return errors.Join(errs...)

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/datalayer/node-mounts/internal/install"
+	"github.com/datalayer/node-mounts/internal/cli/install"
 )
 
 func TestAnUninstallationSaysWhatStays(t *testing.T) {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/datalayer/node-mounts/internal/advice"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 func newDemo() *cobra.Command {
@@ -23,7 +23,7 @@ func onLinux(use, short string) *cobra.Command {
 	return &cobra.Command{
 		Use: use, Short: short,
 		RunE: func(*cobra.Command, []string) error {
-			return advice.With(errors.New("this command needs Linux"), "run it there")
+			return cmdline.With(errors.New("this command needs Linux"), "run it there")
 		},
 	}
 }

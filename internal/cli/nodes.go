@@ -6,8 +6,8 @@ import (
 	"io"
 	"strconv"
 
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/fleet"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
@@ -27,15 +27,15 @@ type nodeRow struct {
 }
 
 // listNodes shows every node as its agent sees it.
-func listNodes(ctx context.Context, out, errOut io.Writer, agents fleet.Agents, form output) error {
+func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.Agents, form output) error {
 	found, err := agents.Agents(ctx)
 	if err != nil {
 		return err
 	}
 	for _, what := range found.Unknown {
-		fmt.Fprintln(errOut, advice.Plain("not known: "+what))
+		fmt.Fprintln(errOut, cmdline.Plain("not known: "+what))
 	}
-	answers := fleet.Ask(ctx, agents, found.Agents, fleet.DefaultBound)
+	answers := agentclient.Ask(ctx, agents, found.Agents, agentclient.DefaultBound)
 	rows := []nodeRow{}
 	for _, a := range answers {
 		rows = append(rows, nodeRowOf(a))
@@ -44,7 +44,7 @@ func listNodes(ctx context.Context, out, errOut io.Writer, agents fleet.Agents, 
 		return writeDocument(out, form, map[string]any{"nodes": rows})
 	}
 	if len(rows) == 0 {
-		fmt.Fprintf(errOut, "No agents are found (%s): --agent-namespace names their namespace.\n", fleet.Selector)
+		fmt.Fprintf(errOut, "No agents are found (%s): --agent-namespace names their namespace.\n", agentclient.Selector)
 		return nil
 	}
 	if err := writeNodes(out, rows); err != nil {
@@ -53,7 +53,7 @@ func listNodes(ctx context.Context, out, errOut io.Writer, agents fleet.Agents, 
 	return writeGateway(out, answers, form == wide)
 }
 
-func nodeRowOf(a fleet.Answer) nodeRow {
+func nodeRowOf(a agentclient.Answer) nodeRow {
 	row := nodeRow{Node: a.Node, Agent: "none", Version: a.Version, Reason: a.Reason, View: a.View}
 	switch {
 	case a.Pod == "":
@@ -99,14 +99,14 @@ func writeNodes(w io.Writer, nodes []nodeRow) error {
 }
 
 // writeGateway writes a line for each folder that is bound, and for each that is held.
-func writeGateway(w io.Writer, answers []fleet.Answer, wide bool) error {
+func writeGateway(w io.Writer, answers []agentclient.Answer, wide bool) error {
 	fmt.Fprintln(w, "\nNode Mount Gateway")
 	head := []string{"NAMESPACE", "POD", "TARGET", "KIND", "SOURCE", "MODE", "STATE"}
 	if wide {
 		head = append(head, "FLAGS", "NODE", "UID")
 	}
 	var rows [][]string
-	line := func(a fleet.Answer, p nodeview.Pod, cells ...string) {
+	line := func(a agentclient.Answer, p nodeview.Pod, cells ...string) {
 		row := append([]string{p.Namespace, p.Name}, cells[:5]...)
 		if wide {
 			row = append(row, cells[5], a.Node, p.UID)

@@ -10,8 +10,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/operator"
 )
 
 // podMounts are the PodMounts of a namespace.
@@ -45,7 +45,7 @@ func (s *session) objects(ctx context.Context, namespace, annotation string) map
 }
 
 // hintObjects says what PodMounts do about folders of theirs that this command has taken away or replaced.
-func (s *session) hintObjects(ctx context.Context, cmd *cobra.Command, asked operator.Asked) {
+func (s *session) hintObjects(ctx context.Context, cmd *cobra.Command, asked client.Asked) {
 	now, objects := grant.Decode(asked.Annotation), s.objects(ctx, asked.Namespace, asked.Before)
 	for _, m := range grant.Decode(asked.Before).Mounts {
 		name := objects[m.Target]

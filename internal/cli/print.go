@@ -8,7 +8,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/datalayer/node-mounts/internal/advice"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // writeDocument writes v as JSON or YAML, with the same names in both.
@@ -32,7 +32,7 @@ func writeTable(w io.Writer, head []string, rows [][]string) error {
 	line := func(cells []string) {
 		shown := make([]string, len(cells))
 		for i, c := range cells {
-			if shown[i] = advice.Plain(c); shown[i] == "" {
+			if shown[i] = cmdline.Plain(c); shown[i] == "" {
 				shown[i] = "-"
 			}
 		}

@@ -10,10 +10,10 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/agent"
-	"github.com/datalayer/node-mounts/internal/agentcmd"
-	"github.com/datalayer/node-mounts/internal/mnt"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/agentcmd"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -64,9 +64,9 @@ func recoverPod(cmd *cobra.Command, o *agent.Offline, arg string, force bool) er
 	case errors.Is(err, agent.ErrUnknown):
 		err = nil // a uid: see chosen
 	case errors.Is(err, agent.ErrInUse):
-		return advice.With(fmt.Errorf("%s: %w", called(ref), err), "end them through the container runtime (`crictl ps`, `crictl stop`), or take the folders from under them with --force")
+		return cmdline.With(fmt.Errorf("%s: %w", called(ref), err), "end them through the container runtime (`crictl ps`, `crictl stop`), or take the folders from under them with --force")
 	case errors.Is(err, agent.ErrUnseen):
-		return advice.With(fmt.Errorf("%s: %w", called(ref), err), "run it where the node's processes can be seen (hostPID: true in a container), or add --force when you know that the Pod has ended")
+		return cmdline.With(fmt.Errorf("%s: %w", called(ref), err), "run it where the node's processes can be seen (hostPID: true in a container), or add --force when you know that the Pod has ended")
 	}
 	if werr := writeRecovery(cmd.OutOrStdout(), rec, err); werr != nil {
 		return werr
@@ -79,11 +79,11 @@ func unfinished(rec agent.Recovery, err error) error {
 	const repeat = "end what keeps it busy, then repeat this; `kubectl get pods -A -o wide` shows what else runs on the node"
 	switch {
 	case errors.Is(err, mnt.ErrBusy), err == nil && len(rec.Left) > 0:
-		return advice.With(errors.Join(fmt.Errorf("%s: something is still mounted", called(rec.Pod)), err), repeat)
+		return cmdline.With(errors.Join(fmt.Errorf("%s: something is still mounted", called(rec.Pod)), err), repeat)
 	case err != nil:
 		return fmt.Errorf("%s: %w", called(rec.Pod), err)
 	case len(rec.Held) > 0:
-		return advice.With(
+		return cmdline.With(
 			fmt.Errorf("%s: %d of its mounts may still be held by a process", called(rec.Pod), len(rec.Held)),
 			"kubelet can remove the volume; end the process and repeat this to be certain that nobody has the folder",
 		)
@@ -107,13 +107,13 @@ func chosen(pods []plan.Ref, arg string) (plan.Ref, error) {
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) > 1:
-		return plan.Ref{}, advice.With(fmt.Errorf("%q is the name of %d Pods", arg, len(found)), "give the uid of one: "+listed(found))
+		return plan.Ref{}, cmdline.With(fmt.Errorf("%q is the name of %d Pods", arg, len(found)), "give the uid of one: "+listed(found))
 	case uuid.MatchString(arg):
 		return plan.Ref{UID: arg}, nil
 	case len(pods) == 0:
-		return plan.Ref{}, advice.With(fmt.Errorf("%.80q: %w", arg, agent.ErrUnknown), "nothing of any Pod is left on this node; a Pod that was recovered is known by its uid alone")
+		return plan.Ref{}, cmdline.With(fmt.Errorf("%.80q: %w", arg, agent.ErrUnknown), "nothing of any Pod is left on this node; a Pod that was recovered is known by its uid alone")
 	}
-	return plan.Ref{}, advice.With(fmt.Errorf("%.80q: %w", arg, agent.ErrUnknown), "known here: "+listed(pods)+"; a Pod that was recovered is known by its uid alone")
+	return plan.Ref{}, cmdline.With(fmt.Errorf("%.80q: %w", arg, agent.ErrUnknown), "known here: "+listed(pods)+"; a Pod that was recovered is known by its uid alone")
 }
 
 func listed(pods []plan.Ref) string {

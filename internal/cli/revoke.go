@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // revoking are the flags of revoke.
@@ -69,13 +69,13 @@ func (r *revoking) run(cmd *cobra.Command, arg string, targets []string) error {
 		}
 	}
 	if ways != 1 {
-		return advice.Usage(fmt.Errorf("say what to revoke: targets, or --all, or --release"), "")
+		return cmdline.Usage(fmt.Errorf("say what to revoke: targets, or --all, or --release"), "")
 	}
 	if err := r.wait.check(cmd); err != nil {
 		return err
 	}
 	if r.release && r.wait.wait {
-		return advice.Usage(fmt.Errorf("nothing is answered after --release, so there is nothing to wait for"), "--all --wait revokes everything and waits")
+		return cmdline.Usage(fmt.Errorf("nothing is answered after --release, so there is nothing to wait for"), "--all --wait revokes everything and waits")
 	}
 	s, pod, err := r.open(arg)
 	if err != nil {
@@ -88,7 +88,7 @@ func (r *revoking) run(cmd *cobra.Command, arg string, targets []string) error {
 	} else {
 		err = r.everything(ctx, cmd, s, pod)
 	}
-	if advice.Status(err) == advice.StatusTimeout {
+	if cmdline.Status(err) == cmdline.StatusTimeout {
 		return err
 	}
 	return s.unreached(cmd.Context(), ctx, pod, r.wait.timeout, err)
@@ -96,11 +96,11 @@ func (r *revoking) run(cmd *cobra.Command, arg string, targets []string) error {
 
 // targets revokes some of the set. With --ignore-not-found the others are left
 // out and it is tried again: what is granted may change meanwhile.
-func (r *revoking) targets(ctx context.Context, cmd *cobra.Command, s *session, pod operator.Pod, targets []string) error {
+func (r *revoking) targets(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod, targets []string) error {
 	all := slices.Clone(targets)
 	for {
 		asked, err := s.operator.Remove(ctx, pod, targets...)
-		missing, ok := errors.AsType[*operator.NotGrantedError](err)
+		missing, ok := errors.AsType[*client.NotGrantedError](err)
 		switch {
 		case err == nil:
 			w := wanted{asked: asked, timeout: r.wait.timeout, gone: all}
@@ -108,9 +108,9 @@ func (r *revoking) targets(ctx context.Context, cmd *cobra.Command, s *session, 
 		case !ok:
 			return s.mendable(pod, err)
 		case slices.ContainsFunc(missing.Targets, func(t string) bool { return strings.HasPrefix(t, "#") }):
-			return advice.With(err, s.nameless(pod)+" Nothing was changed.")
+			return cmdline.With(err, s.nameless(pod)+" Nothing was changed.")
 		case !r.ignoreMissing:
-			return advice.With(err, "`node-mounts status "+s.mine(pod)+"` shows what is granted; nothing was changed")
+			return cmdline.With(err, "`node-mounts status "+s.mine(pod)+"` shows what is granted; nothing was changed")
 		}
 		targets = slices.DeleteFunc(targets, func(t string) bool { return slices.Contains(missing.Targets, t) })
 		if len(targets) == 0 {
@@ -119,9 +119,9 @@ func (r *revoking) targets(ctx context.Context, cmd *cobra.Command, s *session, 
 	}
 }
 
-func (r *revoking) everything(ctx context.Context, cmd *cobra.Command, s *session, pod operator.Pod) error {
+func (r *revoking) everything(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod) error {
 	before, err := s.operator.Asked(ctx, pod)
-	if errors.Is(err, operator.ErrNoGrant) && r.ignoreMissing {
+	if errors.Is(err, client.ErrNoGrant) && r.ignoreMissing {
 		return r.nothing(ctx, cmd, s, pod)
 	}
 	if err != nil {
@@ -138,14 +138,14 @@ func (r *revoking) everything(ctx context.Context, cmd *cobra.Command, s *sessio
 	if err := s.operator.Clear(ctx, pod); err != nil {
 		return err
 	}
-	s.hintObjects(ctx, cmd, operator.Asked{Pod: pod, Before: before.Annotation})
+	s.hintObjects(ctx, cmd, client.Asked{Pod: pod, Before: before.Annotation})
 	return r.said(cmd, pod, "is released")
 }
 
 // nothing tells that there was nothing to revoke.
-func (r *revoking) nothing(ctx context.Context, cmd *cobra.Command, s *session, pod operator.Pod, targets ...string) error {
+func (r *revoking) nothing(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod, targets ...string) error {
 	asked, err := s.operator.Asked(ctx, pod)
-	if errors.Is(err, operator.ErrNoGrant) {
+	if errors.Is(err, client.ErrNoGrant) {
 		return r.said(cmd, pod, "has no grant")
 	}
 	if err != nil {
@@ -155,7 +155,7 @@ func (r *revoking) nothing(ctx context.Context, cmd *cobra.Command, s *session, 
 }
 
 // said tells of a Pod that asks for nothing.
-func (r *revoking) said(cmd *cobra.Command, pod operator.Pod, what string) error {
+func (r *revoking) said(cmd *cobra.Command, pod client.Pod, what string) error {
 	if r.form.structured() {
 		doc := result{Namespace: pod.Namespace, Name: pod.Name, UID: string(pod.UID), State: stateNone, Targets: []target{}}
 		return writeDocument(cmd.OutOrStdout(), r.form, doc)

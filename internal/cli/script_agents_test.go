@@ -22,7 +22,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/fleet/fleettest"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
 )
 
 // agents are what stands in for the containers of agents: an API server without nodes
@@ -56,11 +56,11 @@ func newAgents(w *world, user *rest.Config) (*agents, error) {
 		case at[3] == "log":
 			_, _ = w.Write([]byte(a.text(a.logs, at[1]+"/"+at[2])))
 		default:
-			fleettest.Exec(w, r, func(string, string, []string) fleettest.Result {
+			agentclienttest.Exec(w, r, func(string, string, []string) agentclienttest.Result {
 				if view := a.text(a.views, at[1]+"/"+at[2]); view != "" {
-					return fleettest.Result{Stdout: view}
+					return agentclienttest.Result{Stdout: view}
 				}
-				return fleettest.Result{Code: 1, Stderr: "error: ask the agent: connection refused\nhint: is it there?\n"}
+				return agentclienttest.Result{Code: 1, Stderr: "error: ask the agent: connection refused\nhint: is it there?\n"}
 			})
 		}
 	}))

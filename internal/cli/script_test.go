@@ -30,13 +30,13 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/envtest"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli"
-	"github.com/datalayer/node-mounts/internal/demo"
-	"github.com/datalayer/node-mounts/internal/kube"
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
-	"github.com/datalayer/node-mounts/internal/simnode"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/dev/demo"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/node/kube"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 // rewriteEnv writes what the commands print into the scripts. Commit only what
@@ -64,7 +64,7 @@ func program() {
 }
 
 func TestScripts(t *testing.T) {
-	s := servertest.Start(t)
+	s := apiserver.Start(t)
 	if _, err := envtest.InstallCRDs(s.Admin, envtest.CRDInstallOptions{Paths: []string{"../../charts/node-mounts/files"}, ErrorIfPathMissing: true}); err != nil {
 		t.Fatal(err)
 	}
@@ -235,7 +235,7 @@ func (w *world) granted(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 	var o v1alpha1.PodMounts
 	ts.Check(json.Unmarshal(text, &o))
-	_, err = operator.New(w.api.CoreV1(), grant.NamesFor("")).Add(ctx, operator.Pod{Namespace: ns, Name: args[1]},
+	_, err = client.New(w.api.CoreV1(), grant.NamesFor("")).Add(ctx, client.Pod{Namespace: ns, Name: args[1]},
 		grant.Mount{UID: o.Origin(), Source: "of/" + args[0], Target: args[2]})
 	ts.Check(err)
 }

@@ -15,10 +15,10 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/validation"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
 	"github.com/datalayer/node-mounts/internal/awscreds"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // keeping are the flags of secret.
@@ -69,7 +69,7 @@ No flag takes a credential: it would stay in your shell's history.`,
 
 func (k *keeping) run(cmd *cobra.Command, arg string) error {
 	if k.source == "" {
-		return advice.Usage(errors.New("what the credential is for is not said: give --source"), "")
+		return cmdline.Usage(errors.New("what the credential is for is not said: give --source"), "")
 	}
 	m := grant.Mount{Kind: grant.KindCloudStorage, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
 	read := k.bucket
@@ -89,7 +89,7 @@ func (k *keeping) run(cmd *cobra.Command, arg string) error {
 	}
 	name := cmp.Or(k.name, pod.Name+"-"+nameOf(m.Source))
 	if problems := validation.IsDNS1123Subdomain(name); len(problems) > 0 {
-		return advice.Usage(fmt.Errorf("%.80q is no name of a Secret: %s", name, problems[0]), "give another one with --name")
+		return cmdline.Usage(fmt.Errorf("%.80q is no name of a Secret: %s", name, problems[0]), "give another one with --name")
 	}
 	p, err := s.read(cmd.Context(), pod) // before anybody is asked for a token
 	if err != nil {
@@ -109,16 +109,16 @@ func (k *keeping) run(cmd *cobra.Command, arg string) error {
 
 // keep writes the Secret. renewed: there was one. Where the bucket is stays as it was,
 // unless a flag says it anew.
-func (k *keeping) keep(ctx context.Context, s *session, pod operator.Pod, name string, data map[string][]byte) (renewed bool, err error) {
+func (k *keeping) keep(ctx context.Context, s *session, pod client.Pod, name string, data map[string][]byte) (renewed bool, err error) {
 	before, missing := s.api.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
 	for key, said := range map[string]string{awscreds.KeyRegion: k.region, awscreds.KeyEndpointURL: k.endpoint} {
 		if missing == nil && said == "" && before.Data[key] != nil {
 			data[key] = before.Data[key]
 		}
 	}
-	err = operator.OwnSecret(ctx, s.api, pod, name, data)
-	if errors.Is(err, operator.ErrNotOwned) {
-		err = advice.With(err, "it was left as it is: give another name with --name")
+	err = client.OwnSecret(ctx, s.api, pod, name, data)
+	if errors.Is(err, client.ErrNotOwned) {
+		err = cmdline.With(err, "it was left as it is: give another name with --name")
 	}
 	return missing == nil, err
 }

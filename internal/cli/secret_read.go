@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/datalayer/node-mounts/internal/advice"
 	"github.com/datalayer/node-mounts/internal/awscreds"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
@@ -41,7 +41,7 @@ func (c *credential) read(cmd *cobra.Command, file string) ([]byte, error) {
 // bucket finds the keys of a bucket where the aws command does.
 func (c *credential) bucket(cmd *cobra.Command, _ string) (map[string][]byte, error) {
 	if c.sshKey+c.knownHosts != "" {
-		return nil, advice.Usage(errors.New("a bucket has no ssh key: leave out --ssh-key and --known-hosts"), "")
+		return nil, cmdline.Usage(errors.New("a bucket has no ssh key: leave out --ssh-key and --known-hosts"), "")
 	}
 	found := awsProfile()
 	if c.file != "" {
@@ -50,13 +50,13 @@ func (c *credential) bucket(cmd *cobra.Command, _ string) (map[string][]byte, er
 			return nil, err
 		}
 		if err := awsDocument(text, found); err != nil {
-			return nil, advice.With(err, exportCredentials)
+			return nil, cmdline.With(err, exportCredentials)
 		}
 	}
 	found[awscreds.KeyRegion] = cmp.Or(c.region, found[awscreds.KeyRegion])
 	found[awscreds.KeyEndpointURL] = cmp.Or(c.endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"))
 	if found[awscreds.KeyAccessKeyID] == "" || found[awscreds.KeySecretAccessKey] == "" {
-		return nil, advice.With(errors.New("no access key with its secret is in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in ~/.aws/credentials"), exportCredentials)
+		return nil, cmdline.With(errors.New("no access key with its secret is in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in ~/.aws/credentials"), exportCredentials)
 	}
 	data := map[string][]byte{}
 	for key, value := range found {
@@ -66,7 +66,7 @@ func (c *credential) bucket(cmd *cobra.Command, _ string) (map[string][]byte, er
 	}
 	session, err := awscreds.Parse(secret.NewData(data), "credential")
 	if err == nil && !session.Expiration.IsZero() && time.Now().After(session.Expiration) {
-		err = advice.With(fmt.Errorf("the session expired at %s", session.Expiration.UTC().Format(time.RFC3339)), "log in again")
+		err = cmdline.With(fmt.Errorf("the session expired at %s", session.Expiration.UTC().Format(time.RFC3339)), "log in again")
 	}
 	return data, err
 }
@@ -137,13 +137,13 @@ func awsDocument(text []byte, found map[string]string) error {
 // repository reads the credential of a repository.
 func (c *credential) repository(cmd *cobra.Command, source string) (map[string][]byte, error) {
 	if c.region+c.endpoint != "" {
-		return nil, advice.Usage(errors.New("a repository has no region: leave out --region and --endpoint-url"), "")
+		return nil, cmdline.Usage(errors.New("a repository has no region: leave out --region and --endpoint-url"), "")
 	}
 	if !strings.HasPrefix(source, "https://") {
 		return c.ssh(cmd)
 	}
 	if c.sshKey+c.knownHosts != "" {
-		return nil, advice.Usage(errors.New("an https address takes a token: leave out --ssh-key and --known-hosts, or give the ssh address"), "")
+		return nil, cmdline.Usage(errors.New("an https address takes a token: leave out --ssh-key and --known-hosts, or give the ssh address"), "")
 	}
 	text, err := c.token(cmd)
 	if err != nil {
@@ -158,7 +158,7 @@ func (c *credential) repository(cmd *cobra.Command, source string) (map[string][
 	}
 	if token := bytes.TrimSpace(text); len(data["password"]) == 0 {
 		if len(token) == 0 || bytes.ContainsAny(token, " \n") {
-			return nil, advice.With(errors.New("this is no token"), "give the token alone, or what `git credential fill` prints")
+			return nil, cmdline.With(errors.New("this is no token"), "give the token alone, or what `git credential fill` prints")
 		}
 		data = map[string][]byte{"token": token}
 	}
@@ -178,7 +178,7 @@ func (c *credential) token(cmd *cobra.Command) ([]byte, error) {
 
 func (c *credential) ssh(cmd *cobra.Command) (map[string][]byte, error) {
 	if c.sshKey == "" || c.file != "" {
-		return nil, advice.Usage(errors.New("an ssh address takes a key: give --ssh-key, and leave out -f"), "")
+		return nil, cmdline.Usage(errors.New("an ssh address takes a key: give --ssh-key, and leave out -f"), "")
 	}
 	home, _ := os.UserHomeDir()
 	key, err := c.read(cmd, c.sshKey)

@@ -17,10 +17,10 @@ import (
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/verify/verifytest"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // The API server here has the agents' DaemonSet, and no Pod: whoever goes on to wait
@@ -43,23 +43,23 @@ func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
 			_ = json.NewEncoder(w).Encode(appsv1.DaemonSetList{Items: []appsv1.DaemonSet{ds}})
 		}))
 		t.Cleanup(server.Close)
-		client, err := kubernetes.NewForConfig(&rest.Config{Host: server.URL})
+		clientset, err := kubernetes.NewForConfig(&rest.Config{Host: server.URL})
 		if err != nil {
 			t.Fatal(err)
 		}
 		names := grant.NamesFor("")
-		s := &session{client: client, api: client.CoreV1(), names: names, operator: operator.New(client.CoreV1(), names)}
+		s := &session{client: clientset, api: clientset.CoreV1(), names: names, operator: client.New(clientset.CoreV1(), names)}
 		cmd := &cobra.Command{}
 		cmd.SetOut(io.Discard)
 		cmd.SetContext(t.Context())
-		asked := operator.Asked{Pod: operator.Pod{Namespace: "mine", Name: "p"}, Hash: "h", Annotation: set(t, grant.Mount{Source: "x", Target: "x", Mode: grant.ReadOnly})}
+		asked := client.Asked{Pod: client.Pod{Namespace: "mine", Name: "p"}, Hash: "h", Annotation: set(t, grant.Mount{Source: "x", Target: "x", Mode: grant.ReadOnly})}
 		err = s.await(t.Context(), cmd, table, wanted{asked: asked, timeout: time.Minute})
 		if err == nil {
 			t.Fatalf("%q: no error", serves)
 		}
 		says, hint := "no agent serves the namespace mine, only runtimes", "--set 'nodeMountGateway.namespaces={"+serves+",mine}'`"
-		if strings.Contains(err.Error(), says) != refused || strings.Contains(advice.Hint(err), hint) != refused {
-			t.Errorf("agents serve %q: %v\nhint: %s", serves, err, advice.Hint(err))
+		if strings.Contains(err.Error(), says) != refused || strings.Contains(cmdline.Hint(err), hint) != refused {
+			t.Errorf("agents serve %q: %v\nhint: %s", serves, err, cmdline.Hint(err))
 		}
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/datalayer/node-mounts/internal/agentcmd"
+	"github.com/datalayer/node-mounts/internal/node/agentcmd"
 )
 
 // isSetting tells whether an argument is a setting of the agent's, none of which is a

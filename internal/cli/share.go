@@ -16,10 +16,10 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
-	"github.com/datalayer/node-mounts/internal/advice"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // Variables of share.
@@ -100,18 +100,18 @@ func (s *sharing) run(cmd *cobra.Command, dir string) error {
 	token := os.Getenv(relayTokenVariable)
 	switch {
 	case s.relay == "":
-		return advice.Usage(errors.New("the relay is not known"), "set "+relayVariable+" or --relay to its address; `node-mounts-relay --help` says how to run one")
+		return cmdline.Usage(errors.New("the relay is not known"), "set "+relayVariable+" or --relay to its address; `node-mounts-relay --help` says how to run one")
 	case !strings.HasPrefix(s.relay, "http://") && !strings.HasPrefix(s.relay, "https://"):
-		return advice.Usage(fmt.Errorf("the relay's address %.200q has no https:// before it", s.relay), "a relay without TLS has http://")
+		return cmdline.Usage(fmt.Errorf("the relay's address %.200q has no https:// before it", s.relay), "a relay without TLS has http://")
 	case s.in.pod == "" && s.in.target != "":
-		return advice.Usage(errors.New("--target names the folder in a Pod: say in which one with --pod"), "")
+		return cmdline.Usage(errors.New("--target names the folder in a Pod: say in which one with --pod"), "")
 	case s.in.pod != "" && s.sandbox != "":
-		return advice.Usage(errors.New("--pod binds the folder to that Pod: leave out --sandbox"), "")
+		return cmdline.Usage(errors.New("--pod binds the folder to that Pod: leave out --sandbox"), "")
 	case token == "":
-		return advice.Usage(errors.New(relayTokenVariable+" is not set"), "set it to the relay's admin token")
+		return cmdline.Usage(errors.New(relayTokenVariable+" is not set"), "set it to the relay's admin token")
 	}
 	var err error
-	if s.client, err = link.Trusting(s.caFile); err != nil {
+	if s.client, err = conn.Trusting(s.caFile); err != nil {
 		return err
 	}
 	folder, err := share.New(dir, s.readOnly)
@@ -134,20 +134,20 @@ func (s *sharing) run(cmd *cobra.Command, dir string) error {
 	}
 	b, err := relay.Make(cmd.Context(), want)
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return advice.With(err, "if the relay has a certificate of your own authority, name that with --relay-ca-file")
+		return cmdline.With(err, "if the relay has a certificate of your own authority, name that with --relay-ca-file")
 	}
 	if err != nil {
-		return advice.With(err, "check "+relayVariable+" and "+relayTokenVariable)
+		return cmdline.With(err, "check "+relayVariable+" and "+relayTokenVariable)
 	}
 	err = s.serve(cmd, relay, folder, b)
-	if refused, ok := errors.AsType[*link.Refused](err); ok {
+	if refused, ok := errors.AsType[*conn.Refused](err); ok {
 		return fmt.Errorf("%s is shared no more: %s", dir, refused.Reason)
 	}
 	// Only now: what the sandbox has written by then is stored.
 	end, done := context.WithTimeout(context.WithoutCancel(cmd.Context()), endTime)
 	defer done()
 	if revoked := relay.Revoke(end, b.UID); revoked != nil {
-		return errors.Join(err, advice.With(revoked, "the sandbox cannot reach the folder any more, as this command has ended"))
+		return errors.Join(err, cmdline.With(revoked, "the sandbox cannot reach the folder any more, as this command has ended"))
 	}
 	if err == nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%s is shared no more\n", dir)
@@ -163,9 +163,9 @@ func (s *sharing) serve(cmd *cobra.Command, relay admin.Client, folder *share.Fo
 	ended := make(chan error, 1)
 	go func() {
 		said := false
-		ended <- folder.Run(ctx, func(ctx context.Context) (*link.Link, error) {
-			l, err := link.Dial(ctx, s.client, b.RelayURL, b.ClientToken, link.Client)
-			if away := errors.Is(err, link.ErrNoRelay) && ctx.Err() == nil; away != said {
+		ended <- folder.Run(ctx, func(ctx context.Context) (*conn.Link, error) {
+			l, err := conn.Dial(ctx, s.client, b.RelayURL, b.ClientToken, conn.Client)
+			if away := errors.Is(err, conn.ErrNoRelay) && ctx.Err() == nil; away != said {
 				if said = away; away {
 					fmt.Fprintln(cmd.ErrOrStderr(), "the relay cannot be reached: trying again")
 				}
@@ -219,7 +219,7 @@ func (s *sharing) exclude(folder *share.Folder) error {
 		lines = append(lines, strings.TrimPrefix(string(text), "\ufeff")) // as editors on Windows begin a file
 	}
 	if err := folder.Exclude(strings.Join(append(lines, s.patterns...), "\n")); err != nil {
-		return advice.Usage(err, "`git help ignore` says how patterns are written")
+		return cmdline.Usage(err, "`git help ignore` says how patterns are written")
 	}
 	return nil
 }
@@ -245,7 +245,7 @@ func watchSharing(ctx context.Context, to io.Writer, folder *share.Folder) {
 		switch {
 		case live:
 			columns, _, _ := term.GetSize(int(file.Fd())) // 0 where nobody knows
-			fmt.Fprintf(to, "\r%-[1]*.[1]*[2]s", max(78, columns-1), advice.Plain(sharingLine(before, now)))
+			fmt.Fprintf(to, "\r%-[1]*.[1]*[2]s", max(78, columns-1), cmdline.Plain(sharingLine(before, now)))
 		case now.Mounts != before.Mounts:
 			fmt.Fprintln(to, mounts(now.Mounts))
 		}

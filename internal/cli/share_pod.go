@@ -12,10 +12,10 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // returnTime is how long a Pod may take to give a folder back: what a program there has written
@@ -63,7 +63,7 @@ func (p *inPod) mount(cmd *cobra.Command, relay admin.Client, b admin.Made) (unm
 		Kind: grant.KindLocalBridge, Source: b.UID, Target: cmp.Or(p.target, b.Folder), Mode: grant.Mode(b.Mode), AllowExec: true, Secret: secretOf(b.Bridge),
 	})
 	if err != nil {
-		return nil, advice.Usage(err, "name the folder in the Pod with --target")
+		return nil, cmdline.Usage(err, "name the folder in the Pod with --target")
 	}
 	s, pod, err := p.open(p.pod)
 	if err != nil {
@@ -80,7 +80,7 @@ func (p *inPod) mount(cmd *cobra.Command, relay admin.Client, b admin.Made) (unm
 	if err := s.clearLeft(ctx, relay, pod, is.Annotations[s.names.Mounts], m.Target, b.Owner); err != nil {
 		return nil, err
 	}
-	if err := operator.OwnSecret(ctx, s.api, pod, m.Secret, map[string][]byte{
+	if err := client.OwnSecret(ctx, s.api, pod, m.Secret, map[string][]byte{
 		admin.KeyMountToken: []byte(b.MountToken), admin.KeyRelayURL: []byte(b.RelayURL),
 	}); err != nil {
 		return nil, err
@@ -88,7 +88,7 @@ func (p *inPod) mount(cmd *cobra.Command, relay admin.Client, b admin.Made) (unm
 	unmount = func() error { return s.takeBack(context.WithoutCancel(cmd.Context()), pod, m) }
 	asked, err := s.operator.Own(ctx, pod, isEntryOf(m), m)
 	if err == nil && !slices.ContainsFunc(grant.Decode(asked.Annotation).Mounts, func(is grant.Mount) bool { return is.UID == m.UID }) {
-		err = advice.Usage(fmt.Errorf("the Pod has a folder %q already", m.Target), "choose another name with --target")
+		err = cmdline.Usage(fmt.Errorf("the Pod has a folder %q already", m.Target), "choose another name with --target")
 	}
 	if err == nil {
 		err = s.await(ctx, cmd, table, wanted{asked: asked, timeout: wait.timeout, mounted: []string{m.Target}, returns: true})
@@ -101,7 +101,7 @@ func (p *inPod) mount(cmd *cobra.Command, relay admin.Client, b admin.Made) (unm
 
 // clearLeft takes back the folder of this name that this computer has shared before, if it was switched
 // off meanwhile, or the command was killed.
-func (s *session) clearLeft(ctx context.Context, relay admin.Client, pod operator.Pod, granted, target, owner string) error {
+func (s *session) clearLeft(ctx context.Context, relay admin.Client, pod client.Pod, granted, target, owner string) error {
 	for _, m := range grant.Decode(granted).Mounts {
 		if m.Target != target || m.Secret != secretOf(admin.Bridge{UID: m.Source, Owner: owner}) {
 			continue
@@ -122,14 +122,14 @@ func isEntryOf(m grant.Mount) func(uid string) bool {
 
 // takeBack waits until a Pod has a folder no more, and removes its Secret. Nothing is left to do
 // where the Pod has gone, or somebody was faster.
-func (s *session) takeBack(ctx context.Context, pod operator.Pod, m grant.Mount) error {
+func (s *session) takeBack(ctx context.Context, pod client.Pod, m grant.Mount) error {
 	ctx, cancel := context.WithTimeout(ctx, returnTime)
 	defer cancel()
 	asked, err := s.operator.Own(ctx, pod, isEntryOf(m))
 	if err == nil && !slices.Contains(grant.Decode(asked.Annotation).Targets(), m.Target) {
 		_, _, err = s.follow(ctx, asked, []string{m.Target})
 	}
-	if errors.Is(err, operator.ErrGone) || errors.Is(err, operator.ErrEnding) || errors.Is(err, operator.ErrNoGrant) {
+	if errors.Is(err, client.ErrGone) || errors.Is(err, client.ErrEnding) || errors.Is(err, client.ErrNoGrant) {
 		err = nil
 	}
 	gone := s.api.Secrets(pod.Namespace).Delete(ctx, m.Secret, metav1.DeleteOptions{})

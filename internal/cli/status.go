@@ -13,10 +13,10 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/duration"
 
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/install"
-	"github.com/datalayer/node-mounts/internal/kube/absence"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/internal/cli/install"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
 // showing are the flags of status.
@@ -68,13 +68,13 @@ is bound for which Pod on it.`,
 func (s *showing) run(cmd *cobra.Command, args []string) error {
 	switch {
 	case s.none && (s.nodes || len(args) > 0):
-		return advice.Usage(fmt.Errorf("--expect-none is about the Pods of a namespace: leave out POD and --nodes"), "")
+		return cmdline.Usage(fmt.Errorf("--expect-none is about the Pods of a namespace: leave out POD and --nodes"), "")
 	case s.nodes && len(args) > 0:
-		return advice.Usage(fmt.Errorf("with --nodes no POD is shown: leave one out"), "")
+		return cmdline.Usage(fmt.Errorf("with --nodes no POD is shown: leave one out"), "")
 	case s.nodes && s.not:
-		return advice.Usage(fmt.Errorf("--nodes asks the agents: leave out --no-agents"), "")
+		return cmdline.Usage(fmt.Errorf("--nodes asks the agents: leave out --no-agents"), "")
 	case len(args) > 0 && s.everywhere:
-		return advice.Usage(fmt.Errorf("a POD is in one namespace: use -n instead of -A"), "")
+		return cmdline.Usage(fmt.Errorf("a POD is in one namespace: use -n instead of -A"), "")
 	}
 	if err := s.asking.check(); err != nil {
 		return err
@@ -116,7 +116,7 @@ func (s *showing) list(ctx context.Context, out, errOut io.Writer) error {
 	if err != nil {
 		err = fmt.Errorf("list the Pods%s: %w", inNamespace(c.namespace), err)
 		if s.everywhere && apierrors.IsForbidden(err) {
-			err = advice.With(err, "-A needs list on pods in all namespaces: -n chooses one")
+			err = cmdline.With(err, "-A needs list on pods in all namespaces: -n chooses one")
 		}
 		return err
 	}
@@ -145,7 +145,7 @@ func (s *showing) see(ctx context.Context, errOut io.Writer, c *session, pods []
 		seen.add(&pods[i])
 	}
 	for _, line := range seen.unknown {
-		fmt.Fprintln(errOut, advice.Plain(line))
+		fmt.Fprintln(errOut, cmdline.Plain(line))
 	}
 }
 
@@ -183,10 +183,10 @@ func (s *showing) one(ctx context.Context, out, errOut io.Writer, arg string) er
 	return writeTargets(out, sums[0].Targets, s.form == wide, true)
 }
 
-func (s *session) read(ctx context.Context, pod operator.Pod) (*corev1.Pod, error) {
-	p, err := absence.Pod(ctx, s.api, pod.Namespace, pod.Name)
-	if absence.PodSaid(err, pod.Name) {
-		err = fmt.Errorf("%w: %w", operator.ErrGone, err)
+func (s *session) read(ctx context.Context, pod client.Pod) (*corev1.Pod, error) {
+	p, err := notfound.Pod(ctx, s.api, pod.Namespace, pod.Name)
+	if notfound.PodSaid(err, pod.Name) {
+		err = fmt.Errorf("%w: %w", client.ErrGone, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read Pod %s/%s: %w", pod.Namespace, pod.Name, err)

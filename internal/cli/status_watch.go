@@ -16,9 +16,9 @@ import (
 	"k8s.io/client-go/tools/cache"
 	"k8s.io/klog/v2"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // targetGone is a folder that was asked for, and is not there any more.
@@ -27,7 +27,7 @@ const targetGone = "gone"
 // watch shows what changes until it is interrupted, which is no error.
 func (s *showing) watch(cmd *cobra.Command, args []string) error {
 	if s.form != table || s.nodes || s.none {
-		return advice.Usage(errors.New("--watch shows lines: leave out --output, --nodes and --expect-none"), "")
+		return cmdline.Usage(errors.New("--watch shows lines: leave out --output, --nodes and --expect-none"), "")
 	}
 	c, err := s.connect()
 	if err != nil {
@@ -39,7 +39,7 @@ func (s *showing) watch(cmd *cobra.Command, args []string) error {
 		if err != nil {
 			return err
 		}
-		if _, err := c.read(ctx, operator.Pod{Namespace: c.namespace, Name: name}); err != nil {
+		if _, err := c.read(ctx, client.Pod{Namespace: c.namespace, Name: name}); err != nil {
 			return err
 		}
 		which = fields.OneTermEqualSelector(metav1.ObjectNameField, name)
@@ -54,7 +54,7 @@ func (s *showing) watch(cmd *cobra.Command, args []string) error {
 	trouble := ""
 	err = pods.SetWatchErrorHandlerWithContext(func(_ context.Context, _ *cache.Reflector, err error) {
 		if err.Error() != trouble {
-			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the Pods cannot be watched now, trying again:", advice.Plain(err.Error()))
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the Pods cannot be watched now, trying again:", cmdline.Plain(err.Error()))
 		}
 		trouble = err.Error()
 	})
@@ -138,9 +138,9 @@ func (w *watching) line(p *corev1.Pod, t target) {
 	if w.namespaces {
 		pod = p.Namespace + "/" + pod
 	}
-	fmt.Fprintf(w.out, "%-30s %-16s %-8s %-2s %s", pod, advice.Plain(t.Target), t.State, t.Mode, advice.Plain(t.Source))
+	fmt.Fprintf(w.out, "%-30s %-16s %-8s %-2s %s", pod, cmdline.Plain(t.Target), t.State, t.Mode, cmdline.Plain(t.Source))
 	if t.Reason != "" {
-		fmt.Fprintf(w.out, "  (%s)", advice.Plain(t.Reason))
+		fmt.Fprintf(w.out, "  (%s)", cmdline.Plain(t.Reason))
 	}
 	fmt.Fprintln(w.out)
 }

@@ -17,12 +17,12 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli"
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
+	"github.com/datalayer/node-mounts/test/apiserver"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
 func TestAWatchShowsMountsComeAndGoAlsoAfterTheAPIServerHasRestarted(t *testing.T) {
-	s := servertest.Start(t)
+	s := apiserver.Start(t)
 	pods, names := s.Client(t).CoreV1().Pods("default"), grant.NamesFor("")
 	_, err := pods.Create(t.Context(), &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Name: "sandbox"},

@@ -12,8 +12,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/client-go/tools/pager"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/operator"
 )
 
 // What a summary calls the state of a Pod, where it is not the answer's.
@@ -28,7 +28,7 @@ const (
 // What a summary calls the answer.
 const (
 	answerCurrent = "current"
-	answerStale   = "stale" // for another set than the Pod asks for, or operator.Stale
+	answerStale   = "stale" // for another set than the Pod asks for, or client.Stale
 	answerNone    = "none"
 	answerGarbled = "unreadable"
 )
@@ -105,7 +105,7 @@ func summarize(p *corev1.Pod, names grant.Names) summary {
 		switch {
 		case err != nil:
 			s.Answer = answerGarbled
-		case st.Hash != set.Hash, operator.Stale(p, st):
+		case st.Hash != set.Hash, client.Stale(p, st):
 			s.Answer = answerStale
 		default:
 			answer, s.Answer, s.State = &st, answerCurrent, string(st.State)

@@ -10,11 +10,11 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/client-go/util/exec"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/fleet"
-	"github.com/datalayer/node-mounts/internal/verify"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // verification is a call of verify.
@@ -62,7 +62,7 @@ func (v *verification) bind(cmd *cobra.Command) {
 	f.BoolVar(&s.AgentOnly, "agent-only", false, "the Operator's half is not on yet, and need not be")
 	f.BoolVar(&s.OpenGrants, "open-grants", false, "the grants policy is off on purpose: warn, and do not fail")
 	f.StringVar(&s.RuntimeAccount, "runtime-account", verify.DefaultRuntimeAccount, "service account of the runtimes")
-	f.StringSliceVar(&s.Companions, "companion", []string{operator.DefaultCompanion}, "containers that run no user code and may have a token")
+	f.StringSliceVar(&s.Companions, "companion", []string{client.DefaultCompanion}, "containers that run no user code and may have a token")
 	f.StringVar(&s.Volume, "volume-name", "", "name of the gateway volume; without it what the agents say")
 	f.BoolVar(&v.json, "json", false, "the same as -o json")
 	v.probe.bind(cmd)
@@ -71,7 +71,7 @@ func (v *verification) bind(cmd *cobra.Command) {
 func (v *verification) run(cmd *cobra.Command) error {
 	if v.json {
 		if f := cmd.Flags().Lookup("output"); f.Changed && v.form != asJSON {
-			return advice.Usage(fmt.Errorf("--json and -o %s exclude each other", v.form), "")
+			return cmdline.Usage(fmt.Errorf("--json and -o %s exclude each other", v.form), "")
 		}
 		v.form = asJSON
 	}
@@ -108,12 +108,12 @@ func (v *verification) run(cmd *cobra.Command) error {
 	if err := report.write(cmd.OutOrStdout(), cmd.ErrOrStderr(), v.form); err != nil {
 		return err
 	}
-	errs := failures(slices.Concat(report.Results, report.Probe), advice.Failing)
+	errs := failures(slices.Concat(report.Results, report.Probe), cmdline.Failing)
 	if interrupted { // that is no verdict, but what was left behind is told
-		errs = failures(report.Probe, advice.With)
+		errs = failures(report.Probe, cmdline.With)
 	}
 	if probed != nil {
-		errs = append(advice.Several{probed}, errs...)
+		errs = append(cmdline.Several{probed}, errs...)
 	}
 	if len(errs) == 0 {
 		return nil
@@ -139,7 +139,7 @@ func unusableFacts(ctx context.Context, f verify.Facts) error {
 
 // askedAgents asks the fleet for verify.
 type askedAgents struct {
-	fleet fleet.Agents
+	fleet agentclient.Agents
 }
 
 // Nodes implements verify.Agents. A node without an agent is not among them: verify
@@ -149,16 +149,16 @@ func (a askedAgents) Nodes(ctx context.Context) ([]verify.NodeAnswer, error) {
 	if err != nil {
 		return nil, err
 	}
-	agents := slices.DeleteFunc(found.Agents, func(a fleet.Agent) bool { return a.Pod == "" })
+	agents := slices.DeleteFunc(found.Agents, func(a agentclient.Agent) bool { return a.Pod == "" })
 	var nodes []verify.NodeAnswer
-	for _, answer := range fleet.Ask(ctx, a.fleet, agents, fleet.DefaultBound) {
+	for _, answer := range agentclient.Ask(ctx, a.fleet, agents, agentclient.DefaultBound) {
 		n := verify.NodeAnswer{Node: answer.Node, Pod: answer.Pod, Ready: answer.Ready, Document: answer.View, Err: answer.Err}
 		var exit exec.CodeExitError
 		switch {
 		case answer.Err == nil:
-		case errors.Is(answer.Err, fleet.ErrForbidden): // the rest names the Pod, and makes a line of every node
-			n.Err = fleet.ErrForbidden
-		case errors.As(answer.Err, &exit) && exit.Code == advice.StatusError: // the agent's program ran, and found nobody who answers
+		case errors.Is(answer.Err, agentclient.ErrForbidden): // the rest names the Pod, and makes a line of every node
+			n.Err = agentclient.ErrForbidden
+		case errors.As(answer.Err, &exit) && exit.Code == cmdline.StatusError: // the agent's program ran, and found nobody who answers
 			n.Err = fmt.Errorf("%w: %w", verify.ErrNoGateway, answer.Err)
 		case !answer.Ready && answer.Reason != "":
 			n.Err = fmt.Errorf("%s: %w", answer.Reason, answer.Err)

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/datalayer/node-mounts/internal/verify"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
 )
 
 func TestOneCheckIsNotSeveral(t *testing.T) {

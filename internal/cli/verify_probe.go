@@ -13,9 +13,9 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/util/exec"
 
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/fleet"
-	"github.com/datalayer/node-mounts/internal/verify"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // defaultProbeTimeout is for one step: an image may have to be fetched.
@@ -40,9 +40,9 @@ func (p *probing) bind(cmd *cobra.Command) {
 func (p *probing) check() error {
 	switch {
 	case !p.on && (len(p.nodes) > 0 || p.image != ""):
-		return advice.Usage(errors.New("--node and --probe-image go with --probe"), "")
+		return cmdline.Usage(errors.New("--node and --probe-image go with --probe"), "")
 	case p.bound <= 0:
-		return advice.Usage(fmt.Errorf("--probe-timeout %s is no time", p.bound), "")
+		return cmdline.Usage(fmt.Errorf("--probe-timeout %s is no time", p.bound), "")
 	}
 	return nil
 }
@@ -51,7 +51,7 @@ func (p *probing) check() error {
 // has put away what it made, and its results are told.
 func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, cfg *rest.Config, f verify.Facts) ([]verify.Result, error) {
 	probe := verify.ProbeOf(f)
-	probe.API, probe.Exec, probe.Bound = c.API, containers{fleet.Containers{Client: c.API, Config: cfg}}, p.bound
+	probe.API, probe.Exec, probe.Bound = c.API, containers{agentclient.Containers{Client: c.API, Config: cfg}}, p.bound
 	if p.image != "" {
 		probe.Image, probe.PullPolicy = p.image, ""
 	}
@@ -61,9 +61,9 @@ func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, c
 	}
 	switch {
 	case len(nodes) == 0:
-		return nil, advice.With(errors.New("there is no node to probe: no agent was found"), "--node names one")
+		return nil, cmdline.With(errors.New("there is no node to probe: no agent was found"), "--node names one")
 	case probe.Image == "":
-		return nil, advice.With(errors.New("there is no image for the probe's Pod: no agent was found"), "--probe-image names one")
+		return nil, cmdline.With(errors.New("there is no image for the probe's Pod: no agent was found"), "--probe-image names one")
 	}
 	for _, node := range nodes {
 		if err := verify.Fit(f, node); err != nil {
@@ -71,7 +71,7 @@ func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, c
 		}
 	}
 	probe.Tell = func(r verify.Result) {
-		fmt.Fprintln(errOut, advice.Plain(fmt.Sprintf("%s: %s: %s (%s)", r.Node, r.Check, r.Status, r.Detail)))
+		fmt.Fprintln(errOut, cmdline.Plain(fmt.Sprintf("%s: %s: %s (%s)", r.Node, r.Check, r.Status, r.Detail)))
 	}
 	fmt.Fprintf(errOut, "Probing %s in namespace %s.\n", strings.Join(nodes, ", "), probe.Namespace)
 	results := probe.Run(ctx, nodes)
@@ -79,16 +79,16 @@ func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, c
 }
 
 // containers runs the probe's commands.
-type containers struct{ fleet.Containers }
+type containers struct{ agentclient.Containers }
 
 // maxOutput bounds what is kept of a command's output: a mount table is the longest.
 const maxOutput = 8 << 20
 
 // Run implements verify.Executor.
 func (c containers) Run(ctx context.Context, namespace, pod, container string, command ...string) (string, error) {
-	out, complaint := &fleet.Bounded{Most: maxOutput}, &fleet.Bounded{Most: maxOutput}
-	in := fleet.Place{Namespace: namespace, Pod: pod, Container: container}
-	err := c.Exec(ctx, in, command, fleet.Streams{Out: out, Err: complaint})
+	out, complaint := &agentclient.Bounded{Most: maxOutput}, &agentclient.Bounded{Most: maxOutput}
+	in := agentclient.Place{Namespace: namespace, Pod: pod, Container: container}
+	err := c.Exec(ctx, in, command, agentclient.Streams{Out: out, Err: complaint})
 	var exit exec.CodeExitError
 	if errors.As(err, &exit) {
 		return out.String(), &verify.ExitError{Status: exit.Code, Stderr: complaint.String()}

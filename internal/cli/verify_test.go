@@ -19,17 +19,17 @@ import (
 	"k8s.io/client-go/rest"
 	"sigs.k8s.io/yaml"
 
-	"github.com/datalayer/node-mounts/internal/fleet/fleettest"
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 	"github.com/datalayer/node-mounts/internal/nodeview"
-	"github.com/datalayer/node-mounts/internal/verify"
-	"github.com/datalayer/node-mounts/internal/verify/verifytest"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 // verified is a cluster as verify sees it: a real API server, in front of which
 // commands in the agents' containers are answered.
 type verified struct {
-	*servertest.Server
+	*apiserver.Server
 	kubeconfig string
 
 	mu   sync.Mutex
@@ -38,7 +38,7 @@ type verified struct {
 
 func newVerified(t *testing.T) *verified {
 	t.Helper()
-	v := &verified{Server: servertest.Start(t), told: map[string]nodeview.Node{}}
+	v := &verified{Server: apiserver.Start(t), told: map[string]nodeview.Node{}}
 	must(t, verifytest.Install(t.Context(), v.Client(t)))
 	for _, node := range []string{"one", "two"} {
 		v.tells(node, func(*nodeview.Node) {})
@@ -50,7 +50,7 @@ func newVerified(t *testing.T) *verified {
 	proxy := &httputil.ReverseProxy{Transport: transport, Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(to) }}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/exec") {
-			fleettest.Exec(w, r, v.exec)
+			agentclienttest.Exec(w, r, v.exec)
 			return
 		}
 		proxy.ServeHTTP(w, r)
@@ -61,19 +61,19 @@ func newVerified(t *testing.T) *verified {
 	return v
 }
 
-func (v *verified) exec(path, container string, command []string) fleettest.Result {
+func (v *verified) exec(path, container string, command []string) agentclienttest.Result {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	parts := strings.Split(path, "/")
 	document, ok := v.told[parts[len(parts)-2]]
 	if !ok || container != "driver" || !slices.Equal(command, []string{"node-mounts-agent", "gateway"}) {
-		return fleettest.Result{Code: 1, Stderr: "error: ask the agent: connection refused\n"}
+		return agentclienttest.Result{Code: 1, Stderr: "error: ask the agent: connection refused\n"}
 	}
 	text, err := json.Marshal(document)
 	if err != nil {
-		return fleettest.Result{Code: 1, Stderr: err.Error()}
+		return agentclienttest.Result{Code: 1, Stderr: err.Error()}
 	}
-	return fleettest.Result{Stdout: string(text)}
+	return agentclienttest.Result{Stdout: string(text)}
 }
 
 // tells changes what the agent of a healthy node tells.

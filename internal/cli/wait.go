@@ -17,12 +17,12 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/fields"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/internal/fleet"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/nodeview"
-	"github.com/datalayer/node-mounts/internal/verify"
-	"github.com/datalayer/node-mounts/operator"
 )
 
 // defaultWait is how long an answer is waited for. A folder takes milliseconds; a
@@ -82,14 +82,14 @@ func (w *waiting) bind(cmd *cobra.Command) {
 
 func (w *waiting) check(cmd *cobra.Command) error {
 	if !w.wait && cmd.Flags().Changed("timeout") {
-		return advice.Usage(fmt.Errorf("--timeout has no meaning without --wait"), "")
+		return cmdline.Usage(fmt.Errorf("--timeout has no meaning without --wait"), "")
 	}
 	return positive(w.timeout)
 }
 
 func positive(timeout time.Duration) error {
 	if timeout <= 0 {
-		return advice.Usage(fmt.Errorf("--timeout %s is no time to wait", timeout), "")
+		return cmdline.Usage(fmt.Errorf("--timeout %s is no time to wait", timeout), "")
 	}
 	return nil
 }
@@ -105,15 +105,15 @@ func (w *waiting) bound(ctx context.Context) (context.Context, context.CancelFun
 
 // unreached is the error of what was to be done before the wait, where the time was
 // over before it was done.
-func (s *session) unreached(whole, bounded context.Context, pod operator.Pod, timeout time.Duration, err error) error {
+func (s *session) unreached(whole, bounded context.Context, pod client.Pod, timeout time.Duration, err error) error {
 	if !over(whole, bounded, err) {
 		return err
 	}
 	err = fmt.Errorf("within %s: %w", timeout, err)
 	if apierrors.IsConflict(err) {
-		return advice.Late(err, "")
+		return cmdline.Late(err, "")
 	}
-	return advice.Late(err, "the API server does not answer: when it does, `node-mounts status "+s.mine(pod)+"` tells what the Pod asks for")
+	return cmdline.Late(err, "the API server does not answer: when it does, `node-mounts status "+s.mine(pod)+"` tells what the Pod asks for")
 }
 
 // over tells whether an error means that the time of a wait was over.
@@ -133,7 +133,7 @@ type result struct {
 }
 
 // document is the result by an answer, nil where there is none yet.
-func document(a operator.Asked, st *grant.Status) result {
+func document(a client.Asked, st *grant.Status) result {
 	state := statePending
 	if st != nil {
 		state = string(st.State)
@@ -158,10 +158,10 @@ func (s *session) await(ctx context.Context, cmd *cobra.Command, form output, w 
 	switch {
 	case late && st.State == "":
 		return unanswered(out, form, document(w.asked, nil), s.late(asked, w.timeout, err, <-seen))
-	case errors.Is(err, operator.ErrEnding) && w.takes():
+	case errors.Is(err, client.ErrEnding) && w.takes():
 		doc := document(w.asked, nil)
 		doc.State = stateEnding
-		return unanswered(out, form, doc, advice.With(
+		return unanswered(out, form, doc, cmdline.With(
 			fmt.Errorf("it is written, and no answer comes: the Pod %s/%s is ending, and its agent takes everything away from it (%w)", asked.Namespace, asked.Name, err),
 			"`node-mounts status "+s.mine(asked.Pod)+"` shows no under PUBLISHED when everything is gone",
 		))
@@ -174,7 +174,7 @@ func (s *session) await(ctx context.Context, cmd *cobra.Command, form output, w 
 	}
 	verdict := s.verdict(w, st)
 	if late {
-		return advice.Late(
+		return cmdline.Late(
 			fmt.Errorf("after %s %w", w.timeout, cmp.Or(verdict, err)),
 			"the agent goes on: `node-mounts wait "+s.mine(asked.Pod)+"` waits for it; if it lasts, `kubectl describe pod "+s.at(asked.Pod)+"` shows the Pod's events",
 		)
@@ -196,13 +196,13 @@ func unanswered(out io.Writer, form output, doc result, why error) error {
 // follow waits for the answer to the set, or to a later one as long as that asks
 // for the same at the targets of mine: what somebody else adds or takes beside
 // them is no concern of who granted these.
-func (s *session) follow(ctx context.Context, asked operator.Asked, mine []string) (operator.Asked, grant.Status, error) {
+func (s *session) follow(ctx context.Context, asked client.Asked, mine []string) (client.Asked, grant.Status, error) {
 	for {
 		st, err := s.operator.Wait(ctx, asked, mine...)
-		if !errors.Is(err, operator.ErrSuperseded) || len(mine) == 0 {
+		if !errors.Is(err, client.ErrSuperseded) || len(mine) == 0 {
 			return asked, st, err
 		}
-		now, askErr := s.operator.Asked(ctx, operator.Pod{Namespace: asked.Namespace, Name: asked.Name, UID: asked.UID})
+		now, askErr := s.operator.Asked(ctx, client.Pod{Namespace: asked.Namespace, Name: asked.Name, UID: asked.UID})
 		if askErr != nil || !sameAt(asked.Annotation, now.Annotation, mine) {
 			return asked, st, err
 		}
@@ -243,7 +243,7 @@ type sighting struct {
 }
 
 // glance looks at the Pod shortly before ctx ends.
-func (s *session) glance(ctx context.Context, asked operator.Asked, seen chan<- sighting) *time.Timer {
+func (s *session) glance(ctx context.Context, asked client.Asked, seen chan<- sighting) *time.Timer {
 	end, _ := ctx.Deadline()
 	left := time.Until(end)
 	return time.AfterFunc(left-min(left/2, lookBound), func() {
@@ -254,7 +254,7 @@ func (s *session) glance(ctx context.Context, asked operator.Asked, seen chan<- 
 
 // progress returns the agent's last Event about why the set has no status yet, or "" if there is
 // none or Events cannot be listed.
-func (s *session) progress(ctx context.Context, asked operator.Asked) string {
+func (s *session) progress(ctx context.Context, asked client.Asked) string {
 	events, err := s.api.Events(asked.Namespace).List(ctx, metav1.ListOptions{
 		FieldSelector: fields.Set{"involvedObject.uid": string(asked.UID), "reason": nodeview.ReasonPending}.String(),
 	})
@@ -267,34 +267,34 @@ func (s *session) progress(ctx context.Context, asked operator.Asked) string {
 			last = e
 		}
 	}
-	return advice.Plain(last.Message)
+	return cmdline.Plain(last.Message)
 }
 
 // late says what is known of an answer that did not come: of the API, of the Pod,
 // and of where its agent should be.
-func (s *session) late(asked operator.Asked, timeout time.Duration, why error, seen sighting) error {
+func (s *session) late(asked client.Asked, timeout time.Duration, why error, seen sighting) error {
 	err := fmt.Errorf("no answer within %s to the set %s of Pod %s/%s", timeout, asked.Hash, asked.Namespace, asked.Name)
 	if seen.err != nil {
-		return advice.Late(fmt.Errorf("%w: %w", err, why), "the API server does not answer: try again when it does")
+		return cmdline.Late(fmt.Errorf("%w: %w", err, why), "the API server does not answer: try again when it does")
 	}
 	if seen.progress != "" {
-		return advice.Late(fmt.Errorf("%w: %s", err, seen.progress), "the agent continues: `node-mounts wait "+s.mine(asked.Pod)+" --timeout 5m` waits longer")
+		return cmdline.Late(fmt.Errorf("%w: %s", err, seen.progress), "the agent continues: `node-mounts wait "+s.mine(asked.Pod)+" --timeout 5m` waits longer")
 	}
 	known, hint := s.known(seen.pod)
-	return advice.Late(fmt.Errorf("%w: %s", err, known), hint)
+	return cmdline.Late(fmt.Errorf("%w: %s", err, known), hint)
 }
 
 // known says in what state a Pod is that has no answer, and what to look at.
 func (s *session) known(p *corev1.Pod) (fact, hint string) {
 	node := p.Spec.NodeName
 	agents := "is an agent running on the node, is it ready, does it serve this namespace, and may it patch Pods there? `kubectl get pods -A -o wide --field-selector spec.nodeName=" + node + s.elsewhere + "`"
-	describe := "`kubectl describe pod " + s.at(operator.Pod{Namespace: p.Namespace, Name: p.Name}) + "` tells why"
+	describe := "`kubectl describe pod " + s.at(client.Pod{Namespace: p.Namespace, Name: p.Name}) + "` tells why"
 	sum := summarize(p, s.names)
 	last, _ := grant.DecodeStatus(p.Annotations[s.names.Ready]) // the zero value is not stale
 	switch {
 	case node == "":
 		return fmt.Sprintf("it is on no node yet (phase %s)", p.Status.Phase), describe
-	case operator.Stale(p, last):
+	case client.Stale(p, last):
 		return fmt.Sprintf("its status is stale: since it was written, its containers have stopped or node %s has gone down", node), describe + "; then: " + agents
 	case sum.Answer == answerStale:
 		return fmt.Sprintf("the answer it has, by the agent on node %s, is to an earlier set", node), agents
@@ -313,12 +313,12 @@ func isRepository(t target) bool { return t.Kind != nil && *t.Kind == string(gra
 // unserved is the error of a wait for an answer that no agent gives, because those of
 // the cluster serve other namespaces. It is nil where that is not known, as to an
 // account that may not list admission policies and DaemonSets.
-func (s *session) unserved(ctx context.Context, pod operator.Pod) error {
-	namespaces, err := fleet.Namespaces(ctx, s.client, "")
+func (s *session) unserved(ctx context.Context, pod client.Pod) error {
+	namespaces, err := agentclient.Namespaces(ctx, s.client, "")
 	if err != nil {
 		return nil
 	}
-	sets, err := fleet.DaemonSets(ctx, s.client, namespaces)
+	sets, err := agentclient.DaemonSets(ctx, s.client, namespaces)
 	if err != nil || len(sets) == 0 {
 		return nil
 	}
@@ -327,7 +327,7 @@ func (s *session) unserved(ctx context.Context, pod operator.Pod) error {
 		return nil
 	}
 	widened := strings.Join(append(verify.Served(sets[:1]), pod.Namespace), ",")
-	return advice.With(
+	return cmdline.With(
 		fmt.Errorf("it is written, and no answer comes: no agent serves the namespace %s, only %s", pod.Namespace, strings.Join(served, ", ")),
 		"revoke the grant, add the namespace with `node-mounts install -n "+sets[0].Namespace+s.elsewhere+" --set 'nodeMountGateway.namespaces={"+widened+"}'`, and grant again",
 	)

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/operator"
 )
 
 func set(t *testing.T, mounts ...grant.Mount) string {
@@ -76,7 +76,7 @@ func TestAnAnswerIsJudgedByWhatTheCommandAskedFor(t *testing.T) {
 		"it has died":                            {alone, []string{"ada"}, nil, grant.Status{Mounted: []string{"ada"}, Failed: failed{"ada": dead}}, "ada=" + string(dead)},
 		"the whole set is refused":               {alone, nil, []string{"data"}, grant.Status{Failed: failed{grant.WholeSet: full}}, "*=" + string(full)},
 	} {
-		w := wanted{asked: operator.Asked{Annotation: c.set}, mounted: c.mounted, gone: c.gone}
+		w := wanted{asked: client.Asked{Annotation: c.set}, mounted: c.mounted, gone: c.gone}
 		if got := keysOf(w.flaws(c.st)); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
@@ -97,7 +97,7 @@ func TestWhatToDoIsChosenByTheReason(t *testing.T) {
 		"one remedy for all": {grant.CodeHeld, "process 7 has it", remedy(grant.CodeHeld)},
 	} {
 		st := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"b": c.code}, Messages: map[string]string{"b": c.message}}
-		err := (&session{}).verdict(wanted{asked: operator.Asked{Annotation: set(t, mount)}}, st)
+		err := (&session{}).verdict(wanted{asked: client.Asked{Annotation: set(t, mount)}}, st)
 		if got := hintOf(err, programName); got != c.hint {
 			t.Errorf("%s: %q, want %q", name, got, c.hint)
 		}
@@ -112,7 +112,7 @@ func TestWhatACommandTakesBackItselfNobodyIsToldToRevoke(t *testing.T) {
 	mount := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada"}
 	st := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}}
 	for _, returns := range []bool{false, true} {
-		err := (&session{}).verdict(wanted{asked: operator.Asked{Annotation: set(t, mount)}, mounted: []string{"ada"}, returns: returns}, st)
+		err := (&session{}).verdict(wanted{asked: client.Asked{Annotation: set(t, mount)}, mounted: []string{"ada"}, returns: returns}, st)
 		if hint := hintOf(err, programName); strings.Contains(hint, "revoke") == returns {
 			t.Errorf("returns %v: %q", returns, hint)
 		}

@@ -6,16 +6,16 @@ import (
 	"strings"
 	"time"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/advice"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // wanted is what a command that waits has asked for, and judges the answer by. Where
 // it names targets, what is said of others is no concern of its: somebody else's
 // folder that is held would otherwise fail whoever grants beside it.
 type wanted struct {
-	asked   operator.Asked
+	asked   client.Asked
 	timeout time.Duration
 	// mounted are targets that are to be mounted, gone those that are not to be there
 	// any more. Without either the set is what is wanted: all of it, and nothing else.
@@ -98,7 +98,7 @@ func (s *session) verdict(w wanted, st grant.Status) error {
 	if len(failed) > 0 && !w.returns {
 		advise("`node-mounts revoke " + s.mine(w.asked.Pod) + " " + strings.Join(failed, " ") + "` takes it back.")
 	}
-	return advice.With(
+	return cmdline.With(
 		fmt.Errorf("the Pod %s/%s is %s (%s)", w.asked.Namespace, w.asked.Name, st.State, strings.Join(what, ", ")),
 		strings.Join(hints, " "),
 	)
@@ -111,7 +111,7 @@ func (f flaw) remedy(message string) string {
 	case grant.CodeSecretRefused, grant.CodeUnsupportedKind, grant.CodeProcessUnsupported,
 		grant.CodeInvalidSource, grant.CodeMountFailed, grant.CodePodUnsupported:
 		if message != "" {
-			return f.key + ": " + advice.Plain(strings.TrimSuffix(message, ".")) + "."
+			return f.key + ": " + cmdline.Plain(strings.TrimSuffix(message, ".")) + "."
 		}
 	}
 	return remedy(f.code)
@@ -119,6 +119,6 @@ func (f flaw) remedy(message string) string {
 
 // nameless says how an entry goes that has no valid target, and so no name to revoke
 // it by.
-func (s *session) nameless(pod operator.Pod) string {
+func (s *session) nameless(pod client.Pod) string {
 	return "An entry without a valid target cannot be revoked alone: `node-mounts grant " + s.mine(pod) + " -f FILE --replace` writes the set anew."
 }

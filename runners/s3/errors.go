@@ -17,7 +17,7 @@ import (
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/datalayer/node-mounts/internal/advice"
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // A sentence is an error of this program's own. It names no file, and holds no secret.
@@ -110,7 +110,7 @@ func nameless(err error) string {
 // plain is text of others on one line, of so many bytes at most: it is shown on terminals
 // and read by line.
 func plain(text string, most int) string {
-	text = advice.Plain(strings.Join(strings.Fields(text), " "))
+	text = cmdline.Plain(strings.Join(strings.Fields(text), " "))
 	if len(text) > most {
 		text = strings.ToValidUTF8(text[:most], "") + "…"
 	}

@@ -8,7 +8,7 @@ import (
 
 // Who tries the demo first waits until it is compiled. Helm alone costs minutes.
 func TestTheDemoIsCompiledWithoutHelm(t *testing.T) {
-	out, err := exec.Command("go", "list", "-deps", "../../internal/demo/alone").CombinedOutput()
+	out, err := exec.Command("go", "list", "-deps", "../../internal/dev/demo/alone").CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}

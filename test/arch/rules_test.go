@@ -26,23 +26,23 @@ type rule struct {
 func rules() []rule {
 	return []rule{
 		{
-			"mounts are made in internal/mnt alone",
+			"mounts are made in internal/linux/mnt alone",
 			"one package owns the mount table: flags are set before a mount is attached and exactly one mount is taken away per step " +
-				"only as long as nobody else calls the kernel (internal/simnode, test/node and test/vm are machines, internal/bridge/bridgefs mounts itself where no agent is, tests play anybody)",
+				"only as long as nobody else calls the kernel (internal/dev/simnode, test/node and test/vm are machines, internal/bridge/bridgefs mounts itself where no agent is, tests play anybody)",
 			mountCalls,
 		},
 		{
-			"Kubernetes is spoken to in internal/kube and the commands alone",
+			"Kubernetes is spoken to in internal/node/kube and the commands alone",
 			"the agent's decisions must be testable without a cluster, and an API type in the core would make every test build one",
 			kubernetes,
 		},
 		{
-			"Helm is used in internal/install and by the tests of the chart and of the node alone",
+			"Helm is used in internal/cli/install and by the tests of the chart and of the node alone",
 			"its library doubles the size of a program; the agent, whose image every node pulls, must not have it",
 			helmInstalls,
 		},
 		{
-			"the SDK of AWS is used in internal/sessions, and that by the controller alone",
+			"the SDK of AWS is used in internal/controller/sts, and that by the controller alone",
 			"the agent is root on its node: a library that finds credentials by itself must not be in it",
 			amazon,
 		},
@@ -57,8 +57,8 @@ func rules() []rule {
 			pure,
 		},
 		{
-			"internal/agent knows no Kubernetes client",
-			"it reconciles against interfaces; internal/kube implements them",
+			"internal/node/agent knows no Kubernetes client",
+			"it reconciles against interfaces; internal/node/kube implements them",
 			agentWithoutClient,
 		},
 		{
@@ -103,7 +103,7 @@ var mountNames = regexp.MustCompile(`\A(Mount|Unmount|OpenTree|OpenTreeAttr|Move
 	`SYS_(MOUNT|UMOUNT|UMOUNT2|OPEN_TREE|OPEN_TREE_ATTR|MOVE_MOUNT|MOUNT_SETATTR|FSOPEN|FSPICK|FSCONFIG|FSMOUNT))\z`)
 
 func mountCalls(s source) []string {
-	if s.test() || s.in("internal/mnt", "internal/simnode", "test/node", "test/vm", "internal/bridge/bridgefs") {
+	if s.test() || s.in("internal/linux/mnt", "internal/dev/simnode", "test/node", "test/vm", "internal/bridge/bridgefs") {
 		return nil
 	}
 	var found []string
@@ -149,7 +149,7 @@ func mountCommands(s source) []string {
 }
 
 func kubernetes(s source) []string {
-	if s.in("internal/kube", "internal/fleet", "internal/install", "operator", "internal/verify", "internal/demo", "internal/cli", "api", "internal/podmounts", "internal/controllercmd", "test/chart", "test/system", "test/bench", "test/node", "test/e2e", "cmd") {
+	if s.in("internal/node/kube", "internal/cli/agentclient", "internal/cli/install", "client", "internal/k8s", "internal/dev/kubetest", "test/apiserver", "internal/cli/verify", "internal/dev/demo", "internal/cli", "api", "internal/controller/podmounts", "internal/controller/controllercmd", "test/chart", "test/system", "test/bench", "test/node", "test/e2e", "cmd") {
 		return nil
 	}
 	return importsOf(s, func(p string) bool {
@@ -160,28 +160,28 @@ func kubernetes(s source) []string {
 // helmInstalls keeps Helm, and what brings it along, out of everything but the
 // command line.
 func helmInstalls(s source) []string {
-	if s.in("internal/install", "test/chart", "test/e2e", "charts") {
+	if s.in("internal/cli/install", "test/chart", "test/e2e", "charts") {
 		return nil
 	}
 	return importsOf(s, func(p string) bool {
-		brings := under(p, modulePath+"/internal/install") && !s.in("internal/cli")
+		brings := under(p, modulePath+"/internal/cli/install") && !s.in("internal/cli")
 		return brings || under(p, "helm.sh/helm")
 	})
 }
 
 func amazon(s source) []string {
 	return importsOf(s, func(p string) bool {
-		sdk := under(p, "github.com/aws") && !s.in("internal/sessions")
-		return sdk || under(p, modulePath+"/internal/sessions") && !s.test() && !s.in("internal/sessions", "internal/controllercmd")
+		sdk := under(p, "github.com/aws") && !s.in("internal/controller/sts")
+		return sdk || under(p, modulePath+"/internal/controller/sts") && !s.test() && !s.in("internal/controller/sts", "internal/controller/controllercmd")
 	})
 }
 
 func agentWithoutClient(s source) []string {
-	if !s.in("internal/agent") {
+	if !s.in("internal/node/agent") {
 		return nil
 	}
 	return importsOf(s, func(p string) bool {
-		return under(p, "k8s.io/client-go", modulePath+"/internal/kube")
+		return under(p, "k8s.io/client-go", modulePath+"/internal/node/kube")
 	})
 }
 
@@ -345,7 +345,7 @@ func (s source) function(e ast.Expr) bool {
 }
 
 func opaqueTypes(s source) []string {
-	opaque := map[string]string{"internal/plan": "Mount", "internal/beneath": "Dir"}
+	opaque := map[string]string{"internal/plan": "Mount", "internal/linux/beneath": "Dir"}
 	var found []string
 	ast.Inspect(s.file, func(n ast.Node) bool {
 		t, ok := n.(*ast.TypeSpec)

@@ -13,7 +13,7 @@ import (
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/kube"
+	"github.com/datalayer/node-mounts/internal/node/kube"
 )
 
 // watching is what the bare responder says when it has begun.

@@ -23,8 +23,8 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/log"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 const (
@@ -46,7 +46,7 @@ type cluster struct {
 func newCluster(b *testing.B) *cluster {
 	b.Helper()
 	log.SetLogger(logr.Discard()) // or the API server's starter complains that nobody has
-	server := servertest.Start(b)
+	server := apiserver.Start(b)
 	// A user of a name has the rights that were given to the name.
 	server.User(b, "agent",
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},

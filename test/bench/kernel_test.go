@@ -8,11 +8,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/agent"
-	"github.com/datalayer/node-mounts/internal/beneath"
-	"github.com/datalayer/node-mounts/internal/delivery"
-	"github.com/datalayer/node-mounts/internal/mnt"
-	"github.com/datalayer/node-mounts/internal/mnt/mnttest"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 )
 
 // How often one bind is measured in each way, at each size of the node.

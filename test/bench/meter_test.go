@@ -5,12 +5,12 @@ import (
 	"sync"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/agent"
-	"github.com/datalayer/node-mounts/internal/beneath"
-	"github.com/datalayer/node-mounts/internal/journal"
-	"github.com/datalayer/node-mounts/internal/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/plan"
-	"github.com/datalayer/node-mounts/internal/procs"
 )
 
 // part is something that a pass spends its time on.

@@ -13,16 +13,16 @@ import (
 	"k8s.io/utils/clock"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/agent"
-	"github.com/datalayer/node-mounts/internal/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/beneath"
-	"github.com/datalayer/node-mounts/internal/deadline"
-	"github.com/datalayer/node-mounts/internal/journal"
-	"github.com/datalayer/node-mounts/internal/mnt"
-	"github.com/datalayer/node-mounts/internal/obs"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/plan"
-	"github.com/datalayer/node-mounts/internal/procs"
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
 // nodeName is the node of every Pod that the agent serves.
@@ -153,7 +153,7 @@ func newLocal(b *testing.B) *local {
 		Table:     meteredTable{l.table, l.meter},
 		Processes: meteredProcesses{l.finder, l.meter},
 		API:       meteredAPI{l.api, l.meter},
-		Budget:    l.budget, Metrics: obs.NewRecorder("bench", "bench"), Clock: clock.RealClock{},
+		Budget:    l.budget, Metrics: telemetry.NewRecorder("bench", "bench"), Clock: clock.RealClock{},
 		Log: slog.New(slog.NewJSONHandler(io.Discard, nil)),
 	})
 	must(b, err)

@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
 
 // process is a program that serves Pods: the agent, or what it is compared with.

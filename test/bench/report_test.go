@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/obs"
+	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
 // report is the page that one run writes.
@@ -25,7 +25,7 @@ What a grant costs, from one run of %[1]smake bench%[1]s, which writes this page
   comparison took turns on the same kernel objects, the same API server or the same git server, one measurement each, and the
   ratio is what to read. p50 and p99 are measurements that were made (nearest rank); cells with two numbers are "p50 / p99".
 - Machine: Linux %[2]s, %[3]s, %[4]d cores, %[5]s, %[6]s.
-`, "`", obs.KernelRelease(), processor(), runtime.NumCPU(), runtime.Version(), time.Now().UTC().Format(time.DateOnly))
+`, "`", telemetry.KernelRelease(), processor(), runtime.NumCPU(), runtime.Version(), time.Now().UTC().Format(time.DateOnly))
 	return r
 }
 

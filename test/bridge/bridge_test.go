@@ -25,11 +25,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/bridgecmd"
+	"github.com/datalayer/node-mounts/internal/bridge/bridgecmd"
+	"github.com/datalayer/node-mounts/internal/bridge/relaycmd"
 	"github.com/datalayer/node-mounts/internal/cli"
-	"github.com/datalayer/node-mounts/internal/keeper/keepertest"
-	"github.com/datalayer/node-mounts/internal/relaycmd"
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/node/keeper/keepertest"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 

@@ -12,18 +12,18 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/beneath"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
-	"github.com/datalayer/node-mounts/internal/bridge/runner"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
-	"github.com/datalayer/node-mounts/internal/credentials"
-	"github.com/datalayer/node-mounts/internal/delivery"
-	"github.com/datalayer/node-mounts/internal/keeper/keepertest"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/node/credentials"
+	"github.com/datalayer/node-mounts/internal/node/keeper/keepertest"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
 	"github.com/datalayer/node-mounts/internal/secret"
-	"github.com/datalayer/node-mounts/internal/simnode"
 )
 
 // world is a node that serves folders of laptops, with a relay and a laptop.
@@ -65,7 +65,7 @@ func newWorld(t *testing.T) *world {
 	log := slog.New(slog.DiscardHandler)
 	reader := &secret.Reader{Source: w.secrets}
 	w.Secrets, w.Keeper = reader, keeper
-	w.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &runner.Runner{
+	w.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
 		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100},
 		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: log}, Listener: keeper.Listener, Log: log, Life: life},
 	}}
@@ -92,8 +92,8 @@ func (w *world) share() {
 	w.t.Cleanup(w.stop)
 	bridge := w.bridge // tests replace it
 	go func() {
-		_ = folder.Run(ctx, func(ctx context.Context) (*link.Link, error) {
-			return link.Dial(ctx, w.relay.HTTP, bridge.RelayURL, bridge.ClientToken, link.Client)
+		_ = folder.Run(ctx, func(ctx context.Context) (*conn.Link, error) {
+			return conn.Dial(ctx, w.relay.HTTP, bridge.RelayURL, bridge.ClientToken, conn.Client)
 		})
 	}()
 }
@@ -184,7 +184,7 @@ func TestARenewedTokenTakesEffectWithoutANewMount(t *testing.T) {
 	w := newWorld(t)
 	_, key, _ := strings.Cut(w.bridge.MountToken, "#")
 	expires := time.Now().Add(8 * time.Second).Truncate(time.Second)
-	short := relay.Sign([]byte(relayKey), relay.Grant{Bridge: w.bridge.UID, Role: link.Mount, Expires: expires.Unix()}) + "#" + key
+	short := relay.Sign([]byte(relayKey), relay.Grant{Bridge: w.bridge.UID, Role: conn.Mount, Expires: expires.Unix()}) + "#" + key
 	good := w.bridge.MountToken
 	w.bridge.MountToken = short
 	p, c := w.granted("a")

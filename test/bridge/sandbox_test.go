@@ -11,7 +11,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
 
 // owners stands in for the API: every Pod whose name begins with "ada" belongs to one Sandbox.

@@ -22,11 +22,11 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/beneath"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/internal/bridge/runner"
-	"github.com/datalayer/node-mounts/internal/csi"
-	"github.com/datalayer/node-mounts/internal/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/csi"
+	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
@@ -54,7 +54,7 @@ func (k *kubelet) startDriver() {
 	ctx, cancel := context.WithCancel(context.Background())
 	driver, err := csi.New(ctx, csi.Options{
 		Version: "test", Node: "node", Kubelet: k.Kubelet, File: filepath.Join(filepath.Dir(k.socket), "volumes.json"), Table: &mnt.Kernel{}, Keeper: k.Keeper,
-		Bridges: &runner.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100}},
+		Bridges: &localbridge.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100}},
 		Log:     slog.New(slog.NewJSONHandler(&k.log, nil)),
 	})
 	must(k.t, err)

@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/bucket"
-	"github.com/datalayer/node-mounts/internal/credentials"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/node/credentials"
+	"github.com/datalayer/node-mounts/internal/node/source/bucket"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 

@@ -8,10 +8,10 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/sessions"
-	"github.com/datalayer/node-mounts/internal/sessions/sessionstest"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/controller/sts"
+	"github.com/datalayer/node-mounts/internal/controller/sts/ststest"
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
@@ -23,13 +23,13 @@ func TestASessionOfARoleReachesItsFolderAlone(t *testing.T) {
 	for _, folder := range []string{"taxi", "taxi2", "a*$", "abc$"} {
 		w.s3.Put(bucketName, folder+"/a.txt", []byte(folder))
 	}
-	sts := sessionstest.Start(t, func(policy string) sessionstest.Credentials {
-		return sessionstest.Credentials(w.s3.Limited(hour, policy))
+	server := ststest.Start(t, func(policy string) ststest.Credentials {
+		return ststest.Credentials(w.s3.Limited(hour, policy))
 	})
-	issuer, err := sessions.New(t.Context(), map[string]sessions.Role{"taxi": {ARN: "arn:aws:iam::111122223333:role/taxi", Region: w.s3.Region, STSEndpointURL: sts.URL}})
+	issuer, err := sts.New(t.Context(), map[string]sts.Role{"taxi": {ARN: "arn:aws:iam::111122223333:role/taxi", Region: w.s3.Region, STSEndpointURL: server.URL}})
 	must(t, err)
 	session := func(source string, mode grant.Mode) s3test.Credentials {
-		data, _, err := issuer.Session(t.Context(), operator.Pod{Namespace: "agents", Name: "sandbox"}, "taxi", bucketGrant(source, mode))
+		data, _, err := issuer.Session(t.Context(), client.Pod{Namespace: "agents", Name: "sandbox"}, "taxi", bucketGrant(source, mode))
 		must(t, err)
 		return s3test.Credentials{AccessKeyID: string(data["access-key-id"]), SecretAccessKey: string(data["secret-access-key"]), SessionToken: string(data["session-token"])}
 	}

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/datalayer/node-mounts/internal/agentcmd"
+	"github.com/datalayer/node-mounts/internal/node/agentcmd"
 )
 
 // usage is the agent's exit status for a setting that it does not take.

@@ -14,7 +14,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/datalayer/node-mounts/internal/obs"
+	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
 // promtoolVariable names Prometheus's own checker.
@@ -67,7 +67,7 @@ func TestPrometheusTakesWhatTheAgentServes(t *testing.T) {
 
 func exposition(t *testing.T) string {
 	t.Helper()
-	handler := obs.Handler(obs.Deps{Registry: obs.NewRecorder("v1.2.3", "6.1").Gatherer()})
+	handler := telemetry.Handler(telemetry.Deps{Registry: telemetry.NewRecorder("v1.2.3", "6.1").Gatherer()})
 	answer := httptest.NewRecorder()
 	handler.ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	return answer.Body.String()

@@ -13,9 +13,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	apilabels "k8s.io/apimachinery/pkg/labels"
 
-	"github.com/datalayer/node-mounts/internal/kube"
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
-	"github.com/datalayer/node-mounts/internal/netaddr"
+	"github.com/datalayer/node-mounts/internal/linux/netaddr"
+	"github.com/datalayer/node-mounts/internal/node/kube"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 // buckets are the values beneath nodeMountGateway that turn them on.
@@ -175,7 +175,7 @@ func reaches(t *testing.T, peers []networkingv1.NetworkPolicyPeer, a netip.Addr)
 
 // A namespace that lets no privileged Pod in lets the keeper in.
 func TestTheKeeperIsWithinTheBaselineOfPodSecurity(t *testing.T) {
-	server := servertest.Start(t)
+	server := apiserver.Start(t)
 	client := server.Client(t)
 	const strict = "strict"
 	_, err := client.CoreV1().Namespaces().Create(t.Context(), &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{

@@ -19,7 +19,7 @@ import (
 	"k8s.io/utils/ptr"
 	"sigs.k8s.io/yaml"
 
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/client"
 )
 
 // shape is a change of the pooled Pod and the text of the policies' refusal or warning, "" if
@@ -328,13 +328,13 @@ func podsWithOtherValues(t *testing.T, j *judge) {
 
 // What the operator's own check accepts, the policy accepts, and what it makes.
 func operatorsTemplates(t *testing.T, j *judge) {
-	for name, r := range map[string]operator.Runtime{
+	for name, r := range map[string]client.Runtime{
 		"alone":            {Image: "sandbox"},
-		"with a companion": {Image: "sandbox", Companion: &operator.Companion{Image: "companion"}},
+		"with a companion": {Image: "sandbox", Companion: &client.Companion{Image: "companion"}},
 		"with links":       {Image: "sandbox", LinkImage: "node-mounts"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			template, err := operator.PodTemplate(r)
+			template, err := client.PodTemplate(r)
 			ok(t, err)
 			p := &corev1.Pod{ObjectMeta: template.ObjectMeta, Spec: template.Spec}
 			p.Name = "made"
@@ -345,7 +345,7 @@ func operatorsTemplates(t *testing.T, j *judge) {
 		for _, s := range shapes() {
 			p := gatewayPod()
 			s.change(p)
-			if s.says != "" && !s.isWarning() && operator.CheckPod(operator.Rules{}, p) == nil {
+			if s.says != "" && !s.isWarning() && client.CheckPod(client.Rules{}, p) == nil {
 				t.Errorf("%s: the policy refuses it, and the operator would hand it out", s.what)
 			}
 		}

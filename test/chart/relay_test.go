@@ -17,8 +17,8 @@ import (
 	"k8s.io/client-go/kubernetes/scheme"
 	"sigs.k8s.io/yaml"
 
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
-	"github.com/datalayer/node-mounts/internal/relaycmd"
+	"github.com/datalayer/node-mounts/internal/bridge/relaycmd"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 const relayName = fullname + "-relay"
@@ -90,7 +90,7 @@ func TestTheRelaysSecretSurvivesUpgrades(t *testing.T) {
 
 // A namespace that lets in what is most restricted lets the relay in.
 func TestTheRelayIsWithinTheRestrictedPodSecurity(t *testing.T) {
-	client := servertest.Start(t).Client(t)
+	client := apiserver.Start(t).Client(t)
 	const strict = "strict"
 	_, err := client.CoreV1().Namespaces().Create(t.Context(), &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{
 		Name: strict, Labels: map[string]string{"pod-security.kubernetes.io/enforce": "restricted", "pod-security.kubernetes.io/enforce-version": "latest"},

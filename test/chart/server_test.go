@@ -21,7 +21,7 @@ import (
 	"k8s.io/utils/ptr"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 var names = grant.NamesFor("")
@@ -60,7 +60,7 @@ func newJudge(t *testing.T, values ...string) *judge {
 // startServer starts an API server that has the namespaces and nothing of the chart.
 func startServer(t *testing.T) *judge {
 	t.Helper()
-	server := servertest.Start(t)
+	server := apiserver.Start(t)
 	j := &judge{config: server.Admin}
 	j.admin = j.as(t, user{})
 	for _, name := range []string{namespace, runtimes, "elsewhere"} {

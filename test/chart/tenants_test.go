@@ -29,8 +29,8 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
-	"github.com/datalayer/node-mounts/internal/controllercmd"
-	"github.com/datalayer/node-mounts/internal/verify"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 )
 
 const (

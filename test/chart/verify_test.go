@@ -17,7 +17,7 @@ import (
 	"k8s.io/client-go/kubernetes/scheme"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
-	"github.com/datalayer/node-mounts/internal/verify"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
 )
 
 // silent are agents that nobody can ask: here is no kubelet to run a command.

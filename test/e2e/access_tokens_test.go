@@ -16,8 +16,8 @@ import (
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/operator"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -45,8 +45,8 @@ func TestWhoMayGrant(t *testing.T) {
 	t.Run("without the policy it is created, and the agent says what is wrong", func(t *testing.T) { badShapesAreAnswered(t, w) })
 }
 
-func withCompanion(r *operator.Runtime) {
-	r.Companion = &operator.Companion{Image: sandboxImage, Command: []string{"tenant", "wait"}}
+func withCompanion(r *client.Runtime) {
+	r.Companion = &client.Companion{Image: sandboxImage, Command: []string{"tenant", "wait"}}
 }
 
 // as is a client with a token and nothing else.
@@ -192,7 +192,7 @@ func (w *world) strangersPod(t *testing.T) *corev1.Pod {
 // companion labels its own: RBAC then stops nothing, and the policy has to.
 func companionMayNotGrant(t *testing.T, w *world, p *corev1.Pod) {
 	ctx, names := within(t, 2*time.Minute), grant.NamesFor("")
-	api := w.as(t, w.tokenOf(t, p, operator.DefaultCompanion))
+	api := w.as(t, w.tokenOf(t, p, client.DefaultCompanion))
 	wantRefusal(t, "the companion that grants without a right to patch", patchAnnotation(ctx, api, p, names.Mounts, "[]"), byRBAC)
 
 	w.allow(t, "companions", "datalayer-runtimes-sa", runtimes, rbacv1.PolicyRule{
@@ -272,10 +272,10 @@ func noTokenWithin(t *testing.T, w *world, p *corev1.Pod) {
 		return out
 	}
 	// The search finds what is there: the companion has a token.
-	if got := search(operator.DefaultCompanion); !strings.Contains(got, "serviceaccount/") || !strings.Contains(got, "root/var/run/") {
+	if got := search(client.DefaultCompanion); !strings.Contains(got, "serviceaccount/") || !strings.Contains(got, "root/var/run/") {
 		t.Errorf("the search finds no token in the companion:\n%s", got)
 	}
-	if got := search(operator.DefaultRuntime); got != "" {
+	if got := search(client.DefaultRuntime); got != "" {
 		t.Errorf("user code finds a token:\n%s", got)
 	}
 	if out := w.refused(t, p, "cat", tokenFile); !strings.Contains(out, "No such file") {

@@ -12,15 +12,15 @@ import (
 	nodev1 "k8s.io/api/node/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/operator"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
 // gvisor is the runtime class, and what containerd calls it.
 const gvisor = "gvisor"
 
-func inGVisor(r *operator.Runtime) { r.RuntimeClass = gvisor }
+func inGVisor(r *client.Runtime) { r.RuntimeClass = gvisor }
 
 func (w *world) offerGVisor(t *testing.T) {
 	t.Helper()
@@ -107,7 +107,7 @@ func weakerInGVisor(t *testing.T, w *world) {
 }
 
 func restartInGVisor(t *testing.T, w *world) {
-	p := w.run(t, pooled(t, "restart", func(r *operator.Runtime) {
+	p := w.run(t, pooled(t, "restart", func(r *client.Runtime) {
 		inGVisor(r)
 		crashesOnce("zoe", 2*time.Second)(r)
 	}))

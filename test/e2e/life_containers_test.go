@@ -14,8 +14,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/operator"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -31,12 +31,12 @@ func (w *world) stoodAtTheCrash(t *testing.T, p *corev1.Pod) int {
 // crashesOnce is a program whose first life ends by a crash, soon after it can
 // write into a folder. The second one has to find there, in its first moment, what
 // the first one wrote. Which life it is, another volume tells.
-func crashesOnce(target string, after time.Duration) func(*operator.Runtime) {
+func crashesOnce(target string, after time.Duration) func(*client.Runtime) {
 	mark := inPod + "/" + target + "/crashed"
 	script := "if [ -e /mnt/beside/lived ]; then [ -e " + mark + " ] && exec tenant wait; echo no folder >&2; exit 1; fi; " +
 		": >/mnt/beside/lived; until (: >" + mark + ") 2>/dev/null; do :; done; " +
 		"grep -c ' " + inPod + "/' /proc/self/mountinfo >/mnt/beside/stood; exec tenant crash-after " + after.String()
-	return func(r *operator.Runtime) {
+	return func(r *client.Runtime) {
 		withSecondVolume(r)
 		r.Command = []string{"sh", "-c", script}
 	}
@@ -100,7 +100,7 @@ func (w *world) crashesInMidGrant(t *testing.T, held func(*corev1.Pod) grant.Mou
 	t.Helper()
 	p := w.run(t, pooled(t, "mid-grant", crashesOnce("eve", time.Millisecond)))
 	mount := held(p)
-	_, err := w.operator.Grant(within(t, time.Minute), operator.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, home("eve"), mount)
+	_, err := w.operator.Grant(within(t, time.Minute), client.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, home("eve"), mount)
 	must(t, err)
 	p = w.crashed(t, p)
 	if stood := w.stoodAtTheCrash(t, p); stood != 1 {
@@ -118,7 +118,7 @@ func (w *world) crashesInMidGrant(t *testing.T, held func(*corev1.Pod) grant.Mou
 // finalizer keeps the Pod's last status readable.
 func savesAtTheEnd(t *testing.T, w *world) {
 	const keep, line = "datalayer.test/keep", "a line that is saved"
-	pod := pooled(t, "saves", func(r *operator.Runtime) {
+	pod := pooled(t, "saves", func(r *client.Runtime) {
 		r.Grace = 20 * time.Second
 		r.Command = []string{"tenant", "write-on-term", "-for", "4s", inPod + "/zoe/notes", line}
 	})

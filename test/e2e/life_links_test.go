@@ -10,11 +10,11 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-func withLinks(r *operator.Runtime) { r.LinkImage = os.Getenv(imageEnv) }
+func withLinks(r *client.Runtime) { r.LinkImage = os.Getenv(imageEnv) }
 
 // linked is a Pod whose home folder shows what is mounted.
 func linked(t *testing.T, w *world) {
@@ -36,7 +36,7 @@ func linked(t *testing.T, w *world) {
 	w.remove(t, p)
 
 	// Who looks at a Pod with a home folder that is none sees why it does not start.
-	p = w.create(t, pooled(t, "homeless", func(r *operator.Runtime) { withLinks(r); r.Home = "/etc" }))
+	p = w.create(t, pooled(t, "homeless", func(r *client.Runtime) { withLinks(r); r.Home = "/etc" }))
 	_, err := w.WaitPod(within(t, time.Minute), p.Namespace, p.Name, func(p *corev1.Pod) error {
 		if s := fmt.Sprint(p.Status.ContainerStatuses); !strings.Contains(s, "no links can be made in /etc") {
 			return fmt.Errorf("its containers: %s", s)

@@ -12,7 +12,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -48,7 +48,7 @@ func (w *world) unmake(t *testing.T, kind, name string) {
 // pool has a warm pool of sandboxes that wait for a home.
 func (w *world) pool(t *testing.T, size int) {
 	t.Helper()
-	p := pooled(t, "", func(r *operator.Runtime) { r.Command = watching(inPod + "/home") })
+	p := pooled(t, "", func(r *client.Runtime) { r.Command = watching(inPod + "/home") })
 	name := fmt.Sprint("homes-", size)
 	w.make(t, "SandboxTemplate", name, fields{"podTemplate": fields{"metadata": fields{"labels": p.Labels}, "spec": p.Spec}})
 	w.make(t, "SandboxWarmPool", name, fields{"replicas": size, "sandboxTemplateRef": fields{"name": name}, "updateStrategy": fields{"type": "Recreate"}})
@@ -94,7 +94,7 @@ func soonerThanNew(t *testing.T, w *world, r *report) {
 	var cold, given, warm []time.Duration
 	for turn := range turns {
 		name := fmt.Sprintf("new-%d", turn)
-		dir, p := w.folder(t, name), pooled(t, name, func(r *operator.Runtime) { r.Command = watching(inPod + "/home") })
+		dir, p := w.folder(t, name), pooled(t, name, func(r *client.Runtime) { r.Command = watching(inPod + "/home") })
 		withVolume(p, name, inPod+"/home")
 		w.warmUp(t, size)
 		begin := time.Now()

@@ -18,8 +18,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/operator"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -214,7 +214,7 @@ func (w *world) everywhere(t *testing.T, pods []*corev1.Pod, set func(*corev1.Po
 	var all sync.WaitGroup
 	for i, p := range pods {
 		all.Go(func() {
-			asked, err := w.operator.Grant(ctx, operator.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, set(p)...)
+			asked, err := w.operator.Grant(ctx, client.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, set(p)...)
 			if err != nil {
 				problems[i] = err
 				return

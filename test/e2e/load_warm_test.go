@@ -12,7 +12,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -68,7 +68,7 @@ func runcAndGVisor(t *testing.T, w *world, r *report) {
 			name := fmt.Sprintf("beside%d%s", turn, class)
 			read, _ := w.warm(t, name, class)
 			seen[class] = append(seen[class], read)
-			p := w.run(t, pooled(t, "lists"+class, func(r *operator.Runtime) { r.RuntimeClass = class }))
+			p := w.run(t, pooled(t, "lists"+class, func(r *client.Runtime) { r.RuntimeClass = class }))
 			w.mustGrant(t, p, home("files"))
 			out := w.in(t, p, "sh", "-c", fmt.Sprintf("cd %s/files; read from _ </proc/uptime; for i in $(seq %d); do ls -l >/dev/null; done; read to _ </proc/uptime; echo ${to}s-${from}s", inPod, lists))
 			to, from, _ := strings.Cut(strings.TrimSpace(out), "-")
@@ -97,7 +97,7 @@ func (w *world) folder(t *testing.T, name string) string {
 	dir := w.claim("home/users", name)
 	must(t, os.MkdirAll(dir, 0o755))
 	must(t, os.WriteFile(path.Join(dir, "file"), []byte(name+"\n"), 0o644))
-	must(t, os.Chown(dir, operator.DefaultUser, operator.DefaultGroup))
+	must(t, os.Chown(dir, client.DefaultUser, client.DefaultGroup))
 	return dir
 }
 
@@ -125,7 +125,7 @@ func withVolume(p *corev1.Pod, name, at string) {
 func (w *world) cold(t *testing.T, name string) (read, ready time.Duration) {
 	t.Helper()
 	dir := w.folder(t, name)
-	p := pooled(t, name, func(r *operator.Runtime) { r.Command = watching("/mnt/datalayer/" + name) })
+	p := pooled(t, name, func(r *client.Runtime) { r.Command = watching("/mnt/datalayer/" + name) })
 	withVolume(p, name, "/mnt/datalayer/"+name)
 	begin := time.Now()
 	made := w.create(t, p)
@@ -139,7 +139,7 @@ func (w *world) cold(t *testing.T, name string) (read, ready time.Duration) {
 func (w *world) warm(t *testing.T, name, class string) (read, answered time.Duration) {
 	t.Helper()
 	dir := w.folder(t, name)
-	p := w.run(t, pooled(t, name, func(r *operator.Runtime) {
+	p := w.run(t, pooled(t, name, func(r *client.Runtime) {
 		r.RuntimeClass, r.Command = class, watching("/mnt/datalayer/"+name)
 	}))
 	begin := time.Now()

@@ -11,7 +11,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -54,12 +54,12 @@ func componentsRestartUnderGrants(t *testing.T, w *world) {
 const walkers = 20
 
 // withGroup gives a Pod a group, and a second volume.
-func withGroup(r *operator.Runtime) {
+func withGroup(r *client.Runtime) {
 	r.FSGroup = 4000
 	withSecondVolume(r)
 }
 
-func withSecondVolume(r *operator.Runtime) {
+func withSecondVolume(r *client.Runtime) {
 	r.Volumes = []corev1.Volume{{Name: "beside", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{Medium: corev1.StorageMediumMemory}}}}
 	r.Mounts = []corev1.VolumeMount{{Name: "beside", MountPath: "/mnt/beside"}}
 }
@@ -106,7 +106,7 @@ func fsGroupWalk(t *testing.T, w *world) {
 	// Whenever the agent comes back, the old status is stale once kubelet has reported.
 	must(t, node.Until(within(t, 5*time.Minute), "the status of the last boot to be stale", func(ctx context.Context) error {
 		now, err := w.api.CoreV1().Pods(runtimes).Get(ctx, pods[0].Name, metav1.GetOptions{})
-		if err == nil && !operator.Stale(now, old) {
+		if err == nil && !client.Stale(now, old) {
 			err = fmt.Errorf("%+v is current", old)
 		}
 		return err
@@ -131,7 +131,7 @@ func fsGroupWalk(t *testing.T, w *world) {
 	unmoved("after the Pods were deleted")
 }
 
-// settled waits until a Pod is as the condition says and operator.Wait returns. Each target must
+// settled waits until a Pod is as the condition says and client.Wait returns. Each target must
 // be mounted by then, once. It returns the Pod.
 func (w *world) settled(t *testing.T, p *corev1.Pod, condition func(*corev1.Pod) error, targets ...string) *corev1.Pod {
 	t.Helper()

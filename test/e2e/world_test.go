@@ -18,8 +18,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/operator"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -41,7 +41,7 @@ const commandsEnv = "NODE_MOUNTS_COMMANDS"
 type world struct {
 	*node.Node
 	api      kubernetes.Interface
-	operator *operator.Client
+	operator *client.Client
 }
 
 // setup is how a world differs from the usual one.
@@ -58,7 +58,7 @@ type setup struct {
 func newWorld(t *testing.T, s setup) *world {
 	t.Helper()
 	n := startNode(t, s.node)
-	w := &world{Node: n, api: n.Client(), operator: operator.New(n.Client().CoreV1(), grant.NamesFor(""))}
+	w := &world{Node: n, api: n.Client(), operator: client.New(n.Client().CoreV1(), grant.NamesFor(""))}
 	must(t, os.MkdirAll(w.claim(), 0o755))
 	importAgent(t, n)
 	w.makeCluster(t, s.volume)
@@ -178,16 +178,16 @@ func (w *world) agentPod(ctx context.Context, t *testing.T) *corev1.Pod {
 
 // pooled is a Pod of a warm pool as the operator's template makes it. change may
 // be nil.
-func pooled(t testing.TB, name string, change func(*operator.Runtime)) *corev1.Pod {
+func pooled(t testing.TB, name string, change func(*client.Runtime)) *corev1.Pod {
 	t.Helper()
-	r := operator.Runtime{
+	r := client.Runtime{
 		Image: sandboxImage, Command: []string{"tenant", "wait"},
 		OpenMetadata: true, ServiceAccount: "datalayer-runtimes-sa", Grace: 2 * time.Second,
 	}
 	if change != nil {
 		change(&r)
 	}
-	template, err := operator.PodTemplate(r)
+	template, err := client.PodTemplate(r)
 	must(t, err)
 	for i := range template.Spec.Containers {
 		template.Spec.Containers[i].ImagePullPolicy = corev1.PullNever
@@ -233,7 +233,7 @@ func (w *world) waitReady(t *testing.T, p *corev1.Pod) *corev1.Pod {
 func (w *world) grant(t *testing.T, p *corev1.Pod, mounts ...grant.Mount) grant.Status {
 	t.Helper()
 	ctx := within(t, time.Minute)
-	asked, err := w.operator.Grant(ctx, operator.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, mounts...)
+	asked, err := w.operator.Grant(ctx, client.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, mounts...)
 	must(t, err)
 	status, err := w.operator.Wait(ctx, asked)
 	must(t, err)

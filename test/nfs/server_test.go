@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/netaddr/netaddrtest"
-	"github.com/datalayer/node-mounts/internal/thread"
+	"github.com/datalayer/node-mounts/internal/linux/netaddr/netaddrtest"
+	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
 const (

@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
 // onlyVersion3 is the last chapter: the server is another one from here on. Its

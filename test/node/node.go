@@ -18,7 +18,7 @@ import (
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
 
-	"github.com/datalayer/node-mounts/internal/kube/absence"
+	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
 // PauseImage is what containerd holds the namespaces of a Pod with.
@@ -340,7 +340,7 @@ func Until(ctx context.Context, what string, done func(context.Context) error) e
 		if err == nil {
 			return nil
 		}
-		if last == nil || ctx.Err() == nil && !absence.Unsent(err) {
+		if last == nil || ctx.Err() == nil && !notfound.Unsent(err) {
 			last = err
 		}
 		select {

@@ -14,7 +14,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/util/exec"
 
-	"github.com/datalayer/node-mounts/internal/fleet"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
 // Exec runs a program in a container. A program that ends with a status has no
@@ -24,8 +24,8 @@ func (n *Node) Exec(ctx context.Context, namespace, pod, container string, argv 
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		err = fleet.Containers{Client: n.client, Config: n.config}.Exec(ctx, fleet.Place{Namespace: namespace, Pod: pod, Container: container}, argv,
-			fleet.Streams{In: stdin, Out: &out, Err: &problems})
+		err = agentclient.Containers{Client: n.client, Config: n.config}.Exec(ctx, agentclient.Place{Namespace: namespace, Pod: pod, Container: container}, argv,
+			agentclient.Streams{In: stdin, Out: &out, Err: &problems})
 		if err == nil || ctx.Err() != nil || !strings.Contains(err.Error(), unknownToKubelet) {
 			break
 		}

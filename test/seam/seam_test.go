@@ -12,15 +12,15 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/plan"
-	"github.com/datalayer/node-mounts/operator"
 )
 
 const commit = "3f2a9c0d5b7e41868d0c1f2b3a4d5e6f708192a3"
 
 // owner is the Pod that the cases are for.
-func owner() operator.Pod { return operator.Pod{Namespace: "default", Name: "sandbox", UID: "uid-1"} }
+func owner() client.Pod { return client.Pod{Namespace: "default", Name: "sandbox", UID: "uid-1"} }
 
 // crossing is a grant as a program writes it, and what the agent has to make of it.
 // What is wanted is spelled out: derived from the grant, it would change with it.
@@ -74,13 +74,13 @@ func crossings(t *testing.T) map[grant.Kind][]crossing {
 }
 
 // content is what a content comes to, on a deployment that serves everything.
-func content(t *testing.T, c operator.Content, target string, want plan.Identity) crossing {
+func content(t *testing.T, c client.Content, target string, want plan.Identity) crossing {
 	t.Helper()
-	l := operator.Launch{Pod: owner(), Credentials: true}
+	l := client.Launch{Pod: owner(), Credentials: true}
 	for _, k := range grant.Kinds() {
 		l.Serves = append(l.Serves, k.Kind)
 	}
-	got, err := operator.Grants([]operator.Content{c}, l)
+	got, err := client.Grants([]client.Content{c}, l)
 	if err != nil || len(got.Mounts) != 1 {
 		t.Fatalf("%+v came to %+v, %v", c, got, err)
 	}
@@ -90,9 +90,9 @@ func content(t *testing.T, c operator.Content, target string, want plan.Identity
 func datasets(t *testing.T) []crossing {
 	t.Helper()
 	return []crossing{
-		content(t, operator.Content{Name: "Palmer penguins", Type: operator.ContentNFS, SubPath: "datasets/manchots/été"},
+		content(t, client.Content{Name: "Palmer penguins", Type: client.ContentNFS, SubPath: "datasets/manchots/été"},
 			"Palmer-penguins", plan.Identity{Kind: grant.KindSharedFolder, Source: "datasets/manchots/été", Mode: "ro"}),
-		content(t, operator.Content{Target: "scratch", Type: operator.ContentNFS, SubPath: "scratch", Mode: grant.ReadWrite},
+		content(t, client.Content{Target: "scratch", Type: client.ContentNFS, SubPath: "scratch", Mode: grant.ReadWrite},
 			"scratch", plan.Identity{Kind: grant.KindSharedFolder, Source: "scratch", Mode: "rw"}),
 	}
 }
@@ -100,9 +100,9 @@ func datasets(t *testing.T) []crossing {
 func exports(t *testing.T) []crossing {
 	t.Helper()
 	return []crossing{
-		content(t, operator.Content{Target: "climate", Type: operator.ContentNFS, Server: "filer.example.org", Path: "/srv/données"},
+		content(t, client.Content{Target: "climate", Type: client.ContentNFS, Server: "filer.example.org", Path: "/srv/données"},
 			"climate", plan.Identity{Kind: grant.KindNFS, Source: "filer.example.org:/srv/données", Mode: "ro"}),
-		content(t, operator.Content{Target: "six", Type: operator.ContentNFS, Server: "2001:db8::7", Path: "/a", Mode: grant.ReadWrite},
+		content(t, client.Content{Target: "six", Type: client.ContentNFS, Server: "2001:db8::7", Path: "/a", Mode: grant.ReadWrite},
 			"six", plan.Identity{Kind: grant.KindNFS, Source: "[2001:db8::7]:/a", Mode: "rw"}),
 		{
 			grant.Mount{Kind: grant.KindNFS, Source: "10.0.0.7:/", Target: "bin", Mode: grant.ReadOnly, AllowExec: true},
@@ -115,10 +115,10 @@ func exports(t *testing.T) []crossing {
 func repositories(t *testing.T) []crossing {
 	t.Helper()
 	return []crossing{
-		content(t, operator.Content{Target: "tutorial", Type: operator.ContentGit, URL: "https://git.example.org/o/r.git", Revision: commit},
+		content(t, client.Content{Target: "tutorial", Type: client.ContentGit, URL: "https://git.example.org/o/r.git", Revision: commit},
 			"tutorial", plan.Identity{Kind: grant.KindGit, Source: "https://git.example.org/o/r.git", Mode: "ro", AllowExec: true, Revision: commit}),
-		content(t, operator.Content{Target: "private", Type: operator.ContentGit, URL: "ssh://git@git.example.org:2222/o/r", Revision: commit, Private: true, NoExec: true},
-			"private", plan.Identity{Kind: grant.KindGit, Source: "ssh://git@git.example.org:2222/o/r", Mode: "ro", Revision: commit, Secret: operator.SecretName(owner(), "private")}),
+		content(t, client.Content{Target: "private", Type: client.ContentGit, URL: "ssh://git@git.example.org:2222/o/r", Revision: commit, Private: true, NoExec: true},
+			"private", plan.Identity{Kind: grant.KindGit, Source: "ssh://git@git.example.org:2222/o/r", Mode: "ro", Revision: commit, Secret: client.SecretName(owner(), "private")}),
 		{
 			grant.Mount{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "short", Mode: grant.ReadWrite, AllowExec: true, Revision: commit},
 			"short",
@@ -130,12 +130,12 @@ func repositories(t *testing.T) []crossing {
 func buckets(t *testing.T) []crossing {
 	t.Helper()
 	return []crossing{
-		content(t, operator.Content{Target: "taxi", Type: operator.ContentS3, Bucket: "my-bucket", Prefix: "/year=2020/été/"},
-			"taxi", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket/year=2020/été", Mode: "ro", Secret: operator.SecretName(owner(), "taxi")}),
-		content(t, operator.Content{Target: "all", Type: operator.ContentS3, Bucket: "my-bucket", Mode: grant.ReadWrite},
-			"all", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket", Mode: "rw", Secret: operator.SecretName(owner(), "all")}),
-		content(t, operator.Content{Target: "spaced", Type: operator.ContentS3, Bucket: "b", Prefix: "a /"},
-			"spaced", plan.Identity{Kind: grant.KindCloudStorage, Source: "b/a ", Mode: "ro", Secret: operator.SecretName(owner(), "spaced")}),
+		content(t, client.Content{Target: "taxi", Type: client.ContentS3, Bucket: "my-bucket", Prefix: "/year=2020/été/"},
+			"taxi", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket/year=2020/été", Mode: "ro", Secret: client.SecretName(owner(), "taxi")}),
+		content(t, client.Content{Target: "all", Type: client.ContentS3, Bucket: "my-bucket", Mode: grant.ReadWrite},
+			"all", plan.Identity{Kind: grant.KindCloudStorage, Source: "my-bucket", Mode: "rw", Secret: client.SecretName(owner(), "all")}),
+		content(t, client.Content{Target: "spaced", Type: client.ContentS3, Bucket: "b", Prefix: "a /"},
+			"spaced", plan.Identity{Kind: grant.KindCloudStorage, Source: "b/a ", Mode: "ro", Secret: client.SecretName(owner(), "spaced")}),
 		{
 			grant.Mount{Kind: grant.KindCloudStorage, Source: "b/p", Target: "tools", Mode: grant.ReadOnly, AllowExec: true, Secret: "s3-session.abc"},
 			"tools",
@@ -286,23 +286,23 @@ func TestTheAgentReadsEveryMemberThatAnOperatorWrites(t *testing.T) {
 // A launch decides by this whether it needs a Pod of its own, before any agent is
 // asked: it has to be what the agent would say.
 func TestAnOperatorAndAnAgentRefuseTheSameContentsWithTheSameCodes(t *testing.T) {
-	contents := []operator.Content{
-		{Target: "git", Type: operator.ContentGit, URL: "https://h/r", Revision: commit},
-		{Target: "private", Type: operator.ContentGit, URL: "https://h/r", Revision: commit, Private: true},
-		{Target: "folder", Type: operator.ContentNFS, SubPath: "a"},
-		{Target: "export", Type: operator.ContentNFS, Server: "h", Path: "/a"},
-		{Target: "bucket", Type: operator.ContentS3, Bucket: "b"},
+	contents := []client.Content{
+		{Target: "git", Type: client.ContentGit, URL: "https://h/r", Revision: commit},
+		{Target: "private", Type: client.ContentGit, URL: "https://h/r", Revision: commit, Private: true},
+		{Target: "folder", Type: client.ContentNFS, SubPath: "a"},
+		{Target: "export", Type: client.ContentNFS, Server: "h", Path: "/a"},
+		{Target: "bucket", Type: client.ContentS3, Bucket: "b"},
 	}
-	everything := operator.Launch{Pod: owner(), Credentials: true}
+	everything := client.Launch{Pod: owner(), Credentials: true}
 	for _, k := range grant.Kinds() {
 		everything.Serves = append(everything.Serves, k.Kind)
 	}
-	whole, err := operator.Grants(contents, everything)
+	whole, err := client.Grants(contents, everything)
 	if err != nil {
 		t.Fatal(err)
 	}
 	for bits := range 1 << (len(everything.Serves) + 1) {
-		l, pol := operator.Launch{Pod: owner()}, plan.Policy{Serves: map[grant.Kind]bool{}}
+		l, pol := client.Launch{Pod: owner()}, plan.Policy{Serves: map[grant.Kind]bool{}}
 		for i, k := range everything.Serves {
 			if bits&(1<<i) != 0 {
 				l.Serves = append(l.Serves, k)
@@ -311,7 +311,7 @@ func TestAnOperatorAndAnAgentRefuseTheSameContentsWithTheSameCodes(t *testing.T)
 		}
 		l.Credentials = bits>>len(everything.Serves) != 0
 		pol.Credentials = l.Credentials
-		got, err := operator.Grants(contents, l)
+		got, err := client.Grants(contents, l)
 		if err != nil {
 			t.Fatal(err)
 		}

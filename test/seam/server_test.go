@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/kube"
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
+	"github.com/datalayer/node-mounts/internal/node/kube"
 	"github.com/datalayer/node-mounts/internal/secret"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 // node is where the Pods of these tests are bound, and no kubelet is.
@@ -32,10 +32,10 @@ func (l looks) Reconcile(ctx context.Context, uid string) (time.Duration, error)
 // The way of a grant: the operator's patch, the API server and its store, the
 // agent's watch, what is kept of the Pod there, and the plan.
 func TestAGrantArrivesWholeThroughARealAPIServer(t *testing.T) {
-	s := servertest.Start(t)
+	s := apiserver.Start(t)
 	api := s.Client(t)
 	names := grant.NamesFor("")
-	pod := operator.Pod{Namespace: "default", Name: "sandbox"}
+	pod := client.Pod{Namespace: "default", Name: "sandbox"}
 	body := fmt.Sprintf(`{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": %q},
 		"spec": {"nodeName": %q, "containers": [{"name": "c", "image": "i"}]}}`, pod.Name, node)
 	must(t, api.CoreV1().RESTClient().Post().AbsPath("/api/v1/namespaces", pod.Namespace, "pods").
@@ -49,7 +49,7 @@ func TestAGrantArrivesWholeThroughARealAPIServer(t *testing.T) {
 	go func() { ended <- agent.Run(ctx, seen) }()
 
 	cases := all(t)
-	asked, err := operator.New(api.CoreV1(), names).Grant(ctx, pod, written(cases)...)
+	asked, err := client.New(api.CoreV1(), names).Grant(ctx, pod, written(cases)...)
 	must(t, err)
 	for arrived := false; !arrived; {
 		select {
@@ -70,15 +70,15 @@ func TestAGrantArrivesWholeThroughARealAPIServer(t *testing.T) {
 	must(t, <-ended)
 }
 
-func secretIsAccepted(t *testing.T, s *servertest.Server, pod operator.Pod) {
+func secretIsAccepted(t *testing.T, s *apiserver.Server, pod client.Pod) {
 	api := s.Client(t)
-	got, err := operator.Grants([]operator.Content{{Target: "Taxi", Type: operator.ContentS3, Bucket: "b"}},
-		operator.Launch{Pod: pod, Serves: []grant.Kind{grant.KindCloudStorage}, Credentials: true})
+	got, err := client.Grants([]client.Content{{Target: "Taxi", Type: client.ContentS3, Bucket: "b"}},
+		client.Launch{Pod: pod, Serves: []grant.Kind{grant.KindCloudStorage}, Credentials: true})
 	must(t, err)
 	if len(got.Secrets) != 1 {
 		t.Fatalf("%+v", got)
 	}
-	must(t, operator.OwnSecret(t.Context(), api.CoreV1(), pod, got.Secrets[0].Name, map[string][]byte{"session-token": []byte("value")}))
+	must(t, client.OwnSecret(t.Context(), api.CoreV1(), pod, got.Secrets[0].Name, map[string][]byte{"session-token": []byte("value")}))
 	reader := secret.Reader{Source: kube.Secrets{Client: api}}
 	ref := secret.Ref{Namespace: pod.Namespace, PodUID: string(pod.UID), Name: got.Mounts[0].Secret}
 	data, err := reader.Current(t.Context(), ref, "session-token")

@@ -18,7 +18,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/rest"
 
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
 
 // outage is how long the API server stays away: long enough for the agent's watch

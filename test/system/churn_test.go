@@ -19,8 +19,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/operator"
 )
 
 // The other stories of the package run meanwhile.
@@ -64,7 +64,7 @@ func everChangingSet(t *testing.T, c *cluster) {
 	ticker := time.NewTicker(changeEvery)
 	defer ticker.Stop()
 	var set []grant.Mount
-	var last operator.Asked
+	var last client.Asked
 	var wrote time.Time
 	answers := 0 // that the agent had tried when the last change was written
 	began, changes := time.Now(), 0

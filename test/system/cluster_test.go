@@ -14,19 +14,19 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/kube/servertest"
+	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
 // cluster is the API server that tests share, and everybody's rights in it.
 type cluster struct {
-	server *servertest.Server
+	server *apiserver.Server
 	admin  kubernetes.Interface
 	names  grant.Names
 }
 
 func newCluster(t *testing.T) *cluster {
 	t.Helper()
-	s := servertest.Start(t)
+	s := apiserver.Start(t)
 	// The tests play kubelet and the operators of many nodes, and must not wait
 	// for their own client's limit.
 	cfg := rest.CopyConfig(s.Admin)

@@ -11,9 +11,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/watch"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/simnode"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
 
 // killedWhileHeld kills the agent at every point of a revocation that the sandbox
@@ -72,7 +72,7 @@ type heldLife struct {
 	n      *node
 	p      *pod
 	file   simnode.Handle
-	asked  operator.Asked
+	asked  client.Asked
 	events watch.Interface
 }
 

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/lockfile"
+	"github.com/datalayer/node-mounts/internal/linux/lockfile"
 )
 
 // replacedWhileStorageHangs ends the agent while a call of its hangs in a storage that

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/mnt"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
 func twoFolders() []grant.Mount {
@@ -148,7 +148,7 @@ func reboot(t *testing.T, c *cluster, meanwhile func(*node, *pod)) {
 		t.Fatal("the journal is gone too")
 	}
 	p.report(corev1.PodRunning, corev1.ContainerState{Terminated: &corev1.ContainerStateTerminated{ExitCode: 255}})
-	if now, err := p.get(); err != nil || !operator.Stale(now, before) {
+	if now, err := p.get(); err != nil || !client.Stale(now, before) {
 		t.Errorf("before the agent is back, the status %+v is not stale (%v)", before, err)
 	}
 	n.boot = "the second boot"

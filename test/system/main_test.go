@@ -13,8 +13,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/checkout"
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 )
 
 // atOnce is how many tests run at the same time. They wait most of the time, so

@@ -18,9 +18,9 @@ import (
 	"golang.org/x/sys/unix"
 	rbacv1 "k8s.io/api/rbac/v1"
 
-	"github.com/datalayer/node-mounts/internal/mnt"
-	"github.com/datalayer/node-mounts/internal/simnode"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
 const (
@@ -42,7 +42,7 @@ type node struct {
 	kubeconfig      string
 	boot            string // the agents' boot, "" for the node's
 	outlives        string // what is mounted here does not end with a boot
-	operator        *operator.Client
+	operator        *client.Client
 
 	agent  *agentProcess
 	agents []*agentProcess
@@ -61,7 +61,7 @@ func (c *cluster) node(t *testing.T) *node {
 func (c *cluster) nodeWith(t *testing.T, rules []rbacv1.PolicyRule) *node {
 	t.Helper()
 	name := fmt.Sprintf("n-%08x", rand.Uint32())
-	n := &node{t: t, c: c, name: name, namespace: name, operator: operator.New(c.admin.CoreV1(), c.names)}
+	n := &node{t: t, c: c, name: name, namespace: name, operator: client.New(c.admin.CoreV1(), c.names)}
 	n.kubeconfig = c.namespace(t, n.namespace, rules)
 	var err error
 	n.Node, err = simnode.New(simnode.Options{})

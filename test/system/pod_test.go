@@ -18,10 +18,10 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/utils/ptr"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/mnt"
-	"github.com/datalayer/node-mounts/internal/simnode"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
 // in is where a container has its volume.
@@ -147,12 +147,12 @@ func (p *pod) annotate(values map[string]*string) {
 	must(p.n.t, err)
 }
 
-func (p *pod) named() operator.Pod {
-	return operator.Pod{Namespace: p.n.namespace, Name: p.name, UID: types.UID(p.UID)}
+func (p *pod) named() client.Pod {
+	return client.Pod{Namespace: p.n.namespace, Name: p.name, UID: types.UID(p.UID)}
 }
 
 // ask writes the set and waits for nothing.
-func (p *pod) ask(mounts ...grant.Mount) operator.Asked {
+func (p *pod) ask(mounts ...grant.Mount) client.Asked {
 	p.n.t.Helper()
 	asked, err := p.n.operator.Grant(p.n.t.Context(), p.named(), mounts...)
 	must(p.n.t, err)
@@ -160,7 +160,7 @@ func (p *pod) ask(mounts ...grant.Mount) operator.Asked {
 }
 
 // answered waits for the answer to the set.
-func (p *pod) answered(asked operator.Asked) grant.Status {
+func (p *pod) answered(asked client.Asked) grant.Status {
 	p.n.t.Helper()
 	ctx, cancel := context.WithTimeout(p.n.t.Context(), patience)
 	defer cancel()

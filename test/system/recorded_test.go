@@ -8,9 +8,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/datalayer/node-mounts/internal/agent"
-	"github.com/datalayer/node-mounts/internal/beneath"
-	"github.com/datalayer/node-mounts/internal/journal"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/journal"
 )
 
 // unrecorded begins a line of the trace about a step that the journal on disk does

@@ -9,10 +9,10 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/mnt"
-	"github.com/datalayer/node-mounts/internal/simnode"
-	"github.com/datalayer/node-mounts/operator"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
 const (
@@ -66,7 +66,7 @@ func restart(t *testing.T, c *cluster, elsewhere string, options func(*node) age
 
 	points := []string{"before:Unmount:1", "after:Unmount:1", "before:Attach:1", "after:Attach:1", "after:Save:1", "before:Save:3", "after:Save:4", "before:Answer:1"}
 	deaths := 0
-	var asked operator.Asked
+	var asked client.Asked
 	for i := range restarts {
 		if i > 0 && i%3 == 0 {
 			// The next change takes this one back. An agent that found neither made would

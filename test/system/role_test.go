@@ -12,11 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/agent"
-	"github.com/datalayer/node-mounts/internal/agentcmd"
-	"github.com/datalayer/node-mounts/internal/beneath"
-	"github.com/datalayer/node-mounts/internal/journal"
-	"github.com/datalayer/node-mounts/internal/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/agentcmd"
+	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 

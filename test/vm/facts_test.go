@@ -9,13 +9,13 @@ import (
 	"testing"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/beneath"
-	"github.com/datalayer/node-mounts/internal/deadline"
-	"github.com/datalayer/node-mounts/internal/facts"
-	"github.com/datalayer/node-mounts/internal/mnt"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/hostinfo"
 	"github.com/datalayer/node-mounts/internal/nodeview"
-	"github.com/datalayer/node-mounts/internal/obs"
-	"github.com/datalayer/node-mounts/internal/verify"
+	"github.com/datalayer/node-mounts/internal/telemetry"
 	"github.com/datalayer/node-mounts/test/vm"
 )
 
@@ -62,8 +62,8 @@ func tellFacts() error {
 		return err
 	}
 	defer dir.Close()
-	f := facts.Of(context.Background(), facts.Node{Table: table, Mounts: mounts, Probe: dir, Root: kubeletDir, Kubelet: kubeletDir, Budget: &deadline.Budget{}})
-	f.Kernel = obs.KernelRelease()
+	f := hostinfo.Of(context.Background(), hostinfo.Node{Table: table, Mounts: mounts, Probe: dir, Root: kubeletDir, Kubelet: kubeletDir, Budget: &deadline.Budget{}})
+	f.Kernel = telemetry.KernelRelease()
 	return json.NewEncoder(os.Stdout).Encode(f)
 }
 

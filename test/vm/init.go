@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/netaddr/netaddrtest"
+	"github.com/datalayer/node-mounts/internal/linux/netaddr/netaddrtest"
 )
 
 // Init is for TestMain: where this process is the first of a virtual machine it

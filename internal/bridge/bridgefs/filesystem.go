@@ -14,7 +14,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sync/semaphore"
 
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
@@ -35,7 +35,7 @@ type Options struct {
 	ReadOnly bool
 	UID, GID int       // whom all files seem to belong to
 	Log      io.Writer // for go-fuse's messages and for panics; not nil
-	Dial     func(context.Context) (*link.Link, error)
+	Dial     func(context.Context) (*conn.Link, error)
 	// Connected is called when the folder can be reached for the first time. May be nil.
 	Connected func()
 	MostKnown int // files of which something is remembered; 0: as many as fit into the memory that a mount may have

@@ -18,10 +18,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 	"github.com/datalayer/node-mounts/internal/bridge/bridgefs"
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
-	"github.com/datalayer/node-mounts/internal/simnode"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/test/fscheck"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
@@ -95,9 +95,9 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 	if c.bridge, err = c.relay.Make(t.Context(), admin.Wanted{Folder: "thesis"}); err != nil {
 		t.Fatal(err)
 	}
-	dial := func(over *bridgetest.Cable, role link.Role, token string) func(context.Context) (*link.Link, error) {
-		return func(ctx context.Context) (*link.Link, error) {
-			return link.Dial(ctx, nil, "ws://"+over.Address()+"/bridges/"+c.bridge.UID, token, role)
+	dial := func(over *bridgetest.Cable, role conn.Role, token string) func(context.Context) (*conn.Link, error) {
+		return func(ctx context.Context) (*conn.Link, error) {
+			return conn.Dial(ctx, nil, "ws://"+over.Address()+"/bridges/"+c.bridge.UID, token, role)
 		}
 	}
 	if c.folder, err = share.New(c.laptop, false); err != nil {
@@ -105,7 +105,7 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(cancel)
-	go func() { _ = c.folder.Run(ctx, dial(c.far, link.Client, c.bridge.ClientToken)) }()
+	go func() { _ = c.folder.Run(ctx, dial(c.far, conn.Client, c.bridge.ClientToken)) }()
 	device := newMount(t, c.mount)
 	known := mostKnown
 	if _, isBenchmark := t.(*testing.B); isBenchmark {
@@ -117,7 +117,7 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 	t.Cleanup(func() { c.end(); textlog.FailOnCrash(t, log.String()) })
 	go func() {
 		defer close(ended)
-		err := bridgefs.Serve(ctx, bridgefs.Options{FuseFD: device, Log: &log, Dial: dial(c.near, link.Mount, c.bridge.MountToken), Connected: func() { close(connected) }, MostKnown: known})
+		err := bridgefs.Serve(ctx, bridgefs.Options{FuseFD: device, Log: &log, Dial: dial(c.near, conn.Mount, c.bridge.MountToken), Connected: func() { close(connected) }, MostKnown: known})
 		t.Log("the filesystem has ended:", err)
 	}()
 	select {

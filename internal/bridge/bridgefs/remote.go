@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
@@ -29,7 +29,7 @@ const errGone = syscall.ENOTCONN
 
 // remote is the computer that has the folder, over one link after the other.
 type remote struct {
-	dial func(context.Context) (*link.Link, error)
+	dial func(context.Context) (*conn.Link, error)
 	id   string // of this mount: the other end knows by it what it has asked for earlier
 	news func(n *wire.News, changed []wire.ID)
 
@@ -39,7 +39,7 @@ type remote struct {
 
 // talk is what is said over one link.
 type talk struct {
-	link    *link.Link
+	link    *conn.Link
 	view    *view
 	news    func(n *wire.News, changed []wire.ID) // it returns at once
 	mu      sync.Mutex
@@ -61,7 +61,7 @@ func (r *remote) keep(ctx context.Context, tell events) error {
 	pause := firstPause
 	for ctx.Err() == nil {
 		t, hello, err := r.connect(ctx)
-		var refused *link.Refused
+		var refused *conn.Refused
 		if errors.As(err, &refused) {
 			return err
 		}
@@ -89,7 +89,7 @@ func (r *remote) keep(ctx context.Context, tell events) error {
 		t.end()
 		tell.lost()
 		t.link.Close() // whoever has ended the bridge waits for this
-		if err := t.link.Err(); errors.Is(err, link.ErrEnded) {
+		if err := t.link.Err(); errors.Is(err, conn.ErrEnded) {
 			return err
 		}
 	}

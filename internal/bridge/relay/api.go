@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/internal/bridge/link"
-	"github.com/datalayer/node-mounts/internal/obs"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
+	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
 const (
@@ -30,7 +30,7 @@ func (r *Relay) handleAPI() {
 		r.mux.HandleFunc(pattern, func(w http.ResponseWriter, q *http.Request) {
 			token, ok := strings.CutPrefix(q.Header.Get("Authorization"), "Bearer ")
 			if r.settings.AdminToken == "" || !ok || subtle.ConstantTimeCompare([]byte(token), []byte(r.settings.AdminToken)) != 1 {
-				r.metrics.Refused(obs.RefusedToken)
+				r.metrics.Refused(telemetry.RefusedToken)
 				answer(w, http.StatusUnauthorized, errors.New("the relay's admin token is missing or wrong (Authorization: Bearer TOKEN)"))
 				return
 			}
@@ -58,7 +58,7 @@ func (r *Relay) make(w http.ResponseWriter, q *http.Request) {
 	}
 	b := admin.Bridge{UID: strings.ToLower(rand.Text()), Folder: want.Folder, Owner: want.Owner, Sandbox: want.Sandbox, Mode: want.Mode, Expires: time.Now().Add(life).UTC()}
 	err := r.bridges.add(b, r.settings.Limits)
-	if refused, ok := errors.AsType[*link.Refused](err); ok {
+	if refused, ok := errors.AsType[*conn.Refused](err); ok {
 		r.count(refused)
 		answer(w, http.StatusTooManyRequests, errors.New(refused.Reason))
 		return
@@ -68,12 +68,12 @@ func (r *Relay) make(w http.ResponseWriter, q *http.Request) {
 		answer(w, http.StatusInternalServerError, errors.New("the relay cannot remember it: see its log"))
 		return
 	}
-	token := func(role link.Role) string {
+	token := func(role conn.Role) string {
 		return Sign(r.settings.Key, Grant{Bridge: b.UID, Role: role, Expires: b.Expires.Unix(), Sandbox: b.Sandbox})
 	}
 	r.settings.Log.Info("a bridge was made", "bridge", b.UID, "mode", b.Mode, "expires", b.Expires)
 	answer(w, http.StatusCreated, admin.Made{
-		Bridge: b, ClientToken: token(link.Client), MountToken: token(link.Mount), RelayURL: r.url(q) + "/bridges/" + b.UID,
+		Bridge: b, ClientToken: token(conn.Client), MountToken: token(conn.Mount), RelayURL: r.url(q) + "/bridges/" + b.UID,
 	})
 }
 
@@ -98,7 +98,7 @@ func (r *Relay) show(w http.ResponseWriter, q *http.Request) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for e := range r.ends[b.UID] {
-		if e.role == link.Client {
+		if e.role == conn.Client {
 			s.Clients++
 		} else {
 			s.Mounts++

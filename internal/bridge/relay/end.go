@@ -10,7 +10,7 @@ import (
 
 	"github.com/coder/websocket"
 
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 )
 
 const (
@@ -26,7 +26,7 @@ const (
 // end is one connection.
 type end struct {
 	socket  *websocket.Conn
-	role    link.Role
+	role    conn.Role
 	owner   string        // of its bridge
 	until   time.Time     // when that expires
 	peer    chan *end     // gets the other end, once
@@ -89,11 +89,11 @@ func (e *end) wait(ctx context.Context) *end {
 	for {
 		select {
 		case peer := <-e.peer:
-			_ = say(ctx, peer.socket, link.Event{Event: link.Paired}) // an error shows when more is written
+			_ = say(ctx, peer.socket, conn.Event{Event: conn.Paired}) // an error shows when more is written
 			return peer
 		case <-alive.C:
 			timed, done := context.WithTimeout(ctx, quiet)
-			if say(timed, e.socket, link.Event{Event: link.KeepAlive}) != nil || e.socket.Ping(timed) != nil {
+			if say(timed, e.socket, conn.Event{Event: conn.KeepAlive}) != nil || e.socket.Ping(timed) != nil {
 				_ = e.socket.CloseNow() // as one that sleeps
 			}
 			done()
@@ -106,19 +106,19 @@ func (e *end) wait(ctx context.Context) *end {
 // goodbye tells an end that the other one has left.
 func (e *end) goodbye() {
 	if !e.revoked.Load() { // else it is told so
-		e.tell(link.Event{Event: link.PeerLeft})
+		e.tell(conn.Event{Event: conn.PeerLeft})
 		_ = e.socket.CloseNow()
 	}
 }
 
 // tell is say for an end that may not listen.
-func (e *end) tell(what link.Event) {
+func (e *end) tell(what conn.Event) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
 	_ = say(ctx, e.socket, what)
 }
 
-func say(ctx context.Context, to *websocket.Conn, e link.Event) error {
+func say(ctx context.Context, to *websocket.Conn, e conn.Event) error {
 	text, err := json.Marshal(e)
 	if err != nil {
 		return err

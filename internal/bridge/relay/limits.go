@@ -6,7 +6,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 )
 
 // Limits are how much a relay takes on; 0 is any number. A person is the owner of a bridge.
@@ -19,20 +19,20 @@ type Limits struct {
 const mostEnds = 64
 
 // full is what somebody is told who goes beyond a limit of their own.
-func full(most int, text string) *link.Refused {
-	return &link.Refused{Status: link.StatusRefused, Reason: fmt.Sprintf(text, most)}
+func full(most int, text string) *conn.Refused {
+	return &conn.Refused{Status: conn.StatusRefused, Reason: fmt.Sprintf(text, most)}
 }
 
 // busy is the same for a limit of all. It passes: the ends of a bridge come again by
 // themselves.
-func busy(most int, text string) *link.Refused {
-	return &link.Refused{Status: websocket.StatusTryAgainLater, Reason: fmt.Sprintf(text, most)}
+func busy(most int, text string) *conn.Refused {
+	return &conn.Refused{Status: websocket.StatusTryAgainLater, Reason: fmt.Sprintf(text, most)}
 }
 
 func reached(n, most int) bool { return most > 0 && n >= most }
 
 // refuseBridge says why there may not be one more bridge; nil: there may.
-func (l Limits) refuseBridge(all map[string]admin.Bridge, owner string) *link.Refused {
+func (l Limits) refuseBridge(all map[string]admin.Bridge, owner string) *conn.Refused {
 	own := 0
 	for _, b := range all {
 		if b.Owner == owner {
@@ -49,7 +49,7 @@ func (l Limits) refuseBridge(all map[string]admin.Bridge, owner string) *link.Re
 }
 
 // refuseEnd says why a bridge may not have one more connection; nil: it may.
-func (l Limits) refuseEnd(all map[string]map[*end]bool, b admin.Bridge) *link.Refused {
+func (l Limits) refuseEnd(all map[string]map[*end]bool, b admin.Bridge) *conn.Refused {
 	every, own := 0, 0
 	for _, ends := range all {
 		every += len(ends)

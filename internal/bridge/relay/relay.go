@@ -15,8 +15,8 @@ import (
 	"github.com/coder/websocket"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/datalayer/node-mounts/internal/bridge/link"
-	"github.com/datalayer/node-mounts/internal/obs"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
+	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
 const (
@@ -41,7 +41,7 @@ type Settings struct {
 type Relay struct {
 	settings Settings
 	bridges  *bridges
-	metrics  *obs.Relay
+	metrics  *telemetry.Relay
 	mux      *http.ServeMux
 
 	mu      sync.Mutex
@@ -52,7 +52,7 @@ type Relay struct {
 // meeting is where an end waits for the other one.
 type meeting struct {
 	bridge string
-	role   link.Role
+	role   conn.Role
 }
 
 // New makes a relay.
@@ -61,7 +61,7 @@ func New(s Settings) (*Relay, error) {
 	if err != nil {
 		return nil, err
 	}
-	r := &Relay{settings: s, bridges: b, metrics: obs.NewRelay(b.count), mux: http.NewServeMux(), ends: map[string]map[*end]bool{}, waiting: map[meeting][]*end{}}
+	r := &Relay{settings: s, bridges: b, metrics: telemetry.NewRelay(b.count), mux: http.NewServeMux(), ends: map[string]map[*end]bool{}, waiting: map[meeting][]*end{}}
 	r.mux.HandleFunc("GET /bridges/{bridge}", r.serve)
 	r.handleAPI()
 	return r, nil
@@ -83,7 +83,7 @@ func (r *Relay) serve(w http.ResponseWriter, q *http.Request) {
 	socket.SetReadLimit(longest)
 	g, err := r.admit(q.Context(), socket, q.PathValue("bridge"))
 	if err != nil {
-		r.refuse(socket, &link.Refused{Status: link.StatusToken, Reason: err.Error()})
+		r.refuse(socket, &conn.Refused{Status: conn.StatusToken, Reason: err.Error()})
 		return
 	}
 	e := &end{socket: socket, role: g.Role, passed: r.metrics.Passed, peer: make(chan *end, 1), gone: make(chan struct{})}
@@ -92,7 +92,7 @@ func (r *Relay) serve(w http.ResponseWriter, q *http.Request) {
 		return
 	}
 	defer r.leave(g.Bridge, e)
-	if say(q.Context(), socket, link.Event{Event: link.Accepted, Role: g.Role, Bridge: g.Bridge}) != nil {
+	if say(q.Context(), socket, conn.Event{Event: conn.Accepted, Role: g.Role, Bridge: g.Bridge}) != nil {
 		return
 	}
 	r.meet(g.Bridge, e)
@@ -101,21 +101,21 @@ func (r *Relay) serve(w http.ResponseWriter, q *http.Request) {
 	e.pass(ctx)
 }
 
-func (r *Relay) refuse(socket *websocket.Conn, why *link.Refused) {
+func (r *Relay) refuse(socket *websocket.Conn, why *conn.Refused) {
 	r.count(why)
 	_ = socket.Close(why.Status, why.Reason)
 }
 
 // count counts a refusal.
-func (r *Relay) count(why *link.Refused) {
-	reason := obs.RefusedToken
+func (r *Relay) count(why *conn.Refused) {
+	reason := telemetry.RefusedToken
 	switch why.Status {
-	case link.StatusEnded:
-		reason = obs.RefusedEnded
-	case link.StatusRefused:
-		reason = obs.RefusedPerson
+	case conn.StatusEnded:
+		reason = telemetry.RefusedEnded
+	case conn.StatusRefused:
+		reason = telemetry.RefusedPerson
 	case websocket.StatusTryAgainLater:
-		reason = obs.RefusedFull
+		reason = telemetry.RefusedFull
 	}
 	r.metrics.Refused(reason)
 }
@@ -128,7 +128,7 @@ func (r *Relay) admit(ctx context.Context, socket *websocket.Conn, bridge string
 	if err != nil {
 		return Grant{}, err
 	}
-	var first link.First
+	var first conn.First
 	if err := json.Unmarshal(text, &first); err != nil {
 		return Grant{}, errors.New("the first message is no JSON object with role and token")
 	}
@@ -137,20 +137,20 @@ func (r *Relay) admit(ctx context.Context, socket *websocket.Conn, bridge string
 		err = errors.New("the token is for another bridge or role")
 	}
 	// Nodes enforce the binding that they read in a mount token.
-	if b, ok := r.bridges.find(bridge); err == nil && ok && g.Role == link.Mount && g.Sandbox != b.Sandbox {
+	if b, ok := r.bridges.find(bridge); err == nil && ok && g.Role == conn.Mount && g.Sandbox != b.Sandbox {
 		err = errors.New("the token is not for the sandbox that the bridge is bound to")
 	}
 	return g, err
 }
 
 // enter adds an end to those of its bridge, or says why it may not.
-func (r *Relay) enter(bridge string, e *end) *link.Refused {
+func (r *Relay) enter(bridge string, e *end) *conn.Refused {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	// Whoever revokes the bridge either sees this end or was faster.
 	b, ok := r.bridges.find(bridge)
 	if !ok {
-		return &link.Refused{Status: link.StatusEnded, Reason: errNoBridge.Error()}
+		return &conn.Refused{Status: conn.StatusEnded, Reason: errNoBridge.Error()}
 	}
 	if refused := r.settings.Limits.refuseEnd(r.ends, b); refused != nil {
 		return refused
@@ -168,9 +168,9 @@ func (r *Relay) enter(bridge string, e *end) *link.Refused {
 func (r *Relay) meet(bridge string, e *end) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	at, other := meeting{bridge, e.role}, meeting{bridge, link.Client}
-	if e.role == link.Client {
-		other.role = link.Mount
+	at, other := meeting{bridge, e.role}, meeting{bridge, conn.Client}
+	if e.role == conn.Client {
+		other.role = conn.Mount
 	}
 	if waiting := r.waiting[other]; len(waiting) > 0 {
 		last := len(waiting) - 1 // an older one may have gone without a word
@@ -218,7 +218,7 @@ func (r *Relay) Revoke(bridge string) error {
 	var mounts []*end
 	for e := range r.ends[bridge] {
 		e.revoked.Store(true)
-		if e.role == link.Mount {
+		if e.role == conn.Mount {
 			mounts = append(mounts, e)
 		} else {
 			defer func() { _ = e.socket.CloseNow() }()
@@ -227,7 +227,7 @@ func (r *Relay) Revoke(bridge string) error {
 	r.mu.Unlock()
 	late := time.After(dropTime)
 	for _, e := range mounts {
-		e.tell(link.Event{Event: link.Ended})
+		e.tell(conn.Event{Event: conn.Ended})
 	}
 	for _, e := range mounts {
 		select {

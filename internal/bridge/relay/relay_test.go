@@ -16,7 +16,7 @@ import (
 	"github.com/coder/websocket"
 
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
 )
 
@@ -52,24 +52,24 @@ func bridge(t *testing.T, c admin.Client) admin.Made {
 }
 
 // meet connects both ends of a bridge.
-func meet(t *testing.T, b admin.Made) (client, mount *link.Link) {
+func meet(t *testing.T, b admin.Made) (client, mount *conn.Link) {
 	t.Helper()
 	return meetOver(t, b.RelayURL, b)
 }
 
 // meetOver is meet with another way from the client to the relay.
-func meetOver(t *testing.T, url string, b admin.Made) (client, mount *link.Link) {
+func meetOver(t *testing.T, url string, b admin.Made) (client, mount *conn.Link) {
 	t.Helper()
 	type end struct {
-		l   *link.Link
+		l   *conn.Link
 		err error
 	}
 	clients := make(chan end, 1)
 	go func() {
-		l, err := link.Dial(t.Context(), nil, url, b.ClientToken, link.Client)
+		l, err := conn.Dial(t.Context(), nil, url, b.ClientToken, conn.Client)
 		clients <- end{l, err}
 	}()
-	mount, err := link.Dial(t.Context(), nil, b.RelayURL, b.MountToken, link.Mount)
+	mount, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.Mount)
 	other := <-clients
 	if err := errors.Join(err, other.err); err != nil {
 		t.Fatal(err)
@@ -85,36 +85,36 @@ func TestOnlyTheRightTokenLetsIn(t *testing.T) {
 	key := b.MountToken[strings.Index(b.MountToken, "#"):]
 	sign := func(g relay.Grant, with string) string { return relay.Sign([]byte(with), g) + key }
 	later := time.Now().Add(time.Hour).Unix()
-	right := relay.Grant{Bridge: b.UID, Role: link.Mount, Expires: later}
+	right := relay.Grant{Bridge: b.UID, Role: conn.Mount, Expires: later}
 	gone := bridge(t, c)
 	if err := c.Revoke(t.Context(), gone.UID); err != nil {
 		t.Fatal(err)
 	}
 	bound, err := c.Make(t.Context(), admin.Wanted{Sandbox: "ada"})
-	if err != nil || link.Sandbox(bound.MountToken) != "ada" {
-		t.Fatalf("a bound bridge has a token for %q: %v", link.Sandbox(bound.MountToken), err)
+	if err != nil || conn.Sandbox(bound.MountToken) != "ada" {
+		t.Fatalf("a bound bridge has a token for %q: %v", conn.Sandbox(bound.MountToken), err)
 	}
 	for what, try := range map[string]struct {
 		url, token string
 		status     websocket.StatusCode
 	}{
-		"without a sandbox":  {bound.RelayURL, sign(relay.Grant{Bridge: bound.UID, Role: link.Mount, Expires: later}, "the key"), link.StatusToken},
-		"expired":            {b.RelayURL, sign(relay.Grant{Bridge: b.UID, Role: link.Mount, Expires: time.Now().Unix() - 1}, "the key"), link.StatusToken},
-		"forged":             {b.RelayURL, sign(right, "another key"), link.StatusToken},
-		"of another bridge":  {b.RelayURL, other.MountToken, link.StatusToken},
-		"at another bridge":  {other.RelayURL, b.MountToken, link.StatusToken},
-		"of the other role":  {b.RelayURL, b.ClientToken, link.StatusToken},
-		"of nothing":         {b.RelayURL, "x.y" + key, link.StatusToken},
-		"of a revoked one":   {gone.RelayURL, gone.MountToken, link.StatusEnded},
-		"of one never made":  {strings.Replace(b.RelayURL, b.UID, "none", 1), sign(relay.Grant{Bridge: "none", Role: link.Mount, Expires: later}, "the key"), link.StatusEnded},
-		"with a longer life": {b.RelayURL, strings.Replace(b.MountToken, ".", "A.", 1), link.StatusToken},
+		"without a sandbox":  {bound.RelayURL, sign(relay.Grant{Bridge: bound.UID, Role: conn.Mount, Expires: later}, "the key"), conn.StatusToken},
+		"expired":            {b.RelayURL, sign(relay.Grant{Bridge: b.UID, Role: conn.Mount, Expires: time.Now().Unix() - 1}, "the key"), conn.StatusToken},
+		"forged":             {b.RelayURL, sign(right, "another key"), conn.StatusToken},
+		"of another bridge":  {b.RelayURL, other.MountToken, conn.StatusToken},
+		"at another bridge":  {other.RelayURL, b.MountToken, conn.StatusToken},
+		"of the other role":  {b.RelayURL, b.ClientToken, conn.StatusToken},
+		"of nothing":         {b.RelayURL, "x.y" + key, conn.StatusToken},
+		"of a revoked one":   {gone.RelayURL, gone.MountToken, conn.StatusEnded},
+		"of one never made":  {strings.Replace(b.RelayURL, b.UID, "none", 1), sign(relay.Grant{Bridge: "none", Role: conn.Mount, Expires: later}, "the key"), conn.StatusEnded},
+		"with a longer life": {b.RelayURL, strings.Replace(b.MountToken, ".", "A.", 1), conn.StatusToken},
 	} {
-		_, err := link.Dial(t.Context(), nil, try.url, try.token, link.Mount)
-		if refused, ok := errors.AsType[*link.Refused](err); !ok || refused.Status != try.status {
+		_, err := conn.Dial(t.Context(), nil, try.url, try.token, conn.Mount)
+		if refused, ok := errors.AsType[*conn.Refused](err); !ok || refused.Status != try.status {
 			t.Errorf("a token %s: %v", what, err)
 		}
 	}
-	if _, err := link.Dial(t.Context(), nil, b.RelayURL, strings.TrimSuffix(b.MountToken, key), link.Mount); err == nil {
+	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, strings.TrimSuffix(b.MountToken, key), conn.Mount); err == nil {
 		t.Error("a token without a key is taken")
 	}
 }
@@ -125,10 +125,10 @@ func TestWhoHasAnotherKeyIsNotTheOtherEnd(t *testing.T) {
 	wrong.ClientToken = b.ClientToken[:len(b.ClientToken)-8] + "AAAAAAAA"
 	failed := make(chan error, 1)
 	go func() {
-		_, err := link.Dial(t.Context(), nil, wrong.RelayURL, wrong.ClientToken, link.Client)
+		_, err := conn.Dial(t.Context(), nil, wrong.RelayURL, wrong.ClientToken, conn.Client)
 		failed <- err
 	}()
-	if _, err := link.Dial(t.Context(), nil, b.RelayURL, b.MountToken, link.Mount); err == nil {
+	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.Mount); err == nil {
 		t.Error("the mount talks to somebody without its key")
 	}
 	if err := <-failed; err == nil {
@@ -177,7 +177,7 @@ func TestMemoryStaysBounded(t *testing.T) {
 	before := memory()
 	for range 1000 {
 		b := bridge(t, c)
-		enter(t, b, b.ClientToken, link.Client)
+		enter(t, b, b.ClientToken, conn.Client)
 	}
 	if used := memory() - before; used > 100<<20 { // both sides of each connection are in this process
 		t.Errorf("1,000 bridges that wait take %d MiB", used>>20)
@@ -194,8 +194,8 @@ func memory() int64 {
 // The writer has to wait: the relay keeps nothing for the reader.
 func TestAReaderThatStallsFillsNoMemory(t *testing.T) {
 	b := bridge(t, start(t, settings()))
-	enter(t, b, b.ClientToken, link.Client)
-	writer := enter(t, b, b.MountToken, link.Mount)
+	enter(t, b, b.ClientToken, conn.Client)
+	writer := enter(t, b, b.MountToken, conn.Mount)
 	message := make([]byte, 65535)
 	before := memory()
 	for sent := 0; ; sent += len(message) {
@@ -215,7 +215,7 @@ func TestAReaderThatStallsFillsNoMemory(t *testing.T) {
 }
 
 // enter is one end that waits for the other.
-func enter(t *testing.T, b admin.Made, token string, role link.Role) *websocket.Conn {
+func enter(t *testing.T, b admin.Made, token string, role conn.Role) *websocket.Conn {
 	t.Helper()
 	socket, _, err := websocket.Dial(t.Context(), b.RelayURL, nil) //nolint:bodyclose // it has none
 	if err != nil {
@@ -223,14 +223,14 @@ func enter(t *testing.T, b admin.Made, token string, role link.Role) *websocket.
 	}
 	t.Cleanup(func() { _ = socket.CloseNow() })
 	signed, _, _ := strings.Cut(token, "#")
-	first, err := json.Marshal(link.First{Role: role, Token: signed})
+	first, err := json.Marshal(conn.First{Role: role, Token: signed})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := socket.Write(t.Context(), websocket.MessageText, first); err != nil {
 		t.Fatal(err)
 	}
-	if _, text, err := socket.Read(t.Context()); err != nil || !strings.Contains(string(text), link.Accepted) {
+	if _, text, err := socket.Read(t.Context()); err != nil || !strings.Contains(string(text), conn.Accepted) {
 		t.Fatalf("%s, %v", text, err)
 	}
 	return socket
@@ -265,14 +265,14 @@ func TestOnePersonDoesNotTakeWhatOthersNeed(t *testing.T) {
 	}
 
 	for _, b := range []admin.Made{adas, adas, bobs} {
-		enter(t, b, b.ClientToken, link.Client)
+		enter(t, b, b.ClientToken, conn.Client)
 	}
-	_, err = link.Dial(t.Context(), nil, adas.RelayURL, adas.MountToken, link.Mount)
-	if refused, ok := errors.AsType[*link.Refused](err); !ok || refused.Status != link.StatusRefused || !strings.Contains(refused.Reason, "one person may have 2 connections") {
+	_, err = conn.Dial(t.Context(), nil, adas.RelayURL, adas.MountToken, conn.Mount)
+	if refused, ok := errors.AsType[*conn.Refused](err); !ok || refused.Status != conn.StatusRefused || !strings.Contains(refused.Reason, "one person may have 2 connections") {
 		t.Errorf("one more connection of the same person: %v", err)
 	}
-	// No *link.Refused: both ends try it again.
-	_, err = link.Dial(t.Context(), nil, bobs.RelayURL, bobs.MountToken, link.Mount)
+	// No *conn.Refused: both ends try it again.
+	_, err = conn.Dial(t.Context(), nil, bobs.RelayURL, bobs.MountToken, conn.Mount)
 	if websocket.CloseStatus(err) != websocket.StatusTryAgainLater {
 		t.Errorf("one more connection in all: %v", err)
 	}
@@ -281,7 +281,7 @@ func TestOnePersonDoesNotTakeWhatOthersNeed(t *testing.T) {
 func TestWhatARelayDoesIsCounted(t *testing.T) {
 	c, r := startRelay(t, settings())
 	b := bridge(t, c)
-	reader, writer := enter(t, b, b.ClientToken, link.Client), enter(t, b, b.MountToken, link.Mount)
+	reader, writer := enter(t, b, b.ClientToken, conn.Client), enter(t, b, b.MountToken, conn.Mount)
 	if err := writer.Write(t.Context(), websocket.MessageBinary, []byte("five!")); err != nil {
 		t.Fatal(err)
 	}
@@ -291,7 +291,7 @@ func TestWhatARelayDoesIsCounted(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if _, err := link.Dial(t.Context(), nil, b.RelayURL, b.ClientToken, link.Mount); err == nil {
+	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.ClientToken, conn.Mount); err == nil {
 		t.Fatal("a token of the other role is taken")
 	}
 	families, err := r.Metrics().Gather()
@@ -321,8 +321,8 @@ func TestBothEndsHearThatTheRelayEnds(t *testing.T) {
 	c, r := startRelay(t, settings())
 	client, mount := meet(t, bridge(t, c))
 	r.Close()
-	for _, l := range []*link.Link{client, mount} {
-		if _, err := l.Receive(); !errors.Is(err, link.ErrLeft) {
+	for _, l := range []*conn.Link{client, mount} {
+		if _, err := l.Receive(); !errors.Is(err, conn.ErrLeft) {
 			t.Errorf("an end hears %v", err)
 		}
 	}
@@ -331,12 +331,12 @@ func TestBothEndsHearThatTheRelayEnds(t *testing.T) {
 func TestOneBridgeDoesNotTakeAllConnections(t *testing.T) {
 	b := bridge(t, start(t, settings()))
 	for range 64 {
-		enter(t, b, b.ClientToken, link.Client)
+		enter(t, b, b.ClientToken, conn.Client)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	_, err := link.Dial(ctx, nil, b.RelayURL, b.ClientToken, link.Client)
-	if refused, ok := errors.AsType[*link.Refused](err); !ok || refused.Status != link.StatusRefused {
+	_, err := conn.Dial(ctx, nil, b.RelayURL, b.ClientToken, conn.Client)
+	if refused, ok := errors.AsType[*conn.Refused](err); !ok || refused.Status != conn.StatusRefused {
 		t.Errorf("one more: %v", err)
 	}
 }
@@ -348,15 +348,15 @@ func TestABridgeEndsWhenItExpires(t *testing.T) {
 		t.Fatal(err)
 	}
 	client, mount := meet(t, b)
-	for _, l := range []*link.Link{client, mount} {
+	for _, l := range []*conn.Link{client, mount} {
 		select {
 		case <-l.Ended():
 		case <-time.After(10 * time.Second):
 			t.Error("a connection outlives its bridge")
 		}
 	}
-	var refused *link.Refused
-	if _, err := link.Dial(t.Context(), nil, b.RelayURL, b.MountToken, link.Mount); !errors.As(err, &refused) {
+	var refused *conn.Refused
+	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.Mount); !errors.As(err, &refused) {
 		t.Errorf("an expired bridge is answered %v", err)
 	}
 }

@@ -6,12 +6,12 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
 // meetSlowly is meet with a line from the client to the relay that passes some bytes each second.
-func meetSlowly(t *testing.T, rate int) (client, mount *link.Link) {
+func meetSlowly(t *testing.T, rate int) (client, mount *conn.Link) {
 	t.Helper()
 	b := bridge(t, start(t, settings()))
 	address, _, _ := strings.Cut(strings.TrimPrefix(b.RelayURL, "ws://"), "/")
@@ -46,7 +46,7 @@ func TestWhoSendsSlowlyHasNotLeft(t *testing.T) {
 }
 
 // receive takes what comes until a link ends.
-func receive(l *link.Link) {
+func receive(l *conn.Link) {
 	for {
 		if _, err := l.Receive(); err != nil {
 			return

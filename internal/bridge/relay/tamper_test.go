@@ -12,7 +12,7 @@ import (
 
 	"github.com/coder/websocket"
 
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
@@ -107,7 +107,7 @@ func passOn(w http.ResponseWriter, q *http.Request, to string, tamper func(int, 
 	var before []byte
 	_ = each(ctx, near, far, func(frame []byte) [][]byte {
 		if n == 0 {
-			isMount = strings.Contains(string(frame), string(link.Mount)+`"`)
+			isMount = strings.Contains(string(frame), string(conn.Mount)+`"`)
 		}
 		n++
 		out := [][]byte{frame}

@@ -9,15 +9,15 @@ import (
 	"strings"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 )
 
 // Grant is what a token allows: to be one end of one bridge for some time.
 type Grant struct {
 	Bridge  string    `json:"bridge"`
-	Role    link.Role `json:"role"`
+	Role    conn.Role `json:"role"`
 	Expires int64     `json:"expires"` // in seconds since 1970
-	// Sandbox is the one that the bridge is bound to. Nodes read it with [link.Sandbox].
+	// Sandbox is the one that the bridge is bound to. Nodes read it with [conn.Sandbox].
 	Sandbox string `json:"sandbox_uid,omitempty"`
 }
 

@@ -14,7 +14,7 @@ import (
 
 	"github.com/git-pkgs/gitignore"
 
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
@@ -106,7 +106,7 @@ func (f *Folder) Close() error {
 // session is what one mount has open over one link.
 type session struct {
 	folder *Folder
-	link   *link.Link
+	link   *conn.Link
 	ended  chan struct{}
 
 	watcher *watcher // nil: this system tells no changes
@@ -117,7 +117,7 @@ type session struct {
 }
 
 // Serve does what a mount asks for until the link ends.
-func (f *Folder) Serve(l *link.Link) error {
+func (f *Folder) Serve(l *conn.Link) error {
 	s := &session{folder: f, link: l, ended: make(chan struct{}), files: map[uint64]*os.File{}}
 	defer close(s.ended)
 	defer l.Close()

@@ -12,13 +12,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
 // listener mounts a folder, lists all in it, and returns what hears of changes.
-func listener(t *testing.T, f *Folder) *link.Link {
+func listener(t *testing.T, f *Folder) *conn.Link {
 	t.Helper()
 	r, err := relay.New(relay.Settings{Key: []byte("the key"), AdminToken: "admin", Log: slog.New(slog.DiscardHandler)})
 	must(t, err)
@@ -28,11 +28,11 @@ func listener(t *testing.T, f *Folder) *link.Link {
 	b, err := admin.Client{URL: server.URL, Token: "admin"}.Make(t.Context(), admin.Wanted{Folder: "thesis"})
 	must(t, err)
 	go func() {
-		_ = f.Run(t.Context(), func(ctx context.Context) (*link.Link, error) {
-			return link.Dial(ctx, nil, b.RelayURL, b.ClientToken, link.Client)
+		_ = f.Run(t.Context(), func(ctx context.Context) (*conn.Link, error) {
+			return conn.Dial(ctx, nil, b.RelayURL, b.ClientToken, conn.Client)
 		})
 	}()
-	l, err := link.Dial(t.Context(), nil, b.RelayURL, b.MountToken, link.Mount)
+	l, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.Mount)
 	must(t, err)
 	t.Cleanup(l.Close)
 	for i, q := range []wire.Request{{Operation: wire.Hello, Offset: wire.Version, Text: "m"}, {Operation: wire.List, Size: 100}} {
@@ -44,7 +44,7 @@ func listener(t *testing.T, f *Folder) *link.Link {
 }
 
 // hear returns where names lead by the news, up to those of a name.
-func hear(t *testing.T, l *link.Link, last string) map[string]wire.Kind {
+func hear(t *testing.T, l *conn.Link, last string) map[string]wire.Kind {
 	t.Helper()
 	heard := map[string]wire.Kind{}
 	for {

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/bridge/link"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
 )
 
 // pause is between two attempts to connect.
@@ -14,7 +14,7 @@ const pause = time.Second
 // Run serves whoever mounts the folder, until ctx ends or the relay refuses. One connection
 // always waits for the next mount. It is made anew where another one has gone silent: this computer
 // may have another address now, and nobody tells.
-func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*link.Link, error)) error {
+func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*conn.Link, error)) error {
 	silent := make(chan struct{})
 	for ctx.Err() == nil {
 		waits, end := context.WithCancel(ctx)
@@ -27,7 +27,7 @@ func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*link.Link
 		}()
 		l, err := dial(waits)
 		end()
-		var refused *link.Refused
+		var refused *conn.Refused
 		if errors.As(err, &refused) {
 			return err
 		}
@@ -42,7 +42,7 @@ func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*link.Link
 		go func() {
 			<-l.Ended()
 			l.Close() // Serve waits for that
-			if errors.Is(l.Err(), link.ErrSilent) {
+			if errors.Is(l.Err(), conn.ErrSilent) {
 				select {
 				case silent <- struct{}{}:
 				case <-ctx.Done():

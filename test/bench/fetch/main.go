@@ -12,9 +12,9 @@ import (
 	"os"
 	"time"
 
-	_ "github.com/datalayer/node-mounts/internal/agentcmd" // for its weight
-	"github.com/datalayer/node-mounts/internal/checkout"
-	"github.com/datalayer/node-mounts/internal/checkout/checkouttest"
+	_ "github.com/datalayer/node-mounts/internal/node/agentcmd" // for its weight
+	"github.com/datalayer/node-mounts/internal/node/source/checkout"
+	"github.com/datalayer/node-mounts/internal/node/source/checkout/checkouttest"
 )
 
 const (

@@ -1,0 +1,143 @@
+package client_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// docs/tasks/environment-contents.md has the same table.
+func TestWhatEachLaunchIsGranted(t *testing.T) {
+	attached := func(kind, delivery, target string) client.Attachment {
+		return client.Attachment{Kind: kind, Delivery: delivery, Source: "some/" + target, Target: target, Bridge: "b7"}
+	}
+	for _, c := range []struct {
+		launch string
+		change func(*client.Launch)
+		want   string
+	}{
+		{"asks for nothing", func(*client.Launch) {}, "tutorial taxi"},
+		{"asks for a team's home folder", func(l *client.Launch) { l.Mounts = []grant.Mount{home("team")} }, "team ada tutorial taxi"},
+		{"asks for its owner's own", func(l *client.Launch) { l.Mounts = []grant.Mount{home("ada")} }, "ada tutorial taxi"},
+		{"asks for a dataset", func(l *client.Launch) {
+			l.Mounts = []grant.Mount{{Kind: grant.KindSharedFolder, Source: "data", Target: "data"}}
+		}, "data tutorial taxi"},
+		{"has a home folder attached", func(l *client.Launch) { l.Attachments = []client.Attachment{attached("files", "mount", "team")} }, "team ada tutorial taxi"},
+		{"has a bucket attached", func(l *client.Launch) {
+			l.Attachments = []client.Attachment{attached("cloud-storage", "mount", "photos")}
+		}, "photos tutorial taxi"},
+		{"has a folder of a computer attached", func(l *client.Launch) {
+			l.Attachments = []client.Attachment{attached("files", "local-bridge", "thesis")}
+		}, "thesis tutorial taxi"},
+		{"has a database attached", func(l *client.Launch) {
+			l.Attachments = []client.Attachment{attached("datasource", "client", "sales")}
+		}, "tutorial taxi"},
+		{"is a Pod made with its contents", func(l *client.Launch) { l.HasContents = true }, ""},
+		{"is such a Pod, and asks for a team's home folder", func(l *client.Launch) {
+			l.HasContents, l.Mounts = true, []grant.Mount{home("team")}
+		}, "team ada"},
+		{"has an owner who has no home folder", func(l *client.Launch) {
+			l.Home, l.Mounts = grant.Mount{}, []grant.Mount{home("team")}
+		}, "team tutorial taxi"},
+	} {
+		l := everything()
+		l.Home = home("ada")
+		c.change(&l)
+		got, err := client.Grants([]client.Content{repository("tutorial"), bucket("taxi")}, l)
+		must(t, err)
+		var targets []string
+		for _, m := range got.Mounts {
+			targets = append(targets, m.Target)
+		}
+		if is := strings.Join(targets, " "); is != c.want {
+			t.Errorf("a launch that %s is granted %q, want %q", c.launch, is, c.want)
+		}
+	}
+}
+
+func TestWhatAnAttachmentIsMountedAs(t *testing.T) {
+	want := map[string]grant.Kind{"files mount": grant.KindFiles, "cloud-storage mount": grant.KindCloudStorage}
+	for _, kind := range []string{"files", "dataset", "volume", "cloud-storage", "datasource", "data-server", "mcp", "environment"} {
+		want[kind+" local-bridge"] = grant.KindLocalBridge
+		for _, delivery := range []string{"mount", "local-bridge", "materialize", "client", "environment"} {
+			m, is := client.Attachment{Kind: kind, Delivery: delivery, Source: "s", Target: "t", Bridge: "b7"}.Mount()
+			if as, mounted := want[kind+" "+delivery]; is != mounted || m.Kind != as {
+				t.Errorf("%s by %s: %q, %v", kind, delivery, m.Kind, is)
+			}
+		}
+	}
+}
+
+func TestASandboxStartsWithoutAnAttachmentThatCannotBeHad(t *testing.T) {
+	bridge := client.Attachment{UID: "a1", Kind: "files", Delivery: "local-bridge", Bridge: "01HB", Target: "thesis", Mode: grant.ReadOnly}
+	missing, photos := bridge, client.Attachment{UID: "a2", Kind: "cloud-storage", Delivery: "mount", Source: "b/photos", Target: "photos"}
+	missing.Bridge = ""
+	for name, c := range map[string]struct {
+		attachment client.Attachment
+		change     func(*client.Launch)
+		code       grant.Code
+		secret     string
+	}{
+		"a bridge":            {bridge, func(*client.Launch) {}, "", "bridge-01hb"},
+		"no bridge yet":       {missing, func(*client.Launch) {}, "BRIDGE_NOT_PREPARED", ""},
+		"a bucket":            {photos, func(*client.Launch) {}, "", client.SecretName(everything().Pod, "photos")},
+		"bridges are off":     {bridge, func(l *client.Launch) { l.Serves = []grant.Kind{grant.KindFiles} }, "GATEWAY_KIND_OFF", ""},
+		"Secrets are off":     {photos, func(l *client.Launch) { l.Credentials = false }, "GATEWAY_KIND_OFF", ""},
+		"both, and no bridge": {missing, func(l *client.Launch) { l.Credentials, l.Serves = false, nil }, "GATEWAY_KIND_OFF", ""},
+	} {
+		l := everything()
+		l.Attachments = []client.Attachment{c.attachment}
+		c.change(&l)
+		got, err := client.Grants(nil, l)
+		must(t, err)
+		if len(got.Attachments) != 1 || got.Attachments[0].Code != c.code || len(got.Mounts) != len(got.Secrets) || (len(got.Secrets) == 1) != (c.code == "") {
+			t.Errorf("%s: %+v", name, got)
+		}
+		if len(got.Secrets) == 1 && (got.Secrets[0].Name != c.secret || got.Mounts[0].Secret != c.secret) {
+			t.Errorf("%s: the Secret is %+v, want %s", name, got.Secrets, c.secret)
+		}
+	}
+}
+
+func TestWhatIsWrongWithALaunchIsListedByItsFields(t *testing.T) {
+	l := everything()
+	l.Mounts = []grant.Mount{home("team"), {Kind: grant.KindFiles, Source: "../etc", Target: "etc"}}
+	l.Attachments = []client.Attachment{{Kind: "files", Delivery: "mount", Source: "home/b", Target: "team"}, {Kind: "files", Delivery: "mount", Source: "home/c", Target: "."}}
+	l.Home = grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "team/ada"}
+	_, err := client.Grants([]client.Content{dataset("team")}, l)
+	want := []string{"contents[0].target", "launch.attachments[0]", "launch.attachments[1]", "launch.home", "launch.mounts[1]"}
+	if fields := badFields(t, err); !slices.Equal(fields, want) {
+		t.Errorf("%v, want %v", fields, want)
+	}
+}
+
+func aPodTellsWhatIsAttached(t *testing.T, p *pod) {
+	p.UID = p.now().UID
+	l := everything()
+	l.Attachments = []client.Attachment{
+		{UID: "a1", Kind: "files", Delivery: "local-bridge", Bridge: "b7", Target: "thesis", Mode: grant.ReadOnly},
+		{UID: "a2", Kind: "datasource", Delivery: "client", Source: "postgres://ada:" + canary + "@db", Target: "sales"},
+		{UID: "a3", Kind: "files", Delivery: "local-bridge", Target: "photos"},
+	}
+	got, err := client.Grants(nil, l)
+	must(t, err)
+	must(t, p.client.Tell(t.Context(), p.Pod, got.Attachments...))
+	const want = `[{"uid":"a1","kind":"files","delivery":"local-bridge","target":"thesis","mode":"ro","bridge_uid":"b7"},` +
+		`{"uid":"a2","kind":"datasource","delivery":"client"},` +
+		`{"uid":"a3","kind":"files","delivery":"local-bridge","target":"photos","code":"BRIDGE_NOT_PREPARED"}]`
+	if is := p.now().Annotations["contents.datalayer.io/attachments"]; is != want {
+		t.Errorf("it tells %s, want %s", is, want)
+	}
+	must(t, p.client.Tell(t.Context(), p.Pod))
+	if is, there := p.now().Annotations["contents.datalayer.io/attachments"]; there {
+		t.Errorf("it still tells %s", is)
+	}
+	another := p.Pod
+	another.UID = "another"
+	wants(t, p.client.Tell(t.Context(), another, got.Attachments...), client.ErrGone)
+	p.delete()
+	wants(t, p.client.Tell(t.Context(), p.Pod, got.Attachments...), client.ErrGone)
+}

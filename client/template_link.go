@@ -1,0 +1,30 @@
+package client
+
+import corev1 "k8s.io/api/core/v1"
+
+// linkProgram is the name of the program that links granted folders into the home, and of
+// the volume and the init container that bring it into the Pod.
+const (
+	linkProgram = "node-mounts-link"
+	linkPath    = "/opt/node-mounts"
+)
+
+// link has the runtime container start the program once it runs. Only a process in that
+// container can write to its home.
+func (r Runtime) link(spec *corev1.PodSpec) {
+	volume := corev1.VolumeMount{Name: linkProgram, MountPath: linkPath}
+	spec.Volumes = append(spec.Volumes, corev1.Volume{Name: linkProgram, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
+	spec.InitContainers = append(spec.InitContainers, corev1.Container{
+		Name: linkProgram, Image: r.LinkImage, Command: []string{"cp", "/usr/local/bin/" + linkProgram, linkPath},
+		SecurityContext: unprivileged(r.User, r.Group), VolumeMounts: []corev1.VolumeMount{volume},
+	})
+
+	command := []string{linkPath + "/" + linkProgram, "--background", "--folders=" + r.MountPath}
+	if r.Home != "" {
+		command = append(command, "--home="+r.Home)
+	}
+	runtime := &spec.Containers[0]
+	runtime.Lifecycle = &corev1.Lifecycle{PostStart: &corev1.LifecycleHandler{Exec: &corev1.ExecAction{Command: command}}}
+	volume.ReadOnly = true
+	runtime.VolumeMounts = append(runtime.VolumeMounts, volume)
+}

@@ -1,7 +1,0 @@
-//go:build !linux && !darwin
-
-package link
-
-import "net/http/httptrace"
-
-func takeLittle(httptrace.GotConnInfo) {}

@@ -1,0 +1,174 @@
+// Package relaycmd is the command line of node-mounts-relay.
+package relaycmd
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/net/netutil"
+
+	"github.com/datalayer/node-mounts/internal/bridge/relay"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/telemetry"
+)
+
+// Variables with what arguments must not have: those are for all to read.
+const (
+	keyVariable   = "NODE_MOUNTS_RELAY_KEY"
+	adminVariable = "NODE_MOUNTS_RELAY_TOKEN"
+)
+
+// strangers is how many connections there may be, beside those of bridges, that have not
+// said who they are.
+const strangers = 100
+
+// shortestSecret is in bytes.
+const shortestSecret = 16
+
+type settings struct {
+	listen, metricsListen, certificate, certificateKey, logLevel string
+	relay.Settings
+}
+
+// Command is the command, for its reference.
+func Command() *cobra.Command { return command("", nil) }
+
+// Main runs the command and returns its exit status.
+func Main(version string, args []string, stdout, stderr io.Writer) int {
+	return cmdline.Status(cmdline.Run(command(version, os.LookupEnv), args, stdout, stderr))
+}
+
+func command(version string, env func(string) (string, bool)) *cobra.Command {
+	var s settings
+	cmd := cmdline.Frame(&cobra.Command{
+		Use:   "node-mounts-relay",
+		Short: "Connect folders that people share with the sandboxes that mount them",
+		Long: `node-mounts-relay is where "node-mounts share" and the sandbox's side meet: both
+dial out to it. It passes on what they say and can read none of it.
+
+` + adminVariable + ` is the token with which bridges are made and revoked: set it here
+and for "node-mounts share". ` + keyVariable + ` signs the tokens of the
+bridges; without it they end with this process.`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := s.fill(env); err != nil {
+				return cmdline.FlagError(cmd, err)
+			}
+			log, err := telemetry.NewLogger(cmd.ErrOrStderr(), s.logLevel)
+			if err != nil {
+				return cmdline.FlagError(cmd, fmt.Errorf("--log-level %q: %w", s.logLevel, err))
+			}
+			s.Log = log
+			return s.serve(cmd.Context(), log)
+		},
+	}, version)
+
+	f := cmd.Flags()
+	f.StringVar(&s.listen, "listen", ":9402", "`address` to listen at")
+	f.StringVar(&s.metricsListen, "metrics-listen", ":9403", "`address` of /metrics, /healthz and /readyz; empty: none")
+	f.StringVar(&s.URL, "url", "", "where both ends find this relay, such as wss://relay.example.org; empty: as whoever makes a bridge does")
+	f.StringVar(&s.State, "state", "", "`file` that remembers the bridges; empty: they end with this process")
+	f.StringVar(&s.certificate, "tls-cert", "", "`file` with the certificate, in PEM; empty: no TLS, as behind an ingress")
+	f.StringVar(&s.certificateKey, "tls-key", "", "`file` with the certificate's key, in PEM")
+	f.IntVar(&s.Limits.Bridges, "max-bridges", 1000, "bridges there may be; 0: any `number`, as for the other limits")
+	f.IntVar(&s.Limits.BridgesEach, "max-bridges-per-person", 100, "`number` of bridges with the same owner; those without are one person's")
+	f.IntVar(&s.Limits.Connections, "max-connections", 4000, "`number` of connections there may be; each takes up to 100 KiB of memory")
+	f.IntVar(&s.Limits.ConnectionsEach, "max-connections-per-person", 400, "`number` of connections to the bridges of one person")
+	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
+	return cmd
+}
+
+func (s *settings) fill(env func(string) (string, bool)) error {
+	s.AdminToken, _ = env(adminVariable)
+	key, _ := env(keyVariable)
+	switch {
+	case len(s.AdminToken) < shortestSecret:
+		return fmt.Errorf("%s is not set, or has less than %d characters", adminVariable, shortestSecret)
+	case key != "" && len(key) < shortestSecret:
+		return fmt.Errorf("%s has less than %d characters", keyVariable, shortestSecret)
+	case key == "" && s.State != "":
+		return fmt.Errorf("with --state, %s must be set: the tokens of the bridges are worth nothing without it", keyVariable)
+	case (s.certificate == "") != (s.certificateKey == ""):
+		return errors.New("--tls-cert and --tls-key go together")
+	}
+	if s.Key = []byte(key); key == "" {
+		s.Key = []byte(rand.Text())
+	}
+	return nil
+}
+
+func (s *settings) serve(ctx context.Context, log *slog.Logger) error {
+	r, err := relay.New(s.Settings)
+	if err != nil {
+		return err
+	}
+	var config *tls.Config
+	if s.certificate != "" {
+		pair, err := tls.LoadX509KeyPair(s.certificate, s.certificateKey)
+		if err != nil {
+			return cmdline.With(fmt.Errorf("read the certificate: %w", err), "--tls-cert and --tls-key take files in PEM; behind an ingress leave them out")
+		}
+		config = &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}
+	}
+	l, err := net.Listen("tcp", s.listen)
+	if err != nil {
+		return cmdline.With(err, "choose another address with --listen")
+	}
+	if s.Limits.Connections > 0 {
+		l = netutil.LimitListener(l, s.Limits.Connections+strangers)
+	}
+	server := telemetry.NewServer(s.listen, r)
+	server.TLSConfig, server.ErrorLog = config, slog.NewLogLogger(log.Handler(), slog.LevelDebug)
+	ended := make(chan error, 2)
+	metrics, err := s.watch(ctx, r, ended)
+	if err != nil {
+		return err
+	}
+	log.Info("the relay listens", "address", l.Addr().String(), "metrics", metrics)
+	go func() {
+		if config != nil {
+			ended <- server.ServeTLS(l, "", "")
+		} else {
+			ended <- server.Serve(l)
+		}
+	}()
+	select {
+	case err := <-ended:
+		return err
+	case <-ctx.Done():
+		log.Info("the relay ends: both ends of each bridge look for it again")
+		_ = server.Close() // no new connections
+		r.Close()
+		return nil
+	}
+}
+
+// watch serves health and metrics until this process ends, and returns the address.
+func (s *settings) watch(ctx context.Context, r *relay.Relay, ended chan<- error) (string, error) {
+	if s.metricsListen == "" {
+		return "", nil
+	}
+	l, err := net.Listen("tcp", s.metricsListen)
+	if err != nil {
+		return "", cmdline.With(fmt.Errorf("serve metrics: %w", err), "choose another address with --metrics-listen, or an empty one for none")
+	}
+	server := telemetry.NewServer(s.metricsListen, telemetry.Handler(telemetry.Deps{
+		Alive: func() error { return nil },
+		Ready: func() error {
+			if ctx.Err() != nil {
+				return errors.New("the relay ends")
+			}
+			return nil
+		},
+		Registry: r.Metrics(),
+	}))
+	go func() { ended <- server.Serve(l) }()
+	return l.Addr().String(), nil
+}

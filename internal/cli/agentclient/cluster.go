@@ -1,0 +1,192 @@
+package agentclient
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/pager"
+
+	"github.com/datalayer/node-mounts/internal/nodeview"
+)
+
+// Cluster is a cluster that is asked by its API server.
+type Cluster struct {
+	Client kubernetes.Interface
+	// Config is what Client was made from: a command in a container has a connection
+	// of its own.
+	Config *rest.Config
+	// Namespace is the agents' one; "" is those that Namespaces finds.
+	Namespace string
+}
+
+var _ Agents = (*Cluster)(nil)
+
+// ReleaseNamespaceAnnotation is where Helm records the namespace of an object's release.
+const ReleaseNamespaceAnnotation = "meta.helm.sh/release-namespace"
+
+// Namespaces returns the namespaces in which to look for agents: the given one, or
+// else those of the releases that own the chart's admission policies, or else the
+// default. If the policies cannot be listed, it returns the default with the error.
+//
+// Labels alone prove nothing, because a tenant can put them on its own Pods and
+// DaemonSets. The policies are cluster-scoped, so a tenant cannot write them.
+func Namespaces(ctx context.Context, client kubernetes.Interface, given string) ([]string, error) {
+	if given != "" {
+		return []string{given}, nil
+	}
+	fallback := []string{nodeview.DefaultReleaseNamespace}
+	policies, err := client.AdmissionregistrationV1().ValidatingAdmissionPolicies().List(ctx, metav1.ListOptions{LabelSelector: NameLabel + "=" + Name})
+	if err != nil {
+		return fallback, err
+	}
+	var found []string
+	for _, p := range policies.Items {
+		if ns := p.Annotations[ReleaseNamespaceAnnotation]; ns != "" {
+			found = append(found, ns)
+		}
+	}
+	if len(found) == 0 {
+		return fallback, nil
+	}
+	slices.Sort(found)
+	return slices.Compact(found), nil
+}
+
+// DaemonSets returns the agents' DaemonSets in the namespaces.
+func DaemonSets(ctx context.Context, client kubernetes.Interface, namespaces []string) ([]appsv1.DaemonSet, error) {
+	var all []appsv1.DaemonSet
+	for _, ns := range namespaces {
+		list, err := client.AppsV1().DaemonSets(ns).List(ctx, metav1.ListOptions{LabelSelector: Selector})
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, list.Items...)
+	}
+	return all, nil
+}
+
+// Agents implements Agents. Which nodes should have an agent needs the right to list
+// DaemonSets and nodes; without it that is said, and the agents are found all the
+// same.
+func (c *Cluster) Agents(ctx context.Context) (Found, error) {
+	namespaces, _ := Namespaces(ctx, c.Client, c.Namespace) // the default is still worth a look
+	byNode := map[string]corev1.Pod{}
+	for _, ns := range namespaces {
+		pods := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+			return c.Client.CoreV1().Pods(ns).List(ctx, o)
+		})
+		err := pods.EachListItem(ctx, metav1.ListOptions{LabelSelector: Selector}, func(object runtime.Object) error {
+			p := *object.(*corev1.Pod)
+			if old, taken := byNode[p.Spec.NodeName]; p.Spec.NodeName != "" && (!taken || better(p, old)) {
+				byNode[p.Spec.NodeName] = p
+			}
+			return nil
+		})
+		if err != nil {
+			return Found{}, fmt.Errorf("list the agents' Pods in namespace %s: %w", ns, err)
+		}
+	}
+	var found Found
+	for _, p := range byNode {
+		found.Agents = append(found.Agents, described(p))
+	}
+	missing, err := c.missing(ctx, namespaces, byNode)
+	if err != nil {
+		found.Unknown = append(found.Unknown, fmt.Sprintf("which nodes have no agent: %v", err))
+	}
+	found.Agents = append(found.Agents, missing...)
+	slices.SortFunc(found.Agents, func(a, b Agent) int { return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Pod, b.Pod)) })
+	return found, nil
+}
+
+// better tells which of two agent Pods of a node to ask: during a rollout the old one
+// ends while the new one starts.
+func better(a, b corev1.Pod) bool {
+	rank := func(p corev1.Pod) int {
+		switch {
+		case p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed:
+			return 0
+		case p.DeletionTimestamp != nil:
+			return 1
+		case !Ready(p):
+			return 2
+		}
+		return 3
+	}
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), strings.Compare(b.Name, a.Name)) > 0
+}
+
+func described(p corev1.Pod) Agent {
+	a := Agent{
+		Node: p.Spec.NodeName, Namespace: p.Namespace, Pod: p.Name,
+		Ready: Ready(p), Version: p.Labels[VersionLabel],
+	}
+	if !a.Ready {
+		a.Reason = notReady(p)
+	}
+	return a
+}
+
+// Ready tells whether an agent's Pod is, and is to stay.
+func Ready(p corev1.Pod) bool {
+	return p.DeletionTimestamp == nil && slices.ContainsFunc(p.Status.Conditions, func(c corev1.PodCondition) bool {
+		return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
+	})
+}
+
+// notReady says why a Pod is not.
+func notReady(p corev1.Pod) string {
+	if p.DeletionTimestamp != nil {
+		return "its Pod is being deleted"
+	}
+	for _, c := range p.Status.ContainerStatuses {
+		if c.Name != Container {
+			continue
+		}
+		switch {
+		case c.State.Waiting != nil && c.State.Waiting.Reason != "":
+			return "its container waits: " + c.State.Waiting.Reason
+		case c.State.Terminated != nil:
+			return fmt.Sprintf("its container has ended with %d", c.State.Terminated.ExitCode)
+		case c.State.Running != nil && !c.Ready:
+			return "its container runs and is not ready"
+		}
+	}
+	if p.Status.Phase != corev1.PodRunning && p.Status.Phase != "" {
+		return "its Pod is " + strings.ToLower(string(p.Status.Phase))
+	}
+	return "its Pod is not ready"
+}
+
+// missing are the nodes that a DaemonSet covers and that have no agent.
+func (c *Cluster) missing(ctx context.Context, namespaces []string, byNode map[string]corev1.Pod) ([]Agent, error) {
+	sets, err := DaemonSets(ctx, c.Client, namespaces)
+	if err != nil || len(sets) == 0 {
+		return nil, err
+	}
+	var missing []Agent
+	nodes := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+		return c.Client.CoreV1().Nodes().List(ctx, o)
+	})
+	err = nodes.EachListItem(ctx, metav1.ListOptions{}, func(object runtime.Object) error {
+		n := object.(*corev1.Node)
+		if _, has := byNode[n.Name]; !has && wanted(sets, n) {
+			missing = append(missing, Agent{Node: n.Name, Reason: "no Pod of the DaemonSet is on it"})
+		}
+		return nil
+	})
+	return missing, err
+}
+
+func wanted(sets []appsv1.DaemonSet, n *corev1.Node) bool {
+	return slices.ContainsFunc(sets, func(d appsv1.DaemonSet) bool { return Covers(d.Spec.Template.Spec, n) })
+}

@@ -1,0 +1,290 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"helm.sh/helm/v4/pkg/action"
+	helmcommon "helm.sh/helm/v4/pkg/chart/common"
+	chart "helm.sh/helm/v4/pkg/chart/v2"
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
+	"helm.sh/helm/v4/pkg/kube"
+	releases "helm.sh/helm/v4/pkg/release"
+	"helm.sh/helm/v4/pkg/release/common"
+	release "helm.sh/helm/v4/pkg/release/v1"
+	"helm.sh/helm/v4/pkg/storage/driver"
+	appsv1 "k8s.io/api/apps/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/client-go/rest"
+	"k8s.io/kubectl/pkg/validation"
+
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+)
+
+// hookTimeout bounds the hooks of an installation, of which the chart has none. Helm
+// wants one.
+const hookTimeout = time.Minute
+
+// renderedFor is the Kubernetes that manifests are rendered for where none is asked:
+// the first that serves all the chart can make. Helm's own default is what it was
+// compiled with, or 1.20.
+const renderedFor = "v1.30.0"
+
+// Helm is the releases of one namespace, stored as Helm's own command stores them:
+// `helm list`, `upgrade`, `rollback` and `uninstall` work on what is made here.
+type Helm struct {
+	cfg        *action.Configuration
+	connection *connection
+	namespace  string
+}
+
+// NewHelm makes one. It sends nothing. What Helm says while it works goes to logs.
+func NewHelm(cfg *rest.Config, namespace string, logs io.Writer) (*Helm, error) {
+	// Objects are applied on the server, where each field has a manager. With another
+	// name than Helm's own, the next `helm upgrade` would be told of conflicts.
+	kube.ManagedFieldsManager = "helm"
+	// Some of Helm writes to the standard logger, whatever it is given.
+	log.SetOutput(logs)
+	handler := slog.NewTextHandler(logs, nil)
+	h := &Helm{cfg: action.NewConfiguration(action.ConfigurationSetLogger(handler)), namespace: namespace}
+	var err error
+	if h.connection, err = newConnection(cfg, namespace); err == nil {
+		err = h.cfg.Init(h.connection, namespace, "secrets")
+	}
+	if err != nil {
+		return nil, fmt.Errorf("preparing Helm: %w", err)
+	}
+	if client, ok := h.cfg.KubeClient.(*kube.Client); ok {
+		client.Factory = &remembering{Factory: client.Factory, known: map[string]validation.Schema{}}
+	}
+	return h, nil
+}
+
+// todo is what an installation would do, found out without changing anything.
+type todo struct {
+	values    map[string]any // those to store with the release
+	all       map[string]any // with the chart's own
+	serving   Serving
+	last      *release.Release
+	was       Serving        // what the agents of last were told
+	before    map[string]any // all values of last
+	changes   []string       // of values, each as "name: old -> new"
+	unchanged bool
+	objects   []unstructured.Unstructured
+	agent     *appsv1.DaemonSet
+	orphan    *metav1.PartialObjectMetadata // the CRD, if it is to be adopted
+}
+
+// prepare renders the chart for this cluster and compares it with what is there.
+func (c Cluster) prepare(ctx context.Context, r Request) (*todo, error) {
+	h := c.Helm
+	loaded, err := load(r.Chart)
+	if err != nil {
+		return nil, err
+	}
+	t := &todo{values: r.Values}
+	if _, err = sound(loaded, t.values); err != nil { // before anything is asked
+		return nil, err
+	}
+	if t.last, err = h.newest(); err != nil {
+		return nil, err
+	}
+	if installed(t.last) && !r.ResetValues {
+		t.values = loader.MergeMaps(t.last.Config, t.values)
+	}
+	if t.values, err = c.withInstaller(ctx, t.values); err != nil {
+		return nil, err
+	}
+	if t.all, err = sound(loaded, t.values); err != nil {
+		return nil, err
+	}
+	if err := checkEffective(r.Values, t.all); err != nil {
+		return nil, err
+	}
+	if installed(t.last) {
+		if err := h.takeOver(t.last); err != nil {
+			return nil, err
+		}
+		if err := t.compare(loaded); err != nil {
+			return nil, err
+		}
+	}
+	t.serving = servingOf(t.all, h.namespace)
+	made, err := h.run(ctx, r, t, action.DryRunServer)
+	if err != nil {
+		return nil, h.rendering(err)
+	}
+	if t.objects, err = parse(made.Manifest, h.namespace); err != nil {
+		return nil, err
+	}
+	if t.agent, err = findAgent(t.objects); err != nil {
+		return nil, err
+	}
+	if t.orphan, err = c.orphanedCRD(ctx, t); err != nil {
+		return nil, err
+	}
+	if len(t.changes) == 0 && t.orphan == nil {
+		t.unchanged, err = h.same(ctx, t.last, made)
+	}
+	return t, err
+}
+
+// compare finds out what changes against the installed release.
+func (t *todo) compare(c *chart.Chart) (err error) {
+	if t.was, t.before, err = settingsOf(t.last); err != nil {
+		return err
+	}
+	t.changes = changes(t.before, t.all, "")
+	if was, is := t.last.Chart.Metadata.Version, c.Metadata.Version; was != is {
+		t.changes = append([]string{"version: " + was + " -> " + is}, t.changes...)
+	}
+	return nil
+}
+
+// servingOf reads what the agents are told out of all values of a chart.
+func servingOf(all map[string]any, namespace string) Serving {
+	sandboxed, _, _ := unstructured.NestedStringSlice(all, "nodeMountGateway", "sandboxedRuntimes")
+	actions, _, _ := unstructured.NestedStringSlice(all, "admission", "grants", "actions")
+	return Serving{
+		OpenGrants: look(all, "admission.grants.enabled") != true || !slices.Contains(actions, "Deny"),
+		Names:      grant.NamesFor(text(all, prefixValue)), Volume: text(all, "nodeMountGateway.volumeName"),
+		AgentNamespace: namespace, SandboxedRuntimes: sandboxed,
+		AgentOnly: true, Operator: verify.DefaultOperator, RuntimeAccount: verify.DefaultRuntimeAccount, Companions: []string{client.DefaultCompanion},
+	}
+}
+
+// rendering tells errors of values from those of the cluster.
+func (h *Helm) rendering(err error) error {
+	if apierrors.IsForbidden(err) || apierrors.IsUnauthorized(err) {
+		return err
+	}
+	if strings.Contains(err.Error(), "invalid ownership metadata") {
+		return h.owned(err)
+	}
+	if said := chartSays(err); said.Error() != err.Error() { // the values are at fault
+		return cmdline.Usage(said, checkValues)
+	}
+	return cmdline.With(fmt.Errorf("preparing the release: %w", err), "check --set, --values and the variables: `node-mounts install --dry-run` renders without a cluster")
+}
+
+// chartSays is an error of values in the chart's own words. Helm puts around them
+// what helps who writes charts. The schema has been asked before, by sound.
+func chartSays(err error) error {
+	if _, refusal, found := strings.Cut(err.Error(), "execution error at ("); found {
+		if _, refusal, found = strings.Cut(refusal, "): "); found {
+			return errors.New(refusal)
+		}
+	}
+	return err
+}
+
+// newest is the release's last revision, nil when there is none.
+func (h *Helm) newest() (*release.Release, error) {
+	found, err := h.cfg.Releases.Last(ReleaseName)
+	switch {
+	case errors.Is(err, driver.ErrReleaseNotFound):
+		return nil, nil
+	case err != nil:
+		err = fmt.Errorf("reading the release %s in namespace %s: %w", ReleaseName, h.namespace, err)
+		if apierrors.IsForbidden(err) {
+			err = cmdline.With(err, "releases are Secrets: this needs get, list, create, update and delete on them in that namespace")
+		}
+		return nil, err
+	}
+	return revision(found)
+}
+
+func revision(found releases.Releaser) (*release.Release, error) {
+	r, ok := found.(*release.Release)
+	if !ok {
+		return nil, fmt.Errorf("the release %s is of a kind this version does not know: %T", ReleaseName, found)
+	}
+	return r, nil
+}
+
+// installed tells whether there is a release to upgrade.
+func installed(last *release.Release) bool {
+	return last != nil && last.Info.Status != common.StatusUninstalled
+}
+
+// run installs or upgrades, or finds out what that would do.
+func (h *Helm) run(ctx context.Context, r Request, t *todo, dry action.DryRunStrategy) (*release.Release, error) {
+	c, err := load(r.Chart) // Helm changes the chart it is given
+	if err != nil {
+		return nil, err
+	}
+	var made releases.Releaser
+	if installed(t.last) {
+		up := action.NewUpgrade(h.cfg)
+		up.Namespace, up.DryRunStrategy = h.namespace, dry
+		up.ResetValues = true // prepare has put them together
+		up.Timeout, up.WaitStrategy = hookTimeout, kube.HookOnlyStrategy
+		up.MaxHistory = 10 // as Helm's command
+		up.ForceConflicts = r.ForceConflicts
+		made, err = up.RunWithContext(ctx, ReleaseName, c, t.values)
+	} else {
+		in := action.NewInstall(h.cfg)
+		if in.KubeVersion, err = helmcommon.ParseKubeVersion(renderedFor); err != nil {
+			return nil, err
+		}
+		in.ReleaseName, in.Namespace, in.DryRunStrategy = ReleaseName, h.namespace, dry
+		in.ForceConflicts = r.ForceConflicts
+		in.Replace = t.last != nil // uninstalled, with its history kept
+		in.Timeout, in.WaitStrategy = hookTimeout, kube.HookOnlyStrategy
+		made, err = in.RunWithContext(ctx, c, t.values)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return revision(made)
+}
+
+// apply makes it so.
+func (h *Helm) apply(ctx context.Context, r Request, t *todo, tell func(string, ...any)) (int, Change, error) {
+	if t.unchanged {
+		tell("nothing to change: revision %d is what was asked for", t.last.Version)
+		return t.last.Version, Unchanged, nil
+	}
+	change := Installed
+	if installed(t.last) {
+		change = Upgraded
+	}
+	tell("applying %s", cmdline.Count(len(t.objects), "object", "objects"))
+	// This takes seconds. An interrupt in the middle would leave half a release.
+	made, err := h.run(context.WithoutCancel(ctx), r, t, action.DryRunNone)
+	if err != nil {
+		hint := h.back(t)
+		if apierrors.IsConflict(err) {
+			hint = "somebody else has set these fields: put the values into the release (--set), or take the fields back with --force-conflicts; until then " + hint
+		}
+		return 0, "", cmdline.With(fmt.Errorf("applying the release: %w", err), hint)
+	}
+	return made.Version, change, nil
+}
+
+// Render is the chart as manifests. It needs no cluster: what the chart makes only
+// where an API is served is made when Kubernetes itself serves it.
+func Render(ctx context.Context, from fs.FS, namespace string, values map[string]any) (string, error) {
+	if err := Check(from, values); err != nil {
+		return "", err
+	}
+	h := &Helm{cfg: action.NewConfiguration(action.ConfigurationSetLogger(slog.DiscardHandler)), namespace: namespace}
+	made, err := h.run(ctx, Request{Chart: from}, &todo{values: values}, action.DryRunClient)
+	if err != nil {
+		return "", cmdline.Usage(chartSays(err), checkValues)
+	}
+	return strings.TrimLeft(made.Manifest, "\n"), nil
+}

@@ -1,0 +1,134 @@
+package install
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/k8s/notfound"
+)
+
+// Names of the checks before anything is installed.
+const (
+	rowNamespace = "Release namespace"
+	rowRuntimes  = "Runtimes namespace"
+	rowClaim     = "Shared filesystem claim"
+	rowGrants    = "Existing grants"
+	rowRights    = "Your permissions"
+)
+
+// preflight finds out what would go wrong. Nothing of the release has been sent.
+func (c Cluster) preflight(ctx context.Context, r Request, t *todo, report *Report) error {
+	c.tell("preflight: the cluster")
+	nodes, err := c.nodes(ctx)
+	if err != nil {
+		return err
+	}
+	nodes = slices.DeleteFunc(nodes, func(n corev1.Node) bool { return !agentclient.Covers(t.agent.Spec.Template.Spec, &n) })
+	for _, check := range []func() ([]Row, error){
+		func() ([]Row, error) { return c.checkNamespaces(ctx, r, t) },
+		func() ([]Row, error) { return c.checkClaims(ctx, t, len(nodes)) },
+		func() ([]Row, error) { return c.checkGrants(ctx, r, t) },
+		func() ([]Row, error) { return c.checkRights(ctx, r, t) },
+	} {
+		rows, err := check()
+		report.Preflight = append(report.Preflight, rows...)
+		if err != nil {
+			return err
+		}
+	}
+	if n := failed(report.Preflight); n > 0 {
+		return cmdline.With(
+			fmt.Errorf("nothing was installed: %w: %s", verify.ErrFailed, cmdline.Count(n, "row of the preflight fails", "rows of the preflight fail")),
+			"each row says what to do; --skip-preflight installs all the same",
+		)
+	}
+	return nil
+}
+
+func (c Cluster) nodes(ctx context.Context) ([]corev1.Node, error) {
+	list, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return nil, fmt.Errorf("listing the nodes: %w", err)
+	}
+	return list.Items, nil
+}
+
+// claimsOf are the claims that the agents mount.
+func claimsOf(set *appsv1.DaemonSet) []string {
+	var names []string
+	for _, v := range set.Spec.Template.Spec.Volumes {
+		if v.PersistentVolumeClaim != nil {
+			names = append(names, v.PersistentVolumeClaim.ClaimName)
+		}
+	}
+	return names
+}
+
+func (c Cluster) checkClaims(ctx context.Context, t *todo, nodes int) ([]Row, error) {
+	a := t.agent
+	var rows []Row
+	for _, name := range claimsOf(a) {
+		claim, err := c.Client.CoreV1().PersistentVolumeClaims(a.Namespace).Get(ctx, name, metav1.GetOptions{})
+		switch {
+		case notfound.Said(err, "persistentvolumeclaims", name):
+			rows = append(rows, c.missingClaim(ctx, t, name))
+		case err != nil:
+			return rows, fmt.Errorf("looking for the claim %s: %w", name, err)
+		default:
+			rows = append(rows, judgeClaim(claim, nodes))
+		}
+	}
+	return rows, nil
+}
+
+// missingClaim is the row for a claim that the release's namespace lacks. The reference
+// has it in the served namespace, so that is where to look.
+func (c Cluster) missingClaim(ctx context.Context, t *todo, name string) Row {
+	home := t.agent.Namespace
+	row := rowOf(rowClaim, "", verify.Fail, fmt.Sprintf("%s does not exist in namespace %s", name, home),
+		"a Pod mounts only claims of its own namespace: create the claim in "+home+" (and first the namespace, if it is missing), or choose the claim's namespace with -n")
+	for _, namespace := range served(t.all) {
+		// An error only costs the better hint.
+		list, err := c.Client.CoreV1().PersistentVolumeClaims(namespace).List(ctx, metav1.ListOptions{FieldSelector: "metadata.name=" + name})
+		if err == nil && len(list.Items) > 0 {
+			there := list.Items[0].Namespace
+			row.Detail += ", but in the served namespace " + there
+			row.Hint = "move its volume to a claim in " + home + ": docs/tasks/install.md#move-an-existing-claim; or install next to the tenants with `--set allowSharedNamespace=true -n " +
+				there + "`, but " + verify.SharedExposure
+			break
+		}
+	}
+	return row
+}
+
+// judgeClaim says whether a claim can be mounted on every node. Whether one that is
+// not bound yet will be shows in the rollout: many are bound when a Pod first uses them.
+func judgeClaim(claim *corev1.PersistentVolumeClaim, nodes int) Row {
+	var modes []string
+	for _, m := range claim.Spec.AccessModes {
+		modes = append(modes, string(m))
+	}
+	row := Row{Check: rowClaim, Status: verify.OK, Detail: fmt.Sprintf("%s, %s, %s", claim.Name, claim.Status.Phase, strings.Join(modes, "+"))}
+	many := slices.Contains(claim.Spec.AccessModes, corev1.ReadWriteMany)
+	one := slices.Contains(claim.Spec.AccessModes, corev1.ReadWriteOnce)
+	switch {
+	case claim.DeletionTimestamp != nil:
+		row.Status, row.Hint = verify.Fail, "it is being deleted: make another one"
+	case claim.Status.Phase == corev1.ClaimLost:
+		row.Status, row.Hint = verify.Fail, "its volume is gone: make another one"
+	case !many && one && nodes <= 1:
+		row.Status, row.Hint = verify.Warn, "it serves this one node: a second one would not get it, which needs ReadWriteMany"
+	case !many:
+		row.Status, row.Hint = verify.Fail, "every node mounts it for writing: it must be ReadWriteMany"
+	}
+	return row
+}

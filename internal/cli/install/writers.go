@@ -1,0 +1,102 @@
+package install
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
+	authenticationv1 "k8s.io/api/authentication/v1"
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+	"github.com/datalayer/node-mounts/internal/cli/verify"
+)
+
+// withInstaller returns the values with the caller as admission.grants.installedBy,
+// unless they set it already. A null becomes "", which Helm keeps for later upgrades.
+func (c Cluster) withInstaller(ctx context.Context, values map[string]any) (map[string]any, error) {
+	value, isSet, _ := unstructured.NestedFieldNoCopy(values, strings.Split(installedByValue, ".")...)
+	if value != nil {
+		return values, nil
+	}
+	user := ""
+	if !isSet {
+		review, err := c.Client.AuthenticationV1().SelfSubjectReviews().Create(ctx, &authenticationv1.SelfSubjectReview{}, metav1.CreateOptions{})
+		if apierrors.IsNotFound(err) { // before Kubernetes 1.28, which has no admission policies either
+			return values, nil
+		}
+		if err != nil {
+			return nil, fmt.Errorf("reading your user name for %s: %w", installedByValue, err)
+		}
+		user = review.Status.UserInfo.Username
+	}
+	installer := map[string]any{}
+	set(installer, installedByValue, user)
+	return loader.MergeMaps(values, installer), nil
+}
+
+// writers describes who may grant once the release is applied.
+func (t *todo) writers() string {
+	for _, o := range t.objects {
+		if o.GetKind() == "ValidatingAdmissionPolicy" && o.GetLabels()[agentclient.ComponentLabel] == verify.GrantsPolicy && !t.serving.OpenGrants {
+			return verify.Writers(o.GetAnnotations())
+		}
+	}
+	return "anyone who may patch or create Pods in a served namespace"
+}
+
+// userLabels returns the keys of the Pod labels that decide whose folders a Pod gets.
+func userLabels(all map[string]any) []string {
+	labels, _ := look(all, "controller.labels").(map[string]any)
+	return slices.Sorted(maps.Keys(labels))
+}
+
+// checkGrants looks for grants and user labels that this installation would be the first
+// to act on. Admission only sees writes, so any tenant may have put them there.
+func (c Cluster) checkGrants(ctx context.Context, r Request, t *todo) ([]Row, error) {
+	var guarded namespaces
+	if installed(t.last) && t.was.Names == t.serving.Names {
+		guarded = served(t.before)
+	}
+	keys, guardedKeys := userLabels(t.all), userLabels(t.before)
+	newKeys := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return slices.Contains(guardedKeys, key) })
+	if len(served(t.all).without(guarded))+len(newKeys) == 0 {
+		return nil, nil
+	}
+	pods, err := c.pods(ctx, served(t.all))
+	if apierrors.IsForbidden(err) {
+		return []Row{rowOf(rowGrants, "", verify.Fail, "could not be checked: "+err.Error(), "this needs list on pods in the served namespaces")}, nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("looking for Pods with grants: %w", err)
+	}
+	var found []string
+	for _, p := range pods {
+		granted := !t.serving.OpenGrants && len(grant.Decode(p.Annotations[t.serving.Names.Mounts]).Mounts) > 0
+		unchecked := keys
+		if guarded.has(p.Namespace) {
+			granted, unchecked = false, newKeys
+		}
+		labelled := metav1.HasLabel(p.ObjectMeta, t.serving.Names.Label) &&
+			slices.ContainsFunc(unchecked, func(key string) bool { return metav1.HasLabel(p.ObjectMeta, key) })
+		if (granted || labelled) && p.Status.Phase != corev1.PodSucceeded && p.Status.Phase != corev1.PodFailed {
+			found = append(found, p.Namespace+"/"+p.Name)
+		}
+	}
+	if len(found) == 0 {
+		return []Row{{Check: rowGrants, Status: verify.OK, Detail: "none"}}, nil
+	}
+	detail := "no admission policy has checked the grants or user labels of " + listed(found)
+	if r.KeepGrants {
+		return []Row{{Check: rowGrants, Status: verify.OK, Detail: detail + "; --keep-grants accepts them"}}, nil
+	}
+	return []Row{rowOf(rowGrants, "", verify.Fail, detail,
+		"any tenant may have written them: review them (`node-mounts status POD -n NAMESPACE`), then delete those Pods, or accept them with --keep-grants")}, nil
+}

@@ -1,0 +1,244 @@
+package verify
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	admissionv1 "k8s.io/api/admissionregistration/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
+)
+
+// The chart's admission policies: their component labels, and the annotations with the
+// JSON lists of who may write what they guard.
+const (
+	GrantsPolicy            = "grants-policy"
+	LabelsPolicy            = "labels-policy"
+	TrustedUsersAnnotation  = "mounts.datalayer.io/trusted-users"
+	TrustedGroupsAnnotation = "mounts.datalayer.io/trusted-groups"
+)
+
+// EnforceLabel has the Pod Security level that a namespace enforces.
+const EnforceLabel = "pod-security.kubernetes.io/enforce"
+
+// What a release in a served namespace exposes, and how to end that.
+const (
+	SharedExposure = "pods/exec there is root on the node, and create pods is enough to mount the whole claim, " +
+		"run as the controller's account, join the relay's Service, or pose as the keeper"
+	SharedRemedy = "Install into a namespace of its own: docs/tasks/install.md#move-an-existing-claim. " +
+		"Until then, give only cluster administrators the right to create Pods, or to exec into them, in this one."
+)
+
+// Trusted returns the users and groups that a policy with these annotations lets write.
+func Trusted(annotations map[string]string) (users, groups []string) {
+	// The chart renders both lists; a policy without them names no writer.
+	_ = json.Unmarshal([]byte(annotations[TrustedUsersAnnotation]), &users)
+	_ = json.Unmarshal([]byte(annotations[TrustedGroupsAnnotation]), &groups)
+	return users, groups
+}
+
+// Writers describes who may grant under a grants policy with these annotations.
+func Writers(annotations map[string]string) string {
+	users, groups := Trusted(annotations)
+	for _, g := range groups {
+		users = append(users, "group "+g)
+	}
+	return strings.Join(append(users, "cluster administrators"), ", ")
+}
+
+// hasTenants reports whether tenants may have rights in a namespace. If the agents
+// serve all namespaces, the release's own does not count.
+func (f Facts) hasTenants(namespace string) bool {
+	if slices.Contains(f.served(), "") {
+		return !slices.Contains(f.agentNamespaces(), namespace)
+	}
+	return slices.Contains(f.served(), namespace)
+}
+
+// applies reports whether a policy covers a namespace, "" for all. The chart selects
+// namespaces by name, and no list of names contains "".
+func applies(p admissionv1.ValidatingAdmissionPolicy, namespace string) bool {
+	m := p.Spec.MatchConstraints
+	if m == nil || m.NamespaceSelector == nil {
+		return m != nil
+	}
+	selector, err := metav1.LabelSelectorAsSelector(m.NamespaceSelector)
+	return err == nil && selector.Matches(labels.Set{corev1.LabelMetadataName: namespace})
+}
+
+// guard returns the denying policy that guards an annotation or label key in a
+// namespace, or nil. A release with another annotation prefix guards other keys.
+func (f Facts) guard(component, key, namespace string) *admissionv1.ValidatingAdmissionPolicy {
+	for i, p := range f.Admission.Value {
+		var expressions []string
+		for _, v := range p.Spec.Variables {
+			expressions = append(expressions, v.Expression)
+		}
+		for _, v := range p.Spec.Validations {
+			expressions = append(expressions, v.Expression)
+		}
+		if p.Labels[agentclient.ComponentLabel] == component && applies(p, namespace) && strings.Contains(strings.Join(expressions, " "), strconv.Quote(key)) {
+			return &f.Admission.Value[i]
+		}
+	}
+	return nil
+}
+
+// userLabels returns the keys of the Pod labels that sources of PodMounts may use.
+func (f Facts) userLabels() []string {
+	var keys []string
+	for _, d := range f.Controllers.Value {
+		for _, c := range d.Spec.Template.Spec.Containers {
+			if list, _ := given(c.Args, "labels"); list != "" && c.Name == agentclient.ControllerContainer {
+				keys = append(keys, strings.Split(list, ",")...)
+			}
+		}
+	}
+	return keys
+}
+
+func namedWriters(f Facts) []Result {
+	switch {
+	case f.Admission.Err != nil:
+		return unread("the admission policies", f.Admission.Err)
+	case f.Controllers.Err != nil:
+		return unread("the controller's Deployment", f.Controllers.Err)
+	}
+	var all []Result
+	add := func(r Result) {
+		if !slices.Contains(all, r) {
+			all = append(all, r)
+		}
+	}
+	for _, ns := range f.served() {
+		open := "no admission policy denies grants" + inNamespace(ns) + ": anyone who may patch Pods, or create Pods, Jobs or Deployments, can grant"
+		switch p := f.guard(GrantsPolicy, f.Settings.Names.Mounts, ns); {
+		case p != nil:
+			add(Result{Status: OK, Detail: Writers(p.Annotations)})
+		case f.Settings.OpenGrants:
+			add(Result{Status: Warn, Detail: open})
+		default:
+			add(Result{Status: Fail, Detail: open})
+		}
+		for _, key := range f.userLabels() {
+			if f.guard(LabelsPolicy, key, ns) == nil {
+				add(Result{
+					Status: Fail, Detail: fmt.Sprintf("sources may use the label %s, and no admission policy guards it%s: any Pod can claim to be any user's", key, inNamespace(ns)),
+					Hint: "Run `node-mounts install` again to restore the policy and its binding, or remove the label from controller.labels.",
+				})
+			}
+		}
+	}
+	return all
+}
+
+func ownNamespace(f Facts) []Result {
+	homes := f.agentNamespaces()
+	if len(homes) == 0 {
+		return one(Skip, "no agent was found")
+	}
+	for _, ns := range homes {
+		if slices.Contains(f.agentsServe(), ns) {
+			return one(Warn, "the agents run in "+ns+", which they serve: "+SharedExposure)
+		}
+	}
+	return one(OK, strings.Join(homes, ", "))
+}
+
+// podMountsQuestions are the ways to have the controller write a grant.
+func (f Facts) podMountsQuestions(a Account) []Question {
+	if len(f.Controllers.Value) == 0 {
+		return nil
+	}
+	namespaces := f.served()
+	if slices.Contains(namespaces, "") {
+		namespaces = []string{a.Namespace} // a cluster-wide right shows here too
+	}
+	var all []Question
+	for _, ns := range namespaces {
+		for _, verb := range []string{"create", "patch", "update"} {
+			all = append(all, Question{Account: a, Verb: verb, Resource: definitionName, In: ns})
+		}
+	}
+	return all
+}
+
+// trustedIn describes the service accounts that decide who gets which mount, and that
+// live in a namespace for which in is true.
+func (f Facts) trustedIn(in func(namespace string) bool) ([]string, error) {
+	var all []string
+	for _, p := range f.Admission.Value {
+		may := map[string]string{GrantsPolicy: " may grant", LabelsPolicy: " may set user labels"}[p.Labels[agentclient.ComponentLabel]]
+		if may == "" || !slices.ContainsFunc(f.served(), func(ns string) bool { return applies(p, ns) }) {
+			continue
+		}
+		users, groups := Trusted(p.Annotations)
+		for _, user := range users {
+			rest, isAccount := strings.CutPrefix(user, accountPrefix)
+			if ns, name, _ := strings.Cut(rest, ":"); isAccount && in(ns) {
+				all = append(all, ns+"/"+name+may)
+			}
+		}
+		for _, group := range groups {
+			ns, ofOne := strings.CutPrefix(group, accountsGroup+":")
+			if slices.Contains(Account{}.groups(), group) || ofOne && in(ns) {
+				all = append(all, "every account in the group "+group+may)
+			}
+		}
+	}
+	for _, a := range f.Accounts.Value {
+		yes, err := f.allowed(f.podMountsQuestions(a))
+		if err != nil {
+			return nil, err
+		}
+		if len(yes) > 0 && in(a.Namespace) {
+			all = append(all, a.String()+" may "+yes[0].Verb+" PodMounts")
+		}
+	}
+	slices.Sort(all)
+	return slices.Compact(all), nil
+}
+
+func trustedAccounts(f Facts) []Result {
+	switch {
+	case len(f.DaemonSets.Value) == 0:
+		return one(Skip, "no agent was found")
+	case f.Admission.Err != nil || f.Controllers.Err != nil:
+		return one(Skip, "it is not known who may grant")
+	case f.Accounts.Err != nil:
+		return unread("the service accounts of the served namespaces", f.Accounts.Err)
+	}
+	found, err := f.trustedIn(f.hasTenants)
+	switch {
+	case err != nil:
+		return unread(rights, err)
+	case len(found) > 0:
+		return one(Warn, some(found, "; ")+": anyone who may create Pods in an account's namespace can run as it")
+	}
+	return one(OK, "none")
+}
+
+func podSecurity(f Facts) []Result {
+	if f.Namespaces.Err != nil {
+		return unread("the namespaces", f.Namespaces.Err)
+	}
+	if len(f.Namespaces.Value) == 0 {
+		return one(Skip, "no served namespace exists yet")
+	}
+	var open []string
+	for _, n := range f.Namespaces.Value {
+		if level := n.Labels[EnforceLabel]; f.hasTenants(n.Name) && level != "baseline" && level != "restricted" {
+			open = append(open, n.Name)
+		}
+	}
+	if len(open) > 0 {
+		return one(Warn, "Pod Security admits hostPath and privileged Pods in "+some(open, ", ")+": anyone who may create Pods there can read every mount on the node")
+	}
+	return one(OK, "baseline or restricted")
+}

@@ -1,0 +1,51 @@
+package cmdline
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/spf13/cobra"
+)
+
+// Frame makes a command the first of a program. It takes no arguments unless it
+// says so.
+func Frame(cmd *cobra.Command, version string) *cobra.Command {
+	cmd.Version, cmd.SilenceUsage, cmd.SilenceErrors = version, true, true
+	cmd.CompletionOptions.DisableDefaultCmd = true
+	cmd.SetFlagErrorFunc(FlagError)
+	if cmd.Args == nil {
+		cmd.Args = func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				return FlagError(cmd, fmt.Errorf("%q is no flag, and there are no arguments", args[0]))
+			}
+			return nil
+		}
+	}
+	return cmd
+}
+
+// FlagError is a usage error whose hint points to the help of cmd.
+func FlagError(cmd *cobra.Command, err error) error {
+	return Usage(err, "see "+cmd.CommandPath()+" --help")
+}
+
+// Run runs a command until it ends, also by a signal, and prints its error. A terminal that closes
+// sends SIGHUP, unless nohup had it ignored.
+func Run(cmd *cobra.Command, args []string, stdout, stderr io.Writer) error {
+	signals := []os.Signal{syscall.SIGTERM, syscall.SIGINT}
+	if !signal.Ignored(syscall.SIGHUP) {
+		signals = append(signals, syscall.SIGHUP)
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), signals...)
+	defer stop()
+	cmd.SetArgs(args)
+	cmd.SetOut(stdout)
+	cmd.SetErr(stderr)
+	err := cmd.ExecuteContext(ctx)
+	Print(stderr, err, Hint)
+	return err
+}

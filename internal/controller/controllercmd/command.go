@@ -1,0 +1,227 @@
+// Package controllercmd is the command line of node-mounts-controller.
+package controllercmd
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/go-logr/logr"
+	"github.com/spf13/cobra"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/selection"
+	"k8s.io/apimachinery/pkg/util/validation"
+	"k8s.io/client-go/kubernetes"
+	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
+	"k8s.io/client-go/rest"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/cache"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/client/config"
+	"sigs.k8s.io/controller-runtime/pkg/healthz"
+	"sigs.k8s.io/controller-runtime/pkg/metrics/server"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	nodemounts "github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/controller/podmounts"
+	"github.com/datalayer/node-mounts/internal/controller/sts"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
+	"github.com/datalayer/node-mounts/internal/telemetry"
+)
+
+// uploads is how long files may still be uploaded after a bucket was unmounted: 30 seconds, and the way
+// there. Tests shorten it.
+var uploads = 40 * time.Second
+
+// defaultGracePeriod covers a Pod's default termination grace period of 30 seconds and the garbage
+// collector's lag, and keeps every revocation under a minute.
+const defaultGracePeriod = 40 * time.Second
+
+type settings struct {
+	namespace, prefix, metrics, health, logLevel string
+	labels, kinds                                []string
+	roles                                        map[string]sts.Role
+	releaseNamespace                             string
+	gracePeriod                                  time.Duration
+	elect                                        bool
+}
+
+// Command is the command, for its reference.
+func Command() *cobra.Command { return command("") }
+
+// Main runs the command and returns its exit status.
+func Main(version string, args []string, stdout, stderr io.Writer) int {
+	debug.SetGCPercent(50) // most of its memory are the Pods that it knows, and they stay
+	return cmdline.Status(cmdline.Run(command(version), args, stdout, stderr))
+}
+
+func command(version string) *cobra.Command {
+	var s settings
+	var roles string
+	cmd := cmdline.Frame(&cobra.Command{
+		Use:   "node-mounts-controller",
+		Short: "Mount folders into Pods as PodMounts objects say",
+		Long: `node-mounts-controller watches PodMounts, and writes their folders into the grant
+annotations of the Pods that they mean. The agents mount them.`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			log, err := telemetry.NewLogger(cmd.ErrOrStderr(), s.logLevel)
+			if err != nil {
+				return cmdline.FlagError(cmd, fmt.Errorf("--log-level %q: %w", s.logLevel, err))
+			}
+			if s.roles, err = sts.Parse(roles); err != nil {
+				return cmdline.FlagError(cmd, fmt.Errorf("--roles: %w", err))
+			}
+			if s.namespace != "" && len(s.namespaces()) == 0 {
+				return cmdline.FlagError(cmd, fmt.Errorf("--namespace %q names no namespace", s.namespace))
+			}
+			rest, err := config.GetConfig()
+			if err != nil {
+				return cmdline.With(err, "run it in a Pod with a service account, or set KUBECONFIG")
+			}
+			return s.run(cmd.Context(), rest, log)
+		},
+	}, version)
+	f := cmd.Flags()
+	f.StringVar(&s.namespace, "namespace", "datalayer-runtimes", "comma-separated `namespaces` whose Pods and PodMounts are served; empty: all")
+	f.StringVar(&s.prefix, "annotation-prefix", grant.DefaultPrefix, "`domain` of the annotations and the label")
+	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources may use; admission must guard them")
+	f.StringSliceVar(&s.kinds, "kinds", allKinds(), "`kinds` of mounts that the agents serve")
+	f.StringVar(&roles, "roles", "{}", "roles that buckets may be read with, as `JSON`: what the chart has in controller.roles")
+	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases that freeze a Pod whose constant writes starve a revocation; empty: freeze none")
+	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long after its own or its claim's deletion a Pod keeps revoked mounts, to save its files")
+	f.StringVar(&s.metrics, "metrics-listen", ":9404", "`address` of /metrics; 0: none")
+	f.StringVar(&s.health, "health-listen", ":9405", "`address` of /healthz and /readyz; 0: none")
+	f.BoolVar(&s.elect, "leader-elect", false, "let one of several controllers work, and the others wait")
+	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
+	return cmd
+}
+
+func allKinds() (all []string) {
+	for _, k := range grant.Kinds() {
+		if k.Kind != grant.KindPlain {
+			all = append(all, string(k.Kind))
+		}
+	}
+	return all
+}
+
+func scheme() (*runtime.Scheme, error) {
+	s := runtime.NewScheme()
+	return s, errors.Join(clientgoscheme.AddToScheme(s), v1alpha1.AddToScheme(s))
+}
+
+// lease is what controllers of the same Pods share: one of them works. Those of another release do not wait for it.
+func (s settings) lease() string {
+	const name = "node-mounts-controller"
+	switch all := s.namespaces(); len(all) {
+	case 0:
+		return name
+	case 1:
+		return name + "-" + all[0]
+	default:
+		digest := sha256.Sum256([]byte(strings.Join(all, ",")))
+		return fmt.Sprintf("%s-%s-%x", name, all[0], digest[:4])
+	}
+}
+
+// namespaces returns the served namespaces, sorted; none means all.
+func (s settings) namespaces() []string {
+	all := strings.Fields(strings.ReplaceAll(s.namespace, ",", " "))
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) error {
+	ctrl.SetLogger(logr.FromSlogHandler(log.Handler()))
+	known, err := scheme()
+	if err != nil {
+		return err
+	}
+	names := grant.NamesFor(s.prefix)
+	pooled, err := labels.NewRequirement(names.Label, selection.Exists, nil)
+	if err != nil {
+		return err
+	}
+	o := ctrl.Options{
+		Scheme: known, LeaderElection: s.elect, LeaderElectionID: s.lease(), LeaderElectionReleaseOnCancel: true,
+		Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health,
+		Cache: cache.Options{ByObject: map[client.Object]cache.ByObject{
+			&corev1.Pod{}: {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
+		}},
+	}
+	api, err := kubernetes.NewForConfig(to)
+	if err != nil {
+		return err
+	}
+	var skipped []string
+	if o.Cache.DefaultNamespaces, skipped, err = splitByAccess(ctx, api, s.namespaces()); err != nil {
+		return err
+	}
+	m, err := ctrl.NewManager(to, o)
+	if err != nil {
+		return err
+	}
+	issuer, err := sts.New(ctx, s.roles)
+	if err != nil {
+		return err
+	}
+	var serves []grant.Kind
+	for _, k := range s.kinds {
+		serves = append(serves, grant.Kind(k))
+	}
+	c := &podmounts.Controller{
+		Names: names, Labels: s.labels, ReleaseNamespace: s.releaseNamespace, RevocationGracePeriod: s.gracePeriod, Log: log,
+		Roles: slices.Collect(maps.Keys(s.roles)), Issuer: issuer, Secrets: api.CoreV1(), Serves: serves, Uploads: uploads,
+	}
+	if err := errors.Join(c.Add(m), m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping)); err != nil {
+		return err
+	}
+	log.Info("starting", "namespace", s.namespace, "annotation", names.Mounts)
+	return runUntilAccessible(ctx, m, api, skipped, log)
+}
+
+// maxAttachments limits the attachments annotation, in bytes. A tenant can write it, and parsing takes forty
+// times its size. A longer one is replaced like an unreadable one.
+const maxAttachments = 32 << 10
+
+// transform drops the metadata that the controller does not read, before lighten: tenants could fill the
+// cache with it.
+func transform(names grant.Names) func(any) (any, error) {
+	return func(o any) (any, error) {
+		if p, ok := o.(*corev1.Pod); ok {
+			maps.DeleteFunc(p.Annotations, func(key, value string) bool {
+				return key != names.Mounts && key != names.Ready && (key != nodemounts.AttachmentsAnnotation || len(value) > maxAttachments)
+			})
+			p.Annotations, p.Finalizers = maps.Collect(maps.All(p.Annotations)), nil // a map keeps the space of deleted keys
+			owner := metav1.GetControllerOf(p)
+			p.OwnerReferences = nil
+			if owner != nil && len(owner.Name) <= validation.DNS1123SubdomainMaxLength {
+				p.OwnerReferences = []metav1.OwnerReference{*owner}
+			}
+		}
+		return lighten(o)
+	}
+}
+
+// lighten leaves of a Pod what the controller looks at: there may be tens of thousands.
+func lighten(o any) (any, error) {
+	if p, ok := o.(*corev1.Pod); ok {
+		p.ManagedFields = nil
+		p.Spec = corev1.PodSpec{NodeName: p.Spec.NodeName}
+		p.Status = podinfo.StripStatus(p.Status)
+	}
+	return o, nil
+}

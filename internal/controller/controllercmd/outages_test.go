@@ -1,0 +1,181 @@
+package controllercmd
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	rbacv1 "k8s.io/api/rbac/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/validation"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	nodemounts "github.com/datalayer/node-mounts/client"
+)
+
+func TestControllersOfTwoReleasesDoNotWaitForEachOther(t *testing.T) {
+	if one, other := (settings{namespace: "hub"}).lease(), (settings{namespace: "agents"}).lease(); one == other {
+		t.Errorf("both wait for the lease %s", one)
+	}
+}
+
+func TestTheLeaseOfSeveralNamespacesHasAValidName(t *testing.T) {
+	many := strings.Repeat("a", 63)
+	for i := range 50 {
+		many += fmt.Sprint(",namespace-", i)
+	}
+	if problems := validation.IsDNS1123Subdomain(settings{namespace: many}.lease()); len(problems) > 0 {
+		t.Error(problems)
+	}
+	if ab, ba, ac := (settings{namespace: "a,b"}).lease(), (settings{namespace: "b, a"}).lease(), (settings{namespace: "a,c"}).lease(); ab != ba || ab == ac {
+		t.Errorf("the leases are %s, %s and %s", ab, ba, ac)
+	}
+}
+
+// Each of these has a controller of its own.
+func TestControllers(t *testing.T) {
+	t.Parallel() // it waits most of the time
+	_, c := startAPI(t)
+	go c.agents(t.Context())
+	for _, story := range []struct {
+		name string
+		test func(cluster)
+	}{
+		{"it is killed after each step", killedAfterEachStep}, // first: it counts all Secrets
+		{"folders need no right to read Secrets", noRightToReadSecrets},
+		{"an object is made anew while the watch is away", madeAnewMeanwhile},
+		{"a claim says that it has a Pod while that is looked at", claimSaysMeanwhile},
+		{"a Pod that changes before each write loses its mounts", podChangesBeforeEachWrite},
+		{"revocation needs no claim lookup", claimLookupFails},
+		{"a forbidden namespace stops no other", forbiddenNamespace},
+		{"an object is not ready while a removed mount is held", notReadyWhileHeld},
+		{"Pods that claim to be claimed keep nobody waiting", forgedClaims},
+	} {
+		t.Run(story.name, func(t *testing.T) { story.test(c.on(t)) })
+	}
+}
+
+// A controller that serves all namespaces may not read Secrets.
+func noRightToReadSecrets(c cluster) {
+	p := c.pod("elsewhere", nil)
+	o := c.mounts("elsewhere", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Kind: "local-bridge", Source: "b7", Target: "thesis"})
+	startController(c.T, c.server, slices.DeleteFunc(slices.Clone(rights), func(r rbacv1.PolicyRule) bool { return r.Resources[0] == "secrets" })...)
+	c.grants(p, map[string]string{"home": "home"})
+	c.says(o, "NODE_MOUNT_GATEWAY_SECRET_REFUSED", "thesis: ")
+}
+
+// An object that was deleted and made again while nobody listened is another one, though its generation is the same.
+func madeAnewMeanwhile(c cluster) {
+	api := c.handler()
+	var isAway, isExpired atomic.Bool
+	listening, interrupt := context.WithCancel(c.Context())
+	kill := c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch isWatch := r.URL.Query().Get("watch") != ""; {
+		case !strings.HasSuffix(r.URL.Path, "/podmounts"):
+		case isAway.Load():
+			w.WriteHeader(http.StatusServiceUnavailable)
+			return
+		case isWatch && isExpired.CompareAndSwap(true, false):
+			w.Header().Set("Content-Type", "application/json")
+			w.WriteHeader(http.StatusGone)
+			_, _ = w.Write([]byte(`{"kind": "Status", "apiVersion": "v1", "status": "Failure", "reason": "Expired", "code": 410}`))
+			return
+		case isWatch && listening.Err() == nil:
+			ctx, cancel := context.WithCancel(r.Context())
+			defer cancel()
+			defer context.AfterFunc(listening, cancel)()
+			r = r.WithContext(ctx)
+		}
+		api.ServeHTTP(w, r)
+	}))
+	defer kill()
+	p := c.pod("again", nil)
+	o := c.mounts("again", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "old", Target: "home"})
+	c.says(o, "Mounted", "")
+	isAway.Store(true)
+	interrupt()
+	c.must(c.Delete(c.Context(), o))
+	c.mounts(o.Name, o.Spec.Pods, v1alpha1.Mount{Source: "new", Target: "home"})
+	isExpired.Store(true)
+	isAway.Store(false)
+	c.grants(p, map[string]string{"home": "new"})
+	if isExpired.Load() {
+		c.Error("the controller has not listed the objects again")
+	}
+}
+
+// Others tell of their attachments too, at the same time.
+func othersTell(c cluster) {
+	p := c.pod("telling", nil)
+	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "telling"}, Spec: v1alpha1.PodMountsSpec{
+		Pods: v1alpha1.Pods{Name: p.Name}, Attachments: []v1alpha1.Attachment{{UID: "0", Kind: "datasource", Delivery: "client"}},
+	}}
+	c.must(c.Create(c.Context(), o))
+	api := nodemounts.New(c.api(), names)
+	for i := range 10 {
+		c.tells(p, map[bool]string{true: "0:", false: fmt.Sprintf("theirs-%d: %d:", i-1, i)}[i == 0])
+		before := o.DeepCopy()
+		o.Spec.Attachments[0].UID = fmt.Sprint(i + 1)
+		c.must(c.Patch(c.Context(), o, client.MergeFrom(before)))
+		c.must(api.Tell(c.Context(), nodemounts.Pod{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: fmt.Sprint("theirs-", i)}))
+		<-time.After(10 * time.Millisecond)
+	}
+}
+
+// Anybody who may create Pods can have many looked up, and an API server may take its time for each.
+func forgedClaims(c cluster) {
+	api := c.handler()
+	defer c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, "/sandboxes/") {
+			<-time.After(time.Second)
+		}
+		api.ServeHTTP(w, r)
+	}))()
+	p := c.pod("waiting", nil)
+	c.grants(p, map[string]string{})
+	c.says(c.mounts("first", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "first", Target: "first"}), "Mounted", "")
+	yes := true
+	for i := range 40 {
+		c.pod(fmt.Sprint("forged-", i), map[string]string{"agents.x-k8s.io/claim-uid": "any"}, metav1.OwnerReference{
+			APIVersion: "agents.x-k8s.io/v1beta1", Kind: "Sandbox", Name: "none", UID: "none", Controller: &yes,
+		})
+	}
+	c.mounts("claimed", v1alpha1.Pods{SandboxClaim: "ada"}, v1alpha1.Mount{Source: "home", Target: "home"})
+	c.mounts("second", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "second", Target: "second"})
+	c.grants(p, map[string]string{"first": "first", "second": "second"})
+}
+
+// No event tells when a claim says that it has a Pod. That may be between two looks at the claim.
+func claimSaysMeanwhile(c cluster) {
+	api, claim := c.handler(), c.object("extensions.agents.x-k8s.io/v1beta1", "SandboxClaim", "late", map[string]any{})
+	p := c.pod("late", hasClaim(claim), c.sandbox("late", claim))
+	c.mounts("late", v1alpha1.Pods{SandboxClaim: "late"}, v1alpha1.Mount{Source: "home", Target: "home"})
+	says := c.read(claim)
+	says.Object["status"] = map[string]any{"sandbox": map[string]any{"name": p.Name}}
+	var looking sync.Mutex
+	var looked time.Time
+	defer c.runBehind(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !strings.HasSuffix(r.URL.Path, "/sandboxclaims/late") {
+			api.ServeHTTP(w, r)
+			return
+		}
+		looking.Lock()
+		defer looking.Unlock()
+		api.ServeHTTP(w, r)
+		if !looked.IsZero() && time.Since(looked) > 500*time.Millisecond && says != nil { // the controller begins to look again
+			if err := c.Update(c.Context(), says); err != nil {
+				c.Error(err)
+			}
+			says = nil
+		}
+		looked = time.Now()
+	}))()
+	c.grants(p, map[string]string{"home": "home"})
+}

@@ -1,0 +1,244 @@
+package controllercmd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/sts/ststest"
+	"github.com/datalayer/node-mounts/test/textlog"
+)
+
+// The test binary is the controller where this is set.
+const runVariable = "CONTROLLER_TEST_RUN"
+
+func TestMain(m *testing.M) {
+	uploads = 4 * time.Second
+	if os.Getenv(runVariable) != "" {
+		os.Exit(Main("test", os.Args[1:], os.Stdout, os.Stderr))
+	}
+	os.Exit(m.Run())
+}
+
+// rights are those of the chart.
+var rights = []rbacv1.PolicyRule{
+	{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
+	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"podmounts"}, Verbs: []string{"get", "list", "watch"}},
+	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"podmounts/status"}, Verbs: []string{"update"}},
+	{APIGroups: []string{""}, Resources: []string{"secrets"}, Verbs: []string{"get", "list", "create", "update", "delete"}},
+}
+
+// issuing is a cluster whose controller has a role, and an STS server for it.
+type issuing struct {
+	cluster
+	sts        *ststest.Server
+	lifetime   *atomic.Int64 // of the next sessions
+	kubeconfig string
+	log        *textlog.Log
+}
+
+// canary is in everything that is secret.
+const canary = "canary-5be20c"
+
+// run runs the controller, until it is killed.
+func (c issuing) run(args ...string) (kill func()) {
+	c.Helper()
+	roles := fmt.Sprintf(`{"reader": {"arn": "arn:aws:iam::111122223333:role/reader", "region": "eu-west-1", "stsEndpointURL": %q}}`, c.sts.URL)
+	cmd := exec.Command(os.Args[0], "--namespace="+namespace, "--metrics-listen=0", "--health-listen=0", "--revocation-grace-period=0", "--roles="+roles)
+	cmd.Args = append(cmd.Args, args...)
+	cmd.Env = append(os.Environ(), runVariable+"=1", "KUBECONFIG="+c.kubeconfig)
+	cmd.Stderr = io.MultiWriter(c.log, os.Stderr)
+	c.must(cmd.Start())
+	kill = func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+	}
+	c.Cleanup(kill)
+	return kill
+}
+
+// session waits until the grant of a target names a Secret that a condition holds for.
+func (c issuing) session(p *corev1.Pod, target string, holds func(*corev1.Secret) error) *corev1.Secret {
+	c.Helper()
+	var s corev1.Secret
+	c.until("the session for "+target, func() error {
+		var now corev1.Pod
+		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), &now))
+		for _, m := range grant.Decode(now.Annotations[names.Mounts]).Mounts {
+			if m.Target == target {
+				return cmp.Or(c.Get(c.Context(), types.NamespacedName{Namespace: p.Namespace, Name: m.Secret}, &s), holds(&s))
+			}
+		}
+		return errors.New("it is not granted")
+	})
+	return &s
+}
+
+func isThere(*corev1.Secret) error { return nil }
+
+func (c issuing) gone(s *corev1.Secret) {
+	c.Helper()
+	c.within(time.Minute, 100*time.Millisecond, "the Secret goes", func() error {
+		if err := c.Get(c.Context(), client.ObjectKeyFromObject(s), &corev1.Secret{}); !apierrors.IsNotFound(err) {
+			return cmp.Or(err, errors.New("it is there"))
+		}
+		return nil
+	})
+}
+
+func bucket(target, role string) v1alpha1.Mount {
+	return v1alpha1.Mount{Kind: "cloud-storage", Source: "datasets/" + target, Target: target, Mode: "ro", Role: role}
+}
+
+func TestRoles(t *testing.T) {
+	s, c := startAPI(t)
+	go c.agents(t.Context())
+	var issued, lifetime atomic.Int64
+	lifetime.Store(int64(time.Hour))
+	i := issuing{cluster: c, lifetime: &lifetime, log: &textlog.Log{}, sts: ststest.Start(t, func(string) ststest.Credentials {
+		n := issued.Add(1)
+		return ststest.Credentials{
+			AccessKeyID: fmt.Sprint("ASIA", n), SecretAccessKey: canary, SessionToken: canary,
+			Expiration: time.Now().Add(time.Duration(lifetime.Load())).UTC().Format(time.RFC3339),
+		}
+	})}
+	s.User(t, "controller", rights...)
+	i.kubeconfig = s.Kubeconfig(t, "controller")
+	for _, story := range []struct {
+		name string
+		test func(issuing)
+	}{
+		{"a session is renewed in its Secret before it ends", renewed},
+		{"a controller that is started anew goes on with the sessions that there are", startedAnew},
+		{"a Secret goes with its mount", goes},
+		{"others' Secrets stay", othersSecrets},
+		{"what STS refuses is said, tried again, and keeps no other folder waiting", refused},
+		{"a terminating Pod's session is renewed", renewedWhileTerminating},
+		{"each refusal is audited once, without credentials", refusalsAreAudited},
+		{"sessions are issued in each listed namespace", severalNamespaces},
+	} {
+		t.Run(story.name, func(t *testing.T) {
+			i.cluster = c.on(t)
+			story.test(i)
+		})
+	}
+	if strings.Contains(i.log.String(), canary) {
+		t.Error("the log has a secret")
+	}
+}
+
+func renewed(c issuing) {
+	kill := c.run()
+	c.lifetime.Store(int64(12 * time.Second))
+	p := c.pod("renewed", nil)
+	c.mounts("renewed", v1alpha1.Pods{Name: p.Name}, bucket("taxi", "reader"))
+	first := c.session(p, "taxi", isThere)
+	if len(first.OwnerReferences) != 1 || first.OwnerReferences[0].UID != p.UID || string(first.Data["region"]) != "eu-west-1" {
+		c.Errorf("the Secret is of %v, in %q", first.OwnerReferences, first.Data["region"])
+	}
+	another := func(than *corev1.Secret) func(*corev1.Secret) error {
+		return func(s *corev1.Secret) error {
+			ends, err := time.Parse(time.RFC3339, string(than.Data["expiration"]))
+			if err == nil && time.Now().After(ends) {
+				c.Fatal("the session has ended before there was another one")
+			}
+			if s.UID != than.UID || string(s.Data["access-key-id"]) == string(than.Data["access-key-id"]) {
+				return errors.New("it is the same")
+			}
+			return err
+		}
+	}
+	c.session(p, "taxi", another(first))
+
+	kill()
+	c.lifetime.Store(int64(time.Hour))
+	c.run()
+	c.session(p, "taxi", func(s *corev1.Secret) error {
+		ends, err := time.Parse(time.RFC3339, string(s.Data["expiration"]))
+		if err == nil && time.Until(ends) < time.Minute {
+			err = errors.New("it ends soon")
+		}
+		return err
+	})
+}
+
+func startedAnew(c issuing) {
+	kill := c.run()
+	p := c.pod("kept", nil)
+	o := c.mounts("kept", v1alpha1.Pods{Name: p.Name}, bucket("kept", "reader"))
+	s := c.session(p, "kept", isThere)
+	c.says(o, "Mounted", "")
+	kill()
+	asked := len(c.sts.Asked())
+	c.run()
+	// By the time that there is a new one, it has looked at the old ones.
+	c.mounts("more", v1alpha1.Pods{Name: p.Name}, bucket("more", "reader"))
+	c.session(p, "more", isThere)
+	if now := len(c.sts.Asked()); now != asked+1 {
+		c.Errorf("one session more took %d requests", now-asked)
+	}
+	if now := c.session(p, "kept", isThere); now.ResourceVersion != s.ResourceVersion {
+		c.Error("the Secret was written again")
+	}
+}
+
+func goes(c issuing) {
+	kill := c.run()
+	p := c.pod("leaving", nil)
+	one := c.mounts("one", v1alpha1.Pods{Name: p.Name}, bucket("one", "reader"))
+	two := c.mounts("two", v1alpha1.Pods{Name: p.Name}, bucket("two", "reader"))
+	first, second := c.session(p, "one", isThere), c.session(p, "two", isThere)
+	c.must(c.Delete(c.Context(), one))
+	c.grants(p, map[string]string{"two": "datasets/two"})
+	<-time.After(uploads / 2)
+	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(first), first)) // its last files are uploaded with it
+	kill()
+	c.must(c.Delete(c.Context(), two))
+	c.run()
+	c.gone(first)
+	c.gone(second)
+	c.grants(p, map[string]string{})
+}
+
+func othersSecrets(c issuing) {
+	p := c.pod("web", nil)
+	cookie := &corev1.Secret{ObjectMeta: metav1.ObjectMeta{
+		Namespace: namespace, Name: "session-cookie", OwnerReferences: []metav1.OwnerReference{{APIVersion: "apps/v1", Kind: "Deployment", Name: p.Name, UID: "its"}},
+	}}
+	c.must(c.Create(c.Context(), cookie))
+	c.run()
+	c.mounts("web", v1alpha1.Pods{Name: p.Name}, bucket("web", "reader"))
+	c.session(p, "web", isThere)
+	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(cookie), cookie))
+}
+
+func refused(c issuing) {
+	c.run()
+	c.sts.Refuse(true)
+	p := c.pod("refused", nil)
+	o := c.mounts("refused", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, bucket("taxi", "reader"))
+	c.says(o, string(grant.CodeSecretRefused), "taxi: there is no session of the role reader: STS answers AccessDenied")
+	c.grants(p, map[string]string{"home": "home"})
+	c.sts.Refuse(false)
+	c.session(p, "taxi", isThere)
+	c.says(o, "Mounted", "")
+
+	o = c.mounts("unknown", v1alpha1.Pods{Name: p.Name}, bucket("other", "admin"))
+	c.says(o, string(grant.CodeSecretRefused), "other: the role admin is not known")
+}

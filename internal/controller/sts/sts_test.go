@@ -1,0 +1,152 @@
+package sts_test
+
+import (
+	"errors"
+	"io"
+	"maps"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/awscreds"
+	"github.com/datalayer/node-mounts/internal/controller/sts"
+	"github.com/datalayer/node-mounts/internal/controller/sts/ststest"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+const reader = "arn:aws:iam::111122223333:role/reader"
+
+var pod = client.Pod{Namespace: "agents", Name: "sandbox"}
+
+func bucket(source string, mode grant.Mode) grant.Mount {
+	return grant.Mount{Kind: grant.KindCloudStorage, Source: source, Target: "data", Mode: mode}
+}
+
+func start(t *testing.T, region string) (*ststest.Server, *sts.Issuer) {
+	t.Helper()
+	s := ststest.Start(t, func(string) ststest.Credentials {
+		return ststest.Credentials{AccessKeyID: "ASIA1", SecretAccessKey: "s/+=", SessionToken: "token==", Expiration: "2030-01-31T09:30:00Z"}
+	})
+	i, err := sts.New(t.Context(), map[string]sts.Role{
+		"reader": {ARN: reader, Region: region, EndpointURL: "https://s3.example.org", STSEndpointURL: s.URL},
+		"amazon": {ARN: strings.Replace(reader, "aws", "aws-cn", 1), Region: region}, // the environment says where it is
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return s, i
+}
+
+func TestASessionIsWhatTheSecretOfABucketHolds(t *testing.T) {
+	s, i := start(t, "eu-central-1")
+	data, ends, err := i.Session(t.Context(), pod, "reader", bucket("datasets/taxi", grant.ReadOnly))
+	if err != nil || !ends.Equal(time.Date(2030, 1, 31, 9, 30, 0, 0, time.UTC)) {
+		t.Fatalf("it ends at %v, %v", ends, err)
+	}
+	got, err := awscreds.Parse(secret.NewData(data), "s")
+	if err != nil || !got.Expiration.Equal(ends) || got.Region != "eu-central-1" || got.EndpointURL != "https://s3.example.org" {
+		t.Errorf("%v %q %q, %v", got.Expiration, got.Region, got.EndpointURL, err)
+	}
+	if keys := slices.Sorted(maps.Keys(data)); len(keys) != 6 || string(data["session-token"]) != "token==" {
+		t.Errorf("it has %q", keys)
+	}
+	if asked := s.Asked()[0]; asked.Get("RoleArn") != reader || asked.Get("RoleSessionName") != "sandbox@agents" {
+		t.Errorf("STS is asked %q", asked)
+	}
+}
+
+func TestAPolicyNamesOnePartOfOneBucket(t *testing.T) {
+	s, i := start(t, "eu-central-1")
+	const version = `"Version":"2012-10-17"}`
+	for _, c := range []struct {
+		role string
+		m    grant.Mount
+		want string
+	}{
+		{"reader", bucket("datasets/taxi", grant.ReadOnly), `{"Statement":[` +
+			`{"Effect":"Allow","Action":["s3:ListBucket"],"Resource":"arn:aws:s3:::datasets","Condition":{"StringLike":{"s3:prefix":"taxi/*"}}},` +
+			`{"Effect":"Allow","Action":["s3:GetObject"],"Resource":"arn:aws:s3:::datasets/taxi/*"}],` + version},
+		{"reader", bucket("datasets", grant.ReadWrite), `{"Statement":[` +
+			`{"Effect":"Allow","Action":["s3:ListBucket"],"Resource":"arn:aws:s3:::datasets"},` +
+			`{"Effect":"Allow","Action":["s3:GetObject","s3:PutObject","s3:DeleteObject","s3:AbortMultipartUpload"],"Resource":"arn:aws:s3:::datasets/*"}],` + version},
+		{"amazon", bucket("datasets", grant.ReadOnly), `{"Statement":[` +
+			`{"Effect":"Allow","Action":["s3:ListBucket"],"Resource":"arn:aws-cn:s3:::datasets"},` +
+			`{"Effect":"Allow","Action":["s3:GetObject"],"Resource":"arn:aws-cn:s3:::datasets/*"},` +
+			`{"Effect":"Allow","Action":["kms:Decrypt","kms:GenerateDataKey"],"Resource":"*","Condition":{"StringLike":{"kms:ViaService":"s3.*"}}}],` + version},
+		{"reader", bucket(`b/a*?${x}"é😀`, grant.ReadOnly), `{"Statement":[` +
+			`{"Effect":"Allow","Action":["s3:ListBucket"],"Resource":"arn:aws:s3:::b","Condition":{"StringLike":{"s3:prefix":"a${*}${?}${$}{x}\"\u00e9\ud83d\ude00/*"}}},` +
+			`{"Effect":"Allow","Action":["s3:GetObject"],"Resource":"arn:aws:s3:::b/a${*}${?}${$}{x}\"\u00e9\ud83d\ude00/*"}],` + version},
+	} {
+		if _, _, err := i.Session(t.Context(), pod, c.role, c.m); err != nil {
+			t.Fatal(err)
+		}
+		asked := s.Asked()
+		if got := asked[len(asked)-1].Get("Policy"); got != c.want {
+			t.Errorf("%s:\n%s\nand not\n%s", c.m.Source, got, c.want)
+		}
+	}
+}
+
+// MinIO serves STS at its S3 endpoint, has no region by default, and accepts only arn:aws:s3 as a resource.
+func TestAMinIORoleNeedsOnlyItsEndpoint(t *testing.T) {
+	s, _ := start(t, "")
+	t.Setenv("AWS_REGION", "")
+	t.Setenv("AWS_ENDPOINT_URL_STS", "http://127.0.0.1:9")
+	t.Setenv("AWS_ACCESS_KEY_ID", "minio")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "minio")
+	var asked url.Values
+	minio := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		_ = r.ParseForm()
+		asked = r.PostForm
+		_, _ = io.WriteString(w, `<AssumeRoleResponse><AssumeRoleResult><Credentials><AccessKeyId>A</AccessKeyId><SecretAccessKey>s</SecretAccessKey>
+<Expiration>2030-01-31T09:30:00Z</Expiration></Credentials></AssumeRoleResult></AssumeRoleResponse>`)
+	}))
+	defer minio.Close()
+	i, err := sts.New(t.Context(), map[string]sts.Role{"minio": {ARN: "arn:minio:iam:::role/reader", EndpointURL: minio.URL}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	data, _, err := i.Session(t.Context(), pod, "minio", bucket("datasets", grant.ReadOnly))
+	if err != nil || data["region"] != nil || len(s.Asked()) > 0 {
+		t.Fatalf("the region is %q, %v", data["region"], err)
+	}
+	if policy := asked.Get("Policy"); !strings.Contains(policy, `"arn:aws:s3:::datasets/*"`) || strings.Contains(policy, "minio") || strings.Contains(policy, "kms") {
+		t.Errorf("the policy is %s", policy)
+	}
+}
+
+func TestARefusalIsToldInFewWordsAndLoggedInMany(t *testing.T) {
+	s, i := start(t, "eu-central-1")
+	s.Refuse(true)
+	_, _, err := i.Session(t.Context(), pod, "reader", bucket("datasets", grant.ReadOnly))
+	refusal, ok := errors.AsType[*grant.Refusal](err)
+	if !ok || refusal.Code != grant.CodeSecretRefused || !strings.Contains(refusal.Message, "role reader: STS answers AccessDenied") || strings.Contains(refusal.Message, "arn:") {
+		t.Errorf("it is told %+v", refusal)
+	}
+	if !strings.Contains(err.Error(), reader) {
+		t.Errorf("it is logged %v", err)
+	}
+}
+
+func TestRolesAreReadAsTheChartWritesThem(t *testing.T) {
+	for text, says := range map[string]string{
+		`{"a":{"arn":"` + reader + `","region":"eu-west-1"}}`: "",
+		`{}`:                                     "",
+		`{"a":{"arn":"` + reader + `"}}`:         "",
+		`{"a":{"arn":"arn:minio:iam:::role/x"}}`: "",
+		`{"a":{"arn":"reader","region":"eu-west-1"}}`:                      "an arn",
+		`{"a":{"arn":"` + reader + `","region":"eu-west-1","regoin":"x"}}`: "regoin",
+		`a`: "invalid",
+	} {
+		_, err := sts.Parse(text)
+		if says == "" && err != nil || says != "" && (err == nil || !strings.Contains(err.Error(), says)) {
+			t.Errorf("%s: %v", text, err)
+		}
+	}
+}

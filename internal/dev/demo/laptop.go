@@ -1,0 +1,146 @@
+package demo
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/bridge/admin"
+	"github.com/datalayer/node-mounts/internal/bridge/bridgecmd"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
+	"github.com/datalayer/node-mounts/internal/bridge/relay"
+	"github.com/datalayer/node-mounts/internal/bridge/share"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/credentials"
+	"github.com/datalayer/node-mounts/internal/node/keeper"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+// bridgeProgram is what this program is called where it mounts the laptop's folder.
+const bridgeProgram = "node-mounts-bridge"
+
+// Main is a process of the demo's node, if this one was started as one, and ends then. It is the
+// first call of every program that has the demo.
+func Main() {
+	simnode.Main()
+	if code, ours := keeper.Main(os.Args); ours {
+		os.Exit(code)
+	}
+	if filepath.Base(os.Args[0]) == bridgeProgram {
+		os.Exit(bridgecmd.Main("demo", os.Args[1:], os.Stdout, os.Stderr))
+	}
+}
+
+// laptop is somebody's computer, which shares a folder over a relay.
+type laptop struct {
+	dir    string
+	bridge admin.Made
+}
+
+// Secret implements [secret.Source]: the demo's API has the laptop's alone.
+func (l *laptop) Secret(context.Context, string, string) (secret.Stored, error) {
+	return secret.Stored{
+		Owners: []secret.Owner{{APIVersion: "v1", Kind: "Pod", UID: podUID}},
+		Data: secret.NewData(map[string][]byte{
+			admin.KeyMountToken: []byte(l.bridge.MountToken), admin.KeyRelayURL: []byte(l.bridge.RelayURL),
+		}),
+	}, nil
+}
+
+// startLaptop shares a folder until ctx ends.
+func startLaptop(ctx context.Context, dir string) (*laptop, error) {
+	if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, "thesis.txt"), []byte("chapter one\n"), 0o644)); err != nil {
+		return nil, err
+	}
+	r, err := relay.New(relay.Settings{Key: []byte("demo"), AdminToken: "demo", Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return nil, err
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	server := &http.Server{Handler: r, ReadHeaderTimeout: time.Second}
+	go func() { _ = server.Serve(l) }() // it ends with Close
+	context.AfterFunc(ctx, func() { _ = server.Close() })
+	folder, err := share.New(dir, false)
+	if err != nil {
+		return nil, err
+	}
+	bridge, err := admin.Client{URL: "http://" + l.Addr().String(), Token: "demo"}.Make(ctx, admin.Wanted{Folder: "thesis"})
+	if err != nil {
+		return nil, err
+	}
+	go func() {
+		_ = folder.Run(ctx, func(ctx context.Context) (*conn.Link, error) {
+			return conn.Dial(ctx, nil, bridge.RelayURL, bridge.ClientToken, conn.Client)
+		})
+		_ = folder.Close()
+	}()
+	return &laptop{dir, bridge}, nil
+}
+
+// serve has an agent mount the laptop's folder. What runs for it ends with ctx.
+func (l *laptop) serve(ctx context.Context, cfg *agent.Config, dir string) error {
+	program := filepath.Join(dir, bridgeProgram)
+	self, err := os.Executable()
+	if err == nil {
+		err = os.Symlink(self, program)
+	}
+	if err != nil {
+		return err
+	}
+	listener, err := net.ListenUnix("unixpacket", &net.UnixAddr{Net: "unixpacket"}) // the kernel names it
+	if err != nil {
+		return err
+	}
+	dial := func(ctx context.Context) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "unixpacket", listener.Addr().String())
+	}
+	go func() { _ = (&keeper.Server{Log: cfg.Log, Grace: time.Second}).Serve(ctx, listener) }()
+	client := &keeper.Client{Dial: dial, Timeout: answerTime}
+	reader := &secret.Reader{Source: l}
+	cfg.Keeper, cfg.Secrets = client, reader
+	cfg.Policy.Serves[grant.KindLocalBridge], cfg.Policy.Credentials = true, true
+	cfg.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
+		Program: program, RelayHost: "127.0.0.1", Insecure: true, Owner: beneath.Owner{UID: 1000, GID: 100},
+		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: cfg.Log}, Listener: client.Listener, Log: cfg.Log, Life: ctx},
+	}}
+	return nil
+}
+
+// shared grants the laptop's folder.
+func (n *node) shared(ctx context.Context, s *Step) error {
+	thesis := grant.Mount{Kind: grant.KindLocalBridge, Source: n.laptop.bridge.UID, Target: "thesis", Mode: grant.ReadWrite, AllowExec: true, Secret: "laptop"}
+	if _, err := n.grant(ctx, s, "thesis", home, thesis); err != nil {
+		return err
+	}
+	if err := n.list(s); err != nil {
+		return err
+	}
+	onLaptop, inSandbox := filepath.Join(n.laptop.dir, "thesis.txt"), at("thesis/thesis.txt")
+	s.try("the sandbox writes thesis/thesis.txt", n.sandbox.WriteFile(inSandbox, []byte("chapter two\n"), 0o644), nil)
+	text, err := os.ReadFile(onLaptop)
+	s.add("the laptop reads", string(text[:max(0, len(text)-1)]), err == nil && string(text) == "chapter two\n")
+	const edited = "chapter two, revised\n"
+	if err := os.WriteFile(onLaptop, []byte(edited), 0o644); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	for string(text) != edited && pause(ctx, time.Millisecond) == nil {
+		text, err = n.sandbox.ReadFile(inSandbox)
+	}
+	s.add("the laptop edits it, and the sandbox reads", string(text[:max(0, len(text)-1)]), err == nil && string(text) == edited)
+	return nil
+}

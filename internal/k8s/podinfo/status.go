@@ -1,0 +1,52 @@
+package podinfo
+
+import (
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// Containers returns the IDs of the Pod's running containers for grant.Status.Containers, or
+// grant.NoContainer alone if none runs.
+func Containers(st corev1.PodStatus) []string {
+	var ids []string
+	for _, c := range slices.Concat(st.ContainerStatuses, st.InitContainerStatuses, st.EphemeralContainerStatuses) {
+		if c.State.Running != nil {
+			ids = append(ids, c.ContainerID)
+		}
+	}
+	if len(ids) == 0 {
+		return []string{grant.NoContainer}
+	}
+	return ids
+}
+
+// NodeLost reports whether the node lifecycle controller has marked the Pod as not ready because
+// its node is. That changes the Ready condition alone. kubelet makes Ready differ from
+// ContainersReady only for readiness gates.
+func NodeLost(st corev1.PodStatus) bool {
+	var unready, containersReady bool
+	for _, c := range st.Conditions {
+		unready = unready || c.Type == corev1.PodReady && c.Status == corev1.ConditionFalse && c.Reason != "ReadinessGatesNotReady"
+		containersReady = containersReady || c.Type == corev1.ContainersReady && c.Status == corev1.ConditionTrue
+	}
+	return unready && containersReady
+}
+
+// StripStatus returns the part of a Pod's status that this package reads, for an informer's store.
+func StripStatus(st corev1.PodStatus) corev1.PodStatus {
+	out := corev1.PodStatus{
+		Phase:                      st.Phase,
+		ContainerStatuses:          stripStatuses(st.ContainerStatuses),
+		InitContainerStatuses:      stripStatuses(st.InitContainerStatuses),
+		EphemeralContainerStatuses: stripStatuses(st.EphemeralContainerStatuses),
+	}
+	for _, c := range st.Conditions {
+		if c.Type == corev1.PodReady || c.Type == corev1.ContainersReady {
+			out.Conditions = append(out.Conditions, corev1.PodCondition{Type: c.Type, Status: c.Status, Reason: c.Reason})
+		}
+	}
+	return out
+}

@@ -1,0 +1,82 @@
+package procs
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"strconv"
+
+	"github.com/datalayer/node-mounts/internal/panics"
+)
+
+// scan is one pass over every process of the node. Its fields are read once
+// done is closed.
+type scan struct {
+	done   chan struct{}
+	pods   map[string][]int  // pids by Pod, zombies among them
+	own    map[string]string // the reader's own cgroups, path by controllers
+	unread doubt             // processes whose cgroup could not be read
+	err    error             // the pass as a whole failed
+}
+
+// join returns a scan that starts after the call: a new one, or the one that
+// waits for the running one to end.
+func (f *Finder) join() *scan {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.running == nil {
+		f.running = &scan{done: make(chan struct{})}
+		go f.run(f.running)
+		return f.running
+	}
+	if f.next == nil {
+		f.next = &scan{done: make(chan struct{})}
+	}
+	return f.next
+}
+
+// run makes the scan, and starts the one that was asked for meanwhile.
+func (f *Finder) run(s *scan) {
+	if err := panics.Catch(func() error { s.read(f.dir); return nil }); err != nil {
+		s.err = err
+	}
+	f.mu.Lock()
+	// Replaced whole: nothing is kept of a Pod that this scan has not seen.
+	f.last = s
+	f.running, f.next = f.next, nil
+	if f.running != nil {
+		go f.run(f.running)
+	}
+	f.mu.Unlock()
+	close(s.done)
+}
+
+func (s *scan) read(dir string) {
+	entries, err := os.ReadDir(dir)
+	if err != nil {
+		s.err = fmt.Errorf("scanning processes: %w", err)
+		return
+	}
+	s.pods = make(map[string][]int)
+	own, err := os.ReadFile(filepath.Join(dir, "self/cgroup"))
+	s.unread.note(os.Getpid(), err)
+	s.own = maps.Collect(cgroups(string(own)))
+	for _, e := range entries {
+		pid, err := strconv.Atoi(e.Name())
+		if err != nil {
+			continue
+		}
+		ms, err := s.members(dir, pid)
+		s.unread.note(pid, err)
+		for _, m := range ms {
+			s.pods[m.pod] = append(s.pods[m.pod], pid)
+		}
+	}
+}
+
+// members says in which Pods a process is.
+func (s *scan) members(dir string, pid int) ([]member, error) {
+	file, err := os.ReadFile(filepath.Join(dir, strconv.Itoa(pid), "cgroup"))
+	return membersIn(string(file), s.own), err
+}

@@ -1,0 +1,110 @@
+package procs
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+)
+
+// A Use is something that a process has on a filesystem.
+type Use struct {
+	PID  int    // as the Pod's own programs see it; 0 for gVisor, which does not say for whom it is
+	What string // such as "open file"
+	Dev  mnt.Dev
+}
+
+func (u Use) String() string {
+	if u.PID == 0 {
+		return "gVisor still has it, " + u.What
+	}
+	return fmt.Sprintf("process %d still has it (%s)", u.PID, u.What)
+}
+
+// Using finds what the processes have open, run, map or stand in on the filesystems devs,
+// on mounts that are not among shown, the mountinfo ids of those that stand: a mount that
+// was taken away lives on for who uses it. Of each process the first use is enough.
+//
+// What the container runtime opened on the node and handed on is left out. It may ask
+// storage: put a deadline on the call. When ctx ends, so does the look. Errors:
+// ErrCannotTell beside what was found.
+func (f *Finder) Using(ctx context.Context, ps []Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]Use, error) {
+	ofNode := sync.OnceValue(f.nodeMounts) // read where there is something to compare
+	isGone := func(dev mnt.Dev, mount int) bool { return devs[dev] && !shown[mount] && !ofNode()[mount] }
+	var found []Use
+	var unread doubt
+	for _, p := range ps {
+		u, err := f.use(ctx, p, isGone, &unread)
+		unread.note(p.PID, err)
+		if u.What != "" {
+			found = append(found, u)
+		}
+	}
+	return found, unread.err("users of a mount")
+}
+
+// nodeMounts are the ids in the table of the node's first process, none where it cannot be
+// read.
+func (f *Finder) nodeMounts() map[int]bool {
+	table, _ := os.ReadFile(filepath.Join(f.dir, "1/mountinfo"))
+	ids := map[int]bool{}
+	for line := range strings.Lines(string(table)) {
+		first, _, _ := strings.Cut(line, " ")
+		id, _ := strconv.Atoi(first)
+		ids[id] = true
+	}
+	return ids
+}
+
+// use finds one thing that a process has on a mount that is gone, the zero Use where there
+// is none. unread is told what could not be looked at.
+func (f *Finder) use(ctx context.Context, p Process, isGone func(dev mnt.Dev, mount int) bool, unread *doubt) (Use, error) {
+	d, err := f.reopen(p)
+	if err != nil {
+		return Use{}, err
+	}
+	defer d.Close()
+	links := []struct{ path, what string }{{"cwd", "working directory"}, {"root", "root directory"}, {"exe", "running program"}}
+	for dir, what := range map[string]string{"fd": "open file", "map_files": "mapped file"} {
+		entries, err := os.ReadDir(d.path(dir))
+		unread.note(p.PID, err)
+		for _, e := range entries {
+			links = append(links, struct{ path, what string }{dir + "/" + e.Name(), what})
+		}
+	}
+	for _, link := range links {
+		if err := ctx.Err(); err != nil {
+			return Use{}, err
+		}
+		var is unix.Statx_t
+		err := unix.Statx(int(d.Fd()), link.path, unix.AT_STATX_DONT_SYNC|unix.AT_NO_AUTOMOUNT, unix.STATX_MNT_ID, &is)
+		unread.note(p.PID, err)
+		if dev := (mnt.Dev{Major: is.Dev_major, Minor: is.Dev_minor}); err == nil && isGone(dev, int(is.Mnt_id)) {
+			if d.served() != "" {
+				return Use{What: "for one of its programs, or in its cache until one looks there", Dev: dev}, nil
+			}
+			return Use{PID: d.inPod(p.PID), What: link.what, Dev: dev}, nil
+		}
+	}
+	return Use{}, nil
+}
+
+// inPod is the process's number in its own pid namespace, where it is known, and else pid.
+func (d procDir) inPod(pid int) int {
+	status, _ := os.ReadFile(d.path("status"))
+	_, after, _ := strings.Cut(string(status), "\nNSpid:")
+	line, _, _ := strings.Cut(after, "\n")
+	if all := strings.Fields(line); len(all) > 0 {
+		if inner, err := strconv.Atoi(all[len(all)-1]); err == nil {
+			return inner
+		}
+	}
+	return pid
+}

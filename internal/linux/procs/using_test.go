@@ -1,0 +1,162 @@
+package procs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+)
+
+// twice is the script of a namespace in which one directory with a file f is
+// mounted on dir/ours and on dir/theirs.
+func twice(dir string, more ...string) []string {
+	in := func(name string) string { return filepath.Join(dir, name) }
+	return append([]string{
+		"tmpfs", dir, "mkdir", in("src/sub"), "mkdir", in("ours"), "mkdir", in("theirs"),
+		"write", in("src/f"), "copy", in("src/program"),
+		"bind", in("src"), in("ours"), "bind", in("src"), in("theirs"),
+	}, more...)
+}
+
+// usesOf is what the process has on dir's filesystem, in words. Every mount in its table
+// stands.
+func usesOf(t *testing.T, c *running, dir string) []string {
+	t.Helper()
+	f := New("/proc")
+	ms, err := f.Mounts(c.Process)
+	check(t, err)
+	shown := map[int]bool{}
+	for _, m := range ms {
+		shown[m.ID] = true
+	}
+	uses, err := f.Using(t.Context(), []Process{c.Process}, map[mnt.Dev]bool{c.mount(t, dir).Dev: true}, shown)
+	check(t, err)
+	var out []string
+	for _, u := range uses {
+		if u.PID != c.PID {
+			t.Errorf("used by %d, which was not asked for", u.PID)
+		}
+		out = append(out, u.What)
+	}
+	return out
+}
+
+func TestWhatAProcessHasOnAMountThatWasTakenAwayIsFound(t *testing.T) {
+	for name, c := range map[string]struct {
+		does []string
+		what string
+	}{
+		"an open file":                {[]string{"open", "/f"}, "open file"},
+		"a working directory":         {[]string{"cd", "/sub"}, "working directory"},
+		"a mapped file, closed since": {[]string{"map", "/f"}, "mapped file"},
+		"a program":                   {[]string{"exec", "/program"}, "running program"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			does := slices.Clone(c.does)
+			does[1] = dir + "/ours" + does[1]
+			p := namespaced(t, twice(dir, does...)...)
+			start(t, nil, "enter", strconv.Itoa(p.PID), "detach", dir+"/theirs").end()
+			if got := usesOf(t, p, dir); got != nil {
+				t.Errorf("while it stands, and another has gone: %v", got)
+			}
+			start(t, nil, "enter", strconv.Itoa(p.PID), "detach", dir+"/ours").end()
+			if got := usesOf(t, p, dir); !slices.Equal(got, []string{c.what}) {
+				t.Errorf("when it has gone: %v, want %s", got, c.what)
+			}
+		})
+	}
+}
+
+func TestAProcessWhoseFirstThreadHasExitedIsLookedAt(t *testing.T) {
+	dir := t.TempDir()
+	p := namespaced(t, twice(dir, "open", dir+"/ours/f", "exit-first-thread")...)
+	uses, err := New("/proc").Using(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+	check(t, err)
+	if len(uses) != 1 || uses[0].What != "open file" {
+		t.Errorf("got %v", uses)
+	}
+}
+
+func TestAFileHandedOverFromAnotherNamespaceIsFound(t *testing.T) {
+	dir := t.TempDir()
+	owner := namespaced(t, twice(dir)...)
+	// What a socket would pass, /proc opens.
+	p := start(t, nil, "open", fmt.Sprintf("/proc/%d/root%s/ours/f", owner.PID, dir))
+	uses, err := New("/proc").Using(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{owner.mount(t, dir).Dev: true}, nil)
+	check(t, err)
+	if len(uses) != 1 || uses[0].What != "open file" {
+		t.Errorf("got %v", uses)
+	}
+}
+
+func TestAProcessThatHasEndedUsesNothingAndHidesNothing(t *testing.T) {
+	dir := t.TempDir()
+	gone := start(t, nil)
+	gone.end()
+	p := namespaced(t, twice(dir, "open", dir+"/ours/f")...)
+	uses, err := New("/proc").Using(t.Context(), []Process{gone.Process, p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+	check(t, err)
+	if len(uses) != 1 {
+		t.Errorf("got %v", uses)
+	}
+}
+
+func TestWithoutTheRightToLookTheAnswerIsDoubt(t *testing.T) {
+	victim := start(t, nil)
+	nobody := &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	c := start(t, nobody, "holding", strconv.Itoa(victim.PID))
+	if want := []string{"found 0 cannot tell: true"}; !slices.Equal(c.said, want) {
+		t.Errorf("nobody says %q, want %q", c.said, want)
+	}
+}
+
+func TestALookThatIsGivenUpEndsInDoubt(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	c := start(t, nil)
+	if _, err := New("/proc").Using(ctx, []Process{c.Process}, nil, nil); !errors.Is(err, ErrCannotTell) || !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v", err)
+	}
+}
+
+// BenchmarkUsing looks through this process: descriptors and maps.
+func BenchmarkUsing(b *testing.B) {
+	f := New("/proc")
+	started, err := f.Started(os.Getpid())
+	if err != nil {
+		b.Fatal(err)
+	}
+	for b.Loop() {
+		if _, err := f.Using(b.Context(), []Process{{PID: os.Getpid(), Start: started}}, nil, nil); err != nil {
+			b.Fatal(err)
+		}
+	}
+}
+
+func TestAProcessIsCalledAsInItsPod(t *testing.T) {
+	dir := t.TempDir()
+	p := start(t, &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS}, twice(dir, "cd", dir+"/ours/sub")...)
+	uses, err := New("/proc").Using(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+	check(t, err)
+	if len(uses) != 1 || uses[0].String() != "process 1 still has it (working directory)" {
+		t.Errorf("found %v", uses)
+	}
+
+	tr := newTree(t)
+	tr.link(p.Process, "0::/\n")
+	tr.write(p.PID, "cmdline", "runsc-gofer\x00"+id1+"\x00")
+	uses, err = tr.finder().Using(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+	check(t, err)
+	if len(uses) != 1 || !strings.HasPrefix(uses[0].String(), "gVisor still has it") {
+		t.Errorf("of gVisor: %v", uses)
+	}
+}

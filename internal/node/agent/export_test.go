@@ -1,0 +1,13 @@
+package agent
+
+import (
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+)
+
+// MakeWith has another maker make what grants of a delivery mount.
+func (a *Agent) MakeWith(d grant.Delivery, m delivery.Maker) {
+	w := a.ways[d]
+	w.Maker = m
+	a.ways[d] = w
+}

@@ -1,0 +1,98 @@
+package agent_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+)
+
+// blinkered cannot look into processes while it is on.
+type blinkered struct {
+	agent.Processes
+	on atomic.Bool
+}
+
+func (b *blinkered) Using(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
+	if b.on.Load() {
+		return nil, procs.ErrCannotTell
+	}
+	return b.Processes.Using(ctx, ps, devs, shown)
+}
+
+func TestWhatCouldNotBeLookedAtIsNeverCalledRevoked(t *testing.T) {
+	t.Parallel()
+	n, p := granted(t)
+	b := &blinkered{Processes: n.Processes}
+	n.Processes = b
+	n.Restart()
+	p.Pass()
+	_, err := p.Ctr.Hold(in + "u1/f")
+	must(t, err)
+	b.on.Store(true)
+	p.Grant(home("h/u2", "u2"))
+	p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	b.on.Store(false)
+	p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	must(t, p.Ctr.Stop())
+	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+}
+
+// Somebody on the node mounted something in the published copy of a grant. It is
+// not the agent's to take, and keeps that copy; once it has gone, so does the rest.
+func TestAGrantThatTheNodeHasMountedIntoIsRevokedOnceThatHasGone(t *testing.T) {
+	t.Parallel()
+	n, p := granted(t)
+	foreign := filepath.Join(p.VolumePath(), "u1", "foreign")
+	must(t, os.Mkdir(foreign, 0o755))
+	must(t, unix.Mount("other", foreign, "tmpfs", 0, ""))
+	p.Grant(home("h/u2", "u2"))
+	p.Pass()
+	before := n.Table.Lists()
+	for range 2 {
+		p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+		if n.Metric("held") != 1 {
+			t.Errorf("held %v", n.Metric("held"))
+		}
+	}
+	if lists := n.Table.Lists() - before; lists != 0 {
+		t.Errorf("passes over a held mount read the mount table %d times", lists)
+	}
+	must(t, unix.Unmount(foreign, 0))
+	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	if seen := seenBy(t, p.Ctr); len(seen) != 1 {
+		t.Errorf("the container sees %v", seen)
+	}
+	must(t, p.Ctr.Stop())
+	n.API.Delete(p.UID)
+	p.Pass()
+	clean(t, n, p)
+}
+
+// The same when the Pod goes: the volume is busy while the node's own mount
+// stands, which nobody but the node may take, and is released once it has gone.
+func TestAPodWithAVolumeThatTheNodeHasMountedIntoIsReleasedOnceThatHasGone(t *testing.T) {
+	t.Parallel()
+	n, p := granted(t)
+	foreign := filepath.Join(p.VolumePath(), "u1", "foreign")
+	must(t, os.Mkdir(foreign, 0o755))
+	must(t, unix.Mount("other", foreign, "tmpfs", 0, ""))
+	must(t, p.Ctr.Stop())
+	n.API.Delete(p.UID)
+	if _, err := n.Agent.Reconcile(t.Context(), p.UID); !errors.Is(err, unix.EBUSY) {
+		t.Errorf("released with a mount in the volume: %v", err)
+	}
+	must(t, unix.Unmount(foreign, 0))
+	p.Pass()
+	tearDown(t, p)
+	clean(t, n, p)
+}

@@ -1,0 +1,58 @@
+package agent_test
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// memory is all that a new delivery needs: it makes a mount, here an empty one in memory,
+// and leaves it to others where that is attached.
+type memory struct{ table mnt.Table }
+
+func (m memory) Make(_ context.Context, g delivery.Grant) (delivery.Mount, error) {
+	made, err := m.table.Mount(mnt.Filesystem{Type: "tmpfs", Source: g.Source(), ReadOnly: g.ReadOnly()}, g.Flags())
+	return delivery.Mount{Detached: made}, err
+}
+
+func TestWhatAMakerMakesIsAttachedInAPodAndWhereKubeletWantsAVolume(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.Policy.Serves[grant.KindNFS] = true
+	n.Restart()
+	maker := memory{n.Table}
+	n.Agent.MakeWith(grant.DeliveryFilesystem, maker)
+	asked := grant.Mount{Kind: grant.KindNFS, Source: "nas:/scratch", Target: "scratch", Mode: grant.ReadWrite}
+
+	// By the agent, in a Pod that runs.
+	p := n.RunningPod("pod")
+	p.Grant(asked)
+	p.MustAnswer(grant.StateReady, []string{"scratch"}, nil)
+	must(t, p.Ctr.WriteFile(in+"scratch/f", []byte("here"), 0o644))
+	p.Grant()
+	p.MustAnswer(grant.StateReady, nil, nil)
+
+	// By a CSI driver, at the path that kubelet has named.
+	volume := filepath.Join(n.Kubelet, "pods/uid/volumes/kubernetes.io~csi/scratch/mount")
+	must(t, os.MkdirAll(volume, 0o750))
+	made, err := maker.Make(t.Context(), delivery.Grant{Mount: plan.Build(grant.Set{Mounts: []grant.Mount{asked}}, n.Policy).Mounts[0]})
+	must(t, err)
+	defer made.Close()
+	on, err := beneath.OpenRoot(volume)
+	must(t, err)
+	defer on.Close()
+	_, err = n.Table.Attach(made.Detached, on)
+	must(t, err)
+	must(t, os.WriteFile(filepath.Join(volume, "f"), []byte("here too"), 0o644))
+	must(t, unix.Unmount(volume, unix.MNT_DETACH))
+}

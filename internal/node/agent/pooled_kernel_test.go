@@ -1,0 +1,96 @@
+package agent_test
+
+import (
+	"os"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// inGVisor has every process be one that serves a container of gVisor.
+type inGVisor struct{ agent.Processes }
+
+func (g inGVisor) Known(uid string) []procs.Process {
+	ps := g.Processes.Known(uid)
+	for i := range ps {
+		ps[i].Gofer = true
+	}
+	return ps
+}
+
+// gVisor knows files by device and inode: it would go on with the rights of the old mount.
+func TestAFolderThatGVisorStillHasIsNotMountedWithOtherRights(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct{ old, next grant.Mount }{
+		"weaker, in its place":      {home("h/u1", "u"), dataset("h/u1", "u")},
+		"stronger, in its place":    {dataset("h/u1", "u"), home("h/u1", "u")},
+		"weaker, in another place":  {home("h/u1", "u"), dataset("h/u1", "v")},
+		"weaker, with its siblings": {home("h/u1", "u"), dataset("h", "v")},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			n, p := granted(t)
+			n.Processes = inGVisor{n.Processes}
+			n.Restart()
+			p.Grant(c.old)
+			p.MustAnswer(grant.StateReady, []string{"u"}, nil)
+			h, err := p.Ctr.Hold(in + "u")
+			must(t, err)
+			p.Grant(c.next, home("h/u2", "other"))
+			p.Pass()
+			if st := p.Status(); !slices.Equal(st.Mounted, []string{"other"}) || !strings.Contains(st.Messages[c.next.Target], "gVisor") {
+				t.Errorf("the answer is %+v", st)
+			}
+			must(t, p.Ctr.Drop(h))
+			p.MustAnswer(grant.StateReady, []string{"other", c.next.Target}, nil)
+		})
+	}
+}
+
+// gVisor opens the volume when the container starts, and everything in it from there.
+func TestWhoOpensThePooledPodsVolumeBeforeTheFirstGrantSeesIt(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.Home("h", 0o755, "file")
+	p := n.NewPod("pod")
+	n.API.Change(p.UID, func(api *plan.Pod) { api.Pooled = true })
+	must(t, p.SetUpVolume(false))
+	if p.Pass() == 0 || len(n.Left()) != 0 {
+		t.Fatalf("before the Pod has a process: %v", n.Left())
+	}
+	_, err := p.StartContainer(simnode.ContainerOptions{Sandbox: true})
+	must(t, err)
+	p.Pass()
+	volume, err := os.OpenRoot(p.VolumePath())
+	must(t, err)
+	p.Start(simnode.ContainerOptions{})
+
+	p.Grant(home("h", "u"))
+	p.MustAnswer(grant.StateReady, []string{"u"}, nil)
+	if text, err := volume.ReadFile("u/file"); err != nil || string(text) != "file\n" {
+		t.Errorf("the folder has %q, %v", text, err)
+	}
+	p.Annotate(nil)
+	p.Pass()
+	if names, err := p.Ctr.ReadDir(in); err != nil || len(names) != 0 || p.Status() != nil {
+		t.Errorf("after the revocation: %v, %v, %v", names, err, p.Status())
+	}
+	p.Grant(home("h", "again"))
+	p.MustAnswer(grant.StateReady, []string{"again"}, nil)
+	if _, err := volume.Stat("again/file"); err != nil {
+		t.Error(err)
+	}
+	must(t, volume.Close())
+	n.API.Delete(p.UID)
+	p.Pass()
+	if left := n.Left(); len(left) != 0 {
+		t.Errorf("left: %v", left)
+	}
+}

@@ -1,0 +1,71 @@
+package agentcmd
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/datalayer/node-mounts/internal/node/credentials"
+	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
+)
+
+// bridges are the settings of the kind local-bridge.
+type bridges struct {
+	on, insecure bool
+	relayHost    string
+	caFile       string
+	owners       localbridge.Owners // set once there is a client
+}
+
+const (
+	bridgeProgram = "/usr/local/bin/node-mounts-bridge"
+	// bridgeMemory is in bytes, for the process of one mount.
+	bridgeMemory = 512 << 20
+)
+
+func bridgeOptions() []Option {
+	return []Option{
+		{
+			Flag: "local-bridges", Env: "DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES", Default: "false", Type: "true|false",
+			Help: "serve the kind local-bridge; needs the keeper (--keeper), Secrets (--credentials) and a relay (--relay-host)",
+			set:  func(s *settings, v string) error { return truth(&s.bridges.on, v) },
+		},
+		{
+			Flag: "relay-host", Env: "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST", Type: "host",
+			Help: "the relay that folders of people's computers are reached by; no Secret leads to another",
+			set: func(s *settings, v string) error {
+				if strings.ContainsAny(v, "/@ ") {
+					return errors.New("want HOST or HOST:PORT")
+				}
+				s.bridges.relayHost = strings.ToLower(v)
+				return nil
+			},
+		},
+		{
+			Flag: "allow-insecure-relay", Env: "DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY", Default: "false", Type: "true|false",
+			Help: "let a Secret name the relay without TLS (ws://)",
+			set:  func(s *settings, v string) error { return truth(&s.bridges.insecure, v) },
+		},
+		{
+			Flag: "relay-ca-file", Env: "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE", Type: "path",
+			Help: "certificates in PEM that the relay is trusted by beside the system's; read when the agent starts",
+			set:  func(s *settings, v string) error { return optional(absolute, &s.bridges.caFile, v) },
+		},
+	}
+}
+
+func (s settings) bridgeRunner(c *credentials.Endpoint) (*localbridge.Runner, error) {
+	r := &localbridge.Runner{
+		Program: bridgeProgram, RelayHost: s.bridges.relayHost, Insecure: s.bridges.insecure,
+		Owner: s.owner, Memory: bridgeMemory, Credentials: c, Owners: s.bridges.owners,
+	}
+	if s.bridges.caFile == "" {
+		return r, nil
+	}
+	var err error
+	if r.CA, err = os.ReadFile(s.bridges.caFile); err != nil {
+		return nil, refuse(fmt.Errorf("read --relay-ca-file: %w", err), "check the path, or unset it")
+	}
+	return r, nil
+}

@@ -1,0 +1,47 @@
+package agentcmd
+
+import (
+	"log/slog"
+	"maps"
+	"strings"
+	"testing"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/node/agent"
+)
+
+func bridgeVariables() map[string]string {
+	return map[string]string{
+		"DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES": "true", "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST": "Relay.example.org",
+		"DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY": "true", "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE": "/etc/ca.pem",
+	}
+}
+
+func bridgeFlags() map[string]string {
+	return map[string]string{"local-bridges": "false", "relay-host": "other:9402", "allow-insecure-relay": "false", "relay-ca-file": "/other.pem"}
+}
+
+func TestLocalBridgesNeedAKeeperSecretsAndARelay(t *testing.T) {
+	all := map[string]string{"node-id": "a", "local-bridges": "true", "keeper": "/run/keeper.sock", "credentials": "true", "relay-host": "relay.example.org"}
+	s := settle(t, all, nil)
+	pol, err := policy(s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var cfg agent.Config
+	if err := s.processes(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
+		t.Fatal(err)
+	}
+	if !pol.Serves[grant.KindLocalBridge] || cfg.Runners[grant.KindLocalBridge] == nil || cfg.Runners[grant.KindCloudStorage] != nil {
+		t.Errorf("served %v, runners %v", pol.Serves, cfg.Runners)
+	}
+	for flag, off := range map[string]string{"keeper": "", "credentials": "false", "relay-host": ""} {
+		less := maps.Clone(all)
+		less[flag] = off
+		_, err := resolve(lookup(less), lookup(nil))
+		if cmdline.Status(err) != cmdline.StatusUsage || !strings.Contains(err.Error(), "--local-bridges needs") {
+			t.Errorf("without --%s: %v", flag, err)
+		}
+	}
+}

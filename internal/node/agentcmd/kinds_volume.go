@@ -1,0 +1,58 @@
+package agentcmd
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"strings"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/datalayer/node-mounts/internal/node/csi"
+	"github.com/datalayer/node-mounts/internal/telemetry"
+)
+
+// volumeOptions are of the CSI driver, which runs beside the gateway or alone.
+func volumeOptions() []Option {
+	return []Option{
+		{
+			Flag: "endpoint", Env: "CSI_ENDPOINT", Type: "unix://PATH",
+			Help: "socket at which kubelet calls the CSI driver " + csi.Name + "; empty: it does not run. Needs the keeper (--keeper) and a relay (--relay-host)",
+			set: func(s *settings, v string) error {
+				if path, ok := strings.CutPrefix(v, "unix://"); v != "" && (!ok || !filepath.IsAbs(path)) {
+					return errors.New("want unix:// and an absolute path")
+				}
+				s.endpoint = v
+				return nil
+			},
+		},
+		{
+			Flag: "gateway", Env: "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED", Default: "true", Type: "true|false",
+			Help: "serve the grants of Pods; false: the CSI driver runs alone",
+			set:  func(s *settings, v string) error { return truth(&s.grants, v) },
+		},
+	}
+}
+
+// serveVolumes runs the CSI driver, where it is on.
+func (n *node) serveVolumes(ctx context.Context, group *errgroup.Group, r *telemetry.Recorder) error {
+	s, cfg := n.settings, n.config
+	if s.endpoint == "" {
+		return nil
+	}
+	bridges, err := s.bridgeRunner(nil)
+	if err != nil {
+		return err
+	}
+	driver, err := csi.New(ctx, csi.Options{
+		Version: n.version, Node: s.node, Kubelet: s.kubelet, File: filepath.Join(filepath.Dir(strings.TrimPrefix(s.endpoint, "unix://")), "volumes.json"),
+		Table: cfg.Table, Keeper: cfg.Keeper, Bridges: bridges, Log: cfg.Log,
+	})
+	if err != nil {
+		return err
+	}
+	n.volumes = driver
+	r.CountBridges(driver.Count)
+	group.Go(func() error { return untilEnd(ctx, driver.Serve(ctx, s.endpoint)) })
+	return nil
+}

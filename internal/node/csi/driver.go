@@ -1,0 +1,164 @@
+// Package csi is the CSI driver local.csi.datalayer.io: a folder of somebody's computer as an
+// inline volume of a Pod. It is mounted as a grant of the kind local-bridge is, and attached
+// where kubelet says.
+package csi
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"k8s.io/utils/keymutex"
+	"k8s.io/utils/lru"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
+	"github.com/datalayer/node-mounts/internal/panics"
+)
+
+// Name is the driver's, as Pods write it.
+const Name = "local.csi.datalayer.io"
+
+const (
+	// firstAnswer is how long the process of a bridge may take for its first answer.
+	firstAnswer = 15 * time.Second
+	// pause is between two attempts to take over the processes of an earlier driver.
+	pause = time.Second
+)
+
+// Options are what a driver works with.
+type Options struct {
+	Version, Node string
+	Kubelet       string // kubelet's folder, in which all targets lie
+	File          string // where it remembers what is published
+	Table         mnt.Table
+	Keeper        delivery.Keeper
+	Bridges       *localbridge.Runner // that reads no Secrets: kubelet hands over the token
+	Log           *slog.Logger
+}
+
+// Driver answers kubelet.
+type Driver struct {
+	csi.UnimplementedIdentityServer
+	csi.UnimplementedNodeServer
+	Options
+
+	// process runs the filesystem of each bridge, for all volumes of it.
+	process *delivery.Process
+	// working is held by bridge for as long as its mounts change.
+	working keymutex.KeyMutex
+	volumes volumes
+	budget  deadline.Budget
+	// refusals has the last audited grant.Code by volume ID.
+	refusals *lru.Cache
+}
+
+// New is a driver that knows what an earlier one has published.
+func New(ctx context.Context, o Options) (*Driver, error) {
+	d := &Driver{Options: o, working: keymutex.NewHashed(0), refusals: lru.New(maxRefusals)}
+	if err := d.volumes.open(o.File, o.Log); err != nil {
+		return nil, err
+	}
+	d.process = &delivery.Process{
+		Owner: "csi", Table: o.Table, Keeper: o.Keeper, Runners: map[grant.Kind]delivery.Runner{grant.KindLocalBridge: o.Bridges},
+		Bound: firstAnswer, Budget: &d.budget, Log: o.Log, Life: ctx,
+		News: func(bridge string) { go d.heard(bridge) },
+		Lost: func(s delivery.Standing, why string) {
+			o.Log.Warn("not all that was written to a volume is stored", "bridge", s.Pod.UID, "why", why)
+		},
+	}
+	return d, nil
+}
+
+// Serve answers at an endpoint, unix://PATH, until ctx ends. What is published stays.
+func (d *Driver) Serve(ctx context.Context, endpoint string) error {
+	path := strings.TrimPrefix(endpoint, "unix://")
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // an earlier driver's
+		return err
+	}
+	listener, err := net.Listen("unix", path)
+	if err != nil {
+		return fmt.Errorf("listen for kubelet: %w", err)
+	}
+	go d.recoverProcesses(ctx)
+	server := grpc.NewServer(grpc.UnaryInterceptor(d.tell))
+	csi.RegisterIdentityServer(server, d)
+	csi.RegisterNodeServer(server, d)
+	defer context.AfterFunc(ctx, server.GracefulStop)()
+	return server.Serve(listener)
+}
+
+// recoverProcesses takes over the processes of an earlier driver, and notices which have ended.
+func (d *Driver) recoverProcesses(ctx context.Context) {
+	for ctx.Err() == nil {
+		err := panics.Guard(d.Log, func() error { return d.process.Recover(ctx, d.standing) })
+		if err == nil {
+			break
+		}
+		d.Log.Warn("the processes of volumes wait to be taken over", "error", err)
+		select {
+		case <-time.After(pause):
+		case <-ctx.Done():
+		}
+	}
+	for _, s := range d.standing() {
+		d.heard(s.Pod.UID)
+	}
+}
+
+// tell logs what was refused or failed. Requests have tokens in them, and are not logged.
+func (d *Driver) tell(ctx context.Context, q any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (a any, err error) {
+	caught := panics.Guard(d.Log, func() error { a, err = handle(ctx, q); return nil })
+	if caught != nil {
+		err = status.Error(codes.Internal, caught.Error())
+	}
+	if err != nil && status.Code(err) != codes.Unimplemented {
+		d.Log.Warn("a call of kubelet failed", "call", info.FullMethod, "error", err)
+	}
+	return a, err
+}
+
+// GetPluginInfo implements [csi.IdentityServer].
+func (d *Driver) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*csi.GetPluginInfoResponse, error) {
+	return &csi.GetPluginInfoResponse{Name: Name, VendorVersion: d.Version}, nil
+}
+
+// GetPluginCapabilities implements [csi.IdentityServer]. There is no controller.
+func (*Driver) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitiesRequest) (*csi.GetPluginCapabilitiesResponse, error) {
+	return &csi.GetPluginCapabilitiesResponse{}, nil
+}
+
+// Probe implements [csi.IdentityServer].
+func (*Driver) Probe(context.Context, *csi.ProbeRequest) (*csi.ProbeResponse, error) {
+	return &csi.ProbeResponse{}, nil
+}
+
+// NodeGetInfo implements [csi.NodeServer].
+func (d *Driver) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeGetInfoResponse, error) {
+	return &csi.NodeGetInfoResponse{NodeId: d.Node}, nil
+}
+
+// NodeGetCapabilities implements [csi.NodeServer].
+func (*Driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
+	a := &csi.NodeGetCapabilitiesResponse{}
+	for _, can := range []csi.NodeServiceCapability_RPC_Type{
+		csi.NodeServiceCapability_RPC_GET_VOLUME_STATS, csi.NodeServiceCapability_RPC_GET_VOLUME_HEALTH, volumeCondition,
+	} {
+		a.Capabilities = append(a.Capabilities, &csi.NodeServiceCapability{
+			Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: can}},
+		})
+	}
+	return a, nil
+}

@@ -1,0 +1,94 @@
+package csi
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/bridge/admin"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+// The attributes of a volume. There are no others: none can name a folder of the node.
+const (
+	attributeBridge  = "bridge-uid"
+	attributeSandbox = "sandbox-uid"
+	attributeMode    = "mount-mode"
+	attributeRelay   = "relay-url"
+)
+
+// ofKubelet is how the attributes begin that kubelet adds.
+const ofKubelet = "csi.storage.k8s.io/"
+
+func invalid(format string, args ...any) error {
+	return status.Errorf(codes.InvalidArgument, format, args...)
+}
+
+// read checks a request and says what it asks for, as a volume and as a grant.
+func (d *Driver) read(q *csi.NodePublishVolumeRequest) (volume, delivery.Grant, error) {
+	refuse := func(err error) (volume, delivery.Grant, error) { return volume{}, delivery.Grant{}, err }
+	attributes := q.GetVolumeContext()
+	switch {
+	case q.GetVolumeId() == "" || q.GetTargetPath() == "":
+		return refuse(invalid("the volume id or the target path is missing"))
+	case q.GetVolumeCapability().GetMount() == nil:
+		return refuse(invalid("the volume is a folder: volume_capability.mount is missing"))
+	case attributes[ofKubelet+"ephemeral"] != "true":
+		return refuse(status.Error(codes.FailedPrecondition, "the driver serves inline volumes of Pods alone: write it under `volumes` in the Pod, as `csi`"))
+	}
+	for _, name := range slices.Sorted(maps.Keys(attributes)) {
+		if !strings.HasPrefix(name, ofKubelet) && !slices.Contains([]string{attributeBridge, attributeSandbox, attributeMode, attributeRelay}, name) {
+			return refuse(invalid("there is no attribute %.64q: a volume has %s, %s, %s and %s", name, attributeBridge, attributeSandbox, attributeMode, attributeRelay))
+		}
+	}
+	mode := grant.Mode(attributes[attributeMode])
+	switch {
+	case mode != grant.ReadOnly && mode != grant.ReadWrite:
+		return refuse(invalid("%s is neither ro nor rw", attributeMode))
+	case q.GetReadonly() != (mode == grant.ReadOnly):
+		return refuse(invalid("%s is %s, and readOnly of the volume is %t: set both alike", attributeMode, mode, q.GetReadonly()))
+	case strings.ContainsAny(attributes[attributeSandbox], `/\%`):
+		return refuse(invalid("%s is the uid of a sandbox, and no path", attributeSandbox))
+	}
+	relay, problem := d.Bridges.RelayURL(attributes[attributeRelay], attributes[attributeBridge])
+	if problem != "" {
+		return refuse(invalid("%s %s", attributeRelay, problem))
+	}
+	wanted, err := grant.Clean(grant.Mount{Kind: grant.KindLocalBridge, Source: attributes[attributeBridge], Target: "volume", Mode: mode, AllowExec: true})
+	if err != nil {
+		return refuse(invalid("%s: %v", attributeBridge, err))
+	}
+	token := strings.TrimSpace(q.GetSecrets()[admin.KeyMountToken])
+	if token == "" {
+		return refuse(invalid("there is no %s: name a Secret with one in nodePublishSecretRef", admin.KeyMountToken))
+	}
+	_, key, err := conn.SplitToken(token)
+	if err != nil {
+		return refuse(invalid("%s: %v", admin.KeyMountToken, err))
+	}
+	sandbox := conn.Sandbox(token)
+	if named := attributes[attributeSandbox]; sandbox != "" && named != "" && named != path.Base(sandbox) {
+		return refuse(status.Errorf(codes.PermissionDenied, "the bridge is bound to another sandbox than %s: use that sandbox's bridge, or correct the attribute", attributeSandbox))
+	}
+	policy := plan.Policy{Serves: map[grant.Kind]bool{grant.KindLocalBridge: true}}
+	v := volume{ID: q.GetVolumeId(), Target: q.GetTargetPath(), Pod: podOf(q), Bridge: wanted.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
+	return v, delivery.Grant{
+		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{wanted}}, policy).Mounts[0],
+		UID:   wanted.Source, // the process is the bridge's, and no Pod's
+		Credential: delivery.Credential{
+			Ref:  secret.Ref{Namespace: v.Pod.Namespace, PodName: v.Pod.Name, PodUID: v.Pod.UID, Name: "nodePublishSecretRef"},
+			Data: secret.NewData(map[string][]byte{admin.KeyMountToken: []byte(token), admin.KeyRelayURL: []byte(relay)}),
+		},
+	}, nil
+}

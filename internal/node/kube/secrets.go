@@ -1,0 +1,41 @@
+package kube
+
+import (
+	"context"
+	"fmt"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/internal/k8s/notfound"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+// Secrets gets Secrets by their names, past every cache.
+type Secrets struct {
+	Client Client
+}
+
+var _ secret.Source = Secrets{}
+
+// Secret implements secret.Source. A request that failed otherwise than by the
+// API's word is neither of its errors.
+func (s Secrets) Secret(ctx context.Context, namespace, name string) (secret.Stored, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	got, err := s.Client.CoreV1().Secrets(namespace).Get(ctx, name, metav1.GetOptions{})
+	switch {
+	case notfound.Said(err, "secrets", name):
+		err = fmt.Errorf("%w: %w", secret.ErrNotFound, err)
+	case apierrors.IsForbidden(err):
+		err = fmt.Errorf("%w: %w", secret.ErrForbidden, err)
+	}
+	if err != nil {
+		return secret.Stored{}, fmt.Errorf("kube: get secret: %w", err)
+	}
+	stored := secret.Stored{Data: secret.NewData(got.Data)}
+	for _, o := range got.OwnerReferences {
+		stored.Owners = append(stored.Owners, secret.Owner{APIVersion: o.APIVersion, Kind: o.Kind, UID: string(o.UID)})
+	}
+	return stored, nil
+}

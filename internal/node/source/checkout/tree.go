@@ -1,0 +1,89 @@
+package checkout
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+)
+
+// walk visits everything beneath a folder, folders before what is in them. It does not leave
+// the folder, whatever links git puts there meanwhile. What disappears meanwhile is left out.
+func walk(folder *os.Root, visit func(folder *os.Root, name string, stat *syscall.Stat_t) error) error {
+	found, err := fs.ReadDir(folder.FS(), ".")
+	if err != nil {
+		return err
+	}
+	for _, entry := range found {
+		if err := visitEntry(folder, entry, visit); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	return nil
+}
+
+func visitEntry(folder *os.Root, entry fs.DirEntry, visit func(*os.Root, string, *syscall.Stat_t) error) error {
+	info, err := entry.Info()
+	if err != nil {
+		return err
+	}
+	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
+		err = visit(folder, entry.Name(), stat)
+	}
+	if err != nil || !info.IsDir() {
+		return err
+	}
+	below, err := folder.OpenRoot(entry.Name())
+	if err != nil {
+		return err
+	}
+	defer below.Close()
+	return walk(below, visit)
+}
+
+// usage is what a folder takes: bytes as the filesystem counts them, and files.
+type usage struct {
+	Bytes  int64 `json:"bytes"`
+	Inodes int64 `json:"inodes"`
+}
+
+func (u *usage) add(stat *syscall.Stat_t) {
+	u.Inodes++
+	u.Bytes += stat.Blocks * 512
+}
+
+func measure(dir string) (u usage, err error) {
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return u, err
+	}
+	defer root.Close()
+	err = walk(root, func(_ *os.Root, _ string, stat *syscall.Stat_t) error {
+		u.add(stat)
+		return nil
+	})
+	return u, err
+}
+
+// removeJob removes a folder among the jobs. Where something is mounted in it, all of it
+// stays: what is under a mount is not the store's.
+func (s *Store) removeJob(name string) error {
+	jobs, err := filepath.EvalSymlinks(filepath.Join(s.config.Root, jobsFolder)) // as the mount table has it
+	if err != nil {
+		return err
+	}
+	mounts, err := new(mnt.Kernel).List()
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(jobs, name)
+	if slices.ContainsFunc(mounts, func(m mnt.Mount) bool { return mnt.Within(path, m.Point) }) {
+		return fmt.Errorf("something is mounted in %s", path)
+	}
+	return os.RemoveAll(path)
+}

@@ -1,0 +1,170 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/keeper"
+)
+
+// ErrNotAdopted: a process runs, and this agent could not take it over yet.
+var ErrNotAdopted = errors.New("the agent has not taken over the filesystem's process yet")
+
+// knows tells whether it is known which processes run.
+func (d *Process) knows() bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.heard
+}
+
+// Recover takes over the processes that an earlier agent started, and ends those that
+// serve nothing. Until the keeper has answered, nothing is started. standing says what
+// stands now: the keeper may take its time.
+//
+// Errors: ErrNoKeeper, and ErrNotAdopted where some processes run and could not be taken
+// over. These are left as they are, and Recover is to be called again.
+func (d *Process) Recover(ctx context.Context, standing func() []Standing) error {
+	info, children, err := d.Keeper.List(ctx)
+	if err != nil {
+		return noKeeper(err)
+	}
+	var failed error
+	found := standing()
+	for _, s := range found {
+		i := slices.IndexFunc(children, func(c keeper.Child) bool {
+			return c.Ended == nil && c.Use == s.Use() && d.isOf(c, s.Record.Dev)
+		})
+		if i < 0 {
+			continue // nobody serves it
+		}
+		err := d.adopt(ctx, s, children[i], info)
+		if errors.Is(err, keeper.ErrUnavailable) {
+			return noKeeper(err) // nor does it answer for the others
+		}
+		if err != nil {
+			d.Log.Warn("taking over a filesystem's process: it is left as it is", "use", s.Use(), "error", err)
+			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", ErrNotAdopted, s.Use(), err))
+		}
+	}
+	d.mu.Lock()
+	d.heard = true
+	d.lastUser = max(d.lastUser, firstUser)
+	for _, c := range children {
+		d.lastUser = max(d.lastUser, c.UID)
+	}
+	d.mu.Unlock()
+	now := standing()
+	for _, s := range found { // what went meanwhile may have found nothing to end
+		if !slices.Contains(now, s) {
+			d.Release(s, false)
+		}
+	}
+	d.Tend(ctx)
+	return failed
+}
+
+// isOf tells whether a child is one of ours that serves this filesystem.
+func (d *Process) isOf(c keeper.Child, dev mnt.Dev) bool {
+	n := noteOf(c)
+	return n.Owner == d.Owner && n.Dev == dev
+}
+
+// adopt goes on watching a process that serves a mount. A mount is dead only where the
+// keeper says that its process has ended: an answer that was lost says nothing, and a
+// process that was ended for it would take the tenant's open files along.
+func (d *Process) adopt(ctx context.Context, s Standing, c keeper.Child, info keeper.Info) error {
+	p := d.found(s, c)
+	if p.adopted {
+		return nil
+	}
+	runner := d.Runners[p.kind]
+	if runner == nil {
+		return errors.New("this agent runs no filesystem process of this kind")
+	}
+	pidfd, err := d.Keeper.Pidfd(ctx, p.id)
+	if errors.Is(err, keeper.ErrEnded) || errors.Is(err, keeper.ErrUnknownChild) {
+		d.letGo(d.take(p.dev, p.use), false)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	finish, err := runner.Resume(ctx, noteOf(c).Runner, s.Secret, Place{Info: info}, func(err error) { d.tellCredential(p, err) })
+	if err != nil {
+		pidfd.Close()
+		return err
+	}
+	d.mu.Lock()
+	released := d.processes[p.dev] != p // its mount was taken away meanwhile, and it was told to end
+	if !released {
+		p.adopted, p.finish = true, finish
+	}
+	d.mu.Unlock()
+	if released {
+		pidfd.Close()
+		finish()
+		return nil
+	}
+	d.watch(p, p.id, pidfd)
+	d.Log.Info("took over a filesystem's process", "use", p.use, "child", p.id)
+	return nil
+}
+
+// found is the process that serves a standing mount, taken over or not.
+func (d *Process) found(s Standing, c keeper.Child) *process {
+	d.mu.Lock()
+	p := d.processes[s.Record.Dev]
+	d.mu.Unlock()
+	if p != nil {
+		return p
+	}
+	// The number is the mount's own while that stands.
+	conn, err := d.Table.Connection(s.Record.Dev)
+	if err != nil {
+		d.Log.Warn("opening a filesystem's connection", "use", s.Use(), "error", err)
+		conn = nil // the mount is served all the same
+	}
+	p = &process{use: s.Use(), uid: s.Pod.UID, kind: s.Grant.Kind, id: c.ID, finish: func() {}, ended: make(chan struct{})}
+	d.put(p, s.Record.Dev, conn)
+	return p
+}
+
+// Tend ends the processes that serve nothing: of a start that an agent did not live
+// to see the end of, or of a revocation that did not reach the keeper.
+func (d *Process) Tend(ctx context.Context) {
+	if d.Keeper == nil || !d.knows() {
+		return
+	}
+	_, children, err := d.Keeper.List(ctx)
+	if err != nil {
+		return
+	}
+	for _, c := range children {
+		serves, watched := d.wanted(c)
+		switch {
+		case serves, noteOf(c).Owner != d.Owner, c.Ended != nil && watched:
+			continue
+		case c.Ended == nil:
+			d.Log.Info("ending a process that serves nothing", "use", c.Use, "child", c.ID)
+			err = d.Keeper.Stop(ctx, c.ID, stopGrace)
+		default:
+			d.Log.Info("a process that served nothing has ended", "use", c.Use, "exit", c.Ended)
+			err = d.Keeper.Forget(ctx, c.ID)
+		}
+		if err != nil {
+			d.Log.Warn("ending a process that serves nothing", "use", c.Use, "child", c.ID, "error", err)
+		}
+	}
+}
+
+// wanted tells whether a child serves a mount, or is about to, and whether its end will be
+// noticed.
+func (d *Process) wanted(c keeper.Child) (serves, watched bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	p := d.processes[noteOf(c).Dev]
+	return p != nil && (p.id == "" || p.id == c.ID), d.watched[c.ID]
+}

@@ -1,0 +1,57 @@
+package localbridge
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/datalayer/node-mounts/internal/bridge/admin"
+	"github.com/datalayer/node-mounts/internal/bridge/conn"
+	"github.com/datalayer/node-mounts/internal/node/credentials"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+// Owners returns the uids of the Sandbox and the SandboxClaim that a Pod belongs to, if any. A Pod's own
+// owner references and labels are no proof: its creator writes them.
+type Owners func(ctx context.Context, namespace, name, uid string) ([]string, error)
+
+// CheckSandbox returns a *secret.RefusedError if the mount token in data is bound to a sandbox, and the
+// Pod in ref is not that sandbox. Any other error is temporary.
+//
+// It trusts the token without verifying its signature: the relay refuses a token that was altered.
+func (r *Runner) CheckSandbox(ctx context.Context, data secret.Data, ref secret.Ref) error {
+	bound := sandboxOf(data)
+	if bound == "" || bound == ref.PodUID || ref.PodName != "" && bound == ref.Namespace+"/"+ref.PodName {
+		return nil
+	}
+	if r.Owners != nil && ref.PodName != "" {
+		owners, err := r.Owners(ctx, ref.Namespace, ref.PodName, ref.PodUID)
+		if err != nil {
+			return fmt.Errorf("look up the Pod's Sandbox: %w", err)
+		}
+		if slices.Contains(owners, bound) {
+			return nil
+		}
+	}
+	// The sandbox is not named: the reader of this message may have no right to the Secret.
+	return &secret.RefusedError{Reason: fmt.Sprintf(
+		"the bridge is bound to another sandbox: create a bridge whose sandbox_uid is %s/%s, or the uid of this Pod, its Sandbox or its SandboxClaim",
+		ref.Namespace, ref.PodName)}
+}
+
+func sandboxOf(data secret.Data) string {
+	token, _ := data.Value(admin.KeyMountToken)
+	return conn.Sandbox(string(token))
+}
+
+// parseBoundTo is parse for a process that has not connected yet. The process gets its token from a
+// later read of the Secret, which must not replace the token that CheckSandbox saw with another sandbox's.
+func parseBoundTo(sandbox string) credentials.Parse {
+	return func(data secret.Data, name string) (credentials.Credential, error) {
+		c, err := parse(data, name)
+		if err == nil && sandboxOf(data) != sandbox {
+			return nil, &secret.RefusedError{Reason: fmt.Sprintf("the %q of the Secret %q is now bound to another sandbox: restore this bridge's token", admin.KeyMountToken, name)}
+		}
+		return c, err
+	}
+}

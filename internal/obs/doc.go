@@ -1,3 +1,0 @@
-// Package obs is how the agent and the relay are watched: their metrics, their HTTP
-// endpoints and their logs.
-package obs

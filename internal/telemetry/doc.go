@@ -1,0 +1,3 @@
+// Package telemetry is how the agent and the relay are watched: their metrics, their HTTP
+// endpoints and their logs.
+package telemetry
