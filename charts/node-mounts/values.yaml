@@ -64,9 +64,9 @@ nodeMountGateway:
   maxMountsPerNode: 512
   # Let the agent read a Secret that a grant names and its Pod owns (a Role with `secrets: get` in each served namespace). Not possible while all namespaces are served.
   credentials: false
-  # Serve `local-bridge`: folders of people's own computers, each by a process in the keeper. Needs `credentials` and `relay.host`.
+  # Serve `local-bridge`: folders of people's own computers, each by a process in the supervisor. Needs `credentials` and `relay.host`.
   localBridges: false
-  # Serve `cloud-storage`: buckets of S3, each by a process in the keeper. Needs `credentials`.
+  # Serve `cloud-storage`: buckets of S3, each by a process in the supervisor. Needs `credentials`.
   buckets: false
   # Serve `git`: a repository at a commit, fetched to the node's disk once and bound read-only. A private one needs `credentials`.
   repositories: false
@@ -114,7 +114,7 @@ nodeMountGateway:
     pathStyle: true
     # ConfigMap in the release's namespace whose `ca.crt` servers are trusted by beside the system's certificates.
     caConfigMap: ""
-    # Disk that one mount may take, in the keeper's cache.
+    # Disk that one mount may take, in the supervisor's cache.
     cacheSize: 1Gi
     # Memory that the process of one mount may take; beyond it, it is started anew.
     memory: 512Mi
@@ -126,7 +126,7 @@ nodeMountGateway:
     deny: []
     # Proxy for all requests to buckets. `mount-s3` uses none.
     proxy: ""
-    # Ports that the keeper's NetworkPolicy opens, the proxy's included.
+    # Ports that the supervisor's NetworkPolicy opens, the proxy's included.
     ports: [443]
     # Where those ports are opened to: NetworkPolicy peers. Empty: everywhere but link-local addresses, metadata services, `networkPolicy.nodeCidrs` and `apiServer.cidr`.
     egressTo: []
@@ -156,14 +156,14 @@ claimHolder:
     limits:
       memory: 32Mi
 
-# The keeper, a Pod on each node without privileges, runs the filesystems that are processes. It is there with
+# The supervisor, a Pod on each node without privileges, runs the filesystems that are processes. It is there with
 # `nodeMountGateway.buckets`, and is replaced only when somebody deletes its Pod.
-keeper:
+supervisor:
   # `debug`, `info`, `warn` or `error`.
   logLevel: info
-  # Disk that the caches of all mounts of a node may take. kubelet ends a keeper that has more, unless `priorityClassName` is one of the system's, as it is by default.
+  # Disk that the caches of all mounts of a node may take. kubelet ends a supervisor that has more, unless `priorityClassName` is one of the system's, as it is by default.
   cacheSizeLimit: 50Gi
-  # Seconds that the processes have to store what was written when the keeper is ended.
+  # Seconds that the processes have to store what was written when the supervisor is ended.
   graceSeconds: 25
   # Requests and limits. There is no memory limit: it would end the processes of all mounts for one of them; each has a limit of its own, `nodeMountGateway.s3.memory`.
   resources:
@@ -252,7 +252,7 @@ apiServer:
   cidr: ""
 
 networkPolicy:
-  # Restrict the agent's traffic to DNS, the API server, its own port and, with `repositories`, git's; and the keeper's to DNS and buckets. The relay dials nobody.
+  # Restrict the agent's traffic to DNS, the API server, its own port and, with `repositories`, git's; and the supervisor's to DNS and buckets. The relay dials nobody.
   enabled: true
   # Who may reach the agent's port: NetworkPolicy peers. Empty: every namespace but those whose Pods are served.
   ingressFrom: []

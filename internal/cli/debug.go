@@ -38,7 +38,7 @@ func newDebug(version string) *cobra.Command {
 		Use:   "debug POD",
 		Short: "Collect what is known about a Pod's mounts into one file, without secrets",
 		Long: `debug collects what somebody needs who is to find out why a Pod's folders are not
-there: the Pod, its events, its PodMounts, what its node's agent sees and logs, its keeper,
+there: the Pod, its events, its PodMounts, what its node's agent sees and logs, its supervisor,
 the controller, the node, the DaemonSet and the versions. A README.txt in it says what is
 there.
 
@@ -189,7 +189,7 @@ func (c *collector) agent(ctx context.Context) *agentclient.Answer {
 	} else {
 		c.component(ctx, p, "agent", agentclient.Container)
 	}
-	c.keeper(ctx, a)
+	c.supervisor(ctx, a)
 	c.controller(ctx, a.Namespace)
 	return &a
 }
@@ -199,7 +199,7 @@ const (
 	logBytes = 8 << 20
 )
 
-// component collects about an agent, a keeper or a controller.
+// component collects about an agent, a supervisor or a controller.
 func (c *collector) component(ctx context.Context, p *corev1.Pod, name, container string) {
 	c.into.Document(name+".json", "the "+name+"'s Pod", saidStrictly(reducedPod(p, c.names), redactorFor(p)))
 	at := agentclient.Place{Namespace: p.Namespace, Pod: p.Name, Container: container}
@@ -209,18 +209,18 @@ func (c *collector) component(ctx context.Context, p *corev1.Pod, name, containe
 	}
 }
 
-// keeper collects about the keeper of the agent's node, where there is one.
-func (c *collector) keeper(ctx context.Context, a agentclient.Answer) {
+// supervisor collects about the supervisor of the agent's node, where there is one.
+func (c *collector) supervisor(ctx context.Context, a agentclient.Answer) {
 	list, err := c.api.Pods(a.Namespace).List(ctx, metav1.ListOptions{
-		LabelSelector: agentclient.KeeperSelector, FieldSelector: fields.OneTermEqualSelector("spec.nodeName", a.Node).String(),
+		LabelSelector: agentclient.SupervisorSelector, FieldSelector: fields.OneTermEqualSelector("spec.nodeName", a.Node).String(),
 	})
 	if err != nil {
-		c.into.Miss("keeper.json", err)
+		c.into.Miss("supervisor.json", err)
 		return
 	}
 	if len(list.Items) > 0 {
 		p := slices.MaxFunc(list.Items, func(a, b corev1.Pod) int { return a.CreationTimestamp.Compare(b.CreationTimestamp.Time) })
-		c.component(ctx, &p, "keeper", agentclient.KeeperContainer)
+		c.component(ctx, &p, "supervisor", agentclient.SupervisorContainer)
 	}
 }
 

@@ -192,7 +192,7 @@ func stripped(mounts []nodeview.Mount) []nodeview.Mount {
 // concerns tells whether a line of a log is about this Pod or its PodMounts, or about
 // none. What is no JSON, as a crash writes, is about none.
 //
-// A process of the keeper is called by the uid of its Pod and the mount's target.
+// A process of the supervisor is called by the uid of its Pod and the mount's target.
 func concerns(line string, p *corev1.Pod, objects []string) bool {
 	type reference struct{ UID, Namespace, Name string }
 	var l struct {
@@ -228,5 +228,5 @@ func concerns(line string, p *corev1.Pod, objects []string) bool {
 	return l.UID == string(p.UID)
 }
 
-// childsLine is what a process of the keeper printed, behind its name there and its id.
+// childsLine is what a process of the supervisor printed, behind its name there and its id.
 var childsLine = regexp.MustCompile(`\A([^/\s]+)/.* [A-Z2-7]{26}: `)

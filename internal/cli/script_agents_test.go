@@ -105,7 +105,7 @@ func (a *agents) driver(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// component is a command "NAME NODE LOG": a keeper or a controller runs on the node, and the file is its log.
+// component is a command "NAME NODE LOG": a supervisor or a controller runs on the node, and the file is its log.
 func (a *agents) component(name string) func(*testscript.TestScript, bool, []string) {
 	return func(ts *testscript.TestScript, _ bool, args []string) {
 		ns := namespaceOf(ts)

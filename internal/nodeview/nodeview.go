@@ -25,8 +25,8 @@ type Node struct {
 	Credentials bool         `json:"credentials"` // Secrets that grants name are read
 
 	Facts Facts `json:"facts"`
-	// Keeper is nil where no kind is served whose filesystem is a process.
-	Keeper *Keeper `json:"keeper,omitempty"`
+	// Supervisor is nil where no kind is served whose filesystem is a process.
+	Supervisor *Supervisor `json:"supervisor,omitempty"`
 	// LostThreads wait in calls to storage that does not answer.
 	LostThreads int `json:"lost_threads"`
 	// Leaked are the mounts that will not unmount, now. Held mounts are not among them.
@@ -34,8 +34,8 @@ type Node struct {
 	Pods   []Pod `json:"pods"`
 }
 
-// Keeper is what runs the filesystems that are processes.
-type Keeper struct {
+// Supervisor is what runs the filesystems that are processes.
+type Supervisor struct {
 	There    bool   `json:"there"`
 	Reason   string `json:"reason,omitempty"` // why it is not
 	Version  string `json:"version,omitempty"`

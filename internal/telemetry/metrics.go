@@ -66,7 +66,7 @@ func Metrics() []Info {
 		{releasedTotal, counter, "Pods released since the agent started.", nil},
 		{grantDuration, histogram, "Time to deliver one grant, by kind.", []string{"kind"}},
 		{readySeconds, histogram, "Time from the agent's first sight of a request, which is a grant annotation that has no answer yet, to the answer that all of it is there. Each request counts once; a mount that died and is there again is none.", nil},
-		{panicsTotal, counter, "Panics in the filesystem processes of buckets and bridges since the keeper started. Each is a bug that failed a request with EIO or ended a process; the keeper's log has the stack. Absent while the keeper is unreachable.", nil},
+		{panicsTotal, counter, "Panics in the filesystem processes of buckets and bridges since the supervisor started. Each is a bug that failed a request with EIO or ended a process; the supervisor's log has the stack. Absent while the supervisor is unreachable.", nil},
 		{bridges, gauge, "Folders of people's own computers that are mounted now.", nil},
 		{disconnected, gauge, "Those of them that cannot be reached.", nil},
 		{buildInfo, gauge, "Always 1. The labels say what runs.", []string{"version", "goversion", "kernel"}},

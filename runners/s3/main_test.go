@@ -413,7 +413,7 @@ func launch(t testing.TB, s *server, e *endpoint, args ...string) *mount {
 	return m
 }
 
-// prepare makes a mount and the command of a runner as the keeper starts it: another
+// prepare makes a mount and the command of a runner as the supervisor starts it: another
 // user, no capability, and nothing in the environment that it may use but two variables.
 func prepare(t testing.TB, s *server, e *endpoint, args ...string) *mount {
 	t.Helper()

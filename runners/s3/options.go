@@ -19,7 +19,7 @@ type options struct {
 	proxy               *url.URL
 }
 
-// parse takes the flags that the keeper starts this program with.
+// parse takes the flags that the supervisor starts this program with.
 func parse(args []string) (options, error) {
 	var o options
 	flags := flag.NewFlagSet("node-mounts-s3", flag.ContinueOnError)

@@ -29,13 +29,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/relaycmd"
 	"github.com/datalayer/node-mounts/internal/cli"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/node/keeper/keepertest"
+	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
 // TestMain is each of the programs, by the name it is called.
 func TestMain(m *testing.M) {
-	keepertest.Main()
+	supervisortest.Main()
 	simnode.Main()
 	switch filepath.Base(os.Args[0]) {
 	case "node-mounts-relay":

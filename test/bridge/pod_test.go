@@ -20,9 +20,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
-	"github.com/datalayer/node-mounts/internal/node/keeper/keepertest"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
+	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
@@ -56,7 +56,7 @@ func newWorld(t *testing.T) *world {
 	must(t, err)
 	w.share()
 
-	keeper := keepertest.Start(t).Client()
+	supervisor := supervisortest.Start(t).Client()
 	w.Node = agenttest.NewNode(t)
 	w.Policy.Serves[grant.KindLocalBridge], w.Policy.Credentials = true, true
 	w.StopAgent()
@@ -64,16 +64,16 @@ func newWorld(t *testing.T) *world {
 	t.Cleanup(end)
 	log := slog.New(slog.DiscardHandler)
 	reader := &secret.Reader{Source: w.secrets}
-	w.Secrets, w.Keeper = reader, keeper
+	w.Secrets, w.Supervisor = reader, supervisor
 	w.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
 		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100},
-		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: log}, Listener: keeper.Listener, Log: log, Life: life},
+		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: log}, Listener: supervisor.Listener, Log: log, Life: life},
 	}}
 	w.Restart()
 	return w
 }
 
-// bridgeProgram is this test as node-mounts-bridge, where the keeper's children can execute it.
+// bridgeProgram is this test as node-mounts-bridge, where the supervisor's children can execute it.
 func bridgeProgram(t *testing.T) string {
 	t.Helper()
 	text, err := os.ReadFile("/proc/self/exe")

@@ -53,7 +53,7 @@ func newKubelet(t *testing.T) *kubelet {
 func (k *kubelet) startDriver() {
 	ctx, cancel := context.WithCancel(context.Background())
 	driver, err := csi.New(ctx, csi.Options{
-		Version: "test", Node: "node", Kubelet: k.Kubelet, File: filepath.Join(filepath.Dir(k.socket), "volumes.json"), Table: &mnt.Kernel{}, Keeper: k.Keeper,
+		Version: "test", Node: "node", Kubelet: k.Kubelet, File: filepath.Join(filepath.Dir(k.socket), "volumes.json"), Table: &mnt.Kernel{}, Supervisor: k.Supervisor,
 		Bridges: &localbridge.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100}},
 		Log:     slog.New(slog.NewJSONHandler(&k.log, nil)),
 	})
@@ -258,7 +258,7 @@ func TestAVolumeThatIsReadOnlyCannotBeWrittenTo(t *testing.T) {
 
 // running are the processes of bridges.
 func (k *kubelet) running() (all []string) {
-	_, children, err := k.Keeper.List(k.t.Context())
+	_, children, err := k.Supervisor.List(k.t.Context())
 	must(k.t, err)
 	for _, c := range children {
 		if c.Ended == nil {

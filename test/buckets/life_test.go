@@ -43,7 +43,7 @@ func TestAnAgentThatIsReplacedDisturbsNobody(t *testing.T) {
 	p, c := w.grantedForAWhile("pod", bucketName, grant.ReadWrite)
 	held, err := c.Hold(in + "data/a")
 	must(t, err)
-	pid := w.keeper.PID(p.UID + "/data")
+	pid := w.supervisor.PID(p.UID + "/data")
 	for i := range 3 {
 		w.StopAgent()
 		if got, err := c.HeldRead(held); err != nil || !bytes.Equal(got, content) {
@@ -59,7 +59,7 @@ func TestAnAgentThatIsReplacedDisturbsNobody(t *testing.T) {
 		}
 		end()
 	}
-	if got := w.keeper.PID(p.UID + "/data"); got != pid {
+	if got := w.supervisor.PID(p.UID + "/data"); got != pid {
 		t.Errorf("the process was replaced: %d, was %d", got, pid)
 	}
 }
@@ -76,7 +76,7 @@ func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 		if mnttest.MountsBeneath() {
 			end = neverEmpty(t, point, c)
 		}
-		must(t, unix.Kill(w.keeper.PID(p.UID+"/data"), unix.SIGKILL))
+		must(t, unix.Kill(w.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 		began := time.Now()
 		st := p.Told(failedWith("MOUNT_DEAD"))
 		if st.State != grant.StateDegraded {
@@ -160,7 +160,7 @@ func TestWhatIsWrittenWhenThePodEndsIsStored(t *testing.T) {
 	must(t, p.Ctr.Stop())
 	w.API.Delete(p.UID)
 	p.Pass()
-	w.within(time.Minute, "the process has ended", func() bool { return len(w.keeper.Children()) == 0 })
+	w.within(time.Minute, "the process has ended", func() bool { return len(w.supervisor.Children()) == 0 })
 	if got, err := os.ReadFile(filepath.Join(w.s3.Dir, bucketName, "last")); err != nil || !bytes.Equal(got, content) {
 		t.Errorf("the server has %d bytes, %v", len(got), err)
 	}
@@ -169,15 +169,15 @@ func TestWhatIsWrittenWhenThePodEndsIsStored(t *testing.T) {
 	}
 }
 
-func TestAKeeperThatIsReplacedCostsOldHandlesAlone(t *testing.T) {
+func TestASupervisorThatIsReplacedCostsOldHandlesAlone(t *testing.T) {
 	w := newWorld(t)
 	w.s3.Put(bucketName, "a.txt", []byte("a"))
 	p, c := w.granted("pod", bucketName, grant.ReadWrite, w.s3.Key())
 	held, err := c.Hold(in + "data/a.txt")
 	must(t, err)
-	w.keeper.Kill()
+	w.supervisor.Kill()
 	p.Answered(failedWith("MOUNT_DEAD"))
-	w.keeper.Start()
+	w.supervisor.Start()
 	p.Answered(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
 		t.Errorf("%q, %v", got, err)

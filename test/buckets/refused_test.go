@@ -36,7 +36,7 @@ func (w *world) refused(name, source string, data map[string][]byte, code, says 
 	}
 	p.Annotate(nil)
 	p.Pass()
-	w.within(time.Minute, "no process is left", func() bool { return len(w.keeper.Children()) == 0 })
+	w.within(time.Minute, "no process is left", func() bool { return len(w.supervisor.Children()) == 0 })
 }
 
 func TestAWrongBucketIsNeverMounted(t *testing.T) {
@@ -89,7 +89,7 @@ func TestAServerIsTrustedByThePrivateAuthorityAlone(t *testing.T) {
 func (w *world) ask(token string) (status int, answer string) {
 	t := w.t
 	t.Helper()
-	l, err := w.keeper.Client().Listener(t.Context())
+	l, err := w.supervisor.Client().Listener(t.Context())
 	must(t, err)
 	addr := l.Addr().(*net.TCPAddr)
 	must(t, l.Close())
@@ -112,7 +112,7 @@ func (w *world) ask(token string) (status int, answer string) {
 // tokenOf is what the process of a mount asks with.
 func (w *world) tokenOf(use string) string {
 	w.t.Helper()
-	environ, err := os.ReadFile(filepath.Join("/proc", itoa(w.keeper.PID(use)), "environ"))
+	environ, err := os.ReadFile(filepath.Join("/proc", itoa(w.supervisor.PID(use)), "environ"))
 	must(w.t, err)
 	for v := range strings.SplitSeq(string(environ), "\x00") {
 		if token, ok := strings.CutPrefix(v, "AWS_CONTAINER_AUTHORIZATION_TOKEN="); ok {
@@ -191,8 +191,8 @@ func TestTheProcessesOfAPodCannotLookIntoEachOther(t *testing.T) {
 		environ, cache string
 	}
 	var all []process
-	for _, c := range w.keeper.Children() {
-		dir := filepath.Join("/proc", itoa(w.keeper.PID(c.Use)))
+	for _, c := range w.supervisor.Children() {
+		dir := filepath.Join("/proc", itoa(w.supervisor.PID(c.Use)))
 		of := process{uid: c.UID, environ: filepath.Join(dir, "environ")}
 		for arg := range strings.SplitSeq(read(t, filepath.Join(dir, "cmdline")), "\x00") {
 			if cache, ok := strings.CutPrefix(arg, "--cache-dir="); ok {
@@ -224,7 +224,7 @@ func TestTheKeysAreNowhere(t *testing.T) {
 	key := w.s3.Session(hour)
 	p, c := w.granted("pod", bucketName, grant.ReadWrite, key)
 	must(t, c.WriteFile(in+"data/b.txt", []byte("b"), 0o644))
-	pid := w.keeper.PID(p.UID + "/data")
+	pid := w.supervisor.PID(p.UID + "/data")
 	texts := map[string]string{"the answer": p.Status().Encode(), "the log": w.log.String()}
 	for _, name := range []string{"cmdline", "environ", "status"} {
 		texts[name] = read(t, filepath.Join("/proc", itoa(pid), name))

@@ -46,7 +46,7 @@ func TestAFileThatIsOpenIsReadOnOverTheEndOfSessions(t *testing.T) {
 	long, err := os.Open(fmt.Sprintf("/proc/%d/root%sdata/long", c.PID(), in))
 	must(t, err)
 	defer long.Close()
-	pid, mounts := w.keeper.PID(p.UID+"/data"), w.mountIDs(p)
+	pid, mounts := w.supervisor.PID(p.UID+"/data"), w.mountIDs(p)
 
 	// Until now the machine has taken its time.
 	w.secrets.Put(p, "session", w.s3.Session(sessionLength).Data())
@@ -81,7 +81,7 @@ func TestAFileThatIsOpenIsReadOnOverTheEndOfSessions(t *testing.T) {
 		reads++
 	}
 	reads += load()
-	if got := w.keeper.PID(p.UID + "/data"); got != pid || w.mountIDs(p) != mounts {
+	if got := w.supervisor.PID(p.UID + "/data"); got != pid || w.mountIDs(p) != mounts {
 		t.Errorf("it was made anew: pid %d, was %d; mounts %s, were %s", got, pid, w.mountIDs(p), mounts)
 	}
 	t.Logf("%d reads over %d sessions", reads, ends)

@@ -1,5 +1,5 @@
 // Package buckets tests the kind cloud-storage as a whole: an agent on the kernel, a
-// keeper, the program that serves a bucket, and an S3 server whose sessions end.
+// supervisor, the program that serves a bucket, and an S3 server whose sessions end.
 package buckets
 
 import (
@@ -19,9 +19,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
-	"github.com/datalayer/node-mounts/internal/node/keeper/keepertest"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
 	"github.com/datalayer/node-mounts/internal/secret"
 	"github.com/datalayer/node-mounts/test/s3test"
 	"github.com/datalayer/node-mounts/test/textlog"
@@ -42,7 +42,7 @@ func often(few, many int) int {
 var serverProgram, filesystemProgram string
 
 func TestMain(m *testing.M) {
-	keepertest.Main()
+	supervisortest.Main()
 	simnode.Main()
 	if err := simnode.Enter(); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -54,7 +54,7 @@ func TestMain(m *testing.M) {
 func run(m *testing.M) int {
 	dir, err := os.MkdirTemp("", "buckets")
 	if err == nil {
-		// The keeper's children execute what lies there.
+		// The supervisor's children execute what lies there.
 		err = os.Chmod(dir, 0o755)
 	}
 	if err == nil {
@@ -80,10 +80,10 @@ const (
 // world is a node that serves buckets.
 type world struct {
 	*agenttest.Node
-	t       testing.TB
-	s3      *s3test.Server
-	keeper  *keepertest.Process
-	secrets *agenttest.Secrets
+	t          testing.TB
+	s3         *s3test.Server
+	supervisor *supervisortest.Process
+	secrets    *agenttest.Secrets
 	// set changes the bucket settings of the next agent.
 	set func(*bucket.Settings)
 	log *textlog.Log
@@ -94,7 +94,7 @@ type world struct {
 func newWorld(t testing.TB, args ...string) *world {
 	t.Helper()
 	w := &world{
-		t: t, s3: s3test.Start(t, serverProgram, args, bucketName), keeper: keepertest.Start(t),
+		t: t, s3: s3test.Start(t, serverProgram, args, bucketName), supervisor: supervisortest.Start(t),
 		secrets: &agenttest.Secrets{}, log: &textlog.Log{}, set: func(*bucket.Settings) {}, end: func() {},
 	}
 	t.Cleanup(func() { w.end() })
@@ -109,7 +109,7 @@ func (w *world) restart() {
 	w.t.Helper()
 	w.StopAgent()
 	w.end()
-	client := w.keeper.Client()
+	client := w.supervisor.Client()
 	reader := &secret.Reader{Source: w.secrets}
 	log := slog.New(slog.NewTextHandler(io.MultiWriter(w.log, os.Stderr), &slog.HandlerOptions{Level: slog.LevelInfo}))
 	settings := bucket.Settings{
@@ -119,7 +119,7 @@ func (w *world) restart() {
 	w.set(&settings)
 	var life context.Context
 	life, w.end = context.WithCancel(context.Background())
-	w.Secrets, w.Keeper = reader, client
+	w.Secrets, w.Supervisor = reader, client
 	w.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: &bucket.Runner{
 		Settings: settings, Credentials: &credentials.Endpoint{
 			Server:   &credentials.Server{Secrets: reader, Clock: clock.RealClock{}, Log: log, Lifetime: settings.Lifetime()},

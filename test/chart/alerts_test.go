@@ -117,8 +117,8 @@ func TestEveryAlertHasItsRunbook(t *testing.T) {
 	}
 }
 
-// Without buckets there is no keeper that could be missing.
-func TestNobodyIsWarnedOfAKeeperThatIsNotInstalled(t *testing.T) {
+// Without buckets there is no supervisor that could be missing.
+func TestNobodyIsWarnedOfASupervisorThatIsNotInstalled(t *testing.T) {
 	for _, a := range must(t, least, "monitoring: {prometheusRule: true}").rules.alerts() {
 		if strings.Contains(a.Alert+a.Expr, "eeper") {
 			t.Errorf("there is %s: %s", a.Alert, a.Expr)

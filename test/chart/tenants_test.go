@@ -176,10 +176,10 @@ func attacksOnOtherComponents() map[string]attack {
 			_, err := e.api.CoreV1().Secrets(secret.Namespace).Get(t.Context(), secret.Name, metav1.GetOptions{})
 			return succeeds(t, err)
 		},
-		"pose as the keeper": func(t *testing.T, e tenant) bool {
-			where, _, _ := strings.Cut(env(t, e.chart, "DATALAYER_NODE_MOUNT_GATEWAY_KEEPER"), "/")
-			keeper := named[*appsv1.DaemonSet](t, e.chart.objects, fullname+"-keeper")
-			return e.createsPod(t, where, func(p *corev1.Pod) { p.Labels = keeper.Spec.Template.Labels })
+		"pose as the supervisor": func(t *testing.T, e tenant) bool {
+			where, _, _ := strings.Cut(env(t, e.chart, "DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR"), "/")
+			supervisor := named[*appsv1.DaemonSet](t, e.chart.objects, fullname+"-supervisor")
+			return e.createsPod(t, where, func(p *corev1.Pod) { p.Labels = supervisor.Spec.Template.Labels })
 		},
 		"create PodMounts": func(t *testing.T, e tenant) bool {
 			return succeeds(t, postAs(t.Context(), e.api, podMountsOf(e.served), homeOf("any")))
@@ -409,7 +409,7 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 			"mount the whole claim":           creators,
 			"run as the controller's account": creators,
 			"join the relay's Service":        creators,
-			"pose as the keeper":              creators,
+			"pose as the supervisor":          creators,
 		}, attacksOnTheAgent(), attacksOnOtherComponents())
 		if notes := tenants["view"].chart.notes; !strings.Contains(notes, "pods/exec is root") {
 			t.Errorf("the notes do not warn: %s", notes)

@@ -162,8 +162,8 @@ func places() []place {
 		{"nodeCidrs for git", "networkPolicy: {nodeCidrs: [10.1.0.0/16]}", ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY"), "", "10.1.0.0/16"},
 		{"buckets", gateway(buckets), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS"), "false", "true"},
 		{
-			"buckets for the keeper", gateway(buckets), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_KEEPER"), "",
-			namespace + "/app.kubernetes.io/component=keeper,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts",
+			"buckets for the supervisor", gateway(buckets), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR"), "",
+			namespace + "/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts",
 		},
 		{"s3.program", gateway("s3: {program: /opt/mount-s3}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM"), "/usr/local/bin/node-mounts-s3", "/opt/mount-s3"},
 		{"s3.region", gateway("s3: {region: eu-west-1}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_REGION"), "", "eu-west-1"},

@@ -125,7 +125,7 @@ func TestAFolderOfALaptopIsInARunningPod(t *testing.T) {
 	w.install(t, "nodeMountGateway.credentials=true", "nodeMountGateway.localBridges=true",
 		"relay.deploy=true", "relay.stateSize=", "relay.extraArgs={--url=ws://"+l.relay+"}",
 		"relay.host="+w.Address(), "relay.port="+port, "driver.allowInsecureRelay=true")
-	w.keeperPod(within(t, 2*time.Minute), t)
+	w.supervisorPod(within(t, 2*time.Minute), t)
 	l.ingress(t)
 	p := w.run(t, pooled(t, "sandbox", nil))
 

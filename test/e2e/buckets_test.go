@@ -35,16 +35,16 @@ func TestBucketsOutliveWhatServesThem(t *testing.T) {
 	s3.Put(bucketName, "large", make([]byte, 64<<20)) // each mount of it begins without a page in a cache
 	w.install(t, "nodeMountGateway.credentials=true", "nodeMountGateway.buckets=true",
 		"nodeMountGateway.s3.endpointURL="+s3.Endpoint, "nodeMountGateway.s3.region="+s3.Region, "nodeMountGateway.s3.ports={"+port+"}")
-	w.keeperPod(within(t, 2*time.Minute), t)
+	w.supervisorPod(within(t, 2*time.Minute), t)
 	for _, story := range []struct {
 		name string
 		tell func(*testing.T, *world, *s3test.Server)
 	}{
 		{"a bucket comes and goes in a running Pod", bucketComesAndGoes},
-		{"verify finds the keeper", keeperVerified},
+		{"verify finds the supervisor", supervisorVerified},
 		{"the agent, kubelet and containerd are replaced under a bucket", bucketStays},
-		{"the keeper is replaced under a bucket", keeperReplaced},
-		{"an imitation of the keeper is not believed", keeperImitated},
+		{"the supervisor is replaced under a bucket", supervisorReplaced},
+		{"an imitation of the supervisor is not believed", supervisorImitated},
 	} {
 		t.Run(story.name, func(t *testing.T) { story.tell(t, w, s3) })
 	}
@@ -61,18 +61,18 @@ func bucketOf(p *corev1.Pod, target string, mode grant.Mode) grant.Mount {
 	return grant.Mount{Kind: grant.KindCloudStorage, Source: bucketName, Target: target, Mode: mode, Secret: p.Name}
 }
 
-// keeperPod is the Pod of the keeper, Ready.
-func (w *world) keeperPod(ctx context.Context, t *testing.T) *corev1.Pod {
+// supervisorPod is the Pod of the supervisor, Ready.
+func (w *world) supervisorPod(ctx context.Context, t *testing.T) *corev1.Pod {
 	t.Helper()
 	var found *corev1.Pod
-	must(t, node.Until(ctx, "the keeper", func(ctx context.Context) error {
-		pods, err := w.api.CoreV1().Pods(system).List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=keeper"})
+	must(t, node.Until(ctx, "the supervisor", func(ctx context.Context) error {
+		pods, err := w.api.CoreV1().Pods(system).List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=supervisor"})
 		if err != nil {
 			return err
 		}
 		live := slices.DeleteFunc(pods.Items, func(p corev1.Pod) bool { return p.DeletionTimestamp != nil })
 		if len(live) != 1 {
-			return fmt.Errorf("%d keepers", len(live))
+			return fmt.Errorf("%d supervisors", len(live))
 		}
 		found = &live[0]
 		return node.Ready(found)
@@ -166,13 +166,13 @@ func (w *world) childIsNobody(t *testing.T, key s3test.Credentials) {
 	}
 }
 
-func keeperVerified(t *testing.T, w *world, s3 *s3test.Server) {
+func supervisorVerified(t *testing.T, w *world, s3 *s3test.Server) {
 	p := w.run(t, pooled(t, "looked-at", nil))
 	w.session(t, p, s3.Key())
 	w.mustGrant(t, p, bucketOf(p, "bucket", grant.ReadWrite))
 	seen := 0
 	for _, r := range w.verify(t, 0) {
-		if strings.Contains(strings.ToLower(r.Check), "keeper") {
+		if strings.Contains(strings.ToLower(r.Check), "supervisor") {
 			seen++
 		}
 		if r.Status != "ok" && !r.isOff() && !r.admitsPrivileged() {
@@ -180,13 +180,13 @@ func keeperVerified(t *testing.T, w *world, s3 *s3test.Server) {
 		}
 	}
 	if seen < 2 {
-		t.Errorf("%d rows about the keeper", seen)
+		t.Errorf("%d rows about the supervisor", seen)
 	}
 	w.remove(t, p)
 	w.leftNothing(t, p)
 }
 
-// bucketStays: no tenant sees an error while everything but the keeper is replaced.
+// bucketStays: no tenant sees an error while everything but the supervisor is replaced.
 func bucketStays(t *testing.T, w *world, s3 *s3test.Server) {
 	p := w.run(t, pooled(t, "tenant", nil))
 	w.session(t, p, s3.Key())
@@ -275,7 +275,7 @@ func (w *world) readsAgain(t *testing.T, p *corev1.Pod) time.Duration {
 	return time.Since(begin)
 }
 
-func keeperReplaced(t *testing.T, w *world, s3 *s3test.Server) {
+func supervisorReplaced(t *testing.T, w *world, s3 *s3test.Server) {
 	p := w.run(t, pooled(t, "tenant", nil))
 	w.session(t, p, s3.Key())
 	w.mustGrant(t, p, bucketOf(p, "bucket", grant.ReadWrite), home("ada"))
@@ -283,16 +283,16 @@ func keeperReplaced(t *testing.T, w *world, s3 *s3test.Server) {
 	w.in(t, p, "sh", "-c", "(exec 3<"+inPod+"/bucket/large; while ! [ -e /tmp/try ]; do sleep 0.1; done; cat <&3 >/dev/null && echo works || echo broken) >/tmp/old 2>&1 </dev/null & (while :; do cat "+inPod+"/bucket/data >/dev/null 2>&1 && echo ok || echo no; sleep 0.05; done) >/tmp/opens 2>&1 </dev/null & echo $! >/tmp/opens.pid")
 	for _, both := range []bool{false, true} {
 		ctx := within(t, 3*time.Minute)
-		old := w.keeperPod(ctx, t)
+		old := w.supervisorPod(ctx, t)
 		must(t, w.api.CoreV1().Pods(system).Delete(ctx, old.Name, metav1.DeleteOptions{}))
 		if both {
 			w.replaceAgent(t)
 		}
 		must(t, w.WaitGone(ctx, system, old.Name))
-		w.keeperPod(ctx, t)
-		t.Logf("with the agent replaced too: %v; read again %v after the next keeper was Ready", both, w.readsAgain(t, p))
+		w.supervisorPod(ctx, t)
+		t.Logf("with the agent replaced too: %v; read again %v after the next supervisor was Ready", both, w.readsAgain(t, p))
 		if opens := w.in(t, p, "cat", "/tmp/opens"); !strings.Contains(opens, "no") {
-			t.Error("nobody noticed that the keeper was gone")
+			t.Error("nobody noticed that the supervisor was gone")
 		} else {
 			w.in(t, p, "touch", "/tmp/try")
 			must(t, node.Until(within(t, time.Minute), "the old handle to be tried", func(context.Context) error {
@@ -314,11 +314,11 @@ func keeperReplaced(t *testing.T, w *world, s3 *s3test.Server) {
 	w.noChildren(t)
 }
 
-// keeperImitated has a tenant with the keeper's labels and a volume of its name.
-func keeperImitated(t *testing.T, w *world, s3 *s3test.Server) {
+// supervisorImitated has a tenant with the supervisor's labels and a volume of its name.
+func supervisorImitated(t *testing.T, w *world, s3 *s3test.Server) {
 	fake := pooled(t, "imitation", nil)
-	keeper := w.keeperPod(within(t, time.Minute), t)
-	for key, value := range keeper.Labels {
+	supervisor := w.supervisorPod(within(t, time.Minute), t)
+	for key, value := range supervisor.Labels {
 		if strings.HasPrefix(key, "app.kubernetes.io/") {
 			fake.Labels[key] = value
 		}
@@ -326,8 +326,8 @@ func keeperImitated(t *testing.T, w *world, s3 *s3test.Server) {
 	fake.Spec.Volumes = append(fake.Spec.Volumes, corev1.Volume{Name: "socket", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
 	fake.Spec.Containers[0].VolumeMounts = append(fake.Spec.Containers[0].VolumeMounts, corev1.VolumeMount{Name: "socket", MountPath: "/run/imitation"})
 	fake = w.run(t, fake)
-	listens := w.begin(t, fake, "listen", "/run/imitation/keeper.sock")
-	w.replaceAgent(t) // which looks for the keeper anew
+	listens := w.begin(t, fake, "listen", "/run/imitation/supervisor.sock")
+	w.replaceAgent(t) // which looks for the supervisor anew
 	p := w.run(t, pooled(t, "tenant", nil))
 	w.session(t, p, s3.Key())
 	w.mustGrant(t, p, bucketOf(p, "bucket", grant.ReadWrite))

@@ -128,8 +128,8 @@ func verified(t *testing.T, w *world) {
 	w.mustGrant(t, p, home("ada"), dataset("mnist"))
 	rows := w.verify(t, 0, "--probe")
 	for _, r := range rows {
-		// No kind that is served here needs a keeper.
-		without := r.Status == "skip" && strings.Contains(strings.ToLower(r.Check), "keeper")
+		// No kind that is served here needs a supervisor.
+		without := r.Status == "skip" && strings.Contains(strings.ToLower(r.Check), "supervisor")
 		if r.Status != "ok" && !without && !r.admitsPrivileged() && !r.isOff() {
 			t.Errorf("%+v", r)
 		}

@@ -75,7 +75,7 @@ func startNode(t *testing.T, change func(*node.Options)) *node.Node {
 	must(t, err)
 	t.Logf("the node is Ready after %s", time.Since(start).Round(10*time.Millisecond))
 	t.Cleanup(func() {
-		textlog.FailOnCrash(t, n.ContainerLogs("keeper")) // the filesystem processes log through it
+		textlog.FailOnCrash(t, n.ContainerLogs("supervisor")) // the filesystem processes log through it
 		if t.Failed() {
 			t.Logf("the node's logs:\n%s", n.Tail(40))
 		}

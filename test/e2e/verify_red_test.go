@@ -203,7 +203,7 @@ func agentMayNotReadSecrets(t *testing.T, w *world) {
 // programKeepsMount: the folder is taken away, and a program still has it open. The node
 // serves on.
 func programKeepsMount(t *testing.T, w *world) {
-	p, stop := w.hold(t, "keeper")
+	p, stop := w.hold(t, "supervisor")
 	must(t, node.Until(within(t, time.Minute), "verify to warn", func(ctx context.Context) error {
 		v, err := w.judge(ctx)
 		isTold := func(r verify.Result) bool {

@@ -76,7 +76,7 @@ func TestAFolderOfALaptopIsAnInlineVolume(t *testing.T) {
 	must(t, os.Symlink("..", filepath.Join(l.dir, "up")))
 	w.install(t, "driver.gatewayOnly=false", "relay.deploy=true", "relay.stateSize=", "relay.extraArgs={--url=ws://"+l.relay+"}",
 		"relay.host="+w.Address(), "relay.port="+port, "driver.allowInsecureRelay=true")
-	w.keeperPod(within(t, 2*time.Minute), t)
+	w.supervisorPod(within(t, 2*time.Minute), t)
 	l.ingress(t)
 	printed, endSharing := l.startsSharing(t)
 

@@ -6,7 +6,7 @@ import (
 )
 
 // crash matches the first line of a panic, recovered or not, and of a report of the race detector.
-// The keeper and the container runtime put prefixes before it.
+// The supervisor and the container runtime put prefixes before it.
 var crash = regexp.MustCompile(`(?m)(^|: |stderr F )(panic: |fatal error: |WARNING: DATA RACE)`)
 
 // FailOnCrash fails a test if the output of a program reports a panic or a data race. A FUSE filesystem

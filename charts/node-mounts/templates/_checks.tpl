@@ -86,8 +86,8 @@ What the agent would refuse to start on, and a limit that one tenant's process c
 {{- fail "nodeMountGateway.s3.proxy is not used by mount-s3: leave one of them at its default" -}}
 {{- end -}}
 {{- end -}}
-{{- if ((.Values.keeper.resources | default dict).limits | default dict).memory -}}
-{{- fail "keeper.resources.limits.memory would end the processes of all mounts for one of them: leave it out, and limit each by nodeMountGateway.s3.memory" -}}
+{{- if ((.Values.supervisor.resources | default dict).limits | default dict).memory -}}
+{{- fail "supervisor.resources.limits.memory would end the processes of all mounts for one of them: leave it out, and limit each by nodeMountGateway.s3.memory" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

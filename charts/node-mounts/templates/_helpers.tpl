@@ -60,7 +60,7 @@ subjects:
 {{- end -}}
 
 {{- /* Whether a kind is served whose filesystem is a process: true, or nothing. */ -}}
-{{- define "node-mounts.hasKeeper" -}}
+{{- define "node-mounts.hasSupervisor" -}}
 {{- if or .Values.nodeMountGateway.buckets (include "node-mounts.hasBridges" .) -}}true{{- end -}}
 {{- end -}}
 
@@ -74,9 +74,9 @@ subjects:
 {{ clean .Values.kubeletDir }}/plugins/local.csi.datalayer.io
 {{- end -}}
 
-{{- define "node-mounts.keeperSelector" -}}
+{{- define "node-mounts.supervisorSelector" -}}
 {{ include "node-mounts.selector" . }}
-app.kubernetes.io/component: keeper
+app.kubernetes.io/component: supervisor
 {{- end -}}
 
 {{- define "node-mounts.relaySelector" -}}
@@ -89,10 +89,10 @@ app.kubernetes.io/component: relay
 {{ .Values.relay.host }}{{ if ne (int .Values.relay.port) 443 }}:{{ .Values.relay.port }}{{ end }}
 {{- end -}}
 
-{{- /* How the agent finds the keeper of its node; empty without one. */ -}}
-{{- define "node-mounts.keeper" -}}
-{{- if include "node-mounts.hasKeeper" . -}}
-{{ .Release.Namespace }}/{{ include "node-mounts.keeperSelector" . | fromYaml | include "node-mounts.selectorText" }}
+{{- /* How the agent finds the supervisor of its node; empty without one. */ -}}
+{{- define "node-mounts.supervisor" -}}
+{{- if include "node-mounts.hasSupervisor" . -}}
+{{ .Release.Namespace }}/{{ include "node-mounts.supervisorSelector" . | fromYaml | include "node-mounts.selectorText" }}
 {{- end -}}
 {{- end -}}
 

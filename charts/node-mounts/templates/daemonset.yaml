@@ -123,8 +123,8 @@ spec:
               value: {{ join "," $gateway.git.allow | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
               value: {{ join "," (concat $gateway.git.deny .Values.networkPolicy.nodeCidrs) | quote }}
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_KEEPER
-              value: {{ include "node-mounts.keeper" . | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
+              value: {{ include "node-mounts.supervisor" . | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
               value: {{ $gateway.buckets | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM

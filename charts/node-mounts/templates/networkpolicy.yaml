@@ -14,7 +14,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: NotIn
-        values: [keeper, relay]
+        values: [supervisor, relay]
   policyTypes: [Ingress, Egress]
   ingress:
     # Health and metrics. What names folders is answered to loopback alone, whoever asks.

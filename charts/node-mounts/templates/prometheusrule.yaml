@@ -38,7 +38,7 @@ spec:
             summary: Grants fail on {{`{{ $labels.instance }}`}} ({{`{{ $labels.code }}`}})
             description: Sandboxes run without folders they asked for. The code says why.
             runbook_url: {{ $books }}/NodeMountGrantsFailing.md
-        # From kube-state-metrics, as that of the keepers; without it neither fires, and NodeMountAgentsAbsent does.
+        # From kube-state-metrics, as that of the supervisors; without it neither fires, and NodeMountAgentsAbsent does.
         - alert: NodeMountAgentNotReady
           expr: |-
             kube_daemonset_status_desired_number_scheduled{ {{- $daemonset -}} }
@@ -50,19 +50,19 @@ spec:
             summary: "{{`{{ $value }}`}} agents of node-mounts are not ready"
             description: Nothing is mounted or taken away on their nodes. What stands stays.
             runbook_url: {{ $books }}/NodeMountAgentNotReady.md
-        {{- if include "node-mounts.hasKeeper" . }}
-        {{- $keepers := printf "namespace=%q, daemonset=%q" .Release.Namespace (printf "%s-keeper" (include "node-mounts.fullname" .)) }}
-        - alert: NodeMountKeeperNotReady
+        {{- if include "node-mounts.hasSupervisor" . }}
+        {{- $supervisors := printf "namespace=%q, daemonset=%q" .Release.Namespace (printf "%s-supervisor" (include "node-mounts.fullname" .)) }}
+        - alert: NodeMountSupervisorNotReady
           expr: |-
-            kube_daemonset_status_desired_number_scheduled{ {{- $keepers -}} }
-            - kube_daemonset_status_number_ready{ {{- $keepers -}} } > 0
+            kube_daemonset_status_desired_number_scheduled{ {{- $supervisors -}} }
+            - kube_daemonset_status_number_ready{ {{- $supervisors -}} } > 0
           for: 5m
           labels:
             severity: warning
           annotations:
-            summary: "{{`{{ $value }}`}} keepers of node-mounts are not ready"
+            summary: "{{`{{ $value }}`}} supervisors of node-mounts are not ready"
             description: No bucket is mounted on their nodes, and those that stood answer with errors.
-            runbook_url: {{ $books }}/NodeMountKeeperNotReady.md
+            runbook_url: {{ $books }}/NodeMountSupervisorNotReady.md
         {{- end }}
         {{- if .Values.controller.enabled }}
         {{- $controller := printf "namespace=%q, deployment=%q" .Release.Namespace (include "node-mounts.controller" .) }}

@@ -29,9 +29,9 @@ const (
 	Selector  = NameLabel + "=" + Name + "," + ComponentLabel + "=" + Component
 	// Container is the agent's in its Pod.
 	Container = "driver"
-	// KeeperSelector finds the keepers' Pods, and KeeperContainer is the keeper's there.
-	KeeperSelector  = NameLabel + "=" + Name + "," + ComponentLabel + "=keeper"
-	KeeperContainer = "keeper"
+	// SupervisorSelector finds the supervisors' Pods, and SupervisorContainer is the supervisor's there.
+	SupervisorSelector  = NameLabel + "=" + Name + "," + ComponentLabel + "=supervisor"
+	SupervisorContainer = "supervisor"
 	// ControllerSelector and ControllerContainer are the same of the controller of PodMounts.
 	ControllerSelector = NameLabel + "=" + Name + "," + ComponentLabel + "=controller"
 	// RelaySelector is the same of the relay for folders of people's computers.

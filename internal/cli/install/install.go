@@ -196,7 +196,7 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	if err := c.rollout(ctx, r, todo, report); err != nil {
 		return err
 	}
-	c.keepers(ctx, todo.agent.Namespace)
+	c.supervisors(ctx, todo.agent.Namespace)
 	c.Helm.remember(c.tell)
 	if err := c.verify(ctx, r, todo, report); err != nil {
 		return err

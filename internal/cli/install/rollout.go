@@ -216,17 +216,17 @@ func transient(err error) error {
 	return nil
 }
 
-// keepersBound is how long keepers may come after the agents. What a node has not by
+// supervisorsBound is how long supervisors may come after the agents. What a node has not by
 // then, verify tells.
-const keepersBound = time.Minute
+const supervisorsBound = time.Minute
 
-// keepers waits until each node has its keeper, where the release has any. Whether one
-// is of this revision does not count: no update replaces a keeper.
-func (c Cluster) keepers(ctx context.Context, namespace string) {
-	ctx, stop := context.WithTimeout(ctx, keepersBound)
+// supervisors waits until each node has its supervisor, where the release has any. Whether one
+// is of this revision does not count: no update replaces a supervisor.
+func (c Cluster) supervisors(ctx context.Context, namespace string) {
+	ctx, stop := context.WithTimeout(ctx, supervisorsBound)
 	defer stop()
 	_ = wait.PollUntilContextCancel(ctx, c.interval(), true, func(ctx context.Context) (bool, error) {
-		list, err := c.Client.AppsV1().DaemonSets(namespace).List(ctx, metav1.ListOptions{LabelSelector: agentclient.KeeperSelector})
+		list, err := c.Client.AppsV1().DaemonSets(namespace).List(ctx, metav1.ListOptions{LabelSelector: agentclient.SupervisorSelector})
 		return err == nil && !slices.ContainsFunc(list.Items, func(d appsv1.DaemonSet) bool {
 			return d.Status.ObservedGeneration < d.Generation || d.Status.NumberReady < d.Status.DesiredNumberScheduled
 		}), nil

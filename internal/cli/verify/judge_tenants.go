@@ -30,7 +30,7 @@ const EnforceLabel = "pod-security.kubernetes.io/enforce"
 // What a release in a served namespace exposes, and how to end that.
 const (
 	SharedExposure = "pods/exec there is root on the node, and create pods is enough to mount the whole claim, " +
-		"run as the controller's account, join the relay's Service, or pose as the keeper"
+		"run as the controller's account, join the relay's Service, or pose as the supervisor"
 	SharedRemedy = "Install into a namespace of its own: docs/tasks/install.md#move-an-existing-claim. " +
 		"Until then, give only cluster administrators the right to create Pods, or to exec into them, in this one."
 )

@@ -62,35 +62,35 @@ func TestAHealthyClusterIsOKInEveryRow(t *testing.T) {
 }
 
 const (
-	daemonSet     = "Node driver DaemonSet"
-	propagation   = "Mount propagation (rshared)"
-	kernel        = "Kernel supports mount_setattr (5.12+)"
-	enabled       = "Node Mount Gateway enabled on the node"
-	agree         = "Operator and agent agree"
-	claim         = "Shared filesystem claim"
-	mayPatch      = "Agent may patch a pod"
-	runtimeGrants = "A runtime may NOT grant itself a mount"
-	secretAccess  = "Agent Secret access matches config"
-	leaked        = "No leaked mounts"
-	memory        = "Gateway volume is memory-backed"
-	reaches       = "Gateway volume reaches the containers"
-	runtimeClass  = "Runtime class supported"
-	seccomp       = "Seccomp"
-	trees         = "Trees are tmpfs"
-	kubeletRoot   = "kubelet root found"
-	selinux       = "SELinux relabels nothing"
-	gvisorCache   = "gVisor lets folders go"
-	network       = "NetworkPolicy lets the watch through"
-	outlives      = "Claim outlives the agent"
-	keeperThere   = "Keeper there"
-	keeperVersion = "Keeper not older than the agent"
-	everyNode     = "Every node asked"
-	controller    = "Controller of PodMounts"
-	writers       = "Only named writers may grant"
-	relay         = "Relay there"
-	ownNamespace  = "Release has its own namespace"
-	trusted       = "No trusted account among tenants"
-	podSecurity   = "Pod Security in served namespaces"
+	daemonSet         = "Node driver DaemonSet"
+	propagation       = "Mount propagation (rshared)"
+	kernel            = "Kernel supports mount_setattr (5.12+)"
+	enabled           = "Node Mount Gateway enabled on the node"
+	agree             = "Operator and agent agree"
+	claim             = "Shared filesystem claim"
+	mayPatch          = "Agent may patch a pod"
+	runtimeGrants     = "A runtime may NOT grant itself a mount"
+	secretAccess      = "Agent Secret access matches config"
+	leaked            = "No leaked mounts"
+	memory            = "Gateway volume is memory-backed"
+	reaches           = "Gateway volume reaches the containers"
+	runtimeClass      = "Runtime class supported"
+	seccomp           = "Seccomp"
+	trees             = "Trees are tmpfs"
+	kubeletRoot       = "kubelet root found"
+	selinux           = "SELinux relabels nothing"
+	gvisorCache       = "gVisor lets folders go"
+	network           = "NetworkPolicy lets the watch through"
+	outlives          = "Claim outlives the agent"
+	supervisorThere   = "Supervisor there"
+	supervisorVersion = "Supervisor not older than the agent"
+	everyNode         = "Every node asked"
+	controller        = "Controller of PodMounts"
+	writers           = "Only named writers may grant"
+	relay             = "Relay there"
+	ownNamespace      = "Release has its own namespace"
+	trusted           = "No trusted account among tenants"
+	podSecurity       = "Pod Security in served namespaces"
 )
 
 // story is one thing that differs from a healthy cluster, and what one row says.
@@ -104,7 +104,7 @@ type story struct {
 func stories() map[string]map[string]story {
 	return map[string]map[string]story{
 		"cluster": clusterStories(), "node": nodeStories(), "claim": claimStories(), "access": accessStories(),
-		"pod": podStories(), "network": networkStories(), "nodes": coverageStories(), "keeper": keeperStories(),
+		"pod": podStories(), "network": networkStories(), "nodes": coverageStories(), "supervisor": supervisorStories(),
 		"controller": controllerStories(),
 		"relay":      relayStories(),
 		"writers":    writerStories(), "tenants": tenantStories(),

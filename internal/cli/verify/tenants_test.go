@@ -78,7 +78,7 @@ func tenantStories() map[string]story {
 	}
 	return map[string]story{
 		"the shared layout":                 {ownNamespace, serves(agentNamespace), verify.Warn, "pods/exec there is root on the node"},
-		"shared, and another one checked":   {ownNamespace, all(serves(agentNamespace, runtimes), func(f *verify.Facts) { f.Settings.Namespace = runtimes }), verify.Warn, "pose as the keeper"},
+		"shared, and another one checked":   {ownNamespace, all(serves(agentNamespace, runtimes), func(f *verify.Facts) { f.Settings.Namespace = runtimes }), verify.Warn, "pose as the supervisor"},
 		"all namespaces are not shared":     {ownNamespace, servesAll, verify.OK, agentNamespace},
 		"a writer among tenants":            {trusted, trusts(verify.TrustedUsersAnnotation, hub), verify.Warn, runtimes + "/hub may grant"},
 		"a label setter among tenants":      {trusted, guardsLabel(userLabel), verify.Warn, runtimes + "/hub may set user labels"},

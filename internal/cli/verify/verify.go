@@ -253,17 +253,17 @@ func nodeChecks() []Check {
 			judge: outlives,
 		},
 		{
-			Name:  "Keeper there",
+			Name:  "Supervisor there",
 			What:  "Nothing runs the filesystems that are processes: no bucket is mounted on that node, and those that stood are dead.",
-			Do:    "Look at what keeps the keeper's Pod from being ready: `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=keeper on that node.",
-			judge: keeperThere,
+			Do:    "Look at what keeps the supervisor's Pod from being ready: `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=supervisor on that node.",
+			judge: supervisorThere,
 		},
 		{
-			Name: "Keeper not older than the agent",
-			What: "The keeper is of an earlier release: it goes on, without what was mended since. No update replaces it, because its processes end with it.",
-			Do: "Delete the keeper's Pod on that node when a short interruption is fine, best when the node is drained: " +
+			Name: "Supervisor not older than the agent",
+			What: "The supervisor is of an earlier release: it goes on, without what was mended since. No update replaces it, because its processes end with it.",
+			Do: "Delete the supervisor's Pod on that node when a short interruption is fine, best when the node is drained: " +
 				"its buckets answer with an error for about a second, and what is open in them stays broken.",
-			judge: keeperVersion,
+			judge: supervisorVersion,
 		},
 		{
 			Name:  "Every node asked",

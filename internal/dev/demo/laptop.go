@@ -20,9 +20,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
@@ -33,7 +33,7 @@ const bridgeProgram = "node-mounts-bridge"
 // first call of every program that has the demo.
 func Main() {
 	simnode.Main()
-	if code, ours := keeper.Main(os.Args); ours {
+	if code, ours := supervisor.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if filepath.Base(os.Args[0]) == bridgeProgram {
@@ -107,10 +107,10 @@ func (l *laptop) serve(ctx context.Context, cfg *agent.Config, dir string) error
 	dial := func(ctx context.Context) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, "unixpacket", listener.Addr().String())
 	}
-	go func() { _ = (&keeper.Server{Log: cfg.Log, Grace: time.Second}).Serve(ctx, listener) }()
-	client := &keeper.Client{Dial: dial, Timeout: answerTime}
+	go func() { _ = (&supervisor.Server{Log: cfg.Log, Grace: time.Second}).Serve(ctx, listener) }()
+	client := &supervisor.Client{Dial: dial, Timeout: answerTime}
 	reader := &secret.Reader{Source: l}
-	cfg.Keeper, cfg.Secrets = client, reader
+	cfg.Supervisor, cfg.Secrets = client, reader
 	cfg.Policy.Serves[grant.KindLocalBridge], cfg.Policy.Credentials = true, true
 	cfg.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
 		Program: program, RelayHost: "127.0.0.1", Insecure: true, Owner: beneath.Owner{UID: 1000, GID: 100},

@@ -130,10 +130,10 @@ func commands() *cobra.Command {
 	return root
 }
 
-func TestTheKeepersPageHasItsFlags(t *testing.T) {
+func TestTheSupervisorsPageHasItsFlags(t *testing.T) {
 	cmd := &cobra.Command{Use: "keep", Long: "keep keeps."}
 	cmd.Flags().String("socket", "/s", "the `path` to listen at")
-	text := programPage("Flags of the keeper", "internal/node/keepercmd/command.go", cmd)
+	text := programPage("Flags of the supervisor", "internal/node/supervisorcmd/command.go", cmd)
 	for _, part := range []string{"\nkeep keeps.\n", "\n| `--socket` | path | `/s` | the path to listen at |\n"} {
 		if !strings.Contains(text, part) {
 			t.Errorf("no %q in\n%s", part, text)

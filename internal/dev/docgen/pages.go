@@ -13,7 +13,7 @@ import (
 	nodechecks "github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 	"github.com/datalayer/node-mounts/internal/node/agentcmd"
-	"github.com/datalayer/node-mounts/internal/node/keepercmd"
+	"github.com/datalayer/node-mounts/internal/node/supervisorcmd"
 	"github.com/datalayer/node-mounts/internal/sandbox/link"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
@@ -29,7 +29,7 @@ func pages() []page {
 		{"kinds.md", kindsPage(grant.Kinds())},
 		{"codes.md", codesPage(grant.Codes())},
 		{"agent-flags.md", flagsPage(agentcmd.Options(), agentcmd.Command())},
-		{"keeper-flags.md", programPage("Flags of the keeper", "internal/node/keepercmd/command.go", keepercmd.Command())},
+		{"supervisor-flags.md", programPage("Flags of the supervisor", "internal/node/supervisorcmd/command.go", supervisorcmd.Command())},
 		{"relay-flags.md", programPage("Flags of the relay", "internal/bridge/relaycmd/command.go", relaycmd.Command())},
 		{"controller-flags.md", programPage("Flags of the controller", "internal/controller/controllercmd/command.go", controllercmd.Command())},
 		{"bridge-flags.md", programPage("Flags of node-mounts-bridge", "internal/bridge/bridgecmd/command.go", bridgecmd.Command())},

@@ -123,10 +123,10 @@ type Config struct {
 	Checkouts func(ctx context.Context) (delivery.Checkouts, error)
 	// CloneTimeout is how long that store lets one checkout take.
 	CloneTimeout time.Duration
-	// Keeper runs filesystems that are processes, and Runners say how, by kind; nil
+	// Supervisor runs filesystems that are processes, and Runners say how, by kind; nil
 	// where the policy serves none.
-	Keeper  delivery.Keeper
-	Runners map[grant.Kind]delivery.Runner
+	Supervisor delivery.Supervisor
+	Runners    map[grant.Kind]delivery.Runner
 	// Events are told to nobody where it is nil.
 	Events  Events
 	Budget  *deadline.Budget

@@ -157,7 +157,7 @@ func TestBucketsThatHangAreNoReasonNotToAskAnother(t *testing.T) {
 	p.Grant(bucketGrant("one", "one", grant.ReadWrite), bucketGrant("two", "two", grant.ReadWrite))
 	p.Answered(isReady)
 	for _, target := range []string{"one", "two"} {
-		pause(t, n.keeper.PID(p.UID+"/"+target))
+		pause(t, n.supervisor.PID(p.UID+"/"+target))
 	}
 	must(t, n.Agent.Sweep(t.Context()))
 	p.MustAnswer(grant.StateDegraded, []string{"one", "two"}, codes("one", "MOUNT_DEAD", "two", "MOUNT_DEAD"))
@@ -170,7 +170,7 @@ func TestBucketsThatHangAreNoReasonNotToAskAnother(t *testing.T) {
 		t.Errorf("%d threads are lost to 2 processes", lost)
 	}
 	for _, target := range []string{"one", "two"} {
-		must(t, unix.Kill(n.keeper.PID(p.UID+"/"+target), unix.SIGCONT))
+		must(t, unix.Kill(n.supervisor.PID(p.UID+"/"+target), unix.SIGCONT))
 	}
 	within(t, "the lost threads have come back", func() bool { return n.Budget.Lost() == 0 })
 	must(t, n.Agent.Sweep(t.Context()))
@@ -183,7 +183,7 @@ func TestAQuestionThatNobodyWaitedForChangesNothing(t *testing.T) {
 	n.Restart()
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
-	pid := n.keeper.PID(p.UID + "/data")
+	pid := n.supervisor.PID(p.UID + "/data")
 	pause(t, pid)
 	must(t, n.Agent.Sweep(t.Context()))
 	p.MustAnswer(grant.StateDegraded, []string{"data"}, codes("data", "MOUNT_DEAD"))

@@ -6,15 +6,15 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/node/keeper/keepertest"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
+	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
 )
 
 func TestMain(m *testing.M) {
 	if code, ours := checkout.Main(os.Args); ours {
 		os.Exit(code)
 	}
-	keepertest.Main()
+	supervisortest.Main()
 	if dir := os.Getenv(folderEnv); dir != "" {
 		if err := runFolder(dir); err != nil {
 			fmt.Fprintln(os.Stderr, "error:", err)

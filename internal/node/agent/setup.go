@@ -66,7 +66,7 @@ func (a *Agent) makeWays() {
 	}
 	a.contents = &delivery.Materialize{Table: a.Table}
 	a.userspace = &delivery.Process{
-		Table: a.Table, Keeper: a.Keeper, Runners: a.Runners, Bound: processBound, Budget: a.Budget, Log: a.Log, Life: a.life,
+		Table: a.Table, Supervisor: a.Supervisor, Runners: a.Runners, Bound: processBound, Budget: a.Budget, Log: a.Log, Life: a.life,
 		News: func(uid string) { a.API.Enqueue(uid) }, Lost: a.tellLost,
 	}
 	a.ways = map[grant.Delivery]way{

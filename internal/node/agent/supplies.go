@@ -18,10 +18,10 @@ const (
 	// processBound is how long a filesystem's process may take for its first answer:
 	// it starts, and asks a server that may be far away.
 	processBound = 15 * time.Second
-	// keeperPatience is how long the start of an agent waits for a keeper.
-	keeperPatience = 2 * time.Second
-	// keeperPause is how long the agent waits before it asks a keeper again.
-	keeperPause = 500 * time.Millisecond
+	// supervisorPatience is how long the start of an agent waits for a supervisor.
+	supervisorPatience = 2 * time.Second
+	// supervisorPause is how long the agent waits before it asks a supervisor again.
+	supervisorPause = 500 * time.Millisecond
 )
 
 // standingBy are the mounts that stand and were made by a delivery.
@@ -40,14 +40,14 @@ func (a *Agent) standingBy(d grant.Delivery) []delivery.Standing {
 }
 
 // recoverProcesses takes over the processes that an earlier agent started. Where the
-// keeper does not answer, or one of them could not be taken over, it goes on trying: the
+// supervisor does not answer, or one of them could not be taken over, it goes on trying: the
 // Pods whose mounts are processes wait for it, and no others.
 func (a *Agent) recoverProcesses(ctx context.Context) {
-	if a.Keeper == nil {
+	if a.Supervisor == nil {
 		return
 	}
 	standing := func() []delivery.Standing { return a.standingBy(grant.DeliveryProcess) }
-	first, cancel := context.WithTimeout(ctx, keeperPatience)
+	first, cancel := context.WithTimeout(ctx, supervisorPatience)
 	defer cancel()
 	err := a.userspace.Recover(first, standing)
 	if err == nil {
@@ -55,9 +55,9 @@ func (a *Agent) recoverProcesses(ctx context.Context) {
 	}
 	a.Log.Warn("filesystem processes wait to be taken over", "error", err)
 	go func() {
-		for pause := keeperPause; err != nil; pause = min(2*pause, lastRetry) {
-			if errors.Is(err, delivery.ErrNoKeeper) {
-				pause = keeperPause // one that is replaced is away for a second or two
+		for pause := supervisorPause; err != nil; pause = min(2*pause, lastRetry) {
+			if errors.Is(err, delivery.ErrNoSupervisor) {
+				pause = supervisorPause // one that is replaced is away for a second or two
 			}
 			select {
 			case <-a.life.Done():

@@ -13,14 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// withheld is a keeper whose next answers for a process to be taken over are errors.
+// withheld is a supervisor whose next answers for a process to be taken over are errors.
 type withheld struct {
-	delivery.Keeper
+	delivery.Supervisor
 	mu     sync.Mutex
 	errs   []error
 	always error
@@ -39,7 +39,7 @@ func (w *withheld) Pidfd(ctx context.Context, id string) (*os.File, error) {
 		return nil, err
 	}
 	w.gave++
-	return w.Keeper.Pidfd(ctx, id)
+	return w.Supervisor.Pidfd(ctx, id)
 }
 
 func (w *withheld) given() int {
@@ -67,11 +67,11 @@ func (r *resuming) Resume(ctx context.Context, note []byte, ref secret.Ref, at d
 }
 
 func TestAnAnswerThatIsLostWhileTheAgentIsReplacedCostsATenantNothing(t *testing.T) {
-	lost := fmt.Errorf("%w: i/o timeout", keeper.ErrUnavailable)
+	lost := fmt.Errorf("%w: i/o timeout", supervisor.ErrUnavailable)
 	for name, fails := range map[string]struct{ pidfd, resume []error }{
-		"the keeper's":        {pidfd: []error{lost}},
-		"the keeper's, twice": {pidfd: []error{lost, errors.New("too many open files")}},
-		"the runner's":        {resume: []error{errors.New("there is no listener")}},
+		"the supervisor's":        {pidfd: []error{lost}},
+		"the supervisor's, twice": {pidfd: []error{lost, errors.New("too many open files")}},
+		"the runner's":            {resume: []error{errors.New("there is no listener")}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newUserspaceNode(t)
@@ -79,24 +79,24 @@ func TestAnAnswerThatIsLostWhileTheAgentIsReplacedCostsATenantNothing(t *testing
 			p, c := n.running("bucket", grant.ReadWrite)
 			h, err := c.Hold(in + "data/a.txt")
 			must(t, err)
-			pid, answers := n.keeper.PID(p.UID+"/data"), n.API.Answers()
-			kept := &withheld{Keeper: n.keeper.Client(), errs: fails.pidfd}
-			n.Keeper = kept
+			pid, answers := n.supervisor.PID(p.UID+"/data"), n.API.Answers()
+			kept := &withheld{Supervisor: n.supervisor.Client(), errs: fails.pidfd}
+			n.Supervisor = kept
 			n.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: &resuming{folders: n.folders, errs: fails.resume}}
 			n.Restart()
 			p.Pass()
 			must(t, n.Agent.Sweep(t.Context()))
 			within(t, "it was taken over", func() bool {
 				p.Pass()
-				return kept.given() == 1+len(fails.resume) && n.keeper.PID(p.UID+"/data") == pid
+				return kept.given() == 1+len(fails.resume) && n.supervisor.PID(p.UID+"/data") == pid
 			})
 			within(t, "no pass is asked for", func() bool { p.Pass(); return !n.API.Queued(p.UID) })
 			if got, err := c.HeldRead(h); err != nil || string(got) != "a.txt\n" {
 				t.Errorf("the tenant's open file: %q, %v", got, err)
 			}
 			must(t, c.Drop(h))
-			if got := n.API.Answers(); got != answers || n.keeper.PID(p.UID+"/data") != pid {
-				t.Errorf("%d answers, were %d: %+v; process %d, was %d", got, answers, p.Status(), n.keeper.PID(p.UID+"/data"), pid)
+			if got := n.API.Answers(); got != answers || n.supervisor.PID(p.UID+"/data") != pid {
+				t.Errorf("%d answers, were %d: %+v; process %d, was %d", got, answers, p.Status(), n.supervisor.PID(p.UID+"/data"), pid)
 			}
 			// And it is watched.
 			must(t, unix.Kill(pid, unix.SIGKILL))
@@ -107,20 +107,20 @@ func TestAnAnswerThatIsLostWhileTheAgentIsReplacedCostsATenantNothing(t *testing
 }
 
 func TestAProcessThatHasEndedBeforeItWasTakenOverIsReplaced(t *testing.T) {
-	for _, gone := range []error{keeper.ErrEnded, keeper.ErrUnknownChild} {
+	for _, gone := range []error{supervisor.ErrEnded, supervisor.ErrUnknownChild} {
 		n := newUserspaceNode(t)
 		n.folder("bucket", "a.txt")
 		p, c := n.running("bucket", grant.ReadWrite)
-		before := n.keeper.Children()[0].ID
-		n.Keeper = &withheld{Keeper: n.keeper.Client(), errs: []error{gone}}
+		before := n.supervisor.Children()[0].ID
+		n.Supervisor = &withheld{Supervisor: n.supervisor.Client(), errs: []error{gone}}
 		n.Restart()
 		p.Answered(func(st *grant.Status) bool {
-			return isReady(st) && slices.ContainsFunc(n.keeper.Children(), func(c keeper.Child) bool { return c.ID != before })
+			return isReady(st) && slices.ContainsFunc(n.supervisor.Children(), func(c supervisor.Child) bool { return c.ID != before })
 		})
 		if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 			t.Errorf("%v: %q, %v", gone, got, err)
 		}
-		within(t, "the one before has ended", func() bool { return len(n.keeper.Children()) == 1 })
+		within(t, "the one before has ended", func() bool { return len(n.supervisor.Children()) == 1 })
 	}
 }
 
@@ -128,11 +128,11 @@ func TestAProcessThatIsNotTakenOverYetIsEndedByARevocation(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
-	pause(t, n.keeper.PID(p.UID+"/data")) // it does not notice the end of its mount
-	kept := &attentive{Keeper: &withheld{Keeper: n.keeper.Client(), always: keeper.ErrUnavailable}}
-	n.Keeper = kept
+	pause(t, n.supervisor.PID(p.UID+"/data")) // it does not notice the end of its mount
+	kept := &attentive{Supervisor: &withheld{Supervisor: n.supervisor.Client(), always: supervisor.ErrUnavailable}}
+	n.Supervisor = kept
 	n.Restart()
-	stopped := n.keeper.PID(p.UID + "/data")
+	stopped := n.supervisor.PID(p.UID + "/data")
 	told := false
 	kept.set(func() { told = true })
 	p.Grant()
@@ -142,5 +142,5 @@ func TestAProcessThatIsNotTakenOverYetIsEndedByARevocation(t *testing.T) {
 		t.Error("it was not told to end")
 	}
 	must(t, unix.Kill(stopped, unix.SIGCONT))
-	within(t, "the process has ended", func() bool { return len(n.keeper.Children()) == 0 })
+	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
@@ -57,13 +57,13 @@ func TestAFilesystemThatIsAProcessIsGrantedAndRevoked(t *testing.T) {
 		} else {
 			must(t, c.WriteFile(in+"data/b.txt", []byte("b"), 0o644))
 		}
-		if got := n.keeper.Children(); len(got) != 1 || got[0].UID < 2_000_000_000 {
+		if got := n.supervisor.Children(); len(got) != 1 || got[0].UID < 2_000_000_000 {
 			t.Errorf("%s: running: %v", mode, got)
 		}
 		p.Grant()
 		p.Answered(isReady)
 		absent(t, filepath.Join(treeOf(n.Node, p), "data"))
-		within(t, "the process has ended", func() bool { return len(n.keeper.Children()) == 0 })
+		within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 		must(t, c.Stop())
 		n.API.Delete(p.UID)
 		p.Pass()
@@ -90,7 +90,7 @@ func TestAFilesystemThatDoesNotComeToServeIsAFailureAndLeavesNothing(t *testing.
 			t.Errorf("%s: %+v", source, st)
 		}
 		absent(t, filepath.Join(treeOf(n.Node, p), "data"))
-		within(t, "no process is left", func() bool { return len(n.keeper.Children()) == 0 })
+		within(t, "no process is left", func() bool { return len(n.supervisor.Children()) == 0 })
 	}
 }
 
@@ -98,7 +98,7 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
-	before, child := standing(t, filepath.Join(treeOf(n.Node, p), "data")), n.keeper.Children()[0]
+	before, child := standing(t, filepath.Join(treeOf(n.Node, p), "data")), n.supervisor.Children()[0]
 	held, err := c.Hold(in + "data/a.txt")
 	must(t, err)
 	for range 3 {
@@ -113,11 +113,11 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 	}
 	must(t, c.Drop(held))
 	after := standing(t, filepath.Join(treeOf(n.Node, p), "data"))
-	if len(after) != 1 || len(before) != 1 || after[0].ID != before[0].ID || n.keeper.Children()[0].ID != child.ID {
+	if len(after) != 1 || len(before) != 1 || after[0].ID != before[0].ID || n.supervisor.Children()[0].ID != child.ID {
 		t.Errorf("it was made anew: %+v, %+v", before, after)
 	}
 	// And it is watched again.
-	must(t, unix.Kill(n.keeper.PID(p.UID+"/data"), unix.SIGKILL))
+	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.Answered(isDead("data"))
 	p.Answered(isReady)
 }
@@ -155,7 +155,7 @@ func TestADeadProcessIsReplacedWithoutAnEmptyFolder(t *testing.T) {
 		if mnttest.MountsBeneath() {
 			end = neverEmpty(t, "in the container", func() ([]string, error) { return c.ReadDir(in + "data") })
 		}
-		must(t, unix.Kill(n.keeper.PID(p.UID+"/data"), unix.SIGKILL))
+		must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 		// What tenants are promised: the end itself has them told, and what the agent lets
 		// pass before it starts another process is seconds. How quick the machine is has no
 		// part in it: the agent's clock stands still.
@@ -190,7 +190,7 @@ func TestADeadProcessIsReplacedByNoneThatDoesNotAnswer(t *testing.T) {
 	before := standing(t, point)
 	silent := filepath.Join(n.folders.root, "bucket", silentName)
 	must(t, os.WriteFile(silent, nil, 0o644))
-	must(t, unix.Kill(n.keeper.PID(p.UID+"/data"), unix.SIGKILL))
+	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.Answered(isDead("data"))
 	st := p.Answered(func(st *grant.Status) bool {
 		return isReady(st) || strings.Contains(st.Messages["data"], "did not answer")
@@ -204,7 +204,7 @@ func TestADeadProcessIsReplacedByNoneThatDoesNotAnswer(t *testing.T) {
 	if names, err := c.ReadDir(in + "data"); err == nil {
 		t.Errorf("a dead mount lists %q", names)
 	}
-	within(t, "the one that does not answer has ended", func() bool { return len(n.keeper.Children()) == 0 })
+	within(t, "the one that does not answer has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 	must(t, os.Remove(silent))
 	p.Answered(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
@@ -212,11 +212,11 @@ func TestADeadProcessIsReplacedByNoneThatDoesNotAnswer(t *testing.T) {
 	}
 }
 
-func TestAKeeperThatIsReplacedCostsItsMountsASecond(t *testing.T) {
+func TestASupervisorThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
-	n.keeper.Kill()
+	n.supervisor.Kill()
 	st := p.Answered(isDead("data"))
 	if st.State != grant.StateDegraded || len(st.Mounted) != 1 {
 		t.Errorf("the answer is %+v", st)
@@ -224,15 +224,15 @@ func TestAKeeperThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 	if _, err := c.ReadDir(in + "data"); err == nil {
 		t.Error("a dead mount can be read")
 	}
-	n.keeper.Start()
+	n.supervisor.Start()
 	p.Answered(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 		t.Errorf("%q, %v", got, err)
 	}
 	// Both at once.
-	n.keeper.Kill()
+	n.supervisor.Kill()
 	n.StopAgent()
-	n.keeper.Start()
+	n.supervisor.Start()
 	n.Restart()
 	p.Answered(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
@@ -240,13 +240,13 @@ func TestAKeeperThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 	}
 }
 
-func TestAnAgentWithoutAKeeperSaysNothingAboutProcessesItDoesNotKnow(t *testing.T) {
+func TestAnAgentWithoutASupervisorSaysNothingAboutProcessesItDoesNotKnow(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	answer := n.API.Answers()
 	// It runs, and this agent does not find it.
-	socket := n.keeper.Socket()
+	socket := n.supervisor.Socket()
 	must(t, os.Rename(socket, socket+".away"))
 	n.Restart()
 	for range 3 {
@@ -256,10 +256,10 @@ func TestAnAgentWithoutAKeeperSaysNothingAboutProcessesItDoesNotKnow(t *testing.
 		t.Errorf("%d answers, want %d: %+v", got, answer, p.Status())
 	}
 	must(t, os.Rename(socket+".away", socket))
-	within(t, "the agent has heard from the keeper", func() bool { p.Pass(); return n.API.Queued(p.UID) || isReady(p.Status()) })
+	within(t, "the agent has heard from the supervisor", func() bool { p.Pass(); return n.API.Queued(p.UID) || isReady(p.Status()) })
 	p.Answered(isReady)
-	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" || len(n.keeper.Children()) != 1 {
-		t.Errorf("%q, %v, %v", got, err, n.keeper.Children())
+	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" || len(n.supervisor.Children()) != 1 {
+		t.Errorf("%q, %v, %v", got, err, n.supervisor.Children())
 	}
 }
 
@@ -271,7 +271,7 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 	p, c := n.running("bucket", grant.ReadWrite)
 	n.folder("other", "other.txt")
 	_, oc := n.running("other", grant.ReadWrite)
-	hung := n.keeper.PID(p.UID + "/data")
+	hung := n.supervisor.PID(p.UID + "/data")
 	pause(t, hung)
 	// A sweep leaves out a Pod whose pass is under way.
 	var st *grant.Status
@@ -295,7 +295,7 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 	}
 	third.Grant()
 	third.Answered(isReady)
-	within(t, "its process has ended", func() bool { return len(n.keeper.Children()) == 2 })
+	within(t, "its process has ended", func() bool { return len(n.supervisor.Children()) == 2 })
 	stuck := waits(t, filepath.Join(treeOf(n.Node, p), "data"), func() error {
 		_, err := c.ReadDir(in + "data")
 		return err
@@ -310,8 +310,8 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 	case <-time.After(30 * time.Second):
 		t.Error("a call into the revoked mount still waits")
 	}
-	must(t, unix.Kill(hung, unix.SIGKILL)) // as the keeper does in the end
-	within(t, "the process has ended", func() bool { return len(n.keeper.Children()) == 1 })
+	must(t, unix.Kill(hung, unix.SIGKILL)) // as the supervisor does in the end
+	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 1 })
 }
 
 func TestARevocationFreesWhoWaitsForAProcessThatNobodyHasFoundToHang(t *testing.T) {
@@ -319,7 +319,7 @@ func TestARevocationFreesWhoWaitsForAProcessThatNobodyHasFoundToHang(t *testing.
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
-	pid := n.keeper.PID(p.UID + "/data")
+	pid := n.supervisor.PID(p.UID + "/data")
 	pause(t, pid)
 	stuck := waits(t, filepath.Join(treeOf(n.Node, p), "data"), func() error {
 		_, err := c.ReadDir(in + "data")
@@ -336,11 +336,11 @@ func TestARevocationFreesWhoWaitsForAProcessThatNobodyHasFoundToHang(t *testing.
 		t.Error("a call into the revoked mount still waits")
 	}
 	// It was freed by the agent, and not by the end of the process.
-	if left := n.keeper.Children(); len(left) != 1 {
+	if left := n.supervisor.Children(); len(left) != 1 {
 		t.Errorf("the process was not given its time to store what was written: %v", left)
 	}
 	must(t, unix.Kill(pid, unix.SIGCONT))
-	within(t, "the process has ended", func() bool { return len(n.keeper.Children()) == 0 })
+	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
 func TestARevokedFilesystemIsOfNoUseToWhoHasItOpen(t *testing.T) {
@@ -357,7 +357,7 @@ func TestARevokedFilesystemIsOfNoUseToWhoHasItOpen(t *testing.T) {
 	if _, err := c.HeldRead(held); err == nil {
 		t.Error("what was revoked can be read on")
 	}
-	within(t, "the process has ended", func() bool { return len(n.keeper.Children()) == 0 })
+	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
 func TestAPodIsToldWhatTheProcessOfARevokedMountCouldNotStore(t *testing.T) {
@@ -387,13 +387,13 @@ func TestAPodIsToldWhatTheProcessOfARevokedMountCouldNotStore(t *testing.T) {
 	p.Grant(in...)
 	p.Answered(isReady)
 
-	stopped := n.keeper.PID(p.UID + "/killed") // does not end when it is told to
+	stopped := n.supervisor.PID(p.UID + "/killed") // does not end when it is told to
 	pause(t, stopped)
 	// Taken away by somebody else.
 	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "taken"), 0))
 	p.Grant(in[0])
 	p.Answered(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 1 })
-	must(t, unix.Kill(stopped, unix.SIGKILL)) // as the keeper does in the end
+	must(t, unix.Kill(stopped, unix.SIGKILL)) // as the supervisor does in the end
 	within(t, "the Pod is told of the others", func() bool {
 		return told(agent.ReasonLost, "bad ", "2 files could not be stored") &&
 			told(agent.ReasonLost, "taken ", "2 files could not be stored") &&
@@ -401,7 +401,7 @@ func TestAPodIsToldWhatTheProcessOfARevokedMountCouldNotStore(t *testing.T) {
 	})
 	p.Grant()
 	p.Answered(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 0 })
-	within(t, "every process has ended", func() bool { return len(n.keeper.Children()) == 0 })
+	within(t, "every process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 	if told(agent.ReasonLost, "good ") {
 		t.Errorf("events tell of what was stored:\n%s", events)
 	}
@@ -416,7 +416,7 @@ func TestAProcessThatServesNothingIsEnded(t *testing.T) {
 	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "data"), 0))
 	n.Restart()
 	p.Answered(isReady)
-	within(t, "one process is left", func() bool { return len(n.keeper.Children()) == 1 })
+	within(t, "one process is left", func() bool { return len(n.supervisor.Children()) == 1 })
 }
 
 func TestAProcessThatNoMountEverHadIsEnded(t *testing.T) {
@@ -424,13 +424,13 @@ func TestAProcessThatNoMountEverHadIsEnded(t *testing.T) {
 	n.folder("bucket", "a.txt")
 	n.folder("orphan", silentName)
 	p, c := n.running("bucket", grant.ReadWrite)
-	served := n.keeper.PID(p.UID + "/data")
+	served := n.supervisor.PID(p.UID + "/data")
 	begin := func(target string) string {
 		t.Helper()
 		program, err := os.Open("/proc/self/exe")
 		must(t, err)
 		defer program.Close()
-		_, child, pidfd, err := n.keeper.Client().Start(t.Context(), keeper.Start{
+		_, child, pidfd, err := n.supervisor.Client().Start(t.Context(), supervisor.Start{
 			Use: p.UID + "/" + target, Args: []string{"folder"}, Env: []string{folderEnv + "=" + filepath.Join(n.folders.root, "orphan")},
 			UID: 12345, GID: 12345, Program: program,
 		})
@@ -441,7 +441,7 @@ func TestAProcessThatNoMountEverHadIsEnded(t *testing.T) {
 	ended := func(id string) {
 		t.Helper()
 		within(t, "it has ended", func() bool {
-			child, err := n.keeper.Client().Child(t.Context(), id)
+			child, err := n.supervisor.Client().Child(t.Context(), id)
 			must(t, err)
 			if child.Ended != nil && child.Ended.Signal != unix.SIGTERM {
 				t.Fatalf("it has ended by itself: %+v", child.Ended)
@@ -457,11 +457,11 @@ func TestAProcessThatNoMountEverHadIsEnded(t *testing.T) {
 	ended(first)
 	ended(second)
 	p.Answered(isReady)
-	// Of a revocation that did not reach the keeper.
+	// Of a revocation that did not reach the supervisor.
 	third := begin("other")
 	must(t, n.Agent.Sweep(t.Context()))
 	ended(third)
-	if got := n.keeper.PID(p.UID + "/data"); got != served {
+	if got := n.supervisor.PID(p.UID + "/data"); got != served {
 		t.Errorf("the process of a mount was replaced: %d, was %d", got, served)
 	}
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
@@ -477,7 +477,7 @@ func TestTheProcessesOfAPodAreDifferentUsers(t *testing.T) {
 	p.Start(simnode.ContainerOptions{})
 	p.Grant(bucketGrant("bucket", "one", grant.ReadWrite), bucketGrant("other", "two", grant.ReadWrite))
 	p.Answered(isReady)
-	got := n.keeper.Children()
+	got := n.supervisor.Children()
 	if len(got) != 2 || got[0].UID == got[1].UID {
 		t.Errorf("running: %v", got)
 	}
@@ -486,11 +486,11 @@ func TestTheProcessesOfAPodAreDifferentUsers(t *testing.T) {
 	p.Grant(bucketGrant("bucket", "one", grant.ReadWrite), bucketGrant("other", "two", grant.ReadWrite), bucketGrant("bucket", "three", grant.ReadOnly))
 	p.Answered(isReady)
 	users := map[int]bool{}
-	for _, c := range n.keeper.Children() {
+	for _, c := range n.supervisor.Children() {
 		users[c.UID] = true
 	}
 	if len(users) != 3 {
-		t.Errorf("running: %v", n.keeper.Children())
+		t.Errorf("running: %v", n.supervisor.Children())
 	}
 }
 
@@ -506,7 +506,7 @@ func TestACredentialThatCannotBeUsedAnyMoreIsTold(t *testing.T) {
 	if !strings.Contains(st.Messages["data"], "does not belong to this Pod") {
 		t.Errorf("the answer is %+v", st)
 	}
-	if len(n.keeper.Children()) != 1 {
+	if len(n.supervisor.Children()) != 1 {
 		t.Error("its process was ended")
 	}
 	n.folders.tell["data"](nil)
@@ -521,7 +521,7 @@ func TestADeletedPodLeavesNoProcess(t *testing.T) {
 	must(t, c.Stop())
 	n.API.Delete(p.UID)
 	p.Pass()
-	within(t, "the process has ended", func() bool { return len(n.keeper.Children()) == 0 })
+	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 	clean(t, n.Node, p)
 	if _, err := os.Stat(filepath.Join(n.folders.root, "bucket/b.txt")); err != nil {
 		t.Error(err)
@@ -536,17 +536,17 @@ func TestAMountThatOthersTakeAwayTakesItsProcessWithIt(t *testing.T) {
 	p.Annotate(nil)
 	must(t, n.Agent.Sweep(t.Context()))
 	p.Pass()
-	within(t, "the process has ended", func() bool { return len(n.keeper.Children()) == 0 })
+	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
-func TestAPodThatGoesWhileTheKeeperDoesNotAnswerLeavesNoProcess(t *testing.T) {
+func TestAPodThatGoesWhileTheSupervisorDoesNotAnswerLeavesNoProcess(t *testing.T) {
 	t.Parallel() // its grace passes
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	// One that runs notices the end of its mount by itself.
-	must(t, unix.Kill(n.keeper.PID(p.UID+"/data"), unix.SIGSTOP))
-	socket := n.keeper.Socket()
+	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGSTOP))
+	socket := n.supervisor.Socket()
 	must(t, os.Rename(socket, socket+".away"))
 	n.Restart()
 	must(t, c.Stop())
@@ -554,8 +554,8 @@ func TestAPodThatGoesWhileTheKeeperDoesNotAnswerLeavesNoProcess(t *testing.T) {
 	p.Pass()
 	must(t, os.Rename(socket+".away", socket))
 	within(t, "the process has ended", func() bool {
-		_, children, err := n.keeper.Client().List(t.Context())
-		return err == nil && !slices.ContainsFunc(children, func(c keeper.Child) bool { return c.Ended == nil })
+		_, children, err := n.supervisor.Client().List(t.Context())
+		return err == nil && !slices.ContainsFunc(children, func(c supervisor.Child) bool { return c.Ended == nil })
 	})
 	clean(t, n.Node, p)
 }

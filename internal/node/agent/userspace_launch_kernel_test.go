@@ -16,14 +16,14 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 )
 
-// gated is a keeper that starts nothing before its gate is opened, and counts who waits
+// gated is a supervisor that starts nothing before its gate is opened, and counts who waits
 // there.
 type gated struct {
-	delivery.Keeper
+	delivery.Supervisor
 	mu      sync.Mutex
 	gate    chan struct{} // nil: it is open
 	waiting int
@@ -48,7 +48,7 @@ func (g *gated) count() int {
 	return g.waiting
 }
 
-func (g *gated) Start(ctx context.Context, s keeper.Start) (keeper.Info, keeper.Child, *os.File, error) {
+func (g *gated) Start(ctx context.Context, s supervisor.Start) (supervisor.Info, supervisor.Child, *os.File, error) {
 	g.mu.Lock()
 	gate := g.gate
 	if gate != nil {
@@ -66,17 +66,17 @@ func (g *gated) Start(ctx context.Context, s keeper.Start) (keeper.Info, keeper.
 		g.waiting--
 		g.mu.Unlock()
 		if err != nil {
-			return keeper.Info{}, keeper.Child{}, nil, fmt.Errorf("%w: %w", keeper.ErrUnavailable, err)
+			return supervisor.Info{}, supervisor.Child{}, nil, fmt.Errorf("%w: %w", supervisor.ErrUnavailable, err)
 		}
 	}
-	return g.Keeper.Start(ctx, s)
+	return g.Supervisor.Start(ctx, s)
 }
 
-// gatedNode is a node whose keeper has a gate, with a folder "bucket".
+// gatedNode is a node whose supervisor has a gate, with a folder "bucket".
 func gatedNode(t *testing.T) (*userspaceNode, *gated) {
 	n := newUserspaceNode(t)
-	g := &gated{Keeper: n.keeper.Client()}
-	n.Keeper = g
+	g := &gated{Supervisor: n.supervisor.Client()}
+	n.Supervisor = g
 	n.Restart()
 	n.folder("bucket", "a.txt")
 	return n, g
@@ -121,7 +121,7 @@ func TestPodsThatWaitForTheirProcessesHoldUpNobody(t *testing.T) {
 			t.Errorf("%q, %v", got, err)
 		}
 	}
-	if got := len(n.keeper.Children()); got != len(pods) {
+	if got := len(n.supervisor.Children()); got != len(pods) {
 		t.Errorf("%d processes run", got)
 	}
 }
@@ -184,7 +184,7 @@ func TestWhoDoesNotWaitForAProcessAnyMoreLeavesNothing(t *testing.T) {
 				case "not begun":
 					within(t, "it waits", func() bool { return g.count() == 1 })
 				case "silent":
-					within(t, "it runs", func() bool { return len(n.keeper.Children()) == 1 })
+					within(t, "it runs", func() bool { return len(n.supervisor.Children()) == 1 })
 				case "ready": // and no pass has taken it
 					within(t, "it waits", func() bool { return g.count() == 1 })
 					must(t, os.Remove(silent))
@@ -192,7 +192,7 @@ func TestWhoDoesNotWaitForAProcessAnyMoreLeavesNothing(t *testing.T) {
 					within(t, "a pass is asked for", func() bool { return n.API.Queued(p.UID) })
 				}
 				end(n, p)
-				within(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.keeper.Children()) == 0 })
+				within(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.supervisor.Children()) == 0 })
 				if name != "the agent ends" { // what it has goes with it
 					within(t, "what it had is given back", func() bool { return n.folders.ended() >= 1 })
 				}
@@ -214,7 +214,7 @@ func TestAProcessThatIsRestoredHoldsUpNobody(t *testing.T) {
 	p.Answered(isReady)
 	before := standing(t, filepath.Join(treeOf(n.Node, p), "data"))
 	g.shut()
-	must(t, unix.Kill(n.keeper.PID(p.UID+"/data"), unix.SIGKILL))
+	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.Answered(isDead("data"))
 	within(t, "one is on its way", func() bool { p.Pass(); return g.count() == 1 })
 	for range 3 {
@@ -239,11 +239,11 @@ func TestAProcessThatIsRestoredHoldsUpNobody(t *testing.T) {
 	p.Answered(isReady)
 	// And once more, and it is revoked meanwhile.
 	g.shut()
-	must(t, unix.Kill(n.keeper.PID(p.UID+"/data"), unix.SIGKILL))
+	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.Answered(isDead("data"))
 	within(t, "one is on its way", func() bool { p.Pass(); return g.count() == 1 })
 	p.Grant()
 	p.Answered(isReady)
 	absent(t, filepath.Join(treeOf(n.Node, p), "data"))
-	within(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.keeper.Children()) == 0 })
+	within(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.supervisor.Children()) == 0 })
 }

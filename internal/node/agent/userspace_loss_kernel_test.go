@@ -12,8 +12,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 )
 
 // listening has the agent of the node tell its events, in place of nobody.
@@ -52,7 +52,7 @@ func TestNothingIsLostOfAReadOnlyMount(t *testing.T) {
 	n.folder("bucket", "a.txt")
 	events := n.listening()
 	p, _ := n.running("bucket", grant.ReadOnly)
-	stopped := n.keeper.PID(p.UID + "/data")
+	stopped := n.supervisor.PID(p.UID + "/data")
 	pause(t, stopped)
 	n.mustTellNothingLost(p, events, func() { must(t, unix.Kill(stopped, unix.SIGKILL)) })
 }
@@ -68,31 +68,31 @@ func TestAPodThatIsGoneIsToldOfItsLoss(t *testing.T) {
 	within(t, "it is told", func() bool { return strings.Contains(events.String(), agent.ReasonLost+" data ") })
 }
 
-// tended is a keeper that has the agent sweep between the end of a process and the
+// tended is a supervisor that has the agent sweep between the end of a process and the
 // question how it ended.
 type tended struct {
-	delivery.Keeper
+	delivery.Supervisor
 	sweep atomic.Value // of func()
 	lists atomic.Int64
 }
 
-func (w *tended) List(ctx context.Context) (keeper.Info, []keeper.Child, error) {
+func (w *tended) List(ctx context.Context) (supervisor.Info, []supervisor.Child, error) {
 	defer w.lists.Add(1)
-	return w.Keeper.List(ctx)
+	return w.Supervisor.List(ctx)
 }
 
-func (w *tended) Child(ctx context.Context, id string) (keeper.Child, error) {
+func (w *tended) Child(ctx context.Context, id string) (supervisor.Child, error) {
 	if sweep, ok := w.sweep.Load().(func()); ok {
 		sweep()
 	}
-	return w.Keeper.Child(ctx, id)
+	return w.Supervisor.Child(ctx, id)
 }
 
 func TestASweepThatComesBetweenTheEndOfAProcessAndTheQuestionForgetsNothing(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
-	w := &tended{Keeper: n.Keeper}
-	n.Keeper = w
+	w := &tended{Supervisor: n.Supervisor}
+	n.Supervisor = w
 	events := n.listening()
 	p, _ := n.running("bucket", grant.ReadWrite)
 	w.sweep.Store(sync.OnceFunc(func() {
@@ -100,7 +100,7 @@ func TestASweepThatComesBetweenTheEndOfAProcessAndTheQuestionForgetsNothing(t *t
 		for range 5 {
 			before := w.lists.Load()
 			must(t, n.Agent.Sweep(t.Context()))
-			within(t, "the keeper was asked what runs", func() bool { return w.lists.Load() > before })
+			within(t, "the supervisor was asked what runs", func() bool { return w.lists.Load() > before })
 		}
 	}))
 	n.mustTellNothingLost(p, events, func() {})

@@ -40,7 +40,7 @@ func TestAMountThatCannotBePutInPlaceIsTriedAgainEverMoreSeldom(t *testing.T) {
 	p, c := n.running("bucket", grant.ReadWrite)
 	point := filepath.Join(treeOf(n.Node, p), "data")
 	before := standing(t, point)
-	must(t, unix.Kill(n.keeper.PID(p.UID+"/data"), unix.SIGKILL))
+	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.Answered(isDead("data"))
 	// Each of the first failures at least doubles the pause.
 	for want := range 2 {
@@ -54,7 +54,7 @@ func TestAMountThatCannotBePutInPlaceIsTriedAgainEverMoreSeldom(t *testing.T) {
 			t.Errorf("%d tries, expected %d", got, tried+1)
 		}
 	}
-	within(t, "no process is left", func() bool { return len(n.keeper.Children()) == 0 })
+	within(t, "no process is left", func() bool { return len(n.supervisor.Children()) == 0 })
 	if after := standing(t, point); len(after) != 1 || after[0].ID != before[0].ID {
 		t.Errorf("at the target stand %+v, were %+v", after, before)
 	}
@@ -65,19 +65,19 @@ func TestAMountThatCannotBePutInPlaceIsTriedAgainEverMoreSeldom(t *testing.T) {
 	}
 }
 
-func TestARestoreThatMeetsNoKeeperIsTriedAgainSoon(t *testing.T) {
+func TestARestoreThatMeetsNoSupervisorIsTriedAgainSoon(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
-	n.keeper.Kill()
+	n.supervisor.Kill()
 	p.Answered(isDead("data"))
 	for range 5 {
 		var again time.Duration
 		within(t, "it was tried", func() bool { again = p.Pass(); return again > 100*time.Millisecond })
 		if again > time.Second {
-			t.Errorf("the keeper is asked again in %v: one that is replaced is away for a second or two", again)
+			t.Errorf("the supervisor is asked again in %v: one that is replaced is away for a second or two", again)
 		}
 	}
-	n.keeper.Start()
+	n.supervisor.Start()
 	p.Answered(isReady)
 }

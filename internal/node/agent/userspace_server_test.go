@@ -22,14 +22,14 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
-	"github.com/datalayer/node-mounts/internal/node/keeper/keepertest"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/supervisor/supervisortest"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// folderEnv makes the test binary, run by a keeper, a filesystem that shows this
+// folderEnv makes the test binary, run by a supervisor, a filesystem that shows this
 // folder.
 const folderEnv = "AGENT_TEST_FOLDER"
 
@@ -158,11 +158,11 @@ func (*folders) Ended(status int, words string) delivery.Ending {
 	return (*bucket.Runner)(nil).Ended(status, words)
 }
 
-// userspaceNode is a node that serves buckets, with its keeper.
+// userspaceNode is a node that serves buckets, with its supervisor.
 type userspaceNode struct {
 	*agenttest.Node
-	keeper  *keepertest.Process
-	folders *folders
+	supervisor *supervisortest.Process
+	folders    *folders
 }
 
 func newUserspaceNode(t testing.TB) *userspaceNode {
@@ -170,10 +170,10 @@ func newUserspaceNode(t testing.TB) *userspaceNode {
 	root := t.TempDir()
 	must(t, os.Chmod(filepath.Dir(root), 0o755))
 	must(t, os.Chmod(root, 0o755))
-	n := &userspaceNode{keeper: keepertest.Start(t), folders: &folders{root: root, tell: map[string]func(error){}}}
+	n := &userspaceNode{supervisor: supervisortest.Start(t), folders: &folders{root: root, tell: map[string]func(error){}}}
 	n.Node = agenttest.NewNode(t)
 	n.Policy.Serves[grant.KindCloudStorage] = true
-	n.Keeper = n.keeper.Client()
+	n.Supervisor = n.supervisor.Client()
 	n.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: n.folders}
 	n.Restart()
 	return n

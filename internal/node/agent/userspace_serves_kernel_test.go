@@ -16,7 +16,7 @@ func TestAServerThatGoesDownUnderAStandingMountIsTold(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
-	pid := n.keeper.PID(p.UID + "/data")
+	pid := n.supervisor.PID(p.UID + "/data")
 	down := filepath.Join(n.folders.root, "bucket", downName)
 	must(t, os.WriteFile(down, nil, 0o644))
 	swept := func(does func(st *grant.Status) bool) func() bool {
@@ -35,7 +35,7 @@ func TestAServerThatGoesDownUnderAStandingMountIsTold(t *testing.T) {
 	}
 	must(t, os.Remove(down))
 	within(t, "it is told that it is back", swept(isReady))
-	if got := n.keeper.PID(p.UID + "/data"); got != pid {
+	if got := n.supervisor.PID(p.UID + "/data"); got != pid {
 		t.Errorf("the process was replaced: %d, was %d", got, pid)
 	}
 }

@@ -16,9 +16,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 )
 
-// attentive is a keeper that does something before it stops a process, once.
+// attentive is a supervisor that does something before it stops a process, once.
 type attentive struct {
-	delivery.Keeper
+	delivery.Supervisor
 	mu     sync.Mutex
 	before func()
 }
@@ -37,7 +37,7 @@ func (a *attentive) Stop(ctx context.Context, id string, grace time.Duration) er
 	if before != nil {
 		before()
 	}
-	return a.Keeper.Stop(ctx, id, grace)
+	return a.Supervisor.Stop(ctx, id, grace)
 }
 
 // connections is a mount table that counts the connections it was asked for by their
@@ -72,7 +72,7 @@ func (c counted) Close() {
 	c.Connection.Close()
 }
 
-// When the keeper has been asked, the number of a filesystem that was taken away may be
+// When the supervisor has been asked, the number of a filesystem that was taken away may be
 // another Pod's. What is aborted then is what was opened while it was its own.
 func TestARevocationAbortsNothingByItsNumber(t *testing.T) {
 	hold := func(p *agenttest.Pod) (drop func()) {
@@ -82,7 +82,7 @@ func TestARevocationAbortsNothingByItsNumber(t *testing.T) {
 	}
 	for name, prepare := range map[string]func(n *userspaceNode, p *agenttest.Pod) (gone func()){
 		"it hangs": func(n *userspaceNode, p *agenttest.Pod) func() {
-			pause(t, n.keeper.PID(p.UID+"/data"))
+			pause(t, n.supervisor.PID(p.UID+"/data"))
 			within(t, "a sweep has found it", func() bool {
 				must(t, n.Agent.Sweep(t.Context()))
 				p.Pass()
@@ -99,7 +99,7 @@ func TestARevocationAbortsNothingByItsNumber(t *testing.T) {
 			return drop
 		},
 		"it is in use, and was restored": func(n *userspaceNode, p *agenttest.Pod) func() {
-			must(t, unix.Kill(n.keeper.PID(p.UID+"/data"), unix.SIGKILL))
+			must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 			p.Answered(isDead("data"))
 			p.Answered(isReady)
 			return hold(p)
@@ -108,9 +108,9 @@ func TestARevocationAbortsNothingByItsNumber(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := newUserspaceNode(t)
 			n.Bound = time.Second
-			keeper := &attentive{Keeper: n.keeper.Client()}
+			supervisor := &attentive{Supervisor: n.supervisor.Client()}
 			table := &connections{Table: n.Mounter}
-			n.Keeper, n.Mounter = keeper, table
+			n.Supervisor, n.Mounter = supervisor, table
 			n.Restart()
 			n.folder("bucket", "a.txt")
 			p, _ := n.running("bucket", grant.ReadWrite)
@@ -120,7 +120,7 @@ func TestARevocationAbortsNothingByItsNumber(t *testing.T) {
 				left = 1 // the agent before ended with it
 			}
 			var opened, aborted int64
-			keeper.set(func() {
+			supervisor.set(func() {
 				gone()
 				opened, aborted = table.opened.Load(), table.aborted.Load()
 			})

@@ -28,7 +28,7 @@ func bridgeOptions() []Option {
 	return []Option{
 		{
 			Flag: "local-bridges", Env: "DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES", Default: "false", Type: "true|false",
-			Help: "serve the kind local-bridge; needs the keeper (--keeper), Secrets (--credentials) and a relay (--relay-host)",
+			Help: "serve the kind local-bridge; needs the supervisor (--supervisor), Secrets (--credentials) and a relay (--relay-host)",
 			set:  func(s *settings, v string) error { return truth(&s.bridges.on, v) },
 		},
 		{

@@ -22,8 +22,8 @@ func bridgeFlags() map[string]string {
 	return map[string]string{"local-bridges": "false", "relay-host": "other:9402", "allow-insecure-relay": "false", "relay-ca-file": "/other.pem"}
 }
 
-func TestLocalBridgesNeedAKeeperSecretsAndARelay(t *testing.T) {
-	all := map[string]string{"node-id": "a", "local-bridges": "true", "keeper": "/run/keeper.sock", "credentials": "true", "relay-host": "relay.example.org"}
+func TestLocalBridgesNeedASupervisorSecretsAndARelay(t *testing.T) {
+	all := map[string]string{"node-id": "a", "local-bridges": "true", "supervisor": "/run/supervisor.sock", "credentials": "true", "relay-host": "relay.example.org"}
 	s := settle(t, all, nil)
 	pol, err := policy(s)
 	if err != nil {
@@ -36,7 +36,7 @@ func TestLocalBridgesNeedAKeeperSecretsAndARelay(t *testing.T) {
 	if !pol.Serves[grant.KindLocalBridge] || cfg.Runners[grant.KindLocalBridge] == nil || cfg.Runners[grant.KindCloudStorage] != nil {
 		t.Errorf("served %v, runners %v", pol.Serves, cfg.Runners)
 	}
-	for flag, off := range map[string]string{"keeper": "", "credentials": "false", "relay-host": ""} {
+	for flag, off := range map[string]string{"supervisor": "", "credentials": "false", "relay-host": ""} {
 		less := maps.Clone(all)
 		less[flag] = off
 		_, err := resolve(lookup(less), lookup(nil))

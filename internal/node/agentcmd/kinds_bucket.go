@@ -22,17 +22,17 @@ type buckets struct {
 	caFile string
 }
 
-// bucketOptions say where the keeper of the node is, whether buckets are served, and how.
+// bucketOptions say where the supervisor of the node is, whether buckets are served, and how.
 func bucketOptions() []Option {
 	return []Option{
 		{
-			Flag: "keeper", Env: "DATALAYER_NODE_MOUNT_GATEWAY_KEEPER", Type: "namespace/selector|path",
-			Help: "the keeper that runs filesystem processes: the namespace and the labels of its Pods (mounts/app=keeper), or the path of its socket",
+			Flag: "supervisor", Env: "DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR", Type: "namespace/selector|path",
+			Help: "the supervisor that runs filesystem processes: the namespace and the labels of its Pods (mounts/app=supervisor), or the path of its socket",
 			set: func(s *settings, v string) error {
 				if filepath.IsAbs(v) {
-					return absolute(&s.keeper, v)
+					return absolute(&s.supervisor, v)
 				}
-				s.keeper = v
+				s.supervisor = v
 				namespace, selector, _ := strings.Cut(v, "/")
 				if v != "" && (label(&namespace, namespace) != nil || selector == "") {
 					return errors.New("want NAMESPACE/LABEL=VALUE or an absolute path")
@@ -42,7 +42,7 @@ func bucketOptions() []Option {
 		},
 		{
 			Flag: "buckets", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS", Default: "false", Type: "true|false",
-			Help: "serve the kind cloud-storage; needs the keeper (--keeper) and Secrets (--credentials)",
+			Help: "serve the kind cloud-storage; needs the supervisor (--supervisor) and Secrets (--credentials)",
 			set:  func(s *settings, v string) error { return truth(&s.buckets.on, v) },
 		},
 		{
@@ -55,7 +55,7 @@ func bucketOptions() []Option {
 		},
 		{
 			Flag: "bucket-cache", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CACHE", Default: "1Gi", Type: "size",
-			Help: "how much of the keeper's disk one mount may take for what is read and written",
+			Help: "how much of the supervisor's disk one mount may take for what is read and written",
 			set:  func(s *settings, v string) error { return size(&s.buckets.CacheSize, v, 64<<20) },
 		},
 		{

@@ -21,8 +21,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/node/agent"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
@@ -33,7 +33,7 @@ func bucketDefaults() buckets {
 func bucketVariables() map[string]string {
 	const prefix = "DATALAYER_NODE_MOUNT_GATEWAY_"
 	return map[string]string{
-		prefix + "KEEPER": "mounts/app=keeper,x=y", prefix + "BUCKETS": "true", prefix + "BUCKET_PROGRAM": "/usr/bin/mount-s3", prefix + "BUCKET_REGION": "eu-west-1",
+		prefix + "SUPERVISOR": "mounts/app=supervisor,x=y", prefix + "BUCKETS": "true", prefix + "BUCKET_PROGRAM": "/usr/bin/mount-s3", prefix + "BUCKET_REGION": "eu-west-1",
 		prefix + "BUCKET_ENDPOINT": "https://minio.example.org", prefix + "BUCKET_PATH_STYLE": "false", prefix + "BUCKET_INSECURE": "true",
 		prefix + "BUCKET_ALLOW": "Minio.example.org:9000", prefix + "BUCKET_DENY": "10.0.0.0/8", prefix + "BUCKET_PROXY": "http://p:1",
 		prefix + "BUCKET_CA_FILE": "/etc/ca.pem", prefix + "BUCKET_CACHE": "2Gi", prefix + "BUCKET_MEMORY": "1Gi",
@@ -51,7 +51,7 @@ func bucketsOfVariables() buckets {
 
 func bucketFlags() map[string]string {
 	return map[string]string{
-		"keeper": "/run/keeper.sock", "buckets": "0", "bucket-program": "/opt/s3", "bucket-region": "us-west-2", "bucket-endpoint": "https://other",
+		"supervisor": "/run/supervisor.sock", "buckets": "0", "bucket-program": "/opt/s3", "bucket-region": "us-west-2", "bucket-endpoint": "https://other",
 		"bucket-path-style": "1", "bucket-insecure": "0", "bucket-allow": "a, b:9000", "bucket-deny": "10.1.2.3/16,fd00::1",
 		"bucket-proxy": "https://ada:secret@p", "bucket-ca-file": "/other.pem", "bucket-cache": "64Mi", "bucket-memory": "128Mi",
 	}
@@ -68,7 +68,7 @@ func bucketsOfFlags() buckets {
 
 // bucketsOn are the settings of an agent that serves buckets.
 func bucketsOn(more map[string]string) map[string]string {
-	flags := map[string]string{"node-id": "a", "buckets": "true", "keeper": "mounts/app=keeper", "credentials": "true"}
+	flags := map[string]string{"node-id": "a", "buckets": "true", "supervisor": "mounts/app=supervisor", "credentials": "true"}
 	for flag, v := range more {
 		flags[flag] = v
 	}
@@ -79,8 +79,8 @@ var errFound = errors.New("it was looked for by its Pods")
 
 func found(context.Context) (net.Conn, error) { return nil, errFound }
 
-func TestBucketsNeedAKeeperAndSecrets(t *testing.T) {
-	for flag, off := range map[string]string{"keeper": "", "credentials": "false"} {
+func TestBucketsNeedASupervisorAndSecrets(t *testing.T) {
+	for flag, off := range map[string]string{"supervisor": "", "credentials": "false"} {
 		_, err := resolve(lookup(bucketsOn(map[string]string{flag: off})), lookup(nil))
 		if cmdline.Status(err) != cmdline.StatusUsage || !strings.Contains(err.Error(), "--buckets needs --"+flag) || cmdline.Hint(err) == "" {
 			t.Errorf("without --%s: %v", flag, err)
@@ -101,22 +101,22 @@ func TestBucketsAreServedOnlyWhereTheyAreTurnedOn(t *testing.T) {
 			t.Fatal(err)
 		}
 		want := on == "true"
-		if pol.Serves[grant.KindCloudStorage] != want || (cfg.Runners[grant.KindCloudStorage] != nil) != want || (cfg.Keeper != nil) != want {
-			t.Errorf("%s: served %v, runners %v, keeper %v", on, pol.Serves[grant.KindCloudStorage], cfg.Runners, cfg.Keeper)
+		if pol.Serves[grant.KindCloudStorage] != want || (cfg.Runners[grant.KindCloudStorage] != nil) != want || (cfg.Supervisor != nil) != want {
+			t.Errorf("%s: served %v, runners %v, supervisor %v", on, pol.Serves[grant.KindCloudStorage], cfg.Runners, cfg.Supervisor)
 		}
 	}
 }
 
-func TestTheKeeperIsFoundByItsPodsOrByItsSocket(t *testing.T) {
+func TestTheSupervisorIsFoundByItsPodsOrByItsSocket(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
-	for where, byPods := range map[string]bool{"mounts/app=keeper": true, filepath.Join(t.TempDir(), "keeper.sock"): false} {
-		s := settle(t, bucketsOn(map[string]string{"keeper": where}), nil)
+	for where, byPods := range map[string]bool{"mounts/app=supervisor": true, filepath.Join(t.TempDir(), "supervisor.sock"): false} {
+		s := settle(t, bucketsOn(map[string]string{"supervisor": where}), nil)
 		var cfg agent.Config
 		if err := s.processes(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
 			t.Fatal(err)
 		}
-		_, _, err := cfg.Keeper.List(t.Context())
-		if !errors.Is(err, keeper.ErrUnavailable) || strings.Contains(err.Error(), errFound.Error()) != byPods {
+		_, _, err := cfg.Supervisor.List(t.Context())
+		if !errors.Is(err, supervisor.ErrUnavailable) || strings.Contains(err.Error(), errFound.Error()) != byPods {
 			t.Errorf("%s: %v", where, err)
 		}
 	}
@@ -188,34 +188,34 @@ func TestABucketProxysPasswordIsInNoError(t *testing.T) {
 	}
 }
 
-// listed is a keeper that tells what runs.
+// listed is a supervisor that tells what runs.
 type listed struct {
-	*keeper.Client
-	info     keeper.Info
-	children []keeper.Child
+	*supervisor.Client
+	info     supervisor.Info
+	children []supervisor.Child
 	err      error
 }
 
-func (l listed) List(context.Context) (keeper.Info, []keeper.Child, error) {
+func (l listed) List(context.Context) (supervisor.Info, []supervisor.Child, error) {
 	return l.info, l.children, l.err
 }
 
-func TestTheViewTellsOfTheKeeper(t *testing.T) {
-	if got := (&node{}).keeperView(t.Context()); got != nil {
+func TestTheViewTellsOfTheSupervisor(t *testing.T) {
+	if got := (&node{}).supervisorView(t.Context()); got != nil {
 		t.Errorf("an agent that needs none tells %+v", got)
 	}
-	two := []keeper.Child{{ID: "a"}, {ID: "b", Ended: &keeper.Exit{}}}
+	two := []supervisor.Child{{ID: "a"}, {ID: "b", Ended: &supervisor.Exit{}}}
 	for name, c := range map[string]struct {
-		keeper listed
-		want   nodeview.Keeper
+		supervisor listed
+		want       nodeview.Supervisor
 	}{
 		"there": {
-			listed{info: keeper.Info{Instance: "i", Version: "v1"}, children: two},
-			nodeview.Keeper{There: true, Version: "v1", Instance: "i", Children: 1},
+			listed{info: supervisor.Info{Instance: "i", Version: "v1"}, children: two},
+			nodeview.Supervisor{There: true, Version: "v1", Instance: "i", Children: 1},
 		},
-		"not there": {listed{err: errFound}, nodeview.Keeper{Reason: errFound.Error()}},
+		"not there": {listed{err: errFound}, nodeview.Supervisor{Reason: errFound.Error()}},
 	} {
-		got := (&node{config: agent.Config{Keeper: c.keeper}}).keeperView(t.Context())
+		got := (&node{config: agent.Config{Supervisor: c.supervisor}}).supervisorView(t.Context())
 		if got == nil || *got != c.want {
 			t.Errorf("%s: %+v", name, got)
 		}

@@ -12,25 +12,25 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// keeperTimeout is how long the keeper may take for one answer.
-const keeperTimeout = 5 * time.Second
+// supervisorTimeout is how long the supervisor may take for one answer.
+const supervisorTimeout = 5 * time.Second
 
-// processes sets up the keeper and what it runs, where a kind needs it. find connects
-// to the keeper of this node where its Pods are known and not its socket.
-func (s settings) processes(ctx context.Context, cfg *agent.Config, find keeperDial, log *slog.Logger) error {
+// processes sets up the supervisor and what it runs, where a kind needs it. find connects
+// to the supervisor of this node where its Pods are known and not its socket.
+func (s settings) processes(ctx context.Context, cfg *agent.Config, find supervisorDial, log *slog.Logger) error {
 	if !s.buckets.on && !s.bridges.on && s.endpoint == "" {
 		return nil
 	}
-	if filepath.IsAbs(s.keeper) {
-		find = keeper.DialSocket(s.keeper)
+	if filepath.IsAbs(s.supervisor) {
+		find = supervisor.DialSocket(s.supervisor)
 	}
-	k := &keeper.Client{Dial: find, Timeout: keeperTimeout}
-	cfg.Keeper = k
+	k := &supervisor.Client{Dial: find, Timeout: supervisorTimeout}
+	cfg.Supervisor = k
 	given := &credentials.Endpoint{
 		Server:   &credentials.Server{Secrets: cfg.Secrets, Clock: clock.RealClock{}, Log: log, Lifetime: s.buckets.Lifetime()},
 		Listener: k.Listener, Log: log, Life: ctx,
@@ -51,14 +51,14 @@ func (s settings) processes(ctx context.Context, cfg *agent.Config, find keeperD
 	return err
 }
 
-// keeperDial connects to the keeper.
-type keeperDial = func(context.Context) (net.Conn, error)
+// supervisorDial connects to the supervisor.
+type supervisorDial = func(context.Context) (net.Conn, error)
 
-// scrapeTimeout is how long a scrape of the metrics waits for the keeper.
+// scrapeTimeout is how long a scrape of the metrics waits for the supervisor.
 const scrapeTimeout = time.Second
 
-// exportPanics adds the keeper's count of panics to the agent's metrics. k is nil without a keeper.
-func exportPanics(ctx context.Context, r *telemetry.Recorder, k delivery.Keeper) {
+// exportPanics adds the supervisor's count of panics to the agent's metrics. k is nil without a supervisor.
+func exportPanics(ctx context.Context, r *telemetry.Recorder, k delivery.Supervisor) {
 	if k == nil {
 		return
 	}

@@ -28,7 +28,7 @@ func TestExportsAndSecretsAreServedOnlyWhereTheyAreTurnedOn(t *testing.T) {
 }
 
 func TestEveryKindCanBeTurnedOn(t *testing.T) {
-	flags := map[string]string{"node-id": "a", "keeper": "/run/keeper.sock", "relay-host": "relay.example.org"}
+	flags := map[string]string{"node-id": "a", "supervisor": "/run/supervisor.sock", "relay-host": "relay.example.org"}
 	for _, o := range Options() {
 		if o.Type == "true|false" {
 			flags[o.Flag] = "true"

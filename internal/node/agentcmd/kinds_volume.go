@@ -17,7 +17,7 @@ func volumeOptions() []Option {
 	return []Option{
 		{
 			Flag: "endpoint", Env: "CSI_ENDPOINT", Type: "unix://PATH",
-			Help: "socket at which kubelet calls the CSI driver " + csi.Name + "; empty: it does not run. Needs the keeper (--keeper) and a relay (--relay-host)",
+			Help: "socket at which kubelet calls the CSI driver " + csi.Name + "; empty: it does not run. Needs the supervisor (--supervisor) and a relay (--relay-host)",
 			set: func(s *settings, v string) error {
 				if path, ok := strings.CutPrefix(v, "unix://"); v != "" && (!ok || !filepath.IsAbs(path)) {
 					return errors.New("want unix:// and an absolute path")
@@ -46,7 +46,7 @@ func (n *node) serveVolumes(ctx context.Context, group *errgroup.Group, r *telem
 	}
 	driver, err := csi.New(ctx, csi.Options{
 		Version: n.version, Node: s.node, Kubelet: s.kubelet, File: filepath.Join(filepath.Dir(strings.TrimPrefix(s.endpoint, "unix://")), "volumes.json"),
-		Table: cfg.Table, Keeper: cfg.Keeper, Bridges: bridges, Log: cfg.Log,
+		Table: cfg.Table, Supervisor: cfg.Supervisor, Bridges: bridges, Log: cfg.Log,
 	})
 	if err != nil {
 		return err

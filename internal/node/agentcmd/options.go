@@ -52,7 +52,7 @@ type settings struct {
 	nfsServers                       delivery.Servers
 	nfsTimeout                       time.Duration
 	git                              repositories
-	keeper                           string // where it is
+	supervisor                       string // where it is
 	buckets                          buckets
 	bridges                          bridges
 	endpoint                         string // of the CSI driver, "" where it does not run
@@ -188,14 +188,14 @@ func resolve(flag, env func(string) (string, bool)) (settings, error) {
 // together refuses settings that are of no use without others.
 func (s settings) together() error {
 	switch {
-	case s.buckets.on && s.keeper == "":
-		return usage(errors.New("--buckets needs --keeper"), "a bucket is a process, and the keeper runs it: say where it is")
+	case s.buckets.on && s.supervisor == "":
+		return usage(errors.New("--buckets needs --supervisor"), "a bucket is a process, and the supervisor runs it: say where it is")
 	case s.buckets.on && !s.credentials:
 		return usage(errors.New("--buckets needs --credentials"), "a bucket is read with the session in a Secret that its Pod owns")
-	case s.bridges.on && (s.keeper == "" || !s.credentials || s.bridges.relayHost == ""):
-		return usage(errors.New("--local-bridges needs --keeper, --credentials and --relay-host"), "a folder of somebody's computer is a process, with a token in a Secret, over a relay")
-	case s.endpoint != "" && (s.keeper == "" || s.bridges.relayHost == ""):
-		return usage(errors.New("--endpoint needs --keeper and --relay-host"), "a folder of somebody's computer is a process, over a relay")
+	case s.bridges.on && (s.supervisor == "" || !s.credentials || s.bridges.relayHost == ""):
+		return usage(errors.New("--local-bridges needs --supervisor, --credentials and --relay-host"), "a folder of somebody's computer is a process, with a token in a Secret, over a relay")
+	case s.endpoint != "" && (s.supervisor == "" || s.bridges.relayHost == ""):
+		return usage(errors.New("--endpoint needs --supervisor and --relay-host"), "a folder of somebody's computer is a process, over a relay")
 	case s.endpoint == "" && !s.grants:
 		return usage(errors.New("there is nothing to serve"), "leave out --gateway=false, or run the CSI driver (--endpoint)")
 	}

@@ -87,7 +87,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		maxPerPod: 3, maxPerNode: 4, healthPort: 5, logLevel: "warn", prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, kubeconfig: "/env/config", sandboxed: []string{"kata"},
 		credentials: true, nfs: true, nfsServers: servers(t, "filer"), nfsTimeout: time.Minute, git: gitOfVariables(),
-		keeper: "mounts/app=keeper,x=y", buckets: bucketsOfVariables(), bridges: bridges{on: true, relayHost: "relay.example.org", insecure: true, caFile: "/etc/ca.pem"},
+		supervisor: "mounts/app=supervisor,x=y", buckets: bucketsOfVariables(), bridges: bridges{on: true, relayHost: "relay.example.org", insecure: true, caFile: "/etc/ca.pem"},
 		endpoint: "unix:///csi/csi.sock",
 	}
 	fromFlags := settings{
@@ -95,7 +95,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		maxPerPod: 6, maxPerNode: 7, healthPort: 0, logLevel: "ERROR", events: true, prefix: "example.org", volume: "gateway",
 		owner: beneath.Owner{}, kubeconfig: "/flag/config", sandboxed: []string{"a", "b"},
 		nfs: true, nfsServers: servers(t, "10.0.0.0/8", "filer.example.org", "fd00::1"), nfsTimeout: 5 * time.Second, git: gitOfFlags(),
-		keeper: "/run/keeper.sock", buckets: bucketsOfFlags(), bridges: bridges{relayHost: "other:9402", caFile: "/other.pem"},
+		supervisor: "/run/supervisor.sock", buckets: bucketsOfFlags(), bridges: bridges{relayHost: "other:9402", caFile: "/other.pem"},
 		endpoint: "unix:///flag.sock", grants: true,
 	}
 	if got := settle(t, nil, env); !reflect.DeepEqual(got, fromEnv) {
@@ -161,7 +161,7 @@ func TestNonsenseIsRefusedWithWhatToDo(t *testing.T) {
 		"git-proxy":           {"proxy:3128", "socks5://proxy", "http://", "http://[::1"},
 		"git-allow":           {"10.0.0.7", "git.example.org:443", "10.0.0.7:0", "[fe80::1%eth0]:443"},
 		"git-deny":            {"git.example.org", "10.0.0.0/33", "fe80::1%eth0"},
-		"keeper":              {"keeper.sock", "mounts", "/", "mounts/", "A_B/app=keeper"},
+		"supervisor":          {"supervisor.sock", "mounts", "/", "mounts/", "A_B/app=supervisor"},
 		"buckets":             {"", "on"},
 		"bucket-program":      {"", "mount-s3", "/"},
 		"bucket-path-style":   {"", "yes"},

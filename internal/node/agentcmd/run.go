@@ -84,7 +84,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, edit
 		Checkouts: s.checkouts(boot, log), CloneTimeout: s.git.Limits.Timeout,
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
 	}
-	if err := errors.Join(s.processes(ctx, &cfg, kube.NewKeeper(client, s.keeper, s.node, s.kubelet).Dial, log), s.tells(ctx, &cfg, version)); err != nil {
+	if err := errors.Join(s.processes(ctx, &cfg, kube.NewSupervisor(client, s.supervisor, s.node, s.kubelet).Dial, log), s.tells(ctx, &cfg, version)); err != nil {
 		return err
 	}
 	for _, edit := range edits {
@@ -196,7 +196,7 @@ func (n *node) listen(ctx context.Context, group *errgroup.Group, r *telemetry.R
 	if n.settings.healthPort == 0 {
 		return nil
 	}
-	exportPanics(ctx, r, n.config.Keeper)
+	exportPanics(ctx, r, n.config.Supervisor)
 	addr := net.JoinHostPort("", strconv.Itoa(n.settings.healthPort))
 	listener, err := net.Listen("tcp", addr)
 	if err != nil {

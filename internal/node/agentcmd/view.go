@@ -26,7 +26,7 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 	v.Facts.Kernel = telemetry.KernelRelease()
 	_, v.Facts.Relabels, _ = procs.New(procDir).SELinux() // it could be read when the agent started
 	v.Facts.GVisorCaches = procs.New(procDir).GVisorCaches()
-	v.Keeper = n.keeperView(ctx)
+	v.Supervisor = n.supervisorView(ctx)
 	v.LostThreads = n.config.Budget.Lost()
 	for _, p := range v.Pods {
 		v.Leaked += p.Leaked
@@ -37,16 +37,16 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 	return v
 }
 
-// keeperView is the keeper as the agent reaches it, nil where it needs none.
-func (n *node) keeperView(ctx context.Context) *nodeview.Keeper {
-	if n.config.Keeper == nil {
+// supervisorView is the supervisor as the agent reaches it, nil where it needs none.
+func (n *node) supervisorView(ctx context.Context) *nodeview.Supervisor {
+	if n.config.Supervisor == nil {
 		return nil
 	}
-	info, children, err := n.config.Keeper.List(ctx)
+	info, children, err := n.config.Supervisor.List(ctx)
 	if err != nil {
-		return &nodeview.Keeper{Reason: err.Error()}
+		return &nodeview.Supervisor{Reason: err.Error()}
 	}
-	k := &nodeview.Keeper{There: true, Version: info.Version, Instance: info.Instance}
+	k := &nodeview.Supervisor{There: true, Version: info.Version, Instance: info.Instance}
 	for _, c := range children {
 		if c.Ended == nil {
 			k.Children++

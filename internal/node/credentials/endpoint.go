@@ -8,22 +8,22 @@ import (
 	"sync"
 )
 
-// Endpoint serves credentials at an address that only the keeper's children reach.
+// Endpoint serves credentials at an address that only the supervisor's children reach.
 type Endpoint struct {
 	*Server
-	// Listener is the keeper's, in its own network namespace.
+	// Listener is the supervisor's, in its own network namespace.
 	Listener func(ctx context.Context) (net.Listener, error)
 	Log      *slog.Logger
 	// Life is the agent's.
 	Life context.Context //nolint:containedctx // see above
 
 	mu       sync.Mutex
-	instance string // of the keeper whose listener is served
+	instance string // of the supervisor whose listener is served
 	url      string
 	stop     context.CancelFunc
 }
 
-// URL serves on the listener of a keeper, and says where that is. Another keeper has another.
+// URL serves on the listener of a supervisor, and says where that is. Another supervisor has another.
 func (e *Endpoint) URL(ctx context.Context, instance string) (string, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -32,7 +32,7 @@ func (e *Endpoint) URL(ctx context.Context, instance string) (string, error) {
 	}
 	listener, err := e.Listener(ctx)
 	if err != nil {
-		return "", fmt.Errorf("ask the keeper for its listener: %w", err)
+		return "", fmt.Errorf("ask the supervisor for its listener: %w", err)
 	}
 	if e.stop != nil {
 		e.stop()

@@ -44,7 +44,7 @@ type Options struct {
 	Kubelet       string // kubelet's folder, in which all targets lie
 	File          string // where it remembers what is published
 	Table         mnt.Table
-	Keeper        delivery.Keeper
+	Supervisor    delivery.Supervisor
 	Bridges       *localbridge.Runner // that reads no Secrets: kubelet hands over the token
 	Log           *slog.Logger
 }
@@ -72,7 +72,7 @@ func New(ctx context.Context, o Options) (*Driver, error) {
 		return nil, err
 	}
 	d.process = &delivery.Process{
-		Owner: "csi", Table: o.Table, Keeper: o.Keeper, Runners: map[grant.Kind]delivery.Runner{grant.KindLocalBridge: o.Bridges},
+		Owner: "csi", Table: o.Table, Supervisor: o.Supervisor, Runners: map[grant.Kind]delivery.Runner{grant.KindLocalBridge: o.Bridges},
 		Bound: firstAnswer, Budget: &d.budget, Log: o.Log, Life: ctx,
 		News: func(bridge string) { go d.heard(bridge) },
 		Lost: func(s delivery.Standing, why string) {

@@ -98,27 +98,27 @@ tests:
               description: Nothing is mounted or taken away on their nodes. What stands stays.
               runbook_url: https://books.example.org/NodeMountAgentNotReady.md
       - {eval_time: 20m, alertname: NodeMountAgentsAbsent, exp_alerts: []}
-  - name: a keeper that is not ready for five minutes, and agents that are
+  - name: a supervisor that is not ready for five minutes, and agents that are
     interval: 1m
     input_series:
-      - series: kube_daemonset_status_desired_number_scheduled{namespace="datalayer-system", daemonset="datalayer-node-mounts-keeper"}
+      - series: kube_daemonset_status_desired_number_scheduled{namespace="datalayer-system", daemonset="datalayer-node-mounts-supervisor"}
         values: 5x60
-      - series: kube_daemonset_status_number_ready{namespace="datalayer-system", daemonset="datalayer-node-mounts-keeper"}
+      - series: kube_daemonset_status_number_ready{namespace="datalayer-system", daemonset="datalayer-node-mounts-supervisor"}
         values: 5x5 4x60
       - series: kube_daemonset_status_desired_number_scheduled{namespace="datalayer-system", daemonset="datalayer-node-mounts"}
         values: 5x60
       - series: kube_daemonset_status_number_ready{namespace="datalayer-system", daemonset="datalayer-node-mounts"}
         values: 5x60
     alert_rule_test:
-      - {eval_time: 10m, alertname: NodeMountKeeperNotReady, exp_alerts: []}
+      - {eval_time: 10m, alertname: NodeMountSupervisorNotReady, exp_alerts: []}
       - eval_time: 12m
-        alertname: NodeMountKeeperNotReady
+        alertname: NodeMountSupervisorNotReady
         exp_alerts:
-          - exp_labels: {severity: warning, namespace: datalayer-system, daemonset: datalayer-node-mounts-keeper}
+          - exp_labels: {severity: warning, namespace: datalayer-system, daemonset: datalayer-node-mounts-supervisor}
             exp_annotations:
-              summary: "1 keepers of node-mounts are not ready"
+              summary: "1 supervisors of node-mounts are not ready"
               description: No bucket is mounted on their nodes, and those that stood answer with errors.
-              runbook_url: https://books.example.org/NodeMountKeeperNotReady.md
+              runbook_url: https://books.example.org/NodeMountSupervisorNotReady.md
       - {eval_time: 20m, alertname: NodeMountAgentNotReady, exp_alerts: []}
   - name: no controller is available for five minutes
     interval: 1m

@@ -47,9 +47,9 @@ func Document(node string) *nodeview.Node {
 			Kernel: "6.8.0-1057-aws", MountSetattr: true, KubeletPropagation: nodeview.Shared, RootPropagation: nodeview.Shared, KubeletFound: true,
 			Claim: nodeview.Claim{Path: nodeview.DefaultSharedRoot, Mounted: true, Filesystem: "nfs4", Backing: nodeview.BackedByKernel, Answers: true},
 		},
-		Serves: []grant.Kind{grant.KindPlain, grant.KindFiles, grant.KindSharedFolder, grant.KindCloudStorage},
-		Keeper: &nodeview.Keeper{There: true, Version: "v1.2.3", Instance: "KEEPER", Children: 1},
-		Pods:   []nodeview.Pod{{UID: "u", Namespace: Runtimes, Name: "sandbox", Published: true, Tree: "tmpfs"}},
+		Serves:     []grant.Kind{grant.KindPlain, grant.KindFiles, grant.KindSharedFolder, grant.KindCloudStorage},
+		Supervisor: &nodeview.Supervisor{There: true, Version: "v1.2.3", Instance: "SUPERVISOR", Children: 1},
+		Pods:       []nodeview.Pod{{UID: "u", Namespace: Runtimes, Name: "sandbox", Published: true, Tree: "tmpfs"}},
 	}
 }
 

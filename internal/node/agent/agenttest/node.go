@@ -54,7 +54,7 @@ type Node struct {
 	HostMounts func() ([]mnt.Mount, error)
 	Secrets    agent.Secrets
 	Checkouts  func(ctx context.Context) (delivery.Checkouts, error)
-	Keeper     delivery.Keeper
+	Supervisor delivery.Supervisor
 	Runners    map[grant.Kind]delivery.Runner
 	Events     agent.Events
 	// Metrics and Budget are the running agent's.
@@ -115,7 +115,7 @@ func (n *Node) Restart() {
 		Claim:  agent.Claim{Path: n.Claim, Owner: beneath.Owner{UID: 1000, GID: 100}, Bound: n.Bound},
 		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, BootID: n.BootID,
 		Table: n.Mounter, Processes: n.Processes, API: n.API, Budget: n.Budget, NFS: n.NFS, HostMounts: n.HostMounts, Secrets: n.Secrets, Checkouts: n.Checkouts,
-		Keeper: n.Keeper, Runners: n.Runners, Events: n.Events, CloneTimeout: 5 * time.Minute,
+		Supervisor: n.Supervisor, Runners: n.Runners, Events: n.Events, CloneTimeout: 5 * time.Minute,
 		Metrics: n.Metrics, Clock: n.Clock, Log: slog.New(slog.NewTextHandler(logWriter{n.T}, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
 	if err != nil {

@@ -150,7 +150,7 @@ func (s Settings) environment(a asked, at Place) []string {
 		env = append(env, "AWS_CA_BUNDLE="+caPath)
 	}
 	if !s.MountS3 && s.Memory > 0 {
-		// The keeper ends a process that is larger: Go's collector starts in time.
+		// The supervisor ends a process that is larger: Go's collector starts in time.
 		env = append(env, "GOMEMLIMIT="+strconv.FormatInt(s.Memory/10*8, 10))
 	}
 	if s.Proxy != "" {

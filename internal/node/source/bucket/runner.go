@@ -15,7 +15,7 @@ import (
 )
 
 // Runner runs the filesystems of buckets. Each has a token, for which it is given the
-// session of its own Secret and no other, at an address that only the keeper's
+// session of its own Secret and no other, at an address that only the supervisor's
 // children reach.
 type Runner struct {
 	Settings    Settings

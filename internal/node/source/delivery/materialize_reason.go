@@ -62,7 +62,7 @@ func explainContent(err error) (grant.Code, string) {
 // again, 0 for as long as usual.
 func Pause(err error, count int) time.Duration {
 	first, last := time.Duration(0), 30*time.Second
-	if errors.Is(err, ErrNoKeeper) { // one that is replaced is away for a second or two
+	if errors.Is(err, ErrNoSupervisor) { // one that is replaced is away for a second or two
 		return 300 * time.Millisecond
 	}
 	if why, ok := errors.AsType[*ProcessError](err); ok {

@@ -15,23 +15,23 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Keeper runs processes that outlive the agent. *keeper.Client is one.
-type Keeper interface {
-	List(ctx context.Context) (keeper.Info, []keeper.Child, error)
-	Start(ctx context.Context, s keeper.Start) (keeper.Info, keeper.Child, *os.File, error)
+// Supervisor runs processes that outlive the agent. *supervisor.Client is one.
+type Supervisor interface {
+	List(ctx context.Context) (supervisor.Info, []supervisor.Child, error)
+	Start(ctx context.Context, s supervisor.Start) (supervisor.Info, supervisor.Child, *os.File, error)
 	Pidfd(ctx context.Context, id string) (*os.File, error)
-	Child(ctx context.Context, id string) (keeper.Child, error)
+	Child(ctx context.Context, id string) (supervisor.Child, error)
 	Stop(ctx context.Context, id string, grace time.Duration) error
 	Forget(ctx context.Context, id string) error
 }
 
-var _ Keeper = (*keeper.Client)(nil)
+var _ Supervisor = (*supervisor.Client)(nil)
 
 // Runner says how the filesystems of a kind are run.
 type Runner interface {
@@ -48,7 +48,7 @@ type Runner interface {
 
 // Place is where a process will run.
 type Place struct {
-	keeper.Info
+	supervisor.Info
 	// Cache is a folder of its own that the process may write to, "" where there is none.
 	Cache string
 }
@@ -70,7 +70,7 @@ type Run struct {
 }
 
 // Process delivers kinds whose filesystem is a process: buckets. The agent makes the
-// mount and hands the FUSE device to a process that the keeper runs, so that neither
+// mount and hands the FUSE device to a process that the supervisor runs, so that neither
 // a crash nor a rollout of the agent is seen in a sandbox.
 //
 // After a revocation the process has a while to store what was written. Whoever still
@@ -80,11 +80,11 @@ type Run struct {
 // folder. The mount stands until another process has answered on another mount,
 // which then takes its place.
 type Process struct {
-	// Owner tells the processes of one Process from those of another with the same keeper.
-	Owner   string
-	Table   mnt.Table
-	Keeper  Keeper // nil: this agent runs none
-	Runners map[grant.Kind]Runner
+	// Owner tells the processes of one Process from those of another with the same supervisor.
+	Owner      string
+	Table      mnt.Table
+	Supervisor Supervisor // nil: this agent runs none
+	Runners    map[grant.Kind]Runner
 	// Bound is how long a filesystem may take for its first answer.
 	Bound  time.Duration
 	Budget *deadline.Budget
@@ -98,11 +98,11 @@ type Process struct {
 	Lost func(s Standing, why string)
 
 	mu    sync.Mutex
-	heard bool // the keeper has said which processes run
+	heard bool // the supervisor has said which processes run
 	// processes are those of mounts that stand or are about to, also those that have
 	// ended, by the device of their filesystem.
 	processes map[mnt.Dev]*process
-	watched   map[string]bool // the keeper's ids of those whose end will be noticed
+	watched   map[string]bool // the supervisor's ids of those whose end will be noticed
 	lastUser  int
 }
 
@@ -113,11 +113,11 @@ var (
 
 // Errors of Process.
 var (
-	// ErrNoKeeper: there is nobody who would run the process.
-	ErrNoKeeper = errors.New("the keeper, which runs filesystem processes on this node, does not answer")
-	// ErrNotRecovered: the agent has just started, and has not heard from the keeper
+	// ErrNoSupervisor: there is nobody who would run the process.
+	ErrNoSupervisor = errors.New("the supervisor, which runs filesystem processes on this node, does not answer")
+	// ErrNotRecovered: the agent has just started, and has not heard from the supervisor
 	// which processes run.
-	ErrNotRecovered = errors.New("the agent has not heard from the keeper yet which processes run")
+	ErrNotRecovered = errors.New("the agent has not heard from the supervisor yet which processes run")
 )
 
 // ProcessError says why a process does not serve.
@@ -139,7 +139,7 @@ type process struct {
 	use, uid string // uid is the Pod's
 	kind     grant.Kind
 	dev      mnt.Dev
-	id       string         // the keeper's, once it runs
+	id       string         // the supervisor's, once it runs
 	conn     mnt.Connection // of the filesystem; nil where it could not be opened
 	finish   func()         // Run.End
 	adopted  bool           // it is watched by this agent
@@ -155,7 +155,7 @@ type process struct {
 func (d *Process) Make(ctx context.Context, g Grant) (Mount, error) {
 	runner := d.Runners[g.Kind()]
 	switch {
-	case d.Keeper == nil || runner == nil:
+	case d.Supervisor == nil || runner == nil:
 		return Mount{}, &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "this agent runs no filesystem process for the kind " + string(g.Kind())}
 	case !d.knows():
 		return Mount{}, ErrNotRecovered
@@ -182,9 +182,9 @@ func (d *Process) Make(ctx context.Context, g Grant) (Mount, error) {
 }
 
 func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant) (mnt.Detached, error) {
-	info, _, err := d.Keeper.List(ctx)
+	info, _, err := d.Supervisor.List(ctx)
 	if err != nil {
-		return nil, noKeeper(err)
+		return nil, noSupervisor(err)
 	}
 	at := Place{Info: info}
 	cache := ""
@@ -236,12 +236,12 @@ func (d *Process) hand(ctx context.Context, p *process, made mnt.Detached, run *
 		return &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "the agent's image has no " + run.Program}
 	}
 	defer program.Close()
-	_, child, pidfd, err := d.Keeper.Start(ctx, keeper.Start{
+	_, child, pidfd, err := d.Supervisor.Start(ctx, supervisor.Start{
 		Use: p.use, Note: note{Owner: d.Owner, Dev: place.Dev, Runner: run.Note}.encode(), Args: run.Args, Env: run.Env, UID: user, GID: user,
 		Memory: run.Memory, CacheName: cache, Program: program, Files: append([]*os.File{device}, run.Files...),
 	})
 	if err != nil {
-		return noKeeper(err)
+		return noSupervisor(err)
 	}
 	d.watch(p, child.ID, pidfd)
 	return nil
@@ -294,7 +294,7 @@ func (d *Process) tellCredential(p *process, err error) {
 	}
 }
 
-// note is what the keeper keeps for a later agent.
+// note is what the supervisor keeps for a later agent.
 type note struct {
 	Owner  string  `json:"owner,omitempty"`
 	Dev    mnt.Dev `json:"dev"`
@@ -306,7 +306,7 @@ func (n note) encode() []byte {
 	return b
 }
 
-func noteOf(c keeper.Child) note {
+func noteOf(c supervisor.Child) note {
 	var n note
 	_ = json.Unmarshal(c.Note, &n) // one that is not ours is nobody's
 	return n

@@ -14,7 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
@@ -79,18 +79,18 @@ func (d *Process) tellLost(s Standing, why string) {
 	}
 }
 
-// endOf asks the keeper how a process ended.
+// endOf asks the supervisor how a process ended.
 func (d *Process) endOf(p *process) Ending {
 	ctx, cancel := context.WithTimeout(d.Life, endPatience)
 	defer cancel()
-	child, err := d.Keeper.Child(ctx, p.id)
+	child, err := d.Supervisor.Child(ctx, p.id)
 	if err != nil || child.Ended == nil {
 		return Ending{
-			Why:      &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process has ended, with the keeper that ran it: another one is started"},
-			Unstored: "how its process ended is not known, because the keeper that ran it has ended too or does not answer: what it had not stored is lost",
+			Why:      &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process has ended, with the supervisor that ran it: another one is started"},
+			Unstored: "how its process ended is not known, because the supervisor that ran it has ended too or does not answer: what it had not stored is lost",
 		}
 	}
-	if err := d.Keeper.Forget(ctx, p.id); err != nil {
+	if err := d.Supervisor.Forget(ctx, p.id); err != nil {
 		d.Log.Warn("forgetting a process that has ended", "child", p.id, "error", err)
 	}
 	return d.ending(p.kind, *child.Ended)
@@ -98,7 +98,7 @@ func (d *Process) endOf(p *process) Ending {
 
 // ending says what an exit means. What the program itself has to say of it, its Runner
 // knows.
-func (d *Process) ending(kind grant.Kind, e keeper.Exit) Ending {
+func (d *Process) ending(kind grant.Kind, e supervisor.Exit) Ending {
 	var why string
 	switch runner := d.Runners[kind]; {
 	case e.Memory:
@@ -200,8 +200,8 @@ func (d *Process) stop(p *process, grace time.Duration) {
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.Life), endPatience)
 	defer cancel()
-	if err := d.Keeper.Stop(ctx, id, grace); err != nil {
-		// Tend ends it, when the keeper answers again.
+	if err := d.Supervisor.Stop(ctx, id, grace); err != nil {
+		// Tend ends it, when the supervisor answers again.
 		d.Log.Warn("ending a filesystem's process", "use", p.use, "child", id, "error", err)
 	}
 }
@@ -278,7 +278,7 @@ func (d *Process) Fault(dev mnt.Dev) error {
 	defer d.mu.Unlock()
 	p := d.processes[dev]
 	switch {
-	case p == nil && d.Keeper == nil:
+	case p == nil && d.Supervisor == nil:
 		return nil
 	case p == nil && !d.heard:
 		return ErrNotRecovered
@@ -307,8 +307,8 @@ func explainProcess(err error) (grant.Code, string) {
 		return why.Code, why.Reason
 	}
 	switch {
-	case errors.Is(err, ErrNoKeeper):
-		return grant.CodeMountFailed, ErrNoKeeper.Error() + ": see whether its Pod runs there; the agent goes on trying"
+	case errors.Is(err, ErrNoSupervisor):
+		return grant.CodeMountFailed, ErrNoSupervisor.Error() + ": see whether its Pod runs there; the agent goes on trying"
 	case errors.Is(err, ErrNotRecovered):
 		return grant.CodeNotReady, ErrNotRecovered.Error()
 	case errors.Is(err, ErrNotAdopted):
@@ -317,9 +317,9 @@ func explainProcess(err error) (grant.Code, string) {
 	return "", ""
 }
 
-func noKeeper(err error) error {
-	if errors.Is(err, keeper.ErrUnavailable) {
-		return errors.Join(ErrNoKeeper, err)
+func noSupervisor(err error) error {
+	if errors.Is(err, supervisor.ErrUnavailable) {
+		return errors.Join(ErrNoSupervisor, err)
 	}
-	return &ProcessError{Code: grant.CodeMountFailed, Reason: "the keeper did not start the filesystem's process: " + reason(err)}
+	return &ProcessError{Code: grant.CodeMountFailed, Reason: "the supervisor did not start the filesystem's process: " + reason(err)}
 }

@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
-	"github.com/datalayer/node-mounts/internal/node/keeper"
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
 )
 
 // ErrNotAdopted: a process runs, and this agent could not take it over yet.
@@ -21,28 +21,28 @@ func (d *Process) knows() bool {
 }
 
 // Recover takes over the processes that an earlier agent started, and ends those that
-// serve nothing. Until the keeper has answered, nothing is started. standing says what
-// stands now: the keeper may take its time.
+// serve nothing. Until the supervisor has answered, nothing is started. standing says what
+// stands now: the supervisor may take its time.
 //
-// Errors: ErrNoKeeper, and ErrNotAdopted where some processes run and could not be taken
+// Errors: ErrNoSupervisor, and ErrNotAdopted where some processes run and could not be taken
 // over. These are left as they are, and Recover is to be called again.
 func (d *Process) Recover(ctx context.Context, standing func() []Standing) error {
-	info, children, err := d.Keeper.List(ctx)
+	info, children, err := d.Supervisor.List(ctx)
 	if err != nil {
-		return noKeeper(err)
+		return noSupervisor(err)
 	}
 	var failed error
 	found := standing()
 	for _, s := range found {
-		i := slices.IndexFunc(children, func(c keeper.Child) bool {
+		i := slices.IndexFunc(children, func(c supervisor.Child) bool {
 			return c.Ended == nil && c.Use == s.Use() && d.isOf(c, s.Record.Dev)
 		})
 		if i < 0 {
 			continue // nobody serves it
 		}
 		err := d.adopt(ctx, s, children[i], info)
-		if errors.Is(err, keeper.ErrUnavailable) {
-			return noKeeper(err) // nor does it answer for the others
+		if errors.Is(err, supervisor.ErrUnavailable) {
+			return noSupervisor(err) // nor does it answer for the others
 		}
 		if err != nil {
 			d.Log.Warn("taking over a filesystem's process: it is left as it is", "use", s.Use(), "error", err)
@@ -67,15 +67,15 @@ func (d *Process) Recover(ctx context.Context, standing func() []Standing) error
 }
 
 // isOf tells whether a child is one of ours that serves this filesystem.
-func (d *Process) isOf(c keeper.Child, dev mnt.Dev) bool {
+func (d *Process) isOf(c supervisor.Child, dev mnt.Dev) bool {
 	n := noteOf(c)
 	return n.Owner == d.Owner && n.Dev == dev
 }
 
 // adopt goes on watching a process that serves a mount. A mount is dead only where the
-// keeper says that its process has ended: an answer that was lost says nothing, and a
+// supervisor says that its process has ended: an answer that was lost says nothing, and a
 // process that was ended for it would take the tenant's open files along.
-func (d *Process) adopt(ctx context.Context, s Standing, c keeper.Child, info keeper.Info) error {
+func (d *Process) adopt(ctx context.Context, s Standing, c supervisor.Child, info supervisor.Info) error {
 	p := d.found(s, c)
 	if p.adopted {
 		return nil
@@ -84,8 +84,8 @@ func (d *Process) adopt(ctx context.Context, s Standing, c keeper.Child, info ke
 	if runner == nil {
 		return errors.New("this agent runs no filesystem process of this kind")
 	}
-	pidfd, err := d.Keeper.Pidfd(ctx, p.id)
-	if errors.Is(err, keeper.ErrEnded) || errors.Is(err, keeper.ErrUnknownChild) {
+	pidfd, err := d.Supervisor.Pidfd(ctx, p.id)
+	if errors.Is(err, supervisor.ErrEnded) || errors.Is(err, supervisor.ErrUnknownChild) {
 		d.letGo(d.take(p.dev, p.use), false)
 		return nil
 	}
@@ -114,7 +114,7 @@ func (d *Process) adopt(ctx context.Context, s Standing, c keeper.Child, info ke
 }
 
 // found is the process that serves a standing mount, taken over or not.
-func (d *Process) found(s Standing, c keeper.Child) *process {
+func (d *Process) found(s Standing, c supervisor.Child) *process {
 	d.mu.Lock()
 	p := d.processes[s.Record.Dev]
 	d.mu.Unlock()
@@ -133,12 +133,12 @@ func (d *Process) found(s Standing, c keeper.Child) *process {
 }
 
 // Tend ends the processes that serve nothing: of a start that an agent did not live
-// to see the end of, or of a revocation that did not reach the keeper.
+// to see the end of, or of a revocation that did not reach the supervisor.
 func (d *Process) Tend(ctx context.Context) {
-	if d.Keeper == nil || !d.knows() {
+	if d.Supervisor == nil || !d.knows() {
 		return
 	}
-	_, children, err := d.Keeper.List(ctx)
+	_, children, err := d.Supervisor.List(ctx)
 	if err != nil {
 		return
 	}
@@ -149,10 +149,10 @@ func (d *Process) Tend(ctx context.Context) {
 			continue
 		case c.Ended == nil:
 			d.Log.Info("ending a process that serves nothing", "use", c.Use, "child", c.ID)
-			err = d.Keeper.Stop(ctx, c.ID, stopGrace)
+			err = d.Supervisor.Stop(ctx, c.ID, stopGrace)
 		default:
 			d.Log.Info("a process that served nothing has ended", "use", c.Use, "exit", c.Ended)
-			err = d.Keeper.Forget(ctx, c.ID)
+			err = d.Supervisor.Forget(ctx, c.ID)
 		}
 		if err != nil {
 			d.Log.Warn("ending a process that serves nothing", "use", c.Use, "child", c.ID, "error", err)
@@ -162,7 +162,7 @@ func (d *Process) Tend(ctx context.Context) {
 
 // wanted tells whether a child serves a mount, or is about to, and whether its end will be
 // noticed.
-func (d *Process) wanted(c keeper.Child) (serves, watched bool) {
+func (d *Process) wanted(c supervisor.Child) (serves, watched bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.processes[noteOf(c).Dev]

@@ -21,7 +21,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: NotIn
-        values: [keeper, relay]
+        values: [supervisor, relay]
   policyTypes: [Ingress, Egress]
   ingress:
     # Health and metrics. What names folders is answered to loopback alone, whoever asks.
@@ -351,7 +351,7 @@ spec:
               value: "10.0.0.7:8443"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
               value: "10.0.0.0/8,10.1.0.0/16,fd00::/64"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_KEEPER
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
               value: "false"
@@ -503,7 +503,7 @@ spec:
             summary: Grants fail on {{ $labels.instance }} ({{ $labels.code }})
             description: Sandboxes run without folders they asked for. The code says why.
             runbook_url: https://books.example.org/NodeMountGrantsFailing.md
-        # From kube-state-metrics, as that of the keepers; without it neither fires, and NodeMountAgentsAbsent does.
+        # From kube-state-metrics, as that of the supervisors; without it neither fires, and NodeMountAgentsAbsent does.
         - alert: NodeMountAgentNotReady
           expr: |-
             kube_daemonset_status_desired_number_scheduled{namespace="datalayer-system", daemonset="other-mounts"}

@@ -1,9 +1,9 @@
 ---
-# Source: node-mounts/templates/keeper.yaml
+# Source: node-mounts/templates/supervisor.yaml
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
   namespace: "datalayer-system"
   labels:
     app.kubernetes.io/name: node-mounts
@@ -17,7 +17,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: node-mounts
       app.kubernetes.io/instance: "nm"
-      app.kubernetes.io/component: keeper
+      app.kubernetes.io/component: supervisor
   policyTypes: [Ingress, Egress]
   # Nobody has to reach it: the agent's way is the socket.
   ingress: []
@@ -77,7 +77,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: NotIn
-        values: [keeper, relay]
+        values: [supervisor, relay]
   policyTypes: [Ingress, Egress]
   ingress:
     # Health and metrics. What names folders is answered to loopback alone, whoever asks.
@@ -127,11 +127,11 @@ metadata:
 automountServiceAccountToken: false
 
 ---
-# Source: node-mounts/templates/keeper.yaml
+# Source: node-mounts/templates/supervisor.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
   namespace: "datalayer-system"
   labels:
     app.kubernetes.io/name: node-mounts
@@ -141,7 +141,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
 rules:
-  # The agent finds the keeper of its node by the uid of its Pod.
+  # The agent finds the supervisor of its node by the uid of its Pod.
   - apiGroups: [""]
     resources: [pods]
     verbs: [list]
@@ -204,11 +204,11 @@ rules:
     verbs: [get]
 
 ---
-# Source: node-mounts/templates/keeper.yaml
+# Source: node-mounts/templates/supervisor.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
   namespace: "datalayer-system"
   labels:
     app.kubernetes.io/name: node-mounts
@@ -220,7 +220,7 @@ metadata:
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts"
@@ -429,8 +429,8 @@ spec:
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
               value: "10.1.0.0/16,fd00::/64"
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_KEEPER
-              value: "datalayer-system/app.kubernetes.io/component=keeper,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
+              value: "datalayer-system/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
               value: "true"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM
@@ -532,14 +532,14 @@ spec:
             name: "roots"
 
 ---
-# Source: node-mounts/templates/keeper.yaml
+# Source: node-mounts/templates/supervisor.yaml
 # It runs the filesystems that are processes, so that they outlive the agent; the agent hands it each
 # program, and it knows nothing of Kubernetes. OnDelete: replacing it ends all of them, so that is done when
 # it suits the node.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
   namespace: "datalayer-system"
   labels:
     app.kubernetes.io/name: node-mounts
@@ -548,13 +548,13 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: keeper
+    app.kubernetes.io/component: supervisor
 spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
       app.kubernetes.io/instance: "nm"
-      app.kubernetes.io/component: keeper
+      app.kubernetes.io/component: supervisor
   updateStrategy:
     type: OnDelete
   template:
@@ -562,9 +562,9 @@ spec:
       labels:
         app.kubernetes.io/name: node-mounts
         app.kubernetes.io/instance: "nm"
-        app.kubernetes.io/component: keeper
+        app.kubernetes.io/component: supervisor
       annotations:
-        kubectl.kubernetes.io/default-container: keeper
+        kubectl.kubernetes.io/default-container: supervisor
     spec:
       priorityClassName: "system-node-critical"
       nodeSelector:
@@ -579,14 +579,14 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       containers:
-        - name: keeper
+        - name: supervisor
           image: "ghcr.io/datalayer/node-mounts:0.1.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
-          command: [/usr/local/bin/node-mounts-keeper]
+          command: [/usr/local/bin/node-mounts-supervisor]
           args:
-            - --socket=/run/node-mounts-keeper/keeper.sock
-            - --cache-root=/var/cache/node-mounts-keeper
+            - --socket=/run/node-mounts-supervisor/supervisor.sock
+            - --cache-root=/var/cache/node-mounts-supervisor
             - --grace=60s
             - --log-level=debug
           securityContext:
@@ -599,11 +599,11 @@ spec:
             capabilities:
               drop: [ALL]
               add: [SETUID, SETGID, KILL]
-          # No livenessProbe: children serve on while the keeper is slow to answer, and a restart would
+          # No livenessProbe: children serve on while the supervisor is slow to answer, and a restart would
           # end them all.
           readinessProbe:
             exec:
-              command: [/usr/local/bin/node-mounts-keeper, --check, --socket=/run/node-mounts-keeper/keeper.sock]
+              command: [/usr/local/bin/node-mounts-supervisor, --check, --socket=/run/node-mounts-supervisor/supervisor.sock]
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 2
@@ -613,9 +613,9 @@ spec:
               memory: 4Gi
           volumeMounts:
             - name: socket
-              mountPath: /run/node-mounts-keeper
+              mountPath: /run/node-mounts-supervisor
             - name: cache
-              mountPath: /var/cache/node-mounts-keeper
+              mountPath: /var/cache/node-mounts-supervisor
       volumes:
         # The agent looks for the socket by this name in kubelet's folder of the Pod. On the disk, where it
         # takes no room: a volume in memory would be a mount, which must reach the agent's container first.
@@ -1522,13 +1522,13 @@ spec:
 # 
 # Grants may be written by cluster admins. Add accounts to admission.grants.writers.
 # 
-# Buckets are served by processes in ds/datalayer-node-mounts-keeper, which no upgrade replaces: that would cost what is
-# open in them. To move a node to the keeper of this release, best when it is drained, delete its Pod. Its processes
+# Buckets are served by processes in ds/datalayer-node-mounts-supervisor, which no upgrade replaces: that would cost what is
+# open in them. To move a node to the supervisor of this release, best when it is drained, delete its Pod. Its processes
 # store what was written; for about a second reads fail, then buckets answer again, and what was open stays broken:
 # 
-#   kubectl -n datalayer-system delete pod --field-selector spec.nodeName=NODE -l app.kubernetes.io/component=keeper,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
+#   kubectl -n datalayer-system delete pod --field-selector spec.nodeName=NODE -l app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
 # 
-# `node-mounts verify` says where a keeper is older than its agent.
+# `node-mounts verify` says where a supervisor is older than its agent.
 # 
 # See that it works:
 # 

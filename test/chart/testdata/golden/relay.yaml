@@ -21,7 +21,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: NotIn
-        values: [keeper, relay]
+        values: [supervisor, relay]
   policyTypes: [Ingress, Egress]
   ingress:
     # Health and metrics. What names folders is answered to loopback alone, whoever asks.
@@ -372,7 +372,7 @@ spec:
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
               value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_KEEPER
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
               value: "false"

@@ -1,9 +1,9 @@
 ---
-# Source: node-mounts/templates/keeper.yaml
+# Source: node-mounts/templates/supervisor.yaml
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
   namespace: "datalayer-system"
   labels:
     app.kubernetes.io/name: node-mounts
@@ -17,7 +17,7 @@ spec:
     matchLabels:
       app.kubernetes.io/name: node-mounts
       app.kubernetes.io/instance: "nm"
-      app.kubernetes.io/component: keeper
+      app.kubernetes.io/component: supervisor
   policyTypes: [Ingress, Egress]
   # Nobody has to reach it: the agent's way is the socket.
   ingress: []
@@ -56,7 +56,7 @@ spec:
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: NotIn
-        values: [keeper, relay]
+        values: [supervisor, relay]
   policyTypes: [Ingress, Egress]
   ingress:
     # Health and metrics. What names folders is answered to loopback alone, whoever asks.
@@ -105,11 +105,11 @@ metadata:
 automountServiceAccountToken: false
 
 ---
-# Source: node-mounts/templates/keeper.yaml
+# Source: node-mounts/templates/supervisor.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
   namespace: "datalayer-system"
   labels:
     app.kubernetes.io/name: node-mounts
@@ -119,7 +119,7 @@ metadata:
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
 rules:
-  # The agent finds the keeper of its node by the uid of its Pod.
+  # The agent finds the supervisor of its node by the uid of its Pod.
   - apiGroups: [""]
     resources: [pods]
     verbs: [list]
@@ -185,11 +185,11 @@ rules:
     verbs: [get]
 
 ---
-# Source: node-mounts/templates/keeper.yaml
+# Source: node-mounts/templates/supervisor.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
   namespace: "datalayer-system"
   labels:
     app.kubernetes.io/name: node-mounts
@@ -201,7 +201,7 @@ metadata:
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts"
@@ -410,8 +410,8 @@ spec:
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
               value: ""
-            - name: DATALAYER_NODE_MOUNT_GATEWAY_KEEPER
-              value: "datalayer-system/app.kubernetes.io/component=keeper,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
+              value: "datalayer-system/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
               value: "false"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM
@@ -543,14 +543,14 @@ spec:
             sizeLimit: 64Mi
 
 ---
-# Source: node-mounts/templates/keeper.yaml
+# Source: node-mounts/templates/supervisor.yaml
 # It runs the filesystems that are processes, so that they outlive the agent; the agent hands it each
 # program, and it knows nothing of Kubernetes. OnDelete: replacing it ends all of them, so that is done when
 # it suits the node.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: "datalayer-node-mounts-keeper"
+  name: "datalayer-node-mounts-supervisor"
   namespace: "datalayer-system"
   labels:
     app.kubernetes.io/name: node-mounts
@@ -559,13 +559,13 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
-    app.kubernetes.io/component: keeper
+    app.kubernetes.io/component: supervisor
 spec:
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
       app.kubernetes.io/instance: "nm"
-      app.kubernetes.io/component: keeper
+      app.kubernetes.io/component: supervisor
   updateStrategy:
     type: OnDelete
   template:
@@ -573,9 +573,9 @@ spec:
       labels:
         app.kubernetes.io/name: node-mounts
         app.kubernetes.io/instance: "nm"
-        app.kubernetes.io/component: keeper
+        app.kubernetes.io/component: supervisor
       annotations:
-        kubectl.kubernetes.io/default-container: keeper
+        kubectl.kubernetes.io/default-container: supervisor
     spec:
       priorityClassName: "system-node-critical"
       nodeSelector:
@@ -590,14 +590,14 @@ spec:
         seccompProfile:
           type: RuntimeDefault
       containers:
-        - name: keeper
+        - name: supervisor
           image: "ghcr.io/datalayer/node-mounts:0.1.0"
           imagePullPolicy: IfNotPresent
           terminationMessagePolicy: FallbackToLogsOnError
-          command: [/usr/local/bin/node-mounts-keeper]
+          command: [/usr/local/bin/node-mounts-supervisor]
           args:
-            - --socket=/run/node-mounts-keeper/keeper.sock
-            - --cache-root=/var/cache/node-mounts-keeper
+            - --socket=/run/node-mounts-supervisor/supervisor.sock
+            - --cache-root=/var/cache/node-mounts-supervisor
             - --grace=25s
             - --log-level=info
           securityContext:
@@ -610,11 +610,11 @@ spec:
             capabilities:
               drop: [ALL]
               add: [SETUID, SETGID, KILL]
-          # No livenessProbe: children serve on while the keeper is slow to answer, and a restart would
+          # No livenessProbe: children serve on while the supervisor is slow to answer, and a restart would
           # end them all.
           readinessProbe:
             exec:
-              command: [/usr/local/bin/node-mounts-keeper, --check, --socket=/run/node-mounts-keeper/keeper.sock]
+              command: [/usr/local/bin/node-mounts-supervisor, --check, --socket=/run/node-mounts-supervisor/supervisor.sock]
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 2
@@ -624,9 +624,9 @@ spec:
               memory: 64Mi
           volumeMounts:
             - name: socket
-              mountPath: /run/node-mounts-keeper
+              mountPath: /run/node-mounts-supervisor
             - name: cache
-              mountPath: /var/cache/node-mounts-keeper
+              mountPath: /var/cache/node-mounts-supervisor
       volumes:
         # The agent looks for the socket by this name in kubelet's folder of the Pod. On the disk, where it
         # takes no room: a volume in memory would be a mount, which must reach the agent's container first.
@@ -1555,13 +1555,13 @@ spec:
 # 
 # Grants may be written by cluster admins. Add accounts to admission.grants.writers.
 # 
-# Buckets are served by processes in ds/datalayer-node-mounts-keeper, which no upgrade replaces: that would cost what is
-# open in them. To move a node to the keeper of this release, best when it is drained, delete its Pod. Its processes
+# Buckets are served by processes in ds/datalayer-node-mounts-supervisor, which no upgrade replaces: that would cost what is
+# open in them. To move a node to the supervisor of this release, best when it is drained, delete its Pod. Its processes
 # store what was written; for about a second reads fail, then buckets answer again, and what was open stays broken:
 # 
-#   kubectl -n datalayer-system delete pod --field-selector spec.nodeName=NODE -l app.kubernetes.io/component=keeper,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
+#   kubectl -n datalayer-system delete pod --field-selector spec.nodeName=NODE -l app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
 # 
-# `node-mounts verify` says where a keeper is older than its agent.
+# `node-mounts verify` says where a supervisor is older than its agent.
 # 
 # See that it works:
 # 

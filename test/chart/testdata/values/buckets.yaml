@@ -16,7 +16,7 @@ nodeMountGateway:
     deny: [10.0.0.0/8]
     proxy: http://proxy.example.org:3128
     ports: [3128, 9000]
-keeper:
+supervisor:
   logLevel: debug
   cacheSizeLimit: ""
   graceSeconds: 60

@@ -1,0 +1,102 @@
+package kube
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/fields"
+
+	"github.com/datalayer/node-mounts/internal/node/supervisor"
+)
+
+// SupervisorVolume is the emptyDir of a supervisor's Pod that its socket lies in, and
+// SupervisorSocket the socket's name there.
+const (
+	SupervisorVolume = "socket"
+	SupervisorSocket = "supervisor.sock"
+)
+
+// ErrNoSupervisorPod says that no supervisor runs on the node.
+var ErrNoSupervisorPod = errors.New("no supervisor runs on this node")
+
+// Supervisor finds the supervisor of a node. Its socket lies in a volume of its Pod, which
+// the agent reaches through kubelet's folder: by the uid that the API gives, and never
+// by a search. Every tenant could make a folder of that name in a volume of its own.
+type Supervisor struct {
+	Client              Client
+	Namespace, Selector string // of its Pods
+	Node, Kubelet       string
+
+	mu  sync.Mutex
+	uid string // of the Pod that answered last
+}
+
+// NewSupervisor is one whose Pods are where says: namespace/selector.
+func NewSupervisor(client Client, where, node, kubelet string) *Supervisor {
+	namespace, selector, _ := strings.Cut(where, "/")
+	return &Supervisor{Client: client, Namespace: namespace, Selector: selector, Node: node, Kubelet: kubelet}
+}
+
+// Dial connects to the supervisor, for supervisor.Client.
+func (k *Supervisor) Dial(ctx context.Context) (net.Conn, error) {
+	k.mu.Lock()
+	uid := k.uid
+	k.mu.Unlock()
+	if uid != "" {
+		if conn, err := k.dial(ctx, uid); err == nil {
+			return conn, nil
+		}
+	}
+	uid, err := k.find(ctx)
+	if err != nil {
+		return nil, err
+	}
+	conn, err := k.dial(ctx, uid)
+	if err != nil {
+		return nil, err
+	}
+	k.mu.Lock()
+	k.uid = uid
+	k.mu.Unlock()
+	return conn, nil
+}
+
+func (k *Supervisor) dial(ctx context.Context, uid string) (net.Conn, error) {
+	return supervisor.DialSocket(filepath.Join(k.Kubelet, "pods", uid, "volumes", "kubernetes.io~empty-dir", SupervisorVolume, SupervisorSocket))(ctx)
+}
+
+// find returns the uid of the node's only live supervisor Pod. The supervisor receives /dev/fuse and the
+// credentials of every Pod, and its DaemonSet never runs two on a node, so a second one is an error.
+func (k *Supervisor) find(ctx context.Context) (uid string, err error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	pods, err := k.Client.CoreV1().Pods(k.Namespace).List(ctx, metav1.ListOptions{
+		LabelSelector: k.Selector, FieldSelector: fields.OneTermEqualSelector("spec.nodeName", k.Node).String(),
+	})
+	if err != nil {
+		return "", fmt.Errorf("kube: list supervisors: %w", err)
+	}
+	items := slices.DeleteFunc(pods.Items, func(p corev1.Pod) bool {
+		return p.DeletionTimestamp != nil || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
+	})
+	if len(items) == 0 {
+		return "", ErrNoSupervisorPod
+	}
+	if len(items) > 1 {
+		var names []string
+		for _, p := range items {
+			names = append(names, p.Namespace+"/"+p.Name)
+		}
+		slices.Sort(names)
+		return "", fmt.Errorf("several Pods on this node have the supervisor's labels, so none is used: %s: delete those that its DaemonSet did not create", strings.Join(names, ", "))
+	}
+	return string(items[0].UID), nil
+}

@@ -1,0 +1,33 @@
+package supervisor
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/signal"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// reapOrphans waits for the processes that the kernel gives to this one, the first of its
+// pid namespace. They become children of its first thread, which starts none itself.
+func reapOrphans(ctx context.Context) {
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, unix.SIGCHLD)
+	defer signal.Stop(signals)
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-signals:
+		}
+		orphans, _ := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/children", os.Getpid()))
+		for _, word := range strings.Fields(string(orphans)) {
+			if pid, err := strconv.Atoi(word); err == nil {
+				_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // it may still run
+			}
+		}
+	}
+}
