@@ -40,8 +40,8 @@ type Attachment struct {
 	// Bridge is the uid of the bridge to a person's own computer. Its token is in the
 	// Secret of the mount alone.
 	Bridge string `json:"bridge_uid,omitempty"`
-	// By is who has attached it, where several do.
-	By string `json:"by,omitempty"`
+	// AttachedBy is who has attached it, where several do.
+	AttachedBy string `json:"by,omitempty"`
 	// Code says why the sandbox starts without it.
 	Code grant.Code `json:"code,omitempty"`
 }
@@ -53,7 +53,7 @@ func (a Attachment) Mount() (grant.Mount, bool) {
 	switch {
 	case a.Delivery == DeliveryLocalBridge:
 		m.Kind, m.Source, m.AllowExec = grant.KindLocalBridge, a.Bridge, true
-		m.Secret = BridgeSecret(a.Bridge)
+		m.Secret = BridgeSecretName(a.Bridge)
 	case a.Delivery == DeliveryMount && a.Kind == string(grant.KindFiles):
 		m.Kind, m.AllowExec = grant.KindFiles, true
 	case a.Delivery == DeliveryMount && a.Kind == string(grant.KindCloudStorage):
@@ -65,18 +65,18 @@ func (a Attachment) Mount() (grant.Mount, bool) {
 	return m, true
 }
 
-// BridgeSecret is the name of the Secret with a bridge's mount-token and relay-url.
-func BridgeSecret(bridge string) string { return "bridge-" + strings.ToLower(bridge) }
+// BridgeSecretName is the name of the Secret with a bridge's mount-token and relay-url.
+func BridgeSecretName(bridge string) string { return "bridge-" + strings.ToLower(bridge) }
 
-// attach grants what an attachment comes to. A sandbox starts without one that
+// addAttachment grants what an attachment comes to. A sandbox starts without one that
 // cannot be had.
-func (w *wanted) attach(field string, a Attachment) {
+func (w *resolver) addAttachment(field string, a Attachment) {
 	m, isMounted := a.Mount()
 	info, _ := m.Kind.Info()
 	switch {
 	case !isMounted:
 		a.Target = ""
-	case w.unserved(info, m) != nil || info.Credentials && !w.launch.Credentials:
+	case w.checkSupported(info, m) != nil || info.NeedsCredentials && !w.launch.Credentials:
 		a.Code = grant.CodeGatewayKindOff
 	case m.Kind == grant.KindLocalBridge && a.Bridge == "":
 		a.Code = grant.CodeBridgeNotPrepared
@@ -84,20 +84,20 @@ func (w *wanted) attach(field string, a Attachment) {
 		if m.Kind == grant.KindCloudStorage {
 			m.Secret = SecretName(w.launch.Pod, m.Target)
 		}
-		w.own(field, m)
+		w.addMount(field, m)
 	}
-	w.granted.Attachments = append(w.granted.Attachments, a)
+	w.result.Attachments = append(w.result.Attachments, a)
 }
 
-// Attached is what a Pod tells of its attachments.
-func Attached(p *corev1.Pod) (all []Attachment) {
+// PodAttachments is what a Pod tells of its attachments.
+func PodAttachments(p *corev1.Pod) (all []Attachment) {
 	_ = json.Unmarshal([]byte(p.Annotations[AttachmentsAnnotation]), &all) // what cannot be read says nothing
 	return all
 }
 
-// Tell says on a Pod what is attached to it, in the place of what was said before.
+// SetAttachments says on a Pod what is attached to it, in the place of what was said before.
 // The Pod is named with its uid. Errors: ErrGone, that of ctx, or the API's.
-func (c *Client) Tell(ctx context.Context, pod Pod, attachments ...Attachment) error {
+func (c *Client) SetAttachments(ctx context.Context, pod Pod, attachments ...Attachment) error {
 	var value *string
 	if len(attachments) > 0 {
 		text, err := json.Marshal(attachments)
@@ -115,8 +115,8 @@ func (c *Client) Tell(ctx context.Context, pod Pod, attachments ...Attachment) e
 	if err == nil {
 		return nil
 	}
-	if _, gone := c.get(ctx, pod); errors.Is(gone, ErrGone) { // or another has its name
+	if _, gone := c.getPod(ctx, pod); errors.Is(gone, ErrPodNotFound) { // or another has its name
 		err = gone
 	}
-	return failed("tell the attachments of", pod, err)
+	return podError("tell the attachments of", pod, err)
 }

@@ -75,8 +75,8 @@ func (r Rules) withDefaults() Rules {
 //   - what only the node knows: SELinux, an old kernel, kubelet's propagation.
 func CheckTemplate(rules Rules, template *corev1.PodTemplateSpec) error {
 	c := newChecker(rules, template.ObjectMeta, template.Spec)
-	c.answer()
-	c.granted()
+	c.checkNoStatus()
+	c.checkGrant()
 	c.check()
 	return c.err()
 }
@@ -111,7 +111,7 @@ func newChecker(rules Rules, meta metav1.ObjectMeta, spec corev1.PodSpec) *check
 	for _, r := range Reasons() {
 		c.reasons[r.Reason] = r
 	}
-	c.containers = c.list()
+	c.containers = c.listContainers()
 	return c
 }
 
@@ -138,40 +138,40 @@ func (c *checker) err() error {
 }
 
 func (c *checker) check() {
-	c.metadata()
-	c.node()
-	c.namespaces()
-	c.tokens()
-	c.duplicates()
-	c.gatewayVolume()
-	c.projections()
+	c.checkMetadata()
+	c.checkIsolation()
+	c.checkNamespaces()
+	c.checkTokenAutomount()
+	c.checkDuplicateNames()
+	c.checkGatewayVolume()
+	c.checkProjections()
 	for _, k := range c.containers {
-		c.container(k)
+		c.checkContainer(k)
 	}
-	c.order()
+	c.checkInitOrder()
 }
 
-func (c *checker) answer() {
+func (c *checker) checkNoStatus() {
 	if _, ok := c.meta.Annotations[c.rules.Names.Ready]; ok {
-		c.add(ReasonAnswered, keyed("metadata.annotations", c.rules.Names.Ready), "the template carries an answer")
+		c.add(ReasonStatusInTemplate, mapKeyPath("metadata.annotations", c.rules.Names.Ready), "the template carries an answer")
 	}
 }
 
-func (c *checker) metadata() {
+func (c *checker) checkMetadata() {
 	if v, ok := c.meta.Labels[c.rules.Names.Label]; v != "true" {
 		what := "the label is missing"
 		if ok {
 			what = fmt.Sprintf("the label is %q", v)
 		}
-		c.add(ReasonLabel, keyed("metadata.labels", c.rules.Names.Label), "%s", what)
+		c.add(ReasonLabel, mapKeyPath("metadata.labels", c.rules.Names.Label), "%s", what)
 	}
 	if _, ok := c.meta.Annotations[corev1.MirrorPodAnnotationKey]; ok {
-		c.add(ReasonMirror, keyed("metadata.annotations", corev1.MirrorPodAnnotationKey), "the Pod is a mirror")
+		c.add(ReasonMirror, mapKeyPath("metadata.annotations", corev1.MirrorPodAnnotationKey), "the Pod is a mirror")
 	}
 }
 
-// node is about what keeps the node's mounts from containers, or changes them.
-func (c *checker) node() {
+// checkIsolation is about what keeps the node's mounts from containers, or changes them.
+func (c *checker) checkIsolation() {
 	if c.spec.HostUsers != nil && !*c.spec.HostUsers {
 		c.add(ReasonUserNamespace, "spec.hostUsers", "the Pod has a user namespace of its own")
 	}
@@ -188,7 +188,7 @@ func (c *checker) node() {
 	}
 }
 
-func (c *checker) namespaces() {
+func (c *checker) checkNamespaces() {
 	for _, host := range []struct {
 		field string
 		on    bool
@@ -204,13 +204,13 @@ func (c *checker) namespaces() {
 	// Two containers of one uid can ptrace each other once they see each other, and
 	// /proc/<pid>/root leads past the other's mount namespace. Without a trusted
 	// container there is nothing to reach.
-	trusted := slices.ContainsFunc(c.containers, func(k container) bool { return k.trusted && k.stays() })
+	trusted := slices.ContainsFunc(c.containers, func(k container) bool { return k.trusted && k.isLongRunning() })
 	if shared := c.spec.ShareProcessNamespace; shared != nil && *shared && trusted {
 		c.add(ReasonSharedProcesses, "spec.shareProcessNamespace", "the containers see each other's processes")
 	}
 }
 
-func (c *checker) tokens() {
+func (c *checker) checkTokenAutomount() {
 	// Unset means what the service account says, and that means true unless it
 	// says otherwise: neither is for this Pod to rely on.
 	if auto := c.spec.AutomountServiceAccountToken; auto == nil || *auto {
@@ -218,7 +218,7 @@ func (c *checker) tokens() {
 	}
 }
 
-func (c *checker) gatewayVolume() {
+func (c *checker) checkGatewayVolume() {
 	i := slices.IndexFunc(c.spec.Volumes, func(v corev1.Volume) bool { return v.Name == c.rules.Volume })
 	if i < 0 {
 		c.add(ReasonVolumeMissing, "spec.volumes", "there is no volume %q", c.rules.Volume)
@@ -243,33 +243,33 @@ func (c *checker) gatewayVolume() {
 	// A container that reaches it in another way than it should has a problem of
 	// its own; this one is for a Pod in which nobody tries.
 	if !slices.ContainsFunc(c.containers, func(k container) bool {
-		return k.section == sectionContainers && slices.ContainsFunc(k.VolumeMounts, c.ofGateway)
+		return k.section == sectionContainers && slices.ContainsFunc(k.VolumeMounts, c.isGatewayMount)
 	}) {
 		c.add(ReasonNotMounted, "spec.containers", "no container mounts the volume %q", c.rules.Volume)
 	}
 }
 
-func (c *checker) ofGateway(m corev1.VolumeMount) bool { return m.Name == c.rules.Volume }
+func (c *checker) isGatewayMount(m corev1.VolumeMount) bool { return m.Name == c.rules.Volume }
 
-// projections is about volumes that hold the Pod's annotations.
-func (c *checker) projections() {
+// checkProjections is about volumes that hold the Pod's annotations.
+func (c *checker) checkProjections() {
 	for i, v := range c.spec.Volumes {
 		field := fmt.Sprintf("spec.volumes[%d]", i)
 		if v.DownwardAPI != nil {
-			c.downward(field+".downwardAPI", v.DownwardAPI.Items)
+			c.checkDownwardAPI(field+".downwardAPI", v.DownwardAPI.Items)
 		}
 		if v.Projected == nil {
 			continue
 		}
 		for j, source := range v.Projected.Sources {
 			if source.DownwardAPI != nil {
-				c.downward(fmt.Sprintf("%s.projected.sources[%d].downwardAPI", field, j), source.DownwardAPI.Items)
+				c.checkDownwardAPI(fmt.Sprintf("%s.projected.sources[%d].downwardAPI", field, j), source.DownwardAPI.Items)
 			}
 		}
 	}
 }
 
-func (c *checker) downward(field string, items []corev1.DownwardAPIVolumeFile) {
+func (c *checker) checkDownwardAPI(field string, items []corev1.DownwardAPIVolumeFile) {
 	for i, item := range items {
 		if item.FieldRef != nil && c.projectsGrant(item.FieldRef.FieldPath) {
 			c.addIfStrict(ReasonAnnotationInReach, fmt.Sprintf("%s.items[%d].fieldRef.fieldPath", field, i), "the volume shows %s", item.FieldRef.FieldPath)
@@ -287,5 +287,5 @@ func (c *checker) projectsGrant(path string) bool {
 	return key == "" || key == c.rules.Names.Mounts || key == c.rules.Names.Ready
 }
 
-// keyed is the field of one key in a map.
-func keyed(field, key string) string { return field + "['" + key + "']" }
+// mapKeyPath is the field of one key in a map.
+func mapKeyPath(field, key string) string { return field + "['" + key + "']" }

@@ -28,18 +28,18 @@ type container struct {
 	trusted, blocker bool
 }
 
-// stays tells whether it runs beside the Pod's other containers.
-func (k container) stays() bool { return k.section != sectionInit || k.restarts() }
+// isLongRunning tells whether it runs beside the Pod's other containers.
+func (k container) isLongRunning() bool { return k.section != sectionInit || k.isSidecar() }
 
-// restarts tells whether it is a sidecar: an init container that does not end.
-func (k container) restarts() bool {
+// isSidecar tells whether it is a sidecar: an init container that does not end.
+func (k container) isSidecar() bool {
 	return k.RestartPolicy != nil && *k.RestartPolicy == corev1.ContainerRestartPolicyAlways
 }
 
-// userCode tells whether what runs in it is the user's.
-func (k container) userCode() bool { return !k.trusted && !k.blocker }
+// runsUserCode tells whether what runs in it is the user's.
+func (k container) runsUserCode() bool { return !k.trusted && !k.blocker }
 
-func (c *checker) list() []container {
+func (c *checker) listContainers() []container {
 	var all []container
 	add := func(section string, i int, k corev1.Container) {
 		all = append(all, container{
@@ -62,25 +62,25 @@ func (c *checker) list() []container {
 	return all
 }
 
-func (c *checker) container(k container) {
+func (c *checker) checkContainer(k container) {
 	if k.section == sectionEphemeral {
 		c.addIfStrict(ReasonEphemeral, k.field, "%q is an ephemeral container", k.Name)
 	}
-	c.unknownVolumes(k)
-	c.gatewayMounts(k)
-	c.environment(k)
+	c.checkUnknownVolumes(k)
+	c.checkGatewayMounts(k)
+	c.checkEnv(k)
 	if !k.blocker {
-		c.powers(k)
+		c.checkSecurityContext(k)
 	}
-	if k.userCode() {
-		c.reach(k)
+	if k.runsUserCode() {
+		c.checkVolumeAccess(k)
 	}
 }
 
-// gatewayMounts is about how a container mounts the gateway volume.
-func (c *checker) gatewayMounts(k container) {
+// checkGatewayMounts is about how a container mounts the gateway volume.
+func (c *checker) checkGatewayMounts(k container) {
 	for i, m := range k.VolumeMounts {
-		if !c.ofGateway(m) {
+		if !c.isGatewayMount(m) {
 			continue
 		}
 		field := fmt.Sprintf("%s.volumeMounts[%d]", k.field, i)
@@ -95,19 +95,19 @@ func (c *checker) gatewayMounts(k container) {
 		if m.SubPathExpr != "" {
 			c.add(ReasonSubPath, field+".subPathExpr", "%q mounts a sub-path of the volume", k.Name)
 		}
-		c.mountPath(k, field+".mountPath", m)
-		c.overlaps(k, m)
+		c.checkMountPath(k, field+".mountPath", m)
+		c.checkOverlaps(k, m)
 	}
 }
 
-// overlaps finds other volumes at, above or beneath the mount m. The kernel lets
+// checkOverlaps finds other volumes at, above or beneath the mount m. The kernel lets
 // a folder be removed or renamed that is a mount point in another mount namespace
 // only, and the mount goes with it: so a volume above is one that another
 // container of the Pod can pull from under the grants. One beneath is hidden by
 // the publication, and leaves a folder in the gateway volume.
-func (c *checker) overlaps(k container, m corev1.VolumeMount) {
+func (c *checker) checkOverlaps(k container, m corev1.VolumeMount) {
 	for i, other := range k.VolumeMounts {
-		if !c.ofGateway(other) && (within(other.MountPath, m.MountPath) || within(m.MountPath, other.MountPath)) {
+		if !c.isGatewayMount(other) && (within(other.MountPath, m.MountPath) || within(m.MountPath, other.MountPath)) {
 			c.add(ReasonOverlap, fmt.Sprintf("%s.volumeMounts[%d].mountPath", k.field, i), "%q mounts the volume %q at %s and the gateway volume at %s",
 				k.Name, other.Name, other.MountPath, m.MountPath)
 		}
@@ -121,12 +121,12 @@ func (c *checker) overlaps(k container, m corev1.VolumeMount) {
 
 // within tells whether the path is the folder or lies in it. A relative path is
 // one from the container's root, as the runtimes take it.
-func within(file, folder string) bool {
-	file, folder = path.Clean("/"+file), path.Clean("/"+folder)
-	return file == folder || folder == "/" || strings.HasPrefix(file, folder+"/")
+func within(file, dir string) bool {
+	file, dir = path.Clean("/"+file), path.Clean("/"+dir)
+	return file == dir || dir == "/" || strings.HasPrefix(file, dir+"/")
 }
 
-func (c *checker) environment(k container) {
+func (c *checker) checkEnv(k container) {
 	for i, e := range k.Env {
 		if e.ValueFrom != nil && e.ValueFrom.FieldRef != nil && c.projectsGrant(e.ValueFrom.FieldRef.FieldPath) {
 			c.addIfStrict(ReasonAnnotationInReach, fmt.Sprintf("%s.env[%d].valueFrom.fieldRef.fieldPath", k.field, i), "%q has %s in its environment",
@@ -135,8 +135,8 @@ func (c *checker) environment(k container) {
 	}
 }
 
-// powers is about what the kernel lets a container do.
-func (c *checker) powers(k container) {
+// checkSecurityContext is about what the kernel lets a container do.
+func (c *checker) checkSecurityContext(k container) {
 	var profile *corev1.SeccompProfile
 	if c.spec.SecurityContext != nil {
 		profile = c.spec.SecurityContext.SeccompProfile
@@ -148,7 +148,7 @@ func (c *checker) powers(k container) {
 		}
 		if own.Capabilities != nil {
 			for i, added := range own.Capabilities.Add {
-				if what, strictOnly := power(added); what != "" && (c.rules.Strict || !strictOnly) {
+				if what, strictOnly := capabilityRisk(added); what != "" && (c.rules.Strict || !strictOnly) {
 					c.add(ReasonCapability, fmt.Sprintf("%s.capabilities.add[%d]", field, i), "%q has %s (%s)", k.Name, added, what)
 				}
 			}
@@ -166,10 +166,10 @@ func (c *checker) powers(k container) {
 	}
 }
 
-// power says what a capability is refused for, "" where it is not. Those that
+// capabilityRisk says what a capability is refused for, "" where it is not. Those that
 // the runtimes give to every container are not here. strictOnly is true for one
 // that has no effect outside the Pod.
-func power(capability corev1.Capability) (what string, strictOnly bool) {
+func capabilityRisk(capability corev1.Capability) (what string, strictOnly bool) {
 	switch strings.TrimPrefix(strings.ToUpper(string(capability)), "CAP_") {
 	case "ALL":
 		return "all of them", false
@@ -189,8 +189,8 @@ func power(capability corev1.Capability) (what string, strictOnly bool) {
 	return "", false
 }
 
-// reach is about what a container's user code can read.
-func (c *checker) reach(k container) {
+// checkVolumeAccess is about what a container's user code can read.
+func (c *checker) checkVolumeAccess(k container) {
 	for i, m := range k.VolumeMounts {
 		field := fmt.Sprintf("%s.volumeMounts[%d]", k.field, i)
 		v := c.volumes[m.Name]
@@ -198,7 +198,7 @@ func (c *checker) reach(k container) {
 			c.add(ReasonHostPath, field, "%q mounts the node's %s", k.Name, v.HostPath.Path)
 		}
 		// The companion's token is for the API server, whatever audience the cluster uses.
-		if v.Projected != nil && (v.Name == tokenVolume || slices.ContainsFunc(v.Projected.Sources, credential)) {
+		if v.Projected != nil && (v.Name == tokenVolume || slices.ContainsFunc(v.Projected.Sources, isAPICredential)) {
 			c.add(ReasonTokenInReach, field, "%q mounts the volume %q, which holds a credential for the API", k.Name, m.Name)
 		}
 	}
@@ -212,19 +212,19 @@ func exposesMounts(hostPath string) bool {
 	})
 }
 
-// credential tells whether a projected source is one that the API server takes:
+// isAPICredential tells whether a projected source is one that the API server takes:
 // a token for its audience, or a certificate in the Pod's name.
-func credential(s corev1.VolumeProjection) bool {
+func isAPICredential(s corev1.VolumeProjection) bool {
 	token := s.ServiceAccountToken
 	return token != nil && (token.Audience == "" || strings.Contains(token.Audience, "kubernetes")) || s.PodCertificate != nil
 }
 
-// order sees to it that nothing of the user's runs before the metadata service
+// checkInitOrder sees to it that nothing of the user's runs before the metadata service
 // is blocked, in a Pod that blocks it.
-func (c *checker) order() {
+func (c *checker) checkInitOrder() {
 	blocker := slices.IndexFunc(c.containers, func(k container) bool { return k.blocker })
 	for i, k := range c.containers {
-		if i < blocker && k.userCode() {
+		if i < blocker && k.runsUserCode() {
 			c.addIfStrict(ReasonMetadataOpen, k.field, "%q runs before %q", k.Name, c.rules.Blocker)
 		}
 	}

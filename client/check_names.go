@@ -10,10 +10,10 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// duplicates finds names that two volumes or two containers have. The API refuses
+// checkDuplicateNames finds names that two volumes or two containers have. The API refuses
 // them; here they would hide one behind the other, and a container is trusted by its
 // name.
-func (c *checker) duplicates() {
+func (c *checker) checkDuplicateNames() {
 	seen := map[string]bool{}
 	for i, v := range c.spec.Volumes {
 		if seen[v.Name] {
@@ -33,20 +33,20 @@ func (c *checker) duplicates() {
 	}
 }
 
-// unknownVolumes finds mounts of volumes that the Pod has not. The gateway volume has
+// checkUnknownVolumes finds mounts of volumes that the Pod has not. The gateway volume has
 // a rule of its own.
-func (c *checker) unknownVolumes(k container) {
+func (c *checker) checkUnknownVolumes(k container) {
 	for i, m := range k.VolumeMounts {
-		if _, there := c.volumes[m.Name]; !there && !c.ofGateway(m) {
+		if _, found := c.volumes[m.Name]; !found && !c.isGatewayMount(m) {
 			c.add(ReasonUnknownVolume, fmt.Sprintf("%s.volumeMounts[%d].name", k.field, i), "%q mounts the volume %q, which is not there", k.Name, m.Name)
 		}
 	}
 }
 
-// mountPath is about where a container has the gateway volume.
-func (c *checker) mountPath(k container, field string, m corev1.VolumeMount) {
+// checkMountPath is about where a container has the gateway volume.
+func (c *checker) checkMountPath(k container, field string, m corev1.VolumeMount) {
 	// What the runtimes mount themselves, and would be hidden, or hide the volume.
-	taken := func(folder string) bool { return within(m.MountPath, folder) }
+	taken := func(dir string) bool { return within(m.MountPath, dir) }
 	// Without what is in these an image does not start.
 	whole := []string{"/", "/bin", "/etc", "/lib", "/lib64", "/run", "/sbin", "/usr", "/var"}
 	switch {
@@ -57,15 +57,15 @@ func (c *checker) mountPath(k container, field string, m corev1.VolumeMount) {
 	}
 }
 
-// granted is about a grant that every Pod of the template is born with.
-func (c *checker) granted() {
-	text, there := c.meta.Annotations[c.rules.Names.Mounts]
-	if !there {
+// checkGrant is about a grant that every Pod of the template is born with.
+func (c *checker) checkGrant() {
+	text, found := c.meta.Annotations[c.rules.Names.Mounts]
+	if !found {
 		return
 	}
-	field, set := keyed("metadata.annotations", c.rules.Names.Mounts), grant.Decode(text)
-	if set.Whole != nil {
-		c.add(ReasonGrantInvalid, field, "the grant cannot be read (%s)", set.Whole.Message)
+	field, set := mapKeyPath("metadata.annotations", c.rules.Names.Mounts), grant.Decode(text)
+	if set.Invalid != nil {
+		c.add(ReasonGrantInvalid, field, "the grant cannot be read (%s)", set.Invalid.Message)
 	}
 	for _, r := range set.Refused {
 		c.add(ReasonGrantInvalid, field, "the grant's entry %q is refused (%s)", r.Key, r.Message)

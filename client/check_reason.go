@@ -12,7 +12,7 @@ type Reason string
 // The reasons, in the order of Reasons.
 const (
 	ReasonLabel             Reason = "LabelMissing"
-	ReasonAnswered          Reason = "AnswerInTemplate"
+	ReasonStatusInTemplate  Reason = "AnswerInTemplate"
 	ReasonGrantInvalid      Reason = "GrantInvalid"
 	ReasonMirror            Reason = "MirrorPod"
 	ReasonUserNamespace     Reason = "UserNamespace"
@@ -61,7 +61,7 @@ func podReasons() []ReasonInfo {
 			`set the label to "true"`,
 		},
 		{
-			ReasonAnswered, "an answer that was there before a grant passes for the answer to it",
+			ReasonStatusInTemplate, "an answer that was there before a grant passes for the answer to it",
 			"remove the annotation: the agent writes it",
 		},
 		{

@@ -24,13 +24,13 @@ import (
 // template is a pooled Pod with everything that PodTemplate knows.
 func template(t testing.TB) *corev1.PodTemplateSpec {
 	t.Helper()
-	made, err := client.PodTemplate(client.Runtime{
+	created, err := client.PodTemplate(client.Runtime{
 		Image:     "jupyter",
 		Env:       []corev1.EnvVar{{Name: "A", Value: "b"}},
 		Companion: &client.Companion{Image: "companion"},
 	})
 	must(t, err)
-	return made
+	return created
 }
 
 // Where the containers of template are.
@@ -113,7 +113,7 @@ func refusedPods() []shape {
 	return []shape{
 		{"no label", client.ReasonLabel, "metadata.labels['" + names.Label + "']", func(p *podTemplate) { p.Labels = nil }},
 		{"another label value", client.ReasonLabel, "metadata.labels['" + names.Label + "']", func(p *podTemplate) { p.Labels[names.Label] = "false" }},
-		{"an answer", client.ReasonAnswered, "metadata.annotations['" + names.Ready + "']", func(p *podTemplate) {
+		{"an answer", client.ReasonStatusInTemplate, "metadata.annotations['" + names.Ready + "']", func(p *podTemplate) {
 			p.Annotations = map[string]string{names.Ready: "{}"}
 		}},
 		{"a mirror", client.ReasonMirror, "metadata.annotations['" + corev1.MirrorPodAnnotationKey + "']", func(p *podTemplate) {
@@ -303,7 +303,7 @@ func refusedContainers() []shape {
 func accepted() []shape {
 	return []shape{
 		{"other labels", client.ReasonLabel, "", func(p *podTemplate) { p.Labels["a"] = "b" }},
-		{"a grant in the template", client.ReasonAnswered, "", func(p *podTemplate) { p.Annotations = map[string]string{names.Mounts: "[]"} }},
+		{"a grant in the template", client.ReasonStatusInTemplate, "", func(p *podTemplate) { p.Annotations = map[string]string{names.Mounts: "[]"} }},
 		{"a grant that can be read", client.ReasonGrantInvalid, "", func(p *podTemplate) {
 			p.Annotations = map[string]string{names.Mounts: `[{"source":"home/users/ada","target":"ada","mode":"rw"}]`}
 		}},
@@ -501,8 +501,8 @@ func TestAllProblemsAreListedAtOnce(t *testing.T) {
 }
 
 func TestAPodIsCheckedWithItsGrantAndAnswer(t *testing.T) {
-	made := template(t)
-	p := &corev1.Pod{ObjectMeta: made.ObjectMeta, Spec: made.Spec}
+	created := template(t)
+	p := &corev1.Pod{ObjectMeta: created.ObjectMeta, Spec: created.Spec}
 	p.Annotations = map[string]string{names.Mounts: "[]", names.Ready: "{}"}
 	if err := client.CheckPod(client.Rules{}, p); err != nil {
 		t.Error(err)
@@ -611,9 +611,9 @@ func TestAGrantToAPodThatPassesIsPlanned(t *testing.T) {
 	must(t, client.CheckTemplate(client.Rules{}, p))
 	pol := agent.DefaultPolicy("n")
 	pod := podinfo.Read(&corev1.Pod{ObjectMeta: p.ObjectMeta, Spec: p.Spec}, names, pol.VolumeName)
-	made := plan.Build(grant.Decode(*pod.Grant), pol)
-	if made.Whole != nil || len(made.Refused) != 0 || len(made.Mounts) != 1 || made.Mounts[0].Target() != "ada" {
-		t.Errorf("the plan is %+v", made)
+	created := plan.Build(grant.Decode(*pod.Grant), pol)
+	if created.SetRefusal != nil || len(created.Refused) != 0 || len(created.Mounts) != 1 || created.Mounts[0].Target() != "ada" {
+		t.Errorf("the plan is %+v", created)
 	}
 }
 

@@ -36,16 +36,16 @@ import (
 
 // Errors of this package. Those of the API are wrapped, as they came.
 var (
-	// ErrGone: the Pod does not exist, or another one has its name.
-	ErrGone = errors.New("the Pod does not exist")
-	// ErrEnding: the Pod is being deleted or has finished. It gets no new mounts.
+	// ErrPodNotFound: the Pod does not exist, or another one has its name.
+	ErrPodNotFound = errors.New("the Pod does not exist")
+	// ErrPodTerminating: the Pod is being deleted or has finished. It gets no new mounts.
 	// Wait still waits for a revocation until the Pod has finished.
-	ErrEnding = errors.New("the Pod is ending and gets no new mounts")
+	ErrPodTerminating = errors.New("the Pod is ending and gets no new mounts")
 	// ErrNoGrant: the Pod has no grant annotation, so nothing will be answered.
 	ErrNoGrant = errors.New("the Pod has no grant annotation")
-	// ErrUnreadable: what the Pod asks for cannot be read, so nothing can be added to
+	// ErrUnreadableGrant: what the Pod asks for cannot be read, so nothing can be added to
 	// it or taken from it. It wraps a [*grant.Refusal]. Grant writes it anew.
-	ErrUnreadable = errors.New("what the Pod asks for cannot be read")
+	ErrUnreadableGrant = errors.New("what the Pod asks for cannot be read")
 	// ErrSuperseded: another set has been written since. The answer will be to
 	// that one.
 	ErrSuperseded = errors.New("another set has been written since")
@@ -81,20 +81,20 @@ type Pod struct {
 	UID types.UID
 }
 
-// Asked is a set that a Pod asks for, and that is to be answered.
-type Asked struct {
+// Request is a set that a Pod asks for, and that is to be answered.
+type Request struct {
 	Pod
 	// Hash is what the answer carries.
 	Hash string
 	// Annotation is the grant annotation itself. The hash leaves out the kinds, so
 	// it does not tell every two sets apart.
 	Annotation string
-	// Before is what the annotation was before the call that has written this one.
-	Before string
+	// Previous is what the annotation was before the call that has written this one.
+	Previous string
 }
 
 // onlyRevokes reports whether the write added nothing. The agent of a terminating Pod still confirms such a set.
-func (a Asked) onlyRevokes() bool { return a.Before != "" && addsNothing(a.Before, a.Annotation) }
+func (a Request) onlyRevokes() bool { return a.Previous != "" && addsNothing(a.Previous, a.Annotation) }
 
 // addsNothing reports whether every mount of the annotation after is also in before.
 func addsNothing(before, after string) bool {
@@ -105,33 +105,33 @@ func addsNothing(before, after string) bool {
 // Grant asks for exactly this set; an empty one asks for no mounts. Errors: a
 // [*grant.Refusal] before anything is sent, ErrGone, ErrEnding, that of ctx, or
 // the API's, a conflict at last where ctx has no deadline.
-func (c *Client) Grant(ctx context.Context, pod Pod, mounts ...grant.Mount) (Asked, error) {
+func (c *Client) Grant(ctx context.Context, pod Pod, mounts ...grant.Mount) (Request, error) {
 	text, err := grant.Encode(mounts)
 	if err != nil {
-		return Asked{}, err
+		return Request{}, err
 	}
-	e := edit{op: granting, change: func(*string) (*string, error) { return &text, nil }}
+	e := mutation{op: opGrant, apply: func(*string) (*string, error) { return &text, nil }}
 	if len(mounts) == 0 {
-		e.op, e.ends = revoking, true
+		e.op, e.allowTerminating = opRevoke, true
 	}
-	return c.edit(ctx, pod, e)
+	return c.update(ctx, pod, e)
 }
 
 // Add asks for the mounts beside what is granted already. A mount takes the place
 // of one with the same target. Errors as of Grant, and ErrUnreadable; also a
 // [*grant.Refusal] where the set becomes too large.
-func (c *Client) Add(ctx context.Context, pod Pod, mounts ...grant.Mount) (Asked, error) {
+func (c *Client) Add(ctx context.Context, pod Pod, mounts ...grant.Mount) (Request, error) {
 	if _, err := grant.Encode(mounts); err != nil {
-		return Asked{}, err
+		return Request{}, err
 	}
-	return c.edit(ctx, pod, edit{op: granting, change: func(now *string) (*string, error) { return merge(now, mounts) }})
+	return c.update(ctx, pod, mutation{op: opGrant, apply: func(now *string) (*string, error) { return merge(now, mounts) }})
 }
 
-// Own asks for the mounts in place of all that the same writer has asked for: owns tells its entries by
+// ReplaceOwned asks for the mounts in place of all that the same writer has asked for: owns tells its entries by
 // their UID. What others have granted stays, and a mount whose target one of them has is left out. Where
 // that changes nothing, nothing is written. Errors as of Add.
-func (c *Client) Own(ctx context.Context, pod Pod, owns func(uid string) bool, mounts ...grant.Mount) (Asked, error) {
-	return c.edit(ctx, pod, edit{op: granting, ends: len(mounts) == 0, keeps: true, change: func(now *string) (*string, error) {
+func (c *Client) ReplaceOwned(ctx context.Context, pod Pod, owns func(uid string) bool, mounts ...grant.Mount) (Request, error) {
+	return c.update(ctx, pod, mutation{op: opGrant, allowTerminating: len(mounts) == 0, skipUnchanged: true, apply: func(now *string) (*string, error) {
 		var gone []string
 		add := slices.Clone(mounts)
 		if now != nil {
@@ -150,8 +150,8 @@ func (c *Client) Own(ctx context.Context, pod Pod, owns func(uid string) bool, m
 // Remove asks for what is granted without these targets. When one of them is not
 // granted it writes nothing and returns a [*NotGrantedError]. Other errors as of
 // Add, but for ErrEnding: an ending Pod can still lose its mounts.
-func (c *Client) Remove(ctx context.Context, pod Pod, targets ...string) (Asked, error) {
-	return c.edit(ctx, pod, edit{op: revoking, ends: true, change: func(now *string) (*string, error) {
+func (c *Client) Remove(ctx context.Context, pod Pod, targets ...string) (Request, error) {
+	return c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(now *string) (*string, error) {
 		if missing := notGranted(now, targets); len(missing) > 0 {
 			return nil, &NotGrantedError{Targets: missing}
 		}
@@ -162,26 +162,26 @@ func (c *Client) Remove(ctx context.Context, pod Pod, targets ...string) (Asked,
 // Clear removes the annotation and the answer: the agent releases the Pod. There
 // is nothing to wait for; Grant with an empty set is answered.
 func (c *Client) Clear(ctx context.Context, pod Pod) error {
-	_, err := c.edit(ctx, pod, edit{op: revoking, ends: true, change: func(*string) (*string, error) { return nil, nil }})
+	_, err := c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(*string) (*string, error) { return nil, nil }})
 	return err
 }
 
-// Asked is the set that the Pod asks for now, for Wait. Errors: ErrGone,
+// CurrentRequest is the set that the Pod asks for now, for Wait. Errors: ErrGone,
 // ErrNoGrant, that of ctx, or the API's.
-func (c *Client) Asked(ctx context.Context, pod Pod) (Asked, error) {
-	p, err := c.get(ctx, pod)
+func (c *Client) CurrentRequest(ctx context.Context, pod Pod) (Request, error) {
+	p, err := c.getPod(ctx, pod)
 	if err != nil {
-		return Asked{}, failed("read the grant of", pod, err)
+		return Request{}, podError("read the grant of", pod, err)
 	}
-	a, ok := c.asked(p)
+	a, ok := c.requestOf(p)
 	if !ok {
-		return a, failed("read the grant of", pod, ErrNoGrant)
+		return a, podError("read the grant of", pod, ErrNoGrant)
 	}
 	return a, nil
 }
 
-func (c *Client) asked(p *corev1.Pod) (Asked, bool) {
-	a := Asked{Pod: Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}}
+func (c *Client) requestOf(p *corev1.Pod) (Request, bool) {
+	a := Request{Pod: Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}}
 	text, ok := p.Annotations[c.names.Mounts]
 	if ok {
 		a.Hash, a.Annotation = grant.Decode(text).Hash, text
@@ -189,99 +189,99 @@ func (c *Client) asked(p *corev1.Pod) (Asked, bool) {
 	return a, ok
 }
 
-// get reads the Pod that is meant. ErrGone where another one has its name.
-func (c *Client) get(ctx context.Context, pod Pod) (*corev1.Pod, error) {
-	p, err := notfound.Pod(ctx, c.pods, pod.Namespace, pod.Name)
+// getPod reads the Pod that is meant. ErrGone where another one has its name.
+func (c *Client) getPod(ctx context.Context, pod Pod) (*corev1.Pod, error) {
+	p, err := notfound.GetPod(ctx, c.pods, pod.Namespace, pod.Name)
 	switch {
-	case notfound.PodSaid(err, pod.Name):
-		return nil, fmt.Errorf("%w: %w", ErrGone, err)
+	case notfound.IsPodConfirmed(err, pod.Name):
+		return nil, fmt.Errorf("%w: %w", ErrPodNotFound, err)
 	case err != nil:
 		return nil, err
 	case pod.UID != "" && p.UID != pod.UID:
-		return nil, fmt.Errorf("%w: its name belongs to another Pod now (uid %s)", ErrGone, p.UID)
+		return nil, fmt.Errorf("%w: its name belongs to another Pod now (uid %s)", ErrPodNotFound, p.UID)
 	}
 	return p, nil
 }
 
 // What a change is called in errors.
 const (
-	granting = "grant on"
-	revoking = "revoke on"
+	opGrant  = "grant on"
+	opRevoke = "revoke on"
 )
 
-// edit is one change of the grant annotation.
-type edit struct {
+// mutation is one change of the grant annotation.
+type mutation struct {
 	op string
-	// change makes the new annotation of the one that is there, nil for none.
-	change func(now *string) (*string, error)
-	// ends: it takes mounts away, which an ending Pod can still have done.
-	ends bool
-	// keeps: an annotation that stays as it is keeps its answer.
-	keeps bool
+	// apply makes the new annotation of the one that is there, nil for none.
+	apply func(now *string) (*string, error)
+	// allowTerminating: it takes mounts away, which an ending Pod can still have done.
+	allowTerminating bool
+	// skipUnchanged: an annotation that stays as it is keeps its answer.
+	skipUnchanged bool
 }
 
-// contested is how long a change is tried whose context has no deadline.
-const contested = time.Minute
+// conflictTimeout is how long a change is tried whose context has no deadline.
+const conflictTimeout = time.Minute
 
-// edit changes the annotation of the Pod as it was read, and reads again when
+// update changes the annotation of the Pod as it was read, and reads again when
 // somebody else was faster, until ctx ends. One of the writers always wins, so
 // all of them come through; but for those who write in a loop, without reading.
-func (c *Client) edit(ctx context.Context, pod Pod, e edit) (Asked, error) {
-	var lost error // the last conflict
-	began := time.Now()
-	for pause := pauses(); ; {
-		a, err := c.try(ctx, &pod, e, lost != nil)
+func (c *Client) update(ctx context.Context, pod Pod, e mutation) (Request, error) {
+	var conflictErr error // the last conflict
+	start := time.Now()
+	for backoff := newBackoff(); ; {
+		a, err := c.tryUpdate(ctx, &pod, e, conflictErr != nil)
 		switch {
 		case err == nil:
 			return a, nil
 		case apierrors.IsConflict(err):
-			lost = err
-		case lost != nil && notfound.Unsent(err): // nobody was asked, and time will not be left for it
-		case lost != nil && ctx.Err() != nil: // the conflicts are why it has taken so long
-			return Asked{}, failed(e.op, pod, fmt.Errorf("%w: %w", err, lost))
+			conflictErr = err
+		case conflictErr != nil && notfound.IsThrottled(err): // nobody was asked, and time will not be left for it
+		case conflictErr != nil && ctx.Err() != nil: // the conflicts are why it has taken so long
+			return Request{}, podError(e.op, pod, fmt.Errorf("%w: %w", err, conflictErr))
 		default:
-			return Asked{}, failed(e.op, pod, err)
+			return Request{}, podError(e.op, pod, err)
 		}
-		if _, bounded := ctx.Deadline(); !bounded && time.Since(began) >= contested {
-			return Asked{}, failed(e.op, pod, fmt.Errorf("others changed the Pod before each attempt of %s: %w", contested, lost))
+		if _, bounded := ctx.Deadline(); !bounded && time.Since(start) >= conflictTimeout {
+			return Request{}, podError(e.op, pod, fmt.Errorf("others changed the Pod before each attempt of %s: %w", conflictTimeout, conflictErr))
 		}
-		if ended := sleep(ctx, pause.Step()); ended != nil {
-			return Asked{}, failed(e.op, pod, fmt.Errorf("%w: %w", ended, lost))
+		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
+			return Request{}, podError(e.op, pod, fmt.Errorf("%w: %w", ctxErr, conflictErr))
 		}
 	}
 }
 
-// try is one attempt. It binds the name to the Pod that it finds.
-func (c *Client) try(ctx context.Context, pod *Pod, e edit, conflicted bool) (Asked, error) {
-	p, err := c.get(ctx, *pod)
+// tryUpdate is one attempt. It binds the name to the Pod that it finds.
+func (c *Client) tryUpdate(ctx context.Context, pod *Pod, e mutation, conflicted bool) (Request, error) {
+	p, err := c.getPod(ctx, *pod)
 	if err != nil {
-		return Asked{}, err
+		return Request{}, err
 	}
 	pod.UID = p.UID // whoever has the name at the next attempt
 	before := p.Annotations[c.names.Mounts]
-	text, err := e.change(annotation(p, c.names.Mounts))
+	text, err := e.apply(annotation(p, c.names.Mounts))
 	revokes := err == nil && before != "" && (text == nil || *text != before && addsNothing(before, *text))
 	switch {
-	case ending(p) && !e.ends && !revokes:
-		return Asked{}, ErrEnding
+	case isTerminating(p) && !e.allowTerminating && !revokes:
+		return Request{}, ErrPodTerminating
 	case err != nil:
-		return Asked{}, err
+		return Request{}, err
 	case revokes && conflicted:
 		p, err = c.pods.Pods(p.Namespace).Patch(ctx, p.Name, types.JSONPatchType, revocation.Patch(p, c.names, text), metav1.PatchOptions{})
 		if revocation.IsStale(err) {
 			err = apierrors.NewConflict(corev1.Resource("pods"), pod.Name, err)
 		}
-	case !e.keeps || text == nil || *text != before:
+	case !e.skipUnchanged || text == nil || *text != before:
 		p, err = c.patch(ctx, p, text)
 	}
-	if notfound.PodSaid(err, pod.Name) {
-		return Asked{}, fmt.Errorf("%w: %w", ErrGone, err)
+	if notfound.IsPodConfirmed(err, pod.Name) {
+		return Request{}, fmt.Errorf("%w: %w", ErrPodNotFound, err)
 	}
 	if err != nil {
-		return Asked{}, err
+		return Request{}, err
 	}
-	a, _ := c.asked(p)
-	a.Before = before
+	a, _ := c.requestOf(p)
+	a.Previous = before
 	return a, nil
 }
 
@@ -298,12 +298,12 @@ func (c *Client) patch(ctx context.Context, p *corev1.Pod, text *string) (*corev
 	return c.pods.Pods(p.Namespace).Patch(ctx, p.Name, types.MergePatchType, body, metav1.PatchOptions{})
 }
 
-// ending tells whether the agent has stopped granting to the Pod.
-func ending(p *corev1.Pod) bool {
-	return p.DeletionTimestamp != nil || finished(p)
+// isTerminating tells whether the agent has stopped granting to the Pod.
+func isTerminating(p *corev1.Pod) bool {
+	return p.DeletionTimestamp != nil || isFinished(p)
 }
 
-func finished(p *corev1.Pod) bool {
+func isFinished(p *corev1.Pod) bool {
 	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
 }
 
@@ -320,8 +320,8 @@ func merge(now *string, add []grant.Mount, remove ...string) (*string, error) {
 		was = *now
 	}
 	if was != "" {
-		if refusal := grant.Decode(was).Whole; refusal != nil {
-			return nil, fmt.Errorf("%w: %w", ErrUnreadable, refusal)
+		if refusal := grant.Decode(was).Invalid; refusal != nil {
+			return nil, fmt.Errorf("%w: %w", ErrUnreadableGrant, refusal)
 		}
 	}
 	text, err := grant.Merge(was, add, remove...)
@@ -334,7 +334,7 @@ func notGranted(now *string, targets []string) []string {
 	var granted []string
 	if now != nil {
 		set := grant.Decode(*now)
-		if set.Whole != nil {
+		if set.Invalid != nil {
 			return nil // Merge says what is wrong
 		}
 		granted = set.Targets()
@@ -342,13 +342,13 @@ func notGranted(now *string, targets []string) []string {
 	return slices.DeleteFunc(slices.Clone(targets), func(t string) bool { return slices.Contains(granted, t) })
 }
 
-func failed(op string, pod Pod, err error) error {
+func podError(op string, pod Pod, err error) error {
 	return fmt.Errorf("%s Pod %s/%s: %w", op, pod.Namespace, pod.Name, err)
 }
 
-// pauses grow from 10 ms to a second, each of them random by half: writers that
+// newBackoff grow from 10 ms to a second, each of them random by half: writers that
 // met once should not meet again.
-func pauses() *wait.Backoff {
+func newBackoff() *wait.Backoff {
 	return &wait.Backoff{Duration: 10 * time.Millisecond, Factor: 2, Jitter: 0.5, Steps: 10, Cap: time.Second}
 }
 

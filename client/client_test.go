@@ -60,9 +60,9 @@ func TestABadGrantIsRefusedBeforeAnythingIsSent(t *testing.T) {
 	p, api := inMemory(t)
 	before := requests(api)
 	bad := grant.Mount{Kind: grant.KindFiles, Source: "../etc", Target: "etc"}
-	for what, try := range map[string]func() (client.Asked, error){
-		"grant": func() (client.Asked, error) { return p.client.Grant(t.Context(), p.Pod, home("ada"), bad) },
-		"add":   func() (client.Asked, error) { return p.client.Add(t.Context(), p.Pod, home("ada"), bad) },
+	for what, try := range map[string]func() (client.Request, error){
+		"grant": func() (client.Request, error) { return p.client.Grant(t.Context(), p.Pod, home("ada"), bad) },
+		"add":   func() (client.Request, error) { return p.client.Add(t.Context(), p.Pod, home("ada"), bad) },
 	} {
 		var refusal *grant.Refusal
 		if _, err := try(); !errors.As(err, &refusal) || refusal.Code != grant.CodeInvalidSource || refusal.Key != "etc" {
@@ -84,11 +84,11 @@ func TestAWriterThatAlwaysComesTooLateTriesUntilItsContextEnds(t *testing.T) {
 		})
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		began := time.Now()
+		start := time.Now()
 		_, err := p.client.Add(ctx, p.Pod, home("ada"))
 		wants(t, err, context.DeadlineExceeded)
-		if !apierrors.IsConflict(err) || time.Since(began) != time.Minute {
-			t.Errorf("after %v: %v", time.Since(began), err)
+		if !apierrors.IsConflict(err) || time.Since(start) != time.Minute {
+			t.Errorf("after %v: %v", time.Since(start), err)
 		}
 		if tries < 30 || tries > 100 {
 			t.Errorf("%d attempts in a minute", tries)
@@ -114,7 +114,7 @@ func TestAPodMadeAgainBetweenReadingAndWritingIsNotGrantedOn(t *testing.T) {
 		return conflict()
 	})
 	_, err := p.client.Grant(t.Context(), p.Pod, home("ada"))
-	wants(t, err, client.ErrGone)
+	wants(t, err, client.ErrPodNotFound)
 	if granted := p.granted(); len(granted) != 0 {
 		t.Errorf("the second Pod has %v", granted)
 	}
@@ -122,20 +122,20 @@ func TestAPodMadeAgainBetweenReadingAndWritingIsNotGrantedOn(t *testing.T) {
 
 func TestARefusalOfTheAPIIsPassedOnAsItCame(t *testing.T) {
 	p, api := inMemory(t)
-	asked := p.grants(home("ada"))
+	req := p.grants(home("ada"))
 	fails(api, "patch", func(int) error { return forbidden() })
 	if _, err := p.client.Add(t.Context(), p.Pod, home("bob")); !apierrors.IsForbidden(err) {
 		t.Errorf("add: %v", err)
 	}
 	api.PrependWatchReactor("pods", func(clienttesting.Action) (bool, watch.Interface, error) { return true, nil, forbidden() })
-	if _, err := p.waits(asked)(); !apierrors.IsForbidden(err) {
+	if _, err := p.waits(req)(); !apierrors.IsForbidden(err) {
 		t.Errorf("wait: %v", err)
 	}
 	fails(api, "get", func(int) error { return apierrors.NewServiceUnavailable("away") })
-	if _, err := p.waits(asked)(); !apierrors.IsServiceUnavailable(err) {
+	if _, err := p.waits(req)(); !apierrors.IsServiceUnavailable(err) {
 		t.Errorf("a wait that has never reached the API: %v", err)
 	}
-	if _, err := p.client.Asked(t.Context(), p.Pod); !apierrors.IsServiceUnavailable(err) {
+	if _, err := p.client.CurrentRequest(t.Context(), p.Pod); !apierrors.IsServiceUnavailable(err) {
 		t.Errorf("asked: %v", err)
 	}
 }
@@ -143,7 +143,7 @@ func TestARefusalOfTheAPIIsPassedOnAsItCame(t *testing.T) {
 func TestAWaitLivesThroughAnAPIThatIsAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, api := inMemory(t)
-		asked := p.grants(home("ada"))
+		req := p.grants(home("ada"))
 		away := time.Now().Add(50 * time.Second)
 		gets := 0
 		fails(api, "get", func(n int) error {
@@ -156,8 +156,8 @@ func TestAWaitLivesThroughAnAPIThatIsAway(t *testing.T) {
 		api.PrependWatchReactor("pods", func(clienttesting.Action) (bool, watch.Interface, error) {
 			return time.Now().Before(away), nil, errors.New("connection refused")
 		})
-		result := p.waits(asked)
-		time.AfterFunc(55*time.Second, func() { p.answer(ready(asked, "ada")) })
+		result := p.waits(req)
+		time.AfterFunc(55*time.Second, func() { p.answer(ready(req, "ada")) })
 		if st, err := result(); err != nil || st.State != grant.StateReady {
 			t.Errorf("%+v, %v", st, err)
 		}
@@ -170,7 +170,7 @@ func TestAWaitLivesThroughAnAPIThatIsAway(t *testing.T) {
 func TestAWaitThatEndsWhileTheAPIIsAwaySaysSo(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, api := inMemory(t)
-		asked := p.grants(home("ada"))
+		req := p.grants(home("ada"))
 		fails(api, "get", func(n int) error {
 			if n > 1 {
 				return apierrors.NewServiceUnavailable("away")
@@ -180,7 +180,7 @@ func TestAWaitThatEndsWhileTheAPIIsAwaySaysSo(t *testing.T) {
 		api.PrependWatchReactor("pods", func(clienttesting.Action) (bool, watch.Interface, error) {
 			return true, nil, apierrors.NewServiceUnavailable("away")
 		})
-		_, err := p.waits(asked)()
+		_, err := p.waits(req)()
 		wants(t, err, context.DeadlineExceeded)
 		if !apierrors.IsServiceUnavailable(err) {
 			t.Errorf("%v", err)
@@ -194,7 +194,7 @@ func TestAWaitWhoseClientHoldsItsQuestionsBackEndsWithItsContextAlone(t *testing
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, api := inMemory(t)
-				asked := p.grants(home("ada"))
+				req := p.grants(home("ada"))
 				fails(api, "get", func(n int) error {
 					if n >= from {
 						return errors.New("client rate limiter Wait returned an error: rate: Wait(n=1) would exceed context deadline")
@@ -204,7 +204,7 @@ func TestAWaitWhoseClientHoldsItsQuestionsBackEndsWithItsContextAlone(t *testing
 				api.PrependWatchReactor("pods", func(clienttesting.Action) (bool, watch.Interface, error) {
 					return true, nil, apierrors.NewServiceUnavailable("away")
 				})
-				_, err := p.waits(asked)()
+				_, err := p.waits(req)()
 				wants(t, err, context.DeadlineExceeded)
 				if strings.Contains(err.Error(), "rate limiter") || apierrors.IsServiceUnavailable(err) != (from > 1) {
 					t.Errorf("%v", err)
@@ -216,7 +216,7 @@ func TestAWaitWhoseClientHoldsItsQuestionsBackEndsWithItsContextAlone(t *testing
 
 // Watches end in four ways, and each time the answer must not be missed.
 func TestAWaitSurvivesEveryEndOfAWatch(t *testing.T) {
-	ended := func() watch.Interface {
+	ctxErr := func() watch.Interface {
 		w := watch.NewFake()
 		w.Stop()
 		return w
@@ -231,7 +231,7 @@ func TestAWaitSurvivesEveryEndOfAWatch(t *testing.T) {
 		w   func() watch.Interface
 		err error
 	}{
-		"it is closed":                 {ended, nil},
+		"it is closed":                 {ctxErr, nil},
 		"it says that it is too old":   {broken, nil},
 		"it cannot begin: too old":     {none, apierrors.NewResourceExpired("too old")},
 		"it cannot begin: gone (410)":  {none, &apierrors.StatusError{ErrStatus: metav1.Status{Code: http.StatusGone, Reason: metav1.StatusReasonGone}}},
@@ -240,7 +240,7 @@ func TestAWaitSurvivesEveryEndOfAWatch(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, api := inMemory(t)
-				asked := p.grants(home("ada"))
+				req := p.grants(home("ada"))
 				watches := 0
 				api.PrependWatchReactor("pods", func(clienttesting.Action) (bool, watch.Interface, error) {
 					watches++
@@ -249,12 +249,12 @@ func TestAWaitSurvivesEveryEndOfAWatch(t *testing.T) {
 					}
 					return false, nil, nil
 				})
-				result := p.waits(asked)
+				result := p.waits(req)
 				synctest.Wait()
 				if watches != 1 {
 					t.Fatalf("%d watches were begun", watches)
 				}
-				p.answer(ready(asked, "ada"))
+				p.answer(ready(req, "ada"))
 				if st, err := result(); err != nil || st.State != grant.StateReady {
 					t.Errorf("%+v, %v", st, err)
 				}
@@ -317,13 +317,13 @@ func waitSurvivesWatchesThatEnd(t *testing.T, s *apiserver.Server) {
 	api, err := kubernetes.NewForConfig(cfg)
 	must(t, err)
 	p := newPod(t, s.Client(t), "watched")
-	asked := p.grants(home("ada"))
+	req := p.grants(home("ada"))
 	p.client = client.New(api.CoreV1(), names)
-	result := p.waits(asked)
+	result := p.waits(req)
 	for range 3 {
 		<-watches.begun
 	}
-	p.answer(ready(asked, "ada"))
+	p.answer(ready(req, "ada"))
 	if st, err := result(); err != nil || st.State != grant.StateReady {
 		t.Errorf("%+v, %v", st, err)
 	}
@@ -332,12 +332,12 @@ func waitSurvivesWatchesThatEnd(t *testing.T, s *apiserver.Server) {
 func refusalsComeThrough(t *testing.T, s *apiserver.Server) {
 	api, _ := s.User(t, "reader", rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get"}})
 	p := newPod(t, s.Client(t), "refused")
-	asked := p.grants(home("ada"))
+	req := p.grants(home("ada"))
 	p.client = client.New(api.CoreV1(), names)
 	if _, err := p.client.Add(t.Context(), p.Pod, home("bob")); !apierrors.IsForbidden(err) {
 		t.Errorf("add: %v", err)
 	}
-	if _, err := p.waits(asked)(); !apierrors.IsForbidden(err) {
+	if _, err := p.waits(req)(); !apierrors.IsForbidden(err) {
 		t.Errorf("wait: %v", err)
 	}
 }
@@ -361,10 +361,10 @@ func TestAServerThatIsNoAPIServerDoesNotSayThatAPodIsMissing(t *testing.T) {
 			must(t, err)
 			c, pod := client.New(api.CoreV1(), names), client.Pod{Namespace: namespace, Name: "p", UID: "u"}
 			_, granted := c.Grant(t.Context(), pod, home("ada"))
-			_, asked := c.Asked(t.Context(), pod)
-			_, waited := c.Wait(t.Context(), client.Asked{Pod: pod})
-			for op, err := range map[string]error{"Grant": granted, "Asked": asked, "Wait": waited} {
-				if err == nil || errors.Is(err, client.ErrGone) {
+			_, req := c.CurrentRequest(t.Context(), pod)
+			_, waited := c.Wait(t.Context(), client.Request{Pod: pod})
+			for op, err := range map[string]error{"Grant": granted, "Asked": req, "Wait": waited} {
+				if err == nil || errors.Is(err, client.ErrPodNotFound) {
 					t.Errorf("%s: %v", op, err)
 				}
 			}

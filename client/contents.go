@@ -81,65 +81,65 @@ func SecretName(pod Pod, target string) string {
 	return "node-mount-" + hex.EncodeToString(sum[:10])
 }
 
-func (w *wanted) content(i int, c Content) {
+func (w *resolver) addContent(i int, c Content) {
 	before := len(w.problems)
 	field := fmt.Sprintf("contents[%d].", i)
-	target := w.target(field, i, c)
-	m, known := w.source(field, c)
+	target := w.resolveTarget(field, i, c)
+	m, known := w.sourceMount(field, c)
 	if !known {
 		return
 	}
-	w.foreign(field, c)
-	if !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite}, mode(c.Mode)) {
-		w.problem(field+"mode", grant.CodeInvalidGrant, `mode is neither "ro" nor "rw"`)
+	w.checkUnusedFields(field, c)
+	if !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite}, normalizeMode(c.Mode)) {
+		w.addProblem(field+"mode", grant.CodeInvalidGrant, `mode is neither "ro" nor "rw"`)
 	}
 	if c.Private && c.Type == ContentNFS {
-		w.problem(field+"private", grant.CodeSecretRefused, "NFS uses no credential: the server decides by the node's address")
+		w.addProblem(field+"private", grant.CodeSecretRefused, "NFS uses no credential: the server decides by the node's address")
 	}
 	if len(w.problems) > before {
 		return
 	}
 	info, _ := m.Kind.Info()
 	m.UID, m.Target = c.Name, target
-	m.Mode = narrow(info, c.Mode, w.launch.Mode)
+	m.Mode = effectiveMode(info, c.Mode, w.launch.Mode)
 	// A repository holds programs as well, which the commit has pinned.
 	m.AllowExec = m.Kind == grant.KindGit && !c.NoExec
-	if c.Private || info.Credentials {
+	if c.Private || info.NeedsCredentials {
 		m.Secret = SecretName(w.launch.Pod, target)
 	}
 	m, err := grant.Clean(m)
 	if refusal := (*grant.Refusal)(nil); errors.As(err, &refusal) {
-		w.problem(strings.TrimSuffix(field, "."), refusal.Code, "%s", refusal.Message)
+		w.addProblem(strings.TrimSuffix(field, "."), refusal.Code, "%s", refusal.Message)
 		return
 	}
-	if refusal := w.unserved(info, m); refusal != nil {
-		w.granted.Unserved = append(w.granted.Unserved, Unserved{Index: i, Kind: m.Kind, Refusal: *refusal})
+	if refusal := w.checkSupported(info, m); refusal != nil {
+		w.result.Unsupported = append(w.result.Unsupported, UnsupportedContent{Index: i, Kind: m.Kind, Refusal: *refusal})
 		return
 	}
-	w.grant(m)
+	w.appendMount(m)
 }
 
-// narrow is the most that everybody permits. A shared checkout is read-only
+// effectiveMode is the most that everybody permits. A shared checkout is read-only
 // whatever anybody says.
-func narrow(info grant.KindInfo, content, launch grant.Mode) grant.Mode {
-	if info.ReadOnly || mode(content) != grant.ReadWrite || mode(launch) == grant.ReadOnly {
+func effectiveMode(info grant.KindInfo, content, launch grant.Mode) grant.Mode {
+	if info.ReadOnly || normalizeMode(content) != grant.ReadWrite || normalizeMode(launch) == grant.ReadOnly {
 		return grant.ReadOnly
 	}
 	return grant.ReadWrite
 }
 
-func mode(m grant.Mode) grant.Mode {
+func normalizeMode(m grant.Mode) grant.Mode {
 	return grant.Mode(strings.ToLower(strings.TrimSpace(string(m))))
 }
 
-// unserved is what the deployment's agents would answer to a mount that none of
+// checkSupported is what the deployment's agents would answer to a mount that none of
 // them makes, and nil for any other.
-func (w *wanted) unserved(info grant.KindInfo, m grant.Mount) *grant.Refusal {
+func (w *resolver) checkSupported(info grant.KindInfo, m grant.Mount) *grant.Refusal {
 	switch {
-	case !slices.Contains(w.launch.Serves, m.Kind):
+	case !slices.Contains(w.launch.EnabledKinds, m.Kind):
 		return &grant.Refusal{
-			Key: m.Target, Code: info.Refusal(),
-			Message: fmt.Sprintf("no agent of this deployment serves the kind %q: set %s", info.Kind, info.Switch),
+			Key: m.Target, Code: info.UnsupportedCode(),
+			Message: fmt.Sprintf("no agent of this deployment serves the kind %q: set %s", info.Kind, info.ChartValue),
 		}
 	case m.Secret != "" && !w.launch.Credentials:
 		return &grant.Refusal{

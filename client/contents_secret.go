@@ -22,11 +22,11 @@ var ErrNotOwned = errors.New("a Secret of this name is there and does not belong
 
 var (
 	errNoOwner = errors.New("the Pod that is to own it has to be named with its uid")
-	// errNoSecret: any JSON object is read as a Secret, one without a name.
-	errNoSecret = errors.New("what answers is not a Kubernetes API server: its document is not the Secret")
+	// errUnexpectedSecret: any JSON object is read as a Secret, one without a name.
+	errUnexpectedSecret = errors.New("what answers is not a Kubernetes API server: its document is not the Secret")
 )
 
-// OwnSecret makes a Secret that the Pod owns, or gives the one that it owns these
+// EnsureSecret makes a Secret that the Pod owns, or gives the one that it owns these
 // values and no others: a session that was renewed takes effect like this, without
 // a new mount. The Pod is named with its uid. The cluster deletes the Secret when
 // the Pod is gone, and at once where there is no such Pod.
@@ -35,10 +35,10 @@ var (
 // Secret for its owner alone, so one that anybody else owns too is left alone:
 // [ErrNotOwned]. Other errors are that of ctx, or the API's. None has a value in
 // it. The client can: client-go logs the bodies of requests from verbosity 8 on.
-func OwnSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod Pod, name string, data map[string][]byte) error {
+func EnsureSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod Pod, name string, data map[string][]byte) error {
 	err := errNoOwner
 	if pod.Namespace != "" && pod.Name != "" && pod.UID != "" {
-		err = own(ctx, secrets.Secrets(pod.Namespace), pod, name, data)
+		err = createOrUpdateSecret(ctx, secrets.Secrets(pod.Namespace), pod, name, data)
 	}
 	if err != nil {
 		return fmt.Errorf("write Secret %q for Pod %s/%s: %w", name, pod.Namespace, pod.Name, err)
@@ -46,39 +46,39 @@ func OwnSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod Pod,
 	return nil
 }
 
-// own creates first: a Secret is mostly new. It looks again where somebody else was
+// createOrUpdateSecret creates first: a Secret is mostly new. It looks again where somebody else was
 // faster, in making it, changing it or deleting it.
-func own(ctx context.Context, secrets corev1client.SecretInterface, pod Pod, name string, data map[string][]byte) error {
-	for pause := pauses(); ; {
-		made, err := secrets.Create(ctx, owned(pod, name, data), metav1.CreateOptions{})
+func createOrUpdateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod Pod, name string, data map[string][]byte) error {
+	for backoff := newBackoff(); ; {
+		created, err := secrets.Create(ctx, newSecret(pod, name, data), metav1.CreateOptions{})
 		if err == nil {
-			return isSecret(made, pod, name)
+			return verifySecret(created, pod, name)
 		}
 		if !apierrors.IsAlreadyExists(err) {
 			return err
 		}
-		again, err := renew(ctx, secrets, pod, name, data)
+		again, err := updateSecret(ctx, secrets, pod, name, data)
 		if !again {
 			return err
 		}
-		if ended := sleep(ctx, pause.Step()); ended != nil {
-			return fmt.Errorf("%w: %w", ended, err)
+		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
+			return fmt.Errorf("%w: %w", ctxErr, err)
 		}
 	}
 }
 
-// renew writes the values into a Secret that is there. again: it has changed since
+// updateSecret writes the values into a Secret that is there. again: it has changed since
 // it was read, and err says how.
-func renew(ctx context.Context, secrets corev1client.SecretInterface, pod Pod, name string, data map[string][]byte) (again bool, err error) {
+func updateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod Pod, name string, data map[string][]byte) (again bool, err error) {
 	now, err := secrets.Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
-		return notfound.Said(err, "secrets", name), err
+		return notfound.IsConfirmed(err, "secrets", name), err
 	}
-	if err := isSecret(now, pod, name); err != nil {
+	if err := verifySecret(now, pod, name); err != nil {
 		return false, err
 	}
 	switch {
-	case !ownedAlone(now.OwnerReferences, pod):
+	case !isSoleOwner(now.OwnerReferences, pod):
 		return false, ErrNotOwned
 	case now.DeletionTimestamp != nil:
 		return true, errors.New("the Secret of this name is being deleted")
@@ -90,12 +90,12 @@ func renew(ctx context.Context, secrets corev1client.SecretInterface, pod Pod, n
 	now.Data = data
 	written, err := secrets.Update(ctx, now, metav1.UpdateOptions{})
 	if err != nil {
-		return apierrors.IsConflict(err) || notfound.Said(err, "secrets", name), err
+		return apierrors.IsConflict(err) || notfound.IsConfirmed(err, "secrets", name), err
 	}
-	return false, isSecret(written, pod, name)
+	return false, verifySecret(written, pod, name)
 }
 
-func owned(pod Pod, name string, data map[string][]byte) *corev1.Secret {
+func newSecret(pod Pod, name string, data map[string][]byte) *corev1.Secret {
 	return &corev1.Secret{
 		ObjectMeta: metav1.ObjectMeta{
 			Name: name, Namespace: pod.Namespace,
@@ -108,17 +108,17 @@ func owned(pod Pod, name string, data map[string][]byte) *corev1.Secret {
 	}
 }
 
-// ownedAlone tells whether the Pod, and nobody else, is the owner. A second Pod
+// isSoleOwner tells whether the Pod, and nobody else, is the owner. A second Pod
 // could be granted with the first one's credential.
-func ownedAlone(owners []metav1.OwnerReference, pod Pod) bool {
+func isSoleOwner(owners []metav1.OwnerReference, pod Pod) bool {
 	return len(owners) > 0 && !slices.ContainsFunc(owners, func(o metav1.OwnerReference) bool {
 		return o.APIVersion != "v1" || o.Kind != "Pod" || o.UID != pod.UID
 	})
 }
 
-func isSecret(s *corev1.Secret, pod Pod, name string) error {
-	if !notfound.Is(s, pod.Namespace, name) {
-		return errNoSecret
+func verifySecret(s *corev1.Secret, pod Pod, name string) error {
+	if !notfound.IsExpectedObject(s, pod.Namespace, name) {
+		return errUnexpectedSecret
 	}
 	return nil
 }

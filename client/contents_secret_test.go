@@ -34,7 +34,7 @@ type owning struct {
 
 func (o owning) own(t *testing.T, name, value string) error {
 	t.Helper()
-	return client.OwnSecret(t.Context(), o.api.CoreV1(), o.pod, name, map[string][]byte{"token": []byte(value)})
+	return client.EnsureSecret(t.Context(), o.api.CoreV1(), o.pod, name, map[string][]byte{"token": []byte(value)})
 }
 
 func (o owning) get(t *testing.T, name string) *corev1.Secret {
@@ -83,13 +83,13 @@ func itIsThePods(t *testing.T, o owning) {
 	}
 	reader := secret.Reader{Source: kube.Secrets{Client: o.admin}}
 	ref := secret.Ref{Namespace: namespace, PodUID: string(o.pod.UID), Name: "session"}
-	data, err := reader.Current(t.Context(), ref, "token")
+	data, err := reader.Read(t.Context(), ref, "token")
 	if v, _ := data.Value("token"); err != nil || string(v) != canary {
 		t.Errorf("the agent: %v", err)
 	}
 	ref.PodUID = "another"
 	var refused *secret.RefusedError
-	if _, err := reader.Current(t.Context(), ref, "token"); !errors.As(err, &refused) {
+	if _, err := reader.Read(t.Context(), ref, "token"); !errors.As(err, &refused) {
 		t.Errorf("for another Pod: %v", err)
 	}
 }
@@ -160,9 +160,9 @@ func refusalsHaveNoValue(t *testing.T, o owning) {
 		"a bad name":   o.own(t, "Not A Name", canary),
 		"no name":      o.own(t, "", canary),
 		"too large":    o.own(t, "large", long),
-		"a bad key":    client.OwnSecret(t.Context(), o.api.CoreV1(), o.pod, "key", map[string][]byte{"a b": []byte(canary)}),
-		"no namespace": client.OwnSecret(t.Context(), o.api.CoreV1(), client.Pod{Namespace: "nowhere", Name: "p", UID: "u"}, "s", map[string][]byte{"k": []byte(canary)}),
-		"no uid":       client.OwnSecret(t.Context(), o.api.CoreV1(), client.Pod{Namespace: namespace, Name: "p"}, "s", map[string][]byte{"k": []byte(canary)}),
+		"a bad key":    client.EnsureSecret(t.Context(), o.api.CoreV1(), o.pod, "key", map[string][]byte{"a b": []byte(canary)}),
+		"no namespace": client.EnsureSecret(t.Context(), o.api.CoreV1(), client.Pod{Namespace: "nowhere", Name: "p", UID: "u"}, "s", map[string][]byte{"k": []byte(canary)}),
+		"no uid":       client.EnsureSecret(t.Context(), o.api.CoreV1(), client.Pod{Namespace: namespace, Name: "p"}, "s", map[string][]byte{"k": []byte(canary)}),
 	} {
 		if err == nil || strings.Contains(fmt.Sprintf("%v %+v %#v", err, err, err), canary) {
 			t.Errorf("%s: %.200v", name, err)
@@ -182,7 +182,7 @@ func TestASecretThatIsBeingDeletedIsWaitedForUntilTheContextEnds(t *testing.T) {
 	}}))
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	err := client.OwnSecret(ctx, api.CoreV1(), p.Pod, "s", map[string][]byte{"k": []byte(canary)})
+	err := client.EnsureSecret(ctx, api.CoreV1(), p.Pod, "s", map[string][]byte{"k": []byte(canary)})
 	wants(t, err, context.DeadlineExceeded)
 	for _, a := range api.Actions() {
 		if a.Matches("update", "secrets") {
@@ -200,7 +200,7 @@ func TestAServerThatIsNoAPIServerHasNotTakenTheSecret(t *testing.T) {
 		}))
 		api, err := kubernetes.NewForConfig(&rest.Config{Host: server.URL})
 		must(t, err)
-		err = client.OwnSecret(t.Context(), api.CoreV1(), client.Pod{Namespace: namespace, Name: "p", UID: "u"}, "s", nil)
+		err = client.EnsureSecret(t.Context(), api.CoreV1(), client.Pod{Namespace: namespace, Name: "p", UID: "u"}, "s", nil)
 		if err == nil || apierrors.IsAlreadyExists(err) {
 			t.Errorf("%s: %v", name, err)
 		}

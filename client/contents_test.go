@@ -17,7 +17,7 @@ const commit = "3f2a9c0d5b7e41868d0c1f2b3a4d5e6f708192a3"
 func everything() client.Launch {
 	l := client.Launch{Pod: client.Pod{Namespace: namespace, Name: "p", UID: "uid-1"}, Credentials: true}
 	for _, k := range grant.Kinds() {
-		l.Serves = append(l.Serves, k.Kind)
+		l.EnabledKinds = append(l.EnabledKinds, k.Kind)
 	}
 	return l
 }
@@ -40,9 +40,9 @@ func bucket(target string) client.Content {
 
 func granted(t *testing.T, l client.Launch, contents ...client.Content) []grant.Mount {
 	t.Helper()
-	got, err := client.Grants(contents, l)
+	got, err := client.ResolveLaunch(contents, l)
 	must(t, err)
-	if len(got.Unserved) > 0 || len(got.Mounts) != len(contents) {
+	if len(got.Unsupported) > 0 || len(got.Mounts) != len(contents) {
 		t.Fatalf("%d contents came to %+v", len(contents), got)
 	}
 	return got.Mounts
@@ -102,7 +102,7 @@ func TestAnExportIsThatOfTheServerThatIsNamed(t *testing.T) {
 		{"filer", "/a,rw", ""},
 	} {
 		content := client.Content{Target: "t", Type: client.ContentNFS, Server: c.server, Path: c.path}
-		got, err := client.Grants([]client.Content{content}, everything())
+		got, err := client.ResolveLaunch([]client.Content{content}, everything())
 		switch {
 		case c.want == "" && err == nil:
 			t.Errorf("%q %q: granted as %q", c.server, c.path, got.Mounts[0].Source)
@@ -200,7 +200,7 @@ func TestBadContentsAreAllListedByTheirFields(t *testing.T) {
 		"an unknown mode":    {client.Content{Name: "a", Type: "nfs", SubPath: "s", Mode: "wr"}, []string{"mode"}},
 	} {
 		// The second of two, so that its number is in the field.
-		got, err := client.Grants([]client.Content{dataset("good"), c.content}, everything())
+		got, err := client.ResolveLaunch([]client.Content{dataset("good"), c.content}, everything())
 		want := make([]string, len(c.want))
 		for i, f := range c.want {
 			want[i] = "contents[1]." + f
@@ -208,13 +208,13 @@ func TestBadContentsAreAllListedByTheirFields(t *testing.T) {
 		if fields := badFields(t, err); !slices.Equal(fields, want) {
 			t.Errorf("%s: %v, want %v\n%v", name, fields, want, err)
 		}
-		if len(got.Mounts)+len(got.Secrets)+len(got.Unserved) != 0 {
+		if len(got.Mounts)+len(got.Secrets)+len(got.Unsupported) != 0 {
 			t.Errorf("%s: granted %+v", name, got)
 		}
 	}
 	l := everything()
 	l.Mode = "readwrite"
-	_, err := client.Grants([]client.Content{{Type: "git"}, dataset("good"), {Type: "s3"}}, l)
+	_, err := client.ResolveLaunch([]client.Content{{Type: "git"}, dataset("good"), {Type: "s3"}}, l)
 	want := []string{"contents[0].name", "contents[0].revision", "contents[0].url", "contents[2].bucket", "contents[2].name", "launch.mode"}
 	if fields := badFields(t, err); !slices.Equal(fields, want) {
 		t.Errorf("%v, want %v", fields, want)
@@ -236,7 +236,7 @@ func TestAProblemNeverRepeatsACredential(t *testing.T) {
 		{Name: "a", Type: "nfs", SubPath: "s", Mode: "hunter2"},
 		{Name: "a", Type: "nfs", SubPath: "s", URL: "https://user:hunter2@h"},
 	} {
-		_, err := client.Grants([]client.Content{c}, everything())
+		_, err := client.ResolveLaunch([]client.Content{c}, everything())
 		if err == nil || strings.Contains(fmt.Sprintf("%v %+v", err, err), "hunter2") {
 			t.Errorf("%+v: %v", c, err)
 		}
@@ -269,7 +269,7 @@ func TestANameBecomesAValidTargetOrIsRefused(t *testing.T) {
 	} {
 		c := dataset("x")
 		c.Name, c.Target = name, ""
-		got, err := client.Grants([]client.Content{c}, everything())
+		got, err := client.ResolveLaunch([]client.Content{c}, everything())
 		if want == "" {
 			if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0].name"}) {
 				t.Errorf("%q: %v", name, fields)
@@ -287,7 +287,7 @@ func TestANameBecomesAValidTargetOrIsRefused(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	c.Target = "a b"
-	_, err := client.Grants([]client.Content{c}, everything())
+	_, err := client.ResolveLaunch([]client.Content{c}, everything())
 	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0].target"}) {
 		t.Error(fields)
 	}
@@ -298,20 +298,20 @@ func TestANameBecomesAValidTargetOrIsRefused(t *testing.T) {
 func TestTwoContentsOfOneTargetAreRefused(t *testing.T) {
 	named := dataset("x")
 	named.Name, named.Target = "my data", ""
-	_, err := client.Grants([]client.Content{dataset("a"), dataset("my-data"), named, bucket("a")}, everything())
+	_, err := client.ResolveLaunch([]client.Content{dataset("a"), dataset("my-data"), named, bucket("a")}, everything())
 	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[2].name", "contents[3].target"}) {
 		t.Errorf("%v", fields)
 	}
 	l := everything()
 	l.Mounts = []grant.Mount{home("ada")}
-	_, err = client.Grants([]client.Content{dataset("b"), dataset("ada")}, l)
+	_, err = client.ResolveLaunch([]client.Content{dataset("b"), dataset("ada")}, l)
 	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[1].target"}) {
 		t.Errorf("beside a home folder: %v", fields)
 	}
 	// One that is wrong in something else still has its target.
 	bad := dataset("a")
 	bad.SubPath = ".."
-	_, err = client.Grants([]client.Content{bad, dataset("a")}, everything())
+	_, err = client.ResolveLaunch([]client.Content{bad, dataset("a")}, everything())
 	if fields := badFields(t, err); !slices.Equal(fields, []string{"contents[0].subPath", "contents[1].target"}) {
 		t.Errorf("%v", fields)
 	}
@@ -335,23 +335,23 @@ func TestAContentThatIsNotServedIsReturnedForTheLaunchToDecide(t *testing.T) {
 			map[string]grant.Code{"public": grant.CodeUnsupportedKind, "export": grant.CodeUnsupportedKind, "bucket": grant.CodeProcessUnsupported, "private": grant.CodeUnsupportedKind},
 		},
 		"all but Secrets": {
-			l.Serves, false,
+			l.EnabledKinds, false,
 			[]string{"public", "data", "export"},
 			map[string]grant.Code{"bucket": grant.CodeSecretRefused, "private": grant.CodeSecretRefused},
 		},
-		"all": {l.Serves, true, []string{"public", "data", "export", "bucket", "private"}, nil},
+		"all": {l.EnabledKinds, true, []string{"public", "data", "export", "bucket", "private"}, nil},
 	} {
-		l.Serves, l.Credentials = c.serves, c.credentials
-		got, err := client.Grants(contents, l)
+		l.EnabledKinds, l.Credentials = c.serves, c.credentials
+		got, err := client.ResolveLaunch(contents, l)
 		must(t, err)
 		var mounts []string
 		for _, m := range got.Mounts {
 			mounts = append(mounts, m.Target)
 		}
-		if !slices.Equal(mounts, c.mounts) || len(got.Unserved) != len(c.codes) {
+		if !slices.Equal(mounts, c.mounts) || len(got.Unsupported) != len(c.codes) {
 			t.Errorf("%s: %+v", name, got)
 		}
-		for _, u := range got.Unserved {
+		for _, u := range got.Unsupported {
 			if u.Refusal.Code != c.codes[u.Refusal.Key] || contents[u.Index].Target != u.Refusal.Key || u.Refusal.Message == "" || u.Kind == "" {
 				t.Errorf("%s: %+v", name, u)
 			}
@@ -368,22 +368,22 @@ func TestASecretOfAContentIsNamedAfterItsPodAndItsTarget(t *testing.T) {
 	l := everything()
 	private := repository("Private_1")
 	private.Private = true
-	got, err := client.Grants([]client.Content{repository("public"), private, bucket("b")}, l)
+	got, err := client.ResolveLaunch([]client.Content{repository("public"), private, bucket("b")}, l)
 	must(t, err)
 	if len(got.Secrets) != 2 || got.Secrets[0].Name != got.Mounts[1].Secret || got.Secrets[1].Name != got.Mounts[2].Secret {
 		t.Errorf("%+v", got)
 	}
 	other := l
 	other.Pod.UID = "uid-2"
-	again, err := client.Grants([]client.Content{private}, l)
+	again, err := client.ResolveLaunch([]client.Content{private}, l)
 	must(t, err)
-	elsewhere, err := client.Grants([]client.Content{private}, other)
+	elsewhere, err := client.ResolveLaunch([]client.Content{private}, other)
 	must(t, err)
 	if again.Secrets[0].Name != got.Secrets[0].Name || elsewhere.Secrets[0].Name == got.Secrets[0].Name || got.Secrets[0].Name == got.Secrets[1].Name {
 		t.Errorf("%+v, again %+v, elsewhere %+v", got.Secrets, again.Secrets, elsewhere.Secrets)
 	}
 	l.Pod.UID = ""
-	if got, err := client.Grants([]client.Content{private}, l); err == nil {
+	if got, err := client.ResolveLaunch([]client.Content{private}, l); err == nil {
 		t.Errorf("without a uid: %+v", got)
 	}
 	granted(t, l, repository("public"))

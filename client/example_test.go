@@ -30,7 +30,7 @@ func Example() {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	pod := client.Pod{Namespace: "datalayer-runtimes", Name: "pool-7x2vq", UID: "5f0c3f1e-2d6a-4c55-9e0e-6a0f6c1d7b42"}
-	asked, err := c.Add(ctx, pod, grant.Mount{
+	req, err := c.Add(ctx, pod, grant.Mount{
 		Kind: grant.KindFiles, Source: "home/users/01H-eric", Target: "eric",
 		Mode: grant.ReadWrite, AllowExec: true,
 	})
@@ -38,7 +38,7 @@ func Example() {
 		fmt.Println(err) // a *grant.Refusal, ErrGone, ErrEnding, or the API's
 		return
 	}
-	answer, err := c.Wait(ctx, asked)
+	answer, err := c.Wait(ctx, req)
 	if err != nil {
 		fmt.Println(err)
 		return

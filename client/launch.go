@@ -15,11 +15,11 @@ type Launch struct {
 	// Pod owns the Secrets of the mounts that need one. Its uid is part of their
 	// names.
 	Pod Pod
-	// HasContents: the Pod was made with the environment's contents in its spec, and
+	// ContentsInSpec: the Pod was made with the environment's contents in its spec, and
 	// would have each of them twice. Those of a pool were not.
-	HasContents bool
-	// Serves are the kinds that the deployment's agents serve.
-	Serves []grant.Kind
+	ContentsInSpec bool
+	// EnabledKinds are the kinds that the deployment's agents serve.
+	EnabledKinds []grant.Kind
 	// Credentials: the agents may read the Secrets that grants name.
 	Credentials bool
 	// Mode narrows all contents; empty leaves to each what it permits.
@@ -33,31 +33,31 @@ type Launch struct {
 	Attachments []Attachment
 }
 
-// Granted is what a launch comes to.
-type Granted struct {
+// LaunchGrants is what a launch comes to.
+type LaunchGrants struct {
 	// Mounts are all that the Pod is to be granted: the launch's own, then the
 	// contents, clean.
 	Mounts []grant.Mount
 	// Secrets have to be there before the mounts are granted: see [OwnSecret].
-	Secrets []SecretNeeded
-	// Unserved are the contents that are right and yet cannot be granted here. A
+	Secrets []RequiredSecret
+	// Unsupported are the contents that are right and yet cannot be granted here. A
 	// launch that has any needs a Pod of its own, made with them.
-	Unserved []Unserved
+	Unsupported []UnsupportedContent
 	// Attachments are those of the launch, with a code where the sandbox starts
 	// without one: see [Client.Tell].
 	Attachments []Attachment
 }
 
-// SecretNeeded is a Secret that a mount names.
-type SecretNeeded struct {
+// RequiredSecret is a Secret that a mount names.
+type RequiredSecret struct {
 	Target string
 	Kind   grant.Kind
 	Name   string // of the Secret, in the Pod's namespace
 }
 
-// Unserved is a content that no agent of the deployment would mount, because of its
+// UnsupportedContent is a content that no agent of the deployment would mount, because of its
 // kind or the Secret that it needs.
-type Unserved struct {
+type UnsupportedContent struct {
 	Index   int // of the content
 	Kind    grant.Kind
 	Refusal grant.Refusal // what an agent would answer
@@ -66,7 +66,7 @@ type Unserved struct {
 // errNoPod: the names of Secrets would be the same for every Pod.
 var errNoPod = errors.New("some mounts need Secrets, and the Pod that is to own them is not named with its uid")
 
-// Grants is everything that a launch's Pod is granted, by two rules:
+// ResolveLaunch is everything that a launch's Pod is granted, by two rules:
 //
 //   - An environment's contents are its promise. They are granted whatever else the
 //     launch asks for.
@@ -78,84 +78,84 @@ var errNoPod = errors.New("some mounts need Secrets, and the Pod that is to own 
 //
 // The error is a [*ContentError] with every problem, or says that a Secret needs
 // the Pod's uid.
-func Grants(contents []Content, launch Launch) (Granted, error) {
-	w := wanted{launch: launch, taken: make(map[string]string)}
-	if !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite}, mode(launch.Mode)) {
-		w.problem("launch.mode", grant.CodeInvalidGrant, `mode is neither "ro" nor "rw"`)
+func ResolveLaunch(contents []Content, launch Launch) (LaunchGrants, error) {
+	w := resolver{launch: launch, targetOwners: make(map[string]string)}
+	if !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite}, normalizeMode(launch.Mode)) {
+		w.addProblem("launch.mode", grant.CodeInvalidGrant, `mode is neither "ro" nor "rw"`)
 	}
 	for i, m := range launch.Mounts {
-		w.own(fmt.Sprintf("launch.mounts[%d]", i), m)
+		w.addMount(fmt.Sprintf("launch.mounts[%d]", i), m)
 	}
 	for i, a := range launch.Attachments {
-		w.attach(fmt.Sprintf("launch.attachments[%d]", i), a)
+		w.addAttachment(fmt.Sprintf("launch.attachments[%d]", i), a)
 	}
-	w.home()
-	if !launch.HasContents {
+	w.addHome()
+	if !launch.ContentsInSpec {
 		for i, c := range contents {
-			w.content(i, c)
+			w.addContent(i, c)
 		}
 	}
 	if len(w.problems) > 0 {
-		return Granted{}, &ContentError{Problems: w.problems}
+		return LaunchGrants{}, &ContentError{Problems: w.problems}
 	}
-	if len(w.granted.Secrets) > 0 && launch.Pod.UID == "" {
-		return Granted{}, errNoPod
+	if len(w.result.Secrets) > 0 && launch.Pod.UID == "" {
+		return LaunchGrants{}, errNoPod
 	}
-	return w.granted, nil
+	return w.result, nil
 }
 
-// wanted collects what a launch comes to, and what is wrong with it.
-type wanted struct {
-	launch   Launch
-	taken    map[string]string // who has a target
-	granted  Granted
-	problems []ContentProblem
+// resolver collects what a launch comes to, and what is wrong with it.
+type resolver struct {
+	launch       Launch
+	targetOwners map[string]string // who has a target
+	result       LaunchGrants
+	problems     []ContentProblem
 }
 
-func (w *wanted) problem(field string, code grant.Code, format string, args ...any) {
+func (w *resolver) addProblem(field string, code grant.Code, format string, args ...any) {
 	w.problems = append(w.problems, ContentProblem{Field: field, Code: code, Message: fmt.Sprintf(format, args...)})
 }
 
-// take gives a target to a field, unless another one has it.
-func (w *wanted) take(field, of, target string) bool {
-	beside := slices.Sorted(maps.Keys(w.taken))
-	if i := slices.IndexFunc(beside, func(other string) bool { return grant.Overlap(other, target) }); i >= 0 {
-		w.problem(field, grant.CodeInvalidTarget, "the target %q is that of %s, or one lies in the other: give one of them another", target, w.taken[beside[i]])
+// reserveTarget gives a target to a field, unless another one has it.
+func (w *resolver) reserveTarget(field, of, target string) bool {
+	targets := slices.Sorted(maps.Keys(w.targetOwners))
+	if i := slices.IndexFunc(targets, func(other string) bool { return grant.Overlap(other, target) }); i >= 0 {
+		w.addProblem(field, grant.CodeInvalidTarget, "the target %q is that of %s, or one lies in the other: give one of them another", target, w.targetOwners[targets[i]])
 		return false
 	}
-	w.taken[target] = of
+	w.targetOwners[target] = of
 	return true
 }
 
-func (w *wanted) grant(m grant.Mount) {
-	w.granted.Mounts = append(w.granted.Mounts, m)
+func (w *resolver) appendMount(m grant.Mount) {
+	w.result.Mounts = append(w.result.Mounts, m)
 	if m.Secret != "" {
-		w.granted.Secrets = append(w.granted.Secrets, SecretNeeded{Target: m.Target, Kind: m.Kind, Name: m.Secret})
+		w.result.Secrets = append(w.result.Secrets, RequiredSecret{Target: m.Target, Kind: m.Kind, Name: m.Secret})
 	}
 }
 
-// own grants a mount of the launch's own.
-func (w *wanted) own(field string, m grant.Mount) {
+// addMount grants a mount of the launch's own.
+func (w *resolver) addMount(field string, m grant.Mount) {
 	m, err := grant.Clean(m)
 	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
-		w.problem(field, refusal.Code, "%s", refusal.Message)
-	} else if w.take(field, field, m.Target) {
-		w.grant(m)
+		w.addProblem(field, refusal.Code, "%s", refusal.Message)
+	} else if w.reserveTarget(field, field, m.Target) {
+		w.appendMount(m)
 	}
 }
 
-// home adds the owner's own home folder to any other.
-func (w *wanted) home() {
-	home, isAsked := strings.Trim(w.launch.Home.Source, "/"), false
-	for _, m := range w.granted.Mounts {
+// addHome adds the owner's own home folder to any other.
+func (w *resolver) addHome() {
+	home, hasHome := strings.Trim(w.launch.Home.Source, "/"), false
+	for _, m := range w.result.Mounts {
 		if m.Kind == grant.KindFiles {
-			isAsked = true
+			hasHome = true
 			if m.Source == home {
 				return
 			}
 		}
 	}
-	if isAsked && home != "" {
-		w.own("launch.home", w.launch.Home)
+	if hasHome && home != "" {
+		w.addMount("launch.home", w.launch.Home)
 	}
 }

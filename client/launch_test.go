@@ -35,9 +35,9 @@ func TestWhatEachLaunchIsGranted(t *testing.T) {
 		{"has a database attached", func(l *client.Launch) {
 			l.Attachments = []client.Attachment{attached("datasource", "client", "sales")}
 		}, "tutorial taxi"},
-		{"is a Pod made with its contents", func(l *client.Launch) { l.HasContents = true }, ""},
+		{"is a Pod made with its contents", func(l *client.Launch) { l.ContentsInSpec = true }, ""},
 		{"is such a Pod, and asks for a team's home folder", func(l *client.Launch) {
-			l.HasContents, l.Mounts = true, []grant.Mount{home("team")}
+			l.ContentsInSpec, l.Mounts = true, []grant.Mount{home("team")}
 		}, "team ada"},
 		{"has an owner who has no home folder", func(l *client.Launch) {
 			l.Home, l.Mounts = grant.Mount{}, []grant.Mount{home("team")}
@@ -46,7 +46,7 @@ func TestWhatEachLaunchIsGranted(t *testing.T) {
 		l := everything()
 		l.Home = home("ada")
 		c.change(&l)
-		got, err := client.Grants([]client.Content{repository("tutorial"), bucket("taxi")}, l)
+		got, err := client.ResolveLaunch([]client.Content{repository("tutorial"), bucket("taxi")}, l)
 		must(t, err)
 		var targets []string
 		for _, m := range got.Mounts {
@@ -84,14 +84,14 @@ func TestASandboxStartsWithoutAnAttachmentThatCannotBeHad(t *testing.T) {
 		"a bridge":            {bridge, func(*client.Launch) {}, "", "bridge-01hb"},
 		"no bridge yet":       {missing, func(*client.Launch) {}, "BRIDGE_NOT_PREPARED", ""},
 		"a bucket":            {photos, func(*client.Launch) {}, "", client.SecretName(everything().Pod, "photos")},
-		"bridges are off":     {bridge, func(l *client.Launch) { l.Serves = []grant.Kind{grant.KindFiles} }, "GATEWAY_KIND_OFF", ""},
+		"bridges are off":     {bridge, func(l *client.Launch) { l.EnabledKinds = []grant.Kind{grant.KindFiles} }, "GATEWAY_KIND_OFF", ""},
 		"Secrets are off":     {photos, func(l *client.Launch) { l.Credentials = false }, "GATEWAY_KIND_OFF", ""},
-		"both, and no bridge": {missing, func(l *client.Launch) { l.Credentials, l.Serves = false, nil }, "GATEWAY_KIND_OFF", ""},
+		"both, and no bridge": {missing, func(l *client.Launch) { l.Credentials, l.EnabledKinds = false, nil }, "GATEWAY_KIND_OFF", ""},
 	} {
 		l := everything()
 		l.Attachments = []client.Attachment{c.attachment}
 		c.change(&l)
-		got, err := client.Grants(nil, l)
+		got, err := client.ResolveLaunch(nil, l)
 		must(t, err)
 		if len(got.Attachments) != 1 || got.Attachments[0].Code != c.code || len(got.Mounts) != len(got.Secrets) || (len(got.Secrets) == 1) != (c.code == "") {
 			t.Errorf("%s: %+v", name, got)
@@ -107,7 +107,7 @@ func TestWhatIsWrongWithALaunchIsListedByItsFields(t *testing.T) {
 	l.Mounts = []grant.Mount{home("team"), {Kind: grant.KindFiles, Source: "../etc", Target: "etc"}}
 	l.Attachments = []client.Attachment{{Kind: "files", Delivery: "mount", Source: "home/b", Target: "team"}, {Kind: "files", Delivery: "mount", Source: "home/c", Target: "."}}
 	l.Home = grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "team/ada"}
-	_, err := client.Grants([]client.Content{dataset("team")}, l)
+	_, err := client.ResolveLaunch([]client.Content{dataset("team")}, l)
 	want := []string{"contents[0].target", "launch.attachments[0]", "launch.attachments[1]", "launch.home", "launch.mounts[1]"}
 	if fields := badFields(t, err); !slices.Equal(fields, want) {
 		t.Errorf("%v, want %v", fields, want)
@@ -122,22 +122,22 @@ func aPodTellsWhatIsAttached(t *testing.T, p *pod) {
 		{UID: "a2", Kind: "datasource", Delivery: "client", Source: "postgres://ada:" + canary + "@db", Target: "sales"},
 		{UID: "a3", Kind: "files", Delivery: "local-bridge", Target: "photos"},
 	}
-	got, err := client.Grants(nil, l)
+	got, err := client.ResolveLaunch(nil, l)
 	must(t, err)
-	must(t, p.client.Tell(t.Context(), p.Pod, got.Attachments...))
+	must(t, p.client.SetAttachments(t.Context(), p.Pod, got.Attachments...))
 	const want = `[{"uid":"a1","kind":"files","delivery":"local-bridge","target":"thesis","mode":"ro","bridge_uid":"b7"},` +
 		`{"uid":"a2","kind":"datasource","delivery":"client"},` +
 		`{"uid":"a3","kind":"files","delivery":"local-bridge","target":"photos","code":"BRIDGE_NOT_PREPARED"}]`
 	if is := p.now().Annotations["contents.datalayer.io/attachments"]; is != want {
 		t.Errorf("it tells %s, want %s", is, want)
 	}
-	must(t, p.client.Tell(t.Context(), p.Pod))
-	if is, there := p.now().Annotations["contents.datalayer.io/attachments"]; there {
+	must(t, p.client.SetAttachments(t.Context(), p.Pod))
+	if is, found := p.now().Annotations["contents.datalayer.io/attachments"]; found {
 		t.Errorf("it still tells %s", is)
 	}
 	another := p.Pod
 	another.UID = "another"
-	wants(t, p.client.Tell(t.Context(), another, got.Attachments...), client.ErrGone)
+	wants(t, p.client.SetAttachments(t.Context(), another, got.Attachments...), client.ErrPodNotFound)
 	p.delete()
-	wants(t, p.client.Tell(t.Context(), p.Pod, got.Attachments...), client.ErrGone)
+	wants(t, p.client.SetAttachments(t.Context(), p.Pod, got.Attachments...), client.ErrPodNotFound)
 }

@@ -53,7 +53,7 @@ func TestAStatusIsStaleOnceItsContainersAreGone(t *testing.T) {
 	} {
 		st, err := grant.DecodeStatus(grant.Status{State: grant.StateReady, Mounted: []string{"ada"}, Containers: c.containers}.Encode())
 		must(t, err)
-		if got := client.Stale(&corev1.Pod{Status: c.pod}, st); got != c.stale {
+		if got := client.IsStale(&corev1.Pod{Status: c.pod}, st); got != c.stale {
 			t.Errorf("%s: Stale = %v", name, got)
 		}
 	}
@@ -62,20 +62,20 @@ func TestAStatusIsStaleOnceItsContainersAreGone(t *testing.T) {
 func TestAWaitDoesNotEndWithTheStatusFromBeforeAReboot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := inMemory(t)
-		asked := p.grants(home("ada"))
+		req := p.grants(home("ada"))
 		now := p.now()
 		now.Status = running("after")
 		_, err := p.api.CoreV1().Pods(namespace).UpdateStatus(t.Context(), now, metav1.UpdateOptions{})
 		must(t, err)
-		st := ready(asked, "ada")
+		st := ready(req, "ada")
 		st.Containers = []string{"before"}
 		p.answer(st)
-		if got, _ := p.still(asked); got.State != "" {
+		if got, _ := p.still(req); got.State != "" {
 			t.Errorf("the wait returns %+v", got)
 		}
 		st.Containers = []string{"after"}
 		p.answer(st)
-		_, err = p.client.Wait(t.Context(), asked)
+		_, err = p.client.Wait(t.Context(), req)
 		must(t, err)
 	})
 }

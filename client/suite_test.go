@@ -141,15 +141,15 @@ func (p *pod) answered() bool {
 
 func (p *pod) granted() []string { return grant.Decode(p.now().Annotations[names.Mounts]).Targets() }
 
-func (p *pod) grants(mounts ...grant.Mount) client.Asked {
+func (p *pod) grants(mounts ...grant.Mount) client.Request {
 	p.t.Helper()
-	asked, err := p.client.Grant(p.t.Context(), p.Pod, mounts...)
+	req, err := p.client.Grant(p.t.Context(), p.Pod, mounts...)
 	must(p.t, err)
-	return asked
+	return req
 }
 
 // waits begins to wait and returns what gives the result.
-func (p *pod) waits(asked client.Asked) func() (grant.Status, error) {
+func (p *pod) waits(req client.Request) func() (grant.Status, error) {
 	type result struct {
 		st  grant.Status
 		err error
@@ -158,7 +158,7 @@ func (p *pod) waits(asked client.Asked) func() (grant.Status, error) {
 	p.t.Cleanup(cancel)
 	done := make(chan result, 1)
 	go func() {
-		st, err := p.client.Wait(ctx, asked)
+		st, err := p.client.Wait(ctx, req)
 		done <- result{st, err}
 	}()
 	return func() (grant.Status, error) {
@@ -185,17 +185,17 @@ func home(target string) grant.Mount {
 	return grant.Mount{Kind: grant.KindFiles, Source: "home/users/" + target, Target: target, AllowExec: true}
 }
 
-func ready(a client.Asked, mounted ...string) grant.Status {
+func ready(a client.Request, mounted ...string) grant.Status {
 	return grant.Status{Hash: a.Hash, State: grant.StateReady, Mounted: mounted}
 }
 
 func grantRemovesTheOldAnswer(t *testing.T, p *pod) {
 	p.answer(grant.Status{Hash: "old", State: grant.StateReady})
-	asked := p.grants(home("ada"))
+	req := p.grants(home("ada"))
 	now := p.now()
 	set := grant.Decode(now.Annotations[names.Mounts])
-	if set.Hash != asked.Hash || len(set.Mounts) != 1 || asked.Annotation != now.Annotations[names.Mounts] || asked.UID != now.UID {
-		t.Errorf("asked %+v, the Pod has %q", asked, now.Annotations)
+	if set.Hash != req.Hash || len(set.Mounts) != 1 || req.Annotation != now.Annotations[names.Mounts] || req.UID != now.UID {
+		t.Errorf("asked %+v, the Pod has %q", req, now.Annotations)
 	}
 	if p.answered() || now.Annotations["other"] != "stays" {
 		t.Errorf("the Pod has %q", now.Annotations)
@@ -248,10 +248,10 @@ func writersAtOnceLoseNothing(t *testing.T, p *pod) {
 func othersGrantsStay(t *testing.T, p *pod) {
 	theirs := `{"hash":"theirs","mounts":[{"kind":"later","source":"x","target":"later","extra":1},{"source":"data","target":"data","mode":"ro"}]}`
 	p.set(names.Mounts, &theirs)
-	asked, err := p.client.Add(t.Context(), p.Pod, home("ada"))
+	req, err := p.client.Add(t.Context(), p.Pod, home("ada"))
 	must(t, err)
-	if got := p.granted(); !slices.Equal(got, []string{"ada", "data", "later"}) || asked.Hash == "theirs" {
-		t.Errorf("granted %v, asked %+v", got, asked)
+	if got := p.granted(); !slices.Equal(got, []string{"ada", "data", "later"}) || req.Hash == "theirs" {
+		t.Errorf("granted %v, asked %+v", got, req)
 	}
 	_, err = p.client.Remove(t.Context(), p.Pod, "later", "ada")
 	must(t, err)
@@ -261,24 +261,24 @@ func othersGrantsStay(t *testing.T, p *pod) {
 }
 
 func aWriterReplacesItsOwnAlone(t *testing.T, p *pod) {
-	own := func(mounts ...grant.Mount) client.Asked {
+	own := func(mounts ...grant.Mount) client.Request {
 		t.Helper()
 		for i := range mounts {
 			mounts[i].UID = "mine"
 		}
-		asked, err := p.client.Own(t.Context(), p.Pod, func(uid string) bool { return uid == "mine" }, mounts...)
+		req, err := p.client.ReplaceOwned(t.Context(), p.Pod, func(uid string) bool { return uid == "mine" }, mounts...)
 		must(t, err)
-		return asked
+		return req
 	}
 	p.grants(home("ada"))
 	own(home("bob"), home("ada"))
-	asked := own(home("eve"))
+	req := own(home("eve"))
 	if got := p.granted(); !slices.Equal(got, []string{"ada", "eve"}) {
 		t.Errorf("granted %v", got)
 	}
-	p.answer(ready(asked, "ada", "eve"))
+	p.answer(ready(req, "ada", "eve"))
 	before := p.now().ResourceVersion
-	if again := own(home("eve")); again.Hash != asked.Hash || p.now().ResourceVersion != before {
+	if again := own(home("eve")); again.Hash != req.Hash || p.now().ResourceVersion != before {
 		t.Errorf("the same again is written: %+v", again)
 	}
 }
@@ -303,12 +303,12 @@ func removingWhatIsNotGrantedWritesNothing(t *testing.T, p *pod) {
 func unreadableIsNotMerged(t *testing.T, p *pod) {
 	broken := `{"mounts":`
 	p.set(names.Mounts, &broken)
-	for what, try := range map[string]func() (client.Asked, error){
-		"add":    func() (client.Asked, error) { return p.client.Add(t.Context(), p.Pod, home("ada")) },
-		"remove": func() (client.Asked, error) { return p.client.Remove(t.Context(), p.Pod, "ada") },
+	for what, try := range map[string]func() (client.Request, error){
+		"add":    func() (client.Request, error) { return p.client.Add(t.Context(), p.Pod, home("ada")) },
+		"remove": func() (client.Request, error) { return p.client.Remove(t.Context(), p.Pod, "ada") },
 	} {
 		var refusal *grant.Refusal
-		if _, err := try(); !errors.Is(err, client.ErrUnreadable) || !errors.As(err, &refusal) || refusal.Code != grant.CodeInvalidGrant {
+		if _, err := try(); !errors.Is(err, client.ErrUnreadableGrant) || !errors.As(err, &refusal) || refusal.Code != grant.CodeInvalidGrant {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
@@ -316,9 +316,9 @@ func unreadableIsNotMerged(t *testing.T, p *pod) {
 		t.Errorf("the Pod has %q", now)
 	}
 	// Its answer carries no hash, and can be waited for all the same.
-	asked, err := p.client.Asked(t.Context(), p.Pod)
+	req, err := p.client.CurrentRequest(t.Context(), p.Pod)
 	must(t, err)
-	result := p.waits(asked)
+	result := p.waits(req)
 	want := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"*": grant.CodeInvalidGrant}}
 	p.answer(want)
 	if st, err := result(); err != nil || st.Failed["*"] != grant.CodeInvalidGrant {
@@ -328,19 +328,19 @@ func unreadableIsNotMerged(t *testing.T, p *pod) {
 }
 
 func waitEndsWithItsAnswer(t *testing.T, p *pod) {
-	asked := p.grants(home("ada"))
-	result := p.waits(asked)
+	req := p.grants(home("ada"))
+	result := p.waits(req)
 	p.answer(grant.Status{Hash: "0000000000000000", State: grant.StateReady, Mounted: []string{"other"}})
-	garbage := `{"hash":"` + asked.Hash + `","state":"splendid"}`
+	garbage := `{"hash":"` + req.Hash + `","state":"splendid"}`
 	p.set(names.Ready, &garbage)
 	p.set(names.Ready, nil)
-	p.answer(grant.Status{Hash: asked.Hash, State: grant.StateDegraded, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}})
+	p.answer(grant.Status{Hash: req.Hash, State: grant.StateDegraded, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}})
 	st, err := result()
 	if err != nil || st.State != grant.StateDegraded || st.Failed["ada"] != grant.CodeMountFailed {
 		t.Errorf("%+v, %v", st, err)
 	}
 	// It stands: waiting again ends at once.
-	if again, err := p.waits(asked)(); err != nil || again.Hash != asked.Hash {
+	if again, err := p.waits(req)(); err != nil || again.Hash != req.Hash {
 		t.Errorf("%+v, %v", again, err)
 	}
 }
@@ -364,9 +364,9 @@ func replacedSetEndsTheWait(t *testing.T, p *pod) {
 	p.grants(home("bob"))
 	_, err := result()
 	wants(t, err, client.ErrSuperseded)
-	asked := p.grants(home("ada"))
+	req := p.grants(home("ada"))
 	must(t, p.client.Clear(t.Context(), p.Pod))
-	_, err = p.waits(asked)()
+	_, err = p.waits(req)()
 	wants(t, err, client.ErrSuperseded)
 }
 
@@ -388,38 +388,38 @@ func waitEndsWithThePod(t *testing.T, p *pod) {
 	p.delete()
 	// A real server tells first that it is being deleted.
 	_, err := result()
-	if !errors.Is(err, client.ErrGone) && !errors.Is(err, client.ErrEnding) {
+	if !errors.Is(err, client.ErrPodNotFound) && !errors.Is(err, client.ErrPodTerminating) {
 		t.Error(err)
 	}
-	_, err = p.waits(client.Asked{Pod: p.Pod})()
-	wants(t, err, client.ErrGone)
+	_, err = p.waits(client.Request{Pod: p.Pod})()
+	wants(t, err, client.ErrPodNotFound)
 	_, err = p.client.Grant(t.Context(), p.Pod, home("ada"))
-	wants(t, err, client.ErrGone)
-	wants(t, p.client.Clear(t.Context(), p.Pod), client.ErrGone)
-	_, err = p.client.Asked(t.Context(), p.Pod)
-	wants(t, err, client.ErrGone)
+	wants(t, err, client.ErrPodNotFound)
+	wants(t, p.client.Clear(t.Context(), p.Pod), client.ErrPodNotFound)
+	_, err = p.client.CurrentRequest(t.Context(), p.Pod)
+	wants(t, err, client.ErrPodNotFound)
 }
 
 func waitEndsWithAFinishedPod(t *testing.T, p *pod) {
-	asked := p.grants(home("ada"))
-	result := p.waits(asked)
+	req := p.grants(home("ada"))
+	result := p.waits(req)
 	now := p.now()
 	now.Status.Phase = corev1.PodSucceeded
 	_, err := p.api.CoreV1().Pods(namespace).UpdateStatus(t.Context(), now, metav1.UpdateOptions{})
 	must(t, err)
 	_, err = result()
-	wants(t, err, client.ErrEnding)
-	for what, try := range map[string]func() (client.Asked, error){
-		"grant": func() (client.Asked, error) { return p.client.Grant(t.Context(), p.Pod, home("bob")) },
-		"add":   func() (client.Asked, error) { return p.client.Add(t.Context(), p.Pod, home("bob")) },
+	wants(t, err, client.ErrPodTerminating)
+	for what, try := range map[string]func() (client.Request, error){
+		"grant": func() (client.Request, error) { return p.client.Grant(t.Context(), p.Pod, home("bob")) },
+		"add":   func() (client.Request, error) { return p.client.Add(t.Context(), p.Pod, home("bob")) },
 	} {
-		if _, err := try(); !errors.Is(err, client.ErrEnding) {
+		if _, err := try(); !errors.Is(err, client.ErrPodTerminating) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
 	// Mounts can still be taken away, and an answer that stands still counts.
-	p.answer(ready(asked, "ada"))
-	if st, err := p.waits(asked)(); err != nil || st.State != grant.StateReady {
+	p.answer(ready(req, "ada"))
+	if st, err := p.waits(req)(); err != nil || st.State != grant.StateReady {
 		t.Errorf("%+v, %v", st, err)
 	}
 	_, err = p.client.Remove(t.Context(), p.Pod, "ada")
@@ -429,29 +429,29 @@ func waitEndsWithAFinishedPod(t *testing.T, p *pod) {
 
 func madeAgainIsAnotherPod(t *testing.T, p *pod) {
 	p.UID = p.now().UID
-	asked := p.grants(home("ada"))
+	req := p.grants(home("ada"))
 	p.delete()
 	p.create()
-	text := asked.Annotation
+	text := req.Annotation
 	p.set(names.Mounts, &text)
-	p.answer(ready(asked, "ada"))
-	_, err := p.waits(asked)()
-	wants(t, err, client.ErrGone)
+	p.answer(ready(req, "ada"))
+	_, err := p.waits(req)()
+	wants(t, err, client.ErrPodNotFound)
 	before := p.now().ResourceVersion
 	_, err = p.client.Grant(t.Context(), p.Pod, home("ada"))
-	wants(t, err, client.ErrGone)
+	wants(t, err, client.ErrPodNotFound)
 	_, err = p.client.Add(t.Context(), p.Pod, home("ada"))
-	wants(t, err, client.ErrGone)
+	wants(t, err, client.ErrPodNotFound)
 	if now := p.now(); now.ResourceVersion != before {
 		t.Errorf("the second Pod was written: %q", now.Annotations)
 	}
 }
 
 func waitLastsAsLongAsItsContext(t *testing.T, p *pod) {
-	asked := p.grants(home("ada"))
+	req := p.grants(home("ada"))
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
-	_, err := p.client.Wait(ctx, asked)
+	_, err := p.client.Wait(ctx, req)
 	wants(t, err, context.DeadlineExceeded)
 	if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
 		t.Errorf("it ended before its context: %v", err)
@@ -459,10 +459,10 @@ func waitLastsAsLongAsItsContext(t *testing.T, p *pod) {
 }
 
 func nothingToWaitFor(t *testing.T, p *pod) {
-	_, err := p.client.Asked(t.Context(), p.Pod)
+	_, err := p.client.CurrentRequest(t.Context(), p.Pod)
 	wants(t, err, client.ErrNoGrant)
 	want := p.grants(home("ada"), home("bob"))
-	got, err := p.client.Asked(t.Context(), p.Pod)
+	got, err := p.client.CurrentRequest(t.Context(), p.Pod)
 	if err != nil || got != want {
 		t.Errorf("asked %+v, %v, want %+v", got, err, want)
 	}
@@ -492,12 +492,12 @@ func aChangingPodLosesItsMounts(t *testing.T, p *pod) {
 			must(t, err)
 		}
 	}}, names)
-	asked, err := client.Remove(t.Context(), p.Pod, "bob")
+	req, err := client.Remove(t.Context(), p.Pod, "bob")
 	must(t, err)
-	if targets := grant.Decode(asked.Annotation).Targets(); !slices.Equal(targets, []string{"ada", "carol"}) {
+	if targets := grant.Decode(req.Annotation).Targets(); !slices.Equal(targets, []string{"ada", "carol"}) {
 		t.Errorf("the Pod has %v", targets)
 	}
-	p.answer(ready(asked, "ada", "carol"))
+	p.answer(ready(req, "ada", "carol"))
 	must(t, client.Clear(t.Context(), p.Pod))
 	if annotations := p.now().Annotations; len(annotations) != 2 {
 		t.Errorf("the Pod has %v", annotations)

@@ -34,9 +34,9 @@ const (
 	tokenPath   = "/var/run/secrets/kubernetes.io/serviceaccount"
 )
 
-// DefaultTokenLife is how long the companion's token is good for; kubelet renews
+// DefaultTokenLifetime is how long the companion's token is good for; kubelet renews
 // it before.
-const DefaultTokenLife = time.Hour
+const DefaultTokenLifetime = time.Hour
 
 // Runtime says what a pooled Pod is made of. Only Image has to be set.
 type Runtime struct {
@@ -71,9 +71,9 @@ type Runtime struct {
 	// BlockerImage is the image of the init container that blocks MetadataAddress;
 	// empty means DefaultBlockerImage.
 	BlockerImage string
-	// OpenMetadata leaves that container out: for a cluster whose network blocks the
+	// AllowMetadataAccess leaves that container out: for a cluster whose network blocks the
 	// address, or that is in no cloud. Such a Pod has no privileged container.
-	OpenMetadata bool
+	AllowMetadataAccess bool
 
 	// LinkImage is the image of Node Mounts, for its program node-mounts-link: it runs in
 	// the runtime container and links each granted folder into Home. Empty means no links.
@@ -91,12 +91,12 @@ type Runtime struct {
 	ServiceAccount string
 	// RuntimeClass is the Pod's runtime class; empty means the cluster's default.
 	RuntimeClass string
-	// Grace is how long the Pod has to end, rounded up to whole seconds; zero means the
+	// TerminationGracePeriod is how long the Pod has to end, rounded up to whole seconds; zero means the
 	// API's default, 30 s. Granted folders stay until its containers have ended.
-	Grace            time.Duration
-	NodeSelector     map[string]string
-	Tolerations      []corev1.Toleration
-	ImagePullSecrets []corev1.LocalObjectReference
+	TerminationGracePeriod time.Duration
+	NodeSelector           map[string]string
+	Tolerations            []corev1.Toleration
+	ImagePullSecrets       []corev1.LocalObjectReference
 }
 
 // Companion is the container beside the runtime that may talk to the API: it
@@ -113,10 +113,10 @@ type Companion struct {
 	User, Group int64
 	// Audience is whom the token is for; empty means the API server.
 	Audience string
-	// TokenLife is at least ten minutes; zero means DefaultTokenLife.
-	TokenLife time.Duration
-	// Mounts: it sees the granted folders too.
-	Mounts bool
+	// TokenLifetime is at least ten minutes; zero means DefaultTokenLife.
+	TokenLifetime time.Duration
+	// MountGateway: it sees the granted folders too.
+	MountGateway bool
 }
 
 // Rules are what the Pods of this runtime are checked against. They are strict.
@@ -134,7 +134,7 @@ func (r Runtime) Rules() Rules {
 // Errors: a [*TemplateError] where r asks for something that does not pass, or
 // one that names what r lacks.
 func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
-	if err := r.complete(); err != nil {
+	if err := r.validate(); err != nil {
 		return nil, fmt.Errorf("make a Pod template: %w", err)
 	}
 	r = r.withDefaults()
@@ -147,7 +147,7 @@ func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
 	}
 	template.Labels[r.Names.Label] = "true"
 	if r.RuntimeClass != "" {
-		metav1.SetMetaDataAnnotation(&template.ObjectMeta, grant.SharedInGVisor(r.Volume), "true")
+		metav1.SetMetaDataAnnotation(&template.ObjectMeta, grant.GVisorForceSharedAnnotation(r.Volume), "true")
 	}
 	template = template.DeepCopy() // of what r and the template have in common
 	if err := CheckTemplate(r.Rules(), template); err != nil {
@@ -156,9 +156,9 @@ func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
 	return template, nil
 }
 
-// complete says what the runtime lacks, as far as the API would not say it in
+// validate says what the runtime lacks, as far as the API would not say it in
 // words of its own.
-func (r Runtime) complete() error {
+func (r Runtime) validate() error {
 	switch {
 	case r.Image == "":
 		return fmt.Errorf("the runtime has no image")
@@ -166,8 +166,8 @@ func (r Runtime) complete() error {
 		return fmt.Errorf("users and groups are numbers from 1")
 	case r.MountPath != "" && !strings.HasPrefix(r.MountPath, "/"):
 		return fmt.Errorf("the mount path %q does not begin with a slash", r.MountPath)
-	case r.Grace < 0:
-		return fmt.Errorf("a Pod cannot have %v to end", r.Grace)
+	case r.TerminationGracePeriod < 0:
+		return fmt.Errorf("a Pod cannot have %v to end", r.TerminationGracePeriod)
 	case r.Companion == nil:
 		return nil
 	case r.Companion.Image == "":
@@ -177,8 +177,8 @@ func (r Runtime) complete() error {
 	case r.withDefaults().Container == r.withDefaults().Companion.Name:
 		// By its name a container is trusted with a token.
 		return fmt.Errorf("the runtime and the companion are both named %q", r.withDefaults().Container)
-	case r.Companion.TokenLife != 0 && r.Companion.TokenLife < 10*time.Minute:
-		return fmt.Errorf("a token lives for ten minutes at least, not %v", r.Companion.TokenLife)
+	case r.Companion.TokenLifetime != 0 && r.Companion.TokenLifetime < 10*time.Minute:
+		return fmt.Errorf("a token lives for ten minutes at least, not %v", r.Companion.TokenLifetime)
 	}
 	return nil
 }
@@ -187,25 +187,25 @@ func (r Runtime) withDefaults() Runtime {
 	if r.Names == (grant.Names{}) {
 		r.Names = grant.NamesFor("")
 	}
-	or(&r.Volume, grant.DefaultVolumeName)
-	or(&r.MountPath, grant.DefaultMountPath)
-	or(&r.Container, DefaultRuntime)
-	or(&r.User, DefaultUser)
-	or(&r.Group, DefaultGroup)
-	or(&r.BlockerImage, DefaultBlockerImage)
-	or(&r.ServiceAccount, "default")
+	setDefault(&r.Volume, grant.DefaultVolumeName)
+	setDefault(&r.MountPath, grant.DefaultMountPath)
+	setDefault(&r.Container, DefaultRuntime)
+	setDefault(&r.User, DefaultUser)
+	setDefault(&r.Group, DefaultGroup)
+	setDefault(&r.BlockerImage, DefaultBlockerImage)
+	setDefault(&r.ServiceAccount, "default")
 	if r.Companion != nil {
 		c := *r.Companion
-		or(&c.Name, DefaultCompanion)
-		or(&c.User, r.User)
-		or(&c.Group, r.Group)
-		or(&c.TokenLife, DefaultTokenLife)
+		setDefault(&c.Name, DefaultCompanion)
+		setDefault(&c.User, r.User)
+		setDefault(&c.Group, r.Group)
+		setDefault(&c.TokenLifetime, DefaultTokenLifetime)
 		r.Companion = &c
 	}
 	return r
 }
 
-func or[T comparable](v *T, otherwise T) {
+func setDefault[T comparable](v *T, otherwise T) {
 	var zero T
 	if *v == zero {
 		*v = otherwise
@@ -234,18 +234,18 @@ func (r Runtime) spec() corev1.PodSpec {
 	if r.RuntimeClass != "" {
 		spec.RuntimeClassName = &r.RuntimeClass
 	}
-	if r.Grace != 0 {
-		spec.TerminationGracePeriodSeconds = ptr.To(int64((r.Grace + time.Second - 1) / time.Second))
+	if r.TerminationGracePeriod != 0 {
+		spec.TerminationGracePeriodSeconds = ptr.To(int64((r.TerminationGracePeriod + time.Second - 1) / time.Second))
 	}
-	if !r.OpenMetadata {
+	if !r.AllowMetadataAccess {
 		spec.InitContainers = []corev1.Container{r.blocker()}
 	}
 	if r.Companion != nil {
 		spec.Containers = append(spec.Containers, r.companion())
-		spec.Volumes = append(spec.Volumes, r.token())
+		spec.Volumes = append(spec.Volumes, r.tokenVolume())
 	}
 	if r.LinkImage != "" {
-		r.link(&spec)
+		r.addLinker(&spec)
 	}
 	return spec
 }
@@ -291,19 +291,19 @@ func (r Runtime) companion() corev1.Container {
 		SecurityContext: unprivileged(c.User, c.Group),
 		VolumeMounts:    []corev1.VolumeMount{{Name: tokenVolume, MountPath: tokenPath, ReadOnly: true}},
 	}
-	if c.Mounts {
+	if c.MountGateway {
 		k.VolumeMounts = append(k.VolumeMounts, r.mount())
 	}
 	return k
 }
 
-// token is what kubelet would have put there itself, for one container alone:
+// tokenVolume is what kubelet would have put there itself, for one container alone:
 // the token, the cluster's certificate and the namespace.
-func (r Runtime) token() corev1.Volume {
+func (r Runtime) tokenVolume() corev1.Volume {
 	return corev1.Volume{Name: tokenVolume, VolumeSource: corev1.VolumeSource{Projected: &corev1.ProjectedVolumeSource{
 		Sources: []corev1.VolumeProjection{
 			{ServiceAccountToken: &corev1.ServiceAccountTokenProjection{
-				Audience: r.Companion.Audience, ExpirationSeconds: ptr.To(int64(r.Companion.TokenLife / time.Second)), Path: "token",
+				Audience: r.Companion.Audience, ExpirationSeconds: ptr.To(int64(r.Companion.TokenLifetime / time.Second)), Path: "token",
 			}},
 			{ConfigMap: &corev1.ConfigMapProjection{
 				LocalObjectReference: corev1.LocalObjectReference{Name: "kube-root-ca.crt"},

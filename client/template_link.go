@@ -5,21 +5,21 @@ import corev1 "k8s.io/api/core/v1"
 // linkProgram is the name of the program that links granted folders into the home, and of
 // the volume and the init container that bring it into the Pod.
 const (
-	linkProgram = "node-mounts-link"
-	linkPath    = "/opt/node-mounts"
+	linkBinary = "node-mounts-link"
+	linkPath   = "/opt/node-mounts"
 )
 
-// link has the runtime container start the program once it runs. Only a process in that
+// addLinker has the runtime container start the program once it runs. Only a process in that
 // container can write to its home.
-func (r Runtime) link(spec *corev1.PodSpec) {
-	volume := corev1.VolumeMount{Name: linkProgram, MountPath: linkPath}
-	spec.Volumes = append(spec.Volumes, corev1.Volume{Name: linkProgram, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
+func (r Runtime) addLinker(spec *corev1.PodSpec) {
+	volume := corev1.VolumeMount{Name: linkBinary, MountPath: linkPath}
+	spec.Volumes = append(spec.Volumes, corev1.Volume{Name: linkBinary, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
 	spec.InitContainers = append(spec.InitContainers, corev1.Container{
-		Name: linkProgram, Image: r.LinkImage, Command: []string{"cp", "/usr/local/bin/" + linkProgram, linkPath},
+		Name: linkBinary, Image: r.LinkImage, Command: []string{"cp", "/usr/local/bin/" + linkBinary, linkPath},
 		SecurityContext: unprivileged(r.User, r.Group), VolumeMounts: []corev1.VolumeMount{volume},
 	})
 
-	command := []string{linkPath + "/" + linkProgram, "--background", "--folders=" + r.MountPath}
+	command := []string{linkPath + "/" + linkBinary, "--background", "--folders=" + r.MountPath}
 	if r.Home != "" {
 		command = append(command, "--home="+r.Home)
 	}

@@ -32,29 +32,29 @@ func full() client.Runtime {
 		Names: grant.NamesFor("example.org"), Volume: "folders", MountPath: "/granted", SandboxedRuntimes: []string{"vm"},
 		Companion: &client.Companion{
 			Image: "helper", Command: []string{"help"}, Args: []string{"all"}, Env: []corev1.EnvVar{{Name: "C", Value: "d"}},
-			Name: "helper", User: 3000, Group: 3001, Audience: "vault", TokenLife: 20 * time.Minute, Mounts: true,
+			Name: "helper", User: 3000, Group: 3001, Audience: "vault", TokenLifetime: 20 * time.Minute, MountGateway: true,
 		},
 		BlockerImage: "registry.example.org/busybox:1", LinkImage: "node-mounts", Home: "/home/ada",
 		Volumes: []corev1.Volume{{Name: "scratch", VolumeSource: disk()}},
 		Mounts:  []corev1.VolumeMount{{Name: "scratch", MountPath: "/scratch"}},
 		Labels:  map[string]string{"pool": "a"}, Annotations: map[string]string{"note": "b"},
-		ServiceAccount: "runtimes", RuntimeClass: "nvidia", Grace: time.Minute,
+		ServiceAccount: "runtimes", RuntimeClass: "nvidia", TerminationGracePeriod: time.Minute,
 		NodeSelector: map[string]string{"disk": "ssd"}, Tolerations: []corev1.Toleration{{Operator: corev1.TolerationOpExists}},
 		ImagePullSecrets: []corev1.LocalObjectReference{{Name: "registry"}},
 	}
 }
 
 func TestAnImageIsEnoughForAPooledPod(t *testing.T) {
-	made, err := client.PodTemplate(client.Runtime{Image: "jupyter"})
+	created, err := client.PodTemplate(client.Runtime{Image: "jupyter"})
 	must(t, err)
-	if made.Labels[names.Label] != "true" || len(made.Spec.Volumes) != 1 || len(made.Spec.Containers) != 1 || len(made.Spec.InitContainers) != 1 {
-		t.Fatalf("made %+v", made)
+	if created.Labels[names.Label] != "true" || len(created.Spec.Volumes) != 1 || len(created.Spec.Containers) != 1 || len(created.Spec.InitContainers) != 1 {
+		t.Fatalf("made %+v", created)
 	}
-	v, limit := made.Spec.Volumes[0], resource.MustParse("1Mi")
+	v, limit := created.Spec.Volumes[0], resource.MustParse("1Mi")
 	if v.Name != "node-mount-gateway" || v.EmptyDir == nil || v.EmptyDir.Medium != "Memory" || v.EmptyDir.SizeLimit.Cmp(limit) != 0 {
 		t.Errorf("the volume is %+v", v)
 	}
-	k := made.Spec.Containers[0]
+	k := created.Spec.Containers[0]
 	if k.Name != "runtime" || k.Image != "jupyter" || len(k.VolumeMounts) != 1 || len(k.Command) != 0 {
 		t.Errorf("the container is %+v", k)
 	}
@@ -66,12 +66,12 @@ func TestAnImageIsEnoughForAPooledPod(t *testing.T) {
 		!slices.Equal(s.Capabilities.Drop, []corev1.Capability{"ALL"}) || s.SeccompProfile.Type != "RuntimeDefault" {
 		t.Errorf("it runs as %+v", s)
 	}
-	b := made.Spec.InitContainers[0]
+	b := created.Spec.InitContainers[0]
 	if b.Name != "block-cloud-metadata" || b.Image != "busybox:1.37" || !*b.SecurityContext.Privileged ||
 		!slices.Equal(b.Command, []string{"ip", "route", "replace", "blackhole", "169.254.169.254/32"}) || len(b.VolumeMounts) != 0 {
 		t.Errorf("the blocker is %+v", b)
 	}
-	if p := made.Spec; *p.AutomountServiceAccountToken || p.SecurityContext.SeccompProfile.Type != "RuntimeDefault" ||
+	if p := created.Spec; *p.AutomountServiceAccountToken || p.SecurityContext.SeccompProfile.Type != "RuntimeDefault" ||
 		p.SecurityContext.FSGroup != nil || p.TerminationGracePeriodSeconds != nil || p.RuntimeClassName != nil {
 		t.Errorf("the Pod is %+v", p)
 	}
@@ -79,11 +79,11 @@ func TestAnImageIsEnoughForAPooledPod(t *testing.T) {
 
 func TestWhatARuntimeSaysIsInItsTemplate(t *testing.T) {
 	r := full()
-	made, err := client.PodTemplate(r)
+	created, err := client.PodTemplate(r)
 	must(t, err)
-	p := made.Spec
-	if made.Labels["example.org/node-mount-gateway"] != "true" || made.Labels["pool"] != "a" || made.Annotations["note"] != "b" || len(made.Labels) != 2 {
-		t.Errorf("it has %+v", made.ObjectMeta)
+	p := created.Spec
+	if created.Labels["example.org/node-mount-gateway"] != "true" || created.Labels["pool"] != "a" || created.Annotations["note"] != "b" || len(created.Labels) != 2 {
+		t.Errorf("it has %+v", created.ObjectMeta)
 	}
 	if p.ServiceAccountName != "runtimes" || *p.RuntimeClassName != "nvidia" || *p.TerminationGracePeriodSeconds != 60 || p.NodeSelector["disk"] != "ssd" ||
 		len(p.Tolerations) != 1 || p.ImagePullSecrets[0].Name != "registry" || *p.SecurityContext.FSGroup != 2002 {
@@ -113,9 +113,9 @@ func TestWhatARuntimeSaysIsInItsTemplate(t *testing.T) {
 // The API takes whole seconds: less than was asked for would be too little.
 func TestTheTimeToEndIsRoundedUp(t *testing.T) {
 	for grace, want := range map[time.Duration]int64{time.Nanosecond: 1, 500 * time.Millisecond: 1, time.Second: 1, 1001 * time.Millisecond: 2} {
-		made, err := client.PodTemplate(client.Runtime{Image: "jupyter", Grace: grace})
+		created, err := client.PodTemplate(client.Runtime{Image: "jupyter", TerminationGracePeriod: grace})
 		must(t, err)
-		if got := *made.Spec.TerminationGracePeriodSeconds; got != want {
+		if got := *created.Spec.TerminationGracePeriodSeconds; got != want {
 			t.Errorf("%v is %d s", grace, got)
 		}
 	}
@@ -159,9 +159,9 @@ func TestARuntimeThatAsksForTooMuchIsRefused(t *testing.T) {
 		}},
 		"the blocker's name":         {client.ReasonDuplicateName, func(r *client.Runtime) { r.Container = client.DefaultBlocker }},
 		"a mount of no volume":       {client.ReasonUnknownVolume, func(r *client.Runtime) { r.Mounts[0].Name = "gone" }},
-		"the kernel's folder":        {client.ReasonMountPath, func(r *client.Runtime) { r.MountPath, r.Companion.Mounts = "/proc/x", false }},
+		"the kernel's folder":        {client.ReasonMountPath, func(r *client.Runtime) { r.MountPath, r.Companion.MountGateway = "/proc/x", false }},
 		"a grant that is no JSON":    {client.ReasonGrantInvalid, func(r *client.Runtime) { r.Annotations[r.Names.Mounts] = "ada" }},
-		"an answer before the grant": {client.ReasonAnswered, func(r *client.Runtime) { r.Annotations[r.Names.Ready] = "{}" }},
+		"an answer before the grant": {client.ReasonStatusInTemplate, func(r *client.Runtime) { r.Annotations[r.Names.Ready] = "{}" }},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := full()
@@ -180,18 +180,18 @@ func TestARuntimeThatLacksSomethingIsRefused(t *testing.T) {
 		"no image of the companion":     func(r *client.Runtime) { r.Companion.Image = "" },
 		"a user below zero":             func(r *client.Runtime) { r.User = -1 },
 		"a group of the companion":      func(r *client.Runtime) { r.Companion.Group = -1 },
-		"less than no time to end":      func(r *client.Runtime) { r.Grace = -5 * time.Second },
+		"less than no time to end":      func(r *client.Runtime) { r.TerminationGracePeriod = -5 * time.Second },
 		"a relative path":               func(r *client.Runtime) { r.MountPath = "granted" },
 		"the companion's name":          func(r *client.Runtime) { r.Container = "helper" },
-		"a token that ends too soon":    func(r *client.Runtime) { r.Companion.TokenLife = time.Minute },
+		"a token that ends too soon":    func(r *client.Runtime) { r.Companion.TokenLifetime = time.Minute },
 		"a companion named as the rest": func(r *client.Runtime) { r.Container, r.Companion.Name = "", client.DefaultRuntime },
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := full()
 			change(&r)
 			var e *client.TemplateError
-			if made, err := client.PodTemplate(r); err == nil || made != nil || errors.As(err, &e) {
-				t.Errorf("made %v, %v", made, err)
+			if created, err := client.PodTemplate(r); err == nil || created != nil || errors.As(err, &e) {
+				t.Errorf("made %v, %v", created, err)
 			}
 		})
 	}
@@ -220,22 +220,22 @@ func TestThePageShowsTheTemplateThatIsMade(t *testing.T) {
 	}
 	shown := &corev1.PodTemplateSpec{}
 	must(t, yaml.UnmarshalStrict([]byte(text), shown))
-	made, err := client.PodTemplate(client.Runtime{
+	created, err := client.PodTemplate(client.Runtime{
 		Image: "quay.io/jupyter/base-notebook:2026-01-05", Companion: &client.Companion{Image: "registry.example.org/companion:1.4"},
 	})
 	must(t, err)
-	if !equality.Semantic.DeepEqual(shown, made) {
-		want, err := yaml.Marshal(made)
+	if !equality.Semantic.DeepEqual(shown, created) {
+		want, err := yaml.Marshal(created)
 		must(t, err)
 		t.Errorf("it shows another template than\n%s", want)
 	}
 }
 
 func TestTheRuntimeStartsWhatLinksFoldersIntoItsHome(t *testing.T) {
-	made, err := client.PodTemplate(full())
+	created, err := client.PodTemplate(full())
 	must(t, err)
 	want := []string{"/opt/node-mounts/node-mounts-link", "--background", "--folders=/granted", "--home=/home/ada"}
-	if got := made.Spec.Containers[0].Lifecycle.PostStart.Exec.Command; !slices.Equal(got, want) {
+	if got := created.Spec.Containers[0].Lifecycle.PostStart.Exec.Command; !slices.Equal(got, want) {
 		t.Errorf("it starts %q, want %q", got, want)
 	}
 }
@@ -246,9 +246,9 @@ func TestThePageShowsWhatLinksFoldersIntoTheHome(t *testing.T) {
 	text, _, _ := strings.Cut(strings.Split(string(page), "```yaml\n")[2], "```")
 	shown := &corev1.PodTemplateSpec{}
 	must(t, yaml.UnmarshalStrict([]byte(text), shown))
-	made, err := client.PodTemplate(client.Runtime{Image: "jupyter", LinkImage: "ghcr.io/datalayer/node-mounts:0.1.0"})
+	created, err := client.PodTemplate(client.Runtime{Image: "jupyter", LinkImage: "ghcr.io/datalayer/node-mounts:0.1.0"})
 	must(t, err)
-	is, want := shown.Spec, made.Spec
+	is, want := shown.Spec, created.Spec
 	for _, c := range [][2]any{
 		{is.InitContainers[0], want.InitContainers[1]},
 		{is.Containers[0].Lifecycle, want.Containers[0].Lifecycle},
@@ -277,12 +277,12 @@ func some(random *rand.Rand) client.Runtime {
 		func() { r.Companion = &client.Companion{Image: "companion"} },
 		func() { r.Companion = all.Companion },
 		func() { r.BlockerImage = all.BlockerImage },
-		func() { r.OpenMetadata = true },
+		func() { r.AllowMetadataAccess = true },
 		func() { r.LinkImage, r.Home = all.LinkImage, all.Home },
 		func() { r.Volumes, r.Mounts = all.Volumes, all.Mounts },
 		func() { r.Labels, r.Annotations = all.Labels, all.Annotations },
 		func() { r.ServiceAccount = all.ServiceAccount },
-		func() { r.RuntimeClass, r.Grace = all.RuntimeClass, all.Grace },
+		func() { r.RuntimeClass, r.TerminationGracePeriod = all.RuntimeClass, all.TerminationGracePeriod },
 		func() {
 			r.NodeSelector, r.Tolerations, r.ImagePullSecrets = all.NodeSelector, all.Tolerations, all.ImagePullSecrets
 		},
@@ -298,20 +298,20 @@ func TestWhatIsMadePasses(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 4))
 	for range 500 {
 		r := some(random)
-		made, err := client.PodTemplate(r)
+		created, err := client.PodTemplate(r)
 		if err != nil {
 			t.Fatalf("%+v: %v", r, err)
 		}
-		if err := client.CheckTemplate(r.Rules(), made); err != nil {
+		if err := client.CheckTemplate(r.Rules(), created); err != nil {
 			t.Fatalf("%+v: %v", r, err)
 		}
 		privileged := 0
-		for _, k := range slices.Concat(made.Spec.InitContainers, made.Spec.Containers) {
+		for _, k := range slices.Concat(created.Spec.InitContainers, created.Spec.Containers) {
 			if s := k.SecurityContext; s.Privileged != nil && *s.Privileged {
 				privileged++
 			}
 		}
-		if privileged > 1 || (privileged == 0) != r.OpenMetadata {
+		if privileged > 1 || (privileged == 0) != r.AllowMetadataAccess {
 			t.Fatalf("%+v: %d privileged containers", r, privileged)
 		}
 	}
@@ -343,7 +343,7 @@ func podsAreCreatedAsMade(t *testing.T, api kubernetes.Interface) {
 	})
 	t.Run("a Pod without it is content with a restricted one", func(t *testing.T) {
 		for _, r := range []client.Runtime{{Image: "jupyter"}, full()} {
-			r.OpenMetadata, r.RuntimeClass = true, ""
+			r.AllowMetadataAccess, r.RuntimeClass = true, ""
 			_, err := create(t, api, "restricted", r)
 			must(t, err)
 		}
@@ -355,13 +355,13 @@ func podsAreCreatedAsMade(t *testing.T, api kubernetes.Interface) {
 // fields of another type are errors.
 func strictly(t *testing.T, r client.Runtime) *corev1.PodTemplateSpec {
 	t.Helper()
-	made, err := client.PodTemplate(r)
+	created, err := client.PodTemplate(r)
 	must(t, err)
-	text, err := yaml.Marshal(made)
+	text, err := yaml.Marshal(created)
 	must(t, err)
 	read := &corev1.PodTemplateSpec{}
 	must(t, yaml.UnmarshalStrict(text, read))
-	if !equality.Semantic.DeepEqual(read, made) {
+	if !equality.Semantic.DeepEqual(read, created) {
 		t.Errorf("it was written as\n%s", text)
 	}
 	return read
@@ -369,8 +369,8 @@ func strictly(t *testing.T, r client.Runtime) *corev1.PodTemplateSpec {
 
 func create(t *testing.T, api kubernetes.Interface, in string, r client.Runtime) (*corev1.Pod, error) {
 	t.Helper()
-	made := strictly(t, r)
-	p := &corev1.Pod{ObjectMeta: made.ObjectMeta, Spec: made.Spec}
+	created := strictly(t, r)
+	p := &corev1.Pod{ObjectMeta: created.ObjectMeta, Spec: created.Spec}
 	p.GenerateName = "pool-"
 	return api.CoreV1().Pods(in).Create(t.Context(), p, metav1.CreateOptions{FieldValidation: metav1.FieldValidationStrict})
 }
@@ -378,11 +378,11 @@ func create(t *testing.T, api kubernetes.Interface, in string, r client.Runtime)
 func createdAsMade(t *testing.T, api kubernetes.Interface, r client.Runtime) {
 	p, err := create(t, api, "privileged", r)
 	must(t, err)
-	made, err := client.PodTemplate(r)
+	created, err := client.PodTemplate(r)
 	must(t, err)
 	// What was set has stayed; the server has added its defaults.
-	if !equality.Semantic.DeepDerivative(made.Spec, p.Spec) || !equality.Semantic.DeepDerivative(made.Labels, p.Labels) {
-		t.Errorf("made %+v\ncreated %+v", made.Spec, p.Spec)
+	if !equality.Semantic.DeepDerivative(created.Spec, p.Spec) || !equality.Semantic.DeepDerivative(created.Labels, p.Labels) {
+		t.Errorf("made %+v\ncreated %+v", created.Spec, p.Spec)
 	}
 	if err := client.CheckPod(r.Rules(), p); err != nil {
 		t.Errorf("with the server's defaults: %v", err)
@@ -390,9 +390,9 @@ func createdAsMade(t *testing.T, api kubernetes.Interface, r client.Runtime) {
 }
 
 func storedAsMade(t *testing.T, api kubernetes.Interface) {
-	made := strictly(t, full())
+	created := strictly(t, full())
 	stored, err := api.CoreV1().PodTemplates("restricted").Create(t.Context(), &corev1.PodTemplate{
-		ObjectMeta: metav1.ObjectMeta{Name: "pool"}, Template: *made,
+		ObjectMeta: metav1.ObjectMeta{Name: "pool"}, Template: *created,
 	}, metav1.CreateOptions{FieldValidation: metav1.FieldValidationStrict})
 	must(t, err)
 	if err := client.CheckTemplate(full().Rules(), &stored.Template); err != nil {

@@ -34,36 +34,36 @@ import (
 // was failing), or the API's where it refuses. The Status beside an error is the last
 // answer to the set, the zero one where there was none. Give ctx a deadline: where no
 // agent runs, nothing is ever answered.
-func (c *Client) Wait(ctx context.Context, asked Asked, targets ...string) (grant.Status, error) {
-	w := waiter{c: c, asked: asked, missing: func(st grant.Status) []string { return missing(st, targets) }}
+func (c *Client) Wait(ctx context.Context, req Request, targets ...string) (grant.Status, error) {
+	w := waiter{c: c, req: req, missing: func(st grant.Status) []string { return pendingKeys(st, targets) }}
 	return w.wait(ctx)
 }
 
 // WaitFirst is like Wait, but also returns the status in which the agent reports, after
 // a minute, that the Pod has not started.
-func (c *Client) WaitFirst(ctx context.Context, asked Asked) (grant.Status, error) {
-	w := waiter{c: c, asked: asked, missing: func(grant.Status) []string { return nil }}
+func (c *Client) WaitFirst(ctx context.Context, req Request) (grant.Status, error) {
+	w := waiter{c: c, req: req, missing: func(grant.Status) []string { return nil }}
 	return w.wait(ctx)
 }
 
-// Stale reports whether the mounts that st lists may be gone, although the annotation is still
+// IsStale reports whether the mounts that st lists may be gone, although the annotation is still
 // on the Pod: the containers it was written for no longer run, as after a reboot, or the node is
 // down. Treat a stale status like none. After a mere container restart the agent writes it again.
-func Stale(p *corev1.Pod, st grant.Status) bool {
-	return st.Outlived(podinfo.Containers(p.Status)) || len(st.Mounted) > 0 && podinfo.NodeLost(p.Status)
+func IsStale(p *corev1.Pod, st grant.Status) bool {
+	return st.IsStale(podinfo.RunningContainers(p.Status)) || len(st.Mounted) > 0 && podinfo.NodeLost(p.Status)
 }
 
-// missing are the keys of what is not there yet by an answer that is not final, and
+// pendingKeys are the keys of what is not there yet by an answer that is not final, and
 // none by one that is. Where something has failed, waiting for the rest makes nothing
 // ready. Without targets all keys count.
-func missing(st grant.Status, targets []string) []string {
+func pendingKeys(st grant.Status, targets []string) []string {
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(st.Failed)) {
 		code, mine := st.Failed[key], slices.Contains(targets, key)
 		switch {
 		case len(targets) > 0 && !mine && key != grant.WholeSet:
 		case mine && code == grant.CodeHeld && slices.Contains(st.Mounted, key): // what is held is the mount before
-		case !code.Passes():
+		case !code.Transient():
 			return nil
 		default:
 			out = append(out, fmt.Sprintf("%s (%s)", key, code))
@@ -74,67 +74,67 @@ func missing(st grant.Status, targets []string) []string {
 
 // wait goes on until nothing is missing.
 func (w *waiter) wait(ctx context.Context) (grant.Status, error) {
-	var trouble error
-	for pause := pauses(); ; {
-		began := time.Now()
-		done, err := w.follow(ctx)
+	var lastErr error
+	for backoff := newBackoff(); ; {
+		start := time.Now()
+		done, err := w.getAndWatch(ctx)
 		switch {
 		case done && err == nil:
 			return w.last, nil
 		case done:
-			return w.last, failed("wait for", w.asked.Pod, err)
+			return w.last, podError("wait for", w.req.Pod, err)
 		case ctx.Err() != nil:
-		case notfound.Unsent(err): // nobody was asked: what was wrong before still is
-			err = trouble
-		case err != nil && (!w.looked || !passes(err)):
-			return w.last, failed("wait for", w.asked.Pod, err)
+		case notfound.IsThrottled(err): // nobody was asked: what was wrong before still is
+			err = lastErr
+		case err != nil && (!w.connected || !isRetriable(err)):
+			return w.last, podError("wait for", w.req.Pod, err)
 		}
-		trouble = err
-		if time.Since(began) > pause.Cap {
-			pause = pauses()
+		lastErr = err
+		if time.Since(start) > backoff.Cap {
+			backoff = newBackoff()
 		}
-		if ended := sleep(ctx, pause.Step()); ended != nil {
-			return w.last, failed("wait for", w.asked.Pod, w.unfinished(ended, trouble))
+		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
+			return w.last, podError("wait for", w.req.Pod, w.timeoutError(ctxErr, lastErr))
 		}
 	}
 }
 
-// unfinished is the end of a wait's context, with what is missing and what is wrong
+// timeoutError is the end of a wait's context, with what is missing and what is wrong
 // with the API, where something is.
-func (w *waiter) unfinished(ended, trouble error) error {
-	if errors.Is(trouble, ended) {
-		trouble = nil
+func (w *waiter) timeoutError(ctxErr, lastErr error) error {
+	if errors.Is(lastErr, ctxErr) {
+		lastErr = nil
 	}
 	if left := w.missing(w.last); len(left) > 0 {
-		ended = fmt.Errorf("%w: not there yet: %s", ended, strings.Join(left, ", "))
+		ctxErr = fmt.Errorf("%w: not there yet: %s", ctxErr, strings.Join(left, ", "))
 	}
-	if trouble != nil {
-		ended = fmt.Errorf("%w: %w", ended, trouble)
+	if lastErr != nil {
+		ctxErr = fmt.Errorf("%w: %w", ctxErr, lastErr)
 	}
-	return ended
+	return ctxErr
 }
 
 // waiter is one call of Wait.
 type waiter struct {
-	c     *Client
-	asked Asked
+	c   *Client
+	req Request
 	// missing is what an answer leaves to wait for, nothing when it ends the wait.
 	missing func(grant.Status) []string
 	last    grant.Status // the answer that the Pod had when it was seen last
-	// looked: the API has answered once. What fails before that is a client that
+	// connected: the API has answered once. What fails before that is a client that
 	// is set up wrongly, and no use waiting for.
-	looked bool
+	connected bool
 }
 
-// follow looks at the Pod and watches it until the answer is there (done), there
+// getAndWatch looks at the Pod and watches it until the answer is there (done), there
 // will be none (done, with an error), or the watch ends. Watches do end.
-func (w *waiter) follow(ctx context.Context) (done bool, err error) {
-	p, err := w.c.get(ctx, w.asked.Pod)
+func (w *waiter) getAndWatch(ctx context.Context) (done bool, err error) {
+	p, err := w.c.getPod(ctx, w.req.Pod)
 	if err != nil {
-		return errors.Is(err, ErrGone), err
+		return errors.Is(err, ErrPodNotFound), err
 	}
-	w.looked = true
-	if done, err := w.answer(p); done {
+	w.connected = true
+	if done, err := w.observe(p); done {
 		return done, err
 	}
 	events, err := w.c.pods.Pods(p.Namespace).Watch(ctx, metav1.ListOptions{
@@ -160,9 +160,9 @@ func (w *waiter) follow(ctx context.Context) (done bool, err error) {
 			switch {
 			case !isPod: // a bookmark, at most
 			case e.Type == watch.Deleted:
-				return true, ErrGone
+				return true, ErrPodNotFound
 			default:
-				if done, err := w.answer(p); done {
+				if done, err := w.observe(p); done {
 					return done, err
 				}
 			}
@@ -170,34 +170,34 @@ func (w *waiter) follow(ctx context.Context) (done bool, err error) {
 	}
 }
 
-// answer reads the Pod's answer if it is one to the set, and says whether there
+// observe reads the Pod's answer if it is one to the set, and says whether there
 // is nothing left to wait for.
-func (w *waiter) answer(p *corev1.Pod) (done bool, err error) {
-	if p.UID != w.asked.UID {
-		return true, ErrGone
+func (w *waiter) observe(p *corev1.Pod) (done bool, err error) {
+	if p.UID != w.req.UID {
+		return true, ErrPodNotFound
 	}
-	if now := annotation(p, w.c.names.Mounts); now == nil || *now != w.asked.Annotation {
+	if now := annotation(p, w.c.names.Mounts); now == nil || *now != w.req.Annotation {
 		return true, ErrSuperseded
 	}
 	w.last = grant.Status{}
 	if text := annotation(p, w.c.names.Ready); text != nil {
 		// What cannot be read is not the agent's.
-		if st, err := grant.DecodeStatus(*text); err == nil && st.Hash == w.asked.Hash && !Stale(p, st) {
+		if st, err := grant.DecodeStatus(*text); err == nil && st.Hash == w.req.Hash && !IsStale(p, st) {
 			w.last = st
 			if len(w.missing(st)) == 0 {
 				return true, nil
 			}
 		}
 	}
-	if finished(p) || ending(p) && !w.asked.onlyRevokes() {
-		return true, ErrEnding
+	if isFinished(p) || isTerminating(p) && !w.req.onlyRevokes() {
+		return true, ErrPodTerminating
 	}
 	return false, nil
 }
 
-// passes tells whether an error of the API may pass by waiting: nobody answered,
+// isRetriable tells whether an error of the API may pass by waiting: nobody answered,
 // or the server says that it is not well. One that refuses goes on refusing.
-func passes(err error) bool {
+func isRetriable(err error) bool {
 	var status apierrors.APIStatus
 	if !errors.As(err, &status) || apierrors.IsUnexpectedServerError(err) {
 		return true // not an API server's word: a load balancer between two of them, say

@@ -18,7 +18,7 @@ import (
 )
 
 // answer is one to the set by which these have failed.
-func answer(a client.Asked, mounted []string, failed map[string]grant.Code) grant.Status {
+func answer(a client.Request, mounted []string, failed map[string]grant.Code) grant.Status {
 	st := grant.Status{Hash: a.Hash, State: grant.StateDegraded, Mounted: mounted, Failed: failed}
 	if len(mounted) == 0 {
 		st.State = grant.StateFailed
@@ -30,52 +30,52 @@ type failures = map[string]grant.Code
 
 // still wants a wait for the targets not to end with the answer that the Pod has, and
 // returns what it says when its time is over.
-func (p *pod) still(asked client.Asked, targets ...string) (grant.Status, error) {
+func (p *pod) still(req client.Request, targets ...string) (grant.Status, error) {
 	p.t.Helper()
 	ctx, cancel := context.WithTimeout(p.t.Context(), 300*time.Millisecond)
 	defer cancel()
-	st, err := p.client.Wait(ctx, asked, targets...)
+	st, err := p.client.Wait(ctx, req, targets...)
 	wants(p.t, err, context.DeadlineExceeded)
 	return st, err
 }
 
 func waitGoesOnWhileItIsNotThereYet(t *testing.T, p *pod) {
-	asked := p.grants(home("ada"), home("code"))
-	result := p.waits(asked)
-	p.answer(answer(asked, nil, failures{"*": grant.CodeNotReady}))
-	fetching := answer(asked, []string{"ada"}, failures{"code": grant.CodeNotReady})
+	req := p.grants(home("ada"), home("code"))
+	result := p.waits(req)
+	p.answer(answer(req, nil, failures{"*": grant.CodeNotReady}))
+	fetching := answer(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
 	p.answer(fetching)
-	st, err := p.still(asked)
+	st, err := p.still(req)
 	if !reflect.DeepEqual(st, fetching) || err == nil || !strings.Contains(err.Error(), "not there yet: code ("+string(grant.CodeNotReady)+")") {
 		t.Errorf("at the end of its time: %+v, %v", st, err)
 	}
-	p.answer(ready(asked, "ada", "code"))
+	p.answer(ready(req, "ada", "code"))
 	if st, err := result(); err != nil || st.State != grant.StateReady {
 		t.Errorf("%+v, %v", st, err)
 	}
 }
 
 func waitEndsWithAFailure(t *testing.T, p *pod) {
-	asked := p.grants(home("ada"), home("code"))
-	result := p.waits(asked)
-	want := answer(asked, nil, failures{"ada": grant.CodeMountFailed, "code": grant.CodeNotReady})
+	req := p.grants(home("ada"), home("code"))
+	result := p.waits(req)
+	want := answer(req, nil, failures{"ada": grant.CodeMountFailed, "code": grant.CodeNotReady})
 	p.answer(want)
 	if st, err := result(); err != nil || !reflect.DeepEqual(st, want) {
 		t.Errorf("%+v, %v", st, err)
 	}
 	// Who waits for the other alone goes on.
-	if st, err := p.still(asked, "code"); !reflect.DeepEqual(st, want) || err == nil || strings.Contains(err.Error(), "ada") {
+	if st, err := p.still(req, "code"); !reflect.DeepEqual(st, want) || err == nil || strings.Contains(err.Error(), "ada") {
 		t.Errorf("%+v, %v", st, err)
 	}
 }
 
 func firstAnswerCanBeHad(t *testing.T, p *pod) {
-	asked := p.grants(home("ada"), home("code"))
+	req := p.grants(home("ada"), home("code"))
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	want := answer(asked, []string{"ada"}, failures{"code": grant.CodeNotReady})
+	want := answer(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
 	p.answer(want)
-	if st, err := p.client.WaitFirst(ctx, asked); err != nil || !reflect.DeepEqual(st, want) {
+	if st, err := p.client.WaitFirst(ctx, req); err != nil || !reflect.DeepEqual(st, want) {
 		t.Errorf("%+v, %v", st, err)
 	}
 }
@@ -110,11 +110,11 @@ func TestAWaitEndsWithWhatIsFinalForItsTargets(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				p, _ := inMemory(t)
-				asked := p.grants(home("ada"), home("code"))
-				p.answer(answer(asked, c.mounted, c.failed))
+				req := p.grants(home("ada"), home("code"))
+				p.answer(answer(req, c.mounted, c.failed))
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
-				st, err := p.client.Wait(ctx, asked, c.targets...)
+				st, err := p.client.Wait(ctx, req, c.targets...)
 				if c.missing == "" {
 					must(t, err)
 				} else {
@@ -136,9 +136,9 @@ func TestAWaitEndsWithWhatIsFinalForItsTargets(t *testing.T) {
 func TestAWaitThatEndsWithoutAnAnswerHasNone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := inMemory(t)
-		asked := p.grants(home("ada"))
-		result := p.waits(asked)
-		p.answer(answer(asked, nil, failures{"ada": grant.CodeNotReady}))
+		req := p.grants(home("ada"))
+		result := p.waits(req)
+		p.answer(answer(req, nil, failures{"ada": grant.CodeNotReady}))
 		synctest.Wait()
 		p.set(names.Ready, nil)
 		st, err := result()
@@ -158,13 +158,13 @@ func TestARevocationOnATerminatingPodIsWaitedFor(t *testing.T) {
 		_, err := p.api.CoreV1().Pods(namespace).Update(t.Context(), now, metav1.UpdateOptions{})
 		must(t, err)
 		_, err = p.waits(granted)()
-		wants(t, err, client.ErrEnding)
+		wants(t, err, client.ErrPodTerminating)
 
-		asked, err := p.client.Remove(t.Context(), p.Pod, "code")
+		req, err := p.client.Remove(t.Context(), p.Pod, "code")
 		must(t, err)
-		result := p.waits(asked)
+		result := p.waits(req)
 		synctest.Wait()
-		p.answer(ready(asked, "ada"))
+		p.answer(ready(req, "ada"))
 		if st, err := result(); err != nil || st.State != grant.StateReady {
 			t.Errorf("%+v, %v", st, err)
 		}
@@ -174,17 +174,17 @@ func TestARevocationOnATerminatingPodIsWaitedFor(t *testing.T) {
 func TestAPodThatEndsBeforeAllIsThereGetsNothingMore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := inMemory(t)
-		asked := p.grants(home("ada"), home("code"))
-		want := answer(asked, []string{"ada"}, failures{"code": grant.CodeNotReady})
+		req := p.grants(home("ada"), home("code"))
+		want := answer(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
 		p.answer(want)
-		result := p.waits(asked)
+		result := p.waits(req)
 		synctest.Wait()
 		now := p.now()
 		now.Status.Phase = corev1.PodSucceeded
 		_, err := p.api.CoreV1().Pods(namespace).UpdateStatus(t.Context(), now, metav1.UpdateOptions{})
 		must(t, err)
 		st, err := result()
-		wants(t, err, client.ErrEnding)
+		wants(t, err, client.ErrPodTerminating)
 		if !reflect.DeepEqual(st, want) {
 			t.Errorf("the last answer is %+v, want %+v", st, want)
 		}
@@ -204,9 +204,9 @@ func TestAWriterWithoutADeadlineGivesUpWhereOthersAlwaysComeFirst(t *testing.T) 
 				p.grants(home("ada"))
 				tries := 0
 				fails(api, "patch", func(n int) error { tries = n; return conflict() })
-				began := time.Now()
+				start := time.Now()
 				err := change(t.Context(), p)
-				if took := time.Since(began); !apierrors.IsConflict(err) || took < time.Minute || took > 62*time.Second || tries < 30 {
+				if took := time.Since(start); !apierrors.IsConflict(err) || took < time.Minute || took > 62*time.Second || tries < 30 {
 					t.Errorf("after %v and %d attempts: %v", took, tries, err)
 				}
 				if err == nil || !strings.Contains(err.Error(), "default/p: others changed the Pod before each attempt of 1m0s") {
@@ -239,11 +239,11 @@ func TestAWriterWhoseTimeIsOverSaysThatOthersCameFirst(t *testing.T) {
 					}
 					return last
 				})
-				began := time.Now()
+				start := time.Now()
 				_, err := p.client.Add(ctx, p.Pod, home("ada"))
 				wants(t, err, context.DeadlineExceeded)
-				if !apierrors.IsConflict(err) || time.Since(began) != long {
-					t.Errorf("after %v: %v", time.Since(began), err)
+				if !apierrors.IsConflict(err) || time.Since(start) != long {
+					t.Errorf("after %v: %v", time.Since(start), err)
 				}
 			})
 		})

@@ -28,20 +28,20 @@ const (
 
 // CodeInfo explains one code to the person who meets it.
 type CodeInfo struct {
-	Code    Code
-	Meaning string // one sentence: what happened
-	Remedy  string // one sentence: what to do
-	Passes  bool   // nothing is wrong: it takes its time, and the agent answers again by itself
+	Code      Code
+	Meaning   string // one sentence: what happened
+	Remedy    string // one sentence: what to do
+	Transient bool   // nothing is wrong: it takes its time, and the agent answers again by itself
 }
 
-// Passes tells whether an answer with this code is not the last word: nothing is
+// Transient tells whether an answer with this code is not the last word: nothing is
 // wrong, and nobody has to do anything. It is false for every other code, also where
 // the agent goes on trying: what has gone wrong may stay so. A code that is not in
 // the table does not pass.
-func (c Code) Passes() bool {
+func (c Code) Transient() bool {
 	table := Codes()
 	i := slices.IndexFunc(table, func(info CodeInfo) bool { return info.Code == c })
-	return i >= 0 && table[i].Passes
+	return i >= 0 && table[i].Transient
 }
 
 // Codes returns the code table: every code, each once. The caller owns the
@@ -90,8 +90,8 @@ func Codes() []CodeInfo {
 		},
 		{
 			Code: CodeNotReady, Meaning: "After a minute the Pod still has no volume or no running container, or the agent cannot reach the processes of its mounts.",
-			Remedy: "Wait, because the agent goes on trying; if it lasts, look at the Pod's events.",
-			Passes: true,
+			Remedy:    "Wait, because the agent goes on trying; if it lasts, look at the Pod's events.",
+			Transient: true,
 		},
 		{
 			Code: CodeHeld, Meaning: "The mount was revoked and taken from the tree, but a process of the Pod still holds it, or it cannot be told whether one does.",

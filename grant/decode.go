@@ -17,9 +17,9 @@ type Set struct {
 	Mounts []Mount
 	// Refused are the other entries, in the order of the annotation.
 	Refused []Refusal
-	// Whole is set where nothing of the annotation counts. It asks for nothing,
+	// Invalid is set where nothing of the annotation counts. It asks for nothing,
 	// not even for an empty set: what is mounted stays.
-	Whole *Refusal
+	Invalid *Refusal
 }
 
 // Decode reads a grant annotation: an object {"hash","mounts"}, or the bare array
@@ -54,14 +54,14 @@ func decode(annotation string) (Set, []json.RawMessage) {
 				return unreadable("the annotation's " + name + " " + fault), nil
 			}
 		}
-		hash = saneHash(top["hash"].text("").text)
+		hash = validHash(top["hash"].text("").text)
 		if items, ok = elements(top["mounts"].raw, MaxEntries); !ok {
 			return unreadable("the annotation has no list of mounts: write an empty list to ask for none"), nil
 		}
 	}
 	if len(items) > MaxEntries {
 		message := fmt.Sprintf("the set has more than %d entries: grant fewer mounts", MaxEntries)
-		return Set{Hash: hash, Whole: &Refusal{Key: WholeSet, Code: CodeTooManyMounts, Message: message}}, nil
+		return Set{Hash: hash, Invalid: &Refusal{Key: WholeSet, Code: CodeTooManyMounts, Message: message}}, nil
 	}
 	return decodeSet(items, hash), items
 }
@@ -74,7 +74,7 @@ func Entries(annotation string) map[string]Mount {
 	entries := make(map[string]Mount, 2*len(items))
 	for i, item := range items {
 		e := decodeEntry(item)
-		m := Mount{UID: tidyUID(e.uid.text)}
+		m := Mount{UID: sanitizeUID(e.uid.text)}
 		m.Target, _ = e.targetKey()
 		m.Mode, _ = e.access()
 		if info, problem := e.kindInfo(); problem == "" {
@@ -94,14 +94,14 @@ func Entries(annotation string) map[string]Mount {
 // other.
 func SetFields() []string { return []string{"hash", "mounts"} }
 
-// Fields are the names that one of its mounts has. Readers pass over any other, but
+// MountFields are the names that one of its mounts has. Readers pass over any other, but
 // refuse another spelling of these.
-func Fields() []string {
+func MountFields() []string {
 	return []string{"uid", "kind", "source", "target", "mode", "allow_exec", "revision", "secret"}
 }
 
 func unreadable(message string) Set {
-	return Set{Whole: &Refusal{Key: WholeSet, Code: CodeInvalidGrant, Message: message}}
+	return Set{Invalid: &Refusal{Key: WholeSet, Code: CodeInvalidGrant, Message: message}}
 }
 
 // decodeSet reads the entries, and reads them a second time where white space at
@@ -131,7 +131,7 @@ func decodeSet(items []json.RawMessage, hash string) Set {
 }
 
 func decodeEntry(raw json.RawMessage) entry {
-	fields, ok := members(raw, Fields()...)
+	fields, ok := members(raw, MountFields()...)
 	if !ok {
 		return entry{notObject: true}
 	}
@@ -152,7 +152,7 @@ func cleanSet(entries []entry) Set {
 	var seen []string
 	for i, e := range entries {
 		if target, problem := e.targetKey(); problem == "" {
-			if problem = clash(seen, target); problem != "" {
+			if problem = overlapProblem(seen, target); problem != "" {
 				set.Refused = append(set.Refused, Refusal{Key: indexKey(i), Code: CodeInvalidTarget, Message: problem})
 				continue
 			}
@@ -169,8 +169,8 @@ func cleanSet(entries []entry) Set {
 	return set
 }
 
-// clash says why a target cannot stand beside others, "" if it can.
-func clash(others []string, target string) string {
+// overlapProblem says why a target cannot stand beside others, "" if it can.
+func overlapProblem(others []string, target string) string {
 	i := slices.IndexFunc(others, func(other string) bool { return Overlap(other, target) })
 	switch {
 	case i < 0:
@@ -183,10 +183,10 @@ func clash(others []string, target string) string {
 
 func byTarget(a, b Mount) int { return strings.Compare(a.Target, b.Target) }
 
-// saneHash returns the hash that can be echoed: printable, and of a sane length.
+// validHash returns the hash that can be echoed: printable, and of a sane length.
 // Any other is "", as if there were none.
-func saneHash(hash string) string {
-	if hash = trimSpace(hash); within(hash, 128, isPrintable) {
+func validHash(hash string) string {
+	if hash = trimSpace(hash); consistsOf(hash, 128, isPrintable) {
 		return hash
 	}
 	return ""

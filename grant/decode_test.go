@@ -29,7 +29,7 @@ func TestABadEntryCostsNoOtherEntry(t *testing.T) {
 		{"source":"a","target":"good"}, 7, null, "x", [{"source":"a","target":"inner"}],
 		{"source":"a"}, {"source":"a","target":5}, {"source":"..","target":"bad"},
 		{"kind":"smb","source":"a","target":"smb"}, {"source":"b","target":"also"}]}`)
-	if set.Whole != nil || set.Hash != "h1" || targets(set) != "also good" {
+	if set.Invalid != nil || set.Hash != "h1" || targets(set) != "also good" {
 		t.Errorf("%+v", set)
 	}
 	want := "#1 INVALID_GRANT, #2 INVALID_GRANT, #3 INVALID_GRANT, #4 INVALID_GRANT, " +
@@ -87,7 +87,7 @@ func TestWhatIsAbsentOrUnknownIsNoReasonToRefuse(t *testing.T) {
 		`{"source":"a","target":"t","mode":" rO","allow_exec":false}`: {Source: "a", Target: "t", Mode: ReadOnly},
 	} {
 		set := Decode("[" + entry + "]")
-		if len(set.Refused) > 0 || set.Whole != nil {
+		if len(set.Refused) > 0 || set.Invalid != nil {
 			t.Errorf("%s: refused: %+v", entry, set)
 			continue
 		}
@@ -125,8 +125,8 @@ func TestAnUnreadableAnnotationIsRefusedWholeAndAsksForNothing(t *testing.T) {
 		strings.Repeat("[", 200_000), strings.Repeat(`{"mounts":`, 20_000), strings.Repeat("[", 20_000) + strings.Repeat("]", 20_000),
 	} {
 		set := Decode(annotation)
-		if set.Whole == nil || set.Whole.Key != WholeSet || set.Whole.Code != CodeInvalidGrant || set.Whole.Message == "" {
-			t.Errorf("%.40q: %+v", annotation, set.Whole)
+		if set.Invalid == nil || set.Invalid.Key != WholeSet || set.Invalid.Code != CodeInvalidGrant || set.Invalid.Message == "" {
+			t.Errorf("%.40q: %+v", annotation, set.Invalid)
 		}
 		if set.Hash != "" || len(set.Mounts)+len(set.Refused) > 0 {
 			t.Errorf("%.40q: %+v", annotation, set)
@@ -137,7 +137,7 @@ func TestAnUnreadableAnnotationIsRefusedWholeAndAsksForNothing(t *testing.T) {
 func TestAnEmptySetIsReadable(t *testing.T) {
 	for _, annotation := range []string{"[]", " [ ] ", `{"mounts":[]}`, `{"mounts":[],"hash":"","more":1}`} {
 		set := Decode(annotation)
-		if set.Whole != nil || set.Hash != "4f53cda18c2baa0c" || len(set.Mounts)+len(set.Refused) > 0 {
+		if set.Invalid != nil || set.Hash != "4f53cda18c2baa0c" || len(set.Mounts)+len(set.Refused) > 0 {
 			t.Errorf("%s: %+v", annotation, set)
 		}
 	}
@@ -198,14 +198,14 @@ func entriesText(n int, entry string) string {
 
 func TestASetOfTooManyEntriesIsRefusedWholeAndKeepsItsHash(t *testing.T) {
 	full := entriesText(MaxEntries, `{"source":"a","target":"t%d"}`)
-	if set := Decode(`{"hash":"h","mounts":[` + full + `]}`); set.Whole != nil || len(set.Mounts) != MaxEntries {
-		t.Errorf("%d entries: %+v, %d mounts", MaxEntries, set.Whole, len(set.Mounts))
+	if set := Decode(`{"hash":"h","mounts":[` + full + `]}`); set.Invalid != nil || len(set.Mounts) != MaxEntries {
+		t.Errorf("%d entries: %+v, %d mounts", MaxEntries, set.Invalid, len(set.Mounts))
 	}
 	for _, list := range []string{full + "," + full, full + ",1", entriesText(10_000, `{"target":"t%d"}`), strings.Repeat("1,", 100_000) + "1"} {
 		for annotation, hash := range map[string]string{`{"mounts":[` + list + `],"hash":" h "}`: "h", "[" + list + "]": ""} {
 			set := Decode(annotation)
-			if set.Whole == nil || set.Whole.Code != CodeTooManyMounts || set.Whole.Key != WholeSet || set.Hash != hash {
-				t.Errorf("%.60s: hash %q, %+v", annotation, set.Hash, set.Whole)
+			if set.Invalid == nil || set.Invalid.Code != CodeTooManyMounts || set.Invalid.Key != WholeSet || set.Hash != hash {
+				t.Errorf("%.60s: hash %q, %+v", annotation, set.Hash, set.Invalid)
 			}
 			if len(set.Mounts)+len(set.Refused) > 0 {
 				t.Errorf("%.60s: entries of a refused set are reported", annotation)
@@ -230,13 +230,13 @@ func TestAnAnnotationThatIsTooLargeIsNotEvenParsed(t *testing.T) {
 	if got := allocated(func() { set = Decode(huge) }); got > 16<<10 {
 		t.Errorf("%d bytes allocated for %d", got, len(huge))
 	}
-	if set.Whole == nil || set.Whole.Code != CodeInvalidGrant || set.Hash != "" {
+	if set.Invalid == nil || set.Invalid.Code != CodeInvalidGrant || set.Hash != "" {
 		t.Errorf("%+v", set)
 	}
-	if set := Decode(fits); set.Whole != nil {
-		t.Errorf("an annotation of the largest size: %+v", set.Whole)
+	if set := Decode(fits); set.Invalid != nil {
+		t.Errorf("an annotation of the largest size: %+v", set.Invalid)
 	}
-	if set := Decode(fits + " "); set.Whole == nil {
+	if set := Decode(fits + " "); set.Invalid == nil {
 		t.Error("one byte more was read")
 	}
 }

@@ -27,12 +27,12 @@ func Encode(mounts []Mount) (string, error) {
 	for i, m := range set.Mounts {
 		items[i] = appendMount(nil, m)
 	}
-	return frame(Hash(set.Mounts), items)
+	return encodeSet(Hash(set.Mounts), items)
 }
 
-// frame writes an annotation of entries as they are, and refuses one that no reader
+// encodeSet writes an annotation of entries as they are, and refuses one that no reader
 // would take.
-func frame(hash string, items []json.RawMessage) (string, error) {
+func encodeSet(hash string, items []json.RawMessage) (string, error) {
 	if len(items) > MaxEntries {
 		message := fmt.Sprintf("the set has more than %d mounts: grant fewer", MaxEntries)
 		return "", &Refusal{Key: WholeSet, Code: CodeTooManyMounts, Message: message}

@@ -60,8 +60,8 @@ func TestEncodeWritesNothingThatDecodeWouldNotRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if set := Decode(written); set.Whole != nil || len(set.Mounts) != MaxEntries {
-		t.Errorf("%d mounts, %+v", len(set.Mounts), set.Whole)
+	if set := Decode(written); set.Invalid != nil || len(set.Mounts) != MaxEntries {
+		t.Errorf("%d mounts, %+v", len(set.Mounts), set.Invalid)
 	}
 }
 
@@ -125,7 +125,7 @@ func TestTextIsWrittenInASCIIAndReadBackUnchanged(t *testing.T) {
 		if err := json.Unmarshal([]byte(got), &back); err != nil || back != text {
 			t.Errorf("%s read as %q, %v", got, back, err)
 		}
-		if !sound([]byte(got)) {
+		if !isValidText([]byte(got)) {
 			t.Errorf("%s is not taken for text", got)
 		}
 	}

@@ -19,7 +19,7 @@ func FuzzDecode(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, annotation string) {
 		set := Decode(annotation)
-		if set.Whole != nil && (len(set.Mounts)+len(set.Refused) > 0 || set.Whole.Key != WholeSet || !codes[set.Whole.Code]) {
+		if set.Invalid != nil && (len(set.Mounts)+len(set.Refused) > 0 || set.Invalid.Key != WholeSet || !codes[set.Invalid.Code]) {
 			t.Fatalf("refused whole, and not: %+v", set)
 		}
 		if len(set.Mounts)+len(set.Refused) > MaxEntries || len(set.Hash) > 128 {
@@ -57,7 +57,7 @@ func checkDecoded(t *testing.T, set Set) {
 		t.Fatalf("written as %q", written)
 	}
 	again := Decode(written)
-	if again.Whole != nil || len(again.Refused) > 0 || again.Hash != Hash(set.Mounts) {
+	if again.Invalid != nil || len(again.Refused) > 0 || again.Hash != Hash(set.Mounts) {
 		t.Fatalf("%s\nis read as %+v", written, again)
 	}
 	sameMounts(t, again.Mounts, set.Mounts)
@@ -82,7 +82,7 @@ func FuzzStatus(f *testing.F) {
 			t.Fatalf("%d bytes: %.200q", len(text), text)
 		}
 		once, err := DecodeStatus(text)
-		if err != nil || once.State != s.State || once.Hash != saneHash(s.Hash) {
+		if err != nil || once.State != s.State || once.Hash != validHash(s.Hash) {
 			t.Fatalf("%.200s\nis read as %+v, %v", text, once, err)
 		}
 		// A byte of a JSON text grows to six at most, so all of this had room.

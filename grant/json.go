@@ -13,11 +13,11 @@ import (
 // Reasons why a value of an annotation is not used. Each is the second half of a
 // sentence that starts with the field's name.
 const (
-	faultType     = "is not a string"
-	faultBool     = "is not true or false"
-	faultTwice    = "is given more than once: write it once"
-	faultSpelling = "is spelled in another way: write it exactly as here"
-	faultText     = "is not valid Unicode text"
+	faultType      = "is not a string"
+	faultBool      = "is not true or false"
+	faultDuplicate = "is given more than once: write it once"
+	faultSpelling  = "is spelled in another way: write it exactly as here"
+	faultText      = "is not valid Unicode text"
 )
 
 // member is the value of one key of a JSON object.
@@ -46,7 +46,7 @@ func members(raw []byte, names ...string) (map[string]member, bool) {
 			return nil, false
 		}
 		written, _ := key.(string)
-		i := slices.IndexFunc(names, func(name string) bool { return letters(name) == letters(written) })
+		i := slices.IndexFunc(names, func(name string) bool { return foldKey(name) == foldKey(written) })
 		if i < 0 {
 			continue
 		}
@@ -54,15 +54,15 @@ func members(raw []byte, names ...string) (map[string]member, bool) {
 		if written != name {
 			m.fault = faultSpelling
 		} else if _, again := found[name]; again {
-			m.fault = faultTwice
+			m.fault = faultDuplicate
 		}
 		found[name] = m
 	}
 	return found, true
 }
 
-// letters is a key without what people spell in different ways.
-func letters(key string) string { return strings.ToLower(strings.ReplaceAll(key, "_", "")) }
+// foldKey is a key without what people spell in different ways.
+func foldKey(key string) string { return strings.ToLower(strings.ReplaceAll(key, "_", "")) }
 
 // elements returns the elements of a JSON array, and false where raw is none. It
 // stops after limit+1, so that a caller can tell that there are too many without
@@ -95,7 +95,7 @@ func (m member) text(fallback string) field {
 	if err := json.Unmarshal(m.raw, &s); err != nil || s == nil {
 		return field{fault: faultType}
 	}
-	if !sound(m.raw) {
+	if !isValidText(m.raw) {
 		return field{fault: faultText}
 	}
 	return field{text: *s}
@@ -116,10 +116,10 @@ func (m member) boolean(fallback bool) (value bool, fault string) {
 	return *b, ""
 }
 
-// sound reports whether a JSON string has a meaning as text. encoding/json reads
+// isValidText reports whether a JSON string has a meaning as text. encoding/json reads
 // invalid UTF-8 and lone surrogates as U+FFFD: a source would then name a folder
 // that nobody wrote.
-func sound(raw []byte) bool {
+func isValidText(raw []byte) bool {
 	if !utf8.Valid(raw) {
 		return false
 	}

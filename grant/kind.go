@@ -37,17 +37,17 @@ type KindInfo struct {
 	Summary    string // what it is, in one phrase
 	SourceForm string // how a source is written, in one phrase
 
-	Creates     bool   // a missing folder is made
-	ReadOnly    bool   // always mounted read-only, whatever the grant says
-	Shared      bool   // many people use it, so that a change by mistake is one for all
-	Switch      string // chart value that turns the kind on: true, or the name of the claim
-	Credentials bool   // needs an agent that reads Secrets
+	CreatesSource    bool   // a missing folder is made
+	ReadOnly         bool   // always mounted read-only, whatever the grant says
+	Shared           bool   // many people use it, so that a change by mistake is one for all
+	ChartValue       string // chart value that turns the kind on: true, or the name of the claim
+	NeedsCredentials bool   // needs an agent that reads Secrets
 
 	// source cleans a source of this kind, or returns what is wrong with it as
 	// the second half of a sentence that starts with the source.
 	source func(text string) (cleaned, problem string)
-	// spaces: white space at the ends of a cleaned source belongs to it.
-	spaces bool
+	// keepsSpaces: white space at the ends of a cleaned source belongs to it.
+	keepsSpaces bool
 }
 
 // claimValue is the chart value that names the shared claim.
@@ -61,30 +61,30 @@ func Kinds() []KindInfo {
 			Kind: KindPlain, Delivery: DeliveryBind,
 			Summary:    "a folder of the claim, bound as it is",
 			SourceForm: "path beneath the claim",
-			Switch:     claimValue,
-			source:     relativeSource, spaces: true,
+			ChartValue: claimValue,
+			source:     relativeSource, keepsSpaces: true,
 		},
 		{
 			Kind: KindFiles, Delivery: DeliveryBind,
-			Summary:    "the home folder of a person, team or organization",
-			SourceForm: "path beneath the claim",
-			Creates:    true,
-			Switch:     claimValue,
-			source:     relativeSource, spaces: true,
+			Summary:       "the home folder of a person, team or organization",
+			SourceForm:    "path beneath the claim",
+			CreatesSource: true,
+			ChartValue:    claimValue,
+			source:        relativeSource, keepsSpaces: true,
 		},
 		{
 			Kind: KindSharedFolder, Delivery: DeliveryBind,
 			Summary:    "a dataset that an administrator put on the claim",
 			SourceForm: "path beneath the claim",
 			Shared:     true,
-			Switch:     claimValue,
-			source:     relativeSource, spaces: true,
+			ChartValue: claimValue,
+			source:     relativeSource, keepsSpaces: true,
 		},
 		{
 			Kind: KindNFS, Delivery: DeliveryFilesystem,
 			Summary:    "an NFS export other than the claim",
 			SourceForm: "host:/export",
-			Switch:     "nodeMountGateway.nfs",
+			ChartValue: "nodeMountGateway.nfs",
 			source:     nfsSource,
 		},
 		{
@@ -92,21 +92,21 @@ func Kinds() []KindInfo {
 			Summary:    "a repository at a pinned commit",
 			SourceForm: "https://host/path, ssh://git@host/path or git@host:path, with the full commit id as revision",
 			ReadOnly:   true,
-			Switch:     "nodeMountGateway.repositories",
+			ChartValue: "nodeMountGateway.repositories",
 			source:     gitSource,
 		},
 		{
 			Kind: KindCloudStorage, Delivery: DeliveryProcess,
 			Summary:    "a bucket of an object store, or a prefix in it",
 			SourceForm: "bucket or bucket/prefix",
-			Switch:     "nodeMountGateway.buckets", Credentials: true,
-			source: bucketSource, spaces: true,
+			ChartValue: "nodeMountGateway.buckets", NeedsCredentials: true,
+			source: bucketSource, keepsSpaces: true,
 		},
 		{
 			Kind: KindLocalBridge, Delivery: DeliveryProcess,
 			Summary:    "a folder on a person's own computer",
 			SourceForm: "bridge uid",
-			Switch:     "nodeMountGateway.localBridges", Credentials: true,
+			ChartValue: "nodeMountGateway.localBridges", NeedsCredentials: true,
 			source: bridgeSource,
 		},
 	}
@@ -115,28 +115,28 @@ func Kinds() []KindInfo {
 // OnClaim tells whether a source is a folder of the shared claim.
 func (i KindInfo) OnClaim() bool { return i.Delivery == DeliveryBind }
 
-// UsualMode is what to ask for on behalf of somebody who has named no mode.
-func (i KindInfo) UsualMode() Mode {
+// DefaultMode is what to ask for on behalf of somebody who has named no mode.
+func (i KindInfo) DefaultMode() Mode {
 	if i.ReadOnly || i.Shared {
 		return ReadOnly
 	}
 	return ReadWrite
 }
 
-// Refusal is the code of a grant whose kind no agent serves.
-func (i KindInfo) Refusal() Code {
+// UnsupportedCode is the code of a grant whose kind no agent serves.
+func (i KindInfo) UnsupportedCode() Code {
 	if i.Delivery == DeliveryProcess {
 		return CodeProcessUnsupported
 	}
 	return CodeUnsupportedKind
 }
 
-// Setting turns the kind on, as `--set` takes it.
-func (i KindInfo) Setting() string {
+// HelmSetting turns the kind on, as `--set` takes it.
+func (i KindInfo) HelmSetting() string {
 	if i.OnClaim() {
-		return i.Switch + "=CLAIM"
+		return i.ChartValue + "=CLAIM"
 	}
-	return i.Switch + "=true"
+	return i.ChartValue + "=true"
 }
 
 // Info returns the row of the kind table for k, and whether there is one.

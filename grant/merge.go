@@ -18,28 +18,28 @@ func Merge(annotation string, add []Mount, remove ...string) (string, error) {
 	var items []json.RawMessage
 	if annotation != "" {
 		set, raw := decode(annotation)
-		if set.Whole != nil {
-			return "", set.Whole
+		if set.Invalid != nil {
+			return "", set.Invalid
 		}
-		items = settled(set.Mounts, raw)
+		items = protectSpaces(set.Mounts, raw)
 	}
 	added, err := Encode(add)
 	if err != nil {
 		return "", err
 	}
 	set, fresh := decode(added)
-	fresh = settled(set.Mounts, fresh)
-	gone := slices.Clone(remove)
+	fresh = protectSpaces(set.Mounts, fresh)
+	dropped := slices.Clone(remove)
 	for _, m := range add {
-		gone = append(gone, trimSpace(m.Target))
+		dropped = append(dropped, trimSpace(m.Target))
 	}
 	items = slices.DeleteFunc(items, func(item json.RawMessage) bool {
 		target, problem := decodeEntry(item).targetKey()
-		return problem == "" && slices.Contains(gone, target)
+		return problem == "" && slices.Contains(dropped, target)
 	})
 	others := decodeSet(items, "").Targets()
 	for _, m := range set.Mounts {
-		if problem := clash(others, m.Target); problem != "" {
+		if problem := overlapProblem(others, m.Target); problem != "" {
 			return "", &Refusal{Key: m.Target, Code: CodeInvalidTarget, Message: problem}
 		}
 	}
@@ -62,10 +62,10 @@ func (s Set) Targets() []string {
 	return targets
 }
 
-// settled rewrites the entries whose source begins or ends with white space that
+// protectSpaces rewrites the entries whose source begins or ends with white space that
 // belongs to it. As they stand, only the hash of their set says so, and the set
 // is about to get another one; between slashes the white space speaks for itself.
-func settled(mounts []Mount, items []json.RawMessage) []json.RawMessage {
+func protectSpaces(mounts []Mount, items []json.RawMessage) []json.RawMessage {
 	out := slices.Clone(items)
 	for _, m := range mounts {
 		if m.exact == "" {
@@ -92,5 +92,5 @@ func encodeItems(items []json.RawMessage) (string, error) {
 		}
 		compact[i] = b.Bytes()
 	}
-	return frame(decodeSet(items, "").Hash, compact)
+	return encodeSet(decodeSet(items, "").Hash, compact)
 }

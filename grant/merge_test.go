@@ -19,7 +19,7 @@ func mustMerge(t *testing.T, annotation string, add []grant.Mount, remove ...str
 		t.Fatal(err)
 	}
 	set := grant.Decode(out)
-	if set.Whole != nil || set.Hash != grant.Hash(set.Mounts) {
+	if set.Invalid != nil || set.Hash != grant.Hash(set.Mounts) {
 		t.Fatalf("the result does not read back: %+v", set)
 	}
 	return out
@@ -69,8 +69,8 @@ func TestMergeKeepsEntriesThatItWouldRefuse(t *testing.T) {
 	if set := grant.Decode(out); len(set.Mounts) != 1 || len(set.Refused) != 2 {
 		t.Errorf("%+v", set)
 	}
-	if gone := mustMerge(t, out, nil, "later"); strings.Contains(gone, "later") {
-		t.Errorf("a refused entry cannot be removed: %s", gone)
+	if dropped := mustMerge(t, out, nil, "later"); strings.Contains(dropped, "later") {
+		t.Errorf("a refused entry cannot be removed: %s", dropped)
 	}
 }
 

@@ -98,7 +98,7 @@ func (e entry) targetKey() (target, problem string) {
 	}
 	target = trimSpace(e.target.text)
 	if !validTarget(target) {
-		return "", called("target", target) + " is not a folder's name: use at most 127 letters, digits, '.', '_' and '-', the first a letter, a digit or '_'; or up to three such names, as in models/nlp/bert"
+		return "", describeField("target", target) + " is not a folder's name: use at most 127 letters, digits, '.', '_' and '-', the first a letter, a digit or '_'; or up to three such names, as in models/nlp/bert"
 	}
 	return target, ""
 }
@@ -137,7 +137,7 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 		return refuse(target, CodeSecretRefused, problem)
 	}
 	m := Mount{
-		UID: tidyUID(e.uid.text), Kind: info.Kind, Source: source, Target: target,
+		UID: sanitizeUID(e.uid.text), Kind: info.Kind, Source: source, Target: target,
 		Mode: mode, AllowExec: e.allowExec, Revision: revision, Secret: secret,
 	}
 	if trimSpace(source) != source {
@@ -156,7 +156,7 @@ func (e entry) kindInfo() (KindInfo, string) {
 	kind := trimSpace(e.kind.text)
 	info, ok := Kind(kind).Info()
 	if !ok {
-		return KindInfo{}, called("kind", kind) + " is not one that can be mounted"
+		return KindInfo{}, describeField("kind", kind) + " is not one that can be mounted"
 	}
 	return info, ""
 }
@@ -169,7 +169,7 @@ func (e entry) access() (Mode, string) {
 	}
 	mode := Mode(strings.ToLower(trimSpace(e.mode.text)))
 	if mode != ReadOnly && mode != ReadWrite {
-		return "", called("mode", e.mode.text) + ` is neither "ro" nor "rw"`
+		return "", describeField("mode", e.mode.text) + ` is neither "ro" nor "rw"`
 	}
 	if e.allowExecFault != "" {
 		return "", "allow_exec " + e.allowExecFault
@@ -182,12 +182,12 @@ func (e entry) cleanSource(info KindInfo) (string, string) {
 		return "", "source " + e.source.fault
 	}
 	text := e.source.text
-	if !e.exact || !info.spaces {
+	if !e.exact || !info.keepsSpaces {
 		text = trimSpace(text)
 	}
 	cleaned, problem := info.source(text)
 	if problem != "" {
-		return "", called("source", text) + " " + problem
+		return "", describeField("source", text) + " " + problem
 	}
 	return cleaned, ""
 }
@@ -200,10 +200,10 @@ func (e entry) cleanRevision(kind Kind) (string, string) {
 	}
 	revision := trimSpace(e.revision.text)
 	switch {
-	case kind == KindGit && (len(revision) != 40 || !within(revision, 40, isLowerHex)):
-		return "", called("revision", revision) + " is not a commit id of 40 lower-case hex digits: pin the commit, not a branch or a tag"
-	case revision != "" && !within(revision, 128, isPrintable):
-		return "", called("revision", revision) + " is not printable ASCII of at most 128 characters"
+	case kind == KindGit && (len(revision) != 40 || !consistsOf(revision, 40, isLowerHex)):
+		return "", describeField("revision", revision) + " is not a commit id of 40 lower-case hex digits: pin the commit, not a branch or a tag"
+	case revision != "" && !consistsOf(revision, 128, isPrintable):
+		return "", describeField("revision", revision) + " is not printable ASCII of at most 128 characters"
 	}
 	return revision, ""
 }

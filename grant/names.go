@@ -32,9 +32,9 @@ const (
 // which the node's mounts do not reach, by prefix of their names.
 func DefaultSandboxedRuntimes() []string { return []string{"kata"} }
 
-// SharedInGVisor is the annotation that, set to "true", has gVisor use a volume as it is on
+// GVisorForceSharedAnnotation is the annotation that, set to "true", has gVisor use a volume as it is on
 // the node. Some platforms (GKE) have it make a filesystem of its own in its place.
-func SharedInGVisor(volume string) string {
+func GVisorForceSharedAnnotation(volume string) string {
 	return "dev.gvisor.empty-dir." + volume + ".force-shared"
 }
 

@@ -17,9 +17,9 @@ const (
 )
 
 const (
-	problemWalks  = `has a "." or ".." segment: write the path without them`
-	problemHost   = "does not name a host: use a DNS name, an IPv4 address, or an IPv6 address in brackets"
-	problemSpaced = "has white space or a control character: remove it"
+	problemDotSegment = `has a "." or ".." segment: write the path without them`
+	problemHost       = "does not name a host: use a DNS name, an IPv4 address, or an IPv6 address in brackets"
+	problemSpace      = "has white space or a control character: remove it"
 )
 
 // relativeSource reads a path beneath the claim. openat2 with RESOLVE_BENEATH
@@ -49,7 +49,7 @@ func joinSegments(text string) (joined, problem string) {
 		case segment == "":
 			continue
 		case segment == "." || segment == "..":
-			return "", problemWalks
+			return "", problemDotSegment
 		case len(segment) > maxSegment:
 			return "", "has a segment longer than 255 bytes: use shorter names"
 		}
@@ -69,7 +69,7 @@ func bucketSource(text string) (cleaned, problem string) {
 		return "", problem
 	}
 	bucket, _, _ := strings.Cut(cleaned, "/")
-	if !within(bucket, maxSegment, isName) || bucket[0] == '-' {
+	if !consistsOf(bucket, maxSegment, isName) || bucket[0] == '-' {
 		return "", "does not start with a bucket name: leave out s3://, and use letters, digits, '.', '_' and '-'"
 	}
 	return cleaned, ""
@@ -81,7 +81,7 @@ func bridgeSource(text string) (cleaned, problem string) {
 	if problem != "" {
 		return "", problem
 	}
-	if !within(cleaned, maxSegment, isName) || cleaned[0] == '-' {
+	if !consistsOf(cleaned, maxSegment, isName) || cleaned[0] == '-' {
 		return "", "is not the uid of a bridge: use one segment of letters, digits, '.', '_' and '-'"
 	}
 	return cleaned, ""
@@ -104,7 +104,7 @@ func nfsSource(text string) (cleaned, problem string) {
 		return "", problemHost
 	}
 	if strings.ContainsFunc(export, isSpaceOrControl) {
-		return "", problemSpaced
+		return "", problemSpace
 	}
 	if strings.ContainsAny(export, ",\\") {
 		return "", "has a comma or a backslash in its export: remove it, mount options are not part of a source"
@@ -124,7 +124,7 @@ func gitSource(text string) (cleaned, problem string) {
 		return "", "is longer than 2048 bytes: use a shorter URL"
 	}
 	if strings.ContainsFunc(text, isSpaceOrControl) {
-		return "", problemSpaced
+		return "", problemSpace
 	}
 	if strings.ContainsAny(text, `?#\`) {
 		return "", "has a query, a fragment or a backslash: write the URL without it"
@@ -183,7 +183,7 @@ func repositoryProblem(path string) string {
 		case segment == "":
 			return "names no repository, or has an empty path segment"
 		case segment == "." || segment == "..":
-			return problemWalks
+			return problemDotSegment
 		case segment[0] == '-':
 			return `has a path segment that starts with "-"`
 		}
@@ -215,7 +215,7 @@ func validHost(host string) bool {
 	}
 	// A name may end in the root's dot.
 	for label := range strings.SplitSeq(strings.TrimSuffix(host, "."), ".") {
-		ok := within(label, 63, func(c byte) bool { return isAlnum(c) || c == '-' || c == '_' })
+		ok := consistsOf(label, 63, func(c byte) bool { return isAlnum(c) || c == '-' || c == '_' })
 		if !ok || label[0] == '-' || label[len(label)-1] == '-' {
 			return false
 		}

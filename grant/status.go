@@ -24,9 +24,9 @@ const (
 
 // Bounds of a ready annotation, in bytes.
 const (
-	maxStatus  = 64 << 10 // all of it, encoded
-	maxMessage = 512      // one message, before it is encoded
-	noteRoom   = 160      // the note about what was left out, encoded
+	maxStatus       = 64 << 10 // all of it, encoded
+	maxMessage      = 512      // one message, before it is encoded
+	maxOmissionNote = 160      // the note about what was left out, encoded
 
 	maxContainers  = 4   // IDs in Containers
 	maxContainerID = 128 // one of them; containerd's have 77 bytes
@@ -50,9 +50,9 @@ type Status struct {
 // NoContainer is in Status.Containers if no container of the Pod was running.
 const NoContainer = "none"
 
-// Outlived reports whether none of the status's containers is among running: the IDs of the Pod's
+// IsStale reports whether none of the status's containers is among running: the IDs of the Pod's
 // running containers, or NoContainer. A status that names no containers is never outlived.
-func (s Status) Outlived(running []string) bool {
+func (s Status) IsStale(running []string) bool {
 	return len(s.Containers) > 0 && !slices.ContainsFunc(s.Containers, func(id string) bool { return slices.Contains(running, id) })
 }
 
@@ -70,9 +70,9 @@ func (s Status) Encode() string {
 	if state != StateReady && state != StateDegraded {
 		state = StateFailed
 	}
-	hash := saneHash(s.Hash)
+	hash := validHash(s.Hash)
 	containers := s.containerParts()
-	room := maxStatus - len(appendStatus(nil, hash, state, containers, nil, nil, []part{})) - noteRoom
+	room := maxStatus - len(appendStatus(nil, hash, state, containers, nil, nil, []part{})) - maxOmissionNote
 
 	failed, room, failedLeft := fit(s.failedParts(), room)
 	mounted, room, mountedLeft := fit(s.mountedParts(), room)
@@ -80,7 +80,7 @@ func (s Status) Encode() string {
 	if _, taken := s.Messages[WholeSet]; !taken && failedLeft+mountedLeft > 0 {
 		note := fmt.Sprintf("The answer is too long: %d failures and %d mounts are not listed.", failedLeft, mountedLeft)
 		messages = slices.Insert(messages, 0, memberPart(WholeSet, note))
-		room += noteRoom
+		room += maxOmissionNote
 	}
 	messages, _, _ = fit(messages, room)
 
@@ -147,7 +147,7 @@ func (s Status) mountedParts() []part {
 func (s Status) containerParts() []part {
 	var parts []part
 	for _, id := range s.Containers {
-		if len(parts) < maxContainers && within(id, maxContainerID, isPrintable) {
+		if len(parts) < maxContainers && consistsOf(id, maxContainerID, isPrintable) {
 			parts = append(parts, part{text: string(appendString(nil, id))})
 		}
 	}
@@ -160,7 +160,7 @@ func (s Status) messageParts() []part {
 	var parts []part
 	for key, message := range s.Messages {
 		message = strings.ToValidUTF8(message, "\uFFFD")
-		parts = append(parts, memberPart(key, cut(message, maxMessage)))
+		parts = append(parts, memberPart(key, truncate(message, maxMessage)))
 	}
 	slices.SortFunc(parts, func(a, b part) int {
 		switch {
@@ -233,29 +233,29 @@ func DecodeStatus(annotation string) (Status, error) {
 	if s.State != StateReady && s.State != StateDegraded && s.State != StateFailed {
 		return refuse("state is not ready, degraded or failed")
 	}
-	if !lenient(top["mounted"], &s.Mounted) {
+	if !decodeOptional(top["mounted"], &s.Mounted) {
 		return refuse("mounted is not a list of targets")
 	}
-	if !lenient(top["failed"], &s.Failed) {
+	if !decodeOptional(top["failed"], &s.Failed) {
 		return refuse("failed does not map targets to codes")
 	}
-	if !lenient(top["messages"], &s.Messages) {
+	if !decodeOptional(top["messages"], &s.Messages) {
 		s.Messages = nil
 	}
-	if !lenient(top["containers"], &s.Containers) || len(s.Containers) == 0 {
+	if !decodeOptional(top["containers"], &s.Containers) || len(s.Containers) == 0 {
 		s.Containers = nil
 	}
 	slices.Sort(s.Mounted)
-	return s.normal(), nil
+	return s.normalize(), nil
 }
 
-// lenient reads a member where there is one; an absent one and null are empty.
-func lenient[T any](m member, into *T) bool {
+// decodeOptional reads a member where there is one; an absent one and null are empty.
+func decodeOptional[T any](m member, into *T) bool {
 	return m.fault == "" && (m.raw == nil || json.Unmarshal(m.raw, into) == nil)
 }
 
-// normal replaces empty lists and maps by nil, so that equal answers compare equal.
-func (s Status) normal() Status {
+// normalize replaces empty lists and maps by nil, so that equal answers compare equal.
+func (s Status) normalize() Status {
 	if len(s.Mounted) == 0 {
 		s.Mounted = nil
 	}

@@ -60,12 +60,12 @@ func TestEveryCodeHasOneRowThatExplainsIt(t *testing.T) {
 // not wait through one that passes takes "not yet" for "no".
 func TestOnlyWhatTakesItsTimePasses(t *testing.T) {
 	for _, row := range Codes() {
-		if want := row.Code == CodeNotReady; row.Passes != want || row.Code.Passes() != want {
-			t.Errorf("%s: the table says that it passes: %v, the code %v, want %v", row.Code, row.Passes, row.Code.Passes(), want)
+		if want := row.Code == CodeNotReady; row.Transient != want || row.Code.Transient() != want {
+			t.Errorf("%s: the table says that it passes: %v, the code %v, want %v", row.Code, row.Transient, row.Code.Transient(), want)
 		}
 	}
 	for _, unknown := range []Code{"", "NODE_MOUNT_GATEWAY_LATER", "not_ready"} {
-		if unknown.Passes() {
+		if unknown.Transient() {
 			t.Errorf("%q passes, and nobody knows what it is", unknown)
 		}
 	}
@@ -85,11 +85,11 @@ func TestEveryKindHasOneRowThatDescribesIt(t *testing.T) {
 		if !slices.Contains(deliveries, string(row.Delivery)) || row.Summary == "" || row.SourceForm == "" || row.source == nil {
 			t.Errorf("%q: incomplete row %+v", row.Kind, row)
 		}
-		if row.Creates != (row.Kind == KindFiles) {
+		if row.CreatesSource != (row.Kind == KindFiles) {
 			t.Errorf("%q: only home folders are created", row.Kind)
 		}
-		if (row.Switch == claimValue) != (row.Delivery == DeliveryBind) || row.Switch == "" {
-			t.Errorf("%q: binds need the claim, all else has a switch; got %q", row.Kind, row.Switch)
+		if (row.ChartValue == claimValue) != (row.Delivery == DeliveryBind) || row.ChartValue == "" {
+			t.Errorf("%q: binds need the claim, all else has a switch; got %q", row.Kind, row.ChartValue)
 		}
 		if info, ok := row.Kind.Info(); !ok || info.Kind != row.Kind {
 			t.Errorf("%q is not found by Info", row.Kind)

@@ -20,8 +20,8 @@ func isSpace(r rune) bool {
 	return unicode.IsSpace(r) || (r >= 0x1c && r <= 0x1f)
 }
 
-// cut shortens s to at most limit bytes without splitting a rune.
-func cut(s string, limit int) string {
+// truncate shortens s to at most limit bytes without splitting a rune.
+func truncate(s string, limit int) string {
 	if len(s) <= limit {
 		return s
 	}
@@ -31,10 +31,10 @@ func cut(s string, limit int) string {
 	return s[:limit]
 }
 
-// called names a field and repeats what is in it, where that is short and plainly
+// describeField names a field and repeats what is in it, where that is short and plainly
 // no more than a name or a path. A message goes into an annotation and an event
 // that others read.
-func called(field, s string) string {
+func describeField(field, s string) string {
 	if mayHoldCredentials(s) {
 		return field + " (not repeated here, it may hold credentials)"
 	}
@@ -52,9 +52,9 @@ func mayHoldCredentials(s string) bool {
 // quote makes input fit for a message, without control characters.
 func quote(s string) string { return strconv.Quote(s) }
 
-// within reports whether s is not empty, not longer than limit bytes, and made
+// consistsOf reports whether s is not empty, not longer than limit bytes, and made
 // of bytes that ok accepts.
-func within(s string, limit int, ok func(byte) bool) bool {
+func consistsOf(s string, limit int, ok func(byte) bool) bool {
 	if s == "" || len(s) > limit {
 		return false
 	}
@@ -84,7 +84,7 @@ const maxSegments = 3
 func validTarget(s string) bool {
 	names := strings.Split(s, "/")
 	return len(names) <= maxSegments && !slices.ContainsFunc(names, func(name string) bool {
-		return !within(name, 127, isName) || name[0] == '.' || name[0] == '-'
+		return !consistsOf(name, 127, isName) || name[0] == '.' || name[0] == '-'
 	})
 }
 
@@ -99,7 +99,7 @@ func validSecretName(s string) bool {
 		return false
 	}
 	for label := range strings.SplitSeq(s, ".") {
-		ok := within(label, 253, func(c byte) bool { return isDigit(c) || isLower(c) || c == '-' })
+		ok := consistsOf(label, 253, func(c byte) bool { return isDigit(c) || isLower(c) || c == '-' })
 		if !ok || label[0] == '-' || label[len(label)-1] == '-' {
 			return false
 		}
@@ -107,9 +107,9 @@ func validSecretName(s string) bool {
 	return true
 }
 
-// tidyUID keeps a uid that can be shown anywhere and drops any other: it
+// sanitizeUID keeps a uid that can be shown anywhere and drops any other: it
 // identifies nothing here, so it is no reason to refuse a mount.
-func tidyUID(s string) string {
+func sanitizeUID(s string) string {
 	s = trimSpace(s)
 	if len(s) > 128 || !utf8.ValidString(s) || strings.ContainsFunc(s, unicode.IsControl) {
 		return ""

@@ -51,7 +51,7 @@ func TestEveryVectorIsReproduced(t *testing.T) {
 		for _, c := range file.Refused {
 			t.Run("refused: "+c.Name, func(t *testing.T) {
 				set := Decode("[" + string(c.Grant) + "]")
-				if len(set.Mounts) != 0 || set.Whole != nil || len(set.Refused) != 1 {
+				if len(set.Mounts) != 0 || set.Invalid != nil || len(set.Refused) != 1 {
 					t.Fatalf("got %+v, want one refusal", set)
 				}
 				if got := set.Refused[0].Code; got != c.Code {
@@ -65,8 +65,8 @@ func TestEveryVectorIsReproduced(t *testing.T) {
 func checkCase(t *testing.T, grants, hash, annotation string) {
 	t.Helper()
 	set := Decode(grants)
-	if set.Whole != nil {
-		t.Fatalf("refused: %+v", set.Whole)
+	if set.Invalid != nil {
+		t.Fatalf("refused: %+v", set.Invalid)
 	}
 	if got := Hash(set.Mounts); got != hash || set.Hash != hash {
 		t.Errorf("hash %s, answered as %s, want %s", got, set.Hash, hash)
@@ -79,7 +79,7 @@ func checkCase(t *testing.T, grants, hash, annotation string) {
 		t.Errorf("annotation\n got %s\nwant %s", got, annotation)
 	}
 	again := Decode(annotation)
-	if again.Whole != nil || len(again.Refused) > 0 || again.Hash != hash {
+	if again.Invalid != nil || len(again.Refused) > 0 || again.Hash != hash {
 		t.Errorf("the annotation is read as %+v", again)
 	}
 	sameMounts(t, again.Mounts, set.Mounts)

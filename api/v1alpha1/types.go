@@ -19,8 +19,8 @@ import (
 // GroupVersion is that of the objects here.
 var GroupVersion = schema.GroupVersion{Group: "mounts.datalayer.io", Version: "v1alpha1"}
 
-// GrantUID is the prefix of the "uid" of every grant that an object makes. See [PodMounts.Origin].
-const GrantUID = "podmounts/"
+// OriginPrefix is the prefix of the "uid" of every grant that an object makes. See [PodMounts.Origin].
+const OriginPrefix = "podmounts/"
 
 // TemplatePattern matches sources that look like a template but would be mounted literally, and so give
 // every user the same directory: {user}, {{ .User }}, ${USER}, $USER, $(user, %s, %(user)s, %USER%, <user>,
@@ -33,7 +33,7 @@ const maxOriginName = 72
 // Origin is the "uid" of the object's grants, which the audit trail shows: "podmounts/UID/NAME", with the
 // name cut to 72 bytes. For a sandboxClaim, "@" and a digest of the claim's name follow.
 func (o *PodMounts) Origin() string {
-	origin := fmt.Sprintf("%s%s/%.*s", GrantUID, o.UID, maxOriginName, o.Name)
+	origin := fmt.Sprintf("%s%s/%.*s", OriginPrefix, o.UID, maxOriginName, o.Name)
 	if claim := o.Spec.Pods.SandboxClaim; claim != "" {
 		digest := sha256.Sum256([]byte(claim))
 		origin += fmt.Sprintf("@%x", digest[:4])
@@ -43,7 +43,7 @@ func (o *PodMounts) Origin() string {
 
 // OriginUID returns the UID of the object that a grant's "uid" names, or "" if it names none.
 func OriginUID(origin string) types.UID {
-	rest, ok := strings.CutPrefix(origin, GrantUID)
+	rest, ok := strings.CutPrefix(origin, OriginPrefix)
 	if !ok {
 		return ""
 	}
@@ -91,7 +91,7 @@ type PodMountsList struct {
 // +kubebuilder:validation:XValidation:rule="has(self.mounts) || has(self.attachments)",message="say what to mount: in mounts, or in attachments"
 type PodMountsSpec struct {
 	// Which Pods of this namespace get the folders.
-	Pods Pods `json:"pods"`
+	Pods PodSelector `json:"pods"`
 	// The folders. Each has a target of its own.
 	//
 	// +kubebuilder:validation:MinItems=1
@@ -110,10 +110,10 @@ type PodMountsSpec struct {
 	Attachments []Attachment `json:"attachments,omitempty"`
 }
 
-// Pods says which Pods are meant: by one of its fields.
+// PodSelector says which Pods are meant: by one of its fields.
 //
 // +kubebuilder:validation:XValidation:rule="(has(self.name) ? 1 : 0) + (has(self.selector) ? 1 : 0) + (has(self.sandboxClaim) ? 1 : 0) == 1",message="say which Pods: by name, selector or sandboxClaim, and by one of them alone"
-type Pods struct {
+type PodSelector struct {
 	// The Pod with this name, also one that is made later.
 	//
 	// +kubebuilder:validation:MaxLength=253
@@ -133,8 +133,8 @@ type Pods struct {
 	SandboxClaim string `json:"sandboxClaim,omitempty"`
 }
 
-// Mean says whether a Pod is meant by its name or its labels. Which Pod a claim has is not known here.
-func (p Pods) Mean(pod metav1.Object) bool {
+// Matches says whether a Pod is meant by its name or its labels. Which Pod a claim has is not known here.
+func (p PodSelector) Matches(pod metav1.Object) bool {
 	if p.Selector == nil {
 		return p.Name != "" && p.Name == pod.GetName()
 	}

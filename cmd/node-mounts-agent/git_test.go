@@ -26,7 +26,7 @@ func TestTheAgentFetchesAPrivateRepository(t *testing.T) {
 	root := t.TempDir()
 	server := &gitserver.HTTPS{Username: "x-access-token", Password: canary}
 	repo := gitserver.NewRepository(t, root, "team/private.git")
-	commit := repo.Files("main", map[string]string{"README.md": "read me\n"})
+	commit := repo.CommitFiles("main", map[string]string{"README.md": "read me\n"})
 	server.Start(t, root)
 	ca := filepath.Join(t.TempDir(), "ca.pem")
 	put(t, ca, string(server.CA()))
@@ -48,7 +48,7 @@ func TestTheAgentFetchesARepositoryOverSSH(t *testing.T) {
 		t.Fatal(err)
 	}
 	repo := gitserver.NewRepository(t, root, "team/private.git")
-	commit := repo.Files("main", map[string]string{"README.md": "read me\n"})
+	commit := repo.CommitFiles("main", map[string]string{"README.md": "read me\n"})
 	server := gitserver.StartSSH(t, root)
 	key := string(server.Key())
 	lines := strings.Split(strings.TrimSpace(key), "\n")

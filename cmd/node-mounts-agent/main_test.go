@@ -269,7 +269,7 @@ func TestOnANodeThatCannotMountTheAgentRunsAndIsNotReady(t *testing.T) {
 	}()
 	_, config := cluster(t)
 	a := start(t, node, config)
-	a.Says("watching the node's pods")
+	a.WaitForLog("watching the node's pods")
 	if status, body := a.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "make-rshared") {
 		t.Errorf("/readyz: %d %s", status, body)
 	}
@@ -295,7 +295,7 @@ func TestWithoutTheAPITheAgentRunsAndIsNotReady(t *testing.T) {
 		}
 	}()
 	a := start(t, node, kubeconfig(t, "http://127.0.0.1:"+ports.Free(t, "")))
-	a.Says("cannot be watched")
+	a.WaitForLog("cannot be watched")
 	if status, body := a.get("/readyz"); status != http.StatusServiceUnavailable || !strings.Contains(body, "not been listed") {
 		t.Errorf("/readyz: %d %s", status, body)
 	}

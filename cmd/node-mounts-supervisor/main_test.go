@@ -319,7 +319,7 @@ func TestTheFirstProcessOfANamespaceWaitsForOrphans(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.ended(fd)
-		if got, err := c.Child(t.Context(), other.ID); err != nil || got.Ended == nil || got.Ended.Code != 5 {
+		if got, err := c.Child(t.Context(), other.ID); err != nil || got.Exit == nil || got.Exit.Code != 5 {
 			t.Fatalf("%v, %v", got, err)
 		}
 	}

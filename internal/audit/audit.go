@@ -41,7 +41,7 @@ type Record struct {
 func Log(log *slog.Logger, r Record) {
 	line := slog.NewRecord(time.Now().UTC(), slog.LevelInfo, "audit", 0)
 	line.Add("action", r.Action, "node", r.Node, "namespace", r.Namespace, "pod", r.Pod, "pod_uid", r.PodUID,
-		"kind", r.Mount.Kind, "source", Source(r.Mount.Kind, r.Mount.Source), "target", r.Mount.Target, "mode", r.Mount.Mode, "origin", r.Mount.UID)
+		"kind", r.Mount.Kind, "source", RedactSource(r.Mount.Kind, r.Mount.Source), "target", r.Mount.Target, "mode", r.Mount.Mode, "origin", r.Mount.UID)
 	if r.Mount.Kind == grant.KindGit { // other kinds accept any text there
 		line.Add("revision", r.Mount.Revision)
 	}
@@ -54,9 +54,9 @@ func Log(log *slog.Logger, r Record) {
 	_ = log.Handler().Handle(context.Background(), line) // a log that cannot be written has nowhere to report it
 }
 
-// Source returns a valid source as it may be logged. A URL with a password is a valid path, so one
+// RedactSource returns a valid source as it may be logged. A URL with a password is a valid path, so one
 // that was granted under the wrong kind is redacted, and so is the query of a presigned URL.
-func Source(kind grant.Kind, source string) string {
+func RedactSource(kind grant.Kind, source string) string {
 	first, _, _ := strings.Cut(source, "/")
 	if kind != grant.KindGit && kind != grant.KindNFS && strings.Contains(first, ":") {
 		return "(redacted)"

@@ -31,7 +31,7 @@ func TestAURLInPlaceOfAPathIsNotLogged(t *testing.T) {
 }
 
 func TestTheSignatureOfAPresignedURLIsNotLogged(t *testing.T) {
-	if got := audit.Source(grant.KindCloudStorage, "photos/2026?X-Amz-Signature=canary"); got != "photos/2026?(redacted)" {
+	if got := audit.RedactSource(grant.KindCloudStorage, "photos/2026?X-Amz-Signature=canary"); got != "photos/2026?(redacted)" {
 		t.Error(got)
 	}
 }

@@ -55,11 +55,11 @@ func (Session) LogValue() slog.Value { return slog.StringValue(redacted) }
 // MarshalText hides the content from JSON, YAML and the like.
 func (Session) MarshalText() ([]byte, error) { return []byte(redacted), nil }
 
-// Ends implements [credentials.Credential].
-func (s Session) Ends() time.Time { return s.Expiration }
+// Expiry implements [credentials.Credential].
+func (s Session) Expiry() time.Time { return s.Expiration }
 
-// required are the keys without which a Secret is refused by whoever reads it.
-func required() []string { return []string{KeyAccessKeyID, KeySecretAccessKey} }
+// requiredKeys are the keys without which a Secret is refused by whoever reads it.
+func requiredKeys() []string { return []string{KeyAccessKeyID, KeySecretAccessKey} }
 
 // Parse reads the session in a Secret called name. White space around a value is
 // dropped: a file that a value was made from ends in a line break. A session that has
@@ -67,7 +67,7 @@ func required() []string { return []string{KeyAccessKeyID, KeySecretAccessKey} }
 // says which key is wrong and never what is in it.
 func Parse(data secret.Data, name string) (Session, error) {
 	values := map[string]string{}
-	for _, key := range append(required(), KeySessionToken, KeyExpiration, KeyRegion, KeyEndpointURL) {
+	for _, key := range append(requiredKeys(), KeySessionToken, KeyExpiration, KeyRegion, KeyEndpointURL) {
 		b, _ := data.Value(key)
 		value := strings.TrimSpace(string(b))
 		if problem := valueProblem(value); problem != "" {
@@ -75,7 +75,7 @@ func Parse(data secret.Data, name string) (Session, error) {
 		}
 		values[key] = value
 	}
-	for _, key := range required() {
+	for _, key := range requiredKeys() {
 		if values[key] == "" {
 			return Session{}, refuse("the Secret %q has no %q: add that key", name, key)
 		}
@@ -91,7 +91,7 @@ func Parse(data secret.Data, name string) (Session, error) {
 		return Session{}, refuse("the %q of the Secret %q is no name of a region: use letters, digits, '.', '_' and '-'", KeyRegion, name)
 	}
 	keys := map[string][]byte{}
-	for _, key := range append(required(), KeySessionToken) {
+	for _, key := range append(requiredKeys(), KeySessionToken) {
 		keys[key] = []byte(values[key])
 	}
 	s.keys = secret.NewData(keys)
@@ -123,9 +123,9 @@ func isRegion(name string) bool {
 	})
 }
 
-// Answer implements [credentials.Credential]: as SDKs read it, with an expiration that is not
+// Response implements [credentials.Credential]: as SDKs read it, with an expiration that is not
 // after until.
-func (s Session) Answer(until time.Time) ([]byte, error) {
+func (s Session) Response(until time.Time) ([]byte, error) {
 	if !s.Expiration.IsZero() && s.Expiration.Before(until) {
 		until = s.Expiration
 	}

@@ -20,68 +20,68 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// asking is whether and where agents are asked what they see.
-type asking struct {
+// agentFlags is whether and where agents are asked what they see.
+type agentFlags struct {
 	namespace string
-	not       bool
+	disabled  bool
 }
 
-// bind adds the flags to a command.
-func (a *asking) bind(cmd *cobra.Command) {
+// addFlags adds the flags to a command.
+func (a *agentFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&a.namespace, "agent-namespace", "", agentNamespaceUsage)
 }
 
 const agentNamespaceUsage = "namespace of the agents; without it that of the release that owns the admission policies, or " + nodeview.DefaultReleaseNamespace
 
-// check looks at the flags alone.
-func (a *asking) check() error { return checkNamespace("--agent-namespace", a.namespace) }
+// validate looks at the flags alone.
+func (a *agentFlags) validate() error { return checkNamespace("--agent-namespace", a.namespace) }
 
-// allowed says, where the agents may not be listed, what would be allowed more often.
-func (a *asking) allowed(err error) error {
+// withPermissionHint says, where the agents may not be listed, what would be allowed more often.
+func (a *agentFlags) withPermissionHint(err error) error {
 	if !apierrors.IsForbidden(err) {
 		return err
 	}
-	return cmdline.With(err, a.rights())
+	return cmdline.WithHint(err, a.permissionHint())
 }
 
-// rights are those that asking the agents needs.
-func (a *asking) rights() string {
+// permissionHint are those that asking the agents needs.
+func (a *agentFlags) permissionHint() string {
 	if a.namespace == "" {
 		return "to ask the agents needs list on pods and create on pods/exec in their namespace: --agent-namespace names it"
 	}
 	return "to ask the agents needs list on pods and create on pods/exec in namespace " + a.namespace
 }
 
-// bindNot adds --no-agents.
-func (a *asking) bindNot(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&a.not, "no-agents", false, "do not ask the agents: what only they know is shown as -")
+// addNoAgentsFlag adds --no-agents.
+func (a *agentFlags) addNoAgentsFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVar(&a.disabled, "no-agents", false, "do not ask the agents: what only they know is shown as -")
 }
 
 // agents are the cluster's in a namespace; "" is where agentclient.Namespaces finds them.
-func (s *session) agents(namespace string) agentclient.Agents {
+func (s *session) agents(namespace string) agentclient.Interface {
 	return &agentclient.Cluster{Client: s.client, Config: s.config, Namespace: namespace}
 }
 
-// sight is what the agents see.
-type sight struct {
+// agentViews is what the agents see.
+type agentViews struct {
 	// nodes are the answers, by the node's name.
-	nodes map[string]agentclient.Answer
-	// unknown says what could not be seen, and why: a line each.
-	unknown []string
-	// refused: the agents may not be listed.
-	refused bool
+	nodes map[string]agentclient.Response
+	// warnings says what could not be seen, and why: a line each.
+	warnings []string
+	// forbidden: the agents may not be listed.
+	forbidden bool
 }
 
-// look asks the agents of the nodes.
-func look(ctx context.Context, agents agentclient.Agents, nodes []string) sight {
-	out := sight{nodes: map[string]agentclient.Answer{}}
-	found, err := agents.Agents(ctx)
+// queryAgents asks the agents of the nodes.
+func queryAgents(ctx context.Context, agents agentclient.Interface, nodes []string) agentViews {
+	out := agentViews{nodes: map[string]agentclient.Response{}}
+	found, err := agents.List(ctx)
 	if err == nil && len(found.Agents) == 0 {
 		err = errors.New("no agents are found (" + agentclient.Selector + "): --agent-namespace names their namespace")
 	}
 	if err != nil {
-		out.unknown = []string{fmt.Sprintf("the agents were not asked: %v", err)}
-		out.refused = apierrors.IsForbidden(err)
+		out.warnings = []string{fmt.Sprintf("the agents were not asked: %v", err)}
+		out.forbidden = apierrors.IsForbidden(err)
 		return out
 	}
 	var wanted []agentclient.Agent
@@ -92,8 +92,8 @@ func look(ctx context.Context, agents agentclient.Agents, nodes []string) sight 
 		}
 		wanted = append(wanted, agent)
 	}
-	why := map[string][]agentclient.Answer{}
-	for _, a := range agentclient.Ask(ctx, agents, wanted, agentclient.DefaultBound) {
+	why := map[string][]agentclient.Response{}
+	for _, a := range agentclient.DescribeAll(ctx, agents, wanted, agentclient.DefaultTimeout) {
 		out.nodes[a.Node] = a
 		if a.Err != nil {
 			// Without what differs from one node to the next: many that fail alike are one line.
@@ -107,14 +107,14 @@ func look(ctx context.Context, agents agentclient.Agents, nodes []string) sight 
 			names = append(names, a.Node)
 		}
 		// One of those that fail alike speaks for all, under its own name.
-		out.unknown = append(out.unknown, fmt.Sprintf("not known of %s: %v", strings.Join(names, ", "), why[w][0].Err))
+		out.warnings = append(out.warnings, fmt.Sprintf("not known of %s: %v", strings.Join(names, ", "), why[w][0].Err))
 	}
 	return out
 }
 
-// add puts what the Pod's agent sees into the summary. Nothing is added where it was
+// mergeInto puts what the Pod's agent sees into the summary. Nothing is added where it was
 // not asked or did not answer.
-func (s sight) add(sum *summary) {
+func (s agentViews) mergeInto(sum *podSummary) {
 	answer, asked := s.nodes[sum.Node]
 	if !asked || answer.Err != nil {
 		return
@@ -125,36 +125,36 @@ func (s sight) add(sum *summary) {
 	}
 	sum.Published, sum.Leaked = &seen.Published, &seen.Leaked
 	for _, m := range seen.Mounts {
-		if i := slices.IndexFunc(sum.Targets, func(t target) bool { return t.Target == m.Target }); i >= 0 {
+		if i := slices.IndexFunc(sum.Targets, func(t targetSummary) bool { return t.Target == m.Target }); i >= 0 {
 			sum.Targets[i].Flags = m.Flags
-			sum.Targets[i].fetched(m)
+			sum.Targets[i].setFetchProgress(m)
 		}
 	}
 	for _, h := range seen.Held {
-		i := slices.IndexFunc(sum.Targets, func(t target) bool { return t.Target == h.Target && t.Code == string(grant.CodeHeld) })
+		i := slices.IndexFunc(sum.Targets, func(t targetSummary) bool { return t.Target == h.Target && t.Code == string(grant.CodeHeld) })
 		switch {
 		case i < 0: // the Pod is on its way out and has got no answer about it
-			sum.Targets = append(sum.Targets, target{Target: h.Target, State: targetHeld, Reason: h.Why})
+			sum.Targets = append(sum.Targets, targetSummary{Target: h.Target, State: targetHeld, Reason: h.Reason})
 			sum.Held++
 		case sum.Targets[i].Reason == "":
-			sum.Targets[i].Reason = h.Why
+			sum.Targets[i].Reason = h.Reason
 		}
 	}
-	slices.SortStableFunc(sum.Targets, func(a, b target) int { return strings.Compare(a.Target, b.Target) })
+	slices.SortStableFunc(sum.Targets, func(a, b targetSummary) int { return strings.Compare(a.Target, b.Target) })
 }
 
-// fetched adds how far content has come that is being made: the answer, where there is
+// setFetchProgress adds how far content has come that is being made: the answer, where there is
 // one already, says "not yet" and no more.
-func (t *target) fetched(m nodeview.Mount) {
+func (t *targetSummary) setFetchProgress(m nodeview.Mount) {
 	if m.State != nodeview.StateFetching || m.Progress == nil || t.State != targetPending && t.Code != string(grant.CodeNotReady) {
 		return
 	}
 	t.State = targetFetching
-	t.Reason = fmt.Sprintf("%s, %s so far", cmp.Or(m.Progress.Phase, "beginning"), bytesText(m.Progress.Bytes))
+	t.Reason = fmt.Sprintf("%s, %s so far", cmp.Or(m.Progress.Phase, "beginning"), formatBytes(m.Progress.Bytes))
 }
 
-// bytesText is a size for people.
-func bytesText(n int64) string {
+// formatBytes is a size for people.
+func formatBytes(n int64) string {
 	const ki = 1 << 10
 	unit, size := "B", float64(n)
 	for _, next := range []string{"KiB", "MiB", "GiB"} {
@@ -167,7 +167,7 @@ func bytesText(n int64) string {
 }
 
 // nodesOf are the nodes that the Pods are on.
-func nodesOf(pods []summary) []string {
+func nodesOf(pods []podSummary) []string {
 	names := map[string]bool{}
 	for _, p := range pods {
 		if p.Node != "" {

@@ -31,31 +31,31 @@ func seen() nodeview.Node {
 				{Target: "ada", Kind: "files", Source: "home/ada", Mode: "rw", State: "mounted", Flags: "rw,nosuid,nodev"},
 				{Target: "any", Source: "x", Mode: "ro", State: "mounted", Flags: "ro,nosuid,nodev"},
 			},
-			Held: []nodeview.Held{{Target: "old", Why: "process 7 still has it"}},
+			Held: []nodeview.Held{{Target: "old", Reason: "process 7 still has it"}},
 		}},
 	}
 }
 
 func TestWhatAnAgentSeesIsAddedToItsPodsAlone(t *testing.T) {
-	var f agentclienttest.Fleet
-	f.Answers(seen())
-	f.Fails("node-b", errors.New("agent-node-b is broken"))
-	f.Fails("node-c", errors.New("agent-node-c is broken"))
-	pods := []summary{
-		{UID: "u1", Node: "node-a", Targets: []target{{Target: "ada", State: targetMounted}}},
-		{UID: "u2", Node: "node-a", Targets: []target{}},
+	var f agentclienttest.Fake
+	f.AddNode(seen())
+	f.AddFailing("node-b", errors.New("agent-node-b is broken"))
+	f.AddFailing("node-c", errors.New("agent-node-c is broken"))
+	pods := []podSummary{
+		{UID: "u1", Node: "node-a", Targets: []targetSummary{{Target: "ada", State: targetMounted}}},
+		{UID: "u2", Node: "node-a", Targets: []targetSummary{}},
 		{UID: "u3", Node: "node-b"},
 		{UID: "u4", Node: "node-c"},
 		{UID: "u5", Node: "node-d"},
 		{UID: "u6"},
 	}
-	s := look(t.Context(), &f, nodesOf(pods))
+	s := queryAgents(t.Context(), &f, nodesOf(pods))
 	for i := range pods {
-		s.add(&pods[i])
+		s.mergeInto(&pods[i])
 	}
 	one, two := pods[0], pods[1]
 	if !*one.Published || *one.Leaked != 1 || one.Held != 1 || len(one.Targets) != 2 || one.Targets[0].Flags != "rw,nosuid,nodev" ||
-		one.Targets[1] != (target{Target: "old", State: targetHeld, Reason: "process 7 still has it"}) {
+		one.Targets[1] != (targetSummary{Target: "old", State: targetHeld, Reason: "process 7 still has it"}) {
 		t.Errorf("%+v", one)
 	}
 	if *two.Published || *two.Leaked != 0 {
@@ -70,42 +70,42 @@ func TestWhatAnAgentSeesIsAddedToItsPodsAlone(t *testing.T) {
 		"not known of node-b, node-c: agent-node-b is broken",
 		"not known of node-d: no agent runs on the node: none is found",
 	}
-	if fmt.Sprint(s.unknown) != fmt.Sprint(want) {
-		t.Errorf("%q", s.unknown)
+	if fmt.Sprint(s.warnings) != fmt.Sprint(want) {
+		t.Errorf("%q", s.warnings)
 	}
 }
 
 func TestAHeldMountThatTheAnswerHasIsNotCountedTwice(t *testing.T) {
-	var f agentclienttest.Fleet
-	f.Answers(seen())
-	sum := summary{UID: "u1", Node: "node-a", Held: 1, Targets: []target{{Target: "old", State: targetHeld, Code: string(grant.CodeHeld)}}}
-	s := look(t.Context(), &f, []string{"node-a"})
-	s.add(&sum)
+	var f agentclienttest.Fake
+	f.AddNode(seen())
+	sum := podSummary{UID: "u1", Node: "node-a", Held: 1, Targets: []targetSummary{{Target: "old", State: targetHeld, Code: string(grant.CodeHeld)}}}
+	s := queryAgents(t.Context(), &f, []string{"node-a"})
+	s.mergeInto(&sum)
 	if sum.Held != 1 || len(sum.Targets) != 1 || sum.Targets[0].Reason != "process 7 still has it" {
 		t.Errorf("%+v", sum)
 	}
 }
 
 func TestWithoutAgentsOneLineSaysWhy(t *testing.T) {
-	for want, f := range map[string]*agentclienttest.Fleet{
+	for want, f := range map[string]*agentclienttest.Fake{
 		"the agents were not asked: no rights": {Err: errors.New("no rights")},
 		"the agents were not asked: no agents are found (" + agentclient.Selector + "): --agent-namespace names their namespace": {},
 	} {
-		if s := look(t.Context(), f, []string{"node-a", "node-b"}); len(s.unknown) != 1 || s.unknown[0] != want {
-			t.Errorf("%q, want %q", s.unknown, want)
+		if s := queryAgents(t.Context(), f, []string{"node-a", "node-b"}); len(s.warnings) != 1 || s.warnings[0] != want {
+			t.Errorf("%q, want %q", s.warnings, want)
 		}
 	}
 }
 
 func TestNodesAreShownWithWhatIsBoundOnThem(t *testing.T) {
-	var f agentclienttest.Fleet
-	f.Answers(seen())
-	f.Answers(nodeview.Node{Node: "node-b", Reason: "run `mount --make-rshared /`", Pods: []nodeview.Pod{{UID: "u9"}}})
-	f.Fails("node-c", errors.New("the connection broke"))
-	f.Missing("node-d", "no Pod of the DaemonSet is on it")
-	f.Unknown("which other nodes there are")
+	var f agentclienttest.Fake
+	f.AddNode(seen())
+	f.AddNode(nodeview.Node{Node: "node-b", Reason: "run `mount --make-rshared /`", Pods: []nodeview.Pod{{UID: "u9"}}})
+	f.AddFailing("node-c", errors.New("the connection broke"))
+	f.AddMissing("node-d", "no Pod of the DaemonSet is on it")
+	f.AddWarning("which other nodes there are")
 	var out, errOut bytes.Buffer
-	if err := listNodes(t.Context(), &out, &errOut, &f, table); err != nil {
+	if err := listNodes(t.Context(), &out, &errOut, &f, formatTable); err != nil {
 		t.Fatal(err)
 	}
 	want := "Nodes\n" +
@@ -123,11 +123,11 @@ func TestNodesAreShownWithWhatIsBoundOnThem(t *testing.T) {
 		t.Errorf("got\n%s\nwant\n%s\nstderr %q", out.String(), want, errOut.String())
 	}
 	out.Reset()
-	if err := listNodes(t.Context(), &out, &errOut, &f, asJSON); err != nil {
+	if err := listNodes(t.Context(), &out, &errOut, &f, formatJSON); err != nil {
 		t.Fatal(err)
 	}
 	var doc struct{ Nodes []nodeRow }
-	if err := json.Unmarshal(out.Bytes(), &doc); err != nil || len(doc.Nodes) != 4 || doc.Nodes[0].View == nil || doc.Nodes[0].View.Pods[0].Held[0].Why == "" ||
+	if err := json.Unmarshal(out.Bytes(), &doc); err != nil || len(doc.Nodes) != 4 || doc.Nodes[0].View == nil || doc.Nodes[0].View.Pods[0].Held[0].Reason == "" ||
 		*doc.Nodes[0].Leaked != 1 || doc.Nodes[2].Leaked != nil {
 		t.Errorf("%v: %s", err, out.String())
 	}

@@ -51,25 +51,25 @@ func Run(ctx context.Context, inv Invocation) int {
 	root := newRoot(name, inv.Version)
 	root.SetArgs(args)
 	root.SetIn(inv.In)
-	out := &outlet{to: inv.Out}
+	out := &errorTrackingWriter{to: inv.Out}
 	root.SetOut(out)
 	root.SetErr(inv.Err)
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil && out.err != nil {
 		err = fmt.Errorf("write the result: %w", out.err)
 	}
-	report(inv.Err, name, cmd.CommandPath(), err)
-	return cmdline.Status(err)
+	printError(inv.Err, name, cmd.CommandPath(), err)
+	return cmdline.ExitCode(err)
 }
 
-// outlet remembers that a result could not be written: a command must not succeed
+// errorTrackingWriter remembers that a result could not be written: a command must not succeed
 // whose result nobody has got, also where it is a line that it does not look after.
-type outlet struct {
+type errorTrackingWriter struct {
 	to  io.Writer
 	err error
 }
 
-func (o *outlet) Write(p []byte) (int, error) {
+func (o *errorTrackingWriter) Write(p []byte) (int, error) {
 	n, err := o.to.Write(p)
 	if err != nil && o.err == nil {
 		o.err = err
@@ -100,7 +100,7 @@ mounts the folders, and answers.`,
 		cmd.SuggestionsMinimumDistance = 2
 		err := fmt.Errorf("unknown command %q", args[0])
 		if like := cmd.SuggestionsFor(args[0]); len(like) > 0 {
-			err = cmdline.With(err, "did you mean `"+programName+" "+like[0]+"`?")
+			err = cmdline.WithHint(err, "did you mean `"+programName+" "+like[0]+"`?")
 		}
 		return err
 	}
@@ -115,7 +115,7 @@ mounts the folders, and answers.`,
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
-	for _, cmd := range all(root) {
+	for _, cmd := range allCommands(root) {
 		if cmd.Name() == "help" { // cobra's own: it would answer an unknown topic with success
 			cmd.Args = func(_ *cobra.Command, topic []string) error {
 				found, rest, err := root.Find(topic)
@@ -134,11 +134,11 @@ mounts the folders, and answers.`,
 	return root
 }
 
-// all are the command and everything below it.
-func all(cmd *cobra.Command) []*cobra.Command {
+// allCommands are the command and everything below it.
+func allCommands(cmd *cobra.Command) []*cobra.Command {
 	out := []*cobra.Command{cmd}
 	for _, c := range cmd.Commands() {
-		out = append(out, all(c)...)
+		out = append(out, allCommands(c)...)
 	}
 	return out
 }
@@ -156,8 +156,8 @@ func asUsage(check cobra.PositionalArgs) cobra.PositionalArgs {
 	}
 }
 
-// takes checks the number of arguments and says what they are: "POD", "TARGET...".
-func takes(least, most int, what string) cobra.PositionalArgs {
+// argsBetween checks the number of arguments and says what they are: "POD", "TARGET...".
+func argsBetween(least, most int, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		switch {
 		case len(args) < least:
@@ -171,19 +171,19 @@ func takes(least, most int, what string) cobra.PositionalArgs {
 	}
 }
 
-// output is the form of a result. The first of a command's forms is the default.
-type output string
+// outputFormat is the form of a result. The first of a command's forms is the default.
+type outputFormat string
 
 const (
-	table    output = "table"
-	wide     output = "wide"
-	asJSON   output = "json"
-	asYAML   output = "yaml"
-	readable output = "text"
+	formatTable outputFormat = "table"
+	formatWide  outputFormat = "wide"
+	formatJSON  outputFormat = "json"
+	formatYAML  outputFormat = "yaml"
+	formatText  outputFormat = "text"
 )
 
-// bind adds -o for the forms that a command has.
-func (o *output) bind(cmd *cobra.Command, forms ...output) {
+// addFlag adds -o for the forms that a command has.
+func (o *outputFormat) addFlag(cmd *cobra.Command, forms ...outputFormat) {
 	*o = forms[0]
 	var names []string
 	for _, f := range forms {
@@ -194,19 +194,19 @@ func (o *output) bind(cmd *cobra.Command, forms ...output) {
 }
 
 // structured tells whether the result is a document rather than a table or text.
-func (o output) structured() bool { return o == asJSON || o == asYAML }
+func (o outputFormat) structured() bool { return o == formatJSON || o == formatYAML }
 
 type outputFlag struct {
-	to    *output
-	forms []output
+	value   *outputFormat
+	formats []outputFormat
 }
 
-func (f *outputFlag) String() string { return string(*f.to) }
+func (f *outputFlag) String() string { return string(*f.value) }
 func (f *outputFlag) Type() string   { return "form" }
 func (f *outputFlag) Set(s string) error {
-	if !slices.Contains(f.forms, output(s)) {
-		return fmt.Errorf("it is one of %v", f.forms)
+	if !slices.Contains(f.formats, outputFormat(s)) {
+		return fmt.Errorf("it is one of %v", f.formats)
 	}
-	*f.to = output(s)
+	*f.value = outputFormat(s)
 	return nil
 }

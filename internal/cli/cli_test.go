@@ -98,12 +98,12 @@ func TestAWaitThatIsInterruptedSaysSoAndNothingMore(t *testing.T) {
 
 // mute serves the Pod of api until it was asked that often, and then accepts requests
 // and answers none. It fails the test when somebody asks after having given one up.
-func mute(t *testing.T, answered int32) (kubeconfig string) {
+func mute(t *testing.T, hasStatus int32) (kubeconfig string) {
 	t.Helper()
 	var asked atomic.Int32
 	var givenUp atomic.Bool
 	return serve(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if asked.Add(1) <= answered {
+		if asked.Add(1) <= hasStatus {
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -124,10 +124,10 @@ func TestATimeoutIsForAllThatACommandDoes(t *testing.T) {
 		"all":    {"revoke", "sandbox", "--all", "--wait"},
 		"wait":   {"wait", "sandbox"},
 	} {
-		for answered := range int32(4) {
-			t.Run(fmt.Sprintf("%s, %d answers", name, answered), func(t *testing.T) {
+		for hasStatus := range int32(4) {
+			t.Run(fmt.Sprintf("%s, %d answers", name, hasStatus), func(t *testing.T) {
 				t.Parallel()
-				kubeconfig := mute(t, answered)
+				kubeconfig := mute(t, hasStatus)
 				got := run(t, append(args, "--timeout", "1s", "--request-timeout", "0", "--kubeconfig", kubeconfig, "-o", "json")...)
 				if got.status != 4 || !strings.Contains(got.err, "within 1s") || !strings.Contains(got.err, "\nhint: ") {
 					t.Errorf("%+v", got)

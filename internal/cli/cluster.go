@@ -34,74 +34,74 @@ import (
 // connections and answers nothing does not hold the terminal for ever.
 const defaultRequestTimeout = 20 * time.Second
 
-// cluster is which API server a command talks to, and as whom: the flags of
+// clusterFlags is which API server a command talks to, and as whom: the flags of
 // kubectl, with kubectl's meaning.
-type cluster struct {
+type clusterFlags struct {
 	namespace, context, kubeconfig string
-	everywhere                     bool
+	allNamespaces                  bool
 	prefix                         string
 	timeout                        time.Duration
 }
 
-// bind adds the flags to a command.
-func (c *cluster) bind(cmd *cobra.Command) {
-	c.bindNamespace(cmd, "", "namespace of the Pod; without it that of the kubeconfig")
-	c.bindServer(cmd)
+// addFlags adds the flags to a command.
+func (c *clusterFlags) addFlags(cmd *cobra.Command) {
+	c.addNamespaceFlag(cmd, "", "namespace of the Pod; without it that of the kubeconfig")
+	c.addServerFlags(cmd)
 	cmd.Flags().StringVar(&c.prefix, "annotation-prefix", grant.DefaultPrefix, "domain of the annotations and the label")
 }
 
-// bindNamespace adds -n.
-func (c *cluster) bindNamespace(cmd *cobra.Command, without, usage string) {
+// addNamespaceFlag adds -n.
+func (c *clusterFlags) addNamespaceFlag(cmd *cobra.Command, without, usage string) {
 	cmd.Flags().StringVarP(&c.namespace, "namespace", "n", without, usage)
 	completeWith(cmd, "namespace", c.namespaces)
 }
 
-// bindServer adds what says which API server it is.
-func (c *cluster) bindServer(cmd *cobra.Command) {
+// addServerFlags adds what says which API server it is.
+func (c *clusterFlags) addServerFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&c.context, "context", "", "context of the kubeconfig; without it the current one")
 	f.StringVar(&c.kubeconfig, "kubeconfig", "", "kubeconfig to use; without it KUBECONFIG or ~/.kube/config")
 	f.DurationVar(&c.timeout, "request-timeout", defaultRequestTimeout, "how long one request may take, 0 for ever")
-	takesFile(cmd, "kubeconfig")
+	completeFilename(cmd, "kubeconfig")
 	completeWith(cmd, "context", c.contexts)
 }
 
-// bindEverywhere adds -A.
-func (c *cluster) bindEverywhere(cmd *cobra.Command) {
-	cmd.Flags().BoolVarP(&c.everywhere, "all-namespaces", "A", false, "the Pods of all namespaces")
+// addAllNamespacesFlag adds -A.
+func (c *clusterFlags) addAllNamespacesFlag(cmd *cobra.Command) {
+	cmd.Flags().BoolVarP(&c.allNamespaces, "all-namespaces", "A", false, "the Pods of all namespaces")
 }
 
 // session is a connection as a command uses it.
 type session struct {
 	config    *rest.Config
 	client    kubernetes.Interface
-	api       corev1client.CoreV1Interface
-	operator  *client.Client
+	core      corev1client.CoreV1Interface
+	grants    *client.Client
 	namespace string // "" is all of them
 	names     grant.Names
-	// elsewhere are the flags that lead to this cluster, for the commands that hints
+	// clusterArgs are the flags that lead to this cluster, for the commands that hints
 	// name; prefixed is the flag that leads to these annotations.
-	elsewhere, prefixed string
+	clusterArgs, prefixArg string
 }
 
-// at names the Pod for a command of kubectl that a hint gives: pasted, it must find
+// kubectlArgs names the Pod for a command of kubectl that a hint gives: pasted, it must find
 // the same Pod. mine does so for a command of this program.
-func (s *session) at(pod client.Pod) string {
-	return pod.Name + " -n " + pod.Namespace + s.elsewhere
+func (s *session) kubectlArgs(pod client.Pod) string {
+	return pod.Name + " -n " + pod.Namespace + s.clusterArgs
 }
 
-func (s *session) mine(pod client.Pod) string { return s.at(pod) + s.prefixed }
+func (s *session) podArgs(pod client.Pod) string { return s.kubectlArgs(pod) + s.prefixArg }
 
-// given is a flag as it was given, for a command that is pasted into a shell.
-func given(flag, value string) string {
+// flagArg is a flag as it was given, for a command that is pasted into a shell.
+func flagArg(flag, value string) string {
 	if value == "" {
 		return ""
 	}
-	return " --" + flag + " " + word(value)
+	return " --" + flag + " " + shellQuote(value)
 }
 
-// word is the value as a word of a shell.
-func word(value string) string {
+// shellQuote is the value as a word of a shell.
+func shellQuote(value string) string {
 	if strings.ContainsFunc(value, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("/._:@-", r)
 	}) {
@@ -111,8 +111,8 @@ func word(value string) string {
 }
 
 // connect makes the clients. It sends nothing.
-func (c *cluster) connect() (*session, error) {
-	if err := c.check(); err != nil {
+func (c *clusterFlags) connect() (*session, error) {
+	if err := c.validate(); err != nil {
 		return nil, err
 	}
 	cfg, err := c.config() // before the namespace: sound looks at what both read
@@ -121,29 +121,29 @@ func (c *cluster) connect() (*session, error) {
 	}
 	namespace, _, err := c.loader().Namespace()
 	if err != nil {
-		return nil, c.unusable(err)
+		return nil, c.kubeconfigError(err)
 	}
 	if namespaceProblem(namespace) != "" {
-		return nil, c.unusable(fmt.Errorf("its namespace %.80q is no name of one", namespace))
+		return nil, c.kubeconfigError(fmt.Errorf("its namespace %.80q is no name of one", namespace))
 	}
 	clientset, err := kubernetes.NewForConfig(cfg)
 	if err != nil {
-		return nil, c.unusable(err)
+		return nil, c.kubeconfigError(err)
 	}
-	s := &session{config: cfg, client: clientset, api: clientset.CoreV1(), namespace: namespace, names: grant.NamesFor(c.prefix)}
-	if c.everywhere {
+	s := &session{config: cfg, client: clientset, core: clientset.CoreV1(), namespace: namespace, names: grant.NamesFor(c.prefix)}
+	if c.allNamespaces {
 		s.namespace = metav1.NamespaceAll
 	}
-	s.elsewhere = given("context", c.context) + given("kubeconfig", c.kubeconfig)
+	s.clusterArgs = flagArg("context", c.context) + flagArg("kubeconfig", c.kubeconfig)
 	if c.prefix != grant.DefaultPrefix {
-		s.prefixed = given("annotation-prefix", c.prefix)
+		s.prefixArg = flagArg("annotation-prefix", c.prefix)
 	}
-	s.operator = client.New(s.api, s.names)
+	s.grants = client.New(s.core, s.names)
 	return s, nil
 }
 
-// check looks at the flags alone.
-func (c *cluster) check() error {
+// validate looks at the flags alone.
+func (c *clusterFlags) validate() error {
 	if problems := validation.IsDNS1123Subdomain(c.prefix); len(problems) > 0 {
 		return cmdline.Usage(fmt.Errorf("--annotation-prefix %.80q is no domain: %s", c.prefix, problems[0]), "")
 	}
@@ -173,18 +173,18 @@ func namespaceProblem(value string) string {
 }
 
 // config is how the API server is reached.
-func (c *cluster) config() (*rest.Config, error) {
+func (c *clusterFlags) config() (*rest.Config, error) {
 	loader := c.loader()
 	raw, err := loader.RawConfig()
 	if err != nil {
-		return nil, c.unusable(err)
+		return nil, c.kubeconfigError(err)
 	}
-	if err := c.sound(raw); err != nil {
-		return nil, c.unusable(err)
+	if err := c.validateURLs(raw); err != nil {
+		return nil, c.kubeconfigError(err)
 	}
 	cfg, err := loader.ClientConfig()
 	if err != nil {
-		return nil, c.unusable(err)
+		return nil, c.kubeconfigError(err)
 	}
 	cfg.Timeout = c.timeout       // of a watch too; who waits begins another
 	cfg.QPS, cfg.Burst = 100, 200 // some commands ask a hundred small questions
@@ -193,9 +193,9 @@ func (c *cluster) config() (*rest.Config, error) {
 	return cfg, nil
 }
 
-// sound looks at the addresses that will be used, before those do who repeat in their
+// validateURLs looks at the addresses that will be used, before those do who repeat in their
 // errors what they cannot read: there may be a password in it.
-func (c *cluster) sound(raw clientcmdapi.Config) error {
+func (c *clusterFlags) validateURLs(raw clientcmdapi.Config) error {
 	in := raw.Contexts[cmp.Or(c.context, raw.CurrentContext)]
 	if in == nil || raw.Clusters[in.Cluster] == nil {
 		return nil // told by whoever looks for it
@@ -212,7 +212,7 @@ func (c *cluster) sound(raw clientcmdapi.Config) error {
 	return nil
 }
 
-func (c *cluster) loader() clientcmd.ClientConfig {
+func (c *clusterFlags) loader() clientcmd.ClientConfig {
 	rules := clientcmd.NewDefaultClientConfigLoadingRules()
 	rules.ExplicitPath = c.kubeconfig
 	overrides := &clientcmd.ConfigOverrides{CurrentContext: c.context}
@@ -220,9 +220,9 @@ func (c *cluster) loader() clientcmd.ClientConfig {
 	return clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, overrides)
 }
 
-// unusable is the error of a kubeconfig that leads to no cluster. KUBECONFIG wins over
+// kubeconfigError is the error of a kubeconfig that leads to no cluster. KUBECONFIG wins over
 // everything but the flag, also where none of its files is there.
-func (c *cluster) unusable(err error) error {
+func (c *clusterFlags) kubeconfigError(err error) error {
 	const correct = "correct KUBECONFIG or set --kubeconfig; without both, ~/.kube/config is used"
 	empty, files := clientcmd.IsEmptyConfig(err), os.Getenv(clientcmd.RecommendedConfigPathEnvVar)
 	exists := func(file string) bool {
@@ -231,13 +231,13 @@ func (c *cluster) unusable(err error) error {
 	}
 	switch named := c.kubeconfig == "" && files != ""; {
 	case named && !slices.ContainsFunc(filepath.SplitList(files), exists):
-		return cmdline.With(fmt.Errorf("KUBECONFIG names %s, which does not exist", files), correct)
+		return cmdline.WithHint(fmt.Errorf("KUBECONFIG names %s, which does not exist", files), correct)
 	case named && empty:
-		return cmdline.With(fmt.Errorf("there is no cluster in %s, which KUBECONFIG names", files), correct)
+		return cmdline.WithHint(fmt.Errorf("there is no cluster in %s, which KUBECONFIG names", files), correct)
 	case empty:
-		return cmdline.With(errors.New("there is no kubeconfig, and this is not a Pod"), "set --kubeconfig or KUBECONFIG")
+		return cmdline.WithHint(errors.New("there is no kubeconfig, and this is not a Pod"), "set --kubeconfig or KUBECONFIG")
 	}
-	return cmdline.With(fmt.Errorf("the kubeconfig cannot be used: %w", err), "check --kubeconfig, --context and KUBECONFIG: `kubectl config view` shows what is in them")
+	return cmdline.WithHint(fmt.Errorf("the kubeconfig cannot be used: %w", err), "check --kubeconfig, --context and KUBECONFIG: `kubectl config view` shows what is in them")
 }
 
 // podName is the name of the Pod that an argument names: "sandbox", or "pod/sandbox" as
@@ -250,8 +250,8 @@ func podName(arg string) (string, error) {
 	return name, nil
 }
 
-// open connects and finds out which Pod is meant.
-func (c *cluster) open(arg string) (*session, client.Pod, error) {
+// connectToPod connects and finds out which Pod is meant.
+func (c *clusterFlags) connectToPod(arg string) (*session, client.Pod, error) {
 	name, err := podName(arg)
 	if err != nil {
 		return nil, client.Pod{}, err
@@ -264,12 +264,12 @@ func (c *cluster) open(arg string) (*session, client.Pod, error) {
 }
 
 // namespaces and contexts are for completion.
-func (c *cluster) namespaces(ctx context.Context) []string {
+func (c *clusterFlags) namespaces(ctx context.Context) []string {
 	s, err := c.connect()
 	if err != nil {
 		return nil
 	}
-	list, err := s.api.Namespaces().List(ctx, metav1.ListOptions{})
+	list, err := s.core.Namespaces().List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return nil
 	}
@@ -280,7 +280,7 @@ func (c *cluster) namespaces(ctx context.Context) []string {
 	return names
 }
 
-func (c *cluster) contexts(context.Context) []string {
+func (c *clusterFlags) contexts(context.Context) []string {
 	raw, err := c.loader().RawConfig()
 	if err != nil {
 		return nil

@@ -22,7 +22,7 @@ func TestAMissingKubeconfigIsNamed(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv("KUBECONFIG", c.variable)
-			_, err := (&cluster{context: c.context, prefix: "example.org"}).connect()
+			_, err := (&clusterFlags{context: c.context, prefix: "example.org"}).connect()
 			if err == nil || !strings.Contains(err.Error(), c.says) || !strings.Contains(cmdline.Hint(err), c.hint) {
 				t.Errorf("%v\nhint: %s", err, cmdline.Hint(err))
 			}

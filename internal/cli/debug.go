@@ -26,8 +26,8 @@ import (
 
 // debugging are the flags of debug.
 type debugging struct {
-	cluster
-	asking
+	clusterFlags
+	agentFlags
 	file    string
 	version string
 }
@@ -49,28 +49,28 @@ tells of the containers loses every word of those values, and all that a probe o
 a hook printed. What may not be read is listed with the reason, and is no error.`,
 		Example: `  node-mounts debug sandbox -n datalayer-runtimes
   node-mounts debug sandbox -o report.tar.gz`,
-		Args: takes(1, 1, "a POD"),
+		Args: argsBetween(1, 1, "a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := d.asking.check(); err != nil {
+			if err := d.agentFlags.validate(); err != nil {
 				return err
 			}
 			return d.run(cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr(), args[0])
 		},
 	}
-	d.cluster.bind(cmd)
-	d.asking.bind(cmd)
+	d.clusterFlags.addFlags(cmd)
+	d.agentFlags.addFlags(cmd)
 	cmd.Flags().StringVarP(&d.file, "output", "o", "", "file (.tar.gz) or folder to write; without it node-mounts-debug-POD-TIME.tar.gz here")
-	takesFile(cmd, "output")
+	completeFilename(cmd, "output")
 	cmd.ValidArgsFunction = d.completePod(anyPod, nil)
 	return cmd
 }
 
 func (d *debugging) run(ctx context.Context, out, errOut io.Writer, arg string) error {
-	s, ref, err := d.open(arg)
+	s, ref, err := d.connectToPod(arg)
 	if err != nil {
 		return err
 	}
-	p, err := s.read(ctx, ref)
+	p, err := s.getPod(ctx, ref)
 	if err != nil {
 		return err
 	}
@@ -80,19 +80,19 @@ func (d *debugging) run(ctx context.Context, out, errOut io.Writer, arg string) 
 		d.file = name + ".tar.gz"
 	}
 	redact := redactorFor(p)
-	c := collector{session: s, pod: p, agentNamespace: d.asking.namespace, strict: redact, into: bundle.New(name, now, redact)}
+	c := collector{session: s, pod: p, agentNamespace: d.agentFlags.namespace, strict: redact, into: bundle.New(name, now, redact)}
 	c.collect(ctx, d.version)
 	if err := c.into.Write(d.file); err != nil {
 		err = fmt.Errorf("write the bundle: %w", err)
 		if errors.Is(err, fs.ErrExist) {
-			return cmdline.With(err, "-o chooses another name")
+			return cmdline.WithHint(err, "-o chooses another name")
 		}
 		return err
 	}
 	for _, m := range c.into.Missing() {
-		fmt.Fprintln(errOut, cmdline.Plain("left out: "+m))
+		fmt.Fprintln(errOut, cmdline.Sanitize("left out: "+m))
 	}
-	fmt.Fprintf(out, "%s: %s. Its README.txt says what is in it.\n", d.file, cmdline.Count(c.into.Len(), "file", "files"))
+	fmt.Fprintf(out, "%s: %s. Its README.txt says what is in it.\n", d.file, cmdline.Plural(c.into.Len(), "file", "files"))
 	return nil
 }
 
@@ -121,7 +121,7 @@ func (c *collector) collect(ctx context.Context, version string) {
 
 func (c *collector) events(ctx context.Context) {
 	const name = "events.json"
-	list, err := c.api.Events(c.pod.Namespace).List(ctx, metav1.ListOptions{
+	list, err := c.core.Events(c.pod.Namespace).List(ctx, metav1.ListOptions{
 		FieldSelector: fields.Set{"involvedObject.kind": "Pod", "involvedObject.name": c.pod.Name}.String(),
 	})
 	if err != nil {
@@ -147,7 +147,7 @@ func (c *collector) podMounts(ctx context.Context) {
 	if _, err := c.client.Discovery().ServerResourcesForGroupVersion(v1alpha1.GroupVersion.String()); apierrors.IsNotFound(err) {
 		return // the cluster has no PodMounts
 	}
-	all, err := c.session.podMounts(ctx, c.pod.Namespace)
+	all, err := c.session.listPodMounts(ctx, c.pod.Namespace)
 	if err != nil {
 		c.into.Miss(name, err)
 		return
@@ -155,8 +155,8 @@ func (c *collector) podMounts(ctx context.Context) {
 	found := []v1alpha1.PodMounts{}
 	for _, o := range all {
 		isRow := func(r v1alpha1.PodStatus) bool { return r.Name == c.pod.Name }
-		hasGranted := strings.Contains(c.pod.Annotations[c.names.Mounts], v1alpha1.GrantUID+string(o.UID))
-		if hasGranted || o.Spec.Pods.Mean(c.pod) || slices.ContainsFunc(o.Status.Pods, isRow) {
+		hasGranted := strings.Contains(c.pod.Annotations[c.names.Mounts], v1alpha1.OriginPrefix+string(o.UID))
+		if hasGranted || o.Spec.Pods.Matches(c.pod) || slices.ContainsFunc(o.Status.Pods, isRow) {
 			found, c.objects = append(found, reducedPodMounts(o, c.pod.Name)), append(c.objects, o.Name)
 		}
 	}
@@ -165,18 +165,18 @@ func (c *collector) podMounts(ctx context.Context) {
 
 // agent collects about the agent of the Pod's node, and what the Pod's status is with
 // what it sees. It returns the agent, nil where there is none.
-func (c *collector) agent(ctx context.Context) *agentclient.Answer {
+func (c *collector) agent(ctx context.Context) *agentclient.Response {
 	sum := summarize(c.pod, c.names)
 	defer func() { c.into.Document("status.json", "what the Pod asks for and what became of it", sum) }()
 	if c.pod.Spec.NodeName == "" {
 		c.into.Miss("agent.json", errors.New("the Pod is on no node yet"))
 		return nil
 	}
-	seen := look(ctx, c.agents(c.agentNamespace), []string{c.pod.Spec.NodeName})
-	for _, u := range seen.unknown {
+	seen := queryAgents(ctx, c.agents(c.agentNamespace), []string{c.pod.Spec.NodeName})
+	for _, u := range seen.warnings {
 		c.into.Miss("agent-view.json", errors.New(u))
 	}
-	seen.add(&sum)
+	seen.mergeInto(&sum)
 	a, found := seen.nodes[c.pod.Spec.NodeName]
 	if !found || a.Pod == "" {
 		return nil
@@ -184,7 +184,7 @@ func (c *collector) agent(ctx context.Context) *agentclient.Answer {
 	if a.View != nil {
 		c.into.Document("agent-view.json", "what the agent of the Pod's node sees", viewFor(*a.View, string(c.pod.UID)))
 	}
-	if p, err := c.api.Pods(a.Namespace).Get(ctx, a.Pod, metav1.GetOptions{}); err != nil {
+	if p, err := c.core.Pods(a.Namespace).Get(ctx, a.Pod, metav1.GetOptions{}); err != nil {
 		c.into.Miss("agent.json", err)
 	} else {
 		c.component(ctx, p, "agent", agentclient.Container)
@@ -202,7 +202,7 @@ const (
 // component collects about an agent, a supervisor or a controller.
 func (c *collector) component(ctx context.Context, p *corev1.Pod, name, container string) {
 	c.into.Document(name+".json", "the "+name+"'s Pod", saidStrictly(reducedPod(p, c.names), redactorFor(p)))
-	at := agentclient.Place{Namespace: p.Namespace, Pod: p.Name, Container: container}
+	at := agentclient.ContainerRef{Namespace: p.Namespace, Pod: p.Name, Container: container}
 	c.log(ctx, at, name+".log", "the end of the "+name+"'s log: what is about this Pod or about none", false)
 	if slices.ContainsFunc(p.Status.ContainerStatuses, func(s corev1.ContainerStatus) bool { return s.RestartCount > 0 }) {
 		c.log(ctx, at, name+"-before.log", "the same of the "+name+"'s container before its last restart", true)
@@ -210,8 +210,8 @@ func (c *collector) component(ctx context.Context, p *corev1.Pod, name, containe
 }
 
 // supervisor collects about the supervisor of the agent's node, where there is one.
-func (c *collector) supervisor(ctx context.Context, a agentclient.Answer) {
-	list, err := c.api.Pods(a.Namespace).List(ctx, metav1.ListOptions{
+func (c *collector) supervisor(ctx context.Context, a agentclient.Response) {
+	list, err := c.core.Pods(a.Namespace).List(ctx, metav1.ListOptions{
 		LabelSelector: agentclient.SupervisorSelector, FieldSelector: fields.OneTermEqualSelector("spec.nodeName", a.Node).String(),
 	})
 	if err != nil {
@@ -226,7 +226,7 @@ func (c *collector) supervisor(ctx context.Context, a agentclient.Answer) {
 
 // controller collects about the controller of PodMounts, where there is one. One of several works.
 func (c *collector) controller(ctx context.Context, namespace string) {
-	list, err := c.api.Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: agentclient.ControllerSelector})
+	list, err := c.core.Pods(namespace).List(ctx, metav1.ListOptions{LabelSelector: agentclient.ControllerSelector})
 	if err != nil {
 		c.into.Miss("controller.json", err)
 		return
@@ -241,9 +241,9 @@ func (c *collector) controller(ctx context.Context, namespace string) {
 }
 
 // log adds the end of a container's log: what is about this Pod or about none.
-func (c *collector) log(ctx context.Context, at agentclient.Place, name, about string, before bool) {
+func (c *collector) log(ctx context.Context, at agentclient.ContainerRef, name, about string, before bool) {
 	lines, most := int64(logLines), int64(logBytes)
-	in, err := c.api.Pods(at.Namespace).GetLogs(at.Pod, &corev1.PodLogOptions{
+	in, err := c.core.Pods(at.Namespace).GetLogs(at.Pod, &corev1.PodLogOptions{
 		Container: at.Container, Previous: before, TailLines: &lines, LimitBytes: &most,
 	}).Stream(ctx)
 	if err != nil {
@@ -269,7 +269,7 @@ func (c *collector) node(ctx context.Context) {
 	if c.pod.Spec.NodeName == "" {
 		return
 	}
-	n, err := c.api.Nodes().Get(ctx, c.pod.Spec.NodeName, metav1.GetOptions{})
+	n, err := c.core.Nodes().Get(ctx, c.pod.Spec.NodeName, metav1.GetOptions{})
 	if err != nil {
 		c.into.Miss("node.json", err)
 		return
@@ -298,7 +298,7 @@ func (c *collector) daemonSets(ctx context.Context) {
 	c.into.Document(name, "the agents' DaemonSet", sets)
 }
 
-func (c *collector) versions(version string, agent *agentclient.Answer) {
+func (c *collector) versions(version string, agent *agentclient.Response) {
 	v := map[string]string{"command": version, "platform": runtime.GOOS + "/" + runtime.GOARCH}
 	server, err := c.client.Discovery().ServerVersion()
 	if err != nil {

@@ -73,7 +73,7 @@ func gatewayAnnotations(from map[string]string, names grant.Names) map[string]st
 	if text, ok := from[names.Mounts]; ok {
 		out[names.Mounts] = "(cannot be read)"
 		set := grant.Decode(text)
-		if clean, err := grant.Encode(set.Mounts); err == nil && set.Whole == nil {
+		if clean, err := grant.Encode(set.Mounts); err == nil && set.Invalid == nil {
 			out[names.Mounts] = clean
 		}
 	}

@@ -28,44 +28,44 @@ type ExitStatus struct {
 // ExitStatuses is the table of exit statuses.
 func ExitStatuses() []ExitStatus {
 	return []ExitStatus{
-		{cmdline.StatusOK, "done; with --wait: everything is as you asked"},
-		{cmdline.StatusError, "an error, or at least one mount is not as you asked"},
-		{cmdline.StatusUsage, "the command line is wrong"},
-		{cmdline.StatusChecks, "a check failed"},
-		{cmdline.StatusTimeout, "no final answer in time"},
+		{cmdline.ExitOK, "done; with --wait: everything is as you asked"},
+		{cmdline.ExitError, "an error, or at least one mount is not as you asked"},
+		{cmdline.ExitUsage, "the command line is wrong"},
+		{cmdline.ExitCheckFailed, "a check failed"},
+		{cmdline.ExitTimeout, "no final answer in time"},
 	}
 }
 
-// report tells the user of an error of a command. name is what the program is called by.
-func report(w io.Writer, name, command string, err error) {
+// printError tells the user of an error of a command. name is what the program is called by.
+func printError(w io.Writer, name, command string, err error) {
 	told := err
 	if errors.Is(err, context.Canceled) {
 		fmt.Fprintln(w, "error: interrupted")
-		told = beside(err, context.Canceled)
+		told = errorsExcept(err, context.Canceled)
 	}
 	if errors.Is(err, cmdline.ErrOutput) && errors.Is(err, syscall.EPIPE) {
-		told = beside(err, cmdline.ErrOutput) // `demo | head`: whoever reads has seen enough
+		told = errorsExcept(err, cmdline.ErrOutput) // `demo | head`: whoever reads has seen enough
 	}
 	cmdline.Print(w, told, func(err error) string {
 		return strings.ReplaceAll(hintOf(err, command), "`"+programName, "`"+name)
 	})
 }
 
-// beside are the errors joined to one: what could not be put away when something
+// errorsExcept are the errors joined to one: what could not be put away when something
 // was interrupted.
-func beside(err, one error) cmdline.Several {
+func errorsExcept(err, one error) cmdline.ErrorList {
 	joined, ok := err.(interface{ Unwrap() []error }) // at the top alone: what is wrapped deeper is its wrapper's
 	switch {
 	case ok:
-		var out cmdline.Several
+		var out cmdline.ErrorList
 		for _, e := range joined.Unwrap() {
-			out = append(out, beside(e, one)...)
+			out = append(out, errorsExcept(e, one)...)
 		}
 		return out
 	case errors.Is(err, one):
 		return nil
 	}
-	return cmdline.Several{err}
+	return cmdline.ErrorList{err}
 }
 
 // hintOf says what to do about an error, "" where the error says it.
@@ -80,24 +80,24 @@ func hintOf(err error, command string) string {
 		return "" // before anything is sent its name alone is looked at
 	case errors.As(err, &refusal):
 		return remedy(refusal.Code)
-	case cmdline.Status(err) == cmdline.StatusUsage:
+	case cmdline.ExitCode(err) == cmdline.ExitUsage:
 		return "see `" + command + " --help`"
-	case errors.Is(err, client.ErrGone):
+	case errors.Is(err, client.ErrPodNotFound):
 		return "`kubectl get pods` lists the Pods; -n chooses the namespace"
 	case errors.Is(err, client.ErrNoGrant):
 		return "`node-mounts grant` asks for a mount"
-	case errors.Is(err, client.ErrEnding):
+	case errors.Is(err, client.ErrPodTerminating):
 		return "grant on another Pod"
 	case errors.Is(err, client.ErrSuperseded):
 		return "`node-mounts wait` waits for the set that the Pod asks for now"
 	case apierrors.IsConflict(err):
 		return "something writes the Pod all the time: `kubectl get pod POD -o yaml --show-managed-fields` shows what; try again when it has ended"
 	case apierrors.IsForbidden(err):
-		return forbidden(err)
+		return forbiddenHint(err)
 	case apierrors.IsUnauthorized(err):
 		return "log in to the cluster again, or check --kubeconfig and --context"
-	case untrusted(err) != "":
-		return untrusted(err)
+	case tlsHint(err) != "":
+		return tlsHint(err)
 	case strings.Contains(err.Error(), "getting credentials: "): // client-go makes a text of what its plugin says
 		return "the kubeconfig has a program for credentials (users[].user.exec), and it gave none: install it, or run its command by itself to see why"
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &unreachable):
@@ -106,8 +106,8 @@ func hintOf(err error, command string) string {
 	return ""
 }
 
-// forbidden says what is needed for what the API server refuses.
-func forbidden(err error) string {
+// forbiddenHint says what is needed for what the API server refuses.
+func forbiddenHint(err error) string {
 	const look = "`kubectl auth can-i --list` shows what your account may do"
 	// The API server names the policy in the message and nowhere else.
 	if _, policy, denied := strings.Cut(err.Error(), "ValidatingAdmissionPolicy '"); denied {
@@ -126,9 +126,9 @@ func forbidden(err error) string {
 	return "this needs get, list, watch and patch on pods: " + look
 }
 
-// untrusted says what to do where the API server answers and its certificate is not
+// tlsHint says what to do where the API server answers and its certificate is not
 // accepted, "" for other errors: it is no question of whether it can be reached.
-func untrusted(err error) string {
+func tlsHint(err error) string {
 	var name x509.HostnameError
 	var invalid x509.CertificateInvalidError
 	var authority x509.UnknownAuthorityError

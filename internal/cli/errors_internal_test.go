@@ -17,13 +17,13 @@ import (
 
 func TestErrorsBecomeExitStatusesInOnePlace(t *testing.T) {
 	for want, err := range map[int]error{
-		cmdline.StatusOK:      nil,
-		cmdline.StatusError:   errors.New("e"),
-		cmdline.StatusUsage:   fmt.Errorf("wrapped: %w", cmdline.With(cmdline.Usage(errors.New("e"), ""), "h")),
-		cmdline.StatusChecks:  fmt.Errorf("wrapped: %w", demo.ErrFailed),
-		cmdline.StatusTimeout: fmt.Errorf("wrapped: %w", cmdline.Late(errors.New("e"), "")),
+		cmdline.ExitOK:          nil,
+		cmdline.ExitError:       errors.New("e"),
+		cmdline.ExitUsage:       fmt.Errorf("wrapped: %w", cmdline.WithHint(cmdline.Usage(errors.New("e"), ""), "h")),
+		cmdline.ExitCheckFailed: fmt.Errorf("wrapped: %w", demo.ErrFailed),
+		cmdline.ExitTimeout:     fmt.Errorf("wrapped: %w", cmdline.Timeout(errors.New("e"), "")),
 	} {
-		if got := cmdline.Status(err); got != want {
+		if got := cmdline.ExitCode(err); got != want {
 			t.Errorf("%v: %d, want %d", err, got, want)
 		}
 	}
@@ -38,13 +38,13 @@ func TestWhatIsReportedIsSafeForATerminalAndComplete(t *testing.T) {
 		{errors.New("two\nlines \x1b[31m"), "error: two; lines \uFFFD[31m\n"},
 		{errors.New("one\n\n two;\n"), "error: one; two;\n"},
 		{errors.New("it is not there.\n\nSee:\nthe page"), "error: it is not there. See: the page\n"},
-		{cmdline.With(errors.New("e"), "run `node-mounts x`, and node-mounts y"), "error: e\nhint: run `kubectl node-mounts x`, and node-mounts y\n"},
-		{fmt.Errorf("in a file: %w", cmdline.Several{cmdline.With(errors.New("a"), "h"), cmdline.With(errors.New("b"), "h"), errors.New("a")}), "error: a\nerror: b\nhint: h\n"},
+		{cmdline.WithHint(errors.New("e"), "run `node-mounts x`, and node-mounts y"), "error: e\nhint: run `kubectl node-mounts x`, and node-mounts y\n"},
+		{fmt.Errorf("in a file: %w", cmdline.ErrorList{cmdline.WithHint(errors.New("a"), "h"), cmdline.WithHint(errors.New("b"), "h"), errors.New("a")}), "error: a\nerror: b\nhint: h\n"},
 		{fmt.Errorf("waiting: %w", context.Canceled), "error: interrupted\n"},
 		{errors.Join(context.Canceled, errors.New("something is left")), "error: interrupted\nerror: something is left\n"},
 	} {
 		var out bytes.Buffer
-		if report(&out, "kubectl node-mounts", "kubectl node-mounts wait", c.err); out.String() != c.want {
+		if printError(&out, "kubectl node-mounts", "kubectl node-mounts wait", c.err); out.String() != c.want {
 			t.Errorf("%v: %q, want %q", c.err, out.String(), c.want)
 		}
 	}

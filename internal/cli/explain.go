@@ -56,7 +56,7 @@ func findCodes(args []string) ([]grant.CodeInfo, error) {
 		wanted := shortCode(strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(arg), "-", "_")))
 		i := slices.Index(known, wanted)
 		if i < 0 {
-			return nil, cmdline.Usage(fmt.Errorf("there is no code %.80q", arg), cmdline.Meant(wanted, known, len(wanted)/3, "`node-mounts explain` lists them"))
+			return nil, cmdline.Usage(fmt.Errorf("there is no code %.80q", arg), cmdline.Suggest(wanted, known, len(wanted)/3, "`node-mounts explain` lists them"))
 		}
 		found = append(found, grant.Codes()[i])
 	}

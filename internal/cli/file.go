@@ -30,17 +30,17 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 	case len(docs) == 0:
 		return nil, nil, errors.New("it is empty")
 	case len(docs) > 1:
-		return nil, nil, cmdline.With(errors.New("it has more than one document"), "put all mounts into one list")
+		return nil, nil, cmdline.WithHint(errors.New("it has more than one document"), "put all mounts into one list")
 	}
 	written, err := readEntries(docs[0])
 	if err != nil {
 		return nil, nil, err
 	}
 	set := grant.Decode(string(docs[0]))
-	if set.Whole != nil {
-		return nil, nil, set.Whole
+	if set.Invalid != nil {
+		return nil, nil, set.Invalid
 	}
-	var errs cmdline.Several
+	var errs cmdline.ErrorList
 	for i := range set.Refused {
 		errs = append(errs, &set.Refused[i])
 	}
@@ -55,9 +55,9 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 			return nil, nil, fmt.Errorf("%s: the source is an address, and not a folder of the shared volume: say of which kind it is: git, cloud-storage or nfs", m.Target)
 		}
 		if is["mode"] == nil {
-			set.Mounts[i].Mode = info.UsualMode()
+			set.Mounts[i].Mode = info.DefaultMode()
 		}
-		notes = noteRooted(notes, source, m)
+		notes = noteAbsoluteSource(notes, source, m)
 	}
 	return set.Mounts, notes, nil
 }
@@ -99,8 +99,8 @@ func readAll(next func(value any) error) ([]json.RawMessage, error) {
 	}
 }
 
-// noteRooted adds a note where a path was written as if from the root of a filesystem.
-func noteRooted(notes []string, written string, m grant.Mount) []string {
+// noteAbsoluteSource adds a note where a path was written as if from the root of a filesystem.
+func noteAbsoluteSource(notes []string, written string, m grant.Mount) []string {
 	info, _ := m.Kind.Info()
 	if !info.OnClaim() || !strings.HasPrefix(strings.TrimSpace(written), "/") {
 		return notes
@@ -115,16 +115,16 @@ func readEntries(text []byte) (map[string]map[string]any, error) {
 	if json.Unmarshal(text, &items) != nil {
 		var set map[string]json.RawMessage
 		_ = json.Unmarshal(text, &set)
-		if name := unknown(set, grant.SetFields()); name != "" {
+		if name := firstUnknownKey(set, grant.SetFields()); name != "" {
 			return nil, fmt.Errorf("%.80q has no meaning: beside \"mounts\" there is only \"hash\"", name)
 		}
 		_ = json.Unmarshal(set["mounts"], &items)
 	}
 	written := map[string]map[string]any{}
 	for i, item := range items {
-		if name := unknown(item, grant.Fields()); name != "" {
-			return nil, cmdline.With(fmt.Errorf("%.80q of mount %d has no meaning", name, i),
-				cmdline.Meant(name, grant.Fields(), 2, "the names are "+strings.Join(grant.Fields(), ", ")))
+		if name := firstUnknownKey(item, grant.MountFields()); name != "" {
+			return nil, cmdline.WithHint(fmt.Errorf("%.80q of mount %d has no meaning", name, i),
+				cmdline.Suggest(name, grant.MountFields(), 2, "the names are "+strings.Join(grant.MountFields(), ", ")))
 		}
 		target, _ := item["target"].(string)
 		written[strings.TrimSpace(target)] = item
@@ -132,8 +132,8 @@ func readEntries(text []byte) (map[string]map[string]any, error) {
 	return written, nil
 }
 
-// unknown is a name that is not among those known, "" where there is none.
-func unknown[V any](object map[string]V, known []string) string {
+// firstUnknownKey is a name that is not among those known, "" where there is none.
+func firstUnknownKey[V any](object map[string]V, known []string) string {
 	for _, name := range slices.Sorted(maps.Keys(object)) {
 		if !slices.Contains(known, name) {
 			return name
@@ -152,7 +152,7 @@ func readInput(stdin io.Reader, file string, most int64, hint string) ([]byte, e
 	if file != "-" {
 		f, err := os.Open(file)
 		if err != nil {
-			return nil, cmdline.With(err, hint)
+			return nil, cmdline.WithHint(err, hint)
 		}
 		defer f.Close()
 		in = f

@@ -14,10 +14,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// granting are the flags of grant.
-type granting struct {
-	cluster
-	form output
+// grantOptions are the flags of grant.
+type grantOptions struct {
+	clusterFlags
+	format outputFormat
 
 	source, target, kind, mode string
 	revision, secret           string
@@ -25,14 +25,14 @@ type granting struct {
 
 	file    string
 	replace bool
-	wait    waiting
+	wait    waitFlags
 
 	// notes say what was made of sources that may have been meant otherwise.
 	notes []string
 }
 
 func newGrant() *cobra.Command {
-	var g granting
+	var g grantOptions
 	cmd := &cobra.Command{
 		Use:   "grant POD (--source SOURCE --target TARGET | -f FILE)",
 		Short: "Ask for folders in a running Pod, beside those it has",
@@ -48,7 +48,7 @@ has "source" and "target", and if needed "kind", "mode", "allow_exec", "revision
 		Example: `  node-mounts grant sandbox --source home/users/ada --target ada --wait
   node-mounts grant sandbox --kind shared-folder --source datasets/penguins --target penguins
   echo '[{"kind": "files", "source": "home/users/ada", "target": "ada"}]' | node-mounts grant sandbox -f - --replace`,
-		Args: takes(1, 1, "a POD"),
+		Args: argsBetween(1, 1, "a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error { return g.run(cmd, args[0]) },
 	}
 	f := cmd.Flags()
@@ -61,10 +61,10 @@ has "source" and "target", and if needed "kind", "mode", "allow_exec", "revision
 	f.StringVar(&g.secret, "secret", "", "name of a Secret that the Pod owns, where the kind needs one")
 	f.StringVarP(&g.file, "filename", "f", "", "file with the mounts, - for standard input")
 	f.BoolVar(&g.replace, "replace", false, "make it the whole set: what the Pod has besides is revoked")
-	g.wait.bind(cmd)
-	g.bind(cmd)
-	g.form.bind(cmd, table, wide, asJSON, asYAML)
-	takesFile(cmd, "filename")
+	g.wait.addFlags(cmd)
+	g.addFlags(cmd)
+	g.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
+	completeFilename(cmd, "filename")
 	complete(cmd, "kind", strings.Split(kindNames(), ", ")...)
 	complete(cmd, "mode", string(grant.ReadOnly), string(grant.ReadWrite))
 	cmd.ValidArgsFunction = g.completePod(anyPod, nil)
@@ -82,8 +82,8 @@ func kindNames() string {
 	return strings.Join(names, ", ")
 }
 
-func (g *granting) run(cmd *cobra.Command, arg string) error {
-	if err := g.wait.check(cmd); err != nil {
+func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
+	if err := g.wait.validate(cmd); err != nil {
 		return err
 	}
 	mounts, err := g.mounts(cmd)
@@ -91,56 +91,56 @@ func (g *granting) run(cmd *cobra.Command, arg string) error {
 		return err
 	}
 	for _, note := range g.notes {
-		fmt.Fprintln(cmd.ErrOrStderr(), cmdline.Plain(note))
+		fmt.Fprintln(cmd.ErrOrStderr(), cmdline.Sanitize(note))
 	}
-	s, pod, err := g.open(arg)
+	s, pod, err := g.connectToPod(arg)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := g.wait.bound(cmd.Context())
+	ctx, cancel := g.wait.withTimeout(cmd.Context())
 	defer cancel()
-	ask := s.operator.Add
+	ask := s.grants.Add
 	if g.replace {
-		ask = s.operator.Grant
+		ask = s.grants.Grant
 	}
 	asked, err := ask(ctx, pod, mounts...)
 	if err != nil {
-		return s.unreached(cmd.Context(), ctx, pod, g.wait.timeout, s.mendable(pod, err))
+		return s.wrapTimeout(cmd.Context(), ctx, pod, g.wait.timeout, s.withReplaceHint(pod, err))
 	}
 	var targets []string
 	for _, m := range mounts {
 		targets = append(targets, m.Target)
 	}
-	w := wanted{asked: asked, timeout: g.wait.timeout}
+	w := expectation{request: asked, timeout: g.wait.timeout}
 	if !g.replace {
 		w.mounted = targets
 	}
-	return s.finish(ctx, cmd, g.form, g.wait, w, "asks for "+strings.Join(targets, ", "))
+	return s.printOrWait(ctx, cmd, g.format, g.wait, w, "asks for "+strings.Join(targets, ", "))
 }
 
-// mendable adds what to do where a Pod's annotation is in the way.
-func (s *session) mendable(pod client.Pod, err error) error {
-	if errors.Is(err, client.ErrUnreadable) {
-		return cmdline.With(err, "`node-mounts grant "+s.mine(pod)+" -f FILE --replace` writes the whole set anew")
+// withReplaceHint adds what to do where a Pod's annotation is in the way.
+func (s *session) withReplaceHint(pod client.Pod, err error) error {
+	if errors.Is(err, client.ErrUnreadableGrant) {
+		return cmdline.WithHint(err, "`node-mounts grant "+s.podArgs(pod)+" -f FILE --replace` writes the whole set anew")
 	}
 	return err
 }
 
-// finish tells what was written, and waits for the answer where that is wanted.
-func (s *session) finish(ctx context.Context, cmd *cobra.Command, form output, wait waiting, w wanted, what string) error {
-	s.hintObjects(ctx, cmd, w.asked)
+// printOrWait tells what was written, and waits for the answer where that is wanted.
+func (s *session) printOrWait(ctx context.Context, cmd *cobra.Command, form outputFormat, wait waitFlags, w expectation, what string) error {
+	s.warnPodMounts(ctx, cmd, w.request)
 	if wait.wait {
-		return s.await(ctx, cmd, form, w)
+		return s.waitAndPrint(ctx, cmd, form, w)
 	}
 	if form.structured() {
-		return writeDocument(cmd.OutOrStdout(), form, document(w.asked, nil))
+		return writeDocument(cmd.OutOrStdout(), form, newResult(w.request, nil))
 	}
-	_, err := fmt.Fprintf(cmd.OutOrStdout(), "pod/%s %s (set %s)\n", w.asked.Name, what, w.asked.Hash)
+	_, err := fmt.Fprintf(cmd.OutOrStdout(), "pod/%s %s (set %s)\n", w.request.Name, what, w.request.Hash)
 	return err
 }
 
 // mounts are what is to be granted, by every rule of the contract.
-func (g *granting) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
+func (g *grantOptions) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 	if g.file == "" {
 		switch {
 		case g.source == "" && g.target == "":
@@ -153,7 +153,7 @@ func (g *granting) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 		if !cmd.Flags().Changed("kind") && strings.Contains(g.source, ":/") {
 			return nil, cmdline.Usage(errors.New("--source is an address, and not a folder of the shared volume: say --kind git, cloud-storage or nfs"), "")
 		}
-		return g.one()
+		return g.mountFromFlags()
 	}
 	var given []string
 	for _, name := range []string{"source", "target", "kind", "mode", "no-exec", "revision", "secret"} {
@@ -177,12 +177,12 @@ func (g *granting) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 		return nil, fmt.Errorf("%s: %w", g.file, err)
 	}
 	if len(mounts) == 0 {
-		return nil, cmdline.With(fmt.Errorf("%s has no mounts", g.file), "`node-mounts revoke POD --all` revokes everything")
+		return nil, cmdline.WithHint(fmt.Errorf("%s has no mounts", g.file), "`node-mounts revoke POD --all` revokes everything")
 	}
 	return mounts, nil
 }
 
-func (g *granting) one() ([]grant.Mount, error) {
+func (g *grantOptions) mountFromFlags() ([]grant.Mount, error) {
 	kind := grant.Kind(strings.TrimSpace(g.kind))
 	info, ok := kind.Info()
 	if !ok {
@@ -192,10 +192,10 @@ func (g *granting) one() ([]grant.Mount, error) {
 		return nil, cmdline.Usage(fmt.Errorf("--mode %.80q: it is one of %s, %s", g.mode, grant.ReadWrite, grant.ReadOnly), "")
 	}
 	m := grant.Mount{
-		Kind: kind, Source: g.source, Target: g.target, Mode: cmp.Or(grant.Mode(g.mode), info.UsualMode()),
+		Kind: kind, Source: g.source, Target: g.target, Mode: cmp.Or(grant.Mode(g.mode), info.DefaultMode()),
 		AllowExec: !g.noExec, Revision: g.revision, Secret: g.secret,
 	}
-	if problem := g.unsuited(info); problem != "" {
+	if problem := g.flagConflict(info); problem != "" {
 		return nil, cmdline.Usage(errors.New(problem), "")
 	}
 	m, err := grant.Clean(m)
@@ -205,18 +205,18 @@ func (g *granting) one() ([]grant.Mount, error) {
 	if err != nil {
 		return nil, cmdline.Usage(err, "")
 	}
-	g.notes = noteRooted(nil, g.source, m)
+	g.notes = noteAbsoluteSource(nil, g.source, m)
 	return []grant.Mount{m}, nil
 }
 
-// unsuited says which flag does not go with the kind, or is missing.
-func (g *granting) unsuited(kind grant.KindInfo) string {
+// flagConflict says which flag does not go with the kind, or is missing.
+func (g *grantOptions) flagConflict(kind grant.KindInfo) string {
 	switch {
 	case kind.ReadOnly && strings.EqualFold(strings.TrimSpace(g.mode), string(grant.ReadWrite)):
 		return fmt.Sprintf("--mode rw: %s is always mounted read-only", kind.Kind)
 	case kind.Delivery != grant.DeliveryMaterialize && g.revision != "":
 		return "--revision goes with --kind git alone"
-	case kind.Credentials && g.secret == "":
+	case kind.NeedsCredentials && g.secret == "":
 		return fmt.Sprintf("--secret is missing: %s needs the name of a Secret; `node-mounts secret` makes one", kind.Kind)
 	}
 	return ""

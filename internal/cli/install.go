@@ -22,31 +22,31 @@ import (
 
 // releasing is what install and uninstall have in common.
 type releasing struct {
-	cluster  cluster
+	cluster  clusterFlags
 	timeout  time.Duration
 	operator string
 	verbose  bool
-	form     output
+	form     outputFormat
 }
 
 func (r *releasing) bind(cmd *cobra.Command, operator string) {
 	c, f := &r.cluster, cmd.Flags()
 	c.prefix = grant.DefaultPrefix
-	c.bindNamespace(cmd, install.DefaultNamespace, "namespace of the release and of the shared claim")
-	c.bindServer(cmd)
+	c.addNamespaceFlag(cmd, install.DefaultNamespace, "namespace of the release and of the shared claim")
+	c.addServerFlags(cmd)
 	f.DurationVar(&r.timeout, "timeout", install.DefaultTimeout, "how long each wait for the nodes may take")
 	f.StringVar(&r.operator, "operator", "", operator)
 	f.BoolVar(&r.verbose, "verbose", false, "tell what Helm does on standard error")
-	r.form.bind(cmd, readable, asJSON)
+	r.form.addFlag(cmd, formatText, formatJSON)
 }
 
 // half is the Deployment that --operator names, nil without one. It looks at the
 // other flags too.
 func (r *releasing) half() (*install.Operator, error) {
-	if err := r.cluster.check(); err != nil {
+	if err := r.cluster.validate(); err != nil {
 		return nil, err
 	}
-	if err := positive(r.timeout); err != nil {
+	if err := validateTimeout(r.timeout); err != nil {
 		return nil, err
 	}
 	if r.operator == "" {
@@ -67,7 +67,7 @@ func (r *releasing) open(cmd *cobra.Command) (install.Cluster, *session, error) 
 		logs = cmd.ErrOrStderr()
 	}
 	helm, err := install.NewHelm(s.config, s.namespace, logs)
-	progress := func(line string) { fmt.Fprintln(cmd.ErrOrStderr(), cmdline.Plain(line)) }
+	progress := func(line string) { fmt.Fprintln(cmd.ErrOrStderr(), cmdline.Sanitize(line)) }
 	return install.Cluster{Client: s.client, Helm: helm, Agents: s.agents(s.namespace), Progress: progress}, s, err
 }
 
@@ -96,7 +96,7 @@ Values of the chart come from these variables, then --values, then --set, then
 func newInstall() *cobra.Command {
 	var r releasing
 	var request install.Request
-	var settings install.Settings
+	var settings install.ValueSources
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "install",
@@ -105,7 +105,7 @@ func newInstall() *cobra.Command {
 		Example: `  node-mounts install --claim datalayer-shared-fs
   node-mounts install --claim datalayer-shared-fs --operator datalayer/datalayer-operator
   node-mounts install --claim datalayer-shared-fs --dry-run >manifests.yaml`,
-		Args: takes(0, 0, ""),
+		Args: argsBetween(0, 0, ""),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if dryRun && cmd.Flags().Changed("output") {
 				return cmdline.Usage(errors.New("--dry-run writes manifests, and -o chooses the form of a report"), "")
@@ -117,7 +117,7 @@ func newInstall() *cobra.Command {
 			settings.Environ = os.Environ()
 			values, warnings, err := settings.Values()
 			for _, w := range warnings {
-				fmt.Fprintln(cmd.ErrOrStderr(), "warning:", cmdline.Plain(w))
+				fmt.Fprintln(cmd.ErrOrStderr(), "warning:", cmdline.Sanitize(w))
 			}
 			if err != nil {
 				return err
@@ -131,7 +131,7 @@ func newInstall() *cobra.Command {
 				fmt.Fprint(cmd.OutOrStdout(), text)
 				return err
 			}
-			if err := install.Check(request.Chart, values); err != nil { // before a cluster is looked for
+			if err := install.ValidateValues(request.Chart, values); err != nil { // before a cluster is looked for
 				return err
 			}
 			return r.install(cmd, request)
@@ -150,13 +150,13 @@ func newInstall() *cobra.Command {
 }
 
 // bindValues adds the flags that say the chart's values.
-func bindValues(cmd *cobra.Command, settings *install.Settings) {
+func bindValues(cmd *cobra.Command, settings *install.ValueSources) {
 	f := cmd.Flags()
 	f.StringVar(&settings.Claim, "claim", "", "shared claim to mount; turns the gateway on")
 	f.StringArrayVar(&settings.Set, "set", nil, "a value of the chart, as name.of.value=text; may be repeated")
-	f.StringArrayVar(&settings.Texts, "set-string", nil, "as --set, where true and 123 are texts; may be repeated")
+	f.StringArrayVar(&settings.SetString, "set-string", nil, "as --set, where true and 123 are texts; may be repeated")
 	f.StringArrayVarP(&settings.Files, "values", "f", nil, "file of values in YAML, - for standard input; may be repeated")
-	takesFile(cmd, "values")
+	completeFilename(cmd, "values")
 }
 
 // variables are the rows of the table of variables.
@@ -168,10 +168,10 @@ func variables() string {
 			to = "no value"
 		}
 		form := "NAME"
-		if v.Switch {
+		if v.Bool {
 			form = "true|false|1|0"
 		}
-		fmt.Fprintf(&b, "  %s=%s\n      %s: %s\n", v.Name, form, to, v.What)
+		fmt.Fprintf(&b, "  %s=%s\n      %s: %s\n", v.Name, form, to, v.Description)
 	}
 	return strings.TrimSuffix(b.String(), "\n")
 }
@@ -181,15 +181,15 @@ func (r *releasing) install(cmd *cobra.Command, request install.Request) error {
 	if err != nil {
 		return err
 	}
-	flags := session.elsewhere
+	flags := session.clusterArgs
 	if request.Namespace != install.DefaultNamespace {
-		flags += given("agent-namespace", request.Namespace)
+		flags += flagArg("agent-namespace", request.Namespace)
 	}
 	request.Verify = func(ctx context.Context, s install.Serving) ([]install.Row, error) {
 		if s.OpenGrants {
 			flags += " --open-grants"
 		}
-		return verify.Judge(verify.Gather(ctx, verify.Cluster{API: c.Client, Agents: askedAgents{c.Agents}, Settings: s})), nil
+		return verify.Evaluate(verify.Gather(ctx, verify.Cluster{API: c.Client, Agents: askedAgents{c.Agents}, Settings: s})), nil
 	}
 	// The first Ctrl-C ends it within seconds. The next ones must not end it before it
 	// has said in which state the release is.
@@ -200,14 +200,14 @@ func (r *releasing) install(cmd *cobra.Command, request install.Request) error {
 	if werr := r.writeReport(cmd.OutOrStdout(), report, err); werr != nil {
 		return werr
 	}
-	if err == nil && r.form == readable {
+	if err == nil && r.form == formatText {
 		fmt.Fprintf(cmd.OutOrStdout(), "Next, try it on every node: %s verify --probe%s\n", cmd.Root().CommandPath(), flags)
 	}
 	return err
 }
 
 func (r *releasing) writeReport(out io.Writer, report install.Report, err error) error {
-	if r.form == asJSON {
+	if r.form == formatJSON {
 		return writeDocument(out, r.form, report)
 	}
 	for _, part := range []struct {
@@ -228,7 +228,7 @@ func (r *releasing) writeReport(out io.Writer, report install.Report, err error)
 		what = strings.ToUpper(string(report.Change[:1])) + string(report.Change[1:]) + ": " + what
 	}
 	fmt.Fprintf(out, what, report.Revision, report.Release, report.Namespace)
-	fmt.Fprintf(out, "Who may grant: %s.\n", cmdline.Plain(report.Writers))
+	fmt.Fprintf(out, "Who may grant: %s.\n", cmdline.Sanitize(report.Writers))
 	if report.Operator != "" {
 		fmt.Fprintf(out, "The operator's half is on: %s.\n", report.Operator)
 	}
@@ -248,7 +248,7 @@ func writeRows(out io.Writer, title string, rows []install.Row) error {
 	for _, row := range results {
 		if row.Hint != "" && (row.Status == verify.Fail || row.Status == verify.Warn) {
 			where := strings.TrimSuffix(row.Check+", "+row.on(), ", ")
-			todo = append(todo, cmdline.Plain("  "+where+": "+row.Hint))
+			todo = append(todo, cmdline.Sanitize("  "+where+": "+row.Hint))
 		}
 	}
 	if len(todo) > 0 {

@@ -21,7 +21,7 @@ func TestAReportIsTablesWithWhatToDoBeneath(t *testing.T) {
 		Rollout: []install.Row{{Check: "Agent", Node: "two", Status: verify.OK, Hint: "not told: it is well"}},
 	}
 	var out strings.Builder
-	r := releasing{form: readable}
+	r := releasing{form: formatText}
 	if err := r.writeReport(&out, report, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -55,16 +55,16 @@ func TestAnInstallationEndsWithTheStatusOfWhatStoppedIt(t *testing.T) {
 		status int
 		lines  int
 	}{
-		"nothing":                           {nil, cmdline.StatusOK, 0},
-		"a node that is late":               {late, cmdline.StatusTimeout, 1},
-		"a check":                           {check, cmdline.StatusChecks, 1},
-		"a check, with the operator on":     {cmdline.Several{check, errors.New("it is on")}, cmdline.StatusChecks, 2},
-		"a late node, with the operator on": {cmdline.Several{late, errors.New("it is on")}, cmdline.StatusTimeout, 2},
+		"nothing":                           {nil, cmdline.ExitOK, 0},
+		"a node that is late":               {late, cmdline.ExitTimeout, 1},
+		"a check":                           {check, cmdline.ExitCheckFailed, 1},
+		"a check, with the operator on":     {cmdline.ErrorList{check, errors.New("it is on")}, cmdline.ExitCheckFailed, 2},
+		"a late node, with the operator on": {cmdline.ErrorList{late, errors.New("it is on")}, cmdline.ExitTimeout, 2},
 	} {
 		err := test.err
 		var told strings.Builder
-		report(&told, programName, programName, err)
-		if got := cmdline.Status(err); got != test.status || strings.Count(told.String(), "error: ") != test.lines {
+		printError(&told, programName, programName, err)
+		if got := cmdline.ExitCode(err); got != test.status || strings.Count(told.String(), "error: ") != test.lines {
 			t.Errorf("%s: %d\n%s", name, got, told.String())
 		}
 	}

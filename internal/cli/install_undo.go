@@ -28,7 +28,7 @@ living Pod that had mounts. In the cluster the namespace, the shared claim and t
 CRD of PodMounts stay.`,
 		Example: `  node-mounts uninstall
   node-mounts uninstall --operator datalayer/datalayer-operator`,
-		Args: takes(0, 0, ""),
+		Args: argsBetween(0, 0, ""),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			half, err := r.half()
 			if err != nil {
@@ -38,7 +38,7 @@ CRD of PodMounts stay.`,
 			if err != nil {
 				return err
 			}
-			done, err := c.Uninstall(cmd.Context(), install.Removal{Force: force, Timeout: r.timeout, Operator: half})
+			done, err := c.Uninstall(cmd.Context(), install.UninstallRequest{Force: force, Timeout: r.timeout, Operator: half})
 			if err != nil {
 				return err
 			}
@@ -50,9 +50,9 @@ CRD of PodMounts stay.`,
 	return cmd
 }
 
-func (r *releasing) writeRemoved(cmd *cobra.Command, done install.Removed) error {
+func (r *releasing) writeRemoved(cmd *cobra.Command, done install.UninstallReport) error {
 	out := cmd.OutOrStdout()
-	if r.form == asJSON {
+	if r.form == formatJSON {
 		return writeDocument(out, r.form, done)
 	}
 	var errs []error
@@ -64,13 +64,13 @@ func (r *releasing) writeRemoved(cmd *cobra.Command, done install.Removed) error
 		say("The operator's half is off: %s.\n", done.Operator)
 	}
 	say("Uninstalled: %s in %s. Its history is gone too.\n", done.Release, done.Namespace)
-	if n := len(done.Using); n > 0 {
+	if n := len(done.PodsWithMounts); n > 0 {
 		say("%s: %s. When one is deleted it hangs in Terminating until its mounts are taken down on its node (`node-mounts recover POD`).\n",
-			cmdline.Count(n, "Pod keeps its mounts", "Pods keep their mounts"), cmdline.Plain(strings.Join(done.Using, ", ")))
+			cmdline.Plural(n, "Pod keeps its mounts", "Pods keep their mounts"), cmdline.Sanitize(strings.Join(done.PodsWithMounts, ", ")))
 	}
-	if len(done.Unasked) > 0 {
-		say("What is still mounted is not known where no agent answered: %s.\n", cmdline.Plain(strings.Join(done.Unasked, ", ")))
+	if len(done.UnreachableNodes) > 0 {
+		say("What is still mounted is not known where no agent answered: %s.\n", cmdline.Sanitize(strings.Join(done.UnreachableNodes, ", ")))
 	}
-	say("What stays on the nodes is %[1]s: the agents' records, and a tmpfs in %[1]s/pods for each living Pod that had mounts. Agents that are installed again take it over. To remove it for good, once those Pods are gone: `umount %[1]s/pods/*` and `rm -r --one-file-system %[1]s` on the node.\n", done.Stays)
+	say("What stays on the nodes is %[1]s: the agents' records, and a tmpfs in %[1]s/pods for each living Pod that had mounts. Agents that are installed again take it over. To remove it for good, once those Pods are gone: `umount %[1]s/pods/*` and `rm -r --one-file-system %[1]s` on the node.\n", done.StateDir)
 	return errors.Join(errs...)
 }

@@ -27,15 +27,15 @@ type nodeRow struct {
 }
 
 // listNodes shows every node as its agent sees it.
-func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.Agents, form output) error {
-	found, err := agents.Agents(ctx)
+func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.Interface, form outputFormat) error {
+	found, err := agents.List(ctx)
 	if err != nil {
 		return err
 	}
-	for _, what := range found.Unknown {
-		fmt.Fprintln(errOut, cmdline.Plain("not known: "+what))
+	for _, what := range found.Warnings {
+		fmt.Fprintln(errOut, cmdline.Sanitize("not known: "+what))
 	}
-	answers := agentclient.Ask(ctx, agents, found.Agents, agentclient.DefaultBound)
+	answers := agentclient.DescribeAll(ctx, agents, found.Agents, agentclient.DefaultTimeout)
 	rows := []nodeRow{}
 	for _, a := range answers {
 		rows = append(rows, nodeRowOf(a))
@@ -50,10 +50,10 @@ func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.Ag
 	if err := writeNodes(out, rows); err != nil {
 		return err
 	}
-	return writeGateway(out, answers, form == wide)
+	return writeGateway(out, answers, form == formatWide)
 }
 
-func nodeRowOf(a agentclient.Answer) nodeRow {
+func nodeRowOf(a agentclient.Response) nodeRow {
 	row := nodeRow{Node: a.Node, Agent: "none", Version: a.Version, Reason: a.Reason, View: a.View}
 	switch {
 	case a.Pod == "":
@@ -81,8 +81,8 @@ func nodeRowOf(a agentclient.Answer) nodeRow {
 	return row
 }
 
-// count is a number, "" where it is not known.
-func count(n *int) string {
+// formatCount is a number, "" where it is not known.
+func formatCount(n *int) string {
 	if n == nil {
 		return ""
 	}
@@ -93,20 +93,20 @@ func writeNodes(w io.Writer, nodes []nodeRow) error {
 	fmt.Fprintln(w, "Nodes")
 	var rows [][]string
 	for _, n := range nodes {
-		rows = append(rows, []string{n.Node, n.Agent, n.Version, count(n.Pods), count(n.Mounts), count(n.Leaked), n.Reason})
+		rows = append(rows, []string{n.Node, n.Agent, n.Version, formatCount(n.Pods), formatCount(n.Mounts), formatCount(n.Leaked), n.Reason})
 	}
 	return writeTable(w, []string{"NODE", "AGENT", "VERSION", "PODS", "MOUNTS", "LEAKED", "REASON"}, rows)
 }
 
 // writeGateway writes a line for each folder that is bound, and for each that is held.
-func writeGateway(w io.Writer, answers []agentclient.Answer, wide bool) error {
+func writeGateway(w io.Writer, answers []agentclient.Response, wide bool) error {
 	fmt.Fprintln(w, "\nNode Mount Gateway")
 	head := []string{"NAMESPACE", "POD", "TARGET", "KIND", "SOURCE", "MODE", "STATE"}
 	if wide {
 		head = append(head, "FLAGS", "NODE", "UID")
 	}
 	var rows [][]string
-	line := func(a agentclient.Answer, p nodeview.Pod, cells ...string) {
+	line := func(a agentclient.Response, p nodeview.Pod, cells ...string) {
 		row := append([]string{p.Namespace, p.Name}, cells[:5]...)
 		if wide {
 			row = append(row, cells[5], a.Node, p.UID)

@@ -14,9 +14,9 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// podMounts are the PodMounts of a namespace.
-func (s *session) podMounts(ctx context.Context, namespace string) ([]v1alpha1.PodMounts, error) {
-	answer := s.api.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", namespace, "podmounts").Do(ctx)
+// listPodMounts are the PodMounts of a namespace.
+func (s *session) listPodMounts(ctx context.Context, namespace string) ([]v1alpha1.PodMounts, error) {
+	answer := s.core.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", namespace, "podmounts").Do(ctx)
 	if err := answer.Error(); err != nil { // Raw's own says less
 		return nil, err
 	}
@@ -26,14 +26,14 @@ func (s *session) podMounts(ctx context.Context, namespace string) ([]v1alpha1.P
 	return all.Items, err
 }
 
-// objects are the names of the PodMounts that have granted folders, by the folders' targets. There are
+// podMountsByTarget are the names of the PodMounts that have granted folders, by the folders' targets. There are
 // none where this account may not read them.
-func (s *session) objects(ctx context.Context, namespace, annotation string) map[string]string {
+func (s *session) podMountsByTarget(ctx context.Context, namespace, annotation string) map[string]string {
 	names, mounts := map[string]string{}, grant.Decode(annotation).Mounts
-	if !slices.ContainsFunc(mounts, func(m grant.Mount) bool { return strings.HasPrefix(m.UID, v1alpha1.GrantUID) }) {
+	if !slices.ContainsFunc(mounts, func(m grant.Mount) bool { return strings.HasPrefix(m.UID, v1alpha1.OriginPrefix) }) {
 		return names
 	}
-	all, _ := s.podMounts(ctx, namespace)
+	all, _ := s.listPodMounts(ctx, namespace)
 	for _, o := range all {
 		for _, m := range mounts {
 			if v1alpha1.OriginUID(m.UID) == o.UID {
@@ -44,10 +44,10 @@ func (s *session) objects(ctx context.Context, namespace, annotation string) map
 	return names
 }
 
-// hintObjects says what PodMounts do about folders of theirs that this command has taken away or replaced.
-func (s *session) hintObjects(ctx context.Context, cmd *cobra.Command, asked client.Asked) {
-	now, objects := grant.Decode(asked.Annotation), s.objects(ctx, asked.Namespace, asked.Before)
-	for _, m := range grant.Decode(asked.Before).Mounts {
+// warnPodMounts says what PodMounts do about folders of theirs that this command has taken away or replaced.
+func (s *session) warnPodMounts(ctx context.Context, cmd *cobra.Command, asked client.Request) {
+	now, objects := grant.Decode(asked.Annotation), s.podMountsByTarget(ctx, asked.Namespace, asked.Previous)
+	for _, m := range grant.Decode(asked.Previous).Mounts {
 		name := objects[m.Target]
 		if name == "" || slices.Contains(now.Mounts, m) {
 			continue
@@ -57,6 +57,6 @@ func (s *session) hintObjects(ctx context.Context, cmd *cobra.Command, asked cli
 			does = "cannot mount its own folder there until you revoke yours"
 		}
 		fmt.Fprintf(cmd.ErrOrStderr(), "hint: %s: the PodMounts %s %s. Change or delete that object instead: `kubectl edit podmounts %s -n %s%s`\n",
-			m.Target, name, does, name, asked.Namespace, s.elsewhere)
+			m.Target, name, does, name, asked.Namespace, s.clusterArgs)
 	}
 }

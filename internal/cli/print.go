@@ -12,8 +12,8 @@ import (
 )
 
 // writeDocument writes v as JSON or YAML, with the same names in both.
-func writeDocument(w io.Writer, form output, v any) error {
-	if form == asYAML {
+func writeDocument(w io.Writer, form outputFormat, v any) error {
+	if form == formatYAML {
 		b, err := yaml.Marshal(v)
 		if err == nil {
 			_, err = w.Write(b)
@@ -32,7 +32,7 @@ func writeTable(w io.Writer, head []string, rows [][]string) error {
 	line := func(cells []string) {
 		shown := make([]string, len(cells))
 		for i, c := range cells {
-			if shown[i] = cmdline.Plain(c); shown[i] == "" {
+			if shown[i] = cmdline.Sanitize(c); shown[i] == "" {
 				shown[i] = "-"
 			}
 		}

@@ -33,7 +33,7 @@ Run it as root on the Pod's node, in the node's mount namespace. It refuses whil
 agent or the Pod's processes run.`,
 		Example: `  node-mounts recover datalayer-runtimes/sandbox
   nsenter --target 1 --mount -- /usr/local/bin/node-mounts recover sandbox`,
-		Args: takes(1, 1, "a POD"),
+		Args: argsBetween(1, 1, "a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			log := slog.New(slog.DiscardHandler)
 			if verbose {
@@ -48,7 +48,7 @@ agent or the Pod's processes run.`,
 		},
 	}
 	agentcmd.AddOfflineFlags(cmd)
-	takesFile(cmd, "root", "kubelet-dir")
+	completeFilename(cmd, "root", "kubelet-dir")
 	cmd.Flags().BoolVar(&force, "force", false, "also when processes of the Pod run: they lose their folders, or hold what they have open")
 	cmd.Flags().BoolVar(&verbose, "verbose", false, "tell each step on standard error")
 	return cmd
@@ -61,12 +61,12 @@ func recoverPod(cmd *cobra.Command, o *agent.Offline, arg string, force bool) er
 	}
 	rec, err := o.Recover(cmd.Context(), ref.UID, force)
 	switch {
-	case errors.Is(err, agent.ErrUnknown):
+	case errors.Is(err, agent.ErrUnknownPod):
 		err = nil // a uid: see chosen
 	case errors.Is(err, agent.ErrInUse):
-		return cmdline.With(fmt.Errorf("%s: %w", called(ref), err), "end them through the container runtime (`crictl ps`, `crictl stop`), or take the folders from under them with --force")
-	case errors.Is(err, agent.ErrUnseen):
-		return cmdline.With(fmt.Errorf("%s: %w", called(ref), err), "run it where the node's processes can be seen (hostPID: true in a container), or add --force when you know that the Pod has ended")
+		return cmdline.WithHint(fmt.Errorf("%s: %w", called(ref), err), "end them through the container runtime (`crictl ps`, `crictl stop`), or take the folders from under them with --force")
+	case errors.Is(err, agent.ErrProcessesUnknown):
+		return cmdline.WithHint(fmt.Errorf("%s: %w", called(ref), err), "run it where the node's processes can be seen (hostPID: true in a container), or add --force when you know that the Pod has ended")
 	}
 	if werr := writeRecovery(cmd.OutOrStdout(), rec, err); werr != nil {
 		return werr
@@ -78,12 +78,12 @@ func recoverPod(cmd *cobra.Command, o *agent.Offline, arg string, force bool) er
 func unfinished(rec agent.Recovery, err error) error {
 	const repeat = "end what keeps it busy, then repeat this; `kubectl get pods -A -o wide` shows what else runs on the node"
 	switch {
-	case errors.Is(err, mnt.ErrBusy), err == nil && len(rec.Left) > 0:
-		return cmdline.With(errors.Join(fmt.Errorf("%s: something is still mounted", called(rec.Pod)), err), repeat)
+	case errors.Is(err, mnt.ErrBusy), err == nil && len(rec.Remaining) > 0:
+		return cmdline.WithHint(errors.Join(fmt.Errorf("%s: something is still mounted", called(rec.Pod)), err), repeat)
 	case err != nil:
 		return fmt.Errorf("%s: %w", called(rec.Pod), err)
 	case len(rec.Held) > 0:
-		return cmdline.With(
+		return cmdline.WithHint(
 			fmt.Errorf("%s: %d of its mounts may still be held by a process", called(rec.Pod), len(rec.Held)),
 			"kubelet can remove the volume; end the process and repeat this to be certain that nobody has the folder",
 		)
@@ -107,13 +107,13 @@ func chosen(pods []plan.Ref, arg string) (plan.Ref, error) {
 	case len(found) == 1:
 		return found[0], nil
 	case len(found) > 1:
-		return plan.Ref{}, cmdline.With(fmt.Errorf("%q is the name of %d Pods", arg, len(found)), "give the uid of one: "+listed(found))
+		return plan.Ref{}, cmdline.WithHint(fmt.Errorf("%q is the name of %d Pods", arg, len(found)), "give the uid of one: "+listed(found))
 	case uuid.MatchString(arg):
 		return plan.Ref{UID: arg}, nil
 	case len(pods) == 0:
-		return plan.Ref{}, cmdline.With(fmt.Errorf("%.80q: %w", arg, agent.ErrUnknown), "nothing of any Pod is left on this node; a Pod that was recovered is known by its uid alone")
+		return plan.Ref{}, cmdline.WithHint(fmt.Errorf("%.80q: %w", arg, agent.ErrUnknownPod), "nothing of any Pod is left on this node; a Pod that was recovered is known by its uid alone")
 	}
-	return plan.Ref{}, cmdline.With(fmt.Errorf("%.80q: %w", arg, agent.ErrUnknown), "known here: "+listed(pods)+"; a Pod that was recovered is known by its uid alone")
+	return plan.Ref{}, cmdline.WithHint(fmt.Errorf("%.80q: %w", arg, agent.ErrUnknownPod), "known here: "+listed(pods)+"; a Pod that was recovered is known by its uid alone")
 }
 
 func listed(pods []plan.Ref) string {
@@ -134,13 +134,13 @@ func called(r plan.Ref) string {
 
 func writeRecovery(out io.Writer, rec agent.Recovery, err error) error {
 	var rows [][]string
-	for _, m := range rec.Taken {
+	for _, m := range rec.Unmounted {
 		rows = append(rows, []string{m.Target, "taken down", m.Source})
 	}
 	for _, h := range rec.Held {
-		rows = append(rows, []string{h.Target, "held", h.Why})
+		rows = append(rows, []string{h.Target, "held", h.Reason})
 	}
-	for _, place := range rec.Left {
+	for _, place := range rec.Remaining {
 		rows = append(rows, []string{place, "still mounted", ""})
 	}
 	if len(rows) > 0 {
@@ -148,7 +148,7 @@ func writeRecovery(out io.Writer, rec agent.Recovery, err error) error {
 			return err
 		}
 	}
-	if err == nil && len(rec.Held)+len(rec.Left) == 0 {
+	if err == nil && len(rec.Held)+len(rec.Remaining) == 0 {
 		fmt.Fprintf(out, "Nothing of %s is mounted on this node. kubelet removes the volume at its next attempt.\n", called(rec.Pod))
 	}
 	return nil

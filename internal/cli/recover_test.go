@@ -30,25 +30,25 @@ func node(t *testing.T) *agenttest.Node {
 	return n
 }
 
-// granted is a running Pod with a home folder, that has a file in it, and a dataset.
-func granted(t *testing.T, n *agenttest.Node, name string) *agenttest.Pod {
+// grantedTargets is a running Pod with a home folder, that has a file in it, and a dataset.
+func grantedTargets(t *testing.T, n *agenttest.Node, name string) *agenttest.Pod {
 	t.Helper()
 	uid := fmt.Sprintf("5f0c3f1e-2d6a-4c55-9e0e-%012x", rand.Uint64N(1<<48))
 	n.API.Put(plan.Pod{
 		UID: uid, Namespace: "sandboxes", Name: name, Node: agenttest.NodeName, HostUsers: true,
-		Volume: &plan.Volume{Memory: true},
-		Uses:   []plan.Use{{Container: "runtime", Path: simnode.DefaultMountPath, HostToContainer: true}},
+		Volume:       &plan.Volume{Memory: true},
+		VolumeMounts: []plan.VolumeMount{{Container: "runtime", Path: simnode.DefaultMountPath, HostToContainer: true}},
 	})
 	p := &agenttest.Pod{Pod: n.Node.NewPod(uid), N: n}
 	must(t, p.SetUpVolume(false))
 	p.Start(simnode.ContainerOptions{})
-	n.Home("home/"+name, 0o777, "notes")
-	n.Home("datasets/"+name, 0o755, "notes")
+	n.MakeClaimDir("home/"+name, 0o777, "notes")
+	n.MakeClaimDir("datasets/"+name, 0o755, "notes")
 	p.Grant(
 		grant.Mount{Kind: grant.KindFiles, Source: "home/" + name, Target: "home", AllowExec: true},
 		grant.Mount{Kind: grant.KindSharedFolder, Source: "datasets/" + name, Target: "data", Mode: grant.ReadOnly},
 	)
-	p.MustAnswer(grant.StateReady, []string{"data", "home"}, nil)
+	p.MustReport(grant.StateReady, []string{"data", "home"}, nil)
 	return p
 }
 
@@ -71,8 +71,8 @@ func recovers(t *testing.T, n *agenttest.Node, args ...string) ran {
 
 func TestRecoverSetsAStuckPodFreeAndMayBeRepeated(t *testing.T) {
 	n := node(t)
-	p := granted(t, n, "ada")
-	other := granted(t, n, "bob")
+	p := grantedTargets(t, n, "ada")
+	other := grantedTargets(t, n, "bob")
 	die(t, n, p)
 	got := recovers(t, n, "sandboxes/ada")
 	want := fmt.Sprintf(`MOUNT   RESULT       WHAT
@@ -108,7 +108,7 @@ Nothing of sandboxes/ada (%s) is mounted on this node. kubelet removes the volum
 
 	// The other Pod has lost nothing, and the next agent goes on with it.
 	n.Restart()
-	other.MustAnswer(grant.StateReady, []string{"data", "home"}, nil)
+	other.MustReport(grant.StateReady, []string{"data", "home"}, nil)
 	if b, err := other.Ctr.ReadFile(simnode.DefaultMountPath + "/home/notes"); err != nil || string(b) != "notes\n" {
 		t.Errorf("the other Pod reads %q, %v", b, err)
 	}
@@ -116,12 +116,12 @@ Nothing of sandboxes/ada (%s) is mounted on this node. kubelet removes the volum
 
 func TestRecoverLeavesANodeToItsAgentWhileThatRuns(t *testing.T) {
 	n := node(t)
-	p := granted(t, n, "ada")
+	p := grantedTargets(t, n, "ada")
 	got := recovers(t, n, p.UID, "--force")
 	if got.status != 1 || !strings.HasPrefix(got.err, "error: the agent of this node is running: ") || !strings.Contains(got.err, "\nhint: leave it to the agent") {
 		t.Errorf("%+v", got)
 	}
-	p.MustHave(grant.StateReady, []string{"data", "home"}, nil)
+	p.MustHaveStatus(grant.StateReady, []string{"data", "home"}, nil)
 	if _, err := p.Ctr.ReadFile(simnode.DefaultMountPath + "/home/notes"); err != nil {
 		t.Error(err)
 	}
@@ -129,7 +129,7 @@ func TestRecoverLeavesANodeToItsAgentWhileThatRuns(t *testing.T) {
 
 func TestRecoverTakesNothingFromARunningPodButByForce(t *testing.T) {
 	n := node(t)
-	p := granted(t, n, "ada")
+	p := grantedTargets(t, n, "ada")
 	h, err := p.Ctr.Hold(simnode.DefaultMountPath + "/home/notes")
 	must(t, err)
 	n.StopAgent()
@@ -160,7 +160,7 @@ func TestRecoverTakesNothingFromARunningPodButByForce(t *testing.T) {
 
 func TestRecoverNamesWhatKeepsAVolumeBusy(t *testing.T) {
 	n := node(t)
-	p := granted(t, n, "ada")
+	p := grantedTargets(t, n, "ada")
 	die(t, n, p)
 	foreign := filepath.Join(p.VolumePath(), "home", "foreign")
 	must(t, os.Mkdir(foreign, 0o755))
@@ -181,7 +181,7 @@ func TestRecoverNamesWhatKeepsAVolumeBusy(t *testing.T) {
 
 func TestRecoverWantsToKnowWhichPodAndWhere(t *testing.T) {
 	n := node(t)
-	one, two := granted(t, n, "ada"), granted(t, n, "ada")
+	one, two := grantedTargets(t, n, "ada"), grantedTargets(t, n, "ada")
 	die(t, n, one)
 	got := recovers(t, n, "ada")
 	if got.status != 1 || !strings.Contains(got.err, `error: "ada" is the name of 2 Pods`) || !strings.Contains(got.err, one.UID) || !strings.Contains(got.err, two.UID) {

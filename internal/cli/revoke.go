@@ -13,17 +13,17 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// revoking are the flags of revoke.
-type revoking struct {
-	cluster
-	form          output
+// revokeOptions are the flags of revoke.
+type revokeOptions struct {
+	clusterFlags
+	format        outputFormat
 	all, release  bool
 	ignoreMissing bool
-	wait          waiting
+	wait          waitFlags
 }
 
 func newRevoke() *cobra.Command {
-	var r revoking
+	var r revokeOptions
 	cmd := &cobra.Command{
 		Use:   "revoke POD (TARGET... | --all | --release)",
 		Short: "Take folders away from a running Pod",
@@ -36,22 +36,22 @@ and there will be no answer.
 With --wait it waits until the folders are gone and no process uses them.`,
 		Example: `  node-mounts revoke sandbox penguins --wait
   node-mounts revoke sandbox --all --wait`,
-		Args: takes(1, -1, "a POD and what to revoke"),
+		Args: argsBetween(1, -1, "a POD and what to revoke"),
 		RunE: func(cmd *cobra.Command, args []string) error { return r.run(cmd, args[0], args[1:]) },
 	}
 	f := cmd.Flags()
 	f.BoolVar(&r.all, "all", false, "revoke everything")
 	f.BoolVar(&r.release, "release", false, "revoke everything and remove the annotation")
 	f.BoolVar(&r.ignoreMissing, "ignore-not-found", false, "do not fail if a target is not mounted")
-	r.wait.bind(cmd)
-	r.bind(cmd)
-	r.form.bind(cmd, table, wide, asJSON, asYAML)
-	cmd.ValidArgsFunction = r.completePod(grantedPod, granted)
+	r.wait.addFlags(cmd)
+	r.addFlags(cmd)
+	r.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
+	cmd.ValidArgsFunction = r.completePod(grantedPod, grantedTargets)
 	return cmd
 }
 
-// granted are the targets that a Pod asks for.
-func granted(s summary) []string {
+// grantedTargets are the targets that a Pod asks for.
+func grantedTargets(s podSummary) []string {
 	var names []string
 	for _, t := range s.Targets {
 		if t.Kind != nil {
@@ -61,7 +61,7 @@ func granted(s summary) []string {
 	return names
 }
 
-func (r *revoking) run(cmd *cobra.Command, arg string, targets []string) error {
+func (r *revokeOptions) run(cmd *cobra.Command, arg string, targets []string) error {
 	ways := 0
 	for _, way := range []bool{len(targets) > 0, r.all, r.release} {
 		if way {
@@ -71,94 +71,94 @@ func (r *revoking) run(cmd *cobra.Command, arg string, targets []string) error {
 	if ways != 1 {
 		return cmdline.Usage(fmt.Errorf("say what to revoke: targets, or --all, or --release"), "")
 	}
-	if err := r.wait.check(cmd); err != nil {
+	if err := r.wait.validate(cmd); err != nil {
 		return err
 	}
 	if r.release && r.wait.wait {
 		return cmdline.Usage(fmt.Errorf("nothing is answered after --release, so there is nothing to wait for"), "--all --wait revokes everything and waits")
 	}
-	s, pod, err := r.open(arg)
+	s, pod, err := r.connectToPod(arg)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := r.wait.bound(cmd.Context())
+	ctx, cancel := r.wait.withTimeout(cmd.Context())
 	defer cancel()
 	if len(targets) > 0 {
-		err = r.targets(ctx, cmd, s, pod, targets)
+		err = r.revokeTargets(ctx, cmd, s, pod, targets)
 	} else {
-		err = r.everything(ctx, cmd, s, pod)
+		err = r.revokeAll(ctx, cmd, s, pod)
 	}
-	if cmdline.Status(err) == cmdline.StatusTimeout {
+	if cmdline.ExitCode(err) == cmdline.ExitTimeout {
 		return err
 	}
-	return s.unreached(cmd.Context(), ctx, pod, r.wait.timeout, err)
+	return s.wrapTimeout(cmd.Context(), ctx, pod, r.wait.timeout, err)
 }
 
-// targets revokes some of the set. With --ignore-not-found the others are left
+// revokeTargets revokes some of the set. With --ignore-not-found the others are left
 // out and it is tried again: what is granted may change meanwhile.
-func (r *revoking) targets(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod, targets []string) error {
-	all := slices.Clone(targets)
+func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod, revokeTargets []string) error {
+	all := slices.Clone(revokeTargets)
 	for {
-		asked, err := s.operator.Remove(ctx, pod, targets...)
+		asked, err := s.grants.Remove(ctx, pod, revokeTargets...)
 		missing, ok := errors.AsType[*client.NotGrantedError](err)
 		switch {
 		case err == nil:
-			w := wanted{asked: asked, timeout: r.wait.timeout, gone: all}
-			return s.finish(ctx, cmd, r.form, r.wait, w, "no longer asks for "+strings.Join(targets, ", "))
+			w := expectation{request: asked, timeout: r.wait.timeout, revoked: all}
+			return s.printOrWait(ctx, cmd, r.format, r.wait, w, "no longer asks for "+strings.Join(revokeTargets, ", "))
 		case !ok:
-			return s.mendable(pod, err)
+			return s.withReplaceHint(pod, err)
 		case slices.ContainsFunc(missing.Targets, func(t string) bool { return strings.HasPrefix(t, "#") }):
-			return cmdline.With(err, s.nameless(pod)+" Nothing was changed.")
+			return cmdline.WithHint(err, s.invalidTargetHint(pod)+" Nothing was changed.")
 		case !r.ignoreMissing:
-			return cmdline.With(err, "`node-mounts status "+s.mine(pod)+"` shows what is granted; nothing was changed")
+			return cmdline.WithHint(err, "`node-mounts status "+s.podArgs(pod)+"` shows what is granted; nothing was changed")
 		}
-		targets = slices.DeleteFunc(targets, func(t string) bool { return slices.Contains(missing.Targets, t) })
-		if len(targets) == 0 {
-			return r.nothing(ctx, cmd, s, pod, all...)
+		revokeTargets = slices.DeleteFunc(revokeTargets, func(t string) bool { return slices.Contains(missing.Targets, t) })
+		if len(revokeTargets) == 0 {
+			return r.printUnchanged(ctx, cmd, s, pod, all...)
 		}
 	}
 }
 
-func (r *revoking) everything(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod) error {
-	before, err := s.operator.Asked(ctx, pod)
+func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod) error {
+	before, err := s.grants.CurrentRequest(ctx, pod)
 	if errors.Is(err, client.ErrNoGrant) && r.ignoreMissing {
-		return r.nothing(ctx, cmd, s, pod)
+		return r.printUnchanged(ctx, cmd, s, pod)
 	}
 	if err != nil {
 		return err
 	}
 	pod.UID = before.UID
 	if r.all {
-		asked, err := s.operator.Grant(ctx, pod)
+		asked, err := s.grants.Grant(ctx, pod)
 		if err != nil {
 			return err
 		}
-		return s.finish(ctx, cmd, r.form, r.wait, wanted{asked: asked, timeout: r.wait.timeout}, "asks for nothing")
+		return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: asked, timeout: r.wait.timeout}, "asks for nothing")
 	}
-	if err := s.operator.Clear(ctx, pod); err != nil {
+	if err := s.grants.Clear(ctx, pod); err != nil {
 		return err
 	}
-	s.hintObjects(ctx, cmd, client.Asked{Pod: pod, Before: before.Annotation})
-	return r.said(cmd, pod, "is released")
+	s.warnPodMounts(ctx, cmd, client.Request{Pod: pod, Previous: before.Annotation})
+	return r.printNoGrant(cmd, pod, "is released")
 }
 
-// nothing tells that there was nothing to revoke.
-func (r *revoking) nothing(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod, targets ...string) error {
-	asked, err := s.operator.Asked(ctx, pod)
+// printUnchanged tells that there was nothing to revoke.
+func (r *revokeOptions) printUnchanged(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod, targets ...string) error {
+	asked, err := s.grants.CurrentRequest(ctx, pod)
 	if errors.Is(err, client.ErrNoGrant) {
-		return r.said(cmd, pod, "has no grant")
+		return r.printNoGrant(cmd, pod, "has no grant")
 	}
 	if err != nil {
 		return err
 	}
-	return s.finish(ctx, cmd, r.form, r.wait, wanted{asked: asked, timeout: r.wait.timeout, gone: targets}, "did not ask for it")
+	return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: asked, timeout: r.wait.timeout, revoked: targets}, "did not ask for it")
 }
 
-// said tells of a Pod that asks for nothing.
-func (r *revoking) said(cmd *cobra.Command, pod client.Pod, what string) error {
-	if r.form.structured() {
-		doc := result{Namespace: pod.Namespace, Name: pod.Name, UID: string(pod.UID), State: stateNone, Targets: []target{}}
-		return writeDocument(cmd.OutOrStdout(), r.form, doc)
+// printNoGrant tells of a Pod that asks for nothing.
+func (r *revokeOptions) printNoGrant(cmd *cobra.Command, pod client.Pod, what string) error {
+	if r.format.structured() {
+		doc := result{Namespace: pod.Namespace, Name: pod.Name, UID: string(pod.UID), State: stateNone, Targets: []targetSummary{}}
+		return writeDocument(cmd.OutOrStdout(), r.format, doc)
 	}
 	_, err := fmt.Fprintf(cmd.OutOrStdout(), "pod/%s %s\n", pod.Name, what)
 	return err

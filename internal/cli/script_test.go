@@ -288,7 +288,7 @@ func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, erro
 		return 0, nil
 	}
 	if p.Grant == nil {
-		return 0, a.api.Answer(ctx, p, nil)
+		return 0, a.api.WriteStatus(ctx, p, nil)
 	}
 	set := grant.Decode(*p.Grant)
 	st := grant.Status{Hash: set.Hash, State: grant.StateReady, Failed: map[string]grant.Code{}, Messages: map[string]string{}}
@@ -315,8 +315,8 @@ func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, erro
 	for _, r := range set.Refused {
 		fail(r.Key, r.Code, r.Message)
 	}
-	if set.Whole != nil {
-		fail(grant.WholeSet, set.Whole.Code, set.Whole.Message)
+	if set.Invalid != nil {
+		fail(grant.WholeSet, set.Invalid.Code, set.Invalid.Message)
 	}
 	if len(st.Mounted) == 0 && len(st.Failed) > 0 {
 		st.State = grant.StateFailed
@@ -325,7 +325,7 @@ func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, erro
 	if p.Ready != nil && *p.Ready == text {
 		return 0, nil
 	}
-	return again, a.api.Answer(ctx, p, &text)
+	return again, a.api.WriteStatus(ctx, p, &text)
 }
 
 // answers tells whether a Pod has an answer to the set.

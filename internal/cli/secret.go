@@ -21,15 +21,15 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// keeping are the flags of secret.
-type keeping struct {
-	cluster
-	credential
+// secretOptions are the flags of secret.
+type secretOptions struct {
+	clusterFlags
+	credentialFlags
 	source, name string
 }
 
 func newSecretCommand() *cobra.Command {
-	var k keeping
+	var k secretOptions
 	cmd := &cobra.Command{
 		Use:   "secret POD --source SOURCE",
 		Short: "Make the Secret that a bucket or a private repository needs",
@@ -50,7 +50,7 @@ No flag takes a credential: it would stay in your shell's history.`,
   aws configure export-credentials | node-mounts secret sandbox --source photos/2026 -f -
   node-mounts secret sandbox --source https://git.example.org/team/tutorial.git
   node-mounts secret sandbox --source git@git.example.org:team/tutorial.git --ssh-key deploy_key`,
-		Args: takes(1, 1, "a POD"),
+		Args: argsBetween(1, 1, "a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error { return k.run(cmd, args[0]) },
 	}
 	f := cmd.Flags()
@@ -61,20 +61,20 @@ No flag takes a credential: it would stay in your shell's history.`,
 	f.StringVar(&k.endpoint, "endpoint-url", "", "server of the bucket, if it is not AWS; without it AWS_ENDPOINT_URL")
 	f.StringVar(&k.sshKey, "ssh-key", "", "file with the private key")
 	f.StringVar(&k.knownHosts, "known-hosts", "", "file with the ssh server's own key; without it ~/.ssh/known_hosts")
-	takesFile(cmd, "filename", "ssh-key", "known-hosts")
-	k.bind(cmd)
+	completeFilename(cmd, "filename", "ssh-key", "known-hosts")
+	k.addFlags(cmd)
 	cmd.ValidArgsFunction = k.completePod(anyPod, nil)
 	return cmd
 }
 
-func (k *keeping) run(cmd *cobra.Command, arg string) error {
+func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 	if k.source == "" {
 		return cmdline.Usage(errors.New("what the credential is for is not said: give --source"), "")
 	}
 	m := grant.Mount{Kind: grant.KindCloudStorage, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
-	read := k.bucket
+	read := k.readBucket
 	if strings.Contains(m.Source, ":") { // no bucket has one in its name
-		m.Kind, m.Revision, read = grant.KindGit, strings.Repeat("0", 40), k.repository
+		m.Kind, m.Revision, read = grant.KindGit, strings.Repeat("0", 40), k.readRepository
 	}
 	m, err := grant.Clean(m)
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok { // there is no target yet
@@ -83,15 +83,15 @@ func (k *keeping) run(cmd *cobra.Command, arg string) error {
 	if err != nil {
 		return err
 	}
-	s, pod, err := k.open(arg)
+	s, pod, err := k.connectToPod(arg)
 	if err != nil {
 		return err
 	}
-	name := cmp.Or(k.name, pod.Name+"-"+nameOf(m.Source))
+	name := cmp.Or(k.name, pod.Name+"-"+slugify(m.Source))
 	if problems := validation.IsDNS1123Subdomain(name); len(problems) > 0 {
 		return cmdline.Usage(fmt.Errorf("%.80q is no name of a Secret: %s", name, problems[0]), "give another one with --name")
 	}
-	p, err := s.read(cmd.Context(), pod) // before anybody is asked for a token
+	p, err := s.getPod(cmd.Context(), pod) // before anybody is asked for a token
 	if err != nil {
 		return err
 	}
@@ -100,31 +100,31 @@ func (k *keeping) run(cmd *cobra.Command, arg string) error {
 	if err != nil {
 		return err
 	}
-	renewed, err := k.keep(cmd.Context(), s, pod, name, data)
+	renewed, err := k.writeSecret(cmd.Context(), s, pod, name, data)
 	if err != nil {
 		return err
 	}
-	return tellSecret(cmd.OutOrStdout(), s.mine(pod), m, name, renewed, data)
+	return printSecret(cmd.OutOrStdout(), s.podArgs(pod), m, name, renewed, data)
 }
 
-// keep writes the Secret. renewed: there was one. Where the bucket is stays as it was,
+// writeSecret writes the Secret. renewed: there was one. Where the bucket is stays as it was,
 // unless a flag says it anew.
-func (k *keeping) keep(ctx context.Context, s *session, pod client.Pod, name string, data map[string][]byte) (renewed bool, err error) {
-	before, missing := s.api.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
+func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.Pod, name string, data map[string][]byte) (renewed bool, err error) {
+	before, missing := s.core.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
 	for key, said := range map[string]string{awscreds.KeyRegion: k.region, awscreds.KeyEndpointURL: k.endpoint} {
 		if missing == nil && said == "" && before.Data[key] != nil {
 			data[key] = before.Data[key]
 		}
 	}
-	err = client.OwnSecret(ctx, s.api, pod, name, data)
+	err = client.EnsureSecret(ctx, s.core, pod, name, data)
 	if errors.Is(err, client.ErrNotOwned) {
-		err = cmdline.With(err, "it was left as it is: give another name with --name")
+		err = cmdline.WithHint(err, "it was left as it is: give another name with --name")
 	}
 	return missing == nil, err
 }
 
-// tellSecret says what was made, without a value, and what to do next.
-func tellSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bool, data map[string][]byte) error {
+// printSecret says what was made, without a value, and what to do next.
+func printSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bool, data map[string][]byte) error {
 	keys := strings.Join(slices.Sorted(maps.Keys(data)), ", ")
 	if renewed {
 		fmt.Fprintf(w, "secret/%s renewed (%s)\n", name, keys)
@@ -139,12 +139,12 @@ func tellSecret(w io.Writer, pod string, m grant.Mount, name string, renewed boo
 	}
 	target := strings.TrimSuffix(path.Base(m.Source), ".git")
 	_, err := fmt.Fprintf(w, "secret/%s made (%s)\nNow mount it:\n  %s grant %s --kind %s --source %s%s --secret %s --target %s --mode ro --wait\n",
-		name, keys, programName, pod, m.Kind, word(m.Source), revision, name, word(target))
+		name, keys, programName, pod, m.Kind, shellQuote(m.Source), revision, name, shellQuote(target))
 	return err
 }
 
-// nameOf is a source as a part of a name.
-func nameOf(source string) string {
+// slugify is a source as a part of a name.
+func slugify(source string) string {
 	if _, rest, ok := strings.Cut(source, "://"); ok {
 		source = rest
 	}

@@ -20,26 +20,26 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// maxCredential is more than any credential has.
-const maxCredential = 64 << 10
+// maxCredentialBytes is more than any credential has.
+const maxCredentialBytes = 64 << 10
 
-const exportCredentials = "`aws configure export-credentials | node-mounts secret … -f -` takes those of any login"
+const exportCredentialsHint = "`aws configure export-credentials | node-mounts secret … -f -` takes those of any login"
 
-// credential says where a credential is.
-type credential struct {
+// credentialFlags says where a credential is.
+type credentialFlags struct {
 	file, region, endpoint, sshKey, knownHosts string
 }
 
-func (c *credential) read(cmd *cobra.Command, file string) ([]byte, error) {
-	text, err := readInput(cmd.InOrStdin(), file, maxCredential, "give a file that you can read")
+func (c *credentialFlags) read(cmd *cobra.Command, file string) ([]byte, error) {
+	text, err := readInput(cmd.InOrStdin(), file, maxCredentialBytes, "give a file that you can read")
 	if errors.Is(err, errTooLarge) {
-		err = fmt.Errorf("%s is larger than %d KiB: it is no credential", file, maxCredential>>10)
+		err = fmt.Errorf("%s is larger than %d KiB: it is no credential", file, maxCredentialBytes>>10)
 	}
 	return text, err
 }
 
-// bucket finds the keys of a bucket where the aws command does.
-func (c *credential) bucket(cmd *cobra.Command, _ string) (map[string][]byte, error) {
+// readBucket finds the keys of a bucket where the aws command does.
+func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][]byte, error) {
 	if c.sshKey+c.knownHosts != "" {
 		return nil, cmdline.Usage(errors.New("a bucket has no ssh key: leave out --ssh-key and --known-hosts"), "")
 	}
@@ -49,14 +49,14 @@ func (c *credential) bucket(cmd *cobra.Command, _ string) (map[string][]byte, er
 		if err != nil {
 			return nil, err
 		}
-		if err := awsDocument(text, found); err != nil {
-			return nil, cmdline.With(err, exportCredentials)
+		if err := parseAWSCredentials(text, found); err != nil {
+			return nil, cmdline.WithHint(err, exportCredentialsHint)
 		}
 	}
 	found[awscreds.KeyRegion] = cmp.Or(c.region, found[awscreds.KeyRegion])
 	found[awscreds.KeyEndpointURL] = cmp.Or(c.endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"))
 	if found[awscreds.KeyAccessKeyID] == "" || found[awscreds.KeySecretAccessKey] == "" {
-		return nil, cmdline.With(errors.New("no access key with its secret is in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in ~/.aws/credentials"), exportCredentials)
+		return nil, cmdline.WithHint(errors.New("no access key with its secret is in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in ~/.aws/credentials"), exportCredentialsHint)
 	}
 	data := map[string][]byte{}
 	for key, value := range found {
@@ -66,7 +66,7 @@ func (c *credential) bucket(cmd *cobra.Command, _ string) (map[string][]byte, er
 	}
 	session, err := awscreds.Parse(secret.NewData(data), "credential")
 	if err == nil && !session.Expiration.IsZero() && time.Now().After(session.Expiration) {
-		err = cmdline.With(fmt.Errorf("the session expired at %s", session.Expiration.UTC().Format(time.RFC3339)), "log in again")
+		err = cmdline.WithHint(fmt.Errorf("the session expired at %s", session.Expiration.UTC().Format(time.RFC3339)), "log in again")
 	}
 	return data, err
 }
@@ -76,8 +76,8 @@ func (c *credential) bucket(cmd *cobra.Command, _ string) (map[string][]byte, er
 func awsProfile() map[string]string {
 	home, _ := os.UserHomeDir()
 	profile := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
-	in := ini(cmp.Or(os.Getenv("AWS_CONFIG_FILE"), filepath.Join(home, ".aws", "config")), profile, "profile "+profile)
-	maps.Copy(in, ini(cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), filepath.Join(home, ".aws", "credentials")), profile))
+	in := readINI(cmp.Or(os.Getenv("AWS_CONFIG_FILE"), filepath.Join(home, ".aws", "config")), profile, "profile "+profile)
+	maps.Copy(in, readINI(cmp.Or(os.Getenv("AWS_SHARED_CREDENTIALS_FILE"), filepath.Join(home, ".aws", "credentials")), profile))
 	found := map[string]string{
 		awscreds.KeyAccessKeyID: in["aws_access_key_id"], awscreds.KeySecretAccessKey: in["aws_secret_access_key"], awscreds.KeySessionToken: in["aws_session_token"],
 	}
@@ -91,8 +91,8 @@ func awsProfile() map[string]string {
 	return found
 }
 
-// ini reads the sections of these names in a file. One that is not there has none.
-func ini(file string, sections ...string) map[string]string {
+// readINI reads the sections of these names in a file. One that is not there has none.
+func readINI(file string, sections ...string) map[string]string {
 	found, wanted := map[string]string{}, false
 	text, _ := os.ReadFile(file)
 	for line := range strings.Lines(string(text)) {
@@ -111,9 +111,9 @@ func ini(file string, sections ...string) map[string]string {
 	return found
 }
 
-// awsDocument puts what `aws configure export-credentials` or `aws sts` prints into
+// parseAWSCredentials puts what `aws configure export-credentials` or `aws sts` prints into
 // found.
-func awsDocument(text []byte, found map[string]string) error {
+func parseAWSCredentials(text []byte, found map[string]string) error {
 	type keys struct{ AccessKeyID, SecretAccessKey, SessionToken, Expiration string } // matched in any case
 	var doc struct {
 		keys
@@ -134,18 +134,18 @@ func awsDocument(text []byte, found map[string]string) error {
 	return nil
 }
 
-// repository reads the credential of a repository.
-func (c *credential) repository(cmd *cobra.Command, source string) (map[string][]byte, error) {
+// readRepository reads the credential of a repository.
+func (c *credentialFlags) readRepository(cmd *cobra.Command, source string) (map[string][]byte, error) {
 	if c.region+c.endpoint != "" {
 		return nil, cmdline.Usage(errors.New("a repository has no region: leave out --region and --endpoint-url"), "")
 	}
 	if !strings.HasPrefix(source, "https://") {
-		return c.ssh(cmd)
+		return c.readSSH(cmd)
 	}
 	if c.sshKey+c.knownHosts != "" {
 		return nil, cmdline.Usage(errors.New("an https address takes a token: leave out --ssh-key and --known-hosts, or give the ssh address"), "")
 	}
-	text, err := c.token(cmd)
+	text, err := c.readToken(cmd)
 	if err != nil {
 		return nil, err
 	}
@@ -158,15 +158,15 @@ func (c *credential) repository(cmd *cobra.Command, source string) (map[string][
 	}
 	if token := bytes.TrimSpace(text); len(data["password"]) == 0 {
 		if len(token) == 0 || bytes.ContainsAny(token, " \n") {
-			return nil, cmdline.With(errors.New("this is no token"), "give the token alone, or what `git credential fill` prints")
+			return nil, cmdline.WithHint(errors.New("this is no token"), "give the token alone, or what `git credential fill` prints")
 		}
 		data = map[string][]byte{"token": token}
 	}
 	return data, nil
 }
 
-// token asks for a token where a person sits, and reads it elsewhere.
-func (c *credential) token(cmd *cobra.Command) ([]byte, error) {
+// readToken asks for a token where a person sits, and reads it elsewhere.
+func (c *credentialFlags) readToken(cmd *cobra.Command) ([]byte, error) {
 	in, ok := cmd.InOrStdin().(*os.File)
 	if c.file != "" || !ok || !term.IsTerminal(int(in.Fd())) {
 		return c.read(cmd, cmp.Or(c.file, "-"))
@@ -176,7 +176,7 @@ func (c *credential) token(cmd *cobra.Command) ([]byte, error) {
 	return term.ReadPassword(int(in.Fd()))
 }
 
-func (c *credential) ssh(cmd *cobra.Command) (map[string][]byte, error) {
+func (c *credentialFlags) readSSH(cmd *cobra.Command) (map[string][]byte, error) {
 	if c.sshKey == "" || c.file != "" {
 		return nil, cmdline.Usage(errors.New("an ssh address takes a key: give --ssh-key, and leave out -f"), "")
 	}

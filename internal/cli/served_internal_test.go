@@ -48,12 +48,12 @@ func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
 			t.Fatal(err)
 		}
 		names := grant.NamesFor("")
-		s := &session{client: clientset, api: clientset.CoreV1(), names: names, operator: client.New(clientset.CoreV1(), names)}
+		s := &session{client: clientset, core: clientset.CoreV1(), names: names, grants: client.New(clientset.CoreV1(), names)}
 		cmd := &cobra.Command{}
 		cmd.SetOut(io.Discard)
 		cmd.SetContext(t.Context())
-		asked := client.Asked{Pod: client.Pod{Namespace: "mine", Name: "p"}, Hash: "h", Annotation: set(t, grant.Mount{Source: "x", Target: "x", Mode: grant.ReadOnly})}
-		err = s.await(t.Context(), cmd, table, wanted{asked: asked, timeout: time.Minute})
+		asked := client.Request{Pod: client.Pod{Namespace: "mine", Name: "p"}, Hash: "h", Annotation: set(t, grant.Mount{Source: "x", Target: "x", Mode: grant.ReadOnly})}
+		err = s.waitAndPrint(t.Context(), cmd, formatTable, expectation{request: asked, timeout: time.Minute})
 		if err == nil {
 			t.Fatalf("%q: no error", serves)
 		}

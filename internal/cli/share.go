@@ -29,21 +29,21 @@ const (
 	relayCAVariable    = "NODE_MOUNTS_RELAY_CA_FILE"
 )
 
-// sharing are the flags of share.
-type sharing struct {
+// shareOptions are the flags of share.
+type shareOptions struct {
 	relay    string
 	caFile   string
 	client   *http.Client // that trusts it
 	readOnly bool
 	sandbox  string
-	life     time.Duration
+	duration time.Duration
 	patterns []string
 	files    []string
-	in       inPod
+	pod      podShare
 }
 
 func newShare() *cobra.Command {
-	var s sharing
+	var s shareOptions
 	cmd := &cobra.Command{
 		Use:   "share FOLDER",
 		Short: "Share a folder of this computer with a sandbox, until Ctrl-C",
@@ -57,7 +57,7 @@ Both sides dial out to a relay, which cannot read what they say. ` + relayVariab
 its address, and ` + relayTokenVariable + ` its admin token.`,
 		Example: `  ` + relayVariable + `=https://relay.example.org ` + relayTokenVariable + `=… node-mounts share ~/thesis --pod sandbox
   node-mounts share ~/thesis --exclude .env --exclude '*.key' --exclude node_modules/`,
-		Args: takes(1, 1, "a FOLDER"),
+		Args: argsBetween(1, 1, "a FOLDER"),
 		RunE: func(cmd *cobra.Command, args []string) error { return s.run(cmd, args[0]) },
 	}
 	f := cmd.Flags()
@@ -66,18 +66,18 @@ its address, and ` + relayTokenVariable + ` its admin token.`,
 	f.BoolVar(&s.readOnly, "read-only", false, "let the sandbox read, and change nothing")
 	f.StringArrayVar(&s.patterns, "exclude", nil, "hide what matches this pattern, as a .gitignore in FOLDER would have it; may be repeated")
 	f.StringArrayVar(&s.files, "exclude-from", nil, "file of such patterns; those of --exclude count more; may be repeated")
-	f.DurationVar(&s.life, "for", 24*time.Hour, "end by itself after this time")
+	f.DurationVar(&s.duration, "for", 24*time.Hour, "end by itself after this time")
 	f.StringVar(&s.sandbox, "sandbox", "", "without --pod, let only this sandbox mount the folder: a Pod's NAMESPACE/NAME, or the uid of a Pod, Sandbox or SandboxClaim")
-	s.in.bind(cmd)
+	s.pod.addFlags(cmd)
 	cmd.ValidArgsFunction = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)
 	return cmd
 }
 
-// endTime is how long the end may take.
-const endTime = time.Minute
+// shutdownTimeout is how long the end may take.
+const shutdownTimeout = time.Minute
 
-// nameOfFolder is what a folder is called, also where it is given as ".".
-func nameOfFolder(dir string) string {
+// folderName is what a folder is called, also where it is given as ".".
+func folderName(dir string) string {
 	if whole, err := filepath.Abs(dir); err == nil {
 		dir = whole
 	}
@@ -87,31 +87,31 @@ func nameOfFolder(dir string) string {
 	return "folder"
 }
 
-// sharer is who shares a folder, and on which computer: ada-laptop.
-func sharer() string {
+// shareOwner is who shares a folder, and on which computer: ada-laptop.
+func shareOwner() string {
 	name, _ := os.Hostname()
 	if who, err := user.Current(); err == nil {
 		name = who.Username + "-" + name
 	}
-	return nameOf(name)
+	return slugify(name)
 }
 
-func (s *sharing) run(cmd *cobra.Command, dir string) error {
+func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 	token := os.Getenv(relayTokenVariable)
 	switch {
 	case s.relay == "":
 		return cmdline.Usage(errors.New("the relay is not known"), "set "+relayVariable+" or --relay to its address; `node-mounts-relay --help` says how to run one")
 	case !strings.HasPrefix(s.relay, "http://") && !strings.HasPrefix(s.relay, "https://"):
 		return cmdline.Usage(fmt.Errorf("the relay's address %.200q has no https:// before it", s.relay), "a relay without TLS has http://")
-	case s.in.pod == "" && s.in.target != "":
+	case s.pod.name == "" && s.pod.target != "":
 		return cmdline.Usage(errors.New("--target names the folder in a Pod: say in which one with --pod"), "")
-	case s.in.pod != "" && s.sandbox != "":
+	case s.pod.name != "" && s.sandbox != "":
 		return cmdline.Usage(errors.New("--pod binds the folder to that Pod: leave out --sandbox"), "")
 	case token == "":
 		return cmdline.Usage(errors.New(relayTokenVariable+" is not set"), "set it to the relay's admin token")
 	}
 	var err error
-	if s.client, err = conn.Trusting(s.caFile); err != nil {
+	if s.client, err = conn.NewHTTPClient(s.caFile); err != nil {
 		return err
 	}
 	folder, err := share.New(dir, s.readOnly)
@@ -123,31 +123,31 @@ func (s *sharing) run(cmd *cobra.Command, dir string) error {
 		return err
 	}
 	relay := admin.Client{URL: s.relay, Token: token, HTTP: s.client}
-	want := admin.Wanted{Folder: nameOfFolder(dir), Owner: sharer(), Mode: "rw", Life: int64((s.life + endTime) / time.Second)}
+	want := admin.CreateRequest{Folder: folderName(dir), Owner: shareOwner(), Mode: "rw", TTLSeconds: int64((s.duration + shutdownTimeout) / time.Second)}
 	if s.readOnly {
 		want.Mode = "ro"
 	}
-	if want.Sandbox = s.sandbox; s.in.pod != "" {
-		if want.Sandbox, err = s.in.uid(cmd.Context()); err != nil {
+	if want.Sandbox = s.sandbox; s.pod.name != "" {
+		if want.Sandbox, err = s.pod.uid(cmd.Context()); err != nil {
 			return err
 		}
 	}
-	b, err := relay.Make(cmd.Context(), want)
+	b, err := relay.Create(cmd.Context(), want)
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return cmdline.With(err, "if the relay has a certificate of your own authority, name that with --relay-ca-file")
+		return cmdline.WithHint(err, "if the relay has a certificate of your own authority, name that with --relay-ca-file")
 	}
 	if err != nil {
-		return cmdline.With(err, "check "+relayVariable+" and "+relayTokenVariable)
+		return cmdline.WithHint(err, "check "+relayVariable+" and "+relayTokenVariable)
 	}
 	err = s.serve(cmd, relay, folder, b)
-	if refused, ok := errors.AsType[*conn.Refused](err); ok {
+	if refused, ok := errors.AsType[*conn.RefusedError](err); ok {
 		return fmt.Errorf("%s is shared no more: %s", dir, refused.Reason)
 	}
 	// Only now: what the sandbox has written by then is stored.
-	end, done := context.WithTimeout(context.WithoutCancel(cmd.Context()), endTime)
+	end, done := context.WithTimeout(context.WithoutCancel(cmd.Context()), shutdownTimeout)
 	defer done()
 	if revoked := relay.Revoke(end, b.UID); revoked != nil {
-		return errors.Join(err, cmdline.With(revoked, "the sandbox cannot reach the folder any more, as this command has ended"))
+		return errors.Join(err, cmdline.WithHint(revoked, "the sandbox cannot reach the folder any more, as this command has ended"))
 	}
 	if err == nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%s is shared no more\n", dir)
@@ -157,15 +157,15 @@ func (s *sharing) run(cmd *cobra.Command, dir string) error {
 
 // serve shares a folder until Ctrl-C. A Pod gives it back while it can still store what it has
 // written.
-func (s *sharing) serve(cmd *cobra.Command, relay admin.Client, folder *share.Folder, b admin.Made) error {
-	ctx, stop := context.WithTimeout(context.WithoutCancel(cmd.Context()), s.life)
+func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *share.Folder, b admin.CreateResponse) error {
+	ctx, stop := context.WithTimeout(context.WithoutCancel(cmd.Context()), s.duration)
 	defer stop()
 	ended := make(chan error, 1)
 	go func() {
 		said := false
-		ended <- folder.Run(ctx, func(ctx context.Context) (*conn.Link, error) {
-			l, err := conn.Dial(ctx, s.client, b.RelayURL, b.ClientToken, conn.Client)
-			if away := errors.Is(err, conn.ErrNoRelay) && ctx.Err() == nil; away != said {
+		ended <- folder.Run(ctx, func(ctx context.Context) (*conn.Conn, error) {
+			l, err := conn.Dial(ctx, s.client, b.RelayURL, b.ClientToken, conn.RoleClient)
+			if away := errors.Is(err, conn.ErrRelayUnreachable) && ctx.Err() == nil; away != said {
 				if said = away; away {
 					fmt.Fprintln(cmd.ErrOrStderr(), "the relay cannot be reached: trying again")
 				}
@@ -173,27 +173,27 @@ func (s *sharing) serve(cmd *cobra.Command, relay admin.Client, folder *share.Fo
 			return l, err
 		})
 	}()
-	until := time.Now().Add(s.life).Format("15:04 on Monday")
+	until := time.Now().Add(s.duration).Format("15:04 on Monday")
 	unmount := func() error { return nil }
-	if s.in.pod == "" {
+	if s.pod.name == "" {
 		trust := ""
 		if s.caFile != "" {
-			trust = " --relay-ca-file " + word(s.caFile)
+			trust = " --relay-ca-file " + shellQuote(s.caFile)
 		}
 		fmt.Fprintf(cmd.OutOrStdout(), `The folder is shared (%s) until Ctrl-C, or %s. Mount it in the sandbox:
 
   %s='%s' \
     node-mounts-bridge --relay-url %s%s --bridge-uid %s --mode %s %s
 
-`, b.Mode, until, admin.TokenVariable, b.MountToken, b.RelayURL, trust, b.UID, b.Mode, word("/mnt/"+b.Folder))
+`, b.Mode, until, admin.TokenVariable, b.MountToken, b.RelayURL, trust, b.UID, b.Mode, shellQuote("/mnt/"+b.Folder))
 	} else {
 		var err error
-		if unmount, err = s.in.mount(cmd, relay, b); err != nil {
+		if unmount, err = s.pod.mount(cmd, relay, b); err != nil {
 			return err
 		}
 		fmt.Fprintf(cmd.ErrOrStderr(), "The folder is shared (%s) until Ctrl-C, or %s.\n", b.Mode, until)
 	}
-	go watchSharing(ctx, cmd.ErrOrStderr(), folder)
+	go printActivity(ctx, cmd.ErrOrStderr(), folder)
 	select {
 	case err := <-ended:
 		if ctx.Err() != nil { // it was to end now
@@ -206,7 +206,7 @@ func (s *sharing) serve(cmd *cobra.Command, relay admin.Client, folder *share.Fo
 	}
 }
 
-func (s *sharing) exclude(folder *share.Folder) error {
+func (s *shareOptions) exclude(folder *share.Folder) error {
 	if len(s.files)+len(s.patterns) == 0 {
 		return nil
 	}
@@ -224,9 +224,9 @@ func (s *sharing) exclude(folder *share.Folder) error {
 	return nil
 }
 
-// watchSharing tells what a folder is used for: a line that changes on a terminal, and a
+// printActivity tells what a folder is used for: a line that changes on a terminal, and a
 // line for each sandbox that comes or goes elsewhere.
-func watchSharing(ctx context.Context, to io.Writer, folder *share.Folder) {
+func printActivity(ctx context.Context, to io.Writer, folder *share.Folder) {
 	file, ok := to.(*os.File)
 	live := ok && term.IsTerminal(int(file.Fd()))
 	var before share.Activity
@@ -245,24 +245,24 @@ func watchSharing(ctx context.Context, to io.Writer, folder *share.Folder) {
 		switch {
 		case live:
 			columns, _, _ := term.GetSize(int(file.Fd())) // 0 where nobody knows
-			fmt.Fprintf(to, "\r%-[1]*.[1]*[2]s", max(78, columns-1), cmdline.Plain(sharingLine(before, now)))
+			fmt.Fprintf(to, "\r%-[1]*.[1]*[2]s", max(78, columns-1), cmdline.Sanitize(activityLine(before, now)))
 		case now.Mounts != before.Mounts:
-			fmt.Fprintln(to, mounts(now.Mounts))
+			fmt.Fprintln(to, mountCountText(now.Mounts))
 		}
 		before = now
 	}
 }
 
-// sharingLine says what happened within a second.
-func sharingLine(before, now share.Activity) string {
-	line := mounts(now.Mounts)
-	if now.Distance > 0 {
-		line += fmt.Sprintf(", %d ms away", now.Distance.Milliseconds())
+// activityLine says what happened within a second.
+func activityLine(before, now share.Activity) string {
+	line := mountCountText(now.Mounts)
+	if now.RTT > 0 {
+		line += fmt.Sprintf(", %d ms away", now.RTT.Milliseconds())
 	}
-	return fmt.Sprintf("%s, read %s/s, written %s/s  %s", line, bytesText(int64(now.Read-before.Read)), bytesText(int64(now.Written-before.Written)), now.Last)
+	return fmt.Sprintf("%s, read %s/s, written %s/s  %s", line, formatBytes(int64(now.Read-before.Read)), formatBytes(int64(now.Written-before.Written)), now.LastOpened)
 }
 
-func mounts(n int) string {
+func mountCountText(n int) string {
 	switch n {
 	case 0:
 		return "no sandbox is connected"

@@ -19,18 +19,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
-// showing are the flags of status.
-type showing struct {
-	cluster
-	asking
-	form  output
-	nodes bool
-	none  bool
-	going bool // --watch
+// statusOptions are the flags of status.
+type statusOptions struct {
+	clusterFlags
+	agentFlags
+	format       outputFormat
+	nodes        bool
+	wantNone     bool
+	watchChanges bool // --watch
 }
 
 func newStatus() *cobra.Command {
-	var s showing
+	var s statusOptions
 	cmd := &cobra.Command{
 		Use:   "status [POD]",
 		Short: "Show what Pods ask for and what is mounted",
@@ -50,39 +50,39 @@ is bound for which Pod on it.`,
   node-mounts status sandbox -n datalayer-runtimes -o wide
   node-mounts status --watch
   node-mounts status --nodes`,
-		Args: takes(0, 1, "at most a POD"),
+		Args: argsBetween(0, 1, "at most a POD"),
 		RunE: s.run,
 	}
-	s.cluster.bind(cmd)
-	s.bindEverywhere(cmd)
-	s.asking.bind(cmd)
-	s.bindNot(cmd)
+	s.clusterFlags.addFlags(cmd)
+	s.addAllNamespacesFlag(cmd)
+	s.agentFlags.addFlags(cmd)
+	s.addNoAgentsFlag(cmd)
 	cmd.Flags().BoolVar(&s.nodes, "nodes", false, "show the nodes, as their agents see them")
-	cmd.Flags().BoolVar(&s.none, "expect-none", false, "print nothing, and fail while a Pod has mounts: the agents are still needed")
-	cmd.Flags().BoolVarP(&s.going, "watch", "w", false, "show each change, as it happens")
-	s.form.bind(cmd, table, wide, asJSON, asYAML)
+	cmd.Flags().BoolVar(&s.wantNone, "expect-none", false, "print nothing, and fail while a Pod has mounts: the agents are still needed")
+	cmd.Flags().BoolVarP(&s.watchChanges, "watch", "w", false, "show each change, as it happens")
+	s.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
 	cmd.ValidArgsFunction = s.completePod(anyPod, nil)
 	return cmd
 }
 
-func (s *showing) run(cmd *cobra.Command, args []string) error {
+func (s *statusOptions) run(cmd *cobra.Command, args []string) error {
 	switch {
-	case s.none && (s.nodes || len(args) > 0):
+	case s.wantNone && (s.nodes || len(args) > 0):
 		return cmdline.Usage(fmt.Errorf("--expect-none is about the Pods of a namespace: leave out POD and --nodes"), "")
 	case s.nodes && len(args) > 0:
 		return cmdline.Usage(fmt.Errorf("with --nodes no POD is shown: leave one out"), "")
-	case s.nodes && s.not:
+	case s.nodes && s.disabled:
 		return cmdline.Usage(fmt.Errorf("--nodes asks the agents: leave out --no-agents"), "")
-	case len(args) > 0 && s.everywhere:
+	case len(args) > 0 && s.allNamespaces:
 		return cmdline.Usage(fmt.Errorf("a POD is in one namespace: use -n instead of -A"), "")
 	}
-	if err := s.asking.check(); err != nil {
+	if err := s.agentFlags.validate(); err != nil {
 		return err
 	}
 	switch {
-	case s.none:
+	case s.wantNone:
 		return s.expectNone(cmd.Context())
-	case s.going:
+	case s.watchChanges:
 		return s.watch(cmd, args)
 	}
 	ctx, out, errOut := cmd.Context(), cmd.OutOrStdout(), cmd.ErrOrStderr()
@@ -91,23 +91,23 @@ func (s *showing) run(cmd *cobra.Command, args []string) error {
 		if err != nil {
 			return err
 		}
-		return s.asking.allowed(listNodes(ctx, out, errOut, c.agents(s.asking.namespace), s.form))
+		return s.agentFlags.withPermissionHint(listNodes(ctx, out, errOut, c.agents(s.agentFlags.namespace), s.format))
 	}
 	if len(args) == 0 {
 		return s.list(ctx, out, errOut)
 	}
-	return s.one(ctx, out, errOut, args[0])
+	return s.showPod(ctx, out, errOut, args[0])
 }
 
-func (s *showing) expectNone(ctx context.Context) error {
+func (s *statusOptions) expectNone(ctx context.Context) error {
 	c, err := s.connect()
 	if err != nil {
 		return err
 	}
-	return install.InUse(ctx, c.client, install.Serving{Namespace: c.namespace, Names: c.names})
+	return install.CheckUnused(ctx, c.client, install.Serving{Namespace: c.namespace, Names: c.names})
 }
 
-func (s *showing) list(ctx context.Context, out, errOut io.Writer) error {
+func (s *statusOptions) list(ctx context.Context, out, errOut io.Writer) error {
 	c, err := s.connect()
 	if err != nil {
 		return err
@@ -115,37 +115,37 @@ func (s *showing) list(ctx context.Context, out, errOut io.Writer) error {
 	pods, err := c.summaries(ctx)
 	if err != nil {
 		err = fmt.Errorf("list the Pods%s: %w", inNamespace(c.namespace), err)
-		if s.everywhere && apierrors.IsForbidden(err) {
-			err = cmdline.With(err, "-A needs list on pods in all namespaces: -n chooses one")
+		if s.allNamespaces && apierrors.IsForbidden(err) {
+			err = cmdline.WithHint(err, "-A needs list on pods in all namespaces: -n chooses one")
 		}
 		return err
 	}
-	s.see(ctx, errOut, c, pods)
-	if s.form.structured() {
-		return writeDocument(out, s.form, map[string]any{"pods": pods})
+	s.addAgentViews(ctx, errOut, c, pods)
+	if s.format.structured() {
+		return writeDocument(out, s.format, map[string]any{"pods": pods})
 	}
 	if len(pods) == 0 {
 		fmt.Fprintf(errOut, "No Pods with grants%s.\n", inNamespace(c.namespace))
 		return nil
 	}
-	return writePods(out, pods, s.form == wide, s.everywhere)
+	return writePods(out, pods, s.format == formatWide, s.allNamespaces)
 }
 
-// see adds what the agents see of the Pods, and tells what they could not be asked.
-func (s *showing) see(ctx context.Context, errOut io.Writer, c *session, pods []summary) {
+// addAgentViews adds what the agents see of the Pods, and tells what they could not be asked.
+func (s *statusOptions) addAgentViews(ctx context.Context, errOut io.Writer, c *session, pods []podSummary) {
 	nodes := nodesOf(pods)
-	if s.not || len(nodes) == 0 {
+	if s.disabled || len(nodes) == 0 {
 		return
 	}
-	seen := look(ctx, c.agents(s.asking.namespace), nodes)
-	if seen.refused {
-		seen.unknown = append(seen.unknown, s.asking.rights())
+	seen := queryAgents(ctx, c.agents(s.agentFlags.namespace), nodes)
+	if seen.forbidden {
+		seen.warnings = append(seen.warnings, s.agentFlags.permissionHint())
 	}
 	for i := range pods {
-		seen.add(&pods[i])
+		seen.mergeInto(&pods[i])
 	}
-	for _, line := range seen.unknown {
-		fmt.Fprintln(errOut, cmdline.Plain(line))
+	for _, line := range seen.warnings {
+		fmt.Fprintln(errOut, cmdline.Sanitize(line))
 	}
 }
 
@@ -156,37 +156,37 @@ func inNamespace(namespace string) string {
 	return " in namespace " + namespace
 }
 
-func (s *showing) one(ctx context.Context, out, errOut io.Writer, arg string) error {
-	c, pod, err := s.open(arg)
+func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg string) error {
+	c, pod, err := s.connectToPod(arg)
 	if err != nil {
 		return err
 	}
-	p, err := c.read(ctx, pod)
+	p, err := c.getPod(ctx, pod)
 	if err != nil {
 		return err
 	}
-	sums := []summary{summarize(p, c.names)}
-	if s.form != table {
-		objects := c.objects(ctx, p.Namespace, p.Annotations[c.names.Mounts])
+	sums := []podSummary{summarize(p, c.names)}
+	if s.format != formatTable {
+		objects := c.podMountsByTarget(ctx, p.Namespace, p.Annotations[c.names.Mounts])
 		for i, t := range sums[0].Targets {
 			sums[0].Targets[i].PodMounts = objects[t.Target]
 		}
 	}
-	s.see(ctx, errOut, c, sums)
-	if s.form.structured() {
-		return writeDocument(out, s.form, sums[0])
+	s.addAgentViews(ctx, errOut, c, sums)
+	if s.format.structured() {
+		return writeDocument(out, s.format, sums[0])
 	}
-	if err := writePods(out, sums, s.form == wide, false); err != nil || len(sums[0].Targets) == 0 {
+	if err := writePods(out, sums, s.format == formatWide, false); err != nil || len(sums[0].Targets) == 0 {
 		return err
 	}
 	fmt.Fprintln(out)
-	return writeTargets(out, sums[0].Targets, s.form == wide, true)
+	return writeTargets(out, sums[0].Targets, s.format == formatWide, true)
 }
 
-func (s *session) read(ctx context.Context, pod client.Pod) (*corev1.Pod, error) {
-	p, err := notfound.Pod(ctx, s.api, pod.Namespace, pod.Name)
-	if notfound.PodSaid(err, pod.Name) {
-		err = fmt.Errorf("%w: %w", client.ErrGone, err)
+func (s *session) getPod(ctx context.Context, pod client.Pod) (*corev1.Pod, error) {
+	p, err := notfound.GetPod(ctx, s.core, pod.Namespace, pod.Name)
+	if notfound.IsPodConfirmed(err, pod.Name) {
+		err = fmt.Errorf("%w: %w", client.ErrPodNotFound, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read Pod %s/%s: %w", pod.Namespace, pod.Name, err)
@@ -195,7 +195,7 @@ func (s *session) read(ctx context.Context, pod client.Pod) (*corev1.Pod, error)
 }
 
 // writePods writes a line for each Pod.
-func writePods(w io.Writer, pods []summary, wide, namespaces bool) error {
+func writePods(w io.Writer, pods []podSummary, wide, namespaces bool) error {
 	head := []string{"NAME", "STATE", "ASKED", "MOUNTED", "FAILED", "HELD", "PUBLISHED", "LEAKED", "ANSWER", "AGE"}
 	if namespaces {
 		head = append([]string{"NAMESPACE"}, head...)
@@ -206,8 +206,8 @@ func writePods(w io.Writer, pods []summary, wide, namespaces bool) error {
 	var rows [][]string
 	for _, p := range pods {
 		row := []string{
-			p.Name, p.State, strconv.Itoa(p.Asked), strconv.Itoa(p.Mounted), strconv.Itoa(p.Failed), strconv.Itoa(p.Held),
-			yesNo(p.Published), count(p.Leaked), p.Answer, duration.HumanDuration(time.Since(p.Created)),
+			p.Name, p.State, strconv.Itoa(p.Desired), strconv.Itoa(p.Mounted), strconv.Itoa(p.Failed), strconv.Itoa(p.Held),
+			yesNo(p.Published), formatCount(p.Leaked), p.Status, duration.HumanDuration(time.Since(p.Created)),
 		}
 		if namespaces {
 			row = append([]string{p.Namespace}, row...)
@@ -221,7 +221,7 @@ func writePods(w io.Writer, pods []summary, wide, namespaces bool) error {
 }
 
 // writeTargets writes a line for each folder; seen adds what status alone looks for.
-func writeTargets(w io.Writer, targets []target, wide, seen bool) error {
+func writeTargets(w io.Writer, targets []targetSummary, wide, seen bool) error {
 	head := []string{"TARGET", "KIND", "SOURCE", "MODE"}
 	if wide {
 		head = append(head, "EXEC", "REVISION", "SECRET")

@@ -25,8 +25,8 @@ import (
 const targetGone = "gone"
 
 // watch shows what changes until it is interrupted, which is no error.
-func (s *showing) watch(cmd *cobra.Command, args []string) error {
-	if s.form != table || s.nodes || s.none {
+func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
+	if s.format != formatTable || s.nodes || s.wantNone {
 		return cmdline.Usage(errors.New("--watch shows lines: leave out --output, --nodes and --expect-none"), "")
 	}
 	c, err := s.connect()
@@ -39,22 +39,22 @@ func (s *showing) watch(cmd *cobra.Command, args []string) error {
 		if err != nil {
 			return err
 		}
-		if _, err := c.read(ctx, client.Pod{Namespace: c.namespace, Name: name}); err != nil {
+		if _, err := c.getPod(ctx, client.Pod{Namespace: c.namespace, Name: name}); err != nil {
 			return err
 		}
 		which = fields.OneTermEqualSelector(metav1.ObjectNameField, name)
 	}
 	// What the API server refuses now is an error. Whatever it says later may pass: while
 	// it starts it even refuses what it will allow.
-	if _, err := c.api.Pods(c.namespace).List(ctx, metav1.ListOptions{FieldSelector: which.String(), Limit: 1}); err != nil {
+	if _, err := c.core.Pods(c.namespace).List(ctx, metav1.ListOptions{FieldSelector: which.String(), Limit: 1}); err != nil {
 		return fmt.Errorf("list the Pods%s: %w", inNamespace(c.namespace), err)
 	}
-	w := watching{names: c.names, namespaces: s.everywhere, out: cmd.OutOrStdout(), shown: map[string]map[string]target{}}
-	pods := cache.NewSharedInformer(cache.NewListWatchFromClient(c.api.RESTClient(), "pods", c.namespace, which), &corev1.Pod{}, 0)
+	w := watchPrinter{names: c.names, namespaces: s.allNamespaces, out: cmd.OutOrStdout(), shown: map[string]map[string]targetSummary{}}
+	pods := cache.NewSharedInformer(cache.NewListWatchFromClient(c.core.RESTClient(), "pods", c.namespace, which), &corev1.Pod{}, 0)
 	trouble := ""
 	err = pods.SetWatchErrorHandlerWithContext(func(_ context.Context, _ *cache.Reflector, err error) {
 		if err.Error() != trouble {
-			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the Pods cannot be watched now, trying again:", cmdline.Plain(err.Error()))
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the Pods cannot be watched now, trying again:", cmdline.Sanitize(err.Error()))
 		}
 		trouble = err.Error()
 	})
@@ -62,13 +62,13 @@ func (s *showing) watch(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	_, err = pods.AddEventHandler(cache.ResourceEventHandlerFuncs{
-		AddFunc:    func(now any) { w.show(now.(*corev1.Pod)) },
-		UpdateFunc: func(_, now any) { w.show(now.(*corev1.Pod)) },
+		AddFunc:    func(now any) { w.podChanged(now.(*corev1.Pod)) },
+		UpdateFunc: func(_, now any) { w.podChanged(now.(*corev1.Pod)) },
 		DeleteFunc: func(last any) {
 			if missed, ok := last.(cache.DeletedFinalStateUnknown); ok {
 				last = missed.Obj
 			}
-			w.gone(last.(*corev1.Pod))
+			w.podDeleted(last.(*corev1.Pod))
 		},
 	})
 	if err != nil {
@@ -78,22 +78,22 @@ func (s *showing) watch(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// watching shows mounts as they come and go.
-type watching struct {
+// watchPrinter shows mounts as they come and go.
+type watchPrinter struct {
 	names      grant.Names
 	namespaces bool
 	out        io.Writer
 	// shown are the folders of each Pod, by NAMESPACE/NAME and target, as they were shown
 	// last.
-	shown map[string]map[string]target
+	shown map[string]map[string]targetSummary
 }
 
-// show writes a line for each folder of the Pod that is not as it was. What is asked
+// podChanged writes a line for each folder of the Pod that is not as it was. What is asked
 // for anew and was there stays what it was until it is answered, and what is asked for
 // no more until the agent has taken it away.
-func (w *watching) show(p *corev1.Pod) {
+func (w *watchPrinter) podChanged(p *corev1.Pod) {
 	pod := p.Namespace + "/" + p.Name
-	sum, before, now := summarize(p, w.names), w.shown[pod], map[string]target{}
+	sum, before, now := summarize(p, w.names), w.shown[pod], map[string]targetSummary{}
 	for _, t := range sum.Targets {
 		old, known := before[t.Target]
 		same := old.Source == t.Source && old.Mode == t.Mode
@@ -102,10 +102,10 @@ func (w *watching) show(p *corev1.Pod) {
 		}
 		now[t.Target] = t
 		if !known || !same || old.State != t.State || old.Reason != t.Reason {
-			w.line(p, t)
+			w.printLine(p, t)
 		}
 	}
-	done := sum.Answer == answerCurrent || sum.Hash == "" && sum.Answer == answerNone
+	done := sum.Status == statusCurrent || sum.Hash == "" && sum.Status == statusNone
 	for _, name := range slices.Sorted(maps.Keys(before)) {
 		t := before[name]
 		if _, asked := now[name]; asked {
@@ -116,31 +116,31 @@ func (w *watching) show(p *corev1.Pod) {
 			continue
 		}
 		t.State, t.Reason = targetGone, ""
-		w.line(p, t)
+		w.printLine(p, t)
 	}
 	w.shown[pod] = now
 }
 
-// gone writes that all folders of a Pod have gone with it.
-func (w *watching) gone(p *corev1.Pod) {
+// podDeleted writes that all folders of a Pod have gone with it.
+func (w *watchPrinter) podDeleted(p *corev1.Pod) {
 	pod := p.Namespace + "/" + p.Name
 	for _, name := range slices.Sorted(maps.Keys(w.shown[pod])) {
 		t := w.shown[pod][name]
 		t.State, t.Reason = targetGone, "the Pod is gone"
-		w.line(p, t)
+		w.printLine(p, t)
 	}
 	delete(w.shown, pod)
 }
 
-// line writes one folder. The columns have a width: what comes later is not known.
-func (w *watching) line(p *corev1.Pod, t target) {
+// printLine writes one folder. The columns have a width: what comes later is not known.
+func (w *watchPrinter) printLine(p *corev1.Pod, t targetSummary) {
 	pod := p.Name
 	if w.namespaces {
 		pod = p.Namespace + "/" + pod
 	}
-	fmt.Fprintf(w.out, "%-30s %-16s %-8s %-2s %s", pod, cmdline.Plain(t.Target), t.State, t.Mode, cmdline.Plain(t.Source))
+	fmt.Fprintf(w.out, "%-30s %-16s %-8s %-2s %s", pod, cmdline.Sanitize(t.Target), t.State, t.Mode, cmdline.Sanitize(t.Source))
 	if t.Reason != "" {
-		fmt.Fprintf(w.out, "  (%s)", cmdline.Plain(t.Reason))
+		fmt.Fprintf(w.out, "  (%s)", cmdline.Sanitize(t.Reason))
 	}
 	fmt.Fprintln(w.out)
 }

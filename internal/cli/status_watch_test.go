@@ -92,8 +92,8 @@ func TestAWatchShowsMountsComeAndGoAlsoAfterTheAPIServerHasRestarted(t *testing.
 	answer("2", "ada", "bob")
 	shows("sandbox bob mounted rw home/bob")
 
-	s.Leave(t)
-	s.Return(t)
+	s.Kill(t)
+	s.Restart(t)
 	ask("3", "bob")
 	answer("3", "bob") // not before has ada's gone
 	shows("sandbox ada gone rw home/ada")

@@ -21,16 +21,16 @@ const (
 	stateNone    = "none"    // nothing is asked
 	statePending = "pending" // asked, and not answered yet
 	// The Pod gets nothing any more, whatever it asks for, and what it had goes.
-	stateEnding   = "ending"   // it is being deleted
-	stateFinished = "finished" // its containers have ended for good
+	stateTerminating = "ending"   // it is being deleted
+	stateFinished    = "finished" // its containers have ended for good
 )
 
 // What a summary calls the answer.
 const (
-	answerCurrent = "current"
-	answerStale   = "stale" // for another set than the Pod asks for, or client.Stale
-	answerNone    = "none"
-	answerGarbled = "unreadable"
+	statusCurrent    = "current"
+	statusStale      = "stale" // for another set than the Pod asks for, or client.Stale
+	statusNone       = "none"
+	statusUnreadable = "unreadable"
 )
 
 // States of one target.
@@ -44,8 +44,8 @@ const (
 	targetUnknown  = "unknown"  // the answer does not say
 )
 
-// summary is what is to be said of one Pod.
-type summary struct {
+// podSummary is what is to be said of one Pod.
+type podSummary struct {
 	Namespace string    `json:"namespace"`
 	Name      string    `json:"name"`
 	UID       string    `json:"uid"`
@@ -54,24 +54,24 @@ type summary struct {
 	Created   time.Time `json:"created"`
 
 	State  string `json:"state"`
-	Answer string `json:"answer"`
+	Status string `json:"answer"`
 	Hash   string `json:"hash,omitempty"`
-	// Asked counts the entries of the set, Mounted, Failed and Held the targets. One
+	// Desired counts the entries of the set, Mounted, Failed and Held the targets. One
 	// that was revoked, is held, and was granted again is both mounted and held.
-	Asked   int `json:"asked"`
+	Desired int `json:"asked"`
 	Mounted int `json:"mounted"`
 	Failed  int `json:"failed"`
 	Held    int `json:"held"`
 	// Published and Leaked are what the Pod's agent sees, and absent where it was not
 	// asked or did not answer.
-	Published *bool    `json:"published,omitempty"`
-	Leaked    *int     `json:"leaked,omitempty"`
-	Targets   []target `json:"targets"`
+	Published *bool           `json:"published,omitempty"`
+	Leaked    *int            `json:"leaked,omitempty"`
+	Targets   []targetSummary `json:"targets"`
 }
 
-// target is what is to be said of one folder. Kind, Source and what follows are
+// targetSummary is what is to be said of one folder. Kind, Source and what follows are
 // those of the grant, and empty where nothing valid is granted under this name.
-type target struct {
+type targetSummary struct {
 	Target    string  `json:"target"`
 	Kind      *string `json:"kind,omitempty"`
 	Source    string  `json:"source,omitempty"`
@@ -88,31 +88,31 @@ type target struct {
 
 // summarize says what a Pod asks for and what was answered to that. An answer to
 // another set counts for nothing.
-func summarize(p *corev1.Pod, names grant.Names) summary {
-	s := summary{
+func summarize(p *corev1.Pod, names grant.Names) podSummary {
+	s := podSummary{
 		Namespace: p.Namespace, Name: p.Name, UID: string(p.UID), Node: p.Spec.NodeName,
-		Phase: string(p.Status.Phase), Created: p.CreationTimestamp.UTC(), State: stateNone, Answer: answerNone,
+		Phase: string(p.Status.Phase), Created: p.CreationTimestamp.UTC(), State: stateNone, Status: statusNone,
 	}
 	var set grant.Set
 	text, asked := p.Annotations[names.Mounts]
 	if asked {
 		set = grant.Decode(text)
-		s.State, s.Hash, s.Asked = statePending, set.Hash, len(set.Mounts)+len(set.Refused)
+		s.State, s.Hash, s.Desired = statePending, set.Hash, len(set.Mounts)+len(set.Refused)
 	}
 	var answer *grant.Status
 	if ready, ok := p.Annotations[names.Ready]; ok {
 		st, err := grant.DecodeStatus(ready)
 		switch {
 		case err != nil:
-			s.Answer = answerGarbled
-		case st.Hash != set.Hash, client.Stale(p, st):
-			s.Answer = answerStale
+			s.Status = statusUnreadable
+		case st.Hash != set.Hash, client.IsStale(p, st):
+			s.Status = statusStale
 		default:
-			answer, s.Answer, s.State = &st, answerCurrent, string(st.State)
+			answer, s.Status, s.State = &st, statusCurrent, string(st.State)
 		}
 	}
-	s.Targets = targets(set, answer)
-	if over := noMore(p); over != "" {
+	s.Targets = targetSummaries(set, answer)
+	if over := terminalState(p); over != "" {
 		s.State = over
 		for i := range s.Targets {
 			if s.Targets[i].State == targetPending {
@@ -124,11 +124,11 @@ func summarize(p *corev1.Pod, names grant.Names) summary {
 	return s
 }
 
-// noMore is the state of a Pod that gets no mounts any more, "" of others.
-func noMore(p *corev1.Pod) string {
+// terminalState is the state of a Pod that gets no mounts any more, "" of others.
+func terminalState(p *corev1.Pod) string {
 	switch {
 	case p.DeletionTimestamp != nil:
-		return stateEnding
+		return stateTerminating
 	case p.Status.Phase == corev1.PodSucceeded, p.Status.Phase == corev1.PodFailed:
 		return stateFinished
 	}
@@ -137,7 +137,7 @@ func noMore(p *corev1.Pod) string {
 
 // count counts the targets. What is said of the whole set is no target: what it costs
 // is counted with those that are.
-func (s *summary) count() {
+func (s *podSummary) count() {
 	for _, t := range s.Targets {
 		if t.Target == grant.WholeSet {
 			continue
@@ -154,13 +154,13 @@ func (s *summary) count() {
 	}
 }
 
-// targets are the folders of a set and of the answer to it, nil where there is
+// targetSummaries are the folders of a set and of the answer to it, nil where there is
 // none yet, sorted; what concerns the whole set comes first.
-func targets(set grant.Set, answer *grant.Status) []target {
-	rows := []target{}
+func targetSummaries(set grant.Set, answer *grant.Status) []targetSummary {
+	rows := []targetSummary{}
 	for _, m := range set.Mounts {
 		kind, exec := string(m.Kind), m.AllowExec
-		rows = append(rows, judged(target{
+		rows = append(rows, applyStatus(targetSummary{
 			Target: m.Target, Kind: &kind, Source: m.Source, Mode: string(m.Mode), AllowExec: &exec,
 			Revision: m.Revision, Secret: m.Secret,
 		}, answer))
@@ -168,10 +168,10 @@ func targets(set grant.Set, answer *grant.Status) []target {
 	for _, r := range set.Refused {
 		// The reason is known before the answer. The source is not shown: what is
 		// wrong with it may be that it holds a password.
-		rows = append(rows, judged(target{Target: r.Key, Code: string(r.Code), Reason: r.Message}, answer))
+		rows = append(rows, applyStatus(targetSummary{Target: r.Key, Code: string(r.Code), Reason: r.Message}, answer))
 	}
-	if r := set.Whole; r != nil {
-		rows = append(rows, judged(target{Target: grant.WholeSet, Code: string(r.Code), Reason: r.Message}, answer))
+	if r := set.Invalid; r != nil {
+		rows = append(rows, applyStatus(targetSummary{Target: grant.WholeSet, Code: string(r.Code), Reason: r.Message}, answer))
 	}
 	if answer != nil {
 		also := slices.Clone(answer.Mounted)
@@ -179,17 +179,17 @@ func targets(set grant.Set, answer *grant.Status) []target {
 			also = append(also, key)
 		}
 		for _, key := range also {
-			if !slices.ContainsFunc(rows, func(t target) bool { return t.Target == key }) {
-				rows = append(rows, judged(target{Target: key}, answer))
+			if !slices.ContainsFunc(rows, func(t targetSummary) bool { return t.Target == key }) {
+				rows = append(rows, applyStatus(targetSummary{Target: key}, answer))
 			}
 		}
 	}
-	slices.SortFunc(rows, func(a, b target) int { return strings.Compare(a.Target, b.Target) })
+	slices.SortFunc(rows, func(a, b targetSummary) int { return strings.Compare(a.Target, b.Target) })
 	return rows
 }
 
-// judged adds what the answer says of the target.
-func judged(t target, answer *grant.Status) target {
+// applyStatus adds what the answer says of the target.
+func applyStatus(t targetSummary, answer *grant.Status) targetSummary {
 	if answer == nil {
 		t.State = targetPending
 		return t
@@ -199,18 +199,18 @@ func judged(t target, answer *grant.Status) target {
 	if failed {
 		t.Code = string(code)
 	}
-	stands := slices.Contains(answer.Mounted, t.Target)
+	mounted := slices.Contains(answer.Mounted, t.Target)
 	_, whole := answer.Failed[grant.WholeSet]
 	switch {
-	case failed && code == grant.CodeHeld && stands:
+	case failed && code == grant.CodeHeld && mounted:
 		t.State = targetMounted // again: what is held is the mount before
 	case failed && code == grant.CodeHeld:
 		t.State = targetHeld
-	case failed && stands:
+	case failed && mounted:
 		t.State = targetDead
 	case failed, t.Code != "":
 		t.State = targetFailed
-	case stands:
+	case mounted:
 		t.State = targetMounted
 	case whole:
 		t.State = targetFailed
@@ -222,22 +222,22 @@ func judged(t target, answer *grant.Status) target {
 
 // summaries are the Pods that have a grant, an answer, or the gateway's label, by
 // namespace and name. Annotations cannot be selected by, so all Pods are read.
-func (s *session) summaries(ctx context.Context) ([]summary, error) {
-	found := []summary{}
+func (s *session) summaries(ctx context.Context) ([]podSummary, error) {
+	found := []podSummary{}
 	pages := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-		return s.api.Pods(s.namespace).List(ctx, o)
+		return s.core.Pods(s.namespace).List(ctx, o)
 	})
 	err := pages.EachListItem(ctx, metav1.ListOptions{}, func(object runtime.Object) error {
 		p := object.(*corev1.Pod)
 		_, asked := p.Annotations[s.names.Mounts]
-		_, answered := p.Annotations[s.names.Ready]
+		_, hasStatus := p.Annotations[s.names.Ready]
 		_, pooled := p.Labels[s.names.Label]
-		if asked || answered || pooled {
+		if asked || hasStatus || pooled {
 			found = append(found, summarize(p, s.names))
 		}
 		return nil
 	})
-	slices.SortFunc(found, func(a, b summary) int {
+	slices.SortFunc(found, func(a, b podSummary) int {
 		return cmp.Or(strings.Compare(a.Namespace, b.Namespace), strings.Compare(a.Name, b.Name))
 	})
 	return found, err

@@ -19,9 +19,9 @@ import (
 
 // verification is a call of verify.
 type verification struct {
-	cluster
+	clusterFlags
 	settings verify.Settings
-	form     output
+	form     outputFormat
 	json     bool
 	probe    probing
 }
@@ -42,16 +42,16 @@ folder, writes to it, is restarted, loses it again, and is deleted.`,
   node-mounts verify --agent-only           # before the Operator's half is on
   node-mounts verify -o json                # for a pipeline
   node-mounts verify --probe --node worker-1`,
-		Args: takes(0, 0, "no arguments"),
+		Args: argsBetween(0, 0, "no arguments"),
 		RunE: func(cmd *cobra.Command, _ []string) error { return v.run(cmd) },
 	}
 	v.bind(cmd)
-	v.form.bind(cmd, table, asJSON, asYAML)
+	v.form.addFlag(cmd, formatTable, formatJSON, formatYAML)
 	return cmd
 }
 
 func (v *verification) bind(cmd *cobra.Command) {
-	v.cluster.bind(cmd)
+	v.clusterFlags.addFlags(cmd)
 	f := cmd.Flags()
 	f.Lookup("namespace").Usage = "namespace of the runtimes; without it those that the agents serve"
 	f.Lookup("annotation-prefix").Usage += "; unless given, what the agents are started with counts"
@@ -70,10 +70,10 @@ func (v *verification) bind(cmd *cobra.Command) {
 
 func (v *verification) run(cmd *cobra.Command) error {
 	if v.json {
-		if f := cmd.Flags().Lookup("output"); f.Changed && v.form != asJSON {
+		if f := cmd.Flags().Lookup("output"); f.Changed && v.form != formatJSON {
 			return cmdline.Usage(fmt.Errorf("--json and -o %s exclude each other", v.form), "")
 		}
-		v.form = asJSON
+		v.form = formatJSON
 	}
 	for _, err := range []error{
 		v.probe.check(),
@@ -97,7 +97,7 @@ func (v *verification) run(cmd *cobra.Command) error {
 	if err := unusableFacts(ctx, facts); err != nil {
 		return err
 	}
-	report := findings{Results: verify.Judge(facts)}
+	report := findings{Results: verify.Evaluate(facts)}
 	var probed error
 	if v.probe.on {
 		report.Probe, probed = v.probe.run(ctx, cmd.ErrOrStderr(), cluster, s.config, facts)
@@ -108,12 +108,12 @@ func (v *verification) run(cmd *cobra.Command) error {
 	if err := report.write(cmd.OutOrStdout(), cmd.ErrOrStderr(), v.form); err != nil {
 		return err
 	}
-	errs := failures(slices.Concat(report.Results, report.Probe), cmdline.Failing)
+	errs := failures(slices.Concat(report.Results, report.Probe), cmdline.CheckFailed)
 	if interrupted { // that is no verdict, but what was left behind is told
-		errs = failures(report.Probe, cmdline.With)
+		errs = failures(report.Probe, cmdline.WithHint)
 	}
 	if probed != nil {
-		errs = append(cmdline.Several{probed}, errs...)
+		errs = append(cmdline.ErrorList{probed}, errs...)
 	}
 	if len(errs) == 0 {
 		return nil
@@ -139,26 +139,26 @@ func unusableFacts(ctx context.Context, f verify.Facts) error {
 
 // askedAgents asks the fleet for verify.
 type askedAgents struct {
-	fleet agentclient.Agents
+	fleet agentclient.Interface
 }
 
 // Nodes implements verify.Agents. A node without an agent is not among them: verify
 // knows better which should have one.
-func (a askedAgents) Nodes(ctx context.Context) ([]verify.NodeAnswer, error) {
-	found, err := a.fleet.Agents(ctx)
+func (a askedAgents) Nodes(ctx context.Context) ([]verify.AgentResponse, error) {
+	found, err := a.fleet.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	agents := slices.DeleteFunc(found.Agents, func(a agentclient.Agent) bool { return a.Pod == "" })
-	var nodes []verify.NodeAnswer
-	for _, answer := range agentclient.Ask(ctx, a.fleet, agents, agentclient.DefaultBound) {
-		n := verify.NodeAnswer{Node: answer.Node, Pod: answer.Pod, Ready: answer.Ready, Document: answer.View, Err: answer.Err}
+	var nodes []verify.AgentResponse
+	for _, answer := range agentclient.DescribeAll(ctx, a.fleet, agents, agentclient.DefaultTimeout) {
+		n := verify.AgentResponse{Node: answer.Node, Pod: answer.Pod, Ready: answer.Ready, View: answer.View, Err: answer.Err}
 		var exit exec.CodeExitError
 		switch {
 		case answer.Err == nil:
 		case errors.Is(answer.Err, agentclient.ErrForbidden): // the rest names the Pod, and makes a line of every node
 			n.Err = agentclient.ErrForbidden
-		case errors.As(answer.Err, &exit) && exit.Code == cmdline.StatusError: // the agent's program ran, and found nobody who answers
+		case errors.As(answer.Err, &exit) && exit.Code == cmdline.ExitError: // the agent's program ran, and found nobody who answers
 			n.Err = fmt.Errorf("%w: %w", verify.ErrNoGateway, answer.Err)
 		case !answer.Ready && answer.Reason != "":
 			n.Err = fmt.Errorf("%s: %w", answer.Reason, answer.Err)

@@ -41,7 +41,7 @@ func writeResults(out io.Writer, title string, results []group) error {
 	return writeTable(out, []string{title, "STATUS", "NODE", "DETAIL"}, rows)
 }
 
-func (f *findings) write(out, errOut io.Writer, form output) error {
+func (f *findings) write(out, errOut io.Writer, form outputFormat) error {
 	if form.structured() {
 		return writeDocument(out, form, f)
 	}
@@ -60,13 +60,13 @@ func (f *findings) write(out, errOut io.Writer, form output) error {
 		}
 	}
 	ok, warn, fail, skip := f.Summary[verify.OK], f.Summary[verify.Warn], f.Summary[verify.Fail], f.Summary[verify.Skip]
-	fmt.Fprintf(out, "\n%s: %d ok, %d warn, %d fail, %d skip\n", cmdline.Count(ok+warn+fail+skip, "check", "checks"), ok, warn, fail, skip)
+	fmt.Fprintf(out, "\n%s: %d ok, %d warn, %d fail, %d skip\n", cmdline.Plural(ok+warn+fail+skip, "check", "checks"), ok, warn, fail, skip)
 	if verdict := f.verdict(); verdict != "" {
-		fmt.Fprintln(out, cmdline.Plain(verdict))
+		fmt.Fprintln(out, cmdline.Sanitize(verdict))
 	}
 	for _, r := range results {
 		if r.Status == verify.Warn {
-			fmt.Fprintf(errOut, "hint: %s: %s\n", r.Check, cmdline.Plain(r.Hint))
+			fmt.Fprintf(errOut, "hint: %s: %s\n", r.Check, cmdline.Sanitize(r.Hint))
 		}
 	}
 	return nil
@@ -87,9 +87,9 @@ func (f *findings) verdict() string {
 	delete(bad, "")
 	switch {
 	case f.OK:
-		return fmt.Sprintf("This cluster is ready: %d of %s.", len(nodes), cmdline.Count(len(nodes), "node", "nodes"))
+		return fmt.Sprintf("This cluster is ready: %d of %s.", len(nodes), cmdline.Plural(len(nodes), "node", "nodes"))
 	case len(bad) > 0:
-		return fmt.Sprintf("This cluster is not ready: %d of %s cannot serve. The first reason: %s", len(bad), cmdline.Count(len(nodes), "node", "nodes"), why)
+		return fmt.Sprintf("This cluster is not ready: %d of %s cannot serve. The first reason: %s", len(bad), cmdline.Plural(len(nodes), "node", "nodes"), why)
 	case why != "":
 		return "This cluster is not ready: " + why
 	}
@@ -139,8 +139,8 @@ func (g group) on() string {
 
 // failures is an error for each check that failed, as with makes one of it and of what to
 // do.
-func failures(results []verify.Result, with func(err error, hint string) error) cmdline.Several {
-	var failed cmdline.Several
+func failures(results []verify.Result, with func(err error, hint string) error) cmdline.ErrorList {
+	var failed cmdline.ErrorList
 	for _, r := range together(results) {
 		if r.Status != verify.Fail {
 			continue

@@ -16,7 +16,7 @@ func TestOneCheckIsNotSeveral(t *testing.T) {
 		f := &findings{Results: results}
 		f.count()
 		var out strings.Builder
-		if err := f.write(&out, io.Discard, readable); err != nil || !strings.Contains(out.String(), want) {
+		if err := f.write(&out, io.Discard, formatText); err != nil || !strings.Contains(out.String(), want) {
 			t.Errorf("%v, no %q in\n%s", err, want, out.String())
 		}
 	}
@@ -36,7 +36,7 @@ func TestAVerificationEndsWithOneSentence(t *testing.T) {
 		f := &findings{Results: results}
 		f.count()
 		var out strings.Builder
-		if err := f.write(&out, io.Discard, readable); err != nil || !strings.HasSuffix(out.String(), "\n"+want+"\n") {
+		if err := f.write(&out, io.Discard, formatText); err != nil || !strings.HasSuffix(out.String(), "\n"+want+"\n") {
 			t.Errorf("%v, want %q at the end of\n%s", err, want, out.String())
 		}
 	}

@@ -50,8 +50,8 @@ func (p *probing) check() error {
 // run probes the nodes, and tells of each step as it is taken. An interrupted probe
 // has put away what it made, and its results are told.
 func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, cfg *rest.Config, f verify.Facts) ([]verify.Result, error) {
-	probe := verify.ProbeOf(f)
-	probe.API, probe.Exec, probe.Bound = c.API, containers{agentclient.Containers{Client: c.API, Config: cfg}}, p.bound
+	probe := verify.NewProbe(f)
+	probe.API, probe.Exec, probe.StepTimeout = c.API, containers{agentclient.Executor{Client: c.API, Config: cfg}}, p.bound
 	if p.image != "" {
 		probe.Image, probe.PullPolicy = p.image, ""
 	}
@@ -61,17 +61,17 @@ func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, c
 	}
 	switch {
 	case len(nodes) == 0:
-		return nil, cmdline.With(errors.New("there is no node to probe: no agent was found"), "--node names one")
+		return nil, cmdline.WithHint(errors.New("there is no node to probe: no agent was found"), "--node names one")
 	case probe.Image == "":
-		return nil, cmdline.With(errors.New("there is no image for the probe's Pod: no agent was found"), "--probe-image names one")
+		return nil, cmdline.WithHint(errors.New("there is no image for the probe's Pod: no agent was found"), "--probe-image names one")
 	}
 	for _, node := range nodes {
-		if err := verify.Fit(f, node); err != nil {
+		if err := verify.CanProbe(f, node); err != nil {
 			return nil, err
 		}
 	}
-	probe.Tell = func(r verify.Result) {
-		fmt.Fprintln(errOut, cmdline.Plain(fmt.Sprintf("%s: %s: %s (%s)", r.Node, r.Check, r.Status, r.Detail)))
+	probe.OnResult = func(r verify.Result) {
+		fmt.Fprintln(errOut, cmdline.Sanitize(fmt.Sprintf("%s: %s: %s (%s)", r.Node, r.Check, r.Status, r.Detail)))
 	}
 	fmt.Fprintf(errOut, "Probing %s in namespace %s.\n", strings.Join(nodes, ", "), probe.Namespace)
 	results := probe.Run(ctx, nodes)
@@ -79,15 +79,15 @@ func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, c
 }
 
 // containers runs the probe's commands.
-type containers struct{ agentclient.Containers }
+type containers struct{ agentclient.Executor }
 
 // maxOutput bounds what is kept of a command's output: a mount table is the longest.
 const maxOutput = 8 << 20
 
 // Run implements verify.Executor.
 func (c containers) Run(ctx context.Context, namespace, pod, container string, command ...string) (string, error) {
-	out, complaint := &agentclient.Bounded{Most: maxOutput}, &agentclient.Bounded{Most: maxOutput}
-	in := agentclient.Place{Namespace: namespace, Pod: pod, Container: container}
+	out, complaint := &agentclient.LimitedBuffer{Limit: maxOutput}, &agentclient.LimitedBuffer{Limit: maxOutput}
+	in := agentclient.ContainerRef{Namespace: namespace, Pod: pod, Container: container}
 	err := c.Exec(ctx, in, command, agentclient.Streams{Out: out, Err: complaint})
 	var exit exec.CodeExitError
 	if errors.As(err, &exit) {

@@ -80,7 +80,7 @@ func (v *verified) exec(path, container string, command []string) agentclienttes
 func (v *verified) tells(node string, change func(*nodeview.Node)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	d := verifytest.Document(node)
+	d := verifytest.View(node)
 	change(d)
 	v.told["agent-"+node] = *d
 }
@@ -137,15 +137,15 @@ func healthyIsOK(t *testing.T, v *verified) {
 	if !strings.HasPrefix(got.err, "hint: A runtime may NOT grant itself a mount: ") || strings.Contains(got.err, "error:") {
 		t.Errorf("on standard error: %s", got.err)
 	}
-	v.documents(t, 0, func(d document) {
+	v.documents(t, 0, func(d newResult) {
 		if !d.OK || d.Summary["ok"] != 26 || d.Summary["warn"] != 1 {
 			t.Errorf("%+v", d)
 		}
 	})
 }
 
-// document is what -o json and -o yaml print.
-type document struct {
+// newResult is what -o json and -o yaml print.
+type newResult struct {
 	OK      bool            `json:"ok"`
 	Summary map[string]int  `json:"summary"`
 	Results []verify.Result `json:"results"`
@@ -153,11 +153,11 @@ type document struct {
 }
 
 // documents runs verify in each structured form.
-func (v *verified) documents(t *testing.T, status int, look func(document)) {
+func (v *verified) documents(t *testing.T, status int, look func(newResult)) {
 	t.Helper()
 	for _, form := range [][]string{{"-o", "json"}, {"--json"}, {"-o", "yaml"}} {
 		got := v.run(t, form...)
-		var d document
+		var d newResult
 		if err := yaml.UnmarshalStrict([]byte(got.out), &d); err != nil || got.status != status {
 			t.Errorf("%v: status %d, %v: %+v", form, got.status, err, got)
 		}
@@ -184,7 +184,7 @@ func failureEndsWithThree(t *testing.T, v *verified) {
 	if want := "error: Mount propagation (rshared): two: kubelet's folder /var/lib/kubelet is private\nhint: Run `mount --make-rshared /`"; got.status != 3 || !strings.Contains(got.err, want) {
 		t.Errorf("status %d: %s", got.status, got.err)
 	}
-	v.documents(t, 3, func(d document) {
+	v.documents(t, 3, func(d newResult) {
 		i := slices.IndexFunc(d.Results, func(r verify.Result) bool { return r.Status == verify.Fail })
 		if d.OK || d.Summary["fail"] != 1 || i < 0 || d.Results[i].Node != "two" || d.Results[i].Hint == "" {
 			t.Errorf("%+v", d)
@@ -262,7 +262,7 @@ func probeCannot(t *testing.T, v *verified) {
 	if got.status != 3 || !strings.Contains(got.err, "Probing one in namespace datalayer-runtimes.\n") || !strings.Contains(got.err, "error: a Pod runs: one: ") {
 		t.Errorf("status %d: %s", got.status, got.err)
 	}
-	list, err := v.Client(t).CoreV1().Pods(verifytest.Runtimes).List(t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=probe"})
+	list, err := v.Client(t).CoreV1().Pods(verifytest.RuntimesNamespace).List(t.Context(), metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=probe"})
 	must(t, err)
 	if len(list.Items) > 0 {
 		t.Errorf("a Pod is left: %s", list.Items[0].Name)
@@ -272,7 +272,7 @@ func probeCannot(t *testing.T, v *verified) {
 func probeInterrupted(t *testing.T, v *verified) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	pods, err := v.Client(t).CoreV1().Pods(verifytest.Runtimes).Watch(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=probe"})
+	pods, err := v.Client(t).CoreV1().Pods(verifytest.RuntimesNamespace).Watch(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=probe"})
 	must(t, err)
 	go func() {
 		<-pods.ResultChan() // the Pod is made

@@ -33,16 +33,16 @@ func TestALaterSetIsFollowedWhileItAsksForTheSame(t *testing.T) {
 		"gone":                {set(t, other), false},
 		"unreadable":          {"{", false},
 	} {
-		if got := sameAt(was, c.now, []string{"ada"}); got != c.want {
+		if got := sameMountsAt(was, c.now, []string{"ada"}); got != c.want {
 			t.Errorf("%s: %v, want %v", name, got, c.want)
 		}
 	}
 }
 
-func keysOf(flaws []flaw) string {
+func keysOf(flaws []mismatch) string {
 	var keys []string
 	for _, f := range flaws {
-		keys = append(keys, f.key+"="+f.what)
+		keys = append(keys, f.key+"="+f.text)
 	}
 	return strings.Join(keys, " ")
 }
@@ -76,8 +76,8 @@ func TestAnAnswerIsJudgedByWhatTheCommandAskedFor(t *testing.T) {
 		"it has died":                            {alone, []string{"ada"}, nil, grant.Status{Mounted: []string{"ada"}, Failed: failed{"ada": dead}}, "ada=" + string(dead)},
 		"the whole set is refused":               {alone, nil, []string{"data"}, grant.Status{Failed: failed{grant.WholeSet: full}}, "*=" + string(full)},
 	} {
-		w := wanted{asked: client.Asked{Annotation: c.set}, mounted: c.mounted, gone: c.gone}
-		if got := keysOf(w.flaws(c.st)); got != c.want {
+		w := expectation{request: client.Request{Annotation: c.set}, mounted: c.mounted, revoked: c.gone}
+		if got := keysOf(w.mismatches(c.st)); got != c.want {
 			t.Errorf("%s: %q, want %q", name, got, c.want)
 		}
 	}
@@ -97,7 +97,7 @@ func TestWhatToDoIsChosenByTheReason(t *testing.T) {
 		"one remedy for all": {grant.CodeHeld, "process 7 has it", remedy(grant.CodeHeld)},
 	} {
 		st := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"b": c.code}, Messages: map[string]string{"b": c.message}}
-		err := (&session{}).verdict(wanted{asked: client.Asked{Annotation: set(t, mount)}}, st)
+		err := (&session{}).checkStatus(expectation{request: client.Request{Annotation: set(t, mount)}}, st)
 		if got := hintOf(err, programName); got != c.hint {
 			t.Errorf("%s: %q, want %q", name, got, c.hint)
 		}
@@ -112,7 +112,7 @@ func TestWhatACommandTakesBackItselfNobodyIsToldToRevoke(t *testing.T) {
 	mount := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada"}
 	st := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}}
 	for _, returns := range []bool{false, true} {
-		err := (&session{}).verdict(wanted{asked: client.Asked{Annotation: set(t, mount)}, mounted: []string{"ada"}, returns: returns}, st)
+		err := (&session{}).checkStatus(expectation{request: client.Request{Annotation: set(t, mount)}, mounted: []string{"ada"}, revokesOnFailure: returns}, st)
 		if hint := hintOf(err, programName); strings.Contains(hint, "revoke") == returns {
 			t.Errorf("returns %v: %q", returns, hint)
 		}

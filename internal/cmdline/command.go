@@ -11,9 +11,9 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// Frame makes a command the first of a program. It takes no arguments unless it
+// SetupRoot makes a command the first of a program. It takes no arguments unless it
 // says so.
-func Frame(cmd *cobra.Command, version string) *cobra.Command {
+func SetupRoot(cmd *cobra.Command, version string) *cobra.Command {
 	cmd.Version, cmd.SilenceUsage, cmd.SilenceErrors = version, true, true
 	cmd.CompletionOptions.DisableDefaultCmd = true
 	cmd.SetFlagErrorFunc(FlagError)

@@ -10,45 +10,45 @@ import (
 
 // Exit statuses.
 const (
-	StatusOK = iota
-	StatusError
-	StatusUsage
-	StatusChecks
-	StatusTimeout
+	ExitOK = iota
+	ExitError
+	ExitUsage
+	ExitCheckFailed
+	ExitTimeout
 )
 
 // ErrOutput is that what the demo shows cannot be written, which nobody need be told who has
 // stopped reading. It is here because the demo is built on Linux alone.
 var ErrOutput = errors.New("cannot write what the demo shows")
 
-// With is an error with what to do about it.
-func With(err error, hint string) error { return &advised{err, hint, StatusError} }
+// WithHint is an error with what to do about it.
+func WithHint(err error, hint string) error { return &hintedError{err, hint, ExitError} }
 
 // Usage is a command line, or an environment, that asks for what cannot be. The hint
 // is "" where nothing better is known than to look at the command's help.
-func Usage(err error, hint string) error { return &advised{err, hint, StatusUsage} }
+func Usage(err error, hint string) error { return &hintedError{err, hint, ExitUsage} }
 
-// Failing is that something which was looked at is not as it must be.
-func Failing(err error, hint string) error { return &advised{err, hint, StatusChecks} }
+// CheckFailed is that something which was looked at is not as it must be.
+func CheckFailed(err error, hint string) error { return &hintedError{err, hint, ExitCheckFailed} }
 
-// Late is an answer that did not come in time.
-func Late(err error, hint string) error { return &advised{err, hint, StatusTimeout} }
+// Timeout is an answer that did not come in time.
+func Timeout(err error, hint string) error { return &hintedError{err, hint, ExitTimeout} }
 
-// advised is an error with a hint, "" for none, and the status that it ends in.
-type advised struct {
+// hintedError is an error with a hint, "" for none, and the status that it ends in.
+type hintedError struct {
 	error
-	hint   string
-	status int
+	hint     string
+	exitCode int
 }
 
-func (a *advised) Unwrap() error { return a.error }
+func (a *hintedError) Unwrap() error { return a.error }
 
 // Hint is what to do, for who has the error alone.
-func (a *advised) Hint() string { return Hint(a) }
+func (a *hintedError) Hint() string { return Hint(a) }
 
 // Hint is what to do about an error, "" where it does not say.
 func Hint(err error) string {
-	for a := range within(err) {
+	for a := range hintedErrors(err) {
 		if a.hint != "" {
 			return a.hint
 		}
@@ -56,32 +56,32 @@ func Hint(err error) string {
 	return ""
 }
 
-// Status is the exit status that an error ends in. Of several that it is made of,
+// ExitCode is the exit status that an error ends in. Of several that it is made of,
 // that nothing was understood outweighs that an answer is missing, and this that one
 // came which is not good.
-func Status(err error) int {
+func ExitCode(err error) int {
 	if err == nil {
-		return StatusOK
+		return ExitOK
 	}
-	is := map[int]bool{}
-	for a := range within(err) {
-		is[a.status] = true
+	present := map[int]bool{}
+	for a := range hintedErrors(err) {
+		present[a.exitCode] = true
 	}
-	for _, status := range []int{StatusUsage, StatusTimeout, StatusChecks} {
-		if is[status] {
+	for _, status := range []int{ExitUsage, ExitTimeout, ExitCheckFailed} {
+		if present[status] {
 			return status
 		}
 	}
-	return StatusError
+	return ExitError
 }
 
-// within are those that an error is or wraps, from the outside in.
-func within(err error) iter.Seq[*advised] {
-	return func(yield func(*advised) bool) { walk(err, yield) }
+// hintedErrors are those that an error is or wraps, from the outside in.
+func hintedErrors(err error) iter.Seq[*hintedError] {
+	return func(yield func(*hintedError) bool) { walk(err, yield) }
 }
 
-func walk(err error, yield func(*advised) bool) bool {
-	if a, ok := err.(*advised); ok && !yield(a) { //nolint:errorlint // what it wraps comes next
+func walk(err error, yield func(*hintedError) bool) bool {
+	if a, ok := err.(*hintedError); ok && !yield(a) { //nolint:errorlint // what it wraps comes next
 		return false
 	}
 	switch w := err.(type) { //nolint:errorlint // as above
@@ -97,8 +97,8 @@ func walk(err error, yield func(*advised) bool) bool {
 	return true
 }
 
-// Several are errors that are told one by one.
-type Several []error
+// ErrorList are errors that are told one by one.
+type ErrorList []error
 
-func (s Several) Error() string   { return errors.Join(s...).Error() }
-func (s Several) Unwrap() []error { return s }
+func (s ErrorList) Error() string   { return errors.Join(s...).Error() }
+func (s ErrorList) Unwrap() []error { return s }

@@ -17,19 +17,19 @@ func TestAnErrorEndsInItsStatusHoweverItIsWrapped(t *testing.T) {
 		err  error
 		want int
 	}{
-		"none":                          {nil, cmdline.StatusOK},
-		"one of no special sort":        {errPlain, cmdline.StatusError},
-		"with a hint":                   {cmdline.With(errPlain, "h"), cmdline.StatusError},
-		"of usage":                      {cmdline.Usage(errPlain, ""), cmdline.StatusUsage},
-		"of usage, with a hint around":  {wrapped(cmdline.With(cmdline.Usage(errPlain, ""), "h")), cmdline.StatusUsage},
-		"a check":                       {wrapped(cmdline.Failing(errPlain, "")), cmdline.StatusChecks},
-		"too late":                      {wrapped(cmdline.Late(errPlain, "")), cmdline.StatusTimeout},
-		"too late, beside another one":  {cmdline.Several{cmdline.With(errPlain, "h"), cmdline.Late(errPlain, "h")}, cmdline.StatusTimeout},
-		"too late, and a check":         {errors.Join(cmdline.Failing(errPlain, ""), cmdline.Late(errPlain, "")), cmdline.StatusTimeout},
-		"too late, of usage, and both":  {fmt.Errorf("%w, %w", cmdline.Late(errPlain, ""), cmdline.Usage(errPlain, "")), cmdline.StatusUsage},
-		"a check that was not the last": {cmdline.Several{errPlain, wrapped(cmdline.Failing(errPlain, "")), errPlain}, cmdline.StatusChecks},
+		"none":                          {nil, cmdline.ExitOK},
+		"one of no special sort":        {errPlain, cmdline.ExitError},
+		"with a hint":                   {cmdline.WithHint(errPlain, "h"), cmdline.ExitError},
+		"of usage":                      {cmdline.Usage(errPlain, ""), cmdline.ExitUsage},
+		"of usage, with a hint around":  {wrapped(cmdline.WithHint(cmdline.Usage(errPlain, ""), "h")), cmdline.ExitUsage},
+		"a check":                       {wrapped(cmdline.CheckFailed(errPlain, "")), cmdline.ExitCheckFailed},
+		"too late":                      {wrapped(cmdline.Timeout(errPlain, "")), cmdline.ExitTimeout},
+		"too late, beside another one":  {cmdline.ErrorList{cmdline.WithHint(errPlain, "h"), cmdline.Timeout(errPlain, "h")}, cmdline.ExitTimeout},
+		"too late, and a check":         {errors.Join(cmdline.CheckFailed(errPlain, ""), cmdline.Timeout(errPlain, "")), cmdline.ExitTimeout},
+		"too late, of usage, and both":  {fmt.Errorf("%w, %w", cmdline.Timeout(errPlain, ""), cmdline.Usage(errPlain, "")), cmdline.ExitUsage},
+		"a check that was not the last": {cmdline.ErrorList{errPlain, wrapped(cmdline.CheckFailed(errPlain, "")), errPlain}, cmdline.ExitCheckFailed},
 	} {
-		if got := cmdline.Status(c.err); got != c.want {
+		if got := cmdline.ExitCode(c.err); got != c.want {
 			t.Errorf("%s: %d, want %d", name, got, c.want)
 		}
 	}
@@ -38,9 +38,9 @@ func TestAnErrorEndsInItsStatusHoweverItIsWrapped(t *testing.T) {
 func TestAnErrorSaysWhatToDoByTheOutermostThatKnows(t *testing.T) {
 	for want, err := range map[string]error{
 		"":      fmt.Errorf("e: %w", cmdline.Usage(errPlain, "")),
-		"outer": cmdline.With(fmt.Errorf("e: %w", cmdline.With(errPlain, "inner")), "outer"),
-		"inner": cmdline.Late(cmdline.With(errPlain, "inner"), ""),
-		"later": cmdline.Several{cmdline.Failing(errPlain, ""), cmdline.With(errPlain, "later")},
+		"outer": cmdline.WithHint(fmt.Errorf("e: %w", cmdline.WithHint(errPlain, "inner")), "outer"),
+		"inner": cmdline.Timeout(cmdline.WithHint(errPlain, "inner"), ""),
+		"later": cmdline.ErrorList{cmdline.CheckFailed(errPlain, ""), cmdline.WithHint(errPlain, "later")},
 	} {
 		if got := cmdline.Hint(err); got != want {
 			t.Errorf("%v: %q, want %q", err, got, want)
@@ -53,7 +53,7 @@ func TestAnErrorSaysWhatToDoByTheOutermostThatKnows(t *testing.T) {
 
 func TestAnErrorIsWhatItWasMadeOf(t *testing.T) {
 	var hinted interface{ Hint() string }
-	err := cmdline.With(cmdline.Usage(errPlain, "h"), "")
+	err := cmdline.WithHint(cmdline.Usage(errPlain, "h"), "")
 	if !errors.As(err, &hinted) || hinted.Hint() != "h" || !errors.Is(err, errPlain) || err.Error() != "e" {
 		t.Errorf("%v: %v", err, hinted)
 	}
@@ -65,14 +65,14 @@ func TestWhatIsToldIsSafeForATerminalAndEachThingIsToldOnce(t *testing.T) {
 		want string
 	}{
 		{nil, ""},
-		{cmdline.Several{}, ""},
+		{cmdline.ErrorList{}, ""},
 		{errPlain, "error: e\n"},
 		{errors.New("two\nlines \x1b[31m"), "error: two; lines \uFFFD[31m\n"},
 		{errors.New("one\n\n two;\n"), "error: one; two;\n"},
 		{errors.New("it is not there.\n\nSee:\nthe page"), "error: it is not there. See: the page\n"},
 		{cmdline.Usage(errPlain, "h"), "error: e\nhint: h\n"},
 		{
-			fmt.Errorf("in a file: %w", cmdline.Several{cmdline.With(errors.New("a"), "h"), cmdline.With(errors.New("b"), "h"), errors.New("a")}),
+			fmt.Errorf("in a file: %w", cmdline.ErrorList{cmdline.WithHint(errors.New("a"), "h"), cmdline.WithHint(errors.New("b"), "h"), errors.New("a")}),
 			"error: a\nerror: b\nhint: h\n",
 		},
 	} {
@@ -85,7 +85,7 @@ func TestWhatIsToldIsSafeForATerminalAndEachThingIsToldOnce(t *testing.T) {
 
 func TestACountHasItsWord(t *testing.T) {
 	for n, want := range map[int]string{0: "0 rows fail", 1: "1 row fails", 2: "2 rows fail"} {
-		if got := cmdline.Count(n, "row fails", "rows fail"); got != want {
+		if got := cmdline.Plural(n, "row fails", "rows fail"); got != want {
 			t.Errorf("%d: %q, want %q", n, got, want)
 		}
 	}

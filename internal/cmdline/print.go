@@ -15,21 +15,21 @@ func Print(w io.Writer, err error, hint func(error) string) {
 	if err == nil {
 		return
 	}
-	errs := Several{err}
-	if s, ok := errors.AsType[Several](err); ok {
+	errs := ErrorList{err}
+	if s, ok := errors.AsType[ErrorList](err); ok {
 		errs = s
 	}
-	told := map[string]bool{"": true}
+	printed := map[string]bool{"": true}
 	var hints []string
 	for _, e := range errs {
-		line, do := "error: "+Plain(oneLine(e.Error())), hint(e)
-		if !told[line] {
+		line, hintText := "error: "+Sanitize(oneLine(e.Error())), hint(e)
+		if !printed[line] {
 			fmt.Fprintln(w, line)
 		}
-		if !told[do] {
-			hints = append(hints, do)
+		if !printed[hintText] {
+			hints = append(hints, hintText)
 		}
-		told[line], told[do] = true, true
+		printed[line], printed[hintText] = true, true
 	}
 	for _, h := range hints {
 		fmt.Fprintln(w, "hint:", h)
@@ -54,9 +54,9 @@ func oneLine(text string) string {
 	return one
 }
 
-// Plain makes text safe for a terminal. Whoever may annotate a Pod chooses some of
+// Sanitize makes text safe for a terminal. Whoever may annotate a Pod chooses some of
 // it, and must not choose what the terminal of whoever looks at it does.
-func Plain(text string) string {
+func Sanitize(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {
 			return r
@@ -65,8 +65,8 @@ func Plain(text string) string {
 	}, text)
 }
 
-// Count is a number with the word for what it counts: one for 1, many for others.
-func Count(n int, one, many string) string {
+// Plural is a number with the word for what it counts: one for 1, many for others.
+func Plural(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one
 	}

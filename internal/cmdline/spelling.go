@@ -2,28 +2,28 @@ package cmdline
 
 // Nearest is the known name that a mistyped one is most like, the first of equals,
 // and "" where more than most bytes would have to change.
-func Nearest(typed string, known []string, most int) string {
-	nearest, least := "", most+1
+func Nearest(typed string, known []string, maxDistance int) string {
+	nearest, least := "", maxDistance+1
 	for _, name := range known {
-		if d := distance(typed, name); d < least {
+		if d := editDistance(typed, name); d < least {
 			nearest, least = name, d
 		}
 	}
 	return nearest
 }
 
-// Meant asks whether a known name was meant that a mistyped one is like, and is otherwise
+// Suggest asks whether a known name was meant that a mistyped one is like, and is otherwise
 // where there is none.
-func Meant(typed string, known []string, most int, otherwise string) string {
-	if like := Nearest(typed, known, most); like != "" {
+func Suggest(typed string, known []string, maxDistance int, fallback string) string {
+	if like := Nearest(typed, known, maxDistance); like != "" {
 		return "did you mean " + like + "?"
 	}
-	return otherwise
+	return fallback
 }
 
-// distance is how many bytes have to be added, left out or changed to make b of a
+// editDistance is how many bytes have to be added, left out or changed to make b of a
 // (Levenshtein's).
-func distance(a, b string) int {
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

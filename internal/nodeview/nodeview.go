@@ -36,11 +36,11 @@ type Node struct {
 
 // Supervisor is what runs the filesystems that are processes.
 type Supervisor struct {
-	There    bool   `json:"there"`
-	Reason   string `json:"reason,omitempty"` // why it is not
-	Version  string `json:"version,omitempty"`
-	Instance string `json:"instance,omitempty"` // another one after each start
-	Children int    `json:"children"`           // processes that run
+	Reachable bool   `json:"there"`
+	Reason    string `json:"reason,omitempty"` // why it is not
+	Version   string `json:"version,omitempty"`
+	Instance  string `json:"instance,omitempty"` // another one after each start
+	Children  int    `json:"children"`           // processes that run
 }
 
 // Propagation is what becomes of a mount made beneath a path.
@@ -91,7 +91,7 @@ type Claim struct {
 	Mounted    bool    `json:"mounted"`              // a filesystem of its own stands there
 	Filesystem string  `json:"filesystem,omitempty"` // nfs4, ext4, fuse.juicefs, …
 	Backing    Backing `json:"backing"`
-	Answers    bool    `json:"answers"` // within the bound
+	Responsive bool    `json:"answers"` // within the bound
 }
 
 // Pod is a Pod that has something on the node.
@@ -104,7 +104,7 @@ type Pod struct {
 	Tree   string        `json:"tree,omitempty"`
 	Mounts []Mount       `json:"mounts"`
 	Held   []Held        `json:"held,omitempty"`
-	Answer *grant.Status `json:"answer,omitempty"`
+	Status *grant.Status `json:"answer,omitempty"`
 	Phase  string        `json:"phase,omitempty"`
 	// Leaked are the Pod's mounts that will not unmount, and keep it in Terminating.
 	Leaked int `json:"leaked"`
@@ -137,7 +137,7 @@ type Progress struct {
 // Held is a mount that was taken away and that a process still has.
 type Held struct {
 	Target string `json:"target"`
-	Why    string `json:"why"`
+	Reason string `json:"why"`
 }
 
 // ReasonPending is the reason of the Event that says why a Pod has no status yet. Its message

@@ -14,9 +14,9 @@ import (
 // Error is a panic that was caught. What it was is for the log alone: there may be
 // anything in it, and errors get into answers.
 type Error struct {
-	value any
-	stack string
-	told  atomic.Bool
+	value  any
+	stack  string
+	logged atomic.Bool
 }
 
 func (*Error) Error() string { return "a bug of the agent: its log has the place" }
@@ -32,13 +32,13 @@ func Catch(call func() error) (err error) {
 	return call()
 }
 
-// Guard is Catch, and logs the panic with its stack, also one that was caught in
+// CatchAndLog is Catch, and logs the panic with its stack, also one that was caught in
 // another goroutine before. Each is logged once. about says whose call it was, as the
 // arguments of a line do.
-func Guard(log *slog.Logger, call func() error, about ...any) error {
+func CatchAndLog(log *slog.Logger, call func() error, attrs ...any) error {
 	err := Catch(call)
-	if caught, ok := errors.AsType[*Error](err); ok && !caught.told.Swap(true) {
-		log.Error("a bug: a panic was caught", append(about, "panic", fmt.Sprint(caught.value), "stack", caught.stack)...)
+	if caught, ok := errors.AsType[*Error](err); ok && !caught.logged.Swap(true) {
+		log.Error("a bug: a panic was caught", append(attrs, "panic", fmt.Sprint(caught.value), "stack", caught.stack)...)
 	}
 	return err
 }

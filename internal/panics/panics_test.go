@@ -17,7 +17,7 @@ func TestAPanicIsItsCallsErrorAndLoggedOnceWithItsStack(t *testing.T) {
 		go func() { caught <- Catch(func() error { return []error{}[len(t.Name())] }) }()
 		return fmt.Errorf("on its way: %w", <-caught)
 	}
-	err := Guard(log, func() error { return Guard(log, far, "target", "ada") }, "pod", "p")
+	err := CatchAndLog(log, func() error { return CatchAndLog(log, far, "target", "ada") }, "pod", "p")
 	if err == nil || !strings.Contains(err.Error(), "a bug") || strings.Contains(err.Error(), "out of range") {
 		t.Errorf("%v", err)
 	}
@@ -33,7 +33,7 @@ func TestWhatDoesNotPanicStaysAsItIs(t *testing.T) {
 	var lines bytes.Buffer
 	log, want := slog.New(slog.NewJSONHandler(&lines, nil)), errors.New("no")
 	for _, e := range []error{nil, want} {
-		if err := Guard(log, func() error { return e }); !errors.Is(err, e) {
+		if err := CatchAndLog(log, func() error { return e }); !errors.Is(err, e) {
 			t.Errorf("%v, want %v", err, e)
 		}
 	}

@@ -49,8 +49,8 @@ func (m Mount) Kind() grant.Kind { return m.identity.Kind }
 // Delivery is how m is made.
 func (m Mount) Delivery() grant.Delivery { return m.info.Delivery }
 
-// Creates tells whether a missing source is made rather than refused.
-func (m Mount) Creates() bool { return m.info.Creates }
+// CreatesSource tells whether a missing source is made rather than refused.
+func (m Mount) CreatesSource() bool { return m.info.CreatesSource }
 
 // ReadOnly tells whether m refuses writes: by its mode or by its kind.
 func (m Mount) ReadOnly() bool { return m.info.ReadOnly || m.identity.Mode != grant.ReadWrite }
@@ -65,17 +65,17 @@ type Plan struct {
 	Mounts []Mount
 	// Refused are the entries that can never be mounted as they are.
 	Refused []grant.Refusal
-	// Whole refuses the set: nothing new is mounted. It is about the set as it
+	// SetRefusal refuses the set: nothing new is mounted. It is about the set as it
 	// is asked; see Steps for what it means for what stands.
-	Whole *grant.Refusal
-	// Unread: the annotation could not be read, so nobody knows what it no
+	SetRefusal *grant.Refusal
+	// Unreadable: the annotation could not be read, so nobody knows what it no
 	// longer asks for. What stands stays.
-	Unread bool
+	Unreadable bool
 }
 
 // Build applies the policy to a decoded set.
 func Build(set grant.Set, pol Policy) Plan {
-	p := Plan{Hash: set.Hash, Refused: slices.Clone(set.Refused), Whole: set.Whole, Unread: set.Whole != nil}
+	p := Plan{Hash: set.Hash, Refused: slices.Clone(set.Refused), SetRefusal: set.Invalid, Unreadable: set.Invalid != nil}
 	for _, m := range set.Mounts {
 		mount, refusal := admit(m, pol)
 		if refusal != nil {
@@ -97,10 +97,10 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	switch {
 	case !known:
 		return refuse(grant.CodeUnsupportedKind, "no agent serves the kind %q", m.Kind)
-	case !pol.Serves[m.Kind]:
-		return refuse(info.Refusal(), "this agent does not serve the kind %q%s", m.Kind, turnOn(m, info, pol))
+	case !pol.EnabledKinds[m.Kind]:
+		return refuse(info.UnsupportedCode(), "this agent does not serve the kind %q%s", m.Kind, enableHint(m, info, pol))
 	case m.Secret != "" && !pol.Credentials:
-		return refuse(grant.CodeSecretRefused, "this agent may not read Secrets, and the grant names %q%s", m.Secret, turnOn(m, info, pol))
+		return refuse(grant.CodeSecretRefused, "this agent may not read Secrets, and the grant names %q%s", m.Secret, enableHint(m, info, pol))
 	}
 	return Mount{
 		target: m.Target,
@@ -113,31 +113,31 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	}, nil
 }
 
-// turnOn ends a refusal with the command that turns on what the grant needs: the kind,
+// enableHint ends a refusal with the command that turns on what the grant needs: the kind,
 // and the reading of Secrets, without which the chart serves no bucket.
-func turnOn(m grant.Mount, info grant.KindInfo, pol Policy) string {
+func enableHint(m grant.Mount, info grant.KindInfo, pol Policy) string {
 	var set string
-	if !pol.Serves[m.Kind] {
-		set += " --set " + info.Setting()
+	if !pol.EnabledKinds[m.Kind] {
+		set += " --set " + info.HelmSetting()
 	}
-	if !pol.Credentials && (m.Secret != "" || info.Credentials) {
+	if !pol.Credentials && (m.Secret != "" || info.NeedsCredentials) {
 		set += " --set nodeMountGateway.credentials=true"
 	}
 	if set == "" {
 		return ""
 	}
-	if pol.Release != "" {
-		set = " -n " + pol.Release + set
+	if pol.ReleaseNamespace != "" {
+		set = " -n " + pol.ReleaseNamespace + set
 	}
 	return ": `node-mounts install" + set + "` turns it on"
 }
 
-// Standing is a mount that the journal has for the Pod.
-type Standing struct {
+// ActualMount is a mount that the journal has for the Pod.
+type ActualMount struct {
 	Target   string
 	Identity Identity
-	// Sound: it was completely made, and nothing says that it is to go.
-	Sound bool
+	// Mounted: it was completely made, and nothing says that it is to go.
+	Mounted bool
 }
 
 // Steps are what leads from what stands to what is asked. Revocations come
@@ -149,17 +149,17 @@ type Steps struct {
 }
 
 // Diff compares what stands with the plan.
-func Diff(standing []Standing, p Plan) Steps {
+func Diff(actual []ActualMount, p Plan) Steps {
 	var s Steps
-	asked := make(map[string]Mount, len(p.Mounts))
+	desired := make(map[string]Mount, len(p.Mounts))
 	for _, m := range p.Mounts {
-		asked[m.target] = m
+		desired[m.target] = m
 	}
-	kept := make(map[string]bool, len(standing))
-	for _, st := range standing {
-		m, ok := asked[st.Target]
+	kept := make(map[string]bool, len(actual))
+	for _, st := range actual {
+		m, ok := desired[st.Target]
 		switch {
-		case st.Sound && (ok && m.identity == st.Identity || p.Unread):
+		case st.Mounted && (ok && m.identity == st.Identity || p.Unreadable):
 			kept[st.Target] = true
 		default:
 			s.Revoke = append(s.Revoke, st.Target)
@@ -168,18 +168,18 @@ func Diff(standing []Standing, p Plan) Steps {
 	for _, m := range p.Mounts {
 		if kept[m.target] {
 			s.Keep = append(s.Keep, m)
-		} else if p.Whole == nil {
+		} else if p.SetRefusal == nil {
 			s.Grant = append(s.Grant, m)
 		}
 	}
 	return s
 }
 
-// Cap refuses the plan as a whole where it asks for something new and would
+// CheckLimits refuses the plan as a whole where it asks for something new and would
 // exceed a cap. others is how many mounts stand in the node's other Pods. A set
 // that asks for nothing new is never refused: what stands is not taken away
 // because a cap was lowered.
-func (p Plan) Cap(steps Steps, others int, pol Policy) *grant.Refusal {
+func (p Plan) CheckLimits(steps Steps, others int, pol Policy) *grant.Refusal {
 	n := len(steps.Keep) + len(steps.Grant)
 	var msg string
 	switch {

@@ -13,7 +13,7 @@ import (
 func policy() plan.Policy {
 	return plan.Policy{
 		Node: "n", MaxPerPod: 4, MaxPerNode: 6, VolumeName: "gw", SandboxedRuntimes: []string{"kata"},
-		Serves: map[grant.Kind]bool{grant.KindPlain: true, grant.KindFiles: true, grant.KindSharedFolder: true},
+		EnabledKinds: map[grant.Kind]bool{grant.KindPlain: true, grant.KindFiles: true, grant.KindSharedFolder: true},
 	}
 }
 
@@ -28,10 +28,10 @@ func set(mounts ...grant.Mount) grant.Set {
 	return s
 }
 
-func standing(p plan.Plan, sound bool) []plan.Standing {
-	var out []plan.Standing
+func actualMount(p plan.Plan, sound bool) []plan.ActualMount {
+	var out []plan.ActualMount
 	for _, m := range p.Mounts {
-		out = append(out, plan.Standing{Target: m.Target(), Identity: m.Identity(), Sound: sound})
+		out = append(out, plan.ActualMount{Target: m.Target(), Identity: m.Identity(), Mounted: sound})
 	}
 	return out
 }
@@ -48,8 +48,8 @@ func TestEveryKindIsServedOrRefusedByItsDelivery(t *testing.T) {
 	for _, k := range grant.Kinds() {
 		p := plan.Build(set(grant.Mount{Kind: k.Kind, Source: "s", Target: "t"}), policy())
 		switch {
-		case policy().Serves[k.Kind]:
-			if len(p.Mounts) != 1 || p.Mounts[0].Delivery() != k.Delivery || p.Mounts[0].Creates() != k.Creates {
+		case policy().EnabledKinds[k.Kind]:
+			if len(p.Mounts) != 1 || p.Mounts[0].Delivery() != k.Delivery || p.Mounts[0].CreatesSource() != k.CreatesSource {
 				t.Errorf("%q: %+v", k.Kind, p)
 			}
 		case k.Delivery == grant.DeliveryProcess:
@@ -63,7 +63,7 @@ func TestEveryKindIsServedOrRefusedByItsDelivery(t *testing.T) {
 
 func TestWhatIsSwitchedOffSaysHowItIsTurnedOn(t *testing.T) {
 	readers, elsewhere := policy(), policy()
-	readers.Credentials, elsewhere.Release = true, "mounts"
+	readers.Credentials, elsewhere.ReleaseNamespace = true, "mounts"
 	for name, c := range map[string]struct {
 		mount grant.Mount
 		pol   plan.Policy
@@ -79,7 +79,7 @@ func TestWhatIsSwitchedOffSaysHowItIsTurnedOn(t *testing.T) {
 		"a Secret":                   {grant.Mount{Kind: grant.KindFiles, Secret: "x"}, policy(), "--set nodeMountGateway.credentials=true` turns it on"},
 	} {
 		c.mount.Source, c.mount.Target = "s", "t"
-		c.pol.Serves = map[grant.Kind]bool{grant.KindFiles: true}
+		c.pol.EnabledKinds = map[grant.Kind]bool{grant.KindFiles: true}
 		p := plan.Build(set(c.mount), c.pol)
 		if len(p.Refused) != 1 || !strings.HasSuffix(p.Refused[0].Message, c.want) {
 			t.Errorf("%s: %+v, want %q", name, p.Refused, c.want)
@@ -109,7 +109,7 @@ func TestASecretIsRefusedOnAnAgentThatMayNotReadSecretsAndOnlyAfterTheKind(t *te
 
 func TestAGitMountIsReadOnlyWhateverTheGrantSays(t *testing.T) {
 	pol := policy()
-	pol.Serves[grant.KindGit] = true
+	pol.EnabledKinds[grant.KindGit] = true
 	p := plan.Build(set(grant.Mount{Kind: grant.KindGit, Source: "s", Target: "t", Mode: grant.ReadWrite}), pol)
 	if !p.Mounts[0].ReadOnly() {
 		t.Error("it is writable")
@@ -118,7 +118,7 @@ func TestAGitMountIsReadOnlyWhateverTheGrantSays(t *testing.T) {
 
 func TestAnythingInTheIdentityMakesAGrantAnother(t *testing.T) {
 	base := grant.Mount{Kind: grant.KindFiles, Source: "a", Target: "t", Mode: grant.ReadWrite, AllowExec: true}
-	was := standing(plan.Build(set(base), policy()), true)
+	was := actualMount(plan.Build(set(base), policy()), true)
 	if s := plan.Diff(was, plan.Build(set(base), policy())); len(s.Revoke)+len(s.Grant) != 0 || len(s.Keep) != 1 {
 		t.Fatalf("the same set: %+v", s)
 	}
@@ -144,7 +144,7 @@ func TestAnythingInTheIdentityMakesAGrantAnother(t *testing.T) {
 }
 
 func TestWhatIsNoLongerAskedIsRevokedAlsoWhenItsEntryIsRefused(t *testing.T) {
-	was := standing(plan.Build(set(grant.Mount{Source: "a", Target: "t"}, grant.Mount{Source: "b", Target: "u"}), policy()), true)
+	was := actualMount(plan.Build(set(grant.Mount{Source: "a", Target: "t"}, grant.Mount{Source: "b", Target: "u"}), policy()), true)
 	refused := grant.Set{Hash: "h", Refused: []grant.Refusal{{Key: "t", Code: grant.CodeInvalidGrant}}}
 	s := plan.Diff(was, plan.Build(refused, policy()))
 	if !slices.Equal(s.Revoke, []string{"t", "u"}) {
@@ -153,20 +153,20 @@ func TestWhatIsNoLongerAskedIsRevokedAlsoWhenItsEntryIsRefused(t *testing.T) {
 }
 
 func TestAnUnreadableAnnotationLeavesWhatStandsAndGrantsNothing(t *testing.T) {
-	was := standing(plan.Build(set(grant.Mount{Source: "a", Target: "t"}), policy()), true)
-	p := plan.Build(grant.Set{Whole: &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeInvalidGrant}}, policy())
+	was := actualMount(plan.Build(set(grant.Mount{Source: "a", Target: "t"}), policy()), true)
+	p := plan.Build(grant.Set{Invalid: &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeInvalidGrant}}, policy())
 	if s := plan.Diff(was, p); len(s.Revoke)+len(s.Grant) != 0 {
 		t.Errorf("%+v", s)
 	}
 	// What was on its way out, or never completely made, goes all the same.
-	if s := plan.Diff(standing(plan.Build(set(grant.Mount{Source: "a", Target: "t"}), policy()), false), p); len(s.Revoke) != 1 {
+	if s := plan.Diff(actualMount(plan.Build(set(grant.Mount{Source: "a", Target: "t"}), policy()), false), p); len(s.Revoke) != 1 {
 		t.Errorf("unsound: %+v", s)
 	}
 }
 
 func TestAnInterruptedGrantIsRevokedBeforeItIsMadeAgain(t *testing.T) {
 	p := plan.Build(set(grant.Mount{Source: "a", Target: "t"}), policy())
-	s := plan.Diff(standing(p, false), p)
+	s := plan.Diff(actualMount(p, false), p)
 	if !slices.Equal(s.Revoke, []string{"t"}) || !slices.Equal(targets(s.Grant), []string{"t"}) {
 		t.Errorf("%+v", s)
 	}
@@ -180,10 +180,10 @@ func TestCapsRefuseTheNewSetAndNeverTheRevocation(t *testing.T) {
 		}
 		return plan.Build(set(mounts...), policy())
 	}
-	was := standing(plan.Build(set(grant.Mount{Source: "a", Target: "old"}), policy()), true)
+	was := actualMount(plan.Build(set(grant.Mount{Source: "a", Target: "old"}), policy()), true)
 	over := many(5)
 	s := plan.Diff(was, over)
-	if r := over.Cap(s, 0, policy()); r == nil || r.Code != grant.CodeTooManyMounts || r.Key != grant.WholeSet {
+	if r := over.CheckLimits(s, 0, policy()); r == nil || r.Code != grant.CodeTooManyMounts || r.Key != grant.WholeSet {
 		t.Errorf("5 of 4 in the Pod: %+v", r)
 	}
 	if !slices.Equal(s.Revoke, []string{"old"}) {
@@ -191,24 +191,24 @@ func TestCapsRefuseTheNewSetAndNeverTheRevocation(t *testing.T) {
 	}
 	within := many(4)
 	s = plan.Diff(nil, within)
-	if r := within.Cap(s, 2, policy()); r != nil {
+	if r := within.CheckLimits(s, 2, policy()); r != nil {
 		t.Errorf("4 + 2 of 6 on the node: %+v", r)
 	}
-	if r := within.Cap(s, 3, policy()); r == nil {
+	if r := within.CheckLimits(s, 3, policy()); r == nil {
 		t.Error("4 + 3 of 6 on the node are let in")
 	}
-	if r := over.Cap(plan.Diff(standing(over, true), over), 9, policy()); r != nil {
+	if r := over.CheckLimits(plan.Diff(actualMount(over, true), over), 9, policy()); r != nil {
 		t.Errorf("a set that stands already is refused: %+v", r)
 	}
 }
 
 func TestAPodThatCannotReceiveMountsIsToldWhy(t *testing.T) {
-	good := plan.Pod{HostUsers: true, Volume: &plan.Volume{Memory: true}, Uses: []plan.Use{{Container: "c", HostToContainer: true}}}
+	good := plan.Pod{HostUsers: true, Volume: &plan.Volume{Memory: true}, VolumeMounts: []plan.VolumeMount{{Container: "c", HostToContainer: true}}}
 	if reason := good.Unsupported(policy()); reason != "" {
 		t.Fatalf("a good Pod: %s", reason)
 	}
 	sidecar := good
-	sidecar.Uses = append(slices.Clone(good.Uses), plan.Use{Container: "s", Init: true, HostToContainer: true})
+	sidecar.VolumeMounts = append(slices.Clone(good.VolumeMounts), plan.VolumeMount{Container: "s", Init: true, HostToContainer: true})
 	if reason := sidecar.Unsupported(policy()); reason != "" {
 		t.Errorf("with an init container: %s", reason)
 	}
@@ -220,12 +220,16 @@ func TestAPodThatCannotReceiveMountsIsToldWhy(t *testing.T) {
 		"user ns":   func(p *plan.Pod, _ *plan.Policy) { p.HostUsers = false },
 		"runtime":   func(p *plan.Pod, _ *plan.Policy) { p.RuntimeClass = "kata-qemu" },
 		"subPath": func(p *plan.Pod, _ *plan.Policy) {
-			p.Uses = []plan.Use{{Container: "c", SubPath: true, HostToContainer: true}}
+			p.VolumeMounts = []plan.VolumeMount{{Container: "c", SubPath: true, HostToContainer: true}}
 		},
-		"propagation":  func(p *plan.Pod, _ *plan.Policy) { p.Uses = []plan.Use{{Container: "c"}} },
-		"second":       func(p *plan.Pod, _ *plan.Policy) { p.Uses = append(slices.Clone(p.Uses), plan.Use{Container: "d"}) },
-		"no container": func(p *plan.Pod, _ *plan.Policy) { p.Uses = nil },
-		"init only":    func(p *plan.Pod, _ *plan.Policy) { p.Uses = []plan.Use{{Init: true, HostToContainer: true}} },
+		"propagation": func(p *plan.Pod, _ *plan.Policy) { p.VolumeMounts = []plan.VolumeMount{{Container: "c"}} },
+		"second": func(p *plan.Pod, _ *plan.Policy) {
+			p.VolumeMounts = append(slices.Clone(p.VolumeMounts), plan.VolumeMount{Container: "d"})
+		},
+		"no container": func(p *plan.Pod, _ *plan.Policy) { p.VolumeMounts = nil },
+		"init only": func(p *plan.Pod, _ *plan.Policy) {
+			p.VolumeMounts = []plan.VolumeMount{{Init: true, HostToContainer: true}}
+		},
 	} {
 		p, pol := good, policy()
 		spoil(&p, &pol)

@@ -19,18 +19,18 @@ type Pod struct {
 	// on, as long as the API says (metadata.deletionGracePeriodSeconds). When that
 	// ends is the API server's to say, by a clock that is not this node's.
 	Terminating bool
-	Grace       time.Duration
+	GracePeriod time.Duration
 	// Grant and Ready are the two annotations, nil where absent.
 	Grant, Ready *string
 	// Containers are the running containers, as grant.Status names them.
 	Containers []string
 
-	Volume       *Volume  // the gateway volume, nil when the Pod has none
-	Uses         []Use    // every volumeMount of it, in every container
-	OtherPaths   []string // where the Pod's containers mount their other volumes
-	RuntimeClass string
-	HostUsers    bool // false: the Pod has a user namespace of its own
-	Mirror       bool // a static Pod's mirror
+	Volume          *Volume       // the gateway volume, nil when the Pod has none
+	VolumeMounts    []VolumeMount // every volumeMount of it, in every container
+	OtherMountPaths []string      // where the Pod's containers mount their other volumes
+	RuntimeClass    string
+	HostUsers       bool // false: the Pod has a user namespace of its own
+	Mirror          bool // a static Pod's mirror
 }
 
 // Volume is the gateway volume as the Pod's spec declares it.
@@ -40,12 +40,12 @@ type Volume struct {
 	Memory bool
 }
 
-// Use is one container's mount of the gateway volume.
-type Use struct {
+// VolumeMount is one container's mount of the gateway volume.
+type VolumeMount struct {
 	Container string
-	// ID is the running container's id without the runtime's scheme, "" while
+	// ContainerID is the running container's id without the runtime's scheme, "" while
 	// it is not running. A restarted container has another one.
-	ID              string
+	ContainerID     string
 	Init            bool // an init container (a sidecar included)
 	Path            string
 	SubPath         bool
@@ -68,12 +68,12 @@ func (p Pod) Unsupported(pol Policy) string {
 	case slices.ContainsFunc(pol.SandboxedRuntimes, func(s string) bool { return s != "" && strings.HasPrefix(p.RuntimeClass, s) }):
 		return fmt.Sprintf("the runtime class %q makes the Pod a virtual machine, which the node's mounts do not reach", p.RuntimeClass)
 	}
-	return unsupportedUses(p.Uses, pol.VolumeName)
+	return unsupportedVolumeMounts(p.VolumeMounts, pol.VolumeName)
 }
 
-func unsupportedUses(uses []Use, volume string) string {
+func unsupportedVolumeMounts(mounts []VolumeMount, volume string) string {
 	propagates := false
-	for _, u := range uses {
+	for _, u := range mounts {
 		switch {
 		case u.SubPath:
 			return fmt.Sprintf("container %q mounts the volume %q with a subPath, which no later mount reaches", u.Container, volume)

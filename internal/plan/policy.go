@@ -17,9 +17,9 @@ type Policy struct {
 	SELinux bool
 	// Credentials: the agent may read the Secrets that grants name.
 	Credentials bool
-	// Release is the namespace of the agents' release, "" where `node-mounts install`
+	// ReleaseNamespace is the namespace of the agents' release, "" where `node-mounts install`
 	// finds it by itself.
-	Release string
-	// Serves are the kinds this agent can deliver.
-	Serves map[grant.Kind]bool
+	ReleaseNamespace string
+	// EnabledKinds are the kinds this agent can deliver.
+	EnabledKinds map[grant.Kind]bool
 }

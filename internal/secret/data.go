@@ -18,7 +18,7 @@ const redacted = "[redacted]"
 // unexported fields of other structs: it would print a map, and what a pointer
 // leads to; of a function it has only the address.
 type Data struct {
-	held func() map[string][]byte
+	values func() map[string][]byte
 }
 
 var (
@@ -33,14 +33,14 @@ func NewData(from map[string][]byte) Data {
 	for k, v := range from {
 		values[k] = slices.Clone(v)
 	}
-	return Data{held: func() map[string][]byte { return values }}
+	return Data{values: func() map[string][]byte { return values }}
 }
 
 func (d Data) all() map[string][]byte {
-	if d.held == nil {
+	if d.values == nil {
 		return nil
 	}
-	return d.held()
+	return d.values()
 }
 
 // Value is what the Secret has under key, and whether it has anything: an empty

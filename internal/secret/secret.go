@@ -37,21 +37,21 @@ type Ref struct {
 	Name              string
 }
 
-// Owner is one owner reference.
-type Owner struct {
+// OwnerReference is one owner reference.
+type OwnerReference struct {
 	APIVersion, Kind, UID string
 }
 
-// Stored is a Secret as the API has it.
-type Stored struct {
-	Owners []Owner
+// Object is a Secret as the API has it.
+type Object struct {
+	Owners []OwnerReference
 	Data   Data
 }
 
 // Source gets one Secret by its name. Errors: ErrNotFound, ErrForbidden, or those
 // of a request that failed.
 type Source interface {
-	Secret(ctx context.Context, namespace, name string) (Stored, error)
+	Secret(ctx context.Context, namespace, name string) (Object, error)
 }
 
 // RefusedError says why a Secret was not used, in a sentence for the person who
@@ -74,9 +74,9 @@ type Reader struct {
 	Source Source
 }
 
-// Current reads the Secret now. keys are those that it must have. Errors:
+// Read reads the Secret now. keys are those that it must have. Errors:
 // *RefusedError, ErrUnavailable.
-func (r *Reader) Current(ctx context.Context, ref Ref, keys ...string) (Data, error) {
+func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error) {
 	if ref.Namespace == "" || ref.PodUID == "" || ref.Name == "" {
 		// An empty uid would be matched by an owner reference without one.
 		return Data{}, refuse(nil, "the Secret %q cannot be read: the Pod it is for is not known", ref.Name)
@@ -89,7 +89,7 @@ func (r *Reader) Current(ctx context.Context, ref Ref, keys ...string) (Data, er
 		return Data{}, refuse(err, "the agent may not read Secrets in the namespace %s: it needs a Role with secrets: get there, which the chart creates for each of nodeMountGateway.namespaces", ref.Namespace)
 	case err != nil:
 		return Data{}, fmt.Errorf("%w %q: %w", ErrUnavailable, ref.Name, err)
-	case !owned(stored.Owners, ref.PodUID):
+	case !ownedByPod(stored.Owners, ref.PodUID):
 		return Data{}, refuse(nil, "the Secret %q does not belong to this Pod: make one with `node-mounts secret`", ref.Name)
 	}
 	for _, k := range keys {
@@ -100,10 +100,10 @@ func (r *Reader) Current(ctx context.Context, ref Ref, keys ...string) (Data, er
 	return stored.Data, nil
 }
 
-// owned tells whether one of the owners is the Pod with this uid. Whether it is
+// ownedByPod tells whether one of the owners is the Pod with this uid. Whether it is
 // the controller is no matter; what kind it is, is: uids of other kinds are given
 // out by others.
-func owned(owners []Owner, uid string) bool {
+func ownedByPod(owners []OwnerReference, uid string) bool {
 	for _, o := range owners {
 		if o.APIVersion == "v1" && o.Kind == "Pod" && o.UID == uid {
 			return true

@@ -17,27 +17,29 @@ const canary = "canary-7f3a91"
 
 // api is Secrets in memory, by namespace/name.
 type api struct {
-	has  map[string]secret.Stored
+	has  map[string]secret.Object
 	err  error
 	asks int
 }
 
-func (a *api) Secret(_ context.Context, namespace, name string) (secret.Stored, error) {
+func (a *api) Secret(_ context.Context, namespace, name string) (secret.Object, error) {
 	a.asks++
 	if a.err != nil {
-		return secret.Stored{}, a.err
+		return secret.Object{}, a.err
 	}
 	s, ok := a.has[namespace+"/"+name]
 	if !ok {
-		return secret.Stored{}, secret.ErrNotFound
+		return secret.Object{}, secret.ErrNotFound
 	}
 	return s, nil
 }
 
-func pod(uid string) secret.Owner { return secret.Owner{APIVersion: "v1", Kind: "Pod", UID: uid} }
+func pod(uid string) secret.OwnerReference {
+	return secret.OwnerReference{APIVersion: "v1", Kind: "Pod", UID: uid}
+}
 
-func stored(value string, owners ...secret.Owner) secret.Stored {
-	return secret.Stored{Owners: owners, Data: secret.NewData(map[string][]byte{"token": []byte(value), "empty": {}})}
+func stored(value string, owners ...secret.OwnerReference) secret.Object {
+	return secret.Object{Owners: owners, Data: secret.NewData(map[string][]byte{"token": []byte(value), "empty": {}})}
 }
 
 func ref(name string) secret.Ref {
@@ -45,17 +47,17 @@ func ref(name string) secret.Ref {
 }
 
 func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
-	a := &api{has: map[string]secret.Stored{
-		"sandboxes/mine":   stored(canary, secret.Owner{APIVersion: "apps/v1", Kind: "ReplicaSet", UID: "uid-9"}, pod("uid-1")),
+	a := &api{has: map[string]secret.Object{
+		"sandboxes/mine":   stored(canary, secret.OwnerReference{APIVersion: "apps/v1", Kind: "ReplicaSet", UID: "uid-9"}, pod("uid-1")),
 		"sandboxes/theirs": stored(canary, pod("uid-2")),
 		"sandboxes/nobody": stored(canary),
-		"sandboxes/set":    stored(canary, secret.Owner{APIVersion: "apps/v1", Kind: "Pod", UID: "uid-1"}),
-		"sandboxes/other":  stored(canary, secret.Owner{APIVersion: "v1", Kind: "Node", UID: "uid-1"}),
+		"sandboxes/set":    stored(canary, secret.OwnerReference{APIVersion: "apps/v1", Kind: "Pod", UID: "uid-1"}),
+		"sandboxes/other":  stored(canary, secret.OwnerReference{APIVersion: "v1", Kind: "Node", UID: "uid-1"}),
 		"sandboxes/blank":  stored(canary, pod("")),
 		"platform/mine2":   stored(canary, pod("uid-1")),
 	}}
 	r := &secret.Reader{Source: a}
-	data, err := r.Current(t.Context(), ref("mine"), "token")
+	data, err := r.Read(t.Context(), ref("mine"), "token")
 	if v, ok := data.Value("token"); err != nil || !ok || string(v) != canary {
 		t.Fatalf("the Pod's own: %v", err)
 	}
@@ -78,7 +80,7 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 
 func refused(t *testing.T, what string, r *secret.Reader, ref secret.Ref, says string, keys ...string) {
 	t.Helper()
-	data, err := r.Current(t.Context(), ref, keys...)
+	data, err := r.Read(t.Context(), ref, keys...)
 	var refused *secret.RefusedError
 	if !errors.As(err, &refused) || !strings.Contains(refused.Reason, says) {
 		t.Errorf("%s: %v, want a refusal that says %q", what, err, says)
@@ -90,7 +92,7 @@ func refused(t *testing.T, what string, r *secret.Reader, ref secret.Ref, says s
 
 func TestAnAPIThatDoesNotAnswerIsNoRefusal(t *testing.T) {
 	a := &api{err: errors.New("connection refused")}
-	_, err := (&secret.Reader{Source: a}).Current(t.Context(), ref("mine"))
+	_, err := (&secret.Reader{Source: a}).Read(t.Context(), ref("mine"))
 	var refused *secret.RefusedError
 	if !errors.Is(err, secret.ErrUnavailable) || errors.As(err, &refused) {
 		t.Errorf("%v", err)
@@ -114,7 +116,7 @@ func TestNoPrintOfDataShowsAValue(t *testing.T) {
 	texts := []string{log.String(), string(asJSON), errors.Join(fmt.Errorf("%v", d)).Error()}
 	for _, verb := range strings.Fields("%v %+v %#v %s %q %x %X %d %T %c %p %10s %U") {
 		texts = append(texts, fmt.Sprintf(verb, d), fmt.Sprintf(verb, &d), fmt.Sprintf(verb, holder), fmt.Sprintf(verb, []secret.Data{d}),
-			fmt.Sprintf(verb, secret.Stored{Data: d}))
+			fmt.Sprintf(verb, secret.Object{Data: d}))
 	}
 	for _, text := range texts {
 		for _, form := range []string{canary, fmt.Sprintf("%x", canary), fmt.Sprintf("%X", canary), fmt.Sprintf("%d", []byte(canary))} {

@@ -42,20 +42,20 @@ func Handler(d Deps) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/healthz", probe(d.Alive))
 	mux.Handle("/readyz", probe(d.Ready))
-	mux.Handle("/metrics", exposition(d.Registry))
+	mux.Handle("/metrics", metricsHandler(d.Registry))
 	if d.Gateway != nil {
-		mux.Handle("/gateway", loopbackOnly(document(d.Gateway)))
+		mux.Handle("/gateway", loopbackOnly(serveJSON(d.Gateway)))
 	}
 	if d.Volumes != nil {
-		mux.Handle("/mounts", loopbackOnly(document(d.Volumes)))
+		mux.Handle("/mounts", loopbackOnly(serveJSON(d.Volumes)))
 	}
 	return readOnly(mux)
 }
 
-// exposition serves the text format and never OpenMetrics: there, the counter
+// metricsHandler serves the text format and never OpenMetrics: there, the counter
 // leaked_total and the gauge leaked would be two families of one name, which the
 // format forbids. Both names are given.
-func exposition(g prometheus.Gatherer) http.Handler {
+func metricsHandler(g prometheus.Gatherer) http.Handler {
 	return promhttp.HandlerFor(g, promhttp.HandlerOpts{
 		EnableOpenMetrics: false,
 		// A collector that fails must not hide the counter of leaks.
@@ -76,9 +76,9 @@ func readOnly(next http.Handler) http.Handler {
 	})
 }
 
-func probe(ask func() error) http.Handler {
+func probe(check func() error) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		if err := ask(); err != nil {
+		if err := check(); err != nil {
 			http.Error(w, err.Error(), http.StatusServiceUnavailable)
 			return
 		}
@@ -87,7 +87,7 @@ func probe(ask func() error) http.Handler {
 	})
 }
 
-func document(value func() any) http.Handler {
+func serveJSON(value func() any) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		var body bytes.Buffer
 		enc := json.NewEncoder(&body)
@@ -107,7 +107,7 @@ func document(value func() any) http.Handler {
 // own whose address it changes (DNS rebinding), and the Host header tells.
 func loopbackOnly(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !fromLoopback(r.RemoteAddr) || !namesLoopback(r.Host) {
+		if !fromLoopback(r.RemoteAddr) || !isLoopbackHost(r.Host) {
 			http.Error(w, "this names folders and Secrets, so it is answered only to http://localhost, http://127.0.0.1 and http://[::1] from the agent's own Pod: use kubectl exec or kubectl port-forward", http.StatusForbidden)
 			return
 		}
@@ -120,7 +120,7 @@ func fromLoopback(remote string) bool {
 	return err == nil && addr.Addr().Unmap().IsLoopback()
 }
 
-func namesLoopback(host string) bool {
+func isLoopbackHost(host string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		return name == "localhost" || name == "127.0.0.1" || name == "::1"
 	}

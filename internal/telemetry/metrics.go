@@ -99,7 +99,7 @@ type Recorder struct {
 
 	leakedTotal, granted, revoked, released prometheus.Counter
 	leaked, held, mounts, pods              prometheus.Gauge
-	bridges, disconnected                   sum
+	bridges, disconnected                   gaugeSum
 	panics                                  remoteCounter
 	ready                                   prometheus.Observer
 	failed                                  map[grant.Code]prometheus.Counter
@@ -210,24 +210,24 @@ func (r *Recorder) SetHeld(n int) { r.held.Set(float64(n)) }
 
 // CountBridges adds somebody who knows how many folders of people's own computers are mounted now,
 // and how many of them cannot be reached. It is asked at each scrape.
-func (r *Recorder) CountBridges(count func() (mounted, away int)) {
+func (r *Recorder) CountBridges(count func() (mounted, unreachable int)) {
 	r.bridges.add(func() float64 { mounted, _ := count(); return float64(mounted) })
-	r.disconnected.add(func() float64 { _, away := count(); return float64(away) })
+	r.disconnected.add(func() float64 { _, unreachable := count(); return float64(unreachable) })
 }
 
-// sum is a gauge that several know a part of.
-type sum struct {
+// gaugeSum is a gauge that several know a part of.
+type gaugeSum struct {
 	mu    sync.Mutex
 	parts []func() float64
 }
 
-func (s *sum) add(part func() float64) {
+func (s *gaugeSum) add(part func() float64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.parts = append(s.parts, part)
 }
 
-func (s *sum) value() (all float64) {
+func (s *gaugeSum) value() (all float64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, part := range s.parts {

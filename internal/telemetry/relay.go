@@ -24,15 +24,15 @@ func RelayMetrics() []Info {
 	}
 }
 
-// Refusal is why a relay refuses somebody.
-type Refusal string
+// RefusalReason is why a relay refuses somebody.
+type RefusalReason string
 
 // The refusals.
 const (
-	RefusedToken  Refusal = "token"
-	RefusedEnded  Refusal = "ended"
-	RefusedPerson Refusal = "person"
-	RefusedFull   Refusal = "full"
+	RefusedToken  RefusalReason = "token"
+	RefusedEnded  RefusalReason = "ended"
+	RefusedPerson RefusalReason = "person"
+	RefusedFull   RefusalReason = "full"
 )
 
 // Relay counts what a relay does. Its methods may be called from any goroutine.
@@ -58,8 +58,8 @@ func NewRelay(bridges func() int) *Relay {
 	for _, role := range []string{"client", "mount"} {
 		r.connections.WithLabelValues(role)
 	}
-	for _, why := range []Refusal{RefusedToken, RefusedEnded, RefusedPerson, RefusedFull} {
-		r.refused.WithLabelValues(string(why))
+	for _, reason := range []RefusalReason{RefusedToken, RefusedEnded, RefusedPerson, RefusedFull} {
+		r.refused.WithLabelValues(string(reason))
 	}
 	r.registry.MustRegister(r.bytes, r.connections, r.refused,
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: relayBridges, Help: help[relayBridges].Help}, func() float64 { return float64(bridges()) }),
@@ -70,14 +70,14 @@ func NewRelay(bridges func() int) *Relay {
 // Gatherer gives the metrics to a handler.
 func (r *Relay) Gatherer() prometheus.Gatherer { return r.registry }
 
-// Entered counts a connection, whose role is client or mount.
-func (r *Relay) Entered(role string) { r.connections.WithLabelValues(role).Inc() }
+// Connected counts a connection, whose role is client or mount.
+func (r *Relay) Connected(role string) { r.connections.WithLabelValues(role).Inc() }
 
-// Left counts it no more.
-func (r *Relay) Left(role string) { r.connections.WithLabelValues(role).Dec() }
+// Disconnected counts it no more.
+func (r *Relay) Disconnected(role string) { r.connections.WithLabelValues(role).Dec() }
 
-// Passed counts bytes that one end has said to the other.
-func (r *Relay) Passed(bytes int) { r.bytes.Add(float64(bytes)) }
+// Forwarded counts bytes that one end has said to the other.
+func (r *Relay) Forwarded(bytes int) { r.bytes.Add(float64(bytes)) }
 
 // Refused counts somebody who was refused.
-func (r *Relay) Refused(why Refusal) { r.refused.WithLabelValues(string(why)).Inc() }
+func (r *Relay) Refused(reason RefusalReason) { r.refused.WithLabelValues(string(reason)).Inc() }

@@ -320,7 +320,7 @@ func (x benchmark) readObjects(ctx context.Context, client *s3.Client) error {
 		return err
 	}
 	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(expected)
+	group.SetLimit(prefetchFiles)
 	for i := range x.files {
 		group.Go(func() error {
 			out, err := client.GetObject(ctx, &s3.GetObjectInput{Bucket: aws.String(bucketName), Key: aws.String(fmt.Sprintf("%s/file-%05d", folderKey, i))})

@@ -43,7 +43,7 @@ func diskUse(t *testing.T, dir string) (size int64, folders int) {
 	return size, folders
 }
 
-func wantBound(t *testing.T, what, dir string) {
+func wantWithinLimit(t *testing.T, what, dir string) {
 	t.Helper()
 	if size, _ := diskUse(t, dir); size > smallCache {
 		t.Fatalf("%s: the cache takes %d bytes of %d", what, size, smallCache)
@@ -58,7 +58,7 @@ func fill(t *testing.T, f *os.File, dir string) error {
 		if _, err := f.Write(part); err != nil {
 			return err
 		}
-		wantBound(t, "while a file grows", dir)
+		wantWithinLimit(t, "while a file grows", dir)
 	}
 	return nil
 }
@@ -113,7 +113,7 @@ func TestClosedFilesMakeRoom(t *testing.T) {
 	for i := range 12 {
 		name := fmt.Sprint("file", i)
 		must(t, os.WriteFile(m.path(name), content, 0o644))
-		wantBound(t, name, dir)
+		wantWithinLimit(t, name, dir)
 	}
 	for i := range 12 {
 		name := fmt.Sprint("file", i)
@@ -122,7 +122,7 @@ func TestClosedFilesMakeRoom(t *testing.T) {
 		_, err = f.WriteAt([]byte("changed"), 1000)
 		must(t, err)
 		must(t, f.Close())
-		wantBound(t, name, dir)
+		wantWithinLimit(t, name, dir)
 		want := bytes.Clone(content)
 		copy(want[1000:], "changed")
 		got, err := os.ReadFile(m.path(name))
@@ -142,11 +142,11 @@ func TestClosedFilesMakeRoom(t *testing.T) {
 	if err := os.WriteFile(m.path("third"), append(content, content...), 0o644); !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("a third: got %v", err)
 	}
-	wantBound(t, "three files", dir)
+	wantWithinLimit(t, "three files", dir)
 	must(t, held.Close())
 	must(t, second.Close())
 	must(t, os.WriteFile(m.path("third"), append(content, content...), 0o644))
-	wantBound(t, "after they were closed", dir)
+	wantWithinLimit(t, "after they were closed", dir)
 	for _, name := range []string{"held", "second"} {
 		if !bytes.Equal(s.object(name), content) {
 			t.Errorf("%s is not what was written", name)
@@ -173,7 +173,7 @@ func TestFoldersAndRemovedFilesLeaveNothingInTheCache(t *testing.T) {
 			m.move(fmt.Sprint("a/b", i), fmt.Sprint("a/moved", i))
 		}
 		must(t, f.Close())
-		wantBound(t, f.Name(), dir)
+		wantWithinLimit(t, f.Name(), dir)
 	}
 	must(t, os.RemoveAll(m.path("a")))
 	must(t, os.WriteFile(m.path("last"), pattern(900<<10), 0o644))
@@ -199,7 +199,7 @@ func TestObjectsThatAreLargerThanTheCache(t *testing.T) {
 	if err != nil || !bytes.Equal(got, content) || !bytes.Equal(s.object("large"), content) {
 		t.Errorf("it is not what it was: %v", err)
 	}
-	wantBound(t, "after it was read", dir)
+	wantWithinLimit(t, "after it was read", dir)
 	m.write("large", "small now")
 	if got := string(s.object("large")); got != "small now" {
 		t.Errorf("got %.40q", got)

@@ -73,17 +73,17 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 			s := startServer(t)
 			stored := func(name string) ([]byte, error) { return os.ReadFile(filepath.Join(s.dir, name)) }
 			if c.flat {
-				var f *flat
-				s, f = startFlat(t)
+				var f *fakeS3
+				s, f = startFakeS3(t)
 				stored = f.object
 			}
 			e := startEndpoint(t, s.Credentials)
 			m := start(t, s, e)
 			o := fscheck.Options{
-				Dir: m.dir, Seed: checkSeed(t), For: checkTime(t), UID: owner, GID: group, Refuses: refuses,
-				Stored: stored,
+				Dir: m.dir, Seed: checkSeed(t), Duration: checkTime(t), UID: owner, GID: group, MayRefuse: refuses,
+				ReadBackend: stored,
 				// versitygw lists what it is about to rename.
-				Ignores: func(name string) bool { return strings.Contains(name, ".sgwtmp.") },
+				IsTemporary: func(name string) bool { return strings.Contains(name, ".sgwtmp.") },
 			}
 			for dir := m.dir; dir != os.TempDir(); dir = filepath.Dir(dir) {
 				if dir != m.dir {
@@ -91,13 +91,13 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 				}
 			}
 			if c.faults {
-				o.Disturb = s.disturb
+				o.InjectFault = s.disturb
 				// See errAwaited: little files are often equal here.
-				o.Fails = func(operation string, err syscall.Errno) bool {
+				o.MayFail = func(operation string, err syscall.Errno) bool {
 					return err == syscall.EIO && slices.Contains([]string{"close", "fsync", "truncate", "rename", "mkdir"}, operation)
 				}
 				// An equal object under that name may still be removed by a late request.
-				o.Refuses = func(operation string, err syscall.Errno) bool {
+				o.MayRefuse = func(operation string, err syscall.Errno) bool {
 					return refuses(operation, err) || operation == "rename" && err == syscall.EXDEV
 				}
 			}

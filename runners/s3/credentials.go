@@ -13,56 +13,56 @@ import (
 )
 
 const (
-	// fresh is for how long credentials are used without being asked for again: they may be
+	// credentialTTL is for how long credentials are used without being asked for again: they may be
 	// replaced before they end.
-	fresh = time.Second
-	// askTimeout is how long an answer is waited for. rest is for how long nobody waits again
+	credentialTTL = time.Second
+	// credentialTimeout is how long an answer is waited for. rest is for how long nobody waits again
 	// where the credentials at hand are still good: the endpoint may be silent while the process
 	// behind it is replaced.
-	askTimeout = 2 * time.Second
-	rest       = 5 * time.Second
+	credentialTimeout = 2 * time.Second
+	credentialBackoff = 5 * time.Second
 )
 
-// A broker asks the endpoint for credentials. It uses what it has while the endpoint is silent,
+// A credentialCache asks the endpoint for credentials. It uses what it has while the endpoint is silent,
 // and drops what the endpoint refuses. The SDK's cache does none of it.
-type broker struct {
+type credentialCache struct {
 	endpoint *endpointcreds.Provider
 
-	mu   sync.Mutex // held while the endpoint is asked: nobody has an answer sooner
-	have aws.Credentials
-	none error     // why there are none
-	next time.Time // when to ask again
+	mu          sync.Mutex // held while the endpoint is asked: nobody has an answer sooner
+	cached      aws.Credentials
+	err         error     // why there are none
+	nextRefresh time.Time // when to ask again
 }
 
-func newBroker(endpoint, token string) *broker {
-	return &broker{endpoint: endpointcreds.New(endpoint, func(o *endpointcreds.Options) {
+func newCredentialCache(endpoint, token string) *credentialCache {
+	return &credentialCache{endpoint: endpointcreds.New(endpoint, func(o *endpointcreds.Options) {
 		o.AuthorizationToken, o.Retryer, o.HTTPClient = token, aws.NopRetryer{}, &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	})}
 }
 
 // Retrieve implements [aws.CredentialsProvider].
-func (b *broker) Retrieve(context.Context) (aws.Credentials, error) {
+func (b *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	isGood := b.have.HasKeys() && !b.have.Expired()
-	if time.Now().Before(b.next) && (isGood || b.none != nil) {
-		return b.have, b.none
+	valid := b.cached.HasKeys() && !b.cached.Expired()
+	if time.Now().Before(b.nextRefresh) && (valid || b.err != nil) {
+		return b.cached, b.err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), askTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), credentialTimeout)
 	defer cancel()
 	given, err := b.endpoint.Retrieve(ctx)
-	b.next = time.Now().Add(fresh)
+	b.nextRefresh = time.Now().Add(credentialTTL)
 	var refused smithy.APIError
 	switch {
 	case given.HasKeys():
-		b.have, b.none = given, nil
+		b.cached, b.err = given, nil
 	case errors.As(err, &refused) && refused.ErrorFault() == smithy.FaultClient:
-		b.have, b.next = aws.Credentials{}, time.Time{} // there may be one at once
-		b.none = exit(exitCredentialRefused, "there is no credential, says its endpoint: %s", refused.ErrorMessage())
-	case isGood:
-		b.next = time.Now().Add(rest)
+		b.cached, b.nextRefresh = aws.Credentials{}, time.Time{} // there may be one at once
+		b.err = exitErrorf(exitCredentialRefused, "there is no credential, says its endpoint: %s", refused.ErrorMessage())
+	case valid:
+		b.nextRefresh = time.Now().Add(credentialBackoff)
 	default:
-		b.have, b.none = aws.Credentials{}, sentence("the credential endpoint does not answer")
+		b.cached, b.err = aws.Credentials{}, safeError("the credential endpoint does not answer")
 	}
-	return b.have, b.none
+	return b.cached, b.err
 }

@@ -102,7 +102,7 @@ func TestAnExpiredSessionFailsAtOnceAndTheNextWorksAtOnce(t *testing.T) {
 	e.set(short)
 	eventually(t, "the runner has the short session", func() error {
 		_ = os.WriteFile(m.path("before"), []byte("x"), 0o644) // on a slow machine its time is over already
-		if e.answers() == 0 {
+		if e.responds() == 0 {
 			return errors.New("nobody has asked for it")
 		}
 		return nil
@@ -126,7 +126,7 @@ func TestAnExpiredSessionFailsAtOnceAndTheNextWorksAtOnce(t *testing.T) {
 		t.Error("an expired session wrote")
 	}
 	e.set(s.session(time.Hour))
-	if err := within(t, rest, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
+	if err := within(t, credentialBackoff, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
 		t.Errorf("after the refresh: %v", err)
 	}
 	m.wantContent("other/file", "x")
@@ -200,7 +200,7 @@ func TestASilentEndpointCostsNothingWhileTheSessionIsGood(t *testing.T) {
 	e.silence(until)
 	defer close(until)
 	// One read waits for the endpoint, and not each.
-	err = within(t, 5*askTimeout, "ten reads", func() (err error) {
+	err = within(t, 5*credentialTimeout, "ten reads", func() (err error) {
 		for off := int64(0); off < 30<<20 && err == nil; off += 3 << 20 {
 			err = readAt(f, content[off:off+4096], off)
 		}
@@ -242,16 +242,16 @@ func TestAnEndpointOfS3ThatIsDown(t *testing.T) {
 			must(t, readAt(f, content[:4096], 0))
 			s.fault(kind)
 			off := int64(50 << 20)
-			err = within(t, 2*answerTimeout, "a read", func() error { return readAt(f, content[off:off+4096], off) })
+			err = within(t, 2*idleTimeout, "a read", func() error { return readAt(f, content[off:off+4096], off) })
 			if !errors.Is(err, syscall.EIO) {
 				t.Errorf("read: got %v", err)
 			}
-			err = within(t, 2*answerTimeout, "a listing", func() error { _, err := os.ReadDir(m.path("dir")); return err })
+			err = within(t, 2*idleTimeout, "a listing", func() error { _, err := os.ReadDir(m.path("dir")); return err })
 			if !errors.Is(err, syscall.EIO) {
 				t.Errorf("readdir: got %v", err)
 			}
 			for i := range 8 { // of which none waits for the one before it
-				if err := within(t, answerTimeout+5*time.Second, fmt.Sprintf("listing %d", i), func() error { _, err := os.ReadDir(m.path("dir")); return err }); !errors.Is(err, syscall.EIO) {
+				if err := within(t, idleTimeout+5*time.Second, fmt.Sprintf("listing %d", i), func() error { _, err := os.ReadDir(m.path("dir")); return err }); !errors.Is(err, syscall.EIO) {
 					t.Errorf("readdir %d: got %v", i, err)
 				}
 			}
@@ -260,7 +260,7 @@ func TestAnEndpointOfS3ThatIsDown(t *testing.T) {
 				t.Errorf("open: got %v", err)
 			}
 			s.whole()
-			if err := within(t, 2*answerTimeout, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
+			if err := within(t, 2*idleTimeout, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
 				t.Errorf("after it: %v", err)
 			}
 			eventually(t, "a listing", func() error { _, err := os.ReadDir(m.path("dir")); return err }, nil)
@@ -322,7 +322,7 @@ func TestASilentEndpointIsWaitedForTogether(t *testing.T) {
 	var all sync.WaitGroup
 	for i := range calls {
 		all.Go(func() {
-			_ = within(t, 4*askTimeout, "open", func() error { _, err := os.ReadFile(m.path(fmt.Sprint("f", i))); return err })
+			_ = within(t, 4*credentialTimeout, "open", func() error { _, err := os.ReadFile(m.path(fmt.Sprint("f", i))); return err })
 		})
 	}
 	all.Wait()

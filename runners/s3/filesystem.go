@@ -13,16 +13,16 @@ import (
 )
 
 const (
-	// goodFor is for how long a good answer to statfs(2) counts.
-	goodFor = 10 * time.Second
-	// kernelTimeout is for how long the kernel believes what is known no longer.
-	kernelTimeout = time.Second
-	// endTimeout bounds what is still stored when the process is told to end.
-	endTimeout = 20 * time.Second
-	// storePause is between two attempts to store what nobody has open any more, and
+	// healthTTL is for how long a good answer to statfs(2) counts.
+	healthTTL = 10 * time.Second
+	// minKernelTTL is for how long the kernel believes what is known no longer.
+	minKernelTTL = time.Second
+	// shutdownTimeout bounds what is still stored when the process is told to end.
+	shutdownTimeout = 20 * time.Second
+	// writebackInterval is between two attempts to store what nobody has open any more, and
 	// endPause the same at the end.
-	storePause = 5 * time.Second
-	endPause   = 100 * time.Millisecond
+	writebackInterval     = 5 * time.Second
+	shutdownRetryInterval = 100 * time.Millisecond
 )
 
 // filesystem answers the kernel. folders.go has the calls about names, files.go those about
@@ -31,45 +31,45 @@ type filesystem struct {
 	fuse.RawFileSystem // what is not here: ENOSYS
 	*turn
 
-	server   *fuse.Server
-	bucket   *bucket
-	changed  sync.Cond // a file is not changed any more
-	buffers  buffers
-	over     *transport
-	said     time.Time // when something was said on stderr
-	good     time.Time // when the server last listed the bucket for statfs(2)
-	uid, gid uint32
-	cacheDir string
-	room     int64 // that is left for edits
+	server        *fuse.Server
+	bucket        *bucket
+	inodeUnlocked sync.Cond // a file is not changed any more
+	buffers       bufferPool
+	transport     *transport
+	lastLog       time.Time // when something was said on stderr
+	lastHealthy   time.Time // when the server last listed the bucket for statfs(2)
+	uid, gid      uint32
+	cacheDir      string
+	cacheFree     int64 // that is left for edits
 
-	lastID uint64
-	root   *inode
-	inodes map[uint64]*inode        // that the kernel knows
-	files  map[uint64]*file         // that are open
-	edited map[*inode]struct{}      // that have an edit
-	lost   map[string]syscall.Errno // why what was written to a file was given up
-	stale  []uint64                 // that somebody writes to, and others have replaced
-	// locked is when a folder was last made. It may be a lock: what was fetched before does not count.
-	locked time.Time
+	lastID     uint64
+	root       *inode
+	inodes     map[uint64]*inode        // that the kernel knows
+	handles    map[uint64]*handle       // that are open
+	buffered   map[*inode]struct{}      // that have an edit
+	lostWrites map[string]syscall.Errno // why what was written to a file was given up
+	stale      []uint64                 // that somebody writes to, and others have replaced
+	// lastMkdir is when a folder was last made. It may be a lock: what was fetched before does not count.
+	lastMkdir time.Time
 }
 
 // serve answers the kernel until the mount is gone or ctx ends, and stores what is not
 // in the bucket by then.
 func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuselog.Log) error {
 	f := &filesystem{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), turn: &b.turn, bucket: b, over: over,
-		uid: uint32(o.uid), gid: uint32(o.gid), cacheDir: o.cacheDir, room: o.cacheSize,
-		inodes: map[uint64]*inode{}, files: map[uint64]*file{}, edited: map[*inode]struct{}{}, lost: map[string]syscall.Errno{},
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), turn: &b.turn, bucket: b, transport: over,
+		uid: uint32(o.uid), gid: uint32(o.gid), cacheDir: o.cacheDir, cacheFree: o.cacheSize,
+		inodes: map[uint64]*inode{}, handles: map[uint64]*handle{}, buffered: map[*inode]struct{}{}, lostWrites: map[string]syscall.Errno{},
 	}
-	f.changed.L = f.turn
-	f.root = f.make(true)
+	f.inodeUnlocked.L = f.turn
+	f.root = f.newInode(true)
 	f.inodes[f.root.id] = f.root // 1, as the kernel wants it
 	end := f.take()
-	e, err := f.newEdit()
+	e, err := f.newWriteBuffer()
 	if err != nil {
 		return fmt.Errorf("the folder of --cache-dir, %s, cannot be written to: %w", o.cacheDir, err)
 	}
-	f.drop(e)
+	f.freeBuffer(e)
 	end()
 	f.server, err = fuse.NewServer(f, fmt.Sprintf("/dev/fd/%d", o.fuseFD), &fuse.MountOptions{
 		MaxWrite: 1 << 20, MaxReadAhead: 1 << 20, MaxBackground: 64,
@@ -83,87 +83,87 @@ func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuse
 	}
 	gone := make(chan struct{})
 	go func() { f.server.Serve(); close(gone) }()
-	again, tidy := time.NewTicker(storePause), time.NewTicker(listingTime)
+	again, tidy := time.NewTicker(writebackInterval), time.NewTicker(listingTTL)
 	for {
 		select {
 		case <-again.C:
-			f.storeLeft(false)
+			f.startWriteback(false)
 		case <-tidy.C:
-			f.withLock(func() { f.root.tidy() })
+			f.withLock(func() { f.root.prune() })
 			f.buffers.trim()
 		case <-gone:
-			return f.end()
+			return f.shutdown()
 		case <-ctx.Done():
-			return f.end()
+			return f.shutdown()
 		}
 	}
 }
 
-// storeLeft stores what is not in the bucket: all, or what is due. It returns how many files
+// startWriteback stores what is not in the bucket: all, or what is due. It returns how many files
 // that are.
-func (f *filesystem) storeLeft(all bool) (left int) {
+func (f *filesystem) startWriteback(all bool) (left int) {
 	defer f.take()()
-	for n := range f.edited {
-		if e := n.edit; e.unstored && n.hasName() && (all || e.due) {
+	for n := range f.buffered {
+		if e := n.buffer; e.dirty && n.isLinked() && (all || e.writeback) {
 			left++
-			e.due = true
-			if !n.changing { // whoever changes or stores it would wait for this
-				go f.storeDue(n)
+			e.writeback = true
+			if !n.busy { // whoever changes or stores it would wait for this
+				go f.writeback(n)
 			}
 		}
 	}
 	return left
 }
 
-// storeDue stores a file that nobody asks for.
-func (f *filesystem) storeDue(n *inode) {
+// writeback stores a file that nobody asks for.
+func (f *filesystem) writeback(n *inode) {
 	defer f.take()()
-	defer f.changing(n)()
-	if n.edit != nil && n.edit.due && n.hasName() {
-		if err := f.storeNow(n); err != nil {
-			f.say("store", err)
+	defer f.lockInode(n)()
+	if n.buffer != nil && n.buffer.writeback && n.isLinked() {
+		if err := f.uploadLocked(n); err != nil {
+			f.logError("store", err)
 		}
 	}
 }
 
-// end stores what is not in the bucket, in bounded time. A server that does not take it
+// shutdown stores what is not in the bucket, in bounded time. A server that does not take it
 // now may in a second: who wrote it has gone, and nobody else tries again.
-func (f *filesystem) end() error {
-	for begun := time.Now(); ; {
-		left := f.storeLeft(true)
-		time.Sleep(endPause) // whoever waits in close(2) hears that it was stored
+func (f *filesystem) shutdown() error {
+	for start := time.Now(); ; {
+		left := f.startWriteback(true)
+		time.Sleep(shutdownRetryInterval) // whoever waits in close(2) hears that it was stored
 		if left == 0 {
 			return nil
 		}
-		if time.Since(begun) > endTimeout {
-			return exit(exitNotStored, "%d file(s) could not be stored", left)
+		if time.Since(start) > shutdownTimeout {
+			return exitErrorf(exitUploadFailed, "%d file(s) could not be stored", left)
 		}
 	}
 }
 
-// attr says what an inode is.
-func (f *filesystem) attr(n *inode, out *fuse.Attr) {
+// fillAttr says what an inode is.
+func (f *filesystem) fillAttr(n *inode, out *fuse.Attr) {
 	out.Ino, out.Nlink, out.Uid, out.Gid, out.Blksize = n.id, 1, f.uid, f.gid, 1<<20
-	if n.folder != nil {
+	if n.dir != nil {
 		out.Mode = syscall.S_IFDIR | 0o775
 	} else {
 		out.Mode = syscall.S_IFREG | 0o664
 		out.Size = uint64(n.length)
 		out.Blocks = (out.Size + 511) / 512
 	}
-	when := uint64(max(n.written.Unix(), 0))
+	when := uint64(max(n.mtime.Unix(), 0))
 	out.Atime, out.Mtime, out.Ctime = when, when, when
 }
 
-// entry tells the kernel of an inode.
-func (f *filesystem) entry(n *inode, out *fuse.EntryOut) {
+// fillEntry tells the kernel of an inode.
+func (f *filesystem) fillEntry(n *inode, out *fuse.EntryOut) {
 	n.lookups++
 	f.inodes[n.id] = n
 	out.NodeId = n.id
-	believed := max(kernelTimeout, listingTime-time.Since(n.seen))
-	out.SetEntryTimeout(believed)
-	out.SetAttrTimeout(believed)
-	f.attr(n, &out.Attr)
+	ttl := max(minKernelTTL, listingTTL-time.Since(n.validated))
+	out.SetEntryTimeout(ttl)
+	out.SetAttrTimeout(ttl)
+	f.fillAttr(n, &out.Attr)
 }
 
 // Forget implements [fuse.RawFileSystem].
@@ -180,11 +180,11 @@ func (f *filesystem) Forget(id, times uint64) {
 func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	defer f.take()()
 	n := f.inodes[in.NodeId]
-	if _, ok := f.path(n); !ok && n.folder == nil && n.handles == 0 {
+	if _, ok := f.path(n); !ok && n.dir == nil && n.handles == 0 {
 		return fuse.Status(syscall.ESTALE)
 	}
-	out.SetTimeout(kernelTimeout)
-	f.attr(n, &out.Attr)
+	out.SetTimeout(minKernelTTL)
+	f.fillAttr(n, &out.Attr)
 	return fuse.OK
 }
 
@@ -200,14 +200,14 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 	if size, ok := in.GetSize(); ok {
 		change := f.truncate
 		if _, isOpen := in.GetFh(); !isOpen {
-			change = f.resize
+			change = f.truncateAndUpload
 		}
 		if err := change(n, int64(size)); err != nil {
 			return f.status("truncate", err)
 		}
 	}
-	out.SetTimeout(kernelTimeout)
-	f.attr(n, &out.Attr)
+	out.SetTimeout(minKernelTTL)
+	f.fillAttr(n, &out.Attr)
 	return fuse.OK
 }
 
@@ -215,16 +215,16 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 // which has no size: tools that look for room before they write find an exabyte.
 func (f *filesystem) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	defer f.take()()
-	if time.Since(f.good) > goodFor {
+	if time.Since(f.lastHealthy) > healthTTL {
 		var err error
-		f.withoutLock(func() { err = f.over.ask(healthTimeout) })
+		f.withoutLock(func() { err = f.transport.probe(healthTimeout) })
 		if err != nil {
-			f.say("statfs", err)
+			f.logError("statfs", err)
 			return fuse.EIO
 		}
-		f.good = time.Now()
+		f.lastHealthy = time.Now()
 	}
-	out.Bsize, out.Frsize, out.NameLen = 1<<20, 1<<20, longestName
+	out.Bsize, out.Frsize, out.NameLen = 1<<20, 1<<20, maxNameLen
 	out.Blocks, out.Bfree, out.Bavail = 1<<40, 1<<40, 1<<40
 	out.Files, out.Ffree = 1<<40, 1<<40
 	return fuse.OK

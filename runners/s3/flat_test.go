@@ -20,25 +20,25 @@ import (
 	"time"
 )
 
-// flat is a bucket as AWS has it: keys, and no folders. A file and a folder can have one name,
+// fakeS3 is a bucket as AWS has it: keys, and no folders. A file and a folder can have one name,
 // which the other server, over a real folder, cannot do.
-type flat struct {
+type fakeS3 struct {
 	mu      sync.Mutex
-	objects map[string]flatObject
+	objects map[string]fakeObject
 	uploads map[string]map[string][]byte
 	plain   bool // it knows no conditions on changes
 }
 
-type flatObject struct {
+type fakeObject struct {
 	content []byte
 	etag    string
 	at      time.Time
 	writer  string
 }
 
-func startFlat(t *testing.T) (*server, *flat) {
+func startFakeS3(t *testing.T) (*server, *fakeS3) {
 	t.Helper()
-	f := &flat{objects: map[string]flatObject{}, uploads: map[string]map[string][]byte{}}
+	f := &fakeS3{objects: map[string]fakeObject{}, uploads: map[string]map[string][]byte{}}
 	server := httptest.NewServer(f)
 	t.Cleanup(server.Close)
 	s := startServer(t)
@@ -46,7 +46,7 @@ func startFlat(t *testing.T) (*server, *flat) {
 	return s, f
 }
 
-func (f *flat) object(key string) ([]byte, error) {
+func (f *fakeS3) object(key string) ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	o, there := f.objects[key]
@@ -56,13 +56,13 @@ func (f *flat) object(key string) ([]byte, error) {
 	return o.content, nil
 }
 
-func (f *flat) refuse(w http.ResponseWriter, status int, code string) {
+func (f *fakeS3) refuse(w http.ResponseWriter, status int, code string) {
 	w.Header().Set("Content-Type", "application/xml")
 	w.WriteHeader(status)
 	fmt.Fprintf(w, "<Error><Code>%s</Code></Error>", code)
 }
 
-func (f *flat) holds(w http.ResponseWriter, r *http.Request, key string) bool {
+func (f *fakeS3) holds(w http.ResponseWriter, r *http.Request, key string) bool {
 	is, there := f.objects[key]
 	match, none := strings.Trim(r.Header.Get("If-Match"), `"`), r.Header.Get("If-None-Match")
 	switch {
@@ -79,7 +79,7 @@ func (f *flat) holds(w http.ResponseWriter, r *http.Request, key string) bool {
 }
 
 // reset leaves the bucket with one empty object.
-func (f *flat) reset(key string) {
+func (f *fakeS3) reset(key string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	clear(f.objects)
@@ -87,13 +87,13 @@ func (f *flat) reset(key string) {
 }
 
 // put is called with mu held, or before the first request.
-func (f *flat) put(key string, content []byte, writer string) string {
+func (f *fakeS3) put(key string, content []byte, writer string) string {
 	etag := fmt.Sprintf(`"%x"`, md5.Sum(content))
-	f.objects[key] = flatObject{content, etag, time.Now(), writer}
+	f.objects[key] = fakeObject{content, etag, time.Now(), writer}
 	return etag
 }
 
-func (f *flat) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (f *fakeS3) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		return
@@ -179,10 +179,10 @@ func (f *flat) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (f *flat) list(w http.ResponseWriter, query url.Values) {
+func (f *fakeS3) list(w http.ResponseWriter, query url.Values) {
 	prefix, delimiter, after := query.Get("prefix"), query.Get("delimiter"), query.Get("continuation-token")
-	most := 1000
-	_, _ = fmt.Sscan(query.Get("max-keys"), &most)
+	limit := 1000
+	_, _ = fmt.Sscan(query.Get("max-keys"), &limit)
 	text, last, count, more := "", after, 0, false
 	for _, key := range slices.Sorted(maps.Keys(f.objects)) {
 		rest, begins := strings.CutPrefix(key, prefix)
@@ -196,7 +196,7 @@ func (f *flat) list(w http.ResponseWriter, query url.Values) {
 		if name <= last && last != "" {
 			continue
 		}
-		if count == most {
+		if count == limit {
 			more = true
 			break
 		}
@@ -219,7 +219,7 @@ func (f *flat) list(w http.ResponseWriter, query url.Values) {
 }
 
 func TestAStoreThatRefusesConditionsStores(t *testing.T) {
-	s, f := startFlat(t)
+	s, f := startFakeS3(t)
 	f.plain = true
 	m := start(t, s, startEndpoint(t, s.Credentials))
 	m.write("file", "content")
@@ -230,7 +230,7 @@ func TestAStoreThatRefusesConditionsStores(t *testing.T) {
 }
 
 func TestAStoreThatRefusesConditionsOnRemovalsStillGetsThemOnUploads(t *testing.T) {
-	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		hasCondition := r.Header.Get("If-Match")+r.Header.Get("If-None-Match") != ""
 		if r.Method == http.MethodDelete && hasCondition {
 			f.refuse(w, http.StatusNotImplemented, "NotImplemented")
@@ -245,7 +245,7 @@ func TestAStoreThatRefusesConditionsOnRemovalsStillGetsThemOnUploads(t *testing.
 }
 
 func TestAStoreThatRefusesSomeConditionsIsNotTrustedWithTheOthers(t *testing.T) {
-	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		f.plain = true
 		if r.Method == http.MethodDelete {
 			r.Header.Del("If-Match")
@@ -263,7 +263,7 @@ func TestAStoreThatRefusesSomeConditionsIsNotTrustedWithTheOthers(t *testing.T) 
 
 // SeaweedFS answers a copy so.
 func TestAnETagWithoutQuotesIsTheSameVersion(t *testing.T) {
-	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		answer := httptest.NewRecorder()
 		f.ServeHTTP(answer, r)
 		maps.Copy(w.Header(), answer.Header())
@@ -277,7 +277,7 @@ func TestAnETagWithoutQuotesIsTheSameVersion(t *testing.T) {
 
 // A folder hides a file of its name.
 func TestMkdirOfAFileThatAnotherNodeHasJustMade(t *testing.T) {
-	s, _ := startFlat(t)
+	s, _ := startFakeS3(t)
 	e := startEndpoint(t, s.Credentials)
 	a, b := start(t, s, e), start(t, s, e)
 	a.names("")
@@ -290,7 +290,7 @@ func TestMkdirOfAFileThatAnotherNodeHasJustMade(t *testing.T) {
 
 // A job writes its output for hours, and somebody on another node makes a folder of that name.
 func TestAFileThatAFolderHidesIsThereWhenTheFolderIsMoved(t *testing.T) {
-	s, _ := startFlat(t)
+	s, _ := startFakeS3(t)
 	a, b := startForgetful(t, s), startForgetful(t, s)
 	f, err := os.Create(b.path("results"))
 	must(t, err)

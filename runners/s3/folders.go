@@ -24,24 +24,24 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 		return fuse.ENOENT // whoever makes it is told why it cannot be
 	}
 	defer f.take()()
-	dir, believed := f.inodes[in.NodeId], listingTime
+	dir, ttl := f.inodes[in.NodeId], listingTTL
 	// The kernel asks again for a name that it knows when a program wants to make it. That may be a
 	// lock which another Pod has given up.
-	if n := dir.folder.children[name]; n != nil && n.lookups > 0 {
-		believed = absentTime
+	if n := dir.dir.children[name]; n != nil && n.lookups > 0 {
+		ttl = negativeTTL
 	}
-	n, err := f.find(dir, name, believed)
-	f.forgetStale()
-	if err != nil && (n == nil || n.folder == nil) { // who stands in a folder that fails would have lost it
+	n, err := f.lookup(dir, name, ttl)
+	f.invalidateStale()
+	if err != nil && (n == nil || n.dir == nil) { // who stands in a folder that fails would have lost it
 		return f.status("lookup", err)
 	}
-	f.entry(n, out)
+	f.fillEntry(n, out)
 	return fuse.OK
 }
 
-// forgetStale has the kernel forget the files that others have replaced, so that who writes to one reads an
+// invalidateStale has the kernel forget the files that others have replaced, so that who writes to one reads an
 // error first. SQLite looks for a journal, reads the database, and changes it: it must not read the old one.
-func (f *filesystem) forgetStale() {
+func (f *filesystem) invalidateStale() {
 	stale := f.stale
 	f.stale = nil
 	defer f.wait()()
@@ -60,7 +60,7 @@ func (f *filesystem) newPath(dir *inode, name string) (at string, err error) {
 		return "", syscall.ESTALE
 	}
 	at = path.Join(folder, name)
-	if len(f.bucket.prefix)+len(at) > longestKey {
+	if len(f.bucket.prefix)+len(at) > maxKeyLen {
 		return "", syscall.ENAMETOOLONG
 	}
 	return at, nil
@@ -77,29 +77,29 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 	// An empty object whose key ends in a slash stands for it. There must be none: mkdir(2)
 	// is how programs on several nodes take turns.
 	writer := rand.Text()
-	err = f.bucket.onto(at+"/", object{}, func(is object) error {
-		if file, _, err := f.bucket.stands(at); err != nil || file.etag != "" { // a folder would hide it
+	err = f.bucket.retryConditionalWrite(at+"/", object{}, func(is object) error {
+		if file, _, err := f.bucket.headObject(at); err != nil || file.etag != "" { // a folder would hide it
 			return cmp.Or(err, error(syscall.EEXIST))
 		}
-		_, err := f.bucket.put(at+"/", strings.NewReader(""), 0, is, writer)
+		_, err := f.bucket.putObject(at+"/", strings.NewReader(""), 0, is, writer)
 		return err
-	}, func(c clash) error {
+	}, func(c writeConflict) error {
 		switch {
 		case c.writer == writer:
-			return errDone
-		case c.now.etag != "":
+			return errAlreadyApplied
+		case c.current.etag != "":
 			return syscall.EEXIST
 		}
 		return nil
 	})
 	if err != nil {
-		dir.folder.doubt() // whoever is told so looks for it
+		dir.dir.invalidate() // whoever is told so looks for it
 		return f.status("mkdir", err)
 	}
-	f.locked = time.Now()
-	n := f.make(true)
+	f.lastMkdir = time.Now()
+	n := f.newInode(true)
 	n.attach(dir, name)
-	f.entry(n, out)
+	f.fillEntry(n, out)
 	return fuse.OK
 }
 
@@ -107,21 +107,21 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
 	defer f.take()()
 	dir := f.inodes[in.NodeId]
-	n, err := f.find(dir, name, listingTime)
+	n, err := f.lookup(dir, name, listingTTL)
 	switch {
 	case errors.Is(err, syscall.ENOENT):
 		return fuse.OK // the kernel has seen it: it went with the last file in it
-	case err == nil && n.folder == nil:
+	case err == nil && n.dir == nil:
 		err = syscall.ENOTDIR
 	case err == nil:
-		err = f.ask(n, "") // others may have put something there
+		err = f.refresh(n, "") // others may have put something there
 	}
-	if err == nil && len(n.folder.children) > 0 {
+	if err == nil && len(n.dir.children) > 0 {
 		err = syscall.ENOTEMPTY
 	}
 	if err == nil {
 		err = f.remove(n, dir)
-		dir.folder.doubt() // a file may have been hidden by it
+		dir.dir.invalidate() // a file may have been hidden by it
 	}
 	return f.status("rmdir", err)
 }
@@ -130,8 +130,8 @@ func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fu
 func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
 	defer f.take()()
 	dir := f.inodes[in.NodeId]
-	n, err := f.find(dir, name, listingTime)
-	if err == nil && n.folder != nil {
+	n, err := f.lookup(dir, name, listingTTL)
+	if err == nil && n.dir != nil {
 		err = syscall.EISDIR
 	}
 	if err == nil {
@@ -141,18 +141,18 @@ func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) f
 }
 
 func (f *filesystem) remove(n, dir *inode) (err error) {
-	defer f.changing(n)()
-	f.keep(dir)
+	defer f.lockInode(n)()
+	f.ensureDirMarker(dir)
 	at, _ := f.path(n)
 	is := n.object
-	if n.folder != nil {
+	if n.dir != nil {
 		at += "/"
 	}
-	if n.folder != nil || n.edit != nil && n.edit.writer != "" { // only the server knows
-		is, _, err = f.bucket.stands(at)
+	if n.dir != nil || n.buffer != nil && n.buffer.writerID != "" { // only the server knows
+		is, _, err = f.bucket.headObject(at)
 	}
 	if err == nil {
-		err = f.bucket.removeAny(at, is)
+		err = f.bucket.deleteAnyVersion(at, is)
 	}
 	if err == nil {
 		n.detach()
@@ -160,38 +160,38 @@ func (f *filesystem) remove(n, dir *inode) (err error) {
 	return err
 }
 
-// keep has a folder stay when the last file in it goes. Without an object of its own it would go
+// ensureDirMarker has a folder stay when the last file in it goes. Without an object of its own it would go
 // too, and who puts two files there later would write the second over the first, in its place.
 // Other Pods may remove the rest, so this is done for the first file that goes, too.
-func (f *filesystem) keep(dir *inode) {
+func (f *filesystem) ensureDirMarker(dir *inode) {
 	at, ok := f.path(dir)
-	if !ok || at == "" || dir.folder.kept && len(dir.folder.children) > 1 {
+	if !ok || at == "" || dir.dir.hasMarker && len(dir.dir.children) > 1 {
 		return
 	}
 	var first *s3.ListObjectsV2Output
 	var err error
-	f.withoutLock(func() { first, err = f.bucket.first(context.Background(), at+"/", "") })
+	f.withoutLock(func() { first, err = f.bucket.listFirst(context.Background(), at+"/", "") })
 	if err != nil || len(first.Contents) == 0 { // others have removed all of it
 		return
 	}
 	if aws.ToString(first.Contents[0].Key) != f.bucket.prefix+at+"/" {
-		_, _ = f.bucket.put(at+"/", strings.NewReader(""), 0, object{}, "") // a full bucket can still be emptied
+		_, _ = f.bucket.putObject(at+"/", strings.NewReader(""), 0, object{}, "") // a full bucket can still be emptied
 	}
-	dir.folder.kept = true
+	dir.dir.hasMarker = true
 }
 
 // Rename implements [fuse.RawFileSystem]: a copy on the server and a removal. A folder
 // would be one for each object in it, of which any may fail: whoever moves it copies it.
 func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
 	defer f.take()()
-	from, dir, mayReplace := f.inodes[in.NodeId], f.inodes[in.Newdir], in.Flags&unix.RENAME_NOREPLACE == 0
+	from, dir, allowReplace := f.inodes[in.NodeId], f.inodes[in.Newdir], in.Flags&unix.RENAME_NOREPLACE == 0
 	to, err := f.newPath(dir, newName)
 	var n, there *inode
 	if err == nil {
-		n, err = f.find(from, name, listingTime)
+		n, err = f.lookup(from, name, listingTTL)
 	}
 	if err == nil {
-		if there, err = f.find(dir, newName, listingTime); errors.Is(err, syscall.ENOENT) {
+		if there, err = f.lookup(dir, newName, listingTTL); errors.Is(err, syscall.ENOENT) {
 			err = nil
 		}
 	}
@@ -199,52 +199,52 @@ func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName 
 	case err != nil, n == there: // it has the name
 	case in.Flags&^unix.RENAME_NOREPLACE != 0:
 		err = syscall.EINVAL
-	case there != nil && !mayReplace:
+	case there != nil && !allowReplace:
 		err = syscall.EEXIST
-	case n.folder != nil:
+	case n.dir != nil:
 		err = syscall.EXDEV
-	case there != nil && there.folder != nil:
+	case there != nil && there.dir != nil:
 		err = syscall.EISDIR
 	default:
 		if from != dir {
-			f.keep(from)
+			f.ensureDirMarker(from)
 		}
-		err = f.rename(n, there, dir, newName, to, mayReplace)
+		err = f.rename(n, there, dir, newName, to, allowReplace)
 	}
 	return f.status("rename", err)
 }
 
 // rename gives a file the name of there, or a free one.
-func (f *filesystem) rename(n, there, dir *inode, name, to string, mayReplace bool) error {
-	defer f.changing(n)()
+func (f *filesystem) rename(n, there, dir *inode, name, to string, allowReplace bool) error {
+	defer f.lockInode(n)()
 	var replaces object
 	if there != nil {
-		defer f.changing(there)() // the kernel has no other rename in these folders meanwhile
+		defer f.lockInode(there)() // the kernel has no other rename in these folders meanwhile
 		replaces = there.object
 	}
-	if err := f.storeNow(n); err != nil {
+	if err := f.uploadLocked(n); err != nil {
 		return err
 	}
 	from, _ := f.path(n)
 	is, copied := n.object, object{}
-	err := f.bucket.onto(to, replaces, func(there object) (err error) {
-		copied, err = f.bucket.copy(from, is, to, there)
+	err := f.bucket.retryConditionalWrite(to, replaces, func(there object) (err error) {
+		copied, err = f.bucket.copyObject(from, is, to, there)
 		if errors.Is(err, errReplaced) { // the one or the other
-			if now, _, failed := f.bucket.stands(from); failed != nil {
+			if now, _, failed := f.bucket.headObject(from); failed != nil {
 				return failed
 			} else if now.etag != is.etag {
-				return f.lose(n, syscall.ESTALE) // the kernel looks the name up again
+				return f.discard(n, syscall.ESTALE) // the kernel looks the name up again
 			}
 		}
 		return err
-	}, func(c clash) error {
+	}, func(c writeConflict) error {
 		switch {
-		case c.unanswered && c.now.etag == is.etag:
-			copied = c.now
-			return errDone
-		case !mayReplace && c.now.etag != "":
+		case c.inDoubt && c.current.etag == is.etag:
+			copied = c.current
+			return errAlreadyApplied
+		case !allowReplace && c.current.etag != "":
 			return syscall.EEXIST
-		case c.unanswered && c.now.etag != c.is.etag: // perhaps it was copied, and changed since
+		case c.inDoubt && c.current.etag != c.expected.etag: // perhaps it was copied, and changed since
 			return syscall.EIO
 		}
 		return nil
@@ -252,13 +252,13 @@ func (f *filesystem) rename(n, there, dir *inode, name, to string, mayReplace bo
 	if err == nil {
 		// If nobody knows whether the old one is gone, there may be two for a while. To say that
 		// the rename failed would be worse: who removes the new one then may lose both.
-		if err = f.bucket.remove(from, is); err == nil || errors.Is(err, errReplaced) || isUnanswered(err) {
+		if err = f.bucket.deleteObject(from, is); err == nil || errors.Is(err, errReplaced) || isInDoubt(err) {
 			f.move(n, there, dir, name, copied)
 			return nil
 		}
-		f.bucket.late[lateChange{to, replaces.etag, copied.etag}] = time.Now() // for the kernel nothing was renamed
+		f.bucket.inDoubt[inDoubtWrite{to, replaces.etag, copied.etag}] = time.Now() // for the kernel nothing was renamed
 	}
-	dir.folder.doubt()
+	dir.dir.invalidate()
 	return err
 }
 
@@ -270,12 +270,12 @@ func (f *filesystem) move(n, there, dir *inode, name string, is object) {
 		there.detach()
 	}
 	n.attach(dir, name)
-	n.object, n.seen = is, time.Now()
+	n.object, n.validated = is, time.Now()
 	to, _ := f.path(n)
-	delete(f.lost, to)
-	if why := f.lost[from]; why != 0 { // whoever asks for it asks under its new name
-		f.lost[to] = why
-		delete(f.lost, from)
+	delete(f.lostWrites, to)
+	if errno := f.lostWrites[from]; errno != 0 { // whoever asks for it asks under its new name
+		f.lostWrites[to] = errno
+		delete(f.lostWrites, from)
 	}
 }
 
@@ -292,13 +292,13 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 	}
 	lists := in.Flags&syscall.O_DIRECTORY != 0
 	if lists {
-		if err := f.ask(n, ""); err != nil {
+		if err := f.refresh(n, ""); err != nil {
 			return f.status("opendir", err)
 		}
 	}
-	out.Fh = f.opened(n, false)
-	if opened := f.files[out.Fh]; lists {
-		opened.names, opened.listed = slices.Collect(maps.Keys(n.folder.children)), time.Now()
+	out.Fh = f.newHandle(n, false)
+	if opened := f.handles[out.Fh]; lists {
+		opened.names, opened.listed = slices.Collect(maps.Keys(n.dir.children)), time.Now()
 	}
 	return fuse.OK
 }
@@ -306,10 +306,10 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 // rewind gives an open folder the names that it has now: who copies it and removes it must not find a
 // file then that was there and not listed. OpenDir cannot do that: the kernel holds back renames while a
 // folder is read, but not while it is opened.
-func (f *filesystem) rewind(opened *file) error {
-	dir, wasListed := opened.of.folder, !opened.listed.IsZero()
-	if time.Since(opened.listed) > absentTime {
-		if err := f.ask(opened.of, ""); err != nil && !wasListed { // see OpenDir
+func (f *filesystem) rewind(opened *handle) error {
+	dir, wasListed := opened.inode.dir, !opened.listed.IsZero()
+	if time.Since(opened.listed) > negativeTTL {
+		if err := f.refresh(opened.inode, ""); err != nil && !wasListed { // see OpenDir
 			return err
 		}
 	}
@@ -335,7 +335,7 @@ func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 	return f.readDir(in, func(e fuse.DirEntry, n *inode) bool {
 		to := out.AddDirLookupEntry(e)
 		if to != nil && n != nil {
-			f.entry(n, to)
+			f.fillEntry(n, to)
 		}
 		return to != nil
 	})
@@ -345,8 +345,8 @@ func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 // nil for the folder itself and the one that it is in.
 func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *inode) bool) fuse.Status {
 	defer f.take()()
-	opened := f.files[in.Fh]
-	dir := opened.of.folder
+	opened := f.handles[in.Fh]
+	dir := opened.inode.dir
 	if in.Offset == 0 {
 		if err := f.rewind(opened); err != nil {
 			return f.status("readdir", err)
@@ -355,7 +355,7 @@ func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *inode) bo
 	for i := in.Offset; i < uint64(len(opened.names)); i++ {
 		e, n := fuse.DirEntry{Name: opened.names[i], Off: i + 1}, dir.children[opened.names[i]]
 		switch {
-		case i < 2 || n != nil && n.folder != nil:
+		case i < 2 || n != nil && n.dir != nil:
 			e.Mode = syscall.S_IFDIR
 		case n != nil:
 			e.Mode = syscall.S_IFREG

@@ -15,11 +15,11 @@ import (
 	"time"
 )
 
-// mountFlat mounts a flat bucket twice. Its keys have the content "work". The first mount's
+// mountFakeS3 mounts a flat bucket twice. Its keys have the content "work". The first mount's
 // requests are answered by serve.
-func mountFlat(t *testing.T, serve func(*flat, http.ResponseWriter, *http.Request), keys ...string) (m, other *mount) {
+func mountFakeS3(t *testing.T, serve func(*fakeS3, http.ResponseWriter, *http.Request), keys ...string) (m, other *mount) {
 	t.Helper()
-	s, f := startFlat(t)
+	s, f := startFakeS3(t)
 	for _, key := range keys {
 		f.put(key, []byte("work"), "")
 	}
@@ -36,10 +36,10 @@ func openFolder(name string) (*os.File, error) {
 
 func TestAFileThatIsBeingRenamedMovesWithItsFolder(t *testing.T) {
 	copying, renamed := make(chan struct{}), make(chan error, 1)
-	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("X-Amz-Copy-Source") != "" {
 			close(copying)
-			<-time.After(absentTime / 2) // it is large
+			<-time.After(negativeTTL / 2) // it is large
 		}
 		f.ServeHTTP(w, r)
 	}, "dir/a")
@@ -52,12 +52,12 @@ func TestAFileThatIsBeingRenamedMovesWithItsFolder(t *testing.T) {
 }
 
 func TestAFolderHasWhatWasMadeBetweenOpeningAndReadingIt(t *testing.T) {
-	m, other := mountFlat(t, (*flat).ServeHTTP)
+	m, other := mountFakeS3(t, (*fakeS3).ServeHTTP)
 	for _, c := range []struct {
 		name  string
 		by    *mount
 		after time.Duration
-	}{{"ours", m, 0}, {"theirs", other, absentTime}} {
+	}{{"ours", m, 0}, {"theirs", other, negativeTTL}} {
 		dir, err := openFolder(m.dir)
 		must(t, err)
 		c.by.write(c.name, "x")
@@ -77,7 +77,7 @@ func TestAFolderThatWasOpenedIsReadOnceWithoutTheStore(t *testing.T) {
 	must(t, err)
 	defer dir.Close()
 	s.fault("refuse")
-	<-time.After(absentTime)
+	<-time.After(negativeTTL)
 	if names, err := dir.Readdirnames(-1); len(names) != 1 || err != nil {
 		t.Errorf("it has %q, %v", names, err)
 	}
@@ -91,7 +91,7 @@ func TestAFolderThatWasOpenedIsReadOnceWithoutTheStore(t *testing.T) {
 // SQLite does so at each commit, and the folder may be large.
 func TestAFolderThatIsOpenedOnlyToSyncItIsNotListed(t *testing.T) {
 	var requests atomic.Int32
-	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)
 		f.ServeHTTP(w, r)
 	})
@@ -103,7 +103,7 @@ func TestAFolderThatIsOpenedOnlyToSyncItIsNotListed(t *testing.T) {
 }
 
 func TestAFolderThatTwoPodsEmptyStays(t *testing.T) {
-	a, b := mountFlat(t, (*flat).ServeHTTP, "inbox/1", "inbox/2")
+	a, b := mountFakeS3(t, (*fakeS3).ServeHTTP, "inbox/1", "inbox/2")
 	a.names("inbox")
 	b.names("inbox")
 	must(t, errors.Join(os.Remove(a.path("inbox/1")), os.Remove(b.path("inbox/2"))))
@@ -113,7 +113,7 @@ func TestAFolderThatTwoPodsEmptyStays(t *testing.T) {
 }
 
 func TestAFolderWhoseLastFileWasNeverStoredStays(t *testing.T) {
-	m, _ := mountFlat(t, (*flat).ServeHTTP, "inbox/1")
+	m, _ := mountFakeS3(t, (*fakeS3).ServeHTTP, "inbox/1")
 	lock, err := os.Create(m.path("inbox/lock"))
 	must(t, err)
 	must(t, errors.Join(os.Remove(m.path("inbox/1")), os.Remove(lock.Name()), lock.Close()))
@@ -123,7 +123,7 @@ func TestAFolderWhoseLastFileWasNeverStoredStays(t *testing.T) {
 }
 
 func TestAFolderThatOthersHaveRemovedAndFilledAgainStays(t *testing.T) {
-	s, f := startFlat(t)
+	s, f := startFakeS3(t)
 	f.reset("inbox/1")
 	m := start(t, s, startEndpoint(t, s.Credentials))
 	must(t, os.Remove(m.path("inbox/1")))
@@ -135,7 +135,7 @@ func TestAFolderThatOthersHaveRemovedAndFilledAgainStays(t *testing.T) {
 }
 
 func TestAnEmptyPageIsNotTheEndOfAListing(t *testing.T) {
-	m, _ := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		if q := r.URL.Query(); q.Has("list-type") && !q.Has("continuation-token") {
 			fmt.Fprint(w, "<ListBucketResult><IsTruncated>true</IsTruncated><NextContinuationToken>a</NextContinuationToken></ListBucketResult>")
 			return
@@ -160,7 +160,7 @@ func TestListingsThatOverlapMissNoFile(t *testing.T) {
 			came <- goOn
 			<-goOn
 		}
-		m, other := mountFlat(t, func(f *flat, w http.ResponseWriter, r *http.Request) {
+		m, other := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 			if left := holds.Add(-1); left == 1 && overtaken {
 				hold()
 			} else if left >= 0 {
@@ -203,14 +203,14 @@ func TestALockThatAnotherPodHasGivenUpIsFreeAfterASecond(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			m, other := mountFlat(t, (*flat).ServeHTTP)
+			m, other := mountFakeS3(t, (*fakeS3).ServeHTTP)
 			must(t, lock(other.path("lock")))
-			<-time.After(absentTime)
+			<-time.After(negativeTTL)
 			if err := lock(m.path("lock")); !errors.Is(err, os.ErrExist) {
 				t.Fatalf("the second Pod got %v", err)
 			}
 			must(t, os.Remove(other.path("lock")))
-			<-time.After(absentTime)
+			<-time.After(negativeTTL)
 			must(t, lock(m.path("lock")))
 		})
 	}

@@ -16,13 +16,13 @@ import (
 )
 
 // retried is more than it takes until what failed is stored by itself.
-const retried = 2*storePause + 2*time.Second
+const retried = 2*writebackInterval + 2*time.Second
 
 // startIngress starts an ingress before the server. While its backend is away it answers 404
 // with a line of text, as Traefik and the default backend of ingress-nginx do.
 func startIngress(t *testing.T, s *server) (url string, away *atomic.Bool) {
 	t.Helper()
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	away = &atomic.Bool{}
 	ingress := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if away.Load() {
@@ -112,7 +112,7 @@ var locks = map[string]func(name string) error{
 // to the server ends before the answer: the server has done what it was asked.
 func badGateway(t *testing.T, s *server, method string, then func()) (url string) {
 	t.Helper()
-	return insteadOfAnswer(t, s, isMethod(method), func(w http.ResponseWriter) {
+	return replacesResponse(t, s, isMethod(method), func(w http.ResponseWriter) {
 		then()
 		http.Error(w, "Bad Gateway", http.StatusBadGateway)
 	})
@@ -153,7 +153,7 @@ func TestLoseNoLineToARenameWithoutAnAnswer(t *testing.T) {
 	for what, loses := range map[string]func(t *testing.T, s *server, then func()) string{
 		"502": func(t *testing.T, s *server, then func()) string { return badGateway(t, s, "PUT", then) },
 		"the connection ends": func(t *testing.T, s *server, then func()) string {
-			return losesAnswer(t, s, isMethod("PUT"), then)
+			return dropsResponse(t, s, isMethod("PUT"), then)
 		},
 	} {
 		t.Run(what, func(t *testing.T) {
@@ -176,7 +176,7 @@ func TestLoseNoLineToARenameWithoutAnAnswer(t *testing.T) {
 func TestLoseNoBackupToAGatewayTimeout(t *testing.T) {
 	s := startServer(t)
 	s.put("f", []byte("chapter one\n"))
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var isSlow atomic.Bool
 	var late []*http.Request
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -221,15 +221,15 @@ func TestLoseNoNewerFileToALaterTry(t *testing.T) {
 					s.put("f", []byte("old"))
 				}
 				e := startEndpoint(t, s.Credentials)
-				p, url := startMiddle(t, s)
+				p, url := startInterceptor(t, s)
 				broken, good := start(t, s, e, "--endpoint-url", url), start(t, s, e)
-				p.answerPages("PUT")
+				p.serveErrorPages("PUT")
 				if err := broken.add("f", "half a res", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0); err == nil {
 					t.Fatal("it was stored")
 				}
 				<-time.After(time.Second) // it is tried again at once
 				good.write("f", "the whole result")
-				p.answerPages()
+				p.serveErrorPages()
 				err := broken.shell(script)
 				t.Logf("%s: %v", script, err)
 				if err != nil {
@@ -249,7 +249,7 @@ func TestLoseNoNewerFileToALaterTry(t *testing.T) {
 func TestLoseNoRemovalToAnEmptyAnswer(t *testing.T) {
 	s := startServer(t)
 	s.put("f", []byte("secret"))
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var away atomic.Bool
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !away.Load() {

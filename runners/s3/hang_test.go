@@ -16,16 +16,16 @@ import (
 
 // callLimit is for a call while the server is silent, with those that the kernel has come
 // before it, because they change the same folder: README.md.
-var callLimit = answerTimeout + healthTimeout + callsBefore*gateTimeout
+var callLimit = idleTimeout + healthTimeout + callsBefore*reprobeTimeout
 
 const callsBefore = 10
 
 // Whatever hangs holds nothing that another call waits for without a bound.
-func TestNothingWaitsWithoutABoundForAServerThatHangs(t *testing.T) { hasBounds(t, "hang") }
+func TestNothingWaitsWithoutABoundForAServerThatHangs(t *testing.T) { wantTimeouts(t, "hang") }
 
-func TestNothingWaitsWithoutABoundForAServerThatStalls(t *testing.T) { hasBounds(t, "stall") }
+func TestNothingWaitsWithoutABoundForAServerThatStalls(t *testing.T) { wantTimeouts(t, "stall") }
 
-func hasBounds(t *testing.T, fault string) {
+func wantTimeouts(t *testing.T, fault string) {
 	s := startServer(t)
 	content := pattern(48 << 20)
 	for _, name := range []string{"written", "other", "read", "cut", "moved", "removed"} {
@@ -125,18 +125,18 @@ func TestASlowServerIsThereAgainAfterAnOutage(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("x"))
 	var wait atomic.Int64
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		<-time.After(time.Duration(wait.Load()))
 		p.ServeHTTP(w, r)
 	}))
 	t.Cleanup(proxy.Close)
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
-	wait.Store(int64(answerTimeout + time.Second))
+	wait.Store(int64(idleTimeout + time.Second))
 	if _, err := os.ReadFile(m.path("file")); err == nil {
 		t.Error("it was read")
 	}
-	wait.Store(int64(gateTimeout * 3 / 2))
+	wait.Store(int64(reprobeTimeout * 3 / 2))
 	eventually(t, "it is read", func() error { _, err := os.ReadFile(m.path("file")); return err }, nil)
 }
 

@@ -63,27 +63,27 @@ func TestStatfsSaysWhetherTheServerAnswers(t *testing.T) {
 		must(t, err)
 	}
 	took := time.Since(began)
-	if got, most := s.requests()-before, 1+int(took/goodFor); got > most {
-		t.Errorf("1000 calls of statfs and stat were %d requests in %s, at most %d are wanted", got, took, most)
+	if got, limit := s.requests()-before, 1+int(took/healthTTL); got > limit {
+		t.Errorf("1000 calls of statfs and stat were %d requests in %s, at most %d are wanted", got, took, limit)
 	}
 	for _, kind := range []string{"refuse", "hang", "unavailable"} {
 		s.fault(kind)
-		m.until(syscall.EIO, 3*goodFor)
+		m.until(syscall.EIO, 3*healthTTL)
 		must(t, within(t, healthTimeout, "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
 		if err := m.statfs(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("%s: got %v", kind, err)
 		}
 		s.whole()
-		m.until(nil, 3*goodFor)
+		m.until(nil, 3*healthTTL)
 	}
 	must(t, os.Rename(s.dir, s.dir+"-gone"))
-	m.until(syscall.EIO, 3*goodFor)
+	m.until(syscall.EIO, 3*healthTTL)
 	must(t, os.Rename(s.dir+"-gone", s.dir))
-	m.until(nil, 3*goodFor)
+	m.until(nil, 3*healthTTL)
 	e.refuse(404)
-	m.until(syscall.EIO, 3*goodFor)
+	m.until(syscall.EIO, 3*healthTTL)
 	e.set(s.Credentials)
-	m.until(nil, 3*goodFor)
+	m.until(nil, 3*healthTTL)
 }
 
 func TestNoNameOfAFileIsSaid(t *testing.T) {
@@ -105,8 +105,8 @@ func TestNoNameOfAFileIsSaid(t *testing.T) {
 		}
 		must(t, m.command.Process.Kill())
 		<-m.ended
-		if said := m.stderr.String(); !strings.Contains(said, "store failed: ") || strings.Contains(said, name) || strings.Contains(said, "another kind") {
-			t.Errorf("%s: it said %q", kind, said)
+		if detail := m.stderr.String(); !strings.Contains(detail, "store failed: ") || strings.Contains(detail, name) || strings.Contains(detail, "another kind") {
+			t.Errorf("%s: it said %q", kind, detail)
 		}
 	}
 }
@@ -118,8 +118,8 @@ func TestErrorsAreSaidWithoutNames(t *testing.T) {
 		errors.Join(errors.New(name), &os.PathError{Op: "open", Path: name, Err: syscall.EACCES}),
 		&os.PathError{Op: "open", Path: name, Err: errors.New(name)},
 	} {
-		if said := nameless(err); said == "" || strings.Contains(said, name) {
-			t.Errorf("%v: it says %q", err, said)
+		if detail := redact(err); detail == "" || strings.Contains(detail, name) {
+			t.Errorf("%v: it says %q", err, detail)
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 )
 
 // outage is how long the server is away: the filesystem tries again by itself meanwhile.
-const outage = storePause + time.Second
+const outage = writebackInterval + time.Second
 
 // forgotten is more than the time after which a forgetful runner knows nothing of a folder.
 const forgotten = 5 * time.Second
@@ -172,7 +172,7 @@ func endsLate(t *testing.T, fault string) {
 			must(t, m.command.Process.Signal(syscall.SIGTERM))
 			<-time.After(3 * time.Second)
 			s.whole()
-			if status := m.wait(endTimeout + patience); status != 0 {
+			if status := m.wait(shutdownTimeout + patience); status != 0 {
 				t.Errorf("exit status %d", status)
 			}
 			if !s.has("unclosed") {

@@ -22,24 +22,24 @@ import (
 const (
 	exitFailed            = 1
 	exitUsage             = 2
-	exitBucketWrong       = 3
+	exitBadBucket         = 3
 	exitCredentialRefused = 4
-	exitNotStored         = 5
+	exitUploadFailed      = 5
 )
 
-// longestSentence is in bytes: whoever runs this program keeps no more of it.
-const longestSentence = 1024
+// maxErrorLen is in bytes: whoever runs this program keeps no more of it.
+const maxErrorLen = 1024
 
 // An exitError ends the program with a status.
 type exitError struct {
 	status int
-	sentence
+	safeError
 }
 
-func (e exitError) Unwrap() error { return e.sentence }
+func (e exitError) Unwrap() error { return e.safeError }
 
-func exit(status int, format string, args ...any) error {
-	return exitError{status, sentence(fmt.Sprintf(format, args...))}
+func exitErrorf(status int, format string, args ...any) error {
+	return exitError{status, safeError(fmt.Sprintf(format, args...))}
 }
 
 func main() {
@@ -49,12 +49,12 @@ func main() {
 	}
 	is := exitError{status: exitFailed}
 	errors.As(err, &is)
-	fmt.Fprintln(os.Stderr, "error:", plain(err.Error(), longestSentence))
+	fmt.Fprintln(os.Stderr, "error:", sanitize(err.Error(), maxErrorLen))
 	os.Exit(is.status)
 }
 
 func run(args []string) error {
-	o, err := parse(args)
+	o, err := parseFlags(args)
 	if err != nil {
 		return err
 	}
@@ -68,7 +68,7 @@ func run(args []string) error {
 	if err != nil {
 		return err
 	}
-	b, err := openBucket(ctx, o, newBroker(os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"), os.Getenv("AWS_CONTAINER_AUTHORIZATION_TOKEN")), over)
+	b, err := openBucket(ctx, o, newCredentialCache(os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"), os.Getenv("AWS_CONTAINER_AUTHORIZATION_TOKEN")), over)
 	if err != nil {
 		return err
 	}

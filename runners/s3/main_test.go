@@ -48,10 +48,10 @@ func TestMain(m *testing.M) {
 	}
 	if os.Getenv(runVariable) != "" {
 		if os.Getenv(forgetsVariable) != "" {
-			listingTime = time.Second
+			listingTTL = time.Second
 		}
 		if os.Getenv(hurriesVariable) != "" {
-			answerTimeout = time.Second
+			idleTimeout = time.Second
 		}
 		main()
 		return
@@ -107,11 +107,11 @@ func reexecute() int {
 	var printing sync.Mutex
 	for name := range strings.FieldsSeq(string(names)) {
 		tests.Go(func() error {
-			said, err := inside("-test.run", "^"+name+"$/"+subtest).CombinedOutput()
+			detail, err := inside("-test.run", "^"+name+"$/"+subtest).CombinedOutput()
 			if err != nil || testing.Verbose() {
 				printing.Lock()
 				defer printing.Unlock()
-				_, _ = os.Stdout.Write(said)
+				_, _ = os.Stdout.Write(detail)
 			}
 			return err
 		})
@@ -318,8 +318,8 @@ func (e *endpoint) set(have credentials) {
 	e.have, e.status, e.given = have, 0, 0
 }
 
-// answers are how often somebody was given what was set last.
-func (e *endpoint) answers() int {
+// responds are how often somebody was given what was set last.
+func (e *endpoint) responds() int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.given

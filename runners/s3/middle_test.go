@@ -12,8 +12,8 @@ import (
 	"testing"
 )
 
-// middle is a proxy between a runner and the server.
-type middle struct {
+// interceptor is a proxy between a runner and the server.
+type interceptor struct {
 	to string
 
 	mu    sync.Mutex
@@ -36,15 +36,15 @@ func page(w http.ResponseWriter) {
 	_, _ = io.WriteString(w, maintenance)
 }
 
-func startMiddle(t *testing.T, s *server) (p *middle, url string) {
+func startInterceptor(t *testing.T, s *server) (p *interceptor, url string) {
 	t.Helper()
-	p = &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p = &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	server := httptest.NewServer(p)
 	t.Cleanup(server.Close)
 	return p, server.URL
 }
 
-func (p *middle) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (p *interceptor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		return
@@ -87,7 +87,7 @@ func (p *middle) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(w, answer.Body)
 }
 
-func (p *middle) answerPages(methods ...string) {
+func (p *interceptor) serveErrorPages(methods ...string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	clear(p.pages)
@@ -97,7 +97,7 @@ func (p *middle) answerPages(methods ...string) {
 }
 
 // hold keeps back what comes from now on, until pass.
-func (p *middle) hold(t *testing.T, methods ...string) *held {
+func (p *interceptor) hold(t *testing.T, methods ...string) *held {
 	h := &held{came: make(chan struct{}, 1), until: make(chan struct{})}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -109,7 +109,7 @@ func (p *middle) hold(t *testing.T, methods ...string) *held {
 }
 
 // pass lets through what comes from now on. What is held stays so.
-func (p *middle) pass() {
+func (p *interceptor) pass() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	clear(p.holds)

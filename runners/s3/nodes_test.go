@@ -128,7 +128,7 @@ func TestAFolderThatAnotherNodeHasRemovedIsGone(t *testing.T) {
 	b.names("run")
 	b.wantContent("run/deep/file", "0\n")
 	must(t, os.RemoveAll(a.path("run")))
-	<-time.After(absentTime)
+	<-time.After(negativeTTL)
 	_, _ = os.Stat(b.path("missing")) // the names are asked for anew
 	must(t, b.shell("rm -rf run"))
 	must(t, b.shell("mkdir run; touch run/new"))
@@ -142,7 +142,7 @@ func TestAFolderIsCopiedWithWhatAnotherNodeHasPutThere(t *testing.T) {
 	_, a, b := nodes(t, "run/one")
 	b.names("run")
 	a.write("run/report", "precious")
-	<-time.After(absentTime)
+	<-time.After(negativeTTL)
 	if got := b.names("run"); got != "one report" {
 		t.Errorf("got %q", got)
 	}
@@ -201,15 +201,15 @@ func TestWhatAnotherNodeAppendedIsNotRemovedUnread(t *testing.T) {
 func TestAStoreThatFailedIsNotRepeatedOverANewerFile(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
-	p, url := startMiddle(t, s)
+	p, url := startInterceptor(t, s)
 	broken, good := start(t, s, e, "--endpoint-url", url), start(t, s, e)
-	p.answerPages("PUT")
+	p.serveErrorPages("PUT")
 	if err := broken.add("result", "half a res", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0); err == nil {
 		t.Fatal("it was stored")
 	}
 	good.write("result", "the whole result")
-	p.answerPages()
-	<-time.After(storePause + 2*time.Second)
+	p.serveErrorPages()
+	<-time.After(writebackInterval + 2*time.Second)
 	s.wantObject("result", "the whole result")
 }
 
@@ -298,7 +298,7 @@ func TestALogHasTheLinesOfAllNodes(t *testing.T) {
 			defer log.Close()
 			must(t, do(a))
 			must(t, log.Sync())
-			<-time.After(2 * absentTime)
+			<-time.After(2 * negativeTTL)
 			must(t, b.add("log", "of b\n", os.O_APPEND|os.O_WRONLY, 0))
 			_, err = log.WriteString("of a\n")
 			t.Log(errors.Join(err, log.Sync())) // it may fail
@@ -324,25 +324,25 @@ func TestAFileThatWasMadeLongerReadsSo(t *testing.T) {
 	m.wantContent("c", strings.Repeat("\x00", 10))
 }
 
-// slowAnswers holds back answers to listings of the root.
-type slowAnswers struct {
-	*middle
+// slowResponses holds back answers to listings of the root.
+type slowResponses struct {
+	*interceptor
 	mu    sync.Mutex
 	came  chan struct{}
 	until chan struct{}
 }
 
-func (p *slowAnswers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (p *slowResponses) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.mu.Lock()
 	came, until := p.came, p.until
 	p.mu.Unlock()
 	query := r.URL.Query()
 	if until == nil || r.Method != http.MethodGet || query.Get("list-type") == "" || query.Get("prefix") != "" || query.Get("max-keys") == "1" {
-		p.middle.ServeHTTP(w, r)
+		p.interceptor.ServeHTTP(w, r)
 		return
 	}
 	answer := httptest.NewRecorder()
-	p.middle.ServeHTTP(answer, r)
+	p.interceptor.ServeHTTP(answer, r)
 	select {
 	case came <- struct{}{}:
 	default:
@@ -359,7 +359,7 @@ func (p *slowAnswers) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func TestAFolderWhoseOnlyFileIsReplacedStays(t *testing.T) {
 	s := startServer(t)
 	s.put("job/state", []byte("0"))
-	p := &slowAnswers{middle: &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}}
+	p := &slowResponses{interceptor: &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}}
 	proxy := httptest.NewServer(p)
 	defer proxy.Close()
 	m := prepare(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", proxy.URL)
@@ -411,7 +411,7 @@ func TestAFolderWhoseOnlyFileIsReplacedStays(t *testing.T) {
 
 // refusesOnce answers the first request of a method with an error of S3.
 func refusesOnce(t *testing.T, s *server, method string, status int, code string) (url string) {
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var once sync.Once
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		refuses := false
@@ -481,16 +481,16 @@ func TestARenameThatFailedTakesNothingFromTheFileThatHasTheName(t *testing.T) {
 	s := startServer(t)
 	s.put("a", []byte("a"))
 	s.put("b", []byte("b"))
-	p, url := startMiddle(t, s)
+	p, url := startInterceptor(t, s)
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	f, err := os.OpenFile(m.path("b"), os.O_WRONLY|os.O_TRUNC, 0)
 	must(t, err)
 	writeAt(t, f, "written to b", 0)
-	p.answerPages("DELETE")
+	p.serveErrorPages("DELETE")
 	if err := os.Rename(m.path("a"), m.path("b")); err == nil {
 		t.Fatal("it returned 0")
 	}
-	p.answerPages()
+	p.serveErrorPages()
 	if err := f.Sync(); err == nil {
 		s.wantObject("b", "written to b")
 	}
@@ -503,7 +503,7 @@ func TestARenameThatFailedTakesNothingFromTheFileThatHasTheName(t *testing.T) {
 func TestARenameThatAnotherNodeHasDoneStays(t *testing.T) {
 	s, a, b := nodes(t, "conf")
 	a.write("conf.new", "a day's work")
-	<-time.After(2 * absentTime)
+	<-time.After(2 * negativeTTL)
 	f := a.openToWrite("conf")
 	writeAt(t, f, "1", 0)
 	s.control("POST", "/fault?kind=unavailable&operation=copy", nil)
@@ -641,7 +641,7 @@ func TestTheFirstOpenReadsWhatIsThere(t *testing.T) {
 	m.names("")
 	m.wantContent("part-0", "old")
 	s.put("part-1", []byte("new"))
-	<-time.After(earlyTime)
+	<-time.After(prefetchTTL)
 	m.wantContent("part-1", "new")
 }
 
@@ -687,7 +687,7 @@ func TestAFileThatMustBeNewReplacesNothingOnceItIsEmptied(t *testing.T) {
 func TestOpeningAFileTakesNothingFromWhoWritesIt(t *testing.T) {
 	s := startServer(t)
 	s.put("status", []byte("old"))
-	p, url := startMiddle(t, s)
+	p, url := startInterceptor(t, s)
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	late := p.hold(t, "HEAD")
 	opened := make(chan error, 1)
@@ -715,7 +715,7 @@ func TestOpeningAFileTakesNothingFromWhoWritesIt(t *testing.T) {
 
 // far is a server whose answers take up to 60 ms, as in another city.
 func far(t *testing.T, s *server) (url string) {
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	wait := func() { <-time.After(time.Duration(rand.IntN(30)) * time.Millisecond) }
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		wait()
@@ -751,7 +751,7 @@ func TestAProgramThatSavesItsStateWhileOthersLook(t *testing.T) {
 				})
 			}
 			failed, saves := 0, 0
-			for begun := time.Now(); time.Since(begun) < sample(10*time.Second); saves++ {
+			for start := time.Now(); time.Since(start) < sample(10*time.Second); saves++ {
 				if err := os.WriteFile(m.path("state"), []byte(fmt.Sprint(saves)), 0o644); err != nil {
 					if failed++; failed == 1 {
 						t.Log(err)
@@ -773,7 +773,7 @@ func TestAFileThatWasReplacedTwiceIsOpened(t *testing.T) {
 	s, _, m := nodes(t, "log")
 	m.wantContent("log", "0\n")
 	s.put("log", []byte("0\n1\n"))
-	<-time.After(absentTime)
+	<-time.After(negativeTTL)
 	_, _ = os.Stat(m.path("missing")) // the names are asked for anew
 	s.put("log", []byte("0\n1\n2\n"))
 	must(t, m.add("log", "3\n", os.O_APPEND|os.O_WRONLY, 0))
@@ -785,13 +785,13 @@ func TestAFileThatWasReplacedTwiceIsOpened(t *testing.T) {
 func TestAFileThatIsReplacedDuringAListingIsThere(t *testing.T) {
 	s := startServer(t)
 	s.put("f", []byte("old"))
-	p, url := startMiddle(t, s)
+	p, url := startInterceptor(t, s)
 	e := startEndpoint(t, s.Credentials)
 	other, m := start(t, s, e), start(t, s, e, "--endpoint-url", url)
 	f := m.openToWrite("f")
 	writeAt(t, f, "new", 0)
 	other.write("f", "of another node")
-	<-time.After(2 * absentTime) // so the folder is listed anew
+	<-time.After(2 * negativeTTL) // so the folder is listed anew
 	listing, listed := p.hold(t, "GET"), make(chan error)
 	go func() {
 		_, err := os.ReadDir(m.dir)
@@ -833,7 +833,7 @@ func TestAListingEndsWhateverIsReplaced(t *testing.T) {
 	s := startServer(t)
 	const files = 10
 	content := pattern(4 << 20)
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	open := make(chan *os.File, files)
 	replace := func() {
 		select {
@@ -927,7 +927,7 @@ func TestAFileThatAnotherNodeMadeIsFoundWithinSeconds(t *testing.T) {
 	_, a, b := nodes(t)
 	b.names("")
 	a.write("result", "42")
-	<-time.After(absentTime)
+	<-time.After(negativeTTL)
 	b.wantContent("result", "42")
 }
 

@@ -19,8 +19,8 @@ type options struct {
 	proxy               *url.URL
 }
 
-// parse takes the flags that the supervisor starts this program with.
-func parse(args []string) (options, error) {
+// parseFlags takes the flags that the supervisor starts this program with.
+func parseFlags(args []string) (options, error) {
 	var o options
 	flags := flag.NewFlagSet("node-mounts-s3", flag.ContinueOnError)
 	flags.IntVar(&o.fuseFD, "fuse-fd", 0, "the `descriptor` of /dev/fuse, of a mount that has no server yet")
@@ -36,14 +36,14 @@ func parse(args []string) (options, error) {
 	flags.StringVar(&o.caFile, "ca-file", "", "trust the certificates in this `file` (PEM) beside the system's")
 	err := flags.Parse(args)
 	if errors.Is(err, flag.ErrHelp) {
-		return o, exit(exitUsage, "the agent starts this program; its README says how to do that by hand")
+		return o, exitErrorf(exitUsage, "the agent starts this program; its README says how to do that by hand")
 	}
 	if err != nil {
-		return o, exit(exitUsage, "%v", err)
+		return o, exitErrorf(exitUsage, "%v", err)
 	}
 	for _, name := range []string{"fuse-fd", "bucket", "uid", "gid", "cache-dir"} {
 		if value := flags.Lookup(name).Value.String(); value == "" || value == "0" {
-			return o, exit(exitUsage, "--%s is missing, or 0", name)
+			return o, exitErrorf(exitUsage, "--%s is missing, or 0", name)
 		}
 	}
 	if o.prefix = strings.Trim(o.prefix, "/"); o.prefix == "" {
@@ -61,7 +61,7 @@ func parseProxy(text string) (*url.URL, error) {
 	}
 	u, err := url.Parse(text)
 	if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-		return nil, exit(exitUsage, "NODE_MOUNTS_S3_PROXY is no http or https URL")
+		return nil, exitErrorf(exitUsage, "NODE_MOUNTS_S3_PROXY is no http or https URL")
 	}
 	return u, nil
 }

@@ -126,7 +126,7 @@ func TestALargeFileIsReadOverShortConnections(t *testing.T) {
 	s := startServer(t)
 	content := pattern(20 << 20)
 	s.put("large", content)
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p.ServeHTTP(&cutting{w, 1 << 20}, r)
 	}))
@@ -263,9 +263,9 @@ func TestAMaintenancePageDamagesNothing(t *testing.T) {
 			for _, key := range []string{"log", "moved", "removed", "folder/log"} {
 				s.put(key, []byte(log))
 			}
-			p, url := startMiddle(t, s)
+			p, url := startInterceptor(t, s)
 			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
-			p.answerPages(methods...)
+			p.serveErrorPages(methods...)
 
 			_ = within(t, callTime, "a listing", func() error {
 				if names, err := os.ReadDir(m.path("folder")); err == nil && len(names) != 1 {
@@ -309,7 +309,7 @@ func TestAMaintenancePageDamagesNothing(t *testing.T) {
 			}
 
 			// What is still to be stored is stored at the end.
-			p.answerPages()
+			p.serveErrorPages()
 			must(t, m.command.Process.Signal(syscall.SIGTERM))
 			m.wait(callTime)
 			for _, name := range []string{"log", "folder/log"} {
@@ -379,7 +379,7 @@ func TestARemovalThatFailedRemovesNoNewerFile(t *testing.T) {
 			t.Parallel()
 			s := startServer(t)
 			s.put("x", []byte("old\n"))
-			p, url := startMiddle(t, s)
+			p, url := startInterceptor(t, s)
 			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 			late := p.hold(t, "DELETE", "POST")
 			if err := within(t, callTime, "unlink", func() error { return os.Remove(m.path("x")) }); err == nil {
@@ -418,7 +418,7 @@ func TestAStoreThatFailedReplacesNoNewerFile(t *testing.T) {
 			if there {
 				s.put("y", []byte("oldest"))
 			}
-			p, url := startMiddle(t, s)
+			p, url := startInterceptor(t, s)
 			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 			late := p.hold(t, "PUT", "POST")
 			stored := make(chan error, 1)
@@ -517,13 +517,13 @@ func TestAWriteThroughAMappingAppendsNothing(t *testing.T) {
 func TestARenameThatFailedChangesNoName(t *testing.T) {
 	s := startServer(t)
 	s.put("a", []byte("old"))
-	p, url := startMiddle(t, s)
+	p, url := startInterceptor(t, s)
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
-	p.answerPages("DELETE")
+	p.serveErrorPages("DELETE")
 	if err := os.Rename(m.path("a"), m.path("b")); err == nil {
 		t.Fatal("it returned 0, and the old name is there")
 	}
-	p.answerPages()
+	p.serveErrorPages()
 	must(t, m.add("a", "new", os.O_WRONLY|os.O_TRUNC, 0))
 	s.wantObject("a", "new")
 	s.wantObject("b", "old") // the server had copied it
@@ -536,14 +536,14 @@ func TestATruncateThatFailedCutsNothing(t *testing.T) {
 	s := startServer(t)
 	long := bytes.Repeat([]byte("thesis.\n"), 180_000)
 	s.put("file", long)
-	p, url := startMiddle(t, s)
+	p, url := startInterceptor(t, s)
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	must(t, m.shell("cat file >/dev/null"))
-	p.answerPages("PUT", "POST")
+	p.serveErrorPages("PUT", "POST")
 	if err := os.Truncate(m.path("file"), 700_000); err == nil {
 		t.Fatal("it returned 0, and the server has the old one")
 	}
-	p.answerPages()
+	p.serveErrorPages()
 	got, err := exec.Command("cat", m.path("file")).Output()
 	if err != nil || !bytes.Equal(got, long) {
 		t.Errorf("it has %d bytes of %d: %v", len(got), len(long), err)

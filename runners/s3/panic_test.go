@@ -17,7 +17,7 @@ import (
 const panicsVariable = "NODE_MOUNTS_S3_TEST_PANICS"
 
 func serveWithoutClient() error {
-	o, err := parse(os.Args[1:])
+	o, err := parseFlags(os.Args[1:])
 	if err != nil {
 		return err
 	}

@@ -71,11 +71,11 @@ func TestWhatCouldNotBeStoredAtTheEndIsSaid(t *testing.T) {
 	writeAt(t, unclosed, "written, not closed", 0)
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	must(t, m.command.Process.Signal(syscall.SIGTERM))
-	if status := m.wait(endTimeout + patience); status != exitNotStored {
-		t.Errorf("exit status %d, want %d", status, exitNotStored)
+	if status := m.wait(shutdownTimeout + patience); status != exitUploadFailed {
+		t.Errorf("exit status %d, want %d", status, exitUploadFailed)
 	}
-	if said := m.stderr.String(); !strings.Contains(said, "error: 1 file(s) could not be stored") {
-		t.Errorf("it said %q", said)
+	if detail := m.stderr.String(); !strings.Contains(detail, "error: 1 file(s) could not be stored") {
+		t.Errorf("it said %q", detail)
 	}
 	if s.has("unclosed") {
 		t.Error("what could not be stored is there")
@@ -179,8 +179,8 @@ func TestItStopsWhereItCannotServe(t *testing.T) {
 		status   int
 		words    string
 	}{
-		{"a missing bucket", s, whole, []string{"--bucket", "another-bucket"}, exitBucketWrong, "has no bucket another-bucket"},
-		{"another region", elsewhere, startEndpoint(t, elsewhere.Credentials), []string{"--region", "us-east-1"}, exitBucketWrong, "is in region eu-north-1, not in us-east-1"},
+		{"a missing bucket", s, whole, []string{"--bucket", "another-bucket"}, exitBadBucket, "has no bucket another-bucket"},
+		{"another region", elsewhere, startEndpoint(t, elsewhere.Credentials), []string{"--region", "us-east-1"}, exitBadBucket, "is in region eu-north-1, not in us-east-1"},
 		{"an expired session", s, startEndpoint(t, s.session(-time.Minute)), nil, exitCredentialRefused, "expired"},
 		{"a revoked key", s, startEndpoint(t, revoked), nil, exitCredentialRefused, "InvalidAccessKeyId"},
 		{"a wrong key", s, startEndpoint(t, credentials{AccessKeyID: s.Credentials.AccessKeyID, SecretAccessKey: "wrong"}), nil, exitCredentialRefused, "SignatureDoesNotMatch"},
@@ -188,8 +188,8 @@ func TestItStopsWhereItCannotServe(t *testing.T) {
 		{"nobody there", s, whole, []string{"--endpoint-url", "http://127.0.0.1:9"}, exitFailed, "connection refused"},
 		{"an unknown authority", secure, startEndpoint(t, secure.Credentials), nil, exitFailed, "certificate"},
 		{"no such cache", s, whole, []string{"--cache-dir", "/proc/nothing"}, exitFailed, "cannot be written"},
-		{"a file", s, whole, []string{"--prefix", "data.csv"}, exitBucketWrong, "\"data.csv\" is a file"},
-		{"a prefix that leaves", s, whole, []string{"--prefix", "a/../b"}, exitBucketWrong, "prefix"},
+		{"a file", s, whole, []string{"--prefix", "data.csv"}, exitBadBucket, "\"data.csv\" is a file"},
+		{"a prefix that leaves", s, whole, []string{"--prefix", "a/../b"}, exitBadBucket, "prefix"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := launch(t, c.server, c.endpoint, c.args...)

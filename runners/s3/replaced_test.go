@@ -63,7 +63,7 @@ func TestMovingAFolderTakesWhatAnotherNodeHasPutThere(t *testing.T) {
 
 // Linux 7.3 keeps the bytes of a failed write in its pages; 6.18 drops them itself.
 func TestTheBytesOfAFailedWriteDoNotStay(t *testing.T) {
-	m, other := mountFlat(t, (*flat).ServeHTTP, "file")
+	m, other := mountFakeS3(t, (*fakeS3).ServeHTTP, "file")
 	f, err := os.OpenFile(m.path("file"), os.O_RDWR, 0)
 	must(t, err)
 	defer f.Close()

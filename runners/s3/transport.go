@@ -17,20 +17,20 @@ import (
 	"time"
 )
 
-// answerTimeout bounds the wait for each next byte. Tests shorten it.
-var answerTimeout = 10 * time.Second
+// idleTimeout bounds the wait for each next byte. Tests shorten it.
+var idleTimeout = 10 * time.Second
 
-// storeWaits is how often a change waits that long, as long as the server answers others: it
+// maxWriteTimeouts is how often a change waits that long, as long as the server answers others: it
 // may put a large object together before it answers.
-const storeWaits = 6
+const maxWriteTimeouts = 6
 
 // transport carries every request to the server.
 type transport struct {
-	over *http.Transport
+	base *http.Transport
 	list func(context.Context) error // asks whether the server lists the bucket
-	// silent says that a request was not answered, and none since. Until one is, the others do not
+	// unresponsive says that a request was not answered, and none since. Until one is, the others do not
 	// wait as long as that one did: the kernel has some calls come one after the other.
-	silent atomic.Bool
+	unresponsive atomic.Bool
 }
 
 func newTransport(o options) (*transport, error) {
@@ -42,7 +42,7 @@ func newTransport(o options) (*transport, error) {
 		Proxy:               http.ProxyURL(o.proxy),
 		OnProxyConnectResponse: func(_ context.Context, _ *url.URL, _ *http.Request, answer *http.Response) error {
 			if answer.StatusCode != http.StatusOK {
-				return &net.OpError{Op: "proxyconnect", Err: sentence(fmt.Sprintf("the proxy answered with status %d", answer.StatusCode))}
+				return &net.OpError{Op: "proxyconnect", Err: safeError(fmt.Sprintf("the proxy answered with status %d", answer.StatusCode))}
 			}
 			return nil
 		},
@@ -61,7 +61,7 @@ func newTransport(o options) (*transport, error) {
 		}
 		over.TLSClientConfig = &tls.Config{RootCAs: roots}
 	}
-	return &transport{over: over}, nil
+	return &transport{base: over}, nil
 }
 
 // Do implements [s3.HTTPClient]. It follows no redirect: the request has the session's token
@@ -69,149 +69,149 @@ func newTransport(o options) (*transport, error) {
 // bucket, is told to the user.
 func (t *transport) Do(request *http.Request) (*http.Response, error) {
 	// A request with an end of its own is one of ask itself.
-	if _, ends := request.Context().Deadline(); !ends && t.silent.Load() && errors.Is(t.ask(gateTimeout), errLate) {
-		return nil, errLate
+	if _, ends := request.Context().Deadline(); !ends && t.unresponsive.Load() && errors.Is(t.probe(reprobeTimeout), errTimeout) {
+		return nil, errTimeout
 	}
 	changes := request.Method != http.MethodGet && request.Method != http.MethodHead
-	ctx, moved, end := t.watch(request.Context(), changes)
+	ctx, progress, end := t.withIdleTimeout(request.Context(), changes)
 	sent := request.WithContext(ctx)
 	if request.Body != nil && request.Body != http.NoBody {
-		sent.Body = watched{request.Body, moved, func() {}}
+		sent.Body = progressBody{request.Body, progress, func() {}}
 	}
-	response, err := t.over.RoundTrip(sent)
+	response, err := t.base.RoundTrip(sent)
 	if err != nil {
 		end()
 		if network, ok := errors.AsType[net.Error](err); ok && network.Timeout() {
-			t.silent.Store(true)
-			err = errLate
+			t.unresponsive.Store(true)
+			err = errTimeout
 		}
 		if connecting, ok := errors.AsType[*net.OpError](err); changes && (!ok || connecting.Op != "dial") { // it was sent
-			err = unansweredError{err}
+			err = inDoubtError{err}
 		}
 		return nil, err
 	}
-	response.Body = watched{response.Body, moved, end}
-	if err = check(request, changes, response); err != nil {
+	response.Body = progressBody{response.Body, progress, end}
+	if err = checkResponse(request, changes, response); err != nil {
 		_ = response.Body.Close()
 		return nil, err
 	}
 	return response, nil
 }
 
-// longestText is in bytes: more than S3 says of an error.
-const longestText = 64 << 10
+// maxErrorBody is in bytes: more than S3 says of an error.
+const maxErrorBody = 64 << 10
 
-// check is an error for an answer that is not S3's: it may be the page of somebody between
+// checkResponse is an error for an answer that is not S3's: it may be the page of somebody between
 // here and the server, who has changed nothing, or says that nothing is there. What such a
 // one could not pass on in time, or the server did not end well, may be done all the same.
-func check(request *http.Request, changes bool, answer *http.Response) error {
+func checkResponse(request *http.Request, changes bool, answer *http.Response) error {
 	failed, removes := answer.StatusCode >= http.StatusBadRequest, request.Method == http.MethodDelete
 	stores := request.Method == http.MethodPut && request.Header.Get("X-Amz-Copy-Source") == ""
 	if !failed && !removes && !stores {
 		return nil
 	}
-	text, err := io.ReadAll(io.LimitReader(answer.Body, longestText))
+	text, err := io.ReadAll(io.LimitReader(answer.Body, maxErrorBody))
 	_ = answer.Body.Close()
 	answer.Body = io.NopCloser(bytes.NewReader(text))
 	isRefused := slices.ContainsFunc([]string{"SlowDown", "ServiceUnavailable", "NotImplemented"}, func(code string) bool {
 		return bytes.Contains(text, []byte("<Code>"+code+"<"))
 	})
-	isTheirs := answer.Header.Get("X-Amz-Request-Id") != "" || bytes.Contains(text, []byte("<Code>"))
+	isFromS3 := answer.Header.Get("X-Amz-Request-Id") != "" || bytes.Contains(text, []byte("<Code>"))
 	switch {
 	case err != nil && changes:
-		return unansweredError{err}
+		return inDoubtError{err}
 	case err != nil:
 		return err
-	case !failed && (len(text) > 0 || removes && answer.StatusCode != http.StatusNoContent), answer.StatusCode == http.StatusNotFound && !isTheirs:
+	case !failed && (len(text) > 0 || removes && answer.StatusCode != http.StatusNoContent), answer.StatusCode == http.StatusNotFound && !isFromS3:
 		return errNotS3
 	case changes && answer.StatusCode >= http.StatusInternalServerError && !isRefused:
-		return unansweredError{sentence(fmt.Sprintf("the server answered with status %d", answer.StatusCode))}
+		return inDoubtError{safeError(fmt.Sprintf("the server answered with status %d", answer.StatusCode))}
 	}
 	return nil
 }
 
-// watch ends a request where no byte of it or of its answer moves in time.
-func (t *transport) watch(request context.Context, changes bool) (ctx context.Context, moved, end func()) {
+// withIdleTimeout ends a request where no byte of it or of its answer moves in time.
+func (t *transport) withIdleTimeout(request context.Context, changes bool) (ctx context.Context, progress, end func()) {
 	ctx, cancel := context.WithCancelCause(request)
 	var waits atomic.Int32
 	var timer *time.Timer
-	timer = time.AfterFunc(answerTimeout, func() {
+	timer = time.AfterFunc(idleTimeout, func() {
 		switch {
 		case ctx.Err() != nil: // it has ended
-		case changes && waits.Add(1) < storeWaits && !errors.Is(t.ask(healthTimeout), errLate):
-			timer.Reset(answerTimeout)
+		case changes && waits.Add(1) < maxWriteTimeouts && !errors.Is(t.probe(healthTimeout), errTimeout):
+			timer.Reset(idleTimeout)
 		default:
-			t.silent.Store(true)
-			cancel(errLate)
+			t.unresponsive.Store(true)
+			cancel(errTimeout)
 		}
 	})
-	moved = func() {
+	progress = func() {
 		waits.Store(0)
-		timer.Reset(answerTimeout)
+		timer.Reset(idleTimeout)
 	}
 	end = func() {
 		timer.Stop()
 		cancel(nil)
 	}
-	return ctx, moved, end
+	return ctx, progress, end
 }
 
-// watched is the body of a request or of an answer.
-type watched struct {
+// progressBody is the body of a request or of an answer.
+type progressBody struct {
 	io.ReadCloser
-	moved, end func()
+	progress, done func()
 }
 
-func (w watched) Read(p []byte) (int, error) {
-	w.moved() // what was read before has been taken
-	defer w.moved()
+func (w progressBody) Read(p []byte) (int, error) {
+	w.progress() // what was read before has been taken
+	defer w.progress()
 	return w.ReadCloser.Read(p)
 }
 
-func (w watched) Close() error {
-	defer w.end()
+func (w progressBody) Close() error {
+	defer w.done()
 	return w.ReadCloser.Close()
 }
 
-// An unansweredError is that of a request that changes something: nobody knows whether the
+// An inDoubtError is that of a request that changes something: nobody knows whether the
 // server has executed it, or will. So it is not simply made again.
-type unansweredError struct{ error }
+type inDoubtError struct{ error }
 
-func (e unansweredError) Unwrap() error     { return e.error }
-func (unansweredError) CanceledError() bool { return true } // what the SDK does not try again
+func (e inDoubtError) Unwrap() error     { return e.error }
+func (inDoubtError) CanceledError() bool { return true } // what the SDK does not try again
 
-func isUnanswered(err error) bool {
-	_, ok := errors.AsType[unansweredError](err)
+func isInDoubt(err error) bool {
+	_, ok := errors.AsType[inDoubtError](err)
 	return ok
 }
 
 const (
 	// healthTimeout bounds statfs(2): whoever watches the mount asks it.
 	healthTimeout = 4 * time.Second
-	// gateTimeout bounds the wait for a server that did not answer when it was last asked.
-	gateTimeout = time.Second
+	// reprobeTimeout bounds the wait for a server that did not answer when it was last asked.
+	reprobeTimeout = time.Second
 )
 
-// ask returns why the server does not list the bucket now. One that is slower than somebody's
+// probe returns why the server does not list the bucket now. One that is slower than somebody's
 // patience is there for the next.
-func (t *transport) ask(patience time.Duration) error {
+func (t *transport) probe(timeout time.Duration) error {
 	answer := make(chan error, 1)
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), healthTimeout)
 		defer cancel()
 		err := t.list(ctx)
 		if ctx.Err() != nil {
-			err = errLate
+			err = errTimeout
 		}
-		if !errors.Is(err, errLate) {
-			t.silent.Store(false)
+		if !errors.Is(err, errTimeout) {
+			t.unresponsive.Store(false)
 		}
 		answer <- err
 	}()
 	select {
 	case err := <-answer:
 		return err
-	case <-time.After(patience):
-		return errLate
+	case <-time.After(timeout):
+		return errTimeout
 	}
 }

@@ -216,11 +216,11 @@ func TestNoRedirectIsFollowed(t *testing.T) {
 				http.Redirect(w, r, strings.Replace(inner.URL, "127.0.0.1", "localhost", 1)+"/latest/meta-data/", status)
 			}))
 			m := launch(t, s, startEndpoint(t, s.session(time.Hour)), "--endpoint-url", outer.URL)
-			if got := m.wait(40 * time.Second); got != exitBucketWrong {
+			if got := m.wait(40 * time.Second); got != exitBadBucket {
 				t.Errorf("%d: exit status %d", status, got)
 			}
-			if said := m.stderr.String(); !strings.Contains(said, words) || strings.Contains(said, "meta-data") {
-				t.Errorf("%d: it said %q, want %q in it", status, said, words)
+			if detail := m.stderr.String(); !strings.Contains(detail, words) || strings.Contains(detail, "meta-data") {
+				t.Errorf("%d: it said %q, want %q in it", status, detail, words)
 			}
 			outer.Close()
 		}
@@ -304,10 +304,10 @@ func wantOneLine(t *testing.T, m *mount, status int) {
 	if got := m.wait(40 * time.Second); got != status {
 		t.Errorf("exit status %d, want %d", got, status)
 	}
-	said := m.stderr.String()
-	rest, whole := strings.CutSuffix(said, "\n")
-	if !whole || !strings.HasPrefix(said, "error: ") || len(said) > 500 || strings.ContainsFunc(rest, func(r rune) bool { return !unicode.IsPrint(r) }) {
-		t.Errorf("it said %.1000q", said)
+	detail := m.stderr.String()
+	rest, whole := strings.CutSuffix(detail, "\n")
+	if !whole || !strings.HasPrefix(detail, "error: ") || len(detail) > 500 || strings.ContainsFunc(rest, func(r rune) bool { return !unicode.IsPrint(r) }) {
+		t.Errorf("it said %.1000q", detail)
 	}
 }
 
@@ -321,7 +321,7 @@ func TestTextOfOthersIsPlain(t *testing.T) {
 		"0123456789a":       "0123456789…",
 		"012345678é":        "012345678…",
 	} {
-		if got := plain(text, 10); got != want {
+		if got := sanitize(text, 10); got != want {
 			t.Errorf("%q became %q, want %q", text, got, want)
 		}
 	}

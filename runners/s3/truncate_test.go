@@ -23,7 +23,7 @@ func TestTruncateCutsWhatAnotherNodeHasStored(t *testing.T) {
 			}
 			writeAt(t, w, "AAAAAAAAAA", 0)
 			must(t, w.Close())
-			<-time.After(2 * absentTime)
+			<-time.After(2 * negativeTTL)
 			b.write("f", "the result of b")
 			if err := os.Truncate(a.path("f"), 3); err != nil {
 				must(t, os.Truncate(a.path("f"), 3)) // it is told once that there is another one

@@ -19,11 +19,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// losesAnswer is a proxy that loses the answer to the first request that is meant, after it
+// dropsResponse is a proxy that loses the answer to the first request that is meant, after it
 // has had something done.
-func losesAnswer(t *testing.T, s *server, means func(*http.Request) bool, then func()) (url string) {
+func dropsResponse(t *testing.T, s *server, means func(*http.Request) bool, then func()) (url string) {
 	t.Helper()
-	return insteadOfAnswer(t, s, means, func(w http.ResponseWriter) {
+	return replacesResponse(t, s, means, func(w http.ResponseWriter) {
 		then()
 		if conn, _, err := w.(http.Hijacker).Hijack(); err == nil {
 			_ = conn.Close()
@@ -31,11 +31,11 @@ func losesAnswer(t *testing.T, s *server, means func(*http.Request) bool, then f
 	})
 }
 
-// insteadOfAnswer is a proxy that passes on everything, and does something else in place of
+// replacesResponse is a proxy that passes on everything, and does something else in place of
 // the answer to the first request that is meant.
-func insteadOfAnswer(t *testing.T, s *server, means func(*http.Request) bool, do func(http.ResponseWriter)) (url string) {
+func replacesResponse(t *testing.T, s *server, means func(*http.Request) bool, do func(http.ResponseWriter)) (url string) {
 	t.Helper()
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var once sync.Once
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		isMeant := false
@@ -65,7 +65,7 @@ func TestALockIsNotRemovedTwice(t *testing.T) {
 			s := startServer(t)
 			e := startEndpoint(t, s.Credentials)
 			b := start(t, s, e)
-			url := losesAnswer(t, s, isMethod("DELETE"), func() {
+			url := dropsResponse(t, s, isMethod("DELETE"), func() {
 				eventually(t, "the lock is taken", func() error { return lock(b.path("lock")) }, nil)
 			})
 			a := start(t, s, e, "--endpoint-url", url)
@@ -82,7 +82,7 @@ func TestALockIsNotRemovedTwice(t *testing.T) {
 func TestALockThatWasRemovedWithoutAnAnswerIsTakenOnce(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
-	a, b := start(t, s, e, "--endpoint-url", losesAnswer(t, s, isMethod("DELETE"), func() {})), start(t, s, e)
+	a, b := start(t, s, e, "--endpoint-url", dropsResponse(t, s, isMethod("DELETE"), func() {})), start(t, s, e)
 	a.write("lock", "")
 	must(t, os.Remove(a.path("lock")))
 	mine, err := os.OpenFile(a.path("lock"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o644)
@@ -97,7 +97,7 @@ func TestALockThatWasRemovedWithoutAnAnswerIsTakenOnce(t *testing.T) {
 // server gets that request when execute is called.
 func executesLate(t *testing.T, s *server, means func(*http.Request) bool) (url string, execute func() *httptest.ResponseRecorder) {
 	t.Helper()
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	late := make(chan *http.Request, 1)
 	var once sync.Once
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -252,19 +252,19 @@ func TestAFileIsRenamedAfterALateRemovalOfTheOneBefore(t *testing.T) {
 func TestALateRemovalFindsNoFileThatIsEmptiedAgain(t *testing.T) {
 	s := startServer(t)
 	s.put("y", nil)
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var late *http.Request
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		switch empties := r.Method == http.MethodPut && r.ContentLength == 0; {
+		switch truncates := r.Method == http.MethodPut && r.ContentLength == 0; {
 		case r.Method == http.MethodDelete && late == nil:
 			late = r.Clone(context.Background())
 			if conn, _, err := w.(http.Hijacker).Hijack(); err == nil {
 				_ = conn.Close()
 			}
-		case empties || r.Method == http.MethodPost:
+		case truncates || r.Method == http.MethodPost:
 			p.ServeHTTP(w, r)
 			p.ServeHTTP(httptest.NewRecorder(), late)
-			p.answerPages(http.MethodPut, http.MethodPost)
+			p.serveErrorPages(http.MethodPut, http.MethodPost)
 		default:
 			p.ServeHTTP(w, r)
 		}
@@ -286,7 +286,7 @@ func TestALateRemovalFindsNoFileThatIsEmptiedAgain(t *testing.T) {
 func TestWhatCannotBeStoredSafelyIsAnErrorAndInNobodysWay(t *testing.T) {
 	s := startServer(t)
 	s.put("y", nil)
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPut || r.ContentLength != int64(len("lost")) {
 			p.ServeHTTP(w, r)
@@ -329,7 +329,7 @@ func TestALineThatIsAppendedToAStoreWithoutAnAnswerStays(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
 	b := start(t, s, e)
-	url := losesAnswer(t, s, isMethod("PUT"), func() {
+	url := dropsResponse(t, s, isMethod("PUT"), func() {
 		eventually(t, "the line is appended", func() error { return b.add("log", "line of b\n", os.O_WRONLY|os.O_APPEND, 0) }, nil)
 	})
 	a := start(t, s, e, "--endpoint-url", url)
@@ -357,7 +357,7 @@ func TestWhatWasDoneWithoutAnAnswerIsDone(t *testing.T) {
 			t.Parallel()
 			s := startServer(t)
 			s.put("a", []byte("content"))
-			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", losesAnswer(t, s, c.means, func() {}))
+			m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", dropsResponse(t, s, c.means, func() {}))
 			if err := c.do(m); err != nil {
 				t.Error(err)
 			}
@@ -371,7 +371,7 @@ func TestWhatWasDoneWithoutAnAnswerIsDone(t *testing.T) {
 // The second half of a rename is executed late, and the user has cleaned up by then.
 func TestAFileWhoseOldNameGoesLateIsThere(t *testing.T) {
 	s := startServer(t)
-	p, url := startMiddle(t, s)
+	p, url := startInterceptor(t, s)
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
 	m.write("thesis", "the work of a year")
 	late := p.hold(t, "DELETE")
@@ -394,8 +394,8 @@ func TestAFileThatCannotBeStoredCanBeRemoved(t *testing.T) {
 	if err := os.WriteFile(m.path("file"), []byte("x"), 0o644); err == nil {
 		t.Error("it was stored")
 	}
-	<-time.After(2 * storePause) // it is tried again and again
-	must(t, within(t, answerTimeout+patience/2, "unlink", func() error { return os.Remove(m.path("file")) }))
+	<-time.After(2 * writebackInterval) // it is tried again and again
+	must(t, within(t, idleTimeout+patience/2, "unlink", func() error { return os.Remove(m.path("file")) }))
 }
 
 // A listing is answered between the two halves of a rename.
@@ -403,7 +403,7 @@ func TestAFileIsWrittenOnAfterItsRenameWhateverIsLookedFor(t *testing.T) {
 	s := startServer(t)
 	s.put("other", []byte("x"))
 	var m *mount
-	p := &middle{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
+	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodDelete {
 			answer := httptest.NewRecorder()

@@ -29,8 +29,8 @@ import (
 // assetsVariable names the folder of etcd and kube-apiserver.
 const assetsVariable = "KUBEBUILDER_ASSETS"
 
-// patience is how long a server may take for what takes it five seconds.
-const patience = 2 * time.Minute
+// timeout is how long a server may take for what takes it five seconds.
+const timeout = 2 * time.Minute
 
 // Server is an API server with its etcd. It stops with the test.
 type Server struct {
@@ -52,10 +52,10 @@ func Start(t testing.TB) *Server {
 			t.Fatalf("%s: %v", assetsVariable, err)
 		}
 	}
-	programs := guarded(t, assets, names...)
+	programs := withWatchdog(t, assets, names...)
 	env := &envtest.Environment{
 		// envtest's own 20 s are too few on a machine that has much else to do.
-		ControlPlaneStartTimeout: patience, ControlPlaneStopTimeout: patience,
+		ControlPlaneStartTimeout: timeout, ControlPlaneStopTimeout: timeout,
 	}
 	// Not BinaryAssetsDirectory: the variable would come before it.
 	env.ControlPlane.Etcd = &envtest.Etcd{Path: filepath.Join(programs, "etcd")}
@@ -80,12 +80,12 @@ func Start(t testing.TB) *Server {
 	return &Server{env: env, Admin: cfg}
 }
 
-// Leave ends the API server as a crash does, and leaves etcd with what it has.
+// Kill ends the API server as a crash does, and leaves etcd with what it has.
 // Asked to end, it would wait for its watches.
-func (s *Server) Leave(t testing.TB) {
+func (s *Server) Kill(t testing.TB) {
 	t.Helper()
 	server := s.env.ControlPlane.GetAPIServer()
-	pid, err := child("--secure-port=" + server.SecureServing.Port)
+	pid, err := findChild("--secure-port=" + server.SecureServing.Port)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,8 +98,8 @@ func (s *Server) Leave(t testing.TB) {
 	}
 }
 
-// child finds the process that this one has started with the argument.
-func child(argument string) (int, error) {
+// findChild finds the process that this one has started with the argument.
+func findChild(argument string) (int, error) {
 	lines, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	if err != nil {
 		return 0, err
@@ -130,8 +130,8 @@ func parentOf(pid int) (int, error) {
 	return strconv.Atoi(line)
 }
 
-// Return starts it again, at the same address and with the same users.
-func (s *Server) Return(t testing.TB) {
+// Restart starts it again, at the same address and with the same users.
+func (s *Server) Restart(t testing.TB) {
 	t.Helper()
 	if err := s.env.ControlPlane.GetAPIServer().Start(); err != nil {
 		t.Fatal(err)
@@ -165,16 +165,16 @@ func (s *Server) User(t testing.TB, name string, rules ...rbacv1.PolicyRule) (ku
 	if err != nil {
 		t.Fatal(err)
 	}
-	for begun := time.Now(); len(rules) > 0 && !s.grants(t, name, rules[0]); <-time.After(10 * time.Millisecond) {
-		if time.Since(begun) > patience {
+	for begun := time.Now(); len(rules) > 0 && !s.allows(t, name, rules[0]); <-time.After(10 * time.Millisecond) {
+		if time.Since(begun) > timeout {
 			t.Fatalf("the API server does not know the rights of %s", name)
 		}
 	}
 	return client(t, user.Config()), user.Config()
 }
 
-// grants says whether the API server has heard that a user has a right: it does a moment after it was given.
-func (s *Server) grants(t testing.TB, user string, right rbacv1.PolicyRule) bool {
+// allows says whether the API server has heard that a user has a right: it does a moment after it was given.
+func (s *Server) allows(t testing.TB, user string, right rbacv1.PolicyRule) bool {
 	t.Helper()
 	if len(right.Resources) == 0 {
 		return true
@@ -185,11 +185,11 @@ func (s *Server) grants(t testing.TB, user string, right rbacv1.PolicyRule) bool
 		asked.Name = right.ResourceNames[0]
 	}
 	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{User: user, ResourceAttributes: asked}}
-	answer, err := s.Client(t).AuthorizationV1().SubjectAccessReviews().Create(t.Context(), review, metav1.CreateOptions{})
+	result, err := s.Client(t).AuthorizationV1().SubjectAccessReviews().Create(t.Context(), review, metav1.CreateOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	return answer.Status.Allowed
+	return result.Status.Allowed
 }
 
 // Kubeconfig writes a kubeconfig file for the configuration of a user.

@@ -10,12 +10,12 @@ import (
 	"testing"
 )
 
-// guarded is a folder with programs in the place of those in assets, which note
+// withWatchdog is a folder with programs in the place of those in assets, which note
 // their pid and become them; and a process that ends them when this one is
 // killed. Without it a test that is interrupted leaves an API server running: they
 // are in process groups of their own, which no Ctrl-C reaches. GOGC: memory is plenty
 // here, processor time is not.
-func guarded(t testing.TB, assets string, names ...string) string {
+func withWatchdog(t testing.TB, assets string, names ...string) string {
 	t.Helper()
 	dir := t.TempDir()
 	pids := filepath.Join(dir, "pids")

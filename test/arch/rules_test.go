@@ -39,12 +39,12 @@ func rules() []rule {
 		{
 			"Helm is used in internal/cli/install and by the tests of the chart and of the node alone",
 			"its library doubles the size of a program; the agent, whose image every node pulls, must not have it",
-			helmInstalls,
+			helmImports,
 		},
 		{
 			"the SDK of AWS is used in internal/controller/sts, and that by the controller alone",
 			"the agent is root on its node: a library that finds credentials by itself must not be in it",
-			amazon,
+			awsSDK,
 		},
 		{
 			"grant and internal/bridge/wire use the standard library alone",
@@ -157,9 +157,9 @@ func kubernetes(s source) []string {
 	})
 }
 
-// helmInstalls keeps Helm, and what brings it along, out of everything but the
+// helmImports keeps Helm, and what brings it along, out of everything but the
 // command line.
-func helmInstalls(s source) []string {
+func helmImports(s source) []string {
 	if s.in("internal/cli/install", "test/chart", "test/e2e", "charts") {
 		return nil
 	}
@@ -169,7 +169,7 @@ func helmInstalls(s source) []string {
 	})
 }
 
-func amazon(s source) []string {
+func awsSDK(s source) []string {
 	return importsOf(s, func(p string) bool {
 		sdk := under(p, "github.com/aws") && !s.in("internal/controller/sts")
 		return sdk || under(p, modulePath+"/internal/controller/sts") && !s.test() && !s.in("internal/controller/sts", "internal/controller/controllercmd")

@@ -49,7 +49,7 @@ func measureKernel(b *testing.B) kernelResult {
 		for _, m := range mounts {
 			others.be(b, m)
 			// What the agent knows of the mount table is from its last sweep.
-			must(b, l.agent.Sweep(b.Context()))
+			must(b, l.agent.Resync(b.Context()))
 			out.binds = append(out.binds, l.binds(m))
 			if (p == pods[0] && m == mounts[0]) || (p == pods[len(pods)-1] && m == mounts[len(mounts)-1]) {
 				out.passes = append(out.passes, l.passes(m))
@@ -88,8 +88,8 @@ func (l *local) binds(others int) bind {
 	l.b.Helper()
 	out := bind{pods: len(l.pods), others: others, table: l.mounts()}
 	d := &delivery.Bind{
-		Table: l.table, Budget: l.budget, Keys: l.agent.Keys,
-		Claim: l.Claim, Owner: beneath.Owner{UID: sandboxID, GID: groupID}, Bound: agent.DefaultBound,
+		Table: l.table, Budget: l.budget, BudgetKeys: l.agent.Keys,
+		Claim: l.Claim, Owner: beneath.Owner{UID: sandboxID, GID: groupID}, Timeout: agent.DefaultStorageTimeout,
 	}
 	ways := []struct {
 		to    *samples
@@ -99,7 +99,7 @@ func (l *local) binds(others int) bind {
 		{&out.raw, true, rawBind},
 		{&out.mnt, true, l.mntBind},
 		{&out.delivery, false, func(p place) error {
-			made, err := d.Make(l.b.Context(), delivery.Grant{Mount: p.pod.mount, UID: p.pod.UID})
+			made, err := d.Mount(l.b.Context(), delivery.Grant{Mount: p.pod.mount, UID: p.pod.UID})
 			if err != nil {
 				return err
 			}
@@ -126,7 +126,7 @@ func (l *local) binds(others int) bind {
 			err := way.make(p)
 			*way.to = append(*way.to, time.Since(began))
 			must(l.b, err)
-			must(l.b, mnt.UntilFree(l.b.Context(), func() error { return l.table.Unmount(p.tree, target, false) }))
+			must(l.b, mnt.RetryWhileBusy(l.b.Context(), func() error { return l.table.Unmount(p.tree, target, false) }))
 			must(l.b, p.tree.Rmdir(target))
 		}
 		p.close()

@@ -79,9 +79,9 @@ func (t meteredTable) Unmount(dir *beneath.Dir, name string, lazy bool) error {
 	return t.Table.Unmount(dir, name, lazy)
 }
 
-func (t meteredTable) At(dir *beneath.Dir) (mnt.Place, error) {
+func (t meteredTable) Stat(dir *beneath.Dir) (mnt.DirInfo, error) {
 	defer t.m.since(partMounts, time.Now())
-	return t.Table.At(dir)
+	return t.Table.Stat(dir)
 }
 
 type meteredProcesses struct {
@@ -89,19 +89,19 @@ type meteredProcesses struct {
 	m *meter
 }
 
-func (p meteredProcesses) Of(uid string) ([]procs.Process, error) {
+func (p meteredProcesses) List(uid string) ([]procs.Process, error) {
 	defer p.m.since(partProcesses, time.Now())
-	return p.Processes.Of(uid)
+	return p.Processes.List(uid)
 }
 
-func (p meteredProcesses) Has(uid string) (bool, error) {
+func (p meteredProcesses) HasProcesses(uid string) (bool, error) {
 	defer p.m.since(partProcesses, time.Now())
-	return p.Processes.Has(uid)
+	return p.Processes.HasProcesses(uid)
 }
 
-func (p meteredProcesses) Known(uid string) []procs.Process {
+func (p meteredProcesses) ListCached(uid string) []procs.Process {
 	defer p.m.since(partProcesses, time.Now())
-	return p.Processes.Known(uid)
+	return p.Processes.ListCached(uid)
 }
 
 func (p meteredProcesses) Mounts(of procs.Process) ([]mnt.Mount, error) {
@@ -112,9 +112,9 @@ func (p meteredProcesses) Mounts(of procs.Process) ([]mnt.Mount, error) {
 	return p.Processes.Mounts(of)
 }
 
-func (p meteredProcesses) Using(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
+func (p meteredProcesses) FindUses(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
 	defer p.m.since(partProcesses, time.Now())
-	return p.Processes.Using(ctx, ps, devs, shown)
+	return p.Processes.FindUses(ctx, ps, devs, shown)
 }
 
 type meteredJournal struct {
@@ -132,7 +132,7 @@ type meteredAPI struct {
 	m *meter
 }
 
-func (a meteredAPI) Answer(ctx context.Context, pod plan.Pod, ready *string) error {
+func (a meteredAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
 	defer a.m.since(partAnswer, time.Now())
-	return a.API.Answer(ctx, pod, ready)
+	return a.API.WriteStatus(ctx, pod, ready)
 }

@@ -147,7 +147,7 @@ func newLocal(b *testing.B) *local {
 	store, err := journal.Open(filepath.Join(l.Root, "journal"))
 	must(b, err)
 	l.agent, err = agent.New(b.Context(), agent.Config{
-		Claim:  agent.Claim{Path: l.Claim, Owner: beneath.Owner{UID: sandboxID, GID: groupID}, Bound: agent.DefaultBound},
+		Claim:  agent.Claim{Path: l.Claim, Owner: beneath.Owner{UID: sandboxID, GID: groupID}, Timeout: agent.DefaultStorageTimeout},
 		Policy: pol, Root: l.Root, Kubelet: l.Kubelet, BootID: "bench",
 		Journal:   meteredJournal{store, l.meter},
 		Table:     meteredTable{l.table, l.meter},
@@ -180,7 +180,7 @@ func (l *local) grow(want int) {
 		l.api.Put(plan.Pod{
 			UID: p.UID, Namespace: "runtimes", Name: fmt.Sprintf("pod-%03d", i), Node: nodeName, HostUsers: true,
 			Volume: &plan.Volume{Memory: true}, Grant: &p.base,
-			Uses: []plan.Use{{Container: "runtime", ID: p.container.ID(), Path: simnode.DefaultMountPath, HostToContainer: true}},
+			VolumeMounts: []plan.VolumeMount{{Container: "runtime", ContainerID: p.container.ID(), Path: simnode.DefaultMountPath, HostToContainer: true}},
 		})
 		l.pods = append(l.pods, p)
 		l.pass(p)
@@ -189,7 +189,7 @@ func (l *local) grow(want int) {
 
 // ask sets the Pod's grant annotation and takes its answer away.
 func (l *local) ask(p *localPod, text *string) {
-	l.api.Change(p.UID, func(api *plan.Pod) { api.Grant, api.Ready = text, nil })
+	l.api.Update(p.UID, func(api *plan.Pod) { api.Grant, api.Ready = text, nil })
 }
 
 // pass makes one pass over the Pod.

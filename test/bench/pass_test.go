@@ -60,7 +60,7 @@ func (l *local) passes(others int) passes {
 
 func (l *local) measure(p *localPod, into *pass) {
 	l.b.Helper()
-	lists, answers := l.table.Lists(), l.api.Answers()
+	lists, answers := l.table.ListCount(), l.api.StatusWrites()
 	var before, after runtime.MemStats
 	l.meter.take()
 	runtime.ReadMemStats(&before)
@@ -77,9 +77,9 @@ func (l *local) measure(p *localPod, into *pass) {
 	}
 	into.allocs += after.Mallocs - before.Mallocs
 	into.bytes += after.TotalAlloc - before.TotalAlloc
-	into.lists += l.table.Lists() - lists
+	into.lists += l.table.ListCount() - lists
 	into.containers += tables
-	into.patches += l.api.Answers() - answers
+	into.patches += l.api.StatusWrites() - answers
 }
 
 // processes is how many there are on the machine, which the agent looks through.

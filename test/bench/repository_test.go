@@ -58,7 +58,7 @@ func newRepositories(b *testing.B) []*repository {
 	var all []*repository
 	for _, size := range repositorySizes() {
 		r := &repository{size: size, server: server, served: gitserver.NewRepository(b, root, size.name+".git")}
-		r.served.Feed(size.history(), "fast-import", "--quiet")
+		r.served.GitWithStdin(size.history(), "fast-import", "--quiet")
 		// One pack, as servers keep what is not new.
 		r.served.Git("repack", "-a", "-d", "-q")
 		r.commit = r.served.Git("rev-parse", "main")

@@ -33,7 +33,7 @@ type world struct {
 	secrets *agenttest.Secrets
 	relay   admin.Client
 	ca      []byte // that the relay is trusted by
-	bridge  admin.Made
+	bridge  admin.CreateResponse
 	dir     string
 	stop    context.CancelFunc // of whoever shares the folder
 }
@@ -52,13 +52,13 @@ func newWorld(t *testing.T) *world {
 	w := &world{t: t, secrets: &agenttest.Secrets{}, relay: admin.Client{URL: server.URL, Token: "admin", HTTP: server.Client()}, dir: t.TempDir()}
 	w.ca = pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
 	must(t, os.WriteFile(filepath.Join(w.dir, "chapter"), []byte("one"), 0o644))
-	w.bridge, err = w.relay.Make(t.Context(), admin.Wanted{Folder: "thesis"})
+	w.bridge, err = w.relay.Create(t.Context(), admin.CreateRequest{Folder: "thesis"})
 	must(t, err)
 	w.share()
 
 	supervisor := supervisortest.Start(t).Client()
 	w.Node = agenttest.NewNode(t)
-	w.Policy.Serves[grant.KindLocalBridge], w.Policy.Credentials = true, true
+	w.Policy.EnabledKinds[grant.KindLocalBridge], w.Policy.Credentials = true, true
 	w.StopAgent()
 	life, end := context.WithCancel(context.Background())
 	t.Cleanup(end)
@@ -67,7 +67,7 @@ func newWorld(t *testing.T) *world {
 	w.Secrets, w.Supervisor = reader, supervisor
 	w.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
 		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100},
-		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: log}, Listener: supervisor.Listener, Log: log, Life: life},
+		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: log}, Listener: supervisor.Listener, Log: log, Context: life},
 	}}
 	w.Restart()
 	return w
@@ -92,8 +92,8 @@ func (w *world) share() {
 	w.t.Cleanup(w.stop)
 	bridge := w.bridge // tests replace it
 	go func() {
-		_ = folder.Run(ctx, func(ctx context.Context) (*conn.Link, error) {
-			return conn.Dial(ctx, w.relay.HTTP, bridge.RelayURL, bridge.ClientToken, conn.Client)
+		_ = folder.Run(ctx, func(ctx context.Context) (*conn.Conn, error) {
+			return conn.Dial(ctx, w.relay.HTTP, bridge.RelayURL, bridge.ClientToken, conn.RoleClient)
 		})
 	}()
 }
@@ -115,7 +115,7 @@ func (w *world) granted(name string) (*agenttest.Pod, *simnode.Container) {
 	c := p.Start(simnode.ContainerOptions{}).AsUser(1000, 100)
 	w.put(p, w.bridge.MountToken, w.bridge.RelayURL)
 	p.Grant(w.grant(p))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	return p, c
 }
 
@@ -150,25 +150,25 @@ func TestAFolderOfALaptopIsInRunningPods(t *testing.T) {
 	}
 	reads(t, other, "two")
 	w.Restart()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	if n := w.Metric("granted_total"); n != 0 {
 		t.Errorf("an agent that is started again mounts %v folders anew", n)
 	}
 
 	w.stop()
 	reads(t, c, "")
-	must(t, w.Agent.Sweep(t.Context()))
-	p.Answered(func(st *grant.Status) bool { return st.Failed["thesis"] == grant.CodeMountDead })
+	must(t, w.Agent.Resync(t.Context()))
+	p.AwaitStatus(func(st *grant.Status) bool { return st.Failed["thesis"] == grant.CodeMountDead })
 	if n, away := w.Metric("datalayer_local_csi_bridges"), w.Metric("datalayer_local_csi_disconnected"); n != 2 || away == 0 {
 		t.Errorf("%v folders are mounted, and %v cannot be reached", n, away)
 	}
 	w.share()
 	reads(t, c, "two")
-	must(t, w.Agent.Sweep(t.Context()))
-	p.Answered(isReady)
+	must(t, w.Agent.Resync(t.Context()))
+	p.AwaitStatus(isReady)
 
 	p.Grant()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	if _, err := c.Stat(chapter); err == nil {
 		t.Error("it is there after it was revoked")
 	}
@@ -184,7 +184,7 @@ func TestARenewedTokenTakesEffectWithoutANewMount(t *testing.T) {
 	w := newWorld(t)
 	_, key, _ := strings.Cut(w.bridge.MountToken, "#")
 	expires := time.Now().Add(8 * time.Second).Truncate(time.Second)
-	short := relay.Sign([]byte(relayKey), relay.Grant{Bridge: w.bridge.UID, Role: conn.Mount, Expires: expires.Unix()}) + "#" + key
+	short := relay.Sign([]byte(relayKey), relay.Claims{Bridge: w.bridge.UID, Role: conn.RoleMount, Expires: expires.Unix()}) + "#" + key
 	good := w.bridge.MountToken
 	w.bridge.MountToken = short
 	p, c := w.granted("a")
@@ -217,11 +217,11 @@ func TestNoSecretLeadsToAnotherRelayOrBridge(t *testing.T) {
 	} {
 		w.put(p, c.token, c.url)
 		p.Grant(w.grant(p))
-		st := p.Answered(func(st *grant.Status) bool { return strings.Contains(st.Messages["thesis"], c.says) })
+		st := p.AwaitStatus(func(st *grant.Status) bool { return strings.Contains(st.Messages["thesis"], c.says) })
 		if st.Failed["thesis"] != grant.CodeSecretRefused || strings.Contains(st.Messages["thesis"], "ada") {
 			t.Errorf("%s: %+v", c.url, st)
 		}
 		p.Grant()
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 	}
 }

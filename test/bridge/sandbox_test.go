@@ -27,7 +27,7 @@ func (w *world) bind(sandbox string) {
 	w.t.Helper()
 	w.stop()
 	var err error
-	w.bridge, err = w.relay.Make(w.t.Context(), admin.Wanted{Folder: "thesis", Sandbox: sandbox})
+	w.bridge, err = w.relay.Create(w.t.Context(), admin.CreateRequest{Folder: "thesis", Sandbox: sandbox})
 	must(w.t, err)
 	w.share()
 }
@@ -49,12 +49,12 @@ func TestABoundBridgeIsGrantedOnlyToItsSandbox(t *testing.T) {
 		t.Helper()
 		w.put(mallory, token, w.bridge.RelayURL)
 		mallory.Grant(w.grant(mallory))
-		st := mallory.Answered(func(st *grant.Status) bool { return isReady(st) || st.Failed["thesis"] == grant.CodeSecretRefused })
+		st := mallory.AwaitStatus(func(st *grant.Status) bool { return isReady(st) || st.Failed["thesis"] == grant.CodeSecretRefused })
 		if !strings.Contains(st.Messages["thesis"], message) {
 			t.Errorf("another sandbox: %+v", st)
 		}
 		mallory.Grant()
-		mallory.Answered(isReady)
+		mallory.AwaitStatus(isReady)
 	}
 
 	w.bind("uid-of-adas-sandbox")
@@ -69,7 +69,7 @@ func TestABoundBridgeIsGrantedOnlyToItsSandbox(t *testing.T) {
 		w.bind(sandbox)
 		w.put(mallory, w.bridge.MountToken, w.bridge.RelayURL)
 		mallory.Grant(w.grant(mallory))
-		mallory.Answered(isReady)
+		mallory.AwaitStatus(isReady)
 	}
 }
 

@@ -261,7 +261,7 @@ func (k *kubelet) running() (all []string) {
 	_, children, err := k.Supervisor.List(k.t.Context())
 	must(k.t, err)
 	for _, c := range children {
-		if c.Ended == nil {
+		if c.Exit == nil {
 			all = append(all, c.Use)
 		}
 	}

@@ -19,7 +19,7 @@ func BenchmarkGrant(b *testing.B) {
 	for b.Loop() {
 		began := time.Now()
 		p.Grant(bucketGrant(bucketName, grant.ReadWrite))
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 		ready = append(ready, time.Since(began))
 		if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
 			b.Fatalf("%q, %v", got, err)
@@ -27,7 +27,7 @@ func BenchmarkGrant(b *testing.B) {
 		first = append(first, time.Since(began))
 		began = time.Now()
 		p.Grant()
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 		revoked = append(revoked, time.Since(began))
 	}
 	for name, all := range map[string][]time.Duration{"ready": ready, "first-byte": first, "revoked": revoked} {

@@ -68,7 +68,7 @@ func TestAPrefixIsAllThatAPodSees(t *testing.T) {
 		}
 		must(t, c.Remove(in+"data/new.txt"))
 		p.Grant()
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 	}
 }
 

@@ -52,7 +52,7 @@ func TestAnAgentThatIsReplacedDisturbsNobody(t *testing.T) {
 		must(t, c.WriteFile(in+"data/w"+itoa(i), []byte("w"), 0o644))
 		end := w.renewing(p)
 		w.restart()
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 		// The new agent serves the session of a process that it did not start.
 		if got, err := c.ReadFile(in + "data/n" + itoa(i)); err != nil || string(got) != "n" {
 			t.Fatalf("after %d restarts: %q, %v", i+1, got, err)
@@ -73,16 +73,16 @@ func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 		_, err := c.ReadDir(in + "data")
 		must(t, err)
 		end := func() {}
-		if mnttest.MountsBeneath() {
+		if mnttest.SupportsMountBeneath() {
 			end = neverEmpty(t, point, c)
 		}
 		must(t, unix.Kill(w.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 		began := time.Now()
-		st := p.Told(failedWith("MOUNT_DEAD"))
+		st := p.AwaitEnqueuedStatus(failedWith("MOUNT_DEAD"))
 		if st.State != grant.StateDegraded {
 			t.Errorf("kill %d: the answer is %+v", i, st)
 		}
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 		if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
 			t.Fatalf("kill %d: %q, %v", i, got, err)
 		}
@@ -100,7 +100,7 @@ func TestAProcessThatIsKilledIsReplacedWhileItsCachesAreWarm(t *testing.T) {
 			// Another container, between two kills.
 			must(t, p.Ctr.Stop())
 			c = p.Start(simnode.ContainerOptions{}).AsUser(userID, groupID)
-			p.Answered(isReady)
+			p.AwaitStatus(isReady)
 			mounts = w.mounts(c)
 		}
 	}
@@ -159,12 +159,12 @@ func TestWhatIsWrittenWhenThePodEndsIsStored(t *testing.T) {
 	must(t, c.WriteFile(in+"data/last", content, 0o644))
 	must(t, p.Ctr.Stop())
 	w.API.Delete(p.UID)
-	p.Pass()
+	p.Reconcile()
 	w.within(time.Minute, "the process has ended", func() bool { return len(w.supervisor.Children()) == 0 })
 	if got, err := os.ReadFile(filepath.Join(w.s3.Dir, bucketName, "last")); err != nil || !bytes.Equal(got, content) {
 		t.Errorf("the server has %d bytes, %v", len(got), err)
 	}
-	if left := w.Left(); len(left) != 0 {
+	if left := w.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
 }
@@ -176,9 +176,9 @@ func TestASupervisorThatIsReplacedCostsOldHandlesAlone(t *testing.T) {
 	held, err := c.Hold(in + "data/a.txt")
 	must(t, err)
 	w.supervisor.Kill()
-	p.Answered(failedWith("MOUNT_DEAD"))
+	p.AwaitStatus(failedWith("MOUNT_DEAD"))
 	w.supervisor.Start()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
 		t.Errorf("%q, %v", got, err)
 	}

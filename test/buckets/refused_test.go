@@ -27,7 +27,7 @@ func (w *world) refused(name, source string, data map[string][]byte, code, says 
 		w.secrets.Put(p, "session", data)
 	}
 	p.Grant(bucketGrant(source, grant.ReadWrite))
-	st := p.Answered(failedWith(code))
+	st := p.AwaitStatus(failedWith(code))
 	if !strings.Contains(st.Messages["data"], says) || len(st.Mounted) != 0 {
 		w.t.Errorf("%s: the answer is %s %v, want one that says %q", name, st.State, st.Messages, says)
 	}
@@ -35,7 +35,7 @@ func (w *world) refused(name, source string, data map[string][]byte, code, says 
 		w.t.Errorf("%s: the sandbox has a folder", name)
 	}
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	w.within(time.Minute, "no process is left", func() bool { return len(w.supervisor.Children()) == 0 })
 }
 
@@ -63,9 +63,9 @@ func TestAServerThatIsAwayIsAFailureWithinABoundAndMountedWhenItIsBack(t *testin
 	p, c := w.pod("pod")
 	w.secrets.Put(p, "session", w.s3.Key().Data())
 	p.Grant(bucketGrant(bucketName, grant.ReadWrite))
-	p.Answered(failedWith("MOUNT_FAILED"))
+	p.AwaitStatus(failedWith("MOUNT_FAILED"))
 	w.s3.Mend()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
 		t.Errorf("%q, %v", got, err)
 	}
@@ -79,7 +79,7 @@ func TestAServerIsTrustedByThePrivateAuthorityAlone(t *testing.T) {
 		t.Errorf("%q, %v", got, err)
 	}
 	p.Grant()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	w.set = func(s *bucket.Settings) { s.CA = nil }
 	w.restart()
 	w.refused("untrusted", bucketName, w.s3.Key().Data(), "MOUNT_FAILED", "certificate")
@@ -132,7 +132,7 @@ func (w *world) two(first, second s3test.Credentials) *agenttest.Pod {
 	more := bucketGrant(bucketName, grant.ReadWrite)
 	more.Target, more.Secret = "more", "second"
 	p.Grant(bucketGrant(bucketName, grant.ReadWrite), more)
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	return p
 }
 
@@ -145,7 +145,7 @@ func TestOneMountCannotHaveTheSessionOfAnother(t *testing.T) {
 	granted := bucketGrant(bucketName, grant.ReadOnly)
 	granted.Secret = "third"
 	q.Grant(granted)
-	q.Answered(isReady)
+	q.AwaitStatus(isReady)
 	for _, token := range []string{"", "x", credentials.NewToken()} {
 		if status, answer := w.ask(token); status != http.StatusForbidden || answer != "" {
 			t.Errorf("token %q: status %d, %d bytes", token, status, len(answer))
@@ -170,13 +170,13 @@ func TestOneMountCannotHaveTheSessionOfAnother(t *testing.T) {
 	}
 	check()
 	w.restart()
-	p.Answered(isReady)
-	q.Answered(isReady)
+	p.AwaitStatus(isReady)
+	q.AwaitStatus(isReady)
 	check()
 	// What was revoked is asked for in vain.
 	token := w.tokenOf(p.UID + "/more")
 	p.Grant(bucketGrant(bucketName, grant.ReadWrite))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	w.within(time.Minute, "the token is of no use", func() bool {
 		status, _ := w.ask(token)
 		return status == http.StatusForbidden

@@ -61,7 +61,7 @@ func TestASessionOfARoleReachesItsFolderAlone(t *testing.T) {
 		p, _ := w.pod(name)
 		w.secrets.Put(p, "session", writes.Data())
 		p.Grant(bucketGrant(source, grant.ReadOnly))
-		p.Answered(failedWith("SECRET_REFUSED"))
+		p.AwaitStatus(failedWith("SECRET_REFUSED"))
 	}
 	stars := session(bucketName+"/a*$", grant.ReadOnly)
 	_, c = w.granted("stars", bucketName+"/a*$", grant.ReadOnly, stars)
@@ -71,5 +71,5 @@ func TestASessionOfARoleReachesItsFolderAlone(t *testing.T) {
 	p, _ := w.pod("letters")
 	w.secrets.Put(p, "session", stars.Data())
 	p.Grant(bucketGrant(bucketName+"/abc$", grant.ReadOnly))
-	p.Answered(failedWith("SECRET_REFUSED"))
+	p.AwaitStatus(failedWith("SECRET_REFUSED"))
 }

@@ -129,7 +129,7 @@ func TestASessionThatIsNotRefreshedIsAnErrorAndNoHang(t *testing.T) {
 	w.Events = events
 	w.restart()
 	p, c := w.grantedForAWhile("pod", bucketName, grant.ReadWrite)
-	st := p.Answered(failedWith("MOUNT_DEAD"))
+	st := p.AwaitStatus(failedWith("MOUNT_DEAD"))
 	if text := events.String(); !strings.Contains(text, agent.ReasonDegraded) || !strings.Contains(text, "expired") {
 		t.Errorf("the events are %s", text)
 	}
@@ -144,7 +144,7 @@ func TestASessionThatIsNotRefreshedIsAnErrorAndNoHang(t *testing.T) {
 		t.Errorf("a read failed after %v", took)
 	}
 	w.secrets.Put(p, "session", w.s3.Session(hour).Data())
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	w.within(20*time.Second, "it is read again", func() bool {
 		got, err := c.ReadFile(in + "data/a.txt")
 		return err == nil && string(got) == "a"
@@ -156,20 +156,20 @@ func TestASecretThatIsTakenAwayIsToldAndOneThatIsRotatedIsUsed(t *testing.T) {
 	w := newWorld(t)
 	w.s3.Put(bucketName, "a.txt", []byte("a"))
 	p, c := w.granted("pod", bucketName, grant.ReadOnly, w.s3.Session(20*time.Second))
-	w.secrets.Drop(p, "session")
-	st := p.Answered(failedWith("MOUNT_DEAD"))
+	w.secrets.Delete(p, "session")
+	st := p.AwaitStatus(failedWith("MOUNT_DEAD"))
 	if !strings.Contains(st.Messages["data"], "does not exist") {
 		t.Errorf("deleted: %+v", st)
 	}
-	w.secrets.Set(p, "session", secret.Stored{
-		Owners: []secret.Owner{{APIVersion: "v1", Kind: "Pod", UID: "another"}}, Data: secret.NewData(w.s3.Key().Data()),
+	w.secrets.Set(p, "session", secret.Object{
+		Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: "another"}}, Data: secret.NewData(w.s3.Key().Data()),
 	})
-	st = p.Answered(func(st *grant.Status) bool { return strings.Contains(st.Messages["data"], "does not belong") })
+	st = p.AwaitStatus(func(st *grant.Status) bool { return strings.Contains(st.Messages["data"], "does not belong") })
 	if st.State != grant.StateDegraded {
 		t.Errorf("re-owned: %+v", st)
 	}
 	w.secrets.Put(p, "session", w.s3.Key().Data())
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a" {
 		t.Errorf("rotated: %q, %v", got, err)
 	}

@@ -99,7 +99,7 @@ func newWorld(t testing.TB, args ...string) *world {
 	}
 	t.Cleanup(func() { w.end() })
 	w.Node = agenttest.NewNode(t)
-	w.Policy.Serves[grant.KindCloudStorage], w.Policy.Credentials = true, true
+	w.Policy.EnabledKinds[grant.KindCloudStorage], w.Policy.Credentials = true, true
 	w.restart()
 	return w
 }
@@ -122,8 +122,8 @@ func (w *world) restart() {
 	w.Secrets, w.Supervisor = reader, client
 	w.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: &bucket.Runner{
 		Settings: settings, Credentials: &credentials.Endpoint{
-			Server:   &credentials.Server{Secrets: reader, Clock: clock.RealClock{}, Log: log, Lifetime: settings.Lifetime()},
-			Listener: client.Listener, Log: log, Life: life,
+			Server:   &credentials.Server{Secrets: reader, Clock: clock.RealClock{}, Log: log, Lifetime: settings.CredentialLifetime()},
+			Listener: client.Listener, Log: log, Context: life,
 		},
 	}}
 	w.Restart()
@@ -147,7 +147,7 @@ func (w *world) granted(name, source string, mode grant.Mode, c s3test.Credentia
 	p, container := w.pod(name)
 	w.secrets.Put(p, "session", c.Data())
 	p.Grant(bucketGrant(source, mode))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	return p, container
 }
 
@@ -158,7 +158,7 @@ func (w *world) grantedForAWhile(name, source string, mode grant.Mode) (*agentte
 	end := w.renewing(p)
 	defer end()
 	p.Grant(bucketGrant(source, mode))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	return p, container
 }
 

@@ -26,7 +26,7 @@ const repositories = "nodeMountGateway: {repositories: true}"
 func needed(t testing.TB, each string) string {
 	t.Helper()
 	own, git := resource.MustParse("512Mi"), resource.MustParse(each)
-	return resource.NewQuantity(own.Value()+agentcmd.GitProcesses*git.Value(), resource.BinarySI).String()
+	return resource.NewQuantity(own.Value()+agentcmd.MaxGitProcesses*git.Value(), resource.BinarySI).String()
 }
 
 func TestTheMemoryLimitIsWhatTenantsCanMakeTheAgentTake(t *testing.T) {

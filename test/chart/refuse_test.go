@@ -95,7 +95,7 @@ func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
 // What the kind table, and so the reference and the command, say of a kind.
 func TestTheChartServesTheKindsThatTheTableSaysAreServed(t *testing.T) {
 	for _, k := range grant.Kinds() {
-		name, found := strings.CutPrefix(k.Switch, "nodeMountGateway.")
+		name, found := strings.CutPrefix(k.ChartValue, "nodeMountGateway.")
 		if !found || k.OnClaim() {
 			continue
 		}

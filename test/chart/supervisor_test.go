@@ -147,7 +147,7 @@ func TestTheSupervisorReachesNamesAndBucketsAndIsReachedByNobody(t *testing.T) {
 				t.Errorf("%s is reached: %v", address, got)
 			}
 			// What no Secret may name for being a metadata service is not reached by a name either.
-			if k := netaddr.Special(netip.MustParseAddr(address)); (k == netaddr.Metadata || k == netaddr.Link) && want {
+			if k := netaddr.Classify(netip.MustParseAddr(address)); (k == netaddr.Metadata || k == netaddr.LinkLocal) && want {
 				t.Errorf("%s is %s", address, k)
 			}
 		}

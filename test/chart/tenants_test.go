@@ -310,7 +310,7 @@ func applyChart(t *testing.T, j *judge, values ...string) rendered {
 func wantVerdicts(t *testing.T, j *judge, want map[string]verify.Status) {
 	t.Helper()
 	facts := verify.Gather(t.Context(), verify.Cluster{API: j.admin, Agents: silent{}, Settings: verify.Settings{AgentNamespace: namespace}})
-	results := verify.Judge(facts)
+	results := verify.Evaluate(facts)
 	for check, status := range want {
 		got := slices.DeleteFunc(slices.Clone(results), func(r verify.Result) bool { return r.Check != check })
 		if len(got) != 1 || got[0].Status != status {

@@ -23,8 +23,8 @@ import (
 // silent are agents that nobody can ask: here is no kubelet to run a command.
 type silent struct{}
 
-func (silent) Nodes(context.Context) ([]verify.NodeAnswer, error) {
-	return []verify.NodeAnswer{{Node: nodeOne}}, nil
+func (silent) Nodes(context.Context) ([]verify.AgentResponse, error) {
+	return []verify.AgentResponse{{Node: nodeOne}}, nil
 }
 
 // testsAccount gathers what `node-mounts verify` judges with the rights that `helm
@@ -42,11 +42,11 @@ func testsAccount(t *testing.T, j *judge) {
 	if len(facts.DaemonSets.Value) != 1 {
 		t.Errorf("verify finds %d DaemonSets by the chart's labels", len(facts.DaemonSets.Value))
 	}
-	if facts.Claim.Value == nil || len(facts.May) == 0 {
-		t.Errorf("it does not get as far as the claim (%v) and the rights (%d)", facts.Claim, len(facts.May))
+	if facts.Claim.Value == nil || len(facts.Allowed) == 0 {
+		t.Errorf("it does not get as far as the claim (%v) and the rights (%d)", facts.Claim, len(facts.Allowed))
 	}
 	said := map[string]string{}
-	for _, result := range verify.Judge(facts) {
+	for _, result := range verify.Evaluate(facts) {
 		said[result.Check] = string(result.Status) + ": " + result.Detail
 	}
 	if said["Controller of PodMounts"] != "warn: 0/0 ready, it is starting" || !strings.HasPrefix(said["Only named writers may grant"], "ok: ") {

@@ -24,14 +24,14 @@ func TestRepositoriesOnARealNode(t *testing.T) {
 	at := netip.MustParseAddrPort(w.Address() + ":" + freePort(t, w.Address()))
 	answer := make(chan struct{})
 	letGo := sync.OnceFunc(func() { close(answer) })
-	server := &gitserver.HTTPS{Username: "x-access-token", Password: "canary-ab12cd", At: at, Hold: func(r *http.Request) {
+	server := &gitserver.HTTPS{Username: "x-access-token", Password: "canary-ab12cd", ListenAddr: at, BeforeUploadPack: func(r *http.Request) {
 		select {
 		case <-answer:
 		case <-r.Context().Done():
 		}
 	}}
 	repo := gitserver.NewRepository(t, root, "team/private.git")
-	commit := repo.Files("main", map[string]string{"README.md": "read me\n", "run.sh*": "#!/bin/sh\necho ran\n"})
+	commit := repo.CommitFiles("main", map[string]string{"README.md": "read me\n", "run.sh*": "#!/bin/sh\necho ran\n"})
 	server.Start(t, root)
 	t.Cleanup(letGo) // where the test ends early
 	_, err := w.api.CoreV1().ConfigMaps(system).Create(within(t, time.Minute), &corev1.ConfigMap{

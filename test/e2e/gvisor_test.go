@@ -154,10 +154,10 @@ func hintsForGVisor(t *testing.T, w *world) {
 		hint := "dev.gvisor.spec.mount." + grant.DefaultVolumeName
 		p.Annotations[hint+".type"], p.Annotations[hint+".share"] = "tmpfs", "container"
 		if !shared {
-			delete(p.Annotations, grant.SharedInGVisor(grant.DefaultVolumeName))
+			delete(p.Annotations, grant.GVisorForceSharedAnnotation(grant.DefaultVolumeName))
 		}
 		got := w.grant(t, w.run(t, p), home("kim"))
-		if told := strings.Contains(got.Messages["kim"], grant.SharedInGVisor(grant.DefaultVolumeName)); told == shared || shared != (got.State == grant.StateReady) {
+		if told := strings.Contains(got.Messages["kim"], grant.GVisorForceSharedAnnotation(grant.DefaultVolumeName)); told == shared || shared != (got.State == grant.StateReady) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

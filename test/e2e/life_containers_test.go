@@ -119,7 +119,7 @@ func (w *world) crashesInMidGrant(t *testing.T, held func(*corev1.Pod) grant.Mou
 func savesAtTheEnd(t *testing.T, w *world) {
 	const keep, line = "datalayer.test/keep", "a line that is saved"
 	pod := pooled(t, "saves", func(r *client.Runtime) {
-		r.Grace = 20 * time.Second
+		r.TerminationGracePeriod = 20 * time.Second
 		r.Command = []string{"tenant", "write-on-term", "-for", "4s", inPod + "/zoe/notes", line}
 	})
 	pod.Finalizers = []string{keep}

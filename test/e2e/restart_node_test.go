@@ -106,7 +106,7 @@ func fsGroupWalk(t *testing.T, w *world) {
 	// Whenever the agent comes back, the old status is stale once kubelet has reported.
 	must(t, node.Until(within(t, 5*time.Minute), "the status of the last boot to be stale", func(ctx context.Context) error {
 		now, err := w.api.CoreV1().Pods(runtimes).Get(ctx, pods[0].Name, metav1.GetOptions{})
-		if err == nil && !client.Stale(now, old) {
+		if err == nil && !client.IsStale(now, old) {
 			err = fmt.Errorf("%+v is current", old)
 		}
 		return err

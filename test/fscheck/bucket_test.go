@@ -298,9 +298,9 @@ func (b *bucket) onFolder(q call) syscall.Errno {
 func checkBucket(t testing.TB, lie string, seed uint64, long time.Duration) {
 	b := newBucket(lie)
 	check(t, Options{
-		Dir: "/", Seed: seed, For: long,
-		Refuses: func(_ string, errno syscall.Errno) bool { return errno == syscall.EXDEV },
-		Disturb: b.disturb, Restart: b.restart, Stored: b.stored,
+		Dir: "/", Seed: seed, Duration: long,
+		MayRefuse:   func(_ string, errno syscall.Errno) bool { return errno == syscall.EXDEV },
+		InjectFault: b.disturb, Restart: b.restart, ReadBackend: b.stored,
 	}, []caller{b, b, b}, 10*time.Millisecond)
 }
 

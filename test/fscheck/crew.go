@@ -205,9 +205,9 @@ func (c *crew) do(p int, q call, names []*name, files []*file, right ...syscall.
 	case dead:
 	case slices.Contains(right, a.Errno):
 		r.known = true
-	case a.Errno != 0 && c.Refuses != nil && c.Refuses(operation, a.Errno):
+	case a.Errno != 0 && c.MayRefuse != nil && c.MayRefuse(operation, a.Errno):
 		r.refused = true
-	case a.Errno != 0 && (c.weather.mayFail(start) || refusing || c.seen != c.served.Load() || c.Fails != nil && c.Fails(operation, a.Errno)):
+	case a.Errno != 0 && (c.weather.mayFail(start) || refusing || c.seen != c.served.Load() || c.MayFail != nil && c.MayFail(operation, a.Errno)):
 	default:
 		c.fail(n, f, "%s: %s; right is %s", e.call, outcome(q, a), errnoNames(right))
 	}
@@ -245,11 +245,11 @@ func errnoNames(all []syscall.Errno) string {
 
 // lookBehind looks at a file in the store.
 func (c *crew) lookBehind(n *name) {
-	if c.Stored == nil {
+	if c.ReadBackend == nil {
 		return
 	}
 	start := time.Now()
-	data, err := c.Stored(n.path)
+	data, err := c.ReadBackend(n.path)
 	got := content{bytes: data, gone: errors.Is(err, fs.ErrNotExist)}
 	if err != nil && !got.gone {
 		if !c.weather.mayFail(start) {
@@ -304,7 +304,7 @@ func (c *crew) list(dir string) {
 		}
 	}
 	for _, found := range a.Names {
-		if !c.known[path.Join(dir, found)] && (c.Ignores == nil || !c.Ignores(found)) {
+		if !c.known[path.Join(dir, found)] && (c.IsTemporary == nil || !c.IsTemporary(found)) {
 			c.fail(names[0], nil, "%s is in the folder, and nobody made it", path.Join(dir, found))
 		}
 	}

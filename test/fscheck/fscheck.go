@@ -44,51 +44,51 @@ import (
 type Options struct {
 	Dir       string        // an empty folder of the filesystem
 	Seed      uint64        // the same seed makes the same choices, as long as the answers are the same
-	For       time.Duration // without the look at everything at the end
+	Duration  time.Duration // without the look at everything at the end
 	Processes int           // how many make the system calls; 0: 3
 	UID, GID  int           // whom they run as, who must be let into all folders above Dir; 0: as this process
 
-	// Refuses says what the filesystem may refuse at any time; nil: nothing. A refused
+	// MayRefuse says what the filesystem may refuse at any time; nil: nothing. A refused
 	// operation has done nothing. The operations are open, read, write, truncate, fsync,
 	// close, map, stat, look (open, read and close a whole file), unlink, rename, link,
 	// symlink, readdir, mkdir, rmdir and "rename folder". Those on a descriptor whose file
 	// has been removed since end in " removed": "read removed".
-	Refuses func(operation string, err syscall.Errno) bool
+	MayRefuse func(operation string, err syscall.Errno) bool
 
-	// Fails says what may fail at any time, and may be done all the same; nil: nothing.
+	// MayFail says what may fail at any time, and may be done all the same; nil: nothing.
 	// Operations are as in Refuses.
-	Fails func(operation string, err syscall.Errno) bool
+	MayFail func(operation string, err syscall.Errno) bool
 
-	// Disturb makes something go wrong: a server that hangs, answers that are cut. end is
+	// InjectFault makes something go wrong: a server that hangs, answers that are cut. end is
 	// called some seconds later. From its start until [Grace] after end any operation may
 	// fail. nil: nothing goes wrong.
-	Disturb func(r *rand.Rand) (end func())
+	InjectFault func(r *rand.Rand) (end func())
 
 	// Restart kills the process that serves the filesystem and has another one serve the
 	// same Dir before it returns. Every descriptor is dead after it. nil: never.
 	Restart func()
 
-	// Stored reads a file from behind the filesystem; name is relative to Dir. Its error is
+	// ReadBackend reads a file from behind the filesystem; name is relative to Dir. Its error is
 	// fs.ErrNotExist where there is none. It is asked by several goroutines. nil: nobody
 	// looks there.
-	Stored func(name string) ([]byte, error)
+	ReadBackend func(name string) ([]byte, error)
 
 	// InPlace is that changes are made in the store one by one: what was written is there
 	// at fsync or close, in part if they fail, and everything else when the call returns.
 	// Nothing arrives later.
 	InPlace bool
 
-	// Edit changes a file behind the filesystem, in place or by a new one that takes its
+	// WriteBackend changes a file behind the filesystem, in place or by a new one that takes its
 	// name. It returns when the filesystem must show it. nil: nobody does.
-	Edit func(name string, content []byte, inPlace bool) error
+	WriteBackend func(name string, content []byte, inPlace bool) error
 
-	// Ignores says which names in folders are of the server behind, for a moment; nil: none.
-	Ignores func(name string) bool
+	// IsTemporary says which names in folders are of the server behind, for a moment; nil: none.
+	IsTemporary func(name string) bool
 }
 
-// Grace is how long after a disturbance operations may still fail, and stores that
+// GracePeriod is how long after a disturbance operations may still fail, and stores that
 // were given up may still arrive.
-const Grace = 5 * time.Second
+const GracePeriod = 5 * time.Second
 
 // crews is how many sets of files are worked on at the same time.
 const crews = 3
@@ -136,10 +136,10 @@ func Check(t testing.TB, o Options) {
 
 func check(t testing.TB, o Options, processes []caller, second time.Duration) {
 	t.Helper()
-	t.Logf("fscheck: seed %d, %s for %s", o.Seed, o.Dir, o.For)
+	t.Logf("fscheck: seed %d, %s for %s", o.Seed, o.Dir, o.Duration)
 	c := &checker{
 		Options: o, t: t, processes: processes, second: second, story: newStory(), stop: make(chan struct{}),
-		weather: weather{grace: Grace * second / time.Second}, known: map[string]bool{shared: true},
+		weather: weather{grace: GracePeriod * second / time.Second}, known: map[string]bool{shared: true},
 	}
 	if a, err := processes[0].do(call{Do: "mkdir", Path: filepath.Join(o.Dir, shared)}); err != nil || a.Errno != 0 {
 		t.Errorf("fscheck: make a first folder: %v, %v", a.Errno, err)
@@ -150,7 +150,7 @@ func check(t testing.TB, o Options, processes []caller, second time.Duration) {
 		all[i] = newCrew(c, i)
 		all[i].tell(c.known)
 	}
-	timer := time.AfterFunc(o.For, c.end)
+	timer := time.AfterFunc(o.Duration, c.end)
 	defer timer.Stop()
 	var troubles sync.WaitGroup
 	troubles.Go(c.troubles)
@@ -197,25 +197,25 @@ func (c *checker) fail(about *name, f *file, format string, args ...any) {
 // troubles disturbs and restarts the filesystem now and then. At its end nothing is
 // disturbed any more.
 func (c *checker) troubles() {
-	if c.Disturb == nil && c.Restart == nil {
+	if c.InjectFault == nil && c.Restart == nil {
 		return
 	}
 	r := rand.New(rand.NewPCG(c.Seed, crews))
-	pause := min(c.For/8, 15*c.second)
+	pause := min(c.Duration/8, 15*c.second)
 	for c.wait(pause/2 + time.Duration(r.Int64N(int64(pause)+1))) {
-		if c.Restart != nil && (c.Disturb == nil || r.IntN(3) == 0) {
+		if c.Restart != nil && (c.InjectFault == nil || r.IntN(3) == 0) {
 			c.restart()
 			continue
 		}
 		c.weather.begin()
 		c.story.event("a disturbance begins")
-		end := c.Disturb(r)
+		end := c.InjectFault(r)
 		c.wait(c.second + time.Duration(r.Int64N(int64(8*c.second))))
 		end()
 		c.story.event("the disturbance ends")
 		c.weather.end(true)
 	}
-	if c.Disturb != nil && !c.failed.Load() {
+	if c.InjectFault != nil && !c.failed.Load() {
 		<-time.After(c.weather.grace)
 	}
 }

@@ -23,7 +23,7 @@ func TestADiskAndMemoryPass(t *testing.T) {
 	for name, parent := range map[string]string{"disk": "", "memory": "/dev/shm"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			Check(t, Options{Dir: emptyFolder(t, parent), Seed: rand.Uint64(), For: 2 * time.Second})
+			Check(t, Options{Dir: emptyFolder(t, parent), Seed: rand.Uint64(), Duration: 2 * time.Second})
 		})
 	}
 }
@@ -33,7 +33,7 @@ func TestAnotherUserMakesTheCalls(t *testing.T) {
 	if err := os.Chown(dir, 1234, 2345); err != nil {
 		t.Fatal(err)
 	}
-	Check(t, Options{Dir: dir, Seed: rand.Uint64(), For: 100 * time.Millisecond, UID: 1234, GID: 2345})
+	Check(t, Options{Dir: dir, Seed: rand.Uint64(), Duration: 100 * time.Millisecond, UID: 1234, GID: 2345})
 	info, err := os.Stat(filepath.Join(dir, shared))
 	if err != nil {
 		t.Fatal(err)
@@ -86,7 +86,7 @@ func TestALieIsFound(t *testing.T) {
 			done := make(chan struct{})
 			go func() {
 				defer close(done)
-				Check(inner, Options{Dir: dir, Seed: 1, For: 20 * time.Second})
+				Check(inner, Options{Dir: dir, Seed: 1, Duration: 20 * time.Second})
 			}()
 			r := rand.New(rand.NewPCG(1, 2))
 			for {

@@ -234,14 +234,14 @@ func (c *crew) gone(n *name) {
 
 // edit has somebody change a file behind the filesystem.
 func (c *crew) edit(n *name) {
-	if c.Edit == nil || n.file == nil || n.file.broken || len(n.file.were) > 0 {
+	if c.WriteBackend == nil || n.file == nil || n.file.broken || len(n.file.were) > 0 {
 		return
 	}
 	inPlace := c.rand.IntN(2) == 0
 	q := call{Do: "write", Length: length(c.rand)} // for the story: it tells bytes by it
 	e := c.story.add(&entry{process: -1, call: q, result: "from behind", names: []*name{n}, files: []*file{n.file}})
 	data := stamped(e.number, 0, q.Length)
-	if err := c.Edit(n.path, data, inPlace); err != nil {
+	if err := c.WriteBackend(n.path, data, inPlace); err != nil {
 		c.fail(n, n.file, "change %s from behind: %v", n.path, err)
 	}
 	if !inPlace {

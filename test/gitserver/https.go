@@ -26,20 +26,20 @@ import (
 type HTTPS struct {
 	// Username and Password, when set, are asked for.
 	Username, Password string
-	// OldProtocol keeps the server at the protocol in which a commit can be asked for
+	// ProtocolV0 keeps the server at the protocol in which a commit can be asked for
 	// only where a branch or a tag ends.
-	OldProtocol bool
+	ProtocolV0 bool
 	// RedirectTo, when set, is where every request is sent instead.
 	RedirectTo string
-	// Suffix redirects an address without ".git" to the one with it.
-	Suffix bool
-	// Hold, when set, is asked before the answer to each request for objects begins;
+	// RedirectToDotGit redirects an address without ".git" to the one with it.
+	RedirectToDotGit bool
+	// BeforeUploadPack, when set, is asked before the answer to each request for objects begins;
 	// it returns when the answer may begin, or when the request has ended.
-	Hold func(r *http.Request)
-	// At is the address to listen at; the zero value is a port of loopback.
-	At netip.AddrPort
-	// HoldRefused is asked likewise before a request is refused.
-	HoldRefused func(r *http.Request)
+	BeforeUploadPack func(r *http.Request)
+	// ListenAddr is the address to listen at; the zero value is a port of loopback.
+	ListenAddr netip.AddrPort
+	// BeforeReject is asked likewise before a request is refused.
+	BeforeReject func(r *http.Request)
 
 	server *httptest.Server
 	mu     sync.Mutex
@@ -72,7 +72,7 @@ func (h *HTTPS) Start(t testing.TB, root string) {
 	h.server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h.serve(backend, meter{w, &h.sent}, r)
 	}))
-	if h.At.IsValid() {
+	if h.ListenAddr.IsValid() {
 		h.listen(t)
 	}
 	h.server.StartTLS()
@@ -82,7 +82,7 @@ func (h *HTTPS) Start(t testing.TB, root string) {
 // listen has the server listen at h.At, with a certificate for that address.
 func (h *HTTPS) listen(t testing.TB) {
 	t.Helper()
-	l, err := net.Listen("tcp", h.At.String())
+	l, err := net.Listen("tcp", h.ListenAddr.String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func (h *HTTPS) listen(t testing.TB) {
 		t.Fatal(err)
 	}
 	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), IPAddresses: []net.IP{h.At.Addr().AsSlice()}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
+		SerialNumber: big.NewInt(1), IPAddresses: []net.IP{h.ListenAddr.Addr().AsSlice()}, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(24 * time.Hour),
 		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
@@ -111,7 +111,7 @@ func (h *HTTPS) serve(backend http.Handler, w http.ResponseWriter, r *http.Reque
 		http.Redirect(w, r, h.RedirectTo+r.URL.RequestURI(), http.StatusFound)
 		return
 	}
-	if before, after, found := strings.Cut(r.URL.Path, "/info/refs"); h.Suffix && found && !strings.HasSuffix(before, ".git") {
+	if before, after, found := strings.Cut(r.URL.Path, "/info/refs"); h.RedirectToDotGit && found && !strings.HasSuffix(before, ".git") {
 		h.count("redirected")
 		http.Redirect(w, r, before+".git/info/refs"+after+"?"+r.URL.RawQuery, http.StatusMovedPermanently)
 		return
@@ -120,15 +120,15 @@ func (h *HTTPS) serve(backend http.Handler, w http.ResponseWriter, r *http.Reque
 		username, password, _ := r.BasicAuth()
 		if username != h.Username || password != h.Password {
 			h.count("refused")
-			if h.HoldRefused != nil {
-				h.HoldRefused(r)
+			if h.BeforeReject != nil {
+				h.BeforeReject(r)
 			}
 			w.Header().Set("WWW-Authenticate", `Basic realm="repositories"`)
 			http.Error(w, "no", http.StatusUnauthorized)
 			return
 		}
 	}
-	if h.OldProtocol {
+	if h.ProtocolV0 {
 		r.Header.Del("Git-Protocol")
 	}
 	if strings.HasSuffix(r.URL.Path, "/info/refs") {
@@ -136,14 +136,14 @@ func (h *HTTPS) serve(backend http.Handler, w http.ResponseWriter, r *http.Reque
 	}
 	if strings.HasSuffix(r.URL.Path, "/git-upload-pack") {
 		h.count("objects")
-		if h.Hold != nil {
+		if h.BeforeUploadPack != nil {
 			// The end of a connection is seen only once the request has been read.
 			body, err := io.ReadAll(r.Body)
 			if err != nil {
 				return
 			}
 			r.Body = io.NopCloser(bytes.NewReader(body))
-			h.Hold(r)
+			h.BeforeUploadPack(r)
 		}
 	}
 	backend.ServeHTTP(w, r)
@@ -163,8 +163,8 @@ func (h *HTTPS) Count(what string) int {
 	return h.counts[what]
 }
 
-// Sent is how many bytes the server has answered.
-func (h *HTTPS) Sent() int64 { return h.sent.Load() }
+// BytesSent is how many bytes the server has answered.
+func (h *HTTPS) BytesSent() int64 { return h.sent.Load() }
 
 // URL is the address of a repository.
 func (h *HTTPS) URL(name string) string { return h.server.URL + "/" + name }

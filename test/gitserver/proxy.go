@@ -11,9 +11,9 @@ import (
 
 // Proxy is a forward proxy that knows CONNECT, and one way for every name.
 type Proxy struct {
-	To       string // where every connection goes, host:port
-	Asked    atomic.Pointer[string]
-	listener *httptest.Server
+	Upstream   string // where every connection goes, host:port
+	LastTarget atomic.Pointer[string]
+	listener   *httptest.Server
 }
 
 // Start serves until the test ends.
@@ -31,8 +31,8 @@ func (p *Proxy) serve(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "CONNECT only", http.StatusMethodNotAllowed)
 		return
 	}
-	p.Asked.Store(&r.Host)
-	far, err := net.Dial("tcp", p.To)
+	p.LastTarget.Store(&r.Host)
+	far, err := net.Dial("tcp", p.Upstream)
 	if err != nil {
 		http.Error(w, "away", http.StatusBadGateway)
 		return

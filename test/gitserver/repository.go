@@ -40,11 +40,11 @@ func (r *Repository) Dir() string { return filepath.Join(r.Root, r.Name) }
 // Git runs git in the repository and returns what it printed.
 func (r *Repository) Git(args ...string) string {
 	r.t.Helper()
-	return r.Feed("", args...)
+	return r.GitWithStdin("", args...)
 }
 
-// Feed runs git with a text on its standard input.
-func (r *Repository) Feed(input string, args ...string) string {
+// GitWithStdin runs git with a text on its standard input.
+func (r *Repository) GitWithStdin(input string, args ...string) string {
 	r.t.Helper()
 	cmd := exec.Command("git", args...)
 	cmd.Dir = r.Dir()
@@ -120,8 +120,8 @@ func (r *Repository) Commit(branch, tree string, parents ...string) string {
 	return id
 }
 
-// Files commits plain files, by name. A name that ends in "*" is executable.
-func (r *Repository) Files(branch string, files map[string]string, parents ...string) string {
+// CommitFiles commits plain files, by name. A name that ends in "*" is executable.
+func (r *Repository) CommitFiles(branch string, files map[string]string, parents ...string) string {
 	r.t.Helper()
 	index := filepath.Join(r.t.TempDir(), "index")
 	run := func(input string, args ...string) string {

@@ -16,8 +16,8 @@ import (
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
-// SSHVariable names the program, where it is not the system's.
-const SSHVariable = "NODE_MOUNTS_SSHD"
+// SSHDEnvVar names the program, where it is not the system's.
+const SSHDEnvVar = "NODE_MOUNTS_SSHD"
 
 // SSH is an sshd in which a user "git" may run git alone.
 type SSH struct {
@@ -46,9 +46,9 @@ func StartSSH(t testing.TB, root string) *SSH {
 	return startSSH(t, root, "AcceptEnv GIT_PROTOCOL")
 }
 
-// StartOldSSH is StartSSH for a server that is not told which protocol git speaks, as
+// StartSSHProtocolV0 is StartSSH for a server that is not told which protocol git speaks, as
 // sshd's own settings have it: it speaks the old one.
-func StartOldSSH(t testing.TB, root string) *SSH {
+func StartSSHProtocolV0(t testing.TB, root string) *SSH {
 	t.Helper()
 	return startSSH(t, root, "#")
 }
@@ -167,7 +167,7 @@ func (s *SSH) OtherKnownHosts(t testing.TB) []byte {
 // it by tools/debs.
 func sshd(t testing.TB) string {
 	t.Helper()
-	if p := os.Getenv(SSHVariable); p != "" {
+	if p := os.Getenv(SSHDEnvVar); p != "" {
 		return p
 	}
 	if _, err := os.Stat("/usr/sbin/sshd"); err == nil {
@@ -180,7 +180,7 @@ func sshd(t testing.TB) string {
 	dir := filepath.Join(cache, "node-mounts", "debs-sshd")
 	out, err := exec.Command(filepath.Join(project, "tools", "debs"), dir, "openssh-server", "libwrap0", "libaudit1").CombinedOutput()
 	if err != nil {
-		t.Fatalf("no sshd: install openssh-server, or set %s: %v: %s", SSHVariable, err, out)
+		t.Fatalf("no sshd: install openssh-server, or set %s: %v: %s", SSHDEnvVar, err, out)
 	}
 	return filepath.Join(dir, "usr/sbin/sshd")
 }

@@ -89,7 +89,7 @@ func command(name string, args ...string) error {
 
 // onNode runs f in the node's network.
 func onNode(f func() error) error {
-	return thread.Own(func() error {
+	return thread.RunDisposable(func() error {
 		fd, err := unix.Open("/proc/1/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return err
@@ -164,7 +164,7 @@ func resumeServer(versions ...string) error {
 // link takes the way to the server away, or gives it back. What is sent meanwhile
 // gets no answer.
 func link(up bool) error {
-	return onNode(func() error { return netaddrtest.Loopback(up) })
+	return onNode(func() error { return netaddrtest.SetLoopback(up) })
 }
 
 // listenSilently accepts connections in the kernel, and nobody reads them. The

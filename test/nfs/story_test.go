@@ -57,8 +57,8 @@ func chapters() []testing.InternalTest {
 func node(t *testing.T) *agenttest.Node {
 	t.Helper()
 	n := agenttest.NewNode(t)
-	n.NFS, n.Bound = settings(t), bound
-	n.Policy.Serves[grant.KindNFS] = true
+	n.NFS, n.StorageTimeout = settings(t), bound
+	n.Policy.EnabledKinds[grant.KindNFS] = true
 	n.Restart()
 	return n
 }
@@ -84,7 +84,7 @@ func withExport(t *testing.T, n *agenttest.Node, name, path string, mode grant.M
 	t.Helper()
 	p := n.RunningPod(name)
 	p.Grant(export(address, path, "data", mode))
-	p.MustAnswer(grant.StateReady, []string{"data"}, map[string]grant.Code{})
+	p.MustReport(grant.StateReady, []string{"data"}, map[string]grant.Code{})
 	return p
 }
 
@@ -131,8 +131,8 @@ func answers(t *testing.T, p *agenttest.Pod, state grant.State) *grant.Status {
 	t.Helper()
 	var st *grant.Status
 	eventually(t, "the answer "+string(state), func() bool {
-		must(t, p.N.Agent.Sweep(t.Context()))
-		p.Pass()
+		must(t, p.N.Agent.Resync(t.Context()))
+		p.Reconcile()
 		st = p.Status()
 		return st != nil && st.State == state
 	})
@@ -161,7 +161,7 @@ func granted(t *testing.T) {
 	// Another filesystem of the server, which the kernel mounts as it is walked into.
 	reads(t, p.Ctr.AsUser(1000, 100), "data/squash/private/note", "of ada\n")
 	p.Grant(export(address, "/", "data", grant.ReadWrite), export(address, "/", "again", grant.ReadOnly), export(address, "/deep", "deep", grant.ReadOnly))
-	p.MustAnswer(grant.StateReady, []string{"again", "data", "deep"}, map[string]grant.Code{})
+	p.MustReport(grant.StateReady, []string{"again", "data", "deep"}, map[string]grant.Code{})
 	devices := map[mnt.Dev]bool{}
 	mounts, err := p.Ctr.Mounts()
 	must(t, err)
@@ -178,7 +178,7 @@ func granted(t *testing.T) {
 	}
 	reads(t, p.Ctr, "deep/file", "deep\n")
 	p.Grant()
-	p.MustAnswer(grant.StateReady, []string{}, map[string]grant.Code{})
+	p.MustReport(grant.StateReady, []string{}, map[string]grant.Code{})
 	if names, err := p.Ctr.ReadDir(in); len(names) != 0 || err != nil {
 		t.Errorf("revoked, and the container has %v, %v", names, err)
 	}
@@ -188,7 +188,7 @@ func overIPv6(t *testing.T) {
 	n := node(t)
 	p := n.RunningPod("six")
 	p.Grant(export("["+address6+"]", "/deep", "data", grant.ReadWrite))
-	p.MustAnswer(grant.StateReady, []string{"data"}, map[string]grant.Code{})
+	p.MustReport(grant.StateReady, []string{"data"}, map[string]grant.Code{})
 	reads(t, p.Ctr, "data/file", "deep\n")
 	if line := mountLine(t, p.Ctr); !strings.Contains(line, " [::1]:/deep ") || !strings.Contains(line, "proto=tcp6") || !strings.Contains(line, "addr=::1") {
 		t.Errorf("it is mounted as %s", line)
@@ -218,9 +218,9 @@ func squashed(t *testing.T) {
 	if _, err := p.Ctr.ReadDir(in + "data"); !errors.Is(err, unix.EACCES) {
 		t.Errorf("root, whom the server squashes, lists it: %v", err)
 	}
-	must(t, n.Agent.Sweep(t.Context())) // the agent is root as well
-	p.Pass()
-	p.MustHave(grant.StateReady, []string{"data"}, map[string]grant.Code{})
+	must(t, n.Agent.Resync(t.Context())) // the agent is root as well
+	p.Reconcile()
+	p.MustHaveStatus(grant.StateReady, []string{"data"}, map[string]grant.Code{})
 }
 
 func readOnly(t *testing.T) {
@@ -236,10 +236,10 @@ func readOnly(t *testing.T) {
 		}
 		notThroughAnother(t, n, p)
 		p.Grant()
-		p.MustAnswer(grant.StateReady, []string{}, map[string]grant.Code{})
+		p.MustReport(grant.StateReady, []string{}, map[string]grant.Code{})
 		must(t, p.Ctr.Stop())
 		n.API.Delete(p.UID)
-		p.Pass()
+		p.Reconcile()
 	}
 }
 
@@ -264,7 +264,7 @@ func refused(t *testing.T) {
 		export("169.254.169.254", "/", "metadata", grant.ReadWrite), export("10.0.0.1", "/", "other", grant.ReadWrite),
 		export("127.0.0.3", "/", "away", grant.ReadWrite), export(address, "/", "good", grant.ReadWrite),
 	)
-	p.Pass()
+	p.Reconcile()
 	st := p.Status()
 	t.Logf("%+v", st)
 	for target, want := range map[string][2]string{
@@ -283,7 +283,7 @@ func refused(t *testing.T) {
 	n.NFS.HostProc = ""
 	n.Restart()
 	p.Grant(export(address, "/deep", "own", grant.ReadWrite))
-	p.Pass()
+	p.Reconcile()
 	if st := p.Status(); st.Failed["own"] != grant.CodeMountFailed || !strings.Contains(st.Messages["own"], "cannot be reached") {
 		t.Errorf("through the agent's own network: %+v", st)
 	}
@@ -311,17 +311,17 @@ func neverAnswers(t *testing.T) {
 	n := node(t)
 	fd, err := listenSilently(silent, nfsPort)
 	must(t, err)
-	n.Home("users/ada", 0o777, "note")
+	n.MakeClaimDir("users/ada", 0o777, "note")
 	stuck, other := n.RunningPod("stuck"), n.RunningPod("other")
 	stuck.Grant(export(silent, "/", "silent", grant.ReadWrite))
 	done := make(chan time.Duration, 1)
 	began := time.Now()
 	go func() {
-		stuck.Pass()
+		stuck.Reconcile()
 		done <- time.Since(began)
 	}()
 	other.Grant(grant.Mount{Kind: grant.KindFiles, Source: "users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true})
-	other.MustAnswer(grant.StateReady, []string{"ada"}, map[string]grant.Code{})
+	other.MustReport(grant.StateReady, []string{"ada"}, map[string]grant.Code{})
 	t.Logf("the other Pod has its home after %s", time.Since(began))
 	select {
 	case took := <-done:
@@ -333,7 +333,7 @@ func neverAnswers(t *testing.T) {
 	if st.Failed["silent"] != grant.CodeMountFailed || !strings.Contains(st.Messages["silent"], "accepts connections but does not answer") {
 		t.Errorf("%+v", st)
 	}
-	eventually(t, "the lost thread is back", func() bool { return n.Budget.Lost() == 0 })
+	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	t.Logf("the thread was back after %s", time.Since(began).Round(time.Second))
 	unix.Close(fd)
 }
@@ -371,8 +371,8 @@ func outlives(t *testing.T) {
 	must(t, err)
 	before := mountLine(t, p.Ctr)
 	n.Restart()
-	p.Pass()
-	p.MustHave(grant.StateReady, []string{"data"}, map[string]grant.Code{})
+	p.Reconcile()
+	p.MustHaveStatus(grant.StateReady, []string{"data"}, map[string]grant.Code{})
 	if after := mountLine(t, p.Ctr); after != before {
 		t.Errorf("it was\n%sand is\n%s", before, after)
 	}
@@ -393,12 +393,12 @@ func mountAndEnd(args []string) error {
 		return err
 	}
 	f := &delivery.Filesystem{
-		Table: &mnt.Kernel{}, Bound: 10 * time.Second, Budget: &deadline.Budget{},
+		Table: &mnt.Kernel{}, Timeout: 10 * time.Second, Budget: &deadline.Budget{},
 		NFS: delivery.NFS{Servers: servers, SoftTimeout: softTimeout, HostProc: delivery.HostProc},
 	}
 	set := grant.Set{Mounts: []grant.Mount{export(address, "/", "data", grant.ReadWrite)}}
-	for _, m := range plan.Build(set, plan.Policy{Serves: map[grant.Kind]bool{grant.KindNFS: true}}).Mounts {
-		made, err := f.Make(context.Background(), delivery.Grant{Mount: m, UID: "pod"})
+	for _, m := range plan.Build(set, plan.Policy{EnabledKinds: map[grant.Kind]bool{grant.KindNFS: true}}).Mounts {
+		made, err := f.Mount(context.Background(), delivery.Grant{Mount: m, UID: "pod"})
 		if err != nil {
 			return err
 		}
@@ -431,10 +431,10 @@ func outage(t *testing.T, n *agenttest.Node, p *agenttest.Pod, file string) {
 		t.Errorf("%+v", st)
 	}
 	other := n.RunningPod("neighbour" + file)
-	n.Home("users/"+file, 0o777)
+	n.MakeClaimDir("users/"+file, 0o777)
 	other.Grant(grant.Mount{Kind: grant.KindFiles, Source: "users/" + file, Target: "home", Mode: grant.ReadWrite, AllowExec: true})
-	must(t, within(t, "another Pod's home", 10*time.Second, func() error { other.Pass(); return nil }))
-	other.MustHave(grant.StateReady, []string{"home"}, map[string]grant.Code{})
+	must(t, within(t, "another Pod's home", 10*time.Second, func() error { other.Reconcile(); return nil }))
+	other.MustHaveStatus(grant.StateReady, []string{"home"}, map[string]grant.Code{})
 }
 
 func stops(t *testing.T) {
@@ -517,11 +517,11 @@ func withoutClient(t *testing.T) {
 	fd, err := listenSilently(silent, nfsPort)
 	must(t, err)
 	defer unix.Close(fd)
-	n.Home("users/ada", 0o777)
+	n.MakeClaimDir("users/ada", 0o777)
 	p := n.RunningPod("bare")
 	p.Grant(export(silent, "/", "data", grant.ReadWrite),
 		grant.Mount{Kind: grant.KindFiles, Source: "users/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true})
-	st := p.MustAnswer(grant.StateDegraded, []string{"ada"}, map[string]grant.Code{"data": grant.CodeMountFailed})
+	st := p.MustReport(grant.StateDegraded, []string{"ada"}, map[string]grant.Code{"data": grant.CodeMountFailed})
 	if !strings.Contains(st.Messages["data"], "kernel has no NFS client: load its modules") {
 		t.Errorf("it says %q", st.Messages["data"])
 	}

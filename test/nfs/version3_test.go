@@ -53,7 +53,7 @@ func onlyVersion3(t *testing.T) {
 	staysAtTheAddress(t, n)
 	reads(t, p.Ctr, "data/deep/new7", "new\n") // what is mounted asks no portmapper
 	p.Grant()
-	p.MustAnswer(grant.StateReady, []string{}, map[string]grant.Code{})
+	p.MustReport(grant.StateReady, []string{}, map[string]grant.Code{})
 }
 
 // refuses grants the server's export to a Pod, and wants these words in the answer.
@@ -61,7 +61,7 @@ func refuses(t *testing.T, n *agenttest.Node, name, server string, mode grant.Mo
 	t.Helper()
 	p := n.RunningPod(name)
 	p.Grant(export(server, "/srv", "data", mode))
-	p.Pass()
+	p.Reconcile()
 	st := p.Status()
 	t.Logf("%s: %v", name, st.Messages)
 	for _, words := range says {
@@ -106,7 +106,7 @@ func overIPv6Too(t *testing.T, n *agenttest.Node) {
 	t.Helper()
 	p := n.RunningPod("three-six")
 	p.Grant(export("["+address6+"]", "/srv", "data", grant.ReadOnly))
-	p.MustAnswer(grant.StateReady, []string{"data"}, map[string]grant.Code{})
+	p.MustReport(grant.StateReady, []string{"data"}, map[string]grant.Code{})
 	reads(t, p.Ctr, "data/hello", "hello over nfs\n")
 	line := mountLine(t, p.Ctr)
 	for _, want := range []string{" nfs [::1]:/srv ro,", "proto=tcp6", ",addr=::1", "mountaddr=::1", "mountproto=tcp6"} {
@@ -115,7 +115,7 @@ func overIPv6Too(t *testing.T, n *agenttest.Node) {
 		}
 	}
 	p.Grant()
-	p.MustAnswer(grant.StateReady, []string{}, map[string]grant.Code{})
+	p.MustReport(grant.StateReady, []string{}, map[string]grant.Code{})
 }
 
 // withoutPortmapper begins where none listens.
@@ -126,7 +126,7 @@ func withoutPortmapper(t *testing.T, n *agenttest.Node) {
 	must(t, err)
 	began := time.Now()
 	refuses(t, n, "silent-portmapper", address, grant.ReadOnly, "does not answer")
-	eventually(t, "the lost thread is back", func() bool { return n.Budget.Lost() == 0 })
+	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	t.Logf("the thread was back after %s", time.Since(began).Round(time.Second))
 	unix.Close(fd)
 	another, err := startPortmapper() // which knows no service
@@ -153,7 +153,7 @@ func staysAtTheAddress(t *testing.T, n *agenttest.Node) {
 	must(t, err)
 	defer func() { _ = l.Close() }()
 	refuses(t, n, "sent-away", "["+address6+"]", grant.ReadOnly, "does not answer")
-	eventually(t, "the lost thread is back", func() bool { return n.Budget.Lost() == 0 })
+	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	if !wasCalled(ours) {
 		t.Error("nobody has connected to the port that the portmapper named")
 	}

@@ -340,7 +340,7 @@ func Until(ctx context.Context, what string, done func(context.Context) error) e
 		if err == nil {
 			return nil
 		}
-		if last == nil || ctx.Err() == nil && !notfound.Unsent(err) {
+		if last == nil || ctx.Err() == nil && !notfound.IsThrottled(err) {
 			last = err
 		}
 		select {

@@ -24,7 +24,7 @@ func (n *Node) Exec(ctx context.Context, namespace, pod, container string, argv 
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		err = agentclient.Containers{Client: n.client, Config: n.config}.Exec(ctx, agentclient.Place{Namespace: namespace, Pod: pod, Container: container}, argv,
+		err = agentclient.Executor{Client: n.client, Config: n.config}.Exec(ctx, agentclient.ContainerRef{Namespace: namespace, Pod: pod, Container: container}, argv,
 			agentclient.Streams{In: stdin, Out: &out, Err: &problems})
 		if err == nil || ctx.Err() != nil || !strings.Contains(err.Error(), unknownToKubelet) {
 			break

@@ -78,9 +78,9 @@ func content(t *testing.T, c client.Content, target string, want plan.Identity) 
 	t.Helper()
 	l := client.Launch{Pod: owner(), Credentials: true}
 	for _, k := range grant.Kinds() {
-		l.Serves = append(l.Serves, k.Kind)
+		l.EnabledKinds = append(l.EnabledKinds, k.Kind)
 	}
-	got, err := client.Grants([]client.Content{c}, l)
+	got, err := client.ResolveLaunch([]client.Content{c}, l)
 	if err != nil || len(got.Mounts) != 1 {
 		t.Fatalf("%+v came to %+v, %v", c, got, err)
 	}
@@ -173,9 +173,9 @@ func written(cases []crossing) []grant.Mount {
 
 // serving is the policy of an agent that serves everything.
 func serving() plan.Policy {
-	pol := plan.Policy{Credentials: true, Serves: map[grant.Kind]bool{}}
+	pol := plan.Policy{Credentials: true, EnabledKinds: map[grant.Kind]bool{}}
 	for _, k := range grant.Kinds() {
-		pol.Serves[k.Kind] = true
+		pol.EnabledKinds[k.Kind] = true
 	}
 	return pol
 }
@@ -184,8 +184,8 @@ func serving() plan.Policy {
 func arrives(t *testing.T, cases []crossing, annotation, hash string) {
 	t.Helper()
 	p := plan.Build(grant.Decode(annotation), serving())
-	if p.Whole != nil || len(p.Refused) > 0 || p.Hash != hash || len(p.Mounts) != len(cases) {
-		t.Errorf("%d of %d grants arrived under %q, want %q: whole %v, refused %v", len(p.Mounts), len(cases), p.Hash, hash, p.Whole, p.Refused)
+	if p.SetRefusal != nil || len(p.Refused) > 0 || p.Hash != hash || len(p.Mounts) != len(cases) {
+		t.Errorf("%d of %d grants arrived under %q, want %q: whole %v, refused %v", len(p.Mounts), len(cases), p.Hash, hash, p.SetRefusal, p.Refused)
 	}
 	for _, c := range cases {
 		i := slices.IndexFunc(p.Mounts, func(m plan.Mount) bool { return m.Target() == c.target })
@@ -199,7 +199,7 @@ func arrives(t *testing.T, cases []crossing, annotation, hash string) {
 			t.Errorf("%s arrived as %#v, want %#v", c.target, m.Identity(), c.want)
 		}
 		if m.NoExec() == c.want.AllowExec || m.ReadOnly() != (info.ReadOnly || c.want.Mode == grant.ReadOnly) ||
-			m.Delivery() != info.Delivery || m.Creates() != info.Creates || m.Source() != c.want.Source {
+			m.Delivery() != info.Delivery || m.CreatesSource() != info.CreatesSource || m.Source() != c.want.Source {
 			t.Errorf("%s is mounted otherwise than it was granted", c.target)
 		}
 	}
@@ -295,37 +295,37 @@ func TestAnOperatorAndAnAgentRefuseTheSameContentsWithTheSameCodes(t *testing.T)
 	}
 	everything := client.Launch{Pod: owner(), Credentials: true}
 	for _, k := range grant.Kinds() {
-		everything.Serves = append(everything.Serves, k.Kind)
+		everything.EnabledKinds = append(everything.EnabledKinds, k.Kind)
 	}
-	whole, err := client.Grants(contents, everything)
+	whole, err := client.ResolveLaunch(contents, everything)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for bits := range 1 << (len(everything.Serves) + 1) {
-		l, pol := client.Launch{Pod: owner()}, plan.Policy{Serves: map[grant.Kind]bool{}}
-		for i, k := range everything.Serves {
+	for bits := range 1 << (len(everything.EnabledKinds) + 1) {
+		l, pol := client.Launch{Pod: owner()}, plan.Policy{EnabledKinds: map[grant.Kind]bool{}}
+		for i, k := range everything.EnabledKinds {
 			if bits&(1<<i) != 0 {
-				l.Serves = append(l.Serves, k)
-				pol.Serves[k] = true
+				l.EnabledKinds = append(l.EnabledKinds, k)
+				pol.EnabledKinds[k] = true
 			}
 		}
-		l.Credentials = bits>>len(everything.Serves) != 0
+		l.Credentials = bits>>len(everything.EnabledKinds) != 0
 		pol.Credentials = l.Credentials
-		got, err := client.Grants(contents, l)
+		got, err := client.ResolveLaunch(contents, l)
 		if err != nil {
 			t.Fatal(err)
 		}
 		said := map[string]grant.Code{}
-		for _, u := range got.Unserved {
+		for _, u := range got.Unsupported {
 			said[u.Refusal.Key] = u.Refusal.Code
 		}
 		p := plan.Build(grant.Set{Mounts: whole.Mounts}, pol)
 		if len(p.Refused) != len(said) || len(p.Mounts) != len(got.Mounts) {
-			t.Errorf("serving %q, Secrets %v: the operator refuses %v, the agent %v", l.Serves, l.Credentials, said, p.Refused)
+			t.Errorf("serving %q, Secrets %v: the operator refuses %v, the agent %v", l.EnabledKinds, l.Credentials, said, p.Refused)
 		}
 		for _, r := range p.Refused {
 			if said[r.Key] != r.Code {
-				t.Errorf("serving %q, Secrets %v: %s is %q for the operator and %q for the agent", l.Serves, l.Credentials, r.Key, said[r.Key], r.Code)
+				t.Errorf("serving %q, Secrets %v: %s is %q for the operator and %q for the agent", l.EnabledKinds, l.Credentials, r.Key, said[r.Key], r.Code)
 			}
 		}
 	}

@@ -72,21 +72,21 @@ func TestAGrantArrivesWholeThroughARealAPIServer(t *testing.T) {
 
 func secretIsAccepted(t *testing.T, s *apiserver.Server, pod client.Pod) {
 	api := s.Client(t)
-	got, err := client.Grants([]client.Content{{Target: "Taxi", Type: client.ContentS3, Bucket: "b"}},
-		client.Launch{Pod: pod, Serves: []grant.Kind{grant.KindCloudStorage}, Credentials: true})
+	got, err := client.ResolveLaunch([]client.Content{{Target: "Taxi", Type: client.ContentS3, Bucket: "b"}},
+		client.Launch{Pod: pod, EnabledKinds: []grant.Kind{grant.KindCloudStorage}, Credentials: true})
 	must(t, err)
 	if len(got.Secrets) != 1 {
 		t.Fatalf("%+v", got)
 	}
-	must(t, client.OwnSecret(t.Context(), api.CoreV1(), pod, got.Secrets[0].Name, map[string][]byte{"session-token": []byte("value")}))
+	must(t, client.EnsureSecret(t.Context(), api.CoreV1(), pod, got.Secrets[0].Name, map[string][]byte{"session-token": []byte("value")}))
 	reader := secret.Reader{Source: kube.Secrets{Client: api}}
 	ref := secret.Ref{Namespace: pod.Namespace, PodUID: string(pod.UID), Name: got.Mounts[0].Secret}
-	data, err := reader.Current(t.Context(), ref, "session-token")
+	data, err := reader.Read(t.Context(), ref, "session-token")
 	if v, _ := data.Value("session-token"); err != nil || string(v) != "value" {
 		t.Errorf("the agent: %v", err)
 	}
 	ref.PodUID = "another"
-	if _, err := reader.Current(t.Context(), ref); !errors.As(err, new(*secret.RefusedError)) {
+	if _, err := reader.Read(t.Context(), ref); !errors.As(err, new(*secret.RefusedError)) {
 		t.Errorf("for another Pod: %v", err)
 	}
 }

@@ -44,16 +44,16 @@ func apiServerAway(t *testing.T, c *cluster) {
 		}
 		return gone.differs(set)
 	}
-	c.server.Leave(t)
+	c.server.Kill(t)
 	throughout(t, outage/2, untouched)
 	n.agent.Kill()
 	// A Pod's end that the agent cannot ask about: it must not be believed.
 	must(t, gone.ctr.Stop())
 	gone.startUnreported()
-	n.startAgent(agentOptions{}).Says("cannot be watched")
+	n.startAgent(agentOptions{}).WaitForLog("cannot be watched")
 	throughout(t, outage/2, untouched)
 
-	c.server.Return(t)
+	c.server.Restart(t)
 	began := time.Now()
 	must(t, gone.ctr.Stop())
 	gone.remove()
@@ -84,7 +84,7 @@ func staleList(t *testing.T, c *cluster) {
 	list, err := c.admin.CoreV1().Pods(n.namespace).List(t.Context(), metav1.ListOptions{})
 	must(t, err)
 	x.cutOff(list.ResourceVersion)
-	a.Says("cannot be watched")
+	a.WaitForLog("cannot be watched")
 	x.comeBack()
 	// The agent has seen that its Pod is not in the list, and asks.
 	eventually(t, "the agent to ask whether the Pod is gone", func() string {

@@ -64,7 +64,7 @@ func everChangingSet(t *testing.T, c *cluster) {
 	ticker := time.NewTicker(changeEvery)
 	defer ticker.Stop()
 	var set []grant.Mount
-	var last client.Asked
+	var last client.Request
 	var wrote time.Time
 	answers := 0 // that the agent had tried when the last change was written
 	began, changes := time.Now(), 0

@@ -72,7 +72,7 @@ type heldLife struct {
 	n      *node
 	p      *pod
 	file   simnode.Handle
-	asked  client.Asked
+	asked  client.Request
 	events watch.Interface
 }
 

@@ -28,7 +28,7 @@ func replacedWhileStorageHangs(t *testing.T, c *cluster) {
 			must(t, unix.Kill(first.PID, signal))
 			if signal == unix.SIGTERM {
 				eventually(t, "the agent that ends to give up the journal", func() string {
-					f, err := lockfile.Take(filepath.Join(n.Root, "journal", "lock"))
+					f, err := lockfile.Acquire(filepath.Join(n.Root, "journal", "lock"))
 					if err != nil {
 						return err.Error()
 					}

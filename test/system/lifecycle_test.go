@@ -148,7 +148,7 @@ func reboot(t *testing.T, c *cluster, meanwhile func(*node, *pod)) {
 		t.Fatal("the journal is gone too")
 	}
 	p.report(corev1.PodRunning, corev1.ContainerState{Terminated: &corev1.ContainerStateTerminated{ExitCode: 255}})
-	if now, err := p.get(); err != nil || !client.Stale(now, before) {
+	if now, err := p.get(); err != nil || !client.IsStale(now, before) {
 		t.Errorf("before the agent is back, the status %+v is not stale (%v)", before, err)
 	}
 	n.boot = "the second boot"

@@ -19,9 +19,9 @@ import (
 func firstStatusIsComplete(t *testing.T, c *cluster) {
 	stalled, release := context.WithCancel(t.Context())
 	defer release()
-	root, server := t.TempDir(), &gitserver.HTTPS{Hold: func(*http.Request) { <-stalled.Done() }}
+	root, server := t.TempDir(), &gitserver.HTTPS{BeforeUploadPack: func(*http.Request) { <-stalled.Done() }}
 	repo := gitserver.NewRepository(t, root, "team/tutorial.git")
-	commit := repo.Files("main", map[string]string{"README.md": "read me\n"})
+	commit := repo.CommitFiles("main", map[string]string{"README.md": "read me\n"})
 	server.Start(t, root)
 	ca := filepath.Join(t.TempDir(), "ca.pem")
 	must(t, os.WriteFile(ca, server.CA(), 0o644))
@@ -60,6 +60,6 @@ func deletedNamespace(t *testing.T, c *cluster) {
 	p := n.run("sandbox")
 	n.startAgent(agentOptions{flags: []string{"--namespace", "deleted," + n.namespace}})
 	p.grant(twoFolders()...)
-	n.agent.Says("cannot be watched")
+	n.agent.WaitForLog("cannot be watched")
 	p.delete()
 }

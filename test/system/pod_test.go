@@ -152,7 +152,7 @@ func (p *pod) named() client.Pod {
 }
 
 // ask writes the set and waits for nothing.
-func (p *pod) ask(mounts ...grant.Mount) client.Asked {
+func (p *pod) ask(mounts ...grant.Mount) client.Request {
 	p.n.t.Helper()
 	asked, err := p.n.operator.Grant(p.n.t.Context(), p.named(), mounts...)
 	must(p.n.t, err)
@@ -160,7 +160,7 @@ func (p *pod) ask(mounts ...grant.Mount) client.Asked {
 }
 
 // answered waits for the answer to the set.
-func (p *pod) answered(asked client.Asked) grant.Status {
+func (p *pod) answered(asked client.Request) grant.Status {
 	p.n.t.Helper()
 	ctx, cancel := context.WithTimeout(p.n.t.Context(), patience)
 	defer cancel()

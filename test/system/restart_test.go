@@ -66,7 +66,7 @@ func restart(t *testing.T, c *cluster, elsewhere string, options func(*node) age
 
 	points := []string{"before:Unmount:1", "after:Unmount:1", "before:Attach:1", "after:Attach:1", "after:Save:1", "before:Save:3", "after:Save:4", "before:Answer:1"}
 	deaths := 0
-	var asked client.Asked
+	var asked client.Request
 	for i := range restarts {
 		if i > 0 && i%3 == 0 {
 			// The next change takes this one back. An agent that found neither made would
@@ -79,14 +79,14 @@ func restart(t *testing.T, c *cluster, elsewhere string, options func(*node) age
 		n.agent.Kill()
 		o := base
 		if i%3 != 0 {
-			n.startAgent(o).Says("watching the node's pods")
+			n.startAgent(o).WaitForLog("watching the node's pods")
 			continue
 		}
 		last := &set[mostMounts-1]
 		last.AllowExec = !last.AllowExec // its folder stays the same
 		asked = p.ask(set...)
 		o.die = points[i/3%len(points)]
-		n.startAgent(o).WaitEnded()
+		n.startAgent(o).WaitExited()
 		if n.agent.Killed() {
 			deaths++
 		}

@@ -199,11 +199,11 @@ type tracedAPI struct {
 	w *tracer
 }
 
-func (a tracedAPI) Answer(ctx context.Context, pod plan.Pod, ready *string) error {
-	return a.w.around("Answer", func() error { return a.API.Answer(ctx, pod, ready) })
+func (a tracedAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
+	return a.w.around("Answer", func() error { return a.API.WriteStatus(ctx, pod, ready) })
 }
 
-func (a tracedAPI) Confirm(ctx context.Context, ref plan.Ref) (pod plan.Pod, found bool, err error) {
-	err = a.w.around("Confirm", func() (err error) { pod, found, err = a.API.Confirm(ctx, ref); return err })
+func (a tracedAPI) LivePod(ctx context.Context, ref plan.Ref) (pod plan.Pod, found bool, err error) {
+	err = a.w.around("Confirm", func() (err error) { pod, found, err = a.API.LivePod(ctx, ref); return err })
 	return pod, found, err
 }

@@ -35,7 +35,7 @@ func twoWriters(t *testing.T, c *cluster) {
 		})
 	}
 	wg.Wait()
-	asked, err := n.operator.Asked(t.Context(), p.named())
+	asked, err := n.operator.CurrentRequest(t.Context(), p.named())
 	must(t, err)
 	p.mustBeReady(p.answered(asked), all)
 	p.mustHave(all)

@@ -62,7 +62,7 @@ func tellFacts() error {
 		return err
 	}
 	defer dir.Close()
-	f := hostinfo.Of(context.Background(), hostinfo.Node{Table: table, Mounts: mounts, Probe: dir, Root: kubeletDir, Kubelet: kubeletDir, Budget: &deadline.Budget{}})
+	f := hostinfo.Gather(context.Background(), hostinfo.Node{Table: table, Mounts: mounts, Probe: dir, Root: kubeletDir, Kubelet: kubeletDir, Budget: &deadline.Budget{}})
 	f.Kernel = telemetry.KernelRelease()
 	return json.NewEncoder(os.Stdout).Encode(f)
 }
@@ -86,8 +86,8 @@ func TestANodeWithAnOldKernelIsFoundOut(t *testing.T) {
 // whose only agent tells these facts.
 func rowsAbout(f nodeview.Facts) []verify.Result {
 	var rows []verify.Result
-	for _, r := range verify.Judge(verify.Facts{Answers: verify.Known[[]verify.NodeAnswer]{Value: []verify.NodeAnswer{{
-		Node: "old", Pod: "agent", Ready: true, Document: &nodeview.Node{Node: "old", KubeletDir: "/var/lib/kubelet", Root: "/var/lib/datalayer/node-mount-gateway", Facts: f},
+	for _, r := range verify.Evaluate(verify.Facts{Responses: verify.Fetched[[]verify.AgentResponse]{Value: []verify.AgentResponse{{
+		Node: "old", Pod: "agent", Ready: true, View: &nodeview.Node{Node: "old", KubeletDir: "/var/lib/kubelet", Root: "/var/lib/datalayer/node-mount-gateway", Facts: f},
 	}}}}) {
 		switch r.Check {
 		case "Kernel supports mount_setattr (5.12+)", "Mount propagation (rshared)", "kubelet root found", "SELinux relabels nothing":

@@ -56,7 +56,7 @@ func carryOut() error {
 			return fmt.Errorf("load %s: %w", file, err)
 		}
 	}
-	if err := netaddrtest.Loopback(true); err != nil {
+	if err := netaddrtest.SetLoopback(true); err != nil {
 		return fmt.Errorf("bring up lo: %w", err)
 	}
 	fmt.Println(beginLine(o.Nonce))

@@ -69,11 +69,11 @@ func nodeWithSELinux(t *testing.T) {
 	}
 	n := agenttest.NewNode(t)
 	n.Policy.SELinux = true
-	n.Bound = time.Hour // an emulated processor may be slow; the test has an end of its own
+	n.StorageTimeout = time.Hour // an emulated processor may be slow; the test has an end of its own
 	n.Restart()
 	p := n.RunningPod("pod")
 	p.Grant(grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada", Mode: grant.ReadWrite})
-	p.MustAnswer(grant.StateReady, []string{"ada"}, nil)
+	p.MustReport(grant.StateReady, []string{"ada"}, nil)
 
 	// A runtime that labels has the kernel do it at exec, for this thread's children.
 	runtime.LockOSThread()
@@ -88,11 +88,11 @@ func nodeWithSELinux(t *testing.T) {
 	if err := container.Start(); err != nil {
 		t.Fatal(err)
 	}
-	start, err := finder.Started(container.Process.Pid)
+	start, err := finder.StartTime(container.Process.Pid)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if labelled, err := finder.Labelled(procs.Process{PID: container.Process.Pid, Start: start}); err != nil || !labelled {
+	if labelled, err := finder.HasContainerLabel(procs.Process{PID: container.Process.Pid, Start: start}); err != nil || !labelled {
 		t.Errorf("a container with a label: %v, %v", labelled, err)
 	}
 	if on, relabels, err := finder.SELinux(); !on || !relabels || err != nil {

@@ -28,14 +28,14 @@ const (
 // arguments are for all to read.
 const TokenVariable = "NODE_MOUNTS_BRIDGE_TOKEN"
 
-// Token is what such a URL answers.
-type Token struct{ Token string }
+// TokenResponse is what such a URL answers.
+type TokenResponse struct{ TokenResponse string }
 
 // Exit statuses of node-mounts-bridge, beside those of every program here.
 const (
 	ExitNoFUSE  = 3
 	ExitRefused = 4 // by the relay
-	ExitEnded   = 5 // the folder is not shared any more
+	ExitRevoked = 5 // the folder is not shared any more
 )
 
 // Bridge is a folder that somebody shares with one sandbox, until it is revoked.
@@ -48,19 +48,19 @@ type Bridge struct {
 	Expires time.Time `json:"expires"`
 }
 
-// Wanted is what a bridge is asked for with.
-type Wanted struct {
+// CreateRequest is what a bridge is asked for with.
+type CreateRequest struct {
 	Folder string `json:"folder"`
 	Owner  string `json:"owner,omitempty"` // who shares it, for the relay's limits; "" is one person too
 	// Sandbox binds the bridge: the uid of a Pod, a Sandbox or a SandboxClaim, or a Pod's NAMESPACE/NAME.
 	// "": any Pod that has the token can mount it.
-	Sandbox string `json:"sandbox_uid"`
-	Mode    string `json:"mode"`       // ro or rw; "": rw
-	Life    int64  `json:"expires_in"` // in seconds; 0: a day
+	Sandbox    string `json:"sandbox_uid"`
+	Mode       string `json:"mode"`       // ro or rw; "": rw
+	TTLSeconds int64  `json:"expires_in"` // in seconds; 0: a day
 }
 
-// Made is a bridge with what both ends need.
-type Made struct {
+// CreateResponse is a bridge with what both ends need.
+type CreateResponse struct {
 	Bridge
 	ClientToken string `json:"client_token"`
 	MountToken  string `json:"mount_token"`
@@ -81,26 +81,26 @@ type Client struct {
 	HTTP  *http.Client
 }
 
-// longestAnswer is in bytes.
-const longestAnswer = 64 << 10
+// maxResponseSize is in bytes.
+const maxResponseSize = 64 << 10
 
-// Make makes a bridge. The relay never sees the key that both tokens end in.
-func (c Client) Make(ctx context.Context, w Wanted) (Made, error) {
-	var m Made
-	if err := c.ask(ctx, http.MethodPost, "", w, &m); err != nil {
-		return m, fmt.Errorf("make a bridge: %w", err)
+// Create makes a bridge. The relay never sees the key that both tokens end in.
+func (c Client) Create(ctx context.Context, request CreateRequest) (CreateResponse, error) {
+	var created CreateResponse
+	if err := c.do(ctx, http.MethodPost, "", request, &created); err != nil {
+		return created, fmt.Errorf("make a bridge: %w", err)
 	}
 	key := make([]byte, 32)
 	_, _ = rand.Read(key) // it never fails
 	text := "#" + base64.RawURLEncoding.EncodeToString(key)
-	m.ClientToken += text
-	m.MountToken += text
-	return m, nil
+	created.ClientToken += text
+	created.MountToken += text
+	return created, nil
 }
 
 // Revoke ends a bridge. When it returns, nothing can be read there any more.
 func (c Client) Revoke(ctx context.Context, uid string) error {
-	if err := c.ask(ctx, http.MethodDelete, "/"+uid, nil, nil); err != nil {
+	if err := c.do(ctx, http.MethodDelete, "/"+uid, nil, nil); err != nil {
 		return fmt.Errorf("revoke the bridge: %w", err)
 	}
 	return nil
@@ -108,43 +108,43 @@ func (c Client) Revoke(ctx context.Context, uid string) error {
 
 // State says who is connected.
 func (c Client) State(ctx context.Context, uid string) (s State, err error) {
-	return s, c.ask(ctx, http.MethodGet, "/"+uid, nil, &s)
+	return s, c.do(ctx, http.MethodGet, "/"+uid, nil, &s)
 }
 
-func (c Client) ask(ctx context.Context, method, path string, question, answer any) error {
-	text, err := json.Marshal(question)
+func (c Client) do(ctx context.Context, method, path string, in, out any) error {
+	text, err := json.Marshal(in)
 	if err != nil {
 		return err
 	}
-	q, err := http.NewRequestWithContext(ctx, method, strings.TrimRight(c.URL, "/")+Path+path, bytes.NewReader(text))
+	req, err := http.NewRequestWithContext(ctx, method, strings.TrimRight(c.URL, "/")+Path+path, bytes.NewReader(text))
 	if err != nil {
 		return err
 	}
-	q.Header.Set("Authorization", "Bearer "+c.Token)
+	req.Header.Set("Authorization", "Bearer "+c.Token)
 	client := c.HTTP
 	if client == nil {
 		client = http.DefaultClient
 	}
-	a, err := client.Do(q)
+	resp, err := client.Do(req)
 	if err != nil {
 		return err
 	}
-	defer a.Body.Close()
-	text, err = io.ReadAll(io.LimitReader(a.Body, longestAnswer))
+	defer resp.Body.Close()
+	text, err = io.ReadAll(io.LimitReader(resp.Body, maxResponseSize))
 	if err != nil {
 		return err
 	}
-	if a.StatusCode >= http.StatusMultipleChoices {
-		var why struct{ Error string }
-		if json.Unmarshal(text, &why) != nil || why.Error == "" {
-			return fmt.Errorf("what answers there is no relay: %s", a.Status)
+	if resp.StatusCode >= http.StatusMultipleChoices {
+		var failure struct{ Error string }
+		if json.Unmarshal(text, &failure) != nil || failure.Error == "" {
+			return fmt.Errorf("what answers there is no relay: %s", resp.Status)
 		}
-		return errors.New(why.Error)
+		return errors.New(failure.Error)
 	}
-	if answer == nil {
+	if out == nil {
 		return nil
 	}
-	if err := json.Unmarshal(text, answer); err != nil {
+	if err := json.Unmarshal(text, out); err != nil {
 		return errors.New("what answers there is no relay")
 	}
 	return nil

@@ -36,24 +36,24 @@ func Command() *cobra.Command { return command("", new(settings), nil) }
 func Main(version string, args []string, stdout, stderr io.Writer) int {
 	s := &settings{token: os.Getenv(admin.TokenVariable), mount: bridgefs.Options{Log: stderr}}
 	cmd := command(version, s, func(cmd *cobra.Command) error { return s.run(cmd.Context(), stdout) })
-	return statusOf(cmdline.Run(cmd, args, stdout, stderr))
+	return exitStatus(cmdline.Run(cmd, args, stdout, stderr))
 }
 
-func statusOf(err error) int {
-	var refused *conn.Refused
+func exitStatus(err error) int {
+	var refused *conn.RefusedError
 	switch {
-	case errors.Is(err, conn.ErrEnded), errors.As(err, &refused) && refused.Status == conn.StatusEnded:
-		return admin.ExitEnded
+	case errors.Is(err, conn.ErrRevoked), errors.As(err, &refused) && refused.Status == conn.StatusRevoked:
+		return admin.ExitRevoked
 	case errors.As(err, &refused):
 		return admin.ExitRefused
 	case errors.Is(err, bridgefs.ErrNoFUSE):
 		return admin.ExitNoFUSE
 	}
-	return cmdline.Status(err)
+	return cmdline.ExitCode(err)
 }
 
 func command(version string, s *settings, run func(*cobra.Command) error) *cobra.Command {
-	cmd := cmdline.Frame(&cobra.Command{
+	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-bridge --relay-url URL --bridge-uid UID FOLDER",
 		Short: "Mount a folder of somebody's computer",
 		Long: `node-mounts-bridge mounts a folder that somebody shares with "node-mounts share".
@@ -66,7 +66,7 @@ computer cannot be reached, every access to the folder fails.`,
 		Example: `  ` + admin.TokenVariable + `=… node-mounts-bridge --relay-url wss://relay.example.org/bridges/b7 --bridge-uid b7 /mnt/thesis`,
 		Args:    cobra.ArbitraryArgs, // see check
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := s.check(args); err != nil {
+			if err := s.validate(args); err != nil {
 				return cmdline.FlagError(cmd, err)
 			}
 			return run(cmd)
@@ -86,7 +86,7 @@ computer cannot be reached, every access to the folder fails.`,
 	return cmd
 }
 
-func (s *settings) check(args []string) error {
+func (s *settings) validate(args []string) error {
 	switch {
 	case s.relayURL == "" || s.bridge == "":
 		return errors.New("--relay-url and --bridge-uid are needed")
@@ -109,55 +109,55 @@ func (s *settings) check(args []string) error {
 		}
 	}
 	if len(args) == 1 {
-		s.mount.Folder = args[0]
+		s.mount.MountPoint = args[0]
 	}
 	s.mount.ReadOnly = s.mode == "ro"
 	return nil
 }
 
-var errAlone = errors.New("nobody shares the folder now")
+var errNoClient = errors.New("nobody shares the folder now")
 
 func (s *settings) run(ctx context.Context, stdout io.Writer) error {
-	client, err := conn.Trusting(s.caFile)
+	client, err := conn.NewHTTPClient(s.caFile)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	late := time.AfterFunc(s.wait, func() { cancel(errAlone) })
+	waitTimer := time.AfterFunc(s.wait, func() { cancel(errNoClient) })
 	connected := false
 	s.mount.Connected = func() {
-		connected = late.Stop()
-		tell(stdout, "connected", nil)
+		connected = waitTimer.Stop()
+		printStatus(stdout, "connected", nil)
 	}
-	var last error
-	s.mount.Dial = func(ctx context.Context) (l *conn.Link, err error) {
-		defer func() { last = err }()
+	var lastDialErr error
+	s.mount.Dial = func(ctx context.Context) (c *conn.Conn, err error) {
+		defer func() { lastDialErr = err }()
 		token, err := s.currentToken(ctx)
 		if err != nil {
 			return nil, err
 		}
-		return conn.Dial(ctx, client, s.relayURL, token, conn.Mount)
+		return conn.Dial(ctx, client, s.relayURL, token, conn.RoleMount)
 	}
 	err = bridgefs.Serve(ctx, s.mount)
 	switch {
-	case errors.Is(err, errAlone) && errors.Is(last, conn.ErrNoRelay):
-		err = cmdline.With(last, "see whether the relay runs, and whether --relay-url is right")
-	case errors.Is(err, errAlone):
-		err = cmdline.With(errAlone, "run `node-mounts share` on the computer that has it, or raise --wait")
+	case errors.Is(err, errNoClient) && errors.Is(lastDialErr, conn.ErrRelayUnreachable):
+		err = cmdline.WithHint(lastDialErr, "see whether the relay runs, and whether --relay-url is right")
+	case errors.Is(err, errNoClient):
+		err = cmdline.WithHint(errNoClient, "run `node-mounts share` on the computer that has it, or raise --wait")
 	case errors.Is(err, context.Canceled):
 		err = nil // it was told to end
 	}
 	if err != nil && !connected {
-		tell(stdout, "failed", err)
+		printStatus(stdout, "failed", err)
 	}
 	return err
 }
 
 // tokenTime bounds the wait for a token, and longestToken is in bytes.
 const (
-	tokenTime    = 10 * time.Second
-	longestToken = 64 << 10
+	tokenTimeout = 10 * time.Second
+	maxTokenSize = 64 << 10
 )
 
 // currentToken is the token that counts now: it may have been renewed.
@@ -165,27 +165,27 @@ func (s *settings) currentToken(ctx context.Context) (string, error) {
 	if s.tokenURL == "" {
 		return s.token, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, tokenTime)
+	ctx, cancel := context.WithTimeout(ctx, tokenTimeout)
 	defer cancel()
-	q, err := http.NewRequestWithContext(ctx, http.MethodGet, s.tokenURL, http.NoBody)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, s.tokenURL, http.NoBody)
 	if err != nil {
 		return "", err
 	}
-	q.Header.Set("Authorization", s.token)
-	a, err := http.DefaultClient.Do(q)
+	req.Header.Set("Authorization", s.token)
+	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
 		return "", fmt.Errorf("ask for the token: %w", err)
 	}
-	defer a.Body.Close()
-	var is admin.Token
-	if err := json.NewDecoder(io.LimitReader(a.Body, longestToken)).Decode(&is); err != nil || a.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("ask for the token: %s", a.Status)
+	defer resp.Body.Close()
+	var body admin.TokenResponse
+	if err := json.NewDecoder(io.LimitReader(resp.Body, maxTokenSize)).Decode(&body); err != nil || resp.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("ask for the token: %s", resp.Status)
 	}
-	return is.Token, nil
+	return body.TokenResponse, nil
 }
 
-// tell prints what became of the mount, for programs.
-func tell(stdout io.Writer, status string, err error) {
+// printStatus prints what became of the mount, for programs.
+func printStatus(stdout io.Writer, status string, err error) {
 	line := struct {
 		Status string `json:"status"`
 		Reason string `json:"reason,omitempty"`

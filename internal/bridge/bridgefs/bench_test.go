@@ -97,7 +97,7 @@ func sshfs(b *testing.B, folder string, distance time.Duration) string {
 		b.Fatal(err)
 	}
 	b.Cleanup(func() { _ = d.Process.Kill(); _ = d.Wait() })
-	_, port, _ := strings.Cut(bridgetest.NewCable(b, "127.0.0.1:22022", distance/2).Address(), ":")
+	_, port, _ := strings.Cut(bridgetest.NewProxy(b, "127.0.0.1:22022", distance/2).Address(), ":")
 	at := filepath.Join(dir, "mnt")
 	var out []byte
 	for range 50 {

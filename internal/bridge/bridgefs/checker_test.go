@@ -31,9 +31,9 @@ func checkTime(t *testing.T) time.Duration {
 
 func (c *chain) options(t *testing.T) fscheck.Options {
 	return fscheck.Options{
-		Dir: c.mount, Seed: rand.Uint64(), For: checkTime(t), InPlace: true, Edit: c.edit,
-		Stored:  func(name string) ([]byte, error) { return os.ReadFile(filepath.Join(c.laptop, name)) },
-		Ignores: func(name string) bool { return strings.HasSuffix(name, saving) },
+		Dir: c.mount, Seed: rand.Uint64(), Duration: checkTime(t), InPlace: true, WriteBackend: c.edit,
+		ReadBackend: func(name string) ([]byte, error) { return os.ReadFile(filepath.Join(c.laptop, name)) },
+		IsTemporary: func(name string) bool { return strings.HasSuffix(name, saving) },
 	}
 }
 
@@ -66,21 +66,21 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 		c := start(t, 2*time.Millisecond)
 		o := c.options(t)
 		// The laptop closes its files when the link breaks, and one that was removed is gone then.
-		o.Refuses = func(operation string, err syscall.Errno) bool {
+		o.MayRefuse = func(operation string, err syscall.Errno) bool {
 			return strings.HasSuffix(operation, " removed") && err == syscall.ESTALE
 		}
-		o.Disturb = func(r *rand.Rand) (end func()) {
+		o.InjectFault = func(r *rand.Rand) (end func()) {
 			cable := []interface {
 				Cut()
 				Freeze()
-				Mend()
+				Restore()
 			}{c.near, c.far}[r.IntN(2)]
 			if r.IntN(2) == 0 {
 				cable.Cut()
 			} else {
 				cable.Freeze()
 			}
-			return cable.Mend
+			return cable.Restore
 		}
 		fscheck.Check(t, o)
 	})

@@ -13,43 +13,43 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// foreign is a file on a disk where all belongs to somebody else, and everybody may write: a data partition
+// foreignFS is a file on a disk where all belongs to somebody else, and everybody may write: a data partition
 // or a NAS that /etc/fstab mounts without a uid. It takes a while to open.
-type foreign struct {
+type foreignFS struct {
 	*fs.LoopbackNode
 	fetching time.Duration
 }
 
-func (f *foreign) WrapChild(_ context.Context, child fs.InodeEmbedder) fs.InodeEmbedder {
-	return &foreign{child.(*fs.LoopbackNode), f.fetching}
+func (f *foreignFS) WrapChild(_ context.Context, child fs.InodeEmbedder) fs.InodeEmbedder {
+	return &foreignFS{child.(*fs.LoopbackNode), f.fetching}
 }
 
-func (f *foreign) Setattr(ctx context.Context, h fs.FileHandle, in *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
+func (f *foreignFS) Setattr(ctx context.Context, h fs.FileHandle, in *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
 	if in.Valid&fuse.FATTR_MODE != 0 || in.Valid&fuse.FATTR_MTIME != 0 && in.Valid&fuse.FATTR_MTIME_NOW == 0 {
 		return syscall.EPERM
 	}
 	return f.LoopbackNode.Setattr(ctx, h, in, out)
 }
 
-func (f *foreign) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {
+func (f *foreignFS) Open(ctx context.Context, flags uint32) (fs.FileHandle, uint32, syscall.Errno) {
 	<-time.After(f.fetching)
 	return f.LoopbackNode.Open(ctx, flags)
 }
 
-// startOnForeignDisk is start, with the laptop's folder on such a disk.
-func startOnForeignDisk(t *testing.T, fetching time.Duration) *chain {
+// startOnForeignFS is start, with the laptop's folder on such a disk.
+func startOnForeignFS(t *testing.T, fetching time.Duration) *chain {
 	t.Helper()
 	root, err := fs.NewLoopbackRoot(t.TempDir())
 	must(t, err)
 	disk := t.TempDir()
-	_, err = fs.Mount(disk, &foreign{root.(*fs.LoopbackNode), fetching}, &fs.Options{MountOptions: fuse.MountOptions{DirectMount: true}})
+	_, err = fs.Mount(disk, &foreignFS{root.(*fs.LoopbackNode), fetching}, &fs.Options{MountOptions: fuse.MountOptions{DirectMount: true}})
 	must(t, err)
 	t.Cleanup(func() { _ = unix.Unmount(disk, unix.MNT_DETACH) })
 	return startIn(t, disk, 0)
 }
 
 func TestFilesAreMadeOnADiskOfSomebodyElse(t *testing.T) {
-	c := startOnForeignDisk(t, 0)
+	c := startOnForeignFS(t, 0)
 	sh(t, c.mount, "echo one >f; mkdir d; echo two >d/f; touch f")
 	if text, err := os.ReadFile(filepath.Join(c.laptop, "d/f")); err != nil || string(text) != "two\n" {
 		t.Errorf("the laptop has %q, %v", text, err)
@@ -64,7 +64,7 @@ func TestAFileThatACloudHasIsRead(t *testing.T) {
 	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
 		fetching = 40 * time.Second
 	}
-	c := startOnForeignDisk(t, fetching)
+	c := startOnForeignFS(t, fetching)
 	c.onLaptop(t, "echo one >f")
 	if got := sh(t, c.mount, "cat f"); got != "one\n" {
 		t.Errorf("it is %q", got)

@@ -10,24 +10,24 @@ import (
 func TestWhoSharesAFolderKnowsHowFarAwayItIsMounted(t *testing.T) {
 	const there = 100 * time.Millisecond
 	c := start(t, there)
-	var is time.Duration
+	var attr time.Duration
 	for range 100 { // it is measured each second
-		if is = c.folder.Activity().Distance; is != 0 {
+		if attr = c.folder.Activity().RTT; attr != 0 {
 			break
 		}
 		<-time.After(50 * time.Millisecond)
 	}
-	if is < there || is > 2*there {
-		t.Errorf("it is said to be %s away, and is %s", is, there)
+	if attr < there || attr > 2*there {
+		t.Errorf("it is said to be %s away, and is %s", attr, there)
 	}
 }
 
 func TestWhoHasLostTheConnectionKnowsItWithinSeconds(t *testing.T) {
 	c := start(t, 0)
 	c.far.Freeze()
-	defer c.far.Mend()
-	for late := time.Now().Add(10 * time.Second); c.folder.Activity().Mounts != 0; <-time.After(50 * time.Millisecond) {
-		if time.Now().After(late) {
+	defer c.far.Restore()
+	for unflushed := time.Now().Add(10 * time.Second); c.folder.Activity().Mounts != 0; <-time.After(50 * time.Millisecond) {
+		if time.Now().After(unflushed) {
 			t.Fatal("it is said to be mounted")
 		}
 	}
@@ -40,9 +40,9 @@ func TestTouchSetsTheTimeOfTheLaptop(t *testing.T) {
 	c := start(t, there)
 	must(t, os.WriteFile(filepath.Join(c.laptop, "stamp"), nil, 0o644))
 	sh(t, c.mount, "touch stamp")
-	is, err := os.Stat(filepath.Join(c.laptop, "stamp"))
+	attr, err := os.Stat(filepath.Join(c.laptop, "stamp"))
 	must(t, err)
-	if ago := time.Since(is.ModTime()); ago > there*3/4 { // the answer takes half of it
+	if ago := time.Since(attr.ModTime()); ago > there*3/4 { // the answer takes half of it
 		t.Errorf("it has the time of %s ago", ago)
 	}
 }

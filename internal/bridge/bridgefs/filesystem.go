@@ -19,26 +19,26 @@ import (
 )
 
 const (
-	// largestWrite is in bytes, of one request of the kernel.
-	largestWrite = 1 << 20
-	// believed is for how long the kernel asks no more about what it was told.
-	believed = 20 * time.Millisecond
-	// mostKnown is of how many files something is remembered: each takes some 700 bytes, and the agent
+	// maxWriteSize is in bytes, of one request of the kernel.
+	maxWriteSize = 1 << 20
+	// kernelCacheTTL is for how long the kernel asks no more about what it was told.
+	kernelCacheTTL = 20 * time.Millisecond
+	// defaultMaxCachedFiles is of how many files something is remembered: each takes some 700 bytes, and the agent
 	// ends a mount that takes 512 MiB.
-	mostKnown = 250_000
+	defaultMaxCachedFiles = 250_000
 )
 
 // Options say what is mounted, and how.
 type Options struct {
-	FuseFD   int    // an open /dev/fuse, whose mount somebody else has made
-	Folder   string // or where to mount
-	ReadOnly bool
-	UID, GID int       // whom all files seem to belong to
-	Log      io.Writer // for go-fuse's messages and for panics; not nil
-	Dial     func(context.Context) (*conn.Link, error)
+	FuseFD     int    // an open /dev/fuse, whose mount somebody else has made
+	MountPoint string // or where to mount
+	ReadOnly   bool
+	UID, GID   int       // whom all files seem to belong to
+	Log        io.Writer // for go-fuse's messages and for panics; not nil
+	Dial       func(context.Context) (*conn.Conn, error)
 	// Connected is called when the folder can be reached for the first time. May be nil.
-	Connected func()
-	MostKnown int // files of which something is remembered; 0: as many as fit into the memory that a mount may have
+	Connected      func()
+	MaxCachedFiles int // files of which something is remembered; 0: as many as fit into the memory that a mount may have
 }
 
 // errUnmounted is that somebody has unmounted the folder.
@@ -52,32 +52,32 @@ var ErrNoFUSE = errors.New("a folder cannot be mounted here")
 type filesystem struct {
 	fuse.RawFileSystem // what is not here: ENOSYS
 
-	server   *fuse.Server
-	mountID  uint64 // where this program has mounted the folder
-	remote   remote
-	nodes    *nodes
-	contents contents
-	uid, gid uint32
-	underWay *semaphore.Weighted // bytes of writes
+	server      *fuse.Server
+	mountID     uint64 // where this program has mounted the folder
+	remote      remote
+	nodes       *nodeTable
+	blocks      blockCache
+	uid, gid    uint32
+	writeBudget *semaphore.Weighted // bytes of writes
 
-	mu      sync.Mutex
-	last    uint64
-	handles map[uint64]*handle
-	named   time.Time // when a name was last made, changed or removed here
+	mu            sync.Mutex
+	lastFh        uint64
+	handles       map[uint64]*handle
+	lastDirChange time.Time // when a name was last made, changed or removed here
 
-	stale     map[wire.ID]bool // what the kernel is to read anew
-	someStale chan struct{}    // has room for one
+	stale       map[wire.FileID]bool // what the kernel is to read anew
+	staleSignal chan struct{}        // has room for one
 }
 
 func newFilesystem(o *Options) *filesystem {
 	f := &filesystem{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), remote: remote{dial: o.Dial, id: newID()}, nodes: newNodes(),
-		uid: uint32(o.UID), gid: uint32(o.GID), underWay: semaphore.NewWeighted(mostUnderWay), handles: map[uint64]*handle{},
-		contents: contents{blocks: map[place]*block{}}, stale: map[wire.ID]bool{}, someStale: make(chan struct{}, 1),
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), remote: remote{dial: o.Dial, mountID: newID()}, nodes: newNodeTable(),
+		uid: uint32(o.UID), gid: uint32(o.GID), writeBudget: semaphore.NewWeighted(maxInFlightBytes), handles: map[uint64]*handle{},
+		blocks: blockCache{blocks: map[blockKey]*block{}}, stale: map[wire.FileID]bool{}, staleSignal: make(chan struct{}, 1),
 	}
-	f.remote.news = func(n *wire.News, changed []wire.ID) {
-		f.nodes.hear(n)
-		f.changed(changed)
+	f.remote.notify = func(n *wire.Notification, changed []wire.FileID) {
+		f.nodes.applyNotification(n)
+		f.invalidate(changed)
 	}
 	return f
 }
@@ -85,7 +85,7 @@ func newFilesystem(o *Options) *filesystem {
 // Serve answers the kernel until the mount is gone, ctx ends or the relay refuses.
 func Serve(ctx context.Context, o Options) error {
 	f := newFilesystem(&o)
-	told := ctx
+	parent := ctx
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	// Nothing is mounted, or answered, before there is a folder to show.
@@ -94,64 +94,64 @@ func Serve(ctx context.Context, o Options) error {
 			return err
 		}
 		go func() { f.server.Serve(); end(errUnmounted) }()
-		go f.readAnew(ctx)
-		go f.forgetSome(ctx, cmp.Or(o.MostKnown, mostKnown))
+		go f.invalidateLoop(ctx)
+		go f.evictLoop(ctx, cmp.Or(o.MaxCachedFiles, defaultMaxCachedFiles))
 		if o.Connected != nil {
 			o.Connected()
 		}
 		return nil
 	})
-	err := f.remote.keep(ctx, events{
-		met:       func(hello *wire.Reply) { f.nodes.begin(hello.Attributes.ID) },
-		connected: mount, ending: f.settle, lost: f.dropCaches,
+	err := f.remote.run(ctx, hooks{
+		hello:     func(hello *wire.Reply) { f.nodes.setRoot(hello.Attributes.ID) },
+		connected: mount, closing: f.waitForWrites, disconnected: f.dropCaches,
 	})
 	switch {
 	case errors.Is(err, errUnmounted):
 		return nil
-	case f.server != nil && o.Folder != "" && told.Err() != nil:
-		return unmount(o.Folder, f.mountID)
+	case f.server != nil && o.MountPoint != "" && parent.Err() != nil:
+		return unmount(o.MountPoint, f.mountID)
 	}
 	// The mount stays, and every access to it fails: what a program writes there would else
 	// land in the empty folder beneath.
 	return err
 }
 
-// settle waits until all that was written is on the other computer, or the link has ended.
-func (f *filesystem) settle() {
-	for _, number := range f.nodes.numbers() {
+// waitForWrites waits until all that was written is on the other computer, or the link has ended.
+func (f *filesystem) waitForWrites() {
+	for _, number := range f.nodes.nodeIDs() {
 		if n := f.nodes.get(number); n != nil {
-			n.writes.settle()
+			n.writes.wait()
 		}
 	}
 }
 
-// changed is that the kernel has an old content of some files. It returns at once.
-func (f *filesystem) changed(ids []wire.ID) {
+// invalidate is that the kernel has an old content of some files. It returns at once.
+func (f *filesystem) invalidate(ids []wire.FileID) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, id := range ids {
 		f.stale[id] = true
 	}
 	select {
-	case f.someStale <- struct{}{}:
+	case f.staleSignal <- struct{}{}:
 	default:
 	}
 }
 
-// readAnew has the kernel read files anew. It may have to wait for a page that is read just
+// invalidateLoop has the kernel read files anew. It may have to wait for a page that is read just
 // now, so it is not for those who receive the answers.
-func (f *filesystem) readAnew(ctx context.Context) {
+func (f *filesystem) invalidateLoop(ctx context.Context) {
 	for {
 		select {
-		case <-f.someStale:
+		case <-f.staleSignal:
 			f.mu.Lock()
 			stale := f.stale
-			f.stale = map[wire.ID]bool{}
+			f.stale = map[wire.FileID]bool{}
 			f.mu.Unlock()
 			for id := range stale {
-				if n := f.nodes.of(id); n != nil {
-					f.openFully(n)
-					_ = f.server.InodeNotify(n.number, 0, 0) // as in dropCaches
+				if n := f.nodes.getByFileID(id); n != nil {
+					f.openLazyHandles(n)
+					_ = f.server.InodeNotify(n.nodeID, 0, 0) // as in dropCaches
 				}
 			}
 		case <-ctx.Done():
@@ -160,14 +160,14 @@ func (f *filesystem) readAnew(ctx context.Context) {
 	}
 }
 
-// forgetSome forgets all files that nobody has open, each time there are too many, and has the kernel do so.
-func (f *filesystem) forgetSome(ctx context.Context, most int) {
+// evictLoop forgets all files that nobody has open, each time there are too many, and has the kernel do so.
+func (f *filesystem) evictLoop(ctx context.Context, limit int) {
 	for ctx.Err() == nil {
-		if t := f.remote.now(); t != nil {
-			f.changed(t.view.trim(most))
+		if t := f.remote.current(); t != nil {
+			f.invalidate(t.cache.trim(limit))
 		}
-		for _, at := range f.nodes.unused(most) {
-			_ = f.server.EntryNotify(at.in.number, at.name) // an error is that it has forgotten it
+		for _, at := range f.nodes.evictable(limit) {
+			_ = f.server.EntryNotify(at.dir.nodeID, at.name) // an error is that it has forgotten it
 		}
 		select {
 		case <-time.After(time.Second):
@@ -179,7 +179,7 @@ func (f *filesystem) forgetSome(ctx context.Context, most int) {
 // dropCaches has the kernel forget what it has read: while the other computer cannot be
 // reached nobody knows whether it is still so.
 func (f *filesystem) dropCaches() {
-	for _, number := range f.nodes.numbers() {
+	for _, number := range f.nodes.nodeIDs() {
 		_ = f.server.InodeNotify(number, 0, 0) // an error is that it knows no such node any more
 	}
 }
@@ -187,33 +187,33 @@ func (f *filesystem) dropCaches() {
 // String implements [fuse.RawFileSystem].
 func (f *filesystem) String() string { return "node-mounts-bridge" }
 
-// ask has the other computer do something with a node.
-func (f *filesystem) ask(n *node, q *wire.Request) (*wire.Reply, error) {
-	return f.askIn(f.remote.now(), n, q)
+// call has the other computer do something with a node.
+func (f *filesystem) call(n *node, req *wire.Request) (*wire.Reply, error) {
+	return f.callIn(f.remote.current(), n, req)
 }
 
-// askIn is ask for what counts in one talk alone.
-func (f *filesystem) askIn(t *talk, n *node, q *wire.Request) (*wire.Reply, error) {
+// callIn is ask for what counts in one talk alone.
+func (f *filesystem) callIn(t *session, n *node, req *wire.Request) (*wire.Reply, error) {
 	if t == nil {
-		return nil, errGone
+		return nil, errDisconnected
 	}
 	var err error
-	if q.At, err = f.nodes.place(n, t); err != nil {
+	if req.At, err = f.nodes.fileRef(n, t); err != nil {
 		return nil, err
 	}
-	r, err := t.call(q)
-	switch q.Operation {
-	case wire.Create, wire.Mkdir, wire.Symlink, wire.Link, wire.Rename, wire.Remove, wire.Rmdir:
+	r, err := t.call(req)
+	switch req.Operation {
+	case wire.OpCreate, wire.OpMkdir, wire.OpSymlink, wire.OpLink, wire.OpRename, wire.OpUnlink, wire.OpRmdir:
 		f.mu.Lock()
-		f.named = time.Now()
+		f.lastDirChange = time.Now()
 		f.mu.Unlock()
 	}
 	if errors.Is(err, syscall.EBADF) {
-		return f.askIn(t, n, q) // that descriptor was closed meanwhile
+		return f.callIn(t, n, req) // that descriptor was closed meanwhile
 	}
 	if errors.Is(err, syscall.ESTALE) || errors.Is(err, syscall.ENOENT) {
 		// Somebody has moved it, and the news is on its way. The kernel looks again.
-		t.view.doubt(f.nodes.way(n))
+		t.cache.markUncertain(f.nodes.ancestry(n))
 	}
 	return r, err
 }
@@ -229,26 +229,26 @@ func status(err error) fuse.Status {
 	return fuse.EIO
 }
 
-func (f *filesystem) attributes(is *wire.Attributes, out *fuse.Attr) {
-	out.Ino, out.Nlink, out.Uid, out.Gid, out.Blksize = f.nodes.inode(is.ID), uint32(is.Links), f.uid, f.gid, 4096
-	out.Size, out.Blocks = is.Size, is.Blocks
-	out.Mode = uint32(is.Mode) | modeOf(is.Kind)
-	out.Atime, out.Atimensec = split(is.Atime)
-	out.Mtime, out.Mtimensec = split(is.Mtime)
-	out.Ctime, out.Ctimensec = split(is.Ctime)
+func (f *filesystem) fillAttr(attr *wire.Attributes, out *fuse.Attr) {
+	out.Ino, out.Nlink, out.Uid, out.Gid, out.Blksize = f.nodes.inodeNumber(attr.ID), uint32(attr.Links), f.uid, f.gid, 4096
+	out.Size, out.Blocks = attr.Size, attr.Blocks
+	out.Mode = uint32(attr.Mode) | modeOf(attr.Type)
+	out.Atime, out.Atimensec = splitTime(attr.Atime)
+	out.Mtime, out.Mtimensec = splitTime(attr.Mtime)
+	out.Ctime, out.Ctimensec = splitTime(attr.Ctime)
 }
 
-func modeOf(k wire.Kind) uint32 {
+func modeOf(k wire.FileType) uint32 {
 	switch k {
-	case wire.Folder:
+	case wire.TypeDir:
 		return syscall.S_IFDIR
-	case wire.SymbolicLink:
+	case wire.TypeSymlink:
 		return syscall.S_IFLNK
 	}
 	return syscall.S_IFREG
 }
 
-func split(nanoseconds int64) (uint64, uint32) {
+func splitTime(nanoseconds int64) (uint64, uint32) {
 	seconds, rest := nanoseconds/1e9, nanoseconds%1e9
 	if rest < 0 { // before 1970
 		seconds, rest = seconds-1, rest+1e9
@@ -257,40 +257,40 @@ func split(nanoseconds int64) (uint64, uint32) {
 }
 
 // Forget implements [fuse.RawFileSystem].
-func (f *filesystem) Forget(number, times uint64) { f.nodes.forget(number, times) }
+func (f *filesystem) Forget(number, nlookup uint64) { f.nodes.forget(number, nlookup) }
 
 // GetAttr implements [fuse.RawFileSystem].
 func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
-	is, err := f.stat(f.nodes.get(in.NodeId))
+	attr, err := f.stat(f.nodes.get(in.NodeId))
 	if err != nil {
 		return status(err)
 	}
-	out.SetTimeout(believed)
-	f.attributes(&is, &out.Attr)
+	out.SetTimeout(kernelCacheTTL)
+	f.fillAttr(&attr, &out.Attr)
 	return fuse.OK
 }
 
 // stat says what a node is, from memory if it is known.
 func (f *filesystem) stat(n *node) (wire.Attributes, error) {
-	t := f.remote.now()
+	t := f.remote.current()
 	if n == nil || t == nil {
-		return wire.Attributes{}, errGone
+		return wire.Attributes{}, errDisconnected
 	}
-	n.writes.settle()
-	if n.kind == wire.Folder {
-		f.list(t, n)
-		if is, known := t.view.root(n.id); known {
-			return is, nil
+	n.writes.wait()
+	if n.typ == wire.TypeDir {
+		f.ensureListed(t, n)
+		if attr, cached := t.cache.dirAttr(n.fileID); cached {
+			return attr, nil
 		}
 	}
-	if is, known := f.known(t, n); known {
-		return is, nil
+	if attr, cached := f.cached(t, n); cached {
+		return attr, nil
 	}
-	r, err := f.ask(n, &wire.Request{Operation: wire.Stat})
-	if b := f.replaced(t, n, err); b != nil {
-		is := b.is
-		is.Links = 0
-		return is, nil
+	r, err := f.call(n, &wire.Request{Operation: wire.OpStat})
+	if b := f.replacedContent(t, n, err); b != nil {
+		attr := b.attr
+		attr.Links = 0
+		return attr, nil
 	}
 	if err != nil {
 		return wire.Attributes{}, err
@@ -305,63 +305,63 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 	if hasUID && uid != f.uid || hasGID && gid != f.gid {
 		return fuse.EPERM
 	}
-	q := &wire.Request{Operation: wire.Change}
+	req := &wire.Request{Operation: wire.OpSetAttr}
 	if size, ok := in.GetSize(); ok {
-		q.Changes, q.Size = wire.ChangeSize, size
+		req.Mask, req.Size = wire.AttrSize, size
 	}
 	if mode, ok := in.GetMode(); ok {
-		q.Changes, q.Mode = q.Changes|wire.ChangeMode, uint64(mode)&0o7777
+		req.Mask, req.Mode = req.Mask|wire.AttrMode, uint64(mode)&0o7777
 	}
 	if mtime, ok := in.GetMTime(); ok {
-		q.Changes, q.Mtime = q.Changes|wire.ChangeMtime, mtime.UnixNano()
+		req.Mask, req.Mtime = req.Mask|wire.AttrMtime, mtime.UnixNano()
 	}
 	if atime, ok := in.GetATime(); ok {
-		q.Changes, q.Atime = q.Changes|wire.ChangeAtime, atime.UnixNano()
+		req.Mask, req.Atime = req.Mask|wire.AttrAtime, atime.UnixNano()
 	}
 	if in.Valid&fuse.FATTR_MTIME_NOW != 0 {
-		q.Mtime = wire.Now
+		req.Mtime = wire.TimeNow
 	}
 	if in.Valid&fuse.FATTR_ATIME_NOW != 0 {
-		q.Atime = wire.Now
+		req.Atime = wire.TimeNow
 	}
 	n := f.nodes.get(in.NodeId)
 	if n == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
-	lost := n.writes.settle()
-	f.openFully(n)
-	r, err := f.ask(n, q)
+	writeErr := n.writes.wait()
+	f.openLazyHandles(n)
+	r, err := f.call(n, req)
 	if err != nil {
 		return status(err)
 	}
-	if q.Changes&wire.ChangeSize != 0 && q.Size == 0 {
-		n.writes.emptied(lost)
+	if req.Mask&wire.AttrSize != 0 && req.Size == 0 {
+		n.writes.clearError(writeErr)
 	}
-	f.attributes(&r.Attributes, &out.Attr)
+	f.fillAttr(&r.Attributes, &out.Attr)
 	return fuse.OK
 }
 
-// known is what a file is, if nobody need be asked.
-func (f *filesystem) known(t *talk, n *node) (is wire.Attributes, known bool) {
+// cached is what a file is, if nobody need be asked.
+func (f *filesystem) cached(t *session, n *node) (attr wire.Attributes, cached bool) {
 	if t == nil {
-		return is, false
+		return attr, false
 	}
-	for _, at := range f.nodes.namesOf(n) {
-		if is, known := t.view.look(at.in.id, at.name); known && is.ID == n.id {
-			return is, true
+	for _, at := range f.nodes.dentriesOf(n) {
+		if attr, cached := t.cache.lookup(at.dir.fileID, at.name); cached && attr.ID == n.fileID {
+			return attr, true
 		}
 	}
-	return is, false
+	return attr, false
 }
 
 // StatFs implements [fuse.RawFileSystem].
 func (f *filesystem) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	r, err := f.remote.now().call(&wire.Request{Operation: wire.Space})
+	r, err := f.remote.current().call(&wire.Request{Operation: wire.OpStatFS})
 	if err != nil {
 		return status(err)
 	}
-	out.Bsize, out.Frsize, out.NameLen = 4096, 4096, uint32(r.LongestName)
-	out.Blocks, out.Bfree, out.Bavail = r.Blocks, r.Free, r.Free
+	out.Bsize, out.Frsize, out.NameLen = 4096, 4096, uint32(r.NameMax)
+	out.Blocks, out.Bfree, out.Bavail = r.Blocks, r.BlocksFree, r.BlocksFree
 	out.Files, out.Ffree = r.Files, r.FilesFree
 	return fuse.OK
 }

@@ -57,15 +57,15 @@ func TestAWriteThatWasLostIsAnErrorAtEachFsyncAndAtClose(t *testing.T) {
 	_, err := f.WriteString("lost")
 	must(t, err)
 	c.near.Cut()
-	for late := time.Now().Add(20 * time.Second); ; {
+	for unflushed := time.Now().Add(20 * time.Second); ; {
 		if _, err = f.WriteAt([]byte("kept"), 4); err == nil {
 			if text, _ := os.ReadFile(filepath.Join(c.laptop, "f")); len(text) == 8 {
 				break
 			}
 		} else {
-			c.near.Mend()
+			c.near.Restore()
 		}
-		if time.Now().After(late) {
+		if time.Now().After(unflushed) {
 			t.Fatal("nothing is written")
 		}
 	}
@@ -106,13 +106,13 @@ func TestWhatIsWrittenThroughAMappingAfterCloseIsStored(t *testing.T) {
 	if text, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, text)
 	}
-	for late := time.Now().Add(20 * time.Second); ; {
+	for unflushed := time.Now().Add(20 * time.Second); ; {
 		text, err := os.ReadFile(filepath.Join(c.laptop, "f"))
 		must(t, err)
 		if bytes.Count(text, []byte("B")) == mapped {
 			return
 		}
-		if time.Now().After(late) {
+		if time.Now().After(unflushed) {
 			t.Fatalf("%d of %d bytes are on the laptop", bytes.Count(text, []byte("B")), mapped)
 		}
 	}
@@ -130,8 +130,8 @@ func TestWhatHasFailedIsNotDoneLater(t *testing.T) {
 		t.Fatal("it was removed without a network")
 	}
 	must(t, os.WriteFile(on, []byte("two"), 0o644))
-	c.far.Mend()
-	for late := time.Now().Add(20 * time.Second); time.Now().Before(late); {
+	c.far.Restore()
+	for unflushed := time.Now().Add(20 * time.Second); time.Now().Before(unflushed); {
 		if text, _ := os.ReadFile(filepath.Join(c.mount, "thesis")); string(text) == "two" {
 			break
 		}
@@ -161,30 +161,30 @@ func TestADescriptorOfARemovedFileReachesNoOther(t *testing.T) {
 		t.Log("this disk does not use numbers again")
 		return
 	}
-	c.near.Mend()
+	c.near.Restore()
 	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, other)); return err })
 	failed := old.Truncate(4560)
-	if is, err := os.Stat(filepath.Join(c.laptop, other)); err != nil || is.Size() != 0 || failed == nil {
-		t.Errorf("truncate of the removed file: %v; the other one: %v, %v", failed, is, err)
+	if attr, err := os.Stat(filepath.Join(c.laptop, other)); err != nil || attr.Size() != 0 || failed == nil {
+		t.Errorf("truncate of the removed file: %v; the other one: %v, %v", failed, attr, err)
 	}
 }
 
 func inode(t *testing.T, path string) uint64 {
 	t.Helper()
-	is, err := os.Stat(path)
+	attr, err := os.Stat(path)
 	must(t, err)
-	return is.Sys().(*syscall.Stat_t).Ino
+	return attr.Sys().(*syscall.Stat_t).Ino
 }
 
 // eventually waits until the other end can be reached again.
 func (c *chain) eventually(t *testing.T, do func() error) {
 	t.Helper()
-	for late := time.Now().Add(20 * time.Second); ; <-time.After(50 * time.Millisecond) {
+	for unflushed := time.Now().Add(20 * time.Second); ; <-time.After(50 * time.Millisecond) {
 		err := do()
 		if err == nil {
 			return
 		}
-		if time.Now().After(late) {
+		if time.Now().After(unflushed) {
 			t.Fatal(err)
 		}
 	}
@@ -199,7 +199,7 @@ func TestALostWriteIsToldToWhoSyncsTheFileFirst(t *testing.T) {
 	must(t, err)
 	c.near.Cut()
 	<-time.After(newsTime)
-	c.near.Mend()
+	c.near.Restore()
 	var second *os.File
 	c.eventually(t, func() (err error) {
 		second, err = os.OpenFile(filepath.Join(c.mount, "f"), os.O_RDWR, 0)
@@ -223,7 +223,7 @@ func TestAStatInWhichTheLinkBreaksDoesNotTellOfEarlier(t *testing.T) {
 	_, err = f.WriteString("lost")
 	must(t, err)
 	time.AfterFunc(newsTime, c.near.Cut)
-	if is, err := f.Stat(); err == nil && is.Size() != 8 {
-		t.Errorf("after 8 bytes were written, there are %d", is.Size())
+	if attr, err := f.Stat(); err == nil && attr.Size() != 8 {
+		t.Errorf("after 8 bytes were written, there are %d", attr.Size())
 	}
 }

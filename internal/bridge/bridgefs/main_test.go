@@ -53,16 +53,16 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// mostKnown is small: in the tests, files are forgotten all the time.
-const mostKnown = 10
+// defaultMaxCachedFiles is small: in the tests, files are forgotten all the time.
+const defaultMaxCachedFiles = 10
 
 // chain is a laptop's folder, a relay and a mount, with a cable on each side of the relay.
 type chain struct {
 	laptop, mount string // the folder, and where it is mounted
-	near, far     *bridgetest.Cable
+	near, far     *bridgetest.Proxy
 	folder        *share.Folder
 	relay         admin.Client
-	bridge        admin.Made
+	bridge        admin.CreateResponse
 	end           func() // ends the mount's program
 }
 
@@ -84,7 +84,7 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 	address := server.Listener.Addr().String()
 	c := &chain{
 		laptop: laptop, mount: filepath.Join(t.TempDir(), "mnt"),
-		near: bridgetest.NewCable(t, address, delay/4), far: bridgetest.NewCable(t, address, delay/4),
+		near: bridgetest.NewProxy(t, address, delay/4), far: bridgetest.NewProxy(t, address, delay/4),
 	}
 	for _, dir := range []string{c.mount, c.laptop} {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -92,11 +92,11 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 		}
 	}
 	c.relay = admin.Client{URL: server.URL, Token: "admin"}
-	if c.bridge, err = c.relay.Make(t.Context(), admin.Wanted{Folder: "thesis"}); err != nil {
+	if c.bridge, err = c.relay.Create(t.Context(), admin.CreateRequest{Folder: "thesis"}); err != nil {
 		t.Fatal(err)
 	}
-	dial := func(over *bridgetest.Cable, role conn.Role, token string) func(context.Context) (*conn.Link, error) {
-		return func(ctx context.Context) (*conn.Link, error) {
+	dial := func(over *bridgetest.Proxy, role conn.Role, token string) func(context.Context) (*conn.Conn, error) {
+		return func(ctx context.Context) (*conn.Conn, error) {
 			return conn.Dial(ctx, nil, "ws://"+over.Address()+"/bridges/"+c.bridge.UID, token, role)
 		}
 	}
@@ -105,11 +105,11 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(cancel)
-	go func() { _ = c.folder.Run(ctx, dial(c.far, conn.Client, c.bridge.ClientToken)) }()
+	go func() { _ = c.folder.Run(ctx, dial(c.far, conn.RoleClient, c.bridge.ClientToken)) }()
 	device := newMount(t, c.mount)
-	known := mostKnown
+	cached := defaultMaxCachedFiles
 	if _, isBenchmark := t.(*testing.B); isBenchmark {
-		known = 0 // as many as users have
+		cached = 0 // as many as users have
 	}
 	connected, ended := make(chan struct{}), make(chan struct{})
 	c.end = func() { cancel(); <-ended }
@@ -117,7 +117,7 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 	t.Cleanup(func() { c.end(); textlog.FailOnCrash(t, log.String()) })
 	go func() {
 		defer close(ended)
-		err := bridgefs.Serve(ctx, bridgefs.Options{FuseFD: device, Log: &log, Dial: dial(c.near, conn.Mount, c.bridge.MountToken), Connected: func() { close(connected) }, MostKnown: known})
+		err := bridgefs.Serve(ctx, bridgefs.Options{FuseFD: device, Log: &log, Dial: dial(c.near, conn.RoleMount, c.bridge.MountToken), Connected: func() { close(connected) }, MaxCachedFiles: cached})
 		t.Log("the filesystem has ended:", err)
 	}()
 	select {

@@ -65,16 +65,16 @@ func TestAMappingThatWasLostIsAnErrorAtEachFsync(t *testing.T) {
 	c.near.Cut()
 	<-time.After(newsTime)
 	t.Log("without a link: ", say("flush"))
-	c.near.Mend()
+	c.near.Restore()
 	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "array")); return err })
 	for range 3 {
-		answer := say("flush")
+		replyCh := say("flush")
 		text, err := os.ReadFile(filepath.Join(c.laptop, "array"))
 		must(t, err)
-		if answer == "<nil>" && !bytes.HasPrefix(text, []byte("changed")) {
+		if replyCh == "<nil>" && !bytes.HasPrefix(text, []byte("changed")) {
 			t.Errorf("fsync returned 0, and the laptop has %.7q", text)
 		}
-		t.Log(answer)
+		t.Log(replyCh)
 	}
 	t.Log(say("close"))
 }

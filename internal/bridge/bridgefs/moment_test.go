@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// startOnOldDisk is start, with the laptop's folder on a disk that notes times in whole seconds, and not
+// startOnCoarseTimeFS is start, with the laptop's folder on a disk that notes times in whole seconds, and not
 // when a file was made. Where there are no loop devices, it is on this machine's own disk.
-func startOnOldDisk(t *testing.T) *chain {
+func startOnCoarseTimeFS(t *testing.T) *chain {
 	t.Helper()
 	image, disk := filepath.Join(t.TempDir(), "image"), t.TempDir()
 	must(t, os.WriteFile(image, nil, 0o600))
@@ -30,7 +30,7 @@ func startOnOldDisk(t *testing.T) *chain {
 
 // A program keeps a number in a file, and adds to it.
 func TestAFileThatIsWrittenTwiceInAMomentIsReadAnew(t *testing.T) {
-	c := startOnOldDisk(t)
+	c := startOnCoarseTimeFS(t)
 	for i := range 10 {
 		want := fmt.Sprint(i)
 		must(t, os.WriteFile(filepath.Join(c.mount, "counter"), []byte(want), 0o644))
@@ -42,7 +42,7 @@ func TestAFileThatIsWrittenTwiceInAMomentIsReadAnew(t *testing.T) {
 
 // The same on the laptop, while a program in the sandbox looks: by the name, and by a descriptor.
 func TestAFileThatTheLaptopWritesTwiceInAMomentIsReadAnew(t *testing.T) {
-	c := startOnOldDisk(t)
+	c := startOnCoarseTimeFS(t)
 	begun := time.Now()
 	<-time.After(begun.Truncate(time.Second).Add(1100 * time.Millisecond).Sub(begun)) // both in one second
 	must(t, os.WriteFile(filepath.Join(c.laptop, "state"), []byte("one"), 0o644))
@@ -65,13 +65,13 @@ func TestAFileThatTheLaptopWritesTwiceInAMomentIsReadAnew(t *testing.T) {
 
 // As TestADescriptorOfARemovedFileReachesNoOther.
 func TestADescriptorOfARemovedFileReachesNoOtherOnAnOldDisk(t *testing.T) {
-	c := startOnOldDisk(t)
+	c := startOnCoarseTimeFS(t)
 	scratch := c.create(t, "scratch")
 	must(t, os.Remove(filepath.Join(c.mount, "scratch")))
 	c.near.Cut() // the laptop closes it
 	<-time.After(newsTime)
 	must(t, os.WriteFile(filepath.Join(c.laptop, "thesis"), []byte("a year of work"), 0o644))
-	c.near.Mend()
+	c.near.Restore()
 	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "thesis")); return err })
 	_, err := scratch.WriteString("scratch")
 	t.Log(err, scratch.Sync())

@@ -15,46 +15,46 @@ import (
 )
 
 func (f *filesystem) mount(o *Options) error {
-	at, err := o.place()
+	at, err := o.mountTarget()
 	if err != nil {
 		return err
 	}
 	log := fuselog.New(o.Log)
 	f.server, err = fuse.NewServer(f, at, &fuse.MountOptions{
 		FsName: "bridge", Name: "node-mounts", Options: o.mountOptions(),
-		MaxWrite: largestWrite, MaxReadAhead: largestWrite, MaxBackground: 48,
+		MaxWrite: maxWriteSize, MaxReadAhead: maxWriteSize, MaxBackground: 48,
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC, DisableXAttrs: true,
-		Logger: log.Logger, PanicHandler: func(v any) fuse.Status { log.Recovered(v); return fuse.EIO },
+		Logger: log.Logger, PanicHandler: func(c any) fuse.Status { log.Recovered(c); return fuse.EIO },
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoFUSE, err)
 	}
-	f.mountID = mountID(o.Folder)
+	f.mountID = mountID(o.MountPoint)
 	return nil
 }
 
 // mountID says which mount stands on a folder. It asks nobody who serves it.
 func mountID(folder string) uint64 {
-	var is unix.Statx_t
-	if err := unix.Statx(unix.AT_FDCWD, folder, unix.AT_STATX_DONT_SYNC, unix.STATX_MNT_ID, &is); err != nil {
+	var attr unix.Statx_t
+	if err := unix.Statx(unix.AT_FDCWD, folder, unix.AT_STATX_DONT_SYNC, unix.STATX_MNT_ID, &attr); err != nil {
 		return 0
 	}
-	return is.Mnt_id
+	return attr.Mnt_id
 }
 
-// place is where to mount, or the descriptor of a mount that was made. A folder must be empty, or
+// mountTarget is where to mount, or the descriptor of a mount that was made. A folder must be empty, or
 // have a mount that has ended.
-func (o *Options) place() (string, error) {
-	if o.Folder == "" {
+func (o *Options) mountTarget() (string, error) {
+	if o.MountPoint == "" {
 		return fmt.Sprintf("/dev/fd/%d", o.FuseFD), nil
 	}
-	entries, err := o.entries()
+	entries, err := o.readMountPoint()
 	isDead := errors.Is(err, syscall.ENOTCONN)
 	switch {
 	case err != nil && !isDead:
 		return "", err
 	case len(entries) > 0:
-		return "", fmt.Errorf("%s is not empty: nobody could reach what is in it", o.Folder)
+		return "", fmt.Errorf("%s is not empty: nobody could reach what is in it", o.MountPoint)
 	}
 	fd, err := o.mountOver()
 	switch {
@@ -63,23 +63,23 @@ func (o *Options) place() (string, error) {
 	case os.Geteuid() == 0:
 		return "", fmt.Errorf("%w: %w", ErrNoFUSE, err)
 	case isDead:
-		return o.Folder, unmount(o.Folder, mountID(o.Folder))
+		return o.MountPoint, unmount(o.MountPoint, mountID(o.MountPoint))
 	}
-	return o.Folder, nil // fusermount3 mounts there for whoever is not root
+	return o.MountPoint, nil // fusermount3 mounts there for whoever is not root
 }
 
-// entries are those of the folder. An old mount whose process was killed may never answer.
-func (o *Options) entries() (entries []os.DirEntry, err error) {
+// readMountPoint are those of the folder. An old mount whose process was killed may never answer.
+func (o *Options) readMountPoint() (readMountPoint []os.DirEntry, err error) {
 	done := make(chan struct{})
 	go func() {
-		entries, err = os.ReadDir(o.Folder)
+		readMountPoint, err = os.ReadDir(o.MountPoint)
 		close(done)
 	}()
 	select {
 	case <-done:
-		return entries, err
+		return readMountPoint, err
 	case <-time.After(5 * time.Second):
-		return nil, fmt.Errorf("%s does not answer: run `umount -f %[1]s`, and then this again", o.Folder)
+		return nil, fmt.Errorf("%s does not answer: run `umount -f %[1]s`, and then this again", o.MountPoint)
 	}
 }
 
@@ -94,7 +94,7 @@ func (o *Options) mountOver() (fd int, err error) {
 		flags |= unix.MS_RDONLY
 	}
 	options := fmt.Sprintf("fd=%d,rootmode=40000,user_id=%d,group_id=%d,allow_other,default_permissions", fd, os.Geteuid(), os.Getegid())
-	if err = unix.Mount("bridge", o.Folder, "fuse.node-mounts", flags, options); err != nil {
+	if err = unix.Mount("bridge", o.MountPoint, "fuse.node-mounts", flags, options); err != nil {
 		_ = unix.Close(fd)
 	}
 	return fd, err

@@ -33,7 +33,7 @@ func TestWhoStandsInAFolderThatIsRenamedSeesItsFiles(t *testing.T) {
 func TestAFolderWithTooManyNamesIsRefused(t *testing.T) {
 	c := start(t, 0)
 	long := strings.Repeat("n", 240)
-	dir := c.fill(t, wire.LongestMessage/len(long), long)
+	dir := c.fill(t, wire.MaxMessageSize/len(long), long)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute) // it would go on for ever
 	defer cancel()
 	if out, err := exec.CommandContext(ctx, "ls", "-U", dir).Output(); err == nil || len(out) > 0 || ctx.Err() != nil {

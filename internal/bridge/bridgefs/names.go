@@ -12,100 +12,100 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// mostSwept is how many entries are asked for when somebody goes through all folders.
-const mostSwept = 10_000
+// maxPrefetchEntries is how many entries are asked for when somebody goes through all folders.
+const maxPrefetchEntries = 10_000
 
-// entry tells the kernel of what has a name in a folder.
-func (f *filesystem) entry(in *node, name string, is *wire.Attributes, out *fuse.EntryOut) {
-	out.NodeId = f.nodes.seen(in, name, is).number
-	out.SetEntryTimeout(believed)
-	out.SetAttrTimeout(believed)
-	f.attributes(is, &out.Attr)
+// fillEntry tells the kernel of what has a name in a folder.
+func (f *filesystem) fillEntry(in *node, name string, attr *wire.Attributes, out *fuse.EntryOut) {
+	out.NodeId = f.nodes.addLookup(in, name, attr).nodeID
+	out.SetEntryTimeout(kernelCacheTTL)
+	out.SetAttrTimeout(kernelCacheTTL)
+	f.fillAttr(attr, &out.Attr)
 }
 
-// make asks for something new in a folder.
-func (f *filesystem) make(dir uint64, name string, q *wire.Request, out *fuse.EntryOut) fuse.Status {
+// createEntry asks for something new in a folder.
+func (f *filesystem) createEntry(dir uint64, name string, req *wire.Request, out *fuse.EntryOut) fuse.Status {
 	in := f.nodes.get(dir)
-	q.Name = name
-	r, err := f.ask(in, q)
+	req.Name = name
+	r, err := f.call(in, req)
 	if err != nil {
 		return status(err)
 	}
-	f.entry(in, name, &r.Attributes, out)
+	f.fillEntry(in, name, &r.Attributes, out)
 	return fuse.OK
 }
 
 // Lookup implements [fuse.RawFileSystem].
 func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	dir, t := f.nodes.get(in.NodeId), f.remote.now()
+	dir, t := f.nodes.get(in.NodeId), f.remote.current()
 	if t == nil || dir == nil {
-		return fuse.Status(errGone)
+		return fuse.Status(errDisconnected)
 	}
-	f.list(t, dir)
-	is, err := f.find(t, dir, name)
+	f.ensureListed(t, dir)
+	attr, err := f.lookup(t, dir, name)
 	if err != nil {
 		return status(err)
 	}
-	if is.Kind == 0 {
-		f.nodes.removed(dir, name)
+	if attr.Type == 0 {
+		f.nodes.unlink(dir, name)
 		return fuse.ENOENT
 	}
-	f.entry(dir, name, &is, out)
+	f.fillEntry(dir, name, &attr, out)
 	return fuse.OK
 }
 
-// find says what a name in a folder leads to: to nothing where it has no kind. The kernel
+// lookup says what a name in a folder leads to: to nothing where it has no kind. The kernel
 // believes it, and may have written more to that file than has arrived. So this arrives first.
-func (f *filesystem) find(t *talk, dir *node, name string) (wire.Attributes, error) {
+func (f *filesystem) lookup(t *session, dir *node, name string) (wire.Attributes, error) {
 	n := f.nodes.child(dir, name)
 	for {
 		if n != nil {
-			n.writes.settle()
+			n.writes.wait()
 		}
-		is, known := t.view.look(dir.id, name)
-		if !known {
-			r, err := f.ask(dir, &wire.Request{Operation: wire.Stat, Name: name})
+		attr, cached := t.cache.lookup(dir.fileID, name)
+		if !cached {
+			r, err := f.call(dir, &wire.Request{Operation: wire.OpStat, Name: name})
 			if errors.Is(err, syscall.ENOENT) {
 				return wire.Attributes{}, nil
 			}
 			if err != nil {
 				return wire.Attributes{}, err
 			}
-			is = r.Attributes
+			attr = r.Attributes
 		}
-		now := f.nodes.of(is.ID)
+		now := f.nodes.getByFileID(attr.ID)
 		if now == nil || now == n {
-			return is, nil
+			return attr, nil
 		}
 		n = now // others have put it there
 	}
 }
 
-// list learns all names in a folder, unless they are known or too many.
-func (f *filesystem) list(t *talk, n *node) {
-	if _, isNew := t.view.begin(n.id); !isNew {
+// ensureListed learns all names in a folder, unless they are known or too many.
+func (f *filesystem) ensureListed(t *session, n *node) {
+	if _, needed := t.cache.needsListing(n.fileID); !needed {
 		return
 	}
-	if names := f.nodes.namesOf(n); len(names) > 0 && t.view.sweeps(names[0].in.id) {
-		_, _ = f.ask(names[0].in, &wire.Request{Operation: wire.List, Size: mostSwept}) // as below
+	if names := f.nodes.dentriesOf(n); len(names) > 0 && t.cache.shouldPrefetchSubtree(names[0].dir.fileID) {
+		_, _ = f.call(names[0].dir, &wire.Request{Operation: wire.OpList, Size: maxPrefetchEntries}) // as below
 	}
-	folder, _ := t.view.begin(n.id)
-	folder.asking.Lock()
-	defer folder.asking.Unlock()
-	if _, isNew := t.view.begin(n.id); isNew {
+	folder, _ := t.cache.needsListing(n.fileID)
+	folder.listMu.Lock()
+	defer folder.listMu.Unlock()
+	if _, needed := t.cache.needsListing(n.fileID); needed {
 		// An error is one of whoever asks for what is in it.
-		_, _ = f.ask(n, &wire.Request{Operation: wire.List})
+		_, _ = f.call(n, &wire.Request{Operation: wire.OpList})
 	}
 }
 
 // Mkdir implements [fuse.RawFileSystem].
 func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	return f.make(in.NodeId, name, &wire.Request{Operation: wire.Mkdir, Mode: uint64(in.Mode)}, out)
+	return f.createEntry(in.NodeId, name, &wire.Request{Operation: wire.OpMkdir, Mode: uint64(in.Mode)}, out)
 }
 
 // Symlink implements [fuse.RawFileSystem].
 func (f *filesystem) Symlink(_ <-chan struct{}, in *fuse.InHeader, to, name string, out *fuse.EntryOut) fuse.Status {
-	return f.make(in.NodeId, name, &wire.Request{Operation: wire.Symlink, Text: to}, out)
+	return f.createEntry(in.NodeId, name, &wire.Request{Operation: wire.OpSymlink, Text: to}, out)
 }
 
 // Mknod implements [fuse.RawFileSystem]: there are no devices, FIFOs and sockets.
@@ -113,11 +113,11 @@ func (f *filesystem) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out
 	if in.Mode&syscall.S_IFMT != syscall.S_IFREG {
 		return fuse.EPERM
 	}
-	var made fuse.CreateOut
-	s := f.Create(nil, &fuse.CreateIn{InHeader: in.InHeader, Flags: syscall.O_EXCL, Mode: in.Mode}, name, &made)
+	var created fuse.CreateOut
+	s := f.Create(nil, &fuse.CreateIn{InHeader: in.InHeader, Flags: syscall.O_EXCL, Mode: in.Mode}, name, &created)
 	if s == fuse.OK {
-		*out = made.EntryOut
-		f.Release(nil, &fuse.ReleaseIn{Fh: made.Fh})
+		*out = created.EntryOut
+		f.Release(nil, &fuse.ReleaseIn{Fh: created.Fh})
 	}
 	return s
 }
@@ -128,27 +128,27 @@ func (f *filesystem) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *
 	if n == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
-	n.writes.settle()
-	r, err := f.askTwo(n, to, &wire.Request{Operation: wire.Link, NewName: name})
+	n.writes.wait()
+	r, err := f.callWithTarget(n, to, &wire.Request{Operation: wire.OpLink, NewName: name})
 	if err != nil {
 		return status(err)
 	}
-	f.entry(to, name, &r.Attributes, out)
+	f.fillEntry(to, name, &r.Attributes, out)
 	return fuse.OK
 }
 
-// askTwo is ask for what concerns a second folder.
-func (f *filesystem) askTwo(at, to *node, q *wire.Request) (*wire.Reply, error) {
+// callWithTarget is ask for what concerns a second folder.
+func (f *filesystem) callWithTarget(at, to *node, req *wire.Request) (*wire.Reply, error) {
 	var err error
-	if q.To, err = f.nodes.place(to, nil); err != nil {
+	if req.To, err = f.nodes.fileRef(to, nil); err != nil {
 		return nil, err
 	}
-	return f.ask(at, q)
+	return f.call(at, req)
 }
 
 // Readlink implements [fuse.RawFileSystem].
 func (f *filesystem) Readlink(_ <-chan struct{}, in *fuse.InHeader) ([]byte, fuse.Status) {
-	r, err := f.ask(f.nodes.get(in.NodeId), &wire.Request{Operation: wire.Readlink})
+	r, err := f.call(f.nodes.get(in.NodeId), &wire.Request{Operation: wire.OpReadlink})
 	if err != nil {
 		return nil, status(err)
 	}
@@ -157,20 +157,20 @@ func (f *filesystem) Readlink(_ <-chan struct{}, in *fuse.InHeader) ([]byte, fus
 
 // Unlink implements [fuse.RawFileSystem].
 func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
-	return f.remove(in.NodeId, name, wire.Remove)
+	return f.remove(in.NodeId, name, wire.OpUnlink)
 }
 
 // Rmdir implements [fuse.RawFileSystem].
 func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
-	return f.remove(in.NodeId, name, wire.Rmdir)
+	return f.remove(in.NodeId, name, wire.OpRmdir)
 }
 
-func (f *filesystem) remove(dir uint64, name string, how wire.Operation) fuse.Status {
+func (f *filesystem) remove(dir uint64, name string, op wire.Operation) fuse.Status {
 	in := f.nodes.get(dir)
-	f.openFully(f.nodes.child(in, name))
-	_, err := f.ask(in, &wire.Request{Operation: how, Name: name})
+	f.openLazyHandles(f.nodes.child(in, name))
+	_, err := f.call(in, &wire.Request{Operation: op, Name: name})
 	if err == nil || errors.Is(err, syscall.ENOENT) {
-		f.nodes.removed(in, name)
+		f.nodes.unlink(in, name)
 	}
 	return status(err)
 }
@@ -181,11 +181,11 @@ func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName 
 		return fuse.EINVAL // not every computer can: programs do without
 	}
 	from, to := f.nodes.get(in.NodeId), f.nodes.get(in.Newdir)
-	f.openFully(f.nodes.child(to, newName))
-	if _, err := f.askTwo(from, to, &wire.Request{Operation: wire.Rename, Name: name, NewName: newName}); err != nil {
+	f.openLazyHandles(f.nodes.child(to, newName))
+	if _, err := f.callWithTarget(from, to, &wire.Request{Operation: wire.OpRename, Name: name, NewName: newName}); err != nil {
 		return status(err)
 	}
-	f.nodes.renamed(from, name, to, newName)
+	f.nodes.rename(from, name, to, newName)
 	return fuse.OK
 }
 
@@ -196,25 +196,25 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 	if n == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
-	h := &handle{of: n}
-	if s := f.readNames(h); !s.Ok() {
+	h := &handle{node: n}
+	if s := f.snapshotDir(h); !s.Ok() {
 		return s
 	}
-	out.Fh = f.keep(h)
+	out.Fh = f.addHandle(h)
 	return fuse.OK
 }
 
-// readNames has an open folder show what is in it now.
-func (f *filesystem) readNames(h *handle) fuse.Status {
-	t := f.remote.now()
+// snapshotDir has an open folder show what is in it now.
+func (f *filesystem) snapshotDir(h *handle) fuse.Status {
+	t := f.remote.current()
 	if t == nil {
-		return fuse.Status(errGone)
+		return fuse.Status(errDisconnected)
 	}
-	h.asked = time.Now()
-	f.list(t, h.of)
-	entries, known := t.view.entries(h.of.id)
-	if !known {
-		r, err := f.ask(h.of, &wire.Request{Operation: wire.List})
+	h.listStart = time.Now()
+	f.ensureListed(t, h.node)
+	entries, cached := t.cache.entries(h.node.fileID)
+	if !cached {
+		r, err := f.call(h.node, &wire.Request{Operation: wire.OpList})
 		if errors.Is(err, syscall.ENOENT) {
 			return fuse.Status(syscall.ESTALE) // programs take ENOENT for the end of a folder
 		}
@@ -223,10 +223,10 @@ func (f *filesystem) readNames(h *handle) fuse.Status {
 		}
 		entries = r.Listings[0].Entries
 	}
-	folder := wire.Attributes{ID: h.of.id, Kind: wire.Folder}
+	folder := wire.Attributes{ID: h.node.fileID, Type: wire.TypeDir}
 	slices.SortFunc(entries, func(a, b wire.Entry) int { return strings.Compare(a.Name, b.Name) }) // as next gives them
 	h.entries = append([]wire.Entry{{Name: ".", Attributes: folder}, {Name: "..", Attributes: folder}}, entries...)
-	h.got = time.Now()
+	h.listEnd = time.Now()
 	return fuse.OK
 }
 
@@ -235,15 +235,15 @@ func (f *filesystem) readNames(h *handle) fuse.Status {
 func (f *filesystem) isOutdated(h *handle) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.named.After(h.asked) || time.Since(h.got) > time.Second
+	return f.lastDirChange.After(h.listStart) || time.Since(h.listEnd) > time.Second
 }
 
 // ReleaseDir implements [fuse.RawFileSystem].
-func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) { f.take(in.Fh) }
+func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) { f.removeHandle(in.Fh) }
 
 // FsyncDir implements [fuse.RawFileSystem].
 func (f *filesystem) FsyncDir(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	_, err := f.ask(f.nodes.get(in.NodeId), &wire.Request{Operation: wire.Sync})
+	_, err := f.call(f.nodes.get(in.NodeId), &wire.Request{Operation: wire.OpSync})
 	return status(err)
 }
 
@@ -254,15 +254,15 @@ func (f *filesystem) ReadDir(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEn
 
 // ReadDirPlus implements [fuse.RawFileSystem].
 func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	t := f.remote.now()
+	t := f.remote.current()
 	if t == nil {
-		return fuse.Status(errGone)
+		return fuse.Status(errDisconnected)
 	}
-	return f.readDir(in, func(e fuse.DirEntry, dir *node, is *wire.Attributes) bool {
+	return f.readDir(in, func(e fuse.DirEntry, dir *node, attr *wire.Attributes) bool {
 		to := out.AddDirLookupEntry(e)
-		n := f.nodes.of(is.ID)
-		if to != nil && e.Off > 2 && (n == nil || n.writes.settled()) && t.view.isLast(is) {
-			f.entry(dir, e.Name, is, to)
+		n := f.nodes.getByFileID(attr.ID)
+		if to != nil && e.Off > 2 && (n == nil || n.writes.idle()) && t.cache.isCurrent(attr) {
+			f.fillEntry(dir, e.Name, attr, to)
 		}
 		return to != nil
 	})
@@ -272,16 +272,16 @@ func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 // there now.
 func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *node, *wire.Attributes) bool) fuse.Status {
 	h := f.handle(in.Fh)
-	if in.Offset == 0 && (h.isRead || f.isOutdated(h)) {
-		if s := f.readNames(h); !s.Ok() && h.isRead { // the first time it has those of OpenDir
+	if in.Offset == 0 && (h.readStarted || f.isOutdated(h)) {
+		if s := f.snapshotDir(h); !s.Ok() && h.readStarted { // the first time it has those of OpenDir
 			return s
 		}
 	}
-	h.isRead = true
+	h.readStarted = true
 	for i := in.Offset; i < uint64(len(h.entries)); i++ {
 		e := &h.entries[i]
-		entry := fuse.DirEntry{Name: e.Name, Mode: modeOf(e.Attributes.Kind), Ino: f.nodes.inode(e.Attributes.ID), Off: i + 1}
-		if !add(entry, h.of, &e.Attributes) {
+		entry := fuse.DirEntry{Name: e.Name, Mode: modeOf(e.Attributes.Type), Ino: f.nodes.inodeNumber(e.Attributes.ID), Off: i + 1}
+		if !add(entry, h.node, &e.Attributes) {
 			break
 		}
 	}

@@ -61,7 +61,7 @@ func TestACloseThatFailsWithoutALinkFailsInTheSandboxLater(t *testing.T) {
 	must(t, err)
 	c.near.Cut()
 	<-time.After(newsTime)
-	c.near.Mend()
+	c.near.Restore()
 	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "thesis")); return err })
 	if f.Close() == nil {
 		t.Error("close returned 0, and the laptop's disk has not kept the file")
@@ -84,7 +84,7 @@ func loseNote(t *testing.T) *chain {
 	if _, err = os.Stat(filepath.Join(c.mount, "note")); err == nil { // the kernel forgets the file
 		t.Fatal("stat worked without a link")
 	}
-	c.near.Mend()
+	c.near.Restore()
 	c.eventually(t, func() error { _, err := os.Stat(c.mount); return err })
 	return c
 }
@@ -127,7 +127,7 @@ func TestTheBytesOfAFailedWriteDoNotStay(t *testing.T) {
 	if _, err := f.WriteAt(page, 0); err == nil && f.Sync() == nil {
 		t.Fatal("it was written without a link")
 	}
-	c.near.Mend()
+	c.near.Restore()
 	c.eventually(t, func() error {
 		if _, err := f.ReadAt(page, 0); err != nil || page[0] == 0 {
 			return err

@@ -9,145 +9,145 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// deepest is how many folders may lie in each other: more than fit into a path.
-const deepest = 2048
+// maxDepth is how many folders may lie in each other: more than fit into a path.
+const maxDepth = 2048
 
 // node is a file or folder that the kernel knows, whatever its names are.
 type node struct {
-	number   uint64 // the kernel's word for it
-	id       wire.ID
-	kind     wire.Kind
+	nodeID   uint64 // the kernel's word for it
+	fileID   wire.FileID
+	typ      wire.FileType
 	lookups  uint64
-	names    []name // where it was seen, the last one first
+	dentries []dentry // where it was seen, the last one first
 	children map[string]*node
 	open     []*handle
-	writes   writes
-	whole    *block // the content, if somebody has opened the file without asking
+	writes   writeQueue
+	pinned   *block // the content, if somebody has opened the file without asking
 }
 
-func newNode(number uint64, id wire.ID, kind wire.Kind) *node {
-	n := &node{number: number, id: id, kind: kind}
-	if kind == wire.Folder {
+func newNode(number uint64, id wire.FileID, typ wire.FileType) *node {
+	n := &node{nodeID: number, fileID: id, typ: typ}
+	if typ == wire.TypeDir {
 		n.children = map[string]*node{}
 	}
 	n.writes.done.L = &n.writes.mu
 	return n
 }
 
-type name struct {
-	in   *node
+type dentry struct {
+	dir  *node
 	name string
 }
 
-// nodes is everything that the kernel knows. mu is always released by defer: go-fuse recovers a
+// nodeTable is everything that the kernel knows. mu is always released by defer: go-fuse recovers a
 // handler's panic, and the filesystem keeps running.
-type nodes struct {
-	mu       sync.Mutex
-	last     uint64
-	byNumber map[uint64]*node
-	byID     map[wire.ID]*node
+type nodeTable struct {
+	mu         sync.Mutex
+	lastNodeID uint64
+	byNodeID   map[uint64]*node
+	byFileID   map[wire.FileID]*node
 }
 
-func newNodes() *nodes {
-	root := newNode(1, wire.ID{}, wire.Folder)
-	return &nodes{last: 1, byNumber: map[uint64]*node{1: root}, byID: map[wire.ID]*node{}}
+func newNodeTable() *nodeTable {
+	root := newNode(1, wire.FileID{}, wire.TypeDir)
+	return &nodeTable{lastNodeID: 1, byNodeID: map[uint64]*node{1: root}, byFileID: map[wire.FileID]*node{}}
 }
 
-func (t *nodes) get(number uint64) *node {
+func (t *nodeTable) get(number uint64) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.byNumber[number]
+	return t.byNodeID[number]
 }
 
-// seen is the node of what has a name in a folder; the kernel holds it once more.
-func (t *nodes) seen(in *node, called string, is *wire.Attributes) *node {
+// addLookup is the node of what has a name in a folder; the kernel holds it once more.
+func (t *nodeTable) addLookup(in *node, name string, attr *wire.Attributes) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	n := t.byID[is.ID]
-	if n == nil || n.kind != is.Kind {
-		t.last++
-		n = newNode(t.last, is.ID, is.Kind)
-		t.byNumber[n.number], t.byID[n.id] = n, n
+	n := t.byFileID[attr.ID]
+	if n == nil || n.typ != attr.Type {
+		t.lastNodeID++
+		n = newNode(t.lastNodeID, attr.ID, attr.Type)
+		t.byNodeID[n.nodeID], t.byFileID[n.fileID] = n, n
 	}
 	n.lookups++
-	t.name(n, in, called)
+	t.linkLocked(n, in, name)
 	return n
 }
 
-// name gives a node a name, which nothing else has then; called with mu held.
-func (t *nodes) name(n, in *node, called string) {
-	t.unname(in, called)
-	in.children[called] = n
-	n.names = slices.Insert(n.names, 0, name{in, called})
+// linkLocked gives a node a name, which nothing else has then; called with mu held.
+func (t *nodeTable) linkLocked(n, in *node, name string) {
+	t.unlinkLocked(in, name)
+	in.children[name] = n
+	n.dentries = slices.Insert(n.dentries, 0, dentry{in, name})
 }
 
-// unname is that a name leads to nothing; called with mu held.
-func (t *nodes) unname(in *node, called string) {
-	n := in.children[called]
+// unlinkLocked is that a name leads to nothing; called with mu held.
+func (t *nodeTable) unlinkLocked(in *node, name string) {
+	n := in.children[name]
 	if n == nil {
 		return
 	}
-	delete(in.children, called)
-	n.names = slices.DeleteFunc(n.names, func(other name) bool { return other == name{in, called} })
-	t.drop(n)
-	t.drop(in)
+	delete(in.children, name)
+	n.dentries = slices.DeleteFunc(n.dentries, func(other dentry) bool { return other == dentry{in, name} })
+	t.dropIfUnusedLocked(n)
+	t.dropIfUnusedLocked(in)
 }
 
-func (t *nodes) removed(in *node, called string) {
+func (t *nodeTable) unlink(in *node, name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.unname(in, called)
+	t.unlinkLocked(in, name)
 }
 
-func (t *nodes) renamed(from *node, called string, to *node, newName string) {
+func (t *nodeTable) rename(from *node, name string, to *node, newName string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	n := from.children[called]
-	t.unname(from, called)
-	t.unname(to, newName)
+	n := from.children[name]
+	t.unlinkLocked(from, name)
+	t.unlinkLocked(to, newName)
 	if n != nil {
-		t.name(n, to, newName)
+		t.linkLocked(n, to, newName)
 	}
 }
 
-func (t *nodes) forget(number, times uint64) {
+func (t *nodeTable) forget(number, nlookup uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if n := t.byNumber[number]; n != nil {
-		n.lookups -= min(times, n.lookups)
-		t.drop(n)
+	if n := t.byNodeID[number]; n != nil {
+		n.lookups -= min(nlookup, n.lookups)
+		t.dropIfUnusedLocked(n)
 	}
 }
 
-// drop forgets a node that neither the kernel nor a path needs, nor who syncs the file next; called with
+// dropIfUnusedLocked forgets a node that neither the kernel nor a path needs, nor who syncs the file next; called with
 // mu held.
-func (t *nodes) drop(n *node) {
-	if n.number == 1 || n.lookups > 0 || len(n.children) > 0 || len(n.names) > 0 && n.writes.isUntold() {
+func (t *nodeTable) dropIfUnusedLocked(n *node) {
+	if n.nodeID == 1 || n.lookups > 0 || len(n.children) > 0 || len(n.dentries) > 0 && n.writes.hasUnsyncedError() {
 		return
 	}
-	delete(t.byNumber, n.number)
-	if t.byID[n.id] == n {
-		delete(t.byID, n.id)
+	delete(t.byNodeID, n.nodeID)
+	if t.byFileID[n.fileID] == n {
+		delete(t.byFileID, n.fileID)
 	}
-	for _, at := range slices.Clone(n.names) {
-		t.unname(at.in, at.name)
+	for _, at := range slices.Clone(n.dentries) {
+		t.unlinkLocked(at.dir, at.name)
 	}
 }
 
-// place is how the other end finds a node: by a descriptor that is open in this talk, or by
+// fileRef is how the other end finds a node: by a descriptor that is open in this talk, or by
 // where it was seen last.
-func (t *nodes) place(n *node, in *talk) (wire.Place, error) {
+func (t *nodeTable) fileRef(n *node, in *session) (wire.FileRef, error) {
 	if n == nil {
-		return wire.Place{}, syscall.ESTALE
+		return wire.FileRef{}, syscall.ESTALE
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	p := wire.Place{ID: n.id}
+	p := wire.FileRef{ID: n.fileID}
 	at, ok := n.path()
 	p.Path = at
 	for _, h := range n.open {
-		if in != nil && h.talk == in && (p.Handle == 0 || h.flags&wire.ForWriting != 0) {
-			p.Handle, ok = h.number, true
+		if in != nil && h.session == in && (p.Handle == 0 || h.flags&wire.FlagWrite != 0) {
+			p.Handle, ok = h.remoteFh, true
 		}
 	}
 	if !ok {
@@ -160,93 +160,93 @@ func (t *nodes) place(n *node, in *talk) (wire.Place, error) {
 // none. What others have moved may seem to lie in itself until it is seen again.
 func (n *node) path() (string, bool) {
 	var parts []string
-	for ; n.number != 1; n = n.names[0].in {
-		if len(n.names) == 0 || len(parts) == deepest {
+	for ; n.nodeID != 1; n = n.dentries[0].dir {
+		if len(n.dentries) == 0 || len(parts) == maxDepth {
 			return "", false
 		}
-		parts = append(parts, n.names[0].name)
+		parts = append(parts, n.dentries[0].name)
 	}
 	slices.Reverse(parts)
 	return path.Join(parts...), true
 }
 
-// way are the names that lead to a node.
-func (t *nodes) way(n *node) []name {
+// ancestry are the names that lead to a node.
+func (t *nodeTable) ancestry(n *node) []dentry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	var all []name
-	for ; len(n.names) > 0 && len(all) < deepest; n = n.names[0].in {
-		all = append(all, n.names[0])
+	var all []dentry
+	for ; len(n.dentries) > 0 && len(all) < maxDepth; n = n.dentries[0].dir {
+		all = append(all, n.dentries[0])
 	}
 	return all
 }
 
-// begin is that the shared folder itself is this one.
-func (t *nodes) begin(root wire.ID) {
+// setRoot is that the shared folder itself is this one.
+func (t *nodeTable) setRoot(root wire.FileID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	n := t.byNumber[1]
-	if n.id != root { // after a reconnect it is the same, and handlers read it without the lock
-		delete(t.byID, n.id)
-		n.id = root
+	n := t.byNodeID[1]
+	if n.fileID != root { // after a reconnect it is the same, and handlers read it without the lock
+		delete(t.byFileID, n.fileID)
+		n.fileID = root
 	}
-	t.byID[root] = n
+	t.byFileID[root] = n
 }
 
-// inode is the number that programs see: that of the file on its disk, which another disk in the folder may
+// inodeNumber is the number that programs see: that of the file on its disk, which another disk in the folder may
 // have given too.
-func (t *nodes) inode(id wire.ID) uint64 {
+func (t *nodeTable) inodeNumber(id wire.FileID) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return id.Inode ^ (id.Device^t.byNumber[1].id.Device)<<32
+	return id.Inode ^ (id.Device^t.byNodeID[1].fileID.Device)<<32
 }
 
-// hear takes over where others have moved what the kernel knows.
-func (t *nodes) hear(news *wire.News) {
+// applyNotification takes over where others have moved what the kernel knows.
+func (t *nodeTable) applyNotification(notification *wire.Notification) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i := range news.Notices {
-		at := &news.Notices[i]
-		in, n := t.byID[at.Folder], t.byID[at.Attributes.ID]
-		if at.Name != "" && in != nil && in.kind == wire.Folder && n != nil && n.number != 1 && in.children[at.Name] != n {
-			t.name(n, in, at.Name)
+	for i := range notification.Events {
+		at := &notification.Events[i]
+		in, n := t.byFileID[at.Dir], t.byFileID[at.Attributes.ID]
+		if at.Name != "" && in != nil && in.typ == wire.TypeDir && n != nil && n.nodeID != 1 && in.children[at.Name] != n {
+			t.linkLocked(n, in, at.Name)
 		}
 	}
 }
 
-func (t *nodes) addHandle(h *handle) {
+func (t *nodeTable) addHandle(h *handle) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h.of.open = append(h.of.open, h)
+	h.node.open = append(h.node.open, h)
 }
 
-func (t *nodes) removeHandle(h *handle) {
+func (t *nodeTable) removeHandle(h *handle) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	h.of.open = slices.DeleteFunc(h.of.open, func(other *handle) bool { return other == h })
+	h.node.open = slices.DeleteFunc(h.node.open, func(other *handle) bool { return other == h })
 }
 
-func (t *nodes) handles(n *node) []*handle {
+func (t *nodeTable) handles(n *node) []*handle {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(n.open)
 }
 
-func (t *nodes) content(n *node) *block {
+func (t *nodeTable) pinnedContent(n *node) *block {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return n.whole
+	return n.pinned
 }
 
-// isOnlyRead says whether nobody here has a file open to write to it.
-func (t *nodes) isOnlyRead(n *node) bool {
+// hasNoWriters says whether nobody here has a file open to write to it.
+func (t *nodeTable) hasNoWriters(n *node) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return !slices.ContainsFunc(n.open, func(h *handle) bool { return h.flags&wire.ForWriting != 0 })
+	return !slices.ContainsFunc(n.open, func(h *handle) bool { return h.flags&wire.FlagWrite != 0 })
 }
 
 // child is what has a name in a folder, as far as the kernel knows.
-func (t *nodes) child(in *node, name string) *node {
+func (t *nodeTable) child(in *node, name string) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if in == nil {
@@ -255,41 +255,41 @@ func (t *nodes) child(in *node, name string) *node {
 	return in.children[name]
 }
 
-// of is the node of a file, nil where the kernel does not know it.
-func (t *nodes) of(id wire.ID) *node {
+// getByFileID is the node of a file, nil where the kernel does not know it.
+func (t *nodeTable) getByFileID(id wire.FileID) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.byID[id]
+	return t.byFileID[id]
 }
 
-// namesOf are where a node was seen.
-func (t *nodes) namesOf(n *node) []name {
+// dentriesOf are where a node was seen.
+func (t *nodeTable) dentriesOf(n *node) []dentry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return slices.Clone(n.names)
+	return slices.Clone(n.dentries)
 }
 
-// unused are the names of files that nobody has open, if there are more nodes than most.
-func (t *nodes) unused(most int) (all []name) {
+// evictable are the names of files that nobody has open, if there are more nodes than most.
+func (t *nodeTable) evictable(limit int) (all []dentry) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.byNumber) <= most {
+	if len(t.byNodeID) <= limit {
 		return nil
 	}
-	for _, n := range t.byNumber {
-		if n.kind != wire.Folder && len(n.open) == 0 {
-			all = append(all, n.names...)
+	for _, n := range t.byNodeID {
+		if n.typ != wire.TypeDir && len(n.open) == 0 {
+			all = append(all, n.dentries...)
 		}
 	}
 	return all
 }
 
-// numbers are those of all nodes.
-func (t *nodes) numbers() []uint64 {
+// nodeIDs are those of all nodes.
+func (t *nodeTable) nodeIDs() []uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var all []uint64
-	for number := range t.byNumber {
+	for number := range t.byNodeID {
 		all = append(all, number)
 	}
 	return all

@@ -103,8 +103,8 @@ func (h *holder) want(want string) {
 
 const allWork, noneWorks = "aaa++", "-----"
 
-// back waits until the folder can be read again.
-func (h *holder) back(want string) {
+// waitReconnected waits until the folder can be read again.
+func (h *holder) waitReconnected(want string) {
 	h.t.Helper()
 	var got string
 	for range 200 {
@@ -145,9 +145,9 @@ func TestWithoutALinkEveryCallFailsAndNothingOldIsRead(t *testing.T) {
 			}
 			write(t, filepath.Join(c.laptop, "f"), "b")
 			h.want(noneWorks)
-			c.near.Mend()
-			c.far.Mend()
-			h.back("bbb++")
+			c.near.Restore()
+			c.far.Restore()
+			h.waitReconnected("bbb++")
 		})
 	}
 }
@@ -156,7 +156,7 @@ func TestTheFolderIsBackSoonAfterALongOutage(t *testing.T) {
 	c := start(t, 0)
 	c.near.Cut()
 	<-time.After(6500 * time.Millisecond)
-	c.near.Mend()
+	c.near.Restore()
 	mended := time.Now()
 	c.eventually(t, func() error { _, err := os.Stat(c.mount); return err })
 	if took := time.Since(mended); took > 4*time.Second {
@@ -205,7 +205,7 @@ func TestTheLaptopClosesTheFilesOfAMountThatIsAway(t *testing.T) {
 func TestTheFolderIsBackSoonAfterTheLaptopHasMoved(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0)
-	c.far.Move()
+	c.far.Blackhole()
 	moved := time.Now()
 	<-time.After(4 * time.Second) // until each end has noticed
 	c.eventually(t, func() error { _, err := os.ReadDir(c.mount); return err })
@@ -225,7 +225,7 @@ func TestALargeFileIsReadOverASlowLine(t *testing.T) {
 	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
 		rate = 100_000
 	}
-	c.far.Slow(rate)
+	c.far.Throttle(rate)
 	if got, err := os.ReadFile(filepath.Join(c.mount, "data")); err != nil || !bytes.Equal(got, want) {
 		t.Errorf("%d of %d bytes are read, %v", len(got), len(want), err)
 	}
@@ -268,5 +268,5 @@ func TestWhatIsNotStoredIsAnErrorAtClose(t *testing.T) {
 	if err := f.Close(); err == nil {
 		t.Error("close says that all is stored")
 	}
-	c.near.Mend()
+	c.near.Restore()
 }

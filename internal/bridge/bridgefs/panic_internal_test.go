@@ -15,17 +15,17 @@ import (
 )
 
 // oneFile is a filesystem that is not mounted, whose root has one small file, "a".
-func oneFile() (f *filesystem, t *talk, root, file *node) {
-	f, t = newFilesystem(&Options{}), &talk{view: newView()}
-	dir := wire.Attributes{ID: wire.ID{Inode: 1}, Kind: wire.Folder}
-	is := wire.Attributes{ID: wire.ID{Inode: 2}, Kind: wire.File, Size: 1, Links: 1}
-	f.nodes.begin(dir.ID)
-	t.view.answered(&wire.Request{Operation: wire.List}, &wire.Reply{
-		Interval: wire.Interval{Begun: 1, Ended: 2},
-		Listings: []wire.Listing{{Folder: dir, Watched: 1, Entries: []wire.Entry{{Name: "a", Attributes: is}}}},
+func oneFile() (f *filesystem, t *session, root, file *node) {
+	f, t = newFilesystem(&Options{}), &session{cache: newMetadataCache()}
+	dir := wire.Attributes{ID: wire.FileID{Inode: 1}, Type: wire.TypeDir}
+	attr := wire.Attributes{ID: wire.FileID{Inode: 2}, Type: wire.TypeRegular, Size: 1, Links: 1}
+	f.nodes.setRoot(dir.ID)
+	t.cache.applyReply(&wire.Request{Operation: wire.OpList}, &wire.Reply{
+		Interval: wire.Interval{Start: 1, End: 2},
+		Listings: []wire.Listing{{Dir: dir, Watched: 1, Entries: []wire.Entry{{Name: "a", Attributes: attr}}}},
 	})
 	root = f.nodes.get(1)
-	return f, t, root, f.nodes.seen(root, "a", &is)
+	return f, t, root, f.nodes.addLookup(root, "a", &attr)
 }
 
 func TestAFileCanBeUnlinkedWhileItIsOpened(*testing.T) {
@@ -40,21 +40,21 @@ func TestAFileCanBeUnlinkedWhileItIsOpened(*testing.T) {
 			case <-done:
 				return
 			default:
-				f.nodes.removed(root, "a")
-				f.nodes.seen(root, "a", &wire.Attributes{ID: file.id, Kind: wire.File})
+				f.nodes.unlink(root, "a")
+				f.nodes.addLookup(root, "a", &wire.Attributes{ID: file.fileID, Type: wire.TypeRegular})
 			}
 		}
 	})
 	for range 200_000 {
-		f.hasWhole(session, file)
+		f.pinCachedContent(session, file)
 	}
 }
 
 // Read looks up the session, finds none, and its request then goes over the next one.
 func TestAReadThatBeganWithoutAConnectionCanFindItsFileReplaced(t *testing.T) {
 	f, _, _, file := oneFile()
-	file.whole = &block{}
-	if b := f.replaced(nil, file, syscall.ESTALE); b != nil {
+	file.pinned = &block{}
+	if b := f.replacedContent(nil, file, syscall.ESTALE); b != nil {
 		t.Error("content of an earlier connection is served")
 	}
 }
@@ -62,17 +62,17 @@ func TestAReadThatBeganWithoutAConnectionCanFindItsFileReplaced(t *testing.T) {
 // The client's filesystem gives the inode number of a removed file to a new directory.
 func TestAChangeInADirectoryWithTheIDOfAKnownFileIsIgnored(t *testing.T) {
 	f, _, root, file := oneFile()
-	other := f.nodes.seen(root, "b", &wire.Attributes{ID: wire.ID{Inode: 3}, Kind: wire.File})
-	f.nodes.hear(&wire.News{Notices: []wire.Notice{{Folder: file.id, Name: "b", Attributes: wire.Attributes{ID: other.id, Kind: wire.File}}}})
-	if names := f.nodes.namesOf(other); len(names) != 1 {
+	other := f.nodes.addLookup(root, "b", &wire.Attributes{ID: wire.FileID{Inode: 3}, Type: wire.TypeRegular})
+	f.nodes.applyNotification(&wire.Notification{Events: []wire.Event{{Dir: file.fileID, Name: "b", Attributes: wire.Attributes{ID: other.fileID, Type: wire.TypeRegular}}}})
+	if names := f.nodes.dentriesOf(other); len(names) != 1 {
 		t.Errorf("the file has %d names", len(names))
 	}
 }
 
 func TestAResponseWithoutItsListingIsAnError(t *testing.T) {
-	for _, op := range []wire.Operation{wire.List, wire.Contents} {
+	for _, op := range []wire.Operation{wire.OpList, wire.OpReadFiles} {
 		_, session, _, _ := oneFile()
-		if _, err := session.result(&wire.Request{Operation: op}, &wire.Reply{Interval: wire.Interval{Begun: 3, Ended: 4}}); status(err) != fuse.EIO {
+		if _, err := session.result(&wire.Request{Operation: op}, &wire.Reply{Interval: wire.Interval{Start: 3, End: 4}}); status(err) != fuse.EIO {
 			t.Errorf("operation %d: %v", op, err)
 		}
 	}
@@ -80,12 +80,12 @@ func TestAResponseWithoutItsListingIsAnError(t *testing.T) {
 
 func TestAPanicInAHandlerLeavesNothingLocked(t *testing.T) {
 	f, session, _, file := oneFile()
-	session.waiting = map[uint64]chan *wire.Reply{} // and no link: sending panics
-	f.remote.set(session)
-	fh := f.opened(file, wire.ForWriting, nil, session, &wire.Reply{Handle: 1})
+	session.pending = map[uint64]chan *wire.Reply{} // and no link: sending panics
+	f.remote.setSession(session)
+	fh := f.newHandle(file, wire.FlagWrite, nil, session, &wire.Reply{Handle: 1})
 	for name, handler := range map[string]func(){
 		"release": func() { f.Release(nil, &fuse.ReleaseIn{Fh: fh + 1}) },
-		"create":  func() { f.opened(nil, wire.ForReading, nil, session, &wire.Reply{}) },
+		"create":  func() { f.newHandle(nil, wire.FlagRead, nil, session, &wire.Reply{}) },
 		"write":   func() { f.Write(nil, &fuse.WriteIn{Fh: fh}, []byte("x")) },
 	} {
 		func() {
@@ -108,11 +108,11 @@ func TestAPanicInAHandlerLeavesNothingLocked(t *testing.T) {
 
 func TestAPanicInAHandlerIsLoggedAndFailsOnlyItsRequest(t *testing.T) {
 	f, session, _, _ := oneFile()
-	session.waiting = map[uint64]chan *wire.Reply{} // and no link: sending panics
-	f.remote.set(session)
+	session.pending = map[uint64]chan *wire.Reply{} // and no link: sending panics
+	f.remote.setSession(session)
 	var log textlog.Log
 	dir := t.TempDir()
-	if err := f.mount(&Options{Folder: dir, Log: &log}); err != nil {
+	if err := f.mount(&Options{MountPoint: dir, Log: &log}); err != nil {
 		t.Fatal(err)
 	}
 	defer func() { _ = syscall.Unmount(dir, syscall.MNT_DETACH) }()

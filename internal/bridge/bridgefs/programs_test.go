@@ -115,7 +115,7 @@ func TestAWatcherOnTheLaptopHearsOfTheSandbox(t *testing.T) {
 	sh(t, c.mount, "echo one >f; mv f g; rm g")
 	heard := map[uint32]bool{}
 	buffer := make([]byte, 4096)
-	for late := time.Now().Add(10 * time.Second); len(heard) < 3 && time.Now().Before(late); {
+	for unflushed := time.Now().Add(10 * time.Second); len(heard) < 3 && time.Now().Before(unflushed); {
 		if ready, _ := unix.Poll([]unix.PollFd{{Fd: int32(queue), Events: unix.POLLIN}}, 100); ready == 0 {
 			continue
 		}
@@ -137,8 +137,8 @@ func TestAFolderIsCopiedIntoOneThatHandsDownItsGroup(t *testing.T) {
 	from := filepath.Join(t.TempDir(), "results")
 	must(t, os.Mkdir(from, 0o755))
 	sh(t, c.mount, "cp -a "+from+" .")
-	if is, err := os.Stat(filepath.Join(c.laptop, "results")); err != nil || is.Mode() != os.ModeDir|0o755 {
-		t.Errorf("it has %v, %v", is.Mode(), err)
+	if attr, err := os.Stat(filepath.Join(c.laptop, "results")); err != nil || attr.Mode() != os.ModeDir|0o755 {
+		t.Errorf("it has %v, %v", attr.Mode(), err)
 	}
 }
 

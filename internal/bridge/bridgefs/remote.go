@@ -14,110 +14,110 @@ import (
 )
 
 const (
-	// answerTime is how long the other computer may say nothing but that it is there: its disk may
+	// requestTimeout is how long the other computer may say nothing but that it is there: its disk may
 	// sleep. While it says more, a slow line needs the time.
-	answerTime = 30 * time.Second
-	// storeTime is how long its disk may take to store a file, or to fetch it from a cloud.
-	storeTime = 10 * time.Minute
-	// firstPause and longestPause are between two attempts to connect.
-	firstPause   = 100 * time.Millisecond
-	longestPause = 2 * time.Second
+	requestTimeout = 30 * time.Second
+	// diskTimeout is how long its disk may take to store a file, or to fetch it from a cloud.
+	diskTimeout = 10 * time.Minute
+	// initialBackoff and longestPause are between two attempts to connect.
+	initialBackoff = 100 * time.Millisecond
+	maxBackoff     = 2 * time.Second
 )
 
-// errGone is what every call answers while the other computer cannot be reached.
-const errGone = syscall.ENOTCONN
+// errDisconnected is what every call answers while the other computer cannot be reached.
+const errDisconnected = syscall.ENOTCONN
 
 // remote is the computer that has the folder, over one link after the other.
 type remote struct {
-	dial func(context.Context) (*conn.Link, error)
-	id   string // of this mount: the other end knows by it what it has asked for earlier
-	news func(n *wire.News, changed []wire.ID)
+	dial    func(context.Context) (*conn.Conn, error)
+	mountID string // of this mount: the other end knows by it what it has asked for earlier
+	notify  func(n *wire.Notification, changed []wire.FileID)
 
-	mu   sync.Mutex
-	talk *talk // nil: there is no link
-}
-
-// talk is what is said over one link.
-type talk struct {
-	link    *conn.Link
-	view    *view
-	news    func(n *wire.News, changed []wire.ID) // it returns at once
 	mu      sync.Mutex
-	last    uint64
-	waiting map[uint64]chan *wire.Reply // nil: the talk has ended
+	session *session // nil: there is no link
 }
 
-// events are told of what becomes of the link.
-type events struct {
-	met       func(*wire.Reply) // of the first answer over each, before anybody asks for more
-	connected func() error      // then; an error ends it
-	ending    func()            // it is to end, and can be used still
-	lost      func()            // every call that was under way has failed, and there is no other link yet
+// session is what is said over one link.
+type session struct {
+	conn    *conn.Conn
+	cache   *metadataCache
+	notify  func(n *wire.Notification, changed []wire.FileID) // it returns at once
+	mu      sync.Mutex
+	lastID  uint64
+	pending map[uint64]chan *wire.Reply // nil: the talk has ended
 }
 
-// keep has a link for as long as ctx lasts. It returns when the bridge has ended, or the relay
+// hooks are told of what becomes of the link.
+type hooks struct {
+	hello        func(*wire.Reply) // of the first answer over each, before anybody asks for more
+	connected    func() error      // then; an error ends it
+	closing      func()            // it is to end, and can be used still
+	disconnected func()            // every call that was under way has failed, and there is no other link yet
+}
+
+// run has a link for as long as ctx lasts. It returns when the bridge has ended, or the relay
 // lets nobody in.
-func (r *remote) keep(ctx context.Context, tell events) error {
-	pause := firstPause
+func (r *remote) run(ctx context.Context, on hooks) error {
+	backoff := initialBackoff
 	for ctx.Err() == nil {
 		t, hello, err := r.connect(ctx)
-		var refused *conn.Refused
+		var refused *conn.RefusedError
 		if errors.As(err, &refused) {
 			return err
 		}
 		if err != nil {
 			select {
-			case <-time.After(pause):
+			case <-time.After(backoff):
 			case <-ctx.Done():
 			}
-			pause = min(2*pause, longestPause)
+			backoff = min(2*backoff, maxBackoff)
 			continue
 		}
-		pause = firstPause
-		tell.met(hello)
-		r.set(t)
-		if err := tell.connected(); err != nil {
-			t.link.Close()
+		backoff = initialBackoff
+		on.hello(hello)
+		r.setSession(t)
+		if err := on.connected(); err != nil {
+			t.conn.Close()
 			return err
 		}
 		select {
-		case <-t.link.Ended():
+		case <-t.conn.Done():
 		case <-ctx.Done():
-			tell.ending()
+			on.closing()
 		}
-		r.set(nil)
-		t.end()
-		tell.lost()
-		t.link.Close() // whoever has ended the bridge waits for this
-		if err := t.link.Err(); errors.Is(err, conn.ErrEnded) {
+		r.setSession(nil)
+		t.abort()
+		on.disconnected()
+		t.conn.Close() // whoever has ended the bridge waits for this
+		if err := t.conn.Err(); errors.Is(err, conn.ErrRevoked) {
 			return err
 		}
 	}
 	return context.Cause(ctx)
 }
 
-func (r *remote) set(t *talk) {
+func (r *remote) setSession(t *session) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.talk = t
+	r.session = t
 }
 
-// now is the present talk.
-func (r *remote) now() *talk {
+// current is the present talk.
+func (r *remote) current() *session {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.talk
+	return r.session
 }
 
-func (r *remote) connect(ctx context.Context) (*talk, *wire.Reply, error) {
+func (r *remote) connect(ctx context.Context) (*session, *wire.Reply, error) {
 	l, err := r.dial(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	t := &talk{link: l, view: newView(), news: r.news, waiting: map[uint64]chan *wire.Reply{}}
-	go t.listen()
-	go func() { <-l.Ended(); t.end() }() // listen may hear of it later
-	hello, err := t.call(&wire.Request{Operation: wire.Hello, Offset: wire.Version, Text: r.id})
+	t := &session{conn: l, cache: newMetadataCache(), notify: r.notify, pending: map[uint64]chan *wire.Reply{}}
+	go t.receiveLoop()
+	go func() { <-l.Done(); t.abort() }() // listen may hear of it later
+	hello, err := t.call(&wire.Request{Operation: wire.OpHello, Offset: wire.Version, Text: r.mountID})
 	if err != nil {
 		l.Close()
 	}
@@ -126,97 +126,97 @@ func (r *remote) connect(ctx context.Context) (*talk, *wire.Reply, error) {
 
 func newID() string { return rand.Text() }
 
-// listen hands out the replies until the link ends.
-func (t *talk) listen() {
+// receiveLoop hands out the replies until the link ends.
+func (t *session) receiveLoop() {
 	for {
-		m, err := t.link.Receive()
+		m, err := t.conn.Receive()
 		if err != nil {
 			return
 		}
-		if m.Sort == wire.Told {
-			var n wire.News
+		if m.Type == wire.MsgNotification {
+			var n wire.Notification
 			if err = n.Decode(m.Body); err == nil {
-				t.news(&n, t.view.hear(&n))
+				t.notify(&n, t.cache.applyNotification(&n))
 			}
 		} else {
 			r := &wire.Reply{}
 			if err = r.Decode(m.Body); err == nil {
-				t.answered(m.Number, r)
+				t.deliver(m.ID, r)
 			}
 		}
 		if err != nil {
-			t.link.Close()
+			t.conn.Close()
 			return
 		}
 	}
 }
 
-func (t *talk) answered(number uint64, r *wire.Reply) {
+func (t *session) deliver(number uint64, r *wire.Reply) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if to := t.waiting[number]; to != nil {
-		delete(t.waiting, number)
+	if to := t.pending[number]; to != nil {
+		delete(t.pending, number)
 		to <- r // there is room
 	}
 }
 
-// end fails what is under way. What was known may be of before a write that has failed.
-func (t *talk) end() {
-	t.view.forget(math.MaxUint64)
+// abort fails what is under way. What was known may be of before a write that has failed.
+func (t *session) abort() {
+	t.cache.reset(math.MaxUint64)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, to := range t.waiting {
+	for _, to := range t.pending {
 		close(to)
 	}
-	t.waiting = nil
+	t.pending = nil
 }
 
 // call asks for something and waits for the answer. It may have been done where the error
 // is errGone, but will not be later than the next talk begins.
-func (t *talk) call(q *wire.Request) (*wire.Reply, error) {
-	wait, err := t.begin(q)
+func (t *session) call(req *wire.Request) (*wire.Reply, error) {
+	wait, err := t.send(req)
 	if err != nil {
 		return nil, err
 	}
 	return wait()
 }
 
-// begin asks for something. The request may be altered then.
-func (t *talk) begin(q *wire.Request) (wait func() (*wire.Reply, error), err error) {
+// send asks for something. The request may be altered then.
+func (t *session) send(req *wire.Request) (wait func() (*wire.Reply, error), err error) {
 	if t == nil {
-		return nil, errGone
+		return nil, errDisconnected
 	}
-	answer := make(chan *wire.Reply, 1)
+	replyCh := make(chan *wire.Reply, 1)
 	t.mu.Lock()
-	if t.waiting == nil {
+	if t.pending == nil {
 		t.mu.Unlock()
-		return nil, errGone
+		return nil, errDisconnected
 	}
-	t.last++
-	number := t.last
-	t.waiting[number] = answer
+	t.lastID++
+	number := t.lastID
+	t.pending[number] = replyCh
 	t.mu.Unlock()
-	patience := answerTime
-	switch q.Operation {
-	case wire.Open, wire.Read, wire.Contents, wire.Flush, wire.Sync, wire.Close:
-		patience = storeTime
+	timeout := requestTimeout
+	switch req.Operation {
+	case wire.OpOpen, wire.OpRead, wire.OpReadFiles, wire.OpFlush, wire.OpSync, wire.OpClose:
+		timeout = diskTimeout
 	}
-	if t.link.Send(wire.Message{Sort: wire.Requests, Number: number, Body: q.Encode(nil)}) != nil {
-		t.end()
-		return nil, errGone
+	if t.conn.Send(wire.Message{Type: wire.MsgRequest, ID: number, Body: req.Encode(nil)}) != nil {
+		t.abort()
+		return nil, errDisconnected
 	}
-	return func() (*wire.Reply, error) { return t.result(q, t.wait(answer, patience)) }, nil
+	return func() (*wire.Reply, error) { return t.result(req, t.wait(replyCh, timeout)) }, nil
 }
 
 // result checks the response to a request, nil if none came, and caches what it reports.
-func (t *talk) result(q *wire.Request, r *wire.Reply) (*wire.Reply, error) {
+func (t *session) result(req *wire.Request, r *wire.Reply) (*wire.Reply, error) {
 	if r == nil {
-		return nil, errGone
+		return nil, errDisconnected
 	}
-	if r.Error == 0 && len(r.Listings) == 0 && (q.Operation == wire.List || q.Operation == wire.Contents) {
+	if r.Error == 0 && len(r.Listings) == 0 && (req.Operation == wire.OpList || req.Operation == wire.OpReadFiles) {
 		return nil, syscall.EIO // the client is not trusted to follow the protocol
 	}
-	t.view.answered(q, r)
+	t.cache.applyReply(req, r)
 	if errno := r.Error.Errno(); errno != 0 {
 		return nil, errno
 	}
@@ -224,14 +224,14 @@ func (t *talk) result(q *wire.Request, r *wire.Reply) (*wire.Reply, error) {
 }
 
 // wait returns an answer, nil where the talk ends first. Whoever gives up a request gives up the talk.
-func (t *talk) wait(answer <-chan *wire.Reply, patience time.Duration) *wire.Reply {
-	for left := patience; left > 0; left = patience - t.link.Still() {
+func (t *session) wait(replyCh <-chan *wire.Reply, timeout time.Duration) *wire.Reply {
+	for left := timeout; left > 0; left = timeout - t.conn.IdleTime() {
 		select {
-		case r := <-answer:
+		case r := <-replyCh:
 			return r
 		case <-time.After(left):
 		}
 	}
-	t.link.Close()
+	t.conn.Close()
 	return nil
 }

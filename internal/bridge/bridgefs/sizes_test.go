@@ -41,8 +41,8 @@ func TestASizeIsNeverAnEarlierOne(t *testing.T) {
 			}
 		}
 		least := written.Load()
-		if is, err := os.Stat(f.Name()); err != nil || is.Size() < least {
-			t.Errorf("%d bytes after %d were written, %v", is.Size(), least, err)
+		if attr, err := os.Stat(f.Name()); err != nil || attr.Size() < least {
+			t.Errorf("%d bytes after %d were written, %v", attr.Size(), least, err)
 		}
 	}
 }

@@ -13,157 +13,157 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// mostUnderWay is how many bytes may be on their way to the other computer.
-const mostUnderWay = 8 << 20
+// maxInFlightBytes is how many bytes may be on their way to the other computer.
+const maxInFlightBytes = 8 << 20
 
-// writes are those to one file that the other end has not answered. Whoever wrote learns at
+// writeQueue are those to one file that the other end has not answered. Whoever wrote learns at
 // the next write if one has failed, and then at every fsync and close.
-type writes struct {
-	mu    sync.Mutex
-	done  sync.Cond
-	under []*piece // on their way
-	next  *piece   // grows until another one was answered, or it is large
-	lost  *loss    // the last one; nil: none since the file was empty
+type writeQueue struct {
+	mu       sync.Mutex
+	done     sync.Cond
+	inFlight []*chunk    // on their way
+	next     *chunk      // grows until another one was answered, or it is large
+	lastErr  *writeError // the last one; nil: none since the file was empty
 }
 
-// loss is that something was not stored.
-type loss struct {
-	why  error
-	told bool // by an fsync: many programs do not look at what close returns
+// writeError is that something was not stored.
+type writeError struct {
+	err    error
+	synced bool // by an fsync: many programs do not look at what close returns
 }
 
-// piece is what was written to a part of a file.
-type piece struct {
-	by   *handle
-	from uint64
-	data []byte
+// chunk is what was written to a part of a file.
+type chunk struct {
+	handle *handle
+	offset uint64
+	data   []byte
 }
 
-func (p *piece) to() uint64 { return p.from + uint64(len(p.data)) }
+func (p *chunk) end() uint64 { return p.offset + uint64(len(p.data)) }
 
-// overlaps says whether a part of a file is on its way; called with mu held.
-func (w *writes) overlaps(from, to uint64) bool {
-	return slices.ContainsFunc(w.under, func(p *piece) bool { return from < p.to() && p.from < to })
+// overlapsLocked says whether a part of a file is on its way; called with mu held.
+func (w *writeQueue) overlapsLocked(from, to uint64) bool {
+	return slices.ContainsFunc(w.inFlight, func(p *chunk) bool { return from < p.end() && p.offset < to })
 }
 
 // add takes what was written, unless another piece is to be sent before it. It returns what
 // is to be sent now, if anything.
-func (w *writes) add(h *handle, from uint64, data []byte) (now *piece, added bool) {
+func (w *writeQueue) add(h *handle, from uint64, data []byte) (now *chunk, added bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for {
-		if n := w.next; n != nil && n.by == h && n.to() == from && len(n.data)+len(data) <= largestWrite && !w.overlaps(from, from+uint64(len(data))) {
+		if n := w.next; n != nil && n.handle == h && n.end() == from && len(n.data)+len(data) <= maxWriteSize && !w.overlapsLocked(from, from+uint64(len(data))) {
 			n.data = append(n.data, data...)
 			return nil, true
 		}
 		if w.next != nil {
-			return w.send(), false
+			return w.dequeueLocked(), false
 		}
-		if !w.overlaps(from, from+uint64(len(data))) {
+		if !w.overlapsLocked(from, from+uint64(len(data))) {
 			break
 		}
 		w.done.Wait() // they could arrive in another order
 	}
-	w.next = &piece{h, from, bytes.Clone(data)}
-	if len(w.under) == 0 {
-		return w.send(), true
+	w.next = &chunk{h, from, bytes.Clone(data)}
+	if len(w.inFlight) == 0 {
+		return w.dequeueLocked(), true
 	}
 	return nil, true
 }
 
-// send returns the next piece, which is on its way then; called with mu held.
-func (w *writes) send() *piece {
+// dequeueLocked returns the next piece, which is on its way then; called with mu held.
+func (w *writeQueue) dequeueLocked() *chunk {
 	p := w.next
 	if p != nil {
-		w.next, w.under = nil, append(w.under, p)
+		w.next, w.inFlight = nil, append(w.inFlight, p)
 	}
 	return p
 }
 
-// answered is the end of a piece. It returns what waited for that.
-func (w *writes) answered(p *piece) *piece {
+// complete is the end of a piece. It returns what waited for that.
+func (w *writeQueue) complete(p *chunk) *chunk {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.under = slices.DeleteFunc(w.under, func(other *piece) bool { return other == p })
+	w.inFlight = slices.DeleteFunc(w.inFlight, func(other *chunk) bool { return other == p })
 	w.done.Broadcast()
-	return w.send()
+	return w.dequeueLocked()
 }
 
-// ended is the end of a write over t, or of what was to store it, for those who ask later
+// recordResult is the end of a write over t, or of what was to store it, for those who ask later
 // whether something was lost.
-func (w *writes) ended(h *handle, t *talk, r *wire.Reply, err error) {
+func (w *writeQueue) recordResult(h *handle, t *session, r *wire.Reply, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
 	case err != nil:
-		w.lost = &loss{why: err}
-	case r.Late != 0 && h.late == nil:
-		h.late = t
+		w.lastErr = &writeError{err: err}
+	case r.DeferredErrors != 0 && h.unflushed == nil:
+		h.unflushed = t
 	}
 }
 
-// emptied is that a file has nothing any more of which something could be lost.
-func (w *writes) emptied(lost *loss) {
+// clearError is that a file has nothing any more of which something could be lost.
+func (w *writeQueue) clearError(writeErr *writeError) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.lost == lost {
-		w.lost = nil
+	if w.lastErr == writeErr {
+		w.lastErr = nil
 	}
 }
 
-// settle waits until all that was written before was answered: what the other end says of the
+// wait waits until all that was written before was answered: what the other end says of the
 // file then has it. Others may go on to write. It returns what was lost last.
-func (w *writes) settle() *loss {
+func (w *writeQueue) wait() *writeError {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, p := range append(slices.Clone(w.under), w.next) {
-		for p != nil && (p == w.next || slices.Contains(w.under, p)) {
+	for _, p := range append(slices.Clone(w.inFlight), w.next) {
+		for p != nil && (p == w.next || slices.Contains(w.inFlight, p)) {
 			w.done.Wait()
 		}
 	}
-	return w.lost
+	return w.lastErr
 }
 
-func (w *writes) settled() bool {
+func (w *writeQueue) idle() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return len(w.under) == 0
+	return len(w.inFlight) == 0
 }
 
-// failed says what was lost since a file was opened. Who goes on writing is told once.
-func (w *writes) failed(h *handle, writesOn bool) error {
+// checkError says what was lost since a file was opened. Who goes on writing is told once.
+func (w *writeQueue) checkError(h *handle, isWrite bool) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.lost == nil || w.lost == h.before || writesOn && w.lost == h.told {
+	if w.lastErr == nil || w.lastErr == h.errAtOpen || isWrite && w.lastErr == h.errReported {
 		return nil
 	}
-	h.told = w.lost
-	return w.lost.why
+	h.errReported = w.lastErr
+	return w.lastErr.err
 }
 
-// synced is failed for an fsync. What was lost before concerns it too, if none has told of that.
-func (w *writes) synced(h *handle) error {
+// checkErrorForSync is failed for an fsync. What was lost before concerns it too, if none has told of that.
+func (w *writeQueue) checkErrorForSync(h *handle) error {
 	w.mu.Lock()
-	if w.lost != nil && !w.lost.told {
-		w.lost.told, h.before = true, nil
+	if w.lastErr != nil && !w.lastErr.synced {
+		w.lastErr.synced, h.errAtOpen = true, nil
 	}
 	w.mu.Unlock()
-	return w.failed(h, false)
+	return w.checkError(h, false)
 }
 
-func (w *writes) isUntold() bool {
+func (w *writeQueue) hasUnsyncedError() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.lost != nil && !w.lost.told
+	return w.lastErr != nil && !w.lastErr.synced
 }
 
-// takeLate returns the talk in which h has written what the disk may still refuse, nil if there is none.
+// takeUnflushed returns the talk in which h has written what the disk may still refuse, nil if there is none.
 // Who takes it asks the disk: in a later talk, nobody would know.
-func (w *writes) takeLate(h *handle) *talk {
+func (w *writeQueue) takeUnflushed(h *handle) *session {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	t := h.late
-	h.late = nil
+	t := h.unflushed
+	h.unflushed = nil
 	return t
 }
 
@@ -171,7 +171,7 @@ func (w *writes) takeLate(h *handle) *talk {
 func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	h := f.handle(in.Fh)
 	if err := f.write(h, in, data); err != nil {
-		f.changed([]wire.ID{h.of.id}) // the kernel may keep what was not written
+		f.invalidate([]wire.FileID{h.node.fileID}) // the kernel may keep what was not written
 		return 0, status(err)
 	}
 	return uint32(len(data)), fuse.OK
@@ -180,31 +180,31 @@ func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 // write sends what was written. Only the other computer knows where a file ends, so whoever
 // appends waits for it; pages of a mapping have their place.
 func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
-	t := f.remote.now()
-	w := &h.of.writes
+	t := f.remote.current()
+	w := &h.node.writes
 	isPage := in.WriteFlags&fuse.WRITE_CACHE != 0 // of a mapping: no program hears what this returns
 	if !isPage {
-		if err := w.failed(h, true); err != nil {
+		if err := w.checkError(h, true); err != nil {
 			return err
 		}
 	}
 	if t == nil {
 		if isPage {
-			w.ended(h, nil, nil, errGone)
+			w.recordResult(h, nil, nil, errDisconnected)
 		}
-		return errGone
+		return errDisconnected
 	}
 	if in.Flags&syscall.O_APPEND != 0 && !isPage {
-		w.settle()
-		r, err := f.askWith(h, t, &wire.Request{Operation: wire.Write, Flags: wire.Appended, Data: data})
+		w.wait()
+		r, err := f.callHandle(h, t, &wire.Request{Operation: wire.OpWrite, Flags: wire.FlagAppend, Data: data})
 		if err == nil {
-			w.ended(h, t, r, nil)
+			w.recordResult(h, t, r, nil)
 		}
 		return err
 	}
-	_ = f.underWay.Acquire(context.Background(), int64(len(data))) // it has no end that could come first
+	_ = f.writeBudget.Acquire(context.Background(), int64(len(data))) // it has no end that could come first
 	for added := false; !added; {
-		var now *piece
+		var now *chunk
 		now, added = w.add(h, in.Offset, data)
 		f.send(now)
 	}
@@ -212,11 +212,11 @@ func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
 }
 
 // send sends a piece, and what comes after it.
-func (f *filesystem) send(p *piece) {
+func (f *filesystem) send(p *chunk) {
 	if p == nil {
 		return
 	}
-	t := f.remote.now()
+	t := f.remote.current()
 	wait := func() (*wire.Reply, error) { return nil, syscall.EIO }
 	// After a panic too: every later call on the file waits for this piece.
 	defer func() { go f.finish(p, t, wait) }()
@@ -224,10 +224,10 @@ func (f *filesystem) send(p *piece) {
 }
 
 // beginWrite sends a piece, and returns a function that waits for the result.
-func (f *filesystem) beginWrite(p *piece, t *talk) (wait func() (*wire.Reply, error)) {
-	number, err := f.numberOf(p.by, t)
+func (f *filesystem) beginWrite(p *chunk, t *session) (wait func() (*wire.Reply, error)) {
+	number, err := f.remoteHandle(p.handle, t)
 	if err == nil {
-		wait, err = t.begin(&wire.Request{Operation: wire.Write, At: wire.Place{Handle: number}, Offset: p.from, Data: p.data})
+		wait, err = t.send(&wire.Request{Operation: wire.OpWrite, At: wire.FileRef{Handle: number}, Offset: p.offset, Data: p.data})
 	}
 	if err != nil {
 		return func() (*wire.Reply, error) { return nil, err }
@@ -236,45 +236,45 @@ func (f *filesystem) beginWrite(p *piece, t *talk) (wait func() (*wire.Reply, er
 }
 
 // finish records the result of a piece, and sends the next one.
-func (f *filesystem) finish(p *piece, t *talk, wait func() (*wire.Reply, error)) {
+func (f *filesystem) finish(p *chunk, t *session, wait func() (*wire.Reply, error)) {
 	r, err := wait()
-	f.underWay.Release(int64(len(p.data)))
+	f.writeBudget.Release(int64(len(p.data)))
 	if err != nil {
-		f.changed([]wire.ID{p.by.of.id}) // the kernel has what was not stored
+		f.invalidate([]wire.FileID{p.handle.node.fileID}) // the kernel has what was not stored
 	}
-	w := &p.by.of.writes
-	w.ended(p.by, t, r, err)
-	f.send(w.answered(p))
+	w := &p.handle.node.writes
+	w.recordResult(p.handle, t, r, err)
+	f.send(w.complete(p))
 }
 
 // Flush implements [fuse.RawFileSystem].
 func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	h := f.handle(in.Fh)
-	w := &h.of.writes
-	w.settle()
-	if t := w.takeLate(h); t != nil {
-		r, err := f.askWith(h, t, &wire.Request{Operation: wire.Flush})
-		w.ended(h, t, r, err)
+	w := &h.node.writes
+	w.wait()
+	if t := w.takeUnflushed(h); t != nil {
+		r, err := f.callHandle(h, t, &wire.Request{Operation: wire.OpFlush})
+		w.recordResult(h, t, r, err)
 	}
-	return status(w.failed(h, false))
+	return status(w.checkError(h, false))
 }
 
 // Fsync implements [fuse.RawFileSystem].
 func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	h := f.handle(in.Fh)
-	w := &h.of.writes
-	w.settle()
-	t := w.takeLate(h)
-	isLate := t != nil
-	if !isLate {
-		t = f.remote.now()
+	w := &h.node.writes
+	w.wait()
+	t := w.takeUnflushed(h)
+	isUnflushed := t != nil
+	if !isUnflushed {
+		t = f.remote.current()
 	}
-	r, err := f.askWith(h, t, &wire.Request{Operation: wire.Sync})
-	if isLate || !errors.Is(err, errGone) { // else the other computer has it, and can store it later
-		w.ended(h, t, r, err)
+	r, err := f.callHandle(h, t, &wire.Request{Operation: wire.OpSync})
+	if isUnflushed || !errors.Is(err, errDisconnected) { // else the other computer has it, and can store it later
+		w.recordResult(h, t, r, err)
 	}
-	if lost := w.synced(h); lost != nil {
-		return status(lost)
+	if writeErr := w.checkErrorForSync(h); writeErr != nil {
+		return status(writeErr)
 	}
 	return status(err)
 }

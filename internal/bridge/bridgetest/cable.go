@@ -11,137 +11,137 @@ import (
 	"time"
 )
 
-// Cable passes TCP connections on to an address, until something happens to it.
-type Cable struct {
-	to       string
+// Proxy passes TCP connections on to an address, until something happens to it.
+type Proxy struct {
+	target   string
 	delay    time.Duration // one way
 	listener net.Listener
 
-	mu     sync.Mutex
-	ends   map[net.Conn]bool
-	isCut  bool
-	rate   int           // bytes per second, each way; 0: as many as come
-	frozen chan struct{} // closed when it thaws; nil: it is not frozen
-	moved  chan struct{} // closed when those who are connected now have no way any more
-	gone   chan struct{} // closed with the cable
+	mu         sync.Mutex
+	conns      map[net.Conn]bool
+	isCut      bool
+	rate       int           // bytes per second, each way; 0: as many as come
+	frozen     chan struct{} // closed when it thaws; nil: it is not frozen
+	blackholed chan struct{} // closed when those who are connected now have no way any more
+	closed     chan struct{} // closed with the cable
 }
 
-// NewCable lays a cable to an address, over which everything takes a while.
-func NewCable(t testing.TB, to string, delay time.Duration) *Cable {
+// NewProxy lays a cable to an address, over which everything takes a while.
+func NewProxy(t testing.TB, to string, delay time.Duration) *Proxy {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := &Cable{to: to, delay: delay, listener: l, ends: map[net.Conn]bool{}, moved: make(chan struct{}), gone: make(chan struct{})}
-	go c.accept()
-	t.Cleanup(func() { _ = l.Close(); c.Cut(); close(c.gone) })
-	return c
+	p := &Proxy{target: to, delay: delay, listener: l, conns: map[net.Conn]bool{}, blackholed: make(chan struct{}), closed: make(chan struct{})}
+	go p.accept()
+	t.Cleanup(func() { _ = l.Close(); p.Cut(); close(p.closed) })
+	return p
 }
 
 // Address is where the cable begins.
-func (c *Cable) Address() string { return c.listener.Addr().String() }
+func (p *Proxy) Address() string { return p.listener.Addr().String() }
 
 // Cut ends all connections, and those that are made until Mend.
-func (c *Cable) Cut() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.isCut = true
-	for end := range c.ends {
-		_ = end.Close()
+func (p *Proxy) Cut() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.isCut = true
+	for conn := range p.conns {
+		_ = conn.Close()
 	}
 }
 
 // Freeze keeps everything back until Mend.
-func (c *Cable) Freeze() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.frozen == nil {
-		c.frozen = make(chan struct{})
+func (p *Proxy) Freeze() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.frozen == nil {
+		p.frozen = make(chan struct{})
 	}
 }
 
-// Move is that a computer has another address now: nothing arrives any more over the connections that
+// Blackhole is that a computer has another address now: nothing arrives any more over the connections that
 // there are, and nobody is told.
-func (c *Cable) Move() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	close(c.moved)
-	c.moved = make(chan struct{})
+func (p *Proxy) Blackhole() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	close(p.blackholed)
+	p.blackholed = make(chan struct{})
 }
 
-// Slow lets no more bytes through in a second, each way.
-func (c *Cable) Slow(rate int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.rate = rate
+// Throttle lets no more bytes through in a second, each way.
+func (p *Proxy) Throttle(rate int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.rate = rate
 }
 
-// Mend makes it whole again. What was kept back arrives now.
-func (c *Cable) Mend() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.isCut = false
-	if c.frozen != nil {
-		close(c.frozen)
-		c.frozen = nil
+// Restore makes it whole again. What was kept back arrives now.
+func (p *Proxy) Restore() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.isCut = false
+	if p.frozen != nil {
+		close(p.frozen)
+		p.frozen = nil
 	}
 }
 
-func (c *Cable) accept() {
+func (p *Proxy) accept() {
 	for {
-		near, err := c.listener.Accept()
+		client, err := p.listener.Accept()
 		if err != nil {
 			return
 		}
-		go c.connect(near)
+		go p.connect(client)
 	}
 }
 
-func (c *Cable) connect(near net.Conn) {
-	defer func() { _ = near.Close() }()
-	far, err := net.Dial("tcp", c.to)
+func (p *Proxy) connect(client net.Conn) {
+	defer func() { _ = client.Close() }()
+	server, err := net.Dial("tcp", p.target)
 	if err != nil {
 		return
 	}
-	defer func() { _ = far.Close() }()
-	c.mu.Lock()
-	isCut, moved := c.isCut, c.moved
+	defer func() { _ = server.Close() }()
+	p.mu.Lock()
+	isCut, blackholed := p.isCut, p.blackholed
 	if !isCut {
-		c.ends[near], c.ends[far] = true, true
+		p.conns[client], p.conns[server] = true, true
 	}
-	c.mu.Unlock()
+	p.mu.Unlock()
 	if isCut {
 		return
 	}
 	var both sync.WaitGroup
-	both.Go(func() { c.pass(near, far, moved) })
-	both.Go(func() { c.pass(far, near, moved) })
+	both.Go(func() { p.forward(client, server, blackholed) })
+	both.Go(func() { p.forward(server, client, blackholed) })
 	both.Wait()
-	c.mu.Lock()
-	delete(c.ends, near)
-	delete(c.ends, far)
-	c.mu.Unlock()
+	p.mu.Lock()
+	delete(p.conns, client)
+	delete(p.conns, server)
+	p.mu.Unlock()
 }
 
-type piece struct {
+type chunk struct {
 	data []byte
 	due  time.Time
 }
 
-// pass takes what comes and gives it on when its time has come.
-func (c *Cable) pass(from, to net.Conn, moved <-chan struct{}) {
-	onWay := make(chan piece, 1024)
+// forward takes what comes and gives it on when its time has come.
+func (p *Proxy) forward(from, to net.Conn, blackholed <-chan struct{}) {
+	inFlight := make(chan chunk, 1024)
 	go func() {
-		defer close(onWay)
+		defer close(inFlight)
 		for buffer := make([]byte, 64<<10); ; {
 			n, err := from.Read(buffer)
 			if n > 0 {
-				onWay <- piece{bytes.Clone(buffer[:n]), time.Now().Add(c.delay)}
+				inFlight <- chunk{bytes.Clone(buffer[:n]), time.Now().Add(p.delay)}
 			}
-			c.mu.Lock()
-			rate := c.rate
-			c.mu.Unlock()
+			p.mu.Lock()
+			rate := p.rate
+			p.mu.Unlock()
 			if rate > 0 {
 				<-time.After(time.Duration(n) * time.Second / time.Duration(rate))
 			}
@@ -150,31 +150,31 @@ func (c *Cable) pass(from, to net.Conn, moved <-chan struct{}) {
 			}
 		}
 	}()
-	for p := range onWay {
-		if c.delay > 0 {
-			<-time.After(time.Until(p.due))
+	for next := range inFlight {
+		if p.delay > 0 {
+			<-time.After(time.Until(next.due))
 		}
-		c.mu.Lock()
-		frozen := c.frozen
-		c.mu.Unlock()
+		p.mu.Lock()
+		frozen := p.frozen
+		p.mu.Unlock()
 		if frozen != nil {
 			<-frozen
 		}
 		select {
-		case <-moved:
-			<-c.gone
+		case <-blackholed:
+			<-p.closed
 		default:
 		}
-		if _, err := to.Write(p.data); err != nil {
+		if _, err := to.Write(next.data); err != nil {
 			break
 		}
 	}
 	select {
-	case <-moved:
-		<-c.gone
+	case <-blackholed:
+		<-p.closed
 	default:
 	}
 	_ = errors.Join(from.Close(), to.Close())
-	for range onWay {
+	for range inFlight {
 	}
 }

@@ -19,233 +19,233 @@ import (
 )
 
 const (
-	// pulse is how often an end says that it is there, and silence after how long without
+	// heartbeatInterval is how often an end says that it is there, and silence after how long without
 	// a word the other one counts as gone.
-	pulse   = time.Second
-	silence = 3 * time.Second
+	heartbeatInterval = time.Second
+	heartbeatTimeout  = 3 * time.Second
 
-	// queued is how many frames wait to be sent before whoever sends more waits too.
-	queued = 16
+	// sendQueueLen is how many frames wait to be sent before whoever sends more waits too.
+	sendQueueLen = 16
 )
 
-// ErrSilent is that nothing was heard from the other end.
-var ErrSilent = errors.New("the other end does not answer")
+// ErrPeerTimeout is that nothing was heard from the other end.
+var ErrPeerTimeout = errors.New("the other end does not answer")
 
-// ErrLeft is that the other end is not connected to the relay any more.
-var ErrLeft = errors.New("the other end has left")
+// ErrPeerLeft is that the other end is not connected to the relay any more.
+var ErrPeerLeft = errors.New("the other end has left")
 
-// ErrEnded is that the bridge was revoked. The relay waits for Close.
-var ErrEnded = errors.New("the folder is shared no more")
+// ErrRevoked is that the bridge was revoked. The relay waits for Close.
+var ErrRevoked = errors.New("the folder is shared no more")
 
 // ErrClosed is that this end has closed the connection.
 var ErrClosed = errors.New("the connection was closed")
 
-// Link is one connection between the two ends. What is sent arrives in whole messages, but
+// Conn is one connection between the two ends. What is sent arrives in whole messages, but
 // not always in order: short messages overtake long ones.
-type Link struct {
-	socket         *websocket.Conn
-	seals, opens   *noise.CipherState
-	short, long    chan []byte
-	joiner         wire.Joiner
-	sealed         []byte
-	watch          *time.Timer
-	ended          context.Context //nolint:containedctx // for whoever waits, with the reason
-	end            context.CancelCauseFunc
-	writerHasEnded sync.WaitGroup
+type Conn struct {
+	socket                   *websocket.Conn
+	sendCipher, recvCipher   *noise.CipherState
+	smallFrames, largeFrames chan []byte
+	reassembler              wire.Reassembler
+	readBuf                  []byte
+	peerTimer                *time.Timer
+	ctx                      context.Context //nolint:containedctx // for whoever waits, with the reason
+	cancel                   context.CancelCauseFunc
+	writer                   sync.WaitGroup
 
-	awake atomic.Int64 // when this end last was, in nanoseconds since 1970: also a computer that sleeps counts those
+	lastAwake atomic.Int64 // when this end last was, in nanoseconds since 1970: also a computer that sleeps counts those
 
-	moved atomic.Int64 // when anything but a sign of life last went or came, as now says it
+	lastActivity atomic.Int64 // when anything but a sign of life last went or came, as now says it
 
-	begun    time.Time    // both ends count microseconds, each from its own begin
-	ahead    atomic.Int64 // how much more the other end has counted, by its last sign of life; 0: none has come
-	distance atomic.Int64
+	start       time.Time    // both ends count microseconds, each from its own begin
+	clockOffset atomic.Int64 // how much more the other end has counted, by its last sign of life; 0: none has come
+	rtt         atomic.Int64
 }
 
-func newLink(socket *websocket.Conn, seals, opens *noise.CipherState) *Link {
-	l := &Link{
-		socket: socket, seals: seals, opens: opens, short: make(chan []byte, queued), long: make(chan []byte, queued),
-		sealed: make([]byte, wire.LongestFrame+17), begun: time.Now(),
+func newConn(socket *websocket.Conn, sendCipher, recvCipher *noise.CipherState) *Conn {
+	c := &Conn{
+		socket: socket, sendCipher: sendCipher, recvCipher: recvCipher, smallFrames: make(chan []byte, sendQueueLen), largeFrames: make(chan []byte, sendQueueLen),
+		readBuf: make([]byte, wire.MaxFrameSize+17), start: time.Now(),
 	}
-	l.awake.Store(time.Now().UnixNano())
-	l.ended, l.end = context.WithCancelCause(context.Background())
-	l.watch = time.AfterFunc(silence, func() { l.fail(ErrSilent) })
-	l.writerHasEnded.Go(l.write)
-	go l.stayAwake()
-	return l
+	c.lastAwake.Store(time.Now().UnixNano())
+	c.ctx, c.cancel = context.WithCancelCause(context.Background())
+	c.peerTimer = time.AfterFunc(heartbeatTimeout, func() { c.fail(ErrPeerTimeout) })
+	c.writer.Go(c.writeLoop)
+	go c.heartbeatLoop()
+	return c
 }
 
 // fail ends the link for the first reason that is given. The connection stays until Close.
-func (l *Link) fail(why error) {
-	l.end(why)
-	l.watch.Stop()
+func (c *Conn) fail(cause error) {
+	c.cancel(cause)
+	c.peerTimer.Stop()
 }
 
 // Close ends the link, if it has not ended, and its connection. What was not sent is not
 // sent any more.
-func (l *Link) Close() {
-	l.fail(ErrClosed)
-	_ = l.socket.CloseNow()
-	l.writerHasEnded.Wait()
+func (c *Conn) Close() {
+	c.fail(ErrClosed)
+	_ = c.socket.CloseNow()
+	c.writer.Wait()
 }
 
-// Ended is closed when the link has ended.
-func (l *Link) Ended() <-chan struct{} { return l.ended.Done() }
+// Done is closed when the link has ended.
+func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
 
 // Err says why the link has ended, nil before.
-func (l *Link) Err() error { return context.Cause(l.ended) }
+func (c *Conn) Err() error { return context.Cause(c.ctx) }
 
 // Send hands a message over. An error means that the other end may have it or not.
-func (l *Link) Send(m wire.Message) error {
-	queue := l.short
-	if len(m.Body) > wire.LongestFrame/2 {
-		queue = l.long
+func (c *Conn) Send(m wire.Message) error {
+	queue := c.smallFrames
+	if len(m.Body) > wire.MaxFrameSize/2 {
+		queue = c.largeFrames
 	}
 	for frame := range wire.Frames(m) {
 		select {
 		case queue <- frame:
-			l.moved.Store(l.now())
-		case <-l.Ended():
-			return l.Err()
+			c.lastActivity.Store(c.now())
+		case <-c.Done():
+			return c.Err()
 		}
 	}
 	return nil
 }
 
-// write sends the frames that wait, the short messages first.
-func (l *Link) write() {
+// writeLoop sends the frames that wait, the short messages first.
+func (c *Conn) writeLoop() {
 	var sealed []byte
 	for {
 		var frame []byte
 		select {
-		case frame = <-l.short:
+		case frame = <-c.smallFrames:
 		default:
 			select {
-			case frame = <-l.short:
-			case frame = <-l.long:
-			case <-l.Ended():
+			case frame = <-c.smallFrames:
+			case frame = <-c.largeFrames:
+			case <-c.Done():
 				return
 			}
 		}
-		err := l.counts()
+		err := c.checkAlive()
 		if err == nil {
-			sealed, err = l.seals.Encrypt(sealed[:0], nil, frame)
+			sealed, err = c.sendCipher.Encrypt(sealed[:0], nil, frame)
 		}
 		if err == nil {
-			err = l.socket.Write(context.Background(), websocket.MessageBinary, sealed)
+			err = c.socket.Write(context.Background(), websocket.MessageBinary, sealed)
 		}
 		if err != nil {
-			l.fail(err)
+			c.fail(err)
 			return
 		}
 	}
 }
 
-// stayAwake says each second that this end is there, and notes it also while a slow line takes nothing.
-func (l *Link) stayAwake() {
-	for l.counts() == nil {
-		l.awake.Store(time.Now().UnixNano())
-		for frame := range wire.Frames(l.signOfLife()) {
+// heartbeatLoop says each second that this end is there, and notes it also while a slow line takes nothing.
+func (c *Conn) heartbeatLoop() {
+	for c.checkAlive() == nil {
+		c.lastAwake.Store(time.Now().UnixNano())
+		for frame := range wire.Frames(c.heartbeat()) {
 			select {
-			case l.short <- frame:
+			case c.smallFrames <- frame:
 			default: // the other end hears enough
 			}
 		}
 		select {
-		case <-time.After(pulse):
-		case <-l.Ended():
+		case <-time.After(heartbeatInterval):
+		case <-c.Done():
 		}
 	}
 }
 
-// counts is an error where the other end has given up by now what it has asked for: this end has
+// checkAlive is an error where the other end has given up by now what it has asked for: this end has
 // failed, or has slept for too long.
-func (l *Link) counts() error {
-	if time.Now().UnixNano()-l.awake.Load() > int64(silence) {
-		l.fail(ErrSilent)
+func (c *Conn) checkAlive() error {
+	if time.Now().UnixNano()-c.lastAwake.Load() > int64(heartbeatTimeout) {
+		c.fail(ErrPeerTimeout)
 	}
-	return l.Err()
+	return c.Err()
 }
 
 // now is in microseconds.
-func (l *Link) now() int64 { return time.Since(l.begun).Microseconds() }
+func (c *Conn) now() int64 { return time.Since(c.start).Microseconds() }
 
-// signOfLife says what time it is here, and what time it would be at the other end if its last
+// heartbeat says what time it is here, and what time it would be at the other end if its last
 // one had come at once.
-func (l *Link) signOfLife() wire.Message {
-	now := l.now()
-	m := wire.Message{Sort: wire.Alive, Number: uint64(now)}
-	if ahead := l.ahead.Load(); ahead != 0 {
-		m.Body = binary.AppendUvarint(nil, uint64(now+ahead))
+func (c *Conn) heartbeat() wire.Message {
+	now := c.now()
+	m := wire.Message{Type: wire.MsgHeartbeat, ID: uint64(now)}
+	if offset := c.clockOffset.Load(); offset != 0 {
+		m.Body = binary.AppendUvarint(nil, uint64(now+offset))
 	}
 	return m
 }
 
-// measure learns from a sign of life how long the way is, there and back.
-func (l *Link) measure(m wire.Message) {
-	now := l.now()
-	l.ahead.Store(int64(m.Number) - now)
-	if here, n := binary.Uvarint(m.Body); n > 0 {
-		l.distance.Store(now - int64(here))
+// updateRTT learns from a sign of life how long the way is, there and back.
+func (c *Conn) updateRTT(m wire.Message) {
+	now := c.now()
+	c.clockOffset.Store(int64(m.ID) - now)
+	if echoed, n := binary.Uvarint(m.Body); n > 0 {
+		c.rtt.Store(now - int64(echoed))
 	}
 }
 
-// Distance is how long a message and its answer are on the way, 0 while nobody knows: it is
+// RTT is how long a message and its answer are on the way, 0 while nobody knows: it is
 // measured each second.
-func (l *Link) Distance() time.Duration {
-	return time.Duration(l.distance.Load()) * time.Microsecond
+func (c *Conn) RTT() time.Duration {
+	return time.Duration(c.rtt.Load()) * time.Microsecond
 }
 
-// Still is for how long nothing but signs of life went or came.
-func (l *Link) Still() time.Duration {
-	return time.Duration(l.now()-l.moved.Load()) * time.Microsecond
+// IdleTime is for how long nothing but signs of life went or came.
+func (c *Conn) IdleTime() time.Duration {
+	return time.Duration(c.now()-c.lastActivity.Load()) * time.Microsecond
 }
 
 // Receive returns the next message. One goroutine may call it. Where the link ends because the other
 // end is silent, Receive returns only after Close.
-func (l *Link) Receive() (wire.Message, error) {
+func (c *Conn) Receive() (wire.Message, error) {
 	for {
-		frame, err := l.frame()
+		frame, err := c.readFrame()
 		if err == nil {
 			var m wire.Message
-			var whole bool
-			m, whole, err = l.joiner.Add(frame)
-			if !whole || m.Sort != wire.Alive {
-				l.moved.Store(l.now())
+			var complete bool
+			m, complete, err = c.reassembler.Add(frame)
+			if !complete || m.Type != wire.MsgHeartbeat {
+				c.lastActivity.Store(c.now())
 			}
 			switch {
-			case whole && m.Sort == wire.Alive:
-				l.measure(m)
-			case whole:
-				if err = l.counts(); err == nil {
+			case complete && m.Type == wire.MsgHeartbeat:
+				c.updateRTT(m)
+			case complete:
+				if err = c.checkAlive(); err == nil {
 					return m, nil
 				}
 			}
 		}
 		if err != nil {
-			l.fail(err)
-			return wire.Message{}, l.Err()
+			c.fail(err)
+			return wire.Message{}, c.Err()
 		}
 	}
 }
 
-// frame reads and opens one frame.
-func (l *Link) frame() ([]byte, error) {
-	sort, from, err := l.socket.Reader(context.Background()) // both end with Close
+// readFrame reads and opens one frame.
+func (c *Conn) readFrame() ([]byte, error) {
+	typ, r, err := c.socket.Reader(context.Background()) // both end with Close
 	if err != nil {
 		return nil, err
 	}
-	if sort == websocket.MessageText { // the relay's own word
+	if typ == websocket.MessageText { // the relay's own word
 		var e Event
-		if err := json.NewDecoder(from).Decode(&e); err == nil && e.Event == Ended {
-			return nil, ErrEnded
+		if err := json.NewDecoder(r).Decode(&e); err == nil && e.Event == EventRevoked {
+			return nil, ErrRevoked
 		}
-		return nil, ErrLeft
+		return nil, ErrPeerLeft
 	}
-	n, err := io.ReadFull(from, l.sealed)
+	n, err := io.ReadFull(r, c.readBuf)
 	if !errors.Is(err, io.ErrUnexpectedEOF) { // the buffer has room for more than any frame
-		return nil, errors.Join(wire.ErrFrame, err)
+		return nil, errors.Join(wire.ErrInvalidFrame, err)
 	}
-	l.watch.Reset(silence)
-	return l.opens.Decrypt(nil, nil, l.sealed[:n])
+	c.peerTimer.Reset(heartbeatTimeout)
+	return c.recvCipher.Decrypt(nil, nil, c.readBuf[:n])
 }

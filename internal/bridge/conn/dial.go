@@ -24,30 +24,30 @@ type Role string
 
 // The two ends.
 const (
-	Client Role = "client" // shares a folder
-	Mount  Role = "mount"  // mounts it
+	RoleClient Role = "client" // shares a folder
+	RoleMount  Role = "mount"  // mounts it
 )
 
 // What a relay closes a connection with when there is no use in coming again.
 const (
-	StatusToken   websocket.StatusCode = 4401 // the token is none, or not for this
-	StatusRefused websocket.StatusCode = 4403
-	StatusEnded   websocket.StatusCode = 4410 // the bridge has ended
+	StatusInvalidToken websocket.StatusCode = 4401 // the token is none, or not for this
+	StatusRefused      websocket.StatusCode = 4403
+	StatusRevoked      websocket.StatusCode = 4410 // the bridge has ended
 )
 
-// Refused is that the relay lets nobody in with this token.
-type Refused struct {
+// RefusedError is that the relay lets nobody in with this token.
+type RefusedError struct {
 	Status websocket.StatusCode
 	Reason string
 }
 
-func (r *Refused) Error() string { return "the relay refuses: " + r.Reason }
+func (r *RefusedError) Error() string { return "the relay refuses: " + r.Reason }
 
-// ErrNoRelay is that nobody answers where the relay should be.
-var ErrNoRelay = errors.New("the relay cannot be reached")
+// ErrRelayUnreachable is that nobody answers where the relay should be.
+var ErrRelayUnreachable = errors.New("the relay cannot be reached")
 
-// First is the first thing that an end says to a relay, as JSON.
-type First struct {
+// AuthMessage is the first thing that an end says to a relay, as JSON.
+type AuthMessage struct {
 	Role  Role   `json:"role"`
 	Token string `json:"token"`
 }
@@ -61,49 +61,49 @@ type Event struct {
 
 // The events.
 const (
-	Accepted  = "accepted"
-	Paired    = "paired"
-	PeerLeft  = "peer-left"
-	KeepAlive = "keepalive"
-	Ended     = "ended" // the bridge was revoked: the mount forgets what it has read, and then closes
+	EventAccepted  = "accepted"
+	EventPaired    = "paired"
+	EventPeerLeft  = "peer-left"
+	EventKeepAlive = "keepalive"
+	EventRevoked   = "ended" // the bridge was revoked: the mount forgets what it has read, and then closes
 )
 
 // keySize is that of the key that both ends have, and the relay has not.
 const keySize = 32
 
-// handshakeTime bounds what is said before a connection is sealed.
-const handshakeTime = 10 * time.Second
+// handshakeTimeout bounds what is said before a connection is sealed.
+const handshakeTimeout = 10 * time.Second
 
-// relayTime is after how long without a word from the relay another one is tried. It says
+// relayTimeout is after how long without a word from the relay another one is tried. It says
 // something every 10 seconds.
-const relayTime = 25 * time.Second
+const relayTimeout = 25 * time.Second
 
 // Dial connects to the relay at a URL that ends in /bridges/UID, and waits for the other
 // end. The token is what the relay gave, a "#", and the key of both ends.
-func Dial(ctx context.Context, client *http.Client, url, token string, role Role) (*Link, error) {
+func Dial(ctx context.Context, client *http.Client, url, token string, role Role) (*Conn, error) {
 	signed, key, err := SplitToken(token)
 	if err != nil {
 		return nil, err
 	}
-	traced := httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: takeLittle})
+	traced := httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: limitUnsent})
 	socket, _, err := websocket.Dial(traced, url, &websocket.DialOptions{HTTPClient: client}) //nolint:bodyclose // it has none
 	if err != nil {
-		if network, ok := errors.AsType[*net.OpError](err); ok {
-			err = network // what is around it says nothing to anybody
+		if opErr, ok := errors.AsType[*net.OpError](err); ok {
+			err = opErr // what is around it says nothing to anybody
 		}
-		return nil, fmt.Errorf("%w: %w", ErrNoRelay, err)
+		return nil, fmt.Errorf("%w: %w", ErrRelayUnreachable, err)
 	}
-	socket.SetReadLimit(wire.LongestFrame + 16)
-	l, err := meet(ctx, socket, First{role, signed}, path.Base(url), key)
+	socket.SetReadLimit(wire.MaxFrameSize + 16)
+	c, err := pair(ctx, socket, AuthMessage{role, signed}, path.Base(url), key)
 	if err != nil {
 		_ = socket.CloseNow()
 		var closed websocket.CloseError
-		if errors.As(err, &closed) && (closed.Code == StatusToken || closed.Code == StatusRefused || closed.Code == StatusEnded) {
-			return nil, &Refused{closed.Code, closed.Reason}
+		if errors.As(err, &closed) && (closed.Code == StatusInvalidToken || closed.Code == StatusRefused || closed.Code == StatusRevoked) {
+			return nil, &RefusedError{closed.Code, closed.Reason}
 		}
 		return nil, err
 	}
-	return l, nil
+	return c, nil
 }
 
 // SplitToken returns what the relay wants to see of a token, and the key that it must not.
@@ -128,8 +128,8 @@ func Sandbox(token string) string {
 	return claims.Sandbox
 }
 
-func meet(ctx context.Context, socket *websocket.Conn, first First, bridge string, key []byte) (*Link, error) {
-	hello, err := json.Marshal(first)
+func pair(ctx context.Context, socket *websocket.Conn, auth AuthMessage, bridge string, key []byte) (*Conn, error) {
+	hello, err := json.Marshal(auth)
 	if err != nil {
 		return nil, err
 	}
@@ -138,66 +138,66 @@ func meet(ctx context.Context, socket *websocket.Conn, first First, bridge strin
 	}
 	for paired := false; !paired; {
 		var e Event
-		if err := read(ctx, socket, relayTime, websocket.MessageText, func(text []byte) error { return json.Unmarshal(text, &e) }); err != nil {
+		if err := readMessage(ctx, socket, relayTimeout, websocket.MessageText, func(text []byte) error { return json.Unmarshal(text, &e) }); err != nil {
 			return nil, fmt.Errorf("wait for the other end: %w", err)
 		}
-		paired = e.Event == Paired
+		paired = e.Event == EventPaired
 	}
-	ctx, cancel := context.WithTimeout(ctx, handshakeTime)
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
-	seals, opens, err := shake(ctx, socket, first.Role == Mount, bridge, key)
+	sendCipher, recvCipher, err := handshake(ctx, socket, auth.Role == RoleMount, bridge, key)
 	if err != nil {
 		return nil, fmt.Errorf("agree on a key with the other end: %w", err)
 	}
-	return newLink(socket, seals, opens), nil
+	return newConn(socket, sendCipher, recvCipher), nil
 }
 
-// read reads one message of a sort.
-func read(ctx context.Context, socket *websocket.Conn, patience time.Duration, sort websocket.MessageType, do func([]byte) error) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+// readMessage reads one message of a sort.
+func readMessage(ctx context.Context, socket *websocket.Conn, timeout time.Duration, typ websocket.MessageType, do func([]byte) error) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	got, text, err := socket.Read(ctx)
+	info, text, err := socket.Read(ctx)
 	if err != nil {
 		return err
 	}
-	if got != sort {
-		return fmt.Errorf("a %v where a %v is expected", got, sort)
+	if info != typ {
+		return fmt.Errorf("a %v where a %v is expected", info, typ)
 	}
 	return do(text)
 }
 
-// shake is the Noise handshake NNpsk0: who has the key of the bridge is the other end.
-func shake(ctx context.Context, socket *websocket.Conn, begins bool, bridge string, key []byte) (seals, opens *noise.CipherState, err error) {
+// handshake is the Noise handshake NNpsk0: who has the key of the bridge is the other end.
+func handshake(ctx context.Context, socket *websocket.Conn, initiator bool, bridge string, key []byte) (sendCipher, recvCipher *noise.CipherState, err error) {
 	state, err := noise.NewHandshakeState(noise.Config{
 		CipherSuite: noise.NewCipherSuite(noise.DH25519, noise.CipherAESGCM, noise.HashSHA256),
-		Pattern:     noise.HandshakeNN, Initiator: begins, PresharedKey: key,
+		Pattern:     noise.HandshakeNN, Initiator: initiator, PresharedKey: key,
 		Prologue: fmt.Appendf(nil, "node-mounts bridge %d %s", wire.Version, bridge),
 	})
 	if err != nil {
 		return nil, nil, err
 	}
-	say := func() (a, b *noise.CipherState, err error) {
+	send := func() (a, b *noise.CipherState, err error) {
 		text, a, b, err := state.WriteMessage(nil, nil)
 		if err == nil {
 			err = socket.Write(ctx, websocket.MessageBinary, text)
 		}
 		return a, b, err
 	}
-	hear := func() (a, b *noise.CipherState, err error) {
-		err = read(ctx, socket, handshakeTime, websocket.MessageBinary, func(text []byte) error {
+	receive := func() (a, b *noise.CipherState, err error) {
+		err = readMessage(ctx, socket, handshakeTimeout, websocket.MessageBinary, func(text []byte) error {
 			_, a, b, err = state.ReadMessage(nil, text)
 			return err
 		})
 		return a, b, err
 	}
-	if begins {
-		if _, _, err = say(); err == nil {
-			seals, opens, err = hear()
+	if initiator {
+		if _, _, err = send(); err == nil {
+			sendCipher, recvCipher, err = receive()
 		}
-		return seals, opens, err
+		return sendCipher, recvCipher, err
 	}
-	if _, _, err = hear(); err == nil {
-		opens, seals, err = say()
+	if _, _, err = receive(); err == nil {
+		recvCipher, sendCipher, err = send()
 	}
-	return seals, opens, err
+	return sendCipher, recvCipher, err
 }

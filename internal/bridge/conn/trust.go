@@ -8,9 +8,9 @@ import (
 	"os"
 )
 
-// Trusting returns a client that trusts the certificates in a file (PEM) beside the system's, or nil,
+// NewHTTPClient returns a client that trusts the certificates in a file (PEM) beside the system's, or nil,
 // which is the system's client, if there is no file.
-func Trusting(caFile string) (*http.Client, error) {
+func NewHTTPClient(caFile string) (*http.Client, error) {
 	if caFile == "" {
 		return nil, nil //nolint:nilnil // as Dial takes it
 	}
@@ -25,7 +25,7 @@ func Trusting(caFile string) (*http.Client, error) {
 	if !roots.AppendCertsFromPEM(pem) {
 		return nil, fmt.Errorf("--relay-ca-file: there is no certificate in %s", caFile)
 	}
-	over := http.DefaultTransport.(*http.Transport).Clone()
-	over.TLSClientConfig = &tls.Config{RootCAs: roots}
-	return &http.Client{Transport: over}, nil
+	transport := http.DefaultTransport.(*http.Transport).Clone()
+	transport.TLSClientConfig = &tls.Config{RootCAs: roots}
+	return &http.Client{Transport: transport}, nil
 }

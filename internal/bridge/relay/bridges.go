@@ -13,25 +13,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 )
 
-// bridges are those that count, in a file so that a relay which is started anew knows them.
-type bridges struct {
+// store are those that count, in a file so that a relay which is started anew knows them.
+type store struct {
 	path string // "": in no file
 
-	mu  sync.Mutex
-	all map[string]admin.Bridge
+	mu    sync.Mutex
+	byUID map[string]admin.Bridge
 }
 
-func openBridges(path string) (*bridges, error) {
-	b := &bridges{path: path, all: map[string]admin.Bridge{}}
+func openStore(path string) (*store, error) {
+	b := &store{path: path, byUID: map[string]admin.Bridge{}}
 	if path == "" {
 		return b, nil
 	}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return b, b.change(func() error { return nil }) // whether it can be written shows now
+		return b, b.update(func() error { return nil }) // whether it can be written shows now
 	}
 	if err == nil {
-		err = json.Unmarshal(text, &b.all)
+		err = json.Unmarshal(text, &b.byUID)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the bridges: %w", err)
@@ -39,20 +39,20 @@ func openBridges(path string) (*bridges, error) {
 	return b, nil
 }
 
-// find returns a bridge that counts now.
-func (b *bridges) find(uid string) (admin.Bridge, bool) {
+// get returns a bridge that counts now.
+func (b *store) get(uid string) (admin.Bridge, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	found, ok := b.all[uid]
+	found, ok := b.byUID[uid]
 	return found, ok && time.Now().Before(found.Expires)
 }
 
 // count is how many count now.
-func (b *bridges) count() (n int) {
+func (b *store) count() (n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	for _, one := range b.all {
-		if time.Now().Before(one.Expires) {
+	for _, bridge := range b.byUID {
+		if time.Now().Before(bridge.Expires) {
 			n++
 		}
 	}
@@ -60,42 +60,42 @@ func (b *bridges) count() (n int) {
 }
 
 // add adds a bridge, unless that goes beyond a limit: then the error is a *link.Refused.
-func (b *bridges) add(one admin.Bridge, l Limits) error {
-	return b.change(func() error {
-		if refused := l.refuseBridge(b.all, one.Owner); refused != nil {
+func (b *store) add(bridge admin.Bridge, l Limits) error {
+	return b.update(func() error {
+		if refused := l.checkBridge(b.byUID, bridge.Owner); refused != nil {
 			return refused
 		}
-		b.all[one.UID] = one
+		b.byUID[bridge.UID] = bridge
 		return nil
 	})
 }
 
-func (b *bridges) remove(uid string) error {
-	return b.change(func() error { delete(b.all, uid); return nil })
+func (b *store) remove(uid string) error {
+	return b.update(func() error { delete(b.byUID, uid); return nil })
 }
 
-// change changes the bridges here and in the file, or neither.
-func (b *bridges) change(what func() error) error {
+// update changes the bridges here and in the file, or neither.
+func (b *store) update(what func() error) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	before := maps.Clone(b.all)
+	before := maps.Clone(b.byUID)
 	now := time.Now()
-	maps.DeleteFunc(b.all, func(_ string, one admin.Bridge) bool { return now.After(one.Expires) })
+	maps.DeleteFunc(b.byUID, func(_ string, bridge admin.Bridge) bool { return now.After(bridge.Expires) })
 	err := what()
 	if err == nil {
 		err = b.save()
 	}
 	if err != nil {
-		b.all = before
+		b.byUID = before
 	}
 	return err
 }
 
-func (b *bridges) save() error {
+func (b *store) save() error {
 	if b.path == "" {
 		return nil
 	}
-	text, err := json.Marshal(b.all)
+	text, err := json.Marshal(b.byUID)
 	if err != nil {
 		return err
 	}

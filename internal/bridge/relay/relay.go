@@ -20,11 +20,11 @@ import (
 )
 
 const (
-	// firstTime is how long somebody may take to say who they are.
-	firstTime = 10 * time.Second
-	// dropTime is how long a mount has to forget what it has read, once its bridge was
+	// authTimeout is how long somebody may take to say who they are.
+	authTimeout = 10 * time.Second
+	// revokeTimeout is how long a mount has to forget what it has read, once its bridge was
 	// revoked. One that does not answer has forgotten it by then.
-	dropTime = 3500 * time.Millisecond
+	revokeTimeout = 3500 * time.Millisecond
 )
 
 // Settings are those of a relay.
@@ -32,7 +32,7 @@ type Settings struct {
 	Key        []byte // signs the tokens; relays with the same key accept each other's
 	AdminToken string // lets its owner make and revoke bridges; "": nobody can
 	URL        string // where the ends find it: wss://HOST; "": as whoever makes a bridge does
-	State      string // the file that the bridges are in; "": none
+	StateFile  string // the file that the bridges are in; "": none
 	Limits     Limits
 	Log        *slog.Logger
 }
@@ -40,30 +40,30 @@ type Settings struct {
 // Relay is an [http.Handler] for /bridges/UID and the API that makes bridges.
 type Relay struct {
 	settings Settings
-	bridges  *bridges
+	bridges  *store
 	metrics  *telemetry.Relay
 	mux      *http.ServeMux
 
-	mu      sync.Mutex
-	ends    map[string]map[*end]bool // of each bridge
-	waiting map[meeting][]*end       // in the order in which they came
+	mu        sync.Mutex
+	endpoints map[string]map[*endpoint]bool // of each bridge
+	waiting   map[waitKey][]*endpoint       // in the order in which they came
 }
 
-// meeting is where an end waits for the other one.
-type meeting struct {
+// waitKey is where an end waits for the other one.
+type waitKey struct {
 	bridge string
 	role   conn.Role
 }
 
 // New makes a relay.
 func New(s Settings) (*Relay, error) {
-	b, err := openBridges(s.State)
+	b, err := openStore(s.StateFile)
 	if err != nil {
 		return nil, err
 	}
-	r := &Relay{settings: s, bridges: b, metrics: telemetry.NewRelay(b.count), mux: http.NewServeMux(), ends: map[string]map[*end]bool{}, waiting: map[meeting][]*end{}}
-	r.mux.HandleFunc("GET /bridges/{bridge}", r.serve)
-	r.handleAPI()
+	r := &Relay{settings: s, bridges: b, metrics: telemetry.NewRelay(b.count), mux: http.NewServeMux(), endpoints: map[string]map[*endpoint]bool{}, waiting: map[waitKey][]*endpoint{}}
+	r.mux.HandleFunc("GET /bridges/{bridge}", r.handleConnect)
+	r.registerAPI()
 	return r, nil
 }
 
@@ -71,46 +71,46 @@ func New(s Settings) (*Relay, error) {
 func (r *Relay) Metrics() prometheus.Gatherer { return r.metrics.Gatherer() }
 
 // ServeHTTP implements [http.Handler].
-func (r *Relay) ServeHTTP(w http.ResponseWriter, q *http.Request) { r.mux.ServeHTTP(w, q) }
+func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) { r.mux.ServeHTTP(w, req) }
 
-func (r *Relay) serve(w http.ResponseWriter, q *http.Request) {
+func (r *Relay) handleConnect(w http.ResponseWriter, req *http.Request) {
 	// Browsers have no tokens: it does not matter which page asks.
-	socket, err := websocket.Accept(w, q, &websocket.AcceptOptions{InsecureSkipVerify: true})
+	socket, err := websocket.Accept(w, req, &websocket.AcceptOptions{InsecureSkipVerify: true})
 	if err != nil {
 		return // it was answered
 	}
 	defer func() { _ = socket.CloseNow() }()
-	socket.SetReadLimit(longest)
-	g, err := r.admit(q.Context(), socket, q.PathValue("bridge"))
+	socket.SetReadLimit(maxMessageSize)
+	claims, err := r.authenticate(req.Context(), socket, req.PathValue("bridge"))
 	if err != nil {
-		r.refuse(socket, &conn.Refused{Status: conn.StatusToken, Reason: err.Error()})
+		r.refuse(socket, &conn.RefusedError{Status: conn.StatusInvalidToken, Reason: err.Error()})
 		return
 	}
-	e := &end{socket: socket, role: g.Role, passed: r.metrics.Passed, peer: make(chan *end, 1), gone: make(chan struct{})}
-	if refused := r.enter(g.Bridge, e); refused != nil {
+	e := &endpoint{socket: socket, role: claims.Role, countBytes: r.metrics.Forwarded, peer: make(chan *endpoint, 1), done: make(chan struct{})}
+	if refused := r.register(claims.Bridge, e); refused != nil {
 		r.refuse(socket, refused)
 		return
 	}
-	defer r.leave(g.Bridge, e)
-	if say(q.Context(), socket, conn.Event{Event: conn.Accepted, Role: g.Role, Bridge: g.Bridge}) != nil {
+	defer r.unregister(claims.Bridge, e)
+	if sendEvent(req.Context(), socket, conn.Event{Event: conn.EventAccepted, Role: claims.Role, Bridge: claims.Bridge}) != nil {
 		return
 	}
-	r.meet(g.Bridge, e)
-	ctx, cancel := context.WithDeadline(q.Context(), e.until)
+	r.pair(claims.Bridge, e)
+	ctx, cancel := context.WithDeadline(req.Context(), e.expires)
 	defer cancel()
-	e.pass(ctx)
+	e.forward(ctx)
 }
 
-func (r *Relay) refuse(socket *websocket.Conn, why *conn.Refused) {
-	r.count(why)
-	_ = socket.Close(why.Status, why.Reason)
+func (r *Relay) refuse(socket *websocket.Conn, refusal *conn.RefusedError) {
+	r.countRefusal(refusal)
+	_ = socket.Close(refusal.Status, refusal.Reason)
 }
 
-// count counts a refusal.
-func (r *Relay) count(why *conn.Refused) {
+// countRefusal counts a refusal.
+func (r *Relay) countRefusal(refusal *conn.RefusedError) {
 	reason := telemetry.RefusedToken
-	switch why.Status {
-	case conn.StatusEnded:
+	switch refusal.Status {
+	case conn.StatusRevoked:
 		reason = telemetry.RefusedEnded
 	case conn.StatusRefused:
 		reason = telemetry.RefusedPerson
@@ -120,91 +120,91 @@ func (r *Relay) count(why *conn.Refused) {
 	r.metrics.Refused(reason)
 }
 
-// admit reads who somebody says to be.
-func (r *Relay) admit(ctx context.Context, socket *websocket.Conn, bridge string) (Grant, error) {
-	ctx, cancel := context.WithTimeout(ctx, firstTime)
+// authenticate reads who somebody says to be.
+func (r *Relay) authenticate(ctx context.Context, socket *websocket.Conn, bridge string) (Claims, error) {
+	ctx, cancel := context.WithTimeout(ctx, authTimeout)
 	defer cancel()
 	_, text, err := socket.Read(ctx)
 	if err != nil {
-		return Grant{}, err
+		return Claims{}, err
 	}
-	var first conn.First
+	var first conn.AuthMessage
 	if err := json.Unmarshal(text, &first); err != nil {
-		return Grant{}, errors.New("the first message is no JSON object with role and token")
+		return Claims{}, errors.New("the first message is no JSON object with role and token")
 	}
-	g, err := check(r.settings.Key, first.Token, time.Now())
-	if err == nil && (g.Bridge != bridge || g.Role != first.Role) {
+	claims, err := verify(r.settings.Key, first.Token, time.Now())
+	if err == nil && (claims.Bridge != bridge || claims.Role != first.Role) {
 		err = errors.New("the token is for another bridge or role")
 	}
 	// Nodes enforce the binding that they read in a mount token.
-	if b, ok := r.bridges.find(bridge); err == nil && ok && g.Role == conn.Mount && g.Sandbox != b.Sandbox {
+	if b, ok := r.bridges.get(bridge); err == nil && ok && claims.Role == conn.RoleMount && claims.Sandbox != b.Sandbox {
 		err = errors.New("the token is not for the sandbox that the bridge is bound to")
 	}
-	return g, err
+	return claims, err
 }
 
-// enter adds an end to those of its bridge, or says why it may not.
-func (r *Relay) enter(bridge string, e *end) *conn.Refused {
+// register adds an end to those of its bridge, or says why it may not.
+func (r *Relay) register(bridge string, e *endpoint) *conn.RefusedError {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	// Whoever revokes the bridge either sees this end or was faster.
-	b, ok := r.bridges.find(bridge)
+	b, ok := r.bridges.get(bridge)
 	if !ok {
-		return &conn.Refused{Status: conn.StatusEnded, Reason: errNoBridge.Error()}
+		return &conn.RefusedError{Status: conn.StatusRevoked, Reason: errNoBridge.Error()}
 	}
-	if refused := r.settings.Limits.refuseEnd(r.ends, b); refused != nil {
+	if refused := r.settings.Limits.checkConnection(r.endpoints, b); refused != nil {
 		return refused
 	}
-	e.owner, e.until = b.Owner, b.Expires
-	if r.ends[bridge] == nil {
-		r.ends[bridge] = map[*end]bool{}
+	e.owner, e.expires = b.Owner, b.Expires
+	if r.endpoints[bridge] == nil {
+		r.endpoints[bridge] = map[*endpoint]bool{}
 	}
-	r.ends[bridge][e] = true
-	r.metrics.Entered(string(e.role))
+	r.endpoints[bridge][e] = true
+	r.metrics.Connected(string(e.role))
 	return nil
 }
 
-// meet brings an end together with the one that waits for it, or has it wait.
-func (r *Relay) meet(bridge string, e *end) {
+// pair brings an end together with the one that waits for it, or has it wait.
+func (r *Relay) pair(bridge string, e *endpoint) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	at, other := meeting{bridge, e.role}, meeting{bridge, conn.Client}
-	if e.role == conn.Client {
-		other.role = conn.Mount
+	key, other := waitKey{bridge, e.role}, waitKey{bridge, conn.RoleClient}
+	if e.role == conn.RoleClient {
+		other.role = conn.RoleMount
 	}
 	if waiting := r.waiting[other]; len(waiting) > 0 {
 		last := len(waiting) - 1 // an older one may have gone without a word
-		r.set(other, waiting[:last])
+		r.setWaiting(other, waiting[:last])
 		waiting[last].peer <- e
 		e.peer <- waiting[last]
 		return
 	}
-	r.waiting[at] = append(r.waiting[at], e)
+	r.waiting[key] = append(r.waiting[key], e)
 }
 
-func (r *Relay) leave(bridge string, e *end) {
+func (r *Relay) unregister(bridge string, e *endpoint) {
 	r.mu.Lock()
-	at := meeting{bridge, e.role}
-	r.set(at, slices.DeleteFunc(r.waiting[at], func(other *end) bool { return other == e }))
-	delete(r.ends[bridge], e)
-	r.metrics.Left(string(e.role))
-	if len(r.ends[bridge]) == 0 {
-		delete(r.ends, bridge)
+	key := waitKey{bridge, e.role}
+	r.setWaiting(key, slices.DeleteFunc(r.waiting[key], func(other *endpoint) bool { return other == e }))
+	delete(r.endpoints[bridge], e)
+	r.metrics.Disconnected(string(e.role))
+	if len(r.endpoints[bridge]) == 0 {
+		delete(r.endpoints, bridge)
 	}
 	r.mu.Unlock()
-	close(e.gone)
+	close(e.done)
 	select {
 	case peer := <-e.peer: // it came in the same moment
-		peer.goodbye()
+		peer.closePeerLeft()
 	default:
 	}
 }
 
-func (r *Relay) set(at meeting, waiting []*end) {
+func (r *Relay) setWaiting(key waitKey, waiting []*endpoint) {
 	if len(waiting) == 0 {
-		delete(r.waiting, at)
+		delete(r.waiting, key)
 	} else {
-		r.waiting[at] = waiting
+		r.waiting[key] = waiting
 	}
 }
 
@@ -215,24 +215,24 @@ func (r *Relay) Revoke(bridge string) error {
 		return err
 	}
 	r.mu.Lock()
-	var mounts []*end
-	for e := range r.ends[bridge] {
+	var mounts []*endpoint
+	for e := range r.endpoints[bridge] {
 		e.revoked.Store(true)
-		if e.role == conn.Mount {
+		if e.role == conn.RoleMount {
 			mounts = append(mounts, e)
 		} else {
 			defer func() { _ = e.socket.CloseNow() }()
 		}
 	}
 	r.mu.Unlock()
-	late := time.After(dropTime)
+	deadline := time.After(revokeTimeout)
 	for _, e := range mounts {
-		e.tell(conn.Event{Event: conn.Ended})
+		e.trySend(conn.Event{Event: conn.EventRevoked})
 	}
 	for _, e := range mounts {
 		select {
-		case <-e.gone:
-		case <-late:
+		case <-e.done:
+		case <-deadline:
 		}
 		_ = e.socket.CloseNow()
 	}
@@ -245,9 +245,9 @@ func (r *Relay) Close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var all sync.WaitGroup
-	for _, ends := range r.ends {
-		for e := range ends {
-			all.Go(e.goodbye)
+	for _, endpoints := range r.endpoints {
+		for e := range endpoints {
+			all.Go(e.closePeerLeft)
 		}
 	}
 	all.Wait()

@@ -42,34 +42,34 @@ func startRelay(t *testing.T, s relay.Settings) (admin.Client, *relay.Relay) {
 	return admin.Client{URL: server.URL, Token: s.AdminToken}, r
 }
 
-func bridge(t *testing.T, c admin.Client) admin.Made {
+func bridge(t *testing.T, c admin.Client) admin.CreateResponse {
 	t.Helper()
-	m, err := c.Make(t.Context(), admin.Wanted{Folder: "thesis", Mode: "rw"})
+	m, err := c.Create(t.Context(), admin.CreateRequest{Folder: "thesis", Mode: "rw"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	return m
 }
 
-// meet connects both ends of a bridge.
-func meet(t *testing.T, b admin.Made) (client, mount *conn.Link) {
+// connectBoth connects both ends of a bridge.
+func connectBoth(t *testing.T, b admin.CreateResponse) (client, mount *conn.Conn) {
 	t.Helper()
-	return meetOver(t, b.RelayURL, b)
+	return connectBothVia(t, b.RelayURL, b)
 }
 
-// meetOver is meet with another way from the client to the relay.
-func meetOver(t *testing.T, url string, b admin.Made) (client, mount *conn.Link) {
+// connectBothVia is meet with another way from the client to the relay.
+func connectBothVia(t *testing.T, url string, b admin.CreateResponse) (client, mount *conn.Conn) {
 	t.Helper()
 	type end struct {
-		l   *conn.Link
+		l   *conn.Conn
 		err error
 	}
 	clients := make(chan end, 1)
 	go func() {
-		l, err := conn.Dial(t.Context(), nil, url, b.ClientToken, conn.Client)
+		l, err := conn.Dial(t.Context(), nil, url, b.ClientToken, conn.RoleClient)
 		clients <- end{l, err}
 	}()
-	mount, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.Mount)
+	mount, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.RoleMount)
 	other := <-clients
 	if err := errors.Join(err, other.err); err != nil {
 		t.Fatal(err)
@@ -83,14 +83,14 @@ func TestOnlyTheRightTokenLetsIn(t *testing.T) {
 	c := start(t, settings())
 	b, other := bridge(t, c), bridge(t, c)
 	key := b.MountToken[strings.Index(b.MountToken, "#"):]
-	sign := func(g relay.Grant, with string) string { return relay.Sign([]byte(with), g) + key }
+	sign := func(claims relay.Claims, with string) string { return relay.Sign([]byte(with), claims) + key }
 	later := time.Now().Add(time.Hour).Unix()
-	right := relay.Grant{Bridge: b.UID, Role: conn.Mount, Expires: later}
+	right := relay.Claims{Bridge: b.UID, Role: conn.RoleMount, Expires: later}
 	gone := bridge(t, c)
 	if err := c.Revoke(t.Context(), gone.UID); err != nil {
 		t.Fatal(err)
 	}
-	bound, err := c.Make(t.Context(), admin.Wanted{Sandbox: "ada"})
+	bound, err := c.Create(t.Context(), admin.CreateRequest{Sandbox: "ada"})
 	if err != nil || conn.Sandbox(bound.MountToken) != "ada" {
 		t.Fatalf("a bound bridge has a token for %q: %v", conn.Sandbox(bound.MountToken), err)
 	}
@@ -98,23 +98,23 @@ func TestOnlyTheRightTokenLetsIn(t *testing.T) {
 		url, token string
 		status     websocket.StatusCode
 	}{
-		"without a sandbox":  {bound.RelayURL, sign(relay.Grant{Bridge: bound.UID, Role: conn.Mount, Expires: later}, "the key"), conn.StatusToken},
-		"expired":            {b.RelayURL, sign(relay.Grant{Bridge: b.UID, Role: conn.Mount, Expires: time.Now().Unix() - 1}, "the key"), conn.StatusToken},
-		"forged":             {b.RelayURL, sign(right, "another key"), conn.StatusToken},
-		"of another bridge":  {b.RelayURL, other.MountToken, conn.StatusToken},
-		"at another bridge":  {other.RelayURL, b.MountToken, conn.StatusToken},
-		"of the other role":  {b.RelayURL, b.ClientToken, conn.StatusToken},
-		"of nothing":         {b.RelayURL, "x.y" + key, conn.StatusToken},
-		"of a revoked one":   {gone.RelayURL, gone.MountToken, conn.StatusEnded},
-		"of one never made":  {strings.Replace(b.RelayURL, b.UID, "none", 1), sign(relay.Grant{Bridge: "none", Role: conn.Mount, Expires: later}, "the key"), conn.StatusEnded},
-		"with a longer life": {b.RelayURL, strings.Replace(b.MountToken, ".", "A.", 1), conn.StatusToken},
+		"without a sandbox":  {bound.RelayURL, sign(relay.Claims{Bridge: bound.UID, Role: conn.RoleMount, Expires: later}, "the key"), conn.StatusInvalidToken},
+		"expired":            {b.RelayURL, sign(relay.Claims{Bridge: b.UID, Role: conn.RoleMount, Expires: time.Now().Unix() - 1}, "the key"), conn.StatusInvalidToken},
+		"forged":             {b.RelayURL, sign(right, "another key"), conn.StatusInvalidToken},
+		"of another bridge":  {b.RelayURL, other.MountToken, conn.StatusInvalidToken},
+		"at another bridge":  {other.RelayURL, b.MountToken, conn.StatusInvalidToken},
+		"of the other role":  {b.RelayURL, b.ClientToken, conn.StatusInvalidToken},
+		"of nothing":         {b.RelayURL, "x.y" + key, conn.StatusInvalidToken},
+		"of a revoked one":   {gone.RelayURL, gone.MountToken, conn.StatusRevoked},
+		"of one never made":  {strings.Replace(b.RelayURL, b.UID, "none", 1), sign(relay.Claims{Bridge: "none", Role: conn.RoleMount, Expires: later}, "the key"), conn.StatusRevoked},
+		"with a longer life": {b.RelayURL, strings.Replace(b.MountToken, ".", "A.", 1), conn.StatusInvalidToken},
 	} {
-		_, err := conn.Dial(t.Context(), nil, try.url, try.token, conn.Mount)
-		if refused, ok := errors.AsType[*conn.Refused](err); !ok || refused.Status != try.status {
+		_, err := conn.Dial(t.Context(), nil, try.url, try.token, conn.RoleMount)
+		if refused, ok := errors.AsType[*conn.RefusedError](err); !ok || refused.Status != try.status {
 			t.Errorf("a token %s: %v", what, err)
 		}
 	}
-	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, strings.TrimSuffix(b.MountToken, key), conn.Mount); err == nil {
+	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, strings.TrimSuffix(b.MountToken, key), conn.RoleMount); err == nil {
 		t.Error("a token without a key is taken")
 	}
 }
@@ -125,10 +125,10 @@ func TestWhoHasAnotherKeyIsNotTheOtherEnd(t *testing.T) {
 	wrong.ClientToken = b.ClientToken[:len(b.ClientToken)-8] + "AAAAAAAA"
 	failed := make(chan error, 1)
 	go func() {
-		_, err := conn.Dial(t.Context(), nil, wrong.RelayURL, wrong.ClientToken, conn.Client)
+		_, err := conn.Dial(t.Context(), nil, wrong.RelayURL, wrong.ClientToken, conn.RoleClient)
 		failed <- err
 	}()
-	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.Mount); err == nil {
+	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.RoleMount); err == nil {
 		t.Error("the mount talks to somebody without its key")
 	}
 	if err := <-failed; err == nil {
@@ -138,7 +138,7 @@ func TestWhoHasAnotherKeyIsNotTheOtherEnd(t *testing.T) {
 
 func TestBridgesAreThereAfterARestart(t *testing.T) {
 	s := settings()
-	s.State = filepath.Join(t.TempDir(), "bridges.json")
+	s.StateFile = filepath.Join(t.TempDir(), "bridges.json")
 	first := start(t, s)
 	b, gone := bridge(t, first), bridge(t, first)
 	if err := first.Revoke(t.Context(), gone.UID); err != nil {
@@ -155,19 +155,19 @@ func TestBridgesAreThereAfterARestart(t *testing.T) {
 
 func TestTheAPISaysWhatIsWrong(t *testing.T) {
 	c := start(t, settings())
-	if _, err := c.Make(t.Context(), admin.Wanted{Mode: "rx"}); err == nil || !strings.Contains(err.Error(), "mode is ro or rw") {
+	if _, err := c.Create(t.Context(), admin.CreateRequest{Mode: "rx"}); err == nil || !strings.Contains(err.Error(), "mode is ro or rw") {
 		t.Errorf("a wrong mode: %v", err)
 	}
 	if err := c.Revoke(t.Context(), "none"); err == nil || !strings.Contains(err.Error(), "no such bridge") {
 		t.Errorf("a bridge that is not there: %v", err)
 	}
 	c.Token = "other"
-	if _, err := c.Make(t.Context(), admin.Wanted{}); err == nil || !strings.Contains(err.Error(), "admin token") {
+	if _, err := c.Create(t.Context(), admin.CreateRequest{}); err == nil || !strings.Contains(err.Error(), "admin token") {
 		t.Errorf("a wrong token: %v", err)
 	}
 	none := settings()
 	none.AdminToken = ""
-	if _, err := start(t, none).Make(t.Context(), admin.Wanted{}); err == nil {
+	if _, err := start(t, none).Create(t.Context(), admin.CreateRequest{}); err == nil {
 		t.Error("without an admin token anybody makes bridges")
 	}
 }
@@ -177,7 +177,7 @@ func TestMemoryStaysBounded(t *testing.T) {
 	before := memory()
 	for range 1000 {
 		b := bridge(t, c)
-		enter(t, b, b.ClientToken, conn.Client)
+		enter(t, b, b.ClientToken, conn.RoleClient)
 	}
 	if used := memory() - before; used > 100<<20 { // both sides of each connection are in this process
 		t.Errorf("1,000 bridges that wait take %d MiB", used>>20)
@@ -194,8 +194,8 @@ func memory() int64 {
 // The writer has to wait: the relay keeps nothing for the reader.
 func TestAReaderThatStallsFillsNoMemory(t *testing.T) {
 	b := bridge(t, start(t, settings()))
-	enter(t, b, b.ClientToken, conn.Client)
-	writer := enter(t, b, b.MountToken, conn.Mount)
+	enter(t, b, b.ClientToken, conn.RoleClient)
+	writer := enter(t, b, b.MountToken, conn.RoleMount)
 	message := make([]byte, 65535)
 	before := memory()
 	for sent := 0; ; sent += len(message) {
@@ -215,7 +215,7 @@ func TestAReaderThatStallsFillsNoMemory(t *testing.T) {
 }
 
 // enter is one end that waits for the other.
-func enter(t *testing.T, b admin.Made, token string, role conn.Role) *websocket.Conn {
+func enter(t *testing.T, b admin.CreateResponse, token string, role conn.Role) *websocket.Conn {
 	t.Helper()
 	socket, _, err := websocket.Dial(t.Context(), b.RelayURL, nil) //nolint:bodyclose // it has none
 	if err != nil {
@@ -223,14 +223,14 @@ func enter(t *testing.T, b admin.Made, token string, role conn.Role) *websocket.
 	}
 	t.Cleanup(func() { _ = socket.CloseNow() })
 	signed, _, _ := strings.Cut(token, "#")
-	first, err := json.Marshal(conn.First{Role: role, Token: signed})
+	first, err := json.Marshal(conn.AuthMessage{Role: role, Token: signed})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if err := socket.Write(t.Context(), websocket.MessageText, first); err != nil {
 		t.Fatal(err)
 	}
-	if _, text, err := socket.Read(t.Context()); err != nil || !strings.Contains(string(text), conn.Accepted) {
+	if _, text, err := socket.Read(t.Context()); err != nil || !strings.Contains(string(text), conn.EventAccepted) {
 		t.Fatalf("%s, %v", text, err)
 	}
 	return socket
@@ -238,9 +238,11 @@ func enter(t *testing.T, b admin.Made, token string, role conn.Role) *websocket.
 
 func TestOnePersonDoesNotTakeWhatOthersNeed(t *testing.T) {
 	s := settings()
-	s.Limits = relay.Limits{Bridges: 3, BridgesEach: 2, Connections: 3, ConnectionsEach: 2}
+	s.Limits = relay.Limits{Bridges: 3, BridgesPerOwner: 2, Connections: 3, ConnectionsPerOwner: 2}
 	c := start(t, s)
-	owned := func(owner string) (admin.Made, error) { return c.Make(t.Context(), admin.Wanted{Owner: owner}) }
+	owned := func(owner string) (admin.CreateResponse, error) {
+		return c.Create(t.Context(), admin.CreateRequest{Owner: owner})
+	}
 	_, err1 := owned("ada")
 	adas, err2 := owned("ada")
 	_, none := owned("ada")
@@ -252,27 +254,27 @@ func TestOnePersonDoesNotTakeWhatOthersNeed(t *testing.T) {
 	if none == nil || !strings.Contains(none.Error(), "one person may have 2 bridges") {
 		t.Errorf("one more of the same person: %v", none)
 	}
-	q, err := http.NewRequestWithContext(t.Context(), http.MethodPost, c.URL+admin.Path, strings.NewReader(`{"owner":"ada"}`))
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, c.URL+admin.Path, strings.NewReader(`{"owner":"ada"}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	q.Header.Set("Authorization", "Bearer "+c.Token)
-	if a, err := http.DefaultClient.Do(q); err != nil || a.Body.Close() != nil || a.StatusCode != http.StatusTooManyRequests {
+	req.Header.Set("Authorization", "Bearer "+c.Token)
+	if a, err := http.DefaultClient.Do(req); err != nil || a.Body.Close() != nil || a.StatusCode != http.StatusTooManyRequests {
 		t.Errorf("it is answered %v, %v", a, err)
 	}
 	if last == nil || !strings.Contains(last.Error(), "the relay may have 3 bridges") {
 		t.Errorf("one more in all: %v", last)
 	}
 
-	for _, b := range []admin.Made{adas, adas, bobs} {
-		enter(t, b, b.ClientToken, conn.Client)
+	for _, b := range []admin.CreateResponse{adas, adas, bobs} {
+		enter(t, b, b.ClientToken, conn.RoleClient)
 	}
-	_, err = conn.Dial(t.Context(), nil, adas.RelayURL, adas.MountToken, conn.Mount)
-	if refused, ok := errors.AsType[*conn.Refused](err); !ok || refused.Status != conn.StatusRefused || !strings.Contains(refused.Reason, "one person may have 2 connections") {
+	_, err = conn.Dial(t.Context(), nil, adas.RelayURL, adas.MountToken, conn.RoleMount)
+	if refused, ok := errors.AsType[*conn.RefusedError](err); !ok || refused.Status != conn.StatusRefused || !strings.Contains(refused.Reason, "one person may have 2 connections") {
 		t.Errorf("one more connection of the same person: %v", err)
 	}
 	// No *conn.Refused: both ends try it again.
-	_, err = conn.Dial(t.Context(), nil, bobs.RelayURL, bobs.MountToken, conn.Mount)
+	_, err = conn.Dial(t.Context(), nil, bobs.RelayURL, bobs.MountToken, conn.RoleMount)
 	if websocket.CloseStatus(err) != websocket.StatusTryAgainLater {
 		t.Errorf("one more connection in all: %v", err)
 	}
@@ -281,17 +283,17 @@ func TestOnePersonDoesNotTakeWhatOthersNeed(t *testing.T) {
 func TestWhatARelayDoesIsCounted(t *testing.T) {
 	c, r := startRelay(t, settings())
 	b := bridge(t, c)
-	reader, writer := enter(t, b, b.ClientToken, conn.Client), enter(t, b, b.MountToken, conn.Mount)
+	reader, writer := enter(t, b, b.ClientToken, conn.RoleClient), enter(t, b, b.MountToken, conn.RoleMount)
 	if err := writer.Write(t.Context(), websocket.MessageBinary, []byte("five!")); err != nil {
 		t.Fatal(err)
 	}
-	for sort := websocket.MessageText; sort == websocket.MessageText; { // the relay's own word
+	for typ := websocket.MessageText; typ == websocket.MessageText; { // the relay's own word
 		var err error
-		if sort, _, err = reader.Read(t.Context()); err != nil {
+		if typ, _, err = reader.Read(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.ClientToken, conn.Mount); err == nil {
+	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.ClientToken, conn.RoleMount); err == nil {
 		t.Fatal("a token of the other role is taken")
 	}
 	families, err := r.Metrics().Gather()
@@ -319,10 +321,10 @@ func TestWhatARelayDoesIsCounted(t *testing.T) {
 
 func TestBothEndsHearThatTheRelayEnds(t *testing.T) {
 	c, r := startRelay(t, settings())
-	client, mount := meet(t, bridge(t, c))
+	client, mount := connectBoth(t, bridge(t, c))
 	r.Close()
-	for _, l := range []*conn.Link{client, mount} {
-		if _, err := l.Receive(); !errors.Is(err, conn.ErrLeft) {
+	for _, l := range []*conn.Conn{client, mount} {
+		if _, err := l.Receive(); !errors.Is(err, conn.ErrPeerLeft) {
 			t.Errorf("an end hears %v", err)
 		}
 	}
@@ -331,32 +333,32 @@ func TestBothEndsHearThatTheRelayEnds(t *testing.T) {
 func TestOneBridgeDoesNotTakeAllConnections(t *testing.T) {
 	b := bridge(t, start(t, settings()))
 	for range 64 {
-		enter(t, b, b.ClientToken, conn.Client)
+		enter(t, b, b.ClientToken, conn.RoleClient)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 	defer cancel()
-	_, err := conn.Dial(ctx, nil, b.RelayURL, b.ClientToken, conn.Client)
-	if refused, ok := errors.AsType[*conn.Refused](err); !ok || refused.Status != conn.StatusRefused {
+	_, err := conn.Dial(ctx, nil, b.RelayURL, b.ClientToken, conn.RoleClient)
+	if refused, ok := errors.AsType[*conn.RefusedError](err); !ok || refused.Status != conn.StatusRefused {
 		t.Errorf("one more: %v", err)
 	}
 }
 
 func TestABridgeEndsWhenItExpires(t *testing.T) {
 	c := start(t, settings())
-	b, err := c.Make(t.Context(), admin.Wanted{Folder: "thesis", Life: 2})
+	b, err := c.Create(t.Context(), admin.CreateRequest{Folder: "thesis", TTLSeconds: 2})
 	if err != nil {
 		t.Fatal(err)
 	}
-	client, mount := meet(t, b)
-	for _, l := range []*conn.Link{client, mount} {
+	client, mount := connectBoth(t, b)
+	for _, l := range []*conn.Conn{client, mount} {
 		select {
-		case <-l.Ended():
+		case <-l.Done():
 		case <-time.After(10 * time.Second):
 			t.Error("a connection outlives its bridge")
 		}
 	}
-	var refused *conn.Refused
-	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.Mount); !errors.As(err, &refused) {
+	var refused *conn.RefusedError
+	if _, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.RoleMount); !errors.As(err, &refused) {
 		t.Errorf("an expired bridge is answered %v", err)
 	}
 }

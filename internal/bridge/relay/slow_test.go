@@ -10,34 +10,34 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// meetSlowly is meet with a line from the client to the relay that passes some bytes each second.
-func meetSlowly(t *testing.T, rate int) (client, mount *conn.Link) {
+// connectBothSlowly is meet with a line from the client to the relay that passes some bytes each second.
+func connectBothSlowly(t *testing.T, rate int) (client, mount *conn.Conn) {
 	t.Helper()
 	b := bridge(t, start(t, settings()))
 	address, _, _ := strings.Cut(strings.TrimPrefix(b.RelayURL, "ws://"), "/")
-	line := bridgetest.NewCable(t, address, 0)
-	line.Slow(rate)
-	return meetOver(t, strings.Replace(b.RelayURL, address, line.Address(), 1), b)
+	line := bridgetest.NewProxy(t, address, 0)
+	line.Throttle(rate)
+	return connectBothVia(t, strings.Replace(b.RelayURL, address, line.Address(), 1), b)
 }
 
 // A system may take megabytes to send at once, and then no more until a third of them has gone. Over a slow
 // line that lasts for seconds.
 func TestWhoSendsSlowlyHasNotLeft(t *testing.T) {
 	t.Parallel()
-	client, mount := meetSlowly(t, 35_000)
+	client, mount := connectBothSlowly(t, 35_000)
 	go receive(client)
 	go receive(mount)
 	go func() {
-		for client.Send(wire.Message{Sort: wire.Replies, Body: make([]byte, 1<<20)}) == nil {
+		for client.Send(wire.Message{Type: wire.MsgReply, Body: make([]byte, 1<<20)}) == nil {
 		}
 	}()
 	for end := time.After(6 * time.Second); ; {
 		select {
 		case <-time.After(100 * time.Millisecond):
-			_ = mount.Send(wire.Message{Sort: wire.Requests})
-		case <-client.Ended():
+			_ = mount.Send(wire.Message{Type: wire.MsgRequest})
+		case <-client.Done():
 			t.Fatal("who sends:", client.Err())
-		case <-mount.Ended():
+		case <-mount.Done():
 			t.Fatal("who receives:", mount.Err())
 		case <-end:
 			return
@@ -46,7 +46,7 @@ func TestWhoSendsSlowlyHasNotLeft(t *testing.T) {
 }
 
 // receive takes what comes until a link ends.
-func receive(l *conn.Link) {
+func receive(l *conn.Conn) {
 	for {
 		if _, err := l.Receive(); err != nil {
 			return
@@ -57,15 +57,15 @@ func receive(l *conn.Link) {
 // Somebody lists a folder while a large file is read.
 func TestAShortMessageDoesNotWaitForLongOnes(t *testing.T) {
 	t.Parallel()
-	client, mount := meetSlowly(t, 500_000)
+	client, mount := connectBothSlowly(t, 500_000)
 	go receive(client)
 	go func() {
-		for client.Send(wire.Message{Sort: wire.Replies, Body: make([]byte, 1<<20)}) == nil {
+		for client.Send(wire.Message{Type: wire.MsgReply, Body: make([]byte, 1<<20)}) == nil {
 		}
 	}()
 	<-time.After(time.Second)
 	begun := time.Now()
-	if err := client.Send(wire.Message{Sort: wire.Replies, Number: 7}); err != nil {
+	if err := client.Send(wire.Message{Type: wire.MsgReply, ID: 7}); err != nil {
 		t.Fatal(err)
 	}
 	for {
@@ -73,7 +73,7 @@ func TestAShortMessageDoesNotWaitForLongOnes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if m.Number == 7 {
+		if m.ID == 7 {
 			break
 		}
 	}

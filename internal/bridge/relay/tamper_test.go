@@ -17,14 +17,14 @@ import (
 )
 
 func TestMessagesArriveWhole(t *testing.T) {
-	client, mount := meet(t, bridge(t, start(t, settings())))
-	for _, size := range []int{0, 1, 1000, wire.LongestFrame, 3 << 20} {
+	client, mount := connectBoth(t, bridge(t, start(t, settings())))
+	for _, size := range []int{0, 1, 1000, wire.MaxFrameSize, 3 << 20} {
 		body := bytes.Repeat([]byte("x"), size)
-		if err := mount.Send(wire.Message{Sort: wire.Requests, Number: 7, Body: body}); err != nil {
+		if err := mount.Send(wire.Message{Type: wire.MsgRequest, ID: 7, Body: body}); err != nil {
 			t.Fatal(err)
 		}
 		m, err := client.Receive()
-		if err != nil || m.Sort != wire.Requests || m.Number != 7 || !bytes.Equal(m.Body, body) {
+		if err != nil || m.Type != wire.MsgRequest || m.ID != 7 || !bytes.Equal(m.Body, body) {
 			t.Errorf("%d bytes: %d arrive, %v", size, len(m.Body), err)
 		}
 	}
@@ -50,10 +50,10 @@ func TestARelayCanChangeNothing(t *testing.T) {
 			t.Parallel()
 			b := bridge(t, c)
 			real := b.RelayURL
-			between := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) { passOn(w, q, real, tamper) }))
+			between := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { forward(w, req, real, tamper) }))
 			t.Cleanup(between.Close)
 			b.RelayURL = strings.Replace(between.URL, "http", "ws", 1) + "/bridges/" + b.UID
-			client, mount := meet(t, b)
+			client, mount := connectBoth(t, b)
 			received := make(chan string, 100)
 			go func() {
 				defer close(received)
@@ -66,7 +66,7 @@ func TestARelayCanChangeNothing(t *testing.T) {
 				}
 			}()
 			for _, word := range []string{"one", "two", "three", "four"} {
-				_ = mount.Send(wire.Message{Sort: wire.Requests, Number: 1, Body: []byte(word)})
+				_ = mount.Send(wire.Message{Type: wire.MsgRequest, ID: 1, Body: []byte(word)})
 			}
 			want := []string{"one", "two", "three", "four"}
 			for got := range received {
@@ -82,22 +82,22 @@ func TestARelayCanChangeNothing(t *testing.T) {
 	}
 }
 
-// passOn is between an end and the relay. From the fourth sealed message on, the handshake
+// forward is between an end and the relay. From the fourth sealed message on, the handshake
 // being the first, it tampers with what the mount says.
-func passOn(w http.ResponseWriter, q *http.Request, to string, tamper func(int, []byte, []byte) [][]byte) {
-	near, err := websocket.Accept(w, q, nil)
+func forward(w http.ResponseWriter, req *http.Request, to string, tamper func(int, []byte, []byte) [][]byte) {
+	near, err := websocket.Accept(w, req, nil)
 	if err != nil {
 		return
 	}
 	defer func() { _ = near.CloseNow() }()
-	far, _, err := websocket.Dial(q.Context(), to, nil) //nolint:bodyclose // it has none
+	far, _, err := websocket.Dial(req.Context(), to, nil) //nolint:bodyclose // it has none
 	if err != nil {
 		return
 	}
 	defer func() { _ = far.CloseNow() }()
 	near.SetReadLimit(1 << 20)
 	far.SetReadLimit(1 << 20)
-	ctx, cancel := context.WithTimeout(q.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(req.Context(), time.Minute)
 	defer cancel()
 	go func() {
 		defer cancel()
@@ -107,7 +107,7 @@ func passOn(w http.ResponseWriter, q *http.Request, to string, tamper func(int, 
 	var before []byte
 	_ = each(ctx, near, far, func(frame []byte) [][]byte {
 		if n == 0 {
-			isMount = strings.Contains(string(frame), string(conn.Mount)+`"`)
+			isMount = strings.Contains(string(frame), string(conn.RoleMount)+`"`)
 		}
 		n++
 		out := [][]byte{frame}
@@ -121,7 +121,7 @@ func passOn(w http.ResponseWriter, q *http.Request, to string, tamper func(int, 
 
 func each(ctx context.Context, from, to *websocket.Conn, change func([]byte) [][]byte) error {
 	for {
-		sort, r, err := from.Reader(ctx)
+		typ, r, err := from.Reader(ctx)
 		if err != nil {
 			return err
 		}
@@ -130,7 +130,7 @@ func each(ctx context.Context, from, to *websocket.Conn, change func([]byte) [][
 			return err
 		}
 		for _, out := range change(frame) {
-			if err := to.Write(ctx, sort, out); err != nil {
+			if err := to.Write(ctx, typ, out); err != nil {
 				return err
 			}
 		}

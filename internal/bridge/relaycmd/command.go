@@ -26,12 +26,12 @@ const (
 	adminVariable = "NODE_MOUNTS_RELAY_TOKEN"
 )
 
-// strangers is how many connections there may be, beside those of bridges, that have not
+// maxUnauthenticated is how many connections there may be, beside those of bridges, that have not
 // said who they are.
-const strangers = 100
+const maxUnauthenticated = 100
 
-// shortestSecret is in bytes.
-const shortestSecret = 16
+// minSecretLen is in bytes.
+const minSecretLen = 16
 
 type settings struct {
 	listen, metricsListen, certificate, certificateKey, logLevel string
@@ -43,12 +43,12 @@ func Command() *cobra.Command { return command("", nil) }
 
 // Main runs the command and returns its exit status.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
-	return cmdline.Status(cmdline.Run(command(version, os.LookupEnv), args, stdout, stderr))
+	return cmdline.ExitCode(cmdline.Run(command(version, os.LookupEnv), args, stdout, stderr))
 }
 
 func command(version string, env func(string) (string, bool)) *cobra.Command {
 	var s settings
-	cmd := cmdline.Frame(&cobra.Command{
+	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-relay",
 		Short: "Connect folders that people share with the sandboxes that mount them",
 		Long: `node-mounts-relay is where "node-mounts share" and the sandbox's side meet: both
@@ -58,7 +58,7 @@ dial out to it. It passes on what they say and can read none of it.
 and for "node-mounts share". ` + keyVariable + ` signs the tokens of the
 bridges; without it they end with this process.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := s.fill(env); err != nil {
+			if err := s.complete(env); err != nil {
 				return cmdline.FlagError(cmd, err)
 			}
 			log, err := telemetry.NewLogger(cmd.ErrOrStderr(), s.logLevel)
@@ -74,26 +74,26 @@ bridges; without it they end with this process.`,
 	f.StringVar(&s.listen, "listen", ":9402", "`address` to listen at")
 	f.StringVar(&s.metricsListen, "metrics-listen", ":9403", "`address` of /metrics, /healthz and /readyz; empty: none")
 	f.StringVar(&s.URL, "url", "", "where both ends find this relay, such as wss://relay.example.org; empty: as whoever makes a bridge does")
-	f.StringVar(&s.State, "state", "", "`file` that remembers the bridges; empty: they end with this process")
+	f.StringVar(&s.StateFile, "state", "", "`file` that remembers the bridges; empty: they end with this process")
 	f.StringVar(&s.certificate, "tls-cert", "", "`file` with the certificate, in PEM; empty: no TLS, as behind an ingress")
 	f.StringVar(&s.certificateKey, "tls-key", "", "`file` with the certificate's key, in PEM")
 	f.IntVar(&s.Limits.Bridges, "max-bridges", 1000, "bridges there may be; 0: any `number`, as for the other limits")
-	f.IntVar(&s.Limits.BridgesEach, "max-bridges-per-person", 100, "`number` of bridges with the same owner; those without are one person's")
+	f.IntVar(&s.Limits.BridgesPerOwner, "max-bridges-per-person", 100, "`number` of bridges with the same owner; those without are one person's")
 	f.IntVar(&s.Limits.Connections, "max-connections", 4000, "`number` of connections there may be; each takes up to 100 KiB of memory")
-	f.IntVar(&s.Limits.ConnectionsEach, "max-connections-per-person", 400, "`number` of connections to the bridges of one person")
+	f.IntVar(&s.Limits.ConnectionsPerOwner, "max-connections-per-person", 400, "`number` of connections to the bridges of one person")
 	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
 	return cmd
 }
 
-func (s *settings) fill(env func(string) (string, bool)) error {
+func (s *settings) complete(env func(string) (string, bool)) error {
 	s.AdminToken, _ = env(adminVariable)
 	key, _ := env(keyVariable)
 	switch {
-	case len(s.AdminToken) < shortestSecret:
-		return fmt.Errorf("%s is not set, or has less than %d characters", adminVariable, shortestSecret)
-	case key != "" && len(key) < shortestSecret:
-		return fmt.Errorf("%s has less than %d characters", keyVariable, shortestSecret)
-	case key == "" && s.State != "":
+	case len(s.AdminToken) < minSecretLen:
+		return fmt.Errorf("%s is not set, or has less than %d characters", adminVariable, minSecretLen)
+	case key != "" && len(key) < minSecretLen:
+		return fmt.Errorf("%s has less than %d characters", keyVariable, minSecretLen)
+	case key == "" && s.StateFile != "":
 		return fmt.Errorf("with --state, %s must be set: the tokens of the bridges are worth nothing without it", keyVariable)
 	case (s.certificate == "") != (s.certificateKey == ""):
 		return errors.New("--tls-cert and --tls-key go together")
@@ -113,34 +113,34 @@ func (s *settings) serve(ctx context.Context, log *slog.Logger) error {
 	if s.certificate != "" {
 		pair, err := tls.LoadX509KeyPair(s.certificate, s.certificateKey)
 		if err != nil {
-			return cmdline.With(fmt.Errorf("read the certificate: %w", err), "--tls-cert and --tls-key take files in PEM; behind an ingress leave them out")
+			return cmdline.WithHint(fmt.Errorf("read the certificate: %w", err), "--tls-cert and --tls-key take files in PEM; behind an ingress leave them out")
 		}
 		config = &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}
 	}
 	l, err := net.Listen("tcp", s.listen)
 	if err != nil {
-		return cmdline.With(err, "choose another address with --listen")
+		return cmdline.WithHint(err, "choose another address with --listen")
 	}
 	if s.Limits.Connections > 0 {
-		l = netutil.LimitListener(l, s.Limits.Connections+strangers)
+		l = netutil.LimitListener(l, s.Limits.Connections+maxUnauthenticated)
 	}
 	server := telemetry.NewServer(s.listen, r)
 	server.TLSConfig, server.ErrorLog = config, slog.NewLogLogger(log.Handler(), slog.LevelDebug)
-	ended := make(chan error, 2)
-	metrics, err := s.watch(ctx, r, ended)
+	serveErr := make(chan error, 2)
+	metrics, err := s.serveMetrics(ctx, r, serveErr)
 	if err != nil {
 		return err
 	}
 	log.Info("the relay listens", "address", l.Addr().String(), "metrics", metrics)
 	go func() {
 		if config != nil {
-			ended <- server.ServeTLS(l, "", "")
+			serveErr <- server.ServeTLS(l, "", "")
 		} else {
-			ended <- server.Serve(l)
+			serveErr <- server.Serve(l)
 		}
 	}()
 	select {
-	case err := <-ended:
+	case err := <-serveErr:
 		return err
 	case <-ctx.Done():
 		log.Info("the relay ends: both ends of each bridge look for it again")
@@ -150,14 +150,14 @@ func (s *settings) serve(ctx context.Context, log *slog.Logger) error {
 	}
 }
 
-// watch serves health and metrics until this process ends, and returns the address.
-func (s *settings) watch(ctx context.Context, r *relay.Relay, ended chan<- error) (string, error) {
+// serveMetrics serves health and metrics until this process ends, and returns the address.
+func (s *settings) serveMetrics(ctx context.Context, r *relay.Relay, serveErr chan<- error) (string, error) {
 	if s.metricsListen == "" {
 		return "", nil
 	}
 	l, err := net.Listen("tcp", s.metricsListen)
 	if err != nil {
-		return "", cmdline.With(fmt.Errorf("serve metrics: %w", err), "choose another address with --metrics-listen, or an empty one for none")
+		return "", cmdline.WithHint(fmt.Errorf("serve metrics: %w", err), "choose another address with --metrics-listen, or an empty one for none")
 	}
 	server := telemetry.NewServer(s.metricsListen, telemetry.Handler(telemetry.Deps{
 		Alive: func() error { return nil },
@@ -169,6 +169,6 @@ func (s *settings) watch(ctx context.Context, r *relay.Relay, ended chan<- error
 		},
 		Registry: r.Metrics(),
 	}))
-	go func() { ended <- server.Serve(l) }()
+	go func() { serveErr <- server.Serve(l) }()
 	return l.Addr().String(), nil
 }

@@ -78,7 +78,7 @@ func shareAnyCase(t *testing.T, exclude string, names ...string) *session {
 }
 
 func (s *session) opens(name string) error {
-	return s.do(&wire.Request{Operation: wire.Open, At: at(name), Flags: wire.ForReading}, &wire.Reply{})
+	return s.dispatch(&wire.Request{Operation: wire.OpOpen, At: at(name), Flags: wire.FlagRead}, &wire.Reply{})
 }
 
 func TestNoOtherSpellingLeadsToWhatIsExcluded(t *testing.T) {
@@ -91,7 +91,7 @@ func TestNoOtherSpellingLeadsToWhatIsExcluded(t *testing.T) {
 		}
 	}
 	for _, name := range []string{"eNv", "1~e", "new.KEY"} {
-		if err := s.do(&wire.Request{Operation: wire.Create, Name: name}, &wire.Reply{}); !errors.Is(err, syscall.EACCES) {
+		if err := s.dispatch(&wire.Request{Operation: wire.OpCreate, Name: name}, &wire.Reply{}); !errors.Is(err, syscall.EACCES) {
 			t.Errorf("making %s: %v", name, err)
 		}
 	}

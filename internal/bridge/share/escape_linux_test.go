@@ -61,18 +61,18 @@ func TestNothingOutsideTheFolderOrExcludedIsReadOrChanged(t *testing.T) {
 		return strings.Join(parts, "/")
 	}
 	done := map[wire.Operation]int{}
-	for n := 0; n < tries || len(done) < int(wire.Flush) && n < 10*tries; n++ { // some are seldom possible
-		q := &wire.Request{
-			Operation: wire.Operation(1 + rand.IntN(int(wire.Flush))), At: wire.Place{Path: path(), Handle: max(1, s.last-rand.Uint64N(20))}, To: wire.Place{Path: path()},
+	for n := 0; n < tries || len(done) < int(wire.OpFlush) && n < 10*tries; n++ { // some are seldom possible
+		req := &wire.Request{
+			Operation: wire.Operation(1 + rand.IntN(int(wire.OpFlush))), At: wire.FileRef{Path: path(), Handle: max(1, s.lastHandle-rand.Uint64N(20))}, To: wire.FileRef{Path: path()},
 			Name: word(), NewName: word(), Names: []string{word(), word()}, Size: 100, Flags: wire.Flags(rand.IntN(64)),
-			Changes: wire.Changes(rand.IntN(16)), Mode: 0o777, Text: []string{secret, "../secret", "hidden", path()}[rand.IntN(4)], Data: []byte("changed"),
+			Mask: wire.AttrMask(rand.IntN(16)), Mode: 0o777, Text: []string{secret, "../secret", "hidden", path()}[rand.IntN(4)], Data: []byte("changed"),
 		}
-		r := &wire.Reply{}
-		if s.do(q, r) == nil {
-			done[q.Operation]++
+		reply := &wire.Reply{}
+		if s.dispatch(req, reply) == nil {
+			done[req.Operation]++
 		}
-		if bytes.Contains(r.Encode(nil), []byte(content)) {
-			t.Fatalf("%+v is answered with the secret", q)
+		if bytes.Contains(reply.Encode(nil), []byte(content)) {
+			t.Fatalf("%+v is answered with the secret", req)
 		}
 		if len(s.files) > 100 {
 			for handle := range s.files {
@@ -90,7 +90,7 @@ func TestNothingOutsideTheFolderOrExcludedIsReadOrChanged(t *testing.T) {
 	if err != nil || len(entries) != 2 {
 		t.Errorf("beside the folder there is %v now: %v", entries, err)
 	}
-	for o := wire.Hello; o <= wire.Flush; o++ {
+	for o := wire.OpHello; o <= wire.OpFlush; o++ {
 		if done[o] == 0 {
 			t.Errorf("operation %d never did anything", o)
 		}
@@ -130,19 +130,19 @@ func must(t *testing.T, err error) {
 func TestOnlyFilesFoldersAndLinksAreSeen(t *testing.T) {
 	dir := t.TempDir()
 	others := map[string]uint32{"fifo": unix.S_IFIFO, "socket": unix.S_IFSOCK, "device": unix.S_IFCHR}
-	for name, kind := range others {
-		must(t, unix.Mknod(filepath.Join(dir, name), kind|0o644, int(unix.Mkdev(1, 3)))) // a device is /dev/null
+	for name, typ := range others {
+		must(t, unix.Mknod(filepath.Join(dir, name), typ|0o644, int(unix.Mkdev(1, 3)))) // a device is /dev/null
 	}
 	must(t, os.WriteFile(filepath.Join(dir, "file"), nil, 0o644))
 	f := open(t, dir, false)
 	s := &session{folder: f, files: map[uint64]*os.File{}}
-	r := &wire.Reply{}
-	must(t, s.do(&wire.Request{Operation: wire.List}, r))
-	if entries := r.Listings[0].Entries; len(entries) != 1 || entries[0].Name != "file" {
+	reply := &wire.Reply{}
+	must(t, s.dispatch(&wire.Request{Operation: wire.OpList}, reply))
+	if entries := reply.Listings[0].Entries; len(entries) != 1 || entries[0].Name != "file" {
 		t.Errorf("the folder has %+v", entries)
 	}
 	for name := range others {
-		if err := s.do(&wire.Request{Operation: wire.Open, At: wire.Place{Path: name}, Flags: wire.ForReading}, r); !errors.Is(err, syscall.EACCES) {
+		if err := s.dispatch(&wire.Request{Operation: wire.OpOpen, At: wire.FileRef{Path: name}, Flags: wire.FlagRead}, reply); !errors.Is(err, syscall.EACCES) {
 			t.Errorf("opening a %s: %v", name, err)
 		}
 	}
@@ -153,20 +153,20 @@ func TestAReadOnlyFolderIsNotChanged(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(dir, "file"), []byte("a"), 0o644))
 	f := open(t, dir, true)
 	s := &session{folder: f, files: map[uint64]*os.File{}}
-	at := wire.Place{Path: "file"}
-	for _, q := range []wire.Request{
-		{Operation: wire.Open, At: at, Flags: wire.ForReading | wire.ForWriting},
-		{Operation: wire.Open, At: at, Flags: wire.ForReading | wire.Emptied},
-		{Operation: wire.Create, Name: "new", Flags: wire.ForWriting},
-		{Operation: wire.Change, At: at, Changes: wire.ChangeSize},
-		{Operation: wire.Mkdir, Name: "new", Mode: 0o755},
-		{Operation: wire.Remove, Name: "file"},
-		{Operation: wire.Rename, Name: "file", NewName: "new"},
-		{Operation: wire.Link, At: at, NewName: "new"},
-		{Operation: wire.Symlink, Name: "new", Text: "file"},
+	at := wire.FileRef{Path: "file"}
+	for _, req := range []wire.Request{
+		{Operation: wire.OpOpen, At: at, Flags: wire.FlagRead | wire.FlagWrite},
+		{Operation: wire.OpOpen, At: at, Flags: wire.FlagRead | wire.FlagTruncate},
+		{Operation: wire.OpCreate, Name: "new", Flags: wire.FlagWrite},
+		{Operation: wire.OpSetAttr, At: at, Mask: wire.AttrSize},
+		{Operation: wire.OpMkdir, Name: "new", Mode: 0o755},
+		{Operation: wire.OpUnlink, Name: "file"},
+		{Operation: wire.OpRename, Name: "file", NewName: "new"},
+		{Operation: wire.OpLink, At: at, NewName: "new"},
+		{Operation: wire.OpSymlink, Name: "new", Text: "file"},
 	} {
-		if err := s.do(&q, &wire.Reply{}); !errors.Is(err, syscall.EROFS) {
-			t.Errorf("%+v: %v", q, err)
+		if err := s.dispatch(&req, &wire.Reply{}); !errors.Is(err, syscall.EROFS) {
+			t.Errorf("%+v: %v", req, err)
 		}
 	}
 }
@@ -176,8 +176,8 @@ func TestANewFolderIsOfTheGroupThatItsParentHandsDown(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.Chmod(dir, 0o775|os.ModeSetgid))
 	s := &session{folder: open(t, dir, false), files: map[uint64]*os.File{}}
-	must(t, s.do(&wire.Request{Operation: wire.Mkdir, Name: "new", Mode: 0o755}, &wire.Reply{}))
-	if is, err := os.Stat(filepath.Join(dir, "new")); err != nil || is.Mode() != os.ModeDir|os.ModeSetgid|0o755 {
-		t.Errorf("it has %v, %v", is.Mode(), err)
+	must(t, s.dispatch(&wire.Request{Operation: wire.OpMkdir, Name: "new", Mode: 0o755}, &wire.Reply{}))
+	if attr, err := os.Stat(filepath.Join(dir, "new")); err != nil || attr.Mode() != os.ModeDir|os.ModeSetgid|0o755 {
+		t.Errorf("it has %v, %v", attr.Mode(), err)
 	}
 }

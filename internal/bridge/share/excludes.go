@@ -18,38 +18,38 @@ import (
 // Exclude has nothing exist for the mounts that a .gitignore with these lines would ignore. It
 // is called before the folder is served.
 func (f *Folder) Exclude(lines string) error {
-	if f.ignoresCase = ignoresCase(f.root); f.ignoresCase {
-		lines = fold(lines)
+	if f.caseInsensitive = isCaseInsensitive(f.root); f.caseInsensitive {
+		lines = foldCase(lines)
 	}
 	f.excluded = gitignore.New("")
 	f.excluded.AddPatterns([]byte(lines), "")
-	if wrong := f.excluded.Errors(); len(wrong) > 0 {
-		return wrong[0]
+	if errs := f.excluded.Errors(); len(errs) > 0 {
+		return errs[0]
 	}
 	return nil
 }
 
-// hides says whether a path is excluded: by its own name, or by that of a folder on the way.
-func (f *Folder) hides(local string, isFolder bool) bool {
+// isExcluded says whether a path is excluded: by its own name, or by that of a folder on the way.
+func (f *Folder) isExcluded(local string, isDir bool) bool {
 	if f.excluded == nil || local == "." {
 		return false
 	}
-	if f.ignoresCase {
-		local = fold(local)
+	if f.caseInsensitive {
+		local = foldCase(local)
 	}
-	return f.excluded.MatchPath(filepath.ToSlash(local), isFolder)
+	return f.excluded.MatchPath(filepath.ToSlash(local), isDir)
 }
 
-// isPlain says whether a path has only folders on the way, no links, and all names as the
+// isCanonical says whether a path has only folders on the way, no links, and all names as the
 // folders list them. By another path one could get at what is excluded.
-func (f *Folder) isPlain(local string) bool {
+func (f *Folder) isCanonical(local string) bool {
 	for f.excluded != nil && local != "." {
 		in, name := filepath.Split(local)
 		in = filepath.Clean(in)
-		if is, err := look(f.root, in); err != nil || is.Kind != wire.Folder {
+		if attr, err := lstat(f.root, in); err != nil || attr.Type != wire.TypeDir {
 			return false
 		}
-		if f.ignoresCase && !slices.Contains(namesIn(f.root, in), name) {
+		if f.caseInsensitive && !slices.Contains(readDirNames(f.root, in), name) {
 			return false
 		}
 		local = in
@@ -57,9 +57,9 @@ func (f *Folder) isPlain(local string) bool {
 	return true
 }
 
-// mayMove says whether a folder can get another path: not if something in it is excluded by
+// checkDirRename says whether a folder can get another path: not if something in it is excluded by
 // one of them alone.
-func (f *Folder) mayMove(from, to string) error {
+func (f *Folder) checkDirRename(from, to string) error {
 	if f.excluded == nil {
 		return nil
 	}
@@ -68,26 +68,26 @@ func (f *Folder) mayMove(from, to string) error {
 		if err != nil {
 			return err
 		}
-		isHidden := f.hides(at, e.IsDir())
+		excluded := f.isExcluded(at, e.IsDir())
 		switch {
-		case isHidden != f.hides(to+strings.TrimPrefix(at, from), e.IsDir()):
+		case excluded != f.isExcluded(to+strings.TrimPrefix(at, from), e.IsDir()):
 			return syscall.EACCES
-		case isHidden && e.IsDir():
+		case excluded && e.IsDir():
 			return fs.SkipDir
 		}
 		return nil
 	})
 }
 
-// place says where an open file is now, and whether mounts may use it there.
-func (f *Folder) place(file *os.File, kind wire.Kind) (at string, isShared bool) {
+// locate says where an open file is now, and whether mounts may use it there.
+func (f *Folder) locate(file *os.File, typ wire.FileType) (at string, isShared bool) {
 	at, isInside := pathOf(f.root, file)
-	return at, isInside && !f.hides(at, kind == wire.Folder)
+	return at, isInside && !f.isExcluded(at, typ == wire.TypeDir)
 }
 
-// ignoresCase says whether a name leads to the same file in capitals, or in small letters.
-func ignoresCase(root *os.Root) bool {
-	names := namesIn(root, ".")
+// isCaseInsensitive says whether a name leads to the same file in capitals, or in small letters.
+func isCaseInsensitive(root *os.Root) bool {
+	names := readDirNames(root, ".")
 	for _, name := range names {
 		for _, other := range []string{strings.ToUpper(name), strings.ToLower(name)} {
 			if other != name {
@@ -99,13 +99,13 @@ func ignoresCase(root *os.Root) bool {
 	return runtime.GOOS != "linux" // nothing is there to try it with
 }
 
-// fold makes all spellings of a name the same, as file systems do that ignore case: for them
+// foldCase makes all spellings of a name the same, as file systems do that ignore case: for them
 // "ſ" is an "s" too, and it does not matter how "é" is put together.
-func fold(name string) string {
+func foldCase(name string) string {
 	return strings.ToLower(strings.ToUpper(norm.NFC.String(name)))
 }
 
-func namesIn(root *os.Root, local string) []string {
+func readDirNames(root *os.Root, local string) []string {
 	dir, err := root.Open(local)
 	if err != nil {
 		return nil

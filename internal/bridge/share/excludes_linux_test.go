@@ -35,15 +35,15 @@ func excluding(t *testing.T, lines string, names ...string) (*session, string) {
 	return &session{folder: f, files: map[uint64]*os.File{}}, dir
 }
 
-func at(path string) wire.Place { return wire.Place{Path: path} }
+func at(path string) wire.FileRef { return wire.FileRef{Path: path} }
 
 func TestWhatIsExcludedDoesNotExistForAnyOperation(t *testing.T) {
 	s, dir := excluding(t, ".env\nsecret/", ".env", "secret/plan", "file", "folder/", "moved")
 	must(t, os.Symlink("secret", filepath.Join(dir, "link")))
 	var moved wire.Reply
-	must(t, s.do(&wire.Request{Operation: wire.Open, At: at("moved"), Flags: wire.ForReading | wire.ForWriting}, &moved))
+	must(t, s.dispatch(&wire.Request{Operation: wire.OpOpen, At: at("moved"), Flags: wire.FlagRead | wire.FlagWrite}, &moved))
 	must(t, os.Rename(filepath.Join(dir, "moved"), filepath.Join(dir, "secret/moved")))
-	open := wire.Place{Handle: moved.Handle}
+	open := wire.FileRef{Handle: moved.Handle}
 
 	type try struct {
 		wire.Request
@@ -51,30 +51,30 @@ func TestWhatIsExcludedDoesNotExistForAnyOperation(t *testing.T) {
 	}
 	none, refused := syscall.ENOENT, syscall.EACCES
 	tries := map[wire.Operation][]try{
-		wire.Hello:    {{wire.Request{At: at(".env")}, none}},
-		wire.Stat:     {{wire.Request{At: at("secret/plan")}, none}, {wire.Request{Name: ".env"}, none}, {wire.Request{At: at("link"), Name: "plan"}, syscall.ENOTDIR}, {wire.Request{At: open}, refused}},
-		wire.List:     {{wire.Request{At: at("secret")}, none}, {wire.Request{At: at("link")}, syscall.ENOTDIR}},
-		wire.Open:     {{wire.Request{At: at(".env")}, none}, {wire.Request{At: at("secret/plan")}, none}, {wire.Request{At: at("link/plan")}, none}},
-		wire.Create:   {{wire.Request{Name: ".env"}, refused}, {wire.Request{Name: "secret"}, refused}, {wire.Request{At: at("secret"), Name: "new"}, none}},
-		wire.Read:     {{wire.Request{At: open, Size: 9}, refused}},
-		wire.Write:    {{wire.Request{At: open, Data: []byte("x")}, refused}},
-		wire.Sync:     {{wire.Request{At: at("secret")}, none}, {wire.Request{At: open}, refused}},
-		wire.Flush:    {{wire.Request{At: open}, refused}},
-		wire.Close:    {{wire.Request{At: wire.Place{Handle: 99}}, syscall.EBADF}},
-		wire.Change:   {{wire.Request{At: at(".env"), Changes: wire.ChangeSize}, none}},
-		wire.Mkdir:    {{wire.Request{Name: ".env"}, refused}, {wire.Request{At: at("folder"), Name: "secret"}, refused}},
-		wire.Remove:   {{wire.Request{Name: ".env"}, none}},
-		wire.Rmdir:    {{wire.Request{Name: "secret"}, none}},
-		wire.Rename:   {{wire.Request{Name: ".env", NewName: "new"}, none}, {wire.Request{Name: "file", NewName: ".env"}, refused}, {wire.Request{Name: "folder", NewName: "secret"}, refused}, {wire.Request{Name: "file", To: at("secret"), NewName: "new"}, none}},
-		wire.Link:     {{wire.Request{At: at(".env"), NewName: "new"}, none}, {wire.Request{At: at("file"), NewName: ".env"}, refused}},
-		wire.Symlink:  {{wire.Request{Name: ".env", Text: "file"}, refused}},
-		wire.Readlink: {{wire.Request{At: at("secret/link")}, none}},
-		wire.Space:    {{wire.Request{}, nil}}, // it names nothing
-		wire.Allocate: {{wire.Request{At: open, Size: 9}, refused}},
-		wire.Contents: {{wire.Request{At: at("secret"), Names: []string{"plan"}, Size: 9}, none}, {wire.Request{Names: []string{".env"}, Size: 9}, nil}},
+		wire.OpHello:     {{wire.Request{At: at(".env")}, none}},
+		wire.OpStat:      {{wire.Request{At: at("secret/plan")}, none}, {wire.Request{Name: ".env"}, none}, {wire.Request{At: at("link"), Name: "plan"}, syscall.ENOTDIR}, {wire.Request{At: open}, refused}},
+		wire.OpList:      {{wire.Request{At: at("secret")}, none}, {wire.Request{At: at("link")}, syscall.ENOTDIR}},
+		wire.OpOpen:      {{wire.Request{At: at(".env")}, none}, {wire.Request{At: at("secret/plan")}, none}, {wire.Request{At: at("link/plan")}, none}},
+		wire.OpCreate:    {{wire.Request{Name: ".env"}, refused}, {wire.Request{Name: "secret"}, refused}, {wire.Request{At: at("secret"), Name: "new"}, none}},
+		wire.OpRead:      {{wire.Request{At: open, Size: 9}, refused}},
+		wire.OpWrite:     {{wire.Request{At: open, Data: []byte("x")}, refused}},
+		wire.OpSync:      {{wire.Request{At: at("secret")}, none}, {wire.Request{At: open}, refused}},
+		wire.OpFlush:     {{wire.Request{At: open}, refused}},
+		wire.OpClose:     {{wire.Request{At: wire.FileRef{Handle: 99}}, syscall.EBADF}},
+		wire.OpSetAttr:   {{wire.Request{At: at(".env"), Mask: wire.AttrSize}, none}},
+		wire.OpMkdir:     {{wire.Request{Name: ".env"}, refused}, {wire.Request{At: at("folder"), Name: "secret"}, refused}},
+		wire.OpUnlink:    {{wire.Request{Name: ".env"}, none}},
+		wire.OpRmdir:     {{wire.Request{Name: "secret"}, none}},
+		wire.OpRename:    {{wire.Request{Name: ".env", NewName: "new"}, none}, {wire.Request{Name: "file", NewName: ".env"}, refused}, {wire.Request{Name: "folder", NewName: "secret"}, refused}, {wire.Request{Name: "file", To: at("secret"), NewName: "new"}, none}},
+		wire.OpLink:      {{wire.Request{At: at(".env"), NewName: "new"}, none}, {wire.Request{At: at("file"), NewName: ".env"}, refused}},
+		wire.OpSymlink:   {{wire.Request{Name: ".env", Text: "file"}, refused}},
+		wire.OpReadlink:  {{wire.Request{At: at("secret/link")}, none}},
+		wire.OpStatFS:    {{wire.Request{}, nil}}, // it names nothing
+		wire.OpAllocate:  {{wire.Request{At: open, Size: 9}, refused}},
+		wire.OpReadFiles: {{wire.Request{At: at("secret"), Names: []string{"plan"}, Size: 9}, none}, {wire.Request{Names: []string{".env"}, Size: 9}, nil}},
 	}
-	for o := wire.Hello; ; o++ {
-		if s.do(&wire.Request{Operation: o}, &wire.Reply{}) == errors.ErrUnsupported { //nolint:errorlint // others are like it
+	for o := wire.OpHello; ; o++ {
+		if s.dispatch(&wire.Request{Operation: o}, &wire.Reply{}) == errors.ErrUnsupported { //nolint:errorlint // others are like it
 			break
 		}
 		if len(tries[o]) == 0 {
@@ -82,11 +82,11 @@ func TestWhatIsExcludedDoesNotExistForAnyOperation(t *testing.T) {
 		}
 		for _, try := range tries[o] {
 			try.Operation = o
-			var r wire.Reply
-			if err := s.do(&try.Request, &r); !errors.Is(err, try.want) {
+			var reply wire.Reply
+			if err := s.dispatch(&try.Request, &reply); !errors.Is(err, try.want) {
 				t.Errorf("%+v: %v, want %v", try.Request, err, try.want)
 			}
-			if bytes.Contains(r.Encode(nil), []byte(".env")) {
+			if bytes.Contains(reply.Encode(nil), []byte(".env")) {
 				t.Errorf("%+v is answered with what is excluded", try.Request)
 			}
 		}
@@ -95,10 +95,10 @@ func TestWhatIsExcludedDoesNotExistForAnyOperation(t *testing.T) {
 
 func TestAFolderIsListedWithoutWhatIsExcluded(t *testing.T) {
 	s, _ := excluding(t, "*.key\n!keep.key\n/top\nbuild/\n**/deep/x", "a.key", "keep.key", "top", "sub/top", "build/out", "sub/build", "sub/deep/x", "sub/deep/y")
-	var r wire.Reply
-	must(t, s.do(&wire.Request{Operation: wire.List, Size: 100}, &r))
+	var reply wire.Reply
+	must(t, s.dispatch(&wire.Request{Operation: wire.OpList, Size: 100}, &reply))
 	seen := map[string]bool{}
-	for _, l := range r.Listings {
+	for _, l := range reply.Listings {
 		for _, e := range l.Entries {
 			seen[e.Name] = true
 		}
@@ -108,8 +108,8 @@ func TestAFolderIsListedWithoutWhatIsExcluded(t *testing.T) {
 			t.Errorf("%s is listed: %t", name, seen[name])
 		}
 	}
-	if len(r.Listings[0].Entries) != 2 {
-		t.Errorf("at the top there are %+v", r.Listings[0].Entries)
+	if len(reply.Listings[0].Entries) != 2 {
+		t.Errorf("at the top there are %+v", reply.Listings[0].Entries)
 	}
 }
 
@@ -124,12 +124,12 @@ func TestAFolderCannotBeMovedAwayFromItsPatterns(t *testing.T) {
 		{"package", "module", nil},
 		{"module", "full", syscall.ENOTEMPTY},
 	} {
-		err := s.do(&wire.Request{Operation: wire.Rename, Name: c.from, NewName: c.to}, &wire.Reply{})
+		err := s.dispatch(&wire.Request{Operation: wire.OpRename, Name: c.from, NewName: c.to}, &wire.Reply{})
 		if !errors.Is(err, c.want) {
 			t.Errorf("%s to %s: %v, want %v", c.from, c.to, err, c.want)
 		}
 	}
-	if err := s.do(&wire.Request{Operation: wire.Rmdir, Name: "full"}, &wire.Reply{}); !errors.Is(err, syscall.ENOTEMPTY) {
+	if err := s.dispatch(&wire.Request{Operation: wire.OpRmdir, Name: "full"}, &wire.Reply{}); !errors.Is(err, syscall.ENOTEMPTY) {
 		t.Errorf("a folder with only excluded files is removed: %v", err)
 	}
 }
@@ -148,10 +148,10 @@ func TestWhatIsExcludedNeedNotAnswer(t *testing.T) {
 	must(t, unix.Mount("sshfs", filepath.Join(dir, "remote"), "fuse", 0, fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", device)))
 	t.Cleanup(func() { _ = unix.Unmount(filepath.Join(dir, "remote"), unix.MNT_DETACH) })
 	late := time.AfterFunc(5*time.Second, func() { _ = unix.Close(device) }) // whoever waits for it gets an error
-	must(t, s.do(&wire.Request{Operation: wire.List, Size: 100}, &wire.Reply{}))
-	for _, q := range []wire.Request{{Operation: wire.Stat, Name: "remote"}, {Operation: wire.Mkdir, Name: "remote"}} {
-		if s.do(&q, &wire.Reply{}) == nil {
-			t.Errorf("operation %d works", q.Operation)
+	must(t, s.dispatch(&wire.Request{Operation: wire.OpList, Size: 100}, &wire.Reply{}))
+	for _, req := range []wire.Request{{Operation: wire.OpStat, Name: "remote"}, {Operation: wire.OpMkdir, Name: "remote"}} {
+		if s.dispatch(&req, &wire.Reply{}) == nil {
+			t.Errorf("operation %d works", req.Operation)
 		}
 	}
 	if !late.Stop() {

@@ -19,11 +19,11 @@ import (
 )
 
 const (
-	// atOnce is how many requests of one mount are worked on: more than it asks for, also
+	// maxConcurrentRequests is how many requests of one mount are worked on: more than it asks for, also
 	// while a disk wakes up.
-	atOnce = 1024
-	// longestRead is in bytes.
-	longestRead = 1 << 20
+	maxConcurrentRequests = 1024
+	// maxReadSize is in bytes.
+	maxReadSize = 1 << 20
 )
 
 // Folder is a folder that is shared.
@@ -31,12 +31,12 @@ type Folder struct {
 	root     *os.Root
 	readOnly bool
 
-	// names is held by who renames or removes, and shared by who uses a path: between the check
+	// renameMu is held by who renames or removes, and shared by who uses a path: between the check
 	// that a path leads to the file that is meant, and its use, no mount changes it.
-	names sync.RWMutex
+	renameMu sync.RWMutex
 
-	excluded    *gitignore.Matcher // nil: nothing
-	ignoresCase bool               // a name leads to the same file in all its spellings
+	excluded        *gitignore.Matcher // nil: nothing
+	caseInsensitive bool               // a name leads to the same file in all its spellings
 
 	clock atomic.Uint64 // of intervals
 
@@ -48,9 +48,9 @@ type Folder struct {
 // Activity is what the mounts have done.
 type Activity struct {
 	Mounts        int           // now
-	Distance      time.Duration // there and back, of the mount that is farthest away; 0: not known yet
+	RTT           time.Duration // there and back, of the mount that is farthest away; 0: not known yet
 	Read, Written uint64        // bytes
-	Last          string        // the file that was opened last
+	LastOpened    string        // the file that was opened last
 }
 
 // Activity says what the mounts have done so far.
@@ -59,21 +59,21 @@ func (f *Folder) Activity() Activity {
 	defer f.mu.Unlock()
 	a := f.activity
 	for _, s := range f.sessions {
-		if s.link.Err() == nil { // else its connection was lost, which the network may not know yet
+		if s.conn.Err() == nil { // else its connection was lost, which the network may not know yet
 			a.Mounts++
-			a.Distance = max(a.Distance, s.link.Distance())
+			a.RTT = max(a.RTT, s.conn.RTT())
 		}
 	}
 	return a
 }
 
-func (f *Folder) count(q *wire.Request, r *wire.Reply) {
+func (f *Folder) recordActivity(req *wire.Request, reply *wire.Reply) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.activity.Read += uint64(len(r.Data))
-	f.activity.Written += uint64(len(q.Data))
-	if r.Error == 0 && (q.Operation == wire.Open || q.Operation == wire.Create) {
-		f.activity.Last = path.Join(q.At.Path, q.Name)
+	f.activity.Read += uint64(len(reply.Data))
+	f.activity.Written += uint64(len(req.Data))
+	if reply.Error == 0 && (req.Operation == wire.OpOpen || req.Operation == wire.OpCreate) {
+		f.activity.LastOpened = path.Join(req.At.Path, req.Name)
 	}
 }
 
@@ -98,7 +98,7 @@ func (f *Folder) Close() error {
 	}
 	f.mu.Unlock()
 	for _, s := range all {
-		s.end()
+		s.close()
 	}
 	return f.root.Close()
 }
@@ -106,20 +106,20 @@ func (f *Folder) Close() error {
 // session is what one mount has open over one link.
 type session struct {
 	folder *Folder
-	link   *conn.Link
-	ended  chan struct{}
+	conn   *conn.Conn
+	done   chan struct{}
 
 	watcher *watcher // nil: this system tells no changes
 
-	mu    sync.Mutex
-	files map[uint64]*os.File
-	last  uint64
+	mu         sync.Mutex
+	files      map[uint64]*os.File
+	lastHandle uint64
 }
 
 // Serve does what a mount asks for until the link ends.
-func (f *Folder) Serve(l *conn.Link) error {
-	s := &session{folder: f, link: l, ended: make(chan struct{}), files: map[uint64]*os.File{}}
-	defer close(s.ended)
+func (f *Folder) Serve(l *conn.Conn) error {
+	s := &session{folder: f, conn: l, done: make(chan struct{}), files: map[uint64]*os.File{}}
+	defer close(s.done)
 	defer l.Close()
 	m, err := l.Receive()
 	if err != nil {
@@ -129,32 +129,32 @@ func (f *Folder) Serve(l *conn.Link) error {
 	if err := hello.Decode(m.Body); err != nil {
 		return err
 	}
-	if hello.Operation != wire.Hello || hello.Offset != wire.Version {
-		s.reply(m.Number, &wire.Reply{Error: wire.ErrorOf(syscall.ENOTSUP)})
+	if hello.Operation != wire.OpHello || hello.Offset != wire.Version {
+		s.reply(m.ID, &wire.Reply{Error: wire.ErrorOf(syscall.ENOTSUP)})
 		return fmt.Errorf("the mount speaks version %d of the protocol, and this is %d", hello.Offset, wire.Version)
 	}
 	// What the same mount has asked for on an earlier link is done, or never will be, before
 	// it asks for more. So nothing that it gave up happens later.
 	f.mu.Lock()
-	earlier := f.sessions[hello.Text]
+	previous := f.sessions[hello.Text]
 	f.sessions[hello.Text] = s
 	f.mu.Unlock()
-	defer f.forget(hello.Text, s)
-	if earlier != nil {
-		earlier.end()
+	defer f.removeSession(hello.Text, s)
+	if previous != nil {
+		previous.close()
 	}
 	if s.watcher, err = newWatcher(); err == nil {
-		var telling sync.WaitGroup
-		telling.Go(s.tellNews)
-		defer telling.Wait()
+		var notifier sync.WaitGroup
+		notifier.Go(s.notifyLoop)
+		defer notifier.Wait()
 		defer s.watcher.close()
 		defer l.Close()
 	}
-	s.answer(m)
-	return s.work()
+	s.handle(m)
+	return s.serveRequests()
 }
 
-func (f *Folder) forget(id string, s *session) {
+func (f *Folder) removeSession(id string, s *session) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.sessions[id] == s {
@@ -162,75 +162,75 @@ func (f *Folder) forget(id string, s *session) {
 	}
 }
 
-// end ends a session and waits until all it did is done.
-func (s *session) end() {
-	s.link.Close()
-	<-s.ended
+// close ends a session and waits until all it did is done.
+func (s *session) close() {
+	s.conn.Close()
+	<-s.done
 }
 
-func (s *session) work() error {
-	var working sync.WaitGroup
-	places := make(chan struct{}, atOnce)
+func (s *session) serveRequests() error {
+	var workers sync.WaitGroup
+	slots := make(chan struct{}, maxConcurrentRequests)
 	defer func() {
-		working.Wait()
+		workers.Wait()
 		for _, file := range s.files {
 			_ = file.Close() // who wrote to it has asked for Sync if they want to know
 		}
 	}()
 	for {
-		m, err := s.link.Receive()
+		m, err := s.conn.Receive()
 		if err != nil {
 			return err
 		}
-		places <- struct{}{}
-		working.Go(func() {
-			s.answer(m)
-			<-places
+		slots <- struct{}{}
+		workers.Go(func() {
+			s.handle(m)
+			<-slots
 		})
 	}
 }
 
-func (s *session) answer(m wire.Message) {
-	var q wire.Request
-	r, begun := &wire.Reply{}, s.folder.tick()
-	err := q.Decode(m.Body)
+func (s *session) handle(m wire.Message) {
+	var req wire.Request
+	reply, start := &wire.Reply{}, s.folder.tick()
+	err := req.Decode(m.Body)
 	if err == nil {
-		err = s.do(&q, r)
+		err = s.dispatch(&req, reply)
 	}
 	if err == nil {
-		r.Folder = s.changed(&q)
+		reply.Parent = s.parentAttributes(&req)
 	}
 	if err != nil {
-		r = &wire.Reply{Error: wire.ErrorOf(err)}
+		reply = &wire.Reply{Error: wire.ErrorOf(err)}
 	}
-	s.folder.count(&q, r)
-	r.Interval = wire.Interval{Begun: begun, Ended: s.folder.tick()}
-	s.reply(m.Number, r)
+	s.folder.recordActivity(&req, reply)
+	reply.Interval = wire.Interval{Start: start, End: s.folder.tick()}
+	s.reply(m.ID, reply)
 }
 
-// changed is what a folder is in which a request has changed a name, nothing where it has not.
-func (s *session) changed(q *wire.Request) (is wire.Attributes) {
-	at := q.At
-	switch q.Operation {
-	case wire.Create, wire.Mkdir, wire.Symlink, wire.Remove, wire.Rmdir:
-	case wire.Rename, wire.Link:
-		at = q.To
+// parentAttributes is what a folder is in which a request has changed a name, nothing where it has not.
+func (s *session) parentAttributes(req *wire.Request) (attr wire.Attributes) {
+	at := req.At
+	switch req.Operation {
+	case wire.OpCreate, wire.OpMkdir, wire.OpSymlink, wire.OpUnlink, wire.OpRmdir:
+	case wire.OpRename, wire.OpLink:
+		at = req.To
 	default:
-		return is
+		return attr
 	}
-	s.folder.names.RLock()
-	defer s.folder.names.RUnlock()
-	_, is, _ = s.find(at) // an error is one of who asks for it
-	return is
+	s.folder.renameMu.RLock()
+	defer s.folder.renameMu.RUnlock()
+	_, attr, _ = s.resolve(at) // an error is one of who asks for it
+	return attr
 }
 
-func (s *session) reply(number uint64, r *wire.Reply) {
-	body := r.Encode(nil)
-	if len(body) > wire.LongestMessage { // a folder with more than some 100,000 names; after EOVERFLOW, ls would go on for ever
-		body = (&wire.Reply{Error: wire.ErrorOf(syscall.EFBIG), Interval: r.Interval}).Encode(nil)
+func (s *session) reply(number uint64, reply *wire.Reply) {
+	body := reply.Encode(nil)
+	if len(body) > wire.MaxMessageSize { // a folder with more than some 100,000 names; after EOVERFLOW, ls would go on for ever
+		body = (&wire.Reply{Error: wire.ErrorOf(syscall.EFBIG), Interval: reply.Interval}).Encode(nil)
 	}
 	// An error is that the link has ended, which whoever receives sees.
-	_ = s.link.Send(wire.Message{Sort: wire.Replies, Number: number, Body: body})
+	_ = s.conn.Send(wire.Message{Type: wire.MsgReply, ID: number, Body: body})
 }
 
 var errNotOpen = fmt.Errorf("no such open file: %w", syscall.EBADF)
@@ -242,18 +242,18 @@ func (s *session) file(handle uint64) (*os.File, error) {
 	if f == nil {
 		return nil, errNotOpen
 	}
-	if _, isShared := s.folder.place(f, wire.File); !isShared {
+	if _, isShared := s.folder.locate(f, wire.TypeRegular); !isShared {
 		return nil, syscall.EACCES // its owner has moved it elsewhere
 	}
 	return f, nil
 }
 
-func (s *session) keep(f *os.File) uint64 {
+func (s *session) addFile(f *os.File) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.last++
-	s.files[s.last] = f
-	return s.last
+	s.lastHandle++
+	s.files[s.lastHandle] = f
+	return s.lastHandle
 }
 
 func (s *session) closeFile(handle uint64) error {
@@ -267,57 +267,57 @@ func (s *session) closeFile(handle uint64) error {
 	return f.Close()
 }
 
-// do does what is asked for.
-func (s *session) do(q *wire.Request, r *wire.Reply) error {
-	switch q.Operation {
-	case wire.Hello:
+// dispatch does what is asked for.
+func (s *session) dispatch(req *wire.Request, reply *wire.Reply) error {
+	switch req.Operation {
+	case wire.OpHello:
 		if s.folder.readOnly {
-			r.ReadOnly = 1
+			reply.ReadOnly = 1
 		}
-		return s.stat(q, r)
-	case wire.Read:
-		return s.read(q, r)
-	case wire.Sync:
-		return s.sync(q)
-	case wire.Flush:
-		return s.flush(q)
-	case wire.Close:
-		return s.closeFile(q.At.Handle)
-	case wire.Space:
-		return space(s.folder.root, r)
-	case wire.Stat:
-		return s.stat(q, r)
-	case wire.List:
-		return s.list(q, r)
-	case wire.Contents:
-		return s.contents(q, r)
-	case wire.Readlink:
-		return s.readlink(q, r)
-	case wire.Open:
-		return s.open(q, r)
+		return s.stat(req, reply)
+	case wire.OpRead:
+		return s.read(req, reply)
+	case wire.OpSync:
+		return s.sync(req)
+	case wire.OpFlush:
+		return s.flush(req)
+	case wire.OpClose:
+		return s.closeFile(req.At.Handle)
+	case wire.OpStatFS:
+		return statFS(s.folder.root, reply)
+	case wire.OpStat:
+		return s.stat(req, reply)
+	case wire.OpList:
+		return s.list(req, reply)
+	case wire.OpReadFiles:
+		return s.readFiles(req, reply)
+	case wire.OpReadlink:
+		return s.readlink(req, reply)
+	case wire.OpOpen:
+		return s.open(req, reply)
 	}
 	if s.folder.readOnly {
 		return syscall.EROFS
 	}
-	switch q.Operation {
-	case wire.Write:
-		return s.write(q, r)
-	case wire.Allocate:
-		return s.allocate(q, r)
-	case wire.Change:
-		return s.change(q, r)
-	case wire.Create:
-		return s.create(q, r)
-	case wire.Mkdir:
-		return s.mkdir(q, r)
-	case wire.Remove, wire.Rmdir:
-		return s.remove(q)
-	case wire.Rename:
-		return s.rename(q, r)
-	case wire.Link:
-		return s.hardLink(q, r)
-	case wire.Symlink:
-		return s.symlink(q, r)
+	switch req.Operation {
+	case wire.OpWrite:
+		return s.write(req, reply)
+	case wire.OpAllocate:
+		return s.allocate(req, reply)
+	case wire.OpSetAttr:
+		return s.setAttr(req, reply)
+	case wire.OpCreate:
+		return s.create(req, reply)
+	case wire.OpMkdir:
+		return s.mkdir(req, reply)
+	case wire.OpUnlink, wire.OpRmdir:
+		return s.remove(req)
+	case wire.OpRename:
+		return s.rename(req, reply)
+	case wire.OpLink:
+		return s.hardLink(req, reply)
+	case wire.OpSymlink:
+		return s.symlink(req, reply)
 	}
 	return errors.ErrUnsupported
 }

@@ -14,68 +14,68 @@ import (
 )
 
 const (
-	// longestWatched is how many entries a folder may have that is watched: in a larger one
+	// maxWatchedEntries is how many entries a folder may have that is watched: in a larger one
 	// every change would cost more than it saves.
-	longestWatched = 20_000
-	// mostBeneath is how many entries of folders beneath may be sent with a listing.
-	mostBeneath = 10_000
-	// newsPause is between two looks for changes: a program that writes makes many.
-	newsPause = 10 * time.Millisecond
+	maxWatchedEntries = 20_000
+	// maxPrefetchEntries is how many entries of folders beneath may be sent with a listing.
+	maxPrefetchEntries = 10_000
+	// notifyInterval is between two looks for changes: a program that writes makes many.
+	notifyInterval = 10 * time.Millisecond
 )
 
-// watched is a folder whose changes are told. It is held open: nothing else can take its
+// watchedDir is a folder whose changes are told. It is held open: nothing else can take its
 // place.
-type watched struct {
-	id     wire.ID
-	root   *os.Root
-	number int32 // the watcher's
-	ended  bool  // it has gone, or is not watched any more
+type watchedDir struct {
+	id      wire.FileID
+	root    *os.Root
+	wd      int32 // the watcher's
+	removed bool  // it has gone, or is not watched any more
 }
 
-func (w *watched) close() { _ = w.root.Close() }
+func (w *watchedDir) close() { _ = w.root.Close() }
 
 // list says what is in a folder, and in those beneath as far as there is room: whoever looks
 // at one folder after the other is spared the way for each.
-func (s *session) list(q *wire.Request, r *wire.Reply) error {
-	s.folder.names.RLock()
-	defer s.folder.names.RUnlock()
-	local, is, err := s.find(q.At)
+func (s *session) list(req *wire.Request, reply *wire.Reply) error {
+	s.folder.renameMu.RLock()
+	defer s.folder.renameMu.RUnlock()
+	local, attr, err := s.resolve(req.At)
 	if err != nil {
 		return err
 	}
-	if is.Kind != wire.Folder {
+	if attr.Type != wire.TypeDir {
 		return syscall.ENOTDIR
 	}
-	first, err := s.listing(local)
+	first, err := s.listDir(local)
 	if err != nil {
 		return err
 	}
-	r.Listings = []wire.Listing{first}
-	room := int(min(q.Size, mostBeneath))
-	for paths, i := []string{local}, 0; i < len(paths) && room > 0; i++ {
-		for _, e := range r.Listings[i].Entries {
-			if e.Attributes.Kind != wire.Folder || seldomRead(paths[i], e.Name) || room <= 0 {
+	reply.Listings = []wire.Listing{first}
+	budget := int(min(req.Size, maxPrefetchEntries))
+	for paths, i := []string{local}, 0; i < len(paths) && budget > 0; i++ {
+		for _, e := range reply.Listings[i].Entries {
+			if e.Attributes.Type != wire.TypeDir || skipPrefetch(paths[i], e.Name) || budget <= 0 {
 				continue
 			}
 			at := filepath.Join(paths[i], e.Name)
-			beneath, err := s.listing(at)
-			if err != nil || len(beneath.Entries) > room {
+			sub, err := s.listDir(at)
+			if err != nil || len(sub.Entries) > budget {
 				continue // whoever wants it asks for it
 			}
-			room -= len(beneath.Entries) + 1
-			r.Listings, paths = append(r.Listings, beneath), append(paths, at)
+			budget -= len(sub.Entries) + 1
+			reply.Listings, paths = append(reply.Listings, sub), append(paths, at)
 		}
 	}
 	return nil
 }
 
-// seldomRead are folders with many files that nobody reads who looks at those around them.
-func seldomRead(in, name string) bool {
+// skipPrefetch are folders with many files that nobody reads who looks at those around them.
+func skipPrefetch(in, name string) bool {
 	return name == "node_modules" || name == "objects" && path.Base(filepath.ToSlash(in)) == ".git"
 }
 
-// listing is what is in a folder. It is watched before it is read, so no change is missed.
-func (s *session) listing(local string) (wire.Listing, error) {
+// listDir is what is in a folder. It is watched before it is read, so no change is missed.
+func (s *session) listDir(local string) (wire.Listing, error) {
 	root, err := s.folder.root.OpenRoot(local)
 	if err != nil {
 		return wire.Listing{}, err
@@ -85,11 +85,11 @@ func (s *session) listing(local string) (wire.Listing, error) {
 		return wire.Listing{}, errors.Join(err, root.Close())
 	}
 	defer dir.Close()
-	is, err := attributesOf(dir)
+	attr, err := fstat(dir)
 	if err != nil {
 		return wire.Listing{}, errors.Join(err, root.Close())
 	}
-	w := &watched{id: is.ID, root: root}
+	w := &watchedDir{id: attr.ID, root: root}
 	isWatched, isKept := false, false
 	if s.watcher != nil {
 		isKept, err = s.watcher.add(dir, w)
@@ -99,11 +99,11 @@ func (s *session) listing(local string) (wire.Listing, error) {
 		defer w.close()
 	}
 	var l wire.Listing
-	if l.Entries, err = s.describe(local, root, dir); err == nil {
-		l.Folder, err = attributesOf(dir)
+	if l.Entries, err = s.readEntries(local, root, dir); err == nil {
+		l.Dir, err = fstat(dir)
 	}
 	switch {
-	case isWatched && (err != nil || len(l.Entries) > longestWatched):
+	case isWatched && (err != nil || len(l.Entries) > maxWatchedEntries):
 		s.watcher.remove(w)
 	case isWatched:
 		l.Watched = 1
@@ -111,90 +111,90 @@ func (s *session) listing(local string) (wire.Listing, error) {
 	return l, err
 }
 
-func (s *session) describe(local string, root *os.Root, dir *os.File) ([]wire.Entry, error) {
+func (s *session) readEntries(local string, root *os.Root, dir *os.File) ([]wire.Entry, error) {
 	names, err := dir.Readdirnames(-1)
 	if err != nil {
 		return nil, err
 	}
 	var all []wire.Entry
 	for _, name := range names {
-		if s.folder.hides(filepath.Join(local, name), false) {
+		if s.folder.isExcluded(filepath.Join(local, name), false) {
 			continue // unasked: it may be on a disk that does not answer
 		}
-		is, err := lookIn(root, dir, name)
-		if err != nil || is.Kind == 0 || s.folder.hides(filepath.Join(local, name), is.Kind == wire.Folder) {
+		attr, err := lstatAt(root, dir, name)
+		if err != nil || attr.Type == 0 || s.folder.isExcluded(filepath.Join(local, name), attr.Type == wire.TypeDir) {
 			continue // an error is that it has gone
 		}
-		all = append(all, wire.Entry{Name: name, Attributes: is})
+		all = append(all, wire.Entry{Name: name, Attributes: attr})
 	}
 	return all, nil
 }
 
-// tellNews tells the mount what changes in folders that it has listed, until the watcher is
+// notifyLoop tells the mount what changes in folders that it has listed, until the watcher is
 // closed.
-func (s *session) tellNews() {
+func (s *session) notifyLoop() {
 	for {
 		changes, err := s.watcher.next()
-		if err != nil && !errors.Is(err, errLost) {
+		if err != nil && !errors.Is(err, errOverflow) {
 			return
 		}
-		news := wire.News{Interval: wire.Interval{Begun: s.folder.tick()}}
+		notification := wire.Notification{Interval: wire.Interval{Start: s.folder.tick()}}
 		if err != nil {
-			news.Lost = 1
+			notification.Overflow = 1
 		}
 		for f, names := range changes {
-			at, isShared := s.place(f)
-			if !isShared && !f.ended {
+			at, isShared := s.locate(f)
+			if !isShared && !f.removed {
 				s.watcher.remove(f)
 				continue
 			}
 			delete(names, "")
 			names["."] = true // its own times may have changed with them
 			for name := range names {
-				name, wasFolder := strings.CutSuffix(name, "/")
-				if name != "." && s.folder.hides(path.Join(at, name), wasFolder) {
+				name, wasDir := strings.CutSuffix(name, "/")
+				if name != "." && s.folder.isExcluded(path.Join(at, name), wasDir) {
 					continue
 				}
-				notice, err := f.look(name)
+				event, err := f.event(name)
 				if err != nil {
-					news.Lost = 1
+					notification.Overflow = 1
 				}
-				if s.folder.hides(path.Join(at, name), notice.Attributes.Kind == wire.Folder) {
-					notice.Attributes = wire.Attributes{} // something excluded took its place
+				if s.folder.isExcluded(path.Join(at, name), event.Attributes.Type == wire.TypeDir) {
+					event.Attributes = wire.Attributes{} // something excluded took its place
 				}
-				news.Notices = append(news.Notices, notice)
+				notification.Events = append(notification.Events, event)
 			}
-			if f.ended {
+			if f.removed {
 				f.close()
 			}
 		}
-		news.Interval.Ended = s.folder.tick()
-		if s.link.Send(wire.Message{Sort: wire.Told, Body: news.Encode(nil)}) != nil {
+		notification.Interval.End = s.folder.tick()
+		if s.conn.Send(wire.Message{Type: wire.MsgNotification, Body: notification.Encode(nil)}) != nil {
 			return
 		}
-		<-time.After(newsPause)
+		<-time.After(notifyInterval)
 	}
 }
 
-// place is [Folder.place] of a watched folder.
-func (s *session) place(w *watched) (at string, isShared bool) {
+// locate is [Folder.place] of a watched folder.
+func (s *session) locate(w *watchedDir) (at string, isShared bool) {
 	dir, err := w.root.Open(".")
 	if err != nil {
 		return "", false
 	}
 	defer dir.Close()
-	return s.folder.place(dir, wire.Folder)
+	return s.folder.locate(dir, wire.TypeDir)
 }
 
-// look says what a name leads to now.
-func (w *watched) look(name string) (wire.Notice, error) {
-	n := wire.Notice{Folder: w.id, Name: name}
-	if w.ended {
-		return wire.Notice{Folder: w.id}, nil
+// event says what a name leads to now.
+func (w *watchedDir) event(name string) (wire.Event, error) {
+	n := wire.Event{Dir: w.id, Name: name}
+	if w.removed {
+		return wire.Event{Dir: w.id}, nil
 	}
-	is, err := look(w.root, name)
+	attr, err := lstat(w.root, name)
 	if err == nil {
-		n.Attributes = is
+		n.Attributes = attr
 	}
 	if name == "." {
 		n.Name = ""

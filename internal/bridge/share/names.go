@@ -12,70 +12,70 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// find returns where a place is here, and what is there. Where the file that is meant is not there any
+// resolve returns where a place is here, and what is there. Where the file that is meant is not there any
 // more, the kernel looks again, and finds its other names.
-func (s *session) find(p wire.Place) (string, wire.Attributes, error) {
-	local, is, err := s.look(p.Path)
-	if p.ID != (wire.ID{}) && (errors.Is(err, fs.ErrNotExist) || err == nil && p.ID != is.ID) {
-		return "", is, syscall.ESTALE
+func (s *session) resolve(p wire.FileRef) (string, wire.Attributes, error) {
+	local, attr, err := s.lookup(p.Path)
+	if p.ID != (wire.FileID{}) && (errors.Is(err, fs.ErrNotExist) || err == nil && p.ID != attr.ID) {
+		return "", attr, syscall.ESTALE
 	}
-	return local, is, err
+	return local, attr, err
 }
 
-func (s *session) look(at string) (string, wire.Attributes, error) {
+func (s *session) lookup(at string) (string, wire.Attributes, error) {
 	local, err := localize(at)
 	if err != nil {
 		return "", wire.Attributes{}, err
 	}
-	if s.folder.hides(local, false) {
+	if s.folder.isExcluded(local, false) {
 		return "", wire.Attributes{}, syscall.ENOENT // unasked, as in describe
 	}
-	is, err := look(s.folder.root, local)
-	if s.folder.hides(local, is.Kind == wire.Folder) || !s.folder.isPlain(local) {
+	attr, err := lstat(s.folder.root, local)
+	if s.folder.isExcluded(local, attr.Type == wire.TypeDir) || !s.folder.isCanonical(local) {
 		return "", wire.Attributes{}, syscall.ENOENT // also where another error would tell something
 	}
 	if err != nil {
 		return "", wire.Attributes{}, err
 	}
-	if is.Kind == 0 {
-		return "", is, syscall.EACCES
+	if attr.Type == 0 {
+		return "", attr, syscall.EACCES
 	}
-	return local, is, nil
+	return local, attr, nil
 }
 
 // localize makes a path one of this system. None leads out of the folder by its words, and
 // what links would do with it is the business of [os.Root].
-func localize(of string) (string, error) {
-	if of == "" {
+func localize(slashPath string) (string, error) {
+	if slashPath == "" {
 		return ".", nil
 	}
-	for part := range strings.SplitSeq(of, "/") {
+	for part := range strings.SplitSeq(slashPath, "/") {
 		if part == "" || part == "." || part == ".." || strings.Contains(part, "\x00") {
 			return "", syscall.EINVAL
 		}
 	}
 	if runtime.GOOS != "windows" {
-		return of, nil // names need not be text
+		return slashPath, nil // names need not be text
 	}
-	return filepath.Localize(of)
+	return filepath.Localize(slashPath)
 }
 
-// inside is the place of a name in a folder. The folder is the one that is meant.
-func (s *session) inside(in wire.Place, name string) (wire.Place, error) {
+// child is the place of a name in a folder. The folder is the one that is meant.
+func (s *session) child(in wire.FileRef, name string) (wire.FileRef, error) {
 	if name == "" || name == "." || name == ".." || strings.Contains(name, "/") {
-		return wire.Place{}, syscall.EINVAL
+		return wire.FileRef{}, syscall.EINVAL
 	}
-	_, is, err := s.find(in)
-	if err == nil && is.Kind != wire.Folder {
+	_, attr, err := s.resolve(in)
+	if err == nil && attr.Type != wire.TypeDir {
 		err = syscall.ENOTDIR
 	}
-	return wire.Place{Path: path.Join(in.Path, name)}, err
+	return wire.FileRef{Path: path.Join(in.Path, name)}, err
 }
 
-// newName is where something can be made in a folder. No name that is excluded will do, nor
+// newPath is where something can be made in a folder. No name that is excluded will do, nor
 // one that something excluded has.
-func (s *session) newName(in wire.Place, name string, kind wire.Kind) (string, error) {
-	at, err := s.inside(in, name)
+func (s *session) newPath(in wire.FileRef, name string, typ wire.FileType) (string, error) {
+	at, err := s.child(in, name)
 	if err != nil {
 		return "", err
 	}
@@ -83,127 +83,127 @@ func (s *session) newName(in wire.Place, name string, kind wire.Kind) (string, e
 	if err != nil {
 		return "", err
 	}
-	if s.folder.hides(local, kind == wire.Folder) {
+	if s.folder.isExcluded(local, typ == wire.TypeDir) {
 		return "", syscall.EACCES
 	}
 	_, err = s.folder.root.Lstat(local)
-	_, _, found := s.find(at)
+	_, _, found := s.resolve(at)
 	if err == nil && errors.Is(found, fs.ErrNotExist) {
 		return "", syscall.EACCES
 	}
 	return local, nil
 }
 
-func (s *session) stat(q *wire.Request, r *wire.Reply) error {
-	s.folder.names.RLock()
-	defer s.folder.names.RUnlock()
-	if q.At.Handle != 0 {
-		f, err := s.file(q.At.Handle)
+func (s *session) stat(req *wire.Request, reply *wire.Reply) error {
+	s.folder.renameMu.RLock()
+	defer s.folder.renameMu.RUnlock()
+	if req.At.Handle != 0 {
+		f, err := s.file(req.At.Handle)
 		if err == nil {
-			r.Attributes, err = attributesOf(f)
+			reply.Attributes, err = fstat(f)
 		}
 		return err
 	}
-	at := q.At
-	if q.Name == "" {
-		_, is, err := s.find(at)
-		r.Attributes = is
+	at := req.At
+	if req.Name == "" {
+		_, attr, err := s.resolve(at)
+		reply.Attributes = attr
 		return err
 	}
-	at, err := s.inside(q.At, q.Name)
+	at, err := s.child(req.At, req.Name)
 	if err == nil {
-		_, r.Attributes, err = s.find(at)
+		_, reply.Attributes, err = s.resolve(at)
 	}
 	// Others may move the folder in this moment. Then nobody knows whether the name is in it.
-	if _, _, gone := s.find(q.At); errors.Is(err, fs.ErrNotExist) && gone != nil {
+	if _, _, dirErr := s.resolve(req.At); errors.Is(err, fs.ErrNotExist) && dirErr != nil {
 		return syscall.ESTALE
 	}
 	return err
 }
 
-func (s *session) mkdir(q *wire.Request, r *wire.Reply) error {
-	s.folder.names.RLock()
-	defer s.folder.names.RUnlock()
-	local, err := s.newName(q.At, q.Name, wire.Folder)
+func (s *session) mkdir(req *wire.Request, reply *wire.Reply) error {
+	s.folder.renameMu.RLock()
+	defer s.folder.renameMu.RUnlock()
+	local, err := s.newPath(req.At, req.Name, wire.TypeDir)
 	if err != nil {
 		return err
 	}
-	if err := s.folder.root.Mkdir(local, fs.FileMode(q.Mode&0o777)); err != nil {
+	if err := s.folder.root.Mkdir(local, fs.FileMode(req.Mode&0o777)); err != nil {
 		return err
 	}
-	at := wire.Place{Path: path.Join(q.At.Path, q.Name)}
-	_, is, err := s.find(at)
+	at := wire.FileRef{Path: path.Join(req.At.Path, req.Name)}
+	_, attr, err := s.resolve(at)
 	if err != nil {
 		return err
 	}
 	// Here another umask may count than for who asks. Its parent may have handed down its group. An error
 	// is that all on this disk belongs to somebody else.
-	_ = s.chmod(nil, local, is, q.Mode&0o777|is.Mode&0o7000)
-	_, r.Attributes, err = s.find(at)
+	_ = s.chmod(nil, local, attr, req.Mode&0o777|attr.Mode&0o7000)
+	_, reply.Attributes, err = s.resolve(at)
 	return err
 }
 
-func (s *session) remove(q *wire.Request) error {
-	s.folder.names.Lock()
-	defer s.folder.names.Unlock()
-	at, err := s.inside(q.At, q.Name)
+func (s *session) remove(req *wire.Request) error {
+	s.folder.renameMu.Lock()
+	defer s.folder.renameMu.Unlock()
+	at, err := s.child(req.At, req.Name)
 	if err != nil {
 		return err
 	}
-	local, is, err := s.find(at)
+	local, attr, err := s.resolve(at)
 	switch {
 	case err != nil:
 		return err
-	case q.Operation == wire.Remove && is.Kind == wire.Folder:
+	case req.Operation == wire.OpUnlink && attr.Type == wire.TypeDir:
 		return syscall.EISDIR
-	case q.Operation == wire.Rmdir && is.Kind != wire.Folder:
+	case req.Operation == wire.OpRmdir && attr.Type != wire.TypeDir:
 		return syscall.ENOTDIR
 	}
 	return s.folder.root.Remove(local)
 }
 
-func (s *session) rename(q *wire.Request, r *wire.Reply) error {
-	s.folder.names.Lock()
-	defer s.folder.names.Unlock()
-	at, err := s.inside(q.At, q.Name)
+func (s *session) rename(req *wire.Request, reply *wire.Reply) error {
+	s.folder.renameMu.Lock()
+	defer s.folder.renameMu.Unlock()
+	at, err := s.child(req.At, req.Name)
 	if err != nil {
 		return err
 	}
-	from, is, err := s.find(at)
+	from, attr, err := s.resolve(at)
 	if err != nil {
 		return err
 	}
-	to, err := s.newName(q.To, q.NewName, is.Kind)
+	to, err := s.newPath(req.To, req.NewName, attr.Type)
 	if err != nil {
 		return err
 	}
-	if is.Kind == wire.Folder {
-		if err := s.folder.mayMove(from, to); err != nil {
+	if attr.Type == wire.TypeDir {
+		if err := s.folder.checkDirRename(from, to); err != nil {
 			return err
 		}
 	}
-	if err := s.makeRoom(from, to); err != nil {
+	if err := s.removeTargetDir(from, to); err != nil {
 		return err
 	}
 	if err := s.folder.root.Rename(from, to); err != nil {
 		return err
 	}
-	_, r.Attributes, err = s.find(wire.Place{Path: path.Join(q.To.Path, q.NewName)})
+	_, reply.Attributes, err = s.resolve(wire.FileRef{Path: path.Join(req.To.Path, req.NewName)})
 	return err
 }
 
-// makeRoom removes an empty folder that another one shall replace: Go's Rename replaces
+// removeTargetDir removes an empty folder that another one shall replace: Go's Rename replaces
 // files alone.
-func (s *session) makeRoom(from, to string) error {
-	there, err := s.folder.root.Lstat(to)
-	if err != nil || !there.IsDir() || from == to {
+func (s *session) removeTargetDir(from, to string) error {
+	target, err := s.folder.root.Lstat(to)
+	if err != nil || !target.IsDir() || from == to {
 		return nil // whatever is wrong, Rename says it
 	}
-	is, err := s.folder.root.Lstat(from)
+	attr, err := s.folder.root.Lstat(from)
 	switch {
 	case err != nil:
 		return err
-	case !is.IsDir():
+	case !attr.IsDir():
 		return syscall.EISDIR
 	case strings.HasPrefix(to, from+string(filepath.Separator)):
 		return syscall.EINVAL
@@ -211,43 +211,43 @@ func (s *session) makeRoom(from, to string) error {
 	return s.folder.root.Remove(to)
 }
 
-func (s *session) hardLink(q *wire.Request, r *wire.Reply) error {
-	s.folder.names.RLock()
-	defer s.folder.names.RUnlock()
-	from, is, err := s.find(q.At)
+func (s *session) hardLink(req *wire.Request, reply *wire.Reply) error {
+	s.folder.renameMu.RLock()
+	defer s.folder.renameMu.RUnlock()
+	from, attr, err := s.resolve(req.At)
 	if err != nil {
 		return err
 	}
-	to, err := s.newName(q.To, q.NewName, is.Kind)
+	to, err := s.newPath(req.To, req.NewName, attr.Type)
 	if err != nil {
 		return err
 	}
 	if err := s.folder.root.Link(from, to); err != nil {
 		return err
 	}
-	_, r.Attributes, err = s.find(wire.Place{Path: path.Join(q.To.Path, q.NewName)})
+	_, reply.Attributes, err = s.resolve(wire.FileRef{Path: path.Join(req.To.Path, req.NewName)})
 	return err
 }
 
 // symlink makes a link. Where it leads is for the sandbox to find out: here none is followed.
-func (s *session) symlink(q *wire.Request, r *wire.Reply) error {
-	s.folder.names.RLock()
-	defer s.folder.names.RUnlock()
-	local, err := s.newName(q.At, q.Name, wire.SymbolicLink)
+func (s *session) symlink(req *wire.Request, reply *wire.Reply) error {
+	s.folder.renameMu.RLock()
+	defer s.folder.renameMu.RUnlock()
+	local, err := s.newPath(req.At, req.Name, wire.TypeSymlink)
 	if err != nil {
 		return err
 	}
-	if err := s.folder.root.Symlink(filepath.FromSlash(q.Text), local); err != nil {
+	if err := s.folder.root.Symlink(filepath.FromSlash(req.Text), local); err != nil {
 		return err
 	}
-	_, r.Attributes, err = s.find(wire.Place{Path: path.Join(q.At.Path, q.Name)})
+	_, reply.Attributes, err = s.resolve(wire.FileRef{Path: path.Join(req.At.Path, req.Name)})
 	return err
 }
 
-func (s *session) readlink(q *wire.Request, r *wire.Reply) error {
-	s.folder.names.RLock()
-	defer s.folder.names.RUnlock()
-	local, _, err := s.find(q.At)
+func (s *session) readlink(req *wire.Request, reply *wire.Reply) error {
+	s.folder.renameMu.RLock()
+	defer s.folder.renameMu.RUnlock()
+	local, _, err := s.resolve(req.At)
 	if err != nil {
 		return err
 	}
@@ -255,6 +255,6 @@ func (s *session) readlink(q *wire.Request, r *wire.Reply) error {
 	if err != nil {
 		return err
 	}
-	r.Text = filepath.ToSlash(text)
+	reply.Text = filepath.ToSlash(text)
 	return nil
 }

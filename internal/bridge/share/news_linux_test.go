@@ -17,43 +17,43 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// listener mounts a folder, lists all in it, and returns what hears of changes.
-func listener(t *testing.T, f *Folder) *conn.Link {
+// notifications mounts a folder, lists all in it, and returns what hears of changes.
+func notifications(t *testing.T, f *Folder) *conn.Conn {
 	t.Helper()
-	r, err := relay.New(relay.Settings{Key: []byte("the key"), AdminToken: "admin", Log: slog.New(slog.DiscardHandler)})
+	reply, err := relay.New(relay.Settings{Key: []byte("the key"), AdminToken: "admin", Log: slog.New(slog.DiscardHandler)})
 	must(t, err)
-	server := httptest.NewServer(r)
+	server := httptest.NewServer(reply)
 	t.Cleanup(server.Close)
-	t.Cleanup(r.Close)
-	b, err := admin.Client{URL: server.URL, Token: "admin"}.Make(t.Context(), admin.Wanted{Folder: "thesis"})
+	t.Cleanup(reply.Close)
+	b, err := admin.Client{URL: server.URL, Token: "admin"}.Create(t.Context(), admin.CreateRequest{Folder: "thesis"})
 	must(t, err)
 	go func() {
-		_ = f.Run(t.Context(), func(ctx context.Context) (*conn.Link, error) {
-			return conn.Dial(ctx, nil, b.RelayURL, b.ClientToken, conn.Client)
+		_ = f.Run(t.Context(), func(ctx context.Context) (*conn.Conn, error) {
+			return conn.Dial(ctx, nil, b.RelayURL, b.ClientToken, conn.RoleClient)
 		})
 	}()
-	l, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.Mount)
+	l, err := conn.Dial(t.Context(), nil, b.RelayURL, b.MountToken, conn.RoleMount)
 	must(t, err)
 	t.Cleanup(l.Close)
-	for i, q := range []wire.Request{{Operation: wire.Hello, Offset: wire.Version, Text: "m"}, {Operation: wire.List, Size: 100}} {
-		must(t, l.Send(wire.Message{Sort: wire.Requests, Number: uint64(i), Body: q.Encode(nil)}))
+	for i, req := range []wire.Request{{Operation: wire.OpHello, Offset: wire.Version, Text: "m"}, {Operation: wire.OpList, Size: 100}} {
+		must(t, l.Send(wire.Message{Type: wire.MsgRequest, ID: uint64(i), Body: req.Encode(nil)}))
 		_, err := l.Receive()
 		must(t, err)
 	}
 	return l
 }
 
-// hear returns where names lead by the news, up to those of a name.
-func hear(t *testing.T, l *conn.Link, last string) map[string]wire.Kind {
+// collectEvents returns where names lead by the news, up to those of a name.
+func collectEvents(t *testing.T, l *conn.Conn, last string) map[string]wire.FileType {
 	t.Helper()
-	heard := map[string]wire.Kind{}
+	heard := map[string]wire.FileType{}
 	for {
 		m, err := l.Receive()
 		must(t, err)
-		var news wire.News
-		must(t, news.Decode(m.Body))
-		for _, n := range news.Notices {
-			heard[n.Name] = n.Attributes.Kind
+		var notification wire.Notification
+		must(t, notification.Decode(m.Body))
+		for _, n := range notification.Events {
+			heard[n.Name] = n.Attributes.Type
 		}
 		if _, ok := heard[last]; ok {
 			return heard
@@ -63,7 +63,7 @@ func hear(t *testing.T, l *conn.Link, last string) map[string]wire.Kind {
 
 func TestNoNewsTellOfWhatIsExcluded(t *testing.T) {
 	s, dir := excluding(t, "*.key\nbuild/\nout/", "build", "old", "gone/", "folder/")
-	l := listener(t, s.folder)
+	l := notifications(t, s.folder)
 	in := func(name string) string { return filepath.Join(dir, name) }
 	must(t, os.WriteFile(in("a.key"), nil, 0o644))
 	must(t, os.Rename(in("old"), in("b.key")))
@@ -73,10 +73,10 @@ func TestNoNewsTellOfWhatIsExcluded(t *testing.T) {
 	must(t, os.Rename(in("gone"), filepath.Join(t.TempDir(), "gone")))
 	must(t, os.WriteFile(in("last"), nil, 0o644))
 
-	heard := hear(t, l, "last")
-	for name, want := range map[string]wire.Kind{"old": 0, "build": 0, "gone": 0, "last": wire.File} {
-		if is, ok := heard[name]; !ok || is != want {
-			t.Errorf("%s is told to be %d: %t, want %d", name, is, ok, want)
+	heard := collectEvents(t, l, "last")
+	for name, want := range map[string]wire.FileType{"old": 0, "build": 0, "gone": 0, "last": wire.TypeRegular} {
+		if attr, ok := heard[name]; !ok || attr != want {
+			t.Errorf("%s is told to be %d: %t, want %d", name, attr, ok, want)
 		}
 	}
 	for _, name := range []string{"a.key", "b.key", "out"} {
@@ -94,12 +94,12 @@ func TestNoNewsComeFromAFolderThatWasMovedAway(t *testing.T) {
 			if to == "" {
 				to = filepath.Join(dir, "secret")
 			}
-			l := listener(t, s.folder)
+			l := notifications(t, s.folder)
 			must(t, os.Rename(filepath.Join(dir, "folder"), filepath.Join(to, "folder")))
-			hear(t, l, "folder")
+			collectEvents(t, l, "folder")
 			must(t, os.WriteFile(filepath.Join(to, "folder/plan"), nil, 0o644))
 			must(t, os.WriteFile(filepath.Join(dir, "other/last"), nil, 0o644))
-			if _, ok := hear(t, l, "last")["plan"]; ok {
+			if _, ok := collectEvents(t, l, "last")["plan"]; ok {
 				t.Error("it is told what happens there")
 			}
 		})
@@ -122,34 +122,34 @@ func TestFilesCanBeOpenedWhereThereAreVeryManyFolders(t *testing.T) {
 	s.watcher, err = newWatcher()
 	must(t, err)
 	t.Cleanup(s.watcher.close)
-	must(t, s.do(&wire.Request{Operation: wire.List, Size: 1000}, &wire.Reply{}))
+	must(t, s.dispatch(&wire.Request{Operation: wire.OpList, Size: 1000}, &wire.Reply{}))
 	must(t, s.opens("299/file"))
 }
 
 // Programs look at a folder after each change in it: the answer has it, so that they need not ask.
 func TestWhoChangesAFolderIsToldWhatItIsNow(t *testing.T) {
 	s, _ := excluding(t, "", "file", "folder/")
-	for _, q := range []wire.Request{
-		{Operation: wire.Create, Name: "new"},
-		{Operation: wire.Mkdir, Name: "dir"},
-		{Operation: wire.Symlink, Name: "link", Text: "file"},
-		{Operation: wire.Link, At: at("file"), NewName: "file2"},
-		{Operation: wire.Rename, Name: "file", To: at("folder"), NewName: "moved"},
-		{Operation: wire.Remove, Name: "new"},
-		{Operation: wire.Rmdir, Name: "dir"},
+	for _, req := range []wire.Request{
+		{Operation: wire.OpCreate, Name: "new"},
+		{Operation: wire.OpMkdir, Name: "dir"},
+		{Operation: wire.OpSymlink, Name: "link", Text: "file"},
+		{Operation: wire.OpLink, At: at("file"), NewName: "file2"},
+		{Operation: wire.OpRename, Name: "file", To: at("folder"), NewName: "moved"},
+		{Operation: wire.OpUnlink, Name: "new"},
+		{Operation: wire.OpRmdir, Name: "dir"},
 	} {
-		var is wire.Reply
-		must(t, s.do(&q, &wire.Reply{}))
-		in := q.At
-		if q.NewName != "" {
-			in = q.To
+		var attr wire.Reply
+		must(t, s.dispatch(&req, &wire.Reply{}))
+		in := req.At
+		if req.NewName != "" {
+			in = req.To
 		}
-		must(t, s.do(&wire.Request{Operation: wire.Stat, At: in}, &is))
-		if told := s.changed(&q); told.Kind != wire.Folder || told != is.Attributes {
-			t.Errorf("%+v: told %+v, and it is %+v", q, told, is.Attributes)
+		must(t, s.dispatch(&wire.Request{Operation: wire.OpStat, At: in}, &attr))
+		if told := s.parentAttributes(&req); told.Type != wire.TypeDir || told != attr.Attributes {
+			t.Errorf("%+v: told %+v, and it is %+v", req, told, attr.Attributes)
 		}
 	}
-	if told := s.changed(&wire.Request{Operation: wire.Stat, At: at("file2")}); told.Kind != 0 {
+	if told := s.parentAttributes(&wire.Request{Operation: wire.OpStat, At: at("file2")}); told.Type != 0 {
 		t.Errorf("nothing was changed, and told is %+v", told)
 	}
 }

@@ -12,29 +12,29 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// notBlocking has an open of a FIFO return, should one have come in the place of a file.
-const notBlocking = unix.O_NONBLOCK
+// openNonblock has an open of a FIFO return, should one have come in the place of a file.
+const openNonblock = unix.O_NONBLOCK
 
-// unnoticed leaves the time of the last access as it is, where the file is one's own: some
+// openNoAtime leaves the time of the last access as it is, where the file is one's own: some
 // is read that nobody may want.
-const unnoticed = unix.O_NOATIME
+const openNoAtime = unix.O_NOATIME
 
-// look says what a path leads to. Links are not followed.
-func look(root *os.Root, local string) (wire.Attributes, error) {
-	dir, err := parentOf(root, local)
+// lstat says what a path leads to. Links are not followed.
+func lstat(root *os.Root, local string) (wire.Attributes, error) {
+	dir, err := openParent(root, local)
 	if err != nil {
 		return wire.Attributes{}, err
 	}
 	defer dir.Close()
-	return lookIn(root, dir, filepath.Base(local))
+	return lstatAt(root, dir, filepath.Base(local))
 }
 
-// lookIn is look for a name in a folder that is open.
-func lookIn(_ *os.Root, dir *os.File, name string) (wire.Attributes, error) {
+// lstatAt is look for a name in a folder that is open.
+func lstatAt(_ *os.Root, dir *os.File, name string) (wire.Attributes, error) {
 	return statx(dir, name, unix.AT_SYMLINK_NOFOLLOW)
 }
 
-func attributesOf(f *os.File) (wire.Attributes, error) { return statx(f, "", unix.AT_EMPTY_PATH) }
+func fstat(f *os.File) (wire.Attributes, error) { return statx(f, "", unix.AT_EMPTY_PATH) }
 
 func statx(at *os.File, name string, flags int) (wire.Attributes, error) {
 	var s unix.Statx_t
@@ -42,18 +42,18 @@ func statx(at *os.File, name string, flags int) (wire.Attributes, error) {
 		return wire.Attributes{}, err
 	}
 	nanoseconds := func(t unix.StatxTimestamp) int64 { return t.Sec*1e9 + int64(t.Nsec) }
-	born := nanoseconds(s.Btime)
+	btime := nanoseconds(s.Btime)
 	if s.Mask&unix.STATX_BTIME == 0 { // it tells a file from a later one with its number
 		if h, _, err := unix.NameToHandleAt(int(at.Fd()), name, flags&unix.AT_EMPTY_PATH); err == nil {
 			sum := fnv.New64()
 			_, _ = sum.Write(h.Bytes())
-			born = int64(sum.Sum64() >> 1)
+			btime = int64(sum.Sum64() >> 1)
 		}
 	}
-	kinds := map[uint16]wire.Kind{unix.S_IFREG: wire.File, unix.S_IFDIR: wire.Folder, unix.S_IFLNK: wire.SymbolicLink}
+	types := map[uint16]wire.FileType{unix.S_IFREG: wire.TypeRegular, unix.S_IFDIR: wire.TypeDir, unix.S_IFLNK: wire.TypeSymlink}
 	return wire.Attributes{
-		ID:   wire.ID{Device: unix.Mkdev(s.Dev_major, s.Dev_minor) + 1, Inode: s.Ino, Born: born},
-		Kind: kinds[s.Mode&unix.S_IFMT], Mode: uint64(s.Mode & 0o7777), Links: uint64(s.Nlink), Size: s.Size, Blocks: s.Blocks,
+		ID:   wire.FileID{Device: unix.Mkdev(s.Dev_major, s.Dev_minor) + 1, Inode: s.Ino, Btime: btime},
+		Type: types[s.Mode&unix.S_IFMT], Mode: uint64(s.Mode & 0o7777), Links: uint64(s.Nlink), Size: s.Size, Blocks: s.Blocks,
 		Mtime: nanoseconds(s.Mtime), Ctime: nanoseconds(s.Ctime), Atime: nanoseconds(s.Atime),
 	}, nil
 }
@@ -70,25 +70,25 @@ func appendTo(f *os.File, data []byte) error {
 }
 
 // setTimes sets those that are asked for, of a symbolic link itself too.
-func setTimes(root *os.Root, local string, q *wire.Request) error {
-	dir, err := parentOf(root, local)
+func setTimes(root *os.Root, local string, req *wire.Request) error {
+	dir, err := openParent(root, local)
 	if err != nil {
 		return err
 	}
 	defer dir.Close()
 	times := []unix.Timespec{{Nsec: unix.UTIME_OMIT}, {Nsec: unix.UTIME_OMIT}}
-	if q.Changes&wire.ChangeAtime != 0 {
-		times[0] = timespec(q.Atime)
+	if req.Mask&wire.AttrAtime != 0 {
+		times[0] = timespec(req.Atime)
 	}
-	if q.Changes&wire.ChangeMtime != 0 {
-		times[1] = timespec(q.Mtime)
+	if req.Mask&wire.AttrMtime != 0 {
+		times[1] = timespec(req.Mtime)
 	}
 	return unix.UtimesNanoAt(int(dir.Fd()), filepath.Base(local), times, unix.AT_SYMLINK_NOFOLLOW)
 }
 
 // timespec leaves it to the system what time is now: who does not own a file may set no other.
 func timespec(when int64) unix.Timespec {
-	if when == wire.Now {
+	if when == wire.TimeNow {
 		return unix.Timespec{Nsec: unix.UTIME_NOW}
 	}
 	return unix.NsecToTimespec(when)
@@ -111,7 +111,7 @@ func flush(f *os.File) error {
 	return unix.Close(other)
 }
 
-func longestName(s *unix.Statfs_t) uint64 { return uint64(s.Namelen) }
+func nameMax(s *unix.Statfs_t) uint64 { return uint64(s.Namelen) }
 
 // pathOf says where an open file is now, and whether that is in the folder still. One that was
 // removed is where it was.

@@ -11,12 +11,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// parentOf opens the folder that a path leads into. A FIFO in its place would have to be waited for.
-func parentOf(root *os.Root, local string) (*os.File, error) {
+// openParent opens the folder that a path leads into. A FIFO in its place would have to be waited for.
+func openParent(root *os.Root, local string) (*os.File, error) {
 	return root.OpenFile(filepath.Dir(local), os.O_RDONLY|unix.O_DIRECTORY, 0)
 }
 
-func space(root *os.Root, r *wire.Reply) error {
+func statFS(root *os.Root, reply *wire.Reply) error {
 	f, err := root.Open(".")
 	if err != nil {
 		return err
@@ -27,7 +27,7 @@ func space(root *os.Root, r *wire.Reply) error {
 		return err
 	}
 	size := uint64(s.Bsize)
-	r.Blocks, r.Free = s.Blocks*size/4096, s.Bavail*size/4096
-	r.Files, r.FilesFree, r.LongestName = s.Files, s.Ffree, longestName(&s)
+	reply.Blocks, reply.BlocksFree = s.Blocks*size/4096, s.Bavail*size/4096
+	reply.Files, reply.FilesFree, reply.NameMax = s.Files, s.Ffree, nameMax(&s)
 	return nil
 }

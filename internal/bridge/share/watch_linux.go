@@ -14,11 +14,11 @@ import (
 
 // watcher tells which names change in folders.
 type watcher struct {
-	queue *os.File
-	most  int // folders: others are not watched
+	inotify *os.File
+	maxDirs int // folders: others are not watched
 
-	mu      sync.Mutex
-	folders map[int32]*watched
+	mu   sync.Mutex
+	dirs map[int32]*watchedDir
 }
 
 // changeEvents are what may change what a mount knows of a folder. Of a write through a mapping nothing
@@ -26,19 +26,19 @@ type watcher struct {
 const changeEvents = unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVED_FROM | unix.IN_MOVED_TO | unix.IN_MODIFY | unix.IN_CLOSE_WRITE |
 	unix.IN_ATTRIB | unix.IN_ONLYDIR | unix.IN_EXCL_UNLINK
 
-// ownDisks are the filesystems that tell of each change, take names for what they are, and have room for
+// localFilesystems are the filesystems that tell of each change, take names for what they are, and have room for
 // what they take. Of what another computer changes on a network disk nobody tells, it may refuse at close
 // what was written before, and FAT has more names for a file than it lists.
-var ownDisks = []int64{
+var localFilesystems = []int64{
 	unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC,
 	0x2fc12fc1, // ZFS
 	0xca451a4e, // bcachefs
 }
 
-func isOnOwnDisk(f *os.File) bool {
-	var on unix.Statfs_t
-	err := unix.Fstatfs(int(f.Fd()), &on)
-	return err == nil && slices.Contains(ownDisks, int64(on.Type)) //nolint:unconvert // 386 has fewer bits
+func isOnLocalFS(f *os.File) bool {
+	var stat unix.Statfs_t
+	err := unix.Fstatfs(int(f.Fd()), &stat)
+	return err == nil && slices.Contains(localFilesystems, int64(stat.Type)) //nolint:unconvert // 386 has fewer bits
 }
 
 func newWatcher() (*watcher, error) {
@@ -50,68 +50,68 @@ func newWatcher() (*watcher, error) {
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &open); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
-	return &watcher{queue: os.NewFile(uintptr(fd), "inotify"), most: int(open.Cur / 8), folders: map[int32]*watched{}}, nil
+	return &watcher{inotify: os.NewFile(uintptr(fd), "inotify"), maxDirs: int(open.Cur / 8), dirs: map[int32]*watchedDir{}}, nil
 }
 
 // add watches a folder, whatever its name is, and says whether f was kept for that: it is
 // not where another one is there for it.
-func (w *watcher) add(dir *os.File, f *watched) (kept bool, err error) {
-	if !isOnOwnDisk(dir) {
+func (w *watcher) add(dir *os.File, f *watchedDir) (kept bool, err error) {
+	if !isOnLocalFS(dir) {
 		return false, errors.ErrUnsupported
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	number := -1
-	err = w.do(func(queue int) (err error) {
-		number, err = unix.InotifyAddWatch(queue, fmt.Sprintf("/proc/self/fd/%d", dir.Fd()), changeEvents)
+	err = w.control(func(fd int) (err error) {
+		number, err = unix.InotifyAddWatch(fd, fmt.Sprintf("/proc/self/fd/%d", dir.Fd()), changeEvents)
 		return err
 	})
-	f.number = int32(number)
-	if err != nil || w.folders[f.number] != nil {
+	f.wd = int32(number)
+	if err != nil || w.dirs[f.wd] != nil {
 		return false, err
 	}
-	if len(w.folders) >= w.most {
+	if len(w.dirs) >= w.maxDirs {
 		w.remove(f)
 		return false, errors.ErrUnsupported
 	}
-	w.folders[f.number] = f
+	w.dirs[f.wd] = f
 	return true, nil
 }
 
 // remove ends the watch of a folder, which is among the next changes.
-func (w *watcher) remove(f *watched) {
-	_ = w.do(func(queue int) error { // an error is that it has ended
-		_, err := unix.InotifyRmWatch(queue, uint32(f.number))
+func (w *watcher) remove(f *watchedDir) {
+	_ = w.control(func(fd int) error { // an error is that it has ended
+		_, err := unix.InotifyRmWatch(fd, uint32(f.wd))
 		return err
 	})
 }
 
-// do does something with the queue, unless that is closed.
-func (w *watcher) do(what func(queue int) error) error {
-	raw, err := w.queue.SyscallConn()
+// control does something with the queue, unless that is closed.
+func (w *watcher) control(fn func(fd int) error) error {
+	raw, err := w.inotify.SyscallConn()
 	if err != nil {
 		return err
 	}
-	if closed := raw.Control(func(queue uintptr) { err = what(int(queue)) }); closed != nil {
+	if closed := raw.Control(func(fd uintptr) { err = fn(int(fd)) }); closed != nil {
 		return closed
 	}
 	return err
 }
 
-// errLost is that there were more changes than the system remembers.
-var errLost = errors.New("changes were lost")
+// errOverflow is that there were more changes than the system remembers.
+var errOverflow = errors.New("changes were lost")
 
 // next waits for changes, and returns the names in each folder that they are about: with a /
 // at the end if that was a folder.
-func (w *watcher) next() (map[*watched]map[string]bool, error) {
+func (w *watcher) next() (map[*watchedDir]map[string]bool, error) {
 	buffer := make([]byte, 64<<10)
-	n, err := w.queue.Read(buffer)
+	n, err := w.inotify.Read(buffer)
 	if err != nil {
 		return nil, err
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	changes := map[*watched]map[string]bool{}
+	changes := map[*watchedDir]map[string]bool{}
 	for b := buffer[:n]; len(b) >= unix.SizeofInotifyEvent; {
 		number, mask := int32(binary.NativeEndian.Uint32(b)), binary.NativeEndian.Uint32(b[4:])
 		end := unix.SizeofInotifyEvent + int(binary.NativeEndian.Uint32(b[12:]))
@@ -120,10 +120,10 @@ func (w *watcher) next() (map[*watched]map[string]bool, error) {
 		if name != "" && mask&unix.IN_ISDIR != 0 {
 			name += "/"
 		}
-		f := w.folders[number]
+		f := w.dirs[number]
 		switch {
 		case mask&unix.IN_Q_OVERFLOW != 0:
-			return nil, errLost
+			return nil, errOverflow
 		case f == nil:
 		case changes[f] == nil:
 			changes[f] = map[string]bool{name: true}
@@ -131,18 +131,18 @@ func (w *watcher) next() (map[*watched]map[string]bool, error) {
 			changes[f][name] = true
 		}
 		if f != nil && mask&unix.IN_IGNORED != 0 {
-			f.ended = true
-			delete(w.folders, number)
+			f.removed = true
+			delete(w.dirs, number)
 		}
 	}
 	return changes, nil
 }
 
 func (w *watcher) close() {
-	_ = w.queue.Close()
+	_ = w.inotify.Close()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, f := range w.folders {
+	for _, f := range w.dirs {
 		f.close()
 	}
 }

@@ -9,8 +9,8 @@ import (
 // Error is why something was not done, in numbers that are the same on all systems.
 type Error uint64
 
-// errno has the system's word for each Error, from 1 on. New ones are added at the end.
-var errno = [...]syscall.Errno{
+// errnos has the system's word for each Error, from 1 on. New ones are added at the end.
+var errnos = [...]syscall.Errno{
 	syscall.EIO, // whatever has no number of its own
 	syscall.ENOENT, syscall.EEXIST, syscall.EACCES, syscall.EPERM, syscall.ENOTDIR, syscall.EISDIR, syscall.ENOTEMPTY,
 	syscall.EINVAL, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG, syscall.EROFS, syscall.ENAMETOOLONG, syscall.EXDEV,
@@ -25,7 +25,7 @@ func ErrorOf(err error) Error {
 	}
 	var number syscall.Errno
 	if errors.As(err, &number) {
-		for i, known := range errno {
+		for i, known := range errnos {
 			if number == known {
 				return Error(i + 1)
 			}
@@ -49,8 +49,8 @@ func (e Error) Errno() syscall.Errno {
 	if e == 0 {
 		return 0
 	}
-	if e > Error(len(errno)) {
+	if e > Error(len(errnos)) {
 		return syscall.EIO // of a later release
 	}
-	return errno[e-1]
+	return errnos[e-1]
 }

@@ -26,27 +26,27 @@ type Operation uint64
 
 // The operations, and what they take beside a place. What is not listed here is in the reply.
 const (
-	Hello    Operation = iota + 1 // Offset: the version; Text: whose session this is
-	Stat                          // Name
-	List                          // Size: how many entries of folders beneath may come too
-	Open                          // Flags; Size: the content may come too if it is no longer
-	Create                        // Name, Flags, Mode
-	Read                          // Handle, Offset, Size; with attributes if the data is of one moment
-	Write                         // Handle, Offset, Flags, Data
-	Sync                          // Handle
-	Close                         // Handle
-	Change                        // Changes, and Mode, Size, Mtime, Atime
-	Mkdir                         // Name, Mode
-	Remove                        // Name
-	Rmdir                         // Name
-	Rename                        // Name, To, NewName
-	Link                          // To, NewName
-	Symlink                       // Name, Text: where it leads
-	Readlink                      //
-	Space                         //
-	Allocate                      // Handle, Offset, Size, Flags
-	Contents                      // Names: the files in a folder whose content is wanted; Size: of the largest
-	Flush                         // Handle: what Close does, and the file stays open
+	OpHello     Operation = iota + 1 // Offset: the version; Text: whose session this is
+	OpStat                           // Name
+	OpList                           // Size: how many entries of folders beneath may come too
+	OpOpen                           // Flags; Size: the content may come too if it is no longer
+	OpCreate                         // Name, Flags, Mode
+	OpRead                           // Handle, Offset, Size; with attributes if the data is of one moment
+	OpWrite                          // Handle, Offset, Flags, Data
+	OpSync                           // Handle
+	OpClose                          // Handle
+	OpSetAttr                        // Changes, and Mode, Size, Mtime, Atime
+	OpMkdir                          // Name, Mode
+	OpUnlink                         // Name
+	OpRmdir                          // Name
+	OpRename                         // Name, To, NewName
+	OpLink                           // To, NewName
+	OpSymlink                        // Name, Text: where it leads
+	OpReadlink                       //
+	OpStatFS                         //
+	OpAllocate                       // Handle, Offset, Size, Flags
+	OpReadFiles                      // Names: the files in a folder whose content is wanted; Size: of the largest
+	OpFlush                          // Handle: what Close does, and the file stays open
 )
 
 // Flags of Open, Create and Write.
@@ -54,73 +54,73 @@ type Flags uint64
 
 // The flags.
 const (
-	ForReading Flags = 1 << iota
-	ForWriting
-	Emptied  // cut to nothing
-	NewOnly  // there must be none
-	Appended // Write: at the end, wherever that is now
-	KeepSize // Allocate: the file becomes no longer
+	FlagRead Flags = 1 << iota
+	FlagWrite
+	FlagTruncate  // cut to nothing
+	FlagExclusive // there must be none
+	FlagAppend    // Write: at the end, wherever that is now
+	FlagKeepSize  // Allocate: the file becomes no longer
 )
 
-// Changes say which attributes are to be changed.
-type Changes uint64
+// AttrMask say which attributes are to be changed.
+type AttrMask uint64
 
 // The attributes that can be changed.
 const (
-	ChangeMode Changes = 1 << iota
-	ChangeSize
-	ChangeMtime
-	ChangeAtime
+	AttrMode AttrMask = 1 << iota
+	AttrSize
+	AttrMtime
+	AttrAtime
 )
 
-// Now is the time when a file is changed, by the clock of the end that shares.
-const Now = math.MinInt64
+// TimeNow is the time when a file is changed, by the clock of the end that shares.
+const TimeNow = math.MinInt64
 
-// ID says which file something is, whatever its name is. It is not zero. A disk gives the
+// FileID says which file something is, whatever its name is. It is not zero. A disk gives the
 // number of a file that is gone to another one, which was born later.
-type ID struct {
+type FileID struct {
 	Device, Inode uint64
-	Born          int64 // in nanoseconds since 1970; 0: this disk does not know
+	Btime         int64 // in nanoseconds since 1970; 0: this disk does not know
 }
 
-// Place is a file or folder: an open one, or one by its path from the shared folder. The
+// FileRef is a file or folder: an open one, or one by its path from the shared folder. The
 // path must lead to the file that is meant still, where that is said.
-type Place struct {
+type FileRef struct {
 	Handle uint64
 	Path   string
-	ID     ID
+	ID     FileID
 }
 
 // Request is what the end that mounts asks for.
 type Request struct {
 	Operation    Operation
-	At, To       Place
+	At, To       FileRef
 	Name         string // in the folder At
 	Names        []string
 	NewName      string // in the folder To
 	Offset, Size uint64
 	Flags        Flags
-	Changes      Changes
+	Mask         AttrMask
 	Mode         uint64
 	Mtime, Atime int64 // in nanoseconds since 1970, or Now
 	Text         string
 	Data         []byte
 }
 
-// Kind is what a file is.
-type Kind uint64
+// FileType is what a file is.
+type FileType uint64
 
 // The kinds. There are no others on a bridge.
 const (
-	File Kind = iota + 1
-	Folder
-	SymbolicLink
+	TypeRegular FileType = iota + 1
+	TypeDir
+	TypeSymlink
 )
 
 // Attributes are what is known of a file.
 type Attributes struct {
-	ID           ID
-	Kind         Kind
+	ID           FileID
+	Type         FileType
 	Mode, Links  uint64
 	Size, Blocks uint64 // a block has 512 bytes
 	Mtime, Ctime int64
@@ -136,7 +136,7 @@ type Entry struct {
 
 // Listing is all that is in a folder.
 type Listing struct {
-	Folder  Attributes
+	Dir     Attributes
 	Entries []Entry
 	Watched uint64 // 1: there will be news of it
 }
@@ -144,38 +144,38 @@ type Listing struct {
 // Interval is when something was looked at, or done, by a clock of the end that shares. It
 // was so at some moment between both: what was seen in a later interval is newer, and of
 // two that overlap nobody knows.
-type Interval struct{ Begun, Ended uint64 }
+type Interval struct{ Start, End uint64 }
 
 // Reply is the answer to a request.
 type Reply struct {
-	Error       Error
-	Interval    Interval
-	Attributes  Attributes
-	Handle      uint64
-	Listings    []Listing // List: of the folder, and of those beneath; Contents: what there was time for
-	Data        []byte
-	Text        string
-	Blocks      uint64 // Space, in blocks of 4096 bytes
-	Free        uint64
-	Files       uint64
-	FilesFree   uint64
-	LongestName uint64
-	ReadOnly    uint64     // Hello: 1 where nothing may be changed
-	Late        uint64     // Write: 1 where the disk may say only at Flush, Sync or Close that it has no room
-	Folder      Attributes // of the one in which a name was made, changed or removed: who did it asks next
+	Error          Error
+	Interval       Interval
+	Attributes     Attributes
+	Handle         uint64
+	Listings       []Listing // List: of the folder, and of those beneath; Contents: what there was time for
+	Data           []byte
+	Text           string
+	Blocks         uint64 // Space, in blocks of 4096 bytes
+	BlocksFree     uint64
+	Files          uint64
+	FilesFree      uint64
+	NameMax        uint64
+	ReadOnly       uint64     // Hello: 1 where nothing may be changed
+	DeferredErrors uint64     // Write: 1 where the disk may say only at Flush, Sync or Close that it has no room
+	Parent         Attributes // of the one in which a name was made, changed or removed: who did it asks next
 }
 
-// News is what was seen when something had changed in folders that are watched.
-type News struct {
+// Notification is what was seen when something had changed in folders that are watched.
+type Notification struct {
 	Interval Interval
-	Notices  []Notice
-	Lost     uint64 // 1: more has changed, and nobody knows what
+	Events   []Event
+	Overflow uint64 // 1: more has changed, and nobody knows what
 }
 
-// Notice is what a name in a folder leads to now: to nothing where there are no attributes.
+// Event is what a name in a folder leads to now: to nothing where there are no attributes.
 // Without a name it is about the folder itself.
-type Notice struct {
-	Folder     ID
+type Event struct {
+	Dir        FileID
 	Name       string
 	Attributes Attributes
 }
@@ -184,31 +184,31 @@ type Notice struct {
 // for something else, and a field's type never changes.
 type message interface{ fields() []any }
 
-func (i *ID) fields() []any       { return []any{&i.Device, &i.Inode, &i.Born} }
-func (p *Place) fields() []any    { return []any{&p.Handle, &p.Path, &p.ID} }
-func (e *Entry) fields() []any    { return []any{&e.Name, &e.Attributes, &e.Data} }
-func (l *Listing) fields() []any  { return []any{&l.Folder, &l.Entries, &l.Watched} }
-func (i *Interval) fields() []any { return []any{&i.Begun, &i.Ended} }
-func (n *News) fields() []any     { return []any{&n.Interval, &n.Notices, &n.Lost} }
-func (n *Notice) fields() []any   { return []any{&n.Folder, &n.Name, &n.Attributes} }
+func (i *FileID) fields() []any       { return []any{&i.Device, &i.Inode, &i.Btime} }
+func (p *FileRef) fields() []any      { return []any{&p.Handle, &p.Path, &p.ID} }
+func (e *Entry) fields() []any        { return []any{&e.Name, &e.Attributes, &e.Data} }
+func (l *Listing) fields() []any      { return []any{&l.Dir, &l.Entries, &l.Watched} }
+func (i *Interval) fields() []any     { return []any{&i.Start, &i.End} }
+func (n *Notification) fields() []any { return []any{&n.Interval, &n.Events, &n.Overflow} }
+func (n *Event) fields() []any        { return []any{&n.Dir, &n.Name, &n.Attributes} }
 
 func (r *Request) fields() []any {
 	return []any{
-		(*uint64)(&r.Operation), &r.At, &r.To, &r.Name, &r.NewName, &r.Offset, &r.Size, (*uint64)(&r.Flags), (*uint64)(&r.Changes),
+		(*uint64)(&r.Operation), &r.At, &r.To, &r.Name, &r.NewName, &r.Offset, &r.Size, (*uint64)(&r.Flags), (*uint64)(&r.Mask),
 		&r.Mode, &r.Mtime, &r.Atime, &r.Text, &r.Data, &r.Names,
 	}
 }
 
 func (a *Attributes) fields() []any {
 	return []any{
-		&a.ID, (*uint64)(&a.Kind), &a.Mode, &a.Links, &a.Size, &a.Blocks, &a.Mtime, &a.Ctime, &a.Atime,
+		&a.ID, (*uint64)(&a.Type), &a.Mode, &a.Links, &a.Size, &a.Blocks, &a.Mtime, &a.Ctime, &a.Atime,
 	}
 }
 
 func (r *Reply) fields() []any {
 	return []any{
 		(*uint64)(&r.Error), &r.Interval, &r.Attributes, &r.Handle, &r.Listings, &r.Data, &r.Text,
-		&r.Blocks, &r.Free, &r.Files, &r.FilesFree, &r.LongestName, &r.ReadOnly, &r.Late, &r.Folder,
+		&r.Blocks, &r.BlocksFree, &r.Files, &r.FilesFree, &r.NameMax, &r.ReadOnly, &r.DeferredErrors, &r.Parent,
 	}
 }
 
@@ -219,10 +219,10 @@ func (r *Request) Encode(b []byte) []byte { return encode(b, r) }
 func (r *Reply) Encode(b []byte) []byte { return encode(b, r) }
 
 // Encode adds news to b.
-func (n *News) Encode(b []byte) []byte { return encode(b, n) }
+func (n *Notification) Encode(b []byte) []byte { return encode(b, n) }
 
 // Decode reads news.
-func (n *News) Decode(b []byte) error { return decode(b, n) }
+func (n *Notification) Decode(b []byte) error { return decode(b, n) }
 
 // Decode reads a request. Its Data is a part of b.
 func (r *Request) Decode(b []byte) error { return decode(b, r) }
@@ -250,7 +250,7 @@ func encode(b []byte, m message) []byte {
 			b = encodeList(b, number, *f)
 		case *[]Listing:
 			b = encodeList(b, number, *f)
-		case *[]Notice:
+		case *[]Event:
 			b = encodeList(b, number, *f)
 		case message:
 			b = encodeBytes(b, number, encode(nil, f))
@@ -287,24 +287,24 @@ func encodeBytes[T string | []byte](b []byte, number uint64, value T) []byte {
 	return append(b, value...)
 }
 
-var errCut = errors.New("a message is cut")
+var errTruncated = errors.New("a message is cut")
 
 func decode(b []byte, m message) error {
 	fields := m.fields()
 	for len(b) > 0 {
 		key, n := binary.Uvarint(b)
 		if n <= 0 {
-			return errCut
+			return errTruncated
 		}
 		value, k := binary.Uvarint(b[n:])
 		if k <= 0 {
-			return errCut
+			return errTruncated
 		}
 		b = b[n+k:]
 		var bytes []byte
 		if key&1 != 0 {
 			if value > uint64(len(b)) {
-				return errCut
+				return errTruncated
 			}
 			bytes, b = b[:value:value], b[value:]
 		}
@@ -351,8 +351,8 @@ func decodeBytes(field any, bytes []byte) error {
 	case *[]Listing:
 		*f = append(*f, Listing{})
 		return decode(bytes, &(*f)[len(*f)-1])
-	case *[]Notice:
-		*f = append(*f, Notice{})
+	case *[]Event:
+		*f = append(*f, Event{})
 		return decode(bytes, &(*f)[len(*f)-1])
 	case message:
 		return decode(bytes, f)

@@ -21,13 +21,13 @@ func TestVectors(t *testing.T) {
 		want    string
 	}{
 		"nothing": {&wire.Request{}, ""},
-		"hello":   {&wire.Request{Operation: wire.Hello, Offset: wire.Version, Text: "m"}, "0201" + "0c01" + "1b016d"},
-		"read":    {&wire.Request{Operation: wire.Read, At: wire.Place{Handle: 7}, Offset: 300, Size: 4096}, "0206" + "05020207" + "0cac02" + "0e8020"},
-		"time":    {&wire.Request{Operation: wire.Change, Changes: wire.ChangeMtime, Mtime: -2}, "020a" + "1204" + "1603"},
+		"hello":   {&wire.Request{Operation: wire.OpHello, Offset: wire.Version, Text: "m"}, "0201" + "0c01" + "1b016d"},
+		"read":    {&wire.Request{Operation: wire.OpRead, At: wire.FileRef{Handle: 7}, Offset: 300, Size: 4096}, "0206" + "05020207" + "0cac02" + "0e8020"},
+		"time":    {&wire.Request{Operation: wire.OpSetAttr, Mask: wire.AttrMtime, Mtime: -2}, "020a" + "1204" + "1603"},
 		"error":   {&wire.Reply{Error: wire.ErrorOf(fs.ErrNotExist)}, "0202"},
 		"listing": {
 			&wire.Reply{Listings: []wire.Listing{{Entries: []wire.Entry{
-				{}, {Name: "a", Attributes: wire.Attributes{ID: wire.ID{Device: 1, Inode: 2}, Kind: wire.Folder}},
+				{}, {Name: "a", Attributes: wire.Attributes{ID: wire.FileID{Device: 1, Inode: 2}, Type: wire.TypeDir}},
 			}}}},
 			"0b11" + "0500" + "050d" + "030161" + "0508" + "0304" + "02010402" + "0402",
 		},
@@ -39,21 +39,21 @@ func TestVectors(t *testing.T) {
 }
 
 func TestAFieldOfALaterReleaseIsPassedOver(t *testing.T) {
-	known := (&wire.Request{Operation: wire.Stat, Name: "a"}).Encode(nil)
+	known := (&wire.Request{Operation: wire.OpStat, Name: "a"}).Encode(nil)
 	later := append([]byte{0xfe, 0x01, 5, 0xff, 0x01, 2, 'x', 'y'}, known...)
 	var q wire.Request
-	if err := q.Decode(later); err != nil || q.Operation != wire.Stat || q.Name != "a" {
+	if err := q.Decode(later); err != nil || q.Operation != wire.OpStat || q.Name != "a" {
 		t.Errorf("%+v, %v", q, err)
 	}
 }
 
 func FuzzMessages(f *testing.F) {
-	f.Add((&wire.Request{Operation: wire.Write, At: wire.Place{Path: "a/b"}, Data: []byte("data")}).Encode(nil))
+	f.Add((&wire.Request{Operation: wire.OpWrite, At: wire.FileRef{Path: "a/b"}, Data: []byte("data")}).Encode(nil))
 	f.Add((&wire.Reply{Listings: []wire.Listing{{Entries: []wire.Entry{{Name: "a"}}}}, Text: "b"}).Encode(nil))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		var q, q2 wire.Request
 		if q.Decode(text) == nil {
-			if err := q2.Decode(q.Encode(nil)); err != nil || !reflect.DeepEqual(tidy(q), tidy(q2)) {
+			if err := q2.Decode(q.Encode(nil)); err != nil || !reflect.DeepEqual(normalize(q), normalize(q2)) {
 				t.Errorf("%+v\n%+v, %v", q, q2, err)
 			}
 		}
@@ -66,8 +66,8 @@ func FuzzMessages(f *testing.F) {
 	})
 }
 
-// tidy makes no difference between no bytes and none.
-func tidy(q wire.Request) wire.Request {
+// normalize makes no difference between no bytes and none.
+func normalize(q wire.Request) wire.Request {
 	q.Data = append([]byte{}, q.Data...)
 	return q
 }
@@ -76,33 +76,33 @@ func TestMessagesComeWholeOverFramesInAnyOrder(t *testing.T) {
 	sent := map[uint64][]byte{}
 	var queues [][][]byte
 	for i := range uint64(50) {
-		body := make([]byte, rand.IntN(3*wire.LongestFrame))
-		for j := range body {
-			body[j] = byte(i)
+		body := make([]byte, rand.IntN(3*wire.MaxFrameSize))
+		for r := range body {
+			body[r] = byte(i)
 		}
 		sent[i] = body
 		var frames [][]byte
-		for frame := range wire.Frames(wire.Message{Sort: wire.Requests, Number: i, Body: body}) {
-			if len(frame) > wire.LongestFrame {
+		for frame := range wire.Frames(wire.Message{Type: wire.MsgRequest, ID: i, Body: body}) {
+			if len(frame) > wire.MaxFrameSize {
 				t.Fatalf("a frame of %d bytes", len(frame))
 			}
 			frames = append(frames, frame)
 		}
 		queues = append(queues, frames)
 	}
-	var joiner wire.Joiner
+	var joiner wire.Reassembler
 	for len(queues) > 0 {
 		i := rand.IntN(len(queues))
-		m, whole, err := joiner.Add(queues[i][0])
+		m, complete, err := joiner.Add(queues[i][0])
 		if err != nil {
 			t.Fatal(err)
 		}
-		if queues[i] = queues[i][1:]; whole != (len(queues[i]) == 0) {
+		if queues[i] = queues[i][1:]; complete != (len(queues[i]) == 0) {
 			t.Fatal("a message is whole too early or too late")
 		}
-		if whole {
-			if m.Sort != wire.Requests || !bytes.Equal(m.Body, sent[m.Number]) {
-				t.Errorf("message %d is altered", m.Number)
+		if complete {
+			if m.Type != wire.MsgRequest || !bytes.Equal(m.Body, sent[m.ID]) {
+				t.Errorf("message %d is altered", m.ID)
 			}
 			queues = append(queues[:i], queues[i+1:]...)
 		}
@@ -110,13 +110,13 @@ func TestMessagesComeWholeOverFramesInAnyOrder(t *testing.T) {
 }
 
 func TestNobodyFillsTheMemory(t *testing.T) {
-	var joiner wire.Joiner
-	frame := make([]byte, wire.LongestFrame)
+	var joiner wire.Reassembler
+	frame := make([]byte, wire.MaxFrameSize)
 	frame[0] = 0x81 // of a request that goes on
 	for i := range 2000 {
 		frame[1] = byte(i % 8)
 		if _, _, err := joiner.Add(frame); err != nil {
-			if !errors.Is(err, wire.ErrLong) || i < wire.LongestMessage/wire.LongestFrame {
+			if !errors.Is(err, wire.ErrTooLarge) || i < wire.MaxMessageSize/wire.MaxFrameSize {
 				t.Errorf("after %d frames: %v", i, err)
 			}
 			return
@@ -128,7 +128,7 @@ func TestNobodyFillsTheMemory(t *testing.T) {
 func FuzzFrames(f *testing.F) {
 	f.Add([]byte{0x81, 1, 'a'}, []byte{1, 1, 'b'})
 	f.Fuzz(func(_ *testing.T, a, b []byte) {
-		var joiner wire.Joiner
+		var joiner wire.Reassembler
 		_, _, _ = joiner.Add(a)
 		_, _, _ = joiner.Add(b)
 	})

@@ -54,24 +54,24 @@ type Agent struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// Found are the agents of a cluster.
-type Found struct {
+// Inventory are the agents of a cluster.
+type Inventory struct {
 	Agents []Agent
-	// Unknown says what could not be looked at, and therefore may be missing.
-	Unknown []string
+	// Warnings says what could not be looked at, and therefore may be missing.
+	Warnings []string
 }
 
-// Agents finds agents and asks one. Cluster is one; fleettest has one in memory.
-type Agents interface {
-	// Agents are all agents that there are, by node, and the nodes that should have
+// Interface finds agents and asks one. Cluster is one; fleettest has one in memory.
+type Interface interface {
+	// List are all agents that there are, by node, and the nodes that should have
 	// one and have none.
-	Agents(ctx context.Context) (Found, error)
-	// Ask has one agent describe its node.
-	Ask(ctx context.Context, a Agent) (nodeview.Node, error)
+	List(ctx context.Context) (Inventory, error)
+	// Describe has one agent describe its node.
+	Describe(ctx context.Context, a Agent) (nodeview.Node, error)
 }
 
-// Answer is what became of asking one agent: the document, or why there is none.
-type Answer struct {
+// Response is what became of asking one agent: the document, or why there is none.
+type Response struct {
 	Agent
 	View *nodeview.Node
 	Err  error
@@ -80,61 +80,61 @@ type Answer struct {
 // ErrNoAgent says that a node has no agent that could be asked.
 var ErrNoAgent = errors.New("no agent runs on the node")
 
-// ErrSilent says that an agent did not answer in time.
-var ErrSilent = errors.New("the agent does not answer")
+// ErrTimeout says that an agent did not answer in time.
+var ErrTimeout = errors.New("the agent does not answer")
 
 // Bounds of asking.
 const (
-	// DefaultBound is how long one agent may take. It answers within 5 seconds also
+	// DefaultTimeout is how long one agent may take. It answers within 5 seconds also
 	// where its claim hangs.
-	DefaultBound = 10 * time.Second
-	// atOnce is how many are asked at the same time: each is a connection through
+	DefaultTimeout = 10 * time.Second
+	// maxConcurrent is how many are asked at the same time: each is a connection through
 	// the API server.
-	atOnce = 32
+	maxConcurrent = 32
 )
 
-// Ask asks all of them, in parallel and each with the bound. A node that hangs or has
+// DescribeAll asks all of them, in parallel and each with the bound. A node that hangs or has
 // no agent is told by its Answer, and costs the others nothing: who does not come
 // back in time is not waited for. The answers are by node.
-func Ask(ctx context.Context, agents Agents, of []Agent, bound time.Duration) []Answer {
-	answers := make([]Answer, len(of))
-	var asking errgroup.Group
-	asking.SetLimit(atOnce)
-	for i, a := range of {
-		asking.Go(func() error {
-			answers[i] = ask(ctx, agents, a, bound)
+func DescribeAll(ctx context.Context, agents Interface, targets []Agent, timeout time.Duration) []Response {
+	responses := make([]Response, len(targets))
+	var group errgroup.Group
+	group.SetLimit(maxConcurrent)
+	for i, a := range targets {
+		group.Go(func() error {
+			responses[i] = describeWithTimeout(ctx, agents, a, timeout)
 			return nil
 		})
 	}
-	_ = asking.Wait() // what went wrong is in the answers
-	slices.SortStableFunc(answers, func(a, b Answer) int { return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Pod, b.Pod)) })
-	return answers
+	_ = group.Wait() // what went wrong is in the answers
+	slices.SortStableFunc(responses, func(a, b Response) int { return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Pod, b.Pod)) })
+	return responses
 }
 
-func ask(ctx context.Context, agents Agents, a Agent, bound time.Duration) Answer {
+func describeWithTimeout(ctx context.Context, agents Interface, a Agent, timeout time.Duration) Response {
 	if a.Pod == "" {
-		return Answer{Agent: a, Err: fmt.Errorf("%w: %s", ErrNoAgent, a.Reason)}
+		return Response{Agent: a, Err: fmt.Errorf("%w: %s", ErrNoAgent, a.Reason)}
 	}
-	ctx, cancel := context.WithTimeout(ctx, bound)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	done := make(chan Answer, 1) // not waited for: a connection may not notice its context's end
+	done := make(chan Response, 1) // not waited for: a connection may not notice its context's end
 	go func() {
-		view, err := agents.Ask(ctx, a)
+		view, err := agents.Describe(ctx, a)
 		if err != nil {
-			done <- Answer{Agent: a, Err: err}
+			done <- Response{Agent: a, Err: err}
 			return
 		}
-		done <- Answer{Agent: a, View: &view}
+		done <- Response{Agent: a, View: &view}
 	}()
-	var out Answer
+	var out Response
 	select {
 	case out = <-done:
 	case <-ctx.Done():
-		out = Answer{Agent: a, Err: ctx.Err()}
+		out = Response{Agent: a, Err: ctx.Err()}
 	}
 	// Whatever it broke with. The connection's own deadline may come a moment earlier.
 	if out.Err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(out.Err, os.ErrDeadlineExceeded)) {
-		out.Err = fmt.Errorf("%w within %s", ErrSilent, bound)
+		out.Err = fmt.Errorf("%w within %s", ErrTimeout, timeout)
 	}
 	return out
 }

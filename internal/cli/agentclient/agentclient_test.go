@@ -59,9 +59,9 @@ func daemonSet(selector map[string]string) *appsv1.DaemonSet {
 	}
 }
 
-func found(t *testing.T, c *agentclient.Cluster) agentclient.Found {
+func found(t *testing.T, c *agentclient.Cluster) agentclient.Inventory {
 	t.Helper()
-	f, err := c.Agents(t.Context())
+	f, err := c.List(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,8 +87,8 @@ func TestAgentsAreFoundByTheirLabelsAndNodesWithoutOneAreNamed(t *testing.T) {
 		{Node: "node-b", Namespace: "agents", Pod: "b", Version: "v0.3.0", Reason: "its container waits: CrashLoopBackOff"},
 		{Node: "node-c", Reason: "no Pod of the DaemonSet is on it"},
 	}
-	if !slices.Equal(got.Agents, want) || len(got.Unknown) != 0 {
-		t.Errorf("got  %+v, unknown %v\nwant %+v", got.Agents, got.Unknown, want)
+	if !slices.Equal(got.Agents, want) || len(got.Warnings) != 0 {
+		t.Errorf("got  %+v, unknown %v\nwant %+v", got.Agents, got.Warnings, want)
 	}
 	if got := found(t, &agentclient.Cluster{Client: client, Namespace: "elsewhere"}); len(got.Agents) != 0 {
 		t.Errorf("in another namespace there are %+v", got.Agents)
@@ -147,39 +147,39 @@ func TestWhatMayNotBeLookedAtIsSaidAndTheAgentsAreFoundAllTheSame(t *testing.T) 
 	client := fake.NewClientset(agentPod("a", "node-a", nil), daemonSet(nil))
 	forbid(client, "nodes")
 	got := found(t, &agentclient.Cluster{Client: client, Namespace: "agents"})
-	if len(got.Agents) != 1 || len(got.Unknown) != 1 || !strings.HasPrefix(got.Unknown[0], "which nodes have no agent: ") {
+	if len(got.Agents) != 1 || len(got.Warnings) != 1 || !strings.HasPrefix(got.Warnings[0], "which nodes have no agent: ") {
 		t.Errorf("got %+v", got)
 	}
 	forbid(client, "pods")
-	if _, err := (&agentclient.Cluster{Client: client, Namespace: "agents"}).Agents(t.Context()); !apierrors.IsForbidden(err) ||
+	if _, err := (&agentclient.Cluster{Client: client, Namespace: "agents"}).List(t.Context()); !apierrors.IsForbidden(err) ||
 		!strings.HasPrefix(err.Error(), "list the agents' Pods in namespace agents: ") {
 		t.Errorf("without the right to list Pods: %v", err)
 	}
 }
 
 func TestANodeThatHangsOrHasNoAgentCostsTheOthersNothing(t *testing.T) {
-	synctest.Test(t, hangsAmongOthers) // time passes where all others have answered
+	synctest.Test(t, testHangingAgent) // time passes where all others have answered
 }
 
-func hangsAmongOthers(t *testing.T) {
-	var f agentclienttest.Fleet
+func testHangingAgent(t *testing.T) {
+	var f agentclienttest.Fake
 	broken := errors.New("the connection broke")
-	defer f.Hangs("node-a")() // no goroutine may be left in there
-	f.Answers(nodeview.Node{Node: "node-b", Leaked: 1})
-	f.Fails("node-c", broken)
-	f.Missing("node-d", "no Pod of the DaemonSet is on it")
+	defer f.AddHanging("node-a")() // no goroutine may be left in there
+	f.AddNode(nodeview.Node{Node: "node-b", Leaked: 1})
+	f.AddFailing("node-c", broken)
+	f.AddMissing("node-d", "no Pod of the DaemonSet is on it")
 	for range 40 { // more than are asked at once
-		f.Answers(nodeview.Node{Node: "node-z"})
+		f.AddNode(nodeview.Node{Node: "node-z"})
 	}
-	all, err := f.Agents(t.Context())
+	all, err := f.List(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := agentclient.Ask(t.Context(), &f, all.Agents, 200*time.Millisecond)
+	got := agentclient.DescribeAll(t.Context(), &f, all.Agents, 200*time.Millisecond)
 	if len(got) != 44 {
 		t.Fatalf("%d answers", len(got))
 	}
-	if got[0].Node != "node-a" || got[0].View != nil || !errors.Is(got[0].Err, agentclient.ErrSilent) || !strings.Contains(got[0].Err.Error(), "200ms") {
+	if got[0].Node != "node-a" || got[0].View != nil || !errors.Is(got[0].Err, agentclient.ErrTimeout) || !strings.Contains(got[0].Err.Error(), "200ms") {
 		t.Errorf("the one that hangs: %+v", got[0])
 	}
 	if got[1].Node != "node-b" || got[1].View == nil || got[1].View.Leaked != 1 || got[1].Err != nil {
@@ -196,21 +196,21 @@ func hangsAmongOthers(t *testing.T) {
 			t.Errorf("not answered: %+v", a)
 		}
 	}
-	if slices.Contains(f.Asked(), "") {
+	if slices.Contains(f.Described(), "") {
 		t.Error("a node without an agent was asked")
 	}
 }
 
 func TestWhoAsksMayGo(t *testing.T) {
-	var f agentclienttest.Fleet
-	f.Hangs("node-a")
-	all, err := f.Agents(t.Context())
+	var f agentclienttest.Fake
+	f.AddHanging("node-a")
+	all, err := f.List(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if got := agentclient.Ask(ctx, &f, all.Agents, time.Hour); !errors.Is(got[0].Err, context.Canceled) {
+	if got := agentclient.DescribeAll(ctx, &f, all.Agents, time.Hour); !errors.Is(got[0].Err, context.Canceled) {
 		t.Errorf("got %+v", got)
 	}
 }

@@ -28,7 +28,7 @@ type Cluster struct {
 	Namespace string
 }
 
-var _ Agents = (*Cluster)(nil)
+var _ Interface = (*Cluster)(nil)
 
 // ReleaseNamespaceAnnotation is where Helm records the namespace of an object's release.
 const ReleaseNamespaceAnnotation = "meta.helm.sh/release-namespace"
@@ -39,9 +39,9 @@ const ReleaseNamespaceAnnotation = "meta.helm.sh/release-namespace"
 //
 // Labels alone prove nothing, because a tenant can put them on its own Pods and
 // DaemonSets. The policies are cluster-scoped, so a tenant cannot write them.
-func Namespaces(ctx context.Context, client kubernetes.Interface, given string) ([]string, error) {
-	if given != "" {
-		return []string{given}, nil
+func Namespaces(ctx context.Context, client kubernetes.Interface, override string) ([]string, error) {
+	if override != "" {
+		return []string{override}, nil
 	}
 	fallback := []string{nodeview.DefaultReleaseNamespace}
 	policies, err := client.AdmissionregistrationV1().ValidatingAdmissionPolicies().List(ctx, metav1.ListOptions{LabelSelector: NameLabel + "=" + Name})
@@ -74,10 +74,10 @@ func DaemonSets(ctx context.Context, client kubernetes.Interface, namespaces []s
 	return all, nil
 }
 
-// Agents implements Agents. Which nodes should have an agent needs the right to list
+// List implements Agents. Which nodes should have an agent needs the right to list
 // DaemonSets and nodes; without it that is said, and the agents are found all the
 // same.
-func (c *Cluster) Agents(ctx context.Context) (Found, error) {
+func (c *Cluster) List(ctx context.Context) (Inventory, error) {
 	namespaces, _ := Namespaces(ctx, c.Client, c.Namespace) // the default is still worth a look
 	byNode := map[string]corev1.Pod{}
 	for _, ns := range namespaces {
@@ -86,38 +86,38 @@ func (c *Cluster) Agents(ctx context.Context) (Found, error) {
 		})
 		err := pods.EachListItem(ctx, metav1.ListOptions{LabelSelector: Selector}, func(object runtime.Object) error {
 			p := *object.(*corev1.Pod)
-			if old, taken := byNode[p.Spec.NodeName]; p.Spec.NodeName != "" && (!taken || better(p, old)) {
+			if old, taken := byNode[p.Spec.NodeName]; p.Spec.NodeName != "" && (!taken || preferPod(p, old)) {
 				byNode[p.Spec.NodeName] = p
 			}
 			return nil
 		})
 		if err != nil {
-			return Found{}, fmt.Errorf("list the agents' Pods in namespace %s: %w", ns, err)
+			return Inventory{}, fmt.Errorf("list the agents' Pods in namespace %s: %w", ns, err)
 		}
 	}
-	var found Found
+	var found Inventory
 	for _, p := range byNode {
-		found.Agents = append(found.Agents, described(p))
+		found.Agents = append(found.Agents, agentFromPod(p))
 	}
-	missing, err := c.missing(ctx, namespaces, byNode)
+	missing, err := c.nodesWithoutAgent(ctx, namespaces, byNode)
 	if err != nil {
-		found.Unknown = append(found.Unknown, fmt.Sprintf("which nodes have no agent: %v", err))
+		found.Warnings = append(found.Warnings, fmt.Sprintf("which nodes have no agent: %v", err))
 	}
 	found.Agents = append(found.Agents, missing...)
 	slices.SortFunc(found.Agents, func(a, b Agent) int { return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Pod, b.Pod)) })
 	return found, nil
 }
 
-// better tells which of two agent Pods of a node to ask: during a rollout the old one
+// preferPod tells which of two agent Pods of a node to ask: during a rollout the old one
 // ends while the new one starts.
-func better(a, b corev1.Pod) bool {
+func preferPod(a, b corev1.Pod) bool {
 	rank := func(p corev1.Pod) int {
 		switch {
 		case p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed:
 			return 0
 		case p.DeletionTimestamp != nil:
 			return 1
-		case !Ready(p):
+		case !PodReady(p):
 			return 2
 		}
 		return 3
@@ -125,26 +125,26 @@ func better(a, b corev1.Pod) bool {
 	return cmp.Or(cmp.Compare(rank(a), rank(b)), strings.Compare(b.Name, a.Name)) > 0
 }
 
-func described(p corev1.Pod) Agent {
+func agentFromPod(p corev1.Pod) Agent {
 	a := Agent{
 		Node: p.Spec.NodeName, Namespace: p.Namespace, Pod: p.Name,
-		Ready: Ready(p), Version: p.Labels[VersionLabel],
+		Ready: PodReady(p), Version: p.Labels[VersionLabel],
 	}
 	if !a.Ready {
-		a.Reason = notReady(p)
+		a.Reason = notReadyReason(p)
 	}
 	return a
 }
 
-// Ready tells whether an agent's Pod is, and is to stay.
-func Ready(p corev1.Pod) bool {
+// PodReady tells whether an agent's Pod is, and is to stay.
+func PodReady(p corev1.Pod) bool {
 	return p.DeletionTimestamp == nil && slices.ContainsFunc(p.Status.Conditions, func(c corev1.PodCondition) bool {
 		return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
 	})
 }
 
-// notReady says why a Pod is not.
-func notReady(p corev1.Pod) string {
+// notReadyReason says why a Pod is not.
+func notReadyReason(p corev1.Pod) string {
 	if p.DeletionTimestamp != nil {
 		return "its Pod is being deleted"
 	}
@@ -167,8 +167,8 @@ func notReady(p corev1.Pod) string {
 	return "its Pod is not ready"
 }
 
-// missing are the nodes that a DaemonSet covers and that have no agent.
-func (c *Cluster) missing(ctx context.Context, namespaces []string, byNode map[string]corev1.Pod) ([]Agent, error) {
+// nodesWithoutAgent are the nodes that a DaemonSet covers and that have no agent.
+func (c *Cluster) nodesWithoutAgent(ctx context.Context, namespaces []string, byNode map[string]corev1.Pod) ([]Agent, error) {
 	sets, err := DaemonSets(ctx, c.Client, namespaces)
 	if err != nil || len(sets) == 0 {
 		return nil, err
@@ -179,7 +179,7 @@ func (c *Cluster) missing(ctx context.Context, namespaces []string, byNode map[s
 	})
 	err = nodes.EachListItem(ctx, metav1.ListOptions{}, func(object runtime.Object) error {
 		n := object.(*corev1.Node)
-		if _, has := byNode[n.Name]; !has && wanted(sets, n) {
+		if _, has := byNode[n.Name]; !has && anyCovers(sets, n) {
 			missing = append(missing, Agent{Node: n.Name, Reason: "no Pod of the DaemonSet is on it"})
 		}
 		return nil
@@ -187,6 +187,6 @@ func (c *Cluster) missing(ctx context.Context, namespaces []string, byNode map[s
 	return missing, err
 }
 
-func wanted(sets []appsv1.DaemonSet, n *corev1.Node) bool {
+func anyCovers(sets []appsv1.DaemonSet, n *corev1.Node) bool {
 	return slices.ContainsFunc(sets, func(d appsv1.DaemonSet) bool { return Covers(d.Spec.Template.Spec, n) })
 }

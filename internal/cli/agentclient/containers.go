@@ -17,14 +17,14 @@ import (
 	"k8s.io/streaming/pkg/httpstream"
 )
 
-// Containers runs programs in the containers of a cluster.
-type Containers struct {
+// Executor runs programs in the containers of a cluster.
+type Executor struct {
 	Client kubernetes.Interface
 	Config *rest.Config
 }
 
-// Place is a container.
-type Place struct{ Namespace, Pod, Container string }
+// ContainerRef is a container.
+type ContainerRef struct{ Namespace, Pod, Container string }
 
 // Streams are a program's. Those that are nil are not connected.
 type Streams struct {
@@ -36,7 +36,7 @@ type Streams struct {
 // where the server or something on the way to it knows no WebSockets (before
 // Kubernetes 1.31). A status that is not zero is an exec.CodeExitError of client-go.
 // ctx alone bounds it.
-func (c Containers) Exec(ctx context.Context, in Place, argv []string, s Streams) error {
+func (c Executor) Exec(ctx context.Context, in ContainerRef, argv []string, s Streams) error {
 	request := c.Client.CoreV1().RESTClient().Post().Namespace(in.Namespace).Resource("pods").Name(in.Pod).SubResource("exec").
 		VersionedParams(&corev1.PodExecOptions{
 			Container: in.Container, Command: argv,
@@ -64,25 +64,25 @@ func (c Containers) Exec(ctx context.Context, in Place, argv []string, s Streams
 	return executor.StreamWithContext(ctx, remotecommand.StreamOptions{Stdin: s.In, Stdout: s.Out, Stderr: s.Err})
 }
 
-// ErrTooMuch says that a program writes more than is read from it.
-var ErrTooMuch = errors.New("the output is too large")
+// ErrOutputTooLarge says that a program writes more than is read from it.
+var ErrOutputTooLarge = errors.New("the output is too large")
 
-// Bounded keeps what is written, up to Most bytes; beyond it Write fails with
+// LimitedBuffer keeps what is written, up to Most bytes; beyond it Write fails with
 // ErrTooMuch, or drops.
-type Bounded struct {
+type LimitedBuffer struct {
 	bytes.Buffer
-	Most int
-	Drop bool
+	Limit int
+	Drop  bool
 }
 
 // Write implements io.Writer.
-func (b *Bounded) Write(p []byte) (int, error) {
-	room := b.Most - b.Len()
+func (b *LimitedBuffer) Write(p []byte) (int, error) {
+	room := b.Limit - b.Len()
 	if len(p) <= room {
 		return b.Buffer.Write(p)
 	}
 	if !b.Drop {
-		return 0, ErrTooMuch
+		return 0, ErrOutputTooLarge
 	}
 	b.Buffer.Write(p[:max(room, 0)])
 	return len(p), nil

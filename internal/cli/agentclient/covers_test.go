@@ -115,8 +115,8 @@ func TestATaintKeepsADaemonSetOffUnlessItOrItsControllerToleratesIt(t *testing.T
 
 func TestAnAgentIsForLinuxAlone(t *testing.T) {
 	everything := tolerating(corev1.Toleration{Operator: corev1.TolerationOpExists})
-	reports := func(system string) func(*corev1.Node) {
-		return func(n *corev1.Node) { n.Status.NodeInfo.OperatingSystem = system }
+	reports := func(nodeOS string) func(*corev1.Node) {
+		return func(n *corev1.Node) { n.Status.NodeInfo.OperatingSystem = nodeOS }
 	}
 	unlabelled := func(n *corev1.Node) { delete(n.Labels, corev1.LabelOSStable) }
 	for name, test := range map[string]struct {

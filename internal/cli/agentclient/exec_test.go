@@ -54,7 +54,7 @@ func TestAnAgentIsAskedByACommandInItsContainer(t *testing.T) {
 		}
 		return agentclienttest.Result{Stdout: string(text)}
 	})
-	got, err := c.Ask(t.Context(), someAgent())
+	got, err := c.Describe(t.Context(), someAgent())
 	if err != nil || got.Node != "node-a" || got.Leaked != 2 || got.Pods[0].Name != view.Pods[0].Name {
 		t.Errorf("%.300v, %v", got, err)
 	}
@@ -64,7 +64,7 @@ func TestAnAgentsComplaintIsToldWithoutItsHint(t *testing.T) {
 	c := running(t, func(string, string, []string) agentclienttest.Result {
 		return agentclienttest.Result{Code: 1, Stderr: "error: ask the agent: connection refused\nhint: what\n"}
 	})
-	_, err := c.Ask(t.Context(), someAgent())
+	_, err := c.Describe(t.Context(), someAgent())
 	if err == nil || !strings.Contains(err.Error(), "ask the agent in its container: ask the agent: connection refused (") || strings.Contains(err.Error(), "what") {
 		t.Errorf("%v", err)
 	}
@@ -73,7 +73,7 @@ func TestAnAgentsComplaintIsToldWithoutItsHint(t *testing.T) {
 func TestWhatIsNoDocumentIsAnError(t *testing.T) {
 	for name, out := range map[string]string{"nothing": "", "text": "hello", "a cut one": `{"node":"a"`} {
 		c := running(t, func(string, string, []string) agentclienttest.Result { return agentclienttest.Result{Stdout: out} })
-		if got, err := c.Ask(t.Context(), someAgent()); err == nil || !strings.Contains(err.Error(), "cannot be read") {
+		if got, err := c.Describe(t.Context(), someAgent()); err == nil || !strings.Contains(err.Error(), "cannot be read") {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}
 	}
@@ -81,8 +81,8 @@ func TestWhatIsNoDocumentIsAnError(t *testing.T) {
 
 func TestACommandThatHangsIsLeftAtItsBound(t *testing.T) {
 	c := running(t, func(string, string, []string) agentclienttest.Result { return agentclienttest.Result{Hangs: true} })
-	got := agentclient.Ask(t.Context(), c, []agentclient.Agent{someAgent()}, 200*time.Millisecond)
-	if got[0].Err == nil || !strings.Contains(got[0].Err.Error(), agentclient.ErrSilent.Error()) {
+	got := agentclient.DescribeAll(t.Context(), c, []agentclient.Agent{someAgent()}, 200*time.Millisecond)
+	if got[0].Err == nil || !strings.Contains(got[0].Err.Error(), agentclient.ErrTimeout.Error()) {
 		t.Errorf("%+v", got)
 	}
 }
@@ -100,7 +100,7 @@ func TestWhoMayNotRunCommandsIsToldSo(t *testing.T) {
 			Reason: metav1.StatusReasonForbidden, Message: `pods "agent-x" is forbidden: cannot create resource "pods/exec"`,
 		})
 	})
-	_, err := c.Ask(t.Context(), someAgent())
+	_, err := c.Describe(t.Context(), someAgent())
 	if !errors.Is(err, agentclient.ErrForbidden) || !strings.Contains(err.Error(), "pods/exec") {
 		t.Errorf("%v", err)
 	}
@@ -113,8 +113,8 @@ func TestAServerThatAcceptsAndSaysNothingIsLeftAtItsBound(t *testing.T) {
 	silent, end := context.WithCancel(context.Background())
 	c := server(t, func(http.ResponseWriter, *http.Request) { <-silent.Done() })
 	t.Cleanup(end)
-	got := agentclient.Ask(t.Context(), c, []agentclient.Agent{someAgent()}, 200*time.Millisecond)
-	if got[0].Err == nil || !strings.Contains(got[0].Err.Error(), agentclient.ErrSilent.Error()) {
+	got := agentclient.DescribeAll(t.Context(), c, []agentclient.Agent{someAgent()}, 200*time.Millisecond)
+	if got[0].Err == nil || !strings.Contains(got[0].Err.Error(), agentclient.ErrTimeout.Error()) {
 		t.Errorf("%+v", got)
 	}
 }

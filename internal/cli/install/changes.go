@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// changes lists the values that an upgrade changes, each as "name: old -> new".
-func changes(before, after map[string]any, prefix string) []string {
+// diffValues lists the values that an upgrade changes, each as "name: old -> new".
+func diffValues(before, after map[string]any, prefix string) []string {
 	var out []string
 	both := maps.Clone(before)
 	maps.Copy(both, after)
@@ -18,11 +18,11 @@ func changes(before, after map[string]any, prefix string) []string {
 		from, deep := before[key].(map[string]any)
 		to, deeper := after[key].(map[string]any)
 		if deep || deeper {
-			out = append(out, changes(from, to, name+".")...)
+			out = append(out, diffValues(from, to, name+".")...)
 			continue
 		}
-		if was, is := shown(before[key]), shown(after[key]); was != is {
-			if secretive(name) {
+		if was, is := formatValue(before[key]), formatValue(after[key]); was != is {
+			if mayContainSecret(name) {
 				was, is = "(not shown)", "(not shown)"
 			}
 			out = append(out, fmt.Sprintf("%s: %s -> %s", name, was, is))
@@ -31,9 +31,9 @@ func changes(before, after map[string]any, prefix string) []string {
 	return out
 }
 
-// shown is a value as JSON: it is read from there where a release has it, and a number
+// formatValue is a value as JSON: it is read from there where a release has it, and a number
 // must be the same number.
-func shown(value any) string {
+func formatValue(value any) string {
 	if value == nil {
 		return "(none)"
 	}
@@ -44,8 +44,8 @@ func shown(value any) string {
 	return string(text)
 }
 
-// secretive tells whether people put passwords into a value: into the URL of a proxy,
+// mayContainSecret tells whether people put passwords into a value: into the URL of a proxy,
 // and into what they add to the agent.
-func secretive(name string) bool {
+func mayContainSecret(name string) bool {
 	return strings.HasSuffix(name, ".proxy") || strings.HasPrefix(name, "driver.extra")
 }

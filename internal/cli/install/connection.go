@@ -14,16 +14,16 @@ import (
 	"k8s.io/kubectl/pkg/validation"
 )
 
-// connection is one API server and one namespace, as Helm wants to be told of them.
-type connection struct {
+// restClientGetter is one API server and one namespace, as Helm wants to be told of them.
+type restClientGetter struct {
 	config    *rest.Config
 	namespace string
 	discovery discovery.CachedDiscoveryInterface
 	mapper    meta.RESTMapper
 }
 
-// newConnection sends nothing.
-func newConnection(cfg *rest.Config, namespace string) (*connection, error) {
+// newRESTClientGetter sends nothing.
+func newRESTClientGetter(cfg *rest.Config, namespace string) (*restClientGetter, error) {
 	cfg = rest.CopyConfig(cfg)
 	// A preflight asks a hundred small questions; at client-go's own five a second it
 	// would take twenty seconds.
@@ -33,45 +33,47 @@ func newConnection(cfg *rest.Config, namespace string) (*connection, error) {
 		return nil, err
 	}
 	cached := memory.NewMemCacheClient(client)
-	return &connection{cfg, namespace, cached, restmapper.NewDeferredDiscoveryRESTMapper(cached)}, nil
+	return &restClientGetter{cfg, namespace, cached, restmapper.NewDeferredDiscoveryRESTMapper(cached)}, nil
 }
 
 // ToRESTConfig is the configuration, to keep.
-func (c *connection) ToRESTConfig() (*rest.Config, error) { return rest.CopyConfig(c.config), nil }
+func (c *restClientGetter) ToRESTConfig() (*rest.Config, error) {
+	return rest.CopyConfig(c.config), nil
+}
 
 // ToDiscoveryClient knows what the server serves.
-func (c *connection) ToDiscoveryClient() (discovery.CachedDiscoveryInterface, error) {
+func (c *restClientGetter) ToDiscoveryClient() (discovery.CachedDiscoveryInterface, error) {
 	return c.discovery, nil
 }
 
 // ToRESTMapper knows which resource a kind is.
-func (c *connection) ToRESTMapper() (meta.RESTMapper, error) { return c.mapper, nil }
+func (c *restClientGetter) ToRESTMapper() (meta.RESTMapper, error) { return c.mapper, nil }
 
 // ToRawKubeConfigLoader is asked for the namespace of objects that name none.
-func (c *connection) ToRawKubeConfigLoader() clientcmd.ClientConfig {
+func (c *restClientGetter) ToRawKubeConfigLoader() clientcmd.ClientConfig {
 	in := clientcmdapi.Context{Namespace: c.namespace}
 	return clientcmd.NewDefaultClientConfig(*clientcmdapi.NewConfig(), &clientcmd.ConfigOverrides{Context: in})
 }
 
-// remembering keeps what the API server can check of objects. To find it out takes its
+// validatorCache keeps what the API server can check of objects. To find it out takes its
 // schemas, which are megabytes, and Helm asks each time that it reads a manifest.
-type remembering struct {
+type validatorCache struct {
 	kube.Factory
 
-	mu    sync.Mutex
-	known map[string]validation.Schema
+	mu         sync.Mutex
+	validators map[string]validation.Schema
 }
 
 // Validator checks objects as strictly as the directive says.
-func (r *remembering) Validator(directive string) (validation.Schema, error) {
+func (r *validatorCache) Validator(directive string) (validation.Schema, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if known, ok := r.known[directive]; ok {
+	if known, ok := r.validators[directive]; ok {
 		return known, nil
 	}
-	made, err := r.Factory.Validator(directive)
+	result, err := r.Factory.Validator(directive)
 	if err == nil {
-		r.known[directive] = made
+		r.validators[directive] = result
 	}
-	return made, err
+	return result, err
 }

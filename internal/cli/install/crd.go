@@ -22,7 +22,7 @@ const (
 )
 
 func (h *Helm) crds() (metadata.ResourceInterface, error) {
-	client, err := metadata.NewForConfig(h.connection.config)
+	client, err := metadata.NewForConfig(h.getter.config)
 	if err != nil {
 		return nil, err
 	}
@@ -32,8 +32,8 @@ func (h *Helm) crds() (metadata.ResourceInterface, error) {
 // orphanedCRD returns the CRD if this release should install it and an uninstalled one
 // still owns it, and nil otherwise. The chart leaves another release's CRD alone, so it
 // would never be upgraded again.
-func (c Cluster) orphanedCRD(ctx context.Context, t *todo) (*metav1.PartialObjectMetadata, error) {
-	if look(t.all, "controller.enabled") != true || look(t.all, "controller.crds") != true {
+func (c Cluster) orphanedCRD(ctx context.Context, t *plan) (*metav1.PartialObjectMetadata, error) {
+	if lookupValue(t.allValues, "controller.enabled") != true || lookupValue(t.allValues, "controller.crds") != true {
 		return nil, nil
 	}
 	crds, err := c.Helm.crds()
@@ -57,7 +57,7 @@ func (c Cluster) orphanedCRD(ctx context.Context, t *todo) (*metav1.PartialObjec
 	})
 	switch {
 	case apierrors.IsForbidden(err):
-		c.tell("warning: the CRD is not upgraded: it belongs to release %s in namespace %s, which you may not read", name, namespace)
+		c.progressf("warning: the CRD is not upgraded: it belongs to release %s in namespace %s, which you may not read", name, namespace)
 		return nil, nil
 	case err != nil:
 		return nil, fmt.Errorf("looking for release %s in namespace %s, which owns the CRD: %w", name, namespace, err)
@@ -68,15 +68,15 @@ func (c Cluster) orphanedCRD(ctx context.Context, t *todo) (*metav1.PartialObjec
 }
 
 // adoptCRD makes this release the owner of an orphaned CRD. Its objects are not touched.
-func (c Cluster) adoptCRD(ctx context.Context, t *todo) error {
-	if t.orphan == nil {
+func (c Cluster) adoptCRD(ctx context.Context, t *plan) error {
+	if t.orphanedCRD == nil {
 		return nil
 	}
 	crds, err := c.Helm.crds()
 	if err != nil {
 		return err
 	}
-	c.tell("adopting the CRD of the uninstalled release in %s", t.orphan.Annotations[agentclient.ReleaseNamespaceAnnotation])
+	c.progressf("adopting the CRD of the uninstalled release in %s", t.orphanedCRD.Annotations[agentclient.ReleaseNamespaceAnnotation])
 	patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: %q, %q: %q}}}`, releaseNameAnnotation, ReleaseName, agentclient.ReleaseNamespaceAnnotation, c.Helm.namespace)
 	if _, err := crds.Patch(ctx, crdName, types.MergePatchType, []byte(patch), metav1.PatchOptions{FieldManager: kube.ManagedFieldsManager}); err != nil {
 		return fmt.Errorf("adopting the CRD %s: %w", crdName, err)

@@ -6,9 +6,9 @@ import (
 	"helm.sh/helm/v4/pkg/release/common"
 )
 
-// Killed leaves the release as an installation does that was killed so long ago.
-func (h *Helm) Killed(ago time.Duration) error {
-	last, err := h.newest()
+// MarkPending leaves the release as an installation does that was killed so long ago.
+func (h *Helm) MarkPending(ago time.Duration) error {
+	last, err := h.lastRevision()
 	if err != nil {
 		return err
 	}

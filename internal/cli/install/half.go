@@ -25,26 +25,26 @@ type Operator struct {
 
 func (o Operator) String() string { return o.Namespace + "/" + o.Name }
 
-var operatorForm = regexp.MustCompile(`\A([a-z0-9.-]+)/([a-z0-9.-]+)(?:/([a-z0-9.-]+))?\z`)
+var operatorPattern = regexp.MustCompile(`\A([a-z0-9.-]+)/([a-z0-9.-]+)(?:/([a-z0-9.-]+))?\z`)
 
 // ParseOperator reads NAMESPACE/DEPLOYMENT, or NAMESPACE/DEPLOYMENT/CONTAINER.
 func ParseOperator(text string) (Operator, error) {
-	parts := operatorForm.FindStringSubmatch(text)
+	parts := operatorPattern.FindStringSubmatch(text)
 	if parts == nil {
 		return Operator{}, cmdline.Usage(fmt.Errorf("--operator %.80q names no Deployment", text), "write NAMESPACE/DEPLOYMENT, or NAMESPACE/DEPLOYMENT/CONTAINER")
 	}
 	return Operator{parts[1], parts[2], parts[3]}, nil
 }
 
-// half finds the Deployment and which of its containers the variable is for, and whether
+// resolveOperator finds the Deployment and which of its containers the variable is for, and whether
 // it writes grants.
-func (c Cluster) half(ctx context.Context, o Operator) (found Operator, on bool, err error) {
+func (c Cluster) resolveOperator(ctx context.Context, o Operator) (found Operator, on bool, err error) {
 	d, err := c.Client.AppsV1().Deployments(o.Namespace).Get(ctx, o.Name, metav1.GetOptions{})
 	if err != nil {
 		return o, false, fmt.Errorf("looking for the operator's Deployment %s: %w", o, err)
 	}
 	o.Container, err = chooseContainer(d.Spec.Template.Spec.Containers, o)
-	return o, verify.OperatorOn(d.Spec.Template.Spec), err
+	return o, verify.OperatorEnabled(d.Spec.Template.Spec), err
 }
 
 func chooseContainer(all []corev1.Container, o Operator) (string, error) {
@@ -71,8 +71,8 @@ func chooseContainer(all []corev1.Container, o Operator) (string, error) {
 	return "", cmdline.Usage(fmt.Errorf("which container of %s is the operator?", o), fmt.Sprintf("add it: --operator %s/CONTAINER, one of %s", o, strings.Join(names, ", ")))
 }
 
-// turn sets the variable. The Deployment replaces its Pods itself, where that changes it.
-func (c Cluster) turn(ctx context.Context, o Operator, to bool) error {
+// setOperatorEnabled sets the variable. The Deployment replaces its Pods itself, where that changes it.
+func (c Cluster) setOperatorEnabled(ctx context.Context, o Operator, to bool) error {
 	// valueFrom goes: where a ConfigMap gave the value, both would be refused.
 	body := fmt.Sprintf(`{"spec": {"template": {"spec": {"containers": [{"name": %q, "env": [{"name": %q, "value": "%t", "valueFrom": null}]}]}}}}`,
 		o.Container, gatewayVariable, to)
@@ -80,12 +80,12 @@ func (c Cluster) turn(ctx context.Context, o Operator, to bool) error {
 	if err != nil {
 		return fmt.Errorf("setting %s=%t on the operator's Deployment %s: %w", gatewayVariable, to, o, err)
 	}
-	c.tell("%s: %s is %t now", o, gatewayVariable, to)
+	c.progressf("%s: %s is %t now", o, gatewayVariable, to)
 	return nil
 }
 
-// Switch is the command that turns the operator's half on or off by hand.
-func (o Operator) Switch(to bool) string {
+// SetEnvCommand is the command that turns the operator's half on or off by hand.
+func (o Operator) SetEnvCommand(to bool) string {
 	command := fmt.Sprintf("kubectl -n %s set env deployment/%s %s=%t", o.Namespace, o.Name, gatewayVariable, to)
 	if o.Container != "" {
 		command += " -c " + o.Container
@@ -93,11 +93,11 @@ func (o Operator) Switch(to bool) string {
 	return command
 }
 
-// onHalves are the operator's Deployments that are on: the one that was named, or
+// enabledOperators are the operator's Deployments that are on: the one that was named, or
 // those of its name in all namespaces. Who may not look finds none.
-func (c Cluster) onHalves(ctx context.Context, named *Operator) ([]Operator, error) {
+func (c Cluster) enabledOperators(ctx context.Context, named *Operator) ([]Operator, error) {
 	if named != nil {
-		o, on, err := c.half(ctx, *named)
+		o, on, err := c.resolveOperator(ctx, *named)
 		if err != nil || !on {
 			return nil, err
 		}
@@ -112,30 +112,30 @@ func (c Cluster) onHalves(ctx context.Context, named *Operator) ([]Operator, err
 	}
 	var out []Operator
 	for i := range list.Items {
-		if d := &list.Items[i]; verify.OperatorOn(d.Spec.Template.Spec) {
+		if d := &list.Items[i]; verify.OperatorEnabled(d.Spec.Template.Spec) {
 			out = append(out, Operator{Namespace: d.Namespace, Name: d.Name})
 		}
 	}
 	return out, nil
 }
 
-// withHalf adds to an installation's failure that the operator's half is on: its
+// withOperatorWarning adds to an installation's failure that the operator's half is on: its
 // Pods carry the volume and wait for mounts that nobody makes.
-func (c Cluster) withHalf(ctx context.Context, named *Operator, failure error) error {
-	if cmdline.Status(failure) == cmdline.StatusUsage {
+func (c Cluster) withOperatorWarning(ctx context.Context, named *Operator, failure error) error {
+	if cmdline.ExitCode(failure) == cmdline.ExitUsage {
 		return failure // nothing was looked at
 	}
-	ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), lastBound)
+	ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), diagnosticsTimeout)
 	defer stop()
-	halves, err := c.onHalves(ctx, named)
+	operators, err := c.enabledOperators(ctx, named)
 	if err != nil {
 		return failure // it has a cause that matters more
 	}
-	errs := cmdline.Several{failure}
-	for _, o := range halves {
-		errs = append(errs, cmdline.With(
+	errs := cmdline.ErrorList{failure}
+	for _, o := range operators {
+		errs = append(errs, cmdline.WithHint(
 			fmt.Errorf("THE OPERATOR'S HALF IS ON (%s) and the agents' half has failed: where no agent runs, Pods wait for mounts that nobody makes", o),
-			"until the agents are ready, turn it off: `"+o.Switch(false)+"`",
+			"until the agents are ready, turn it off: `"+o.SetEnvCommand(false)+"`",
 		))
 	}
 	if len(errs) == 1 {

@@ -37,18 +37,18 @@ func TestTheOperatorsHalfIsOnWhereTheChecksSaySo(t *testing.T) {
 			for _, to := range []bool{true, false} {
 				client := fake.NewClientset(d.DeepCopy())
 				c := Cluster{Client: client}
-				o, on, err := c.half(t.Context(), Operator{Namespace: "ns", Name: d.Name})
+				o, on, err := c.resolveOperator(t.Context(), Operator{Namespace: "ns", Name: d.Name})
 				if err != nil {
 					t.Fatal(err)
 				}
-				if found, err := c.onHalves(t.Context(), nil); err != nil || on != test.on || len(found) == 1 != test.on {
+				if found, err := c.enabledOperators(t.Context(), nil); err != nil || on != test.on || len(found) == 1 != test.on {
 					t.Errorf("on: %t, and %v among all (%v)", on, found, err)
 				}
-				if err := c.turn(t.Context(), o, to); err != nil {
+				if err := c.setOperatorEnabled(t.Context(), o, to); err != nil {
 					t.Errorf("turned to %t: %v", to, err)
 				}
 				now, err := client.AppsV1().Deployments("ns").Get(t.Context(), d.Name, metav1.GetOptions{})
-				if err != nil || verify.ContainerOn(now.Spec.Template.Spec.Containers[0]) != to {
+				if err != nil || verify.ContainerEnabled(now.Spec.Template.Spec.Containers[0]) != to {
 					t.Errorf("turned to %t: %+v, %v", to, now.Spec.Template.Spec.Containers, err)
 				}
 			}

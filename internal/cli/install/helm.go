@@ -38,17 +38,17 @@ import (
 // wants one.
 const hookTimeout = time.Minute
 
-// renderedFor is the Kubernetes that manifests are rendered for where none is asked:
+// offlineKubeVersion is the Kubernetes that manifests are rendered for where none is asked:
 // the first that serves all the chart can make. Helm's own default is what it was
 // compiled with, or 1.20.
-const renderedFor = "v1.30.0"
+const offlineKubeVersion = "v1.30.0"
 
 // Helm is the releases of one namespace, stored as Helm's own command stores them:
 // `helm list`, `upgrade`, `rollback` and `uninstall` work on what is made here.
 type Helm struct {
-	cfg        *action.Configuration
-	connection *connection
-	namespace  string
+	cfg       *action.Configuration
+	getter    *restClientGetter
+	namespace string
 }
 
 // NewHelm makes one. It sends nothing. What Helm says while it works goes to logs.
@@ -61,45 +61,45 @@ func NewHelm(cfg *rest.Config, namespace string, logs io.Writer) (*Helm, error) 
 	handler := slog.NewTextHandler(logs, nil)
 	h := &Helm{cfg: action.NewConfiguration(action.ConfigurationSetLogger(handler)), namespace: namespace}
 	var err error
-	if h.connection, err = newConnection(cfg, namespace); err == nil {
-		err = h.cfg.Init(h.connection, namespace, "secrets")
+	if h.getter, err = newRESTClientGetter(cfg, namespace); err == nil {
+		err = h.cfg.Init(h.getter, namespace, "secrets")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("preparing Helm: %w", err)
 	}
 	if client, ok := h.cfg.KubeClient.(*kube.Client); ok {
-		client.Factory = &remembering{Factory: client.Factory, known: map[string]validation.Schema{}}
+		client.Factory = &validatorCache{Factory: client.Factory, validators: map[string]validation.Schema{}}
 	}
 	return h, nil
 }
 
-// todo is what an installation would do, found out without changing anything.
-type todo struct {
-	values    map[string]any // those to store with the release
-	all       map[string]any // with the chart's own
-	serving   Serving
-	last      *release.Release
-	was       Serving        // what the agents of last were told
-	before    map[string]any // all values of last
-	changes   []string       // of values, each as "name: old -> new"
-	unchanged bool
-	objects   []unstructured.Unstructured
-	agent     *appsv1.DaemonSet
-	orphan    *metav1.PartialObjectMetadata // the CRD, if it is to be adopted
+// plan is what an installation would do, found out without changing anything.
+type plan struct {
+	values      map[string]any // those to store with the release
+	allValues   map[string]any // with the chart's own
+	settings    Serving
+	last        *release.Release
+	oldSettings Serving        // what the agents of last were told
+	oldValues   map[string]any // all values of last
+	changes     []string       // of values, each as "name: old -> new"
+	unchanged   bool
+	objects     []unstructured.Unstructured
+	agent       *appsv1.DaemonSet
+	orphanedCRD *metav1.PartialObjectMetadata // the CRD, if it is to be adopted
 }
 
 // prepare renders the chart for this cluster and compares it with what is there.
-func (c Cluster) prepare(ctx context.Context, r Request) (*todo, error) {
+func (c Cluster) prepare(ctx context.Context, r Request) (*plan, error) {
 	h := c.Helm
-	loaded, err := load(r.Chart)
+	loaded, err := loadChart(r.Chart)
 	if err != nil {
 		return nil, err
 	}
-	t := &todo{values: r.Values}
-	if _, err = sound(loaded, t.values); err != nil { // before anything is asked
+	t := &plan{values: r.Values}
+	if _, err = coalesceAndValidate(loaded, t.values); err != nil { // before anything is asked
 		return nil, err
 	}
-	if t.last, err = h.newest(); err != nil {
+	if t.last, err = h.lastRevision(); err != nil {
 		return nil, err
 	}
 	if installed(t.last) && !r.ResetValues {
@@ -108,81 +108,81 @@ func (c Cluster) prepare(ctx context.Context, r Request) (*todo, error) {
 	if t.values, err = c.withInstaller(ctx, t.values); err != nil {
 		return nil, err
 	}
-	if t.all, err = sound(loaded, t.values); err != nil {
+	if t.allValues, err = coalesceAndValidate(loaded, t.values); err != nil {
 		return nil, err
 	}
-	if err := checkEffective(r.Values, t.all); err != nil {
+	if err := checkEffective(r.Values, t.allValues); err != nil {
 		return nil, err
 	}
 	if installed(t.last) {
-		if err := h.takeOver(t.last); err != nil {
+		if err := h.recoverUnfinished(t.last); err != nil {
 			return nil, err
 		}
 		if err := t.compare(loaded); err != nil {
 			return nil, err
 		}
 	}
-	t.serving = servingOf(t.all, h.namespace)
-	made, err := h.run(ctx, r, t, action.DryRunServer)
+	t.settings = settingsFromValues(t.allValues, h.namespace)
+	result, err := h.run(ctx, r, t, action.DryRunServer)
 	if err != nil {
-		return nil, h.rendering(err)
+		return nil, h.renderError(err)
 	}
-	if t.objects, err = parse(made.Manifest, h.namespace); err != nil {
+	if t.objects, err = parseManifest(result.Manifest, h.namespace); err != nil {
 		return nil, err
 	}
 	if t.agent, err = findAgent(t.objects); err != nil {
 		return nil, err
 	}
-	if t.orphan, err = c.orphanedCRD(ctx, t); err != nil {
+	if t.orphanedCRD, err = c.orphanedCRD(ctx, t); err != nil {
 		return nil, err
 	}
-	if len(t.changes) == 0 && t.orphan == nil {
-		t.unchanged, err = h.same(ctx, t.last, made)
+	if len(t.changes) == 0 && t.orphanedCRD == nil {
+		t.unchanged, err = h.upToDate(ctx, t.last, result)
 	}
 	return t, err
 }
 
 // compare finds out what changes against the installed release.
-func (t *todo) compare(c *chart.Chart) (err error) {
-	if t.was, t.before, err = settingsOf(t.last); err != nil {
+func (t *plan) compare(c *chart.Chart) (err error) {
+	if t.oldSettings, t.oldValues, err = releaseSettings(t.last); err != nil {
 		return err
 	}
-	t.changes = changes(t.before, t.all, "")
+	t.changes = diffValues(t.oldValues, t.allValues, "")
 	if was, is := t.last.Chart.Metadata.Version, c.Metadata.Version; was != is {
 		t.changes = append([]string{"version: " + was + " -> " + is}, t.changes...)
 	}
 	return nil
 }
 
-// servingOf reads what the agents are told out of all values of a chart.
-func servingOf(all map[string]any, namespace string) Serving {
+// settingsFromValues reads what the agents are told out of all values of a chart.
+func settingsFromValues(all map[string]any, namespace string) Serving {
 	sandboxed, _, _ := unstructured.NestedStringSlice(all, "nodeMountGateway", "sandboxedRuntimes")
 	actions, _, _ := unstructured.NestedStringSlice(all, "admission", "grants", "actions")
 	return Serving{
-		OpenGrants: look(all, "admission.grants.enabled") != true || !slices.Contains(actions, "Deny"),
-		Names:      grant.NamesFor(text(all, prefixValue)), Volume: text(all, "nodeMountGateway.volumeName"),
+		OpenGrants: lookupValue(all, "admission.grants.enabled") != true || !slices.Contains(actions, "Deny"),
+		Names:      grant.NamesFor(stringValue(all, prefixValue)), Volume: stringValue(all, "nodeMountGateway.volumeName"),
 		AgentNamespace: namespace, SandboxedRuntimes: sandboxed,
 		AgentOnly: true, Operator: verify.DefaultOperator, RuntimeAccount: verify.DefaultRuntimeAccount, Companions: []string{client.DefaultCompanion},
 	}
 }
 
-// rendering tells errors of values from those of the cluster.
-func (h *Helm) rendering(err error) error {
+// renderError tells errors of values from those of the cluster.
+func (h *Helm) renderError(err error) error {
 	if apierrors.IsForbidden(err) || apierrors.IsUnauthorized(err) {
 		return err
 	}
 	if strings.Contains(err.Error(), "invalid ownership metadata") {
-		return h.owned(err)
+		return h.ownershipError(err)
 	}
-	if said := chartSays(err); said.Error() != err.Error() { // the values are at fault
-		return cmdline.Usage(said, checkValues)
+	if said := templateError(err); said.Error() != err.Error() { // the values are at fault
+		return cmdline.Usage(said, valuesHint)
 	}
-	return cmdline.With(fmt.Errorf("preparing the release: %w", err), "check --set, --values and the variables: `node-mounts install --dry-run` renders without a cluster")
+	return cmdline.WithHint(fmt.Errorf("preparing the release: %w", err), "check --set, --values and the variables: `node-mounts install --dry-run` renders without a cluster")
 }
 
-// chartSays is an error of values in the chart's own words. Helm puts around them
+// templateError is an error of values in the chart's own words. Helm puts around them
 // what helps who writes charts. The schema has been asked before, by sound.
-func chartSays(err error) error {
+func templateError(err error) error {
 	if _, refusal, found := strings.Cut(err.Error(), "execution error at ("); found {
 		if _, refusal, found = strings.Cut(refusal, "): "); found {
 			return errors.New(refusal)
@@ -191,8 +191,8 @@ func chartSays(err error) error {
 	return err
 }
 
-// newest is the release's last revision, nil when there is none.
-func (h *Helm) newest() (*release.Release, error) {
+// lastRevision is the release's last revision, nil when there is none.
+func (h *Helm) lastRevision() (*release.Release, error) {
 	found, err := h.cfg.Releases.Last(ReleaseName)
 	switch {
 	case errors.Is(err, driver.ErrReleaseNotFound):
@@ -200,14 +200,14 @@ func (h *Helm) newest() (*release.Release, error) {
 	case err != nil:
 		err = fmt.Errorf("reading the release %s in namespace %s: %w", ReleaseName, h.namespace, err)
 		if apierrors.IsForbidden(err) {
-			err = cmdline.With(err, "releases are Secrets: this needs get, list, create, update and delete on them in that namespace")
+			err = cmdline.WithHint(err, "releases are Secrets: this needs get, list, create, update and delete on them in that namespace")
 		}
 		return nil, err
 	}
-	return revision(found)
+	return asV1Release(found)
 }
 
-func revision(found releases.Releaser) (*release.Release, error) {
+func asV1Release(found releases.Releaser) (*release.Release, error) {
 	r, ok := found.(*release.Release)
 	if !ok {
 		return nil, fmt.Errorf("the release %s is of a kind this version does not know: %T", ReleaseName, found)
@@ -221,12 +221,12 @@ func installed(last *release.Release) bool {
 }
 
 // run installs or upgrades, or finds out what that would do.
-func (h *Helm) run(ctx context.Context, r Request, t *todo, dry action.DryRunStrategy) (*release.Release, error) {
-	c, err := load(r.Chart) // Helm changes the chart it is given
+func (h *Helm) run(ctx context.Context, r Request, t *plan, dry action.DryRunStrategy) (*release.Release, error) {
+	c, err := loadChart(r.Chart) // Helm changes the chart it is given
 	if err != nil {
 		return nil, err
 	}
-	var made releases.Releaser
+	var result releases.Releaser
 	if installed(t.last) {
 		up := action.NewUpgrade(h.cfg)
 		up.Namespace, up.DryRunStrategy = h.namespace, dry
@@ -234,26 +234,26 @@ func (h *Helm) run(ctx context.Context, r Request, t *todo, dry action.DryRunStr
 		up.Timeout, up.WaitStrategy = hookTimeout, kube.HookOnlyStrategy
 		up.MaxHistory = 10 // as Helm's command
 		up.ForceConflicts = r.ForceConflicts
-		made, err = up.RunWithContext(ctx, ReleaseName, c, t.values)
+		result, err = up.RunWithContext(ctx, ReleaseName, c, t.values)
 	} else {
 		in := action.NewInstall(h.cfg)
-		if in.KubeVersion, err = helmcommon.ParseKubeVersion(renderedFor); err != nil {
+		if in.KubeVersion, err = helmcommon.ParseKubeVersion(offlineKubeVersion); err != nil {
 			return nil, err
 		}
 		in.ReleaseName, in.Namespace, in.DryRunStrategy = ReleaseName, h.namespace, dry
 		in.ForceConflicts = r.ForceConflicts
 		in.Replace = t.last != nil // uninstalled, with its history kept
 		in.Timeout, in.WaitStrategy = hookTimeout, kube.HookOnlyStrategy
-		made, err = in.RunWithContext(ctx, c, t.values)
+		result, err = in.RunWithContext(ctx, c, t.values)
 	}
 	if err != nil {
 		return nil, err
 	}
-	return revision(made)
+	return asV1Release(result)
 }
 
 // apply makes it so.
-func (h *Helm) apply(ctx context.Context, r Request, t *todo, tell func(string, ...any)) (int, Change, error) {
+func (h *Helm) apply(ctx context.Context, r Request, t *plan, tell func(string, ...any)) (int, Change, error) {
 	if t.unchanged {
 		tell("nothing to change: revision %d is what was asked for", t.last.Version)
 		return t.last.Version, Unchanged, nil
@@ -262,29 +262,29 @@ func (h *Helm) apply(ctx context.Context, r Request, t *todo, tell func(string, 
 	if installed(t.last) {
 		change = Upgraded
 	}
-	tell("applying %s", cmdline.Count(len(t.objects), "object", "objects"))
+	tell("applying %s", cmdline.Plural(len(t.objects), "object", "objects"))
 	// This takes seconds. An interrupt in the middle would leave half a release.
-	made, err := h.run(context.WithoutCancel(ctx), r, t, action.DryRunNone)
+	result, err := h.run(context.WithoutCancel(ctx), r, t, action.DryRunNone)
 	if err != nil {
 		hint := h.back(t)
 		if apierrors.IsConflict(err) {
 			hint = "somebody else has set these fields: put the values into the release (--set), or take the fields back with --force-conflicts; until then " + hint
 		}
-		return 0, "", cmdline.With(fmt.Errorf("applying the release: %w", err), hint)
+		return 0, "", cmdline.WithHint(fmt.Errorf("applying the release: %w", err), hint)
 	}
-	return made.Version, change, nil
+	return result.Version, change, nil
 }
 
 // Render is the chart as manifests. It needs no cluster: what the chart makes only
 // where an API is served is made when Kubernetes itself serves it.
 func Render(ctx context.Context, from fs.FS, namespace string, values map[string]any) (string, error) {
-	if err := Check(from, values); err != nil {
+	if err := ValidateValues(from, values); err != nil {
 		return "", err
 	}
 	h := &Helm{cfg: action.NewConfiguration(action.ConfigurationSetLogger(slog.DiscardHandler)), namespace: namespace}
-	made, err := h.run(ctx, Request{Chart: from}, &todo{values: values}, action.DryRunClient)
+	result, err := h.run(ctx, Request{Chart: from}, &plan{values: values}, action.DryRunClient)
 	if err != nil {
-		return "", cmdline.Usage(chartSays(err), checkValues)
+		return "", cmdline.Usage(templateError(err), valuesHint)
 	}
-	return strings.TrimLeft(made.Manifest, "\n"), nil
+	return strings.TrimLeft(result.Manifest, "\n"), nil
 }

@@ -36,18 +36,18 @@ const defaultInterval = time.Second
 // three times, and for the controller of claims, which looks again every 15 seconds.
 const defaultPatience = 16 * time.Second
 
-// lastBound is how long an installation that has failed or was interrupted may still
+// diagnosticsTimeout is how long an installation that has failed or was interrupted may still
 // look for what to tell.
-const lastBound = 20 * time.Second
+const diagnosticsTimeout = 20 * time.Second
 
 // ErrTimeout is an installation whose nodes did not become ready in time. One that
 // stopped at a check is a verify.ErrFailed.
-var ErrTimeout = cmdline.Late(errors.New("not ready in time"), "")
+var ErrTimeout = cmdline.Timeout(errors.New("not ready in time"), "")
 
 // Row is one thing that was checked or waited for.
 type Row = verify.Result
 
-func rowOf(check, node string, status verify.Status, detail, hint string) Row {
+func newRow(check, node string, status verify.Status, detail, hint string) Row {
 	return Row{Check: check, Node: node, Status: status, Detail: detail, Hint: hint}
 }
 
@@ -57,7 +57,7 @@ type Cluster struct {
 	Helm   *Helm
 	// Agents are asked what is mounted before anything that would leave it behind; nil:
 	// the annotations of the Pods alone tell.
-	Agents agentclient.Agents
+	Agents agentclient.Interface
 	// Progress takes one line at a time for who waits.
 	Progress func(line string)
 	// Interval is how often a wait looks again, 0 is a second.
@@ -66,7 +66,7 @@ type Cluster struct {
 	Patience time.Duration
 }
 
-func (c Cluster) tell(format string, args ...any) {
+func (c Cluster) progressf(format string, args ...any) {
 	if c.Progress != nil {
 		c.Progress(fmt.Sprintf(format, args...))
 	}
@@ -137,10 +137,10 @@ func (c Cluster) Install(ctx context.Context, r Request) (Report, error) {
 	}
 	err := c.install(ctx, r, &report)
 	if errors.Is(err, context.Canceled) {
-		err = cmdline.Several{err, interrupted(report)}
+		err = cmdline.ErrorList{err, interrupted(report)}
 	}
 	if err != nil {
-		err = c.withHalf(ctx, r.Operator, err)
+		err = c.withOperatorWarning(ctx, r.Operator, err)
 	}
 	return report, err
 }
@@ -151,7 +151,7 @@ func interrupted(r Report) error {
 	if r.Change == "" {
 		return errors.New("nothing was changed in the cluster")
 	}
-	return cmdline.With(
+	return cmdline.WithHint(
 		fmt.Errorf("revision %d of %s is applied, and its agents start without this command", r.Revision, r.Release),
 		fmt.Sprintf("repeat this command to wait for them, or take the release away: `node-mounts uninstall -n %s`", r.Namespace),
 	)
@@ -163,11 +163,11 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 		return err
 	}
 	// This one cannot be skipped: what it keeps from being lost is not the caller's alone.
-	if err := c.settled(ctx, todo); err != nil {
+	if err := c.checkSafeToChange(ctx, todo); err != nil {
 		return err
 	}
 	for _, change := range todo.changes {
-		c.tell("change: %s", change)
+		c.progressf("change: %s", change)
 	}
 	if r.SkipPreflight {
 		report.Preflight = append(report.Preflight, Row{Check: "Preflight", Status: verify.Skip, Detail: "it was not asked for"})
@@ -176,7 +176,7 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	}
 	var operator Operator
 	if r.Operator != nil { // before anything is sent: it may be misspelt
-		if operator, _, err = c.half(ctx, *r.Operator); err != nil {
+		if operator, _, err = c.resolveOperator(ctx, *r.Operator); err != nil {
 			return err
 		}
 	}
@@ -189,7 +189,7 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	if err := c.adoptCRD(ctx, todo); err != nil {
 		return err
 	}
-	if report.Revision, report.Change, err = c.Helm.apply(ctx, r, todo, c.tell); err != nil {
+	if report.Revision, report.Change, err = c.Helm.apply(ctx, r, todo, c.progressf); err != nil {
 		return err
 	}
 	report.Writers = todo.writers()
@@ -197,12 +197,12 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 		return err
 	}
 	c.supervisors(ctx, todo.agent.Namespace)
-	c.Helm.remember(c.tell)
+	c.Helm.remember(c.progressf)
 	if err := c.verify(ctx, r, todo, report); err != nil {
 		return err
 	}
 	if r.Operator != nil {
-		if err := c.turn(ctx, operator, true); err != nil {
+		if err := c.setOperatorEnabled(ctx, operator, true); err != nil {
 			return err
 		}
 		report.Operator = r.Operator.String()
@@ -211,26 +211,26 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 }
 
 // verify runs the checks between the two halves.
-func (c Cluster) verify(ctx context.Context, r Request, t *todo, report *Report) error {
+func (c Cluster) verify(ctx context.Context, r Request, t *plan, report *Report) error {
 	if r.Verify == nil {
 		return nil
 	}
-	c.tell("checking")
-	rows, err := r.Verify(ctx, t.serving)
+	c.progressf("checking")
+	rows, err := r.Verify(ctx, t.settings)
 	report.Checks = append(report.Checks, rows...)
 	if err != nil {
 		return fmt.Errorf("checking what was installed: %w", err)
 	}
-	if n := failed(rows); n > 0 {
-		return cmdline.With(
-			fmt.Errorf("the agents run, and %s: %w", cmdline.Count(n, "check does not pass", "checks do not pass"), verify.ErrFailed),
+	if n := countFailed(rows); n > 0 {
+		return cmdline.WithHint(
+			fmt.Errorf("the agents run, and %s: %w", cmdline.Plural(n, "check does not pass", "checks do not pass"), verify.ErrFailed),
 			"mend it and repeat this command; the operator's half stays as it is until all pass",
 		)
 	}
 	return nil
 }
 
-func failed(rows []Row) int {
+func countFailed(rows []Row) int {
 	n := 0
 	for _, r := range rows {
 		if r.Status == verify.Fail {

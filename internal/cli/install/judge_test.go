@@ -36,7 +36,7 @@ func TestAClaimMustBeMountableOnEveryNode(t *testing.T) {
 		"not bound and for one of two": {claim(corev1.ClaimPending, corev1.ReadWriteOnce), 2, verify.Fail},
 		"being deleted":                {going, 5, verify.Fail},
 	} {
-		if got := judgeClaim(test.claim, test.nodes); got.Status != test.want || got.Status != verify.OK && got.Hint == "" {
+		if got := checkClaim(test.claim, test.nodes); got.Status != test.want || got.Status != verify.OK && got.Hint == "" {
 			t.Errorf("%s: %+v, want %s and what to do", name, got, test.want)
 		}
 	}

@@ -45,7 +45,7 @@ func (p *place) releaseIn(t *testing.T, cfg *rest.Config, namespace string) {
 // with sets values as --set does, for this and all later installations.
 func (p *place) with(t *testing.T, values ...string) {
 	t.Helper()
-	given, _, err := install.Settings{Set: values}.Values()
+	given, _, err := install.ValueSources{Set: values}.Values()
 	must(t, err)
 	p.request.Values = loader.MergeMaps(p.request.Values, given)
 }
@@ -93,11 +93,11 @@ func moved(t *testing.T, s *apiserver.Server, p *place) {
 		return true, err
 	}))
 
-	home := p.namespace + "-system"
-	p.releaseIn(t, s.Admin, home)
-	p.with(t, "fullnameOverride="+home, "allowSharedNamespace=false", "nodeMountGateway.sharedFilesystemClaim=", "nodeMountGateway.repositories=true")
+	releaseNamespace := p.namespace + "-system"
+	p.releaseIn(t, s.Admin, releaseNamespace)
+	p.with(t, "fullnameOverride="+releaseNamespace, "allowSharedNamespace=false", "nodeMountGateway.sharedFilesystemClaim=", "nodeMountGateway.repositories=true")
 	p.mustInstall(t)
-	created, err := p.api.CoreV1().Namespaces().Get(ctx, home, metav1.GetOptions{})
+	created, err := p.api.CoreV1().Namespaces().Get(ctx, releaseNamespace, metav1.GetOptions{})
 	if err != nil || created.Labels[verify.EnforceLabel] != "privileged" {
 		t.Errorf("the release's namespace: %v, %v", created.Labels, err)
 	}
@@ -105,7 +105,7 @@ func moved(t *testing.T, s *apiserver.Server, p *place) {
 		t.Errorf("the CRD of an installed release now belongs to %s", owner)
 	}
 
-	removal := install.Removal{Timeout: time.Minute, Force: true} // operators of other stories are on
+	removal := install.UninstallRequest{Timeout: time.Minute, Force: true} // operators of other stories are on
 	_, err = first.Uninstall(ctx, removal)
 	must(t, err)
 	outdated := crd()
@@ -113,7 +113,7 @@ func moved(t *testing.T, s *apiserver.Server, p *place) {
 	_, err = crds.Update(ctx, outdated, metav1.UpdateOptions{})
 	must(t, err)
 	p.mustInstall(t)
-	if now := crd(); now.GetAnnotations()["meta.helm.sh/release-namespace"] != home || now.GetLabels()["app.kubernetes.io/version"] == "" {
+	if now := crd(); now.GetAnnotations()["meta.helm.sh/release-namespace"] != releaseNamespace || now.GetLabels()["app.kubernetes.io/version"] == "" {
 		t.Errorf("the CRD was not adopted and upgraded: %v, %v", now.GetAnnotations(), now.GetLabels())
 	}
 	_, err = p.cluster.Uninstall(ctx, removal)
@@ -124,7 +124,7 @@ func moved(t *testing.T, s *apiserver.Server, p *place) {
 	if claim, err := p.api.CoreV1().PersistentVolumeClaims(p.namespace).Get(ctx, "homes", metav1.GetOptions{}); err != nil || claim.DeletionTimestamp != nil {
 		t.Errorf("the claim did not survive: %v", err)
 	}
-	if n, err := p.api.CoreV1().Namespaces().Get(ctx, home, metav1.GetOptions{}); err != nil || n.DeletionTimestamp != nil {
+	if n, err := p.api.CoreV1().Namespaces().Get(ctx, releaseNamespace, metav1.GetOptions{}); err != nil || n.DeletionTimestamp != nil {
 		t.Errorf("the namespace did not survive: %v", err)
 	}
 }
@@ -170,7 +170,7 @@ func installer(t *testing.T, s *apiserver.Server, p *place) {
 	}
 }
 
-func listed(t *testing.T, _ *apiserver.Server, p *place) {
+func joinNames(t *testing.T, _ *apiserver.Server, p *place) {
 	ctx, names := t.Context(), grant.NamesFor("")
 	a, b := p.namespace+"-a", p.namespace+"-b"
 	serve := func(list ...string) { p.with(t, "nodeMountGateway.namespaces={"+strings.Join(list, ",")+"}") }
@@ -199,8 +199,8 @@ func listed(t *testing.T, _ *apiserver.Server, p *place) {
 	p.mustInstall(t)
 	p.request.KeepGrants = false
 
-	mounted := &agentclienttest.Fleet{}
-	mounted.Answers(nodeview.Node{Node: "one", Pods: []nodeview.Pod{{Namespace: a, Name: "early", Mounts: []nodeview.Mount{{Target: "ada"}}}}})
+	mounted := &agentclienttest.Fake{}
+	mounted.AddNode(nodeview.Node{Node: "one", Pods: []nodeview.Pod{{Namespace: a, Name: "early", Mounts: []nodeview.Mount{{Target: "ada"}}}}})
 	p.cluster.Agents = mounted
 	serve(a, b, p.namespace) // adding is not held up by mounts
 	unchecked(p.namespace + "/early")
@@ -220,7 +220,7 @@ func listed(t *testing.T, _ *apiserver.Server, p *place) {
 
 	p.request.KeepGrants = true
 	p.request.Verify = func(ctx context.Context, s install.Serving) ([]install.Row, error) {
-		rows := verify.Judge(verify.Gather(ctx, verify.Cluster{API: p.api, Agents: noAgents{}, Settings: s}))
+		rows := verify.Evaluate(verify.Gather(ctx, verify.Cluster{API: p.api, Agents: noAgents{}, Settings: s}))
 		return slices.DeleteFunc(rows, func(r install.Row) bool { return r.Check != "Only named writers may grant" }), nil
 	}
 	if rows := p.mustInstall(t).Checks; len(rows) != 1 || rows[0].Status != verify.OK {
@@ -234,4 +234,4 @@ func listed(t *testing.T, _ *apiserver.Server, p *place) {
 
 type noAgents struct{}
 
-func (noAgents) Nodes(context.Context) ([]verify.NodeAnswer, error) { return nil, nil }
+func (noAgents) Nodes(context.Context) ([]verify.AgentResponse, error) { return nil, nil }

@@ -14,9 +14,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
-// parse reads the objects of a manifest. One that names no namespace gets the release's,
+// parseManifest reads the objects of a manifest. One that names no namespace gets the release's,
 // also where its kind has none.
-func parse(manifest, namespace string) ([]unstructured.Unstructured, error) {
+func parseManifest(manifest, namespace string) ([]unstructured.Unstructured, error) {
 	var out []unstructured.Unstructured
 	documents := yaml.NewYAMLToJSONDecoder(strings.NewReader(manifest))
 	for {
@@ -38,8 +38,8 @@ func parse(manifest, namespace string) ([]unstructured.Unstructured, error) {
 	}
 }
 
-// typed makes an object of a manifest a typed one.
-func typed(o unstructured.Unstructured, into any) error {
+// fromUnstructured makes an object of a manifest a typed one.
+func fromUnstructured(o unstructured.Unstructured, into any) error {
 	if err := runtime.DefaultUnstructuredConverter.FromUnstructured(o.Object, into); err != nil {
 		return fmt.Errorf("reading %s %s of the manifest: %w", o.GetKind(), o.GetName(), err)
 	}
@@ -53,7 +53,7 @@ func findAgent(objects []unstructured.Unstructured) (*appsv1.DaemonSet, error) {
 			continue
 		}
 		var set appsv1.DaemonSet
-		if err := typed(o, &set); err != nil {
+		if err := fromUnstructured(o, &set); err != nil {
 			return nil, err
 		}
 		if set.Spec.Template.Labels[agentclient.ComponentLabel] == agentclient.Component {

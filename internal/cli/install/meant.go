@@ -11,9 +11,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// farthestKey is how many letters apart a key of values and the one that is meant
+// maxKeyDistance is how many letters apart a key of values and the one that is meant
 // may be.
-const farthestKey = 3
+const maxKeyDistance = 3
 
 // valueSchema is as much of a chart's schema as says which keys there are. Where it has
 // none, any key will do.
@@ -22,14 +22,14 @@ type valueSchema struct {
 	Type       any                    `json:"type"`
 }
 
-// meant asks for each key that the chart does not have whether one that is like it
+// suggestValues asks for each key that the chart does not have whether one that is like it
 // was meant, "" where none is.
-func meant(schema []byte, values map[string]any) string {
+func suggestValues(schema []byte, values map[string]any) string {
 	var root valueSchema
 	if json.Unmarshal(schema, &root) != nil {
 		return "" // the refusal itself has been told
 	}
-	return strings.Join(root.questions(values, "", root.paths("")), " ")
+	return strings.Join(root.suggestions(values, "", root.paths("")), " ")
 }
 
 // paths are those of all keys, sorted.
@@ -41,7 +41,7 @@ func (s valueSchema) paths(prefix string) []string {
 	return out
 }
 
-func (s valueSchema) questions(values map[string]any, prefix string, all []string) []string {
+func (s valueSchema) suggestions(values map[string]any, prefix string, all []string) []string {
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		if below, known := s.Properties[key]; known || len(s.Properties) == 0 {
@@ -49,10 +49,10 @@ func (s valueSchema) questions(values map[string]any, prefix string, all []strin
 				out = append(out, fmt.Sprintf("use --set-string %s%s=%v", prefix, key, values[key]))
 			}
 			deeper, _ := values[key].(map[string]any)
-			out = append(out, below.questions(deeper, prefix+key+".", all)...)
+			out = append(out, below.suggestions(deeper, prefix+key+".", all)...)
 			continue
 		}
-		nearest := cmdline.Nearest(prefix+key, all, farthestKey)
+		nearest := cmdline.Nearest(prefix+key, all, maxKeyDistance)
 		if i := slices.IndexFunc(all, func(p string) bool { return strings.HasSuffix(p, "."+key) }); nearest == "" && i >= 0 {
 			nearest = all[i] // the right name in a wrong place
 		}
@@ -63,8 +63,8 @@ func (s valueSchema) questions(values map[string]any, prefix string, all []strin
 	return out
 }
 
-// schemaSays is a refusal by the schema as one sentence.
-func schemaSays(err error) error {
+// schemaError is a refusal by the schema as one sentence.
+func schemaError(err error) error {
 	var lines []string
 	for line := range strings.Lines(err.Error()) {
 		if line, found := strings.CutPrefix(strings.TrimSpace(line), "- "); found {

@@ -18,21 +18,21 @@ import (
 // namespaces is a set of namespaces; "" is all of them.
 type namespaces []string
 
-// served returns the namespaces that a chart with these values serves.
-func served(all map[string]any) namespaces {
+// servedNamespaces returns the namespaces that a chart with these values serves.
+func servedNamespaces(all map[string]any) namespaces {
 	if list, _, _ := unstructured.NestedStringSlice(all, "nodeMountGateway", "namespaces"); len(list) > 0 {
 		return list
 	}
-	return namespaces{text(all, namespaceValue)}
+	return namespaces{stringValue(all, namespaceValue)}
 }
 
 // checkEffective refuses a namespace that the request sets while the release's list replaces it.
 func checkEffective(requested, all map[string]any) error {
-	name, isSet := look(requested, namespaceValue).(string)
-	if !isSet || look(requested, namespacesValue) != nil || slices.Equal(served(all), namespaces{name}) {
+	name, isSet := lookupValue(requested, namespaceValue).(string)
+	if !isSet || lookupValue(requested, namespacesValue) != nil || slices.Equal(servedNamespaces(all), namespaces{name}) {
 		return nil
 	}
-	return cmdline.Usage(fmt.Errorf("%s has no effect: the release has %s=%s", namespaceValue, namespacesValue, served(all)),
+	return cmdline.Usage(fmt.Errorf("%s has no effect: the release has %s=%s", namespaceValue, namespacesValue, servedNamespaces(all)),
 		"change that list instead, or empty it with a values file that has namespaces: []")
 }
 
@@ -50,13 +50,13 @@ func (n namespaces) without(other namespaces) namespaces {
 	return slices.DeleteFunc(slices.Clone(n), other.has)
 }
 
-// tenants returns the served namespaces that are listed by name, except the release's.
-func (t *todo) tenants() []string {
-	return slices.DeleteFunc(served(t.all), func(name string) bool { return name == "" || name == t.agent.Namespace })
+// tenantNamespaces returns the served namespaces that are listed by name, except the release's.
+func (t *plan) tenantNamespaces() []string {
+	return slices.DeleteFunc(servedNamespaces(t.allValues), func(name string) bool { return name == "" || name == t.agent.Namespace })
 }
 
-func (c Cluster) checkNamespaces(ctx context.Context, r Request, t *todo) ([]Row, error) {
-	own, err := c.namespace(ctx, r.Namespace)
+func (c Cluster) checkNamespaces(ctx context.Context, r Request, t *plan) ([]Row, error) {
+	own, err := c.getNamespace(ctx, r.Namespace)
 	if err != nil {
 		return nil, err
 	}
@@ -67,12 +67,12 @@ func (c Cluster) checkNamespaces(ctx context.Context, r Request, t *todo) ([]Row
 		row.Status, row.Detail = verify.Fail, fmt.Sprintf("%s enforces the Pod Security level %q, and the agent is privileged", r.Namespace, level)
 		row.Hint = fmt.Sprintf("`kubectl label namespace %s --overwrite %s=privileged`, or install into a namespace of its own with a claim of its own", r.Namespace, verify.EnforceLabel)
 	}
-	if row.Status == verify.OK && slices.Contains(served(t.all), r.Namespace) {
-		row.Status, row.Detail, row.Hint = verify.Warn, r.Namespace+" is also served: "+verify.SharedExposure, verify.SharedRemedy
+	if row.Status == verify.OK && slices.Contains(servedNamespaces(t.allValues), r.Namespace) {
+		row.Status, row.Detail, row.Hint = verify.Warn, r.Namespace+" is also served: "+verify.SharedNamespaceRisk, verify.SharedNamespaceHint
 	}
 	rows := []Row{row}
-	for _, name := range t.tenants() {
-		other, err := c.namespace(ctx, name)
+	for _, name := range t.tenantNamespaces() {
+		other, err := c.getNamespace(ctx, name)
 		if err != nil {
 			return rows, err
 		}
@@ -88,10 +88,10 @@ func (c Cluster) checkNamespaces(ctx context.Context, r Request, t *todo) ([]Row
 	return rows, nil
 }
 
-// namespace is nil where it does not exist.
-func (c Cluster) namespace(ctx context.Context, name string) (*corev1.Namespace, error) {
+// getNamespace is nil where it does not exist.
+func (c Cluster) getNamespace(ctx context.Context, name string) (*corev1.Namespace, error) {
 	found, err := c.Client.CoreV1().Namespaces().Get(ctx, name, metav1.GetOptions{})
-	if notfound.Said(err, "namespaces", name) {
+	if notfound.IsConfirmed(err, "namespaces", name) {
 		return nil, nil
 	}
 	if err != nil {
@@ -101,16 +101,16 @@ func (c Cluster) namespace(ctx context.Context, name string) (*corev1.Namespace,
 }
 
 // missingNamespaces returns the namespaces that the installation has to create.
-func (c Cluster) missingNamespaces(ctx context.Context, r Request, t *todo) ([]string, error) {
+func (c Cluster) missingNamespaces(ctx context.Context, r Request, t *plan) ([]string, error) {
 	var names, missing []string
 	if t.last == nil { // a release is stored in its namespace
 		names = append(names, r.Namespace)
 	}
 	if r.CreateNamespace {
-		names = append(names, t.tenants()...)
+		names = append(names, t.tenantNamespaces()...)
 	}
 	for _, name := range names {
-		found, err := c.namespace(ctx, name)
+		found, err := c.getNamespace(ctx, name)
 		if err != nil {
 			return nil, err
 		}
@@ -123,7 +123,7 @@ func (c Cluster) missingNamespaces(ctx context.Context, r Request, t *todo) ([]s
 
 // createNamespaces creates them outside of the release, so that no uninstall or
 // rollback deletes one, and the claim with it.
-func (c Cluster) createNamespaces(ctx context.Context, r Request, t *todo) error {
+func (c Cluster) createNamespaces(ctx context.Context, r Request, t *plan) error {
 	missing, err := c.missingNamespaces(ctx, r, t)
 	if err != nil {
 		return err
@@ -133,7 +133,7 @@ func (c Cluster) createNamespaces(ctx context.Context, r Request, t *todo) error
 		if name == r.Namespace {
 			n.Labels = map[string]string{verify.EnforceLabel: "privileged"}
 		}
-		c.tell("creating the namespace %s", name)
+		c.progressf("creating the namespace %s", name)
 		if _, err := c.Client.CoreV1().Namespaces().Create(ctx, n, metav1.CreateOptions{}); err != nil {
 			return fmt.Errorf("creating the namespace %s: %w", name, err)
 		}
@@ -141,8 +141,8 @@ func (c Cluster) createNamespaces(ctx context.Context, r Request, t *todo) error
 	return nil
 }
 
-// pods lists the Pods of the namespaces.
-func (c Cluster) pods(ctx context.Context, in namespaces) ([]corev1.Pod, error) {
+// listPods lists the Pods of the namespaces.
+func (c Cluster) listPods(ctx context.Context, in namespaces) ([]corev1.Pod, error) {
 	var all []corev1.Pod
 	for _, name := range in {
 		list, err := c.Client.CoreV1().Pods(name).List(ctx, metav1.ListOptions{})

@@ -12,9 +12,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// owned names the release that has made the objects before. Helm tells of their
+// ownershipError names the release that has made the objects before. Helm tells of their
 // annotations.
-func (h *Helm) owned(err error) error {
+func (h *Helm) ownershipError(err error) error {
 	is := func(key string) string {
 		found := regexp.MustCompile(`meta\.helm\.sh/` + key + `" must equal "[^"]*": current value is "([^"]*)"`).FindStringSubmatch(err.Error())
 		if found == nil {
@@ -24,22 +24,22 @@ func (h *Helm) owned(err error) error {
 	}
 	name, namespace := is("release-name"), is("release-namespace")
 	if name+namespace == "" {
-		return cmdline.With(errors.New("it is installed already, and not by Helm"),
+		return cmdline.WithHint(errors.New("it is installed already, and not by Helm"),
 			"change it where it came from, such as GitOps or `kubectl apply`, or remove it there first")
 	}
 	name, namespace = cmp.Or(name, ReleaseName), cmp.Or(namespace, h.namespace)
 	err = fmt.Errorf("it is installed already: release %s in namespace %s", name, namespace)
 	if name != ReleaseName {
-		return cmdline.With(err, fmt.Sprintf("change it with `helm upgrade %s -n %s`, or remove it first: `helm uninstall %s -n %s`", name, namespace, name, namespace))
+		return cmdline.WithHint(err, fmt.Sprintf("change it with `helm upgrade %s -n %s`, or remove it first: `helm uninstall %s -n %s`", name, namespace, name, namespace))
 	}
-	return cmdline.With(err, fmt.Sprintf("to change it, repeat this command with -n %s; to move it, remove it first: `node-mounts uninstall -n %s`", namespace, namespace))
+	return cmdline.WithHint(err, fmt.Sprintf("to change it, repeat this command with -n %s; to move it, remove it first: `node-mounts uninstall -n %s`", namespace, namespace))
 }
 
-// elsewhere says where the release is that is not in this namespace. Who may not list
+// otherNamespaceHint says where the release is that is not in this namespace. Who may not list
 // admission policies and DaemonSets is told how to find it.
-func (c Cluster) elsewhere(ctx context.Context) string {
-	homes, _ := agentclient.Namespaces(ctx, c.Client, "") // the default is still worth a look
-	sets, err := agentclient.DaemonSets(ctx, c.Client, homes)
+func (c Cluster) otherNamespaceHint(ctx context.Context) string {
+	candidates, _ := agentclient.Namespaces(ctx, c.Client, "") // the default is still worth a look
+	sets, err := agentclient.DaemonSets(ctx, c.Client, candidates)
 	var found []string
 	for _, s := range sets {
 		if s.Annotations[releaseNameAnnotation] == ReleaseName {

@@ -26,9 +26,9 @@ const (
 )
 
 // preflight finds out what would go wrong. Nothing of the release has been sent.
-func (c Cluster) preflight(ctx context.Context, r Request, t *todo, report *Report) error {
-	c.tell("preflight: the cluster")
-	nodes, err := c.nodes(ctx)
+func (c Cluster) preflight(ctx context.Context, r Request, t *plan, report *Report) error {
+	c.progressf("preflight: the cluster")
+	nodes, err := c.listNodes(ctx)
 	if err != nil {
 		return err
 	}
@@ -45,16 +45,16 @@ func (c Cluster) preflight(ctx context.Context, r Request, t *todo, report *Repo
 			return err
 		}
 	}
-	if n := failed(report.Preflight); n > 0 {
-		return cmdline.With(
-			fmt.Errorf("nothing was installed: %w: %s", verify.ErrFailed, cmdline.Count(n, "row of the preflight fails", "rows of the preflight fail")),
+	if n := countFailed(report.Preflight); n > 0 {
+		return cmdline.WithHint(
+			fmt.Errorf("nothing was installed: %w: %s", verify.ErrFailed, cmdline.Plural(n, "row of the preflight fails", "rows of the preflight fail")),
 			"each row says what to do; --skip-preflight installs all the same",
 		)
 	}
 	return nil
 }
 
-func (c Cluster) nodes(ctx context.Context) ([]corev1.Node, error) {
+func (c Cluster) listNodes(ctx context.Context) ([]corev1.Node, error) {
 	list, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return nil, fmt.Errorf("listing the nodes: %w", err)
@@ -62,8 +62,8 @@ func (c Cluster) nodes(ctx context.Context) ([]corev1.Node, error) {
 	return list.Items, nil
 }
 
-// claimsOf are the claims that the agents mount.
-func claimsOf(set *appsv1.DaemonSet) []string {
+// claimNames are the claims that the agents mount.
+func claimNames(set *appsv1.DaemonSet) []string {
 	var names []string
 	for _, v := range set.Spec.Template.Spec.Volumes {
 		if v.PersistentVolumeClaim != nil {
@@ -73,18 +73,18 @@ func claimsOf(set *appsv1.DaemonSet) []string {
 	return names
 }
 
-func (c Cluster) checkClaims(ctx context.Context, t *todo, nodes int) ([]Row, error) {
+func (c Cluster) checkClaims(ctx context.Context, t *plan, nodes int) ([]Row, error) {
 	a := t.agent
 	var rows []Row
-	for _, name := range claimsOf(a) {
+	for _, name := range claimNames(a) {
 		claim, err := c.Client.CoreV1().PersistentVolumeClaims(a.Namespace).Get(ctx, name, metav1.GetOptions{})
 		switch {
-		case notfound.Said(err, "persistentvolumeclaims", name):
+		case notfound.IsConfirmed(err, "persistentvolumeclaims", name):
 			rows = append(rows, c.missingClaim(ctx, t, name))
 		case err != nil:
 			return rows, fmt.Errorf("looking for the claim %s: %w", name, err)
 		default:
-			rows = append(rows, judgeClaim(claim, nodes))
+			rows = append(rows, checkClaim(claim, nodes))
 		}
 	}
 	return rows, nil
@@ -92,27 +92,27 @@ func (c Cluster) checkClaims(ctx context.Context, t *todo, nodes int) ([]Row, er
 
 // missingClaim is the row for a claim that the release's namespace lacks. The reference
 // has it in the served namespace, so that is where to look.
-func (c Cluster) missingClaim(ctx context.Context, t *todo, name string) Row {
-	home := t.agent.Namespace
-	row := rowOf(rowClaim, "", verify.Fail, fmt.Sprintf("%s does not exist in namespace %s", name, home),
-		"a Pod mounts only claims of its own namespace: create the claim in "+home+" (and first the namespace, if it is missing), or choose the claim's namespace with -n")
-	for _, namespace := range served(t.all) {
+func (c Cluster) missingClaim(ctx context.Context, t *plan, name string) Row {
+	releaseNamespace := t.agent.Namespace
+	row := newRow(rowClaim, "", verify.Fail, fmt.Sprintf("%s does not exist in namespace %s", name, releaseNamespace),
+		"a Pod mounts only claims of its own namespace: create the claim in "+releaseNamespace+" (and first the namespace, if it is missing), or choose the claim's namespace with -n")
+	for _, namespace := range servedNamespaces(t.allValues) {
 		// An error only costs the better hint.
 		list, err := c.Client.CoreV1().PersistentVolumeClaims(namespace).List(ctx, metav1.ListOptions{FieldSelector: "metadata.name=" + name})
 		if err == nil && len(list.Items) > 0 {
-			there := list.Items[0].Namespace
-			row.Detail += ", but in the served namespace " + there
-			row.Hint = "move its volume to a claim in " + home + ": docs/tasks/install.md#move-an-existing-claim; or install next to the tenants with `--set allowSharedNamespace=true -n " +
-				there + "`, but " + verify.SharedExposure
+			claimNamespace := list.Items[0].Namespace
+			row.Detail += ", but in the served namespace " + claimNamespace
+			row.Hint = "move its volume to a claim in " + releaseNamespace + ": docs/tasks/install.md#move-an-existing-claim; or install next to the tenants with `--set allowSharedNamespace=true -n " +
+				claimNamespace + "`, but " + verify.SharedNamespaceRisk
 			break
 		}
 	}
 	return row
 }
 
-// judgeClaim says whether a claim can be mounted on every node. Whether one that is
+// checkClaim says whether a claim can be mounted on every node. Whether one that is
 // not bound yet will be shows in the rollout: many are bound when a Pod first uses them.
-func judgeClaim(claim *corev1.PersistentVolumeClaim, nodes int) Row {
+func checkClaim(claim *corev1.PersistentVolumeClaim, nodes int) Row {
 	var modes []string
 	for _, m := range claim.Spec.AccessModes {
 		modes = append(modes, string(m))

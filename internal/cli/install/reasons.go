@@ -27,7 +27,7 @@ func (c Cluster) reasons(ctx context.Context, set *appsv1.DaemonSet, pods []core
 		return
 	}
 	if refused := warnings[set.UID].Message; refused != "" && len(pods) == 0 {
-		now.concerns(before, rowOf(rowAgent, "", verify.Fail, refused, ""))
+		now.concerns(before, newRow(rowAgent, "", verify.Fail, refused, ""))
 		return
 	}
 	said := map[string]string{} // by node; "" is a Pod that has none yet
@@ -36,7 +36,7 @@ func (c Cluster) reasons(ctx context.Context, set *appsv1.DaemonSet, pods []core
 		p := &pods[i]
 		since, fails := now.since[p.Spec.NodeName]
 		switch {
-		case p.DeletionTimestamp != nil, agentclient.Ready(*p):
+		case p.DeletionTimestamp != nil, agentclient.PodReady(*p):
 		case !fails:
 			said[p.Spec.NodeName] = warnings[p.UID].Message
 		case time.Since(since) > c.patience()/3: // kubelet looks whether it is ready every 5 seconds
@@ -56,27 +56,27 @@ func (c Cluster) reasons(ctx context.Context, set *appsv1.DaemonSet, pods []core
 }
 
 // unready asks the agents of these nodes.
-func (c Cluster) unready(ctx context.Context, nodes map[string]bool) []agentclient.Answer {
+func (c Cluster) unready(ctx context.Context, nodes map[string]bool) []agentclient.Response {
 	if c.Agents == nil || len(nodes) == 0 {
 		return nil
 	}
-	found, err := c.Agents.Agents(ctx)
+	found, err := c.Agents.List(ctx)
 	if err != nil {
 		return nil
 	}
 	of := slices.DeleteFunc(found.Agents, func(a agentclient.Agent) bool { return !nodes[a.Node] })
-	return agentclient.Ask(ctx, c.Agents, of, agentclient.DefaultBound)
+	return agentclient.DescribeAll(ctx, c.Agents, of, agentclient.DefaultTimeout)
 }
 
 // fault is what keeps a Pod's container from running and does not pass by itself, with
 // what to do. "" is that nothing is known to be wrong.
-func fault(p *corev1.Pod) (why, hint string) {
+func fault(p *corev1.Pod) (reason, hint string) {
 	for _, s := range p.Status.ContainerStatuses {
 		wait, end := s.State.Waiting, cmp.Or(s.State.Terminated, s.LastTerminationState.Terminated)
 		switch {
 		case s.Ready:
-		case wait != nil && verify.PrivateMounts(wait.Message), end != nil && verify.PrivateMounts(end.Message):
-			return "the node's mounts are private: no agent can start there", verify.ShareMounts
+		case wait != nil && verify.IsPrivateMountError(wait.Message), end != nil && verify.IsPrivateMountError(end.Message):
+			return "the node's mounts are private: no agent can start there", verify.SharedMountsHint
 		case wait != nil && strings.Contains(wait.Reason, "Image"):
 			return fmt.Sprintf("the image %s cannot be pulled: %s", s.Image, cmp.Or(wait.Message, wait.Reason)),
 				"set image.repository and image.tag to an image that the nodes reach, and imagePullSecrets where it needs a password"
@@ -90,26 +90,26 @@ func fault(p *corev1.Pod) (why, hint string) {
 }
 
 // lastWords are the error that an agent has ended with, and its hint.
-func lastWords(end corev1.ContainerStateTerminated) (why, hint string) {
+func lastWords(end corev1.ContainerStateTerminated) (reason, hint string) {
 	for line := range strings.Lines(end.Message) {
 		line = strings.TrimSpace(line)
 		if text, is := strings.CutPrefix(line, "hint: "); is {
 			hint = text
 		} else if line != "" {
-			why = strings.TrimPrefix(line, "error: ")
+			reason = strings.TrimPrefix(line, "error: ")
 		}
 	}
-	return fmt.Sprintf("its agent ends with %d: %s", end.ExitCode, cmp.Or(why, end.Reason)), hint
+	return fmt.Sprintf("its agent ends with %d: %s", end.ExitCode, cmp.Or(reason, end.Reason)), hint
 }
 
 // unbound tells of a claim that cannot be bound. One that waits for its first consumer
 // is well.
 func (c Cluster) unbound(ctx context.Context, set *appsv1.DaemonSet) (row Row, found bool) {
-	for _, name := range claimsOf(set) {
+	for _, name := range claimNames(set) {
 		claim, err := c.Client.CoreV1().PersistentVolumeClaims(set.Namespace).Get(ctx, name, metav1.GetOptions{})
-		why := "it does not exist"
+		reason := "it does not exist"
 		switch {
-		case notfound.Said(err, "persistentvolumeclaims", name):
+		case notfound.IsConfirmed(err, "persistentvolumeclaims", name):
 		case err != nil || claim.Status.Phase == corev1.ClaimBound:
 			continue
 		default:
@@ -118,10 +118,10 @@ func (c Cluster) unbound(ctx context.Context, set *appsv1.DaemonSet) (row Row, f
 			if last.Type != corev1.EventTypeWarning && last.Reason != "FailedBinding" {
 				continue
 			}
-			why = last.Message
+			reason = last.Message
 		}
-		return rowOf(
-			rowClaim, "", verify.Fail, fmt.Sprintf("the claim %s cannot be bound: %s", name, why),
+		return newRow(
+			rowClaim, "", verify.Fail, fmt.Sprintf("the claim %s cannot be bound: %s", name, reason),
 			"make the claim anew, with a storageClassName that can be ReadWriteMany (`kubectl get storageclass`); on a cluster of one node ReadWriteOnce will do",
 		), true
 	}

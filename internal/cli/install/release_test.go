@@ -105,7 +105,7 @@ func claimed(t *testing.T, s *apiserver.Server, p *place) {
 		strings.Contains(err.Error(), "metadata") || !strings.Contains(hintOf(err), "repeat this command with -n "+p.namespace) {
 		t.Errorf("install: %v\n%s", err, hintOf(err))
 	}
-	_, err = p.cluster.Uninstall(t.Context(), install.Removal{Timeout: time.Minute})
+	_, err = p.cluster.Uninstall(t.Context(), install.UninstallRequest{Timeout: time.Minute})
 	if !errors.Is(err, install.ErrNotInstalled) || !strings.Contains(hintOf(err), "`node-mounts uninstall -n "+p.namespace+"`") {
 		t.Errorf("uninstall: %v\n%s", err, hintOf(err))
 	}
@@ -206,7 +206,7 @@ func unhelmed(t *testing.T, s *apiserver.Server, p *place) {
 	}
 	p.noHooks(t)
 	installed(install.Installed) // so it was gone
-	if _, err := p.cluster.Uninstall(t.Context(), install.Removal{Timeout: time.Minute, Operator: half}); err != nil || len(said) > 0 {
+	if _, err := p.cluster.Uninstall(t.Context(), install.UninstallRequest{Timeout: time.Minute, Operator: half}); err != nil || len(said) > 0 {
 		t.Errorf("the command waits for %d hooks: %v", len(said), err)
 	}
 }

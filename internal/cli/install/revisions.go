@@ -30,17 +30,17 @@ const goodLabel = "node-mounts-good-revision"
 // is pending takes seconds: the rollout is waited for afterwards.
 const pendingBound = time.Minute
 
-// takeOver lets an installation go on from a release that Helm refuses to upgrade: one
+// recoverUnfinished lets an installation go on from a release that Helm refuses to upgrade: one
 // whose installation was killed, or one that `helm uninstall` has left, as the chart's
 // hook refuses that while Pods have mounts.
-func (h *Helm) takeOver(last *release.Release) error {
+func (h *Helm) recoverUnfinished(last *release.Release) error {
 	switch {
 	case last.Info.Status == common.StatusUninstalling:
 		last.Info.Status = common.StatusDeployed
 	case !last.Info.Status.IsPending():
 		return nil
 	case time.Since(last.Info.LastDeployed) < pendingBound:
-		return cmdline.With(
+		return cmdline.WithHint(
 			fmt.Errorf("release %s is %s: another installation runs, or one was killed just now", ReleaseName, last.Info.Status),
 			"repeat this command in a minute",
 		)
@@ -56,7 +56,7 @@ func (h *Helm) takeOver(last *release.Release) error {
 // remember notes that the newest revision's agents were seen ready. It is for later
 // hints alone, so a failure is told and stops nothing.
 func (h *Helm) remember(tell func(string, ...any)) {
-	last, err := h.newest()
+	last, err := h.lastRevision()
 	if err == nil && last.Labels[goodLabel] != strconv.Itoa(last.Version) {
 		last.Labels = labels.Merge(last.Labels, labels.Set{goodLabel: strconv.Itoa(last.Version)})
 		err = h.cfg.Releases.Update(last)
@@ -68,7 +68,7 @@ func (h *Helm) remember(tell func(string, ...any)) {
 
 // back says how to return to what was: to the newest revision that was seen good, or
 // to nothing.
-func (h *Helm) back(t *todo) string {
+func (h *Helm) back(t *plan) string {
 	if t.last != nil {
 		if version, err := strconv.Atoi(t.last.Labels[goodLabel]); err == nil {
 			if _, err := h.cfg.Releases.Get(ReleaseName, version); err == nil {
@@ -79,10 +79,10 @@ func (h *Helm) back(t *todo) string {
 	return fmt.Sprintf("mend it and repeat this command, or take it away: `node-mounts uninstall -n %s`", h.namespace)
 }
 
-// same tells whether a release is what would be made, and stands as it was applied.
-func (h *Helm) same(ctx context.Context, last, made *release.Release) (bool, error) {
+// upToDate tells whether a release is what would be made, and stands as it was applied.
+func (h *Helm) upToDate(ctx context.Context, last, result *release.Release) (bool, error) {
 	if last == nil || last.Info.Status != common.StatusDeployed ||
-		last.Manifest != made.Manifest || last.Chart.Metadata.Version != made.Chart.Metadata.Version {
+		last.Manifest != result.Manifest || last.Chart.Metadata.Version != result.Chart.Metadata.Version {
 		return false, nil
 	}
 	objects, err := h.cfg.KubeClient.Build(strings.NewReader(last.Manifest), false)
@@ -101,7 +101,7 @@ func (h *Helm) same(ctx context.Context, last, made *release.Release) (bool, err
 			return false, fmt.Errorf("looking for %s: %w", o.ObjectName(), err)
 		}
 		force := true // whoever has changed it: what matters is whether it is changed
-		would, err := o.Client.Patch(types.ApplyPatchType).
+		applied, err := o.Client.Patch(types.ApplyPatchType).
 			NamespaceIfScoped(o.Namespace, o.Namespaced()).Resource(o.Mapping.Resource.Resource).Name(o.Name).
 			VersionedParams(&metav1.PatchOptions{DryRun: []string{metav1.DryRunAll}, Force: &force, FieldManager: kube.ManagedFieldsManager}, scheme.ParameterCodec).
 			Body(body).Do(ctx).Get()
@@ -111,7 +111,7 @@ func (h *Helm) same(ctx context.Context, last, made *release.Release) (bool, err
 		case err != nil:
 			return false, fmt.Errorf("comparing %s with the release: %w", o.ObjectName(), err)
 		}
-		alike, err := alike(o.Object, would)
+		alike, err := equalIgnoringMetadata(o.Object, applied)
 		if err != nil || !alike {
 			return false, err
 		}
@@ -119,9 +119,9 @@ func (h *Helm) same(ctx context.Context, last, made *release.Release) (bool, err
 	return true, nil
 }
 
-// alike compares two states of an object, but for its metadata: every write changes some
+// equalIgnoringMetadata compares two states of an object, but for its metadata: every write changes some
 // of that, and Helm adds its own.
-func alike(a, b runtime.Object) (bool, error) {
+func equalIgnoringMetadata(a, b runtime.Object) (bool, error) {
 	var contents [2]map[string]any
 	for i, o := range []runtime.Object{a, b} {
 		content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(o)

@@ -31,7 +31,7 @@ func (r right) String() string {
 
 // checkRights asks the API server whether the caller may do everything that the
 // installation will do.
-func (c Cluster) checkRights(ctx context.Context, r Request, t *todo) ([]Row, error) {
+func (c Cluster) checkRights(ctx context.Context, r Request, t *plan) ([]Row, error) {
 	needed, rows, err := c.rights(ctx, t)
 	if err != nil {
 		return nil, err
@@ -47,7 +47,7 @@ func (c Cluster) checkRights(ctx context.Context, r Request, t *todo) ([]Row, er
 	if len(toCreate) > 0 {
 		needed[right{"create", "", "namespaces", ""}] = ""
 	}
-	if t.orphan != nil {
+	if t.orphanedCRD != nil {
 		needed[right{"patch", crdGroup, crdResource, ""}] = ""
 	}
 	if r.Operator != nil {
@@ -55,20 +55,20 @@ func (c Cluster) checkRights(ctx context.Context, r Request, t *todo) ([]Row, er
 		needed[right{"patch", "apps", "deployments", r.Operator.Namespace}] = ""
 	}
 	var missing []string
-	for need, why := range needed {
+	for need, reason := range needed {
 		may, err := c.may(ctx, need)
 		if err != nil {
 			return nil, err
 		}
 		if !may {
-			missing = append(missing, need.String()+why)
+			missing = append(missing, need.String()+reason)
 		}
 	}
 	if len(missing) == 0 {
 		return append(rows, Row{Check: rowRights, Status: verify.OK, Detail: fmt.Sprintf("%d asked for", len(needed))}), nil
 	}
 	slices.Sort(missing)
-	return append(rows, rowOf(
+	return append(rows, newRow(
 		rowRights, "", verify.Fail, "you may not "+strings.Join(missing, ", "),
 		"install as an administrator of the cluster: `kubectl auth can-i --list` shows what your account may do",
 	)), nil
@@ -76,13 +76,13 @@ func (c Cluster) checkRights(ctx context.Context, r Request, t *todo) ([]Row, er
 
 // rights are what applying the objects and taking them away again needs, each with the
 // reason where it is not plain, and a row for what the server does not know.
-func (c Cluster) rights(ctx context.Context, t *todo) (needed map[right]string, unserved []Row, err error) {
+func (c Cluster) rights(ctx context.Context, t *plan) (needed map[right]string, unserved []Row, err error) {
 	needed = map[right]string{}
 	for _, o := range t.objects {
 		kind := o.GroupVersionKind()
-		m, err := c.Helm.connection.mapper.RESTMapping(kind.GroupKind(), kind.Version)
+		m, err := c.Helm.getter.mapper.RESTMapping(kind.GroupKind(), kind.Version)
 		if meta.IsNoMatchError(err) {
-			unserved = append(unserved, rowOf(rowRights, "", verify.Fail, "the API server does not serve "+kind.String(), "switch off the value of the chart that makes one"))
+			unserved = append(unserved, newRow(rowRights, "", verify.Fail, "the API server does not serve "+kind.String(), "switch off the value of the chart that makes one"))
 			continue
 		}
 		if err != nil {
@@ -105,7 +105,7 @@ func (c Cluster) rights(ctx context.Context, t *todo) (needed map[right]string, 
 			return nil, nil, err
 		}
 		var role rbacv1.ClusterRole // a Role has the same rules
-		if err := typed(o, &role); err != nil {
+		if err := fromUnstructured(o, &role); err != nil {
 			return nil, nil, err
 		}
 		if escalates {

@@ -36,7 +36,7 @@ type rollout struct {
 // early when waiting does not help. A node whose kubelet does not answer is passed
 // over with a warning: one dead node of a hundred must not keep an installation from
 // ending.
-func (c Cluster) rollout(ctx context.Context, r Request, t *todo, report *Report) error {
+func (c Cluster) rollout(ctx context.Context, r Request, t *plan, report *Report) error {
 	ctx, stop := context.WithTimeout(ctx, r.Timeout)
 	defer stop()
 	var s rollout
@@ -49,7 +49,7 @@ func (c Cluster) rollout(ctx context.Context, r Request, t *todo, report *Report
 		s = now
 		for _, line := range s.lines() {
 			if !told[line] {
-				c.tell("%s", line)
+				c.progressf("%s", line)
 			}
 			told[line] = true
 		}
@@ -69,9 +69,9 @@ func (c Cluster) rollout(ctx context.Context, r Request, t *todo, report *Report
 			s.rows[i].Hint = fmt.Sprintf("`kubectl -n %s describe pods -l %s` says more", t.agent.Namespace, agentclient.Selector)
 		}
 	}
-	what := cmdline.Count(failed(s.rows), "node has no agent that is ready", "nodes have no agent that is ready")
+	what := cmdline.Plural(countFailed(s.rows), "node has no agent that is ready", "nodes have no agent that is ready")
 	switch {
-	case failed(s.rows) == 0:
+	case countFailed(s.rows) == 0:
 		what = "the agents of before have not been replaced"
 	case s.rows[0].Node == "":
 		what = "no agent can start"
@@ -81,17 +81,17 @@ func (c Cluster) rollout(ctx context.Context, r Request, t *todo, report *Report
 		hint = "mend it and repeat this command"
 	}
 	if late {
-		return cmdline.With(fmt.Errorf("after %s %s: %w", r.Timeout, what, ErrTimeout), hint)
+		return cmdline.WithHint(fmt.Errorf("after %s %s: %w", r.Timeout, what, ErrTimeout), hint)
 	}
-	return cmdline.Failing(errors.New(what), hint)
+	return cmdline.CheckFailed(errors.New(what), hint)
 }
 
-func (s rollout) done() bool { return s.seen && failed(s.rows) == 0 }
+func (s rollout) done() bool { return s.seen && countFailed(s.rows) == 0 }
 
 // stuck tells whether waiting does not help: everything that is not ready has failed,
 // and for some time.
 func (s rollout) stuck(patience time.Duration) bool {
-	return failed(s.rows) > 0 && !slices.ContainsFunc(s.rows, func(r Row) bool {
+	return countFailed(s.rows) > 0 && !slices.ContainsFunc(s.rows, func(r Row) bool {
 		since, fails := s.since[r.Node]
 		return r.Status == verify.Fail && (!fails || time.Since(since) < patience)
 	})
@@ -99,7 +99,7 @@ func (s rollout) stuck(patience time.Duration) bool {
 
 // lines tell of it, each worth saying once. What many nodes say is told of the first.
 func (s rollout) lines() []string {
-	if !s.seen && failed(s.rows) == 0 {
+	if !s.seen && countFailed(s.rows) == 0 {
 		return []string{"rollout: agents are being replaced"}
 	}
 	var lines []string
@@ -116,7 +116,7 @@ func (s rollout) lines() []string {
 	if s.rows[0].Node == "" {
 		return lines
 	}
-	return append([]string{fmt.Sprintf("rollout: %d of %s ready", good, cmdline.Count(len(s.rows), "node", "nodes"))}, lines...)
+	return append([]string{fmt.Sprintf("rollout: %d of %s ready", good, cmdline.Plural(len(s.rows), "node", "nodes"))}, lines...)
 }
 
 // look finds out how far the agents are now.
@@ -125,7 +125,7 @@ func (c Cluster) look(ctx context.Context, a *appsv1.DaemonSet, before rollout) 
 	if err != nil {
 		return now, err
 	}
-	nodes, err := c.nodes(ctx)
+	nodes, err := c.listNodes(ctx)
 	if err != nil {
 		return now, err
 	}
@@ -147,7 +147,7 @@ func (c Cluster) look(ctx context.Context, a *appsv1.DaemonSet, before rollout) 
 			silent++
 			row.Status, row.Detail = verify.Warn, "its kubelet does not answer: not waited for"
 		case p == nil:
-		case agentclient.Ready(*p):
+		case agentclient.PodReady(*p):
 			row.Status = verify.OK
 		default:
 			row.Detail, row.Hint = fault(p)
@@ -159,9 +159,9 @@ func (c Cluster) look(ctx context.Context, a *appsv1.DaemonSet, before rollout) 
 	}
 	slices.SortFunc(now.rows, func(a, b Row) int { return cmp.Compare(a.Node, b.Node) })
 	if len(now.rows) == 0 {
-		now.concerns(before, rowOf(rowAgent, "", verify.Fail, "no node is selected", "check nodeSelector, affinity and tolerations of the chart"))
+		now.concerns(before, newRow(rowAgent, "", verify.Fail, "no node is selected", "check nodeSelector, affinity and tolerations of the chart"))
 	}
-	if failed(now.rows) > 0 {
+	if countFailed(now.rows) > 0 {
 		c.reasons(ctx, set, list.Items, before, &now)
 	}
 	// Without the revisions it cannot be told which Pods are old; the status counts

@@ -125,7 +125,7 @@ func (n *nodes) round(ctx context.Context) error {
 // serve makes a DaemonSet's Pods, replaces those of an older template, and says so.
 func (n *nodes) serve(ctx context.Context, set *appsv1.DaemonSet, pods []corev1.Pod) error {
 	generation := fmt.Sprint(set.Generation)
-	there := map[string]bool{}
+	claimNamespace := map[string]bool{}
 	for i := range pods {
 		p := &pods[i]
 		if !metav1.IsControlledBy(p, set) {
@@ -137,13 +137,13 @@ func (n *nodes) serve(ctx context.Context, set *appsv1.DaemonSet, pods []corev1.
 			}
 			continue
 		}
-		there[p.Spec.NodeName] = true
+		claimNamespace[p.Spec.NodeName] = true
 		if err := n.start(ctx, p); err != nil {
 			return err
 		}
 	}
 	for _, name := range n.names {
-		if there[name] {
+		if claimNamespace[name] {
 			continue
 		}
 		p := &corev1.Pod{ObjectMeta: set.Spec.Template.ObjectMeta, Spec: set.Spec.Template.Spec}
@@ -155,10 +155,10 @@ func (n *nodes) serve(ctx context.Context, set *appsv1.DaemonSet, pods []corev1.
 		}
 	}
 	all := int32(len(n.names))
-	if set.Status.ObservedGeneration == set.Generation && set.Status.UpdatedNumberScheduled == int32(len(there)) {
+	if set.Status.ObservedGeneration == set.Generation && set.Status.UpdatedNumberScheduled == int32(len(claimNamespace)) {
 		return nil
 	}
-	set.Status.ObservedGeneration, set.Status.DesiredNumberScheduled, set.Status.UpdatedNumberScheduled = set.Generation, all, int32(len(there))
+	set.Status.ObservedGeneration, set.Status.DesiredNumberScheduled, set.Status.UpdatedNumberScheduled = set.Generation, all, int32(len(claimNamespace))
 	_, err := n.api.AppsV1().DaemonSets(n.namespace).UpdateStatus(ctx, set, metav1.UpdateOptions{})
 	return err
 }
@@ -331,7 +331,7 @@ func TestOnAServer(t *testing.T) {
 		{"the release's namespace is created, and the kept CRD follows a reinstall", moved},
 		{"a claim in a served namespace is pointed out, and the shared layout warns", shared},
 		{"the first installer may grant, and no later one", installer},
-		{"namespaces are added unless they hold unchecked grants, and removed when unused", listed},
+		{"namespaces are added unless they hold unchecked grants, and removed when unused", joinNames},
 	} {
 		t.Run(story.name, func(t *testing.T) {
 			name := "place-" + strings.ToLower(strings.Fields(story.name)[len(strings.Fields(story.name))-1]) + fmt.Sprint(len(story.name))
@@ -424,7 +424,7 @@ func hopeless(t *testing.T, _ *apiserver.Server, p *place) {
 		p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"two": c.container} })
 		report, err := p.cluster.Install(t.Context(), p.request)
 		one, two := row(t, report, "one"), row(t, report, "two")
-		if cmdline.Status(err) != cmdline.StatusChecks || !strings.Contains(hintOf(err), "uninstall") && !strings.Contains(hintOf(err), "repeat") {
+		if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || !strings.Contains(hintOf(err), "uninstall") && !strings.Contains(hintOf(err), "repeat") {
 			t.Errorf("%v\n%s", err, hintOf(err))
 		}
 		if one.Status != verify.OK || two.Status != verify.Fail || !strings.Contains(two.Detail, c.detail) || !strings.Contains(two.Hint, c.hint) {
@@ -442,15 +442,15 @@ func hopeless(t *testing.T, _ *apiserver.Server, p *place) {
 func unfit(t *testing.T, _ *apiserver.Server, p *place) {
 	p.request.Timeout, p.cluster.Patience = time.Hour, time.Second
 	p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"two": {State: running()}} })
-	agents := &agentclienttest.Fleet{}
-	agents.Answers(nodeview.Node{Node: "one", Ready: true})
-	agents.Answers(nodeview.Node{Node: "two", Reason: "this node cannot mount: it has no mount_setattr"})
+	agents := &agentclienttest.Fake{}
+	agents.AddNode(nodeview.Node{Node: "one", Ready: true})
+	agents.AddNode(nodeview.Node{Node: "two", Reason: "this node cannot mount: it has no mount_setattr"})
 	p.cluster.Agents = agents
 	report, err := p.cluster.Install(t.Context(), p.request)
-	if two := row(t, report, "two"); cmdline.Status(err) != cmdline.StatusChecks || two.Detail != "this node cannot mount: it has no mount_setattr" {
+	if two := row(t, report, "two"); cmdline.ExitCode(err) != cmdline.ExitCheckFailed || two.Detail != "this node cannot mount: it has no mount_setattr" {
 		t.Errorf("%v, %+v", err, two)
 	}
-	if slices.Contains(agents.Asked(), "agent-one") {
+	if slices.Contains(agents.Described(), "agent-one") {
 		t.Error("an agent that is ready was asked")
 	}
 }
@@ -495,7 +495,7 @@ func refused(t *testing.T, _ *apiserver.Server, p *place) {
 		}
 	}
 	report, err := p.cluster.Install(t.Context(), p.request)
-	if cmdline.Status(err) != cmdline.StatusChecks || len(report.Rollout) != 1 || !strings.Contains(report.Rollout[0].Detail, "exceeded quota") {
+	if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || len(report.Rollout) != 1 || !strings.Contains(report.Rollout[0].Detail, "exceeded quota") {
 		t.Errorf("%v\n%+v", err, report.Rollout)
 	}
 }
@@ -520,7 +520,7 @@ func unbound(t *testing.T, _ *apiserver.Server, p *place) {
 		// The controller of claims goes on saying this.
 		p.says(t, claim, "Normal", "ExternalProvisioning", "Waiting for a volume to be created", now.Add(time.Duration(2*i+1)*time.Second))
 		report, err := p.cluster.Install(t.Context(), p.request)
-		if cmdline.Status(err) != cmdline.StatusChecks || len(report.Rollout) != 1 || !strings.Contains(report.Rollout[0].Detail, e.message) || !strings.Contains(report.Rollout[0].Hint, "storageClassName") {
+		if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || len(report.Rollout) != 1 || !strings.Contains(report.Rollout[0].Detail, e.message) || !strings.Contains(report.Rollout[0].Hint, "storageClassName") {
 			t.Errorf("%v\n%+v", err, report.Rollout)
 		}
 		if strings.Count(p.progress(), e.message) != 1 {
@@ -565,11 +565,11 @@ func killed(t *testing.T, _ *apiserver.Server, p *place) {
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
 	}
-	must(t, p.cluster.Helm.Killed(0))
+	must(t, p.cluster.Helm.MarkPending(0))
 	if _, err := p.cluster.Install(t.Context(), p.request); err == nil || !strings.Contains(hintOf(err), "in a minute") {
 		t.Errorf("it may still run: %v", err)
 	}
-	must(t, p.cluster.Helm.Killed(2*time.Minute))
+	must(t, p.cluster.Helm.MarkPending(2*time.Minute))
 	if report, err := p.cluster.Install(t.Context(), p.request); err != nil || report.Change != install.Upgraded {
 		t.Errorf("%v %+v", err, report)
 	}
@@ -595,7 +595,7 @@ func loud(t *testing.T, _ *apiserver.Server, p *place) {
 	p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"one": waits("ErrImagePull", "")} })
 	p.cluster.Patience = 100 * time.Millisecond
 	_, err := p.cluster.Install(t.Context(), p.request)
-	if cmdline.Status(err) != cmdline.StatusChecks || !strings.Contains(err.Error(), "OPERATOR'S HALF IS ON") {
+	if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || !strings.Contains(err.Error(), "OPERATOR'S HALF IS ON") {
 		t.Errorf("%v", err)
 	}
 	p.request.Operator = nil // it is found by its name
@@ -670,14 +670,14 @@ func removed(t *testing.T, _ *apiserver.Server, p *place) {
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
 	}
-	removal := install.Removal{Timeout: time.Minute}
+	removal := install.UninstallRequest{Timeout: time.Minute}
 	if _, err := p.cluster.Uninstall(t.Context(), removal); err == nil || !strings.Contains(err.Error(), "operator's half is on") {
 		t.Errorf("with the operator on: %v", err)
 	}
 	removal.Operator = p.request.Operator
 	p.slowUntil("2 agents are still there")
 	done, err := p.cluster.Uninstall(t.Context(), removal)
-	if err != nil || p.operatorIs(t) != "false" || done.Stays != "/var/lib/datalayer/node-mount-gateway" {
+	if err != nil || p.operatorIs(t) != "false" || done.StateDir != "/var/lib/datalayer/node-mount-gateway" {
 		t.Errorf("%v, the operator's half is %q, %+v", err, p.operatorIs(t), done)
 	}
 	if sets := p.sets(t); sets != 0 {
@@ -704,7 +704,7 @@ func inUse(t *testing.T, _ *apiserver.Server, p *place) {
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
 	}
-	removal := install.Removal{Timeout: time.Minute}
+	removal := install.UninstallRequest{Timeout: time.Minute}
 	if _, err := p.cluster.Uninstall(t.Context(), removal); !errors.Is(err, install.ErrInUse) || !strings.Contains(err.Error(), p.namespace+"/sandbox") {
 		t.Errorf("%v", err)
 	}
@@ -713,7 +713,7 @@ func inUse(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 	removal.Force = true
 	done, err := p.cluster.Uninstall(t.Context(), removal)
-	if sets := p.sets(t); err != nil || sets != 0 || len(done.Using) != 1 {
+	if sets := p.sets(t); err != nil || sets != 0 || len(done.PodsWithMounts) != 1 {
 		t.Errorf("%v; %d DaemonSets, %+v", err, sets, done)
 	}
 }

@@ -46,8 +46,8 @@ func asked(t *testing.T, _ *apiserver.Server, p *place) {
 		t.Fatal(err)
 	}
 	p.sandbox(t, "one")
-	removal := install.Removal{Timeout: time.Minute}
-	refuses := func(what string, f *agentclienttest.Fleet, want error, says, hint string) {
+	removal := install.UninstallRequest{Timeout: time.Minute}
+	refuses := func(what string, f *agentclienttest.Fake, want error, says, hint string) {
 		t.Helper()
 		p.cluster.Agents = f
 		_, err := p.cluster.Uninstall(t.Context(), removal)
@@ -55,27 +55,27 @@ func asked(t *testing.T, _ *apiserver.Server, p *place) {
 			t.Errorf("%s: %v\n%s", what, err, hintOf(err))
 		}
 	}
-	refuses("no agent", &agentclienttest.Fleet{}, install.ErrUnasked, "one (it has no agent)", "node-mounts status")
-	dead := &agentclienttest.Fleet{}
-	dead.Fails("one", errors.New("container not running"))
-	refuses("a dead agent", dead, install.ErrUnasked, "one (container not running)", "--force")
+	refuses("no agent", &agentclienttest.Fake{}, install.ErrMountsUnknown, "one (it has no agent)", "node-mounts status")
+	dead := &agentclienttest.Fake{}
+	dead.AddFailing("one", errors.New("container not running"))
+	refuses("a dead agent", dead, install.ErrMountsUnknown, "one (container not running)", "--force")
 	for what, pod := range map[string]nodeview.Pod{
 		"mounts": {Mounts: []nodeview.Mount{{Target: "ada"}}},
 		"held":   {Held: []nodeview.Held{{Target: "ada"}}},
 		"leaked": {Leaked: 1},
 	} {
 		pod.Namespace, pod.Name = p.namespace, "sandbox"
-		f := &agentclienttest.Fleet{}
-		f.Answers(nodeview.Node{Node: "one", Pods: []nodeview.Pod{pod}})
+		f := &agentclienttest.Fake{}
+		f.AddNode(nodeview.Node{Node: "one", Pods: []nodeview.Pod{pod}})
 		refuses(what, f, install.ErrInUse, p.namespace+"/sandbox", "node-mounts revoke sandbox --all --wait -n "+p.namespace)
 	}
 	if sets := p.sets(t); sets != 1 {
 		t.Errorf("%d DaemonSets are there", sets)
 	}
 	// On the node of a dead agent there is no Pod that could have mounts.
-	empty := &agentclienttest.Fleet{}
-	empty.Answers(nodeview.Node{Node: "one", Pods: []nodeview.Pod{{Namespace: p.namespace, Name: "sandbox", Published: true}}})
-	empty.Fails("two", errors.New("container not running"))
+	empty := &agentclienttest.Fake{}
+	empty.AddNode(nodeview.Node{Node: "one", Pods: []nodeview.Pod{{Namespace: p.namespace, Name: "sandbox", Published: true}}})
+	empty.AddFailing("two", errors.New("container not running"))
 	p.cluster.Agents = empty
 	removal.Operator = &install.Operator{Namespace: p.namespace, Name: "datalayer-operator"}
 	if _, err := p.cluster.Uninstall(t.Context(), removal); err != nil {
@@ -88,8 +88,8 @@ func settled(t *testing.T, _ *apiserver.Server, p *place) {
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
 	}
-	stands := &agentclienttest.Fleet{}
-	stands.Answers(nodeview.Node{Node: "one", Pods: []nodeview.Pod{{Namespace: p.namespace, Name: "sandbox", Mounts: []nodeview.Mount{{Target: "ada"}}}}})
+	stands := &agentclienttest.Fake{}
+	stands.AddNode(nodeview.Node{Node: "one", Pods: []nodeview.Pod{{Namespace: p.namespace, Name: "sandbox", Mounts: []nodeview.Mount{{Target: "ada"}}}}})
 	p.cluster.Agents = stands
 	p.request.SkipPreflight = true
 	gateway := p.request.Values["nodeMountGateway"].(map[string]any)
@@ -105,7 +105,7 @@ func settled(t *testing.T, _ *apiserver.Server, p *place) {
 	if _, err := p.cluster.Install(t.Context(), p.request); !errors.Is(err, install.ErrInUse) || !strings.Contains(err.Error(), "kubeletDir") {
 		t.Errorf("%v", err)
 	}
-	p.cluster.Agents = &agentclienttest.Fleet{}
+	p.cluster.Agents = &agentclienttest.Fake{}
 	if report, err := p.cluster.Install(t.Context(), p.request); err != nil || report.Change != install.Upgraded {
 		t.Errorf("with nothing mounted: %v %+v", err, report)
 	}
@@ -148,7 +148,7 @@ func wayBack(t *testing.T, _ *apiserver.Server, p *place) {
 		p.request.Values["nodeMountGateway"].(map[string]any)["maxMountsPerPod"] = 7 + i
 		p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"one": waits("ImagePullBackOff", "")} })
 		report, err := p.cluster.Install(t.Context(), p.request)
-		if cmdline.Status(err) != cmdline.StatusChecks || report.Revision != revision || !strings.Contains(hintOf(err), "helm rollback "+install.ReleaseName+" 1 -n") {
+		if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || report.Revision != revision || !strings.Contains(hintOf(err), "helm rollback "+install.ReleaseName+" 1 -n") {
 			t.Errorf("%d: %v\n%s", report.Revision, err, hintOf(err))
 		}
 	}

@@ -28,8 +28,8 @@ var ErrInUse = errors.New("some Pods have mounts")
 // ErrNotInstalled is an uninstallation of what is not there.
 var ErrNotInstalled = errors.New("it is not installed")
 
-// Removal is what is to be taken away.
-type Removal struct {
+// UninstallRequest is what is to be taken away.
+type UninstallRequest struct {
 	// Force also where Pods have mounts, or may have: they keep them, and nobody takes
 	// them away.
 	Force    bool
@@ -37,58 +37,58 @@ type Removal struct {
 	Operator *Operator
 }
 
-// Removed is what was done.
-type Removed struct {
+// UninstallReport is what was done.
+type UninstallReport struct {
 	Release   string `json:"release"`
 	Namespace string `json:"namespace"`
-	// Using are the Pods that had mounts, NAMESPACE/NAME.
-	Using []string `json:"using"`
-	// Unasked are the nodes where it is not known what is mounted, and why.
-	Unasked []string `json:"unasked"`
+	// PodsWithMounts are the Pods that had mounts, NAMESPACE/NAME.
+	PodsWithMounts []string `json:"using"`
+	// UnreachableNodes are the nodes where it is not known what is mounted, and why.
+	UnreachableNodes []string `json:"unasked"`
 	// Operator is the Deployment that was turned off, NAMESPACE/NAME.
 	Operator string `json:"operator,omitempty"`
-	// Stays is what is left on the nodes.
-	Stays string `json:"stays"`
+	// StateDir is what is left on the nodes.
+	StateDir string `json:"stays"`
 }
 
 // Uninstall turns the operator's half off, and takes the agents away.
-func (c Cluster) Uninstall(ctx context.Context, r Removal) (Removed, error) {
-	done := Removed{Release: ReleaseName, Namespace: c.Helm.namespace, Using: []string{}, Unasked: []string{}}
-	last, err := c.Helm.newest()
+func (c Cluster) Uninstall(ctx context.Context, r UninstallRequest) (UninstallReport, error) {
+	done := UninstallReport{Release: ReleaseName, Namespace: c.Helm.namespace, PodsWithMounts: []string{}, UnreachableNodes: []string{}}
+	last, err := c.Helm.lastRevision()
 	if err != nil {
 		return done, err
 	}
 	if !installed(last) {
-		return done, cmdline.With(
+		return done, cmdline.WithHint(
 			fmt.Errorf("release %s in namespace %s: %w", ReleaseName, c.Helm.namespace, ErrNotInstalled),
-			c.elsewhere(ctx),
+			c.otherNamespaceHint(ctx),
 		)
 	}
-	s, all, err := settingsOf(last)
+	s, all, err := releaseSettings(last)
 	if err != nil {
 		return done, err
 	}
-	done.Stays = cmp.Or(text(all, "nodeMountGateway.root"), nodeview.DefaultRoot)
-	u, err := c.using(ctx, s, served(all), nil)
+	done.StateDir = cmp.Or(stringValue(all, "nodeMountGateway.root"), nodeview.DefaultRoot)
+	u, err := c.findUsage(ctx, s, servedNamespaces(all), nil)
 	if err != nil {
 		return done, err
 	}
-	done.Using, done.Unasked = append(done.Using, u.pods...), append(done.Unasked, u.unasked...)
-	if !u.none() && !r.Force {
-		return done, cmdline.With(u.refusal(), u.advice())
+	done.PodsWithMounts, done.UnreachableNodes = append(done.PodsWithMounts, u.pods...), append(done.UnreachableNodes, u.unreachable...)
+	if !u.empty() && !r.Force {
+		return done, cmdline.WithHint(u.err(), u.hint())
 	}
-	if done.Operator, err = c.turnOff(ctx, r); err != nil {
+	if done.Operator, err = c.disableOperator(ctx, r); err != nil {
 		return done, err
 	}
-	c.tell("taking the release away")
-	if err := c.Helm.remove(r.Timeout); err != nil {
+	c.progressf("taking the release away")
+	if err := c.Helm.uninstall(r.Timeout); err != nil {
 		return done, err
 	}
-	return done, c.gone(ctx, r.Timeout)
+	return done, c.waitForAgentsDeleted(ctx, r.Timeout)
 }
 
-// gone waits until the agents have ended. The DaemonSet is gone before them.
-func (c Cluster) gone(ctx context.Context, timeout time.Duration) error {
+// waitForAgentsDeleted waits until the agents have ended. The DaemonSet is gone before them.
+func (c Cluster) waitForAgentsDeleted(ctx context.Context, timeout time.Duration) error {
 	ctx, stop := context.WithTimeout(ctx, timeout)
 	defer stop()
 	var left []string
@@ -102,14 +102,14 @@ func (c Cluster) gone(ctx context.Context, timeout time.Duration) error {
 			now = append(now, p.Name+" on "+p.Spec.NodeName)
 		}
 		if len(now) != len(left) {
-			c.tell("%s still there", cmdline.Count(len(now), "agent is", "agents are"))
+			c.progressf("%s still there", cmdline.Plural(len(now), "agent is", "agents are"))
 		}
 		left = now
 		return len(left) == 0, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
-		return cmdline.With(
-			fmt.Errorf("the release is gone, and after %s agents are still there (%s): %w", timeout, listed(left), ErrTimeout),
+		return cmdline.WithHint(
+			fmt.Errorf("the release is gone, and after %s agents are still there (%s): %w", timeout, joinNames(left), ErrTimeout),
 			"is the kubelet of their nodes alive? `kubectl get nodes`",
 		)
 	}
@@ -119,36 +119,36 @@ func (c Cluster) gone(ctx context.Context, timeout time.Duration) error {
 	return nil
 }
 
-// turnOff is the first half of an uninstallation. An operator that goes on granting
+// disableOperator is the first half of an uninstallation. An operator that goes on granting
 // makes Pods that wait for ever.
-func (c Cluster) turnOff(ctx context.Context, r Removal) (string, error) {
+func (c Cluster) disableOperator(ctx context.Context, r UninstallRequest) (string, error) {
 	if r.Operator != nil {
-		o, _, err := c.half(ctx, *r.Operator)
+		o, _, err := c.resolveOperator(ctx, *r.Operator)
 		if err != nil {
 			return "", err
 		}
-		return o.String(), c.turn(ctx, o, false)
+		return o.String(), c.setOperatorEnabled(ctx, o, false)
 	}
-	halves, err := c.onHalves(ctx, nil)
+	operators, err := c.enabledOperators(ctx, nil)
 	if err != nil || r.Force {
 		return "", err
 	}
-	for _, o := range halves {
-		return "", cmdline.With(
+	for _, o := range operators {
+		return "", cmdline.WithHint(
 			fmt.Errorf("the operator's half is on: %s would go on to ask for mounts that nobody makes", o),
-			fmt.Sprintf("turn it off first: `%s`, or --operator %s does it here", o.Switch(false), o),
+			fmt.Sprintf("turn it off first: `%s`, or --operator %s does it here", o.SetEnvCommand(false), o),
 		)
 	}
 	return "", nil
 }
 
-// settingsOf are what the agents of a release were told, and all its values.
-func settingsOf(last *release.Release) (s Serving, all map[string]any, err error) {
+// releaseSettings are what the agents of a release were told, and all its values.
+func releaseSettings(last *release.Release) (s Serving, all map[string]any, err error) {
 	all, err = util.CoalesceValues(last.Chart, last.Config)
 	if err != nil {
 		return s, nil, fmt.Errorf("reading the values of the release: %w", err)
 	}
-	return servingOf(all, last.Namespace), all, nil
+	return settingsFromValues(all, last.Namespace), all, nil
 }
 
 // hasMounts tells whether an agent has something of the Pod to take away. The answer
@@ -158,23 +158,23 @@ func hasMounts(p *corev1.Pod, names grant.Names) bool {
 	if p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
 		return false
 	}
-	var answered string
+	var statusHash string
 	if text, ok := p.Annotations[names.Ready]; ok {
 		st, err := grant.DecodeStatus(text)
 		if err != nil || len(st.Mounted) > 0 {
 			return true
 		}
-		answered = st.Hash
+		statusHash = st.Hash
 	}
-	text, asks := p.Annotations[names.Mounts]
-	if !asks || p.Spec.NodeName == "" {
+	text, hasGrant := p.Annotations[names.Mounts]
+	if !hasGrant || p.Spec.NodeName == "" {
 		return false
 	}
 	set := grant.Decode(text)
-	return len(set.Mounts) > 0 && set.Hash != answered
+	return len(set.Mounts) > 0 && set.Hash != statusHash
 }
 
-func listed(pods []string) string {
+func joinNames(pods []string) string {
 	const most = 10
 	if len(pods) <= most {
 		return strings.Join(pods, ", ")
@@ -182,13 +182,13 @@ func listed(pods []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(pods[:most], ", "), len(pods)-most)
 }
 
-// remove takes the release away, and waits until its objects are gone.
-func (h *Helm) remove(timeout time.Duration) error {
+// uninstall takes the release away, and waits until its objects are gone.
+func (h *Helm) uninstall(timeout time.Duration) error {
 	un := action.NewUninstall(h.cfg)
 	un.Timeout, un.WaitStrategy, un.DeletionPropagation = timeout, kube.StatusWatcherStrategy, "background"
 	un.DisableHooks = true // the agents themselves have been asked
 	if _, err := un.Run(ReleaseName); err != nil {
-		return cmdline.With(fmt.Errorf("taking the release away: %w", err), "repeat this command; `helm uninstall "+ReleaseName+" -n "+h.namespace+"` does the same")
+		return cmdline.WithHint(fmt.Errorf("taking the release away: %w", err), "repeat this command; `helm uninstall "+ReleaseName+" -n "+h.namespace+"` does the same")
 	}
 	return nil
 }

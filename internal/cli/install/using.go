@@ -16,25 +16,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// use is what stands on the nodes, as far as it is known.
-type use struct {
+// usage is what stands on the nodes, as far as it is known.
+type usage struct {
 	// pods have mounts, NAMESPACE/NAME.
 	pods []string
-	// unasked are nodes with Pods that may have mounts and no agent that says so, with
+	// unreachable are nodes with Pods that may have mounts and no agent that says so, with
 	// the reason.
-	unasked []string
+	unreachable []string
 }
 
-func (u use) none() bool { return len(u.pods)+len(u.unasked) == 0 }
+func (u usage) empty() bool { return len(u.pods)+len(u.unreachable) == 0 }
 
-// refusal is why nothing is done while something stands or may stand.
-func (u use) refusal() error {
+// err is why nothing is done while something stands or may stand.
+func (u usage) err() error {
 	var parts []error
 	if len(u.pods) > 0 {
-		parts = append(parts, fmt.Errorf("%w: %s", ErrInUse, listed(u.pods)))
+		parts = append(parts, fmt.Errorf("%w: %s", ErrInUse, joinNames(u.pods)))
 	}
-	if len(u.unasked) > 0 {
-		parts = append(parts, fmt.Errorf("%w: %s", ErrUnasked, listed(u.unasked)))
+	if len(u.unreachable) > 0 {
+		parts = append(parts, fmt.Errorf("%w: %s", ErrMountsUnknown, joinNames(u.unreachable)))
 	}
 	if len(parts) == 1 {
 		return parts[0]
@@ -42,9 +42,9 @@ func (u use) refusal() error {
 	return fmt.Errorf("%w; %w", parts[0], parts[1])
 }
 
-// revoke is the command that takes mounts away and waits for it. Without the wait
+// revokeCommand is the command that takes mounts away and waits for it. Without the wait
 // the answer is gone before the mounts are.
-func (u use) revoke() string {
+func (u usage) revokeCommand() string {
 	namespace, pod := "NAMESPACE", "POD"
 	if len(u.pods) == 1 {
 		namespace, pod, _ = strings.Cut(u.pods[0], "/")
@@ -52,37 +52,37 @@ func (u use) revoke() string {
 	return fmt.Sprintf("`node-mounts revoke %s --all --wait -n %s`", pod, namespace)
 }
 
-// advice is what to do before the agents go.
-func (u use) advice() string {
+// hint is what to do before the agents go.
+func (u usage) hint() string {
 	const keep = "; with --force mounts stay, and their Pods hang in Terminating when they are deleted"
 	if len(u.pods) == 0 {
 		return "bring those agents back, or delete the Pods of those nodes: `node-mounts status` shows them" + keep
 	}
-	return "revoke them (" + u.revoke() + ") or delete the Pods" + keep
+	return "revoke them (" + u.revokeCommand() + ") or delete the Pods" + keep
 }
 
-// InUse is an error while Pods have mounts, as far as their annotations tell. The
+// CheckUnused is an error while Pods have mounts, as far as their annotations tell. The
 // chart's hook asks it before `helm uninstall`, and may do no more than list Pods.
-func InUse(ctx context.Context, client kubernetes.Interface, s Serving) error {
-	u, err := Cluster{Client: client}.using(ctx, s, namespaces{s.Namespace}, nil)
-	if err != nil || u.none() {
+func CheckUnused(ctx context.Context, client kubernetes.Interface, s Serving) error {
+	u, err := Cluster{Client: client}.findUsage(ctx, s, namespaces{s.Namespace}, nil)
+	if err != nil || u.empty() {
 		return err
 	}
-	return cmdline.Failing(u.refusal(), "without agents nobody unmounts them, and these Pods would hang in Terminating: revoke them ("+u.revoke()+
+	return cmdline.CheckFailed(u.err(), "without agents nobody unmounts them, and these Pods would hang in Terminating: revoke them ("+u.revokeCommand()+
 		") or delete the Pods, and repeat; `helm uninstall --no-hooks` removes the agents all the same")
 }
 
-// using finds out which Pods have mounts. The annotations alone do not tell: a
+// findUsage finds out which Pods have mounts. The annotations alone do not tell: a
 // revocation removes the answer at once, and an agent that is dead takes nothing
 // away. So the agents are asked, and one that does not answer counts where a Pod of
 // its node carries the gateway volume: nothing can stand for any other Pod.
 // Pods in the namespaces of except do not count.
-func (c Cluster) using(ctx context.Context, s Serving, in, except namespaces) (use, error) {
-	list, err := c.pods(ctx, in)
+func (c Cluster) findUsage(ctx context.Context, s Serving, in, except namespaces) (usage, error) {
+	list, err := c.listPods(ctx, in)
 	if err != nil {
-		return use{}, fmt.Errorf("looking for Pods with mounts: %w", err)
+		return usage{}, fmt.Errorf("looking for Pods with mounts: %w", err)
 	}
-	pods, matter := map[string]bool{}, map[string]string{}
+	pods, unknown := map[string]bool{}, map[string]string{}
 	for i := range list {
 		p := &list[i]
 		if except.has(p.Namespace) {
@@ -92,53 +92,53 @@ func (c Cluster) using(ctx context.Context, s Serving, in, except namespaces) (u
 			pods[p.Namespace+"/"+p.Name] = true
 		}
 		if p.Spec.NodeName != "" && hasVolume(p, s.Volume) {
-			matter[p.Spec.NodeName] = "it has no agent"
+			unknown[p.Spec.NodeName] = "it has no agent"
 		}
 	}
 	if c.Agents == nil {
-		return use{pods: slices.Sorted(maps.Keys(pods))}, nil
+		return usage{pods: slices.Sorted(maps.Keys(pods))}, nil
 	}
-	answers, err := c.ask(ctx)
+	responses, err := c.describeNodes(ctx)
 	if err != nil {
-		return use{}, err
+		return usage{}, err
 	}
-	for _, a := range answers {
+	for _, a := range responses {
 		if a.View == nil {
-			if _, matters := matter[a.Node]; matters {
-				matter[a.Node] = a.Err.Error()
+			if _, isUnknown := unknown[a.Node]; isUnknown {
+				unknown[a.Node] = a.Err.Error()
 			}
 			continue
 		}
-		delete(matter, a.Node)
+		delete(unknown, a.Node)
 		for _, p := range a.View.Pods {
-			if stands(p) && !except.has(p.Namespace) {
-				pods[nameOf(p)] = true
+			if hasLiveMounts(p) && !except.has(p.Namespace) {
+				pods[podName(p)] = true
 			}
 		}
 	}
-	u := use{pods: slices.Sorted(maps.Keys(pods))}
-	for node, why := range matter {
-		u.unasked = append(u.unasked, fmt.Sprintf("%s (%s)", node, why))
+	u := usage{pods: slices.Sorted(maps.Keys(pods))}
+	for node, reason := range unknown {
+		u.unreachable = append(u.unreachable, fmt.Sprintf("%s (%s)", node, reason))
 	}
-	slices.Sort(u.unasked)
+	slices.Sort(u.unreachable)
 	return u, nil
 }
 
-// ask asks every agent what stands on its node.
-func (c Cluster) ask(ctx context.Context) ([]agentclient.Answer, error) {
-	c.tell("asking the agents what is mounted")
-	found, err := c.Agents.Agents(ctx)
+// describeNodes asks every agent what stands on its node.
+func (c Cluster) describeNodes(ctx context.Context) ([]agentclient.Response, error) {
+	c.progressf("asking the agents what is mounted")
+	found, err := c.Agents.List(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("looking for the agents: %w", err)
 	}
-	return agentclient.Ask(ctx, c.Agents, found.Agents, agentclient.DefaultBound), nil
+	return agentclient.DescribeAll(ctx, c.Agents, found.Agents, agentclient.DefaultTimeout), nil
 }
 
-// stands tells whether something would be left of a Pod without its agent that keeps
+// hasLiveMounts tells whether something would be left of a Pod without its agent that keeps
 // it from ending. Its empty tree does not: kubelet unmounts a tmpfs.
-func stands(p nodeview.Pod) bool { return len(p.Mounts)+len(p.Held)+p.Leaked > 0 }
+func hasLiveMounts(p nodeview.Pod) bool { return len(p.Mounts)+len(p.Held)+p.Leaked > 0 }
 
-func nameOf(p nodeview.Pod) string {
+func podName(p nodeview.Pod) string {
 	if p.Name == "" {
 		return "uid " + p.UID
 	}
@@ -149,48 +149,48 @@ func hasVolume(p *corev1.Pod, name string) bool {
 	return slices.ContainsFunc(p.Spec.Volumes, func(v corev1.Volume) bool { return v.Name == name })
 }
 
-// settled refuses a change of what the agents find their mounts by while some stand:
+// checkSafeToChange refuses a change of what the agents find their mounts by while some stand:
 // the agents of after would know nothing of them. The same goes for a namespace that
 // is no longer served, but only its own Pods count.
-func (c Cluster) settled(ctx context.Context, t *todo) error {
+func (c Cluster) checkSafeToChange(ctx context.Context, t *plan) error {
 	if !installed(t.last) {
 		return nil
 	}
-	changes := changed(t.before, t.all)
+	changes := unsafeChanges(t.oldValues, t.allValues)
 	var unaffected namespaces
 	if len(changes) == 0 {
-		unaffected = served(t.all)
+		unaffected = servedNamespaces(t.allValues)
 	}
-	if len(served(t.before).without(served(t.all))) > 0 {
-		changes = append(changes, fmt.Sprintf("the served namespaces would change from %s to %s", served(t.before), served(t.all)))
+	if len(servedNamespaces(t.oldValues).without(servedNamespaces(t.allValues))) > 0 {
+		changes = append(changes, fmt.Sprintf("the served namespaces would change from %s to %s", servedNamespaces(t.oldValues), servedNamespaces(t.allValues)))
 	}
 	if len(changes) == 0 {
 		return nil
 	}
-	u, err := c.using(ctx, t.was, served(t.before), unaffected)
-	if err != nil || u.none() {
+	u, err := c.findUsage(ctx, t.oldSettings, servedNamespaces(t.oldValues), unaffected)
+	if err != nil || u.empty() {
 		return err
 	}
-	return cmdline.With(
-		fmt.Errorf("nothing was changed: %s, while %w", strings.Join(changes, ", "), u.refusal()),
-		"revoke everything first ("+u.revoke()+", for each Pod) and repeat this command: agents with another value would leave those mounts behind",
+	return cmdline.WithHint(
+		fmt.Errorf("nothing was changed: %s, while %w", strings.Join(changes, ", "), u.err()),
+		"revoke everything first ("+u.revokeCommand()+", for each Pod) and repeat this command: agents with another value would leave those mounts behind",
 	)
 }
 
-// changed are the values that mounts are found by and that would be others.
-func changed(before, after map[string]any) []string {
+// unsafeChanges are the values that mounts are found by and that would be others.
+func unsafeChanges(before, after map[string]any) []string {
 	var out []string
 	for _, path := range []string{"nodeMountGateway.root", "kubeletDir", prefixValue, "nodeMountGateway.volumeName"} {
-		if text(before, path) != text(after, path) {
-			out = append(out, fmt.Sprintf("%s would change from %q to %q", path, text(before, path), text(after, path)))
+		if stringValue(before, path) != stringValue(after, path) {
+			out = append(out, fmt.Sprintf("%s would change from %q to %q", path, stringValue(before, path), stringValue(after, path)))
 		}
 	}
 	// Running Pods would keep writing to the old volume. A first claim changes no mount.
-	if was, is := text(before, claimValue), text(after, claimValue); was != "" && was != is {
+	if was, is := stringValue(before, claimValue), stringValue(after, claimValue); was != "" && was != is {
 		out = append(out, fmt.Sprintf("%s would change from %q to %q", claimValue, was, is))
 	}
 	return out
 }
 
-// ErrUnasked is an uninstallation while it is not known what stands.
-var ErrUnasked = errors.New("what is mounted is not known where no agent answers")
+// ErrMountsUnknown is an uninstallation while it is not known what stands.
+var ErrMountsUnknown = errors.New("what is mounted is not known where no agent answers")

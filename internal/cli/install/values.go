@@ -15,41 +15,41 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// Settings are where values come from; what is later in it wins.
-type Settings struct {
-	Environ []string
-	Files   []string // YAML; "-" is standard input
-	Set     []string // a.b=c, as Helm's --set
-	Texts   []string // a.b=c, as Helm's --set-string
-	Claim   string   // turns the gateway on, with this claim
+// ValueSources are where values come from; what is later in it wins.
+type ValueSources struct {
+	Environ   []string
+	Files     []string // YAML; "-" is standard input
+	Set       []string // a.b=c, as Helm's --set
+	SetString []string // a.b=c, as Helm's --set-string
+	Claim     string   // turns the gateway on, with this claim
 }
 
 // Values are the chart's values that the settings say, and warnings about the
 // environment.
-func (s Settings) Values() (all map[string]any, warnings []string, err error) {
+func (s ValueSources) Values() (all map[string]any, warnings []string, err error) {
 	all, warnings, err = FromEnvironment(s.Environ)
 	if err != nil {
 		return nil, nil, err
 	}
-	flags := values.Options{ValueFiles: s.Files, Values: s.Set, StringValues: s.Texts}
+	flags := values.Options{ValueFiles: s.Files, Values: s.Set, StringValues: s.SetString}
 	given, err := flags.MergeValues(nil)
 	if err != nil {
 		return nil, nil, cmdline.Usage(err, "--values takes a file of YAML, or - for standard input; --set is written as name.of.value=text")
 	}
 	all = loader.MergeMaps(all, given)
 	if s.Claim != "" {
-		set(all, claimValue, s.Claim)
-		set(all, enabledValue, true)
+		setValue(all, claimValue, s.Claim)
+		setValue(all, enabledValue, true)
 	}
-	if claim := text(all, claimValue); claim != "" && len(validation.IsDNS1123Subdomain(claim)) > 0 {
+	if claim := stringValue(all, claimValue); claim != "" && len(validation.IsDNS1123Subdomain(claim)) > 0 {
 		return nil, nil, cmdline.Usage(fmt.Errorf("no claim can have the name %.80q", claim),
 			`a name has lower-case letters, digits, "-" and ".", and begins and ends with a letter or a digit`)
 	}
 	return all, warnings, nil
 }
 
-// load reads a chart.
-func load(from fs.FS) (*chart.Chart, error) {
+// loadChart reads a chart.
+func loadChart(from fs.FS) (*chart.Chart, error) {
 	var files []*archive.BufferedFile
 	err := fs.WalkDir(from, ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.IsDir() {
@@ -69,27 +69,27 @@ func load(from fs.FS) (*chart.Chart, error) {
 	return c, nil
 }
 
-// Check refuses values that the chart does not have. It asks no cluster.
-func Check(from fs.FS, values map[string]any) error {
-	c, err := load(from)
+// ValidateValues refuses values that the chart does not have. It asks no cluster.
+func ValidateValues(from fs.FS, values map[string]any) error {
+	c, err := loadChart(from)
 	if err == nil {
-		_, err = sound(c, values)
+		_, err = coalesceAndValidate(c, values)
 	}
 	return err
 }
 
-// sound refuses values that the chart's schema does not know. What else cannot work,
+// coalesceAndValidate refuses values that the chart's schema does not know. What else cannot work,
 // the templates refuse.
-func sound(c *chart.Chart, values map[string]any) (common map[string]any, err error) {
+func coalesceAndValidate(c *chart.Chart, values map[string]any) (common map[string]any, err error) {
 	all, err := util.CoalesceValues(c, values)
 	if err != nil {
 		return nil, cmdline.Usage(err, "check --set and --values")
 	}
 	if err := util.ValidateAgainstSchema(c, all); err != nil {
-		return nil, cmdline.Usage(schemaSays(err), cmp.Or(meant(c.Schema, values), checkValues))
+		return nil, cmdline.Usage(schemaError(err), cmp.Or(suggestValues(c.Schema, values), valuesHint))
 	}
 	return all, nil
 }
 
-// checkValues is what to do about values that the chart refuses.
-const checkValues = "check --set, --values and the variables: the chart's README lists all values"
+// valuesHint is what to do about values that the chart refuses.
+const valuesHint = "check --set, --values and the variables: the chart's README lists all values"

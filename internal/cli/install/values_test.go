@@ -13,7 +13,7 @@ import (
 )
 
 func isUsage(err error) bool {
-	return cmdline.Status(err) == cmdline.StatusUsage
+	return cmdline.ExitCode(err) == cmdline.ExitUsage
 }
 
 func chartOf(t *testing.T) fs.FS {
@@ -81,12 +81,12 @@ func TestAVariableThatMeansNothingIsWarnedAboutWithTheNearestName(t *testing.T) 
 }
 
 func TestEveryVariableNamesAValueThatTheChartHas(t *testing.T) {
-	c, err := load(chartOf(t))
+	c, err := loadChart(chartOf(t))
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, v := range Variables() {
-		if v.Value != "" && look(c.Values, v.Value) == nil {
+		if v.Value != "" && lookupValue(c.Values, v.Value) == nil {
 			t.Errorf("%s sets %s, which the chart has no default for", v.Name, v.Value)
 		}
 	}
@@ -103,7 +103,7 @@ func TestWhatIsLaterWins(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	s := Settings{
+	s := ValueSources{
 		Environ: []string{claimVariable + "=variable", gatewayVariable + "=false"},
 		Files:   []string{file, later},
 		Set:     []string{"nodeMountGateway.sharedFilesystemClaim=set", "nodeMountGateway.events=false"},
@@ -117,13 +117,13 @@ func TestWhatIsLaterWins(t *testing.T) {
 	}
 	s.Claim = "flag"
 	got, _, err = s.Values()
-	if err != nil || look(got, claimValue) != "flag" || look(got, enabledValue) != true {
+	if err != nil || lookupValue(got, claimValue) != "flag" || lookupValue(got, enabledValue) != true {
 		t.Errorf("--claim: got %v, %v", got, err)
 	}
 }
 
 func TestSettingsThatCannotBeReadAreErrorsOfUsage(t *testing.T) {
-	for name, s := range map[string]Settings{
+	for name, s := range map[string]ValueSources{
 		"no file":   {Files: []string{"/nonexistent/values.yaml"}},
 		"no YAML":   {Files: []string{"values_test.go"}},
 		"no value":  {Set: []string{"novalue"}},
@@ -168,7 +168,7 @@ func TestTheChartIsRenderedWithoutACluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	objects, err := parse(text, "here")
+	objects, err := parseManifest(text, "here")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -191,7 +191,7 @@ func TestAKeyThatTheChartDoesNotHaveIsAskedAbout(t *testing.T) {
 		"nodeMountGateway.maxMountsPerPod=many": "check --set",
 		"image.tag=2916926":                     "use --set-string image.tag=2916926",
 	} {
-		values, _, err := Settings{Claim: "homes", Set: []string{set}}.Values()
+		values, _, err := ValueSources{Claim: "homes", Set: []string{set}}.Values()
 		if err != nil {
 			t.Fatal(err)
 		}

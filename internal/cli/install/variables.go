@@ -17,9 +17,9 @@ type Variable struct {
 	Name string
 	// Value is where in the chart's values it goes; "" is nowhere.
 	Value string
-	// Switch: it is true, false, 1 or 0.
-	Switch bool
-	What   string
+	// Bool: it is true, false, 1 or 0.
+	Bool        bool
+	Description string
 }
 
 const (
@@ -63,7 +63,7 @@ func FromEnvironment(environ []string) (values map[string]any, warnings []string
 		if !ok {
 			if strings.HasPrefix(name, variablePrefix) {
 				hint := "`--set` sets what has no variable"
-				if nearest := cmdline.Nearest(name, slices.Sorted(maps.Keys(known)), farthest); nearest != "" {
+				if nearest := cmdline.Nearest(name, slices.Sorted(maps.Keys(known)), maxVariableDistance); nearest != "" {
 					hint = "is " + nearest + " meant?"
 				}
 				warnings = append(warnings, name+" is set and not read: "+hint)
@@ -73,50 +73,50 @@ func FromEnvironment(environ []string) (values map[string]any, warnings []string
 		if text == "" {
 			continue
 		}
-		value, err := v.read(text)
+		value, err := v.parse(text)
 		if err != nil {
 			return nil, nil, err
 		}
 		if v.Value != "" {
-			set(values, v.Value, value)
+			setValue(values, v.Value, value)
 		}
 	}
 	slices.Sort(warnings)
 	return values, warnings, nil
 }
 
-func (v Variable) read(text string) (any, error) {
-	if !v.Switch {
+func (v Variable) parse(text string) (any, error) {
+	if !v.Bool {
 		return text, nil
 	}
 	on := text == "true" || text == "1"
 	switch {
 	case !on && text != "false" && text != "0":
-		return nil, cmdline.Usage(fmt.Errorf("%s is %.80q", v.Name, text), "it is true, false, 1 or 0: "+v.What)
+		return nil, cmdline.Usage(fmt.Errorf("%s is %.80q", v.Name, text), "it is true, false, 1 or 0: "+v.Description)
 	case v.Name == enabledVariable && !on:
 		return nil, cmdline.Usage(fmt.Errorf("%s is %s", v.Name, text), "unset it to install; `node-mounts uninstall` takes away what is installed")
 	}
 	return on, nil
 }
 
-// farthest is how many letters apart two names may be and still be taken for the
+// maxVariableDistance is how many letters apart two names may be and still be taken for the
 // same one, mistyped.
-const farthest = 5
+const maxVariableDistance = 5
 
-// set puts a value at a path with dots. What it cannot pass through, the chart's schema
+// setValue puts a value at a path with dots. What it cannot pass through, the chart's schema
 // refuses.
-func set(values map[string]any, path string, value any) {
+func setValue(values map[string]any, path string, value any) {
 	_ = unstructured.SetNestedField(values, value, strings.Split(path, ".")...)
 }
 
-// look finds what is at a path with dots, nil when there is nothing.
-func look(values map[string]any, path string) any {
+// lookupValue finds what is at a path with dots, nil when there is nothing.
+func lookupValue(values map[string]any, path string) any {
 	found, _, _ := unstructured.NestedFieldNoCopy(values, strings.Split(path, ".")...)
 	return found
 }
 
-// text is what look finds, "" where it is no text.
-func text(values map[string]any, path string) string {
-	found, _ := look(values, path).(string)
+// stringValue is what look finds, "" where it is no text.
+func stringValue(values map[string]any, path string) string {
+	found, _ := lookupValue(values, path).(string)
 	return found
 }

@@ -38,15 +38,15 @@ func (c Cluster) withInstaller(ctx context.Context, values map[string]any) (map[
 		user = review.Status.UserInfo.Username
 	}
 	installer := map[string]any{}
-	set(installer, installedByValue, user)
+	setValue(installer, installedByValue, user)
 	return loader.MergeMaps(values, installer), nil
 }
 
 // writers describes who may grant once the release is applied.
-func (t *todo) writers() string {
+func (t *plan) writers() string {
 	for _, o := range t.objects {
-		if o.GetKind() == "ValidatingAdmissionPolicy" && o.GetLabels()[agentclient.ComponentLabel] == verify.GrantsPolicy && !t.serving.OpenGrants {
-			return verify.Writers(o.GetAnnotations())
+		if o.GetKind() == "ValidatingAdmissionPolicy" && o.GetLabels()[agentclient.ComponentLabel] == verify.GrantsPolicy && !t.settings.OpenGrants {
+			return verify.DescribeWriters(o.GetAnnotations())
 		}
 	}
 	return "anyone who may patch or create Pods in a served namespace"
@@ -54,37 +54,37 @@ func (t *todo) writers() string {
 
 // userLabels returns the keys of the Pod labels that decide whose folders a Pod gets.
 func userLabels(all map[string]any) []string {
-	labels, _ := look(all, "controller.labels").(map[string]any)
+	labels, _ := lookupValue(all, "controller.labels").(map[string]any)
 	return slices.Sorted(maps.Keys(labels))
 }
 
 // checkGrants looks for grants and user labels that this installation would be the first
 // to act on. Admission only sees writes, so any tenant may have put them there.
-func (c Cluster) checkGrants(ctx context.Context, r Request, t *todo) ([]Row, error) {
+func (c Cluster) checkGrants(ctx context.Context, r Request, t *plan) ([]Row, error) {
 	var guarded namespaces
-	if installed(t.last) && t.was.Names == t.serving.Names {
-		guarded = served(t.before)
+	if installed(t.last) && t.oldSettings.Names == t.settings.Names {
+		guarded = servedNamespaces(t.oldValues)
 	}
-	keys, guardedKeys := userLabels(t.all), userLabels(t.before)
+	keys, guardedKeys := userLabels(t.allValues), userLabels(t.oldValues)
 	newKeys := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return slices.Contains(guardedKeys, key) })
-	if len(served(t.all).without(guarded))+len(newKeys) == 0 {
+	if len(servedNamespaces(t.allValues).without(guarded))+len(newKeys) == 0 {
 		return nil, nil
 	}
-	pods, err := c.pods(ctx, served(t.all))
+	pods, err := c.listPods(ctx, servedNamespaces(t.allValues))
 	if apierrors.IsForbidden(err) {
-		return []Row{rowOf(rowGrants, "", verify.Fail, "could not be checked: "+err.Error(), "this needs list on pods in the served namespaces")}, nil
+		return []Row{newRow(rowGrants, "", verify.Fail, "could not be checked: "+err.Error(), "this needs list on pods in the served namespaces")}, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("looking for Pods with grants: %w", err)
 	}
 	var found []string
 	for _, p := range pods {
-		granted := !t.serving.OpenGrants && len(grant.Decode(p.Annotations[t.serving.Names.Mounts]).Mounts) > 0
+		granted := !t.settings.OpenGrants && len(grant.Decode(p.Annotations[t.settings.Names.Mounts]).Mounts) > 0
 		unchecked := keys
 		if guarded.has(p.Namespace) {
 			granted, unchecked = false, newKeys
 		}
-		labelled := metav1.HasLabel(p.ObjectMeta, t.serving.Names.Label) &&
+		labelled := metav1.HasLabel(p.ObjectMeta, t.settings.Names.Label) &&
 			slices.ContainsFunc(unchecked, func(key string) bool { return metav1.HasLabel(p.ObjectMeta, key) })
 		if (granted || labelled) && p.Status.Phase != corev1.PodSucceeded && p.Status.Phase != corev1.PodFailed {
 			found = append(found, p.Namespace+"/"+p.Name)
@@ -93,10 +93,10 @@ func (c Cluster) checkGrants(ctx context.Context, r Request, t *todo) ([]Row, er
 	if len(found) == 0 {
 		return []Row{{Check: rowGrants, Status: verify.OK, Detail: "none"}}, nil
 	}
-	detail := "no admission policy has checked the grants or user labels of " + listed(found)
+	detail := "no admission policy has checked the grants or user labels of " + joinNames(found)
 	if r.KeepGrants {
 		return []Row{{Check: rowGrants, Status: verify.OK, Detail: detail + "; --keep-grants accepts them"}}, nil
 	}
-	return []Row{rowOf(rowGrants, "", verify.Fail, detail,
+	return []Row{newRow(rowGrants, "", verify.Fail, detail,
 		"any tenant may have written them: review them (`node-mounts status POD -n NAMESPACE`), then delete those Pods, or accept them with --keep-grants")}, nil
 }

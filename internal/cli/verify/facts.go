@@ -46,29 +46,29 @@ type Settings struct {
 	SandboxedRuntimes []string
 }
 
-// Known is something that was looked up, or why it could not be.
-type Known[T any] struct {
+// Fetched is something that was looked up, or why it could not be.
+type Fetched[T any] struct {
 	Value T
 	Err   error
 }
 
-// NodeAnswer is what became of asking the agent of one node.
-type NodeAnswer struct {
+// AgentResponse is what became of asking the agent of one node.
+type AgentResponse struct {
 	Node string
 	// Pod is the agent's; "" where none runs.
 	Pod   string
 	Ready bool
-	// Document is what the agent tells of its node. Without it Err says why there is
+	// View is what the agent tells of its node. Without it Err says why there is
 	// none: it is ErrNoGateway where the agent was asked and serves none.
-	Document *nodeview.Node
-	Err      error
+	View *nodeview.Node
+	Err  error
 }
 
 // ErrNoGateway is that an agent's container answers and no gateway in it.
 var ErrNoGateway = errors.New("the agent runs and does not serve /gateway")
 
-// silent tells whether the agent was asked, and had nothing to tell.
-func (a NodeAnswer) silent() bool { return a.Document == nil && errors.Is(a.Err, ErrNoGateway) }
+// noGateway tells whether the agent was asked, and had nothing to tell.
+func (a AgentResponse) noGateway() bool { return a.View == nil && errors.Is(a.Err, ErrNoGateway) }
 
 // Account is a service account.
 type Account struct {
@@ -90,8 +90,8 @@ func (a Account) groups() []string {
 	return []string{accountsGroup, accountsGroup + ":" + a.Namespace, "system:authenticated"}
 }
 
-// Question is one thing that an account may or may not do.
-type Question struct {
+// Permission is one thing that an account may or may not do.
+type Permission struct {
 	Account
 	// Resource has its API group after a dot, as in kubectl.
 	Verb, Resource, Subresource string
@@ -109,74 +109,74 @@ type Address struct {
 type Facts struct {
 	Settings Settings
 
-	// Searched are the namespaces in which agents were looked for.
-	Searched []string
+	// SearchedNamespaces are the namespaces in which agents were looked for.
+	SearchedNamespaces []string
 	// DaemonSets are the agents'; Others are all others in their namespaces.
-	DaemonSets Known[[]appsv1.DaemonSet]
-	Others     Known[[]appsv1.DaemonSet]
-	Answers    Known[[]NodeAnswer]
-	Nodes      Known[[]corev1.Node]
+	DaemonSets      Fetched[[]appsv1.DaemonSet]
+	OtherDaemonSets Fetched[[]appsv1.DaemonSet]
+	Responses       Fetched[[]AgentResponse]
+	Nodes           Fetched[[]corev1.Node]
 	// Operators are the Deployments of the Operator's name.
-	Operators Known[[]appsv1.Deployment]
+	Operators Fetched[[]appsv1.Deployment]
 	// Claim is the one the agents mount, nil where they mount none.
-	Claim Known[*corev1.PersistentVolumeClaim]
+	Claim Fetched[*corev1.PersistentVolumeClaim]
 	// Pods are those that carry the gateway's label or its volume and have not
 	// finished.
-	Pods Known[[]corev1.Pod]
+	Pods Fetched[[]corev1.Pod]
 	// Handlers are the runtime classes' handlers, by name.
-	Handlers Known[map[string]string]
-	// Policies are the network policies in the agents' namespaces; API is where the
+	Handlers Fetched[map[string]string]
+	// NetworkPolicies are the network policies in the agents' namespaces; API is where the
 	// API server is.
-	Policies Known[[]networkingv1.NetworkPolicy]
-	API      Known[[]Address]
-	// Admission are the chart's admission policies that deny requests.
-	Admission Known[[]admissionv1.ValidatingAdmissionPolicy]
+	NetworkPolicies Fetched[[]networkingv1.NetworkPolicy]
+	APIAddresses    Fetched[[]Address]
+	// AdmissionPolicies are the chart's admission policies that deny requests.
+	AdmissionPolicies Fetched[[]admissionv1.ValidatingAdmissionPolicy]
 	// Namespaces are the served namespaces that exist.
-	Namespaces Known[[]corev1.Namespace]
+	Namespaces Fetched[[]corev1.Namespace]
 	// Controllers are those of PodMounts. The rest is looked up where there is one: the CRD,
 	// nil where it does not exist, and the service accounts of the served namespaces.
-	Controllers Known[[]appsv1.Deployment]
-	Definition  Known[*metav1.PartialObjectMetadata]
-	Accounts    Known[[]Account]
+	Controllers Fetched[[]appsv1.Deployment]
+	CRD         Fetched[*metav1.PartialObjectMetadata]
+	Accounts    Fetched[[]Account]
 	// Relays are those for folders of people's computers.
-	Relays Known[[]appsv1.Deployment]
+	Relays Fetched[[]appsv1.Deployment]
 	// Automount is what each account of the runtimes says, nil where the account
 	// does not exist; an account that says nothing automounts.
-	Automount map[Account]Known[*bool]
-	// May are the answers to the questions that questions lists.
-	May map[Question]Known[bool]
+	Automount map[Account]Fetched[*bool]
+	// Allowed are the answers to the questions that questions lists.
+	Allowed map[Permission]Fetched[bool]
 }
 
-// documents are the answers that have one.
-func (f Facts) documents() []nodeview.Node {
-	var docs []nodeview.Node
-	for _, a := range f.Answers.Value {
-		if a.Document != nil {
-			docs = append(docs, *a.Document)
+// views are the answers that have one.
+func (f Facts) views() []nodeview.Node {
+	var views []nodeview.Node
+	for _, a := range f.Responses.Value {
+		if a.View != nil {
+			views = append(views, *a.View)
 		}
 	}
-	return docs
+	return views
 }
 
-// served are the namespaces to check; [""] is all.
-func (f Facts) served() []string {
+// checkedNamespaces are the namespaces to check; [""] is all.
+func (f Facts) checkedNamespaces() []string {
 	if f.Settings.Namespace != "" {
 		return []string{f.Settings.Namespace}
 	}
-	return f.agentsServe()
+	return f.servedNamespaces()
 }
 
-// agentsServe returns the namespaces whose Pods the agents serve; [""] is all.
-func (f Facts) agentsServe() []string {
+// servedNamespaces returns the namespaces whose Pods the agents serve; [""] is all.
+func (f Facts) servedNamespaces() []string {
 	var all []string
-	for _, d := range f.documents() {
+	for _, d := range f.views() {
 		if len(d.Namespaces) == 0 {
 			return []string{""}
 		}
 		all = append(all, d.Namespaces...)
 	}
 	if len(all) == 0 {
-		all = Served(f.DaemonSets.Value)
+		all = ServedNamespaces(f.DaemonSets.Value)
 	}
 	switch {
 	case len(all) == 0:
@@ -188,12 +188,12 @@ func (f Facts) agentsServe() []string {
 	return slices.Compact(all)
 }
 
-// Served are the namespaces whose Pods the agents of these DaemonSets serve, "" for all
+// ServedNamespaces are the namespaces whose Pods the agents of these DaemonSets serve, "" for all
 // of them. There is none where a DaemonSet does not say it.
-func Served(sets []appsv1.DaemonSet) []string {
+func ServedNamespaces(sets []appsv1.DaemonSet) []string {
 	var all []string
 	for _, ds := range sets {
-		list, ok := setting(ds, "DATALAYER_RUNTIMES_NAMESPACE", "namespace")
+		list, ok := agentSetting(ds, "DATALAYER_RUNTIMES_NAMESPACE", "namespace")
 		if !ok {
 			return nil
 		}
@@ -229,7 +229,7 @@ func (f Facts) runtimeAccounts() []Account {
 			all = append(all, a)
 		}
 	}
-	for _, ns := range f.served() {
+	for _, ns := range f.checkedNamespaces() {
 		if ns != "" {
 			add(Account{ns, f.Settings.RuntimeAccount})
 		}
@@ -250,8 +250,8 @@ func accountOf(p corev1.Pod) Account {
 	return Account{p.Namespace, p.Spec.ServiceAccountName}
 }
 
-// driver is the agent's container, whatever else its Pod has.
-func driver(ds appsv1.DaemonSet) corev1.Container {
+// agentContainer is the agent's container, whatever else its Pod has.
+func agentContainer(ds appsv1.DaemonSet) corev1.Container {
 	containers := ds.Spec.Template.Spec.Containers
 	for _, c := range containers {
 		if c.Name == agentclient.Container {
@@ -264,11 +264,11 @@ func driver(ds appsv1.DaemonSet) corev1.Container {
 	return corev1.Container{}
 }
 
-// setting is what the agent's container says about a setting, as flag or as
+// agentSetting is what the agent's container says about a setting, as flag or as
 // variable; "" is none. A flag wins, as it does in the agent.
-func setting(ds appsv1.DaemonSet, variable, flag string) (string, bool) {
-	c := driver(ds)
-	if value, ok := given(slices.Concat(c.Command, c.Args), flag); ok {
+func agentSetting(ds appsv1.DaemonSet, variable, flag string) (string, bool) {
+	c := agentContainer(ds)
+	if value, ok := flagValue(slices.Concat(c.Command, c.Args), flag); ok {
 		return value, true
 	}
 	for _, e := range c.Env {
@@ -279,8 +279,8 @@ func setting(ds appsv1.DaemonSet, variable, flag string) (string, bool) {
 	return "", false
 }
 
-// given is the value of a flag among arguments.
-func given(args []string, flag string) (string, bool) {
+// flagValue is the value of a flag among arguments.
+func flagValue(args []string, flag string) (string, bool) {
 	if flag == "" {
 		return "", false
 	}
@@ -297,10 +297,10 @@ func given(args []string, flag string) (string, bool) {
 
 // claimPath is where the agent has the claim, "" where it was told of none.
 func (f Facts) claimPath(ds appsv1.DaemonSet) string {
-	if docs := f.documents(); len(docs) > 0 {
-		return docs[0].Facts.Claim.Path
+	if views := f.views(); len(views) > 0 {
+		return views[0].Facts.Claim.Path
 	}
-	if path, ok := setting(ds, "DATALAYER_SHARED_FS_MOUNT_PATH", "shared-root"); ok {
+	if path, ok := agentSetting(ds, "DATALAYER_SHARED_FS_MOUNT_PATH", "shared-root"); ok {
 		return path
 	}
 	return nodeview.DefaultSharedRoot
@@ -309,7 +309,7 @@ func (f Facts) claimPath(ds appsv1.DaemonSet) string {
 // claimVolume is the volume that the agent's container has at the claim's path.
 func (f Facts) claimVolume(ds appsv1.DaemonSet) *corev1.Volume {
 	path := f.claimPath(ds)
-	for _, m := range driver(ds).VolumeMounts {
+	for _, m := range agentContainer(ds).VolumeMounts {
 		if m.MountPath != path {
 			continue
 		}
@@ -330,11 +330,11 @@ func (f Facts) claimName(ds appsv1.DaemonSet) string {
 	return ""
 }
 
-// settle fills in the settings that are empty.
-func (f *Facts) settle() {
+// applyDefaults fills in the settings that are empty.
+func (f *Facts) applyDefaults() {
 	said := func(flag string) string {
 		for _, ds := range f.DaemonSets.Value {
-			if v, ok := setting(ds, "", flag); ok {
+			if v, ok := agentSetting(ds, "", flag); ok {
 				return v
 			}
 		}
@@ -344,7 +344,7 @@ func (f *Facts) settle() {
 	if s.Names == (grant.Names{}) {
 		s.Names = grant.NamesFor(said("annotation-prefix"))
 	}
-	for _, d := range f.documents() {
+	for _, d := range f.views() {
 		s.Volume = cmp.Or(s.Volume, d.VolumeName)
 	}
 	s.Volume = cmp.Or(s.Volume, said("volume-name"), grant.DefaultVolumeName)

@@ -43,7 +43,7 @@ type Agents interface {
 	// Nodes returns an answer for every node that an agent runs on or should: one
 	// that could not be asked costs the others nothing. An error means that nobody
 	// could be.
-	Nodes(ctx context.Context) ([]NodeAnswer, error)
+	Nodes(ctx context.Context) ([]AgentResponse, error)
 }
 
 // Cluster is what facts are gathered from.
@@ -56,42 +56,42 @@ type Cluster struct {
 // Gather finds out all that Judge needs. What cannot be read is noted with the
 // reason, and costs the rest nothing.
 func Gather(ctx context.Context, c Cluster) Facts {
-	f := Facts{Settings: c.Settings, Automount: map[Account]Known[*bool]{}, May: map[Question]Known[bool]{}}
-	homes, _ := agentclient.Namespaces(ctx, c.API, c.Settings.AgentNamespace) // f.Admission has the same error
-	f.Searched = homes
-	f.DaemonSets = known(agentclient.DaemonSets(ctx, c.API, homes))
-	f.Answers = known(c.Agents.Nodes(ctx))
-	for i, a := range f.Answers.Value {
-		if a.Document == nil && a.Err == nil {
-			f.Answers.Value[i].Err = ErrNoGateway
+	f := Facts{Settings: c.Settings, Automount: map[Account]Fetched[*bool]{}, Allowed: map[Permission]Fetched[bool]{}}
+	agentNamespaces, _ := agentclient.Namespaces(ctx, c.API, c.Settings.AgentNamespace) // f.Admission has the same error
+	f.SearchedNamespaces = agentNamespaces
+	f.DaemonSets = fetched(agentclient.DaemonSets(ctx, c.API, agentNamespaces))
+	f.Responses = fetched(c.Agents.Nodes(ctx))
+	for i, a := range f.Responses.Value {
+		if a.View == nil && a.Err == nil {
+			f.Responses.Value[i].Err = ErrNoGateway
 		}
 	}
-	f.settle()
+	f.applyDefaults()
 	c.Settings = f.Settings
-	f.Nodes = known(c.nodes(ctx))
-	f.Operators = known(c.operators(ctx))
-	f.Pods = known(c.pods(ctx, f.served()))
-	f.Handlers = known(c.handlers(ctx))
-	f.Policies = known(c.policies(ctx, f.agentNamespaces()))
-	f.API = known(c.addresses(ctx))
-	f.Others = known(c.others(ctx, f))
-	f.Claim = known(c.claim(ctx, f))
-	f.Controllers = known(c.deployments(ctx, f.agentNamespaces(), agentclient.ControllerSelector))
-	f.Relays = known(c.deployments(ctx, f.agentNamespaces(), agentclient.RelaySelector))
-	f.Admission = known(c.admission(ctx))
-	f.Namespaces = known(c.namespaces(ctx, f.served()))
+	f.Nodes = fetched(c.nodes(ctx))
+	f.Operators = fetched(c.operators(ctx))
+	f.Pods = fetched(c.pods(ctx, f.checkedNamespaces()))
+	f.Handlers = fetched(c.handlers(ctx))
+	f.NetworkPolicies = fetched(c.networkPolicies(ctx, f.agentNamespaces()))
+	f.APIAddresses = fetched(c.apiAddresses(ctx))
+	f.OtherDaemonSets = fetched(c.otherDaemonSets(ctx, f))
+	f.Claim = fetched(c.claim(ctx, f))
+	f.Controllers = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.ControllerSelector))
+	f.Relays = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.RelaySelector))
+	f.AdmissionPolicies = fetched(c.admissionPolicies(ctx))
+	f.Namespaces = fetched(c.namespaces(ctx, f.checkedNamespaces()))
 	if len(f.Controllers.Value) > 0 {
-		f.Definition = known(c.definition(ctx))
-		f.Accounts = known(c.accounts(ctx, f))
+		f.CRD = fetched(c.crd(ctx))
+		f.Accounts = fetched(c.accounts(ctx, f))
 	}
 	for _, a := range f.runtimeAccounts() {
-		f.Automount[a] = known(c.automount(ctx, a))
+		f.Automount[a] = fetched(c.automount(ctx, a))
 	}
-	c.ask(ctx, f)
+	c.reviewPermissions(ctx, f)
 	return f
 }
 
-func known[T any](value T, err error) Known[T] { return Known[T]{value, err} }
+func fetched[T any](value T, err error) Fetched[T] { return Fetched[T]{value, err} }
 
 func (f Facts) agentNamespaces() []string {
 	var all []string
@@ -103,9 +103,9 @@ func (f Facts) agentNamespaces() []string {
 	return all
 }
 
-// list reads a list in pages: an answer with every Pod of a large cluster is a
+// listPaged reads a list in pages: an answer with every Pod of a large cluster is a
 // burden on the API server.
-func list[T any](ctx context.Context, opts metav1.ListOptions, read func(context.Context, metav1.ListOptions) (runtime.Object, error)) ([]T, error) {
+func listPaged[T any](ctx context.Context, opts metav1.ListOptions, read func(context.Context, metav1.ListOptions) (runtime.Object, error)) ([]T, error) {
 	var all []T
 	err := pager.New(read).EachListItem(ctx, opts, func(o runtime.Object) error {
 		item, ok := o.(any).(*T)
@@ -119,13 +119,13 @@ func list[T any](ctx context.Context, opts metav1.ListOptions, read func(context
 }
 
 func (c Cluster) daemonSets(ctx context.Context, namespace string) ([]appsv1.DaemonSet, error) {
-	return list[appsv1.DaemonSet](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+	return listPaged[appsv1.DaemonSet](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
 		return c.API.AppsV1().DaemonSets(namespace).List(ctx, o)
 	})
 }
 
-// others are the DaemonSets beside the agents: one of them may hold the claim.
-func (c Cluster) others(ctx context.Context, f Facts) ([]appsv1.DaemonSet, error) {
+// otherDaemonSets are the DaemonSets beside the agents: one of them may hold the claim.
+func (c Cluster) otherDaemonSets(ctx context.Context, f Facts) ([]appsv1.DaemonSet, error) {
 	var all []appsv1.DaemonSet
 	for _, ns := range f.agentNamespaces() {
 		found, err := c.daemonSets(ctx, ns)
@@ -142,14 +142,14 @@ func (c Cluster) others(ctx context.Context, f Facts) ([]appsv1.DaemonSet, error
 }
 
 func (c Cluster) nodes(ctx context.Context) ([]corev1.Node, error) {
-	return list[corev1.Node](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+	return listPaged[corev1.Node](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
 		return c.API.CoreV1().Nodes().List(ctx, o)
 	})
 }
 
 func (c Cluster) operators(ctx context.Context) ([]appsv1.Deployment, error) {
 	opts := metav1.ListOptions{FieldSelector: "metadata.name=" + c.Settings.Operator}
-	return list[appsv1.Deployment](ctx, opts, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+	return listPaged[appsv1.Deployment](ctx, opts, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
 		return c.API.AppsV1().Deployments(c.Settings.OperatorNamespace).List(ctx, o)
 	})
 }
@@ -157,7 +157,7 @@ func (c Cluster) operators(ctx context.Context) ([]appsv1.Deployment, error) {
 func (c Cluster) pods(ctx context.Context, namespaces []string) ([]corev1.Pod, error) {
 	var gateway []corev1.Pod
 	for _, ns := range namespaces {
-		all, err := list[corev1.Pod](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+		all, err := listPaged[corev1.Pod](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
 			return c.API.CoreV1().Pods(ns).List(ctx, o)
 		})
 		if err != nil {
@@ -165,7 +165,7 @@ func (c Cluster) pods(ctx context.Context, namespaces []string) ([]corev1.Pod, e
 		}
 		for _, p := range all {
 			finished := p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
-			if !finished && (carries(p, c.Settings.Names.Label) || volumeOf(p, c.Settings.Volume) != nil) {
+			if !finished && (hasGatewayLabel(p, c.Settings.Names.Label) || findVolume(p, c.Settings.Volume) != nil) {
 				gateway = append(gateway, p)
 			}
 		}
@@ -185,7 +185,7 @@ func (c Cluster) handlers(ctx context.Context) (map[string]string, error) {
 	return handlers, nil
 }
 
-func (c Cluster) policies(ctx context.Context, namespaces []string) ([]networkingv1.NetworkPolicy, error) {
+func (c Cluster) networkPolicies(ctx context.Context, namespaces []string) ([]networkingv1.NetworkPolicy, error) {
 	var all []networkingv1.NetworkPolicy
 	for _, ns := range namespaces {
 		found, err := c.API.NetworkingV1().NetworkPolicies(ns).List(ctx, metav1.ListOptions{})
@@ -197,15 +197,15 @@ func (c Cluster) policies(ctx context.Context, namespaces []string) ([]networkin
 	return all, nil
 }
 
-// addresses are the API server's: the service, as Pods are told by their
+// apiAddresses are the API server's: the service, as Pods are told by their
 // environment, and the endpoints behind it.
-func (c Cluster) addresses(ctx context.Context) ([]Address, error) {
+func (c Cluster) apiAddresses(ctx context.Context) ([]Address, error) {
 	const name = "kubernetes"
 	service, err := c.API.CoreV1().Services(metav1.NamespaceDefault).Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
 		return nil, err
 	}
-	slicesOf, err := c.API.DiscoveryV1().EndpointSlices(metav1.NamespaceDefault).List(ctx,
+	endpointSlices, err := c.API.DiscoveryV1().EndpointSlices(metav1.NamespaceDefault).List(ctx,
 		metav1.ListOptions{LabelSelector: discoveryv1.LabelServiceName + "=" + name})
 	if err != nil {
 		return nil, err
@@ -219,7 +219,7 @@ func (c Cluster) addresses(ctx context.Context) ([]Address, error) {
 	for _, p := range service.Spec.Ports {
 		add(service.Spec.ClusterIP, p.Port)
 	}
-	for _, s := range slicesOf.Items {
+	for _, s := range endpointSlices.Items {
 		for _, p := range s.Ports {
 			for _, e := range s.Endpoints {
 				for _, ip := range e.Addresses {
@@ -243,7 +243,7 @@ func (c Cluster) claim(ctx context.Context, f Facts) (*corev1.PersistentVolumeCl
 			continue
 		}
 		pvc, err := c.API.CoreV1().PersistentVolumeClaims(ds.Namespace).Get(ctx, name, metav1.GetOptions{})
-		if notfound.Said(err, "persistentvolumeclaims", name) {
+		if notfound.IsConfirmed(err, "persistentvolumeclaims", name) {
 			return nil, nil
 		}
 		return pvc, err
@@ -264,11 +264,11 @@ func (c Cluster) deployments(ctx context.Context, namespaces []string, selector 
 	return all, nil
 }
 
-func (c Cluster) definition(ctx context.Context) (*metav1.PartialObjectMetadata, error) {
+func (c Cluster) crd(ctx context.Context) (*metav1.PartialObjectMetadata, error) {
 	const resource = "customresourcedefinitions"
-	answer := c.API.CoreV1().RESTClient().Get().AbsPath("/apis/apiextensions.k8s.io/v1", resource, definitionName).Do(ctx)
+	answer := c.API.CoreV1().RESTClient().Get().AbsPath("/apis/apiextensions.k8s.io/v1", resource, crdName).Do(ctx)
 	err := answer.Error() // Raw's own says less
-	if notfound.Said(err, resource, definitionName) {
+	if notfound.IsConfirmed(err, resource, crdName) {
 		return nil, nil
 	}
 	if err != nil {
@@ -279,8 +279,8 @@ func (c Cluster) definition(ctx context.Context) (*metav1.PartialObjectMetadata,
 	return &crd, json.Unmarshal(text, &crd)
 }
 
-// admission are the chart's policies whose binding denies. A cluster before 1.30 has none.
-func (c Cluster) admission(ctx context.Context) ([]admissionv1.ValidatingAdmissionPolicy, error) {
+// admissionPolicies are the chart's policies whose binding denies. A cluster before 1.30 has none.
+func (c Cluster) admissionPolicies(ctx context.Context) ([]admissionv1.ValidatingAdmissionPolicy, error) {
 	api := c.API.AdmissionregistrationV1()
 	bindings, err := api.ValidatingAdmissionPolicyBindings().List(ctx, metav1.ListOptions{})
 	if apierrors.IsNotFound(err) {
@@ -295,18 +295,18 @@ func (c Cluster) admission(ctx context.Context) ([]admissionv1.ValidatingAdmissi
 	}
 	return slices.DeleteFunc(policies.Items, func(p admissionv1.ValidatingAdmissionPolicy) bool {
 		return !slices.ContainsFunc(bindings.Items, func(b admissionv1.ValidatingAdmissionPolicyBinding) bool {
-			return b.Spec.PolicyName == p.Name && slices.Contains(b.Spec.ValidationActions, admissionv1.Deny) && !narrows(b.Spec.MatchResources)
+			return b.Spec.PolicyName == p.Name && slices.Contains(b.Spec.ValidationActions, admissionv1.Deny) && !exemptsRequests(b.Spec.MatchResources)
 		})
 	}), nil
 }
 
-// narrows reports whether a binding exempts requests from its policy. The chart's do not.
-func narrows(m *admissionv1.MatchResources) bool {
+// exemptsRequests reports whether a binding exempts requests from its policy. The chart's do not.
+func exemptsRequests(m *admissionv1.MatchResources) bool {
 	return m != nil && m.NamespaceSelector.Size()+m.ObjectSelector.Size()+len(m.ResourceRules)+len(m.ExcludeResourceRules) > 0
 }
 
 func (c Cluster) namespaces(ctx context.Context, served []string) ([]corev1.Namespace, error) {
-	all, err := list[corev1.Namespace](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+	all, err := listPaged[corev1.Namespace](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
 		return c.API.CoreV1().Namespaces().List(ctx, o)
 	})
 	return slices.DeleteFunc(all, func(n corev1.Namespace) bool { return !slices.Contains(served, "") && !slices.Contains(served, n.Name) }), err
@@ -315,8 +315,8 @@ func (c Cluster) namespaces(ctx context.Context, served []string) ([]corev1.Name
 // accounts returns the service accounts that tenants can run Pods as.
 func (c Cluster) accounts(ctx context.Context, f Facts) ([]Account, error) {
 	var all []Account
-	for _, ns := range f.served() {
-		found, err := list[corev1.ServiceAccount](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+	for _, ns := range f.checkedNamespaces() {
+		found, err := listPaged[corev1.ServiceAccount](ctx, metav1.ListOptions{}, func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
 			return c.API.CoreV1().ServiceAccounts(ns).List(ctx, o)
 		})
 		if err != nil {
@@ -334,37 +334,37 @@ func (c Cluster) accounts(ctx context.Context, f Facts) ([]Account, error) {
 func (c Cluster) automount(ctx context.Context, a Account) (*bool, error) {
 	account, err := c.API.CoreV1().ServiceAccounts(a.Namespace).Get(ctx, a.Name, metav1.GetOptions{})
 	switch {
-	case notfound.Said(err, "serviceaccounts", a.Name):
+	case notfound.IsConfirmed(err, "serviceaccounts", a.Name):
 		return nil, nil
 	case err != nil:
 		return nil, err
 	case account.AutomountServiceAccountToken == nil:
-		yes := true
-		return &yes, nil
+		allowed := true
+		return &allowed, nil
 	}
 	return account.AutomountServiceAccountToken, nil
 }
 
-// ask puts every question to the API server's authorizers, a few at a time.
-func (c Cluster) ask(ctx context.Context, f Facts) {
+// reviewPermissions puts every question to the API server's authorizers, a few at a time.
+func (c Cluster) reviewPermissions(ctx context.Context, f Facts) {
 	const together = 8
 	var mu sync.Mutex
-	var asking errgroup.Group
-	asking.SetLimit(together)
-	for _, q := range f.questions() {
-		asking.Go(func() error {
-			answer := known(c.may(ctx, q))
+	var group errgroup.Group
+	group.SetLimit(together)
+	for _, q := range f.permissionsToReview() {
+		group.Go(func() error {
+			answer := fetched(c.reviewPermission(ctx, q))
 			mu.Lock()
 			defer mu.Unlock()
-			f.May[q] = answer
+			f.Allowed[q] = answer
 			return nil
 		})
 	}
-	_ = asking.Wait() // what could not be asked is in the answer
+	_ = group.Wait() // what could not be asked is in the answer
 }
 
-// may asks for an account of this cluster, with the groups that its token has.
-func (c Cluster) may(ctx context.Context, q Question) (bool, error) {
+// reviewPermission asks for an account of this cluster, with the groups that its token has.
+func (c Cluster) reviewPermission(ctx context.Context, q Permission) (bool, error) {
 	resource, group, _ := strings.Cut(q.Resource, ".")
 	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{
 		User: q.user(), Groups: q.groups(),

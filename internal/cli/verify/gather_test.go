@@ -16,56 +16,56 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/verify/verifytest"
 )
 
-// tellers are agents that answer so.
-type tellers struct {
-	answers []verify.NodeAnswer
-	err     error
+// fakeAgents are agents that answer so.
+type fakeAgents struct {
+	responses []verify.AgentResponse
+	err       error
 }
 
-func (a tellers) Nodes(context.Context) ([]verify.NodeAnswer, error) { return a.answers, a.err }
+func (a fakeAgents) Nodes(context.Context) ([]verify.AgentResponse, error) { return a.responses, a.err }
 
-// gathersWhatIsThere: what is gathered of a healthy cluster is judged healthy, and a
+// testGather: what is gathered of a healthy cluster is judged healthy, and a
 // change of what is there changes one row.
-func gathersWhatIsThere(t *testing.T, api testAPI) {
-	c := verify.Cluster{API: api.admin, Agents: tellers{answers: healthy().Answers.Value}}
+func testGather(t *testing.T, api testAPI) {
+	c := verify.Cluster{API: api.admin, Agents: fakeAgents{responses: healthy().Responses.Value}}
 	forged := verifytest.AgentDaemonSet() // a tenant's, which would move the checks elsewhere
 	forged.Namespace = runtimes
 	_, err := api.admin.AppsV1().DaemonSets(runtimes).Create(t.Context(), &forged, metav1.CreateOptions{})
 	must(t, err)
 	f := verify.Gather(t.Context(), c)
-	expect(t, verify.Judge(f), map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip})
-	silent := verify.Gather(t.Context(), verify.Cluster{API: api.admin, Agents: tellers{answers: []verify.NodeAnswer{{Node: "one"}}}})
-	if found := of(verify.Judge(silent), enabled); verify.Worst(found) != verify.Fail {
+	expect(t, verify.Evaluate(f), map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip})
+	silent := verify.Gather(t.Context(), verify.Cluster{API: api.admin, Agents: fakeAgents{responses: []verify.AgentResponse{{Node: "one"}}}})
+	if found := of(verify.Evaluate(silent), checkGatewayEnabled); verify.Worst(found) != verify.Fail {
 		t.Errorf("an agent that tells nothing, without an error: %+v", found)
 	}
 	if len(f.Pods.Value) != 1 || f.Pods.Value[0].Name != "sandbox" {
 		t.Errorf("the Pods are %v", stillThere(f.Pods.Value))
 	}
-	if len(f.API.Value) < 2 || f.Handlers.Value["safe"] != "kata-qemu" {
-		t.Errorf("the API server is at %v, the handlers are %v (%v)", f.API.Value, f.Handlers.Value, f.Handlers.Err)
+	if len(f.APIAddresses.Value) < 2 || f.Handlers.Value["safe"] != "kata-qemu" {
+		t.Errorf("the API server is at %v, the handlers are %v (%v)", f.APIAddresses.Value, f.Handlers.Value, f.Handlers.Err)
 	}
 
 	must(t, verifytest.Allow(t.Context(), api.admin, "secrets", agentAccount.Namespace, agentAccount.Name, "secrets", "get"))
-	rest := map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip, secretAccess: verify.Fail}
-	expect(t, verify.Judge(verify.Gather(t.Context(), c)), rest)
+	rest := map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip, checkSecretAccess: verify.Fail}
+	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
 	must(t, api.admin.RbacV1().RoleBindings(runtimes).Delete(t.Context(), "agent", metav1.DeleteOptions{}))
-	rest[mayPatch] = verify.Fail
-	expect(t, verify.Judge(verify.Gather(t.Context(), c)), rest)
+	rest[checkAgentPodAccess] = verify.Fail
+	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
 	must(t, api.admin.CoreV1().ServiceAccounts(runtimes).Delete(t.Context(), runtimeAccount.Name, metav1.DeleteOptions{}))
 	rest[runtimeGrants] = verify.Fail
-	expect(t, verify.Judge(verify.Gather(t.Context(), c)), rest)
+	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
 	must(t, api.admin.CoreV1().PersistentVolumeClaims(agentNamespace).Delete(t.Context(), "datalayer-shared-fs", metav1.DeleteOptions{}))
-	rest[claim] = verify.Warn // in use, by its finalizer
-	expect(t, verify.Judge(verify.Gather(t.Context(), c)), rest)
+	rest[checkClaim] = verify.Warn // in use, by its finalizer
+	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
 	alone := verifytest.ControllerDeployment() // without its CRD
 	_, err = api.admin.AppsV1().Deployments(alone.Namespace).Create(t.Context(), &alone, metav1.CreateOptions{})
 	must(t, err)
 	rest[controller] = verify.Fail
-	results := verify.Judge(verify.Gather(t.Context(), c))
+	results := verify.Evaluate(verify.Gather(t.Context(), c))
 	expect(t, results, rest)
 	if says := of(results, controller)[0].Detail; !strings.HasPrefix(says, "there is no CRD") {
 		t.Errorf("of a controller without its CRD it says %q", says)
@@ -85,26 +85,26 @@ func gathersWhatIsThere(t *testing.T, api testAPI) {
 	} {
 		_, err = api.admin.AdmissionregistrationV1().ValidatingAdmissionPolicyBindings().Patch(t.Context(), verify.GrantsPolicy, types.MergePatchType, []byte(`{"spec": `+spec+`}`), metav1.PatchOptions{})
 		must(t, err)
-		expect(t, verify.Judge(verify.Gather(t.Context(), c)), rest)
+		expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 	}
 }
 
-// gathersWhatItMay: an account that may list DaemonSets and nothing else.
-func gathersWhatItMay(t *testing.T, api testAPI) {
+// testGatherWithLimitedPermissions: an account that may list DaemonSets and nothing else.
+func testGatherWithLimitedPermissions(t *testing.T, api testAPI) {
 	reader, _ := api.User(t, "reader", rbacv1.PolicyRule{APIGroups: []string{"apps"}, Resources: []string{"daemonsets"}, Verbs: []string{"list"}})
-	f := verify.Gather(t.Context(), verify.Cluster{API: reader, Settings: verify.Settings{AgentNamespace: agentNamespace}, Agents: tellers{err: errors.New("pods is forbidden")}})
+	f := verify.Gather(t.Context(), verify.Cluster{API: reader, Settings: verify.Settings{AgentNamespace: agentNamespace}, Agents: fakeAgents{err: errors.New("pods is forbidden")}})
 	if f.DaemonSets.Err != nil {
 		t.Errorf("the DaemonSets: %v", f.DaemonSets.Err)
 	}
 	for what, err := range map[string]error{
-		"nodes": f.Nodes.Err, "pods": f.Pods.Err, "deployments": f.Operators.Err, "classes": f.Handlers.Err, "policies": f.Policies.Err, "services": f.API.Err, "agents": f.Answers.Err,
+		"nodes": f.Nodes.Err, "pods": f.Pods.Err, "deployments": f.Operators.Err, "classes": f.Handlers.Err, "policies": f.NetworkPolicies.Err, "services": f.APIAddresses.Err, "agents": f.Responses.Err,
 	} {
 		if err == nil || !strings.Contains(err.Error(), "forbidden") {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	for _, r := range verify.Judge(f) {
-		if r.Status == verify.OK && r.Check != daemonSet && r.Check != ownNamespace {
+	for _, r := range verify.Evaluate(f) {
+		if r.Status == verify.OK && r.Check != checkDaemonSet && r.Check != checkOwnNamespace {
 			t.Errorf("what could not be read is ok: %+v", r)
 		}
 	}

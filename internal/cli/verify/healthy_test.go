@@ -15,7 +15,7 @@ import (
 
 const (
 	agentNamespace = verifytest.AgentNamespace
-	runtimes       = verifytest.Runtimes
+	runtimes       = verifytest.RuntimesNamespace
 	volume         = grant.DefaultVolumeName
 	podMounts      = "podmounts.mounts.datalayer.io"
 )
@@ -35,30 +35,30 @@ func settings() verify.Settings {
 func healthy() verify.Facts {
 	f := verify.Facts{
 		Settings:   settings(),
-		DaemonSets: verify.Known[[]appsv1.DaemonSet]{Value: []appsv1.DaemonSet{verifytest.AgentDaemonSet()}},
-		Answers: verify.Known[[]verify.NodeAnswer]{Value: []verify.NodeAnswer{
-			{Node: "one", Pod: "agent-1", Ready: true, Document: verifytest.Document("one")},
-			{Node: "two", Pod: "agent-2", Ready: true, Document: verifytest.Document("two")},
+		DaemonSets: verify.Fetched[[]appsv1.DaemonSet]{Value: []appsv1.DaemonSet{verifytest.AgentDaemonSet()}},
+		Responses: verify.Fetched[[]verify.AgentResponse]{Value: []verify.AgentResponse{
+			{Node: "one", Pod: "agent-1", Ready: true, View: verifytest.View("one")},
+			{Node: "two", Pod: "agent-2", Ready: true, View: verifytest.View("two")},
 		}},
-		Nodes:     verify.Known[[]corev1.Node]{Value: []corev1.Node{verifytest.Node("one"), verifytest.Node("two")}},
-		Operators: verify.Known[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.OperatorDeployment()}},
-		Pods:      verify.Known[[]corev1.Pod]{Value: []corev1.Pod{verifytest.Sandbox()}},
-		API:       verify.Known[[]verify.Address]{Value: addresses()},
-		Claim: verify.Known[*corev1.PersistentVolumeClaim]{Value: &corev1.PersistentVolumeClaim{
+		Nodes:        verify.Fetched[[]corev1.Node]{Value: []corev1.Node{verifytest.Node("one"), verifytest.Node("two")}},
+		Operators:    verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.OperatorDeployment()}},
+		Pods:         verify.Fetched[[]corev1.Pod]{Value: []corev1.Pod{verifytest.Sandbox()}},
+		APIAddresses: verify.Fetched[[]verify.Address]{Value: addresses()},
+		Claim: verify.Fetched[*corev1.PersistentVolumeClaim]{Value: &corev1.PersistentVolumeClaim{
 			ObjectMeta: metav1.ObjectMeta{Namespace: agentNamespace, Name: "datalayer-shared-fs"},
 			Spec:       corev1.PersistentVolumeClaimSpec{AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany}},
 			Status:     corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimBound},
 		}},
-		Controllers: verify.Known[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
-		Relays:      verify.Known[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
-		Definition: verify.Known[*metav1.PartialObjectMetadata]{Value: &metav1.PartialObjectMetadata{
+		Controllers: verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
+		Relays:      verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
+		CRD: verify.Fetched[*metav1.PartialObjectMetadata]{Value: &metav1.PartialObjectMetadata{
 			ObjectMeta: metav1.ObjectMeta{Labels: verifytest.ControllerDeployment().Labels},
 		}},
-		Admission:  verify.Known[[]admissionv1.ValidatingAdmissionPolicy]{Value: []admissionv1.ValidatingAdmissionPolicy{verifytest.GrantsPolicy()}},
-		Namespaces: verify.Known[[]corev1.Namespace]{Value: []corev1.Namespace{verifytest.Namespace(runtimes)}},
-		Accounts:   verify.Known[[]verify.Account]{Value: []verify.Account{runtimeAccount}},
-		Automount:  map[verify.Account]verify.Known[*bool]{runtimeAccount: {Value: ptr.To(false)}},
-		May:        map[verify.Question]verify.Known[bool]{},
+		AdmissionPolicies: verify.Fetched[[]admissionv1.ValidatingAdmissionPolicy]{Value: []admissionv1.ValidatingAdmissionPolicy{verifytest.GrantsPolicy()}},
+		Namespaces:        verify.Fetched[[]corev1.Namespace]{Value: []corev1.Namespace{verifytest.Namespace(runtimes)}},
+		Accounts:          verify.Fetched[[]verify.Account]{Value: []verify.Account{runtimeAccount}},
+		Automount:         map[verify.Account]verify.Fetched[*bool]{runtimeAccount: {Value: ptr.To(false)}},
+		Allowed:           map[verify.Permission]verify.Fetched[bool]{},
 	}
 	for _, verb := range []string{"get", "list", "watch", "patch"} {
 		may(agentAccount, verb, "pods", "", runtimes, true)(&f)

@@ -9,73 +9,73 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// questions are all that the rows about access ask.
-func (f Facts) questions() []Question {
-	var all []Question
+// permissionsToReview are all that the rows about access ask.
+func (f Facts) permissionsToReview() []Permission {
+	var all []Permission
 	for _, a := range f.agentAccounts() {
-		all = append(all, podQuestions(a, f.served())...)
-		all = append(all, f.secretQuestions(a)...)
+		all = append(all, agentPodPermissions(a, f.checkedNamespaces())...)
+		all = append(all, f.secretPermissions(a)...)
 	}
 	for _, a := range f.runtimeAccounts() {
-		all = append(all, grantQuestions(a)...)
+		all = append(all, grantPermissions(a)...)
 		if !slices.Contains(f.Accounts.Value, a) {
-			all = append(all, f.podMountsQuestions(a)...)
+			all = append(all, f.podMountsPermissions(a)...)
 		}
 	}
 	for _, a := range f.Accounts.Value {
-		all = append(all, f.podMountsQuestions(a)...)
+		all = append(all, f.podMountsPermissions(a)...)
 	}
 	return all
 }
 
-// podQuestions are what the agent needs.
-func podQuestions(a Account, served []string) []Question {
-	var all []Question
+// agentPodPermissions are what the agent needs.
+func agentPodPermissions(a Account, served []string) []Permission {
+	var all []Permission
 	for _, ns := range served {
 		for _, verb := range []string{"get", "list", "watch", "patch"} {
-			all = append(all, Question{Account: a, Verb: verb, Resource: "pods", In: ns})
+			all = append(all, Permission{Account: a, Verb: verb, Resource: "pods", In: ns})
 		}
 	}
 	return all
 }
 
-// grantQuestions are the ways to write an annotation on a Pod. The API lets a
+// grantPermissions are the ways to write an annotation on a Pod. The API lets a
 // writer of pods/status change annotations too, and a Pod can be created with one.
-func grantQuestions(a Account) []Question {
-	var all []Question
+func grantPermissions(a Account) []Permission {
+	var all []Permission
 	for _, verb := range []string{"patch", "update"} {
 		for _, sub := range []string{"", "status"} {
-			all = append(all, Question{Account: a, Verb: verb, Resource: "pods", Subresource: sub, In: a.Namespace})
+			all = append(all, Permission{Account: a, Verb: verb, Resource: "pods", Subresource: sub, In: a.Namespace})
 		}
 	}
-	return append(all, Question{Account: a, Verb: "create", Resource: "pods", In: a.Namespace})
+	return append(all, Permission{Account: a, Verb: "create", Resource: "pods", In: a.Namespace})
 }
 
-// secretQuestions are what the agent may need where it serves, then what it must
+// secretPermissions are what the agent may need where it serves, then what it must
 // not have.
-func (f Facts) secretQuestions(a Account) []Question {
-	var all []Question
+func (f Facts) secretPermissions(a Account) []Permission {
+	var all []Permission
 	ask := func(verb, ns string) {
-		q := Question{Account: a, Verb: verb, Resource: "secrets", In: ns}
+		q := Permission{Account: a, Verb: verb, Resource: "secrets", In: ns}
 		if !slices.Contains(all, q) {
 			all = append(all, q)
 		}
 	}
-	for _, ns := range f.served() {
+	for _, ns := range f.checkedNamespaces() {
 		for _, verb := range []string{"get", "list", "watch"} {
 			ask(verb, ns)
 		}
 	}
-	for _, ns := range elsewhere(a, slices.Concat(f.served(), f.agentsServe())) {
+	for _, ns := range unservedNamespaces(a, slices.Concat(f.checkedNamespaces(), f.servedNamespaces())) {
 		ask("get", ns)
 		ask("list", ns)
 	}
 	return all
 }
 
-// elsewhere are namespaces that stand for all that the agent does not serve; "" is
+// unservedNamespaces are namespaces that stand for all that the agent does not serve; "" is
 // every one.
-func elsewhere(a Account, served []string) []string {
+func unservedNamespaces(a Account, served []string) []string {
 	if slices.Contains(served, "") {
 		return nil
 	}
@@ -88,25 +88,25 @@ func elsewhere(a Account, served []string) []string {
 	return all
 }
 
-// allowed are the questions answered with yes. An answer that is missing is an
+// filterAllowed are the questions answered with yes. An answer that is missing is an
 // error: it is never taken for a no.
-func (f Facts) allowed(questions []Question) ([]Question, error) {
-	var yes []Question
-	for _, q := range questions {
-		answer, asked := f.May[q]
+func (f Facts) filterAllowed(permissions []Permission) ([]Permission, error) {
+	var allowed []Permission
+	for _, q := range permissions {
+		answer, asked := f.Allowed[q]
 		switch {
 		case !asked:
 			return nil, fmt.Errorf("whether %s may %s was not asked", q.Account, q)
 		case answer.Err != nil:
 			return nil, answer.Err
 		case answer.Value:
-			yes = append(yes, q)
+			allowed = append(allowed, q)
 		}
 	}
-	return yes, nil
+	return allowed, nil
 }
 
-func (q Question) String() string {
+func (q Permission) String() string {
 	what := q.Resource
 	if q.Subresource != "" {
 		what += "/" + q.Subresource
@@ -118,79 +118,79 @@ func (q Question) String() string {
 	return q.Verb + " " + what + " " + where
 }
 
-const rights = "what accounts may do (create on subjectaccessreviews)"
+const accessReviews = "what accounts may do (create on subjectaccessreviews)"
 
-func mayPatch(f Facts) []Result {
+func checkAgentPodAccess(f Facts) []Result {
 	accounts := f.agentAccounts()
 	if len(accounts) == 0 {
-		return one(Skip, "there is no agent whose account could be asked for")
+		return single(Skip, "there is no agent whose account could be asked for")
 	}
 	var missing []string
 	for _, a := range accounts {
-		questions := podQuestions(a, f.served())
-		yes, err := f.allowed(questions)
+		permissions := agentPodPermissions(a, f.checkedNamespaces())
+		allowed, err := f.filterAllowed(permissions)
 		if err != nil {
-			return unread(rights, err)
+			return readFailure(accessReviews, err)
 		}
-		for _, q := range questions {
-			if !slices.Contains(yes, q) {
+		for _, q := range permissions {
+			if !slices.Contains(allowed, q) {
 				missing = append(missing, fmt.Sprintf("%s may not %s", a, q))
 			}
 		}
 	}
 	if len(missing) > 0 {
-		return one(Fail, some(missing, ", "))
+		return single(Fail, joinFirst(missing, ", "))
 	}
-	return one(OK, "yes")
+	return single(OK, "yes")
 }
 
-func secretAccess(f Facts) []Result {
-	accounts, docs := f.agentAccounts(), f.documents()
+func checkSecretAccess(f Facts) []Result {
+	accounts, views := f.agentAccounts(), f.views()
 	switch {
 	case len(accounts) == 0:
-		return one(Skip, "there is no agent whose account could be asked for")
-	case len(docs) == 0:
-		return one(Skip, "no agent tells whether it reads Secrets")
+		return single(Skip, "there is no agent whose account could be asked for")
+	case len(views) == 0:
+		return single(Skip, "no agent tells whether it reads Secrets")
 	}
-	credentials := docs[0].Credentials
-	for _, d := range docs {
+	credentials := views[0].Credentials
+	for _, d := range views {
 		if d.Credentials != credentials {
-			return one(Fail, fmt.Sprintf("%s and %s differ in whether they read Secrets", docs[0].Node, d.Node))
+			return single(Fail, fmt.Sprintf("%s and %s differ in whether they read Secrets", views[0].Node, d.Node))
 		}
 	}
-	served := f.served()
-	var wrong []string
+	served := f.checkedNamespaces()
+	var problems []string
 	for _, a := range accounts {
-		yes, err := f.allowed(f.secretQuestions(a))
+		allowed, err := f.filterAllowed(f.secretPermissions(a))
 		if err != nil {
-			return unread(rights, err)
+			return readFailure(accessReviews, err)
 		}
 		for _, ns := range served {
-			q := Question{Account: a, Verb: "get", Resource: "secrets", In: ns}
-			if credentials && !slices.Contains(yes, q) {
-				wrong = append(wrong, "credentials are on and "+a.String()+" may not "+q.String())
+			q := Permission{Account: a, Verb: "get", Resource: "secrets", In: ns}
+			if credentials && !slices.Contains(allowed, q) {
+				problems = append(problems, "credentials are on and "+a.String()+" may not "+q.String())
 			}
 		}
-		for _, q := range yes {
+		for _, q := range allowed {
 			if q.Verb != "get" || !credentials || !slices.Contains(served, q.In) {
-				wrong = append(wrong, a.String()+" may "+q.String())
+				problems = append(problems, a.String()+" may "+q.String())
 			}
 		}
 	}
 	state := map[bool]string{true: "credentials on", false: "credentials off"}[credentials]
-	if len(wrong) > 0 {
-		return one(Fail, some(wrong, ", ")+"; "+state)
+	if len(problems) > 0 {
+		return single(Fail, joinFirst(problems, ", ")+"; "+state)
 	}
-	return one(OK, fmt.Sprintf("can-i get secrets: %s; %s", map[bool]string{true: "yes", false: "no"}[credentials], state))
+	return single(OK, fmt.Sprintf("can-i get secrets: %s; %s", map[bool]string{true: "yes", false: "no"}[credentials], state))
 }
 
-func mayNotGrant(f Facts) []Result {
+func checkRuntimeCannotGrant(f Facts) []Result {
 	if f.Pods.Err != nil {
-		return unread("the Pods of the runtimes", f.Pods.Err)
+		return readFailure("the Pods of the runtimes", f.Pods.Err)
 	}
 	var all []Result
 	for _, a := range f.runtimeAccounts() {
-		if r := f.accountGrants(a); !slices.Contains(all, r) {
+		if r := f.checkRuntimeAccount(a); !slices.Contains(all, r) {
 			all = append(all, r)
 		}
 	}
@@ -198,12 +198,12 @@ func mayNotGrant(f Facts) []Result {
 	return all
 }
 
-// accountGrants judges one account of runtimes: what it may, then who has its
+// checkRuntimeAccount judges one account of runtimes: what it may, then who has its
 // token.
-func (f Facts) accountGrants(a Account) Result {
-	what, err := f.grantRights(a)
+func (f Facts) checkRuntimeAccount(a Account) Result {
+	what, err := f.describeGrantPermissions(a)
 	if err != nil {
-		return unread(rights, err)[0]
+		return readFailure(accessReviews, err)[0]
 	}
 	if what == "" {
 		return Result{Status: OK, Detail: a.Name + " can patch pods: no"}
@@ -216,19 +216,19 @@ func (f Facts) accountGrants(a Account) Result {
 		}
 		pods++
 		if p.Spec.AutomountServiceAccountToken == nil && automount.Err != nil {
-			return unread("the service account "+a.String(), automount.Err)[0]
+			return readFailure("the service account "+a.String(), automount.Err)[0]
 		}
-		if where := f.tokenWithin(p, a); where != "" {
+		if where := f.tokenExposure(p, a); where != "" {
 			within = append(within, p.Namespace+"/"+p.Name+": "+where)
 		}
 	}
 	switch {
 	case len(within) > 0:
-		return Result{Status: Fail, Detail: what + "its token is within reach of user code: " + some(within, "; ")}
+		return Result{Status: Fail, Detail: what + "its token is within reach of user code: " + joinFirst(within, "; ")}
 	case pods > 0:
 		return Result{Status: Warn, Detail: what + "its token is not in any container that runs user code"}
 	case automount.Err != nil:
-		return unread("the service account "+a.String(), automount.Err)[0]
+		return readFailure("the service account "+a.String(), automount.Err)[0]
 	case automount.Value == nil:
 		return Result{Status: Warn, Detail: what + "there is no such account and no Pod of it yet"}
 	case *automount.Value:
@@ -237,38 +237,38 @@ func (f Facts) accountGrants(a Account) Result {
 	return Result{Status: Warn, Detail: what + "no Pod of it is there, and none gets its token unasked"}
 }
 
-// grantRights describes the rights with which an account could get at a mount, "" if it
+// describeGrantPermissions describes the rights with which an account could get at a mount, "" if it
 // has none. Patching Pods counts even under the grants policy, because it can replace
 // the image of another user's Pod. Creating Pods counts only if the new Pod could carry
 // a grant, or run as a trusted account.
-func (f Facts) grantRights(a Account) (string, error) {
-	pods, err := f.allowed(grantQuestions(a))
+func (f Facts) describeGrantPermissions(a Account) (string, error) {
+	pods, err := f.filterAllowed(grantPermissions(a))
 	if err != nil {
 		return "", err
 	}
-	objects, err := f.allowed(f.podMountsQuestions(a))
+	objects, err := f.filterAllowed(f.podMountsPermissions(a))
 	if err != nil {
 		return "", err
 	}
-	if verbs(pods) == "create" && f.guard(GrantsPolicy, f.Settings.Names.Mounts, a.Namespace) != nil {
-		trusted, err := f.trustedIn(func(ns string) bool { return ns == a.Namespace })
+	if joinVerbs(pods) == "create" && f.guardingPolicy(GrantsPolicy, f.Settings.Names.Mounts, a.Namespace) != nil {
+		trusted, err := f.trustedAccountsIn(func(ns string) bool { return ns == a.Namespace })
 		if err == nil && f.Accounts.Err == nil && len(trusted) == 0 {
 			pods = nil
 		}
 	}
 	what := ""
 	if len(pods) > 0 {
-		what = fmt.Sprintf("%s can %s pods: yes; ", a.Name, verbs(pods))
+		what = fmt.Sprintf("%s can %s pods: yes; ", a.Name, joinVerbs(pods))
 	}
 	if len(objects) > 0 {
-		what += fmt.Sprintf("%s can %s PodMounts: yes; ", a.Name, verbs(objects))
+		what += fmt.Sprintf("%s can %s PodMounts: yes; ", a.Name, joinVerbs(objects))
 	}
 	return what, nil
 }
 
-func verbs(questions []Question) string {
+func joinVerbs(permissions []Permission) string {
 	var all []string
-	for _, q := range questions {
+	for _, q := range permissions {
 		if !slices.Contains(all, q.Verb) {
 			all = append(all, q.Verb)
 		}
@@ -276,16 +276,16 @@ func verbs(questions []Question) string {
 	return strings.Join(all, ", ")
 }
 
-// tokenWithin says where user code can reach a token of the Pod's account, "" where
+// tokenExposure says where user code can reach a token of the Pod's account, "" where
 // it cannot. An init container that ends is none: it has ended before the Pod is
 // handed to anybody.
-func (f Facts) tokenWithin(p corev1.Pod, a Account) string {
+func (f Facts) tokenExposure(p corev1.Pod, a Account) string {
 	if f.automounts(p, a) {
 		return "automountServiceAccountToken is on"
 	}
 	companion := false
-	for _, c := range staying(p) {
-		volume := tokenIn(p, c.VolumeMounts)
+	for _, c := range longRunningContainers(p) {
+		volume := mountedTokenVolume(p, c.VolumeMounts)
 		switch {
 		case volume == "":
 		case slices.Contains(f.Settings.Companions, c.Name):
@@ -313,11 +313,11 @@ func (f Facts) automounts(p corev1.Pod, a Account) bool {
 	return account == nil || *account
 }
 
-// staying are the containers that are there while user code runs.
-func staying(p corev1.Pod) []corev1.Container {
+// longRunningContainers are the containers that are there while user code runs.
+func longRunningContainers(p corev1.Pod) []corev1.Container {
 	all := slices.Clone(p.Spec.Containers)
 	for _, c := range p.Spec.InitContainers {
-		if restarts(c) {
+		if isSidecar(c) {
 			all = append(all, c)
 		}
 	}
@@ -327,10 +327,10 @@ func staying(p corev1.Pod) []corev1.Container {
 	return all
 }
 
-// tokenIn is the volume with a token among those that a container mounts. A Secret
+// mountedTokenVolume is the volume with a token among those that a container mounts. A Secret
 // that holds one is known by the name that Kubernetes gives it: verify reads no
 // Secret.
-func tokenIn(p corev1.Pod, mounts []corev1.VolumeMount) string {
+func mountedTokenVolume(p corev1.Pod, mounts []corev1.VolumeMount) string {
 	for _, m := range mounts {
 		for _, v := range p.Spec.Volumes {
 			if v.Name == m.Name && hasToken(v, p.Spec.ServiceAccountName) {
@@ -349,12 +349,12 @@ func hasToken(v corev1.Volume, account string) bool {
 		return false
 	}
 	return slices.ContainsFunc(v.Projected.Sources, func(s corev1.VolumeProjection) bool {
-		return s.ServiceAccountToken != nil && forTheAPI(s.ServiceAccountToken.Audience) || s.Secret != nil && strings.HasPrefix(s.Secret.Name, cmp.Or(account, "default")+"-token-")
+		return s.ServiceAccountToken != nil && isAPIAudience(s.ServiceAccountToken.Audience) || s.Secret != nil && strings.HasPrefix(s.Secret.Name, cmp.Or(account, "default")+"-token-")
 	})
 }
 
-// forTheAPI tells whether the API server takes a token of that audience. Cloud
+// isAPIAudience tells whether the API server takes a token of that audience. Cloud
 // identities have audiences of their own, and such a token is no way in.
-func forTheAPI(audience string) bool {
+func isAPIAudience(audience string) bool {
 	return audience == "" || strings.Contains(audience, "kubernetes")
 }

@@ -14,12 +14,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-func daemonSet(f Facts) []Result {
+func checkDaemonSet(f Facts) []Result {
 	switch {
 	case f.DaemonSets.Err != nil:
-		return unread("the agents' DaemonSet", f.DaemonSets.Err)
+		return readFailure("the agents' DaemonSet", f.DaemonSets.Err)
 	case len(f.DaemonSets.Value) == 0:
-		return one(Fail, "there is none with the labels "+agentclient.Selector+" in namespace "+strings.Join(f.Searched, ", ")+" (--agent-namespace names another)")
+		return single(Fail, "there is none with the labels "+agentclient.Selector+" in namespace "+strings.Join(f.SearchedNamespaces, ", ")+" (--agent-namespace names another)")
 	}
 	var all []Result
 	for _, ds := range f.DaemonSets.Value {
@@ -52,99 +52,99 @@ func inNamespace(ns string) string {
 	return " in namespace " + ns
 }
 
-// half is whether one half is on, or that nothing tells.
-type half int
+// gatewayState is whether one half is on, or that nothing tells.
+type gatewayState int
 
 const (
-	untold half = iota
-	off
-	on
+	gatewayUnknown gatewayState = iota
+	gatewayOff
+	gatewayOn
 )
 
-func agree(f Facts) []Result {
-	agent, agentWhy := agentHalf(f)
-	op, opWhy, err := operatorHalf(f)
+func checkOperatorAndAgentAgree(f Facts) []Result {
+	agent, agentReason := agentState(f)
+	op, opReason, err := operatorState(f)
 	if err != nil {
-		return unread("the Operator's half", err)
+		return readFailure("the Operator's half", err)
 	}
-	why := strings.Trim(agentWhy+"; "+opWhy, "; ")
+	reason := strings.Trim(agentReason+"; "+opReason, "; ")
 	switch {
-	case agent == untold:
-		return one(Skip, why)
-	case agent == on && op == on:
-		return one(OK, strings.TrimSuffix(cmp.Or(opWhy, "both halves on")+", "+agentWhy, ", "))
-	case agent == on && f.Settings.AgentOnly:
-		return one(OK, "the agent's half is on; the Operator's is not expected to be yet")
-	case op == untold:
-		return one(Skip, opWhy)
-	case agent == off && op == off:
-		return one(OK, "neither half is on: "+why)
-	case agent == on:
-		return one(Fail, "the Operator's half is off: "+opWhy)
+	case agent == gatewayUnknown:
+		return single(Skip, reason)
+	case agent == gatewayOn && op == gatewayOn:
+		return single(OK, strings.TrimSuffix(cmp.Or(opReason, "both halves on")+", "+agentReason, ", "))
+	case agent == gatewayOn && f.Settings.AgentOnly:
+		return single(OK, "the agent's half is on; the Operator's is not expected to be yet")
+	case op == gatewayUnknown:
+		return single(Skip, opReason)
+	case agent == gatewayOff && op == gatewayOff:
+		return single(OK, "neither half is on: "+reason)
+	case agent == gatewayOn:
+		return single(Fail, "the Operator's half is off: "+opReason)
 	}
-	return one(Fail, "the agent's half is off: "+agentWhy)
+	return single(Fail, "the agent's half is off: "+agentReason)
 }
 
-func agentHalf(f Facts) (half, string) {
+func agentState(f Facts) (gatewayState, string) {
 	switch {
-	case len(f.documents()) > 0:
-		return on, ""
+	case len(f.views()) > 0:
+		return gatewayOn, ""
 	case f.DaemonSets.Err != nil:
-		return untold, "the agents' DaemonSet could not be read"
+		return gatewayUnknown, "the agents' DaemonSet could not be read"
 	case len(f.DaemonSets.Value) == 0:
-		return off, "there is no DaemonSet of agents"
+		return gatewayOff, "there is no DaemonSet of agents"
 	}
 	for _, ds := range f.DaemonSets.Value {
-		if said, isOff := switchedOff(ds); isOff {
-			return off, fmt.Sprintf("%s/%s says %s=%s", ds.Namespace, ds.Name, EnabledVariable, said)
+		if said, isOff := agentDisabled(ds); isOff {
+			return gatewayOff, fmt.Sprintf("%s/%s says %s=%s", ds.Namespace, ds.Name, EnabledVariable, said)
 		}
 	}
-	if len(f.Answers.Value) > 0 && !slices.ContainsFunc(f.Answers.Value, func(a NodeAnswer) bool { return !a.silent() }) {
-		return off, "no agent serves /gateway"
+	if len(f.Responses.Value) > 0 && !slices.ContainsFunc(f.Responses.Value, func(a AgentResponse) bool { return !a.noGateway() }) {
+		return gatewayOff, "no agent serves /gateway"
 	}
 	// Nobody could be asked, and the DaemonSet is there for nothing else.
-	return on, "the agent's half by its DaemonSet alone"
+	return gatewayOn, "the agent's half by its DaemonSet alone"
 }
 
-// operatorHalf is told by the Operator's Deployment, or by the Pods that it has
+// operatorState is told by the Operator's Deployment, or by the Pods that it has
 // labelled where it is another program. why is what tells, where that is not the
 // usual.
-func operatorHalf(f Facts) (h half, why string, err error) {
+func operatorState(f Facts) (h gatewayState, reason string, err error) {
 	if f.Operators.Err != nil {
-		return untold, "", f.Operators.Err
+		return gatewayUnknown, "", f.Operators.Err
 	}
 	for _, d := range f.Operators.Value {
-		if OperatorOn(d.Spec.Template.Spec) {
-			return on, "", nil
+		if OperatorEnabled(d.Spec.Template.Spec) {
+			return gatewayOn, "", nil
 		}
 	}
 	if n := len(f.Operators.Value); n > 0 {
 		d := f.Operators.Value[0]
-		return off, fmt.Sprintf("no container of the Deployment %s/%s has %s=true", d.Namespace, d.Name, EnabledVariable), nil
+		return gatewayOff, fmt.Sprintf("no container of the Deployment %s/%s has %s=true", d.Namespace, d.Name, EnabledVariable), nil
 	}
 	if f.Pods.Err != nil {
-		return untold, "", f.Pods.Err
+		return gatewayUnknown, "", f.Pods.Err
 	}
 	labelled := 0
 	for _, p := range f.Pods.Value {
-		if carries(p, f.Settings.Names.Label) {
+		if hasGatewayLabel(p, f.Settings.Names.Label) {
 			labelled++
 		}
 	}
 	if labelled > 0 {
-		return on, "both halves on, by " + cmdline.Count(labelled, "Pod", "Pods") + " with the gateway's label", nil
+		return gatewayOn, "both halves on, by " + cmdline.Plural(labelled, "Pod", "Pods") + " with the gateway's label", nil
 	}
-	return untold, fmt.Sprintf("nothing tells whether the Operator's half is on: there is no Deployment %s%s and no Pod with the label %s",
+	return gatewayUnknown, fmt.Sprintf("nothing tells whether the Operator's half is on: there is no Deployment %s%s and no Pod with the label %s",
 		f.Settings.Operator, inNamespace(f.Settings.OperatorNamespace), f.Settings.Names.Label), nil
 }
 
-func claim(f Facts) []Result {
-	if len(f.DaemonSets.Value) == 0 && len(f.documents()) == 0 {
-		return one(Skip, "no agent was found that mounts one")
+func checkClaim(f Facts) []Result {
+	if len(f.DaemonSets.Value) == 0 && len(f.views()) == 0 {
+		return single(Skip, "no agent was found that mounts one")
 	}
-	cluster := claimObject(f)
+	cluster := checkClaimObject(f)
 	var nodes []Result
-	for _, r := range perNode(f, func(n nodeview.Node) Result { return claimOn(n, cluster.Detail) }) {
+	for _, r := range perNode(f, func(n nodeview.Node) Result { return checkClaimOnNode(n, cluster.Detail) }) {
 		if r.Status == Fail {
 			nodes = append(nodes, r)
 		}
@@ -155,24 +155,24 @@ func claim(f Facts) []Result {
 	return append([]Result{cluster}, nodes...)
 }
 
-// claimOn is the claim as a node has it. A claim that is bound in the API may be
+// checkClaimOnNode is the claim as a node has it. A claim that is bound in the API may be
 // missing on a node all the same.
-func claimOn(n nodeview.Node, name string) Result {
+func checkClaimOnNode(n nodeview.Node, name string) Result {
 	c := n.Facts.Claim
 	switch {
 	case c.Path == "": // there is none to have
 	case !c.Mounted:
 		return Result{Status: Fail, Detail: fmt.Sprintf("no filesystem is mounted at %s: folders would be the node's own (%s)", c.Path, name)}
-	case !c.Answers:
+	case !c.Responsive:
 		return Result{Status: Fail, Detail: fmt.Sprintf("%s at %s does not answer (%s)", cmp.Or(c.Filesystem, "the filesystem"), c.Path, name)}
 	}
 	return Result{Status: OK}
 }
 
-// claimObject is the claim as the API has it.
-func claimObject(f Facts) Result {
+// checkClaimObject is the claim as the API has it.
+func checkClaimObject(f Facts) Result {
 	if f.Claim.Err != nil {
-		return unread("the claim", f.Claim.Err)[0]
+		return readFailure("the claim", f.Claim.Err)[0]
 	}
 	if len(f.DaemonSets.Value) == 0 {
 		return Result{Status: Skip, Detail: "the agents' DaemonSet could not be read"}

@@ -11,23 +11,23 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
-// definitionName is that of the CRD of PodMounts.
-const definitionName = "podmounts.mounts.datalayer.io"
+// crdName is that of the CRD of PodMounts.
+const crdName = "podmounts.mounts.datalayer.io"
 
-func controllerThere(f Facts) []Result {
-	if r := f.noController(); r != nil {
+func checkController(f Facts) []Result {
+	if r := f.skipWithoutController(); r != nil {
 		return r
 	}
-	if f.Definition.Err != nil {
-		return unread("the CRD of PodMounts", f.Definition.Err)
+	if f.CRD.Err != nil {
+		return readFailure("the CRD of PodMounts", f.CRD.Err)
 	}
-	if f.Definition.Value == nil {
-		return one(Fail, "there is no CRD "+definitionName)
+	if f.CRD.Value == nil {
+		return single(Fail, "there is no CRD "+crdName)
 	}
 	var all []Result
 	for _, d := range f.Controllers.Value {
-		r := ready(d)
-		crd, controller := f.Definition.Value.Labels[agentclient.VersionLabel], d.Labels[agentclient.VersionLabel]
+		r := checkDeploymentReady(d)
+		crd, controller := f.CRD.Value.Labels[agentclient.VersionLabel], d.Labels[agentclient.VersionLabel]
 		if r.Status == OK && crd != controller {
 			r.Status, r.Detail = Warn, fmt.Sprintf("the controller is of version %s, and the CRD of %s", controller, cmp.Or(crd, "an unknown one"))
 		}
@@ -36,22 +36,22 @@ func controllerThere(f Facts) []Result {
 	return all
 }
 
-func relayThere(f Facts) []Result {
+func checkRelay(f Facts) []Result {
 	switch {
 	case f.Relays.Err != nil:
-		return one(Skip, "it is not known whether there is a relay: "+oneLine(f.Relays.Err))
+		return single(Skip, "it is not known whether there is a relay: "+oneLine(f.Relays.Err))
 	case len(f.Relays.Value) == 0:
-		return one(Skip, "relay.deploy is off")
+		return single(Skip, "relay.deploy is off")
 	}
 	var all []Result
 	for _, d := range f.Relays.Value {
-		all = append(all, ready(d))
+		all = append(all, checkDeploymentReady(d))
 	}
 	return all
 }
 
-// ready tells whether a Deployment has a Pod that works.
-func ready(d appsv1.Deployment) Result {
+// checkDeploymentReady tells whether a Deployment has a Pod that works.
+func checkDeploymentReady(d appsv1.Deployment) Result {
 	r := Result{Status: OK, Detail: fmt.Sprintf("%d/%d ready", d.Status.ReadyReplicas, d.Status.Replicas)}
 	switch {
 	case d.Status.ReadyReplicas == 0 && isStarting(d):
@@ -69,13 +69,13 @@ func isStarting(d appsv1.Deployment) bool {
 	})
 }
 
-// noController is the verdict where there is none. Who may not look for one is told nothing new.
-func (f Facts) noController() []Result {
+// skipWithoutController is the verdict where there is none. Who may not look for one is told nothing new.
+func (f Facts) skipWithoutController() []Result {
 	switch {
 	case f.Controllers.Err != nil:
-		return one(Skip, "it is not known whether there is a controller: "+oneLine(f.Controllers.Err))
+		return single(Skip, "it is not known whether there is a controller: "+oneLine(f.Controllers.Err))
 	case len(f.Controllers.Value) == 0:
-		return one(Skip, "controller.enabled is off")
+		return single(Skip, "controller.enabled is off")
 	}
 	return nil
 }

@@ -13,42 +13,42 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 )
 
-// networkPolicy judges by the text of the policies. Plugins differ in whether they
+// checkNetworkPolicy judges by the text of the policies. Plugins differ in whether they
 // look at a packet before or after the service's address is replaced by an
 // endpoint's, so both should be let through, or one of them where an agent is ready
 // and proves that it is the one that counts. Some plugins enforce nothing: an agent
 // that is ready in spite of a policy makes it a warning.
-func networkPolicy(f Facts) []Result {
+func checkNetworkPolicy(f Facts) []Result {
 	switch {
 	case len(f.DaemonSets.Value) == 0:
-		return one(Skip, "there is no agent that a policy could stop")
-	case f.Policies.Err != nil:
-		return unread("network policies", f.Policies.Err)
+		return single(Skip, "there is no agent that a policy could stop")
+	case f.NetworkPolicies.Err != nil:
+		return readFailure("network policies", f.NetworkPolicies.Err)
 	}
 	var names []string
 	for _, ds := range f.DaemonSets.Value {
-		selecting := egressPolicies(f.Policies.Value, ds)
+		selecting := egressPolicies(f.NetworkPolicies.Value, ds)
 		if ds.Spec.Template.Spec.HostNetwork || len(selecting) == 0 {
 			continue
 		}
 		switch {
-		case f.API.Err == nil:
-		case anyReady(f): // where the API server is could not be read; they have found it
+		case f.APIAddresses.Err == nil:
+		case anyAgentReady(f): // where the API server is could not be read; they have found it
 			names = append(names, policyNames(selecting)+" lets agents be ready")
 			continue
 		default:
-			return unread("the address of the API server", f.API.Err)
+			return readFailure("the address of the API server", f.APIAddresses.Err)
 		}
-		var stopped []string
-		for _, a := range f.API.Value {
-			if !slices.ContainsFunc(selecting, func(p networkingv1.NetworkPolicy) bool { return letsThrough(p, a) }) {
-				stopped = append(stopped, netip.AddrPortFrom(a.IP, uint16(a.Port)).String()) //nolint:gosec // the API keeps ports within 16 bits
+		var blocked []string
+		for _, a := range f.APIAddresses.Value {
+			if !slices.ContainsFunc(selecting, func(p networkingv1.NetworkPolicy) bool { return allowsEgress(p, a) }) {
+				blocked = append(blocked, netip.AddrPortFrom(a.IP, uint16(a.Port)).String()) //nolint:gosec // the API keeps ports within 16 bits
 			}
 		}
-		partly := len(stopped) < len(f.API.Value)
-		if len(stopped) > 0 && (!partly || !anyReady(f)) {
-			r := Result{Status: Fail, Detail: fmt.Sprintf("%s does not let the agents reach %s", policyNames(selecting), some(stopped, ", "))}
-			if partly || anyReady(f) {
+		partly := len(blocked) < len(f.APIAddresses.Value)
+		if len(blocked) > 0 && (!partly || !anyAgentReady(f)) {
+			r := Result{Status: Fail, Detail: fmt.Sprintf("%s does not let the agents reach %s", policyNames(selecting), joinFirst(blocked, ", "))}
+			if partly || anyAgentReady(f) {
 				r.Status = Warn
 			}
 			return []Result{r}
@@ -56,13 +56,13 @@ func networkPolicy(f Facts) []Result {
 		names = append(names, policyNames(selecting))
 	}
 	if len(names) == 0 {
-		return one(OK, "no policy limits what the agents may reach")
+		return single(OK, "no policy limits what the agents may reach")
 	}
-	return one(OK, some(names, ", "))
+	return single(OK, joinFirst(names, ", "))
 }
 
-func anyReady(f Facts) bool {
-	return slices.ContainsFunc(f.Answers.Value, func(a NodeAnswer) bool { return a.Document != nil && a.Document.Ready })
+func anyAgentReady(f Facts) bool {
+	return slices.ContainsFunc(f.Responses.Value, func(a AgentResponse) bool { return a.View != nil && a.View.Ready })
 }
 
 func policyNames(policies []networkingv1.NetworkPolicy) string {
@@ -70,7 +70,7 @@ func policyNames(policies []networkingv1.NetworkPolicy) string {
 	for _, p := range policies {
 		names = append(names, p.Namespace+"/"+p.Name)
 	}
-	return some(names, ", ")
+	return joinFirst(names, ", ")
 }
 
 // egressPolicies are those that limit what the DaemonSet's Pods may reach.
@@ -86,16 +86,16 @@ func egressPolicies(policies []networkingv1.NetworkPolicy, ds appsv1.DaemonSet) 
 	return selecting
 }
 
-func letsThrough(p networkingv1.NetworkPolicy, a Address) bool {
+func allowsEgress(p networkingv1.NetworkPolicy, a Address) bool {
 	return slices.ContainsFunc(p.Spec.Egress, func(r networkingv1.NetworkPolicyEgressRule) bool {
-		port := len(r.Ports) == 0 || slices.ContainsFunc(r.Ports, func(p networkingv1.NetworkPolicyPort) bool { return hasPort(p, a.Port) })
-		peer := len(r.To) == 0 || slices.ContainsFunc(r.To, func(to networkingv1.NetworkPolicyPeer) bool { return hasAddress(to, a.IP) })
+		port := len(r.Ports) == 0 || slices.ContainsFunc(r.Ports, func(p networkingv1.NetworkPolicyPort) bool { return matchesPort(p, a.Port) })
+		peer := len(r.To) == 0 || slices.ContainsFunc(r.To, func(to networkingv1.NetworkPolicyPeer) bool { return matchesAddress(to, a.IP) })
 		return port && peer
 	})
 }
 
-// hasPort: a port that is named means a Pod's, and the API server is none.
-func hasPort(p networkingv1.NetworkPolicyPort, port int32) bool {
+// matchesPort: a port that is named means a Pod's, and the API server is none.
+func matchesPort(p networkingv1.NetworkPolicyPort, port int32) bool {
 	if p.Protocol != nil && *p.Protocol != corev1.ProtocolTCP {
 		return false
 	}
@@ -110,9 +110,9 @@ func hasPort(p networkingv1.NetworkPolicyPort, port int32) bool {
 	return p.Port.IntVal == port
 }
 
-// hasAddress: a peer that selects Pods does not mean the API server, which runs in
+// matchesAddress: a peer that selects Pods does not mean the API server, which runs in
 // the host's network or outside of the cluster.
-func hasAddress(to networkingv1.NetworkPolicyPeer, ip netip.Addr) bool {
+func matchesAddress(to networkingv1.NetworkPolicyPeer, ip netip.Addr) bool {
 	if to.IPBlock == nil {
 		return false
 	}

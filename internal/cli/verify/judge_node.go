@@ -11,17 +11,17 @@ import (
 
 // perNode judges what each agent tells of its node. A node that tells nothing is
 // skipped here: that it could not be asked is a failure of its own.
-func perNode(f Facts, judge func(nodeview.Node) Result) []Result {
-	if f.Answers.Err != nil || len(f.Answers.Value) == 0 {
-		return one(Skip, "no agent was asked")
+func perNode(f Facts, evaluate func(nodeview.Node) Result) []Result {
+	if f.Responses.Err != nil || len(f.Responses.Value) == 0 {
+		return single(Skip, "no agent was asked")
 	}
 	var all []Result
-	for _, a := range f.Answers.Value {
+	for _, a := range f.Responses.Value {
 		r := Result{Status: Skip, Detail: "not asked: see \"Every node asked\""}
 		switch {
-		case a.Document != nil:
-			r = judge(*a.Document)
-		case a.silent():
+		case a.View != nil:
+			r = evaluate(*a.View)
+		case a.noGateway():
 			r.Detail = "the agent serves no gateway"
 		}
 		r.Node = a.Node
@@ -30,26 +30,26 @@ func perNode(f Facts, judge func(nodeview.Node) Result) []Result {
 	return all
 }
 
-func propagation(f Facts) []Result {
+func checkPropagation(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
 		kubelet, root := n.Facts.KubeletPropagation, n.Facts.RootPropagation
-		var wrong []string
+		var problems []string
 		for _, p := range []struct {
 			what string
 			is   nodeview.Propagation
 		}{{"kubelet's folder " + n.KubeletDir, kubelet}, {"the agent's root " + n.Root, root}} {
 			if p.is != nodeview.Shared {
-				wrong = append(wrong, fmt.Sprintf("%s is %s", p.what, cmp.Or(string(p.is), string(nodeview.Unknown))))
+				problems = append(problems, fmt.Sprintf("%s is %s", p.what, cmp.Or(string(p.is), string(nodeview.Unknown))))
 			}
 		}
-		if len(wrong) > 0 {
-			return Result{Status: Fail, Detail: strings.Join(wrong, ", ")}
+		if len(problems) > 0 {
+			return Result{Status: Fail, Detail: strings.Join(problems, ", ")}
 		}
 		return Result{Status: OK, Detail: string(kubelet)}
 	})
 }
 
-func kernel(f Facts) []Result {
+func checkKernel(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
 		if !n.Facts.MountSetattr {
 			return Result{Status: Fail, Detail: n.Facts.Kernel + " has no mount_setattr"}
@@ -58,24 +58,24 @@ func kernel(f Facts) []Result {
 	})
 }
 
-func enabled(f Facts) []Result {
+func checkGatewayEnabled(f Facts) []Result {
 	for _, ds := range f.DaemonSets.Value {
-		if said, isOff := switchedOff(ds); isOff {
-			return one(Fail, fmt.Sprintf("the DaemonSet %s/%s says %s=%s", ds.Namespace, ds.Name, EnabledVariable, said))
+		if said, isOff := agentDisabled(ds); isOff {
+			return single(Fail, fmt.Sprintf("the DaemonSet %s/%s says %s=%s", ds.Namespace, ds.Name, EnabledVariable, said))
 		}
 	}
-	if f.Answers.Err != nil || len(f.Answers.Value) == 0 {
-		return one(Skip, "no agent was asked")
+	if f.Responses.Err != nil || len(f.Responses.Value) == 0 {
+		return single(Skip, "no agent was asked")
 	}
 	var all []Result
-	for _, a := range f.Answers.Value {
+	for _, a := range f.Responses.Value {
 		r := Result{Node: a.Node, Status: Skip, Detail: "not asked: see \"Every node asked\""}
 		switch {
-		case a.silent():
+		case a.noGateway():
 			r.Status, r.Detail = Fail, oneLine(a.Err)
-		case a.Document == nil:
-		case !a.Document.Ready:
-			r.Status, r.Detail = Fail, "not ready: "+cmp.Or(a.Document.Reason, "the agent gives no reason")
+		case a.View == nil:
+		case !a.View.Ready:
+			r.Status, r.Detail = Fail, "not ready: "+cmp.Or(a.View.Reason, "the agent gives no reason")
 		default:
 			r.Status, r.Detail = OK, "serving /gateway"
 		}
@@ -84,9 +84,9 @@ func enabled(f Facts) []Result {
 	return all
 }
 
-func leaked(f Facts) []Result {
+func checkLeakedMounts(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
-		r := Result{Status: OK, Detail: cmdline.Count(n.Leaked, "mount", "mounts") + " would not unmount"}
+		r := Result{Status: OK, Detail: cmdline.Plural(n.Leaked, "mount", "mounts") + " would not unmount"}
 		var pods []string
 		held := 0
 		for _, p := range n.Pods {
@@ -103,33 +103,33 @@ func leaked(f Facts) []Result {
 		case n.Leaked > 0:
 			r.Status = Fail
 		case held > 0: // they go with the processes that have them
-			r.Status, r.Detail = Warn, cmdline.Count(held, "revoked mount is", "revoked mounts are")+" still in use"
+			r.Status, r.Detail = Warn, cmdline.Plural(held, "revoked mount is", "revoked mounts are")+" still in use"
 			r.Hint = "`node-mounts status POD` says by which process: end it, or delete the Pod."
 		}
 		if len(pods) > 0 {
-			r.Detail += " (" + some(pods, ", ") + ")"
+			r.Detail += " (" + joinFirst(pods, ", ") + ")"
 		}
 		return r
 	})
 }
 
-func trees(f Facts) []Result {
+func checkTrees(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
-		var wrong []string
-		standing := 0
+		var problems []string
+		tmpfsTrees := 0
 		for _, p := range n.Pods {
 			switch p.Tree {
 			case "":
 			case "tmpfs":
-				standing++
+				tmpfsTrees++
 			default:
-				wrong = append(wrong, fmt.Sprintf("that of %s is %s", podName(p), p.Tree))
+				problems = append(problems, fmt.Sprintf("that of %s is %s", podName(p), p.Tree))
 			}
 		}
 		switch {
-		case len(wrong) > 0:
-			return Result{Status: Fail, Detail: some(wrong, ", ")}
-		case standing == 0:
+		case len(problems) > 0:
+			return Result{Status: Fail, Detail: joinFirst(problems, ", ")}
+		case tmpfsTrees == 0:
 			return Result{Status: Skip, Detail: "no Pod has a tree"}
 		}
 		return Result{Status: OK, Detail: "tmpfs"}
@@ -143,7 +143,7 @@ func podName(p nodeview.Pod) string {
 	return p.Namespace + "/" + p.Name
 }
 
-func kubeletRoot(f Facts) []Result {
+func checkKubeletRoot(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
 		if !n.Facts.KubeletFound {
 			return Result{Status: Fail, Detail: n.KubeletDir + " is not where kubelet keeps its Pods"}
@@ -152,7 +152,7 @@ func kubeletRoot(f Facts) []Result {
 	})
 }
 
-func selinux(f Facts) []Result {
+func checkSELinux(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
 		switch {
 		case n.Facts.Relabels:
@@ -164,7 +164,7 @@ func selinux(f Facts) []Result {
 	})
 }
 
-func gvisorCache(f Facts) []Result {
+func checkGVisorCache(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
 		if n.Facts.GVisorCaches {
 			return Result{Status: Warn, Detail: "it runs with a cache of open folders"}
@@ -173,8 +173,8 @@ func gvisorCache(f Facts) []Result {
 	})
 }
 
-func outlives(f Facts) []Result {
-	held, partly := holder(f)
+func checkClaimOutlivesAgent(f Facts) []Result {
+	held, partly := findClaimHolder(f)
 	return perNode(f, func(n nodeview.Node) Result {
 		c := n.Facts.Claim
 		var what string
@@ -198,18 +198,18 @@ func outlives(f Facts) []Result {
 	})
 }
 
-// holder is the DaemonSet that mounts the agents' claim and is not rolled, "" where
+// findClaimHolder is the DaemonSet that mounts the agents' claim and is not rolled, "" where
 // there is none; partly says where it is not ready everywhere.
-func holder(f Facts) (name, partly string) {
+func findClaimHolder(f Facts) (name, partly string) {
 	for _, ds := range f.DaemonSets.Value {
 		claim := f.claimName(ds)
-		for _, o := range f.Others.Value {
+		for _, o := range f.OtherDaemonSets.Value {
 			if claim == "" || o.Namespace != ds.Namespace || o.Spec.UpdateStrategy.Type != "OnDelete" || !mountsClaim(o, claim) {
 				continue
 			}
 			name := o.Namespace + "/" + o.Name
 			if o.Status.NumberReady < ds.Status.DesiredNumberScheduled {
-				return name, fmt.Sprintf("the holder %s is ready on %d of %s", name, o.Status.NumberReady, cmdline.Count(int(ds.Status.DesiredNumberScheduled), "node", "nodes"))
+				return name, fmt.Sprintf("the holder %s is ready on %d of %s", name, o.Status.NumberReady, cmdline.Plural(int(ds.Status.DesiredNumberScheduled), "node", "nodes"))
 			}
 			return name, ""
 		}

@@ -11,30 +11,30 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-func everyNode(f Facts) []Result {
-	if f.Answers.Err != nil {
-		return one(Fail, "the agents could not be asked: "+oneLine(f.Answers.Err))
+func checkEveryNodeQueried(f Facts) []Result {
+	if f.Responses.Err != nil {
+		return single(Fail, "the agents could not be asked: "+oneLine(f.Responses.Err))
 	}
 	asked := map[string]bool{}
 	var all []Result
-	for _, a := range f.Answers.Value {
-		if a.Document != nil || a.silent() {
+	for _, a := range f.Responses.Value {
+		if a.View != nil || a.noGateway() {
 			asked[a.Node] = true // what serves no gateway has been asked
 			continue
 		}
 		all = append(all, Result{Node: a.Node, Status: Fail, Detail: "could not be asked: " + oneLine(a.Err)})
 	}
 	if f.Nodes.Err != nil {
-		return append(all, byCount(f, len(asked)))
+		return append(all, checkAgentCount(f, len(asked)))
 	}
 	left := 0
 	for _, n := range f.Nodes.Value {
-		known := asked[n.Name] || slices.ContainsFunc(f.Answers.Value, func(a NodeAnswer) bool { return a.Node == n.Name })
-		pods := podsOn(f, n.Name)
+		known := asked[n.Name] || slices.ContainsFunc(f.Responses.Value, func(a AgentResponse) bool { return a.Node == n.Name })
+		pods := countPodsOnNode(f, n.Name)
 		switch covered := f.covers(&n); {
 		case known:
 		case pods > 0:
-			all = append(all, Result{Node: n.Name, Status: Fail, Detail: "no agent runs there, and " + cmdline.Count(pods, "gateway Pod waits", "gateway Pods wait") + " for one"})
+			all = append(all, Result{Node: n.Name, Status: Fail, Detail: "no agent runs there, and " + cmdline.Plural(pods, "gateway Pod waits", "gateway Pods wait") + " for one"})
 		case n.Spec.Unschedulable: // no runtime comes there
 		case covered:
 			all = append(all, Result{Node: n.Name, Status: Fail, Detail: "no agent runs there"})
@@ -46,18 +46,18 @@ func everyNode(f Facts) []Result {
 		return all
 	}
 	if len(asked) == 0 {
-		return one(Fail, "there is no agent to ask")
+		return single(Fail, "there is no agent to ask")
 	}
-	detail := cmdline.Count(len(asked), "node", "nodes")
+	detail := cmdline.Plural(len(asked), "node", "nodes")
 	if left > 0 {
-		detail += "; " + cmdline.Count(left, "other", "others") + " without an agent, as the DaemonSet's rules have it"
+		detail += "; " + cmdline.Plural(left, "other", "others") + " without an agent, as the DaemonSet's rules have it"
 	}
-	return one(OK, detail)
+	return single(OK, detail)
 }
 
-// byCount compares with what the DaemonSet's controller counts, for an account that
+// checkAgentCount compares with what the DaemonSet's controller counts, for an account that
 // may not list nodes.
-func byCount(f Facts, asked int) Result {
+func checkAgentCount(f Facts, asked int) Result {
 	desired := 0
 	for _, ds := range f.DaemonSets.Value {
 		desired += int(ds.Status.DesiredNumberScheduled)
@@ -69,7 +69,7 @@ func byCount(f Facts, asked int) Result {
 	return r
 }
 
-func podsOn(f Facts, node string) int {
+func countPodsOnNode(f Facts, node string) int {
 	n := 0
 	for _, p := range f.Pods.Value {
 		if p.Spec.NodeName == node {

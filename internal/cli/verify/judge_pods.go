@@ -14,49 +14,49 @@ import (
 
 // perPod judges every gateway Pod: judge returns what is wrong with one, and
 // whether that is certain. right is the verdict where nothing is.
-func perPod(f Facts, right string, judge func(corev1.Pod) (problem string, certain bool)) []Result {
+func perPod(f Facts, right string, evaluate func(corev1.Pod) (problem string, certain bool)) []Result {
 	if f.Pods.Err != nil {
-		return unread("the Pods of the runtimes", f.Pods.Err)
+		return readFailure("the Pods of the runtimes", f.Pods.Err)
 	}
 	if len(f.Pods.Value) == 0 {
-		return one(Skip, "no Pod carries the gateway's label or its volume")
+		return single(Skip, "no Pod carries the gateway's label or its volume")
 	}
-	var failed, doubtful []string
+	var failed, uncertain []string
 	for _, p := range f.Pods.Value {
-		problem, certain := judge(p)
+		problem, certain := evaluate(p)
 		told := p.Namespace + "/" + p.Name + ": " + problem
 		switch {
 		case problem == "":
 		case certain:
 			failed = append(failed, told)
 		default:
-			doubtful = append(doubtful, told)
+			uncertain = append(uncertain, told)
 		}
 	}
 	count := func(n int) string {
-		return fmt.Sprintf("%d of %s: ", n, cmdline.Count(len(f.Pods.Value), "Pod", "Pods"))
+		return fmt.Sprintf("%d of %s: ", n, cmdline.Plural(len(f.Pods.Value), "Pod", "Pods"))
 	}
 	var all []Result
 	if len(failed) > 0 {
-		all = append(all, Result{Status: Fail, Detail: count(len(failed)) + some(failed, "; ")})
+		all = append(all, Result{Status: Fail, Detail: count(len(failed)) + joinFirst(failed, "; ")})
 	}
-	if len(doubtful) > 0 {
-		all = append(all, Result{Status: Warn, Detail: count(len(doubtful)) + some(doubtful, "; ")})
+	if len(uncertain) > 0 {
+		all = append(all, Result{Status: Warn, Detail: count(len(uncertain)) + joinFirst(uncertain, "; ")})
 	}
 	if len(all) == 0 {
-		all = one(OK, right+" ("+cmdline.Count(len(f.Pods.Value), "Pod", "Pods")+")")
+		all = single(OK, right+" ("+cmdline.Plural(len(f.Pods.Value), "Pod", "Pods")+")")
 	}
 	return all
 }
 
-// carries tells whether a Pod's label says that it has the gateway's volume.
-func carries(p corev1.Pod, label string) bool {
+// hasGatewayLabel tells whether a Pod's label says that it has the gateway's volume.
+func hasGatewayLabel(p corev1.Pod, label string) bool {
 	v, ok := p.Labels[label]
 	return ok && !strings.EqualFold(v, "false")
 }
 
-// volumeOf is a Pod's gateway volume, nil where it has none.
-func volumeOf(p corev1.Pod, name string) *corev1.Volume {
+// findVolume is a Pod's gateway volume, nil where it has none.
+func findVolume(p corev1.Pod, name string) *corev1.Volume {
 	for _, v := range p.Spec.Volumes {
 		if v.Name == name {
 			return &v
@@ -65,9 +65,9 @@ func volumeOf(p corev1.Pod, name string) *corev1.Volume {
 	return nil
 }
 
-func memoryBacked(f Facts) []Result {
+func checkMemoryBacked(f Facts) []Result {
 	return perPod(f, "emptyDir.medium: Memory", func(p corev1.Pod) (string, bool) {
-		v := volumeOf(p, f.Settings.Volume)
+		v := findVolume(p, f.Settings.Volume)
 		switch {
 		case v == nil:
 			return fmt.Sprintf("no volume %q, though the label %s says so", f.Settings.Volume, f.Settings.Names.Label), true
@@ -75,21 +75,21 @@ func memoryBacked(f Facts) []Result {
 			return fmt.Sprintf("the volume %q is no emptyDir", v.Name), true
 		case v.EmptyDir.Medium != corev1.StorageMediumMemory:
 			return fmt.Sprintf("the volume %q is on the node's disk", v.Name), true
-		case !carries(p, f.Settings.Names.Label):
+		case !hasGatewayLabel(p, f.Settings.Names.Label):
 			return fmt.Sprintf("it has the volume and not the label %s=true: an Operator that looks for the label does not use it", f.Settings.Names.Label), false
 		}
 		return "", true
 	})
 }
 
-func reaches(f Facts) []Result {
+func checkVolumeMounts(f Facts) []Result {
 	return perPod(f, "HostToContainer, no subPath", func(p corev1.Pod) (string, bool) {
-		if volumeOf(p, f.Settings.Volume) == nil {
+		if findVolume(p, f.Settings.Volume) == nil {
 			return "", true // memoryBacked tells
 		}
 		facts := podinfo.Read(&p, f.Settings.Names, f.Settings.Volume)
 		inside := false
-		for _, u := range facts.Uses {
+		for _, u := range facts.VolumeMounts {
 			switch {
 			case u.SubPath:
 				return fmt.Sprintf("container %q mounts it with a subPath", u.Container), true
@@ -108,12 +108,12 @@ func reaches(f Facts) []Result {
 	})
 }
 
-func runtimeClass(f Facts) []Result {
+func checkRuntimeClass(f Facts) []Result {
 	results := perPod(f, "the node's mounts arrive", func(p corev1.Pod) (string, bool) {
 		if p.Spec.HostUsers != nil && !*p.Spec.HostUsers {
 			return "it has a user namespace of its own (hostUsers: false)", true
 		}
-		shared := grant.SharedInGVisor(f.Settings.Volume)
+		shared := grant.GVisorForceSharedAnnotation(f.Settings.Volume)
 		if _, own := p.Annotations["dev.gvisor.spec.mount."+f.Settings.Volume+".type"]; own && p.Annotations[shared] != "true" {
 			return fmt.Sprintf("gVisor keeps the volume to itself: it needs the annotation %s: \"true\"", shared), true
 		}
@@ -135,13 +135,13 @@ func runtimeClass(f Facts) []Result {
 	return results
 }
 
-// seccomp looks at what is there while user code runs. An init container that ends
+// checkSeccomp looks at what is there while user code runs. An init container that ends
 // is not: the one that blocks the metadata address is privileged, and has ended.
-func seccomp(f Facts) []Result {
+func checkSeccomp(f Facts) []Result {
 	return perPod(f, "filtered", func(p corev1.Pod) (string, bool) {
 		unset := ""
-		for _, c := range staying(p) {
-			switch profile := profileOf(p, c); {
+		for _, c := range longRunningContainers(p) {
+			switch profile := seccompProfile(p, c); {
 			case c.SecurityContext != nil && c.SecurityContext.Privileged != nil && *c.SecurityContext.Privileged:
 				return fmt.Sprintf("container %q is privileged", c.Name), true
 			case unset != "":
@@ -155,12 +155,12 @@ func seccomp(f Facts) []Result {
 	})
 }
 
-// restarts tells whether an init container stays: a sidecar.
-func restarts(c corev1.Container) bool {
+// isSidecar tells whether an init container stays: a sidecar.
+func isSidecar(c corev1.Container) bool {
 	return c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways
 }
 
-func profileOf(p corev1.Pod, c corev1.Container) corev1.SeccompProfileType {
+func seccompProfile(p corev1.Pod, c corev1.Container) corev1.SeccompProfileType {
 	if c.SecurityContext != nil && c.SecurityContext.SeccompProfile != nil {
 		return c.SecurityContext.SeccompProfile.Type
 	}

@@ -12,8 +12,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// processes are the kinds a node serves whose filesystem is a process.
-func processes(n nodeview.Node) []grant.Kind {
+// processKinds are the kinds a node serves whose filesystem is a process.
+func processKinds(n nodeview.Node) []grant.Kind {
 	var kinds []grant.Kind
 	for _, k := range grant.Kinds() {
 		if k.Delivery == grant.DeliveryProcess && slices.Contains(n.Serves, k.Kind) {
@@ -23,25 +23,25 @@ func processes(n nodeview.Node) []grant.Kind {
 	return kinds
 }
 
-func supervisorThere(f Facts) []Result {
+func checkSupervisor(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
-		kinds := processes(n)
+		kinds := processKinds(n)
 		switch {
 		case len(kinds) == 0:
 			return Result{Status: Skip, Detail: "no kind is served that needs one"}
 		case n.Supervisor == nil:
 			return Result{Status: Fail, Detail: fmt.Sprintf("the agent serves %s and tells of no supervisor", kinds[0])}
-		case !n.Supervisor.There:
+		case !n.Supervisor.Reachable:
 			return Result{Status: Fail, Detail: cmp.Or(n.Supervisor.Reason, "the agent gives no reason")}
 		}
-		return Result{Status: OK, Detail: "runs " + cmdline.Count(n.Supervisor.Children, "process", "processes")}
+		return Result{Status: OK, Detail: "runs " + cmdline.Plural(n.Supervisor.Children, "process", "processes")}
 	})
 }
 
-func supervisorVersion(f Facts) []Result {
+func checkSupervisorVersion(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
 		k := n.Supervisor
-		if k == nil || !k.There {
+		if k == nil || !k.Reachable {
 			return Result{Status: Skip, Detail: "no supervisor tells of itself"}
 		}
 		both := fmt.Sprintf("supervisor %s, agent %s", cmp.Or(k.Version, "unknown"), cmp.Or(n.Version, "unknown"))

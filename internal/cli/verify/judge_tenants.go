@@ -29,23 +29,23 @@ const EnforceLabel = "pod-security.kubernetes.io/enforce"
 
 // What a release in a served namespace exposes, and how to end that.
 const (
-	SharedExposure = "pods/exec there is root on the node, and create pods is enough to mount the whole claim, " +
+	SharedNamespaceRisk = "pods/exec there is root on the node, and create pods is enough to mount the whole claim, " +
 		"run as the controller's account, join the relay's Service, or pose as the supervisor"
-	SharedRemedy = "Install into a namespace of its own: docs/tasks/install.md#move-an-existing-claim. " +
+	SharedNamespaceHint = "Install into a namespace of its own: docs/tasks/install.md#move-an-existing-claim. " +
 		"Until then, give only cluster administrators the right to create Pods, or to exec into them, in this one."
 )
 
-// Trusted returns the users and groups that a policy with these annotations lets write.
-func Trusted(annotations map[string]string) (users, groups []string) {
+// TrustedSubjects returns the users and groups that a policy with these annotations lets write.
+func TrustedSubjects(annotations map[string]string) (users, groups []string) {
 	// The chart renders both lists; a policy without them names no writer.
 	_ = json.Unmarshal([]byte(annotations[TrustedUsersAnnotation]), &users)
 	_ = json.Unmarshal([]byte(annotations[TrustedGroupsAnnotation]), &groups)
 	return users, groups
 }
 
-// Writers describes who may grant under a grants policy with these annotations.
-func Writers(annotations map[string]string) string {
-	users, groups := Trusted(annotations)
+// DescribeWriters describes who may grant under a grants policy with these annotations.
+func DescribeWriters(annotations map[string]string) string {
+	users, groups := TrustedSubjects(annotations)
 	for _, g := range groups {
 		users = append(users, "group "+g)
 	}
@@ -55,15 +55,15 @@ func Writers(annotations map[string]string) string {
 // hasTenants reports whether tenants may have rights in a namespace. If the agents
 // serve all namespaces, the release's own does not count.
 func (f Facts) hasTenants(namespace string) bool {
-	if slices.Contains(f.served(), "") {
+	if slices.Contains(f.checkedNamespaces(), "") {
 		return !slices.Contains(f.agentNamespaces(), namespace)
 	}
-	return slices.Contains(f.served(), namespace)
+	return slices.Contains(f.checkedNamespaces(), namespace)
 }
 
-// applies reports whether a policy covers a namespace, "" for all. The chart selects
+// policyApplies reports whether a policy covers a namespace, "" for all. The chart selects
 // namespaces by name, and no list of names contains "".
-func applies(p admissionv1.ValidatingAdmissionPolicy, namespace string) bool {
+func policyApplies(p admissionv1.ValidatingAdmissionPolicy, namespace string) bool {
 	m := p.Spec.MatchConstraints
 	if m == nil || m.NamespaceSelector == nil {
 		return m != nil
@@ -72,10 +72,10 @@ func applies(p admissionv1.ValidatingAdmissionPolicy, namespace string) bool {
 	return err == nil && selector.Matches(labels.Set{corev1.LabelMetadataName: namespace})
 }
 
-// guard returns the denying policy that guards an annotation or label key in a
+// guardingPolicy returns the denying policy that guards an annotation or label key in a
 // namespace, or nil. A release with another annotation prefix guards other keys.
-func (f Facts) guard(component, key, namespace string) *admissionv1.ValidatingAdmissionPolicy {
-	for i, p := range f.Admission.Value {
+func (f Facts) guardingPolicy(component, key, namespace string) *admissionv1.ValidatingAdmissionPolicy {
+	for i, p := range f.AdmissionPolicies.Value {
 		var expressions []string
 		for _, v := range p.Spec.Variables {
 			expressions = append(expressions, v.Expression)
@@ -83,8 +83,8 @@ func (f Facts) guard(component, key, namespace string) *admissionv1.ValidatingAd
 		for _, v := range p.Spec.Validations {
 			expressions = append(expressions, v.Expression)
 		}
-		if p.Labels[agentclient.ComponentLabel] == component && applies(p, namespace) && strings.Contains(strings.Join(expressions, " "), strconv.Quote(key)) {
-			return &f.Admission.Value[i]
+		if p.Labels[agentclient.ComponentLabel] == component && policyApplies(p, namespace) && strings.Contains(strings.Join(expressions, " "), strconv.Quote(key)) {
+			return &f.AdmissionPolicies.Value[i]
 		}
 	}
 	return nil
@@ -95,7 +95,7 @@ func (f Facts) userLabels() []string {
 	var keys []string
 	for _, d := range f.Controllers.Value {
 		for _, c := range d.Spec.Template.Spec.Containers {
-			if list, _ := given(c.Args, "labels"); list != "" && c.Name == agentclient.ControllerContainer {
+			if list, _ := flagValue(c.Args, "labels"); list != "" && c.Name == agentclient.ControllerContainer {
 				keys = append(keys, strings.Split(list, ",")...)
 			}
 		}
@@ -103,12 +103,12 @@ func (f Facts) userLabels() []string {
 	return keys
 }
 
-func namedWriters(f Facts) []Result {
+func checkNamedWriters(f Facts) []Result {
 	switch {
-	case f.Admission.Err != nil:
-		return unread("the admission policies", f.Admission.Err)
+	case f.AdmissionPolicies.Err != nil:
+		return readFailure("the admission policies", f.AdmissionPolicies.Err)
 	case f.Controllers.Err != nil:
-		return unread("the controller's Deployment", f.Controllers.Err)
+		return readFailure("the controller's Deployment", f.Controllers.Err)
 	}
 	var all []Result
 	add := func(r Result) {
@@ -116,18 +116,18 @@ func namedWriters(f Facts) []Result {
 			all = append(all, r)
 		}
 	}
-	for _, ns := range f.served() {
+	for _, ns := range f.checkedNamespaces() {
 		open := "no admission policy denies grants" + inNamespace(ns) + ": anyone who may patch Pods, or create Pods, Jobs or Deployments, can grant"
-		switch p := f.guard(GrantsPolicy, f.Settings.Names.Mounts, ns); {
+		switch p := f.guardingPolicy(GrantsPolicy, f.Settings.Names.Mounts, ns); {
 		case p != nil:
-			add(Result{Status: OK, Detail: Writers(p.Annotations)})
+			add(Result{Status: OK, Detail: DescribeWriters(p.Annotations)})
 		case f.Settings.OpenGrants:
 			add(Result{Status: Warn, Detail: open})
 		default:
 			add(Result{Status: Fail, Detail: open})
 		}
 		for _, key := range f.userLabels() {
-			if f.guard(LabelsPolicy, key, ns) == nil {
+			if f.guardingPolicy(LabelsPolicy, key, ns) == nil {
 				add(Result{
 					Status: Fail, Detail: fmt.Sprintf("sources may use the label %s, and no admission policy guards it%s: any Pod can claim to be any user's", key, inNamespace(ns)),
 					Hint: "Run `node-mounts install` again to restore the policy and its binding, or remove the label from controller.labels.",
@@ -138,47 +138,47 @@ func namedWriters(f Facts) []Result {
 	return all
 }
 
-func ownNamespace(f Facts) []Result {
-	homes := f.agentNamespaces()
-	if len(homes) == 0 {
-		return one(Skip, "no agent was found")
+func checkOwnNamespace(f Facts) []Result {
+	agentNamespaces := f.agentNamespaces()
+	if len(agentNamespaces) == 0 {
+		return single(Skip, "no agent was found")
 	}
-	for _, ns := range homes {
-		if slices.Contains(f.agentsServe(), ns) {
-			return one(Warn, "the agents run in "+ns+", which they serve: "+SharedExposure)
+	for _, ns := range agentNamespaces {
+		if slices.Contains(f.servedNamespaces(), ns) {
+			return single(Warn, "the agents run in "+ns+", which they serve: "+SharedNamespaceRisk)
 		}
 	}
-	return one(OK, strings.Join(homes, ", "))
+	return single(OK, strings.Join(agentNamespaces, ", "))
 }
 
-// podMountsQuestions are the ways to have the controller write a grant.
-func (f Facts) podMountsQuestions(a Account) []Question {
+// podMountsPermissions are the ways to have the controller write a grant.
+func (f Facts) podMountsPermissions(a Account) []Permission {
 	if len(f.Controllers.Value) == 0 {
 		return nil
 	}
-	namespaces := f.served()
+	namespaces := f.checkedNamespaces()
 	if slices.Contains(namespaces, "") {
 		namespaces = []string{a.Namespace} // a cluster-wide right shows here too
 	}
-	var all []Question
+	var all []Permission
 	for _, ns := range namespaces {
 		for _, verb := range []string{"create", "patch", "update"} {
-			all = append(all, Question{Account: a, Verb: verb, Resource: definitionName, In: ns})
+			all = append(all, Permission{Account: a, Verb: verb, Resource: crdName, In: ns})
 		}
 	}
 	return all
 }
 
-// trustedIn describes the service accounts that decide who gets which mount, and that
+// trustedAccountsIn describes the service accounts that decide who gets which mount, and that
 // live in a namespace for which in is true.
-func (f Facts) trustedIn(in func(namespace string) bool) ([]string, error) {
+func (f Facts) trustedAccountsIn(in func(namespace string) bool) ([]string, error) {
 	var all []string
-	for _, p := range f.Admission.Value {
+	for _, p := range f.AdmissionPolicies.Value {
 		may := map[string]string{GrantsPolicy: " may grant", LabelsPolicy: " may set user labels"}[p.Labels[agentclient.ComponentLabel]]
-		if may == "" || !slices.ContainsFunc(f.served(), func(ns string) bool { return applies(p, ns) }) {
+		if may == "" || !slices.ContainsFunc(f.checkedNamespaces(), func(ns string) bool { return policyApplies(p, ns) }) {
 			continue
 		}
-		users, groups := Trusted(p.Annotations)
+		users, groups := TrustedSubjects(p.Annotations)
 		for _, user := range users {
 			rest, isAccount := strings.CutPrefix(user, accountPrefix)
 			if ns, name, _ := strings.Cut(rest, ":"); isAccount && in(ns) {
@@ -193,43 +193,43 @@ func (f Facts) trustedIn(in func(namespace string) bool) ([]string, error) {
 		}
 	}
 	for _, a := range f.Accounts.Value {
-		yes, err := f.allowed(f.podMountsQuestions(a))
+		allowed, err := f.filterAllowed(f.podMountsPermissions(a))
 		if err != nil {
 			return nil, err
 		}
-		if len(yes) > 0 && in(a.Namespace) {
-			all = append(all, a.String()+" may "+yes[0].Verb+" PodMounts")
+		if len(allowed) > 0 && in(a.Namespace) {
+			all = append(all, a.String()+" may "+allowed[0].Verb+" PodMounts")
 		}
 	}
 	slices.Sort(all)
 	return slices.Compact(all), nil
 }
 
-func trustedAccounts(f Facts) []Result {
+func checkTrustedAccounts(f Facts) []Result {
 	switch {
 	case len(f.DaemonSets.Value) == 0:
-		return one(Skip, "no agent was found")
-	case f.Admission.Err != nil || f.Controllers.Err != nil:
-		return one(Skip, "it is not known who may grant")
+		return single(Skip, "no agent was found")
+	case f.AdmissionPolicies.Err != nil || f.Controllers.Err != nil:
+		return single(Skip, "it is not known who may grant")
 	case f.Accounts.Err != nil:
-		return unread("the service accounts of the served namespaces", f.Accounts.Err)
+		return readFailure("the service accounts of the served namespaces", f.Accounts.Err)
 	}
-	found, err := f.trustedIn(f.hasTenants)
+	found, err := f.trustedAccountsIn(f.hasTenants)
 	switch {
 	case err != nil:
-		return unread(rights, err)
+		return readFailure(accessReviews, err)
 	case len(found) > 0:
-		return one(Warn, some(found, "; ")+": anyone who may create Pods in an account's namespace can run as it")
+		return single(Warn, joinFirst(found, "; ")+": anyone who may create Pods in an account's namespace can run as it")
 	}
-	return one(OK, "none")
+	return single(OK, "none")
 }
 
-func podSecurity(f Facts) []Result {
+func checkPodSecurity(f Facts) []Result {
 	if f.Namespaces.Err != nil {
-		return unread("the namespaces", f.Namespaces.Err)
+		return readFailure("the namespaces", f.Namespaces.Err)
 	}
 	if len(f.Namespaces.Value) == 0 {
-		return one(Skip, "no served namespace exists yet")
+		return single(Skip, "no served namespace exists yet")
 	}
 	var open []string
 	for _, n := range f.Namespaces.Value {
@@ -238,7 +238,7 @@ func podSecurity(f Facts) []Result {
 		}
 	}
 	if len(open) > 0 {
-		return one(Warn, "Pod Security admits hostPath and privileged Pods in "+some(open, ", ")+": anyone who may create Pods there can read every mount on the node")
+		return single(Warn, "Pod Security admits hostPath and privileged Pods in "+joinFirst(open, ", ")+": anyone who may create Pods there can read every mount on the node")
 	}
-	return one(OK, "baseline or restricted")
+	return single(OK, "baseline or restricted")
 }

@@ -34,9 +34,9 @@ func startAPI(t *testing.T) testAPI {
 	return testAPI{s, s.Client(t), stranger}
 }
 
-// playedNode plays kubelet, the agent and one container for the Pods of a namespace.
+// fakeNode plays kubelet, the agent and one container for the Pods of a namespace.
 // Pods, grants and answers are in a real API server; mounts and files are here.
-type playedNode struct {
+type fakeNode struct {
 	t             *testing.T
 	api, stranger kubernetes.Interface
 	namespace     string
@@ -49,9 +49,9 @@ type playedNode struct {
 	restarts map[string]int32
 }
 
-func newPlayedNode(t *testing.T, api testAPI, f fault) *playedNode {
+func newFakeNode(t *testing.T, api testAPI, f fault) *fakeNode {
 	t.Helper()
-	n := &playedNode{
+	n := &fakeNode{
 		t: t, api: api.admin, stranger: api.stranger, fault: f,
 		mounts: map[string][]grant.Mount{}, files: map[string]string{}, restarts: map[string]int32{},
 	}
@@ -78,18 +78,18 @@ func must(t testing.TB, err error) {
 	}
 }
 
-func (n *playedNode) probe(bound time.Duration) verify.Probe {
+func (n *fakeNode) probe(bound time.Duration) verify.Probe {
 	if slices.Contains([]fault{noImage, noRestart, stuck}, n.fault) {
 		bound = 10 * time.Second // that long it waits for what does not come; what does come may take it too
 	}
 	return verify.Probe{
 		API: n.api, Exec: n, Names: grant.NamesFor(""), Volume: grant.DefaultVolumeName, MountPath: grant.DefaultMountPath,
-		Namespace: n.namespace, Image: "example.org/agent", Bound: bound,
+		Namespace: n.namespace, Image: "example.org/agent", StepTimeout: bound,
 	}
 }
 
 // later calls f when there is a Pod, and a grant where one is waited for.
-func (n *playedNode) later(f func()) {
+func (n *fakeNode) later(f func()) {
 	go func() {
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
@@ -105,7 +105,7 @@ func (n *playedNode) later(f func()) {
 	}()
 }
 
-func (n *playedNode) play(ctx context.Context) {
+func (n *fakeNode) play(ctx context.Context) {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
@@ -127,7 +127,7 @@ func (n *playedNode) play(ctx context.Context) {
 	}
 }
 
-func (n *playedNode) kubelet(ctx context.Context, p corev1.Pod) {
+func (n *fakeNode) kubelet(ctx context.Context, p corev1.Pod) {
 	if n.fault == stuck && len(p.Finalizers) == 0 {
 		p.Finalizers = []string{"example.org/leaked"}
 		if updated, err := n.api.CoreV1().Pods(n.namespace).Update(ctx, &p, metav1.UpdateOptions{}); err == nil {
@@ -153,7 +153,7 @@ func (n *playedNode) kubelet(ctx context.Context, p corev1.Pod) {
 	_, _ = n.api.CoreV1().Pods(n.namespace).UpdateStatus(ctx, &p, metav1.UpdateOptions{}) // tried again
 }
 
-func (n *playedNode) agent(ctx context.Context, p corev1.Pod) {
+func (n *fakeNode) agent(ctx context.Context, p corev1.Pod) {
 	names := grant.NamesFor("")
 	text, asks := p.Annotations[names.Mounts]
 	if _, answered := p.Annotations[names.Ready]; answered || !asks || n.fault == noImage || n.fault == private || n.fault == mute {
@@ -179,7 +179,7 @@ func (n *playedNode) agent(ctx context.Context, p corev1.Pod) {
 }
 
 // Run implements verify.Executor: what the scripts do, in the container of a Pod.
-func (n *playedNode) Run(ctx context.Context, _, pod, _ string, command ...string) (string, error) {
+func (n *fakeNode) Run(ctx context.Context, _, pod, _ string, command ...string) (string, error) {
 	scripts := verify.ProbeScripts()
 	script, args := command[2], command[4:]
 	n.interrupt(script)
@@ -189,9 +189,9 @@ func (n *playedNode) Run(ctx context.Context, _, pod, _ string, command ...strin
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch script {
-	case scripts.Table:
+	case scripts.Mountinfo:
 		return n.table(pod), nil
-	case scripts.End:
+	case scripts.Terminate:
 		if n.fault != noRestart {
 			n.restarts[pod]++
 		}
@@ -210,18 +210,18 @@ func (n *playedNode) Run(ctx context.Context, _, pod, _ string, command ...strin
 }
 
 // interrupt tells which step of the probe a script belongs to.
-func (n *playedNode) interrupt(script string) {
+func (n *fakeNode) interrupt(script string) {
 	if n.before == nil {
 		return
 	}
 	s := verify.ProbeScripts()
-	step := map[string]int{s.Write: 2, s.Table: 3, s.Spoil: 4, s.End: 5, s.Remove: 6}
+	step := map[string]int{s.Write: 2, s.Mountinfo: 3, s.Overwrite: 4, s.Terminate: 5, s.Remove: 6}
 	if i, ok := step[script]; ok {
 		n.before(i)
 	}
 }
 
-func (n *playedNode) touch(pod, script string, args []string) (string, error) {
+func (n *fakeNode) touch(pod, script string, args []string) (string, error) {
 	scripts := verify.ProbeScripts()
 	target := path.Base(path.Dir(args[0]))
 	i := slices.IndexFunc(n.mounts[pod], func(m grant.Mount) bool { return m.Target == target })
@@ -239,7 +239,7 @@ func (n *playedNode) touch(pod, script string, args []string) (string, error) {
 	switch script {
 	case scripts.Write:
 		n.files[file] = args[1]
-	case scripts.Spoil:
+	case scripts.Overwrite:
 		n.files[file] = "x"
 	case scripts.Remove:
 		delete(n.files, file)
@@ -255,7 +255,7 @@ func (n *playedNode) touch(pod, script string, args []string) (string, error) {
 func failed(says string) error { return &verify.ExitError{Status: 1, Stderr: "sh: " + says} }
 
 // table is the mount table of a container.
-func (n *playedNode) table(pod string) string {
+func (n *fakeNode) table(pod string) string {
 	var b strings.Builder
 	for _, m := range n.mounts[pod] {
 		flags := []string{string(m.Mode), "nosuid", "nodev"}
@@ -271,7 +271,7 @@ func (n *playedNode) table(pod string) string {
 }
 
 // left: no Pod of the probe and no file of it is left.
-func (n *playedNode) left(podsToo bool) {
+func (n *fakeNode) left(podsToo bool) {
 	n.t.Helper()
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -49,24 +49,24 @@ type Probe struct {
 	// Image has a shell, cat and ls. PullPolicy is how it is fetched.
 	Image      string
 	PullPolicy corev1.PullPolicy
-	// Bound is how long one step may take.
-	Bound time.Duration
-	// Tell hears of each step when it has been taken, one at a time; nil: nobody does.
-	Tell func(Result)
+	// StepTimeout is how long one step may take.
+	StepTimeout time.Duration
+	// OnResult hears of each step when it has been taken, one at a time; nil: nobody does.
+	OnResult func(Result)
 }
 
-// ProbeOf is the probe that suits a cluster, as far as the facts tell: an image that
+// NewProbe is the probe that suits a cluster, as far as the facts tell: an image that
 // is empty is the agent's own, which its nodes have.
-func ProbeOf(f Facts) Probe {
-	p := Probe{Names: f.Settings.Names, Volume: f.Settings.Volume, Namespace: f.served()[0], MountPath: grant.DefaultMountPath}
+func NewProbe(f Facts) Probe {
+	p := Probe{Names: f.Settings.Names, Volume: f.Settings.Volume, Namespace: f.checkedNamespaces()[0], MountPath: grant.DefaultMountPath}
 	if p.Namespace == "" {
 		p.Namespace = corev1.NamespaceDefault
 	}
-	for _, d := range f.documents() {
+	for _, d := range f.views() {
 		p.MountPath = cmp.Or(d.MountPath, p.MountPath)
 	}
 	for _, ds := range f.DaemonSets.Value {
-		c := driver(ds)
+		c := agentContainer(ds)
 		p.Image, p.PullPolicy = c.Image, c.ImagePullPolicy
 	}
 	return p
@@ -75,7 +75,7 @@ func ProbeOf(f Facts) Probe {
 // ProbeNodes are the nodes that have an agent.
 func ProbeNodes(f Facts) []string {
 	var nodes []string
-	for _, a := range f.Answers.Value {
+	for _, a := range f.Responses.Value {
 		nodes = append(nodes, a.Node)
 	}
 	slices.Sort(nodes)
@@ -85,8 +85,8 @@ func ProbeNodes(f Facts) []string {
 // step is one thing that a probe shows.
 type step struct {
 	name string
-	do   string // what to do where it fails
-	run  func(context.Context, *probed) (note string, err error)
+	hint string // what to do where it fails
+	run  func(context.Context, *nodeProbe) (note string, err error)
 }
 
 // steps are the probe, in its order. The last is done whatever became of the others.
@@ -96,9 +96,9 @@ func steps() []step {
 		{"a folder is granted", "`node-mounts explain CODE`, and the agent's log on that node. If the admission policy denies the grant, run verify as the user who installed, or as one of admission.grants.writers.", grantFolder},
 		{"a file is written and read", "The claim is not writable for the sandbox's user: look at its export options and at who owns the folder.", writeFile},
 		{"nosuid, nodev, owner", "Compare the agent's version with this program's.", checkFlags},
-		{"a read-only grant refuses a write", "Compare the agent's version with this program's.", refuseWrite},
-		{"the folder outlives a restart of the container", "The container runtime does not carry the node's mounts into new containers: look at mountPropagation and the runtime's configuration.", restart},
-		{"a revoked folder is gone", "A process may hold it: `node-mounts status` says which Pod and why.", revoke},
+		{"a read-only grant refuses a write", "Compare the agent's version with this program's.", checkReadOnly},
+		{"the folder outlives a restart of the container", "The container runtime does not carry the node's mounts into new containers: look at mountPropagation and the runtime's configuration.", checkRestart},
+		{"a revoked folder is gone", "A process may hold it: `node-mounts status` says which Pod and why.", checkRevoke},
 		{"the Pod is deleted in time", "docs/tasks/recover-a-stuck-pod.md says how to free it.", deletePod},
 	}
 }
@@ -112,9 +112,9 @@ func ProbeSteps() []string {
 	return names
 }
 
-// Fit says why a node cannot be probed at all: that is seen before anything is made
+// CanProbe says why a node cannot be probed at all: that is seen before anything is made
 // there and waited for. What could not be found out stands in no probe's way.
-func Fit(f Facts, node string) error {
+func CanProbe(f Facts, node string) error {
 	if f.Nodes.Err == nil {
 		var known []string
 		for _, n := range f.Nodes.Value {
@@ -123,16 +123,16 @@ func Fit(f Facts, node string) error {
 		if !slices.Contains(known, node) {
 			err := fmt.Errorf("there is no node %q", node)
 			if near := cmdline.Nearest(node, known, 2); near != "" {
-				return cmdline.With(err, fmt.Sprintf("did you mean %q?", near))
+				return cmdline.WithHint(err, fmt.Sprintf("did you mean %q?", near))
 			}
-			return cmdline.With(err, "`kubectl get nodes` lists them")
+			return cmdline.WithHint(err, "`kubectl get nodes` lists them")
 		}
 	}
-	if f.Answers.Err == nil && !slices.Contains(ProbeNodes(f), node) {
-		return cmdline.With(fmt.Errorf("no agent is on node %q: nobody would answer a grant there", node), "`node-mounts status --nodes` says why a node has none")
+	if f.Responses.Err == nil && !slices.Contains(ProbeNodes(f), node) {
+		return cmdline.WithHint(fmt.Errorf("no agent is on node %q: nobody would answer a grant there", node), "`node-mounts status --nodes` says why a node has none")
 	}
 	if sets := f.DaemonSets.Value; len(sets) > 0 && f.claimPath(sets[0]) == "" {
-		return cmdline.With(errors.New("the probe grants a folder of the shared claim, and there is none"), "grant a Pod what is served instead, or set a claim: `node-mounts install --claim NAME`")
+		return cmdline.WithHint(errors.New("the probe grants a folder of the shared claim, and there is none"), "grant a Pod what is served instead, or set a claim: `node-mounts install --claim NAME`")
 	}
 	return nil
 }
@@ -144,15 +144,15 @@ func (p Probe) Run(ctx context.Context, nodes []string) []Result {
 	const together = 4
 	var mu sync.Mutex
 	var all []Result
-	var probing errgroup.Group
-	probing.SetLimit(together)
+	var group errgroup.Group
+	group.SetLimit(together)
 	for _, node := range nodes {
-		probing.Go(func() error {
-			results := p.node(ctx, node, func(r Result) {
+		group.Go(func() error {
+			results := p.runOnNode(ctx, node, func(r Result) {
 				mu.Lock()
 				defer mu.Unlock()
-				if p.Tell != nil {
-					p.Tell(r)
+				if p.OnResult != nil {
+					p.OnResult(r)
 				}
 			})
 			mu.Lock()
@@ -161,61 +161,61 @@ func (p Probe) Run(ctx context.Context, nodes []string) []Result {
 			return nil
 		})
 	}
-	_ = probing.Wait() // what went wrong is in the results
+	_ = group.Wait() // what went wrong is in the results
 	slices.SortStableFunc(all, func(a, b Result) int { return cmp.Compare(a.Node, b.Node) })
 	return all
 }
 
-func (p Probe) node(ctx context.Context, node string, tell func(Result)) []Result {
-	on := &probed{Probe: p, node: node, operator: client.New(p.API.CoreV1(), p.Names)}
+func (p Probe) runOnNode(ctx context.Context, runOnNode string, report func(Result)) []Result {
+	on := &nodeProbe{Probe: p, node: runOnNode, grants: client.New(p.API.CoreV1(), p.Names)}
 	all := steps()
 	var results []Result
-	stopped := false
+	blocked := false
 	for _, s := range all[:len(all)-1] {
-		r := Result{Check: s.name, Node: node, Status: Skip, Detail: "not reached"}
-		if !stopped && ctx.Err() == nil {
-			r = on.take(ctx, s)
+		r := Result{Check: s.name, Node: runOnNode, Status: Skip, Detail: "not reached"}
+		if !blocked && ctx.Err() == nil {
+			r = on.runStep(ctx, s)
 			if ctx.Err() != nil && r.Status == Fail {
 				// Whoever interrupts it is why it did not end well.
 				r.Status, r.Detail, r.Hint = Skip, "interrupted", ""
 			}
-			stopped = r.Status == Fail
-			tell(r)
+			blocked = r.Status == Fail
+			report(r)
 		}
 		results = append(results, r)
 	}
 	// What was made goes, also when somebody has lost patience.
 	ctx = context.WithoutCancel(ctx)
 	if on.written {
-		on.tidy(ctx)
+		on.cleanUp(ctx)
 	}
 	last := all[len(all)-1]
 	if on.pod == nil {
-		return append(results, Result{Check: last.name, Node: node, Status: Skip, Detail: "there is none"})
+		return append(results, Result{Check: last.name, Node: runOnNode, Status: Skip, Detail: "there is none"})
 	}
-	r := on.take(ctx, last)
-	tell(r)
+	r := on.runStep(ctx, last)
+	report(r)
 	return append(results, r)
 }
 
-// errDoubt is a step whose outcome is not as it should be and does no harm.
-var errDoubt = errors.New("doubtful")
+// errWarning is a step whose outcome is not as it should be and does no harm.
+var errWarning = errors.New("doubtful")
 
-func (on *probed) take(ctx context.Context, s step) Result {
-	ctx, cancel := context.WithTimeout(ctx, on.Bound)
+func (on *nodeProbe) runStep(ctx context.Context, s step) Result {
+	ctx, cancel := context.WithTimeout(ctx, on.StepTimeout)
 	defer cancel()
-	began := time.Now()
+	start := time.Now()
 	note, err := s.run(ctx, on)
-	took := time.Since(began).Round(time.Millisecond).String()
-	r := Result{Check: s.name, Node: on.node, Status: OK, Detail: took}
+	elapsed := time.Since(start).Round(time.Millisecond).String()
+	r := Result{Check: s.name, Node: on.node, Status: OK, Detail: elapsed}
 	if note != "" {
 		r.Detail += ", " + note
 	}
 	switch {
-	case errors.Is(err, errDoubt):
-		r.Status, r.Hint = Warn, s.do
+	case errors.Is(err, errWarning):
+		r.Status, r.Hint = Warn, s.hint
 	case err != nil:
-		r.Status, r.Detail, r.Hint = Fail, oneLine(err)+" (after "+took+")", cmp.Or(cmdline.Hint(err), s.do) // it may know better than the step
+		r.Status, r.Detail, r.Hint = Fail, oneLine(err)+" (after "+elapsed+")", cmp.Or(cmdline.Hint(err), s.hint) // it may know better than the step
 	}
 	return r
 }

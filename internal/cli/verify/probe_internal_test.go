@@ -27,9 +27,9 @@ func TestWhatAProxyAnswersIsNoWordThatThePodHasGone(t *testing.T) {
 	} {
 		client := fake.NewClientset(pod)
 		client.PrependReactor("*", "pods", func(clienttesting.Action) (bool, runtime.Object, error) { return true, nil, test.err })
-		on := &probed{Probe: Probe{API: client, Namespace: pod.Namespace}, pod: pod}
+		on := &nodeProbe{Probe: Probe{API: client, Namespace: pod.Namespace}, pod: pod}
 		ctx, cancel := context.WithTimeout(t.Context(), 2*probeInterval)
-		err := on.ready(ctx, 0)
+		err := on.waitForRunning(ctx, 0)
 		if deleted := err != nil && strings.Contains(err.Error(), "somebody has deleted"); deleted != test.gone {
 			t.Errorf("404 %s: waiting for it: %v", said, err)
 		}

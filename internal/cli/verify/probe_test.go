@@ -46,19 +46,19 @@ func TestOnARealAPIServer(t *testing.T) {
 	api := startAPI(t)
 	must(t, verifytest.Install(t.Context(), api.admin)) // for all: their order is any
 	for name, test := range map[string]func(*testing.T, testAPI){
-		"a probe finds what a node cannot do":                   probeFindsWhatANodeCannotDo,
-		"a probe that is interrupted takes away what it made":   probeTakesAwayWhatItMade,
-		"a probe of an account that may make no Pods says so":   probeOfAStranger,
-		"a probe that runs out of time says what it saw last":   probeThatIsHeldBack,
-		"a Pod that can never run is not waited for":            probeOfAHopelessNode,
-		"what is gathered is what is there":                     gathersWhatIsThere,
-		"what may not be read is noted and costs the rest none": gathersWhatItMay,
+		"a probe finds what a node cannot do":                   testProbeFindsFaults,
+		"a probe that is interrupted takes away what it made":   testProbeCleansUp,
+		"a probe of an account that may make no Pods says so":   testProbeWithoutPermission,
+		"a probe that runs out of time says what it saw last":   testProbeOfPendingPod,
+		"a Pod that can never run is not waited for":            testProbeFailsFast,
+		"what is gathered is what is there":                     testGather,
+		"what may not be read is noted and costs the rest none": testGatherWithLimitedPermissions,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, api) })
 	}
 }
 
-func probeFindsWhatANodeCannotDo(t *testing.T, api testAPI) {
+func testProbeFindsFaults(t *testing.T, api testAPI) {
 	steps := verify.ProbeSteps()
 	for f, want := range map[fault]struct {
 		step   int // of the failure; -1: none
@@ -82,7 +82,7 @@ func probeFindsWhatANodeCannotDo(t *testing.T, api testAPI) {
 	} {
 		t.Run(string(f), func(t *testing.T) {
 			t.Parallel()
-			n := newPlayedNode(t, api, f)
+			n := newFakeNode(t, api, f)
 			results := n.probe(30*time.Second).Run(t.Context(), []string{"worker"})
 			if len(results) != len(steps) {
 				t.Fatalf("%d results of %d steps: %+v", len(results), len(steps), results)
@@ -107,11 +107,11 @@ func probeFindsWhatANodeCannotDo(t *testing.T, api testAPI) {
 	}
 }
 
-func probeTakesAwayWhatItMade(t *testing.T, api testAPI) {
+func testProbeCleansUp(t *testing.T, api testAPI) {
 	for i, name := range verify.ProbeSteps()[:7] {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			n := newPlayedNode(t, api, none)
+			n := newFakeNode(t, api, none)
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			n.before = func(step int) {
@@ -125,7 +125,7 @@ func probeTakesAwayWhatItMade(t *testing.T, api testAPI) {
 			}
 			p := n.probe(30 * time.Second)
 			var told []string
-			p.Tell = func(r verify.Result) { told = append(told, r.Check) }
+			p.OnResult = func(r verify.Result) { told = append(told, r.Check) }
 			results := p.Run(ctx, []string{"worker"})
 			for j, r := range results[:len(results)-1] {
 				if want := map[bool]string{true: "interrupted"}[j == i]; r.Status == verify.Fail || j == i && r.Status == verify.Skip && r.Detail != want {
@@ -143,8 +143,8 @@ func probeTakesAwayWhatItMade(t *testing.T, api testAPI) {
 	}
 }
 
-func probeOfAStranger(t *testing.T, api testAPI) {
-	n := newPlayedNode(t, api, none)
+func testProbeWithoutPermission(t *testing.T, api testAPI) {
+	n := newFakeNode(t, api, none)
 	p := n.probe(10 * time.Second)
 	p.API = n.stranger
 	results := p.Run(t.Context(), []string{"worker"})
@@ -158,15 +158,15 @@ func probeOfAStranger(t *testing.T, api testAPI) {
 
 // A client that may ask once a second is refused its next question where the time is
 // over before it may be asked.
-func probeThatIsHeldBack(t *testing.T, api testAPI) {
+func testProbeOfPendingPod(t *testing.T, api testAPI) {
 	for f, says := range map[fault]string{noImage: "ImagePullBackOff: no such image", mute: "no answer"} {
 		t.Run(string(f), func(t *testing.T) {
 			t.Parallel()
-			n := newPlayedNode(t, api, f)
+			n := newFakeNode(t, api, f)
 			cfg := rest.CopyConfig(api.Admin)
 			cfg.QPS, cfg.Burst = 1, 1
 			p := n.probe(0)
-			p.API, p.Bound = kubernetes.NewForConfigOrDie(cfg), 7500*time.Millisecond
+			p.API, p.StepTimeout = kubernetes.NewForConfigOrDie(cfg), 7500*time.Millisecond
 			for _, r := range p.Run(t.Context(), []string{"worker"}) {
 				if strings.Contains(r.Detail, "rate limiter") {
 					t.Errorf("%+v", r)
@@ -179,15 +179,15 @@ func probeThatIsHeldBack(t *testing.T, api testAPI) {
 	}
 }
 
-func probeOfAHopelessNode(t *testing.T, api testAPI) {
-	n := newPlayedNode(t, api, private)
-	began := time.Now()
+func testProbeFailsFast(t *testing.T, api testAPI) {
+	n := newFakeNode(t, api, private)
+	start := time.Now()
 	r := n.probe(time.Minute).Run(t.Context(), []string{"worker"})[0]
 	if r.Status != verify.Fail || !strings.Contains(r.Detail, "not a shared or slave mount") || !strings.Contains(r.Hint, "make-rshared") {
 		t.Errorf("%+v", r)
 	}
-	if took := time.Since(began); took > 30*time.Second {
-		t.Errorf("it was waited for: %s", took)
+	if elapsed := time.Since(start); elapsed > 30*time.Second {
+		t.Errorf("it was waited for: %s", elapsed)
 	}
 	n.left(true)
 }
@@ -213,10 +213,10 @@ func TestTheScriptsDoWhatTheirNamesSay(t *testing.T) {
 	if fields := strings.Fields(sh(s.Owner, filepath.Dir(file))); len(fields) < 4 || fields[2] != "0" {
 		t.Errorf("owner: %q", fields)
 	}
-	if !strings.Contains(sh(s.Table), " /proc ") {
+	if !strings.Contains(sh(s.Mountinfo), " /proc ") {
 		t.Error("the mount table has no /proc")
 	}
-	sh(s.Spoil, file)
+	sh(s.Overwrite, file)
 	sh(s.Remove, file)
 	if _, err := os.Stat(file); !os.IsNotExist(err) {
 		t.Errorf("%v", err)
@@ -225,37 +225,37 @@ func TestTheScriptsDoWhatTheirNamesSay(t *testing.T) {
 
 func TestTheProbeSuitsWhatTheAgentsSay(t *testing.T) {
 	f := healthy()
-	f.Answers.Value[0].Document.MountPath = "/data"
-	p := verify.ProbeOf(f)
+	f.Responses.Value[0].View.MountPath = "/data"
+	p := verify.NewProbe(f)
 	if p.Namespace != runtimes || p.Image != "example.org/node-mounts:v1.2.3" || p.MountPath != "/data" || p.Volume != volume || p.Names != grant.NamesFor("") {
 		t.Errorf("%+v", p)
 	}
 	if nodes := verify.ProbeNodes(f); !slices.Equal(nodes, []string{"one", "two"}) {
 		t.Errorf("%v", nodes)
 	}
-	for i := range f.Answers.Value {
-		f.Answers.Value[i].Document.Namespaces = nil
+	for i := range f.Responses.Value {
+		f.Responses.Value[i].View.Namespaces = nil
 	}
-	if p := verify.ProbeOf(f); p.Namespace != metav1.NamespaceDefault {
+	if p := verify.NewProbe(f); p.Namespace != metav1.NamespaceDefault {
 		t.Errorf("agents that serve all: %q", p.Namespace)
 	}
 }
 
 func TestANodeThatCannotBeProbedIsToldBeforeAnythingIsMade(t *testing.T) {
 	f := healthy()
-	f.Answers.Value = f.Answers.Value[:1]
+	f.Responses.Value = f.Responses.Value[:1]
 	for node, says := range map[string]string{"one": "", "onee": `there is no node "onee"`, "two": "no agent is on node"} {
-		if err := verify.Fit(f, node); (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
+		if err := verify.CanProbe(f, node); (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v", node, err)
 		}
 	}
 	claimless(&f)
-	if err := verify.Fit(f, "one"); err == nil || !strings.Contains(err.Error(), "there is none") {
+	if err := verify.CanProbe(f, "one"); err == nil || !strings.Contains(err.Error(), "there is none") {
 		t.Errorf("without a claim: %v", err)
 	}
 	f = healthy()
-	f.Nodes.Err, f.Answers.Err = os.ErrPermission, os.ErrPermission
-	if err := verify.Fit(f, "onee"); err != nil {
+	f.Nodes.Err, f.Responses.Err = os.ErrPermission, os.ErrPermission
+	if err := verify.CanProbe(f, "onee"); err != nil {
 		t.Errorf("where nothing is known: %v", err)
 	}
 }

@@ -14,15 +14,15 @@ import (
 )
 
 // may changes what an account may do.
-func may(account verify.Account, verb, resource, sub, in string, yes bool) func(*verify.Facts) {
+func may(account verify.Account, verb, resource, sub, in string, allowed bool) func(*verify.Facts) {
 	return func(f *verify.Facts) {
-		f.May[verify.Question{Account: account, Verb: verb, Resource: resource, Subresource: sub, In: in}] = verify.Known[bool]{Value: yes}
+		f.Allowed[verify.Permission{Account: account, Verb: verb, Resource: resource, Subresource: sub, In: in}] = verify.Fetched[bool]{Value: allowed}
 	}
 }
 
 func credentials(f *verify.Facts) {
-	for _, a := range f.Answers.Value {
-		a.Document.Credentials = true
+	for _, a := range f.Responses.Value {
+		a.View.Credentials = true
 	}
 }
 
@@ -34,29 +34,29 @@ func all(changes ...func(*verify.Facts)) func(*verify.Facts) {
 	}
 }
 
-func accessStories() map[string]story {
+func accessCases() map[string]testCase {
 	reads := may(agentAccount, "get", "secrets", "", runtimes, true)
 	createsPods := all(noRights, automounted, may(runtimeAccount, "create", "pods", "", runtimes, true))
-	return map[string]story{
-		"Secrets of a served namespace that is not checked": {secretAccess, all(credentials, reads, serves(runtimes, "default"), may(agentAccount, "get", "secrets", "", "default", true),
+	return map[string]testCase{
+		"Secrets of a served namespace that is not checked": {checkSecretAccess, all(credentials, reads, serves(runtimes, "default"), may(agentAccount, "get", "secrets", "", "default", true),
 			func(f *verify.Facts) { f.Settings.Namespace = runtimes }), verify.OK, "credentials on"},
-		"a second namespace without a Role": {mayPatch, all(serves(runtimes, "team"), may(agentAccount, "get", "pods", "", "team", false), may(agentAccount, "list", "pods", "", "team", false),
+		"a second namespace without a Role": {checkAgentPodAccess, all(serves(runtimes, "team"), may(agentAccount, "get", "pods", "", "team", false), may(agentAccount, "list", "pods", "", "team", false),
 			may(agentAccount, "watch", "pods", "", "team", false), may(agentAccount, "patch", "pods", "", "team", false)), verify.Fail, "may not get pods in team"},
-		"the agent may not patch":                  {mayPatch, may(agentAccount, "patch", "pods", "", runtimes, false), verify.Fail, "may not patch pods in datalayer-runtimes"},
-		"the agent may not watch":                  {mayPatch, may(agentAccount, "watch", "pods", "", runtimes, false), verify.Fail, "may not watch pods"},
-		"nobody tells what the agent may":          {mayPatch, func(f *verify.Facts) { clear(f.May) }, verify.Fail, "was not asked"},
-		"rights cannot be asked for":               {mayPatch, refuseReviews, verify.Fail, "forbidden"},
-		"no agent whose rights could be asked for": {mayPatch, func(f *verify.Facts) { f.DaemonSets.Value = nil }, verify.Skip, "no agent"},
+		"the agent may not patch":                  {checkAgentPodAccess, may(agentAccount, "patch", "pods", "", runtimes, false), verify.Fail, "may not patch pods in datalayer-runtimes"},
+		"the agent may not watch":                  {checkAgentPodAccess, may(agentAccount, "watch", "pods", "", runtimes, false), verify.Fail, "may not watch pods"},
+		"nobody tells what the agent may":          {checkAgentPodAccess, func(f *verify.Facts) { clear(f.Allowed) }, verify.Fail, "was not asked"},
+		"rights cannot be asked for":               {checkAgentPodAccess, refuseReviews, verify.Fail, "forbidden"},
+		"no agent whose rights could be asked for": {checkAgentPodAccess, func(f *verify.Facts) { f.DaemonSets.Value = nil }, verify.Skip, "no agent"},
 
-		"Secrets may be read and are not":      {secretAccess, reads, verify.Fail, "may get secrets in datalayer-runtimes; credentials off"},
-		"Secrets are read and may not be":      {secretAccess, credentials, verify.Fail, "credentials are on and datalayer-system/datalayer-node-mounts may not get secrets"},
-		"Secrets are read and may be":          {secretAccess, all(credentials, reads), verify.OK, "can-i get secrets: yes; credentials on"},
-		"Secrets of other namespaces":          {secretAccess, all(credentials, reads, may(agentAccount, "get", "secrets", "", "kube-system", true)), verify.Fail, "may get secrets in kube-system"},
-		"Secrets of every namespace":           {secretAccess, all(credentials, reads, may(agentAccount, "get", "secrets", "", "", true)), verify.Fail, "may get secrets in every namespace"},
-		"Secrets may be listed":                {secretAccess, all(credentials, reads, may(agentAccount, "list", "secrets", "", runtimes, true)), verify.Fail, "may list secrets"},
-		"agents that differ about Secrets":     {secretAccess, on(func(n *nodeview.Node) { n.Credentials = true }), verify.Fail, "differ"},
-		"no agent tells about Secrets":         {secretAccess, unaskable, verify.Skip, "no agent tells"},
-		"a right to Secrets that is not known": {secretAccess, refuseReviews, verify.Fail, "forbidden"},
+		"Secrets may be read and are not":      {checkSecretAccess, reads, verify.Fail, "may get secrets in datalayer-runtimes; credentials off"},
+		"Secrets are read and may not be":      {checkSecretAccess, credentials, verify.Fail, "credentials are on and datalayer-system/datalayer-node-mounts may not get secrets"},
+		"Secrets are read and may be":          {checkSecretAccess, all(credentials, reads), verify.OK, "can-i get secrets: yes; credentials on"},
+		"Secrets of other namespaces":          {checkSecretAccess, all(credentials, reads, may(agentAccount, "get", "secrets", "", "kube-system", true)), verify.Fail, "may get secrets in kube-system"},
+		"Secrets of every namespace":           {checkSecretAccess, all(credentials, reads, may(agentAccount, "get", "secrets", "", "", true)), verify.Fail, "may get secrets in every namespace"},
+		"Secrets may be listed":                {checkSecretAccess, all(credentials, reads, may(agentAccount, "list", "secrets", "", runtimes, true)), verify.Fail, "may list secrets"},
+		"agents that differ about Secrets":     {checkSecretAccess, gatewayOn(func(n *nodeview.Node) { n.Credentials = true }), verify.Fail, "differ"},
+		"no agent tells about Secrets":         {checkSecretAccess, unreachableAgent, verify.Skip, "no agent tells"},
+		"a right to Secrets that is not known": {checkSecretAccess, refuseReviews, verify.Fail, "forbidden"},
 
 		"a runtime that may not patch":            {runtimeGrants, noRights, verify.OK, "can patch pods: no"},
 		"a runtime that may write the status":     {runtimeGrants, all(noRights, may(runtimeAccount, "patch", "pods", "status", runtimes, true)), verify.Warn, "can patch pods: yes"},
@@ -88,25 +88,25 @@ func accessStories() map[string]story {
 }
 
 func refuseReviews(f *verify.Facts) {
-	for q := range f.May {
-		f.May[q] = verify.Known[bool]{Err: errForbidden}
+	for q := range f.Allowed {
+		f.Allowed[q] = verify.Fetched[bool]{Err: errForbidden}
 	}
 }
 
 func noRights(f *verify.Facts) {
-	for q := range f.May {
+	for q := range f.Allowed {
 		if q.Account == runtimeAccount {
-			f.May[q] = verify.Known[bool]{}
+			f.Allowed[q] = verify.Fetched[bool]{}
 		}
 	}
 }
 
 func automounted(f *verify.Facts) {
-	f.Automount[runtimeAccount] = verify.Known[*bool]{Value: ptr.To(true)}
+	f.Automount[runtimeAccount] = verify.Fetched[*bool]{Value: ptr.To(true)}
 }
 
 func unreadableAccount(f *verify.Facts) {
-	f.Automount[runtimeAccount] = verify.Known[*bool]{Err: errForbidden}
+	f.Automount[runtimeAccount] = verify.Fetched[*bool]{Err: errForbidden}
 }
 
 func noPods(f *verify.Facts) { f.Pods.Value = nil }
@@ -115,11 +115,11 @@ func noPods(f *verify.Facts) { f.Pods.Value = nil }
 func otherAccount(f *verify.Facts) {
 	other := verify.Account{Namespace: runtimes, Name: "other-sa"}
 	f.Pods.Value[0].Spec.ServiceAccountName = other.Name
-	f.Automount[other] = verify.Known[*bool]{Value: ptr.To(true)}
-	for q, answer := range f.May {
+	f.Automount[other] = verify.Fetched[*bool]{Value: ptr.To(true)}
+	for q, answer := range f.Allowed {
 		if q.Account == runtimeAccount {
 			q.Account = other
-			f.May[q] = answer
+			f.Allowed[q] = answer
 		}
 	}
 }
@@ -157,9 +157,9 @@ func secretToken(p *corev1.PodSpec) {
 	p.Containers[0].VolumeMounts = append(p.Containers[0].VolumeMounts, corev1.VolumeMount{Name: "old", MountPath: "/old"})
 }
 
-func podStories() map[string]story {
+func podCases() map[string]testCase {
 	gateway := func(p *corev1.PodSpec) *corev1.VolumeMount { return &p.Containers[0].VolumeMounts[0] }
-	return map[string]story{
+	return map[string]testCase{
 		"a volume on the disk":              {memory, spec(func(p *corev1.PodSpec) { p.Volumes[0].EmptyDir.Medium = "" }), verify.Fail, "on the node's disk"},
 		"a volume of huge pages":            {memory, spec(func(p *corev1.PodSpec) { p.Volumes[0].EmptyDir.Medium = "HugePages" }), verify.Fail, "on the node's disk"},
 		"a label without the volume":        {memory, spec(func(p *corev1.PodSpec) { p.Volumes[0].Name = "other" }), verify.Fail, "1 of 1 Pod: datalayer-runtimes/sandbox: no volume"},
@@ -167,24 +167,24 @@ func podStories() map[string]story {
 		"a volume without the label":        {memory, func(f *verify.Facts) { f.Pods.Value[0].Labels = nil }, verify.Warn, "not the label"},
 		"no Pods to look at":                {memory, noPods, verify.Skip, "no Pod"},
 		"Pods that cannot be read":          {memory, func(f *verify.Facts) { f.Pods.Err = errForbidden }, verify.Fail, "forbidden"},
-		"no propagation":                    {reaches, spec(func(p *corev1.PodSpec) { gateway(p).MountPropagation = nil }), verify.Fail, `container "runtime" mounts it without`},
-		"a subPath":                         {reaches, spec(func(p *corev1.PodSpec) { gateway(p).SubPath = "x" }), verify.Fail, "with a subPath"},
-		"a subPath from the environment":    {reaches, spec(func(p *corev1.PodSpec) { gateway(p).SubPathExpr = "$(X)" }), verify.Fail, "with a subPath"},
-		"a second container without it":     {reaches, spec(secondWithout), verify.Fail, `container "companion" mounts it without`},
-		"a volume that nobody mounts":       {reaches, spec(func(p *corev1.PodSpec) { p.Containers[0].VolumeMounts = nil }), verify.Fail, "no container mounts it"},
-		"a static Pod":                      {reaches, mirror, verify.Fail, "static Pod"},
-		"a sandboxed runtime class":         {runtimeClass, class("kata-qemu"), verify.Fail, `runtime class "kata-qemu"`},
-		"a volume that gVisor keeps":        {runtimeClass, annotated("dev.gvisor.spec.mount." + volume + ".type"), verify.Fail, `dev.gvisor.empty-dir.` + volume + `.force-shared: "true"`},
-		"a volume that gVisor shares":       {runtimeClass, all(annotated("dev.gvisor.spec.mount."+volume+".type"), annotated(grant.SharedInGVisor(volume))), verify.OK, "1 Pod"},
-		"a sandboxed handler":               {runtimeClass, all(class("safe"), handler("safe", "kata-qemu")), verify.Fail, `handler "kata-qemu"`},
-		"a runtime class like any other":    {runtimeClass, all(class("nvidia"), handler("nvidia", "nvidia")), verify.OK, "1 Pod"},
-		"a runtime class that is not known": {runtimeClass, class("nvidia"), verify.Warn, "could not be read"},
-		"a user namespace":                  {runtimeClass, spec(func(p *corev1.PodSpec) { p.HostUsers = ptr.To(false) }), verify.Fail, "hostUsers"},
-		"no seccomp profile":                {seccomp, spec(func(p *corev1.PodSpec) { p.SecurityContext = nil }), verify.Warn, `container "runtime" has no seccompProfile: unless kubelet runs with seccompDefault, a tenant can hide a mount from revocation`},
-		"an unconfined container":           {seccomp, spec(unconfined), verify.Warn, `container "companion" is Unconfined: a tenant can hide a mount from revocation`},
-		"a privileged container":            {seccomp, spec(func(p *corev1.PodSpec) { privileged(&p.Containers[0]) }), verify.Fail, `container "runtime" is privileged`},
-		"a privileged init container":       {seccomp, spec(func(p *corev1.PodSpec) { privileged(&p.InitContainers[0]) }), verify.OK, "filtered"},
-		"a privileged sidecar":              {seccomp, spec(privilegedSidecar), verify.Fail, `container "sidecar" is privileged`},
+		"no propagation":                    {checkVolumeMounts, spec(func(p *corev1.PodSpec) { gateway(p).MountPropagation = nil }), verify.Fail, `container "runtime" mounts it without`},
+		"a subPath":                         {checkVolumeMounts, spec(func(p *corev1.PodSpec) { gateway(p).SubPath = "x" }), verify.Fail, "with a subPath"},
+		"a subPath from the environment":    {checkVolumeMounts, spec(func(p *corev1.PodSpec) { gateway(p).SubPathExpr = "$(X)" }), verify.Fail, "with a subPath"},
+		"a second container without it":     {checkVolumeMounts, spec(secondWithout), verify.Fail, `container "companion" mounts it without`},
+		"a volume that nobody mounts":       {checkVolumeMounts, spec(func(p *corev1.PodSpec) { p.Containers[0].VolumeMounts = nil }), verify.Fail, "no container mounts it"},
+		"a static Pod":                      {checkVolumeMounts, mirror, verify.Fail, "static Pod"},
+		"a sandboxed runtime class":         {checkRuntimeClass, class("kata-qemu"), verify.Fail, `runtime class "kata-qemu"`},
+		"a volume that gVisor keeps":        {checkRuntimeClass, annotated("dev.gvisor.spec.mount." + volume + ".type"), verify.Fail, `dev.gvisor.empty-dir.` + volume + `.force-shared: "true"`},
+		"a volume that gVisor shares":       {checkRuntimeClass, all(annotated("dev.gvisor.spec.mount."+volume+".type"), annotated(grant.GVisorForceSharedAnnotation(volume))), verify.OK, "1 Pod"},
+		"a sandboxed handler":               {checkRuntimeClass, all(class("safe"), handler("safe", "kata-qemu")), verify.Fail, `handler "kata-qemu"`},
+		"a runtime class like any other":    {checkRuntimeClass, all(class("nvidia"), handler("nvidia", "nvidia")), verify.OK, "1 Pod"},
+		"a runtime class that is not known": {checkRuntimeClass, class("nvidia"), verify.Warn, "could not be read"},
+		"a user namespace":                  {checkRuntimeClass, spec(func(p *corev1.PodSpec) { p.HostUsers = ptr.To(false) }), verify.Fail, "hostUsers"},
+		"no seccomp profile":                {checkSeccomp, spec(func(p *corev1.PodSpec) { p.SecurityContext = nil }), verify.Warn, `container "runtime" has no seccompProfile: unless kubelet runs with seccompDefault, a tenant can hide a mount from revocation`},
+		"an unconfined container":           {checkSeccomp, spec(unconfined), verify.Warn, `container "companion" is Unconfined: a tenant can hide a mount from revocation`},
+		"a privileged container":            {checkSeccomp, spec(func(p *corev1.PodSpec) { privileged(&p.Containers[0]) }), verify.Fail, `container "runtime" is privileged`},
+		"a privileged init container":       {checkSeccomp, spec(func(p *corev1.PodSpec) { privileged(&p.InitContainers[0]) }), verify.OK, "filtered"},
+		"a privileged sidecar":              {checkSeccomp, spec(privilegedSidecar), verify.Fail, `container "sidecar" is privileged`},
 	}
 }
 
@@ -224,7 +224,7 @@ func privilegedSidecar(p *corev1.PodSpec) {
 	privileged(&p.InitContainers[1])
 }
 
-func coverageStories() map[string]story {
+func coverageCases() map[string]testCase {
 	third := func(change func(*corev1.Node)) func(*verify.Facts) {
 		return func(f *verify.Facts) {
 			n := verifytest.Node("three")
@@ -254,38 +254,38 @@ func coverageStories() map[string]story {
 	named := func(name string) corev1.NodeSelectorTerm {
 		return corev1.NodeSelectorTerm{MatchFields: []corev1.NodeSelectorRequirement{{Key: "metadata.name", Operator: corev1.NodeSelectorOpIn, Values: []string{name}}}}
 	}
-	return map[string]story{
-		"nobody may ask":                    {everyNode, unaskable, verify.Fail, "could not be asked: user is forbidden"},
-		"nobody could be asked at all":      {everyNode, func(f *verify.Facts) { f.Answers = verify.Known[[]verify.NodeAnswer]{Err: errForbidden} }, verify.Fail, "forbidden"},
-		"agents that serve none were asked": {everyNode, noDocuments, verify.OK, "2 nodes"},
-		"no agents":                         {everyNode, all(noPods, func(f *verify.Facts) { f.Answers.Value, f.Nodes.Value = nil, nil }), verify.Fail, "no agent to ask"},
-		"a node without an agent":           {everyNode, third(func(*corev1.Node) {}), verify.Fail, "no agent runs there"},
-		"a cordoned node":                   {everyNode, third(func(n *corev1.Node) { n.Spec.Unschedulable = true }), verify.OK, "2 nodes"},
-		"a cordoned node with a Pod":        {everyNode, all(third(func(n *corev1.Node) { n.Spec.Unschedulable = true }), move("three")), verify.Fail, "1 gateway Pod waits"},
-		"a node of another system":          {everyNode, third(func(n *corev1.Node) { n.Labels[corev1.LabelOSStable] = "windows" }), verify.OK, "1 other without an agent"},
-		"a node with a taint":               {everyNode, tainted(taint), verify.OK, "1 other"},
-		"a taint that keeps nothing out":    {everyNode, tainted(corev1.Taint{Key: "gpu", Effect: corev1.TaintEffectPreferNoSchedule}), verify.Fail, "no agent runs"},
-		"a node that is not well":           {everyNode, tainted(corev1.Taint{Key: "node.kubernetes.io/not-ready", Effect: corev1.TaintEffectNoExecute}), verify.Fail, "no agent runs"},
-		"a taint that is tolerated":         {everyNode, tolerate(corev1.Toleration{Operator: corev1.TolerationOpExists}), verify.Fail, "no agent runs"},
-		"a taint tolerated by value":        {everyNode, tolerate(corev1.Toleration{Key: "gpu", Value: "yes"}), verify.Fail, "no agent runs"},
-		"a taint of another value":          {everyNode, tolerate(corev1.Toleration{Key: "gpu", Value: "no"}), verify.OK, "1 other"},
-		"a taint of another effect":         {everyNode, tolerate(corev1.Toleration{Operator: corev1.TolerationOpExists, Effect: corev1.TaintEffectNoExecute}), verify.OK, "1 other"},
-		"a node selector that matches": {everyNode, all(third(func(n *corev1.Node) { n.Labels["pool"] = "big" }), func(f *verify.Facts) {
+	return map[string]testCase{
+		"nobody may ask":                    {checkEveryNodeQueried, unreachableAgent, verify.Fail, "could not be asked: user is forbidden"},
+		"nobody could be asked at all":      {checkEveryNodeQueried, func(f *verify.Facts) { f.Responses = verify.Fetched[[]verify.AgentResponse]{Err: errForbidden} }, verify.Fail, "forbidden"},
+		"agents that serve none were asked": {checkEveryNodeQueried, noViews, verify.OK, "2 nodes"},
+		"no agents":                         {checkEveryNodeQueried, all(noPods, func(f *verify.Facts) { f.Responses.Value, f.Nodes.Value = nil, nil }), verify.Fail, "no agent to ask"},
+		"a node without an agent":           {checkEveryNodeQueried, third(func(*corev1.Node) {}), verify.Fail, "no agent runs there"},
+		"a cordoned node":                   {checkEveryNodeQueried, third(func(n *corev1.Node) { n.Spec.Unschedulable = true }), verify.OK, "2 nodes"},
+		"a cordoned node with a Pod":        {checkEveryNodeQueried, all(third(func(n *corev1.Node) { n.Spec.Unschedulable = true }), move("three")), verify.Fail, "1 gateway Pod waits"},
+		"a node of another system":          {checkEveryNodeQueried, third(func(n *corev1.Node) { n.Labels[corev1.LabelOSStable] = "windows" }), verify.OK, "1 other without an agent"},
+		"a node with a taint":               {checkEveryNodeQueried, tainted(taint), verify.OK, "1 other"},
+		"a taint that keeps nothing out":    {checkEveryNodeQueried, tainted(corev1.Taint{Key: "gpu", Effect: corev1.TaintEffectPreferNoSchedule}), verify.Fail, "no agent runs"},
+		"a node that is not well":           {checkEveryNodeQueried, tainted(corev1.Taint{Key: "node.kubernetes.io/not-ready", Effect: corev1.TaintEffectNoExecute}), verify.Fail, "no agent runs"},
+		"a taint that is tolerated":         {checkEveryNodeQueried, tolerate(corev1.Toleration{Operator: corev1.TolerationOpExists}), verify.Fail, "no agent runs"},
+		"a taint tolerated by value":        {checkEveryNodeQueried, tolerate(corev1.Toleration{Key: "gpu", Value: "yes"}), verify.Fail, "no agent runs"},
+		"a taint of another value":          {checkEveryNodeQueried, tolerate(corev1.Toleration{Key: "gpu", Value: "no"}), verify.OK, "1 other"},
+		"a taint of another effect":         {checkEveryNodeQueried, tolerate(corev1.Toleration{Operator: corev1.TolerationOpExists, Effect: corev1.TaintEffectNoExecute}), verify.OK, "1 other"},
+		"a node selector that matches": {checkEveryNodeQueried, all(third(func(n *corev1.Node) { n.Labels["pool"] = "big" }), func(f *verify.Facts) {
 			f.DaemonSets.Value[0].Spec.Template.Spec.NodeSelector = map[string]string{"pool": "big"}
 		}), verify.Fail, "no agent runs"},
-		"a node selector that does not": {everyNode, all(third(func(*corev1.Node) {}), func(f *verify.Facts) {
+		"a node selector that does not": {checkEveryNodeQueried, all(third(func(*corev1.Node) {}), func(f *verify.Facts) {
 			f.DaemonSets.Value[0].Spec.Template.Spec.NodeSelector = map[string]string{"pool": "big"}
 		}), verify.OK, "1 other"},
-		"an affinity that matches":          {everyNode, require(pool(corev1.NodeSelectorOpIn, "small"), pool(corev1.NodeSelectorOpExists)), verify.Fail, "no agent runs"},
-		"an affinity that does not":         {everyNode, require(pool(corev1.NodeSelectorOpNotIn, "big")), verify.OK, "1 other"},
-		"an affinity by name":               {everyNode, require(named("three")), verify.Fail, "no agent runs"},
-		"an affinity by another name":       {everyNode, require(named("four")), verify.OK, "1 other"},
-		"an affinity without a term":        {everyNode, require(corev1.NodeSelectorTerm{}), verify.OK, "1 other"},
-		"a node that is covered by nothing": {everyNode, all(tainted(taint), move("three")), verify.Fail, "waits"},
-		"nodes that cannot be listed":       {everyNode, func(f *verify.Facts) { f.Nodes.Err = errForbidden }, verify.OK, "2 of 2 that the DaemonSet counts"},
-		"fewer answers than the DaemonSet counts": {everyNode, func(f *verify.Facts) {
+		"an affinity that matches":          {checkEveryNodeQueried, require(pool(corev1.NodeSelectorOpIn, "small"), pool(corev1.NodeSelectorOpExists)), verify.Fail, "no agent runs"},
+		"an affinity that does not":         {checkEveryNodeQueried, require(pool(corev1.NodeSelectorOpNotIn, "big")), verify.OK, "1 other"},
+		"an affinity by name":               {checkEveryNodeQueried, require(named("three")), verify.Fail, "no agent runs"},
+		"an affinity by another name":       {checkEveryNodeQueried, require(named("four")), verify.OK, "1 other"},
+		"an affinity without a term":        {checkEveryNodeQueried, require(corev1.NodeSelectorTerm{}), verify.OK, "1 other"},
+		"a node that is covered by nothing": {checkEveryNodeQueried, all(tainted(taint), move("three")), verify.Fail, "waits"},
+		"nodes that cannot be listed":       {checkEveryNodeQueried, func(f *verify.Facts) { f.Nodes.Err = errForbidden }, verify.OK, "2 of 2 that the DaemonSet counts"},
+		"fewer answers than the DaemonSet counts": {checkEveryNodeQueried, func(f *verify.Facts) {
 			f.Nodes.Err = errForbidden
-			f.Answers.Value = f.Answers.Value[:1]
+			f.Responses.Value = f.Responses.Value[:1]
 		}, verify.Fail, "1 of 2"},
 	}
 }
@@ -294,10 +294,10 @@ func move(to string) func(*verify.Facts) {
 	return spec(func(p *corev1.PodSpec) { p.NodeName = to })
 }
 
-func supervisorStories() map[string]story {
+func supervisorCases() map[string]testCase {
 	// on changes what the first node tells.
 	on := func(change func(*nodeview.Node)) func(*verify.Facts) {
-		return func(f *verify.Facts) { change(f.Answers.Value[0].Document) }
+		return func(f *verify.Facts) { change(f.Responses.Value[0].View) }
 	}
 	is := func(k *nodeview.Supervisor) func(*verify.Facts) {
 		return on(func(n *nodeview.Node) { n.Supervisor = k })
@@ -306,29 +306,29 @@ func supervisorStories() map[string]story {
 		return on(func(n *nodeview.Node) { n.Version, n.Supervisor.Version = agent, supervisor })
 	}
 	everywhere := func(f *verify.Facts) {
-		for _, a := range f.Answers.Value {
-			a.Document.Serves, a.Document.Supervisor = []grant.Kind{grant.KindFiles, grant.KindGit}, nil
+		for _, a := range f.Responses.Value {
+			a.View.Serves, a.View.Supervisor = []grant.Kind{grant.KindFiles, grant.KindGit}, nil
 		}
 	}
-	return map[string]story{
-		"a supervisor that does not answer":        {supervisorThere, is(&nodeview.Supervisor{Reason: "no supervisor runs on this node"}), verify.Fail, "no supervisor runs on this node"},
-		"a supervisor that gives no reason":        {supervisorThere, is(&nodeview.Supervisor{}), verify.Fail, "no reason"},
-		"a bucket's agent that tells of none":      {supervisorThere, is(nil), verify.Fail, "serves cloud-storage and tells of no supervisor"},
-		"no kind that needs a supervisor":          {supervisorThere, everywhere, verify.Skip, "no kind is served"},
-		"a supervisor that runs nothing":           {supervisorThere, is(&nodeview.Supervisor{There: true, Version: "v1.2.3"}), verify.OK, "0 processes"},
-		"a supervisor of an earlier release":       {supervisorVersion, of("v1.10.0", "v1.9.0"), verify.Warn, "supervisor v1.9.0, agent v1.10.0"},
-		"a supervisor of an earlier commit":        {supervisorVersion, of("v0.0.0-20260201000000-aaaaaaaaaaaa", "v0.0.0-20260101000000-ffffffffffff+dirty"), verify.Warn, "supervisor v0.0.0-2026"},
-		"a supervisor of a later release":          {supervisorVersion, of("v1.9.0", "v1.10.0"), verify.OK, "supervisor v1.10.0"},
-		"a supervisor of a release before the tag": {supervisorVersion, of("v1.2.3", "v1.2.3-rc.1"), verify.Warn, "v1.2.3-rc.1"},
-		"versions that are none":                   {supervisorVersion, of("v1.2.3", "(devel)"), verify.Skip, "cannot be told"},
-		"the same version that is none":            {supervisorVersion, of("unknown", "unknown"), verify.OK, "supervisor unknown"},
-		"the version of no supervisor":             {supervisorVersion, is(&nodeview.Supervisor{Reason: "gone"}), verify.Skip, "no supervisor"},
+	return map[string]testCase{
+		"a supervisor that does not answer":        {checkSupervisor, is(&nodeview.Supervisor{Reason: "no supervisor runs on this node"}), verify.Fail, "no supervisor runs on this node"},
+		"a supervisor that gives no reason":        {checkSupervisor, is(&nodeview.Supervisor{}), verify.Fail, "no reason"},
+		"a bucket's agent that tells of none":      {checkSupervisor, is(nil), verify.Fail, "serves cloud-storage and tells of no supervisor"},
+		"no kind that needs a supervisor":          {checkSupervisor, everywhere, verify.Skip, "no kind is served"},
+		"a supervisor that runs nothing":           {checkSupervisor, is(&nodeview.Supervisor{Reachable: true, Version: "v1.2.3"}), verify.OK, "0 processes"},
+		"a supervisor of an earlier release":       {checkSupervisorVersion, of("v1.10.0", "v1.9.0"), verify.Warn, "supervisor v1.9.0, agent v1.10.0"},
+		"a supervisor of an earlier commit":        {checkSupervisorVersion, of("v0.0.0-20260201000000-aaaaaaaaaaaa", "v0.0.0-20260101000000-ffffffffffff+dirty"), verify.Warn, "supervisor v0.0.0-2026"},
+		"a supervisor of a later release":          {checkSupervisorVersion, of("v1.9.0", "v1.10.0"), verify.OK, "supervisor v1.10.0"},
+		"a supervisor of a release before the tag": {checkSupervisorVersion, of("v1.2.3", "v1.2.3-rc.1"), verify.Warn, "v1.2.3-rc.1"},
+		"versions that are none":                   {checkSupervisorVersion, of("v1.2.3", "(devel)"), verify.Skip, "cannot be told"},
+		"the same version that is none":            {checkSupervisorVersion, of("unknown", "unknown"), verify.OK, "supervisor unknown"},
+		"the version of no supervisor":             {checkSupervisorVersion, is(&nodeview.Supervisor{Reason: "gone"}), verify.Skip, "no supervisor"},
 	}
 }
 
-func controllerStories() map[string]story {
+func controllerCases() map[string]testCase {
 	none := func(f *verify.Facts) { f.Controllers.Value = nil }
-	hidden := func(f *verify.Facts) { f.Controllers = verify.Known[[]appsv1.Deployment]{Err: errForbidden} }
+	hidden := func(f *verify.Facts) { f.Controllers = verify.Fetched[[]appsv1.Deployment]{Err: errForbidden} }
 	// awaited is a controller without a Pod that is ready, and what Kubernetes says of the change.
 	awaited := func(goesOn corev1.ConditionStatus, reason string) func(*verify.Facts) {
 		return func(f *verify.Facts) {
@@ -337,21 +337,21 @@ func controllerStories() map[string]story {
 			}}}
 		}
 	}
-	return map[string]story{
+	return map[string]testCase{
 		"a controller that is not ready":    {controller, awaited(corev1.ConditionFalse, "ProgressDeadlineExceeded"), verify.Fail, "0/1 ready"},
 		"a controller that has ended":       {controller, awaited(corev1.ConditionTrue, "NewReplicaSetAvailable"), verify.Fail, "0/1 ready"},
 		"a controller that starts":          {controller, awaited(corev1.ConditionTrue, "ReplicaSetUpdated"), verify.Warn, "0/1 ready, it is starting"},
-		"no CRD":                            {controller, func(f *verify.Facts) { f.Definition.Value = nil }, verify.Fail, "there is no CRD"},
-		"a CRD that cannot be read":         {controller, func(f *verify.Facts) { f.Definition.Err = errForbidden }, verify.Fail, "forbidden"},
+		"no CRD":                            {controller, func(f *verify.Facts) { f.CRD.Value = nil }, verify.Fail, "there is no CRD"},
+		"a CRD that cannot be read":         {controller, func(f *verify.Facts) { f.CRD.Err = errForbidden }, verify.Fail, "forbidden"},
 		"a CRD of another version":          {controller, func(f *verify.Facts) { f.Controllers.Value[0].Labels[agentclient.VersionLabel] = "1.3.0" }, verify.Warn, "of version 1.3.0, and the CRD of 1.2.3"},
-		"a CRD that somebody else has made": {controller, func(f *verify.Facts) { f.Definition.Value.Labels = nil }, verify.Warn, "an unknown one"},
+		"a CRD that somebody else has made": {controller, func(f *verify.Facts) { f.CRD.Value.Labels = nil }, verify.Warn, "an unknown one"},
 		"no controller":                     {controller, none, verify.Skip, "controller.enabled is off"},
 		"a controller that cannot be seen":  {controller, hidden, verify.Skip, "not known"},
 	}
 }
 
-func relayStories() map[string]story {
-	return map[string]story{
+func relayCases() map[string]testCase {
+	return map[string]testCase{
 		"a relay that crashes": {relay, func(f *verify.Facts) {
 			f.Relays.Value[0].Status = appsv1.DeploymentStatus{Replicas: 1}
 		}, verify.Fail, "0/1 ready"},

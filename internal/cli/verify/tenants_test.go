@@ -14,27 +14,27 @@ const (
 	userLabel = "example.org/user"
 )
 
-func noPolicies(f *verify.Facts) { f.Admission.Value = nil }
+func noPolicies(f *verify.Facts) { f.AdmissionPolicies.Value = nil }
 
 func noController(f *verify.Facts) { f.Controllers.Value, f.Accounts.Value = nil, nil }
 
 // serves sets the namespaces that the agents report; none is all.
 func serves(namespaces ...string) func(*verify.Facts) {
 	return func(f *verify.Facts) {
-		for _, a := range f.Answers.Value {
-			a.Document.Namespaces = namespaces
+		for _, a := range f.Responses.Value {
+			a.View.Namespaces = namespaces
 		}
 	}
 }
 
 func servesAll(f *verify.Facts) {
 	serves()(f)
-	f.Admission.Value[0].Spec.MatchConstraints.NamespaceSelector = &metav1.LabelSelector{}
+	f.AdmissionPolicies.Value[0].Spec.MatchConstraints.NamespaceSelector = &metav1.LabelSelector{}
 }
 
 // trusts makes a user or group the only one in a list of the grants policy.
 func trusts(annotation, name string) func(*verify.Facts) {
-	return func(f *verify.Facts) { f.Admission.Value[0].Annotations[annotation] = `["` + name + `"]` }
+	return func(f *verify.Facts) { f.AdmissionPolicies.Value[0].Annotations[annotation] = `["` + name + `"]` }
 }
 
 func usesLabel(f *verify.Facts) {
@@ -43,14 +43,14 @@ func usesLabel(f *verify.Facts) {
 
 func guardsLabel(key string) func(*verify.Facts) {
 	return func(f *verify.Facts) {
-		f.Admission.Value = append(f.Admission.Value, verifytest.Policy(verify.LabelsPolicy, key, hub))
+		f.AdmissionPolicies.Value = append(f.AdmissionPolicies.Value, verifytest.Policy(verify.LabelsPolicy, key, hub))
 	}
 }
 
-func writerStories() map[string]story {
+func writerCases() map[string]testCase {
 	const open = "no admission policy denies grants in "
 	onPurpose := func(f *verify.Facts) { f.Settings.OpenGrants = true }
-	return map[string]story{
+	return map[string]testCase{
 		"no policy":                         {writers, noPolicies, verify.Fail, open + "namespace " + runtimes},
 		"no policy and no controller":       {writers, all(noPolicies, noController), verify.Fail, open},
 		"a policy and no controller":        {writers, all(noController, trusts(verify.TrustedUsersAnnotation, "ada")), verify.OK, "ada, cluster administrators"},
@@ -59,7 +59,7 @@ func writerStories() map[string]story {
 		"all namespaces, a policy for one":  {writers, serves(), verify.Fail, open + "any namespace"},
 		"all namespaces, a policy for all":  {writers, servesAll, verify.OK, "controller"},
 		"a policy for another prefix":       {writers, func(f *verify.Facts) { f.Settings.Names = grant.NamesFor("example.org") }, verify.Fail, open},
-		"policies that cannot be read":      {writers, func(f *verify.Facts) { f.Admission.Err = errForbidden }, verify.Fail, "forbidden"},
+		"policies that cannot be read":      {writers, func(f *verify.Facts) { f.AdmissionPolicies.Err = errForbidden }, verify.Fail, "forbidden"},
 		"a controller that cannot be read":  {writers, func(f *verify.Facts) { f.Controllers.Err = errForbidden }, verify.Fail, "forbidden"},
 		"a user label without a guard":      {writers, usesLabel, verify.Fail, "the label " + userLabel},
 		"a user label, and open grants":     {writers, all(usesLabel, noPolicies, onPurpose), verify.Fail, "the label " + userLabel},
@@ -68,7 +68,7 @@ func writerStories() map[string]story {
 	}
 }
 
-func tenantStories() map[string]story {
+func tenantCases() map[string]testCase {
 	group := func(name string) func(*verify.Facts) { return trusts(verify.TrustedGroupsAnnotation, name) }
 	level := func(level string) func(*verify.Facts) {
 		return func(f *verify.Facts) { f.Namespaces.Value[0].Labels[verify.EnforceLabel] = level }
@@ -76,10 +76,10 @@ func tenantStories() map[string]story {
 	namespace := func(name string) func(*verify.Facts) {
 		return func(f *verify.Facts) { f.Namespaces.Value = append(f.Namespaces.Value, verifytest.Namespace(name)) }
 	}
-	return map[string]story{
-		"the shared layout":                 {ownNamespace, serves(agentNamespace), verify.Warn, "pods/exec there is root on the node"},
-		"shared, and another one checked":   {ownNamespace, all(serves(agentNamespace, runtimes), func(f *verify.Facts) { f.Settings.Namespace = runtimes }), verify.Warn, "pose as the supervisor"},
-		"all namespaces are not shared":     {ownNamespace, servesAll, verify.OK, agentNamespace},
+	return map[string]testCase{
+		"the shared layout":                 {checkOwnNamespace, serves(agentNamespace), verify.Warn, "pods/exec there is root on the node"},
+		"shared, and another one checked":   {checkOwnNamespace, all(serves(agentNamespace, runtimes), func(f *verify.Facts) { f.Settings.Namespace = runtimes }), verify.Warn, "pose as the supervisor"},
+		"all namespaces are not shared":     {checkOwnNamespace, servesAll, verify.OK, agentNamespace},
 		"a writer among tenants":            {trusted, trusts(verify.TrustedUsersAnnotation, hub), verify.Warn, runtimes + "/hub may grant"},
 		"a label setter among tenants":      {trusted, guardsLabel(userLabel), verify.Warn, runtimes + "/hub may set user labels"},
 		"the accounts of the namespace":     {trusted, group("system:serviceaccounts:" + runtimes), verify.Warn, "every account in the group"},
@@ -90,11 +90,11 @@ func tenantStories() map[string]story {
 		"all served, with the controller":   {trusted, servesAll, verify.OK, "none"},
 		"all served, with a writer":         {trusted, all(servesAll, trusts(verify.TrustedUsersAnnotation, hub)), verify.Warn, "hub may grant"},
 		"accounts that cannot be listed":    {trusted, func(f *verify.Facts) { f.Accounts.Err = errForbidden }, verify.Fail, "forbidden"},
-		"no Pod Security level":             {podSecurity, level(""), verify.Warn, "hostPath and privileged Pods in " + runtimes},
-		"the privileged level":              {podSecurity, level("privileged"), verify.Warn, runtimes},
-		"the restricted level":              {podSecurity, level("restricted"), verify.OK, "restricted"},
-		"a second namespace without one":    {podSecurity, all(serves(runtimes, "team"), namespace("team")), verify.Warn, "in team:"},
-		"all served, the release's exempt":  {podSecurity, all(servesAll, namespace(agentNamespace)), verify.OK, "baseline"},
-		"namespaces that cannot be listed":  {podSecurity, func(f *verify.Facts) { f.Namespaces = verify.Known[[]corev1.Namespace]{Err: errForbidden} }, verify.Fail, "forbidden"},
+		"no Pod Security level":             {checkPodSecurity, level(""), verify.Warn, "hostPath and privileged Pods in " + runtimes},
+		"the privileged level":              {checkPodSecurity, level("privileged"), verify.Warn, runtimes},
+		"the restricted level":              {checkPodSecurity, level("restricted"), verify.OK, "restricted"},
+		"a second namespace without one":    {checkPodSecurity, all(serves(runtimes, "team"), namespace("team")), verify.Warn, "in team:"},
+		"all served, the release's exempt":  {checkPodSecurity, all(servesAll, namespace(agentNamespace)), verify.OK, "baseline"},
+		"namespaces that cannot be listed":  {checkPodSecurity, func(f *verify.Facts) { f.Namespaces = verify.Fetched[[]corev1.Namespace]{Err: errForbidden} }, verify.Fail, "forbidden"},
 	}
 }

@@ -20,11 +20,11 @@ import (
 
 // docs/tasks/pod-mounts.md has the same two objects, and operator the same table.
 func launches(c cluster) {
-	c.mounts("contents", v1alpha1.Pods{Selector: &metav1.LabelSelector{
+	c.mounts("contents", v1alpha1.PodSelector{Selector: &metav1.LabelSelector{
 		MatchLabels:      map[string]string{"environment": "ai"},
 		MatchExpressions: []metav1.LabelSelectorRequirement{{Key: "pooled", Operator: metav1.LabelSelectorOpExists}},
 	}}, v1alpha1.Mount{Kind: "shared-folder", Source: "tutorial", Target: "tutorial"})
-	c.mounts("own-home", v1alpha1.Pods{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"environment": "ai"}}},
+	c.mounts("own-home", v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"environment": "ai"}}},
 		v1alpha1.Mount{Source: "home/users/$(metadata.labels['" + userLabel + "'])", Target: "home", OnlyWithHome: true})
 	asks := func(kind, source, target string) v1alpha1.PodMountsSpec {
 		return v1alpha1.PodMountsSpec{Mounts: []v1alpha1.Mount{{Kind: kind, Source: source, Target: target}}}
@@ -63,23 +63,23 @@ func launches(c cluster) {
 			want[target] = sources[target]
 		}
 		c.Log("a launch that", launch.what)
-		c.grants(c.pod(name, labels), want)
+		c.waitForGrants(c.pod(name, labels), want)
 	}
 	granted := newPod("launch-granted", map[string]string{"environment": "ai", userLabel: "ada"}) // its owner's own, by the command
 	text, err := grant.Encode([]grant.Mount{{Kind: grant.KindFiles, Source: "home/users/ada", Target: "home"}})
 	c.must(err)
 	granted.Annotations = map[string]string{names.Mounts: text}
 	c.must(c.Create(c.Context(), granted))
-	c.says(&v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "own-home"}}, "Mounted", fmt.Sprintf("%[1]d of %[1]d", len(launches)+1))
+	c.waitForCondition(&v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "own-home"}}, "Mounted", fmt.Sprintf("%[1]d of %[1]d", len(launches)+1))
 }
 
-// tells waits until a Pod tells this of its attachments: their uids with their codes.
-func (c cluster) tells(p *corev1.Pod, want string) {
+// waitForAttachments waits until a Pod tells this of its attachments: their uids with their codes.
+func (c cluster) waitForAttachments(p *corev1.Pod, want string) {
 	c.Helper()
-	c.until("what "+p.Name+" tells", func() error {
+	c.eventually("what "+p.Name+" tells", func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		var is []string
-		for _, a := range nodemounts.Attached(p) {
+		for _, a := range nodemounts.PodAttachments(p) {
 			is = append(is, a.UID+":"+string(a.Code))
 		}
 		if strings.Join(is, " ") != want {
@@ -92,9 +92,9 @@ func (c cluster) tells(p *corev1.Pod, want string) {
 func attached(c cluster) {
 	c.Parallel()
 	p := c.pod("attached", nil)
-	c.must(nodemounts.New(c.api(), names).Tell(c.Context(), nodemounts.Pod{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: "theirs"}))
+	c.must(nodemounts.New(c.api(), names).SetAttachments(c.Context(), nodemounts.Pod{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: "theirs"}))
 	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "attached"}, Spec: v1alpha1.PodMountsSpec{
-		Pods: v1alpha1.Pods{Name: p.Name}, Attachments: []v1alpha1.Attachment{
+		Pods: v1alpha1.PodSelector{Name: p.Name}, Attachments: []v1alpha1.Attachment{
 			{UID: "home", Kind: "files", Delivery: "mount", Source: "home/users/ada", Target: "ada"},
 			{UID: "laptop", Kind: "files", Delivery: "local-bridge", Bridge: "b7", Target: "thesis"},
 			{UID: "away", Kind: "files", Delivery: "local-bridge", Target: "photos"},
@@ -103,9 +103,9 @@ func attached(c cluster) {
 		},
 	}}
 	c.must(c.Create(c.Context(), o))
-	c.tells(p, "theirs: home: laptop:BRIDGE_NOT_PREPARED away:BRIDGE_NOT_PREPARED taxis:"+string(grant.CodeSecretRefused)+" sales:")
-	c.grants(p, map[string]string{"ada": "home/users/ada"})
-	c.says(o, "BRIDGE_NOT_PREPARED", "attached starts without photos: it has no bridge yet; taxis: the role unknown is not known: the chart's controller.roles says which are; thesis: there is no Secret bridge-b7")
+	c.waitForAttachments(p, "theirs: home: laptop:BRIDGE_NOT_PREPARED away:BRIDGE_NOT_PREPARED taxis:"+string(grant.CodeSecretRefused)+" sales:")
+	c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
+	c.waitForCondition(o, "BRIDGE_NOT_PREPARED", "attached starts without photos: it has no bridge yet; taxis: the role unknown is not known: the chart's controller.roles says which are; thesis: there is no Secret bridge-b7")
 	if o.Status.Summary != "1/1" {
 		c.Errorf("the Pod counts as not ready: %+v", o.Status)
 	}
@@ -114,8 +114,8 @@ func attached(c cluster) {
 		"mount-token": []byte(canary + "#key"), "relay-url": []byte("wss://relay.example.org/bridges/b7"), "client-token": []byte("of the computer alone"),
 	}}
 	c.must(c.Create(c.Context(), bridge))
-	c.grants(p, map[string]string{"ada": "home/users/ada", "thesis": "b7"})
-	c.tells(p, "theirs: home: laptop: away:BRIDGE_NOT_PREPARED taxis:"+string(grant.CodeSecretRefused)+" sales:")
+	c.waitForGrants(p, map[string]string{"ada": "home/users/ada", "thesis": "b7"})
+	c.waitForAttachments(p, "theirs: home: laptop: away:BRIDGE_NOT_PREPARED taxis:"+string(grant.CodeSecretRefused)+" sales:")
 	var its corev1.Secret
 	for _, m := range grant.Decode(p.Annotations[names.Mounts]).Mounts {
 		if m.Target == "thesis" {
@@ -132,8 +132,8 @@ func attached(c cluster) {
 	}
 
 	c.must(c.Delete(c.Context(), o))
-	c.grants(p, map[string]string{})
-	c.tells(p, "theirs:")
+	c.waitForGrants(p, map[string]string{})
+	c.waitForAttachments(p, "theirs:")
 	c.within(time.Minute, 100*time.Millisecond, "the Pod's Secret goes", func() error {
 		if err := c.Get(c.Context(), client.ObjectKeyFromObject(&its), &its); !apierrors.IsNotFound(err) {
 			return errors.Join(err, errors.New("it is there"))
@@ -144,16 +144,16 @@ func attached(c cluster) {
 }
 
 // An agent may answer for all folders at once, while it still mounts one, or while a program holds the folder before.
-func answers(c cluster) {
+func agentStatuses(c cluster) {
 	p := newPod("answered", nil)
 	p.Annotations = map[string]string{"away": "yes"}
 	c.must(c.Create(c.Context(), p))
 	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "answered"}, Spec: v1alpha1.PodMountsSpec{
-		Pods: v1alpha1.Pods{Name: p.Name}, Mounts: []v1alpha1.Mount{{Source: "home", Target: "home"}},
+		Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{{Source: "home", Target: "home"}},
 		Attachments: []v1alpha1.Attachment{{UID: "a", Kind: "files", Delivery: "mount", Source: "photos", Target: "photos"}},
 	}}
 	c.must(c.Create(c.Context(), o))
-	c.grants(p, map[string]string{"home": "home", "photos": "photos"})
+	c.waitForGrants(p, map[string]string{"home": "home", "photos": "photos"})
 	for _, is := range []struct {
 		mounted      []string
 		key          string
@@ -171,18 +171,18 @@ func answers(c cluster) {
 			Mounted: is.mounted, Failed: map[string]grant.Code{is.key: is.code}, Messages: map[string]string{is.key: "why"},
 		}.Encode()
 		c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
-		c.says(o, is.reason, is.text)
+		c.waitForCondition(o, is.reason, is.text)
 	}
 }
 
 // A bridge that somebody shares with one Pod is not for another.
 func othersBridges(c cluster) {
 	theirs, p := c.pod("theirs", nil), c.pod("mallorys", nil)
-	c.must(nodemounts.OwnSecret(c.Context(), c.api(), nodemounts.Pod{Namespace: namespace, Name: theirs.Name, UID: theirs.UID}, "bridge-b8",
+	c.must(nodemounts.EnsureSecret(c.Context(), c.api(), nodemounts.Pod{Namespace: namespace, Name: theirs.Name, UID: theirs.UID}, "bridge-b8",
 		map[string][]byte{"mount-token": []byte("a#b"), "relay-url": []byte("wss://relay.example.org/bridges/b8")}))
-	o := c.mounts("mallorys", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Kind: "local-bridge", Source: "b8", Target: "thesis"})
-	c.says(o, string(grant.CodeSecretRefused), "thesis: the Secret bridge-b8 belongs to somebody else")
-	c.grants(p, map[string]string{})
+	o := c.mounts("mallorys", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "local-bridge", Source: "b8", Target: "thesis"})
+	c.waitForCondition(o, string(grant.CodeSecretRefused), "thesis: the Secret bridge-b8 belongs to somebody else")
+	c.waitForGrants(p, map[string]string{})
 }
 
 // Somebody has pasted the wrong token, and corrects it.
@@ -195,15 +195,15 @@ func correctedBridge(c cluster) {
 		"mount-token": []byte("wrong"), "relay-url": []byte("wss://relay.example.org/bridges/b9"),
 	}}
 	c.must(c.Create(c.Context(), bridge))
-	c.mounts("corrected", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Kind: "local-bridge", Source: "b9", Target: "thesis"})
-	c.grants(p, map[string]string{"thesis": "b9"})
+	c.mounts("corrected", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "local-bridge", Source: "b9", Target: "thesis"})
+	c.waitForGrants(p, map[string]string{"thesis": "b9"})
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 	set, before := grant.Decode(p.Annotations[names.Mounts]), p.DeepCopy()
 	p.Annotations[names.Ready] = grant.Status{Hash: set.Hash, State: grant.StateFailed, Failed: map[string]grant.Code{"thesis": grant.CodeSecretRefused}}.Encode()
 	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
 	bridge.Data["mount-token"] = []byte("right")
 	c.must(c.Update(c.Context(), bridge))
-	c.until("the Pod's Secret has the right token", func() error {
+	c.eventually("the Pod's Secret has the right token", func() error {
 		var its corev1.Secret
 		c.must(c.Get(c.Context(), types.NamespacedName{Namespace: namespace, Name: set.Mounts[0].Secret}, &its))
 		if token := string(its.Data["mount-token"]); token != "right" {

@@ -27,27 +27,27 @@ func (c cluster) read(is metav1.OwnerReference) *unstructured.Unstructured {
 }
 
 // A claim that has gone has left its name to anybody, and its Pod runs a little longer.
-func claimGoes(c cluster) {
+func claimNameIsReused(c cluster) {
 	c.Parallel()
 	ada := c.claim("notebook", "adas-last")
 	p := c.pod("adas-last", hasClaim(ada), c.sandbox("adas-last", ada))
-	adas := c.mounts("adas-last", v1alpha1.Pods{SandboxClaim: "notebook"}, v1alpha1.Mount{Source: "home/users/ada", Target: "ada"})
-	c.grants(p, map[string]string{"ada": "home/users/ada"})
+	adas := c.mounts("adas-last", v1alpha1.PodSelector{SandboxClaim: "notebook"}, v1alpha1.Mount{Source: "home/users/ada", Target: "ada"})
+	c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
 	c.must(c.Delete(c.Context(), c.read(ada)))
 
 	bob := c.claim("notebook", "bobs-first")
-	bobs := c.mounts("bobs-first", v1alpha1.Pods{SandboxClaim: "notebook"}, v1alpha1.Mount{Source: "home/users/bob", Target: "bob"})
+	bobs := c.mounts("bobs-first", v1alpha1.PodSelector{SandboxClaim: "notebook"}, v1alpha1.Mount{Source: "home/users/bob", Target: "bob"})
 	both := map[string]string{"ada": "home/users/ada", "bob": "home/users/bob"}
-	c.grants(c.pod("bobs-first", hasClaim(bob), c.sandbox("bobs-first", bob)), both)
-	c.says(bobs, "Waiting", "adas-last: bob: not there yet")
+	c.waitForGrants(c.pod("bobs-first", hasClaim(bob), c.sandbox("bobs-first", bob)), both)
+	c.waitForCondition(bobs, "Waiting", "adas-last: bob: not there yet")
 	relabelled := p.DeepCopy()
 	relabelled.Labels = labels.Merge(p.Labels, hasClaim(bob)) // whoever may label a Pod may write this
 	c.must(c.Patch(c.Context(), relabelled, client.MergeFrom(p)))
-	c.grants(p, map[string]string{"ada": "home/users/ada"})
+	c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
 	c.must(c.Delete(c.Context(), adas))
 	c.keeps(p, map[string]string{"ada": "home/users/ada"}) // it saves its files, as soon as it is told to end
-	c.grants(p, map[string]string{})
-	c.until("the Pod is left alone", func() error {
+	c.waitForGrants(p, map[string]string{})
+	c.eventually("the Pod is left alone", func() error {
 		before := p.ResourceVersion
 		<-time.After(time.Second)
 		if c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p)); p.ResourceVersion != before {
@@ -59,46 +59,46 @@ func claimGoes(c cluster) {
 
 // A claim that is deleted in the foreground stays until its Pod has gone, and its object does not. The
 // finalizer stays here, as a tenant's would, and the grace period ends all the same.
-func claimGoesLast(c cluster) {
+func claimDeletedInForeground(c cluster) {
 	c.Parallel()
 	claim := c.claim("last", "last")
 	p := c.pod("last", hasClaim(claim), c.sandbox("last", claim))
-	o := c.mounts("last", v1alpha1.Pods{SandboxClaim: "last"}, home("home"))
-	c.says(o, "Mounted", "")
+	o := c.mounts("last", v1alpha1.PodSelector{SandboxClaim: "last"}, home("home"))
+	c.waitForCondition(o, "Mounted", "")
 	c.must(c.Delete(c.Context(), c.read(claim), client.PropagationPolicy(metav1.DeletePropagationForeground)))
 	c.must(c.Delete(c.Context(), o))
 	c.keeps(p, map[string]string{"home": "home"}) // it saves its files
-	c.grants(p, map[string]string{})
+	c.waitForGrants(p, map[string]string{})
 }
 
 // The claim goes first, then its Pod.
-func claimsPodGoes(c cluster) {
+func claimDeletedBeforePod(c cluster) {
 	var all []*v1alpha1.PodMounts
 	for i := range 4 {
 		name := fmt.Sprint("leaving-", i)
 		claim := c.claim(name, name)
 		p := c.pod(name, hasClaim(claim), c.sandbox(name, claim))
-		o := c.mounts(name, v1alpha1.Pods{SandboxClaim: name}, v1alpha1.Mount{Source: "home", Target: "home"})
-		c.says(o, "Mounted", "")
+		o := c.mounts(name, v1alpha1.PodSelector{SandboxClaim: name}, v1alpha1.Mount{Source: "home", Target: "home"})
+		c.waitForCondition(o, "Mounted", "")
 		c.must(c.Delete(c.Context(), c.read(claim)))
 		c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(0)))
 		all = append(all, o)
 	}
 	for _, o := range all {
-		c.says(o, "NoPods", "")
+		c.waitForCondition(o, "NoPods", "")
 	}
 }
 
-func claimSaysLate(c cluster) {
+func claimStatusIsLate(c cluster) {
 	claim := c.object("extensions.agents.x-k8s.io/v1beta1", "SandboxClaim", "late", map[string]any{})
 	p := c.pod("late", hasClaim(claim), c.sandbox("late", claim))
-	o := c.mounts("late", v1alpha1.Pods{SandboxClaim: "late"}, v1alpha1.Mount{Source: "home", Target: "home"})
-	c.says(o, "NoPods", "")
+	o := c.mounts("late", v1alpha1.PodSelector{SandboxClaim: "late"}, v1alpha1.Mount{Source: "home", Target: "home"})
+	c.waitForCondition(o, "NoPods", "")
 	late := c.read(claim)
 	late.Object["status"] = map[string]any{"sandbox": map[string]any{"name": p.Name}}
 	c.must(c.Update(c.Context(), late))
-	c.grants(p, map[string]string{"home": "home"})
-	c.says(o, "Mounted", "")
+	c.waitForGrants(p, map[string]string{"home": "home"})
+	c.waitForCondition(o, "Mounted", "")
 }
 
 // An object that a claim owns goes with it a little later, and is not for the next claim of that name.
@@ -106,28 +106,28 @@ func ownedByClaim(c cluster) {
 	ada := c.claim("desk", "adas-desk")
 	o := &v1alpha1.PodMounts{
 		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "desk", OwnerReferences: []metav1.OwnerReference{ada}},
-		Spec:       v1alpha1.PodMountsSpec{Pods: v1alpha1.Pods{SandboxClaim: "desk"}, Mounts: []v1alpha1.Mount{{Source: "home/users/ada", Target: "home"}}},
+		Spec:       v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{SandboxClaim: "desk"}, Mounts: []v1alpha1.Mount{{Source: "home/users/ada", Target: "home"}}},
 	}
 	c.must(c.Create(c.Context(), o))
 	p := c.pod("adas-desk", hasClaim(ada), c.sandbox("adas-desk", ada))
-	c.grants(p, map[string]string{"home": "home/users/ada"})
+	c.waitForGrants(p, map[string]string{"home": "home/users/ada"})
 	c.must(c.Delete(c.Context(), c.read(ada)))
 	c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(0)))
-	c.says(o, "NoPods", "")
+	c.waitForCondition(o, "NoPods", "")
 	mallory := c.claim("desk", "next-desk")
 	p = c.pod("next-desk", hasClaim(mallory), c.sandbox("next-desk", mallory))
-	c.mounts("next-desk", v1alpha1.Pods{SandboxClaim: "desk"}, v1alpha1.Mount{Source: "home/users/mallory", Target: "next-desk"})
-	c.grants(p, map[string]string{"next-desk": "home/users/mallory"})
-	c.says(o, "NoPods", "")
+	c.mounts("next-desk", v1alpha1.PodSelector{SandboxClaim: "desk"}, v1alpha1.Mount{Source: "home/users/mallory", Target: "next-desk"})
+	c.waitForGrants(p, map[string]string{"next-desk": "home/users/mallory"})
+	c.waitForCondition(o, "NoPods", "")
 	relabelled := p.DeepCopy()
 	relabelled.Labels = labels.Merge(p.Labels, hasClaim(ada)) // whoever may label a Pod may write this
 	c.must(c.Patch(c.Context(), relabelled, client.MergeFrom(p)))
 	<-time.After(2 * time.Second)
-	c.grants(p, map[string]string{"next-desk": "home/users/mallory"})
+	c.waitForGrants(p, map[string]string{"next-desk": "home/users/mallory"})
 
 	// Whoever has made it applies it again, for the next claim.
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
 	o.OwnerReferences = []metav1.OwnerReference{mallory}
 	c.must(c.Update(c.Context(), o))
-	c.grants(p, map[string]string{"next-desk": "home/users/mallory", "home": "home/users/ada"})
+	c.waitForGrants(p, map[string]string{"next-desk": "home/users/mallory", "home": "home/users/ada"})
 }

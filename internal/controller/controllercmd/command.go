@@ -56,7 +56,7 @@ type settings struct {
 	roles                                        map[string]sts.Role
 	releaseNamespace                             string
 	gracePeriod                                  time.Duration
-	elect                                        bool
+	leaderElect                                  bool
 }
 
 // Command is the command, for its reference.
@@ -65,13 +65,13 @@ func Command() *cobra.Command { return command("") }
 // Main runs the command and returns its exit status.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
 	debug.SetGCPercent(50) // most of its memory are the Pods that it knows, and they stay
-	return cmdline.Status(cmdline.Run(command(version), args, stdout, stderr))
+	return cmdline.ExitCode(cmdline.Run(command(version), args, stdout, stderr))
 }
 
 func command(version string) *cobra.Command {
 	var s settings
 	var roles string
-	cmd := cmdline.Frame(&cobra.Command{
+	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-controller",
 		Short: "Mount folders into Pods as PodMounts objects say",
 		Long: `node-mounts-controller watches PodMounts, and writes their folders into the grant
@@ -81,7 +81,7 @@ annotations of the Pods that they mean. The agents mount them.`,
 			if err != nil {
 				return cmdline.FlagError(cmd, fmt.Errorf("--log-level %q: %w", s.logLevel, err))
 			}
-			if s.roles, err = sts.Parse(roles); err != nil {
+			if s.roles, err = sts.ParseRoles(roles); err != nil {
 				return cmdline.FlagError(cmd, fmt.Errorf("--roles: %w", err))
 			}
 			if s.namespace != "" && len(s.namespaces()) == 0 {
@@ -89,7 +89,7 @@ annotations of the Pods that they mean. The agents mount them.`,
 			}
 			rest, err := config.GetConfig()
 			if err != nil {
-				return cmdline.With(err, "run it in a Pod with a service account, or set KUBECONFIG")
+				return cmdline.WithHint(err, "run it in a Pod with a service account, or set KUBECONFIG")
 			}
 			return s.run(cmd.Context(), rest, log)
 		},
@@ -104,7 +104,7 @@ annotations of the Pods that they mean. The agents mount them.`,
 	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long after its own or its claim's deletion a Pod keeps revoked mounts, to save its files")
 	f.StringVar(&s.metrics, "metrics-listen", ":9404", "`address` of /metrics; 0: none")
 	f.StringVar(&s.health, "health-listen", ":9405", "`address` of /healthz and /readyz; 0: none")
-	f.BoolVar(&s.elect, "leader-elect", false, "let one of several controllers work, and the others wait")
+	f.BoolVar(&s.leaderElect, "leader-elect", false, "let one of several controllers work, and the others wait")
 	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
 	return cmd
 }
@@ -123,8 +123,8 @@ func scheme() (*runtime.Scheme, error) {
 	return s, errors.Join(clientgoscheme.AddToScheme(s), v1alpha1.AddToScheme(s))
 }
 
-// lease is what controllers of the same Pods share: one of them works. Those of another release do not wait for it.
-func (s settings) lease() string {
+// leaseName is what controllers of the same Pods share: one of them works. Those of another release do not wait for it.
+func (s settings) leaseName() string {
 	const name = "node-mounts-controller"
 	switch all := s.namespaces(); len(all) {
 	case 0:
@@ -156,7 +156,7 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 		return err
 	}
 	o := ctrl.Options{
-		Scheme: known, LeaderElection: s.elect, LeaderElectionID: s.lease(), LeaderElectionReleaseOnCancel: true,
+		Scheme: known, LeaderElection: s.leaderElect, LeaderElectionID: s.leaseName(), LeaderElectionReleaseOnCancel: true,
 		Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health,
 		Cache: cache.Options{ByObject: map[client.Object]cache.ByObject{
 			&corev1.Pod{}: {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},

@@ -89,12 +89,12 @@ func startCluster(t *testing.T) cluster {
 			t.Errorf("the controller ends with %v", err)
 		}
 	})
-	go c.agents(ctx)
+	go c.runFakeAgents(ctx)
 	return c
 }
 
-// agents answer what is granted.
-func (c cluster) agents(ctx context.Context) {
+// runFakeAgents answer what is granted.
+func (c cluster) runFakeAgents(ctx context.Context) {
 	for ctx.Err() == nil {
 		var pods corev1.PodList
 		_ = c.List(ctx, &pods)
@@ -102,19 +102,19 @@ func (c cluster) agents(ctx context.Context) {
 			p := &pods.Items[i]
 			text := p.Annotations[names.Mounts]
 			set := grant.Decode(text)
-			if answer, err := grant.DecodeStatus(p.Annotations[names.Ready]); text == "" || err == nil && answer.Hash == set.Hash || p.Annotations["away"] != "" {
+			if status, err := grant.DecodeStatus(p.Annotations[names.Ready]); text == "" || err == nil && status.Hash == set.Hash || p.Annotations["away"] != "" {
 				continue
 			}
-			answer := grant.Status{Hash: set.Hash, State: grant.StateReady, Failed: map[string]grant.Code{}}
+			status := grant.Status{Hash: set.Hash, State: grant.StateReady, Failed: map[string]grant.Code{}}
 			for _, m := range set.Mounts {
 				if strings.HasPrefix(m.Target, "broken") {
-					answer.State, answer.Failed[m.Target] = grant.StateDegraded, grant.CodeMountFailed
+					status.State, status.Failed[m.Target] = grant.StateDegraded, grant.CodeMountFailed
 				} else {
-					answer.Mounted = append(answer.Mounted, m.Target)
+					status.Mounted = append(status.Mounted, m.Target)
 				}
 			}
 			before := p.DeepCopy()
-			p.Annotations[names.Ready] = answer.Encode()
+			p.Annotations[names.Ready] = status.Encode()
 			_ = c.Patch(ctx, p, client.MergeFromWithOptions(before, client.MergeFromWithOptimisticLock{}))
 		}
 		<-time.After(20 * time.Millisecond)
@@ -137,21 +137,21 @@ func (c cluster) pod(name string, labels map[string]string, owners ...metav1.Own
 	return p
 }
 
-func (c cluster) mounts(name string, pods v1alpha1.Pods, mounts ...v1alpha1.Mount) *v1alpha1.PodMounts {
+func (c cluster) mounts(name string, pods v1alpha1.PodSelector, mounts ...v1alpha1.Mount) *v1alpha1.PodMounts {
 	c.Helper()
 	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}, Spec: v1alpha1.PodMountsSpec{Pods: pods, Mounts: mounts}}
 	c.must(c.Create(c.Context(), o))
 	return o
 }
 
-func (c cluster) until(what string, is func() error) {
+func (c cluster) eventually(what string, is func() error) {
 	c.Helper()
 	c.within(30*time.Second, 20*time.Millisecond, what, is)
 }
 
-func (c cluster) within(limit, pause time.Duration, what string, is func() error) {
+func (c cluster) within(limit, interval time.Duration, what string, is func() error) {
 	c.Helper()
-	for late := time.Now().Add(limit); ; <-time.After(pause) {
+	for late := time.Now().Add(limit); ; <-time.After(interval) {
 		err := is()
 		if err == nil {
 			return
@@ -162,10 +162,10 @@ func (c cluster) within(limit, pause time.Duration, what string, is func() error
 	}
 }
 
-// grants waits until a Pod is granted these sources, by their targets.
-func (c cluster) grants(p *corev1.Pod, want map[string]string) {
+// waitForGrants waits until a Pod is granted these sources, by their targets.
+func (c cluster) waitForGrants(p *corev1.Pod, want map[string]string) {
 	c.Helper()
-	c.until("the grants of "+p.Name, func() error {
+	c.eventually("the grants of "+p.Name, func() error {
 		var now corev1.Pod
 		if err := c.Get(c.Context(), client.ObjectKeyFromObject(p), &now); err != nil {
 			return err
@@ -181,10 +181,10 @@ func (c cluster) grants(p *corev1.Pod, want map[string]string) {
 	})
 }
 
-// says waits until the status of an object has a reason and a text.
-func (c cluster) says(o *v1alpha1.PodMounts, reason, text string) {
+// waitForCondition waits until the status of an object has a reason and a text.
+func (c cluster) waitForCondition(o *v1alpha1.PodMounts, reason, text string) {
 	c.Helper()
-	c.until("the status of "+o.Name, func() error {
+	c.eventually("the status of "+o.Name, func() error {
 		if err := c.Get(c.Context(), client.ObjectKeyFromObject(o), o); err != nil {
 			return err
 		}
@@ -201,21 +201,21 @@ func TestPodMounts(t *testing.T) {
 	c := startCluster(t)
 	for name, test := range map[string]func(cluster){
 		"a status from before a reboot is stale": rebootedNode,
-		"folders come and go with the object":    comeAndGo,
+		"folders come and go with the object":    mountsFollowObject,
 		"a changed folder is ready when there":   changedFolder,
 		"what others have granted stays":         othersStay,
 		"each Pod gets its own person's folder":  ownFolders,
 		"of two objects the older one counts":    olderCounts,
 		"a Pod follows its claim":                claims,
-		"a claim is taken back":                  takenBack,
-		"a claim's name is another person's":     claimGoes,
-		"a claim goes with its Pod":              claimsPodGoes,
-		"a claim goes after its object":          claimGoesLast,
+		"a claim is taken back":                  sandboxReassigned,
+		"a claim's name is another person's":     claimNameIsReused,
+		"a claim goes with its Pod":              claimDeletedBeforePod,
+		"a claim goes after its object":          claimDeletedInForeground,
 		"a claim's object is for it alone":       ownedByClaim,
-		"a claim says late which Pod it has":     claimSaysLate,
-		"a Pod ends in the middle":               endsInTheMiddle,
+		"a claim says late which Pod it has":     claimStatusIsLate,
+		"a Pod ends in the middle":               podTerminatesEarly,
 		"a failure is told before who waits":     failureFirst,
-		"an answer is told as it is meant":       answers,
+		"an answer is told as it is meant":       agentStatuses,
 		"too much for a Pod":                     tooMuch,
 		"too much beside others' annotations":    tooMuchBesideOthers,
 		"what is wrong is refused or said":       wrong,
@@ -223,7 +223,7 @@ func TestPodMounts(t *testing.T) {
 		"what is attached is mounted and told":   attached,
 		"others' bridges are left alone":         othersBridges,
 		"a bridge's token is corrected":          correctedBridge,
-		"others tell of attachments as well":     othersTell,
+		"others tell of attachments as well":     concurrentAttachmentWriters,
 		"programs run unless that is refused":    programsRun,
 		"a tenant cannot block revocation":       tenantsCannotBlockRevocation,
 		"removing a label revokes":               labelsRemoved,
@@ -236,15 +236,15 @@ func TestPodMounts(t *testing.T) {
 	}
 }
 
-func comeAndGo(c cluster) {
-	o := c.mounts("ada", v1alpha1.Pods{Name: "notebook"}, v1alpha1.Mount{Source: "home/users/ada", Target: "home"})
-	c.says(o, "NoPods", "no running Pod")
+func mountsFollowObject(c cluster) {
+	o := c.mounts("ada", v1alpha1.PodSelector{Name: "notebook"}, v1alpha1.Mount{Source: "home/users/ada", Target: "home"})
+	c.waitForCondition(o, "NoPods", "no running Pod")
 	p := c.pod("notebook", nil)
-	c.grants(p, map[string]string{"home": "home/users/ada"})
-	c.says(o, "Mounted", "1 of 1")
+	c.waitForGrants(p, map[string]string{"home": "home/users/ada"})
+	c.waitForCondition(o, "Mounted", "1 of 1")
 	o.Spec.Mounts = append(o.Spec.Mounts, v1alpha1.Mount{Kind: "shared-folder", Source: "data", Target: "broken", Mode: "ro"})
 	c.must(c.Update(c.Context(), o))
-	c.says(o, string(grant.CodeMountFailed), "notebook: broken: ")
+	c.waitForCondition(o, string(grant.CodeMountFailed), "notebook: broken: ")
 	if o.Status.Summary != "0/1" || len(o.Status.Pods) != 1 {
 		c.Errorf("the status is %+v", o.Status)
 	}
@@ -254,16 +254,16 @@ func comeAndGo(c cluster) {
 	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
 	o.Spec.Mounts = o.Spec.Mounts[:1]
 	c.must(c.Update(c.Context(), o))
-	c.says(o, "Waiting", "waiting for the agent")
+	c.waitForCondition(o, "Waiting", "waiting for the agent")
 	c.must(c.Delete(c.Context(), o))
-	c.grants(p, map[string]string{})
+	c.waitForGrants(p, map[string]string{})
 }
 
 // Whoever waits for a changed object finds the new folder.
 func changedFolder(c cluster) {
 	p := c.pod("changed", nil)
-	o := c.mounts("changed", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "0", Target: "home"})
-	c.says(o, "Mounted", "")
+	o := c.mounts("changed", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "0", Target: "home"})
+	c.waitForCondition(o, "Mounted", "")
 	for i := range 5 {
 		before := o.DeepCopy()
 		o.Spec.Mounts[0].Source = fmt.Sprint(i + 1)
@@ -277,16 +277,16 @@ func changedFolder(c cluster) {
 		})
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		set := grant.Decode(p.Annotations[names.Mounts])
-		if answer, err := grant.DecodeStatus(p.Annotations[names.Ready]); err != nil || answer.Hash != set.Hash || set.Mounts[0].Source != o.Spec.Mounts[0].Source {
-			c.Errorf("it is ready with %v, answered %v", set.Mounts, answer)
+		if status, err := grant.DecodeStatus(p.Annotations[names.Ready]); err != nil || status.Hash != set.Hash || set.Mounts[0].Source != o.Spec.Mounts[0].Source {
+			c.Errorf("it is ready with %v, answered %v", set.Mounts, status)
 		}
 	}
 }
 
 func programsRun(c cluster) {
 	p, no := c.pod("programs", nil), false
-	c.mounts("programs", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Source: "data", Target: "data", AllowExec: &no})
-	c.grants(p, map[string]string{"home": "home", "data": "data"})
+	c.mounts("programs", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Source: "data", Target: "data", AllowExec: &no})
+	c.waitForGrants(p, map[string]string{"home": "home", "data": "data"})
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 	for _, m := range grant.Decode(p.Annotations[names.Mounts]).Mounts {
 		if m.AllowExec != (m.Target == "home") {
@@ -302,24 +302,24 @@ func othersStay(c cluster) {
 	c.must(err)
 	p.Annotations = map[string]string{names.Mounts: text}
 	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
-	o := c.mounts("shared", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "mine", Target: "mine"}, v1alpha1.Mount{Source: "mine", Target: "other"})
-	c.grants(p, map[string]string{"mine": "mine", "other": "other"})
-	c.says(o, string(grant.CodeInvalidGrant), "other: the target belongs to somebody else")
+	o := c.mounts("shared", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "mine", Target: "mine"}, v1alpha1.Mount{Source: "mine", Target: "other"})
+	c.waitForGrants(p, map[string]string{"mine": "mine", "other": "other"})
+	c.waitForCondition(o, string(grant.CodeInvalidGrant), "other: the target belongs to somebody else")
 	c.must(c.Delete(c.Context(), o))
-	c.grants(p, map[string]string{"other": "other"})
+	c.waitForGrants(p, map[string]string{"other": "other"})
 }
 
 func ownFolders(c cluster) {
 	const source = "home/users/$(metadata.labels['" + userLabel + "'])"
-	hub := v1alpha1.Pods{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"component": "server"}}}
+	hub := v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"component": "server"}}}
 	ada := c.pod("ada", map[string]string{"component": "server", userLabel: "ada"})
 	nobody := c.pod("nobody", map[string]string{"component": "server", userLabel: ""})
 	o := c.mounts("homes", hub, v1alpha1.Mount{Source: source, Target: "home"}, v1alpha1.Mount{Source: "data/$(metadata.labels['component'])", Target: "data"})
 	bob := c.pod("bob", map[string]string{"component": "server", userLabel: "bob"})
-	c.grants(ada, map[string]string{"home": "home/users/ada"})
-	c.grants(bob, map[string]string{"home": "home/users/bob"})
-	c.grants(nobody, map[string]string{})
-	c.until("the status", func() error {
+	c.waitForGrants(ada, map[string]string{"home": "home/users/ada"})
+	c.waitForGrants(bob, map[string]string{"home": "home/users/bob"})
+	c.waitForGrants(nobody, map[string]string{})
+	c.eventually("the status", func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
 		i := slices.IndexFunc(o.Status.Pods, func(p v1alpha1.PodStatus) bool { return p.Name == "nobody" })
 		if i < 0 || !strings.Contains(o.Status.Pods[i].Message, "home: the Pod has no label") || !strings.Contains(o.Status.Pods[i].Message, "data: the label component may not be used") {
@@ -331,14 +331,14 @@ func ownFolders(c cluster) {
 
 func olderCounts(c cluster) {
 	p := c.pod("contested", nil)
-	first := c.mounts("first", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "a", Target: "data"})
-	c.grants(p, map[string]string{"data": "a"})
+	first := c.mounts("first", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "a", Target: "data"})
+	c.waitForGrants(p, map[string]string{"data": "a"})
 	<-time.After(time.Second) // objects have the time in seconds
-	second := c.mounts("a-second", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "b", Target: "data"})
-	c.says(second, string(grant.CodeInvalidGrant), `belongs to the PodMounts "first", which has data already`)
+	second := c.mounts("a-second", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "b", Target: "data"})
+	c.waitForCondition(second, string(grant.CodeInvalidGrant), `belongs to the PodMounts "first", which has data already`)
 	c.must(c.Delete(c.Context(), first))
-	c.grants(p, map[string]string{"data": "b"})
-	c.says(second, "Mounted", "")
+	c.waitForGrants(p, map[string]string{"data": "b"})
+	c.waitForCondition(second, "Mounted", "")
 }
 
 // object makes one of kubernetes-sigs/agent-sandbox, and says how others name it as their owner.
@@ -370,7 +370,7 @@ func (c cluster) sandbox(name string, claim metav1.OwnerReference) metav1.OwnerR
 }
 
 func claims(c cluster) {
-	o := c.mounts("claimed", v1alpha1.Pods{SandboxClaim: "ada"}, v1alpha1.Mount{Source: "home/users/ada", Target: "home"})
+	o := c.mounts("claimed", v1alpha1.PodSelector{SandboxClaim: "ada"}, v1alpha1.Mount{Source: "home/users/ada", Target: "home"})
 	ada, bob := c.claim("ada", "warm"), c.claim("bob", "of-bob")
 	label := func(claim metav1.OwnerReference) map[string]string {
 		return map[string]string{"agents.x-k8s.io/claim-uid": string(claim.UID)}
@@ -381,14 +381,14 @@ func claims(c cluster) {
 		c.pod("mallory", label(ada), c.sandbox("mallory", ada)), // it says that it is Ada's, and her claim does not
 	}
 	p := c.pod("warm", nil, c.sandbox("warm", ada))
-	c.says(o, "NoPods", "")
+	c.waitForCondition(o, "NoPods", "")
 	before := p.DeepCopy()
 	maps.Copy(p.Labels, label(ada)) // the last step of a claim
 	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
-	c.grants(p, map[string]string{"home": "home/users/ada"})
-	c.says(o, "Mounted", "1 of 1")
+	c.waitForGrants(p, map[string]string{"home": "home/users/ada"})
+	c.waitForCondition(o, "Mounted", "1 of 1")
 	for _, stranger := range strangers {
-		c.grants(stranger, map[string]string{})
+		c.waitForGrants(stranger, map[string]string{})
 	}
 
 	// A Pod that was made before its template had the gateway's label.
@@ -396,22 +396,22 @@ func claims(c cluster) {
 	old := newPod("old", label(carol), c.sandbox("old", carol))
 	delete(old.Labels, names.Label)
 	c.must(c.Create(c.Context(), old))
-	c.says(c.mounts("carol", v1alpha1.Pods{SandboxClaim: "carol"}, v1alpha1.Mount{Source: "home/users/carol", Target: "home"}), "NoPods", "no running Pod with the gateway's label")
+	c.waitForCondition(c.mounts("carol", v1alpha1.PodSelector{SandboxClaim: "carol"}, v1alpha1.Mount{Source: "home/users/carol", Target: "home"}), "NoPods", "no running Pod with the gateway's label")
 
 	// Suspended and resumed, it has another Pod of the same name.
 	c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(0)))
-	c.says(o, "NoPods", "")
+	c.waitForCondition(o, "NoPods", "")
 	again := c.pod("warm", p.Labels, p.OwnerReferences...)
-	c.grants(again, map[string]string{"home": "home/users/ada"})
+	c.waitForGrants(again, map[string]string{"home": "home/users/ada"})
 }
 
 // Until the Pod has the claim's label, agent-sandbox may give its sandbox to another claim.
-func takenBack(c cluster) {
-	eve := c.mounts("eve", v1alpha1.Pods{SandboxClaim: "eve"}, v1alpha1.Mount{Source: "home/users/eve", Target: "home"})
-	c.mounts("frank", v1alpha1.Pods{SandboxClaim: "frank"}, v1alpha1.Mount{Source: "home/users/frank", Target: "home"})
+func sandboxReassigned(c cluster) {
+	eve := c.mounts("eve", v1alpha1.PodSelector{SandboxClaim: "eve"}, v1alpha1.Mount{Source: "home/users/eve", Target: "home"})
+	c.mounts("frank", v1alpha1.PodSelector{SandboxClaim: "frank"}, v1alpha1.Mount{Source: "home/users/frank", Target: "home"})
 	owner := c.sandbox("taken", c.claim("eve", "taken"))
 	p := c.pod("taken", nil, owner)
-	c.says(eve, "NoPods", "")
+	c.waitForCondition(eve, "NoPods", "")
 	frank := c.object("extensions.agents.x-k8s.io/v1beta1", "SandboxClaim", "frank", map[string]any{"status": map[string]any{"sandbox": map[string]any{"name": "taken"}}})
 	var sandbox unstructured.Unstructured
 	sandbox.SetAPIVersion(owner.APIVersion)
@@ -422,34 +422,34 @@ func takenBack(c cluster) {
 	before := p.DeepCopy()
 	p.Labels["agents.x-k8s.io/claim-uid"] = string(frank.UID)
 	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
-	c.grants(p, map[string]string{"home": "home/users/frank"})
-	c.says(eve, "NoPods", "")
+	c.waitForGrants(p, map[string]string{"home": "home/users/frank"})
+	c.waitForCondition(eve, "NoPods", "")
 }
 
 // A Pod that ends before its agent has answered gets nothing more, and the next one of its name everything.
-func endsInTheMiddle(c cluster) {
+func podTerminatesEarly(c cluster) {
 	p := newPod("ending", nil)
 	p.Annotations, p.Finalizers = map[string]string{"away": "yes"}, []string{"example.org/kubelet"}
 	c.must(c.Create(c.Context(), p))
-	o := c.mounts("ending", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "a", Target: "a"})
-	c.says(o, "Waiting", "waiting for the agent of its node")
+	o := c.mounts("ending", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "a", Target: "a"})
+	c.waitForCondition(o, "Waiting", "waiting for the agent of its node")
 	c.must(c.Delete(c.Context(), p))
-	c.says(o, "NoPods", "")
+	c.waitForCondition(o, "NoPods", "")
 	o.Spec.Mounts = append(o.Spec.Mounts, v1alpha1.Mount{Source: "b", Target: "b"})
 	c.must(c.Update(c.Context(), o))
-	c.until("the new generation", func() error {
+	c.eventually("the new generation", func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(o), o))
 		if is := o.Status.Conditions[0]; is.ObservedGeneration != o.Generation {
 			return fmt.Errorf("it is %+v", is)
 		}
 		return nil
 	})
-	c.grants(p, map[string]string{"a": "a"})
+	c.waitForGrants(p, map[string]string{"a": "a"})
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 	p.Finalizers = nil
 	c.must(c.Update(c.Context(), p))
-	c.grants(c.pod("ending", nil), map[string]string{"a": "a", "b": "b"})
-	c.says(o, "Mounted", "1 of 1")
+	c.waitForGrants(c.pod("ending", nil), map[string]string{"a": "a", "b": "b"})
+	c.waitForCondition(o, "Mounted", "1 of 1")
 }
 
 func failureFirst(c cluster) {
@@ -458,28 +458,28 @@ func failureFirst(c cluster) {
 	waits.Annotations = map[string]string{"away": "yes"}
 	c.must(c.Create(c.Context(), waits))
 	c.pod("b-fails", labels)
-	o := c.mounts("lesson", v1alpha1.Pods{Selector: metav1.SetAsLabelSelector(labels)}, v1alpha1.Mount{Source: "data", Target: "broken"})
-	c.says(o, string(grant.CodeMountFailed), "b-fails: broken: ")
+	o := c.mounts("lesson", v1alpha1.PodSelector{Selector: metav1.SetAsLabelSelector(labels)}, v1alpha1.Mount{Source: "data", Target: "broken"})
+	c.waitForCondition(o, string(grant.CodeMountFailed), "b-fails: broken: ")
 }
 
 // One object that asks for too much keeps nothing of the others from coming or going.
 func tooMuch(c cluster) {
 	p := c.pod("crowded", nil)
-	first := c.mounts("crowded", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})
-	c.grants(p, map[string]string{"home": "home"})
-	c.mounts("spaces", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "x", Target: "data"}, v1alpha1.Mount{Source: "y", Target: "data "})
-	c.grants(p, map[string]string{"home": "home", "data": "x"})
+	first := c.mounts("crowded", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})
+	c.waitForGrants(p, map[string]string{"home": "home"})
+	c.mounts("spaces", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "x", Target: "data"}, v1alpha1.Mount{Source: "y", Target: "data "})
+	c.waitForGrants(p, map[string]string{"home": "home", "data": "x"})
 	var last *v1alpha1.PodMounts
 	for i := range 3 {
 		var large []v1alpha1.Mount
 		for j := range 32 {
 			large = append(large, v1alpha1.Mount{Source: strings.Repeat("long/", 700), Target: fmt.Sprintf("large-%d-%d", i, j)})
 		}
-		last = c.mounts(fmt.Sprint("large-", i), v1alpha1.Pods{Name: p.Name}, large...)
+		last = c.mounts(fmt.Sprint("large-", i), v1alpha1.PodSelector{Name: p.Name}, large...)
 	}
-	c.says(last, string(grant.CodeInvalidGrant), "grant fewer mounts")
+	c.waitForCondition(last, string(grant.CodeInvalidGrant), "grant fewer mounts")
 	c.must(c.Delete(c.Context(), first))
-	c.until("the folder goes", func() error {
+	c.eventually("the folder goes", func() error {
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 		if targets := grant.Decode(p.Annotations[names.Mounts]).Targets(); slices.Contains(targets, "home") {
 			return fmt.Errorf("%d are granted, home among them", len(targets))
@@ -493,27 +493,27 @@ func tooMuchBesideOthers(c cluster) {
 	p := newPod("noted", nil)
 	p.Annotations = map[string]string{"example.org/notes": strings.Repeat("x", 200_000)}
 	c.must(c.Create(c.Context(), p))
-	first := c.mounts("noted", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})
-	c.grants(p, map[string]string{"home": "home"})
+	first := c.mounts("noted", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})
+	c.waitForGrants(p, map[string]string{"home": "home"})
 	var large []v1alpha1.Mount
 	for i := range 32 {
 		large = append(large, v1alpha1.Mount{Source: strings.Repeat("long/", 700), Target: fmt.Sprint(i)})
 	}
-	c.mounts("noted-large", v1alpha1.Pods{Name: p.Name}, large...)
+	c.mounts("noted-large", v1alpha1.PodSelector{Name: p.Name}, large...)
 	c.must(c.Delete(c.Context(), first))
-	c.grants(p, map[string]string{})
+	c.waitForGrants(p, map[string]string{})
 }
 
 func wrong(c cluster) {
 	for says, spec := range map[string]v1alpha1.PodMountsSpec{
-		"by one of them alone": {Pods: v1alpha1.Pods{Name: "a", SandboxClaim: "b"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
+		"by one of them alone": {Pods: v1alpha1.PodSelector{Name: "a", SandboxClaim: "b"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
 		"say which Pods":       {Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
-		"say which labels":     {Pods: v1alpha1.Pods{Selector: &metav1.LabelSelector{}}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
-		"say what to mount":    {Pods: v1alpha1.Pods{Name: "a"}, Mounts: []v1alpha1.Mount{}},
-		"Duplicate value":      {Pods: v1alpha1.Pods{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}, {Source: "b", Target: "a"}}},
-		"supported values":     {Pods: v1alpha1.Pods{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "ftp", Source: "a", Target: "a"}}},
-		"a role is for":        {Pods: v1alpha1.Pods{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a", Role: "a"}}},
-		"that names no secret": {Pods: v1alpha1.Pods{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "cloud-storage", Source: "a", Target: "a", Role: "a", Secret: "a"}}},
+		"say which labels":     {Pods: v1alpha1.PodSelector{Selector: &metav1.LabelSelector{}}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
+		"say what to mount":    {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{}},
+		"Duplicate value":      {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}, {Source: "b", Target: "a"}}},
+		"supported values":     {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "ftp", Source: "a", Target: "a"}}},
+		"a role is for":        {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a", Role: "a"}}},
+		"that names no secret": {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "cloud-storage", Source: "a", Target: "a", Role: "a", Secret: "a"}}},
 	} {
 		err := c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "wrong"}, Spec: spec})
 		if !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), says) {
@@ -521,19 +521,19 @@ func wrong(c cluster) {
 		}
 	}
 	p := c.pod("outside", nil)
-	o := c.mounts("outside", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "../etc", Target: "etc"})
-	c.says(o, string(grant.CodeInvalidSource), "etc: ")
-	c.grants(p, map[string]string{})
-	o = c.mounts("nested", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "data", Target: "data"}, v1alpha1.Mount{Source: "taxis", Target: "data/taxis"})
-	c.says(o, string(grant.CodeInvalidGrant), `data/taxis: the target belongs to the PodMounts "nested", which has data already`)
+	o := c.mounts("outside", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "../etc", Target: "etc"})
+	c.waitForCondition(o, string(grant.CodeInvalidSource), "etc: ")
+	c.waitForGrants(p, map[string]string{})
+	o = c.mounts("nested", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "data", Target: "data"}, v1alpha1.Mount{Source: "taxis", Target: "data/taxis"})
+	c.waitForCondition(o, string(grant.CodeInvalidGrant), `data/taxis: the target belongs to the PodMounts "nested", which has data already`)
 
 	var long []v1alpha1.Mount
 	for i := range 32 {
 		long = append(long, v1alpha1.Mount{Source: "$(" + strings.Repeat("long", 500) + ")", Target: fmt.Sprint(i)})
 	}
-	c.says(c.mounts("long", v1alpha1.Pods{Name: p.Name}, long...), string(grant.CodeInvalidSource), "longlong")
+	c.waitForCondition(c.mounts("long", v1alpha1.PodSelector{Name: p.Name}, long...), string(grant.CodeInvalidSource), "longlong")
 	unreadable := newPod("unreadable", nil)
 	unreadable.Annotations = map[string]string{names.Mounts: "{"}
 	c.must(c.Create(c.Context(), unreadable))
-	c.says(c.mounts("unreadable", v1alpha1.Pods{Name: "unreadable"}, v1alpha1.Mount{Source: "a", Target: "a"}), string(grant.CodeInvalidGrant), "not valid JSON")
+	c.waitForCondition(c.mounts("unreadable", v1alpha1.PodSelector{Name: "unreadable"}, v1alpha1.Mount{Source: "a", Target: "a"}), string(grant.CodeInvalidGrant), "not valid JSON")
 }

@@ -21,7 +21,7 @@ import (
 )
 
 func TestControllersOfTwoReleasesDoNotWaitForEachOther(t *testing.T) {
-	if one, other := (settings{namespace: "hub"}).lease(), (settings{namespace: "agents"}).lease(); one == other {
+	if one, other := (settings{namespace: "hub"}).leaseName(), (settings{namespace: "agents"}).leaseName(); one == other {
 		t.Errorf("both wait for the lease %s", one)
 	}
 }
@@ -31,10 +31,10 @@ func TestTheLeaseOfSeveralNamespacesHasAValidName(t *testing.T) {
 	for i := range 50 {
 		many += fmt.Sprint(",namespace-", i)
 	}
-	if problems := validation.IsDNS1123Subdomain(settings{namespace: many}.lease()); len(problems) > 0 {
+	if problems := validation.IsDNS1123Subdomain(settings{namespace: many}.leaseName()); len(problems) > 0 {
 		t.Error(problems)
 	}
-	if ab, ba, ac := (settings{namespace: "a,b"}).lease(), (settings{namespace: "b, a"}).lease(), (settings{namespace: "a,c"}).lease(); ab != ba || ab == ac {
+	if ab, ba, ac := (settings{namespace: "a,b"}).leaseName(), (settings{namespace: "b, a"}).leaseName(), (settings{namespace: "a,c"}).leaseName(); ab != ba || ab == ac {
 		t.Errorf("the leases are %s, %s and %s", ab, ba, ac)
 	}
 }
@@ -43,15 +43,15 @@ func TestTheLeaseOfSeveralNamespacesHasAValidName(t *testing.T) {
 func TestControllers(t *testing.T) {
 	t.Parallel() // it waits most of the time
 	_, c := startAPI(t)
-	go c.agents(t.Context())
+	go c.runFakeAgents(t.Context())
 	for _, story := range []struct {
 		name string
 		test func(cluster)
 	}{
 		{"it is killed after each step", killedAfterEachStep}, // first: it counts all Secrets
 		{"folders need no right to read Secrets", noRightToReadSecrets},
-		{"an object is made anew while the watch is away", madeAnewMeanwhile},
-		{"a claim says that it has a Pod while that is looked at", claimSaysMeanwhile},
+		{"an object is made anew while the watch is away", recreatedDuringOutage},
+		{"a claim says that it has a Pod while that is looked at", claimStatusChangesDuringLookup},
 		{"a Pod that changes before each write loses its mounts", podChangesBeforeEachWrite},
 		{"revocation needs no claim lookup", claimLookupFails},
 		{"a forbidden namespace stops no other", forbiddenNamespace},
@@ -65,14 +65,14 @@ func TestControllers(t *testing.T) {
 // A controller that serves all namespaces may not read Secrets.
 func noRightToReadSecrets(c cluster) {
 	p := c.pod("elsewhere", nil)
-	o := c.mounts("elsewhere", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Kind: "local-bridge", Source: "b7", Target: "thesis"})
+	o := c.mounts("elsewhere", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Kind: "local-bridge", Source: "b7", Target: "thesis"})
 	startController(c.T, c.server, slices.DeleteFunc(slices.Clone(rights), func(r rbacv1.PolicyRule) bool { return r.Resources[0] == "secrets" })...)
-	c.grants(p, map[string]string{"home": "home"})
-	c.says(o, "NODE_MOUNT_GATEWAY_SECRET_REFUSED", "thesis: ")
+	c.waitForGrants(p, map[string]string{"home": "home"})
+	c.waitForCondition(o, "NODE_MOUNT_GATEWAY_SECRET_REFUSED", "thesis: ")
 }
 
 // An object that was deleted and made again while nobody listened is another one, though its generation is the same.
-func madeAnewMeanwhile(c cluster) {
+func recreatedDuringOutage(c cluster) {
 	api := c.handler()
 	var isAway, isExpired atomic.Bool
 	listening, interrupt := context.WithCancel(c.Context())
@@ -97,34 +97,34 @@ func madeAnewMeanwhile(c cluster) {
 	}))
 	defer kill()
 	p := c.pod("again", nil)
-	o := c.mounts("again", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "old", Target: "home"})
-	c.says(o, "Mounted", "")
+	o := c.mounts("again", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "old", Target: "home"})
+	c.waitForCondition(o, "Mounted", "")
 	isAway.Store(true)
 	interrupt()
 	c.must(c.Delete(c.Context(), o))
 	c.mounts(o.Name, o.Spec.Pods, v1alpha1.Mount{Source: "new", Target: "home"})
 	isExpired.Store(true)
 	isAway.Store(false)
-	c.grants(p, map[string]string{"home": "new"})
+	c.waitForGrants(p, map[string]string{"home": "new"})
 	if isExpired.Load() {
 		c.Error("the controller has not listed the objects again")
 	}
 }
 
 // Others tell of their attachments too, at the same time.
-func othersTell(c cluster) {
+func concurrentAttachmentWriters(c cluster) {
 	p := c.pod("telling", nil)
 	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "telling"}, Spec: v1alpha1.PodMountsSpec{
-		Pods: v1alpha1.Pods{Name: p.Name}, Attachments: []v1alpha1.Attachment{{UID: "0", Kind: "datasource", Delivery: "client"}},
+		Pods: v1alpha1.PodSelector{Name: p.Name}, Attachments: []v1alpha1.Attachment{{UID: "0", Kind: "datasource", Delivery: "client"}},
 	}}
 	c.must(c.Create(c.Context(), o))
 	api := nodemounts.New(c.api(), names)
 	for i := range 10 {
-		c.tells(p, map[bool]string{true: "0:", false: fmt.Sprintf("theirs-%d: %d:", i-1, i)}[i == 0])
+		c.waitForAttachments(p, map[bool]string{true: "0:", false: fmt.Sprintf("theirs-%d: %d:", i-1, i)}[i == 0])
 		before := o.DeepCopy()
 		o.Spec.Attachments[0].UID = fmt.Sprint(i + 1)
 		c.must(c.Patch(c.Context(), o, client.MergeFrom(before)))
-		c.must(api.Tell(c.Context(), nodemounts.Pod{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: fmt.Sprint("theirs-", i)}))
+		c.must(api.SetAttachments(c.Context(), nodemounts.Pod{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: fmt.Sprint("theirs-", i)}))
 		<-time.After(10 * time.Millisecond)
 	}
 }
@@ -139,24 +139,24 @@ func forgedClaims(c cluster) {
 		api.ServeHTTP(w, r)
 	}))()
 	p := c.pod("waiting", nil)
-	c.grants(p, map[string]string{})
-	c.says(c.mounts("first", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "first", Target: "first"}), "Mounted", "")
+	c.waitForGrants(p, map[string]string{})
+	c.waitForCondition(c.mounts("first", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "first", Target: "first"}), "Mounted", "")
 	yes := true
 	for i := range 40 {
 		c.pod(fmt.Sprint("forged-", i), map[string]string{"agents.x-k8s.io/claim-uid": "any"}, metav1.OwnerReference{
 			APIVersion: "agents.x-k8s.io/v1beta1", Kind: "Sandbox", Name: "none", UID: "none", Controller: &yes,
 		})
 	}
-	c.mounts("claimed", v1alpha1.Pods{SandboxClaim: "ada"}, v1alpha1.Mount{Source: "home", Target: "home"})
-	c.mounts("second", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "second", Target: "second"})
-	c.grants(p, map[string]string{"first": "first", "second": "second"})
+	c.mounts("claimed", v1alpha1.PodSelector{SandboxClaim: "ada"}, v1alpha1.Mount{Source: "home", Target: "home"})
+	c.mounts("second", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "second", Target: "second"})
+	c.waitForGrants(p, map[string]string{"first": "first", "second": "second"})
 }
 
 // No event tells when a claim says that it has a Pod. That may be between two looks at the claim.
-func claimSaysMeanwhile(c cluster) {
+func claimStatusChangesDuringLookup(c cluster) {
 	api, claim := c.handler(), c.object("extensions.agents.x-k8s.io/v1beta1", "SandboxClaim", "late", map[string]any{})
 	p := c.pod("late", hasClaim(claim), c.sandbox("late", claim))
-	c.mounts("late", v1alpha1.Pods{SandboxClaim: "late"}, v1alpha1.Mount{Source: "home", Target: "home"})
+	c.mounts("late", v1alpha1.PodSelector{SandboxClaim: "late"}, v1alpha1.Mount{Source: "home", Target: "home"})
 	says := c.read(claim)
 	says.Object["status"] = map[string]any{"sandbox": map[string]any{"name": p.Name}}
 	var looking sync.Mutex
@@ -177,5 +177,5 @@ func claimSaysMeanwhile(c cluster) {
 		}
 		looked = time.Now()
 	}))()
-	c.grants(p, map[string]string{"home": "home"})
+	c.waitForGrants(p, map[string]string{"home": "home"})
 }

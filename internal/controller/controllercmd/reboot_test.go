@@ -11,8 +11,8 @@ import (
 // rebootedNode: the status annotation outlives the mounts, and the agent is not back yet.
 func rebootedNode(c cluster) {
 	p := c.pod("rebooted", nil)
-	o := c.mounts("rebooted", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})
-	c.says(o, "Mounted", "")
+	o := c.mounts("rebooted", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})
+	c.waitForCondition(o, "Mounted", "")
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 	st, err := grant.DecodeStatus(p.Annotations[names.Ready])
 	c.must(err)
@@ -29,12 +29,12 @@ func rebootedNode(c cluster) {
 		c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
 	}
 	agentReports("containerd://first")
-	c.says(o, "Waiting", "")
+	c.waitForCondition(o, "Waiting", "")
 	kubeletReports("containerd://first", corev1.ConditionTrue)
-	c.says(o, "Mounted", "")
+	c.waitForCondition(o, "Mounted", "")
 	kubeletReports("containerd://first", corev1.ConditionFalse) // as the node lifecycle controller does
-	c.says(o, "Waiting", "")
+	c.waitForCondition(o, "Waiting", "")
 	kubeletReports("containerd://second", corev1.ConditionTrue)
 	agentReports("containerd://second")
-	c.says(o, "Mounted", "")
+	c.waitForCondition(o, "Mounted", "")
 }

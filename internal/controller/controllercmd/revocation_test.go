@@ -39,7 +39,7 @@ func home(target string) v1alpha1.Mount { return v1alpha1.Mount{Source: target, 
 func (c cluster) keeps(p *corev1.Pod, want map[string]string) {
 	c.Helper()
 	<-time.After(gracePeriod / 4)
-	c.grants(p, want)
+	c.waitForGrants(p, want)
 }
 
 // `kubectl delete -f` deletes a Pod and its object together. However long the Pod's own grace period is, the
@@ -51,8 +51,8 @@ func terminatingPodSaves(c cluster) {
 		p := newPod(name, nil)
 		p.Spec.NodeName = "node" // else it is deleted without a grace period
 		c.must(c.Create(c.Context(), p))
-		o := c.mounts(name, v1alpha1.Pods{Name: name}, home("home"))
-		c.says(o, "Mounted", "")
+		o := c.mounts(name, v1alpha1.PodSelector{Name: name}, home("home"))
+		c.waitForCondition(o, "Mounted", "")
 		c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(seconds)))
 		c.must(c.Delete(c.Context(), o))
 		if seconds == tenYears {
@@ -61,7 +61,7 @@ func terminatingPodSaves(c cluster) {
 		pods = append(pods, p)
 	}
 	for _, p := range pods {
-		c.grants(p, map[string]string{})
+		c.waitForGrants(p, map[string]string{})
 	}
 }
 
@@ -101,19 +101,19 @@ func tenantsCannotBlockRevocation(c cluster) {
 	}
 	for name, attack := range attacks {
 		p := c.pod(name, nil)
-		o := c.mounts(name, v1alpha1.Pods{Name: name}, home("kept"), home("removed"))
-		c.says(o, "Mounted", "")
+		o := c.mounts(name, v1alpha1.PodSelector{Name: name}, home("kept"), home("removed"))
+		c.waitForCondition(o, "Mounted", "")
 		attack(c, p)
 		c.patch(o, `{"spec": {"mounts": [{"source": "kept", "target": "kept"}]}}`)
-		c.grants(p, map[string]string{"kept": "kept"})
+		c.waitForGrants(p, map[string]string{"kept": "kept"})
 		c.must(c.Delete(c.Context(), o))
-		c.grants(p, map[string]string{})
+		c.waitForGrants(p, map[string]string{})
 	}
 
 	// These Pods still exist, and do not affect the status of another Pod's object.
 	claim := c.claim("bystander", "bystander")
 	c.pod("bystander", hasClaim(claim), c.sandbox("bystander", claim))
-	c.says(c.mounts("bystander", v1alpha1.Pods{SandboxClaim: "bystander"}, home("home")), "Mounted", "1 of 1")
+	c.waitForCondition(c.mounts("bystander", v1alpha1.PodSelector{SandboxClaim: "bystander"}, home("home")), "Mounted", "1 of 1")
 }
 
 // Without the gateway label a Pod leaves the controller's cache, but the agent still serves its grants.
@@ -121,11 +121,11 @@ func labelsRemoved(c cluster) {
 	c.Parallel()
 	for name, label := range map[string]string{"deselected": "team", "unlabelled": names.Label} {
 		p := c.pod(name, map[string]string{"team": name})
-		c.mounts(name, v1alpha1.Pods{Selector: metav1.SetAsLabelSelector(map[string]string{"team": name})}, home("home"))
-		c.grants(p, map[string]string{"home": "home"})
+		c.mounts(name, v1alpha1.PodSelector{Selector: metav1.SetAsLabelSelector(map[string]string{"team": name})}, home("home"))
+		c.waitForGrants(p, map[string]string{"home": "home"})
 		c.terminate(p)
 		c.patch(p, `{"metadata": {"labels": {%q: null}}}`, label)
-		c.grants(p, map[string]string{})
+		c.waitForGrants(p, map[string]string{})
 	}
 }
 
@@ -139,23 +139,23 @@ func podChangesBeforeEachWrite(c cluster) {
 		}
 		api.ServeHTTP(w, r)
 	}))()
-	o := c.mounts("restless", v1alpha1.Pods{Name: p.Name}, home("kept"), home("removed"))
-	c.says(o, "Mounted", "")
+	o := c.mounts("restless", v1alpha1.PodSelector{Name: p.Name}, home("kept"), home("removed"))
+	c.waitForCondition(o, "Mounted", "")
 	writes.Store(1)
 	c.patch(o, `{"spec": {"mounts": [{"source": "kept", "target": "kept"}, {"source": "added", "target": "added"}]}}`)
-	c.grants(p, map[string]string{"kept": "kept"})
+	c.waitForGrants(p, map[string]string{"kept": "kept"})
 	c.must(c.Delete(c.Context(), o))
-	c.grants(p, map[string]string{})
+	c.waitForGrants(p, map[string]string{})
 }
 
 // A restarted controller cannot find out which claim has the Pod: it keeps what is granted, and still revokes.
 func claimLookupFails(c cluster) {
 	api, claim := c.handler(), c.claim("unknown", "unknown")
 	p := c.pod("unknown", hasClaim(claim), c.sandbox("unknown", claim))
-	pods := v1alpha1.Pods{SandboxClaim: "unknown"}
+	pods := v1alpha1.PodSelector{SandboxClaim: "unknown"}
 	edited, deleted, moved := c.mounts("edited", pods, home("kept"), home("removed")), c.mounts("deleted", pods, home("deleted")), c.mounts("moved", pods, home("moved"))
 	kill := c.runBehind(api)
-	c.grants(p, map[string]string{"kept": "kept", "removed": "removed", "deleted": "deleted", "moved": "moved"})
+	c.waitForGrants(p, map[string]string{"kept": "kept", "removed": "removed", "deleted": "deleted", "moved": "moved"})
 	kill()
 	c.patch(edited, `{"spec": {"mounts": [{"source": "kept", "target": "kept"}, {"source": "added", "target": "added"}]}}`)
 	c.patch(moved, `{"spec": {"pods": {"sandboxClaim": "another"}}}`)
@@ -167,8 +167,8 @@ func claimLookupFails(c cluster) {
 		}
 		api.ServeHTTP(w, r)
 	}))()
-	c.grants(p, map[string]string{"kept": "kept"})
-	c.says(edited, "Waiting", "added: not there yet")
+	c.waitForGrants(p, map[string]string{"kept": "kept"})
+	c.waitForCondition(edited, "Waiting", "added: not there yet")
 }
 
 // report writes the status that the agent of a Pod would, for its current grants.
@@ -187,24 +187,24 @@ func notReadyWhileHeld(c cluster) {
 	defer func() { kill() }()
 	objects, pods := map[string]*v1alpha1.PodMounts{}, map[string]*corev1.Pod{}
 	for _, name := range []string{"held-edited", "held-terminating", "held-moved"} {
-		pods[name], objects[name] = c.pod(name, nil), c.mounts(name, v1alpha1.Pods{Name: name}, home("kept"), home("removed"))
+		pods[name], objects[name] = c.pod(name, nil), c.mounts(name, v1alpha1.PodSelector{Name: name}, home("kept"), home("removed"))
 	}
 	c.pod("held-next", nil)
-	beside := c.mounts("held-beside", v1alpha1.Pods{Name: "held-edited"}, home("beside"))
-	c.says(beside, "Mounted", "")
+	beside := c.mounts("held-beside", v1alpha1.PodSelector{Name: "held-edited"}, home("beside"))
+	c.waitForCondition(beside, "Mounted", "")
 	for name, o := range objects {
-		c.says(o, "Mounted", "")
+		c.waitForCondition(o, "Mounted", "")
 		c.patch(pods[name], `{"metadata": {"annotations": {"away": "yes"}}}`)
 	}
 	c.terminate(pods["held-terminating"])
 	c.patch(objects["held-edited"], edit)
 	c.patch(objects["held-terminating"], edit)
 	c.patch(objects["held-moved"], `{"spec": {"pods": {"name": "held-next"}}}`)
-	c.grants(pods["held-edited"], map[string]string{"kept": "kept", "beside": "beside"})
-	c.grants(pods["held-terminating"], map[string]string{"kept": "kept"})
-	c.grants(pods["held-moved"], map[string]string{})
+	c.waitForGrants(pods["held-edited"], map[string]string{"kept": "kept", "beside": "beside"})
+	c.waitForGrants(pods["held-terminating"], map[string]string{"kept": "kept"})
+	c.waitForGrants(pods["held-moved"], map[string]string{})
 	for _, o := range objects {
-		c.says(o, "Waiting", "removed: waiting for the unmount")
+		c.waitForCondition(o, "Waiting", "removed: waiting for the unmount")
 	}
 
 	kill()
@@ -213,24 +213,24 @@ func notReadyWhileHeld(c cluster) {
 	}
 	kill = c.runBehind(api)
 	for name, o := range objects {
-		c.says(o, string(grant.CodeHeld), name+": removed: ")
+		c.waitForCondition(o, string(grant.CodeHeld), name+": removed: ")
 	}
-	c.says(beside, "Mounted", "")
+	c.waitForCondition(beside, "Mounted", "")
 	for _, p := range pods {
 		c.report(p, nil)
 	}
-	c.says(objects["held-edited"], "Mounted", "1 of 1")
-	c.says(objects["held-moved"], "Mounted", "1 of 1")
-	c.says(objects["held-terminating"], "NoPods", "")
+	c.waitForCondition(objects["held-edited"], "Mounted", "1 of 1")
+	c.waitForCondition(objects["held-moved"], "Mounted", "1 of 1")
+	c.waitForCondition(objects["held-terminating"], "NoPods", "")
 }
 
 // The API server refuses a condition whose reason is not a word.
 func invalidCodeInStatus(c cluster) {
 	p := c.pod("invalid-code", nil)
-	o := c.mounts("invalid-code", v1alpha1.Pods{Name: p.Name}, home("home"))
-	c.says(o, "Mounted", "")
+	o := c.mounts("invalid-code", v1alpha1.PodSelector{Name: p.Name}, home("home"))
+	c.waitForCondition(o, "Mounted", "")
 	c.report(p, map[string]grant.Code{"home": "not a code!"})
-	c.says(o, string(grant.CodeMountFailed), "home: ")
+	c.waitForCondition(o, string(grant.CodeMountFailed), "home: ")
 }
 
 func templates(c cluster) {
@@ -248,15 +248,15 @@ func templates(c cluster) {
 	}
 	// A source that is not mounted is not a path.
 	c.must(c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "query"}, Spec: v1alpha1.PodMountsSpec{
-		Pods: v1alpha1.Pods{Name: "template"}, Attachments: []v1alpha1.Attachment{{UID: "a", Kind: "datasource", Delivery: "client", Source: "{a}"}},
+		Pods: v1alpha1.PodSelector{Name: "template"}, Attachments: []v1alpha1.Attachment{{UID: "a", Kind: "datasource", Delivery: "client", Source: "{a}"}},
 	}}))
 }
 
 func originNamesTheObject(c cluster) {
 	claim := c.claim("origin", "origin")
 	p := c.pod("origin", hasClaim(claim), c.sandbox("origin", claim))
-	o := c.mounts("origin-"+strings.Repeat("x", 240), v1alpha1.Pods{SandboxClaim: "origin"}, home("home"))
-	c.says(o, "Mounted", "")
+	o := c.mounts("origin-"+strings.Repeat("x", 240), v1alpha1.PodSelector{SandboxClaim: "origin"}, home("home"))
+	c.waitForCondition(o, "Mounted", "")
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
 	if uid := grant.Decode(p.Annotations[names.Mounts]).Mounts[0].UID; !strings.HasPrefix(uid, "podmounts/"+string(o.UID)+"/origin-xxx") {
 		c.Errorf("the grant's uid is %q", uid)
@@ -268,7 +268,7 @@ func renewedWhileTerminating(c issuing) {
 	c.lifetime.Store(int64(3 * time.Second))
 	defer c.lifetime.Store(int64(time.Hour))
 	p := c.pod("terminating", nil)
-	c.mounts("terminating", v1alpha1.Pods{Name: p.Name}, bucket("taxi", "reader"))
+	c.mounts("terminating", v1alpha1.PodSelector{Name: p.Name}, bucket("taxi", "reader"))
 	c.session(p, "taxi", isThere)
 	c.terminate(p)
 	for range 2 { // one renewal may have been in flight
@@ -286,17 +286,17 @@ func renewedWhileTerminating(c issuing) {
 func refusalsAreAudited(c issuing) {
 	c.run()
 	p := c.pod("audited", nil)
-	o := c.mounts("audited", v1alpha1.Pods{Name: p.Name}, bucket("role", "admin"),
+	o := c.mounts("audited", v1alpha1.PodSelector{Name: p.Name}, bucket("role", "admin"),
 		v1alpha1.Mount{Kind: "git", Source: "https://ada:" + canary + "@example.org/a", Target: "url", Revision: strings.Repeat("a", 40)},
 		v1alpha1.Mount{Kind: "git", Source: "https://ada:$(" + canary + ")@example.org/a", Target: "reference"})
-	c.says(o, string(grant.CodeSecretRefused), "")
+	c.waitForCondition(o, string(grant.CodeSecretRefused), "")
 	if strings.Contains(fmt.Sprint(o.Status), canary) {
 		c.Errorf("the status has a password: %v", o.Status)
 	}
 	// More reconciles of the Pod, and a last line that shows that they are over.
-	c.says(c.mounts("audited-more", v1alpha1.Pods{Name: p.Name}, home("home")), "Mounted", "")
-	c.mounts("audited-last", v1alpha1.Pods{Name: p.Name}, bucket("last", "admin"))
-	c.until("the audit trail", func() error {
+	c.waitForCondition(c.mounts("audited-more", v1alpha1.PodSelector{Name: p.Name}, home("home")), "Mounted", "")
+	c.mounts("audited-last", v1alpha1.PodSelector{Name: p.Name}, bucket("last", "admin"))
+	c.eventually("the audit trail", func() error {
 		var lines []string
 		for line := range strings.Lines(c.log.String()) {
 			if strings.Contains(line, "refuse") && strings.Contains(line, "pod_uid") && strings.Contains(line, string(p.UID)) {
@@ -322,14 +322,14 @@ func severalNamespaces(c issuing) {
 		c.must(c.Create(c.Context(), p))
 		c.must(c.Create(c.Context(), &v1alpha1.PodMounts{
 			ObjectMeta: metav1.ObjectMeta{Namespace: name, Name: "listed"},
-			Spec:       v1alpha1.PodMountsSpec{Pods: v1alpha1.Pods{Name: p.Name}, Mounts: []v1alpha1.Mount{bucket(name, "reader")}},
+			Spec:       v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{bucket(name, "reader")}},
 		}))
 	}
 	for _, name := range []string{namespace, "second"} {
 		c.session(pods[name], name, isThere)
-		c.grants(pods[name], map[string]string{name: "datasets/" + name})
+		c.waitForGrants(pods[name], map[string]string{name: "datasets/" + name})
 	}
-	c.grants(pods["unserved"], map[string]string{})
+	c.waitForGrants(pods["unserved"], map[string]string{})
 }
 
 // A listed namespace was deleted with its Role, and the controller restarts.
@@ -343,5 +343,5 @@ func forbiddenNamespace(c cluster) {
 		api.ServeHTTP(w, r)
 	}), "--namespace=deleted,"+namespace)()
 	p := c.pod("beside-deleted", nil)
-	c.says(c.mounts(p.Name, v1alpha1.Pods{Name: p.Name}, home("home")), "Mounted", "")
+	c.waitForCondition(c.mounts(p.Name, v1alpha1.PodSelector{Name: p.Name}, home("home")), "Mounted", "")
 }

@@ -89,8 +89,8 @@ func TestAChangeCostsTheSameAmongManyPods(t *testing.T) {
 		})
 	}
 	c.must(making.Wait())
-	group := func(i int) v1alpha1.Pods {
-		return v1alpha1.Pods{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"group": fmt.Sprint(i)}}}
+	group := func(i int) v1alpha1.PodSelector {
+		return v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"group": fmt.Sprint(i)}}}
 	}
 	var last *v1alpha1.PodMounts
 	for i := range objects {

@@ -77,7 +77,7 @@ func (c issuing) run(args ...string) (kill func()) {
 func (c issuing) session(p *corev1.Pod, target string, holds func(*corev1.Secret) error) *corev1.Secret {
 	c.Helper()
 	var s corev1.Secret
-	c.until("the session for "+target, func() error {
+	c.eventually("the session for "+target, func() error {
 		var now corev1.Pod
 		c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), &now))
 		for _, m := range grant.Decode(now.Annotations[names.Mounts]).Mounts {
@@ -92,7 +92,7 @@ func (c issuing) session(p *corev1.Pod, target string, holds func(*corev1.Secret
 
 func isThere(*corev1.Secret) error { return nil }
 
-func (c issuing) gone(s *corev1.Secret) {
+func (c issuing) waitForDeletion(s *corev1.Secret) {
 	c.Helper()
 	c.within(time.Minute, 100*time.Millisecond, "the Secret goes", func() error {
 		if err := c.Get(c.Context(), client.ObjectKeyFromObject(s), &corev1.Secret{}); !apierrors.IsNotFound(err) {
@@ -108,7 +108,7 @@ func bucket(target, role string) v1alpha1.Mount {
 
 func TestRoles(t *testing.T) {
 	s, c := startAPI(t)
-	go c.agents(t.Context())
+	go c.runFakeAgents(t.Context())
 	var issued, lifetime atomic.Int64
 	lifetime.Store(int64(time.Hour))
 	i := issuing{cluster: c, lifetime: &lifetime, log: &textlog.Log{}, sts: ststest.Start(t, func(string) ststest.Credentials {
@@ -125,8 +125,8 @@ func TestRoles(t *testing.T) {
 		test func(issuing)
 	}{
 		{"a session is renewed in its Secret before it ends", renewed},
-		{"a controller that is started anew goes on with the sessions that there are", startedAnew},
-		{"a Secret goes with its mount", goes},
+		{"a controller that is started anew goes on with the sessions that there are", restartKeepsSessions},
+		{"a Secret goes with its mount", secretIsDeleted},
 		{"others' Secrets stay", othersSecrets},
 		{"what STS refuses is said, tried again, and keeps no other folder waiting", refused},
 		{"a terminating Pod's session is renewed", renewedWhileTerminating},
@@ -147,7 +147,7 @@ func renewed(c issuing) {
 	kill := c.run()
 	c.lifetime.Store(int64(12 * time.Second))
 	p := c.pod("renewed", nil)
-	c.mounts("renewed", v1alpha1.Pods{Name: p.Name}, bucket("taxi", "reader"))
+	c.mounts("renewed", v1alpha1.PodSelector{Name: p.Name}, bucket("taxi", "reader"))
 	first := c.session(p, "taxi", isThere)
 	if len(first.OwnerReferences) != 1 || first.OwnerReferences[0].UID != p.UID || string(first.Data["region"]) != "eu-west-1" {
 		c.Errorf("the Secret is of %v, in %q", first.OwnerReferences, first.Data["region"])
@@ -178,19 +178,19 @@ func renewed(c issuing) {
 	})
 }
 
-func startedAnew(c issuing) {
+func restartKeepsSessions(c issuing) {
 	kill := c.run()
 	p := c.pod("kept", nil)
-	o := c.mounts("kept", v1alpha1.Pods{Name: p.Name}, bucket("kept", "reader"))
+	o := c.mounts("kept", v1alpha1.PodSelector{Name: p.Name}, bucket("kept", "reader"))
 	s := c.session(p, "kept", isThere)
-	c.says(o, "Mounted", "")
+	c.waitForCondition(o, "Mounted", "")
 	kill()
-	asked := len(c.sts.Asked())
+	asked := len(c.sts.Requests())
 	c.run()
 	// By the time that there is a new one, it has looked at the old ones.
-	c.mounts("more", v1alpha1.Pods{Name: p.Name}, bucket("more", "reader"))
+	c.mounts("more", v1alpha1.PodSelector{Name: p.Name}, bucket("more", "reader"))
 	c.session(p, "more", isThere)
-	if now := len(c.sts.Asked()); now != asked+1 {
+	if now := len(c.sts.Requests()); now != asked+1 {
 		c.Errorf("one session more took %d requests", now-asked)
 	}
 	if now := c.session(p, "kept", isThere); now.ResourceVersion != s.ResourceVersion {
@@ -198,22 +198,22 @@ func startedAnew(c issuing) {
 	}
 }
 
-func goes(c issuing) {
+func secretIsDeleted(c issuing) {
 	kill := c.run()
 	p := c.pod("leaving", nil)
-	one := c.mounts("one", v1alpha1.Pods{Name: p.Name}, bucket("one", "reader"))
-	two := c.mounts("two", v1alpha1.Pods{Name: p.Name}, bucket("two", "reader"))
+	one := c.mounts("one", v1alpha1.PodSelector{Name: p.Name}, bucket("one", "reader"))
+	two := c.mounts("two", v1alpha1.PodSelector{Name: p.Name}, bucket("two", "reader"))
 	first, second := c.session(p, "one", isThere), c.session(p, "two", isThere)
 	c.must(c.Delete(c.Context(), one))
-	c.grants(p, map[string]string{"two": "datasets/two"})
+	c.waitForGrants(p, map[string]string{"two": "datasets/two"})
 	<-time.After(uploads / 2)
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(first), first)) // its last files are uploaded with it
 	kill()
 	c.must(c.Delete(c.Context(), two))
 	c.run()
-	c.gone(first)
-	c.gone(second)
-	c.grants(p, map[string]string{})
+	c.waitForDeletion(first)
+	c.waitForDeletion(second)
+	c.waitForGrants(p, map[string]string{})
 }
 
 func othersSecrets(c issuing) {
@@ -223,22 +223,22 @@ func othersSecrets(c issuing) {
 	}}
 	c.must(c.Create(c.Context(), cookie))
 	c.run()
-	c.mounts("web", v1alpha1.Pods{Name: p.Name}, bucket("web", "reader"))
+	c.mounts("web", v1alpha1.PodSelector{Name: p.Name}, bucket("web", "reader"))
 	c.session(p, "web", isThere)
 	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(cookie), cookie))
 }
 
 func refused(c issuing) {
 	c.run()
-	c.sts.Refuse(true)
+	c.sts.SetDeny(true)
 	p := c.pod("refused", nil)
-	o := c.mounts("refused", v1alpha1.Pods{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, bucket("taxi", "reader"))
-	c.says(o, string(grant.CodeSecretRefused), "taxi: there is no session of the role reader: STS answers AccessDenied")
-	c.grants(p, map[string]string{"home": "home"})
-	c.sts.Refuse(false)
+	o := c.mounts("refused", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, bucket("taxi", "reader"))
+	c.waitForCondition(o, string(grant.CodeSecretRefused), "taxi: there is no session of the role reader: STS answers AccessDenied")
+	c.waitForGrants(p, map[string]string{"home": "home"})
+	c.sts.SetDeny(false)
 	c.session(p, "taxi", isThere)
-	c.says(o, "Mounted", "")
+	c.waitForCondition(o, "Mounted", "")
 
-	o = c.mounts("unknown", v1alpha1.Pods{Name: p.Name}, bucket("other", "admin"))
-	c.says(o, string(grant.CodeSecretRefused), "other: the role admin is not known")
+	o = c.mounts("unknown", v1alpha1.PodSelector{Name: p.Name}, bucket("other", "admin"))
+	c.waitForCondition(o, string(grant.CodeSecretRefused), "other: the role admin is not known")
 }

@@ -72,12 +72,12 @@ func (c cluster) step(api http.Handler) {
 		if isOver {
 			return
 		}
-		answer := httptest.NewRecorder()
-		api.ServeHTTP(answer, r)
-		if answer.Code >= http.StatusMultipleChoices { // nothing was written
-			maps.Copy(w.Header(), answer.Header())
-			w.WriteHeader(answer.Code)
-			_, _ = w.Write(answer.Body.Bytes())
+		status := httptest.NewRecorder()
+		api.ServeHTTP(status, r)
+		if status.Code >= http.StatusMultipleChoices { // nothing was written
+			maps.Copy(w.Header(), status.Header())
+			w.WriteHeader(status.Code)
+			_, _ = w.Write(status.Body.Bytes())
 			return
 		}
 		isOver = true
@@ -112,14 +112,14 @@ func killedAfterEachStep(c cluster) {
 	}}))
 	p, other := c.pod("ada", nil), c.pod("bob", nil)
 	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "ada"}, Spec: v1alpha1.PodMountsSpec{
-		Pods: v1alpha1.Pods{Name: p.Name}, Mounts: []v1alpha1.Mount{{Source: "home/users/ada", Target: "home"}},
+		Pods: v1alpha1.PodSelector{Name: p.Name}, Mounts: []v1alpha1.Mount{{Source: "home/users/ada", Target: "home"}},
 		Attachments: []v1alpha1.Attachment{{UID: "a1", Kind: "files", Delivery: "local-bridge", Bridge: "b7", Target: "thesis"}},
 	}}
 	c.must(c.Create(c.Context(), o))
 	has := func(mounts, attachments, secrets int) error {
 		var all corev1.SecretList
 		err := errors.Join(c.Get(c.Context(), client.ObjectKeyFromObject(p), p), c.List(c.Context(), &all, client.InNamespace(namespace)))
-		if m, a := len(grant.Decode(p.Annotations[names.Mounts]).Mounts), len(nodemounts.Attached(p)); m != mounts || a != attachments || len(all.Items) != secrets {
+		if m, a := len(grant.Decode(p.Annotations[names.Mounts]).Mounts), len(nodemounts.PodAttachments(p)); m != mounts || a != attachments || len(all.Items) != secrets {
 			err = errors.Join(err, fmt.Errorf("there are %d mounts, %d attachments and %d Secrets", m, a, len(all.Items)))
 		}
 		return err

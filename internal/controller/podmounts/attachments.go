@@ -33,7 +33,7 @@ func (c *Controller) folders(o *v1alpha1.PodMounts) (folders []folder, attached 
 	for _, a := range o.Spec.Attachments {
 		told := client.Attachment{
 			UID: a.UID, Kind: a.Kind, Delivery: a.Delivery, Source: a.Source, Target: a.Target, Mode: grant.Mode(a.Mode),
-			Bridge: a.Bridge, By: o.Origin(),
+			Bridge: a.Bridge, AttachedBy: o.Origin(),
 		}
 		m, isMounted := told.Mount()
 		told.Source = ""
@@ -61,12 +61,12 @@ func (c *Controller) tellAttached(ctx context.Context, p *corev1.Pod, w wanted) 
 	if text == "" && len(w.attached) == 0 {
 		return nil
 	}
-	before := client.Attached(p)
-	now := slices.DeleteFunc(slices.Clone(before), func(a client.Attachment) bool { return isOurs(a.By) })
+	before := client.PodAttachments(p)
+	now := slices.DeleteFunc(slices.Clone(before), func(a client.Attachment) bool { return isOurs(a.AttachedBy) })
 	problems := slices.Concat(w.problems, c.refused(p, w.desiredMounts))
 	for _, a := range w.attached {
 		for _, pr := range problems {
-			if v1alpha1.OriginUID(a.By) == pr.of && a.Target == pr.target {
+			if v1alpha1.OriginUID(a.AttachedBy) == pr.of && a.Target == pr.target {
 				a.Code = pr.code
 			}
 		}
@@ -92,7 +92,7 @@ const bridgeLife = 30 * 24 * time.Hour
 
 // bridge is what the Secret of a Pod's mount has from that of the bridge.
 func (c *Controller) bridge(ctx context.Context, p *corev1.Pod, m grant.Mount) (data map[string][]byte, ends time.Time, err error) {
-	name := client.BridgeSecret(m.Source)
+	name := client.BridgeSecretName(m.Source)
 	s, err := c.Secrets.Secrets(p.Namespace).Get(ctx, name, metav1.GetOptions{})
 	if err != nil && !apierrors.IsNotFound(err) {
 		return nil, ends, err

@@ -217,17 +217,17 @@ func (c *Controller) objects(ctx context.Context, p *corev1.Pod) (about []v1alph
 		slices.SortFunc(about, byAge)
 		return about, err
 	}
-	keys := []string{keyOf(v1alpha1.Pods{}), keyOf(v1alpha1.Pods{Name: p.Name})}
+	keys := []string{keyOf(v1alpha1.PodSelector{}), keyOf(v1alpha1.PodSelector{Name: p.Name})}
 	switch has, known := c.claimOf(p); {
 	case has.name != "":
-		keys = append(keys, keyOf(v1alpha1.Pods{SandboxClaim: has.name}))
+		keys = append(keys, keyOf(v1alpha1.PodSelector{SandboxClaim: has.name}))
 	case !known:
 		for _, m := range c.entries(p) {
 			keys = append(keys, uidKey(v1alpha1.OriginUID(m.UID)))
 		}
 	}
 	for key, value := range p.Labels {
-		keys = append(keys, keyOf(v1alpha1.Pods{Selector: metav1.SetAsLabelSelector(labels.Set{key: value})}))
+		keys = append(keys, keyOf(v1alpha1.PodSelector{Selector: metav1.SetAsLabelSelector(labels.Set{key: value})}))
 	}
 	for _, key := range keys {
 		list(client.MatchingFields{meaning: key})
@@ -244,7 +244,7 @@ func byAge(a, b v1alpha1.PodMounts) int {
 func uidKey(uid types.UID) string { return "uid " + string(uid) }
 
 // keyOf is something that each of the Pods has, as far as that can be said.
-func keyOf(p v1alpha1.Pods) string {
+func keyOf(p v1alpha1.PodSelector) string {
 	switch {
 	case p.Name != "":
 		return "name " + p.Name

@@ -104,7 +104,7 @@ func (c *Controller) findClaim(ctx context.Context, p *corev1.Pod) (claim, error
 // the Pod's own grants show which objects applied: their uid covers the claim's name.
 func (c *Controller) selects(o *v1alpha1.PodMounts, p *corev1.Pod) bool {
 	if o.Spec.Pods.SandboxClaim == "" {
-		return o.Spec.Pods.Mean(p)
+		return o.Spec.Pods.Matches(p)
 	}
 	if has, known := c.claimOf(p); known {
 		return isFor(o, has)

@@ -257,7 +257,7 @@ func (c *Controller) another(ctx context.Context, p *corev1.Pod, w desiredMount,
 		data, ends, err = c.Issuer.Session(within, pod, w.from.Role, w.Mount)
 	}
 	if err == nil {
-		err = nodemounts.OwnSecret(within, c.Secrets, pod, w.Secret, data)
+		err = nodemounts.EnsureSecret(within, c.Secrets, pod, w.Secret, data)
 	}
 	if err == nil {
 		return lasting(ends)

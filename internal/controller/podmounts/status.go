@@ -116,7 +116,7 @@ func (c *Controller) unfit(p *corev1.Pod, desiredMounts []desiredMount) (problem
 func (c *Controller) answer(p *corev1.Pod) (answer grant.Status, isAnswered bool) {
 	text := p.Annotations[c.Names.Mounts]
 	answer, err := grant.DecodeStatus(p.Annotations[c.Names.Ready])
-	return answer, text == "" || err == nil && answer.Hash == grant.Decode(text).Hash && !nodemounts.Stale(p, answer)
+	return answer, text == "" || err == nil && answer.Hash == grant.Decode(text).Hash && !nodemounts.IsStale(p, answer)
 }
 
 // mostText is how many characters the message of a Pod has: the API server refuses statuses with very long ones.
@@ -151,7 +151,7 @@ func (c *Controller) row(o *v1alpha1.PodMounts, p *corev1.Pod, desiredMounts []d
 		case !containsMount(has, w.Mount), code == "" && !isMounted: // another folder may have the target still
 			missing, isReady = append(missing, w.Target+": not there yet"), false
 		case code != "": // HELD at a mounted target: a process holds the mount that it replaced
-			fail(w.Target, code, cmp.Or(answer.Messages[key], string(code)), w.from.isAttached && !code.Passes() && code != grant.CodeHeld)
+			fail(w.Target, code, cmp.Or(answer.Messages[key], string(code)), w.from.isAttached && !code.Transient() && code != grant.CodeHeld)
 		}
 	}
 	if first != "" && !validReason.MatchString(string(first)) {

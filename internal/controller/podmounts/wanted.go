@@ -18,7 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-func isOurs(uid string) bool { return strings.HasPrefix(uid, v1alpha1.GrantUID) }
+func isOurs(uid string) bool { return strings.HasPrefix(uid, v1alpha1.OriginPrefix) }
 
 // problem is why a folder of an object is not granted to a Pod. Without a message it is not meant for this one.
 type problem struct {
@@ -40,7 +40,7 @@ func (f folder) problem(m grant.Mount, code grant.Code, message string) problem 
 
 func (f folder) mode() grant.Mode {
 	info, _ := grant.Kind(f.Kind).Info()
-	return cmp.Or(grant.Mode(f.Mode), info.UsualMode())
+	return cmp.Or(grant.Mode(f.Mode), info.DefaultMode())
 }
 
 // desiredMount is what a folder comes to for a Pod.

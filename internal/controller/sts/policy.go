@@ -16,18 +16,18 @@ type statement struct {
 	Condition map[string]map[string]string `json:",omitempty"`
 }
 
-// literal writes what would be a pattern in a policy as the character itself.
-var literal = strings.NewReplacer("*", "${*}", "?", "${?}", "$", "${$}")
+// escapeWildcards writes what would be a pattern in a policy as the character itself.
+var escapeWildcards = strings.NewReplacer("*", "${*}", "?", "${?}", "$", "${$}")
 
-// policy allows what a mount does: to list its part of the bucket and to read the objects there, and to
+// sessionPolicy allows what a mount does: to list its part of the bucket and to read the objects there, and to
 // write them where it is not read-only. The role's own policy limits it further.
-func policy(r Role, m grant.Mount) string {
+func sessionPolicy(r Role, m grant.Mount) string {
 	bucket, prefix, _ := strings.Cut(m.Source, "/")
 	if prefix != "" {
 		prefix += "/" // "taxi" is not "taxi2"
 	}
 	partition, isAWS := r.partition()
-	keys := literal.Replace(prefix) + "*"
+	keys := escapeWildcards.Replace(prefix) + "*"
 	list := statement{Effect: "Allow", Action: []string{"s3:ListBucket"}, Resource: fmt.Sprintf("arn:%s:s3:::%s", partition, bucket)}
 	objects := statement{Effect: "Allow", Action: []string{"s3:GetObject"}, Resource: list.Resource + "/" + keys}
 	if prefix != "" {
@@ -42,11 +42,11 @@ func policy(r Role, m grant.Mount) string {
 		all = append(all, statement{"Allow", []string{"kms:Decrypt", "kms:GenerateDataKey"}, "*", map[string]map[string]string{"StringLike": {"kms:ViaService": "s3.*"}}})
 	}
 	text, _ := json.Marshal(map[string]any{"Version": "2012-10-17", "Statement": all}) // strings alone
-	return ascii(string(text))
+	return escapeNonASCII(string(text))
 }
 
-// ascii writes the other characters of a JSON document as \uXXXX: STS takes few of them.
-func ascii(document string) string {
+// escapeNonASCII writes the other characters of a JSON document as \uXXXX: STS takes few of them.
+func escapeNonASCII(document string) string {
 	var b strings.Builder
 	for _, unit := range utf16.Encode([]rune(document)) {
 		if unit < 0x80 {

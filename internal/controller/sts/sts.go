@@ -21,8 +21,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/awscreds"
 )
 
-// longest is how long a session lasts, in seconds: the most that AWS gives to who has a role already.
-const longest = 3600
+// sessionSeconds is how long a session lasts, in seconds: the most that AWS gives to who has a role already.
+const sessionSeconds = 3600
 
 // Role is one that mounts may name. The administrator writes it.
 type Role struct {
@@ -45,8 +45,8 @@ func (r Role) partition() (name string, isAWS bool) {
 	return "aws", false
 }
 
-// Parse reads roles by their names, as the chart writes them.
-func Parse(text string) (map[string]Role, error) {
+// ParseRoles reads roles by their names, as the chart writes them.
+func ParseRoles(text string) (map[string]Role, error) {
 	roles := map[string]Role{}
 	d := json.NewDecoder(strings.NewReader(text))
 	d.DisallowUnknownFields()
@@ -82,7 +82,7 @@ func (i *Issuer) Session(ctx context.Context, pod client.Pod, role string, m gra
 	}
 	name := pod.Name + "@" + pod.Namespace // CloudTrail shows it
 	out, err := i.client.AssumeRole(ctx, &sts.AssumeRoleInput{
-		RoleArn: &r.ARN, RoleSessionName: aws.String(name[:min(len(name), 64)]), DurationSeconds: aws.Int32(longest), Policy: aws.String(policy(r, m)),
+		RoleArn: &r.ARN, RoleSessionName: aws.String(name[:min(len(name), 64)]), DurationSeconds: aws.Int32(sessionSeconds), Policy: aws.String(sessionPolicy(r, m)),
 	}, func(o *sts.Options) {
 		o.Region = cmp.Or(r.Region, o.Region, "us-east-1") // a session is valid in every region of its partition
 		if r.STSEndpointURL != "" {

@@ -56,7 +56,7 @@ func TestASessionIsWhatTheSecretOfABucketHolds(t *testing.T) {
 	if keys := slices.Sorted(maps.Keys(data)); len(keys) != 6 || string(data["session-token"]) != "token==" {
 		t.Errorf("it has %q", keys)
 	}
-	if asked := s.Asked()[0]; asked.Get("RoleArn") != reader || asked.Get("RoleSessionName") != "sandbox@agents" {
+	if asked := s.Requests()[0]; asked.Get("RoleArn") != reader || asked.Get("RoleSessionName") != "sandbox@agents" {
 		t.Errorf("STS is asked %q", asked)
 	}
 }
@@ -86,7 +86,7 @@ func TestAPolicyNamesOnePartOfOneBucket(t *testing.T) {
 		if _, _, err := i.Session(t.Context(), pod, c.role, c.m); err != nil {
 			t.Fatal(err)
 		}
-		asked := s.Asked()
+		asked := s.Requests()
 		if got := asked[len(asked)-1].Get("Policy"); got != c.want {
 			t.Errorf("%s:\n%s\nand not\n%s", c.m.Source, got, c.want)
 		}
@@ -113,7 +113,7 @@ func TestAMinIORoleNeedsOnlyItsEndpoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	data, _, err := i.Session(t.Context(), pod, "minio", bucket("datasets", grant.ReadOnly))
-	if err != nil || data["region"] != nil || len(s.Asked()) > 0 {
+	if err != nil || data["region"] != nil || len(s.Requests()) > 0 {
 		t.Fatalf("the region is %q, %v", data["region"], err)
 	}
 	if policy := asked.Get("Policy"); !strings.Contains(policy, `"arn:aws:s3:::datasets/*"`) || strings.Contains(policy, "minio") || strings.Contains(policy, "kms") {
@@ -123,7 +123,7 @@ func TestAMinIORoleNeedsOnlyItsEndpoint(t *testing.T) {
 
 func TestARefusalIsToldInFewWordsAndLoggedInMany(t *testing.T) {
 	s, i := start(t, "eu-central-1")
-	s.Refuse(true)
+	s.SetDeny(true)
 	_, _, err := i.Session(t.Context(), pod, "reader", bucket("datasets", grant.ReadOnly))
 	refusal, ok := errors.AsType[*grant.Refusal](err)
 	if !ok || refusal.Code != grant.CodeSecretRefused || !strings.Contains(refusal.Message, "role reader: STS answers AccessDenied") || strings.Contains(refusal.Message, "arn:") {
@@ -144,7 +144,7 @@ func TestRolesAreReadAsTheChartWritesThem(t *testing.T) {
 		`{"a":{"arn":"` + reader + `","region":"eu-west-1","regoin":"x"}}`: "regoin",
 		`a`: "invalid",
 	} {
-		_, err := sts.Parse(text)
+		_, err := sts.ParseRoles(text)
 		if says == "" && err != nil || says != "" && (err == nil || !strings.Contains(err.Error(), says)) {
 			t.Errorf("%s: %v", text, err)
 		}

@@ -23,7 +23,7 @@ import (
 )
 
 // ErrFailed is returned when something that was shown did not go as it must.
-var ErrFailed = cmdline.Failing(errors.New("the demo saw something that must not happen"), "")
+var ErrFailed = cmdline.CheckFailed(errors.New("the demo saw something that must not happen"), "")
 
 // Format is how the demo reports.
 type Format string
@@ -39,7 +39,7 @@ const (
 func Run(ctx context.Context, out io.Writer, format Format) error {
 	if err := simnode.Enter(); err != nil {
 		if errors.Is(err, syscall.EPERM) {
-			err = cmdline.With(err, "run it as root, in a container with --privileged")
+			err = cmdline.WithHint(err, "run it as root, in a container with --privileged")
 		}
 		return err
 	}
@@ -58,47 +58,47 @@ func Run(ctx context.Context, out io.Writer, format Format) error {
 		return text.err
 	}
 	var log bytes.Buffer
-	doc, err := tell(ctx, text, &log)
-	if err == nil && !doc.OK {
+	report, err := runScenario(ctx, text, &log)
+	if err == nil && !report.OK {
 		err = ErrFailed
 	}
 	if err != nil && ctx.Err() == nil && text.err == nil && log.Len() > 0 {
 		fmt.Fprintf(os.Stderr, "--- what the agent logged ---\n%s", log.String())
 	}
 	if format == JSON && ctx.Err() == nil {
-		if werr := doc.writeJSON(out); werr != nil {
+		if werr := report.writeJSON(out); werr != nil {
 			return errors.Join(err, outputError{werr})
 		}
 	}
 	return err
 }
 
-// tell makes the node, goes through the story, and looks at what is left.
-func tell(ctx context.Context, text *printer, log io.Writer) (Document, error) {
-	doc := Document{Kernel: telemetry.KernelRelease(), OK: true, Steps: []Step{}}
+// runScenario makes the node, goes through the story, and looks at what is left.
+func runScenario(ctx context.Context, text *printer, log io.Writer) (Report, error) {
+	report := Report{Kernel: telemetry.KernelRelease(), OK: true, Steps: []Step{}}
 	before, err := mountPoints()
 	if err != nil {
-		return doc, err
+		return report, err
 	}
 	n, err := start(ctx, log)
 	if err != nil {
-		return doc, err
+		return report, err
 	}
-	err = n.story(ctx, text, &doc)
+	err = n.runSteps(ctx, text, &report)
 	err = errors.Join(err, n.Close())
-	for _, s := range doc.Steps {
+	for _, s := range report.Steps {
 		for _, c := range s.Checks {
-			doc.OK = doc.OK && c.OK
+			report.OK = report.OK && c.OK
 		}
 	}
 	left, lerr := leftovers(before, n.sim.Dir)
-	doc.Left = left
-	doc.OK = doc.OK && len(left) == 0
+	report.Left = left
+	report.OK = report.OK && len(left) == 0
 	if err == nil && lerr == nil {
-		text.end(doc)
+		text.summary(report)
 		err = text.err
 	}
-	return doc, errors.Join(err, lerr)
+	return report, errors.Join(err, lerr)
 }
 
 // leftovers are the mounts that were not there before, and the demo's folder.
@@ -125,9 +125,9 @@ func mountPoints() (map[string]bool, error) {
 	return points, err
 }
 
-// dataset puts a small dataset on the claim, with a program in it, as an
+// createDataset puts a small dataset on the claim, with a program in it, as an
 // administrator would.
-func (n *node) dataset() error {
+func (n *node) createDataset() error {
 	dir := filepath.Join(n.sim.Claim, "datasets", "mnist")
 	return errors.Join(
 		os.MkdirAll(dir, 0o755),

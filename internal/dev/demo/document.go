@@ -10,9 +10,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// Document is everything the demo shows: printed as it happens, or as one JSON
+// Report is everything the demo shows: printed as it happens, or as one JSON
 // object at the end.
-type Document struct {
+type Report struct {
 	Kernel string `json:"kernel"`
 	Steps  []Step `json:"steps"`
 	// Left are the mounts and folders that were there after the end and not
@@ -28,7 +28,7 @@ type Step struct {
 	// sandbox saw it, and until the answer could be read, in microseconds.
 	Visible int64   `json:"visible_us,omitempty"`
 	Ready   int64   `json:"ready_us,omitempty"`
-	Answer  string  `json:"answer,omitempty"`
+	State   string  `json:"answer,omitempty"`
 	Listing []Entry `json:"listing,omitempty"`
 	Checks  []Check `json:"checks"`
 }
@@ -44,9 +44,9 @@ type Entry struct {
 
 // Check is something that was tried, and whether it went as it must.
 type Check struct {
-	What string `json:"what"`
-	Seen string `json:"seen"`
-	OK   bool   `json:"ok"`
+	Name     string `json:"what"`
+	Observed string `json:"seen"`
+	OK       bool   `json:"ok"`
 }
 
 // outputError is cmdline.ErrOutput with its reason. It is one error and no list of two:
@@ -87,7 +87,7 @@ func (p *printer) step(s Step) {
 		if !c.OK {
 			mark = "FAIL"
 		}
-		p.line("   %s %s: %s", mark, c.What, c.Seen)
+		p.line("   %s %s: %s", mark, c.Name, c.Observed)
 	}
 }
 
@@ -96,12 +96,12 @@ func timing(s Step) string {
 		return (time.Duration(n) * time.Microsecond).Round(10 * time.Microsecond).String()
 	}
 	if s.Visible == 0 {
-		return fmt.Sprintf("answered %s after %s", s.Answer, us(s.Ready))
+		return fmt.Sprintf("answered %s after %s", s.State, us(s.Ready))
 	}
-	return fmt.Sprintf("in the sandbox after %s, answered %s after %s", us(s.Visible), s.Answer, us(s.Ready))
+	return fmt.Sprintf("in the sandbox after %s, answered %s after %s", us(s.Visible), s.State, us(s.Ready))
 }
 
-func (p *printer) end(d Document) {
+func (p *printer) summary(d Report) {
 	if len(d.Left) > 0 {
 		p.line("\nFAIL left behind: %s", strings.Join(d.Left, ", "))
 	} else {
@@ -112,7 +112,7 @@ func (p *printer) end(d Document) {
 	}
 }
 
-func (d Document) writeJSON(w io.Writer) error {
+func (d Report) writeJSON(w io.Writer) error {
 	enc := json.NewEncoder(w)
 	enc.SetIndent("", "  ")
 	return enc.Encode(d)

@@ -44,13 +44,13 @@ func Main() {
 // laptop is somebody's computer, which shares a folder over a relay.
 type laptop struct {
 	dir    string
-	bridge admin.Made
+	bridge admin.CreateResponse
 }
 
 // Secret implements [secret.Source]: the demo's API has the laptop's alone.
-func (l *laptop) Secret(context.Context, string, string) (secret.Stored, error) {
-	return secret.Stored{
-		Owners: []secret.Owner{{APIVersion: "v1", Kind: "Pod", UID: podUID}},
+func (l *laptop) Secret(context.Context, string, string) (secret.Object, error) {
+	return secret.Object{
+		Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: podUID}},
 		Data: secret.NewData(map[string][]byte{
 			admin.KeyMountToken: []byte(l.bridge.MountToken), admin.KeyRelayURL: []byte(l.bridge.RelayURL),
 		}),
@@ -77,21 +77,21 @@ func startLaptop(ctx context.Context, dir string) (*laptop, error) {
 	if err != nil {
 		return nil, err
 	}
-	bridge, err := admin.Client{URL: "http://" + l.Addr().String(), Token: "demo"}.Make(ctx, admin.Wanted{Folder: "thesis"})
+	bridge, err := admin.Client{URL: "http://" + l.Addr().String(), Token: "demo"}.Create(ctx, admin.CreateRequest{Folder: "thesis"})
 	if err != nil {
 		return nil, err
 	}
 	go func() {
-		_ = folder.Run(ctx, func(ctx context.Context) (*conn.Link, error) {
-			return conn.Dial(ctx, nil, bridge.RelayURL, bridge.ClientToken, conn.Client)
+		_ = folder.Run(ctx, func(ctx context.Context) (*conn.Conn, error) {
+			return conn.Dial(ctx, nil, bridge.RelayURL, bridge.ClientToken, conn.RoleClient)
 		})
 		_ = folder.Close()
 	}()
 	return &laptop{dir, bridge}, nil
 }
 
-// serve has an agent mount the laptop's folder. What runs for it ends with ctx.
-func (l *laptop) serve(ctx context.Context, cfg *agent.Config, dir string) error {
+// configureAgent has an agent mount the laptop's folder. What runs for it ends with ctx.
+func (l *laptop) configureAgent(ctx context.Context, cfg *agent.Config, dir string) error {
 	program := filepath.Join(dir, bridgeProgram)
 	self, err := os.Executable()
 	if err == nil {
@@ -108,19 +108,19 @@ func (l *laptop) serve(ctx context.Context, cfg *agent.Config, dir string) error
 		return new(net.Dialer).DialContext(ctx, "unixpacket", listener.Addr().String())
 	}
 	go func() { _ = (&supervisor.Server{Log: cfg.Log, Grace: time.Second}).Serve(ctx, listener) }()
-	client := &supervisor.Client{Dial: dial, Timeout: answerTime}
+	client := &supervisor.Client{Dial: dial, Timeout: statusTimeout}
 	reader := &secret.Reader{Source: l}
 	cfg.Supervisor, cfg.Secrets = client, reader
-	cfg.Policy.Serves[grant.KindLocalBridge], cfg.Policy.Credentials = true, true
+	cfg.Policy.EnabledKinds[grant.KindLocalBridge], cfg.Policy.Credentials = true, true
 	cfg.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
 		Program: program, RelayHost: "127.0.0.1", Insecure: true, Owner: beneath.Owner{UID: 1000, GID: 100},
-		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: cfg.Log}, Listener: client.Listener, Log: cfg.Log, Life: ctx},
+		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: cfg.Log}, Listener: client.Listener, Log: cfg.Log, Context: ctx},
 	}}
 	return nil
 }
 
-// shared grants the laptop's folder.
-func (n *node) shared(ctx context.Context, s *Step) error {
+// stepShare grants the laptop's folder.
+func (n *node) stepShare(ctx context.Context, s *Step) error {
 	thesis := grant.Mount{Kind: grant.KindLocalBridge, Source: n.laptop.bridge.UID, Target: "thesis", Mode: grant.ReadWrite, AllowExec: true, Secret: "laptop"}
 	if _, err := n.grant(ctx, s, "thesis", home, thesis); err != nil {
 		return err
@@ -128,7 +128,7 @@ func (n *node) shared(ctx context.Context, s *Step) error {
 	if err := n.list(s); err != nil {
 		return err
 	}
-	onLaptop, inSandbox := filepath.Join(n.laptop.dir, "thesis.txt"), at("thesis/thesis.txt")
+	onLaptop, inSandbox := filepath.Join(n.laptop.dir, "thesis.txt"), sandboxPath("thesis/thesis.txt")
 	s.try("the sandbox writes thesis/thesis.txt", n.sandbox.WriteFile(inSandbox, []byte("chapter two\n"), 0o644), nil)
 	text, err := os.ReadFile(onLaptop)
 	s.add("the laptop reads", string(text[:max(0, len(text)-1)]), err == nil && string(text) == "chapter two\n")
@@ -138,7 +138,7 @@ func (n *node) shared(ctx context.Context, s *Step) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	for string(text) != edited && pause(ctx, time.Millisecond) == nil {
+	for string(text) != edited && sleep(ctx, time.Millisecond) == nil {
 		text, err = n.sandbox.ReadFile(inSandbox)
 	}
 	s.add("the laptop edits it, and the sandbox reads", string(text[:max(0, len(text)-1)]), err == nil && string(text) == edited)

@@ -115,11 +115,11 @@ func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 	}
 	cfg := agent.Config{
 		Policy: agent.DefaultPolicy(nodeName), Root: n.sim.Root, Kubelet: n.sim.Kubelet, BootID: "demo",
-		Claim: agent.Claim{Path: n.sim.Claim, Owner: beneath.Owner{UID: 1000, GID: 100}, Bound: agent.DefaultBound},
+		Claim: agent.Claim{Path: n.sim.Claim, Owner: beneath.Owner{UID: 1000, GID: 100}, Timeout: agent.DefaultStorageTimeout},
 		Table: n.table, Processes: procs.New("/proc"), API: controller, Budget: &deadline.Budget{},
 		Metrics: telemetry.NewRecorder("demo", telemetry.KernelRelease()), Clock: clock.RealClock{}, Log: log,
 	}
-	if err := n.laptop.serve(ctx, &cfg, n.sim.Dir); err != nil {
+	if err := n.laptop.configureAgent(ctx, &cfg, n.sim.Dir); err != nil {
 		cancel()
 		return err
 	}
@@ -133,11 +133,11 @@ func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 		a.Close()
 		return err
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- controller.Run(ctx, a) }()
+	done := make(chan error, 1)
+	go func() { done <- controller.Run(ctx, a) }()
 	n.stop = func() error {
 		cancel()
-		err := <-ended
+		err := <-done
 		a.Close()
 		return err
 	}
@@ -150,9 +150,9 @@ func (n *node) Close() error {
 	return errors.Join(n.stop(), n.sim.Close())
 }
 
-// endPod deletes the Pod: its container ends, the agent releases it, kubelet
+// deletePod deletes the Pod: its container ends, the agent releases it, kubelet
 // takes the volume away.
-func (n *node) endPod(ctx context.Context) error {
+func (n *node) deletePod(ctx context.Context) error {
 	if err := n.client.CoreV1().Pods(namespace).Delete(ctx, podName, metav1.DeleteOptions{}); err != nil {
 		return err
 	}
@@ -162,14 +162,14 @@ func (n *node) endPod(ctx context.Context) error {
 		if how, err = n.pod.TearDownVolume(); err == nil || how == "gone" {
 			return nil
 		}
-		if serr := pause(ctx, 5*time.Millisecond); serr != nil {
+		if serr := sleep(ctx, 5*time.Millisecond); serr != nil {
 			break
 		}
 	}
 	return fmt.Errorf("kubelet cannot take the volume away: %w", errors.Join(err, ctx.Err()))
 }
 
-func pause(ctx context.Context, d time.Duration) error {
+func sleep(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()

@@ -19,25 +19,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
 
-// at is a path in the sandbox's gateway folder.
-func at(name string) string { return path.Join(simnode.DefaultMountPath, name) }
+// sandboxPath is a path in the sandbox's gateway folder.
+func sandboxPath(name string) string { return path.Join(simnode.DefaultMountPath, name) }
 
-// story goes through the steps. An error is the demo's own; what the product
+// runSteps goes through the steps. An error is the demo's own; what the product
 // does wrong is a check that failed.
-func (n *node) story(ctx context.Context, text *printer, doc *Document) error {
-	if err := n.dataset(); err != nil {
+func (n *node) runSteps(ctx context.Context, text *printer, report *Report) error {
+	if err := n.createDataset(); err != nil {
 		return err
 	}
 	for i, s := range []struct {
 		title string
 		run   func(context.Context, *Step) error
 	}{
-		{"Grant a home folder (rw, made on first use) and a dataset (ro, noexec)", n.granted},
-		{"Change the set: the home folder becomes read-only, the dataset goes", n.changed},
-		{"Grant one good folder and three bad ones", n.refused},
-		{"Grant a folder of somebody's laptop, over a relay", n.shared},
-		{"Revoke everything", n.revoked},
-		{"Delete the Pod", n.deleted},
+		{"Grant a home folder (rw, made on first use) and a dataset (ro, noexec)", n.stepGrant},
+		{"Change the set: the home folder becomes read-only, the dataset goes", n.stepChange},
+		{"Grant one good folder and three bad ones", n.stepRefuse},
+		{"Grant a folder of somebody's laptop, over a relay", n.stepShare},
+		{"Revoke everything", n.stepRevoke},
+		{"Delete the Pod", n.stepDelete},
 	} {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -48,7 +48,7 @@ func (n *node) story(ctx context.Context, text *printer, doc *Document) error {
 		}
 		step := Step{Title: s.title, Checks: []Check{}}
 		err := s.run(ctx, &step)
-		doc.Steps = append(doc.Steps, step)
+		report.Steps = append(report.Steps, step)
 		if err != nil {
 			return fmt.Errorf("%s: %w", strings.ToLower(s.title), err)
 		}
@@ -57,28 +57,28 @@ func (n *node) story(ctx context.Context, text *printer, doc *Document) error {
 	return nil
 }
 
-func (n *node) granted(ctx context.Context, s *Step) error {
+func (n *node) stepGrant(ctx context.Context, s *Step) error {
 	if _, err := n.grant(ctx, s, "ada", home, data); err != nil {
 		return err
 	}
-	s.add("the answer", s.Answer, s.Answer == "ready")
+	s.add("the answer", s.State, s.State == "ready")
 	if err := n.list(s); err != nil {
 		return err
 	}
 	text := []byte("hello from the sandbox\n")
-	s.try("writing ada/notes.txt", n.sandbox.WriteFile(at("ada/notes.txt"), text, 0o644), nil)
+	s.try("writing ada/notes.txt", n.sandbox.WriteFile(sandboxPath("ada/notes.txt"), text, 0o644), nil)
 	b, err := os.ReadFile(filepath.Join(n.sim.Claim, home.Source, "notes.txt"))
 	s.add("the same bytes on the shared claim", fmt.Sprintf("%q", b), err == nil && string(b) == string(text))
-	_, err = n.sandbox.ReadFile(at("mnist/README"))
+	_, err = n.sandbox.ReadFile(sandboxPath("mnist/README"))
 	s.try("reading mnist/README", err, nil)
-	s.try("writing mnist/README", n.sandbox.WriteFile(at("mnist/README"), text, 0o644), unix.EROFS)
-	_, _, err = n.sandbox.Exec(at("mnist/tool"))
+	s.try("writing mnist/README", n.sandbox.WriteFile(sandboxPath("mnist/README"), text, 0o644), unix.EROFS)
+	_, _, err = n.sandbox.Exec(sandboxPath("mnist/tool"))
 	s.try("running mnist/tool", err, unix.EACCES)
-	s.try("making a folder beside them", n.sandbox.Mkdir(at("mine"), 0o755), unix.EROFS, unix.EACCES)
+	s.try("making a folder beside them", n.sandbox.Mkdir(sandboxPath("mine"), 0o755), unix.EROFS, unix.EACCES)
 	return nil
 }
 
-func (n *node) changed(ctx context.Context, s *Step) error {
+func (n *node) stepChange(ctx context.Context, s *Step) error {
 	readOnly := home
 	readOnly.Mode = grant.ReadOnly
 	if _, err := n.grant(ctx, s, "", readOnly); err != nil {
@@ -87,15 +87,15 @@ func (n *node) changed(ctx context.Context, s *Step) error {
 	if err := n.list(s); err != nil {
 		return err
 	}
-	b, err := n.sandbox.ReadFile(at("ada/notes.txt"))
+	b, err := n.sandbox.ReadFile(sandboxPath("ada/notes.txt"))
 	s.add("reading ada/notes.txt", strings.TrimSpace(string(b)), err == nil && len(b) > 0)
-	s.try("writing ada/notes.txt", n.sandbox.WriteFile(at("ada/notes.txt"), nil, 0o644), unix.EROFS)
-	_, err = n.sandbox.Stat(at("mnist"))
+	s.try("writing ada/notes.txt", n.sandbox.WriteFile(sandboxPath("ada/notes.txt"), nil, 0o644), unix.EROFS)
+	_, err = n.sandbox.Stat(sandboxPath("mnist"))
 	s.try("looking for mnist", err, unix.ENOENT)
 	return nil
 }
 
-func (n *node) refused(ctx context.Context, s *Step) error {
+func (n *node) stepRefuse(ctx context.Context, s *Step) error {
 	if err := os.Symlink("/etc", filepath.Join(n.sim.Claim, escape.Source)); err != nil {
 		return err
 	}
@@ -116,7 +116,7 @@ func (n *node) refused(ctx context.Context, s *Step) error {
 	return n.list(s)
 }
 
-func (n *node) revoked(ctx context.Context, s *Step) error {
+func (n *node) stepRevoke(ctx context.Context, s *Step) error {
 	if _, err := n.grant(ctx, s, ""); err != nil {
 		return err
 	}
@@ -127,15 +127,15 @@ func (n *node) revoked(ctx context.Context, s *Step) error {
 	return nil
 }
 
-func (n *node) deleted(ctx context.Context, s *Step) error {
-	began := time.Now()
+func (n *node) stepDelete(ctx context.Context, s *Step) error {
+	started := time.Now()
 	if err := n.sandbox.Stop(); err != nil {
 		return err
 	}
-	if err := n.endPod(ctx); err != nil {
+	if err := n.deletePod(ctx); err != nil {
 		return err
 	}
-	s.add("the volume is gone", "after "+time.Since(began).Round(100*time.Microsecond).String(), true)
+	s.add("the volume is gone", "after "+time.Since(started).Round(100*time.Microsecond).String(), true)
 	for { // the agent forgets the Pod in its own time
 		entries, err := os.ReadDir(filepath.Join(n.sim.Root, "pods"))
 		if err != nil {
@@ -145,28 +145,28 @@ func (n *node) deleted(ctx context.Context, s *Step) error {
 			s.add("the Pod's tree is gone", "nothing is mounted for it", true)
 			return nil
 		}
-		if err := pause(ctx, time.Millisecond); err != nil {
+		if err := sleep(ctx, time.Millisecond); err != nil {
 			return err
 		}
 	}
 }
 
-// answerTime is how long an answer may take.
-const answerTime = 30 * time.Second
+// statusTimeout is how long an answer may take.
+const statusTimeout = 30 * time.Second
 
 // grant writes the set and waits for the answer to it; and until the sandbox sees the
 // folder named visible, when one is named.
 func (n *node) grant(ctx context.Context, s *Step, visible string, mounts ...grant.Mount) (grant.Status, error) {
-	ctx, cancel := context.WithTimeout(ctx, answerTime)
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
 	// The first call into the sandbox starts a process: not part of the time.
 	if _, err := n.sandbox.Stat(simnode.DefaultMountPath); err != nil {
 		return grant.Status{}, err
 	}
 	seen := make(chan time.Duration, 1)
-	began := time.Now()
+	started := time.Now()
 	if visible != "" {
-		go n.await(ctx, visible, began, seen)
+		go n.waitVisible(ctx, visible, started, seen)
 	}
 	asked, err := n.writer.Grant(ctx, client.Pod{Namespace: namespace, Name: podName}, mounts...)
 	if err != nil {
@@ -176,7 +176,7 @@ func (n *node) grant(ctx context.Context, s *Step, visible string, mounts ...gra
 	if err != nil {
 		return st, err
 	}
-	s.Ready, s.Answer = time.Since(began).Microseconds(), string(st.State)
+	s.Ready, s.State = time.Since(started).Microseconds(), string(st.State)
 	if visible != "" {
 		select {
 		case d := <-seen:
@@ -188,13 +188,13 @@ func (n *node) grant(ctx context.Context, s *Step, visible string, mounts ...gra
 	return st, nil
 }
 
-// await looks through the sandbox's root until the folder is there: in its mount
+// waitVisible looks through the sandbox's root until the folder is there: in its mount
 // namespace, without the pipe to its process, which would be most of the time.
-func (n *node) await(ctx context.Context, name string, began time.Time, seen chan<- time.Duration) {
-	inside := fmt.Sprintf("/proc/%d/root%s", n.sandbox.PID(), at(name))
+func (n *node) waitVisible(ctx context.Context, name string, started time.Time, seen chan<- time.Duration) {
+	inside := fmt.Sprintf("/proc/%d/root%s", n.sandbox.PID(), sandboxPath(name))
 	for ctx.Err() == nil {
 		if _, err := os.Stat(inside); err == nil {
-			seen <- time.Since(began)
+			seen <- time.Since(started)
 			return
 		}
 		runtime.Gosched()
@@ -213,13 +213,13 @@ func (n *node) list(s *Step) error {
 		return err
 	}
 	for _, name := range names {
-		st, err := n.sandbox.Stat(at(name))
+		st, err := n.sandbox.Stat(sandboxPath(name))
 		if err != nil {
 			return err
 		}
 		e := Entry{Name: name, Mode: st.Mode.String(), UID: st.UID, GID: st.GID}
 		for _, m := range mounts {
-			if m.Point == at(name) {
+			if m.Point == sandboxPath(name) {
 				e.Flags = m.Flags.String()
 			}
 		}
@@ -229,7 +229,7 @@ func (n *node) list(s *Step) error {
 }
 
 func (s *Step) add(what, seen string, ok bool) {
-	s.Checks = append(s.Checks, Check{What: what, Seen: seen, OK: ok})
+	s.Checks = append(s.Checks, Check{Name: what, Observed: seen, OK: ok})
 }
 
 // try records a call that must succeed (no want) or be refused with one of the

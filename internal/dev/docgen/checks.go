@@ -14,7 +14,7 @@ func checksPage(checks []nodechecks.Check, steps []string) string {
 	b.WriteString("What `node-mounts verify` looks at, in its order ([how to use it](../tasks/verify.md)).\n\n")
 	table(&b, "Check", "What a failure means", "What to do")
 	for _, c := range checks {
-		row(&b, c.Name, c.What, c.Do)
+		row(&b, c.Name, c.Impact, c.Remedy)
 	}
 	b.WriteString("\nWith `--probe` each node also proves that\n\n")
 	for i, s := range steps {

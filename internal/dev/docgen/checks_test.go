@@ -10,7 +10,7 @@ import (
 func TestEveryCheckAndStepHasALine(t *testing.T) {
 	text := checksPage(nodechecks.Checks(), nodechecks.ProbeSteps())
 	for _, c := range nodechecks.Checks() {
-		if !strings.Contains(text, "\n| "+c.Name+" | "+c.What+" | ") {
+		if !strings.Contains(text, "\n| "+c.Name+" | "+c.Impact+" | ") {
 			t.Errorf("no row for %q", c.Name)
 		}
 	}

@@ -17,7 +17,7 @@ func cliPage(root *cobra.Command, statuses []cli.ExitStatus) string {
 	b.WriteString(root.Short + ". As a plugin of kubectl,\n" + code("kubectl node-mounts") + ", it is the same program under another name " +
 		"([how](../tasks/use-with-kubectl.md)).\nAn error says what is wrong (`error:`) and what to do (`hint:`).\n\n")
 	table(&b, "Command", "What it does")
-	for _, cmd := range shown(root) {
+	for _, cmd := range visibleCommands(root) {
 		row(&b, fmt.Sprintf("[%s](#%s)", code(cmd.Name()), cmd.Name()), cmd.Short)
 	}
 	b.WriteString("\n")
@@ -25,14 +25,14 @@ func cliPage(root *cobra.Command, statuses []cli.ExitStatus) string {
 	for _, s := range statuses {
 		row(&b, fmt.Sprint(s.Status), s.Meaning)
 	}
-	for _, cmd := range shown(root) {
+	for _, cmd := range visibleCommands(root) {
 		section(&b, cmd)
 	}
 	return b.String()
 }
 
-// shown are the commands that a reader looks for: help explains itself.
-func shown(root *cobra.Command) []*cobra.Command {
+// visibleCommands are the commands that a reader looks for: help explains itself.
+func visibleCommands(root *cobra.Command) []*cobra.Command {
 	var cmds []*cobra.Command
 	for _, c := range root.Commands() {
 		if !c.Hidden && c.Name() != "help" {
@@ -44,11 +44,11 @@ func shown(root *cobra.Command) []*cobra.Command {
 
 func section(b *strings.Builder, cmd *cobra.Command) {
 	fmt.Fprintf(b, "\n## %s\n\n```\n%s\n```\n\n", cmd.Name(), cmd.UseLine())
-	about := cmd.Long
-	if about == "" {
-		about = cmd.Short + "."
+	description := cmd.Long
+	if description == "" {
+		description = cmd.Short + "."
 	}
-	b.WriteString(strings.TrimSpace(about) + "\n")
+	b.WriteString(strings.TrimSpace(description) + "\n")
 	if cmd.Example != "" {
 		b.WriteString("\n```sh\n" + unindented(cmd.Example) + "\n```\n")
 	}
@@ -71,16 +71,16 @@ func flagTable(b *strings.Builder, flags *pflag.FlagSet) {
 		if f.Shorthand != "" {
 			name = code("-"+f.Shorthand) + ", " + name
 		}
-		kind, about := f.Value.Type(), f.Usage
-		if strings.Contains(about, "`") {
-			kind, about = pflag.UnquoteUsage(f)
+		kind, description := f.Value.Type(), f.Usage
+		if strings.Contains(description, "`") {
+			kind, description = pflag.UnquoteUsage(f)
 		}
 		if kind == "bool" {
 			kind = "—"
 		} else if f.DefValue != "" {
 			value = code(f.DefValue)
 		}
-		row(b, name, kind, value, about)
+		row(b, name, kind, value, description)
 	})
 }
 

@@ -73,7 +73,7 @@ func TestEveryKindAndCodeHasARow(t *testing.T) {
 		if !strings.Contains(kinds, "\n| "+code(quoteEmpty(string(k.Kind)))+" | "+k.Summary) {
 			t.Errorf("no row for the kind %q", k.Kind)
 		}
-		if k.Switch != "" && !strings.Contains(kinds, code(k.Switch)) {
+		if k.ChartValue != "" && !strings.Contains(kinds, code(k.ChartValue)) {
 			t.Errorf("%q: the value that turns it on is not there", k.Kind)
 		}
 	}
@@ -81,7 +81,7 @@ func TestEveryKindAndCodeHasARow(t *testing.T) {
 		if !strings.Contains(codes, "\n| "+code(string(c.Code))+" | ") {
 			t.Errorf("no row for the code %s", c.Code)
 		}
-		if final := map[bool]string{true: "no", false: "yes"}[c.Passes]; !strings.Contains(codes, c.Remedy+" | "+final+" |\n") {
+		if final := map[bool]string{true: "no", false: "yes"}[c.Transient]; !strings.Contains(codes, c.Remedy+" | "+final+" |\n") {
 			t.Errorf("the row of the code %s does not say whether it is final: %s", c.Code, final)
 		}
 	}
@@ -106,7 +106,7 @@ func TestEveryMetricHasARowWithItsLabels(t *testing.T) {
 func TestEveryFlagHasARowWithItsVariableAndDefault(t *testing.T) {
 	text := flagsPage([]agentcmd.Option{
 		{Flag: "node-id", Env: "NODE_ID", Type: "name", Help: "the node"},
-		{Flag: "owner", Default: "1000:100", Type: "uid:gid", Help: "who", EmptyCounts: true},
+		{Flag: "owner", Default: "1000:100", Type: "uid:gid", Help: "who", AllowEmpty: true},
 	}, commands())
 	for _, line := range []string{
 		"\n## do\n\n```\ntool do THING [flags]\n```\n\ndo does it.\n",

@@ -41,7 +41,7 @@ func run(dir string, check bool) error {
 	}
 	chart := []page{{"README.md", values}}
 	if check {
-		written, err := prose()
+		written, err := prosePages()
 		if err != nil {
 			return err
 		}

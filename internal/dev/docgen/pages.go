@@ -47,9 +47,9 @@ func kindsPage(kinds []grant.KindInfo) string {
 	b.WriteString("A grant's `kind` says what is mounted, how its `source` is written and how the agent makes the mount.\n\n")
 	table(&b, "Kind", "What it is", "Source", "Delivery", "Missing folder", "Mode", "Chart value that turns it on")
 	for _, k := range kinds {
-		missing, mode, value := "—", "as granted", code(k.Switch)
+		missing, mode, value := "—", "as granted", code(k.ChartValue)
 		switch {
-		case k.Creates:
+		case k.CreatesSource:
 			missing = "made"
 		case k.OnClaim():
 			missing = "refused"
@@ -74,7 +74,7 @@ func codesPage(codes []grant.CodeInfo) string {
 	table(&b, "Code", "What happened", "What to do", "Final")
 	for _, c := range codes {
 		final := "yes"
-		if c.Passes {
+		if c.Transient {
 			final = "no"
 		}
 		row(&b, code(string(c.Code)), c.Meaning, c.Remedy, final)
@@ -102,12 +102,12 @@ func flagsPage(options []agentcmd.Option, root *cobra.Command) string {
 		if o.Default != "" {
 			value = code(o.Default)
 		}
-		if o.EmptyCounts {
+		if o.AllowEmpty {
 			help += " (empty is a value)"
 		}
 		row(&b, code("--"+o.Flag), env, o.Type, value, help)
 	}
-	for _, cmd := range shown(root) {
+	for _, cmd := range visibleCommands(root) {
 		section(&b, cmd)
 	}
 	return b.String()

@@ -15,9 +15,9 @@ import (
 // wide as they are.
 const columns = 120
 
-// prose are the pages that are held to it, in the module's root. docs/performance.md is
+// prosePages are the pages that are held to it, in the module's root. docs/performance.md is
 // what `make bench` measured and wrote.
-func prose() (pages []string, err error) {
+func prosePages() (pages []string, err error) {
 	err = filepath.WalkDir("docs", func(path string, _ fs.DirEntry, err error) error {
 		if filepath.Ext(path) == ".md" && path != filepath.Join("docs", "performance.md") {
 			pages = append(pages, path)

@@ -36,9 +36,9 @@ func chartPage() (string, error) {
 // value is one value of the chart with the comment above it. A group has values
 // below it that are explained themselves, and no default of its own.
 type value struct {
-	path, about string
-	byDefault   string // JSON
-	group       bool
+	path, description string
+	defaultJSON       string // JSON
+	group             bool
 }
 
 var valueKey = regexp.MustCompile(`\A( *)([A-Za-z][A-Za-z0-9]*):`)
@@ -65,36 +65,36 @@ func readValues(text string) ([]value, error) {
 				return nil, fmt.Errorf("line %d is indented by more than a level", n+1)
 			}
 			path = append(path[:depth:depth], key[2])
-			v := value{path: strings.Join(path, "."), about: strings.Join(comment, " ")}
-			if v.about == "" && !explained(all, v.path) && !mapping(tree, path) {
+			v := value{path: strings.Join(path, "."), description: strings.Join(comment, " ")}
+			if v.description == "" && !documented(all, v.path) && !isMap(tree, path) {
 				return nil, fmt.Errorf("line %d: %s is explained by no comment", n+1, v.path)
 			}
-			if v.about != "" || mapping(tree, path) && !explained(all, v.path) {
+			if v.description != "" || isMap(tree, path) && !documented(all, v.path) {
 				all = append(all, v)
 			}
 		}
 		comment = nil
 	}
-	return all, describe(all, tree)
+	return all, fillDefaults(all, tree)
 }
 
-// explained says whether a value above the path has a comment of its own and so
+// documented says whether a value above the path has a comment of its own and so
 // speaks for it.
-func explained(all []value, path string) bool {
+func documented(all []value, path string) bool {
 	for _, v := range all {
-		if v.about != "" && strings.HasPrefix(path, v.path+".") {
+		if v.description != "" && strings.HasPrefix(path, v.path+".") {
 			return true
 		}
 	}
 	return false
 }
 
-func mapping(tree map[string]any, path []string) bool {
-	_, ok := at(tree, path).(map[string]any)
+func isMap(tree map[string]any, path []string) bool {
+	_, ok := lookup(tree, path).(map[string]any)
 	return ok
 }
 
-func at(tree map[string]any, path []string) any {
+func lookup(tree map[string]any, path []string) any {
 	var here any = tree
 	for _, key := range path {
 		m, ok := here.(map[string]any)
@@ -106,18 +106,18 @@ func at(tree map[string]any, path []string) any {
 	return here
 }
 
-// describe finds the groups, and the defaults of all else.
-func describe(all []value, tree map[string]any) error {
+// fillDefaults finds the groups, and the defaults of all else.
+func fillDefaults(all []value, tree map[string]any) error {
 	for i := range all {
 		v := &all[i]
 		for _, other := range all {
 			v.group = v.group || strings.HasPrefix(other.path, v.path+".")
 		}
-		text, err := json.Marshal(at(tree, strings.Split(v.path, ".")))
+		text, err := json.Marshal(lookup(tree, strings.Split(v.path, ".")))
 		if err != nil {
 			return err
 		}
-		v.byDefault = string(text)
+		v.defaultJSON = string(text)
 	}
 	return nil
 }
@@ -140,12 +140,12 @@ func valuesPage(values []value) string {
 			continue
 		}
 		fmt.Fprintf(&b, "\n## %s\n\n", v.path)
-		if v.about != "" {
-			b.WriteString(v.about + "\n\n")
+		if v.description != "" {
+			b.WriteString(v.description + "\n\n")
 		}
 		var below []value
 		for _, other := range values[i+1:] {
-			if strings.HasPrefix(other.path, v.path+".") && (!other.group || other.about != "") {
+			if strings.HasPrefix(other.path, v.path+".") && (!other.group || other.description != "") {
 				below = append(below, other)
 			}
 		}
@@ -159,10 +159,10 @@ func valuesPage(values []value) string {
 func valueTable(b *strings.Builder, values []value) {
 	table(b, "Value", "Default", "What it is")
 	for _, v := range values {
-		text := code(v.byDefault)
+		text := code(v.defaultJSON)
 		if v.group {
 			text = ""
 		}
-		row(b, code(v.path), text, v.about)
+		row(b, code(v.path), text, v.description)
 	}
 }

@@ -31,7 +31,7 @@ func Handler(client interface {
 		case query.Get("sendInitialEvents") == "true":
 			respond(w, nil, apierrors.NewInvalid(schema.GroupKind{Kind: "ListOptions"}, "", nil))
 		case query.Get("watch") == "true" || query.Get("watch") == "1":
-			follow(w, r, pods, options)
+			streamWatch(w, r, pods, options)
 		default:
 			l, err := pods.List(r.Context(), options)
 			if err == nil {
@@ -44,7 +44,7 @@ func Handler(client interface {
 	mux.HandleFunc("GET /api/v1/namespaces/{namespace}/pods", list)
 	mux.HandleFunc("GET /api/v1/namespaces/{namespace}/pods/{name}", func(w http.ResponseWriter, r *http.Request) {
 		p, err := client.CoreV1().Pods(r.PathValue("namespace")).Get(r.Context(), r.PathValue("name"), metav1.GetOptions{})
-		respond(w, typed(p), err)
+		respond(w, withTypeMeta(p), err)
 	})
 	mux.HandleFunc("PATCH /api/v1/namespaces/{namespace}/pods/{name}", func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
@@ -54,12 +54,12 @@ func Handler(client interface {
 		}
 		p, err := client.CoreV1().Pods(r.PathValue("namespace")).Patch(r.Context(), r.PathValue("name"),
 			types.PatchType(r.Header.Get("Content-Type")), body, metav1.PatchOptions{})
-		respond(w, typed(p), err)
+		respond(w, withTypeMeta(p), err)
 	})
 	return mux
 }
 
-func typed(p *corev1.Pod) *corev1.Pod {
+func withTypeMeta(p *corev1.Pod) *corev1.Pod {
 	if p != nil {
 		p.TypeMeta = metav1.TypeMeta{Kind: "Pod", APIVersion: "v1"}
 	}
@@ -81,8 +81,8 @@ func respond(w http.ResponseWriter, obj runtime.Object, err error) {
 	_ = json.NewEncoder(w).Encode(obj) // a client that went away needs no answer
 }
 
-// follow streams a watch until the client goes.
-func follow(w http.ResponseWriter, r *http.Request, pods typedcorev1.PodInterface, o metav1.ListOptions) {
+// streamWatch streams a watch until the client goes.
+func streamWatch(w http.ResponseWriter, r *http.Request, pods typedcorev1.PodInterface, o metav1.ListOptions) {
 	events, err := pods.Watch(r.Context(), o)
 	if err != nil {
 		respond(w, nil, err)
@@ -103,7 +103,7 @@ func follow(w http.ResponseWriter, r *http.Request, pods typedcorev1.PodInterfac
 				return
 			}
 			if p, isPod := e.Object.(*corev1.Pod); isPod {
-				e.Object = typed(p.DeepCopy())
+				e.Object = withTypeMeta(p.DeepCopy())
 			}
 			doc := struct {
 				Type   string         `json:"type"`

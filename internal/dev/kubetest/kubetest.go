@@ -131,7 +131,7 @@ func (s *server) update(action clienttesting.Action) (bool, runtime.Object, erro
 func (s *server) patch(action clienttesting.Action) (bool, runtime.Object, error) {
 	a, ok := action.(clienttesting.PatchAction)
 	if ok && a.GetPatchType() == types.JSONPatchType {
-		handled, p, err := s.replace(a.GetNamespace(), a.GetName(), func(now *corev1.Pod) (*corev1.Pod, error) { return jsonPatch(now, a.GetPatch()) })
+		handled, p, err := s.replace(a.GetNamespace(), a.GetName(), func(current *corev1.Pod) (*corev1.Pod, error) { return jsonPatch(current, a.GetPatch()) })
 		if apierrors.IsBadRequest(err) { // as the API server reports a patch that does not apply
 			err = apierrors.NewGenericServerResponse(http.StatusUnprocessableEntity, "", schema.GroupResource{}, "", err.Error(), 0, false)
 		}
@@ -140,8 +140,8 @@ func (s *server) patch(action clienttesting.Action) (bool, runtime.Object, error
 	if !ok || a.GetPatchType() != types.MergePatchType {
 		return true, nil, errors.New("kubetest: merge patches and JSON patches only")
 	}
-	return s.replace(a.GetNamespace(), a.GetName(), func(now *corev1.Pod) (*corev1.Pod, error) {
-		return merge(now, a.GetPatch())
+	return s.replace(a.GetNamespace(), a.GetName(), func(current *corev1.Pod) (*corev1.Pod, error) {
+		return merge(current, a.GetPatch())
 	})
 }
 
@@ -153,21 +153,21 @@ func (s *server) replace(namespace, name string, change func(*corev1.Pod) (*core
 	if err != nil {
 		return true, nil, err
 	}
-	now, ok := obj.(*corev1.Pod)
+	current, ok := obj.(*corev1.Pod)
 	if !ok {
 		return true, nil, fmt.Errorf("kubetest: %T is no pod", obj)
 	}
-	p, err := change(now)
+	p, err := change(current)
 	switch {
 	case err != nil:
 		return true, nil, apierrors.NewBadRequest(err.Error())
-	case p.ResourceVersion != "" && p.ResourceVersion != now.ResourceVersion:
+	case p.ResourceVersion != "" && p.ResourceVersion != current.ResourceVersion:
 		return true, nil, apierrors.NewConflict(podsResource().GroupResource(), name, errors.New("the object has been modified"))
-	case p.UID != "" && p.UID != now.UID:
+	case p.UID != "" && p.UID != current.UID:
 		return true, nil, apierrors.NewInvalid(corev1.SchemeGroupVersion.WithKind("Pod").GroupKind(), name,
 			field.ErrorList{field.Invalid(field.NewPath("metadata", "uid"), p.UID, "field is immutable")})
 	}
-	p.UID = now.UID
+	p.UID = current.UID
 	p = s.next(p, namespace)
 	if err := s.objects.Update(podsResource(), p, namespace); err != nil {
 		return true, nil, err
@@ -191,7 +191,7 @@ func (s *server) list(action clienttesting.Action) (bool, runtime.Object, error)
 	}
 	some := &corev1.PodList{ListMeta: all.ListMeta}
 	for _, p := range all.Items {
-		if selects(a.GetListRestrictions().Fields, &p) {
+		if matches(a.GetListRestrictions().Fields, &p) {
 			some.Items = append(some.Items, p)
 		}
 	}
@@ -209,11 +209,11 @@ func (s *server) watch(action clienttesting.Action) (bool, watch.Interface, erro
 	}
 	return true, watch.Filter(w, func(e watch.Event) (watch.Event, bool) {
 		p, ok := e.Object.(*corev1.Pod)
-		return e, !ok || selects(a.WatchRestrictions.Fields, p)
+		return e, !ok || matches(a.WatchRestrictions.Fields, p)
 	}), nil
 }
 
-func selects(selector fields.Selector, p *corev1.Pod) bool {
+func matches(selector fields.Selector, p *corev1.Pod) bool {
 	return selector == nil || selector.Matches(fields.Set{
 		"metadata.name": p.Name, "metadata.namespace": p.Namespace, "spec.nodeName": p.Spec.NodeName,
 	})

@@ -21,10 +21,10 @@ func (n *Node) Enroll() error {
 	n.mu.Lock()
 	containers := slices.Clone(n.containers)
 	n.mu.Unlock()
-	of := make(map[string]*core, len(containers))
+	byNamespace := make(map[string]*sharedContainer, len(containers))
 	for _, c := range containers {
-		if !c.ended() { // its namespace's number may be another's by now
-			of[c.pidNS] = c
+		if !c.exited() { // its namespace's number may be another's by now
+			byNamespace[c.pidNS] = c
 		}
 	}
 	entries, err := os.ReadDir("/proc")
@@ -37,7 +37,7 @@ func (n *Node) Enroll() error {
 		if err != nil {
 			continue
 		}
-		if c := containerOf(pid, of); c != nil {
+		if c := containerOf(pid, byNamespace); c != nil {
 			errs = append(errs, c.enroll(pid))
 		}
 	}
@@ -47,7 +47,7 @@ func (n *Node) Enroll() error {
 // containerOf finds the container by the pid namespace that it was started in, or
 // by one that the process's lies in: any user may make those. nil for a process
 // that is none's, or has ended.
-func containerOf(pid int, of map[string]*core) *core {
+func containerOf(pid int, byNamespace map[string]*sharedContainer) *sharedContainer {
 	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/pid", pid))
 	if err != nil {
 		return nil
@@ -58,7 +58,7 @@ func containerOf(pid int, of map[string]*core) *core {
 		if err != nil {
 			return nil
 		}
-		if c := of[name]; c != nil {
+		if c := byNamespace[name]; c != nil {
 			return c
 		}
 		// EPERM where the namespace above is not beneath ours (ioctl_ns(2)).
@@ -71,7 +71,7 @@ func containerOf(pid int, of map[string]*core) *core {
 	}
 }
 
-func (c *core) ended() bool {
+func (c *sharedContainer) exited() bool {
 	select {
 	case <-c.done:
 		return true
@@ -81,10 +81,10 @@ func (c *core) ended() bool {
 }
 
 // enroll marks the process unless it is, or has ended.
-func (c *core) enroll(pid int) error {
+func (c *sharedContainer) enroll(pid int) error {
 	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 	if err == nil && string(line) != c.cgroupLine() {
-		err = c.mark(pid)
+		err = c.bindCgroupFile(pid)
 	}
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) {
 		return nil
@@ -93,26 +93,28 @@ func (c *core) enroll(pid int) error {
 }
 
 // cgroupFile is what the processes of the container have for a cgroup.
-func (c *core) cgroupFile() string { return filepath.Join(c.node.Dir, "run", c.id+".cgroup") }
+func (c *sharedContainer) cgroupFile() string {
+	return filepath.Join(c.node.Dir, "run", c.id+".cgroup")
+}
 
 // cgroupLine is what they would have on a node with containerd and the systemd
 // driver.
-func (c *core) cgroupLine() string {
+func (c *sharedContainer) cgroupLine() string {
 	return fmt.Sprintf("0::/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-pod%s.slice/cri-containerd-%s.scope\n",
 		strings.ReplaceAll(c.pod, "-", "_"), c.id)
 }
 
-// describe writes the container's line, once, before any process shows it: a
+// writeCgroupFile writes the container's line, once, before any process shows it: a
 // reader never finds half of it.
-func (c *core) describe() error {
+func (c *sharedContainer) writeCgroupFile() error {
 	return os.WriteFile(c.cgroupFile(), []byte(c.cgroupLine()), 0o444)
 }
 
-// mark shows that line for a process, in the agent's view alone: the file is
+// bindCgroupFile shows that line for a process, in the agent's view alone: the file is
 // bound over /proc/<pid>/cgroup in the agent's own namespace. The machine's
 // cgroups are not touched, and the mount goes with the process, because its
 // directory in /proc does.
-func (c *core) mark(pid int) error {
+func (c *sharedContainer) bindCgroupFile(pid int) error {
 	on := fmt.Sprintf("/proc/%d/cgroup", pid)
 	return mountAll([]mountStep{
 		{from: c.cgroupFile(), on: on, flags: unix.MS_BIND},
@@ -120,19 +122,19 @@ func (c *core) mark(pid int) error {
 	})
 }
 
-// markInner marks the process that the container names by the pid inner, and
+// bindCgroupFileInner marks the process that the container names by the pid inner, and
 // answers the agent's name for it.
-func (c *core) markInner(inner int) (int, error) {
+func (c *sharedContainer) bindCgroupFileInner(inner int) (int, error) {
 	pid, err := c.outerPID(inner)
 	if err != nil {
 		return 0, err
 	}
-	return pid, c.mark(pid)
+	return pid, c.bindCgroupFile(pid)
 }
 
 // outerPID looks for the process of the container's pid namespace that has the
 // pid inner there.
-func (c *core) outerPID(inner int) (int, error) {
+func (c *sharedContainer) outerPID(inner int) (int, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return 0, err
@@ -147,16 +149,16 @@ func (c *core) outerPID(inner int) (int, error) {
 			continue
 		}
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-		if err == nil && innermost(string(status)) == fmt.Sprint(inner) {
+		if err == nil && innermostPID(string(status)) == fmt.Sprint(inner) {
 			return pid, nil
 		}
 	}
-	return 0, fmt.Errorf("process %d of the container: %w", inner, ErrEnded)
+	return 0, fmt.Errorf("process %d of the container: %w", inner, ErrExited)
 }
 
-// innermost is the last number of the NSpid line: the pid that a process has in
+// innermostPID is the last number of the NSpid line: the pid that a process has in
 // its own pid namespace.
-func innermost(status string) string {
+func innermostPID(status string) string {
 	for line := range strings.Lines(status) {
 		if pids, ok := strings.CutPrefix(line, "NSpid:"); ok {
 			fields := strings.Fields(pids)

@@ -38,15 +38,15 @@ type ContainerOptions struct {
 // long as the kernel blocks them, and fail with ErrEnded once the container has
 // ended; the errors of the kernel carry their errno.
 type Container struct {
-	core *core
-	via  string    // the helper that runs the operations, "" for the first process
-	user *identity // whose helper that is, where it is started on first use
+	shared *sharedContainer
+	via    string    // the helper that runs the operations, "" for the first process
+	user   *identity // whose helper that is, where it is started on first use
 }
 
 type identity struct{ uid, gid int }
 
-// core is what the views of one container share.
-type core struct {
+// sharedContainer is what the views of one container share.
+type sharedContainer struct {
 	node  *Node
 	pod   string
 	id    string
@@ -71,8 +71,8 @@ func (p *Pod) StartContainer(o ContainerOptions) (*Container, error) {
 	if o.MountPath == "" {
 		o.MountPath = DefaultMountPath
 	}
-	c := &core{node: p.node, pod: p.UID, id: o.ID, done: make(chan struct{}), helpers: map[string]int{}}
-	if err := c.describe(); err != nil {
+	c := &sharedContainer{node: p.node, pod: p.UID, id: o.ID, done: make(chan struct{}), helpers: map[string]int{}}
+	if err := c.writeCgroupFile(); err != nil {
 		return nil, fmt.Errorf("pod %s: starting a container: %w", p.UID, err)
 	}
 	if err := c.start(o.UserNS); err != nil {
@@ -82,18 +82,18 @@ func (p *Pod) StartContainer(o ContainerOptions) (*Container, error) {
 	if !o.Sandbox {
 		root.Volume = p.VolumePath()
 	}
-	err := c.mark(c.pid)
+	err := c.bindCgroupFile(c.pid)
 	if err == nil {
 		_, err = c.first.call(request{Op: opRootfs, Rootfs: &root})
 	}
 	if err != nil {
 		return nil, fmt.Errorf("pod %s: starting a container: %w", p.UID, errors.Join(err, c.stop()))
 	}
-	return &Container{core: c}, nil
+	return &Container{shared: c}, nil
 }
 
 // start starts the container's first process, which waits for its rootfs.
-func (c *core) start(userNS bool) error {
+func (c *sharedContainer) start(userNS bool) error {
 	ours, theirs, err := socketPair(unix.SOCK_STREAM)
 	if err != nil {
 		return err
@@ -118,9 +118,9 @@ func (c *core) start(userNS bool) error {
 	return nil
 }
 
-func (c *core) stop() error {
+func (c *sharedContainer) stop() error {
 	_, err := c.node.host.call(request{Op: opKill, Handle: c.pid})
-	if errors.Is(err, ErrEnded) {
+	if errors.Is(err, ErrExited) {
 		err = nil
 	}
 	if err == nil {
@@ -135,16 +135,16 @@ func (c *core) stop() error {
 // do runs req in the process that this view stands for.
 func (c *Container) do(req request) (response, error) {
 	if c.user != nil {
-		if err := c.core.startUser(c.via, *c.user); err != nil {
-			return response{}, c.core.errorf(err)
+		if err := c.shared.startUser(c.via, *c.user); err != nil {
+			return response{}, c.shared.errorf(err)
 		}
 	}
 	req.Via = c.via
-	resp, err := c.core.first.call(req)
-	return resp, c.core.errorf(err)
+	resp, err := c.shared.first.call(req)
+	return resp, c.shared.errorf(err)
 }
 
-func (c *core) errorf(err error) error {
+func (c *sharedContainer) errorf(err error) error {
 	if err == nil {
 		return nil
 	}
@@ -152,7 +152,7 @@ func (c *core) errorf(err error) error {
 }
 
 // startUser starts the helper that runs as u, once.
-func (c *core) startUser(via string, u identity) error {
+func (c *sharedContainer) startUser(via string, u identity) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, ok := c.helpers[via]; ok {
@@ -163,7 +163,7 @@ func (c *core) startUser(via string, u identity) error {
 
 // spawn starts a helper, to be reached by via, and puts it into the Pod's cgroup.
 // c.mu is held.
-func (c *core) spawn(via string, req request) error {
+func (c *sharedContainer) spawn(via string, req request) error {
 	req.To = filepath.Base(via)
 	if dir := filepath.Dir(via); dir != "." {
 		req.Via = dir
@@ -172,7 +172,7 @@ func (c *core) spawn(via string, req request) error {
 	if err != nil {
 		return err
 	}
-	pid, err := c.markInner(resp.N)
+	pid, err := c.bindCgroupFileInner(resp.N)
 	if err != nil {
 		return err
 	}
@@ -181,40 +181,40 @@ func (c *core) spawn(via string, req request) error {
 }
 
 // ID is the container's id.
-func (c *Container) ID() string { return c.core.id }
+func (c *Container) ID() string { return c.shared.id }
 
 // PID is the pid of the container's first process, or of the process that the
 // view runs its operations in, once there is one. It is the agent's and the
 // host's name for it, not the container's own.
 func (c *Container) PID() int {
-	c.core.mu.Lock()
-	defer c.core.mu.Unlock()
-	if pid, ok := c.core.helpers[c.via]; ok {
+	c.shared.mu.Lock()
+	defer c.shared.mu.Unlock()
+	if pid, ok := c.shared.helpers[c.via]; ok {
 		return pid
 	}
-	return c.core.pid
+	return c.shared.pid
 }
 
 // Done is closed when the container has ended, whoever ended it, and nothing of
 // it runs any more.
-func (c *Container) Done() <-chan struct{} { return c.core.done }
+func (c *Container) Done() <-chan struct{} { return c.shared.done }
 
 // Stop kills every process of the container and waits until they are gone. To
 // stop one that has ended is no error.
-func (c *Container) Stop() error { return c.core.errorf(c.core.stop()) }
+func (c *Container) Stop() error { return c.shared.errorf(c.shared.stop()) }
 
 // AsUser is the container as a process of uid and gid sees it that has no other
 // group and, unless uid is 0, no capability. The process is started at the first
 // operation.
 func (c *Container) AsUser(uid, gid int) *Container {
 	u := identity{uid, gid}
-	return &Container{core: c.core, via: strconv.Itoa(uid) + ":" + strconv.Itoa(gid), user: &u}
+	return &Container{shared: c.shared, via: strconv.Itoa(uid) + ":" + strconv.Itoa(gid), user: &u}
 }
 
 // Mounts is the mount table as this process of the container sees it.
 func (c *Container) Mounts() ([]mnt.Mount, error) {
 	ms, err := mountsOf(c.PID())
-	return ms, c.core.errorf(err)
+	return ms, c.shared.errorf(err)
 }
 
 // The user that a sandbox runs as.
@@ -228,7 +228,7 @@ const pinName = "pin"
 // Pinned is the container as the process that PinPrivate started sees it.
 func (c *Container) Pinned() *Container {
 	v := c.AsUser(sandboxUID, sandboxGID)
-	return &Container{core: c.core, via: v.via + "/" + pinName}
+	return &Container{shared: c.shared, via: v.via + "/" + pinName}
 }
 
 // PinPrivate does what any user can do to keep a mount: uid 1000, without a
@@ -239,11 +239,11 @@ func (c *Container) Pinned() *Container {
 func (c *Container) PinPrivate(path string) error {
 	user := c.AsUser(sandboxUID, sandboxGID)
 	pinned := c.Pinned()
-	if err := c.core.startUser(user.via, *user.user); err != nil {
-		return c.core.errorf(err)
+	if err := c.shared.startUser(user.via, *user.user); err != nil {
+		return c.shared.errorf(err)
 	}
-	if err := c.core.startPin(pinned.via); err != nil {
-		return c.core.errorf(err)
+	if err := c.shared.startPin(pinned.via); err != nil {
+		return c.shared.errorf(err)
 	}
 	_, err := pinned.do(request{Op: opPrivate, Path: "/"})
 	if err == nil {
@@ -255,7 +255,7 @@ func (c *Container) PinPrivate(path string) error {
 	return nil
 }
 
-func (c *core) startPin(via string) error {
+func (c *sharedContainer) startPin(via string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, ok := c.helpers[via]; ok {
@@ -269,9 +269,9 @@ func (c *Container) PinRead(path string) ([]byte, error) { return c.Pinned().Rea
 
 // Unpin ends the process of PinPrivate, and its namespaces with it.
 func (c *Container) Unpin() error {
-	_, err := c.AsUser(sandboxUID, sandboxGID).do(request{Op: opEnd, To: pinName})
-	c.core.mu.Lock()
-	defer c.core.mu.Unlock()
-	delete(c.core.helpers, c.Pinned().via)
+	_, err := c.AsUser(sandboxUID, sandboxGID).do(request{Op: opKillHelper, To: pinName})
+	c.shared.mu.Lock()
+	defer c.shared.mu.Unlock()
+	delete(c.shared.helpers, c.Pinned().via)
 	return err
 }

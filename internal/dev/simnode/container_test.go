@@ -115,7 +115,7 @@ func TestAContainerHoldsNothingThatNoMountTableShows(t *testing.T) {
 		devs[mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}] = true
 	}
 	finder := procs.New("/proc")
-	ps, err := finder.Of(podUID)
+	ps, err := finder.List(podUID)
 	check(t, err)
 	if len(ps) < 2 {
 		t.Fatalf("the Pod has %d processes, want the container's first and its user's", len(ps))
@@ -126,10 +126,10 @@ func TestAContainerHoldsNothingThatNoMountTableShows(t *testing.T) {
 	for _, m := range own {
 		shown[m.ID] = true
 	}
-	uses, err := finder.Using(t.Context(), ps, devs, shown)
+	uses, err := finder.FindUses(t.Context(), ps, devs, shown)
 	check(t, err)
 	for _, u := range uses {
-		t.Errorf("process %d has a %s that no mount table shows", u.PID, u.What)
+		t.Errorf("process %d has a %s that no mount table shows", u.PID, u.Description)
 	}
 }
 
@@ -282,7 +282,7 @@ func TestAPinKeepsWhatEverybodyElseHasLost(t *testing.T) {
 		t.Errorf("the pin has %+v", got)
 	}
 	check(t, c.Unpin())
-	if _, err := c.PinRead("/mnt/datalayer/t/f"); !errors.Is(err, simnode.ErrEnded) {
+	if _, err := c.PinRead("/mnt/datalayer/t/f"); !errors.Is(err, simnode.ErrExited) {
 		t.Errorf("after its end the pin answers: %v", err)
 	}
 }
@@ -323,7 +323,7 @@ func TestAnOperationThatHangsDelaysNoOther(t *testing.T) {
 		read(t, c, "/mnt/datalayer/t/f", "content of a")
 	}
 	check(t, c.Stop())
-	if err := <-hung; !errors.Is(err, simnode.ErrEnded) {
+	if err := <-hung; !errors.Is(err, simnode.ErrExited) {
 		t.Errorf("the operation of a stopped container ends with %v", err)
 	}
 }
@@ -339,7 +339,7 @@ func TestAContainerThatIsKilledTakesItsProcessesAlong(t *testing.T) {
 	for pid, fd := range fds {
 		awaitEnd(t, pid, fd)
 	}
-	if _, err := c.ReadDir("/"); !errors.Is(err, simnode.ErrEnded) {
+	if _, err := c.ReadDir("/"); !errors.Is(err, simnode.ErrExited) {
 		t.Errorf("it answers: %v", err)
 	}
 	check(t, c.Stop())

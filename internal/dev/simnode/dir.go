@@ -23,18 +23,18 @@ const (
 // makeDir makes the directory that the node is mounted on, and a temporary one
 // where none is named. That one is locked for as long as the process has lock:
 // to others it is an empty folder.
-func makeDir(dir string) (path string, made bool, lock *os.File, err error) {
+func makeDir(dir string) (path string, created bool, lock *os.File, err error) {
 	if dir == "" {
-		sweep(os.TempDir())
+		removeStaleDirs(os.TempDir())
 		if dir, err = os.MkdirTemp("", dirPrefix); err != nil {
 			return "", false, nil, err
 		}
-		made = true
+		created = true
 		if lock, err = lockDir(dir); err != nil {
 			return "", false, nil, errors.Join(err, os.Remove(dir))
 		}
 	} else if err = os.Mkdir(dir, 0o755); err == nil {
-		made = true
+		created = true
 	} else if !errors.Is(err, fs.ErrExist) {
 		return "", false, nil, err
 	}
@@ -42,7 +42,7 @@ func makeDir(dir string) (path string, made bool, lock *os.File, err error) {
 	if path, err = filepath.Abs(dir); err == nil {
 		path, err = filepath.EvalSymlinks(path)
 	}
-	return path, made, lock, err
+	return path, created, lock, err
 }
 
 // lockDir takes the lock that ends with the process, however that ends.
@@ -58,12 +58,12 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// sweep removes the folders that nodes left in temp because their program was
+// removeStaleDirs removes the folders that nodes left in temp because their program was
 // killed. Their mounts went with it. A node that runs is mounted in a namespace
 // of its own, and rmdir here would take it from there (since Linux 3.18), so a
 // folder that is locked is left alone. Nothing that is in a folder is removed,
 // and what cannot be removed stays: it is in nobody's way.
-func sweep(temp string) {
+func removeStaleDirs(temp string) {
 	entries, err := os.ReadDir(temp)
 	if err != nil {
 		return

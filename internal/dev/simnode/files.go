@@ -26,15 +26,15 @@ func fileOperations() map[string]handler {
 			data, err := os.ReadFile(req.Path)
 			return response{Data: data}, err
 		},
-		opWrite:   only(func(req request) error { return os.WriteFile(req.Path, req.Data, fs.FileMode(req.Mode)) }),
+		opWrite:   noResult(func(req request) error { return os.WriteFile(req.Path, req.Data, fs.FileMode(req.Mode)) }),
 		opReadDir: readDir,
 		opStat:    stat,
-		opChmod:   only(func(req request) error { return os.Chmod(req.Path, fs.FileMode(req.Mode)) }),
-		opSymlink: only(func(req request) error { return os.Symlink(req.Path, req.To) }),
-		opMkdir:   only(func(req request) error { return os.Mkdir(req.Path, fs.FileMode(req.Mode)) }),
-		opRemove:  only(func(req request) error { return os.Remove(req.Path) }),
-		opDevice:  only(openDevice),
-		opChdir:   only(func(req request) error { return os.Chdir(req.Path) }),
+		opChmod:   noResult(func(req request) error { return os.Chmod(req.Path, fs.FileMode(req.Mode)) }),
+		opSymlink: noResult(func(req request) error { return os.Symlink(req.Path, req.To) }),
+		opMkdir:   noResult(func(req request) error { return os.Mkdir(req.Path, fs.FileMode(req.Mode)) }),
+		opRemove:  noResult(func(req request) error { return os.Remove(req.Path) }),
+		opDevice:  noResult(openDevice),
+		opChdir:   noResult(func(req request) error { return os.Chdir(req.Path) }),
 	}
 }
 
@@ -71,7 +71,7 @@ func openDevice(req request) error {
 	return f.Close()
 }
 
-func (w *worker) keep(h held) response {
+func (w *worker) addHeld(h held) response {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.last++
@@ -79,7 +79,7 @@ func (w *worker) keep(h held) response {
 	return response{N: w.last}
 }
 
-func (w *worker) heldBy(handle int) (held, error) {
+func (w *worker) lookupHeld(handle int) (held, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	h, ok := w.held[handle]
@@ -98,7 +98,7 @@ func (w *worker) hold(req request) (response, error) {
 	if err != nil {
 		return response{}, err
 	}
-	return w.keep(held{file: f}), nil
+	return w.addHeld(held{file: f}), nil
 }
 
 // mapFile maps a file and closes it: the mapping alone holds the mount.
@@ -116,11 +116,11 @@ func (w *worker) mapFile(req request) (response, error) {
 	if err != nil {
 		return response{}, &fs.PathError{Op: "mmap", Path: req.Path, Err: err}
 	}
-	return w.keep(held{mapping: m}), nil
+	return w.addHeld(held{mapping: m}), nil
 }
 
 func (w *worker) heldRead(req request) (response, error) {
-	h, err := w.heldBy(req.Handle)
+	h, err := w.lookupHeld(req.Handle)
 	if err != nil {
 		return response{}, err
 	}
@@ -136,7 +136,7 @@ func (w *worker) heldRead(req request) (response, error) {
 }
 
 func (w *worker) heldWrite(req request) error {
-	h, err := w.heldBy(req.Handle)
+	h, err := w.lookupHeld(req.Handle)
 	if err != nil {
 		return err
 	}
@@ -148,7 +148,7 @@ func (w *worker) heldWrite(req request) error {
 }
 
 func (w *worker) drop(req request) error {
-	h, err := w.heldBy(req.Handle)
+	h, err := w.lookupHeld(req.Handle)
 	if err != nil {
 		return err
 	}

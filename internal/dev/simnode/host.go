@@ -33,13 +33,13 @@ func newHost(descriptors *os.File) *host {
 
 func (h *host) operations() map[string]handler {
 	return map[string]handler{
-		opBoot:     only(boot),
-		opSetUp:    only(setUpVolume),
-		opWalk:     only(chownWalk),
+		opBoot:     noResult(boot),
+		opSetUp:    noResult(setUpVolume),
+		opWalk:     noResult(chownWalk),
 		opTearDown: tearDownVolume,
 		opStart:    h.start,
-		opKill:     only(h.kill),
-		opWait:     only(h.wait),
+		opKill:     noResult(h.kill),
+		opWait:     noResult(h.wait),
 	}
 }
 
@@ -96,7 +96,7 @@ func (h *host) container(pid int) (*child, error) {
 	if c := h.containers[pid]; c != nil {
 		return c, nil
 	}
-	return nil, fmt.Errorf("process %d is no container's: %w", pid, ErrEnded)
+	return nil, fmt.Errorf("process %d is no container's: %w", pid, ErrExited)
 }
 
 func (h *host) kill(req request) error {

@@ -35,7 +35,7 @@ func below(ms []mnt.Mount, dir string) []mnt.Mount {
 	})
 }
 
-var errParent = errors.New("mounts stand beneath it")
+var errHasSubmounts = errors.New("mounts stand beneath it")
 
 // unmountBelow takes the mounts at and below dir out of our namespace, leaves
 // first. Each round reads the table anew: with one mount its copies elsewhere in
@@ -58,7 +58,7 @@ func unmountBelow(dir string) error {
 		progress := false
 		var stuck []string
 		for _, m := range slices.Backward(ms) {
-			err := errParent
+			err := errHasSubmounts
 			if !parents[m.ID] {
 				err = unmountExactly(m)
 			}

@@ -46,17 +46,17 @@ type Node struct {
 	Root    string // the agent's own directory, plain and empty
 	Claim   string // the shared filesystem claim, a tmpfs of its own
 
-	madeDir bool
-	lock    *os.File // says to others that a temporary Dir is in use
-	proc    *child
-	host    *client
+	createdDir bool
+	lock       *os.File // says to others that a temporary Dir is in use
+	proc       *child
+	host       *client
 	// starting keeps the descriptor that is sent together with the request that
 	// it belongs to.
 	starting    sync.Mutex
 	descriptors *os.File
 
 	mu         sync.Mutex
-	containers []*core
+	containers []*sharedContainer
 	closed     bool
 }
 
@@ -77,8 +77,8 @@ func (n *Node) start(o Options) error {
 	if !in {
 		return errors.New("this process is not in a mount namespace of its own: call simnode.Enter first")
 	}
-	dir, made, lock, err := makeDir(o.Dir)
-	n.madeDir, n.lock = made, lock
+	dir, created, lock, err := makeDir(o.Dir)
+	n.createdDir, n.lock = created, lock
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func (n *Node) mount(dir string, private bool) error {
 		{from: "node", on: dir, fstype: "tmpfs", data: "mode=0755"},
 		{on: dir, flags: unix.MS_SHARED},
 	}); err != nil {
-		if n.madeDir {
+		if n.createdDir {
 			err = errors.Join(err, os.Remove(dir))
 		}
 		return err
@@ -190,16 +190,16 @@ func (n *Node) startProcess(sock *os.File, req request) (pid int, err error) {
 	return resp.N, err
 }
 
-func (n *Node) add(c *core) {
+func (n *Node) add(c *sharedContainer) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.containers = append(n.containers, c)
 }
 
-func (n *Node) remove(c *core) {
+func (n *Node) remove(c *sharedContainer) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.containers = slices.DeleteFunc(n.containers, func(o *core) bool { return o == c })
+	n.containers = slices.DeleteFunc(n.containers, func(o *sharedContainer) bool { return o == c })
 }
 
 // Close ends the containers and the host, and takes every mount below Dir away,
@@ -230,7 +230,7 @@ func (n *Node) Close() error {
 		return errors.Join(errs...)
 	}
 	errs = append(errs, unmountBelow(n.Dir))
-	if n.madeDir {
+	if n.createdDir {
 		errs = append(errs, os.Remove(n.Dir))
 	}
 	if err := errors.Join(errs...); err != nil {

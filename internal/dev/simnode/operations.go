@@ -76,14 +76,14 @@ func (c *Container) OpenDevice(path string) error {
 // the mount honours it.
 func (c *Container) Exec(argv ...string) (exit int, output string, err error) {
 	if len(argv) == 0 {
-		return 0, "", c.core.errorf(errors.New("exec without a program"))
+		return 0, "", c.shared.errorf(errors.New("exec without a program"))
 	}
 	resp, err := c.do(request{Op: opPrepare, Argv: argv})
 	if err != nil {
 		return 0, "", err
 	}
-	if _, err := c.core.markInner(resp.N); err != nil {
-		return 0, "", c.core.errorf(err)
+	if _, err := c.shared.bindCgroupFileInner(resp.N); err != nil {
+		return 0, "", c.shared.errorf(err)
 	}
 	resp, err = c.do(request{Op: opExec, Argv: argv, Handle: resp.N})
 	return resp.N, resp.Text, err

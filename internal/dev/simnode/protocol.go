@@ -13,8 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrEnded is returned by every operation of a process that has ended.
-var ErrEnded = errors.New("the process has ended")
+// ErrExited is returned by every operation of a process that has ended.
+var ErrExited = errors.New("the process has ended")
 
 // request is one line of JSON on a process's socket. A process answers requests
 // in any order and each on a thread of its own: one that hangs on a dead
@@ -49,15 +49,15 @@ type response struct {
 // remoteError is an error of another process. The errno survives the pipe, so
 // errors.Is(err, unix.EROFS) and errors.Is(err, fs.ErrNotExist) hold.
 type remoteError struct {
-	Errno int    `json:"errno,omitempty"`
-	Ended bool   `json:"ended,omitempty"` // ErrEnded, of a process further on
-	Text  string `json:"text"`
+	Errno  int    `json:"errno,omitempty"`
+	Exited bool   `json:"ended,omitempty"` // ErrEnded, of a process further on
+	Text   string `json:"text"`
 }
 
 func (e *remoteError) Error() string { return e.Text }
 
 // Is passes ErrEnded on.
-func (e *remoteError) Is(target error) bool { return e.Ended && target == ErrEnded }
+func (e *remoteError) Is(target error) bool { return e.Exited && target == ErrExited }
 
 // Unwrap is the errno, nil where there was none.
 func (e *remoteError) Unwrap() error {
@@ -71,7 +71,7 @@ func wireError(err error) *remoteError {
 	if err == nil {
 		return nil
 	}
-	e := &remoteError{Text: err.Error(), Ended: errors.Is(err, ErrEnded)}
+	e := &remoteError{Text: err.Error(), Exited: errors.Is(err, ErrExited)}
 	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		e.Errno = int(errno)
 	}
@@ -104,17 +104,17 @@ func (c *client) receive() {
 			break
 		}
 		c.mu.Lock()
-		answer := c.waiting[resp.ID]
+		reply := c.waiting[resp.ID]
 		delete(c.waiting, resp.ID)
 		c.mu.Unlock()
-		if answer != nil {
-			answer <- resp
+		if reply != nil {
+			reply <- resp
 		}
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, answer := range c.waiting {
-		close(answer)
+	for _, reply := range c.waiting {
+		close(reply)
 	}
 	c.waiting = nil
 }
@@ -122,15 +122,15 @@ func (c *client) receive() {
 // call sends req and waits for its answer, however long that takes. The error
 // is the other process's, or ErrEnded.
 func (c *client) call(req request) (response, error) {
-	answer := make(chan response, 1)
+	reply := make(chan response, 1)
 	c.mu.Lock()
 	if c.waiting == nil {
 		c.mu.Unlock()
-		return response{}, ErrEnded
+		return response{}, ErrExited
 	}
 	c.last++
 	id := c.last
-	c.waiting[id] = answer
+	c.waiting[id] = reply
 	c.mu.Unlock()
 
 	req.ID = id
@@ -141,11 +141,11 @@ func (c *client) call(req request) (response, error) {
 		c.mu.Lock()
 		delete(c.waiting, id)
 		c.mu.Unlock()
-		return response{}, fmt.Errorf("%w: %w", ErrEnded, err)
+		return response{}, fmt.Errorf("%w: %w", ErrExited, err)
 	}
-	resp, ok := <-answer
+	resp, ok := <-reply
 	if !ok {
-		return response{}, ErrEnded
+		return response{}, ErrExited
 	}
 	if resp.Err != nil {
 		return resp, resp.Err
@@ -179,8 +179,8 @@ func serve(sock io.ReadWriter, handle handler) {
 	}
 }
 
-// table hands a request to the operation that it names.
-func table(ops map[string]handler) handler {
+// dispatch hands a request to the operation that it names.
+func dispatch(ops map[string]handler) handler {
 	return func(req request) (response, error) {
 		if op := ops[req.Op]; op != nil {
 			return op(req)
@@ -189,8 +189,8 @@ func table(ops map[string]handler) handler {
 	}
 }
 
-// only makes a handler of an operation whose answer is its error.
-func only(op func(request) error) handler {
+// noResult makes a handler of an operation whose answer is its error.
+func noResult(op func(request) error) handler {
 	return func(req request) (response, error) { return response{}, op(req) }
 }
 

@@ -58,11 +58,11 @@ func run(role string) error {
 	switch role {
 	case roleHost:
 		h := newHost(os.NewFile(socketFD+1, "descriptors"))
-		serve(os.NewFile(socketFD, "socket"), table(h.operations()))
+		serve(os.NewFile(socketFD, "socket"), dispatch(h.operations()))
 	case roleWorker:
 		serve(os.NewFile(socketFD, "socket"), newWorker().handle)
 	case roleExec:
-		return becomeProgram(os.NewFile(socketFD, "socket"))
+		return execProgram(os.NewFile(socketFD, "socket"))
 	case roleWhoami:
 		_, err := fmt.Printf("uid=%d euid=%d gid=%d egid=%d\n", os.Getuid(), os.Geteuid(), os.Getgid(), os.Getegid())
 		return err
@@ -101,7 +101,7 @@ func Enter() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("making the mount namespace private: mount: %w", err)
 	}
-	asFirst()
+	shadowInitMountinfo()
 	ns, err := os.Readlink("/proc/thread-self/ns/mnt")
 	if err != nil {
 		return fmt.Errorf("naming the mount namespace: %w", err)
@@ -109,13 +109,13 @@ func Enter() error {
 	if err := os.Setenv(enteredEnv, ns); err != nil {
 		return err
 	}
-	return fmt.Errorf("executing the program again: exec: %w", syscall.Exec(inNamespace(), os.Args, os.Environ()))
+	return fmt.Errorf("executing the program again: exec: %w", syscall.Exec(executablePath(), os.Args, os.Environ()))
 }
 
-// inNamespace is the running binary by its path, where that still leads to it. By
+// executablePath is the running binary by its path, where that still leads to it. By
 // self it is executed from the mount that it was started from: one of the namespace
 // that was left, of which no table that an agent can read here tells.
-func inNamespace() string {
+func executablePath() string {
 	path, err := os.Executable()
 	if err != nil {
 		return self
@@ -130,10 +130,10 @@ func inNamespace() string {
 	return path
 }
 
-// asFirst shows this process's mount table as that of the machine's first process:
+// shadowInitMountinfo shows this process's mount table as that of the machine's first process:
 // it is what an agent takes for its node's, and the node's is the one made here.
 // Where it cannot be shown, an agent cannot look at it either, and goes without.
-func asFirst() {
+func shadowInitMountinfo() {
 	_ = unix.Mount("/proc/self/mountinfo", "/proc/1/mountinfo", "", unix.MS_BIND, "")
 }
 
@@ -188,9 +188,9 @@ func (c *child) kill() error {
 	return nil
 }
 
-// complaintsBound is how long what an ended process has said is waited for: one that
+// stderrWaitDelay is how long what an ended process has said is waited for: one that
 // it started may have the other end of the pipe.
-const complaintsBound = time.Second
+const stderrWaitDelay = time.Second
 
 // role is a command that runs this binary, or the copy of it at exe, as one of
 // the roles, with its descriptors from socketFD on. label is what ps shows. What it
@@ -202,15 +202,15 @@ func role(exe, name, label string, files ...*os.File) *exec.Cmd {
 		Args:       []string{label},
 		Env:        append(os.Environ(), roleEnv+"="+name),
 		Stderr:     struct{ io.Writer }{os.Stderr},
-		WaitDelay:  complaintsBound,
+		WaitDelay:  stderrWaitDelay,
 		ExtraFiles: files,
 	}
 }
 
-// becomeProgram is roleExec: it waits for the argument vector on sock, so that
+// execProgram is roleExec: it waits for the argument vector on sock, so that
 // its process can be given a cgroup line first, and executes it. What comes back
 // on sock is the error, or the end of the stream once exec has closed it.
-func becomeProgram(sock *os.File) error {
+func execProgram(sock *os.File) error {
 	unix.CloseOnExec(socketFD)
 	var req request
 	if err := json.NewDecoder(sock).Decode(&req); err != nil {

@@ -17,30 +17,30 @@ import (
 
 // Operations of the processes in a container.
 const (
-	opRootfs    = "rootfs"
-	opRead      = "read"
-	opWrite     = "write"
-	opReadDir   = "read-dir"
-	opStat      = "stat"
-	opChmod     = "chmod"
-	opSymlink   = "symlink"
-	opMkdir     = "mkdir"
-	opRemove    = "remove"
-	opDevice    = "device"
-	opChdir     = "chdir"
-	opHold      = "hold"
-	opMap       = "map"
-	opHeldRead  = "held-read"
-	opHeldWrite = "held-write"
-	opDrop      = "drop"
-	opMount     = "mount"
-	opBind      = "bind"
-	opUnmount   = "unmount"
-	opPrivate   = "private"
-	opSpawn     = "spawn"
-	opEnd       = "end"
-	opPrepare   = "exec-prepare"
-	opExec      = "exec"
+	opRootfs     = "rootfs"
+	opRead       = "read"
+	opWrite      = "write"
+	opReadDir    = "read-dir"
+	opStat       = "stat"
+	opChmod      = "chmod"
+	opSymlink    = "symlink"
+	opMkdir      = "mkdir"
+	opRemove     = "remove"
+	opDevice     = "device"
+	opChdir      = "chdir"
+	opHold       = "hold"
+	opMap        = "map"
+	opHeldRead   = "held-read"
+	opHeldWrite  = "held-write"
+	opDrop       = "drop"
+	opMount      = "mount"
+	opBind       = "bind"
+	opUnmount    = "unmount"
+	opPrivate    = "private"
+	opSpawn      = "spawn"
+	opKillHelper = "end"
+	opPrepare    = "exec-prepare"
+	opExec       = "exec"
 )
 
 // worker is roleWorker: a process in a container that does what it is told. The
@@ -78,24 +78,24 @@ func newWorker() *worker {
 	w := &worker{held: map[int]held{}, helpers: map[string]helper{}, prepared: map[int]*program{}}
 	ops := fileOperations()
 	for name, op := range map[string]handler{
-		opRootfs:    only(func(req request) error { return req.Rootfs.enter() }),
-		opMount:     only(mountOne),
-		opBind:      only(bindOne),
-		opUnmount:   only(unmountOne),
-		opPrivate:   only(makePrivate),
-		opHold:      w.hold,
-		opMap:       w.mapFile,
-		opHeldRead:  w.heldRead,
-		opHeldWrite: only(w.heldWrite),
-		opDrop:      only(w.drop),
-		opSpawn:     w.spawn,
-		opEnd:       only(w.end),
-		opPrepare:   w.prepare,
-		opExec:      w.exec,
+		opRootfs:     noResult(func(req request) error { return req.Rootfs.enter() }),
+		opMount:      noResult(mountOne),
+		opBind:       noResult(bindOne),
+		opUnmount:    noResult(unmountOne),
+		opPrivate:    noResult(makePrivate),
+		opHold:       w.hold,
+		opMap:        w.mapFile,
+		opHeldRead:   w.heldRead,
+		opHeldWrite:  noResult(w.heldWrite),
+		opDrop:       noResult(w.drop),
+		opSpawn:      w.spawn,
+		opKillHelper: noResult(w.killHelper),
+		opPrepare:    w.prepare,
+		opExec:       w.exec,
 	} {
 		ops[name] = op
 	}
-	w.table = table(ops)
+	w.table = dispatch(ops)
 	return w
 }
 
@@ -109,7 +109,7 @@ func (w *worker) handle(req request) (response, error) {
 	h, ok := w.helpers[name]
 	w.mu.Unlock()
 	if !ok {
-		return response{}, fmt.Errorf("helper %q: %w", name, ErrEnded)
+		return response{}, fmt.Errorf("helper %q: %w", name, ErrExited)
 	}
 	req.Via = rest
 	return h.call(req)
@@ -147,14 +147,14 @@ func (w *worker) spawn(req request) (response, error) {
 	return response{N: c.pid()}, nil
 }
 
-// end ends the helper named To.
-func (w *worker) end(req request) error {
+// killHelper ends the helper named To.
+func (w *worker) killHelper(req request) error {
 	w.mu.Lock()
 	h, ok := w.helpers[req.To]
 	delete(w.helpers, req.To)
 	w.mu.Unlock()
 	if !ok {
-		return fmt.Errorf("helper %q: %w", req.To, ErrEnded)
+		return fmt.Errorf("helper %q: %w", req.To, ErrExited)
 	}
 	defer h.close()
 	return h.kill()
@@ -188,7 +188,7 @@ func (w *worker) exec(req request) (response, error) {
 	delete(w.prepared, req.Handle)
 	w.mu.Unlock()
 	if p == nil {
-		return response{}, fmt.Errorf("process %d: %w", req.Handle, ErrEnded)
+		return response{}, fmt.Errorf("process %d: %w", req.Handle, ErrExited)
 	}
 	defer p.sock.Close()
 	if err := json.NewEncoder(p.sock).Encode(req); err != nil {

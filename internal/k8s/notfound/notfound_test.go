@@ -53,15 +53,15 @@ func TestOnlyAnAPIServersStatusOnTheObjectItselfSaysThatItDoesNotExist(t *testin
 			if err == nil {
 				t.Fatal("no error")
 			}
-			if got := notfound.Said(fmt.Errorf("get: %w", err), "pods", "p"); got != c.want {
+			if got := notfound.IsConfirmed(fmt.Errorf("get: %w", err), "pods", "p"); got != c.want {
 				t.Errorf("Said(%v) = %v", err, got)
 			}
 		})
 	}
-	if notfound.Said(errors.New("p not found"), "pods", "p") || notfound.Said(nil, "pods", "p") {
+	if notfound.IsConfirmed(errors.New("p not found"), "pods", "p") || notfound.IsConfirmed(nil, "pods", "p") {
 		t.Error("another error, or none, says it")
 	}
-	if !notfound.Said(apierrors.NewNotFound(schema.GroupResource{Resource: "pods"}, "p"), "pods", "p") {
+	if !notfound.IsConfirmed(apierrors.NewNotFound(schema.GroupResource{Resource: "pods"}, "p"), "pods", "p") {
 		t.Error("an API server's error does not say it")
 	}
 }
@@ -79,13 +79,13 @@ func TestARequestThatTheClientHeldBackUntilItWasTooLateWasNotSent(t *testing.T) 
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
-	if _, err := client.CoreV1().Pods("ns").Get(ctx, "p", metav1.GetOptions{}); err == nil || notfound.Unsent(err) {
+	if _, err := client.CoreV1().Pods("ns").Get(ctx, "p", metav1.GetOptions{}); err == nil || notfound.IsThrottled(err) {
 		t.Errorf("the server was asked %d times: %v", asked, err)
 	}
-	if _, err := client.CoreV1().Pods("ns").Get(ctx, "p", metav1.GetOptions{}); asked != 1 || !notfound.Unsent(fmt.Errorf("get: %w", err)) || ctx.Err() != nil {
+	if _, err := client.CoreV1().Pods("ns").Get(ctx, "p", metav1.GetOptions{}); asked != 1 || !notfound.IsThrottled(fmt.Errorf("get: %w", err)) || ctx.Err() != nil {
 		t.Errorf("the server was asked %d times: %v", asked, err)
 	}
-	if notfound.Unsent(nil) || notfound.Unsent(context.DeadlineExceeded) {
+	if notfound.IsThrottled(nil) || notfound.IsThrottled(context.DeadlineExceeded) {
 		t.Error("another error, or none, says it")
 	}
 }

@@ -25,13 +25,13 @@ func TestAPodIsTheOneThatWasAskedForOrAnErrorThatSaysWhatIsKnown(t *testing.T) {
 		want error // nil is another one, of the API, where code says so
 	}{
 		"the Pod":                            {200, fmt.Sprintf(pod, "p", "ns", "u"), false, nil},
-		"another Pod":                        {200, fmt.Sprintf(pod, "q", "ns", "u"), false, notfound.ErrNotIt},
-		"a Pod of another namespace":         {200, fmt.Sprintf(pod, "p", "other", "u"), false, notfound.ErrNotIt},
-		"a Pod without a uid":                {200, fmt.Sprintf(pod, "p", "ns", ""), false, notfound.ErrNotIt},
-		"an empty document":                  {200, `{}`, false, notfound.ErrNotIt},
+		"another Pod":                        {200, fmt.Sprintf(pod, "q", "ns", "u"), false, notfound.ErrUnexpectedObject},
+		"a Pod of another namespace":         {200, fmt.Sprintf(pod, "p", "other", "u"), false, notfound.ErrUnexpectedObject},
+		"a Pod without a uid":                {200, fmt.Sprintf(pod, "p", "ns", ""), false, notfound.ErrUnexpectedObject},
+		"an empty document":                  {200, `{}`, false, notfound.ErrUnexpectedObject},
 		"an API server that has none":        {404, fmt.Sprintf(status, "p", "pods"), true, nil},
-		"a load balancer's page":             {404, "<html>404 Not Found</html>", false, notfound.ErrNotSaid},
-		"an API server about something else": {404, fmt.Sprintf(status, "p", "nodes"), false, notfound.ErrNotSaid},
+		"a load balancer's page":             {404, "<html>404 Not Found</html>", false, notfound.ErrUnconfirmed},
+		"an API server about something else": {404, fmt.Sprintf(status, "p", "nodes"), false, notfound.ErrUnconfirmed},
 		"an API server that may not tell":    {403, `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"Forbidden","code":403}`, false, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -48,12 +48,12 @@ func TestAPodIsTheOneThatWasAskedForOrAnErrorThatSaysWhatIsKnown(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			p, err := notfound.Pod(t.Context(), client.CoreV1(), "ns", "p")
+			p, err := notfound.GetPod(t.Context(), client.CoreV1(), "ns", "p")
 			if there := c.code == 200 && c.want == nil; (err == nil) != there || (p != nil) != there {
 				t.Fatalf("%v, %v", p, err)
 			}
-			if notfound.PodSaid(err, "p") != c.gone || c.want != nil && !errors.Is(err, c.want) {
-				t.Errorf("it does not exist: %t, %v", notfound.PodSaid(err, "p"), err)
+			if notfound.IsPodConfirmed(err, "p") != c.gone || c.want != nil && !errors.Is(err, c.want) {
+				t.Errorf("it does not exist: %t, %v", notfound.IsPodConfirmed(err, "p"), err)
 			}
 			if c.code >= 400 && !apierrors.IsNotFound(err) && !apierrors.IsForbidden(err) {
 				t.Errorf("the API's own error is lost: %v", err)

@@ -30,12 +30,12 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		Grant:           annotation(p, names.Mounts),
 		Ready:           annotation(p, names.Ready),
 		Volume:          gatewayVolume(p, volume),
-		Containers:      Containers(p.Status),
+		Containers:      RunningContainers(p.Status),
 		HostUsers:       p.Spec.HostUsers == nil || *p.Spec.HostUsers,
 	}
 	if p.DeletionTimestamp != nil {
 		pod.Terminating = true
-		pod.Grace = time.Duration(min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32)) * time.Second // more could overflow
+		pod.GracePeriod = time.Duration(min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32)) * time.Second // more could overflow
 	}
 	if p.Spec.RuntimeClassName != nil {
 		pod.RuntimeClass = *p.Spec.RuntimeClassName
@@ -45,13 +45,13 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		for _, m := range c.mounts {
 			switch {
 			case m.Name != volume:
-				if !slices.Contains(pod.OtherPaths, m.MountPath) {
-					pod.OtherPaths = append(pod.OtherPaths, m.MountPath)
+				if !slices.Contains(pod.OtherMountPaths, m.MountPath) {
+					pod.OtherMountPaths = append(pod.OtherMountPaths, m.MountPath)
 				}
 			case !c.ephemeral || propagates(m):
-				pod.Uses = append(pod.Uses, plan.Use{
+				pod.VolumeMounts = append(pod.VolumeMounts, plan.VolumeMount{
 					Container:       c.name,
-					ID:              c.id,
+					ContainerID:     c.id,
 					Init:            c.init,
 					Path:            m.MountPath,
 					SubPath:         m.SubPath != "" || m.SubPathExpr != "",

@@ -8,9 +8,9 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Containers returns the IDs of the Pod's running containers for grant.Status.Containers, or
+// RunningContainers returns the IDs of the Pod's running containers for grant.Status.Containers, or
 // grant.NoContainer alone if none runs.
-func Containers(st corev1.PodStatus) []string {
+func RunningContainers(st corev1.PodStatus) []string {
 	var ids []string
 	for _, c := range slices.Concat(st.ContainerStatuses, st.InitContainerStatuses, st.EphemeralContainerStatuses) {
 		if c.State.Running != nil {

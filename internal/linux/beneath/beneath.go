@@ -37,9 +37,9 @@ const resolveBeneath = unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RE
 // opened. The zero value is unusable. Close it as soon as the mount call is
 // done: a held descriptor inside a mount makes our own unmount busy.
 type Dir struct {
-	fd   int
-	path string
-	made string
+	fd           int
+	path         string
+	firstCreated string
 }
 
 // OpenRoot opens the directory that others are resolved beneath. The path is
@@ -71,7 +71,7 @@ func (d *Dir) OpenTarget(rel string) (*Dir, error) {
 
 func (d *Dir) open(rel string, resolve uint64) (*Dir, error) {
 	full := path.Join(d.path, rel)
-	if err := Check(rel); err != nil {
+	if err := ValidatePath(rel); err != nil {
 		return nil, &fs.PathError{Op: "openat2", Path: full, Err: err}
 	}
 	fd, err := retry(func() (int, error) {
@@ -85,16 +85,16 @@ func (d *Dir) open(rel string, resolve uint64) (*Dir, error) {
 	}
 	if errors.Is(err, unix.ELOOP) || (errors.Is(err, unix.EXDEV) && resolve&unix.RESOLVE_NO_XDEV == 0) {
 		err = fmt.Errorf("%w (%w)", ErrEscapes, err)
-	} else if errors.Is(err, unix.ENOTDIR) && d.throughSymlink(rel) {
+	} else if errors.Is(err, unix.ENOTDIR) && d.isSymlink(rel) {
 		// With O_DIRECTORY a final symlink answers ENOTDIR on some kernels.
 		err = fmt.Errorf("%w (%w)", ErrEscapes, err)
 	}
 	return nil, &fs.PathError{Op: "openat2", Path: full, Err: err}
 }
 
-// throughSymlink tells whether the last component of rel is a symlink. It
+// isSymlink tells whether the last component of rel is a symlink. It
 // serves the error message only.
-func (d *Dir) throughSymlink(rel string) bool {
+func (d *Dir) isSymlink(rel string) bool {
 	var st unix.Stat_t
 	return unix.Fstatat(d.fd, rel, &st, unix.AT_SYMLINK_NOFOLLOW) == nil && st.Mode&unix.S_IFMT == unix.S_IFLNK
 }
@@ -123,13 +123,13 @@ func (d *Dir) Fd() int { return d.fd }
 // nothing: never resolve it again.
 func (d *Dir) Path() string { return d.path }
 
-// Made is the first folder that Create had to make for d, as a path beneath its root,
+// FirstCreated is the first folder that Create had to make for d, as a path beneath its root,
 // "" where all were there.
-func (d *Dir) Made() string { return d.made }
+func (d *Dir) FirstCreated() string { return d.firstCreated }
 
-// Names are names in the directory, most at most, in no order. It may hang where its
+// ReadDirNames are names in the directory, most at most, in no order. It may hang where its
 // storage does.
-func (d *Dir) Names(most int) ([]string, error) {
+func (d *Dir) ReadDirNames(limit int) ([]string, error) {
 	fd, err := retry(func() (int, error) {
 		return unix.Openat(d.fd, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	})
@@ -138,31 +138,31 @@ func (d *Dir) Names(most int) ([]string, error) {
 	}
 	f := os.NewFile(uintptr(fd), d.path)
 	defer f.Close()
-	return f.Readdirnames(most)
+	return f.Readdirnames(limit)
 }
 
 // Mkdir makes the directory rel beneath d, and those on the way, with exactly this
 // mode, whatever the umask. One that exists already is left as it is. Nothing is made
 // on another mount: ErrMounted.
 func (d *Dir) Mkdir(rel string, mode uint32) error {
-	if in := path.Dir(rel); in != "." && Check(rel) == nil {
-		if err := d.Mkdir(in, mode); err != nil {
+	if parent := path.Dir(rel); parent != "." && ValidatePath(rel) == nil {
+		if err := d.Mkdir(parent, mode); err != nil {
 			return err
 		}
 	}
-	in, name, err := d.holder(rel)
+	parent, name, err := d.openParent(rel)
 	if err != nil {
 		return err
 	}
-	defer in.Close()
-	err = Uninterrupted(func() error { return unix.Mkdirat(in.fd, name, mode) })
+	defer parent.Close()
+	err = IgnoringEINTR(func() error { return unix.Mkdirat(parent.fd, name, mode) })
 	if errors.Is(err, unix.EEXIST) {
 		return nil
 	}
 	if err != nil {
 		return &fs.PathError{Op: "mkdirat", Path: path.Join(d.path, rel), Err: err}
 	}
-	sub, err := in.Open(name)
+	sub, err := parent.Open(name)
 	if err != nil {
 		return err
 	}
@@ -170,23 +170,23 @@ func (d *Dir) Mkdir(rel string, mode uint32) error {
 	return sub.chmod(mode)
 }
 
-// holder opens the directory in which rel lies, on the mount of d.
-func (d *Dir) holder(rel string) (in *Dir, name string, err error) {
-	if err := Check(rel); err != nil {
+// openParent opens the directory in which rel lies, on the mount of d.
+func (d *Dir) openParent(rel string) (parent *Dir, name string, err error) {
+	if err := ValidatePath(rel); err != nil {
 		return nil, "", &fs.PathError{Op: "openat2", Path: path.Join(d.path, rel), Err: err}
 	}
-	if way, name := path.Split(rel); way != "" {
-		in, err = d.OpenTarget(path.Clean(way))
-		return in, name, err
+	if parentPath, name := path.Split(rel); parentPath != "" {
+		parent, err = d.OpenTarget(path.Clean(parentPath))
+		return parent, name, err
 	}
-	in, err = d.Dup()
-	return in, rel, err
+	parent, err = d.Dup()
+	return parent, rel, err
 }
 
 // chmod sets the mode of d itself. fchmod does not take an O_PATH descriptor;
 // its /proc name leads to the same inode without resolving anything again.
 func (d *Dir) chmod(mode uint32) error {
-	err := Uninterrupted(func() error { return unix.Fchmodat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", d.fd), mode, 0) })
+	err := IgnoringEINTR(func() error { return unix.Fchmodat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", d.fd), mode, 0) })
 	if err != nil {
 		return &fs.PathError{Op: "fchmod", Path: d.path, Err: err}
 	}
@@ -196,26 +196,26 @@ func (d *Dir) chmod(mode uint32) error {
 // Rmdir removes the empty directory rel beneath d, and those on the way that are empty
 // then. One that is gone already is no error. Nothing here ever deletes recursively.
 func (d *Dir) Rmdir(rel string) error {
-	in, name, err := d.holder(rel)
+	parent, name, err := d.openParent(rel)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	defer in.Close()
-	err = unix.Unlinkat(in.fd, name, unix.AT_REMOVEDIR)
+	defer parent.Close()
+	err = unix.Unlinkat(parent.fd, name, unix.AT_REMOVEDIR)
 	if err != nil && !errors.Is(err, unix.ENOENT) {
 		return &fs.PathError{Op: "rmdir", Path: path.Join(d.path, rel), Err: err}
 	}
-	if way := path.Dir(rel); way != "." {
-		_ = d.Rmdir(way) // it stays while something else lies in it
+	if parentPath := path.Dir(rel); parentPath != "." {
+		_ = d.Rmdir(parentPath) // it stays while something else lies in it
 	}
 	return nil
 }
 
-// Check refuses by its text what could lead out of a directory: ErrEscapes.
-func Check(rel string) error {
+// ValidatePath refuses by its text what could lead out of a directory: ErrEscapes.
+func ValidatePath(rel string) error {
 	if rel == "" || strings.HasPrefix(rel, "/") || strings.ContainsRune(rel, 0) {
 		return ErrEscapes
 	}
@@ -244,10 +244,10 @@ func retry(call func() (int, error)) (int, error) {
 	return fd, err
 }
 
-// Uninterrupted repeats a call on users' storage that a signal has interrupted: Go
+// IgnoringEINTR repeats a call on users' storage that a signal has interrupted: Go
 // sends its own, and a server of FUSE answers them with EINTR. Package os does the same.
 // The count is bounded, because it is the server that says so.
-func Uninterrupted(call func() error) error {
+func IgnoringEINTR(call func() error) error {
 	_, err := retry(func() (int, error) { return 0, call() })
 	return err
 }

@@ -397,7 +397,7 @@ func TestAFolderThatHasNotTheModeItWasMadeWithIsRefusedWithTheModeItHas(t *testi
 		t.Run(name, func(t *testing.T) {
 			root := c.storage.mount(t)
 			err := create(t, root, "alice")
-			lost, ok := errors.AsType[*beneath.MarkError](err)
+			lost, ok := errors.AsType[*beneath.UnexpectedModeError](err)
 			if !ok || lost.Mode != c.mode || !errors.Is(err, beneath.ErrNotWritable) {
 				t.Errorf("error %v, want the mode %o", err, c.mode)
 			}
@@ -412,7 +412,7 @@ func TestAFolderThatHasNotTheModeItWasMadeWithIsRefusedWithTheModeItHas(t *testi
 	// One that keeps the mark and refuses the chown is another matter.
 	if err := create(t, (&storage{chown: unix.EPERM}).mount(t), "alice"); err == nil {
 		t.Error("made")
-	} else if lost, ok := errors.AsType[*beneath.MarkError](err); ok {
+	} else if lost, ok := errors.AsType[*beneath.UnexpectedModeError](err); ok {
 		t.Errorf("it is said to have made it with mode %o", lost.Mode)
 	}
 }

@@ -11,7 +11,7 @@ import (
 
 func TestAnInterruptedCallIsMadeAgainAndNotForEver(t *testing.T) {
 	calls := 0
-	err := beneath.Uninterrupted(func() error {
+	err := beneath.IgnoringEINTR(func() error {
 		if calls++; calls < 3 {
 			return unix.EINTR
 		}
@@ -20,7 +20,7 @@ func TestAnInterruptedCallIsMadeAgainAndNotForEver(t *testing.T) {
 	if calls != 3 || !errors.Is(err, unix.EROFS) {
 		t.Errorf("%d calls, %v", calls, err)
 	}
-	if err := beneath.Uninterrupted(func() error { return unix.EINTR }); !errors.Is(err, unix.EINTR) {
+	if err := beneath.IgnoringEINTR(func() error { return unix.EINTR }); !errors.Is(err, unix.EINTR) {
 		t.Errorf("a server that always says so: %v", err)
 	}
 }

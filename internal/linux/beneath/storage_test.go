@@ -64,23 +64,23 @@ func (f *folder) Getattr(_ context.Context, _ fs.FileHandle, out *fuse.AttrOut) 
 	return 0
 }
 
-func (f *folder) Setattr(_ context.Context, _ fs.FileHandle, in *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
+func (f *folder) Setattr(_ context.Context, _ fs.FileHandle, parent *fuse.SetAttrIn, out *fuse.AttrOut) syscall.Errno {
 	f.in.mu.Lock()
 	defer f.in.mu.Unlock()
-	if uid, ok := in.GetUID(); ok {
+	if uid, ok := parent.GetUID(); ok {
 		f.in.asked.chowns++
 		if f.in.chown != 0 {
 			return f.in.chown
 		}
 		f.uid = uid
 	}
-	if gid, ok := in.GetGID(); ok {
+	if gid, ok := parent.GetGID(); ok {
 		if f.in.chown != 0 {
 			return f.in.chown
 		}
 		f.gid = gid
 	}
-	if mode, ok := in.GetMode(); ok {
+	if mode, ok := parent.GetMode(); ok {
 		if f.in.chmod != 0 {
 			return f.in.chmod
 		}

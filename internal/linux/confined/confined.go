@@ -29,21 +29,21 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// Name is the first argument of a process that is about to become another program.
-const Name = "node-mounts-confined"
+// Argv0 is the first argument of a process that is about to become another program.
+const Argv0 = "node-mounts-confined"
 
 // Spec is what a program may do.
 type Spec struct {
-	UID, GID int            // never 0
-	Limits   map[int]uint64 // by resource, see setrlimit(2)
-	Fence    *Fence         // nil: it sees what its user may see
-	// ByFile executes the last of the command's ExtraFiles instead of its Path. The program
+	UID, GID  int            // never 0
+	Limits    map[int]uint64 // by resource, see setrlimit(2)
+	Isolation *Isolation     // nil: it sees what its user may see
+	// ExecLastFile executes the last of the command's ExtraFiles instead of its Path. The program
 	// does not keep that one.
-	ByFile bool
+	ExecLastFile bool
 }
 
-// message is what the new process is told. It may hold secrets, so it is no argument.
-type message struct {
+// execRequest is what the new process is told. It may hold secrets, so it is no argument.
+type execRequest struct {
 	Spec      Spec
 	Path, Dir string
 	Args, Env []string
@@ -55,24 +55,24 @@ type message struct {
 // The caller must call wait, which is cmd.Wait. Until then nobody else gets the process's
 // number. What the program has started in its session ends with it.
 func Start(ctx context.Context, cmd *exec.Cmd, s Spec) (wait func() error, err error) {
-	link, theirs, err := socketPair()
+	sock, childSock, err := socketPair()
 	if err != nil {
 		return nil, err
 	}
-	defer link.Close()
-	told := message{Spec: s, Path: cmd.Path, Dir: cmd.Dir, Args: cmd.Args, Env: cmd.Env}
+	defer sock.Close()
+	req := execRequest{Spec: s, Path: cmd.Path, Dir: cmd.Dir, Args: cmd.Args, Env: cmd.Env}
 	// The program itself, also when its file has been replaced since it started.
 	cmd.Path, cmd.Dir, cmd.Env = "/proc/self/exe", "/", []string{}
-	cmd.Args = []string{Name, strconv.Itoa(firstFile + len(cmd.ExtraFiles))}
-	cmd.ExtraFiles = append(cmd.ExtraFiles[:len(cmd.ExtraFiles):len(cmd.ExtraFiles)], theirs)
+	cmd.Args = []string{Argv0, strconv.Itoa(firstExtraFD + len(cmd.ExtraFiles))}
+	cmd.ExtraFiles = append(cmd.ExtraFiles[:len(cmd.ExtraFiles):len(cmd.ExtraFiles)], childSock)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
-	if s.Fence != nil {
+	if s.Isolation != nil {
 		cmd.SysProcAttr.Unshareflags = unix.CLONE_NEWNS // and, by Go, every mount made private
 		// The kernel ends every process of a pid namespace with its first one.
 		cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWPID | unix.CLONE_NEWIPC
 	}
 	wait, err = fork(cmd)
-	theirs.Close()
+	childSock.Close()
 	if err != nil {
 		return nil, fmt.Errorf("start a process: %w", err)
 	}
@@ -80,11 +80,11 @@ func Start(ctx context.Context, cmd *exec.Cmd, s Spec) (wait func() error, err e
 	stop := context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })
 	defer stop()
 	// Why a process ended before it read this is what wait says.
-	_ = gob.NewEncoder(link).Encode(told)
+	_ = gob.NewEncoder(sock).Encode(req)
 	// The link is closed when the program is executed. What comes before is why it is not.
 	const most = 4 << 10
-	words, _ := io.ReadAll(io.LimitReader(link, most))
-	if ctx.Err() == nil && len(words) == 0 {
+	childErr, _ := io.ReadAll(io.LimitReader(sock, most))
+	if ctx.Err() == nil && len(childErr) == 0 {
 		return wait, nil
 	}
 	_ = cmd.Process.Kill()
@@ -92,13 +92,13 @@ func Start(ctx context.Context, cmd *exec.Cmd, s Spec) (wait func() error, err e
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
-	return nil, errors.New(string(words))
+	return nil, errors.New(string(childErr))
 }
 
-// firstFile is the descriptor of the first of a command's ExtraFiles.
-const firstFile = 3
+// firstExtraFD is the descriptor of the first of a command's ExtraFiles.
+const firstExtraFD = 3
 
-func socketPair() (ours, theirs *os.File, err error) {
+func socketPair() (ours, childSock *os.File, err error) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, nil, os.NewSyscallError("socketpair", err)
@@ -109,25 +109,25 @@ func socketPair() (ours, theirs *os.File, err error) {
 // fork starts cmd on a thread that lives as long as the process: the kernel ends the
 // process with that thread.
 func fork(cmd *exec.Cmd) (wait func() error, err error) {
-	begun, reap, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
+	started, reap, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	go func() {
-		ended <- thread.Own(func() error {
+		done <- thread.RunDisposable(func() error {
 			if err := cmd.Start(); err != nil {
 				return err
 			}
-			close(begun)
+			close(started)
 			<-reap
 			return waitForSession(cmd)
 		})
 	}()
 	select {
-	case <-begun:
-	case err := <-ended:
+	case <-started:
+	case err := <-done:
 		return nil, err
 	}
 	return func() error {
 		close(reap)
-		return <-ended
+		return <-done
 	}, nil
 }
 
@@ -147,7 +147,7 @@ func waitForSession(cmd *exec.Cmd) error {
 // and says whether it was. A program that calls Start calls Main before anything else, and
 // exits with code.
 func Main(args []string) (code int, ours bool) {
-	if len(args) != 2 || args[0] != Name {
+	if len(args) != 2 || args[0] != Argv0 {
 		return 0, false
 	}
 	// What follows is done to this thread alone. execve ends the others, and the process is
@@ -157,52 +157,52 @@ func Main(args []string) (code int, ours bool) {
 	if err != nil {
 		return 1, true
 	}
-	link := os.NewFile(uintptr(fd), "link")
-	err = become(link, fd)
-	_, _ = io.WriteString(link, err.Error()) // a parent that has gone needs no answer
+	sock := os.NewFile(uintptr(fd), "link")
+	err = confineAndExec(sock, fd)
+	_, _ = io.WriteString(sock, err.Error()) // a parent that has gone needs no answer
 	return 1, true
 }
 
-// become does not return when it succeeds.
-func become(link *os.File, fd int) error {
-	var m message
-	if err := gob.NewDecoder(link).Decode(&m); err != nil {
+// confineAndExec does not return when it succeeds.
+func confineAndExec(sock *os.File, fd int) error {
+	var m execRequest
+	if err := gob.NewDecoder(sock).Decode(&m); err != nil {
 		return fmt.Errorf("read what to become: %w", err)
 	}
-	if m.Spec.ByFile {
+	if m.Spec.ExecLastFile {
 		fd--
 		m.Path = fmt.Sprintf("/proc/self/fd/%d", fd)
 	}
-	if m.Spec.Fence != nil {
-		if err := m.Spec.Fence.cover(); err != nil {
+	if m.Spec.Isolation != nil {
+		if err := m.Spec.Isolation.applyMounts(); err != nil {
 			return err
 		}
 	}
-	if err := limit(m.Spec.Limits); err != nil {
+	if err := setLimits(m.Spec.Limits); err != nil {
 		return err
 	}
-	if m.Spec.Fence != nil {
-		if err := m.Spec.Fence.landlock(m.Path); err != nil {
+	if m.Spec.Isolation != nil {
+		if err := m.Spec.Isolation.applyLandlock(m.Path); err != nil {
 			return fmt.Errorf("landlock: %w", err)
 		}
 	}
-	if err := drop(m.Spec.UID, m.Spec.GID); err != nil {
+	if err := dropPrivileges(m.Spec.UID, m.Spec.GID); err != nil {
 		return err
 	}
 	if err := os.Chdir(m.Dir); err != nil {
 		return err
 	}
-	if err := endWithParent(link); err != nil {
+	if err := setParentDeathSignal(sock); err != nil {
 		return err
 	}
 	// This process may have been given descriptors that nobody meant for it.
 	if err := unix.CloseRange(uint(fd), math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return fmt.Errorf("close what is not the program's: %w", err)
 	}
-	return fmt.Errorf("execute the program: %w", explain(syscall.Exec(m.Path, m.Args, m.Env)))
+	return fmt.Errorf("execute the program: %w", explainExecError(syscall.Exec(m.Path, m.Args, m.Env)))
 }
 
-func limit(limits map[int]uint64) error {
+func setLimits(limits map[int]uint64) error {
 	unix.Umask(0o022)
 	// A program that SIGXFSZ kills says nothing; one whose write fails says why. What is
 	// ignored stays so across execve.
@@ -225,8 +225,8 @@ func limit(limits map[int]uint64) error {
 	return nil
 }
 
-// explain adds what to do to an error of execve.
-func explain(err error) error {
+// explainExecError adds what to do to an error of execve.
+func explainExecError(err error) error {
 	switch {
 	case errors.Is(err, unix.ETXTBSY):
 		return fmt.Errorf("%w: somebody has it open for writing", err)

@@ -14,7 +14,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	if os.Args[0] == Name {
+	if os.Args[0] == Argv0 {
 		// A heap that is collected at any moment: what nothing refers to is gone.
 		go func() {
 			for {
@@ -58,9 +58,9 @@ func TestAProgramHasNothingThatItWasNotGiven(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer given.Close()
-	for name, fence := range map[string]*Fence{"without a fence": nil, "with a fence": {}} {
+	for name, fence := range map[string]*Isolation{"without a fence": nil, "with a fence": {}} {
 		t.Run(name, func(t *testing.T) {
-			out := run(t, Spec{UID: 2000, GID: 3000, Limits: map[int]uint64{unix.RLIMIT_NOFILE: 77}, Fence: fence}, `
+			out := run(t, Spec{UID: 2000, GID: 3000, Limits: map[int]uint64{unix.RLIMIT_NOFILE: 77}, Isolation: fence}, `
 				cat /proc/self/status; env; pwd; umask; ulimit -n; cat /proc/self/oom_score_adj
 				for n in $(seq 0 50); do [ -e /proc/$$/fd/$n ] && echo open $n; done
 				echo processes: /proc/[0-9]*`, given)
@@ -92,8 +92,8 @@ func TestNobodyBecomesRoot(t *testing.T) {
 }
 
 func TestWhyAProgramIsNotExecutedIsSaid(t *testing.T) {
-	for path, words := range map[string]string{"/nowhere": "no such file", "/etc/passwd": "may not execute"} {
-		if _, err := Start(t.Context(), &exec.Cmd{Path: path, Dir: "/"}, Spec{UID: 1, GID: 1}); err == nil || !strings.Contains(err.Error(), words) {
+	for path, childErr := range map[string]string{"/nowhere": "no such file", "/etc/passwd": "may not execute"} {
+		if _, err := Start(t.Context(), &exec.Cmd{Path: path, Dir: "/"}, Spec{UID: 1, GID: 1}); err == nil || !strings.Contains(err.Error(), childErr) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
@@ -114,11 +114,11 @@ func TestWhoseParentHasGoneIsTold(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer read.Close()
-	if err := endWithParent(read); err != nil {
+	if err := setParentDeathSignal(read); err != nil {
 		t.Errorf("while it is there: %v", err)
 	}
 	write.Close()
-	if err := endWithParent(read); err == nil {
+	if err := setParentDeathSignal(read); err == nil {
 		t.Error("its parent has gone, and it is not told")
 	}
 }

@@ -25,10 +25,10 @@ func HasLandlock() bool {
 	return errno == 0 && abi >= 2
 }
 
-// landlock adds to covering what is known to be secret: only what is known to be needed can
+// applyLandlock adds to covering what is known to be secret: only what is known to be needed can
 // be opened. It is put up by root, who can open what is allowed. Without it, the program may
 // read what everybody may in this container, and write where everybody may.
-func (f *Fence) landlock(program string) error {
+func (f *Isolation) applyLandlock(program string) error {
 	if !HasLandlock() {
 		return nil
 	}
@@ -41,12 +41,12 @@ func (f *Fence) landlock(program string) error {
 	defer unix.Close(fd)
 	read := []string{"/usr", "/bin", "/lib", "/lib64", "/etc", "/etc/resolv.conf", "/proc", "/dev", "/proc/self/exe", program}
 	for _, p := range append(read, f.Read...) {
-		if err := allow(fd, p, landlockRead); err != nil {
+		if err := addLandlockRule(fd, p, landlockRead); err != nil {
 			return err
 		}
 	}
 	for _, p := range append([]string{"/dev/null"}, f.Write...) {
-		if err := allow(fd, p, landlockAll); err != nil {
+		if err := addLandlockRule(fd, p, landlockAll); err != nil {
 			return err
 		}
 	}
@@ -56,9 +56,9 @@ func (f *Fence) landlock(program string) error {
 	return nil
 }
 
-// allow adds a rule for a path and what is beneath it; a path that is not there
+// addLandlockRule adds a rule for a path and what is beneath it; a path that is not there
 // needs none.
-func allow(set int, p string, access uint64) error {
+func addLandlockRule(set int, p string, access uint64) error {
 	fd, err := unix.Open(p, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil

@@ -8,16 +8,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// drop makes the thread an unprivileged user without groups and capabilities, and
+// dropPrivileges makes the thread an unprivileged user without groups and capabilities, and
 // without a way back.
-func drop(uid, gid int) error {
+func dropPrivileges(uid, gid int) error {
 	if uid <= 0 || gid <= 0 {
 		return fmt.Errorf("%d:%d may be root: want another user and group", uid, gid)
 	}
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("give up new privileges: %w", err)
 	}
-	if err := dropBounding(); err != nil {
+	if err := dropBoundingSet(); err != nil {
 		return err
 	}
 	if err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0); err != nil {
@@ -40,16 +40,16 @@ func drop(uid, gid int) error {
 	return nil
 }
 
-// dropBounding empties the bounding set. That takes CAP_SETPCAP; without it, what is
+// dropBoundingSet empties the bounding set. That takes CAP_SETPCAP; without it, what is
 // left there cannot be gained, because no program that is executed after
 // PR_SET_NO_NEW_PRIVS brings a capability along.
-func dropBounding() error {
-	var have [2]unix.CapUserData
+func dropBoundingSet() error {
+	var caps [2]unix.CapUserData
 	head := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	if err := unix.Capget(&head, &have[0]); err != nil {
+	if err := unix.Capget(&head, &caps[0]); err != nil {
 		return fmt.Errorf("read the capabilities: %w", err)
 	}
-	if have[0].Effective&(1<<unix.CAP_SETPCAP) == 0 {
+	if caps[0].Effective&(1<<unix.CAP_SETPCAP) == 0 {
 		return nil
 	}
 	for c := range uintptr(unix.CAP_LAST_CAP + 1) {
@@ -61,14 +61,14 @@ func dropBounding() error {
 	return nil
 }
 
-// endWithParent has the kernel kill the process when its parent ends. The kernel forgets
+// setParentDeathSignal has the kernel kill the process when its parent ends. The kernel forgets
 // that at a change of user, so it is asked for after drop. A parent that ended before sends
 // no signal any more, but its end of the link has gone.
-func endWithParent(link *os.File) error {
+func setParentDeathSignal(sock *os.File) error {
 	if err := unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0); err != nil {
 		return fmt.Errorf("ask for the parent's end: %w", err)
 	}
-	poll := []unix.PollFd{{Fd: int32(link.Fd())}}
+	poll := []unix.PollFd{{Fd: int32(sock.Fd())}}
 	_, err := unix.Poll(poll, 0)
 	for errors.Is(err, unix.EINTR) { // Go's own signals
 		_, err = unix.Poll(poll, 0)

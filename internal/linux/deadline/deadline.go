@@ -22,9 +22,9 @@ import (
 // asked because too many earlier calls to it have not come back.
 var ErrHung = errors.New("the storage does not answer")
 
-// ErrNoTurn is ErrHung for a call that was not made: others that are still in time
+// ErrQueueTimeout is ErrHung for a call that was not made: others that are still in time
 // came before it. It says nothing of what was to be asked.
-var ErrNoTurn = fmt.Errorf("%w: earlier calls take their time", ErrHung)
+var ErrQueueTimeout = fmt.Errorf("%w: earlier calls take their time", ErrHung)
 
 // Key is something that calls hang on: a folder, a filesystem, a server.
 type Key struct {
@@ -39,53 +39,53 @@ type Key struct {
 
 // Budget counts the calls to each key. The zero value is ready.
 type Budget struct {
-	mu    sync.Mutex
-	calls map[string]*calls
-	lost  int
-	moved chan struct{} // closed when a call has ended or is lost; nil: nobody waits
+	mu        sync.Mutex
+	calls     map[string]*callCounts
+	abandoned int
+	changed   chan struct{} // closed when a call has ended or is lost; nil: nobody waits
 }
 
-type calls struct{ running, lost int }
+type callCounts struct{ running, abandoned int }
 
-// Lost is how many calls have outlived their bound and not come back yet.
-func (b *Budget) Lost() int {
+// Abandoned is how many calls have outlived their bound and not come back yet.
+func (b *Budget) Abandoned() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.lost
+	return b.abandoned
 }
 
-// LostTo is how many of them are charged to the key with this name.
-func (b *Budget) LostTo(name string) int {
+// AbandonedFor is how many of them are charged to the key with this name.
+func (b *Budget) AbandonedFor(name string) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if c := b.calls[name]; c != nil {
-		return c.lost
+		return c.abandoned
 	}
 	return 0
 }
 
-// enter returns when the call may be made. It waits for its turn half as long again as
+// acquire returns when the call may be made. It waits for its turn half as long again as
 // the bound: the calls before it are answered or lost by then.
-func (b *Budget) enter(ctx context.Context, bound time.Duration, keys []Key) error {
-	timer := time.NewTimer(bound + bound/2)
+func (b *Budget) acquire(ctx context.Context, timeout time.Duration, keys []Key) error {
+	timer := time.NewTimer(timeout + timeout/2)
 	defer timer.Stop()
 	for {
-		moved, err := b.tryEnter(keys)
-		if moved == nil {
+		changed, err := b.tryAcquire(keys)
+		if changed == nil {
 			return err
 		}
 		select {
-		case <-moved:
+		case <-changed:
 		case <-timer.C:
-			return ErrNoTurn
+			return ErrQueueTimeout
 		case <-ctx.Done():
 			return ctx.Err()
 		}
 	}
 }
 
-// tryEnter lets the call through or refuses it, or returns what to wait for.
-func (b *Budget) tryEnter(keys []Key) (moved <-chan struct{}, err error) {
+// tryAcquire lets the call through or refuses it, or returns what to wait for.
+func (b *Budget) tryAcquire(keys []Key) (changed <-chan struct{}, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	wait := false
@@ -94,47 +94,47 @@ func (b *Budget) tryEnter(keys []Key) (moved <-chan struct{}, err error) {
 		if c == nil {
 			continue
 		}
-		if c.lost >= k.Limit {
-			return nil, fmt.Errorf("%w: %d earlier calls have not come back", ErrHung, c.lost)
+		if c.abandoned >= k.Limit {
+			return nil, fmt.Errorf("%w: %d earlier calls have not come back", ErrHung, c.abandoned)
 		}
-		wait = wait || k.Shared && c.running+c.lost >= k.Limit
+		wait = wait || k.Shared && c.running+c.abandoned >= k.Limit
 	}
 	if wait {
-		if b.moved == nil {
-			b.moved = make(chan struct{})
+		if b.changed == nil {
+			b.changed = make(chan struct{})
 		}
-		return b.moved, nil
+		return b.changed, nil
 	}
-	b.charge(keys, 1, 0)
+	b.addLocked(keys, 1, 0)
 	return nil, nil
 }
 
-// count changes what is charged to the keys, and has those who wait look again.
-func (b *Budget) count(keys []Key, running, lost int) {
+// update changes what is charged to the keys, and has those who wait look again.
+func (b *Budget) update(keys []Key, running, abandoned int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.charge(keys, running, lost)
-	b.lost += lost
-	if b.moved != nil {
-		close(b.moved)
-		b.moved = nil
+	b.addLocked(keys, running, abandoned)
+	b.abandoned += abandoned
+	if b.changed != nil {
+		close(b.changed)
+		b.changed = nil
 	}
 }
 
-// charge does it. b.mu is held.
-func (b *Budget) charge(keys []Key, running, lost int) {
+// addLocked does it. b.mu is held.
+func (b *Budget) addLocked(keys []Key, running, abandoned int) {
 	if b.calls == nil {
-		b.calls = make(map[string]*calls)
+		b.calls = make(map[string]*callCounts)
 	}
 	for _, k := range keys {
 		c := b.calls[k.Name]
 		if c == nil {
-			c = &calls{}
+			c = &callCounts{}
 			b.calls[k.Name] = c
 		}
 		c.running += running
-		c.lost += lost
-		if *c == (calls{}) {
+		c.abandoned += abandoned
+		if *c == (callCounts{}) {
 			delete(b.calls, k.Name)
 		}
 	}
@@ -143,41 +143,41 @@ func (b *Budget) charge(keys []Key, running, lost int) {
 // Do runs call on a goroutine of its own and waits for it at most for bound, or
 // until ctx ends. When call comes back too late its value goes to discard, which
 // releases what it holds; discard may be nil.
-func Do[T any](ctx context.Context, b *Budget, bound time.Duration, call func() (T, error), discard func(T), keys ...Key) (T, error) {
-	if err := b.enter(ctx, bound, keys); err != nil {
-		var none T
-		return none, err
+func Do[T any](ctx context.Context, b *Budget, timeout time.Duration, call func() (T, error), discard func(T), keys ...Key) (T, error) {
+	if err := b.acquire(ctx, timeout, keys); err != nil {
+		var zero T
+		return zero, err
 	}
-	return run(ctx, b, bound, call, discard, keys)
+	return run(ctx, b, timeout, call, discard, keys)
 }
 
-// Lent is what calls are given a copy of: a descriptor.
-type Lent[D any] interface {
+// Duplicable is what calls are given a copy of: a descriptor.
+type Duplicable[D any] interface {
 	Dup() (D, error)
 	Close()
 }
 
-// On is Do for a call on something that the caller may close in the meantime.
+// DoWithDup is Do for a call on something that the caller may close in the meantime.
 // The call has a copy of its own, which is closed when it comes back, however
 // late: a number that was closed and used again would lead it elsewhere.
-func On[D Lent[D]](ctx context.Context, b *Budget, bound time.Duration, on D, call func(D) error, keys ...Key) error {
-	if err := b.enter(ctx, bound, keys); err != nil {
+func DoWithDup[D Duplicable[D]](ctx context.Context, b *Budget, timeout time.Duration, resource D, call func(D) error, keys ...Key) error {
+	if err := b.acquire(ctx, timeout, keys); err != nil {
 		return err
 	}
-	own, err := on.Dup()
+	dup, err := resource.Dup()
 	if err != nil {
-		b.count(keys, -1, 0)
+		b.update(keys, -1, 0)
 		return err
 	}
-	_, err = run(ctx, b, bound, func() (struct{}, error) {
-		defer own.Close()
-		return struct{}{}, call(own)
+	_, err = run(ctx, b, timeout, func() (struct{}, error) {
+		defer dup.Close()
+		return struct{}{}, call(dup)
 	}, nil, keys)
 	return err
 }
 
-func run[T any](ctx context.Context, b *Budget, bound time.Duration, call func() (T, error), discard func(T), keys []Key) (T, error) {
-	var none T
+func run[T any](ctx context.Context, b *Budget, timeout time.Duration, call func() (T, error), discard func(T), keys []Key) (T, error) {
+	var zero T
 	type result struct {
 		value T
 		err   error
@@ -185,7 +185,7 @@ func run[T any](ctx context.Context, b *Budget, bound time.Duration, call func()
 	done := make(chan result, 1)
 	go func() {
 		var r result
-		thread.NotFirst(func() {
+		thread.RunOffMainThread(func() {
 			r.err = panics.Catch(func() (err error) {
 				r.value, err = call()
 				return err
@@ -193,25 +193,25 @@ func run[T any](ctx context.Context, b *Budget, bound time.Duration, call func()
 		})
 		done <- r
 	}()
-	timer := time.NewTimer(bound)
+	timer := time.NewTimer(timeout)
 	defer timer.Stop()
-	var late error
+	var waitErr error
 	select {
 	case r := <-done:
-		b.count(keys, -1, 0)
+		b.update(keys, -1, 0)
 		return r.value, r.err
 	case <-timer.C:
-		late = fmt.Errorf("%w within %s", ErrHung, bound)
+		waitErr = fmt.Errorf("%w within %s", ErrHung, timeout)
 	case <-ctx.Done():
-		late = ctx.Err()
+		waitErr = ctx.Err()
 	}
-	b.count(keys, -1, 1)
+	b.update(keys, -1, 1)
 	go func() {
 		r := <-done
-		b.count(keys, 0, -1)
+		b.update(keys, 0, -1)
 		if r.err == nil && discard != nil {
 			discard(r.value)
 		}
 	}()
-	return none, late
+	return zero, waitErr
 }

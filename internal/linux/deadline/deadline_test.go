@@ -25,8 +25,8 @@ func TestACallInTimeReturnsItsAnswer(t *testing.T) {
 	if _, err := deadline.Do(t.Context(), &b, time.Minute, func() (int, error) { return 0, want }, nil); !errors.Is(err, want) {
 		t.Fatalf("got %v", err)
 	}
-	if b.Lost() != 0 {
-		t.Errorf("%d calls are counted as lost", b.Lost())
+	if b.Abandoned() != 0 {
+		t.Errorf("%d calls are counted as lost", b.Abandoned())
 	}
 }
 
@@ -39,8 +39,8 @@ func TestALateAnswerIsDiscardedAndItsPlaceGivenBack(t *testing.T) {
 	if !errors.Is(err, deadline.ErrHung) {
 		t.Fatalf("got %v", err)
 	}
-	if b.Lost() != 1 || b.LostTo("fs") != 1 || b.LostTo("other") != 0 {
-		t.Errorf("lost = %d, to the key %d, to another %d, want 1, 1, 0", b.Lost(), b.LostTo("fs"), b.LostTo("other"))
+	if b.Abandoned() != 1 || b.AbandonedFor("fs") != 1 || b.AbandonedFor("other") != 0 {
+		t.Errorf("lost = %d, to the key %d, to another %d, want 1, 1, 0", b.Abandoned(), b.AbandonedFor("fs"), b.AbandonedFor("other"))
 	}
 	_, err = deadline.Do(t.Context(), &b, time.Minute, func() (int, error) {
 		t.Error("asked although the budget is used up")
@@ -53,7 +53,7 @@ func TestALateAnswerIsDiscardedAndItsPlaceGivenBack(t *testing.T) {
 	if v := <-discarded; v != 7 {
 		t.Errorf("discarded %d", v)
 	}
-	if b.Lost() != 0 {
+	if b.Abandoned() != 0 {
 		t.Error("the call is still counted as lost")
 	}
 	if _, err := deadline.Do(t.Context(), &b, time.Minute, func() (int, error) { return 1, nil }, nil, key); err != nil {
@@ -72,8 +72,8 @@ func TestOneKeyBeingFullLeavesOthersAlone(t *testing.T) {
 			t.Fatalf("got %v", err)
 		}
 	}
-	if b.Lost() != 2 {
-		t.Errorf("lost = %d, want the budget of 2", b.Lost())
+	if b.Abandoned() != 2 {
+		t.Errorf("lost = %d, want the budget of 2", b.Abandoned())
 	}
 	if _, err := deadline.Do(t.Context(), &b, time.Minute, func() (int, error) { return 1, nil }, nil, alive); err != nil {
 		t.Errorf("the other key: %v", err)
@@ -161,8 +161,8 @@ func TestManyPlacesOfAHungStorageCostItsLimitAndTwoBounds(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if took := time.Since(began); asked != limit || b.Lost() != limit || took > 2*bound {
-			t.Errorf("%d calls were made, %d are lost, and it took %s", asked, b.Lost(), took)
+		if took := time.Since(began); asked != limit || b.Abandoned() != limit || took > 2*bound {
+			t.Errorf("%d calls were made, %d are lost, and it took %s", asked, b.Abandoned(), took)
 		}
 		began = time.Now()
 		if err := ask(places); !errors.Is(err, deadline.ErrHung) || time.Since(began) != 0 {
@@ -170,8 +170,8 @@ func TestManyPlacesOfAHungStorageCostItsLimitAndTwoBounds(t *testing.T) {
 		}
 		close(hangs)
 		synctest.Wait()
-		if err := ask(0); err != nil || b.Lost() != 0 {
-			t.Errorf("when the storage answers again: %v, and %d are lost", err, b.Lost())
+		if err := ask(0); err != nil || b.Abandoned() != 0 {
+			t.Errorf("when the storage answers again: %v, and %d are lost", err, b.Abandoned())
 		}
 	})
 }
@@ -196,7 +196,7 @@ func TestWhoWaitsForASlowStorageHasATurnAndNotForEver(t *testing.T) {
 				switch {
 				case err == nil:
 					answered++
-				case errors.Is(err, deadline.ErrNoTurn):
+				case errors.Is(err, deadline.ErrQueueTimeout):
 					without++
 				default:
 					t.Error(err)
@@ -204,8 +204,8 @@ func TestWhoWaitsForASlowStorageHasATurnAndNotForEver(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if answered != 3 || without != 1 || b.Lost() != 0 {
-			t.Errorf("%d had a turn and %d had none, %d are lost", answered, without, b.Lost())
+		if answered != 3 || without != 1 || b.Abandoned() != 0 {
+			t.Errorf("%d had a turn and %d had none, %d are lost", answered, without, b.Abandoned())
 		}
 		all.Go(func() { must(t, call(t.Context(), bound/2)) })
 		synctest.Wait()

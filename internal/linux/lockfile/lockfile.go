@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrTaken: another process has the file.
-var ErrTaken = errors.New("another process has the lock")
+// ErrLocked: another process has the file.
+var ErrLocked = errors.New("another process has the lock")
 
-// Take makes the file at path where there is none, and takes it for this process, until
+// Acquire makes the file at path where there is none, and takes it for this process, until
 // Release or the end of the process. The file stays: without it, two processes could hold
 // locks on two files of the same name. It may be one to read only.
 //
@@ -25,24 +25,24 @@ var ErrTaken = errors.New("another process has the lock")
 // more: its file is replaced by one with the same content, where the disk has room for it.
 //
 // Errors: ErrTaken.
-func Take(path string) (*os.File, error) {
+func Acquire(path string) (*os.File, error) {
 	// Locked too, or two who find a killed holder would both replace its file.
-	folder, err := os.Open(filepath.Dir(path))
+	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return nil, err
 	}
-	defer Release(folder)
-	if err := flock(folder, unix.LOCK_EX); err != nil {
+	defer Release(dir)
+	if err := flock(dir, unix.LOCK_EX); err != nil {
 		return nil, err
 	}
-	for until := time.Now().Add(endPatience); ; time.Sleep(endPause) {
-		f, err := take(path)
+	for deadline := time.Now().Add(exitTimeout); ; time.Sleep(retryInterval) {
+		f, err := tryLock(path)
 		switch {
-		case !errors.Is(err, ErrTaken):
+		case !errors.Is(err, ErrLocked):
 			return f, err
-		case isKilled(holder(path)):
+		case isKilled(holderPID(path)):
 			return replace(path)
-		case time.Now().After(until):
+		case time.Now().After(deadline):
 			return nil, err
 		}
 	}
@@ -51,8 +51,8 @@ func Take(path string) (*os.File, error) {
 // endPatience is how long a process may take to end: between its kill and its end there is
 // a moment in which it looks like one that runs.
 const (
-	endPatience = 2 * time.Second
-	endPause    = 10 * time.Millisecond
+	exitTimeout   = 2 * time.Second
+	retryInterval = 10 * time.Millisecond
 )
 
 // Release gives the file up and closes it. It says so explicitly: a child that is being
@@ -62,7 +62,7 @@ func Release(f *os.File) {
 	f.Close()
 }
 
-func take(path string) (*os.File, error) {
+func tryLock(path string) (*os.File, error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if errors.Is(err, unix.EROFS) {
 		f, err = os.Open(path)
@@ -85,7 +85,7 @@ func replace(path string) (*os.File, error) {
 	if err := os.Remove(path); err != nil {
 		return nil, err
 	}
-	f, err := take(path)
+	f, err := tryLock(path)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +99,7 @@ func flock(f *os.File, how int) error {
 		switch {
 		case errors.Is(err, unix.EINTR):
 		case errors.Is(err, unix.EWOULDBLOCK):
-			return fmt.Errorf("%s: %w", f.Name(), ErrTaken)
+			return fmt.Errorf("%s: %w", f.Name(), ErrLocked)
 		case err != nil:
 			return &os.PathError{Op: "flock", Path: f.Name(), Err: err}
 		default:
@@ -108,9 +108,9 @@ func flock(f *os.File, how int) error {
 	}
 }
 
-// holder is the process that took the lock, 0 where that cannot be seen: it is of another
+// holderPID is the process that took the lock, 0 where that cannot be seen: it is of another
 // pid namespace, or the filesystem has other numbers in stat(2) than in /proc/locks.
-func holder(path string) (pid int) {
+func holderPID(path string) (pid int) {
 	var st unix.Stat_t
 	locks, err := os.ReadFile("/proc/locks")
 	if err != nil || unix.Stat(path, &st) != nil {
@@ -131,12 +131,12 @@ func holder(path string) (pid int) {
 // program outlives that one by more than a call that hangs. One that cannot be seen is alive.
 func isKilled(pid int) bool {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
-	return err == nil && ends(string(status))
+	return err == nil && isExiting(string(status))
 }
 
-// ends reads a status (proc_pid_status(5)): the thread has ended, or will when its call comes
+// isExiting reads a status (proc_pid_status(5)): the thread has ended, or will when its call comes
 // back.
-func ends(status string) bool {
+func isExiting(status string) bool {
 	for line := range strings.Lines(status) {
 		name, value, _ := strings.Cut(line, ":")
 		value = strings.TrimSpace(value)

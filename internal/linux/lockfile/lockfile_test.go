@@ -15,7 +15,7 @@ const pathEnv = "LOCKFILE_TEST_TAKE"
 
 func TestMain(m *testing.M) {
 	if path := os.Getenv(pathEnv); path != "" {
-		f, err := Take(path)
+		f, err := Acquire(path)
 		if err == nil {
 			defer Release(f) // or it is garbage, and collected with its lock
 		}
@@ -45,24 +45,24 @@ func TestOneProcessHasTheFileAtATime(t *testing.T) {
 	if err != nil || says != "<nil>\n" {
 		t.Errorf("it says %q, %v", says, err)
 	}
-	if _, err := Take(path); !errors.Is(err, ErrTaken) {
+	if _, err := Acquire(path); !errors.Is(err, ErrLocked) {
 		t.Errorf("while it runs: %v", err)
 	}
-	if pid := holder(path); pid != cmd.Process.Pid {
+	if pid := holderPID(path); pid != cmd.Process.Pid {
 		t.Errorf("process %d holds it, want %d", pid, cmd.Process.Pid)
 	}
 	if isKilled(cmd.Process.Pid) {
 		t.Error("it runs")
 	}
 	must(t, cmd.Process.Kill())
-	f, err := Take(path) // it may take a moment to end
+	f, err := Acquire(path) // it may take a moment to end
 	must(t, err)
 	_ = cmd.Wait() // it was killed
-	if _, err := Take(path); !errors.Is(err, ErrTaken) {
+	if _, err := Acquire(path); !errors.Is(err, ErrLocked) {
 		t.Errorf("while this process has it: %v", err)
 	}
 	Release(f)
-	f, err = Take(path)
+	f, err = Acquire(path)
 	must(t, err)
 	Release(f)
 }
@@ -71,7 +71,7 @@ func TestOneProcessHasTheFileAtATime(t *testing.T) {
 // one that runs, whose file is taken from it.
 func TestAFileThatIsReplacedKeepsItsContent(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
-	old, err := Take(path)
+	old, err := Acquire(path)
 	must(t, err)
 	defer Release(old)
 	_, err = old.WriteString("a word")
@@ -82,7 +82,7 @@ func TestAFileThatIsReplacedKeepsItsContent(t *testing.T) {
 	if content, err := os.ReadFile(path); err != nil || string(content) != "a word" {
 		t.Errorf("it has %q, %v", content, err)
 	}
-	if _, err := Take(path); !errors.Is(err, ErrTaken) {
+	if _, err := Acquire(path); !errors.Is(err, ErrLocked) {
 		t.Errorf("the file in its place: %v", err)
 	}
 }
@@ -97,12 +97,12 @@ func TestWhichThreadsEnd(t *testing.T) {
 		"":                     false,
 		"SigPnd:\tnothing\n":   false,
 	} {
-		if got := ends(status); got != want {
+		if got := isExiting(status); got != want {
 			t.Errorf("%q: %t", status, got)
 		}
 	}
 	own, err := os.ReadFile("/proc/self/status")
-	if err != nil || ends(string(own)) {
+	if err != nil || isExiting(string(own)) {
 		t.Errorf("this process ends (%v):\n%s", err, own)
 	}
 	if isKilled(-1) {

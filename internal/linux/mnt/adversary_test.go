@@ -100,12 +100,12 @@ func (a *arena) grant(t *testing.T) error {
 	if err != nil {
 		return err
 	}
-	place, err := a.table.At(source)
+	info, err := a.table.Stat(source)
 	if err != nil {
 		return err
 	}
-	if !slices.Contains(a.sources, place.Inode) || place.Dev != rec.Dev || !mnt.Within("/shared", rec.Root) {
-		t.Errorf("granted %+v: inode %d of %v", rec, place.Inode, place.Dev)
+	if !slices.Contains(a.sources, info.Inode) || info.Dev != rec.Dev || !mnt.Within("/shared", rec.Root) {
+		t.Errorf("granted %+v: inode %d of %v", rec, info.Inode, info.Dev)
 	}
 	return nil
 }
@@ -132,7 +132,7 @@ func (a *arena) check(t *testing.T, want int) {
 	t.Helper()
 	mounts, err := a.table.List()
 	must(t, err)
-	fs, _ := mnt.Covering(mounts, a.fs)
+	fs, _ := mnt.FindMount(mounts, a.fs)
 	n := 0
 	for _, m := range mounts {
 		if m.Dev != fs.Dev || m.Point == a.fs {
@@ -214,10 +214,10 @@ func TestTheAdversaryBeatsGrantsByPath(t *testing.T) {
 		<-a.swapped
 		source, err := beneath.OpenRoot(filepath.Join(shared, "a", "home"))
 		must(t, err)
-		place, err := a.table.At(source)
+		info, err := a.table.Stat(source)
 		source.Close()
 		must(t, err)
-		if !slices.Contains(a.sources, place.Inode) {
+		if !slices.Contains(a.sources, info.Inode) {
 			return
 		}
 	}

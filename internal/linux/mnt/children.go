@@ -13,7 +13,7 @@ import (
 // Children implements Table. From Linux 6.8 on it costs a system call and one for
 // each mount at or beneath dir, whatever else is mounted on the node.
 func (k *Kernel) Children(dir *beneath.Dir) ([]Mount, error) {
-	p, _, err := place(dir.Fd())
+	p, _, err := statDir(dir.Fd())
 	if err != nil {
 		return nil, wrap("statx", dir, err)
 	}
@@ -24,10 +24,10 @@ func (k *Kernel) Children(dir *beneath.Dir) ([]Mount, error) {
 		// A kernel or a seccomp filter without these calls, or an answer that this
 		// package does not understand: mountinfo has it too.
 	}
-	return k.childrenFromList(dir)
+	return k.childrenFromMountinfo(dir)
 }
 
-func (k *Kernel) childrenFromList(dir *beneath.Dir) ([]Mount, error) {
+func (k *Kernel) childrenFromMountinfo(dir *beneath.Dir) ([]Mount, error) {
 	var stx unix.Statx_t
 	if err := unix.Statx(dir.Fd(), "", statxFlags, unix.STATX_MNT_ID, &stx); err != nil {
 		return nil, wrap("statx", dir, err)

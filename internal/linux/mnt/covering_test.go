@@ -22,7 +22,7 @@ func TestCoveringWalksOverTheMountsAsTheKernelDoes(t *testing.T) {
 		"/": 1, "/other": 1, "/ab": 1, "/a": 5, "/a/": 5, "/a/x": 5, "/a/b": 6, "/a/b/c": 6, "/a/b/c/d": 6,
 		"/v": 7, "/v/x": 7, "/v/x/y": 7, "/vx": 1,
 	} {
-		if m, ok := mnt.Covering(mounts, p); !ok || m.ID != want {
+		if m, ok := mnt.FindMount(mounts, p); !ok || m.ID != want {
 			t.Errorf("%s lies on %d (found: %v), want %d", p, m.ID, ok, want)
 		}
 	}
@@ -40,20 +40,20 @@ func TestBeneathIsEnoughToFindWhatCoversAPathThere(t *testing.T) {
 		{ID: 8, Parent: 1, Point: "/var"},
 		{ID: 9, Parent: 8, Point: "/mnt/shared/b"}, // nonsense, not on the claim
 	}
-	part := mnt.Beneath(mounts, "/mnt/shared")
+	part := mnt.Subtree(mounts, "/mnt/shared")
 	if len(part) != 5 {
 		t.Errorf("%d mounts: %+v", len(part), part)
 	}
 	for _, p := range []string{"/mnt/shared", "/mnt/shared/x", "/mnt/shared/a/x", "/mnt/shared/b", "/mnt/shared/b/c/d"} {
-		want, _ := mnt.Covering(mounts, p)
-		if m, ok := mnt.Covering(part, p); !ok || m.ID != want.ID {
+		want, _ := mnt.FindMount(mounts, p)
+		if m, ok := mnt.FindMount(part, p); !ok || m.ID != want.ID {
 			t.Errorf("%s lies on %d (found: %v), want %d", p, m.ID, ok, want.ID)
 		}
 	}
-	if part := mnt.Beneath(mounts, "/srv"); len(part) != 1 || part[0].ID != 1 {
+	if part := mnt.Subtree(mounts, "/srv"); len(part) != 1 || part[0].ID != 1 {
 		t.Errorf("a folder of the root: %+v", part)
 	}
-	if part := mnt.Beneath(nil, "/srv"); part != nil {
+	if part := mnt.Subtree(nil, "/srv"); part != nil {
 		t.Errorf("of nothing: %+v", part)
 	}
 }
@@ -63,24 +63,24 @@ func TestCoveringOfATableWithoutARoot(t *testing.T) {
 		{ID: 10, Parent: 3, Point: "/var/lib/kubelet", Peer: 4},
 		{ID: 11, Parent: 10, Point: "/var/lib/kubelet/pods/u/v"},
 	}
-	if m, ok := mnt.Covering(mounts, "/var/lib/kubelet/pods/u/v/x"); !ok || m.ID != 11 {
+	if m, ok := mnt.FindMount(mounts, "/var/lib/kubelet/pods/u/v/x"); !ok || m.ID != 11 {
 		t.Errorf("found %+v, %v", m, ok)
 	}
-	if m, ok := mnt.Covering(mounts, "/elsewhere"); ok {
+	if m, ok := mnt.FindMount(mounts, "/elsewhere"); ok {
 		t.Errorf("found %+v for a path on none of them", m)
 	}
-	if _, ok := mnt.Covering(nil, "/"); ok {
+	if _, ok := mnt.FindMount(nil, "/"); ok {
 		t.Error("an empty table covers something")
 	}
 }
 
 func TestCoveringEndsWhateverTheTableSays(t *testing.T) {
 	circle := []mnt.Mount{{ID: 1, Parent: 0, Point: "/"}, {ID: 2, Parent: 1, Point: "/a"}, {ID: 3, Parent: 2, Point: "/a"}, {ID: 2, Parent: 3, Point: "/a"}}
-	if _, ok := mnt.Covering(circle, "/a/b"); !ok {
+	if _, ok := mnt.FindMount(circle, "/a/b"); !ok {
 		t.Error("no mount found")
 	}
 	itself := []mnt.Mount{{ID: 1, Parent: 1, Point: "/"}}
-	if m, ok := mnt.Covering(itself, "/a"); !ok || m.ID != 1 {
+	if m, ok := mnt.FindMount(itself, "/a"); !ok || m.ID != 1 {
 		t.Errorf("found %+v, %v where the root is its own parent", m, ok)
 	}
 }
@@ -93,7 +93,7 @@ func TestSharedIsAboutTheMountThatAPathLiesOn(t *testing.T) {
 		{ID: 4, Parent: 2, Point: "/private/shared", Peer: 9},
 	}
 	for p, want := range map[string]bool{"/": true, "/x": true, "/private": false, "/private/x": false, "/slave/x": false, "/private/shared/x": true} {
-		if got := mnt.Shared(mounts, p); got != want {
+		if got := mnt.IsShared(mounts, p); got != want {
 			t.Errorf("%s is shared: %v", p, got)
 		}
 	}

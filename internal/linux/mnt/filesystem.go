@@ -17,16 +17,16 @@ var ErrNoFilesystem = errors.New("this kernel has no such filesystem")
 
 // Filesystem is a filesystem that the kernel mounts itself.
 type Filesystem struct {
-	Type     string    // as in /proc/filesystems
-	Source   string    // what to mount, in the driver's own form
-	Settings []Setting // the driver's options, in this order
+	Type    string   // as in /proc/filesystems
+	Source  string   // what to mount, in the driver's own form
+	Options []Option // the driver's options, in this order
 	// ReadOnly makes the filesystem itself read-only, not the mount alone: no other
 	// mount of it, whoever made that, can be written through.
 	ReadOnly bool
 }
 
-// Setting is one option of a filesystem. Without a value it is a flag.
-type Setting struct {
+// Option is one option of a filesystem. Without a value it is a flag.
+type Option struct {
 	Key, Value string
 }
 
@@ -41,16 +41,16 @@ type Detached interface {
 // KernelError says why the kernel did not mount a filesystem.
 type KernelError struct {
 	Step string // the call, or the option, that failed
-	// Words are what the driver itself said, "" where it said nothing.
-	Words string
-	Err   error
+	// Message are what the driver itself said, "" where it said nothing.
+	Message string
+	Err     error
 }
 
 func (e *KernelError) Error() string {
-	if e.Words == "" {
+	if e.Message == "" {
 		return fmt.Sprintf("%s: %v", e.Step, e.Err)
 	}
-	return fmt.Sprintf("%s: %s: %v", e.Step, e.Words, e.Err)
+	return fmt.Sprintf("%s: %s: %v", e.Step, e.Message, e.Err)
 }
 
 func (e *KernelError) Unwrap() error { return e.Err }
@@ -76,20 +76,20 @@ func (d *detached) Root() (*beneath.Dir, error) {
 // Mount implements Table.
 func (k *Kernel) Mount(fs Filesystem, flags Flags) (Detached, error) {
 	flags |= NoSUID | NoDev
-	fd, err := superblock(fs)
+	fd, err := createSuperblock(fs)
 	if err != nil {
 		return nil, fmt.Errorf("mount %s: %w", fs.Type, err)
 	}
 	defer unix.Close(fd)
 	mfd, err := unix.Fsmount(fd, unix.FSMOUNT_CLOEXEC, int(flags.attrs()))
 	if err != nil {
-		return nil, fmt.Errorf("mount %s: %w", fs.Type, said(fd, "fsmount", err))
+		return nil, fmt.Errorf("mount %s: %w", fs.Type, kernelError(fd, "fsmount", err))
 	}
 	d := newDetached(mfd, flags)
 	d.isFUSE = fs.Type == "fuse"
-	err = isFolder(mfd)
+	err = checkRootIsDir(mfd)
 	if err == nil && fs.ReadOnly {
-		err = readOnly(mfd)
+		err = setSuperblockReadOnly(mfd)
 	}
 	if err != nil {
 		d.Close()
@@ -98,9 +98,9 @@ func (k *Kernel) Mount(fs Filesystem, flags Flags) (Detached, error) {
 	return d, nil
 }
 
-// isFolder refuses what could not be attached on a directory: an NFS server may
+// checkRootIsDir refuses what could not be attached on a directory: an NFS server may
 // export a file, and attaching that says EINVAL, like much else.
-func isFolder(mfd int) error {
+func checkRootIsDir(mfd int) error {
 	var stx unix.Statx_t
 	err := unix.Statx(mfd, "", statxFlags, unix.STATX_TYPE, &stx)
 	if err == nil && stx.Mode&unix.S_IFMT != unix.S_IFDIR {
@@ -112,8 +112,8 @@ func isFolder(mfd int) error {
 	return nil
 }
 
-// superblock makes the filesystem, and returns its context.
-func superblock(fs Filesystem) (int, error) {
+// createSuperblock makes the filesystem, and returns its context.
+func createSuperblock(fs Filesystem) (int, error) {
 	fd, err := unix.Fsopen(fs.Type, unix.FSOPEN_CLOEXEC)
 	if errors.Is(err, unix.ENODEV) {
 		err = fmt.Errorf("%w: %w", ErrNoFilesystem, err)
@@ -121,56 +121,56 @@ func superblock(fs Filesystem) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	settings := append([]Setting{{"source", fs.Source}}, fs.Settings...)
+	options := append([]Option{{"source", fs.Source}}, fs.Options...)
 	if fs.ReadOnly {
-		settings = append(settings, Setting{Key: "ro"})
+		options = append(options, Option{Key: "ro"})
 	}
-	for _, s := range settings {
-		if err := configure(fd, s); err != nil {
-			err = said(fd, s.Key, err)
+	for _, s := range options {
+		if err := setOption(fd, s); err != nil {
+			err = kernelError(fd, s.Key, err)
 			unix.Close(fd)
 			return -1, err
 		}
 	}
 	if err := unix.FsconfigCreate(fd); err != nil {
-		err = said(fd, "create", err)
+		err = kernelError(fd, "create", err)
 		unix.Close(fd)
 		return -1, err
 	}
 	return fd, nil
 }
 
-func configure(fd int, s Setting) error {
+func setOption(fd int, s Option) error {
 	if s.Value == "" {
 		return unix.FsconfigSetFlag(fd, s.Key)
 	}
 	return unix.FsconfigSetString(fd, s.Key, s.Value)
 }
 
-// readOnly makes the superblock of a detached mount read-only. What was asked for
+// setSuperblockReadOnly makes the superblock of a detached mount read-only. What was asked for
 // when it was made is not enough: where NFS crosses from one filesystem of its
 // server to another on the way to the export, the superblock that it ends on is
 // made on that way, and inherits no "ro" (before Linux 6.18, and before the stable
 // kernels that have its fix).
-func readOnly(mfd int) error {
+func setSuperblockReadOnly(mfd int) error {
 	fd, err := unix.Fspick(mfd, "", unix.FSPICK_CLOEXEC|unix.FSPICK_EMPTY_PATH)
 	if err != nil {
 		return &KernelError{Step: "fspick", Err: err}
 	}
 	defer unix.Close(fd)
 	if err := unix.FsconfigSetFlag(fd, "ro"); err != nil {
-		return said(fd, "ro", err)
+		return kernelError(fd, "ro", err)
 	}
 	if err := unix.FsconfigReconfigure(fd); err != nil {
-		return said(fd, "reconfigure", err)
+		return kernelError(fd, "reconfigure", err)
 	}
 	return nil
 }
 
-// said is err with what the context fd has to say about it: a message for each
+// kernelError is err with what the context fd has to say about it: a message for each
 // read, after a letter for its severity ("e nfs4: …"), and ENODATA at the end.
-func said(fd int, step string, err error) error {
-	var words []string
+func kernelError(fd int, step string, err error) error {
+	var messages []string
 	buf := make([]byte, 4096)
 	for {
 		n, rerr := unix.Read(fd, buf)
@@ -178,11 +178,11 @@ func said(fd int, step string, err error) error {
 			continue
 		}
 		if rerr != nil || n <= 0 {
-			return &KernelError{Step: step, Words: strings.Join(words, "; "), Err: err}
+			return &KernelError{Step: step, Message: strings.Join(messages, "; "), Err: err}
 		}
 		severity, message, _ := strings.Cut(strings.TrimSpace(string(buf[:n])), " ")
 		if severity == "e" || severity == "w" {
-			words = append(words, message)
+			messages = append(messages, message)
 		}
 	}
 }
@@ -196,6 +196,6 @@ func (k *Kernel) Attach(m Detached, target *beneath.Dir) (Record, error) {
 	if err := attach(d.fd, target); err != nil {
 		return Record{}, wrap("attach", target, err)
 	}
-	d.readAhead()
+	d.setReadAhead()
 	return k.record(d.fd, d.flags), nil
 }

@@ -15,7 +15,7 @@ import (
 // What NFS needs on kernels where the superblock that a mount ends on has not
 // inherited "ro". A tmpfs that was made writable stands for it.
 func TestASuperblockThatCameWritableIsMadeReadOnly(t *testing.T) {
-	fd, err := superblock(Filesystem{Type: "tmpfs", Source: "test"})
+	fd, err := createSuperblock(Filesystem{Type: "tmpfs", Source: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +35,7 @@ func TestASuperblockThatCameWritableIsMadeReadOnly(t *testing.T) {
 	if err := write("before"); err != nil {
 		t.Fatal(err)
 	}
-	if err := readOnly(mfd); err != nil {
+	if err := setSuperblockReadOnly(mfd); err != nil {
 		t.Fatal(err)
 	}
 	if err := write("after"); !errors.Is(err, unix.EROFS) {
@@ -54,10 +54,10 @@ func TestAFileIsNoFolderToMount(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(file)
-	if err := isFolder(fd); err != nil {
+	if err := checkRootIsDir(fd); err != nil {
 		t.Errorf("a folder: %v", err)
 	}
-	if err := isFolder(file); !errors.Is(err, unix.ENOTDIR) {
+	if err := checkRootIsDir(file); !errors.Is(err, unix.ENOTDIR) {
 		t.Errorf("a file: %v", err)
 	}
 }
@@ -145,7 +145,7 @@ func TestASwapThatFailsLeavesWhatItFound(t *testing.T) {
 	closed.fd = -1
 	for name, swap := range map[string]func(dir *beneath.Dir) error{
 		"beneath":          func(dir *beneath.Dir) error { _, err := k.Swap(closed, dir, "target"); return err },
-		"before Linux 6.5": func(dir *beneath.Dir) error { _, err := k.replace(closed, dir, "target"); return err },
+		"before Linux 6.5": func(dir *beneath.Dir) error { _, err := k.swapNonAtomic(closed, dir, "target"); return err },
 	} {
 		dir := swaps(t, k)
 		at := filepath.Join(dir.Path(), "target")
@@ -172,7 +172,7 @@ func TestASwapOnKernelsThatMountBeneathNothing(t *testing.T) {
 	k := &Kernel{}
 	dir, m := swaps(t, k), memory(t, k)
 	defer m.Close()
-	rec, err := k.replace(m, dir, "target")
+	rec, err := k.swapNonAtomic(m, dir, "target")
 	if err != nil || rec.Flags&NoExec == 0 {
 		t.Errorf("%+v, %v", rec, err)
 	}

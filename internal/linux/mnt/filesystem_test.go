@@ -51,7 +51,7 @@ func TestAReadOnlyFilesystemCannotBeWrittenThroughAnotherMountOfItEither(t *test
 }
 
 func TestAMountThatTakesThePlaceOfAnotherLeavesNoGap(t *testing.T) {
-	if !mnttest.MountsBeneath() {
+	if !mnttest.SupportsMountBeneath() {
 		t.Skip("this kernel puts no mount beneath another (Linux 6.5)")
 	}
 	table, parent := &mnt.Kernel{}, folder(t)
@@ -105,9 +105,9 @@ func TestAMountThatTakesThePlaceOfAnotherLeavesNoGap(t *testing.T) {
 }
 
 func TestTheKernelsOwnWordsAreInTheError(t *testing.T) {
-	_, err := (&mnt.Kernel{}).Mount(mnt.Filesystem{Type: "tmpfs", Source: "test", Settings: []mnt.Setting{{"no-such-option", "x"}}}, 0)
+	_, err := (&mnt.Kernel{}).Mount(mnt.Filesystem{Type: "tmpfs", Source: "test", Options: []mnt.Option{{"no-such-option", "x"}}}, 0)
 	var kernel *mnt.KernelError
-	if !errors.As(err, &kernel) || !errors.Is(err, unix.EINVAL) || kernel.Step != "no-such-option" || !strings.Contains(kernel.Words, "Unknown parameter 'no-such-option'") {
+	if !errors.As(err, &kernel) || !errors.Is(err, unix.EINVAL) || kernel.Step != "no-such-option" || !strings.Contains(kernel.Message, "Unknown parameter 'no-such-option'") {
 		t.Errorf("%v", err)
 	}
 	if !strings.Contains(err.Error(), "no-such-option: tmpfs: Unknown parameter") {
@@ -119,16 +119,16 @@ func TestTheKernelsOwnWordsAreInTheError(t *testing.T) {
 // device.
 func served(t *testing.T, table *mnt.Kernel) (mnt.Detached, *os.File, mnt.Dev) {
 	t.Helper()
-	fs, device, err := mnt.FUSE("test", "test")
+	fs, device, err := mnt.OpenFUSE("test", "test")
 	must(t, err)
 	m, err := table.Mount(fs, 0)
 	must(t, err)
 	root, err := m.Root()
 	must(t, err)
 	defer root.Close()
-	place, err := table.At(root)
+	info, err := table.Stat(root)
 	must(t, err)
-	return m, device, place.Dev
+	return m, device, info.Dev
 }
 
 // serves tells whether the connection of a device has not been aborted.
@@ -146,7 +146,7 @@ func TestAConnectionIsAborted(t *testing.T) {
 	m, device, dev := served(t, table)
 	defer m.Close()
 	defer device.Close()
-	conn, err := table.Connection(dev)
+	conn, err := table.OpenFUSEConnection(dev)
 	must(t, err)
 	defer conn.Close()
 	must(t, conn.Abort())
@@ -160,7 +160,7 @@ func TestAConnectionThatHasGoneIsNotTheOneThatHasItsNumberByNow(t *testing.T) {
 	table := &mnt.Kernel{}
 	for range 100 {
 		m, device, dev := served(t, table)
-		conn, err := table.Connection(dev)
+		conn, err := table.OpenFUSEConnection(dev)
 		must(t, err)
 		m.Close()
 		device.Close()
@@ -181,7 +181,7 @@ func TestAConnectionThatHasGoneIsNotTheOneThatHasItsNumberByNow(t *testing.T) {
 }
 
 func TestThereIsNoConnectionOfWhatIsNoFUSE(t *testing.T) {
-	if _, err := (&mnt.Kernel{}).Connection(mnt.Dev{Minor: 1 << 19}); !errors.Is(err, os.ErrNotExist) {
+	if _, err := (&mnt.Kernel{}).OpenFUSEConnection(mnt.Dev{Minor: 1 << 19}); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("it says %v", err)
 	}
 }

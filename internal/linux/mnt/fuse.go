@@ -13,12 +13,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// FUSE opens a FUSE device and describes the filesystem that whoever has the device
+// OpenFUSE opens a FUSE device and describes the filesystem that whoever has the device
 // serves: the first reader of it. kind is shown as "fuse.KIND". Every user may enter
 // (allow_other), and the kernel checks owners and modes (default_permissions), which
 // the server then need not. The device must stay open until Mount has returned; a
 // copy that is kept longer keeps the kernel from noticing that the server has ended.
-func FUSE(kind, source string) (Filesystem, *os.File, error) {
+func OpenFUSE(kind, source string) (Filesystem, *os.File, error) {
 	device, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ENODEV) {
 		err = fmt.Errorf("%w: fuse: %w", ErrNoFilesystem, err)
@@ -28,8 +28,8 @@ func FUSE(kind, source string) (Filesystem, *os.File, error) {
 	}
 	fd := strconv.Itoa(int(device.Fd()))
 	return Filesystem{
-		Type: "fuse", Source: cut(source),
-		Settings: []Setting{
+		Type: "fuse", Source: truncateSource(source),
+		Options: []Option{
 			{"subtype", kind},
 			{"fd", fd},
 			{"rootmode", "40000"},
@@ -41,61 +41,61 @@ func FUSE(kind, source string) (Filesystem, *os.File, error) {
 	}, device, nil
 }
 
-// readAhead is how much the kernel asks a FUSE server for at once, in KiB, where a file is
+// readAheadKiB is how much the kernel asks a FUSE server for at once, in KiB, where a file is
 // read in order. With its own 128 KiB, large files are read a tenth to a fifth more slowly.
-const readAhead = "1024"
+const readAheadKiB = "1024"
 
-// readAhead is for a mount that is served: the kernel sets its own value when the server
+// setReadAhead is for a mount that is served: the kernel sets its own value when the server
 // begins. It is about speed alone, so nothing is wrong where it fails.
-func (d *detached) readAhead() {
+func (d *detached) setReadAhead() {
 	var stx unix.Statx_t
 	if d.isFUSE && unix.Statx(d.fd, "", statxFlags, 0, &stx) == nil {
 		dev := Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}
-		_ = os.WriteFile("/sys/class/bdi/"+dev.String()+"/read_ahead_kb", []byte(readAhead), 0)
+		_ = os.WriteFile("/sys/class/bdi/"+dev.String()+"/read_ahead_kb", []byte(readAheadKiB), 0)
 	}
 }
 
-// maxText is the longest text that fsconfig(2) takes.
-const maxText = 255
+// maxOptionLen is the longest text that fsconfig(2) takes.
+const maxOptionLen = 255
 
-// cut shortens what is only to be read by people.
-func cut(source string) string {
-	if len(source) <= maxText {
+// truncateSource shortens what is only to be read by people.
+func truncateSource(source string) string {
+	if len(source) <= maxOptionLen {
 		return source
 	}
-	end := maxText - len("…")
+	end := maxOptionLen - len("…")
 	for !utf8.RuneStart(source[end]) {
 		end--
 	}
 	return source[:end] + "…"
 }
 
-// connection is the kernel's Connection: the control file of this connection. It keeps
+// fuseConnection is the kernel's Connection: the control file of this connection. It keeps
 // neither the connection nor a mount, and once the connection has gone it is that of
 // none, whatever filesystem has the device number by then.
-type connection struct{ abort *os.File }
+type fuseConnection struct{ abort *os.File }
 
-func (c connection) Close() { c.abort.Close() }
+func (c fuseConnection) Close() { c.abort.Close() }
 
-func (c connection) Abort() error {
+func (c fuseConnection) Abort() error {
 	if _, err := c.abort.WriteString("1"); err != nil {
 		return fmt.Errorf("abort a FUSE connection: %w", err)
 	}
 	return nil
 }
 
-// Connection implements Table. It goes through a mount of the control filesystem that is
+// OpenFUSEConnection implements Table. It goes through a mount of the control filesystem that is
 // attached nowhere: a container does not see the node's.
-func (k *Kernel) Connection(dev Dev) (Connection, error) {
-	file, err := control(dev)
+func (k *Kernel) OpenFUSEConnection(dev Dev) (FUSEConnection, error) {
+	file, err := openAbortFile(dev)
 	if err != nil {
 		return nil, fmt.Errorf("open the FUSE connection %s: %w", dev, err)
 	}
-	return connection{file}, nil
+	return fuseConnection{file}, nil
 }
 
-func control(dev Dev) (*os.File, error) {
-	fd, err := superblock(Filesystem{Type: "fusectl", Source: "none"})
+func openAbortFile(dev Dev) (*os.File, error) {
+	fd, err := createSuperblock(Filesystem{Type: "fusectl", Source: "none"})
 	if err != nil {
 		return nil, err
 	}
@@ -129,7 +129,7 @@ func (k *Kernel) Swap(m Detached, dir *beneath.Dir, name string) (Record, error)
 	if !ok {
 		return Record{}, wrap("swap", dir, fmt.Errorf("a mount of another table: %T", m))
 	}
-	if err := k.unpile(dir, name); err != nil {
+	if err := k.unstack(dir, name); err != nil {
 		return Record{}, err
 	}
 	old, err := k.openMount(dir, name)
@@ -139,7 +139,7 @@ func (k *Kernel) Swap(m Detached, dir *beneath.Dir, name string) (Record, error)
 	err = unix.MoveMount(d.fd, "", old.Fd(), "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH|moveMountBeneath)
 	old.Close()
 	if errors.Is(err, unix.EINVAL) {
-		return k.replace(d, dir, name)
+		return k.swapNonAtomic(d, dir, name)
 	}
 	if err != nil {
 		return Record{}, wrap("mount beneath", dir, err)
@@ -147,7 +147,7 @@ func (k *Kernel) Swap(m Detached, dir *beneath.Dir, name string) (Record, error)
 	if err := k.Unmount(dir, name, true); err != nil {
 		return Record{}, err
 	}
-	d.readAhead()
+	d.setReadAhead()
 	return k.record(d.fd, d.flags), nil
 }
 
@@ -158,8 +158,8 @@ func (k *Kernel) openMount(dir *beneath.Dir, name string) (*beneath.Dir, error) 
 	if err != nil {
 		return nil, err
 	}
-	place, err := k.At(root)
-	if err == nil && !place.MountRoot {
+	info, err := k.Stat(root)
+	if err == nil && !info.MountRoot {
 		err = wrap("swap", dir, ErrNotMounted)
 	}
 	if err != nil {
@@ -169,11 +169,11 @@ func (k *Kernel) openMount(dir *beneath.Dir, name string) (*beneath.Dir, error) 
 	return root, nil
 }
 
-// unpile detaches what stands on another mount of the same place, so that one is left.
-func (k *Kernel) unpile(dir *beneath.Dir, name string) error {
+// unstack detaches what stands on another mount of the same place, so that one is left.
+func (k *Kernel) unstack(dir *beneath.Dir, name string) error {
 	for {
-		piled, err := k.piled(dir, name)
-		if err != nil || !piled {
+		stacked, err := k.isStacked(dir, name)
+		if err != nil || !stacked {
 			return err
 		}
 		if err := k.Unmount(dir, name, true); err != nil {
@@ -182,8 +182,8 @@ func (k *Kernel) unpile(dir *beneath.Dir, name string) error {
 	}
 }
 
-// piled tells whether the mount on the directory name in dir stands on another one.
-func (k *Kernel) piled(dir *beneath.Dir, name string) (bool, error) {
+// isStacked tells whether the mount on the directory name in dir stands on another one.
+func (k *Kernel) isStacked(dir *beneath.Dir, name string) (bool, error) {
 	top, err := k.openMount(dir, name)
 	if err != nil {
 		return false, err
@@ -203,9 +203,9 @@ func (k *Kernel) piled(dir *beneath.Dir, name string) (bool, error) {
 	}), nil
 }
 
-// replace is Swap for kernels that mount beneath nothing. Where the new mount cannot be
+// swapNonAtomic is Swap for kernels that mount beneath nothing. Where the new mount cannot be
 // attached, the old one comes back.
-func (k *Kernel) replace(d *detached, dir *beneath.Dir, name string) (Record, error) {
+func (k *Kernel) swapNonAtomic(d *detached, dir *beneath.Dir, name string) (Record, error) {
 	old, err := k.openMount(dir, name)
 	if err != nil {
 		return Record{}, err
@@ -226,11 +226,11 @@ func (k *Kernel) replace(d *detached, dir *beneath.Dir, name string) (Record, er
 	if err == nil {
 		return rec, nil
 	}
-	back := unix.MoveMount(before, "", dir.Fd(), name, unix.MOVE_MOUNT_F_EMPTY_PATH)
-	if back != nil {
-		back = wrap("put back what was there in", dir, back)
+	restoreErr := unix.MoveMount(before, "", dir.Fd(), name, unix.MOVE_MOUNT_F_EMPTY_PATH)
+	if restoreErr != nil {
+		restoreErr = wrap("put back what was there in", dir, restoreErr)
 	}
-	return Record{}, errors.Join(err, back)
+	return Record{}, errors.Join(err, restoreErr)
 }
 
 func (k *Kernel) attachAt(d *detached, dir *beneath.Dir, name string) (Record, error) {

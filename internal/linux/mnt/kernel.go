@@ -26,18 +26,18 @@ const (
 
 // Kernel is the mount table of the mount namespace this process is in.
 type Kernel struct {
-	lists atomic.Int64
+	listCount atomic.Int64
 }
 
 var _ Table = (*Kernel)(nil)
 
-// Lists is how often the whole mount table has been opened. Tests hold it
+// ListCount is how often the whole mount table has been opened. Tests hold it
 // against the rule that no grant costs a reading.
-func (k *Kernel) Lists() int64 { return k.lists.Load() }
+func (k *Kernel) ListCount() int64 { return k.listCount.Load() }
 
-// open opens the whole mount table. Nothing else in this package does.
-func (k *Kernel) open() (*os.File, error) {
-	k.lists.Add(1)
+// openMountinfo opens the whole mount table. Nothing else in this package does.
+func (k *Kernel) openMountinfo() (*os.File, error) {
+	k.listCount.Add(1)
 	return os.Open("/proc/self/mountinfo")
 }
 
@@ -45,7 +45,7 @@ func (k *Kernel) open() (*os.File, error) {
 // attached, and gets a peer group of its own then. A bind of a folder would join
 // the peer group of the host's root, and every grant would appear twice.
 func (k *Kernel) NewTree(on *beneath.Dir) (Record, error) {
-	fd, err := tmpfs()
+	fd, err := newTreeTmpfs()
 	if err != nil {
 		return Record{}, wrap("mount tmpfs", on, err)
 	}
@@ -61,10 +61,10 @@ func (k *Kernel) NewTree(on *beneath.Dir) (Record, error) {
 	return k.record(fd, treeFlags), nil
 }
 
-// tmpfs makes a detached tmpfs mount.
-func tmpfs() (int, error) {
-	fd, err := superblock(Filesystem{
-		Type: "tmpfs", Source: TreeSource, Settings: []Setting{{"size", treeSize}, {"nr_inodes", treeInodes}, {"mode", treeMode}},
+// newTreeTmpfs makes a detached tmpfs mount.
+func newTreeTmpfs() (int, error) {
+	fd, err := createSuperblock(Filesystem{
+		Type: "tmpfs", Source: TreeSource, Options: []Option{{"size", treeSize}, {"nr_inodes", treeInodes}, {"mode", treeMode}},
 	})
 	if err != nil {
 		return -1, err
@@ -115,11 +115,11 @@ func (k *Kernel) Clone(source *beneath.Dir, flags Flags) (Detached, error) {
 
 // Unmount implements Table.
 func (k *Kernel) Unmount(dir *beneath.Dir, rel string, lazy bool) error {
-	if err := beneath.Check(rel); err != nil {
+	if err := beneath.ValidatePath(rel); err != nil {
 		return wrap("umount", dir, err)
 	}
-	if way, name := path.Split(rel); way != "" {
-		in, err := dir.Open(path.Clean(way))
+	if parentPath, name := path.Split(rel); parentPath != "" {
+		in, err := dir.Open(path.Clean(parentPath))
 		if errors.Is(err, fs.ErrNotExist) {
 			err = fmt.Errorf("%w: %w", ErrNotMounted, err)
 		}
@@ -148,18 +148,18 @@ func (k *Kernel) Unmount(dir *beneath.Dir, rel string, lazy bool) error {
 	return nil
 }
 
-// At implements Table.
-func (k *Kernel) At(dir *beneath.Dir) (Place, error) {
-	p, stx, err := place(dir.Fd())
+// Stat implements Table.
+func (k *Kernel) Stat(dir *beneath.Dir) (DirInfo, error) {
+	p, stx, err := statDir(dir.Fd())
 	if err != nil {
-		return Place{}, wrap("statx", dir, err)
+		return DirInfo{}, wrap("statx", dir, err)
 	}
 	p.MountRoot = stx.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 	return p, nil
 }
 
-// InMemory implements Table.
-func (k *Kernel) InMemory(dir *beneath.Dir) (bool, error) {
+// IsTmpfs implements Table.
+func (k *Kernel) IsTmpfs(dir *beneath.Dir) (bool, error) {
 	var fs unix.Statfs_t
 	if err := unix.Fstatfs(dir.Fd(), &fs); err != nil {
 		return false, wrap("fstatfs", dir, err)
@@ -169,7 +169,7 @@ func (k *Kernel) InMemory(dir *beneath.Dir) (bool, error) {
 
 // List implements Table.
 func (k *Kernel) List() ([]Mount, error) {
-	f, err := k.open()
+	f, err := k.openMountinfo()
 	if err != nil {
 		return nil, err
 	}

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestTheKernelConforms(t *testing.T) {
-	mnttest.Conform(t, func(t *testing.T) mnttest.Bench { return newBench(t) })
+	mnttest.RunConformance(t, func(t *testing.T) mnttest.Fixture { return newBench(t) })
 }
 
 // bench is a node on the kernel with one Pod, whose volume kubelet has made.
@@ -133,24 +133,24 @@ func TestNoGrantCostsAReadingOfTheTable(t *testing.T) {
 		must(t, bind(b.table, home, tree, "alice", mnt.ReadOnly))
 		granted, err := tree.Open("alice")
 		must(t, err)
-		place, err := b.table.At(granted)
+		info, err := b.table.Stat(granted)
 		must(t, err)
-		if !place.MountRoot {
+		if !info.MountRoot {
 			t.Fatal("no mount stands at the grant")
 		}
-		if place.ID == 0 {
+		if info.ID == 0 {
 			want = grants + 2 // before Linux 6.8 a new mount is looked up in it
 		}
-		_, err = b.table.InMemory(granted)
+		_, err = b.table.IsTmpfs(granted)
 		must(t, err)
 		granted.Close()
 		must(t, b.table.Unmount(tree, "alice", false))
 	}
-	if n := b.table.Lists(); n != want {
+	if n := b.table.ListCount(); n != want {
 		t.Errorf("the table was read %d times, want %d", n, want)
 	}
-	if _, err := b.table.List(); err != nil || b.table.Lists() != want+1 {
-		t.Errorf("after one reading the count is %d: %v", b.table.Lists(), err)
+	if _, err := b.table.List(); err != nil || b.table.ListCount() != want+1 {
+		t.Errorf("after one reading the count is %d: %v", b.table.ListCount(), err)
 	}
 }
 

@@ -79,27 +79,27 @@ func parseMount(line string) (Mount, error) {
 	}
 	m := Mount{
 		Root: unescape(f[3]), Point: unescape(f[4]), Flags: ParseFlags(f[5]),
-		Peer: optional(f[6:dash], "shared:"), Master: optional(f[6:dash], "master:"),
+		Peer: optionalField(f[6:dash], "shared:"), Master: optionalField(f[6:dash], "master:"),
 		FSType: unescape(f[dash+1]), Source: unescape(f[dash+2]),
 	}
 	var errs [4]error
 	m.ID, errs[0] = strconv.Atoi(f[0])
 	m.Parent, errs[1] = strconv.Atoi(f[1])
-	m.Dev.Major, errs[2] = number(major)
-	m.Dev.Minor, errs[3] = number(minor)
+	m.Dev.Major, errs[2] = parseUint32(major)
+	m.Dev.Minor, errs[3] = parseUint32(minor)
 	if err := errors.Join(errs[:]...); err != nil {
 		return Mount{}, fmt.Errorf("%w: %w", errFormat, err)
 	}
 	return m, nil
 }
 
-func number(s string) (uint32, error) {
+func parseUint32(s string) (uint32, error) {
 	n, err := strconv.ParseUint(s, 10, 32)
 	return uint32(n), err
 }
 
-// optional finds the number of a propagation tag ("shared:12"), 0 for none.
-func optional(fields []string, tag string) int {
+// optionalField finds the number of a propagation tag ("shared:12"), 0 for none.
+func optionalField(fields []string, tag string) int {
 	for _, f := range fields {
 		if v, ok := strings.CutPrefix(f, tag); ok {
 			n, err := strconv.Atoi(v)

@@ -10,16 +10,16 @@ import (
 // process that reads a directory holds it for microseconds; one that keeps a
 // file open holds it for ever.
 const (
-	firstPause = 5 * time.Millisecond
-	patience   = time.Second
+	initialBackoff = 5 * time.Millisecond
+	busyTimeout    = time.Second
 )
 
-// UntilFree repeats an unmount while it answers ErrBusy, with growing pauses,
+// RetryWhileBusy repeats an unmount while it answers ErrBusy, with growing pauses,
 // for one second or until ctx ends. It returns the last answer.
-func UntilFree(ctx context.Context, unmount func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func RetryWhileBusy(ctx context.Context, unmount func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, busyTimeout)
 	defer cancel()
-	for pause := firstPause; ; pause *= 2 {
+	for backoff := initialBackoff; ; backoff *= 2 {
 		err := unmount()
 		if !errors.Is(err, ErrBusy) {
 			return err
@@ -27,7 +27,7 @@ func UntilFree(ctx context.Context, unmount func() error) error {
 		select {
 		case <-ctx.Done():
 			return err
-		case <-time.After(pause):
+		case <-time.After(backoff):
 		}
 	}
 }

@@ -18,7 +18,7 @@ var errHeld = fmt.Errorf("umount: %w: %w", mnt.ErrBusy, unix.EBUSY)
 func TestAnUnmountIsRepeatedWhileItIsBusy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		calls := 0
-		err := mnt.UntilFree(t.Context(), func() error {
+		err := mnt.RetryWhileBusy(t.Context(), func() error {
 			if calls++; calls < 5 {
 				return errHeld
 			}
@@ -34,7 +34,7 @@ func TestAnUnmountThatStaysBusyIsGivenUpAfterASecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		var at []time.Duration
-		err := mnt.UntilFree(t.Context(), func() error {
+		err := mnt.RetryWhileBusy(t.Context(), func() error {
 			at = append(at, time.Since(start))
 			return errHeld
 		})
@@ -55,7 +55,7 @@ func TestAnUnmountThatStaysBusyIsGivenUpAfterASecond(t *testing.T) {
 func TestAnUnmountThatFailsOtherwiseIsNotRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start, calls := time.Now(), 0
-		err := mnt.UntilFree(t.Context(), func() error { calls++; return mnt.ErrNotMounted })
+		err := mnt.RetryWhileBusy(t.Context(), func() error { calls++; return mnt.ErrNotMounted })
 		if !errors.Is(err, mnt.ErrNotMounted) || calls != 1 || time.Since(start) != 0 {
 			t.Errorf("%v after %d calls and %v", err, calls, time.Since(start))
 		}
@@ -67,7 +67,7 @@ func TestAnUnmountIsTriedOnceAlthoughTheTimeIsUp(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()
 		start, calls := time.Now(), 0
-		err := mnt.UntilFree(ctx, func() error { calls++; return errHeld })
+		err := mnt.RetryWhileBusy(ctx, func() error { calls++; return errHeld })
 		if !errors.Is(err, mnt.ErrBusy) || calls != 1 || time.Since(start) != 0 {
 			t.Errorf("%v after %d calls and %v", err, calls, time.Since(start))
 		}

@@ -17,10 +17,10 @@ func (k *Kernel) Probe(dir *beneath.Dir) error {
 		defer unix.Close(fd)
 		err = setattr(fd, unix.AT_RECURSIVE, ReadOnly|NoSUID|NoDev, unix.MS_PRIVATE)
 	}
-	return probed(dir, err)
+	return probeError(dir, err)
 }
 
-func probed(dir *beneath.Dir, err error) error {
+func probeError(dir *beneath.Dir, err error) error {
 	if errors.Is(err, unix.ENOSYS) {
 		return fmt.Errorf("%w: %w", ErrUnsupported, err)
 	}
@@ -30,26 +30,26 @@ func probed(dir *beneath.Dir, err error) error {
 	return nil
 }
 
-// Shared tells whether the mount that p lies on is in a peer group, so that
+// IsShared tells whether the mount that p lies on is in a peer group, so that
 // what is mounted beneath it reaches the node and its Pods.
-func Shared(mounts []Mount, p string) bool {
-	m, ok := Covering(mounts, p)
+func IsShared(mounts []Mount, p string) bool {
+	m, ok := FindMount(mounts, p)
 	return ok && m.Peer != 0
 }
 
-// Covering finds the mount that the absolute path p lies on, by walking p over
+// FindMount finds the mount that the absolute path p lies on, by walking p over
 // the mounts as the kernel does. Neither the longest mount point nor the last
 // line is the answer: a mount may be hidden beneath another that is attached
 // further up, and one that arrives by propagation goes beneath what stands
 // there already.
-func Covering(mounts []Mount, p string) (Mount, bool) {
+func FindMount(mounts []Mount, p string) (Mount, bool) {
 	listed := make(map[int]bool, len(mounts))
 	for _, m := range mounts {
 		listed[m.ID] = true
 	}
-	cur, found := entered(mounts, p, func(m Mount) bool { return m.Parent == m.ID || !listed[m.Parent] })
+	cur, found := firstCrossed(mounts, p, func(m Mount) bool { return m.Parent == m.ID || !listed[m.Parent] })
 	for range mounts {
-		next, ok := entered(mounts, p, func(m Mount) bool { return m.Parent == cur.ID && m.ID != cur.ID })
+		next, ok := firstCrossed(mounts, p, func(m Mount) bool { return m.Parent == cur.ID && m.ID != cur.ID })
 		if !ok {
 			break
 		}
@@ -58,11 +58,11 @@ func Covering(mounts []Mount, p string) (Mount, bool) {
 	return cur, found
 }
 
-// Beneath is the part of a mount table that a path from p downwards can lie on:
+// Subtree is the part of a mount table that a path from p downwards can lie on:
 // the mount that p lies on, and those beneath p that stand on it, at any depth.
 // Covering finds the same in it as in the whole.
-func Beneath(mounts []Mount, p string) []Mount {
-	on, ok := Covering(mounts, p)
+func Subtree(mounts []Mount, p string) []Mount {
+	on, ok := FindMount(mounts, p)
 	if !ok {
 		return nil
 	}
@@ -80,9 +80,9 @@ func Beneath(mounts []Mount, p string) []Mount {
 	return part
 }
 
-// entered is the mount among those with this parent that a walk along p meets
+// firstCrossed is the mount among those with this parent that a walk along p meets
 // first: the one attached furthest up.
-func entered(mounts []Mount, p string, hasParent func(Mount) bool) (first Mount, found bool) {
+func firstCrossed(mounts []Mount, p string, hasParent func(Mount) bool) (first Mount, found bool) {
 	for _, m := range mounts {
 		if hasParent(m) && Within(m.Point, p) && (!found || len(m.Point) < len(first.Point)) {
 			first, found = m, true

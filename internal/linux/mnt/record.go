@@ -16,25 +16,25 @@ import (
 // table. Where neither tells, Root stays empty: such a record matches no mount,
 // so that a restarted agent makes the mount anew instead of trusting it.
 func (k *Kernel) record(fd int, flags Flags) Record {
-	p, _, err := place(fd)
+	p, _, err := statDir(fd)
 	if err != nil {
 		return Record{Flags: flags}
 	}
 	rec := Record{Dev: p.Dev, Root: p.Root, Inode: p.Inode, Flags: flags, ID: p.ID}
 	if rec.Root == "" {
-		rec = k.recordFromList(fd, rec)
+		rec = k.recordFromMountinfo(fd, rec)
 	}
 	return rec
 }
 
-// place describes the mount that fd lies on, as far as the kernel knows it by
+// statDir describes the mount that fd lies on, as far as the kernel knows it by
 // itself.
-func place(fd int) (Place, unix.Statx_t, error) {
+func statDir(fd int) (DirInfo, unix.Statx_t, error) {
 	stx, unique, err := statx(fd)
 	if err != nil {
-		return Place{}, stx, err
+		return DirInfo{}, stx, err
 	}
-	p := Place{Dev: Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}, Inode: stx.Ino}
+	p := DirInfo{Dev: Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}, Inode: stx.Ino}
 	if unique {
 		p.ID = stx.Mnt_id
 		// The superblock's number is what mountinfo shows too; filesystems with
@@ -46,7 +46,7 @@ func place(fd int) (Place, unix.Statx_t, error) {
 	return p, stx, nil
 }
 
-func (k *Kernel) recordFromList(fd int, rec Record) Record {
+func (k *Kernel) recordFromMountinfo(fd int, rec Record) Record {
 	var stx unix.Statx_t
 	if err := unix.Statx(fd, "", statxFlags, unix.STATX_MNT_ID, &stx); err != nil {
 		return rec
@@ -100,16 +100,16 @@ const (
 	mntIDReqSize = 24
 )
 
-var errStatmountShape = errors.New("unexpected answer")
+var errStatmountFormat = errors.New("unexpected answer")
 
-// mounted is a Mount without FSType and Source. Its Point is "" where the mount is
+// statmountResult is a Mount without FSType and Source. Its Point is "" where the mount is
 // not beneath this process's root.
-type mounted struct {
+type statmountResult struct {
 	Mount
 	parent uint64 // the parent's unique id
 }
 
-func statmount(id uint64) (mounted, error) {
+func statmount(id uint64) (statmountResult, error) {
 	req := struct {
 		size, spare uint32
 		id, param   uint64
@@ -121,18 +121,18 @@ func statmount(id uint64) (mounted, error) {
 		case e == unix.EOVERFLOW && size < 1<<20:
 			continue
 		case e != 0:
-			return mounted{}, e
+			return statmountResult{}, e
 		}
 		return parseStatmount(buf)
 	}
 }
 
-func parseStatmount(buf []byte) (mounted, error) {
+func parseStatmount(buf []byte) (statmountResult, error) {
 	ne := binary.NativeEndian
 	if mask := ne.Uint64(buf[statmountOffMask:]); mask&(statmountAll&^statmountMntPoint) != statmountAll&^statmountMntPoint {
-		return mounted{}, errStatmountShape
+		return statmountResult{}, errStatmountFormat
 	}
-	m := mounted{parent: ne.Uint64(buf[statmountOffParent:])}
+	m := statmountResult{parent: ne.Uint64(buf[statmountOffParent:])}
 	m.ID, m.Parent = int(ne.Uint32(buf[statmountOffID:])), int(ne.Uint32(buf[statmountOffParentID:]))
 	m.Dev = Dev{Major: ne.Uint32(buf[statmountOffDevMajor:]), Minor: ne.Uint32(buf[statmountOffDevMajor+4:])}
 	m.Peer, m.Master = int(ne.Uint64(buf[statmountOffPeer:])), int(ne.Uint64(buf[statmountOffMaster:]))
@@ -144,7 +144,7 @@ func parseStatmount(buf []byte) (mounted, error) {
 	}
 	var err error
 	if m.Root, err = statmountString(buf, statmountOffMntRoot); err != nil {
-		return mounted{}, err
+		return statmountResult{}, err
 	}
 	if ne.Uint64(buf[statmountOffMask:])&statmountMntPoint != 0 {
 		m.Point, err = statmountString(buf, statmountOffMntPoint)
@@ -156,11 +156,11 @@ func parseStatmount(buf []byte) (mounted, error) {
 func statmountString(buf []byte, field int) (string, error) {
 	off := statmountOffStrings + int(binary.NativeEndian.Uint32(buf[field:]))
 	if off < 0 || off >= len(buf) {
-		return "", errStatmountShape
+		return "", errStatmountFormat
 	}
 	text, _, ok := strings.Cut(string(buf[off:]), "\x00")
 	if !ok {
-		return "", errStatmountShape
+		return "", errStatmountFormat
 	}
 	return text, nil
 }

@@ -51,10 +51,10 @@ func TestOnAnOlderKernelTheRecordIsTheSame(t *testing.T) {
 		var k Kernel
 		now := k.record(fd, NoSUID)
 		// Where the kernel has unique ids it has statmount, and no table is read.
-		if now.ID != 0 && k.Lists() != 0 {
-			t.Errorf("%q: %d tables read: statmount was not asked", name, k.Lists())
+		if now.ID != 0 && k.ListCount() != 0 {
+			t.Errorf("%q: %d tables read: statmount was not asked", name, k.ListCount())
 		}
-		old := k.recordFromList(fd, Record{Flags: NoSUID, Inode: now.Inode})
+		old := k.recordFromMountinfo(fd, Record{Flags: NoSUID, Inode: now.Inode})
 		unix.Close(fd)
 		if err := unix.Unmount(on, 0); err != nil {
 			t.Fatal(err)
@@ -107,7 +107,7 @@ func TestAnAnswerOfStatmountThatMakesNoSenseIsAnError(t *testing.T) {
 		"a root without an end":  answer(both, 0, strings.Repeat("x", 1024)),
 		"an offset of minus one": answer(both, 1<<32-1, ""),
 	} {
-		if m, err := parseStatmount(buf); !errors.Is(err, errStatmountShape) {
+		if m, err := parseStatmount(buf); !errors.Is(err, errStatmountFormat) {
 			t.Errorf("%s: %+v %v", name, m, err)
 		}
 	}
@@ -119,13 +119,13 @@ func TestAKernelWithoutMountSetattrIsUnsupported(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer dir.Close()
-	if err := probed(dir, nil); err != nil {
+	if err := probeError(dir, nil); err != nil {
 		t.Errorf("a kernel with it: %v", err)
 	}
-	if err := probed(dir, unix.ENOSYS); !errors.Is(err, ErrUnsupported) || !errors.Is(err, unix.ENOSYS) {
+	if err := probeError(dir, unix.ENOSYS); !errors.Is(err, ErrUnsupported) || !errors.Is(err, unix.ENOSYS) {
 		t.Errorf("ENOSYS: %v", err)
 	}
-	if err := probed(dir, fmt.Errorf("clone: %w", unix.EPERM)); errors.Is(err, ErrUnsupported) || !errors.Is(err, unix.EPERM) {
+	if err := probeError(dir, fmt.Errorf("clone: %w", unix.EPERM)); errors.Is(err, ErrUnsupported) || !errors.Is(err, unix.EPERM) {
 		t.Errorf("EPERM: %v", err)
 	}
 	var k Kernel

@@ -118,16 +118,16 @@ type Record struct {
 	Note string `json:"note,omitempty"`
 }
 
-// SameAs tells whether the mount at p has the directory that r recorded as its
+// IsMountedAt tells whether the mount at p has the directory that r recorded as its
 // root, under whatever name.
-func (r Record) SameAs(p Place) bool {
+func (r Record) IsMountedAt(p DirInfo) bool {
 	return p.MountRoot && p.Dev == r.Dev && p.Inode == r.Inode && r.Inode != 0
 }
 
-// Now is r under the name that the folder has at p, where that is the same
+// WithCurrentRoot is r under the name that the folder has at p, where that is the same
 // folder: it may have been renamed since it was mounted.
-func (r Record) Now(p Place) Record {
-	if p.Root != "" && r.SameAs(p) {
+func (r Record) WithCurrentRoot(p DirInfo) Record {
+	if p.Root != "" && r.IsMountedAt(p) {
 		r.Root = p.Root
 	}
 	return r
@@ -160,9 +160,9 @@ type Mount struct {
 	Master     int // the peer group it is a slave of ("master:N"), 0 when none
 }
 
-// Beneath is what the mount's point is called seen from a directory, "" where it does not
+// RelativeTo is what the mount's point is called seen from a directory, "" where it does not
 // lie beneath that.
-func (m Mount) Beneath(dir string) string {
+func (m Mount) RelativeTo(dir string) string {
 	rel, ok := strings.CutPrefix(m.Point, dir+"/")
 	if !ok {
 		return ""
@@ -170,8 +170,8 @@ func (m Mount) Beneath(dir string) string {
 	return rel
 }
 
-// Place is what stands at an open directory.
-type Place struct {
+// DirInfo is what stands at an open directory.
+type DirInfo struct {
 	Dev   Dev
 	Inode uint64
 	// Root is the root of the mount within its filesystem, under its present
@@ -182,8 +182,8 @@ type Place struct {
 	MountRoot bool
 }
 
-// Connection is one FUSE connection, and never another one.
-type Connection interface {
+// FUSEConnection is one FUSE connection, and never another one.
+type FUSEConnection interface {
 	// Abort ends it: calls into its filesystem that wait, and all later ones, fail. Where
 	// it has gone already, it does nothing.
 	Abort() error
@@ -220,10 +220,10 @@ type Table interface {
 	// can (Linux 6.5), there is no instant without a mount. One that fails leaves what it
 	// found, or what the next one takes away. Errors: ErrNotMounted.
 	Swap(m Detached, dir *beneath.Dir, rel string) (Record, error)
-	// Connection opens the FUSE connection of the filesystem that has this device number
+	// OpenFUSEConnection opens the FUSE connection of the filesystem that has this device number
 	// now. Numbers are given again at once: it is to be opened while a mount of the
 	// filesystem is known to stand, and asked afterwards.
-	Connection(dev Dev) (Connection, error)
+	OpenFUSEConnection(dev Dev) (FUSEConnection, error)
 
 	// Unmount takes exactly one mount, the topmost, off the directory rel beneath
 	// dir. With lazy it is detached although it is in use (MNT_DETACH): it goes
@@ -231,11 +231,11 @@ type Table interface {
 	// Errors: ErrBusy, ErrNotMounted.
 	Unmount(dir *beneath.Dir, rel string, lazy bool) error
 
-	// At says what stands at dir. It reads no mount table and asks no server.
-	At(dir *beneath.Dir) (Place, error)
+	// Stat says what stands at dir. It reads no mount table and asks no server.
+	Stat(dir *beneath.Dir) (DirInfo, error)
 
-	// InMemory tells whether dir lies on a tmpfs. It asks the filesystem.
-	InMemory(dir *beneath.Dir) (bool, error)
+	// IsTmpfs tells whether dir lies on a tmpfs. It asks the filesystem.
+	IsTmpfs(dir *beneath.Dir) (bool, error)
 
 	// Probe tells whether correct mounts can be made at all, by making a detached
 	// one of dir and dropping it. Errors: ErrUnsupported, EPERM.

@@ -14,62 +14,62 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// Kind is what an address is for, where it is not for a server.
-type Kind string
+// Class is what an address is for, where it is not for a server.
+type Class string
 
 // The kinds. Usual is every address that a server may have.
 const (
-	Usual    Kind = ""
-	Zoned    Kind = "zoned"    // it means another host on each of the node's links
-	None     Kind = "none"     // no host has it: "this host", reserved
-	Loopback Kind = "loopback" // the node itself, or the agent's Pod
-	Link     Kind = "link"     // the node's own link or site, where metadata services are
-	Many     Kind = "many"     // multicast and broadcast
-	Metadata Kind = "metadata" // metadata services elsewhere
+	Ordinary  Class = ""
+	Zoned     Class = "zoned"    // it means another host on each of the node's links
+	Reserved  Class = "none"     // no host has it: "this host", reserved
+	Loopback  Class = "loopback" // the node itself, or the agent's Pod
+	LinkLocal Class = "link"     // the node's own link or site, where metadata services are
+	Multicast Class = "many"     // multicast and broadcast
+	Metadata  Class = "metadata" // metadata services elsewhere
 )
 
-// special are the ranges that netip has no name for.
-func special() map[netip.Prefix]Kind {
-	return map[netip.Prefix]Kind{
-		netip.MustParsePrefix("255.255.255.255/32"): Many,
-		netip.MustParsePrefix("0.0.0.0/8"):          None,
-		netip.MustParsePrefix("240.0.0.0/4"):        None,
-		netip.MustParsePrefix("fec0::/10"):          Link,     // site-local, before fc00::/7
-		netip.MustParsePrefix("100.100.100.200/32"): Metadata, // Alibaba
-		netip.MustParsePrefix("168.63.129.16/32"):   Metadata, // Azure
-		netip.MustParsePrefix("192.0.0.192/32"):     Metadata, // Oracle
-		netip.MustParsePrefix("fd00:ec2::254/128"):  Metadata, // AWS
-		netip.MustParsePrefix("fd20:ce::254/128"):   Metadata, // Google
+// specialRanges are the ranges that netip has no name for.
+func specialRanges() map[netip.Prefix]Class {
+	return map[netip.Prefix]Class{
+		netip.MustParsePrefix("255.255.255.255/32"): Multicast,
+		netip.MustParsePrefix("0.0.0.0/8"):          Reserved,
+		netip.MustParsePrefix("240.0.0.0/4"):        Reserved,
+		netip.MustParsePrefix("fec0::/10"):          LinkLocal, // site-local, before fc00::/7
+		netip.MustParsePrefix("100.100.100.200/32"): Metadata,  // Alibaba
+		netip.MustParsePrefix("168.63.129.16/32"):   Metadata,  // Azure
+		netip.MustParsePrefix("192.0.0.192/32"):     Metadata,  // Oracle
+		netip.MustParsePrefix("fd00:ec2::254/128"):  Metadata,  // AWS
+		netip.MustParsePrefix("fd20:ce::254/128"):   Metadata,  // Google
 	}
 }
 
-// Special is the kind of an address, or of one that it stands for (Meanings).
-func Special(a netip.Addr) Kind {
+// Classify is the kind of an address, or of one that it stands for (Meanings).
+func Classify(a netip.Addr) Class {
 	if a.Zone() != "" {
 		return Zoned
 	}
-	for _, m := range Meanings(a) {
-		if k := kindOf(m); k != Usual {
+	for _, m := range Equivalents(a) {
+		if k := classOf(m); k != Ordinary {
 			return k
 		}
 	}
-	return Usual
+	return Ordinary
 }
 
-func kindOf(a netip.Addr) Kind {
+func classOf(a netip.Addr) Class {
 	switch {
 	case !a.IsValid(), a.IsUnspecified():
-		return None
+		return Reserved
 	case a.IsLoopback():
 		return Loopback
 	case a.IsLinkLocalUnicast():
-		return Link
+		return LinkLocal
 	case a.IsMulticast():
-		return Many
+		return Multicast
 	}
 	// Broadcast lies in a reserved range: the narrowest prefix says it best.
-	best, kind := -1, Usual
-	for prefix, k := range special() {
+	best, kind := -1, Ordinary
+	for prefix, k := range specialRanges() {
 		if prefix.Contains(a) && prefix.Bits() > best {
 			best, kind = prefix.Bits(), k
 		}
@@ -77,10 +77,10 @@ func kindOf(a netip.Addr) Kind {
 	return kind
 }
 
-// Meanings are the address and the IPv4 addresses that it may stand for: kernels and
+// Equivalents are the address and the IPv4 addresses that it may stand for: kernels and
 // translators on the way make one of the other. An IPv4 address in an IPv6 form that
 // the kernel undoes is that IPv4 address alone.
-func Meanings(a netip.Addr) []netip.Addr {
+func Equivalents(a netip.Addr) []netip.Addr {
 	if a.Is4() || a.Is4In6() || !a.IsValid() {
 		return []netip.Addr{a.Unmap()}
 	}
@@ -125,16 +125,16 @@ func local(b [16]byte) (all []netip.Addr) {
 // Within tells whether an address, or one that it stands for, is in one of the
 // networks.
 func Within(networks []netip.Prefix, a netip.Addr) bool {
-	return slices.ContainsFunc(Meanings(a), func(m netip.Addr) bool {
+	return slices.ContainsFunc(Equivalents(a), func(m netip.Addr) bool {
 		return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(m) })
 	})
 }
 
-// Own are the addresses of the network namespace of the process or thread at proc, such
+// InterfaceAddrs are the addresses of the network namespace of the process or thread at proc, such
 // as "/proc/1". "/proc/thread-self" is this program's.
-func Own(proc string) (all []netip.Prefix, err error) {
-	err = thread.Own(func() (err error) {
-		all, err = ownOf(proc)
+func InterfaceAddrs(proc string) (all []netip.Prefix, err error) {
+	err = thread.RunDisposable(func() (err error) {
+		all, err = interfaceAddrsIn(proc)
 		return err
 	})
 	if err != nil {
@@ -143,11 +143,11 @@ func Own(proc string) (all []netip.Prefix, err error) {
 	return all, nil
 }
 
-// virtual is the interface that has the address of every Service where kube-proxy works
+// ipvsInterface is the interface that has the address of every Service where kube-proxy works
 // with IPVS. They are not the node's: Pods are behind them.
-const virtual = "kube-ipvs0"
+const ipvsInterface = "kube-ipvs0"
 
-func ownOf(proc string) (all []netip.Prefix, err error) {
+func interfaceAddrsIn(proc string) (all []netip.Prefix, err error) {
 	fd, err := unix.Open(filepath.Join(proc, "ns", "net"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
@@ -161,7 +161,7 @@ func ownOf(proc string) (all []netip.Prefix, err error) {
 		return nil, err
 	}
 	for _, i := range interfaces {
-		if i.Name == virtual {
+		if i.Name == ipvsInterface {
 			continue
 		}
 		found, err := i.Addrs()

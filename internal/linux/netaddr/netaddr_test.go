@@ -10,33 +10,33 @@ import (
 )
 
 func TestAnAddressThatIsNotForAServerIsSpecialInEveryForm(t *testing.T) {
-	for kind, addresses := range map[netaddr.Kind][]string{
+	for kind, addresses := range map[netaddr.Class][]string{
 		netaddr.Loopback: {
 			"127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1", "::127.0.0.1", "::ffff:0:127.0.0.1", "64:ff9b::7f00:1", "2002:7f00:1::",
 			"2001:0:1:2:3:4:80ff:fffe",
 			// The local-use NAT64, with a prefix of 48, 56, 64 and 96 bits.
 			"64:ff9b:1:7f00:0:100::", "64:ff9b:1:7f:0:1::", "64:ff9b:1:0:7f:0:100:0", "64:ff9b:1::7f00:1",
 		},
-		netaddr.Link: {
+		netaddr.LinkLocal: {
 			"169.254.169.254", "fe80::1", "fec0::1", "feff::1", "::ffff:169.254.169.254", "::ffff:0:a9fe:a9fe", "64:ff9b:1::a9fe:a9fe", "64:ff9b:1:a9fe:a9:fe00::",
 		},
-		netaddr.None:     {"0.0.0.0", "0.1.2.3", "240.0.0.1", "::", "64:ff9b:1::", "64:ff9b::", "::ffff:0:0"},
-		netaddr.Many:     {"224.0.0.1", "255.255.255.255", "ff02::1", "64:ff9b::e000:1"},
-		netaddr.Metadata: {"100.100.100.200", "168.63.129.16", "192.0.0.192", "fd00:ec2::254", "fd20:ce::254", "64:ff9b::a83f:8110"},
-		netaddr.Zoned:    {"fe80::1%eth0", "2001:db8::1%eth0"},
-		netaddr.Usual: {
+		netaddr.Reserved:  {"0.0.0.0", "0.1.2.3", "240.0.0.1", "::", "64:ff9b:1::", "64:ff9b::", "::ffff:0:0"},
+		netaddr.Multicast: {"224.0.0.1", "255.255.255.255", "ff02::1", "64:ff9b::e000:1"},
+		netaddr.Metadata:  {"100.100.100.200", "168.63.129.16", "192.0.0.192", "fd00:ec2::254", "fd20:ce::254", "64:ff9b::a83f:8110"},
+		netaddr.Zoned:     {"fe80::1%eth0", "2001:db8::1%eth0"},
+		netaddr.Ordinary: {
 			"140.82.112.3", "10.0.0.7", "100.64.0.1", "2606:4700::1", "fd00::1", "64:ff9b::8c52:7003", "::ffff:140.82.112.3",
 			// A cluster of IPv6 alone reaches everybody else by these.
 			"64:ff9b:1::8c52:7003", "64:ff9b:1:8c52:70:300::", "2002:8c52:7003::1",
 		},
 	} {
 		for _, text := range addresses {
-			if got := netaddr.Special(netip.MustParseAddr(text)); got != kind {
+			if got := netaddr.Classify(netip.MustParseAddr(text)); got != kind {
 				t.Errorf("%s is %q, expected %q", text, got, kind)
 			}
 		}
 	}
-	if got := netaddr.Special(netip.Addr{}); got != netaddr.None {
+	if got := netaddr.Classify(netip.Addr{}); got != netaddr.Reserved {
 		t.Errorf("no address is %q", got)
 	}
 }
@@ -56,7 +56,7 @@ func TestAnAddressIsWithinANetworkInEveryForm(t *testing.T) {
 func TestTheOwnAddressesAreThoseOfTheNamespaceAndNotOfServices(t *testing.T) {
 	address := netip.MustParseAddr("203.0.113.7")
 	for name, want := range map[string]bool{"lo": true, "kube-ipvs0": false} {
-		theirs, err := netaddr.Own(netaddrtest.Network(t, name, address))
+		theirs, err := netaddr.InterfaceAddrs(netaddrtest.NewNamespace(t, name, address))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -64,14 +64,14 @@ func TestTheOwnAddressesAreThoseOfTheNamespaceAndNotOfServices(t *testing.T) {
 			t.Errorf("%s: %t, of %v", name, got, theirs)
 		}
 	}
-	ours, err := netaddr.Own("/proc/thread-self")
+	ours, err := netaddr.InterfaceAddrs("/proc/thread-self")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if slices.Contains(ours, netip.PrefixFrom(address, 32)) || !slices.Contains(ours, netip.MustParsePrefix("127.0.0.1/32")) {
 		t.Errorf("this network has %v", ours)
 	}
-	if _, err := netaddr.Own("/proc/nobody"); err == nil {
+	if _, err := netaddr.InterfaceAddrs("/proc/nobody"); err == nil {
 		t.Error("a process that is not there has addresses")
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// member is a process's place in a Pod, as the name of its cgroup says it.
-type member struct {
+// membership is a process's place in a Pod, as the name of its cgroup says it.
+type membership struct {
 	pod       string // the Pod's uid, as podKey makes it
 	container string // "" where no component after the Pod's has an id
 	// monitor: it is no process of the Pod's containers, but the program that
@@ -15,20 +15,20 @@ type member struct {
 	monitor bool
 }
 
-// membersIn reads a file in the format of /proc/PID/cgroup: a line for each
+// parseMemberships reads a file in the format of /proc/PID/cgroup: a line for each
 // hierarchy of cgroup v1, and one for v2. own has the reader's own paths.
-func membersIn(file string, own map[string]string) (found []member) {
+func parseMemberships(file string, own map[string]string) (found []membership) {
 	if !strings.Contains(file, "pod") {
 		return nil // as of most processes of a node
 	}
 	for controllers, path := range cgroups(file) {
-		for _, m := range members(path, own[controllers]) {
+		for _, m := range pathMemberships(path, own[controllers]) {
 			if m.monitor {
 				return nil
 			}
 			// Hierarchies agree, except that not every one need have a cgroup as deep as
 			// the container's.
-			i := slices.IndexFunc(found, func(known member) bool { return known.pod == m.pod })
+			i := slices.IndexFunc(found, func(known membership) bool { return known.pod == m.pod })
 			if i < 0 {
 				found = append(found, m)
 			} else if found[i].container == "" {
@@ -52,17 +52,17 @@ func cgroups(file string) iter.Seq2[string, string] {
 	}
 }
 
-// members returns the Pods that a cgroup's path lies in, the outermost first.
+// pathMemberships returns the Pods that a cgroup's path lies in, the outermost first.
 // More than one are nested: a node that itself runs in a Pod (kind).
 //
 // A container that may make cgroups can give one the name of another Pod. So a
 // Pod's component counts beneath a container of a Pod only if own, the reader's
 // path in the same hierarchy, leads through that container too: then the reader
 // is an agent of the inner node, and the names beneath are its kubelet's.
-func members(path, own string) []member {
+func pathMemberships(path, own string) []membership {
 	parts := strings.Split(strings.TrimSuffix(path, " (deleted)"), "/")
 	shared := commonPrefix(parts, strings.Split(own, "/"))
-	var found []member
+	var found []membership
 	enclosed := false // beneath a container whose Pod is not also the reader's
 	for i, part := range parts {
 		uid, rest, ok := podUID(part)
@@ -73,20 +73,20 @@ func members(path, own string) []member {
 		if enclosed {
 			break
 		}
-		m := member{pod: strings.ReplaceAll(uid, "_", "-")}
-		m.look(rest)
+		m := membership{pod: strings.ReplaceAll(uid, "_", "-")}
+		m.parseComponent(rest)
 		enclosed = i >= shared && m.container != ""
 		for _, below := range parts[i+1:] {
-			m.look(below)
+			m.parseComponent(below)
 		}
 		found = append(found, m)
 	}
 	return found
 }
 
-// look takes from a component beneath the Pod's what it says. The first id
+// parseComponent takes from a component beneath the Pod's what it says. The first id
 // counts: what a container nests inside itself is still that container.
-func (m *member) look(part string) {
+func (m *membership) parseComponent(part string) {
 	if m.container != "" || m.monitor {
 		return
 	}

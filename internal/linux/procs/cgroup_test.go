@@ -173,7 +173,7 @@ func TestACgroupFileNamesThePodAndTheContainer(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var got []of
-			for _, m := range membersIn(c.file+"\n", maps.Collect(cgroups(c.own))) {
+			for _, m := range parseMemberships(c.file+"\n", maps.Collect(cgroups(c.own))) {
 				got = append(got, of{m.pod, m.container})
 			}
 			if !slices.Equal(got, c.want) {
@@ -206,7 +206,7 @@ func FuzzMembers(f *testing.F) {
 	f.Add("/kubepods-pod"+sliceA+".slice:cri-containerd:"+id1, "/")
 	f.Add("/../../kubepods-burstable-pod"+sliceA+".slice/crio-conmon-"+id1+".scope (deleted)", "")
 	f.Fuzz(func(t *testing.T, path, own string) {
-		for _, m := range members(path, own) {
+		for _, m := range pathMemberships(path, own) {
 			if m.container != "" && (len(m.container) != 64 || !strings.Contains(path, m.container)) {
 				t.Errorf("container %q of %q", m.container, path)
 			}

@@ -18,9 +18,9 @@ func (d procDir) args() []string {
 	return strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")
 }
 
-// served is the container whose files the process serves, "" where it is no gofer of
+// goferContainer is the container whose files the process serves, "" where it is no gofer of
 // gVisor. A gofer's cgroup is the Pod's: its last argument names the container.
-func (d procDir) served() string {
+func (d procDir) goferContainer() string {
 	args := d.args()
 	if args[0] != gofer {
 		return ""
@@ -28,15 +28,15 @@ func (d procDir) served() string {
 	return containerID(args[len(args)-1])
 }
 
-// keepsVolumes tells whether gVisor was set up to keep what is written to volumes in the
+// isolatesVolumes tells whether gVisor was set up to keep what is written to volumes in the
 // sandbox, where it is lost, or never to look at them again.
-func keepsVolumes(flag string) bool {
+func isolatesVolumes(flag string) bool {
 	return strings.HasPrefix(flag, "--overlay2=all") || flag == "--file-access-mounts=exclusive"
 }
 
-// GVisorCaches tells whether a container of gVisor keeps folders open that nobody uses. It
+// GVisorDentryCacheEnabled tells whether a container of gVisor keeps folders open that nobody uses. It
 // does unless it was started without that cache.
-func (f *Finder) GVisorCaches() bool {
+func (f *Finder) GVisorDentryCacheEnabled() bool {
 	lines, _ := filepath.Glob(filepath.Join(f.dir, "[0-9]*/cmdline"))
 	return slices.ContainsFunc(lines, func(file string) bool {
 		line, _ := os.ReadFile(file) // that of a process that has ended is empty
@@ -45,11 +45,11 @@ func (f *Finder) GVisorCaches() bool {
 	})
 }
 
-// reached are those of a gofer's mounts that its container sees. gVisor opens each volume
+// visibleMounts are those of a gofer's mounts that its container sees. gVisor opens each volume
 // once, when the container starts, and finds everything in it from there: what is mounted on
 // the volume's root later is in the gofer's table, and out of the container's reach.
-func (d procDir) reached(mounts []mnt.Mount) ([]mnt.Mount, error) {
-	if slices.ContainsFunc(d.args(), keepsVolumes) {
+func (d procDir) visibleMounts(mounts []mnt.Mount) ([]mnt.Mount, error) {
+	if slices.ContainsFunc(d.args(), isolatesVolumes) {
 		return slices.DeleteFunc(mounts, func(m mnt.Mount) bool { return m.Point != "/" }), nil
 	}
 	fds, err := os.ReadDir(d.path("fdinfo"))

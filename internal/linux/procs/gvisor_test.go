@@ -30,9 +30,9 @@ func TestAContainerOfGVisorSeesWhatItsGoferHasOpened(t *testing.T) {
 			tr.write(7, "fdinfo/3", "pos:\t0\nflags:\t012000000\nmnt_id:\t20\nino:\t2\n")
 			tr.write(7, "fdinfo/4", "pos:\t0\nflags:\t012000000\nmnt_id:\t"+c.opened+"\nino:\t1\n")
 			f := tr.finder()
-			ps, err := f.Of(uidA)
+			ps, err := f.List(uidA)
 			check(t, err)
-			if !f.GVisorCaches() {
+			if !f.GVisorDentryCacheEnabled() {
 				t.Error("it has no cache")
 			}
 			if len(ps) != 1 || ps[0].Container != id1 {
@@ -48,7 +48,7 @@ func TestAContainerOfGVisorSeesWhatItsGoferHasOpened(t *testing.T) {
 				t.Errorf("it sees %v, want %v", sees, c.sees)
 			}
 			tr.write(7, "cmdline", "runsc-gofer\x00--dcache=0\x00gofer\x00"+id1+"\x00")
-			if f.GVisorCaches() {
+			if f.GVisorDentryCacheEnabled() {
 				t.Error("it has a cache")
 			}
 		})

@@ -157,9 +157,9 @@ func exitFirstThread() {
 		first := make(chan bool)
 		go func() {
 			runtime.LockOSThread()
-			is := unix.Gettid() == os.Getpid()
-			first <- is
-			if is {
+			stx := unix.Gettid() == os.Getpid()
+			first <- stx
+			if stx {
 				// Not RawSyscall: the scheduler must know that it can take over.
 				_, _, _ = unix.Syscall(unix.SYS_EXIT, 0, 0, 0)
 			}
@@ -185,12 +185,12 @@ func reportHolding(pid string) error {
 		return err
 	}
 	f := New("/proc")
-	started, err := f.Started(n)
+	started, err := f.StartTime(n)
 	if err != nil {
 		return err
 	}
-	found, err := f.Using(context.Background(), []Process{{PID: n, Start: started}}, nil, nil)
-	fmt.Println("found", len(found), "cannot tell:", errors.Is(err, ErrCannotTell))
+	found, err := f.FindUses(context.Background(), []Process{{PID: n, Start: started}}, nil, nil)
+	fmt.Println("found", len(found), "cannot tell:", errors.Is(err, ErrIncomplete))
 	return nil
 }
 

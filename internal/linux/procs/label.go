@@ -32,13 +32,13 @@ func (f *Finder) SELinux() (on, relabels bool, err error) {
 	labels, err := filepath.Glob(filepath.Join(f.dir, "[0-9]*/attr/current"))
 	return true, slices.ContainsFunc(labels, func(file string) bool {
 		b, _ := os.ReadFile(file) // a process that has ended has none
-		return containerLabel(string(b))
+		return isContainerLabel(string(b))
 	}), err
 }
 
-// Labelled tells whether the container runtime gave the process an SELinux label of
+// HasContainerLabel tells whether the container runtime gave the process an SELinux label of
 // its own. Errors: ErrGone.
-func (f *Finder) Labelled(p Process) (bool, error) {
+func (f *Finder) HasContainerLabel(p Process) (bool, error) {
 	d, err := f.reopen(p)
 	if err != nil {
 		return false, err
@@ -48,14 +48,14 @@ func (f *Finder) Labelled(p Process) (bool, error) {
 	if errors.Is(err, unix.EINVAL) {
 		err = nil // nothing in this kernel labels processes
 	}
-	return containerLabel(string(label)), told(err)
+	return isContainerLabel(string(label)), mapExited(err)
 }
 
-// containerLabel tells whether an SELinux label is one that runtimes make up for a
+// isContainerLabel tells whether an SELinux label is one that runtimes make up for a
 // container: it has categories, as in system_u:system_r:container_t:s0:c1,c2. What
 // runs unlabelled has its parent's: …:container_runtime_t:s0, or
 // …:unconfined_t:s0-s0:c0.c1023, where the categories are only allowed.
-func containerLabel(label string) bool {
+func isContainerLabel(label string) bool {
 	const parts = 4 // user, role, type, range
 	p := strings.SplitN(label, ":", parts)
 	if len(p) < parts {

@@ -16,7 +16,7 @@ func TestOnlyALabelWithCategoriesIsAContainersOwn(t *testing.T) {
 		"cri-containerd.apparmor.d (enforce)\n": false,
 		"":                                      false,
 	} {
-		if got := containerLabel(label); got != want {
+		if got := isContainerLabel(label); got != want {
 			t.Errorf("%q: %v", label, got)
 		}
 	}

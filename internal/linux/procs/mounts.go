@@ -17,8 +17,8 @@ import (
 // goes through all those below for each line: what a tenant makes must not be the agent's
 // work. A container has 20 to 200 mounts.
 const (
-	maxTable  = 4 << 20 // bytes
-	maxMounts = 4096
+	maxTableBytes = 4 << 20 // bytes
+	maxMounts     = 4096
 )
 
 // ErrTooLarge is returned where a process has more mounts, or longer descriptions of them,
@@ -33,7 +33,7 @@ var ErrTooLarge = errors.New("the mount table is too large to look through")
 func (f *Finder) Mounts(p Process) ([]mnt.Mount, error) {
 	ms, err := f.mounts(p)
 	if err != nil {
-		return nil, fmt.Errorf("mounts of process %d: %w", p.PID, told(err))
+		return nil, fmt.Errorf("mounts of process %d: %w", p.PID, mapExited(err))
 	}
 	return ms, nil
 }
@@ -47,7 +47,7 @@ func (f *Finder) mounts(p Process) ([]mnt.Mount, error) {
 	file, err := os.Open(d.path("mountinfo"))
 	if errors.Is(err, unix.EINVAL) {
 		// It has ended since: a process gives up its namespaces first.
-		err = ErrGone
+		err = ErrExited
 	}
 	if err != nil {
 		return nil, err
@@ -59,7 +59,7 @@ func (f *Finder) mounts(p Process) ([]mnt.Mount, error) {
 	}
 	mounts, err := mnt.ParseMountinfo(bytes.NewReader(table))
 	if err == nil && p.Gofer {
-		return d.reached(mounts)
+		return d.visibleMounts(mounts)
 	}
 	return mounts, err
 }
@@ -67,7 +67,7 @@ func (f *Finder) mounts(p Process) ([]mnt.Mount, error) {
 func readTable(file io.Reader) ([]byte, error) {
 	var table []byte
 	part := make([]byte, 64<<10)
-	for mounts := 0; len(table) <= maxTable && mounts <= maxMounts; {
+	for mounts := 0; len(table) <= maxTableBytes && mounts <= maxMounts; {
 		n, err := file.Read(part)
 		table = append(table, part[:n]...)
 		mounts += bytes.Count(part[:n], []byte("\n"))

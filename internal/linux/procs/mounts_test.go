@@ -33,18 +33,18 @@ func TestMountsOfAProcessThatHasEndedAreGone(t *testing.T) {
 	check(t, err)
 	other := c.Process
 	other.Start++ // the same pid, but a process that started at another time
-	if _, err := f.Mounts(other); !errors.Is(err, ErrGone) {
+	if _, err := f.Mounts(other); !errors.Is(err, ErrExited) {
 		t.Errorf("a reused pid: %v", err)
 	}
 	check(t, c.cmd.Process.Kill())
 	if err := f.waitOne(t.Context(), c.Process); err != nil { // a zombie: it was not waited for
 		t.Fatal(err)
 	}
-	if _, err := f.Mounts(c.Process); !errors.Is(err, ErrGone) {
+	if _, err := f.Mounts(c.Process); !errors.Is(err, ErrExited) {
 		t.Errorf("a zombie: %v", err)
 	}
 	c.end()
-	if _, err := f.Mounts(c.Process); !errors.Is(err, ErrGone) {
+	if _, err := f.Mounts(c.Process); !errors.Is(err, ErrExited) {
 		t.Errorf("a process that was waited for: %v", err)
 	}
 }
@@ -57,7 +57,7 @@ func TestATableIsReadUpToALimitAndNotBeyond(t *testing.T) {
 	for _, c := range []struct {
 		line  string
 		limit int
-	}{{line, maxMounts}, {long, maxTable / len(long)}} {
+	}{{line, maxMounts}, {long, maxTableBytes / len(long)}} {
 		for lines, want := range map[int]error{c.limit: nil, c.limit + 1: ErrTooLarge} {
 			tr.write(1, "mountinfo", strings.Repeat(c.line, lines))
 			ms, err := tr.finder().Mounts(Process{PID: 1, Start: 7})

@@ -29,7 +29,7 @@ func (f *Finder) open(pid int) (procDir, error) {
 	defer d.Close()
 	threads, err := os.ReadDir(d.path("task"))
 	if err != nil {
-		return procDir{}, told(err)
+		return procDir{}, mapExited(err)
 	}
 	for _, t := range threads {
 		thread, exited, err := openDir(d.path("task/" + t.Name()))
@@ -39,7 +39,7 @@ func (f *Finder) open(pid int) (procDir, error) {
 		}
 		thread.Close()
 	}
-	return procDir{}, ErrGone
+	return procDir{}, ErrExited
 }
 
 // reopen opens the directory of p, and of no other process with its pid.
@@ -47,7 +47,7 @@ func (f *Finder) reopen(p Process) (procDir, error) {
 	d, err := f.open(p.PID)
 	if err == nil && d.start != p.Start {
 		d.Close()
-		return procDir{}, ErrGone
+		return procDir{}, ErrExited
 	}
 	return d, err
 }
@@ -55,7 +55,7 @@ func (f *Finder) reopen(p Process) (procDir, error) {
 // openDir opens the directory of a process or thread, and tells whether that has exited.
 func openDir(path string) (d procDir, exited bool, err error) {
 	if d.File, err = os.Open(path); err != nil {
-		return procDir{}, false, told(err)
+		return procDir{}, false, mapExited(err)
 	}
 	stat, err := os.ReadFile(d.path("stat"))
 	if err == nil {
@@ -63,7 +63,7 @@ func openDir(path string) (d procDir, exited bool, err error) {
 	}
 	if err != nil {
 		d.Close()
-		return procDir{}, false, told(err)
+		return procDir{}, false, mapExited(err)
 	}
 	return d, exited, nil
 }
@@ -91,7 +91,7 @@ func parseStat(stat string) (exited bool, start uint64, err error) {
 func (d procDir) mountNS() (ns uint64, err error) {
 	link, err := os.Readlink(d.path("ns/mnt"))
 	if err != nil {
-		return 0, told(err)
+		return 0, mapExited(err)
 	}
 	if _, err := fmt.Sscanf(link, "mnt:[%d]", &ns); err != nil {
 		return 0, fmt.Errorf("unknown format of /proc/PID/ns/mnt: %q", link)
@@ -99,11 +99,11 @@ func (d procDir) mountNS() (ns uint64, err error) {
 	return ns, nil
 }
 
-// told is ErrGone for an error that only says that the process, or the part of it that
+// mapExited is ErrGone for an error that only says that the process, or the part of it that
 // was asked for, is no longer there.
-func told(err error) error {
+func mapExited(err error) error {
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) {
-		return ErrGone
+		return ErrExited
 	}
 	return err
 }

@@ -24,15 +24,15 @@ import (
 	"sync"
 )
 
-// ErrGone is returned for a process that has ended, also where another one has
+// ErrExited is returned for a process that has ended, also where another one has
 // its pid by now.
-var ErrGone = errors.New("the process has ended")
+var ErrExited = errors.New("the process has ended")
 
-// ErrCannotTell is returned where something could not be read: for want of the
+// ErrIncomplete is returned where something could not be read: for want of the
 // right to look into a process (ptrace(2)), or because /proc answers in a way
 // this package does not know. What was found is returned beside it. It must
 // never be read as "nothing is there".
-var ErrCannotTell = errors.New("not every process can be looked into")
+var ErrIncomplete = errors.New("not every process can be looked into")
 
 // Process is one process of a Pod. PID and Start together identify it for as
 // long as the node runs.
@@ -69,7 +69,7 @@ type Finder struct {
 // ("/proc"). It must be the node's (hostPID), or most processes are missing.
 func New(procDir string) *Finder { return &Finder{dir: procDir} }
 
-// Of returns the processes of the Pod, by Start, then PID. Zombies are no
+// List returns the processes of the Pod, by Start, then PID. Zombies are no
 // processes, and neither is CRI-O's monitor, which lives in the Pod's cgroup
 // but is the runtime's. No process is an empty result and no error.
 //
@@ -79,33 +79,33 @@ func New(procDir string) *Finder { return &Finder{dir: procDir} }
 //
 // Errors: ErrCannotTell beside the processes found; others when /proc itself
 // cannot be read or podUID is no uid.
-func (f *Finder) Of(podUID string) ([]Process, error) {
+func (f *Finder) List(podUID string) ([]Process, error) {
 	pod, err := podKey(podUID)
 	if err != nil {
 		return nil, err
 	}
-	s := f.join()
+	s := f.requestScan()
 	<-s.done
 	if s.err != nil {
 		return nil, s.err
 	}
 	var found []Process
-	unread := s.unread
+	readErrs := s.readErrs
 	for _, pid := range s.pods[pod] {
 		p, err := f.identify(pid, pod, s)
-		unread.note(pid, err)
+		readErrs.add(pid, err)
 		if p.PID != 0 {
 			found = append(found, p)
 		}
 	}
 	sortByStart(found)
-	return found, unread.err("processes of the pod " + podUID)
+	return found, readErrs.err("processes of the pod " + podUID)
 }
 
-// Known returns those of the Pod's processes that the last scan found and that
+// ListCached returns those of the Pod's processes that the last scan found and that
 // are still the Pod's, in the order of Of. It makes no scan: where it returns what
 // the caller looks for, that is certain; where it does not, nothing is.
-func (f *Finder) Known(podUID string) (found []Process) {
+func (f *Finder) ListCached(podUID string) (found []Process) {
 	pod, err := podKey(podUID)
 	f.mu.Lock()
 	last := f.last
@@ -122,24 +122,24 @@ func (f *Finder) Known(podUID string) (found []Process) {
 	return found
 }
 
-// Has tells whether the Pod has a process. While one that an earlier scan found
+// HasProcesses tells whether the Pod has a process. While one that an earlier scan found
 // is still the Pod's, no scan is made.
 //
 // Errors as of Of; ErrCannotTell only where no process was found.
-func (f *Finder) Has(podUID string) (bool, error) {
-	if len(f.Known(podUID)) > 0 {
+func (f *Finder) HasProcesses(podUID string) (bool, error) {
+	if len(f.ListCached(podUID)) > 0 {
 		return true, nil
 	}
-	ps, err := f.Of(podUID)
+	ps, err := f.List(podUID)
 	if len(ps) > 0 {
 		return true, nil
 	}
 	return false, err
 }
 
-// Started says when a process started, in clock ticks after boot, whosever it is.
+// StartTime says when a process started, in clock ticks after boot, whosever it is.
 // Errors: ErrGone.
-func (f *Finder) Started(pid int) (uint64, error) {
+func (f *Finder) StartTime(pid int) (uint64, error) {
 	d, err := f.open(pid)
 	if err != nil {
 		return 0, err
@@ -163,21 +163,21 @@ func (f *Finder) identify(pid int, pod string, s *scan) (Process, error) {
 		return Process{}, err
 	}
 	defer d.Close()
-	ms, err := s.members(f.dir, pid)
+	ms, err := s.memberships(f.dir, pid)
 	if err != nil {
-		return Process{}, told(err)
+		return Process{}, mapExited(err)
 	}
-	i := slices.IndexFunc(ms, func(m member) bool { return m.pod == pod })
+	i := slices.IndexFunc(ms, func(m membership) bool { return m.pod == pod })
 	if i < 0 {
-		return Process{}, ErrGone
+		return Process{}, ErrExited
 	}
 	// While this can be read, the pid is still that process's, and so was the cgroup.
 	ns, err := d.mountNS()
-	if errors.Is(err, ErrGone) {
-		return Process{}, ErrGone
+	if errors.Is(err, ErrExited) {
+		return Process{}, ErrExited
 	}
 	p := Process{PID: pid, Container: ms[i].container, Start: d.start, MountNS: ns}
-	if id := d.served(); id != "" {
+	if id := d.goferContainer(); id != "" {
 		p.Container, p.Gofer = id, true
 	}
 	return p, err
@@ -196,21 +196,21 @@ func uidRune(r rune) bool {
 	return '0' <= r && r <= '9' || 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || r == '-' || r == '_' || r == '.'
 }
 
-// doubt collects what could not be read while everything else was.
-type doubt struct {
+// readErrors collects what could not be read while everything else was.
+type readErrors struct {
 	first error
 }
 
-// note remembers err. A process that has ended is in no doubt.
-func (d *doubt) note(pid int, err error) {
-	if err != nil && d.first == nil && !errors.Is(told(err), ErrGone) {
+// add remembers err. A process that has ended is in no doubt.
+func (d *readErrors) add(pid int, err error) {
+	if err != nil && d.first == nil && !errors.Is(mapExited(err), ErrExited) {
 		d.first = fmt.Errorf("process %d: %w", pid, err)
 	}
 }
 
-func (d doubt) err(op string) error {
+func (d readErrors) err(op string) error {
 	if d.first == nil {
 		return nil
 	}
-	return fmt.Errorf("%s: %w: %w", op, ErrCannotTell, d.first)
+	return fmt.Errorf("%s: %w: %w", op, ErrIncomplete, d.first)
 }

@@ -32,7 +32,7 @@ func TestAPodsProcessesAreFoundOldestFirst(t *testing.T) {
 	tr.add(31, cgroupfs(uidA, id2), 'T', 200)
 	tr.add(40, systemd(uidB, id1), 'S', 50)
 	tr.add(50, "0::/system.slice/kubelet.service\n", 'S', 10)
-	ps, err := tr.finder().Of(uidA)
+	ps, err := tr.finder().List(uidA)
 	check(t, err)
 	want := []Process{
 		{PID: 900, Container: id1, MountNS: 4026530900, Start: 100},
@@ -51,8 +51,8 @@ func TestZombiesAndTheRuntimesMonitorAreNoProcessesOfThePod(t *testing.T) {
 	tr.add(2, systemd(uidA, id1), 'X', 1)
 	tr.add(3, "0::/kubepods.slice/kubepods-pod"+sliceA+".slice/crio-conmon-"+id1+".scope\n", 'S', 1)
 	f := tr.finder()
-	ps, err := f.Of(uidA)
-	has, hasErr := f.Has(uidA)
+	ps, err := f.List(uidA)
+	has, hasErr := f.HasProcesses(uidA)
 	if len(ps) != 0 || has || err != nil || hasErr != nil {
 		t.Errorf("found %v, %v, has %v, %v", ps, err, has, hasErr)
 	}
@@ -70,7 +70,7 @@ func TestAUidIsNeverPartOfAnother(t *testing.T) {
 		uidA[9:]: nil, uidA[:8]: nil, strings.ReplaceAll(uidA, "-", ""): nil,
 		"s-" + uidA: nil, "burstable": nil,
 	} {
-		ps, err := f.Of(uid)
+		ps, err := f.List(uid)
 		check(t, err)
 		if !slices.Equal(pids(ps), want) {
 			t.Errorf("%q has processes %v, want %v", uid, pids(ps), want)
@@ -81,10 +81,10 @@ func TestAUidIsNeverPartOfAnother(t *testing.T) {
 func TestWhatIsNoUidIsRefused(t *testing.T) {
 	f := newTree(t).finder()
 	for _, uid := range []string{"", "a/b", "a b", "*", "a\x00"} {
-		if _, err := f.Of(uid); err == nil {
+		if _, err := f.List(uid); err == nil {
 			t.Errorf("Of(%q) was answered", uid)
 		}
-		if _, err := f.Has(uid); err == nil {
+		if _, err := f.HasProcesses(uid); err == nil {
 			t.Errorf("Has(%q) was answered", uid)
 		}
 	}
@@ -94,7 +94,7 @@ func TestANameMadeToMisleadTheParserOfStatDoesNot(t *testing.T) {
 	tr := newTree(t)
 	tr.add(1, systemd(uidA, id1), 'S', 77)
 	tr.stat(1, "a) Z 1 1 1 0 -1 0 0 0 0 0 0 0 0 0 0 0 1 0 5 (\n", 'S', 77)
-	ps, err := tr.finder().Of(uidA)
+	ps, err := tr.finder().List(uidA)
 	check(t, err)
 	if len(ps) != 1 || ps[0].Start != 77 {
 		t.Errorf("got %v", ps)
@@ -110,7 +110,7 @@ func TestAScanSurvivesProcessesThatVanishAndLinesOfAnyLength(t *testing.T) {
 	tr.add(5, "0::/kubepods/pod"+uidA+"/"+id1+strings.Repeat("/deeper", 1<<14), 'S', 5)
 	check(t, os.Mkdir(filepath.Join(tr.dir, "sys"), 0o755))
 	check(t, os.WriteFile(filepath.Join(tr.dir, "6x"), nil, 0o644))
-	ps, err := tr.finder().Of(uidA)
+	ps, err := tr.finder().List(uidA)
 	check(t, err)
 	if !slices.Equal(pids(ps), []int{1, 4, 5}) {
 		t.Errorf("found %v", pids(ps))
@@ -122,24 +122,24 @@ func TestAProcessThatCannotBeReadIsDoubtBesideWhatWasFound(t *testing.T) {
 	tr.add(1, systemd(uidA, id1), 'S', 1)
 	check(t, os.MkdirAll(filepath.Join(tr.dir, "2", "cgroup"), 0o755)) // reading it fails: EISDIR
 	f := tr.finder()
-	ps, err := f.Of(uidA)
-	if !slices.Equal(pids(ps), []int{1}) || !errors.Is(err, ErrCannotTell) {
+	ps, err := f.List(uidA)
+	if !slices.Equal(pids(ps), []int{1}) || !errors.Is(err, ErrIncomplete) {
 		t.Errorf("found %v, %v", pids(ps), err)
 	}
-	if has, err := f.Has(uidA); !has || err != nil {
+	if has, err := f.HasProcesses(uidA); !has || err != nil {
 		t.Errorf("one was found, and Has says %v, %v", has, err)
 	}
-	if has, err := f.Has(uidB); has || !errors.Is(err, ErrCannotTell) {
+	if has, err := f.HasProcesses(uidB); has || !errors.Is(err, ErrIncomplete) {
 		t.Errorf("none was found, and Has says %v, %v", has, err)
 	}
 }
 
 func TestAMissingProcFilesystemIsAnErrorAndNotAnEmptyNode(t *testing.T) {
 	f := New(filepath.Join(t.TempDir(), "none"))
-	if ps, err := f.Of(uidA); err == nil {
+	if ps, err := f.List(uidA); err == nil {
 		t.Errorf("found %v without an error", ps)
 	}
-	if _, err := f.Has(uidA); err == nil {
+	if _, err := f.HasProcesses(uidA); err == nil {
 		t.Error("Has answered")
 	}
 }
@@ -148,9 +148,9 @@ func TestCallersDuringAScanShareTheNextOne(t *testing.T) {
 	tr := newTree(t)
 	g := tr.gate(1)
 	f := tr.finder()
-	first := f.join()
+	first := f.requestScan()
 	pass := g.arrive()
-	second, third := f.join(), f.join()
+	second, third := f.requestScan(), f.requestScan()
 	if second == first || second != third {
 		t.Fatal("a caller got a scan that began before it, or one that others did not share")
 	}
@@ -164,7 +164,7 @@ func TestCallersDuringAScanShareTheNextOne(t *testing.T) {
 	if !slices.Equal(second.pods[uidA], []int{2}) {
 		t.Errorf("the second scan saw %v", second.pods)
 	}
-	fourth := f.join()
+	fourth := f.requestScan()
 	g.arrive()()
 	<-fourth.done
 	if f.last != fourth {
@@ -180,7 +180,7 @@ func TestHasMakesNoScanWhileAKnownProcessIsStillThePods(t *testing.T) {
 	has := func() chan error {
 		done := make(chan error, 1)
 		go func() {
-			ok, err := f.Has(uidA)
+			ok, err := f.HasProcesses(uidA)
 			if err == nil && !ok {
 				err = errors.New("no process")
 			}
@@ -208,21 +208,21 @@ func TestKnownIsWhatTheLastScanFoundAndStillIsThePods(t *testing.T) {
 	tr.add(10, systemd(uidA, id1), 'S', 100)
 	tr.add(11, systemd(uidA, id1), 'S', 50)
 	f := tr.finder()
-	if ps := f.Known(uidA); ps != nil {
+	if ps := f.ListCached(uidA); ps != nil {
 		t.Errorf("before the first scan: %v", ps)
 	}
-	if _, err := f.Of(uidB); err != nil {
+	if _, err := f.List(uidB); err != nil {
 		t.Fatal(err)
 	}
-	if got := pids(f.Known(uidA)); !slices.Equal(got, []int{11, 10}) {
+	if got := pids(f.ListCached(uidA)); !slices.Equal(got, []int{11, 10}) {
 		t.Errorf("known %v, want them by their start", got)
 	}
 	tr.add(12, systemd(uidA, id1), 'S', 200)
 	tr.stat(11, "name", 'Z', 50)
-	if got := pids(f.Known(uidA)); !slices.Equal(got, []int{10}) {
+	if got := pids(f.ListCached(uidA)); !slices.Equal(got, []int{10}) {
 		t.Errorf("known %v: it scans, or keeps what has ended", got)
 	}
-	if ps := f.Known("no uid/"); ps != nil {
+	if ps := f.ListCached("no uid/"); ps != nil {
 		t.Errorf("of no uid: %v", ps)
 	}
 }
@@ -232,10 +232,10 @@ func TestNothingIsKeptOfAPodWithoutProcesses(t *testing.T) {
 	tr.add(1, systemd(uidA, id1), 'S', 1)
 	tr.add(2, systemd(uidB, id1), 'S', 1)
 	f := tr.finder()
-	_, err := f.Of(uidA)
+	_, err := f.List(uidA)
 	check(t, err)
 	tr.remove(1)
-	_, err = f.Of(uidB)
+	_, err = f.List(uidB)
 	check(t, err)
 	if _, kept := f.last.pods[uidA]; kept || len(f.last.pods) != 1 {
 		t.Errorf("kept %v", f.last.pods)
@@ -246,7 +246,7 @@ func TestARealProcessIsFoundWithItsStartAndNamespace(t *testing.T) {
 	tr := newTree(t)
 	c := start(t, nil)
 	tr.link(c.Process, systemd(uidA, id1))
-	ps, err := tr.finder().Of(uidA)
+	ps, err := tr.finder().List(uidA)
 	check(t, err)
 	want := c.Process
 	want.Container = id1
@@ -259,7 +259,7 @@ func TestAProcessWhoseFirstThreadHasExitedIsStillOne(t *testing.T) {
 	tr := newTree(t)
 	c := start(t, nil, "exit-first-thread")
 	tr.link(c.Process, systemd(uidA, id1))
-	ps, err := tr.finder().Of(uidA)
+	ps, err := tr.finder().List(uidA)
 	check(t, err)
 	if len(ps) != 1 || ps[0].MountNS == 0 {
 		t.Errorf("got %v", ps)
@@ -273,7 +273,7 @@ func BenchmarkOf(b *testing.B) {
 	f := New("/proc")
 	n := 0
 	for b.Loop() {
-		if _, err := f.Of(uidA); err != nil {
+		if _, err := f.List(uidA); err != nil {
 			b.Fatal(err)
 		}
 		n++
@@ -297,7 +297,7 @@ func TestAProcessWhoseThreadsCannotBeListedIsADoubt(t *testing.T) {
 	const uid = "2b2b2b2b-0000-4000-8000-000000000000"
 	tr.add(7, "0::/kubepods/pod"+uid+"/"+strings.Repeat("a", 64)+"\n", 'Z', 1)
 	tr.write(7, "task", "no folder")
-	if _, err := tr.finder().Of(uid); !errors.Is(err, ErrCannotTell) {
+	if _, err := tr.finder().List(uid); !errors.Is(err, ErrIncomplete) {
 		t.Errorf("got %v", err)
 	}
 }

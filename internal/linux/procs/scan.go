@@ -13,21 +13,21 @@ import (
 // scan is one pass over every process of the node. Its fields are read once
 // done is closed.
 type scan struct {
-	done   chan struct{}
-	pods   map[string][]int  // pids by Pod, zombies among them
-	own    map[string]string // the reader's own cgroups, path by controllers
-	unread doubt             // processes whose cgroup could not be read
-	err    error             // the pass as a whole failed
+	done     chan struct{}
+	pods     map[string][]int  // pids by Pod, zombies among them
+	own      map[string]string // the reader's own cgroups, path by controllers
+	readErrs readErrors        // processes whose cgroup could not be read
+	err      error             // the pass as a whole failed
 }
 
-// join returns a scan that starts after the call: a new one, or the one that
+// requestScan returns a scan that starts after the call: a new one, or the one that
 // waits for the running one to end.
-func (f *Finder) join() *scan {
+func (f *Finder) requestScan() *scan {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.running == nil {
 		f.running = &scan{done: make(chan struct{})}
-		go f.run(f.running)
+		go f.runScan(f.running)
 		return f.running
 	}
 	if f.next == nil {
@@ -36,8 +36,8 @@ func (f *Finder) join() *scan {
 	return f.next
 }
 
-// run makes the scan, and starts the one that was asked for meanwhile.
-func (f *Finder) run(s *scan) {
+// runScan makes the scan, and starts the one that was asked for meanwhile.
+func (f *Finder) runScan(s *scan) {
 	if err := panics.Catch(func() error { s.read(f.dir); return nil }); err != nil {
 		s.err = err
 	}
@@ -46,7 +46,7 @@ func (f *Finder) run(s *scan) {
 	f.last = s
 	f.running, f.next = f.next, nil
 	if f.running != nil {
-		go f.run(f.running)
+		go f.runScan(f.running)
 	}
 	f.mu.Unlock()
 	close(s.done)
@@ -60,23 +60,23 @@ func (s *scan) read(dir string) {
 	}
 	s.pods = make(map[string][]int)
 	own, err := os.ReadFile(filepath.Join(dir, "self/cgroup"))
-	s.unread.note(os.Getpid(), err)
+	s.readErrs.add(os.Getpid(), err)
 	s.own = maps.Collect(cgroups(string(own)))
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
 		if err != nil {
 			continue
 		}
-		ms, err := s.members(dir, pid)
-		s.unread.note(pid, err)
+		ms, err := s.memberships(dir, pid)
+		s.readErrs.add(pid, err)
 		for _, m := range ms {
 			s.pods[m.pod] = append(s.pods[m.pod], pid)
 		}
 	}
 }
 
-// members says in which Pods a process is.
-func (s *scan) members(dir string, pid int) ([]member, error) {
+// memberships says in which Pods a process is.
+func (s *scan) memberships(dir string, pid int) ([]membership, error) {
 	file, err := os.ReadFile(filepath.Join(dir, strconv.Itoa(pid), "cgroup"))
-	return membersIn(string(file), s.own), err
+	return parseMemberships(string(file), s.own), err
 }

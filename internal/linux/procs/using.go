@@ -16,43 +16,43 @@ import (
 
 // A Use is something that a process has on a filesystem.
 type Use struct {
-	PID  int    // as the Pod's own programs see it; 0 for gVisor, which does not say for whom it is
-	What string // such as "open file"
-	Dev  mnt.Dev
+	PID         int    // as the Pod's own programs see it; 0 for gVisor, which does not say for whom it is
+	Description string // such as "open file"
+	Dev         mnt.Dev
 }
 
 func (u Use) String() string {
 	if u.PID == 0 {
-		return "gVisor still has it, " + u.What
+		return "gVisor still has it, " + u.Description
 	}
-	return fmt.Sprintf("process %d still has it (%s)", u.PID, u.What)
+	return fmt.Sprintf("process %d still has it (%s)", u.PID, u.Description)
 }
 
-// Using finds what the processes have open, run, map or stand in on the filesystems devs,
+// FindUses finds what the processes have open, run, map or stand in on the filesystems devs,
 // on mounts that are not among shown, the mountinfo ids of those that stand: a mount that
 // was taken away lives on for who uses it. Of each process the first use is enough.
 //
 // What the container runtime opened on the node and handed on is left out. It may ask
 // storage: put a deadline on the call. When ctx ends, so does the look. Errors:
 // ErrCannotTell beside what was found.
-func (f *Finder) Using(ctx context.Context, ps []Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]Use, error) {
-	ofNode := sync.OnceValue(f.nodeMounts) // read where there is something to compare
-	isGone := func(dev mnt.Dev, mount int) bool { return devs[dev] && !shown[mount] && !ofNode()[mount] }
+func (f *Finder) FindUses(ctx context.Context, ps []Process, devs map[mnt.Dev]bool, attached map[int]bool) ([]Use, error) {
+	nodeMountIDs := sync.OnceValue(f.nodeMountIDs) // read where there is something to compare
+	isDetached := func(dev mnt.Dev, mount int) bool { return devs[dev] && !attached[mount] && !nodeMountIDs()[mount] }
 	var found []Use
-	var unread doubt
+	var readErrs readErrors
 	for _, p := range ps {
-		u, err := f.use(ctx, p, isGone, &unread)
-		unread.note(p.PID, err)
-		if u.What != "" {
+		u, err := f.firstUse(ctx, p, isDetached, &readErrs)
+		readErrs.add(p.PID, err)
+		if u.Description != "" {
 			found = append(found, u)
 		}
 	}
-	return found, unread.err("users of a mount")
+	return found, readErrs.err("users of a mount")
 }
 
-// nodeMounts are the ids in the table of the node's first process, none where it cannot be
+// nodeMountIDs are the ids in the table of the node's first process, none where it cannot be
 // read.
-func (f *Finder) nodeMounts() map[int]bool {
+func (f *Finder) nodeMountIDs() map[int]bool {
 	table, _ := os.ReadFile(filepath.Join(f.dir, "1/mountinfo"))
 	ids := map[int]bool{}
 	for line := range strings.Lines(string(table)) {
@@ -63,9 +63,9 @@ func (f *Finder) nodeMounts() map[int]bool {
 	return ids
 }
 
-// use finds one thing that a process has on a mount that is gone, the zero Use where there
+// firstUse finds one thing that a process has on a mount that is gone, the zero Use where there
 // is none. unread is told what could not be looked at.
-func (f *Finder) use(ctx context.Context, p Process, isGone func(dev mnt.Dev, mount int) bool, unread *doubt) (Use, error) {
+func (f *Finder) firstUse(ctx context.Context, p Process, isDetached func(dev mnt.Dev, mount int) bool, readErrs *readErrors) (Use, error) {
 	d, err := f.reopen(p)
 	if err != nil {
 		return Use{}, err
@@ -74,7 +74,7 @@ func (f *Finder) use(ctx context.Context, p Process, isGone func(dev mnt.Dev, mo
 	links := []struct{ path, what string }{{"cwd", "working directory"}, {"root", "root directory"}, {"exe", "running program"}}
 	for dir, what := range map[string]string{"fd": "open file", "map_files": "mapped file"} {
 		entries, err := os.ReadDir(d.path(dir))
-		unread.note(p.PID, err)
+		readErrs.add(p.PID, err)
 		for _, e := range entries {
 			links = append(links, struct{ path, what string }{dir + "/" + e.Name(), what})
 		}
@@ -83,21 +83,21 @@ func (f *Finder) use(ctx context.Context, p Process, isGone func(dev mnt.Dev, mo
 		if err := ctx.Err(); err != nil {
 			return Use{}, err
 		}
-		var is unix.Statx_t
-		err := unix.Statx(int(d.Fd()), link.path, unix.AT_STATX_DONT_SYNC|unix.AT_NO_AUTOMOUNT, unix.STATX_MNT_ID, &is)
-		unread.note(p.PID, err)
-		if dev := (mnt.Dev{Major: is.Dev_major, Minor: is.Dev_minor}); err == nil && isGone(dev, int(is.Mnt_id)) {
-			if d.served() != "" {
-				return Use{What: "for one of its programs, or in its cache until one looks there", Dev: dev}, nil
+		var stx unix.Statx_t
+		err := unix.Statx(int(d.Fd()), link.path, unix.AT_STATX_DONT_SYNC|unix.AT_NO_AUTOMOUNT, unix.STATX_MNT_ID, &stx)
+		readErrs.add(p.PID, err)
+		if dev := (mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}); err == nil && isDetached(dev, int(stx.Mnt_id)) {
+			if d.goferContainer() != "" {
+				return Use{Description: "for one of its programs, or in its cache until one looks there", Dev: dev}, nil
 			}
-			return Use{PID: d.inPod(p.PID), What: link.what, Dev: dev}, nil
+			return Use{PID: d.namespacePID(p.PID), Description: link.what, Dev: dev}, nil
 		}
 	}
 	return Use{}, nil
 }
 
-// inPod is the process's number in its own pid namespace, where it is known, and else pid.
-func (d procDir) inPod(pid int) int {
+// namespacePID is the process's number in its own pid namespace, where it is known, and else pid.
+func (d procDir) namespacePID(pid int) int {
 	status, _ := os.ReadFile(d.path("status"))
 	_, after, _ := strings.Cut(string(status), "\nNSpid:")
 	line, _, _ := strings.Cut(after, "\n")

@@ -33,18 +33,18 @@ func usesOf(t *testing.T, c *running, dir string) []string {
 	f := New("/proc")
 	ms, err := f.Mounts(c.Process)
 	check(t, err)
-	shown := map[int]bool{}
+	attached := map[int]bool{}
 	for _, m := range ms {
-		shown[m.ID] = true
+		attached[m.ID] = true
 	}
-	uses, err := f.Using(t.Context(), []Process{c.Process}, map[mnt.Dev]bool{c.mount(t, dir).Dev: true}, shown)
+	uses, err := f.FindUses(t.Context(), []Process{c.Process}, map[mnt.Dev]bool{c.mount(t, dir).Dev: true}, attached)
 	check(t, err)
 	var out []string
 	for _, u := range uses {
 		if u.PID != c.PID {
 			t.Errorf("used by %d, which was not asked for", u.PID)
 		}
-		out = append(out, u.What)
+		out = append(out, u.Description)
 	}
 	return out
 }
@@ -79,9 +79,9 @@ func TestWhatAProcessHasOnAMountThatWasTakenAwayIsFound(t *testing.T) {
 func TestAProcessWhoseFirstThreadHasExitedIsLookedAt(t *testing.T) {
 	dir := t.TempDir()
 	p := namespaced(t, twice(dir, "open", dir+"/ours/f", "exit-first-thread")...)
-	uses, err := New("/proc").Using(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+	uses, err := New("/proc").FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
 	check(t, err)
-	if len(uses) != 1 || uses[0].What != "open file" {
+	if len(uses) != 1 || uses[0].Description != "open file" {
 		t.Errorf("got %v", uses)
 	}
 }
@@ -91,9 +91,9 @@ func TestAFileHandedOverFromAnotherNamespaceIsFound(t *testing.T) {
 	owner := namespaced(t, twice(dir)...)
 	// What a socket would pass, /proc opens.
 	p := start(t, nil, "open", fmt.Sprintf("/proc/%d/root%s/ours/f", owner.PID, dir))
-	uses, err := New("/proc").Using(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{owner.mount(t, dir).Dev: true}, nil)
+	uses, err := New("/proc").FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{owner.mount(t, dir).Dev: true}, nil)
 	check(t, err)
-	if len(uses) != 1 || uses[0].What != "open file" {
+	if len(uses) != 1 || uses[0].Description != "open file" {
 		t.Errorf("got %v", uses)
 	}
 }
@@ -103,7 +103,7 @@ func TestAProcessThatHasEndedUsesNothingAndHidesNothing(t *testing.T) {
 	gone := start(t, nil)
 	gone.end()
 	p := namespaced(t, twice(dir, "open", dir+"/ours/f")...)
-	uses, err := New("/proc").Using(t.Context(), []Process{gone.Process, p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+	uses, err := New("/proc").FindUses(t.Context(), []Process{gone.Process, p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
 	check(t, err)
 	if len(uses) != 1 {
 		t.Errorf("got %v", uses)
@@ -123,7 +123,7 @@ func TestALookThatIsGivenUpEndsInDoubt(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	c := start(t, nil)
-	if _, err := New("/proc").Using(ctx, []Process{c.Process}, nil, nil); !errors.Is(err, ErrCannotTell) || !errors.Is(err, context.Canceled) {
+	if _, err := New("/proc").FindUses(ctx, []Process{c.Process}, nil, nil); !errors.Is(err, ErrIncomplete) || !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
 }
@@ -131,12 +131,12 @@ func TestALookThatIsGivenUpEndsInDoubt(t *testing.T) {
 // BenchmarkUsing looks through this process: descriptors and maps.
 func BenchmarkUsing(b *testing.B) {
 	f := New("/proc")
-	started, err := f.Started(os.Getpid())
+	started, err := f.StartTime(os.Getpid())
 	if err != nil {
 		b.Fatal(err)
 	}
 	for b.Loop() {
-		if _, err := f.Using(b.Context(), []Process{{PID: os.Getpid(), Start: started}}, nil, nil); err != nil {
+		if _, err := f.FindUses(b.Context(), []Process{{PID: os.Getpid(), Start: started}}, nil, nil); err != nil {
 			b.Fatal(err)
 		}
 	}
@@ -145,7 +145,7 @@ func BenchmarkUsing(b *testing.B) {
 func TestAProcessIsCalledAsInItsPod(t *testing.T) {
 	dir := t.TempDir()
 	p := start(t, &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS}, twice(dir, "cd", dir+"/ours/sub")...)
-	uses, err := New("/proc").Using(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+	uses, err := New("/proc").FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
 	check(t, err)
 	if len(uses) != 1 || uses[0].String() != "process 1 still has it (working directory)" {
 		t.Errorf("found %v", uses)
@@ -154,7 +154,7 @@ func TestAProcessIsCalledAsInItsPod(t *testing.T) {
 	tr := newTree(t)
 	tr.link(p.Process, "0::/\n")
 	tr.write(p.PID, "cmdline", "runsc-gofer\x00"+id1+"\x00")
-	uses, err = tr.finder().Using(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
+	uses, err = tr.finder().FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
 	check(t, err)
 	if len(uses) != 1 || !strings.HasPrefix(uses[0].String(), "gVisor still has it") {
 		t.Errorf("of gVisor: %v", uses)

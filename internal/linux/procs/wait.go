@@ -12,11 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// doubtPause is between two scans while processes cannot be looked into. It
+// rescanInterval is between two scans while processes cannot be looked into. It
 // passes at no other time: the end of a process wakes the waiter.
-const doubtPause = 200 * time.Millisecond
+const rescanInterval = 200 * time.Millisecond
 
-// WaitEnded returns nil when the Pod has no process any more. It is meant for
+// WaitPodExit returns nil when the Pod has no process any more. It is meant for
 // a Pod that is being deleted: between two containers of one that goes on there
 // may be none either. Processes that start while it waits are waited for too.
 // It holds one descriptor at a time and blocks no thread, and it signals
@@ -24,15 +24,15 @@ const doubtPause = 200 * time.Millisecond
 //
 // Errors: the context's, with ErrCannotTell where that was what kept it; those
 // of Of.
-func (f *Finder) WaitEnded(ctx context.Context, podUID string) error {
+func (f *Finder) WaitPodExit(ctx context.Context, podUID string) error {
 	// A process may start another and end between the moments at which a scan
 	// passes the two, if pids have just wrapped: one empty scan is no proof.
 	for empty := 0; empty < 2; {
 		if err := ctx.Err(); err != nil {
 			return fmt.Errorf("waiting for the pod %s to end: %w", podUID, err)
 		}
-		ps, err := f.Of(podUID)
-		if err != nil && !errors.Is(err, ErrCannotTell) {
+		ps, err := f.List(podUID)
+		if err != nil && !errors.Is(err, ErrIncomplete) {
 			return err
 		}
 		switch {
@@ -46,7 +46,7 @@ func (f *Finder) WaitEnded(ctx context.Context, podUID string) error {
 		case err != nil:
 			empty = 0
 			select {
-			case <-time.After(doubtPause):
+			case <-time.After(rescanInterval):
 			case <-ctx.Done():
 				return fmt.Errorf("waiting for the pod %s to end: %w: %w", podUID, ctx.Err(), err)
 			}
@@ -70,7 +70,7 @@ func (f *Finder) waitOne(ctx context.Context, p Process) error {
 	// Check for pid reuse after opening the pidfd. Only the pidfd decides whether the process
 	// has exited: a listing of /proc/PID/task can miss threads while others are exiting.
 	d, _, err := openDir(filepath.Join(f.dir, strconv.Itoa(p.PID)))
-	if errors.Is(err, ErrGone) {
+	if errors.Is(err, ErrExited) {
 		return nil
 	}
 	if err != nil {
@@ -80,12 +80,12 @@ func (f *Finder) waitOne(ctx context.Context, p Process) error {
 	if d.start != p.Start {
 		return nil
 	}
-	return Ended(ctx, pidfd)
+	return WaitExit(ctx, pidfd)
 }
 
-// Ended waits until the process of a pidfd has ended. The pidfd may be of another
+// WaitExit waits until the process of a pidfd has ended. The pidfd may be of another
 // pid namespace, and is made non-blocking.
-func Ended(ctx context.Context, pidfd *os.File) error {
+func WaitExit(ctx context.Context, pidfd *os.File) error {
 	own, err := unix.FcntlInt(pidfd.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err == nil {
 		err = unix.SetNonblock(own, true)
@@ -101,16 +101,16 @@ func Ended(ctx context.Context, pidfd *os.File) error {
 	}
 	stop := context.AfterFunc(ctx, func() { _ = f.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
-	var polled error
+	var pollErr error
 	err = conn.Read(func(fd uintptr) bool {
-		var ended bool
-		ended, polled = readable(int(fd))
-		return ended || polled != nil
+		var exited bool
+		exited, pollErr = readable(int(fd))
+		return exited || pollErr != nil
 	})
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return ctx.Err()
 	}
-	return errors.Join(err, polled)
+	return errors.Join(err, pollErr)
 }
 
 // readable asks without waiting. A pidfd is readable when its process, with

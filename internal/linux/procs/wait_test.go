@@ -12,7 +12,7 @@ import (
 // waiting starts WaitEnded for uidA.
 func waiting(ctx context.Context, f *Finder) <-chan error {
 	done := make(chan error, 1)
-	go func() { done <- f.WaitEnded(ctx, uidA) }()
+	go func() { done <- f.WaitPodExit(ctx, uidA) }()
 	return done
 }
 
@@ -43,7 +43,7 @@ func TestThePodHasEndedWithItsLastProcessAndNotBefore(t *testing.T) {
 
 	hook.end()
 	check(t, within20s(t, "the end of the last", done))
-	if has, err := tr.finder().Has(uidB); !has || err != nil {
+	if has, err := tr.finder().HasProcesses(uidB); !has || err != nil {
 		t.Errorf("the other Pod's process: %v, %v", has, err)
 	}
 }
@@ -102,7 +102,7 @@ func TestWhileItCannotBeToldThePodHasNotEnded(t *testing.T) {
 	done := waiting(ctx, tr.finder())
 	mustStillWait(t, "scans that could not read everything", done)
 	cancel()
-	if err := within20s(t, "a cancelled wait", done); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrCannotTell) {
+	if err := within20s(t, "a cancelled wait", done); !errors.Is(err, context.Canceled) || !errors.Is(err, ErrIncomplete) {
 		t.Errorf("got %v", err)
 	}
 

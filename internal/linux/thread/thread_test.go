@@ -20,7 +20,7 @@ func TestACallHasAThreadThatEndsWithIt(t *testing.T) {
 	var calls sync.WaitGroup
 	for range 64 {
 		calls.Go(func() {
-			err := Own(func() error {
+			err := RunDisposable(func() error {
 				if _, again := tids.LoadOrStore(unix.Gettid(), true); again {
 					t.Error("a thread was used twice")
 				}
@@ -52,7 +52,7 @@ func TestACallHasAThreadThatEndsWithIt(t *testing.T) {
 }
 
 func TestAPanicIsTheCallsError(t *testing.T) {
-	err := Own(func() error { panic("oh") })
+	err := RunDisposable(func() error { panic("oh") })
 	if _, ok := errors.AsType[*panics.Error](err); !ok {
 		t.Errorf("got %v", err)
 	}

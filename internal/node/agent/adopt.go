@@ -32,7 +32,7 @@ func reconciled(j journal.Pod, mounts []mnt.Mount, at places, bootID string, ren
 	tree, stands := treeMount(mounts, at.tree)
 	if !stands {
 		j.Tree, j.Publication, j.Mounts = nil, nil, nil
-		j.Stale = ours(mounts, at.volume)
+		j.StaleDevices = ours(mounts, at.volume)
 		return j
 	}
 	published := publication(j.Publication, mounts, tree, at.volume)
@@ -41,15 +41,15 @@ func reconciled(j journal.Pod, mounts []mnt.Mount, at places, bootID string, ren
 		// nothing propagates from. It is known well enough to be taken down: by
 		// its place. One that is published was made completely, and stays: while
 		// a program has the volume open, as gVisor has, no other can take its place.
-		j.Tree = &journal.Base{Record: &mnt.Record{Dev: tree.Dev, Root: tree.Root, Flags: tree.Flags}, Unsound: published == nil || tree.Peer == 0}
+		j.Tree = &journal.TreeMount{Record: &mnt.Record{Dev: tree.Dev, Root: tree.Root, Flags: tree.Flags}, Invalid: published == nil || tree.Peer == 0}
 		revokeAllOf(j.Mounts)
 	}
 	j.Mounts = entries(j.Mounts, mounts, tree, renamed)
-	j.Publication, j.Stale = published, nil
+	j.Publication, j.StaleDevices = published, nil
 	if j.Publication == nil {
-		j.Stale = ours(mounts, at.volume)
+		j.StaleDevices = ours(mounts, at.volume)
 	}
-	if slices.Contains(j.Stale, tree.Dev) {
+	if slices.Contains(j.StaleDevices, tree.Dev) {
 		// Whatever was made of this tree has the grants in it, and can be taken
 		// away once they have gone.
 		revokeAllOf(j.Mounts)
@@ -65,15 +65,15 @@ func revokeAllOf(entries []journal.Entry) {
 
 // treeMount finds the tree at its place. The topmost one counts.
 func treeMount(mounts []mnt.Mount, point string) (mnt.Mount, bool) {
-	m, ok := mnt.Covering(mounts, point)
+	m, ok := mnt.FindMount(mounts, point)
 	return m, ok && m.Point == path.Clean(point)
 }
 
 // publication recognises the tree's publication by device, root, flags and the
 // peer group it is a slave of. The topmost mount of the volume counts: what is
 // beneath it nobody sees.
-func publication(known *journal.Base, mounts []mnt.Mount, tree mnt.Mount, volume string) *journal.Base {
-	m, ok := mnt.Covering(mounts, volume)
+func publication(known *journal.TreeMount, mounts []mnt.Mount, tree mnt.Mount, volume string) *journal.TreeMount {
+	m, ok := mnt.FindMount(mounts, volume)
 	if !ok || m.Point != volume || m.Dev != tree.Dev || m.Root != tree.Root || m.Master != tree.Peer ||
 		m.Flags&mnt.PublicationFlags != mnt.PublicationFlags {
 		return nil
@@ -81,7 +81,7 @@ func publication(known *journal.Base, mounts []mnt.Mount, tree mnt.Mount, volume
 	if known != nil && known.Record != nil && known.Record.Matches(m) {
 		return known
 	}
-	return &journal.Base{Record: &mnt.Record{Dev: m.Dev, Root: m.Root, Flags: m.Flags}}
+	return &journal.TreeMount{Record: &mnt.Record{Dev: m.Dev, Root: m.Root, Flags: m.Flags}}
 }
 
 // ours are the filesystems on the volume that some agent made for a tree.
@@ -100,7 +100,7 @@ func ours(mounts []mnt.Mount, volume string) []mnt.Dev {
 func entries(known []journal.Entry, mounts []mnt.Mount, tree mnt.Mount, renamed sameRoot) []journal.Entry {
 	out := slices.Clone(known)
 	for _, m := range mounts {
-		target := m.Beneath(tree.Point)
+		target := m.RelativeTo(tree.Point)
 		if m.Parent == tree.ID && target != "" && !slices.ContainsFunc(out, func(e journal.Entry) bool { return e.Target == target }) {
 			out = append(out, journal.Entry{Target: target})
 		}

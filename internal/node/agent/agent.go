@@ -39,8 +39,8 @@ import (
 var (
 	// ErrConflict: the Pod has changed since it was read. Look again.
 	ErrConflict = errors.New("the Pod has changed since it was read")
-	// ErrGone: the Pod, with this uid, no longer exists.
-	ErrGone = errors.New("the Pod no longer exists")
+	// ErrPodNotFound: the Pod, with this uid, no longer exists.
+	ErrPodNotFound = errors.New("the Pod no longer exists")
 	// ErrForbidden: the agent may not read Pods in the Pod's namespace.
 	ErrForbidden = errors.New("the agent has no Role in the Pod's namespace")
 )
@@ -49,26 +49,26 @@ var (
 type API interface {
 	// Pod is the watched copy of a Pod on this node.
 	Pod(uid string) (plan.Pod, bool)
-	// Confirm asks the API server itself whether the Pod exists. A watched copy
+	// LivePod asks the API server itself whether the Pod exists. A watched copy
 	// can be stale; a release on its word alone could take the mounts of a Pod
 	// that runs.
-	Confirm(ctx context.Context, ref plan.Ref) (plan.Pod, bool, error)
-	// Answer writes the ready annotation, or removes it when ready is nil, if
+	LivePod(ctx context.Context, ref plan.Ref) (plan.Pod, bool, error)
+	// WriteStatus writes the ready annotation, or removes it when ready is nil, if
 	// the Pod is still the one that was read. Errors: ErrConflict, ErrGone.
-	Answer(ctx context.Context, pod plan.Pod, ready *string) error
+	WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error
 	// Enqueue asks for a pass over the Pod.
 	Enqueue(uid string)
 }
 
 // Processes finds the processes of Pods. *procs.Finder is one.
 type Processes interface {
-	Of(uid string) ([]procs.Process, error)
-	Has(uid string) (bool, error)
-	Known(uid string) []procs.Process
-	Labelled(p procs.Process) (bool, error)
+	List(uid string) ([]procs.Process, error)
+	HasProcesses(uid string) (bool, error)
+	ListCached(uid string) []procs.Process
+	HasContainerLabel(p procs.Process) (bool, error)
 	Mounts(p procs.Process) ([]mnt.Mount, error)
-	Using(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error)
-	WaitEnded(ctx context.Context, uid string) error
+	FindUses(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error)
+	WaitPodExit(ctx context.Context, uid string) error
 }
 
 // Metrics is told what happens. obs.Recorder is one.
@@ -90,11 +90,11 @@ type Journal interface {
 	Load() ([]journal.Pod, error)
 	Read() ([]journal.Pod, error)
 	Save(p *journal.Pod) error
-	// Try tells whether records can be written now.
-	Try() error
+	// CheckWritable tells whether records can be written now.
+	CheckWritable() error
 	Remove(uid string) error
-	Sign(word string) error
-	Signature() (string, error)
+	SetPIDNamespace(word string) error
+	PIDNamespace() (string, error)
 	Close()
 }
 

@@ -61,7 +61,7 @@ func (p *pass) reply(ctx context.Context, st grant.Status) error {
 	if len(st.Mounted) > 0 {
 		st.Containers = p.pod.Containers
 		// While no container runs, an outlived status must stay so: the node may be shutting down.
-		if reported && old.Containers != nil && (!old.Outlived(st.Containers) || slices.Contains(st.Containers, grant.NoContainer)) {
+		if reported && old.Containers != nil && (!old.IsStale(st.Containers) || slices.Contains(st.Containers, grant.NoContainer)) {
 			st.Containers = old.Containers
 		}
 	}
@@ -69,9 +69,9 @@ func (p *pass) reply(ctx context.Context, st grant.Status) error {
 	if p.pod.Ready != nil && *p.pod.Ready == value {
 		return nil
 	}
-	err := p.API.Answer(ctx, p.pod, &value)
+	err := p.API.WriteStatus(ctx, p.pod, &value)
 	switch {
-	case errors.Is(err, ErrGone):
+	case errors.Is(err, ErrPodNotFound):
 		// The next event says so too; there is nobody left to answer.
 		return nil
 	case err != nil:
@@ -124,7 +124,7 @@ func (p *pass) retract(ctx context.Context) error {
 	if p.pod.Ready == nil {
 		return nil
 	}
-	if err := p.API.Answer(ctx, p.pod, nil); err != nil && !errors.Is(err, ErrGone) {
+	if err := p.API.WriteStatus(ctx, p.pod, nil); err != nil && !errors.Is(err, ErrPodNotFound) {
 		return err
 	}
 	return nil
@@ -171,7 +171,7 @@ func (p *pass) fail(m result, err error) {
 		f.count, f.since = last.count+1, last.since
 	}
 	f.code, f.message = delivery.Explain(err)
-	pause := delivery.Pause(err, f.count)
+	pause := delivery.Backoff(err, f.count)
 	if pause == 0 {
 		pause = min(firstRetry<<min(f.count-1, 10), lastRetry)
 	}
@@ -193,7 +193,7 @@ func (f failure) next() time.Time {
 
 // Secrets reads the Secrets that grants name. *secret.Reader is one.
 type Secrets interface {
-	Current(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
+	Read(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
 }
 
 // rereadSecrets makes grants due that failed for their Secret, when that is another one
@@ -205,7 +205,7 @@ func (p *pass) rereadSecrets(ctx context.Context) {
 			continue
 		}
 		f.rereadAt = now.Add(secret.PollInterval)
-		data, err := p.Secrets.Current(ctx, secretOf(&p.j, f.identity))
+		data, err := p.Secrets.Read(ctx, secretOf(&p.j, f.identity))
 		if !errors.Is(err, secret.ErrUnavailable) && (err != nil || !data.Equal(f.tried)) {
 			f.retryAt = now
 		}

@@ -27,13 +27,13 @@ func TestAWatchThatIsBehindReleasesNothing(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	before := ids(t, n, p)
-	n.API.Hide(p.UID, true)
-	if again := p.Pass(); again <= 0 {
+	n.API.HideFromCache(p.UID, true)
+	if again := p.Reconcile(); again <= 0 {
 		t.Error("nobody looks again")
 	}
 	// The same, and nobody can be asked.
 	away := errors.New("the API is away")
-	n.API.Down(away)
+	n.API.SetError(away)
 	for range 3 {
 		if _, err := n.Agent.Reconcile(t.Context(), p.UID); !errors.Is(err, away) {
 			t.Errorf("the pass: %v", err)
@@ -44,11 +44,11 @@ func TestAWatchThatIsBehindReleasesNothing(t *testing.T) {
 	if _, err := n.Agent.Reconcile(t.Context(), p.UID); !errors.Is(err, away) {
 		t.Errorf("the pass: %v", err)
 	}
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	undisturbed(t, n, p, before)
-	n.API.Down(nil)
-	n.API.Hide(p.UID, false)
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	n.API.SetError(nil)
+	n.API.HideFromCache(p.UID, false)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	undisturbed(t, n, p, before)
 }
 
@@ -57,15 +57,15 @@ func TestAWatchThatIsBehindReleasesNothing(t *testing.T) {
 func TestAPodThatTheAPIHasOnAnotherNodeIsReleasedHere(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
-	n.API.Hide(p.UID, true)
-	if p.Pass(); len(n.Left()) == 0 {
+	n.API.HideFromCache(p.UID, true)
+	if p.Reconcile(); len(n.RemainingMounts()) == 0 {
 		t.Fatal("it was released while the API had it here")
 	}
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Node = "node-b" })
+	n.API.Update(p.UID, func(p *plan.Pod) { p.Node = "node-b" })
 	must(t, p.Ctr.Stop())
-	p.Pass()
+	p.Reconcile()
 	clean(t, n, p)
-	if answered := n.API.Answers(); answered != 1 {
+	if answered := n.API.StatusWrites(); answered != 1 {
 		t.Errorf("%d answers: it is another agent's to answer", answered)
 	}
 }
@@ -76,7 +76,7 @@ func TestAnAnswerThatCouldNotBeWrittenIsWrittenOnceTheAPIIsBack(t *testing.T) {
 	p := n.RunningPod("pod")
 	p.Grant(home("h/u1", "u1"))
 	away := errors.New("the API is away")
-	n.API.Down(away)
+	n.API.SetError(away)
 	for range 3 {
 		if _, err := n.Agent.Reconcile(t.Context(), p.UID); !errors.Is(err, away) {
 			t.Errorf("the pass: %v", err)
@@ -84,11 +84,11 @@ func TestAnAnswerThatCouldNotBeWrittenIsWrittenOnceTheAPIIsBack(t *testing.T) {
 		// What can be done without it is done.
 		must(t, p.Ctr.AsUser(userID, groupID).WriteFile(in+"u1/f", nil, 0o644))
 	}
-	n.API.Down(nil)
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
-	p.Pass()
-	if n.API.Answers() != 1 || n.Metric("granted_total") != 1 {
-		t.Errorf("%d answers, %v granted", n.API.Answers(), n.Metric("granted_total"))
+	n.API.SetError(nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
+	p.Reconcile()
+	if n.API.StatusWrites() != 1 || n.Metric("granted_total") != 1 {
+		t.Errorf("%d answers, %v granted", n.API.StatusWrites(), n.Metric("granted_total"))
 	}
 }
 
@@ -97,13 +97,13 @@ func TestASetThatWasReplacedMeanwhileNeverGetsTheOldAnswer(t *testing.T) {
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	p.Grant(home("h/u1", "u1"))
-	n.API.Meanwhile(func(string) { p.Grant(home("h/u2", "u2")) })
-	if again := p.Pass(); again <= 0 || p.Status() != nil {
+	n.API.BeforeNextWrite(func(string) { p.Grant(home("h/u2", "u2")) })
+	if again := p.Reconcile(); again <= 0 || p.Status() != nil {
 		t.Fatalf("a pass again after %s, answered %+v", again, p.Status())
 	}
-	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
-	if n.API.Answers() != 1 {
-		t.Errorf("%d answers", n.API.Answers())
+	p.MustReport(grant.StateReady, []string{"u2"}, nil)
+	if n.API.StatusWrites() != 1 {
+		t.Errorf("%d answers", n.API.StatusWrites())
 	}
 }
 
@@ -111,18 +111,18 @@ func TestAPodThatWasCreatedAgainNeverGetsTheOldAnswer(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p, q := n.RunningPod("pod"), n.RunningPod("again")
-	n.API.Change(q.UID, func(q *plan.Pod) { q.Name = "pod" })
+	n.API.Update(q.UID, func(q *plan.Pod) { q.Name = "pod" })
 	p.Grant(home("h/u1", "u1"))
-	n.API.Meanwhile(func(uid string) { n.API.Delete(uid) })
-	p.Pass()
-	q.Pass()
-	if st := q.Status(); st != nil || n.API.Answers() != 0 {
+	n.API.BeforeNextWrite(func(uid string) { n.API.Delete(uid) })
+	p.Reconcile()
+	q.Reconcile()
+	if st := q.Status(); st != nil || n.API.StatusWrites() != 0 {
 		t.Errorf("answered %+v", st)
 	}
 	q.Grant(home("h/u2", "u2"))
-	q.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	q.MustReport(grant.StateReady, []string{"u2"}, nil)
 	must(t, p.Ctr.Stop())
-	p.Pass()
+	p.Reconcile()
 	absent(t, treeOf(n, p))
 	if seen := seenBy(t, q.Ctr); len(seen) != 1 {
 		t.Errorf("the new Pod sees %v", seen)
@@ -137,27 +137,27 @@ func TestAnAnswerThatWasDeletedOrForgedIsWrittenAgainAndChangesNothing(t *testin
 	forged := grant.Status{Hash: right.Hash, State: grant.StateReady, Mounted: []string{"u1", "u2", "etc"}}.Encode()
 	nonsense := "nonsense"
 	for i, ready := range []*string{nil, &forged, &nonsense} {
-		n.API.Change(p.UID, func(p *plan.Pod) { p.Ready = ready })
-		st := p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
-		if st.Hash != right.Hash || n.API.Answers() != 2+i {
-			t.Errorf("answered %+v, %d answers", st, n.API.Answers())
+		n.API.Update(p.UID, func(p *plan.Pod) { p.Ready = ready })
+		st := p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
+		if st.Hash != right.Hash || n.API.StatusWrites() != 2+i {
+			t.Errorf("answered %+v, %d answers", st, n.API.StatusWrites())
 		}
 	}
 	// Also after a restart: it is no input.
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Ready = &forged })
+	n.API.Update(p.UID, func(p *plan.Pod) { p.Ready = &forged })
 	n.Restart()
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	undisturbed(t, n, p, before)
 	// The same set again, by a writer who removes the old answer.
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	undisturbed(t, n, p, before)
-	answers := n.API.Answers()
+	answers := n.API.StatusWrites()
 	for range 3 {
-		p.Pass()
-		must(t, n.Agent.Sweep(t.Context()))
+		p.Reconcile()
+		must(t, n.Agent.Resync(t.Context()))
 	}
-	if n.API.Answers() != answers {
+	if n.API.StatusWrites() != answers {
 		t.Error("what had not changed was answered again")
 	}
 }
@@ -167,18 +167,18 @@ func TestAPodWithoutAGrantIsNeverTouched(t *testing.T) {
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	forged := "somebody else's"
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Ready = &forged })
+	n.API.Update(p.UID, func(p *plan.Pod) { p.Ready = &forged })
 	for range 3 {
-		p.Pass()
-		must(t, n.Agent.Sweep(t.Context()))
+		p.Reconcile()
+		must(t, n.Agent.Resync(t.Context()))
 	}
 	n.Restart()
-	p.Pass()
-	if n.API.Answers() != 0 || len(standing(t, p.VolumePath())) != 1 {
-		t.Errorf("%d answers, on the volume %+v", n.API.Answers(), standing(t, p.VolumePath()))
+	p.Reconcile()
+	if n.API.StatusWrites() != 0 || len(standing(t, p.VolumePath())) != 1 {
+		t.Errorf("%d answers, on the volume %+v", n.API.StatusWrites(), standing(t, p.VolumePath()))
 	}
 	absent(t, treeOf(n, p))
-	if n.API.Queued(p.UID) {
+	if n.API.TakeQueued(p.UID) {
 		t.Error("passes are made over it")
 	}
 }
@@ -187,11 +187,11 @@ func TestAPodOfAnotherNodeIsNoneOfOurs(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Node = "node-b" })
+	n.API.Update(p.UID, func(p *plan.Pod) { p.Node = "node-b" })
 	p.Grant(home("h/u1", "u1"))
-	p.Pass()
-	if n.API.Answers() != 0 || len(standing(t, p.VolumePath())) != 1 {
-		t.Errorf("%d answers, on the volume %+v", n.API.Answers(), standing(t, p.VolumePath()))
+	p.Reconcile()
+	if n.API.StatusWrites() != 0 || len(standing(t, p.VolumePath())) != 1 {
+		t.Errorf("%d answers, on the volume %+v", n.API.StatusWrites(), standing(t, p.VolumePath()))
 	}
 }
 
@@ -201,7 +201,7 @@ func TestAnUnreadableAnnotationKeepsWhatStands(t *testing.T) {
 	before := ids(t, n, p)
 	for _, text := range []string{"", "{", "null", `"text"`, `{"hash":"x"}`, `{"mounts":{}}`, "[" /* deep */ + "[[[[[[[["} {
 		p.Annotate(&text)
-		st := p.MustAnswer(grant.StateFailed, []string{"u1", "u2"}, codes("*", "INVALID_GRANT"))
+		st := p.MustReport(grant.StateFailed, []string{"u1", "u2"}, codes("*", "INVALID_GRANT"))
 		if st.Hash != "" {
 			t.Errorf("%q: hash %q", text, st.Hash)
 		}
@@ -209,20 +209,20 @@ func TestAnUnreadableAnnotationKeepsWhatStands(t *testing.T) {
 	undisturbed(t, n, p, before)
 	// An agent that comes back to it keeps it, too, and takes what is wrong.
 	n.Restart()
-	p.MustAnswer(grant.StateFailed, []string{"u1", "u2"}, codes("*", "INVALID_GRANT"))
+	p.MustReport(grant.StateFailed, []string{"u1", "u2"}, codes("*", "INVALID_GRANT"))
 	undisturbed(t, n, p, before)
 	must(t, unix.Unmount(treeOf(n, p)+"/u1", 0))
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateFailed, []string{"u2"}, codes("*", "INVALID_GRANT"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateFailed, []string{"u2"}, codes("*", "INVALID_GRANT"))
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	p.Grant()
-	p.MustAnswer(grant.StateReady, nil, nil)
+	p.MustReport(grant.StateReady, nil, nil)
 	// One that was never served is told the same, and nothing is made for it.
 	q := n.RunningPod("other")
 	text := "{"
 	q.Annotate(&text)
-	q.MustAnswer(grant.StateFailed, nil, codes("*", "INVALID_GRANT"))
+	q.MustReport(grant.StateFailed, nil, codes("*", "INVALID_GRANT"))
 	absent(t, treeOf(n, q))
 }
 
@@ -231,11 +231,11 @@ func TestAnUnreadableAnnotationKeepsWhatStands(t *testing.T) {
 func TestABareListOfMountsIsServed(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Home("h/u1", 0o777, "f")
+	n.MakeClaimDir("h/u1", 0o777, "f")
 	p := n.RunningPod("pod")
 	text := `[{"kind":"files","source":"h/u1","target":"u1","mode":"rw"},{"source":"h/u1","target":"plain","mode":"RO","allow_exec":false}]`
 	p.Annotate(&text)
-	st := p.MustAnswer(grant.StateReady, []string{"plain", "u1"}, nil)
+	st := p.MustReport(grant.StateReady, []string{"plain", "u1"}, nil)
 	if st.Hash != grant.Decode(text).Hash || st.Hash == "" {
 		t.Errorf("hash %q", st.Hash)
 	}

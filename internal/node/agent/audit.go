@@ -51,7 +51,7 @@ func (p *pass) auditRefusals() {
 	var current []refusal
 	for _, key := range slices.Sorted(maps.Keys(p.failed)) {
 		r := p.failed[key]
-		if r.Code == grant.CodeHeld || r.Code == grant.CodeMountDead || r.Code.Passes() || p.hidden[key] || pending[key] != "" {
+		if r.Code == grant.CodeHeld || r.Code == grant.CodeMountDead || r.Code.Transient() || p.hidden[key] || pending[key] != "" {
 			continue
 		}
 		for _, m := range p.refusedMounts(key, entries) {
@@ -73,7 +73,7 @@ func (p *pass) refusedMounts(key string, entries map[string]grant.Mount) []grant
 	switch {
 	case key != grant.WholeSet:
 		return []grant.Mount{entries[key]}
-	case p.plan.Unread:
+	case p.plan.Unreadable:
 		return []grant.Mount{{Target: grant.WholeSet}}
 	}
 	var missing []grant.Mount

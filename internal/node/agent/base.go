@@ -50,7 +50,7 @@ func (a *Agent) treePath(uid string) string { return path.Join(a.podsDir(), uid)
 // already: homes went from 0700 to 2770 and changed owner. It starts the Pod's
 // first process only when it is done.
 func (p *pass) base(ctx context.Context) (*beneath.Dir, error) {
-	alive, err := p.Processes.Has(p.j.UID)
+	alive, err := p.Processes.HasProcesses(p.j.UID)
 	if err != nil {
 		return nil, fmt.Errorf("looking for the Pod's processes: %w", err)
 	}
@@ -62,7 +62,7 @@ func (p *pass) base(ctx context.Context) (*beneath.Dir, error) {
 			return nil, err
 		}
 	}
-	if len(p.j.Stale) > 0 {
+	if len(p.j.StaleDevices) > 0 {
 		// Before anything of it is opened: that would keep it busy.
 		if err := p.unpublish(ctx); err != nil {
 			return nil, err
@@ -88,14 +88,14 @@ func (p *pass) base(ctx context.Context) (*beneath.Dir, error) {
 // label of a running container tells. Until kubelet says that one runs, its process
 // may still be the runtime's own, which has no such label.
 func (a *Agent) checkLabel(p plan.Pod) error {
-	ps, err := a.Processes.Of(p.UID)
+	ps, err := a.Processes.List(p.UID)
 	for _, proc := range ps {
-		if !slices.ContainsFunc(p.Uses, func(u plan.Use) bool { return u.ID != "" && u.ID == proc.Container }) {
+		if !slices.ContainsFunc(p.VolumeMounts, func(u plan.VolumeMount) bool { return u.ContainerID != "" && u.ContainerID == proc.Container }) {
 			continue
 		}
-		labelled, err := a.Processes.Labelled(proc)
+		labelled, err := a.Processes.HasContainerLabel(proc)
 		switch {
-		case errors.Is(err, procs.ErrGone):
+		case errors.Is(err, procs.ErrExited):
 			continue
 		case labelled:
 			return errRelabels
@@ -132,7 +132,7 @@ func (p *pass) openTree(ctx context.Context) (*beneath.Dir, error) {
 	if p.j.Tree != nil && p.j.Tree.Record != nil {
 		return p.knownTree(ctx)
 	}
-	p.j.Tree = &journal.Base{}
+	p.j.Tree = &journal.TreeMount{}
 	if err := p.save(); err != nil {
 		return nil, err
 	}
@@ -162,7 +162,7 @@ func (p *pass) knownTree(ctx context.Context) (*beneath.Dir, error) {
 	if err != nil {
 		return nil, err
 	}
-	place, err := p.Table.At(tree)
+	place, err := p.Table.Stat(tree)
 	if err == nil && place.Dev == p.j.Tree.Record.Dev && place.MountRoot {
 		return tree, nil
 	}
@@ -188,7 +188,7 @@ func (p *pass) treeLost(ctx context.Context) error {
 
 // publish attaches the tree on the volume, unless it is there already.
 func (p *pass) publish(ctx context.Context, tree, volume *beneath.Dir, alive bool) error {
-	place, err := p.Table.At(volume)
+	place, err := p.Table.Stat(volume)
 	if err != nil {
 		return err
 	}
@@ -199,8 +199,8 @@ func (p *pass) publish(ctx context.Context, tree, volume *beneath.Dir, alive boo
 		return notYet("no process of the Pod runs on this node")
 	}
 	memory := false
-	err = deadline.On(ctx, p.Budget, localBound, volume, func(volume *beneath.Dir) (err error) {
-		memory, err = p.Table.InMemory(volume)
+	err = deadline.DoWithDup(ctx, p.Budget, localBound, volume, func(volume *beneath.Dir) (err error) {
+		memory, err = p.Table.IsTmpfs(volume)
 		return err
 	}, deadline.Key{Name: "volume:" + p.j.UID, Limit: 2})
 	if err != nil {
@@ -209,7 +209,7 @@ func (p *pass) publish(ctx context.Context, tree, volume *beneath.Dir, alive boo
 	if !memory || !place.MountRoot {
 		return notYet("kubelet has not mounted the Pod's memory-backed volume")
 	}
-	p.j.Publication = &journal.Base{}
+	p.j.Publication = &journal.TreeMount{}
 	if err := p.save(); err != nil {
 		return err
 	}
@@ -225,7 +225,7 @@ func (p *pass) publish(ctx context.Context, tree, volume *beneath.Dir, alive boo
 // isPublication recognises the Pod's publication: the root of its tree's own
 // filesystem. Every tree has one, so no other mount shows its device. Whether it
 // is a slave and read-only the mount table tells, at start and in every sweep.
-func (p *pass) isPublication(at mnt.Place) bool {
+func (p *pass) isPublication(at mnt.DirInfo) bool {
 	return at.MountRoot && p.j.Tree != nil && p.j.Tree.Record != nil && at.Dev == p.j.Tree.Record.Dev
 }
 
@@ -233,7 +233,7 @@ func (p *pass) isPublication(at mnt.Place) bool {
 // grant has gone before. Neither is ever detached in use: what keeps it busy
 // must stay visible, as a Pod that does not go.
 func (p *pass) removeBase(ctx context.Context) error {
-	if p.j.Tree == nil && len(p.j.Stale) == 0 {
+	if p.j.Tree == nil && len(p.j.StaleDevices) == 0 {
 		return p.removeFolder()
 	}
 	err := p.unpublish(ctx)
@@ -243,7 +243,7 @@ func (p *pass) removeBase(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = mnt.UntilFree(ctx, func() error { return p.Table.Unmount(p.pods, p.j.UID, false) })
+	err = mnt.RetryWhileBusy(ctx, func() error { return p.Table.Unmount(p.pods, p.j.UID, false) })
 	if err != nil && !errors.Is(err, mnt.ErrNotMounted) {
 		return err
 	}
@@ -259,9 +259,9 @@ func (p *pass) removeBase(ctx context.Context) error {
 // noteVolumeStuck counts a publication that could not be unmounted as leaked, once. While the
 // Pod has processes it is no leak: one may keep the volume busy, and kubelet is about to kill it.
 func (p *pass) noteVolumeStuck(failed bool) {
-	stuck := failed && (p.j.Publication != nil || len(p.j.Stale) > 0)
+	stuck := failed && (p.j.Publication != nil || len(p.j.StaleDevices) > 0)
 	if stuck {
-		alive, _ := p.Processes.Has(p.j.UID) // in doubt it is a leak
+		alive, _ := p.Processes.HasProcesses(p.j.UID) // in doubt it is a leak
 		stuck = !alive
 	}
 	if stuck && !p.volumeStuck {
@@ -279,7 +279,7 @@ const maxStacked = 8
 func (p *pass) unpublish(ctx context.Context) error {
 	dir, err := p.openKubelet(ctx, p.j.UID, volumeDir(p.j.UID))
 	if errors.Is(err, fs.ErrNotExist) {
-		p.j.Publication, p.j.Stale = nil, nil
+		p.j.Publication, p.j.StaleDevices = nil, nil
 		return nil
 	}
 	if err != nil {
@@ -288,7 +288,7 @@ func (p *pass) unpublish(ctx context.Context) error {
 	defer dir.Close()
 	for range maxStacked {
 		published := false
-		err := mnt.UntilFree(ctx, func() (err error) {
+		err := mnt.RetryWhileBusy(ctx, func() (err error) {
 			// Looked at before each attempt: while it was busy, kubelet may have taken
 			// it off, and what is topmost now is kubelet's.
 			if published, err = p.published(dir); err != nil || !published {
@@ -300,7 +300,7 @@ func (p *pass) unpublish(ctx context.Context) error {
 			return err
 		}
 		if !published {
-			p.j.Publication, p.j.Stale = nil, nil
+			p.j.Publication, p.j.StaleDevices = nil, nil
 			return nil
 		}
 	}
@@ -318,13 +318,13 @@ func (p *pass) published(dir *beneath.Dir) (bool, error) {
 		return false, err
 	}
 	defer volume.Close()
-	place, err := p.Table.At(volume)
+	place, err := p.Table.Stat(volume)
 	return err == nil && p.isOurs(place), err
 }
 
 // isOurs recognises what this or an earlier agent put on the volume.
-func (p *pass) isOurs(at mnt.Place) bool {
-	return p.isPublication(at) || at.MountRoot && slices.Contains(p.j.Stale, at.Dev)
+func (p *pass) isOurs(at mnt.DirInfo) bool {
+	return p.isPublication(at) || at.MountRoot && slices.Contains(p.j.StaleDevices, at.Dev)
 }
 
 // grantFlags are what every grant and every mount beneath it has.
@@ -341,7 +341,7 @@ func (p *pass) takeCopies(ctx context.Context) bool {
 		return false
 	}
 	defer volume.Close()
-	place, err := p.Table.At(volume)
+	place, err := p.Table.Stat(volume)
 	if err != nil || !p.isOurs(place) {
 		return false
 	}
@@ -352,11 +352,11 @@ func (p *pass) takeCopies(ctx context.Context) bool {
 	}
 	at, taken := p.volumePath(p.j.UID), false
 	for _, m := range mounts {
-		target := m.Beneath(at)
+		target := m.RelativeTo(at)
 		if target == "" || m.Flags&grantFlags != grantFlags || p.j.Find(target) != nil {
 			continue
 		}
-		err := mnt.UntilFree(ctx, func() error { return p.Table.Unmount(volume, target, false) })
+		err := mnt.RetryWhileBusy(ctx, func() error { return p.Table.Unmount(volume, target, false) })
 		if err == nil {
 			taken = true
 			err = p.rmdirTarget(target)

@@ -19,35 +19,35 @@ type hangingClaim struct {
 	end   chan struct{}
 }
 
-func (h *hangingClaim) At(d *beneath.Dir) (mnt.Place, error) {
+func (h *hangingClaim) Stat(d *beneath.Dir) (mnt.DirInfo, error) {
 	if h.hangs.Load() && filepath.Clean(d.Path()) == filepath.Clean(h.claim) {
 		<-h.end
 	}
-	return h.Table.At(d)
+	return h.Table.Stat(d)
 }
 
 func TestAClaimThatHangsKeepsNoOtherKindFromBeingServed(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	h := &hangingClaim{Table: n.Table, claim: n.Claim, end: make(chan struct{})}
-	n.Mounter, n.Bound = h, time.Second
+	n.AgentTable, n.StorageTimeout = h, time.Second
 	n.Restart()
-	n.Home("h/u1", 0o755)
+	n.MakeClaimDir("h/u1", 0o755)
 	h.hangs.Store(true)
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	if n.Agent.Fault() == "" {
 		t.Error("the node calls itself well")
 	}
 	p := n.RunningPod("other")
 	p.Grant(bucketGrant("bucket", "data", grant.ReadOnly), home("h/u1", "u1"))
-	st := p.Answered(func(st *grant.Status) bool { return st.State == grant.StateDegraded && len(st.Mounted) == 1 })
+	st := p.AwaitStatus(func(st *grant.Status) bool { return st.State == grant.StateDegraded && len(st.Mounted) == 1 })
 	if len(st.Failed) != 1 || st.Failed["u1"] != grant.CodeMountFailed {
 		t.Errorf("the answer is %+v", st)
 	}
 	close(h.end)
 	within(t, "the claim is found again", func() bool {
-		must(t, n.Agent.Sweep(t.Context()))
+		must(t, n.Agent.Resync(t.Context()))
 		return n.Agent.Fault() == ""
 	})
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 }

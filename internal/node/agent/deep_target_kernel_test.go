@@ -15,28 +15,28 @@ func TestFoldersInFoldersOfTheirOwnComeAndGo(t *testing.T) {
 		return grant.Mount{Kind: grant.KindFiles, Source: "home/" + target, Target: target, Mode: grant.ReadWrite}
 	}
 	p.Grant(asked("models/nlp/bert"), asked("models/yolo"), asked("ada"))
-	p.MustAnswer(grant.StateReady, []string{"ada", "models/nlp/bert", "models/yolo"}, nil)
+	p.MustReport(grant.StateReady, []string{"ada", "models/nlp/bert", "models/yolo"}, nil)
 	must(t, p.Ctr.WriteFile(in+"models/nlp/bert/f", []byte("bert"), 0o644))
 
 	// What an agent finds when it starts is what stands.
 	n.Restart()
 	p.Grant(asked("models/nlp/bert"), asked("ada"))
-	p.MustAnswer(grant.StateReady, []string{"ada", "models/nlp/bert"}, nil)
+	p.MustReport(grant.StateReady, []string{"ada", "models/nlp/bert"}, nil)
 	if names, err := p.Ctr.ReadDir(in + "models"); err != nil || len(names) != 1 {
 		t.Errorf("models has %v, %v", names, err)
 	}
 
 	// A folder takes the place of those in it, and gives it back.
 	p.Grant(asked("models"))
-	p.MustAnswer(grant.StateReady, []string{"models"}, nil)
+	p.MustReport(grant.StateReady, []string{"models"}, nil)
 	must(t, p.Ctr.WriteFile(in+"models/f", []byte("all"), 0o644))
 	p.Grant(asked("models/nlp/bert"))
-	p.MustAnswer(grant.StateReady, []string{"models/nlp/bert"}, nil)
+	p.MustReport(grant.StateReady, []string{"models/nlp/bert"}, nil)
 	if b, err := p.Ctr.ReadFile(in + "models/nlp/bert/f"); err != nil || string(b) != "bert" {
 		t.Errorf("the file is %q, %v", b, err)
 	}
 	p.Grant()
-	p.MustAnswer(grant.StateReady, nil, nil)
+	p.MustReport(grant.StateReady, nil, nil)
 	if names, err := p.Ctr.ReadDir(in); err != nil || len(names) != 0 {
 		t.Errorf("left: %v, %v", names, err)
 	}

@@ -31,17 +31,17 @@ func TestWhatTheKernelCallsBusyForNobodyToBeSeenIsHeldUntilThePodsProcessesHaveE
 			tenant := misbehaving(t, n, p, what)
 			p.Grant(home("h/u2", "u2"))
 			mustBeQuick(t, p)
-			p.MustHave(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+			p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 			tenant.letGo()
 			for range 2 {
-				st := p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+				st := p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 				if !strings.Contains(st.Messages["u1"], "the kernel called it busy") {
 					t.Errorf("the message is %q", st.Messages["u1"])
 				}
 				n.Restart()
 			}
 			must(t, p.Ctr.Stop())
-			p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+			p.MustReport(grant.StateReady, []string{"u2"}, nil)
 		})
 	}
 }
@@ -52,9 +52,9 @@ func TestARevokedGrantWithAFilesystemBeneathItsSourceIsNotHeld(t *testing.T) {
 	n, p := granted(t)
 	mountFS(t, n.Claim+"/h/deep/fs")
 	p.Grant(home("h/u2", "u2"), home("h/deep", "deep"))
-	p.MustAnswer(grant.StateReady, []string{"deep", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"deep", "u2"}, nil)
 	p.Grant(home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 	if n.Metric("leaked_total")+n.Metric("held") != 0 {
 		t.Errorf("leaked %v", n.Metric("leaked_total"))
 	}
@@ -65,7 +65,7 @@ func TestAPodWithThousandsOfMountsCostsLittleAndIsAnsweredRightlyOnceTheyHaveGon
 	n, p := granted(t)
 	other := n.RunningPod("other")
 	other.Grant(home("h/u1", "u1"))
-	other.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	other.MustReport(grant.StateReady, []string{"u1"}, nil)
 	tenant := misbehaving(t, n, p, stack)
 
 	const most = 64 << 20 // bytes
@@ -77,7 +77,7 @@ func TestAPodWithThousandsOfMountsCostsLittleAndIsAnsweredRightlyOnceTheyHaveGon
 		runtime.ReadMemStats(&before)
 		mustBeQuick(t, p)
 		runtime.ReadMemStats(&after)
-		st := p.MustHave(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+		st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 		if m := st.Messages["u1"]; !strings.Contains(m, "too large to look through") {
 			t.Errorf("the message is %q", st.Messages["u1"])
 		}
@@ -87,10 +87,10 @@ func TestAPodWithThousandsOfMountsCostsLittleAndIsAnsweredRightlyOnceTheyHaveGon
 	}
 	other.Grant()
 	mustBeQuick(t, other)
-	other.MustHave(grant.StateReady, nil, nil)
+	other.MustHaveStatus(grant.StateReady, nil, nil)
 
 	tenant.letGo()
-	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 	if n.Metric("held") != 0 || n.Metric("revoked_total") != 2 {
 		t.Errorf("held %v, revoked %v", n.Metric("held"), n.Metric("revoked_total"))
 	}

@@ -14,13 +14,13 @@ import (
 
 // Reasons of the events on a Pod, as `kubectl describe pod` shows them.
 const (
-	ReasonReady    = "NodeMountsReady"
-	ReasonDegraded = "NodeMountsDegraded"
-	ReasonFailed   = "NodeMountsFailed"
-	ReasonPending  = nodeview.ReasonPending
-	ReasonHeld     = "NodeMountHeld"
-	ReasonFetching = "NodeMountFetching"
-	ReasonLost     = "NodeMountContentLost"
+	ReasonReady       = "NodeMountsReady"
+	ReasonDegraded    = "NodeMountsDegraded"
+	ReasonFailed      = "NodeMountsFailed"
+	ReasonPending     = nodeview.ReasonPending
+	ReasonHeld        = "NodeMountHeld"
+	ReasonFetching    = "NodeMountFetching"
+	ReasonContentLost = "NodeMountContentLost"
 )
 
 // Events tells people what happens to a Pod's mounts. Losing one loses nothing
@@ -50,7 +50,7 @@ func (s *podState) describe(st grant.Status) string {
 	}
 	for _, target := range st.Mounted {
 		id := s.j.Find(target).Identity
-		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, audit.Source(id.Kind, id.Source)))
+		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, audit.RedactSource(id.Kind, id.Source)))
 	}
 	if len(mounted) == 0 {
 		return strings.Join(append(parts, "nothing is mounted"), "; ")

@@ -6,8 +6,8 @@ import (
 )
 
 // MakeWith has another maker make what grants of a delivery mount.
-func (a *Agent) MakeWith(d grant.Delivery, m delivery.Maker) {
+func (a *Agent) MakeWith(d grant.Delivery, m delivery.Mounter) {
 	w := a.ways[d]
-	w.Maker = m
+	w.Mounter = m
 	a.ways[d] = w
 }

@@ -20,8 +20,8 @@ import (
 func smallDisk(t *testing.T) (n *agenttest.Node, dir string) {
 	t.Helper()
 	n = agenttest.NewNode(t)
-	n.Home("h/u1", 0o777, "f")
-	n.Home("h/u2", 0o777, "f")
+	n.MakeClaimDir("h/u1", 0o777, "f")
+	n.MakeClaimDir("h/u2", 0o777, "f")
 	dir = filepath.Join(n.Root, "journal")
 	n.StopAgent()
 	for _, dir := range []string{dir, filepath.Join(n.Root, "pods")} {
@@ -65,12 +65,12 @@ func TestAFullDiskKeepsNoMountInASandbox(t *testing.T) {
 	p, q := n.RunningPod("pod"), n.RunningPod("evicted")
 	for _, p := range []*agenttest.Pod{p, q} {
 		p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-		p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+		p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	}
 	empty := fill(t, dir)
 
 	p.Grant(home("h/u1", "u1"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	if seen := seenBy(t, p.Ctr); len(seen) != 1 || len(seen["u1"]) == 0 {
 		t.Errorf("the sandbox sees %v", seen)
 	}
@@ -81,36 +81,36 @@ func TestAFullDiskKeepsNoMountInASandbox(t *testing.T) {
 
 	// What is asked for now is refused in the first pass, and stays so without a word more.
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-	st := p.MustAnswer(grant.StateFailed, []string{"u1"}, codes(grant.WholeSet, "MOUNT_FAILED"))
+	st := p.MustReport(grant.StateFailed, []string{"u1"}, codes(grant.WholeSet, "MOUNT_FAILED"))
 	tellsOfTheDisk(t, st.Messages[grant.WholeSet], dir)
 	fresh := n.RunningPod("fresh")
 	fresh.Grant(home("h/u2", "u2"))
-	fresh.MustAnswer(grant.StateFailed, []string{}, codes(grant.WholeSet, "MOUNT_FAILED"))
-	answers := n.API.Answers()
+	fresh.MustReport(grant.StateFailed, []string{}, codes(grant.WholeSet, "MOUNT_FAILED"))
+	answers := n.API.StatusWrites()
 	for range 3 {
-		must(t, n.Agent.Sweep(t.Context()))
-		p.MustAnswer(grant.StateFailed, []string{"u1"}, codes(grant.WholeSet, "MOUNT_FAILED"))
-		fresh.Pass()
+		must(t, n.Agent.Resync(t.Context()))
+		p.MustReport(grant.StateFailed, []string{"u1"}, codes(grant.WholeSet, "MOUNT_FAILED"))
+		fresh.Reconcile()
 	}
-	if n.API.Answers() != answers {
-		t.Errorf("%d answers more", n.API.Answers()-answers)
+	if n.API.StatusWrites() != answers {
+		t.Errorf("%d answers more", n.API.StatusWrites()-answers)
 	}
 
 	// kubelet evicts a Pod, perhaps to free this disk.
 	must(t, q.Ctr.Stop())
-	n.API.Change(q.UID, func(p *plan.Pod) { p.Finished = true })
-	q.Pass()
+	n.API.Update(q.UID, func(p *plan.Pod) { p.Finished = true })
+	q.Reconcile()
 	tearDown(t, q)
 	absent(t, treeOf(n, q))
 	absent(t, recordOf(n, q))
 
 	empty()
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	if fault := n.Agent.Fault(); fault != "" {
 		t.Errorf("with space again: %s", fault)
 	}
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
-	fresh.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
+	fresh.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
 func TestAnAgentThatStartsOnAFullDiskTakesAwayWhatIsNotAsked(t *testing.T) {
@@ -119,7 +119,7 @@ func TestAnAgentThatStartsOnAFullDiskTakesAwayWhatIsNotAsked(t *testing.T) {
 	p, q := n.RunningPod("pod"), n.RunningPod("gone")
 	for _, p := range []*agenttest.Pod{p, q} {
 		p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-		p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+		p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	}
 	n.StopAgent()
 	// As it is when no agent has signed, for lack of space.
@@ -132,15 +132,15 @@ func TestAnAgentThatStartsOnAFullDiskTakesAwayWhatIsNotAsked(t *testing.T) {
 	before := standing(t, filepath.Join(treeOf(n, p), "u1"))
 	n.Restart()
 	tellsOfTheDisk(t, n.Agent.Fault(), dir)
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	if now := standing(t, filepath.Join(treeOf(n, p), "u1")); len(now) != 1 || now[0].ID != before[0].ID {
 		t.Errorf("what is asked for was made anew: %+v, before %+v", now, before)
 	}
-	q.Pass()
+	q.Reconcile()
 	tearDown(t, q)
 	absent(t, recordOf(n, q))
 	empty()
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	if word, err := os.ReadFile(signature); err != nil || len(word) == 0 {
 		t.Errorf("the agent has not signed: %q, %v", word, err)
 	}
@@ -149,26 +149,26 @@ func TestAnAgentThatStartsOnAFullDiskTakesAwayWhatIsNotAsked(t *testing.T) {
 func TestADeadGrantThatCannotBeMadeAnewStaysInItsPlace(t *testing.T) {
 	t.Parallel()
 	n, dir := smallDisk(t)
-	n.Bound = shortBound
+	n.StorageTimeout = shortBound
 	n.Restart()
 	s := serve(t, filepath.Join(n.Claim, "remote"), rules{})
 	must(t, os.Mkdir(filepath.Join(s.dir, "u1"), 0o777))
 	p := n.RunningPod("pod")
 	p.Grant(dataset("remote/u1", "u1"), home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	s.die(t)
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	dead := codes("u1", "MOUNT_DEAD")
-	p.MustAnswer(grant.StateDegraded, []string{"u1", "u2"}, dead)
+	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, dead)
 	back(t, s)
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	empty := fill(t, dir)
-	p.MustAnswer(grant.StateDegraded, []string{"u1", "u2"}, dead)
+	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, dead)
 	_, err := p.Ctr.ReadDir(in + "u1")
 	wants(t, "reading it, rather than an empty folder", err, unix.ENOTCONN)
 	empty()
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 }
 
 func TestRecoveringAStuckPodNeedsNoSpaceOnTheDisk(t *testing.T) {
@@ -189,15 +189,15 @@ func TestRecoveringAStuckPodNeedsNoSpaceOnTheDisk(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, dir := smallDisk(t)
-			n.Home("home/users/u1", 0o777, "f")
+			n.MakeClaimDir("home/users/u1", 0o777, "f")
 			p := stuck(t, n)
 			mend := spoil(t, n, dir)
 			o, done := offline(t, n)
 			rec, err := o.Recover(t.Context(), p.UID, false)
-			if err != nil || len(rec.Held) != 0 || len(rec.Left) != 0 {
+			if err != nil || len(rec.Held) != 0 || len(rec.Remaining) != 0 {
 				t.Errorf("%+v, %v", rec, err)
 			}
-			if got := targets(rec.Taken); len(got) != 2 {
+			if got := targets(rec.Unmounted); len(got) != 2 {
 				t.Errorf("taken: %v", got)
 			}
 			done()
@@ -205,8 +205,8 @@ func TestRecoveringAStuckPodNeedsNoSpaceOnTheDisk(t *testing.T) {
 			// What is left is an empty folder and a record at most, and the next agent's.
 			mend()
 			n.Restart()
-			if n.API.Queued(p.UID) {
-				p.Pass()
+			if n.API.TakeQueued(p.UID) {
+				p.Reconcile()
 			}
 			absent(t, treeOf(n, p))
 			absent(t, recordOf(n, p))

@@ -45,14 +45,14 @@ func newGitNode(t testing.TB, server *gitserver.HTTPS) *gitNode {
 	t.Helper()
 	root := t.TempDir()
 	n := &gitNode{Node: agenttest.NewNode(t), server: server, repo: gitserver.NewRepository(t, root, "team/tutorial.git"), limits: checkouttest.Limits()}
-	n.commit = n.repo.Files("main", map[string]string{"README.md": "read me\n", "run.sh*": "#!/bin/sh\necho ran\n"})
+	n.commit = n.repo.CommitFiles("main", map[string]string{"README.md": "read me\n", "run.sh*": "#!/bin/sh\necho ran\n"})
 	server.Start(t, root)
-	n.Policy.Serves[grant.KindGit] = true
+	n.Policy.EnabledKinds[grant.KindGit] = true
 	n.Checkouts = func(ctx context.Context) (delivery.Checkouts, error) {
 		s, err := checkout.Open(ctx, checkout.Config{
-			Root: filepath.Join(n.Root, "checkouts"), Boot: n.BootID, User: 65534, Group: 65534,
+			Root: filepath.Join(n.Root, "checkouts"), BootID: n.BootID, User: 65534, Group: 65534,
 			Owner: checkout.Owner{UID: userID, GID: groupID}, Limits: n.limits, CA: server.CA(),
-			Network: checkout.Policy{Allow: []netip.AddrPort{server.Address()}},
+			Network: checkout.AddressPolicy{Allow: []netip.AddrPort{server.Address()}},
 			Log:     slog.New(slog.NewTextHandler(testLog{t}, nil)),
 		})
 		if err != nil {
@@ -81,7 +81,7 @@ func (n *gitNode) repository(target string) grant.Mount {
 
 func (n *gitNode) answered(p *agenttest.Pod, does func(st *grant.Status) bool) *grant.Status {
 	n.T.Helper()
-	return p.Answered(does)
+	return p.AwaitStatus(does)
 }
 
 func (n *gitNode) ready(p *agenttest.Pod) *grant.Status {
@@ -155,7 +155,7 @@ func TestARepositoryAppearsInARunningPodReadOnlyWhateverTheGrantSays(t *testing.
 		}
 	}
 	p.Grant(home("h/ada", "ada"))
-	p.MustAnswer(grant.StateReady, []string{"ada"}, nil)
+	p.MustReport(grant.StateReady, []string{"ada"}, nil)
 	if _, err := p.Ctr.ReadFile(in + "code/README.md"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("after the revocation: %v", err)
 	}
@@ -164,7 +164,7 @@ func TestARepositoryAppearsInARunningPodReadOnlyWhateverTheGrantSays(t *testing.
 func TestACheckoutThatNobodyUsesIsCollectedAndOneInUseIsNot(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
-	n.limits.Budget = 0
+	n.limits.IdleBytes = 0
 	n.Restart()
 	p, q := n.RunningPod("one"), n.RunningPod("two")
 	p.Grant(n.repository("code"))
@@ -172,16 +172,16 @@ func TestACheckoutThatNobodyUsesIsCollectedAndOneInUseIsNot(t *testing.T) {
 	q.Grant(n.repository("code"))
 	n.ready(q)
 	p.Grant()
-	p.MustAnswer(grant.StateReady, nil, nil)
+	p.MustReport(grant.StateReady, nil, nil)
 	n.Restart() // also an agent that has only the journal
-	must(t, n.Agent.Sweep(t.Context()))
-	q.Pass()
+	must(t, n.Agent.Resync(t.Context()))
+	q.Reconcile()
 	if b, err := q.Ctr.ReadFile(in + "code/README.md"); err != nil || string(b) != "read me\n" || len(n.checkouts()) != 1 {
 		t.Errorf("the one in use: %q, %v, %v", b, err, n.checkouts())
 	}
 	q.Annotate(nil)
-	q.Pass()
-	must(t, n.Agent.Sweep(t.Context()))
+	q.Reconcile()
+	must(t, n.Agent.Resync(t.Context()))
 	n.eventually("the checkout is collected", func() bool { return len(n.checkouts()) == 0 })
 	if got := n.server.Count("objects"); got == 0 {
 		t.Error("this test's server was not asked")
@@ -191,16 +191,16 @@ func TestACheckoutThatNobodyUsesIsCollectedAndOneInUseIsNot(t *testing.T) {
 func TestACheckoutWhoseMountSomebodyElseTookAwayIsCollectedToo(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
-	n.limits.Budget = 0
+	n.limits.IdleBytes = 0
 	n.Restart()
 	p := n.RunningPod("pod")
 	p.Grant(n.repository("code"))
 	n.ready(p)
 	must(t, unix.Unmount(treeOf(n.Node, p), unix.MNT_DETACH))
 	n.API.Delete(p.UID)
-	must(t, n.Agent.Sweep(t.Context()))
-	p.Pass()
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
+	p.Reconcile()
+	must(t, n.Agent.Resync(t.Context()))
 	n.eventually("the checkout is collected", func() bool { return len(n.checkouts()) == 0 })
 }
 
@@ -212,7 +212,7 @@ func TestARestartedAgentKeepsTheMountAndFetchesNothing(t *testing.T) {
 	n.ready(p)
 	before, asked := standing(t, filepath.Join(treeOf(n.Node, p), "code")), n.server.Count("refs")
 	n.Restart()
-	p.MustAnswer(grant.StateReady, []string{"code"}, nil)
+	p.MustReport(grant.StateReady, []string{"code"}, nil)
 	after := standing(t, filepath.Join(treeOf(n.Node, p), "code"))
 	if len(before) != 1 || len(after) != 1 || before[0].ID != after[0].ID || n.server.Count("refs") != asked {
 		t.Errorf("before %v, after %v; asked %d and %d times", before, after, asked, n.server.Count("refs"))
@@ -222,13 +222,13 @@ func TestARestartedAgentKeepsTheMountAndFetchesNothing(t *testing.T) {
 func TestTenPodsThatAskAtOnceCostOneClone(t *testing.T) {
 	t.Parallel()
 	held := newStall()
-	n := newGitNode(t, &gitserver.HTTPS{Hold: held.hold})
+	n := newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: held.hold})
 	defer held.let()
 	var pods []*agenttest.Pod
 	for i := range 10 {
 		p := n.RunningPod(fmt.Sprintf("pod-%d", i))
 		p.Grant(n.repository("code"))
-		p.Pass()
+		p.Reconcile()
 		pods = append(pods, p)
 	}
 	<-held.came
@@ -246,11 +246,11 @@ func TestTenPodsThatAskAtOnceCostOneClone(t *testing.T) {
 func TestFoldersAreThereWhileAClonesServerStalls(t *testing.T) {
 	t.Parallel()
 	held := newStall()
-	n := newGitNode(t, &gitserver.HTTPS{Hold: held.hold})
+	n := newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: held.hold})
 	defer held.let()
 	p, other := n.RunningPod("pod"), n.RunningPod("other")
 	p.Grant(n.repository("code"), home("h/ada", "ada"))
-	p.Pass()
+	p.Reconcile()
 	<-held.came
 	user := p.Ctr.AsUser(userID, groupID)
 	must(t, user.WriteFile(in+"ada/notes", []byte("x"), 0o644))
@@ -258,7 +258,7 @@ func TestFoldersAreThereWhileAClonesServerStalls(t *testing.T) {
 		t.Errorf("an empty folder is shown for what is not there: %v", err)
 	}
 	other.Grant(home("h/bob", "bob"))
-	other.MustAnswer(grant.StateReady, []string{"bob"}, nil)
+	other.MustReport(grant.StateReady, []string{"bob"}, nil)
 	if p.Status() != nil {
 		t.Errorf("answered at once: %+v", p.Status())
 	}
@@ -293,15 +293,15 @@ func (n *gitNode) fetching(p *agenttest.Pod, target string) nodeview.Mount {
 func TestACloneThatNobodyAsksForAnyMoreEnds(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(n *gitNode, p *agenttest.Pod){
-		"another set":   func(_ *gitNode, p *agenttest.Pod) { p.Grant(home("h/1", "h")); p.Pass() },
-		"no set":        func(_ *gitNode, p *agenttest.Pod) { p.Annotate(nil); p.Pass() },
-		"the Pod's end": func(n *gitNode, p *agenttest.Pod) { n.API.Delete(p.UID); p.Pass() },
+		"another set":   func(_ *gitNode, p *agenttest.Pod) { p.Grant(home("h/1", "h")); p.Reconcile() },
+		"no set":        func(_ *gitNode, p *agenttest.Pod) { p.Annotate(nil); p.Reconcile() },
+		"the Pod's end": func(n *gitNode, p *agenttest.Pod) { n.API.Delete(p.UID); p.Reconcile() },
 		"the agent's":   func(n *gitNode, _ *agenttest.Pod) { n.StopAgent() },
 		"other revision": func(n *gitNode, p *agenttest.Pod) {
 			m := n.repository("code")
 			m.Revision = strings.Repeat("a", 40)
 			p.Grant(m)
-			p.Pass()
+			p.Reconcile()
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -309,7 +309,7 @@ func TestACloneThatNobodyAsksForAnyMoreEnds(t *testing.T) {
 			held := newStall()
 			ended := make(chan struct{})
 			cut := sync.OnceFunc(func() { close(ended) })
-			n := newGitNode(t, &gitserver.HTTPS{Hold: func(r *http.Request) {
+			n := newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: func(r *http.Request) {
 				held.hold(r)
 				if r.Context().Err() != nil {
 					cut() // of the first, and of those that the test's end ends
@@ -318,7 +318,7 @@ func TestACloneThatNobodyAsksForAnyMoreEnds(t *testing.T) {
 			defer held.let()
 			p := n.RunningPod("pod")
 			p.Grant(n.repository("code"))
-			p.Pass()
+			p.Reconcile()
 			<-held.came
 			end(n, p)
 			select {
@@ -336,7 +336,7 @@ type gitSecrets struct {
 	has map[string]map[string]string
 }
 
-func (s *gitSecrets) Current(_ context.Context, ref secret.Ref, _ ...string) (secret.Data, error) {
+func (s *gitSecrets) Read(_ context.Context, ref secret.Ref, _ ...string) (secret.Data, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	data := map[string][]byte{}
@@ -394,7 +394,7 @@ func TestAPrivateRepositoryNeedsACredentialAndItIsShownNowhere(t *testing.T) {
 	q.Grant(n.repository("code"))
 	n.answered(q, failedWith("code", "SECRET_REFUSED"))
 	q.Annotate(nil)
-	q.Pass()
+	q.Reconcile()
 	// Neither does one with a Secret that the server does not accept.
 	q.Grant(withSecret(n.repository("code"), "bad"))
 	st := n.answered(q, anyStatus)
@@ -475,14 +475,14 @@ func TestANodeWithoutGitServesEverythingElseAndGitOnceItIsThere(t *testing.T) {
 	n.Restart()
 	p := n.RunningPod("pod")
 	p.Grant(n.repository("code"), home("h/ada", "ada"))
-	st := p.MustAnswer(grant.StateDegraded, []string{"ada"}, codes("code", "MOUNT_FAILED"))
+	st := p.MustReport(grant.StateDegraded, []string{"ada"}, codes("code", "MOUNT_FAILED"))
 	if !strings.Contains(st.Messages["code"], fault.Error()) {
 		t.Errorf("it says %q", st.Messages["code"])
 	}
 	mu.Lock()
 	fault = nil
 	mu.Unlock()
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	n.ready(p)
 }
 
@@ -494,7 +494,7 @@ func TestACheckoutThatWasRemovedByHandIsMadeAnew(t *testing.T) {
 	p.Grant(n.repository("code"))
 	n.ready(p)
 	must(t, os.RemoveAll(filepath.Join(n.Root, "checkouts", "ready", n.checkouts()[0])))
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	n.answered(p, func(*grant.Status) bool {
 		_, err := p.Ctr.ReadFile(in + "code/README.md")
 		return err == nil
@@ -511,7 +511,7 @@ func TestAfterARebootTheAnswerDoesNotClaimWhatIsStillBeingFetched(t *testing.T) 
 	t.Parallel()
 	held := newStall()
 	var rebooted atomic.Bool
-	n := newGitNode(t, &gitserver.HTTPS{Hold: func(r *http.Request) {
+	n := newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: func(r *http.Request) {
 		if rebooted.Load() {
 			held.hold(r)
 		}
@@ -524,7 +524,7 @@ func TestAfterARebootTheAnswerDoesNotClaimWhatIsStillBeingFetched(t *testing.T) 
 	rebooted.Store(true)
 	n.BootID = "boot-2"
 	n.Restart()
-	p.Pass()
+	p.Reconcile()
 	if st := p.Status(); st != nil {
 		t.Errorf("the status is %+v", st)
 	}

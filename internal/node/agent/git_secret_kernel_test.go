@@ -29,7 +29,7 @@ func TestASecretThatIsPutRightIsTriedWithinItsPollInterval(t *testing.T) {
 	refused := func() time.Duration {
 		for late := time.After(time.Minute); ; {
 			enqueued := n.API.Enqueued()
-			after := p.Pass()
+			after := p.Reconcile()
 			retrying := len(n.Agent.Views()[0].Mounts) > 0 // the status keeps the last failure meanwhile
 			if st := p.Status(); st != nil && failedWith("code", "SECRET_REFUSED")(st) && !retrying {
 				return after
@@ -63,7 +63,7 @@ func TestASecretThatIsPutRightIsTriedWithinItsPollInterval(t *testing.T) {
 	// What stands needs its Secret no more.
 	secrets.set("s", nil)
 	clock.Step(secret.PollInterval)
-	p.Pass()
+	p.Reconcile()
 	if b, err := p.Ctr.ReadFile(in + "code/README.md"); err != nil || string(b) != "read me\n" {
 		t.Errorf("after the Secret has gone: %q, %v", b, err)
 	}
@@ -72,14 +72,14 @@ func TestASecretThatIsPutRightIsTriedWithinItsPollInterval(t *testing.T) {
 func TestASecretThatIsPutRightWhileItFailsIsTriedAtOnce(t *testing.T) {
 	t.Parallel()
 	held := newStall()
-	n := newGitNode(t, &gitserver.HTTPS{Username: "x-access-token", Password: "right", HoldRefused: held.hold})
+	n := newGitNode(t, &gitserver.HTTPS{Username: "x-access-token", Password: "right", BeforeReject: held.hold})
 	defer held.let()
 	secrets := &gitSecrets{has: map[string]map[string]string{"s": {"token": "wrong"}}}
 	n.Secrets, n.Policy.Credentials, n.Clock = secrets, true, clocktesting.NewFakeClock(time.Now())
 	n.Restart()
 	p := n.RunningPod("pod")
 	p.Grant(withSecret(n.repository("code"), "s"))
-	p.Pass()
+	p.Reconcile()
 	<-held.came
 	secrets.set("s", map[string]string{"token": "right"})
 	held.let()

@@ -37,7 +37,7 @@ func (p *pass) recheckHeld(ctx context.Context) {
 // heldOf returns those of the mounts that the Pod still has, each with the reason, and
 // tells of the others that they are revoked.
 func (p *pass) heldOf(ctx context.Context, taken []journal.Held) []journal.Held {
-	q := search{uid: p.j.UID, volumes: p.pod.OtherPaths, taken: slices.Clone(taken), held: slices.Clone(p.j.Held)}
+	q := search{uid: p.j.UID, volumes: p.pod.OtherMountPaths, taken: slices.Clone(taken), held: slices.Clone(p.j.Held)}
 	for _, e := range p.j.Mounts {
 		if e.State == journal.Mounted && e.Record != nil {
 			q.granted = append(q.granted, *e.Record)
@@ -50,15 +50,15 @@ func (p *pass) heldOf(ctx context.Context, taken []journal.Held) []journal.Held 
 	if err != nil {
 		found = slices.Clone(taken)
 		for i := range found {
-			found[i].Why = p.cannotTell(err)
+			found[i].Reason = p.cannotTell(err)
 		}
 	}
 	return slices.DeleteFunc(found, func(h journal.Held) bool {
-		if h.Why == "" {
+		if h.Reason == "" {
 			p.isRevoked(h.Target)
-			p.audit(audit.Unmount, h.Grant, "")
+			p.audit(audit.Unmount, h.Entry, "")
 		}
-		return h.Why == ""
+		return h.Reason == ""
 	})
 }
 
@@ -75,9 +75,9 @@ type search struct {
 // find says of each mount who has it, "" where nobody has. Not being able to look is an
 // answer too, and never a no.
 func (a *Agent) find(ctx context.Context, q search) []journal.Held {
-	ps, err := a.Processes.Of(q.uid)
+	ps, err := a.Processes.List(q.uid)
 	for i := range q.taken {
-		q.taken[i].Why = ""
+		q.taken[i].Reason = ""
 	}
 	if len(ps) == 0 && err == nil {
 		return q.taken
@@ -91,19 +91,19 @@ func (a *Agent) find(ctx context.Context, q search) []journal.Held {
 			filesystems[r.Dev] = true
 		}
 	}
-	uses, unread := a.Processes.Using(ctx, ps, filesystems, shown)
+	uses, unread := a.Processes.FindUses(ctx, ps, filesystems, shown)
 	err = errors.Join(err, unread)
 	for i := range q.taken {
 		h := &q.taken[i]
 		use := slices.IndexFunc(uses, func(u procs.Use) bool { return q.isOf(u, *h) })
 		switch {
-		case h.Why != "":
+		case h.Reason != "":
 		case use >= 0:
-			h.Seen, h.Why = true, uses[use].String()
+			h.BusyExplained, h.Reason = true, uses[use].String()
 		case err != nil:
-			h.Why = a.cannotTell(err)
-		case h.Busy && !h.Seen:
-			h.Why = "the kernel called it busy, and no process of the Pod was seen to have it"
+			h.Reason = a.cannotTell(err)
+		case h.Busy && !h.BusyExplained:
+			h.Reason = "the kernel called it busy, and no process of the Pod was seen to have it"
 		}
 	}
 	return q.taken
@@ -112,8 +112,8 @@ func (a *Agent) find(ctx context.Context, q search) []journal.Held {
 // isOf tells whether somebody uses a mount. Nothing shows which one of a filesystem it is: it
 // is one that the kernel called busy, if there is any.
 func (q search) isOf(u procs.Use, h journal.Held) bool {
-	return h.IsOn(u.Dev) && (h.Busy || !slices.ContainsFunc(slices.Concat(q.taken, q.held), func(other journal.Held) bool {
-		return other.Busy && other.IsOn(u.Dev)
+	return h.OnDevice(u.Dev) && (h.Busy || !slices.ContainsFunc(slices.Concat(q.taken, q.held), func(other journal.Held) bool {
+		return other.Busy && other.OnDevice(u.Dev)
 	}))
 }
 
@@ -132,7 +132,7 @@ func (a *Agent) findCopies(ctx context.Context, q search, ps []procs.Process) (s
 			continue
 		}
 		mounts, unread := a.Processes.Mounts(p)
-		if errors.Is(unread, procs.ErrGone) {
+		if errors.Is(unread, procs.ErrExited) {
 			continue
 		}
 		read[p.MountNS] = true
@@ -144,8 +144,8 @@ func (a *Agent) findCopies(ctx context.Context, q search, ps []procs.Process) (s
 				continue
 			}
 			for i := range q.taken {
-				if q.taken[i].Has(m) {
-					q.taken[i].Why = fmt.Sprintf("process %d has a copy of the mount at %q", p.PID, m.Point)
+				if q.taken[i].HasCopy(m) {
+					q.taken[i].Reason = fmt.Sprintf("process %d has a copy of the mount at %q", p.PID, m.Point)
 				}
 			}
 		}

@@ -113,7 +113,7 @@ func seenBy(t testing.TB, c *simnode.Container) map[string][]mnt.Mount {
 // journal, and kubelet can take the volume away.
 func clean(t testing.TB, n *agenttest.Node, p *agenttest.Pod) {
 	t.Helper()
-	if left := n.Left(); len(left) != 0 {
+	if left := n.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
 	absent(t, treeOf(n, p))

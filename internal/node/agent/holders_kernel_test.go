@@ -22,11 +22,11 @@ type blinkered struct {
 	on atomic.Bool
 }
 
-func (b *blinkered) Using(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
+func (b *blinkered) FindUses(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
 	if b.on.Load() {
-		return nil, procs.ErrCannotTell
+		return nil, procs.ErrIncomplete
 	}
-	return b.Processes.Using(ctx, ps, devs, shown)
+	return b.Processes.FindUses(ctx, ps, devs, shown)
 }
 
 func TestWhatCouldNotBeLookedAtIsNeverCalledRevoked(t *testing.T) {
@@ -35,16 +35,16 @@ func TestWhatCouldNotBeLookedAtIsNeverCalledRevoked(t *testing.T) {
 	b := &blinkered{Processes: n.Processes}
 	n.Processes = b
 	n.Restart()
-	p.Pass()
+	p.Reconcile()
 	_, err := p.Ctr.Hold(in + "u1/f")
 	must(t, err)
 	b.on.Store(true)
 	p.Grant(home("h/u2", "u2"))
-	p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	b.on.Store(false)
-	p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	must(t, p.Ctr.Stop())
-	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
 // Somebody on the node mounted something in the published copy of a grant. It is
@@ -56,25 +56,25 @@ func TestAGrantThatTheNodeHasMountedIntoIsRevokedOnceThatHasGone(t *testing.T) {
 	must(t, os.Mkdir(foreign, 0o755))
 	must(t, unix.Mount("other", foreign, "tmpfs", 0, ""))
 	p.Grant(home("h/u2", "u2"))
-	p.Pass()
-	before := n.Table.Lists()
+	p.Reconcile()
+	before := n.Table.ListCount()
 	for range 2 {
-		p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+		p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 		if n.Metric("held") != 1 {
 			t.Errorf("held %v", n.Metric("held"))
 		}
 	}
-	if lists := n.Table.Lists() - before; lists != 0 {
+	if lists := n.Table.ListCount() - before; lists != 0 {
 		t.Errorf("passes over a held mount read the mount table %d times", lists)
 	}
 	must(t, unix.Unmount(foreign, 0))
-	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 	if seen := seenBy(t, p.Ctr); len(seen) != 1 {
 		t.Errorf("the container sees %v", seen)
 	}
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
-	p.Pass()
+	p.Reconcile()
 	clean(t, n, p)
 }
 
@@ -92,7 +92,7 @@ func TestAPodWithAVolumeThatTheNodeHasMountedIntoIsReleasedOnceThatHasGone(t *te
 		t.Errorf("released with a mount in the volume: %v", err)
 	}
 	must(t, unix.Unmount(foreign, 0))
-	p.Pass()
+	p.Reconcile()
 	tearDown(t, p)
 	clean(t, n, p)
 }

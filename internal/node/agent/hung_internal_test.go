@@ -64,7 +64,7 @@ func TestAStandingMountIsChargedToWhatItHangsTogetherWith(t *testing.T) {
 // mounts is a table in which every folder is a mount.
 type mounts struct{ mnt.Table }
 
-func (mounts) At(*beneath.Dir) (mnt.Place, error) { return mnt.Place{MountRoot: true}, nil }
+func (mounts) Stat(*beneath.Dir) (mnt.DirInfo, error) { return mnt.DirInfo{MountRoot: true}, nil }
 
 // passOver is a pass over a Pod with mounts that answer as asks says.
 func passOver(t *testing.T, targets []string, asks func(target string) error) *pass {
@@ -84,7 +84,7 @@ func passOver(t *testing.T, targets []string, asks func(target string) error) *p
 	for i, target := range targets {
 		s.j.Mounts = append(s.j.Mounts, mounted(grant.KindFiles, target, target, mnt.Dev{Minor: uint32(i)}))
 	}
-	a := &Agent{Config: Config{Budget: &deadline.Budget{}, Table: mounts{}, Claim: Claim{Bound: time.Minute}}, pods: pods}
+	a := &Agent{Config: Config{Budget: &deadline.Budget{}, Table: mounts{}, Claim: Claim{Timeout: time.Minute}}, pods: pods}
 	a.ways = map[grant.Delivery]way{grant.DeliveryBind: {
 		asks: func(root *beneath.Dir) error { return asks(filepath.Base(root.Path())) }, shares: itsFilesystem,
 	}}
@@ -108,7 +108,7 @@ func TestEveryMountOfAPodIsAskedAtOnce(t *testing.T) {
 func TestWhatCouldNotBeAskedStaysWhatItWasSaidToBe(t *testing.T) {
 	answers := map[string]error{
 		"answers": nil, "hangs": deadline.ErrHung, "fails": unix.EIO,
-		"no turn": deadline.ErrNoTurn, "no turn, said to be dead": deadline.ErrNoTurn,
+		"no turn": deadline.ErrQueueTimeout, "no turn, said to be dead": deadline.ErrQueueTimeout,
 	}
 	p := passOver(t, slices.Sorted(maps.Keys(answers)), func(target string) error { return answers[target] })
 	p.dead["answers"], p.dead["no turn, said to be dead"] = "before", "before"
@@ -133,7 +133,7 @@ func TestAMountOnStorageThatHangsIsNotLookedAt(t *testing.T) {
 	p := passOver(t, []string{"m1"}, nil)
 	release := make(chan struct{})
 	defer close(release)
-	hangs := mountcheck.Filesystem(mnt.Dev{})
+	hangs := mountcheck.FilesystemKey(mnt.Dev{})
 	for range hangs.Limit {
 		_, err := deadline.Do(t.Context(), p.Budget, time.Nanosecond, func() (int, error) { <-release; return 0, nil }, nil, hangs)
 		if !errors.Is(err, deadline.ErrHung) {
@@ -148,7 +148,7 @@ func TestAMountOnStorageThatHangsIsNotLookedAt(t *testing.T) {
 	if _, err := p.ask(t.Context(), tree, p.j.Mounts[0], nil); !errors.Is(err, deadline.ErrHung) {
 		t.Error(err)
 	}
-	if lost := p.Budget.Lost(); lost != hangs.Limit {
+	if lost := p.Budget.Abandoned(); lost != hangs.Limit {
 		t.Errorf("%d threads are lost", lost)
 	}
 }

@@ -18,7 +18,7 @@ import (
 )
 
 // threads is how many threads one filesystem may cost.
-var threads = mountcheck.Filesystem(mnt.Dev{}).Limit
+var threads = mountcheck.FilesystemKey(mnt.Dev{}).Limit
 
 // standingOn grants a Pod n folders of the storage, and returns their targets and what
 // is said of them when it hangs.
@@ -34,14 +34,14 @@ func standingOn(t testing.TB, s *storage, p *agenttest.Pod, n int) (targets []st
 		targets, pairs = append(targets, target), append(pairs, target, "MOUNT_DEAD")
 	}
 	p.Grant(mounts...)
-	p.MustAnswer(grant.StateReady, targets, nil)
+	p.MustReport(grant.StateReady, targets, nil)
 	return targets, codes(pairs...)
 }
 
 // mustCostFew holds what the node has lost against what one storage may cost.
 func mustCostFew(t testing.TB, n *agenttest.Node, what string) {
 	t.Helper()
-	if lost := n.Budget.Lost(); lost == 0 || lost > threads {
+	if lost := n.Budget.Abandoned(); lost == 0 || lost > threads {
 		t.Errorf("%s: %d threads are lost, and one storage may cost %d", what, lost, threads)
 	}
 }
@@ -56,18 +56,18 @@ func TestManyMountsOnOneHungStorageCostAFewThreadsAndAreAllFoundAgain(t *testing
 	before := ids2(t, p)
 	s.hang()
 	for range 3 {
-		must(t, n.Agent.Sweep(t.Context()))
-		p.MustAnswer(grant.StateDegraded, targets, dead)
+		must(t, n.Agent.Resync(t.Context()))
+		p.MustReport(grant.StateDegraded, targets, dead)
 		mustCostFew(t, n, "sweeps")
 	}
 	// The next agent asks before it says anything, and it asks no more either.
 	n.Restart()
-	p.MustAnswer(grant.StateDegraded, targets, dead)
+	p.MustReport(grant.StateDegraded, targets, dead)
 	mustCostFew(t, n, "the first pass of a new agent")
 	s.answer()
-	within(t, "the lost threads have come back", func() bool { return n.Budget.Lost() == 0 })
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateReady, targets, nil)
+	within(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateReady, targets, nil)
 	for target, id := range ids2(t, p) {
 		if id != before[target] {
 			t.Errorf("%s was mounted anew", target)
@@ -106,7 +106,7 @@ func TestAPodOnHealthyStorageIsServedBehindManyWhoseStorageHangs(t *testing.T) {
 		})
 	}
 	group.Wait()
-	q.MustHave(grant.StateReady, []string{"u2"}, nil)
+	q.MustHaveStatus(grant.StateReady, []string{"u2"}, nil)
 	for p, dead := range all {
 		st := p.Status()
 		if st == nil || len(st.Failed) != len(dead) {
@@ -115,10 +115,10 @@ func TestAPodOnHealthyStorageIsServedBehindManyWhoseStorageHangs(t *testing.T) {
 	}
 	mustCostFew(t, n, "the first passes of a new agent")
 	s.answer()
-	within(t, "the lost threads have come back", func() bool { return n.Budget.Lost() == 0 })
-	must(t, n.Agent.Sweep(t.Context()))
+	within(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
+	must(t, n.Agent.Resync(t.Context()))
 	for p := range all {
-		p.Pass()
+		p.Reconcile()
 		if st := p.Status(); st.State != grant.StateReady {
 			t.Errorf("%s is told %+v", p.UID, st)
 		}
@@ -131,10 +131,10 @@ func TestGrantsAndStandingMountsOfOneHungStorageShareItsThreads(t *testing.T) {
 	n, s, _ := withStorage(t)
 	p, q := n.RunningPod("pod"), n.RunningPod("other")
 	targets, dead := standingOn(t, s, p, 30)
-	must(t, n.Agent.Sweep(t.Context())) // it knows which filesystems there are
+	must(t, n.Agent.Resync(t.Context())) // it knows which filesystems there are
 	s.hang()
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, targets, dead)
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, targets, dead)
 	var mounts []grant.Mount
 	var failed []string
 	for i := range 30 {
@@ -142,60 +142,60 @@ func TestGrantsAndStandingMountsOfOneHungStorageShareItsThreads(t *testing.T) {
 		mounts, failed = append(mounts, dataset("remote/"+target, target)), append(failed, target, "MOUNT_FAILED")
 	}
 	q.Grant(append(mounts, home("h/u2", "u2"))...)
-	q.MustAnswer(grant.StateDegraded, []string{"u2"}, codes(failed...))
+	q.MustReport(grant.StateDegraded, []string{"u2"}, codes(failed...))
 	mustCostFew(t, n, "grants beside standing mounts")
 }
 
 // Each bucket has a process of its own: that some of them hang says nothing of another.
 func TestBucketsThatHangAreNoReasonNotToAskAnother(t *testing.T) {
 	n := newUserspaceNode(t)
-	n.Bound = shortBound
+	n.StorageTimeout = shortBound
 	n.Restart()
 	n.folder("one", "a.txt")
 	n.folder("two", "a.txt")
 	p := n.RunningPod("pod")
 	p.Grant(bucketGrant("one", "one", grant.ReadWrite), bucketGrant("two", "two", grant.ReadWrite))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	for _, target := range []string{"one", "two"} {
 		pause(t, n.supervisor.PID(p.UID+"/"+target))
 	}
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, []string{"one", "two"}, codes("one", "MOUNT_DEAD", "two", "MOUNT_DEAD"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, []string{"one", "two"}, codes("one", "MOUNT_DEAD", "two", "MOUNT_DEAD"))
 	n.folder("three", "a.txt")
 	q, _ := n.running("three", grant.ReadWrite)
-	must(t, n.Agent.Sweep(t.Context()))
-	q.MustAnswer(grant.StateReady, []string{"data"}, nil)
-	p.MustAnswer(grant.StateDegraded, []string{"one", "two"}, codes("one", "MOUNT_DEAD", "two", "MOUNT_DEAD"))
-	if lost := n.Budget.Lost(); lost != 2 {
+	must(t, n.Agent.Resync(t.Context()))
+	q.MustReport(grant.StateReady, []string{"data"}, nil)
+	p.MustReport(grant.StateDegraded, []string{"one", "two"}, codes("one", "MOUNT_DEAD", "two", "MOUNT_DEAD"))
+	if lost := n.Budget.Abandoned(); lost != 2 {
 		t.Errorf("%d threads are lost to 2 processes", lost)
 	}
 	for _, target := range []string{"one", "two"} {
 		must(t, unix.Kill(n.supervisor.PID(p.UID+"/"+target), unix.SIGCONT))
 	}
-	within(t, "the lost threads have come back", func() bool { return n.Budget.Lost() == 0 })
-	must(t, n.Agent.Sweep(t.Context()))
-	p.Answered(isReady)
+	within(t, "the lost threads have come back", func() bool { return n.Budget.Abandoned() == 0 })
+	must(t, n.Agent.Resync(t.Context()))
+	p.AwaitStatus(isReady)
 }
 
 func TestAQuestionThatNobodyWaitedForChangesNothing(t *testing.T) {
 	n := newUserspaceNode(t)
-	n.Bound = shortBound
+	n.StorageTimeout = shortBound
 	n.Restart()
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
 	pid := n.supervisor.PID(p.UID + "/data")
 	pause(t, pid)
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, []string{"data"}, codes("data", "MOUNT_DEAD"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, []string{"data"}, codes("data", "MOUNT_DEAD"))
 	must(t, unix.Kill(pid, unix.SIGCONT))
-	within(t, "the lost thread has come back", func() bool { return n.Budget.Lost() == 0 })
+	within(t, "the lost thread has come back", func() bool { return n.Budget.Abandoned() == 0 })
 	pause(t, pid)
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
-	must(t, n.Agent.Sweep(ended))
-	p.MustAnswer(grant.StateDegraded, []string{"data"}, codes("data", "MOUNT_DEAD"))
+	must(t, n.Agent.Resync(ended))
+	p.MustReport(grant.StateDegraded, []string{"data"}, codes("data", "MOUNT_DEAD"))
 	must(t, unix.Kill(pid, unix.SIGCONT))
-	within(t, "the lost thread has come back", func() bool { return n.Budget.Lost() == 0 })
-	must(t, n.Agent.Sweep(t.Context()))
-	p.Answered(isReady)
+	within(t, "the lost thread has come back", func() bool { return n.Budget.Abandoned() == 0 })
+	must(t, n.Agent.Resync(t.Context()))
+	p.AwaitStatus(isReady)
 }

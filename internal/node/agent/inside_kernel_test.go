@@ -67,7 +67,7 @@ func TestFlagsHoldInsideContainersStartedBeforeAndAfterTheGrant(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	for _, name := range []string{"rw", "ro", "noexec"} {
-		dir := n.Home("home/"+name, 0o777)
+		dir := n.MakeClaimDir("home/"+name, 0o777)
 		mountFS(t, filepath.Join(dir, "nested"))
 		furnish(t, dir)
 		furnish(t, filepath.Join(dir, "nested"))
@@ -77,10 +77,10 @@ func TestFlagsHoldInsideContainersStartedBeforeAndAfterTheGrant(t *testing.T) {
 	noexec := home("home/noexec", "noexec")
 	noexec.AllowExec = false
 	p.Grant(home("home/rw", "rw"), dataset("home/ro", "ro"), noexec)
-	p.MustAnswer(grant.StateReady, []string{"noexec", "ro", "rw"}, nil)
+	p.MustReport(grant.StateReady, []string{"noexec", "ro", "rw"}, nil)
 	flagsHold(t, early)
 	late := p.StartNamed("late", simnode.ContainerOptions{})
-	p.MustAnswer(grant.StateReady, []string{"noexec", "ro", "rw"}, nil)
+	p.MustReport(grant.StateReady, []string{"noexec", "ro", "rw"}, nil)
 	flagsHold(t, late)
 	flagsHold(t, early)
 
@@ -94,7 +94,7 @@ func TestFlagsHoldInsideContainersStartedBeforeAndAfterTheGrant(t *testing.T) {
 
 	// A republication takes nothing from what stands.
 	must(t, unix.Unmount(p.VolumePath(), unix.MNT_DETACH))
-	p.MustAnswer(grant.StateReady, []string{"noexec", "ro", "rw"}, nil)
+	p.MustReport(grant.StateReady, []string{"noexec", "ro", "rw"}, nil)
 	flagsHold(t, early)
 }
 
@@ -103,26 +103,26 @@ func TestARestartedContainerProvesItsMountsAgain(t *testing.T) {
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	p.Grant(home("h/1", "t"))
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
-	answers := n.API.Answers()
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
+	answers := n.API.StatusWrites()
 
 	// Between two containers nothing is known to be wrong.
 	must(t, p.Ctr.Stop())
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Uses[0].ID = "" })
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = "" })
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
 	p.Start(simnode.ContainerOptions{})
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
-	if n.API.Answers() != answers {
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
+	if n.API.StatusWrites() != answers {
 		t.Error("a restart that changed nothing was answered")
 	}
 	// The next one does not see it: that an earlier one did is no proof.
 	must(t, p.Ctr.Stop())
 	p.Start(simnode.ContainerOptions{Private: true})
 	must(t, p.Ctr.Unmount(in+"t"))
-	p.MustAnswer(grant.StateFailed, nil, codes("t", "MOUNT_FAILED"))
+	p.MustReport(grant.StateFailed, nil, codes("t", "MOUNT_FAILED"))
 	must(t, p.Ctr.Stop())
 	p.Start(simnode.ContainerOptions{})
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
 }
 
 func TestAContainerRestartedInMidGrantIsProvenUnderItsNewID(t *testing.T) {
@@ -134,13 +134,13 @@ func TestAContainerRestartedInMidGrantIsProvenUnderItsNewID(t *testing.T) {
 	p.Start(simnode.ContainerOptions{})
 	id := p.Ctr.ID()
 	// The API still names the container that has ended.
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Uses[0].ID = old })
+	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = old })
 	p.Grant(home("h/1", "t"))
-	if again := p.Pass(); again <= 0 || p.Status() != nil {
+	if again := p.Reconcile(); again <= 0 || p.Status() != nil {
 		t.Fatalf("a pass again after %s, answered %+v", again, p.Status())
 	}
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Uses[0].ID = id })
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = id })
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
 }
 
 func TestEveryContainerOfThePodMustSeeAGrant(t *testing.T) {
@@ -149,14 +149,14 @@ func TestEveryContainerOfThePodMustSeeAGrant(t *testing.T) {
 	p := n.RunningPod("pod")
 	second := p.StartNamed("second", simnode.ContainerOptions{MountPath: "/data"})
 	p.Grant(home("h/1", "t"))
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
 	must(t, second.AsUser(userID, groupID).WriteFile("/data/t/f", []byte("x"), 0o644))
 	if b, err := p.Ctr.ReadFile(in + "t/f"); err != nil || string(b) != "x" {
 		t.Errorf("the other container reads %q, %v", b, err)
 	}
 	p.StartNamed("blind", simnode.ContainerOptions{MountPath: "/blind", Private: true})
 	p.Grant(home("h/1", "t"), home("h/2", "u"))
-	st := p.MustAnswer(grant.StateDegraded, []string{"t"}, codes("u", "MOUNT_FAILED"))
+	st := p.MustReport(grant.StateDegraded, []string{"t"}, codes("u", "MOUNT_FAILED"))
 	if !strings.Contains(st.Messages["u"], `"blind"`) {
 		t.Errorf("the message is %q", st.Messages["u"])
 	}
@@ -166,11 +166,11 @@ func TestEveryContainerOfThePodMustSeeAGrant(t *testing.T) {
 func TestAMountThatAContainerSeesWithWeakerFlagsIsNotReady(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Home("data", 0o777, "f")
+	n.MakeClaimDir("data", 0o777, "f")
 	p := n.NewPod("pod")
 	must(t, p.SetUpVolume(false))
 	// The container has the folder there in another way, and nothing arrives.
 	p.Start(simnode.ContainerOptions{Private: true, ExtraBinds: map[string]string{filepath.Join(n.Claim, "data"): in + "t"}})
 	p.Grant(dataset("data", "t"))
-	p.MustAnswer(grant.StateFailed, nil, codes("t", "MOUNT_FAILED"))
+	p.MustReport(grant.StateFailed, nil, codes("t", "MOUNT_FAILED"))
 }

@@ -17,15 +17,15 @@ const in = simnode.DefaultMountPath + "/"
 func TestWhoGrantsAFolderThatIsNotThereIsToldThatItIsNewAndWhatHePerhapsMeant(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Home("datasets/penguins/2024", 0o755, "train")
-	n.Home("models/llama/7b", 0o755)
-	n.Home("home/adam", 0o755)
+	n.MakeClaimDir("datasets/penguins/2024", 0o755, "train")
+	n.MakeClaimDir("models/llama/7b", 0o755)
+	n.MakeClaimDir("home/adam", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(
 		home("datasets/penguins", "there"), home("datasets/penguns", "slip"), home("models/lamma/7b", "above"),
 		home("datasets/walruses", "other"), home("home/adas", "person"),
 	)
-	st := p.MustAnswer(grant.StateReady, []string{"above", "other", "person", "slip", "there"}, nil)
+	st := p.MustReport(grant.StateReady, []string{"above", "other", "person", "slip", "there"}, nil)
 	want := map[string]string{
 		"slip": "new, empty folder: did you mean datasets/penguins?", "above": "new, empty folder: did you mean models/llama/7b?", "other": "new, empty folder",
 		"person": "new, empty folder", // whose names are nobody's business
@@ -34,20 +34,20 @@ func TestWhoGrantsAFolderThatIsNotThereIsToldThatItIsNewAndWhatHePerhapsMeant(t 
 		t.Errorf("the messages are %v, want %v", st.Messages, want)
 	}
 	n.Restart()
-	if st := p.MustAnswer(grant.StateReady, st.Mounted, nil); !maps.Equal(st.Messages, want) {
+	if st := p.MustReport(grant.StateReady, st.Mounted, nil); !maps.Equal(st.Messages, want) {
 		t.Errorf("after a restart of the agent the messages are %v", st.Messages)
 	}
 }
 
 func TestAHomeFolderAppearsInARunningPodAndGoesAgain(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Home("datasets/mnist", 0o755, "train")
+	n.MakeClaimDir("datasets/mnist", 0o755, "train")
 	p := n.RunningPod("pod-1")
 	p.Grant(
 		grant.Mount{Kind: grant.KindFiles, Source: "home/users/u1", Target: "u1", AllowExec: true},
 		grant.Mount{Kind: grant.KindSharedFolder, Source: "datasets/mnist", Target: "mnist", Mode: grant.ReadOnly},
 	)
-	p.MustAnswer(grant.StateReady, []string{"mnist", "u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"mnist", "u1"}, nil)
 
 	user := p.Ctr.AsUser(1000, 100)
 	if err := user.WriteFile(in+"u1/hello", []byte("hi"), 0o644); err != nil {
@@ -64,13 +64,13 @@ func TestAHomeFolderAppearsInARunningPodAndGoesAgain(t *testing.T) {
 	}
 
 	p.Grant()
-	p.MustAnswer(grant.StateReady, nil, nil)
+	p.MustReport(grant.StateReady, nil, nil)
 	if names, err := p.Ctr.ReadDir(in); err != nil || len(names) != 0 {
 		t.Errorf("after the revocation: %v, %v", names, err)
 	}
 	p.Annotate(nil)
-	p.Pass()
-	if left := n.Left(); len(left) != 0 {
+	p.Reconcile()
+	if left := n.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
 }

@@ -23,7 +23,7 @@ const fsGroup = 100
 // folders, an SSH key, an owner and a group of its own.
 func privateHome(t testing.TB, n *agenttest.Node, rel string) string {
 	t.Helper()
-	dir := n.Home(rel, 0o700, "notes")
+	dir := n.MakeClaimDir(rel, 0o700, "notes")
 	must(t, os.MkdirAll(filepath.Join(dir, ".ssh"), 0o700))
 	must(t, os.WriteFile(filepath.Join(dir, ".ssh/id_rsa"), []byte("key"), 0o600))
 	must(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
@@ -60,13 +60,13 @@ func TestKubeletsWalkForFsGroupNeverReachesAHomeFolder(t *testing.T) {
 	for i := range 20 {
 		p := n.NewPod(fmt.Sprintf("pod-%d", i))
 		p.Grant(home("home/users/u1", "u1"), home(fmt.Sprintf("home/users/new-%d", i), "new"))
-		p.Pass()
+		p.Reconcile()
 		must(t, p.SetUpVolume(false))
-		p.Pass()
+		p.Reconcile()
 		walked := make(chan error)
 		go func() { walked <- p.ChownWalk(fsGroup) }()
 		for walking := true; walking; {
-			p.Pass()
+			p.Reconcile()
 			select {
 			case err := <-walked:
 				must(t, err)
@@ -74,30 +74,30 @@ func TestKubeletsWalkForFsGroupNeverReachesAHomeFolder(t *testing.T) {
 			default:
 			}
 		}
-		p.Pass()
+		p.Reconcile()
 		if ms := standing(t, p.VolumePath()); len(ms) != 1 || p.Status() != nil {
 			t.Fatalf("before a process of the Pod exists, its volume has %+v", ms)
 		}
 		pause, err := p.StartContainer(simnode.ContainerOptions{Sandbox: true})
 		must(t, err)
-		p.Pass()
+		p.Reconcile()
 		if ms := standing(t, p.VolumePath()); len(ms) != 2 {
 			t.Fatalf("with the sandbox started, the volume has %+v", ms)
 		}
 		if i%10 == 0 {
 			p.Start(simnode.ContainerOptions{})
-			p.MustAnswer(grant.StateReady, []string{"new", "u1"}, nil)
+			p.MustReport(grant.StateReady, []string{"new", "u1"}, nil)
 			must(t, p.Ctr.Stop())
 		}
 		must(t, pause.Stop())
 		n.API.Delete(p.UID)
-		p.Pass()
+		p.Reconcile()
 		tearDown(t, p)
 		if now := portrait(t, dir); now != before {
 			t.Fatalf("after %d walks:\n%swas\n%s", i+1, now, before)
 		}
 	}
-	if left := n.Left(); len(left) != 0 {
+	if left := n.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
 }
@@ -110,7 +110,7 @@ func TestAWalkAcrossAPublicationRuinsAHomeFolder(t *testing.T) {
 	before := portrait(t, dir)
 	p := n.RunningPod("pod")
 	p.Grant(home("home/users/u1", "u1"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	_ = p.ChownWalk(fsGroup) // it fails at the read-only publication and goes on
 	if portrait(t, dir) == before {
 		t.Error("the walk changed nothing")
@@ -124,7 +124,7 @@ func TestKubeletsTeardownIsRefusedWhileGrantsStandAndSucceedsAfterTheRelease(t *
 	before := portrait(t, dir)
 	p := n.RunningPod("pod")
 	p.Grant(home("home/users/u1", "u1"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	n.StopAgent()
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
@@ -138,10 +138,10 @@ func TestKubeletsTeardownIsRefusedWhileGrantsStandAndSucceedsAfterTheRelease(t *
 		t.Fatalf("the home is\n%swas\n%s", now, before)
 	}
 	n.Restart()
-	if !n.API.Queued(p.UID) {
+	if !n.API.TakeQueued(p.UID) {
 		t.Error("the returned agent asks for no pass over the Pod")
 	}
-	p.Pass()
+	p.Reconcile()
 	if n.Metric("released_total") != 1 || n.Metric("leaked_total") != 0 {
 		t.Errorf("released %v, leaked %v", n.Metric("released_total"), n.Metric("leaked_total"))
 	}
@@ -157,9 +157,9 @@ func TestKubeletsFirstTeardownWithoutGrantsTakesThePublicationAndItsSecondItsOwn
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	p.Grant(home("h/1", "t"))
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
 	p.Grant()
-	p.MustAnswer(grant.StateReady, nil, nil)
+	p.MustReport(grant.StateReady, nil, nil)
 	n.StopAgent()
 	must(t, p.Ctr.Stop())
 	if how, err := p.TearDownVolume(); how != "tmpfs" || !errors.Is(err, unix.EBUSY) {
@@ -171,7 +171,7 @@ func TestKubeletsFirstTeardownWithoutGrantsTakesThePublicationAndItsSecondItsOwn
 	tearDown(t, p)
 	n.API.Delete(p.UID)
 	n.Restart()
-	p.Pass()
+	p.Reconcile()
 	clean(t, n, p)
 }
 
@@ -185,7 +185,7 @@ func TestAReleaseAndKubeletsTeardownMayRace(t *testing.T) {
 	for i := range 20 {
 		p := n.RunningPod(fmt.Sprintf("pod-%d", i))
 		p.Grant(home("home/users/u1", "u1"), dataset("home/users/u1", "u2"))
-		p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+		p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 		must(t, p.Ctr.Stop())
 		n.API.Delete(p.UID)
 		done := make(chan error, 1)
@@ -214,7 +214,7 @@ func TestAReleaseAndKubeletsTeardownMayRace(t *testing.T) {
 			t.Fatalf("the home is\n%swas\n%s", now, before)
 		}
 	}
-	if left := n.Left(); len(left) != 0 {
+	if left := n.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
 }

@@ -35,7 +35,7 @@ func TestAVolumeThatKubeletCannotUnmountIsLeakedOnceThePodHasEnded(t *testing.T)
 		t.Errorf("kubelet's unmount: %v", err)
 	}
 	must(t, unix.Unmount(foreign, 0))
-	p.Pass()
+	p.Reconcile()
 	if n.Metric("leaked") != 0 {
 		t.Errorf("leaked %v", n.Metric("leaked"))
 	}

@@ -20,7 +20,7 @@ import (
 // and leaves it to others where that is attached.
 type memory struct{ table mnt.Table }
 
-func (m memory) Make(_ context.Context, g delivery.Grant) (delivery.Mount, error) {
+func (m memory) Mount(_ context.Context, g delivery.Grant) (delivery.Mount, error) {
 	made, err := m.table.Mount(mnt.Filesystem{Type: "tmpfs", Source: g.Source(), ReadOnly: g.ReadOnly()}, g.Flags())
 	return delivery.Mount{Detached: made}, err
 }
@@ -28,7 +28,7 @@ func (m memory) Make(_ context.Context, g delivery.Grant) (delivery.Mount, error
 func TestWhatAMakerMakesIsAttachedInAPodAndWhereKubeletWantsAVolume(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Policy.Serves[grant.KindNFS] = true
+	n.Policy.EnabledKinds[grant.KindNFS] = true
 	n.Restart()
 	maker := memory{n.Table}
 	n.Agent.MakeWith(grant.DeliveryFilesystem, maker)
@@ -37,15 +37,15 @@ func TestWhatAMakerMakesIsAttachedInAPodAndWhereKubeletWantsAVolume(t *testing.T
 	// By the agent, in a Pod that runs.
 	p := n.RunningPod("pod")
 	p.Grant(asked)
-	p.MustAnswer(grant.StateReady, []string{"scratch"}, nil)
+	p.MustReport(grant.StateReady, []string{"scratch"}, nil)
 	must(t, p.Ctr.WriteFile(in+"scratch/f", []byte("here"), 0o644))
 	p.Grant()
-	p.MustAnswer(grant.StateReady, nil, nil)
+	p.MustReport(grant.StateReady, nil, nil)
 
 	// By a CSI driver, at the path that kubelet has named.
 	volume := filepath.Join(n.Kubelet, "pods/uid/volumes/kubernetes.io~csi/scratch/mount")
 	must(t, os.MkdirAll(volume, 0o750))
-	made, err := maker.Make(t.Context(), delivery.Grant{Mount: plan.Build(grant.Set{Mounts: []grant.Mount{asked}}, n.Policy).Mounts[0]})
+	made, err := maker.Mount(t.Context(), delivery.Grant{Mount: plan.Build(grant.Set{Mounts: []grant.Mount{asked}}, n.Policy).Mounts[0]})
 	must(t, err)
 	defer made.Close()
 	on, err := beneath.OpenRoot(volume)

@@ -50,8 +50,8 @@ func (m result) settle(attached bool) {
 	if m.err != nil {
 		return
 	}
-	if m.Settle != nil {
-		m.Settle(attached)
+	if m.Done != nil {
+		m.Done(attached)
 	}
 	m.Close()
 }
@@ -97,13 +97,13 @@ func (p *pass) begin(m plan.Mount, dead *mnt.Record) {
 // seem to work.
 func (a *Agent) make(ctx context.Context, g delivery.Grant, ref secret.Ref) result {
 	began, m := a.Clock.Now(), result{grant: g.Mount, dead: g.Dead}
-	m.err = panics.Guard(a.Log, func() (err error) {
+	m.err = panics.CatchAndLog(a.Log, func() (err error) {
 		if ref.Name != "" {
-			m.with, err = a.Secrets.Current(ctx, ref)
+			m.with, err = a.Secrets.Read(ctx, ref)
 			g.Credential = delivery.Credential{Ref: ref, Data: m.with}
 		}
 		if err == nil {
-			m.Mount, err = a.ways[g.Delivery()].Make(ctx, g)
+			m.Mount, err = a.ways[g.Delivery()].Mount(ctx, g)
 		}
 		return err
 	}, "uid", g.UID, "target", g.Target())
@@ -206,9 +206,9 @@ func (p *pass) due(missing []plan.Mount) []plan.Mount {
 func (p *pass) isConfused(m plan.Mount) bool {
 	flags := delivery.Grant{Mount: m}.Flags()
 	return slices.ContainsFunc(p.j.Held, func(h journal.Held) bool {
-		same := grant.Overlap(h.Grant.Identity.Source, m.Source()) || h.Grant.Identity.Source == "" && h.Target == m.Target()
+		same := grant.Overlap(h.Entry.Identity.Source, m.Source()) || h.Entry.Identity.Source == "" && h.Target == m.Target()
 		return same && (h.Record.Flags^flags)&(mnt.ReadOnly|mnt.NoExec) != 0
-	}) && slices.ContainsFunc(p.Processes.Known(p.j.UID), func(q procs.Process) bool { return q.Gofer })
+	}) && slices.ContainsFunc(p.Processes.ListCached(p.j.UID), func(q procs.Process) bool { return q.Gofer })
 }
 
 // pauses tells whether a grant has failed and is not to be tried again yet.
@@ -226,7 +226,7 @@ func (p *pass) dueAnew() []plan.Mount {
 	return slices.DeleteFunc(slices.Clone(p.plan.Mounts), func(m plan.Mount) bool {
 		e := p.j.Find(m.Target())
 		return e == nil || e.State != journal.Mounted || e.Record == nil || e.Identity != m.Identity() ||
-			p.jobs[m.Target()] != nil || p.pauses(m) || !p.toldDead[m.Target()] || isProcess(*e) && !p.userspace.Ended(e.Record.Dev) ||
+			p.jobs[m.Target()] != nil || p.pauses(m) || !p.toldDead[m.Target()] || isProcess(*e) && !p.userspace.HasExited(e.Record.Dev) ||
 			p.dead[m.Target()] == "" || p.Clock.Since(p.renewed[m.Target()]) < renewPause
 	})
 }

@@ -56,7 +56,7 @@ func (p *pass) attachAll(ctx context.Context, results []result) error {
 	}
 	for _, m := range attachable {
 		var rec mnt.Record
-		err := panics.Guard(p.Log, func() (err error) {
+		err := panics.CatchAndLog(p.Log, func() (err error) {
 			if m.dead != nil {
 				rec, err = p.replace(ctx, m)
 			} else {
@@ -80,7 +80,7 @@ func (p *pass) attachAll(ctx context.Context, results []result) error {
 		case p.ways[m.grant.Delivery()].cut:
 			p.auditUnmounted(old)
 		default:
-			p.hold(ctx, []journal.Held{{Target: old.Target, Grant: old, Record: *m.dead}})
+			p.hold(ctx, []journal.Held{{Target: old.Target, Entry: old, Record: *m.dead}})
 		}
 	}
 	p.note()
@@ -113,14 +113,14 @@ func (p *pass) attach(m result) (rec mnt.Record, err error) {
 	target := m.grant.Target()
 	defer func() { m.settle(err == nil) }()
 	if i := slices.IndexFunc(p.j.Mounts, func(e journal.Entry) bool { return e.Target != target && grant.Overlap(e.Target, target) }); i >= 0 {
-		return mnt.Record{}, fmt.Errorf("%w: the kernel has not taken %s away yet", delivery.ErrTargetTaken, p.j.Mounts[i].Target)
+		return mnt.Record{}, fmt.Errorf("%w: the kernel has not taken %s away yet", delivery.ErrTargetOccupied, p.j.Mounts[i].Target)
 	}
 	if err := p.tree.Mkdir(target, targetMode); err != nil {
 		return mnt.Record{}, err
 	}
 	on, err := p.tree.OpenTarget(target)
 	if errors.Is(err, beneath.ErrEscapes) || errors.Is(err, unix.ENOTDIR) {
-		return mnt.Record{}, errors.Join(delivery.ErrTargetTaken, err)
+		return mnt.Record{}, errors.Join(delivery.ErrTargetOccupied, err)
 	}
 	if err != nil {
 		return mnt.Record{}, err
@@ -175,8 +175,8 @@ const unmountBound = 2 * localBound
 // mount namespaces (since Linux 3.18): a copy that a tenant made private in a namespace of
 // its own, where no unmount arrives, goes as well.
 func (a *Agent) unmount(ctx context.Context, tree *beneath.Dir, target string, detach bool) error {
-	err := deadline.On(ctx, a.Budget, unmountBound, tree, func(tree *beneath.Dir) error {
-		err := mnt.UntilFree(ctx, func() error { return a.Table.Unmount(tree, target, detach) })
+	err := deadline.DoWithDup(ctx, a.Budget, unmountBound, tree, func(tree *beneath.Dir) error {
+		err := mnt.RetryWhileBusy(ctx, func() error { return a.Table.Unmount(tree, target, detach) })
 		if err != nil && !errors.Is(err, mnt.ErrNotMounted) {
 			return err
 		}
@@ -199,13 +199,13 @@ func (a *Agent) unmount(ctx context.Context, tree *beneath.Dir, target string, d
 }
 
 // at says which mount stands at target in the tree, and asks it, where there is a question.
-func (a *Agent) at(tree *beneath.Dir, target string, asks func(root *beneath.Dir) error) (mnt.Place, error) {
+func (a *Agent) at(tree *beneath.Dir, target string, asks func(root *beneath.Dir) error) (mnt.DirInfo, error) {
 	root, err := tree.Open(target)
 	if err != nil {
-		return mnt.Place{}, err
+		return mnt.DirInfo{}, err
 	}
 	defer root.Close()
-	place, err := a.Table.At(root)
+	place, err := a.Table.Stat(root)
 	if err == nil && !place.MountRoot {
 		err = fmt.Errorf("%s: %w", root.Path(), mountcheck.ErrNotAMount)
 	}
@@ -218,14 +218,14 @@ func (a *Agent) at(tree *beneath.Dir, target string, asks func(root *beneath.Dir
 
 // ask asks the storage of a standing mount whether it answers, or only which mount it is,
 // where there is no question: entering one may ask its server, too.
-func (a *Agent) ask(ctx context.Context, tree *beneath.Dir, e journal.Entry, asks func(root *beneath.Dir) error) (mnt.Place, error) {
-	var place mnt.Place
-	err := deadline.On(ctx, a.Budget, cmp.Or(a.Claim.Bound, DefaultBound), tree, func(tree *beneath.Dir) (err error) {
+func (a *Agent) ask(ctx context.Context, tree *beneath.Dir, e journal.Entry, asks func(root *beneath.Dir) error) (mnt.DirInfo, error) {
+	var place mnt.DirInfo
+	err := deadline.DoWithDup(ctx, a.Budget, cmp.Or(a.Claim.Timeout, DefaultStorageTimeout), tree, func(tree *beneath.Dir) (err error) {
 		place, err = a.at(tree, e.Target, asks)
 		return err
 	}, append(a.storageOf(e), mountKey(tree, e.Target))...)
 	if err != nil { // it may still be looking
-		return mnt.Place{}, err
+		return mnt.DirInfo{}, err
 	}
 	return place, nil
 }

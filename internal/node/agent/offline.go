@@ -23,12 +23,12 @@ var (
 	// ErrNotShared: what is unmounted in this mount namespace stays mounted on the
 	// node.
 	ErrNotShared = errors.New("not on a shared mount in this mount namespace, so what is unmounted here stays mounted on the node")
-	// ErrUnknown: nothing of the Pod is on this node.
-	ErrUnknown = errors.New("nothing of this Pod is on this node")
+	// ErrUnknownPod: nothing of the Pod is on this node.
+	ErrUnknownPod = errors.New("nothing of this Pod is on this node")
 	// ErrInUse: the Pod is running.
 	ErrInUse = errors.New("processes of the Pod run, and would lose their folders")
-	// ErrUnseen: it cannot be told whether the Pod is running.
-	ErrUnseen = errors.New("it cannot be told whether processes of the Pod run")
+	// ErrProcessesUnknown: it cannot be told whether the Pod is running.
+	ErrProcessesUnknown = errors.New("it cannot be told whether processes of the Pod run")
 )
 
 // Offline takes down what a dead agent has left of Pods, as the agent itself
@@ -70,7 +70,7 @@ func (o *Offline) load() error {
 		return err
 	}
 	for _, dir := range []string{a.Root, a.Kubelet} {
-		if !mnt.Shared(a.table(), dir) {
+		if !mnt.IsShared(a.table(), dir) {
 			return fmt.Errorf("%s is %w", dir, ErrNotShared)
 		}
 	}
@@ -119,13 +119,13 @@ func (o *Offline) Pods() []plan.Ref {
 // Recovery is what Recover did.
 type Recovery struct {
 	Pod plan.Ref
-	// Taken are the mounts that were taken down.
-	Taken []nodeview.Mount
+	// Unmounted are the mounts that were taken down.
+	Unmounted []nodeview.Mount
 	// Held are mounts that were taken down while a process may still have them.
 	Held []nodeview.Held
-	// Left are the places where something still stands, and keeps kubelet from
+	// Remaining are the places where something still stands, and keeps kubelet from
 	// removing the volume.
-	Left []string
+	Remaining []string
 }
 
 // Recover takes down everything of the Pod with this uid, as the agent does when
@@ -139,7 +139,7 @@ func (o *Offline) Recover(ctx context.Context, uid string, force bool) (Recovery
 	a := o.a
 	s := a.state(uid, false)
 	if s == nil {
-		return Recovery{Pod: plan.Ref{UID: uid}}, ErrUnknown
+		return Recovery{Pod: plan.Ref{UID: uid}}, ErrUnknownPod
 	}
 	rec := Recovery{Pod: plan.Ref{UID: uid, Namespace: s.j.Namespace, Name: s.j.Name}}
 	if err := a.unused(uid); err != nil && !force {
@@ -155,14 +155,14 @@ func (o *Offline) Recover(ctx context.Context, uid string, force bool) (Recovery
 	_, err := a.Reconcile(ctx, uid)
 	for _, e := range before {
 		if s.j.Find(e.Target) == nil {
-			rec.Taken = append(rec.Taken, viewed(e))
+			rec.Unmounted = append(rec.Unmounted, viewed(e))
 		}
 	}
 	for _, h := range s.j.Held {
-		rec.Held = append(rec.Held, nodeview.Held{Target: h.Target, Why: h.Why})
+		rec.Held = append(rec.Held, nodeview.Held{Target: h.Target, Reason: h.Reason})
 	}
 	var lerr error
-	rec.Left, lerr = o.left(uid)
+	rec.Remaining, lerr = o.left(uid)
 	return rec, errors.Join(err, lerr)
 }
 
@@ -170,14 +170,14 @@ func (o *Offline) Recover(ctx context.Context, uid string, force bool) (Recovery
 // no proof.
 func (a *Agent) unused(uid string) error {
 	if err := a.seesAsBefore(); err != nil {
-		return fmt.Errorf("%w: %w", ErrUnseen, err)
+		return fmt.Errorf("%w: %w", ErrProcessesUnknown, err)
 	}
-	running, err := a.Processes.Has(uid)
+	running, err := a.Processes.HasProcesses(uid)
 	switch {
 	case running:
 		return ErrInUse
 	case err != nil:
-		return fmt.Errorf("%w: %w", ErrUnseen, err)
+		return fmt.Errorf("%w: %w", ErrProcessesUnknown, err)
 	}
 	return nil
 }
@@ -190,7 +190,7 @@ func (a *Agent) sign() error {
 	if err != nil {
 		return err
 	}
-	return a.unwritable(a.store.Sign(ns))
+	return a.unwritable(a.store.SetPIDNamespace(ns))
 }
 
 const pidNamespace = "/proc/self/ns/pid"
@@ -201,7 +201,7 @@ func (a *Agent) seesAsBefore() error {
 	if err != nil {
 		return err
 	}
-	agents, err := a.store.Signature()
+	agents, err := a.store.PIDNamespace()
 	if err == nil && agents != ns {
 		err = fmt.Errorf("the agent looked for them in another PID namespace (%s) than this one (%s)", agents, ns)
 	}
@@ -229,8 +229,8 @@ func (o *Offline) left(uid string) ([]string, error) {
 type nobody struct{}
 
 func (nobody) Pod(string) (plan.Pod, bool) { return plan.Pod{}, false }
-func (nobody) Confirm(context.Context, plan.Ref) (plan.Pod, bool, error) {
+func (nobody) LivePod(context.Context, plan.Ref) (plan.Pod, bool, error) {
 	return plan.Pod{}, false, nil
 }
-func (nobody) Answer(context.Context, plan.Pod, *string) error { return ErrGone }
-func (nobody) Enqueue(string)                                  {}
+func (nobody) WriteStatus(context.Context, plan.Pod, *string) error { return ErrPodNotFound }
+func (nobody) Enqueue(string)                                       {}

@@ -58,7 +58,7 @@ func stuck(t testing.TB, n *agenttest.Node) *agenttest.Pod {
 	t.Helper()
 	p := n.RunningPod("pod")
 	p.Grant(home("home/users/u1", "u1"), dataset("home/users/u1", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	n.StopAgent()
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
@@ -105,13 +105,13 @@ func TestRecoveringAStuckPodWithoutAnAgentSetsItFree(t *testing.T) {
 				t.Fatalf("known: %v", pods)
 			}
 			rec, err := o.Recover(t.Context(), p.UID, false)
-			if err != nil || len(rec.Held) != 0 || len(rec.Left) != 0 {
+			if err != nil || len(rec.Held) != 0 || len(rec.Remaining) != 0 {
 				t.Errorf("%+v, %v", rec, err)
 			}
-			if strings.HasPrefix(name, "as ") && (rec.Pod.Name != "pod" || !slices.Equal(targets(rec.Taken), []string{"u1", "u2"})) {
+			if strings.HasPrefix(name, "as ") && (rec.Pod.Name != "pod" || !slices.Equal(targets(rec.Unmounted), []string{"u1", "u2"})) {
 				t.Errorf("%+v", rec)
 			}
-			if _, err := o.Recover(t.Context(), p.UID, false); !errors.Is(err, agent.ErrUnknown) {
+			if _, err := o.Recover(t.Context(), p.UID, false); !errors.Is(err, agent.ErrUnknownPod) {
 				t.Errorf("a second time: %v", err)
 			}
 			done()
@@ -150,9 +150,9 @@ func TestARunningPodIsRecoveredOnlyByForce(t *testing.T) {
 	p := n.RunningPod("pod")
 	other := n.RunningPod("other")
 	p.Grant(home("h/1", "t"), home("h/2", "used"))
-	p.MustAnswer(grant.StateReady, []string{"t", "used"}, nil)
+	p.MustReport(grant.StateReady, []string{"t", "used"}, nil)
 	other.Grant(home("h/3", "o"))
-	other.MustAnswer(grant.StateReady, []string{"o"}, nil)
+	other.MustReport(grant.StateReady, []string{"o"}, nil)
 	must(t, p.Ctr.WriteFile(in+"used/file", []byte("text"), 0o644))
 	h, err := p.Ctr.Hold(in + "used/file")
 	must(t, err)
@@ -160,14 +160,14 @@ func TestARunningPodIsRecoveredOnlyByForce(t *testing.T) {
 	o, _ := offline(t, n)
 	rec, err := o.Recover(t.Context(), p.UID, false)
 	wants(t, "a running Pod", err, agent.ErrInUse)
-	if len(rec.Taken) != 0 || len(seenBy(t, p.Ctr)) != 2 {
+	if len(rec.Unmounted) != 0 || len(seenBy(t, p.Ctr)) != 2 {
 		t.Errorf("%+v, and the container sees %v", rec, seenBy(t, p.Ctr))
 	}
 	rec, err = o.Recover(t.Context(), p.UID, true)
-	if err != nil || !slices.Equal(targets(rec.Taken), []string{"t", "used"}) || len(rec.Left) != 0 {
+	if err != nil || !slices.Equal(targets(rec.Unmounted), []string{"t", "used"}) || len(rec.Remaining) != 0 {
 		t.Errorf("by force: %+v, %v", rec, err)
 	}
-	if len(rec.Held) != 1 || rec.Held[0].Target != "used" || !strings.Contains(rec.Held[0].Why, "process") {
+	if len(rec.Held) != 1 || rec.Held[0].Target != "used" || !strings.Contains(rec.Held[0].Reason, "process") {
 		t.Errorf("held: %+v", rec.Held)
 	}
 	if seen := seenBy(t, p.Ctr); len(seen) != 0 {
@@ -191,13 +191,13 @@ func TestWhoCannotSeeTheProcessesOfAPodDoesNotTakeItForEnded(t *testing.T) {
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	p.Grant(home("h/1", "t"))
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
 	n.StopAgent()
 	lock := filepath.Join(n.Root, "journal", "lock")
 	for _, word := range []string{"pid:[1]", ""} {
 		must(t, os.WriteFile(lock, []byte(word), 0o600))
 		o, done := offline(t, n)
-		if _, err := o.Recover(t.Context(), p.UID, false); !errors.Is(err, agent.ErrUnseen) || errors.Is(err, agent.ErrInUse) {
+		if _, err := o.Recover(t.Context(), p.UID, false); !errors.Is(err, agent.ErrProcessesUnknown) || errors.Is(err, agent.ErrInUse) {
 			t.Errorf("signed %q: %v", word, err)
 		}
 		done()
@@ -210,8 +210,8 @@ func TestWhoCannotSeeTheProcessesOfAPodDoesNotTakeItForEnded(t *testing.T) {
 	n.StopAgent()
 	o, _ := offline(t, n)
 	_, err := o.Recover(t.Context(), p.UID, false)
-	wants(t, "a /proc that cannot be read", err, agent.ErrUnseen)
-	if rec, err := o.Recover(t.Context(), p.UID, true); err != nil || len(rec.Taken) != 1 {
+	wants(t, "a /proc that cannot be read", err, agent.ErrProcessesUnknown)
+	if rec, err := o.Recover(t.Context(), p.UID, true); err != nil || len(rec.Unmounted) != 1 {
 		t.Errorf("by force: %+v, %v", rec, err)
 	}
 }
@@ -219,27 +219,27 @@ func TestWhoCannotSeeTheProcessesOfAPodDoesNotTakeItForEnded(t *testing.T) {
 // blind cannot tell whether a Pod has processes.
 type blind struct{ agent.Processes }
 
-func (blind) Has(string) (bool, error) { return false, procs.ErrCannotTell }
+func (blind) HasProcesses(string) (bool, error) { return false, procs.ErrIncomplete }
 
 // A mount of somebody else's is not the agent's to take. It is told of.
 func TestWhatKeepsAVolumeBusyIsNamed(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Home("home/users/u1", 0o755)
+	n.MakeClaimDir("home/users/u1", 0o755)
 	p := stuck(t, n)
 	foreign := filepath.Join(p.VolumePath(), "u1", "foreign")
 	must(t, os.Mkdir(foreign, 0o755))
 	must(t, unix.Mount("other", foreign, "tmpfs", 0, ""))
 	o, _ := offline(t, n)
 	rec, err := o.Recover(t.Context(), p.UID, false)
-	if err == nil && len(rec.Left) == 0 {
+	if err == nil && len(rec.Remaining) == 0 {
 		t.Fatalf("nothing is in the way: %+v", rec)
 	}
-	if !slices.ContainsFunc(rec.Left, func(place string) bool { return strings.HasPrefix(place, p.VolumePath()) }) {
+	if !slices.ContainsFunc(rec.Remaining, func(place string) bool { return strings.HasPrefix(place, p.VolumePath()) }) {
 		t.Errorf("%+v, %v", rec, err)
 	}
 	must(t, unix.Unmount(foreign, 0))
-	if rec, err = o.Recover(t.Context(), p.UID, false); err != nil || len(rec.Left) != 0 {
+	if rec, err = o.Recover(t.Context(), p.UID, false); err != nil || len(rec.Remaining) != 0 {
 		t.Errorf("without it: %+v, %v", rec, err)
 	}
 	tearDown(t, p)
@@ -250,7 +250,7 @@ func TestRecoveringLooksOnlyWhereAnAgentWasAndWhereItReachesTheNode(t *testing.T
 	n := agenttest.NewNode(t)
 	n.StopAgent()
 	o, done := offline(t, n)
-	if _, err := o.Recover(t.Context(), "5f0c3f1e-2d6a-4c55-9e0e-6a0f6c1d7b42", false); !errors.Is(err, agent.ErrUnknown) {
+	if _, err := o.Recover(t.Context(), "5f0c3f1e-2d6a-4c55-9e0e-6a0f6c1d7b42", false); !errors.Is(err, agent.ErrUnknownPod) {
 		t.Errorf("an unknown Pod: %v", err)
 	}
 	done()

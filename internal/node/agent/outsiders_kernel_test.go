@@ -42,17 +42,17 @@ func TestAProcessOfTheNodeInAGrantHoldsItUntilThePodsProcessesHaveEnded(t *testi
 			n, p := granted(t)
 			leave := standsIn(t, where(n, p))
 			p.Grant(home("h/u2", "u2"))
-			st := p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+			st := p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 			if !strings.Contains(st.Messages["u1"], "no process of the Pod was seen to have it") {
 				t.Errorf("the message is %q", st.Messages["u1"])
 			}
 			n.Restart()
 			leave()
-			p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+			p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 			must(t, p.Ctr.Stop())
-			p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+			p.MustReport(grant.StateReady, []string{"u2"}, nil)
 			p.Annotate(nil)
-			p.Pass()
+			p.Reconcile()
 			clean(t, n, p)
 		})
 	}

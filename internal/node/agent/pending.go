@@ -49,7 +49,7 @@ func (p *pass) pendingMounts() (pending map[string]string, timeout time.Duration
 		}
 	}
 	for target, f := range p.failures {
-		if f.code.Passes() {
+		if f.code.Transient() {
 			add(target, f.message, mountTimeout-p.Clock.Since(f.since))
 		}
 	}

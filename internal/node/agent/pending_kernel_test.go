@@ -28,7 +28,7 @@ type slowNode struct {
 func newSlowNode(t *testing.T) *slowNode {
 	n := &slowNode{held: newStall(), clock: clocktesting.NewFakeClock(time.Now()), events: &toldEvents{}}
 	n.stalling.Store(true)
-	n.gitNode = newGitNode(t, &gitserver.HTTPS{Hold: func(r *http.Request) {
+	n.gitNode = newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: func(r *http.Request) {
 		if n.stalling.Load() {
 			n.held.hold(r)
 		}
@@ -42,9 +42,9 @@ func newSlowNode(t *testing.T) *slowNode {
 // noStatusFor lets d pass, and fails if the Pod has a status then.
 func (n *slowNode) noStatusFor(p *agenttest.Pod, d time.Duration) {
 	n.T.Helper()
-	p.Pass()
+	p.Reconcile()
 	n.clock.Step(d)
-	if again := p.Pass(); p.Status() != nil || again == 0 {
+	if again := p.Reconcile(); p.Status() != nil || again == 0 {
 		n.T.Fatalf("while a mount is pending the status is %+v, and the next reconcile after %s", p.Status(), again)
 	}
 }
@@ -64,9 +64,9 @@ func TestTheFirstStatusForAHashIsComplete(t *testing.T) {
 		}},
 		"another mount is revoked": {meanwhile: func(n *slowNode, p *agenttest.Pod) {
 			p.Grant(n.repository("code"), home("h/ada", "ada"), home("h/bob", "bob"))
-			p.Pass()
+			p.Reconcile()
 			p.Grant(n.repository("code"), home("h/ada", "ada"))
-			p.Pass()
+			p.Reconcile()
 			if seen := seenBy(n.T, p.Ctr); len(seen) != 1 {
 				n.T.Errorf("the unmount waits for the repository: the container has %v", seen)
 			}
@@ -89,12 +89,12 @@ func TestTheFirstStatusForAHashIsComplete(t *testing.T) {
 				t.Errorf("no event %q in\n%s", want, n.events)
 			}
 			n.held.let()
-			p.Answered(anyStatus)
+			p.AwaitStatus(anyStatus)
 			state := grant.StateReady
 			if c.failed != nil {
 				state = grant.StateDegraded
 			}
-			p.MustHave(state, []string{"ada", "code"}, c.failed)
+			p.MustHaveStatus(state, []string{"ada", "code"}, c.failed)
 			if _, err := p.Ctr.ReadFile(in + "code/README.md"); err != nil {
 				t.Error(err)
 			}
@@ -110,30 +110,30 @@ func TestALateContainerDoesNotMakeAPendingMountLookFailed(t *testing.T) {
 	p.Grant(n.repository("code"), home("h/ada", "ada"))
 	n.noStatusFor(p, 59*time.Second)
 	n.clock.Step(time.Second)
-	p.MustAnswer(grant.StateFailed, nil, codes(grant.WholeSet, "NOT_READY"))
+	p.MustReport(grant.StateFailed, nil, codes(grant.WholeSet, "NOT_READY"))
 	p.Start(simnode.ContainerOptions{})
 	n.noStatusFor(p, 2*time.Minute)
 	n.held.let()
-	p.Answered(anyStatus)
-	p.MustHave(grant.StateReady, []string{"ada", "code"}, nil)
+	p.AwaitStatus(anyStatus)
+	p.MustHaveStatus(grant.StateReady, []string{"ada", "code"}, nil)
 }
 
 func TestAMountThatOutlastsItsTimeoutFailsAndLaterChangesAreReported(t *testing.T) {
 	t.Parallel()
 	n := newSlowNode(t)
-	dir := n.Home("data", 0o755)
+	dir := n.MakeClaimDir("data", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(n.repository("code"), dataset("data", "data"))
 	n.noStatusFor(p, 5*time.Minute)
 	n.clock.Step(time.Minute)
-	p.MustAnswer(grant.StateDegraded, []string{"data"}, codes("code", "MOUNT_FAILED"))
+	p.MustReport(grant.StateDegraded, []string{"data"}, codes("code", "MOUNT_FAILED"))
 
 	// The next agent's attempt is a retry: it does not hold back the status.
 	must(t, os.Remove(dir))
 	n.Restart()
-	p.MustAnswer(grant.StateDegraded, []string{"data"}, codes("code", "MOUNT_FAILED", "data", "MOUNT_DEAD"))
+	p.MustReport(grant.StateDegraded, []string{"data"}, codes("code", "MOUNT_FAILED", "data", "MOUNT_DEAD"))
 	n.held.let()
-	p.Answered(func(st *grant.Status) bool { return len(st.Mounted) == 2 })
+	p.AwaitStatus(func(st *grant.Status) bool { return len(st.Mounted) == 2 })
 }
 
 func TestARetryKeepsTheLastFailureInTheStatus(t *testing.T) {
@@ -144,12 +144,12 @@ func TestARetryKeepsTheLastFailureInTheStatus(t *testing.T) {
 	missing := n.repository("code")
 	missing.Revision = strings.Repeat("b", 40)
 	p.Grant(missing, home("h/ada", "ada"))
-	p.Answered(anyStatus)
-	writes := n.API.Answers()
+	p.AwaitStatus(anyStatus)
+	writes := n.API.StatusWrites()
 	n.stalling.Store(true)
 	n.clock.Step(time.Hour)
-	p.MustAnswer(grant.StateDegraded, []string{"ada"}, codes("code", "MOUNT_FAILED"))
-	if n.API.Answers() != writes {
+	p.MustReport(grant.StateDegraded, []string{"ada"}, codes("code", "MOUNT_FAILED"))
+	if n.API.StatusWrites() != writes {
 		t.Errorf("the retry changed the status to %+v", p.Status())
 	}
 }

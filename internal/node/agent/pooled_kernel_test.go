@@ -17,8 +17,8 @@ import (
 // inGVisor has every process be one that serves a container of gVisor.
 type inGVisor struct{ agent.Processes }
 
-func (g inGVisor) Known(uid string) []procs.Process {
-	ps := g.Processes.Known(uid)
+func (g inGVisor) ListCached(uid string) []procs.Process {
+	ps := g.Processes.ListCached(uid)
 	for i := range ps {
 		ps[i].Gofer = true
 	}
@@ -40,16 +40,16 @@ func TestAFolderThatGVisorStillHasIsNotMountedWithOtherRights(t *testing.T) {
 			n.Processes = inGVisor{n.Processes}
 			n.Restart()
 			p.Grant(c.old)
-			p.MustAnswer(grant.StateReady, []string{"u"}, nil)
+			p.MustReport(grant.StateReady, []string{"u"}, nil)
 			h, err := p.Ctr.Hold(in + "u")
 			must(t, err)
 			p.Grant(c.next, home("h/u2", "other"))
-			p.Pass()
+			p.Reconcile()
 			if st := p.Status(); !slices.Equal(st.Mounted, []string{"other"}) || !strings.Contains(st.Messages[c.next.Target], "gVisor") {
 				t.Errorf("the answer is %+v", st)
 			}
 			must(t, p.Ctr.Drop(h))
-			p.MustAnswer(grant.StateReady, []string{"other", c.next.Target}, nil)
+			p.MustReport(grant.StateReady, []string{"other", c.next.Target}, nil)
 		})
 	}
 }
@@ -58,39 +58,39 @@ func TestAFolderThatGVisorStillHasIsNotMountedWithOtherRights(t *testing.T) {
 func TestWhoOpensThePooledPodsVolumeBeforeTheFirstGrantSeesIt(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Home("h", 0o755, "file")
+	n.MakeClaimDir("h", 0o755, "file")
 	p := n.NewPod("pod")
-	n.API.Change(p.UID, func(api *plan.Pod) { api.Pooled = true })
+	n.API.Update(p.UID, func(api *plan.Pod) { api.Pooled = true })
 	must(t, p.SetUpVolume(false))
-	if p.Pass() == 0 || len(n.Left()) != 0 {
-		t.Fatalf("before the Pod has a process: %v", n.Left())
+	if p.Reconcile() == 0 || len(n.RemainingMounts()) != 0 {
+		t.Fatalf("before the Pod has a process: %v", n.RemainingMounts())
 	}
 	_, err := p.StartContainer(simnode.ContainerOptions{Sandbox: true})
 	must(t, err)
-	p.Pass()
+	p.Reconcile()
 	volume, err := os.OpenRoot(p.VolumePath())
 	must(t, err)
 	p.Start(simnode.ContainerOptions{})
 
 	p.Grant(home("h", "u"))
-	p.MustAnswer(grant.StateReady, []string{"u"}, nil)
+	p.MustReport(grant.StateReady, []string{"u"}, nil)
 	if text, err := volume.ReadFile("u/file"); err != nil || string(text) != "file\n" {
 		t.Errorf("the folder has %q, %v", text, err)
 	}
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	if names, err := p.Ctr.ReadDir(in); err != nil || len(names) != 0 || p.Status() != nil {
 		t.Errorf("after the revocation: %v, %v, %v", names, err, p.Status())
 	}
 	p.Grant(home("h", "again"))
-	p.MustAnswer(grant.StateReady, []string{"again"}, nil)
+	p.MustReport(grant.StateReady, []string{"again"}, nil)
 	if _, err := volume.Stat("again/file"); err != nil {
 		t.Error(err)
 	}
 	must(t, volume.Close())
 	n.API.Delete(p.UID)
-	p.Pass()
-	if left := n.Left(); len(left) != 0 {
+	p.Reconcile()
+	if left := n.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
 }

@@ -89,11 +89,11 @@ func (p *pass) ending(ctx context.Context) (time.Duration, error) {
 // vanished releases a Pod that the watch no longer has, once the API server
 // itself has said that it does not exist on this node.
 func (p *pass) vanished(ctx context.Context) (time.Duration, error) {
-	pod, found, err := p.API.Confirm(ctx, p.j.Ref())
+	pod, found, err := p.API.LivePod(ctx, p.j.Ref())
 	if errors.Is(err, ErrForbidden) {
 		// The namespace is being deleted or is no longer served, so the API will never confirm
 		// anything. Once the Pod has no processes, its mounts only keep it in Terminating.
-		if alive, err := p.Processes.Has(p.j.UID); err == nil && !alive {
+		if alive, err := p.Processes.HasProcesses(p.j.UID); err == nil && !alive {
 			return p.release(ctx, false)
 		}
 	}
@@ -127,7 +127,7 @@ func (p *pass) terminating(ctx context.Context) (time.Duration, error) {
 	if p.pod.Grant != nil {
 		desired = plan.Build(grant.Decode(*p.pod.Grant), p.Policy)
 	}
-	steps := plan.Diff(p.j.Standing(), desired)
+	steps := plan.Diff(p.j.ActualMounts(), desired)
 	stuck := p.revokeAll(ctx, steps.Revoke)
 	if stuck != nil {
 		p.Log.Error("revoking while the Pod terminates", "pod", p.j.Ref(), "error", stuck)
@@ -137,8 +137,8 @@ func (p *pass) terminating(ctx context.Context) (time.Duration, error) {
 	}
 	// From when this agent first saw it: the Pod's deadline is by another clock,
 	// and one that is ahead must not take a home from a container that saves.
-	left := p.pod.Grace + releaseGrace - p.Clock.Since(p.dying)
-	alive, err := p.Processes.Has(p.j.UID)
+	left := p.pod.GracePeriod + releaseGrace - p.Clock.Since(p.dying)
+	alive, err := p.Processes.HasProcesses(p.j.UID)
 	if err != nil {
 		p.Log.Warn("looking for the Pod's processes", "pod", p.j.Ref(), "error", err)
 	}
@@ -173,7 +173,7 @@ func (p *pass) reportTerminating(ctx context.Context, desired plan.Plan, steps p
 	case p.j.Tree == nil, last.Hash == desired.Hash && !slices.Contains(slices.Collect(maps.Values(last.Failed)), grant.CodeHeld):
 		return nil
 	}
-	if r := desired.Whole; r != nil {
+	if r := desired.SetRefusal; r != nil {
 		failed.add(grant.WholeSet, r.Code, r.Message)
 	}
 	for _, r := range desired.Refused {
@@ -198,7 +198,7 @@ func (p *pass) watchEnd() {
 	p.watched = true
 	uid := p.j.UID
 	go func() {
-		err := panics.Guard(p.Log, func() error { return p.Processes.WaitEnded(p.life, uid) }, "uid", uid)
+		err := panics.CatchAndLog(p.Log, func() error { return p.Processes.WaitPodExit(p.life, uid) }, "uid", uid)
 		p.podState.mu.Lock()
 		p.watched = false
 		p.podState.mu.Unlock()
@@ -302,10 +302,10 @@ func (p *pass) unreleased(ctx context.Context, lives bool) error {
 // addHeld reports what was revoked and has not gone.
 func (o outcome) addHeld(j *journal.Pod) {
 	for _, h := range j.Held {
-		if slices.ContainsFunc(j.Mounts, h.IsGranted) {
+		if slices.ContainsFunc(j.Mounts, h.IsRegranted) {
 			continue
 		}
-		o.add(h.Target, grant.CodeHeld, "revoked, but "+h.Why)
+		o.add(h.Target, grant.CodeHeld, "revoked, but "+h.Reason)
 	}
 	for _, e := range j.Mounts {
 		if e.State == journal.Revoking {

@@ -80,7 +80,7 @@ func (a *Agent) tryJournal() error {
 	if err := a.sign(); err != nil {
 		return err
 	}
-	return a.unwritable(a.store.Try())
+	return a.unwritable(a.store.CheckWritable())
 }
 
 // setFault notes what keeps this node from mounting in one of the agent's two fields for

@@ -28,19 +28,19 @@ func TestADeadGrantIsMountedAnewWhenItsStorageIsBack(t *testing.T) {
 			p := n.RunningPod("pod")
 			must(t, os.Mkdir(filepath.Join(s.dir, "gone"), 0o777))
 			p.Grant(dataset("remote/u1", "u1"), dataset("remote/gone", "gone"), home("h/u2", "u2"))
-			p.MustAnswer(grant.StateReady, []string{"gone", "u1", "u2"}, nil)
+			p.MustReport(grant.StateReady, []string{"gone", "u1", "u2"}, nil)
 			before := ids2(t, p)
 			s.die(t)
-			must(t, n.Agent.Sweep(t.Context()))
-			p.MustAnswer(grant.StateDegraded, []string{"gone", "u1", "u2"}, codes("gone", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
+			must(t, n.Agent.Resync(t.Context()))
+			p.MustReport(grant.StateDegraded, []string{"gone", "u1", "u2"}, codes("gone", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
 			back(t, s)
 			if restart {
 				n.Restart()
 			} else {
-				must(t, n.Agent.Sweep(t.Context()))
+				must(t, n.Agent.Resync(t.Context()))
 			}
 			// What the storage does not have any more is not taken away for nothing.
-			p.MustAnswer(grant.StateDegraded, []string{"gone", "u1", "u2"}, codes("gone", "MOUNT_DEAD"))
+			p.MustReport(grant.StateDegraded, []string{"gone", "u1", "u2"}, codes("gone", "MOUNT_DEAD"))
 			if text, err := p.Ctr.ReadFile(in + "u1/f"); err != nil || string(text) != "again" {
 				t.Errorf("in the sandbox: %q, %v", text, err)
 			}
@@ -62,11 +62,11 @@ func TestAGrantWhoseClaimWasMountedAnewIsLeftAloneWhileItLives(t *testing.T) {
 	n, s, _ := withStorage(t)
 	p := n.RunningPod("pod")
 	p.Grant(dataset("remote/u1", "u1"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	before := ids(t, n, p)
 	back(t, s)
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	undisturbed(t, n, p, before)
 }
 
@@ -75,18 +75,18 @@ func TestAFolderThatIsOpenInADeadGrantIsHeldAndTheNewOneIsThere(t *testing.T) {
 	n, s, _ := withStorage(t)
 	p := n.RunningPod("pod")
 	p.Grant(dataset("remote/u1", "u1"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	user := p.Ctr.AsUser(userID, groupID)
 	must(t, user.Chdir(in+"u1"))
 	s.die(t)
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, []string{"u1"}, codes("u1", "MOUNT_DEAD"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, []string{"u1"}, codes("u1", "MOUNT_DEAD"))
 	back(t, s)
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, []string{"u1"}, codes("u1", "HELD"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, []string{"u1"}, codes("u1", "HELD"))
 	if text, err := p.Ctr.ReadFile(in + "u1/f"); err != nil || string(text) != "again" {
 		t.Errorf("in the sandbox: %q, %v", text, err)
 	}
 	must(t, user.Chdir("/"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 }

@@ -57,16 +57,16 @@ func TestTenRestartsTouchNoneOfThirtyTwoMounts(t *testing.T) {
 		targets = append(targets, m.Target)
 	}
 	p.Grant(mounts...)
-	p.MustAnswer(grant.StateReady, targets, nil)
+	p.MustReport(grant.StateReady, targets, nil)
 	h, err := p.Ctr.Hold(in + "t07")
 	must(t, err)
 	before := ids(t, n, p)
 	agentBefore, containerBefore := mountCount(t, n, p)
 	for range 10 {
 		n.Restart()
-		p.MustAnswer(grant.StateReady, targets, nil)
-		must(t, n.Agent.Sweep(t.Context()))
-		p.MustAnswer(grant.StateReady, targets, nil)
+		p.MustReport(grant.StateReady, targets, nil)
+		must(t, n.Agent.Resync(t.Context()))
+		p.MustReport(grant.StateReady, targets, nil)
 		if n.Metric("granted_total") != 0 || n.Metric("mounts") != 32 {
 			t.Fatalf("%v granted, %v mounted", n.Metric("granted_total"), n.Metric("mounts"))
 		}
@@ -77,8 +77,8 @@ func TestTenRestartsTouchNoneOfThirtyTwoMounts(t *testing.T) {
 	if a, c := mountCount(t, n, p); a != agentBefore || c != containerBefore {
 		t.Errorf("the agent has %d mounts, before %d; the container has %d, before %d", a, agentBefore, c, containerBefore)
 	}
-	if n.API.Answers() != 1 {
-		t.Errorf("%d answers", n.API.Answers())
+	if n.API.StatusWrites() != 1 {
+		t.Errorf("%d answers", n.API.StatusWrites())
 	}
 	must(t, p.Ctr.Drop(h))
 }
@@ -105,15 +105,15 @@ func TestAnAgentThatComesBackRepairsWhatHasBecomeOfItsMounts(t *testing.T) {
 		"one is another folder now": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
 			at := filepath.Join(treeOf(n, p), "u1")
 			must(t, unix.Unmount(at, 0))
-			must(t, unix.Mount(n.Home("other", 0o755), at, "", unix.MS_BIND, ""))
+			must(t, unix.Mount(n.MakeClaimDir("other", 0o755), at, "", unix.MS_BIND, ""))
 		}, []string{"u2"}},
 		"a foreign mount is in the tree": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
 			at := filepath.Join(treeOf(n, p), "foreign")
 			must(t, os.Mkdir(at, 0o755))
-			must(t, unix.Mount(n.Home("other", 0o755), at, "", unix.MS_BIND, ""))
+			must(t, unix.Mount(n.MakeClaimDir("other", 0o755), at, "", unix.MS_BIND, ""))
 		}, []string{"u1", "u2"}},
 		"a foreign mount is on one": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
-			must(t, unix.Mount(n.Home("other", 0o755), filepath.Join(treeOf(n, p), "u1"), "", unix.MS_BIND, ""))
+			must(t, unix.Mount(n.MakeClaimDir("other", 0o755), filepath.Join(treeOf(n, p), "u1"), "", unix.MS_BIND, ""))
 		}, []string{"u2"}},
 		"the publication was unmounted": {func(t *testing.T, _ *agenttest.Node, p *agenttest.Pod) {
 			must(t, unix.Unmount(p.VolumePath(), unix.MNT_DETACH))
@@ -158,10 +158,10 @@ func TestAnAgentThatComesBackRepairsWhatHasBecomeOfItsMounts(t *testing.T) {
 			})
 		}, []string{"u2"}},
 		"it was killed before it wrote that it had published": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
-			editJournal(t, n, p, func(j *journal.Pod) { j.Publication = &journal.Base{} })
+			editJournal(t, n, p, func(j *journal.Pod) { j.Publication = &journal.TreeMount{} })
 		}, []string{"u1", "u2"}},
 		"it was killed before it wrote that it had made the tree": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
-			editJournal(t, n, p, func(j *journal.Pod) { j.Tree, j.Publication, j.Mounts = &journal.Base{}, nil, nil })
+			editJournal(t, n, p, func(j *journal.Pod) { j.Tree, j.Publication, j.Mounts = &journal.TreeMount{}, nil, nil })
 		}, nil},
 		"it was killed in the middle of a revocation": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
 			editJournal(t, n, p, func(j *journal.Pod) { j.Find("u2").State = journal.Revoking })
@@ -170,18 +170,18 @@ func TestAnAgentThatComesBackRepairsWhatHasBecomeOfItsMounts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n := agenttest.NewNode(t)
-			n.Home("h/u1", 0o777, "f")
-			n.Home("h/u2", 0o777, "f")
+			n.MakeClaimDir("h/u1", 0o777, "f")
+			n.MakeClaimDir("h/u2", 0o777, "f")
 			p := n.RunningPod("pod")
 			p.Grant(home("h/u1", "u1"), dataset("h/u2", "u2"))
-			p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+			p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 			before := ids(t, n, p)
 			agentBefore, containerBefore := mountCount(t, n, p)
 			n.StopAgent()
 			c.damage(t, n, p)
 			n.Restart()
 			repair(t, n, p)
-			p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+			p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 			now := ids(t, n, p)
 			for _, kept := range c.kept {
 				if now[kept] != before[kept] {
@@ -220,13 +220,13 @@ func TestASweepRepairsWhatOthersUnmounted(t *testing.T) {
 	n, p := granted(t)
 	sweep := func() {
 		t.Helper()
-		n.API.Queued(p.UID)
-		must(t, n.Agent.Sweep(t.Context()))
-		if !n.API.Queued(p.UID) {
+		n.API.TakeQueued(p.UID)
+		must(t, n.Agent.Resync(t.Context()))
+		if !n.API.TakeQueued(p.UID) {
 			t.Error("the sweep asked for no pass")
 		}
 		repair(t, n, p)
-		p.MustHave(grant.StateReady, []string{"u1", "u2"}, nil)
+		p.MustHaveStatus(grant.StateReady, []string{"u1", "u2"}, nil)
 		must(t, p.Ctr.WriteFile(in+"u1/f", nil, 0o644))
 		must(t, p.Ctr.WriteFile(in+"u2/f", nil, 0o644))
 	}
@@ -249,10 +249,10 @@ func TestATreeWhosePodIsGoneIsReleasedWithoutAJournal(t *testing.T) {
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
 	n.Restart()
-	if !n.API.Queued(p.UID) {
+	if !n.API.TakeQueued(p.UID) {
 		t.Fatal("nobody asks for a pass over it")
 	}
-	p.Pass()
+	p.Reconcile()
 	clean(t, n, p)
 }
 
@@ -275,9 +275,9 @@ func TestOfTwoPublicationsBothGoAndKubeletsVolumeStays(t *testing.T) {
 		t.Fatalf("on the volume: %+v", ms)
 	}
 	n.Restart()
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	if ms := standing(t, p.VolumePath()); len(ms) != 1 || ms[0].ID != own.ID {
 		t.Errorf("on the volume: %+v, want kubelet's own %+v", ms, own)
 	}
@@ -305,7 +305,7 @@ func TestAPublicationThatIsNoReadOnlySlaveIsReplaced(t *testing.T) {
 			t.Parallel()
 			n, p := granted(t)
 			p.Grant()
-			p.MustAnswer(grant.StateReady, nil, nil)
+			p.MustReport(grant.StateReady, nil, nil)
 			before := standing(t, p.VolumePath())
 			must(t, unix.Unmount(p.VolumePath(), 0))
 			fd, err := unix.OpenTree(unix.AT_FDCWD, treeOf(n, p), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
@@ -320,10 +320,10 @@ func TestAPublicationThatIsNoReadOnlySlaveIsReplaced(t *testing.T) {
 			} else {
 				wants(t, "a folder in what was planted", err, unix.EROFS)
 			}
-			must(t, n.Agent.Sweep(t.Context()))
+			must(t, n.Agent.Resync(t.Context()))
 			p.Grant(home("h/u1", "u1"))
 			repair(t, n, p)
-			p.MustHave(grant.StateReady, []string{"u1"}, nil)
+			p.MustHaveStatus(grant.StateReady, []string{"u1"}, nil)
 			wants(t, "a folder in the volume", p.Ctr.Mkdir(in+"planted", 0o755), unix.EROFS)
 			now, tree := standing(t, p.VolumePath()), standing(t, treeOf(n, p))
 			if top := now[len(now)-1]; len(now) != len(before) || top.Flags != mnt.PublicationFlags || top.Master != tree[0].Peer {
@@ -352,12 +352,12 @@ func TestAfterARebootMountsAreMadeAnewOnceKubeletHasStartedThePodAgain(t *testin
 	n.BootID = "boot-2"
 	n.Restart()
 	must(t, p.SetUpVolume(false))
-	p.Pass()
+	p.Reconcile()
 	if ms := standing(t, p.VolumePath()); len(ms) != 1 {
 		t.Errorf("before the Pod's first process the volume has %+v", ms)
 	}
 	p.Start(simnode.ContainerOptions{})
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	must(t, p.Ctr.WriteFile(in+"u1/f", nil, 0o644))
 }
 
@@ -383,9 +383,9 @@ func TestAnAgentThatIsKilledAfterAnUnmountStillKnowsWhomToLookFor(t *testing.T) 
 	t.Parallel()
 	n, p := granted(t)
 	k := &killed{Table: n.Table, at: make(chan struct{}), dead: make(chan struct{})}
-	n.Mounter = k
+	n.AgentTable = k
 	n.Restart()
-	p.Pass()
+	p.Reconcile()
 	h, err := p.Ctr.Hold(in + "u1/f")
 	must(t, err)
 	p.Grant(home("h/u2", "u2"))
@@ -402,12 +402,12 @@ func TestAnAgentThatIsKilledAfterAnUnmountStillKnowsWhomToLookFor(t *testing.T) 
 	<-gone
 	n.StopAgent()
 	must(t, os.WriteFile(filepath.Join(n.Root, "journal", p.UID+".json"), b, 0o600))
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Ready = nil })
-	n.Mounter = n.Table
+	n.API.Update(p.UID, func(p *plan.Pod) { p.Ready = nil })
+	n.AgentTable = n.Table
 	n.Restart()
-	p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	must(t, p.Ctr.Drop(h))
-	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
 // editJournal changes a Pod's record while no agent runs.

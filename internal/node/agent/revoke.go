@@ -56,7 +56,7 @@ func (p *pass) revokeAll(ctx context.Context, targets []string) error {
 	before := slices.DeleteFunc(p.j.Held, func(h journal.Held) bool {
 		i := slices.IndexFunc(taken, func(t journal.Held) bool { return t.Target == h.Target && t.Record == h.Record })
 		if i >= 0 { // before Linux 6.8 it may be an earlier mount of the same folder
-			taken[i].Busy, taken[i].Seen = h.Busy, h.Seen
+			taken[i].Busy, taken[i].BusyExplained = h.Busy, h.BusyExplained
 		}
 		return i >= 0
 	})
@@ -96,9 +96,9 @@ func (p *pass) revokeAll(ctx context.Context, targets []string) error {
 func (p *pass) hold(ctx context.Context, taken []journal.Held) {
 	for _, h := range p.heldOf(ctx, taken) {
 		p.j.Held = append(p.j.Held, h)
-		p.audit(audit.Unmount, h.Grant, grant.CodeHeld)
-		p.Events.Event(p.pod, true, ReasonHeld, fmt.Sprintf("%s was revoked, but %s", h.Target, h.Why))
-		p.Log.Error("mount is held", "pod", p.j.Ref(), "target", h.Target, "why", h.Why)
+		p.audit(audit.Unmount, h.Entry, grant.CodeHeld)
+		p.Events.Event(p.pod, true, ReasonHeld, fmt.Sprintf("%s was revoked, but %s", h.Target, h.Reason))
+		p.Log.Error("mount is held", "pod", p.j.Ref(), "target", h.Target, "why", h.Reason)
 	}
 }
 
@@ -113,7 +113,7 @@ func (p *pass) standing(tree *beneath.Dir, targets []string) []journal.Held {
 	for _, t := range targets {
 		e := p.j.Find(t)
 		known := e.Record
-		i := slices.IndexFunc(stands, func(m mnt.Mount) bool { return m.Beneath(tree.Path()) == t })
+		i := slices.IndexFunc(stands, func(m mnt.Mount) bool { return m.RelativeTo(tree.Path()) == t })
 		switch {
 		case known == nil && i < 0:
 			continue
@@ -124,7 +124,7 @@ func (p *pass) standing(tree *beneath.Dir, targets []string) []journal.Held {
 			now.Root = stands[i].Root
 			known = &now
 		}
-		out = append(out, journal.Held{Target: t, Grant: *e, Record: *known})
+		out = append(out, journal.Held{Target: t, Entry: *e, Record: *known})
 	}
 	return out
 }
@@ -136,7 +136,7 @@ func (p *pass) unmountAll(ctx context.Context, tree *beneath.Dir, targets []stri
 	var all sync.WaitGroup
 	for _, t := range targets {
 		all.Go(func() {
-			err := panics.Guard(p.Log, func() error { return p.unmount(ctx, tree, t, detach) }, "pod", p.j.Ref(), "target", t)
+			err := panics.CatchAndLog(p.Log, func() error { return p.unmount(ctx, tree, t, detach) }, "pod", p.j.Ref(), "target", t)
 			if err != nil {
 				mu.Lock()
 				defer mu.Unlock()
@@ -178,13 +178,13 @@ func (p *pass) isRevoked(target string) {
 
 // giveBack releases what a mount needed that stands no more.
 func (p *pass) giveBack(e journal.Entry, cut bool) {
-	if s, ok := p.wayOf(e).Maker.(delivery.Supplier); ok && e.Record != nil {
+	if s, ok := p.wayOf(e).Mounter.(delivery.Releaser); ok && e.Record != nil {
 		s.Release(standingOf(&p.j, e), cut)
 	}
 }
 
-func standingOf(j *journal.Pod, e journal.Entry) delivery.Standing {
-	return delivery.Standing{Pod: j.Ref(), Target: e.Target, Grant: e.Identity, Record: *e.Record, Secret: secretOf(j, e.Identity)}
+func standingOf(j *journal.Pod, e journal.Entry) delivery.Attachment {
+	return delivery.Attachment{Pod: j.Ref(), Target: e.Target, Identity: e.Identity, Record: *e.Record, Secret: secretOf(j, e.Identity)}
 }
 
 // forgetSeen has it proven again that the containers see what stands at target.
@@ -221,12 +221,12 @@ func (p *pass) noteBusy(taken []journal.Held, busy []string) {
 				h.Nested = append(h.Nested, mnt.Record{Dev: m.Dev, Root: m.Root})
 			}
 		}
-		h.Busy, h.Seen = true, len(h.Nested) > 0 || p.Budget.LostTo("mount:"+at) > 0
+		h.Busy, h.BusyExplained = true, len(h.Nested) > 0 || p.Budget.AbandonedFor("mount:"+at) > 0
 	}
 }
 
 // tellLost tells a Pod what the process of a revoked mount could not store.
-func (a *Agent) tellLost(s delivery.Standing, why string) {
+func (a *Agent) tellLost(s delivery.Attachment, why string) {
 	a.Log.Error("content is lost", "pod", s.Pod, "target", s.Target, "why", why)
-	a.Events.Event(plan.Pod{UID: s.Pod.UID, Namespace: s.Pod.Namespace, Name: s.Pod.Name}, true, ReasonLost, fmt.Sprintf("%s was revoked, and not all that was written there is stored: %s", s.Target, why))
+	a.Events.Event(plan.Pod{UID: s.Pod.UID, Namespace: s.Pod.Namespace, Name: s.Pod.Name}, true, ReasonContentLost, fmt.Sprintf("%s was revoked, and not all that was written there is stored: %s", s.Target, why))
 }

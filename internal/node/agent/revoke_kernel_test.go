@@ -27,11 +27,11 @@ const revokeBound = 30 * time.Second
 func granted(t testing.TB) (*agenttest.Node, *agenttest.Pod) {
 	t.Helper()
 	n := agenttest.NewNode(t)
-	must(t, os.Chmod(n.Home("h/u1", 0o777, "f"), 0o777))
-	n.Home("h/u2", 0o777, "f")
+	must(t, os.Chmod(n.MakeClaimDir("h/u1", 0o777, "f"), 0o777))
+	n.MakeClaimDir("h/u2", 0o777, "f")
 	p := n.RunningPod("pod")
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	return n, p
 }
 
@@ -39,7 +39,7 @@ func granted(t testing.TB) (*agenttest.Node, *agenttest.Pod) {
 func mustBeQuick(t testing.TB, p *agenttest.Pod) {
 	t.Helper()
 	began := time.Now()
-	p.Pass()
+	p.Reconcile()
 	if took := time.Since(began); took > revokeBound {
 		t.Errorf("the pass took %s", took)
 	}
@@ -51,7 +51,7 @@ func mustHold(t *testing.T, n *agenttest.Node, p *agenttest.Pod, letGo func()) {
 	p.Grant(home("h/u2", "u2"))
 	mustBeQuick(t, p)
 	for range 2 { // seen again, it is still held
-		st := p.MustHave(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+		st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 		if !strings.Contains(st.Messages["u1"], "process ") {
 			t.Errorf("the message names nobody: %q", st.Messages["u1"])
 		}
@@ -62,14 +62,14 @@ func mustHold(t *testing.T, n *agenttest.Node, p *agenttest.Pod, letGo func()) {
 	}
 	// It is in the journal, too.
 	n.Restart()
-	p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	letGo()
-	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 	if n.Metric("held") != 0 || n.Metric("revoked_total") != 1 {
 		t.Errorf("held %v, revoked %v", n.Metric("held"), n.Metric("revoked_total"))
 	}
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	must(t, p.Ctr.Stop())
 	clean(t, n, p)
 }
@@ -109,7 +109,7 @@ func TestARevokedGrantGoesFromANamespaceOfTheUsersOwn(t *testing.T) {
 	must(t, p.Ctr.PinPrivate(in+"u1/f"))
 	p.Grant(home("h/u2", "u2"))
 	mustBeQuick(t, p)
-	p.MustHave(grant.StateReady, []string{"u2"}, nil)
+	p.MustHaveStatus(grant.StateReady, []string{"u2"}, nil)
 	if b, err := p.Ctr.PinRead(in + "u1/f"); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("the pin reads %q, %v", b, err)
 	}
@@ -142,7 +142,7 @@ func TestARevokedGrantBoundInANamespaceOfTheUsersOwnIsHeldUntilThatEnds(t *testi
 			n, p := granted(t)
 			if at == "/data" {
 				must(t, p.Ctr.Mkdir(at, 0o755))
-				n.API.Change(p.UID, func(p *plan.Pod) { p.OtherPaths = []string{at} })
+				n.API.Update(p.UID, func(p *plan.Pod) { p.OtherMountPaths = []string{at} })
 			}
 			must(t, p.Ctr.PinPrivate(in+"u1/f"))
 			must(t, p.Ctr.Pinned().BindMount(in+"u1", at))
@@ -190,7 +190,7 @@ func TestAGrantWithMountsOfTheTenantsInsideAndOverItIsRevoked(t *testing.T) {
 	must(t, p.Ctr.Mount("tmpfs", in+"u2"))
 	p.Grant()
 	mustBeQuick(t, p)
-	p.MustHave(grant.StateReady, nil, nil)
+	p.MustHaveStatus(grant.StateReady, nil, nil)
 	if seen := seenBy(t, p.Ctr); len(seen) != 0 {
 		t.Errorf("the sandbox sees %v", seen)
 	}
@@ -198,7 +198,7 @@ func TestAGrantWithMountsOfTheTenantsInsideAndOverItIsRevoked(t *testing.T) {
 		t.Errorf("leaked %v", n.Metric("leaked_total"))
 	}
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	must(t, p.Ctr.WriteFile(in+"u2/f", nil, 0o644))
 }
 
@@ -220,7 +220,7 @@ func TestAShellInTheVolumeItselfKeepsNoGrant(t *testing.T) {
 	must(t, user.Chdir(simnode.DefaultMountPath))
 	p.Grant(home("h/u2", "u2"))
 	mustBeQuick(t, p)
-	p.MustHave(grant.StateReady, []string{"u2"}, nil)
+	p.MustHaveStatus(grant.StateReady, []string{"u2"}, nil)
 	if names, err := user.ReadDir("."); err != nil || strings.Join(names, " ") != "u2" {
 		t.Errorf("the shell lists %v, %v", names, err)
 	}
@@ -235,12 +235,12 @@ func TestAShellInTheVolumeItselfKeepsNoGrant(t *testing.T) {
 	}
 	// It serves again from there.
 	p.Grant(home("h/u1", "u1"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	must(t, user.WriteFile("u1/new", nil, 0o644))
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	must(t, user.Chdir("/"))
-	p.Pass()
+	p.Reconcile()
 	if released := n.Metric("released_total"); released != 1 {
 		t.Errorf("%v released, and the tree is gone", released)
 	}
@@ -270,13 +270,13 @@ func TestAChangedGrantIsMountedBesideTheOldOneThatIsHeld(t *testing.T) {
 			p.Grant(dataset("h/u1", "u1"), home("h/u2", "u2"))
 			mustBeQuick(t, p)
 			for range 3 {
-				p.MustHave(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "HELD"))
+				p.MustHaveStatus(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "HELD"))
 				wants(t, "a write through the new one", p.Ctr.WriteFile(in+"u1/f", nil, 0o644), unix.EROFS)
 				must(t, write())
-				p.Pass()
+				p.Reconcile()
 			}
 			must(t, letGo())
-			p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+			p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 		})
 	}
 }
@@ -287,9 +287,9 @@ func TestAGrantThatIsHeldGrantedAgainAndRevokedIsStillHeld(t *testing.T) {
 	_, err := p.Ctr.Hold(in + "u1/f")
 	must(t, err)
 	p.Grant(home("h/u2", "u2"))
-	p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	n.StopAgent()
 	editJournal(t, n, p, func(j *journal.Pod) { // before Linux 6.8 there are no ids
 		j.Find("u1").Record.ID, j.Held[0].Record.ID = 0, 0
@@ -298,7 +298,7 @@ func TestAGrantThatIsHeldGrantedAgainAndRevokedIsStillHeld(t *testing.T) {
 	_, err = p.Ctr.Hold(in + "u2/f") // busy, and of the same filesystem
 	must(t, err)
 	p.Grant()
-	p.MustAnswer(grant.StateDegraded, nil, codes("u1", "HELD", "u2", "HELD"))
+	p.MustReport(grant.StateDegraded, nil, codes("u1", "HELD", "u2", "HELD"))
 }
 
 func TestAVolumeOfThePodOnTheSameClaimIsNoCopy(t *testing.T) {
@@ -310,7 +310,7 @@ func TestAVolumeOfThePodOnTheSameClaimIsNoCopy(t *testing.T) {
 			fs := filepath.Join(n.Claim, "h")
 			must(t, os.Mkdir(fs, 0o755))
 			must(t, unix.Mount("other", fs, "tmpfs", flags, "mode=0755"))
-			n.Home("h/u1/sub", 0o777, "f")
+			n.MakeClaimDir("h/u1/sub", 0o777, "f")
 			p := n.NewPod("pod")
 			must(t, p.SetUpVolume(false))
 			p.Start(simnode.ContainerOptions{ExtraBinds: map[string]string{
@@ -318,12 +318,12 @@ func TestAVolumeOfThePodOnTheSameClaimIsNoCopy(t *testing.T) {
 				filepath.Join(fs, "u1/sub"): "/part",
 				fs:                          "/fs",
 			}})
-			n.API.Change(p.UID, func(p *plan.Pod) { p.OtherPaths = []string{"/whole", "/part", "/fs"} })
+			n.API.Update(p.UID, func(p *plan.Pod) { p.OtherMountPaths = []string{"/whole", "/part", "/fs"} })
 			p.Grant(home("h/u1", "u1"))
-			p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+			p.MustReport(grant.StateReady, []string{"u1"}, nil)
 			p.Grant()
 			mustBeQuick(t, p)
-			p.MustHave(grant.StateReady, nil, nil)
+			p.MustHaveStatus(grant.StateReady, nil, nil)
 			if _, err := p.Ctr.ReadFile("/whole/sub/f"); err != nil {
 				t.Error(err)
 			}
@@ -334,16 +334,16 @@ func TestAVolumeOfThePodOnTheSameClaimIsNoCopy(t *testing.T) {
 func TestAGrantThatStandsIsNoCopyOfAnotherWithTheSameSource(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Home("h/u1/sub", 0o777, "f")
+	n.MakeClaimDir("h/u1/sub", 0o777, "f")
 	p := n.RunningPod("pod")
 	p.Grant(home("h/u1", "a"), dataset("h/u1", "b"), dataset("h/u1/sub", "c"))
-	p.MustAnswer(grant.StateReady, []string{"a", "b", "c"}, nil)
+	p.MustReport(grant.StateReady, []string{"a", "b", "c"}, nil)
 	p.Grant(dataset("h/u1", "b"), dataset("h/u1/sub", "c"))
 	mustBeQuick(t, p)
-	p.MustHave(grant.StateReady, []string{"b", "c"}, nil)
+	p.MustHaveStatus(grant.StateReady, []string{"b", "c"}, nil)
 	p.Grant(dataset("h/u1/sub", "c"))
 	mustBeQuick(t, p)
-	p.MustHave(grant.StateReady, []string{"c"}, nil)
+	p.MustHaveStatus(grant.StateReady, []string{"c"}, nil)
 }
 
 // umount says busy to a mount with another one beneath it, always. That is no
@@ -355,27 +355,27 @@ func TestARecursiveGrantIsRevokedAlthoughUmountCallsItBusy(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(n.Claim, "h/u1/nested/f"), []byte("x"), 0o666))
 	p := n.RunningPod("pod")
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	h, err := p.Ctr.Hold(in + "u1/nested/f")
 	must(t, err)
 	mustHold(t, n, p, func() { must(t, p.Ctr.Drop(h)) })
 
 	q := n.RunningPod("other")
 	q.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-	q.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	q.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	must(t, q.Ctr.Mkdir("/tmp/copy", 0o755))
 	must(t, q.Ctr.BindMount(in+"u1/nested", "/tmp/copy"))
 	q.Grant(home("h/u2", "u2"))
 	mustBeQuick(t, q)
-	q.MustHave(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	q.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	must(t, q.Ctr.Unmount("/tmp/copy"))
-	q.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	q.MustReport(grant.StateReady, []string{"u2"}, nil)
 
 	q.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
-	q.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	q.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	q.Grant(home("h/u2", "u2"))
 	mustBeQuick(t, q)
-	q.MustHave(grant.StateReady, []string{"u2"}, nil)
+	q.MustHaveStatus(grant.StateReady, []string{"u2"}, nil)
 	if n.Metric("leaked_total")+n.Metric("held") != 0 {
 		t.Error("it was counted as leaked or held")
 	}
@@ -394,7 +394,7 @@ func TestAFolderRenamedOrDeletedWhileItIsMountedIsProvenAdoptedAndRevoked(t *tes
 			dir := filepath.Join(n.Claim, "h/u1")
 			if name == "parent" {
 				p.Grant(home("h/u1", "u1"))
-				p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+				p.MustReport(grant.StateReady, []string{"u1"}, nil)
 			}
 			before := seenBy(t, p.Ctr)["u1"]
 			must(t, change(dir))
@@ -402,20 +402,20 @@ func TestAFolderRenamedOrDeletedWhileItIsMountedIsProvenAdoptedAndRevoked(t *tes
 			// Proven by a container that starts now.
 			p.StartNamed("late", simnode.ContainerOptions{})
 			want := []string{"u1", "u2"}[:len(p.Status().Mounted)]
-			p.MustAnswer(grant.StateReady, want, nil)
+			p.MustReport(grant.StateReady, want, nil)
 			// Adopted by an agent that starts now, and kept by its sweeps.
 			n.Restart()
 			for range 2 {
 				if name == "deleted" {
 					// It stands, and nothing can be done in it any more.
-					st := p.MustAnswer(grant.StateDegraded, want, codes("u1", "MOUNT_DEAD"))
+					st := p.MustReport(grant.StateDegraded, want, codes("u1", "MOUNT_DEAD"))
 					if !strings.Contains(st.Messages["u1"], "deleted") {
 						t.Errorf("the message is %q", st.Messages["u1"])
 					}
 				} else {
-					p.MustAnswer(grant.StateReady, want, nil)
+					p.MustReport(grant.StateReady, want, nil)
 				}
-				must(t, n.Agent.Sweep(t.Context()))
+				must(t, n.Agent.Resync(t.Context()))
 			}
 			if now := seenBy(t, p.Ctr)["u1"]; len(now) != 1 || now[0].ID != before[0].ID {
 				t.Errorf("mounted anew: %+v, was %+v", now, before)
@@ -427,7 +427,7 @@ func TestAFolderRenamedOrDeletedWhileItIsMountedIsProvenAdoptedAndRevoked(t *tes
 				t.Errorf("answered %+v", st)
 			}
 			must(t, p.Ctr.Chdir("/"))
-			p.MustAnswer(grant.StateReady, nil, nil)
+			p.MustReport(grant.StateReady, nil, nil)
 			if seen := seenBy(t, p.Ctr); len(seen) != 0 {
 				t.Errorf("the sandbox sees %v", seen)
 			}
@@ -442,11 +442,11 @@ func TestManyHeldGrantsAreRevokedWithinTheSameBound(t *testing.T) {
 	p := n.RunningPod("pod")
 	var mounts []grant.Mount
 	for i := range 16 {
-		n.Home(fmt.Sprintf("h/%d", i), 0o777, "f")
+		n.MakeClaimDir(fmt.Sprintf("h/%d", i), 0o777, "f")
 		mounts = append(mounts, home(fmt.Sprintf("h/%d", i), fmt.Sprintf("t%d", i)))
 	}
 	p.Grant(mounts...)
-	p.Pass()
+	p.Reconcile()
 	for i := range 16 {
 		_, err := p.Ctr.Hold(fmt.Sprintf("%st%d/f", in, i))
 		must(t, err)
@@ -463,7 +463,7 @@ func TestManyHeldGrantsAreRevokedWithinTheSameBound(t *testing.T) {
 	// The Pod ends, and with it every holder.
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
-	p.Pass()
+	p.Reconcile()
 	clean(t, n, p)
 	if n.Metric("held") != 0 {
 		t.Errorf("held %v", n.Metric("held"))

@@ -45,9 +45,9 @@ func (b buggy) Unmount(dir *beneath.Dir, name string, lazy bool) error {
 	return b.mortal.Unmount(dir, name, lazy)
 }
 
-func (b buggy) At(dir *beneath.Dir) (mnt.Place, error) {
+func (b buggy) Stat(dir *beneath.Dir) (mnt.DirInfo, error) {
 	b.at("look", dir.Path())
-	return b.mortal.At(dir)
+	return b.mortal.Stat(dir)
 }
 
 // lines is a log that tests read.
@@ -115,7 +115,7 @@ func TestABugThatOneGrantBringsOutIsThatGrantsErrorAlone(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			w.stop, w.metrics = cancel, telemetry.NewRecorder("story", "story")
 			a, err := agent.New(ctx, agent.Config{
-				Claim:  agent.Claim{Path: w.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Bound: 5 * time.Second},
+				Claim:  agent.Claim{Path: w.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Timeout: 5 * time.Second},
 				Policy: w.policy, Root: w.root, Kubelet: w.kubelet, BootID: "boot",
 				Table:     buggy{mortal{Table: w.table, death: w.death, moved: w.moved}, call, &fixed, &hit},
 				Processes: w.cast, API: w.api, Budget: &deadline.Budget{},

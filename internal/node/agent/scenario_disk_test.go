@@ -59,7 +59,7 @@ type paper struct {
 func (p paper) Save(j *journal.Pod) error {
 	return p.disk.write(func() error { return p.Store.Save(j) })
 }
-func (p paper) Try() error { return p.disk.write(p.Store.Try) }
+func (p paper) CheckWritable() error { return p.disk.write(p.Store.CheckWritable) }
 func (p paper) Remove(uid string) error {
 	return p.disk.remove(func() error { return p.Store.Remove(uid) })
 }

@@ -128,16 +128,16 @@ func (c *cast) setBlind(blind, lost bool) {
 // doubt is what the real finder answers beside what it could read. c.mu is held.
 func (c *cast) doubt() error {
 	if c.blind || c.lost {
-		return fmt.Errorf("%w: permission denied", procs.ErrCannotTell)
+		return fmt.Errorf("%w: permission denied", procs.ErrIncomplete)
 	}
 	return nil
 }
 
-// Labelled implements agent.Processes: on no node of a story is SELinux on.
-func (c *cast) Labelled(procs.Process) (bool, error) { return false, nil }
+// HasContainerLabel implements agent.Processes: on no node of a story is SELinux on.
+func (c *cast) HasContainerLabel(procs.Process) (bool, error) { return false, nil }
 
-// Of implements agent.Processes.
-func (c *cast) Of(uid string) ([]procs.Process, error) {
+// List implements agent.Processes.
+func (c *cast) List(uid string) ([]procs.Process, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var found []procs.Process
@@ -149,17 +149,17 @@ func (c *cast) Of(uid string) ([]procs.Process, error) {
 	return found, c.doubt()
 }
 
-// Has implements agent.Processes.
-func (c *cast) Has(uid string) (bool, error) {
-	ps, err := c.Of(uid)
+// HasProcesses implements agent.Processes.
+func (c *cast) HasProcesses(uid string) (bool, error) {
+	ps, err := c.List(uid)
 	if len(ps) > 0 {
 		return true, nil
 	}
 	return false, err
 }
 
-// Known implements agent.Processes. Nothing is, so that every look is a fresh one.
-func (c *cast) Known(string) []procs.Process { return nil }
+// ListCached implements agent.Processes. Nothing is, so that every look is a fresh one.
+func (c *cast) ListCached(string) []procs.Process { return nil }
 
 // Mounts implements agent.Processes.
 func (c *cast) Mounts(p procs.Process) ([]mnt.Mount, error) {
@@ -176,31 +176,31 @@ func (c *cast) Mounts(p procs.Process) ([]mnt.Mount, error) {
 			return a.view.Mounts(), nil
 		}
 	}
-	return nil, fmt.Errorf("mounts of process %d: %w", p.PID, procs.ErrGone)
+	return nil, fmt.Errorf("mounts of process %d: %w", p.PID, procs.ErrExited)
 }
 
-// Using implements agent.Processes.
-func (c *cast) Using(_ context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
+// FindUses implements agent.Processes.
+func (c *cast) FindUses(_ context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var found []procs.Use
 	for _, a := range c.actors {
 		for _, f := range a.open {
 			if slices.Contains(ps, a.Process) && devs[f.mount.Dev] && !shown[f.mount.ID] {
-				found = append(found, procs.Use{PID: a.PID, What: "open file", Dev: f.mount.Dev})
+				found = append(found, procs.Use{PID: a.PID, Description: "open file", Dev: f.mount.Dev})
 			}
 		}
 	}
 	return found, c.doubt()
 }
 
-// WaitEnded implements agent.Processes.
-func (c *cast) WaitEnded(ctx context.Context, uid string) error {
+// WaitPodExit implements agent.Processes.
+func (c *cast) WaitPodExit(ctx context.Context, uid string) error {
 	for {
 		c.mu.Lock()
 		changed := c.changed
 		c.mu.Unlock()
-		if ps, err := c.Of(uid); len(ps) == 0 && err == nil {
+		if ps, err := c.List(uid); len(ps) == 0 && err == nil {
 			return nil
 		}
 		select {

@@ -98,14 +98,14 @@ func (w *world) tellAnswer(uid string) []string {
 		return []string{"no answer"}
 	}
 	head := "answer " + string(st.State)
-	p, _, err := w.api.Confirm(w.t.Context(), plan.Ref{UID: uid})
+	p, _, err := w.api.LivePod(w.t.Context(), plan.Ref{UID: uid})
 	switch {
 	case err != nil:
 	case p.Grant == nil:
 		head += " although nothing is asked"
 	case grant.Decode(*p.Grant).Hash != st.Hash:
 		head += " to another set"
-	case st.Outlived(p.Containers):
+	case st.IsStale(p.Containers):
 		head += " (stale)"
 	}
 	if len(st.Mounted) > 0 {
@@ -121,7 +121,7 @@ func (w *world) tellAnswer(uid string) []string {
 // tellMessage leaves out which process could not be looked into, and why: that is
 // the finder's to say.
 func (w *world) tellMessage(m string) string {
-	doubt := procs.ErrCannotTell.Error()
+	doubt := procs.ErrIncomplete.Error()
 	if before, _, ok := strings.Cut(m, doubt); ok {
 		m = before + doubt
 	}
@@ -200,7 +200,7 @@ func (w *world) tellJournal(uid string) []string {
 	var j journal.Pod
 	w.must(json.Unmarshal(b, &j))
 	lines := []string{j.BootID}
-	for name, base := range map[string]*journal.Base{"tree": j.Tree, "publication": j.Publication} {
+	for name, base := range map[string]*journal.TreeMount{"tree": j.Tree, "publication": j.Publication} {
 		switch {
 		case base == nil:
 		case base.Record == nil:
@@ -213,7 +213,7 @@ func (w *world) tellJournal(uid string) []string {
 		lines = append(lines, fmt.Sprintf("%s %s: %s %s %s", e.Target, e.State, e.Identity.Kind, e.Identity.Source, e.Identity.Mode))
 	}
 	for _, h := range j.Held {
-		lines = append(lines, fmt.Sprintf("%s held: %s", h.Target, h.Why))
+		lines = append(lines, fmt.Sprintf("%s held: %s", h.Target, h.Reason))
 	}
 	slices.Sort(lines)
 	return lines

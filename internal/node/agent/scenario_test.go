@@ -160,9 +160,9 @@ func podCommands() []command {
 			w.newPod(uid, name)
 			if a.has("companion") {
 				w.change(uid, func(p *plan.Pod) {
-					second := p.Uses[0]
+					second := p.VolumeMounts[0]
 					second.Container = "companion"
-					p.Uses = append(p.Uses, second)
+					p.VolumeMounts = append(p.VolumeMounts, second)
 				})
 			}
 			if a.has("disk") {
@@ -178,11 +178,11 @@ func podCommands() []command {
 		quiet("ungrant", func(w *world, a args) { w.change(a.uid(), func(p *plan.Pod) { p.Grant = nil }) }),
 		quiet("meanwhile", func(w *world, a args) {
 			if a.has("deleted") {
-				w.api.Meanwhile(w.api.Delete)
+				w.api.BeforeNextWrite(w.api.Delete)
 				return
 			}
 			text := a.mounts()
-			w.api.Meanwhile(func(uid string) { w.annotate(uid, &text) })
+			w.api.BeforeNextWrite(func(uid string) { w.annotate(uid, &text) })
 		}),
 		quiet("forge", func(w *world, a args) {
 			text := a.d.Input
@@ -191,25 +191,25 @@ func podCommands() []command {
 		quiet("unanswer", func(w *world, a args) { w.change(a.uid(), func(p *plan.Pod) { p.Ready = nil }) }),
 		quiet("terminate", func(w *world, a args) {
 			grace := a.duration(a.value("grace"))
-			w.change(a.uid(), func(p *plan.Pod) { p.Terminating, p.Grace = true, grace })
+			w.change(a.uid(), func(p *plan.Pod) { p.Terminating, p.GracePeriod = true, grace })
 		}),
 		quiet("finish", func(w *world, a args) {
-			w.change(a.uid(), func(p *plan.Pod) { p.Finished, p.Uses[0].ID = true, "" })
+			w.change(a.uid(), func(p *plan.Pod) { p.Finished, p.VolumeMounts[0].ContainerID = true, "" })
 		}),
 		quiet("delete", func(w *world, a args) {
 			w.api.Delete(a.uid())
 			w.queue.event(a.uid())
 		}),
 		quiet("hide", func(w *world, a args) {
-			w.api.Hide(a.uid(), true)
+			w.api.HideFromCache(a.uid(), true)
 			w.queue.event(a.uid())
 		}),
 		quiet("unhide", func(w *world, a args) {
-			w.api.Hide(a.uid(), false)
+			w.api.HideFromCache(a.uid(), false)
 			w.queue.event(a.uid())
 		}),
 		quiet("api", func(w *world, a args) {
-			w.api.Down(map[string]error{"up": nil, "forbidden": agent.ErrForbidden, "down": errors.New("the API server does not answer")}[a.word(0)])
+			w.api.SetError(map[string]error{"up": nil, "forbidden": agent.ErrForbidden, "down": errors.New("the API server does not answer")}[a.word(0)])
 		}),
 	}
 }
@@ -226,7 +226,7 @@ func containerCommands() []command {
 		quiet("sandbox", func(w *world, a args) { w.cast.enter(a.uid(), "sandbox", "", nil) }),
 		quiet("stop", func(w *world, a args) {
 			w.cast.exit(func(x *actor) bool { return x.uid == a.uid() && x.name == a.word(1) })
-			w.change(a.uid(), func(p *plan.Pod) { p.Uses[a.use()].ID = "" })
+			w.change(a.uid(), func(p *plan.Pod) { p.VolumeMounts[a.use()].ContainerID = "" })
 		}),
 		quiet("end", func(w *world, a args) { w.end(a.uid()) }),
 		quiet("await", func(w *world, a args) { w.await(a.uid()) }),
@@ -234,7 +234,7 @@ func containerCommands() []command {
 		quiet("let-go", func(w *world, a args) { w.cast.letGo(w.actor(a.uid()), a.word(1)) }),
 		quiet("pin", func(w *world, a args) {
 			x := w.actor(a.uid())
-			w.cast.enter(a.uid(), "pin", x.Container, x.view.Pin())
+			w.cast.enter(a.uid(), "pin", x.Container, x.view.UnsharePrivate())
 		}),
 		quiet("unpin", func(w *world, a args) {
 			w.cast.exit(func(x *actor) bool { return x.uid == a.uid() && x.name == "pin" })
@@ -258,7 +258,7 @@ func (w *world) await(uid string) {
 	w.t.Helper()
 	for {
 		asked := w.api.Enqueued()
-		if w.api.Queued(uid) {
+		if w.api.TakeQueued(uid) {
 			w.queue.event(uid)
 			return
 		}
@@ -296,7 +296,7 @@ func nodeCommands() []command {
 				w.makeVolume(uid)
 				return nil
 			}
-			if err := w.table.Umount(w.volume(uid), false); err != nil {
+			if err := w.table.ExternalUnmount(w.volume(uid), false); err != nil {
 				return []string{w.paths(err.Error())}
 			}
 			return nil
@@ -325,7 +325,7 @@ func nodeCommands() []command {
 		}),
 		quiet("umount", func(w *world, a args) {
 			place := w.place(a.word(0))
-			w.must(w.table.Umount(place, a.has("lazy")))
+			w.must(w.table.ExternalUnmount(place, a.has("lazy")))
 			w.moved(place)
 		}),
 		quiet("advance", func(w *world, a args) { w.clock.Step(a.duration(a.word(0))) }),
@@ -383,8 +383,8 @@ const tooManyPasses = 5000
 func (w *world) run(d time.Duration, sweeping bool) []string {
 	w.t.Helper()
 	var lines []string
-	begin, answers, passes := w.clock.Now(), w.api.Answers(), 0
-	end, sweep := begin.Add(d), begin.Add(agent.SweepInterval)
+	begin, answers, passes := w.clock.Now(), w.api.StatusWrites(), 0
+	end, sweep := begin.Add(d), begin.Add(agent.ResyncInterval)
 	tell := func(news []string) {
 		for _, l := range news {
 			lines = append(lines, fmt.Sprintf("+%v %s", w.clock.Since(begin).Round(time.Millisecond), l))
@@ -396,12 +396,12 @@ func (w *world) run(d time.Duration, sweeping bool) []string {
 			w.clock.SetTime(sweep)
 			w.sweep()
 			tell(w.tellNews())
-			sweep = sweep.Add(agent.SweepInterval)
+			sweep = sweep.Add(agent.ResyncInterval)
 			continue
 		}
 		if !ok || at.After(end) {
 			w.clock.SetTime(end)
-			return append(lines, fmt.Sprintf("%d passes, %d answers written", passes, w.api.Answers()-answers))
+			return append(lines, fmt.Sprintf("%d passes, %d answers written", passes, w.api.StatusWrites()-answers))
 		}
 		if at.After(w.clock.Now()) {
 			w.clock.SetTime(at)
@@ -439,6 +439,6 @@ func questions() []command {
 		{"readyz", func(w *world, _ args) []string { return []string{cmp.Or(w.paths(w.agent.Fault()), "ready")} }},
 		{"log", func(w *world, _ args) []string { return orNothing(w.log.take(w.paths)) }},
 		{"audit", func(w *world, _ args) []string { return w.tellAudit() }},
-		{"patches", func(w *world, _ args) []string { return []string{strconv.Itoa(w.api.Answers())} }},
+		{"patches", func(w *world, _ args) []string { return []string{strconv.Itoa(w.api.StatusWrites())} }},
 	}
 }

@@ -133,7 +133,7 @@ func (w *world) startAgent() {
 	w.must(err)
 	a, err := agent.New(ctx, agent.Config{
 		Journal: paper{store, &w.disk},
-		Claim:   agent.Claim{Path: w.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Bound: 5 * time.Second},
+		Claim:   agent.Claim{Path: w.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Timeout: 5 * time.Second},
 		Policy:  w.policy, Root: w.root, Kubelet: w.kubelet, BootID: fmt.Sprintf("boot-%d", w.boots),
 		Table: mortal{Table: w.table, death: w.death, moved: w.moved}, Processes: w.cast, API: w.api, Budget: &deadline.Budget{},
 		Metrics: w.metrics, Clock: w.clock, Log: slog.New(&w.log), AuditLog: slog.New(slog.NewJSONHandler(&w.audit, nil)),
@@ -174,8 +174,8 @@ func (w *world) newPod(uid, name string) {
 	w.pods[uid] = true
 	w.api.Put(plan.Pod{
 		UID: uid, Namespace: "sandboxes", Name: name, Node: agenttest.NodeName, HostUsers: true,
-		Volume: &plan.Volume{Memory: true},
-		Uses:   []plan.Use{{Container: "runtime", Path: mnttest.MountPath, HostToContainer: true}},
+		Volume:       &plan.Volume{Memory: true},
+		VolumeMounts: []plan.VolumeMount{{Container: "runtime", Path: mnttest.MountPath, HostToContainer: true}},
 	})
 	w.queue.event(uid)
 }
@@ -183,15 +183,15 @@ func (w *world) newPod(uid, name string) {
 // change edits a Pod in the API, and the watch tells.
 func (w *world) change(uid string, edit func(p *plan.Pod)) {
 	w.t.Helper()
-	if _, ok, err := w.api.Confirm(w.t.Context(), plan.Ref{UID: uid}); err == nil && !ok {
+	if _, ok, err := w.api.LivePod(w.t.Context(), plan.Ref{UID: uid}); err == nil && !ok {
 		w.t.Fatalf("there is no Pod %s in this story", uid)
 	}
-	w.api.Change(uid, func(p *plan.Pod) {
+	w.api.Update(uid, func(p *plan.Pod) {
 		edit(p)
 		p.Containers = nil
-		for _, u := range p.Uses {
-			if u.ID != "" {
-				p.Containers = append(p.Containers, u.ID)
+		for _, u := range p.VolumeMounts {
+			if u.ContainerID != "" {
+				p.Containers = append(p.Containers, u.ContainerID)
 			}
 		}
 		if p.Containers == nil {
@@ -212,11 +212,11 @@ func (w *world) makeVolume(uid string) {
 func (w *world) start(uid, name string, use int, isolated bool) {
 	view := w.table.Container
 	if isolated {
-		view = w.table.Isolated
+		view = w.table.IsolatedContainer
 	}
 	id := uid + "/" + name
 	w.cast.enter(uid, name, id, view(w.volume(uid)))
-	w.change(uid, func(p *plan.Pod) { p.Uses[use].ID = id })
+	w.change(uid, func(p *plan.Pod) { p.VolumeMounts[use].ContainerID = id })
 }
 
 // end ends all of the Pod's processes.
@@ -240,7 +240,7 @@ func (w *world) sweep() {
 	w.t.Helper()
 	w.api.sweeping.Store(true)
 	defer w.api.sweeping.Store(false)
-	w.must(w.agent.Sweep(w.t.Context()))
+	w.must(w.agent.Resync(w.t.Context()))
 }
 
 // queue decides when there is a pass, as the agent's controller does: at once
@@ -323,11 +323,11 @@ type storyAPI struct {
 	sweeping atomic.Bool
 }
 
-// Answer implements agent.API.
-func (a *storyAPI) Answer(ctx context.Context, pod plan.Pod, ready *string) error {
+// WriteStatus implements agent.API.
+func (a *storyAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
 	return a.w.death.at("answer", func() error {
 		a.judge(pod, ready)
-		if err := a.API.Answer(ctx, pod, ready); err != nil {
+		if err := a.API.WriteStatus(ctx, pod, ready); err != nil {
 			return err
 		}
 		a.mu.Lock()

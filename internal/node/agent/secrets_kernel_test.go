@@ -26,18 +26,18 @@ type secrets struct {
 	err error
 }
 
-func (s *secrets) Secret(_ context.Context, namespace, name string) (secret.Stored, error) {
+func (s *secrets) Secret(_ context.Context, namespace, name string) (secret.Object, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	uid, ok := s.has[name]
 	switch {
 	case s.err != nil:
-		return secret.Stored{}, s.err
+		return secret.Object{}, s.err
 	case !ok || namespace != "sandboxes":
-		return secret.Stored{}, secret.ErrNotFound
+		return secret.Object{}, secret.ErrNotFound
 	}
-	return secret.Stored{
-		Owners: []secret.Owner{{APIVersion: "v1", Kind: "Pod", UID: uid}},
+	return secret.Object{
+		Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: uid}},
 		Data:   secret.NewData(map[string][]byte{"token": []byte(secretCanary)}),
 	}, nil
 }
@@ -80,7 +80,7 @@ func TestASecretIsLookedAtBeforeAnythingIsMadeAndItsValueIsShownNowhere(t *testi
 	api.set("mine", p.UID, nil)
 	api.set("theirs", "another", nil)
 	p.Grant(withSecret(home("h/mine", "mine"), "mine"), withSecret(home("h/theirs", "theirs"), "theirs"), withSecret(home("h/none", "none"), "none"))
-	st := p.MustAnswer(grant.StateDegraded, []string{"mine"}, codes("theirs", "SECRET_REFUSED", "none", "SECRET_REFUSED"))
+	st := p.MustReport(grant.StateDegraded, []string{"mine"}, codes("theirs", "SECRET_REFUSED", "none", "SECRET_REFUSED"))
 	if !strings.Contains(st.Messages["theirs"], "does not belong") || !strings.Contains(st.Messages["none"], "does not exist") {
 		t.Errorf("it says %v", st.Messages)
 	}
@@ -90,14 +90,14 @@ func TestASecretIsLookedAtBeforeAnythingIsMadeAndItsValueIsShownNowhere(t *testi
 	texts := map[string]string{"the answer": st.Encode()}
 	api.set("", "", secret.ErrForbidden)
 	p.Grant(withSecret(home("h/mine", "mine"), "mine"), withSecret(home("h/late", "late"), "mine"))
-	st = p.MustAnswer(grant.StateDegraded, []string{"mine"}, codes("late", "SECRET_REFUSED"))
+	st = p.MustReport(grant.StateDegraded, []string{"mine"}, codes("late", "SECRET_REFUSED"))
 	texts["a refusal"] = st.Encode()
 	api.set("", "", errors.New("connection refused"))
 	p.Grant(withSecret(home("h/mine", "mine"), "mine"), withSecret(home("h/late", "late"), "mine"))
-	p.MustAnswer(grant.StateDegraded, []string{"mine"}, codes("late", "MOUNT_FAILED"))
+	p.MustReport(grant.StateDegraded, []string{"mine"}, codes("late", "MOUNT_FAILED"))
 	api.set("theirs", p.UID, nil)
 	p.Grant(withSecret(home("h/theirs", "theirs"), "theirs"))
-	p.MustAnswer(grant.StateReady, []string{"theirs"}, codes())
+	p.MustReport(grant.StateReady, []string{"theirs"}, codes())
 
 	views, err := json.Marshal(n.Agent.Views())
 	must(t, err)

@@ -61,7 +61,7 @@ func (p *pass) serve(ctx context.Context) (time.Duration, error) {
 	if err := p.rebuild(ctx); err != nil {
 		return p.conclude(ctx, err)
 	}
-	steps := plan.Diff(p.j.Standing(), p.plan)
+	steps := plan.Diff(p.j.ActualMounts(), p.plan)
 	// Always, and before anything that could end the pass.
 	stuck := p.revokeAll(ctx, steps.Revoke)
 	again, err := p.conclude(ctx, p.provide(ctx, steps))
@@ -71,7 +71,7 @@ func (p *pass) serve(ctx context.Context) (time.Duration, error) {
 // rebuild takes down a tree that is not as this agent makes it, with all that
 // stands in it: no grant in it could be trusted to arrive.
 func (p *pass) rebuild(ctx context.Context) error {
-	if p.j.Tree == nil || !p.j.Tree.Unsound {
+	if p.j.Tree == nil || !p.j.Tree.Invalid {
 		return nil
 	}
 	p.Log.Warn("the Pod's tree is not sound: it is made anew", "pod", p.j.Ref())
@@ -115,12 +115,12 @@ func (p *pass) provide(ctx context.Context, steps plan.Steps) (err error) {
 // cap counts what is to be mounted from then on.
 func (p *pass) refuseWhole(steps plan.Steps) *grant.Refusal {
 	others := p.reserve(len(p.j.Mounts) + len(steps.Grant))
-	refusal := p.plan.Whole
+	refusal := p.plan.SetRefusal
 	if reason := p.pod.Unsupported(p.Policy); reason != "" && len(p.plan.Mounts) > 0 {
 		refusal = &grant.Refusal{Key: grant.WholeSet, Code: grant.CodePodUnsupported, Message: reason}
 	}
 	if refusal == nil {
-		refusal = p.plan.Cap(steps, others, p.Policy)
+		refusal = p.plan.CheckLimits(steps, others, p.Policy)
 	}
 	if fault := p.refuses(); refusal == nil && fault != "" && len(steps.Grant) > 0 {
 		refusal = &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeMountFailed, Message: fault}
@@ -148,7 +148,7 @@ func (p *pass) findDead(ctx context.Context) error {
 		if !isProcess(e) || e.State != journal.Mounted || e.Record == nil {
 			continue
 		}
-		err := p.userspace.Fault(e.Record.Dev)
+		err := p.userspace.Health(e.Record.Dev)
 		unknown := errors.Is(err, delivery.ErrNotRecovered) || errors.Is(err, delivery.ErrNotAdopted)
 		if unknown && p.Clock.Since(p.since) < patience {
 			return notYet("%s", err)
@@ -227,7 +227,7 @@ func (p *pass) addFailures() {
 		p.failed.add(target, grant.CodeMountDead, why)
 	}
 	for target, f := range p.failures {
-		if f.code.Passes() { // only reported after its timeout
+		if f.code.Transient() { // only reported after its timeout
 			f.code = grant.CodeMountFailed
 		}
 		p.failed.add(target, f.code, f.message)
@@ -262,7 +262,7 @@ func (p *pass) again(soon bool) (again time.Duration) {
 	for target := range p.dead {
 		e := p.j.Find(target)
 		_, failed := p.failures[target]
-		if e != nil && isProcess(*e) && p.jobs[target] == nil && !failed && p.userspace.Ended(e.Record.Dev) {
+		if e != nil && isProcess(*e) && p.jobs[target] == nil && !failed && p.userspace.HasExited(e.Record.Dev) {
 			sooner(renewPause - now.Sub(p.renewed[target]))
 		}
 	}

@@ -17,8 +17,8 @@ import (
 const (
 	DefaultMaxPerPod  = 32
 	DefaultMaxPerNode = 512
-	// DefaultBound is how long the claim may take to answer.
-	DefaultBound = 5 * time.Second
+	// DefaultStorageTimeout is how long the claim may take to answer.
+	DefaultStorageTimeout = 5 * time.Second
 )
 
 // DefaultPolicy is the policy of a node that nobody has configured. It serves
@@ -27,24 +27,24 @@ func DefaultPolicy(node string) plan.Policy {
 	pol := plan.Policy{
 		Node: node, MaxPerPod: DefaultMaxPerPod, MaxPerNode: DefaultMaxPerNode,
 		VolumeName: grant.DefaultVolumeName, SandboxedRuntimes: grant.DefaultSandboxedRuntimes(),
-		Serves: make(map[grant.Kind]bool),
+		EnabledKinds: make(map[grant.Kind]bool),
 	}
 	for _, k := range grant.Kinds() {
-		pol.Serves[k.Kind] = k.OnClaim()
+		pol.EnabledKinds[k.Kind] = k.OnClaim()
 	}
 	return pol
 }
 
 // Claim is the shared filesystem claim on this node.
 type Claim struct {
-	Path  string        // "": there is none
-	Owner beneath.Owner // of the folders that are made
-	Bound time.Duration // how long it may take to answer
+	Path    string        // "": there is none
+	Owner   beneath.Owner // of the folders that are made
+	Timeout time.Duration // how long it may take to answer
 }
 
 // way is one way to make mounts, with what the agent has to know of it.
 type way struct {
-	delivery.Maker
+	delivery.Mounter
 	// asks asks the storage of a standing mount whether it answers: proof has the questions.
 	asks func(root *beneath.Dir) error
 	// shares says what a standing mount hangs together with, nil: with nothing.
@@ -60,36 +60,36 @@ type way struct {
 // new kind that is delivered like another is none. Each is there also where it serves
 // nothing: what stands from before can be asked and released.
 func (a *Agent) makeWays() {
-	bound := cmp.Or(a.Claim.Bound, DefaultBound)
+	bound := cmp.Or(a.Claim.Timeout, DefaultStorageTimeout)
 	a.claim = &delivery.Bind{
-		Table: a.Table, Claim: a.Claim.Path, Owner: a.Claim.Owner, Bound: a.Claim.Bound, Keys: a.Keys, Budget: a.Budget,
+		Table: a.Table, Claim: a.Claim.Path, Owner: a.Claim.Owner, Timeout: a.Claim.Timeout, BudgetKeys: a.Keys, Budget: a.Budget,
 	}
 	a.contents = &delivery.Materialize{Table: a.Table}
 	a.userspace = &delivery.Process{
-		Table: a.Table, Supervisor: a.Supervisor, Runners: a.Runners, Bound: processBound, Budget: a.Budget, Log: a.Log, Life: a.life,
-		News: func(uid string) { a.API.Enqueue(uid) }, Lost: a.tellLost,
+		Table: a.Table, Supervisor: a.Supervisor, Runners: a.Runners, StartTimeout: processBound, Budget: a.Budget, Log: a.Log, Lifetime: a.life,
+		OnChange: func(uid string) { a.API.Enqueue(uid) }, OnDataLoss: a.tellLost,
 	}
 	a.ways = map[grant.Delivery]way{
-		grant.DeliveryBind: {Maker: a.claim, asks: mountcheck.Reads, shares: itsFilesystem, doing: "the shared volume has not answered yet"},
+		grant.DeliveryBind: {Mounter: a.claim, asks: mountcheck.ReadDir, shares: itsFilesystem, doing: "the shared volume has not answered yet"},
 		grant.DeliveryFilesystem: {
-			Maker: &delivery.Filesystem{Table: a.Table, NFS: a.NFS, Bound: bound, Budget: a.Budget}, asks: mountcheck.Asks, shares: itsServer,
+			Mounter: &delivery.Filesystem{Table: a.Table, NFS: a.NFS, Timeout: bound, Budget: a.Budget}, asks: mountcheck.Stat, shares: itsServer,
 			doing: "the server has not answered yet",
 		},
 		grant.DeliveryMaterialize: {
-			Maker: a.contents, asks: mountcheck.Reads, shares: itsFilesystem, doing: "the repository is being fetched", takesLong: true,
+			Mounter: a.contents, asks: mountcheck.ReadDir, shares: itsFilesystem, doing: "the repository is being fetched", takesLong: true,
 		},
 		grant.DeliveryProcess: {
-			Maker: a.userspace, asks: mountcheck.AsksServer, cut: true,
+			Mounter: a.userspace, asks: mountcheck.Statfs, cut: true,
 			doing: "the filesystem's process is being started, and has not answered yet", takesLong: true,
 		},
 	}
 }
 
 func itsFilesystem(e journal.Entry) []deadline.Key {
-	return []deadline.Key{mountcheck.Filesystem(e.Record.Dev)}
+	return []deadline.Key{mountcheck.FilesystemKey(e.Record.Dev)}
 }
 
-func itsServer(e journal.Entry) []deadline.Key { return delivery.Server(e.Identity.Source) }
+func itsServer(e journal.Entry) []deadline.Key { return delivery.ServerKeys(e.Identity.Source) }
 
 // wayOf is how an entry of the journal was made. One that this agent does not know, of a
 // newer one or of a damaged record, is taken away like a bind.

@@ -23,8 +23,8 @@ import (
 func TestTheStepsAreTakenInOrderAndOneBadGrantNeverCostsAGoodOne(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Home("datasets/mnist", 0o755, "train")
-	n.Home("datasets", 0o755, "file")
+	n.MakeClaimDir("datasets/mnist", 0o755, "train")
+	n.MakeClaimDir("datasets", 0o755, "file")
 	must(t, os.Symlink("datasets/mnist", filepath.Join(n.Claim, "link")))
 	must(t, os.Symlink("/etc", filepath.Join(n.Claim, "out")))
 	p := n.RunningPod("pod")
@@ -56,7 +56,7 @@ func TestTheStepsAreTakenInOrderAndOneBadGrantNeverCostsAGoodOne(t *testing.T) {
 		entry(`"kind":"files","source":"home/users/u3","target":"exec","mode":"rw","allow_exec":"yes"`),
 		`"text"`,
 	))
-	st := p.MustAnswer(grant.StateDegraded, []string{"good", "mnist"}, codes(
+	st := p.MustReport(grant.StateDegraded, []string{"good", "mnist"}, codes(
 		"smb", "UNSUPPORTED_KIND",
 		"nfs-source", "INVALID_SOURCE", "git-source", "INVALID_SOURCE", "dots", "INVALID_SOURCE",
 		"nfs", "UNSUPPORTED_KIND", "git", "UNSUPPORTED_KIND",
@@ -94,26 +94,26 @@ func TestADatasetThatAppearsIsMountedByItself(t *testing.T) {
 	n.Restart()
 	p := n.RunningPod("pod")
 	p.Grant(dataset("datasets/late", "late"))
-	p.MustAnswer(grant.StateFailed, nil, codes("late", "MOUNT_FAILED"))
-	again := p.Pass()
-	if again <= 0 || n.API.Answers() != 1 {
-		t.Fatalf("a pass again after %s, %d answers", again, n.API.Answers())
+	p.MustReport(grant.StateFailed, nil, codes("late", "MOUNT_FAILED"))
+	again := p.Reconcile()
+	if again <= 0 || n.API.StatusWrites() != 1 {
+		t.Fatalf("a pass again after %s, %d answers", again, n.API.StatusWrites())
 	}
-	n.Home("datasets/late", 0o755, "f")
+	n.MakeClaimDir("datasets/late", 0o755, "f")
 	// Not yet due: an event, which every answer causes, does not hurry it.
-	p.MustAnswer(grant.StateFailed, nil, codes("late", "MOUNT_FAILED"))
+	p.MustReport(grant.StateFailed, nil, codes("late", "MOUNT_FAILED"))
 	clock.Step(again)
-	p.MustAnswer(grant.StateReady, []string{"late"}, nil)
+	p.MustReport(grant.StateReady, []string{"late"}, nil)
 }
 
 func TestAFolderThatIsMadeIsTheUsersAndOneThatExistsIsLeftAlone(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	dir := n.Home("home/users/old", 0o700, "f")
+	dir := n.MakeClaimDir("home/users/old", 0o700, "f")
 	must(t, os.Chown(dir, 4321, 8765))
 	p := n.RunningPod("pod")
 	p.Grant(home("home/users/old", "old"), home("home/teams/new/sub", "new"))
-	p.MustAnswer(grant.StateReady, []string{"new", "old"}, nil)
+	p.MustReport(grant.StateReady, []string{"new", "old"}, nil)
 	for rel, want := range map[string]unix.Stat_t{
 		"home/users/old":     {Uid: 4321, Gid: 8765, Mode: unix.S_IFDIR | 0o700},
 		"home/users":         {Uid: 0, Gid: 0, Mode: unix.S_IFDIR | 0o755},
@@ -136,11 +136,11 @@ func TestTooManyMountsRefuseTheNewSetAndTakeNothingThatStands(t *testing.T) {
 	n.Restart()
 	p := n.RunningPod("pod")
 	p.Grant(home("h/1", "t1"), home("h/2", "t2"), home("h/3", "t3"))
-	p.MustAnswer(grant.StateReady, []string{"t1", "t2", "t3"}, nil)
+	p.MustReport(grant.StateReady, []string{"t1", "t2", "t3"}, nil)
 
 	// What is no longer asked goes before the cap is looked at.
 	p.Grant(home("h/2", "t2"), home("h/3", "t3"), home("h/4", "t4"), home("h/5", "t5"))
-	p.MustAnswer(grant.StateFailed, []string{"t2", "t3"}, codes("*", "TOO_MANY_MOUNTS"))
+	p.MustReport(grant.StateFailed, []string{"t2", "t3"}, codes("*", "TOO_MANY_MOUNTS"))
 	absent(t, filepath.Join(n.Claim, "h/4"))
 	if seen := seenBy(t, p.Ctr); len(seen) != 2 {
 		t.Errorf("the sandbox sees %v", seen)
@@ -149,16 +149,16 @@ func TestTooManyMountsRefuseTheNewSetAndTakeNothingThatStands(t *testing.T) {
 	// Per node: two stand, and three is the most that a second Pod can have.
 	q := n.RunningPod("other")
 	q.Grant(home("h/1", "t1"), home("h/2", "t2"), home("h/3", "t3"))
-	q.MustAnswer(grant.StateReady, []string{"t1", "t2", "t3"}, nil)
+	q.MustReport(grant.StateReady, []string{"t1", "t2", "t3"}, nil)
 	r := n.RunningPod("third")
 	r.Grant(home("h/6", "t"))
-	r.MustAnswer(grant.StateFailed, nil, codes("*", "TOO_MANY_MOUNTS"))
+	r.MustReport(grant.StateFailed, nil, codes("*", "TOO_MANY_MOUNTS"))
 	absent(t, filepath.Join(n.Claim, "h/6"))
 
 	// Room is made, and the third gets what it asked for without being touched.
 	q.Annotate(nil)
-	q.Pass()
-	r.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	q.Reconcile()
+	r.MustReport(grant.StateReady, []string{"t"}, nil)
 
 	// More than a thousand entries are not even looked at; what stands stays.
 	many := make([]string, grant.MaxEntries+1)
@@ -166,7 +166,7 @@ func TestTooManyMountsRefuseTheNewSetAndTakeNothingThatStands(t *testing.T) {
 		many[i] = `{}`
 	}
 	p.Annotate(annotation("feedfeedfeedfeed", many...))
-	if st := p.MustAnswer(grant.StateFailed, []string{"t2", "t3"}, codes("*", "TOO_MANY_MOUNTS")); st.Hash != "feedfeedfeedfeed" {
+	if st := p.MustReport(grant.StateFailed, []string{"t2", "t3"}, codes("*", "TOO_MANY_MOUNTS")); st.Hash != "feedfeedfeedfeed" {
 		t.Errorf("hash %q", st.Hash)
 	}
 	must(t, p.Ctr.WriteFile(in+"t2/f", nil, 0o644))
@@ -177,42 +177,44 @@ func TestACapThatWasLoweredTakesNothingThatStands(t *testing.T) {
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	p.Grant(home("h/1", "t1"), home("h/2", "t2"))
-	p.MustAnswer(grant.StateReady, []string{"t1", "t2"}, nil)
+	p.MustReport(grant.StateReady, []string{"t1", "t2"}, nil)
 	n.Policy.MaxPerPod, n.Policy.MaxPerNode = 1, 1
 	n.Restart()
-	p.MustAnswer(grant.StateReady, []string{"t1", "t2"}, nil)
+	p.MustReport(grant.StateReady, []string{"t1", "t2"}, nil)
 	p.Grant(home("h/2", "t2"))
-	p.MustAnswer(grant.StateReady, []string{"t2"}, nil)
+	p.MustReport(grant.StateReady, []string{"t2"}, nil)
 }
 
 func TestPodsThatCannotReceiveMountsAreToldAtOnce(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	for name, shape := range map[string]func(p *plan.Pod){
-		"no volume":       func(p *plan.Pod) { p.Volume = nil },
-		"disk-backed":     func(p *plan.Pod) { p.Volume = &plan.Volume{} },
-		"sub-path":        func(p *plan.Pod) { p.Uses[0].SubPath = true },
-		"no propagation":  func(p *plan.Pod) { p.Uses[0].HostToContainer = false },
-		"nobody uses it":  func(p *plan.Pod) { p.Uses = nil },
-		"init only":       func(p *plan.Pod) { p.Uses[0].Init = true },
-		"second without":  func(p *plan.Pod) { p.Uses = append(p.Uses, plan.Use{Container: "c", Path: "/data"}) },
+		"no volume":      func(p *plan.Pod) { p.Volume = nil },
+		"disk-backed":    func(p *plan.Pod) { p.Volume = &plan.Volume{} },
+		"sub-path":       func(p *plan.Pod) { p.VolumeMounts[0].SubPath = true },
+		"no propagation": func(p *plan.Pod) { p.VolumeMounts[0].HostToContainer = false },
+		"nobody uses it": func(p *plan.Pod) { p.VolumeMounts = nil },
+		"init only":      func(p *plan.Pod) { p.VolumeMounts[0].Init = true },
+		"second without": func(p *plan.Pod) {
+			p.VolumeMounts = append(p.VolumeMounts, plan.VolumeMount{Container: "c", Path: "/data"})
+		},
 		"user namespace":  func(p *plan.Pod) { p.HostUsers = false },
 		"Kata":            func(p *plan.Pod) { p.RuntimeClass = "kata-qemu" },
 		"mirror of a Pod": func(p *plan.Pod) { p.Mirror = true },
 	} {
 		// No process and no volume is there: the answer needs neither.
 		p := n.NewPod(strings.ReplaceAll(strings.ToLower(name), " ", "-"))
-		n.API.Change(p.UID, shape)
+		n.API.Update(p.UID, shape)
 		p.Grant(home("h/never", "t"))
-		st := p.MustAnswer(grant.StateFailed, nil, codes("*", "POD_UNSUPPORTED"))
+		st := p.MustReport(grant.StateFailed, nil, codes("*", "POD_UNSUPPORTED"))
 		if st.Messages["*"] == "" || st.Hash == "" {
 			t.Errorf("%s: %+v", name, st)
 		}
 		p.Grant()
-		p.MustAnswer(grant.StateReady, nil, nil) // it has what it asks for: nothing
+		p.MustReport(grant.StateReady, nil, nil) // it has what it asks for: nothing
 	}
 	absent(t, filepath.Join(n.Claim, "h"))
-	if left := n.Left(); len(left) != 0 {
+	if left := n.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
 }
@@ -221,7 +223,7 @@ func TestPodsThatCannotReceiveMountsAreToldAtOnce(t *testing.T) {
 // SELinux.
 type relabelling struct{ agent.Processes }
 
-func (relabelling) Labelled(procs.Process) (bool, error) { return true, nil }
+func (relabelling) HasContainerLabel(procs.Process) (bool, error) { return true, nil }
 
 func TestOnANodeWithSELinuxOnlyARuntimeThatRelabelsIsRefused(t *testing.T) {
 	t.Parallel()
@@ -230,20 +232,20 @@ func TestOnANodeWithSELinuxOnlyARuntimeThatRelabelsIsRefused(t *testing.T) {
 	n.Restart()
 	p := n.RunningPod("unlabelled")
 	p.Grant(home("h/1", "t"))
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
 
 	n.Processes = relabelling{n.Processes}
 	n.Restart()
 	p = n.RunningPod("labelled")
 	id := p.Ctr.ID()
 	// Before kubelet says that a container runs, its process may be the runtime's own.
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Uses[0].ID = "" })
+	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = "" })
 	p.Grant(home("h/never", "t"))
-	if p.Pass(); p.Status() != nil {
+	if p.Reconcile(); p.Status() != nil {
 		t.Errorf("answered before a container runs: %+v", p.Status())
 	}
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Uses[0].ID = id })
-	st := p.MustAnswer(grant.StateFailed, nil, codes("*", "POD_UNSUPPORTED"))
+	n.API.Update(p.UID, func(p *plan.Pod) { p.VolumeMounts[0].ContainerID = id })
+	st := p.MustReport(grant.StateFailed, nil, codes("*", "POD_UNSUPPORTED"))
 	if !strings.Contains(st.Messages["*"], "relabels volumes for SELinux") || !strings.Contains(st.Messages["*"], "enable_selinux = false") {
 		t.Errorf("the message: %s", st.Messages["*"])
 	}
@@ -260,7 +262,7 @@ func TestAVolumeThatIsLateIsReportedAfterAMinuteAndNotBefore(t *testing.T) {
 	p.Grant(home("h/1", "t"))
 	look := func(want bool) {
 		t.Helper()
-		if again := p.Pass(); again <= 0 || again > time.Second {
+		if again := p.Reconcile(); again <= 0 || again > time.Second {
 			t.Fatalf("a pass again after %s", again)
 		}
 		if (p.Status() != nil) != want {
@@ -277,15 +279,15 @@ func TestAVolumeThatIsLateIsReportedAfterAMinuteAndNotBefore(t *testing.T) {
 	look(false)
 	clock.Step(time.Second)
 	look(true)
-	p.MustHave(grant.StateFailed, nil, codes("*", "NOT_READY"))
+	p.MustHaveStatus(grant.StateFailed, nil, codes("*", "NOT_READY"))
 	absent(t, filepath.Join(n.Claim, "h"))
 	// It comes after all. A mount that no container has seen is not ready.
 	must(t, p.SetUpVolume(false))
-	p.MustAnswer(grant.StateFailed, []string{"t"}, codes("*", "NOT_READY"))
+	p.MustReport(grant.StateFailed, []string{"t"}, codes("*", "NOT_READY"))
 	p.Start(simnode.ContainerOptions{})
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
-	if n.API.Answers() != 3 {
-		t.Errorf("%d answers", n.API.Answers())
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
+	if n.API.StatusWrites() != 3 {
+		t.Errorf("%d answers", n.API.StatusWrites())
 	}
 }
 
@@ -298,7 +300,7 @@ func TestAVolumeOnDiskIsNeverPublishedOn(t *testing.T) {
 	must(t, p.SetUpVolume(true))
 	p.Start(simnode.ContainerOptions{})
 	p.Grant(home("h/1", "t"))
-	p.Pass()
+	p.Reconcile()
 	if st := p.Status(); st != nil {
 		t.Errorf("answered %+v", st)
 	}
@@ -315,11 +317,11 @@ func TestAGrantThatTheContainerDoesNotSeeIsNotReady(t *testing.T) {
 	must(t, p.SetUpVolume(false))
 	p.Start(simnode.ContainerOptions{Private: true})
 	p.Grant(home("h/1", "t"))
-	p.MustAnswer(grant.StateFailed, nil, codes("t", "MOUNT_FAILED"))
+	p.MustReport(grant.StateFailed, nil, codes("t", "MOUNT_FAILED"))
 	// The container is made anew, as it should have been.
 	must(t, p.Ctr.Stop())
 	p.Start(simnode.ContainerOptions{})
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
 }
 
 func TestANodeWithAPrivateKubeletDirectorySaysSo(t *testing.T) {
@@ -330,7 +332,7 @@ func TestANodeWithAPrivateKubeletDirectorySaysSo(t *testing.T) {
 	}
 	p := n.RunningPod("pod")
 	p.Grant(home("h/1", "t"))
-	st := p.MustAnswer(grant.StateFailed, nil, codes("*", "MOUNT_FAILED"))
+	st := p.MustReport(grant.StateFailed, nil, codes("*", "MOUNT_FAILED"))
 	if st.Messages["*"] != n.Agent.Fault() {
 		t.Errorf("the message is %q", st.Messages["*"])
 	}
@@ -348,24 +350,24 @@ func TestANodeWhoseKubeletKeepsItsPodsElsewhereSaysSoUntilTheyAreThere(t *testin
 	}
 	p := n.NewPod("pod")
 	p.Grant(home("h/1", "t"))
-	st := p.MustAnswer(grant.StateFailed, nil, codes("*", "MOUNT_FAILED"))
+	st := p.MustReport(grant.StateFailed, nil, codes("*", "MOUNT_FAILED"))
 	if st.Messages["*"] != n.Agent.Fault() {
 		t.Errorf("the message is %q", st.Messages["*"])
 	}
 	absent(t, filepath.Join(n.Claim, "h"))
 	// A file of that name is no folder either.
 	must(t, os.WriteFile(pods, nil, 0o644))
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	if n.Agent.Fault() == "" {
 		t.Error("a file is taken for kubelet's folder")
 	}
 	must(t, os.Remove(pods))
 	// kubelet of a fresh node makes it a moment later.
 	must(t, os.Rename(pods+"-elsewhere", pods))
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	must(t, p.SetUpVolume(false))
 	p.Start(simnode.ContainerOptions{})
-	p.MustAnswer(grant.StateReady, []string{"t"}, nil)
+	p.MustReport(grant.StateReady, []string{"t"}, nil)
 }
 
 func TestNothingIsMadeOnABareClaimDirectoryAndGrantsSucceedOnceItIsMounted(t *testing.T) {
@@ -373,16 +375,16 @@ func TestNothingIsMadeOnABareClaimDirectoryAndGrantsSucceedOnceItIsMounted(t *te
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	p.Grant(home("h/1", "t1"))
-	p.MustAnswer(grant.StateReady, []string{"t1"}, nil)
+	p.MustReport(grant.StateReady, []string{"t1"}, nil)
 	// The claim goes while the agent runs: the next grants meet the bare folder.
 	must(t, unix.Unmount(n.Claim, unix.MNT_DETACH))
 	p.Grant(home("h/1", "t1"), home("h/2", "t2"))
-	p.MustAnswer(grant.StateDegraded, []string{"t1"}, codes("t2", "MOUNT_FAILED"))
+	p.MustReport(grant.StateDegraded, []string{"t1"}, codes("t2", "MOUNT_FAILED"))
 	absent(t, filepath.Join(n.Claim, "h"))
 	// A new agent knows it before it tries, and other kinds would be served.
 	n.Restart()
 	p.Grant(home("h/1", "t1"), home("h/3", "t3"))
-	p.MustAnswer(grant.StateDegraded, []string{"t1"}, codes("t3", "MOUNT_FAILED"))
+	p.MustReport(grant.StateDegraded, []string{"t1"}, codes("t3", "MOUNT_FAILED"))
 	if fault := n.Agent.Fault(); !strings.Contains(fault, "the shared claim is not mounted") {
 		t.Errorf("the fault is %q", fault)
 	}
@@ -391,8 +393,8 @@ func TestNothingIsMadeOnABareClaimDirectoryAndGrantsSucceedOnceItIsMounted(t *te
 		t.Errorf("on the bare folder: %v, %v", entries, err)
 	}
 	must(t, unix.Mount("claim", n.Claim, "tmpfs", 0, "mode=0755"))
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateReady, []string{"t1", "t3"}, nil)
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateReady, []string{"t1", "t3"}, nil)
 	must(t, p.Ctr.WriteFile(in+"t3/f", nil, 0o644))
 	if _, err := os.Stat(filepath.Join(n.Claim, "h/3/f")); err != nil {
 		t.Error(err)
@@ -404,17 +406,17 @@ func TestNoPassReadsTheMountTable(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
-	before := n.Table.Lists()
+	before := n.Table.ListCount()
 	for range 3 {
 		p.Grant(home("h/1", "t1"), home("h/2", "t2"), dataset("h/1", "t3"))
-		p.Pass()
+		p.Reconcile()
 		p.Grant(home("h/2", "t2"))
-		p.Pass()
+		p.Reconcile()
 	}
-	p.MustHave(grant.StateReady, []string{"t2"}, nil)
+	p.MustHaveStatus(grant.StateReady, []string{"t2"}, nil)
 	p.Annotate(nil)
-	p.Pass()
-	if lists := n.Table.Lists() - before; lists != 0 {
+	p.Reconcile()
+	if lists := n.Table.ListCount() - before; lists != 0 {
 		t.Errorf("the mount table was read %d times", lists)
 	}
 	clean(t, n, p)

@@ -28,13 +28,13 @@ func withStorage(t testing.TB) (*agenttest.Node, *storage, *clocktesting.FakeClo
 	t.Helper()
 	n := agenttest.NewNode(t)
 	clock := clocktesting.NewFakeClock(time.Now())
-	n.Clock, n.Bound = clock, shortBound
+	n.Clock, n.StorageTimeout = clock, shortBound
 	n.Restart()
 	s := serve(t, filepath.Join(n.Claim, "remote"), rules{})
 	must(t, os.Mkdir(filepath.Join(s.dir, "u1"), 0o777))
 	must(t, os.Chmod(filepath.Join(s.dir, "u1"), 0o777))
 	must(t, os.WriteFile(filepath.Join(s.dir, "u1/f"), []byte("mine"), 0o644))
-	n.Home("h/u2", 0o777, "f")
+	n.MakeClaimDir("h/u2", 0o777, "f")
 	return n, s, clock
 }
 
@@ -84,7 +84,7 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 			t.Parallel()
 			n, s, clock := withStorage(t)
 			binds := &bindCounter{Table: n.Table}
-			n.Mounter = binds
+			n.AgentTable = binds
 			n.Restart()
 			p, q := n.RunningPod("pod"), n.RunningPod("other")
 			arrived := s.hang()
@@ -96,22 +96,22 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 				_, _ = n.Agent.Reconcile(t.Context(), p.UID)
 			}()
 			<-arrived
-			q.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+			q.MustReport(grant.StateReady, []string{"u2"}, nil)
 			eventually(t, "the Pod's other grant is mounted", ended, func() bool {
 				_, err := p.Ctr.ReadFile(in + "u2/f")
 				return err == nil
 			})
 			<-ended
-			st := p.MustHave(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
+			st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
 			if !strings.Contains(st.Messages["u1"], "does not answer") {
 				t.Errorf("the message is %q", st.Messages["u1"])
 			}
 			// Trying again costs neither time nor threads, and shows the sandbox nothing.
-			answers := n.API.Answers()
+			answers := n.API.StatusWrites()
 			began := time.Now()
 			for range 50 {
 				clock.Step(30 * time.Second)
-				p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
+				p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
 				if seen := seenBy(t, p.Ctr); len(seen) != 1 {
 					t.Fatalf("the sandbox sees %v", seen)
 				}
@@ -119,19 +119,19 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 			if took := time.Since(began); took > 25*shortBound {
 				t.Errorf("50 tries took %s", took)
 			}
-			if lost := n.Budget.Lost(); lost != 1 || n.API.Answers() != answers {
-				t.Errorf("%d threads lost, %d answers", lost, n.API.Answers()-answers)
+			if lost := n.Budget.Abandoned(); lost != 1 || n.API.StatusWrites() != answers {
+				t.Errorf("%d threads lost, %d answers", lost, n.API.StatusWrites()-answers)
 			}
 			absent(t, filepath.Join(treeOf(n, p), "u1"))
 			if made := binds.n.Load(); made != 2 {
 				t.Errorf("%d mounts were made, of which 2 are to be seen", made)
 			}
 			s.answer()
-			eventually(t, "the lost thread has come back", nil, func() bool { return n.Budget.Lost() == 0 })
+			eventually(t, "the lost thread has come back", nil, func() bool { return n.Budget.Abandoned() == 0 })
 			clock.Step(30 * time.Second)
-			p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+			p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 			p.Annotate(nil)
-			p.Pass()
+			p.Reconcile()
 			absent(t, treeOf(n, p))
 		})
 	}
@@ -148,16 +148,16 @@ func TestManySourcesOnOneHungStorageStayWithinItsThreads(t *testing.T) {
 		failed = append(failed, target, "MOUNT_FAILED")
 	}
 	p, q := n.RunningPod("pod"), n.RunningPod("other")
-	must(t, n.Agent.Sweep(t.Context())) // it knows which filesystems there are
+	must(t, n.Agent.Resync(t.Context())) // it knows which filesystems there are
 	s.hang()
 	p.Grant(append(mounts, home("h/u2", "u2"))...)
 	for range 5 {
-		p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes(failed...))
+		p.MustReport(grant.StateDegraded, []string{"u2"}, codes(failed...))
 		clock.Step(30 * time.Second)
 	}
 	mustCostFew(t, n, "grants")
 	q.Grant(home("h/u2", "u2"))
-	q.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	q.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
 func TestAGrantWhoseStorageHangsIsDeadUntilItAnswersAgain(t *testing.T) {
@@ -166,12 +166,12 @@ func TestAGrantWhoseStorageHangsIsDeadUntilItAnswersAgain(t *testing.T) {
 	p, q := n.RunningPod("pod"), n.RunningPod("other")
 	for _, p := range []*agenttest.Pod{p, q} {
 		p.Grant(dataset("remote/u1", "u1"), home("h/u2", "u2"))
-		p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+		p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	}
 	before := ids(t, n, p)
 	s.hang()
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
 	// A Pod that goes is released although nothing can be asked.
 	must(t, q.Ctr.Stop())
 	n.API.Delete(q.UID)
@@ -180,14 +180,14 @@ func TestAGrantWhoseStorageHangsIsDeadUntilItAnswersAgain(t *testing.T) {
 	tearDown(t, q)
 	// The agent that comes back adopts it, and does not call it ready either.
 	n.Restart()
-	p.MustAnswer(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
+	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, codes("u1", "MOUNT_DEAD"))
 	undisturbed(t, n, p, before)
 	s.answer()
-	eventually(t, "the lost thread has come back", nil, func() bool { return n.Budget.Lost() == 0 })
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	eventually(t, "the lost thread has come back", nil, func() bool { return n.Budget.Abandoned() == 0 })
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	undisturbed(t, n, p, before)
 }
 
@@ -196,7 +196,7 @@ func TestAHungGrantIsRevokedWithinTheBoundAndItsStuckReaderNamed(t *testing.T) {
 	n, s, _ := withStorage(t)
 	p := n.RunningPod("pod")
 	p.Grant(dataset("remote/u1", "u1"), home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	read := make(chan error, 1)
 	user := p.Ctr.AsUser(userID, groupID)
 	must(t, user.Chdir(in+"u1"))
@@ -208,11 +208,11 @@ func TestAHungGrantIsRevokedWithinTheBoundAndItsStuckReaderNamed(t *testing.T) {
 	<-arrived
 	p.Grant(home("h/u2", "u2"))
 	mustBeQuick(t, p)
-	p.MustHave(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 	s.answer()
 	must(t, <-read)
 	must(t, user.Chdir("/"))
-	p.MustAnswer(grant.StateReady, []string{"u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
 func TestADeadStorageIsReportedLeftStandingAndRevocable(t *testing.T) {
@@ -220,11 +220,11 @@ func TestADeadStorageIsReportedLeftStandingAndRevocable(t *testing.T) {
 	n, s, clock := withStorage(t)
 	p := n.RunningPod("pod")
 	p.Grant(dataset("remote/u1", "u1"), dataset("remote", "all"), home("h/u2", "u2"))
-	p.MustAnswer(grant.StateReady, []string{"all", "u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"all", "u1", "u2"}, nil)
 	before := ids2(t, p)
 	s.die(t)
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, []string{"all", "u1", "u2"}, codes("all", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, []string{"all", "u1", "u2"}, codes("all", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
 	// It stands: an error says that something is wrong, an empty folder does not.
 	for _, target := range []string{"u1", "all"} {
 		_, err := p.Ctr.ReadDir(in + target)
@@ -242,16 +242,16 @@ func TestADeadStorageIsReportedLeftStandingAndRevocable(t *testing.T) {
 	wants(t, "kubelet's teardown", err, unix.EBUSY)
 	// A new agent adopts the dead, a new container sees them dead.
 	n.Restart()
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, []string{"all", "u1", "u2"}, codes("all", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, []string{"all", "u1", "u2"}, codes("all", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
 	late := p.StartNamed("late", simnode.ContainerOptions{})
-	p.MustAnswer(grant.StateDegraded, []string{"all", "u1", "u2"}, codes("all", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
+	p.MustReport(grant.StateDegraded, []string{"all", "u1", "u2"}, codes("all", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
 	_, err = late.ReadDir(in + "u1")
 	wants(t, "reading u1 in the new container", err, unix.ENOTCONN)
 	// A grant of what is dead fails, and says why.
 	p.Grant(dataset("remote/u1", "new"), home("h/u2", "u2"))
 	mustBeQuick(t, p)
-	st := p.MustHave(grant.StateDegraded, []string{"u2"}, codes("new", "MOUNT_FAILED"))
+	st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("new", "MOUNT_FAILED"))
 	if !strings.Contains(st.Messages["new"], "ENOTCONN") {
 		t.Errorf("the message is %q", st.Messages["new"])
 	}
@@ -263,7 +263,7 @@ func TestADeadStorageIsReportedLeftStandingAndRevocable(t *testing.T) {
 	serve(t, s.dir, rules{})
 	must(t, os.Mkdir(filepath.Join(s.dir, "u1"), 0o755))
 	clock.Step(30 * time.Second)
-	p.MustAnswer(grant.StateReady, []string{"new", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"new", "u2"}, nil)
 }
 
 // ids2 are the container's ids of its grants, for those whose storage cannot be
@@ -283,7 +283,7 @@ func TestStorageThatSetsTheOwnerItselfIsAcceptedIfTheUserCanWrite(t *testing.T) 
 	s := serve(t, filepath.Join(n.Claim, "remote"), rules{Chown: syscall.EPERM, Owner: userID, Group: groupID})
 	p := n.RunningPod("pod")
 	p.Grant(home("remote/users/u1", "u1"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	must(t, p.Ctr.AsUser(userID, groupID).WriteFile(in+"u1/f", nil, 0o644))
 	if _, err := os.Stat(filepath.Join(s.dir, "users/u1/f")); err != nil {
 		t.Error(err)
@@ -307,7 +307,7 @@ func TestStorageThatGivesNewFoldersToSomebodyElseIsRefusedAndLeftAsItWas(t *test
 			s := serve(t, filepath.Join(n.Claim, "remote"), c.rules)
 			p := n.RunningPod("pod")
 			p.Grant(home("remote/u1", "u1"), home("h/u2", "u2"))
-			st := p.MustAnswer(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
+			st := p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
 			for _, says := range c.says {
 				if !strings.Contains(st.Messages["u1"], says) {
 					t.Errorf("no %q in %q", says, st.Messages["u1"])
@@ -328,12 +328,12 @@ func TestAPrivateHomeThatTheStorageHidesFromRootIsMounted(t *testing.T) {
 	must(t, os.Mkdir(filepath.Join(s.dir, "u1"), 0o700))
 	p := n.RunningPod("pod")
 	p.Grant(home("remote/u1", "u1"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	user := p.Ctr.AsUser(userID, groupID)
 	must(t, user.WriteFile(in+"u1/f", nil, 0o644))
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	s.die(t)
-	must(t, n.Agent.Sweep(t.Context()))
-	p.MustAnswer(grant.StateDegraded, []string{"u1"}, codes("u1", "MOUNT_DEAD"))
+	must(t, n.Agent.Resync(t.Context()))
+	p.MustReport(grant.StateDegraded, []string{"u1"}, codes("u1", "MOUNT_DEAD"))
 }

@@ -25,8 +25,8 @@ const (
 )
 
 // standingBy are the mounts that stand and were made by a delivery.
-func (a *Agent) standingBy(d grant.Delivery) []delivery.Standing {
-	var out []delivery.Standing
+func (a *Agent) standingBy(d grant.Delivery) []delivery.Attachment {
+	var out []delivery.Attachment
 	for _, s := range a.states() {
 		s.mu.Lock()
 		for _, e := range s.j.Mounts {
@@ -46,7 +46,7 @@ func (a *Agent) recoverProcesses(ctx context.Context) {
 	if a.Supervisor == nil {
 		return
 	}
-	standing := func() []delivery.Standing { return a.standingBy(grant.DeliveryProcess) }
+	standing := func() []delivery.Attachment { return a.standingBy(grant.DeliveryProcess) }
 	first, cancel := context.WithTimeout(ctx, supervisorPatience)
 	defer cancel()
 	err := a.userspace.Recover(first, standing)
@@ -64,7 +64,7 @@ func (a *Agent) recoverProcesses(ctx context.Context) {
 				return
 			case <-a.Clock.After(pause):
 			}
-			err = panics.Guard(a.Log, func() error { return a.userspace.Recover(a.life, standing) })
+			err = panics.CatchAndLog(a.Log, func() error { return a.userspace.Recover(a.life, standing) })
 		}
 		for _, s := range standing() {
 			a.API.Enqueue(s.Pod.UID)
@@ -95,7 +95,7 @@ func (a *Agent) openCheckouts(ctx context.Context) {
 // tendSupplies ends processes that serve nothing, and removes contents that nobody uses.
 // That may take longer than a sweep.
 func (a *Agent) tendSupplies() {
-	for _, tend := range []func(context.Context){a.userspace.Tend, a.openCheckouts, a.contents.Collect} {
-		go func() { _ = panics.Guard(a.Log, func() error { tend(a.life); return nil }) }()
+	for _, tend := range []func(context.Context){a.userspace.StopOrphans, a.openCheckouts, a.contents.Collect} {
+		go func() { _ = panics.CatchAndLog(a.Log, func() error { tend(a.life); return nil }) }()
 	}
 }

@@ -25,9 +25,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// SweepInterval is how often the agent compares everything it knows with the
+// ResyncInterval is how often the agent compares everything it knows with the
 // mount table. It reads the table once for the whole node.
-const SweepInterval = 30 * time.Second
+const ResyncInterval = 30 * time.Second
 
 // faultInterval is the same on a node that cannot mount: what is missing may
 // come at any time, and every Pod waits for it.
@@ -40,7 +40,7 @@ const sweepsAtOnce = 32
 
 // sweepBound is how long a sweep asks storage. What had no turn until then stays what
 // it was said to be, and the next sweep asks in another order.
-const sweepBound = SweepInterval
+const sweepBound = ResyncInterval
 
 // Start reads the journal and the mount table and finds out what still stands.
 // It changes nothing on the node: that is for the passes, which the caller asks
@@ -98,7 +98,7 @@ func (a *Agent) know(pods []journal.Pod) error {
 // Run sweeps until ctx ends.
 func (a *Agent) Run(ctx context.Context) error {
 	for {
-		pause := SweepInterval
+		pause := ResyncInterval
 		if a.Fault() != "" {
 			pause = faultInterval
 		}
@@ -107,16 +107,16 @@ func (a *Agent) Run(ctx context.Context) error {
 			return ctx.Err()
 		case <-a.Clock.After(pause):
 		}
-		if err := panics.Guard(a.Log, func() error { return a.Sweep(ctx) }); err != nil {
+		if err := panics.CatchAndLog(a.Log, func() error { return a.Resync(ctx) }); err != nil {
 			a.Log.Error("sweep", "error", err)
 		}
 	}
 }
 
-// Sweep looks for what has changed without an event: mounts that others took
+// Resync looks for what has changed without an event: mounts that others took
 // away or made, storage that stopped answering, a node that became able to
 // mount or unable.
-func (a *Agent) Sweep(ctx context.Context) error {
+func (a *Agent) Resync(ctx context.Context) error {
 	before, fault := a.passes.Load(), a.Fault()
 	if err := a.examine(ctx); err != nil {
 		return err
@@ -129,7 +129,7 @@ func (a *Agent) Sweep(ctx context.Context) error {
 	group.SetLimit(sweepsAtOnce)
 	for uid, s := range a.states() {
 		group.Go(func() error {
-			_ = panics.Guard(a.Log, func() error { a.sweepPod(ctx, asking, s, table, before, mended); return nil }, "uid", uid)
+			_ = panics.CatchAndLog(a.Log, func() error { a.sweepPod(ctx, asking, s, table, before, mended); return nil }, "uid", uid)
 			a.API.Enqueue(uid)
 			return nil
 		})
@@ -183,7 +183,7 @@ func (p *pass) adopt(ctx context.Context, table []mnt.Mount) {
 	}
 	if was.BootID != p.BootID {
 		for _, h := range was.Held {
-			p.audit(audit.Unmount, h.Grant, "")
+			p.audit(audit.Unmount, h.Entry, "")
 		}
 	}
 	if reflect.DeepEqual(was, p.j) {
@@ -216,8 +216,8 @@ func (p *pass) askStorage(ctx context.Context) {
 			continue
 		}
 		group.Go(func() {
-			err := panics.Guard(p.Log, func() error { return p.answers(ctx, tree, e) }, "pod", p.j.Ref(), "target", e.Target)
-			if errors.Is(err, deadline.ErrNoTurn) || err != nil && ctx.Err() != nil {
+			err := panics.CatchAndLog(p.Log, func() error { return p.answers(ctx, tree, e) }, "pod", p.j.Ref(), "target", e.Target)
+			if errors.Is(err, deadline.ErrQueueTimeout) || err != nil && ctx.Err() != nil {
 				return
 			}
 			mu.Lock()
@@ -234,14 +234,14 @@ func (a *Agent) answers(ctx context.Context, tree *beneath.Dir, e journal.Entry)
 		_, err := a.ask(ctx, tree, e, a.wayOf(e).asks)
 		return err
 	}
-	if a.userspace.Serves(e.Record.Dev) {
+	if a.userspace.IsRunning(e.Record.Dev) {
 		_, err := a.ask(ctx, tree, e, a.wayOf(e).asks)
 		if err != nil && ctx.Err() != nil {
 			return err // nobody has waited for the answer
 		}
-		a.userspace.Asked(e.Record.Dev, err)
+		a.userspace.RecordProbe(e.Record.Dev, err)
 	}
-	return a.userspace.Fault(e.Record.Dev)
+	return a.userspace.Health(e.Record.Dev)
 }
 
 // examine reads the mount table and finds out whether this node can mount.
@@ -261,7 +261,7 @@ func (a *Agent) examine(ctx context.Context) error {
 	a.setFault(&a.fault, fault)
 	a.setFault(&a.unusable, unusable)
 	a.filesystems, a.swept = table, a.Clock.Now()
-	a.claimed = mnt.Beneath(table, a.Claim.Path)
+	a.claimed = mnt.Subtree(table, a.Claim.Path)
 	return nil
 }
 
@@ -274,7 +274,7 @@ func (a *Agent) table() []mnt.Mount {
 // findFault says why nothing could be mounted correctly here, "" when it could.
 func (a *Agent) findFault(ctx context.Context, table []mnt.Mount) string {
 	if err := a.Table.Probe(a.pods); err != nil {
-		return "this node cannot mount: " + hostinfo.NoMounts(err)
+		return "this node cannot mount: " + hostinfo.ProbeFailedMessage(err)
 	}
 	host := a.hostMounts()
 	for _, dir := range []string{a.Kubelet, a.Root} {
@@ -282,15 +282,15 @@ func (a *Agent) findFault(ctx context.Context, table []mnt.Mount) string {
 			return fmt.Sprintf("%s does not exist on this node: check the agent's volumes and flags", dir)
 		}
 		if p := hostinfo.Propagation(table, host, dir); p != nodeview.Shared {
-			return hostinfo.NotShared(dir, p) + ", then delete this agent's Pod, which has to mount it Bidirectional"
+			return hostinfo.NotSharedMessage(dir, p) + ", then delete this agent's Pod, which has to mount it Bidirectional"
 		}
 	}
 	if err := a.tryJournal(); err != nil {
 		return err.Error()
 	}
 	// What hangs is no answer: the folder may well be there.
-	if found, err := hostinfo.KeepsPods(ctx, a.Budget, a.Kubelet); err == nil && !found {
-		return hostinfo.NoPods(a.Kubelet)
+	if found, err := hostinfo.HasPodsDir(ctx, a.Budget, a.Kubelet); err == nil && !found {
+		return hostinfo.NoPodsDirMessage(a.Kubelet)
 	}
 	return ""
 }
@@ -302,10 +302,10 @@ func (a *Agent) Keys(p string) []deadline.Key {
 	a.mu.Lock()
 	claimed := a.claimed
 	a.mu.Unlock()
-	fsys, _ := mnt.Covering(claimed, p)
+	fsys, _ := mnt.FindMount(claimed, p)
 	return []deadline.Key{
 		{Name: "source:" + p, Limit: 1},
-		mountcheck.Filesystem(fsys.Dev),
+		mountcheck.FilesystemKey(fsys.Dev),
 	}
 }
 
@@ -313,7 +313,7 @@ func (a *Agent) Keys(p string) []deadline.Key {
 func (a *Agent) Alive() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if late := a.Clock.Since(a.swept); late > 4*SweepInterval {
+	if late := a.Clock.Since(a.swept); late > 4*ResyncInterval {
 		return fmt.Errorf("no sweep for %s", late.Round(time.Second))
 	}
 	return nil

@@ -265,7 +265,7 @@ const patience = 30 * time.Second
 
 func processes(t *testing.T, n *agenttest.Node, p *agenttest.Pod) int {
 	t.Helper()
-	ps, err := n.Processes.Of(p.UID)
+	ps, err := n.Processes.List(p.UID)
 	must(t, err)
 	return len(ps)
 }

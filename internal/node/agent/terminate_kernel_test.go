@@ -17,7 +17,7 @@ import (
 // terminate has the API delete the Pod, with a grace period that ends in half a
 // minute.
 func terminate(n *agenttest.Node, p *agenttest.Pod) {
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Terminating, p.Grace = true, 30*time.Second })
+	n.API.Update(p.UID, func(p *plan.Pod) { p.Terminating, p.GracePeriod = true, 30*time.Second })
 }
 
 func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessEnds(t *testing.T) {
@@ -25,23 +25,23 @@ func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessEnds(t *t
 	n, p := granted(t)
 	pause, err := p.StartContainer(simnode.ContainerOptions{Sandbox: true})
 	must(t, err)
-	answers := n.API.Answers()
+	answers := n.API.StatusWrites()
 	terminate(n, p)
 	for range 3 {
-		if again := p.Pass(); again <= 30*time.Second || again > time.Minute {
+		if again := p.Reconcile(); again <= 30*time.Second || again > time.Minute {
 			t.Errorf("a pass again after %s", again)
 		}
 	}
 	must(t, p.Ctr.AsUser(userID, groupID).WriteFile(in+"u1/saved", []byte("late"), 0o644))
-	n.API.Queued(p.UID)
+	n.API.TakeQueued(p.UID)
 	must(t, p.Ctr.Stop())
-	p.Pass()
+	p.Reconcile()
 	if seen := standing(t, filepath.Join(treeOf(n, p), "u1")); len(seen) != 1 {
 		t.Errorf("with a process left, the tree has %+v", seen)
 	}
 	// No event of the API is needed: the end of the last process asks for a pass.
 	enqueued := n.API.Enqueued()
-	if n.API.Queued(p.UID) {
+	if n.API.TakeQueued(p.UID) {
 		t.Error("a pass was asked for while a process is left")
 	}
 	must(t, pause.Stop())
@@ -50,17 +50,17 @@ func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessEnds(t *t
 	case <-time.After(patience):
 		t.Fatal("nobody noticed the end of the last process")
 	}
-	if !n.API.Queued(p.UID) {
+	if !n.API.TakeQueued(p.UID) {
 		t.Error("the pass that was asked for is another Pod's")
 	}
-	p.Pass()
+	p.Reconcile()
 	clean(t, n, p)
 	if b, err := os.ReadFile(filepath.Join(n.Claim, "h/u1/saved")); err != nil || string(b) != "late" {
 		t.Errorf("saved: %q, %v", b, err)
 	}
 	// Nothing more is ever done for it, and nothing was written to it.
-	p.Pass()
-	if n.API.Answers() != answers {
+	p.Reconcile()
+	if n.API.StatusWrites() != answers {
 		t.Error("a terminating Pod was answered")
 	}
 }
@@ -74,17 +74,17 @@ func TestAPodThatDoesNotEndIsReleasedHalfAMinuteAfterItsGracePeriod(t *testing.T
 	h, err := p.Ctr.Hold(in + "u1/f")
 	must(t, err)
 	terminate(n, p)
-	p.Pass()
+	p.Reconcile()
 	clock.Step(59 * time.Second)
-	if again := p.Pass(); again != time.Second {
+	if again := p.Reconcile(); again != time.Second {
 		t.Errorf("a pass again after %s", again)
 	}
 	must(t, p.Ctr.HeldWrite(h, []byte("x")))
 	must(t, p.Ctr.WriteFile(in+"u2/f", nil, 0o644))
 	clock.Step(time.Second)
-	p.Pass()
-	if seen := seenBy(t, p.Ctr); len(seen) != 0 || len(n.Left()) != 0 {
-		t.Errorf("the sandbox sees %v, left: %v", seen, n.Left())
+	p.Reconcile()
+	if seen := seenBy(t, p.Ctr); len(seen) != 0 || len(n.RemainingMounts()) != 0 {
+		t.Errorf("the sandbox sees %v, left: %v", seen, n.RemainingMounts())
 	}
 	if n.Metric("held") != 1 || n.Metric("released_total") != 1 {
 		t.Errorf("held %v, released %v", n.Metric("held"), n.Metric("released_total"))
@@ -93,7 +93,7 @@ func TestAPodThatDoesNotEndIsReleasedHalfAMinuteAfterItsGracePeriod(t *testing.T
 	tearDown(t, p)
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
-	p.Pass()
+	p.Reconcile()
 	if n.Metric("held") != 0 || n.Metric("released_total") != 1 {
 		t.Errorf("held %v, released %v", n.Metric("held"), n.Metric("released_total"))
 	}
@@ -105,7 +105,7 @@ func TestATerminatingPodIsGrantedNothingNewAndRevokedWhatItNoLongerAsks(t *testi
 	n, p := granted(t)
 	terminate(n, p)
 	p.Grant(home("h/u2", "u2"), home("h/u3", "u3"))
-	p.Pass()
+	p.Reconcile()
 	if names, err := p.Ctr.ReadDir(in); err != nil || len(names) != 1 || names[0] != "u2" {
 		t.Errorf("the sandbox lists %v, %v", names, err)
 	}
@@ -115,7 +115,7 @@ func TestATerminatingPodIsGrantedNothingNewAndRevokedWhatItNoLongerAsks(t *testi
 	}
 	// Removing the annotation revokes everything.
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	if names, err := p.Ctr.ReadDir(in); err != nil || len(names) != 0 {
 		t.Errorf("the sandbox lists %v, %v", names, err)
 	}
@@ -123,7 +123,7 @@ func TestATerminatingPodIsGrantedNothingNewAndRevokedWhatItNoLongerAsks(t *testi
 		t.Errorf("the status is %+v", st)
 	}
 	must(t, p.Ctr.Stop())
-	p.Pass()
+	p.Reconcile()
 	clean(t, n, p)
 }
 
@@ -133,12 +133,12 @@ func TestATerminatingPodThatWasNeverServedIsLeftAlone(t *testing.T) {
 	p := n.RunningPod("pod")
 	p.Grant(home("h/u1", "u1"))
 	terminate(n, p)
-	p.Pass()
+	p.Reconcile()
 	must(t, p.Ctr.Stop())
-	p.Pass()
+	p.Reconcile()
 	absent(t, filepath.Join(n.Claim, "h"))
 	clean(t, n, p)
-	if n.API.Answers() != 0 {
+	if n.API.StatusWrites() != 0 {
 		t.Error("it was answered")
 	}
 }
@@ -148,7 +148,7 @@ func TestAnAgentThatComesBackKeepsTheMountsOfATerminatingPod(t *testing.T) {
 	n, p := granted(t)
 	terminate(n, p)
 	n.Restart()
-	p.Pass()
+	p.Reconcile()
 	must(t, p.Ctr.WriteFile(in+"u1/f", nil, 0o644))
 	// It waits again, although it never saw the processes start.
 	enqueued := n.API.Enqueued()
@@ -158,7 +158,7 @@ func TestAnAgentThatComesBackKeepsTheMountsOfATerminatingPod(t *testing.T) {
 	case <-time.After(patience):
 		t.Fatal("nobody noticed the end of the last process")
 	}
-	p.Pass()
+	p.Reconcile()
 	clean(t, n, p)
 }
 
@@ -166,15 +166,15 @@ func TestAFinishedPodIsReleasedAndItsAnswerRemoved(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	must(t, p.Ctr.Stop())
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Finished = true })
-	p.Pass()
+	n.API.Update(p.UID, func(p *plan.Pod) { p.Finished = true })
+	p.Reconcile()
 	if st := p.Status(); st != nil {
 		t.Errorf("answered %+v", st)
 	}
 	clean(t, n, p)
-	answers := n.API.Answers()
-	p.Pass()
-	if n.API.Answers() != answers {
+	answers := n.API.StatusWrites()
+	p.Reconcile()
+	if n.API.StatusWrites() != answers {
 		t.Error("it was patched for nothing")
 	}
 	if n.Metric("mounts") != 0 || n.Metric("pods") != 0 {
@@ -188,11 +188,11 @@ func TestAFinishedPodThatHoldsSomethingSaysSo(t *testing.T) {
 	n, p := granted(t)
 	_, err := p.Ctr.Hold(in + "u1/f")
 	must(t, err)
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Finished = true })
+	n.API.Update(p.UID, func(p *plan.Pod) { p.Finished = true })
 	mustBeQuick(t, p)
-	p.MustHave(grant.StateDegraded, nil, codes("u1", "HELD"))
+	p.MustHaveStatus(grant.StateDegraded, nil, codes("u1", "HELD"))
 	must(t, p.Ctr.Stop())
-	p.Pass()
+	p.Reconcile()
 	if st := p.Status(); st != nil {
 		t.Errorf("answered %+v", st)
 	}
@@ -209,19 +209,19 @@ func TestAPodThatNoWatchShowsAnyMoreIsReleasedWhenTheAPIServerSaysThatItEnds(t *
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, p := granted(t)
-			n.API.Hide(p.UID, true)
+			n.API.HideFromCache(p.UID, true)
 			n.Restart()
-			if p.Pass(); len(n.Left()) == 0 {
+			if p.Reconcile(); len(n.RemainingMounts()) == 0 {
 				t.Fatal("it was released while the API server had it here")
 			}
 			must(t, p.Ctr.Stop())
-			n.API.Change(p.UID, end)
-			p.Pass()
-			if left := n.Left(); len(left) > 0 {
+			n.API.Update(p.UID, end)
+			p.Reconcile()
+			if left := n.RemainingMounts(); len(left) > 0 {
 				t.Errorf("these are left: %v", left)
 			}
 			n.API.Delete(p.UID)
-			p.Pass()
+			p.Reconcile()
 			clean(t, n, p)
 		})
 	}

@@ -33,15 +33,15 @@ func (k *fasterKubelet) Unmount(dir *beneath.Dir, name string, lazy bool) error 
 func TestAnUnmountThatIsTriedAgainIsNotOfKubeletsOwnVolume(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Home("h", 0o755)
+	n.MakeClaimDir("h", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(home("h", "u"))
-	p.MustAnswer(grant.StateReady, []string{"u"}, nil)
+	p.MustReport(grant.StateReady, []string{"u"}, nil)
 	kubelet := &fasterKubelet{Table: n.Table, volume: p.VolumePath()}
-	n.Mounter = kubelet
+	n.AgentTable = kubelet
 	n.Restart()
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	host, err := n.Mounts()
 	must(t, err)
 	left := 0

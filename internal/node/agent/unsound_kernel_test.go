@@ -22,15 +22,15 @@ func TestATreeThatNothingPropagatesFromIsMadeAnew(t *testing.T) {
 	n, p := granted(t)
 	must(t, unix.Mount("", treeOf(n, p), "", unix.MS_PRIVATE, ""))
 	p.Grant(home("h/u1", "u1"), dataset("h/u2", "u3"))
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	repair(t, n, p)
-	p.MustAnswer(grant.StateReady, []string{"u1", "u3"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u3"}, nil)
 	if seen := seenBy(t, p.Ctr); len(seen) != 2 {
 		t.Errorf("the container sees %v", seen)
 	}
 	must(t, p.Ctr.Stop())
 	n.API.Delete(p.UID)
-	p.Pass()
+	p.Reconcile()
 	clean(t, n, p)
 }
 
@@ -45,7 +45,7 @@ func TestAnAgentWithoutItsRecordServesAPodThatHasItsVolumeOpen(t *testing.T) {
 	must(t, os.Remove(filepath.Join(n.Root, "journal", p.UID+".json")))
 	n.Restart()
 	repair(t, n, p)
-	p.MustAnswer(grant.StateReady, []string{"u1", "u2"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	if _, err := volume.Stat("u1"); err != nil {
 		t.Error(err)
 	}
@@ -58,7 +58,7 @@ func TestAPodIsToldThatItsTreeCannotBeMadeAnewWhileItsVolumeIsOpen(t *testing.T)
 	must(t, err)
 	defer volume.Close()
 	must(t, unix.Mount("", treeOf(n, p), "", unix.MS_PRIVATE, ""))
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	_, err = n.Agent.Reconcile(t.Context(), p.UID)
 	if st := p.Status(); err == nil || st.State != grant.StateFailed || len(st.Mounted) != 0 {
 		t.Errorf("the answer is %+v, %v", st, err)
@@ -72,15 +72,15 @@ func TestANodeWhoseClockIsAheadTakesNoHomeFromAContainerThatSaves(t *testing.T) 
 	clock := clocktesting.NewFakeClock(time.Now().Add(time.Hour))
 	n.Clock = clock
 	n.Restart()
-	p.Pass()
-	n.API.Change(p.UID, func(p *plan.Pod) { p.Terminating, p.Grace = true, 30*time.Second })
-	p.Pass()
+	p.Reconcile()
+	n.API.Update(p.UID, func(p *plan.Pod) { p.Terminating, p.GracePeriod = true, 30*time.Second })
+	p.Reconcile()
 	must(t, p.Ctr.WriteFile(in+"u1/unsaved", []byte("work"), 0o644))
 	clock.Step(59 * time.Second)
-	p.Pass()
+	p.Reconcile()
 	must(t, p.Ctr.WriteFile(in+"u1/unsaved", []byte("more work"), 0o644))
 	clock.Step(time.Second)
-	p.Pass()
+	p.Reconcile()
 	must(t, p.Ctr.Stop())
 	clean(t, n, p)
 }
@@ -90,13 +90,13 @@ func TestAMountThatDiedIsNotCalledReadyByTheNextAgent(t *testing.T) {
 	n, s, _ := withStorage(t)
 	p := n.RunningPod("pod")
 	p.Grant(dataset("remote/u1", "u1"))
-	p.MustAnswer(grant.StateReady, []string{"u1"}, nil)
+	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	s.die(t)
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	dead := codes("u1", "MOUNT_DEAD")
-	p.MustAnswer(grant.StateDegraded, []string{"u1"}, dead)
+	p.MustReport(grant.StateDegraded, []string{"u1"}, dead)
 	n.Restart()
-	p.MustAnswer(grant.StateDegraded, []string{"u1"}, dead)
+	p.MustReport(grant.StateDegraded, []string{"u1"}, dead)
 }
 
 func TestAWritableGrantOfAReadOnlyClaimIsRefusedUntilItIsWritable(t *testing.T) {
@@ -107,18 +107,18 @@ func TestAWritableGrantOfAReadOnlyClaimIsRefusedUntilItIsWritable(t *testing.T) 
 			n := agenttest.NewNode(t)
 			n.Clock = clock
 			n.Restart()
-			must(t, os.Chmod(n.Home("h/u1", 0o777, "f"), 0o777))
+			must(t, os.Chmod(n.MakeClaimDir("h/u1", 0o777, "f"), 0o777))
 			p := n.RunningPod("pod")
 			must(t, unix.Mount("", n.Claim, "", remount|unix.MS_RDONLY, ""))
 			p.Grant(home("h/u1", "u1"), home("h/new", "new"), dataset("h/u1", "data"))
 			failed := codes("u1", "MOUNT_FAILED", "new", "MOUNT_FAILED")
-			st := p.MustAnswer(grant.StateDegraded, []string{"data"}, failed)
+			st := p.MustReport(grant.StateDegraded, []string{"data"}, failed)
 			if st.Messages["u1"] != st.Messages["new"] {
 				t.Errorf("two reasons: %v", st.Messages)
 			}
 			must(t, unix.Mount("", n.Claim, "", remount, ""))
 			clock.Step(time.Minute)
-			p.MustAnswer(grant.StateReady, []string{"data", "new", "u1"}, nil)
+			p.MustReport(grant.StateReady, []string{"data", "new", "u1"}, nil)
 			must(t, p.Ctr.WriteFile(in+"u1/written", nil, 0o644))
 		})
 	}
@@ -133,18 +133,18 @@ func TestWhatSomebodyPutIntoATreeIsNeitherMountedOnNorTakenForAMount(t *testing.
 	must(t, os.WriteFile(filepath.Join(tree, "file"), nil, 0o644))
 	must(t, os.MkdirAll(filepath.Join(tree, "full", "of"), 0o755))
 	p.Grant(home("h/u1", "u1"), dataset("h/u2", "link"), dataset("h/u2", "file"), dataset("h/u2", "full"))
-	p.MustAnswer(grant.StateDegraded, []string{"full", "u1"}, codes("link", "MOUNT_FAILED", "file", "MOUNT_FAILED"))
+	p.MustReport(grant.StateDegraded, []string{"full", "u1"}, codes("link", "MOUNT_FAILED", "file", "MOUNT_FAILED"))
 	p.Grant()
-	p.MustAnswer(grant.StateReady, nil, nil)
+	p.MustReport(grant.StateReady, nil, nil)
 	if _, err := os.Lstat(filepath.Join(tree, "link")); err != nil {
 		t.Errorf("what is not the agent's was removed: %v", err)
 	}
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	if st := p.Status(); st != nil {
 		t.Errorf("an answer is left: %+v", st)
 	}
-	if left := n.Left(); len(left) != 0 {
+	if left := n.RemainingMounts(); len(left) != 0 {
 		t.Errorf("left: %v", left)
 	}
 	if _, err := os.Lstat(tree); !errors.Is(err, os.ErrNotExist) {

@@ -55,7 +55,7 @@ type resuming struct {
 	errs []error
 }
 
-func (r *resuming) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.Place, tell func(error)) (func(), error) {
+func (r *resuming) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.RunEnvironment, tell func(error)) (func(), error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.errs) > 0 {
@@ -79,42 +79,42 @@ func TestAnAnswerThatIsLostWhileTheAgentIsReplacedCostsATenantNothing(t *testing
 			p, c := n.running("bucket", grant.ReadWrite)
 			h, err := c.Hold(in + "data/a.txt")
 			must(t, err)
-			pid, answers := n.supervisor.PID(p.UID+"/data"), n.API.Answers()
+			pid, answers := n.supervisor.PID(p.UID+"/data"), n.API.StatusWrites()
 			kept := &withheld{Supervisor: n.supervisor.Client(), errs: fails.pidfd}
 			n.Supervisor = kept
 			n.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: &resuming{folders: n.folders, errs: fails.resume}}
 			n.Restart()
-			p.Pass()
-			must(t, n.Agent.Sweep(t.Context()))
+			p.Reconcile()
+			must(t, n.Agent.Resync(t.Context()))
 			within(t, "it was taken over", func() bool {
-				p.Pass()
+				p.Reconcile()
 				return kept.given() == 1+len(fails.resume) && n.supervisor.PID(p.UID+"/data") == pid
 			})
-			within(t, "no pass is asked for", func() bool { p.Pass(); return !n.API.Queued(p.UID) })
+			within(t, "no pass is asked for", func() bool { p.Reconcile(); return !n.API.TakeQueued(p.UID) })
 			if got, err := c.HeldRead(h); err != nil || string(got) != "a.txt\n" {
 				t.Errorf("the tenant's open file: %q, %v", got, err)
 			}
 			must(t, c.Drop(h))
-			if got := n.API.Answers(); got != answers || n.supervisor.PID(p.UID+"/data") != pid {
+			if got := n.API.StatusWrites(); got != answers || n.supervisor.PID(p.UID+"/data") != pid {
 				t.Errorf("%d answers, were %d: %+v; process %d, was %d", got, answers, p.Status(), n.supervisor.PID(p.UID+"/data"), pid)
 			}
 			// And it is watched.
 			must(t, unix.Kill(pid, unix.SIGKILL))
-			p.Answered(isDead("data"))
-			p.Answered(isReady)
+			p.AwaitStatus(isDead("data"))
+			p.AwaitStatus(isReady)
 		})
 	}
 }
 
 func TestAProcessThatHasEndedBeforeItWasTakenOverIsReplaced(t *testing.T) {
-	for _, gone := range []error{supervisor.ErrEnded, supervisor.ErrUnknownChild} {
+	for _, gone := range []error{supervisor.ErrExited, supervisor.ErrUnknownChild} {
 		n := newUserspaceNode(t)
 		n.folder("bucket", "a.txt")
 		p, c := n.running("bucket", grant.ReadWrite)
 		before := n.supervisor.Children()[0].ID
 		n.Supervisor = &withheld{Supervisor: n.supervisor.Client(), errs: []error{gone}}
 		n.Restart()
-		p.Answered(func(st *grant.Status) bool {
+		p.AwaitStatus(func(st *grant.Status) bool {
 			return isReady(st) && slices.ContainsFunc(n.supervisor.Children(), func(c supervisor.Child) bool { return c.ID != before })
 		})
 		if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
@@ -136,7 +136,7 @@ func TestAProcessThatIsNotTakenOverYetIsEndedByARevocation(t *testing.T) {
 	told := false
 	kept.set(func() { told = true })
 	p.Grant()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	absent(t, filepath.Join(treeOf(n.Node, p), "data"))
 	if !told {
 		t.Error("it was not told to end")

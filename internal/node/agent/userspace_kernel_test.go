@@ -32,7 +32,7 @@ func (n *userspaceNode) running(source string, mode grant.Mode) (*agenttest.Pod,
 	p := n.RunningPod(source)
 	c := p.Start(simnode.ContainerOptions{})
 	p.Grant(bucketGrant(source, "data", mode))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	return p, c
 }
 
@@ -43,7 +43,7 @@ func TestAFilesystemThatIsAProcessIsGrantedAndRevoked(t *testing.T) {
 		p := n.RunningPod("sandbox-" + string(mode))
 		c := p.Start(simnode.ContainerOptions{})
 		p.Grant(bucketGrant("bucket", "data", mode))
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 		user := c.AsUser(userID, groupID)
 		if got, err := user.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 			t.Errorf("%s: read %q, %v", mode, got, err)
@@ -61,12 +61,12 @@ func TestAFilesystemThatIsAProcessIsGrantedAndRevoked(t *testing.T) {
 			t.Errorf("%s: running: %v", mode, got)
 		}
 		p.Grant()
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 		absent(t, filepath.Join(treeOf(n.Node, p), "data"))
 		within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 		must(t, c.Stop())
 		n.API.Delete(p.UID)
-		p.Pass()
+		p.Reconcile()
 		clean(t, n.Node, p)
 	}
 	if ends := n.folders.ended(); ends != 2 {
@@ -85,7 +85,7 @@ func TestAFilesystemThatDoesNotComeToServeIsAFailureAndLeavesNothing(t *testing.
 		p := n.RunningPod(source)
 		p.Start(simnode.ContainerOptions{})
 		p.Grant(bucketGrant(source, "data", grant.ReadWrite))
-		st := p.Answered(failedWith("data", want.code))
+		st := p.AwaitStatus(failedWith("data", want.code))
 		if !strings.Contains(st.Messages["data"], want.says) || len(st.Mounted) != 0 {
 			t.Errorf("%s: %+v", source, st)
 		}
@@ -103,7 +103,7 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 	must(t, err)
 	for range 3 {
 		n.Restart()
-		st := p.Answered(isReady)
+		st := p.AwaitStatus(isReady)
 		if len(st.Mounted) != 1 {
 			t.Fatalf("the answer is %+v", st)
 		}
@@ -118,8 +118,8 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 	}
 	// And it is watched again.
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-	p.Answered(isDead("data"))
-	p.Answered(isReady)
+	p.AwaitStatus(isDead("data"))
+	p.AwaitStatus(isReady)
 }
 
 // pauses makes passes until the Pod is ready, and lets pass between two of them the
@@ -127,7 +127,7 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 func pauses(t *testing.T, clock *clocktesting.FakeClock, p *agenttest.Pod) (all time.Duration) {
 	t.Helper()
 	for range 100 {
-		after := p.Pass()
+		after := p.Reconcile()
 		if isReady(p.Status()) {
 			return all
 		}
@@ -146,20 +146,20 @@ func TestADeadProcessIsReplacedWithoutAnEmptyFolder(t *testing.T) {
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	mounts := len(seenBy(t, c)["data"])
-	if mnttest.MountsBeneath() {
+	if mnttest.SupportsMountBeneath() {
 		point := filepath.Join(treeOf(n.Node, p), "data")
 		defer neverEmpty(t, "on the node", func() ([]string, error) { return namesIn(point) })()
 	}
 	for i := range 10 {
 		end := func() {}
-		if mnttest.MountsBeneath() {
+		if mnttest.SupportsMountBeneath() {
 			end = neverEmpty(t, "in the container", func() ([]string, error) { return c.ReadDir(in + "data") })
 		}
 		must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 		// What tenants are promised: the end itself has them told, and what the agent lets
 		// pass before it starts another process is seconds. How quick the machine is has no
 		// part in it: the agent's clock stands still.
-		p.Told(isDead("data"))
+		p.AwaitEnqueuedStatus(isDead("data"))
 		if paused := pauses(t, clock, p); paused > 5*time.Second {
 			t.Errorf("kill %d: restored after %v", i, paused)
 		}
@@ -176,7 +176,7 @@ func TestADeadProcessIsReplacedWithoutAnEmptyFolder(t *testing.T) {
 			c = p.Start(simnode.ContainerOptions{})
 		}
 	}
-	if n := len(n.Left()); n == 0 {
+	if n := len(n.RemainingMounts()); n == 0 {
 		t.Error("nothing is mounted")
 	}
 }
@@ -191,8 +191,8 @@ func TestADeadProcessIsReplacedByNoneThatDoesNotAnswer(t *testing.T) {
 	silent := filepath.Join(n.folders.root, "bucket", silentName)
 	must(t, os.WriteFile(silent, nil, 0o644))
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-	p.Answered(isDead("data"))
-	st := p.Answered(func(st *grant.Status) bool {
+	p.AwaitStatus(isDead("data"))
+	st := p.AwaitStatus(func(st *grant.Status) bool {
 		return isReady(st) || strings.Contains(st.Messages["data"], "did not answer")
 	})
 	if !isDead("data")(st) {
@@ -206,7 +206,7 @@ func TestADeadProcessIsReplacedByNoneThatDoesNotAnswer(t *testing.T) {
 	}
 	within(t, "the one that does not answer has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 	must(t, os.Remove(silent))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 		t.Errorf("%q, %v", got, err)
 	}
@@ -217,7 +217,7 @@ func TestASupervisorThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	n.supervisor.Kill()
-	st := p.Answered(isDead("data"))
+	st := p.AwaitStatus(isDead("data"))
 	if st.State != grant.StateDegraded || len(st.Mounted) != 1 {
 		t.Errorf("the answer is %+v", st)
 	}
@@ -225,7 +225,7 @@ func TestASupervisorThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 		t.Error("a dead mount can be read")
 	}
 	n.supervisor.Start()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 		t.Errorf("%q, %v", got, err)
 	}
@@ -234,7 +234,7 @@ func TestASupervisorThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 	n.StopAgent()
 	n.supervisor.Start()
 	n.Restart()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 		t.Errorf("%q, %v", got, err)
 	}
@@ -244,20 +244,20 @@ func TestAnAgentWithoutASupervisorSaysNothingAboutProcessesItDoesNotKnow(t *test
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
-	answer := n.API.Answers()
+	answer := n.API.StatusWrites()
 	// It runs, and this agent does not find it.
 	socket := n.supervisor.Socket()
 	must(t, os.Rename(socket, socket+".away"))
 	n.Restart()
 	for range 3 {
-		p.Pass()
+		p.Reconcile()
 	}
-	if got := n.API.Answers(); got != answer {
+	if got := n.API.StatusWrites(); got != answer {
 		t.Errorf("%d answers, want %d: %+v", got, answer, p.Status())
 	}
 	must(t, os.Rename(socket+".away", socket))
-	within(t, "the agent has heard from the supervisor", func() bool { p.Pass(); return n.API.Queued(p.UID) || isReady(p.Status()) })
-	p.Answered(isReady)
+	within(t, "the agent has heard from the supervisor", func() bool { p.Reconcile(); return n.API.TakeQueued(p.UID) || isReady(p.Status()) })
+	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" || len(n.supervisor.Children()) != 1 {
 		t.Errorf("%q, %v, %v", got, err, n.supervisor.Children())
 	}
@@ -265,7 +265,7 @@ func TestAnAgentWithoutASupervisorSaysNothingAboutProcessesItDoesNotKnow(t *test
 
 func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 	n := newUserspaceNode(t)
-	n.Bound = shortBound
+	n.StorageTimeout = shortBound
 	n.Restart()
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
@@ -276,8 +276,8 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 	// A sweep leaves out a Pod whose pass is under way.
 	var st *grant.Status
 	within(t, "a sweep has found it", func() bool {
-		must(t, n.Agent.Sweep(t.Context()))
-		p.Pass()
+		must(t, n.Agent.Resync(t.Context()))
+		p.Reconcile()
 		st = p.Status()
 		return st != nil && isDead("data")(st)
 	})
@@ -294,14 +294,14 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 		t.Errorf("a Pod that came later: %q, %v", got, err)
 	}
 	third.Grant()
-	third.Answered(isReady)
+	third.AwaitStatus(isReady)
 	within(t, "its process has ended", func() bool { return len(n.supervisor.Children()) == 2 })
 	stuck := waits(t, filepath.Join(treeOf(n.Node, p), "data"), func() error {
 		_, err := c.ReadDir(in + "data")
 		return err
 	})
 	p.Grant()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	select {
 	case err := <-stuck:
 		if err == nil {
@@ -326,7 +326,7 @@ func TestARevocationFreesWhoWaitsForAProcessThatNobodyHasFoundToHang(t *testing.
 		return err
 	})
 	p.Grant()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	select {
 	case err := <-stuck:
 		if err == nil {
@@ -350,7 +350,7 @@ func TestARevokedFilesystemIsOfNoUseToWhoHasItOpen(t *testing.T) {
 	held, err := c.Hold(in + "data/a.txt")
 	must(t, err)
 	p.Grant()
-	st := p.Answered(func(*grant.Status) bool { return true })
+	st := p.AwaitStatus(func(*grant.Status) bool { return true })
 	if st.State != grant.StateReady || len(st.Failed) != 0 {
 		t.Errorf("the answer is %+v", st)
 	}
@@ -385,24 +385,24 @@ func TestAPodIsToldWhatTheProcessOfARevokedMountCouldNotStore(t *testing.T) {
 		bucketGrant("bad", "taken", grant.ReadWrite), bucketGrant("killed", "killed", grant.ReadWrite),
 	}
 	p.Grant(in...)
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 
 	stopped := n.supervisor.PID(p.UID + "/killed") // does not end when it is told to
 	pause(t, stopped)
 	// Taken away by somebody else.
 	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "taken"), 0))
 	p.Grant(in[0])
-	p.Answered(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 1 })
+	p.AwaitStatus(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 1 })
 	must(t, unix.Kill(stopped, unix.SIGKILL)) // as the supervisor does in the end
 	within(t, "the Pod is told of the others", func() bool {
-		return told(agent.ReasonLost, "bad ", "2 files could not be stored") &&
-			told(agent.ReasonLost, "taken ", "2 files could not be stored") &&
-			told(agent.ReasonLost, "killed ", "ended by signal 9 (killed)")
+		return told(agent.ReasonContentLost, "bad ", "2 files could not be stored") &&
+			told(agent.ReasonContentLost, "taken ", "2 files could not be stored") &&
+			told(agent.ReasonContentLost, "killed ", "ended by signal 9 (killed)")
 	})
 	p.Grant()
-	p.Answered(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 0 })
+	p.AwaitStatus(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 0 })
 	within(t, "every process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
-	if told(agent.ReasonLost, "good ") {
+	if told(agent.ReasonContentLost, "good ") {
 		t.Errorf("events tell of what was stored:\n%s", events)
 	}
 }
@@ -415,7 +415,7 @@ func TestAProcessThatServesNothingIsEnded(t *testing.T) {
 	// Taken away by somebody else while no agent runs.
 	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "data"), 0))
 	n.Restart()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	within(t, "one process is left", func() bool { return len(n.supervisor.Children()) == 1 })
 }
 
@@ -443,10 +443,10 @@ func TestAProcessThatNoMountEverHadIsEnded(t *testing.T) {
 		within(t, "it has ended", func() bool {
 			child, err := n.supervisor.Client().Child(t.Context(), id)
 			must(t, err)
-			if child.Ended != nil && child.Ended.Signal != unix.SIGTERM {
-				t.Fatalf("it has ended by itself: %+v", child.Ended)
+			if child.Exit != nil && child.Exit.Signal != unix.SIGTERM {
+				t.Fatalf("it has ended by itself: %+v", child.Exit)
 			}
-			return child.Ended != nil
+			return child.Exit != nil
 		})
 	}
 	// Of a start whose end the agent did not live to see: no such mount, and one that
@@ -456,10 +456,10 @@ func TestAProcessThatNoMountEverHadIsEnded(t *testing.T) {
 	n.Restart()
 	ended(first)
 	ended(second)
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	// Of a revocation that did not reach the supervisor.
 	third := begin("other")
-	must(t, n.Agent.Sweep(t.Context()))
+	must(t, n.Agent.Resync(t.Context()))
 	ended(third)
 	if got := n.supervisor.PID(p.UID + "/data"); got != served {
 		t.Errorf("the process of a mount was replaced: %d, was %d", got, served)
@@ -476,7 +476,7 @@ func TestTheProcessesOfAPodAreDifferentUsers(t *testing.T) {
 	p := n.RunningPod("pod")
 	p.Start(simnode.ContainerOptions{})
 	p.Grant(bucketGrant("bucket", "one", grant.ReadWrite), bucketGrant("other", "two", grant.ReadWrite))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	got := n.supervisor.Children()
 	if len(got) != 2 || got[0].UID == got[1].UID {
 		t.Errorf("running: %v", got)
@@ -484,7 +484,7 @@ func TestTheProcessesOfAPodAreDifferentUsers(t *testing.T) {
 	// An agent that comes later gives nobody a user that is taken.
 	n.Restart()
 	p.Grant(bucketGrant("bucket", "one", grant.ReadWrite), bucketGrant("other", "two", grant.ReadWrite), bucketGrant("bucket", "three", grant.ReadOnly))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	users := map[int]bool{}
 	for _, c := range n.supervisor.Children() {
 		users[c.UID] = true
@@ -499,10 +499,10 @@ func TestACredentialThatCannotBeUsedAnyMoreIsTold(t *testing.T) {
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
 	n.folders.tell["data"](&secret.RefusedError{Reason: "the Secret does not belong to this Pod"})
-	if !n.API.Queued(p.UID) {
+	if !n.API.TakeQueued(p.UID) {
 		t.Error("no pass was asked for")
 	}
-	st := p.Answered(isDead("data"))
+	st := p.AwaitStatus(isDead("data"))
 	if !strings.Contains(st.Messages["data"], "does not belong to this Pod") {
 		t.Errorf("the answer is %+v", st)
 	}
@@ -510,7 +510,7 @@ func TestACredentialThatCannotBeUsedAnyMoreIsTold(t *testing.T) {
 		t.Error("its process was ended")
 	}
 	n.folders.tell["data"](nil)
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 }
 
 func TestADeletedPodLeavesNoProcess(t *testing.T) {
@@ -520,7 +520,7 @@ func TestADeletedPodLeavesNoProcess(t *testing.T) {
 	must(t, c.WriteFile(in+"data/b.txt", []byte("b"), 0o644))
 	must(t, c.Stop())
 	n.API.Delete(p.UID)
-	p.Pass()
+	p.Reconcile()
 	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 	clean(t, n.Node, p)
 	if _, err := os.Stat(filepath.Join(n.folders.root, "bucket/b.txt")); err != nil {
@@ -534,8 +534,8 @@ func TestAMountThatOthersTakeAwayTakesItsProcessWithIt(t *testing.T) {
 	p, _ := n.running("bucket", grant.ReadWrite)
 	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "data"), 0))
 	p.Annotate(nil)
-	must(t, n.Agent.Sweep(t.Context()))
-	p.Pass()
+	must(t, n.Agent.Resync(t.Context()))
+	p.Reconcile()
 	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
@@ -551,11 +551,11 @@ func TestAPodThatGoesWhileTheSupervisorDoesNotAnswerLeavesNoProcess(t *testing.T
 	n.Restart()
 	must(t, c.Stop())
 	n.API.Delete(p.UID)
-	p.Pass()
+	p.Reconcile()
 	must(t, os.Rename(socket+".away", socket))
 	within(t, "the process has ended", func() bool {
 		_, children, err := n.supervisor.Client().List(t.Context())
-		return err == nil && !slices.ContainsFunc(children, func(c supervisor.Child) bool { return c.Ended == nil })
+		return err == nil && !slices.ContainsFunc(children, func(c supervisor.Child) bool { return c.Exit == nil })
 	})
 	clean(t, n.Node, p)
 }

@@ -87,24 +87,24 @@ func gatedNode(t *testing.T) (*userspaceNode, *gated) {
 func TestPodsThatWaitForTheirProcessesHoldUpNobody(t *testing.T) {
 	n, g := gatedNode(t)
 	g.shut()
-	n.Home("h/q", 0o755)
+	n.MakeClaimDir("h/q", 0o755)
 	var pods []*agenttest.Pod
 	for i := range 12 { // more than there are workers
 		p := n.RunningPod(fmt.Sprintf("bucket-%d", i))
 		p.Grant(bucketGrant("bucket", "data", grant.ReadWrite))
-		p.Pass()
+		p.Reconcile()
 		pods = append(pods, p)
 	}
 	q := n.RunningPod("home")
 	q.Grant(home("h/q", "ada"))
-	q.Pass()
+	q.Reconcile()
 	if st := q.Status(); st == nil || st.State != grant.StateReady {
 		t.Errorf("another Pod's answer is %+v", st)
 	}
 	within(t, "all of them wait", func() bool { return g.count() == len(pods) })
 	for _, p := range pods {
 		for range 3 {
-			p.Pass()
+			p.Reconcile()
 		}
 		if st := p.Status(); st != nil {
 			t.Errorf("there is an answer already: %+v", st)
@@ -116,7 +116,7 @@ func TestPodsThatWaitForTheirProcessesHoldUpNobody(t *testing.T) {
 	}
 	g.open()
 	for _, p := range pods {
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 		if got, err := p.Ctr.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 			t.Errorf("%q, %v", got, err)
 		}
@@ -133,39 +133,39 @@ func TestTheStatusWaitsForAProcessThatStartsUntilItsTimeout(t *testing.T) {
 	n.Clock = clock
 	n.Restart()
 	g.shut()
-	n.Home("h/p", 0o755)
+	n.MakeClaimDir("h/p", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(bucketGrant("bucket", "data", grant.ReadWrite), home("h/p", "ada"))
-	p.Pass()
+	p.Reconcile()
 	clock.Step(59 * time.Second)
-	if again := p.Pass(); p.Status() != nil || again != time.Second {
+	if again := p.Reconcile(); p.Status() != nil || again != time.Second {
 		t.Errorf("the status is %+v, and the next reconcile after %s", p.Status(), again)
 	}
 	clock.Step(time.Second)
-	st := p.MustAnswer(grant.StateDegraded, []string{"ada"}, codes("data", "MOUNT_FAILED"))
+	st := p.MustReport(grant.StateDegraded, []string{"ada"}, codes("data", "MOUNT_FAILED"))
 	if !strings.Contains(st.Messages["data"], "process is being started") {
 		t.Errorf("the status is %+v", st)
 	}
 	g.open()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 }
 
 func TestWhoDoesNotWaitForAProcessAnyMoreLeavesNothing(t *testing.T) {
 	for name, end := range map[string]func(n *userspaceNode, p *agenttest.Pod){
 		"it is revoked": func(_ *userspaceNode, p *agenttest.Pod) {
 			p.Grant()
-			p.Answered(isReady)
+			p.AwaitStatus(isReady)
 		},
 		"another one is asked for": func(_ *userspaceNode, p *agenttest.Pod) {
 			p.Grant(bucketGrant("none", "other", grant.ReadWrite))
-			p.Pass()
+			p.Reconcile()
 			p.Grant()
-			p.Answered(isReady)
+			p.AwaitStatus(isReady)
 		},
 		"the Pod is deleted": func(n *userspaceNode, p *agenttest.Pod) {
 			must(t, p.Ctr.Stop())
 			n.API.Delete(p.UID)
-			p.Pass()
+			p.Reconcile()
 		},
 		"the agent ends": func(n *userspaceNode, _ *agenttest.Pod) { n.StopAgent() },
 	} {
@@ -179,7 +179,7 @@ func TestWhoDoesNotWaitForAProcessAnyMoreLeavesNothing(t *testing.T) {
 					g.shut()
 				}
 				p.Grant(bucketGrant("bucket", "data", grant.ReadWrite))
-				p.Pass()
+				p.Reconcile()
 				switch begun {
 				case "not begun":
 					within(t, "it waits", func() bool { return g.count() == 1 })
@@ -189,7 +189,7 @@ func TestWhoDoesNotWaitForAProcessAnyMoreLeavesNothing(t *testing.T) {
 					within(t, "it waits", func() bool { return g.count() == 1 })
 					must(t, os.Remove(silent))
 					g.open()
-					within(t, "a pass is asked for", func() bool { return n.API.Queued(p.UID) })
+					within(t, "a pass is asked for", func() bool { return n.API.TakeQueued(p.UID) })
 				}
 				end(n, p)
 				within(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.supervisor.Children()) == 0 })
@@ -208,17 +208,17 @@ func TestWhoDoesNotWaitForAProcessAnyMoreLeavesNothing(t *testing.T) {
 
 func TestAProcessThatIsRestoredHoldsUpNobody(t *testing.T) {
 	n, g := gatedNode(t)
-	n.Home("h/p", 0o755)
+	n.MakeClaimDir("h/p", 0o755)
 	p := n.RunningPod("pod")
 	p.Grant(bucketGrant("bucket", "data", grant.ReadWrite))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	before := standing(t, filepath.Join(treeOf(n.Node, p), "data"))
 	g.shut()
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-	p.Answered(isDead("data"))
-	within(t, "one is on its way", func() bool { p.Pass(); return g.count() == 1 })
+	p.AwaitStatus(isDead("data"))
+	within(t, "one is on its way", func() bool { p.Reconcile(); return g.count() == 1 })
 	for range 3 {
-		if again := p.Pass(); again != 0 {
+		if again := p.Reconcile(); again != 0 {
 			t.Errorf("a pass is asked for in %v: it is told when there is news", again)
 		}
 	}
@@ -227,7 +227,7 @@ func TestAProcessThatIsRestoredHoldsUpNobody(t *testing.T) {
 	}
 	// The same Pod, meanwhile.
 	p.Grant(bucketGrant("bucket", "data", grant.ReadWrite), home("h/p", "ada"))
-	p.Pass()
+	p.Reconcile()
 	st := p.Status()
 	if st == nil || st.Failed["data"] != grant.CodeMountDead || len(st.Mounted) != 2 {
 		t.Errorf("the answer is %+v", st)
@@ -236,14 +236,14 @@ func TestAProcessThatIsRestoredHoldsUpNobody(t *testing.T) {
 		t.Errorf("at the target stand %+v, were %+v", after, before)
 	}
 	g.open()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	// And once more, and it is revoked meanwhile.
 	g.shut()
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-	p.Answered(isDead("data"))
-	within(t, "one is on its way", func() bool { p.Pass(); return g.count() == 1 })
+	p.AwaitStatus(isDead("data"))
+	within(t, "one is on its way", func() bool { p.Reconcile(); return g.count() == 1 })
 	p.Grant()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	absent(t, filepath.Join(treeOf(n.Node, p), "data"))
 	within(t, "none waits, and none runs", func() bool { return g.count() == 0 && len(n.supervisor.Children()) == 0 })
 }

@@ -31,17 +31,17 @@ func (n *userspaceNode) mustTellNothingLost(p *agenttest.Pod, events *toldEvents
 	t.Helper()
 	ended := n.folders.ended()
 	p.Grant()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	end()
 	within(t, "the process has ended", func() bool { return n.folders.ended() > ended })
 	// One more, of which it is told: what there was to tell before has been told.
 	n.folder("after", "a.txt", unstorableName)
 	p.Grant(bucketGrant("after", "after", grant.ReadWrite))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	p.Grant()
-	p.Answered(isReady)
-	within(t, "the loss that comes after is told", func() bool { return strings.Contains(events.String(), agent.ReasonLost+" after ") })
-	if strings.Contains(events.String(), agent.ReasonLost+" data ") {
+	p.AwaitStatus(isReady)
+	within(t, "the loss that comes after is told", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" after ") })
+	if strings.Contains(events.String(), agent.ReasonContentLost+" data ") {
 		t.Errorf("the events are:\n%s", events)
 	}
 }
@@ -64,8 +64,8 @@ func TestAPodThatIsGoneIsToldOfItsLoss(t *testing.T) {
 	p, c := n.running("bucket", grant.ReadWrite)
 	must(t, c.Stop())
 	n.API.Delete(p.UID)
-	p.Pass()
-	within(t, "it is told", func() bool { return strings.Contains(events.String(), agent.ReasonLost+" data ") })
+	p.Reconcile()
+	within(t, "it is told", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" data ") })
 }
 
 // tended is a supervisor that has the agent sweep between the end of a process and the
@@ -99,7 +99,7 @@ func TestASweepThatComesBetweenTheEndOfAProcessAndTheQuestionForgetsNothing(t *t
 		// What it does about processes it does beside, and it may be at it still after one.
 		for range 5 {
 			before := w.lists.Load()
-			must(t, n.Agent.Sweep(t.Context()))
+			must(t, n.Agent.Resync(t.Context()))
 			within(t, "the supervisor was asked what runs", func() bool { return w.lists.Load() > before })
 		}
 	}))

@@ -32,21 +32,21 @@ func (s *unswappable) Swap(m mnt.Detached, dir *beneath.Dir, name string) (mnt.R
 
 func TestAMountThatCannotBePutInPlaceIsTriedAgainEverMoreSeldom(t *testing.T) {
 	n := newUserspaceNode(t)
-	s := &unswappable{Table: n.Mounter}
+	s := &unswappable{Table: n.AgentTable}
 	s.full.Store(true)
-	n.Mounter = s
+	n.AgentTable = s
 	n.Restart()
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	point := filepath.Join(treeOf(n.Node, p), "data")
 	before := standing(t, point)
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-	p.Answered(isDead("data"))
+	p.AwaitStatus(isDead("data"))
 	// Each of the first failures at least doubles the pause.
 	for want := range 2 {
 		tried := s.n.Load()
 		var again time.Duration
-		within(t, "it was tried", func() bool { again = p.Pass(); return s.n.Load() > tried })
+		within(t, "it was tried", func() bool { again = p.Reconcile(); return s.n.Load() > tried })
 		if least := 450 * time.Millisecond << want; again < least {
 			t.Errorf("after failure %d the next try is due in %v, expected %v or more", want+1, again, least)
 		}
@@ -59,7 +59,7 @@ func TestAMountThatCannotBePutInPlaceIsTriedAgainEverMoreSeldom(t *testing.T) {
 		t.Errorf("at the target stand %+v, were %+v", after, before)
 	}
 	s.full.Store(false)
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 	if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
 		t.Errorf("%q, %v", got, err)
 	}
@@ -70,14 +70,14 @@ func TestARestoreThatMeetsNoSupervisorIsTriedAgainSoon(t *testing.T) {
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
 	n.supervisor.Kill()
-	p.Answered(isDead("data"))
+	p.AwaitStatus(isDead("data"))
 	for range 5 {
 		var again time.Duration
-		within(t, "it was tried", func() bool { again = p.Pass(); return again > 100*time.Millisecond })
+		within(t, "it was tried", func() bool { again = p.Reconcile(); return again > 100*time.Millisecond })
 		if again > time.Second {
 			t.Errorf("the supervisor is asked again in %v: one that is replaced is away for a second or two", again)
 		}
 	}
 	n.supervisor.Start()
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 }

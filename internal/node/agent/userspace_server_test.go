@@ -134,28 +134,28 @@ func (f *folders) ended() int {
 	return f.ends
 }
 
-func (f *folders) Prepare(_ context.Context, m plan.Mount, _ delivery.Credential, at delivery.Place, tell func(error)) (*delivery.Run, error) {
+func (f *folders) Prepare(_ context.Context, m plan.Mount, _ delivery.Credential, at delivery.RunEnvironment, tell func(error)) (*delivery.ProcessSpec, error) {
 	if m.Source() == "unprepared" {
 		return nil, &secret.RefusedError{Reason: "the Secret has no key"}
 	}
-	if at.Cache == "" {
+	if at.CacheDir == "" {
 		return nil, errors.New("there is no cache")
 	}
 	f.tells(m.Target(), tell)
-	return &delivery.Run{
-		Name: "test", Program: "/proc/self/exe", Args: []string{"folder"}, Env: []string{folderEnv + "=" + filepath.Join(f.root, m.Source())},
-		Note: []byte(m.Target()), End: f.end,
+	return &delivery.ProcessSpec{
+		Name: "test", Executable: "/proc/self/exe", Args: []string{"folder"}, Env: []string{folderEnv + "=" + filepath.Join(f.root, m.Source())},
+		ResumeData: []byte(m.Target()), Cleanup: f.end,
 	}, nil
 }
 
-func (f *folders) Resume(_ context.Context, note []byte, _ secret.Ref, _ delivery.Place, tell func(error)) (func(), error) {
+func (f *folders) Resume(_ context.Context, note []byte, _ secret.Ref, _ delivery.RunEnvironment, tell func(error)) (func(), error) {
 	f.tells(string(note), tell)
 	return f.end, nil
 }
 
-// Ended reads exit statuses as those of the program for buckets.
-func (*folders) Ended(status int, words string) delivery.Ending {
-	return (*bucket.Runner)(nil).Ended(status, words)
+// ExplainExit reads exit statuses as those of the program for buckets.
+func (*folders) ExplainExit(status int, words string) delivery.ExitResult {
+	return (*bucket.Runner)(nil).ExplainExit(status, words)
 }
 
 // userspaceNode is a node that serves buckets, with its supervisor.
@@ -172,7 +172,7 @@ func newUserspaceNode(t testing.TB) *userspaceNode {
 	must(t, os.Chmod(root, 0o755))
 	n := &userspaceNode{supervisor: supervisortest.Start(t), folders: &folders{root: root, tell: map[string]func(error){}}}
 	n.Node = agenttest.NewNode(t)
-	n.Policy.Serves[grant.KindCloudStorage] = true
+	n.Policy.EnabledKinds[grant.KindCloudStorage] = true
 	n.Supervisor = n.supervisor.Client()
 	n.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: n.folders}
 	n.Restart()

@@ -21,8 +21,8 @@ func TestAServerThatGoesDownUnderAStandingMountIsTold(t *testing.T) {
 	must(t, os.WriteFile(down, nil, 0o644))
 	swept := func(does func(st *grant.Status) bool) func() bool {
 		return func() bool { // a sweep leaves out a Pod whose pass is under way
-			must(t, n.Agent.Sweep(t.Context()))
-			p.Pass()
+			must(t, n.Agent.Resync(t.Context()))
+			p.Reconcile()
 			return does(p.Status())
 		}
 	}
@@ -45,10 +45,10 @@ func TestAProcessWhoseServerIsDownDoesNotComeToServe(t *testing.T) {
 	n.folder("bucket", downName)
 	p := n.RunningPod("pod")
 	p.Grant(bucketGrant("bucket", "data", grant.ReadWrite))
-	p.Answered(failedWith("data", "MOUNT_FAILED"))
+	p.AwaitStatus(failedWith("data", "MOUNT_FAILED"))
 	absent(t, filepath.Join(treeOf(n.Node, p), "data"))
 	must(t, os.Remove(filepath.Join(n.folders.root, "bucket", downName)))
-	p.Answered(isReady)
+	p.AwaitStatus(isReady)
 }
 
 func TestAReadOnlyBucketCannotBeWrittenThroughAnotherMountOfItEither(t *testing.T) {
@@ -57,7 +57,7 @@ func TestAReadOnlyBucketCannotBeWrittenThroughAnotherMountOfItEither(t *testing.
 	for _, mode := range []grant.Mode{grant.ReadOnly, grant.ReadWrite} {
 		p := n.RunningPod("pod-" + string(mode))
 		p.Grant(bucketGrant("bucket", "data", mode))
-		p.Answered(isReady)
+		p.AwaitStatus(isReady)
 		other := t.TempDir()
 		must(t, unix.Mount(filepath.Join(treeOf(n.Node, p), "data"), other, "", unix.MS_BIND, ""))
 		// What root in a sandbox with a namespace of its own might try.

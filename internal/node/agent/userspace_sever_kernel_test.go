@@ -48,13 +48,13 @@ type connections struct {
 }
 
 type counted struct {
-	mnt.Connection
+	mnt.FUSEConnection
 	of *connections
 }
 
-func (c *connections) Connection(dev mnt.Dev) (mnt.Connection, error) {
+func (c *connections) OpenFUSEConnection(dev mnt.Dev) (mnt.FUSEConnection, error) {
 	c.opened.Add(1)
-	conn, err := c.Table.Connection(dev)
+	conn, err := c.Table.OpenFUSEConnection(dev)
 	if err != nil {
 		c.closed.Add(1)
 		return nil, err
@@ -64,12 +64,12 @@ func (c *connections) Connection(dev mnt.Dev) (mnt.Connection, error) {
 
 func (c counted) Abort() error {
 	c.of.aborted.Add(1)
-	return c.Connection.Abort()
+	return c.FUSEConnection.Abort()
 }
 
 func (c counted) Close() {
 	c.of.closed.Add(1)
-	c.Connection.Close()
+	c.FUSEConnection.Close()
 }
 
 // When the supervisor has been asked, the number of a filesystem that was taken away may be
@@ -84,8 +84,8 @@ func TestARevocationAbortsNothingByItsNumber(t *testing.T) {
 		"it hangs": func(n *userspaceNode, p *agenttest.Pod) func() {
 			pause(t, n.supervisor.PID(p.UID+"/data"))
 			within(t, "a sweep has found it", func() bool {
-				must(t, n.Agent.Sweep(t.Context()))
-				p.Pass()
+				must(t, n.Agent.Resync(t.Context()))
+				p.Reconcile()
 				st := p.Status()
 				return st != nil && isDead("data")(st)
 			})
@@ -95,22 +95,22 @@ func TestARevocationAbortsNothingByItsNumber(t *testing.T) {
 		"it is in use, and was taken over": func(n *userspaceNode, p *agenttest.Pod) func() {
 			drop := hold(p)
 			n.Restart()
-			p.Pass()
+			p.Reconcile()
 			return drop
 		},
 		"it is in use, and was restored": func(n *userspaceNode, p *agenttest.Pod) func() {
 			must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
-			p.Answered(isDead("data"))
-			p.Answered(isReady)
+			p.AwaitStatus(isDead("data"))
+			p.AwaitStatus(isReady)
 			return hold(p)
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := newUserspaceNode(t)
-			n.Bound = time.Second
+			n.StorageTimeout = time.Second
 			supervisor := &attentive{Supervisor: n.supervisor.Client()}
-			table := &connections{Table: n.Mounter}
-			n.Supervisor, n.Mounter = supervisor, table
+			table := &connections{Table: n.AgentTable}
+			n.Supervisor, n.AgentTable = supervisor, table
 			n.Restart()
 			n.folder("bucket", "a.txt")
 			p, _ := n.running("bucket", grant.ReadWrite)
@@ -125,7 +125,7 @@ func TestARevocationAbortsNothingByItsNumber(t *testing.T) {
 				opened, aborted = table.opened.Load(), table.aborted.Load()
 			})
 			p.Grant()
-			p.Answered(isReady)
+			p.AwaitStatus(isReady)
 			if got := table.aborted.Load(); opened == 0 || got == aborted {
 				t.Errorf("%d of %d connections were aborted: the test shows nothing", got, opened)
 			}

@@ -41,16 +41,16 @@ func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
 	if err != nil {
 		a.Log.Error("reading the mount table", "error", err)
 	}
-	trees := mnt.Beneath(table, a.podsDir())
+	trees := mnt.Subtree(table, a.podsDir())
 	for i := range pods {
 		at := path.Join(a.podsDir(), pods[i].UID)
-		if m, ok := mnt.Covering(trees, at); ok && m.Point == at {
+		if m, ok := mnt.FindMount(trees, at); ok && m.Point == at {
 			pods[i].Tree = m.FSType
 		}
 	}
-	return hostinfo.Of(ctx, hostinfo.Node{
+	return hostinfo.Gather(ctx, hostinfo.Node{
 		Table: a.Table, Mounts: table, Host: a.hostMounts(), Probe: a.pods, Root: a.Root, Kubelet: a.Kubelet, SELinux: a.Policy.SELinux,
-		Claim: a.Claim.Path, Bound: a.Claim.Bound, Budget: a.Budget, Keys: a.claimKeys(),
+		Claim: a.Claim.Path, Timeout: a.Claim.Timeout, Budget: a.Budget, Keys: a.claimKeys(),
 	}), pods
 }
 
@@ -79,7 +79,7 @@ func (p *pass) show(phase string, answer *grant.Status) {
 	v := nodeview.Pod{
 		UID: p.j.UID, Namespace: p.j.Namespace, Name: p.j.Name, Phase: phase,
 		Published: p.j.Publication != nil && p.j.Publication.Record != nil,
-		Mounts:    []nodeview.Mount{}, Answer: answer,
+		Mounts:    []nodeview.Mount{}, Status: answer,
 	}
 	if p.volumeStuck {
 		v.Leaked++
@@ -96,12 +96,12 @@ func (p *pass) show(phase string, answer *grant.Status) {
 		}
 	}
 	for _, h := range p.j.Held {
-		v.Held = append(v.Held, nodeview.Held{Target: h.Target, Why: h.Why})
+		v.Held = append(v.Held, nodeview.Held{Target: h.Target, Reason: h.Reason})
 	}
 	p.Agent.mu.Lock()
 	defer p.Agent.mu.Unlock()
 	if answer == nil {
-		v.Answer = p.view.Answer
+		v.Status = p.view.Status
 	}
 	p.view = v
 	p.count()

@@ -18,14 +18,14 @@ import (
 
 func TestTheAgentTellsWhatItsNodeIsAndWhatStands(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Home("home/ada", 0o755, "f")
+	n.MakeClaimDir("home/ada", 0o755, "f")
 	p := n.RunningPod("pod")
 	p.Grant(home("home/ada", "ada"), dataset("none", "gone"))
-	p.Pass()
+	p.Reconcile()
 	facts, pods := n.Agent.Describe(t.Context())
 	want := nodeview.Facts{
 		MountSetattr: true, KubeletPropagation: nodeview.Shared, RootPropagation: nodeview.Shared, KubeletFound: true,
-		Claim: nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "tmpfs", Backing: nodeview.BackedByKernel, Answers: true},
+		Claim: nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "tmpfs", Backing: nodeview.BackedByKernel, Responsive: true},
 	}
 	if facts != want {
 		t.Errorf("facts %+v\nwant  %+v", facts, want)
@@ -43,11 +43,11 @@ func TestTheAgentTellsWhatItsNodeIsAndWhatStands(t *testing.T) {
 	if !reflect.DeepEqual(got.Mounts, []nodeview.Mount{mount}) {
 		t.Errorf("mounts: %+v", got.Mounts)
 	}
-	if got.Answer == nil || got.Answer.State != grant.StateDegraded || got.Answer.Failed["gone"] != grant.CodeMountFailed {
-		t.Errorf("the answer: %+v", got.Answer)
+	if got.Status == nil || got.Status.State != grant.StateDegraded || got.Status.Failed["gone"] != grant.CodeMountFailed {
+		t.Errorf("the answer: %+v", got.Status)
 	}
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	tearDown(t, p)
 }
 
@@ -66,7 +66,7 @@ func TestANodeThatMadeItsMountsPrivateSinceIsNotReadyAndTellsTheSame(t *testing.
 	n := agenttest.NewNode(t)
 	wantFault := func(want bool) {
 		t.Helper()
-		must(t, n.Agent.Sweep(t.Context()))
+		must(t, n.Agent.Resync(t.Context()))
 		facts, _ := n.Agent.Describe(t.Context())
 		shared := facts.KubeletPropagation == nodeview.Shared && facts.RootPropagation == nodeview.Shared
 		if fault := n.Agent.Fault(); shared == want || strings.Contains(fault, "is private, not shared") != want {
@@ -97,16 +97,16 @@ func TestANodeThatMadeItsMountsPrivateSinceIsNotReadyAndTellsTheSame(t *testing.
 // A held mount is unmounted, so it does not keep the Pod in Terminating.
 func TestAHeldMountIsReportedAsHeldAndNotAsLeaked(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Home("home/ada", 0o755, "f")
+	n.MakeClaimDir("home/ada", 0o755, "f")
 	p := n.RunningPod("pod")
 	p.Grant(home("home/ada", "ada"))
-	p.MustAnswer(grant.StateReady, []string{"ada"}, nil)
+	p.MustReport(grant.StateReady, []string{"ada"}, nil)
 	h, err := p.Ctr.Hold(simnode.DefaultMountPath + "/ada/f")
 	must(t, err)
 	p.Grant()
-	p.Pass()
+	p.Reconcile()
 	_, pods := n.Agent.Describe(t.Context())
-	if len(pods) != 1 || pods[0].Leaked != 0 || len(pods[0].Held) != 1 || pods[0].Held[0].Target != "ada" || pods[0].Held[0].Why == "" {
+	if len(pods) != 1 || pods[0].Leaked != 0 || len(pods[0].Held) != 1 || pods[0].Held[0].Target != "ada" || pods[0].Held[0].Reason == "" {
 		t.Errorf("%+v", pods)
 	}
 	if gauge := n.Metric("held"); gauge != 1 {
@@ -114,18 +114,18 @@ func TestAHeldMountIsReportedAsHeldAndNotAsLeaked(t *testing.T) {
 	}
 	must(t, p.Ctr.Drop(h))
 	p.Annotate(nil)
-	p.Pass()
+	p.Reconcile()
 	tearDown(t, p)
 }
 
 func TestAClaimThatHangsDelaysALookByItsBoundAndCostsOneThread(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.Bound = shortBound
+	n.StorageTimeout = shortBound
 	s := serve(t, n.Claim, rules{})
 	n.Restart()
 	facts, _ := n.Agent.Describe(t.Context())
-	want := nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "fuse.test", Backing: nodeview.BackedByProcess, Answers: true}
+	want := nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "fuse.test", Backing: nodeview.BackedByProcess, Responsive: true}
 	if facts.Claim != want {
 		t.Errorf("while it answers: %+v", facts.Claim)
 	}
@@ -133,7 +133,7 @@ func TestAClaimThatHangsDelaysALookByItsBoundAndCostsOneThread(t *testing.T) {
 	for range 3 {
 		began := time.Now()
 		facts, _ := n.Agent.Describe(t.Context())
-		want.Answers = false
+		want.Responsive = false
 		if facts.Claim != want {
 			t.Errorf("while it hangs: %+v", facts.Claim)
 		}
@@ -141,12 +141,12 @@ func TestAClaimThatHangsDelaysALookByItsBoundAndCostsOneThread(t *testing.T) {
 			t.Errorf("a look took %s", took)
 		}
 	}
-	if lost := n.Budget.Lost(); lost != 1 {
+	if lost := n.Budget.Abandoned(); lost != 1 {
 		t.Errorf("%d threads are lost", lost)
 	}
 	s.answer()
-	eventually(t, "the thread is back", nil, func() bool { return n.Budget.Lost() == 0 })
-	want.Answers = true
+	eventually(t, "the thread is back", nil, func() bool { return n.Budget.Abandoned() == 0 })
+	want.Responsive = true
 	if facts, _ := n.Agent.Describe(t.Context()); facts.Claim != want {
 		t.Errorf("when it answers again: %+v", facts.Claim)
 	}
@@ -157,7 +157,7 @@ func TestAPodOfWhichNothingIsKnownYetIsADocumentOfItsOwn(t *testing.T) {
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	p.Grant()
-	p.Pass()
+	p.Reconcile()
 	for _, v := range n.Agent.Views() {
 		b, err := json.Marshal(v)
 		must(t, err)

@@ -22,12 +22,12 @@ const (
 	// gatewayTimeout is how long the agent may take to describe its node: the
 	// claim's bound, and what one node's table takes to read.
 	gatewayTimeout = 20 * time.Second
-	// maxDocument bounds what is read of an answer: 20,000 mounts of a long source.
-	maxDocument = 64 << 20
+	// maxResponseBytes bounds what is read of an answer: 20,000 mounts of a long source.
+	maxResponseBytes = 64 << 20
 )
 
 func newGateway(env func(string) (string, bool)) *cobra.Command {
-	options := only("health-port")
+	options := selectOptions("health-port")
 	cmd := &cobra.Command{
 		Use:   "gateway",
 		Short: "Print what the agent that runs here tells about its node",
@@ -38,12 +38,12 @@ the agent's container.`,
 		Example: `  kubectl -n node-mounts-system exec ds/datalayer-node-mounts -c driver -- node-mounts-agent gateway`,
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			s, err := resolveThese(options, lookUp(cmd), env)
+			s, err := resolveOptions(options, flagLookup(cmd), env)
 			if err != nil {
 				return err
 			}
 			if s.healthPort == 0 {
-				return refuse(errors.New("the agent serves no port (--health-port 0)"), "give it one")
+				return withHint(errors.New("the agent serves no port (--health-port 0)"), "give it one")
 			}
 			return printGateway(cmd.Context(), cmd.OutOrStdout(), s.healthPort)
 		},
@@ -54,7 +54,7 @@ the agent's container.`,
 
 func noArguments(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return usage(fmt.Errorf("unexpected argument %.80q", args[0]), "every setting is a flag: see %s --help", cmd.CommandPath())
+		return usageError(fmt.Errorf("unexpected argument %.80q", args[0]), "every setting is a flag: see %s --help", cmd.CommandPath())
 	}
 	return nil
 }
@@ -72,20 +72,20 @@ func printGateway(ctx context.Context, out io.Writer, port int) error {
 	const hint = "is an agent running in this container, and is its --health-port %d?"
 	resp, err := client.Do(req)
 	if os.IsTimeout(err) {
-		return cmdline.Late(fmt.Errorf("ask the agent: %w", err), "look at its log: it does not answer")
+		return cmdline.Timeout(fmt.Errorf("ask the agent: %w", err), "look at its log: it does not answer")
 	}
 	if err != nil {
-		return refuse(fmt.Errorf("ask the agent: %w", err), hint, port)
+		return withHint(fmt.Errorf("ask the agent: %w", err), hint, port)
 	}
 	defer resp.Body.Close()
-	body, err := io.ReadAll(io.LimitReader(resp.Body, maxDocument))
+	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	switch {
 	case err != nil:
-		return refuse(fmt.Errorf("read the agent's answer: %w", err), "ask again")
+		return withHint(fmt.Errorf("read the agent's answer: %w", err), "ask again")
 	case resp.StatusCode != http.StatusOK:
-		return refuse(fmt.Errorf("the agent answers %s: %.200s", resp.Status, strings.TrimSpace(string(body))), hint, port)
+		return withHint(fmt.Errorf("the agent answers %s: %.200s", resp.Status, strings.TrimSpace(string(body))), hint, port)
 	case !json.Valid(body):
-		return refuse(errors.New("what answers is no agent: its answer is not JSON"), hint, port)
+		return withHint(errors.New("what answers is no agent: its answer is not JSON"), hint, port)
 	}
 	_, err = out.Write(body)
 	return err

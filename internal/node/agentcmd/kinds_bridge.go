@@ -10,12 +10,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
 )
 
-// bridges are the settings of the kind local-bridge.
-type bridges struct {
-	on, insecure bool
-	relayHost    string
-	caFile       string
-	owners       localbridge.Owners // set once there is a client
+// bridgeSettings are the settings of the kind local-bridge.
+type bridgeSettings struct {
+	enabled, insecure bool
+	relayHost         string
+	caFile            string
+	owners            localbridge.Owners // set once there is a client
 }
 
 const (
@@ -29,7 +29,7 @@ func bridgeOptions() []Option {
 		{
 			Flag: "local-bridges", Env: "DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES", Default: "false", Type: "true|false",
 			Help: "serve the kind local-bridge; needs the supervisor (--supervisor), Secrets (--credentials) and a relay (--relay-host)",
-			set:  func(s *settings, v string) error { return truth(&s.bridges.on, v) },
+			set:  func(s *settings, v string) error { return parseBool(&s.bridges.enabled, v) },
 		},
 		{
 			Flag: "relay-host", Env: "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST", Type: "host",
@@ -45,12 +45,12 @@ func bridgeOptions() []Option {
 		{
 			Flag: "allow-insecure-relay", Env: "DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY", Default: "false", Type: "true|false",
 			Help: "let a Secret name the relay without TLS (ws://)",
-			set:  func(s *settings, v string) error { return truth(&s.bridges.insecure, v) },
+			set:  func(s *settings, v string) error { return parseBool(&s.bridges.insecure, v) },
 		},
 		{
 			Flag: "relay-ca-file", Env: "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE", Type: "path",
 			Help: "certificates in PEM that the relay is trusted by beside the system's; read when the agent starts",
-			set:  func(s *settings, v string) error { return optional(absolute, &s.bridges.caFile, v) },
+			set:  func(s *settings, v string) error { return optional(parseAbsPath, &s.bridges.caFile, v) },
 		},
 	}
 }
@@ -65,7 +65,7 @@ func (s settings) bridgeRunner(c *credentials.Endpoint) (*localbridge.Runner, er
 	}
 	var err error
 	if r.CA, err = os.ReadFile(s.bridges.caFile); err != nil {
-		return nil, refuse(fmt.Errorf("read --relay-ca-file: %w", err), "check the path, or unset it")
+		return nil, withHint(fmt.Errorf("read --relay-ca-file: %w", err), "check the path, or unset it")
 	}
 	return r, nil
 }

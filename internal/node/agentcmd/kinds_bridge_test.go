@@ -30,17 +30,17 @@ func TestLocalBridgesNeedASupervisorSecretsAndARelay(t *testing.T) {
 		t.Fatal(err)
 	}
 	var cfg agent.Config
-	if err := s.processes(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
+	if err := s.configureProcessMounts(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
-	if !pol.Serves[grant.KindLocalBridge] || cfg.Runners[grant.KindLocalBridge] == nil || cfg.Runners[grant.KindCloudStorage] != nil {
-		t.Errorf("served %v, runners %v", pol.Serves, cfg.Runners)
+	if !pol.EnabledKinds[grant.KindLocalBridge] || cfg.Runners[grant.KindLocalBridge] == nil || cfg.Runners[grant.KindCloudStorage] != nil {
+		t.Errorf("served %v, runners %v", pol.EnabledKinds, cfg.Runners)
 	}
 	for flag, off := range map[string]string{"supervisor": "", "credentials": "false", "relay-host": ""} {
 		less := maps.Clone(all)
 		less[flag] = off
 		_, err := resolve(lookup(less), lookup(nil))
-		if cmdline.Status(err) != cmdline.StatusUsage || !strings.Contains(err.Error(), "--local-bridges needs") {
+		if cmdline.ExitCode(err) != cmdline.ExitUsage || !strings.Contains(err.Error(), "--local-bridges needs") {
 			t.Errorf("without --%s: %v", flag, err)
 		}
 	}

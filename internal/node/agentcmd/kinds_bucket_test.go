@@ -26,8 +26,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-func bucketDefaults() buckets {
-	return buckets{Settings: bucket.Settings{Program: "/usr/local/bin/node-mounts-s3", PathStyle: true, CacheSize: 1 << 30, Memory: 512 << 20}}
+func bucketDefaults() bucketSettings {
+	return bucketSettings{Settings: bucket.Settings{Program: "/usr/local/bin/node-mounts-s3", PathStyle: true, CacheSize: 1 << 30, Memory: 512 << 20}}
 }
 
 func bucketVariables() map[string]string {
@@ -40,11 +40,11 @@ func bucketVariables() map[string]string {
 	}
 }
 
-func bucketsOfVariables() buckets {
-	return buckets{
-		on: true, caFile: "/etc/ca.pem", Settings: bucket.Settings{
+func bucketsOfVariables() bucketSettings {
+	return bucketSettings{
+		enabled: true, caFile: "/etc/ca.pem", Settings: bucket.Settings{
 			Program: "/usr/bin/mount-s3", MountS3: true, Region: "eu-west-1", EndpointURL: "https://minio.example.org", Proxy: "http://p:1", CacheSize: 2 << 30, Memory: 1 << 30,
-			Endpoints: bucket.Endpoints{Insecure: true, Allow: []string{"minio.example.org:9000"}, Deny: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}},
+			Endpoints: bucket.EndpointPolicy{Insecure: true, Allow: []string{"minio.example.org:9000"}, Deny: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}},
 		},
 	}
 }
@@ -57,11 +57,11 @@ func bucketFlags() map[string]string {
 	}
 }
 
-func bucketsOfFlags() buckets {
-	return buckets{
+func bucketsOfFlags() bucketSettings {
+	return bucketSettings{
 		caFile: "/other.pem", Settings: bucket.Settings{
 			Program: "/opt/s3", Region: "us-west-2", EndpointURL: "https://other", PathStyle: true, Proxy: "https://ada:secret@p", CacheSize: 64 << 20, Memory: 128 << 20,
-			Endpoints: bucket.Endpoints{Allow: []string{"a", "b:9000"}, Deny: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16"), netip.MustParsePrefix("fd00::1/128")}},
+			Endpoints: bucket.EndpointPolicy{Allow: []string{"a", "b:9000"}, Deny: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16"), netip.MustParsePrefix("fd00::1/128")}},
 		},
 	}
 }
@@ -82,7 +82,7 @@ func found(context.Context) (net.Conn, error) { return nil, errFound }
 func TestBucketsNeedASupervisorAndSecrets(t *testing.T) {
 	for flag, off := range map[string]string{"supervisor": "", "credentials": "false"} {
 		_, err := resolve(lookup(bucketsOn(map[string]string{flag: off})), lookup(nil))
-		if cmdline.Status(err) != cmdline.StatusUsage || !strings.Contains(err.Error(), "--buckets needs --"+flag) || cmdline.Hint(err) == "" {
+		if cmdline.ExitCode(err) != cmdline.ExitUsage || !strings.Contains(err.Error(), "--buckets needs --"+flag) || cmdline.Hint(err) == "" {
 			t.Errorf("without --%s: %v", flag, err)
 		}
 	}
@@ -97,12 +97,12 @@ func TestBucketsAreServedOnlyWhereTheyAreTurnedOn(t *testing.T) {
 			t.Fatal(err)
 		}
 		var cfg agent.Config
-		if err := s.processes(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
+		if err := s.configureProcessMounts(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
 			t.Fatal(err)
 		}
 		want := on == "true"
-		if pol.Serves[grant.KindCloudStorage] != want || (cfg.Runners[grant.KindCloudStorage] != nil) != want || (cfg.Supervisor != nil) != want {
-			t.Errorf("%s: served %v, runners %v, supervisor %v", on, pol.Serves[grant.KindCloudStorage], cfg.Runners, cfg.Supervisor)
+		if pol.EnabledKinds[grant.KindCloudStorage] != want || (cfg.Runners[grant.KindCloudStorage] != nil) != want || (cfg.Supervisor != nil) != want {
+			t.Errorf("%s: served %v, runners %v, supervisor %v", on, pol.EnabledKinds[grant.KindCloudStorage], cfg.Runners, cfg.Supervisor)
 		}
 	}
 }
@@ -112,7 +112,7 @@ func TestTheSupervisorIsFoundByItsPodsOrByItsSocket(t *testing.T) {
 	for where, byPods := range map[string]bool{"mounts/app=supervisor": true, filepath.Join(t.TempDir(), "supervisor.sock"): false} {
 		s := settle(t, bucketsOn(map[string]string{"supervisor": where}), nil)
 		var cfg agent.Config
-		if err := s.processes(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
+		if err := s.configureProcessMounts(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
 			t.Fatal(err)
 		}
 		_, _, err := cfg.Supervisor.List(t.Context())
@@ -176,7 +176,7 @@ func TestMountS3IsKnownByItsName(t *testing.T) {
 		t.Errorf("%v, %v", r, err)
 	}
 	_, err = runnerOf(t, map[string]string{"bucket-endpoint": "ftp://minio.example.org"})
-	if cmdline.Status(err) != cmdline.StatusUsage || !strings.Contains(cmdline.Hint(err), "--bucket") {
+	if cmdline.ExitCode(err) != cmdline.ExitUsage || !strings.Contains(cmdline.Hint(err), "--bucket") {
 		t.Errorf("an endpoint that is none: %v", err)
 	}
 }
@@ -204,14 +204,14 @@ func TestTheViewTellsOfTheSupervisor(t *testing.T) {
 	if got := (&node{}).supervisorView(t.Context()); got != nil {
 		t.Errorf("an agent that needs none tells %+v", got)
 	}
-	two := []supervisor.Child{{ID: "a"}, {ID: "b", Ended: &supervisor.Exit{}}}
+	two := []supervisor.Child{{ID: "a"}, {ID: "b", Exit: &supervisor.Exit{}}}
 	for name, c := range map[string]struct {
 		supervisor listed
 		want       nodeview.Supervisor
 	}{
 		"there": {
 			listed{info: supervisor.Info{Instance: "i", Version: "v1"}, children: two},
-			nodeview.Supervisor{There: true, Version: "v1", Instance: "i", Children: 1},
+			nodeview.Supervisor{Reachable: true, Version: "v1", Instance: "i", Children: 1},
 		},
 		"not there": {listed{err: errFound}, nodeview.Supervisor{Reason: errFound.Error()}},
 	} {

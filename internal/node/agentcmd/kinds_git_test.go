@@ -20,9 +20,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 )
 
-func gitDefaults() repositories {
-	return repositories{Config: checkout.Config{Limits: checkout.Limits{
-		Timeout: 5 * time.Minute, Bytes: 2 << 30, Budget: 10 << 30, Total: 50 << 30, Inodes: 200_000, Free: 10, Memory: 256 << 20,
+func gitDefaults() gitSettings {
+	return gitSettings{Config: checkout.Config{Limits: checkout.Limits{
+		Timeout: 5 * time.Minute, Bytes: 2 << 30, IdleBytes: 10 << 30, TotalBytes: 50 << 30, Inodes: 200_000, MinFreePercent: 10, Memory: 256 << 20,
 	}}}
 }
 
@@ -36,11 +36,11 @@ func gitVariables() map[string]string {
 	}
 }
 
-func gitOfVariables() repositories {
-	return repositories{
-		on: true, user: beneath.Owner{UID: 7, GID: 8}, caFile: "/etc/ca.pem", Config: checkout.Config{
-			Limits:  checkout.Limits{Timeout: time.Minute, Bytes: 1 << 30, Total: 20 << 30, Inodes: 500, Memory: 160 << 20},
-			Network: checkout.Policy{Allow: []netip.AddrPort{netip.MustParseAddrPort("10.0.0.7:443")}, Deny: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}},
+func gitOfVariables() gitSettings {
+	return gitSettings{
+		enabled: true, user: beneath.Owner{UID: 7, GID: 8}, caFile: "/etc/ca.pem", Config: checkout.Config{
+			Limits:  checkout.Limits{Timeout: time.Minute, Bytes: 1 << 30, TotalBytes: 20 << 30, Inodes: 500, Memory: 160 << 20},
+			Network: checkout.AddressPolicy{Allow: []netip.AddrPort{netip.MustParseAddrPort("10.0.0.7:443")}, Deny: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}},
 			Proxy:   "http://p:1",
 		},
 	}
@@ -54,11 +54,11 @@ func gitFlags() map[string]string {
 	}
 }
 
-func gitOfFlags() repositories {
-	return repositories{
+func gitOfFlags() gitSettings {
+	return gitSettings{
 		user: beneath.Owner{UID: 9, GID: 9}, caFile: "/other.pem", Config: checkout.Config{
-			Limits: checkout.Limits{Timeout: 24 * time.Hour, Bytes: 1 << 20, Budget: 1 << 10, Total: 1 << 20, Inodes: 100, Free: 90, Memory: 1 << 30},
-			Network: checkout.Policy{
+			Limits: checkout.Limits{Timeout: 24 * time.Hour, Bytes: 1 << 20, IdleBytes: 1 << 10, TotalBytes: 1 << 20, Inodes: 100, MinFreePercent: 90, Memory: 1 << 30},
+			Network: checkout.AddressPolicy{
 				Allow: []netip.AddrPort{netip.MustParseAddrPort("10.0.0.1:22"), netip.MustParseAddrPort("[fd00::7]:1")},
 				Deny:  []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16"), netip.MustParsePrefix("fd00::1/128")},
 			},
@@ -74,9 +74,9 @@ func TestRepositoriesAreServedOnlyWhereTheyAreTurnedOn(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		opens := s.checkouts("boot", slog.New(slog.DiscardHandler)) != nil
-		if want := on == "true"; pol.Serves[grant.KindGit] != want || opens != want {
-			t.Errorf("%s: served %v, opened %v", on, pol.Serves[grant.KindGit], opens)
+		opens := s.checkoutOpener("boot", slog.New(slog.DiscardHandler)) != nil
+		if want := on == "true"; pol.EnabledKinds[grant.KindGit] != want || opens != want {
+			t.Errorf("%s: served %v, opened %v", on, pol.EnabledKinds[grant.KindGit], opens)
 		}
 	}
 }
@@ -103,7 +103,7 @@ func TestGitSeesNothingOfTheNodeAndReachesNeitherNodeNorAPIServer(t *testing.T) 
 			t.Errorf("git reaches %s", denied)
 		}
 	}
-	if c.Limits.Budget != 0 || c.Limits.Free != 0 || c.Limits.Timeout != time.Minute || string(c.CA) != "PEM" || c.Root != s.root+"/checkouts" || c.Boot != "boot" {
+	if c.Limits.IdleBytes != 0 || c.Limits.MinFreePercent != 0 || c.Limits.Timeout != time.Minute || string(c.CA) != "PEM" || c.Root != s.root+"/checkouts" || c.BootID != "boot" {
 		t.Errorf("%+v", c)
 	}
 	s.git.caFile += "-gone"
@@ -131,14 +131,14 @@ func TestGitRunsAsTheImagesOwnAccount(t *testing.T) {
 		return // this is that image
 	}
 	var said strings.Builder
-	user, err := gitUser(slog.New(slog.NewTextHandler(&said, nil)))
+	user, err := defaultGitUser(slog.New(slog.NewTextHandler(&said, nil)))
 	if err != nil || user != (beneath.Owner{UID: 65534, GID: 65534}) || !strings.Contains(said.String(), "--git-user") {
 		t.Errorf("without it %v runs git, %v, and the log says %q", user, err, said.String())
 	}
 }
 
 func TestAUserThatIsSetRunsGit(t *testing.T) {
-	heres, err := gitUser(slog.New(slog.DiscardHandler))
+	heres, err := defaultGitUser(slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -158,7 +158,7 @@ func TestAProxysPasswordIsInNoError(t *testing.T) {
 }
 
 func TestTheAPIServerIsRefusedHoweverItIsWritten(t *testing.T) {
-	look := func(_ context.Context, host string) ([]netip.Addr, error) {
+	lookup := func(_ context.Context, host string) ([]netip.Addr, error) {
 		if host != "api.example.org" {
 			return nil, errors.New("no such host")
 		}
@@ -170,7 +170,7 @@ func TestTheAPIServerIsRefusedHoweverItIsWritten(t *testing.T) {
 		"api.example.org": {"10.0.0.9/32", "fd00::9/128"},
 	} {
 		t.Setenv("KUBERNETES_SERVICE_HOST", host)
-		got, err := neverReached(t.Context(), look)
+		got, err := clusterAddresses(t.Context(), lookup)
 		if err != nil || fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Errorf("%q: %v %v, expected %v", host, got, err, want)
 		}
@@ -178,7 +178,7 @@ func TestTheAPIServerIsRefusedHoweverItIsWritten(t *testing.T) {
 	for _, variable := range []string{"KUBERNETES_SERVICE_HOST", "NODE_IP"} {
 		t.Setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
 		t.Setenv(variable, "gone.example.org")
-		if got, err := neverReached(t.Context(), look); err == nil || !strings.Contains(err.Error(), variable) {
+		if got, err := clusterAddresses(t.Context(), lookup); err == nil || !strings.Contains(err.Error(), variable) {
 			t.Errorf("%s cannot be resolved: %v %v", variable, got, err)
 		}
 	}
@@ -187,7 +187,7 @@ func TestTheAPIServerIsRefusedHoweverItIsWritten(t *testing.T) {
 func TestNoRepositoryIsFetchedWhereTheAPIServerIsNotKnown(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "api.invalid")
 	s := settle(t, map[string]string{"node-id": "a", "repositories": "true"}, nil)
-	if _, err := s.checkouts("boot", slog.New(slog.DiscardHandler))(t.Context()); err == nil || !strings.Contains(err.Error(), "api.invalid") {
+	if _, err := s.checkoutOpener("boot", slog.New(slog.DiscardHandler))(t.Context()); err == nil || !strings.Contains(err.Error(), "api.invalid") {
 		t.Errorf("%v", err)
 	}
 }

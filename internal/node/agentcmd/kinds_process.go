@@ -20,10 +20,10 @@ import (
 // supervisorTimeout is how long the supervisor may take for one answer.
 const supervisorTimeout = 5 * time.Second
 
-// processes sets up the supervisor and what it runs, where a kind needs it. find connects
+// configureProcessMounts sets up the supervisor and what it runs, where a kind needs it. find connects
 // to the supervisor of this node where its Pods are known and not its socket.
-func (s settings) processes(ctx context.Context, cfg *agent.Config, find supervisorDial, log *slog.Logger) error {
-	if !s.buckets.on && !s.bridges.on && s.endpoint == "" {
+func (s settings) configureProcessMounts(ctx context.Context, cfg *agent.Config, find supervisorDial, log *slog.Logger) error {
+	if !s.buckets.enabled && !s.bridges.enabled && s.endpoint == "" {
 		return nil
 	}
 	if filepath.IsAbs(s.supervisor) {
@@ -31,22 +31,22 @@ func (s settings) processes(ctx context.Context, cfg *agent.Config, find supervi
 	}
 	k := &supervisor.Client{Dial: find, Timeout: supervisorTimeout}
 	cfg.Supervisor = k
-	given := &credentials.Endpoint{
-		Server:   &credentials.Server{Secrets: cfg.Secrets, Clock: clock.RealClock{}, Log: log, Lifetime: s.buckets.Lifetime()},
-		Listener: k.Listener, Log: log, Life: ctx,
+	endpoint := &credentials.Endpoint{
+		Server:   &credentials.Server{Secrets: cfg.Secrets, Clock: clock.RealClock{}, Log: log, Lifetime: s.buckets.CredentialLifetime()},
+		Listener: k.Listener, Log: log, Context: ctx,
 	}
 	cfg.Runners = map[grant.Kind]delivery.Runner{}
-	if s.bridges.on {
-		runner, err := s.bridgeRunner(given)
+	if s.bridges.enabled {
+		runner, err := s.bridgeRunner(endpoint)
 		if err != nil {
 			return err
 		}
 		cfg.Runners[grant.KindLocalBridge] = runner
 	}
-	if !s.buckets.on {
+	if !s.buckets.enabled {
 		return nil
 	}
-	runner, err := s.bucketRunner(ctx, given)
+	runner, err := s.bucketRunner(ctx, endpoint)
 	cfg.Runners[grant.KindCloudStorage] = runner
 	return err
 }

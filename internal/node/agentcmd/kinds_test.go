@@ -15,13 +15,13 @@ func TestExportsAndSecretsAreServedOnlyWhereTheyAreTurnedOn(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if want := on == "true"; pol.Serves[grant.KindNFS] != want || pol.Credentials != want {
-			t.Errorf("%s: nfs %v, credentials %v", on, pol.Serves[grant.KindNFS], pol.Credentials)
+		if want := on == "true"; pol.EnabledKinds[grant.KindNFS] != want || pol.Credentials != want {
+			t.Errorf("%s: nfs %v, credentials %v", on, pol.EnabledKinds[grant.KindNFS], pol.Credentials)
 		}
-		if !pol.Serves[grant.KindFiles] || pol.Serves[grant.KindGit] {
-			t.Errorf("%s: serves %v", on, pol.Serves)
+		if !pol.EnabledKinds[grant.KindFiles] || pol.EnabledKinds[grant.KindGit] {
+			t.Errorf("%s: serves %v", on, pol.EnabledKinds)
 		}
-		if e := s.exports(); e.HostProc != delivery.HostProc || e.SoftTimeout != 90*time.Second || e.Resolve == nil {
+		if e := s.nfsConfig(); e.HostProc != delivery.HostProc || e.SoftTimeout != 90*time.Second || e.Resolve == nil {
 			t.Errorf("exports by %+v", e)
 		}
 	}
@@ -39,8 +39,8 @@ func TestEveryKindCanBeTurnedOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, k := range grant.Kinds() {
-		if !pol.Serves[k.Kind] {
-			t.Errorf("%q is not served with everything on: policy does not know %s", k.Kind, k.Switch)
+		if !pol.EnabledKinds[k.Kind] {
+			t.Errorf("%q is not served with everything on: policy does not know %s", k.Kind, k.ChartValue)
 		}
 	}
 }

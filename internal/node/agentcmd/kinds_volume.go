@@ -29,7 +29,7 @@ func volumeOptions() []Option {
 		{
 			Flag: "gateway", Env: "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED", Default: "true", Type: "true|false",
 			Help: "serve the grants of Pods; false: the CSI driver runs alone",
-			set:  func(s *settings, v string) error { return truth(&s.grants, v) },
+			set:  func(s *settings, v string) error { return parseBool(&s.gateway, v) },
 		},
 	}
 }
@@ -53,6 +53,6 @@ func (n *node) serveVolumes(ctx context.Context, group *errgroup.Group, r *telem
 	}
 	n.volumes = driver
 	r.CountBridges(driver.Count)
-	group.Go(func() error { return untilEnd(ctx, driver.Serve(ctx, s.endpoint)) })
+	group.Go(func() error { return ignoreCanceled(ctx, driver.Serve(ctx, s.endpoint)) })
 	return nil
 }

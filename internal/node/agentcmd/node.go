@@ -28,7 +28,7 @@ func BootID(proc string) (string, error) {
 	if id == "" {
 		return "", fmt.Errorf("read the boot id: %s is empty", filepath.Join(proc, "sys/kernel/random/boot_id"))
 	}
-	start, err := procs.New(proc).Started(1)
+	start, err := procs.New(proc).StartTime(1)
 	if err != nil {
 		return "", fmt.Errorf("read when the node's first process started: %w", err)
 	}

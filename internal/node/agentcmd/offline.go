@@ -21,7 +21,7 @@ import (
 
 // offlineOptions are the agent's settings that count where none runs: what it
 // keeps where.
-func offlineOptions() []Option { return only("root", "kubelet-dir", "volume-name") }
+func offlineOptions() []Option { return selectOptions("root", "kubelet-dir", "volume-name") }
 
 // AddOfflineFlags gives a command the flags of the settings that count where no agent runs.
 func AddOfflineFlags(cmd *cobra.Command) { addFlags(cmd, offlineOptions()) }
@@ -29,16 +29,16 @@ func AddOfflineFlags(cmd *cobra.Command) { addFlags(cmd, offlineOptions()) }
 // OpenOffline opens what a dead agent has left on this node, by the flags of cmd
 // and the agent's own variables. Its errors say what to do (Hint).
 func OpenOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*agent.Offline, error) {
-	s, err := resolveThese(offlineOptions(), lookUp(cmd), os.LookupEnv)
+	s, err := resolveOptions(offlineOptions(), flagLookup(cmd), os.LookupEnv)
 	if err != nil {
 		return nil, err
 	}
 	if id := os.Geteuid(); id != 0 {
-		return nil, refuse(fmt.Errorf("running as uid %d: only root can unmount", id), "run it as root, on the Pod's node")
+		return nil, withHint(fmt.Errorf("running as uid %d: only root can unmount", id), "run it as root, on the Pod's node")
 	}
 	boot, err := BootID(procDir)
 	if err != nil {
-		return nil, refuse(err, "mount /proc")
+		return nil, withHint(err, "mount /proc")
 	}
 	o, err := agent.OpenOffline(ctx, agent.Config{
 		Policy: plan.Policy{VolumeName: s.volume}, Root: s.root, Kubelet: s.kubelet, BootID: boot,
@@ -47,14 +47,14 @@ func OpenOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*ag
 	})
 	switch {
 	case errors.Is(err, journal.ErrLocked):
-		return nil, refuse(fmt.Errorf("the agent of this node is running: %w", err),
+		return nil, withHint(fmt.Errorf("the agent of this node is running: %w", err),
 			"leave it to the agent, which releases Pods that are gone; if it does not, stop it first")
 	case errors.Is(err, agent.ErrNoAgent):
-		return nil, refuse(err, "run it on the Pod's node, and check --root (%s)", s.root)
+		return nil, withHint(err, "run it on the Pod's node, and check --root (%s)", s.root)
 	case errors.Is(err, agent.ErrNotShared):
-		return nil, refuse(err, "run it in the node's own mount namespace: nsenter --target 1 --mount -- node-mounts recover ...")
+		return nil, withHint(err, "run it in the node's own mount namespace: nsenter --target 1 --mount -- node-mounts recover ...")
 	case err != nil:
-		return nil, refuse(err, "check --root (%s) and --kubelet-dir (%s)", s.root, s.kubelet)
+		return nil, withHint(err, "check --root (%s) and --kubelet-dir (%s)", s.root, s.kubelet)
 	}
 	return o, nil
 }

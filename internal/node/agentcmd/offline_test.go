@@ -32,8 +32,8 @@ func mkdir(t *testing.T, dir string) string {
 }
 
 func TestARefusalSaysWhatToDoAndWhetherItIsOfUsage(t *testing.T) {
-	for want, err := range map[int]error{cmdline.StatusUsage: usage(errors.New("e"), "do"), cmdline.StatusError: refuse(errors.New("e"), "do")} {
-		if cmdline.Hint(err) != "do" || cmdline.Status(err) != want {
+	for want, err := range map[int]error{cmdline.ExitUsage: usageError(errors.New("e"), "do"), cmdline.ExitError: withHint(errors.New("e"), "do")} {
+		if cmdline.Hint(err) != "do" || cmdline.ExitCode(err) != want {
 			t.Errorf("%#v", err)
 		}
 	}

@@ -48,12 +48,12 @@ func TestTheDefaultsAreThoseOfTheEarlierAgent(t *testing.T) {
 	got := settle(t, map[string]string{"node-id": "node-a"}, nil)
 	want := settings{
 		node: "node-a", sharedRoot: "/mnt/shared-fs", root: "/var/lib/datalayer/node-mount-gateway",
-		kubelet: "/var/lib/kubelet", mount: "/mnt/datalayer", namespaces: []string{"datalayer-runtimes"},
+		kubelet: "/var/lib/kubelet", mountPath: "/mnt/datalayer", namespaces: []string{"datalayer-runtimes"},
 		maxPerPod: 32, maxPerNode: 512, healthPort: 9808, logLevel: "info", events: true,
 		prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, sandboxed: []string{"kata"},
 		nfsTimeout: 30 * time.Second,
-		git:        gitDefaults(), buckets: bucketDefaults(), grants: true,
+		git:        gitDefaults(), buckets: bucketDefaults(), gateway: true,
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)
@@ -83,20 +83,20 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 	maps.Copy(flags, bucketFlags())
 	maps.Copy(flags, bridgeFlags())
 	fromEnv := settings{
-		node: "env-node", sharedRoot: "/env/shared", root: "/env/root", kubelet: "/env/kubelet", mount: "/mnt/datalayer", namespaces: []string{"b", "env-ns"},
+		node: "env-node", sharedRoot: "/env/shared", root: "/env/root", kubelet: "/env/kubelet", mountPath: "/mnt/datalayer", namespaces: []string{"b", "env-ns"},
 		maxPerPod: 3, maxPerNode: 4, healthPort: 5, logLevel: "warn", prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, kubeconfig: "/env/config", sandboxed: []string{"kata"},
 		credentials: true, nfs: true, nfsServers: servers(t, "filer"), nfsTimeout: time.Minute, git: gitOfVariables(),
-		supervisor: "mounts/app=supervisor,x=y", buckets: bucketsOfVariables(), bridges: bridges{on: true, relayHost: "relay.example.org", insecure: true, caFile: "/etc/ca.pem"},
+		supervisor: "mounts/app=supervisor,x=y", buckets: bucketsOfVariables(), bridges: bridgeSettings{enabled: true, relayHost: "relay.example.org", insecure: true, caFile: "/etc/ca.pem"},
 		endpoint: "unix:///csi/csi.sock",
 	}
 	fromFlags := settings{
-		node: "flag-node", sharedRoot: "/flag/shared", root: "/flag/root", kubelet: "/flag/kubelet", mount: "/mnt/x", namespaces: []string{"flag-ns"},
+		node: "flag-node", sharedRoot: "/flag/shared", root: "/flag/root", kubelet: "/flag/kubelet", mountPath: "/mnt/x", namespaces: []string{"flag-ns"},
 		maxPerPod: 6, maxPerNode: 7, healthPort: 0, logLevel: "ERROR", events: true, prefix: "example.org", volume: "gateway",
 		owner: beneath.Owner{}, kubeconfig: "/flag/config", sandboxed: []string{"a", "b"},
 		nfs: true, nfsServers: servers(t, "10.0.0.0/8", "filer.example.org", "fd00::1"), nfsTimeout: 5 * time.Second, git: gitOfFlags(),
-		supervisor: "/run/supervisor.sock", buckets: bucketsOfFlags(), bridges: bridges{relayHost: "other:9402", caFile: "/other.pem"},
-		endpoint: "unix:///flag.sock", grants: true,
+		supervisor: "/run/supervisor.sock", buckets: bucketsOfFlags(), bridges: bridgeSettings{relayHost: "other:9402", caFile: "/other.pem"},
+		endpoint: "unix:///flag.sock", gateway: true,
 	}
 	if got := settle(t, nil, env); !reflect.DeepEqual(got, fromEnv) {
 		t.Errorf("from variables: got  %+v\nwant %+v", got, fromEnv)
@@ -186,8 +186,8 @@ func TestNonsenseIsRefusedWithWhatToDo(t *testing.T) {
 				t.Errorf("--%s %q is taken", flag, v)
 				continue
 			}
-			status, hint := cmdline.Status(err), cmdline.Hint(err)
-			if status != cmdline.StatusUsage || hint == "" || !strings.Contains(err.Error(), "--"+flag) || strings.ContainsAny(err.Error()+hint, "\n\x00") {
+			status, hint := cmdline.ExitCode(err), cmdline.Hint(err)
+			if status != cmdline.ExitUsage || hint == "" || !strings.Contains(err.Error(), "--"+flag) || strings.ContainsAny(err.Error()+hint, "\n\x00") {
 				t.Errorf("--%s %q: status %d, error %q, hint %q", flag, v, status, err, hint)
 			}
 		}
@@ -213,7 +213,7 @@ func execute(uid int, env map[string]string, args ...string) (status int, stdout
 	cmd.SetArgs(args)
 	cmd.SetOut(&out)
 	cmd.SetErr(&errs)
-	status = report(&errs, cmd.Execute())
+	status = printError(&errs, cmd.Execute())
 	return status, out.String(), errs.String()
 }
 
@@ -288,7 +288,7 @@ func TestTheHelpNamesEveryFlagVariableAndDefault(t *testing.T) {
 	if status, stdout, _ := execute(1000, nil, "--version"); status != 0 || !strings.Contains(stdout, "v1.2.3") {
 		t.Errorf("the version is %q", stdout)
 	}
-	if status := report(io.Discard, errors.New("of no special sort")); status != cmdline.StatusError {
+	if status := printError(io.Discard, errors.New("of no special sort")); status != cmdline.ExitError {
 		t.Errorf("an error of no special sort is status %d", status)
 	}
 }

@@ -47,14 +47,14 @@ type node struct {
 	controller *kube.Controller
 	gateway    *agent.Agent // nil: no grants are served
 	volumes    *csi.Driver  // nil: no volumes are
-	began      time.Time
+	startTime  time.Time
 	started    atomic.Bool // the agent knows what stands on the node
-	describing sync.Mutex  // of the node, one at a time
+	viewMu     sync.Mutex  // of the node, one at a time
 }
 
 // run assembles the agent and runs it until ctx ends, which is no error. Every
 // mount is left standing: the next agent adopts them.
-func run(ctx context.Context, version string, s settings, log *slog.Logger, edits ...Edit) error {
+func run(ctx context.Context, version string, s settings, log *slog.Logger, hooks ...ConfigHook) error {
 	kube.RouteLogs(log)
 	client, err := s.connect(version)
 	if err != nil {
@@ -71,42 +71,42 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, edit
 	boot, bootErr := BootID(procDir)
 	pol, polErr := policy(s)
 	if err := errors.Join(bootErr, polErr); err != nil {
-		return refuse(err, "mount /proc in the agent's container")
+		return withHint(err, "mount /proc in the agent's container")
 	}
 	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
 	group, ctx := errgroup.WithContext(ctx)
 	cfg := agent.Config{
 		Policy: pol, Root: s.root, Kubelet: s.kubelet, BootID: boot,
-		Claim: agent.Claim{Path: s.sharedRoot, Owner: s.owner, Bound: agent.DefaultBound},
+		Claim: agent.Claim{Path: s.sharedRoot, Owner: s.owner, Timeout: agent.DefaultStorageTimeout},
 		Table: &mnt.Kernel{}, Processes: procs.New(procDir), API: controller, Budget: &deadline.Budget{},
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
-		NFS:       s.exports(),
-		Checkouts: s.checkouts(boot, log), CloneTimeout: s.git.Limits.Timeout,
+		NFS:       s.nfsConfig(),
+		Checkouts: s.checkoutOpener(boot, log), CloneTimeout: s.git.Limits.Timeout,
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
 	}
-	if err := errors.Join(s.processes(ctx, &cfg, kube.NewSupervisor(client, s.supervisor, s.node, s.kubelet).Dial, log), s.tells(ctx, &cfg, version)); err != nil {
+	if err := errors.Join(s.configureProcessMounts(ctx, &cfg, kube.NewSupervisor(client, s.supervisor, s.node, s.kubelet).Dial, log), s.configureEvents(ctx, &cfg, version)); err != nil {
 		return err
 	}
-	for _, edit := range edits {
-		if err := edit(&cfg); err != nil {
+	for _, hook := range hooks {
+		if err := hook(&cfg); err != nil {
 			return err
 		}
 	}
-	n := &node{settings: s, version: version, config: cfg, controller: controller, began: time.Now()}
+	n := &node{settings: s, version: version, config: cfg, controller: controller, startTime: time.Now()}
 	if err := n.serveVolumes(ctx, group, recorder); err != nil {
 		return err
 	}
-	if !s.grants {
+	if !s.gateway {
 		log.Info("starting the CSI driver alone", "version", version, "node", s.node, "endpoint", s.endpoint)
 		return errors.Join(n.listen(ctx, group, recorder), group.Wait())
 	}
 	gateway, err := agent.New(ctx, cfg)
 	switch {
 	case errors.Is(err, journal.ErrLocked):
-		return refuse(fmt.Errorf("an agent runs on this node already, or Pods of it are being recovered: %w", err),
+		return withHint(fmt.Errorf("an agent runs on this node already, or Pods of it are being recovered: %w", err),
 			"end the other process, or give this one a folder of its own (--root)")
 	case err != nil:
-		return refuse(fmt.Errorf("open the agent's own folder: %w", err), "check --root: a host path that root may write to")
+		return withHint(fmt.Errorf("open the agent's own folder: %w", err), "check --root: a host path that root may write to")
 	}
 	defer gateway.Close()
 	n.gateway = gateway
@@ -127,15 +127,15 @@ func (s settings) connect(version string) (kube.Client, error) {
 	client, err := kube.Connect(s.kubeconfig, "node-mounts-agent/"+version)
 	switch {
 	case errors.Is(err, kube.ErrNoCluster):
-		return nil, refuse(err, "run it in a Pod with a service account, or set --kubeconfig or KUBECONFIG")
+		return nil, withHint(err, "run it in a Pod with a service account, or set --kubeconfig or KUBECONFIG")
 	case err != nil:
-		return nil, refuse(err, "check --kubeconfig, or the service account of the agent's Pod")
+		return nil, withHint(err, "check --kubeconfig, or the service account of the agent's Pod")
 	}
 	return client, nil
 }
 
-// tells sets up events, where they are on.
-func (s settings) tells(ctx context.Context, cfg *agent.Config, version string) error {
+// configureEvents sets up events, where they are on.
+func (s settings) configureEvents(ctx context.Context, cfg *agent.Config, version string) error {
 	if !s.events {
 		return nil
 	}
@@ -152,16 +152,16 @@ func policy(s settings) (plan.Policy, error) {
 	pol := agent.DefaultPolicy(s.node)
 	pol.MaxPerPod, pol.MaxPerNode = s.maxPerPod, s.maxPerNode
 	pol.VolumeName, pol.SandboxedRuntimes = s.volume, s.sandboxed
-	isOn := map[string]bool{
+	enabled := map[string]bool{
 		"nodeMountGateway.sharedFilesystemClaim": s.sharedRoot != "", "nodeMountGateway.nfs": s.nfs,
-		"nodeMountGateway.repositories": s.git.on, "nodeMountGateway.buckets": s.buckets.on, "nodeMountGateway.localBridges": s.bridges.on,
+		"nodeMountGateway.repositories": s.git.enabled, "nodeMountGateway.buckets": s.buckets.enabled, "nodeMountGateway.localBridges": s.bridges.enabled,
 	}
 	for _, k := range grant.Kinds() {
-		pol.Serves[k.Kind] = isOn[k.Switch]
+		pol.EnabledKinds[k.Kind] = enabled[k.ChartValue]
 	}
 	pol.Credentials = s.credentials
 	if home := os.Getenv("POD_NAMESPACE"); home != nodeview.DefaultReleaseNamespace {
-		pol.Release = home
+		pol.ReleaseNamespace = home
 	}
 	var err error
 	pol.SELinux, _, err = procs.New(procDir).SELinux()
@@ -179,12 +179,12 @@ func (n *node) serve(ctx context.Context, group *errgroup.Group) error {
 	for _, uid := range uids {
 		n.controller.Enqueue(uid) // looked at after the first list, as all others
 	}
-	group.Go(func() error { return untilEnd(ctx, n.gateway.Run(ctx)) })
-	return untilEnd(ctx, n.controller.Run(ctx, n.gateway))
+	group.Go(func() error { return ignoreCanceled(ctx, n.gateway.Run(ctx)) })
+	return ignoreCanceled(ctx, n.controller.Run(ctx, n.gateway))
 }
 
-// untilEnd drops the error of something that ended because ctx did.
-func untilEnd(ctx context.Context, err error) error {
+// ignoreCanceled drops the error of something that ended because ctx did.
+func ignoreCanceled(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
 	}
@@ -200,7 +200,7 @@ func (n *node) listen(ctx context.Context, group *errgroup.Group, r *telemetry.R
 	addr := net.JoinHostPort("", strconv.Itoa(n.settings.healthPort))
 	listener, err := net.Listen("tcp", addr)
 	if err != nil {
-		return refuse(fmt.Errorf("serve health and metrics: %w", err), "another process has the port: set --health-port, or 0 for none")
+		return withHint(fmt.Errorf("serve health and metrics: %w", err), "another process has the port: set --health-port, or 0 for none")
 	}
 	deps := telemetry.Deps{Alive: n.alive, Ready: n.ready, Volumes: n.volumes.View, Registry: r.Gatherer()}
 	if n.gateway != nil {
@@ -235,7 +235,7 @@ func (n *node) alive() error {
 	if n.started.Load() {
 		return n.gateway.Alive()
 	}
-	if took := time.Since(n.began); took > startTimeout {
+	if took := time.Since(n.startTime); took > startTimeout {
 		return fmt.Errorf("starting for %s", took.Round(time.Second))
 	}
 	return nil
@@ -253,5 +253,5 @@ func (n *node) ready() error {
 	case !n.controller.Synced():
 		return errors.New("the pods of this node have not been listed yet: check the agent's network, service account and RBAC")
 	}
-	return n.controller.Answerable()
+	return n.controller.StatusWriteError()
 }

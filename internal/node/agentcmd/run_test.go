@@ -24,7 +24,7 @@ func TestMain(m *testing.M) {
 
 // stuck is a command that does not end with its context.
 func stuck() {
-	ctx, stop := untilSignal()
+	ctx, stop := signalContext()
 	defer stop()
 	fmt.Println("started")
 	<-ctx.Done()

@@ -14,20 +14,20 @@ import (
 // that come while a claim hangs, the first waits for its bound, and the others are
 // told at once what it found.
 func (n *node) view(ctx context.Context) nodeview.Node {
-	n.describing.Lock()
-	defer n.describing.Unlock()
+	n.viewMu.Lock()
+	defer n.viewMu.Unlock()
 	s := n.settings
 	v := nodeview.Node{
 		Node: s.node, Namespaces: s.namespaces, Version: n.version, Ready: true,
-		MountPath: s.mount, VolumeName: s.volume, Root: s.root, KubeletDir: s.kubelet,
-		Serves: served(n.config.Policy), Credentials: n.config.Policy.Credentials,
+		MountPath: s.mountPath, VolumeName: s.volume, Root: s.root, KubeletDir: s.kubelet,
+		Serves: servedKinds(n.config.Policy), Credentials: n.config.Policy.Credentials,
 	}
 	v.Facts, v.Pods = n.gateway.Describe(ctx)
 	v.Facts.Kernel = telemetry.KernelRelease()
 	_, v.Facts.Relabels, _ = procs.New(procDir).SELinux() // it could be read when the agent started
-	v.Facts.GVisorCaches = procs.New(procDir).GVisorCaches()
+	v.Facts.GVisorCaches = procs.New(procDir).GVisorDentryCacheEnabled()
 	v.Supervisor = n.supervisorView(ctx)
-	v.LostThreads = n.config.Budget.Lost()
+	v.LostThreads = n.config.Budget.Abandoned()
 	for _, p := range v.Pods {
 		v.Leaked += p.Leaked
 	}
@@ -46,20 +46,20 @@ func (n *node) supervisorView(ctx context.Context) *nodeview.Supervisor {
 	if err != nil {
 		return &nodeview.Supervisor{Reason: err.Error()}
 	}
-	k := &nodeview.Supervisor{There: true, Version: info.Version, Instance: info.Instance}
+	k := &nodeview.Supervisor{Reachable: true, Version: info.Version, Instance: info.Instance}
 	for _, c := range children {
-		if c.Ended == nil {
+		if c.Exit == nil {
 			k.Children++
 		}
 	}
 	return k
 }
 
-// served are the kinds that a policy serves, in the order of their table.
-func served(pol plan.Policy) []grant.Kind {
+// servedKinds are the kinds that a policy serves, in the order of their table.
+func servedKinds(pol plan.Policy) []grant.Kind {
 	kinds := []grant.Kind{}
 	for _, k := range grant.Kinds() {
-		if pol.Serves[k.Kind] {
+		if pol.EnabledKinds[k.Kind] {
 			kinds = append(kinds, k.Kind)
 		}
 	}

@@ -14,8 +14,8 @@ type Endpoint struct {
 	// Listener is the supervisor's, in its own network namespace.
 	Listener func(ctx context.Context) (net.Listener, error)
 	Log      *slog.Logger
-	// Life is the agent's.
-	Life context.Context //nolint:containedctx // see above
+	// Context is the agent's.
+	Context context.Context //nolint:containedctx // see above
 
 	mu       sync.Mutex
 	instance string // of the supervisor whose listener is served
@@ -37,11 +37,11 @@ func (e *Endpoint) URL(ctx context.Context, instance string) (string, error) {
 	if e.stop != nil {
 		e.stop()
 	}
-	life, stop := context.WithCancel(e.Life)
+	serveCtx, stop := context.WithCancel(e.Context)
 	e.instance, e.stop = instance, stop
 	e.url = "http://" + listener.Addr().String() + Path
 	go func() {
-		if err := e.Serve(life, listener); life.Err() == nil {
+		if err := e.Serve(serveCtx, listener); serveCtx.Err() == nil {
 			e.Log.Error("serving credentials", "error", err)
 			e.mu.Lock()
 			defer e.mu.Unlock()

@@ -6,11 +6,11 @@ import (
 	"sync"
 )
 
-// bounded is a listener whose connections are at most max: for one more, the oldest
+// evictingListener is a listener whose connections are at most max: for one more, the oldest
 // is closed. A process that holds connections and says nothing must not keep the
 // others from their credentials, whose connections last milliseconds; who it is
 // cannot be known before it has shown a token.
-type bounded struct {
+type evictingListener struct {
 	net.Listener
 	max int
 
@@ -20,19 +20,19 @@ type bounded struct {
 
 type conn struct {
 	net.Conn
-	in   *bounded
-	once sync.Once
-	at   *list.Element
+	listener *evictingListener
+	once     sync.Once
+	element  *list.Element
 }
 
-func (b *bounded) Accept() (net.Conn, error) {
+func (b *evictingListener) Accept() (net.Conn, error) {
 	c, err := b.Listener.Accept()
 	if err != nil {
 		return nil, err
 	}
-	mine := &conn{Conn: c, in: b}
+	tracked := &conn{Conn: c, listener: b}
 	b.mu.Lock()
-	mine.at = b.open.PushBack(mine)
+	tracked.element = b.open.PushBack(tracked)
 	var oldest *conn
 	if b.open.Len() > b.max {
 		oldest, _ = b.open.Front().Value.(*conn)
@@ -41,14 +41,14 @@ func (b *bounded) Accept() (net.Conn, error) {
 	if oldest != nil {
 		_ = oldest.Close() // whoever had it is not waited for
 	}
-	return mine, nil
+	return tracked, nil
 }
 
 func (c *conn) Close() error {
 	c.once.Do(func() {
-		c.in.mu.Lock()
-		c.in.open.Remove(c.at)
-		c.in.mu.Unlock()
+		c.listener.mu.Lock()
+		c.listener.open.Remove(c.element)
+		c.listener.mu.Unlock()
 	})
 	return c.Conn.Close()
 }

@@ -16,7 +16,7 @@ func TestForOneConnectionTooManyTheOldestOfThoseThatAreOpenIsClosed(t *testing.T
 		t.Fatal(err)
 	}
 	defer func() { _ = l.Close() }()
-	b := &bounded{Listener: l, max: 2, open: list.New()}
+	b := &evictingListener{Listener: l, max: 2, open: list.New()}
 	connect := func() (theirs, ours net.Conn) {
 		t.Helper()
 		theirs, err := net.Dial("tcp4", l.Addr().String())

@@ -16,79 +16,79 @@ import (
 
 // How old a copy of a Secret may be when it is served, and how soon it is read again.
 const (
-	fresh = 5 * time.Second
-	// nearEnd is how long before its end a session is looked for in the Secret as
+	cacheTTL = 5 * time.Second
+	// expiryWindow is how long before its end a session is looked for in the Secret as
 	// often as is allowed.
-	nearEnd = time.Minute
-	// pause is the shortest time from one reading to the next, however many ask.
-	pause = time.Second
-	// patience is how long a request waits for a reading.
-	patience = 2 * time.Second
+	expiryWindow = time.Minute
+	// minReadInterval is the shortest time from one reading to the next, however many ask.
+	minReadInterval = time.Second
+	// readWaitTimeout is how long a request waits for a reading.
+	readWaitTimeout = 2 * time.Second
 	// readTimeout bounds one reading.
 	readTimeout = 10 * time.Second
 )
 
-// known is what a Secret was found to hold.
-type known struct {
+// readResult is what a Secret was found to hold.
+type readResult struct {
 	credential Credential
 	refused    *secret.RefusedError // instead of a credential
 }
 
-// opened is one token and its Secret. A goroutine of its own reads the Secret, so
+// registration is one token and its Secret. A goroutine of its own reads the Secret, so
 // that there is one reading at a time.
-type opened struct {
-	token   [sha256.Size]byte // its hash
-	ref     secret.Ref
-	parse   Parse
-	secrets Secrets
-	clock   clock.WithTicker
-	tell    func(error)
-	log     *slog.Logger
+type registration struct {
+	tokenHash [sha256.Size]byte // its hash
+	ref       secret.Ref
+	parse     Parse
+	secrets   Secrets
+	clock     clock.WithTicker
+	notify    func(error)
+	log       *slog.Logger
 
-	ask  chan struct{} // with room for one: somebody waits
-	done <-chan struct{}
+	refresh chan struct{} // with room for one: somebody waits
+	done    <-chan struct{}
 
-	mu      sync.Mutex
-	read    chan struct{} // closed at the end of the next reading
-	began   time.Time     // of the reading that is under way, else zero
-	ended   time.Time     // of the last one, zero where there was none
-	missed  bool          // the last one found nothing out
-	has     *known        // nil: nothing is known yet
-	stopped bool
+	mu           sync.Mutex
+	readDone     chan struct{} // closed at the end of the next reading
+	readStarted  time.Time     // of the reading that is under way, else zero
+	readFinished time.Time     // of the last one, zero where there was none
+	readFailed   bool          // the last one found nothing out
+	cached       *readResult   // nil: nothing is known yet
+	stopped      bool
 }
 
-// due tells whether the Secret is to be read again for somebody who asks.
-func (o *opened) due(now time.Time) bool {
-	if o.ended.IsZero() {
+// refreshDue tells whether the Secret is to be read again for somebody who asks.
+func (o *registration) refreshDue(now time.Time) bool {
+	if o.readFinished.IsZero() {
 		return true
 	}
-	age := now.Sub(o.ended)
+	age := now.Sub(o.readFinished)
 	if age < 0 { // the clock was set back
 		return true
 	}
 	usable := o.usable(now)
 	switch {
 	case !usable:
-		return age >= pause
-	case o.missed:
-		return age >= fresh
-	case !o.has.credential.Ends().IsZero() && o.has.credential.Ends().Sub(now) < nearEnd:
-		return age >= pause
+		return age >= minReadInterval
+	case o.readFailed:
+		return age >= cacheTTL
+	case !o.cached.credential.Expiry().IsZero() && o.cached.credential.Expiry().Sub(now) < expiryWindow:
+		return age >= minReadInterval
 	}
-	return age >= fresh
+	return age >= cacheTTL
 }
 
-func (o *opened) usable(now time.Time) bool {
-	return o.has != nil && o.verdict(now) == nil
+func (o *registration) usable(now time.Time) bool {
+	return o.cached != nil && o.cachedError(now) == nil
 }
 
-// verdict is what tell is told of what is known.
-func (o *opened) verdict(now time.Time) error {
+// cachedError is what tell is told of what is known.
+func (o *registration) cachedError(now time.Time) error {
 	switch {
-	case o.has.refused != nil:
-		return o.has.refused
-	case !o.has.credential.Ends().IsZero() && !now.Before(o.has.credential.Ends()):
-		return &ExpiredError{Secret: o.ref.Name, At: o.has.credential.Ends()}
+	case o.cached.refused != nil:
+		return o.cached.refused
+	case !o.cached.credential.Expiry().IsZero() && !now.Before(o.cached.credential.Expiry()):
+		return &ExpiredError{Secret: o.ref.Name, At: o.cached.credential.Expiry()}
 	}
 	return nil
 }
@@ -98,19 +98,19 @@ var errClosed = errors.New("closed")
 
 // current is the credential, as new as is promised. Errors: what tell is told,
 // secret.ErrUnavailable, errClosed, ctx's.
-func (o *opened) current(ctx context.Context) (Credential, error) {
+func (o *registration) current(ctx context.Context) (Credential, error) {
 	o.mu.Lock()
 	now := o.clock.Now()
-	if o.due(now) && !o.stopped {
+	if o.refreshDue(now) && !o.stopped {
 		// Where the API has kept others waiting already, what is there must do.
-		if slow := !o.began.IsZero() && now.Sub(o.began) >= patience; !slow || !o.usable(now) {
-			read := o.read
+		if slow := !o.readStarted.IsZero() && now.Sub(o.readStarted) >= readWaitTimeout; !slow || !o.usable(now) {
+			read := o.readDone
 			select {
-			case o.ask <- struct{}{}:
+			case o.refresh <- struct{}{}:
 			default:
 			}
 			o.mu.Unlock()
-			timer := o.clock.NewTimer(patience)
+			timer := o.clock.NewTimer(readWaitTimeout)
 			defer timer.Stop()
 			select {
 			case <-read:
@@ -126,31 +126,31 @@ func (o *opened) current(ctx context.Context) (Credential, error) {
 	switch {
 	case o.stopped:
 		return nil, errClosed
-	case o.has == nil:
+	case o.cached == nil:
 		return nil, secret.ErrUnavailable
 	}
-	if err := o.verdict(o.clock.Now()); err != nil {
+	if err := o.cachedError(o.clock.Now()); err != nil {
 		return nil, err
 	}
-	return o.has.credential, nil
+	return o.cached.credential, nil
 }
 
 // watch reads the Secret until ctx ends: at once, where somebody asks and it is due,
 // and often enough to tell of a change that nobody asked about.
-func (o *opened) watch(ctx context.Context) {
-	var told bool
+func (o *registration) watch(ctx context.Context) {
+	var notified bool
 	var last string
 	for {
-		o.look(ctx)
+		o.readSecret(ctx)
 		o.mu.Lock()
 		now := o.clock.Now()
-		next, has := fresh, o.has != nil // fresh: while nothing is known
-		var verdict error
+		next, has := cacheTTL, o.cached != nil // fresh: while nothing is known
+		var cachedErr error
 		if has {
-			verdict = o.verdict(now)
+			cachedErr = o.cachedError(now)
 			next = secret.PollInterval
-			if verdict == nil {
-				if left := o.has.credential.Ends().Sub(now); left > 0 && left < next {
+			if cachedErr == nil {
+				if left := o.cached.credential.Expiry().Sub(now); left > 0 && left < next {
 					next = left
 				}
 			}
@@ -160,9 +160,9 @@ func (o *opened) watch(ctx context.Context) {
 		if stopped {
 			return
 		}
-		if has && (!told || text(verdict) != last) {
-			told, last = true, text(verdict)
-			o.tell(verdict)
+		if has && (!notified || errorText(cachedErr) != last) {
+			notified, last = true, errorText(cachedErr)
+			o.notify(cachedErr)
 		}
 		if !o.wait(ctx, next) {
 			return
@@ -171,7 +171,7 @@ func (o *opened) watch(ctx context.Context) {
 }
 
 // wait returns when the Secret is to be read again, and tells whether it is.
-func (o *opened) wait(ctx context.Context, next time.Duration) bool {
+func (o *registration) wait(ctx context.Context, next time.Duration) bool {
 	timer := o.clock.NewTimer(next)
 	defer timer.Stop()
 	for {
@@ -180,9 +180,9 @@ func (o *opened) wait(ctx context.Context, next time.Duration) bool {
 			return false
 		case <-timer.C():
 			return true
-		case <-o.ask:
+		case <-o.refresh:
 			o.mu.Lock()
-			due := o.due(o.clock.Now())
+			due := o.refreshDue(o.clock.Now())
 			o.mu.Unlock()
 			if due {
 				return true
@@ -191,15 +191,15 @@ func (o *opened) wait(ctx context.Context, next time.Duration) bool {
 	}
 }
 
-// look reads the Secret once.
-func (o *opened) look(ctx context.Context) {
+// readSecret reads the Secret once.
+func (o *registration) readSecret(ctx context.Context) {
 	o.mu.Lock()
-	o.began = o.clock.Now()
+	o.readStarted = o.clock.Now()
 	o.mu.Unlock()
 	timed, cancel := context.WithTimeout(ctx, readTimeout)
-	found := &known{}
-	err := panics.Guard(o.log, func() error {
-		data, err := o.secrets.Current(timed, o.ref)
+	found := &readResult{}
+	err := panics.CatchAndLog(o.log, func() error {
+		data, err := o.secrets.Read(timed, o.ref)
 		if err == nil {
 			found.credential, err = o.parse(data, o.ref.Name)
 		}
@@ -212,15 +212,15 @@ func (o *opened) look(ctx context.Context) {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.missed = err != nil; !o.missed {
-		o.has = found
+	if o.readFailed = err != nil; !o.readFailed {
+		o.cached = found
 	}
-	o.began, o.ended = time.Time{}, o.clock.Now()
-	close(o.read)
-	o.read = make(chan struct{})
+	o.readStarted, o.readFinished = time.Time{}, o.clock.Now()
+	close(o.readDone)
+	o.readDone = make(chan struct{})
 }
 
-func text(err error) string {
+func errorText(err error) string {
 	if err == nil {
 		return ""
 	}

@@ -36,21 +36,21 @@ const (
 	maxConnections = 512
 	maxHeader      = 8 << 10 // bytes; net/http reads 4 KiB more
 	headerTimeout  = 2 * time.Second
-	writeTimeout   = headerTimeout + patience + 5*time.Second
-	closeTimeout   = patience + time.Second
+	writeTimeout   = headerTimeout + readWaitTimeout + 5*time.Second
+	closeTimeout   = readWaitTimeout + time.Second
 )
 
 // Secrets reads Secrets for Pods. *secret.Reader is one.
 type Secrets interface {
-	Current(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
+	Read(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
 }
 
 // Credential is what a Secret holds for a process. No way of printing it shows it.
 type Credential interface {
-	// Ends is the zero time where it does not expire.
-	Ends() time.Time
-	// Answer is what the process is given. It is asked for again before until.
-	Answer(until time.Time) ([]byte, error)
+	// Expiry is the zero time where it does not expire.
+	Expiry() time.Time
+	// Response is what the process is given. It is asked for again before until.
+	Response(until time.Time) ([]byte, error)
 }
 
 // Parse makes a credential of a Secret called name, or is a *secret.RefusedError.
@@ -77,8 +77,8 @@ type Server struct {
 	// words; 0 is DefaultLifetime.
 	Lifetime time.Duration
 
-	mu   sync.Mutex
-	open []*opened
+	mu            sync.Mutex
+	registrations []*registration
 }
 
 // NewToken is a token that nobody can guess: 43 characters that need no escape.
@@ -103,41 +103,41 @@ func (s *Server) clock() clock.WithTicker {
 // tell is called from one goroutine, which reads the Secret too, so it should return
 // soon. close does not wait for it: a call that has begun may end later. It may be
 // called more than once. An empty token is never answered.
-func (s *Server) Open(token string, ref secret.Ref, parse Parse, tell func(error)) (close func()) {
+func (s *Server) Open(token string, ref secret.Ref, parse Parse, notify func(error)) (close func()) {
 	ctx, cancel := context.WithCancel(context.Background())
-	o := &opened{
-		token: sha256.Sum256([]byte(token)), ref: ref, parse: parse, secrets: s.Secrets, clock: s.clock(), tell: tell, log: s.log(),
-		ask: make(chan struct{}, 1), done: ctx.Done(), read: make(chan struct{}),
+	o := &registration{
+		tokenHash: sha256.Sum256([]byte(token)), ref: ref, parse: parse, secrets: s.Secrets, clock: s.clock(), notify: notify, log: s.log(),
+		refresh: make(chan struct{}, 1), done: ctx.Done(), readDone: make(chan struct{}),
 	}
 	s.mu.Lock()
-	s.open = append(s.open, o)
+	s.registrations = append(s.registrations, o)
 	s.mu.Unlock()
 	go o.watch(ctx)
 	return func() {
 		o.mu.Lock()
-		o.stopped, o.has = true, nil
+		o.stopped, o.cached = true, nil
 		o.mu.Unlock()
 		cancel()
 		s.mu.Lock()
-		s.open = slices.DeleteFunc(s.open, func(other *opened) bool { return other == o })
+		s.registrations = slices.DeleteFunc(s.registrations, func(other *registration) bool { return other == o })
 		s.mu.Unlock()
 	}
 }
 
 // find is whose token it is, nil where nobody's. Each open session is compared, by
 // hashes and without a branch: the time it takes says nothing of any token.
-func (s *Server) find(token string) *opened {
+func (s *Server) find(token string) *registration {
 	asked := sha256.Sum256([]byte(token))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := -1
-	for i, o := range s.open {
-		at = subtle.ConstantTimeSelect(subtle.ConstantTimeCompare(asked[:], o.token[:]), i, at)
+	for i, o := range s.registrations {
+		at = subtle.ConstantTimeSelect(subtle.ConstantTimeCompare(asked[:], o.tokenHash[:]), i, at)
 	}
 	if at < 0 || token == "" {
 		return nil
 	}
-	return s.open[at]
+	return s.registrations[at]
 }
 
 func (s *Server) log() *slog.Logger {
@@ -161,7 +161,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	}
 	server.SetKeepAlivesEnabled(false)
 	ended := make(chan error, 1)
-	go func() { ended <- server.Serve(&bounded{Listener: l, max: maxConnections, open: list.New()}) }()
+	go func() { ended <- server.Serve(&evictingListener{Listener: l, max: maxConnections, open: list.New()}) }()
 	select {
 	case err := <-ended:
 		_ = server.Close() // the listener's error is what there is to tell
@@ -186,7 +186,7 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	given := r.Header.Values("Authorization")
-	var o *opened
+	var o *registration
 	if len(given) == 1 {
 		o = s.find(given[0])
 	}
@@ -207,7 +207,7 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 	_, _ = w.Write(body) // who has gone needs no answer
 }
 
-func (s *Server) reply(ctx context.Context, o *opened) (status int, body []byte) {
+func (s *Server) reply(ctx context.Context, o *registration) (status int, body []byte) {
 	session, err := o.current(ctx)
 	var expired *ExpiredError
 	var refused *secret.RefusedError
@@ -215,24 +215,24 @@ func (s *Server) reply(ctx context.Context, o *opened) (status int, body []byte)
 	case errors.Is(err, errClosed):
 		return http.StatusForbidden, nil
 	case errors.As(err, &refused):
-		return problem(http.StatusBadRequest, "SecretRefused", refused.Reason)
+		return errorResponse(http.StatusBadRequest, "SecretRefused", refused.Reason)
 	case errors.As(err, &expired):
-		return problem(http.StatusBadRequest, "SessionExpired", expired.Error())
+		return errorResponse(http.StatusBadRequest, "SessionExpired", expired.Error())
 	case err != nil:
-		return problem(http.StatusServiceUnavailable, "SecretUnavailable", "the Secret could not be read yet: try again")
+		return errorResponse(http.StatusServiceUnavailable, "SecretUnavailable", "the Secret could not be read yet: try again")
 	}
 	lifetime := s.Lifetime
 	if lifetime <= 0 {
 		lifetime = DefaultLifetime
 	}
-	body, err = session.Answer(o.clock.Now().Add(lifetime))
+	body, err = session.Response(o.clock.Now().Add(lifetime))
 	if err != nil {
 		return http.StatusInternalServerError, nil
 	}
 	return http.StatusOK, body
 }
 
-func problem(status int, code, message string) (int, []byte) {
+func errorResponse(status int, code, message string) (int, []byte) {
 	body, err := json.Marshal(map[string]string{"code": code, "message": message})
 	if err != nil {
 		return http.StatusInternalServerError, nil

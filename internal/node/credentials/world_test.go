@@ -32,7 +32,7 @@ type api struct {
 	asks int
 }
 
-func (a *api) Secret(ctx context.Context, _, name string) (secret.Stored, error) {
+func (a *api) Secret(ctx context.Context, _, name string) (secret.Object, error) {
 	a.mu.Lock()
 	a.asks++
 	values, ok := a.has[name]
@@ -42,20 +42,20 @@ func (a *api) Secret(ctx context.Context, _, name string) (secret.Stored, error)
 		select {
 		case <-hang:
 		case <-ctx.Done():
-			return secret.Stored{}, ctx.Err()
+			return secret.Object{}, ctx.Err()
 		}
 	}
 	switch {
 	case err != nil:
-		return secret.Stored{}, err
+		return secret.Object{}, err
 	case !ok:
-		return secret.Stored{}, secret.ErrNotFound
+		return secret.Object{}, secret.ErrNotFound
 	}
 	data := map[string][]byte{}
 	for k, v := range values {
 		data[k] = []byte(v)
 	}
-	return secret.Stored{Owners: []secret.Owner{{APIVersion: "v1", Kind: "Pod", UID: "uid-1"}}, Data: secret.NewData(data)}, nil
+	return secret.Object{Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: "uid-1"}}, Data: secret.NewData(data)}, nil
 }
 
 func (a *api) put(name string, values map[string]string) {

@@ -14,9 +14,9 @@ import (
 const maxRefusals = 1024
 
 // podOf returns the Pod that kubelet publishes a volume for.
-func podOf(q *csi.NodePublishVolumeRequest) plan.Ref {
-	attributes := q.GetVolumeContext()
-	return plan.Ref{UID: attributes[ofKubelet+"pod.uid"], Namespace: attributes[ofKubelet+"pod.namespace"], Name: attributes[ofKubelet+"pod.name"]}
+func podOf(req *csi.NodePublishVolumeRequest) plan.Ref {
+	attributes := req.GetVolumeContext()
+	return plan.Ref{UID: attributes[kubeletPrefix+"pod.uid"], Namespace: attributes[kubeletPrefix+"pod.namespace"], Name: attributes[kubeletPrefix+"pod.name"]}
 }
 
 func (d *Driver) audit(action audit.Action, v volume, code grant.Code) {
@@ -28,25 +28,25 @@ func (d *Driver) audit(action audit.Action, v volume, code grant.Code) {
 
 // auditUnmounted logs that a volume is gone, unless that was logged when its bridge ended.
 func (d *Driver) auditUnmounted(v volume) {
-	if v.Ended == "" {
+	if v.ExitReason == "" {
 		d.audit(audit.Unmount, v, "")
 	}
 }
 
 // auditRefusal logs a failed publish once, however often kubelet retries it.
-func (d *Driver) auditRefusal(q *csi.NodePublishVolumeRequest, err error) {
+func (d *Driver) auditRefusal(req *csi.NodePublishVolumeRequest, err error) {
 	code := grant.CodeInvalidGrant
 	if c := status.Code(err); c == codes.PermissionDenied {
 		code = grant.CodeSecretRefused
 	} else if c != codes.InvalidArgument && c != codes.FailedPrecondition && c != codes.AlreadyExists {
 		code = grant.CodeMountFailed
 	}
-	if last, _ := d.refusals.Get(q.GetVolumeId()); last == code {
+	if last, _ := d.refusals.Get(req.GetVolumeId()); last == code {
 		return
 	}
-	d.refusals.Add(q.GetVolumeId(), code)
-	v := volume{ID: q.GetVolumeId(), Target: q.GetTargetPath(), Pod: podOf(q)}
-	attributes := q.GetVolumeContext()
+	d.refusals.Add(req.GetVolumeId(), code)
+	v := volume{ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req)}
+	attributes := req.GetVolumeContext()
 	if m, err := grant.Clean(grant.Mount{
 		Kind: grant.KindLocalBridge, Source: attributes[attributeBridge], Target: "volume", Mode: grant.Mode(attributes[attributeMode]),
 	}); err == nil {

@@ -10,11 +10,11 @@ import (
 )
 
 // NodeGetVolumeHealth implements [csi.NodeServer]: kubelet asks it since Kubernetes 1.37.
-func (d *Driver) NodeGetVolumeHealth(ctx context.Context, q *csi.NodeGetVolumeHealthRequest) (*csi.NodeGetVolumeHealthResponse, error) {
-	if q.GetVolumeId() == "" {
+func (d *Driver) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHealthRequest) (*csi.NodeGetVolumeHealthResponse, error) {
+	if req.GetVolumeId() == "" {
 		return nil, invalid("the volume id is missing")
 	}
-	v, known := d.volumes.get(q.GetVolumeId())
+	v, known := d.volumes.get(req.GetVolumeId())
 	if !known {
 		return nil, status.Error(codes.NotFound, "no such volume is published")
 	}

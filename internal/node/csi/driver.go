@@ -32,10 +32,10 @@ import (
 const Name = "local.csi.datalayer.io"
 
 const (
-	// firstAnswer is how long the process of a bridge may take for its first answer.
-	firstAnswer = 15 * time.Second
-	// pause is between two attempts to take over the processes of an earlier driver.
-	pause = time.Second
+	// startTimeout is how long the process of a bridge may take for its first answer.
+	startTimeout = 15 * time.Second
+	// recoverInterval is between two attempts to take over the processes of an earlier driver.
+	recoverInterval = time.Second
 )
 
 // Options are what a driver works with.
@@ -57,25 +57,25 @@ type Driver struct {
 
 	// process runs the filesystem of each bridge, for all volumes of it.
 	process *delivery.Process
-	// working is held by bridge for as long as its mounts change.
-	working keymutex.KeyMutex
-	volumes volumes
-	budget  deadline.Budget
+	// bridgeLocks is held by bridge for as long as its mounts change.
+	bridgeLocks keymutex.KeyMutex
+	volumes     volumeStore
+	budget      deadline.Budget
 	// refusals has the last audited grant.Code by volume ID.
 	refusals *lru.Cache
 }
 
 // New is a driver that knows what an earlier one has published.
 func New(ctx context.Context, o Options) (*Driver, error) {
-	d := &Driver{Options: o, working: keymutex.NewHashed(0), refusals: lru.New(maxRefusals)}
+	d := &Driver{Options: o, bridgeLocks: keymutex.NewHashed(0), refusals: lru.New(maxRefusals)}
 	if err := d.volumes.open(o.File, o.Log); err != nil {
 		return nil, err
 	}
 	d.process = &delivery.Process{
 		Owner: "csi", Table: o.Table, Supervisor: o.Supervisor, Runners: map[grant.Kind]delivery.Runner{grant.KindLocalBridge: o.Bridges},
-		Bound: firstAnswer, Budget: &d.budget, Log: o.Log, Life: ctx,
-		News: func(bridge string) { go d.heard(bridge) },
-		Lost: func(s delivery.Standing, why string) {
+		StartTimeout: startTimeout, Budget: &d.budget, Log: o.Log, Lifetime: ctx,
+		OnChange: func(bridge string) { go d.handleProcessExit(bridge) },
+		OnDataLoss: func(s delivery.Attachment, why string) {
 			o.Log.Warn("not all that was written to a volume is stored", "bridge", s.Pod.UID, "why", why)
 		},
 	}
@@ -93,7 +93,7 @@ func (d *Driver) Serve(ctx context.Context, endpoint string) error {
 		return fmt.Errorf("listen for kubelet: %w", err)
 	}
 	go d.recoverProcesses(ctx)
-	server := grpc.NewServer(grpc.UnaryInterceptor(d.tell))
+	server := grpc.NewServer(grpc.UnaryInterceptor(d.intercept))
 	csi.RegisterIdentityServer(server, d)
 	csi.RegisterNodeServer(server, d)
 	defer context.AfterFunc(ctx, server.GracefulStop)()
@@ -103,24 +103,24 @@ func (d *Driver) Serve(ctx context.Context, endpoint string) error {
 // recoverProcesses takes over the processes of an earlier driver, and notices which have ended.
 func (d *Driver) recoverProcesses(ctx context.Context) {
 	for ctx.Err() == nil {
-		err := panics.Guard(d.Log, func() error { return d.process.Recover(ctx, d.standing) })
+		err := panics.CatchAndLog(d.Log, func() error { return d.process.Recover(ctx, d.activeMounts) })
 		if err == nil {
 			break
 		}
 		d.Log.Warn("the processes of volumes wait to be taken over", "error", err)
 		select {
-		case <-time.After(pause):
+		case <-time.After(recoverInterval):
 		case <-ctx.Done():
 		}
 	}
-	for _, s := range d.standing() {
-		d.heard(s.Pod.UID)
+	for _, s := range d.activeMounts() {
+		d.handleProcessExit(s.Pod.UID)
 	}
 }
 
-// tell logs what was refused or failed. Requests have tokens in them, and are not logged.
-func (d *Driver) tell(ctx context.Context, q any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (a any, err error) {
-	caught := panics.Guard(d.Log, func() error { a, err = handle(ctx, q); return nil })
+// intercept logs what was refused or failed. Requests have tokens in them, and are not logged.
+func (d *Driver) intercept(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (a any, err error) {
+	caught := panics.CatchAndLog(d.Log, func() error { a, err = handle(ctx, req); return nil })
 	if caught != nil {
 		err = status.Error(codes.Internal, caught.Error())
 	}
@@ -153,11 +153,11 @@ func (d *Driver) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.Nod
 // NodeGetCapabilities implements [csi.NodeServer].
 func (*Driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
 	a := &csi.NodeGetCapabilitiesResponse{}
-	for _, can := range []csi.NodeServiceCapability_RPC_Type{
+	for _, capability := range []csi.NodeServiceCapability_RPC_Type{
 		csi.NodeServiceCapability_RPC_GET_VOLUME_STATS, csi.NodeServiceCapability_RPC_GET_VOLUME_HEALTH, volumeCondition,
 	} {
 		a.Capabilities = append(a.Capabilities, &csi.NodeServiceCapability{
-			Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: can}},
+			Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: capability}},
 		})
 	}
 	return a, nil

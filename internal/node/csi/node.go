@@ -25,35 +25,35 @@ import (
 // targetMode is that of the folder that a volume is mounted on.
 const targetMode = 0o750
 
-// statsTime is how long a folder may take to say how large it is.
-const statsTime = 5 * time.Second
+// statsTimeout is how long a folder may take to say how large it is.
+const statsTimeout = 5 * time.Second
 
 // NodePublishVolume implements [csi.NodeServer].
-func (d *Driver) NodePublishVolume(ctx context.Context, q *csi.NodePublishVolumeRequest) (_ *csi.NodePublishVolumeResponse, err error) {
+func (d *Driver) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolumeRequest) (_ *csi.NodePublishVolumeResponse, err error) {
 	defer func() {
 		if err != nil {
-			d.auditRefusal(q, err)
+			d.auditRefusal(req, err)
 		}
 	}()
-	v, g, err := d.read(q)
+	v, g, err := d.parseRequest(req)
 	if err != nil {
 		return nil, err
 	}
-	d.working.LockKey(v.Bridge)
-	defer func() { _ = d.working.UnlockKey(v.Bridge) }()
-	had, known := d.volumes.get(v.ID)
+	d.bridgeLocks.LockKey(v.Bridge)
+	defer func() { _ = d.bridgeLocks.UnlockKey(v.Bridge) }()
+	existing, known := d.volumes.get(v.ID)
 	switch {
 	case ctx.Err() != nil: // kubelet may have taken it away while this waited
 		return nil, status.FromContextError(ctx.Err()).Err()
-	case known && !had.isSame(v):
+	case known && !existing.isSame(v):
 		return nil, status.Error(codes.AlreadyExists, "this volume is published already, for another bridge, target or mode")
-	case known && d.stands(had):
+	case known && d.isServed(existing):
 		return &csi.NodePublishVolumeResponse{}, nil
 	case known:
-		d.auditUnmounted(had)
-		d.release(had)
-		had.Ended = cmp.Or(had.Ended, "it was unmounted")
-		if err := d.volumes.put(had); err != nil {
+		d.auditUnmounted(existing)
+		d.release(existing)
+		existing.ExitReason = cmp.Or(existing.ExitReason, "it was unmounted")
+		if err := d.volumes.put(existing); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
 	}
@@ -65,39 +65,39 @@ func (d *Driver) NodePublishVolume(ctx context.Context, q *csi.NodePublishVolume
 
 // publish mounts a bridge at the target of a volume.
 func (d *Driver) publish(ctx context.Context, v volume, g delivery.Grant) error {
-	in, name, err := d.place(v.Target)
+	parent, name, err := d.openParent(v.Target)
 	if err != nil {
 		return err
 	}
-	defer in.Close()
-	if err := d.clear(in, name); err != nil {
+	defer parent.Close()
+	if err := d.unmountAndRemove(parent, name); err != nil {
 		return status.Errorf(codes.Internal, "a mount of an earlier driver stands at the target: %v", err)
 	}
-	made, err := d.make(ctx, v, g)
+	mount, err := d.createMount(ctx, v, g)
 	if err != nil {
 		return err
 	}
-	defer made.Close()
+	defer mount.Close()
 	if err = ctx.Err(); err == nil {
-		v.Record, err = d.attach(made.Detached, in, name)
+		v.Record, err = d.attach(mount.Detached, parent, name)
 	}
 	if err == nil {
 		v.MountedAt = time.Now()
 		err = d.volumes.put(v)
 	}
-	if made.Settle != nil {
-		made.Settle(err == nil)
+	if mount.Done != nil {
+		mount.Done(err == nil)
 	}
 	if err != nil {
-		return status.Errorf(codes.Internal, "the folder could not be attached: %v", errors.Join(err, d.clear(in, name)))
+		return status.Errorf(codes.Internal, "the folder could not be attached: %v", errors.Join(err, d.unmountAndRemove(parent, name)))
 	}
 	d.refusals.Remove(v.ID)
 	d.audit(audit.Mount, v, "")
 	return nil
 }
 
-// make is another mount of a bridge that is mounted on this node, or the first one.
-func (d *Driver) make(ctx context.Context, v volume, g delivery.Grant) (delivery.Mount, error) {
+// createMount is another mount of a bridge that is mounted on this node, or the first one.
+func (d *Driver) createMount(ctx context.Context, v volume, g delivery.Grant) (delivery.Mount, error) {
 	if err := d.Bridges.CheckSandbox(ctx, g.Credential.Data, g.Credential.Ref); err != nil {
 		code := codes.Unavailable
 		if _, refused := errors.AsType[*secret.RefusedError](err); refused {
@@ -105,8 +105,8 @@ func (d *Driver) make(ctx context.Context, v volume, g delivery.Grant) (delivery
 		}
 		return delivery.Mount{}, status.Error(code, err.Error())
 	}
-	for _, other := range d.volumes.of(v.Bridge) {
-		if other.ID == v.ID || !d.stands(other) {
+	for _, other := range d.volumes.ofBridge(v.Bridge) {
+		if other.ID == v.ID || !d.isServed(other) {
 			continue
 		}
 		if other.Key != v.Key {
@@ -118,39 +118,39 @@ func (d *Driver) make(ctx context.Context, v volume, g delivery.Grant) (delivery
 		if other.Mode != v.Mode {
 			return delivery.Mount{}, invalid("the bridge %s is mounted %s on this node: a bridge has one mode", v.Bridge, other.Mode)
 		}
-		root, err := d.root(other)
+		root, err := d.openRoot(other)
 		if err != nil {
 			return delivery.Mount{}, status.Error(codes.Internal, err.Error())
 		}
 		defer root.Close()
-		again, err := d.Table.Clone(root, g.Flags())
+		clone, err := d.Table.Clone(root, g.Flags())
 		if err != nil {
 			return delivery.Mount{}, status.Error(codes.Internal, err.Error())
 		}
-		return delivery.Mount{Detached: again}, nil
+		return delivery.Mount{Detached: clone}, nil
 	}
-	made, err := d.process.Make(ctx, g)
+	mount, err := d.process.Mount(ctx, g)
 	if err != nil {
 		_, why := delivery.Explain(err)
-		return made, status.Error(codes.Unavailable, why)
+		return mount, status.Error(codes.Unavailable, why)
 	}
-	return made, nil
+	return mount, nil
 }
 
-func (d *Driver) attach(made mnt.Detached, in *beneath.Dir, name string) (mnt.Record, error) {
-	if err := in.Mkdir(name, targetMode); err != nil {
+func (d *Driver) attach(mount mnt.Detached, parent *beneath.Dir, name string) (mnt.Record, error) {
+	if err := parent.Mkdir(name, targetMode); err != nil {
 		return mnt.Record{}, err
 	}
-	target, err := in.OpenTarget(name)
+	target, err := parent.OpenTarget(name)
 	if err != nil {
 		return mnt.Record{}, err
 	}
 	defer target.Close()
-	return d.Table.Attach(made, target)
+	return d.Table.Attach(mount, target)
 }
 
-// place opens the folder that a target is in. kubelet has made it.
-func (d *Driver) place(target string) (in *beneath.Dir, name string, err error) {
+// openParent opens the folder that a target is in. kubelet has made it.
+func (d *Driver) openParent(target string) (parent *beneath.Dir, name string, err error) {
 	at, err := filepath.Rel(d.Kubelet, target)
 	if err != nil || !filepath.IsLocal(at) || !filepath.IsAbs(target) || !strings.Contains(at, "/") {
 		return nil, "", invalid("the target path does not lie in kubelet's folder, %s", d.Kubelet)
@@ -158,18 +158,18 @@ func (d *Driver) place(target string) (in *beneath.Dir, name string, err error) 
 	root, err := beneath.OpenRoot(d.Kubelet)
 	if err == nil {
 		defer root.Close()
-		in, err = root.Open(filepath.Dir(at))
+		parent, err = root.Open(filepath.Dir(at))
 	}
 	if err != nil {
 		return nil, "", status.Errorf(codes.Internal, "open the folder of the target: %v", err)
 	}
-	return in, filepath.Base(at), nil
+	return parent, filepath.Base(at), nil
 }
 
-// clear takes away what is mounted at a target, and the folder itself.
-func (d *Driver) clear(in *beneath.Dir, name string) error {
+// unmountAndRemove takes away what is mounted at a target, and the folder itself.
+func (d *Driver) unmountAndRemove(parent *beneath.Dir, name string) error {
 	for {
-		err := d.Table.Unmount(in, name, true)
+		err := d.Table.Unmount(parent, name, true)
 		if errors.Is(err, mnt.ErrNotMounted) {
 			break
 		}
@@ -177,58 +177,58 @@ func (d *Driver) clear(in *beneath.Dir, name string) error {
 			return err
 		}
 	}
-	if err := in.Rmdir(name); err != nil && !errors.Is(err, unix.ENOENT) {
+	if err := parent.Rmdir(name); err != nil && !errors.Is(err, unix.ENOENT) {
 		return err
 	}
 	return nil
 }
 
-// root opens the folder of a volume that stands.
-func (d *Driver) root(v volume) (*beneath.Dir, error) {
-	in, name, err := d.place(v.Target)
+// openRoot opens the folder of a volume that stands.
+func (d *Driver) openRoot(v volume) (*beneath.Dir, error) {
+	parent, name, err := d.openParent(v.Target)
 	if err != nil {
 		return nil, err
 	}
-	defer in.Close()
-	return in.Open(name)
+	defer parent.Close()
+	return parent.Open(name)
 }
 
 // isMounted says whether the mount that was made for a volume is at its target.
 func (d *Driver) isMounted(v volume) bool {
-	root, err := d.root(v)
+	root, err := d.openRoot(v)
 	if err != nil {
 		return false
 	}
 	defer root.Close()
-	is, err := d.Table.At(root)
-	return err == nil && is.MountRoot && is.Dev == v.Record.Dev
+	st, err := d.Table.Stat(root)
+	return err == nil && st.MountRoot && st.Dev == v.Record.Dev
 }
 
-// stands says whether a volume is mounted, and its bridge has a process.
-func (d *Driver) stands(v volume) bool { return d.isMounted(v) && !d.process.Ended(v.Record.Dev) }
+// isServed says whether a volume is mounted, and its bridge has a process.
+func (d *Driver) isServed(v volume) bool { return d.isMounted(v) && !d.process.HasExited(v.Record.Dev) }
 
 // NodeUnpublishVolume implements [csi.NodeServer]. The process of a bridge ends with its last volume.
-func (d *Driver) NodeUnpublishVolume(_ context.Context, q *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
-	if q.GetVolumeId() == "" || q.GetTargetPath() == "" {
+func (d *Driver) NodeUnpublishVolume(_ context.Context, req *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
+	if req.GetVolumeId() == "" || req.GetTargetPath() == "" {
 		return nil, invalid("the volume id or the target path is missing")
 	}
-	v, known := d.volumes.get(q.GetVolumeId())
+	v, known := d.volumes.get(req.GetVolumeId())
 	if known {
-		d.working.LockKey(v.Bridge)
-		defer func() { _ = d.working.UnlockKey(v.Bridge) }()
+		d.bridgeLocks.LockKey(v.Bridge)
+		defer func() { _ = d.bridgeLocks.UnlockKey(v.Bridge) }()
 	}
-	in, name, err := d.place(q.GetTargetPath())
+	parent, name, err := d.openParent(req.GetTargetPath())
 	if err != nil && status.Code(err) != codes.Internal { // else kubelet has removed the folder
 		return nil, err
 	}
 	if err == nil {
-		defer in.Close()
-		if err := d.clear(in, name); err != nil {
+		defer parent.Close()
+		if err := d.unmountAndRemove(parent, name); err != nil {
 			return nil, status.Errorf(codes.Internal, "unmount the volume: %v", err)
 		}
 	}
 	if known {
-		if err := d.volumes.drop(v.ID); err != nil {
+		if err := d.volumes.remove(v.ID); err != nil {
 			return nil, status.Error(codes.Internal, err.Error())
 		}
 		d.auditUnmounted(v)
@@ -238,52 +238,52 @@ func (d *Driver) NodeUnpublishVolume(_ context.Context, q *csi.NodeUnpublishVolu
 }
 
 // release ends the process of a volume that has gone, unless others are of it.
-func (d *Driver) release(gone volume) {
-	for _, other := range d.volumes.of(gone.Bridge) {
-		if other.ID != gone.ID && other.Ended == "" && other.Record.Dev == gone.Record.Dev {
+func (d *Driver) release(removed volume) {
+	for _, other := range d.volumes.ofBridge(removed.Bridge) {
+		if other.ID != removed.ID && other.ExitReason == "" && other.Record.Dev == removed.Record.Dev {
 			return
 		}
 	}
-	d.process.Release(gone.standing(), false)
+	d.process.Release(removed.activeMount(), false)
 }
 
-// heard is that the process of a bridge may have ended: its volumes are unmounted then, so that
+// handleProcessExit is that the process of a bridge may have ended: its volumes are unmounted then, so that
 // nothing old is read, and remembered until kubelet takes them away.
-func (d *Driver) heard(bridge string) {
-	d.working.LockKey(bridge)
-	defer func() { _ = d.working.UnlockKey(bridge) }()
-	for _, v := range d.volumes.of(bridge) {
-		if v.Ended != "" || !d.process.Ended(v.Record.Dev) {
+func (d *Driver) handleProcessExit(bridge string) {
+	d.bridgeLocks.LockKey(bridge)
+	defer func() { _ = d.bridgeLocks.UnlockKey(bridge) }()
+	for _, v := range d.volumes.ofBridge(bridge) {
+		if v.ExitReason != "" || !d.process.HasExited(v.Record.Dev) {
 			continue
 		}
 		d.auditUnmounted(v)
-		v.Ended = "its process has ended"
-		if why := d.process.Fault(v.Record.Dev); why != nil {
-			v.Ended = strings.TrimSuffix(why.Error(), ": another one is started") // here kubelet has to ask for one
+		v.ExitReason = "its process has ended"
+		if why := d.process.Health(v.Record.Dev); why != nil {
+			v.ExitReason = strings.TrimSuffix(why.Error(), ": another one is started") // here kubelet has to ask for one
 		}
-		in, name, err := d.place(v.Target)
+		parent, name, err := d.openParent(v.Target)
 		if err == nil {
-			err = d.clear(in, name)
-			in.Close()
+			err = d.unmountAndRemove(parent, name)
+			parent.Close()
 		}
 		if err = errors.Join(err, d.volumes.put(v)); err != nil {
 			d.Log.Error("unmounting a volume whose bridge has ended", "volume", v.ID, "error", err)
 		}
 	}
-	for _, v := range d.volumes.of(bridge) {
-		if v.Ended != "" {
+	for _, v := range d.volumes.ofBridge(bridge) {
+		if v.ExitReason != "" {
 			d.release(v)
 		}
 	}
 }
 
 // NodeGetVolumeStats implements [csi.NodeServer].
-func (d *Driver) NodeGetVolumeStats(ctx context.Context, q *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
-	if q.GetVolumeId() == "" || q.GetVolumePath() == "" {
+func (d *Driver) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeStatsRequest) (*csi.NodeGetVolumeStatsResponse, error) {
+	if req.GetVolumeId() == "" || req.GetVolumePath() == "" {
 		return nil, invalid("the volume id or the volume path is missing")
 	}
-	v, known := d.volumes.get(q.GetVolumeId())
-	if !known || v.Target != q.GetVolumePath() {
+	v, known := d.volumes.get(req.GetVolumeId())
+	if !known || v.Target != req.GetVolumePath() {
 		return nil, status.Error(codes.NotFound, "no such volume is published there")
 	}
 	usage, err := d.usage(ctx, v)
@@ -298,27 +298,27 @@ func (d *Driver) NodeGetVolumeStats(ctx context.Context, q *csi.NodeGetVolumeSta
 
 // usage is how large the disk of a folder is. An error says what is wrong with the volume.
 func (d *Driver) usage(ctx context.Context, v volume) ([]*csi.VolumeUsage, error) {
-	if v.Ended != "" {
-		return nil, fmt.Errorf("bridge disconnected: %s", v.Ended)
+	if v.ExitReason != "" {
+		return nil, fmt.Errorf("bridge disconnected: %s", v.ExitReason)
 	}
 	if !d.isMounted(v) {
 		return nil, errors.New("target path is not mounted")
 	}
-	root, err := d.root(v)
+	root, err := d.openRoot(v)
 	if err != nil {
 		return nil, errors.New("target path is not mounted")
 	}
-	is, err := deadline.Do(ctx, &d.budget, statsTime, func() (is unix.Statfs_t, err error) {
+	st, err := deadline.Do(ctx, &d.budget, statsTimeout, func() (st unix.Statfs_t, err error) {
 		defer root.Close()
-		return is, unix.Fstatfs(root.Fd(), &is)
+		return st, unix.Fstatfs(root.Fd(), &st)
 	}, nil, deadline.Key{Name: v.Bridge, Limit: 1})
-	d.process.Asked(v.Record.Dev, err)
+	d.process.RecordProbe(v.Record.Dev, err)
 	if err != nil {
 		return nil, errors.New("bridge disconnected: the computer that has the folder cannot be reached")
 	}
-	size := int64(is.Bsize) //nolint:unconvert // arm64 has fewer bits
+	size := int64(st.Bsize) //nolint:unconvert // arm64 has fewer bits
 	return []*csi.VolumeUsage{
-		{Unit: csi.VolumeUsage_BYTES, Total: int64(is.Blocks) * size, Available: int64(is.Bavail) * size, Used: int64(is.Blocks-is.Bfree) * size},
-		{Unit: csi.VolumeUsage_INODES, Total: int64(is.Files), Available: int64(is.Ffree), Used: int64(is.Files - is.Ffree)},
+		{Unit: csi.VolumeUsage_BYTES, Total: int64(st.Blocks) * size, Available: int64(st.Bavail) * size, Used: int64(st.Blocks-st.Bfree) * size},
+		{Unit: csi.VolumeUsage_INODES, Total: int64(st.Files), Available: int64(st.Ffree), Used: int64(st.Files - st.Ffree)},
 	}, nil
 }

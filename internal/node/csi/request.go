@@ -28,27 +28,27 @@ const (
 	attributeRelay   = "relay-url"
 )
 
-// ofKubelet is how the attributes begin that kubelet adds.
-const ofKubelet = "csi.storage.k8s.io/"
+// kubeletPrefix is how the attributes begin that kubelet adds.
+const kubeletPrefix = "csi.storage.k8s.io/"
 
 func invalid(format string, args ...any) error {
 	return status.Errorf(codes.InvalidArgument, format, args...)
 }
 
-// read checks a request and says what it asks for, as a volume and as a grant.
-func (d *Driver) read(q *csi.NodePublishVolumeRequest) (volume, delivery.Grant, error) {
+// parseRequest checks a request and says what it asks for, as a volume and as a grant.
+func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delivery.Grant, error) {
 	refuse := func(err error) (volume, delivery.Grant, error) { return volume{}, delivery.Grant{}, err }
-	attributes := q.GetVolumeContext()
+	attributes := req.GetVolumeContext()
 	switch {
-	case q.GetVolumeId() == "" || q.GetTargetPath() == "":
+	case req.GetVolumeId() == "" || req.GetTargetPath() == "":
 		return refuse(invalid("the volume id or the target path is missing"))
-	case q.GetVolumeCapability().GetMount() == nil:
+	case req.GetVolumeCapability().GetMount() == nil:
 		return refuse(invalid("the volume is a folder: volume_capability.mount is missing"))
-	case attributes[ofKubelet+"ephemeral"] != "true":
+	case attributes[kubeletPrefix+"ephemeral"] != "true":
 		return refuse(status.Error(codes.FailedPrecondition, "the driver serves inline volumes of Pods alone: write it under `volumes` in the Pod, as `csi`"))
 	}
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
-		if !strings.HasPrefix(name, ofKubelet) && !slices.Contains([]string{attributeBridge, attributeSandbox, attributeMode, attributeRelay}, name) {
+		if !strings.HasPrefix(name, kubeletPrefix) && !slices.Contains([]string{attributeBridge, attributeSandbox, attributeMode, attributeRelay}, name) {
 			return refuse(invalid("there is no attribute %.64q: a volume has %s, %s, %s and %s", name, attributeBridge, attributeSandbox, attributeMode, attributeRelay))
 		}
 	}
@@ -56,20 +56,20 @@ func (d *Driver) read(q *csi.NodePublishVolumeRequest) (volume, delivery.Grant, 
 	switch {
 	case mode != grant.ReadOnly && mode != grant.ReadWrite:
 		return refuse(invalid("%s is neither ro nor rw", attributeMode))
-	case q.GetReadonly() != (mode == grant.ReadOnly):
-		return refuse(invalid("%s is %s, and readOnly of the volume is %t: set both alike", attributeMode, mode, q.GetReadonly()))
+	case req.GetReadonly() != (mode == grant.ReadOnly):
+		return refuse(invalid("%s is %s, and readOnly of the volume is %t: set both alike", attributeMode, mode, req.GetReadonly()))
 	case strings.ContainsAny(attributes[attributeSandbox], `/\%`):
 		return refuse(invalid("%s is the uid of a sandbox, and no path", attributeSandbox))
 	}
-	relay, problem := d.Bridges.RelayURL(attributes[attributeRelay], attributes[attributeBridge])
+	relay, problem := d.Bridges.ParseRelayURL(attributes[attributeRelay], attributes[attributeBridge])
 	if problem != "" {
 		return refuse(invalid("%s %s", attributeRelay, problem))
 	}
-	wanted, err := grant.Clean(grant.Mount{Kind: grant.KindLocalBridge, Source: attributes[attributeBridge], Target: "volume", Mode: mode, AllowExec: true})
+	desired, err := grant.Clean(grant.Mount{Kind: grant.KindLocalBridge, Source: attributes[attributeBridge], Target: "volume", Mode: mode, AllowExec: true})
 	if err != nil {
 		return refuse(invalid("%s: %v", attributeBridge, err))
 	}
-	token := strings.TrimSpace(q.GetSecrets()[admin.KeyMountToken])
+	token := strings.TrimSpace(req.GetSecrets()[admin.KeyMountToken])
 	if token == "" {
 		return refuse(invalid("there is no %s: name a Secret with one in nodePublishSecretRef", admin.KeyMountToken))
 	}
@@ -81,11 +81,11 @@ func (d *Driver) read(q *csi.NodePublishVolumeRequest) (volume, delivery.Grant, 
 	if named := attributes[attributeSandbox]; sandbox != "" && named != "" && named != path.Base(sandbox) {
 		return refuse(status.Errorf(codes.PermissionDenied, "the bridge is bound to another sandbox than %s: use that sandbox's bridge, or correct the attribute", attributeSandbox))
 	}
-	policy := plan.Policy{Serves: map[grant.Kind]bool{grant.KindLocalBridge: true}}
-	v := volume{ID: q.GetVolumeId(), Target: q.GetTargetPath(), Pod: podOf(q), Bridge: wanted.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
+	policy := plan.Policy{EnabledKinds: map[grant.Kind]bool{grant.KindLocalBridge: true}}
+	v := volume{ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req), Bridge: desired.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
 	return v, delivery.Grant{
-		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{wanted}}, policy).Mounts[0],
-		UID:   wanted.Source, // the process is the bridge's, and no Pod's
+		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{desired}}, policy).Mounts[0],
+		UID:   desired.Source, // the process is the bridge's, and no Pod's
 		Credential: delivery.Credential{
 			Ref:  secret.Ref{Namespace: v.Pod.Namespace, PodName: v.Pod.Name, PodUID: v.Pod.UID, Name: "nodePublishSecretRef"},
 			Data: secret.NewData(map[string][]byte{admin.KeyMountToken: []byte(token), admin.KeyRelayURL: []byte(relay)}),

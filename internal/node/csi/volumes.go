@@ -32,35 +32,35 @@ type volume struct {
 	MountedAt time.Time `json:"mounted_at"`
 	// Sandbox is the one that the token is bound to, "" for none.
 	Sandbox string `json:"sandbox,omitempty"`
-	// Ended says why the bridge's process has ended, and the volume is not mounted any more.
-	Ended string `json:"ended,omitempty"`
+	// ExitReason says why the bridge's process has ended, and the volume is not mounted any more.
+	ExitReason string `json:"ended,omitempty"`
 }
 
 func (v volume) isSame(o volume) bool {
 	return v.Target == o.Target && v.Bridge == o.Bridge && v.Mode == o.Mode
 }
 
-// standing is the volume as the mount that its process knows.
-func (v volume) standing() delivery.Standing {
-	return delivery.Standing{
+// activeMount is the volume as the mount that its process knows.
+func (v volume) activeMount() delivery.Attachment {
+	return delivery.Attachment{
 		Pod: plan.Ref{UID: v.Bridge}, Target: "volume", Record: v.Record,
-		Grant: plan.Identity{Kind: grant.KindLocalBridge, Source: v.Bridge, Mode: v.Mode},
+		Identity: plan.Identity{Kind: grant.KindLocalBridge, Source: v.Bridge, Mode: v.Mode},
 	}
 }
 
-// standing are the mounts that have a process.
-func (d *Driver) standing() []delivery.Standing {
-	var all []delivery.Standing
+// activeMounts are the mounts that have a process.
+func (d *Driver) activeMounts() []delivery.Attachment {
+	var all []delivery.Attachment
 	for _, v := range d.volumes.all() {
-		if v.Ended == "" {
-			all = append(all, v.standing())
+		if v.ExitReason == "" {
+			all = append(all, v.activeMount())
 		}
 	}
 	return all
 }
 
-// volumes are all of the node, in a file too: a driver that is started again knows them.
-type volumes struct {
+// volumeStore are all of the node, in a file too: a driver that is started again knows them.
+type volumeStore struct {
 	file string
 	mu   sync.Mutex
 	byID map[string]volume
@@ -68,7 +68,7 @@ type volumes struct {
 
 // open reads the file. One that is damaged, as after a power cut, has no volumes: their mounts went with
 // the node, and kubelet asks for them anew.
-func (s *volumes) open(file string, log *slog.Logger) error {
+func (s *volumeStore) open(file string, log *slog.Logger) error {
 	s.file, s.byID = file, map[string]volume{}
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -86,21 +86,21 @@ func (s *volumes) open(file string, log *slog.Logger) error {
 	return nil
 }
 
-func (s *volumes) get(id string) (volume, bool) {
+func (s *volumeStore) get(id string) (volume, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	v, ok := s.byID[id]
 	return v, ok
 }
 
-func (s *volumes) put(v volume) error {
+func (s *volumeStore) put(v volume) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.byID[v.ID] = v
 	return s.save()
 }
 
-func (s *volumes) drop(id string) error {
+func (s *volumeStore) remove(id string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.byID, id)
@@ -108,7 +108,7 @@ func (s *volumes) drop(id string) error {
 }
 
 // save is called with mu held.
-func (s *volumes) save() error {
+func (s *volumeStore) save() error {
 	text, err := json.Marshal(s.byID)
 	if err == nil {
 		err = os.WriteFile(s.file+".new", text, 0o600)
@@ -123,28 +123,28 @@ func (s *volumes) save() error {
 }
 
 // all are sorted by their ids.
-func (s *volumes) all() []volume {
+func (s *volumeStore) all() []volume {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.SortedFunc(maps.Values(s.byID), func(a, b volume) int { return strings.Compare(a.ID, b.ID) })
 }
 
-func (s *volumes) of(bridge string) []volume {
+func (s *volumeStore) ofBridge(bridge string) []volume {
 	return slices.DeleteFunc(s.all(), func(v volume) bool { return v.Bridge != bridge })
 }
 
 // Count is how many bridges are mounted for volumes, and how many of them cannot be reached.
-func (d *Driver) Count() (bridges, away int) {
+func (d *Driver) Count() (bridges, unreachable int) {
 	all := map[string]bool{} // whether it is away
 	for _, v := range d.volumes.all() {
-		all[v.Bridge] = all[v.Bridge] || v.Ended != "" || d.process.Fault(v.Record.Dev) != nil
+		all[v.Bridge] = all[v.Bridge] || v.ExitReason != "" || d.process.Health(v.Record.Dev) != nil
 	}
-	for _, isAway := range all {
-		if bridges++; isAway {
-			away++
+	for _, isUnreachable := range all {
+		if bridges++; isUnreachable {
+			unreachable++
 		}
 	}
-	return bridges, away
+	return bridges, unreachable
 }
 
 // View is a published volume, as /mounts tells of it.
@@ -163,8 +163,8 @@ func (d *Driver) View() any {
 		return all
 	}
 	for _, v := range d.volumes.all() {
-		reason := v.Ended
-		if why := d.process.Fault(v.Record.Dev); reason == "" && why != nil {
+		reason := v.ExitReason
+		if why := d.process.Health(v.Record.Dev); reason == "" && why != nil {
 			reason = why.Error()
 		}
 		all = append(all, View{v.ID, v.Target, v.Bridge, v.Mode, reason})

@@ -107,9 +107,9 @@ type stuck struct {
 	until chan struct{}
 }
 
-func (s stuck) At(dir *beneath.Dir) (mnt.Place, error) {
+func (s stuck) Stat(dir *beneath.Dir) (mnt.DirInfo, error) {
 	<-s.until
-	return s.Table.At(dir)
+	return s.Table.Stat(dir)
 }
 
 func TestAClaimThatHangsCostsOneThreadHoweverOftenItIsAskedFor(t *testing.T) {
@@ -118,22 +118,22 @@ func TestAClaimThatHangsCostsOneThreadHoweverOftenItIsAskedFor(t *testing.T) {
 	budget := &deadline.Budget{}
 	n := Node{
 		Table: mnttest.New(), Claim: claim, Mounts: table(t, "1 0 8:1 / "+claim+" rw - fuse.test storage rw\n"), Kubelet: "/none",
-		Bound: 20 * time.Millisecond, Budget: budget, Keys: []deadline.Key{{Name: "look", Limit: 1}},
+		Timeout: 20 * time.Millisecond, Budget: budget, Keys: []deadline.Key{{Name: "look", Limit: 1}},
 	}
 	n.Table = stuck{n.Table, hanging}
 	for range 5 {
-		f := Of(t.Context(), n)
-		if f.Claim.Answers || !f.Claim.Mounted || f.Claim.Filesystem != "fuse.test" || f.Claim.Backing != nodeview.BackedByProcess {
+		f := Gather(t.Context(), n)
+		if f.Claim.Responsive || !f.Claim.Mounted || f.Claim.Filesystem != "fuse.test" || f.Claim.Backing != nodeview.BackedByProcess {
 			t.Errorf("%+v", f.Claim)
 		}
 	}
-	if got := budget.Lost(); got != 1 {
+	if got := budget.Abandoned(); got != 1 {
 		t.Errorf("%d threads are lost", got)
 	}
 	close(hanging)
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	for late := time.After(time.Minute); budget.Lost() != 0; {
+	for late := time.After(time.Minute); budget.Abandoned() != 0; {
 		select {
 		case <-tick.C:
 		case <-late:

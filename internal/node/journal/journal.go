@@ -43,22 +43,22 @@ type Pod struct {
 
 	// Tree and Publication are the two mounts every grant needs, nil where they
 	// are not wanted.
-	Tree        *Base `json:"tree,omitempty"`
-	Publication *Base `json:"publication,omitempty"`
-	// Stale are the devices of trees, or of what was made of them, that stand on
+	Tree        *TreeMount `json:"tree,omitempty"`
+	Publication *TreeMount `json:"publication,omitempty"`
+	// StaleDevices are the devices of trees, or of what was made of them, that stand on
 	// the Pod's volume and are not its publication.
-	Stale []mnt.Dev `json:"stale,omitempty"`
+	StaleDevices []mnt.Dev `json:"stale,omitempty"`
 
 	Mounts []Entry `json:"mounts,omitempty"`
 	Held   []Held  `json:"held,omitempty"`
 }
 
-// Base is the tree or the publication. It is written without a record first.
-type Base struct {
+// TreeMount is the tree or the publication. It is written without a record first.
+type TreeMount struct {
 	Record *mnt.Record `json:"record,omitempty"`
-	// Unsound: something stands in its place that was not made, or not completely,
+	// Invalid: something stands in its place that was not made, or not completely,
 	// as this agent makes it. It is taken down and made anew.
-	Unsound bool `json:"unsound,omitempty"`
+	Invalid bool `json:"unsound,omitempty"`
 }
 
 // State is how far a grant has come.
@@ -79,8 +79,8 @@ type Entry struct {
 	State    State         `json:"state"`
 	// Record is there once the mount was made.
 	Record *mnt.Record `json:"record,omitempty"`
-	// Proven: a container of the Pod has been seen to have it.
-	Proven bool `json:"proven,omitempty"`
+	// Verified: a container of the Pod has been seen to have it.
+	Verified bool `json:"proven,omitempty"`
 	// Origin and MountedAt are those of the mount's audit line, which its unmount repeats.
 	Origin    string    `json:"origin,omitempty"`
 	MountedAt time.Time `json:"mounted_at,omitzero"`
@@ -95,32 +95,32 @@ func (e Entry) Delivery() grant.Delivery {
 // Held is a mount that was taken from the tree while a process still has it.
 type Held struct {
 	Target string `json:"target"`
-	// Grant is the mount's entry before it was revoked.
-	Grant  Entry      `json:"grant,omitzero"`
+	// Entry is the mount's entry before it was revoked.
+	Entry  Entry      `json:"grant,omitzero"`
 	Record mnt.Record `json:"record"`
 	// Nested are the mounts that stood beneath it: device and root only.
 	Nested []mnt.Record `json:"nested,omitempty"`
 	// Busy: the kernel said that it was in use when it was taken away. Seen: there was a
 	// reason to be seen, so that it is in use no longer when that has gone.
-	Busy bool `json:"busy,omitempty"`
-	Seen bool `json:"seen,omitempty"`
-	// Why says what holds it, or why that cannot be told.
-	Why string `json:"why"`
+	Busy          bool `json:"busy,omitempty"`
+	BusyExplained bool `json:"seen,omitempty"`
+	// Reason says what holds it, or why that cannot be told.
+	Reason string `json:"why"`
 }
 
-// Has tells whether a mount is a copy of it, or of one that stood beneath it.
-func (h Held) Has(m mnt.Mount) bool {
+// HasCopy tells whether a mount is a copy of it, or of one that stood beneath it.
+func (h Held) HasCopy(m mnt.Mount) bool {
 	return h.Record.Covers(m) || slices.ContainsFunc(h.Nested, func(r mnt.Record) bool { return r.Covers(m) })
 }
 
-// IsGranted tells whether e is the same folder in the same place again, and allows as much.
-func (h Held) IsGranted(e Entry) bool {
+// IsRegranted tells whether e is the same folder in the same place again, and allows as much.
+func (h Held) IsRegranted(e Entry) bool {
 	return e.Target == h.Target && e.State == Mounted && e.Record != nil &&
 		e.Record.Matches(mnt.Mount{Dev: h.Record.Dev, Root: h.Record.Root, Flags: h.Record.Flags})
 }
 
-// IsOn tells whether it, or one that stood beneath it, is of a filesystem.
-func (h Held) IsOn(dev mnt.Dev) bool {
+// OnDevice tells whether it, or one that stood beneath it, is of a filesystem.
+func (h Held) OnDevice(dev mnt.Dev) bool {
 	return h.Record.Dev == dev || slices.ContainsFunc(h.Nested, func(r mnt.Record) bool { return r.Dev == dev })
 }
 
@@ -143,21 +143,21 @@ func (p *Pod) Drop(target string) {
 	p.Mounts = slices.DeleteFunc(p.Mounts, func(e Entry) bool { return e.Target == target })
 }
 
-// Standing is what plan.Diff compares with.
-func (p *Pod) Standing() []plan.Standing {
-	out := make([]plan.Standing, len(p.Mounts))
+// ActualMounts is what plan.Diff compares with.
+func (p *Pod) ActualMounts() []plan.ActualMount {
+	out := make([]plan.ActualMount, len(p.Mounts))
 	for i, e := range p.Mounts {
-		out[i] = plan.Standing{Target: e.Target, Identity: e.Identity, Sound: e.State == Mounted}
+		out[i] = plan.ActualMount{Target: e.Target, Identity: e.Identity, Mounted: e.State == Mounted}
 	}
 	return out
 }
 
-// uidForm keeps a UID usable as a file name. Kubernetes uses UUIDs, and 32 hex
+// uidPattern keeps a UID usable as a file name. Kubernetes uses UUIDs, and 32 hex
 // digits for static Pods.
-var uidForm = regexp.MustCompile(`\A[A-Za-z0-9][A-Za-z0-9-]{0,127}\z`)
+var uidPattern = regexp.MustCompile(`\A[A-Za-z0-9][A-Za-z0-9-]{0,127}\z`)
 
 // ValidUID tells whether uid can name a tree and a record.
-func ValidUID(uid string) bool { return uidForm.MatchString(uid) }
+func ValidUID(uid string) bool { return uidPattern.MatchString(uid) }
 
 const (
 	suffix     = ".json"
@@ -166,8 +166,8 @@ const (
 
 // Store is the folder of all records. Different Pods may be written at once.
 type Store struct {
-	dir  string
-	held *os.File
+	dir      string
+	lockFile *os.File
 }
 
 // Open makes the folder if it is missing, and takes it for this process until
@@ -176,33 +176,33 @@ func Open(dir string) (*Store, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("journal: %w", err)
 	}
-	held, err := lock(dir)
+	locked, err := lock(dir)
 	if err != nil {
 		return nil, fmt.Errorf("journal: %w", err)
 	}
-	return &Store{dir: dir, held: held}, nil
+	return &Store{dir: dir, lockFile: locked}, nil
 }
 
 // Close lets another process have the journal.
-func (s *Store) Close() { lockfile.Release(s.held) }
+func (s *Store) Close() { lockfile.Release(s.lockFile) }
 
 // Load reads every record. A record that cannot be read is set aside under
 // another name and reported: its Pod is then one of which only the tree is
 // known.
 func (s *Store) Load() ([]Pod, error) {
-	return s.records(os.Remove, func(path string) error { return os.Rename(path, path+".unreadable") })
+	return s.readAll(os.Remove, func(path string) error { return os.Rename(path, path+".unreadable") })
 }
 
 // Read reads every record and changes nothing: what cannot be read is only
 // reported. It is for programs that may be older than the records.
 func (s *Store) Read() ([]Pod, error) {
-	leave := func(string) error { return nil }
-	return s.records(leave, leave)
+	ignore := func(string) error { return nil }
+	return s.readAll(ignore, ignore)
 }
 
-// records reads every record. What a write that was cut off has left is given to cut,
+// readAll reads every record. What a write that was cut off has left is given to cut,
 // for the record it was to replace still stands; one that cannot be read to bad.
-func (s *Store) records(cut, bad func(path string) error) ([]Pod, error) {
+func (s *Store) readAll(onTemp, onUnreadable func(path string) error) ([]Pod, error) {
 	names, err := os.ReadDir(s.dir)
 	if err != nil {
 		return nil, fmt.Errorf("journal: %w", err)
@@ -211,7 +211,7 @@ func (s *Store) records(cut, bad func(path string) error) ([]Pod, error) {
 	var errs []error
 	for _, n := range names {
 		if strings.HasPrefix(n.Name(), tempPrefix) {
-			errs = append(errs, cut(filepath.Join(s.dir, n.Name())))
+			errs = append(errs, onTemp(filepath.Join(s.dir, n.Name())))
 			continue
 		}
 		uid, ok := strings.CutSuffix(n.Name(), suffix)
@@ -220,7 +220,7 @@ func (s *Store) records(cut, bad func(path string) error) ([]Pod, error) {
 		}
 		p, err := s.read(uid)
 		if err != nil {
-			errs = append(errs, err, bad(s.path(uid)))
+			errs = append(errs, err, onUnreadable(s.path(uid)))
 			continue
 		}
 		pods = append(pods, p)
@@ -241,7 +241,7 @@ func (s *Store) read(uid string) (Pod, error) {
 	case p.UID != uid || !ValidUID(uid):
 		err = fmt.Errorf("names the Pod %q", p.UID)
 	default:
-		err = p.check()
+		err = p.validate()
 	}
 	if err != nil {
 		return Pod{}, fmt.Errorf("journal of Pod %s: %w", uid, err)
@@ -249,7 +249,7 @@ func (s *Store) read(uid string) (Pod, error) {
 	return p, nil
 }
 
-// check finds what no agent writes. One damaged byte in the name of a field is
+// validate finds what no agent writes. One damaged byte in the name of a field is
 // enough: the text is still JSON, and the field is missing. What else can be missing
 // is made good by the mount table; a target that names no folder could never be
 // revoked.
@@ -257,14 +257,14 @@ func (s *Store) read(uid string) (Pod, error) {
 // A field that is not known is no fault. A newer agent adds fields under the same
 // Version where an older one may ignore them. If that one refused them after a
 // rollback, it would take the mounts of every running Pod down to make them anew.
-func (p *Pod) check() error {
+func (p *Pod) validate() error {
 	for _, e := range p.Mounts {
-		if beneath.Check(e.Target) != nil {
+		if beneath.ValidatePath(e.Target) != nil {
 			return fmt.Errorf("a grant has the target %q, which names no folder", e.Target)
 		}
 	}
 	for _, h := range p.Held {
-		if beneath.Check(h.Target) != nil || h.Record == (mnt.Record{}) {
+		if beneath.ValidatePath(h.Target) != nil || h.Record == (mnt.Record{}) {
 			return fmt.Errorf("it does not say which mount is held as %q", h.Target)
 		}
 	}
@@ -291,13 +291,13 @@ func (s *Store) Save(p *Pod) error {
 	return nil
 }
 
-// room is more than the record of a Pod with many mounts needs.
-const room = 64 << 10
+// probeSize is more than the record of a Pod with many mounts needs.
+const probeSize = 64 << 10
 
-// Try tells whether records can be written now, by writing one of no Pod.
-func (s *Store) Try() error {
+// CheckWritable tells whether records can be written now, by writing one of no Pod.
+func (s *Store) CheckWritable() error {
 	temp := filepath.Join(s.dir, tempPrefix+".room")
-	err := write(temp, make([]byte, room))
+	err := write(temp, make([]byte, probeSize))
 	if err == nil {
 		err = os.Remove(temp)
 	}

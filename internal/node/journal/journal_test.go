@@ -21,12 +21,12 @@ func record() journal.Pod {
 	rec := &mnt.Record{Dev: mnt.Dev{Major: 0, Minor: 51}, Root: "/home/\nu \\040", Flags: mnt.NoSUID, Inode: 7, ID: 1 << 40}
 	return journal.Pod{
 		Version: journal.Version, BootID: "b", UID: uid, Namespace: "ns", Name: "p",
-		Tree: &journal.Base{Record: rec}, Publication: &journal.Base{},
+		Tree: &journal.TreeMount{Record: rec}, Publication: &journal.TreeMount{},
 		Mounts: []journal.Entry{
 			{Target: "a", Identity: plan.Identity{Kind: grant.KindFiles, Source: "s", Mode: grant.ReadWrite}, State: journal.Mounted, Record: rec},
 			{Target: "b", State: journal.Granting},
 		},
-		Held: []journal.Held{{Target: "c", Record: *rec, Busy: true, Nested: []mnt.Record{{Root: "/n"}}, Why: "w"}},
+		Held: []journal.Held{{Target: "c", Record: *rec, Busy: true, Nested: []mnt.Record{{Root: "/n"}}, Reason: "w"}},
 	}
 }
 
@@ -183,15 +183,15 @@ func damage(t *testing.T, s *journal.Store, dir, was, is string) {
 
 func TestOnlyAUIDCanNameARecord(t *testing.T) {
 	s, dir := open(t)
-	for _, bad := range []string{"", ".", "..", "a/b", "../a", ".new-x", "-rf", "a\x00b", strings.Repeat("a", 129)} {
-		if journal.ValidUID(bad) {
-			t.Errorf("%q is valid", bad)
+	for _, onUnreadable := range []string{"", ".", "..", "a/b", "../a", ".new-x", "-rf", "a\x00b", strings.Repeat("a", 129)} {
+		if journal.ValidUID(onUnreadable) {
+			t.Errorf("%q is valid", onUnreadable)
 		}
-		if err := s.Save(&journal.Pod{UID: bad}); err == nil {
-			t.Errorf("%q was saved", bad)
+		if err := s.Save(&journal.Pod{UID: onUnreadable}); err == nil {
+			t.Errorf("%q was saved", onUnreadable)
 		}
-		if err := s.Remove(bad); err == nil {
-			t.Errorf("%q was removed", bad)
+		if err := s.Remove(onUnreadable); err == nil {
+			t.Errorf("%q was removed", onUnreadable)
 		}
 	}
 	for _, good := range []string{uid, "0123456789abcdef0123456789abcdef"} {
@@ -253,7 +253,7 @@ func TestATrialLeavesNothing(t *testing.T) {
 	}
 	defer s.Close()
 	before, _ := os.ReadDir(dir)
-	if err := s.Try(); err != nil {
+	if err := s.CheckWritable(); err != nil {
 		t.Error(err)
 	}
 	if after, _ := os.ReadDir(dir); len(after) != len(before) {
@@ -262,7 +262,7 @@ func TestATrialLeavesNothing(t *testing.T) {
 	if err := os.RemoveAll(dir); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.Try(); !errors.Is(err, fs.ErrNotExist) {
+	if err := s.CheckWritable(); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("without a folder: %v", err)
 	}
 }

@@ -19,29 +19,29 @@ const lockName = "lock"
 
 // lock takes the folder for this process, or answers ErrLocked.
 func lock(dir string) (*os.File, error) {
-	f, err := lockfile.Take(filepath.Join(dir, lockName))
-	if errors.Is(err, lockfile.ErrTaken) {
+	f, err := lockfile.Acquire(filepath.Join(dir, lockName))
+	if errors.Is(err, lockfile.ErrLocked) {
 		err = fmt.Errorf("%s: %w", filepath.Join(dir, lockName), ErrLocked)
 	}
 	return f, err
 }
 
-// Sign leaves a word for whoever opens the journal later, for as long as the file
+// SetPIDNamespace leaves a word for whoever opens the journal later, for as long as the file
 // of the lock is there. It takes the place of the last one. One that is there already
 // is not written again, and the last one goes only when it is written: a disk that is
 // full has no room for either.
-func (s *Store) Sign(word string) error {
-	if last, err := s.Signature(); err == nil && last == word {
+func (s *Store) SetPIDNamespace(namespace string) error {
+	if last, err := s.PIDNamespace(); err == nil && last == namespace {
 		return nil
 	}
 	// By its name: the descriptor of the lock may be one to read only.
-	f, err := os.OpenFile(s.held.Name(), os.O_WRONLY, 0)
+	f, err := os.OpenFile(s.lockFile.Name(), os.O_WRONLY, 0)
 	if err != nil {
 		return fmt.Errorf("journal: %w", err)
 	}
 	defer f.Close()
-	if _, err = f.WriteAt([]byte(word), 0); err == nil {
-		err = f.Truncate(int64(len(word)))
+	if _, err = f.WriteAt([]byte(namespace), 0); err == nil {
+		err = f.Truncate(int64(len(namespace)))
 	}
 	if err != nil {
 		return fmt.Errorf("journal: %w", err)
@@ -49,12 +49,12 @@ func (s *Store) Sign(word string) error {
 	return nil
 }
 
-// maxWord is how much of a word is read: Sign is given a few bytes.
-const maxWord = 256
+// maxNamespaceLen is how much of a word is read: Sign is given a few bytes.
+const maxNamespaceLen = 256
 
-// Signature is the word that was left last, "" where there is none.
-func (s *Store) Signature() (string, error) {
-	b, err := io.ReadAll(io.NewSectionReader(s.held, 0, maxWord))
+// PIDNamespace is the word that was left last, "" where there is none.
+func (s *Store) PIDNamespace() (string, error) {
+	b, err := io.ReadAll(io.NewSectionReader(s.lockFile, 0, maxNamespaceLen))
 	if err != nil {
 		return "", fmt.Errorf("journal: %w", err)
 	}

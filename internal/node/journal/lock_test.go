@@ -39,14 +39,14 @@ func TestOneProcessHasTheJournalAtATime(t *testing.T) {
 	if err := first.Save(&journal.Pod{UID: "a"}); err != nil {
 		t.Fatal(err)
 	}
-	for _, word := range []string{"the first word", "another"} {
-		if err := first.Sign(word); err != nil {
+	for _, namespace := range []string{"the first word", "another"} {
+		if err := first.SetPIDNamespace(namespace); err != nil {
 			t.Fatal(err)
 		}
 	}
 	// What is written once is not written with each look at the disk.
 	lock, old := filepath.Join(dir, "lock"), time.Unix(1, 0)
-	if err := errors.Join(os.Chtimes(lock, old, old), first.Sign("another")); err != nil {
+	if err := errors.Join(os.Chtimes(lock, old, old), first.SetPIDNamespace("another")); err != nil {
 		t.Fatal(err)
 	}
 	if info, err := os.Stat(lock); err != nil || !info.ModTime().Equal(old) {
@@ -58,8 +58,8 @@ func TestOneProcessHasTheJournalAtATime(t *testing.T) {
 		t.Fatalf("after it was closed: %v", err)
 	}
 	defer second.Close()
-	if word, err := second.Signature(); err != nil || word != "another" {
-		t.Errorf("signed %q, %v", word, err)
+	if namespace, err := second.PIDNamespace(); err != nil || namespace != "another" {
+		t.Errorf("signed %q, %v", namespace, err)
 	}
 	if pods, err := second.Load(); err != nil || len(pods) != 1 {
 		t.Errorf("the lock is in the way of the records: %v, %v", pods, err)

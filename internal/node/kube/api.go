@@ -29,11 +29,11 @@ const requestTimeout = 20 * time.Second
 // fieldManager names the agent in the Pod's managedFields.
 const fieldManager = "node-mounts-agent"
 
-// Confirm asks the API, past every cache, whether the Pod exists: (pod, true)
+// LivePod asks the API, past every cache, whether the Pod exists: (pod, true)
 // when it does, (zero, false) when it does not or when another Pod has its name.
 // An error means that it is not known; agent.ErrForbidden is one. Where the namespace
 // or the name is not known, it looks through the node's Pods.
-func (c *Controller) Confirm(ctx context.Context, ref plan.Ref) (plan.Pod, bool, error) {
+func (c *Controller) LivePod(ctx context.Context, ref plan.Ref) (plan.Pod, bool, error) {
 	if ref.UID == "" {
 		return plan.Pod{}, false, errors.New("kube: confirm a pod: no uid")
 	}
@@ -58,9 +58,9 @@ func (c *Controller) Confirm(ctx context.Context, ref plan.Ref) (plan.Pod, bool,
 
 // get returns the Pod of this name and UID, nil when there is none.
 func (c *Controller) get(ctx context.Context, ref plan.Ref) (*corev1.Pod, error) {
-	p, err := notfound.Pod(ctx, c.cfg.Client.CoreV1(), ref.Namespace, ref.Name)
+	p, err := notfound.GetPod(ctx, c.cfg.Client.CoreV1(), ref.Namespace, ref.Name)
 	switch {
-	case notfound.PodSaid(err, ref.Name):
+	case notfound.IsPodConfirmed(err, ref.Name):
 		return nil, nil
 	case err != nil:
 		return nil, err
@@ -87,12 +87,12 @@ func (c *Controller) search(ctx context.Context, ref plan.Ref) (*corev1.Pod, err
 func (c *Controller) searchIn(ctx context.Context, namespace string, ref plan.Ref) (*corev1.Pod, error) {
 	// One page: a list that continues may expire between two, and a node holds
 	// few hundred Pods.
-	list, err := c.cfg.Client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{FieldSelector: c.onNode()})
+	list, err := c.cfg.Client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{FieldSelector: c.nodeSelector()})
 	if err != nil {
 		return nil, err
 	}
 	if list.ResourceVersion == "" { // every API server's list has one
-		return nil, notfound.ErrNotIt
+		return nil, notfound.ErrUnexpectedObject
 	}
 	for i := range list.Items {
 		if string(list.Items[i].UID) == ref.UID {
@@ -105,9 +105,9 @@ func (c *Controller) searchIn(ctx context.Context, namespace string, ref plan.Re
 	return nil, nil
 }
 
-// answer is the merge patch of Answer. The UID and the resource version make it
+// statusPatch is the merge patch of Answer. The UID and the resource version make it
 // a conditional write.
-type answer struct {
+type statusPatch struct {
 	Metadata struct {
 		UID             string             `json:"uid"`
 		ResourceVersion string             `json:"resourceVersion"`
@@ -115,16 +115,16 @@ type answer struct {
 	} `json:"metadata"`
 }
 
-// Answer writes the ready annotation of the Pod as it was read, or removes it
+// WriteStatus writes the ready annotation of the Pod as it was read, or removes it
 // when ready is nil, and writes nothing else. agent.ErrConflict: the Pod has
 // changed since, its grant perhaps too. agent.ErrGone: there is no such Pod any
 // more. Other errors are the API's.
-func (c *Controller) Answer(ctx context.Context, pod plan.Pod, ready *string) error {
+func (c *Controller) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
 	if pod.UID == "" || pod.ResourceVersion == "" {
 		// Empty, either would be read as "any".
 		return fmt.Errorf("kube: answer pod %s/%s: its uid or resource version is not known", pod.Namespace, pod.Name)
 	}
-	var a answer
+	var a statusPatch
 	a.Metadata.UID = pod.UID
 	a.Metadata.ResourceVersion = pod.ResourceVersion
 	a.Metadata.Annotations = map[string]*string{c.cfg.Names.Ready: ready}
@@ -135,30 +135,30 @@ func (c *Controller) Answer(ctx context.Context, pod plan.Pod, ready *string) er
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	now, err := c.cfg.Client.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, body, metav1.PatchOptions{FieldManager: fieldManager})
-	c.refused.note(pod.Namespace, pod.UID, err)
+	c.denials.record(pod.Namespace, pod.UID, err)
 	if err != nil {
-		return fmt.Errorf("kube: answer pod %s: %w", pod.UID, c.refusal(ctx, pod, err))
+		return fmt.Errorf("kube: answer pod %s: %w", pod.UID, c.classifyPatchError(ctx, pod, err))
 	}
-	if !notfound.Is(now, pod.Namespace, pod.Name) {
-		return fmt.Errorf("kube: answer pod %s: %w", pod.UID, notfound.ErrNotIt)
+	if !notfound.IsExpectedObject(now, pod.Namespace, pod.Name) {
+		return fmt.Errorf("kube: answer pod %s: %w", pod.UID, notfound.ErrUnexpectedObject)
 	}
 	return nil
 }
 
-// refusal says what a refused patch means. The API server compares resource
+// classifyPatchError says what a refused patch means. The API server compares resource
 // versions first, so a Pod made again under the same name answers 409 like one
 // that has only changed: the name is asked whose it is now. Were the versions
 // equal, another uid would be 422, an immutable field.
-func (c *Controller) refusal(ctx context.Context, pod plan.Pod, err error) error {
+func (c *Controller) classifyPatchError(ctx context.Context, pod plan.Pod, err error) error {
 	switch {
-	case notfound.PodSaid(err, pod.Name), immutableUID(err):
-		return fmt.Errorf("%w: %w", agent.ErrGone, err)
+	case notfound.IsPodConfirmed(err, pod.Name), immutableUID(err):
+		return fmt.Errorf("%w: %w", agent.ErrPodNotFound, err)
 	case apierrors.IsNotFound(err):
-		return fmt.Errorf("%w: %w", notfound.ErrNotSaid, err)
+		return fmt.Errorf("%w: %w", notfound.ErrUnconfirmed, err)
 	case apierrors.IsConflict(err):
 		now, getErr := c.get(ctx, pod.Ref())
 		if getErr == nil && now == nil {
-			return fmt.Errorf("%w: %w", agent.ErrGone, err)
+			return fmt.Errorf("%w: %w", agent.ErrPodNotFound, err)
 		}
 		return fmt.Errorf("%w: %w", agent.ErrConflict, err)
 	}

@@ -93,7 +93,7 @@ func TestAnAnswerIsOneMergePatchBoundToThePodAndItsVersion(t *testing.T) {
 				t.Fatal(err)
 			}
 			pod := plan.Pod{UID: "uid-1", Namespace: "runtimes", Name: "sandbox", ResourceVersion: "41"}
-			if err := newController(t, client, io.Discard).Answer(t.Context(), pod, c.ready); err != nil {
+			if err := newController(t, client, io.Discard).WriteStatus(t.Context(), pod, c.ready); err != nil {
 				t.Fatal(err)
 			}
 			want := []request{{"PATCH", "/api/v1/namespaces/runtimes/pods/sandbox?fieldManager=node-mounts-agent", "application/merge-patch+json", c.body}}
@@ -108,14 +108,14 @@ func TestAnAnswerTouchesNoOtherAnnotation(t *testing.T) {
 	client := newAPI(t, runtimePod("sandbox", "uid-1"))
 	c := newController(t, client, io.Discard)
 	before, pod := stored(t, client, "sandbox")
-	if err := c.Answer(t.Context(), pod, ptr.To("{}")); err != nil {
+	if err := c.WriteStatus(t.Context(), pod, ptr.To("{}")); err != nil {
 		t.Fatal(err)
 	}
 	after, pod := stored(t, client, "sandbox")
 	if pod.Ready == nil || *pod.Ready != "{}" {
 		t.Errorf("the answer is %v", pod.Ready)
 	}
-	if err := c.Answer(t.Context(), pod, nil); err != nil {
+	if err := c.WriteStatus(t.Context(), pod, nil); err != nil {
 		t.Fatal(err)
 	}
 	removed, _ := stored(t, client, "sandbox")
@@ -149,7 +149,7 @@ func TestARefusedAnswerSaysWhetherToLookAgainOrThatThePodIsGone(t *testing.T) {
 			if err := client.CoreV1().Pods("runtimes").Delete(ctx, "sandbox", metav1.DeleteOptions{}); err != nil {
 				t.Fatal(err)
 			}
-		}, agent.ErrGone},
+		}, agent.ErrPodNotFound},
 		{"another Pod has its name", func(t *testing.T, client *kubetest.Client) {
 			if err := client.CoreV1().Pods("runtimes").Delete(ctx, "sandbox", metav1.DeleteOptions{}); err != nil {
 				t.Fatal(err)
@@ -157,10 +157,10 @@ func TestARefusedAnswerSaysWhetherToLookAgainOrThatThePodIsGone(t *testing.T) {
 			if _, err := client.CoreV1().Pods("runtimes").Create(ctx, runtimePod("sandbox", "uid-2"), metav1.CreateOptions{}); err != nil {
 				t.Fatal(err)
 			}
-		}, agent.ErrGone},
+		}, agent.ErrPodNotFound},
 		{"the uid is immutable", func(_ *testing.T, client *kubetest.Client) {
 			failing(client, "patch", invalid(field.NewPath("metadata", "uid")))
-		}, agent.ErrGone},
+		}, agent.ErrPodNotFound},
 		{"the answer is invalid", func(_ *testing.T, client *kubetest.Client) {
 			failing(client, "patch", invalid(field.NewPath("metadata", "annotations")))
 		}, nil},
@@ -179,11 +179,11 @@ func TestARefusedAnswerSaysWhetherToLookAgainOrThatThePodIsGone(t *testing.T) {
 			client := newAPI(t, runtimePod("sandbox", "uid-1"))
 			_, pod := stored(t, client, "sandbox")
 			c.change(t, client)
-			err := newController(t, client, io.Discard).Answer(ctx, pod, ptr.To("{}"))
+			err := newController(t, client, io.Discard).WriteStatus(ctx, pod, ptr.To("{}"))
 			if err == nil {
 				t.Fatal("the answer was written")
 			}
-			for _, sentinel := range []error{agent.ErrConflict, agent.ErrGone} {
+			for _, sentinel := range []error{agent.ErrConflict, agent.ErrPodNotFound} {
 				if got, want := errors.Is(err, sentinel), errors.Is(c.want, sentinel); got != want {
 					t.Errorf("errors.Is(%v, %v) = %v", err, sentinel, got)
 				}
@@ -206,7 +206,7 @@ func TestAnAnswerWithoutAVersionIsNotSent(t *testing.T) {
 		{Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID},
 		{Namespace: pod.Namespace, Name: pod.Name, ResourceVersion: pod.ResourceVersion},
 	} {
-		if err := c.Answer(t.Context(), p, nil); err == nil {
+		if err := c.WriteStatus(t.Context(), p, nil); err == nil {
 			t.Errorf("Answer(%+v) succeeded", p)
 		}
 	}
@@ -247,7 +247,7 @@ func TestAbsenceIsConfirmedByTheAPIAndNeverByAFailure(t *testing.T) {
 			if c.err != nil {
 				failing(client, c.verb, c.err)
 			}
-			pod, found, err := newController(t, client, io.Discard).Confirm(t.Context(), c.ref)
+			pod, found, err := newController(t, client, io.Discard).LivePod(t.Context(), c.ref)
 			if found != c.found || (err == nil) != c.ok {
 				t.Fatalf("Confirm = %v, %v", found, err)
 			}
@@ -274,7 +274,7 @@ func TestAnIncompleteListConfirmsNoAbsence(t *testing.T) {
 	client.PrependReactor("list", "pods", func(clienttesting.Action) (bool, runtime.Object, error) {
 		return true, &corev1.PodList{ListMeta: metav1.ListMeta{Continue: "more"}}, nil
 	})
-	if _, found, err := newController(t, client, io.Discard).Confirm(t.Context(), plan.Ref{UID: "uid-1"}); found || err == nil {
+	if _, found, err := newController(t, client, io.Discard).LivePod(t.Context(), plan.Ref{UID: "uid-1"}); found || err == nil {
 		t.Errorf("Confirm = %v, %v", found, err)
 	}
 }
@@ -307,12 +307,12 @@ func TestAnAgentThatMayNotWriteAnswersKnowsIt(t *testing.T) {
 				t.Fatal(err)
 			}
 			failing(client, "patch", c.first)
-			_ = controller.Answer(t.Context(), pod, ptr.To("{}"))
+			_ = controller.WriteStatus(t.Context(), pod, ptr.To("{}"))
 			if c.then != nil {
 				c.then(client)
-				_ = controller.Answer(t.Context(), pod, ptr.To("{}"))
+				_ = controller.WriteStatus(t.Context(), pod, ptr.To("{}"))
 			}
-			err := controller.Answerable()
+			err := controller.StatusWriteError()
 			if (err != nil) != c.want {
 				t.Fatalf("Answerable() = %v", err)
 			}
@@ -325,7 +325,7 @@ func TestAnAgentThatMayNotWriteAnswersKnowsIt(t *testing.T) {
 			if err := controller.pods[""].GetStore().Delete(watched); err != nil {
 				t.Fatal(err)
 			}
-			if err := controller.Answerable(); err != nil {
+			if err := controller.StatusWriteError(); err != nil {
 				t.Errorf("with the Pod gone: %v", err)
 			}
 		})
@@ -364,12 +364,12 @@ func TestAServerThatIsNoAPIServerConfirmsNoAbsence(t *testing.T) {
 			}
 			c := newController(t, client, io.Discard)
 			for _, ref := range []plan.Ref{{UID: "uid-1", Namespace: "runtimes", Name: "sandbox"}, {UID: "uid-1"}} {
-				if _, found, err := c.Confirm(t.Context(), ref); found || err == nil {
+				if _, found, err := c.LivePod(t.Context(), ref); found || err == nil {
 					t.Errorf("Confirm(%+v) = %v, %v", ref, found, err)
 				}
 			}
 			pod := plan.Pod{UID: "uid-1", Namespace: "runtimes", Name: "sandbox", ResourceVersion: "41"}
-			if err := c.Answer(t.Context(), pod, ptr.To("{}")); err == nil || errors.Is(err, agent.ErrGone) {
+			if err := c.WriteStatus(t.Context(), pod, ptr.To("{}")); err == nil || errors.Is(err, agent.ErrPodNotFound) {
 				t.Errorf("Answer = %v", err)
 			}
 		})

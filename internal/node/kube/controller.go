@@ -25,8 +25,8 @@ const (
 
 	// A Pod whose reconciliation fails is looked at again after backoffFirst,
 	// then after twice as long each time, up to backoffLimit.
-	backoffFirst = 100 * time.Millisecond
-	backoffLimit = 30 * time.Second
+	initialBackoff = 100 * time.Millisecond
+	maxBackoff     = 30 * time.Second
 
 	uidIndex = "uid"
 )
@@ -63,7 +63,7 @@ type Controller struct {
 	pods  map[string]cache.SharedIndexInformer // by namespace; "" is all
 	queue workqueue.TypedRateLimitingInterface[string]
 
-	refused refusals
+	denials denialTracker
 }
 
 // New makes a Controller that watches nothing until Run. It fails when the
@@ -86,7 +86,7 @@ func New(cfg Config) (*Controller, error) {
 	c := &Controller{
 		cfg: cfg, pods: map[string]cache.SharedIndexInformer{},
 		queue: workqueue.NewTypedRateLimitingQueue(
-			workqueue.NewTypedItemExponentialFailureRateLimiter[string](backoffFirst, backoffLimit)),
+			workqueue.NewTypedItemExponentialFailureRateLimiter[string](initialBackoff, maxBackoff)),
 	}
 	if len(cfg.Namespaces) == 0 {
 		c.cfg.Namespaces = []string{corev1.NamespaceAll}
@@ -107,8 +107,8 @@ func New(cfg Config) (*Controller, error) {
 // asking, and reconciles nothing before the first complete list of one namespace. It does
 // not wait for the others: a namespace may have been deleted, and its Role with it.
 func (c *Controller) Run(ctx context.Context, r Reconciler) error {
-	var passes sync.WaitGroup
-	defer passes.Wait()
+	var running sync.WaitGroup
+	defer running.Wait()
 	defer c.queue.ShutDown()
 	synced := make(chan struct{}, len(c.pods))
 	for namespace, informer := range c.pods {
@@ -136,8 +136,8 @@ func (c *Controller) Run(ctx context.Context, r Reconciler) error {
 	case <-synced:
 	}
 	for range workers {
-		passes.Go(func() {
-			for c.next(ctx, r) {
+		running.Go(func() {
+			for c.processNextItem(ctx, r) {
 			}
 		})
 	}
@@ -145,8 +145,8 @@ func (c *Controller) Run(ctx context.Context, r Reconciler) error {
 	return nil
 }
 
-// next reconciles one Pod of the queue and tells whether to go on.
-func (c *Controller) next(ctx context.Context, r Reconciler) bool {
+// processNextItem reconciles one Pod of the queue and tells whether to go on.
+func (c *Controller) processNextItem(ctx context.Context, r Reconciler) bool {
 	uid, down := c.queue.Get()
 	if down {
 		return false
@@ -157,13 +157,13 @@ func (c *Controller) next(ctx context.Context, r Reconciler) bool {
 	if ctx.Err() != nil {
 		return false
 	}
-	after, err := c.guarded(ctx, r, uid)
+	after, err := c.reconcileGuarded(ctx, r, uid)
 	switch {
 	case ctx.Err() != nil:
 		return false
 	case err != nil:
 		level := slog.LevelWarn
-		if errors.Is(err, agent.ErrConflict) || errors.Is(err, agent.ErrGone) {
+		if errors.Is(err, agent.ErrConflict) || errors.Is(err, agent.ErrPodNotFound) {
 			level = slog.LevelDebug // somebody else wrote the Pod: the ordinary course of things
 		}
 		c.cfg.Log.Log(ctx, level, "reconciling a pod failed", "uid", uid, "attempt", c.queue.NumRequeues(uid)+1, "error", err)
@@ -177,10 +177,10 @@ func (c *Controller) next(ctx context.Context, r Reconciler) bool {
 	return true
 }
 
-// guarded turns a panic into an error: a bug that one Pod brings out must not
+// reconcileGuarded turns a panic into an error: a bug that one Pod brings out must not
 // take the mounts of the other Pods' users out of care.
-func (c *Controller) guarded(ctx context.Context, r Reconciler, uid string) (after time.Duration, err error) {
-	err = panics.Guard(c.cfg.Log, func() (err error) {
+func (c *Controller) reconcileGuarded(ctx context.Context, r Reconciler, uid string) (after time.Duration, err error) {
+	err = panics.CatchAndLog(c.cfg.Log, func() (err error) {
 		after, err = r.Reconcile(ctx, uid)
 		return err
 	}, "uid", uid)

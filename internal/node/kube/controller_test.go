@@ -271,7 +271,7 @@ func TestAnAPIThatGoesAwayReleasesNothing(t *testing.T) {
 		if _, ok := c.Pod("uid-1"); !ok || !c.Synced() || r.count("uid-1") != 1 {
 			t.Errorf("the Pod is known: %v, synced: %v, passes: %d", ok, c.Synced(), r.count("uid-1"))
 		}
-		if _, _, err := c.Confirm(context.Background(), plan.Ref{UID: "uid-1", Namespace: "runtimes", Name: "sandbox"}); err == nil {
+		if _, _, err := c.LivePod(context.Background(), plan.Ref{UID: "uid-1", Namespace: "runtimes", Name: "sandbox"}); err == nil {
 			t.Error("an API that is away confirms")
 		}
 		if n := log.lines("cannot be watched"); n != 1 {
@@ -347,14 +347,14 @@ func TestAFailingPodIsTriedAgainEverMoreSeldomAndASuccessForgets(t *testing.T) {
 		c.Enqueue("uid-1")
 		pass(time.Minute)
 		var want []time.Duration
-		for d := backoffFirst; len(want) < failures; d *= 2 {
-			want = append(want, min(d, backoffLimit))
+		for d := initialBackoff; len(want) < failures; d *= 2 {
+			want = append(want, min(d, maxBackoff))
 		}
 		got := r.gaps("uid-1")
 		if len(got) != failures+2 || !reflect.DeepEqual(got[:failures], want) {
 			t.Fatalf("waited %v, want %v", got, want)
 		}
-		if last := got[failures+1]; last != backoffFirst {
+		if last := got[failures+1]; last != initialBackoff {
 			t.Errorf("after a success the first failure waits %v", last)
 		}
 	})

@@ -62,12 +62,12 @@ func runtimePod(name, uid string) *corev1.Pod {
 func runtimeFacts(name, uid string) plan.Pod {
 	return plan.Pod{
 		UID: uid, Namespace: "runtimes", Name: name, ResourceVersion: "7", Node: testNode,
-		Grant:      ptr.To(`{"hash":"h","mounts":[]}`),
-		Volume:     &plan.Volume{Memory: true},
-		Uses:       []plan.Use{{Container: "runtime", ID: "c0ffee", Path: testPath, HostToContainer: true}},
-		OtherPaths: []string{"/scratch"},
-		Containers: []string{"containerd://c0ffee"},
-		HostUsers:  true,
+		Grant:           ptr.To(`{"hash":"h","mounts":[]}`),
+		Volume:          &plan.Volume{Memory: true},
+		VolumeMounts:    []plan.VolumeMount{{Container: "runtime", ContainerID: "c0ffee", Path: testPath, HostToContainer: true}},
+		OtherMountPaths: []string{"/scratch"},
+		Containers:      []string{"containerd://c0ffee"},
+		HostUsers:       true,
 	}
 }
 
@@ -80,7 +80,7 @@ type conversion struct {
 func conversions() []conversion {
 	deadline := time.Date(2026, 3, 4, 5, 6, 7, 0, time.UTC)
 	mount := func(p *corev1.Pod) *corev1.VolumeMount { return &p.Spec.Containers[0].VolumeMounts[1] }
-	stopped := func(w *plan.Pod) { w.Uses[0].ID, w.Containers = "", []string{grant.NoContainer} }
+	stopped := func(w *plan.Pod) { w.VolumeMounts[0].ContainerID, w.Containers = "", []string{grant.NoContainer} }
 	return []conversion{
 		{"a running sandbox", func(*corev1.Pod) {}, func(*plan.Pod) {}},
 		{"no annotations", func(p *corev1.Pod) { p.Annotations = nil }, func(w *plan.Pod) { w.Grant = nil }},
@@ -102,7 +102,7 @@ func conversions() []conversion {
 			func(p *corev1.Pod) {
 				p.DeletionTimestamp, p.DeletionGracePeriodSeconds = ptr.To(metav1.NewTime(deadline)), ptr.To[int64](30)
 			},
-			func(w *plan.Pod) { w.Terminating, w.Grace = true, 30*time.Second },
+			func(w *plan.Pod) { w.Terminating, w.GracePeriod = true, 30*time.Second },
 		},
 		{"not scheduled", func(p *corev1.Pod) { p.Spec.NodeName = "" }, func(w *plan.Pod) { w.Node = "" }},
 		{"a user namespace", func(p *corev1.Pod) { p.Spec.HostUsers = ptr.To(false) }, func(w *plan.Pod) { w.HostUsers = false }},
@@ -136,21 +136,21 @@ func conversions() []conversion {
 				p.Spec.Volumes = p.Spec.Volumes[:1]
 				p.Spec.Containers[0].VolumeMounts = p.Spec.Containers[0].VolumeMounts[:1]
 			},
-			func(w *plan.Pod) { w.Volume, w.Uses = nil, nil },
+			func(w *plan.Pod) { w.Volume, w.VolumeMounts = nil, nil },
 		},
-		{"no propagation", func(p *corev1.Pod) { mount(p).MountPropagation = nil }, func(w *plan.Pod) { w.Uses[0].HostToContainer = false }},
+		{"no propagation", func(p *corev1.Pod) { mount(p).MountPropagation = nil }, func(w *plan.Pod) { w.VolumeMounts[0].HostToContainer = false }},
 		{
 			"propagation None",
 			func(p *corev1.Pod) { mount(p).MountPropagation = ptr.To(corev1.MountPropagationNone) },
-			func(w *plan.Pod) { w.Uses[0].HostToContainer = false },
+			func(w *plan.Pod) { w.VolumeMounts[0].HostToContainer = false },
 		},
 		{
 			"Bidirectional propagation reaches the container too",
 			func(p *corev1.Pod) { mount(p).MountPropagation = ptr.To(corev1.MountPropagationBidirectional) },
 			func(*plan.Pod) {},
 		},
-		{"a subPath", func(p *corev1.Pod) { mount(p).SubPath = "a" }, func(w *plan.Pod) { w.Uses[0].SubPath = true }},
-		{"a subPathExpr", func(p *corev1.Pod) { mount(p).SubPathExpr = "$(A)" }, func(w *plan.Pod) { w.Uses[0].SubPath = true }},
+		{"a subPath", func(p *corev1.Pod) { mount(p).SubPath = "a" }, func(w *plan.Pod) { w.VolumeMounts[0].SubPath = true }},
+		{"a subPathExpr", func(p *corev1.Pod) { mount(p).SubPathExpr = "$(A)" }, func(w *plan.Pod) { w.VolumeMounts[0].SubPath = true }},
 		{
 			"a container that waits has no id",
 			func(p *corev1.Pod) {
@@ -189,7 +189,7 @@ func conversions() []conversion {
 				}}
 			},
 			func(w *plan.Pod) {
-				w.Uses = append([]plan.Use{{Container: "sidecar", ID: "51de", Init: true, Path: "/gateway"}}, w.Uses...)
+				w.VolumeMounts = append([]plan.VolumeMount{{Container: "sidecar", ContainerID: "51de", Init: true, Path: "/gateway"}}, w.VolumeMounts...)
 				w.Containers = append(w.Containers, "containerd://51de")
 			},
 		},
@@ -203,7 +203,7 @@ func conversions() []conversion {
 				}}
 			},
 			func(w *plan.Pod) {
-				w.Uses = append(w.Uses, plan.Use{Container: "debugger", ID: "deb6", Path: "/debug", HostToContainer: true})
+				w.VolumeMounts = append(w.VolumeMounts, plan.VolumeMount{Container: "debugger", ContainerID: "deb6", Path: "/debug", HostToContainer: true})
 				w.Containers = append(w.Containers, "containerd://deb6")
 			},
 		},

@@ -64,11 +64,11 @@ func TestAForbiddenNamespaceNeitherStopsTheOthersNorLooksEmpty(t *testing.T) {
 			t.Errorf("the forbidden namespace is logged %d times", n)
 		}
 		for _, ref := range []plan.Ref{{UID: "uid-forbidden", Namespace: "forbidden", Name: "sandbox"}, {UID: "uid-forbidden"}} {
-			if _, found, err := c.Confirm(ctx, ref); found || !errors.Is(err, agent.ErrForbidden) {
+			if _, found, err := c.LivePod(ctx, ref); found || !errors.Is(err, agent.ErrForbidden) {
 				t.Errorf("Confirm(%v) = %v, %v", ref, found, err)
 			}
 		}
-		if _, found, err := c.Confirm(ctx, plan.Ref{UID: "uid-b"}); !found || err != nil {
+		if _, found, err := c.LivePod(ctx, plan.Ref{UID: "uid-b"}); !found || err != nil {
 			t.Errorf("Confirm by uid in another namespace = %v, %v", found, err)
 		}
 
@@ -77,7 +77,7 @@ func TestAForbiddenNamespaceNeitherStopsTheOthersNorLooksEmpty(t *testing.T) {
 		if r.count("uid-forbidden") != 1 {
 			t.Errorf("after the Role was created: reconciled %v", r.uids())
 		}
-		if _, found, err := c.Confirm(ctx, plan.Ref{UID: "uid-gone"}); found || err != nil {
+		if _, found, err := c.LivePod(ctx, plan.Ref{UID: "uid-gone"}); found || err != nil {
 			t.Errorf("Confirm of a Pod that no namespace has = %v, %v", found, err)
 		}
 	})

@@ -34,7 +34,7 @@ type sandboxObject struct {
 func (s Sandboxes) Owners(ctx context.Context, namespace, name, uid string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	pod, err := notfound.Pod(ctx, s.Client.CoreV1(), namespace, name)
+	pod, err := notfound.GetPod(ctx, s.Client.CoreV1(), namespace, name)
 	if err != nil {
 		return nil, fmt.Errorf("kube: get pod: %w", err)
 	}

@@ -24,21 +24,21 @@ import (
 // UID. It never resyncs: the agent sweeps what it has, which is more.
 func (c *Controller) newInformer(namespace string) (cache.SharedIndexInformer, error) {
 	pods := c.cfg.Client.CoreV1().Pods(namespace)
-	state := &connection{log: c.cfg.Log.With("namespace", namespace)}
+	state := &watchHealth{log: c.cfg.Log.With("namespace", namespace)}
 	lw := &cache.ListWatch{
 		ListWithContextFunc: func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
-			o.FieldSelector = c.onNode()
+			o.FieldSelector = c.nodeSelector()
 			list, err := pods.List(ctx, o)
-			state.note(ctx, err)
+			state.record(ctx, err)
 			return list, err
 		},
 		WatchFuncWithContext: func(ctx context.Context, o metav1.ListOptions) (watch.Interface, error) {
-			o.FieldSelector = c.onNode()
+			o.FieldSelector = c.nodeSelector()
 			w, err := pods.Watch(ctx, o)
 			// A server that cannot begin a watch with a list says Invalid, and is
 			// asked for a list next.
 			if !apierrors.IsInvalid(err) || o.SendInitialEvents == nil {
-				state.note(ctx, err)
+				state.record(ctx, err)
 			}
 			return w, err
 		},
@@ -59,7 +59,7 @@ func (c *Controller) newInformer(namespace string) (cache.SharedIndexInformer, e
 	return informer, err
 }
 
-func (c *Controller) onNode() string {
+func (c *Controller) nodeSelector() string {
 	return fields.OneTermEqualSelector("spec.nodeName", c.cfg.Node).String()
 }
 
@@ -93,9 +93,9 @@ func (c *Controller) handler() cache.ResourceEventHandler {
 	}
 }
 
-// connection logs when the watch of the API stops working, and when it works
+// watchHealth logs when the watch of the API stops working, and when it works
 // again: once per change, not once per attempt.
-type connection struct {
+type watchHealth struct {
 	log *slog.Logger
 
 	mu      sync.Mutex
@@ -103,11 +103,11 @@ type connection struct {
 	since   time.Time
 }
 
-func (c *connection) note(ctx context.Context, err error) {
+func (c *watchHealth) record(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		return // we are stopping
 	}
-	kind := failure(err)
+	kind := failureKind(err)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if kind == c.failing {
@@ -124,9 +124,9 @@ func (c *connection) note(ctx context.Context, err error) {
 	c.failing = kind
 }
 
-// failure names the kind of a failed list or watch, "" for none. An expired
+// failureKind names the kind of a failed list or watch, "" for none. An expired
 // resource version asks for a new list and is no failure.
-func failure(err error) string {
+func failureKind(err error) string {
 	if err == nil || apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
 		return ""
 	}

@@ -15,30 +15,30 @@ import (
 // a no.
 var ErrUnknown = errors.New("no container's view of the mounts can be read yet")
 
-// Views reads mount tables of processes. *procs.Finder is one.
-type Views interface {
+// MountReader reads mount tables of processes. *procs.Finder is one.
+type MountReader interface {
 	Mounts(p procs.Process) ([]mnt.Mount, error)
 }
 
 // View is the mount table that one running container has.
 type View struct {
-	Use    plan.Use
+	Use    plan.VolumeMount
 	Mounts []mnt.Mount
 	Gofer  bool // it is a container of gVisor
 }
 
-// Of reads the view of every running container among uses, in which a process
+// ReadViews reads the view of every running container among uses, in which a process
 // among ps is found. ErrUnknown when there is none at all; a container that has
 // just ended is left out.
-func Of(views Views, uses []plan.Use, ps []procs.Process) ([]View, error) {
+func ReadViews(views MountReader, uses []plan.VolumeMount, ps []procs.Process) ([]View, error) {
 	var out []View
 	for _, u := range uses {
-		if u.ID == "" {
+		if u.ContainerID == "" {
 			continue
 		}
-		v, err := first(views, u, ps)
+		v, err := containerView(views, u, ps)
 		switch {
-		case errors.Is(err, procs.ErrGone):
+		case errors.Is(err, procs.ErrExited):
 			continue
 		case err != nil:
 			return nil, err
@@ -51,25 +51,25 @@ func Of(views Views, uses []plan.Use, ps []procs.Process) ([]View, error) {
 	return out, nil
 }
 
-// first reads the table of the container's oldest process that is still there:
+// containerView reads the table of the container's oldest process that is still there:
 // its init, before anything that the tenant started with a table of its own.
-func first(views Views, u plan.Use, ps []procs.Process) (View, error) {
+func containerView(views MountReader, u plan.VolumeMount, ps []procs.Process) (View, error) {
 	for _, p := range ps {
-		if p.Container != u.ID {
+		if p.Container != u.ContainerID {
 			continue
 		}
 		mounts, err := views.Mounts(p)
-		if errors.Is(err, procs.ErrGone) {
+		if errors.Is(err, procs.ErrExited) {
 			continue
 		}
 		return View{Use: u, Mounts: mounts, Gofer: p.Gofer}, err
 	}
-	return View{}, fmt.Errorf("container %s: %w", u.ID, procs.ErrGone)
+	return View{}, fmt.Errorf("container %s: %w", u.ContainerID, procs.ErrExited)
 }
 
-// Sees tells whether the container has the mount that rec records at target,
+// HasMount tells whether the container has the mount that rec records at target,
 // with the flags it was made with.
-func (v View) Sees(target string, rec mnt.Record) bool {
+func (v View) HasMount(target string, rec mnt.Record) bool {
 	point := path.Join(v.Use.Path, target)
 	for _, m := range v.Mounts {
 		if m.Point == point && rec.Matches(m) {

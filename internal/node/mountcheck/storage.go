@@ -28,52 +28,52 @@ var ErrDeleted = errors.New("the folder was deleted while it was mounted")
 // together.
 const threadsPerFilesystem = 32
 
-// Filesystem is what a thread is charged to that a filesystem hangs, so that one that
+// FilesystemKey is what a thread is charged to that a filesystem hangs, so that one that
 // is dead leaves the others alone, whatever lies on it and whoever asks.
-func Filesystem(dev mnt.Dev) deadline.Key {
+func FilesystemKey(dev mnt.Dev) deadline.Key {
 	return deadline.Key{Name: "filesystem:" + dev.String(), Limit: threadsPerFilesystem, Shared: true}
 }
 
-// Reads reads the directory, and then asks its server: a client keeps names and
+// ReadDir reads the directory, and then asks its server: a client keeps names and
 // attributes, and some of them open a folder without a question, so that reading
 // alone goes on well for long after a server has gone. A storage that squashes root
 // may refuse the agent what it gives the user. That is an answer too. It may hang.
 // Errors: ErrDeleted, or the storage's.
-func Reads(dir *beneath.Dir) error {
+func ReadDir(dir *beneath.Dir) error {
 	// A fresh description of the same directory: O_PATH descriptors read nothing.
 	f, err := os.Open("/proc/self/fd/" + strconv.Itoa(dir.Fd()))
 	if errors.Is(err, fs.ErrPermission) {
-		return Asks(dir)
+		return Stat(dir)
 	}
 	if err != nil {
-		return deleted(err)
+		return wrapDeleted(err)
 	}
 	defer f.Close()
 	if _, err := f.ReadDir(1); err != nil && !errors.Is(err, io.EOF) {
-		return deleted(err)
+		return wrapDeleted(err)
 	}
-	return Asks(dir)
+	return Stat(dir)
 }
 
-// Asks asks the server of a directory for its attributes, whatever the client keeps
+// Stat asks the server of a directory for its attributes, whatever the client keeps
 // of them. It may hang. Errors: ErrDeleted, or the storage's.
-func Asks(dir *beneath.Dir) error {
+func Stat(dir *beneath.Dir) error {
 	var stx unix.Statx_t
-	return deleted(beneath.Uninterrupted(func() error {
+	return wrapDeleted(beneath.IgnoringEINTR(func() error {
 		return unix.Statx(dir.Fd(), "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &stx)
 	}))
 }
 
-// AsksServer asks a filesystem how much room it has. The kernel keeps no answer to that,
+// Statfs asks a filesystem how much room it has. The kernel keeps no answer to that,
 // and a process that serves something far away asks there. It may hang.
-func AsksServer(root *beneath.Dir) error {
-	var room unix.Statfs_t
-	return beneath.Uninterrupted(func() error { return unix.Fstatfs(root.Fd(), &room) })
+func Statfs(root *beneath.Dir) error {
+	var st unix.Statfs_t
+	return beneath.IgnoringEINTR(func() error { return unix.Fstatfs(root.Fd(), &st) })
 }
 
-// deleted tells a directory that is no more from a storage that fails: servers say so
+// wrapDeleted tells a directory that is no more from a storage that fails: servers say so
 // in these two ways.
-func deleted(err error) error {
+func wrapDeleted(err error) error {
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESTALE) {
 		return fmt.Errorf("%w: %w", ErrDeleted, err)
 	}

@@ -107,7 +107,7 @@ func asks(t *testing.T, in string, bound time.Duration) error {
 		t.Fatal(err)
 	}
 	defer root.Close()
-	return deadline.On(t.Context(), &deadline.Budget{}, bound, root, mountcheck.Asks)
+	return deadline.DoWithDup(t.Context(), &deadline.Budget{}, bound, root, mountcheck.Stat)
 }
 
 func reads(t *testing.T, in string) error {
@@ -117,7 +117,7 @@ func reads(t *testing.T, in string) error {
 		t.Fatal(err)
 	}
 	defer dir.Close()
-	return mountcheck.Reads(dir)
+	return mountcheck.ReadDir(dir)
 }
 
 func TestAProofComesFromTheServerAndNotFromWhatIsKeptOfIt(t *testing.T) {
@@ -177,7 +177,7 @@ func TestAnEmptyFolderAnswersAndADeletedOneIsSaidToBe(t *testing.T) {
 	if err := os.Remove(at); err != nil {
 		t.Fatal(err)
 	}
-	if err := mountcheck.Reads(dir); !errors.Is(err, mountcheck.ErrDeleted) {
+	if err := mountcheck.ReadDir(dir); !errors.Is(err, mountcheck.ErrDeleted) {
 		t.Errorf("a deleted folder: %v", err)
 	}
 }

@@ -48,9 +48,9 @@ func (s *service) openCaches() error {
 	return nil
 }
 
-// makeCache makes the folder of a child.
-func (s *service) makeCache(name string, uid, gid int) error {
-	err := thread.As(uid, gid, func() error {
+// createCache makes the folder of a child.
+func (s *service) createCache(name string, uid, gid int) error {
+	err := thread.RunAsUser(uid, gid, func() error {
 		err := s.root.Mkdir(name, 0o700)
 		if !errors.Is(err, fs.ErrExist) {
 			return err
@@ -73,7 +73,7 @@ func (s *service) removeCache(name string, uid, gid int) {
 	if name == "" {
 		return
 	}
-	if err := thread.As(uid, gid, func() error { return removeAll(s.root, name) }); err != nil {
+	if err := thread.RunAsUser(uid, gid, func() error { return removeAll(s.root, name) }); err != nil {
 		s.Log.Warn("a cache could not be removed", "cache", name, "error", err)
 	}
 	s.mu.Lock()

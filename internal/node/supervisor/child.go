@@ -23,16 +23,16 @@ func Main(args []string) (code int, ours bool) { return confined.Main(args) }
 // child is one that was started.
 type child struct {
 	id      string
-	order   *order
+	spec    *startRequest
 	started time.Time
 	cmd     *exec.Cmd
 	wait    func() error
 	pidfd   *os.File // closed when the exit is there
-	words   *words
+	output  *childOutput
 
-	tooBig atomic.Bool   // the supervisor ends it for its memory
-	done   chan struct{} // closed when exit is there
-	exit   *Exit         // guarded by the service's mu
+	overMemory atomic.Bool   // the supervisor ends it for its memory
+	done       chan struct{} // closed when exit is there
+	exit       *Exit         // guarded by the service's mu
 }
 
 func (k *child) signal(s syscall.Signal) { _ = k.cmd.Process.Signal(s) } // it may have ended
@@ -43,8 +43,8 @@ func (k *child) stop(grace time.Duration) {
 	time.AfterFunc(grace, func() { k.signal(unix.SIGKILL) })
 }
 
-// dead tells whether it has ended.
-func (k *child) dead() bool {
+// exited tells whether it has ended.
+func (k *child) exited() bool {
 	raw, err := k.pidfd.SyscallConn()
 	if err != nil {
 		return true
@@ -57,20 +57,20 @@ func (k *child) dead() bool {
 	return ended || err != nil
 }
 
-// settle waits until the exit of a child that has ended is there, which takes no
+// awaitExitRecord waits until the exit of a child that has ended is there, which takes no
 // longer than to read what is left in a pipe.
-func (k *child) settle() {
-	if !k.dead() {
+func (k *child) awaitExitRecord() {
+	if !k.exited() {
 		return
 	}
 	select {
 	case <-k.done:
-	case <-time.After(killTime):
+	case <-time.After(killTimeout):
 	}
 }
 
 // start starts a child. The caller calls finish then.
-func (s *service) start(o *order, files rights) (*child, error) {
+func (s *service) start(o *startRequest, files receivedFiles) (*child, error) {
 	if err := checkProgram(files[0]); err != nil {
 		return nil, err
 	}
@@ -91,7 +91,7 @@ func (s *service) start(o *order, files rights) (*child, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.children = append(s.children, k)
-	if s.ending {
+	if s.shuttingDown {
 		k.signal(unix.SIGTERM) // the others were told before this one was known
 	}
 	return k, nil
@@ -115,8 +115,8 @@ func (s *service) reserve(cache string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.ending:
-		return &failure{codeEnding, "it is ending"}
+	case s.shuttingDown:
+		return &failure{codeShuttingDown, "it is ending"}
 	case s.running >= s.MaxChildren:
 		return refuse("%d children run, which is as many as may", s.running)
 	case cache != "" && s.CacheRoot == "":
@@ -133,23 +133,23 @@ func (s *service) reserve(cache string) error {
 }
 
 // launch starts the process of a child.
-func (s *service) launch(o *order, files rights) (*child, error) {
+func (s *service) launch(o *startRequest, files receivedFiles) (*child, error) {
 	if o.CacheName != "" {
-		if err := s.makeCache(o.CacheName, o.UID, o.GID); err != nil {
+		if err := s.createCache(o.CacheName, o.UID, o.GID); err != nil {
 			return nil, err
 		}
 	}
-	k := &child{id: rand.Text(), order: o, started: time.Now(), done: make(chan struct{})}
-	k.words = &words{prefix: o.Use + " " + k.id + ": ", to: s.Output, panics: &s.panics}
+	k := &child{id: rand.Text(), spec: o, started: time.Now(), done: make(chan struct{})}
+	k.output = &childOutput{prefix: o.Use + " " + k.id + ": ", to: s.Output, panics: &s.panics}
 	k.cmd = &exec.Cmd{
-		Args: asStrings(o.Args), Env: asStrings(o.Env), Dir: "/", Stdout: k.words, Stderr: k.words,
+		Args: asStrings(o.Args), Env: asStrings(o.Env), Dir: "/", Stdout: k.output, Stderr: k.output,
 		ExtraFiles: append(slices.Clone(files[1:]), files[0]),
-		WaitDelay:  wordsTime,
+		WaitDelay:  outputTimeout,
 	}
-	ctx, stop := context.WithTimeoutCause(context.Background(), startTime, errors.New("the start took too long"))
+	ctx, stop := context.WithTimeoutCause(context.Background(), startTimeout, errors.New("the start took too long"))
 	defer stop()
 	var err error
-	if k.wait, err = confined.Start(ctx, k.cmd, confined.Spec{UID: o.UID, GID: o.GID, ByFile: true}); err != nil {
+	if k.wait, err = confined.Start(ctx, k.cmd, confined.Spec{UID: o.UID, GID: o.GID, ExecLastFile: true}); err != nil {
 		return nil, err
 	}
 	// Of the kind that does not block, so that a client's goroutine can wait for it.
@@ -167,11 +167,11 @@ func (s *service) launch(o *order, files rights) (*child, error) {
 func (s *service) finish(k *child) {
 	defer s.work.Done()
 	_ = k.wait() // the state says how it ended
-	exit := Exit{Code: k.cmd.ProcessState.ExitCode(), Words: k.words.end(), At: time.Now()}
+	exit := Exit{Code: k.cmd.ProcessState.ExitCode(), Output: k.output.finish(), At: time.Now()}
 	if status, ok := k.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		exit.Signal = status.Signal()
 	}
-	exit.Memory = k.tooBig.Load() && exit.Signal == unix.SIGKILL
+	exit.OutOfMemory = k.overMemory.Load() && exit.Signal == unix.SIGKILL
 	s.mu.Lock()
 	k.exit = &exit
 	s.running--
@@ -179,8 +179,8 @@ func (s *service) finish(k *child) {
 	s.mu.Unlock()
 	close(k.done)
 	k.pidfd.Close()
-	s.Log.Info("a child has ended", "use", k.order.Use, "id", k.id, "how", exit.String())
-	s.removeCache(k.order.CacheName, k.order.UID, k.order.GID)
+	s.Log.Info("a child has ended", "use", k.spec.Use, "id", k.id, "how", exit.String())
+	s.removeCache(k.spec.CacheName, k.spec.UID, k.spec.GID)
 }
 
 // dropOldest keeps the list of those that have ended bounded.
@@ -193,15 +193,15 @@ func (s *service) dropOldest() {
 	}
 }
 
-// all are the children that are known now.
-func (s *service) all() []*child {
+// snapshot are the children that are known now.
+func (s *service) snapshot() []*child {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.children)
 }
 
 func (s *service) find(id string) *child {
-	for _, k := range s.all() {
+	for _, k := range s.snapshot() {
 		if k.id == id {
 			return k
 		}
@@ -213,12 +213,12 @@ func (s *service) find(id string) *child {
 func (s *service) view(k *child) Child {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Child{ID: k.id, Use: k.order.Use, Note: k.order.Note, UID: k.order.UID, Started: k.started, Ended: k.exit}
+	return Child{ID: k.id, Use: k.spec.Use, Note: k.spec.Note, UID: k.spec.UID, Started: k.started, Exit: k.exit}
 }
 
 func (s *service) list() (all []Child) {
-	for _, k := range s.all() {
-		k.settle()
+	for _, k := range s.snapshot() {
+		k.awaitExitRecord()
 		all = append(all, s.view(k))
 	}
 	return all
@@ -230,7 +230,7 @@ func (s *service) forget(id string) *failure {
 	if k == nil {
 		return nil
 	}
-	k.settle()
+	k.awaitExitRecord()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if k.exit == nil {
@@ -240,14 +240,14 @@ func (s *service) forget(id string) *failure {
 	return nil
 }
 
-// end ends the children.
-func (s *service) end() {
+// shutdown ends the children.
+func (s *service) shutdown() {
 	s.mu.Lock()
-	s.ending = true
+	s.shuttingDown = true
 	running := s.running
 	s.mu.Unlock()
 	s.Log.Info("the supervisor ends", "running", running, "grace", s.Grace.String())
-	for _, k := range s.all() {
+	for _, k := range s.snapshot() {
 		k.signal(unix.SIGTERM)
 	}
 	done := make(chan struct{})
@@ -260,14 +260,14 @@ func (s *service) end() {
 		return
 	case <-time.After(s.Grace):
 	}
-	for _, k := range s.all() {
-		if !k.dead() {
-			s.Log.Warn("a child does not end and is killed", "use", k.order.Use, "id", k.id)
+	for _, k := range s.snapshot() {
+		if !k.exited() {
+			s.Log.Warn("a child does not end and is killed", "use", k.spec.Use, "id", k.id)
 			k.signal(unix.SIGKILL)
 		}
 	}
 	select {
 	case <-done:
-	case <-time.After(killTime): // one that hangs in the kernel; the kernel ends it with us
+	case <-time.After(killTimeout): // one that hangs in the kernel; the kernel ends it with us
 	}
 }

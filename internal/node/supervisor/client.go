@@ -28,14 +28,14 @@ type Client struct {
 
 // Info asks who the supervisor is.
 func (c *Client) Info(ctx context.Context) (Info, error) {
-	a, _, err := c.ask(ctx, request{Op: opInfo})
+	a, _, err := c.call(ctx, request{Op: opInfo})
 	return a.Info, err
 }
 
 // List returns all children, also those that have ended and were not forgotten, the
 // oldest first.
 func (c *Client) List(ctx context.Context) (Info, []Child, error) {
-	a, _, err := c.ask(ctx, request{Op: opList})
+	a, _, err := c.call(ctx, request{Op: opList})
 	return a.Info, a.Children, err
 }
 
@@ -47,7 +47,7 @@ func (c *Client) Start(ctx context.Context, s Start) (Info, Child, *os.File, err
 	if s.Program == nil {
 		return Info{}, Child{}, nil, errors.New("start a child: no program")
 	}
-	o := order{
+	o := startRequest{
 		Use: s.Use, Note: s.Note, Args: asBytes(s.Args), Env: asBytes(s.Env), UID: s.UID, GID: s.GID,
 		Memory: s.Memory, CacheName: s.CacheName, Files: len(s.Files),
 	}
@@ -67,13 +67,13 @@ func (c *Client) Start(ctx context.Context, s Start) (Info, Child, *os.File, err
 		}
 		own = append(own, fd)
 	}
-	a, got, err := c.ask(ctx, request{Op: opStart, Start: &o}, own...)
+	a, got, err := c.call(ctx, request{Op: opStart, Start: &o}, own...)
 	if err != nil {
 		return a.Info, Child{}, nil, err
 	}
 	if len(a.Children) != 1 || got == nil {
 		got.Close()
-		return a.Info, Child{}, nil, errAnswer
+		return a.Info, Child{}, nil, errMalformedResponse
 	}
 	return a.Info, a.Children[0], got, nil
 }
@@ -87,12 +87,12 @@ func (c *Client) Pidfd(ctx context.Context, id string) (*os.File, error) {
 // Child returns what the supervisor knows of one child. Once its pidfd says that it has
 // ended, Ended is there.
 func (c *Client) Child(ctx context.Context, id string) (Child, error) {
-	a, _, err := c.ask(ctx, request{Op: opChild, ID: id})
+	a, _, err := c.call(ctx, request{Op: opChild, ID: id})
 	if err != nil {
 		return Child{}, err
 	}
 	if len(a.Children) != 1 {
-		return Child{}, errAnswer
+		return Child{}, errMalformedResponse
 	}
 	return a.Children[0], nil
 }
@@ -100,14 +100,14 @@ func (c *Client) Child(ctx context.Context, id string) (Child, error) {
 // Stop sends the child SIGTERM, and SIGKILL after grace, which is at most ten minutes.
 // It returns at once. A child that has ended, or that is not known, is stopped.
 func (c *Client) Stop(ctx context.Context, id string, grace time.Duration) error {
-	_, _, err := c.ask(ctx, request{Op: opStop, ID: id, Grace: grace.Milliseconds()})
+	_, _, err := c.call(ctx, request{Op: opStop, ID: id, Grace: grace.Milliseconds()})
 	return err
 }
 
 // Forget drops a child that has ended from the list. One that is not known is
 // forgotten; one that runs is not.
 func (c *Client) Forget(ctx context.Context, id string) error {
-	_, _, err := c.ask(ctx, request{Op: opForget, ID: id})
+	_, _, err := c.call(ctx, request{Op: opForget, ID: id})
 	return err
 }
 
@@ -127,19 +127,19 @@ func (c *Client) Listener(ctx context.Context) (net.Listener, error) {
 	return l, nil
 }
 
-var errAnswer = &RemoteError{"(an answer that is none)"}
+var errMalformedResponse = &RemoteError{"(an answer that is none)"}
 
 func (c *Client) descriptor(ctx context.Context, r request) (*os.File, error) {
-	_, f, err := c.ask(ctx, r)
+	_, f, err := c.call(ctx, r)
 	if err == nil && f == nil {
-		err = errAnswer
+		err = errMalformedResponse
 	}
 	return f, err
 }
 
-// ask sends one request and returns the whole answer, with the descriptor that came
+// call sends one request and returns the whole answer, with the descriptor that came
 // with it.
-func (c *Client) ask(ctx context.Context, r request, descriptors ...int) (answer, *os.File, error) {
+func (c *Client) call(ctx context.Context, r request, descriptors ...int) (response, *os.File, error) {
 	timeout := c.Timeout
 	if timeout <= 0 {
 		timeout = defaultTimeout
@@ -148,33 +148,33 @@ func (c *Client) ask(ctx context.Context, r request, descriptors ...int) (answer
 	defer cancel()
 	conn, err := c.Dial(ctx)
 	if err != nil {
-		return answer{}, nil, unavailable(ctx, err)
+		return response{}, nil, unavailable(ctx, err)
 	}
 	defer func() { _ = conn.Close() }()
 	u, ok := conn.(*net.UnixConn)
 	if !ok {
-		return answer{}, nil, fmt.Errorf("%w: a connection of type %T", ErrUnavailable, conn)
+		return response{}, nil, fmt.Errorf("%w: a connection of type %T", ErrUnavailable, conn)
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()
 	r.Protocol = Protocol
 	if err := send(u, r, descriptors...); err != nil {
-		return answer{}, nil, unavailable(ctx, err)
+		return response{}, nil, unavailable(ctx, err)
 	}
-	var all answer
+	var all response
 	for more := true; more; {
 		b, got, err := receive(u)
-		var a answer
+		var a response
 		if err == nil {
 			err = json.Unmarshal(b, &a)
 		}
 		switch {
 		case err != nil:
 			got.close()
-			return answer{}, nil, unavailable(ctx, err)
+			return response{}, nil, unavailable(ctx, err)
 		case a.Failure != nil:
 			got.close()
-			return answer{Info: a.Info}, nil, a.Failure.asError()
+			return response{Info: a.Info}, nil, a.Failure.asError()
 		case len(got) == 1:
 			return a, got[0], nil
 		}

@@ -30,7 +30,7 @@ func TestAChildThatDoesNotStopIsKilledAfterItsGrace(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if exit := w.waitFor(k); exit.Signal != unix.SIGKILL || exit.Code != -1 || exit.Memory {
+	if exit := w.waitFor(k); exit.Signal != unix.SIGKILL || exit.Code != -1 || exit.OutOfMemory {
 		t.Errorf("exit %+v", exit)
 	}
 	k = w.start(nil, "stubborn")
@@ -51,7 +51,7 @@ func TestAChildThatUsesTooMuchMemoryIsEnded(t *testing.T) {
 	hear[int](t, free)
 	k := w.start(func(s *supervisor.Start) { s.Memory = 64 << 20 }, "eat", "100000000")
 	exit := w.waitFor(k)
-	if !exit.Memory || exit.Signal != unix.SIGKILL || !strings.Contains(exit.String(), "memory") {
+	if !exit.OutOfMemory || exit.Signal != unix.SIGKILL || !strings.Contains(exit.String(), "memory") {
 		t.Errorf("exit %+v", exit)
 	}
 	if polled(t, modest.pidfd) || polled(t, free.pidfd) {
@@ -69,7 +69,7 @@ func TestHelpersEndWithTheirChild(t *testing.T) {
 	if err := w.Stop(t.Context(), k.ID, time.Minute); err != nil {
 		t.Fatal(err)
 	}
-	if exit := w.waitFor(k); exit.Code != 0 || exit.Words != "goodbye" {
+	if exit := w.waitFor(k); exit.Code != 0 || exit.Output != "goodbye" {
 		t.Errorf("exit %+v", exit)
 	}
 	eventually(t, "the helper has ended", func() bool { return len(processesOf(ada)) == 0 })
@@ -83,7 +83,7 @@ func TestAHelperThatHoldsTheOutputDelaysNothing(t *testing.T) {
 	if err := w.Stop(t.Context(), k.ID, time.Minute); err != nil {
 		t.Fatal(err)
 	}
-	if exit := w.waitFor(k); exit.Code != 0 || exit.Words != "goodbye" {
+	if exit := w.waitFor(k); exit.Code != 0 || exit.Output != "goodbye" {
 		t.Errorf("exit %+v", exit)
 	}
 }

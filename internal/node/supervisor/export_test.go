@@ -3,4 +3,4 @@ package supervisor
 import "github.com/datalayer/node-mounts/internal/linux/confined"
 
 // ConfinedName is the name under which a child starts.
-const ConfinedName = confined.Name
+const ConfinedName = confined.Argv0

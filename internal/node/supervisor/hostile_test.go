@@ -192,7 +192,7 @@ func TestClientsThatVanishLeaveNothing(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, c := range all {
-			if c.Ended == nil {
+			if c.Exit == nil {
 				return false
 			}
 		}
@@ -263,7 +263,7 @@ func TestAnAnswerOfTomorrowIsUnderstood(t *testing.T) {
 			got, err := client.Child(t.Context(), "a")
 			var remote *supervisor.RemoteError
 			switch {
-			case c.want == nil && (err != nil || got.ID != "a" || got.Ended == nil || got.Ended.Code != 4):
+			case c.want == nil && (err != nil || got.ID != "a" || got.Exit == nil || got.Exit.Code != 4):
 				t.Errorf("%v, %v", got, err)
 			case c.want == nil:
 			case errors.As(c.want, &remote) && errors.As(err, &remote):
@@ -331,15 +331,15 @@ func TestTheSocketMustBeRoots(t *testing.T) {
 	if err := info(); err != nil {
 		t.Fatal(err)
 	}
-	folder := w.dir + "/s"
+	parent := w.dir + "/s"
 	for name, c := range map[string]struct {
 		do, undo func() error
 		words    string
 	}{
-		"another's folder":      {func() error { return os.Chown(folder, ada, 0) }, func() error { return os.Chown(folder, 0, 0) }, "user 12345"},
-		"an open folder":        {func() error { return os.Chmod(folder, 0o770) }, func() error { return os.Chmod(folder, 0o700) }, "mode 0770"},
+		"another's folder":      {func() error { return os.Chown(parent, ada, 0) }, func() error { return os.Chown(parent, 0, 0) }, "user 12345"},
+		"an open folder":        {func() error { return os.Chmod(parent, 0o770) }, func() error { return os.Chmod(parent, 0o700) }, "mode 0770"},
 		"another's socket":      {func() error { return os.Chown(w.socket, ada, 0) }, func() error { return os.Chown(w.socket, 0, 0) }, "no socket of root's"},
-		"a link for the folder": {func() error { return link(folder) }, func() error { return unlink(folder) }, "symbolic link"},
+		"a link for the folder": {func() error { return link(parent) }, func() error { return unlink(parent) }, "symbolic link"},
 		"a link for the socket": {func() error { return link(w.socket) }, func() error { return unlink(w.socket) }, "no socket of root's"},
 		"a link on the way":     {func() error { return link(w.dir) }, func() error { return unlink(w.dir) }, "symbolic link"},
 	} {

@@ -320,10 +320,10 @@ func (w *world) waitFor(k *kid) supervisor.Exit {
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	if c.Ended == nil {
+	if c.Exit == nil {
 		w.t.Fatalf("the pidfd says that %v has ended, the supervisor does not", c)
 	}
-	return *c.Ended
+	return *c.Exit
 }
 
 func waitReadable(t *testing.T, f *os.File) {

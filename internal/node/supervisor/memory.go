@@ -12,7 +12,7 @@ import (
 // watchMemory ends children whose resident memory is beyond their limit. The supervisor's
 // container has no limit of its own: the kernel would end all children for one.
 func (s *service) watchMemory(ctx context.Context) {
-	ticker := time.NewTicker(pollTime)
+	ticker := time.NewTicker(memoryPollInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -20,8 +20,8 @@ func (s *service) watchMemory(ctx context.Context) {
 			return
 		case <-ticker.C:
 		}
-		for _, k := range s.all() {
-			if k.order.Memory > 0 && !k.dead() {
+		for _, k := range s.snapshot() {
+			if k.spec.Memory > 0 && !k.exited() {
 				s.checkMemory(k)
 			}
 		}
@@ -29,17 +29,17 @@ func (s *service) watchMemory(ctx context.Context) {
 }
 
 func (s *service) checkMemory(k *child) {
-	used, err := resident(k.cmd.Process.Pid)
-	if err != nil || used <= k.order.Memory {
+	used, err := residentBytes(k.cmd.Process.Pid)
+	if err != nil || used <= k.spec.Memory {
 		return
 	}
-	k.tooBig.Store(true)
-	s.Log.Warn("a child uses more memory than it may and is killed", "use", k.order.Use, "id", k.id, "bytes", used, "limit", k.order.Memory)
+	k.overMemory.Store(true)
+	s.Log.Warn("a child uses more memory than it may and is killed", "use", k.spec.Use, "id", k.id, "bytes", used, "limit", k.spec.Memory)
 	k.signal(unix.SIGKILL)
 }
 
-// resident is the resident memory of a process, in bytes (proc_pid_statm(5)).
-func resident(pid int) (int64, error) {
+// residentBytes is the resident memory of a process, in bytes (proc_pid_statm(5)).
+func residentBytes(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 	if err != nil {
 		return 0, err

@@ -24,8 +24,8 @@ func reapOrphans(ctx context.Context) {
 		case <-signals:
 		}
 		orphans, _ := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/children", os.Getpid()))
-		for _, word := range strings.Fields(string(orphans)) {
-			if pid, err := strconv.Atoi(word); err == nil {
+		for _, field := range strings.Fields(string(orphans)) {
+			if pid, err := strconv.Atoi(field); err == nil {
 				_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // it may still run
 			}
 		}

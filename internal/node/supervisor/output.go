@@ -79,8 +79,8 @@ func (o *Output) Close(within time.Duration) {
 	}
 }
 
-// words is what a child prints: copied line by line, and its end kept.
-type words struct {
+// childOutput is what a child prints: copied line by line, and its end kept.
+type childOutput struct {
 	prefix string
 	to     *Output
 	panics *atomic.Uint64 // counts the lines that report one; may be nil
@@ -90,9 +90,9 @@ type words struct {
 }
 
 // Write takes a part of the output.
-func (w *words) Write(p []byte) (int, error) {
+func (w *childOutput) Write(p []byte) (int, error) {
 	w.tail = append(w.tail, p...)
-	if excess := len(w.tail) - MaxWords; excess > 0 {
+	if excess := len(w.tail) - MaxOutput; excess > 0 {
 		w.tail = append(w.tail[:0], w.tail[excess:]...)
 	}
 	for _, b := range p {
@@ -108,7 +108,7 @@ func (w *words) Write(p []byte) (int, error) {
 
 // flush writes the line under way. What a terminal or a reader of the log could take
 // for something else is shown as a dot.
-func (w *words) flush() {
+func (w *childOutput) flush() {
 	if len(w.line) == 0 {
 		return
 	}
@@ -131,12 +131,12 @@ func printable(r rune) rune {
 	return r
 }
 
-// end is the end of the output, once the child has ended.
-func (w *words) end() string {
+// finish is the end of the output, once the child has ended.
+func (w *childOutput) finish() string {
 	w.flush()
 	tail := w.tail
 	// The first character may have been cut.
-	for i := 0; i < utf8.UTFMax-1 && len(w.tail) == MaxWords && len(tail) > 0 && !utf8.RuneStart(tail[0]); i++ {
+	for i := 0; i < utf8.UTFMax-1 && len(w.tail) == MaxOutput && len(tail) > 0 && !utf8.RuneStart(tail[0]); i++ {
 		tail = tail[1:]
 	}
 	// Lines are kept, and nothing else that moves a terminal's cursor: it is shown to users.

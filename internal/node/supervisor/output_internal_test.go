@@ -25,7 +25,7 @@ func (g *gate) Write(p []byte) (int, error) {
 func TestALogThatNobodyReadsStopsNobody(t *testing.T) {
 	g := &gate{open: make(chan struct{})}
 	o := NewOutput(g)
-	w := &words{prefix: "use id: ", to: o}
+	w := &childOutput{prefix: "use id: ", to: o}
 	for range 5000 {
 		_, _ = w.Write([]byte(strings.Repeat("x", 200) + "\n"))
 	}
@@ -52,25 +52,25 @@ func TestLinesAreBoundedAndHarmless(t *testing.T) {
 	g := &gate{open: make(chan struct{})}
 	close(g.open)
 	o := NewOutput(g)
-	w := &words{prefix: "p: ", to: o}
+	w := &childOutput{prefix: "p: ", to: o}
 	_, _ = w.Write([]byte("one\r\n\n\x1b[31mred\tü\n\xff\n" + strings.Repeat("y", maxLine+10) + "\nno end"))
-	end := w.end()
+	end := w.finish()
 	o.Close(time.Minute)
 	want := "p: one.\np: .[31mred\tü\np: .\np: " + strings.Repeat("y", maxLine) + "\np: " + strings.Repeat("y", 10) + "\np: no end\n"
 	if got := g.b.String(); got != want {
 		t.Errorf("%q", got)
 	}
-	if !strings.HasSuffix(end, "no end") || len(end) > MaxWords {
+	if !strings.HasSuffix(end, "no end") || len(end) > MaxOutput {
 		t.Errorf("the words %q", end)
 	}
-	w = &words{}
+	w = &childOutput{}
 	_, _ = w.Write([]byte("one\n\x1b[31mred\u009b\r\xff\n"))
-	if end := w.end(); end != "one\n.[31mred...\n" {
+	if end := w.finish(); end != "one\n.[31mred...\n" {
 		t.Errorf("the words %q", end)
 	}
-	w = &words{}
-	_, _ = w.Write([]byte("a" + strings.Repeat("ü", MaxWords)))
-	if end := w.end(); strings.Trim(end, "ü") != "" || len(end) != MaxWords {
+	w = &childOutput{}
+	_, _ = w.Write([]byte("a" + strings.Repeat("ü", MaxOutput)))
+	if end := w.finish(); strings.Trim(end, "ü") != "" || len(end) != MaxOutput {
 		t.Errorf("%d bytes of words that begin with %q", len(end), end[:4])
 	}
 }

@@ -23,12 +23,12 @@ const (
 
 	defaultChildren = 1024
 
-	maxConnections = 256
-	requestTime    = 5 * time.Second  // for a client to send its request, and to take each part of the answer
-	startTime      = 10 * time.Second // for a child to execute its program
-	killTime       = 5 * time.Second  // for a child to end by SIGKILL
-	wordsTime      = time.Second      // for the output of a child that has ended, which a helper may hold open
-	pollTime       = time.Second      // between two looks at the memory of the children
+	maxConnections     = 256
+	requestTimeout     = 5 * time.Second  // for a client to send its request, and to take each part of the answer
+	startTimeout       = 10 * time.Second // for a child to execute its program
+	killTimeout        = 5 * time.Second  // for a child to end by SIGKILL
+	outputTimeout      = time.Second      // for the output of a child that has ended, which a helper may hold open
+	memoryPollInterval = time.Second      // between two looks at the memory of the children
 )
 
 // Server is a supervisor. The zero value works.
@@ -52,11 +52,11 @@ type service struct {
 	work     sync.WaitGroup // removals of caches, and children whose end is being recorded
 	panics   atomic.Uint64  // see Info.Panics
 
-	mu       sync.Mutex
-	children []*child        // the oldest first
-	running  int             // of them, and starts under way
-	caches   map[string]bool // names in use or being removed
-	ending   bool
+	mu           sync.Mutex
+	children     []*child        // the oldest first
+	running      int             // of them, and starts under way
+	caches       map[string]bool // names in use or being removed
+	shuttingDown bool
 }
 
 // Serve answers on l, and closes it, until ctx ends. Then it sends SIGTERM to the
@@ -87,20 +87,20 @@ func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 	v.Log.Info("the supervisor answers", "socket", l.Addr().String(), "instance", v.info.Instance, "version", s.Version,
 		"port", v.listener.Addr().(*net.TCPAddr).Port, "cacheRoot", s.CacheRoot)
 
-	behind, end := context.WithCancel(context.WithoutCancel(ctx))
+	background, end := context.WithCancel(context.WithoutCancel(ctx))
 	defer end()
 	if os.Getpid() == 1 {
-		go reapOrphans(behind)
+		go reapOrphans(background)
 	}
-	go v.watchMemory(behind)
+	go v.watchMemory(background)
 	failed := make(chan error, 1)
-	go func() { failed <- v.accept(behind, l) }()
+	go func() { failed <- v.accept(background, l) }()
 	select {
 	case <-ctx.Done():
 		err = nil
 	case err = <-failed:
 	}
-	v.end()
+	v.shutdown()
 	return err
 }
 
@@ -149,12 +149,12 @@ func (s *service) accept(ctx context.Context, l *net.UnixListener) error {
 // serve answers one request.
 func (s *service) serve(c *net.UnixConn) {
 	defer func() { _ = c.Close() }()
-	uid, err := peer(c)
+	uid, err := peerUID(c)
 	if err != nil || uid != 0 {
 		s.Log.Warn("a request that is not root's was refused", "uid", uid, "error", err)
 		return
 	}
-	if err := c.SetReadDeadline(time.Now().Add(requestTime)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(requestTimeout)); err != nil {
 		return
 	}
 	b, files, err := receive(c)
@@ -164,7 +164,7 @@ func (s *service) serve(c *net.UnixConn) {
 		return
 	}
 	if err == nil {
-		err = s.perform(c, b, files)
+		err = s.handle(c, b, files)
 	}
 	if err == nil {
 		return
@@ -176,14 +176,14 @@ func (s *service) serve(c *net.UnixConn) {
 	if refused.Code == codeRefused || refused.Code == codeFailed {
 		s.Log.Warn("a request was not done", "why", refused.Message)
 	}
-	s.answer(c, answer{Failure: refused})
+	s.respond(c, response{Failure: refused})
 }
 
-// answer sends one packet of an answer and says whether it was taken.
-func (s *service) answer(c *net.UnixConn, a answer, descriptors ...int) bool {
+// respond sends one packet of an answer and says whether it was taken.
+func (s *service) respond(c *net.UnixConn, a response, descriptors ...int) bool {
 	a.Info = s.info
 	a.Panics = s.panics.Load()
-	err := c.SetWriteDeadline(time.Now().Add(requestTime))
+	err := c.SetWriteDeadline(time.Now().Add(requestTimeout))
 	if err == nil {
 		err = send(c, a, descriptors...)
 	}
@@ -193,25 +193,25 @@ func (s *service) answer(c *net.UnixConn, a answer, descriptors ...int) bool {
 	return err == nil
 }
 
-// perform does what a request asks for and answers it, or says why not.
-func (s *service) perform(c *net.UnixConn, b []byte, files rights) error {
+// handle does what a request asks for and answers it, or says why not.
+func (s *service) handle(c *net.UnixConn, b []byte, files receivedFiles) error {
 	r, err := decode(b, len(files))
 	if err != nil {
 		return err
 	}
 	switch r.Op {
 	case opStart:
-		return s.performStart(c, r.Start, files)
+		return s.handleStart(c, r.Start, files)
 	case opList:
 		parts := chunks(s.list())
 		for i, part := range parts {
-			if !s.answer(c, answer{Children: part, More: i+1 < len(parts)}) {
+			if !s.respond(c, response{Children: part, More: i+1 < len(parts)}) {
 				break
 			}
 		}
 		return nil
 	case opListener:
-		return s.answerWith(c, answer{}, s.listener)
+		return s.respondWithFD(c, response{}, s.listener)
 	case opStop:
 		if k := s.find(r.ID); k != nil {
 			k.stop(time.Duration(min(max(0, r.Grace), maxGrace.Milliseconds())) * time.Millisecond)
@@ -226,36 +226,36 @@ func (s *service) perform(c *net.UnixConn, b []byte, files rights) error {
 			return &failure{codeUnknownChild, ErrUnknownChild.Error()}
 		}
 		if r.Op == opPidfd {
-			if s.answerWith(c, answer{Children: []Child{s.view(k)}}, k.pidfd) != nil {
-				return &failure{codeEnded, ErrEnded.Error()}
+			if s.respondWithFD(c, response{Children: []Child{s.view(k)}}, k.pidfd) != nil {
+				return &failure{codeExited, ErrExited.Error()}
 			}
 			return nil
 		}
-		k.settle()
-		s.answer(c, answer{Children: []Child{s.view(k)}})
+		k.awaitExitRecord()
+		s.respond(c, response{Children: []Child{s.view(k)}})
 		return nil
 	}
-	s.answer(c, answer{})
+	s.respond(c, response{})
 	return nil
 }
 
-// answerWith sends an answer and a descriptor. An error says that this is closed.
-func (s *service) answerWith(c *net.UnixConn, a answer, descriptor syscall.Conn) error {
+// respondWithFD sends an answer and a descriptor. An error says that this is closed.
+func (s *service) respondWithFD(c *net.UnixConn, a response, descriptor syscall.Conn) error {
 	raw, err := descriptor.SyscallConn()
 	if err != nil {
 		return err
 	}
-	return raw.Control(func(fd uintptr) { s.answer(c, a, int(fd)) })
+	return raw.Control(func(fd uintptr) { s.respond(c, a, int(fd)) })
 }
 
-// performStart starts a child. One whose client does not take the answer is ended: the
+// handleStart starts a child. One whose client does not take the answer is ended: the
 // client will start another.
-func (s *service) performStart(c *net.UnixConn, o *order, files rights) error {
+func (s *service) handleStart(c *net.UnixConn, o *startRequest, files receivedFiles) error {
 	k, err := s.start(o, files)
 	if err != nil {
 		return err
 	}
-	if !s.answer(c, answer{Children: []Child{s.view(k)}}, int(k.pidfd.Fd())) {
+	if !s.respond(c, response{Children: []Child{s.view(k)}}, int(k.pidfd.Fd())) {
 		s.Log.Warn("a child was ended, because its client has gone", "use", o.Use, "id", k.id)
 		k.signal(unix.SIGKILL)
 	}

@@ -66,16 +66,16 @@ func DialSocket(path string) func(ctx context.Context) (net.Conn, error) {
 			return nil, err
 		}
 		defer root.Close()
-		folder, err := root.Open(strings.Trim(dir, "/"))
+		parent, err := root.Open(strings.Trim(dir, "/"))
 		if err != nil {
 			return nil, err
 		}
-		defer folder.Close()
-		if err := rootsAlone(folder, name); err != nil {
+		defer parent.Close()
+		if err := checkRootOwned(parent, name); err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
 		// By descriptor: a path of kubelet's is longer than the 108 bytes of an address.
-		c, err := new(net.Dialer).DialContext(ctx, network, fmt.Sprintf("/proc/self/fd/%d/%s", folder.Fd(), name))
+		c, err := new(net.Dialer).DialContext(ctx, network, fmt.Sprintf("/proc/self/fd/%d/%s", parent.Fd(), name))
 		if err != nil {
 			return nil, err
 		}
@@ -84,7 +84,7 @@ func DialSocket(path string) func(ctx context.Context) (net.Conn, error) {
 			_ = c.Close()
 			return nil, fmt.Errorf("a connection of type %T", c)
 		}
-		if uid, err := peer(u); err != nil || uid != 0 {
+		if uid, err := peerUID(u); err != nil || uid != 0 {
 			_ = c.Close()
 			return nil, errors.Join(fmt.Errorf("%s: user %d listens, not root", path, uid), err)
 		}
@@ -92,17 +92,17 @@ func DialSocket(path string) func(ctx context.Context) (net.Conn, error) {
 	}
 }
 
-// rootsAlone refuses a folder that another user can change, and a socket of another
+// checkRootOwned refuses a folder that another user can change, and a socket of another
 // user. After it, nobody but root can put another socket there.
-func rootsAlone(folder *beneath.Dir, name string) error {
+func checkRootOwned(parent *beneath.Dir, name string) error {
 	var st unix.Stat_t
-	if err := unix.Fstatat(folder.Fd(), "", &st, unix.AT_EMPTY_PATH); err != nil {
+	if err := unix.Fstatat(parent.Fd(), "", &st, unix.AT_EMPTY_PATH); err != nil {
 		return os.NewSyscallError("stat the folder", err)
 	}
 	if st.Uid != 0 || st.Mode&0o022 != 0 {
 		return fmt.Errorf("its folder belongs to user %d and has mode %#o: only root may write there", st.Uid, st.Mode&0o7777)
 	}
-	if err := unix.Fstatat(folder.Fd(), name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+	if err := unix.Fstatat(parent.Fd(), name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return os.NewSyscallError("stat", err)
 	}
 	if st.Uid != 0 || st.Mode&unix.S_IFMT != unix.S_IFSOCK {

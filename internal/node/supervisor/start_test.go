@@ -84,7 +84,7 @@ func TestAChildHasWhatItWasGivenAndNothingElse(t *testing.T) {
 			if !got.Session || got.Dir != "/" || got.Core != 1 || got.Umask != 0o022 || got.OOM != "1000" {
 				t.Errorf("session of its own %v, in %s, core files of %d bytes, umask %#o, oom_score_adj %s", got.Session, got.Dir, got.Core, got.Umask, got.OOM)
 			}
-			if exit := w.waitFor(k); exit.Code != 0 || exit.Words != "" {
+			if exit := w.waitFor(k); exit.Code != 0 || exit.Output != "" {
 				t.Errorf("it ended with %+v", exit)
 			}
 		})
@@ -98,7 +98,7 @@ func TestAnExitIsThereWhenThePidfdSaysSo(t *testing.T) {
 	for range 20 {
 		k := w.start(nil, "exit", "3", "first line\nthe endpoint is gone\n")
 		exit := w.waitFor(k)
-		if exit.Code != 3 || exit.Signal != 0 || exit.Memory || exit.Words != "first line\nthe endpoint is gone\n" || time.Since(exit.At) > time.Hour {
+		if exit.Code != 3 || exit.Signal != 0 || exit.OutOfMemory || exit.Output != "first line\nthe endpoint is gone\n" || time.Since(exit.At) > time.Hour {
 			t.Fatalf("exit %+v", exit)
 		}
 		if !strings.Contains(exit.String(), "3") {
@@ -120,8 +120,8 @@ func TestAChildIsListedAdoptedAndForgotten(t *testing.T) {
 		t.Fatalf("%v, %v", all, err)
 	}
 	c := all[0]
-	if c.ID != k.ID || c.Use != "pod-a/data" || string(c.Note) != string(note) || c.UID != ada || c.Ended != nil || time.Since(c.Started) > time.Hour {
-		t.Errorf("listed as %#v, note %q, ended %v", c, c.Note, c.Ended)
+	if c.ID != k.ID || c.Use != "pod-a/data" || string(c.Note) != string(note) || c.UID != ada || c.Exit != nil || time.Since(c.Started) > time.Hour {
+		t.Errorf("listed as %#v, note %q, ended %v", c, c.Note, c.Exit)
 	}
 	if info.Protocol != supervisor.Protocol || info.Version != "v-test" || info.Instance == "" || info.CacheRoot != w.caches {
 		t.Errorf("info %+v", info)
@@ -144,10 +144,10 @@ func TestAChildIsListedAdoptedAndForgotten(t *testing.T) {
 		t.Fatal(err)
 	}
 	waitReadable(t, adopted)
-	if exit := w.waitFor(k); exit.Code != 7 || exit.Words != "stopped in order\n" {
+	if exit := w.waitFor(k); exit.Code != 7 || exit.Output != "stopped in order\n" {
 		t.Errorf("exit %+v", exit)
 	}
-	if _, err := w.Pidfd(t.Context(), k.ID); !errors.Is(err, supervisor.ErrEnded) {
+	if _, err := w.Pidfd(t.Context(), k.ID); !errors.Is(err, supervisor.ErrExited) {
 		t.Errorf("the pidfd of one that has ended: %v", err)
 	}
 	for range 2 {
@@ -180,8 +180,8 @@ func TestALongListComesInParts(t *testing.T) {
 		t.Fatalf("%d children, %v", len(all), err)
 	}
 	for i, c := range all {
-		if c.ID != ids[i] || len(c.Note) != supervisor.MaxNote || c.Note[0] != byte(i) || len(c.Ended.Words) != supervisor.MaxWords {
-			t.Errorf("child %d: %v, a note of %d, words of %d bytes", i, c, len(c.Note), len(c.Ended.Words))
+		if c.ID != ids[i] || len(c.Note) != supervisor.MaxNote || c.Note[0] != byte(i) || len(c.Exit.Output) != supervisor.MaxOutput {
+			t.Errorf("child %d: %v, a note of %d, words of %d bytes", i, c, len(c.Note), len(c.Exit.Output))
 		}
 	}
 }
@@ -210,11 +210,11 @@ func TestAChildThatCannotBeStartedIsAnErrorInWords(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer writer.Close()
-	folder, err := os.Open(w.dir)
+	parent, err := os.Open(w.dir)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer folder.Close()
+	defer parent.Close()
 	for name, c := range map[string]struct {
 		change func(*supervisor.Start)
 		words  string
@@ -222,7 +222,7 @@ func TestAChildThatCannotBeStartedIsAnErrorInWords(t *testing.T) {
 		"a text":             {func(s *supervisor.Start) { s.Program = file("text", "hello", 0o755) }, "exec format error"},
 		"root's alone":       {func(s *supervisor.Start) { s.Program = file("private", string(elf), 0o700) }, "may not execute"},
 		"no program":         {func(s *supervisor.Start) { s.Program = file("data", string(elf), 0o644) }, "no regular file that can be executed"},
-		"a folder":           {func(s *supervisor.Start) { s.Program = folder }, "no regular file"},
+		"a folder":           {func(s *supervisor.Start) { s.Program = parent }, "no regular file"},
 		"open for writing":   {func(s *supervisor.Start) { s.Program = busy }, "open for writing"},
 		"a script":           {func(s *supervisor.Start) { s.Program = file("script", "#!/bin/sh\n", 0o755) }, ""},
 		"root":               {func(s *supervisor.Start) { s.UID = 0 }, "never root"},

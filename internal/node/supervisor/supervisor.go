@@ -28,7 +28,7 @@ const (
 	MaxFiles   = 16       // descriptors of a child beside its program
 	MaxNote    = 16 << 10 // bytes
 	MaxUse     = 512      // bytes
-	MaxWords   = 4 << 10  // bytes of Exit.Words
+	MaxOutput  = 4 << 10  // bytes of Exit.Words
 	maxStrings = 48 << 10 // bytes of Args and Env together
 	maxGrace   = 10 * time.Minute
 )
@@ -60,24 +60,24 @@ type Child struct {
 	Note    []byte    `json:"note,omitempty"`
 	UID     int       `json:"uid"`
 	Started time.Time `json:"started"`
-	Ended   *Exit     `json:"ended,omitempty"` // nil: it runs
+	Exit    *Exit     `json:"ended,omitempty"` // nil: it runs
 }
 
 // Exit is how a child ended.
 type Exit struct {
-	Code   int            `json:"code"`             // -1 where a signal ended it
-	Signal syscall.Signal `json:"signal,omitempty"` // 0: none
-	Memory bool           `json:"memory,omitempty"` // the supervisor ended it for its memory
-	// Words are the end of what it printed on standard output and error, at most
+	Code        int            `json:"code"`             // -1 where a signal ended it
+	Signal      syscall.Signal `json:"signal,omitempty"` // 0: none
+	OutOfMemory bool           `json:"memory,omitempty"` // the supervisor ended it for its memory
+	// Output are the end of what it printed on standard output and error, at most
 	// MaxWords bytes.
-	Words string    `json:"words,omitempty"`
-	At    time.Time `json:"at"`
+	Output string    `json:"words,omitempty"`
+	At     time.Time `json:"at"`
 }
 
 // String says how a child ended, without its words.
 func (e Exit) String() string {
 	switch {
-	case e.Memory:
+	case e.OutOfMemory:
 		return "it used more memory than it may"
 	case e.Signal != 0:
 		return fmt.Sprintf("signal %d (%v)", int(e.Signal), e.Signal)
@@ -96,8 +96,8 @@ func (s Start) LogValue() slog.Value { return slog.StringValue(fmt.Sprint(s)) }
 // Format leaves out what must not be shown, with every verb.
 func (c Child) Format(f fmt.State, _ rune) {
 	_, _ = fmt.Fprintf(f, "child %s of %q", c.ID, c.Use)
-	if c.Ended != nil {
-		_, _ = fmt.Fprintf(f, ", ended: %v", c.Ended)
+	if c.Exit != nil {
+		_, _ = fmt.Fprintf(f, ", ended: %v", c.Exit)
 	}
 }
 
@@ -110,8 +110,8 @@ var (
 	// ErrUnknownChild: this supervisor has no such child. It was forgotten, or another
 	// instance's.
 	ErrUnknownChild = errors.New("the supervisor has no such child")
-	// ErrEnded: the child does not run any more.
-	ErrEnded = errors.New("the child has ended")
+	// ErrExited: the child does not run any more.
+	ErrExited = errors.New("the child has ended")
 )
 
 // RemoteError is a refusal or a failure in the supervisor's own words.

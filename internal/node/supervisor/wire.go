@@ -38,16 +38,16 @@ const (
 
 // request is what a client sends. Fields are only ever added.
 type request struct {
-	Protocol int    `json:"protocol"`
-	Op       string `json:"op"`
-	ID       string `json:"id,omitempty"`                // pidfd, child, stop, forget
-	Grace    int64  `json:"graceMilliseconds,omitempty"` // stop
-	Start    *order `json:"start,omitempty"`             // start
+	Protocol int           `json:"protocol"`
+	Op       string        `json:"op"`
+	ID       string        `json:"id,omitempty"`                // pidfd, child, stop, forget
+	Grace    int64         `json:"graceMilliseconds,omitempty"` // stop
+	Start    *startRequest `json:"start,omitempty"`             // start
 }
 
-// order is a Start on its way. Strings are bytes: JSON would change what is no UTF-8.
+// startRequest is a Start on its way. Strings are bytes: JSON would change what is no UTF-8.
 // Beside it go the descriptor of the program and then Files more.
-type order struct {
+type startRequest struct {
 	Use       string   `json:"use"`
 	Note      []byte   `json:"note,omitempty"`
 	Args      [][]byte `json:"args"`
@@ -59,9 +59,9 @@ type order struct {
 	Files     int      `json:"files"`
 }
 
-// answer is what the supervisor sends. Start, pidfd and listener have one descriptor
+// response is what the supervisor sends. Start, pidfd and listener have one descriptor
 // beside it.
-type answer struct {
+type response struct {
 	Info
 	Failure  *failure `json:"failure,omitempty"`
 	Children []Child  `json:"children,omitempty"`
@@ -77,8 +77,8 @@ type failure struct {
 // The codes that a client tells apart; any other is a RemoteError.
 const (
 	codeUnknownChild = "unknown-child"
-	codeEnded        = "ended"
-	codeEnding       = "ending"
+	codeExited       = "ended"
+	codeShuttingDown = "ending"
 	codeRefused      = "refused"
 	codeFailed       = "failed"
 )
@@ -94,9 +94,9 @@ func (f *failure) asError() error {
 	switch f.Code {
 	case codeUnknownChild:
 		return ErrUnknownChild
-	case codeEnded:
-		return ErrEnded
-	case codeEnding:
+	case codeExited:
+		return ErrExited
+	case codeShuttingDown:
 		return fmt.Errorf("%w: %s", ErrUnavailable, f.Message)
 	}
 	return &RemoteError{f.Message}
@@ -141,7 +141,7 @@ var cacheName = regexp.MustCompile(`\A[A-Za-z0-9_][A-Za-z0-9._-]{0,126}\z`)
 
 // check says what is wrong with an order. The messages show neither environment nor
 // note.
-func (o *order) check() *failure {
+func (o *startRequest) check() *failure {
 	size := 0
 	for _, list := range [][][]byte{o.Args, o.Env} {
 		for _, s := range list {
@@ -199,7 +199,7 @@ var errTruncated = refuse("the message or its descriptors were cut")
 
 // receive reads one packet. The descriptors are the caller's also where there is an
 // error.
-func receive(c *net.UnixConn) (b []byte, files rights, err error) {
+func receive(c *net.UnixConn) (b []byte, files receivedFiles, err error) {
 	b = make([]byte, maxMessage)
 	oob := make([]byte, unix.CmsgSpace(4*maxRights))
 	n, oobn, flags, _, err := c.ReadMsgUnix(b, oob)
@@ -227,10 +227,10 @@ func receive(c *net.UnixConn) (b []byte, files rights, err error) {
 	return b[:max(n, 0)], files, err
 }
 
-// rights are descriptors that came with a packet.
-type rights []*os.File
+// receivedFiles are descriptors that came with a packet.
+type receivedFiles []*os.File
 
-func (r rights) close() {
+func (r receivedFiles) close() {
 	for _, f := range r {
 		f.Close()
 	}
@@ -244,7 +244,7 @@ func chunks(children []Child) (parts [][]Child) {
 		if err != nil {
 			continue // a Child has nothing that cannot be written
 		}
-		if len(parts) == 0 || size+len(b) > maxMessage-maxHead {
+		if len(parts) == 0 || size+len(b) > maxMessage-maxResponseOverhead {
 			parts, size = append(parts, nil), 0
 		}
 		size += len(b) + 1
@@ -256,11 +256,11 @@ func chunks(children []Child) (parts [][]Child) {
 	return parts
 }
 
-// maxHead is more than an answer has beside its children.
-const maxHead = 16 << 10
+// maxResponseOverhead is more than an answer has beside its children.
+const maxResponseOverhead = 16 << 10
 
-// peer is the user at the other end of a connection.
-func peer(c *net.UnixConn) (uid uint32, err error) {
+// peerUID is the user at the other end of a connection.
+func peerUID(c *net.UnixConn) (uid uint32, err error) {
 	raw, err := c.SyscallConn()
 	if err != nil {
 		return 0, err

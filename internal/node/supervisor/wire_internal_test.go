@@ -35,7 +35,7 @@ func TestNoAnswerIsLostAtTheEndOfItsConnection(t *testing.T) {
 }
 
 func FuzzDecodeRequest(f *testing.F) {
-	ok := order{Use: "u", Args: [][]byte{[]byte("a")}, UID: 1, GID: 1, Files: 1}
+	ok := startRequest{Use: "u", Args: [][]byte{[]byte("a")}, UID: 1, GID: 1, Files: 1}
 	for _, r := range []request{
 		{Protocol: 1, Op: opStart, Start: &ok}, {Protocol: 1, Op: opStop, ID: "x", Grace: -5}, {Protocol: 2, Op: opList}, {},
 	} {
@@ -84,11 +84,11 @@ func TestAListOfAnyLengthIsDivided(t *testing.T) {
 	if got := chunks(nil); len(got) != 1 || len(got[0]) != 0 {
 		t.Errorf("%v", got)
 	}
-	worst := Child{Use: strings.Repeat("<", MaxUse), Note: make([]byte, MaxNote), Ended: &Exit{Words: strings.Repeat("\x01", MaxWords)}}
+	worst := Child{Use: strings.Repeat("<", MaxUse), Note: make([]byte, MaxNote), Exit: &Exit{Output: strings.Repeat("\x01", MaxOutput)}}
 	count := 0
 	for _, part := range chunks([]Child{worst, worst, worst, worst, worst}) {
 		count += len(part)
-		b, err := json.Marshal(answer{Info: Info{Version: strings.Repeat("v", 1000)}, Children: part, More: true})
+		b, err := json.Marshal(response{Info: Info{Version: strings.Repeat("v", 1000)}, Children: part, More: true})
 		if err != nil || len(b) > maxMessage || len(part) == 0 {
 			t.Errorf("a part of %d children has %d bytes, %v", len(part), len(b), err)
 		}

@@ -24,23 +24,23 @@ import (
 type settings struct {
 	socket, cacheRoot, logLevel string
 	grace                       time.Duration
-	ask                         bool
+	checkOnly                   bool
 }
 
-// askTimeout is how long a supervisor may take to say that it is there.
-const askTimeout = 5 * time.Second
+// checkTimeout is how long a supervisor may take to say that it is there.
+const checkTimeout = 5 * time.Second
 
 // Command is the command, for its reference.
 func Command() *cobra.Command { return command("", io.Discard) }
 
 // Main runs the command and returns its exit status.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
-	return cmdline.Status(cmdline.Run(command(version, stderr), args, stdout, stderr))
+	return cmdline.ExitCode(cmdline.Run(command(version, stderr), args, stdout, stderr))
 }
 
 func command(version string, stderr io.Writer) *cobra.Command {
 	var s settings
-	cmd := cmdline.Frame(&cobra.Command{
+	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-supervisor",
 		Short: "Host the processes that serve mounts, so that they outlive the agent",
 		Long: `node-mounts-supervisor starts the processes that the agent of its node hands it and
@@ -49,11 +49,11 @@ runs as root with the capabilities SETUID, SETGID and KILL and no others; its
 children run as unprivileged users without any. They end with it: SIGTERM is
 passed on to them, and they have --grace to finish what they are doing.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			if err := s.check(); err != nil {
+			if err := s.validate(); err != nil {
 				return cmdline.FlagError(cmd, err)
 			}
-			if s.ask {
-				return s.tell(cmd.Context(), cmd.OutOrStdout())
+			if s.checkOnly {
+				return s.printInfo(cmd.Context(), cmd.OutOrStdout())
 			}
 			if os.Geteuid() != 0 {
 				return errors.New("the supervisor must be root, to start its children as other users")
@@ -67,13 +67,13 @@ passed on to them, and they have --grace to finish what they are doing.`,
 	flags.StringVar(&s.cacheRoot, "cache-root", "", "`folder` for the caches of children, root's and used for nothing else: it is emptied; empty: no caches")
 	flags.DurationVar(&s.grace, "grace", supervisor.DefaultGrace, "how long children have to end after SIGTERM, before SIGKILL")
 	flags.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
-	flags.BoolVar(&s.ask, "check", false, "start nothing: ask the supervisor at --socket, print its version and instance, and fail where none answers")
+	flags.BoolVar(&s.checkOnly, "check", false, "start nothing: ask the supervisor at --socket, print its version and instance, and fail where none answers")
 	return cmd
 }
 
-// tell asks the supervisor that listens at the socket who it is.
-func (s *settings) tell(ctx context.Context, stdout io.Writer) error {
-	info, err := (&supervisor.Client{Dial: supervisor.DialSocket(s.socket), Timeout: askTimeout}).Info(ctx)
+// printInfo asks the supervisor that listens at the socket who it is.
+func (s *settings) printInfo(ctx context.Context, stdout io.Writer) error {
+	info, err := (&supervisor.Client{Dial: supervisor.DialSocket(s.socket), Timeout: checkTimeout}).Info(ctx)
 	if err != nil {
 		return fmt.Errorf("ask the supervisor at %s: %w", s.socket, err)
 	}
@@ -81,7 +81,7 @@ func (s *settings) tell(ctx context.Context, stdout io.Writer) error {
 	return nil
 }
 
-func (s *settings) check() error {
+func (s *settings) validate() error {
 	switch {
 	case !filepath.IsAbs(s.socket):
 		return fmt.Errorf("--socket %q: want an absolute path", s.socket)

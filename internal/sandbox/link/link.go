@@ -20,17 +20,17 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// links are those of one home folder: home/NAME leads to folders/NAME.
-type links struct{ folders, home string }
+// linker are those of one home folder: home/NAME leads to folders/NAME.
+type linker struct{ mountDir, home string }
 
-// follow makes and removes links as folders come and go. It ends when it cannot know
+// watchMounts makes and removes links as folders come and go. It ends when it cannot know
 // of them any more.
 //
 // It reads the mount table and never looks into the folders. A folder is there before
 // something is mounted on it, and for a moment after; one whose storage is dead would
 // not answer. The kernel wakes a reader of the table at each change
 // (proc_pid_mounts(5)).
-func (l links) follow(stderr io.Writer) error {
+func (l linker) watchMounts(stderr io.Writer) error {
 	// Not os.Open: Go would wait for the file's events too, and each comes only once.
 	fd, err := unix.Open("/proc/self/mountinfo", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -52,14 +52,14 @@ func (l links) follow(stderr io.Writer) error {
 }
 
 // mounted are the names in folders at which, or beneath which, something is mounted.
-func (l links) mounted(table io.ReadSeeker) (map[string]bool, error) {
+func (l linker) mounted(table io.ReadSeeker) (map[string]bool, error) {
 	if _, err := table.Seek(0, io.SeekStart); err != nil {
 		return nil, err
 	}
 	mounts, err := mnt.ParseMountinfo(table)
 	names := map[string]bool{}
 	for _, m := range mounts {
-		if beneath, ok := strings.CutPrefix(m.Point, l.folders+"/"); ok {
+		if beneath, ok := strings.CutPrefix(m.Point, l.mountDir+"/"); ok {
 			name, _, _ := strings.Cut(beneath, "/")
 			names[name] = true
 		}
@@ -69,16 +69,16 @@ func (l links) mounted(table io.ReadSeeker) (map[string]bool, error) {
 
 // update removes links to what is not mounted any more, also those that a checkpoint
 // brought back, and makes those that are missing. What else has such a name stays.
-func (l links) update(mounted map[string]bool) error {
-	there, err := os.ReadDir(l.home)
+func (l linker) update(mounted map[string]bool) error {
+	entries, err := os.ReadDir(l.home)
 	if err != nil {
 		return err
 	}
 	var errs []error
-	for _, entry := range there {
+	for _, entry := range entries {
 		file := filepath.Join(l.home, entry.Name())
-		leads, _ := os.Readlink(file) // "" where it is no link
-		if leads == filepath.Join(l.folders, entry.Name()) && !mounted[entry.Name()] {
+		dest, _ := os.Readlink(file) // "" where it is no link
+		if dest == filepath.Join(l.mountDir, entry.Name()) && !mounted[entry.Name()] {
 			// Not os.Remove, which removes empty folders too.
 			if err := unix.Unlink(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				errs = append(errs, fmt.Errorf("remove the link %s: %w", file, err))
@@ -86,7 +86,7 @@ func (l links) update(mounted map[string]bool) error {
 		}
 	}
 	for name := range mounted {
-		err := os.Symlink(filepath.Join(l.folders, name), filepath.Join(l.home, name))
+		err := os.Symlink(filepath.Join(l.mountDir, name), filepath.Join(l.home, name))
 		if err != nil && !errors.Is(err, fs.ErrExist) {
 			errs = append(errs, err)
 		}

@@ -61,7 +61,7 @@ func start(t *testing.T, home string) sandbox {
 	self, err := os.Executable()
 	must(t, err)
 	n := agenttest.NewNode(t)
-	n.Home("home/users/ada", 0o755)
+	n.MakeClaimDir("home/users/ada", 0o755)
 	p := n.NewPod("sandbox")
 	must(t, p.SetUpVolume(false))
 	p.Start(simnode.ContainerOptions{ExtraBinds: map[string]string{self: program, home: "/home/jovyan"}})
@@ -91,7 +91,7 @@ func (s sandbox) mounts(targets ...string) {
 		all = append(all, grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: target})
 	}
 	s.Grant(all...)
-	s.Answered(func(st *grant.Status) bool { return st.State == grant.StateReady })
+	s.AwaitStatus(func(st *grant.Status) bool { return st.State == grant.StateReady })
 }
 
 // shows waits until the home folder holds exactly this: names, with " -> " and where
@@ -106,8 +106,8 @@ func (s sandbox) shows(want ...string) {
 		var there []string
 		for _, e := range entries {
 			name := e.Name()
-			if leads, err := os.Readlink(filepath.Join(s.home, name)); err == nil {
-				name += " -> " + leads
+			if dest, err := os.Readlink(filepath.Join(s.home, name)); err == nil {
+				name += " -> " + dest
 			}
 			there = append(there, name)
 		}

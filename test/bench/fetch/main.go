@@ -51,11 +51,11 @@ func run(args []string, in io.Reader, out io.Writer) error {
 		return err
 	}
 	limits := checkouttest.Limits()
-	limits.Budget = 0
+	limits.IdleBytes = 0
 	ctx := context.Background()
 	store, err := checkout.Open(ctx, checkout.Config{
-		Root: args[0], Boot: "bench", User: nobody, Group: nobody, Owner: owner(), CA: ca,
-		Limits: limits, Network: checkout.Policy{Allow: []netip.AddrPort{server}},
+		Root: args[0], BootID: "bench", User: nobody, Group: nobody, Owner: owner(), CA: ca,
+		Limits: limits, Network: checkout.AddressPolicy{Allow: []netip.AddrPort{server}},
 	})
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func run(args []string, in io.Reader, out io.Writer) error {
 	defer store.Close()
 	store.Recover(nil)
 	for {
-		r := checkout.Request{Use: use, Pod: "bench"}
+		r := checkout.Request{Consumer: use, Pod: "bench"}
 		if _, err := fmt.Fscan(in, &r.URL, &r.Revision); err != nil {
 			if errors.Is(err, io.EOF) {
 				return nil
@@ -82,7 +82,7 @@ func run(args []string, in io.Reader, out io.Writer) error {
 			return err
 		}
 		store.Release(use)
-		if store.Collect(ctx) == 0 {
+		if store.CollectGarbage(ctx) == 0 {
 			return errors.New("the checkout was not removed")
 		}
 		fmt.Fprintln(out, "removed")

@@ -14,30 +14,30 @@ import (
 // ErrNoSuchPod is the answer for a Pod that is no agent of the fleet.
 var ErrNoSuchPod = errors.New("pods not found")
 
-// Fleet implements agentclient.Agents. The zero value has no agents.
-type Fleet struct {
+// Fake implements agentclient.Agents. The zero value has no agents.
+type Fake struct {
 	// Err is why the agents cannot be found.
 	Err error
 
-	mu      sync.Mutex
-	agents  []agentclient.Agent
-	unknown []string
-	views   map[string]nodeview.Node
-	fails   map[string]error
-	deaf    map[string]chan struct{} // closed when it gives up
-	asked   []string
+	mu        sync.Mutex
+	agents    []agentclient.Agent
+	warnings  []string
+	views     map[string]nodeview.Node
+	errs      map[string]error
+	hanging   map[string]chan struct{} // closed when it gives up
+	described []string
 }
 
-var _ agentclient.Agents = (*Fleet)(nil)
+var _ agentclient.Interface = (*Fake)(nil)
 
-func (f *Fleet) add(node string) agentclient.Agent {
+func (f *Fake) add(node string) agentclient.Agent {
 	a := agentclient.Agent{Node: node, Namespace: "agents", Pod: "agent-" + node, Ready: true, Version: "v1"}
 	f.agents = append(f.agents, a)
 	return a
 }
 
-// Answers adds a node whose agent answers with view.
-func (f *Fleet) Answers(view nodeview.Node) {
+// AddNode adds a node whose agent answers with view.
+func (f *Fake) AddNode(view nodeview.Node) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.views == nil {
@@ -46,66 +46,66 @@ func (f *Fleet) Answers(view nodeview.Node) {
 	f.views[f.add(view.Node).Pod] = view
 }
 
-// Fails adds a node whose agent cannot be asked.
-func (f *Fleet) Fails(node string, err error) {
+// AddFailing adds a node whose agent cannot be asked.
+func (f *Fake) AddFailing(node string, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.fails == nil {
-		f.fails = map[string]error{}
+	if f.errs == nil {
+		f.errs = map[string]error{}
 	}
-	f.fails[f.add(node).Pod] = err
+	f.errs[f.add(node).Pod] = err
 }
 
-// Hangs adds a node whose agent does not answer, and does not notice that nobody waits
+// AddHanging adds a node whose agent does not answer, and does not notice that nobody waits
 // for it any more either, until giveUp is called, once.
-func (f *Fleet) Hangs(node string) (giveUp func()) {
+func (f *Fake) AddHanging(node string) (unblock func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.deaf == nil {
-		f.deaf = map[string]chan struct{}{}
+	if f.hanging == nil {
+		f.hanging = map[string]chan struct{}{}
 	}
-	given := make(chan struct{})
-	f.deaf[f.add(node).Pod] = given
-	return func() { close(given) }
+	unblocked := make(chan struct{})
+	f.hanging[f.add(node).Pod] = unblocked
+	return func() { close(unblocked) }
 }
 
-// Missing adds a node without an agent.
-func (f *Fleet) Missing(node, why string) {
+// AddMissing adds a node without an agent.
+func (f *Fake) AddMissing(node, reason string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.agents = append(f.agents, agentclient.Agent{Node: node, Reason: why})
+	f.agents = append(f.agents, agentclient.Agent{Node: node, Reason: reason})
 }
 
-// Unknown adds what cannot be looked at.
-func (f *Fleet) Unknown(what string) {
+// AddWarning adds what cannot be looked at.
+func (f *Fake) AddWarning(warning string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.unknown = append(f.unknown, what)
+	f.warnings = append(f.warnings, warning)
 }
 
-// Asked are the Pods that have been asked.
-func (f *Fleet) Asked() []string {
+// Described are the Pods that have been asked.
+func (f *Fake) Described() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return append([]string(nil), f.asked...)
+	return append([]string(nil), f.described...)
 }
 
-// Agents implements agentclient.Agents.
-func (f *Fleet) Agents(context.Context) (agentclient.Found, error) {
+// List implements agentclient.Agents.
+func (f *Fake) List(context.Context) (agentclient.Inventory, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.Err != nil {
-		return agentclient.Found{}, f.Err
+		return agentclient.Inventory{}, f.Err
 	}
-	return agentclient.Found{Agents: append([]agentclient.Agent(nil), f.agents...), Unknown: append([]string(nil), f.unknown...)}, nil
+	return agentclient.Inventory{Agents: append([]agentclient.Agent(nil), f.agents...), Warnings: append([]string(nil), f.warnings...)}, nil
 }
 
-// Ask implements agentclient.Agents.
-func (f *Fleet) Ask(_ context.Context, a agentclient.Agent) (nodeview.Node, error) {
+// Describe implements agentclient.Agents.
+func (f *Fake) Describe(_ context.Context, a agentclient.Agent) (nodeview.Node, error) {
 	f.mu.Lock()
-	f.asked = append(f.asked, a.Pod)
-	view, answers := f.views[a.Pod]
-	err, hangs := f.fails[a.Pod], f.deaf[a.Pod]
+	f.described = append(f.described, a.Pod)
+	view, found := f.views[a.Pod]
+	err, hangs := f.errs[a.Pod], f.hanging[a.Pod]
 	f.mu.Unlock()
 	switch {
 	case hangs != nil:
@@ -113,7 +113,7 @@ func (f *Fleet) Ask(_ context.Context, a agentclient.Agent) (nodeview.Node, erro
 		return nodeview.Node{}, context.Canceled
 	case err != nil:
 		return nodeview.Node{}, err
-	case !answers:
+	case !found:
 		return nodeview.Node{}, ErrNoSuchPod
 	}
 	return view, nil

@@ -40,7 +40,7 @@ func Exec(w http.ResponseWriter, r *http.Request, run func(path, container strin
 		http.Error(w, "unable to upgrade: WebSockets with "+protocol+" alone are served", http.StatusBadRequest)
 		return
 	}
-	conn, both, err := http.NewResponseController(w).Hijack()
+	conn, rw, err := http.NewResponseController(w).Hijack()
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
@@ -48,14 +48,14 @@ func Exec(w http.ResponseWriter, r *http.Request, run func(path, container strin
 	defer func() { _ = conn.Close() }()
 	const magic = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11" // RFC 6455, section 1.3
 	key := sha1.Sum([]byte(r.Header.Get("Sec-Websocket-Key") + magic))
-	fmt.Fprintf(both, "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: %s\r\nSec-WebSocket-Protocol: %s\r\n\r\n",
+	fmt.Fprintf(rw, "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: %s\r\nSec-WebSocket-Protocol: %s\r\n\r\n",
 		base64.StdEncoding.EncodeToString(key[:]), protocol)
 	query := r.URL.Query()
 	result := run(r.URL.Path, query.Get("container"), query["command"])
 	if result.Hangs {
-		_ = both.Flush()
+		_ = rw.Flush()
 		for buf := make([]byte, 512); err == nil; {
-			_, err = both.Read(buf) // until the other end closes it
+			_, err = rw.Read(buf) // until the other end closes it
 		}
 		return
 	}
@@ -66,12 +66,12 @@ func Exec(w http.ResponseWriter, r *http.Request, run func(path, container strin
 		// In pieces, as a container's output arrives.
 		for text := part.text; text != ""; {
 			n := min(len(text), 32<<10)
-			frame(both.Writer, 0x2, append([]byte{part.channel}, text[:n]...))
+			frame(rw.Writer, 0x2, append([]byte{part.channel}, text[:n]...))
 			text = text[n:]
 		}
 	}
-	frame(both.Writer, 0x8, []byte{0x03, 0xe8}) // close, 1000
-	_ = both.Flush()                            // an asker that went away needs no answer
+	frame(rw.Writer, 0x8, []byte{0x03, 0xe8}) // close, 1000
+	_ = rw.Flush()                            // an asker that went away needs no answer
 }
 
 // status is how a command's end is told: v1.Status, with the exit code as a cause.

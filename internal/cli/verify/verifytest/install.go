@@ -19,15 +19,15 @@ import (
 // each, one sandbox, and the rights that an installation gives. No controller runs, so
 // their parts are written too.
 func Install(ctx context.Context, api kubernetes.Interface) error {
-	for _, ns := range []string{AgentNamespace, OperatorNamespace, Runtimes} {
+	for _, ns := range []string{AgentNamespace, OperatorNamespace, RuntimesNamespace} {
 		if _, err := api.CoreV1().Namespaces().Create(ctx, new(Namespace(ns)), metav1.CreateOptions{}); err != nil {
 			return err
 		}
 	}
-	return errors.Join(agents(ctx, api), others(ctx, api), claim(ctx, api), rights(ctx, api), pods(ctx, api), admission(ctx, api))
+	return errors.Join(createAgents(ctx, api), createOtherObjects(ctx, api), createClaim(ctx, api), createRBAC(ctx, api), createPods(ctx, api), createAdmissionPolicy(ctx, api))
 }
 
-func admission(ctx context.Context, api kubernetes.Interface) error {
+func createAdmissionPolicy(ctx context.Context, api kubernetes.Interface) error {
 	policy := GrantsPolicy()
 	_, err := api.AdmissionregistrationV1().ValidatingAdmissionPolicies().Create(ctx, &policy, metav1.CreateOptions{})
 	_, bindingErr := api.AdmissionregistrationV1().ValidatingAdmissionPolicyBindings().Create(ctx, &admissionv1.ValidatingAdmissionPolicyBinding{
@@ -37,15 +37,15 @@ func admission(ctx context.Context, api kubernetes.Interface) error {
 	return errors.Join(err, bindingErr)
 }
 
-func agents(ctx context.Context, api kubernetes.Interface) error {
+func createAgents(ctx context.Context, api kubernetes.Interface) error {
 	ds := AgentDaemonSet()
 	status := ds.Status
-	made, err := api.AppsV1().DaemonSets(ds.Namespace).Create(ctx, &ds, metav1.CreateOptions{})
+	created, err := api.AppsV1().DaemonSets(ds.Namespace).Create(ctx, &ds, metav1.CreateOptions{})
 	if err != nil {
 		return err
 	}
-	made.Status, made.Status.ObservedGeneration = status, made.Generation
-	if _, err := api.AppsV1().DaemonSets(ds.Namespace).UpdateStatus(ctx, made, metav1.UpdateOptions{}); err != nil {
+	created.Status, created.Status.ObservedGeneration = status, created.Generation
+	if _, err := api.AppsV1().DaemonSets(ds.Namespace).UpdateStatus(ctx, created, metav1.UpdateOptions{}); err != nil {
 		return err
 	}
 	for _, name := range []string{"one", "two"} {
@@ -56,36 +56,36 @@ func agents(ctx context.Context, api kubernetes.Interface) error {
 		p := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: ds.Namespace, Name: "agent-" + name, Labels: AgentLabels()}, Spec: ds.Spec.Template.Spec}
 		p.Spec.NodeName = name
 		status := corev1.PodStatus{Phase: corev1.PodRunning, Conditions: []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}}
-		if err := pod(ctx, api, p, status); err != nil {
+		if err := createPod(ctx, api, p, status); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// pod makes a Pod as kubelet would have it.
-func pod(ctx context.Context, api kubernetes.Interface, p *corev1.Pod, status corev1.PodStatus) error {
-	made, err := api.CoreV1().Pods(p.Namespace).Create(ctx, p, metav1.CreateOptions{})
+// createPod makes a Pod as kubelet would have it.
+func createPod(ctx context.Context, api kubernetes.Interface, p *corev1.Pod, status corev1.PodStatus) error {
+	created, err := api.CoreV1().Pods(p.Namespace).Create(ctx, p, metav1.CreateOptions{})
 	if err != nil {
 		return err
 	}
-	made.Status = status
-	_, err = api.CoreV1().Pods(p.Namespace).UpdateStatus(ctx, made, metav1.UpdateOptions{})
+	created.Status = status
+	_, err = api.CoreV1().Pods(p.Namespace).UpdateStatus(ctx, created, metav1.UpdateOptions{})
 	return err
 }
 
-// pods are the sandbox, one that has finished, and one that is nobody's concern.
-func pods(ctx context.Context, api kubernetes.Interface) error {
+// createPods are the sandbox, one that has finished, and one that is nobody's concern.
+func createPods(ctx context.Context, api kubernetes.Interface) error {
 	running, done := Sandbox(), Sandbox()
 	done.Name = "done"
-	other := corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: Runtimes, Name: "other"}, Spec: corev1.PodSpec{Containers: []corev1.Container{{Name: "x", Image: "x"}}}}
+	other := corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: RuntimesNamespace, Name: "other"}, Spec: corev1.PodSpec{Containers: []corev1.Container{{Name: "x", Image: "x"}}}}
 	return errors.Join(
-		pod(ctx, api, &running, corev1.PodStatus{Phase: corev1.PodRunning}),
-		pod(ctx, api, &done, corev1.PodStatus{Phase: corev1.PodSucceeded}),
-		pod(ctx, api, &other, corev1.PodStatus{Phase: corev1.PodRunning}))
+		createPod(ctx, api, &running, corev1.PodStatus{Phase: corev1.PodRunning}),
+		createPod(ctx, api, &done, corev1.PodStatus{Phase: corev1.PodSucceeded}),
+		createPod(ctx, api, &other, corev1.PodStatus{Phase: corev1.PodRunning}))
 }
 
-func others(ctx context.Context, api kubernetes.Interface) error {
+func createOtherObjects(ctx context.Context, api kubernetes.Interface) error {
 	op := OperatorDeployment()
 	_, err := api.AppsV1().Deployments(op.Namespace).Create(ctx, &op, metav1.CreateOptions{})
 	policy := &networkingv1.NetworkPolicy{
@@ -101,9 +101,9 @@ func others(ctx context.Context, api kubernetes.Interface) error {
 	return errors.Join(err, policyErr, classErr)
 }
 
-func claim(ctx context.Context, api kubernetes.Interface) error {
+func createClaim(ctx context.Context, api kubernetes.Interface) error {
 	claims := api.CoreV1().PersistentVolumeClaims(AgentNamespace)
-	made, err := claims.Create(ctx, &corev1.PersistentVolumeClaim{
+	created, err := claims.Create(ctx, &corev1.PersistentVolumeClaim{
 		ObjectMeta: metav1.ObjectMeta{Name: "datalayer-shared-fs"},
 		Spec: corev1.PersistentVolumeClaimSpec{
 			AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany},
@@ -113,14 +113,14 @@ func claim(ctx context.Context, api kubernetes.Interface) error {
 	if err != nil {
 		return err
 	}
-	made.Status.Phase = corev1.ClaimBound
-	_, err = claims.UpdateStatus(ctx, made, metav1.UpdateOptions{})
+	created.Status.Phase = corev1.ClaimBound
+	_, err = claims.UpdateStatus(ctx, created, metav1.UpdateOptions{})
 	return err
 }
 
-// rights are the agents' and the runtimes' roles.
-func rights(ctx context.Context, api kubernetes.Interface) error {
-	_, err := api.CoreV1().ServiceAccounts(Runtimes).Create(ctx, &corev1.ServiceAccount{
+// createRBAC are the agents' and the runtimes' roles.
+func createRBAC(ctx context.Context, api kubernetes.Interface) error {
+	_, err := api.CoreV1().ServiceAccounts(RuntimesNamespace).Create(ctx, &corev1.ServiceAccount{
 		ObjectMeta: metav1.ObjectMeta{Name: RuntimeAccount().Name}, AutomountServiceAccountToken: ptr.To(false),
 	}, metav1.CreateOptions{})
 	return errors.Join(err,
@@ -130,13 +130,13 @@ func rights(ctx context.Context, api kubernetes.Interface) error {
 
 // Allow lets a service account do something in the runtimes' namespace, by a Role of
 // that name.
-func Allow(ctx context.Context, api kubernetes.Interface, role, namespace, account, what string, verbs ...string) error {
-	meta := metav1.ObjectMeta{Name: role, Namespace: Runtimes}
-	rules := []rbacv1.PolicyRule{{APIGroups: []string{""}, Resources: []string{what}, Verbs: verbs}}
-	if _, err := api.RbacV1().Roles(Runtimes).Create(ctx, &rbacv1.Role{ObjectMeta: meta, Rules: rules}, metav1.CreateOptions{}); err != nil {
+func Allow(ctx context.Context, api kubernetes.Interface, role, namespace, account, resource string, verbs ...string) error {
+	meta := metav1.ObjectMeta{Name: role, Namespace: RuntimesNamespace}
+	rules := []rbacv1.PolicyRule{{APIGroups: []string{""}, Resources: []string{resource}, Verbs: verbs}}
+	if _, err := api.RbacV1().Roles(RuntimesNamespace).Create(ctx, &rbacv1.Role{ObjectMeta: meta, Rules: rules}, metav1.CreateOptions{}); err != nil {
 		return err
 	}
-	_, err := api.RbacV1().RoleBindings(Runtimes).Create(ctx, &rbacv1.RoleBinding{
+	_, err := api.RbacV1().RoleBindings(RuntimesNamespace).Create(ctx, &rbacv1.RoleBinding{
 		ObjectMeta: meta, RoleRef: rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "Role", Name: role},
 		Subjects: []rbacv1.Subject{{Kind: rbacv1.ServiceAccountKind, Namespace: namespace, Name: account}},
 	}, metav1.CreateOptions{})

@@ -20,7 +20,7 @@ import (
 const (
 	AgentNamespace    = "datalayer-system"
 	OperatorNamespace = "datalayer-api"
-	Runtimes          = verify.DefaultNamespace
+	RuntimesNamespace = verify.DefaultNamespace
 )
 
 // AgentAccount is the agents' service account.
@@ -30,7 +30,7 @@ func AgentAccount() verify.Account {
 
 // RuntimeAccount is the runtimes'.
 func RuntimeAccount() verify.Account {
-	return verify.Account{Namespace: Runtimes, Name: verify.DefaultRuntimeAccount}
+	return verify.Account{Namespace: RuntimesNamespace, Name: verify.DefaultRuntimeAccount}
 }
 
 // Node is a Linux node.
@@ -38,18 +38,18 @@ func Node(name string) corev1.Node {
 	return corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{corev1.LabelOSStable: "linux"}}}
 }
 
-// Document is what the agent of a healthy node tells.
-func Document(node string) *nodeview.Node {
+// View is what the agent of a healthy node tells.
+func View(node string) *nodeview.Node {
 	return &nodeview.Node{
-		Node: node, Namespaces: []string{Runtimes}, Version: "v1.2.3", Ready: true, KubeletDir: "/var/lib/kubelet",
+		Node: node, Namespaces: []string{RuntimesNamespace}, Version: "v1.2.3", Ready: true, KubeletDir: "/var/lib/kubelet",
 		Root: nodeview.DefaultRoot, VolumeName: grant.DefaultVolumeName,
 		Facts: nodeview.Facts{
 			Kernel: "6.8.0-1057-aws", MountSetattr: true, KubeletPropagation: nodeview.Shared, RootPropagation: nodeview.Shared, KubeletFound: true,
-			Claim: nodeview.Claim{Path: nodeview.DefaultSharedRoot, Mounted: true, Filesystem: "nfs4", Backing: nodeview.BackedByKernel, Answers: true},
+			Claim: nodeview.Claim{Path: nodeview.DefaultSharedRoot, Mounted: true, Filesystem: "nfs4", Backing: nodeview.BackedByKernel, Responsive: true},
 		},
 		Serves:     []grant.Kind{grant.KindPlain, grant.KindFiles, grant.KindSharedFolder, grant.KindCloudStorage},
-		Supervisor: &nodeview.Supervisor{There: true, Version: "v1.2.3", Instance: "SUPERVISOR", Children: 1},
-		Pods:       []nodeview.Pod{{UID: "u", Namespace: Runtimes, Name: "sandbox", Published: true, Tree: "tmpfs"}},
+		Supervisor: &nodeview.Supervisor{Reachable: true, Version: "v1.2.3", Instance: "SUPERVISOR", Children: 1},
+		Pods:       []nodeview.Pod{{UID: "u", Namespace: RuntimesNamespace, Name: "sandbox", Published: true, Tree: "tmpfs"}},
 	}
 }
 
@@ -132,7 +132,7 @@ func Policy(component, key, user string) admissionv1.ValidatingAdmissionPolicy {
 		},
 		Spec: admissionv1.ValidatingAdmissionPolicySpec{
 			MatchConstraints: &admissionv1.MatchResources{
-				NamespaceSelector: &metav1.LabelSelector{MatchLabels: map[string]string{corev1.LabelMetadataName: Runtimes}},
+				NamespaceSelector: &metav1.LabelSelector{MatchLabels: map[string]string{corev1.LabelMetadataName: RuntimesNamespace}},
 				ResourceRules: []admissionv1.NamedRuleWithOperations{{RuleWithOperations: admissionv1.RuleWithOperations{
 					Operations: []admissionv1.OperationType{admissionv1.Create},
 					Rule:       admissionv1.Rule{APIGroups: []string{""}, APIVersions: []string{"v1"}, Resources: []string{"pods"}},
@@ -146,7 +146,7 @@ func Policy(component, key, user string) admissionv1.ValidatingAdmissionPolicy {
 // Namespace is a namespace; the served one enforces the baseline level of Pod Security.
 func Namespace(name string) corev1.Namespace {
 	n := corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}
-	if name == Runtimes {
+	if name == RuntimesNamespace {
 		n.Labels = map[string]string{verify.EnforceLabel: "baseline"}
 	}
 	return n
@@ -162,7 +162,7 @@ func TokenVolume(name string) corev1.Volume {
 // Sandbox is a pooled Pod as it should be: the one token is the companion's.
 func Sandbox() corev1.Pod {
 	p := corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{Namespace: Runtimes, Name: "sandbox", Labels: map[string]string{grant.NamesFor("").Label: "true"}},
+		ObjectMeta: metav1.ObjectMeta{Namespace: RuntimesNamespace, Name: "sandbox", Labels: map[string]string{grant.NamesFor("").Label: "true"}},
 		Spec: corev1.PodSpec{
 			NodeName: "two", ServiceAccountName: verify.DefaultRuntimeAccount,
 			SecurityContext: &corev1.PodSecurityContext{SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault}},

@@ -48,9 +48,9 @@ type Server struct {
 	t     testing.TB
 	issue func(policy string) Credentials
 
-	mu      sync.Mutex
-	asked   []url.Values
-	refuses bool
+	mu       sync.Mutex
+	requests []url.Values
+	deny     bool
 }
 
 // Start has a server give the sessions that issue makes, until the test ends. Programs of the test find
@@ -73,18 +73,18 @@ func Start(t testing.TB, issue func(policy string) Credentials) *Server {
 	return s
 }
 
-// Refuse has the server refuse every session, or no longer.
-func (s *Server) Refuse(refuses bool) {
+// SetDeny has the server refuse every session, or no longer.
+func (s *Server) SetDeny(deny bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.refuses = refuses
+	s.deny = deny
 }
 
-// Asked are the requests for sessions since the start.
-func (s *Server) Asked() []url.Values {
+// Requests are the requests for sessions since the start.
+func (s *Server) Requests() []url.Values {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return append([]url.Values(nil), s.asked...)
+	return append([]url.Values(nil), s.requests...)
 }
 
 func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
@@ -97,27 +97,27 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 		if form.Get("WebIdentityToken") != token || form.Get("RoleArn") != controllerRole {
 			s.t.Errorf("the controller says that it is %q", form)
 		}
-		answer(w, "AssumeRoleWithWebIdentity", Credentials{
+		respond(w, "AssumeRoleWithWebIdentity", Credentials{
 			controller.AccessKeyID, controller.SecretAccessKey, controller.SessionToken, time.Now().Add(time.Hour).UTC().Format(time.RFC3339),
 		})
 		return
 	}
-	if problem := check(r, body, form); problem != "" {
+	if problem := validate(r, body, form); problem != "" {
 		s.t.Errorf("STS would refuse a request: %s: %q", problem, form)
 	}
 	s.mu.Lock()
-	s.asked = append(s.asked, form)
-	refuses := s.refuses
+	s.requests = append(s.requests, form)
+	deny := s.deny
 	s.mu.Unlock()
-	if refuses {
+	if deny {
 		w.WriteHeader(http.StatusForbidden)
 		fmt.Fprintf(w, `<ErrorResponse><Error><Type>Sender</Type><Code>AccessDenied</Code><Message>%s may not assume %s</Message></Error></ErrorResponse>`, controllerRole, form.Get("RoleArn"))
 		return
 	}
-	answer(w, "AssumeRole", s.issue(form.Get("Policy")))
+	respond(w, "AssumeRole", s.issue(form.Get("Policy")))
 }
 
-func answer(w http.ResponseWriter, action string, c Credentials) {
+func respond(w http.ResponseWriter, action string, c Credentials) {
 	text, _ := xml.Marshal(c) // strings alone
 	fmt.Fprintf(w, `<%[1]sResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/"><%[1]sResult>%[2]s</%[1]sResult></%[1]sResponse>`, action, text)
 }
@@ -129,8 +129,8 @@ var (
 	isPolicy = regexp.MustCompile(`^[\t\n\r\x{20}-\x{FF}]+$`)
 )
 
-// check says why AWS would refuse a request.
-func check(r *http.Request, body []byte, form url.Values) string {
+// validate says why AWS would refuse a request.
+func validate(r *http.Request, body []byte, form url.Values) string {
 	switch {
 	case form.Get("Action") != "AssumeRole":
 		return "it does something else"
@@ -157,16 +157,16 @@ func isSigned(r *http.Request, body []byte) bool {
 	if parts == nil || err != nil || time.Since(at).Abs() > time.Minute {
 		return false
 	}
-	again, err := http.NewRequest(r.Method, "http://"+r.Host+r.URL.RequestURI(), bytes.NewReader(body))
+	resigned, err := http.NewRequest(r.Method, "http://"+r.Host+r.URL.RequestURI(), bytes.NewReader(body))
 	if err != nil {
 		return false
 	}
 	for name := range strings.SplitSeq(parts[2], ";") {
 		if values := r.Header.Values(name); len(values) > 0 {
-			again.Header[http.CanonicalHeaderKey(name)] = values
+			resigned.Header[http.CanonicalHeaderKey(name)] = values
 		}
 	}
 	sum := sha256.Sum256(body)
-	err = v4.NewSigner().SignHTTP(r.Context(), controller, again, hex.EncodeToString(sum[:]), "sts", parts[1], at)
-	return err == nil && again.Header.Get("Authorization") == r.Header.Get("Authorization")
+	err = v4.NewSigner().SignHTTP(r.Context(), controller, resigned, hex.EncodeToString(sum[:]), "sts", parts[1], at)
+	return err == nil && resigned.Header.Get("Authorization") == r.Header.Get("Authorization")
 }

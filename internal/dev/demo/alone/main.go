@@ -18,5 +18,5 @@ func main() {
 	context.AfterFunc(ctx, stop) // the second signal ends the process at once
 	err := demo.Run(ctx, os.Stdout, demo.Text)
 	cmdline.Print(os.Stderr, err, cmdline.Hint)
-	os.Exit(cmdline.Status(err))
+	os.Exit(cmdline.ExitCode(err))
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// Bench is a node that Conform tries a mount table on. Its methods end the test
+// Fixture is a node that Conform tries a mount table on. Its methods end the test
 // where they cannot do what they should.
-type Bench interface {
+type Fixture interface {
 	// Table is the table under test.
 	Table() mnt.Table
 	// Root is an empty directory for trees.
@@ -50,7 +50,7 @@ const (
 
 // pod is what most cases start from: the bench's Pod with a tree.
 type pod struct {
-	Bench
+	Fixture
 	table  mnt.Table
 	pods   *beneath.Dir
 	tree   *beneath.Dir
@@ -58,9 +58,9 @@ type pod struct {
 	record mnt.Record // of the tree
 }
 
-func newPod(t *testing.T, b Bench) *pod {
+func newPod(t *testing.T, b Fixture) *pod {
 	t.Helper()
-	p := &pod{Bench: b, table: b.Table()}
+	p := &pod{Fixture: b, table: b.Table()}
 	p.pods = openRoot(t, b.Root())
 	p.claim = openRoot(t, b.Claim())
 	noErr(t, p.pods.Mkdir(treeName, 0o755))
@@ -174,9 +174,9 @@ func one(t *testing.T, mounts []mnt.Mount, point string) mnt.Mount {
 	return found[0]
 }
 
-// counts fails unless so many mounts stand at target: in the tree, in the
+// checkCounts fails unless so many mounts stand at target: in the tree, in the
 // volume as the node sees it, and in the container.
-func (p *pod) counts(t *testing.T, c Container, target string, inTree, inVolume, inside int) {
+func (p *pod) checkCounts(t *testing.T, c Container, target string, inTree, inVolume, inside int) {
 	t.Helper()
 	mounts := p.list(t)
 	got := [3]int{

@@ -14,25 +14,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-type conformCase struct {
+type conformanceCase struct {
 	name string
 	run  func(t *testing.T, p *pod)
 }
 
-// Conform holds a mount table to what the agent builds on. open makes a new
+// RunConformance holds a mount table to what the agent builds on. open makes a new
 // bench for each case.
-func Conform(t *testing.T, open func(t *testing.T) Bench) {
+func RunConformance(t *testing.T, open func(t *testing.T) Fixture) {
 	for _, c := range slices.Concat(treeCases(), grantCases(), filesystemCases(), publishCases(), unmountCases()) {
 		t.Run(c.name, func(t *testing.T) { c.run(t, newPod(t, open(t))) })
 	}
 }
 
-func treeCases() []conformCase {
-	return []conformCase{
+func treeCases() []conformanceCase {
+	return []conformanceCase{
 		{"a tree is a memory filesystem in a peer group of its own", treeHasItsOwnGroup},
 		{"a tree is shared although what it stands on is private", treeOnPrivate},
-		{"At tells a plain directory, a volume, a tree and a grant apart", atTellsApart},
-		{"Children are what stands on a mount, and not what stands on that", childrenStand},
+		{"At tells a plain directory, a volume, a tree and a grant apart", statDistinguishesMounts},
+		{"Children are what stands on a mount, and not what stands on that", childrenAreDirect},
 		{"a mount made on the volume never reaches the tree", treeReceivesNothing},
 	}
 }
@@ -69,7 +69,7 @@ func treeOnPrivate(t *testing.T, p *pod) {
 	}
 }
 
-func childrenStand(t *testing.T, p *pod) {
+func childrenAreDirect(t *testing.T, p *pod) {
 	children := func(dir string) []mnt.Mount {
 		t.Helper()
 		got, err := p.table.Children(openRoot(t, dir))
@@ -104,7 +104,7 @@ func childrenStand(t *testing.T, p *pod) {
 	same("in the publication", children(p.Volume()), p.inVolume("alice"), p.inVolume("bob"))
 }
 
-func atTellsApart(t *testing.T, p *pod) {
+func statDistinguishesMounts(t *testing.T, p *pod) {
 	plain, volume := openRoot(t, p.Root()), openRoot(t, p.Volume())
 	rec := p.grant(t, sourceDir, "alice", rw)
 	source, err := p.claim.Open(sourceDir)
@@ -114,8 +114,8 @@ func atTellsApart(t *testing.T, p *pod) {
 	noErr(t, err)
 	t.Cleanup(granted.Close)
 
-	place := func(d *beneath.Dir) mnt.Place {
-		got, err := p.table.At(d)
+	info := func(d *beneath.Dir) mnt.DirInfo {
+		got, err := p.table.Stat(d)
 		noErr(t, err)
 		return got
 	}
@@ -124,21 +124,21 @@ func atTellsApart(t *testing.T, p *pod) {
 		dir       *beneath.Dir
 		mountRoot bool
 	}{{"plain", plain, false}, {"source", source, false}, {"volume", volume, true}, {"tree", p.tree, true}, {"grant", granted, true}} {
-		equal(t, c.what+" is a mount's root", place(c.dir).MountRoot, c.mountRoot)
+		equal(t, c.what+" is a mount's root", info(c.dir).MountRoot, c.mountRoot)
 	}
 	for _, d := range []*beneath.Dir{volume, p.tree} {
-		memory, err := p.table.InMemory(d)
+		memory, err := p.table.IsTmpfs(d)
 		noErr(t, err)
 		equal(t, d.Path()+" is in memory", memory, true)
 	}
-	equal(t, "id of the tree", place(p.tree).ID, p.record.ID)
-	equal(t, "id of the grant", place(granted).ID, rec.ID)
-	equal(t, "device of the grant", place(granted).Dev, place(source).Dev)
-	if root := place(granted).Root; root != "" { // Linux 6.8
+	equal(t, "id of the tree", info(p.tree).ID, p.record.ID)
+	equal(t, "id of the grant", info(granted).ID, rec.ID)
+	equal(t, "device of the grant", info(granted).Dev, info(source).Dev)
+	if root := info(granted).Root; root != "" { // Linux 6.8
 		equal(t, "root of the grant", root, rec.Root)
 	}
-	equal(t, "inode of the grant", place(granted).Inode, place(source).Inode)
-	if place(source).ID == place(granted).ID && rec.ID != 0 {
+	equal(t, "inode of the grant", info(granted).Inode, info(source).Inode)
+	if info(source).ID == info(granted).ID && rec.ID != 0 {
 		t.Error("the grant has the id of the mount it was copied from")
 	}
 }
@@ -164,18 +164,18 @@ func treeReceivesNothing(t *testing.T, p *pod) {
 	}
 }
 
-func grantCases() []conformCase {
-	return []conformCase{
+func grantCases() []conformanceCase {
+	return []conformanceCase{
 		{"a grant appears once in the tree, once in the volume and once in a running container", grantAppearsOnce},
-		{"a container started before the grant gets it with its flags, nested mounts too", flagsAtBirth},
+		{"a container started before the grant gets it with its flags, nested mounts too", flagsPropagate},
 		{"a grant never loses a flag that its source has", flagsAreOnlySet},
 		{"what is mounted beneath the source later stays out of the grant", sourceIsCutOff},
-		{"a second mount on a taken target is refused", takenTarget},
+		{"a second mount on a taken target is refused", occupiedTarget},
 		{"a grant may lie in a folder of the tree", deepTarget},
 		{"a record names the mount that the table lists, whatever its name", recordsMatch},
 		{"a grant is known by its source's inode after the source was renamed", renamedSource},
 		{"ten grants stand beside each other", manyGrants},
-		{"grants are made and revoked side by side", sideBySide},
+		{"grants are made and revoked side by side", concurrentGrants},
 	}
 }
 
@@ -183,13 +183,13 @@ func grantAppearsOnce(t *testing.T, p *pod) {
 	c := p.Container(t)
 	p.publish(t)
 	rec := p.grant(t, sourceDir, "alice", rw)
-	p.counts(t, c, "alice", 1, 1, 1)
+	p.checkCounts(t, c, "alice", 1, 1, 1)
 	matches(t, rec, one(t, p.list(t), p.inTree("alice")))
 	matches(t, rec, one(t, p.list(t), p.inVolume("alice")))
 	matches(t, rec, one(t, c.Mounts(t), p.inside("alice")))
 }
 
-func flagsAtBirth(t *testing.T, p *pod) {
+func flagsPropagate(t *testing.T, p *pod) {
 	c := p.Container(t)
 	p.publish(t)
 	p.Mount(t, p.source(t, sourceDir+"/nested"))
@@ -232,10 +232,10 @@ func sourceIsCutOff(t *testing.T, p *pod) {
 	p.grant(t, sourceDir, "alice", mnt.ReadOnly)
 	p.Mount(t, sub)
 	one(t, p.list(t), sub)
-	p.counts(t, c, "alice/sub", 0, 0, 0)
+	p.checkCounts(t, c, "alice/sub", 0, 0, 0)
 }
 
-func takenTarget(t *testing.T, p *pod) {
+func occupiedTarget(t *testing.T, p *pod) {
 	p.grant(t, sourceDir, "alice", rw)
 	_, err := p.tryGrant(t, sourceDir, "alice", mnt.ReadOnly)
 	isErr(t, err, beneath.ErrMounted)
@@ -248,7 +248,7 @@ func deepTarget(t *testing.T, p *pod) {
 	noErr(t, p.tree.Mkdir("models/nlp/bert", 0o755))
 	p.grant(t, sourceDir, "models/nlp/bert", rw)
 	m := one(t, p.list(t), p.inTree("models/nlp/bert"))
-	equal(t, "its name in the tree", m.Beneath(p.tree.Path()), "models/nlp/bert")
+	equal(t, "its name in the tree", m.RelativeTo(p.tree.Path()), "models/nlp/bert")
 	one(t, c.Mounts(t), p.inside("models/nlp/bert"))
 	noErr(t, p.table.Unmount(p.tree, "models/nlp/bert", false))
 	noErr(t, p.tree.Rmdir("models/nlp/bert"))
@@ -282,18 +282,18 @@ func renamedSource(t *testing.T, p *pod) {
 	granted, err := p.tree.Open("alice")
 	noErr(t, err)
 	defer granted.Close()
-	place, err := p.table.At(granted)
+	info, err := p.table.Stat(granted)
 	noErr(t, err)
-	if !rec.SameAs(place) || other.SameAs(place) {
-		t.Errorf("%+v is at %+v, and not %+v", rec, place, other)
+	if !rec.IsMountedAt(info) || other.IsMountedAt(info) {
+		t.Errorf("%+v is at %+v, and not %+v", rec, info, other)
 	}
 	plain, err := p.claim.Open("home")
 	noErr(t, err)
 	defer plain.Close()
-	place, err = p.table.At(plain)
+	info, err = p.table.Stat(plain)
 	noErr(t, err)
-	if rec.SameAs(place) {
-		t.Errorf("a plain directory %+v is taken for the grant", place)
+	if rec.IsMountedAt(info) {
+		t.Errorf("a plain directory %+v is taken for the grant", info)
 	}
 }
 
@@ -310,11 +310,11 @@ func manyGrants(t *testing.T, p *pod) {
 		if n == "e" {
 			want = 0
 		}
-		p.counts(t, c, n, want, want, want)
+		p.checkCounts(t, c, n, want, want, want)
 	}
 }
 
-func sideBySide(t *testing.T, p *pod) {
+func concurrentGrants(t *testing.T, p *pod) {
 	const workers, rounds = 8, 20
 	c := p.Container(t)
 	p.publish(t)
@@ -339,7 +339,7 @@ func sideBySide(t *testing.T, p *pod) {
 	noErr(t, errors.Join(errs...))
 	equal(t, "mounts", len(p.list(t)), before)
 	for _, name := range names {
-		p.counts(t, c, name, 0, 0, 0)
+		p.checkCounts(t, c, name, 0, 0, 0)
 	}
 }
 
@@ -364,13 +364,13 @@ func (p *pod) grantAndRevoke(rel, target string) error {
 	if err != nil {
 		return err
 	}
-	place, err := p.table.At(granted)
+	info, err := p.table.Stat(granted)
 	granted.Close()
 	if err != nil {
 		return err
 	}
-	if !rec.SameAs(place) || place.ID != rec.ID {
-		return fmt.Errorf("%+v stands at %s, not %+v", place, target, rec)
+	if !rec.IsMountedAt(info) || info.ID != rec.ID {
+		return fmt.Errorf("%+v stands at %s, not %+v", info, target, rec)
 	}
 	return p.table.Unmount(p.tree, target, false)
 }

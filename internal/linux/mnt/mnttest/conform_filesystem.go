@@ -7,19 +7,19 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// memory is a filesystem that every kernel has and that asks nobody.
-func memory() mnt.Filesystem { return mnt.Filesystem{Type: "tmpfs", Source: "conform"} }
+// tmpfsFilesystem is a filesystem that every kernel has and that asks nobody.
+func tmpfsFilesystem() mnt.Filesystem { return mnt.Filesystem{Type: "tmpfs", Source: "conform"} }
 
-func filesystemCases() []conformCase {
-	return []conformCase{
+func filesystemCases() []conformanceCase {
+	return []conformanceCase{
 		{"a filesystem stands nowhere until it is attached, and then has its flags at once", filesystemFlags},
 		{"a filesystem that is closed before it is attached leaves nothing", filesystemClosed},
-		{"two mounts of the same source are two filesystems", filesystemsApart},
-		{"a filesystem is not attached on a mount", filesystemOnTaken},
+		{"two mounts of the same source are two filesystems", filesystemsDistinct},
+		{"a filesystem is not attached on a mount", filesystemOnOccupiedTarget},
 		{"a filesystem the kernel does not have is told by name", filesystemUnknown},
 		{"a filesystem is unmounted like a grant", filesystemUnmounted},
 		{"a filesystem takes the place of another, whoever uses that one", filesystemSwapped},
-		{"nothing takes the place of no mount", filesystemSwappedForNothing},
+		{"nothing takes the place of no mount", swapWithoutMount},
 	}
 }
 
@@ -37,7 +37,7 @@ func (p *pod) attach(t *testing.T, m mnt.Detached, target string) (mnt.Record, e
 
 func (p *pod) mounted(t *testing.T, target string, flags mnt.Flags) mnt.Record {
 	t.Helper()
-	m, err := p.table.Mount(memory(), flags)
+	m, err := p.table.Mount(tmpfsFilesystem(), flags)
 	noErr(t, err)
 	defer m.Close()
 	rec, err := p.attach(t, m, target)
@@ -52,13 +52,13 @@ func filesystemFlags(t *testing.T, p *pod) {
 		target string
 		flags  mnt.Flags
 	}{{"none", 0}, {"ro", mnt.ReadOnly}, {"noexec", mnt.NoExec}, {"all", mnt.ReadOnly | mnt.NoExec}} {
-		m, err := p.table.Mount(memory(), g.flags)
+		m, err := p.table.Mount(tmpfsFilesystem(), g.flags)
 		noErr(t, err)
-		p.counts(t, c, g.target, 0, 0, 0)
+		p.checkCounts(t, c, g.target, 0, 0, 0)
 		rec, err := p.attach(t, m, g.target)
 		noErr(t, err)
 		m.Close()
-		p.counts(t, c, g.target, 1, 1, 1)
+		p.checkCounts(t, c, g.target, 1, 1, 1)
 		equal(t, "flags in the record", rec.Flags, g.flags|rw)
 		seen := one(t, c.Mounts(t), p.inside(g.target))
 		equal(t, "flags in the container", seen.Flags, g.flags|rw)
@@ -68,31 +68,31 @@ func filesystemFlags(t *testing.T, p *pod) {
 		equal(t, "source", seen.Source, "conform")
 		dir, err := p.tree.Open(g.target)
 		noErr(t, err)
-		place, err := p.table.At(dir)
+		info, err := p.table.Stat(dir)
 		dir.Close()
 		noErr(t, err)
-		equal(t, "the record's mount stands there", rec.SameAs(place) && rec.ID == place.ID, true)
+		equal(t, "the record's mount stands there", rec.IsMountedAt(info) && rec.ID == info.ID, true)
 	}
 }
 
 func filesystemClosed(t *testing.T, p *pod) {
 	before := len(p.list(t))
-	m, err := p.table.Mount(memory(), 0)
+	m, err := p.table.Mount(tmpfsFilesystem(), 0)
 	noErr(t, err)
 	m.Close()
 	m.Close()
 	equal(t, "mounts", len(p.list(t)), before)
 }
 
-func filesystemsApart(t *testing.T, p *pod) {
+func filesystemsDistinct(t *testing.T, p *pod) {
 	if a, b := p.mounted(t, "a", 0), p.mounted(t, "b", 0); a.Dev == b.Dev {
 		t.Errorf("both are %v", a.Dev)
 	}
 }
 
-func filesystemOnTaken(t *testing.T, p *pod) {
+func filesystemOnOccupiedTarget(t *testing.T, p *pod) {
 	p.mounted(t, "taken", 0)
-	m, err := p.table.Mount(memory(), 0)
+	m, err := p.table.Mount(tmpfsFilesystem(), 0)
 	noErr(t, err)
 	defer m.Close()
 	_, err = p.attach(t, m, "taken")
@@ -113,7 +113,7 @@ func filesystemUnmounted(t *testing.T, p *pod) {
 	isErr(t, p.table.Unmount(p.tree, "fs", false), mnt.ErrBusy)
 	release()
 	noErr(t, p.table.Unmount(p.tree, "fs", false))
-	p.counts(t, c, "fs", 0, 0, 0)
+	p.checkCounts(t, c, "fs", 0, 0, 0)
 	isErr(t, p.table.Unmount(p.tree, "fs", false), mnt.ErrNotMounted)
 }
 
@@ -124,12 +124,12 @@ func filesystemSwapped(t *testing.T, p *pod) {
 	release := c.Hold(t, "fs")
 	defer release()
 	for range 3 {
-		m, err := p.table.Mount(memory(), mnt.NoExec)
+		m, err := p.table.Mount(tmpfsFilesystem(), mnt.NoExec)
 		noErr(t, err)
 		rec, err := p.table.Swap(m, p.tree, "fs")
 		m.Close()
 		noErr(t, err)
-		p.counts(t, c, "fs", 1, 1, 1)
+		p.checkCounts(t, c, "fs", 1, 1, 1)
 		seen := one(t, c.Mounts(t), p.inside("fs"))
 		matches(t, rec, seen)
 		matchesNot(t, old, seen)
@@ -137,12 +137,12 @@ func filesystemSwapped(t *testing.T, p *pod) {
 		old = rec
 	}
 	noErr(t, p.table.Unmount(p.tree, "fs", false))
-	p.counts(t, c, "fs", 0, 0, 0)
+	p.checkCounts(t, c, "fs", 0, 0, 0)
 }
 
-func filesystemSwappedForNothing(t *testing.T, p *pod) {
+func swapWithoutMount(t *testing.T, p *pod) {
 	noErr(t, p.tree.Mkdir("plain", 0o755))
-	m, err := p.table.Mount(memory(), 0)
+	m, err := p.table.Mount(tmpfsFilesystem(), 0)
 	noErr(t, err)
 	defer m.Close()
 	_, err = p.table.Swap(m, p.tree, "plain")

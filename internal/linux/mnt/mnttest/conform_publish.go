@@ -7,8 +7,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-func publishCases() []conformCase {
-	return []conformCase{
+func publishCases() []conformanceCase {
+	return []conformanceCase{
 		{"a publication is a read-only slave of the tree", publicationIsASlave},
 		{"a publication is read-only at its top alone", onlyTopIsReadOnly},
 		{"a publication carries what stood in the tree before it", publishedLate},
@@ -57,15 +57,15 @@ func publishedLate(t *testing.T, p *pod) {
 	p.publish(t)
 	after := p.Container(t)
 	for _, c := range []Container{before, after} {
-		p.counts(t, c, "alice", 1, 1, 1)
-		p.counts(t, c, "alice/nested", 1, 1, 1)
+		p.checkCounts(t, c, "alice", 1, 1, 1)
+		p.checkCounts(t, c, "alice/nested", 1, 1, 1)
 		matches(t, rec, one(t, c.Mounts(t), p.inside("alice")))
 	}
 	// What was there first is still followed: it goes from everywhere.
 	noErr(t, p.table.Unmount(p.tree, "alice", true))
 	for _, c := range []Container{before, after} {
-		p.counts(t, c, "alice", 0, 0, 0)
-		p.counts(t, c, "alice/nested", 0, 0, 0)
+		p.checkCounts(t, c, "alice", 0, 0, 0)
+		p.checkCounts(t, c, "alice/nested", 0, 0, 0)
 	}
 }
 
@@ -90,8 +90,8 @@ func publishedTwice(t *testing.T, p *pod) {
 	isErr(t, p.unpublish(t, false), mnt.ErrBusy)
 	noErr(t, p.unpublish(t, true))
 	equal(t, "mounts on the volume", len(at(p.list(t), p.Volume())), 2)
-	p.counts(t, c, "alice", 1, 1, 1)
-	p.counts(t, c, "bob", 1, 1, 1)
+	p.checkCounts(t, c, "alice", 1, 1, 1)
+	p.checkCounts(t, c, "bob", 1, 1, 1)
 
 	// Without grants, one unmount is one publication, and kubelet's own
 	// filesystem is left.
@@ -134,34 +134,34 @@ func publicationDetached(t *testing.T, p *pod) {
 	rec := p.grant(t, sourceDir, "alice", rw)
 	isErr(t, p.unpublish(t, false), mnt.ErrBusy)
 	noErr(t, p.unpublish(t, true))
-	p.counts(t, c, "alice", 1, 0, 0)
+	p.checkCounts(t, c, "alice", 1, 0, 0)
 	matches(t, rec, one(t, p.list(t), p.inTree("alice")))
 	equal(t, "mounts on the volume", len(at(p.list(t), p.Volume())), 1)
 	equal(t, "mounts in the container", len(at(c.Mounts(t), MountPath)), 1)
 	// Published again, it is back where it was.
 	p.publish(t)
-	p.counts(t, c, "alice", 1, 1, 1)
+	p.checkCounts(t, c, "alice", 1, 1, 1)
 }
 
 func containerFollowsTree(t *testing.T, p *pod) {
 	p.publish(t)
 	c := p.Container(t)
 	p.grant(t, "home/a", "a", rw)
-	p.counts(t, c, "a", 1, 1, 1)
+	p.checkCounts(t, c, "a", 1, 1, 1)
 	// The container's own publication is the root of its volume: nothing on the
 	// node takes it away, and it follows the tree without the node's copy.
 	noErr(t, p.table.Unmount(p.tree, "a", false))
 	noErr(t, p.unpublish(t, false))
 	p.publish(t)
 	rec := p.grant(t, "home/b", "b", mnt.ReadOnly)
-	p.counts(t, c, "b", 1, 1, 1)
+	p.checkCounts(t, c, "b", 1, 1, 1)
 	matches(t, rec, one(t, c.Mounts(t), p.inside("b")))
 	noErr(t, p.table.Unmount(p.tree, "b", false))
-	p.counts(t, c, "b", 0, 0, 0)
+	p.checkCounts(t, c, "b", 0, 0, 0)
 }
 
-func unmountCases() []conformCase {
-	return []conformCase{
+func unmountCases() []conformanceCase {
+	return []conformanceCase{
 		{"an unmount in the tree takes the grant from everywhere", unmountEverywhere},
 		{"a grant that a container has open is busy until it is closed", heldIsBusy},
 		{"a held grant can be detached from everywhere", heldDetached},
@@ -180,18 +180,18 @@ func unmountEverywhere(t *testing.T, p *pod) {
 	p.grant(t, sourceDir, "alice", rw)
 	after := p.Container(t)
 	for _, c := range []Container{before, after} {
-		p.counts(t, c, "alice", 1, 1, 1)
+		p.checkCounts(t, c, "alice", 1, 1, 1)
 	}
 	n := len(p.list(t))
 	noErr(t, p.table.Unmount(p.tree, "alice", false))
 	for _, c := range []Container{before, after} {
-		p.counts(t, c, "alice", 0, 0, 0)
+		p.checkCounts(t, c, "alice", 0, 0, 0)
 	}
 	equal(t, "mounts fewer", n-len(p.list(t)), 2)
 	isErr(t, p.table.Unmount(p.tree, "alice", false), mnt.ErrNotMounted)
 	p.grant(t, sourceDir, "alice", rw)
 	for _, c := range []Container{before, after} {
-		p.counts(t, c, "alice", 1, 1, 1)
+		p.checkCounts(t, c, "alice", 1, 1, 1)
 	}
 }
 
@@ -201,10 +201,10 @@ func heldIsBusy(t *testing.T, p *pod) {
 	p.grant(t, sourceDir, "alice", rw)
 	release := c.Hold(t, "alice")
 	isErr(t, p.table.Unmount(p.tree, "alice", false), mnt.ErrBusy)
-	p.counts(t, c, "alice", 1, 1, 1)
+	p.checkCounts(t, c, "alice", 1, 1, 1)
 	release()
 	noErr(t, p.table.Unmount(p.tree, "alice", false))
-	p.counts(t, c, "alice", 0, 0, 0)
+	p.checkCounts(t, c, "alice", 0, 0, 0)
 }
 
 func heldDetached(t *testing.T, p *pod) {
@@ -214,11 +214,11 @@ func heldDetached(t *testing.T, p *pod) {
 	release := c.Hold(t, "alice")
 	defer release()
 	noErr(t, p.table.Unmount(p.tree, "alice", true))
-	p.counts(t, c, "alice", 0, 0, 0)
+	p.checkCounts(t, c, "alice", 0, 0, 0)
 	isErr(t, p.table.Unmount(p.tree, "alice", true), mnt.ErrNotMounted)
 	// The target is free again although the old mount lives on in its holder.
 	p.grant(t, "home/bob", "alice", rw)
-	p.counts(t, c, "alice", 1, 1, 1)
+	p.checkCounts(t, c, "alice", 1, 1, 1)
 	noErr(t, p.table.Unmount(p.tree, "alice", false))
 }
 
@@ -227,12 +227,12 @@ func nestedIsBusy(t *testing.T, p *pod) {
 	p.publish(t)
 	p.Mount(t, p.source(t, sourceDir+"/nested"))
 	p.grant(t, sourceDir, "alice", rw)
-	p.counts(t, c, "alice/nested", 1, 1, 1)
+	p.checkCounts(t, c, "alice/nested", 1, 1, 1)
 	isErr(t, p.table.Unmount(p.tree, "alice", false), mnt.ErrBusy)
-	p.counts(t, c, "alice/nested", 1, 1, 1)
+	p.checkCounts(t, c, "alice/nested", 1, 1, 1)
 	noErr(t, p.table.Unmount(p.tree, "alice", true))
-	p.counts(t, c, "alice", 0, 0, 0)
-	p.counts(t, c, "alice/nested", 0, 0, 0)
+	p.checkCounts(t, c, "alice", 0, 0, 0)
+	p.checkCounts(t, c, "alice/nested", 0, 0, 0)
 }
 
 func heldElsewhere(t *testing.T, p *pod) {
@@ -243,8 +243,8 @@ func heldElsewhere(t *testing.T, p *pod) {
 	release := c.Hold(t, "a")
 	defer release()
 	noErr(t, p.table.Unmount(p.tree, "b", false))
-	p.counts(t, c, "a", 1, 1, 1)
-	p.counts(t, c, "b", 0, 0, 0)
+	p.checkCounts(t, c, "a", 1, 1, 1)
+	p.checkCounts(t, c, "b", 0, 0, 0)
 }
 
 func notMounted(t *testing.T, p *pod) {

@@ -81,9 +81,9 @@ func TestAnOrderedFaultFailsOneCallAndChangesNothing(t *testing.T) {
 		"unmount":  func() error { return p.table.Unmount(p.tree, "alice", true) },
 		"list":     func() error { _, err := p.table.List(); return err },
 		"children": func() error { _, err := p.table.Children(p.tree); return err },
-		"at":       func() error { _, err := p.table.At(p.tree); return err },
+		"at":       func() error { _, err := p.table.Stat(p.tree); return err },
 		"probe":    func() error { return p.table.Probe(p.tree) },
-		"inmemory": func() error { _, err := p.table.InMemory(p.tree); return err },
+		"inmemory": func() error { _, err := p.table.IsTmpfs(p.tree); return err },
 	}
 	for op, call := range calls {
 		if op == "unmount" {
@@ -108,7 +108,7 @@ func TestAnOrderedFaultFailsOneCallAndChangesNothing(t *testing.T) {
 			must(t, p.table.Unmount(p.tree, "alice", false))
 		}
 		if op == "newtree" || op == "attach" {
-			must(t, p.table.Umount(target.Path(), false))
+			must(t, p.table.ExternalUnmount(target.Path(), false))
 		}
 	}
 }
@@ -146,22 +146,22 @@ bind CLAIM/home on TREE/alice rw,nosuid,nodev: input/output error`
 func TestListCountsAndMountsDoesNot(t *testing.T) {
 	p := newPublished(t)
 	p.table.Mounts()
-	if n := p.table.Lists(); n != 0 {
+	if n := p.table.ListCount(); n != 0 {
 		t.Fatalf("%d lists before the first", n)
 	}
 	must(t, p.bind(t))
 	must(t, p.table.Unmount(p.tree, "alice", false))
-	if n := p.table.Lists(); n != 0 {
+	if n := p.table.ListCount(); n != 0 {
 		t.Fatalf("%d lists, one grant cost a reading", n)
 	}
-	if _, err := p.table.List(); err != nil || p.table.Lists() != 1 {
-		t.Fatalf("%d lists after the first: %v", p.table.Lists(), err)
+	if _, err := p.table.List(); err != nil || p.table.ListCount() != 1 {
+		t.Fatalf("%d lists after the first: %v", p.table.ListCount(), err)
 	}
 }
 
 func TestAContainerWithoutPropagationReceivesNothing(t *testing.T) {
 	p := newPublished(t)
-	isolated, follows := p.table.Isolated(p.volume), p.table.Container(p.volume)
+	isolated, follows := p.table.IsolatedContainer(p.volume), p.table.Container(p.volume)
 	must(t, p.bind(t))
 	inside := mnttest.MountPath + "/alice"
 	if slices.Contains(points(isolated.Mounts()), inside) {
@@ -184,7 +184,7 @@ func TestOnANodeWithAPrivateVolumeNothingArrives(t *testing.T) {
 	if got := points(v.Mounts()); !slices.Equal(got, []string{"/", mnttest.MountPath}) {
 		t.Errorf("the container has %v", got)
 	}
-	if mnt.Shared(b.table.Mounts(), b.root) == false {
+	if mnt.IsShared(b.table.Mounts(), b.root) == false {
 		t.Error("the tree is private")
 	}
 }
@@ -193,7 +193,7 @@ func TestAPinKeepsTheGrantAfterItIsGoneFromEverywhere(t *testing.T) {
 	p := newPublished(t)
 	v := p.table.Container(p.volume)
 	must(t, p.bind(t))
-	pin := v.Pin()
+	pin := v.UnsharePrivate()
 	must(t, p.table.Unmount(p.tree, "alice", false))
 	inside := mnttest.MountPath + "/alice"
 	if slices.Contains(points(v.Mounts()), inside) {
@@ -223,18 +223,18 @@ func TestAStoppedContainerHoldsNothing(t *testing.T) {
 func TestKubeletsUmountsTakeThePublicationThenItsOwnFilesystem(t *testing.T) {
 	p := newPublished(t)
 	must(t, p.bind(t))
-	if err := p.table.Umount(p.volume, false); !errors.Is(err, unix.EBUSY) {
+	if err := p.table.ExternalUnmount(p.volume, false); !errors.Is(err, unix.EBUSY) {
 		t.Fatalf("umount with a grant standing: %v", err)
 	}
 	must(t, p.table.Unmount(p.tree, "alice", false))
-	must(t, p.table.Umount(p.volume, false))
-	must(t, p.table.Umount(p.volume, false))
-	if err := p.table.Umount(p.volume, false); !errors.Is(err, unix.EINVAL) {
+	must(t, p.table.ExternalUnmount(p.volume, false))
+	must(t, p.table.ExternalUnmount(p.volume, false))
+	if err := p.table.ExternalUnmount(p.volume, false); !errors.Is(err, unix.EINVAL) {
 		t.Fatalf("third umount: %v", err)
 	}
-	place, err := p.table.At(openDir(t, p.volume))
+	info, err := p.table.Stat(openDir(t, p.volume))
 	must(t, err)
-	if place.MountRoot {
+	if info.MountRoot {
 		t.Error("something is still mounted on the volume")
 	}
 }

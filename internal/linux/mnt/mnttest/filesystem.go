@@ -43,11 +43,11 @@ func (t *Table) Mount(fs mnt.Filesystem, flags mnt.Flags) (mnt.Detached, error) 
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	flags |= grantFlags
-	if err := t.enter("mount", fmt.Sprintf("%s %s %v", fs.Type, fs.Source, flags)); err != nil {
+	if err := t.beginOp("mount", fmt.Sprintf("%s %s %v", fs.Type, fs.Source, flags)); err != nil {
 		return nil, err
 	}
 	if !slices.Contains(drivers[:], fs.Type) {
-		return nil, t.failed(fmt.Errorf("mount %s: %w", fs.Type, mnt.ErrNoFilesystem))
+		return nil, t.logFailure(fmt.Errorf("mount %s: %w", fs.Type, mnt.ErrNoFilesystem))
 	}
 	return &detached{fs: fs, flags: flags}, nil
 }
@@ -65,12 +65,12 @@ func (t *Table) Attach(m mnt.Detached, target *beneath.Dir) (mnt.Record, error) 
 	if d.source != "" {
 		op, what = "bind", fmt.Sprintf("%s on %s %v", d.source, target.Path(), d.flags)
 	}
-	if err := t.enter(op, what); err != nil {
+	if err := t.beginOp(op, what); err != nil {
 		return mnt.Record{}, err
 	}
 	parent, _ := t.node.resolve(target.Path())
 	if parent.point() == path.Clean(target.Path()) {
-		return mnt.Record{}, t.failed(fmt.Errorf("attach %s: %w", target.Path(), beneath.ErrMounted))
+		return mnt.Record{}, t.logFailure(fmt.Errorf("attach %s: %w", target.Path(), beneath.ErrMounted))
 	}
 	return t.attachAt(d, target.Path()), nil
 }
@@ -95,24 +95,24 @@ func (t *Table) Swap(m mnt.Detached, dir *beneath.Dir, name string) (mnt.Record,
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	point := path.Join(dir.Path(), name)
-	if err := t.enter("swap", point); err != nil {
+	if err := t.beginOp("swap", point); err != nil {
 		return mnt.Record{}, err
 	}
 	d, ok := m.(*detached)
 	if !ok {
-		return mnt.Record{}, t.failed(fmt.Errorf("swap %s: a mount of another table: %T", point, m))
+		return mnt.Record{}, t.logFailure(fmt.Errorf("swap %s: a mount of another table: %T", point, m))
 	}
 	if err := t.unmount(point, true); err != nil {
-		return mnt.Record{}, t.failed(err)
+		return mnt.Record{}, t.logFailure(err)
 	}
 	return t.attachAt(d, point), nil
 }
 
-// Connection implements mnt.Table. No filesystem here has a server.
-func (t *Table) Connection(dev mnt.Dev) (mnt.Connection, error) {
+// OpenFUSEConnection implements mnt.Table. No filesystem here has a server.
+func (t *Table) OpenFUSEConnection(dev mnt.Dev) (mnt.FUSEConnection, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return connection{}, t.enter("connection", dev.String())
+	return connection{}, t.beginOp("connection", dev.String())
 }
 
 type connection struct{}

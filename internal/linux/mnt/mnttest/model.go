@@ -57,9 +57,9 @@ type namespace struct {
 	root *mount
 }
 
-// below gives the path of p, a directory of a filesystem, as seen where the
+// translatePath gives the path of p, a directory of a filesystem, as seen where the
 // directory root of it is shown at point.
-func below(point, root, p string) string {
+func translatePath(point, root, p string) string {
 	return path.Join(point, strings.TrimPrefix(p, root))
 }
 
@@ -68,27 +68,27 @@ func (m *mount) point() string {
 	if m.parent == nil {
 		return "/"
 	}
-	return below(m.parent.point(), m.parent.root, m.at)
+	return translatePath(m.parent.point(), m.parent.root, m.at)
 }
 
 // resolve walks p from the root of the namespace, over every mount on the way,
 // and gives the mount it ends in and the directory of that mount's filesystem.
 func (ns *namespace) resolve(p string) (*mount, string) {
 	m, base := ns.root, "/"
-	dir := below(m.root, base, path.Clean(p))
+	dir := translatePath(m.root, base, path.Clean(p))
 	for {
-		c := m.crossing(dir)
+		c := m.firstCrossed(dir)
 		if c == nil {
 			return m, dir
 		}
-		base = below(base, m.root, c.at)
-		dir = below(c.root, c.at, dir)
+		base = translatePath(base, m.root, c.at)
+		dir = translatePath(c.root, c.at, dir)
 		m = c
 	}
 }
 
-// crossing is the child of m that a walk to dir enters first, nil for none.
-func (m *mount) crossing(dir string) *mount {
+// firstCrossed is the child of m that a walk to dir enters first, nil for none.
+func (m *mount) firstCrossed(dir string) *mount {
 	var first *mount
 	for _, c := range m.children {
 		if mnt.Within(c.at, dir) && (first == nil || len(c.at) < len(first.at)) {
@@ -159,9 +159,9 @@ func (g *group) join(m *mount) {
 	m.peer = g
 }
 
-// leave takes m out of its peer group. When the group ends with it, the
+// leavePeerGroup takes m out of its peer group. When the group ends with it, the
 // group's slaves follow the group's own master from then on.
-func (t *Table) leave(m *mount) {
+func (t *Table) leavePeerGroup(m *mount) {
 	g := m.peer
 	if g == nil {
 		return
@@ -181,7 +181,7 @@ func (t *Table) leave(m *mount) {
 // makePrivate cuts the tree off from every group.
 func (t *Table) makePrivate(top *mount) {
 	for _, m := range top.tree() {
-		t.leave(m)
+		t.leavePeerGroup(m)
 		m.master = nil
 	}
 }
@@ -190,7 +190,7 @@ func (t *Table) makePrivate(top *mount) {
 func (t *Table) makeSlave(top *mount) {
 	for _, m := range top.tree() {
 		g := m.peer
-		t.leave(m)
+		t.leavePeerGroup(m)
 		if g != nil && len(g.members) > 0 {
 			m.master = g
 		}
@@ -324,9 +324,9 @@ func (t *Table) copies(m *mount) []*mount {
 	return found
 }
 
-// topper is the one mount that covers c completely, nil where there is none or
+// overmount is the one mount that covers c completely, nil where there is none or
 // something else stands in c too.
-func (m *mount) topper() *mount {
+func (m *mount) overmount() *mount {
 	if len(m.children) == 1 && m.children[0].at == m.root {
 		return m.children[0]
 	}
@@ -341,7 +341,7 @@ func (t *Table) busy(m *mount) bool {
 		return true
 	}
 	for _, c := range t.copies(m) {
-		if (len(c.children) == 0 || c.topper() != nil) && c.holds > 0 {
+		if (len(c.children) == 0 || c.overmount() != nil) && c.holds > 0 {
 			return true
 		}
 	}
@@ -350,12 +350,12 @@ func (t *Table) busy(m *mount) bool {
 
 // remove detaches m with every mount beneath it, and the copies of each.
 func (t *Table) remove(m *mount) {
-	going := m.tree()
-	asked := len(going)
-	for _, x := range going[:asked:asked] {
+	removed := m.tree()
+	requested := len(removed)
+	for _, x := range removed[:requested:requested] {
 		for _, c := range t.copies(x) {
-			if !slices.Contains(going, c) {
-				going = append(going, c)
+			if !slices.Contains(removed, c) {
+				removed = append(removed, c)
 			}
 		}
 	}
@@ -363,25 +363,25 @@ func (t *Table) remove(m *mount) {
 	// is moved down instead.
 	for again := true; again; {
 		again = false
-		for i := len(going) - 1; i >= asked; i-- {
-			if c := going[i]; c.topper() == nil && !c.clears(going) {
-				going = slices.Delete(going, i, i+1)
+		for i := len(removed) - 1; i >= requested; i-- {
+			if c := removed[i]; c.overmount() == nil && !c.allChildrenIn(removed) {
+				removed = slices.Delete(removed, i, i+1)
 				again = true
 			}
 		}
 	}
-	for _, c := range going {
-		if q := c.topper(); q != nil && !slices.Contains(going, q) {
+	for _, c := range removed {
+		if q := c.overmount(); q != nil && !slices.Contains(removed, q) {
 			c.drop(q)
 			q.parent, q.at = c.parent, c.at
 			c.parent.children = append(c.parent.children, q)
 		}
 	}
-	for _, c := range going {
+	for _, c := range removed {
 		c.parent.drop(c)
 	}
-	for _, c := range going {
-		t.leave(c)
+	for _, c := range removed {
+		t.leavePeerGroup(c)
 		c.ns, c.master = nil, nil
 		t.forget(c)
 	}
@@ -391,8 +391,8 @@ func (t *Table) forget(m *mount) {
 	t.mounts = slices.DeleteFunc(t.mounts, func(x *mount) bool { return x == m })
 }
 
-func (m *mount) clears(going []*mount) bool {
-	return !slices.ContainsFunc(m.children, func(c *mount) bool { return !slices.Contains(going, c) })
+func (m *mount) allChildrenIn(removed []*mount) bool {
+	return !slices.ContainsFunc(m.children, func(c *mount) bool { return !slices.Contains(removed, c) })
 }
 
 // list is the mount table of the namespace, in the order of /proc/PID/mountinfo

@@ -30,9 +30,9 @@ const (
 	publishFlags = treeFlags | mnt.ReadOnly
 	grantFlags   = mnt.NoSUID | mnt.NoDev
 
-	// uniqueIDs keeps unique mount ids apart from those of mountinfo, as the
+	// uniqueIDOffset keeps unique mount ids apart from those of mountinfo, as the
 	// kernel does: who mixes them up matches nothing.
-	uniqueIDs = 1 << 32
+	uniqueIDOffset = 1 << 32
 
 	memoryMajor, diskMajor = 0, 8
 )
@@ -45,7 +45,7 @@ type Table struct {
 	lastID    int
 	lastGroup int
 	lastMinor uint32
-	lists     int
+	listCount int
 	faults    map[string][]error
 	log       []string
 }
@@ -72,7 +72,7 @@ func (t *Table) newFilesystem(major uint32, kind, source, backing string) *files
 func (t *Table) NewTree(on *beneath.Dir) (mnt.Record, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := t.enter("newtree", on.Path()); err != nil {
+	if err := t.beginOp("newtree", on.Path()); err != nil {
 		return mnt.Record{}, err
 	}
 	m := t.mountNew(on.Path(), memoryMajor, "tmpfs", "node-mounts", treeFlags)
@@ -86,7 +86,7 @@ func (t *Table) NewTree(on *beneath.Dir) (mnt.Record, error) {
 func (t *Table) Publish(tree, volume *beneath.Dir) (mnt.Record, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := t.enter("publish", tree.Path()+" on "+volume.Path()); err != nil {
+	if err := t.beginOp("publish", tree.Path()+" on "+volume.Path()); err != nil {
 		return mnt.Record{}, err
 	}
 	c := t.cloneTree(t.node.resolve(tree.Path()))
@@ -102,17 +102,17 @@ func (t *Table) Unmount(dir *beneath.Dir, rel string, lazy bool) error {
 	point := path.Join(dir.Path(), rel)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := beneath.Check(rel); err != nil {
+	if err := beneath.ValidatePath(rel); err != nil {
 		return fmt.Errorf("umount %s: %w", dir.Path(), err)
 	}
 	op := "unmount"
 	if lazy {
 		op = "detach"
 	}
-	if err := t.enter(op, point); err != nil {
+	if err := t.beginOp(op, point); err != nil {
 		return err
 	}
-	return t.failed(t.unmount(point, lazy))
+	return t.logFailure(t.unmount(point, lazy))
 }
 
 func (t *Table) unmount(point string, lazy bool) error {
@@ -127,32 +127,32 @@ func (t *Table) unmount(point string, lazy bool) error {
 	return nil
 }
 
-// At implements mnt.Table. It answers for what stands at the path of dir now.
+// Stat implements mnt.Table. It answers for what stands at the path of dir now.
 // The inode is the one of the real directory that shows there: a grant has its
 // source's.
-func (t *Table) At(dir *beneath.Dir) (mnt.Place, error) {
+func (t *Table) Stat(dir *beneath.Dir) (mnt.DirInfo, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := t.fault("at"); err != nil {
-		return mnt.Place{}, fmt.Errorf("statx %s: %w", dir.Path(), err)
+	if err := t.nextFault("at"); err != nil {
+		return mnt.DirInfo{}, fmt.Errorf("statx %s: %w", dir.Path(), err)
 	}
 	m, in := t.node.resolve(dir.Path())
-	p := mnt.Place{Dev: m.fs.dev, Root: m.root, ID: m.uniqueID(), MountRoot: in == m.root, Inode: m.inode}
+	p := mnt.DirInfo{Dev: m.fs.dev, Root: m.root, ID: m.uniqueID(), MountRoot: in == m.root, Inode: m.inode}
 	if p.MountRoot {
 		return p, nil
 	}
 	var err error
 	if p.Inode, err = m.fs.inode(in); err != nil {
-		return mnt.Place{}, fmt.Errorf("statx %s: %w", dir.Path(), err)
+		return mnt.DirInfo{}, fmt.Errorf("statx %s: %w", dir.Path(), err)
 	}
 	return p, nil
 }
 
-// InMemory implements mnt.Table.
-func (t *Table) InMemory(dir *beneath.Dir) (bool, error) {
+// IsTmpfs implements mnt.Table.
+func (t *Table) IsTmpfs(dir *beneath.Dir) (bool, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := t.fault("inmemory"); err != nil {
+	if err := t.nextFault("inmemory"); err != nil {
 		return false, fmt.Errorf("fstatfs %s: %w", dir.Path(), err)
 	}
 	m, _ := t.node.resolve(dir.Path())
@@ -164,7 +164,7 @@ func (t *Table) InMemory(dir *beneath.Dir) (bool, error) {
 func (t *Table) Probe(dir *beneath.Dir) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := t.fault("probe"); err != nil {
+	if err := t.nextFault("probe"); err != nil {
 		return fmt.Errorf("probe %s: %w", dir.Path(), err)
 	}
 	return nil
@@ -174,7 +174,7 @@ func (t *Table) Probe(dir *beneath.Dir) error {
 func (t *Table) Children(dir *beneath.Dir) ([]mnt.Mount, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if err := t.fault("children"); err != nil {
+	if err := t.nextFault("children"); err != nil {
 		return nil, fmt.Errorf("listmount %s: %w", dir.Path(), err)
 	}
 	on, _ := t.node.resolve(dir.Path())
@@ -192,18 +192,18 @@ func (t *Table) Children(dir *beneath.Dir) ([]mnt.Mount, error) {
 func (t *Table) List() ([]mnt.Mount, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.lists++
-	if err := t.fault("list"); err != nil {
+	t.listCount++
+	if err := t.nextFault("list"); err != nil {
 		return nil, fmt.Errorf("reading mountinfo: %w", err)
 	}
 	return t.node.list(), nil
 }
 
-// Lists is how often the whole table has been read through List.
-func (t *Table) Lists() int {
+// ListCount is how often the whole table has been read through List.
+func (t *Table) ListCount() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.lists
+	return t.listCount
 }
 
 // Mounts is the node's mount table, like List, but it neither counts nor fails.
@@ -243,13 +243,13 @@ func (t *Table) MakePrivate(point string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.mountAt(t.node, point)
-	t.leave(m)
+	t.leavePeerGroup(m)
 	m.master = nil
 }
 
-// Umount takes the topmost mount off point as somebody else on the node would
+// ExternalUnmount takes the topmost mount off point as somebody else on the node would
 // (kubelet, an administrator): it is not logged and does not meet a fault.
-func (t *Table) Umount(point string, lazy bool) error {
+func (t *Table) ExternalUnmount(point string, lazy bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.unmount(point, lazy)
@@ -294,7 +294,7 @@ func (t *Table) FailNext(op string, err error) {
 	t.faults[op] = append(t.faults[op], err)
 }
 
-func (t *Table) fault(op string) error {
+func (t *Table) nextFault(op string) error {
 	queue := t.faults[op]
 	if len(queue) == 0 {
 		return nil
@@ -312,21 +312,21 @@ func (t *Table) Log() []string {
 	return slices.Clone(t.log)
 }
 
-// enter logs an operation that changes the table and gives the fault that was
+// beginOp logs an operation that changes the table and gives the fault that was
 // ordered for it.
-func (t *Table) enter(op, what string) error {
+func (t *Table) beginOp(op, what string) error {
 	t.log = append(t.log, op+" "+what)
 	if op == "detach" {
 		op = "unmount"
 	}
-	if err := t.fault(op); err != nil {
-		return t.failed(fmt.Errorf("%s %s: %w", op, what, err))
+	if err := t.nextFault(op); err != nil {
+		return t.logFailure(fmt.Errorf("%s %s: %w", op, what, err))
 	}
 	return nil
 }
 
-// failed adds why to the line of the log that enter wrote.
-func (t *Table) failed(err error) error {
+// logFailure adds why to the line of the log that enter wrote.
+func (t *Table) logFailure(err error) error {
 	if err != nil {
 		reason := err.Error()
 		for _, known := range []error{mnt.ErrBusy, mnt.ErrNotMounted, beneath.ErrMounted} {
@@ -342,7 +342,7 @@ func (t *Table) failed(err error) error {
 	return err
 }
 
-func (m *mount) uniqueID() uint64 { return uniqueIDs + uint64(m.id) }
+func (m *mount) uniqueID() uint64 { return uniqueIDOffset + uint64(m.id) }
 
 func (m *mount) record(flags mnt.Flags) mnt.Record {
 	return mnt.Record{Dev: m.fs.dev, Root: m.root, Inode: m.inode, Flags: flags, ID: m.uniqueID()}

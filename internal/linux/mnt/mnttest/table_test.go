@@ -10,7 +10,7 @@ import (
 )
 
 func TestTheTableInMemoryConforms(t *testing.T) {
-	mnttest.Conform(t, func(t *testing.T) mnttest.Bench { return newBench(t) })
+	mnttest.RunConformance(t, func(t *testing.T) mnttest.Fixture { return newBench(t) })
 }
 
 type bench struct {

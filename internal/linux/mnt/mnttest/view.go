@@ -22,9 +22,9 @@ func (t *Table) Container(volume string) *View {
 	return t.container(volume, t.makeSlave)
 }
 
-// Isolated starts a container with what is at volume now and nothing that is
+// IsolatedContainer starts a container with what is at volume now and nothing that is
 // mounted there later (no mountPropagation).
-func (t *Table) Isolated(volume string) *View {
+func (t *Table) IsolatedContainer(volume string) *View {
 	return t.container(volume, t.makePrivate)
 }
 
@@ -46,9 +46,9 @@ func (t *Table) newView(m *mount, root string, propagation func(*mount)) *View {
 	return &View{t: t, ns: ns}
 }
 
-// Pin is a process in the container that has made a private copy of all it
+// UnsharePrivate is a process in the container that has made a private copy of all it
 // sees, as any user can in a user namespace: no unmount on the node reaches it.
-func (v *View) Pin() *View {
+func (v *View) UnsharePrivate() *View {
 	v.t.mu.Lock()
 	defer v.t.mu.Unlock()
 	volume := v.ns.root.childAt(MountPath)
@@ -76,7 +76,7 @@ func (v *View) Stop() {
 	v.t.mu.Lock()
 	defer v.t.mu.Unlock()
 	for _, m := range v.ns.root.tree() {
-		v.t.leave(m)
+		v.t.leavePeerGroup(m)
 		m.ns, m.master, m.holds = nil, nil, 0
 		v.t.forget(m)
 	}

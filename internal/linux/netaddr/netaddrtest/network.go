@@ -12,36 +12,36 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// Network makes a network namespace, until the test ends, in which one interface has a
+// NewNamespace makes a network namespace, until the test ends, in which one interface has a
 // name and an IPv4 address. It returns the folder in /proc of somebody in it. It needs
 // root.
-func Network(t testing.TB, name string, address netip.Addr) (proc string) {
+func NewNamespace(t testing.TB, name string, address netip.Addr) (proc string) {
 	t.Helper()
-	made, end := make(chan error, 1), make(chan struct{})
+	ready, stop := make(chan error, 1), make(chan struct{})
 	go func() {
-		made <- thread.Own(func() error { // the namespace ends with the thread
+		ready <- thread.RunDisposable(func() error { // the namespace ends with the thread
 			if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 				return fmt.Errorf("make a network: %w", err)
 			}
 			proc = fmt.Sprintf("/proc/self/task/%d", unix.Gettid())
-			if err := setUp(name, address); err != nil {
+			if err := configureLoopback(name, address); err != nil {
 				return err
 			}
-			made <- nil
-			<-end
+			ready <- nil
+			<-stop
 			return nil
 		})
 	}()
-	t.Cleanup(func() { close(end) })
-	if err := <-made; err != nil {
+	t.Cleanup(func() { close(stop) })
+	if err := <-ready; err != nil {
 		t.Fatal(err)
 	}
 	return proc
 }
 
-// Loopback takes the loopback interface of the thread's network up, or down: what is sent
+// SetLoopback takes the loopback interface of the thread's network up, or down: what is sent
 // then gets no answer.
-func Loopback(up bool) error {
+func SetLoopback(up bool) error {
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err
@@ -58,9 +58,9 @@ func Loopback(up bool) error {
 	return unix.IoctlIfreq(s, unix.SIOCSIFFLAGS, lo)
 }
 
-// setUp names the loopback interface and gives it the address: kernels have no other
+// configureLoopback names the loopback interface and gives it the address: kernels have no other
 // kind of interface for certain.
-func setUp(name string, address netip.Addr) error {
+func configureLoopback(name string, address netip.Addr) error {
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err

@@ -18,23 +18,23 @@ import (
 // resource versions, conflicts, uids. Its watched copy is always up to date
 // unless Hide makes it stale.
 type API struct {
-	mu        sync.Mutex
-	pods      map[string]plan.Pod
-	hidden    map[string]bool
-	behind    map[string]plan.Pod
-	down      error
-	version   int
-	answers   int
-	queue     map[string]bool
-	enqueued  chan struct{}
-	meanwhile func(uid string)
+	mu          sync.Mutex
+	pods        map[string]plan.Pod
+	hidden      map[string]bool
+	cached      map[string]plan.Pod
+	err         error
+	version     int
+	writes      int
+	queue       map[string]bool
+	enqueued    chan struct{}
+	beforeWrite func(uid string)
 }
 
 var _ agent.API = (*API)(nil)
 
 // NewAPI makes an API without Pods.
 func NewAPI() *API {
-	return &API{pods: map[string]plan.Pod{}, hidden: map[string]bool{}, behind: map[string]plan.Pod{}, queue: map[string]bool{}, enqueued: make(chan struct{})}
+	return &API{pods: map[string]plan.Pod{}, hidden: map[string]bool{}, cached: map[string]plan.Pod{}, queue: map[string]bool{}, enqueued: make(chan struct{})}
 }
 
 // Put creates or changes a Pod.
@@ -44,15 +44,15 @@ func (a *API) Put(p plan.Pod) {
 	a.version++
 	p.ResourceVersion = strconv.Itoa(a.version)
 	a.pods[p.UID] = p
-	delete(a.behind, p.UID)
+	delete(a.cached, p.UID)
 }
 
-// Change edits a Pod.
-func (a *API) Change(uid string, edit func(p *plan.Pod)) {
+// Update edits a Pod.
+func (a *API) Update(uid string, edit func(p *plan.Pod)) {
 	a.mu.Lock()
 	p := a.pods[uid]
 	a.mu.Unlock()
-	p.Uses = slices.Clone(p.Uses) // readers keep the copy they were given
+	p.VolumeMounts = slices.Clone(p.VolumeMounts) // readers keep the copy they were given
 	edit(&p)
 	a.Put(p)
 }
@@ -64,42 +64,42 @@ func (a *API) Delete(uid string) {
 	delete(a.pods, uid)
 }
 
-// Hide makes the watched copy lack a Pod that exists, as after a stale list.
-func (a *API) Hide(uid string, hide bool) {
+// HideFromCache makes the watched copy lack a Pod that exists, as after a stale list.
+func (a *API) HideFromCache(uid string, hide bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.hidden[uid] = hide
 }
 
-// Behind has the watched copy of a Pod be this one, as when the watch is late, until
+// SetCached has the watched copy of a Pod be this one, as when the watch is late, until
 // the Pod is written the next time.
-func (a *API) Behind(p plan.Pod) {
+func (a *API) SetCached(p plan.Pod) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.behind[p.UID] = p
+	a.cached[p.UID] = p
 }
 
-// Down makes every request fail with err, nil ends that.
-func (a *API) Down(err error) {
+// SetError makes every request fail with err, nil ends that.
+func (a *API) SetError(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.down = err
+	a.err = err
 }
 
-// Meanwhile has f called once, with the Pod's uid, when the next answer arrives
+// BeforeNextWrite has f called once, with the Pod's uid, when the next answer arrives
 // and before it is looked at: what f changes comes between the agent's reading
 // and its writing.
-func (a *API) Meanwhile(f func(uid string)) {
+func (a *API) BeforeNextWrite(f func(uid string)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.meanwhile = f
+	a.beforeWrite = f
 }
 
-// Answers is how many answers have been written.
-func (a *API) Answers() int {
+// StatusWrites is how many answers have been written.
+func (a *API) StatusWrites() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return a.answers
+	return a.writes
 }
 
 // Status is the Pod's answer as a reader sees it, nil when it has none.
@@ -123,48 +123,48 @@ func (a *API) Pod(uid string) (plan.Pod, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	p, ok := a.pods[uid]
-	if late, is := a.behind[uid]; is {
+	if late, is := a.cached[uid]; is {
 		p = late
 	}
 	return p, ok && !a.hidden[uid]
 }
 
-// Confirm implements agent.API.
-func (a *API) Confirm(_ context.Context, ref plan.Ref) (plan.Pod, bool, error) {
+// LivePod implements agent.API.
+func (a *API) LivePod(_ context.Context, ref plan.Ref) (plan.Pod, bool, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.down != nil {
-		return plan.Pod{}, false, a.down
+	if a.err != nil {
+		return plan.Pod{}, false, a.err
 	}
 	p, ok := a.pods[ref.UID]
 	return p, ok, nil
 }
 
-// Answer implements agent.API.
-func (a *API) Answer(_ context.Context, pod plan.Pod, ready *string) error {
+// WriteStatus implements agent.API.
+func (a *API) WriteStatus(_ context.Context, pod plan.Pod, ready *string) error {
 	a.mu.Lock()
-	meanwhile := a.meanwhile
-	a.meanwhile = nil
+	hook := a.beforeWrite
+	a.beforeWrite = nil
 	a.mu.Unlock()
-	if meanwhile != nil {
-		meanwhile(pod.UID)
+	if hook != nil {
+		hook(pod.UID)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.down != nil {
-		return a.down
+	if a.err != nil {
+		return a.err
 	}
 	p, ok := a.pods[pod.UID]
 	switch {
 	case !ok:
-		return agent.ErrGone
+		return agent.ErrPodNotFound
 	case p.ResourceVersion != pod.ResourceVersion:
 		return agent.ErrConflict
 	}
 	a.version++
 	p.ResourceVersion, p.Ready = strconv.Itoa(a.version), ready
 	a.pods[pod.UID] = p
-	a.answers++
+	a.writes++
 	return nil
 }
 
@@ -184,8 +184,8 @@ func (a *API) Enqueued() <-chan struct{} {
 	return a.enqueued
 }
 
-// Queued tells whether a pass was asked for since the last call.
-func (a *API) Queued(uid string) bool {
+// TakeQueued tells whether a pass was asked for since the last call.
+func (a *API) TakeQueued(uid string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	was := a.queue[uid]

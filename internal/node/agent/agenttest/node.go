@@ -40,14 +40,14 @@ type Node struct {
 	Table *mnt.Kernel
 	Agent *agent.Agent
 	// Clock and Bound may be changed before Restart.
-	Clock  clock.Clock
-	BootID string
-	Policy plan.Policy
-	Bound  time.Duration
+	Clock          clock.Clock
+	BootID         string
+	Policy         plan.Policy
+	StorageTimeout time.Duration
 	// Processes looks through /proc, and Mounter is Table, unless they are
 	// replaced before Restart.
-	Processes agent.Processes
-	Mounter   mnt.Table
+	Processes  agent.Processes
+	AgentTable mnt.Table
 	// NFS and those that follow are the agent's from the next Restart on.
 	NFS delivery.NFS
 	// HostMounts is the table of a node that does not have this one.
@@ -81,10 +81,10 @@ func NewNodeWith(t testing.TB, o simnode.Options) *Node {
 	}
 	n := &Node{
 		Node: sim, T: t, API: NewAPI(), Table: &mnt.Kernel{}, Clock: clock.RealClock{},
-		BootID: "boot-1", Policy: agent.DefaultPolicy(NodeName), Bound: 5 * time.Second,
+		BootID: "boot-1", Policy: agent.DefaultPolicy(NodeName), StorageTimeout: 5 * time.Second,
 		Processes: enrolled{procs.New("/proc"), sim}, salt: fmt.Sprintf("-%08x", rand.Uint32()),
 	}
-	n.Mounter = n.Table
+	n.AgentTable = n.Table
 	t.Cleanup(func() {
 		n.StopAgent()
 		if err := sim.Close(); err != nil {
@@ -112,9 +112,9 @@ func (n *Node) Restart() {
 	ctx, cancel := context.WithCancel(context.Background())
 	n.Metrics, n.Budget = telemetry.NewRecorder("test", "test"), &deadline.Budget{}
 	a, err := agent.New(ctx, agent.Config{
-		Claim:  agent.Claim{Path: n.Claim, Owner: beneath.Owner{UID: 1000, GID: 100}, Bound: n.Bound},
+		Claim:  agent.Claim{Path: n.Claim, Owner: beneath.Owner{UID: 1000, GID: 100}, Timeout: n.StorageTimeout},
 		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, BootID: n.BootID,
-		Table: n.Mounter, Processes: n.Processes, API: n.API, Budget: n.Budget, NFS: n.NFS, HostMounts: n.HostMounts, Secrets: n.Secrets, Checkouts: n.Checkouts,
+		Table: n.AgentTable, Processes: n.Processes, API: n.API, Budget: n.Budget, NFS: n.NFS, HostMounts: n.HostMounts, Secrets: n.Secrets, Checkouts: n.Checkouts,
 		Supervisor: n.Supervisor, Runners: n.Runners, Events: n.Events, CloneTimeout: 5 * time.Minute,
 		Metrics: n.Metrics, Clock: n.Clock, Log: slog.New(slog.NewTextHandler(logWriter{n.T}, &slog.HandlerOptions{Level: slog.LevelDebug})),
 	})
@@ -140,8 +140,8 @@ func (w logWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Pass makes one pass over the Pod and fails the test on an error.
-func (n *Node) Pass(uid string) time.Duration {
+// Reconcile makes one pass over the Pod and fails the test on an error.
+func (n *Node) Reconcile(uid string) time.Duration {
 	n.T.Helper()
 	after, err := n.Agent.Reconcile(n.T.Context(), uid)
 	if err != nil {
@@ -163,8 +163,8 @@ func (n *Node) NewPod(name string) *Pod {
 	uid := name + n.salt
 	n.API.Put(plan.Pod{
 		UID: uid, Namespace: "sandboxes", Name: name, Node: NodeName, HostUsers: true,
-		Volume: &plan.Volume{Memory: true},
-		Uses:   []plan.Use{{Container: "runtime", Path: simnode.DefaultMountPath, HostToContainer: true}},
+		Volume:       &plan.Volume{Memory: true},
+		VolumeMounts: []plan.VolumeMount{{Container: "runtime", Path: simnode.DefaultMountPath, HostToContainer: true}},
 	})
 	return &Pod{Pod: n.Node.NewPod(uid), N: n}
 }
@@ -188,7 +188,7 @@ func (p *Pod) Start(o simnode.ContainerOptions) *simnode.Container {
 		p.N.T.Fatal(err)
 	}
 	p.Ctr = c
-	p.N.API.Change(p.UID, func(api *plan.Pod) { api.Uses[0].ID = c.ID() })
+	p.N.API.Update(p.UID, func(api *plan.Pod) { api.VolumeMounts[0].ContainerID = c.ID() })
 	return c
 }
 
@@ -205,25 +205,25 @@ func (p *Pod) Grant(mounts ...grant.Mount) {
 
 // Annotate sets the grant annotation to any text, or removes it.
 func (p *Pod) Annotate(text *string) {
-	p.N.API.Change(p.UID, func(api *plan.Pod) { api.Grant, api.Ready = text, nil })
+	p.N.API.Update(p.UID, func(api *plan.Pod) { api.Grant, api.Ready = text, nil })
 }
 
 // Status is the Pod's answer.
 func (p *Pod) Status() *grant.Status { return p.N.API.Status(p.N.T, p.UID) }
 
-// Pass makes one pass over the Pod.
-func (p *Pod) Pass() time.Duration { p.N.T.Helper(); return p.N.Pass(p.UID) }
+// Reconcile makes one pass over the Pod.
+func (p *Pod) Reconcile() time.Duration { p.N.T.Helper(); return p.N.Reconcile(p.UID) }
 
-// Told makes passes when somebody asks for them, and at no other time, until the Pod
+// AwaitEnqueuedStatus makes passes when somebody asks for them, and at no other time, until the Pod
 // has an answer that does: what it says was noticed, and not come upon.
-func (p *Pod) Told(does func(st *grant.Status) bool) *grant.Status {
+func (p *Pod) AwaitEnqueuedStatus(matches func(st *grant.Status) bool) *grant.Status {
 	n := p.N
 	n.T.Helper()
 	for late := time.After(time.Minute); ; {
 		enqueued := n.API.Enqueued()
-		if n.API.Queued(p.UID) {
-			p.Pass()
-			if st := p.Status(); st != nil && does(st) {
+		if n.API.TakeQueued(p.UID) {
+			p.Reconcile()
+			if st := p.Status(); st != nil && matches(st) {
 				return st
 			}
 			continue
@@ -236,19 +236,19 @@ func (p *Pod) Told(does func(st *grant.Status) bool) *grant.Status {
 	}
 }
 
-// Answered makes passes, when the API and the passes ask for them, until the Pod has
+// AwaitStatus makes passes, when the API and the passes ask for them, until the Pod has
 // an answer that does.
-func (p *Pod) Answered(does func(st *grant.Status) bool) *grant.Status {
+func (p *Pod) AwaitStatus(matches func(st *grant.Status) bool) *grant.Status {
 	n := p.N
 	n.T.Helper()
 	late := time.After(time.Minute)
 	for {
 		enqueued := n.API.Enqueued()
-		after := p.Pass()
-		if st := p.Status(); st != nil && does(st) {
+		after := p.Reconcile()
+		if st := p.Status(); st != nil && matches(st) {
 			return st
 		}
-		if n.API.Queued(p.UID) {
+		if n.API.TakeQueued(p.UID) {
 			continue
 		}
 		if after == 0 {
@@ -276,22 +276,22 @@ func (p *Pod) StartNamed(name string, o simnode.ContainerOptions) *simnode.Conta
 	if at == "" {
 		at = simnode.DefaultMountPath
 	}
-	p.N.API.Change(p.UID, func(api *plan.Pod) {
-		api.Uses = append(api.Uses, plan.Use{Container: name, ID: c.ID(), Path: at, HostToContainer: true})
+	p.N.API.Update(p.UID, func(api *plan.Pod) {
+		api.VolumeMounts = append(api.VolumeMounts, plan.VolumeMount{Container: name, ContainerID: c.ID(), Path: at, HostToContainer: true})
 	})
 	return c
 }
 
-// MustAnswer makes a pass and holds the answer against what is wanted: the
+// MustReport makes a pass and holds the answer against what is wanted: the
 // state, what is mounted, and the codes by target.
-func (p *Pod) MustAnswer(state grant.State, mounted []string, failed map[string]grant.Code) *grant.Status {
+func (p *Pod) MustReport(state grant.State, mounted []string, failed map[string]grant.Code) *grant.Status {
 	p.N.T.Helper()
-	p.Pass()
-	return p.MustHave(state, mounted, failed)
+	p.Reconcile()
+	return p.MustHaveStatus(state, mounted, failed)
 }
 
-// MustHave holds the answer that the Pod has against what is wanted.
-func (p *Pod) MustHave(state grant.State, mounted []string, failed map[string]grant.Code) *grant.Status {
+// MustHaveStatus holds the answer that the Pod has against what is wanted.
+func (p *Pod) MustHaveStatus(state grant.State, mounted []string, failed map[string]grant.Code) *grant.Status {
 	t := p.N.T
 	t.Helper()
 	st := p.Status()
@@ -304,8 +304,8 @@ func (p *Pod) MustHave(state grant.State, mounted []string, failed map[string]gr
 	return st
 }
 
-// Home makes a folder on the claim with an owner and files.
-func (n *Node) Home(rel string, mode os.FileMode, files ...string) string {
+// MakeClaimDir makes a folder on the claim with an owner and files.
+func (n *Node) MakeClaimDir(rel string, mode os.FileMode, files ...string) string {
 	n.T.Helper()
 	dir := filepath.Join(n.Claim, rel)
 	err := os.MkdirAll(dir, 0o755)
@@ -318,8 +318,8 @@ func (n *Node) Home(rel string, mode os.FileMode, files ...string) string {
 	return dir
 }
 
-// Left are the mounts below the node's own folders that are not the node's.
-func (n *Node) Left() []string {
+// RemainingMounts are the mounts below the node's own folders that are not the node's.
+func (n *Node) RemainingMounts() []string {
 	n.T.Helper()
 	mounts, err := n.Table.List()
 	if err != nil {

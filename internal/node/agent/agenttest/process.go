@@ -24,9 +24,9 @@ type Process struct {
 	// State says how it ended, once it has.
 	State *os.ProcessState
 
-	t        testing.TB
-	log      output
-	patience time.Duration
+	t       testing.TB
+	log     output
+	timeout time.Duration
 }
 
 // Flags are those of an agent of the node that is called name in the API.
@@ -39,10 +39,10 @@ func Flags(n *simnode.Node, name, namespace, kubeconfig string) []string {
 
 // StartProcess starts the agent that cmd runs; it dies with the test's program at
 // the latest. patience is how long its methods wait for it.
-func StartProcess(t testing.TB, cmd *exec.Cmd, patience time.Duration) *Process {
+func StartProcess(t testing.TB, cmd *exec.Cmd, timeout time.Duration) *Process {
 	t.Helper()
 	done, started := make(chan struct{}), make(chan error)
-	p := &Process{Done: done, t: t, patience: patience}
+	p := &Process{Done: done, t: t, timeout: timeout}
 	cmd.Stderr = &p.log
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
@@ -92,16 +92,16 @@ func (p *Process) Kill() {
 func (p *Process) Stop() int {
 	p.t.Helper()
 	p.signal(unix.SIGTERM)
-	p.WaitEnded()
+	p.WaitExited()
 	return p.State.ExitCode()
 }
 
-// WaitEnded waits until it has ended.
-func (p *Process) WaitEnded() {
+// WaitExited waits until it has ended.
+func (p *Process) WaitExited() {
 	p.t.Helper()
 	select {
 	case <-p.Done:
-	case <-time.After(p.patience):
+	case <-time.After(p.timeout):
 		p.t.Fatal("the agent does not end")
 	}
 }
@@ -125,16 +125,16 @@ func (p *Process) Killed() bool {
 
 // Log is what it has written to standard error so far.
 func (p *Process) Log() string {
-	log, _ := p.log.now()
+	log, _ := p.log.snapshot()
 	return log
 }
 
-// Says waits until its log has the text.
-func (p *Process) Says(text string) {
+// WaitForLog waits until its log has the text.
+func (p *Process) WaitForLog(text string) {
 	p.t.Helper()
-	end := time.After(p.patience)
+	end := time.After(p.timeout)
 	for {
-		log, changed := p.log.now()
+		log, changed := p.log.snapshot()
 		if strings.Contains(log, text) {
 			return
 		}
@@ -168,7 +168,7 @@ func (o *output) Write(p []byte) (int, error) {
 	return o.text.Write(p)
 }
 
-func (o *output) now() (string, <-chan struct{}) {
+func (o *output) snapshot() (string, <-chan struct{}) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.changed == nil {

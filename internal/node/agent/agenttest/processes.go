@@ -14,26 +14,26 @@ type enrolled struct {
 	node *simnode.Node
 }
 
-// Of is Finder.Of.
-func (e enrolled) Of(podUID string) ([]procs.Process, error) {
+// List is Finder.Of.
+func (e enrolled) List(podUID string) ([]procs.Process, error) {
 	if err := e.node.Enroll(); err != nil {
 		return nil, err
 	}
-	return e.Finder.Of(podUID)
+	return e.Finder.List(podUID)
 }
 
-// Has is Finder.Has.
-func (e enrolled) Has(podUID string) (bool, error) {
+// HasProcesses is Finder.Has.
+func (e enrolled) HasProcesses(podUID string) (bool, error) {
 	if err := e.node.Enroll(); err != nil {
 		return false, err
 	}
-	return e.Finder.Has(podUID)
+	return e.Finder.HasProcesses(podUID)
 }
 
-// WaitEnded is Finder.WaitEnded.
-func (e enrolled) WaitEnded(ctx context.Context, podUID string) error {
+// WaitPodExit is Finder.WaitEnded.
+func (e enrolled) WaitPodExit(ctx context.Context, podUID string) error {
 	if err := e.node.Enroll(); err != nil {
 		return err
 	}
-	return e.Finder.WaitEnded(ctx, podUID)
+	return e.Finder.WaitPodExit(ctx, podUID)
 }

@@ -9,15 +9,15 @@ import (
 
 // Secrets are those of a test's API. The zero value has none.
 type Secrets struct {
-	mu  sync.Mutex
-	has map[string]secret.Stored
+	mu     sync.Mutex
+	stored map[string]secret.Object
 }
 
 // Secret implements [secret.Source].
-func (s *Secrets) Secret(_ context.Context, namespace, name string) (secret.Stored, error) {
+func (s *Secrets) Secret(_ context.Context, namespace, name string) (secret.Object, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	got, ok := s.has[namespace+"/"+name]
+	got, ok := s.stored[namespace+"/"+name]
 	if !ok {
 		return got, secret.ErrNotFound
 	}
@@ -26,24 +26,24 @@ func (s *Secrets) Secret(_ context.Context, namespace, name string) (secret.Stor
 
 // Put writes a Secret that a Pod owns.
 func (s *Secrets) Put(p *Pod, name string, data map[string][]byte) {
-	s.Set(p, name, secret.Stored{Owners: []secret.Owner{{APIVersion: "v1", Kind: "Pod", UID: p.UID}}, Data: secret.NewData(data)})
+	s.Set(p, name, secret.Object{Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: p.UID}}, Data: secret.NewData(data)})
 }
 
 // Set writes a Secret beside a Pod, whoever owns it.
-func (s *Secrets) Set(p *Pod, name string, is secret.Stored) {
+func (s *Secrets) Set(p *Pod, name string, is secret.Object) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.has == nil {
-		s.has = map[string]secret.Stored{}
+	if s.stored == nil {
+		s.stored = map[string]secret.Object{}
 	}
-	s.has[namespaceOf(p)+"/"+name] = is
+	s.stored[namespaceOf(p)+"/"+name] = is
 }
 
-// Drop deletes a Secret beside a Pod.
-func (s *Secrets) Drop(p *Pod, name string) {
+// Delete deletes a Secret beside a Pod.
+func (s *Secrets) Delete(p *Pod, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.has, namespaceOf(p)+"/"+name)
+	delete(s.stored, namespaceOf(p)+"/"+name)
 }
 
 func namespaceOf(p *Pod) string {

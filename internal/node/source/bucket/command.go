@@ -16,8 +16,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Place is where a program will run.
-type Place struct {
+// ProcessConfig is where a program will run.
+type ProcessConfig struct {
 	// Cache is a folder of its own that it may write to, "" for none.
 	Cache string
 	// CredentialsURL and Token are for its session.
@@ -46,8 +46,8 @@ const (
 	caPath = "/proc/self/fd/4"
 )
 
-// asked is what a grant and its Secret come to.
-type asked struct {
+// mountOptions is what a grant and its Secret come to.
+type mountOptions struct {
 	bucket, prefix   string // prefix: "" or ending in "/"
 	region, endpoint string // region: "" lets the program detect it; endpoint: "" for that of AWS
 	pathStyle        bool
@@ -57,19 +57,19 @@ type asked struct {
 // Command makes the command for a grant and the session of its Secret. Errors:
 // *secret.RefusedError where the Secret is wrong, *SourceError where the source is,
 // others where the node is in want of something.
-func (s Settings) Command(m plan.Mount, session awscreds.Session, at Place) (Command, error) {
-	a, err := s.asked(m, session)
+func (s Settings) Command(m plan.Mount, session awscreds.Session, proc ProcessConfig) (Command, error) {
+	a, err := s.mountOptions(m, session)
 	if err != nil {
 		return Command{}, err
 	}
-	c := Command{Args: []string{filepath.Base(s.Program)}, Env: s.environment(a, at)}
+	c := Command{Args: []string{filepath.Base(s.Program)}, Env: s.environment(a, proc)}
 	if s.MountS3 {
-		c.Args = append(c.Args, s.mountS3(a, at)...)
+		c.Args = append(c.Args, s.mountS3Args(a, proc)...)
 	} else {
-		c.Args = append(c.Args, s.builtIn(a, at)...)
+		c.Args = append(c.Args, s.builtInArgs(a, proc)...)
 	}
 	if len(s.CA) > 0 {
-		f, err := delivery.Sealed("buckets-ca", s.CA)
+		f, err := delivery.SealedFile("buckets-ca", s.CA)
 		if err != nil {
 			return Command{}, fmt.Errorf("pass on the certificates for buckets: %w", err)
 		}
@@ -78,29 +78,29 @@ func (s Settings) Command(m plan.Mount, session awscreds.Session, at Place) (Com
 	return c, nil
 }
 
-func (s Settings) asked(m plan.Mount, session awscreds.Session) (asked, error) {
+func (s Settings) mountOptions(m plan.Mount, session awscreds.Session) (mountOptions, error) {
 	if m.Kind() != grant.KindCloudStorage {
-		return asked{}, &SourceError{fmt.Sprintf("the kind %q is no bucket", m.Kind())}
+		return mountOptions{}, &SourceError{fmt.Sprintf("the kind %q is no bucket", m.Kind())}
 	}
-	a := asked{readOnly: m.ReadOnly()}
+	a := mountOptions{readOnly: m.ReadOnly()}
 	a.bucket, a.prefix, _ = strings.Cut(m.Source(), "/")
 	if a.prefix != "" {
 		a.prefix += "/"
 	}
 	// One byte is for the shortest name of a file.
 	if len(a.prefix) >= maxKey {
-		return asked{}, &SourceError{fmt.Sprintf("the source's prefix is longer than a key of S3 can be, %d bytes: use a shorter one", maxKey)}
+		return mountOptions{}, &SourceError{fmt.Sprintf("the source's prefix is longer than a key of S3 can be, %d bytes: use a shorter one", maxKey)}
 	}
 	e, err := s.endpoint(m, session)
 	if err != nil {
-		return asked{}, err
+		return mountOptions{}, err
 	}
 	a.region = cmp.Or(session.Region, s.Region)
 	if e.host != "" {
 		a.endpoint = e.String()
 		_, err := netip.ParseAddr(e.host)
 		// Before an address nothing can stand.
-		a.pathStyle = err == nil || s.PathStyle && !e.amazon()
+		a.pathStyle = err == nil || s.PathStyle && !e.isAWS()
 	}
 	return a, nil
 }
@@ -134,10 +134,10 @@ func refuse(format string, args ...any) error {
 
 // environment is all that a program finds. What it lacks, the SDKs look for in files,
 // and in the metadata service of the node.
-func (s Settings) environment(a asked, at Place) []string {
+func (s Settings) environment(a mountOptions, proc ProcessConfig) []string {
 	env := []string{
-		"AWS_CONTAINER_CREDENTIALS_FULL_URI=" + at.CredentialsURL,
-		"AWS_CONTAINER_AUTHORIZATION_TOKEN=" + at.Token,
+		"AWS_CONTAINER_CREDENTIALS_FULL_URI=" + proc.CredentialsURL,
+		"AWS_CONTAINER_AUTHORIZATION_TOKEN=" + proc.Token,
 		"AWS_EC2_METADATA_DISABLED=true",
 		"AWS_CONFIG_FILE=/dev/null",
 		"AWS_SHARED_CREDENTIALS_FILE=/dev/null",
@@ -164,7 +164,7 @@ func (s Settings) environment(a asked, at Place) []string {
 // A value is written after "=", for it may begin with a dash. No program is told of a read-only
 // grant: the mount itself is read-only.
 
-func (s Settings) builtIn(a asked, at Place) []string {
+func (s Settings) builtInArgs(a mountOptions, proc ProcessConfig) []string {
 	args := []string{"--fuse-fd=3", "--bucket=" + a.bucket}
 	if a.prefix != "" {
 		args = append(args, "--prefix="+a.prefix)
@@ -179,8 +179,8 @@ func (s Settings) builtIn(a asked, at Place) []string {
 		args = append(args, "--path-style")
 	}
 	args = append(args, "--uid="+strconv.Itoa(s.Owner.UID), "--gid="+strconv.Itoa(s.Owner.GID))
-	if at.Cache != "" {
-		args = append(args, "--cache-dir="+at.Cache)
+	if proc.Cache != "" {
+		args = append(args, "--cache-dir="+proc.Cache)
 		if s.CacheSize > 0 {
 			args = append(args, "--cache-size="+strconv.FormatInt(s.CacheSize, 10))
 		}
@@ -191,7 +191,7 @@ func (s Settings) builtIn(a asked, at Place) []string {
 	return args
 }
 
-func (s Settings) mountS3(a asked, at Place) []string {
+func (s Settings) mountS3Args(a mountOptions, proc ProcessConfig) []string {
 	args := []string{a.bucket, "/dev/fd/3", "--foreground", "--allow-other"}
 	if a.region != "" {
 		args = append(args, "--region="+a.region)
@@ -209,8 +209,8 @@ func (s Settings) mountS3(a asked, at Place) []string {
 		args = append(args, "--allow-delete", "--allow-overwrite")
 	}
 	args = append(args, "--uid="+strconv.Itoa(s.Owner.UID), "--gid="+strconv.Itoa(s.Owner.GID))
-	if at.Cache != "" {
-		args = append(args, "--cache="+at.Cache)
+	if proc.Cache != "" {
+		args = append(args, "--cache="+proc.Cache)
 		if s.CacheSize > 0 {
 			args = append(args, "--max-cache-size="+strconv.FormatInt(s.CacheSize/mebibyte, 10))
 		}

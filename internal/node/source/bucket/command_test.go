@@ -35,7 +35,7 @@ func mount(t *testing.T, kind grant.Kind, source string, mode grant.Mode) plan.M
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := plan.Build(grant.Set{Mounts: []grant.Mount{m}}, plan.Policy{Serves: map[grant.Kind]bool{kind: true}, Credentials: true})
+	p := plan.Build(grant.Set{Mounts: []grant.Mount{m}}, plan.Policy{EnabledKinds: map[grant.Kind]bool{kind: true}, Credentials: true})
 	if len(p.Mounts) != 1 {
 		t.Fatalf("%+v", p)
 	}
@@ -64,8 +64,8 @@ func session(t *testing.T, more ...string) awscreds.Session {
 	return s
 }
 
-func place() bucket.Place {
-	return bucket.Place{Cache: "/cache/one", CredentialsURL: "http://127.0.0.1:4567/credentials", Token: "the-token"}
+func place() bucket.ProcessConfig {
+	return bucket.ProcessConfig{Cache: "/cache/one", CredentialsURL: "http://127.0.0.1:4567/credentials", Token: "the-token"}
 }
 
 func certificate(t *testing.T) []byte {
@@ -99,12 +99,12 @@ func TestEachProgramIsGivenWhatItUnderstands(t *testing.T) {
 		source   string
 		mode     grant.Mode
 		session  awscreds.Session
-		at       bucket.Place
+		at       bucket.ProcessConfig
 		want     string
 	}{
 		"the least": {
 			base(nil), "photos", grant.ReadWrite, session(t),
-			bucket.Place{},
+			bucket.ProcessConfig{},
 			"node-mounts-s3 --fuse-fd=3 --bucket=photos --region=eu-west-1 --uid=1000 --gid=100",
 		},
 		"everything": {
@@ -114,27 +114,27 @@ func TestEachProgramIsGivenWhatItUnderstands(t *testing.T) {
 		},
 		"the Secret's region and endpoint come first": {
 			base(all), "photos", grant.ReadWrite, session(t, "region", "us-west-2", "endpoint-url", "https://S3.Example.com"),
-			bucket.Place{},
+			bucket.ProcessConfig{},
 			"node-mounts-s3 --fuse-fd=3 --bucket=photos --region=us-west-2 --endpoint-url=https://s3.example.com --path-style --uid=1000 --gid=100",
 		},
 		"AWS needs no path style": {
 			base(all), "photos", grant.ReadWrite, session(t, "endpoint-url", "https://s3.eu-west-1.amazonaws.com"),
-			bucket.Place{},
+			bucket.ProcessConfig{},
 			"node-mounts-s3 --fuse-fd=3 --bucket=photos --region=eu-west-1 --endpoint-url=https://s3.eu-west-1.amazonaws.com --uid=1000 --gid=100",
 		},
 		"an address needs it always": {
 			base(nil), "photos", grant.ReadWrite, session(t, "endpoint-url", "https://[2001:db8::7]:9000"),
-			bucket.Place{},
+			bucket.ProcessConfig{},
 			"node-mounts-s3 --fuse-fd=3 --bucket=photos --region=eu-west-1 --endpoint-url=https://[2001:db8::7]:9000 --path-style --uid=1000 --gid=100",
 		},
 		"a server that knows no regions": {
 			base(func(s *bucket.Settings) { s.Region = "" }), "photos", grant.ReadWrite, session(t, "endpoint-url", "https://s3.example.com/storage/v1"),
-			bucket.Place{},
+			bucket.ProcessConfig{},
 			"node-mounts-s3 --fuse-fd=3 --bucket=photos --endpoint-url=https://s3.example.com/storage/v1 --uid=1000 --gid=100",
 		},
 		"mount-s3, the least": {
 			mountS3(nil), "photos", grant.ReadWrite, session(t),
-			bucket.Place{},
+			bucket.ProcessConfig{},
 			"mount-s3 photos /dev/fd/3 --foreground --allow-other --region=eu-west-1 --allow-delete --allow-overwrite --uid=1000 --gid=100",
 		},
 		"mount-s3, everything": {
@@ -143,7 +143,7 @@ func TestEachProgramIsGivenWhatItUnderstands(t *testing.T) {
 				" --force-path-style --uid=1000 --gid=100 --cache=/cache/one --max-cache-size=3072 --memory-target=768",
 		},
 	} {
-		if err := c.settings.Check(); err != nil {
+		if err := c.settings.Validate(); err != nil {
 			t.Errorf("%s: %v", what, err)
 		}
 		got, err := c.settings.Command(mount(t, grant.KindCloudStorage, c.source, c.mode), c.session, c.at)
@@ -241,17 +241,17 @@ func TestABucketIsWhatIsBeforeTheFirstSlash(t *testing.T) {
 		for _, mountS3 := range []bool{false, true} {
 			s := settings()
 			s.MountS3 = mountS3
-			got, err := s.Command(m, session(t), bucket.Place{})
+			got, err := s.Command(m, session(t), bucket.ProcessConfig{})
 			if err != nil {
 				t.Errorf("%q: %v", source, err)
 				continue
 			}
-			name, at := "--bucket="+want[0], 2
+			name, proc := "--bucket="+want[0], 2
 			if mountS3 {
-				name, at = want[0], 1
+				name, proc = want[0], 1
 			}
-			if got.Args[at] != name {
-				t.Errorf("%q: the bucket is %q", source, got.Args[at])
+			if got.Args[proc] != name {
+				t.Errorf("%q: the bucket is %q", source, got.Args[proc])
 			}
 			i := slices.IndexFunc(got.Args, func(a string) bool { return strings.HasPrefix(a, "--prefix") })
 			if want[1] == "" && i >= 0 || want[1] != "" && (i < 0 || got.Args[i] != "--prefix="+want[1]) {
@@ -350,13 +350,13 @@ func TestSettingsThatCannotWorkAreToldToWhoMadeThem(t *testing.T) {
 	} {
 		s := settings()
 		change(&s)
-		if err := s.Check(); err == nil || strings.Contains(err.Error(), canary) {
+		if err := s.Validate(); err == nil || strings.Contains(err.Error(), canary) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
 	s := settings()
 	s.MountS3, s.Memory, s.CA, s.EndpointURL = true, 683<<20, ca, "http://10.0.0.7:9000"
-	if err := s.Check(); err != nil {
+	if err := s.Validate(); err != nil {
 		t.Error(err)
 	}
 }
@@ -364,11 +364,11 @@ func TestSettingsThatCannotWorkAreToldToWhoMadeThem(t *testing.T) {
 func TestAProgramComesBackForItsSessionEveryMinute(t *testing.T) {
 	s := settings()
 	// That for Go asks 5 minutes before the end, mount-s3's runtime 10 seconds.
-	if got := s.Lifetime() - 5*time.Minute; got != time.Minute {
+	if got := s.CredentialLifetime() - 5*time.Minute; got != time.Minute {
 		t.Errorf("after %s", got)
 	}
 	s.MountS3 = true
-	if got := s.Lifetime() - 10*time.Second; got != time.Minute {
+	if got := s.CredentialLifetime() - 10*time.Second; got != time.Minute {
 		t.Errorf("mount-s3 after %s", got)
 	}
 }

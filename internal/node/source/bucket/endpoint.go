@@ -10,9 +10,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/netaddr"
 )
 
-// Endpoints are the rules for the endpoint that a Secret names. Those of the zero
+// EndpointPolicy are the rules for the endpoint that a Secret names. Those of the zero
 // value are the strictest.
-type Endpoints struct {
+type EndpointPolicy struct {
 	// Insecure lets them be http:// too.
 	Insecure bool
 	// Allow are hosts, as "host" or "host:port", that may be named whatever Deny and
@@ -42,8 +42,8 @@ func (e endpoint) String() string {
 	return e.scheme + "://" + host + e.path
 }
 
-// amazon tells whether it is one of AWS, where SDKs know how buckets are addressed.
-func (e endpoint) amazon() bool {
+// isAWS tells whether it is one of AWS, where SDKs know how buckets are addressed.
+func (e endpoint) isAWS() bool {
 	return slices.ContainsFunc([]string{"amazonaws.com", "amazonaws.com.cn", "api.aws"}, func(domain string) bool {
 		return strings.HasSuffix(e.host, "."+domain)
 	})
@@ -76,14 +76,14 @@ func parseEndpoint(text string) (e endpoint, problem string) {
 			return e, "has a port that is not a number from 1 to 65535"
 		}
 	}
-	if !plainHost(e.host) {
+	if !isCanonicalHost(e.host) {
 		return e, "does not name a host: use a DNS name, an IPv4 address, or an IPv6 address in brackets"
 	}
 	for segment := range strings.SplitSeq(strings.Trim(u.EscapedPath(), "/"), "/") {
 		if segment == "" && strings.Trim(u.Path, "/") == "" {
 			break
 		}
-		if segment == "" || segment == "." || segment == ".." || !within(segment, "-._~") {
+		if segment == "" || segment == "." || segment == ".." || !isAlnumOr(segment, "-._~") {
 			return e, "has a path that is not plain: use letters, digits, '.', '_', '~' and '-'"
 		}
 		e.path += "/" + segment
@@ -91,16 +91,16 @@ func parseEndpoint(text string) (e endpoint, problem string) {
 	return e, ""
 }
 
-func within(text, others string) bool {
+func isAlnumOr(text, others string) bool {
 	return !strings.ContainsFunc(text, func(r rune) bool {
 		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune(others, r)
 	})
 }
 
-// plainHost tells whether it is an address as everybody writes it, or a name. What
+// isCanonicalHost tells whether it is an address as everybody writes it, or a name. What
 // ends in a number is an address to some readers ("127.1", "0x7f000001") and a name
 // to others: it is neither here.
-func plainHost(host string) bool {
+func isCanonicalHost(host string) bool {
 	if a, err := netip.ParseAddr(host); err == nil {
 		return a.Zone() == ""
 	}
@@ -109,7 +109,7 @@ func plainHost(host string) bool {
 	}
 	labels := strings.Split(host, ".")
 	for _, label := range labels {
-		if label == "" || len(label) > 63 || !within(label, "-_") || label[0] == '-' || label[len(label)-1] == '-' {
+		if label == "" || len(label) > 63 || !isAlnumOr(label, "-_") || label[0] == '-' || label[len(label)-1] == '-' {
 			return false
 		}
 	}
@@ -118,7 +118,7 @@ func plainHost(host string) bool {
 }
 
 // check says what speaks against the endpoint of a Secret, "" for nothing.
-func (r Endpoints) check(e endpoint) (problem string) {
+func (r EndpointPolicy) check(e endpoint) (problem string) {
 	if e.scheme != "https" && !r.Insecure {
 		return "is not https, and this node allows nothing else: write an https:// URL, or set nodeMountGateway.s3.insecure=true"
 	}
@@ -133,19 +133,19 @@ func (r Endpoints) check(e endpoint) (problem string) {
 	}
 	const problemAddress = "names an address or a host that buckets are not read from on this node (loopback, link-local, metadata, the API server, or one the administrator denies): use another endpoint, or ask for it to be allowed"
 	if a, err := netip.ParseAddr(e.host); err == nil {
-		if netaddr.Special(a) != netaddr.Usual || netaddr.Within(r.Deny, a) {
+		if netaddr.Classify(a) != netaddr.Ordinary || netaddr.Within(r.Deny, a) {
 			return problemAddress
 		}
 		return ""
 	}
-	if reserved(e.host) {
+	if isReservedHost(e.host) {
 		return problemAddress
 	}
 	return ""
 }
 
-// reserved are names that lead where no bucket is, in every cluster and cloud.
-func reserved(host string) bool {
+// isReservedHost are names that lead where no bucket is, in every cluster and cloud.
+func isReservedHost(host string) bool {
 	if slices.Contains([]string{
 		"localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback",
 		"metadata", "metadata.google.internal", "metadata.goog", "instance-data", "instance-data.ec2.internal",

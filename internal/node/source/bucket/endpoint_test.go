@@ -81,7 +81,7 @@ func TestASecretCannotTurnTheProgramOnTheNode(t *testing.T) {
 
 func TestTheAdministratorMayAllowWhatIsRefused(t *testing.T) {
 	s := settings()
-	s.Endpoints = bucket.Endpoints{
+	s.Endpoints = bucket.EndpointPolicy{
 		Insecure: true, Allow: []string{"127.0.0.1:9000", "minio.localhost", "::1", "[fd00:ec2::254]:443"},
 		Deny: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")},
 	}

@@ -25,7 +25,7 @@ type Runner struct {
 var _ delivery.Runner = (*Runner)(nil)
 
 // Prepare implements delivery.Runner.
-func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credential, at delivery.Place, tell func(error)) (*delivery.Run, error) {
+func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credential, proc delivery.RunEnvironment, report func(error)) (*delivery.ProcessSpec, error) {
 	if c.Ref.Name == "" {
 		return nil, &delivery.ProcessError{Code: grant.CodeSecretRefused, Reason: "a bucket needs a Secret with the session for it: name one in the grant"}
 	}
@@ -33,21 +33,21 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	if err != nil {
 		return nil, err
 	}
-	url, err := r.Credentials.URL(ctx, at.Instance)
+	url, err := r.Credentials.URL(ctx, proc.Instance)
 	if err != nil {
 		return nil, err
 	}
 	token := credentials.NewToken()
-	command, err := r.Settings.Command(m, session, Place{Cache: at.Cache, CredentialsURL: url, Token: token})
-	if wrong, ok := errors.AsType[*SourceError](err); ok {
-		return nil, &delivery.ProcessError{Code: grant.CodeInvalidSource, Reason: wrong.Reason}
+	command, err := r.Settings.Command(m, session, ProcessConfig{Cache: proc.CacheDir, CredentialsURL: url, Token: token})
+	if sourceErr, ok := errors.AsType[*SourceError](err); ok {
+		return nil, &delivery.ProcessError{Code: grant.CodeInvalidSource, Reason: sourceErr.Reason}
 	}
 	if err != nil {
 		return nil, err
 	}
-	return &delivery.Run{
-		Name: "s3", Program: r.Settings.Program, Args: command.Args, Env: command.Env, Files: command.Files, Memory: r.Settings.Memory,
-		Note: []byte(token), End: r.Credentials.Open(token, c.Ref, parse, tell),
+	return &delivery.ProcessSpec{
+		Name: "s3", Executable: r.Settings.Program, Args: command.Args, Env: command.Env, Files: command.Files, MemoryLimit: r.Settings.Memory,
+		ResumeData: []byte(token), Cleanup: r.Credentials.Open(token, c.Ref, parse, report),
 	}, nil
 }
 
@@ -56,43 +56,43 @@ func parse(data secret.Data, name string) (credentials.Credential, error) {
 }
 
 // Resume implements delivery.Runner. The note is the token.
-func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.Place, tell func(error)) (end func(), err error) {
+func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, proc delivery.RunEnvironment, report func(error)) (end func(), err error) {
 	if len(note) == 0 {
 		return nil, errors.New("the process has no token: it was started by another program")
 	}
-	if _, err := r.Credentials.URL(ctx, at.Instance); err != nil {
+	if _, err := r.Credentials.URL(ctx, proc.Instance); err != nil {
 		return nil, err
 	}
-	return r.Credentials.Open(string(note), ref, parse, tell), nil
+	return r.Credentials.Open(string(note), ref, parse, report), nil
 }
 
 // Exit statuses of the program, beside 0 and 1.
 const (
-	exitSource     = 3 // what is mounted is wrong
-	exitCredential = 4 // the credential was refused
-	exitNotStored  = 5 // it was told to end, and could not store what was written
+	exitSource       = 3 // what is mounted is wrong
+	exitCredential   = 4 // the credential was refused
+	exitUploadFailed = 5 // it was told to end, and could not store what was written
 )
 
-// refusedPause is how long a refused credential is left alone: one that is put right in its
+// refusedBackoff is how long a refused credential is left alone: one that is put right in its
 // Secret is noticed at once.
-const refusedPause = 30 * time.Second
+const refusedBackoff = 30 * time.Second
 
-// Ended implements delivery.Runner.
-func (*Runner) Ended(status int, words string) delivery.Ending {
-	why := &delivery.ProcessError{Code: grant.CodeMountFailed, Reason: words}
+// ExplainExit implements delivery.Runner.
+func (*Runner) ExplainExit(status int, stderr string) delivery.ExitResult {
+	procErr := &delivery.ProcessError{Code: grant.CodeMountFailed, Reason: stderr}
 	switch {
-	case words == "":
-		why.Reason = fmt.Sprintf("the filesystem's process ended with status %d", status)
+	case stderr == "":
+		procErr.Reason = fmt.Sprintf("the filesystem's process ended with status %d", status)
 	case status == exitSource:
-		why.Code = grant.CodeInvalidSource
+		procErr.Code = grant.CodeInvalidSource
 	case status == exitCredential:
-		why.Code, why.Pause = grant.CodeSecretRefused, refusedPause
+		procErr.Code, procErr.MinBackoff = grant.CodeSecretRefused, refusedBackoff
 	}
 	switch status {
 	case 0:
-		return delivery.Ending{Why: why}
-	case exitNotStored:
-		return delivery.Ending{Why: why, Unstored: words}
+		return delivery.ExitResult{Err: procErr}
+	case exitUploadFailed:
+		return delivery.ExitResult{Err: procErr, DataLoss: stderr}
 	}
-	return delivery.Ending{Why: why, Unstored: why.Reason + ": what it had not stored by then is lost"}
+	return delivery.ExitResult{Err: procErr, DataLoss: procErr.Reason + ": what it had not stored by then is lost"}
 }

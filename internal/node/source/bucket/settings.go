@@ -41,20 +41,20 @@ type Settings struct {
 	CacheSize, Memory int64
 
 	// Endpoints are the rules for what a Secret names.
-	Endpoints Endpoints
+	Endpoints EndpointPolicy
 }
 
 const (
 	mebibyte = 1 << 20
-	// leastTarget is the smallest that mount-s3 takes.
-	leastTarget = 512 * mebibyte
+	// minMemoryTarget is the smallest that mount-s3 takes.
+	minMemoryTarget = 512 * mebibyte
 	// mountS3Lifetime is 10 seconds, by which its runtime comes back early, and one
 	// minute.
 	mountS3Lifetime = 70 * time.Second
 )
 
-// Check says what is wrong with the settings, for whoever made them.
-func (s Settings) Check() error {
+// Validate says what is wrong with the settings, for whoever made them.
+func (s Settings) Validate() error {
 	switch {
 	case s.Program == "":
 		return errors.New("there is no program for buckets")
@@ -64,9 +64,9 @@ func (s Settings) Check() error {
 		return errors.New("the cache of buckets is smaller than 1 MiB")
 	case s.Memory < 0:
 		return errors.New("the memory of buckets is negative")
-	case s.MountS3 && s.Memory > 0 && s.memoryTarget() < leastTarget:
-		return fmt.Errorf("mount-s3 needs %d MiB of memory: give it more, or no limit", (leastTarget+leastTarget/3)/mebibyte+1)
-	case strings.HasPrefix(s.Region, "-") || len(s.Region) > 64 || !within(s.Region, "._-"):
+	case s.MountS3 && s.Memory > 0 && s.memoryTarget() < minMemoryTarget:
+		return fmt.Errorf("mount-s3 needs %d MiB of memory: give it more, or no limit", (minMemoryTarget+minMemoryTarget/3)/mebibyte+1)
+	case strings.HasPrefix(s.Region, "-") || len(s.Region) > 64 || !isAlnumOr(s.Region, "._-"):
 		return fmt.Errorf("the region %.80q is no name of one", s.Region)
 	}
 	if s.EndpointURL != "" {
@@ -110,9 +110,9 @@ func checkCA(text []byte) error {
 // what ends a process that takes more lies above.
 func (s Settings) memoryTarget() int64 { return s.Memory / 4 * 3 }
 
-// Lifetime is for how long credentials are to be served, so that the program comes
+// CredentialLifetime is for how long credentials are to be served, so that the program comes
 // back for new ones every minute.
-func (s Settings) Lifetime() time.Duration {
+func (s Settings) CredentialLifetime() time.Duration {
 	if s.MountS3 {
 		return mountS3Lifetime
 	}

@@ -31,10 +31,10 @@ func other(t *testing.T, serve http.HandlerFunc) (server *httptest.Server, trust
 // says answers every question with an error in the words that the path has.
 func says(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.Copy(io.Discard, r.Body)
-	words := strings.ReplaceAll(strings.Split(r.URL.Path, "/")[1], "_", " ")
+	stderr := strings.ReplaceAll(strings.Split(r.URL.Path, "/")[1], "_", " ")
 	packet := func(s string) string { return fmt.Sprintf("%04x%s", len(s)+4, s) }
 	w.Header().Set("Content-Type", "application/x-git-upload-pack-advertisement")
-	_, _ = io.WriteString(w, packet("# service=git-upload-pack\n")+"0000"+packet("ERR "+words+"\n"))
+	_, _ = io.WriteString(w, packet("# service=git-upload-pack\n")+"0000"+packet("ERR "+stderr+"\n"))
 }
 
 func TestWhatAServerOrAFileNameSaysFailsItsOwnGrantAndNothingElse(t *testing.T) {
@@ -45,25 +45,25 @@ func TestWhatAServerOrAFileNameSaysFailsItsOwnGrantAndNothingElse(t *testing.T) 
 	w.open([]*gitserver.HTTPS{server}, trusts)
 	var idle []string
 	for i := range 3 {
-		sha := repo.Files(fmt.Sprint("b", i), map[string]string{"f": noise(64 << 10)})
-		idle = append(idle, w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Use: fmt.Sprint(i)}).Path)
+		sha := repo.CommitFiles(fmt.Sprint("b", i), map[string]string{"f": noise(64 << 10)})
+		idle = append(idle, w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)}).Path)
 		w.store.Release(fmt.Sprint(i))
 	}
-	for _, words := range []string{
+	for _, stderr := range []string{
 		"no space left on device", "out of diskspace", "disk quota exceeded", "authentication failed", "permission denied", "file too large",
 		"could not resolve host", "out of memory", "fsck error", "host key verification failed",
 	} {
-		t.Run(words, func(t *testing.T) {
+		t.Run(stderr, func(t *testing.T) {
 			w := w.in(t)
-			w.fails(checkout.Request{URL: liar.URL + "/" + strings.ReplaceAll(words, " ", "_") + "/r", Revision: strings.Repeat("ab", 20)}, checkout.Failed)
+			w.fails(checkout.Request{URL: liar.URL + "/" + strings.ReplaceAll(stderr, " ", "_") + "/r", Revision: strings.Repeat("ab", 20)}, checkout.Failed)
 			// git says what it could not make by its name, and a line may begin in one.
-			for _, name := range []string{words, "x\nfatal: " + words} {
+			for _, name := range []string{stderr, "x\nfatal: " + stderr} {
 				sha := repo.Commit("evil", repo.RawTree(gitserver.Entry{Mode: "120000", Name: name, ID: repo.Blob(noise(5000))}))
 				_, err := w.get(checkout.Request{URL: server.URL(repo.Name), Revision: sha})
 				if class := checkout.ClassOf(err); class != checkout.Invalid && class != checkout.TooLarge {
 					t.Errorf("the name %q makes it %s: %v", name, class, err)
 				}
-				if !strings.Contains(err.Error(), words[:10]) {
+				if !strings.Contains(err.Error(), stderr[:10]) {
 					t.Errorf("the name is not in what git says: %v", err)
 				}
 			}
@@ -97,12 +97,12 @@ func guarded(w *world, asks func(r *http.Request) bool) http.HandlerFunc {
 func TestACredentialIsProvenByTheCommitAndNotByTheBranches(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "secret\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "secret\n"})
 	server, trusts := other(t, guarded(w, func(r *http.Request) bool { return strings.HasSuffix(r.URL.Path, "/git-upload-pack") }))
 	w.open(nil, trusts)
-	ask := checkout.Request{URL: server.URL + "/" + repo.Name, Revision: sha, Credential: &checkout.Credential{Token: canary}, Use: "a"}
+	ask := checkout.Request{URL: server.URL + "/" + repo.Name, Revision: sha, Credential: &checkout.Credential{Token: canary}, Consumer: "a"}
 	first := w.mustGet(ask)
-	ask.Use = "b"
+	ask.Consumer = "b"
 	for _, c := range []*checkout.Credential{nil, {Token: "garbage"}, {Token: "garbage", Username: "ada"}} {
 		ask.Credential = c
 		w.fails(ask, checkout.AuthRefused)
@@ -117,14 +117,14 @@ func TestACredentialIsProvenByTheCommitAndNotByTheBranches(t *testing.T) {
 func TestARepositoryThatHasBecomePublicOpensToAnyCredential(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	var public atomic.Bool
 	server, trusts := other(t, guarded(w, func(*http.Request) bool { return !public.Load() }))
 	w.open(nil, trusts)
-	ask := checkout.Request{URL: server.URL + "/" + repo.Name, Revision: sha, Credential: &checkout.Credential{Token: canary}, Use: "a"}
+	ask := checkout.Request{URL: server.URL + "/" + repo.Name, Revision: sha, Credential: &checkout.Credential{Token: canary}, Consumer: "a"}
 	w.mustGet(ask)
 	public.Store(true)
-	ask.Credential, ask.Use = &checkout.Credential{Token: "garbage"}, "b"
+	ask.Credential, ask.Consumer = &checkout.Credential{Token: "garbage"}, "b"
 	second := w.mustGet(ask)
 	if got := content(t, second, "README"); got != "hello\n" {
 		t.Errorf("README holds %q", got)
@@ -132,24 +132,24 @@ func TestARepositoryThatHasBecomePublicOpensToAnyCredential(t *testing.T) {
 	w.nothingLeft()
 	// Nobody has looked at that credential.
 	public.Store(false)
-	ask.Use = "c"
+	ask.Consumer = "c"
 	w.fails(ask, checkout.AuthRefused)
 }
 
 func TestAProofCostsTheCommitAloneWhereTheServerKnowsFilters(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"f": noise(8 << 20)})
+	sha := repo.CommitFiles("main", map[string]string{"f": noise(8 << 20)})
 	repo.Git("config", "uploadpack.allowFilter", "true")
 	server := w.https(private(&gitserver.HTTPS{}))
 	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Bytes = 32 << 20 })
-	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Credential: &checkout.Credential{Token: canary}, Use: "a"}
+	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Credential: &checkout.Credential{Token: canary}, Consumer: "a"}
 	w.mustGet(ask)
-	sent := server.Sent()
-	ask.Credential, ask.Use = &checkout.Credential{Password: canary}, "b"
+	sent := server.BytesSent()
+	ask.Credential, ask.Consumer = &checkout.Credential{Password: canary}, "b"
 	ask.Credential.KnownHosts = []byte("another credential")
 	w.mustGet(ask)
-	if more := server.Sent() - sent; more > 64<<10 {
+	if more := server.BytesSent() - sent; more > 64<<10 {
 		t.Errorf("the proof cost %d bytes, the checkout %d", more, sent)
 	}
 }

@@ -18,7 +18,7 @@ import (
 const (
 	PhaseWaiting    = "waiting"
 	PhaseResolving  = "resolving"
-	PhaseProving    = "proving" // that a credential opens a checkout that is there
+	PhaseVerifying  = "proving" // that a credential opens a checkout that is there
 	PhaseFetching   = "fetching"
 	PhaseMeasuring  = "measuring"
 	PhaseWriting    = "writing"
@@ -27,20 +27,20 @@ const (
 
 // clone brings the revision into work/tree.
 func (j *job) clone(ctx context.Context) error {
-	ctx, stop := j.watch(ctx)
+	ctx, stop := j.monitorUsage(ctx)
 	defer stop()
 	if err := j.store.admit(ctx, j); err != nil {
 		return err
 	}
-	j.enter(PhaseFetching)
+	j.setPhase(PhaseFetching)
 	if err := j.fetch(ctx); err != nil {
 		return err
 	}
-	j.enter(PhaseMeasuring)
+	j.setPhase(PhaseMeasuring)
 	if err := j.measureTree(ctx); err != nil {
 		return err
 	}
-	j.enter(PhaseWriting)
+	j.setPhase(PhaseWriting)
 	return j.git(ctx, nil, "-C", "tree", "checkout", "--quiet", "--detach", "--force", "--no-recurse-submodules", j.revision, "--")
 }
 
@@ -49,9 +49,9 @@ func (j *job) clone(ctx context.Context) error {
 // and deeper, until the commit is among what came. options narrow what comes with the
 // commit.
 func (j *job) fetch(ctx context.Context, options ...string) error {
-	err := j.ask(ctx, func(url string) []string { return fetchArguments("--depth=1", options, url, j.revision) })
+	err := j.firstRequest(ctx, func(url string) []string { return fetchArguments("--depth=1", options, url, j.revision) })
 	refused, ok := errors.AsType[*Error](err)
-	if !ok || refused.Class != NotFound || !j.givesTipsAlone(refused) {
+	if !ok || refused.Class != NotFound || !j.servesTipsOnly(refused) {
 		return err
 	}
 	for _, depth := range []string{"--depth=50", "--depth=1000", "--unshallow"} {
@@ -70,15 +70,15 @@ func (j *job) fetch(ctx context.Context, options ...string) error {
 			break
 		}
 	}
-	return fail(NotFound, "the server gives no branch or tag that has this commit")
+	return newError(NotFound, "the server gives no branch or tag that has this commit")
 }
 
-// givesTipsAlone tells a server that refuses a commit by its id from one that does not
+// servesTipsOnly tells a server that refuses a commit by its id from one that does not
 // have it. Of the old protocol it is git here that says so, unless the server gives
 // hidden tips: then, over ssh, the server's refusal is the same as for a commit that is
 // nowhere (over https it looks further). JGit's, such as Gerrit's, refuses so in every
 // protocol.
-func (j *job) givesTipsAlone(refused *Error) bool {
+func (j *job) servesTipsOnly(refused *Error) bool {
 	return strings.Contains(refused.Detail, "unadvertised object") ||
 		strings.Contains(refused.Detail, refusedWant) ||
 		j.remote.transport == overSSH && strings.Contains(refused.Detail, "not our ref")
@@ -96,29 +96,29 @@ func fetchArguments(depth string, options []string, url string, wants ...string)
 	return append(arguments, wants...)
 }
 
-// prove has the server give this commit to this credential. That it names its branches
+// verifyCredential has the server give this commit to this credential. That it names its branches
 // to it proves nothing: some name them to anybody, and some give each branch to others.
 // A server that knows filters sends the commit alone, another one all of it again.
-func (j *job) prove(ctx context.Context) error {
-	ctx, stop := j.watch(ctx)
+func (j *job) verifyCredential(ctx context.Context) error {
+	ctx, stop := j.monitorUsage(ctx)
 	defer stop()
-	j.enter(PhaseProving)
+	j.setPhase(PhaseVerifying)
 	if err := j.fetch(ctx, "--filter=tree:0"); err != nil {
 		return err
 	}
 	if err := j.hasCommit(ctx); err != nil {
-		return cmp.Or(context.Cause(ctx), error(fail(NotFound, "the server does not give the commit to this credential")))
+		return cmp.Or(context.Cause(ctx), error(newError(NotFound, "the server does not give the commit to this credential")))
 	}
 	return nil
 }
 
-// ask is the first question to the server. Some redirect an address without ".git"
+// firstRequest is the first question to the server. Some redirect an address without ".git"
 // to the one with it, and a redirect is not followed: that one is tried here, on
 // the host that was checked.
-func (j *job) ask(ctx context.Context, arguments func(url string) []string) error {
+func (j *job) firstRequest(ctx context.Context, arguments func(url string) []string) error {
 	j.url = j.remote.url
-	err := j.askAnyAddress(ctx, arguments)
-	if ClassOf(err) != Refused || strings.HasSuffix(strings.TrimSuffix(j.url, "/"), ".git") {
+	err := j.tryAddresses(ctx, arguments)
+	if ClassOf(err) != AddressRefused || strings.HasSuffix(strings.TrimSuffix(j.url, "/"), ".git") {
 		return err
 	}
 	// For the questions after this one. The key of the checkout stays that of the
@@ -127,20 +127,20 @@ func (j *job) ask(ctx context.Context, arguments func(url string) []string) erro
 	return j.gitRemote(ctx, arguments(j.url)...)
 }
 
-// askAnyAddress asks at the first address that answers, and leaves it pinned. curl does
+// tryAddresses asks at the first address that answers, and leaves it pinned. curl does
 // so by itself, ssh is told one address.
-func (j *job) askAnyAddress(ctx context.Context, arguments func(url string) []string) error {
+func (j *job) tryAddresses(ctx context.Context, arguments func(url string) []string) error {
 	err := j.gitRemote(ctx, arguments(j.url)...)
 	if j.remote.transport != overSSH {
 		return err
 	}
 	for _, next := range j.addresses[1:] {
 		// A server that has asked for the key is the server.
-		if ClassOf(err) != Unreachable || j.used.Load() || ctx.Err() != nil {
+		if ClassOf(err) != Unreachable || j.credentialUsed.Load() || ctx.Err() != nil {
 			return err
 		}
 		if err := os.WriteFile(j.dir("ssh_config"), []byte(j.sshConfig(next)), 0o644); err != nil {
-			return storage("prepare the checkout", err)
+			return storageError("prepare the checkout", err)
 		}
 		err = j.gitRemote(ctx, arguments(j.url)...)
 	}
@@ -153,7 +153,7 @@ func (j *job) measureTree(ctx context.Context) error {
 	meter := treeMeter{limits: j.store.config.Limits}
 	fetched, err := measure(j.dir("work"))
 	if err != nil {
-		return storage("measure the checkout", err)
+		return storageError("measure the checkout", err)
 	}
 	meter.usage = fetched
 	// The first process of a pid namespace is not killed by SIGPIPE, and git goes on
@@ -161,16 +161,16 @@ func (j *job) measureTree(ctx context.Context) error {
 	ctx, meter.stop = context.WithCancel(ctx)
 	defer meter.stop()
 	err = j.git(ctx, &meter, "-C", "tree", "ls-tree", "-r", "-t", "-z", "--full-tree", "--format=%(objectsize)/%(path)", j.revision)
-	return cmp.Or(meter.refusal, err)
+	return cmp.Or(meter.err, err)
 }
 
 // treeMeter reads what `ls-tree -r -t` says of each file and folder: "size/path<NUL>".
 type treeMeter struct {
 	usage
 
-	limits  Limits
-	refusal error // why the tree is not written out
-	stop    context.CancelFunc
+	limits Limits
+	err    error // why the tree is not written out
+	stop   context.CancelFunc
 	// Of the entry that is being read: what has come of its size, and the lengths of its
 	// path with a slash before it, and of the last name in that.
 	size       int64
@@ -180,7 +180,7 @@ type treeMeter struct {
 func (t *treeMeter) Write(p []byte) (int, error) {
 	for _, b := range p {
 		if err := t.read(b); err != nil {
-			t.refusal = cmp.Or(t.refusal, err)
+			t.err = cmp.Or(t.err, err)
 			t.stop()
 			return 0, err
 		}
@@ -205,13 +205,13 @@ func (t *treeMeter) read(b byte) error {
 		t.size = 10*t.size + int64(b-'0')
 	}
 	if t.path > unix.PathMax || t.name > unix.NAME_MAX {
-		return fail(Invalid, "the repository has a path longer than 4095 bytes, or a name longer than 255, which Linux cannot have")
+		return newError(Invalid, "the repository has a path longer than 4095 bytes, or a name longer than 255, which Linux cannot have")
 	}
 	return nil
 }
 
-// weigh measures the clone, and says why it may not go on.
-func (j *job) weigh(ctx context.Context) error {
+// checkUsage measures the clone, and says why it may not go on.
+func (j *job) checkUsage(ctx context.Context) error {
 	used, err := measure(j.dir("work"))
 	if err != nil {
 		return nil //nolint:nilerr // a tree that changes while it is walked is measured again soon
@@ -223,8 +223,8 @@ func (j *job) weigh(ctx context.Context) error {
 	return j.store.admit(ctx, j)
 }
 
-// watch ends the clone when its folder grows past a limit.
-func (j *job) watch(ctx context.Context) (watched context.Context, stop func()) {
+// monitorUsage ends the clone when its folder grows past a limit.
+func (j *job) monitorUsage(ctx context.Context) (watched context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -237,12 +237,12 @@ func (j *job) watch(ctx context.Context) (watched context.Context, stop func()) 
 				return
 			case <-timer.C:
 			}
-			began := time.Now()
-			if err := panics.Guard(j.store.config.Log, func() error { return j.weigh(ctx) }); err != nil {
+			start := time.Now()
+			if err := panics.CatchAndLog(j.store.config.Log, func() error { return j.checkUsage(ctx) }); err != nil {
 				cancel(err)
 			}
 			// Looking costs a tenth of the time at most.
-			timer.Reset(max(200*time.Millisecond, 10*time.Since(began)))
+			timer.Reset(max(200*time.Millisecond, 10*time.Since(start)))
 		}
 	}()
 	return ctx, func() {

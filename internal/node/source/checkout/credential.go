@@ -52,25 +52,25 @@ const (
 	maxKey      = 64 << 10
 )
 
-// usable says why a credential cannot serve a transport.
-func (c *Credential) usable(t transport) error {
+// validate says why a credential cannot serve a transport.
+func (c *Credential) validate(t transport) error {
 	switch {
 	case t == overSSH && c == nil:
-		return fail(AuthRefused, "an ssh address needs a Secret with ssh-privatekey and known_hosts")
+		return newError(AuthRefused, "an ssh address needs a Secret with ssh-privatekey and known_hosts")
 	case c == nil:
 		return nil
 	case t == overSSH && (len(c.SSHKey) == 0 || len(c.KnownHosts) == 0):
-		return fail(AuthRefused, "the Secret has no ssh-privatekey or no known_hosts, which an ssh address needs")
+		return newError(AuthRefused, "the Secret has no ssh-privatekey or no known_hosts, which an ssh address needs")
 	case t == overHTTPS && c.password() == "":
-		return fail(AuthRefused, "the Secret has no token and no password, which an https address needs")
+		return newError(AuthRefused, "the Secret has no token and no password, which an https address needs")
 	case len(c.Username) > maxUsername || len(c.Token) > maxPassword || len(c.Password) > maxPassword ||
 		len(c.SSHKey) > maxKey || len(c.KnownHosts) > maxKey:
-		return fail(AuthRefused, fmt.Sprintf("a value of the Secret is too long: no server takes a username of more than %d bytes, a token or password of more than %d, an ssh-privatekey or known_hosts of more than %d",
+		return newError(AuthRefused, fmt.Sprintf("a value of the Secret is too long: no server takes a username of more than %d bytes, a token or password of more than %d, an ssh-privatekey or known_hosts of more than %d",
 			maxUsername, maxPassword, maxKey))
 	case t == overHTTPS && strings.Contains(c.username(), ":"):
-		return fail(AuthRefused, "the Secret's username has a colon, which https cannot send: remove it")
+		return newError(AuthRefused, "the Secret's username has a colon, which https cannot send: remove it")
 	case t == overHTTPS && strings.ContainsAny(c.username()+c.password(), "\n\r\x00"):
-		return fail(AuthRefused, "the Secret's username, token or password has a line break or a NUL: remove it")
+		return newError(AuthRefused, "the Secret's username, token or password has a line break or a NUL: remove it")
 	}
 	return nil
 }
@@ -79,9 +79,9 @@ func (c *Credential) usable(t transport) error {
 // The last word is for what git adds, which is what it wants to do.
 const credentialHelper = "!cat <&3; :"
 
-// answer is a pipe with what git reads there. So the credential is in no file, and in no
+// helperPipe is a pipe with what git reads there. So the credential is in no file, and in no
 // argument or environment of a process.
-func (c *Credential) answer() (*os.File, error) {
+func (c *Credential) helperPipe() (*os.File, error) {
 	read, write, err := os.Pipe()
 	if err != nil {
 		return nil, err

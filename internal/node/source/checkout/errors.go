@@ -28,8 +28,8 @@ const (
 	TooLarge Class = "too-large"
 	// DiskFull: the node has no room.
 	DiskFull Class = "disk-full"
-	// Refused: the address is one that this node does not fetch from.
-	Refused Class = "refused"
+	// AddressRefused: the address is one that this node does not fetch from.
+	AddressRefused Class = "refused"
 	// Invalid: the request, the credential's form or the repository's content cannot
 	// be used, now or later.
 	Invalid Class = "invalid"
@@ -46,9 +46,9 @@ type Error struct {
 	Message string
 	Detail  string // git's last words, redacted; may be empty
 	Err     error  // may be nil
-	// Node says that Detail and Err speak of the node, or of what else is on its
+	// Internal says that Detail and Err speak of the node, or of what else is on its
 	// network: they are for its log, and not for a tenant.
-	Node bool
+	Internal bool
 }
 
 func (e *Error) Error() string {
@@ -68,10 +68,10 @@ func ClassOf(err error) Class {
 	return Failed
 }
 
-func fail(class Class, message string) *Error { return &Error{Class: class, Message: message} }
+func newError(class Class, message string) *Error { return &Error{Class: class, Message: message} }
 
-// storage classifies an error of the store's own work on disk.
-func storage(operation string, err error) error {
+// storageError classifies an error of the store's own work on disk.
+func storageError(operation string, err error) error {
 	if err == nil {
 		return nil
 	}
@@ -82,26 +82,26 @@ func storage(operation string, err error) error {
 	if errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
 		return &Error{Class: DiskFull, Message: messageDiskFull, Err: err}
 	}
-	return &Error{Class: Failed, Message: "the node could not " + operation, Detail: err.Error(), Err: err, Node: true}
+	return &Error{Class: Failed, Message: "the node could not " + operation, Detail: err.Error(), Err: err, Internal: true}
 }
 
 const (
 	messageDiskFull = "the node has no disk space left for the checkout"
 	// A port that is closed, a server that is not git's and a certificate that nobody
 	// signed are one to a tenant, who could tell by them what is on the node's network.
-	messageAway = "no git server could be reached at this address, or its certificate is not trusted: check the address; the agent's log says what happened"
+	messageUnreachable = "no git server could be reached at this address, or its certificate is not trusted: check the address; the agent's log says what happened"
 )
 
-// symptom is a sentence of git, ssh, curl or a server that gives its cause away.
-type symptom struct {
+// errorPattern is a sentence of git, ssh, curl or a server that gives its cause away.
+type errorPattern struct {
 	text    string // lower case
 	class   Class
 	message string
 }
 
-// symptoms are asked in this order: the first that matches counts, so what is
+// errorPatterns are asked in this order: the first that matches counts, so what is
 // certain comes before what can be a consequence of something else.
-func symptoms() []symptom {
+func errorPatterns() []errorPattern {
 	const (
 		noCommit   = "the server does not have this commit"
 		noRepo     = "the server has no such repository, or shows it to nobody without a credential"
@@ -111,7 +111,7 @@ func symptoms() []symptom {
 		hostKey    = "the server's host key is not in the known_hosts of the Secret"
 		content    = "the repository has content that git refuses"
 	)
-	return []symptom{
+	return []errorPattern{
 		{"file too large", TooLarge, ""},
 		{"out of memory", TooLarge, "the repository needs more memory than this node allows"},
 		{"fsck error", Invalid, content},
@@ -134,19 +134,19 @@ func symptoms() []symptom {
 		{"returned error: 407", Unreachable, "the proxy refuses the connection"},
 		{"response 407", Unreachable, "the proxy refuses the connection"},
 		{"returned error: 404", NotFound, noRepo},
-		{"returned error: 30", Refused, redirected},
+		{"returned error: 30", AddressRefused, redirected},
 		{"not a git repository", NotFound, noRepo},
 		{"not appear to be a git repository", NotFound, noRepo},
 		{"not valid: is this a git repository", NotFound, noRepo},
 		{"not found", NotFound, noRepo},
-		{"unable to access", Unreachable, messageAway},
-		{"early eof", Unreachable, messageAway},
-		{"hung up", Unreachable, messageAway},
-		{"rpc failed", Unreachable, messageAway},
-		{"protocol error", Unreachable, messageAway},
-		{"unexpected disconnect", Unreachable, messageAway},
+		{"unable to access", Unreachable, messageUnreachable},
+		{"early eof", Unreachable, messageUnreachable},
+		{"hung up", Unreachable, messageUnreachable},
+		{"rpc failed", Unreachable, messageUnreachable},
+		{"protocol error", Unreachable, messageUnreachable},
+		{"unexpected disconnect", Unreachable, messageUnreachable},
 		// ssh ends so, whatever it said before.
-		{"could not read from remote repository", Unreachable, messageAway},
+		{"could not read from remote repository", Unreachable, messageUnreachable},
 		{"reference is not a tree", Invalid, messageNoCommit},
 		{"unable to read tree", Invalid, messageNoCommit},
 		{"to a non-commit", Invalid, messageNoCommit},
@@ -164,10 +164,10 @@ const messageNoCommit = "the revision does not name a commit"
 // that git spoke to no server: then what looks like a server's words is the name of a
 // file.
 func classify(output string, local bool, secrets []string, err error) *Error {
-	own, theirs := speakers(output)
+	own, theirs := splitOutput(output)
 	e := &Error{Class: Failed, Message: "git failed", Err: err}
 	wanted := ""
-	for _, s := range symptoms() {
+	for _, s := range errorPatterns() {
 		if local && s.class != TooLarge && s.class != Invalid {
 			continue
 		}
@@ -176,15 +176,15 @@ func classify(output string, local bool, secrets []string, err error) *Error {
 			break
 		}
 	}
-	e.Detail = lastWords(redact(output, secrets), wanted)
-	e.Node = e.Class == Unreachable
+	e.Detail = detailLine(redact(output, secrets), wanted)
+	e.Internal = e.Class == Unreachable
 	return e
 }
 
-// speakers tells the lines of git apart from those that it repeats after a server,
+// splitOutput tells the lines of git apart from those that it repeats after a server,
 // both in lower case. What a server says by ssh, or the name of a file with a line
 // break, still passes for git's.
-func speakers(output string) (own, theirs string) {
+func splitOutput(output string) (own, theirs string) {
 	for line := range strings.Lines(strings.ToLower(output)) {
 		switch {
 		case strings.HasPrefix(line, "remote:"):
@@ -197,21 +197,21 @@ func speakers(output string) (own, theirs string) {
 	return own, theirs
 }
 
-// saysFull tells whether git speaks of a full disk. A server may have said so of its
+// mentionsDiskFull tells whether git speaks of a full disk. A server may have said so of its
 // own, and a file may be called so: only the disk itself tells whether it is true.
-func saysFull(output string) bool {
+func mentionsDiskFull(output string) bool {
 	lower := strings.ToLower(output)
-	return slices.ContainsFunc([]string{"no space left on device", "out of diskspace", "disk quota exceeded"}, func(words string) bool {
-		return strings.Contains(lower, words)
+	return slices.ContainsFunc([]string{"no space left on device", "out of diskspace", "disk quota exceeded"}, func(stderr string) bool {
+		return strings.Contains(lower, stderr)
 	})
 }
 
 // A server's words reach an annotation; they are cut and lose what is not text.
 const maxDetail = 200
 
-// lastWords is the line of git's output that says most: the one with the symptom,
+// detailLine is the line of git's output that says most: the one with the symptom,
 // else the last.
-func lastWords(output, wanted string) string {
+func detailLine(output, wanted string) string {
 	var last string
 	for line := range strings.FieldsFuncSeq(output, func(r rune) bool { return r == '\n' || r == '\r' }) {
 		line = strings.TrimSpace(strings.Map(printable, line))

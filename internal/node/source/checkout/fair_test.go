@@ -71,7 +71,7 @@ func greedy(t *testing.T, hosts int, server *gitserver.HTTPS) (w *world, repo *g
 		go func() {
 			_, _ = w.store.Get(ctx, checkout.Request{
 				URL:      fmt.Sprintf("https://stalls%d.example.com:%d/r%d", i%hosts, bad.address.Port(), i),
-				Revision: strings.Repeat("ab", 20), Use: fmt.Sprint("greedy/", i), Pod: "greedy",
+				Revision: strings.Repeat("ab", 20), Consumer: fmt.Sprint("greedy/", i), Pod: "greedy",
 			})
 		}()
 	}
@@ -98,8 +98,8 @@ func TestAPodThatAsksForMuchLeavesRoomForTheOthers(t *testing.T) {
 			server := &gitserver.HTTPS{}
 			w, repo := greedy(t, hosts, server)
 			for i := range 3 {
-				sha := repo.Files(fmt.Sprint("b", i), map[string]string{"README": fmt.Sprint(i)})
-				w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Use: fmt.Sprint("modest/", i), Pod: "modest"})
+				sha := repo.CommitFiles(fmt.Sprint("b", i), map[string]string{"README": fmt.Sprint(i)})
+				w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint("modest/", i), Pod: "modest"})
 			}
 			w.undisturbed()
 		})
@@ -111,8 +111,8 @@ func TestAPodThatAsksForMuchLeavesRoomForTheOthers(t *testing.T) {
 func TestARepositoryThatAPodWaitsForInVainIsFetchedForAnother(t *testing.T) {
 	server := &gitserver.HTTPS{}
 	w, repo := greedy(t, dozen, server)
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
-	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Use: "greedy/too", Pod: "greedy"}
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
+	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: "greedy/too", Pod: "greedy"}
 	first := make(chan error, 1)
 	go func() {
 		_, err := w.store.Get(t.Context(), ask)
@@ -124,7 +124,7 @@ func TestARepositoryThatAPodWaitsForInVainIsFetchedForAnother(t *testing.T) {
 			t.Errorf("it is %s", p.Phase)
 		}
 	}
-	ask.Use, ask.Pod = "modest/target", "modest"
+	ask.Consumer, ask.Pod = "modest/target", "modest"
 	w.mustGet(ask)
 	if err := <-first; err != nil {
 		t.Error(err)
@@ -136,18 +136,18 @@ func TestARepositoryThatAPodWaitsForInVainIsFetchedForAnother(t *testing.T) {
 func TestAWrongCredentialThatWaitsKeepsNobodyFromTheRepository(t *testing.T) {
 	server := private(&gitserver.HTTPS{})
 	w, repo := greedy(t, dozen, server)
-	sha := repo.Files("main", map[string]string{"README": "secret\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "secret\n"})
 	ctx, stop := context.WithCancel(t.Context())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		_, _ = w.store.Get(ctx, checkout.Request{
-			URL: server.URL(repo.Name), Revision: sha, Use: "greedy/too", Pod: "greedy", Credential: &checkout.Credential{Token: "guess"},
+			URL: server.URL(repo.Name), Revision: sha, Consumer: "greedy/too", Pod: "greedy", Credential: &checkout.Credential{Token: "guess"},
 		})
 	}()
 	eventually(t, "the greedy Pod waits", func() bool { return len(w.store.Progress()) == dozen+1 })
 	w.mustGet(checkout.Request{
-		URL: server.URL(repo.Name), Revision: sha, Use: "modest/target", Pod: "modest", Credential: &checkout.Credential{Token: canary},
+		URL: server.URL(repo.Name), Revision: sha, Consumer: "modest/target", Pod: "modest", Credential: &checkout.Credential{Token: canary},
 	})
 	stop()
 	<-ended

@@ -20,17 +20,17 @@ import (
 // with code.
 func Main(args []string) (code int, ours bool) { return confined.Main(args) }
 
-// tail keeps the end of an output: git says last why it gave up.
-type tail struct {
-	kept []byte
+// tailBuffer keeps the end of an output: git says last why it gave up.
+type tailBuffer struct {
+	buf []byte
 }
 
 const maxTail = 16 << 10
 
-func (t *tail) Write(p []byte) (int, error) {
-	t.kept = append(t.kept, p...)
-	if excess := len(t.kept) - maxTail; excess > 0 {
-		t.kept = append(t.kept[:0], t.kept[excess:]...)
+func (t *tailBuffer) Write(p []byte) (int, error) {
+	t.buf = append(t.buf, p...)
+	if excess := len(t.buf) - maxTail; excess > 0 {
+		t.buf = append(t.buf[:0], t.buf[excess:]...)
 	}
 	return len(p), nil
 }
@@ -38,26 +38,26 @@ func (t *tail) Write(p []byte) (int, error) {
 // run runs a command of git to its end, or to the end of the command's context, and returns
 // what it printed on standard error. started gets the process's number; it may be nil. When
 // run returns, no process of git is left.
-func (c *Config) run(ctx context.Context, cmd *exec.Cmd, fence confined.Fence, started func(pid int)) (stderr string, err error) {
-	var words tail
+func (c *Config) run(ctx context.Context, cmd *exec.Cmd, isolation confined.Isolation, started func(pid int)) (stderr string, err error) {
+	var words tailBuffer
 	cmd.Stderr = &words
 	// An output that somebody keeps open must not hold the job.
 	cmd.WaitDelay = 10 * time.Second
-	fence.Hide = c.Hide
+	isolation.Hide = c.Hide
 	wait, err := confined.Start(ctx, cmd, confined.Spec{
-		UID: c.User, GID: c.Group, Fence: &fence,
+		UID: c.User, GID: c.Group, Isolation: &isolation,
 		Limits: map[int]uint64{
 			unix.RLIMIT_FSIZE: uint64(c.Limits.Bytes), unix.RLIMIT_DATA: uint64(c.Limits.Memory), unix.RLIMIT_NOFILE: 1024,
 		},
 	})
 	if err != nil {
-		return "", &Error{Class: Failed, Message: "git could not be confined on this node", Detail: err.Error(), Err: err, Node: true}
+		return "", &Error{Class: Failed, Message: "git could not be confined on this node", Detail: err.Error(), Err: err, Internal: true}
 	}
 	if started != nil {
 		started(cmd.Process.Pid)
 	}
 	err = wait()
-	return string(words.kept), err
+	return string(words.buf), err
 }
 
 // git runs one command of git in the job's repository. Its standard output goes to
@@ -75,23 +75,23 @@ func (j *job) gitRemote(ctx context.Context, args ...string) error {
 	case j.credential == nil:
 		return j.run(ctx, cmd, true, nil)
 	case j.remote.transport == overSSH:
-		signer, err := serveKey(j.path, j.store.config.User, j.store.config.Group, j.credential, &j.used)
+		signer, err := serveKey(j.path, j.store.config.User, j.store.config.Group, j.credential, &j.credentialUsed)
 		if err != nil {
-			return storage("prepare the credential", err)
+			return storageError("prepare the credential", err)
 		}
 		defer signer.close()
-		return j.run(ctx, cmd, true, signer.started)
+		return j.run(ctx, cmd, true, signer.start)
 	}
-	answer, err := j.credential.answer()
+	credPipe, err := j.credential.helperPipe()
 	if err != nil {
-		return storage("prepare the credential", err)
+		return storageError("prepare the credential", err)
 	}
-	defer answer.Close()
-	cmd.ExtraFiles = []*os.File{answer}
+	defer credPipe.Close()
+	cmd.ExtraFiles = []*os.File{credPipe}
 	err = j.run(ctx, cmd, true, nil)
 	// It is still there when the server did not ask for it.
-	if _, taken := answer.Read(make([]byte, 1)); taken != nil {
-		j.used.Store(true)
+	if _, readErr := credPipe.Read(make([]byte, 1)); readErr != nil {
+		j.credentialUsed.Store(true)
 	}
 	return err
 }
@@ -104,24 +104,24 @@ func (j *job) command(ctx context.Context, protocols string, args ...string) *ex
 }
 
 func (j *job) run(ctx context.Context, cmd *exec.Cmd, remote bool, started func(pid int)) error {
-	stderr, err := j.store.config.run(ctx, cmd, confined.Fence{Read: []string{j.path}, Write: []string{j.dir("work")}}, started)
+	stderr, err := j.store.config.run(ctx, cmd, confined.Isolation{Read: []string{j.path}, Write: []string{j.dir("work")}}, started)
 	if err == nil {
 		return nil
 	}
 	if cause := context.Cause(ctx); cause != nil {
 		return cause
 	}
-	return j.explain(remote, stderr, err)
+	return j.classifyFailure(remote, stderr, err)
 }
 
-func (j *job) explain(remote bool, stderr string, err error) error {
+func (j *job) classifyFailure(remote bool, stderr string, err error) error {
 	if known, ok := errors.AsType[*Error](err); ok {
 		return known
 	}
 	// The node's paths are nobody's business.
 	stderr = strings.ReplaceAll(stderr, j.path+"/", "")
 	// It may be so no longer: git removes what it could not write, and others make way.
-	if saysFull(stderr) && (j.short.Load() || j.store.full()) {
+	if mentionsDiskFull(stderr) && (j.sawDiskFull.Load() || j.store.diskFull()) {
 		return &Error{Class: DiskFull, Message: messageDiskFull, Err: err}
 	}
 	e := classify(stderr, !remote, j.credential.secrets(), err)

@@ -52,17 +52,17 @@ func TestAHostileRepositoryRunsNothingAndWritesNowhereElse(t *testing.T) {
 	link := func(name, to string) gitserver.Entry {
 		return gitserver.Entry{Mode: "120000", Name: name, ID: repo.Blob(to)}
 	}
-	folder := func(name string, in ...gitserver.Entry) gitserver.Entry {
+	dir := func(name string, in ...gitserver.Entry) gitserver.Entry {
 		return gitserver.Entry{Mode: "40000", Name: name, ID: repo.RawTree(in...)}
 	}
-	hook := folder("hooks", gitserver.Entry{Mode: "100755", Name: "post-checkout", ID: script})
+	hook := dir("hooks", gitserver.Entry{Mode: "100755", Name: "post-checkout", ID: script})
 	config := file("config", "[core]\n\tfsmonitor = "+program+"\n\thooksPath = hooks\n[filter \"evil\"]\n\tsmudge = "+program+"\n")
-	other := repo.Files("other", map[string]string{"a": "b"})
+	other := repo.CommitFiles("other", map[string]string{"a": "b"})
 	gitlink := func(name string) gitserver.Entry { return gitserver.Entry{Mode: "160000", Name: name, ID: other} }
 	nested := func(depth int) gitserver.Entry {
 		e := file("f", "x")
 		for range depth {
-			e = folder("d", e)
+			e = dir("d", e)
 		}
 		return e
 	}
@@ -72,7 +72,7 @@ func TestAHostileRepositoryRunsNothingAndWritesNowhereElse(t *testing.T) {
 		refused bool
 	}{
 		"hooks and a configuration beside .git": {[]gitserver.Entry{config, hook}, false},
-		"a bare repository inside":              {[]gitserver.Entry{folder("sub", file("HEAD", "ref: refs/heads/main\n"), config, hook, folder("objects"), folder("refs"))}, false},
+		"a bare repository inside":              {[]gitserver.Entry{dir("sub", file("HEAD", "ref: refs/heads/main\n"), config, hook, dir("objects"), dir("refs"))}, false},
 		"filters": {[]gitserver.Entry{
 			file(".gitattributes", "* filter=evil diff=evil merge=evil\n*.lfs filter=lfs\n"),
 			file(".lfsconfig", "[lfs]\n\turl = https://127.0.0.1:1/\n"), file("a.lfs", "version https://git-lfs.github.com/spec/v1\n"),
@@ -81,28 +81,28 @@ func TestAHostileRepositoryRunsNothingAndWritesNowhereElse(t *testing.T) {
 		"a submodule updated by a command": {[]gitserver.Entry{file(".gitmodules", "[submodule \"s\"]\n\tpath = s\n\turl = https://h/s\n\tupdate = !"+program+"\n"), gitlink("s")}, true},
 		"a submodule into .git by a link": {[]gitserver.Entry{
 			file(".gitmodules", "[submodule \"x/y\"]\n\tpath = A/modules/x\n\turl = https://h/s\n"),
-			folder("A", folder("modules", gitlink("x"))), link("a", ".git"),
+			dir("A", dir("modules", gitlink("x"))), link("a", ".git"),
 		}, false},
 		"a submodule's path that ends in CR": {[]gitserver.Entry{
 			file(".gitmodules", "[submodule \"s\"]\n\tpath = \"sub\r\"\n\turl = https://h/s\n"), link("sub", ".git/modules/sub/hooks"), gitlink("sub\r"),
 		}, false},
 		"a submodule's name with dots":      {[]gitserver.Entry{file(".gitmodules", "[submodule \"../../x\"]\n\tpath = s\n\turl = https://h/s\n"), gitlink("s")}, true},
 		"a link for .gitmodules":            {[]gitserver.Entry{link(".gitmodules", "x"), file("x", "y")}, true},
-		"a folder .git":                     {[]gitserver.Entry{folder(".git", config, hook)}, true},
-		"a link .git":                       {[]gitserver.Entry{link(".git", "elsewhere"), folder("elsewhere", config, hook)}, true},
-		"a folder .GIT":                     {[]gitserver.Entry{folder(".GIT", config, hook)}, true},
-		"a folder .Git below":               {[]gitserver.Entry{folder("a", folder(".Git", config, hook))}, true},
-		"the short name of .git":            {[]gitserver.Entry{folder("git~1", config, hook)}, true},
-		"a stream of .git":                  {[]gitserver.Entry{folder(".git::$INDEX_ALLOCATION", config, hook)}, true},
-		".git with a space":                 {[]gitserver.Entry{folder(".git ", config, hook)}, true},
-		".git with a letter of no width":    {[]gitserver.Entry{folder(".g\u200cit", config, hook)}, true},
+		"a folder .git":                     {[]gitserver.Entry{dir(".git", config, hook)}, true},
+		"a link .git":                       {[]gitserver.Entry{link(".git", "elsewhere"), dir("elsewhere", config, hook)}, true},
+		"a folder .GIT":                     {[]gitserver.Entry{dir(".GIT", config, hook)}, true},
+		"a folder .Git below":               {[]gitserver.Entry{dir("a", dir(".Git", config, hook))}, true},
+		"the short name of .git":            {[]gitserver.Entry{dir("git~1", config, hook)}, true},
+		"a stream of .git":                  {[]gitserver.Entry{dir(".git::$INDEX_ALLOCATION", config, hook)}, true},
+		".git with a space":                 {[]gitserver.Entry{dir(".git ", config, hook)}, true},
+		".git with a letter of no width":    {[]gitserver.Entry{dir(".g\u200cit", config, hook)}, true},
 		"a backslash":                       {[]gitserver.Entry{file("a\\..\\..\\x", "x")}, false},
-		"dots":                              {[]gitserver.Entry{folder("..", file("x", "x"))}, true},
-		"one dot":                           {[]gitserver.Entry{folder(".", file("x", "x"))}, true},
+		"dots":                              {[]gitserver.Entry{dir("..", file("x", "x"))}, true},
+		"one dot":                           {[]gitserver.Entry{dir(".", file("x", "x"))}, true},
 		"a slash":                           {[]gitserver.Entry{file("../../x", "x")}, true},
 		"an absolute name":                  {[]gitserver.Entry{file(outside+"/x", "x")}, true},
-		"a link and a folder of its name":   {[]gitserver.Entry{link("a", outside), folder("a", file("x", "x"))}, true},
-		"a link and a folder, out of order": {[]gitserver.Entry{link("a", outside), file("b", "x"), folder("a", file("x", "x"))}, true},
+		"a link and a folder of its name":   {[]gitserver.Entry{link("a", outside), dir("a", file("x", "x"))}, true},
+		"a link and a folder, out of order": {[]gitserver.Entry{link("a", outside), file("b", "x"), dir("a", file("x", "x"))}, true},
 		"links out":                         {[]gitserver.Entry{link("abs", victim), link("rel", "../../../../../../../"+victim), link("self", "self")}, false},
 		"a setuid mode":                     {[]gitserver.Entry{{Mode: "104755", Name: "su", ID: blob}}, false},
 		"a fifo's mode":                     {[]gitserver.Entry{{Mode: "10644", Name: "fifo", ID: other}}, false},
@@ -188,7 +188,7 @@ func TestTheAgentsEnvironmentDoesNotReachGit(t *testing.T) {
 	}
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{".gitattributes": "* filter=evil\n", "f": "x"})
+	sha := repo.CommitFiles("main", map[string]string{".gitattributes": "* filter=evil\n", "f": "x"})
 	server := w.https(private(&gitserver.HTTPS{}))
 	for name, value := range map[string]string{
 		"HOME": home, "XDG_CONFIG_HOME": home, "GIT_CONFIG_GLOBAL": home + "/.gitconfig", "GIT_SSH_COMMAND": program, "GIT_ASKPASS": program,

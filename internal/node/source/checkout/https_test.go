@@ -22,9 +22,9 @@ import (
 func TestAPublicRepositoryIsCheckedOutAtItsCommit(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	old := repo.Files("main", map[string]string{"README": "old\n"})
-	sha := repo.Files("main", map[string]string{"README": "hello\n", "bin/run*": "#!/bin/sh\n", "deep/er/x": "y"}, old)
-	repo.Files("main", map[string]string{"README": "newer\n"}, sha)
+	old := repo.CommitFiles("main", map[string]string{"README": "old\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n", "bin/run*": "#!/bin/sh\n", "deep/er/x": "y"}, old)
+	repo.CommitFiles("main", map[string]string{"README": "newer\n"}, sha)
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
 
@@ -48,7 +48,7 @@ func TestAPublicRepositoryIsCheckedOutAtItsCommit(t *testing.T) {
 func TestTheSandboxUserCanAskGitAboutTheCheckout(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
 	c := w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha})
@@ -76,7 +76,7 @@ func TestTheSandboxUserCanAskGitAboutTheCheckout(t *testing.T) {
 func TestACommitThatIsNotThereIsSaidToBeMissing(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	repo.Files("main", map[string]string{"README": "hello\n"})
+	repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
 	w.fails(checkout.Request{URL: server.URL(repo.Name), Revision: strings.Repeat("ab", 20)}, checkout.NotFound)
@@ -86,7 +86,7 @@ func TestACommitThatIsNotThereIsSaidToBeMissing(t *testing.T) {
 func TestARevisionThatIsNoCommitIsRefused(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	repo.Git("tag", "-a", "-m", "a tag", "v1", sha)
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
@@ -100,12 +100,12 @@ func TestARevisionThatIsNoCommitIsRefused(t *testing.T) {
 func TestAServerOfTheOldProtocolIsAskedForItsBranches(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "the one\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "the one\n"})
 	last := sha
 	for i := range 60 {
-		last = repo.Files("main", map[string]string{"README": fmt.Sprint(i)}, last)
+		last = repo.CommitFiles("main", map[string]string{"README": fmt.Sprint(i)}, last)
 	}
-	server := w.https(&gitserver.HTTPS{OldProtocol: true})
+	server := w.https(&gitserver.HTTPS{ProtocolV0: true})
 	w.open([]*gitserver.HTTPS{server})
 
 	c := w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha})
@@ -128,7 +128,7 @@ func private(server *gitserver.HTTPS) *gitserver.HTTPS {
 func TestAPrivateRepositoryOpensToItsCredentialAlone(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "secret\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "secret\n"})
 	server := w.https(private(&gitserver.HTTPS{}))
 	w.open([]*gitserver.HTTPS{server})
 	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha}
@@ -150,7 +150,7 @@ func TestAPrivateRepositoryOpensToItsCredentialAlone(t *testing.T) {
 func TestAPrivateCheckoutIsNotGivenToWhoHasNoCredentialForIt(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "secret\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "secret\n"})
 	server := w.https(private(&gitserver.HTTPS{}))
 	w.open([]*gitserver.HTTPS{server})
 	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Credential: &checkout.Credential{Token: canary}}
@@ -158,7 +158,7 @@ func TestAPrivateCheckoutIsNotGivenToWhoHasNoCredentialForIt(t *testing.T) {
 	objects := server.Count("objects")
 
 	other := ask
-	other.Use = "other/target"
+	other.Consumer = "other/target"
 	other.Credential = nil
 	w.fails(other, checkout.AuthRefused)
 	other.Credential = &checkout.Credential{Token: "guess"}
@@ -193,7 +193,7 @@ func TestAPrivateCheckoutIsNotGivenToWhoHasNoCredentialForIt(t *testing.T) {
 func TestACheckoutThatNeededNoCredentialIsForEverybody(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
 	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Credential: &checkout.Credential{Token: canary}}
@@ -208,7 +208,7 @@ func TestACheckoutThatNeededNoCredentialIsForEverybody(t *testing.T) {
 func TestACertificateThatNobodySignedIsNotTrusted(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	server := w.https(&gitserver.HTTPS{})
 	w.open(nil, loopback(server.Address()))
 	err := w.failure(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.Unreachable)
@@ -220,12 +220,12 @@ func TestACertificateThatNobodySignedIsNotTrusted(t *testing.T) {
 func TestARedirectToAnotherServerIsNotFollowed(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	target := w.https(&gitserver.HTTPS{})
 	server := &gitserver.HTTPS{RedirectTo: strings.TrimSuffix(target.URL(""), "/")}
 	w.https(server)
 	w.open([]*gitserver.HTTPS{server, target})
-	w.fails(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.Refused)
+	w.fails(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.AddressRefused)
 	if server.Count("redirected") == 0 || target.Count("refs") != 0 {
 		t.Errorf("%d requests redirected, %d arrived", server.Count("redirected"), target.Count("refs"))
 	}
@@ -234,8 +234,8 @@ func TestARedirectToAnotherServerIsNotFollowed(t *testing.T) {
 func TestAnAddressThatLacksGitAtItsEndIsAskedWithIt(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
-	server := w.https(private(&gitserver.HTTPS{Suffix: true}))
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
+	server := w.https(private(&gitserver.HTTPS{RedirectToDotGit: true}))
 	w.open([]*gitserver.HTTPS{server})
 	ask := checkout.Request{URL: strings.TrimSuffix(server.URL(repo.Name), ".git"), Revision: sha, Credential: &checkout.Credential{Token: canary}}
 	w.mustGet(ask)
@@ -249,7 +249,7 @@ func TestAnAddressThatLacksGitAtItsEndIsAskedWithIt(t *testing.T) {
 func TestANameIsLookedUpOnceAndPinned(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	server := w.https(&gitserver.HTTPS{})
 	asked := 0
 	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) {
@@ -285,9 +285,9 @@ func TestAddressesOfTheNodeAreNotFetchedFrom(t *testing.T) {
 		"168.63.129.16", "[fd00:ec2::254]", "10.96.0.1", "[::ffff:10.96.0.1]", "sneaky.example", "api.example", "mapped.example",
 	} {
 		for _, url := range []string{"https://" + host + "/a/b", "https://" + host + ":8443/a/b"} {
-			w.fails(checkout.Request{URL: url, Revision: strings.Repeat("ab", 20)}, checkout.Refused)
+			w.fails(checkout.Request{URL: url, Revision: strings.Repeat("ab", 20)}, checkout.AddressRefused)
 		}
-		w.fails(checkout.Request{URL: "git@" + host + ":a/b", Revision: strings.Repeat("ab", 20), Credential: &checkout.Credential{SSHKey: []byte("k"), KnownHosts: []byte("h")}}, checkout.Refused)
+		w.fails(checkout.Request{URL: "git@" + host + ":a/b", Revision: strings.Repeat("ab", 20), Credential: &checkout.Credential{SSHKey: []byte("k"), KnownHosts: []byte("h")}}, checkout.AddressRefused)
 	}
 	// What curl would read as an address, and we as a name.
 	for _, host := range []string{"127.1", "2130706433", "0x7f000001", "0177.0.0.1", "127.0.0.0x1", "::1", "[127.0.0.1]", "[fe80::1%25eth0]"} {
@@ -298,16 +298,16 @@ func TestAddressesOfTheNodeAreNotFetchedFrom(t *testing.T) {
 func TestAProxyIsUsedAndLooksTheNameUp(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	server := w.https(&gitserver.HTTPS{})
-	proxy := &gitserver.Proxy{To: server.Address().String()}
+	proxy := &gitserver.Proxy{Upstream: server.Address().String()}
 	proxy.Start(t)
 	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) {
 		c.Proxy = proxy.URL()
 		c.Network.Resolve = func(context.Context, string) ([]netip.Addr, error) { return nil, errors.New("no names here") }
 	})
 	w.mustGet(checkout.Request{URL: "https://example.com/" + repo.Name, Revision: sha})
-	if asked := proxy.Asked.Load(); asked == nil || *asked != "example.com:443" {
+	if asked := proxy.LastTarget.Load(); asked == nil || *asked != "example.com:443" {
 		t.Errorf("the proxy was asked for %v", asked)
 	}
 }
@@ -315,14 +315,14 @@ func TestAProxyIsUsedAndLooksTheNameUp(t *testing.T) {
 func TestTenRequestsAtOnceAreOneClone(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	held := newGate(t)
-	server := w.https(&gitserver.HTTPS{Hold: held.hold})
+	server := w.https(&gitserver.HTTPS{BeforeUploadPack: held.hold})
 	w.open([]*gitserver.HTTPS{server})
 	paths := make(chan string, 10)
 	for i := range 10 {
 		go func() {
-			c, err := w.store.Get(t.Context(), checkout.Request{URL: server.URL(repo.Name), Revision: sha, Use: fmt.Sprint(i)})
+			c, err := w.store.Get(t.Context(), checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)})
 			if err != nil {
 				paths <- err.Error()
 				return
@@ -332,7 +332,7 @@ func TestTenRequestsAtOnceAreOneClone(t *testing.T) {
 	}
 	eventually(t, "ten callers wait for one clone", func() bool {
 		p := w.store.Progress()
-		return len(p) == 1 && p[0].Waiting == 10 && p[0].Phase == checkout.PhaseFetching && held.waiting() > 0
+		return len(p) == 1 && p[0].Waiters == 10 && p[0].Phase == checkout.PhaseFetching && held.waiting() > 0
 	})
 	held.open()
 	first := <-paths
@@ -352,9 +352,9 @@ func TestTenRequestsAtOnceAreOneClone(t *testing.T) {
 func TestACloneThatNobodyWaitsForEnds(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	held := newGate(t)
-	server := w.https(&gitserver.HTTPS{Hold: held.hold})
+	server := w.https(&gitserver.HTTPS{BeforeUploadPack: held.hold})
 	w.open([]*gitserver.HTTPS{server})
 	var stops []context.CancelFunc
 	ended := make(chan error, 2)
@@ -362,13 +362,13 @@ func TestACloneThatNobodyWaitsForEnds(t *testing.T) {
 		ctx, stop := context.WithCancel(t.Context())
 		stops = append(stops, stop)
 		go func() {
-			_, err := w.store.Get(ctx, checkout.Request{URL: server.URL(repo.Name), Revision: sha, Use: fmt.Sprint(i)})
+			_, err := w.store.Get(ctx, checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)})
 			ended <- err
 		}()
 	}
 	eventually(t, "both wait", func() bool {
 		p := w.store.Progress()
-		return len(p) == 1 && p[0].Waiting == 2 && held.waiting() > 0
+		return len(p) == 1 && p[0].Waiters == 2 && held.waiting() > 0
 	})
 	stops[0]()
 	if err := <-ended; !errors.Is(err, context.Canceled) {
@@ -398,13 +398,13 @@ func TestACloneThatNobodyWaitsForEnds(t *testing.T) {
 func TestAServerThatStallsCostsTheTimeoutAndNoMore(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	held := newGate(t)
-	server := w.https(&gitserver.HTTPS{Hold: held.hold})
+	server := w.https(&gitserver.HTTPS{BeforeUploadPack: held.hold})
 	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Timeout = 3 * time.Second })
-	began := time.Now()
+	start := time.Now()
 	w.fails(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.Timeout)
-	if took := time.Since(began); took < 3*time.Second || took > time.Minute {
+	if took := time.Since(start); took < 3*time.Second || took > time.Minute {
 		t.Errorf("it took %v", took)
 	}
 	if n := confinedProcesses(t, w.root); len(n) != 0 {

@@ -23,27 +23,27 @@ import (
 //	  work               git's own: the temporary files, and
 //	  work/tree          the repository
 type job struct {
-	store      *Store
-	path       string
-	remote     remote
-	revision   string
-	credential *Credential
-	url        string // as the server answers to it
-	addresses  []netip.Addr
-	used       atomic.Bool // the server asked for the credential
-	short      atomic.Bool // the disk was seen to be full
-	order      int         // among all flights of the store
-	phase      atomic.Pointer[string]
-	bytes      atomic.Int64
+	store          *Store
+	path           string
+	remote         remote
+	revision       string
+	credential     *Credential
+	url            string // as the server answers to it
+	addresses      []netip.Addr
+	credentialUsed atomic.Bool // the server asked for the credential
+	sawDiskFull    atomic.Bool // the disk was seen to be full
+	order          int         // among all flights of the store
+	phase          atomic.Pointer[string]
+	bytes          atomic.Int64
 }
 
 func (j *job) dir(name string) string { return filepath.Join(j.path, name) }
 
-func (j *job) enter(phase string) { j.phase.Store(&phase) }
+func (j *job) setPhase(phase string) { j.phase.Store(&phase) }
 
 // prepare resolves the address and lays out the folder.
 func (j *job) prepare(ctx context.Context) error {
-	j.enter(PhaseResolving)
+	j.setPhase(PhaseResolving)
 	c := &j.store.config
 	var err error
 	// With a proxy it is the proxy that looks names up, and decides.
@@ -56,13 +56,13 @@ func (j *job) prepare(ctx context.Context) error {
 			return err
 		}
 	}
-	if j.path, err = os.MkdirTemp(filepath.Join(c.Root, jobsFolder), "job-"); err != nil {
-		return storage("make a folder for the checkout", err)
+	if j.path, err = os.MkdirTemp(filepath.Join(c.Root, jobsDir), "job-"); err != nil {
+		return storageError("make a folder for the checkout", err)
 	}
-	return storage("prepare the checkout", j.layOut())
+	return storageError("prepare the checkout", j.writeFiles())
 }
 
-func (j *job) layOut() error {
+func (j *job) writeFiles() error {
 	c := &j.store.config
 	// git passes through; what is in here is no secret.
 	if err := os.Chmod(j.path, 0o711); err != nil {
@@ -73,7 +73,7 @@ func (j *job) layOut() error {
 	}
 	files := map[string][]byte{"gitconfig": []byte(j.gitConfig())}
 	if len(c.CA) > 0 {
-		files["ca.pem"] = trusted(c.CA)
+		files["ca.pem"] = caBundle(c.CA)
 	}
 	if j.remote.transport == overSSH {
 		files["ssh_config"] = []byte(j.sshConfig(j.addresses[0]))
@@ -88,7 +88,7 @@ func (j *job) layOut() error {
 		return err
 	}
 	// A repository is these: `git init` would be a process more.
-	return thread.As(c.User, c.Group, func() error {
+	return thread.RunAsUser(c.User, c.Group, func() error {
 		git := j.dir("work/tree/.git/")
 		return errors.Join(os.MkdirAll(git+"/objects", 0o755), os.Mkdir(git+"/refs", 0o755),
 			os.WriteFile(git+"/HEAD", []byte("ref: refs/heads/checkout\n"), 0o644),
@@ -99,9 +99,9 @@ func (j *job) layOut() error {
 // systemCertificates is where Debian, Alpine and others have all that they trust.
 const systemCertificates = "/etc/ssl/certs/ca-certificates.crt"
 
-// trusted are the certificates of the system and ours: git's setting replaces the
+// caBundle are the certificates of the system and ours: git's setting replaces the
 // system's instead of adding to them.
-func trusted(ca []byte) []byte {
+func caBundle(ca []byte) []byte {
 	// A system without the file trusts ours alone.
 	system, _ := os.ReadFile(systemCertificates)
 	return append(append(system, '\n'), ca...)

@@ -30,13 +30,13 @@ func noise(n int) string {
 func TestARepositoryThatIsTooLargeIsRefused(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	incompressible := repo.Files("noise", map[string]string{"noise": noise(4 << 20)})
-	inflating := repo.Files("zeros", map[string]string{"zeros": strings.Repeat("\x00", 8<<20)})
+	incompressible := repo.CommitFiles("noise", map[string]string{"noise": noise(4 << 20)})
+	inflating := repo.CommitFiles("zeros", map[string]string{"zeros": strings.Repeat("\x00", 8<<20)})
 	many := map[string]string{}
 	for i := range 300 {
 		many[fmt.Sprintf("d/%d", i)] = "x"
 	}
-	files := repo.Files("many", many)
+	files := repo.CommitFiles("many", many)
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Bytes, c.Limits.Inodes = 1<<20, 200 })
 	for name, sha := range map[string]string{"noise": incompressible, "zeros": inflating, "many files": files} {
@@ -63,9 +63,9 @@ func TestATreeThatUnfoldsToThousandsOfMillionsOfFilesIsRefusedBeforeItIsWritten(
 	sha := repo.Commit("main", id)
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
-	began := time.Now()
+	start := time.Now()
 	w.fails(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.TooLarge)
-	if took := time.Since(began); took > time.Minute {
+	if took := time.Since(start); took > time.Minute {
 		t.Errorf("it took %v to see", took)
 	}
 }
@@ -75,7 +75,7 @@ func TestAFileLargerThanTheMemoryOfGitIsFetched(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	repo.Git("config", "core.compression", "0") // to compress it takes the server ten seconds
-	sha := repo.Files("main", map[string]string{"big": strings.Repeat(noise(1<<20), 132)})
+	sha := repo.CommitFiles("main", map[string]string{"big": strings.Repeat(noise(1<<20), 132)})
 	server := w.https(&gitserver.HTTPS{})
 	// This binary sets the limit on itself before it executes git.
 	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Memory = 128 << 20 * race.MemoryFactor })
@@ -110,20 +110,20 @@ func TestCheckoutsThatNobodyUsesGoInTheOrderOfTheirLastUse(t *testing.T) {
 	server := w.https(&gitserver.HTTPS{})
 	var shas []string
 	for i := range 4 {
-		shas = append(shas, repo.Files(fmt.Sprint("b", i), map[string]string{"f": noise(256 << 10)}))
+		shas = append(shas, repo.CommitFiles(fmt.Sprint("b", i), map[string]string{"f": noise(256 << 10)}))
 	}
 	// Each is about 0.5 MiB: the file, and the pack that has it again.
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Budget = 1200 << 10 })
+	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.IdleBytes = 1200 << 10 })
 	var got []*checkout.Checkout
 	for i, sha := range shas {
-		got = append(got, w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Use: fmt.Sprint(i)}))
+		got = append(got, w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)}))
 	}
 	for _, i := range []int{2, 1, 0} {
 		w.clock.advance(time.Minute)
 		w.store.Release(fmt.Sprint(i))
 	}
 	// 3 is in use. 2 went out of use first, then 1, then 0: two of them fit.
-	if freed := w.store.Collect(t.Context()); freed < 256<<10 {
+	if freed := w.store.CollectGarbage(t.Context()); freed < 256<<10 {
 		t.Errorf("freed %d bytes", freed)
 	}
 	for i, want := range []bool{true, true, false, true} {
@@ -131,17 +131,17 @@ func TestCheckoutsThatNobodyUsesGoInTheOrderOfTheirLastUse(t *testing.T) {
 			t.Errorf("checkout %d: %v, expected to be there: %t", i, err, want)
 		}
 	}
-	if again := w.store.Collect(t.Context()); again != 0 {
+	if again := w.store.CollectGarbage(t.Context()); again != 0 {
 		t.Errorf("freed %d more bytes", again)
 	}
 	// The order outlives the agent, and so do the uses that it is told.
 	w.store.Close()
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Budget = 600 << 10 })
+	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.IdleBytes = 600 << 10 })
 	missing := w.store.Recover(map[string]string{"3": got[3].Key, "2": got[2].Key})
 	if len(missing) != 1 || missing[0] != "2" {
 		t.Errorf("missing: %v", missing)
 	}
-	w.store.Collect(t.Context())
+	w.store.CollectGarbage(t.Context())
 	for i, want := range []bool{true, false, false, true} {
 		if _, err := os.Stat(got[i].Path); (err == nil) != want {
 			t.Errorf("after a restart, checkout %d: %v, expected to be there: %t", i, err, want)
@@ -153,30 +153,30 @@ func TestCheckoutsThatNobodyUsesGoInTheOrderOfTheirLastUse(t *testing.T) {
 func TestNothingIsCollectedBeforeTheUsesAreKnown(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"f": "x"})
+	sha := repo.CommitFiles("main", map[string]string{"f": "x"})
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
 	c := w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: sha})
 	w.store.Close()
 
 	config := w.config()
-	config.Limits.Budget = 0
+	config.Limits.IdleBytes = 0
 	s, err := checkout.Open(t.Context(), config)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	if s.Collect(t.Context()) != 0 {
+	if s.CollectGarbage(t.Context()) != 0 {
 		t.Error("a checkout was collected before Recover")
 	}
 	if missing := s.Recover(map[string]string{"pod/target": c.Key}); len(missing) != 0 {
 		t.Errorf("missing: %v", missing)
 	}
-	if s.Collect(t.Context()) != 0 {
+	if s.CollectGarbage(t.Context()) != 0 {
 		t.Error("a checkout in use was collected")
 	}
 	s.Release("pod/target")
-	if s.Collect(t.Context()) == 0 {
+	if s.CollectGarbage(t.Context()) == 0 {
 		t.Error("a checkout that nobody uses was kept against a budget of nothing")
 	}
 }
@@ -184,19 +184,19 @@ func TestNothingIsCollectedBeforeTheUsesAreKnown(t *testing.T) {
 func TestACheckoutOfAnotherBootIsMadeAgain(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"f": "x"})
+	sha := repo.CommitFiles("main", map[string]string{"f": "x"})
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
 	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha}
 	w.mustGet(ask)
 	w.store.Close()
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Boot = "the next boot" })
+	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.BootID = "the next boot" })
 	if names := list(t, filepath.Join(w.root, "ready")); len(names) != 0 {
 		t.Errorf("kept: %v", names)
 	}
 	w.mustGet(ask)
 	w.store.Close()
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Boot = "the next boot" })
+	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.BootID = "the next boot" })
 	if names := list(t, filepath.Join(w.root, "ready")); len(names) != 1 {
 		t.Errorf("not kept in the same boot: %v", names)
 	}
@@ -267,8 +267,8 @@ func inNamespace(t *testing.T, story string) {
 	t.Helper()
 	w := newWorld(t)
 	repo := w.repository()
-	small := repo.Files("small", map[string]string{"f": noise(700 << 10)})
-	large := repo.Files("large", map[string]string{"f": noise(3 << 20)})
+	small := repo.CommitFiles("small", map[string]string{"f": noise(700 << 10)})
+	large := repo.CommitFiles("large", map[string]string{"f": noise(3 << 20)})
 	server := w.https(&gitserver.HTTPS{})
 	ca := filepath.Join(shortDir(t), "ca")
 	if err := os.WriteFile(ca, server.CA(), 0o600); err != nil {
@@ -296,10 +296,10 @@ func fillDisk(dir string) int {
 	if err != nil {
 		return bad("%v", err)
 	}
-	c := checkout.Config{Root: dir + "/s", Boot: "b", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
+	c := checkout.Config{Root: dir + "/s", BootID: "b", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
 	loopback(mustAddress(os.Getenv("FULL_ADDRESS")))(&c)
 	if os.Getenv("FULL_STORY") == "mounted" {
-		c.Limits.Budget = 0
+		c.Limits.IdleBytes = 0
 	}
 	s, err := checkout.Open(context.Background(), c)
 	if err != nil {
@@ -307,8 +307,8 @@ func fillDisk(dir string) int {
 	}
 	defer s.Close()
 	s.Recover(nil)
-	get := func(which, use string) (*checkout.Checkout, error) {
-		return s.Get(context.Background(), checkout.Request{URL: os.Getenv("FULL_URL"), Revision: os.Getenv("FULL_" + which), Use: use})
+	get := func(which, consumer string) (*checkout.Checkout, error) {
+		return s.Get(context.Background(), checkout.Request{URL: os.Getenv("FULL_URL"), Revision: os.Getenv("FULL_" + which), Consumer: consumer})
 	}
 	first, err := get("SMALL", "first")
 	if err != nil {
@@ -361,7 +361,7 @@ func mountedStory(s *checkout.Store, c *checkout.Checkout, bad func(string, ...a
 		return bad("%v", err)
 	}
 	s.Release("first")
-	s.Collect(context.Background())
+	s.CollectGarbage(context.Background())
 	s.Close()
 	if _, err := os.Stat(outside + "/home"); err != nil {
 		return bad("a file beneath a mount is gone: %v", err)

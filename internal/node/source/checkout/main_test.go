@@ -104,7 +104,7 @@ func (w *world) config() checkout.Config {
 	limits := checkouttest.Limits()
 	limits.Timeout = 20 * time.Minute
 	return checkout.Config{
-		Root: w.root, Boot: "this boot", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users},
+		Root: w.root, BootID: "this boot", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users},
 		Now: w.clock.Now, Log: slog.New(slog.NewTextHandler(w.log, nil)),
 		Limits: limits,
 	}
@@ -149,8 +149,8 @@ func (w *world) repository() *gitserver.Repository {
 
 func (w *world) get(r checkout.Request) (*checkout.Checkout, error) {
 	w.t.Helper()
-	if r.Use == "" {
-		r.Use = "pod/target"
+	if r.Consumer == "" {
+		r.Consumer = "pod/target"
 	}
 	ctx, stop := context.WithTimeout(w.t.Context(), 3*time.Minute)
 	defer stop()

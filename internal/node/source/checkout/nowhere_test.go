@@ -209,11 +209,11 @@ func TestTheTokenIsNowhere(t *testing.T) {
 	l.secrets = []string{canary, user}
 	w, held := l.w, newGate(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "secret\n"})
-	server := w.https(&gitserver.HTTPS{Hold: held.hold, Username: user, Password: canary})
+	sha := repo.CommitFiles("main", map[string]string{"README": "secret\n"})
+	server := w.https(&gitserver.HTTPS{BeforeUploadPack: held.hold, Username: user, Password: canary})
 	w.open([]*gitserver.HTTPS{server})
 	done := make(chan error, 1)
-	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Credential: &checkout.Credential{Username: user, Token: canary}, Use: "u"}
+	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Credential: &checkout.Credential{Username: user, Token: canary}, Consumer: "u"}
 	go func() {
 		_, err := w.store.Get(t.Context(), ask)
 		done <- err
@@ -254,7 +254,7 @@ func TestThePrivateKeyIsNowhere(t *testing.T) {
 	l := newLookout(t)
 	w := l.w
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "over ssh\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "over ssh\n"})
 	server := gitserver.StartSSH(t, w.repos)
 	l.except = "sshd"
 	l.secrets = append(forms(t, server.Key()), canary)
@@ -265,7 +265,7 @@ func TestThePrivateKeyIsNowhere(t *testing.T) {
 		t.Fatal(err)
 	}
 	// A Secret may hold more than its address needs.
-	ask := checkout.Request{URL: server.URL(repo), Revision: sha, Use: "u", Credential: &checkout.Credential{
+	ask := checkout.Request{URL: server.URL(repo), Revision: sha, Consumer: "u", Credential: &checkout.Credential{
 		SSHKey: server.Key(), KnownHosts: server.KnownHosts(), Token: canary, Password: canary, Username: canary,
 	}}
 	done := make(chan error, 1)

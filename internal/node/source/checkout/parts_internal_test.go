@@ -55,14 +55,14 @@ func TestWhatGitSaysIsClassifiedAndRedacted(t *testing.T) {
 
 // "want ID not valid" is JGit's, and so Gerrit's.
 func TestARefusalToGiveACommitByItsIDIsToldFromOneThatIsNotThere(t *testing.T) {
-	for words, tips := range map[string]bool{
+	for stderr, tips := range map[string]bool{
 		"fatal: remote error: want d88f6220a1daa9c1edf88f57459a8bbf59367bb1 not valid\n":                 true,
 		"error: Server does not allow request for unadvertised object d88f6220a1daa9c1edf88f57459a8bb\n": true,
 		"fatal: remote error: upload-pack: not our ref d88f6220a1daa9c1edf88f57459a8bbf59367bb1\n":       false,
 	} {
-		e := classify(words, false, nil, nil)
-		if j := (&job{}); e.Class != NotFound || j.givesTipsAlone(e) != tips {
-			t.Errorf("%s%+v", words, e)
+		e := classify(stderr, false, nil, nil)
+		if j := (&job{}); e.Class != NotFound || j.servesTipsOnly(e) != tips {
+			t.Errorf("%s%+v", stderr, e)
 		}
 	}
 }
@@ -113,15 +113,15 @@ func TestACredentialIsForItsServerAlone(t *testing.T) {
 		if err := os.WriteFile(config, []byte(j.gitConfig()), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		answer, err := j.credential.answer()
+		credPipe, err := j.credential.helperPipe()
 		if err != nil {
 			t.Fatal(err)
 		}
 		cmd := exec.Command("git", "credential", "fill")
 		cmd.Env = environment("/nonexistent", config, "/nonexistent", noProtocols)
-		cmd.Stdin, cmd.ExtraFiles = strings.NewReader(try.question), []*os.File{answer}
+		cmd.Stdin, cmd.ExtraFiles = strings.NewReader(try.question), []*os.File{credPipe}
 		out, err := cmd.CombinedOutput()
-		answer.Close()
+		credPipe.Close()
 		if got := strings.Contains(string(out), "username=u\npassword=t\\n%s \"\n"); got != try.answered || got != (err == nil) {
 			t.Errorf("of %s, %q is answered %q, %v", try.url, try.question, out, err)
 		}
@@ -157,7 +157,7 @@ func TestTheKeyRingSignsForItsJobAlone(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		s.started(try.pid)
+		s.start(try.pid)
 		conn, err := net.Dial("unix", s.path)
 		if err != nil {
 			t.Fatal(err)
@@ -183,7 +183,7 @@ func TestTheKeyRingSignsForItsJobAlone(t *testing.T) {
 func TestASettingThatCouldNotWorkIsRefusedAtTheStart(t *testing.T) {
 	good := Config{
 		Root: "/r", User: 1, Group: 1, Owner: Owner{1000, 100},
-		Limits: Limits{Bytes: 1, Inodes: 1, Total: 1, Memory: 1, Timeout: 1, Jobs: 1, PerHost: 1},
+		Limits: Limits{Bytes: 1, Inodes: 1, TotalBytes: 1, Memory: 1, Timeout: 1, Jobs: 1, PerHost: 1},
 	}
 	for i, change := range []func(*Config){
 		func(c *Config) { c.Root = "r" },
@@ -194,13 +194,13 @@ func TestASettingThatCouldNotWorkIsRefusedAtTheStart(t *testing.T) {
 		func(c *Config) { c.Git = "git" },
 		func(c *Config) { c.Limits.Bytes = 0 },
 		func(c *Config) { c.Limits.Inodes = 0 },
-		func(c *Config) { c.Limits.Total = 0 },
+		func(c *Config) { c.Limits.TotalBytes = 0 },
 		func(c *Config) { c.Limits.Memory = 0 },
 		func(c *Config) { c.Limits.Timeout = 0 },
 		func(c *Config) { c.Limits.Jobs = 0 },
 		func(c *Config) { c.Limits.PerHost = 0 },
-		func(c *Config) { c.Limits.Free = -1 },
-		func(c *Config) { c.Limits.Budget = -1 },
+		func(c *Config) { c.Limits.MinFreePercent = -1 },
+		func(c *Config) { c.Limits.IdleBytes = -1 },
 	} {
 		c := good
 		change(&c)

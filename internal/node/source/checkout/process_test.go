@@ -135,7 +135,7 @@ exit 3
 func TestAGitThatDoesMoreThanItShouldIsNotBelieved(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	server := w.https(&gitserver.HTTPS{})
 	for name, c := range map[string]struct {
 		does  string
@@ -188,9 +188,9 @@ func TestAGitThatDoesMoreThanItShouldIsNotBelieved(t *testing.T) {
 func TestAKilledAgentLeavesNothingRunningAndRubbishThatTheNextRemoves(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	held := newGate(t)
-	server := w.https(&gitserver.HTTPS{Hold: held.hold})
+	server := w.https(&gitserver.HTTPS{BeforeUploadPack: held.hold})
 	ca := filepath.Join(shortDir(t), "ca")
 	if err := os.WriteFile(ca, server.CA(), 0o600); err != nil {
 		t.Fatal(err)
@@ -236,14 +236,14 @@ func victim(root string) int {
 	if err != nil {
 		return 10
 	}
-	c := checkout.Config{Root: root, Boot: "this boot", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
+	c := checkout.Config{Root: root, BootID: "this boot", User: nobody, Group: nobody, Owner: checkout.Owner{UID: ada, GID: users}, CA: ca, Limits: checkouttest.Limits()}
 	loopback(mustAddress(os.Getenv("VICTIM_ADDRESS")))(&c)
 	s, err := checkout.Open(context.Background(), c)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 11
 	}
-	_, err = s.Get(context.Background(), checkout.Request{URL: os.Getenv("VICTIM_URL"), Revision: os.Getenv("VICTIM_SHA"), Use: "u"})
+	_, err = s.Get(context.Background(), checkout.Request{URL: os.Getenv("VICTIM_URL"), Revision: os.Getenv("VICTIM_SHA"), Consumer: "u"})
 	fmt.Fprintln(os.Stderr, err)
 	return 12
 }

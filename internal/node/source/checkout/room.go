@@ -11,9 +11,9 @@ import (
 func (l Limits) exceeded(u usage) error {
 	switch {
 	case u.Inodes > l.Inodes:
-		return fail(TooLarge, l.tooManyFiles())
+		return newError(TooLarge, l.tooManyFiles())
 	case u.Bytes > l.Bytes:
-		return fail(TooLarge, l.tooManyBytes())
+		return newError(TooLarge, l.tooManyBytes())
 	}
 	return nil
 }
@@ -27,7 +27,7 @@ func (l Limits) tooManyFiles() string {
 }
 
 func (l Limits) tooManyInUse() string {
-	return "the checkouts that are in use on this node take all the disk that is for them: " + sizeText(l.Total) +
+	return "the checkouts that are in use on this node take all the disk that is for them: " + sizeText(l.TotalBytes) +
 		" (git.checkoutsTotal): revoke grants of repositories there"
 }
 
@@ -45,20 +45,20 @@ func sizeText(n int64) string {
 // for it, those unused for longest first.
 func (s *Store) admit(ctx context.Context, j *job) error {
 	for ctx.Err() == nil {
-		over, full := s.overTotal(j), s.full()
+		over, full := s.overTotal(j), s.diskFull()
 		if !over && !full {
 			return nil
 		}
 		if full {
-			j.short.Store(true)
+			j.sawDiskFull.Store(true)
 		}
-		if s.dropOldest(0) != nil {
+		if s.evictOldest(0) != nil {
 			continue
 		}
 		if full {
-			return fail(DiskFull, messageDiskFull)
+			return newError(DiskFull, messageDiskFull)
 		}
-		return fail(DiskFull, s.config.Limits.tooManyInUse())
+		return newError(DiskFull, s.config.Limits.tooManyInUse())
 	}
 	return nil // it ends for another reason
 }
@@ -77,17 +77,17 @@ func (s *Store) overTotal(j *job) bool {
 			total += f.job.bytes.Load()
 		}
 	}
-	return total > s.config.Limits.Total
+	return total > s.config.Limits.TotalBytes
 }
 
-// full tells whether less of the disk is free than checkouts leave free. Nobody's word
+// diskFull tells whether less of the disk is free than checkouts leave free. Nobody's word
 // is taken for it.
-func (s *Store) full() bool {
+func (s *Store) diskFull() bool {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(s.config.Root, &disk); err != nil {
 		return false
 	}
-	least := uint64(s.config.Limits.Free)
+	least := uint64(s.config.Limits.MinFreePercent)
 	// git is not root, and what is kept for root is not for it. Some filesystems do not
 	// count files.
 	return disk.Bavail == 0 || disk.Bavail < disk.Blocks/100*least ||

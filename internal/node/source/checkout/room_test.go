@@ -21,7 +21,7 @@ func TestAPathThatNoProgramCanNameIsRefusedBeforeItIsKept(t *testing.T) {
 	}
 	huge := repo.Commit("huge", repo.RawTree(gitserver.Entry{Mode: "100644", Name: strings.Repeat("n", 32<<20), ID: blob}))
 	long := repo.Commit("long", repo.RawTree(gitserver.Entry{Mode: "100644", Name: strings.Repeat("n", 256), ID: blob}))
-	fits := repo.Files("fits", map[string]string{strings.Repeat("n", 255): "x"})
+	fits := repo.CommitFiles("fits", map[string]string{strings.Repeat("n", 255): "x"})
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
 	var before, after runtime.MemStats
@@ -52,8 +52,8 @@ func TestALimitThatIsPassedIsNamed(t *testing.T) {
 		many[fmt.Sprint(i)] = ""
 	}
 	for sha, want := range map[string]string{
-		repo.Files("many", many): "100 (git.checkoutFiles)",
-		repo.Files("large", map[string]string{"f": strings.Repeat("\x00", 4<<20)}): "3Mi (git.checkoutSize)",
+		repo.CommitFiles("many", many): "100 (git.checkoutFiles)",
+		repo.CommitFiles("large", map[string]string{"f": strings.Repeat("\x00", 4<<20)}): "3Mi (git.checkoutSize)",
 	} {
 		err := w.failure(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.TooLarge)
 		if !strings.Contains(err.Error(), want) {
@@ -67,10 +67,10 @@ func TestAllCheckoutsTogetherHaveALimitAndThoseInUseStay(t *testing.T) {
 	repo := w.repository()
 	server := w.https(&gitserver.HTTPS{})
 	// Each is about 1 MiB: the file, and the pack that has half of it again.
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Total = 2500 << 10 })
+	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.TotalBytes = 2500 << 10 })
 	get := func(i int) (*checkout.Checkout, error) {
-		sha := repo.Files(fmt.Sprint("b", i), map[string]string{"f": noise(640 << 10)})
-		return w.get(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Use: fmt.Sprint(i)})
+		sha := repo.CommitFiles(fmt.Sprint("b", i), map[string]string{"f": noise(640 << 10)})
+		return w.get(checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)})
 	}
 	var paths []string
 	for i := range 2 {

@@ -19,14 +19,14 @@ import (
 func TestAPublicCommitAskedForWithCredentialsAndWithoutIsOneClone(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	held := newGate(t)
-	server := w.https(&gitserver.HTTPS{Hold: held.hold})
+	server := w.https(&gitserver.HTTPS{BeforeUploadPack: held.hold})
 	w.open([]*gitserver.HTTPS{server})
 	var all sync.WaitGroup
 	for i := range 10 {
 		all.Go(func() {
-			r := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Use: fmt.Sprint(i)}
+			r := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: fmt.Sprint(i)}
 			if i%2 == 0 {
 				r.Credential = &checkout.Credential{Token: fmt.Sprint("token-", i)}
 			}
@@ -38,7 +38,7 @@ func TestAPublicCommitAskedForWithCredentialsAndWithoutIsOneClone(t *testing.T) 
 	eventually(t, "all wait", func() bool {
 		waiting := 0
 		for _, p := range w.store.Progress() {
-			waiting += p.Waiting
+			waiting += p.Waiters
 		}
 		return waiting == 10 && held.waiting() > 0
 	})
@@ -55,7 +55,7 @@ func TestAPublicCommitAskedForWithCredentialsAndWithoutIsOneClone(t *testing.T) 
 func TestWhatIsLeftOfACheckoutByHandIsReplaced(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})
 	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha}
@@ -71,11 +71,11 @@ func TestWhatIsLeftOfACheckoutByHandIsReplaced(t *testing.T) {
 func TestACheckoutIsKeptForWhoeverWaitedForItAndNoLonger(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	server := w.https(&gitserver.HTTPS{})
-	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Budget = 0 })
-	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Use: "u"}
-	c, err := checkout.GetForTest(t, w.store, ask, func() { w.store.Collect(t.Context()) })
+	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.IdleBytes = 0 })
+	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Consumer: "u"}
+	c, err := checkout.GetForTest(t, w.store, ask, func() { w.store.CollectGarbage(t.Context()) })
 	if err != nil || c == nil {
 		t.Fatalf("it was removed before it could be used: %v", err)
 	}
@@ -83,7 +83,7 @@ func TestACheckoutIsKeptForWhoeverWaitedForItAndNoLonger(t *testing.T) {
 		t.Errorf("README holds %q", got)
 	}
 	w.store.Release("u")
-	w.store.Collect(t.Context())
+	w.store.CollectGarbage(t.Context())
 	if _, err := os.Stat(c.Path); err == nil {
 		t.Error("nobody uses it, and it is kept")
 	}
@@ -92,7 +92,7 @@ func TestACheckoutIsKeptForWhoeverWaitedForItAndNoLonger(t *testing.T) {
 func TestTheNextAddressIsTriedWhereAServerIsNotAtTheFirst(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "hello\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
 	https, ssh := w.https(&gitserver.HTTPS{}), gitserver.StartSSH(t, w.repos)
 	w.open([]*gitserver.HTTPS{https}, func(c *checkout.Config) {
 		nowhere := netip.MustParseAddr("127.0.0.9")
@@ -118,11 +118,11 @@ func TestAnAddressOfTheNodeOrThePodIsNotFetchedFromWhateverItIs(t *testing.T) {
 	w := newWorld(t)
 	own := netip.MustParseAddr("203.0.113.7")
 	w.open(nil, func(c *checkout.Config) {
-		c.Network.Own = []string{netaddrtest.Network(t, "lo", own)}
+		c.Network.LocalProcDirs = []string{netaddrtest.NewNamespace(t, "lo", own)}
 		c.Network.Resolve = func(context.Context, string) ([]netip.Addr, error) { return []netip.Addr{own}, nil }
 	})
 	for _, host := range []string{own.String(), "[::ffff:203.0.113.7]", "[64:ff9b::cb00:7107]", "here.example"} {
-		w.fails(checkout.Request{URL: "https://" + host + "/a/b", Revision: strings.Repeat("ab", 20)}, checkout.Refused)
+		w.fails(checkout.Request{URL: "https://" + host + "/a/b", Revision: strings.Repeat("ab", 20)}, checkout.AddressRefused)
 	}
 }
 
@@ -145,7 +145,7 @@ func TestWhereNoRepositoryIsTheAnswerIsOneSentence(t *testing.T) {
 		}
 		err := w.failure(r, checkout.Unreachable)
 		e := err.(*checkout.Error) //nolint:errorlint // what Get returns
-		if !e.Node {
+		if !e.Internal {
 			t.Errorf("%s: what the network has to say is for everybody: %v", url, err)
 		}
 		texts = append(texts, e.Message)

@@ -20,81 +20,81 @@ import (
 //
 // The store's lock guards them.
 type slots struct {
-	all, perHost int
+	total, perHost int
 
-	waiting []*turn // in the order in which they came
-	running map[*turn]bool
-	// last is when a Pod's last turn came, counted in turns; of Pods in the queue or at
+	waiting []*ticket // in the order in which they came
+	running map[*ticket]bool
+	// lastStart is when a Pod's last turn came, counted in turns; of Pods in the queue or at
 	// work.
-	last  map[string]int
-	turns int
+	lastStart map[string]int
+	starts    int
 }
 
-// turn is the place of one job, in the queue and then at work.
-type turn struct {
+// ticket is the place of one job, in the queue and then at work.
+type ticket struct {
 	host, content string
 	// pods are those who wait for it, and how often each does. Any of them may pay with
 	// its share, or who has asked first could hold up those who ask for the same.
-	pods  map[string]int
-	payer string
-	begun chan struct{} // closed when it may run
+	pods       map[string]int
+	chargedPod string
+	started    chan struct{} // closed when it may run
 }
 
 func newSlots(all, perHost int) *slots {
-	return &slots{all: all, perHost: perHost, running: map[*turn]bool{}, last: map[string]int{}}
+	return &slots{total: all, perHost: perHost, running: map[*ticket]bool{}, lastStart: map[string]int{}}
 }
 
-// enter takes a place in the queue, which ends with leave.
-func (s *slots) enter(host, content, pod string) *turn {
-	t := &turn{host: host, content: content, pods: map[string]int{pod: 1}, begun: make(chan struct{})}
+// enqueue takes a place in the queue, which ends with leave.
+func (s *slots) enqueue(host, content, pod string) *ticket {
+	t := &ticket{host: host, content: content, pods: map[string]int{pod: 1}, started: make(chan struct{})}
 	s.waiting = append(s.waiting, t)
-	s.advance()
+	s.dispatch()
 	return t
 }
 
-// join says that a Pod waits for the same, and part that it does no longer.
-func (s *slots) join(t *turn, pod string) {
+// addWaiter says that a Pod waits for the same, and part that it does no longer.
+func (s *slots) addWaiter(t *ticket, pod string) {
 	t.pods[pod]++
-	s.advance()
+	s.dispatch()
 }
 
-func (s *slots) part(t *turn, pod string) {
+func (s *slots) removeWaiter(t *ticket, pod string) {
 	if t.pods[pod]--; t.pods[pod] == 0 {
 		delete(t.pods, pod)
 	}
 }
 
-// leave ends a turn, whether it has come or not.
-func (s *slots) leave(t *turn) {
+// release ends a turn, whether it has come or not.
+func (s *slots) release(t *ticket) {
 	delete(s.running, t)
 	if i := slices.Index(s.waiting, t); i >= 0 {
 		s.waiting = slices.Delete(s.waiting, i, i+1)
 	}
-	s.forget()
-	s.advance()
+	s.pruneHistory()
+	s.dispatch()
 }
 
-// forget drops what is known of Pods that have nothing here any more.
-func (s *slots) forget() {
+// pruneHistory drops what is known of Pods that have nothing here any more.
+func (s *slots) pruneHistory() {
 	here := map[string]bool{}
 	for t := range s.running {
-		here[t.payer] = true
+		here[t.chargedPod] = true
 	}
 	for _, t := range s.waiting {
 		for p := range t.pods {
 			here[p] = true
 		}
 	}
-	maps.DeleteFunc(s.last, func(p string, _ int) bool { return !here[p] })
+	maps.DeleteFunc(s.lastStart, func(p string, _ int) bool { return !here[p] })
 }
 
-// advance lets run what may.
-func (s *slots) advance() {
+// dispatch lets run what may.
+func (s *slots) dispatch() {
 	for {
-		best, claim := -1, claim{}
+		best, chosen := -1, candidate{}
 		for i, t := range s.waiting {
-			if c, ok := s.claim(t); ok && (best < 0 || c.before(claim)) {
-				best, claim = i, c
+			if c, ok := s.bestCandidate(t); ok && (best < 0 || c.before(chosen)) {
+				best, chosen = i, c
 			}
 		}
 		if best < 0 {
@@ -102,41 +102,41 @@ func (s *slots) advance() {
 		}
 		t := s.waiting[best]
 		s.waiting = slices.Delete(s.waiting, best, best+1)
-		t.payer = claim.pod
+		t.chargedPod = chosen.pod
 		s.running[t] = true
-		s.turns++
-		s.last[t.payer] = s.turns
-		close(t.begun)
+		s.starts++
+		s.lastStart[t.chargedPod] = s.starts
+		close(t.started)
 	}
 }
 
-// claim is what a Pod has had when it is to pay for another turn.
-type claim struct {
-	pod           string
-	running, last int
+// candidate is what a Pod has had when it is to pay for another turn.
+type candidate struct {
+	pod                string
+	running, lastStart int
 }
 
-func (c claim) before(other claim) bool {
-	return cmp.Or(cmp.Compare(c.running, other.running), cmp.Compare(c.last, other.last)) < 0
+func (c candidate) before(other candidate) bool {
+	return cmp.Or(cmp.Compare(c.running, other.running), cmp.Compare(c.lastStart, other.lastStart)) < 0
 }
 
-// claim is the best one of the Pods that wait for a turn and may have another slot.
-func (s *slots) claim(t *turn) (best claim, ok bool) {
+// bestCandidate is the best one of the Pods that wait for a turn and may have another slot.
+func (s *slots) bestCandidate(t *ticket) (best candidate, ok bool) {
 	ofHost := 0
 	byPod, byPodOfHost := map[string]int{}, map[string]int{}
 	for r := range s.running {
 		if r.content == t.content {
-			return claim{}, false
+			return candidate{}, false
 		}
-		byPod[r.payer]++
+		byPod[r.chargedPod]++
 		if r.host == t.host {
 			ofHost++
-			byPodOfHost[r.payer]++
+			byPodOfHost[r.chargedPod]++
 		}
 	}
-	free, freeOfHost := s.all-len(s.running), s.perHost-ofHost
+	free, freeOfHost := s.total-len(s.running), s.perHost-ofHost
 	for p := range t.pods {
-		c := claim{p, byPod[p], s.last[p]}
+		c := candidate{p, byPod[p], s.lastStart[p]}
 		if c.running < free && byPodOfHost[p] < freeOfHost && (!ok || c.before(best)) {
 			best, ok = c, true
 		}

@@ -9,11 +9,11 @@ import (
 // queue is a set of slots and the turns that were asked for, by name.
 type queue struct {
 	*slots
-	turns map[string]*turn
+	turns map[string]*ticket
 }
 
 func newQueue(all, perHost int) *queue {
-	return &queue{newSlots(all, perHost), map[string]*turn{}}
+	return &queue{newSlots(all, perHost), map[string]*ticket{}}
 }
 
 // ask asks for a turn that is called "pod host content".
@@ -21,12 +21,12 @@ func (q *queue) ask(names ...string) {
 	for _, name := range names {
 		var pod, host, content string
 		_, _ = fmt.Sscan(name, &pod, &host, &content)
-		q.turns[name] = q.enter(host, content, pod)
+		q.turns[name] = q.enqueue(host, content, pod)
 	}
 }
 
 func (q *queue) end(name string) {
-	q.leave(q.turns[name])
+	q.release(q.turns[name])
 	delete(q.turns, name)
 }
 
@@ -36,7 +36,7 @@ func (q *queue) run(t *testing.T, when string, want ...string) {
 	var running []string
 	for name, turn := range q.turns {
 		select {
-		case <-turn.begun:
+		case <-turn.started:
 			running = append(running, name)
 		default:
 		}
@@ -108,14 +108,14 @@ func TestAnyPodThatWaitsForATurnPaysForIt(t *testing.T) {
 	q.ask("greedy h1 1", "greedy h2 2", "greedy h3 3")
 	q.run(t, "alone", "greedy h1 1", "greedy h2 2")
 	joined := q.turns["greedy h3 3"]
-	q.join(joined, "modest")
+	q.addWaiter(joined, "modest")
 	q.run(t, "with another Pod", "greedy h1 1", "greedy h2 2", "greedy h3 3")
-	if joined.payer != "modest" {
-		t.Errorf("%s pays", joined.payer)
+	if joined.chargedPod != "modest" {
+		t.Errorf("%s pays", joined.chargedPod)
 	}
 	q.ask("modest h4 4", "third h5 5")
 	q.run(t, "beside it", "greedy h1 1", "greedy h2 2", "greedy h3 3", "third h5 5")
-	q.part(joined, "modest")
+	q.removeWaiter(joined, "modest")
 	if len(joined.pods) != 1 {
 		t.Errorf("waiting: %v", joined.pods)
 	}
@@ -128,7 +128,7 @@ func TestWhoGivesUpLeavesNothingInTheQueue(t *testing.T) {
 	q.end("a h 1")
 	q.run(t, "then", "c h 3")
 	q.end("c h 3")
-	if len(q.waiting) != 0 || len(q.running) != 0 || len(q.last) != 0 {
-		t.Errorf("left: %d waiting, %d running, %d Pods", len(q.waiting), len(q.running), len(q.last))
+	if len(q.waiting) != 0 || len(q.running) != 0 || len(q.lastStart) != 0 {
+		t.Errorf("left: %d waiting, %d running, %d Pods", len(q.waiting), len(q.running), len(q.lastStart))
 	}
 }

@@ -31,7 +31,7 @@ func parseRemote(text string) (remote, error) {
 	var prefix, rest string
 	switch {
 	case strings.ContainsAny(text, "?#\\ \t\r\n\x00"):
-		return remote{}, fail(Invalid, "the address has a character that no repository's address has")
+		return remote{}, newError(Invalid, "the address has a character that no repository's address has")
 	case strings.HasPrefix(text, "https://"):
 		prefix, rest = "https://", text[len("https://"):]
 		r.transport, r.port = overHTTPS, 443
@@ -40,17 +40,17 @@ func parseRemote(text string) (remote, error) {
 	case strings.HasPrefix(text, "git@") && !strings.Contains(text, "://"):
 		return scpRemote(r, text[len("git@"):])
 	default:
-		return remote{}, fail(Invalid, "the address is not https://, ssh://git@ or git@host:path")
+		return remote{}, newError(Invalid, "the address is not https://, ssh://git@ or git@host:path")
 	}
 	authority, path, found := strings.Cut(rest, "/")
 	if !found || path == "" || strings.Contains(authority, "@") {
-		return remote{}, fail(Invalid, "the address names no repository, or holds a credential")
+		return remote{}, newError(Invalid, "the address names no repository, or holds a credential")
 	}
 	host := authority
 	if i := strings.LastIndexByte(authority, ':'); i > strings.LastIndexByte(authority, ']') {
 		port, err := strconv.ParseUint(authority[i+1:], 10, 16)
 		if err != nil || port == 0 {
-			return remote{}, fail(Invalid, "the address has a port that is none")
+			return remote{}, newError(Invalid, "the address has a port that is none")
 		}
 		host, r.port = authority[:i], uint16(port)
 	}
@@ -69,7 +69,7 @@ func scpRemote(r remote, rest string) (remote, error) {
 	from := strings.IndexByte(rest, ']') + 1
 	i := strings.IndexByte(rest[from:], ':')
 	if i < 0 || rest[from+i+1:] == "" {
-		return remote{}, fail(Invalid, "the address is not of the form git@host:path")
+		return remote{}, newError(Invalid, "the address is not of the form git@host:path")
 	}
 	if err := r.setHost(rest[:from+i]); err != nil {
 		return remote{}, err
@@ -89,7 +89,7 @@ func (r *remote) setHost(host string) error {
 	bare = strings.ToLower(strings.TrimSuffix(bare, "."))
 	if a, err := netip.ParseAddr(bare); err == nil {
 		if a.Is6() != bracketed || a.Zone() != "" {
-			return fail(Invalid, "the address has a host that is not written as one")
+			return newError(Invalid, "the address has a host that is not written as one")
 		}
 		r.host = a.String()
 		return nil
@@ -97,7 +97,7 @@ func (r *remote) setHost(host string) error {
 	label := bare[strings.LastIndexByte(bare, '.')+1:]
 	number := label == "" || label[0] >= '0' && label[0] <= '9'
 	if bracketed || number || strings.HasPrefix(bare, "-") || strings.ContainsAny(bare, ":,/@%[]*!'\"") {
-		return fail(Invalid, "the address has a host that is neither a name nor an address in its usual form")
+		return newError(Invalid, "the address has a host that is neither a name nor an address in its usual form")
 	}
 	r.host = bare
 	return nil

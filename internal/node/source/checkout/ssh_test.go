@@ -14,7 +14,7 @@ func mustAddress(s string) netip.AddrPort { return netip.MustParseAddrPort(s) }
 func TestARepositoryOverSSHOpensToItsKeyOnTheKnownHostAlone(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
-	sha := repo.Files("main", map[string]string{"README": "over ssh\n"})
+	sha := repo.CommitFiles("main", map[string]string{"README": "over ssh\n"})
 	server := gitserver.StartSSH(t, w.repos)
 	w.open(nil, loopback(server.Address()))
 	ask := checkout.Request{URL: server.URL(repo), Revision: sha}
@@ -51,13 +51,13 @@ func TestACommitBeneathABranchIsFoundOverSSHInTheOldProtocol(t *testing.T) {
 		t.Run("allowTipSHA1InWant="+tips, func(t *testing.T) {
 			w := newWorld(t)
 			repo := w.repository()
-			sha := repo.Files("main", map[string]string{"README": "the one\n"})
+			sha := repo.CommitFiles("main", map[string]string{"README": "the one\n"})
 			last := sha
 			for i := range 60 {
-				last = repo.Files("main", map[string]string{"README": fmt.Sprint(i)}, last)
+				last = repo.CommitFiles("main", map[string]string{"README": fmt.Sprint(i)}, last)
 			}
 			repo.Git("config", "uploadpack.allowTipSHA1InWant", tips)
-			server := gitserver.StartOldSSH(t, w.repos)
+			server := gitserver.StartSSHProtocolV0(t, w.repos)
 			w.open(nil, loopback(server.Address()))
 			ask := checkout.Request{
 				URL: server.URL(repo), Revision: sha,

@@ -23,37 +23,37 @@ type signer struct {
 	path      string
 	listener  *net.UnixListener
 	serving   sync.WaitGroup
-	ring      signing
+	ring      signOnlyKeyring
 	namespace string // the pid namespace of the processes that may ask
 }
 
-// signing is a key ring that notes its use and takes no changes.
-type signing struct {
+// signOnlyKeyring is a key ring that notes its use and takes no changes.
+type signOnlyKeyring struct {
 	agent.ExtendedAgent
 	used *atomic.Bool
 }
 
 // Sign implements agent.Agent.
-func (s signing) Sign(key ssh.PublicKey, data []byte) (*ssh.Signature, error) {
+func (s signOnlyKeyring) Sign(key ssh.PublicKey, data []byte) (*ssh.Signature, error) {
 	s.used.Store(true)
 	return s.ExtendedAgent.Sign(key, data)
 }
 
 // SignWithFlags implements agent.ExtendedAgent: RSA keys sign with SHA-2 by it.
-func (s signing) SignWithFlags(key ssh.PublicKey, data []byte, flags agent.SignatureFlags) (*ssh.Signature, error) {
+func (s signOnlyKeyring) SignWithFlags(key ssh.PublicKey, data []byte, flags agent.SignatureFlags) (*ssh.Signature, error) {
 	s.used.Store(true)
 	return s.ExtendedAgent.SignWithFlags(key, data, flags)
 }
 
 // Add, Remove, RemoveAll and Lock would change the ring.
-func (signing) Add(agent.AddedKey) error       { return errRing }
-func (signing) Remove(ssh.PublicKey) error     { return errRing }
-func (signing) RemoveAll() error               { return errRing }
-func (signing) Lock([]byte) error              { return errRing }
-func (signing) Unlock([]byte) error            { return errRing }
-func (signing) Signers() ([]ssh.Signer, error) { return nil, errRing }
+func (signOnlyKeyring) Add(agent.AddedKey) error       { return errReadOnlyKeyring }
+func (signOnlyKeyring) Remove(ssh.PublicKey) error     { return errReadOnlyKeyring }
+func (signOnlyKeyring) RemoveAll() error               { return errReadOnlyKeyring }
+func (signOnlyKeyring) Lock([]byte) error              { return errReadOnlyKeyring }
+func (signOnlyKeyring) Unlock([]byte) error            { return errReadOnlyKeyring }
+func (signOnlyKeyring) Signers() ([]ssh.Signer, error) { return nil, errReadOnlyKeyring }
 
-var errRing = errors.New("this key ring does not change")
+var errReadOnlyKeyring = errors.New("this key ring does not change")
 
 // serveKey makes the socket in a folder of the job, for the user that runs ssh.
 func serveKey(dir string, uid, gid int, c *Credential, used *atomic.Bool) (*signer, error) {
@@ -64,16 +64,16 @@ func serveKey(dir string, uid, gid int, c *Credential, used *atomic.Bool) (*sign
 		if _, encrypted := errors.AsType[*ssh.PassphraseMissingError](err); encrypted {
 			message = "the Secret's ssh-privatekey has a passphrase: store it without one"
 		}
-		return nil, fail(AuthRefused, message)
+		return nil, newError(AuthRefused, message)
 	}
 	ring, ok := agent.NewKeyring().(agent.ExtendedAgent)
 	if !ok {
-		return nil, fail(Failed, "the key ring cannot sign")
+		return nil, newError(Failed, "the key ring cannot sign")
 	}
 	if err := ring.Add(agent.AddedKey{PrivateKey: key}); err != nil {
-		return nil, fail(AuthRefused, "the Secret's ssh-privatekey is of a kind that ssh cannot use")
+		return nil, newError(AuthRefused, "the Secret's ssh-privatekey is of a kind that ssh cannot use")
 	}
-	s := &signer{path: filepath.Join(dir, "keys"), ring: signing{ring, used}}
+	s := &signer{path: filepath.Join(dir, "keys"), ring: signOnlyKeyring{ring, used}}
 	s.listener, err = net.ListenUnix("unix", &net.UnixAddr{Name: s.path, Net: "unix"})
 	if err != nil {
 		return nil, fmt.Errorf("make the socket of the ssh key: %w", err)
@@ -91,7 +91,7 @@ func (s *signer) serve() {
 		if err != nil {
 			return
 		}
-		if s.ofJob(conn) {
+		if s.isJobPeer(conn) {
 			// It returns when ssh closes the connection, at the latest with its process.
 			_ = panics.Catch(func() error { return agent.ServeAgent(s.ring, conn) })
 		}
@@ -99,16 +99,16 @@ func (s *signer) serve() {
 	}
 }
 
-// started tells the signer which process its job is, and has it answer.
-func (s *signer) started(pid int) {
+// start tells the signer which process its job is, and has it answer.
+func (s *signer) start(pid int) {
 	// Without an answer no peer is of the job.
 	s.namespace, _ = os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", pid))
 	s.serving.Go(s.serve)
 }
 
-// ofJob says whether a peer belongs to the job: another tenant's git runs as the same
+// isJobPeer says whether a peer belongs to the job: another tenant's git runs as the same
 // user, in another pid namespace.
-func (s *signer) ofJob(conn *net.UnixConn) bool {
+func (s *signer) isJobPeer(conn *net.UnixConn) bool {
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return false

@@ -26,57 +26,57 @@ import (
 )
 
 const (
-	jobsFolder  = "jobs"
-	readyFolder = "ready"
-	treeFolder  = "tree"
-	recordFile  = "checkout.json"
-	lockFile    = "lock"
+	jobsDir    = "jobs"
+	readyDir   = "ready"
+	treeDir    = "tree"
+	recordFile = "checkout.json"
+	lockFile   = "lock"
 )
 
 // Limits bound one checkout and all of them. Each means what it says: only Free and
 // Budget may be 0.
 type Limits struct {
-	Bytes   int64         // of one checkout with its repository, as the disk counts
-	Inodes  int64         // files, folders and links of one, .git included
-	Total   int64         // bytes of all, those in use and those under way included
-	Free    int           // percent of the disk, in bytes and in files, that they leave free
-	Memory  int64         // private memory of each process of git, in bytes
-	Timeout time.Duration // for the whole of one checkout, waiting included
-	Budget  int64         // bytes of checkouts that nobody uses; 0: none is kept
-	Jobs    int           // at the same time
-	PerHost int           // of these, for one server
+	Bytes          int64         // of one checkout with its repository, as the disk counts
+	Inodes         int64         // files, folders and links of one, .git included
+	TotalBytes     int64         // bytes of all, those in use and those under way included
+	MinFreePercent int           // percent of the disk, in bytes and in files, that they leave free
+	Memory         int64         // private memory of each process of git, in bytes
+	Timeout        time.Duration // for the whole of one checkout, waiting included
+	IdleBytes      int64         // bytes of checkouts that nobody uses; 0: none is kept
+	Jobs           int           // at the same time
+	PerHost        int           // of these, for one server
 }
 
-// check refuses limits that no checkout fits: somebody left one out.
-func (l Limits) check() error {
-	least := min(l.Bytes, l.Inodes, l.Total, l.Memory, int64(l.Timeout), int64(l.Jobs), int64(l.PerHost))
-	if least <= 0 || l.Free < 0 || l.Budget < 0 {
+// validate refuses limits that no checkout fits: somebody left one out.
+func (l Limits) validate() error {
+	least := min(l.Bytes, l.Inodes, l.TotalBytes, l.Memory, int64(l.Timeout), int64(l.Jobs), int64(l.PerHost))
+	if least <= 0 || l.MinFreePercent < 0 || l.IdleBytes < 0 {
 		return fmt.Errorf("checkout: a limit is missing or below zero: %+v", l)
 	}
 	return nil
 }
 
-// Processes is how many processes of git work on one checkout at the same time and keep
+// MaxGitProcesses is how many processes of git work on one checkout at the same time and keep
 // what a server sends, with Limits.Memory for each: fetch, its helper for https,
 // fetch-pack for the old protocol, and index-pack.
-const Processes = 4
+const MaxGitProcesses = 4
 
 // Owner is who the files of a published checkout belong to.
 type Owner struct{ UID, GID int }
 
 // Config is what a Store is made from.
 type Config struct {
-	Root  string // a folder of its own, on a disk of the node; made 0711 root
-	Boot  string // what names this boot: checkouts of another one may be incomplete
-	Git   string // the program; /usr/bin/git when empty. 2.37 or newer
-	User  int    // who runs git; owns nothing else. ssh wants it in /etc/passwd
-	Group int
-	Owner Owner // of published files: the sandbox's user. Not User
+	Root   string // a folder of its own, on a disk of the node; made 0711 root
+	BootID string // what names this boot: checkouts of another one may be incomplete
+	Git    string // the program; /usr/bin/git when empty. 2.37 or newer
+	User   int    // who runs git; owns nothing else. ssh wants it in /etc/passwd
+	Group  int
+	Owner  Owner // of published files: the sandbox's user. Not User
 	// Hide are folders that git finds empty; /var/run/secrets when nil. The agent adds
 	// every folder of the node that it can read and git need not.
 	Hide    []string
 	Limits  Limits
-	Network Policy
+	Network AddressPolicy
 	CA      []byte           // PEM: certificates that are trusted beside the system's
 	Proxy   string           // for https; the proxy looks names up then
 	Now     func() time.Time // nil: time.Now
@@ -92,37 +92,37 @@ type Store struct {
 	cancel context.CancelFunc
 	slots  *slots
 
-	mu        sync.Mutex
-	ready     map[string]*published // by key
-	uses      map[string]string     // key, by use
-	flights   map[flightKey]*flight
-	begun     int // flights
-	recovered bool
-	working   sync.WaitGroup
+	mu          sync.Mutex
+	ready       map[string]*published // by key
+	consumers   map[string]string     // key, by use
+	flights     map[flightKey]*flight
+	flightCount int // flights
+	recovered   bool
+	workers     sync.WaitGroup
 }
 
 // published is a checkout in the store. The store's lock guards it.
 type published struct {
 	key    string
 	record record
-	// awaited is how many callers have still to claim what was made for them.
-	awaited int
-	idle    time.Time // since when nobody uses it
-	// proofs are the credentials that the server has accepted for it, and until when
+	// waiters is how many callers have still to claim what was made for them.
+	waiters   int
+	idleSince time.Time // since when nobody uses it
+	// verifiedUntil are the credentials that the server has accepted for it, and until when
 	// that is believed.
-	proofs map[string]time.Time
+	verifiedUntil map[string]time.Time
 }
 
-// proofLife is how long an accepted credential is believed: a set of Pods that start
+// verificationTTL is how long an accepted credential is believed: a set of Pods that start
 // together costs the server one question, and a revoked token opens nothing for long.
-const proofLife = time.Minute
+const verificationTTL = time.Minute
 
 // Request asks for one commit.
 type Request struct {
 	URL        string // as package grant accepts it for the kind git
 	Revision   string // 40 hex digits
 	Credential *Credential
-	Use        string // who uses it, until Release: the Pod and the target
+	Consumer   string // who uses it, until Release: the Pod and the target
 	Pod        string // who asks: no Pod's work keeps that of the others waiting
 }
 
@@ -139,15 +139,15 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{
-		config: c, salt: []byte(rand.Text()), ready: map[string]*published{}, uses: map[string]string{},
+		config: c, salt: []byte(rand.Text()), ready: map[string]*published{}, consumers: map[string]string{},
 		flights: map[flightKey]*flight{}, slots: newSlots(c.Limits.Jobs, c.Limits.PerHost),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	if err := s.takeFolder(); err != nil {
+	if err := s.openRoot(); err != nil {
 		s.Close()
 		return nil, err
 	}
-	if err := s.tryGit(ctx); err != nil {
+	if err := s.checkGit(ctx); err != nil {
 		s.Close()
 		return nil, err
 	}
@@ -193,45 +193,45 @@ func (c *Config) complete() error {
 	case len(c.Root) > 70:
 		return errors.New("checkout: the folder's path is longer than 70 bytes")
 	}
-	return c.Limits.check()
+	return c.Limits.validate()
 }
 
-func (s *Store) takeFolder() error {
+func (s *Store) openRoot() error {
 	root := s.config.Root
 	for _, f := range []struct {
 		path string
 		mode fs.FileMode
-	}{{root, 0o711}, {filepath.Join(root, jobsFolder), 0o711}, {filepath.Join(root, readyFolder), 0o700}} {
+	}{{root, 0o711}, {filepath.Join(root, jobsDir), 0o711}, {filepath.Join(root, readyDir), 0o700}} {
 		if err := os.MkdirAll(f.path, f.mode); err != nil {
-			return storage("make the folder of checkouts", err)
+			return storageError("make the folder of checkouts", err)
 		}
 		if err := errors.Join(os.Lchown(f.path, 0, 0), os.Chmod(f.path, f.mode)); err != nil {
-			return storage("make the folder of checkouts", err)
+			return storageError("make the folder of checkouts", err)
 		}
 	}
 	var err error
-	if s.lock, err = lockfile.Take(filepath.Join(root, lockFile)); errors.Is(err, lockfile.ErrTaken) {
-		return &Error{Class: Failed, Message: "another agent uses the folder of checkouts", Detail: root, Err: err, Node: true}
+	if s.lock, err = lockfile.Acquire(filepath.Join(root, lockFile)); errors.Is(err, lockfile.ErrLocked) {
+		return &Error{Class: Failed, Message: "another agent uses the folder of checkouts", Detail: root, Err: err, Internal: true}
 	}
 	if err != nil {
-		return storage("lock the folder of checkouts", err)
+		return storageError("lock the folder of checkouts", err)
 	}
-	return s.sweep()
+	return s.loadExisting()
 }
 
-// tryGit runs git once, confined as it will be: what is missing on this node shows
+// checkGit runs git once, confined as it will be: what is missing on this node shows
 // at the start, and not at the first grant. Before 2.37, git cannot pin an address.
-func (s *Store) tryGit(ctx context.Context) error {
-	var out tail
+func (s *Store) checkGit(ctx context.Context) error {
+	var out tailBuffer
 	cmd := exec.CommandContext(ctx, s.config.Git, "version")
 	cmd.Dir, cmd.Stdout = "/", &out
 	cmd.Env = environment("/nonexistent", os.DevNull, "/nonexistent", noProtocols)
-	if words, err := s.config.run(ctx, cmd, confined.Fence{}, nil); err != nil {
-		return &Error{Class: Failed, Message: "git does not run on this node", Detail: cmp.Or(lastWords(words, ""), err.Error()), Err: err, Node: true}
+	if stderr, err := s.config.run(ctx, cmd, confined.Isolation{}, nil); err != nil {
+		return &Error{Class: Failed, Message: "git does not run on this node", Detail: cmp.Or(detailLine(stderr, ""), err.Error()), Err: err, Internal: true}
 	}
 	var major, minor int
-	if _, err := fmt.Sscanf(string(out.kept), "git version %d.%d", &major, &minor); err != nil || major < 2 || major == 2 && minor < 37 {
-		return fail(Failed, "git is older than 2.37 on this node: "+lastWords(string(out.kept), ""))
+	if _, err := fmt.Sscanf(string(out.buf), "git version %d.%d", &major, &minor); err != nil || major < 2 || major == 2 && minor < 37 {
+		return newError(Failed, "git is older than 2.37 on this node: "+detailLine(string(out.buf), ""))
 	}
 	return nil
 }
@@ -239,14 +239,14 @@ func (s *Store) tryGit(ctx context.Context) error {
 // Close ends what is under way and leaves what is published.
 func (s *Store) Close() {
 	s.cancel()
-	s.working.Wait()
+	s.workers.Wait()
 	if s.lock != nil {
 		lockfile.Release(s.lock)
 	}
 }
 
 func (s *Store) readyPath(key string) string {
-	return filepath.Join(s.config.Root, readyFolder, key)
+	return filepath.Join(s.config.Root, readyDir, key)
 }
 
 // contentKey names a content. A checkout that needed a credential has another name
@@ -256,50 +256,50 @@ func contentKey(r remote, revision string, private bool) string {
 	return hex.EncodeToString(sum[:16])
 }
 
-// claim registers a use of a checkout and returns it; nil when it is not there. The
+// acquireLocked registers a use of a checkout and returns it; nil when it is not there. The
 // caller holds the lock.
-func (s *Store) claim(key, use string) *Checkout {
+func (s *Store) acquireLocked(key, consumer string) *Checkout {
 	p := s.ready[key]
 	if p == nil {
 		return nil
 	}
-	tree := filepath.Join(s.readyPath(key), treeFolder)
+	tree := filepath.Join(s.readyPath(key), treeDir)
 	if _, err := os.Lstat(tree); err != nil {
 		// Somebody has removed it by hand. Who uses it still has the mount.
 		s.config.Log.Warn("a checkout has gone from the disk", "key", key)
 		delete(s.ready, key)
 		return nil
 	}
-	s.register(use, key)
+	s.registerLocked(consumer, key)
 	return &Checkout{Path: tree, Key: key}
 }
 
-// register counts a use; a use has one checkout. The caller holds the lock.
-func (s *Store) register(use, key string) {
-	if s.uses[use] != key {
-		s.unregister(use)
+// registerLocked counts a use; a use has one checkout. The caller holds the lock.
+func (s *Store) registerLocked(consumer, key string) {
+	if s.consumers[consumer] != key {
+		s.unregisterLocked(consumer)
 	}
-	s.uses[use] = key
+	s.consumers[consumer] = key
 }
 
-func (s *Store) unregister(use string) {
-	key := s.uses[use]
-	delete(s.uses, use)
-	if p := s.ready[key]; p != nil && !s.inUse(key) {
-		p.idle = s.config.Now()
+func (s *Store) unregisterLocked(consumer string) {
+	key := s.consumers[consumer]
+	delete(s.consumers, consumer)
+	if p := s.ready[key]; p != nil && !s.inUseLocked(key) {
+		p.idleSince = s.config.Now()
 		// The order in which checkouts go outlives the agent. Where that fails, an old
 		// time is the worst.
-		_ = os.Chtimes(s.readyPath(key), p.idle, p.idle)
+		_ = os.Chtimes(s.readyPath(key), p.idleSince, p.idleSince)
 	}
 }
 
-func (s *Store) inUse(key string) bool {
-	return slices.Contains(slices.Collect(maps.Values(s.uses)), key)
+func (s *Store) inUseLocked(key string) bool {
+	return slices.Contains(slices.Collect(maps.Values(s.consumers)), key)
 }
 
 // Release says that a use has ended: nothing is mounted from its checkout any more.
-func (s *Store) Release(use string) {
+func (s *Store) Release(consumer string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.unregister(use)
+	s.unregisterLocked(consumer)
 }

@@ -14,31 +14,31 @@ import (
 
 // walk visits everything beneath a folder, folders before what is in them. It does not leave
 // the folder, whatever links git puts there meanwhile. What disappears meanwhile is left out.
-func walk(folder *os.Root, visit func(folder *os.Root, name string, stat *syscall.Stat_t) error) error {
-	found, err := fs.ReadDir(folder.FS(), ".")
+func walk(dir *os.Root, visit func(dir *os.Root, name string, stat *syscall.Stat_t) error) error {
+	found, err := fs.ReadDir(dir.FS(), ".")
 	if err != nil {
 		return err
 	}
 	for _, entry := range found {
-		if err := visitEntry(folder, entry, visit); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := visitEntry(dir, entry, visit); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}
 	return nil
 }
 
-func visitEntry(folder *os.Root, entry fs.DirEntry, visit func(*os.Root, string, *syscall.Stat_t) error) error {
+func visitEntry(dir *os.Root, entry fs.DirEntry, visit func(*os.Root, string, *syscall.Stat_t) error) error {
 	info, err := entry.Info()
 	if err != nil {
 		return err
 	}
 	if stat, ok := info.Sys().(*syscall.Stat_t); ok {
-		err = visit(folder, entry.Name(), stat)
+		err = visit(dir, entry.Name(), stat)
 	}
 	if err != nil || !info.IsDir() {
 		return err
 	}
-	below, err := folder.OpenRoot(entry.Name())
+	below, err := dir.OpenRoot(entry.Name())
 	if err != nil {
 		return err
 	}
@@ -73,7 +73,7 @@ func measure(dir string) (u usage, err error) {
 // removeJob removes a folder among the jobs. Where something is mounted in it, all of it
 // stays: what is under a mount is not the store's.
 func (s *Store) removeJob(name string) error {
-	jobs, err := filepath.EvalSymlinks(filepath.Join(s.config.Root, jobsFolder)) // as the mount table has it
+	jobs, err := filepath.EvalSymlinks(filepath.Join(s.config.Root, jobsDir)) // as the mount table has it
 	if err != nil {
 		return err
 	}

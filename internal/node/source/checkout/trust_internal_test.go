@@ -37,16 +37,16 @@ func TestTheSystemsCertificatesAreReadOnce(t *testing.T) {
 // laidOut is a job for an https repository, with its files.
 func laidOut(t *testing.T, ca string) *job {
 	t.Helper()
-	where, err := parseRemote("https://git.example.org/team/tutorial.git")
+	repo, err := parseRemote("https://git.example.org/team/tutorial.git")
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := Config{User: os.Getuid(), Group: os.Getgid(), CA: []byte(ca)}
-	j := &job{store: &Store{config: c}, path: filepath.Join(t.TempDir(), "job"), remote: where}
+	j := &job{store: &Store{config: c}, path: filepath.Join(t.TempDir(), "job"), remote: repo}
 	if err := os.Mkdir(j.path, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := j.layOut(); err != nil {
+	if err := j.writeFiles(); err != nil {
 		t.Fatal(err)
 	}
 	return j

@@ -75,7 +75,7 @@ func TestAThousandDeliveriesAgainstAnAdversaryNeverLeaveTheClaim(t *testing.T) {
 		case err == nil:
 			delivered++
 			ms := b.mounted(t)
-			if len(ms) != 1 || !strings.HasPrefix(ms[0].Root, "/shared/") || !rec.SameAs(b.place(t)) {
+			if len(ms) != 1 || !strings.HasPrefix(ms[0].Root, "/shared/") || !rec.IsMountedAt(b.place(t)) {
 				t.Errorf("delivered %+v: %+v", rec, ms)
 			}
 			b.undo(t)

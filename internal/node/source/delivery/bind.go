@@ -20,20 +20,20 @@ type Bind struct {
 	Claim string
 	// Owner is given the folders that are made.
 	Owner beneath.Owner
-	// Bound is how long the claim may take to resolve a source.
-	Bound time.Duration
-	// Keys are what threads that the claim at this path hangs are charged to.
-	Keys func(path string) []deadline.Key
+	// Timeout is how long the claim may take to resolve a source.
+	Timeout time.Duration
+	// BudgetKeys are what threads that the claim at this path hangs are charged to.
+	BudgetKeys func(path string) []deadline.Key
 	// Budget counts those threads.
 	Budget *deadline.Budget
 }
 
-var _ Maker = (*Bind)(nil)
+var _ Mounter = (*Bind)(nil)
 
-// Make implements Maker. A dead mount is made anew once its source lies on another
+// Mount implements Maker. A dead mount is made anew once its source lies on another
 // filesystem that answers: the claim has been mounted again.
-func (b *Bind) Make(ctx context.Context, g Grant) (Mount, error) {
-	made, err := deadline.Do(ctx, b.Budget, b.Bound, func() (Mount, error) { return b.clone(g) }, Mount.Close, b.Keys(b.Claim+"/"+g.Source())...)
+func (b *Bind) Mount(ctx context.Context, g Grant) (Mount, error) {
+	made, err := deadline.Do(ctx, b.Budget, b.Timeout, func() (Mount, error) { return b.clone(g) }, Mount.Close, b.BudgetKeys(b.Claim+"/"+g.Source())...)
 	if err != nil && g.Dead != nil {
 		err = errors.Join(ErrSameStorage, err)
 	}
@@ -41,12 +41,12 @@ func (b *Bind) Make(ctx context.Context, g Grant) (Mount, error) {
 }
 
 func (b *Bind) clone(g Grant) (Mount, error) {
-	claim, err := b.claim()
+	claim, err := b.openClaim()
 	if err != nil {
 		return Mount{}, err
 	}
 	defer claim.Close()
-	source, err := b.source(claim, g)
+	source, err := b.openSource(claim, g)
 	if err != nil {
 		return Mount{}, err
 	}
@@ -55,13 +55,13 @@ func (b *Bind) clone(g Grant) (Mount, error) {
 	if err != nil {
 		return Mount{}, err
 	}
-	return Mount{Detached: made, Note: newFolder(claim, source.Made(), g.Source())}, nil
+	return Mount{Detached: made, Note: newDirectoryNote(claim, source.FirstCreated(), g.Source())}, nil
 }
 
-// source resolves a grant's source beneath the claim, and has its storage answer.
-func (b *Bind) source(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
+// openSource resolves a grant's source beneath the claim, and has its storage answer.
+func (b *Bind) openSource(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
 	open := claim.Open
-	if g.Creates() && g.Dead == nil {
+	if g.CreatesSource() && g.Dead == nil {
 		open = func(rel string) (*beneath.Dir, error) { return claim.Create(rel, b.Owner) }
 	}
 	source, err := open(g.Source())
@@ -69,18 +69,18 @@ func (b *Bind) source(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
 		return nil, err
 	}
 	if g.Dead != nil {
-		var place mnt.Place
-		if place, err = b.Table.At(source); err == nil && place.Dev == g.Dead.Dev {
+		var place mnt.DirInfo
+		if place, err = b.Table.Stat(source); err == nil && place.Dev == g.Dead.Dev {
 			err = ErrSameStorage
 		}
 	}
 	if err == nil {
 		// The root of a mount is opened without a question to its server. One that
 		// hangs must not get as far as the sandbox, where every look at it hangs too.
-		err = mountcheck.Reads(source)
+		err = mountcheck.ReadDir(source)
 	}
 	if err == nil && !g.ReadOnly() {
-		err = writable(source)
+		err = checkWritable(source)
 	}
 	if err != nil {
 		source.Close()
@@ -89,11 +89,11 @@ func (b *Bind) source(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
 	return source, nil
 }
 
-// writable refuses a source on a mount or a filesystem that is read-only as a
+// checkWritable refuses a source on a mount or a filesystem that is read-only as a
 // whole: a bind of it would be as well, whatever was granted.
-func writable(source *beneath.Dir) error {
+func checkWritable(source *beneath.Dir) error {
 	var fs unix.Statfs_t
-	if err := beneath.Uninterrupted(func() error { return unix.Fstatfs(source.Fd(), &fs) }); err != nil {
+	if err := beneath.IgnoringEINTR(func() error { return unix.Fstatfs(source.Fd(), &fs) }); err != nil {
 		return err
 	}
 	const readOnly = 0x1 // ST_RDONLY, statfs(2)
@@ -103,14 +103,14 @@ func writable(source *beneath.Dir) error {
 	return nil
 }
 
-// claim opens the claim anew each time: it may have been mounted, or mounted
+// openClaim opens the claim anew each time: it may have been mounted, or mounted
 // again, after the agent started.
-func (b *Bind) claim() (*beneath.Dir, error) {
+func (b *Bind) openClaim() (*beneath.Dir, error) {
 	claim, err := beneath.OpenRoot(b.Claim)
 	if err != nil {
 		return nil, errors.Join(ErrClaimMissing, err)
 	}
-	place, err := b.Table.At(claim)
+	place, err := b.Table.Stat(claim)
 	if err == nil && !place.MountRoot {
 		err = ErrClaimMissing
 	}
@@ -127,8 +127,8 @@ func (b *Bind) Usable(ctx context.Context) error {
 	if b.Claim == "" {
 		return nil
 	}
-	_, err := deadline.Do(ctx, b.Budget, b.Bound, func() (struct{}, error) {
-		claim, err := b.claim()
+	_, err := deadline.Do(ctx, b.Budget, b.Timeout, func() (struct{}, error) {
+		claim, err := b.openClaim()
 		claim.Close()
 		return struct{}{}, err
 	}, nil, deadline.Key{Name: "claim", Limit: 1})

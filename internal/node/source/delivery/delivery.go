@@ -15,21 +15,21 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Maker makes mounts.
-type Maker interface {
-	// Make makes what a grant mounts, with its Flags, and returns once its storage has
+// Mounter makes mounts.
+type Mounter interface {
+	// Mount makes what a grant mounts, with its Flags, and returns once its storage has
 	// answered. It ends when ctx does: a call that may hang goes through package deadline.
 	// It is called again for the same grant, such as after a reboot. Explain puts its errors
 	// into words.
-	Make(ctx context.Context, g Grant) (Mount, error)
+	Mount(ctx context.Context, g Grant) (Mount, error)
 }
 
-// Supplier is a Maker whose mounts need something for as long as they stand: files, a
+// Releaser is a Maker whose mounts need something for as long as they stand: files, a
 // process.
-type Supplier interface {
+type Releaser interface {
 	// Release gives that back: the mount stands no more. With cut, whoever still has
 	// something open in it gets errors from now on.
-	Release(s Standing, cut bool)
+	Release(s Attachment, abort bool)
 }
 
 // Grant is a grant of a Pod, for a Maker.
@@ -54,24 +54,24 @@ type Mount struct {
 	mnt.Detached
 	// Note is what whoever asked for it should know, "" for nothing.
 	Note string
-	// Settle is told once whether the mount was attached. What it needs is given back
+	// Done is told once whether the mount was attached. What it needs is given back
 	// where it was not. nil: it needs nothing.
-	Settle func(attached bool)
+	Done func(attached bool)
 }
 
-// Standing is a mount that stands, or stood.
-type Standing struct {
-	Pod    plan.Ref
-	Target string
-	Grant  plan.Identity
-	Record mnt.Record
-	Secret secret.Ref // that the grant names, without a name where it names none
+// Attachment is a mount that stands, or stood.
+type Attachment struct {
+	Pod      plan.Ref
+	Target   string
+	Identity plan.Identity
+	Record   mnt.Record
+	Secret   secret.Ref // that the grant names, without a name where it names none
 }
 
-// Use names the mount among those of the node.
-func (s Standing) Use() string { return useOf(s.Pod.UID, s.Target) }
+// Key names the mount among those of the node.
+func (s Attachment) Key() string { return mountKey(s.Pod.UID, s.Target) }
 
-func useOf(uid, target string) string { return uid + "/" + target }
+func mountKey(uid, target string) string { return uid + "/" + target }
 
 // Flags are those that a mount of the grant must have.
 func (g Grant) Flags() mnt.Flags {
@@ -97,6 +97,6 @@ var ErrClaimMissing = errors.New("the shared claim is not mounted on this node")
 // ErrReadOnly says that what is to be written to can only be read on this node.
 var ErrReadOnly = errors.New("the claim, or the filesystem of the source, is mounted read-only on this node")
 
-// ErrTargetTaken says that something other than the agent's own folder stands
+// ErrTargetOccupied says that something other than the agent's own folder stands
 // at the target in the tree. Only root on the node can put it there.
-var ErrTargetTaken = errors.New("something else stands at the target in the Pod's tree")
+var ErrTargetOccupied = errors.New("something else stands at the target in the Pod's tree")

@@ -27,13 +27,13 @@ func Explain(err error) (grant.Code, string) {
 	if code, text := explainProcess(err); text != "" {
 		return code, text
 	}
-	if lost, ok := errors.AsType[*beneath.MarkError](err); ok {
+	if lost, ok := errors.AsType[*beneath.UnexpectedModeError](err); ok {
 		return grant.CodeMountFailed, lost.Error() + ": it drops the sticky bit, or sets modes itself, and the sandbox user could not write there: " +
 			"make the folder on the claim and give it to that user, or use storage that keeps modes"
 	}
 	switch {
-	case errors.Is(err, ErrTargetTaken):
-		return grant.CodeMountFailed, ErrTargetTaken.Error()
+	case errors.Is(err, ErrTargetOccupied):
+		return grant.CodeMountFailed, ErrTargetOccupied.Error()
 	case errors.Is(err, beneath.ErrEscapes):
 		return grant.CodeInvalidSource, "the source leads outside the shared claim or through a symbolic link: name the real folder"
 	case errors.Is(err, unix.ENOTDIR):
@@ -45,7 +45,7 @@ func Explain(err error) (grant.Code, string) {
 	case errors.Is(err, ErrReadOnly), errors.Is(err, unix.EROFS):
 		return grant.CodeMountFailed, ErrReadOnly.Error() + ": mount it writable, or grant it ro"
 	case errors.Is(err, beneath.ErrNotWritable):
-		return grant.CodeMountFailed, "the storage made the new folder unwritable for the sandbox user: " + reason(err)
+		return grant.CodeMountFailed, "the storage made the new folder unwritable for the sandbox user: " + errorText(err)
 	case errors.Is(err, mnt.ErrBusy):
 		return grant.CodeMountFailed, "the Pod's volume has to be prepared anew, and a program has it open: restart the container, or use another Pod"
 	case errors.Is(err, beneath.ErrMounted):
@@ -57,12 +57,12 @@ func Explain(err error) (grant.Code, string) {
 	case errors.Is(err, fs.ErrNotExist):
 		return grant.CodeMountFailed, "the source does not exist: create it, or grant another one"
 	}
-	return grant.CodeMountFailed, "the mount failed: " + reason(err)
+	return grant.CodeMountFailed, "the mount failed: " + errorText(err)
 }
 
-// reason is the kernel's own word for an error, without the node's paths: no error
+// errorText is the kernel's own word for an error, without the node's paths: no error
 // gets into an answer by another way.
-func reason(err error) string {
+func errorText(err error) string {
 	if errno, ok := errors.AsType[unix.Errno](err); ok {
 		return fmt.Sprintf("%s (%s)", unix.ErrnoName(errno), errno.Error())
 	}
@@ -75,8 +75,8 @@ func reason(err error) string {
 	return err.Error()
 }
 
-// ofSystem tells whether an error is one of the system's, which may have paths in it.
-func ofSystem(err error) bool {
+// isSystemError tells whether an error is one of the system's, which may have paths in it.
+func isSystemError(err error) bool {
 	_, errno := errors.AsType[unix.Errno](err)
 	_, path := errors.AsType[*fs.PathError](err)
 	_, link := errors.AsType[*os.LinkError](err)

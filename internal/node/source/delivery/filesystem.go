@@ -20,13 +20,13 @@ import (
 type Filesystem struct {
 	Table mnt.Table
 	NFS   NFS
-	// Bound is how long a server may take to accept a connection, and then to mount.
-	Bound time.Duration
+	// Timeout is how long a server may take to accept a connection, and then to mount.
+	Timeout time.Duration
 	// Budget counts the threads that servers hang.
 	Budget *deadline.Budget
 }
 
-var _ Maker = (*Filesystem)(nil)
+var _ Mounter = (*Filesystem)(nil)
 
 const (
 	// threadsPerServer is how many threads one server may cost while it hangs: each comes
@@ -36,11 +36,11 @@ const (
 	threadsPerExport = 1
 )
 
-// Server is what a thread is charged to that hangs in a standing mount of an export: all
+// ServerKeys is what a thread is charged to that hangs in a standing mount of an export: all
 // that is mounted of the server hangs with it. What is being mounted has a budget of its
 // own: it asks more of the server, its portmapper for one, and that this is silent says
 // nothing of what stands.
-func Server(source string) []deadline.Key {
+func ServerKeys(source string) []deadline.Key {
 	export, err := parseExport(source)
 	if err != nil {
 		return nil
@@ -52,9 +52,9 @@ func (e export) key(of string) deadline.Key {
 	return deadline.Key{Name: of + e.host, Limit: threadsPerServer, Shared: true}
 }
 
-// Make implements Maker. A mount that does not answer is never made anew: the kernel's
+// Mount implements Maker. A mount that does not answer is never made anew: the kernel's
 // client goes on by itself when the server is back.
-func (f *Filesystem) Make(ctx context.Context, g Grant) (Mount, error) {
+func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if g.Dead != nil {
 		return Mount{}, ErrSameStorage
 	}
@@ -62,11 +62,11 @@ func (f *Filesystem) Make(ctx context.Context, g Grant) (Mount, error) {
 	if err != nil {
 		return Mount{}, err
 	}
-	addresses, err := f.NFS.resolve(ctx, export.host, f.Bound)
+	addresses, err := f.NFS.resolve(ctx, export.host, f.Timeout)
 	if err != nil {
 		return Mount{}, err
 	}
-	timeout := f.Bound // the call may outlive Make
+	timeout := f.Timeout // the call may outlive Make
 	made, err := deadline.Do(ctx, f.Budget, 2*timeout,
 		func() (mnt.Detached, error) {
 			return f.NFS.mount(f.Table, export, addresses, timeout, g.ReadOnly(), g.Flags())

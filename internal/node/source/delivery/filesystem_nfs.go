@@ -79,15 +79,15 @@ func parseExport(source string) (export, error) {
 // resolve finds the addresses of a server that may be mounted from. What is
 // mounted is an address that was checked, never the name: a second look-up could
 // answer with another.
-func (n NFS) resolve(ctx context.Context, host string, bound time.Duration) ([]netip.Addr, error) {
+func (n NFS) resolve(ctx context.Context, host string, timeout time.Duration) ([]netip.Addr, error) {
 	addresses := []netip.Addr{}
 	if a, err := netip.ParseAddr(host); err == nil {
 		addresses = append(addresses, a)
 	} else {
-		if !n.Servers.mayName(host) {
+		if !n.Servers.mayResolve(host) {
 			return nil, refuseServer(host, "is not among those that this node mounts from (--nfs-servers)")
 		}
-		ctx, cancel := context.WithTimeout(ctx, bound)
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		if addresses, err = n.Resolve(ctx, host); err != nil {
 			return nil, &ServerError{Server: host, Reason: "has no address: " + dnsReason(err), Err: err}
@@ -97,7 +97,7 @@ func (n NFS) resolve(ctx context.Context, host string, bound time.Duration) ([]n
 	reason := "has no address"
 	for _, a := range addresses {
 		a = a.Unmap()
-		if why := n.Servers.refuses(host, a); why != "" {
+		if why := n.Servers.refusal(host, a); why != "" {
 			reason = why
 		} else if !slices.Contains(allowed, a) {
 			allowed = append(allowed, a)
@@ -138,42 +138,42 @@ func versions(readOnly bool) []string {
 }
 
 // mount mounts the export, attached nowhere.
-func (n NFS) mount(table mnt.Table, e export, addresses []netip.Addr, bound time.Duration, readOnly bool, flags mnt.Flags) (m mnt.Detached, err error) {
-	err = thread.Own(func() (err error) {
-		m, err = n.mountHere(table, e, addresses, bound, readOnly, flags)
+func (n NFS) mount(table mnt.Table, e export, addresses []netip.Addr, timeout time.Duration, readOnly bool, flags mnt.Flags) (m mnt.Detached, err error) {
+	err = thread.RunDisposable(func() (err error) {
+		m, err = n.mountOnThread(table, e, addresses, timeout, readOnly, flags)
 		return err
 	})
 	return m, err
 }
 
-// mountHere is mount, on a thread of its own: that enters the node's network.
-func (n NFS) mountHere(table mnt.Table, e export, addresses []netip.Addr, bound time.Duration, readOnly bool, flags mnt.Flags) (mnt.Detached, error) {
-	if err := enterHost(n.HostProc); err != nil {
+// mountOnThread is mount, on a thread of its own: that enters the node's network.
+func (n NFS) mountOnThread(table mnt.Table, e export, addresses []netip.Addr, timeout time.Duration, readOnly bool, flags mnt.Flags) (mnt.Detached, error) {
+	if err := enterHostNamespaces(n.HostProc); err != nil {
 		return nil, fmt.Errorf("entering the node's network: %w", err)
 	}
 	var server, client netip.Addr
 	var err error
 	for _, server = range addresses {
-		if client, err = reach(server, nfsPort, bound/time.Duration(len(addresses))); err == nil {
+		if client, err = probePort(server, nfsPort, timeout/time.Duration(len(addresses))); err == nil {
 			break
 		}
 	}
 	if err != nil {
-		return nil, &ServerError{Server: e.host, Reason: fmt.Sprintf("cannot be reached at %s, port %d: %s", server, nfsPort, reason(err)), Err: err}
+		return nil, &ServerError{Server: e.host, Reason: fmt.Sprintf("cannot be reached at %s, port %d: %s", server, nfsPort, errorText(err)), Err: err}
 	}
-	if client == server && !n.Servers.lists(server) {
+	if client == server && !n.Servers.containsAddress(server) {
 		// An address of the node's that is not loopback: only the connection tells.
-		return nil, refuseServer(e.host, isNode)
+		return nil, refuseServer(e.host, isNodeItself)
 	}
 	for _, version := range versions(readOnly) {
 		if version == version3 {
-			if err := portmapper(server, e, bound); err != nil {
+			if err := probePortmapper(server, e, timeout); err != nil {
 				return nil, err
 			}
 		}
 		var m mnt.Detached
 		m, err = table.Mount(mnt.Filesystem{
-			Type: driver(version), Source: sourceOf(server, e), Settings: n.settings(server, client, version), ReadOnly: readOnly,
+			Type: fsType(version), Source: mountSource(server, e), Options: n.settings(server, client, version), ReadOnly: readOnly,
 		}, flags)
 		if err == nil {
 			return m, nil
@@ -183,30 +183,30 @@ func (n NFS) mountHere(table mnt.Table, e export, addresses []netip.Addr, bound 
 			break
 		}
 	}
-	return nil, explained(e, readOnly, err)
+	return nil, explainMountError(e, readOnly, err)
 }
 
-// portmapper tries what the kernel asks first where it speaks NFS 3: a firewall that
+// probePortmapper tries what the kernel asks first where it speaks NFS 3: a firewall that
 // is silent would cost it a thread. Half the bound is left for the mount.
-func portmapper(server netip.Addr, e export, bound time.Duration) error {
-	_, err := reach(server, portmapperPort, bound/2)
+func probePortmapper(server netip.Addr, e export, timeout time.Duration) error {
+	_, err := probePort(server, portmapperPort, timeout/2)
 	if err != nil {
 		return &ServerError{Server: e.host, Reason: fmt.Sprintf("%s, and its portmapper, which NFS 3 needs, cannot be reached at %s, port %d: %s",
-			noneOf(versions(false)), server, portmapperPort, reason(err)), Err: err}
+			noCommonVersion(versions(false)), server, portmapperPort, errorText(err)), Err: err}
 	}
 	return nil
 }
 
-// driver is the version's filesystem, as the kernel calls it.
-func driver(version string) string {
+// fsType is the version's filesystem, as the kernel calls it.
+func fsType(version string) string {
 	if version == version3 {
 		return "nfs"
 	}
 	return "nfs4"
 }
 
-// sourceOf names the export to the kernel, and to whoever reads a mount table.
-func sourceOf(server netip.Addr, e export) string {
+// mountSource names the export to the kernel, and to whoever reads a mount table.
+func mountSource(server netip.Addr, e export) string {
 	host := e.host
 	if server.Is6() && strings.Contains(host, ":") {
 		host = "[" + host + "]"
@@ -221,13 +221,13 @@ func sourceOf(server netip.Addr, e export) string {
 //
 // In NFS 3 the kernel also speaks to the portmapper and to mountd. They are told to
 // be at the same address; of what a portmapper answers it takes the port alone.
-func (n NFS) settings(server, client netip.Addr, version string) []mnt.Setting {
+func (n NFS) settings(server, client netip.Addr, version string) []mnt.Option {
 	proto := "tcp"
 	if server.Is6() {
 		proto = "tcp6"
 	}
 	deciseconds := max(1, int(n.SoftTimeout/(retransmissions+1)/(100*time.Millisecond)))
-	settings := []mnt.Setting{
+	settings := []mnt.Option{
 		{Key: "addr", Value: server.String()},
 		{Key: "proto", Value: proto},
 		{Key: "vers", Value: version},
@@ -237,13 +237,13 @@ func (n NFS) settings(server, client netip.Addr, version string) []mnt.Setting {
 		{Key: "nosharecache"},
 	}
 	if version != version3 {
-		return append(settings, mnt.Setting{Key: "clientaddr", Value: client.String()})
+		return append(settings, mnt.Option{Key: "clientaddr", Value: client.String()})
 	}
 	return append(settings,
-		mnt.Setting{Key: "port", Value: strconv.Itoa(nfsPort)}, // or the portmapper is asked for it
-		mnt.Setting{Key: "mountaddr", Value: server.String()},
-		mnt.Setting{Key: "mountproto", Value: proto},
-		mnt.Setting{Key: "nolock"})
+		mnt.Option{Key: "port", Value: strconv.Itoa(nfsPort)}, // or the portmapper is asked for it
+		mnt.Option{Key: "mountaddr", Value: server.String()},
+		mnt.Option{Key: "mountproto", Value: proto},
+		mnt.Option{Key: "nolock"})
 }
 
 func isUnknownVersion(err error) bool {
@@ -251,41 +251,41 @@ func isUnknownVersion(err error) bool {
 	return ok && k.Step == "vers"
 }
 
-// isWithoutModule tells a kernel that lacks a version from a server that does: both
+// isModuleMissing tells a kernel that lacks a version from a server that does: both
 // say EPROTONOSUPPORT, and only the kernel says this.
-func isWithoutModule(err error) bool {
+func isModuleMissing(err error) bool {
 	k, ok := errors.AsType[*mnt.KernelError](err)
-	return ok && strings.Contains(k.Words, "Version unavailable")
+	return ok && strings.Contains(k.Message, "Version unavailable")
 }
 
-// noneOf is the second half of a sentence that starts with the server.
-func noneOf(versions []string) string {
+// noCommonVersion is the second half of a sentence that starts with the server.
+func noCommonVersion(versions []string) string {
 	return fmt.Sprintf("and this node have none of NFS %s in common", strings.Join(versions, ", "))
 }
 
-const upgrade = "turn NFS 4 on at the server"
+const enableNFS4 = "turn NFS 4 on at the server"
 
-// noVersion says what to do about a server that was asked for every version.
-func noVersion(readOnly bool, err error) string {
-	switch without := isWithoutModule(err); {
+// versionAdvice says what to do about a server that was asked for every version.
+func versionAdvice(readOnly bool, err error) string {
+	switch without := isModuleMissing(err); {
 	case without && readOnly:
-		return noneOf(versions(false)) + ", and this node's kernel has no NFS 3: load its module (modprobe nfsv3), or " + upgrade
+		return noCommonVersion(versions(false)) + ", and this node's kernel has no NFS 3: load its module (modprobe nfsv3), or " + enableNFS4
 	case without:
-		return noneOf(versions(false)) + ": load the module of this node's kernel (modprobe nfsv4)"
+		return noCommonVersion(versions(false)) + ": load the module of this node's kernel (modprobe nfsv4)"
 	case !readOnly:
-		return noneOf(versions(false)) + ", and NFS 3 is for read-only grants alone, because its locks do not hold between sandboxes: grant it read-only, or " + upgrade
+		return noCommonVersion(versions(false)) + ", and NFS 3 is for read-only grants alone, because its locks do not hold between sandboxes: grant it read-only, or " + enableNFS4
 	}
-	return noneOf(versions(true)) + ": " + upgrade
+	return noCommonVersion(versions(true)) + ": " + enableNFS4
 }
 
-// explained says what the kernel's error means where it means one thing.
-func explained(e export, readOnly bool, err error) error {
-	says := ""
-	if k, ok := errors.AsType[*mnt.KernelError](err); ok && k.Words != "" {
-		says = " (" + k.Words + ")"
+// explainMountError says what the kernel's error means where it means one thing.
+func explainMountError(e export, readOnly bool, err error) error {
+	detail := ""
+	if k, ok := errors.AsType[*mnt.KernelError](err); ok && k.Message != "" {
+		detail = " (" + k.Message + ")"
 	}
 	refused := func(format string, args ...any) error {
-		return &ServerError{Server: e.host, Reason: fmt.Sprintf(format, args...) + says, Err: err}
+		return &ServerError{Server: e.host, Reason: fmt.Sprintf(format, args...) + detail, Err: err}
 	}
 	switch {
 	case errors.Is(err, mnt.ErrNoFilesystem):
@@ -295,13 +295,13 @@ func explained(e export, readOnly bool, err error) error {
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
 		return refused("does not let this node mount %s", e.path)
 	case errors.Is(err, unix.EPROTONOSUPPORT), isUnknownVersion(err):
-		return refused("%s", noVersion(readOnly, err))
+		return refused("%s", versionAdvice(readOnly, err))
 	case errors.Is(err, unix.EOPNOTSUPP):
-		return refused("has only NFS 3 for this node, and no mountd that its portmapper knows: start it with version 3, or %s", upgrade)
+		return refused("has only NFS 3 for this node, and no mountd that its portmapper knows: start it with version 3, or %s", enableNFS4)
 	case errors.Is(err, unix.ETIMEDOUT):
 		return refused("accepts connections but does not answer: see whether its NFS service runs")
 	case errors.Is(err, unix.ENOTDIR):
 		return refused("exports %s, which is not a folder", e.path)
 	}
-	return refused("could not be mounted from: %s", reason(err))
+	return refused("could not be mounted from: %s", errorText(err))
 }

@@ -11,13 +11,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// enterHost puts the calling thread into the network and UTS namespaces of the process
+// enterHostNamespaces puts the calling thread into the network and UTS namespaces of the process
 // at proc.
 //
 // A superblock keeps the network namespace of the thread that made it. Through the
 // agent's own, every NFS mount of the node would go silent when the agent's Pod is
 // replaced. The host's name is what the client tells the server to be known by.
-func enterHost(proc string) error {
+func enterHostNamespaces(proc string) error {
 	if proc == "" {
 		return nil
 	}
@@ -39,11 +39,11 @@ func enterHost(proc string) error {
 	return nil
 }
 
-// reach connects to a port of an address and hangs up: a server that is not
+// probePort connects to a port of an address and hangs up: a server that is not
 // there is found out within bound, where the kernel's client would take minutes and
 // a thread. It returns the address that the node has on that connection. The calls
 // are made by hand because they have to be made on this thread.
-func reach(server netip.Addr, port int, bound time.Duration) (netip.Addr, error) {
+func probePort(server netip.Addr, port int, timeout time.Duration) (netip.Addr, error) {
 	family, to := unix.AF_INET, unix.Sockaddr(&unix.SockaddrInet4{Port: port, Addr: inet4(server)})
 	if server.Is6() {
 		family, to = unix.AF_INET6, &unix.SockaddrInet6{Port: port, Addr: server.As16()}
@@ -56,7 +56,7 @@ func reach(server netip.Addr, port int, bound time.Duration) (netip.Addr, error)
 	if err := unix.Connect(s, to); err != nil && !errors.Is(err, unix.EINPROGRESS) {
 		return netip.Addr{}, err
 	}
-	if err := connected(s, bound); err != nil {
+	if err := awaitConnect(s, timeout); err != nil {
 		return netip.Addr{}, err
 	}
 	name, err := unix.Getsockname(s)
@@ -72,9 +72,9 @@ func reach(server netip.Addr, port int, bound time.Duration) (netip.Addr, error)
 	return netip.Addr{}, fmt.Errorf("an address of the kind %T", name)
 }
 
-// connected waits until the connection stands or has failed.
-func connected(s int, bound time.Duration) error {
-	for end := time.Now().Add(bound); ; {
+// awaitConnect waits until the connection stands or has failed.
+func awaitConnect(s int, timeout time.Duration) error {
+	for end := time.Now().Add(timeout); ; {
 		left := time.Until(end)
 		if left <= 0 {
 			return unix.ETIMEDOUT

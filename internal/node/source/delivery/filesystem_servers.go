@@ -51,23 +51,23 @@ func canonical(host string) string { return strings.ToLower(strings.TrimSuffix(h
 // unrestricted tells whether none are listed.
 func (s Servers) unrestricted() bool { return len(s.names)+len(s.prefixes) == 0 }
 
-// mayName tells whether it is worth looking the name up: it is listed, or its
+// mayResolve tells whether it is worth looking the name up: it is listed, or its
 // addresses may be.
-func (s Servers) mayName(host string) bool {
+func (s Servers) mayResolve(host string) bool {
 	return s.unrestricted() || len(s.prefixes) > 0 || slices.Contains(s.names, canonical(host))
 }
 
-// lists tells whether the address itself is listed, alone or in a network.
-func (s Servers) lists(a netip.Addr) bool {
+// containsAddress tells whether the address itself is listed, alone or in a network.
+func (s Servers) containsAddress(a netip.Addr) bool {
 	return slices.ContainsFunc(s.prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// refuses says why host may not be mounted from at the address, "" when it may.
-func (s Servers) refuses(host string, a netip.Addr) string {
-	if s.lists(a) {
+// refusal says why host may not be mounted from at the address, "" when it may.
+func (s Servers) refusal(host string, a netip.Addr) string {
+	if s.containsAddress(a) {
 		return ""
 	}
-	if why := special(a); why != "" {
+	if why := specialAddressRefusal(a); why != "" {
 		return why
 	}
 	if s.unrestricted() || slices.Contains(s.names, canonical(host)) {
@@ -77,25 +77,25 @@ func (s Servers) refuses(host string, a netip.Addr) string {
 }
 
 const (
-	unless = ": it is not mounted from unless --nfs-servers has the address"
-	isNode = "is the node itself" + unless
+	unlessListed = ": it is not mounted from unless --nfs-servers has the address"
+	isNodeItself = "is the node itself" + unlessListed
 )
 
-// special says what an address is that no server has, "" for every other.
-func special(a netip.Addr) string {
-	switch netaddr.Special(a) {
-	case netaddr.Usual:
+// specialAddressRefusal says what an address is that no server has, "" for every other.
+func specialAddressRefusal(a netip.Addr) string {
+	switch netaddr.Classify(a) {
+	case netaddr.Ordinary:
 		return ""
 	case netaddr.Loopback:
-		return isNode
-	case netaddr.Link:
-		return "has an address of the node's own link, as metadata services have" + unless
+		return isNodeItself
+	case netaddr.LinkLocal:
+		return "has an address of the node's own link, as metadata services have" + unlessListed
 	case netaddr.Metadata:
-		return "has the address of a metadata service" + unless
-	case netaddr.Many:
-		return "has an address of many" + unless
+		return "has the address of a metadata service" + unlessListed
+	case netaddr.Multicast:
+		return "has an address of many" + unlessListed
 	case netaddr.Zoned:
-		return "has an address with a zone" + unless
+		return "has an address with a zone" + unlessListed
 	}
-	return "has an address that is none" + unless
+	return "has an address that is none" + unlessListed
 }

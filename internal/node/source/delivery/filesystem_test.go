@@ -47,13 +47,13 @@ func network(t *testing.T) (proc string, in func(f func() error)) {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return err
 		}
-		return netaddrtest.Loopback(true)
+		return netaddrtest.SetLoopback(true)
 	})
 	return proc, in
 }
 
 // Ports of the servers.
-const nfs, portmapper = 2049, 111
+const nfs, probePortmapper = 2049, 111
 
 // listen opens a port in the namespace. Nobody ever accepts: with a backlog that is
 // full, connections hang.
@@ -75,7 +75,7 @@ func filesystem(t *testing.T, b *bench, table mnt.Table, proc string, servers ..
 	allowed, err := delivery.ParseServers(servers)
 	must(t, err)
 	return &delivery.Filesystem{
-		Table: table, Bound: 2 * time.Second, Budget: b.bind.Budget,
+		Table: table, Timeout: 2 * time.Second, Budget: b.bind.Budget,
 		NFS: delivery.NFS{Servers: allowed, SoftTimeout: 6 * time.Second, HostProc: proc, Resolve: names{
 			"here": {"127.0.0.1"}, "outside": {"203.0.113.7"}, "both": {"::ffff:127.0.0.1", "203.0.113.7"}, "mapped": {"::ffff:169.254.169.254"},
 		}.resolve},
@@ -99,7 +99,7 @@ func (n names) resolve(_ context.Context, host string) ([]netip.Addr, error) {
 func exported(t *testing.T, source string, mode grant.Mode) plan.Mount {
 	t.Helper()
 	set := grant.Set{Mounts: []grant.Mount{{Kind: grant.KindNFS, Source: source, Target: "target", Mode: mode}}}
-	p := plan.Build(set, plan.Policy{Serves: map[grant.Kind]bool{grant.KindNFS: true}})
+	p := plan.Build(set, plan.Policy{EnabledKinds: map[grant.Kind]bool{grant.KindNFS: true}})
 	if len(p.Mounts) != 1 {
 		t.Fatalf("no plan: %+v", p)
 	}
@@ -107,20 +107,20 @@ func exported(t *testing.T, source string, mode grant.Mode) plan.Mount {
 }
 
 // failsWith delivers and wants a code and words in the answer, and nothing left.
-func failsWith(t *testing.T, b *bench, f *delivery.Filesystem, source string, code grant.Code, says string) {
+func failsWith(t *testing.T, b *bench, f *delivery.Filesystem, source string, code grant.Code, detail string) {
 	t.Helper()
-	modeFailsWith(t, b, f, source, grant.ReadWrite, code, says)
+	modeFailsWith(t, b, f, source, grant.ReadWrite, code, detail)
 }
 
-func modeFailsWith(t *testing.T, b *bench, f *delivery.Filesystem, source string, mode grant.Mode, code grant.Code, says string) {
+func modeFailsWith(t *testing.T, b *bench, f *delivery.Filesystem, source string, mode grant.Mode, code grant.Code, detail string) {
 	t.Helper()
 	_, err := b.deliver(t, f, exported(t, source, mode))
 	if err == nil {
 		t.Fatalf("%s was mounted", source)
 	}
 	got, text := delivery.Explain(err)
-	if got != code || !strings.Contains(text, says) || strings.Contains(text, "/proc/") {
-		t.Errorf("%s is explained as %s: %q, want %s with %q (%v)", source, got, text, code, says, err)
+	if got != code || !strings.Contains(text, detail) || strings.Contains(text, "/proc/") {
+		t.Errorf("%s is explained as %s: %q, want %s with %q (%v)", source, got, text, code, detail, err)
 	}
 }
 
@@ -188,7 +188,7 @@ func TestTheNodeIsNotMountedFromByAnotherAddressOfItsOwnEither(t *testing.T) {
 	})
 	failsWith(t, b, filesystem(t, b, mnttest.New(), proc), "10.9.9.9:/x", grant.CodeInvalidSource, "is the node itself")
 	allowed := filesystem(t, b, mnttest.New(), proc, "10.0.0.0/8")
-	made, err := allowed.Make(t.Context(), delivery.Grant{Mount: exported(t, "10.9.9.9:/x", grant.ReadWrite)})
+	made, err := allowed.Mount(t.Context(), delivery.Grant{Mount: exported(t, "10.9.9.9:/x", grant.ReadWrite)})
 	must(t, err)
 	made.Close()
 }
@@ -215,10 +215,10 @@ func TestAServerThatIsNotThereCostsTheBoundAndNoThread(t *testing.T) {
 	})
 	began := time.Now()
 	failsWith(t, b, f, "127.0.0.1:/x", grant.CodeMountFailed, "ETIMEDOUT")
-	if took := time.Since(began); took < f.Bound || took > 10*f.Bound {
+	if took := time.Since(began); took < f.Timeout || took > 10*f.Timeout {
 		t.Errorf("it took %s", took)
 	}
-	if lost := b.bind.Budget.Lost(); lost != 0 {
+	if lost := b.bind.Budget.Abandoned(); lost != 0 {
 		t.Errorf("%d threads are lost", lost)
 	}
 }
@@ -258,7 +258,7 @@ func TestAServerThatAcceptsAndNeverAnswersCostsOneThreadAnExportAndSixInAll(t *t
 	listen(t, in, nfs, 100)
 	table := hanging{b.table, make(chan struct{})}
 	f := filesystem(t, b, table, proc, "127.0.0.1")
-	f.Bound = time.Second
+	f.Timeout = time.Second
 	var wg sync.WaitGroup
 	for range 2 {
 		for _, export := range strings.Fields("a b c d e f") {
@@ -272,20 +272,20 @@ func TestAServerThatAcceptsAndNeverAnswersCostsOneThreadAnExportAndSixInAll(t *t
 		}
 	}
 	wg.Wait()
-	if lost := b.bind.Budget.Lost(); lost != 6 {
+	if lost := b.bind.Budget.Abandoned(); lost != 6 {
 		t.Errorf("%d threads are lost", lost)
 	}
 	for _, export := range strings.Fields("a b c d e f g h") {
 		failsWith(t, b, f, "127.0.0.1:/"+export, grant.CodeMountFailed, "does not answer")
 	}
-	if lost := b.bind.Budget.Lost(); lost != 6 {
+	if lost := b.bind.Budget.Abandoned(); lost != 6 {
 		t.Errorf("%d threads are lost", lost)
 	}
 	close(table.let)
-	f.Bound = 30 * time.Second
+	f.Timeout = 30 * time.Second
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
-	for late := time.After(time.Minute); b.bind.Budget.Lost() > 0; {
+	for late := time.After(time.Minute); b.bind.Budget.Abandoned() > 0; {
 		select {
 		case <-tick.C:
 		case <-late:
@@ -313,7 +313,7 @@ func (a *asked) Mount(fs mnt.Filesystem, flags mnt.Flags) (mnt.Detached, error) 
 }
 
 func value(fs mnt.Filesystem, key string) string {
-	for _, s := range fs.Settings {
+	for _, s := range fs.Options {
 		if s.Key == key {
 			return s.Value
 		}
@@ -331,7 +331,7 @@ func TestAnExportIsMountedAtTheAddressThatWasCheckedWithItsFlagsAndTheNewestVers
 	f := filesystem(t, b, a, proc, "127.0.0.1")
 	rec, err := b.deliver(t, f, exported(t, "here:/srv/data", grant.ReadOnly))
 	must(t, err)
-	if want := mnt.NoSUID | mnt.NoDev | mnt.ReadOnly | mnt.NoExec; rec.Flags != want || !rec.SameAs(b.place(t)) {
+	if want := mnt.NoSUID | mnt.NoDev | mnt.ReadOnly | mnt.NoExec; rec.Flags != want || !rec.IsMountedAt(b.place(t)) {
 		t.Errorf("recorded %+v", rec)
 	}
 	if len(a.fs) != 3 || value(a.fs[0], "vers") != "4.2" || value(a.fs[1], "vers") != "4.1" || value(a.fs[2], "vers") != "4.0" {
@@ -350,7 +350,7 @@ func TestAnExportIsMountedAtTheAddressThatWasCheckedWithItsFlagsAndTheNewestVers
 	b.undo(t)
 	a.refuse["4.0"] = &mnt.KernelError{Step: "create", Err: unix.EPROTONOSUPPORT}
 	failsWith(t, b, f, "here:/srv", grant.CodeMountFailed, "none of NFS 4.2, 4.1, 4.0 in common")
-	a.refuse["4.2"] = &mnt.KernelError{Step: "create", Words: "NFS4: Couldn't follow remote path", Err: unix.ENOENT}
+	a.refuse["4.2"] = &mnt.KernelError{Step: "create", Message: "NFS4: Couldn't follow remote path", Err: unix.ENOENT}
 	failsWith(t, b, f, "here:/srv", grant.CodeMountFailed, "has no export /srv for this node (NFS4: Couldn't follow remote path)")
 }
 
@@ -358,7 +358,7 @@ func TestAnExportIsMountedAtTheAddressThatWasCheckedWithItsFlagsAndTheNewestVers
 // that has not its module.
 var (
 	notThere = &mnt.KernelError{Step: "create", Err: unix.EPROTONOSUPPORT}
-	noModule = &mnt.KernelError{Step: "create", Words: "NFS: Version unavailable", Err: unix.EPROTONOSUPPORT}
+	noModule = &mnt.KernelError{Step: "create", Message: "NFS: Version unavailable", Err: unix.EPROTONOSUPPORT}
 )
 
 // asksFor wants the versions that the kernel was asked for since the last look.
@@ -378,12 +378,12 @@ func TestAServerThatHasNFS3AloneIsMountedReadOnlyWithoutLocks(t *testing.T) {
 	b := newBench(t)
 	proc, in := network(t)
 	listen(t, in, nfs, 100)
-	listen(t, in, portmapper, 100)
+	listen(t, in, probePortmapper, 100)
 	a := &asked{Table: b.table, refuse: map[string]error{"4.2": notThere, "4.1": notThere, "4.0": notThere}}
 	f := filesystem(t, b, a, proc, "127.0.0.2") // the node has another address on the connection
 	rec, err := b.deliver(t, f, exported(t, "127.0.0.2:/srv/data", grant.ReadOnly))
 	must(t, err)
-	if want := mnt.NoSUID | mnt.NoDev | mnt.ReadOnly | mnt.NoExec; rec.Flags != want || !rec.SameAs(b.place(t)) {
+	if want := mnt.NoSUID | mnt.NoDev | mnt.ReadOnly | mnt.NoExec; rec.Flags != want || !rec.IsMountedAt(b.place(t)) {
 		t.Errorf("recorded %+v", rec)
 	}
 	three := a.fs[len(a.fs)-1]
@@ -430,7 +430,7 @@ func TestNFS3IsAskedForLastAndForNobodyWhoWrites(t *testing.T) {
 			b := newBench(t)
 			proc, in := network(t)
 			listen(t, in, nfs, 100)
-			listen(t, in, portmapper, 100)
+			listen(t, in, probePortmapper, 100)
 			a := &asked{Table: b.table, refuse: c.refuse}
 			modeFailsWith(t, b, filesystem(t, b, a, proc, "127.0.0.1"), "here:/srv", c.mode, grant.CodeMountFailed, c.says)
 			a.asksFor(t, c.asks...)

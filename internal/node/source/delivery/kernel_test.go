@@ -82,8 +82,8 @@ func newBench(t *testing.T) *bench {
 	budget := &deadline.Budget{}
 	const bound = 5 * time.Second
 	b.bind = &delivery.Bind{
-		Table: b.table, Claim: b.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Bound: bound,
-		Keys: func(string) []deadline.Key { return nil }, Budget: budget,
+		Table: b.table, Claim: b.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Timeout: bound,
+		BudgetKeys: func(string) []deadline.Key { return nil }, Budget: budget,
 	}
 	return b
 }
@@ -96,7 +96,7 @@ func folder(t testing.TB, source string) plan.Mount { return planned(t, "", sour
 func planned(t testing.TB, kind grant.Kind, source string) plan.Mount {
 	t.Helper()
 	set := grant.Set{Mounts: []grant.Mount{{Kind: kind, Source: source, Target: "target", Mode: grant.ReadWrite}}}
-	p := plan.Build(set, plan.Policy{Serves: map[grant.Kind]bool{kind: true}})
+	p := plan.Build(set, plan.Policy{EnabledKinds: map[grant.Kind]bool{kind: true}})
 	if len(p.Mounts) != 1 {
 		t.Fatalf("no plan: %+v", p)
 	}
@@ -121,12 +121,12 @@ func namesIn(t testing.TB, dir string) []string {
 }
 
 // place is what stands at the target.
-func (b *bench) place(t testing.TB) mnt.Place {
+func (b *bench) place(t testing.TB) mnt.DirInfo {
 	t.Helper()
 	dir, err := b.tree.Open("target")
 	must(t, err)
 	defer dir.Close()
-	p, err := b.table.At(dir)
+	p, err := b.table.Stat(dir)
 	must(t, err)
 	return p
 }
@@ -146,9 +146,9 @@ func (b *bench) mounted(t testing.TB) []mnt.Mount {
 }
 
 // deliver makes a mount, and attaches it at the target as the agent does.
-func (b *bench) deliver(t testing.TB, maker delivery.Maker, m plan.Mount) (mnt.Record, error) {
+func (b *bench) deliver(t testing.TB, maker delivery.Mounter, m plan.Mount) (mnt.Record, error) {
 	t.Helper()
-	made, err := maker.Make(t.Context(), delivery.Grant{Mount: m, UID: "pod"})
+	made, err := maker.Mount(t.Context(), delivery.Grant{Mount: m, UID: "pod"})
 	if err != nil {
 		return mnt.Record{}, err
 	}
@@ -163,7 +163,7 @@ func (b *bench) deliver(t testing.TB, maker delivery.Maker, m plan.Mount) (mnt.R
 // undo takes off what deliver has attached.
 func (b *bench) undo(t testing.TB) {
 	t.Helper()
-	must(t, mnt.UntilFree(t.Context(), func() error { return b.table.Unmount(b.tree, "target", false) }))
+	must(t, mnt.RetryWhileBusy(t.Context(), func() error { return b.table.Unmount(b.tree, "target", false) }))
 	must(t, b.tree.Rmdir("target"))
 }
 
@@ -197,7 +197,7 @@ func TestWhatIsRefusedIsNotMadeAndSaysWhy(t *testing.T) {
 		"link/sub": {beneath.ErrEscapes, grant.CodeInvalidSource},
 	} {
 		for _, m := range []plan.Mount{folder(t, source), home(t, source)} {
-			if m.Creates() && source == "missing" {
+			if m.CreatesSource() && source == "missing" {
 				continue
 			}
 			_, err := b.deliver(t, b.bind, m)
@@ -235,7 +235,7 @@ func TestADeadMountIsMadeAnewOnceItsClaimIsAnotherOne(t *testing.T) {
 	must(t, err)
 	m := home(t, "users/ada")
 	again := func() error {
-		made, err := b.bind.Make(t.Context(), delivery.Grant{Mount: m, UID: "pod", Dead: &rec})
+		made, err := b.bind.Mount(t.Context(), delivery.Grant{Mount: m, UID: "pod", Dead: &rec})
 		if err == nil {
 			made.Close()
 		}

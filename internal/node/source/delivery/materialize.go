@@ -17,7 +17,7 @@ type Checkouts interface {
 	Get(ctx context.Context, r checkout.Request) (*checkout.Checkout, error)
 	Release(use string)
 	Recover(uses map[string]string) (missing []string)
-	Collect(ctx context.Context) int64
+	CollectGarbage(ctx context.Context) int64
 	Progress() []checkout.Progress
 	Close()
 }
@@ -36,23 +36,23 @@ type Materialize struct {
 
 	mu         sync.Mutex
 	store      Checkouts
-	fault      error
+	openErr    error
 	closed     bool
 	collecting sync.Mutex
 }
 
 var (
-	_ Maker    = (*Materialize)(nil)
-	_ Supplier = (*Materialize)(nil)
+	_ Mounter  = (*Materialize)(nil)
+	_ Releaser = (*Materialize)(nil)
 )
 
 // Serve gives the delivery its store, once, or says why it has none. The contents of
 // what stands are kept; those that have gone from the disk are returned.
-func (d *Materialize) Serve(store Checkouts, fault error, standing []Standing) (missing []string) {
+func (d *Materialize) Serve(store Checkouts, fault error, attached []Attachment) (missing []string) {
 	if store != nil {
-		keys := make(map[string]string, len(standing))
-		for _, s := range standing {
-			keys[s.Use()] = keyOf(s.Record)
+		keys := make(map[string]string, len(attached))
+		for _, s := range attached {
+			keys[s.Key()] = checkoutKey(s.Record)
 		}
 		missing = store.Recover(keys)
 	}
@@ -64,39 +64,39 @@ func (d *Materialize) Serve(store Checkouts, fault error, standing []Standing) (
 		}
 		return nil
 	}
-	d.store, d.fault = store, fault
+	d.store, d.openErr = store, fault
 	return missing
 }
 
-// keyOf is the content of a mount, which its record has: a checkout lies at
+// checkoutKey is the content of a mount, which its record has: a checkout lies at
 // ready/KEY/tree, and the root of a bind is where its source lies in its filesystem.
-func keyOf(rec mnt.Record) string { return path.Base(path.Dir(rec.Root)) }
+func checkoutKey(rec mnt.Record) string { return path.Base(path.Dir(rec.Root)) }
 
 // Serving tells whether there is a store.
 func (d *Materialize) Serving() bool {
-	store, _ := d.stored()
+	store, _ := d.currentStore()
 	return store != nil
 }
 
-func (d *Materialize) stored() (Checkouts, error) {
+func (d *Materialize) currentStore() (Checkouts, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.store == nil && d.fault == nil {
+	if d.store == nil && d.openErr == nil {
 		return nil, errNoStore
 	}
-	return d.store, d.fault
+	return d.store, d.openErr
 }
 
 var errNoStore = errors.New("this agent keeps no checkouts")
 
-// Make implements Maker.
-func (d *Materialize) Make(ctx context.Context, g Grant) (Mount, error) {
-	store, err := d.stored()
+// Mount implements Maker.
+func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
+	store, err := d.currentStore()
 	if err != nil {
 		return Mount{}, &contentError{err: err}
 	}
-	use := useOf(g.UID, g.Target())
-	request := checkout.Request{URL: g.Source(), Revision: g.Identity().Revision, Use: use, Pod: g.UID}
+	use := mountKey(g.UID, g.Target())
+	request := checkout.Request{URL: g.Source(), Revision: g.Identity().Revision, Consumer: use, Pod: g.UID}
 	if g.Identity().Secret != "" {
 		request.Credential = credential(g.Credential.Data)
 	}
@@ -109,7 +109,7 @@ func (d *Materialize) Make(ctx context.Context, g Grant) (Mount, error) {
 		store.Release(use)
 		return Mount{}, err
 	}
-	return Mount{Detached: made, Settle: func(attached bool) {
+	return Mount{Detached: made, Done: func(attached bool) {
 		if !attached {
 			store.Release(use)
 		}
@@ -122,23 +122,23 @@ func (d *Materialize) clone(at string, flags mnt.Flags) (mnt.Detached, error) {
 		return nil, err
 	}
 	defer source.Close()
-	if err := mountcheck.Reads(source); err != nil {
+	if err := mountcheck.ReadDir(source); err != nil {
 		return nil, err
 	}
 	return d.Table.Clone(source, flags)
 }
 
 // Release implements Supplier.
-func (d *Materialize) Release(s Standing, _ bool) {
-	if store, err := d.stored(); err == nil {
-		store.Release(s.Use())
+func (d *Materialize) Release(s Attachment, _ bool) {
+	if store, err := d.currentStore(); err == nil {
+		store.Release(s.Key())
 	}
 }
 
 // Progress says how far a commit has come, nil where it is not being fetched. Its id is
 // that of no other repository, or of one with the same content.
 func (d *Materialize) Progress(revision string) *checkout.Progress {
-	store, err := d.stored()
+	store, err := d.currentStore()
 	if err != nil {
 		return nil
 	}
@@ -153,19 +153,19 @@ func (d *Materialize) Progress(revision string) *checkout.Progress {
 // Collect removes contents that nobody uses, beyond what is kept for the next Pod. It
 // returns at once where it is under way.
 func (d *Materialize) Collect(ctx context.Context) {
-	store, err := d.stored()
+	store, err := d.currentStore()
 	if err != nil || !d.collecting.TryLock() {
 		return
 	}
 	defer d.collecting.Unlock()
-	store.Collect(ctx)
+	store.CollectGarbage(ctx)
 }
 
 // Close closes the store. Everything fetched is left.
 func (d *Materialize) Close() {
 	d.mu.Lock()
 	store := d.store
-	d.store, d.fault, d.closed = nil, nil, true
+	d.store, d.openErr, d.closed = nil, nil, true
 	d.mu.Unlock()
 	if store != nil {
 		store.Close()

@@ -35,7 +35,7 @@ func TestAContentIsAskedForInTheNameOfItsPod(t *testing.T) {
 		Kind: grant.KindGit, Source: "https://git.example.org/r", Revision: "3f786850e387550fdab836ed7e6dc881de23001b",
 		Target: "code", Mode: grant.ReadOnly, AllowExec: true,
 	}}}
-	p := plan.Build(set, plan.Policy{Serves: map[grant.Kind]bool{grant.KindGit: true}})
+	p := plan.Build(set, plan.Policy{EnabledKinds: map[grant.Kind]bool{grant.KindGit: true}})
 	if len(p.Mounts) != 1 {
 		t.Fatalf("%+v", p)
 	}
@@ -46,7 +46,7 @@ func TestAContentIsAskedForInTheNameOfItsPod(t *testing.T) {
 	if _, err := b.deliver(t, d, p.Mounts[0]); !errors.Is(err, errRefused) {
 		t.Errorf("it says %v", err)
 	}
-	if got := <-store.asked; got.Pod != "pod" || got.Use != "pod/code" || got.Credential != nil {
+	if got := <-store.asked; got.Pod != "pod" || got.Consumer != "pod/code" || got.Credential != nil {
 		t.Errorf("asked for %+v", got)
 	}
 }

@@ -38,46 +38,46 @@ func explainContent(err error) (grant.Code, string) {
 	}
 	why, ok := errors.AsType[*checkout.Error](failed.err)
 	if !ok {
-		return grant.CodeMountFailed, "there is no checkout: " + reason(failed.err)
+		return grant.CodeMountFailed, "there is no checkout: " + errorText(failed.err)
 	}
 	text := why.Message
 	switch {
 	case why.Class == checkout.DiskFull, why.Class == checkout.TooLarge:
 		// git's own words name files, and add nothing.
-	case ofSystem(why.Err):
-		text += ": " + reason(why.Err)
-	case !why.Node:
+	case isSystemError(why.Err):
+		text += ": " + errorText(why.Err)
+	case !why.Internal:
 		text = why.Error()
 	}
 	switch why.Class {
 	case checkout.AuthRefused:
 		return grant.CodeSecretRefused, text
-	case checkout.Refused, checkout.Invalid:
+	case checkout.AddressRefused, checkout.Invalid:
 		return grant.CodeInvalidSource, text
 	}
 	return grant.CodeMountFailed, text
 }
 
-// Pause is how long to wait after the count-th failure of a grant before it is tried
+// Backoff is how long to wait after the count-th failure of a grant before it is tried
 // again, 0 for as long as usual.
-func Pause(err error, count int) time.Duration {
+func Backoff(err error, count int) time.Duration {
 	first, last := time.Duration(0), 30*time.Second
 	if errors.Is(err, ErrNoSupervisor) { // one that is replaced is away for a second or two
 		return 300 * time.Millisecond
 	}
 	if why, ok := errors.AsType[*ProcessError](err); ok {
-		first = max(time.Second, why.Pause)
+		first = max(time.Second, why.MinBackoff)
 	}
 	if failed, ok := errors.AsType[*contentError](err); ok {
-		first, last = contentPauses(failed.err)
+		first, last = contentBackoff(failed.err)
 	}
 	return min(first<<min(max(count-1, 0), 10), last)
 }
 
-// contentPauses are the first and the last pause between tries to fetch something. Each is a
+// contentBackoff are the first and the last pause between tries to fetch something. Each is a
 // process and a conversation with somebody's server; what is too large is downloaded again
 // to find that out.
-func contentPauses(err error) (first, last time.Duration) {
+func contentBackoff(err error) (first, last time.Duration) {
 	switch checkout.ClassOf(err) {
 	case checkout.AuthRefused:
 		// Another Secret is noticed by itself, and a server that counts wrong credentials

@@ -20,33 +20,33 @@ func TestEachClassOfFailureHasTheCodeThatTheExplanationNames(t *testing.T) {
 	for class, code := range map[checkout.Class]grant.Code{
 		checkout.NotFound: grant.CodeMountFailed, checkout.AuthRefused: grant.CodeSecretRefused, checkout.Unreachable: grant.CodeMountFailed,
 		checkout.Timeout: grant.CodeMountFailed, checkout.TooLarge: grant.CodeMountFailed, checkout.DiskFull: grant.CodeMountFailed,
-		checkout.Refused: grant.CodeInvalidSource, checkout.Invalid: grant.CodeInvalidSource, checkout.Failed: grant.CodeMountFailed,
+		checkout.AddressRefused: grant.CodeInvalidSource, checkout.Invalid: grant.CodeInvalidSource, checkout.Failed: grant.CodeMountFailed,
 	} {
 		err := fmt.Errorf("deliver: %w", &contentError{&checkout.Error{Class: class, Message: "the sentence", Detail: "its words"}})
 		got, text := Explain(err)
 		if got != code || !strings.HasPrefix(text, "the sentence") {
 			t.Errorf("%s: %s %q", class, got, text)
 		}
-		if Pause(err, 1) < 2*time.Second || Pause(err, 99) < Pause(err, 1) || Pause(err, 99) > 24*time.Hour {
-			t.Errorf("%s is tried again after %s, and later %s", class, Pause(err, 1), Pause(err, 99))
+		if Backoff(err, 1) < 2*time.Second || Backoff(err, 99) < Backoff(err, 1) || Backoff(err, 99) > 24*time.Hour {
+			t.Errorf("%s is tried again after %s, and later %s", class, Backoff(err, 1), Backoff(err, 99))
 		}
 	}
-	if Pause(errors.New("another"), 1) != 0 {
+	if Backoff(errors.New("another"), 1) != 0 {
 		t.Error("other failures wait as long as a checkout")
 	}
 }
 
 func TestTooLargeIsNotDownloadedAgainAtOnce(t *testing.T) {
-	if p := Pause(&contentError{&checkout.Error{Class: checkout.AuthRefused}}, 1); p < secret.PollInterval {
+	if p := Backoff(&contentError{&checkout.Error{Class: checkout.AuthRefused}}, 1); p < secret.PollInterval {
 		t.Errorf("a credential that was refused is tried again after %s", p)
 	}
-	if p := Pause(&contentError{&checkout.Error{Class: checkout.TooLarge}}, 1); p < time.Minute {
+	if p := Backoff(&contentError{&checkout.Error{Class: checkout.TooLarge}}, 1); p < time.Minute {
 		t.Errorf("it is after %s", p)
 	}
 }
 
 func TestWhatNeverChangesIsNotTriedForEver(t *testing.T) {
-	if p := Pause(&contentError{&checkout.Error{Class: checkout.Invalid}}, 1); p < time.Hour {
+	if p := Backoff(&contentError{&checkout.Error{Class: checkout.Invalid}}, 1); p < time.Hour {
 		t.Errorf("it is after %s", p)
 	}
 }
@@ -63,14 +63,14 @@ func TestAnAnswerHasNoPathOfTheNodeAndNothingOfItsNetwork(t *testing.T) {
 		for _, class := range []checkout.Class{checkout.Failed, checkout.DiskFull, checkout.Unreachable} {
 			for _, e := range []error{
 				&contentError{&checkout.Error{Class: class, Message: "the sentence", Detail: err.Error(), Err: err}},
-				&contentError{&checkout.Error{Class: class, Message: "the sentence", Detail: secret, Node: true}}, &contentError{err}, err,
+				&contentError{&checkout.Error{Class: class, Message: "the sentence", Detail: secret, Internal: true}}, &contentError{err}, err,
 			} {
 				if _, text := Explain(e); strings.Contains(text, secret) || text == "" {
 					t.Errorf("%s, %T: the answer is %q", class, e, text)
 				}
 			}
 		}
-		if text := reason(err); !strings.Contains(text, "EACCES") {
+		if text := errorText(err); !strings.Contains(text, "EACCES") {
 			t.Errorf("the reason is %q", text)
 		}
 	}

@@ -8,10 +8,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// newFolder says of a source that its folder was made, and which one was perhaps
+// newDirectoryNote says of a source that its folder was made, and which one was perhaps
 // meant: a mistyped dataset is made like the home folder of a new user. made is the
 // first folder that was missing, "" where none was.
-func newFolder(claim *beneath.Dir, made, source string) string {
+func newDirectoryNote(claim *beneath.Dir, made, source string) string {
 	const note = "new, empty folder"
 	switch {
 	case made == "":
@@ -19,15 +19,15 @@ func newFolder(claim *beneath.Dir, made, source string) string {
 	case strings.HasPrefix(source, "home/"): // named after people, and others read the answer
 		return note
 	}
-	if meant := meant(claim, made, source); meant != "" {
+	if meant := similarSource(claim, made, source); meant != "" {
 		return note + ": did you mean " + meant + "?"
 	}
 	return note
 }
 
-// meant is a source that exists and differs from this one by a slip in the name of
+// similarSource is a source that exists and differs from this one by a slip in the name of
 // the folder that was made, "" where there is none.
-func meant(claim *beneath.Dir, made, source string) string {
+func similarSource(claim *beneath.Dir, made, source string) string {
 	const (
 		looked = 1000 // names: a folder may have millions
 		slips  = 2    // two letters that changed places are two
@@ -41,7 +41,7 @@ func meant(claim *beneath.Dir, made, source string) string {
 		}
 		defer beside.Close()
 	}
-	names, err := beside.Names(looked)
+	names, err := beside.ReadDirNames(looked)
 	if err != nil {
 		return ""
 	}

@@ -38,35 +38,35 @@ type Runner interface {
 	// Prepare looks at a grant and its Secret, before anything is made, and says what
 	// is to be run. tell hears what becomes of the credential afterwards: nil while it
 	// can be used, and else why not.
-	Prepare(ctx context.Context, m plan.Mount, c Credential, at Place, tell func(error)) (*Run, error)
+	Prepare(ctx context.Context, m plan.Mount, c Credential, at RunEnvironment, onCredential func(error)) (*ProcessSpec, error)
 	// Resume goes on serving a process that an earlier agent started with this note.
-	Resume(ctx context.Context, note []byte, ref secret.Ref, at Place, tell func(error)) (end func(), err error)
-	// Ended says what an exit status of the program means. words is the sentence that it
+	Resume(ctx context.Context, note []byte, ref secret.Ref, at RunEnvironment, onCredential func(error)) (end func(), err error)
+	// ExplainExit says what an exit status of the program means. words is the sentence that it
 	// ended with, "" where there was none.
-	Ended(status int, words string) Ending
+	ExplainExit(status int, output string) ExitResult
 }
 
-// Place is where a process will run.
-type Place struct {
+// RunEnvironment is where a process will run.
+type RunEnvironment struct {
 	supervisor.Info
-	// Cache is a folder of its own that the process may write to, "" where there is none.
-	Cache string
+	// CacheDir is a folder of its own that the process may write to, "" where there is none.
+	CacheDir string
 }
 
-// Run is a process to be. Its descriptor 3 is the FUSE device. It answers no request
+// ProcessSpec is a process to be. Its descriptor 3 is the FUSE device. It answers no request
 // before it has found what it serves, and STATFS by asking its server, within seconds
 // and with an error where that does not answer.
-type Run struct {
-	Name      string   // what the filesystem is called: fuse.NAME
-	Program   string   // a file of the agent's image
-	Args, Env []string // Args[0] is the program's name
-	Files     []*os.File
-	Memory    int64 // resident bytes it may have, 0 for no limit
-	// Note is what an agent that comes later needs for Resume. It may hold a secret
+type ProcessSpec struct {
+	Name        string   // what the filesystem is called: fuse.NAME
+	Executable  string   // a file of the agent's image
+	Args, Env   []string // Args[0] is the program's name
+	Files       []*os.File
+	MemoryLimit int64 // resident bytes it may have, 0 for no limit
+	// ResumeData is what an agent that comes later needs for Resume. It may hold a secret
 	// that is worth nothing elsewhere.
-	Note []byte
-	// End is called once: the process has ended, or was never started.
-	End func()
+	ResumeData []byte
+	// Cleanup is called once: the process has ended, or was never started.
+	Cleanup func()
 }
 
 // Process delivers kinds whose filesystem is a process: buckets. The agent makes the
@@ -85,30 +85,30 @@ type Process struct {
 	Table      mnt.Table
 	Supervisor Supervisor // nil: this agent runs none
 	Runners    map[grant.Kind]Runner
-	// Bound is how long a filesystem may take for its first answer.
-	Bound  time.Duration
-	Budget *deadline.Budget
-	Log    *slog.Logger
-	// Life is the agent's.
-	Life context.Context //nolint:containedctx // see above
-	// News is told the Pod of which a process has ended, or a credential has changed.
-	News func(uid string)
-	// Lost is told of a mount that was released, and not all that was written to it is
+	// StartTimeout is how long a filesystem may take for its first answer.
+	StartTimeout time.Duration
+	Budget       *deadline.Budget
+	Log          *slog.Logger
+	// Lifetime is the agent's.
+	Lifetime context.Context //nolint:containedctx // see above
+	// OnChange is told the Pod of which a process has ended, or a credential has changed.
+	OnChange func(uid string)
+	// OnDataLoss is told of a mount that was released, and not all that was written to it is
 	// stored.
-	Lost func(s Standing, why string)
+	OnDataLoss func(s Attachment, why string)
 
-	mu    sync.Mutex
-	heard bool // the supervisor has said which processes run
+	mu        sync.Mutex
+	recovered bool // the supervisor has said which processes run
 	// processes are those of mounts that stand or are about to, also those that have
 	// ended, by the device of their filesystem.
 	processes map[mnt.Dev]*process
 	watched   map[string]bool // the supervisor's ids of those whose end will be noticed
-	lastUser  int
+	lastUID   int
 }
 
 var (
-	_ Maker    = (*Process)(nil)
-	_ Supplier = (*Process)(nil)
+	_ Mounter  = (*Process)(nil)
+	_ Releaser = (*Process)(nil)
 )
 
 // Errors of Process.
@@ -124,59 +124,59 @@ var (
 type ProcessError struct {
 	Code   grant.Code
 	Reason string
-	// Pause is how long to wait before another one is tried, 0 for as long as usual.
-	Pause time.Duration
+	// MinBackoff is how long to wait before another one is tried, 0 for as long as usual.
+	MinBackoff time.Duration
 }
 
 func (e *ProcessError) Error() string { return e.Reason }
 
-// firstUser is the uid of the first process: far from those of people, of services
+// firstUID is the uid of the first process: far from those of people, of services
 // and of the ranges that are given to user namespaces.
-const firstUser = 2_000_000_000
+const firstUID = 2_000_000_000
 
 // process is one filesystem's process. What changes is guarded by Process.mu.
 type process struct {
-	use, uid string // uid is the Pod's
-	kind     grant.Kind
-	dev      mnt.Dev
-	id       string         // the supervisor's, once it runs
-	conn     mnt.Connection // of the filesystem; nil where it could not be opened
-	finish   func()         // Run.End
-	adopted  bool           // it is watched by this agent
-	ended    chan struct{}  // closed with end
-	end      *Ending
+	key, podUID string // uid is the Pod's
+	kind        grant.Kind
+	dev         mnt.Dev
+	childID     string             // the supervisor's, once it runs
+	conn        mnt.FUSEConnection // of the filesystem; nil where it could not be opened
+	cleanup     func()             // Run.End
+	adopted     bool               // it is watched by this agent
+	exited      chan struct{}      // closed with end
+	exit        *ExitResult
 
-	silent     error     // why it, or its server, did not answer when it was asked
-	credential error     // why its credential cannot be used any more
-	released   *Standing // its mount stands no more
+	probeErr      error       // why it, or its server, did not answer when it was asked
+	credentialErr error       // why its credential cannot be used any more
+	released      *Attachment // its mount stands no more
 }
 
-// Make implements Maker: it makes a mount, and starts the process that serves it.
-func (d *Process) Make(ctx context.Context, g Grant) (Mount, error) {
+// Mount implements Maker: it makes a mount, and starts the process that serves it.
+func (d *Process) Mount(ctx context.Context, g Grant) (Mount, error) {
 	runner := d.Runners[g.Kind()]
 	switch {
 	case d.Supervisor == nil || runner == nil:
 		return Mount{}, &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "this agent runs no filesystem process for the kind " + string(g.Kind())}
-	case !d.knows():
+	case !d.isRecovered():
 		return Mount{}, ErrNotRecovered
 	}
-	p := &process{use: useOf(g.UID, g.Target()), uid: g.UID, kind: g.Kind(), finish: func() {}, adopted: true, ended: make(chan struct{})}
+	p := &process{key: mountKey(g.UID, g.Target()), podUID: g.UID, kind: g.Kind(), cleanup: func() {}, adopted: true, exited: make(chan struct{})}
 	made, err := d.start(ctx, p, runner, g)
 	if err != nil {
-		d.abandon(p)
+		d.discard(p)
 		return Mount{}, err
 	}
-	if err := d.answers(ctx, made, p); err != nil {
-		err = p.explain(ctx, err)
-		d.abandon(p)
+	if err := d.awaitFirstResponse(ctx, made, p); err != nil {
+		err = p.explainStartFailure(ctx, err)
+		d.discard(p)
 		made.Close()
 		return Mount{}, err
 	}
-	return Mount{Detached: made, Settle: func(attached bool) {
+	return Mount{Detached: made, Done: func(attached bool) {
 		if !attached {
-			d.abandon(p)
+			d.discard(p)
 		} else if g.Dead != nil {
-			d.letGo(d.take(g.Dead.Dev, p.use), false)
+			d.closeConnection(d.unregister(g.Dead.Dev, p.key), false)
 		}
 	}}, nil
 }
@@ -184,21 +184,21 @@ func (d *Process) Make(ctx context.Context, g Grant) (Mount, error) {
 func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant) (mnt.Detached, error) {
 	info, _, err := d.Supervisor.List(ctx)
 	if err != nil {
-		return nil, noSupervisor(err)
+		return nil, supervisorError(err)
 	}
-	at := Place{Info: info}
+	at := RunEnvironment{Info: info}
 	cache := ""
 	if info.CacheRoot != "" {
 		cache = strings.ToLower(rand.Text())
-		at.Cache = info.CacheRoot + "/" + cache
+		at.CacheDir = info.CacheRoot + "/" + cache
 	}
-	run, err := runner.Prepare(ctx, g.Mount, g.Credential, at, func(err error) { d.tellCredential(p, err) })
+	run, err := runner.Prepare(ctx, g.Mount, g.Credential, at, func(err error) { d.setCredentialError(p, err) })
 	if err != nil {
 		return nil, err
 	}
-	p.finish = sync.OnceFunc(run.End)
+	p.cleanup = sync.OnceFunc(run.Cleanup)
 	defer closeAll(run.Files)
-	fs, device, err := mnt.FUSE(run.Name, g.Source())
+	fs, device, err := mnt.OpenFUSE(run.Name, g.Source())
 	if err != nil {
 		return nil, err
 	}
@@ -208,48 +208,48 @@ func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant)
 	if err != nil {
 		return nil, err
 	}
-	if err := d.hand(ctx, p, made, run, device, cache); err != nil {
+	if err := d.startChild(ctx, p, made, run, device, cache); err != nil {
 		made.Close()
 		return nil, err
 	}
 	return made, nil
 }
 
-// hand gives the device of a mount to a new process.
-func (d *Process) hand(ctx context.Context, p *process, made mnt.Detached, run *Run, device *os.File, cache string) error {
+// startChild gives the device of a mount to a new process.
+func (d *Process) startChild(ctx context.Context, p *process, made mnt.Detached, run *ProcessSpec, device *os.File, cache string) error {
 	root, err := made.Root()
 	if err != nil {
 		return err
 	}
-	place, err := d.Table.At(root)
+	place, err := d.Table.Stat(root)
 	root.Close()
 	if err != nil {
 		return err
 	}
-	conn, err := d.Table.Connection(place.Dev)
+	conn, err := d.Table.OpenFUSEConnection(place.Dev)
 	if err != nil {
 		return err
 	}
-	user := d.put(p, place.Dev, conn)
-	program, err := os.Open(run.Program)
+	uid := d.register(p, place.Dev, conn)
+	executable, err := os.Open(run.Executable)
 	if err != nil {
-		return &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "the agent's image has no " + run.Program}
+		return &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "the agent's image has no " + run.Executable}
 	}
-	defer program.Close()
+	defer executable.Close()
 	_, child, pidfd, err := d.Supervisor.Start(ctx, supervisor.Start{
-		Use: p.use, Note: note{Owner: d.Owner, Dev: place.Dev, Runner: run.Note}.encode(), Args: run.Args, Env: run.Env, UID: user, GID: user,
-		Memory: run.Memory, CacheName: cache, Program: program, Files: append([]*os.File{device}, run.Files...),
+		Use: p.key, Note: childNote{Owner: d.Owner, Dev: place.Dev, Runner: run.ResumeData}.encode(), Args: run.Args, Env: run.Env, UID: uid, GID: uid,
+		Memory: run.MemoryLimit, CacheName: cache, Program: executable, Files: append([]*os.File{device}, run.Files...),
 	})
 	if err != nil {
-		return noSupervisor(err)
+		return supervisorError(err)
 	}
 	d.watch(p, child.ID, pidfd)
 	return nil
 }
 
-// put makes p the one that serves the filesystem with this device, and returns a user that
+// register makes p the one that serves the filesystem with this device, and returns a user that
 // no other process has.
-func (d *Process) put(p *process, dev mnt.Dev, conn mnt.Connection) (user int) {
+func (d *Process) register(p *process, dev mnt.Dev, conn mnt.FUSEConnection) (uid int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.processes == nil {
@@ -257,57 +257,57 @@ func (d *Process) put(p *process, dev mnt.Dev, conn mnt.Connection) (user int) {
 	}
 	p.dev, p.conn = dev, conn
 	d.processes[dev] = p
-	d.lastUser++
-	return d.lastUser
+	d.lastUID++
+	return d.lastUID
 }
 
-// answers asks a mount that is attached nowhere yet for what its process and, behind it,
+// awaitFirstResponse asks a mount that is attached nowhere yet for what its process and, behind it,
 // its server answer. The names in it are not asked for: there may be so many that it
 // takes minutes, and a Runner's program answers nothing before it has found its source.
-func (d *Process) answers(ctx context.Context, made mnt.Detached, p *process) error {
+func (d *Process) awaitFirstResponse(ctx context.Context, made mnt.Detached, p *process) error {
 	root, err := made.Root()
 	if err != nil {
 		return err
 	}
-	_, err = deadline.Do(ctx, d.Budget, d.Bound, func() (struct{}, error) {
+	_, err = deadline.Do(ctx, d.Budget, d.StartTimeout, func() (struct{}, error) {
 		defer root.Close()
-		return struct{}{}, mountcheck.AsksServer(root)
-	}, nil, deadline.Key{Name: "process:" + p.use, Limit: 1})
+		return struct{}{}, mountcheck.Statfs(root)
+	}, nil, deadline.Key{Name: "process:" + p.key, Limit: 1})
 	if errors.Is(err, deadline.ErrHung) {
-		err = &ProcessError{Code: grant.CodeMountFailed, Reason: fmt.Sprintf("the filesystem did not answer within %s", d.Bound)}
+		err = &ProcessError{Code: grant.CodeMountFailed, Reason: fmt.Sprintf("the filesystem did not answer within %s", d.StartTimeout)}
 	}
 	return err
 }
 
-// tellCredential is told what becomes of the credential of a process.
-func (d *Process) tellCredential(p *process, err error) {
+// setCredentialError is told what becomes of the credential of a process.
+func (d *Process) setCredentialError(p *process, err error) {
 	d.mu.Lock()
-	changed := (p.credential == nil) != (err == nil) || err != nil && err.Error() != p.credential.Error()
-	p.credential = err
+	changed := (p.credentialErr == nil) != (err == nil) || err != nil && err.Error() != p.credentialErr.Error()
+	p.credentialErr = err
 	if changed {
-		p.silent = nil // what it said with the credential before
+		p.probeErr = nil // what it said with the credential before
 	}
 	serves := d.processes[p.dev] == p
 	d.mu.Unlock()
 	if changed && serves {
-		d.News(p.uid)
+		d.OnChange(p.podUID)
 	}
 }
 
-// note is what the supervisor keeps for a later agent.
-type note struct {
+// childNote is what the supervisor keeps for a later agent.
+type childNote struct {
 	Owner  string  `json:"owner,omitempty"`
 	Dev    mnt.Dev `json:"dev"`
 	Runner []byte  `json:"runner,omitempty"`
 }
 
-func (n note) encode() []byte {
+func (n childNote) encode() []byte {
 	b, _ := json.Marshal(n) // numbers and bytes
 	return b
 }
 
-func noteOf(c supervisor.Child) note {
-	var n note
+func decodeNote(c supervisor.Child) childNote {
+	var n childNote
 	_ = json.Unmarshal(c.Note, &n) // one that is not ours is nobody's
 	return n
 }

@@ -22,16 +22,16 @@ const (
 	// stopGrace is how long a process that is told to end may take to store what was
 	// written.
 	stopGrace = 30 * time.Second
-	// endPatience is how long the exit of a process may take to be known, once its
+	// exitTimeout is how long the exit of a process may take to be known, once its
 	// filesystem has stopped answering.
-	endPatience = 2 * time.Second
+	exitTimeout = 2 * time.Second
 )
 
-// Ending is what the end of a process means.
-type Ending struct {
-	Why *ProcessError
-	// Unstored says what was written and could not be stored, "" where nothing is lost.
-	Unstored string
+// ExitResult is what the end of a process means.
+type ExitResult struct {
+	Err *ProcessError
+	// DataLoss says what was written and could not be stored, "" where nothing is lost.
+	DataLoss string
 }
 
 // watch notices the end of a process.
@@ -40,82 +40,82 @@ func (d *Process) watch(p *process, id string, pidfd *os.File) {
 	if d.watched == nil {
 		d.watched = make(map[string]bool)
 	}
-	p.id, d.watched[id] = id, true
+	p.childID, d.watched[id] = id, true
 	d.mu.Unlock()
 	go func() {
-		err := procs.Ended(d.Life, pidfd)
+		err := procs.WaitExit(d.Lifetime, pidfd)
 		pidfd.Close()
-		if d.Life.Err() != nil {
+		if d.Lifetime.Err() != nil {
 			return // the agent ends, and the process does not
 		}
 		if err != nil {
-			d.Log.Error("watching a filesystem's process", "use", p.use, "error", err)
+			d.Log.Error("watching a filesystem's process", "use", p.key, "error", err)
 		}
-		_ = panics.Guard(d.Log, func() error { d.hasEnded(p, d.endOf(p)); return nil }, "use", p.use)
+		_ = panics.CatchAndLog(d.Log, func() error { d.recordExit(p, d.fetchExit(p)); return nil }, "use", p.key)
 	}()
 }
 
-// hasEnded records how a process ended, and tells whom it concerns.
-func (d *Process) hasEnded(p *process, end Ending) {
+// recordExit records how a process ended, and tells whom it concerns.
+func (d *Process) recordExit(p *process, end ExitResult) {
 	d.mu.Lock()
-	p.end = &end
-	delete(d.watched, p.id)
+	p.exit = &end
+	delete(d.watched, p.childID)
 	serves, released := d.processes[p.dev] == p, p.released
-	close(p.ended)
+	close(p.exited)
 	d.mu.Unlock()
-	p.finish()
+	p.cleanup()
 	if serves {
-		d.Log.Warn("a filesystem's process has ended", "use", p.use, "kind", p.kind, "why", end.Why)
-		d.News(p.uid)
+		d.Log.Warn("a filesystem's process has ended", "use", p.key, "kind", p.kind, "why", end.Err)
+		d.OnChange(p.podUID)
 	}
-	if released != nil && end.Unstored != "" {
-		d.tellLost(*released, end.Unstored)
-	}
-}
-
-func (d *Process) tellLost(s Standing, why string) {
-	if s.Grant.Mode != grant.ReadOnly {
-		d.Lost(s, why)
+	if released != nil && end.DataLoss != "" {
+		d.reportDataLoss(*released, end.DataLoss)
 	}
 }
 
-// endOf asks the supervisor how a process ended.
-func (d *Process) endOf(p *process) Ending {
-	ctx, cancel := context.WithTimeout(d.Life, endPatience)
+func (d *Process) reportDataLoss(s Attachment, why string) {
+	if s.Identity.Mode != grant.ReadOnly {
+		d.OnDataLoss(s, why)
+	}
+}
+
+// fetchExit asks the supervisor how a process ended.
+func (d *Process) fetchExit(p *process) ExitResult {
+	ctx, cancel := context.WithTimeout(d.Lifetime, exitTimeout)
 	defer cancel()
-	child, err := d.Supervisor.Child(ctx, p.id)
-	if err != nil || child.Ended == nil {
-		return Ending{
-			Why:      &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process has ended, with the supervisor that ran it: another one is started"},
-			Unstored: "how its process ended is not known, because the supervisor that ran it has ended too or does not answer: what it had not stored is lost",
+	child, err := d.Supervisor.Child(ctx, p.childID)
+	if err != nil || child.Exit == nil {
+		return ExitResult{
+			Err:      &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process has ended, with the supervisor that ran it: another one is started"},
+			DataLoss: "how its process ended is not known, because the supervisor that ran it has ended too or does not answer: what it had not stored is lost",
 		}
 	}
-	if err := d.Supervisor.Forget(ctx, p.id); err != nil {
-		d.Log.Warn("forgetting a process that has ended", "child", p.id, "error", err)
+	if err := d.Supervisor.Forget(ctx, p.childID); err != nil {
+		d.Log.Warn("forgetting a process that has ended", "child", p.childID, "error", err)
 	}
-	return d.ending(p.kind, *child.Ended)
+	return d.explainExit(p.kind, *child.Exit)
 }
 
-// ending says what an exit means. What the program itself has to say of it, its Runner
+// explainExit says what an exit means. What the program itself has to say of it, its Runner
 // knows.
-func (d *Process) ending(kind grant.Kind, e supervisor.Exit) Ending {
+func (d *Process) explainExit(kind grant.Kind, e supervisor.Exit) ExitResult {
 	var why string
 	switch runner := d.Runners[kind]; {
-	case e.Memory:
+	case e.OutOfMemory:
 		why = "the filesystem's process took more memory than it may have, and was ended"
 	case e.Signal != 0:
 		why = fmt.Sprintf("the filesystem's process was ended by signal %d (%s)", int(e.Signal), e.Signal)
 	case runner != nil:
-		return runner.Ended(e.Code, lastSentence(e.Words))
+		return runner.ExplainExit(e.Code, lastError(e.Output))
 	default:
 		why = fmt.Sprintf("the filesystem's process ended with status %d", e.Code)
 	}
-	return Ending{Why: &ProcessError{Code: grant.CodeMountDead, Reason: why}, Unstored: why + ": what it had not stored by then is lost"}
+	return ExitResult{Err: &ProcessError{Code: grant.CodeMountDead, Reason: why}, DataLoss: why + ": what it had not stored by then is lost"}
 }
 
-// lastSentence is what a program ended with: "error: SENTENCE". Lines of its FUSE log are no reason.
-func lastSentence(words string) string {
-	lines := slices.DeleteFunc(strings.Split(strings.TrimSpace(words), "\n"), func(line string) bool { return strings.HasPrefix(line, fuselog.Prefix) })
+// lastError is what a program ended with: "error: SENTENCE". Lines of its FUSE log are no reason.
+func lastError(output string) string {
+	lines := slices.DeleteFunc(strings.Split(strings.TrimSpace(output), "\n"), func(line string) bool { return strings.HasPrefix(line, fuselog.Prefix) })
 	if len(lines) == 0 {
 		return ""
 	}
@@ -127,20 +127,20 @@ func lastSentence(words string) string {
 	return strings.TrimSpace(lines[len(lines)-1])
 }
 
-// explain says why a filesystem gave no first answer: by its process, where that has
+// explainStartFailure says why a filesystem gave no first answer: by its process, where that has
 // ended.
-func (p *process) explain(ctx context.Context, err error) error {
+func (p *process) explainStartFailure(ctx context.Context, err error) error {
 	if _, hangs := errors.AsType[*ProcessError](err); hangs {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, endPatience)
+	ctx, cancel := context.WithTimeout(ctx, exitTimeout)
 	defer cancel()
 	select {
-	case <-p.ended:
+	case <-p.exited:
 	case <-ctx.Done():
 		return err
 	}
-	why := *p.end.Why
+	why := *p.exit.Err
 	if why.Code == grant.CodeMountDead { // nothing was mounted
 		why.Code = grant.CodeMountFailed
 	}
@@ -148,68 +148,68 @@ func (p *process) explain(ctx context.Context, err error) error {
 }
 
 // Release implements Supplier: the process is told to end.
-func (d *Process) Release(s Standing, cut bool) {
-	p := d.take(s.Record.Dev, s.Use())
+func (d *Process) Release(s Attachment, abort bool) {
+	p := d.unregister(s.Record.Dev, s.Key())
 	if p == nil {
 		return
 	}
 	d.mu.Lock()
 	p.released = &s
-	end := p.end
+	end := p.exit
 	d.mu.Unlock()
-	if end != nil && end.Unstored != "" { // its mount had gone before
-		d.tellLost(s, end.Unstored)
+	if end != nil && end.DataLoss != "" { // its mount had gone before
+		d.reportDataLoss(s, end.DataLoss)
 	}
 	d.stop(p, stopGrace)
-	d.letGo(p, cut)
+	d.closeConnection(p, abort)
 }
 
-// take returns the process of a filesystem that is mounted no more, nil where there is none: its device
+// unregister returns the process of a filesystem that is mounted no more, nil where there is none: its device
 // number may be another one's by now, as after a reboot.
-func (d *Process) take(dev mnt.Dev, use string) *process {
+func (d *Process) unregister(dev mnt.Dev, use string) *process {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.processes[dev]
-	if p == nil || p.use != use {
+	if p == nil || p.key != use {
 		return nil
 	}
 	delete(d.processes, dev)
 	return p
 }
 
-// abandon ends a process whose mount was never attached.
-func (d *Process) abandon(p *process) {
+// discard ends a process whose mount was never attached.
+func (d *Process) discard(p *process) {
 	if p.dev != (mnt.Dev{}) {
-		d.take(p.dev, p.use)
+		d.unregister(p.dev, p.key)
 	}
 	d.stop(p, 0)
-	d.letGo(p, true) // a call of this agent's may hang in it
+	d.closeConnection(p, true) // a call of this agent's may hang in it
 }
 
 // stop tells a process to end, where it runs.
 func (d *Process) stop(p *process, grace time.Duration) {
 	d.mu.Lock()
-	id, ended := p.id, p.end != nil
+	id, ended := p.childID, p.exit != nil
 	d.mu.Unlock()
 	if id == "" { // it never ran
-		p.finish()
+		p.cleanup()
 		return
 	}
 	if ended {
 		return
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.Life), endPatience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.Lifetime), exitTimeout)
 	defer cancel()
 	if err := d.Supervisor.Stop(ctx, id, grace); err != nil {
 		// Tend ends it, when the supervisor answers again.
-		d.Log.Warn("ending a filesystem's process", "use", p.use, "child", id, "error", err)
+		d.Log.Warn("ending a filesystem's process", "use", p.key, "child", id, "error", err)
 	}
 }
 
-// letGo closes the connection of a filesystem. With cut, every call that waits in it fails,
+// closeConnection closes the connection of a filesystem. With cut, every call that waits in it fails,
 // and so does each later one: a process that is stopped or hangs ends none by itself. One
 // that runs takes it for an unmount, and goes on to store what was written.
-func (d *Process) letGo(p *process, cut bool) {
+func (d *Process) closeConnection(p *process, abort bool) {
 	if p == nil {
 		return
 	}
@@ -221,81 +221,81 @@ func (d *Process) letGo(p *process, cut bool) {
 		return
 	}
 	defer conn.Close()
-	if !cut {
+	if !abort {
 		return
 	}
 	if err := conn.Abort(); err != nil {
-		d.Log.Warn("aborting a filesystem's connection", "use", p.use, "error", err)
+		d.Log.Warn("aborting a filesystem's connection", "use", p.key, "error", err)
 	}
 }
 
-// Asked records what came of asking a standing mount whether it answers.
-func (d *Process) Asked(dev mnt.Dev, err error) {
+// RecordProbe records what came of asking a standing mount whether it answers.
+func (d *Process) RecordProbe(dev mnt.Dev, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if p := d.processes[dev]; p != nil {
-		p.silent = err
+		p.probeErr = err
 	}
 }
 
-// Serves tells whether a filesystem has a process that this agent watches.
-func (d *Process) Serves(dev mnt.Dev) bool {
+// IsRunning tells whether a filesystem has a process that this agent watches.
+func (d *Process) IsRunning(dev mnt.Dev) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.processes[dev]
-	return p != nil && p.end == nil && p.adopted
+	return p != nil && p.exit == nil && p.adopted
 }
 
-// Ended tells whether nobody serves a standing filesystem any more.
-func (d *Process) Ended(dev mnt.Dev) bool {
+// HasExited tells whether nobody serves a standing filesystem any more.
+func (d *Process) HasExited(dev mnt.Dev) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.processes[dev]
-	return d.heard && (p == nil || p.end != nil)
+	return d.recovered && (p == nil || p.exit != nil)
 }
 
 // Count tells how many filesystems of a kind stand, and how many of them cannot reach what they
 // serve.
-func (d *Process) Count(k grant.Kind) (standing, away int) {
+func (d *Process) Count(k grant.Kind) (attached, away int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, p := range d.processes {
 		if p.kind != k || p.released != nil {
 			continue
 		}
-		standing++
-		if p.end != nil || p.silent != nil {
+		attached++
+		if p.exit != nil || p.probeErr != nil {
 			away++
 		}
 	}
-	return standing, away
+	return attached, away
 }
 
-// Fault says what is wrong with a standing mount, nil where nothing is known to be.
+// Health says what is wrong with a standing mount, nil where nothing is known to be.
 // ErrNotRecovered and ErrNotAdopted say that it is not known yet.
-func (d *Process) Fault(dev mnt.Dev) error {
+func (d *Process) Health(dev mnt.Dev) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.processes[dev]
 	switch {
 	case p == nil && d.Supervisor == nil:
 		return nil
-	case p == nil && !d.heard:
+	case p == nil && !d.recovered:
 		return ErrNotRecovered
 	case p == nil:
 		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process has ended while no agent watched it: another one is started"}
-	case p.end != nil:
-		return p.end.Why
+	case p.exit != nil:
+		return p.exit.Err
 	case !p.adopted:
 		return ErrNotAdopted
-	case p.credential != nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "nothing new can be read or written: " + p.credential.Error()}
-	case errors.Is(p.silent, deadline.ErrHung):
+	case p.credentialErr != nil:
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "nothing new can be read or written: " + p.credentialErr.Error()}
+	case errors.Is(p.probeErr, deadline.ErrHung):
 		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process runs and does not answer: calls into the mount wait: revoke the grant and grant it again if it stays so"}
-	case p.silent != nil && p.kind == grant.KindLocalBridge:
+	case p.probeErr != nil && p.kind == grant.KindLocalBridge:
 		return &ProcessError{Code: grant.CodeMountDead, Reason: "the computer that shares the folder cannot be reached: when it can, the folder is there again"}
-	case p.silent != nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process runs, and cannot reach what it serves: " + reason(p.silent) +
+	case p.probeErr != nil:
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process runs, and cannot reach what it serves: " + errorText(p.probeErr) +
 			": see whether its server runs and its credential is good; it goes on by itself then"}
 	}
 	return nil
@@ -317,9 +317,9 @@ func explainProcess(err error) (grant.Code, string) {
 	return "", ""
 }
 
-func noSupervisor(err error) error {
+func supervisorError(err error) error {
 	if errors.Is(err, supervisor.ErrUnavailable) {
 		return errors.Join(ErrNoSupervisor, err)
 	}
-	return &ProcessError{Code: grant.CodeMountFailed, Reason: "the supervisor did not start the filesystem's process: " + reason(err)}
+	return &ProcessError{Code: grant.CodeMountFailed, Reason: "the supervisor did not start the filesystem's process: " + errorText(err)}
 }

@@ -15,8 +15,8 @@ func TestWhoHasAFolderOfAComputerIsToldThatItIsAway(t *testing.T) {
 		grant.KindCloudStorage: "see whether its server runs",
 	} {
 		dev := mnt.Dev{Major: 1}
-		d := &Process{processes: map[mnt.Dev]*process{dev: {kind: kind, adopted: true, silent: syscall.ENOTCONN}}}
-		if err := d.Fault(dev); err == nil || !strings.Contains(err.Error(), want) {
+		d := &Process{processes: map[mnt.Dev]*process{dev: {kind: kind, adopted: true, probeErr: syscall.ENOTCONN}}}
+		if err := d.Health(dev); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", kind, err)
 		}
 	}

@@ -13,11 +13,11 @@ import (
 // ErrNotAdopted: a process runs, and this agent could not take it over yet.
 var ErrNotAdopted = errors.New("the agent has not taken over the filesystem's process yet")
 
-// knows tells whether it is known which processes run.
-func (d *Process) knows() bool {
+// isRecovered tells whether it is known which processes run.
+func (d *Process) isRecovered() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.heard
+	return d.recovered
 }
 
 // Recover takes over the processes that an earlier agent started, and ends those that
@@ -26,57 +26,57 @@ func (d *Process) knows() bool {
 //
 // Errors: ErrNoSupervisor, and ErrNotAdopted where some processes run and could not be taken
 // over. These are left as they are, and Recover is to be called again.
-func (d *Process) Recover(ctx context.Context, standing func() []Standing) error {
+func (d *Process) Recover(ctx context.Context, attached func() []Attachment) error {
 	info, children, err := d.Supervisor.List(ctx)
 	if err != nil {
-		return noSupervisor(err)
+		return supervisorError(err)
 	}
 	var failed error
-	found := standing()
+	found := attached()
 	for _, s := range found {
 		i := slices.IndexFunc(children, func(c supervisor.Child) bool {
-			return c.Ended == nil && c.Use == s.Use() && d.isOf(c, s.Record.Dev)
+			return c.Exit == nil && c.Use == s.Key() && d.servesDevice(c, s.Record.Dev)
 		})
 		if i < 0 {
 			continue // nobody serves it
 		}
 		err := d.adopt(ctx, s, children[i], info)
 		if errors.Is(err, supervisor.ErrUnavailable) {
-			return noSupervisor(err) // nor does it answer for the others
+			return supervisorError(err) // nor does it answer for the others
 		}
 		if err != nil {
-			d.Log.Warn("taking over a filesystem's process: it is left as it is", "use", s.Use(), "error", err)
-			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", ErrNotAdopted, s.Use(), err))
+			d.Log.Warn("taking over a filesystem's process: it is left as it is", "use", s.Key(), "error", err)
+			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", ErrNotAdopted, s.Key(), err))
 		}
 	}
 	d.mu.Lock()
-	d.heard = true
-	d.lastUser = max(d.lastUser, firstUser)
+	d.recovered = true
+	d.lastUID = max(d.lastUID, firstUID)
 	for _, c := range children {
-		d.lastUser = max(d.lastUser, c.UID)
+		d.lastUID = max(d.lastUID, c.UID)
 	}
 	d.mu.Unlock()
-	now := standing()
+	now := attached()
 	for _, s := range found { // what went meanwhile may have found nothing to end
 		if !slices.Contains(now, s) {
 			d.Release(s, false)
 		}
 	}
-	d.Tend(ctx)
+	d.StopOrphans(ctx)
 	return failed
 }
 
-// isOf tells whether a child is one of ours that serves this filesystem.
-func (d *Process) isOf(c supervisor.Child, dev mnt.Dev) bool {
-	n := noteOf(c)
+// servesDevice tells whether a child is one of ours that serves this filesystem.
+func (d *Process) servesDevice(c supervisor.Child, dev mnt.Dev) bool {
+	n := decodeNote(c)
 	return n.Owner == d.Owner && n.Dev == dev
 }
 
 // adopt goes on watching a process that serves a mount. A mount is dead only where the
 // supervisor says that its process has ended: an answer that was lost says nothing, and a
 // process that was ended for it would take the tenant's open files along.
-func (d *Process) adopt(ctx context.Context, s Standing, c supervisor.Child, info supervisor.Info) error {
-	p := d.found(s, c)
+func (d *Process) adopt(ctx context.Context, s Attachment, c supervisor.Child, info supervisor.Info) error {
+	p := d.findOrRegister(s, c)
 	if p.adopted {
 		return nil
 	}
@@ -84,15 +84,15 @@ func (d *Process) adopt(ctx context.Context, s Standing, c supervisor.Child, inf
 	if runner == nil {
 		return errors.New("this agent runs no filesystem process of this kind")
 	}
-	pidfd, err := d.Supervisor.Pidfd(ctx, p.id)
-	if errors.Is(err, supervisor.ErrEnded) || errors.Is(err, supervisor.ErrUnknownChild) {
-		d.letGo(d.take(p.dev, p.use), false)
+	pidfd, err := d.Supervisor.Pidfd(ctx, p.childID)
+	if errors.Is(err, supervisor.ErrExited) || errors.Is(err, supervisor.ErrUnknownChild) {
+		d.closeConnection(d.unregister(p.dev, p.key), false)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	finish, err := runner.Resume(ctx, noteOf(c).Runner, s.Secret, Place{Info: info}, func(err error) { d.tellCredential(p, err) })
+	finish, err := runner.Resume(ctx, decodeNote(c).Runner, s.Secret, RunEnvironment{Info: info}, func(err error) { d.setCredentialError(p, err) })
 	if err != nil {
 		pidfd.Close()
 		return err
@@ -100,7 +100,7 @@ func (d *Process) adopt(ctx context.Context, s Standing, c supervisor.Child, inf
 	d.mu.Lock()
 	released := d.processes[p.dev] != p // its mount was taken away meanwhile, and it was told to end
 	if !released {
-		p.adopted, p.finish = true, finish
+		p.adopted, p.cleanup = true, finish
 	}
 	d.mu.Unlock()
 	if released {
@@ -108,13 +108,13 @@ func (d *Process) adopt(ctx context.Context, s Standing, c supervisor.Child, inf
 		finish()
 		return nil
 	}
-	d.watch(p, p.id, pidfd)
-	d.Log.Info("took over a filesystem's process", "use", p.use, "child", p.id)
+	d.watch(p, p.childID, pidfd)
+	d.Log.Info("took over a filesystem's process", "use", p.key, "child", p.childID)
 	return nil
 }
 
-// found is the process that serves a standing mount, taken over or not.
-func (d *Process) found(s Standing, c supervisor.Child) *process {
+// findOrRegister is the process that serves a standing mount, taken over or not.
+func (d *Process) findOrRegister(s Attachment, c supervisor.Child) *process {
 	d.mu.Lock()
 	p := d.processes[s.Record.Dev]
 	d.mu.Unlock()
@@ -122,20 +122,20 @@ func (d *Process) found(s Standing, c supervisor.Child) *process {
 		return p
 	}
 	// The number is the mount's own while that stands.
-	conn, err := d.Table.Connection(s.Record.Dev)
+	conn, err := d.Table.OpenFUSEConnection(s.Record.Dev)
 	if err != nil {
-		d.Log.Warn("opening a filesystem's connection", "use", s.Use(), "error", err)
+		d.Log.Warn("opening a filesystem's connection", "use", s.Key(), "error", err)
 		conn = nil // the mount is served all the same
 	}
-	p = &process{use: s.Use(), uid: s.Pod.UID, kind: s.Grant.Kind, id: c.ID, finish: func() {}, ended: make(chan struct{})}
-	d.put(p, s.Record.Dev, conn)
+	p = &process{key: s.Key(), podUID: s.Pod.UID, kind: s.Identity.Kind, childID: c.ID, cleanup: func() {}, exited: make(chan struct{})}
+	d.register(p, s.Record.Dev, conn)
 	return p
 }
 
-// Tend ends the processes that serve nothing: of a start that an agent did not live
+// StopOrphans ends the processes that serve nothing: of a start that an agent did not live
 // to see the end of, or of a revocation that did not reach the supervisor.
-func (d *Process) Tend(ctx context.Context) {
-	if d.Supervisor == nil || !d.knows() {
+func (d *Process) StopOrphans(ctx context.Context) {
+	if d.Supervisor == nil || !d.isRecovered() {
 		return
 	}
 	_, children, err := d.Supervisor.List(ctx)
@@ -143,15 +143,15 @@ func (d *Process) Tend(ctx context.Context) {
 		return
 	}
 	for _, c := range children {
-		serves, watched := d.wanted(c)
+		serves, watched := d.childState(c)
 		switch {
-		case serves, noteOf(c).Owner != d.Owner, c.Ended != nil && watched:
+		case serves, decodeNote(c).Owner != d.Owner, c.Exit != nil && watched:
 			continue
-		case c.Ended == nil:
+		case c.Exit == nil:
 			d.Log.Info("ending a process that serves nothing", "use", c.Use, "child", c.ID)
 			err = d.Supervisor.Stop(ctx, c.ID, stopGrace)
 		default:
-			d.Log.Info("a process that served nothing has ended", "use", c.Use, "exit", c.Ended)
+			d.Log.Info("a process that served nothing has ended", "use", c.Use, "exit", c.Exit)
 			err = d.Supervisor.Forget(ctx, c.ID)
 		}
 		if err != nil {
@@ -160,11 +160,11 @@ func (d *Process) Tend(ctx context.Context) {
 	}
 }
 
-// wanted tells whether a child serves a mount, or is about to, and whether its end will be
+// childState tells whether a child serves a mount, or is about to, and whether its end will be
 // noticed.
-func (d *Process) wanted(c supervisor.Child) (serves, watched bool) {
+func (d *Process) childState(c supervisor.Child) (serves, watched bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	p := d.processes[noteOf(c).Dev]
-	return p != nil && (p.id == "" || p.id == c.ID), d.watched[c.ID]
+	p := d.processes[decodeNote(c).Dev]
+	return p != nil && (p.childID == "" || p.childID == c.ID), d.watched[c.ID]
 }

@@ -8,9 +8,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Sealed is a file in memory that has this content and never another, for the Files of a
+// SealedFile is a file in memory that has this content and never another, for the Files of a
 // [Run]: the program runs as another user, and each of its copies sees the same.
-func Sealed(name string, content []byte) (*os.File, error) {
+func SealedFile(name string, content []byte) (*os.File, error) {
 	const flags = unix.MFD_CLOEXEC | unix.MFD_ALLOW_SEALING
 	fd, err := unix.MemfdCreate(name, flags|unix.MFD_NOEXEC_SEAL)
 	if errors.Is(err, unix.EINVAL) { // before Linux 6.3

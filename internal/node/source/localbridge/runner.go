@@ -37,15 +37,15 @@ type Runner struct {
 var _ delivery.Runner = (*Runner)(nil)
 
 const (
-	// wait is how long the process waits for the computer that has the folder. The agent waits a
+	// connectTimeout is how long the process waits for the computer that has the folder. The agent waits a
 	// little longer for the process.
-	wait = 10 * time.Second
-	// pause is how long a folder is left alone that is not shared any more.
-	pause = 30 * time.Second
+	connectTimeout = 10 * time.Second
+	// retryBackoff is how long a folder is left alone that is not shared any more.
+	retryBackoff = 30 * time.Second
 )
 
 // Prepare implements delivery.Runner.
-func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credential, at delivery.Place, tell func(error)) (*delivery.Run, error) {
+func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credential, at delivery.RunEnvironment, report func(error)) (*delivery.ProcessSpec, error) {
 	if c.Ref.Name == "" {
 		return nil, &delivery.ProcessError{
 			Code:   grant.CodeSecretRefused,
@@ -55,7 +55,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	if _, err := parse(c.Data, c.Ref.Name); err != nil {
 		return nil, err
 	}
-	relay, err := r.relay(c, m.Source())
+	relay, err := r.relayURLFromSecret(c, m.Source())
 	if err != nil {
 		return nil, err
 	}
@@ -66,13 +66,13 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	if m.ReadOnly() {
 		mode = grant.ReadOnly
 	}
-	run := &delivery.Run{
-		Name: "bridge", Program: r.Program, Memory: r.Memory,
+	run := &delivery.ProcessSpec{
+		Name: "bridge", Executable: r.Program, MemoryLimit: r.Memory,
 		Args: []string{
 			filepath.Base(r.Program), "--fuse-fd=3", "--relay-url=" + relay, "--bridge-uid=" + m.Source(), "--mode=" + string(mode),
-			"--uid=" + strconv.Itoa(r.Owner.UID), "--gid=" + strconv.Itoa(r.Owner.GID), "--wait=" + wait.String(),
+			"--uid=" + strconv.Itoa(r.Owner.UID), "--gid=" + strconv.Itoa(r.Owner.GID), "--wait=" + connectTimeout.String(),
 		},
-		End: func() {},
+		Cleanup: func() {},
 	}
 	if r.Memory > 0 {
 		run.Env = []string{"GOMEMLIMIT=" + strconv.FormatInt(r.Memory/4*3, 10)} // beyond Memory the process is ended
@@ -85,7 +85,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 		run.Args = append(run.Args, "--token-url="+tokens)
 	}
 	if len(r.CA) > 0 {
-		f, err := delivery.Sealed("relay-ca", r.CA)
+		f, err := delivery.SealedFile("relay-ca", r.CA)
 		if err != nil {
 			return nil, fmt.Errorf("pass on the certificates for the relay: %w", err)
 		}
@@ -97,36 +97,36 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 		run.Env = append(run.Env, admin.TokenVariable+"="+strings.TrimSpace(string(token)))
 		return run, nil
 	}
-	opens := credentials.NewToken()
-	run.Env, run.Note = append(run.Env, admin.TokenVariable+"="+opens), []byte(opens)
-	run.End = r.Credentials.Open(opens, c.Ref, parseBoundTo(sandboxOf(c.Data)), tell)
+	authToken := credentials.NewToken()
+	run.Env, run.ResumeData = append(run.Env, admin.TokenVariable+"="+authToken), []byte(authToken)
+	run.Cleanup = r.Credentials.Open(authToken, c.Ref, parseBoundTo(sandboxOf(c.Data)), report)
 	return run, nil
 }
 
 // Resume implements delivery.Runner. The note is what opens the token.
-func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.Place, tell func(error)) (end func(), err error) {
+func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.RunEnvironment, report func(error)) (end func(), err error) {
 	if r.Credentials == nil {
 		return func() {}, nil
 	}
 	if _, err := r.Credentials.URL(ctx, at.Instance); err != nil {
 		return nil, err
 	}
-	return r.Credentials.Open(string(note), ref, parse, tell), nil
+	return r.Credentials.Open(string(note), ref, parse, report), nil
 }
 
-// relay is where a Secret says that the bridge is.
-func (r *Runner) relay(c delivery.Credential, bridge string) (string, error) {
+// relayURLFromSecret is where a Secret says that the bridge is.
+func (r *Runner) relayURLFromSecret(c delivery.Credential, bridge string) (string, error) {
 	text, _ := c.Data.Value(admin.KeyRelayURL)
-	relay, problem := r.RelayURL(string(text), bridge)
+	relay, problem := r.ParseRelayURL(string(text), bridge)
 	if problem != "" {
 		return "", &secret.RefusedError{Reason: fmt.Sprintf("the %q of the Secret %q %s", admin.KeyRelayURL, c.Ref.Name, problem)}
 	}
 	return relay, nil
 }
 
-// RelayURL reads where a bridge is: on the relay of this node, and at this bridge. Whoever writes it
+// ParseRelayURL reads where a bridge is: on the relay of this node, and at this bridge. Whoever writes it
 // is a tenant. problem says what is wrong with it.
-func (r *Runner) RelayURL(text, bridge string) (relay, problem string) {
+func (r *Runner) ParseRelayURL(text, bridge string) (relay, problem string) {
 	u, err := url.Parse(strings.TrimSpace(text))
 	switch {
 	case err != nil || u.Host == "":
@@ -157,26 +157,26 @@ func parse(data secret.Data, name string) (credentials.Credential, error) {
 	return token{data}, nil
 }
 
-// Ends implements credentials.Credential: the relay knows.
-func (token) Ends() time.Time { return time.Time{} }
+// Expiry implements credentials.Credential: the relay knows.
+func (token) Expiry() time.Time { return time.Time{} }
 
-// Answer implements credentials.Credential.
-func (t token) Answer(time.Time) ([]byte, error) {
+// Response implements credentials.Credential.
+func (t token) Response(time.Time) ([]byte, error) {
 	text, _ := t.Value(admin.KeyMountToken)
-	return json.Marshal(admin.Token{Token: strings.TrimSpace(string(text))})
+	return json.Marshal(admin.TokenResponse{TokenResponse: strings.TrimSpace(string(text))})
 }
 
-// Ended implements delivery.Runner.
-func (*Runner) Ended(status int, words string) delivery.Ending {
-	why := &delivery.ProcessError{Code: grant.CodeMountFailed, Reason: words, Pause: pause}
+// ExplainExit implements delivery.Runner.
+func (*Runner) ExplainExit(status int, message string) delivery.ExitResult {
+	cause := &delivery.ProcessError{Code: grant.CodeMountFailed, Reason: message, MinBackoff: retryBackoff}
 	switch {
-	case words == "":
-		why.Reason, why.Pause = fmt.Sprintf("the filesystem's process ended with status %d", status), 0
+	case message == "":
+		cause.Reason, cause.MinBackoff = fmt.Sprintf("the filesystem's process ended with status %d", status), 0
 	case status == admin.ExitRefused:
-		why.Code = grant.CodeSecretRefused
+		cause.Code = grant.CodeSecretRefused
 	}
 	if status == 0 {
-		return delivery.Ending{Why: why}
+		return delivery.ExitResult{Err: cause}
 	}
-	return delivery.Ending{Why: why, Unstored: why.Reason + ": what it had not stored by then is lost"}
+	return delivery.ExitResult{Err: cause, DataLoss: cause.Reason + ": what it had not stored by then is lost"}
 }

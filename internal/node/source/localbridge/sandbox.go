@@ -20,8 +20,8 @@ type Owners func(ctx context.Context, namespace, name, uid string) ([]string, er
 //
 // It trusts the token without verifying its signature: the relay refuses a token that was altered.
 func (r *Runner) CheckSandbox(ctx context.Context, data secret.Data, ref secret.Ref) error {
-	bound := sandboxOf(data)
-	if bound == "" || bound == ref.PodUID || ref.PodName != "" && bound == ref.Namespace+"/"+ref.PodName {
+	sandbox := sandboxOf(data)
+	if sandbox == "" || sandbox == ref.PodUID || ref.PodName != "" && sandbox == ref.Namespace+"/"+ref.PodName {
 		return nil
 	}
 	if r.Owners != nil && ref.PodName != "" {
@@ -29,7 +29,7 @@ func (r *Runner) CheckSandbox(ctx context.Context, data secret.Data, ref secret.
 		if err != nil {
 			return fmt.Errorf("look up the Pod's Sandbox: %w", err)
 		}
-		if slices.Contains(owners, bound) {
+		if slices.Contains(owners, sandbox) {
 			return nil
 		}
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 func boundTo(sandbox string) secret.Data {
-	token := relay.Sign(nil, relay.Grant{Sandbox: sandbox}) + "#" + strings.Repeat("A", 43)
+	token := relay.Sign(nil, relay.Claims{Sandbox: sandbox}) + "#" + strings.Repeat("A", 43)
 	return secret.NewData(map[string][]byte{admin.KeyMountToken: []byte(" " + token + "\n")})
 }
 

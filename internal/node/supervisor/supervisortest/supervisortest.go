@@ -22,8 +22,8 @@ import (
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
-// folderEnv makes the test binary a supervisor in this folder.
-const folderEnv = "SUPERVISORTEST_FOLDER"
+// dirEnv makes the test binary a supervisor in this folder.
+const dirEnv = "SUPERVISORTEST_FOLDER"
 
 // Main runs the parts that a test binary plays for this package, and exits then. Call
 // it first in TestMain.
@@ -31,7 +31,7 @@ func Main() {
 	if code, ours := supervisor.Main(os.Args); ours {
 		os.Exit(code)
 	}
-	if dir := os.Getenv(folderEnv); dir != "" {
+	if dir := os.Getenv(dirEnv); dir != "" {
 		if err := serve(dir); err != nil {
 			fmt.Fprintln(os.Stderr, "a supervisor:", err)
 			os.Exit(1)
@@ -59,11 +59,11 @@ const socketName = "supervisor.sock"
 
 // Process is a running supervisor.
 type Process struct {
-	t     testing.TB
-	dir   string
-	cmd   *exec.Cmd
-	ended chan struct{}
-	log   textlog.Log // of every start, with the output of the children
+	t      testing.TB
+	dir    string
+	cmd    *exec.Cmd
+	exited chan struct{}
+	log    textlog.Log // of every start, with the output of the children
 }
 
 // Start starts a supervisor. It ends with the test, which fails if a child has reported a panic or a data race.
@@ -96,7 +96,7 @@ func (k *Process) Start() {
 		}
 	}
 	k.cmd = exec.Command("/proc/self/exe")
-	k.cmd.Env = append(os.Environ(), folderEnv+"="+k.dir)
+	k.cmd.Env = append(os.Environ(), dirEnv+"="+k.dir)
 	k.cmd.Stderr = io.MultiWriter(os.Stderr, &k.log)
 	k.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	out, err := k.cmd.StdoutPipe()
@@ -104,7 +104,7 @@ func (k *Process) Start() {
 		k.t.Fatal(err)
 	}
 	started := make(chan error)
-	k.ended = make(chan struct{})
+	k.exited = make(chan struct{})
 	go func() {
 		// The death signal is tied to the thread that forks (prctl(2)).
 		runtime.LockOSThread()
@@ -115,7 +115,7 @@ func (k *Process) Start() {
 			_, _ = io.Copy(io.Discard, out) // to the supervisor's end
 			_ = k.cmd.Wait()
 		}
-		close(k.ended)
+		close(k.exited)
 	}()
 	if err := <-started; err != nil {
 		k.t.Fatal(err)
@@ -138,7 +138,7 @@ func (k *Process) Start() {
 // Kill ends the supervisor, and with it its children.
 func (k *Process) Kill() {
 	_ = k.cmd.Process.Kill()
-	<-k.ended
+	<-k.exited
 }
 
 // Socket is the path of its socket.
@@ -158,7 +158,7 @@ func (k *Process) Children() []supervisor.Child {
 	}
 	var running []supervisor.Child
 	for _, c := range all {
-		if c.Ended == nil {
+		if c.Exit == nil {
 			running = append(running, c)
 		}
 	}
