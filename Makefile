@@ -81,7 +81,7 @@ test-images: ## build the images of the tests' Pods into bin/test-images/
 demo: ## mount folders into a running sandbox, on this machine and without a cluster (root)
 	@[ "$$(id -u)" = 0 ] || { echo "the demo mounts filesystems, which needs root: become root and repeat this" >&2; exit 1; }
 	@echo "compiling the agent and the demo: 2 to 3 minutes on two cores the first time, seconds after that"
-	@$(GO) build -o bin/demo ./internal/dev/demo/alone
+	@$(GO) build -o bin/demo ./internal/dev/demo/cmd
 	@bin/demo
 
 .PHONY: test

@@ -108,7 +108,7 @@ mounts the folders, and answers.`,
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
 	root.AddCommand(
 		newGrant(), newRevoke(), newWait(), newStatus(), newDebug(version),
-		newExplain(), newRecover(), newDemo(), newVerify(),
+		newExplain(), newVerify(),
 		newInstall(), newUninstall(), newSecretCommand(), newShare(),
 	)
 	// A name of a file is offered where one is wanted, see takesFile, and nowhere else.

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -193,20 +192,6 @@ func TestWhatIsWrongWithACommandLineIsSaidWithoutACluster(t *testing.T) {
 	}
 }
 
-// id stands in for the one of a user who is not root, and the compiler for one that
-// must not run.
-func TestMakeDemoSaysThatItNeedsRootBeforeItCompiles(t *testing.T) {
-	bin := t.TempDir()
-	must(t, os.WriteFile(filepath.Join(bin, "id"), []byte("#!/bin/sh\necho 1000\n"), 0o755))
-	must(t, os.WriteFile(filepath.Join(bin, "go"), []byte("#!/bin/sh\necho compiled\n"), 0o755))
-	cmd := exec.CommandContext(t.Context(), "make", "-C", "../..", "demo", "GO="+filepath.Join(bin, "go"))
-	cmd.Env = append(os.Environ(), "PATH="+bin+":"+os.Getenv("PATH"))
-	out, err := cmd.CombinedOutput()
-	if err == nil || !strings.Contains(string(out), "needs root") || strings.Contains(string(out), "compil") {
-		t.Errorf("%v: %s", err, out)
-	}
-}
-
 func TestEveryCommandExplainsItself(t *testing.T) {
 	for _, cmd := range commands(cli.Command()) {
 		if cmd.Short == "" || cmd.RunE == nil && cmd.Run == nil {
@@ -280,12 +265,5 @@ func TestTheExitStatusesAreTheOnesThatAreDocumented(t *testing.T) {
 	}
 	if n := len(cli.ExitStatuses()); n != 5 {
 		t.Errorf("there are %d", n)
-	}
-}
-
-func TestTheDemoShowsEverythingAsOneDocument(t *testing.T) {
-	got := run(t, "demo", "-o", "json")
-	if got.status != 0 || !strings.Contains(got.out, `"ok": true`) {
-		t.Errorf("%+v", got)
 	}
 }

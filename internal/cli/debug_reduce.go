@@ -11,7 +11,6 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/bundle"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
@@ -124,11 +123,8 @@ func reducedContainer(c corev1.Container) corev1.Container {
 	for range c.Command {
 		out.Command = append(out.Command, bundle.Removed)
 	}
-	for _, a := range c.Args {
-		if c.Name != agentclient.Container || !isSetting(a) {
-			a = bundle.Removed
-		}
-		out.Args = append(out.Args, a)
+	for range c.Args {
+		out.Args = append(out.Args, bundle.Removed)
 	}
 	return out
 }

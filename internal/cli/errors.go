@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
-	"syscall"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
@@ -41,31 +40,11 @@ func printError(w io.Writer, name, command string, err error) {
 	told := err
 	if errors.Is(err, context.Canceled) {
 		fmt.Fprintln(w, "error: interrupted")
-		told = errorsExcept(err, context.Canceled)
-	}
-	if errors.Is(err, cmdline.ErrOutput) && errors.Is(err, syscall.EPIPE) {
-		told = errorsExcept(err, cmdline.ErrOutput) // `demo | head`: whoever reads has seen enough
+		told = cmdline.Except(err, context.Canceled)
 	}
 	cmdline.Print(w, told, func(err error) string {
 		return strings.ReplaceAll(hintOf(err, command), "`"+programName, "`"+name)
 	})
-}
-
-// errorsExcept are the errors joined to one: what could not be put away when something
-// was interrupted.
-func errorsExcept(err, one error) cmdline.ErrorList {
-	joined, ok := err.(interface{ Unwrap() []error }) // at the top alone: what is wrapped deeper is its wrapper's
-	switch {
-	case ok:
-		var out cmdline.ErrorList
-		for _, e := range joined.Unwrap() {
-			out = append(out, errorsExcept(e, one)...)
-		}
-		return out
-	case errors.Is(err, one):
-		return nil
-	}
-	return cmdline.ErrorList{err}
 }
 
 // hintOf says what to do about an error, "" where the error says it.

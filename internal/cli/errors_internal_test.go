@@ -12,7 +12,6 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/dev/demo"
 )
 
 func TestErrorsBecomeExitStatusesInOnePlace(t *testing.T) {
@@ -20,7 +19,7 @@ func TestErrorsBecomeExitStatusesInOnePlace(t *testing.T) {
 		cmdline.ExitOK:          nil,
 		cmdline.ExitError:       errors.New("e"),
 		cmdline.ExitUsage:       fmt.Errorf("wrapped: %w", cmdline.WithHint(cmdline.Usage(errors.New("e"), ""), "h")),
-		cmdline.ExitCheckFailed: fmt.Errorf("wrapped: %w", demo.ErrFailed),
+		cmdline.ExitCheckFailed: fmt.Errorf("wrapped: %w", cmdline.CheckFailed(errors.New("e"), "")),
 		cmdline.ExitTimeout:     fmt.Errorf("wrapped: %w", cmdline.Timeout(errors.New("e"), "")),
 	} {
 		if got := cmdline.ExitCode(err); got != want {

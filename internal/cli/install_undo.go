@@ -65,7 +65,7 @@ func (r *releasing) writeRemoved(cmd *cobra.Command, done install.UninstallRepor
 	}
 	say("Uninstalled: %s in %s. Its history is gone too.\n", done.Release, done.Namespace)
 	if n := len(done.PodsWithMounts); n > 0 {
-		say("%s: %s. When one is deleted it hangs in Terminating until its mounts are taken down on its node (`node-mounts recover POD`).\n",
+		say("%s: %s. When one is deleted it hangs in Terminating until its mounts are taken down on its node (`node-mounts-agent recover POD`).\n",
 			cmdline.Plural(n, "Pod keeps its mounts", "Pods keep their mounts"), cmdline.Sanitize(strings.Join(done.PodsWithMounts, ", ")))
 	}
 	if len(done.UnreachableNodes) > 0 {

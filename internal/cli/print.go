@@ -3,8 +3,6 @@ package cli
 import (
 	"encoding/json"
 	"io"
-	"strings"
-	"text/tabwriter"
 
 	"sigs.k8s.io/yaml"
 
@@ -26,21 +24,6 @@ func writeDocument(w io.Writer, form outputFormat, v any) error {
 	return enc.Encode(v)
 }
 
-// writeTable writes rows beneath a head, in columns. An empty cell is "-".
 func writeTable(w io.Writer, head []string, rows [][]string) error {
-	t := tabwriter.NewWriter(w, 0, 0, 3, ' ', 0)
-	line := func(cells []string) {
-		shown := make([]string, len(cells))
-		for i, c := range cells {
-			if shown[i] = cmdline.Sanitize(c); shown[i] == "" {
-				shown[i] = "-"
-			}
-		}
-		_, _ = io.WriteString(t, strings.Join(shown, "\t")+"\n") // Flush tells
-	}
-	line(head)
-	for _, r := range rows {
-		line(r)
-	}
-	return t.Flush()
+	return cmdline.WriteTable(w, head, rows)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"io"
 	"log/slog"
 	"os"
@@ -33,8 +32,6 @@ import (
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli"
-	"github.com/datalayer/node-mounts/internal/dev/demo"
-	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/node/kube"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
@@ -44,14 +41,7 @@ import (
 const rewriteEnv = "CLI_TEST_REWRITE"
 
 func TestMain(m *testing.M) {
-	demo.Main()
 	commands := map[string]func(){"node-mounts": program, "kubectl-node_mounts": program, "kubectl_complete-node_mounts": program}
-	if commands[filepath.Base(os.Args[0])] == nil {
-		if err := simnode.Enter(); err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(1)
-		}
-	}
 	testscript.Main(m, commands)
 }
 

@@ -33,14 +33,20 @@ func FlagError(cmd *cobra.Command, err error) error {
 	return Usage(err, "see "+cmd.CommandPath()+" --help")
 }
 
-// Run runs a command until it ends, also by a signal, and prints its error. A terminal that closes
-// sends SIGHUP, unless nohup had it ignored.
-func Run(cmd *cobra.Command, args []string, stdout, stderr io.Writer) error {
+// ShutdownSignals returns the signals that request a graceful shutdown: SIGINT, SIGTERM, and
+// SIGHUP, which a closing terminal sends, unless it is ignored, as under nohup.
+func ShutdownSignals() []os.Signal {
 	signals := []os.Signal{syscall.SIGTERM, syscall.SIGINT}
 	if !signal.Ignored(syscall.SIGHUP) {
 		signals = append(signals, syscall.SIGHUP)
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), signals...)
+	return signals
+}
+
+// Run executes cmd with a context that ShutdownSignals cancel. It prints the command's error
+// to stderr and returns it.
+func Run(cmd *cobra.Command, args []string, stdout, stderr io.Writer) error {
+	ctx, stop := signal.NotifyContext(context.Background(), ShutdownSignals()...)
 	defer stop()
 	cmd.SetArgs(args)
 	cmd.SetOut(stdout)

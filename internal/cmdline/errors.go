@@ -17,10 +17,6 @@ const (
 	ExitTimeout
 )
 
-// ErrOutput is that what the demo shows cannot be written, which nobody need be told who has
-// stopped reading. It is here because the demo is built on Linux alone.
-var ErrOutput = errors.New("cannot write what the demo shows")
-
 // WithHint is an error with what to do about it.
 func WithHint(err error, hint string) error { return &hintedError{err, hint, ExitError} }
 
@@ -102,3 +98,21 @@ type ErrorList []error
 
 func (s ErrorList) Error() string   { return errors.Join(s...).Error() }
 func (s ErrorList) Unwrap() []error { return s }
+
+// Except returns the errors joined in err that do not match target, such as the cleanup
+// failures joined to context.Canceled. It only splits errors that are joined at the top
+// level; a wrapped list stays with its wrapper.
+func Except(err, target error) ErrorList {
+	joined, ok := err.(interface{ Unwrap() []error })
+	switch {
+	case ok:
+		var rest ErrorList
+		for _, e := range joined.Unwrap() {
+			rest = append(rest, Except(e, target)...)
+		}
+		return rest
+	case errors.Is(err, target):
+		return nil
+	}
+	return ErrorList{err}
+}

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"text/tabwriter"
 	"unicode"
 )
 
@@ -71,4 +72,24 @@ func Plural(n int, one, many string) string {
 		return "1 " + one
 	}
 	return fmt.Sprintf("%d %s", n, many)
+}
+
+// WriteTable writes a header and rows in aligned columns. Cells are sanitized, and an empty
+// cell is printed as "-".
+func WriteTable(w io.Writer, head []string, rows [][]string) error {
+	t := tabwriter.NewWriter(w, 0, 0, 3, ' ', 0)
+	line := func(cells []string) {
+		shown := make([]string, len(cells))
+		for i, c := range cells {
+			if shown[i] = Sanitize(c); shown[i] == "" {
+				shown[i] = "-"
+			}
+		}
+		_, _ = io.WriteString(t, strings.Join(shown, "\t")+"\n") // Flush returns the error
+	}
+	line(head)
+	for _, r := range rows {
+		line(r)
+	}
+	return t.Flush()
 }

@@ -194,11 +194,11 @@ func deadAgent(t *testing.T, w *world) {
 	t.Run("until somebody recovers it", func(t *testing.T) {
 		t.Cleanup(func() { w.startAgentAfter(t) })
 		p := hangs(t, "recovered")
-		out, err := w.Run(within(t, time.Minute), commandsDir+"/node-mounts", "recover", runtimes+"/"+p.Name)
+		out, err := w.Run(within(t, time.Minute), commandsDir+"/node-mounts-agent", "recover", runtimes+"/"+p.Name)
 		if err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}
-		for _, want := range []string{"kim ", "mnist ", "taken down", "Nothing of "} {
+		for _, want := range []string{"kim ", "mnist ", "unmounted", "has no mounts left"} {
 			if !strings.Contains(string(out), want) {
 				t.Errorf("recover does not say %q:\n%s", want, out)
 			}

@@ -25,6 +25,9 @@ import (
 // ErrFailed is returned when something that was shown did not go as it must.
 var ErrFailed = cmdline.CheckFailed(errors.New("the demo saw something that must not happen"), "")
 
+// ErrOutput is returned when the demo's output cannot be written.
+var ErrOutput = errors.New("write the demo's output")
+
 // Format is how the demo reports.
 type Format string
 

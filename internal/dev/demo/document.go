@@ -6,8 +6,6 @@ import (
 	"io"
 	"strings"
 	"time"
-
-	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // Report is everything the demo shows: printed as it happens, or as one JSON
@@ -49,13 +47,13 @@ type Check struct {
 	OK       bool   `json:"ok"`
 }
 
-// outputError is cmdline.ErrOutput with its reason. It is one error and no list of two:
+// outputError is ErrOutput with its reason. It is one error and no list of two:
 // whoever takes joined errors apart keeps it whole.
 type outputError struct{ reason error }
 
-func (e outputError) Error() string        { return cmdline.ErrOutput.Error() + ": " + e.reason.Error() }
+func (e outputError) Error() string        { return ErrOutput.Error() + ": " + e.reason.Error() }
 func (e outputError) Unwrap() error        { return e.reason }
-func (e outputError) Is(target error) bool { return target == cmdline.ErrOutput }
+func (e outputError) Is(target error) bool { return target == ErrOutput }
 
 // printer writes one line after the other as things happen, until one cannot be
 // written.

@@ -45,7 +45,7 @@ every mount standing.`,
 		Args: noArguments,
 	}, version)
 	addFlags(cmd, Options())
-	cmd.AddCommand(newGateway(env))
+	cmd.AddCommand(newGateway(env), newRecover())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := resolve(flagLookup(cmd), env)
 		if err != nil {

@@ -23,12 +23,9 @@ import (
 // keeps where.
 func offlineOptions() []Option { return selectOptions("root", "kubelet-dir", "volume-name") }
 
-// AddOfflineFlags gives a command the flags of the settings that count where no agent runs.
-func AddOfflineFlags(cmd *cobra.Command) { addFlags(cmd, offlineOptions()) }
-
-// OpenOffline opens what a dead agent has left on this node, by the flags of cmd
+// openOffline opens what a dead agent has left on this node, by the flags of cmd
 // and the agent's own variables. Its errors say what to do (Hint).
-func OpenOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*agent.Offline, error) {
+func openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*agent.Offline, error) {
 	s, err := resolveOptions(offlineOptions(), flagLookup(cmd), os.LookupEnv)
 	if err != nil {
 		return nil, err
@@ -52,7 +49,7 @@ func OpenOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*ag
 	case errors.Is(err, agent.ErrNoAgent):
 		return nil, withHint(err, "run it on the Pod's node, and check --root (%s)", s.root)
 	case errors.Is(err, agent.ErrNotShared):
-		return nil, withHint(err, "run it in the node's own mount namespace: nsenter --target 1 --mount -- node-mounts recover ...")
+		return nil, withHint(err, "run it in the node's own mount namespace: nsenter --target 1 --mount -- node-mounts-agent recover ...")
 	case err != nil:
 		return nil, withHint(err, "check --root (%s) and --kubelet-dir (%s)", s.root, s.kubelet)
 	}

@@ -38,7 +38,7 @@ type Pod struct {
 	UID       string `json:"uid"`
 	Namespace string `json:"namespace,omitempty"`
 	Name      string `json:"name,omitempty"`
-	// Node is for the audit lines of `node-mounts recover`, which has no other way to know it.
+	// Node is for the audit lines of `node-mounts-agent recover`, which has no other way to know it.
 	Node string `json:"node,omitempty"`
 
 	// Tree and Publication are the two mounts every grant needs, nil where they

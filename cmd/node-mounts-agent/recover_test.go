@@ -1,4 +1,4 @@
-package cli_test
+package main
 
 import (
 	"errors"
@@ -14,10 +14,31 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/agentcmd"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// ran is the result of a command line.
+type ran struct {
+	status   int
+	out, err string
+}
+
+func run(t *testing.T, args ...string) ran {
+	t.Helper()
+	var out, errs strings.Builder
+	status := agentcmd.Main("test", args, &out, &errs)
+	return ran{status, out.String(), errs.String()}
+}
 
 // node is a node whose agent works in this boot, as the command does.
 func node(t *testing.T) *agenttest.Node {
@@ -69,16 +90,16 @@ func recovers(t *testing.T, n *agenttest.Node, args ...string) ran {
 	return run(t, append([]string{"recover", "--root", n.Root, "--kubelet-dir", n.Kubelet}, args...)...)
 }
 
-func TestRecoverSetsAStuckPodFreeAndMayBeRepeated(t *testing.T) {
+func TestRecoverFreesAStuckPodAndIsIdempotent(t *testing.T) {
 	n := node(t)
 	p := grantedTargets(t, n, "ada")
 	other := grantedTargets(t, n, "bob")
 	die(t, n, p)
 	got := recovers(t, n, "sandboxes/ada")
-	want := fmt.Sprintf(`MOUNT   RESULT       WHAT
-data    taken down   datasets/ada
-home    taken down   home/ada
-Nothing of sandboxes/ada (%s) is mounted on this node. kubelet removes the volume at its next attempt.
+	want := fmt.Sprintf(`MOUNT   RESULT      DETAIL
+data    unmounted   datasets/ada
+home    unmounted   home/ada
+Pod sandboxes/ada (%s) has no mounts left on this node. kubelet removes the volume on its next retry.
 `, p.UID)
 	if got.status != 0 || got.out != want || strings.Count(got.err, "\n") != 2 {
 		t.Errorf("%+v, want\n%s", got, want)
@@ -98,11 +119,11 @@ Nothing of sandboxes/ada (%s) is mounted on this node. kubelet removes the volum
 
 	// By its uid there is nothing left to do, which is what was wanted. A name that
 	// is not known may be mistyped.
-	if got := recovers(t, n, p.UID); got.status != 0 || !strings.HasPrefix(got.out, "Nothing of "+p.UID+" is mounted") {
+	if got := recovers(t, n, p.UID); got.status != 0 || !strings.HasPrefix(got.out, "Pod "+p.UID+" has no mounts left") {
 		t.Errorf("%+v", got)
 	}
 	got = recovers(t, n, "ada")
-	if got.status != 1 || got.out != "" || got.err != fmt.Sprintf("error: \"ada\": nothing of this Pod is on this node\nhint: known here: sandboxes/bob (%s); a Pod that was recovered is known by its uid alone\n", other.UID) {
+	if got.status != 1 || got.out != "" || got.err != fmt.Sprintf("error: \"ada\": %v\nhint: Pods on this node: sandboxes/bob (%s); a recovered Pod can only be named by its UID\n", agent.ErrUnknownPod, other.UID) {
 		t.Errorf("%+v", got)
 	}
 
@@ -114,7 +135,7 @@ Nothing of sandboxes/ada (%s) is mounted on this node. kubelet removes the volum
 	}
 }
 
-func TestRecoverLeavesANodeToItsAgentWhileThatRuns(t *testing.T) {
+func TestRecoverRefusesWhileTheAgentRuns(t *testing.T) {
 	n := node(t)
 	p := grantedTargets(t, n, "ada")
 	got := recovers(t, n, p.UID, "--force")
@@ -127,22 +148,22 @@ func TestRecoverLeavesANodeToItsAgentWhileThatRuns(t *testing.T) {
 	}
 }
 
-func TestRecoverTakesNothingFromARunningPodButByForce(t *testing.T) {
+func TestRecoverUnmountsFromARunningPodOnlyWithForce(t *testing.T) {
 	n := node(t)
 	p := grantedTargets(t, n, "ada")
 	h, err := p.Ctr.Hold(simnode.DefaultMountPath + "/home/notes")
 	must(t, err)
 	n.StopAgent()
 	got := recovers(t, n, "ada")
-	if got.status != 1 || got.out != "" || !strings.Contains(got.err, "processes of the Pod run") || !strings.Contains(got.err, "hint: end them through the container runtime") {
+	if got.status != 1 || got.out != "" || !strings.Contains(got.err, agent.ErrInUse.Error()) || !strings.Contains(got.err, "hint: stop them through the container runtime") {
 		t.Errorf("%+v", got)
 	}
 	if _, err := p.Ctr.ReadFile(simnode.DefaultMountPath + "/data/notes"); err != nil {
 		t.Error(err)
 	}
 	got = recovers(t, n, "ada", "--force", "--verbose")
-	if got.status != 1 || strings.Count(got.out, " taken down ") != 2 || strings.Count(got.out, "\nhome ") != 2 || strings.Count(got.out, " held ") != 1 ||
-		strings.Contains(got.out, "still mounted") || strings.Contains(got.out, "Nothing of") {
+	if got.status != 1 || strings.Count(got.out, " unmounted ") != 2 || strings.Count(got.out, "\nhome ") != 2 || strings.Count(got.out, " held ") != 1 ||
+		strings.Contains(got.out, "still mounted") || strings.Contains(got.out, "no mounts left") {
 		t.Errorf("%+v", got)
 	}
 	if !strings.Contains(got.err, "error: sandboxes/ada ("+p.UID+"): 1 of its mounts may still be held by a process\n") || !strings.Contains(got.err, "level=ERROR") {
@@ -158,7 +179,7 @@ func TestRecoverTakesNothingFromARunningPodButByForce(t *testing.T) {
 	}
 }
 
-func TestRecoverNamesWhatKeepsAVolumeBusy(t *testing.T) {
+func TestRecoverListsTheMountsThatKeepAVolumeBusy(t *testing.T) {
 	n := node(t)
 	p := grantedTargets(t, n, "ada")
 	die(t, n, p)
@@ -167,7 +188,7 @@ func TestRecoverNamesWhatKeepsAVolumeBusy(t *testing.T) {
 	must(t, unix.Mount("other", foreign, "tmpfs", 0, ""))
 	got := recovers(t, n, "ada")
 	if got.status != 1 || !strings.Contains(got.out, foreign+" ") || !strings.Contains(got.out, "still mounted") ||
-		!strings.Contains(got.err, "something is still mounted") || !strings.Contains(got.err, "hint: end what keeps it busy") {
+		!strings.Contains(got.err, "something is still mounted") || !strings.Contains(got.err, "hint: stop the process that keeps it busy") {
 		t.Errorf("%+v", got)
 	}
 	must(t, unix.Unmount(foreign, 0))
@@ -179,7 +200,7 @@ func TestRecoverNamesWhatKeepsAVolumeBusy(t *testing.T) {
 	}
 }
 
-func TestRecoverWantsToKnowWhichPodAndWhere(t *testing.T) {
+func TestRecoverRejectsAmbiguousPodsAndInvalidPaths(t *testing.T) {
 	n := node(t)
 	one, two := grantedTargets(t, n, "ada"), grantedTargets(t, n, "ada")
 	die(t, n, one)
@@ -195,7 +216,8 @@ func TestRecoverWantsToKnowWhichPodAndWhere(t *testing.T) {
 		status int
 		says   string
 	}{
-		"a folder without a journal":   {[]string{"recover", "ada", "--root", n.Dir + "/mistyped"}, 1, "no agent has kept a journal here"},
+		"no Pod":                       {[]string{"recover"}, 2, "takes exactly one POD"},
+		"a folder without a journal":   {[]string{"recover", "ada", "--root", n.Dir + "/mistyped"}, 1, agent.ErrNoAgent.Error()},
 		"a folder that is none":        {[]string{"recover", "ada", "--root", "relative"}, 2, "want an absolute path"},
 		"a kubelet folder that is odd": {[]string{"recover", "ada", "--root", n.Root, "--kubelet-dir", "/"}, 2, "not the whole filesystem"},
 	} {
