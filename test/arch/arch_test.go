@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestModuleKeepsItsRules(t *testing.T) {
+func TestModuleFollowsItsRules(t *testing.T) {
 	dir, name := module(t)
 	if name != modulePath {
 		t.Fatalf("the rules name packages of %s, and this is %s", modulePath, name)
@@ -55,7 +55,7 @@ type example struct {
 	text   string
 }
 
-func TestEveryRuleFindsWhatBreaksItAndNothingElse(t *testing.T) {
+func TestEveryRuleReportsViolationsAndNothingElse(t *testing.T) {
 	broken := map[string]int{}
 	for i, e := range examples() {
 		t.Run(fmt.Sprintf("%d %s %s", i, e.rule, e.path), func(t *testing.T) {
@@ -108,7 +108,27 @@ func examples() []example {
 		return head + strings.Repeat("\n", lines) + tail
 	}
 	const unix = "import \"golang.org/x/sys/unix\"\n"
+	imports := func(dir string) string { return "package p\nimport _ \"" + modulePath + "/" + dir + "\" // <-\n" }
 	return []example{
+		{"components", "internal/cli/a.go", true, imports("internal/node/agent")},
+		{"components", "internal/cli/verify/a.go", true, imports("internal/controller/podmounts")},
+		{"components", "internal/node/agent/a.go", true, imports("internal/cli")},
+		{"components", "internal/controller/podmounts/a.go", true, imports("internal/node/kube")},
+		{"components", "internal/cli/a_test.go", false, imports("internal/node/kube")},
+		{"components", "internal/cli/a.go", false, imports("internal/cli/verify")},
+		{"components", "internal/cli/a.go", false, imports("internal/nodeview")},
+
+		{"shared", "internal/plan/a.go", true, imports("internal/node/journal")},
+		{"shared", "internal/nodeview/a.go", true, imports("internal/node/agent")},
+		{"shared", "internal/linux/mnt/a.go", true, imports("internal/node/agent")},
+		{"shared", "internal/k8s/podinfo/a.go", true, imports("internal/controller/podmounts")},
+		{"shared", "internal/bridge/relay/a.go", true, imports("internal/cli")},
+		{"shared", "internal/sandbox/link/a.go", true, imports("internal/node/agent")},
+		{"shared", "client/a.go", true, imports("internal/node/kube")},
+		{"shared", "client/a_test.go", false, imports("internal/node/kube")},
+		{"shared", "cmd/node-mounts/main.go", false, imports("internal/cli")},
+		{"shared", "internal/dev/demo/a.go", false, imports("internal/node/agent")},
+
 		{"mounts", "internal/node/source/delivery/bind.go", true, "package delivery\n" + unix + "var e = unix.Mount(\"\", \"\", \"\", 0, \"\") // <-\n"},
 		{"mounts", "internal/node/source/delivery/bind.go", true, "package delivery\nimport u \"golang.org/x/sys/unix\"\nfunc f() { u.FsconfigSetFD(0, \"fd\", 1) } // <-\n"},
 		{"mounts", "internal/node/source/delivery/bind.go", true, "package delivery\n" + unix + "var call = unix.MoveMount // <-\n"},
@@ -132,10 +152,10 @@ func examples() []example {
 		{"Kubernetes", "client/a.go", false, "package client\nimport _ \"k8s.io/api/core/v1\"\n"},
 		{"Kubernetes", "internal/node/agent/a.go", false, "package agent\nimport _ \"k8s.io/utils/clock\"\n"},
 
-		{"the SDK of AWS", "internal/node/agent/a.go", true, "package agent\nimport _ \"github.com/aws/aws-sdk-go-v2/config\" // <-\n"},
-		{"the SDK of AWS", "internal/controller/podmounts/a.go", true, "package podmounts\nimport _ \"github.com/datalayer/node-mounts/internal/controller/sts\" // <-\n"},
-		{"the SDK of AWS", "internal/controller/controllercmd/a.go", false, "package controllercmd\nimport _ \"github.com/datalayer/node-mounts/internal/controller/sts\"\n"},
-		{"the SDK of AWS", "internal/controller/sts/a.go", false, "package sessions\nimport _ \"github.com/aws/aws-sdk-go-v2/config\"\n"},
+		{"the AWS SDK", "internal/node/agent/a.go", true, "package agent\nimport _ \"github.com/aws/aws-sdk-go-v2/config\" // <-\n"},
+		{"the AWS SDK", "internal/controller/podmounts/a.go", true, "package podmounts\nimport _ \"github.com/datalayer/node-mounts/internal/controller/sts\" // <-\n"},
+		{"the AWS SDK", "internal/controller/controllercmd/a.go", false, "package controllercmd\nimport _ \"github.com/datalayer/node-mounts/internal/controller/sts\"\n"},
+		{"the AWS SDK", "internal/controller/sts/a.go", false, "package sessions\nimport _ \"github.com/aws/aws-sdk-go-v2/config\"\n"},
 
 		{"Helm is", "internal/node/agentcmd/a.go", true, "package agentcmd\nimport _ \"helm.sh/helm/v4/pkg/action\" // <-\n"},
 		{"Helm is", "internal/cli/a.go", true, "package cli\nimport _ \"helm.sh/helm/v4/pkg/strvals\" // <-\n"},

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-func TestLinksBetweenPagesLeadSomewhere(t *testing.T) {
+func TestLinksBetweenPagesResolve(t *testing.T) {
 	dir, _ := module(t)
 	pages := 0
 	err := filepath.WalkDir(dir, func(file string, entry fs.DirEntry, err error) error {

@@ -14,89 +14,124 @@ import (
 
 const modulePath = "github.com/datalayer/node-mounts"
 
-// rule is one thing the module promises. reason ends every failure message: who
-// breaks a rule should learn why it is there before looking for a way round it.
+// rule is a structural constraint on the module. Every failure message ends with reason, so
+// that a developer learns why the rule exists before working around it.
 type rule struct {
 	name   string
 	reason string
-	check  func(s source) []string // "path:line: what" each
+	check  func(s source) []string // returns one "path:line: problem" per violation
 }
 
-// rules returns all of them.
 func rules() []rule {
 	return []rule{
 		{
-			"mounts are made in internal/linux/mnt alone",
-			"one package owns the mount table: flags are set before a mount is attached and exactly one mount is taken away per step " +
-				"only as long as nobody else calls the kernel (internal/dev/simnode, test/node and test/vm are machines, internal/bridge/bridgefs mounts itself where no agent is, tests play anybody)",
+			"components do not import each other",
+			"internal/node runs as root on every node, internal/controller holds cluster-wide permissions, and internal/cli runs on a user's machine; " +
+				"the directory tree shows which code has which privileges only as long as they stay separate. Move common code to a shared package",
+			separateComponents,
+		},
+		{
+			"shared packages import no component",
+			"a shared package that imports internal/node, internal/controller or internal/cli links that component into the other two",
+			sharedPackages,
+		},
+		{
+			"mounts and unmounts happen only in internal/linux/mnt",
+			"that package guarantees that flags are set before a mount is attached and that each step unmounts exactly one mount " +
+				"(exempt: tests; internal/dev/simnode, test/node and test/vm, which simulate machines; internal/bridge/bridgefs, which mounts itself when there is no agent)",
 			mountCalls,
 		},
 		{
-			"Kubernetes is spoken to in internal/node/kube and the commands alone",
-			"the agent's decisions must be testable without a cluster, and an API type in the core would make every test build one",
+			"Kubernetes libraries are imported only by the packages that call the API",
+			"the agent's logic must be testable without a cluster, and an API type in the core would force every test to build one",
 			kubernetes,
 		},
 		{
-			"Helm is used in internal/cli/install and by the tests of the chart and of the node alone",
-			"its library doubles the size of a program; the agent, whose image every node pulls, must not have it",
+			"Helm is imported only by internal/cli/install and the chart and end-to-end tests",
+			"the library doubles the size of a binary, and every node pulls the agent's image",
 			helmImports,
 		},
 		{
-			"the SDK of AWS is used in internal/controller/sts, and that by the controller alone",
-			"the agent is root on its node: a library that finds credentials by itself must not be in it",
+			"the AWS SDK is imported only by internal/controller/sts, which only the controller uses",
+			"the agent runs as root on its node and must not link a library that discovers credentials on its own",
 			awsSDK,
 		},
 		{
-			"grant and internal/bridge/wire use the standard library alone",
-			"other programs import them to write grants or to speak the protocol; they must not inherit our dependencies",
+			"grant and internal/bridge/wire import only the standard library",
+			"other projects import them to write grants or implement the protocol, and must not inherit our dependencies",
 			standardLibraryOnly,
 		},
 		{
-			"plan and grant are pure",
-			"they decide from what they are given; a decision that reads the clock, the disk or the network cannot be replayed",
+			"plan and grant do no I/O and do not read the clock",
+			"their results must depend only on their arguments, so that tests can replay every decision",
 			pure,
 		},
 		{
-			"internal/node/agent knows no Kubernetes client",
+			"internal/node/agent does not import a Kubernetes client",
 			"it reconciles against interfaces; internal/node/kube implements them",
 			agentWithoutClient,
 		},
 		{
-			"package names are nouns of the domain",
-			"a package called util has no subject, so everything ends up in it",
+			"package names are domain nouns",
+			"a package called util has no scope, so everything ends up in it",
 			packageNames,
 		},
 		{
 			"files stay under 500 lines and main.go under 100",
-			"a reader should hold one file in the head; main only wires",
+			"a file should be readable in one sitting, and main should only wire packages together",
 			fileLength,
 		},
 		{
 			"functions stay under 70 lines",
-			"a longer one does more than one thing",
+			"a longer function does more than one thing",
 			functionLength,
 		},
 		{
 			"there is no init function",
-			"registration is explicit: importing a package must do nothing",
+			"registration is explicit: importing a package must have no side effects",
 			noInit,
 		},
 		{
 			"tests do not sleep",
-			"a sleep is either too short on a loaded machine or too long on every other; wait for the event",
+			"a sleep is too short on a loaded machine and too long on any other; wait for the event",
 			noSleep,
 		},
 		{
 			"no package-level variable holds a function",
-			"swapping it in a test changes it for every other test and goroutine; pass the function in",
+			"replacing it in one test affects every other test and goroutine; pass the function as an argument",
 			noFuncVars,
 		},
 		{
-			"plan.Mount and beneath.Dir keep their fields to themselves",
-			"only their own packages can make one then, so a path that was never validated cannot reach a mount call",
+			"plan.Mount and beneath.Dir have only unexported fields",
+			"then only their own packages can construct one, so an unvalidated path cannot reach a mount call",
 			opaqueTypes,
 		},
 	}
+}
+
+// components returns the directories of the three components.
+func components() []string { return []string{"internal/node", "internal/controller", "internal/cli"} }
+
+// foreignComponentImports lists the imports of components that s is not part of.
+func foreignComponentImports(s source) []string {
+	return importsOf(s, func(p string) bool {
+		return slices.ContainsFunc(components(), func(dir string) bool { return under(p, modulePath+"/"+dir) && !s.in(dir) })
+	})
+}
+
+func separateComponents(s source) []string {
+	if s.test() || !s.in(components()...) {
+		return nil
+	}
+	return foreignComponentImports(s)
+}
+
+// sharedPackages checks every package that is not a component, a command or development code.
+func sharedPackages(s source) []string {
+	if s.test() || s.in(components()...) || s.in("cmd", "internal/dev", "test") {
+		return nil
+	}
+	return foreignComponentImports(s)
 }
 
 var mountNames = regexp.MustCompile(`\A(Mount|Unmount|OpenTree|OpenTreeAttr|MoveMount|MountSetattr|Fsopen|Fspick|Fsconfig.*|Fsmount|` +

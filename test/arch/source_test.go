@@ -1,6 +1,6 @@
-// Package arch enforces the structure of this module: which package may make a
-// mount, which may speak to Kubernetes, which must stay pure, and how long a
-// function may grow. A rule that nobody checks is broken within a month.
+// Package arch enforces the structure of this module: which packages may import each other,
+// mount, or call the Kubernetes API, which must be free of I/O, and how long files and
+// functions may be.
 package arch
 
 import (
