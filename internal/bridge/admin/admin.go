@@ -29,7 +29,7 @@ const (
 const TokenVariable = "NODE_MOUNTS_BRIDGE_TOKEN"
 
 // TokenResponse is what such a URL answers.
-type TokenResponse struct{ TokenResponse string }
+type TokenResponse struct{ Token string }
 
 // Exit statuses of node-mounts-bridge, beside those of every program here.
 const (

@@ -181,7 +181,7 @@ func (s *settings) currentToken(ctx context.Context) (string, error) {
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxTokenSize)).Decode(&body); err != nil || resp.StatusCode != http.StatusOK {
 		return "", fmt.Errorf("ask for the token: %s", resp.Status)
 	}
-	return body.TokenResponse, nil
+	return body.Token, nil
 }
 
 // printStatus prints what became of the mount, for programs.

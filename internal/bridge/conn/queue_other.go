@@ -4,4 +4,4 @@ package conn
 
 import "net/http/httptrace"
 
-func takeLittle(httptrace.GotConnInfo) {}
+func limitUnsent(httptrace.GotConnInfo) {}

@@ -9,14 +9,14 @@ import (
 )
 
 // kind is 0 for what does not exist on a bridge: devices, FIFOs and sockets.
-func kind(info fs.FileInfo) wire.Kind {
+func fileType(info fs.FileInfo) wire.FileType {
 	switch {
 	case info.Mode().IsRegular():
-		return wire.File
+		return wire.TypeRegular
 	case info.IsDir():
-		return wire.Folder
+		return wire.TypeDir
 	case info.Mode()&fs.ModeSymlink != 0:
-		return wire.SymbolicLink
+		return wire.TypeSymlink
 	}
 	return 0
 }

@@ -15,18 +15,20 @@ import (
 // asked of the disk.
 type watcher struct{}
 
-var errLost = errors.New("changes were lost")
+var errOverflow = errors.New("changes were lost")
 
-func newWatcher() (*watcher, error)                          { return nil, errors.ErrUnsupported }
-func (*watcher) add(*os.File, *watched) (bool, error)        { return false, errors.ErrUnsupported }
-func (*watcher) remove(*watched)                             {}
-func (*watcher) next() (map[*watched]map[string]bool, error) { return nil, errors.ErrUnsupported }
-func (*watcher) close()                                      {}
-func allocate(_ *os.File, _, _ int64, _ bool) error          { return errors.ErrUnsupported }
-func flush(f *os.File) error                                 { return f.Sync() }
+func newWatcher() (*watcher, error)                             { return nil, errors.ErrUnsupported }
+func (*watcher) add(*os.File, *watchedDir) (bool, error)        { return false, errors.ErrUnsupported }
+func (*watcher) remove(*watchedDir)                             {}
+func (*watcher) next() (map[*watchedDir]map[string]bool, error) { return nil, errors.ErrUnsupported }
+func (*watcher) close()                                         {}
+func allocate(_ *os.File, _, _ int64, _ bool) error             { return errors.ErrUnsupported }
+func flush(f *os.File) error                                    { return f.Sync() }
 
 // lookIn is look for a name in a folder that is open.
-func lookIn(root *os.Root, _ *os.File, name string) (wire.Attributes, error) { return look(root, name) }
+func lstatAt(root *os.Root, _ *os.File, name string) (wire.Attributes, error) {
+	return lstat(root, name)
+}
 
 // appendTo writes at the end as it is now. A program on this computer that appends in the
 // same moment may write there too.
@@ -43,8 +45,8 @@ func appendTo(f *os.File, data []byte) error {
 func pathOf(*os.Root, *os.File) (at string, isInside bool) { return ".", true }
 
 // moment is a time in nanoseconds since 1970, also where that is [wire.Now].
-func moment(when int64) int64 {
-	if when == wire.Now {
+func resolveTime(when int64) int64 {
+	if when == wire.TimeNow {
 		return time.Now().UnixNano()
 	}
 	return when

@@ -14,13 +14,13 @@ import (
 
 // See system_linux.go.
 const (
-	notBlocking = 0
-	unnoticed   = 0
+	openNonblock = 0
+	openNoAtime  = 0
 )
 
 // look says what a path leads to. Only an open file has a number by which to know it again;
 // a link is known by its path.
-func look(root *os.Root, local string) (wire.Attributes, error) {
+func lstat(root *os.Root, local string) (wire.Attributes, error) {
 	info, err := root.Lstat(local)
 	if err != nil {
 		return wire.Attributes{}, err
@@ -28,27 +28,27 @@ func look(root *os.Root, local string) (wire.Attributes, error) {
 	if info.Mode()&fs.ModeSymlink != 0 {
 		h := fnv.New64a()
 		_, _ = h.Write([]byte(local))
-		is := describeInfo(info)
-		is.ID = wire.ID{Device: 1, Inode: h.Sum64()}
-		return is, nil
+		attr := attributes(info)
+		attr.ID = wire.FileID{Device: 1, Inode: h.Sum64()}
+		return attr, nil
 	}
 	f, err := root.Open(local)
 	if err != nil {
 		return wire.Attributes{}, err
 	}
 	defer f.Close()
-	return attributesOf(f)
+	return fstat(f)
 }
 
-func describeInfo(info fs.FileInfo) wire.Attributes {
+func attributes(info fs.FileInfo) wire.Attributes {
 	when := info.ModTime().UnixNano()
 	return wire.Attributes{
-		Kind: kind(info), Mode: uint64(info.Mode().Perm()), Links: 1,
+		Type: fileType(info), Mode: uint64(info.Mode().Perm()), Links: 1,
 		Size: uint64(info.Size()), Blocks: uint64(info.Size()+511) / 512, Mtime: when, Ctime: when, Atime: when,
 	}
 }
 
-func attributesOf(f *os.File) (wire.Attributes, error) {
+func fstat(f *os.File) (wire.Attributes, error) {
 	info, err := f.Stat()
 	if err != nil {
 		return wire.Attributes{}, err
@@ -57,14 +57,14 @@ func attributesOf(f *os.File) (wire.Attributes, error) {
 	if err := windows.GetFileInformationByHandle(windows.Handle(f.Fd()), &d); err != nil {
 		return wire.Attributes{}, err
 	}
-	is := describeInfo(info)
-	is.ID = wire.ID{Device: uint64(d.VolumeSerialNumber) + 1, Inode: uint64(d.FileIndexHigh)<<32 | uint64(d.FileIndexLow), Born: d.CreationTime.Nanoseconds()}
-	is.Links = uint64(d.NumberOfLinks)
-	return is, nil
+	attr := attributes(info)
+	attr.ID = wire.FileID{Device: uint64(d.VolumeSerialNumber) + 1, Inode: uint64(d.FileIndexHigh)<<32 | uint64(d.FileIndexLow), Btime: d.CreationTime.Nanoseconds()}
+	attr.Links = uint64(d.NumberOfLinks)
+	return attr, nil
 }
 
 // isOnOwnDisk says whether a file is on no network disk: that may refuse at close what was written before.
-func isOnOwnDisk(f *os.File) bool {
+func isOnLocalFS(f *os.File) bool {
 	path, err := filepath.Abs(f.Name())
 	if err != nil {
 		return false
@@ -73,18 +73,18 @@ func isOnOwnDisk(f *os.File) bool {
 	return err == nil && windows.GetDriveType(disk) != windows.DRIVE_REMOTE
 }
 
-func setTimes(root *os.Root, local string, q *wire.Request) error {
-	var atime, mtime time.Time // zero: left as it is
-	if q.Changes&wire.ChangeAtime != 0 {
-		atime = time.Unix(0, moment(q.Atime))
+func setTimes(root *os.Root, local string, req *wire.Request) error {
+	var atime, mtime time.Time // zero: left as it attr
+	if req.Mask&wire.AttrAtime != 0 {
+		atime = time.Unix(0, resolveTime(req.Atime))
 	}
-	if q.Changes&wire.ChangeMtime != 0 {
-		mtime = time.Unix(0, moment(q.Mtime))
+	if req.Mask&wire.AttrMtime != 0 {
+		mtime = time.Unix(0, resolveTime(req.Mtime))
 	}
 	return root.Chtimes(local, atime, mtime)
 }
 
-func space(root *os.Root, r *wire.Reply) error {
+func statFS(root *os.Root, reply *wire.Reply) error {
 	path, err := windows.UTF16PtrFromString(root.Name())
 	if err != nil {
 		return err
@@ -93,6 +93,6 @@ func space(root *os.Root, r *wire.Reply) error {
 	if err := windows.GetDiskFreeSpaceEx(path, &free, &all, &allFree); err != nil {
 		return err
 	}
-	r.Blocks, r.Free, r.LongestName = all/4096, free/4096, 255
+	reply.Blocks, reply.BlocksFree, reply.NameMax = all/4096, free/4096, 255
 	return nil
 }

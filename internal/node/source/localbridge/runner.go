@@ -163,7 +163,7 @@ func (token) Expiry() time.Time { return time.Time{} }
 // Response implements credentials.Credential.
 func (t token) Response(time.Time) ([]byte, error) {
 	text, _ := t.Value(admin.KeyMountToken)
-	return json.Marshal(admin.TokenResponse{TokenResponse: strings.TrimSpace(string(text))})
+	return json.Marshal(admin.TokenResponse{Token: strings.TrimSpace(string(text))})
 }
 
 // ExplainExit implements delivery.Runner.
