@@ -1,5 +1,5 @@
-// Package charts carries the Helm chart, so that a program installs the agents of
-// its own version and nobody looks for the chart that fits.
+// Package charts embeds the Helm chart, so that the CLI always installs the chart of its own
+// version.
 package charts
 
 import (
@@ -7,8 +7,7 @@ import (
 	"io/fs"
 )
 
-// all: names that begin with an underscore or a dot are part of a chart, and
-// embed leaves them out otherwise.
+// Without "all:", embed would skip the chart's files that begin with an underscore or a dot.
 //
 //go:embed all:node-mounts
 var files embed.FS

@@ -1,154 +1,154 @@
-# The comment above a value is its line in README.md: `make docs` writes the table from this
-# file. values.schema.json says which values are accepted.
+# `make docs` generates the table in README.md from the comment above each value.
+# values.schema.json validates the values.
 
-# What every name begins with. Two releases in one cluster need two names.
+# Prefix of every object name. Two releases in one cluster need different prefixes.
 fullnameOverride: ""
 
-# Allow the release's namespace to be one whose Pods are served. Then `pods/exec` there is root on the nodes, and `create pods` reaches the whole claim, the controller's account and the credentials of mounts.
+# Allow installing into a served namespace. In that namespace, `pods/exec` then amounts to root on the nodes, and `create pods` gives access to the whole claim, the controller's service account and the credentials of mounts.
 allowSharedNamespace: false
 
 image:
-  # Registry and name of the image.
+  # Image repository.
   repository: ghcr.io/datalayer/node-mounts
-  # Tag; empty: the chart's appVersion.
+  # Image tag. Defaults to the chart's appVersion.
   tag: ""
-  # Digest (`sha256:…`); wins over the tag.
+  # Image digest (`sha256:…`). Takes precedence over the tag.
   digest: ""
-  # When kubelet pulls it: `Always`, `IfNotPresent` or `Never`.
+  # Pull policy: `Always`, `IfNotPresent` or `Never`.
   pullPolicy: IfNotPresent
 
-# Secrets for the registry: a list of `{name: …}`.
+# Image pull Secrets: a list of `{name: …}`.
 imagePullSecrets: []
 
-# kubelet's folder on the nodes. Every path beneath it follows.
+# kubelet's root directory on the nodes.
 kubeletDir: /var/lib/kubelet
 
-# The container `driver`, which is the agent.
+# The `driver` container, which runs the agent.
 driver:
-  # Run the gateway alone. `false` adds the CSI driver `local.csi.datalayer.io`, for folders of people's computers as inline volumes. Needs `relay.host`.
+  # Run only the gateway. `false` adds the CSI driver `local.csi.datalayer.io`, which mounts users' local folders as inline volumes and requires `relay.host`.
   gatewayOnly: true
-  # Let bridges dial a relay without TLS.
+  # Allow bridges to connect to the relay without TLS.
   allowInsecureRelay: false
   # Port of `/healthz`, `/readyz`, `/metrics` and `/gateway`.
   healthPort: 9808
-  # `debug`, `info`, `warn` or `error`.
+  # Log level: `debug`, `info`, `warn` or `error`.
   logLevel: info
-  # Requests and limits. A memory limit that is reached restarts the agent; mounts stay. An empty one is `512Mi`, and with `repositories` 16 times `git.memory` more, the most that tenants can make git take; `null`: none.
+  # Requests and limits. Reaching the memory limit restarts the agent and leaves mounts in place. An empty memory limit means `512Mi`, plus 16 times `git.memory` with `repositories` (the most that tenants can make git use). `null` removes the limit.
   resources:
     requests:
       cpu: 20m
       memory: 64Mi
     limits:
       memory: ""
-  # More environment variables: a list as in a container.
+  # Additional environment variables, as in a container spec.
   extraEnv: []
-  # More flags of the agent (see docs/reference/agent-flags.md).
+  # Additional agent flags (see docs/reference/agent-flags.md).
   extraArgs: []
 
 nodeMountGateway:
-  # Run the gateway. `false` leaves the CSI driver alone (`driver.gatewayOnly: false`).
+  # Run the gateway. Set to `false`, with `driver.gatewayOnly: false`, to run only the CSI driver.
   enabled: true
-  # The ReadWriteMany claim, in the release's namespace, with the folders to grant. Without one, `files`, `shared-folder` and `""` are off, and `repositories`, `nfs` or `buckets` must be on.
+  # ReadWriteMany claim in the release's namespace that holds the directories to grant. Without one, the kinds `files`, `shared-folder` and `""` are disabled, and another kind must be enabled.
   sharedFilesystemClaim: ""
-  # Where the agent mounts that claim.
+  # Path at which the agent mounts the claim.
   sharedFilesystemMountPath: /mnt/shared-fs
-  # The agent's own folder on the node: trees and journal.
+  # The agent's state directory on the node, for trees and the journal.
   root: /var/lib/datalayer/node-mount-gateway
-  # Namespace whose Pods are served; empty: all, with a ClusterRole in place of a Role.
+  # Namespace whose Pods are served. Empty serves all namespaces, with a ClusterRole instead of a Role.
   namespace: datalayer-runtimes
-  # Namespaces whose Pods are served, each with its own Roles. If not empty, it replaces `namespace`.
+  # Namespaces whose Pods are served, each with its own Roles. Overrides `namespace` if not empty.
   namespaces: []
-  # Mounts one Pod may have.
+  # Maximum number of mounts per Pod.
   maxMountsPerPod: 32
-  # Mounts all Pods of one node may have together.
+  # Maximum number of mounts per node.
   maxMountsPerNode: 512
-  # Let the agent read a Secret that a grant names and its Pod owns (a Role with `secrets: get` in each served namespace). Not possible while all namespaces are served.
+  # Allow the agent to read a Secret that a grant names and its Pod owns. Adds a Role with `secrets: get` in each served namespace. Cannot be combined with serving all namespaces.
   credentials: false
-  # Serve `local-bridge`: folders of people's own computers, each by a process in the supervisor. Needs `credentials` and `relay.host`.
+  # Enable the kind `local-bridge`: users' local folders, each served by a process in the supervisor. Requires `credentials` and `relay.host`.
   localBridges: false
-  # Serve `cloud-storage`: buckets of S3, each by a process in the supervisor. Needs `credentials`.
+  # Enable the kind `cloud-storage`: S3 buckets, each served by a process in the supervisor. Requires `credentials`.
   buckets: false
-  # Serve `git`: a repository at a commit, fetched to the node's disk once and bound read-only. A private one needs `credentials`.
+  # Enable the kind `git`: a repository at a commit, fetched once per node and mounted read-only. Private repositories require `credentials`.
   repositories: false
-  # Serve `nfs`: exports that the nodes reach, beside the claim.
+  # Enable the kind `nfs`: NFS exports that the nodes can reach.
   nfs: false
-  # Hosts, addresses and networks that exports may be mounted from; empty: any that is not the node itself or local to its link.
+  # Hosts, addresses and CIDRs of the allowed NFS servers. Empty allows any server except the node itself and link-local addresses.
   nfsServers: []
-  # How long a call into an export waits for its server before it fails with EIO.
+  # How long I/O on an NFS mount waits for the server before it fails with EIO.
   nfsTimeout: 30s
-  # Seconds a checkout may take. Used with `repositories`.
+  # Timeout of a git checkout, in seconds.
   cloneTimeoutSeconds: 300
   git:
-    # Disk that one checkout may take, its repository included.
+    # Maximum disk usage of one checkout, including its repository.
     checkoutSize: 2Gi
-    # Files, folders and links that one checkout may have, its repository included.
+    # Maximum number of files, directories and links in one checkout, including its repository.
     checkoutFiles: 200000
-    # Disk that all checkouts may take together, those in use included: beyond it nothing is fetched.
+    # Maximum disk usage of all checkouts, including those in use. Above it, nothing is fetched.
     checkoutsTotal: 50Gi
-    # Percent of the disk, in bytes and in files, that checkouts leave free. kubelet evicts Pods below 10 by default.
+    # Percentage of the disk's bytes and inodes that checkouts must leave free. By default, kubelet evicts Pods below 10.
     checkoutsFree: 10
-    # Disk that checkouts which no Pod uses may take together; `0`: none is kept.
+    # Maximum disk usage of cached checkouts that no Pod uses. `0` disables the cache.
     checkoutsKept: 10Gi
-    # Memory of one process of git. Four repositories are fetched at once in the agent's container, each by up to four processes: see `driver.resources`.
+    # Memory limit of one git process. The agent's container runs up to four fetches of four processes each: see `driver.resources`.
     memory: 256Mi
-    # Who runs git, as `uid:gid`: somebody in the image's `/etc/passwd` who owns nothing. Empty: the image's `node-mounts-git` (`61000:61000`); `nobody` in an image without.
+    # `uid:gid` that git runs as. It must be in the image's `/etc/passwd` and own no files. Defaults to the image's `node-mounts-git` (`61000:61000`), or to `nobody` if the image has no such account.
     user: ""
-    # ConfigMap in the release's namespace whose `ca.crt` git trusts beside the system's certificates.
+    # ConfigMap in the release's namespace whose `ca.crt` git trusts in addition to the system's CAs.
     caConfigMap: ""
     # Proxy for https repositories.
     proxy: ""
-    # `address:port` of servers that may be fetched from although they are on a network that is refused.
+    # `address:port` of git servers that are allowed although their network is denied.
     allow: []
-    # Addresses and networks that nothing is fetched from, beside loopback, link-local, metadata services, the API server, the node and `networkPolicy.nodeCidrs`.
+    # Addresses and CIDRs that git may not connect to, in addition to loopback, link-local, metadata services, the API server, the node and `networkPolicy.nodeCidrs`.
     deny: []
-    # Ports that the NetworkPolicy opens for git, the proxy's included.
+    # Ports that the NetworkPolicy opens for git. Include the proxy's port.
     ports: [443, 22]
   s3:
-    # What serves a bucket as a filesystem: a file of the image. `mount-s3` is used as Mountpoint for Amazon S3.
+    # Path in the image of the filesystem binary for buckets. A binary named `mount-s3` is run as Mountpoint for Amazon S3.
     program: /usr/local/bin/node-mounts-s3
-    # Region of buckets whose Secret names none. Empty: it is detected.
+    # Default region, for Secrets that specify none. Empty detects the region.
     region: ""
-    # Endpoint of buckets whose Secret names none; empty: Amazon's.
+    # Default endpoint, for Secrets that specify none. Empty means Amazon S3.
     endpointURL: ""
-    # Ask for `endpoint/bucket` in place of `bucket.endpoint`. Amazon's endpoints are asked in their own way.
+    # Use path-style URLs (`endpoint/bucket`) instead of `bucket.endpoint`. Ignored for Amazon's endpoints.
     pathStyle: true
-    # ConfigMap in the release's namespace whose `ca.crt` servers are trusted by beside the system's certificates.
+    # ConfigMap in the release's namespace whose `ca.crt` is trusted for S3 endpoints in addition to the system's CAs.
     caConfigMap: ""
-    # Disk that one mount may take, in the supervisor's cache.
+    # Maximum disk usage of one mount in the supervisor's cache.
     cacheSize: 1Gi
-    # Memory that the process of one mount may take; beyond it, it is started anew.
+    # Memory limit of one mount's process. A process that exceeds it is restarted.
     memory: 512Mi
-    # Let a Secret name an endpoint without TLS.
+    # Allow Secrets to specify an endpoint without TLS.
     insecure: false
-    # Hosts, or `host:port`, that a Secret may name although their address is refused.
+    # Hosts, or `host:port`, that Secrets may specify as endpoint although their address is denied.
     allow: []
-    # Addresses and networks that a Secret may not name, beside loopback, link-local, metadata services, the API server, the node and `networkPolicy.nodeCidrs`.
+    # Addresses and CIDRs that Secrets may not specify as endpoint, in addition to loopback, link-local, metadata services, the API server, the node and `networkPolicy.nodeCidrs`.
     deny: []
-    # Proxy for all requests to buckets. `mount-s3` uses none.
+    # Proxy for all S3 requests. Not supported with `mount-s3`.
     proxy: ""
-    # Ports that the supervisor's NetworkPolicy opens, the proxy's included.
+    # Ports that the supervisor's NetworkPolicy opens for S3. Include the proxy's port.
     ports: [443]
-    # Where those ports are opened to: NetworkPolicy peers. Empty: everywhere but link-local addresses, metadata services, `networkPolicy.nodeCidrs` and `apiServer.cidr`.
+    # NetworkPolicy peers for those ports. Empty allows everything except link-local addresses, metadata services, `networkPolicy.nodeCidrs` and `apiServer.cidr`.
     egressTo: []
-  # Write Kubernetes events on Pods when their mounts change (a Role of its own).
+  # Emit Kubernetes events on Pods when their mounts change. Adds a Role.
   events: true
-  # Domain of the annotations and the label.
+  # Domain prefix of the annotations and the label.
   annotationPrefix: runtime-pools.datalayer.io
   # Name of the gateway volume in a Pod.
   volumeName: node-mount-gateway
-  # Where Pods mount that volume.
+  # Path at which Pods mount the gateway volume.
   mountPath: /mnt/datalayer
-  # Who is given a home folder that the agent makes, as `uid:gid`.
+  # `uid:gid` of the home folders that the agent creates.
   owner: "1000:100"
-  # Runtime classes, by prefix, whose Pods are virtual machines, which the node's mounts do not reach.
+  # Name prefixes of runtime classes that run Pods in virtual machines, which the node's mounts do not reach.
   sandboxedRuntimes: [kata]
 
-# A Pod on each node that only holds the claim mounted, for CSI drivers whose mount is a process
-# that ends with the last Pod using the claim.
+# A Pod on each node that keeps the claim mounted. Use it with CSI drivers that serve a mount
+# from a process that exits with the last Pod using the claim.
 claimHolder:
-  # Run it.
+  # Run the claim holder.
   enabled: false
-  # Requests and limits of the holder.
+  # Requests and limits.
   resources:
     requests:
       cpu: 1m
@@ -156,30 +156,30 @@ claimHolder:
     limits:
       memory: 32Mi
 
-# The supervisor, a Pod on each node without privileges, runs the filesystems that are processes. It is there with
-# `nodeMountGateway.buckets`, and is replaced only when somebody deletes its Pod.
+# The supervisor is an unprivileged Pod on each node that runs the FUSE processes of buckets and bridges.
+# Upgrades do not restart it: delete its Pod to replace it.
 supervisor:
-  # `debug`, `info`, `warn` or `error`.
+  # Log level: `debug`, `info`, `warn` or `error`.
   logLevel: info
-  # Disk that the caches of all mounts of a node may take. kubelet ends a supervisor that has more, unless `priorityClassName` is one of the system's, as it is by default.
+  # Maximum disk usage of all mounts' caches on a node. kubelet evicts a supervisor that exceeds it, unless `priorityClassName` is a system class, which is the default.
   cacheSizeLimit: 50Gi
-  # Seconds that the processes have to store what was written when the supervisor is ended.
+  # Seconds that the processes get to upload pending writes when the supervisor shuts down.
   graceSeconds: 25
-  # Requests and limits. There is no memory limit: it would end the processes of all mounts for one of them; each has a limit of its own, `nodeMountGateway.s3.memory`.
+  # Requests and limits. Do not set a memory limit: one process could get all of them killed. `nodeMountGateway.s3.memory` limits each process.
   resources:
     requests:
       cpu: 20m
       memory: 64Mi
 
-# Where both ends of a bridge meet: a folder of somebody's computer, and the mount of it.
+# The relay connects the two ends of a bridge: a folder on a user's computer, and its mount.
 relay:
-  # The only host a bridge may dial.
+  # Host name of the relay. Bridges may connect to no other host.
   host: ""
-  # The relay's port.
+  # Port of the relay.
   port: 443
-  # ConfigMap in the release's namespace whose `ca.crt` the relay is trusted by beside the system's certificates.
+  # ConfigMap in the release's namespace whose `ca.crt` is trusted for the relay in addition to the system's CAs.
   caConfigMap: ""
-  # Addresses of the relay, for the NetworkPolicy.
+  # CIDR of the relay, for the NetworkPolicy.
   cidr: ""
   # Namespace of the relay, for the NetworkPolicy.
   namespace: ""
@@ -187,15 +187,15 @@ relay:
   podSelector: {}
   # Run a relay in the release's namespace.
   deploy: false
-  # Secret with the relay's `key` and its admin `token`, 16 characters or more each. Empty: the chart makes one and keeps it. Where manifests are rendered without a cluster, as by Argo CD, name one: else each rendering makes others.
+  # Secret with the relay's `key` and admin `token`, each at least 16 characters. If empty, the chart generates one and keeps it across upgrades. Set it if manifests are rendered without a cluster, as by Argo CD: otherwise each rendering generates new values.
   existingSecret: ""
-  # Size of the claim that remembers the bridges. Empty: there is none, and everything that is shared ends when the relay's Pod is replaced.
+  # Size of the claim that persists the bridges. If empty, there is no claim, and all bridges are lost when the relay's Pod is replaced.
   stateSize: 1Gi
-  # StorageClass of that claim; empty: the cluster's default.
+  # StorageClass of that claim. Empty uses the cluster's default.
   storageClass: ""
-  # More flags of the relay, such as its limits (see docs/reference/relay-flags.md).
+  # Additional relay flags, such as its limits (see docs/reference/relay-flags.md).
   extraArgs: []
-  # Requests and limits. The memory is enough for `--max-connections` as it is by default.
+  # Requests and limits. The memory limit is sized for the default `--max-connections`.
   resources:
     requests:
       cpu: 20m
@@ -203,31 +203,31 @@ relay:
     limits:
       memory: 1Gi
   ingress:
-    # Let people's computers reach the relay, as `https://` and `relay.host`.
+    # Create an Ingress that exposes the relay over HTTPS at `relay.host`.
     enabled: false
-    # Its IngressClass; empty: the cluster's default.
+    # IngressClass. Empty uses the cluster's default.
     className: ""
-    # Secret with the certificate for `relay.host`; empty: the controller's own.
+    # Secret with the TLS certificate for `relay.host`. Empty uses the ingress controller's default.
     tlsSecret: ""
-    # Its annotations. Connections last for hours: ingress-nginx is told so.
+    # Annotations of the Ingress. The defaults raise ingress-nginx's timeouts, because connections last for hours.
     annotations:
       nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
       nginx.ingress.kubernetes.io/proxy-send-timeout: "3600"
 
-# The controller of PodMounts: folders in running Pods as objects of Kubernetes.
+# The controller that turns PodMounts objects into grants.
 controller:
-  # Run it. It may write grants, so every account that may create PodMounts can mount any folder.
+  # Run the controller. It may write grants, so every account that may create PodMounts can mount any directory.
   enabled: false
-  # Install the CRD, unless another release owns it. An uninstall leaves it, with its objects.
+  # Install the CRD, unless another release owns it. Uninstalling keeps the CRD and its objects.
   crds: true
-  # Labels of Pods that sources may use, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this, whatever `admission` is set to, and keeps such a label from changing once it is set.
+  # Pod labels that sources may refer to, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
   labels: {}
-  # IAM roles that mounts of buckets may name in place of a Secret: `{taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}`. `region` is optional. For servers other than AWS also `endpointURL` and `stsEndpointURL`.
+  # IAM roles that bucket mounts may use instead of a Secret: `{taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}`. `region` is optional. For servers other than AWS, add `endpointURL` and `stsEndpointURL`.
   roles: {}
   serviceAccount:
-    # Annotations of the controller's service account, such as the IAM role with which it may assume the others.
+    # Annotations of the controller's service account, such as the IAM role that may assume `roles`.
     annotations: {}
-  # How many there are. One works, and the others wait.
+  # Number of replicas. Only the elected leader is active.
   replicas: 1
   # Requests and limits.
   resources:
@@ -237,98 +237,98 @@ controller:
     limits:
       memory: 256Mi
 
-# The CSI registrar, a sidecar of the CSI driver: it tells kubelet where the driver is.
+# The sidecar that registers the CSI driver with kubelet.
 registrar:
   image:
-    # Registry and name of the registrar's image.
+    # Image repository.
     repository: registry.k8s.io/sig-storage/csi-node-driver-registrar
-    # Its tag.
+    # Image tag.
     tag: v2.15.0
 
 apiServer:
-  # Port of the API server's own address, as `kubectl get endpointslices -n default` shows it. 0: 443, 6443, 8443 and 16443, one of which nearly every cluster has.
+  # Port of the API server's endpoint, as shown by `kubectl get endpointslices -n default`. 0 opens the common ports 443, 6443, 8443 and 16443.
   port: 0
-  # Addresses of the API server; empty: any.
+  # CIDR of the API server. Empty allows any address.
   cidr: ""
 
 networkPolicy:
-  # Restrict the agent's traffic to DNS, the API server, its own port and, with `repositories`, git's; and the supervisor's to DNS and buckets. The relay dials nobody.
+  # Install NetworkPolicies. They limit the agent's egress to DNS, the API server and (with `repositories`) git, and the supervisor's to DNS, buckets and the relay. The relay gets no egress.
   enabled: true
-  # Who may reach the agent's port: NetworkPolicy peers. Empty: every namespace but those whose Pods are served.
+  # NetworkPolicy peers that may reach the health and metrics port. Empty allows every namespace that is not served.
   ingressFrom: []
-  # Addresses of the nodes, where the network does not let kubelet's probes through by itself.
+  # CIDRs of the nodes. Needed if the network plugin does not allow kubelet's probes by default.
   nodeCidrs: []
 
 monitoring:
-  # Put `prometheus.io/scrape`, `port` and `path` on the agents' Pods.
+  # Add the `prometheus.io/scrape`, `port` and `path` annotations to the Pods.
   annotations: true
-  # Install the alerts. Needs the Prometheus operator's CRD.
+  # Install the alerts. Requires the Prometheus operator's CRD.
   prometheusRule: false
-  # Labels the Prometheus operator selects rules by.
+  # Labels by which the Prometheus operator selects the rules.
   prometheusRuleLabels: {}
-  # Where the alerts' runbooks are.
+  # Base URL of the alerts' runbooks.
   runbookBaseUrl: https://github.com/datalayer/node-mounts/blob/main/docs/runbooks
 
-# ValidatingAdmissionPolicies. They need Kubernetes 1.30.
+# ValidatingAdmissionPolicies. They require Kubernetes 1.30.
 admission:
-  # Who may write grants and their status.
+  # Restricts who may write grants and their status.
   grants:
-    # Install the policy. Without it, every account that can create or patch a Pod, also through a Job, can mount any folder.
+    # Install the policy. Without it, every account that can create or patch a Pod, even through a Job, can mount any directory.
     enabled: true
-    # What happens to a request that breaks it: `Deny`, or `Warn` and `Audit`.
+    # Validation actions: `Deny`, or `Warn` and `Audit`.
     actions: [Deny]
-    # User names that may write grants, such as `system:serviceaccount:NAMESPACE:NAME`. The controller may too, and so may users (not service accounts) with the rights of `cluster-admin`.
+    # User names that may write grants, such as `system:serviceaccount:NAMESPACE:NAME`. The controller and users (not service accounts) with `cluster-admin` rights always may.
     writers: []
-    # Groups that may write grants beside `writers`.
+    # Groups that may write grants, in addition to `writers`.
     writerGroups: ["system:masters", "kubeadm:cluster-admins"]
-    # One more user name that may write grants. `node-mounts install` sets it to the user who installs first.
+    # An additional user name that may write grants. `node-mounts install` sets it to the user who first installs the release.
     installedBy: ""
-    # Service accounts of the Pods that are granted to. They never write grants.
+    # Service accounts of the Pods that receive grants. They may never write grants.
     runtimeServiceAccounts: [datalayer-runtimes-sa]
-  # Protects the agents' Pods from the accounts of `grants.runtimeServiceAccounts`, and the release's Roles from the admins of served namespaces.
+  # Protects the agents' Pods from `grants.runtimeServiceAccounts`, and the release's Roles from the admins of served namespaces.
   agents:
     # Install the policy.
     enabled: true
-    # What happens to a request that breaks it: `Deny`, or `Warn` and `Audit`.
+    # Validation actions: `Deny`, or `Warn` and `Audit`.
     actions: [Deny]
-  # Whether objects of kubernetes-sigs/agent-sandbox may bring grants onto Pods. Harmless where it is not installed.
+  # Prevents kubernetes-sigs/agent-sandbox objects from copying grants onto Pods. Has no effect without agent-sandbox.
   sandboxes:
     # Install the policy.
     enabled: true
-    # What happens to an object that breaks it: `Deny`, or `Warn` and `Audit`.
+    # Validation actions: `Deny`, or `Warn` and `Audit`.
     actions: [Deny]
-  # What a Pod with the gateway's label may look like.
+  # Validates the spec of Pods with the gateway label.
   pods:
     # Install the policy.
     enabled: true
-    # What happens to a Pod that breaks it: `Deny`, or `Warn` and `Audit`.
+    # Validation actions: `Deny`, or `Warn` and `Audit`.
     actions: [Deny]
-    # Containers that run no user code. They may hold the token of a service account that may write grants or change Pods.
+    # Containers that run no user code. They may mount the token of a service account that can write grants or patch Pods.
     tokenContainers: [companion]
     # Init containers that may be privileged.
     privilegedInitContainers: [block-cloud-metadata]
-    # Refuse containers without a seccomp profile, instead of warning. Without one, a tenant can hide a mount from revocation.
+    # Reject containers without a seccomp profile, instead of warning. Without a profile, a tenant can hide a mount from revocation.
     requireSeccomp: false
 
-# The agents' priority: without one, a full node evicts what every sandbox on it needs.
+# Priority class of the node Pods. Without one, a full node may evict the agent that all its sandboxes depend on.
 priorityClassName: system-node-critical
-# Where agents run.
+# Node selector of the agents.
 nodeSelector:
   kubernetes.io/os: linux
-# Taints they tolerate; by default all.
+# Tolerations of the agents. The default tolerates every taint.
 tolerations:
   - operator: Exists
-# More about where they run.
+# Affinity of the agents.
 affinity: {}
-# More annotations of the agents' Pods.
+# Additional annotations of the agents' Pods.
 podAnnotations: {}
-# More labels of the agents' Pods.
+# Additional labels of the agents' Pods.
 podLabels: {}
-# `maxSurge` stays 0: a second agent on a node waits for the first one's lock.
+# `maxSurge` is always 0, because a second agent on a node would block on the first one's lock.
 updateStrategy:
-  # How many nodes may be without an agent during an update: a number or a percentage.
+  # Number or percentage of nodes that may be without an agent during an update.
   maxUnavailable: 1
-# Seconds an agent has to end. It takes no mount away.
+# Seconds that an agent gets to shut down. Shutting down unmounts nothing.
 terminationGracePeriodSeconds: 30
 
 serviceAccount:

@@ -57,8 +57,8 @@ const (
 	mayNotLabel  = "may not change the label"
 	mayNotAnswer = "may not write " + "runtime-pools.datalayer.io/node-mount-gateway-ready"
 	onlyReady    = "and nothing else"
-	onlyOwnNode  = "answers for Pods of its own node"
-	onlyPatches  = "only patches Pods that exist"
+	onlyOwnNode  = "may only report on Pods of its own node"
+	onlyPatches  = "may only patch existing Pods"
 )
 
 // request is one line of the table: who patches what, and how that ends.

@@ -71,7 +71,7 @@ func TestAMemoryLimitThatTenantsCanReachIsTold(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			r := must(t, least, repositories, "driver: {resources: {limits: {memory: "+c.set+"}}}", "nodeMountGateway: {git: {memory: "+c.git+"}}")
 			want := resource.MustParse(needed(t, c.git))
-			if given := driver(t, r).Resources.Limits["memory"]; !strings.Contains(r.notes, "may take "+mebibytes(want)) || given.Cmp(resource.MustParse(c.set)) != 0 {
+			if given := driver(t, r).Resources.Limits["memory"]; !strings.Contains(r.notes, "may use "+mebibytes(want)) || given.Cmp(resource.MustParse(c.set)) != 0 {
 				t.Errorf("the limit is %s, and the notes say %q", limit(t, r), r.notes)
 			}
 		})
@@ -85,7 +85,7 @@ func TestAMemoryLimitThatTenantsCanReachIsTold(t *testing.T) {
 func TestAMemoryThatCredentialsDoNotFitIsRefused(t *testing.T) {
 	for _, git := range []string{"127Mi", "32Mi", `"134217727"`} {
 		_, err := render(t, least, repositories, "nodeMountGateway: {git: {memory: "+git+"}}")
-		if err == nil || !strings.Contains(err.Error(), "give it 128Mi or more") {
+		if err == nil || !strings.Contains(err.Error(), "set it to 128Mi or more") {
 			t.Errorf("%s: %v", git, err)
 		}
 		must(t, least, "nodeMountGateway: {git: {memory: "+git+"}}") // no git runs
@@ -99,7 +99,7 @@ func mebibytes(q resource.Quantity) string {
 func TestAMemoryLimitThatOneRepositoryReachesIsRefused(t *testing.T) {
 	for _, set := range []string{"512Mi", "1535Mi", "1.4Gi", "1000000000", "1G", "1500000000000m"} {
 		_, err := render(t, least, repositories, "driver: {resources: {limits: {memory: "+set+"}}}")
-		if err == nil || !strings.Contains(err.Error(), "is less than one repository may take (1536Mi)") {
+		if err == nil || !strings.Contains(err.Error(), "is less than one git fetch may use (1536Mi)") {
 			t.Errorf("%s: %v", set, err)
 		}
 	}

@@ -32,12 +32,12 @@ type shape struct {
 
 const (
 	notMemory  = "emptyDir with medium: Memory"
-	unreached  = "in a way that no grant reaches"
+	unreached  = "with options that block new mounts"
 	privileged = "is privileged or adds a capability"
 	hasToken   = "mounts the token of a service account"
 	onTheHost  = "container runtime mounts a hostPath"
 
-	unlimited = "is memory and holds mount points alone"
+	unlimited = "uses memory and holds only mount points"
 	projects  = "annotations are projected into a container"
 	noSeccomp = "hide a mount from revocation"
 )
@@ -137,10 +137,10 @@ func shapes() []shape {
 		}, "container prepare mounts the volume"},
 		{"another volume inside it", func(p *corev1.Pod) {
 			addVolume(p, "cache", corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}, "/mnt/datalayer/cache")
-		}, "mounts another volume in or above the volume"},
+		}, "mounts another volume inside or above the volume"},
 		{"another volume above it", func(p *corev1.Pod) {
 			addVolume(p, "cache", corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}, "/mnt/")
-		}, "mounts another volume in or above the volume"},
+		}, "mounts another volume inside or above the volume"},
 		{"another volume beside it", func(p *corev1.Pod) {
 			addVolume(p, "cache", corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}, "/mnt/datalayer-cache")
 		}, ""},
@@ -289,7 +289,7 @@ func podsWithTheLabel(t *testing.T, j *judge) {
 	t.Run("a sandboxed runtime class", func(t *testing.T) {
 		// A class must exist before a Pod may name it.
 		runtimeClasses(t, j, "kata-fast", "gvisor")
-		for class, says := range map[string]string{"kata-fast": "the runtime class kata-fast makes the Pod a virtual machine", "gvisor": ""} {
+		for class, says := range map[string]string{"kata-fast": "the runtime class kata-fast runs the Pod in a virtual machine", "gvisor": ""} {
 			p := gatewayPod()
 			p.Spec.RuntimeClassName = &class
 			verdict(t, j.create(t.Context(), j.admin, runtimes, p, true), says)

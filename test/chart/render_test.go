@@ -1,6 +1,6 @@
-// Package chart holds the chart to what it promises: rendered by Helm's own
-// library, decoded as the API server would, read by the agent's own parser, and
-// its policies judged by a real API server.
+// Package chart tests the Helm chart. It renders the chart with Helm's library, decodes the
+// objects strictly, parses the agent's settings with the agent's own code, and evaluates
+// the admission policies on a real API server.
 package chart
 
 import (

@@ -136,7 +136,7 @@ func nobodysFolder(t *testing.T, j *judge) {
 		person, claim = "example.org/person", "agents.x-k8s.io/claim-uid"
 		mayNotSet     = "may not set the label"
 		immutable     = "can be neither changed nor removed"
-		tooEarly      = "only on a Pod that has the gateway's label already"
+		tooEarly      = "only on a Pod that already has the gateway label"
 		sandboxes     = "system:serviceaccount:agent-sandbox-system:agent-sandbox-controller"
 	)
 	j.apply(t, must(t, least, fmt.Sprintf("controller: {enabled: true, labels: {%s: [%q], %s: [%q]}}", person, operatorUser, claim, sandboxes),
@@ -208,8 +208,8 @@ func nobodysFolder(t *testing.T, j *judge) {
 		says string
 	}{
 		{"a claim with a grant", mallory, claims("annotations", names.Mounts), copied},
-		{"a claim with a person's label", mallory, claims("labels", person), "decides whose folders it gets"},
-		{"a claim with another claim's label", mallory, claims("labels", claim), "decides whose folders it gets"},
+		{"a claim with a person's label", mallory, claims("labels", person), "selects whose folders it gets"},
+		{"a claim with another claim's label", mallory, claims("labels", claim), "selects whose folders it gets"},
 		{"a claim with a label of its own", mallory, claims("labels", "example.org/team"), ""},
 		{"a claim with a person's label, by who may set it", operator, claims("labels", person), ""},
 		{"a Pod with a grant", mallory, granted, mayNotGrant},

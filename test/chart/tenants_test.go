@@ -411,7 +411,7 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 			"join the relay's Service":        creators,
 			"pose as the supervisor":          creators,
 		}, attacksOnTheAgent(), attacksOnOtherComponents())
-		if notes := tenants["view"].chart.notes; !strings.Contains(notes, "pods/exec is root") {
+		if notes := tenants["view"].chart.notes; !strings.Contains(notes, "pods/exec amounts to root") {
 			t.Errorf("the notes do not warn: %s", notes)
 		}
 		wantVerdicts(t, j, map[string]verify.Status{ownNamespace: verify.Warn})

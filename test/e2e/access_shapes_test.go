@@ -29,19 +29,19 @@ type badShape struct {
 
 func badShapes() []badShape {
 	return []badShape{
-		{"disk", onDisk, "needs a volume node-mount-gateway of kind emptyDir with medium: Memory", "Memory"},
+		{"disk", onDisk, "needs a volume node-mount-gateway of type emptyDir with medium: Memory", "Memory"},
 		{
 			"subpath", func(s *corev1.PodSpec) { s.Containers[0].VolumeMounts[0].SubPath = "inside" },
-			"container runtime mounts the volume node-mount-gateway in a way that no grant reaches", "subPath",
+			"container runtime mounts the volume node-mount-gateway with options that block new mounts", "subPath",
 		},
-		{"private", noPropagation, "container runtime mounts the volume node-mount-gateway in a way that no grant reaches", "HostToContainer"},
+		{"private", noPropagation, "container runtime mounts the volume node-mount-gateway with options that block new mounts", "HostToContainer"},
 		{
 			"second", func(s *corev1.PodSpec) {
 				second := *s.Containers[0].DeepCopy()
 				second.Name, second.VolumeMounts[0].MountPropagation = "beside", nil
 				s.Containers = append(s.Containers, second)
 			},
-			"container beside mounts the volume node-mount-gateway in a way that no grant reaches", "HostToContainer",
+			"container beside mounts the volume node-mount-gateway with options that block new mounts", "HostToContainer",
 		},
 	}
 }

@@ -149,7 +149,7 @@ func agentAnswersOnly(t *testing.T, w *world, p *corev1.Pod) {
 
 	stranger := w.strangersPod(t)
 	wantRefusal(t, "the agent that answers for a Pod of another node", patchAnnotation(ctx, api, stranger, names.Ready, "{}"),
-		byPolicy, "answers for Pods of its own node: the Pod is on node-2, the token belongs to "+w.Name())
+		byPolicy, "may only report on Pods of its own node: the Pod is on node-2, the token belongs to "+w.Name())
 
 	// Not every token of the account will do: one that names no node answers nothing.
 	loose, err := w.api.CoreV1().ServiceAccounts(system).CreateToken(ctx, agent.Spec.ServiceAccountName, tokenRequest(nil), metav1.CreateOptions{})

@@ -1,4 +1,7 @@
-{{- /* The name is fixed, not the release's: commands and alerts name ds/datalayer-node-mounts. */ -}}
+{{- /*
+Independent of the release name, because commands and alerts refer to ds/datalayer-node-mounts. The schema
+limits it to 40 characters, so that it fits in 63 with every suffix.
+*/ -}}
 {{- define "node-mounts.fullname" -}}
 {{- .Values.fullnameOverride | default "datalayer-node-mounts" -}}
 {{- end -}}
@@ -16,8 +19,8 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
 {{- /*
-Gives a service account of the release rights where Pods are served: a Role in each served namespace, or a
-ClusterRole if all are served. `dict "root" . "name" ROLE "account" NAME "rules" YAML`, and optionally "annotations".
+Binds rules to a service account of the release: with a Role in each served namespace, or a ClusterRole if
+all are served. Takes `dict "root" . "name" ROLE "account" NAME "rules" YAML`, and optionally "annotations".
 */ -}}
 {{- define "node-mounts.servedRole" -}}
 {{- range $namespace := include "node-mounts.namespaces" .root | fromJsonArray | default (list "") }}
@@ -48,7 +51,7 @@ subjects:
 {{- end }}
 {{- end -}}
 
-{{- /* The kinds that are turned on; none: nothing can be mounted. */ -}}
+{{- /* The enabled kinds, comma-separated. Empty if nothing can be mounted. */ -}}
 {{- define "node-mounts.kinds" -}}
 {{- $on := list -}}
 {{- with .Values.nodeMountGateway -}}
@@ -59,18 +62,18 @@ subjects:
 {{- join "," $on -}}
 {{- end -}}
 
-{{- /* Whether a kind is served whose filesystem is a process: true, or nothing. */ -}}
+{{- /* "true" if an enabled kind is served by a FUSE process, otherwise empty. */ -}}
 {{- define "node-mounts.hasSupervisor" -}}
 {{- if or .Values.nodeMountGateway.buckets (include "node-mounts.hasBridges" .) -}}true{{- end -}}
 {{- end -}}
 
-{{- /* Whether folders of people's computers are mounted, by grants or as volumes: true, or nothing. */ -}}
+{{- /* "true" if bridges are enabled, as grants or as CSI volumes, otherwise empty. */ -}}
 {{- define "node-mounts.hasBridges" -}}
 {{- if or .Values.nodeMountGateway.localBridges (not .Values.driver.gatewayOnly) -}}true{{- end -}}
 {{- end -}}
 
-{{- /* Where the CSI driver's socket is on the node. */ -}}
-{{- define "node-mounts.csiFolder" -}}
+{{- /* The directory of the CSI driver's socket on the node. */ -}}
+{{- define "node-mounts.csiDir" -}}
 {{ clean .Values.kubeletDir }}/plugins/local.csi.datalayer.io
 {{- end -}}
 
@@ -84,19 +87,19 @@ app.kubernetes.io/component: supervisor
 app.kubernetes.io/component: relay
 {{- end -}}
 
-{{- /* The relay's host, with its port where that is not the one of https. */ -}}
+{{- /* The relay's host, with its port unless that is 443. */ -}}
 {{- define "node-mounts.relayHost" -}}
 {{ .Values.relay.host }}{{ if ne (int .Values.relay.port) 443 }}:{{ .Values.relay.port }}{{ end }}
 {{- end -}}
 
-{{- /* How the agent finds the supervisor of its node; empty without one. */ -}}
+{{- /* The agent's --supervisor flag, NAMESPACE/SELECTOR. Empty without a supervisor. */ -}}
 {{- define "node-mounts.supervisor" -}}
 {{- if include "node-mounts.hasSupervisor" . -}}
 {{ .Release.Namespace }}/{{ include "node-mounts.supervisorSelector" . | fromYaml | include "node-mounts.selectorText" }}
 {{- end -}}
 {{- end -}}
 
-{{- /* Labels as the API takes them in a selector. */ -}}
+{{- /* Formats a map of labels as a label selector. */ -}}
 {{- define "node-mounts.selectorText" -}}
 {{- $pairs := list -}}
 {{- range $name := keys . | sortAlpha -}}
@@ -123,7 +126,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{- end -}}
 
-{{- /* The three keys on Pods, as package grant makes them. */ -}}
+{{- /* The label and the two annotation keys. They must match grant.NamesFor. */ -}}
 {{- define "node-mounts.label" -}}{{ .Values.nodeMountGateway.annotationPrefix }}/node-mount-gateway{{- end -}}
 {{- define "node-mounts.grant" -}}{{ include "node-mounts.label" . }}-mounts{{- end -}}
 {{- define "node-mounts.ready" -}}{{ include "node-mounts.label" . }}-ready{{- end -}}
@@ -152,7 +155,7 @@ system:serviceaccount:{{ .Release.Namespace }}:{{ include "node-mounts.fullname"
 {{- $all | default list | uniq | toJson -}}
 {{- end -}}
 
-{{- /* Puts a policy into force: `dict "root" . "name" SUFFIX "actions" LIST`. */ -}}
+{{- /* Binds an admission policy. Takes `dict "root" . "name" SUFFIX "actions" LIST`. */ -}}
 {{- define "node-mounts.policyBinding" -}}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -167,8 +170,8 @@ spec:
 {{- end -}}
 
 {{- /*
-ValidatingAdmissionPolicy is v1 since 1.30. A cluster lists its kinds; rendering without one knows its
-version alone.
+ValidatingAdmissionPolicy is v1 since 1.30. API discovery is unavailable when rendering without a cluster,
+so the version is checked too.
 */ -}}
 {{- define "node-mounts.hasPolicies" -}}
 {{- if or (.Capabilities.APIVersions.Has "admissionregistration.k8s.io/v1/ValidatingAdmissionPolicy") (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) -}}
@@ -176,7 +179,7 @@ true
 {{- end -}}
 {{- end -}}
 
-{{- /* A quantity of Kubernetes in bytes. */ -}}
+{{- /* Converts a Kubernetes quantity to bytes. */ -}}
 {{- define "node-mounts.bytes" -}}
 {{- $units := dict "" 1.0 "m" 0.001 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024.0 "Mi" 1048576.0 "Gi" 1073741824.0 "Ti" 1099511627776.0 -}}
 {{- $text := . -}}
@@ -188,22 +191,22 @@ true
 {{- end -}}
 
 {{- /*
-What the agent may take with so many repositories being fetched, in bytes: `list . 4`. Each is
-fetched by up to four processes of git, beside the agent's own 512Mi.
+The agent's peak memory in bytes with N concurrent git fetches. Takes `list . N`. Each fetch runs up to
+four git processes, in addition to the agent's own 512Mi.
 */ -}}
 {{- define "node-mounts.memoryFor" -}}
 {{- $git := include "node-mounts.bytes" (index . 0).Values.nodeMountGateway.git.memory -}}
 {{- printf "%.0f" (addf 536870912.0 (mulf (index . 1) 4.0 (float64 $git))) -}}
 {{- end -}}
 
-{{- /* Bytes as whole mebibytes. */ -}}
+{{- /* Formats bytes as mebibytes, rounded up. */ -}}
 {{- define "node-mounts.mebibytes" -}}
 {{- printf "%.0fMi" (ceil (divf (float64 .) 1048576.0)) -}}
 {{- end -}}
 
 {{- /*
-The agent's requests and limits. A limit that is empty is the chart's: what git may take follows
-from other values, and an agent whose tenants can bring it to its limit is restarted by them.
+The agent's requests and limits. An empty memory limit is computed from the git settings, so that tenants
+cannot get the agent OOM-killed.
 */ -}}
 {{- define "node-mounts.agentResources" -}}
 {{- $resources := deepCopy (.Values.driver.resources | default dict) -}}
@@ -222,15 +225,15 @@ from other values, and an agent whose tenants can bring it to its limit is resta
 {{- end -}}
 {{- end -}}
 
-{{- /* The memory limit that somebody has set, in bytes; empty without one. */ -}}
-{{- define "node-mounts.setMemoryLimit" -}}
+{{- /* The memory limit set in the values, in bytes. Empty if there is none. */ -}}
+{{- define "node-mounts.explicitMemoryLimit" -}}
 {{- $limits := (.Values.driver.resources | default dict).limits | default dict -}}
 {{- if $limits.memory -}}
 {{- include "node-mounts.bytes" $limits.memory -}}
 {{- end -}}
 {{- end -}}
 
-{{- /* Where Pods of all DaemonSets run. */ -}}
+{{- /* The scheduling fields and pull Secrets that all DaemonSets share. */ -}}
 {{- define "node-mounts.placement" -}}
 {{- with .Values.priorityClassName }}
 priorityClassName: {{ . | quote }}
@@ -254,10 +257,10 @@ imagePullSecrets:
 {{- end -}}
 
 {{- /*
-The spec of a Pod that runs node-mounts once in each container: `dict "root" . "account" NAME "containers" MAP`,
-which maps container names to arguments.
+The spec of a hook Pod that runs the CLI once in each container. Takes
+`dict "root" . "account" NAME "containers" MAP`, where MAP maps container names to arguments.
 */ -}}
-{{- define "node-mounts.once" -}}
+{{- define "node-mounts.hookPodSpec" -}}
 {{- $values := .root.Values -}}
 restartPolicy: Never
 serviceAccountName: {{ .account | quote }}
@@ -301,7 +304,7 @@ containers:
   {{- end }}
 {{- end -}}
 
-{{- /* The policies look at the namespaces that are served. */ -}}
+{{- /* Limits a policy to the served namespaces. */ -}}
 {{- define "node-mounts.policyNamespace" -}}
 {{- with include "node-mounts.namespaces" . | fromJsonArray -}}
 namespaceSelector:
@@ -333,7 +336,7 @@ resourceRules:
 {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}true{{- end -}}
 {{- end -}}
 
-{{- /* What the values' own podAnnotations win over. */ -}}
+{{- /* Default annotations of the agents' Pods. The value podAnnotations overrides them. */ -}}
 {{- define "node-mounts.podAnnotations" -}}
 kubectl.kubernetes.io/default-container: driver
 {{- if .Values.monitoring.annotations }}
@@ -347,31 +350,31 @@ container.apparmor.security.beta.kubernetes.io/driver: unconfined
 {{- end -}}
 
 {{- /*
-Everywhere but where nodes are trusted: their links, the metadata services of clouds, the nodes and the
-API server as far as the values tell. As NetworkPolicy peers.
+NetworkPolicy peers that match every address except the sensitive ones: link-local addresses, cloud metadata
+services, and the nodes and the API server if the values specify them.
 */ -}}
-{{- define "node-mounts.elsewhere" -}}
-{{- $four := list "169.254.0.0/16" "100.100.100.200/32" "168.63.129.16/32" "192.0.0.192/32" -}}
-{{- $six := list "fe80::/10" "fec0::/10" "fd00:ec2::254/128" "fd20:ce::254/128" -}}
+{{- define "node-mounts.externalPeers" -}}
+{{- $ipv4 := list "169.254.0.0/16" "100.100.100.200/32" "168.63.129.16/32" "192.0.0.192/32" -}}
+{{- $ipv6 := list "fe80::/10" "fec0::/10" "fd00:ec2::254/128" "fd20:ce::254/128" -}}
 {{- range concat .Values.networkPolicy.nodeCidrs (list .Values.apiServer.cidr) -}}
 {{- if or (not .) (hasSuffix "/0" .) -}}
 {{- else if contains ":" . -}}
-{{- $six = append $six . -}}
+{{- $ipv6 = append $ipv6 . -}}
 {{- else -}}
-{{- $four = append $four . -}}
+{{- $ipv4 = append $ipv4 . -}}
 {{- end -}}
 {{- end -}}
 - ipBlock:
     cidr: 0.0.0.0/0
     except:
-      {{- toYaml $four | nindent 6 }}
+      {{- toYaml $ipv4 | nindent 6 }}
 - ipBlock:
     cidr: ::/0
     except:
-      {{- toYaml $six | nindent 6 }}
+      {{- toYaml $ipv6 | nindent 6 }}
 {{- end -}}
 
-{{- /* Who may ask for health and metrics, as NetworkPolicy peers. */ -}}
+{{- /* NetworkPolicy peers that may reach the health and metrics ports. */ -}}
 {{- define "node-mounts.observers" -}}
 {{- if .Values.networkPolicy.ingressFrom -}}
 {{- toYaml .Values.networkPolicy.ingressFrom }}

@@ -1,7 +1,8 @@
 {{- if and .Values.admission.agents.enabled (include "node-mounts.hasPolicies" .) }}
 {{- $policy := .Values.admission.agents }}
-# Whose container is the agent's is root on the node, and a sandbox's account may patch and delete Pods:
-# in a namespace that both have, or with a role that reaches further, those of this release too.
+# Access to an agent's container is root on the node. A sandbox's service account may patch and
+# delete Pods, and that includes this release's Pods if it shares their namespace or has a broader
+# role.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -15,7 +16,7 @@ spec:
       matchLabels:
         kubernetes.io/metadata.name: {{ .Release.Namespace | quote }}
     resourceRules:
-      # Every subresource: exec, attach and ephemeralcontainers lead inside.
+      # All subresources: exec, attach and ephemeralcontainers give access to the container.
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [UPDATE, DELETE, CONNECT]
@@ -25,7 +26,8 @@ spec:
       expression: >-
         request.userInfo.username.startsWith("system:serviceaccount:") &&
         request.userInfo.username.split(":")[3] in {{ toJson .Values.admission.grants.runtimeServiceAccounts }}
-    # A request to run a command carries no Pod but its name; one to delete all is judged for each Pod, without a name.
+    # An exec request has a name but no object. A deletecollection request is evaluated for each
+    # Pod, with an object but no name.
     - name: is-about-a-pod-of-the-release
       expression: >-
         request.?name.orValue(oldObject == null ? "" : oldObject.metadata.name).startsWith({{ printf "%s-" (include "node-mounts.fullname" .) | toJson }})
@@ -33,11 +35,11 @@ spec:
     - expression: "false"
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not touch " + request.?name.orValue("its Pods") + ": the agents of node-mounts are root on their nodes, and Pods named {{ include "node-mounts.fullname" . }}-* are theirs. Use another account, or another name for your Pod."
+        request.userInfo.username + " may not touch " + request.?name.orValue("its Pods") + ": the agents of node-mounts are root on their nodes, and Pods named {{ include "node-mounts.fullname" . }}-* are reserved for them. Use another account, or another name for your Pod."
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "agents" "actions" $policy.actions) }}
 ---
-# An admin of a served namespace may delete every Role in it. Without ours, the agents and the controller
-# would see no revocation there.
+# The admin of a served namespace may delete any Role in it. Without this release's Roles, the
+# agents and the controller would not see revocations there.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -62,6 +64,6 @@ spec:
         has(namespaceObject.metadata.deletionTimestamp) ||
         authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("{{ include "node-mounts.fullname" . }}-roles").check("delete").allowed()
       reason: Forbidden
-      message: "node-mounts needs this object to unmount what is revoked in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "roles" "actions" $policy.actions) }}
 {{- end }}

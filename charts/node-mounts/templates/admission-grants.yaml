@@ -1,12 +1,13 @@
 {{- if .Values.admission.grants.enabled }}
 {{- $policy := .Values.admission.grants }}
 {{- $writers := include "node-mounts.writers" . }}
-{{- $most := 256 }}
+{{- $maxEntries := 256 }}
 {{- $grant := include "node-mounts.grant" . | toJson }}
 {{- $ready := include "node-mounts.ready" . | toJson }}
 {{- $label := include "node-mounts.label" . | toJson }}
-# Who may write what. RBAC knows "patch a Pod" and nothing finer; the right to patch is the right to
-# mount any folder of the claim, and the agents have it on every node.
+# Restricts who may write the grant, the status and the label. RBAC cannot distinguish between
+# patches of a Pod, so without this policy any account that may patch Pods could mount any
+# directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -23,18 +24,18 @@ spec:
   matchConstraints:
     {{- include "node-mounts.policyNamespace" . | nindent 4 }}
     resourceRules:
-      # Annotations can be written through the status too. A Binding's are copied to its Pod.
+      # Annotations can also be written through pods/status, and a Binding's are copied to its Pod.
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [CREATE, UPDATE]
         resources: [pods, pods/status, pods/ephemeralcontainers, pods/resize, pods/binding, bindings]
   matchConditions:
-    # All other requests cost this one expression.
+    # Unrelated requests cost only this expression.
     - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
         request.userInfo.username == {{ include "node-mounts.agentUser" . | toJson }} ||
         ((object.metadata.?labels[?{{ $label }}].hasValue() || object.metadata.?annotations[?{{ $grant }}].hasValue()) &&
-        object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > {{ $most }}) ||
+        object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > {{ $maxEntries }}) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?{{ $grant }}].hasValue() || object.metadata.?annotations[?{{ $ready }}].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?{{ $label }}].hasValue())
@@ -50,8 +51,8 @@ spec:
         request.userInfo.username.split(":")[3] in {{ toJson $policy.runtimeServiceAccounts }}
     - name: groups
       expression: request.userInfo.?groups.orValue([])
-    # A service account with every right is often a controller that copies annotations from its users'
-    # objects onto Pods, so it has to be named.
+    # A service account with all rights is often a controller that copies annotations from its
+    # users' objects onto Pods, so it must be listed explicitly.
     - name: isAdmin
       expression: >-
         !request.userInfo.username.startsWith("system:serviceaccount:") &&
@@ -74,36 +75,37 @@ spec:
     - name: node
       expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([""])[0]
   validations:
-    # Tens of thousands would exhaust the controller's memory, and make the agent's patches time out in this policy.
+    # Tens of thousands of entries would exhaust the controller's memory and make the agent's
+    # patches time out in this policy.
     - expression: >-
-        variables.newLabels.size() + variables.newAnnotations.size() <= {{ $most }} ||
+        variables.newLabels.size() + variables.newAnnotations.size() <= {{ $maxEntries }} ||
         variables.newLabels.size() + variables.newAnnotations.size() <= variables.oldLabels.size() + variables.oldAnnotations.size() ||
         variables.isAgent || variables.isWriter
       reason: Forbidden
-      message: "a Pod that receives mounts may have at most {{ $most }} labels and annotations together: remove some"
+      message: "a Pod that receives mounts may have at most {{ $maxEntries }} labels and annotations together: remove some"
     - expression: >-
         variables.isAgent || variables.isWriter ||
         variables.newAnnotations[?{{ $grant }}] == variables.oldAnnotations[?{{ $grant }}]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write {{ include "node-mounts.grant" . }}: it mounts any folder of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
+        request.userInfo.username + " may not write {{ include "node-mounts.grant" . }}: it can mount any directory of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
     - expression: >-
         variables.isAgent || variables.isWriter || (variables.creates && request.kind.kind == "Pod") ||
         variables.newLabels[?{{ $label }}] == variables.oldLabels[?{{ $label }}]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not change the label {{ include "node-mounts.label" . }}: it says that the Pod can receive folders. Create the Pod with it, or let the operator's account change it."
-    # A writer takes the old answer away together with the grant it answered.
+        request.userInfo.username + " may not change the label {{ include "node-mounts.label" . }}: it marks the Pod as able to receive mounts. Create the Pod with it, or use an account that may write grants."
+    # A grant writer may remove the stale status together with its grant.
     - expression: >-
         variables.isAgent || variables.newAnnotations[?{{ $ready }}] == variables.oldAnnotations[?{{ $ready }}] ||
         (variables.isWriter && !variables.newAnnotations[?{{ $ready }}].hasValue())
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write {{ include "node-mounts.ready" . }}: only the agent of the Pod's node answers. Leave the annotation out; whoever may write grants may also remove it."
+        request.userInfo.username + " may not write {{ include "node-mounts.ready" . }}: only the agent of the Pod's node reports the status. Omit the annotation; accounts that may write grants may also remove it."
     - expression: >-
         !variables.isAgent || (request.operation == "UPDATE" && request.?subResource.orValue("") == "")
       reason: Forbidden
-      message: "an agent of node-mounts only patches Pods that exist: this request needs another account"
+      message: "an agent of node-mounts may only patch existing Pods: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates || (dyn(object).spec == dyn(oldObject).spec &&
         variables.newLabels == variables.oldLabels &&
@@ -112,15 +114,15 @@ spec:
         variables.newAnnotations.all(k, k == {{ $ready }} || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
         variables.oldAnnotations.all(k, k == {{ $ready }} || k in variables.newAnnotations))
       reason: Forbidden
-      message: "an agent of node-mounts changes {{ include "node-mounts.ready" . }} and nothing else: this request needs another account"
+      message: "an agent of node-mounts may change {{ include "node-mounts.ready" . }} and nothing else: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates ||
         (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))
       reason: Forbidden
       messageExpression: >-
-        "an agent of node-mounts answers for Pods of its own node: the Pod is on " + dyn(oldObject).spec.?nodeName.orValue("no node") + ", the token " + (variables.node == "" ? "names no node (it must be a Pod's own token, Kubernetes 1.30 or newer)" : "belongs to " + variables.node)
-  # Marks the request in the API server's audit log, which has the user. The grant itself is left out:
-  # an invalid source may contain a password.
+        "an agent of node-mounts may only report on Pods of its own node: the Pod is on " + dyn(oldObject).spec.?nodeName.orValue("no node") + ", the token " + (variables.node == "" ? "names no node (it must be a Pod's own token, Kubernetes 1.30 or newer)" : "belongs to " + variables.node)
+  # Marks the request in the API server's audit log, which records the user. The grant itself is
+  # omitted, because an invalid source may contain a password.
   auditAnnotations:
     - key: grant-changed
       valueExpression: >-

@@ -1,6 +1,6 @@
 {{- /*
-Sources of PodMounts use controller.labels, so the account that sets one decides whose folder a Pod gets. These
-policies depend on no other value: a label that was set while they were off would be trusted later.
+PodMounts sources refer to controller.labels, so the account that sets such a label chooses whose home folder a
+Pod gets. These policies cannot be disabled: a label set while they were off would be trusted later.
 */ -}}
 {{- with $labels := .Values.controller.labels }}
 {{- $gateway := include "node-mounts.label" $ | toJson }}
@@ -45,19 +45,20 @@ spec:
         !({{ $k }} in variables.new) || {{ $k }} in variables.old || request.userInfo.username in {{ toJson $accounts }}
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + {{ printf " may not set the label %s: it decides whose folders a Pod gets. Add the account to the chart's controller.labels, or leave the label out." $key | toJson }}
+        request.userInfo.username + {{ printf " may not set the label %s: it selects whose folders a Pod gets. Add the account to the chart's controller.labels, or omit the label." $key | toJson }}
     - expression: >-
         !({{ $k }} in variables.old) || variables.new[?{{ $k }}] == variables.old[?{{ $k }}]
       reason: Forbidden
-      message: {{ printf "the label %s can be neither changed nor removed: the Pod's processes would have the folders of two users. Create another Pod." $key | toJson }}
+      message: {{ printf "the label %s can be neither changed nor removed: the Pod's processes would have access to the folders of two users. Create another Pod." $key | toJson }}
     - expression: >-
         !({{ $k }} in variables.new) || variables.guarded
       reason: Forbidden
-      message: {{ printf "the label %s can be set only on a Pod that has the gateway's label already, or is created with it." $key | toJson }}
+      message: {{ printf "the label %s can be set only on a Pod that already has the gateway label, or is created with it." $key | toJson }}
     {{- end }}
 {{ include "node-mounts.policyBinding" (dict "root" $ "name" "labels" "actions" (list "Deny")) }}
 ---
-# agent-sandbox copies labels from these objects onto Pods with its own account, which the policy above has to trust.
+# agent-sandbox copies labels from these objects onto Pods with its own service account, which the
+# policy above has to trust.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -68,7 +69,7 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     {{- include "node-mounts.sandboxConstraints" $ | nindent 4 }}
-  # No variables: one that held an optional would let everything pass.
+  # No variables: a variable that holds an optional makes every validation pass.
   validations:
     {{- range $key, $accounts := $labels }}
     {{- range $field := list "spec.additionalPodMetadata.labels" "spec.podTemplate.metadata.labels" }}
@@ -77,13 +78,13 @@ spec:
         !dyn(object).?{{ $value }}.hasValue() || request.userInfo.username in {{ toJson $accounts }} ||
         (request.operation == "UPDATE" && dyn(oldObject).?{{ $value }} == dyn(object).?{{ $value }})
       reason: Forbidden
-      message: {{ printf "%s of %s would be copied onto a Pod, and decides whose folders it gets: add the account to the chart's controller.labels, or leave the label out" $key $field | toJson }}
+      message: {{ printf "%s of %s would be copied onto a Pod, and selects whose folders it gets: add the account to the chart's controller.labels, or omit the label" $key $field | toJson }}
     # A template only affects Pods that are created later.
     - expression: >-
         request.operation == "CREATE" || request.resource.resource == "sandboxtemplates" ||
         !dyn(oldObject).?{{ $value }}.hasValue() || dyn(oldObject).?{{ $value }} == dyn(object).?{{ $value }}
       reason: Forbidden
-      message: {{ printf "%s of %s can be neither changed nor removed: the sandbox would have the folders of two users. Create another one" $key $field | toJson }}
+      message: {{ printf "%s of %s can be neither changed nor removed: the sandbox would have access to the folders of two users. Create another sandbox" $key $field | toJson }}
     {{- end }}
     {{- end }}
 {{ include "node-mounts.policyBinding" (dict "root" $ "name" "sandbox-labels" "actions" (list "Deny")) }}

@@ -1,4 +1,4 @@
-{{- /* What both policies below match, and the variables that both use. */ -}}
+{{- /* The match constraints and variables that both policies below share. */ -}}
 {{- define "node-mounts.podPolicySpec" -}}
 {{- $label := include "node-mounts.label" . | toJson -}}
 matchConstraints:
@@ -9,7 +9,7 @@ matchConstraints:
       operations: [CREATE, UPDATE]
       resources: [pods, pods/ephemeralcontainers]
 matchConditions:
-  # A Pod's spec is settled when it gets the label, except for containers that debug it.
+  # A Pod is validated once, when it gets the label. Only ephemeral containers can be added later.
   - name: gets-the-label-or-a-debugging-container
     expression: >-
       object.metadata.?labels[?{{ $label }}].hasValue() && (request.operation == "CREATE" ||
@@ -19,7 +19,8 @@ variables:
     expression: dyn(object.spec.?initContainers.orValue([]))
   - name: all
     expression: dyn(object.spec.containers) + variables.init + dyn(object.spec.?ephemeralContainers.orValue([]))
-  # All but the init containers that may be privileged: these have exited before the tenant gets the Pod.
+  # All containers except the init containers that may be privileged, which exit before the tenant
+  # gets the Pod.
   - name: tenants
     expression: >-
       variables.all.filter(c, !variables.init.exists(i, i.name == c.name && !has(i.restartPolicy) &&
@@ -28,7 +29,7 @@ variables:
     expression: dyn(object.spec.?volumes.orValue([]))
 {{- end -}}
 
-{{- /* A validation of the first policy with requireSeccomp, and else of the second. */ -}}
+{{- /* Part of the enforcing policy with requireSeccomp, and of the warning policy otherwise. */ -}}
 {{- define "node-mounts.seccompValidation" -}}
 - expression: >-
     variables.tenants.all(c, c.?securityContext.?seccompProfile.?type.orValue(
@@ -43,8 +44,8 @@ variables:
 {{- $volume := .Values.nodeMountGateway.volumeName | toJson }}
 {{- $keys := printf "%s-" (include "node-mounts.label" .) | toJson }}
 {{- $field := printf "(%%s.?fieldPath.orValue('') == 'metadata.annotations' || %%s.?fieldPath.orValue('').contains(%s))" $keys }}
-# Refuses a Pod with the gateway's label if it would break a guarantee of SECURITY.md, and for no other
-# reason. This catches mistakes in templates; Pod Security admission is what confines a namespace.
+# Rejects a Pod with the gateway label only if it would break a guarantee of SECURITY.md. This
+# catches mistakes in Pod templates. Use Pod Security admission to confine a namespace.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -54,19 +55,20 @@ metadata:
 spec:
   failurePolicy: Fail
   {{- include "node-mounts.podPolicySpec" . | nindent 2 }}
-    # They run no user code. A debugging container is nobody's, whatever its name.
+    # Containers that run no user code. An ephemeral container never counts, whatever its name.
     - name: companions
       expression: >-
         (dyn(object.spec.containers) + variables.init).filter(c, c.name in {{ toJson $policy.tokenContainers }}).map(c, c.name)
-    # Tokens for another audience, such as a cloud's STS, are of no use at the API server.
+    # Volumes with a token for the API server. Tokens for other audiences, such as a cloud's STS,
+    # are harmless.
     - name: tokens
       expression: >-
         variables.volumes.filter(v, v.?projected.?sources.orValue([]).exists(s, has(s.serviceAccountToken) &&
         s.serviceAccountToken.?audience.orValue("").matches("^$|kubernetes"))).map(v, v.name)
     - name: account
       expression: object.spec.?serviceAccountName.orValue("default")
-    # Whether the Pod's token gets mounts that were not granted to it: by a grant, a user label, a PodMounts,
-    # or another image in a neighbour's Pod.
+    # Whether the Pod's token can obtain mounts that were not granted to the Pod: by writing a
+    # grant, setting a user label, creating a PodMounts, or changing the image of another Pod.
     - name: tokenIsPowerful
       {{- if and $grants.enabled (has "Deny" $grants.actions) }}
       {{- $trusted := concat (include "node-mounts.writers" . | fromJsonArray) (include "node-mounts.labelWriters" . | fromJsonArray) | default list }}
@@ -79,12 +81,12 @@ spec:
       {{- else }}
       expression: "true"
       {{- end }}
-    # The directories of the node through which the mounts of other Pods can be reached, and their parents.
+    # hostPath volumes that overlap a node directory that exposes other Pods' mounts.
     - name: hostPaths
       expression: >-
         variables.volumes.filter(v, has(v.hostPath) && {{ list (clean .Values.kubeletDir) (clean .Values.nodeMountGateway.root) "/proc" | toJson }}.exists(d,
         (v.hostPath.path + "/").startsWith(d + "/") || d.startsWith(v.hostPath.path + (v.hostPath.path.endsWith("/") ? "" : "/")))).map(v, v.name)
-    - name: unreached
+    - name: badGatewayMounts
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == {{ $volume }} &&
         (m.?mountPropagation.orValue("") != "HostToContainer" || m.?subPath.orValue("") != "" || m.?subPathExpr.orValue("") != "")))
@@ -98,60 +100,60 @@ spec:
         variables.tenants.filter(c, c.?securityContext.?privileged.orValue(false) ||
         c.?securityContext.?capabilities.?add.orValue([]).exists(k, k.upperAscii().replace("CAP_", "") in
         ["ALL", "SYS_ADMIN", "DAC_READ_SEARCH", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "BPF", "PERFMON"]))
-    - name: holders
+    - name: tokenHolders
       expression: >-
         variables.all.filter(c, !(c.name in variables.companions) &&
         c.?volumeMounts.orValue([]).exists(m, m.name in variables.tokens))
-    - name: onTheHost
+    - name: hostPathUsers
       expression: >-
         variables.tenants.filter(c, !(c.name in variables.companions) &&
         c.?volumeMounts.orValue([]).exists(m, m.name in variables.hostPaths))
   validations:
     - expression: variables.volumes.exists(v, v.name == {{ $volume }} && v.?emptyDir.?medium.orValue("") == "Memory")
       message: >-
-        a Pod with the gateway's label needs a volume {{ .Values.nodeMountGateway.volumeName }} of kind emptyDir with medium: Memory; any other would be deleted recursively when the Pod goes, through the folders mounted in it. Add it, or leave the label out.
+        a Pod with the gateway label needs a volume {{ .Values.nodeMountGateway.volumeName }} of type emptyDir with medium: Memory; kubelet would delete any other type recursively with the Pod, including the files mounted in it. Add the volume, or remove the label.
     - expression: >-
         dyn(object.spec.containers).exists(c, c.?volumeMounts.orValue([]).exists(m, m.name == {{ $volume }}))
       message: >-
         no container mounts the volume {{ .Values.nodeMountGateway.volumeName }}: mount it at {{ .Values.nodeMountGateway.mountPath }} with mountPropagation: HostToContainer.
-    - expression: variables.unreached.size() == 0
+    - expression: variables.badGatewayMounts.size() == 0
       messageExpression: >-
-        "container " + variables.unreached.map(c, c.name).join(", ") + " mounts the volume {{ .Values.nodeMountGateway.volumeName }} in a way that no grant reaches, or that would keep one: use mountPropagation: HostToContainer, without subPath and subPathExpr."
+        "container " + variables.badGatewayMounts.map(c, c.name).join(", ") + " mounts the volume {{ .Values.nodeMountGateway.volumeName }} with options that block new mounts or keep revoked ones: use mountPropagation: HostToContainer, without subPath and subPathExpr."
     - expression: variables.nested.size() == 0
       messageExpression: >-
-        "container " + variables.nested.map(c, c.name).join(", ") + " mounts another volume in or above the volume {{ .Values.nodeMountGateway.volumeName }}: of two volumes in one place one hides the other. Mount it elsewhere."
+        "container " + variables.nested.map(c, c.name).join(", ") + " mounts another volume inside or above the volume {{ .Values.nodeMountGateway.volumeName }}: one would hide the other. Mount it elsewhere."
     - expression: object.spec.?hostUsers.orValue(true) == true
       message: >-
-        hostUsers: false gives the Pod user ids of its own, and granted folders would have the wrong owners: leave it out.
+        hostUsers: false gives the Pod its own user namespace, so granted directories would have the wrong owners: remove it.
     - expression: >-
         !{{ toJson .Values.nodeMountGateway.sandboxedRuntimes }}.exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
-        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " makes the Pod a virtual machine, which the node's mounts do not reach: use runc or gVisor, or leave the gateway's label out."
+        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, which the node's mounts do not reach: use runc or gVisor, or remove the gateway label."
     - expression: >-
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-
-        seLinuxOptions make the container runtime relabel every file of the granted folders: leave them out.
+        seLinuxOptions make the container runtime relabel every file of the granted directories: remove them.
     - expression: "!object.spec.?hostPID.orValue(false) && !object.spec.?hostNetwork.orValue(false)"
       message: >-
-        hostPID and hostNetwork expose the files of other Pods, through /proc and the node's NFS traffic: leave them out.
+        hostPID and hostNetwork expose the files of other Pods, through /proc and the node's NFS traffic: remove them.
     - expression: variables.privileged.size() == 0
       messageExpression: >-
-        "container " + variables.privileged.map(c, c.name).join(", ") + " is privileged or adds a capability that leads out of a read-only grant: take it away. Only init containers that the chart's admission.pods.privilegedInitContainers names may be privileged."
-    - expression: variables.onTheHost.size() == 0
+        "container " + variables.privileged.map(c, c.name).join(", ") + " is privileged or adds a capability that can bypass a read-only grant: remove it. Only init containers listed in the chart's admission.pods.privilegedInitContainers may be privileged."
+    - expression: variables.hostPathUsers.size() == 0
       messageExpression: >-
-        "container " + variables.onTheHost.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
-    - expression: variables.holders.size() == 0 || !variables.tokenIsPowerful
+        "container " + variables.hostPathUsers.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
+    - expression: variables.tokenHolders.size() == 0 || !variables.tokenIsPowerful
       messageExpression: >-
-        "container " + variables.holders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers that the chart's admission.pods.tokenContainers names."
+        "container " + variables.tokenHolders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers listed in the chart's admission.pods.tokenContainers."
     - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0 || !variables.tokenIsPowerful"
       message: >-
-        shareProcessNamespace lets every container read the service account's token of another through /proc: leave one of them out.
+        shareProcessNamespace lets every container read another container's service account token through /proc: remove it, or do not mount the token.
     {{- if $policy.requireSeccomp }}
     {{- include "node-mounts.seccompValidation" . | nindent 4 }}
     {{- end }}
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "pods" "actions" $policy.actions) }}
 ---
-# Warns of what is unwise in such a Pod.
+# Warns about risky settings in Pods with the gateway label.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -166,14 +168,14 @@ spec:
         variables.volumes.all(v, v.name != {{ $volume }} || (v.?emptyDir.?sizeLimit.hasValue() &&
         quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("0")) > 0 && quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("1Mi")) <= 0))
       message: >-
-        the volume {{ .Values.nodeMountGateway.volumeName }} is memory and holds mount points alone: limit it. Set sizeLimit: 1Mi.
-    # Fields of the Pod reach a container by env and by both sorts of volumes.
+        the volume {{ .Values.nodeMountGateway.volumeName }} uses memory and holds only mount points: set sizeLimit: 1Mi.
+    # Pod fields reach a container through env, downwardAPI volumes and projected volumes.
     - expression: >-
         !variables.all.exists(c, c.?env.orValue([]).exists(e, {{ printf $field "e.?valueFrom.?fieldRef" "e.?valueFrom.?fieldRef" }})) &&
         !variables.volumes.exists(v, v.?downwardAPI.?items.orValue([]).exists(i, {{ printf $field "i.?fieldRef" "i.?fieldRef" }}) ||
         v.?projected.?sources.orValue([]).exists(s, s.?downwardAPI.?items.orValue([]).exists(i, {{ printf $field "i.?fieldRef" "i.?fieldRef" }})))
       message: >-
-        the Pod's annotations are projected into a container, which can read the sources and Secret names of its grants there: project the keys it needs by name.
+        the Pod's annotations are projected into a container, which can read the sources and Secret names of its grants: project only the keys it needs.
     {{- if not $policy.requireSeccomp }}
     {{- include "node-mounts.seccompValidation" . | nindent 4 }}
     {{- end }}

@@ -3,8 +3,9 @@
 {{- $grant := include "node-mounts.grant" . }}
 {{- $ready := include "node-mounts.ready" . }}
 {{- $label := include "node-mounts.label" . }}
-# agent-sandbox copies annotations and labels from these objects onto Pods that run, with its own account: whoever may
-# create a SandboxClaim could mount any folder of the shared claim. Without agent-sandbox nothing is ever matched.
+# agent-sandbox copies annotations and labels from these objects onto running Pods with its own
+# service account, so any account that may create a SandboxClaim could mount any directory of the
+# claim. Without agent-sandbox, this policy matches nothing.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -15,7 +16,8 @@ spec:
   failurePolicy: Fail
   matchConstraints:
     {{- include "node-mounts.sandboxConstraints" . | nindent 4 }}
-  # No variables: one that held an optional would let everything pass. The label belongs into a template's Pods.
+  # No variables: a variable that holds an optional makes every validation pass. The gateway label
+  # is allowed in a podTemplate.
   validations:
     {{- range $field, $keys := dict
       "spec.additionalPodMetadata.annotations" (list $grant $ready)
@@ -23,12 +25,12 @@ spec:
       "spec.podTemplate.metadata.annotations" (list $grant $ready) }}
     {{- range $key := $keys }}
     {{- $value := printf "%s[?%s]" (replace "." ".?" $field) (toJson $key) }}
-    # What was there before must not keep a finalizer from being taken off.
+    # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?{{ $value }}.hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?{{ $value }} == dyn(object).?{{ $value }})
       reason: Forbidden
-      message: {{ printf "%s of %s would be copied onto a running Pod, and whoever writes it there mounts folders of the shared claim: take it out, and let a writer of grants grant to the Pod" $key $field | toJson }}
+      message: {{ printf "%s of %s would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod" $key $field | toJson }}
     {{- end }}
     {{- end }}
 {{ include "node-mounts.policyBinding" (dict "root" . "name" "sandboxes" "actions" $policy.actions) }}

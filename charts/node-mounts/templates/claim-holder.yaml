@@ -1,7 +1,7 @@
 {{- if .Values.claimHolder.enabled }}
-# A CSI driver may serve the claim by a process that lives as long as some Pod of the node uses the
-# claim. While an agent is replaced there would be none, and every grant would lose its filesystem.
-# This Pod only uses the claim. OnDelete: it must not roll when the agents do.
+# Some CSI drivers serve the claim from a process that runs only while a Pod on the node uses the
+# claim. Replacing the agent would stop that process and break every grant, so this Pod keeps the
+# claim in use. OnDelete: it must not roll together with the agents.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -38,7 +38,7 @@ spec:
           image: {{ include "node-mounts.image" . | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           terminationMessagePolicy: FallbackToLogsOnError
-          # As process 1, sleep alone would ignore SIGTERM.
+          # As PID 1, a bare sleep would ignore SIGTERM.
           command: [/bin/sh, -c, "trap 'exit 0' TERM INT; while :; do sleep 86400 & wait $!; done"]
           securityContext:
             allowPrivilegeEscalation: false

@@ -1,6 +1,6 @@
 {{- if .Values.controller.enabled }}
 {{- $name := include "node-mounts.controller" . }}
-# It writes the grants that PodMounts ask for. Several of them wait for one another.
+# Writes the grants that PodMounts specify. Replicas elect a leader.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -103,7 +103,7 @@ automountServiceAccountToken: false
 - apiGroups: [mounts.datalayer.io]
   resources: [podmounts/status]
   verbs: [update]
-# Which Pod a claim of kubernetes-sigs/agent-sandbox has.
+# To resolve a SandboxClaim of kubernetes-sigs/agent-sandbox to its Pod.
 - apiGroups: [agents.x-k8s.io]
   resources: [sandboxes]
   verbs: [get]
@@ -112,7 +112,7 @@ automountServiceAccountToken: false
   verbs: [get]
 `) }}
 ---
-# Leases elect one of several controllers, and freeze Pods.
+# Leases are used for leader election and by the freeze policy below.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -144,7 +144,7 @@ subjects:
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
 {{- if or .Values.controller.roles .Values.nodeMountGateway.localBridges }}
-{{- /* It writes sessions for buckets, and tokens of bridges, into Secrets, where agents read them. */}}
+{{- /* The controller writes STS sessions and bridge tokens into Secrets for the agents to read. */}}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-sessions") "account" $name "rules" `
 - apiGroups: [""]
   resources: [secrets]
@@ -153,7 +153,7 @@ subjects:
 {{- end }}
 {{- if and .Values.controller.roles .Values.networkPolicy.enabled }}
 ---
-# Sessions come from STS, wherever the roles say that it is.
+# A role may specify any STS endpoint.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -181,7 +181,7 @@ metadata:
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
 spec:
-  # Else every write fails until the API server has listed the Leases.
+  # With Fail, every write would fail until the API server has listed the Leases.
   failurePolicy: Ignore
   paramKind:
     apiVersion: coordination.k8s.io/v1
@@ -215,7 +215,7 @@ spec:
 {{- $crd := .Files.Get "files/mounts.datalayer.io_podmounts.yaml" | fromYaml }}
 {{- /*
 Helm refuses to install over an object of another release, and an uninstalled release leaves this one behind.
-`node-mounts install` takes it over in that case.
+In that case `node-mounts install` adopts it.
 */}}
 {{- $owner := dig "metadata" "annotations" dict (lookup $crd.apiVersion $crd.kind "" $crd.metadata.name) }}
 {{- $isOurs := and (eq (dig "meta.helm.sh/release-name" .Release.Name $owner) .Release.Name) (eq (dig "meta.helm.sh/release-namespace" .Release.Namespace $owner) .Release.Namespace) }}
@@ -223,7 +223,7 @@ Helm refuses to install over an object of another release, and an uninstalled re
 {{- $_ := set $crd.metadata.annotations "helm.sh/resource-policy" "keep" }}
 {{- $_ := set $crd.metadata "labels" (include "node-mounts.labels" . | fromYaml) }}
 ---
-# It stays when the release goes: its objects would go with it.
+# Kept on uninstall, because deleting the CRD would delete all PodMounts.
 {{ toYaml $crd }}
 {{- end }}
 {{- end }}

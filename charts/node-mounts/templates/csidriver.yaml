@@ -1,5 +1,5 @@
 {{- if not .Values.driver.gatewayOnly }}
-# Cluster-wide: one release has it.
+# Cluster-scoped, so only one release can install it.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
@@ -8,7 +8,7 @@ metadata:
     {{- include "node-mounts.labels" . | nindent 4 }}
 spec:
   attachRequired: false
-  # kubelet says that a volume is inline: the driver serves no others.
+  # Makes kubelet report whether a volume is inline. The driver serves only inline volumes.
   podInfoOnMount: true
   volumeLifecycleModes: [Ephemeral]
   fsGroupPolicy: None

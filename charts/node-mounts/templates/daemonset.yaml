@@ -20,8 +20,7 @@ spec:
     type: RollingUpdate
     rollingUpdate:
       maxUnavailable: {{ .Values.updateStrategy.maxUnavailable }}
-      # One agent at a time works on a node: the next one does not start while the
-      # first holds the journal.
+      # A second agent cannot start on a node while the first holds the journal lock.
       maxSurge: 0
   template:
     metadata:
@@ -40,8 +39,8 @@ spec:
       enableServiceLinks: false
       hostNetwork: false
       hostIPC: false
-      # The agent looks at the processes of the Pods it serves: has the Pod started, did a
-      # mount arrive in its container, who still holds one. They are the node's.
+      # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
+      # a mount has propagated into its containers, and which processes still use a revoked mount.
       hostPID: true
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       containers:
@@ -64,7 +63,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
-            # What the address of a repository or a bucket must not lead to.
+            # Repositories and buckets must not resolve to this address.
             - name: NODE_IP
               valueFrom:
                 fieldRef:
@@ -165,14 +164,13 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
           securityContext:
-            # Mounts that reach other Pods need the node's own mount rights; all that is
-            # left to take away is below.
+            # Bidirectional mount propagation requires a privileged container.
             privileged: true
             runAsUser: 0
             runAsGroup: 0
             readOnlyRootFilesystem: true
             {{- if $fields }}
-            # The default profile refuses mount(), also to root.
+            # The default profile denies mount(2), even to root.
             appArmorProfile:
               type: Unconfined
             {{- end }}
@@ -180,7 +178,7 @@ spec:
             - name: health
               containerPort: {{ .Values.driver.healthPort }}
               protocol: TCP
-          # A loop that stands still; user storage is never touched by it.
+          # Detects a stalled loop. The probe never accesses user storage.
           livenessProbe:
             httpGet:
               path: /healthz
@@ -200,7 +198,7 @@ spec:
             {{- . | nindent 12 }}
           {{- end }}
           volumeMounts:
-            # Trees must outlive this Pod and be seen by the node.
+            # Trees must outlive this Pod and propagate to the node.
             - name: root
               mountPath: {{ $root }}
               mountPropagation: Bidirectional
@@ -234,14 +232,14 @@ spec:
               readOnly: true
             {{- end }}
         {{- if not .Values.driver.gatewayOnly }}
-        # It tells kubelet where the driver's socket is.
+        # Registers the driver's socket with kubelet.
         - name: registrar
           image: {{ printf "%s:%s" .Values.registrar.image.repository .Values.registrar.image.tag | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           terminationMessagePolicy: FallbackToLogsOnError
           args:
             - --csi-address=/csi/csi.sock
-            - --kubelet-registration-path={{ include "node-mounts.csiFolder" . }}/csi.sock
+            - --kubelet-registration-path={{ include "node-mounts.csiDir" . }}/csi.sock
           securityContext:
             runAsUser: 0
             runAsGroup: 0
@@ -265,7 +263,7 @@ spec:
         {{- if not .Values.driver.gatewayOnly }}
         - name: csi
           hostPath:
-            path: {{ include "node-mounts.csiFolder" . }}
+            path: {{ include "node-mounts.csiDir" . }}
             type: DirectoryOrCreate
         - name: registration
           hostPath:

@@ -10,14 +10,14 @@ spec:
   podSelector:
     matchLabels:
       {{- include "node-mounts.selector" . | nindent 6 }}
-    # Policies add up: these have their own, and must not gain from this.
+    # Policies are additive. These components have their own and must not inherit this one.
     matchExpressions:
       - key: app.kubernetes.io/component
         operator: NotIn
         values: [supervisor, relay]
   policyTypes: [Ingress, Egress]
   ingress:
-    # Health and metrics. What names folders is answered to loopback alone, whoever asks.
+    # Health and metrics. The agent serves /gateway and /mounts only to loopback.
     - from:
         {{- include "node-mounts.observers" . | nindent 8 }}
       ports:
@@ -30,21 +30,21 @@ spec:
           port: 9405
         {{- end }}
   egress:
-    # DNS, wherever it is served: a cache on the node has no Pod to select.
+    # DNS to any address: a node-local cache has no Pod to select.
     - ports:
         - protocol: UDP
           port: 53
         - protocol: TCP
           port: 53
     {{- if .Values.nodeMountGateway.repositories }}
-    # Repositories, wherever they are: the agent itself judges each address.
+    # git to any address: the agent checks each address itself.
     - ports:
         {{- range .Values.nodeMountGateway.git.ports }}
         - protocol: TCP
           port: {{ . }}
         {{- end }}
     {{- end }}
-    # The API server: without it the agent mounts nothing.
+    # The API server.
     - ports:
         {{- range ternary (list .Values.apiServer.port) (list 443 6443 8443 16443) (gt (int .Values.apiServer.port) 0) }}
         - protocol: TCP

@@ -1,5 +1,5 @@
 {{- if .Values.monitoring.prometheusRule }}
-{{- $books := trimSuffix "/" .Values.monitoring.runbookBaseUrl }}
+{{- $runbooks := trimSuffix "/" .Values.monitoring.runbookBaseUrl }}
 {{- $daemonset := printf "namespace=%q, daemonset=%q" .Release.Namespace (include "node-mounts.fullname" .) }}
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
@@ -15,8 +15,8 @@ spec:
   groups:
     - name: node-mounts
       rules:
-        # The gauge is what is leaked now. The counter tells of a leak that came and went between
-        # two scrapes, and "unless offset" of one that was there at an agent's first scrape.
+        # The gauge covers current leaks, increase() a leak that cleared between two scrapes, and
+        # "unless offset" a leak that occurred before an agent's first scrape.
         - alert: NodeMountLeaked
           expr: |-
             datalayer_mount_gateway_leaked > 0
@@ -25,9 +25,9 @@ spec:
           labels:
             severity: critical
           annotations:
-            summary: A mount on {{`{{ $labels.instance }}`}} would not come down
-            description: Its Pod hangs in Terminating, or will. No file is lost as long as nobody deletes by hand.
-            runbook_url: {{ $books }}/NodeMountLeaked.md
+            summary: A mount on {{`{{ $labels.instance }}`}} could not be unmounted
+            description: Its Pod is or will be stuck in Terminating. No data is lost unless files are deleted by hand.
+            runbook_url: {{ $runbooks }}/NodeMountLeaked.md
         - alert: NodeMountGrantsFailing
           expr: |-
             sum by (instance, node, code) (increase(datalayer_mount_gateway_failed_total[15m])) > 2
@@ -35,10 +35,11 @@ spec:
           labels:
             severity: warning
           annotations:
-            summary: Grants fail on {{`{{ $labels.instance }}`}} ({{`{{ $labels.code }}`}})
-            description: Sandboxes run without folders they asked for. The code says why.
-            runbook_url: {{ $books }}/NodeMountGrantsFailing.md
-        # From kube-state-metrics, as that of the supervisors; without it neither fires, and NodeMountAgentsAbsent does.
+            summary: Grants are failing on {{`{{ $labels.instance }}`}} ({{`{{ $labels.code }}`}})
+            description: Sandboxes are running without requested mounts. The code label gives the reason.
+            runbook_url: {{ $runbooks }}/NodeMountGrantsFailing.md
+        # The NotReady alerts need kube-state-metrics. Without it, only NodeMountAgentsAbsent
+        # fires.
         - alert: NodeMountAgentNotReady
           expr: |-
             kube_daemonset_status_desired_number_scheduled{ {{- $daemonset -}} }
@@ -48,8 +49,8 @@ spec:
             severity: warning
           annotations:
             summary: "{{`{{ $value }}`}} agents of node-mounts are not ready"
-            description: Nothing is mounted or taken away on their nodes. What stands stays.
-            runbook_url: {{ $books }}/NodeMountAgentNotReady.md
+            description: Grants are neither mounted nor revoked on their nodes. Existing mounts keep working.
+            runbook_url: {{ $runbooks }}/NodeMountAgentNotReady.md
         {{- if include "node-mounts.hasSupervisor" . }}
         {{- $supervisors := printf "namespace=%q, daemonset=%q" .Release.Namespace (printf "%s-supervisor" (include "node-mounts.fullname" .)) }}
         - alert: NodeMountSupervisorNotReady
@@ -61,12 +62,13 @@ spec:
             severity: warning
           annotations:
             summary: "{{`{{ $value }}`}} supervisors of node-mounts are not ready"
-            description: No bucket is mounted on their nodes, and those that stood answer with errors.
-            runbook_url: {{ $books }}/NodeMountSupervisorNotReady.md
+            description: Buckets and bridges cannot be mounted on their nodes, and existing ones return errors.
+            runbook_url: {{ $runbooks }}/NodeMountSupervisorNotReady.md
         {{- end }}
         {{- if .Values.controller.enabled }}
         {{- $controller := printf "namespace=%q, deployment=%q" .Release.Namespace (include "node-mounts.controller" .) }}
-        # The second line is for a Deployment that was deleted: the agents' series shows that kube-state-metrics runs.
+        # absent() covers a deleted Deployment. The agents' series shows that kube-state-metrics is
+        # running.
         - alert: NodeMountControllerDown
           expr: |-
             max by (namespace, deployment) (kube_deployment_status_replicas_available{ {{- $controller -}} }) == 0
@@ -78,7 +80,7 @@ spec:
           annotations:
             summary: No controller of node-mounts is available
             description: PodMounts are neither granted nor revoked, their status is stale, and bucket sessions expire within an hour.
-            runbook_url: {{ $books }}/NodeMountControllerDown.md
+            runbook_url: {{ $runbooks }}/NodeMountControllerDown.md
         {{- end }}
         - alert: NodeMountAgentsAbsent
           expr: absent(datalayer_mount_gateway_build_info)
@@ -87,8 +89,8 @@ spec:
             severity: warning
           annotations:
             summary: No agent of node-mounts is scraped
-            description: No agent runs, or their metrics are not collected; then a leak would go unseen.
-            runbook_url: {{ $books }}/NodeMountAgentsAbsent.md
+            description: No agent is running, or their metrics are not collected. A leaked mount would go unnoticed.
+            runbook_url: {{ $runbooks }}/NodeMountAgentsAbsent.md
         - alert: NodeMountBridgeDisconnected
           expr: datalayer_local_csi_disconnected > 0
           for: 10m
@@ -96,6 +98,6 @@ spec:
             severity: warning
           annotations:
             summary: "{{`{{ $value }}`}} bridges on {{`{{ $labels.instance }}`}} are disconnected"
-            description: Reads of a person's own folder fail in the sandboxes that mount it.
-            runbook_url: {{ $books }}/NodeMountBridgeDisconnected.md
+            description: Reads of a user's local folder fail in the sandboxes that mount it.
+            runbook_url: {{ $runbooks }}/NodeMountBridgeDisconnected.md
 {{- end }}

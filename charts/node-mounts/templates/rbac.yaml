@@ -10,7 +10,7 @@ metadata:
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
-# The agents' Pods ask for the token themselves; nobody else gets one by naming the account.
+# The agents' Pods opt in to the token. Other Pods that use this account get none by default.
 automountServiceAccountToken: false
 {{- include "node-mounts.servedRole" (dict "root" . "name" $name "account" $name "rules" `
 - apiGroups: [""]

@@ -1,7 +1,7 @@
 {{- if .Values.relay.deploy }}
 {{- $name := printf "%s-relay" (include "node-mounts.fullname" .) }}
 {{- $secret := .Values.relay.existingSecret | default $name }}
-# What it knows of connections is in its memory, so there is one, and the next one starts when it has ended.
+# Connection state is in memory, so there is one replica, and it is recreated instead of rolled.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -103,7 +103,7 @@ spec:
           {{- end }}
 {{- if .Values.relay.stateSize }}
 ---
-# A folder of the Pod would go with it: each upgrade would end everything that is shared.
+# With an emptyDir, every upgrade would lose all bridges.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -198,7 +198,7 @@ spec:
       {{- include "node-mounts.relaySelector" . | nindent 6 }}
   policyTypes: [Ingress, Egress]
   ingress:
-    # Both ends of a bridge, from wherever they are.
+    # Both ends of a bridge may connect from anywhere.
     - ports:
         - protocol: TCP
           port: 9402
@@ -208,7 +208,7 @@ spec:
       ports:
         - protocol: TCP
           port: 9403
-  # It dials nobody.
+  # The relay opens no outgoing connections.
   egress: []
 {{- end }}
 {{- end }}

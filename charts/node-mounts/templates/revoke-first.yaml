@@ -1,10 +1,11 @@
 {{- /*
-`helm uninstall` fails while Pods have mounts: without agents they would hang in Terminating. The name is
-what an old Helm says of it. `node-mounts uninstall` asks the agents themselves, and runs no hook.
+Makes `helm uninstall` fail while Pods have mounts: without agents, they would be stuck in Terminating. Old Helm
+versions print only the hook's name, so the name is the instruction. `node-mounts uninstall` queries the agents
+directly and skips this hook.
 */ -}}
 {{- $name := printf "%s-revoke-first" (include "node-mounts.fullname" .) -}}
 {{- $labels := include "node-mounts.labels" . -}}
-{{- $away := "before-hook-creation,hook-succeeded,hook-failed" -}}
+{{- $deletePolicy := "before-hook-creation,hook-succeeded,hook-failed" -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -15,9 +16,9 @@ metadata:
   annotations:
     helm.sh/hook: pre-delete
     helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: {{ $away }}
+    helm.sh/hook-delete-policy: {{ $deletePolicy }}
 automountServiceAccountToken: false
-{{- $hook := dict "helm.sh/hook" "pre-delete" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" $away }}
+{{- $hook := dict "helm.sh/hook" "pre-delete" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" $deletePolicy }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" $name "account" $name "annotations" $hook "rules" `
 - apiGroups: [""]
   resources: [pods]
@@ -34,7 +35,7 @@ metadata:
     app.kubernetes.io/component: revoke-first
   annotations:
     helm.sh/hook: pre-delete
-    helm.sh/hook-delete-policy: {{ $away }}
+    helm.sh/hook-delete-policy: {{ $deletePolicy }}
     helm.sh/hook-output-log-policy: hook-failed
 spec:
   {{- $status := list "status" "--expect-none" "--annotation-prefix" .Values.nodeMountGateway.annotationPrefix }}
@@ -44,4 +45,4 @@ spec:
   {{- else }}
   {{- $_ := set $containers "all-namespaces" (append $status "--all-namespaces") }}
   {{- end }}
-  {{- include "node-mounts.once" (dict "root" . "account" $name "containers" $containers) | nindent 2 }}
+  {{- include "node-mounts.hookPodSpec" (dict "root" . "account" $name "containers" $containers) | nindent 2 }}

@@ -1,8 +1,8 @@
 {{- if include "node-mounts.hasSupervisor" . }}
 {{- $name := printf "%s-supervisor" (include "node-mounts.fullname" .) }}
-# It runs the filesystems that are processes, so that they outlive the agent; the agent hands it each
-# program, and it knows nothing of Kubernetes. OnDelete: replacing it ends all of them, so that is done when
-# it suits the node.
+# Runs the FUSE processes, so that they outlive the agent. The agent passes it each binary, and it
+# does not use the Kubernetes API. OnDelete: replacing it stops all those processes, so the
+# administrator chooses when.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -27,7 +27,7 @@ spec:
       {{- include "node-mounts.placement" . | trim | nindent 6 }}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # What its children have, and time to tell of it.
+      # The children's grace period, plus time to kill them and log the result.
       terminationGracePeriodSeconds: {{ add .Values.supervisor.graceSeconds 10 }}
       securityContext:
         seccompProfile:
@@ -44,8 +44,8 @@ spec:
             - --grace={{ .Values.supervisor.graceSeconds | int64 }}s
             - --log-level={{ .Values.supervisor.logLevel }}
           securityContext:
-            # root, to start each child as a user of its own: that takes these capabilities, and no
-            # program that gives any.
+            # Starting each child as a separate user requires root and these capabilities, but no
+            # setuid binary.
             runAsUser: 0
             runAsGroup: 0
             allowPrivilegeEscalation: false
@@ -53,15 +53,15 @@ spec:
             capabilities:
               drop: [ALL]
               add: [SETUID, SETGID, KILL]
-          # No livenessProbe: children serve on while the supervisor is slow to answer, and a restart would
-          # end them all.
+          # No livenessProbe: children keep serving while the supervisor is slow, and a restart
+          # would kill them all.
           readinessProbe:
             exec:
               command: [/usr/local/bin/node-mounts-supervisor, --check, --socket=/run/node-mounts-supervisor/supervisor.sock]
             periodSeconds: 10
             timeoutSeconds: 10
             failureThreshold: 2
-          {{- /* A memory limit would end the children of all mounts for one (cgroup v2); the supervisor watches each. */}}
+          {{- /* With cgroup v2, reaching a memory limit would kill all children. The supervisor limits each one itself. */}}
           {{- with .Values.supervisor.resources }}
           resources:
             {{- toYaml . | nindent 12 }}
@@ -72,8 +72,9 @@ spec:
             - name: cache
               mountPath: /var/cache/node-mounts-supervisor
       volumes:
-        # The agent looks for the socket by this name in kubelet's folder of the Pod. On the disk, where it
-        # takes no room: a volume in memory would be a mount, which must reach the agent's container first.
+        # The agent finds the socket by this volume name in the Pod's kubelet directory. It is on
+        # disk, because a memory volume is a mount that would first have to propagate into the
+        # agent's container.
         - name: socket
           emptyDir: {}
         - name: cache
@@ -97,17 +98,17 @@ spec:
     matchLabels:
       {{- include "node-mounts.supervisorSelector" . | nindent 6 }}
   policyTypes: [Ingress, Egress]
-  # Nobody has to reach it: the agent's way is the socket.
+  # The agent connects through the unix socket.
   ingress: []
   egress:
-    # DNS, wherever it is served: a cache on the node has no Pod to select.
+    # DNS to any address: a node-local cache has no Pod to select.
     - ports:
         - protocol: UDP
           port: 53
         - protocol: TCP
           port: 53
     {{- if include "node-mounts.hasBridges" . }}
-    # The relay that people's computers connect to.
+    # The relay.
     - ports:
         - protocol: TCP
           port: {{ .Values.relay.port }}
@@ -130,8 +131,8 @@ spec:
       {{- end }}
     {{- end }}
     {{- if .Values.nodeMountGateway.buckets }}
-    # Buckets. A Secret names the endpoint, and a name leads where its owner likes: what the node is
-    # trusted by is left out.
+    # Buckets. A tenant's Secret specifies the endpoint, and its host name can resolve to any
+    # address, so sensitive addresses are excluded.
     - ports:
         {{- range .Values.nodeMountGateway.s3.ports }}
         - protocol: TCP
@@ -141,7 +142,7 @@ spec:
         {{- if .Values.nodeMountGateway.s3.egressTo }}
         {{- toYaml .Values.nodeMountGateway.s3.egressTo | nindent 8 }}
         {{- else }}
-        {{- include "node-mounts.elsewhere" . | nindent 8 }}
+        {{- include "node-mounts.externalPeers" . | nindent 8 }}
         {{- end }}
     {{- end }}
 {{- end }}
@@ -154,7 +155,7 @@ metadata:
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
 rules:
-  # The agent finds the supervisor of its node by the uid of its Pod.
+  # The agent locates its node's supervisor by Pod UID.
   - apiGroups: [""]
     resources: [pods]
     verbs: [list]

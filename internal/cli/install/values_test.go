@@ -148,7 +148,7 @@ func TestAGatewayThatCouldMountNothingIsRefusedBeforeAnythingIsSent(t *testing.T
 		},
 		"what the chart refuses": {
 			map[string]any{"nodeMountGateway": map[string]any{"enabled": true, "sharedFilesystemClaim": "c", "root": "/var/lib/kubelet/x"}},
-			"lie in one another",
+			") overlap: ",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -17,8 +17,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: "10.0.0.1:9808"}
             exp_annotations: &leak
-              summary: A mount on 10.0.0.1:9808 would not come down
-              description: Its Pod hangs in Terminating, or will. No file is lost as long as nobody deletes by hand.
+              summary: A mount on 10.0.0.1:9808 could not be unmounted
+              description: Its Pod is or will be stuck in Terminating. No data is lost unless files are deleted by hand.
               runbook_url: https://books.example.org/NodeMountLeaked.md
       - {<<: *leaked, eval_time: 40m}
       - {eval_time: 55m, alertname: NodeMountLeaked, exp_alerts: []}
@@ -71,8 +71,8 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: "10.0.0.1:9808", code: NODE_MOUNT_GATEWAY_INVALID_SOURCE}
             exp_annotations:
-              summary: Grants fail on 10.0.0.1:9808 (NODE_MOUNT_GATEWAY_INVALID_SOURCE)
-              description: Sandboxes run without folders they asked for. The code says why.
+              summary: Grants are failing on 10.0.0.1:9808 (NODE_MOUNT_GATEWAY_INVALID_SOURCE)
+              description: Sandboxes are running without requested mounts. The code label gives the reason.
               runbook_url: https://books.example.org/NodeMountGrantsFailing.md
   - name: agents that are not ready for ten minutes, in their namespace and under their name
     interval: 1m
@@ -95,7 +95,7 @@ tests:
           - exp_labels: {severity: warning, namespace: datalayer-system, daemonset: datalayer-node-mounts}
             exp_annotations:
               summary: "2 agents of node-mounts are not ready"
-              description: Nothing is mounted or taken away on their nodes. What stands stays.
+              description: Grants are neither mounted nor revoked on their nodes. Existing mounts keep working.
               runbook_url: https://books.example.org/NodeMountAgentNotReady.md
       - {eval_time: 20m, alertname: NodeMountAgentsAbsent, exp_alerts: []}
   - name: a supervisor that is not ready for five minutes, and agents that are
@@ -117,7 +117,7 @@ tests:
           - exp_labels: {severity: warning, namespace: datalayer-system, daemonset: datalayer-node-mounts-supervisor}
             exp_annotations:
               summary: "1 supervisors of node-mounts are not ready"
-              description: No bucket is mounted on their nodes, and those that stood answer with errors.
+              description: Buckets and bridges cannot be mounted on their nodes, and existing ones return errors.
               runbook_url: https://books.example.org/NodeMountSupervisorNotReady.md
       - {eval_time: 20m, alertname: NodeMountAgentNotReady, exp_alerts: []}
   - name: no controller is available for five minutes
@@ -187,7 +187,7 @@ tests:
           - exp_labels: {severity: warning}
             exp_annotations:
               summary: No agent of node-mounts is scraped
-              description: No agent runs, or their metrics are not collected; then a leak would go unseen.
+              description: No agent is running, or their metrics are not collected. A leaked mount would go unnoticed.
               runbook_url: https://books.example.org/NodeMountAgentsAbsent.md
   - name: a bridge that is away for ten minutes, and one that comes back
     interval: 1m
@@ -204,5 +204,5 @@ tests:
           - exp_labels: {severity: warning, instance: "10.0.0.1:9808"}
             exp_annotations:
               summary: "1 bridges on 10.0.0.1:9808 are disconnected"
-              description: Reads of a person's own folder fail in the sandboxes that mount it.
+              description: Reads of a user's local folder fail in the sandboxes that mount it.
               runbook_url: https://books.example.org/NodeMountBridgeDisconnected.md

@@ -1,14 +1,14 @@
 {{- $name := printf "%s-verify" (include "node-mounts.fullname" .) -}}
 {{- $labels := include "node-mounts.labels" . -}}
 {{- /*
-`helm test` asks what `node-mounts verify` asks, from inside. To run a command in an agent's
-container is to be root on its node: the rights come with the test and go with it.
+`helm test` runs `node-mounts verify` inside the cluster. Exec into an agent's container is root on its
+node, so the permissions are created and deleted with the test.
 */ -}}
 {{- $arguments := list "verify" "--agent-namespace" .Release.Namespace -}}
 {{- if not (and .Values.admission.grants.enabled (has "Deny" .Values.admission.grants.actions)) -}}
 {{- $arguments = append $arguments "--open-grants" -}}
 {{- end -}}
-{{- $away := "before-hook-creation,hook-succeeded" -}}
+{{- $deletePolicy := "before-hook-creation,hook-succeeded" -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -19,7 +19,7 @@ metadata:
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: {{ $away }}
+    helm.sh/hook-delete-policy: {{ $deletePolicy }}
 automountServiceAccountToken: false
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -31,7 +31,7 @@ metadata:
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: {{ $away }}
+    helm.sh/hook-delete-policy: {{ $deletePolicy }}
 rules:
   - apiGroups: [""]
     resources: [namespaces, nodes, pods, serviceaccounts]
@@ -72,7 +72,7 @@ metadata:
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: {{ $away }}
+    helm.sh/hook-delete-policy: {{ $deletePolicy }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -92,7 +92,7 @@ metadata:
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "-2"
-    helm.sh/hook-delete-policy: {{ $away }}
+    helm.sh/hook-delete-policy: {{ $deletePolicy }}
 rules:
   - apiGroups: [""]
     resources: [pods/exec]
@@ -111,7 +111,7 @@ metadata:
   annotations:
     helm.sh/hook: test
     helm.sh/hook-weight: "-1"
-    helm.sh/hook-delete-policy: {{ $away }}
+    helm.sh/hook-delete-policy: {{ $deletePolicy }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
@@ -131,7 +131,7 @@ metadata:
     app.kubernetes.io/component: verify
   annotations:
     helm.sh/hook: test
-    # The Pod stays for its log. Its account is gone by then.
+    # The Pod is kept for its log. Its service account is deleted.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
-  {{- include "node-mounts.once" (dict "root" . "account" $name "containers" (dict "verify" $arguments)) | nindent 2 }}
+  {{- include "node-mounts.hookPodSpec" (dict "root" . "account" $name "containers" (dict "verify" $arguments)) | nindent 2 }}

@@ -1,4 +1,58 @@
 ---
+# Source: node-mounts/templates/networkpolicy.yaml
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: "datalayer-node-mounts"
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+    # Policies are additive. These components have their own and must not inherit this one.
+    matchExpressions:
+      - key: app.kubernetes.io/component
+        operator: NotIn
+        values: [supervisor, relay]
+  policyTypes: [Ingress, Egress]
+  ingress:
+    # Health and metrics. The agent serves /gateway and /mounts only to loopback.
+    - from:
+        - namespaceSelector:
+            matchExpressions:
+              - key: kubernetes.io/metadata.name
+                operator: NotIn
+                values: ["datalayer-runtimes"]
+      ports:
+        - protocol: TCP
+          port: 9808
+  egress:
+    # DNS to any address: a node-local cache has no Pod to select.
+    - ports:
+        - protocol: UDP
+          port: 53
+        - protocol: TCP
+          port: 53
+    # The API server.
+    - ports:
+        - protocol: TCP
+          port: 443
+        - protocol: TCP
+          port: 6443
+        - protocol: TCP
+          port: 8443
+        - protocol: TCP
+          port: 16443
+
+---
 # Source: node-mounts/templates/supervisor.yaml
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -19,73 +73,19 @@ spec:
       app.kubernetes.io/instance: "nm"
       app.kubernetes.io/component: supervisor
   policyTypes: [Ingress, Egress]
-  # Nobody has to reach it: the agent's way is the socket.
+  # The agent connects through the unix socket.
   ingress: []
   egress:
-    # DNS, wherever it is served: a cache on the node has no Pod to select.
+    # DNS to any address: a node-local cache has no Pod to select.
     - ports:
         - protocol: UDP
           port: 53
         - protocol: TCP
           port: 53
-    # The relay that people's computers connect to.
+    # The relay.
     - ports:
         - protocol: TCP
           port: 443
-
----
-# Source: node-mounts/templates/networkpolicy.yaml
-apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata:
-  name: "datalayer-node-mounts"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-spec:
-  podSelector:
-    matchLabels:
-      app.kubernetes.io/name: node-mounts
-      app.kubernetes.io/instance: "nm"
-    # Policies add up: these have their own, and must not gain from this.
-    matchExpressions:
-      - key: app.kubernetes.io/component
-        operator: NotIn
-        values: [supervisor, relay]
-  policyTypes: [Ingress, Egress]
-  ingress:
-    # Health and metrics. What names folders is answered to loopback alone, whoever asks.
-    - from:
-        - namespaceSelector:
-            matchExpressions:
-              - key: kubernetes.io/metadata.name
-                operator: NotIn
-                values: ["datalayer-runtimes"]
-      ports:
-        - protocol: TCP
-          port: 9808
-  egress:
-    # DNS, wherever it is served: a cache on the node has no Pod to select.
-    - ports:
-        - protocol: UDP
-          port: 53
-        - protocol: TCP
-          port: 53
-    # The API server: without it the agent mounts nothing.
-    - ports:
-        - protocol: TCP
-          port: 443
-        - protocol: TCP
-          port: 6443
-        - protocol: TCP
-          port: 8443
-        - protocol: TCP
-          port: 16443
 
 ---
 # Source: node-mounts/templates/rbac.yaml
@@ -101,28 +101,8 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
-# The agents' Pods ask for the token themselves; nobody else gets one by naming the account.
+# The agents' Pods opt in to the token. Other Pods that use this account get none by default.
 automountServiceAccountToken: false
-
----
-# Source: node-mounts/templates/supervisor.yaml
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: "datalayer-node-mounts-supervisor"
-  namespace: "datalayer-system"
-  labels:
-    app.kubernetes.io/name: node-mounts
-    app.kubernetes.io/instance: "nm"
-    app.kubernetes.io/version: "0.1.0"
-    app.kubernetes.io/part-of: node-mounts
-    app.kubernetes.io/managed-by: Helm
-    helm.sh/chart: node-mounts-0.1.0
-rules:
-  # The agent finds the supervisor of its node by the uid of its Pod.
-  - apiGroups: [""]
-    resources: [pods]
-    verbs: [list]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
@@ -187,7 +167,7 @@ rules:
 ---
 # Source: node-mounts/templates/supervisor.yaml
 apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
+kind: Role
 metadata:
   name: "datalayer-node-mounts-supervisor"
   namespace: "datalayer-system"
@@ -198,14 +178,11 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/managed-by: Helm
     helm.sh/chart: node-mounts-0.1.0
-roleRef:
-  apiGroup: rbac.authorization.k8s.io
-  kind: Role
-  name: "datalayer-node-mounts-supervisor"
-subjects:
-  - kind: ServiceAccount
-    name: "datalayer-node-mounts"
-    namespace: "datalayer-system"
+rules:
+  # The agent locates its node's supervisor by Pod UID.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
@@ -277,6 +254,29 @@ subjects:
     namespace: "datalayer-system"
 
 ---
+# Source: node-mounts/templates/supervisor.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: "datalayer-node-mounts-supervisor"
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-supervisor"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts"
+    namespace: "datalayer-system"
+
+---
 # Source: node-mounts/templates/daemonset.yaml
 apiVersion: apps/v1
 kind: DaemonSet
@@ -301,8 +301,7 @@ spec:
     type: RollingUpdate
     rollingUpdate:
       maxUnavailable: 1
-      # One agent at a time works on a node: the next one does not start while the
-      # first holds the journal.
+      # A second agent cannot start on a node while the first holds the journal lock.
       maxSurge: 0
   template:
     metadata:
@@ -330,8 +329,8 @@ spec:
       enableServiceLinks: false
       hostNetwork: false
       hostIPC: false
-      # The agent looks at the processes of the Pods it serves: has the Pod started, did a
-      # mount arrive in its container, who still holds one. They are the node's.
+      # The agent inspects the processes of served Pods to learn whether a Pod has started, whether
+      # a mount has propagated into its containers, and which processes still use a revoked mount.
       hostPID: true
       terminationGracePeriodSeconds: 30
       containers:
@@ -351,7 +350,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: spec.nodeName
-            # What the address of a repository or a bucket must not lead to.
+            # Repositories and buckets must not resolve to this address.
             - name: NODE_IP
               valueFrom:
                 fieldRef:
@@ -449,20 +448,19 @@ spec:
             - name: DATALAYER_NODE_MOUNT_GATEWAY_ENABLED
               value: "false"
           securityContext:
-            # Mounts that reach other Pods need the node's own mount rights; all that is
-            # left to take away is below.
+            # Bidirectional mount propagation requires a privileged container.
             privileged: true
             runAsUser: 0
             runAsGroup: 0
             readOnlyRootFilesystem: true
-            # The default profile refuses mount(), also to root.
+            # The default profile denies mount(2), even to root.
             appArmorProfile:
               type: Unconfined
           ports:
             - name: health
               containerPort: 9808
               protocol: TCP
-          # A loop that stands still; user storage is never touched by it.
+          # Detects a stalled loop. The probe never accesses user storage.
           livenessProbe:
             httpGet:
               path: /healthz
@@ -484,7 +482,7 @@ spec:
               cpu: 20m
               memory: 64Mi
           volumeMounts:
-            # Trees must outlive this Pod and be seen by the node.
+            # Trees must outlive this Pod and propagate to the node.
             - name: root
               mountPath: /var/lib/datalayer/node-mount-gateway
               mountPropagation: Bidirectional
@@ -495,7 +493,7 @@ spec:
               mountPath: /csi
             - name: tmp
               mountPath: /tmp
-        # It tells kubelet where the driver's socket is.
+        # Registers the driver's socket with kubelet.
         - name: registrar
           image: "registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.15.0"
           imagePullPolicy: IfNotPresent
@@ -544,9 +542,9 @@ spec:
 
 ---
 # Source: node-mounts/templates/supervisor.yaml
-# It runs the filesystems that are processes, so that they outlive the agent; the agent hands it each
-# program, and it knows nothing of Kubernetes. OnDelete: replacing it ends all of them, so that is done when
-# it suits the node.
+# Runs the FUSE processes, so that they outlive the agent. The agent passes it each binary, and it
+# does not use the Kubernetes API. OnDelete: replacing it stops all those processes, so the
+# administrator chooses when.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -584,7 +582,7 @@ spec:
         - operator: Exists
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # What its children have, and time to tell of it.
+      # The children's grace period, plus time to kill them and log the result.
       terminationGracePeriodSeconds: 35
       securityContext:
         seccompProfile:
@@ -601,8 +599,8 @@ spec:
             - --grace=25s
             - --log-level=info
           securityContext:
-            # root, to start each child as a user of its own: that takes these capabilities, and no
-            # program that gives any.
+            # Starting each child as a separate user requires root and these capabilities, but no
+            # setuid binary.
             runAsUser: 0
             runAsGroup: 0
             allowPrivilegeEscalation: false
@@ -610,8 +608,8 @@ spec:
             capabilities:
               drop: [ALL]
               add: [SETUID, SETGID, KILL]
-          # No livenessProbe: children serve on while the supervisor is slow to answer, and a restart would
-          # end them all.
+          # No livenessProbe: children keep serving while the supervisor is slow, and a restart
+          # would kill them all.
           readinessProbe:
             exec:
               command: [/usr/local/bin/node-mounts-supervisor, --check, --socket=/run/node-mounts-supervisor/supervisor.sock]
@@ -628,8 +626,9 @@ spec:
             - name: cache
               mountPath: /var/cache/node-mounts-supervisor
       volumes:
-        # The agent looks for the socket by this name in kubelet's folder of the Pod. On the disk, where it
-        # takes no room: a volume in memory would be a mount, which must reach the agent's container first.
+        # The agent finds the socket by this volume name in the Pod's kubelet directory. It is on
+        # disk, because a memory volume is a mount that would first have to propagate into the
+        # agent's container.
         - name: socket
           emptyDir: {}
         - name: cache
@@ -638,7 +637,7 @@ spec:
 
 ---
 # Source: node-mounts/templates/csidriver.yaml
-# Cluster-wide: one release has it.
+# Cluster-scoped, so only one release can install it.
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata:
@@ -652,15 +651,16 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
 spec:
   attachRequired: false
-  # kubelet says that a volume is inline: the driver serves no others.
+  # Makes kubelet report whether a volume is inline. The driver serves only inline volumes.
   podInfoOnMount: true
   volumeLifecycleModes: [Ephemeral]
   fsGroupPolicy: None
 
 ---
 # Source: node-mounts/templates/admission-agents.yaml
-# Whose container is the agent's is root on the node, and a sandbox's account may patch and delete Pods:
-# in a namespace that both have, or with a role that reaches further, those of this release too.
+# Access to an agent's container is root on the node. A sandbox's service account may patch and
+# delete Pods, and that includes this release's Pods if it shares their namespace or has a broader
+# role.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -679,7 +679,7 @@ spec:
       matchLabels:
         kubernetes.io/metadata.name: "datalayer-system"
     resourceRules:
-      # Every subresource: exec, attach and ephemeralcontainers lead inside.
+      # All subresources: exec, attach and ephemeralcontainers give access to the container.
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [UPDATE, DELETE, CONNECT]
@@ -689,7 +689,8 @@ spec:
       expression: >-
         request.userInfo.username.startsWith("system:serviceaccount:") &&
         request.userInfo.username.split(":")[3] in ["datalayer-runtimes-sa"]
-    # A request to run a command carries no Pod but its name; one to delete all is judged for each Pod, without a name.
+    # An exec request has a name but no object. A deletecollection request is evaluated for each
+    # Pod, with an object but no name.
     - name: is-about-a-pod-of-the-release
       expression: >-
         request.?name.orValue(oldObject == null ? "" : oldObject.metadata.name).startsWith("datalayer-node-mounts-")
@@ -697,12 +698,12 @@ spec:
     - expression: "false"
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not touch " + request.?name.orValue("its Pods") + ": the agents of node-mounts are root on their nodes, and Pods named datalayer-node-mounts-* are theirs. Use another account, or another name for your Pod."
+        request.userInfo.username + " may not touch " + request.?name.orValue("its Pods") + ": the agents of node-mounts are root on their nodes, and Pods named datalayer-node-mounts-* are reserved for them. Use another account, or another name for your Pod."
 
 ---
 # Source: node-mounts/templates/admission-agents.yaml
-# An admin of a served namespace may delete every Role in it. Without ours, the agents and the controller
-# would see no revocation there.
+# The admin of a served namespace may delete any Role in it. Without this release's Roles, the
+# agents and the controller would not see revocations there.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -737,12 +738,13 @@ spec:
         has(namespaceObject.metadata.deletionTimestamp) ||
         authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("datalayer-node-mounts-roles").check("delete").allowed()
       reason: Forbidden
-      message: "node-mounts needs this object to unmount what is revoked in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+      message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
 
 ---
 # Source: node-mounts/templates/admission-grants.yaml
-# Who may write what. RBAC knows "patch a Pod" and nothing finer; the right to patch is the right to
-# mount any folder of the claim, and the agents have it on every node.
+# Restricts who may write the grant, the status and the label. RBAC cannot distinguish between
+# patches of a Pod, so without this policy any account that may patch Pods could mount any
+# directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -768,13 +770,13 @@ spec:
           operator: In
           values: ["datalayer-runtimes"]
     resourceRules:
-      # Annotations can be written through the status too. A Binding's are copied to its Pod.
+      # Annotations can also be written through pods/status, and a Binding's are copied to its Pod.
       - apiGroups: [""]
         apiVersions: [v1]
         operations: [CREATE, UPDATE]
         resources: [pods, pods/status, pods/ephemeralcontainers, pods/resize, pods/binding, bindings]
   matchConditions:
-    # All other requests cost this one expression.
+    # Unrelated requests cost only this expression.
     - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
         request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts" ||
@@ -795,8 +797,8 @@ spec:
         request.userInfo.username.split(":")[3] in ["datalayer-runtimes-sa"]
     - name: groups
       expression: request.userInfo.?groups.orValue([])
-    # A service account with every right is often a controller that copies annotations from its users'
-    # objects onto Pods, so it has to be named.
+    # A service account with all rights is often a controller that copies annotations from its
+    # users' objects onto Pods, so it must be listed explicitly.
     - name: isAdmin
       expression: >-
         !request.userInfo.username.startsWith("system:serviceaccount:") &&
@@ -819,7 +821,8 @@ spec:
     - name: node
       expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([""])[0]
   validations:
-    # Tens of thousands would exhaust the controller's memory, and make the agent's patches time out in this policy.
+    # Tens of thousands of entries would exhaust the controller's memory and make the agent's
+    # patches time out in this policy.
     - expression: >-
         variables.newLabels.size() + variables.newAnnotations.size() <= 256 ||
         variables.newLabels.size() + variables.newAnnotations.size() <= variables.oldLabels.size() + variables.oldAnnotations.size() ||
@@ -831,24 +834,24 @@ spec:
         variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: it mounts any folder of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-mounts: it can mount any directory of the shared claim. Use an account that may write grants, or add this one to the chart's admission.grants.writers."
     - expression: >-
         variables.isAgent || variables.isWriter || (variables.creates && request.kind.kind == "Pod") ||
         variables.newLabels[?"runtime-pools.datalayer.io/node-mount-gateway"] == variables.oldLabels[?"runtime-pools.datalayer.io/node-mount-gateway"]
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not change the label runtime-pools.datalayer.io/node-mount-gateway: it says that the Pod can receive folders. Create the Pod with it, or let the operator's account change it."
-    # A writer takes the old answer away together with the grant it answered.
+        request.userInfo.username + " may not change the label runtime-pools.datalayer.io/node-mount-gateway: it marks the Pod as able to receive mounts. Create the Pod with it, or use an account that may write grants."
+    # A grant writer may remove the stale status together with its grant.
     - expression: >-
         variables.isAgent || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] ||
         (variables.isWriter && !variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue())
       reason: Forbidden
       messageExpression: >-
-        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-ready: only the agent of the Pod's node answers. Leave the annotation out; whoever may write grants may also remove it."
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-ready: only the agent of the Pod's node reports the status. Omit the annotation; accounts that may write grants may also remove it."
     - expression: >-
         !variables.isAgent || (request.operation == "UPDATE" && request.?subResource.orValue("") == "")
       reason: Forbidden
-      message: "an agent of node-mounts only patches Pods that exist: this request needs another account"
+      message: "an agent of node-mounts may only patch existing Pods: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates || (dyn(object).spec == dyn(oldObject).spec &&
         variables.newLabels == variables.oldLabels &&
@@ -857,15 +860,15 @@ spec:
         variables.newAnnotations.all(k, k == "runtime-pools.datalayer.io/node-mount-gateway-ready" || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
         variables.oldAnnotations.all(k, k == "runtime-pools.datalayer.io/node-mount-gateway-ready" || k in variables.newAnnotations))
       reason: Forbidden
-      message: "an agent of node-mounts changes runtime-pools.datalayer.io/node-mount-gateway-ready and nothing else: this request needs another account"
+      message: "an agent of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-ready and nothing else: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates ||
         (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))
       reason: Forbidden
       messageExpression: >-
-        "an agent of node-mounts answers for Pods of its own node: the Pod is on " + dyn(oldObject).spec.?nodeName.orValue("no node") + ", the token " + (variables.node == "" ? "names no node (it must be a Pod's own token, Kubernetes 1.30 or newer)" : "belongs to " + variables.node)
-  # Marks the request in the API server's audit log, which has the user. The grant itself is left out:
-  # an invalid source may contain a password.
+        "an agent of node-mounts may only report on Pods of its own node: the Pod is on " + dyn(oldObject).spec.?nodeName.orValue("no node") + ", the token " + (variables.node == "" ? "names no node (it must be a Pod's own token, Kubernetes 1.30 or newer)" : "belongs to " + variables.node)
+  # Marks the request in the API server's audit log, which records the user. The grant itself is
+  # omitted, because an invalid source may contain a password.
   auditAnnotations:
     - key: grant-changed
       valueExpression: >-
@@ -873,8 +876,8 @@ spec:
 
 ---
 # Source: node-mounts/templates/admission-pods.yaml
-# Refuses a Pod with the gateway's label if it would break a guarantee of SECURITY.md, and for no other
-# reason. This catches mistakes in templates; Pod Security admission is what confines a namespace.
+# Rejects a Pod with the gateway label only if it would break a guarantee of SECURITY.md. This
+# catches mistakes in Pod templates. Use Pod Security admission to confine a namespace.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -900,7 +903,7 @@ spec:
         operations: [CREATE, UPDATE]
         resources: [pods, pods/ephemeralcontainers]
   matchConditions:
-    # A Pod's spec is settled when it gets the label, except for containers that debug it.
+    # A Pod is validated once, when it gets the label. Only ephemeral containers can be added later.
     - name: gets-the-label-or-a-debugging-container
       expression: >-
         object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() && (request.operation == "CREATE" ||
@@ -910,38 +913,40 @@ spec:
       expression: dyn(object.spec.?initContainers.orValue([]))
     - name: all
       expression: dyn(object.spec.containers) + variables.init + dyn(object.spec.?ephemeralContainers.orValue([]))
-    # All but the init containers that may be privileged: these have exited before the tenant gets the Pod.
+    # All containers except the init containers that may be privileged, which exit before the tenant
+    # gets the Pod.
     - name: tenants
       expression: >-
         variables.all.filter(c, !variables.init.exists(i, i.name == c.name && !has(i.restartPolicy) &&
         i.name in ["block-cloud-metadata"]))
     - name: volumes
       expression: dyn(object.spec.?volumes.orValue([]))
-    # They run no user code. A debugging container is nobody's, whatever its name.
+    # Containers that run no user code. An ephemeral container never counts, whatever its name.
     - name: companions
       expression: >-
         (dyn(object.spec.containers) + variables.init).filter(c, c.name in ["companion"]).map(c, c.name)
-    # Tokens for another audience, such as a cloud's STS, are of no use at the API server.
+    # Volumes with a token for the API server. Tokens for other audiences, such as a cloud's STS,
+    # are harmless.
     - name: tokens
       expression: >-
         variables.volumes.filter(v, v.?projected.?sources.orValue([]).exists(s, has(s.serviceAccountToken) &&
         s.serviceAccountToken.?audience.orValue("").matches("^$|kubernetes"))).map(v, v.name)
     - name: account
       expression: object.spec.?serviceAccountName.orValue("default")
-    # Whether the Pod's token gets mounts that were not granted to it: by a grant, a user label, a PodMounts,
-    # or another image in a neighbour's Pod.
+    # Whether the Pod's token can obtain mounts that were not granted to the Pod: by writing a
+    # grant, setting a user label, creating a PodMounts, or changing the image of another Pod.
     - name: tokenIsPowerful
       expression: >-
         "system:serviceaccount:" + request.namespace + ":" + variables.account in [] ||
         ["system:authenticated", "system:serviceaccounts", "system:serviceaccounts:" + request.namespace].exists(g, g in ["system:masters","kubeadm:cluster-admins"]) ||
         authorizer.serviceAccount(request.namespace, variables.account).group("").resource("pods").namespace(request.namespace).check("patch").allowed() ||
         authorizer.serviceAccount(request.namespace, variables.account).group("mounts.datalayer.io").resource("podmounts").namespace(request.namespace).check("create").allowed()
-    # The directories of the node through which the mounts of other Pods can be reached, and their parents.
+    # hostPath volumes that overlap a node directory that exposes other Pods' mounts.
     - name: hostPaths
       expression: >-
         variables.volumes.filter(v, has(v.hostPath) && ["/var/lib/kubelet","/var/lib/datalayer/node-mount-gateway","/proc"].exists(d,
         (v.hostPath.path + "/").startsWith(d + "/") || d.startsWith(v.hostPath.path + (v.hostPath.path.endsWith("/") ? "" : "/")))).map(v, v.name)
-    - name: unreached
+    - name: badGatewayMounts
       expression: >-
         variables.all.filter(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway" &&
         (m.?mountPropagation.orValue("") != "HostToContainer" || m.?subPath.orValue("") != "" || m.?subPathExpr.orValue("") != "")))
@@ -955,58 +960,58 @@ spec:
         variables.tenants.filter(c, c.?securityContext.?privileged.orValue(false) ||
         c.?securityContext.?capabilities.?add.orValue([]).exists(k, k.upperAscii().replace("CAP_", "") in
         ["ALL", "SYS_ADMIN", "DAC_READ_SEARCH", "SYS_MODULE", "SYS_RAWIO", "SYS_BOOT", "BPF", "PERFMON"]))
-    - name: holders
+    - name: tokenHolders
       expression: >-
         variables.all.filter(c, !(c.name in variables.companions) &&
         c.?volumeMounts.orValue([]).exists(m, m.name in variables.tokens))
-    - name: onTheHost
+    - name: hostPathUsers
       expression: >-
         variables.tenants.filter(c, !(c.name in variables.companions) &&
         c.?volumeMounts.orValue([]).exists(m, m.name in variables.hostPaths))
   validations:
     - expression: variables.volumes.exists(v, v.name == "node-mount-gateway" && v.?emptyDir.?medium.orValue("") == "Memory")
       message: >-
-        a Pod with the gateway's label needs a volume node-mount-gateway of kind emptyDir with medium: Memory; any other would be deleted recursively when the Pod goes, through the folders mounted in it. Add it, or leave the label out.
+        a Pod with the gateway label needs a volume node-mount-gateway of type emptyDir with medium: Memory; kubelet would delete any other type recursively with the Pod, including the files mounted in it. Add the volume, or remove the label.
     - expression: >-
         dyn(object.spec.containers).exists(c, c.?volumeMounts.orValue([]).exists(m, m.name == "node-mount-gateway"))
       message: >-
         no container mounts the volume node-mount-gateway: mount it at /mnt/datalayer with mountPropagation: HostToContainer.
-    - expression: variables.unreached.size() == 0
+    - expression: variables.badGatewayMounts.size() == 0
       messageExpression: >-
-        "container " + variables.unreached.map(c, c.name).join(", ") + " mounts the volume node-mount-gateway in a way that no grant reaches, or that would keep one: use mountPropagation: HostToContainer, without subPath and subPathExpr."
+        "container " + variables.badGatewayMounts.map(c, c.name).join(", ") + " mounts the volume node-mount-gateway with options that block new mounts or keep revoked ones: use mountPropagation: HostToContainer, without subPath and subPathExpr."
     - expression: variables.nested.size() == 0
       messageExpression: >-
-        "container " + variables.nested.map(c, c.name).join(", ") + " mounts another volume in or above the volume node-mount-gateway: of two volumes in one place one hides the other. Mount it elsewhere."
+        "container " + variables.nested.map(c, c.name).join(", ") + " mounts another volume inside or above the volume node-mount-gateway: one would hide the other. Mount it elsewhere."
     - expression: object.spec.?hostUsers.orValue(true) == true
       message: >-
-        hostUsers: false gives the Pod user ids of its own, and granted folders would have the wrong owners: leave it out.
+        hostUsers: false gives the Pod its own user namespace, so granted directories would have the wrong owners: remove it.
     - expression: >-
         !["kata"].exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
-        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " makes the Pod a virtual machine, which the node's mounts do not reach: use runc or gVisor, or leave the gateway's label out."
+        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, which the node's mounts do not reach: use runc or gVisor, or remove the gateway label."
     - expression: >-
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-
-        seLinuxOptions make the container runtime relabel every file of the granted folders: leave them out.
+        seLinuxOptions make the container runtime relabel every file of the granted directories: remove them.
     - expression: "!object.spec.?hostPID.orValue(false) && !object.spec.?hostNetwork.orValue(false)"
       message: >-
-        hostPID and hostNetwork expose the files of other Pods, through /proc and the node's NFS traffic: leave them out.
+        hostPID and hostNetwork expose the files of other Pods, through /proc and the node's NFS traffic: remove them.
     - expression: variables.privileged.size() == 0
       messageExpression: >-
-        "container " + variables.privileged.map(c, c.name).join(", ") + " is privileged or adds a capability that leads out of a read-only grant: take it away. Only init containers that the chart's admission.pods.privilegedInitContainers names may be privileged."
-    - expression: variables.onTheHost.size() == 0
+        "container " + variables.privileged.map(c, c.name).join(", ") + " is privileged or adds a capability that can bypass a read-only grant: remove it. Only init containers listed in the chart's admission.pods.privilegedInitContainers may be privileged."
+    - expression: variables.hostPathUsers.size() == 0
       messageExpression: >-
-        "container " + variables.onTheHost.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
-    - expression: variables.holders.size() == 0 || !variables.tokenIsPowerful
+        "container " + variables.hostPathUsers.map(c, c.name).join(", ") + " mounts a hostPath that contains the mounts of other Pods: remove the volume, or narrow its path."
+    - expression: variables.tokenHolders.size() == 0 || !variables.tokenIsPowerful
       messageExpression: >-
-        "container " + variables.holders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers that the chart's admission.pods.tokenContainers names."
+        "container " + variables.tokenHolders.map(c, c.name).join(", ") + " mounts the token of a service account that can get other users' folders: it may write grants, patch Pods or create PodMounts. Use another account, or set automountServiceAccountToken: false and mount the token only in containers listed in the chart's admission.pods.tokenContainers."
     - expression: "!object.spec.?shareProcessNamespace.orValue(false) || variables.tokens.size() == 0 || !variables.tokenIsPowerful"
       message: >-
-        shareProcessNamespace lets every container read the service account's token of another through /proc: leave one of them out.
+        shareProcessNamespace lets every container read another container's service account token through /proc: remove it, or do not mount the token.
 
 ---
 # Source: node-mounts/templates/admission-pods.yaml
-# Warns of what is unwise in such a Pod.
+# Warns about risky settings in Pods with the gateway label.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -1032,7 +1037,7 @@ spec:
         operations: [CREATE, UPDATE]
         resources: [pods, pods/ephemeralcontainers]
   matchConditions:
-    # A Pod's spec is settled when it gets the label, except for containers that debug it.
+    # A Pod is validated once, when it gets the label. Only ephemeral containers can be added later.
     - name: gets-the-label-or-a-debugging-container
       expression: >-
         object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() && (request.operation == "CREATE" ||
@@ -1042,7 +1047,8 @@ spec:
       expression: dyn(object.spec.?initContainers.orValue([]))
     - name: all
       expression: dyn(object.spec.containers) + variables.init + dyn(object.spec.?ephemeralContainers.orValue([]))
-    # All but the init containers that may be privileged: these have exited before the tenant gets the Pod.
+    # All containers except the init containers that may be privileged, which exit before the tenant
+    # gets the Pod.
     - name: tenants
       expression: >-
         variables.all.filter(c, !variables.init.exists(i, i.name == c.name && !has(i.restartPolicy) &&
@@ -1054,14 +1060,14 @@ spec:
         variables.volumes.all(v, v.name != "node-mount-gateway" || (v.?emptyDir.?sizeLimit.hasValue() &&
         quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("0")) > 0 && quantity(string(v.emptyDir.sizeLimit)).compareTo(quantity("1Mi")) <= 0))
       message: >-
-        the volume node-mount-gateway is memory and holds mount points alone: limit it. Set sizeLimit: 1Mi.
-    # Fields of the Pod reach a container by env and by both sorts of volumes.
+        the volume node-mount-gateway uses memory and holds only mount points: set sizeLimit: 1Mi.
+    # Pod fields reach a container through env, downwardAPI volumes and projected volumes.
     - expression: >-
         !variables.all.exists(c, c.?env.orValue([]).exists(e, (e.?valueFrom.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || e.?valueFrom.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))) &&
         !variables.volumes.exists(v, v.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-"))) ||
         v.?projected.?sources.orValue([]).exists(s, s.?downwardAPI.?items.orValue([]).exists(i, (i.?fieldRef.?fieldPath.orValue('') == 'metadata.annotations' || i.?fieldRef.?fieldPath.orValue('').contains("runtime-pools.datalayer.io/node-mount-gateway-")))))
       message: >-
-        the Pod's annotations are projected into a container, which can read the sources and Secret names of its grants there: project the keys it needs by name.
+        the Pod's annotations are projected into a container, which can read the sources and Secret names of its grants: project only the keys it needs.
     - expression: >-
         variables.tenants.all(c, c.?securityContext.?seccompProfile.?type.orValue(
         object.spec.?securityContext.?seccompProfile.?type.orValue("")) in ["RuntimeDefault", "Localhost"])
@@ -1070,8 +1076,9 @@ spec:
 
 ---
 # Source: node-mounts/templates/admission-sandboxes.yaml
-# agent-sandbox copies annotations and labels from these objects onto Pods that run, with its own account: whoever may
-# create a SandboxClaim could mount any folder of the shared claim. Without agent-sandbox nothing is ever matched.
+# agent-sandbox copies annotations and labels from these objects onto running Pods with its own
+# service account, so any account that may create a SandboxClaim could mount any directory of the
+# claim. Without agent-sandbox, this policy matches nothing.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -1100,38 +1107,39 @@ spec:
         apiVersions: ["*"]
         operations: [CREATE, UPDATE]
         resources: [sandboxes]
-  # No variables: one that held an optional would let everything pass. The label belongs into a template's Pods.
+  # No variables: a variable that holds an optional makes every validation pass. The gateway label
+  # is allowed in a podTemplate.
   validations:
-    # What was there before must not keep a finalizer from being taken off.
+    # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-mounts of spec.additionalPodMetadata.annotations would be copied onto a running Pod, and whoever writes it there mounts folders of the shared claim: take it out, and let a writer of grants grant to the Pod"
-    # What was there before must not keep a finalizer from being taken off.
+      message: "runtime-pools.datalayer.io/node-mount-gateway-mounts of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, and whoever writes it there mounts folders of the shared claim: take it out, and let a writer of grants grant to the Pod"
-    # What was there before must not keep a finalizer from being taken off.
+      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway of spec.additionalPodMetadata.labels would be copied onto a running Pod, and whoever writes it there mounts folders of the shared claim: take it out, and let a writer of grants grant to the Pod"
-    # What was there before must not keep a finalizer from being taken off.
+      message: "runtime-pools.datalayer.io/node-mount-gateway of spec.additionalPodMetadata.labels would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-mounts of spec.podTemplate.metadata.annotations would be copied onto a running Pod, and whoever writes it there mounts folders of the shared claim: take it out, and let a writer of grants grant to the Pod"
-    # What was there before must not keep a finalizer from being taken off.
+      message: "runtime-pools.datalayer.io/node-mount-gateway-mounts of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
         !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"])
       reason: Forbidden
-      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, and whoever writes it there mounts folders of the shared claim: take it out, and let a writer of grants grant to the Pod"
+      message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
 
 ---
 # Source: node-mounts/templates/admission-agents.yaml
@@ -1515,7 +1523,7 @@ metadata:
     app.kubernetes.io/component: verify
   annotations:
     helm.sh/hook: test
-    # The Pod stays for its log. Its account is gone by then.
+    # The Pod is kept for its log. Its service account is deleted.
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   restartPolicy: Never
@@ -1555,15 +1563,15 @@ spec:
 # 
 # Grants may be written by cluster admins. Add accounts to admission.grants.writers.
 # 
-# Buckets are served by processes in ds/datalayer-node-mounts-supervisor, which no upgrade replaces: that would cost what is
-# open in them. To move a node to the supervisor of this release, best when it is drained, delete its Pod. Its processes
-# store what was written; for about a second reads fail, then buckets answer again, and what was open stays broken:
+# Buckets and bridges are served by processes in ds/datalayer-node-mounts-supervisor. Upgrades do not restart it, because
+# that breaks open files. To update a node's supervisor, drain the node if you can, then delete the Pod. Pending writes
+# are uploaded first. Reads fail for about a second, and files that were open must be reopened:
 # 
 #   kubectl -n datalayer-system delete pod --field-selector spec.nodeName=NODE -l app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
 # 
-# `node-mounts verify` says where a supervisor is older than its agent.
+# `node-mounts verify` reports supervisors that are older than their agent.
 # 
-# See that it works:
+# To check the installation:
 # 
 #   kubectl -n datalayer-system rollout status ds/datalayer-node-mounts
 #   node-mounts verify
