@@ -1,11 +1,9 @@
-// Package bench measures what a grant costs: against the bare system calls on the
-// same kernel objects, against a bare round trip through the same API server, and
-// against git's own clone from the same server.
+// Package bench measures the cost of a grant relative to three baselines: the raw system
+// calls, a bare round trip through the API server, and a plain git clone.
 //
-// It has one benchmark, BenchmarkReport, which makes one run and writes a report.
-// Machines differ, and one machine differs from minute to minute; so both sides
-// of every comparison take turns, one measurement each, and what the report says
-// is their ratio.
+// BenchmarkReport does one run and writes docs/performance.md. Timings vary between
+// machines and over time, so both sides of each comparison are measured alternately and
+// reported as a ratio.
 package bench
 
 import (

@@ -92,17 +92,12 @@ func (r *report) buckets(m bucketResult) {
 	r.say(`
 ## A bucket
 
-The S3 server is versitygw on the same cores. The programs took turns, each time on a new mount; numbers are medians of 3 turns, of 5 for
-*read* and of 9 for *list*.
+Medians of 3 to 9 runs on fresh mounts, against a local versitygw.
 
-- *read*: one object of 1 GiB from its beginning to its end.
-- *write*: a new file of 1 GiB in blocks of 1 MiB, until it is closed and stored. rclone has %[1]s--vfs-write-back 0%[1]s for it.
-  A new file first goes to the node's disk, and is stored when it is closed, as fast as by the SDK: it takes the time of both.
-  Here that disk has the server's objects too.
-- *small*: 10,000 files of 1 KiB in one folder, as %[1]scat folder/*%[1]s reads them. The SDK lists them, and reads 16 at a time.
-- *list*: %[1]sls -l%[1]s of that folder.
-- *sdk* is no filesystem: the AWS SDK for Go downloads the object in parallel to nowhere, uploads a file of the local disk in
-  parallel, and asks for the same names.
+- *read*: a 1 GiB object, sequentially.
+- *write*: a 1 GiB file, until it is uploaded. It is buffered on disk first.
+- *small*: %[1]scat%[1]s of 10,000 files of 1 KiB. *list*: %[1]sls -l%[1]s of them.
+- *sdk*: the AWS SDK for Go, in parallel, without a filesystem.
 `, "`")
 	r.table("Target", "Met", "This run")
 	read, write, small, list := m.programs["read/"+ours], m.programs["write/"+ours], m.programs["small/"+ours], m.programs["list/"+ours]
@@ -117,9 +112,9 @@ The S3 server is versitygw on the same cores. The programs took turns, each time
 			peaks[program] = max(peaks[program], m.programs[task+"/"+program]["MB-peak"])
 		}
 	}
-	r.row("under 100 MB in memory", yes(peaks[ours] < 100), fmt.Sprintf("%.0f MB at most", peaks[ours]))
+	r.row("under 100 MB of RSS", yes(peaks[ours] < 100), fmt.Sprintf("%.0f MB at most", peaks[ours]))
 
-	r.say("\nIn brackets: how many times as fast as the SDK. Memory is the most that the process had resident.\n")
+	r.say("\nIn parentheses: speed relative to the SDK. Memory is peak RSS.\n")
 	r.table("Program", "read, MB/s", "write, MB/s", "small, s", "list, s", "memory, MB")
 	for _, program := range programs {
 		cells := []any{program}
@@ -130,17 +125,15 @@ The S3 server is versitygw on the same cores. The programs took turns, each time
 	}
 	r.processors(m, tasks, programs)
 	r.say(`
-A grant of a bucket to a running Pod, without the API's time, in milliseconds (median and most): until the answer %.0f (%.0f), until the sandbox has a file's first
-byte %.0f (%.0f); its revocation, until no path leads there, %.0f (%.0f). In it a process starts, asks the server for one key, and answers.
+Granting a bucket, without API latency, in milliseconds, median (maximum): ready %.0f (%.0f), first byte %.0f (%.0f),
+revoked %.0f (%.0f).
 `, m.grant["ready-p50-ms"], m.grant["ready-max-ms"], m.grant["first-byte-p50-ms"], m.grant["first-byte-max-ms"], m.grant["revoked-p50-ms"], m.grant["revoked-max-ms"])
 }
 
-// processors says what the cores did for each task, and how fast that can be.
+// processors reports the CPU time of each task, and the lower bound that it implies.
 func (r *report) processors(m bucketResult, tasks, programs []string) {
 	r.say(`
-What limits the speed? This is the processor time of each task, in seconds: for *read* and *write* that is about nanoseconds for each byte.
-*System calls* is the kernel's work for the program, and *reader or writer* is mostly the kernel's too. *At least* is their sum, shared among
-%d cores. Where a task took little more than that, the cores are the limit. Where it took much more, it waited: for the disk, or for each answer.
+CPU seconds per task. *At least* is their sum divided by %d cores; time beyond that was spent waiting.
 `, runtime.NumCPU())
 	r.table("", "own code", "system calls", "reader or writer", "server", "at least", "took")
 	for _, task := range tasks {

@@ -1,7 +1,6 @@
-// Package system_test runs the agent as it runs on a node: a process of its own,
-// in a mount namespace of its own, against a real kube-apiserver and the real
-// kernel, with the rights of its Role and no others. The tests play kubelet and
-// the container runtime.
+// Package system_test runs the agent as on a node: as a separate process in its own mount
+// namespace, against a real kube-apiserver and kernel, with only the permissions of its
+// Role. The tests simulate kubelet and the container runtime.
 package system_test
 
 import (

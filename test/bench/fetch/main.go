@@ -1,6 +1,5 @@
-// Command fetch is a program with a store of checkouts, for the benchmark. It imports
-// what the agent imports: a checkout starts its own program again, which takes the
-// longer the more there is in it.
+// Command fetch runs git checkouts for the benchmark. It imports the same packages as the
+// agent, because a checkout re-executes its own binary and a larger one starts more slowly.
 package main
 
 import (
