@@ -170,7 +170,7 @@ func start(t *testing.T, before string, attr *syscall.SysProcAttr, args ...strin
 		}
 	})
 	c.Client = &supervisor.Client{Dial: supervisor.DialSocket(socket), Timeout: patience}
-	c.eventually("the supervisor answers", func() bool {
+	c.eventually("the supervisor is listening", func() bool {
 		select {
 		case <-c.done:
 			t.Fatal("it has ended")
@@ -413,7 +413,7 @@ func TestASupervisorWhoseLogIsClosedGoesOn(t *testing.T) {
 		_ = cmd.Process.Kill()
 		<-done
 	}()
-	c.eventually("the supervisor answers", func() bool {
+	c.eventually("the supervisor is listening", func() bool {
 		_, err := c.Info(t.Context())
 		return err == nil
 	})
@@ -460,7 +460,7 @@ func TestACheckAsksTheSupervisorThatListens(t *testing.T) {
 	}
 	c.waitEnded()
 	// It does not become one, and leaves the socket to the next.
-	if code, stdout, stderr := ask(socket); code != 1 || stdout != "" || !strings.Contains(stderr, "does not answer") {
+	if code, stdout, stderr := ask(socket); code != 1 || stdout != "" || !strings.Contains(stderr, "is unavailable") {
 		t.Errorf("of a supervisor that has ended: %d, %q, %q", code, stdout, stderr)
 	}
 }
@@ -479,8 +479,8 @@ func TestTheCommandLine(t *testing.T) {
 		{[]string{"--socket", "supervisor.sock"}, 2, "", "absolute"},
 		{[]string{"--cache-root", "/"}, 2, "", "--cache-root \"/\""},
 		{[]string{"more"}, 2, "", "\"more\" is no flag"},
-		{[]string{"--socket", "/proc/nowhere/supervisor.sock"}, 1, "", "error: make the socket: "},
-		{[]string{"--socket", t.TempDir() + "/s", "--cache-root", "/nowhere"}, 1, "", "must be a folder of root's"},
+		{[]string{"--socket", "/proc/nowhere/supervisor.sock"}, 1, "", "error: create the socket: "},
+		{[]string{"--socket", t.TempDir() + "/s", "--cache-root", "/nowhere"}, 1, "", "must be a directory owned by root"},
 	} {
 		var stdout, stderr bytes.Buffer
 		code := supervisorcmd.Main("v9", c.args, &stdout, &stderr)

@@ -1,14 +1,13 @@
 package nodeview
 
-// What an agent has unless its deployment says otherwise. The agent has them from
-// here, and so has who looks for what an agent does not tell.
+// Default settings of the agent. The CLI falls back to them when it cannot query an agent.
 const (
-	// DefaultNamespace is the one whose Pods are served.
+	// DefaultNamespace is the namespace whose Pods are served.
 	DefaultNamespace = "datalayer-runtimes"
-	// DefaultReleaseNamespace is the one in which the agents run.
+	// DefaultReleaseNamespace is the namespace in which the agents run.
 	DefaultReleaseNamespace = "node-mounts-system"
-	// DefaultRoot is the agent's own folder on the node.
+	// DefaultRoot is the agent's state directory on the node.
 	DefaultRoot = "/var/lib/datalayer/node-mount-gateway"
-	// DefaultSharedRoot is where the agent has the shared claim.
+	// DefaultSharedRoot is the path at which the agent mounts the shared claim.
 	DefaultSharedRoot = "/mnt/shared-fs"
 )

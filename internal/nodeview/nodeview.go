@@ -1,6 +1,5 @@
-// Package nodeview is the document in which an agent describes its node: what it
-// answers at /gateway, and what the command line asks every node for. It names
-// folders and Secrets, and no credential.
+// Package nodeview defines the JSON document that an agent serves at /gateway and that the CLI
+// collects from every node. It contains paths and Secret names, but no credentials.
 package nodeview
 
 import (
@@ -9,78 +8,78 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Node is one node as its agent sees it.
+// Node is the state of one node, as reported by its agent.
 type Node struct {
 	Node       string   `json:"node"`
-	Namespaces []string `json:"namespaces,omitempty"` // whose Pods are served; empty is all
+	Namespaces []string `json:"namespaces,omitempty"` // served namespaces; empty means all
 	Version    string   `json:"version"`
 	Ready      bool     `json:"ready"`
-	Reason     string   `json:"reason,omitempty"` // why it is not
+	Reason     string   `json:"reason,omitempty"` // set if not Ready
 
 	MountPath   string       `json:"mount_path"`
 	VolumeName  string       `json:"volume_name"`
 	Root        string       `json:"root"`
 	KubeletDir  string       `json:"kubelet_dir"`
 	Serves      []grant.Kind `json:"serves"`
-	Credentials bool         `json:"credentials"` // Secrets that grants name are read
+	Credentials bool         `json:"credentials"` // the agent may read the Secrets that grants name
 
 	Facts Facts `json:"facts"`
-	// Supervisor is nil where no kind is served whose filesystem is a process.
+	// Supervisor is nil if no enabled kind needs a supervisor.
 	Supervisor *Supervisor `json:"supervisor,omitempty"`
-	// LostThreads wait in calls to storage that does not answer.
+	// LostThreads is the number of threads blocked in calls to unresponsive storage.
 	LostThreads int `json:"lost_threads"`
-	// Leaked are the mounts that will not unmount, now. Held mounts are not among them.
+	// Leaked is the number of mounts that currently cannot be unmounted. It excludes held mounts.
 	Leaked int   `json:"leaked"`
 	Pods   []Pod `json:"pods"`
 }
 
-// Supervisor is what runs the filesystems that are processes.
+// Supervisor is the state of the node's supervisor, which runs the FUSE processes.
 type Supervisor struct {
 	Reachable bool   `json:"there"`
-	Reason    string `json:"reason,omitempty"` // why it is not
+	Reason    string `json:"reason,omitempty"` // set if not Reachable
 	Version   string `json:"version,omitempty"`
-	Instance  string `json:"instance,omitempty"` // another one after each start
-	Children  int    `json:"children"`           // processes that run
+	Instance  string `json:"instance,omitempty"` // changes at each start
+	Children  int    `json:"children"`           // running processes
 }
 
-// Propagation is what becomes of a mount made beneath a path.
+// Propagation is the mount propagation type of a path; see mount_namespaces(7).
 type Propagation string
 
-// Propagations.
+// The propagation types.
 const (
-	Shared  Propagation = "shared"  // it reaches the node and its Pods
-	Slave   Propagation = "slave"   // it stays where it is made; what the node mounts arrives
-	Private Propagation = "private" // it stays where it is made
+	Shared  Propagation = "shared"  // new mounts propagate to the node and its Pods
+	Slave   Propagation = "slave"   // receives the node's mounts, but propagates none back
+	Private Propagation = "private" // no propagation
 	Unknown Propagation = "unknown"
 )
 
-// Facts are what the agent found out about its node when it was asked.
+// Facts are the node's properties at the time of the request.
 type Facts struct {
 	Kernel       string `json:"kernel"`        // release, such as 6.8.0-1057-aws
-	MountSetattr bool   `json:"mount_setattr"` // probed, not guessed from the release
-	// KubeletPropagation and RootPropagation are of the two host paths.
+	MountSetattr bool   `json:"mount_setattr"` // probed, not inferred from the release
+	// KubeletPropagation and RootPropagation describe the agent's two host paths.
 	KubeletPropagation Propagation `json:"kubelet_propagation"`
 	RootPropagation    Propagation `json:"root_propagation"`
-	// KubeletFound: kubelet keeps its Pods in the folder the agent was told.
+	// KubeletFound reports whether the configured kubelet directory contains "pods".
 	KubeletFound bool `json:"kubelet_found"`
-	// SELinux: it is on. Relabels: a container has a label of its own, so the runtime
-	// relabels volumes.
+	// SELinux reports whether SELinux is enabled. Relabels reports whether a container has its own
+	// label, which means that the runtime relabels volumes.
 	SELinux  bool `json:"selinux"`
 	Relabels bool `json:"selinux_relabels,omitempty"`
-	// GVisorCaches: a container of gVisor keeps folders open that nobody uses.
+	// GVisorCaches reports whether a gVisor container keeps unused directories open.
 	GVisorCaches bool  `json:"gvisor_caches,omitempty"`
 	Claim        Claim `json:"claim"`
 }
 
-// Backing is what keeps a filesystem answering.
+// Backing identifies what serves a filesystem.
 type Backing string
 
-// Backings.
+// The backings.
 const (
-	// BackedByKernel: it goes on when the Pod that mounted it is replaced.
+	// BackedByKernel filesystems keep working when the Pod that mounted them is replaced.
 	BackedByKernel Backing = "kernel"
-	// BackedByProcess: a process answers for it (FUSE, or a tunnel on loopback). It may
-	// end with the Pod that runs that process.
+	// BackedByProcess filesystems depend on a process (FUSE, or a tunnel on loopback) and may break
+	// when the Pod that runs it is replaced.
 	BackedByProcess Backing = "process"
 	BackingUnknown  Backing = "unknown"
 )
@@ -88,29 +87,29 @@ const (
 // Claim is the shared filesystem claim on the node.
 type Claim struct {
 	Path       string  `json:"path"`
-	Mounted    bool    `json:"mounted"`              // a filesystem of its own stands there
+	Mounted    bool    `json:"mounted"`              // Path is a mount point
 	Filesystem string  `json:"filesystem,omitempty"` // nfs4, ext4, fuse.juicefs, …
 	Backing    Backing `json:"backing"`
-	Responsive bool    `json:"answers"` // within the bound
+	Responsive bool    `json:"answers"` // a read succeeded within the timeout
 }
 
-// Pod is a Pod that has something on the node.
+// Pod is a Pod for which the agent has state on the node.
 type Pod struct {
 	UID       string `json:"uid"`
 	Namespace string `json:"namespace,omitempty"`
 	Name      string `json:"name,omitempty"`
 	Published bool   `json:"published"`
-	// Tree is the filesystem type of the Pod's tree, "" where it has none.
+	// Tree is the filesystem type of the Pod's tree, or "" if it has no tree.
 	Tree   string        `json:"tree,omitempty"`
 	Mounts []Mount       `json:"mounts"`
 	Held   []Held        `json:"held,omitempty"`
 	Status *grant.Status `json:"answer,omitempty"`
 	Phase  string        `json:"phase,omitempty"`
-	// Leaked are the Pod's mounts that will not unmount, and keep it in Terminating.
+	// Leaked is the number of mounts that cannot be unmounted and keep the Pod in Terminating.
 	Leaked int `json:"leaked"`
 }
 
-// Mount is one grant.
+// Mount is the state of one grant.
 type Mount struct {
 	Target    string     `json:"target"`
 	Kind      grant.Kind `json:"kind"`
@@ -124,22 +123,22 @@ type Mount struct {
 	Progress  *Progress  `json:"progress,omitempty"`
 }
 
-// StateFetching is the state of a grant whose content is being made.
+// StateFetching is the state of a grant whose content is still being fetched.
 const StateFetching = "fetching"
 
-// Progress is how far a content has come.
+// Progress is the progress of a fetch.
 type Progress struct {
 	Phase string    `json:"phase"` // waiting, resolving, proving, fetching, measuring, writing or publishing
-	Bytes int64     `json:"bytes"` // on the node's disk so far
+	Bytes int64     `json:"bytes"` // written to the node's disk so far
 	Since time.Time `json:"since"`
 }
 
-// Held is a mount that was taken away and that a process still has.
+// Held is a revoked mount that a process still uses.
 type Held struct {
 	Target string `json:"target"`
 	Reason string `json:"why"`
 }
 
-// ReasonPending is the reason of the Event that says why a Pod has no status yet. Its message
-// contains the hash of the set.
+// ReasonPending is the reason of the Event that explains why a Pod has no status yet. Its message
+// contains the hash of the grant.
 const ReasonPending = "NodeMountsPending"

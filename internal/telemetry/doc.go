@@ -1,3 +1,2 @@
-// Package telemetry is how the agent and the relay are watched: their metrics, their HTTP
-// endpoints and their logs.
+// Package telemetry provides the metrics, health endpoints and loggers of the agent and the relay.
 package telemetry

@@ -13,18 +13,18 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 )
 
-// Deps are what the endpoints answer from. Alive, Ready and Gateway are called for
-// each request, at the same time as each other. Alive and Ready return at once and
-// touch no user storage; Gateway asks the claim, with a bound.
+// Deps are the data sources of the endpoints. The functions are called concurrently, once per
+// request. Alive and Ready must not block or access user storage. Gateway may probe the claim, with
+// a timeout.
 type Deps struct {
-	// Alive is nil while the agent's loops go round.
+	// Alive returns an error if one of the agent's loops has stalled.
 	Alive func() error
-	// Ready is nil when the agent can serve grants; else it says what is missing.
+	// Ready returns an error if the agent cannot serve grants.
 	Ready func() error
-	// Gateway is the agent's Pods and mounts, as a value that encodes to JSON; nil: there
-	// is no /gateway.
+	// Gateway returns the agent's Pods and mounts, for encoding as JSON. If it is nil, /gateway is
+	// not served.
 	Gateway func() any
-	// Volumes are those of the CSI driver, in the same way.
+	// Volumes does the same for the CSI driver's volumes and /mounts.
 	Volumes  func() any
 	Registry prometheus.Gatherer
 }
@@ -32,12 +32,12 @@ type Deps struct {
 // Handler serves:
 //
 //	/healthz   200 "ok", or 503 and the reason: restart the agent
-//	/readyz    200 "ok", or 503 and the reason: do not count on this node
+//	/readyz    200 "ok", or 503 and the reason: the node cannot serve grants
 //	/metrics   the registry
 //	/gateway   JSON, to loopback only
 //	/mounts    JSON, to loopback only
 //
-// Every other method than GET and HEAD is answered 405.
+// Methods other than GET and HEAD get 405.
 func Handler(d Deps) http.Handler {
 	mux := http.NewServeMux()
 	mux.Handle("/healthz", probe(d.Alive))
@@ -52,15 +52,15 @@ func Handler(d Deps) http.Handler {
 	return readOnly(mux)
 }
 
-// metricsHandler serves the text format and never OpenMetrics: there, the counter
-// leaked_total and the gauge leaked would be two families of one name, which the
-// format forbids. Both names are given.
+// metricsHandler serves the Prometheus text format only. In OpenMetrics, the counter leaked_total
+// and the gauge leaked would be two families with the same name, which is invalid, and neither can
+// be renamed.
 func metricsHandler(g prometheus.Gatherer) http.Handler {
 	return promhttp.HandlerFor(g, promhttp.HandlerOpts{
 		EnableOpenMetrics: false,
-		// A collector that fails must not hide the counter of leaks.
+		// A failing collector must not hide the leak counter.
 		ErrorHandling: promhttp.ContinueOnError,
-		// Each scrape walks /proc of this process: a flood waits its turn.
+		// Each scrape reads /proc/self, so limit concurrent scrapes.
 		MaxRequestsInFlight: 4,
 	})
 }
@@ -69,7 +69,7 @@ func readOnly(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
 			w.Header().Set("Allow", "GET, HEAD")
-			http.Error(w, "only GET and HEAD are answered here", http.StatusMethodNotAllowed)
+			http.Error(w, "only GET and HEAD are allowed", http.StatusMethodNotAllowed)
 			return
 		}
 		next.ServeHTTP(w, r)
@@ -93,22 +93,21 @@ func serveJSON(value func() any) http.Handler {
 		enc := json.NewEncoder(&body)
 		enc.SetIndent("", "  ")
 		if err := enc.Encode(value()); err != nil {
-			http.Error(w, fmt.Sprintf("encode the answer: %v", err), http.StatusInternalServerError)
+			http.Error(w, fmt.Sprintf("encode the response: %v", err), http.StatusInternalServerError)
 			return
 		}
 		w.Header().Set("Content-Type", "application/json")
 		w.Header().Set("Cache-Control", "no-store")
-		_, _ = w.Write(body.Bytes()) // a client that went away needs no answer
+		_, _ = w.Write(body.Bytes()) // the client may have disconnected
 	})
 }
 
-// loopbackOnly guards what names folders and Secrets. The address alone would
-// not do: a page in a browser on the node reaches loopback under a name of its
-// own whose address it changes (DNS rebinding), and the Host header tells.
+// loopbackOnly protects endpoints that expose paths and Secret names. It also checks the Host
+// header, because a web page opened on the node could reach loopback through DNS rebinding.
 func loopbackOnly(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !fromLoopback(r.RemoteAddr) || !isLoopbackHost(r.Host) {
-			http.Error(w, "this names folders and Secrets, so it is answered only to http://localhost, http://127.0.0.1 and http://[::1] from the agent's own Pod: use kubectl exec or kubectl port-forward", http.StatusForbidden)
+			http.Error(w, "this endpoint exposes paths and Secret names, so it is served only at http://localhost, http://127.0.0.1 and http://[::1] inside the agent's Pod: use kubectl exec or kubectl port-forward", http.StatusForbidden)
 			return
 		}
 		next.ServeHTTP(w, r)
@@ -127,7 +126,7 @@ func isLoopbackHost(host string) bool {
 	return host == "localhost" || host == "127.0.0.1" || host == "[::1]"
 }
 
-// Bounds of one connection. The widest answer is /metrics, some tens of kB.
+// Per-connection limits. The largest response is /metrics, at some tens of kB.
 const (
 	readHeaderTimeout = 5 * time.Second
 	readTimeout       = 10 * time.Second
@@ -136,7 +135,7 @@ const (
 	maxHeaderBytes    = 16 << 10
 )
 
-// NewServer is an http.Server for h on addr whose clients cannot hold it up.
+// NewServer returns an http.Server for h on addr, with timeouts against slow clients.
 func NewServer(addr string, h http.Handler) *http.Server {
 	return &http.Server{
 		Addr:              addr,

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// NewLogger logs one JSON object a line to w, from level on: debug, info, warn
-// or error, in any case.
+// NewLogger returns a logger that writes JSON lines to w. level is the minimum level: debug, info,
+// warn or error, case-insensitive.
 func NewLogger(w io.Writer, level string) (*slog.Logger, error) {
 	from, err := parseLevel(level)
 	if err != nil {
@@ -17,7 +17,7 @@ func NewLogger(w io.Writer, level string) (*slog.Logger, error) {
 	return slog.New(slog.NewJSONHandler(w, &slog.HandlerOptions{Level: from})), nil
 }
 
-// CheckLevel says what is wrong with a level that NewLogger would refuse.
+// CheckLevel returns an error if NewLogger would reject level.
 func CheckLevel(level string) error {
 	_, err := parseLevel(level)
 	return err

@@ -14,7 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// The names are part of the contract: alerts are written for them.
+// Metric names are API: alerts depend on them.
 const (
 	prefix = "datalayer_mount_gateway_"
 
@@ -36,49 +36,47 @@ const (
 	disconnected = "datalayer_local_csi_disconnected"
 )
 
-// Types of metrics, as the exposition format names them.
+// Metric types, as named by the exposition format.
 const (
 	counter   = "counter"
 	gauge     = "gauge"
 	histogram = "histogram"
 )
 
-// Info describes one metric of the agent. The Go runtime's and the process's own
-// metrics (go_*, process_*) are served beside them.
+// Info describes one metric. The standard go_* and process_* metrics are served too, but have no
+// Info.
 type Info struct {
 	Name, Type, Help string
-	// Labels are its label names. Their values come from fixed tables: none
-	// holds a uid, a path or a URL.
+	// Labels are the label names. Their values come from fixed tables and never contain a UID, a
+	// path or a URL.
 	Labels []string
 }
 
-// Metrics is the table of the agent's own metrics.
+// Metrics returns the agent's metrics.
 func Metrics() []Info {
 	return []Info{
-		{leakedTotal, counter, "Mounts that would not unmount. Each one keeps its Pod in Terminating.", nil},
-		{leaked, gauge, "Mounts that will not unmount, now.", nil},
-		{held, gauge, "Revoked mounts that a process may still use, now. They are unmounted, and do not keep a Pod in Terminating.", nil},
-		{failedTotal, counter, "Grants answered as failed, by code. A sandbox runs without a folder it asked for.", []string{"code"}},
-		{mounts, gauge, "Grants mounted now.", nil},
-		{pods, gauge, "Pods that have a tree on this node now.", nil},
-		{grantedTotal, counter, "Grants mounted since the agent started.", nil},
-		{revokedTotal, counter, "Grants revoked since the agent started.", nil},
-		{releasedTotal, counter, "Pods released since the agent started.", nil},
-		{grantDuration, histogram, "Time to deliver one grant, by kind.", []string{"kind"}},
-		{readySeconds, histogram, "Time from the agent's first sight of a request, which is a grant annotation that has no answer yet, to the answer that all of it is there. Each request counts once; a mount that died and is there again is none.", nil},
-		{panicsTotal, counter, "Panics in the filesystem processes of buckets and bridges since the supervisor started. Each is a bug that failed a request with EIO or ended a process; the supervisor's log has the stack. Absent while the supervisor is unreachable.", nil},
-		{bridges, gauge, "Folders of people's own computers that are mounted now.", nil},
-		{disconnected, gauge, "Those of them that cannot be reached.", nil},
-		{buildInfo, gauge, "Always 1. The labels say what runs.", []string{"version", "goversion", "kernel"}},
+		{leakedTotal, counter, "Total number of mounts that failed to unmount. Each keeps its Pod in Terminating.", nil},
+		{leaked, gauge, "Number of mounts that currently cannot be unmounted.", nil},
+		{held, gauge, "Number of revoked mounts that a process may still be using. They are unmounted and do not keep a Pod in Terminating.", nil},
+		{failedTotal, counter, "Total number of grants reported as failed, by code. Each is a sandbox running without a requested mount.", []string{"code"}},
+		{mounts, gauge, "Number of mounted grants.", nil},
+		{pods, gauge, "Number of Pods that have a tree on this node.", nil},
+		{grantedTotal, counter, "Total number of grants mounted.", nil},
+		{revokedTotal, counter, "Total number of grants revoked.", nil},
+		{releasedTotal, counter, "Total number of Pods released.", nil},
+		{grantDuration, histogram, "Time to mount one grant, by kind.", []string{"kind"}},
+		{readySeconds, histogram, "Time from when the agent first sees a new grant annotation until it reports all its mounts ready. Each annotation counts once; remounts after a failure do not count.", nil},
+		{panicsTotal, counter, "Total number of panics in the FUSE processes of buckets and bridges since the supervisor started. Each is a bug that failed a request with EIO or crashed a process; the supervisor's log has the stack. Absent while the supervisor is unreachable.", nil},
+		{bridges, gauge, "Number of mounted bridges (users' local folders).", nil},
+		{disconnected, gauge, "Number of mounted bridges that are unreachable.", nil},
+		{buildInfo, gauge, "Always 1. The labels give the agent, Go and kernel versions.", []string{"version", "goversion", "kernel"}},
 	}
 }
 
-// plainKind is the kind "" as a label value: an empty label would be the same as
-// none.
+// plainKind is the label value for the kind "", because Prometheus treats an empty label as absent.
 const plainKind = "plain"
 
-// grantBuckets reach from a bind mount (20 to 45 µs) to a checkout at its
-// timeout (300 s).
+// grantBuckets spans from a bind mount (20 to 45 µs) to the checkout timeout (300 s).
 func grantBuckets() []float64 {
 	return []float64{
 		20e-6, 50e-6, 100e-6, 250e-6, 500e-6,
@@ -87,13 +85,12 @@ func grantBuckets() []float64 {
 	}
 }
 
-// readyBuckets begin where a round trip to the API server does.
+// readyBuckets starts at the duration of an API server round trip.
 func readyBuckets() []float64 {
 	return []float64{1e-3, 2.5e-3, 5e-3, 10e-3, 25e-3, 50e-3, 100e-3, 250e-3, 500e-3, 1, 2.5, 5, 10, 30, 60, 120, 300}
 }
 
-// Recorder counts what the agent does. Its methods may be called from any
-// goroutine.
+// Recorder records the agent's metrics. It is safe for concurrent use.
 type Recorder struct {
 	registry *prometheus.Registry
 
@@ -106,9 +103,8 @@ type Recorder struct {
 	durations                               map[grant.Kind]prometheus.Observer
 }
 
-// NewRecorder makes a Recorder with a registry of its own. Every code and every
-// kind is present from the start, so that a rate over the first failure is not
-// lost. version and kernel are values of build_info.
+// NewRecorder returns a Recorder with its own registry. The series of every code and kind start at
+// 0, so that rate() sees the first increment. version and kernel are labels of build_info.
 func NewRecorder(version, kernel string) *Recorder {
 	help := make(map[string]Info)
 	for _, i := range Metrics() {
@@ -165,20 +161,20 @@ func kindLabel(k grant.Kind) string {
 	return string(k)
 }
 
-// Gatherer gives the metrics to a handler.
+// Gatherer returns the registry, for [Deps].
 func (r *Recorder) Gatherer() prometheus.Gatherer { return r.registry }
 
-// Granted counts a grant that was mounted, and how long that took.
+// Granted records a mounted grant and how long mounting took.
 func (r *Recorder) Granted(kind grant.Kind, took time.Duration) {
 	r.granted.Inc()
-	// A kind outside the table makes no label: the set of series is fixed.
+	// Unknown kinds get no series, which keeps cardinality fixed.
 	if d, ok := r.durations[kind]; ok {
 		d.Observe(took.Seconds())
 	}
 }
 
-// Failed counts a grant that was answered as failed. A code outside the table
-// counts as CodeMountFailed: no failure is lost, and the set of series is fixed.
+// Failed counts a grant that was reported as failed. An unknown code counts as CodeMountFailed,
+// which keeps cardinality fixed.
 func (r *Recorder) Failed(code grant.Code) {
 	c, ok := r.failed[code]
 	if !ok {
@@ -187,37 +183,37 @@ func (r *Recorder) Failed(code grant.Code) {
 	c.Inc()
 }
 
-// Revoked counts a grant that was taken away.
+// Revoked counts a revoked grant.
 func (r *Recorder) Revoked() { r.revoked.Inc() }
 
-// Released counts a Pod of which nothing is left on the node.
+// Released counts a Pod whose mounts and state were all removed from the node.
 func (r *Recorder) Released() { r.released.Inc() }
 
-// Leaked counts a mount that would not go.
+// Leaked counts a mount that failed to unmount.
 func (r *Recorder) Leaked() { r.leakedTotal.Inc() }
 
-// SetMounts says how many grants are mounted now.
+// SetMounts sets the number of mounted grants.
 func (r *Recorder) SetMounts(n int) { r.mounts.Set(float64(n)) }
 
-// SetPods says how many Pods have a tree now.
+// SetPods sets the number of Pods that have a tree.
 func (r *Recorder) SetPods(n int) { r.pods.Set(float64(n)) }
 
-// SetLeaked sets how many mounts will not unmount.
+// SetLeaked sets the number of mounts that cannot be unmounted.
 func (r *Recorder) SetLeaked(n int) { r.leaked.Set(float64(n)) }
 
 // SetHeld sets how many revoked mounts are still in use.
 func (r *Recorder) SetHeld(n int) { r.held.Set(float64(n)) }
 
-// CountBridges adds somebody who knows how many folders of people's own computers are mounted now,
-// and how many of them cannot be reached. It is asked at each scrape.
+// CountBridges adds a source of the bridge gauges. count is called at each scrape, and the results
+// of all sources are summed.
 func (r *Recorder) CountBridges(count func() (mounted, unreachable int)) {
 	r.bridges.add(func() float64 { mounted, _ := count(); return float64(mounted) })
 	r.disconnected.add(func() float64 { _, unreachable := count(); return float64(unreachable) })
 }
 
-// gaugeSum is a gauge that several know a part of.
+// gaugeSum is a gauge whose value is the sum of several sources.
 type gaugeSum struct {
-	mu    sync.Mutex
+	mu    sync.Mutex // guards parts; held while they are called
 	parts []func() float64
 }
 
@@ -236,11 +232,10 @@ func (s *gaugeSum) value() (all float64) {
 	return all
 }
 
-// Ready measures the time from the first sight of a request to the answer that all of
-// it is there.
+// Ready records the time from first seeing a grant annotation to reporting all its mounts ready.
 func (r *Recorder) Ready(took time.Duration) { r.ready.Observe(math.Max(0, took.Seconds())) }
 
-// KernelRelease is the running kernel's release, "unknown" when it does not say.
+// KernelRelease returns the running kernel's release, or "unknown" if it cannot be read.
 func KernelRelease() string {
 	text, err := os.ReadFile("/proc/sys/kernel/osrelease")
 	if err != nil {

@@ -10,8 +10,8 @@ import (
 // scrape. Without a source the number is 0.
 func (r *Recorder) CountPanics(read func() (uint64, error)) { r.panics.read.Store(&read) }
 
-// remoteCounter is a counter that another process keeps. It has no sample while that process is
-// unreachable: Prometheus would take a 0 for a reset, and the next sample for an increase.
+// remoteCounter exports a counter of another process. It emits no sample while that process is
+// unreachable, because Prometheus would read a 0 as a reset and the next sample as an increase.
 type remoteCounter struct {
 	desc *prometheus.Desc
 	read atomic.Pointer[func() (uint64, error)]

@@ -14,20 +14,20 @@ const (
 	relayRefused     = relayPrefix + "refused_total"
 )
 
-// RelayMetrics is the table of the relay's own metrics.
+// RelayMetrics returns the relay's metrics.
 func RelayMetrics() []Info {
 	return []Info{
-		{relayBridges, gauge, "Bridges that count now, whether somebody is connected or not.", nil},
-		{relayConnections, gauge, "Connections now, by role: `client` shares a folder, `mount` mounts it.", []string{"role"}},
-		{relayBytesTotal, counter, "Bytes passed from one end to the other.", nil},
-		{relayRefused, counter, "Connections and requests refused, by reason: `token` is none or a wrong one, `ended` a bridge that was revoked or has expired, `person` the limit of one person or bridge, `full` a limit of the whole relay.", []string{"reason"}},
+		{relayBridges, gauge, "Number of bridges that are neither revoked nor expired, connected or not.", nil},
+		{relayConnections, gauge, "Number of open connections, by role: `client` shares a folder, `mount` mounts it.", []string{"role"}},
+		{relayBytesTotal, counter, "Total bytes forwarded between the ends of bridges.", nil},
+		{relayRefused, counter, "Total number of refused connections and requests, by reason: `token` (missing or invalid token), `ended` (revoked or expired bridge), `person` (per-user or per-bridge limit), `full` (relay-wide limit).", []string{"reason"}},
 	}
 }
 
-// RefusalReason is why a relay refuses somebody.
+// RefusalReason is the reason label of a refused connection or request.
 type RefusalReason string
 
-// The refusals.
+// The refusal reasons. [RelayMetrics] describes them.
 const (
 	RefusedToken  RefusalReason = "token"
 	RefusedEnded  RefusalReason = "ended"
@@ -35,7 +35,7 @@ const (
 	RefusedFull   RefusalReason = "full"
 )
 
-// Relay counts what a relay does. Its methods may be called from any goroutine.
+// Relay records the relay's metrics. It is safe for concurrent use.
 type Relay struct {
 	registry    *prometheus.Registry
 	bytes       prometheus.Counter
@@ -43,7 +43,7 @@ type Relay struct {
 	refused     *prometheus.CounterVec
 }
 
-// NewRelay makes a Relay with a registry of its own. bridges is asked at each scrape.
+// NewRelay returns a Relay with its own registry. bridges is called at each scrape.
 func NewRelay(bridges func() int) *Relay {
 	help := make(map[string]Info)
 	for _, i := range RelayMetrics() {
@@ -67,17 +67,17 @@ func NewRelay(bridges func() int) *Relay {
 	return r
 }
 
-// Gatherer gives the metrics to a handler.
+// Gatherer returns the registry, for [Deps].
 func (r *Relay) Gatherer() prometheus.Gatherer { return r.registry }
 
-// Connected counts a connection, whose role is client or mount.
+// Connected counts a new connection. role is "client" or "mount".
 func (r *Relay) Connected(role string) { r.connections.WithLabelValues(role).Inc() }
 
-// Disconnected counts it no more.
+// Disconnected undoes Connected.
 func (r *Relay) Disconnected(role string) { r.connections.WithLabelValues(role).Dec() }
 
-// Forwarded counts bytes that one end has said to the other.
+// Forwarded counts bytes forwarded from one end of a bridge to the other.
 func (r *Relay) Forwarded(bytes int) { r.bytes.Add(float64(bytes)) }
 
-// Refused counts somebody who was refused.
+// Refused counts a refused connection or request.
 func (r *Relay) Refused(reason RefusalReason) { r.refused.WithLabelValues(string(reason)).Inc() }

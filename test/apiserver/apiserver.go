@@ -26,10 +26,10 @@ import (
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
-// assetsVariable names the folder of etcd and kube-apiserver.
+// assetsVariable names the directory that contains etcd and kube-apiserver.
 const assetsVariable = "KUBEBUILDER_ASSETS"
 
-// timeout is how long a server may take for what takes it five seconds.
+// timeout is generous for busy machines; a start normally takes five seconds.
 const timeout = 2 * time.Minute
 
 // Server is an API server with its etcd. It stops with the test.
@@ -38,13 +38,13 @@ type Server struct {
 	Admin *rest.Config
 }
 
-// Start starts them, which takes about five seconds: share one among the tests of
-// a package.
+// Start starts etcd and the API server. That takes about five seconds, so share one Server among a
+// package's tests.
 func Start(t testing.TB) *Server {
 	t.Helper()
 	assets := os.Getenv(assetsVariable)
 	if assets == "" {
-		t.Fatalf("%s is not set: run `make test`, or `make kubernetes` and set it to the folder that names", assetsVariable)
+		t.Fatalf("%s is not set: run `make test`, or set it to the directory that `make kubernetes` prints", assetsVariable)
 	}
 	names := []string{"etcd", "kube-apiserver"}
 	for _, name := range names {
@@ -54,19 +54,19 @@ func Start(t testing.TB) *Server {
 	}
 	programs := withWatchdog(t, assets, names...)
 	env := &envtest.Environment{
-		// envtest's own 20 s are too few on a machine that has much else to do.
+		// envtest's default of 20 s is too short on a busy machine.
 		ControlPlaneStartTimeout: timeout, ControlPlaneStopTimeout: timeout,
 	}
-	// Not BinaryAssetsDirectory: the variable would come before it.
+	// BinaryAssetsDirectory would be overridden by the environment variable.
 	env.ControlPlane.Etcd = &envtest.Etcd{Path: filepath.Join(programs, "etcd")}
 	env.ControlPlane.GetAPIServer().Path = filepath.Join(programs, "kube-apiserver")
-	// Pods are made without their service accounts, which a controller would make.
+	// No controller runs to create the Pods' service accounts.
 	env.ControlPlane.GetAPIServer().Configure().Append("disable-admission-plugins", "ServiceAccount")
-	// It may leave and return, and nobody is to have its port meanwhile.
+	// Reserve the port, so that it stays free between Kill and Restart.
 	serving := &env.ControlPlane.GetAPIServer().SecureServing.ListenAddr
 	serving.Address, serving.Port = "127.0.0.1", ports.Free(t, "127.0.0.1")
-	// Its own folder of certificates would go with the first Stop, and Return would
-	// have to serve with others.
+	// envtest would delete its own certificate directory on Stop, and Restart needs the same
+	// certificates.
 	env.ControlPlane.GetAPIServer().CertDir = t.TempDir()
 	cfg, err := env.Start()
 	if err != nil {
@@ -80,8 +80,7 @@ func Start(t testing.TB) *Server {
 	return &Server{env: env, Admin: cfg}
 }
 
-// Kill ends the API server as a crash does, and leaves etcd with what it has.
-// Asked to end, it would wait for its watches.
+// Kill kills the API server and leaves etcd running. A graceful stop would wait for open watches.
 func (s *Server) Kill(t testing.TB) {
 	t.Helper()
 	server := s.env.ControlPlane.GetAPIServer()
@@ -92,13 +91,13 @@ func (s *Server) Kill(t testing.TB) {
 	if err := unix.Kill(pid, unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
-	// It waits for the end. ESRCH: that has been.
+	// Stop waits for the exit. ESRCH means that it has already exited.
 	if err := server.Stop(); err != nil && !errors.Is(err, unix.ESRCH) {
 		t.Fatal(err)
 	}
 }
 
-// findChild finds the process that this one has started with the argument.
+// findChild returns the PID of the child process that has the given argument.
 func findChild(argument string) (int, error) {
 	lines, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	if err != nil {
@@ -130,7 +129,7 @@ func parentOf(pid int) (int, error) {
 	return strconv.Atoi(line)
 }
 
-// Restart starts it again, at the same address and with the same users.
+// Restart starts the API server again, with the same address and users.
 func (s *Server) Restart(t testing.TB) {
 	t.Helper()
 	if err := s.env.ControlPlane.GetAPIServer().Start(); err != nil {
@@ -138,14 +137,14 @@ func (s *Server) Restart(t testing.TB) {
 	}
 }
 
-// Client is a client with every right.
+// Client returns an admin client.
 func (s *Server) Client(t testing.TB) kubernetes.Interface {
 	t.Helper()
 	return client(t, s.Admin)
 }
 
-// User is a client of a new user that may do what the rules say, in every
-// namespace, and nothing else. It returns the user's configuration too.
+// User creates a user with exactly the given cluster-wide rules, and returns its client and
+// configuration.
 func (s *Server) User(t testing.TB, name string, rules ...rbacv1.PolicyRule) (kubernetes.Interface, *rest.Config) {
 	t.Helper()
 	user, err := s.env.AddUser(envtest.User{Name: name}, nil)
@@ -167,13 +166,14 @@ func (s *Server) User(t testing.TB, name string, rules ...rbacv1.PolicyRule) (ku
 	}
 	for begun := time.Now(); len(rules) > 0 && !s.allows(t, name, rules[0]); <-time.After(10 * time.Millisecond) {
 		if time.Since(begun) > timeout {
-			t.Fatalf("the API server does not know the rights of %s", name)
+			t.Fatalf("the RBAC rules of %s did not take effect", name)
 		}
 	}
 	return client(t, user.Config()), user.Config()
 }
 
-// allows says whether the API server has heard that a user has a right: it does a moment after it was given.
+// allows reports whether the authorizer allows a rule yet. New bindings take a moment to reach its
+// cache.
 func (s *Server) allows(t testing.TB, user string, right rbacv1.PolicyRule) bool {
 	t.Helper()
 	if len(right.Resources) == 0 {

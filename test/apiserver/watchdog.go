@@ -10,11 +10,9 @@ import (
 	"testing"
 )
 
-// withWatchdog is a folder with programs in the place of those in assets, which note
-// their pid and become them; and a process that ends them when this one is
-// killed. Without it a test that is interrupted leaves an API server running: they
-// are in process groups of their own, which no Ctrl-C reaches. GOGC: memory is plenty
-// here, processor time is not.
+// withWatchdog returns a directory of wrappers that record their PID and exec the binaries in
+// assets. It also starts a watchdog that kills them if this process dies: they run in their own
+// process groups, so Ctrl-C does not reach them. The wrappers raise GOGC to trade memory for CPU.
 func withWatchdog(t testing.TB, assets string, names ...string) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -28,8 +26,8 @@ func withWatchdog(t testing.TB, assets string, names ...string) string {
 			t.Fatal(err)
 		}
 	}
-	// A line says that all has ended well. The end of the input without one says
-	// that nobody is left to say it.
+	// A line on standard input means a clean shutdown. EOF without one means that the test process
+	// died.
 	cmd := exec.Command("/bin/sh", "-c", `read -r _ || kill -9 $(cat "$1")`, "watchdog", pids)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	in, err := cmd.StdinPipe()

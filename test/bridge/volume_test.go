@@ -160,7 +160,7 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 	k.publish(first)
 	k.publish(first)
 	k.publish(second)
-	if usage := k.stats(first, "the folder is there"); len(usage) != 2 || usage[0].Total == 0 {
+	if usage := k.stats(first, "the volume is healthy"); len(usage) != 2 || usage[0].Total == 0 {
 		t.Errorf("a healthy volume has %v", usage)
 	}
 	must(t, os.WriteFile(chapterOf(first), []byte("two"), 0o644))
@@ -170,7 +170,7 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 	thief := k.volume("mallory", grant.ReadWrite)
 	thief.Secrets = map[string]string{admin.KeyMountToken: "x#" + strings.Repeat("A", 43)}
 	for range 2 { // kubelet retries
-		if _, err := k.NodePublishVolume(t.Context(), thief); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "not one of the bridge") {
+		if _, err := k.NodePublishVolume(t.Context(), thief); status.Code(err) != codes.InvalidArgument || !strings.Contains(err.Error(), "does not belong to the bridge") {
 			t.Errorf("another token opens what is mounted: %v", err)
 		}
 	}
@@ -272,8 +272,8 @@ func TestAVolumeThatIsWrittenWronglyIsRefused(t *testing.T) {
 	k := newKubelet(t)
 	for says, change := range map[string]func(q *spec.NodePublishVolumeRequest){
 		"inline volumes":    func(q *spec.NodePublishVolumeRequest) { delete(q.VolumeContext, "csi.storage.k8s.io/ephemeral") },
-		"no mount-token":    func(q *spec.NodePublishVolumeRequest) { q.Secrets = nil },
-		"set both alike":    func(q *spec.NodePublishVolumeRequest) { q.Readonly = true },
+		"token is missing":  func(q *spec.NodePublishVolumeRequest) { q.Secrets = nil },
+		"make them agree":   func(q *spec.NodePublishVolumeRequest) { q.Readonly = true },
 		"neither ro nor rw": func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["mount-mode"] = "RO" },
 		"does not begin with": func(q *spec.NodePublishVolumeRequest) {
 			q.VolumeContext["relay-url"] = "http://127.0.0.1/bridges/" + k.bridge.UID
@@ -287,8 +287,8 @@ func TestAVolumeThatIsWrittenWronglyIsRefused(t *testing.T) {
 		"that of this bridge":    func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["bridge-uid"] = "other" },
 		"attribute \"hostPath\"": func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["hostPath"] = "/etc" },
 		"attribute \"source\"":   func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["source"] = "%2Fetc" },
-		"no path":                func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["sandbox-uid"] = "../../etc" },
-		"kubelet's folder":       func(q *spec.NodePublishVolumeRequest) { q.TargetPath = "/etc/x" },
+		"not a path":             func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["sandbox-uid"] = "../../etc" },
+		"kubelet's directory":    func(q *spec.NodePublishVolumeRequest) { q.TargetPath = "/etc/x" },
 	} {
 		q := k.volume("a", grant.ReadWrite)
 		q.VolumeContext = maps.Clone(q.VolumeContext)

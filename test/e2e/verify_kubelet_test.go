@@ -21,7 +21,7 @@ func TestANodeWithAKubeletFolderOfItsOwn(t *testing.T) {
 	// kubelet has made that folder all the same, for the sockets of device plugins, so the
 	// agent's Pod starts, and says what is wrong.
 	out, err := w.command(within(t, 2*time.Minute), args()...)
-	if exitCode(err) != 3 || !strings.Contains(out, node.DefaultKubeletDir+` has no folder "pods"`) || !strings.Contains(out, "kubeletDir") {
+	if exitCode(err) != 3 || !strings.Contains(out, node.DefaultKubeletDir+` has no directory "pods"`) || !strings.Contains(out, "kubeletDir") {
 		t.Errorf("the installation ends with %d: %s", exitCode(err), out)
 	}
 	w.wantRed(t, "kubelet root found", w.Name(), []string{node.DefaultKubeletDir + " is not where kubelet keeps its Pods"},

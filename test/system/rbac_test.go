@@ -85,7 +85,7 @@ func withoutPatch(t *testing.T, c *cluster) {
 	})
 	asked := p.ask(twoFolders()...)
 	eventually(t, "the agent to say that it may not answer", func() string {
-		if now := ready(); !strings.Contains(now, "answers cannot be written in the namespace "+n.namespace) {
+		if now := ready(); !strings.Contains(now, "cannot write statuses in the namespace "+n.namespace) {
 			return now
 		}
 		return ""

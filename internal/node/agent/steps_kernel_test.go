@@ -345,7 +345,7 @@ func TestANodeWhoseKubeletKeepsItsPodsElsewhereSaysSoUntilTheyAreThere(t *testin
 	pods := filepath.Join(n.Kubelet, "pods")
 	must(t, os.Rename(pods, pods+"-elsewhere"))
 	n.Restart()
-	if !strings.Contains(n.Agent.Fault(), n.Kubelet+` has no folder "pods"`) || !strings.Contains(n.Agent.Fault(), "--root-dir") {
+	if !strings.Contains(n.Agent.Fault(), n.Kubelet+` has no directory "pods"`) || !strings.Contains(n.Agent.Fault(), "--root-dir") {
 		t.Errorf("the fault is %q", n.Agent.Fault())
 	}
 	p := n.NewPod("pod")

@@ -8,22 +8,23 @@ import (
 	"sync"
 )
 
-// Endpoint serves credentials at an address that only the supervisor's children reach.
+// Endpoint serves credentials at an address that only the supervisor's children can reach.
 type Endpoint struct {
 	*Server
-	// Listener is the supervisor's, in its own network namespace.
+	// Listener returns the supervisor's listener, which is in the supervisor's network namespace.
 	Listener func(ctx context.Context) (net.Listener, error)
 	Log      *slog.Logger
-	// Context is the agent's.
+	// Context is the agent's lifetime. Serving stops when it is canceled.
 	Context context.Context //nolint:containedctx // see above
 
-	mu       sync.Mutex
-	instance string // of the supervisor whose listener is served
+	mu       sync.Mutex // guards the fields below; held during the call to Listener
+	instance string     // the supervisor instance whose listener is being served
 	url      string
 	stop     context.CancelFunc
 }
 
-// URL serves on the listener of a supervisor, and says where that is. Another supervisor has another.
+// URL returns the credentials URL for the children of the given supervisor instance. When the
+// instance changes, it starts serving on the new listener and stops serving on the old one.
 func (e *Endpoint) URL(ctx context.Context, instance string) (string, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -32,7 +33,7 @@ func (e *Endpoint) URL(ctx context.Context, instance string) (string, error) {
 	}
 	listener, err := e.Listener(ctx)
 	if err != nil {
-		return "", fmt.Errorf("ask the supervisor for its listener: %w", err)
+		return "", fmt.Errorf("get the supervisor's listener: %w", err)
 	}
 	if e.stop != nil {
 		e.stop()
@@ -46,7 +47,7 @@ func (e *Endpoint) URL(ctx context.Context, instance string) (string, error) {
 			e.mu.Lock()
 			defer e.mu.Unlock()
 			if e.instance == instance {
-				e.url = "" // the next process finds it served again
+				e.url = "" // the next call to URL restarts the server
 			}
 		}
 	}()

@@ -6,15 +6,14 @@ import (
 	"sync"
 )
 
-// evictingListener is a listener whose connections are at most max: for one more, the oldest
-// is closed. A process that holds connections and says nothing must not keep the
-// others from their credentials, whose connections last milliseconds; who it is
-// cannot be known before it has shown a token.
+// evictingListener limits open connections to max by closing the oldest. Legitimate connections
+// last milliseconds, and a client cannot be identified before it sends a token, so this is how idle
+// connections are kept from starving other processes.
 type evictingListener struct {
 	net.Listener
 	max int
 
-	mu   sync.Mutex
+	mu   sync.Mutex // guards open
 	open *list.List // of *conn, oldest first
 }
 
@@ -39,7 +38,7 @@ func (b *evictingListener) Accept() (net.Conn, error) {
 	}
 	b.mu.Unlock()
 	if oldest != nil {
-		_ = oldest.Close() // whoever had it is not waited for
+		_ = oldest.Close() // evicted; the error is irrelevant
 	}
 	return tracked, nil
 }

@@ -22,16 +22,15 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Path is where credentials are.
+// Path is the URL path of the credentials.
 const Path = "/credentials"
 
-// DefaultLifetime is how far ahead the served Expiration lies at most, where nothing
-// else is asked for. The SDK for Go asks again in the last five minutes, for every
-// request: with one minute more it asks once a minute.
+// DefaultLifetime is the default of [Server.Lifetime]. The Go SDK refreshes on every request during
+// the last five minutes, so six minutes makes it refresh once per minute.
 const DefaultLifetime = 6 * time.Minute
 
-// Bounds of what a process may make the server hold. A request is answered within
-// patience, a connection has one request.
+// Limits on the resources that a client can tie up. Each connection carries one request, which is
+// handled within readWaitTimeout.
 const (
 	maxConnections = 512
 	maxHeader      = 8 << 10 // bytes; net/http reads 4 KiB more
@@ -40,51 +39,52 @@ const (
 	closeTimeout   = readWaitTimeout + time.Second
 )
 
-// Secrets reads Secrets for Pods. *secret.Reader is one.
+// Secrets reads Secrets on behalf of Pods. *secret.Reader implements it.
 type Secrets interface {
 	Read(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
 }
 
-// Credential is what a Secret holds for a process. No way of printing it shows it.
+// Credential is the parsed content of a Secret. Implementations must not reveal it when printed.
 type Credential interface {
-	// Expiry is the zero time where it does not expire.
+	// Expiry returns the expiry time, or the zero time if there is none.
 	Expiry() time.Time
-	// Response is what the process is given. It is asked for again before until.
+	// Response returns the response body. It must make the client refresh no later than until.
 	Response(until time.Time) ([]byte, error)
 }
 
-// Parse makes a credential of a Secret called name, or is a *secret.RefusedError.
+// Parse parses the data of the named Secret. It returns a *secret.RefusedError if the data is
+// invalid.
 type Parse func(data secret.Data, name string) (Credential, error)
 
-// ExpiredError says that a Secret holds a session that has expired.
+// ExpiredError reports that the session in a Secret has expired.
 type ExpiredError struct {
 	Secret string
 	At     time.Time
 }
 
 func (e *ExpiredError) Error() string {
-	return fmt.Sprintf("the session in the Secret %q expired at %s: put a new one there", e.Secret, e.At.UTC().Format(time.RFC3339))
+	return fmt.Sprintf("the session in the Secret %q expired at %s: update the Secret with a new session", e.Secret, e.At.UTC().Format(time.RFC3339))
 }
 
-// Server serves the sessions that are open. It may serve several listeners.
+// Server serves credentials for the tokens registered with Open. It may serve several listeners.
 type Server struct {
 	Secrets Secrets
-	// Clock is the system's where it is nil.
+	// Clock defaults to the system clock.
 	Clock clock.WithTicker
-	// Log gets what net/http has to say, at level debug, and bugs.
+	// Log receives recovered panics and, at debug level, the errors of net/http.
 	Log *slog.Logger
-	// Lifetime is how far ahead the served Expiration lies at most, see the package's
-	// words; 0 is DefaultLifetime.
+	// Lifetime is the maximum time until the served Expiration; see the package documentation. 0
+	// means DefaultLifetime.
 	Lifetime time.Duration
 
-	mu            sync.Mutex
+	mu            sync.Mutex // guards registrations; never held together with a registration's mu
 	registrations []*registration
 }
 
-// NewToken is a token that nobody can guess: 43 characters that need no escape.
+// NewToken returns a random token of 43 URL-safe characters.
 func NewToken() string {
 	var b [32]byte
-	_, _ = rand.Read(b[:]) // it does not fail
+	_, _ = rand.Read(b[:]) // never fails
 	return base64.RawURLEncoding.EncodeToString(b[:])
 }
 
@@ -95,14 +95,14 @@ func (s *Server) clock() clock.WithTicker {
 	return s.Clock
 }
 
-// Open answers requests with this token from the Secret until close is called. tell
-// hears nil when the Secret holds a usable session, else a *secret.RefusedError or
-// an *ExpiredError: at once, which is when the Secret has been read, and at each
-// change, also when nobody asks. While nothing can be found out, it hears nothing.
+// Open serves the Secret to requests with this token until close is called. An empty token is never
+// accepted.
 //
-// tell is called from one goroutine, which reads the Secret too, so it should return
-// soon. close does not wait for it: a call that has begun may end later. It may be
-// called more than once. An empty token is never answered.
+// notify is called after the first successful read and on every change, even without requests. Its
+// argument is nil if the Secret holds a usable session, and otherwise a *secret.RefusedError or an
+// *ExpiredError. It runs on the goroutine that reads the Secret, so it must not block for long.
+//
+// close is idempotent. It does not wait for a notify call in progress.
 func (s *Server) Open(token string, ref secret.Ref, parse Parse, notify func(error)) (close func()) {
 	ctx, cancel := context.WithCancel(context.Background())
 	o := &registration{
@@ -124,8 +124,8 @@ func (s *Server) Open(token string, ref secret.Ref, parse Parse, notify func(err
 	}
 }
 
-// find is whose token it is, nil where nobody's. Each open session is compared, by
-// hashes and without a branch: the time it takes says nothing of any token.
+// find returns the registration of token, or nil. It compares the hash with every registration in
+// constant time, so timing reveals nothing about any token.
 func (s *Server) find(token string) *registration {
 	asked := sha256.Sum256([]byte(token))
 	s.mu.Lock()
@@ -147,7 +147,7 @@ func (s *Server) log() *slog.Logger {
 	return s.Log
 }
 
-// Serve answers on l until ctx ends, and closes l. It returns nil when ctx has ended.
+// Serve serves HTTP on l and closes l when done. It returns nil after ctx is canceled.
 func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	server := &http.Server{
 		Handler:           http.HandlerFunc(s.handle),
@@ -156,7 +156,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		ReadTimeout:       headerTimeout,
 		WriteTimeout:      writeTimeout,
 		ErrorLog:          slog.NewLogLogger(s.log().Handler(), slog.LevelDebug),
-		// OPTIONS * would be answered by net/http itself.
+		// Otherwise net/http would respond to "OPTIONS *" itself.
 		DisableGeneralOptionsHandler: true,
 	}
 	server.SetKeepAlivesEnabled(false)
@@ -164,14 +164,14 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	go func() { ended <- server.Serve(&evictingListener{Listener: l, max: maxConnections, open: list.New()}) }()
 	select {
 	case err := <-ended:
-		_ = server.Close() // the listener's error is what there is to tell
+		_ = server.Close() // the listener's error is the one to report
 		return err
 	case <-ctx.Done():
 	}
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer cancel()
 	if server.Shutdown(last) != nil {
-		_ = server.Close() // those that are left had their time
+		_ = server.Close() // the shutdown timeout has passed
 	}
 	if err := <-ended; !errors.Is(err, http.ErrServerClosed) {
 		return err
@@ -201,10 +201,10 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 	}
 	status, body := s.reply(r.Context(), o)
 	if body != nil {
-		w.Header().Set("Content-Type", "application/json") // as it is: the SDK for Go compares
+		w.Header().Set("Content-Type", "application/json") // no charset: the Go SDK compares the exact value
 	}
 	w.WriteHeader(status)
-	_, _ = w.Write(body) // who has gone needs no answer
+	_, _ = w.Write(body) // the client may have disconnected
 }
 
 func (s *Server) reply(ctx context.Context, o *registration) (status int, body []byte) {

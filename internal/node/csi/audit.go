@@ -10,7 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// maxRefusals is how many refused volumes are remembered. kubelet need not unpublish them.
+// maxRefusals limits the cache of refused volumes, because kubelet may never unpublish them.
 const maxRefusals = 1024
 
 // podOf returns the Pod that kubelet publishes a volume for.
@@ -26,7 +26,7 @@ func (d *Driver) audit(action audit.Action, v volume, code grant.Code) {
 	})
 }
 
-// auditUnmounted logs that a volume is gone, unless that was logged when its bridge ended.
+// auditUnmounted logs an unmount, unless it was already logged when the bridge's process exited.
 func (d *Driver) auditUnmounted(v volume) {
 	if v.ExitReason == "" {
 		d.audit(audit.Unmount, v, "")

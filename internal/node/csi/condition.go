@@ -9,7 +9,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 )
 
-// NodeGetVolumeHealth implements [csi.NodeServer]: kubelet asks it since Kubernetes 1.37.
+// NodeGetVolumeHealth implements [csi.NodeServer]. kubelet calls it since Kubernetes 1.37.
 func (d *Driver) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolumeHealthRequest) (*csi.NodeGetVolumeHealthResponse, error) {
 	if req.GetVolumeId() == "" {
 		return nil, invalid("the volume id is missing")
@@ -27,11 +27,12 @@ func (d *Driver) NodeGetVolumeHealth(ctx context.Context, req *csi.NodeGetVolume
 	return &csi.NodeGetVolumeHealthResponse{VolumeHealth: health}, nil
 }
 
-// volumeCondition is the capability by which earlier kubelets know that the statistics of a volume
-// have its condition. Newer specifications do not name it.
+// volumeCondition is the VOLUME_CONDITION capability, which older kubelets check before reading the
+// condition in a volume's stats. Newer CSI specifications have removed it.
 const volumeCondition csi.NodeServiceCapability_RPC_Type = 4
 
-// setCondition writes the condition for those kubelets: field 2, with abnormal as 1 and message as 2.
+// setCondition encodes the removed VolumeCondition message for older kubelets. It is field 2 of the
+// response, and has the fields abnormal (1) and message (2).
 func setCondition(a *csi.NodeGetVolumeStatsResponse, abnormal bool, message string) {
 	var condition []byte
 	if abnormal {

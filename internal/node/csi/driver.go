@@ -1,6 +1,6 @@
-// Package csi is the CSI driver local.csi.datalayer.io: a folder of somebody's computer as an
-// inline volume of a Pod. It is mounted as a grant of the kind local-bridge is, and attached
-// where kubelet says.
+// Package csi implements the CSI driver local.csi.datalayer.io, which mounts a folder of a user's
+// computer as an inline volume. It creates the mount like a local-bridge grant and attaches it at
+// kubelet's target path.
 package csi
 
 import (
@@ -28,36 +28,37 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// Name is the driver's, as Pods write it.
+// Name is the driver name that Pods specify.
 const Name = "local.csi.datalayer.io"
 
 const (
-	// startTimeout is how long the process of a bridge may take for its first answer.
+	// startTimeout is how long a bridge's process may take to first respond.
 	startTimeout = 15 * time.Second
-	// recoverInterval is between two attempts to take over the processes of an earlier driver.
+	// recoverInterval is the time between attempts to adopt the processes of an earlier driver.
 	recoverInterval = time.Second
 )
 
-// Options are what a driver works with.
+// Options configures a Driver.
 type Options struct {
 	Version, Node string
-	Kubelet       string // kubelet's folder, in which all targets lie
-	File          string // where it remembers what is published
+	Kubelet       string // kubelet's root directory, which contains all target paths
+	File          string // state file that records the published volumes
 	Table         mnt.Table
 	Supervisor    delivery.Supervisor
-	Bridges       *localbridge.Runner // that reads no Secrets: kubelet hands over the token
+	Bridges       *localbridge.Runner // reads no Secrets, because kubelet passes the token
 	Log           *slog.Logger
 }
 
-// Driver answers kubelet.
+// Driver is the CSI identity and node server.
 type Driver struct {
 	csi.UnimplementedIdentityServer
 	csi.UnimplementedNodeServer
 	Options
 
-	// process runs the filesystem of each bridge, for all volumes of it.
+	// process runs one FUSE process per bridge, which all its volumes share.
 	process *delivery.Process
-	// bridgeLocks is held by bridge for as long as its mounts change.
+	// bridgeLocks serializes changes to the mounts of one bridge. It is acquired before
+	// volumeStore.mu.
 	bridgeLocks keymutex.KeyMutex
 	volumes     volumeStore
 	budget      deadline.Budget
@@ -65,7 +66,7 @@ type Driver struct {
 	refusals *lru.Cache
 }
 
-// New is a driver that knows what an earlier one has published.
+// New returns a Driver that has loaded the volumes published by an earlier one.
 func New(ctx context.Context, o Options) (*Driver, error) {
 	d := &Driver{Options: o, bridgeLocks: keymutex.NewHashed(0), refusals: lru.New(maxRefusals)}
 	if err := d.volumes.open(o.File, o.Log); err != nil {
@@ -76,16 +77,17 @@ func New(ctx context.Context, o Options) (*Driver, error) {
 		StartTimeout: startTimeout, Budget: &d.budget, Log: o.Log, Lifetime: ctx,
 		OnChange: func(bridge string) { go d.handleProcessExit(bridge) },
 		OnDataLoss: func(s delivery.Attachment, why string) {
-			o.Log.Warn("not all that was written to a volume is stored", "bridge", s.Pod.UID, "why", why)
+			o.Log.Warn("writes to a volume were lost", "bridge", s.Pod.UID, "reason", why)
 		},
 	}
 	return d, nil
 }
 
-// Serve answers at an endpoint, unix://PATH, until ctx ends. What is published stays.
+// Serve serves gRPC at endpoint, unix://PATH, until ctx is canceled. Published volumes stay
+// mounted.
 func (d *Driver) Serve(ctx context.Context, endpoint string) error {
 	path := strings.TrimPrefix(endpoint, "unix://")
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // an earlier driver's
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) { // a stale socket
 		return err
 	}
 	listener, err := net.Listen("unix", path)
@@ -100,14 +102,15 @@ func (d *Driver) Serve(ctx context.Context, endpoint string) error {
 	return server.Serve(listener)
 }
 
-// recoverProcesses takes over the processes of an earlier driver, and notices which have ended.
+// recoverProcesses adopts the processes of an earlier driver and handles those that have exited
+// since.
 func (d *Driver) recoverProcesses(ctx context.Context) {
 	for ctx.Err() == nil {
 		err := panics.CatchAndLog(d.Log, func() error { return d.process.Recover(ctx, d.activeMounts) })
 		if err == nil {
 			break
 		}
-		d.Log.Warn("the processes of volumes wait to be taken over", "error", err)
+		d.Log.Warn("adopting the processes of volumes failed, retrying", "error", err)
 		select {
 		case <-time.After(recoverInterval):
 		case <-ctx.Done():
@@ -118,14 +121,15 @@ func (d *Driver) recoverProcesses(ctx context.Context) {
 	}
 }
 
-// intercept logs what was refused or failed. Requests have tokens in them, and are not logged.
+// intercept recovers panics and logs failed calls. It never logs requests, because they contain
+// tokens.
 func (d *Driver) intercept(ctx context.Context, req any, info *grpc.UnaryServerInfo, handle grpc.UnaryHandler) (a any, err error) {
 	caught := panics.CatchAndLog(d.Log, func() error { a, err = handle(ctx, req); return nil })
 	if caught != nil {
 		err = status.Error(codes.Internal, caught.Error())
 	}
 	if err != nil && status.Code(err) != codes.Unimplemented {
-		d.Log.Warn("a call of kubelet failed", "call", info.FullMethod, "error", err)
+		d.Log.Warn("a CSI call failed", "call", info.FullMethod, "error", err)
 	}
 	return a, err
 }
@@ -135,7 +139,7 @@ func (d *Driver) GetPluginInfo(context.Context, *csi.GetPluginInfoRequest) (*csi
 	return &csi.GetPluginInfoResponse{Name: Name, VendorVersion: d.Version}, nil
 }
 
-// GetPluginCapabilities implements [csi.IdentityServer]. There is no controller.
+// GetPluginCapabilities implements [csi.IdentityServer]. The driver has no controller service.
 func (*Driver) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilitiesRequest) (*csi.GetPluginCapabilitiesResponse, error) {
 	return &csi.GetPluginCapabilitiesResponse{}, nil
 }

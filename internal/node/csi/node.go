@@ -22,10 +22,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// targetMode is that of the folder that a volume is mounted on.
+// targetMode is the mode of a volume's mount point.
 const targetMode = 0o750
 
-// statsTimeout is how long a folder may take to say how large it is.
+// statsTimeout limits statfs on a volume.
 const statsTimeout = 5 * time.Second
 
 // NodePublishVolume implements [csi.NodeServer].
@@ -43,10 +43,10 @@ func (d *Driver) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolu
 	defer func() { _ = d.bridgeLocks.UnlockKey(v.Bridge) }()
 	existing, known := d.volumes.get(v.ID)
 	switch {
-	case ctx.Err() != nil: // kubelet may have taken it away while this waited
+	case ctx.Err() != nil: // kubelet may have unpublished the volume while this call waited for the lock
 		return nil, status.FromContextError(ctx.Err()).Err()
 	case known && !existing.isSame(v):
-		return nil, status.Error(codes.AlreadyExists, "this volume is published already, for another bridge, target or mode")
+		return nil, status.Error(codes.AlreadyExists, "this volume is already published with another bridge, target or mode")
 	case known && d.isServed(existing):
 		return &csi.NodePublishVolumeResponse{}, nil
 	case known:
@@ -71,7 +71,7 @@ func (d *Driver) publish(ctx context.Context, v volume, g delivery.Grant) error 
 	}
 	defer parent.Close()
 	if err := d.unmountAndRemove(parent, name); err != nil {
-		return status.Errorf(codes.Internal, "a mount of an earlier driver stands at the target: %v", err)
+		return status.Errorf(codes.Internal, "unmount a stale mount at the target: %v", err)
 	}
 	mount, err := d.createMount(ctx, v, g)
 	if err != nil {
@@ -89,14 +89,15 @@ func (d *Driver) publish(ctx context.Context, v volume, g delivery.Grant) error 
 		mount.Done(err == nil)
 	}
 	if err != nil {
-		return status.Errorf(codes.Internal, "the folder could not be attached: %v", errors.Join(err, d.unmountAndRemove(parent, name)))
+		return status.Errorf(codes.Internal, "attach the volume: %v", errors.Join(err, d.unmountAndRemove(parent, name)))
 	}
 	d.refusals.Remove(v.ID)
 	d.audit(audit.Mount, v, "")
 	return nil
 }
 
-// createMount is another mount of a bridge that is mounted on this node, or the first one.
+// createMount returns a detached mount of the bridge. It clones an existing mount on this node, or
+// else starts the bridge's process.
 func (d *Driver) createMount(ctx context.Context, v volume, g delivery.Grant) (delivery.Mount, error) {
 	if err := d.Bridges.CheckSandbox(ctx, g.Credential.Data, g.Credential.Ref); err != nil {
 		code := codes.Unavailable
@@ -110,13 +111,13 @@ func (d *Driver) createMount(ctx context.Context, v volume, g delivery.Grant) (d
 			continue
 		}
 		if other.Key != v.Key {
-			return delivery.Mount{}, invalid("the mount-token is not one of the bridge %s", v.Bridge)
+			return delivery.Mount{}, invalid("the mount-token does not belong to the bridge %s", v.Bridge)
 		}
 		if other.Sandbox != v.Sandbox { // the relay has verified only the first volume's token
 			return delivery.Mount{}, status.Error(codes.PermissionDenied, "the bridge is bound to another sandbox than the mount-token: use the token that the relay issued")
 		}
 		if other.Mode != v.Mode {
-			return delivery.Mount{}, invalid("the bridge %s is mounted %s on this node: a bridge has one mode", v.Bridge, other.Mode)
+			return delivery.Mount{}, invalid("the bridge %s is mounted %s on this node: all its volumes must use the same mode", v.Bridge, other.Mode)
 		}
 		root, err := d.openRoot(other)
 		if err != nil {
@@ -149,11 +150,12 @@ func (d *Driver) attach(mount mnt.Detached, parent *beneath.Dir, name string) (m
 	return d.Table.Attach(mount, target)
 }
 
-// openParent opens the folder that a target is in. kubelet has made it.
+// openParent opens the parent directory of target, which kubelet has created, and returns target's
+// base name.
 func (d *Driver) openParent(target string) (parent *beneath.Dir, name string, err error) {
 	at, err := filepath.Rel(d.Kubelet, target)
 	if err != nil || !filepath.IsLocal(at) || !filepath.IsAbs(target) || !strings.Contains(at, "/") {
-		return nil, "", invalid("the target path does not lie in kubelet's folder, %s", d.Kubelet)
+		return nil, "", invalid("the target path is not inside kubelet's directory %s", d.Kubelet)
 	}
 	root, err := beneath.OpenRoot(d.Kubelet)
 	if err == nil {
@@ -161,12 +163,12 @@ func (d *Driver) openParent(target string) (parent *beneath.Dir, name string, er
 		parent, err = root.Open(filepath.Dir(at))
 	}
 	if err != nil {
-		return nil, "", status.Errorf(codes.Internal, "open the folder of the target: %v", err)
+		return nil, "", status.Errorf(codes.Internal, "open the parent directory of the target: %v", err)
 	}
 	return parent, filepath.Base(at), nil
 }
 
-// unmountAndRemove takes away what is mounted at a target, and the folder itself.
+// unmountAndRemove unmounts everything at the target and removes the mount point.
 func (d *Driver) unmountAndRemove(parent *beneath.Dir, name string) error {
 	for {
 		err := d.Table.Unmount(parent, name, true)
@@ -183,7 +185,7 @@ func (d *Driver) unmountAndRemove(parent *beneath.Dir, name string) error {
 	return nil
 }
 
-// openRoot opens the folder of a volume that stands.
+// openRoot opens the target path of a volume.
 func (d *Driver) openRoot(v volume) (*beneath.Dir, error) {
 	parent, name, err := d.openParent(v.Target)
 	if err != nil {
@@ -193,7 +195,7 @@ func (d *Driver) openRoot(v volume) (*beneath.Dir, error) {
 	return parent.Open(name)
 }
 
-// isMounted says whether the mount that was made for a volume is at its target.
+// isMounted reports whether the recorded mount of a volume is at its target.
 func (d *Driver) isMounted(v volume) bool {
 	root, err := d.openRoot(v)
 	if err != nil {
@@ -204,10 +206,11 @@ func (d *Driver) isMounted(v volume) bool {
 	return err == nil && st.MountRoot && st.Dev == v.Record.Dev
 }
 
-// isServed says whether a volume is mounted, and its bridge has a process.
+// isServed reports whether a volume is mounted and its bridge's process is running.
 func (d *Driver) isServed(v volume) bool { return d.isMounted(v) && !d.process.HasExited(v.Record.Dev) }
 
-// NodeUnpublishVolume implements [csi.NodeServer]. The process of a bridge ends with its last volume.
+// NodeUnpublishVolume implements [csi.NodeServer]. A bridge's process is stopped with its last
+// volume.
 func (d *Driver) NodeUnpublishVolume(_ context.Context, req *csi.NodeUnpublishVolumeRequest) (*csi.NodeUnpublishVolumeResponse, error) {
 	if req.GetVolumeId() == "" || req.GetTargetPath() == "" {
 		return nil, invalid("the volume id or the target path is missing")
@@ -218,7 +221,7 @@ func (d *Driver) NodeUnpublishVolume(_ context.Context, req *csi.NodeUnpublishVo
 		defer func() { _ = d.bridgeLocks.UnlockKey(v.Bridge) }()
 	}
 	parent, name, err := d.openParent(req.GetTargetPath())
-	if err != nil && status.Code(err) != codes.Internal { // else kubelet has removed the folder
+	if err != nil && status.Code(err) != codes.Internal { // Internal: kubelet has already removed the parent
 		return nil, err
 	}
 	if err == nil {
@@ -237,7 +240,7 @@ func (d *Driver) NodeUnpublishVolume(_ context.Context, req *csi.NodeUnpublishVo
 	return &csi.NodeUnpublishVolumeResponse{}, nil
 }
 
-// release ends the process of a volume that has gone, unless others are of it.
+// release stops the process of a removed volume, unless another volume uses it.
 func (d *Driver) release(removed volume) {
 	for _, other := range d.volumes.ofBridge(removed.Bridge) {
 		if other.ID != removed.ID && other.ExitReason == "" && other.Record.Dev == removed.Record.Dev {
@@ -247,8 +250,8 @@ func (d *Driver) release(removed volume) {
 	d.process.Release(removed.activeMount(), false)
 }
 
-// handleProcessExit is that the process of a bridge may have ended: its volumes are unmounted then, so that
-// nothing old is read, and remembered until kubelet takes them away.
+// handleProcessExit checks whether a bridge's process has exited. If so, it unmounts the bridge's
+// volumes, so that no stale data is read, and keeps their records until kubelet unpublishes them.
 func (d *Driver) handleProcessExit(bridge string) {
 	d.bridgeLocks.LockKey(bridge)
 	defer func() { _ = d.bridgeLocks.UnlockKey(bridge) }()
@@ -257,9 +260,9 @@ func (d *Driver) handleProcessExit(bridge string) {
 			continue
 		}
 		d.auditUnmounted(v)
-		v.ExitReason = "its process has ended"
+		v.ExitReason = "its process has exited"
 		if why := d.process.Health(v.Record.Dev); why != nil {
-			v.ExitReason = strings.TrimSuffix(why.Error(), ": another one is started") // here kubelet has to ask for one
+			v.ExitReason = strings.TrimSuffix(why.Error(), ": another one is started") // only kubelet restarts a volume's process
 		}
 		parent, name, err := d.openParent(v.Target)
 		if err == nil {
@@ -267,7 +270,7 @@ func (d *Driver) handleProcessExit(bridge string) {
 			parent.Close()
 		}
 		if err = errors.Join(err, d.volumes.put(v)); err != nil {
-			d.Log.Error("unmounting a volume whose bridge has ended", "volume", v.ID, "error", err)
+			d.Log.Error("unmounting a volume after its process exited failed", "volume", v.ID, "error", err)
 		}
 	}
 	for _, v := range d.volumes.ofBridge(bridge) {
@@ -291,12 +294,13 @@ func (d *Driver) NodeGetVolumeStats(ctx context.Context, req *csi.NodeGetVolumeS
 	if err != nil {
 		setCondition(a, true, err.Error())
 	} else {
-		setCondition(a, false, "the folder is there")
+		setCondition(a, false, "the volume is healthy")
 	}
 	return a, nil
 }
 
-// usage is how large the disk of a folder is. An error says what is wrong with the volume.
+// usage returns the capacity and usage of the shared folder's filesystem. An error describes why
+// the volume is unhealthy.
 func (d *Driver) usage(ctx context.Context, v volume) ([]*csi.VolumeUsage, error) {
 	if v.ExitReason != "" {
 		return nil, fmt.Errorf("bridge disconnected: %s", v.ExitReason)
@@ -314,7 +318,7 @@ func (d *Driver) usage(ctx context.Context, v volume) ([]*csi.VolumeUsage, error
 	}, nil, deadline.Key{Name: v.Bridge, Limit: 1})
 	d.process.RecordProbe(v.Record.Dev, err)
 	if err != nil {
-		return nil, errors.New("bridge disconnected: the computer that has the folder cannot be reached")
+		return nil, errors.New("bridge disconnected: the computer that shares the folder is unreachable")
 	}
 	size := int64(st.Bsize) //nolint:unconvert // arm64 has fewer bits
 	return []*csi.VolumeUsage{

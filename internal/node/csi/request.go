@@ -20,7 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// The attributes of a volume. There are no others: none can name a folder of the node.
+// The only accepted volume attributes. None of them can name a path on the node.
 const (
 	attributeBridge  = "bridge-uid"
 	attributeSandbox = "sandbox-uid"
@@ -28,14 +28,14 @@ const (
 	attributeRelay   = "relay-url"
 )
 
-// kubeletPrefix is how the attributes begin that kubelet adds.
+// kubeletPrefix is the prefix of the attributes that kubelet adds.
 const kubeletPrefix = "csi.storage.k8s.io/"
 
 func invalid(format string, args ...any) error {
 	return status.Errorf(codes.InvalidArgument, format, args...)
 }
 
-// parseRequest checks a request and says what it asks for, as a volume and as a grant.
+// parseRequest validates a request and converts it to a volume and a grant.
 func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delivery.Grant, error) {
 	refuse := func(err error) (volume, delivery.Grant, error) { return volume{}, delivery.Grant{}, err }
 	attributes := req.GetVolumeContext()
@@ -43,13 +43,13 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 	case req.GetVolumeId() == "" || req.GetTargetPath() == "":
 		return refuse(invalid("the volume id or the target path is missing"))
 	case req.GetVolumeCapability().GetMount() == nil:
-		return refuse(invalid("the volume is a folder: volume_capability.mount is missing"))
+		return refuse(invalid("block volumes are not supported: volume_capability.mount is missing"))
 	case attributes[kubeletPrefix+"ephemeral"] != "true":
-		return refuse(status.Error(codes.FailedPrecondition, "the driver serves inline volumes of Pods alone: write it under `volumes` in the Pod, as `csi`"))
+		return refuse(status.Error(codes.FailedPrecondition, "the driver serves only inline volumes: declare it as `csi` under the Pod's `volumes`"))
 	}
 	for _, name := range slices.Sorted(maps.Keys(attributes)) {
 		if !strings.HasPrefix(name, kubeletPrefix) && !slices.Contains([]string{attributeBridge, attributeSandbox, attributeMode, attributeRelay}, name) {
-			return refuse(invalid("there is no attribute %.64q: a volume has %s, %s, %s and %s", name, attributeBridge, attributeSandbox, attributeMode, attributeRelay))
+			return refuse(invalid("unknown attribute %.64q: the attributes are %s, %s, %s and %s", name, attributeBridge, attributeSandbox, attributeMode, attributeRelay))
 		}
 	}
 	mode := grant.Mode(attributes[attributeMode])
@@ -57,9 +57,9 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 	case mode != grant.ReadOnly && mode != grant.ReadWrite:
 		return refuse(invalid("%s is neither ro nor rw", attributeMode))
 	case req.GetReadonly() != (mode == grant.ReadOnly):
-		return refuse(invalid("%s is %s, and readOnly of the volume is %t: set both alike", attributeMode, mode, req.GetReadonly()))
+		return refuse(invalid("%s is %s, but the volume's readOnly is %t: make them agree", attributeMode, mode, req.GetReadonly()))
 	case strings.ContainsAny(attributes[attributeSandbox], `/\%`):
-		return refuse(invalid("%s is the uid of a sandbox, and no path", attributeSandbox))
+		return refuse(invalid("%s must be a sandbox's uid, not a path", attributeSandbox))
 	}
 	relay, problem := d.Bridges.ParseRelayURL(attributes[attributeRelay], attributes[attributeBridge])
 	if problem != "" {
@@ -71,7 +71,7 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 	}
 	token := strings.TrimSpace(req.GetSecrets()[admin.KeyMountToken])
 	if token == "" {
-		return refuse(invalid("there is no %s: name a Secret with one in nodePublishSecretRef", admin.KeyMountToken))
+		return refuse(invalid("%s is missing: set nodePublishSecretRef to a Secret that contains it", admin.KeyMountToken))
 	}
 	_, key, err := conn.SplitToken(token)
 	if err != nil {
@@ -85,7 +85,7 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 	v := volume{ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req), Bridge: desired.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
 	return v, delivery.Grant{
 		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{desired}}, policy).Mounts[0],
-		UID:   desired.Source, // the process is the bridge's, and no Pod's
+		UID:   desired.Source, // the process belongs to the bridge, not to a Pod
 		Credential: delivery.Credential{
 			Ref:  secret.Ref{Namespace: v.Pod.Namespace, PodName: v.Pod.Name, PodUID: v.Pod.UID, Name: "nodePublishSecretRef"},
 			Data: secret.NewData(map[string][]byte{admin.KeyMountToken: []byte(token), admin.KeyRelayURL: []byte(relay)}),

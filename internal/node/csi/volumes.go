@@ -19,20 +19,20 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// volume is one that was published and not taken away yet.
+// volume is the record of a published volume.
 type volume struct {
 	ID     string     `json:"id"`
 	Target string     `json:"target"`
 	Bridge string     `json:"bridge"`
 	Mode   grant.Mode `json:"mode"`
-	Key    string     `json:"key"` // a hash of the bridge's: who has another one does not get its mount
+	Key    string     `json:"key"` // hash of the bridge's key; a volume with another key cannot share the mount
 	Record mnt.Record `json:"record"`
 	// Pod and MountedAt are for the audit trail.
 	Pod       plan.Ref  `json:"pod"`
 	MountedAt time.Time `json:"mounted_at"`
-	// Sandbox is the one that the token is bound to, "" for none.
+	// Sandbox is the sandbox that the token is bound to, or "".
 	Sandbox string `json:"sandbox,omitempty"`
-	// ExitReason says why the bridge's process has ended, and the volume is not mounted any more.
+	// ExitReason is set once the bridge's process has exited and the volume has been unmounted.
 	ExitReason string `json:"ended,omitempty"`
 }
 
@@ -40,7 +40,8 @@ func (v volume) isSame(o volume) bool {
 	return v.Target == o.Target && v.Bridge == o.Bridge && v.Mode == o.Mode
 }
 
-// activeMount is the volume as the mount that its process knows.
+// activeMount describes the volume for the process mounter, which is keyed by bridge instead of by
+// Pod.
 func (v volume) activeMount() delivery.Attachment {
 	return delivery.Attachment{
 		Pod: plan.Ref{UID: v.Bridge}, Target: "volume", Record: v.Record,
@@ -48,7 +49,7 @@ func (v volume) activeMount() delivery.Attachment {
 	}
 }
 
-// activeMounts are the mounts that have a process.
+// activeMounts returns the volumes whose process is not known to have exited.
 func (d *Driver) activeMounts() []delivery.Attachment {
 	var all []delivery.Attachment
 	for _, v := range d.volumes.all() {
@@ -59,15 +60,15 @@ func (d *Driver) activeMounts() []delivery.Attachment {
 	return all
 }
 
-// volumeStore are all of the node, in a file too: a driver that is started again knows them.
+// volumeStore holds the node's volumes and persists them across driver restarts.
 type volumeStore struct {
 	file string
-	mu   sync.Mutex
+	mu   sync.Mutex // guards byID and writes to file
 	byID map[string]volume
 }
 
-// open reads the file. One that is damaged, as after a power cut, has no volumes: their mounts went with
-// the node, and kubelet asks for them anew.
+// open loads the state file. A corrupt file, as after a power failure, counts as empty: the mounts
+// did not survive either, and kubelet publishes the volumes again.
 func (s *volumeStore) open(file string, log *slog.Logger) error {
 	s.file, s.byID = file, map[string]volume{}
 	text, err := os.ReadFile(file)
@@ -75,11 +76,11 @@ func (s *volumeStore) open(file string, log *slog.Logger) error {
 		return nil
 	}
 	if err != nil {
-		return fmt.Errorf("read which volumes are published: %w", err)
+		return fmt.Errorf("read the published volumes: %w", err)
 	}
 	var read map[string]volume
 	if err := json.Unmarshal(text, &read); err != nil {
-		log.Error("the file of published volumes is damaged: beginning without it", "file", file, "error", err)
+		log.Error("ignoring the corrupt file of published volumes", "file", file, "error", err)
 		return nil
 	}
 	maps.Copy(s.byID, read)
@@ -107,7 +108,7 @@ func (s *volumeStore) remove(id string) error {
 	return s.save()
 }
 
-// save is called with mu held.
+// save writes the state file. The caller holds s.mu.
 func (s *volumeStore) save() error {
 	text, err := json.Marshal(s.byID)
 	if err == nil {
@@ -117,12 +118,12 @@ func (s *volumeStore) save() error {
 		err = os.Rename(s.file+".new", s.file)
 	}
 	if err != nil {
-		return fmt.Errorf("remember which volumes are published: %w", err)
+		return fmt.Errorf("save the published volumes: %w", err)
 	}
 	return nil
 }
 
-// all are sorted by their ids.
+// all returns the volumes, sorted by ID.
 func (s *volumeStore) all() []volume {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -133,9 +134,9 @@ func (s *volumeStore) ofBridge(bridge string) []volume {
 	return slices.DeleteFunc(s.all(), func(v volume) bool { return v.Bridge != bridge })
 }
 
-// Count is how many bridges are mounted for volumes, and how many of them cannot be reached.
+// Count returns the number of bridges that have volumes, and how many of them are unreachable.
 func (d *Driver) Count() (bridges, unreachable int) {
-	all := map[string]bool{} // whether it is away
+	all := map[string]bool{} // bridge → unreachable
 	for _, v := range d.volumes.all() {
 		all[v.Bridge] = all[v.Bridge] || v.ExitReason != "" || d.process.Health(v.Record.Dev) != nil
 	}
@@ -147,16 +148,16 @@ func (d *Driver) Count() (bridges, unreachable int) {
 	return bridges, unreachable
 }
 
-// View is a published volume, as /mounts tells of it.
+// View is a published volume as served at /mounts.
 type View struct {
 	ID     string     `json:"id"`
 	Target string     `json:"target"`
 	Bridge string     `json:"bridge"`
 	Mode   grant.Mode `json:"mode"`
-	Reason string     `json:"reason,omitempty"` // why it cannot be read
+	Reason string     `json:"reason,omitempty"` // set if the volume is unhealthy
 }
 
-// View describes all volumes of the node: none where there is no driver.
+// View returns a []View of all volumes. A nil Driver has none.
 func (d *Driver) View() any {
 	all := []View{}
 	if d == nil {

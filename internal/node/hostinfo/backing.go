@@ -9,32 +9,32 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// Backing says what keeps a filesystem answering, by its type and its source. It
-// matters because a CSI driver's FUSE process, or the tunnel to an NFS server, may
-// run in a Pod: when that is replaced, every mount of the claim dies with it.
+// Backing infers what serves a filesystem from its type and source. A CSI driver's FUSE process, or
+// a tunnel to an NFS server, may run in a Pod. Replacing that Pod then breaks every mount of the
+// claim.
 //
-// virtiofs is served by a process too, but outside of the machine.
+// virtiofs counts as kernel-backed, because its process runs outside the machine.
 func Backing(m mnt.Mount) nodeview.Backing {
 	family, _, _ := strings.Cut(m.FSType, ".")
 	switch family {
 	case "fuse", "fuseblk":
 		return nodeview.BackedByProcess
 	case "nfs", "nfs4":
-		// A server on loopback is a tunnel: amazon-efs-utils mounts 127.0.0.1:/ and
-		// has stunnel or its own proxy carry it.
+		// A server on loopback is a tunnel: amazon-efs-utils mounts 127.0.0.1:/ and forwards it
+		// through stunnel or its own proxy.
 		return byServer(nfsServer(m.Source))
 	case "cifs", "smb3":
 		host, _, _ := strings.Cut(strings.TrimLeft(m.Source, "/"), "/")
 		return byServer(host)
 	case "9p":
-		// Over virtio the source is a tag, over a descriptor or a socket it may be
-		// anything, and the options that tell are not in the mount's own.
+		// With the virtio transport the source is a tag. With a file descriptor or a socket it is
+		// arbitrary, and the per-mount options do not show the transport.
 		if strings.HasPrefix(m.Source, "/") || loopback(m.Source) {
 			return nodeview.BackedByProcess
 		}
 		return nodeview.BackingUnknown
 	case "overlay", "autofs", "":
-		return nodeview.BackingUnknown // something else answers
+		return nodeview.BackingUnknown // depends on the underlying filesystem
 	}
 	if strings.HasPrefix(m.Source, "/dev/nbd") {
 		return nodeview.BackedByProcess // nbd-client, rbd-nbd
@@ -49,8 +49,7 @@ func byServer(host string) nodeview.Backing {
 	return nodeview.BackedByKernel
 }
 
-// nfsServer is the server of "server:/export", where an IPv6 address is in
-// brackets.
+// nfsServer returns the server of "server:/export". An IPv6 address is in brackets.
 func nfsServer(source string) string {
 	if rest, ok := strings.CutPrefix(source, "["); ok {
 		host, _, _ := strings.Cut(rest, "]")

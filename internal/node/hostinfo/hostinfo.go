@@ -1,6 +1,5 @@
-// Package hostinfo finds out what a node is: whether correct mounts can be made on
-// it, whether they reach its Pods, and what the shared claim is on it. It changes
-// nothing, and may be asked at any time.
+// Package hostinfo inspects the node: whether its kernel supports the required mount calls, whether
+// mounts propagate to Pods, and the state of the shared claim. It changes nothing on the node.
 package hostinfo
 
 import (
@@ -21,33 +20,32 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// Node is where to look.
+// Node holds the inputs of [Gather].
 type Node struct {
 	Table mnt.Table
-	// Mounts is the mount table as it was just read, nil where it could not be.
+	// Mounts is the agent's current mount table, or nil if it could not be read.
 	Mounts []mnt.Mount
-	// Host is the node's own table, nil where it is Mounts or cannot be seen.
+	// Host is the node's mount table, or nil if it equals Mounts or is not visible.
 	Host []mnt.Mount
-	// Probe is a folder of the node's to try a detached mount of.
+	// Probe is a local directory used to test creating a detached mount.
 	Probe *beneath.Dir
-	// Root and Kubelet are the two host paths.
+	// Root and Kubelet are the agent's state directory and kubelet's root directory.
 	Root, Kubelet string
 	SELinux       bool
-	// Claim is where the shared claim is to be, and Bound how long it may take to
-	// answer.
+	// Claim is the path of the shared claim, and Timeout limits the probe of it.
 	Claim   string
 	Timeout time.Duration
 	Budget  *deadline.Budget
-	// Keys are what a thread that the claim hangs is charged to.
+	// Keys are charged for a thread that blocks on the claim.
 	Keys []deadline.Key
 }
 
-// localTimeout is for calls that reach only the node's own disk. They answer at
-// once, unless somebody mounted something dead in the way.
+// localTimeout limits calls on the node's local disk. They only block if a dead filesystem is
+// mounted along the path.
 const localTimeout = 2 * time.Second
 
-// Gather looks. It returns within the claim's bound and localBound. The kernel's release
-// is for the caller to add.
+// Gather returns the node's facts within n.Timeout plus localTimeout. It leaves the kernel release
+// for the caller to set.
 func Gather(ctx context.Context, n Node) nodeview.Facts {
 	return nodeview.Facts{
 		MountSetattr:       n.Probe != nil && n.Table.Probe(n.Probe) == nil,
@@ -59,13 +57,12 @@ func Gather(ctx context.Context, n Node) nodeview.Facts {
 	}
 }
 
-// Propagation says what becomes of a mount made beneath a host path, as it is seen
-// from own, the mount table of whoever makes it. A mount that is shared and a slave
-// at once passes on what is mounted on it: shared.
+// Propagation returns the propagation type of dir according to own, the caller's mount table. A
+// mount that is both shared and a slave counts as shared.
 //
-// host is the node's own table, nil where it is own or cannot be seen.
-// `mount --make-rprivate /` on the node leaves a container's mount shared, with
-// nobody: it reaches the node only while the node has one of its peer group.
+// host is the node's mount table, or nil if it equals own or is not visible. It is needed because
+// after `mount --make-rprivate /` on the node, a container's mount is still marked shared although
+// it has no peer on the node.
 func Propagation(own, host []mnt.Mount, dir string) nodeview.Propagation {
 	m, ok := mnt.FindMount(own, dir)
 	switch {
@@ -81,9 +78,9 @@ func Propagation(own, host []mnt.Mount, dir string) nodeview.Propagation {
 	return nodeview.Private
 }
 
-// propagatesToHost tells whether what is mounted at dir, which lies on m, is seen at the same
-// folder in host, too: a mount of m's peer group has that folder, and nothing hides
-// it. The folder counts and not its path, which may be a link on the node.
+// propagatesToHost reports whether a mount at dir, which is on m, would be visible in host: some
+// peer of m contains that directory and is not covered by another mount. It compares paths within
+// the filesystem, because dir may be a symlink on the node.
 func propagatesToHost(m mnt.Mount, host []mnt.Mount, dir string) bool {
 	fsPath := path.Join(m.Root, strings.TrimPrefix(path.Clean(dir), path.Clean(m.Point)))
 	return slices.ContainsFunc(host, func(hostMount mnt.Mount) bool {
@@ -96,44 +93,44 @@ func propagatesToHost(m mnt.Mount, host []mnt.Mount, dir string) bool {
 	})
 }
 
-// NotSharedMessage is the fault of a host path whose mounts reach no Pod.
+// NotSharedMessage explains that mounts under dir do not propagate to Pods, and how to fix it.
 func NotSharedMessage(dir string, p nodeview.Propagation) string {
 	return fmt.Sprintf("%s is on a mount that is %s, not shared, so nothing mounted there reaches a Pod: run `mount --make-rshared /` on the node, at every boot", dir, p)
 }
 
-// ProbeFailedMessage is the fault of a node on which a mount was tried in vain.
+// ProbeFailedMessage explains why the probe of the mount calls failed.
 func ProbeFailedMessage(probeErr error) string {
 	switch {
 	case errors.Is(probeErr, mnt.ErrUnsupported):
 		return "it has no mount_setattr: Linux 5.12 or newer is needed"
 	case probeErr != nil:
-		return fmt.Sprintf("correct mounts cannot be tried (%v): this needs root, in a privileged container", probeErr)
+		return fmt.Sprintf("cannot create a test mount (%v): the agent must run as root in a privileged container", probeErr)
 	}
-	return "correct mounts cannot be made"
+	return "cannot create mounts with the required flags"
 }
 
-// kubeletFound tells whether kubelet keeps its Pods there, as far as that can be told.
+// kubeletFound is HasPodsDir, with errors treated as false.
 func (n Node) kubeletFound(ctx context.Context) bool {
 	found, err := HasPodsDir(ctx, n.Budget, n.Kubelet)
 	return err == nil && found
 }
 
-// HasPodsDir tells whether kubelet keeps its Pods in a folder. It has its folder "pods"
-// from its start on. The error is deadline.ErrHung or the context's.
+// HasPodsDir reports whether the directory kubelet contains "pods", which kubelet creates at
+// startup. The error is deadline.ErrHung or the context's error.
 func HasPodsDir(ctx context.Context, b *deadline.Budget, kubelet string) (bool, error) {
 	return deadline.Do(ctx, b, localTimeout, func() (bool, error) {
 		pods, err := os.Stat(filepath.Join(kubelet, "pods"))
 		return err == nil && pods.IsDir(), nil
-	}, nil, deadline.Key{Name: "look:" + kubelet, Limit: 1})
+	}, nil, deadline.Key{Name: "stat:" + kubelet, Limit: 1})
 }
 
-// NoPodsDirMessage is the fault of a kubelet's folder in which it does not keep its Pods.
+// NoPodsDirMessage explains that kubelet is not kubelet's root directory, and how to fix it.
 func NoPodsDirMessage(kubelet string) string {
-	return kubelet + ` has no folder "pods": kubelet keeps its Pods elsewhere (its --root-dir): set kubeletDir of the chart, or --kubelet-dir, to that folder`
+	return kubelet + ` has no directory "pods", so it is not kubelet's --root-dir: set the chart's kubeletDir, or --kubelet-dir, to that directory`
 }
 
-// claim describes what stands at the claim's path, and asks it. What it is the
-// mount table says, which does not hang.
+// claim describes the filesystem at the claim's path and probes it. The description comes from the
+// mount table, so it is available even if the storage hangs.
 func (n Node) claim(ctx context.Context) nodeview.Claim {
 	c := nodeview.Claim{Path: n.Claim, Backing: nodeview.BackingUnknown}
 	if m, ok := mnt.FindMount(n.Mounts, n.Claim); ok && m.Point == filepath.Clean(n.Claim) {
@@ -145,13 +142,13 @@ func (n Node) claim(ctx context.Context) nodeview.Claim {
 	mounted, err := deadline.Do(ctx, n.Budget, n.Timeout, n.probeClaim, nil, n.Keys...)
 	if err == nil {
 		c.Responsive = mounted
-		c.Mounted = mounted // its path may lead to it through a symbolic link
+		c.Mounted = mounted // the path may be a symlink, which the table lookup misses
 	}
 	return c
 }
 
-// probeClaim reads the claim's folder: a call that reaches the storage, not a cached
-// attribute. It tells whether a filesystem stands there. It may hang.
+// probeClaim reports whether the claim's path is a mount point, and reads it in a way that reaches
+// the storage. It may block indefinitely.
 func (n Node) probeClaim() (mounted bool, err error) {
 	dir, err := beneath.OpenRoot(n.Claim)
 	if err != nil {

@@ -19,23 +19,21 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// The Controller is what the agent sees of Kubernetes.
 var _ agent.API = (*Controller)(nil)
 
-// requestTimeout bounds one request, so that an API server that accepts
-// connections and answers nothing costs a worker this long and not for ever.
+// requestTimeout limits each request, so that an unresponsive API server cannot block a worker
+// forever.
 const requestTimeout = 20 * time.Second
 
 // fieldManager names the agent in the Pod's managedFields.
 const fieldManager = "node-mounts-agent"
 
-// LivePod asks the API, past every cache, whether the Pod exists: (pod, true)
-// when it does, (zero, false) when it does not or when another Pod has its name.
-// An error means that it is not known; agent.ErrForbidden is one. Where the namespace
-// or the name is not known, it looks through the node's Pods.
+// LivePod reads the Pod from the API server, bypassing all caches. It returns false if the Pod does
+// not exist or another Pod has its name. An error, such as agent.ErrForbidden, means that its
+// existence is unknown. If ref lacks a namespace or name, LivePod lists the node's Pods.
 func (c *Controller) LivePod(ctx context.Context, ref plan.Ref) (plan.Pod, bool, error) {
 	if ref.UID == "" {
-		return plan.Pod{}, false, errors.New("kube: confirm a pod: no uid")
+		return plan.Pod{}, false, errors.New("kube: get a live pod: no uid")
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -48,7 +46,7 @@ func (c *Controller) LivePod(ctx context.Context, ref plan.Ref) (plan.Pod, bool,
 		err = fmt.Errorf("%w: %w", agent.ErrForbidden, err)
 	}
 	if err != nil {
-		return plan.Pod{}, false, fmt.Errorf("kube: confirm pod %s: %w", ref.UID, err)
+		return plan.Pod{}, false, fmt.Errorf("kube: get live pod %s: %w", ref.UID, err)
 	}
 	if p == nil {
 		return plan.Pod{}, false, nil
@@ -56,7 +54,7 @@ func (c *Controller) LivePod(ctx context.Context, ref plan.Ref) (plan.Pod, bool,
 	return podinfo.Read(p, c.cfg.Names, c.cfg.Volume), true, nil
 }
 
-// get returns the Pod of this name and UID, nil when there is none.
+// get returns the Pod with ref's name and UID, or nil if there is none.
 func (c *Controller) get(ctx context.Context, ref plan.Ref) (*corev1.Pod, error) {
 	p, err := notfound.GetPod(ctx, c.cfg.Client.CoreV1(), ref.Namespace, ref.Name)
 	switch {
@@ -85,13 +83,12 @@ func (c *Controller) search(ctx context.Context, ref plan.Ref) (*corev1.Pod, err
 }
 
 func (c *Controller) searchIn(ctx context.Context, namespace string, ref plan.Ref) (*corev1.Pod, error) {
-	// One page: a list that continues may expire between two, and a node holds
-	// few hundred Pods.
+	// No pagination: a continue token may expire, and a node has at most a few hundred Pods.
 	list, err := c.cfg.Client.CoreV1().Pods(namespace).List(ctx, metav1.ListOptions{FieldSelector: c.nodeSelector()})
 	if err != nil {
 		return nil, err
 	}
-	if list.ResourceVersion == "" { // every API server's list has one
+	if list.ResourceVersion == "" { // a real API server always sets it
 		return nil, notfound.ErrUnexpectedObject
 	}
 	for i := range list.Items {
@@ -105,8 +102,8 @@ func (c *Controller) searchIn(ctx context.Context, namespace string, ref plan.Re
 	return nil, nil
 }
 
-// statusPatch is the merge patch of Answer. The UID and the resource version make it
-// a conditional write.
+// statusPatch is the merge patch that writes the ready annotation. The UID and the resource version
+// make it conditional.
 type statusPatch struct {
 	Metadata struct {
 		UID             string             `json:"uid"`
@@ -115,14 +112,13 @@ type statusPatch struct {
 	} `json:"metadata"`
 }
 
-// WriteStatus writes the ready annotation of the Pod as it was read, or removes it
-// when ready is nil, and writes nothing else. agent.ErrConflict: the Pod has
-// changed since, its grant perhaps too. agent.ErrGone: there is no such Pod any
-// more. Other errors are the API's.
+// WriteStatus sets the ready annotation of pod, or removes it if ready is nil. It returns
+// agent.ErrConflict if the Pod has changed since it was read, and agent.ErrPodNotFound if the Pod
+// has been deleted.
 func (c *Controller) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
 	if pod.UID == "" || pod.ResourceVersion == "" {
-		// Empty, either would be read as "any".
-		return fmt.Errorf("kube: answer pod %s/%s: its uid or resource version is not known", pod.Namespace, pod.Name)
+		// The API server would treat an empty value as no precondition.
+		return fmt.Errorf("kube: write the status of pod %s/%s: its uid or resource version is unknown", pod.Namespace, pod.Name)
 	}
 	var a statusPatch
 	a.Metadata.UID = pod.UID
@@ -130,25 +126,25 @@ func (c *Controller) WriteStatus(ctx context.Context, pod plan.Pod, ready *strin
 	a.Metadata.Annotations = map[string]*string{c.cfg.Names.Ready: ready}
 	body, err := json.Marshal(a)
 	if err != nil {
-		return fmt.Errorf("kube: answer pod %s: %w", pod.UID, err)
+		return fmt.Errorf("kube: write the status of pod %s: %w", pod.UID, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	now, err := c.cfg.Client.CoreV1().Pods(pod.Namespace).Patch(ctx, pod.Name, types.MergePatchType, body, metav1.PatchOptions{FieldManager: fieldManager})
 	c.denials.record(pod.Namespace, pod.UID, err)
 	if err != nil {
-		return fmt.Errorf("kube: answer pod %s: %w", pod.UID, c.classifyPatchError(ctx, pod, err))
+		return fmt.Errorf("kube: write the status of pod %s: %w", pod.UID, c.classifyPatchError(ctx, pod, err))
 	}
 	if !notfound.IsExpectedObject(now, pod.Namespace, pod.Name) {
-		return fmt.Errorf("kube: answer pod %s: %w", pod.UID, notfound.ErrUnexpectedObject)
+		return fmt.Errorf("kube: write the status of pod %s: %w", pod.UID, notfound.ErrUnexpectedObject)
 	}
 	return nil
 }
 
-// classifyPatchError says what a refused patch means. The API server compares resource
-// versions first, so a Pod made again under the same name answers 409 like one
-// that has only changed: the name is asked whose it is now. Were the versions
-// equal, another uid would be 422, an immutable field.
+// classifyPatchError maps a failed patch to the agent's errors. The API server compares resource
+// versions first, so a Pod recreated under the same name returns 409 just like a modified one, and
+// only a GET can distinguish them. With equal versions, a different UID would return 422 (immutable
+// field).
 func (c *Controller) classifyPatchError(ctx context.Context, pod plan.Pod, err error) error {
 	switch {
 	case notfound.IsPodConfirmed(err, pod.Name), immutableUID(err):
@@ -165,8 +161,8 @@ func (c *Controller) classifyPatchError(ctx context.Context, pod plan.Pod, err e
 	return err
 }
 
-// immutableUID tells whether err refuses to change metadata.uid, and not, say,
-// an annotation that is too long.
+// immutableUID reports whether err rejects a change of metadata.uid, as opposed to another
+// validation error such as an oversized annotation.
 func immutableUID(err error) bool {
 	var status apierrors.APIStatus
 	if !apierrors.IsInvalid(err) || !errors.As(err, &status) || status.Status().Details == nil {

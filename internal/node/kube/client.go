@@ -12,18 +12,18 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// ErrNoCluster: there is no kubeconfig, and the process does not run in a Pod.
+// ErrNoCluster means that there is no kubeconfig and the process is not running in a Pod.
 var ErrNoCluster = errors.New("no kubeconfig, and not in a cluster")
 
-// A node's agent patches each Pod once per change. client-go's 5 requests a
-// second would make the last of 100 Pods that start together wait 20 s.
+// The agent patches each Pod once per change. At client-go's default of 5 QPS, the last of 100 Pods
+// that start together would wait 20 s.
 const (
 	requestsPerSecond = 50
 	requestBurst      = 100
 )
 
-// Client is what the agent needs of a Kubernetes client. A whole clientset is one too;
-// the agent does without, because all other groups together take a minute to compile.
+// Client is the subset of a clientset that the agent needs. The agent avoids the full clientset,
+// whose other API groups take a minute to compile.
 type Client interface {
 	CoreV1() corev1client.CoreV1Interface
 }
@@ -32,10 +32,9 @@ type core struct{ corev1client.CoreV1Interface }
 
 func (c core) CoreV1() corev1client.CoreV1Interface { return c }
 
-// Connect makes a client from the kubeconfig files named (a list as in the
-// KUBECONFIG variable), or from the Pod's service account when there are none.
-// It sends nothing. ErrNoCluster when there is neither; any other error is a
-// kubeconfig that cannot be used.
+// Connect creates a client from kubeconfig, a list of files as in KUBECONFIG, or from the Pod's
+// service account if it is empty. It sends no request. It returns ErrNoCluster if neither is
+// available.
 func Connect(kubeconfig, userAgent string) (Client, error) {
 	cfg, err := restConfig(kubeconfig)
 	if err != nil {
@@ -48,7 +47,7 @@ func Connect(kubeconfig, userAgent string) (Client, error) {
 	cfg.WarningHandler = rest.NoWarnings{}
 	client, err := corev1client.NewForConfig(cfg)
 	if err != nil {
-		return nil, fmt.Errorf("kube: make a client: %w", err)
+		return nil, fmt.Errorf("kube: create a client: %w", err)
 	}
 	return core{client}, nil
 }
@@ -65,7 +64,7 @@ func restConfig(kubeconfig string) (*rest.Config, error) {
 	}
 	rules := &clientcmd.ClientConfigLoadingRules{}
 	if files := filepath.SplitList(kubeconfig); len(files) == 1 {
-		rules.ExplicitPath = files[0] // which has to exist
+		rules.ExplicitPath = files[0] // must exist
 	} else {
 		rules.Precedence = files
 	}
@@ -76,7 +75,6 @@ func restConfig(kubeconfig string) (*rest.Config, error) {
 	return cfg, nil
 }
 
-// RouteLogs sends what client-go logs outside of any request to log: without it,
-// those lines go to standard error in a format of their own. It concerns the
-// whole process: main calls it once.
+// RouteLogs redirects klog's global logger to log, so that client-go does not write its own format
+// to standard error. It affects the whole process; call it once.
 func RouteLogs(log *slog.Logger) { klog.SetSlogLogger(log) }

@@ -20,61 +20,55 @@ import (
 )
 
 const (
-	// workers is how many Pods are reconciled at the same time.
+	// workers is the number of Pods that are reconciled concurrently.
 	workers = 8
 
-	// A Pod whose reconciliation fails is looked at again after backoffFirst,
-	// then after twice as long each time, up to backoffLimit.
+	// Limits of the per-Pod exponential backoff after a failed reconcile.
 	initialBackoff = 100 * time.Millisecond
 	maxBackoff     = 30 * time.Second
 
 	uidIndex = "uid"
 )
 
-// Reconciler brings one Pod to what its annotations ask for.
+// Reconciler makes a Pod's mounts match its grant.
 type Reconciler interface {
-	// Reconcile looks at the Pod with this UID. after > 0 asks for another look
-	// then, whatever happens meanwhile; an error asks for one after the Pod's own
-	// backoff. It is never called twice at the same time for one UID, and it is
-	// called for Pods that are gone.
+	// Reconcile reconciles the Pod with this UID, which may have been deleted. A positive after
+	// requeues the Pod after that time, and an error requeues it with backoff. Calls for the same
+	// UID never overlap.
 	Reconcile(ctx context.Context, uid string) (after time.Duration, err error)
 }
 
-// Config is what a Controller needs; Client, Node, Names, Volume and Log are
-// required.
+// Config configures a Controller. Only Namespaces is optional.
 type Config struct {
 	Client Client
-	// Node is the name of this node: only its Pods are watched.
+	// Node is the name of this node. Only its Pods are watched.
 	Node string
 	// Namespaces are watched one by one, so that a Role in each is enough. Empty watches all.
 	Namespaces []string
-	// Names are the annotations of grants and answers.
+	// Names are the keys of the grant and ready annotations.
 	Names grant.Names
 	// Volume is the name of the gateway volume in a Pod.
 	Volume string
 	Log    *slog.Logger
 }
 
-// Controller watches the Pods of one node and hands each, by UID, to a
-// Reconciler. Its methods may be called from any goroutine, before and during
-// Run.
+// Controller watches the Pods of one node and passes their UIDs to a Reconciler. Its methods are
+// safe for concurrent use, before and during Run.
 type Controller struct {
 	cfg   Config
-	pods  map[string]cache.SharedIndexInformer // by namespace; "" is all
+	pods  map[string]cache.SharedIndexInformer // by namespace; "" means all
 	queue workqueue.TypedRateLimitingInterface[string]
 
 	denials denialTracker
 }
 
-// New makes a Controller that watches nothing until Run. It fails when the
-// configuration is incomplete.
+// New returns a Controller, which starts watching in Run. It fails if cfg is incomplete.
 func New(cfg Config) (*Controller, error) {
 	switch {
 	case cfg.Client == nil:
 		return nil, errors.New("kube: no client")
 	case cfg.Node == "":
-		// An empty field selector would watch every Pod of the cluster, and
-		// release what is not ours.
+		// An empty field selector would match Pods that are not on this node.
 		return nil, errors.New("kube: no node name")
 	case cfg.Names.Mounts == "" || cfg.Names.Ready == "":
 		return nil, errors.New("kube: no annotation names")
@@ -101,25 +95,25 @@ func New(cfg Config) (*Controller, error) {
 	return c, nil
 }
 
-// Run watches the node's Pods and reconciles them until ctx ends; it returns nil
-// then, after the passes in flight (which see ctx end) have returned. A
-// Controller runs once. An API that cannot be reached is no error: Run goes on
-// asking, and reconciles nothing before the first complete list of one namespace. It does
-// not wait for the others: a namespace may have been deleted, and its Role with it.
+// Run watches and reconciles the node's Pods until ctx is canceled, then waits for reconciles in
+// flight and returns nil. It may be called only once.
+//
+// If the API server is unreachable, Run keeps retrying. It starts reconciling once one namespace
+// has been listed. It does not wait for the others, because a namespace may have been deleted
+// together with its Role.
 func (c *Controller) Run(ctx context.Context, r Reconciler) error {
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer c.queue.ShutDown()
 	synced := make(chan struct{}, len(c.pods))
 	for namespace, informer := range c.pods {
-		// Handlers only enqueue; what they enqueue waits for the workers, and those
-		// for the sync.
+		// Handlers only enqueue. The workers start after the first sync.
 		handled, err := informer.AddEventHandler(c.handler())
 		if err != nil {
 			return fmt.Errorf("kube: watch pods: %w", err)
 		}
-		// Not waited for: while the API is away the reflector sleeps up to 30 s without
-		// looking at its context, and it holds nothing that has to be put away.
+		// Run does not wait for the informer: while the API server is down, the reflector sleeps up
+		// to 30 s without checking its context, and it needs no cleanup.
 		go informer.RunWithContext(withLogger(ctx, c.cfg.Log))
 		go func() {
 			select {
@@ -145,15 +139,14 @@ func (c *Controller) Run(ctx context.Context, r Reconciler) error {
 	return nil
 }
 
-// processNextItem reconciles one Pod of the queue and tells whether to go on.
+// processNextItem reconciles one Pod from the queue. It returns false when the worker should stop.
 func (c *Controller) processNextItem(ctx context.Context, r Reconciler) bool {
 	uid, down := c.queue.Get()
 	if down {
 		return false
 	}
 	defer c.queue.Done(uid)
-	// A queue that is shut down still hands out what it holds; a new pass would
-	// find its context ended.
+	// A queue that has been shut down still returns its remaining items.
 	if ctx.Err() != nil {
 		return false
 	}
@@ -164,7 +157,7 @@ func (c *Controller) processNextItem(ctx context.Context, r Reconciler) bool {
 	case err != nil:
 		level := slog.LevelWarn
 		if errors.Is(err, agent.ErrConflict) || errors.Is(err, agent.ErrPodNotFound) {
-			level = slog.LevelDebug // somebody else wrote the Pod: the ordinary course of things
+			level = slog.LevelDebug // routine: another client modified or deleted the Pod
 		}
 		c.cfg.Log.Log(ctx, level, "reconciling a pod failed", "uid", uid, "attempt", c.queue.NumRequeues(uid)+1, "error", err)
 		c.queue.AddRateLimited(uid)
@@ -177,8 +170,8 @@ func (c *Controller) processNextItem(ctx context.Context, r Reconciler) bool {
 	return true
 }
 
-// reconcileGuarded turns a panic into an error: a bug that one Pod brings out must not
-// take the mounts of the other Pods' users out of care.
+// reconcileGuarded converts a panic to an error, so that a bug triggered by one Pod does not stop
+// the agent from serving the others.
 func (c *Controller) reconcileGuarded(ctx context.Context, r Reconciler, uid string) (after time.Duration, err error) {
 	err = panics.CatchAndLog(c.cfg.Log, func() (err error) {
 		after, err = r.Reconcile(ctx, uid)
@@ -187,13 +180,11 @@ func (c *Controller) reconcileGuarded(ctx context.Context, r Reconciler, uid str
 	return after, err
 }
 
-// Enqueue asks for the Pod to be looked at, soon and once, however often it is
-// asked before that.
+// Enqueue schedules a reconcile of the Pod. Repeated calls before it starts are coalesced.
 func (c *Controller) Enqueue(uid string) { c.queue.Add(uid) }
 
-// Synced reports whether the Pods of at least one namespace have been listed.
-// It stays true when the API goes away: what was read is then old, and
-// Controller.Confirm fails.
+// Synced reports whether the Pods of at least one namespace have been listed. It stays true if the
+// API server becomes unreachable; the cache is then stale, and LivePod fails.
 func (c *Controller) Synced() bool {
 	for _, informer := range c.pods {
 		if informer.HasSynced() {
@@ -203,11 +194,11 @@ func (c *Controller) Synced() bool {
 	return false
 }
 
-// Pod returns the informer's copy of a Pod. That it is not there does not mean
-// that the Pod is gone: see Confirm.
+// Pod returns a Pod from the informer cache. A miss does not prove that the Pod was deleted; use
+// LivePod.
 func (c *Controller) Pod(uid string) (plan.Pod, bool) {
 	for _, informer := range c.pods {
-		found, _ := informer.GetIndexer().ByIndex(uidIndex, uid) // the only error is an index that New did not make
+		found, _ := informer.GetIndexer().ByIndex(uidIndex, uid) // fails only for an unknown index
 		for _, obj := range found {
 			if p, ok := obj.(*corev1.Pod); ok {
 				return podinfo.Read(p, c.cfg.Names, c.cfg.Volume), true

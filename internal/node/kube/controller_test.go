@@ -217,7 +217,7 @@ func TestNothingIsReconciledBeforeTheFirstList(t *testing.T) {
 		if got := r.uids(); !reflect.DeepEqual(got, []string{"orphan", "uid-1"}) {
 			t.Errorf("reconciled %v", got)
 		}
-		if n := log.lines("answers again"); n != 1 {
+		if n := log.lines("reachable again"); n != 1 {
 			t.Errorf("the API's return is logged %d times", n)
 		}
 	})
@@ -281,7 +281,7 @@ func TestAnAPIThatGoesAwayReleasesNothing(t *testing.T) {
 		down = false
 		mu.Unlock()
 		pass(2 * time.Minute)
-		if n := log.lines("answers again"); n != 1 {
+		if n := log.lines("reachable again"); n != 1 {
 			t.Errorf("the API's return is logged %d times", n)
 		}
 	})

@@ -1,16 +1,14 @@
-// Package kube is the agent's side of the Kubernetes API: the Pods of this node
-// as facts, the queue that hands them to the agent one at a time, and the one
-// write the agent makes, the ready annotation. Nothing else in the agent knows
-// client-go.
+// Package kube connects the agent to the Kubernetes API. It watches the node's Pods, queues them
+// for the agent, and writes the ready annotation. The rest of the agent does not import client-go.
 //
-// Three rules hold throughout:
+// It maintains three invariants:
 //
-//   - What the informer lacks is not gone. Its list may come from a lagging API
-//     server, so a release is preceded by Controller.Confirm, which asks the
-//     quorum. A failed request never reads as absence.
-//   - Nothing is reconciled before the first complete list of a namespace: an agent
-//     that starts while the API is away leaves the node as it found it.
-//   - An answer is bound to the Pod and to the grant it answers: it carries the
-//     UID and the resource version that were reconciled, and the API refuses it
-//     when either has changed.
+//   - A Pod that is missing from the informer cache is not assumed to be deleted,
+//     because the list may come from a lagging API server. Before releasing a Pod,
+//     the agent calls [Controller.LivePod], which does a quorum read. A failed
+//     request never counts as "not found".
+//   - Nothing is reconciled before the first complete list of a namespace, so an
+//     agent that starts during an API outage leaves the node unchanged.
+//   - A status is written with the UID and resource version that were reconciled,
+//     so the API server rejects it if the Pod or its grant has changed.
 package kube

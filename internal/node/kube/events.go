@@ -14,17 +14,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// maxEventMessage is what the API takes, in bytes.
+// maxEventMessage is the API's limit, in bytes.
 const maxEventMessage = 1024
 
-// Events writes events about Pods. They are sent in the background, equal ones
-// are counted in one object, and a flood about one Pod is cut off (client-go's
-// correlator); none of them ever holds up a pass.
+// Events emits events on Pods without blocking a reconcile. client-go's correlator aggregates
+// duplicates and rate-limits each Pod.
 type Events struct {
 	recorder record.EventRecorder
 }
 
-// NewEvents makes Events of the agent on node, until ctx ends.
+// NewEvents returns an Events that emits as the agent of node until ctx is canceled.
 func NewEvents(ctx context.Context, client Client, node string) *Events {
 	broadcaster := record.NewBroadcaster(record.WithContext(ctx), record.WithSleepDuration(time.Second))
 	broadcaster.StartRecordingToSink(&corev1client.EventSinkImpl{Interface: client.CoreV1().Events("")})
@@ -34,7 +33,7 @@ func NewEvents(ctx context.Context, client Client, node string) *Events {
 // Event implements agent.Events.
 func (e *Events) Event(p plan.Pod, warning bool, reason, message string) {
 	if p.Name == "" {
-		return // only its tree is known: there is no object to write about
+		return // an orphaned tree has no Pod to attach the event to
 	}
 	kind := corev1.EventTypeNormal
 	if warning {

@@ -11,15 +11,15 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Secrets gets Secrets by their names, past every cache.
+// Secrets reads Secrets from the API server, without a cache.
 type Secrets struct {
 	Client Client
 }
 
 var _ secret.Source = Secrets{}
 
-// Secret implements secret.Source. A request that failed otherwise than by the
-// API's word is neither of its errors.
+// Secret implements secret.Source. It returns secret.ErrNotFound or secret.ErrForbidden only if the
+// API server responded so.
 func (s Secrets) Secret(ctx context.Context, namespace, name string) (secret.Object, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()

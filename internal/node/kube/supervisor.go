@@ -17,29 +17,30 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 )
 
-// SupervisorVolume is the emptyDir of a supervisor's Pod that its socket lies in, and
-// SupervisorSocket the socket's name there.
+// SupervisorVolume is the name of the emptyDir that holds the supervisor's socket, and
+// SupervisorSocket is the socket's file name.
 const (
 	SupervisorVolume = "socket"
 	SupervisorSocket = "supervisor.sock"
 )
 
-// ErrNoSupervisorPod says that no supervisor runs on the node.
+// ErrNoSupervisorPod means that no supervisor Pod is running on the node.
 var ErrNoSupervisorPod = errors.New("no supervisor runs on this node")
 
-// Supervisor finds the supervisor of a node. Its socket lies in a volume of its Pod, which
-// the agent reaches through kubelet's folder: by the uid that the API gives, and never
-// by a search. Every tenant could make a folder of that name in a volume of its own.
+// Supervisor locates the supervisor of a node. Its socket is in a volume of its Pod, which the
+// agent reaches through kubelet's directory. The Pod's UID must come from the API, not from
+// searching that directory: any tenant could create a volume with the same name.
 type Supervisor struct {
 	Client              Client
-	Namespace, Selector string // of its Pods
+	Namespace, Selector string // select the supervisor Pods
 	Node, Kubelet       string
 
-	mu  sync.Mutex
-	uid string // of the Pod that answered last
+	mu  sync.Mutex // guards uid
+	uid string     // the Pod of the last successful dial
 }
 
-// NewSupervisor is one whose Pods are where says: namespace/selector.
+// NewSupervisor returns a Supervisor for the Pods that where selects, in the form
+// NAMESPACE/SELECTOR.
 func NewSupervisor(client Client, where, node, kubelet string) *Supervisor {
 	namespace, selector, _ := strings.Cut(where, "/")
 	return &Supervisor{Client: client, Namespace: namespace, Selector: selector, Node: node, Kubelet: kubelet}

@@ -20,8 +20,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
-// newInformer lists and watches the Pods of the node in one namespace, as strip leaves them, by
-// UID. It never resyncs: the agent sweeps what it has, which is more.
+// newInformer returns an informer for the node's Pods in one namespace, stripped to the fields that
+// the agent needs and indexed by UID. It has no resync period, because the agent's own resync also
+// covers Pods that are no longer in the cache.
 func (c *Controller) newInformer(namespace string) (cache.SharedIndexInformer, error) {
 	pods := c.cfg.Client.CoreV1().Pods(namespace)
 	state := &watchHealth{log: c.cfg.Log.With("namespace", namespace)}
@@ -35,8 +36,8 @@ func (c *Controller) newInformer(namespace string) (cache.SharedIndexInformer, e
 		WatchFuncWithContext: func(ctx context.Context, o metav1.ListOptions) (watch.Interface, error) {
 			o.FieldSelector = c.nodeSelector()
 			w, err := pods.Watch(ctx, o)
-			// A server that cannot begin a watch with a list says Invalid, and is
-			// asked for a list next.
+			// A server without watch-list support returns Invalid, and the reflector falls back to
+			// a list.
 			if !apierrors.IsInvalid(err) || o.SendInitialEvents == nil {
 				state.record(ctx, err)
 			}
@@ -53,8 +54,7 @@ func (c *Controller) newInformer(namespace string) (cache.SharedIndexInformer, e
 			}
 			return obj, nil
 		}),
-		// connection has told what failed; the default handler would tell it again
-		// at each of the reflector's attempts.
+		// watchHealth already logs failures. The default handler would log every retry.
 		informer.SetWatchErrorHandlerWithContext(func(context.Context, *cache.Reflector, error) {}))
 	return informer, err
 }
@@ -70,7 +70,7 @@ func indexByUID(obj any) ([]string, error) {
 	return nil, nil
 }
 
-// handler enqueues the UID of every Pod that came, changed or went.
+// handler enqueues the UID of every added, updated or deleted Pod.
 func (c *Controller) handler() cache.ResourceEventHandler {
 	enqueue := func(obj any) {
 		if d, ok := obj.(cache.DeletedFinalStateUnknown); ok {
@@ -83,9 +83,8 @@ func (c *Controller) handler() cache.ResourceEventHandler {
 	return cache.ResourceEventHandlerFuncs{
 		AddFunc: enqueue,
 		UpdateFunc: func(before, now any) {
-			// The store's key is the name: a Pod that was deleted and made again
-			// between two lists arrives as an update, and the old one has to be
-			// released.
+			// The store is keyed by name, so a Pod that was recreated between two lists arrives as
+			// an update. The old UID must be enqueued to be released.
 			enqueue(before)
 			enqueue(now)
 		},
@@ -93,19 +92,19 @@ func (c *Controller) handler() cache.ResourceEventHandler {
 	}
 }
 
-// watchHealth logs when the watch of the API stops working, and when it works
-// again: once per change, not once per attempt.
+// watchHealth logs when the watch starts failing and when it recovers, instead of logging every
+// attempt.
 type watchHealth struct {
 	log *slog.Logger
 
-	mu      sync.Mutex
-	failing string // what kind of failure, "" while it works
+	mu      sync.Mutex // guards failing and since
+	failing string     // the current failureKind; "" while healthy
 	since   time.Time
 }
 
 func (c *watchHealth) record(ctx context.Context, err error) {
 	if ctx.Err() != nil {
-		return // we are stopping
+		return // shutting down
 	}
 	kind := failureKind(err)
 	c.mu.Lock()
@@ -117,15 +116,15 @@ func (c *watchHealth) record(ctx context.Context, err error) {
 		c.since = time.Now()
 	}
 	if kind == "" {
-		c.log.Info("the Kubernetes API answers again", "after", time.Since(c.since).Round(time.Millisecond).String())
+		c.log.Info("the Kubernetes API is reachable again", "after", time.Since(c.since).Round(time.Millisecond).String())
 	} else {
-		c.log.Warn("the pods of this node cannot be watched: mounts stay as they are until the Kubernetes API answers", "failure", kind, "error", err)
+		c.log.Warn("the pods of this node cannot be watched: mounts stay unchanged until the Kubernetes API responds", "failure", kind, "error", err)
 	}
 	c.failing = kind
 }
 
-// failureKind names the kind of a failed list or watch, "" for none. An expired
-// resource version asks for a new list and is no failure.
+// failureKind classifies the error of a list or watch, and returns "" for success. An expired
+// resource version only triggers a relist and is not a failure.
 func failureKind(err error) string {
 	if err == nil || apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
 		return ""
@@ -136,8 +135,7 @@ func failureKind(err error) string {
 	return "unreachable"
 }
 
-// withLogger gives client-go's own lines (a watch that ended, a slow list) to
-// log instead of standard error.
+// withLogger redirects client-go's contextual logging (closed watches, slow lists) to log.
 func withLogger(ctx context.Context, log *slog.Logger) context.Context {
 	return klog.NewContext(ctx, logr.FromSlogHandler(log.Handler()))
 }

@@ -10,26 +10,24 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// ErrUnknown says that no proof is possible now: no container that mounts the
-// volume is running, or its processes cannot be seen. It is neither a yes nor
-// a no.
-var ErrUnknown = errors.New("no container's view of the mounts can be read yet")
+// ErrUnknown means that the mounts cannot be verified yet: no container that mounts the volume is
+// running, or its processes are not visible.
+var ErrUnknown = errors.New("no container's mount table can be read yet")
 
-// MountReader reads mount tables of processes. *procs.Finder is one.
+// MountReader reads the mount tables of processes. *procs.Finder implements it.
 type MountReader interface {
 	Mounts(p procs.Process) ([]mnt.Mount, error)
 }
 
-// View is the mount table that one running container has.
+// View is the mount table of one running container.
 type View struct {
 	Use    plan.VolumeMount
 	Mounts []mnt.Mount
-	Gofer  bool // it is a container of gVisor
+	Gofer  bool // the container runs in gVisor
 }
 
-// ReadViews reads the view of every running container among uses, in which a process
-// among ps is found. ErrUnknown when there is none at all; a container that has
-// just ended is left out.
+// ReadViews returns the view of each running container in uses that has a process in ps. It skips
+// containers that have just exited, and returns ErrUnknown if none is left.
 func ReadViews(views MountReader, uses []plan.VolumeMount, ps []procs.Process) ([]View, error) {
 	var out []View
 	for _, u := range uses {
@@ -51,8 +49,8 @@ func ReadViews(views MountReader, uses []plan.VolumeMount, ps []procs.Process) (
 	return out, nil
 }
 
-// containerView reads the table of the container's oldest process that is still there:
-// its init, before anything that the tenant started with a table of its own.
+// containerView reads the mount table of the container's oldest live process. That is normally its
+// init; processes that the tenant started later may have their own mount namespace.
 func containerView(views MountReader, u plan.VolumeMount, ps []procs.Process) (View, error) {
 	for _, p := range ps {
 		if p.Container != u.ContainerID {
@@ -67,8 +65,8 @@ func containerView(views MountReader, u plan.VolumeMount, ps []procs.Process) (V
 	return View{}, fmt.Errorf("container %s: %w", u.ContainerID, procs.ErrExited)
 }
 
-// HasMount tells whether the container has the mount that rec records at target,
-// with the flags it was made with.
+// HasMount reports whether the container has the mount that rec describes at target, with the
+// recorded flags.
 func (v View) HasMount(target string, rec mnt.Record) bool {
 	point := path.Join(v.Use.Path, target)
 	for _, m := range v.Mounts {

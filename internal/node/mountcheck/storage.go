@@ -1,5 +1,5 @@
-// Package mountcheck gathers evidence that a mount is what was granted: that its
-// storage answers, and that the Pod's containers see it.
+// Package mountcheck verifies mounts: that their storage responds, and that they are visible in the
+// Pod's containers.
 package mountcheck
 
 import (
@@ -17,30 +17,30 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// ErrNotAMount says that a plain directory stands where a mount should.
+// ErrNotAMount means that the expected mount point is a plain directory.
 var ErrNotAMount = errors.New("the mount is not there")
 
-// ErrDeleted says that the mounted folder was deleted on its storage. The mount
-// stands; nothing can be read or made in it.
-var ErrDeleted = errors.New("the folder was deleted while it was mounted")
+// ErrDeleted means that the mounted directory was deleted from its storage. The mount still exists,
+// but nothing can be read or created in it.
+var ErrDeleted = errors.New("the directory was deleted while it was mounted")
 
-// threadsPerFilesystem is how many calls to one filesystem may be under way or hang
-// together.
+// threadsPerFilesystem limits the calls in progress or hung on one filesystem.
 const threadsPerFilesystem = 32
 
-// FilesystemKey is what a thread is charged to that a filesystem hangs, so that one that
-// is dead leaves the others alone, whatever lies on it and whoever asks.
+// FilesystemKey returns the thread budget key of a filesystem. All callers share it, so a dead
+// filesystem cannot use up the threads of the others.
 func FilesystemKey(dev mnt.Dev) deadline.Key {
 	return deadline.Key{Name: "filesystem:" + dev.String(), Limit: threadsPerFilesystem, Shared: true}
 }
 
-// ReadDir reads the directory, and then asks its server: a client keeps names and
-// attributes, and some of them open a folder without a question, so that reading
-// alone goes on well for long after a server has gone. A storage that squashes root
-// may refuse the agent what it gives the user. That is an answer too. It may hang.
-// Errors: ErrDeleted, or the storage's.
+// ReadDir reads the directory and then calls [Stat]. Reading alone is not enough: clients cache
+// entries and attributes, so it can succeed long after the server has died. A permission error
+// counts as a response, because storage that squashes root may deny the agent what it allows the
+// user.
+//
+// ReadDir may block indefinitely. It returns ErrDeleted or the storage's error.
 func ReadDir(dir *beneath.Dir) error {
-	// A fresh description of the same directory: O_PATH descriptors read nothing.
+	// Reopen the directory, because an O_PATH descriptor cannot be read.
 	f, err := os.Open("/proc/self/fd/" + strconv.Itoa(dir.Fd()))
 	if errors.Is(err, fs.ErrPermission) {
 		return Stat(dir)
@@ -55,8 +55,8 @@ func ReadDir(dir *beneath.Dir) error {
 	return Stat(dir)
 }
 
-// Stat asks the server of a directory for its attributes, whatever the client keeps
-// of them. It may hang. Errors: ErrDeleted, or the storage's.
+// Stat fetches a directory's attributes from its server, bypassing the client's cache. It may block
+// indefinitely. It returns ErrDeleted or the storage's error.
 func Stat(dir *beneath.Dir) error {
 	var stx unix.Statx_t
 	return wrapDeleted(beneath.IgnoringEINTR(func() error {
@@ -64,15 +64,14 @@ func Stat(dir *beneath.Dir) error {
 	}))
 }
 
-// Statfs asks a filesystem how much room it has. The kernel keeps no answer to that,
-// and a process that serves something far away asks there. It may hang.
+// Statfs calls fstatfs(2), which the kernel never caches and which the FUSE processes forward to
+// their remote end. It may block indefinitely.
 func Statfs(root *beneath.Dir) error {
 	var st unix.Statfs_t
 	return beneath.IgnoringEINTR(func() error { return unix.Fstatfs(root.Fd(), &st) })
 }
 
-// wrapDeleted tells a directory that is no more from a storage that fails: servers say so
-// in these two ways.
+// wrapDeleted adds ErrDeleted to the two errors with which servers report a deleted directory.
 func wrapDeleted(err error) error {
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESTALE) {
 		return fmt.Errorf("%w: %w", ErrDeleted, err)

@@ -11,21 +11,21 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// openCaches prepares the folder of the caches, and removes what an earlier instance has
-// left there while the supervisor answers already.
+// openCaches prepares the cache root and removes the caches of an earlier instance in the
+// background.
 //
-// The supervisor may neither give a folder away nor look into one, so it makes and removes each
-// as its user. With the sticky bit no child can touch another's, and without the bit for
-// reading none finds out their names.
+// The supervisor lacks CAP_CHOWN and CAP_DAC_OVERRIDE, so it creates and removes each cache as the
+// child's user. The root's sticky bit keeps children from removing each other's caches, and without
+// its read bit they cannot list them.
 func (s *service) openCaches() error {
 	if s.CacheRoot == "" {
 		return nil
 	}
 	if !filepath.IsAbs(s.CacheRoot) {
-		return fmt.Errorf("the folder for caches %q is no absolute path", s.CacheRoot)
+		return fmt.Errorf("the cache root %q is not an absolute path", s.CacheRoot)
 	}
 	if err := os.Chmod(s.CacheRoot, os.ModeSticky|0o733); err != nil {
-		return fmt.Errorf("open the folder for caches, which must be a folder of root's: %w", err)
+		return fmt.Errorf("prepare the cache root, which must be a directory owned by root: %w", err)
 	}
 	left, err := os.ReadDir(s.CacheRoot)
 	if err != nil {
@@ -39,7 +39,7 @@ func (s *service) openCaches() error {
 		if err != nil {
 			continue
 		}
-		// What is root's was made by nobody here, such as lost+found.
+		// Entries owned by root, such as lost+found, are not caches.
 		if st, ok := info.Sys().(*syscall.Stat_t); ok && st.Uid != 0 {
 			s.caches[e.Name()] = true
 			s.work.Go(func() { s.removeCache(e.Name(), int(st.Uid), int(st.Gid)) })
@@ -48,27 +48,27 @@ func (s *service) openCaches() error {
 	return nil
 }
 
-// createCache makes the folder of a child.
+// createCache creates a child's cache directory.
 func (s *service) createCache(name string, uid, gid int) error {
 	err := thread.RunAsUser(uid, gid, func() error {
 		err := s.root.Mkdir(name, 0o700)
 		if !errors.Is(err, fs.ErrExist) {
 			return err
 		}
-		// What could not be removed before.
+		// An earlier removal failed.
 		if err := removeAll(s.root, name); err != nil {
 			return fmt.Errorf("%w: choose another name", err)
 		}
 		return s.root.Mkdir(name, 0o700)
 	})
 	if err != nil {
-		return fmt.Errorf("make the cache: %w", err)
+		return fmt.Errorf("create the cache: %w", err)
 	}
 	return nil
 }
 
-// removeCache removes a cache and gives back its name. What cannot be removed is left
-// for the next user of the name, or the next instance.
+// removeCache removes a cache and frees its name. After a failure, the next child with that name or
+// the next supervisor instance retries.
 func (s *service) removeCache(name string, uid, gid int) {
 	if name == "" {
 		return
@@ -81,7 +81,7 @@ func (s *service) removeCache(name string, uid, gid int) {
 	s.mu.Unlock()
 }
 
-// removeAll also removes folders that lack their owner's permissions.
+// removeAll is RemoveAll that also removes directories without owner permissions.
 func removeAll(root *os.Root, name string) error {
 	err := root.RemoveAll(name)
 	if !errors.Is(err, fs.ErrPermission) {
@@ -89,7 +89,7 @@ func removeAll(root *os.Root, name string) error {
 	}
 	_ = fs.WalkDir(root.FS(), name, func(path string, d fs.DirEntry, _ error) error {
 		if d != nil && d.IsDir() {
-			_ = root.Chmod(path, 0o700) // or it cannot be removed, and that is said
+			_ = root.Chmod(path, 0o700) // RemoveAll below reports any failure
 		}
 		return nil
 	})

@@ -16,26 +16,26 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 )
 
-// Main runs this process as a child to be, if it was started as one, and says whether
-// it was. A program with a Server calls it before anything else, and exits with code.
+// Main handles the re-execution by which children are started. A binary that runs a Server must
+// call it first, and exit with code if ours is true.
 func Main(args []string) (code int, ours bool) { return confined.Main(args) }
 
-// child is one that was started.
+// child is a process that the supervisor started.
 type child struct {
 	id      string
 	spec    *startRequest
 	started time.Time
 	cmd     *exec.Cmd
 	wait    func() error
-	pidfd   *os.File // closed when the exit is there
+	pidfd   *os.File // closed once exit is set
 	output  *childOutput
 
-	overMemory atomic.Bool   // the supervisor ends it for its memory
-	done       chan struct{} // closed when exit is there
-	exit       *Exit         // guarded by the service's mu
+	overMemory atomic.Bool   // set when the supervisor kills it for exceeding its memory limit
+	done       chan struct{} // closed once exit is set
+	exit       *Exit         // guarded by service.mu
 }
 
-func (k *child) signal(s syscall.Signal) { _ = k.cmd.Process.Signal(s) } // it may have ended
+func (k *child) signal(s syscall.Signal) { _ = k.cmd.Process.Signal(s) } // fails only if it has exited
 
 // stop sends SIGTERM now and SIGKILL after grace.
 func (k *child) stop(grace time.Duration) {
@@ -43,7 +43,7 @@ func (k *child) stop(grace time.Duration) {
 	time.AfterFunc(grace, func() { k.signal(unix.SIGKILL) })
 }
 
-// exited tells whether it has ended.
+// exited reports whether the process has exited. Its exit may not be recorded yet.
 func (k *child) exited() bool {
 	raw, err := k.pidfd.SyscallConn()
 	if err != nil {
@@ -57,8 +57,8 @@ func (k *child) exited() bool {
 	return ended || err != nil
 }
 
-// awaitExitRecord waits until the exit of a child that has ended is there, which takes no
-// longer than to read what is left in a pipe.
+// awaitExitRecord waits until finish has recorded the exit, if the process has exited. That takes
+// only as long as draining its output pipe.
 func (k *child) awaitExitRecord() {
 	if !k.exited() {
 		return
@@ -69,7 +69,7 @@ func (k *child) awaitExitRecord() {
 	}
 }
 
-// start starts a child. The caller calls finish then.
+// start starts a child. On success, the caller must call finish.
 func (s *service) start(o *startRequest, files receivedFiles) (*child, error) {
 	if err := checkProgram(files[0]); err != nil {
 		return nil, err
@@ -79,7 +79,7 @@ func (s *service) start(o *startRequest, files receivedFiles) (*child, error) {
 	}
 	k, err := s.launch(o, files)
 	if err != nil {
-		s.Log.Warn("a child could not be started", "use", o.Use, "error", err)
+		s.Log.Warn("starting a child failed", "use", o.Use, "error", err)
 		s.removeCache(o.CacheName, o.UID, o.GID)
 		s.mu.Lock()
 		s.running--
@@ -87,40 +87,39 @@ func (s *service) start(o *startRequest, files receivedFiles) (*child, error) {
 		s.work.Done()
 		return nil, err
 	}
-	s.Log.Info("a child was started", "use", o.Use, "id", k.id, "uid", o.UID, "pid", k.cmd.Process.Pid, "program", string(o.Args[0]))
+	s.Log.Info("started a child", "use", o.Use, "id", k.id, "uid", o.UID, "pid", k.cmd.Process.Pid, "program", string(o.Args[0]))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.children = append(s.children, k)
 	if s.shuttingDown {
-		k.signal(unix.SIGTERM) // the others were told before this one was known
+		k.signal(unix.SIGTERM) // shutdown signaled the others before this one was registered
 	}
 	return k, nil
 }
 
-// checkProgram refuses what execve would refuse less clearly.
+// checkProgram rejects files that execve would reject with a less helpful error.
 func checkProgram(f *os.File) error {
 	info, err := f.Stat()
 	if err != nil {
 		return err
 	}
 	if !info.Mode().IsRegular() || info.Mode()&0o111 == 0 {
-		return refuse("the program is no regular file that can be executed (%v)", info.Mode())
+		return refuse("the program is not an executable regular file (%v)", info.Mode())
 	}
 	return nil
 }
 
-// reserve counts a child that is about to be started, and takes the name of its cache.
-// What it counts is in s.work.
+// reserve claims a child slot and the cache name, and adds one to s.work.
 func (s *service) reserve(cache string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
 	case s.shuttingDown:
-		return &failure{codeShuttingDown, "it is ending"}
+		return &failure{codeShuttingDown, "shutting down"}
 	case s.running >= s.MaxChildren:
-		return refuse("%d children run, which is as many as may", s.running)
+		return refuse("the limit of %d running children is reached", s.running)
 	case cache != "" && s.CacheRoot == "":
-		return refuse("this supervisor has no folder for caches: start it with --cache-root")
+		return refuse("this supervisor has no cache root: start it with --cache-root")
 	case s.caches[cache]:
 		return refuse("the cache %s is in use, or is being removed: choose another name", cache)
 	}
@@ -146,13 +145,13 @@ func (s *service) launch(o *startRequest, files receivedFiles) (*child, error) {
 		ExtraFiles: append(slices.Clone(files[1:]), files[0]),
 		WaitDelay:  outputTimeout,
 	}
-	ctx, stop := context.WithTimeoutCause(context.Background(), startTimeout, errors.New("the start took too long"))
+	ctx, stop := context.WithTimeoutCause(context.Background(), startTimeout, errors.New("the start timed out"))
 	defer stop()
 	var err error
 	if k.wait, err = confined.Start(ctx, k.cmd, confined.Spec{UID: o.UID, GID: o.GID, ExecLastFile: true}); err != nil {
 		return nil, err
 	}
-	// Of the kind that does not block, so that a client's goroutine can wait for it.
+	// Non-blocking, so that the client can wait for it in Go's poller.
 	fd, err := unix.PidfdOpen(k.cmd.Process.Pid, unix.PIDFD_NONBLOCK)
 	if err != nil {
 		k.signal(unix.SIGKILL)
@@ -163,10 +162,10 @@ func (s *service) launch(o *startRequest, files receivedFiles) (*child, error) {
 	return k, nil
 }
 
-// finish waits for the end of a child and records it.
+// finish waits for a child to exit, records the exit and removes its cache.
 func (s *service) finish(k *child) {
 	defer s.work.Done()
-	_ = k.wait() // the state says how it ended
+	_ = k.wait() // ProcessState has the result
 	exit := Exit{Code: k.cmd.ProcessState.ExitCode(), Output: k.output.finish(), At: time.Now()}
 	if status, ok := k.cmd.ProcessState.Sys().(syscall.WaitStatus); ok && status.Signaled() {
 		exit.Signal = status.Signal()
@@ -179,11 +178,11 @@ func (s *service) finish(k *child) {
 	s.mu.Unlock()
 	close(k.done)
 	k.pidfd.Close()
-	s.Log.Info("a child has ended", "use", k.spec.Use, "id", k.id, "how", exit.String())
+	s.Log.Info("a child exited", "use", k.spec.Use, "id", k.id, "exit", exit.String())
 	s.removeCache(k.spec.CacheName, k.spec.UID, k.spec.GID)
 }
 
-// dropOldest keeps the list of those that have ended bounded.
+// dropOldest keeps at most MaxChildren exited children. The caller holds s.mu.
 func (s *service) dropOldest() {
 	if len(s.children)-s.running <= s.MaxChildren {
 		return
@@ -193,7 +192,7 @@ func (s *service) dropOldest() {
 	}
 }
 
-// snapshot are the children that are known now.
+// snapshot returns a copy of s.children.
 func (s *service) snapshot() []*child {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -209,7 +208,7 @@ func (s *service) find(id string) *child {
 	return nil
 }
 
-// view is what a client is told of a child.
+// view returns the client's representation of a child.
 func (s *service) view(k *child) Child {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -224,7 +223,7 @@ func (s *service) list() (all []Child) {
 	return all
 }
 
-// forget drops a child that has ended.
+// forget removes an exited child from the list.
 func (s *service) forget(id string) *failure {
 	k := s.find(id)
 	if k == nil {
@@ -234,19 +233,19 @@ func (s *service) forget(id string) *failure {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if k.exit == nil {
-		return refuse("the child %s runs: stop it first", id)
+		return refuse("the child %s is running: stop it first", id)
 	}
 	s.children = slices.DeleteFunc(s.children, func(other *child) bool { return other == k })
 	return nil
 }
 
-// shutdown ends the children.
+// shutdown sends SIGTERM to all children, and SIGKILL after the grace period.
 func (s *service) shutdown() {
 	s.mu.Lock()
 	s.shuttingDown = true
 	running := s.running
 	s.mu.Unlock()
-	s.Log.Info("the supervisor ends", "running", running, "grace", s.Grace.String())
+	s.Log.Info("shutting down", "running", running, "grace", s.Grace.String())
 	for _, k := range s.snapshot() {
 		k.signal(unix.SIGTERM)
 	}
@@ -262,12 +261,12 @@ func (s *service) shutdown() {
 	}
 	for _, k := range s.snapshot() {
 		if !k.exited() {
-			s.Log.Warn("a child does not end and is killed", "use", k.spec.Use, "id", k.id)
+			s.Log.Warn("killing a child after the grace period", "use", k.spec.Use, "id", k.id)
 			k.signal(unix.SIGKILL)
 		}
 	}
 	select {
 	case <-done:
-	case <-time.After(killTimeout): // one that hangs in the kernel; the kernel ends it with us
+	case <-time.After(killTimeout): // stuck in the kernel; it dies with the PID namespace
 	}
 }

@@ -12,37 +12,35 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// defaultTimeout is longer than a supervisor takes to give up a start.
+// defaultTimeout is longer than the server's startTimeout.
 const defaultTimeout = 15 * time.Second
 
-// Client asks a supervisor. Each call is a connection of its own: a Client holds nothing
-// and serves any number of goroutines. Every error is one of ErrUnavailable,
-// ErrUnknownChild, ErrEnded, a *RemoteError, or about the arguments.
+// Client calls a supervisor. Each call opens its own connection, so a Client is stateless and safe
+// for concurrent use. Calls fail with ErrUnavailable, ErrUnknownChild, ErrExited, a *RemoteError,
+// or an error about their arguments.
 type Client struct {
-	// Dial connects to the supervisor; the connection is a *net.UnixConn of the network
-	// "unixpacket" (DialSocket).
+	// Dial connects to the supervisor. It must return a *net.UnixConn of the network "unixpacket";
+	// see DialSocket.
 	Dial func(ctx context.Context) (net.Conn, error)
-	// Timeout bounds each call; 0: 15 s.
+	// Timeout limits each call. 0 means 15 s.
 	Timeout time.Duration
 }
 
-// Info asks who the supervisor is.
+// Info returns the supervisor's version and instance.
 func (c *Client) Info(ctx context.Context) (Info, error) {
 	a, _, err := c.call(ctx, request{Op: opInfo})
 	return a.Info, err
 }
 
-// List returns all children, also those that have ended and were not forgotten, the
-// oldest first.
+// List returns all children, oldest first, including exited ones that have not been forgotten.
 func (c *Client) List(ctx context.Context) (Info, []Child, error) {
 	a, _, err := c.call(ctx, request{Op: opList})
 	return a.Info, a.Children, err
 }
 
-// Start starts a child and returns the descriptor that polls readable when it has
-// ended. That is of the kind that does not block, so that a goroutine can wait for
-// it: the caller closes it. The program was executed when Start returns. After an
-// error the child may exist all the same, if the connection broke: List shows it.
+// Start starts a child and returns once its program has been executed. The returned file is a
+// non-blocking pidfd that becomes readable when the child exits; the caller must close it. If the
+// connection breaks, the child may exist despite the error, and List shows it.
 func (c *Client) Start(ctx context.Context, s Start) (Info, Child, *os.File, error) {
 	if s.Program == nil {
 		return Info{}, Child{}, nil, errors.New("start a child: no program")
@@ -78,14 +76,13 @@ func (c *Client) Start(ctx context.Context, s Start) (Info, Child, *os.File, err
 	return a.Info, a.Children[0], got, nil
 }
 
-// Pidfd is the descriptor that Start returned, once more: for a child that was started
-// by an earlier agent. ErrEnded: it does not run any more.
+// Pidfd returns a pidfd like that of Start, for a child that an earlier agent started. It returns
+// ErrExited if the child has exited.
 func (c *Client) Pidfd(ctx context.Context, id string) (*os.File, error) {
 	return c.descriptor(ctx, request{Op: opPidfd, ID: id})
 }
 
-// Child returns what the supervisor knows of one child. Once its pidfd says that it has
-// ended, Ended is there.
+// Child returns the state of one child. Exit is set as soon as the child's pidfd is readable.
 func (c *Client) Child(ctx context.Context, id string) (Child, error) {
 	a, _, err := c.call(ctx, request{Op: opChild, ID: id})
 	if err != nil {
@@ -97,23 +94,23 @@ func (c *Client) Child(ctx context.Context, id string) (Child, error) {
 	return a.Children[0], nil
 }
 
-// Stop sends the child SIGTERM, and SIGKILL after grace, which is at most ten minutes.
-// It returns at once. A child that has ended, or that is not known, is stopped.
+// Stop sends the child SIGTERM, and SIGKILL after grace, which is capped at ten minutes. It does
+// not wait. Stopping an exited or unknown child succeeds.
 func (c *Client) Stop(ctx context.Context, id string, grace time.Duration) error {
 	_, _, err := c.call(ctx, request{Op: opStop, ID: id, Grace: grace.Milliseconds()})
 	return err
 }
 
-// Forget drops a child that has ended from the list. One that is not known is
-// forgotten; one that runs is not.
+// Forget removes an exited child from the list. It succeeds for an unknown child and fails for a
+// running one.
 func (c *Client) Forget(ctx context.Context, id string) error {
 	_, _, err := c.call(ctx, request{Op: opForget, ID: id})
 	return err
 }
 
-// Listener is a copy of the one TCP socket, on a loopback port of the supervisor's network
-// namespace, that listens for as long as the supervisor runs. Connections wait there while
-// nobody accepts. Closing the copy leaves the socket listening.
+// Listener returns a duplicate of the supervisor's TCP listener, which is on a loopback port in the
+// supervisor's network namespace. The socket listens for as long as the supervisor runs, even after
+// the duplicate is closed, so connections queue up while no agent accepts them.
 func (c *Client) Listener(ctx context.Context) (net.Listener, error) {
 	f, err := c.descriptor(ctx, request{Op: opListener})
 	if err != nil {
@@ -127,7 +124,7 @@ func (c *Client) Listener(ctx context.Context) (net.Listener, error) {
 	return l, nil
 }
 
-var errMalformedResponse = &RemoteError{"(an answer that is none)"}
+var errMalformedResponse = &RemoteError{"malformed response"}
 
 func (c *Client) descriptor(ctx context.Context, r request) (*os.File, error) {
 	_, f, err := c.call(ctx, r)
@@ -137,8 +134,8 @@ func (c *Client) descriptor(ctx context.Context, r request) (*os.File, error) {
 	return f, err
 }
 
-// call sends one request and returns the whole answer, with the descriptor that came
-// with it.
+// call sends one request. It returns the reassembled response and the file descriptor sent with it,
+// if any.
 func (c *Client) call(ctx context.Context, r request, descriptors ...int) (response, *os.File, error) {
 	timeout := c.Timeout
 	if timeout <= 0 {
@@ -184,7 +181,7 @@ func (c *Client) call(ctx context.Context, r request, descriptors ...int) (respo
 	return all, nil, nil
 }
 
-// unavailable is the error of a connection that did not do its work.
+// unavailable wraps a connection error in ErrUnavailable. If ctx is done, its cause replaces err.
 func unavailable(ctx context.Context, err error) error {
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
@@ -192,8 +189,8 @@ func unavailable(ctx context.Context, err error) error {
 	return fmt.Errorf("%w: %w", ErrUnavailable, err)
 }
 
-// duplicate copies a descriptor. (*os.File).Fd would make it a blocking one, for
-// everybody who shares it.
+// duplicate dups f. It avoids (*os.File).Fd, which would switch the shared file description to
+// blocking mode.
 func duplicate(f *os.File) (int, error) {
 	raw, err := f.SyscallConn()
 	if err != nil {

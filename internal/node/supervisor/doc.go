@@ -1,20 +1,18 @@
-// Package supervisor hosts the processes that serve FUSE mounts, so that they outlive
-// the agent that made the mounts.
+// Package supervisor runs the processes that serve FUSE mounts, so that they outlive the agent that
+// created the mounts.
 //
-// The server (Server) is the first process of a container of its own. It is asked
-// over a socket, by root alone, to start a program that it is handed as a
-// descriptor: a new agent's children run the new agent's code in an old supervisor. A
-// child has the descriptors, arguments and environment it was given and nothing
-// else, is an unprivileged user without a capability or a way to one, and ends with
-// the supervisor (confine.go).
+// The [Server] is PID 1 of its own container. It accepts requests on a unix socket, only from root.
+// The program to start is passed as a file descriptor, so an upgraded agent runs its new binaries
+// under an old supervisor. A child gets only the file descriptors, arguments and environment of its
+// request. It runs as an unprivileged user that cannot gain capabilities, and it dies with the
+// supervisor (see package confined).
 //
-// The protocol: one request per connection, SOCK_SEQPACKET, one JSON object a
-// packet, descriptors as SCM_RIGHTS beside it (wire.go). It only grows: a field that
-// is not known is ignored, an operation that is not known is refused in words, and
-// every answer says what the supervisor is.
+// The protocol (wire.go) is one request per SOCK_SEQPACKET connection and one JSON object per
+// packet, with file descriptors as SCM_RIGHTS. Changes must be additive: unknown fields are
+// ignored, unknown operations get an error, and every response includes the supervisor's [Info].
 //
-// A child is named by the supervisor's Instance and the child's ID together. The agent
-// gets a pidfd: it tells the child's end and nothing else, because a process of
-// another pid namespace cannot be signalled. Its exit is read with Child, and is
-// there as soon as the pidfd says that the child has ended.
+// A child is identified by the supervisor's Instance together with the child's ID. The agent
+// receives a pidfd, which it can only poll for the exit, because it cannot signal through a pidfd
+// from an unrelated PID namespace. [Client.Child] returns the exit status as soon as the pidfd is
+// readable.
 package supervisor

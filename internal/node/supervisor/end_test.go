@@ -166,12 +166,12 @@ func TestTheEndOfTheSupervisorIsTheEndOfItsChildren(t *testing.T) {
 	if got := names(t, w.caches); len(got) != 0 {
 		t.Errorf("caches are left: %v", got)
 	}
-	for _, want := range []string{`"exit status 7"`, "does not end and is killed", `"signal 9 (killed)"`, ": stopped in order\n"} {
+	for _, want := range []string{`"exit status 7"`, "killing a child after the grace period", `"signal 9 (killed)"`, ": stopped in order\n"} {
 		if !strings.Contains(w.log.String(), want) {
 			t.Errorf("the log does not say %s", want)
 		}
 	}
-	if got := strings.Count(w.log.String(), "is killed"); got != 1 {
+	if got := strings.Count(w.log.String(), "killing a child"); got != 1 {
 		t.Errorf("%d children are said to be killed", got)
 	}
 }
@@ -210,7 +210,7 @@ func TestASupervisorThatEndsAnswersAndStartsNothing(t *testing.T) {
 		defer close(stopped)
 		w.stop()
 	}()
-	eventually(t, "it ends", func() bool { return strings.Contains(w.log.String(), "the supervisor ends") })
+	eventually(t, "it ends", func() bool { return strings.Contains(w.log.String(), "shutting down") })
 	if _, err := w.tryStart(nil, "exit", "0", ""); !errors.Is(err, supervisor.ErrUnavailable) || !strings.Contains(err.Error(), "ending") {
 		t.Errorf("a start: %v", err)
 	}

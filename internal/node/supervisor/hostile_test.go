@@ -88,25 +88,25 @@ func TestNonsenseIsRefusedAndItsDescriptorsAreClosed(t *testing.T) {
 		descriptors int
 		want        string // in the answer
 	}{
-		"garbage":              {"\x00\xff\x17 garbage", 1, "not the JSON"},
-		"half a message":       {start[:40], 2, "not the JSON"},
-		"another type":         {`{"protocol":1,"op":["start"]}`, 1, "not the JSON"},
-		"deep":                 {strings.Repeat(`{"a":`, 20000), 1, "not the JSON"},
+		"garbage":              {"\x00\xff\x17 garbage", 1, "malformed"},
+		"half a message":       {start[:40], 2, "malformed"},
+		"another type":         {`{"protocol":1,"op":["start"]}`, 1, "malformed"},
+		"deep":                 {strings.Repeat(`{"a":`, 20000), 1, "malformed"},
 		"null":                 {`null`, 1, "no protocol"},
 		"nothing":              {"", 7, ""},
-		"hardly anything":      {" ", 7, "not the JSON"},
+		"hardly anything":      {" ", 7, "malformed"},
 		"no protocol":          {`{"op":"list"}`, 1, "no protocol"},
 		"an unknown operation": {`{"protocol":9,"op":"dance"}`, 1, "protocol 1"},
 		"no start":             {`{"protocol":1,"op":"start"}`, 1, "nothing to start"},
-		"no descriptor":        {start, 0, "0 descriptors came, 2 are wanted"},
-		"too few descriptors":  {start, 1, "1 descriptors came, 2 are wanted"},
-		"too many descriptors": {start, 3, "3 descriptors came, 2 are wanted"},
-		"a hundred":            {start, 100, "100 descriptors came"},
-		"all the kernel takes": {start, 253, "253 descriptors came"},
-		"two with a list":      {`{"protocol":1,"op":"list"}`, 2, "2 descriptors came, 0 are wanted"},
+		"no descriptor":        {start, 0, "got 0 file descriptors, want 2"},
+		"too few descriptors":  {start, 1, "got 1 file descriptors, want 2"},
+		"too many descriptors": {start, 3, "got 3 file descriptors, want 2"},
+		"a hundred":            {start, 100, "got 100 file descriptors"},
+		"all the kernel takes": {start, 253, "got 253 file descriptors"},
+		"two with a list":      {`{"protocol":1,"op":"list"}`, 2, "got 2 file descriptors, want 0"},
 		"negative files":       {strings.Replace(start, `"files":1`, `"files":-1`, 1), 1, "files"},
-		"too long":             {strings.Repeat(" ", 140<<10), 5, "cut"},
-		"no child":             {`{"protocol":1,"op":"stop"}`, 1, "no child is named"},
+		"too long":             {strings.Repeat(" ", 140<<10), 5, "truncated"},
+		"no child":             {`{"protocol":1,"op":"stop"}`, 1, "no child ID"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := *w
@@ -213,7 +213,7 @@ func TestAClientThatTakesNoAnswerIsLeft(t *testing.T) {
 	if _, err := c.Write([]byte(`{"protocol":1,"op":"list"}`)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "the supervisor gives up", func() bool { return strings.Contains(w.log.String(), "an answer was not taken") })
+	eventually(t, "the supervisor gives up", func() bool { return strings.Contains(w.log.String(), "sending a response failed") })
 	if _, all, err := w.List(t.Context()); err != nil || len(all) != 30 {
 		t.Errorf("%d, %v", len(all), err)
 	}
@@ -338,9 +338,9 @@ func TestTheSocketMustBeRoots(t *testing.T) {
 	}{
 		"another's folder":      {func() error { return os.Chown(parent, ada, 0) }, func() error { return os.Chown(parent, 0, 0) }, "user 12345"},
 		"an open folder":        {func() error { return os.Chmod(parent, 0o770) }, func() error { return os.Chmod(parent, 0o700) }, "mode 0770"},
-		"another's socket":      {func() error { return os.Chown(w.socket, ada, 0) }, func() error { return os.Chown(w.socket, 0, 0) }, "no socket of root's"},
+		"another's socket":      {func() error { return os.Chown(w.socket, ada, 0) }, func() error { return os.Chown(w.socket, 0, 0) }, "not a socket owned by root"},
 		"a link for the folder": {func() error { return link(parent) }, func() error { return unlink(parent) }, "symbolic link"},
-		"a link for the socket": {func() error { return link(w.socket) }, func() error { return unlink(w.socket) }, "no socket of root's"},
+		"a link for the socket": {func() error { return link(w.socket) }, func() error { return unlink(w.socket) }, "not a socket owned by root"},
 		"a link on the way":     {func() error { return link(w.dir) }, func() error { return unlink(w.dir) }, "symbolic link"},
 	} {
 		if err := c.do(); err != nil {
@@ -399,7 +399,7 @@ func TestAStaleSocketIsReplacedAndNothingElse(t *testing.T) {
 	if err := os.WriteFile(path, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := supervisor.Listen(path); err == nil || !strings.Contains(err.Error(), "no socket") {
+	if _, err := supervisor.Listen(path); err == nil || !strings.Contains(err.Error(), "not a socket") {
 		t.Errorf("a file was replaced: %v", err)
 	}
 }

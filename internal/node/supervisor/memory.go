@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watchMemory ends children whose resident memory is beyond their limit. The supervisor's
-// container has no limit of its own: the kernel would end all children for one.
+// watchMemory kills children whose RSS exceeds their limit. The container has no memory limit,
+// because the kernel would kill all children when one of them reached it.
 func (s *service) watchMemory(ctx context.Context) {
 	ticker := time.NewTicker(memoryPollInterval)
 	defer ticker.Stop()
@@ -34,11 +34,11 @@ func (s *service) checkMemory(k *child) {
 		return
 	}
 	k.overMemory.Store(true)
-	s.Log.Warn("a child uses more memory than it may and is killed", "use", k.spec.Use, "id", k.id, "bytes", used, "limit", k.spec.Memory)
+	s.Log.Warn("killing a child that exceeds its memory limit", "use", k.spec.Use, "id", k.id, "bytes", used, "limit", k.spec.Memory)
 	k.signal(unix.SIGKILL)
 }
 
-// residentBytes is the resident memory of a process, in bytes (proc_pid_statm(5)).
+// residentBytes returns the RSS of a process; see proc_pid_statm(5).
 func residentBytes(pid int) (int64, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
 	if err != nil {

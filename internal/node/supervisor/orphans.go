@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// reapOrphans waits for the processes that the kernel gives to this one, the first of its
-// pid namespace. They become children of its first thread, which starts none itself.
+// reapOrphans reaps the processes that are reparented to this one as PID 1. They become children of
+// the main thread, which starts no processes itself.
 func reapOrphans(ctx context.Context) {
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, unix.SIGCHLD)
@@ -26,7 +26,7 @@ func reapOrphans(ctx context.Context) {
 		orphans, _ := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/children", os.Getpid()))
 		for _, field := range strings.Fields(string(orphans)) {
 			if pid, err := strconv.Atoi(field); err == nil {
-				_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // it may still run
+				_, _ = unix.Wait4(pid, nil, unix.WNOHANG, nil) // it may still be running
 			}
 		}
 	}

@@ -13,22 +13,21 @@ import (
 )
 
 const (
-	// maxQueued is how many writes wait; children's lines may take half.
+	// maxQueued is the capacity of the write queue. Children's lines may fill half of it.
 	maxQueued = 256
-	// maxLine is how many bytes of a line of a child are copied; the rest of it follows as another line.
+	// maxLine is the length in bytes at which a child's line is split.
 	maxLine = 2 << 10
 )
 
-// Output writes lines to a writer that may stall, such as a standard error that a
-// container runtime does not read while it restarts. Writing to it never waits: what
-// finds no room is counted and lost.
+// Output is a non-blocking writer in front of one that may stall, such as standard error while the
+// container runtime restarts. When its queue is full, writes are counted and dropped.
 type Output struct {
-	queue   chan []byte // nil ends it
+	queue   chan []byte // nil stops the writer goroutine
 	lost    atomic.Int64
-	written chan struct{} // closed after the end of the queue
+	written chan struct{} // closed when the writer goroutine returns
 }
 
-// NewOutput starts an Output. Close ends it.
+// NewOutput returns an Output that writes to w until it is closed.
 func NewOutput(w io.Writer) *Output {
 	o := &Output{queue: make(chan []byte, maxQueued), written: make(chan struct{})}
 	go func() {
@@ -38,23 +37,23 @@ func NewOutput(w io.Writer) *Output {
 				return
 			}
 			if lost := o.lost.Swap(0); lost > 0 {
-				_, _ = fmt.Fprintf(w, "node-mounts-supervisor: writes were lost, because nobody read them: %d\n", lost)
+				_, _ = fmt.Fprintf(w, "node-mounts-supervisor: writes dropped because the output was blocked: %d\n", lost)
 			}
-			_, _ = w.Write(line) // there is nowhere to say that it failed
+			_, _ = w.Write(line) // there is nowhere to report a failure
 		}
 	}()
 	return o
 }
 
-// Write queues whole lines. It reports success also when they are lost.
+// Write queues whole lines. It reports success even if they are dropped.
 func (o *Output) Write(p []byte) (int, error) {
 	o.put(append([]byte{}, p...), maxQueued)
 	return len(p), nil
 }
 
-// put queues a line, unless so many wait.
-func (o *Output) put(line []byte, most int) {
-	if len(o.queue) >= most {
+// put queues a line, or drops it if limit lines are already queued.
+func (o *Output) put(line []byte, limit int) {
+	if len(o.queue) >= limit {
 		o.lost.Add(1)
 		return
 	}
@@ -65,7 +64,7 @@ func (o *Output) put(line []byte, most int) {
 	}
 }
 
-// Close waits until all is written, but no longer than within.
+// Close flushes the queue, waiting at most the given duration.
 func (o *Output) Close(within time.Duration) {
 	late := time.After(within)
 	select {
@@ -79,17 +78,17 @@ func (o *Output) Close(within time.Duration) {
 	}
 }
 
-// childOutput is what a child prints: copied line by line, and its end kept.
+// childOutput forwards a child's output line by line and keeps its tail.
 type childOutput struct {
 	prefix string
 	to     *Output
-	panics *atomic.Uint64 // counts the lines that report one; may be nil
+	panics *atomic.Uint64 // counts lines that report a panic; may be nil
 
-	line []byte // the line under way
-	tail []byte // the last MaxWords bytes
+	line []byte // the incomplete line
+	tail []byte // the last MaxOutput bytes
 }
 
-// Write takes a part of the output.
+// Write implements [io.Writer].
 func (w *childOutput) Write(p []byte) (int, error) {
 	w.tail = append(w.tail, p...)
 	if excess := len(w.tail) - MaxOutput; excess > 0 {
@@ -106,8 +105,8 @@ func (w *childOutput) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// flush writes the line under way. What a terminal or a reader of the log could take
-// for something else is shown as a dot.
+// flush forwards the current line. Unprintable characters become dots, so that a child cannot
+// inject terminal escapes or forge log lines.
 func (w *childOutput) flush() {
 	if len(w.line) == 0 {
 		return
@@ -131,15 +130,15 @@ func printable(r rune) rune {
 	return r
 }
 
-// finish is the end of the output, once the child has ended.
+// finish flushes the last line and returns the tail. Call it after the child has exited.
 func (w *childOutput) finish() string {
 	w.flush()
 	tail := w.tail
-	// The first character may have been cut.
+	// The tail may begin in the middle of a UTF-8 sequence.
 	for i := 0; i < utf8.UTFMax-1 && len(w.tail) == MaxOutput && len(tail) > 0 && !utf8.RuneStart(tail[0]); i++ {
 		tail = tail[1:]
 	}
-	// Lines are kept, and nothing else that moves a terminal's cursor: it is shown to users.
+	// The tail is shown to users, so replace all control characters except newlines and tabs.
 	return string(bytes.Map(func(r rune) rune {
 		if r == '\n' {
 			return r

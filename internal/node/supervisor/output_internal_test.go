@@ -38,7 +38,7 @@ func TestALogThatNobodyReadsStopsNobody(t *testing.T) {
 	_, _ = w.Write([]byte("after\n"))
 	o.Close(time.Minute)
 	text := g.b.String()
-	for _, want := range []string{"the supervisor's own\n", "use id: after\n", "writes were lost"} {
+	for _, want := range []string{"the supervisor's own\n", "use id: after\n", "writes dropped"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("%q is missing", want)
 		}

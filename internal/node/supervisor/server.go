@@ -17,52 +17,51 @@ import (
 )
 
 const (
-	// DefaultGrace is how long children have between SIGTERM and SIGKILL when the supervisor
-	// ends: shorter than the 30 s that kubelet gives it.
+	// DefaultGrace is the time between SIGTERM and SIGKILL for the children at shutdown. It is
+	// shorter than kubelet's default grace period of 30 s.
 	DefaultGrace = 25 * time.Second
 
 	defaultChildren = 1024
 
 	maxConnections     = 256
-	requestTimeout     = 5 * time.Second  // for a client to send its request, and to take each part of the answer
+	requestTimeout     = 5 * time.Second  // to read a request, and to write each response packet
 	startTimeout       = 10 * time.Second // for a child to execute its program
-	killTimeout        = 5 * time.Second  // for a child to end by SIGKILL
-	outputTimeout      = time.Second      // for the output of a child that has ended, which a helper may hold open
-	memoryPollInterval = time.Second      // between two looks at the memory of the children
+	killTimeout        = 5 * time.Second  // for a child to exit after SIGKILL
+	outputTimeout      = time.Second      // to drain an exited child's output, which a descendant may hold open
+	memoryPollInterval = time.Second
 )
 
 // Server is a supervisor. The zero value works.
 type Server struct {
 	Version   string
-	CacheRoot string        // a folder of root's for the children's caches; "" none
-	Grace     time.Duration // 0: DefaultGrace
-	// MaxChildren is how many children may run; 0: 1024. Of those that have ended and are
-	// not forgotten as many are kept, the latest.
+	CacheRoot string        // root-owned directory for the children's caches; "" disables caches
+	Grace     time.Duration // 0 means DefaultGrace
+	// MaxChildren limits the running children; 0 means 1024. The same number of the most recent
+	// exited children is kept.
 	MaxChildren int
-	Log         *slog.Logger // nil: none
-	Output      *Output      // where the children's lines go; nil: nowhere
+	Log         *slog.Logger // nil discards
+	Output      *Output      // receives the children's output; nil discards
 }
 
-// service is a Server at work.
+// service is the state of a running Server.
 type service struct {
 	Server
 	info     Info
 	listener *net.TCPListener
-	root     *os.Root       // CacheRoot; nil: none
-	work     sync.WaitGroup // removals of caches, and children whose end is being recorded
+	root     *os.Root       // CacheRoot, or nil
+	work     sync.WaitGroup // cache removals, and children whose exit is not recorded yet
 	panics   atomic.Uint64  // see Info.Panics
 
-	mu           sync.Mutex
-	children     []*child        // the oldest first
-	running      int             // of them, and starts under way
+	mu           sync.Mutex      // guards the fields below and each child's exit
+	children     []*child        // oldest first
+	running      int             // running children, plus starts in progress
 	caches       map[string]bool // names in use or being removed
 	shuttingDown bool
 }
 
-// Serve answers on l, and closes it, until ctx ends. Then it sends SIGTERM to the
-// children, waits for them while it goes on answering, but starts none, and sends
-// SIGKILL to those that are left after Grace. An error says why it could not begin, or
-// go on.
+// Serve handles requests on l until ctx is canceled, and closes l. It then sends SIGTERM to the
+// children, and SIGKILL to those that remain after Grace. During that time it keeps responding but
+// starts no children. It returns an error if setup or the listener fails.
 func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 	defer func() { _ = l.Close() }()
 	v := &service{Server: *s, caches: map[string]bool{}}
@@ -84,7 +83,7 @@ func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 	if err := v.openCaches(); err != nil {
 		return err
 	}
-	v.Log.Info("the supervisor answers", "socket", l.Addr().String(), "instance", v.info.Instance, "version", s.Version,
+	v.Log.Info("the supervisor is listening", "socket", l.Addr().String(), "instance", v.info.Instance, "version", s.Version,
 		"port", v.listener.Addr().(*net.TCPAddr).Port, "cacheRoot", s.CacheRoot)
 
 	background, end := context.WithCancel(context.WithoutCancel(ctx))
@@ -104,10 +103,10 @@ func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 	return err
 }
 
-// listenLoopback makes the socket that is handed to agents.
+// listenLoopback creates the listener that is passed to agents.
 func listenLoopback(ctx context.Context) (*net.TCPListener, error) {
 	var config net.ListenConfig
-	// A copy of the socket is used in another process: a plain one has no surprises.
+	// The socket is duplicated into another process, so keep it plain TCP.
 	config.SetMultipathTCP(false)
 	l, err := config.Listen(ctx, "tcp4", "127.0.0.1:0")
 	if err != nil {
@@ -121,7 +120,7 @@ func (s *service) accept(ctx context.Context, l *net.UnixListener) error {
 	defer context.AfterFunc(ctx, func() { _ = l.Close() })()
 	slots := make(chan struct{}, maxConnections)
 	for {
-		slots <- struct{}{} // the others wait in the backlog
+		slots <- struct{}{} // excess connections wait in the backlog
 		c, err := l.AcceptUnix()
 		if err == nil {
 			go func() {
@@ -137,8 +136,8 @@ func (s *service) accept(ctx context.Context, l *net.UnixListener) error {
 		if errors.Is(err, net.ErrClosed) {
 			return err
 		}
-		// No descriptor is left, or no memory: that passes.
-		s.Log.Warn("no connection can be accepted", "error", err)
+		// Out of file descriptors or memory, which is transient.
+		s.Log.Warn("accepting a connection failed", "error", err)
 		select {
 		case <-time.After(100 * time.Millisecond):
 		case <-ctx.Done():
@@ -146,12 +145,12 @@ func (s *service) accept(ctx context.Context, l *net.UnixListener) error {
 	}
 }
 
-// serve answers one request.
+// serve handles the one request of a connection.
 func (s *service) serve(c *net.UnixConn) {
 	defer func() { _ = c.Close() }()
 	uid, err := peerUID(c)
 	if err != nil || uid != 0 {
-		s.Log.Warn("a request that is not root's was refused", "uid", uid, "error", err)
+		s.Log.Warn("rejected a request from a non-root user", "uid", uid, "error", err)
 		return
 	}
 	if err := c.SetReadDeadline(time.Now().Add(requestTimeout)); err != nil {
@@ -160,7 +159,7 @@ func (s *service) serve(c *net.UnixConn) {
 	b, files, err := receive(c)
 	defer files.close()
 	if err != nil && !errors.Is(err, errTruncated) {
-		s.Log.Debug("a connection without a request", "error", err)
+		s.Log.Debug("reading a request failed", "error", err)
 		return
 	}
 	if err == nil {
@@ -174,12 +173,12 @@ func (s *service) serve(c *net.UnixConn) {
 		refused = &failure{codeFailed, err.Error()}
 	}
 	if refused.Code == codeRefused || refused.Code == codeFailed {
-		s.Log.Warn("a request was not done", "why", refused.Message)
+		s.Log.Warn("a request failed", "error", refused.Message)
 	}
 	s.respond(c, response{Failure: refused})
 }
 
-// respond sends one packet of an answer and says whether it was taken.
+// respond sends one response packet and reports whether that succeeded.
 func (s *service) respond(c *net.UnixConn, a response, descriptors ...int) bool {
 	a.Info = s.info
 	a.Panics = s.panics.Load()
@@ -188,12 +187,13 @@ func (s *service) respond(c *net.UnixConn, a response, descriptors ...int) bool 
 		err = send(c, a, descriptors...)
 	}
 	if err != nil {
-		s.Log.Debug("an answer was not taken", "error", err)
+		s.Log.Debug("sending a response failed", "error", err)
 	}
 	return err == nil
 }
 
-// handle does what a request asks for and answers it, or says why not.
+// handle executes a request and sends the response. If it returns an error, the caller sends that
+// instead.
 func (s *service) handle(c *net.UnixConn, b []byte, files receivedFiles) error {
 	r, err := decode(b, len(files))
 	if err != nil {
@@ -239,7 +239,8 @@ func (s *service) handle(c *net.UnixConn, b []byte, files receivedFiles) error {
 	return nil
 }
 
-// respondWithFD sends an answer and a descriptor. An error says that this is closed.
+// respondWithFD sends a response with a file descriptor. It returns an error if the descriptor is
+// closed.
 func (s *service) respondWithFD(c *net.UnixConn, a response, descriptor syscall.Conn) error {
 	raw, err := descriptor.SyscallConn()
 	if err != nil {
@@ -248,7 +249,7 @@ func (s *service) respondWithFD(c *net.UnixConn, a response, descriptor syscall.
 	return raw.Control(func(fd uintptr) { s.respond(c, a, int(fd)) })
 }
 
-// handleStart starts a child. One whose client does not take the answer is ended: the
+// handleStart starts a child. If the response cannot be sent, it kills the child, because the
 // client will start another.
 func (s *service) handleStart(c *net.UnixConn, o *startRequest, files receivedFiles) error {
 	k, err := s.start(o, files)
@@ -256,7 +257,7 @@ func (s *service) handleStart(c *net.UnixConn, o *startRequest, files receivedFi
 		return err
 	}
 	if !s.respond(c, response{Children: []Child{s.view(k)}}, int(k.pidfd.Fd())) {
-		s.Log.Warn("a child was ended, because its client has gone", "use", o.Use, "id", k.id)
+		s.Log.Warn("killing a child whose client disconnected", "use", o.Use, "id", k.id)
 		k.signal(unix.SIGKILL)
 	}
 	go s.finish(k)

@@ -15,11 +15,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// network is SOCK_SEQPACKET: packets keep their bounds, and descriptors their packet.
+// network is SOCK_SEQPACKET, which preserves message boundaries and ties file descriptors to their
+// message.
 const network = "unixpacket"
 
-// Listen makes the supervisor's socket. Its folder is made where it is missing, and
-// closed to all but root; a socket that an earlier instance left is replaced.
+// Listen creates the supervisor's socket, replacing a stale one. It creates the parent directory if
+// necessary and restricts it to root.
 func Listen(path string) (*net.UnixListener, error) {
 	dir := filepath.Dir(path)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -34,7 +35,7 @@ func Listen(path string) (*net.UnixListener, error) {
 	case err != nil:
 		return nil, err
 	case info.Mode().Type() != fs.ModeSocket:
-		return nil, fmt.Errorf("%s is there and no socket: remove it", path)
+		return nil, fmt.Errorf("%s exists and is not a socket: remove it", path)
 	default:
 		if c, err := net.DialUnix(network, nil, address); err == nil {
 			_ = c.Close()
@@ -55,9 +56,9 @@ func Listen(path string) (*net.UnixListener, error) {
 	return l, nil
 }
 
-// DialSocket connects to the supervisor's socket at path, which is absolute. Nothing on
-// the way may be a symbolic link, and socket and folder must be root's alone: the path
-// may lead through folders that others can make.
+// DialSocket returns a dialer for the supervisor's socket at the absolute path. Other users may be
+// able to create directories along the path, so it must contain no symlinks, and root must own the
+// socket and its directory.
 func DialSocket(path string) func(ctx context.Context) (net.Conn, error) {
 	return func(ctx context.Context) (net.Conn, error) {
 		dir, name := filepath.Split(filepath.Clean(path))
@@ -74,7 +75,8 @@ func DialSocket(path string) func(ctx context.Context) (net.Conn, error) {
 		if err := checkRootOwned(parent, name); err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
-		// By descriptor: a path of kubelet's is longer than the 108 bytes of an address.
+		// Dial through the descriptor, because paths under kubelet's directory exceed the 108 bytes
+		// of sun_path.
 		c, err := new(net.Dialer).DialContext(ctx, network, fmt.Sprintf("/proc/self/fd/%d/%s", parent.Fd(), name))
 		if err != nil {
 			return nil, err
@@ -86,27 +88,27 @@ func DialSocket(path string) func(ctx context.Context) (net.Conn, error) {
 		}
 		if uid, err := peerUID(u); err != nil || uid != 0 {
 			_ = c.Close()
-			return nil, errors.Join(fmt.Errorf("%s: user %d listens, not root", path, uid), err)
+			return nil, errors.Join(fmt.Errorf("%s: the listener is user %d, not root", path, uid), err)
 		}
 		return c, nil
 	}
 }
 
-// checkRootOwned refuses a folder that another user can change, and a socket of another
-// user. After it, nobody but root can put another socket there.
+// checkRootOwned verifies that root owns the socket and that only root can write to its directory,
+// so that no other user can replace the socket.
 func checkRootOwned(parent *beneath.Dir, name string) error {
 	var st unix.Stat_t
 	if err := unix.Fstatat(parent.Fd(), "", &st, unix.AT_EMPTY_PATH); err != nil {
-		return os.NewSyscallError("stat the folder", err)
+		return os.NewSyscallError("stat the directory", err)
 	}
 	if st.Uid != 0 || st.Mode&0o022 != 0 {
-		return fmt.Errorf("its folder belongs to user %d and has mode %#o: only root may write there", st.Uid, st.Mode&0o7777)
+		return fmt.Errorf("its directory belongs to user %d and has mode %#o: only root may write there", st.Uid, st.Mode&0o7777)
 	}
 	if err := unix.Fstatat(parent.Fd(), name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return os.NewSyscallError("stat", err)
 	}
 	if st.Uid != 0 || st.Mode&unix.S_IFMT != unix.S_IFSOCK {
-		return fmt.Errorf("it is no socket of root's (user %d, mode %#o)", st.Uid, st.Mode)
+		return fmt.Errorf("not a socket owned by root (user %d, mode %#o)", st.Uid, st.Mode)
 	}
 	return nil
 }

@@ -221,14 +221,14 @@ func TestAChildThatCannotBeStartedIsAnErrorInWords(t *testing.T) {
 	}{
 		"a text":             {func(s *supervisor.Start) { s.Program = file("text", "hello", 0o755) }, "exec format error"},
 		"root's alone":       {func(s *supervisor.Start) { s.Program = file("private", string(elf), 0o700) }, "may not execute"},
-		"no program":         {func(s *supervisor.Start) { s.Program = file("data", string(elf), 0o644) }, "no regular file that can be executed"},
-		"a folder":           {func(s *supervisor.Start) { s.Program = parent }, "no regular file"},
+		"no program":         {func(s *supervisor.Start) { s.Program = file("data", string(elf), 0o644) }, "not an executable regular file"},
+		"a folder":           {func(s *supervisor.Start) { s.Program = parent }, "not an executable regular file"},
 		"open for writing":   {func(s *supervisor.Start) { s.Program = busy }, "open for writing"},
 		"a script":           {func(s *supervisor.Start) { s.Program = file("script", "#!/bin/sh\n", 0o755) }, ""},
-		"root":               {func(s *supervisor.Start) { s.UID = 0 }, "never root"},
-		"root's group":       {func(s *supervisor.Start) { s.GID = 0 }, "never root"},
-		"user -1":            {func(s *supervisor.Start) { s.UID = -1 }, "never root"},
-		"unsigned -1":        {func(s *supervisor.Start) { s.UID = 1<<32 - 1 }, "never root"},
+		"root":               {func(s *supervisor.Start) { s.UID = 0 }, "must not be root"},
+		"root's group":       {func(s *supervisor.Start) { s.GID = 0 }, "must not be root"},
+		"user -1":            {func(s *supervisor.Start) { s.UID = -1 }, "must not be root"},
+		"unsigned -1":        {func(s *supervisor.Start) { s.UID = 1<<32 - 1 }, "must not be root"},
 		"no name":            {func(s *supervisor.Start) { s.Args = nil }, "Args[0]"},
 		"too many files":     {func(s *supervisor.Start) { s.Files = slices.Repeat(s.Files, 17) }, "17 files"},
 		"a NUL":              {func(s *supervisor.Start) { s.Env = []string{"A=\x00"} }, "NUL"},
@@ -236,7 +236,7 @@ func TestAChildThatCannotBeStartedIsAnErrorInWords(t *testing.T) {
 		"a long environment": {func(s *supervisor.Start) { s.Env = []string{strings.Repeat("x", 50000)} }, "bytes"},
 		"many arguments":     {func(s *supervisor.Start) { s.Args = make([]string, 10000) }, "bytes"},
 		"a long note":        {func(s *supervisor.Start) { s.Note = make([]byte, supervisor.MaxNote+1) }, "note"},
-		"a path for a cache": {func(s *supervisor.Start) { s.CacheName = "../x" }, "name of the cache"},
+		"a path for a cache": {func(s *supervisor.Start) { s.CacheName = "../x" }, "cache name"},
 		"negative memory":    {func(s *supervisor.Start) { s.Memory = -1 }, "memory"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -352,7 +352,7 @@ func TestNothingShowsEnvironmentOrNote(t *testing.T) {
 	}
 	w.stop()
 	all.WriteString(w.log.String())
-	if text := all.String(); strings.Contains(text, canary) || strings.Contains(text, "Y2FuYXJ5") || !strings.Contains(text, "a child was started") {
+	if text := all.String(); strings.Contains(text, canary) || strings.Contains(text, "Y2FuYXJ5") || !strings.Contains(text, "started a child") {
 		t.Errorf("it shows:\n%s", text)
 	}
 }

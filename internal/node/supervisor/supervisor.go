@@ -9,114 +9,113 @@ import (
 	"time"
 )
 
-// Protocol is the version that this package speaks. It grows with each addition.
+// Protocol is the protocol version. Increment it with each addition.
 const Protocol = 1
 
-// Info is what every answer of a supervisor begins with.
+// Info describes the supervisor. Every response includes it.
 type Info struct {
 	Protocol  int    `json:"protocol"`
-	Instance  string `json:"instance"`            // random at the supervisor's start
-	Version   string `json:"version"`             // of the supervisor's program
-	CacheRoot string `json:"cacheRoot,omitempty"` // where children may keep files; "" none
+	Instance  string `json:"instance"`            // random; changes at each start
+	Version   string `json:"version"`             // of the supervisor's binary
+	CacheRoot string `json:"cacheRoot,omitempty"` // parent of the children's caches, or ""
 	// Panics counts the panics that children have reported on their output since the supervisor started,
 	// recovered or not.
 	Panics uint64 `json:"panics,omitempty"`
 }
 
-// The bounds of what can be asked for.
+// Limits of the protocol.
 const (
-	MaxFiles   = 16       // descriptors of a child beside its program
+	MaxFiles   = 16       // file descriptors per child, excluding its program
 	MaxNote    = 16 << 10 // bytes
 	MaxUse     = 512      // bytes
-	MaxOutput  = 4 << 10  // bytes of Exit.Words
+	MaxOutput  = 4 << 10  // bytes of Exit.Output
 	maxStrings = 48 << 10 // bytes of Args and Env together
 	maxGrace   = 10 * time.Minute
 )
 
-// Start is a child to be started.
+// Start describes a child to start.
 type Start struct {
-	Use      string   // which mount the child serves, in the agent's words: one line
-	Note     []byte   // opaque; List gives it back. It is kept in memory only and never logged
-	Args     []string // Args[0] is the name
-	Env      []string // all of it; never logged
-	UID, GID int      // never 0
-	// Memory is the number of bytes of resident memory beyond which the supervisor ends
-	// the child; 0: no limit.
+	Use      string   // one line that identifies the mount, for logs
+	Note     []byte   // opaque, returned by List; kept only in memory and never logged
+	Args     []string // Args[0] is the process name
+	Env      []string // the complete environment; never logged
+	UID, GID int      // must not be 0
+	// Memory is the RSS in bytes above which the supervisor kills the child. 0 means no limit.
 	Memory int64
-	// CacheName makes the folder CacheRoot/CacheName, mode 0700, for UID, and removes it
-	// when the child has ended; "" makes none. No two children that run may share one.
+	// CacheName, if not empty, creates the directory CacheRoot/CacheName with mode 0700 and owner
+	// UID. It is removed when the child exits. Running children cannot share a name.
 	CacheName string
-	// Program is what is executed: a regular file that UID may execute and that nobody
-	// has open for writing; not a script, whose interpreter could not open it.
+	// Program is the binary to execute: a regular file that UID may execute and that is not open
+	// for writing. Scripts do not work, because the interpreter could not open them.
 	Program *os.File
-	// Files are the descriptors 3, 4, … of the child.
+	// Files become the child's file descriptors 3, 4, …
 	Files []*os.File
 }
 
-// Child is one that the supervisor has started.
+// Child is a process that the supervisor started.
 type Child struct {
 	ID      string    `json:"id"` // random
 	Use     string    `json:"use"`
 	Note    []byte    `json:"note,omitempty"`
 	UID     int       `json:"uid"`
 	Started time.Time `json:"started"`
-	Exit    *Exit     `json:"ended,omitempty"` // nil: it runs
+	Exit    *Exit     `json:"ended,omitempty"` // nil while it is running
 }
 
-// Exit is how a child ended.
+// Exit describes how a child exited.
 type Exit struct {
-	Code        int            `json:"code"`             // -1 where a signal ended it
-	Signal      syscall.Signal `json:"signal,omitempty"` // 0: none
-	OutOfMemory bool           `json:"memory,omitempty"` // the supervisor ended it for its memory
-	// Output are the end of what it printed on standard output and error, at most
-	// MaxWords bytes.
+	Code        int            `json:"code"`             // -1 if killed by a signal
+	Signal      syscall.Signal `json:"signal,omitempty"` // 0 if none
+	OutOfMemory bool           `json:"memory,omitempty"` // killed for exceeding its memory limit
+	// Output is the last MaxOutput bytes of its standard output and error.
 	Output string    `json:"words,omitempty"`
 	At     time.Time `json:"at"`
 }
 
-// String says how a child ended, without its words.
+// String describes the exit, without the output.
 func (e Exit) String() string {
 	switch {
 	case e.OutOfMemory:
-		return "it used more memory than it may"
+		return "memory limit exceeded"
 	case e.Signal != 0:
 		return fmt.Sprintf("signal %d (%v)", int(e.Signal), e.Signal)
 	}
 	return fmt.Sprintf("exit status %d", e.Code)
 }
 
-// Format leaves out what must not be shown, with every verb.
+// Format omits the arguments, environment and note for every verb, because they may contain
+// secrets.
 func (s Start) Format(f fmt.State, _ rune) {
 	_, _ = fmt.Fprintf(f, "start %q as %d:%d", s.Use, s.UID, s.GID)
 }
 
-// LogValue leaves out what must not be shown.
+// LogValue redacts like Format.
 func (s Start) LogValue() slog.Value { return slog.StringValue(fmt.Sprint(s)) }
 
-// Format leaves out what must not be shown, with every verb.
+// Format omits the note and the output for every verb.
 func (c Child) Format(f fmt.State, _ rune) {
 	_, _ = fmt.Fprintf(f, "child %s of %q", c.ID, c.Use)
 	if c.Exit != nil {
-		_, _ = fmt.Fprintf(f, ", ended: %v", c.Exit)
+		_, _ = fmt.Fprintf(f, ", exited: %v", c.Exit)
 	}
 }
 
-// LogValue leaves out what must not be shown.
+// LogValue redacts like Format.
 func (c Child) LogValue() slog.Value { return slog.StringValue(fmt.Sprint(c)) }
 
 var (
-	// ErrUnavailable: nobody answers, or the supervisor is ending. Another may answer later.
-	ErrUnavailable = errors.New("the supervisor does not answer")
-	// ErrUnknownChild: this supervisor has no such child. It was forgotten, or another
-	// instance's.
+	// ErrUnavailable means that the supervisor is unreachable or shutting down. A retry may
+	// succeed.
+	ErrUnavailable = errors.New("the supervisor is unavailable")
+	// ErrUnknownChild means that the child was forgotten or belongs to another instance.
 	ErrUnknownChild = errors.New("the supervisor has no such child")
-	// ErrExited: the child does not run any more.
-	ErrExited = errors.New("the child has ended")
+	// ErrExited means that the child is no longer running.
+	ErrExited = errors.New("the child has exited")
 )
 
-// RemoteError is a refusal or a failure in the supervisor's own words.
+// RemoteError is any other error that the supervisor returned.
 type RemoteError struct {
 	Message string
 }
 
-func (e *RemoteError) Error() string { return "the supervisor says: " + e.Message }
+func (e *RemoteError) Error() string { return "supervisor: " + e.Message }

@@ -16,11 +16,11 @@ import (
 )
 
 const (
-	// maxMessage is the longest packet, in bytes. The kernel takes one that fits the
-	// sender's buffer, which has 208 KiB by default.
+	// maxMessage is the maximum packet size in bytes. A packet must fit in the sender's socket
+	// buffer, which is 208 KiB by default.
 	maxMessage = 128 << 10
-	// maxRights is how many descriptors the kernel sends beside one packet. A buffer for
-	// all of them is what makes it possible to close what was not asked for.
+	// maxRights is the kernel's limit of file descriptors per packet (SCM_MAX_FD). The receive
+	// buffer holds that many, so that unexpected ones can be closed.
 	maxRights = 253
 )
 
@@ -45,8 +45,8 @@ type request struct {
 	Start    *startRequest `json:"start,omitempty"`             // start
 }
 
-// startRequest is a Start on its way. Strings are bytes: JSON would change what is no UTF-8.
-// Beside it go the descriptor of the program and then Files more.
+// startRequest is the wire form of Start. It uses byte slices, because JSON would alter strings
+// that are not UTF-8. The packet carries the program's file descriptor, followed by Files more.
 type startRequest struct {
 	Use       string   `json:"use"`
 	Note      []byte   `json:"note,omitempty"`
@@ -59,22 +59,22 @@ type startRequest struct {
 	Files     int      `json:"files"`
 }
 
-// response is what the supervisor sends. Start, pidfd and listener have one descriptor
-// beside it.
+// response is what the supervisor sends. For start, pidfd and listener, the packet carries one file
+// descriptor.
 type response struct {
 	Info
 	Failure  *failure `json:"failure,omitempty"`
 	Children []Child  `json:"children,omitempty"`
-	More     bool     `json:"more,omitempty"` // the rest of a list is in the next packet
+	More     bool     `json:"more,omitempty"` // the list continues in the next packet
 }
 
-// failure is an error on its way.
+// failure is the wire form of an error.
 type failure struct {
 	Code    string `json:"code"`
 	Message string `json:"message"`
 }
 
-// The codes that a client tells apart; any other is a RemoteError.
+// Failure codes. asError maps them to the client's errors.
 const (
 	codeUnknownChild = "unknown-child"
 	codeExited       = "ended"
@@ -89,7 +89,7 @@ func refuse(format string, args ...any) *failure {
 	return &failure{codeRefused, fmt.Sprintf(format, args...)}
 }
 
-// asError is the failure as the client's caller knows it.
+// asError converts f to the error that Client returns.
 func (f *failure) asError() error {
 	switch f.Code {
 	case codeUnknownChild:
@@ -102,15 +102,16 @@ func (f *failure) asError() error {
 	return &RemoteError{f.Message}
 }
 
-// decode reads a request that came with so many descriptors. It trusts nothing.
+// decode parses and validates an untrusted request that arrived with the given number of file
+// descriptors.
 func decode(b []byte, descriptors int) (*request, *failure) {
 	var r request
 	if err := json.Unmarshal(b, &r); err != nil {
-		// The error may quote the request.
-		return nil, refuse("the request is not the JSON of one")
+		// Drop the error, because it may quote secrets from the request.
+		return nil, refuse("the request is malformed")
 	}
 	if r.Protocol < 1 {
-		return nil, refuse("the request names no protocol")
+		return nil, refuse("the request has no protocol version")
 	}
 	want := 0
 	switch r.Op {
@@ -124,30 +125,29 @@ func decode(b []byte, descriptors int) (*request, *failure) {
 		want = 1 + r.Start.Files
 	case opPidfd, opChild, opStop, opForget:
 		if r.ID == "" {
-			return nil, refuse("no child is named")
+			return nil, refuse("the request has no child ID")
 		}
 	case opInfo, opList, opListener:
 	default:
-		return nil, refuse("this supervisor knows no operation %.40q: it speaks protocol %d", r.Op, Protocol)
+		return nil, refuse("unknown operation %.40q: this supervisor speaks protocol %d", r.Op, Protocol)
 	}
 	if descriptors != want {
-		return nil, refuse("%d descriptors came, %d are wanted", descriptors, want)
+		return nil, refuse("got %d file descriptors, want %d", descriptors, want)
 	}
 	return &r, nil
 }
 
-// cacheName is one path segment that no shell and no person misreads.
+// cacheName matches one path segment without shell metacharacters or a leading dot or dash.
 var cacheName = regexp.MustCompile(`\A[A-Za-z0-9_][A-Za-z0-9._-]{0,126}\z`)
 
-// check says what is wrong with an order. The messages show neither environment nor
-// note.
+// check validates the request. Its messages never include the environment or the note.
 func (o *startRequest) check() *failure {
 	size := 0
 	for _, list := range [][][]byte{o.Args, o.Env} {
 		for _, s := range list {
-			size += len(s) + 8 // and a pointer, as the kernel counts
+			size += len(s) + 8 // the kernel also counts a pointer per string
 			if strings.IndexByte(string(s), 0) >= 0 {
-				return refuse("an argument or a variable holds a NUL")
+				return refuse("an argument or environment variable contains a NUL")
 			}
 		}
 	}
@@ -163,13 +163,13 @@ func (o *startRequest) check() *failure {
 	case len(o.Use) > MaxUse || !oneLine(o.Use):
 		return refuse("the use is not one line of at most %d bytes", MaxUse)
 	case o.UID <= 0 || o.GID <= 0 || o.UID > maxID || o.GID > maxID:
-		return refuse("a child is never root: user %d and group %d are not from 1 to %d", o.UID, o.GID, maxID)
+		return refuse("a child must not be root: user %d and group %d must be from 1 to %d", o.UID, o.GID, maxID)
 	case o.Memory < 0:
-		return refuse("a negative number of bytes of memory")
+		return refuse("the memory limit is negative")
 	case o.Files < 0 || o.Files > MaxFiles:
 		return refuse("%d files, at most %d are allowed", o.Files, MaxFiles)
 	case o.CacheName != "" && !cacheName.MatchString(o.CacheName):
-		return refuse("the name of the cache is not one of letters, digits, dots, dashes and underscores")
+		return refuse("the cache name must consist of letters, digits, dots, dashes and underscores")
 	}
 	return nil
 }
@@ -178,7 +178,7 @@ func oneLine(s string) bool {
 	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
 }
 
-// send writes one packet. The descriptors stay the caller's.
+// send writes one packet. The caller keeps ownership of the descriptors.
 func send(c *net.UnixConn, v any, descriptors ...int) error {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -195,20 +195,19 @@ func send(c *net.UnixConn, v any, descriptors ...int) error {
 	return err
 }
 
-var errTruncated = refuse("the message or its descriptors were cut")
+var errTruncated = refuse("the message or its file descriptors were truncated")
 
-// receive reads one packet. The descriptors are the caller's also where there is an
-// error.
+// receive reads one packet. The caller must close the returned files, even on error.
 func receive(c *net.UnixConn) (b []byte, files receivedFiles, err error) {
 	b = make([]byte, maxMessage)
 	oob := make([]byte, unix.CmsgSpace(4*maxRights))
 	n, oobn, flags, _, err := c.ReadMsgUnix(b, oob)
 	if errors.Is(err, io.EOF) && oobn == 0 {
-		// The kernel looks for a packet first, and then whether the other end has closed: of
-		// one that sent and closed in between it says that there is nothing more.
+		// The kernel checks for a packet first and for a closed peer second. If the peer sends and
+		// closes in between, the read reports EOF although a packet is queued, so retry once.
 		n, oobn, flags, _, err = c.ReadMsgUnix(b, oob)
 	}
-	// An empty packet reads as the end of the connection, and may hold descriptors.
+	// An empty packet reads as EOF, but may still carry file descriptors.
 	messages, parseErr := unix.ParseSocketControlMessage(oob[:max(oobn, 0)])
 	for i := range messages {
 		fds, _ := unix.ParseUnixRights(&messages[i])
@@ -227,7 +226,7 @@ func receive(c *net.UnixConn) (b []byte, files receivedFiles, err error) {
 	return b[:max(n, 0)], files, err
 }
 
-// receivedFiles are descriptors that came with a packet.
+// receivedFiles are the file descriptors that arrived with a packet.
 type receivedFiles []*os.File
 
 func (r receivedFiles) close() {
@@ -236,13 +235,13 @@ func (r receivedFiles) close() {
 	}
 }
 
-// chunks divides a list into parts of which each fits a packet.
+// chunks splits children into parts that each fit in a packet.
 func chunks(children []Child) (parts [][]Child) {
 	size := 0
 	for _, c := range children {
 		b, err := json.Marshal(c)
 		if err != nil {
-			continue // a Child has nothing that cannot be written
+			continue // marshaling a Child cannot fail
 		}
 		if len(parts) == 0 || size+len(b) > maxMessage-maxResponseOverhead {
 			parts, size = append(parts, nil), 0
@@ -256,10 +255,10 @@ func chunks(children []Child) (parts [][]Child) {
 	return parts
 }
 
-// maxResponseOverhead is more than an answer has beside its children.
+// maxResponseOverhead is an upper limit on the size of a response without its children.
 const maxResponseOverhead = 16 << 10
 
-// peerUID is the user at the other end of a connection.
+// peerUID returns the UID at the other end of c.
 func peerUID(c *net.UnixConn) (uid uint32, err error) {
 	raw, err := c.SyscallConn()
 	if err != nil {

@@ -1,5 +1,4 @@
-// Package supervisorcmd is the command line of node-mounts-supervisor: its flags, their checks,
-// and the server that they make.
+// Package supervisorcmd implements the node-mounts-supervisor command.
 package supervisorcmd
 
 import (
@@ -27,10 +26,10 @@ type settings struct {
 	checkOnly                   bool
 }
 
-// checkTimeout is how long a supervisor may take to say that it is there.
+// checkTimeout is the timeout of --check.
 const checkTimeout = 5 * time.Second
 
-// Command is the command, for its reference.
+// Command returns the command, for generating its reference page.
 func Command() *cobra.Command { return command("", io.Discard) }
 
 // Main runs the command and returns its exit status.
@@ -42,12 +41,12 @@ func command(version string, stderr io.Writer) *cobra.Command {
 	var s settings
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-supervisor",
-		Short: "Host the processes that serve mounts, so that they outlive the agent",
-		Long: `node-mounts-supervisor starts the processes that the agent of its node hands it and
-keeps them when the agent is replaced. It answers root alone, over a socket. It
-runs as root with the capabilities SETUID, SETGID and KILL and no others; its
-children run as unprivileged users without any. They end with it: SIGTERM is
-passed on to them, and they have --grace to finish what they are doing.`,
+		Short: "Run the FUSE processes of mounts, so that they outlive the agent",
+		Long: `node-mounts-supervisor runs FUSE processes for the agent of its node and keeps
+them running while the agent is replaced. It accepts requests on a unix socket,
+only from root. It runs as root with only the capabilities SETUID, SETGID and
+KILL; its children run as unprivileged users. On SIGTERM it forwards the signal
+to its children and kills those that remain after --grace.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := s.validate(); err != nil {
 				return cmdline.FlagError(cmd, err)
@@ -63,19 +62,19 @@ passed on to them, and they have --grace to finish what they are doing.`,
 	}, version)
 
 	flags := cmd.Flags()
-	flags.StringVar(&s.socket, "socket", "/run/node-mounts-supervisor/supervisor.sock", "where to listen; the `path`'s folder is closed to all but root")
-	flags.StringVar(&s.cacheRoot, "cache-root", "", "`folder` for the caches of children, root's and used for nothing else: it is emptied; empty: no caches")
-	flags.DurationVar(&s.grace, "grace", supervisor.DefaultGrace, "how long children have to end after SIGTERM, before SIGKILL")
+	flags.StringVar(&s.socket, "socket", "/run/node-mounts-supervisor/supervisor.sock", "`path` of the socket to listen on; its directory is restricted to root")
+	flags.StringVar(&s.cacheRoot, "cache-root", "", "root-owned `directory` for the children's caches; its contents are deleted at startup; empty disables caches")
+	flags.DurationVar(&s.grace, "grace", supervisor.DefaultGrace, "time between SIGTERM and SIGKILL for children at shutdown")
 	flags.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
-	flags.BoolVar(&s.checkOnly, "check", false, "start nothing: ask the supervisor at --socket, print its version and instance, and fail where none answers")
+	flags.BoolVar(&s.checkOnly, "check", false, "print the version and instance of the supervisor at --socket and exit; fails if it does not respond")
 	return cmd
 }
 
-// printInfo asks the supervisor that listens at the socket who it is.
+// printInfo implements --check.
 func (s *settings) printInfo(ctx context.Context, stdout io.Writer) error {
 	info, err := (&supervisor.Client{Dial: supervisor.DialSocket(s.socket), Timeout: checkTimeout}).Info(ctx)
 	if err != nil {
-		return fmt.Errorf("ask the supervisor at %s: %w", s.socket, err)
+		return fmt.Errorf("query the supervisor at %s: %w", s.socket, err)
 	}
 	fmt.Fprintf(stdout, "%s %s\n", info.Version, info.Instance)
 	return nil
@@ -86,9 +85,9 @@ func (s *settings) validate() error {
 	case !filepath.IsAbs(s.socket):
 		return fmt.Errorf("--socket %q: want an absolute path", s.socket)
 	case s.cacheRoot != "" && (!filepath.IsAbs(s.cacheRoot) || filepath.Clean(s.cacheRoot) == "/"):
-		return fmt.Errorf("--cache-root %q: want the absolute path of a folder", s.cacheRoot)
+		return fmt.Errorf("--cache-root %q: want the absolute path of a directory", s.cacheRoot)
 	case s.grace <= 0:
-		return fmt.Errorf("--grace %v: want more than nothing", s.grace)
+		return fmt.Errorf("--grace %v: want a positive duration", s.grace)
 	}
 	if err := telemetry.CheckLevel(s.logLevel); err != nil {
 		return fmt.Errorf("--log-level %q: %w", s.logLevel, err)
@@ -97,8 +96,8 @@ func (s *settings) validate() error {
 }
 
 func (s *settings) serve(ctx context.Context, version string, stderr io.Writer) error {
-	// A log that nobody reads any more must not end the children. A handler, and not
-	// "ignored", because children would inherit that.
+	// A closed log pipe must not kill the supervisor and its children. Handle SIGPIPE instead of
+	// ignoring it, because children would inherit SIG_IGN.
 	signal.Notify(make(chan os.Signal, 1), unix.SIGPIPE)
 	output := supervisor.NewOutput(stderr)
 	defer output.Close(time.Second)
@@ -108,7 +107,7 @@ func (s *settings) serve(ctx context.Context, version string, stderr io.Writer) 
 	}
 	l, err := supervisor.Listen(s.socket)
 	if err != nil {
-		return fmt.Errorf("make the socket: %w", err)
+		return fmt.Errorf("create the socket: %w", err)
 	}
 	server := supervisor.Server{
 		Version: version, Grace: s.grace, Log: log, Output: output,

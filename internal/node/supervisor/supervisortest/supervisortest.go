@@ -1,5 +1,4 @@
-// Package supervisortest runs a supervisor for tests: a process of its own, which a test may
-// kill and start again.
+// Package supervisortest runs a supervisor as a separate process that tests can kill and restart.
 package supervisortest
 
 import (
@@ -22,11 +21,11 @@ import (
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
-// dirEnv makes the test binary a supervisor in this folder.
-const dirEnv = "SUPERVISORTEST_FOLDER"
+// dirEnv makes the test binary run as a supervisor in the given directory.
+const dirEnv = "SUPERVISORTEST_DIR"
 
-// Main runs the parts that a test binary plays for this package, and exits then. Call
-// it first in TestMain.
+// Main runs the supervisor or a child and exits, if the test binary was re-executed as one. Call it
+// first in TestMain.
 func Main() {
 	if code, ours := supervisor.Main(os.Args); ours {
 		os.Exit(code)
@@ -63,17 +62,18 @@ type Process struct {
 	dir    string
 	cmd    *exec.Cmd
 	exited chan struct{}
-	log    textlog.Log // of every start, with the output of the children
+	log    textlog.Log // output of all runs, including the children's
 }
 
-// Start starts a supervisor. It ends with the test, which fails if a child has reported a panic or a data race.
+// Start starts a supervisor that is killed when the test ends. The test fails if a child reported a
+// panic or a data race.
 func Start(t testing.TB) *Process {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "supervisor")
 	if err != nil {
 		t.Fatal(err)
 	}
-	// Its children walk to their caches.
+	// Children must be able to traverse it to reach their caches.
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func Start(t testing.TB) *Process {
 	return k
 }
 
-// Start starts it again.
+// Start restarts the supervisor after Kill, and waits until it responds.
 func (k *Process) Start() {
 	k.t.Helper()
 	for _, name := range []string{"socket", "cache"} {
@@ -112,7 +112,7 @@ func (k *Process) Start() {
 		err := k.cmd.Start()
 		started <- err
 		if err == nil {
-			_, _ = io.Copy(io.Discard, out) // to the supervisor's end
+			_, _ = io.Copy(io.Discard, out) // returns when the supervisor exits
 			_ = k.cmd.Wait()
 		}
 		close(k.exited)
@@ -130,26 +130,26 @@ func (k *Process) Start() {
 		select {
 		case <-tick.C:
 		case <-late:
-			k.t.Fatal("the supervisor does not answer")
+			k.t.Fatal("the supervisor does not respond")
 		}
 	}
 }
 
-// Kill ends the supervisor, and with it its children.
+// Kill kills the supervisor, and with it its children.
 func (k *Process) Kill() {
 	_ = k.cmd.Process.Kill()
 	<-k.exited
 }
 
-// Socket is the path of its socket.
+// Socket returns the path of the supervisor's socket.
 func (k *Process) Socket() string { return filepath.Join(k.dir, "socket", socketName) }
 
-// Client asks it.
+// Client returns a client of the supervisor.
 func (k *Process) Client() *supervisor.Client {
 	return &supervisor.Client{Dial: supervisor.DialSocket(k.Socket()), Timeout: 10 * time.Second}
 }
 
-// Children are those that run.
+// Children returns the running children.
 func (k *Process) Children() []supervisor.Child {
 	k.t.Helper()
 	_, all, err := k.Client().List(k.t.Context())
@@ -165,8 +165,8 @@ func (k *Process) Children() []supervisor.Child {
 	return running
 }
 
-// PID is that of the process that serves a mount: of the supervisor's children the one
-// that has the child's uid, which is its own.
+// PID returns the PID of the child with the given Use. It finds the process by its UID, which is
+// unique to each child.
 func (k *Process) PID(use string) int {
 	k.t.Helper()
 	uid := -1

@@ -14,30 +14,30 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// How old a copy of a Secret may be when it is served, and how soon it is read again.
 const (
+	// cacheTTL is the maximum age of a cached Secret before a request rereads it.
 	cacheTTL = 5 * time.Second
-	// expiryWindow is how long before its end a session is looked for in the Secret as
-	// often as is allowed.
+	// expiryWindow is the time before a session's expiry during which the Secret is reread every
+	// minReadInterval.
 	expiryWindow = time.Minute
-	// minReadInterval is the shortest time from one reading to the next, however many ask.
+	// minReadInterval is the minimum time between reads that requests trigger.
 	minReadInterval = time.Second
-	// readWaitTimeout is how long a request waits for a reading.
+	// readWaitTimeout is how long a request waits for a read of the Secret.
 	readWaitTimeout = 2 * time.Second
-	// readTimeout bounds one reading.
+	// readTimeout is the timeout of one read.
 	readTimeout = 10 * time.Second
 )
 
-// readResult is what a Secret was found to hold.
+// readResult is the outcome of a read that the API server responded to.
 type readResult struct {
 	credential Credential
-	refused    *secret.RefusedError // instead of a credential
+	refused    *secret.RefusedError // if set, credential is invalid
 }
 
-// registration is one token and its Secret. A goroutine of its own reads the Secret, so
-// that there is one reading at a time.
+// registration ties one token to its Secret and caches the credential. A single goroutine (watch)
+// reads the Secret, so reads never overlap.
 type registration struct {
-	tokenHash [sha256.Size]byte // its hash
+	tokenHash [sha256.Size]byte
 	ref       secret.Ref
 	parse     Parse
 	secrets   Secrets
@@ -45,19 +45,19 @@ type registration struct {
 	notify    func(error)
 	log       *slog.Logger
 
-	refresh chan struct{} // with room for one: somebody waits
+	refresh chan struct{} // capacity 1; signaled by a request that wants a new read
 	done    <-chan struct{}
 
-	mu           sync.Mutex
-	readDone     chan struct{} // closed at the end of the next reading
-	readStarted  time.Time     // of the reading that is under way, else zero
-	readFinished time.Time     // of the last one, zero where there was none
-	readFailed   bool          // the last one found nothing out
-	cached       *readResult   // nil: nothing is known yet
+	mu           sync.Mutex    // guards the fields below
+	readDone     chan struct{} // closed when the next read finishes
+	readStarted  time.Time     // zero if no read is in progress
+	readFinished time.Time     // zero before the first read finishes
+	readFailed   bool          // the last read returned no result
+	cached       *readResult   // nil before the first result
 	stopped      bool
 }
 
-// refreshDue tells whether the Secret is to be read again for somebody who asks.
+// refreshDue reports whether a request should trigger a new read. The caller holds o.mu.
 func (o *registration) refreshDue(now time.Time) bool {
 	if o.readFinished.IsZero() {
 		return true
@@ -82,7 +82,8 @@ func (o *registration) usable(now time.Time) bool {
 	return o.cached != nil && o.cachedError(now) == nil
 }
 
-// cachedError is what tell is told of what is known.
+// cachedError returns why the cached result is unusable, or nil. The caller holds o.mu, and
+// o.cached is not nil.
 func (o *registration) cachedError(now time.Time) error {
 	switch {
 	case o.cached.refused != nil:
@@ -93,16 +94,17 @@ func (o *registration) cachedError(now time.Time) error {
 	return nil
 }
 
-// errClosed: nobody may have the credential any more.
+// errClosed is returned after the registration has been closed.
 var errClosed = errors.New("closed")
 
-// current is the credential, as new as is promised. Errors: what tell is told,
-// secret.ErrUnavailable, errClosed, ctx's.
+// current returns the credential, after rereading the Secret if the cache is stale. It returns the
+// errors of cachedError, secret.ErrUnavailable, errClosed or the context's error.
 func (o *registration) current(ctx context.Context) (Credential, error) {
 	o.mu.Lock()
 	now := o.clock.Now()
 	if o.refreshDue(now) && !o.stopped {
-		// Where the API has kept others waiting already, what is there must do.
+		// If the read in progress is already slow, serve a usable cached credential without
+		// waiting.
 		if slow := !o.readStarted.IsZero() && now.Sub(o.readStarted) >= readWaitTimeout; !slow || !o.usable(now) {
 			read := o.readDone
 			select {
@@ -135,8 +137,8 @@ func (o *registration) current(ctx context.Context) (Credential, error) {
 	return o.cached.credential, nil
 }
 
-// watch reads the Secret until ctx ends: at once, where somebody asks and it is due,
-// and often enough to tell of a change that nobody asked about.
+// watch reads the Secret until ctx is canceled: immediately, on demand, and periodically. It calls
+// notify whenever the result changes.
 func (o *registration) watch(ctx context.Context) {
 	var notified bool
 	var last string
@@ -144,7 +146,7 @@ func (o *registration) watch(ctx context.Context) {
 		o.readSecret(ctx)
 		o.mu.Lock()
 		now := o.clock.Now()
-		next, has := cacheTTL, o.cached != nil // fresh: while nothing is known
+		next, has := cacheTTL, o.cached != nil // retry soon until the first result
 		var cachedErr error
 		if has {
 			cachedErr = o.cachedError(now)
@@ -170,7 +172,7 @@ func (o *registration) watch(ctx context.Context) {
 	}
 }
 
-// wait returns when the Secret is to be read again, and tells whether it is.
+// wait blocks until the next read is due. It returns false if ctx is canceled.
 func (o *registration) wait(ctx context.Context, next time.Duration) bool {
 	timer := o.clock.NewTimer(next)
 	defer timer.Stop()
@@ -191,7 +193,7 @@ func (o *registration) wait(ctx context.Context, next time.Duration) bool {
 	}
 }
 
-// readSecret reads the Secret once.
+// readSecret reads the Secret once and updates the cache.
 func (o *registration) readSecret(ctx context.Context) {
 	o.mu.Lock()
 	o.readStarted = o.clock.Now()
