@@ -51,7 +51,7 @@ func (a ask) of(h http.Handler) reply {
 	return reply{w.Code, w.Header(), w.Body.String()}
 }
 
-func TestHealthAndReadinessSayWhatIsWrong(t *testing.T) {
+func TestHealthAndReadinessReportTheReason(t *testing.T) {
 	h := Handler(deps())
 	for _, path := range []string{"/healthz", "/readyz"} {
 		r := ask{path: path, remote: "10.0.0.1:80", host: "10.0.0.9:9808"}.of(h)
@@ -71,7 +71,7 @@ func TestHealthAndReadinessSayWhatIsWrong(t *testing.T) {
 	}
 }
 
-func TestMetricsAreServedAsTextWhateverIsAskedFor(t *testing.T) {
+func TestMetricsAreServedAsTextForAnyAcceptHeader(t *testing.T) {
 	h := Handler(deps())
 	for _, accept := range []string{"", "*/*", "application/openmetrics-text; version=1.0.0,text/plain;q=0.5"} {
 		r := ask{path: "/metrics", remote: "10.0.0.1:80", host: "10.0.0.9:9808", accept: accept}.of(h)
@@ -141,7 +141,7 @@ func TestTheViewOfTheGatewayIsForLoopbackOnly(t *testing.T) {
 	}
 }
 
-func TestTheViewIsWhatTheAgentGives(t *testing.T) {
+func TestTheViewServesTheAgentsDocument(t *testing.T) {
 	d := deps()
 	for path, want := range map[string]string{"/gateway": `{"pods":["<a&b>"]}`, "/mounts": `[]`} {
 		var got, expected any
@@ -163,7 +163,7 @@ func TestTheViewIsWhatTheAgentGives(t *testing.T) {
 	}
 }
 
-func TestNothingButReadingIsAnswered(t *testing.T) {
+func TestOnlyGetAndHeadAreAllowed(t *testing.T) {
 	h := Handler(deps())
 	for _, path := range []string{"/healthz", "/readyz", "/metrics", "/gateway", "/mounts"} {
 		for _, method := range []string{http.MethodPost, http.MethodPut, http.MethodDelete, http.MethodPatch, http.MethodOptions, http.MethodConnect, "NONSENSE"} {
@@ -183,7 +183,7 @@ func TestNothingButReadingIsAnswered(t *testing.T) {
 	}
 }
 
-func TestAServerAnswersOverARealConnectionAndBoundsItsClients(t *testing.T) {
+func TestTheServerRespondsOverTCPAndLimitsItsClients(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -238,7 +238,7 @@ func TestAServerAnswersOverARealConnectionAndBoundsItsClients(t *testing.T) {
 	}
 }
 
-func TestTheLogIsJSONFromItsLevelOn(t *testing.T) {
+func TestTheLogIsJSONAndFilteredByLevel(t *testing.T) {
 	levels := []slog.Level{slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError}
 	for i, name := range []string{"debug", "info", "Warn", "ERROR"} {
 		var b bytes.Buffer

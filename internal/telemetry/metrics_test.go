@@ -108,7 +108,7 @@ func TestTheExpositionPassesTheLinter(t *testing.T) {
 	}
 }
 
-func TestEveryCodeAndKindIsThereFromTheStartAndNoOtherLabelEver(t *testing.T) {
+func TestEveryCodeAndKindHasASeriesAndNoOthersAppear(t *testing.T) {
 	series := func(r *Recorder) []string {
 		var all []string
 		for name, f := range families(t, r) {
@@ -145,28 +145,28 @@ func TestWhatIsRecordedIsServed(t *testing.T) {
 	exercise(r)
 	kinds := len(grant.Kinds())
 	want := fmt.Sprintf(`
-# HELP datalayer_mount_gateway_build_info Always 1. The labels say what runs.
+# HELP datalayer_mount_gateway_build_info Always 1. The labels give the agent, Go and kernel versions.
 # TYPE datalayer_mount_gateway_build_info gauge
 datalayer_mount_gateway_build_info{goversion=%q,kernel="6.1.0",version="v1"} 1
-# HELP datalayer_mount_gateway_granted_total Grants mounted since the agent started.
+# HELP datalayer_mount_gateway_granted_total Total number of grants mounted.
 # TYPE datalayer_mount_gateway_granted_total counter
 datalayer_mount_gateway_granted_total %d
-# HELP datalayer_mount_gateway_leaked Mounts that will not unmount, now.
+# HELP datalayer_mount_gateway_leaked Number of mounts that currently cannot be unmounted.
 # TYPE datalayer_mount_gateway_leaked gauge
 datalayer_mount_gateway_leaked 1
-# HELP datalayer_mount_gateway_leaked_total Mounts that would not unmount. Each one keeps its Pod in Terminating.
+# HELP datalayer_mount_gateway_leaked_total Total number of mounts that failed to unmount. Each keeps its Pod in Terminating.
 # TYPE datalayer_mount_gateway_leaked_total counter
 datalayer_mount_gateway_leaked_total 1
-# HELP datalayer_mount_gateway_mounts Grants mounted now.
+# HELP datalayer_mount_gateway_mounts Number of mounted grants.
 # TYPE datalayer_mount_gateway_mounts gauge
 datalayer_mount_gateway_mounts 3
-# HELP datalayer_mount_gateway_pods Pods that have a tree on this node now.
+# HELP datalayer_mount_gateway_pods Number of Pods that have a tree on this node.
 # TYPE datalayer_mount_gateway_pods gauge
 datalayer_mount_gateway_pods 2
-# HELP datalayer_mount_gateway_released_total Pods released since the agent started.
+# HELP datalayer_mount_gateway_released_total Total number of Pods released.
 # TYPE datalayer_mount_gateway_released_total counter
 datalayer_mount_gateway_released_total 1
-# HELP datalayer_mount_gateway_revoked_total Grants revoked since the agent started.
+# HELP datalayer_mount_gateway_revoked_total Total number of grants revoked.
 # TYPE datalayer_mount_gateway_revoked_total counter
 datalayer_mount_gateway_revoked_total 1
 `, runtime.Version(), kinds+1)
@@ -207,7 +207,7 @@ func TestRecordersShareNothing(t *testing.T) {
 	}
 }
 
-func TestTheKernelSaysItsRelease(t *testing.T) {
+func TestTheKernelReleaseIsRead(t *testing.T) {
 	if k := KernelRelease(); k == "unknown" || !strings.Contains(k, ".") || strings.ContainsRune(k, 0) {
 		t.Errorf("the release is %q", k)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
-func TestAUserMayDoWhatItsRulesSayAndNothingElse(t *testing.T) {
+func TestAUserMayDoOnlyWhatItsRulesAllow(t *testing.T) {
 	s := apiserver.Start(t)
 	reader, _ := s.User(t, "reader", rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"list"}})
 	if _, err := reader.CoreV1().Pods("default").List(t.Context(), metav1.ListOptions{}); err != nil {

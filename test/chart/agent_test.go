@@ -15,7 +15,7 @@ const usage = 2
 
 // The agent is started as the DaemonSet starts it, and gets as far as looking for
 // its cluster, which is after it has read every setting.
-func TestTheAgentTakesItsSettings(t *testing.T) {
+func TestTheAgentAcceptsItsSettings(t *testing.T) {
 	files, err := filepath.Glob("testdata/values/*.yaml")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("%d files, %v", len(files), err)
@@ -34,7 +34,7 @@ func TestTheAgentTakesItsSettings(t *testing.T) {
 	}
 }
 
-func TestASettingThatTheAgentDoesNotTakeIsSeen(t *testing.T) {
+func TestASettingThatTheAgentRejectsIsDetected(t *testing.T) {
 	status, said := start(t, must(t, least, "driver: {extraArgs: [--no-such-flag=1]}"))
 	if status != usage || !strings.Contains(said, "no-such-flag") {
 		t.Errorf("exit status %d: %s", status, said)
@@ -43,7 +43,7 @@ func TestASettingThatTheAgentDoesNotTakeIsSeen(t *testing.T) {
 
 // Every setting of the agent that its environment may give is one that the chart
 // gives, or leaves out for a reason.
-func TestTheChartGivesEverySetting(t *testing.T) {
+func TestTheChartSetsEveryAgentOption(t *testing.T) {
 	leftOut := map[string]string{"kubeconfig": "in a cluster the account of the Pod counts"}
 	r := must(t, least)
 	for _, o := range agentcmd.Options() {

@@ -48,7 +48,7 @@ func ruleFile(t *testing.T) string {
 	return file
 }
 
-func TestPrometheusTakesTheAlerts(t *testing.T) {
+func TestPrometheusAcceptsTheAlerts(t *testing.T) {
 	promtool(t, nil, "check", "rules", "--lint=all", "--lint-fatal", ruleFile(t))
 }
 
@@ -61,7 +61,7 @@ func TestAlertsFireWhenTheyShould(t *testing.T) {
 	promtool(t, nil, "test", "rules", tests)
 }
 
-func TestPrometheusTakesWhatTheAgentServes(t *testing.T) {
+func TestPrometheusAcceptsTheAgentsMetrics(t *testing.T) {
 	promtool(t, strings.NewReader(exposition(t)), "check", "metrics")
 }
 
@@ -76,7 +76,7 @@ func exposition(t *testing.T) string {
 var ownMetric = regexp.MustCompile(`datalayer_[a-z_]+`)
 
 // An alert on a metric that nobody serves never fires.
-func TestAlertsAskForMetricsThatAreServed(t *testing.T) {
+func TestAlertsQueryOnlyExistingMetrics(t *testing.T) {
 	served := exposition(t)
 	for _, a := range must(t, least, withAlerts).rules.alerts() {
 		for _, name := range ownMetric.FindAllString(a.Expr, -1) {
@@ -118,7 +118,7 @@ func TestEveryAlertHasItsRunbook(t *testing.T) {
 }
 
 // Without buckets there is no supervisor that could be missing.
-func TestNobodyIsWarnedOfASupervisorThatIsNotInstalled(t *testing.T) {
+func TestThereIsNoSupervisorAlertWithoutASupervisor(t *testing.T) {
 	for _, a := range must(t, least, "monitoring: {prometheusRule: true}").rules.alerts() {
 		if strings.Contains(a.Alert+a.Expr, "eeper") {
 			t.Errorf("there is %s: %s", a.Alert, a.Expr)

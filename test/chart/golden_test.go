@@ -17,7 +17,7 @@ const rewriteVariable = "CHART_TEST_REWRITE"
 
 // Each file of testdata/values is rendered to the file of its name in
 // testdata/golden.
-func TestRenderingsAreTheOnesThatWereReadBefore(t *testing.T) {
+func TestRenderingsMatchTheGoldenFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/values/*.yaml")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("%d files, %v", len(files), err)
@@ -73,7 +73,7 @@ func firstDifference(a, b string) (line int, inA, inB string) {
 	return 0, "", ""
 }
 
-func TestHelmLintHasNothingToSay(t *testing.T) {
+func TestHelmLintPasses(t *testing.T) {
 	version, err := common.ParseKubeVersion("v1.37.0")
 	if err != nil {
 		t.Fatal(err)
@@ -94,7 +94,7 @@ func TestHelmLintHasNothingToSay(t *testing.T) {
 }
 
 // The defaults are not a release: nothing says which claim.
-func TestEveryDefaultIsOneThatTheSchemaKnows(t *testing.T) {
+func TestEveryDefaultIsInTheSchema(t *testing.T) {
 	var schema, values map[string]any
 	c := the(t)
 	if err := yaml.UnmarshalStrict(c.Schema, &schema); err != nil {

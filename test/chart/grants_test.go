@@ -130,16 +130,16 @@ func requests() []request {
 func TestThePoliciesOnARealAPIServer(t *testing.T) {
 	j := newJudge(t, "admission: {grants: {writers: ["+operatorUser+", system:serviceaccount:"+runtimes+":writer], installedBy: "+installer+"}}")
 	t.Run("a Pod with the label can receive folders safely", func(t *testing.T) { podsWithTheLabel(t, j) })
-	t.Run("what the operator makes passes, and what passes it hands out", func(t *testing.T) { operatorsTemplates(t, j) })
-	t.Run("only writers grant, and only the node's agent answers", func(t *testing.T) { patches(t, j) })
-	t.Run("a Pod is not born with a grant", func(t *testing.T) { grantsAtCreation(t, j) })
-	t.Run("there is no side door", func(t *testing.T) { grantsByTheSideDoors(t, j) })
+	t.Run("the client's Pod templates and the policy agree", func(t *testing.T) { operatorsTemplates(t, j) })
+	t.Run("only writers grant, and only the node's agent writes the status", func(t *testing.T) { patches(t, j) })
+	t.Run("a Pod cannot be created with a grant", func(t *testing.T) { grantsAtCreation(t, j) })
+	t.Run("subresources and Bindings cannot grant", func(t *testing.T) { grantsByTheSideDoors(t, j) })
 	t.Run("a sandbox's account touches no agent", func(t *testing.T) { agentsAreNotTouched(t, j) })
 	t.Run("a claim of agent-sandbox grants nothing", func(t *testing.T) { claimsGrantNothing(t, j) })
-	t.Run("nobody gets another's folder by a claim, a Pod or a label", func(t *testing.T) { nobodysFolder(t, j) })
+	t.Run("a claim, a Pod or a label gives no access to another user's folder", func(t *testing.T) { nobodysFolder(t, j) })
 	t.Run("with no list of writers", func(t *testing.T) { withoutAList(t, j) })
 	t.Run("with stricter and laxer values", func(t *testing.T) { podsWithOtherValues(t, j) })
-	t.Run("the API server takes every object", func(t *testing.T) { everyObject(t, j) })
+	t.Run("the API server accepts every object", func(t *testing.T) { everyObject(t, j) })
 	t.Run("the test's account reads what verify reads", func(t *testing.T) { testsAccount(t, j) })
 }
 
@@ -153,7 +153,7 @@ func patches(t *testing.T, j *judge) {
 			verdict(t, j.patch(t.Context(), j.as(t, r.who), made, r.patch), r.says)
 		})
 	}
-	t.Run("outside the served namespace nobody is asked", func(t *testing.T) {
+	t.Run("the policy ignores namespaces that are not served", func(t *testing.T) {
 		made := j.put(t, "elsewhere", pod(""), "")
 		verdict(t, j.patch(t.Context(), j.as(t, serviceAccount(runtimes, "datalayer-runtimes-sa", nodeOne)), made, annotations(names.Mounts, "[]")), "")
 	})
@@ -201,7 +201,7 @@ func grantsByTheSideDoors(t *testing.T, j *judge) {
 		_, err := bind(t, tenant, metav1.ObjectMeta{Annotations: map[string]string{names.Mounts: "[]"}})
 		verdict(t, err, mayNotGrant)
 	})
-	t.Run("a Binding answers nothing", func(t *testing.T) {
+	t.Run("a Binding writes no status", func(t *testing.T) {
 		_, err := bind(t, tenant, metav1.ObjectMeta{Annotations: map[string]string{names.Ready: "[]"}})
 		verdict(t, err, mayNotAnswer)
 	})
@@ -209,7 +209,7 @@ func grantsByTheSideDoors(t *testing.T, j *judge) {
 		_, err := bind(t, user{"system:kube-scheduler", nil, ""}, metav1.ObjectMeta{})
 		verdict(t, err, "")
 	})
-	t.Run("a Binding of the old sort grants nothing", func(t *testing.T) {
+	t.Run("a legacy Binding grants nothing", func(t *testing.T) {
 		p := unscheduled(t)
 		b := &corev1.Binding{
 			ObjectMeta: metav1.ObjectMeta{Name: p.Name, Annotations: map[string]string{names.Mounts: "[]"}},

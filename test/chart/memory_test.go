@@ -29,7 +29,7 @@ func needed(t testing.TB, each string) string {
 	return resource.NewQuantity(own.Value()+agentcmd.MaxGitProcesses*git.Value(), resource.BinarySI).String()
 }
 
-func TestTheMemoryLimitIsWhatTenantsCanMakeTheAgentTake(t *testing.T) {
+func TestTheMemoryLimitCoversWhatTenantsCanMakeTheAgentUse(t *testing.T) {
 	for name, c := range map[string]struct {
 		values []string
 		want   string
@@ -63,7 +63,7 @@ func TestTheMemoryLimitIsWhatTenantsCanMakeTheAgentTake(t *testing.T) {
 	}
 }
 
-func TestAMemoryLimitThatTenantsCanReachIsTold(t *testing.T) {
+func TestAMemoryLimitThatTenantsCanReachGetsAWarning(t *testing.T) {
 	for name, c := range map[string]struct{ set, git string }{
 		"in Gi": {"2Gi", "256Mi"}, "with a point": {"1.6Gi", "256Mi"}, "of a thousand": {"2G", "256Mi"}, "in bytes": {"2147483648", "256Mi"},
 		"almost": {"4607Mi", "256Mi"}, "with more for git": {"8Gi", "1Gi"},
@@ -82,7 +82,7 @@ func TestAMemoryLimitThatTenantsCanReachIsTold(t *testing.T) {
 	}
 }
 
-func TestAMemoryThatCredentialsDoNotFitIsRefused(t *testing.T) {
+func TestAGitMemoryLimitTooLowToStartGitIsRefused(t *testing.T) {
 	for _, git := range []string{"127Mi", "32Mi", `"134217727"`} {
 		_, err := render(t, least, repositories, "nodeMountGateway: {git: {memory: "+git+"}}")
 		if err == nil || !strings.Contains(err.Error(), "set it to 128Mi or more") {

@@ -92,7 +92,7 @@ func TestTheControllerWritesSecretsInEachServedNamespace(t *testing.T) {
 	}
 }
 
-func TestTheHookBeforeARemovalChecksEachServedNamespace(t *testing.T) {
+func TestThePreDeleteHookChecksEachServedNamespace(t *testing.T) {
 	hooks := hooksFor(t, must(t, least, "nodeMountGateway: {namespaces: [red, blue]}"), "pre-delete")
 	var checked []string
 	for _, c := range all[*corev1.Pod](hooks)[0].Spec.Containers {
@@ -103,7 +103,7 @@ func TestTheHookBeforeARemovalChecksEachServedNamespace(t *testing.T) {
 	}
 }
 
-func TestTheTestsRightsAreHooksThatGo(t *testing.T) {
+func TestTheHelmTestsPermissionsAreTemporaryHooks(t *testing.T) {
 	r := must(t, least)
 	const account = namespace + "/" + fullname + "-verify"
 	want := []string{
@@ -127,7 +127,7 @@ func TestTheTestsRightsAreHooksThatGo(t *testing.T) {
 	}
 }
 
-func TestTheHookBeforeARemovalMayListPodsAndGoes(t *testing.T) {
+func TestThePreDeleteHookMayListPodsAndIsDeleted(t *testing.T) {
 	for values, where := range map[string]string{"{}": runtimes, `nodeMountGateway: {namespace: ""}`: "all namespaces"} {
 		hooks := hooksFor(t, must(t, least, values), "pre-delete")
 		want := []string{namespace + "/" + fullname + "-revoke-first: list pods in " + where}

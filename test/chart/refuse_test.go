@@ -93,7 +93,7 @@ func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
 }
 
 // What the kind table, and so the reference and the command, say of a kind.
-func TestTheChartServesTheKindsThatTheTableSaysAreServed(t *testing.T) {
+func TestTheChartCanEnableEveryKindOfTheTable(t *testing.T) {
 	for _, k := range grant.Kinds() {
 		name, found := strings.CutPrefix(k.ChartValue, "nodeMountGateway.")
 		if !found || k.OnClaim() {
@@ -119,13 +119,13 @@ func TestAClusterWithoutAdmissionPoliciesIsRefusedUnlessThatIsAccepted(t *testin
 	}
 }
 
-func TestTheDefaultsAloneAskForWhatIsMissing(t *testing.T) {
+func TestTheDefaultsAloneFailWithWhatIsMissing(t *testing.T) {
 	_, err := render(t)
 	if err == nil || !strings.Contains(err.Error(), "there is nothing to mount") {
 		t.Errorf("got %v", err)
 	}
 }
 
-func TestHelmsGlobalValuesAreNoError(t *testing.T) {
+func TestHelmsGlobalValuesAreAccepted(t *testing.T) {
 	must(t, least, "global: {anything: [1]}")
 }

@@ -29,7 +29,7 @@ func withRelay(t testing.TB, more ...string) (rendered, corev1.PodTemplateSpec) 
 	return r, named[*appsv1.Deployment](t, r.objects, relayName).Spec.Template
 }
 
-func TestTheRelayTakesItsFlags(t *testing.T) {
+func TestTheRelayAcceptsItsFlags(t *testing.T) {
 	_, pod := withRelay(t, "relay: {host: relay.example.org, extraArgs: [--max-bridges=5]}")
 	if err := relaycmd.Command().ParseFlags(pod.Spec.Containers[0].Args); err != nil {
 		t.Error(err)

@@ -70,7 +70,7 @@ func TestTheSupervisorsPodMayDoNoMoreThanItMust(t *testing.T) {
 }
 
 // The agent reaches the socket through kubelet's folder, by these names.
-func TestTheSupervisorsSocketIsWhereTheAgentLooks(t *testing.T) {
+func TestTheSupervisorsSocketIsWhereTheAgentExpectsIt(t *testing.T) {
 	set := supervisors(t, withBuckets(t))
 	spec := set.Spec.Template.Spec
 	for _, v := range spec.Volumes {
@@ -100,7 +100,7 @@ func TestTheSupervisorsSocketIsWhereTheAgentLooks(t *testing.T) {
 	}
 }
 
-func TestTheSupervisorsChildrenHaveTheTimeThatItIsTold(t *testing.T) {
+func TestTheSupervisorsChildrenGetTheConfiguredGracePeriod(t *testing.T) {
 	for seconds, more := range map[int64]string{25: "{}", 600: "supervisor: {graceSeconds: 600}"} {
 		spec := supervisors(t, withBuckets(t, more)).Spec.Template.Spec
 		if !slices.Contains(spec.Containers[0].Args, fmt.Sprintf("--grace=%ds", seconds)) || *spec.TerminationGracePeriodSeconds < seconds+5 {
@@ -116,7 +116,7 @@ func TestTheSupervisorsChildrenHaveTheTimeThatItIsTold(t *testing.T) {
 }
 
 // Policies add up, so none but its own may choose the supervisor's Pods.
-func TestTheSupervisorReachesNamesAndBucketsAndIsReachedByNobody(t *testing.T) {
+func TestTheSupervisorReachesDNSAndBucketsAndHasNoIngress(t *testing.T) {
 	r := withBuckets(t, "networkPolicy: {nodeCidrs: [10.1.0.0/16, \"fd01::/64\"]}", "apiServer: {cidr: 10.96.0.1/32}")
 	pod := apilabels.Set(supervisors(t, r).Spec.Template.Labels)
 	chosen := 0

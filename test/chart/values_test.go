@@ -243,7 +243,7 @@ func TestEveryValueLandsInItsPlace(t *testing.T) {
 	}
 }
 
-func TestTheAgentsPodIsAsTightAsAMountAgentCanBe(t *testing.T) {
+func TestTheAgentsPodHasOnlyThePrivilegesItNeeds(t *testing.T) {
 	set := agents(t, must(t, least))
 	spec, c := set.Spec.Template.Spec, driver(t, must(t, least))
 	if !spec.HostPID || spec.HostNetwork || spec.HostIPC || spec.ShareProcessNamespace != nil {
@@ -291,7 +291,7 @@ func TestTheProfileIsAnAnnotationBeforeItIsAField(t *testing.T) {
 	}
 }
 
-func TestTheClaimHolderIsNobody(t *testing.T) {
+func TestTheClaimHolderIsUnprivileged(t *testing.T) {
 	r := must(t, least, "claimHolder: {enabled: true}")
 	set := named[*appsv1.DaemonSet](t, r.objects, fullname+"-claim-holder")
 	spec := set.Spec.Template.Spec

@@ -61,31 +61,31 @@ func TestSystem(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t)
 	for name, story := range map[string]func(*testing.T, *cluster){
-		"the agent needs its Role and nothing else": agentNeedsItsRole,
-		"nor does it need to write events":          withoutEvents,
-		"one that may not answer says so":           withoutPatch,
-		"killed at every point it loses nothing":    killedAtEveryPoint,
-		"nor between two system calls":              killedBetweenSystemCalls,
-		"nor where something else is asked then":    killedAndAskedForSomethingElse,
-		"nor does it forget who holds a mount":      killedWhileHeld,
-		"nor keep the next agent from the node":     replacedWhileStorageHangs,
-		"a hundred restarts double nothing":         manyRestarts,
-		"nor do they where host paths overlap":      overlappingRestarts,
-		"an answer is what the agent says":          answersAreTheAgents,
-		"the first status for a hash is complete":   firstStatusIsComplete,
-		"a deleted namespace stops no other":        deletedNamespace,
-		"a change costs one patch":                  onePatchForEachChange,
-		"one grant that fails costs no other":       oneFailsForEver,
-		"two writers at once lose nothing":          twoWriters,
-		"a set that changes all the time":           everChangingSet,
-		"a Pod made again gets no old answer":       podMadeAgain,
-		"a stale list releases nothing":             staleList,
-		"a Pod that failed is released":             failedPod,
-		"mounts stay until the containers end":      longPreStop,
-		"a Pod that goes without the agent":         podGoesUnseen,
-		"a node that booted again":                  rebootedNode,
-		"nor is what outlived the boot believed":    rebootedAroundATree,
-		"without a claim it serves the other kinds": withoutClaim,
+		"the agent needs its Role and nothing else":  agentNeedsItsRole,
+		"it works without permission for events":     withoutEvents,
+		"it reports a denied status write":           withoutPatch,
+		"killed at every point it loses nothing":     killedAtEveryPoint,
+		"a kill between system calls loses nothing":  killedBetweenSystemCalls,
+		"a kill and a new grant lose nothing":        killedAndAskedForSomethingElse,
+		"a kill does not lose held mounts":           killedWhileHeld,
+		"hung storage does not block the next agent": replacedWhileStorageHangs,
+		"a hundred restarts duplicate no mount":      manyRestarts,
+		"restarts with overlapping host paths":       overlappingRestarts,
+		"only the agent's status is kept":            answersAreTheAgents,
+		"the first status for a hash is complete":    firstStatusIsComplete,
+		"a deleted namespace stops no other":         deletedNamespace,
+		"a change costs one patch":                   onePatchForEachChange,
+		"one grant that fails costs no other":        oneFailsForEver,
+		"two writers at once lose nothing":           twoWriters,
+		"a set that changes all the time":            everChangingSet,
+		"a recreated Pod gets no stale status":       podMadeAgain,
+		"a stale list releases nothing":              staleList,
+		"a Pod that failed is released":              failedPod,
+		"mounts stay until the containers exit":      longPreStop,
+		"a Pod deleted while the agent is down":      podGoesUnseen,
+		"a rebooted node":                            rebootedNode,
+		"state from before a reboot is not trusted":  rebootedAroundATree,
+		"without a claim it serves the other kinds":  withoutClaim,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -94,8 +94,8 @@ func TestSystem(t *testing.T) {
 	}
 }
 
-// TestTheAPIServerMayGoAway has an API server of its own, because it ends it.
-func TestTheAPIServerMayGoAway(t *testing.T) {
+// TestTheAgentSurvivesAnAPIServerOutage has its own API server, because it kills it.
+func TestTheAgentSurvivesAnAPIServerOutage(t *testing.T) {
 	t.Parallel()
 	apiServerAway(t, newCluster(t))
 }

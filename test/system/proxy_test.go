@@ -14,7 +14,7 @@ import (
 )
 
 // An agent comes back as soon as its watch ends, and the next one lasts minutes.
-func TestAProxyEndsWhileAnAgentGoesOnWatchingThroughIt(t *testing.T) {
+func TestAProxyClosesWhileAWatchIsOpen(t *testing.T) {
 	t.Parallel()
 	api := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusOK)

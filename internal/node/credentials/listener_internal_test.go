@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-func TestForOneConnectionTooManyTheOldestOfThoseThatAreOpenIsClosed(t *testing.T) {
+func TestTheOldestConnectionIsClosedAtTheLimit(t *testing.T) {
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -16,7 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-func TestATokenGetsItsOwnSessionInTheFormOfSDKs(t *testing.T) {
+func TestATokenGetsItsOwnSessionInTheSDKFormat(t *testing.T) {
 	w := start(t)
 	ends := w.clock.Now().Add(time.Hour)
 	w.api.put("ada", keys("ADA", ends))
@@ -60,7 +60,7 @@ func TestATokenGetsItsOwnSessionInTheFormOfSDKs(t *testing.T) {
 	}
 }
 
-func TestASessionWithoutATokenOfItsOwnAndNearItsEndIsServedAsItIs(t *testing.T) {
+func TestASessionNearExpiryWithoutASessionTokenIsServedUnchanged(t *testing.T) {
 	w := start(t)
 	static := keys("ADA", w.clock.Now().Add(90*time.Second))
 	delete(static, "session-token")
@@ -72,7 +72,7 @@ func TestASessionWithoutATokenOfItsOwnAndNearItsEndIsServedAsItIs(t *testing.T) 
 	}
 }
 
-func TestTheLifetimeThatIsAskedForIsServed(t *testing.T) {
+func TestTheConfiguredLifetimeIsServed(t *testing.T) {
 	w := start(t)
 	w.server.Lifetime = time.Minute
 	w.api.put("s", keys("ADA", time.Time{}))
@@ -96,7 +96,7 @@ func TestARotatedSecretIsServedWithinSeconds(t *testing.T) {
 	w.quiet("a usable session took the place of another", heard)
 }
 
-func TestARefusedSecretIsToldAndAnswersWithoutIt(t *testing.T) {
+func TestARefusedSecretIsReportedAndNotServed(t *testing.T) {
 	w := start(t)
 	w.api.put("s", keys("ONE", time.Time{}))
 	heard, _ := w.open("t", "s")
@@ -134,7 +134,7 @@ func TestARefusedSecretIsToldAndAnswersWithoutIt(t *testing.T) {
 	}
 }
 
-func TestAnExpiredSessionIsToldAtItsEndAndRefreshed(t *testing.T) {
+func TestAnExpiredSessionIsReportedAndRefreshed(t *testing.T) {
 	w := start(t)
 	ends := w.clock.Now().Add(8 * time.Second)
 	w.api.put("s", keys("ONE", ends))
@@ -163,7 +163,7 @@ func TestAnExpiredSessionIsToldAtItsEndAndRefreshed(t *testing.T) {
 	w.quiet("refreshed in time", heard)
 }
 
-func TestAChangeIsToldAlsoWhenNobodyAsks(t *testing.T) {
+func TestAChangeIsReportedWithoutRequests(t *testing.T) {
 	w := start(t)
 	heard, _ := w.open("t", "s")
 	if err := w.next("at first", heard); err == nil {
@@ -181,7 +181,7 @@ func TestAChangeIsToldAlsoWhenNobodyAsks(t *testing.T) {
 	}
 }
 
-func TestTheLastSessionIsServedWhileTheAPIIsAwayUntilItExpires(t *testing.T) {
+func TestTheCachedSessionIsServedDuringAnAPIOutageUntilItExpires(t *testing.T) {
 	w := start(t)
 	w.api.put("s", keys("ONE", w.clock.Now().Add(10*time.Minute)))
 	heard, _ := w.open("t", "s")
@@ -201,7 +201,7 @@ func TestTheLastSessionIsServedWhileTheAPIIsAwayUntilItExpires(t *testing.T) {
 	}
 }
 
-func TestBeforeAnythingIsKnownSDKsAreToldToTryAgain(t *testing.T) {
+func TestSDKsGetARetryableErrorBeforeTheFirstRead(t *testing.T) {
 	w := start(t)
 	w.api.put("s", keys("ONE", time.Time{}))
 	w.api.fail(errors.New("connection refused"))
@@ -218,7 +218,7 @@ func TestBeforeAnythingIsKnownSDKsAreToldToTryAgain(t *testing.T) {
 	w.serves("the API is back", "t", "ONE")
 }
 
-func TestHoweverManyAskASecretIsReadOnceASecond(t *testing.T) {
+func TestASecretIsReadAtMostOncePerSecond(t *testing.T) {
 	for what, prepare := range map[string]func(w *world){
 		"near its end": func(w *world) { w.api.put("s", keys("ONE", w.clock.Now().Add(30*time.Second))) },
 		"expired":      func(w *world) { w.api.put("s", keys("ONE", w.clock.Now())) },
@@ -243,7 +243,7 @@ func TestHoweverManyAskASecretIsReadOnceASecond(t *testing.T) {
 	}
 }
 
-func TestAnAPIThatIsAwayIsAskedAsRarelyAsWhereAllIsWell(t *testing.T) {
+func TestAnAPIOutageDoesNotIncreaseTheReadRate(t *testing.T) {
 	w := start(t)
 	w.api.put("s", keys("ONE", w.clock.Now().Add(30*time.Second)))
 	heard, _ := w.open("t", "s")
@@ -260,7 +260,7 @@ func TestAnAPIThatIsAwayIsAskedAsRarelyAsWhereAllIsWell(t *testing.T) {
 	}
 }
 
-func TestAnAPIThatHangsKeepsNobodyWaitingWhoseSessionIsGood(t *testing.T) {
+func TestAHungAPIDoesNotDelayAValidSession(t *testing.T) {
 	w := start(t)
 	w.api.put("s", keys("ONE", time.Time{}))
 	heard, _ := w.open("t", "s")
@@ -282,7 +282,7 @@ func TestAnAPIThatHangsKeepsNobodyWaitingWhoseSessionIsGood(t *testing.T) {
 	close(hang)
 }
 
-func TestAClosedSessionAnswersNobodyAndTellsNothing(t *testing.T) {
+func TestAClosedSessionIsNeitherServedNorReported(t *testing.T) {
 	w := start(t)
 	w.api.put("s", keys("ONE", time.Time{}))
 	w.api.put("other", keys("TWO", time.Time{}))
@@ -322,7 +322,7 @@ func TestARequestThatWaitsWhenItsSessionIsClosedGetsNothing(t *testing.T) {
 	close(hang)
 }
 
-func TestSessionsAreOpenedAskedAndClosedByMany(t *testing.T) {
+func TestSessionsAreOpenedServedAndClosedConcurrently(t *testing.T) {
 	w := start(t)
 	var all sync.WaitGroup
 	for _, id := range strings.Fields("A B C D E F G H") {
@@ -344,7 +344,7 @@ func TestSessionsAreOpenedAskedAndClosedByMany(t *testing.T) {
 
 // A listener is handed over as a descriptor: a connection that is made while nobody
 // serves waits for the next one who does.
-func TestAConnectionWaitsForTheNextWhoServes(t *testing.T) {
+func TestAConnectionWaitsForTheNextServer(t *testing.T) {
 	w := start(t)
 	w.api.put("s", keys("ONE", time.Time{}))
 	w.open("t", "s")
@@ -385,7 +385,7 @@ func TestAConnectionWaitsForTheNextWhoServes(t *testing.T) {
 	}
 }
 
-func TestServingEndsWithAnErrorWhereTheListenerFails(t *testing.T) {
+func TestServeReturnsTheListenersError(t *testing.T) {
 	l := listen(t)
 	_ = l.Close()
 	if err := (&credentials.Server{}).Serve(context.Background(), l); !errors.Is(err, net.ErrClosed) {
@@ -393,7 +393,7 @@ func TestServingEndsWithAnErrorWhereTheListenerFails(t *testing.T) {
 	}
 }
 
-func TestProcessesThatHoldConnectionsKeepNobodyFromTheirs(t *testing.T) {
+func TestIdleConnectionsDoNotStarveOtherClients(t *testing.T) {
 	w := start(t)
 	w.api.put("s", keys("ONE", time.Time{}))
 	w.open("t", "s")

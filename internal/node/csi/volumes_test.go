@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestADamagedFileKeepsNoDriverFromStarting(t *testing.T) {
+func TestTheDriverStartsWithACorruptStateFile(t *testing.T) {
 	for _, text := range []string{"", `{"a":{"id":"a"},"b`, "null"} {
 		file := filepath.Join(t.TempDir(), "volumes.json")
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-func TestWhatKeepsAFilesystemAnsweringIsToldByItsTypeAndSource(t *testing.T) {
+func TestBackingIsInferredFromTypeAndSource(t *testing.T) {
 	for _, c := range []struct {
 		fstype, source string
 		want           nodeview.Backing
@@ -64,7 +64,7 @@ func table(t *testing.T, lines string) []mnt.Mount {
 	return mounts
 }
 
-func TestPropagationIsThatOfTheMountAPathLiesOn(t *testing.T) {
+func TestPropagationIsThatOfTheCoveringMount(t *testing.T) {
 	mounts := table(t, `1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw
 2 1 8:2 / /var rw - ext4 /dev/sda2 rw
 3 2 8:1 /k /var/lib/kubelet rw shared:1 - ext4 /dev/sda1 rw
@@ -84,7 +84,7 @@ func TestPropagationIsThatOfTheMountAPathLiesOn(t *testing.T) {
 	}
 }
 
-func TestKubeletKeepsItsPodsWhereThereIsAFolderOfThem(t *testing.T) {
+func TestKubeletIsFoundByItsPodsDirectory(t *testing.T) {
 	node := t.TempDir()
 	if err := errors.Join(
 		os.MkdirAll(filepath.Join(node, "kubelet/pods"), 0o755),
@@ -112,7 +112,7 @@ func (s stuck) Stat(dir *beneath.Dir) (mnt.DirInfo, error) {
 	return s.Table.Stat(dir)
 }
 
-func TestAClaimThatHangsCostsOneThreadHoweverOftenItIsAskedFor(t *testing.T) {
+func TestAHungClaimCostsOneThreadHoweverOftenItIsProbed(t *testing.T) {
 	claim := t.TempDir()
 	hanging := make(chan struct{})
 	budget := &deadline.Budget{}

@@ -69,7 +69,7 @@ func failing(client *kubetest.Client, verb string, err error) {
 	client.PrependReactor(verb, "pods", func(clienttesting.Action) (bool, runtime.Object, error) { return true, nil, err })
 }
 
-func TestAnAnswerIsOneMergePatchBoundToThePodAndItsVersion(t *testing.T) {
+func TestAStatusIsOneMergePatchConditionalOnUIDAndVersion(t *testing.T) {
 	for _, c := range []struct {
 		name  string
 		ready *string
@@ -104,7 +104,7 @@ func TestAnAnswerIsOneMergePatchBoundToThePodAndItsVersion(t *testing.T) {
 	}
 }
 
-func TestAnAnswerTouchesNoOtherAnnotation(t *testing.T) {
+func TestAStatusTouchesNoOtherAnnotation(t *testing.T) {
 	client := newAPI(t, runtimePod("sandbox", "uid-1"))
 	c := newController(t, client, io.Discard)
 	before, pod := stored(t, client, "sandbox")
@@ -127,7 +127,7 @@ func TestAnAnswerTouchesNoOtherAnnotation(t *testing.T) {
 	}
 }
 
-func TestARefusedAnswerSaysWhetherToLookAgainOrThatThePodIsGone(t *testing.T) {
+func TestARejectedStatusDistinguishesAConflictFromADeletedPod(t *testing.T) {
 	ctx := context.Background()
 	pods := schema.GroupResource{Resource: "pods"}
 	invalid := func(path *field.Path) error {
@@ -197,7 +197,7 @@ func TestARefusedAnswerSaysWhetherToLookAgainOrThatThePodIsGone(t *testing.T) {
 	}
 }
 
-func TestAnAnswerWithoutAVersionIsNotSent(t *testing.T) {
+func TestAStatusWithoutAVersionIsNotSent(t *testing.T) {
 	client := newAPI(t, runtimePod("sandbox", "uid-1"))
 	c := newController(t, client, io.Discard)
 	_, pod := stored(t, client, "sandbox")
@@ -279,7 +279,7 @@ func TestAnIncompleteListConfirmsNoAbsence(t *testing.T) {
 	}
 }
 
-func TestAnAgentThatMayNotWriteAnswersKnowsIt(t *testing.T) {
+func TestADeniedStatusWriteIsReported(t *testing.T) {
 	pods := schema.GroupResource{Resource: "pods"}
 	noRight := apierrors.NewForbidden(pods, "sandbox", errors.New(`User "system:serviceaccount:a:b" cannot patch resource "pods" in API group "" in the namespace "runtimes"`))
 	for _, c := range []struct {
@@ -353,7 +353,7 @@ func notAnAPIServer() map[string]http.HandlerFunc {
 	}
 }
 
-func TestAServerThatIsNoAPIServerConfirmsNoAbsence(t *testing.T) {
+func TestOnlyARealAPIServerConfirmsAbsence(t *testing.T) {
 	for name, answer := range notAnAPIServer() {
 		t.Run(name, func(t *testing.T) {
 			server := httptest.NewServer(answer)

@@ -236,7 +236,7 @@ func TestStoppingBeforeTheFirstListReconcilesNothing(t *testing.T) {
 	})
 }
 
-func TestAnAPIThatGoesAwayReleasesNothing(t *testing.T) {
+func TestAnAPIOutageReleasesNothing(t *testing.T) {
 	var mu sync.Mutex
 	down := false
 	refuse := func() (bool, error) {
@@ -287,7 +287,7 @@ func TestAnAPIThatGoesAwayReleasesNothing(t *testing.T) {
 	})
 }
 
-func TestAPodMadeAgainUnderItsNameIsTwoPods(t *testing.T) {
+func TestARecreatedPodIsReconciledUnderBothUIDs(t *testing.T) {
 	client := newAPI(t, runtimePod("sandbox", "uid-1"))
 	r := &reconciler{}
 	run(t, client, io.Discard, r, func(c *Controller, _ func()) {
@@ -309,7 +309,7 @@ func TestAPodMadeAgainUnderItsNameIsTwoPods(t *testing.T) {
 	})
 }
 
-func TestAPanicOverOnePodDoesNotCostTheOthers(t *testing.T) {
+func TestAPanicForOnePodDoesNotAffectOthers(t *testing.T) {
 	client := newAPI(t, runtimePod("bad", "uid-bad"), runtimePod("good", "uid-good"))
 	r, log := &reconciler{act: func(_ context.Context, uid string, _ int) (time.Duration, error) {
 		if uid == "uid-bad" {
@@ -333,7 +333,7 @@ func TestAPanicOverOnePodDoesNotCostTheOthers(t *testing.T) {
 	})
 }
 
-func TestAFailingPodIsTriedAgainEverMoreSeldomAndASuccessForgets(t *testing.T) {
+func TestAFailingPodIsRetriedWithBackoffThatASuccessResets(t *testing.T) {
 	client := newAPI(t, runtimePod("sandbox", "uid-1"))
 	const failures = 12
 	r := &reconciler{act: func(_ context.Context, _ string, pass int) (time.Duration, error) {
@@ -360,7 +360,7 @@ func TestAFailingPodIsTriedAgainEverMoreSeldomAndASuccessForgets(t *testing.T) {
 	})
 }
 
-func TestAReconcilerMayAskForAnotherLook(t *testing.T) {
+func TestAReconcilerCanRequeue(t *testing.T) {
 	client := newAPI(t, runtimePod("sandbox", "uid-1"))
 	r := &reconciler{act: func(_ context.Context, _ string, pass int) (time.Duration, error) {
 		if pass < 4 {
@@ -376,7 +376,7 @@ func TestAReconcilerMayAskForAnotherLook(t *testing.T) {
 	})
 }
 
-func TestOnePodIsNeverInTwoPassesAndPodsDoNotWaitForEachOther(t *testing.T) {
+func TestReconcilesAreSerialPerPodAndConcurrentAcrossPods(t *testing.T) {
 	var pods []*corev1.Pod
 	for i := range 20 {
 		pods = append(pods, runtimePod(fmt.Sprintf("sandbox-%d", i), fmt.Sprintf("uid-%d", i)))
@@ -406,7 +406,7 @@ func TestOnePodIsNeverInTwoPassesAndPodsDoNotWaitForEachOther(t *testing.T) {
 	})
 }
 
-func TestStoppingWaitsForThePassesInFlightAndBeginsNone(t *testing.T) {
+func TestStoppingWaitsForReconcilesInFlightAndStartsNone(t *testing.T) {
 	var pods []*corev1.Pod
 	for i := range 2 * workers {
 		pods = append(pods, runtimePod(fmt.Sprintf("sandbox-%d", i), fmt.Sprintf("uid-%d", i)))
@@ -432,7 +432,7 @@ func TestStoppingWaitsForThePassesInFlightAndBeginsNone(t *testing.T) {
 	})
 }
 
-func TestAPodThatIsEnqueuedWhileTheControllerStopsHasNoPass(t *testing.T) {
+func TestAPodEnqueuedDuringShutdownIsNotReconciled(t *testing.T) {
 	client := newAPI(t)
 	r := &reconciler{}
 	synctest.Test(t, func(t *testing.T) {
@@ -453,7 +453,7 @@ func TestAPodThatIsEnqueuedWhileTheControllerStopsHasNoPass(t *testing.T) {
 	})
 }
 
-func TestAControllerNeedsToKnowItsNode(t *testing.T) {
+func TestAControllerRequiresANodeName(t *testing.T) {
 	good := Config{Client: newAPI(t), Node: testNode, Names: testNames(), Volume: testVolume, Log: slog.New(slog.DiscardHandler)}
 	if _, err := New(good); err != nil {
 		t.Fatal(err)

@@ -16,7 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-func TestASecretIsGotWithItsOwnersAndRefusalsAreToldApart(t *testing.T) {
+func TestASecretIsReadWithItsOwnersAndErrorsAreClassified(t *testing.T) {
 	client, err := kubetest.NewClient()
 	if err != nil {
 		t.Fatal(err)

@@ -81,7 +81,7 @@ func TestTheSupervisorIsTheOnlyLivePodOfItsNamespace(t *testing.T) {
 	}
 }
 
-func TestANodeWithoutASupervisorIsSaidToHaveNone(t *testing.T) {
+func TestAMissingSupervisorIsReported(t *testing.T) {
 	k := &Supervisor{Client: fake.NewClientset(supervisorPod("runtimes", "tenant", 1)), Namespace: "system", Selector: "app=supervisor", Node: "node-a", Kubelet: t.TempDir()}
 	if _, err := k.Dial(context.Background()); !errors.Is(err, ErrNoSupervisorPod) {
 		t.Errorf("%v", err)

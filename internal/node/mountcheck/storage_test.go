@@ -120,7 +120,7 @@ func reads(t *testing.T, in string) error {
 	return mountcheck.ReadDir(dir)
 }
 
-func TestAProofComesFromTheServerAndNotFromWhatIsKeptOfIt(t *testing.T) {
+func TestAProbeBypassesTheClientCache(t *testing.T) {
 	s := &server{}
 	in := s.mounted(t)
 	// Once more, and nothing is asked: the kernel keeps it.
@@ -148,7 +148,7 @@ func TestAProofComesFromTheServerAndNotFromWhatIsKeptOfIt(t *testing.T) {
 	}
 }
 
-func TestAServerThatHangsIsSaidToHangWhateverIsKeptOfIt(t *testing.T) {
+func TestAHungServerIsDetectedDespiteTheClientCache(t *testing.T) {
 	s := &server{}
 	in := s.mounted(t)
 	gate := make(chan struct{})
@@ -160,7 +160,7 @@ func TestAServerThatHangsIsSaidToHangWhateverIsKeptOfIt(t *testing.T) {
 	}
 }
 
-func TestAnEmptyFolderAnswersAndADeletedOneIsSaidToBe(t *testing.T) {
+func TestAnEmptyDirectoryIsHealthyAndADeletedOneIsReported(t *testing.T) {
 	in := t.TempDir()
 	at := filepath.Join(in, "target")
 	if err := os.Mkdir(at, 0o755); err != nil {

@@ -72,7 +72,7 @@ func (w *world) sayNothing(c *net.UnixConn, rights []byte) {
 	}
 }
 
-func TestNonsenseIsRefusedAndItsDescriptorsAreClosed(t *testing.T) {
+func TestAMalformedRequestIsRefusedAndItsDescriptorsAreClosed(t *testing.T) {
 	w := newWorld(t)
 	pipe := func() (read, write *os.File) {
 		read, write, err := os.Pipe()
@@ -141,7 +141,7 @@ func TestNonsenseIsRefusedAndItsDescriptorsAreClosed(t *testing.T) {
 	}
 }
 
-func TestThoseWhoSayNothingStopNobody(t *testing.T) {
+func TestIdleClientsBlockNoOthers(t *testing.T) {
 	w := newWorld(t)
 	for range 100 {
 		w.dial()
@@ -158,7 +158,7 @@ func TestThoseWhoSayNothingStopNobody(t *testing.T) {
 	}
 }
 
-func TestClientsThatVanishLeaveNothing(t *testing.T) {
+func TestDisconnectedClientsLeakNothing(t *testing.T) {
 	w := newWorld(t)
 	if _, err := w.Info(t.Context()); err != nil { // it has opened what it needs
 		t.Fatal(err)
@@ -202,7 +202,7 @@ func TestClientsThatVanishLeaveNothing(t *testing.T) {
 	eventually(t, "nothing is open", func() bool { return len(names(t, "/proc/self/fd")) <= before })
 }
 
-func TestAClientThatTakesNoAnswerIsLeft(t *testing.T) {
+func TestAClientThatDoesNotReadIsDisconnected(t *testing.T) {
 	w := newWorld(t)
 	note := make([]byte, supervisor.MaxNote)
 	for range 30 { // more than the socket's buffer
@@ -219,7 +219,7 @@ func TestAClientThatTakesNoAnswerIsLeft(t *testing.T) {
 	}
 }
 
-func TestAMessageOfTomorrowIsUnderstood(t *testing.T) {
+func TestARequestOfANewerProtocolIsAccepted(t *testing.T) {
 	w := newWorld(t)
 	got := w.say(`{"protocol":7,"op":"list","colour":"red","start":{"future":[1]},"id":"none"}`)
 	var a struct {
@@ -232,7 +232,7 @@ func TestAMessageOfTomorrowIsUnderstood(t *testing.T) {
 	}
 }
 
-func TestAnAnswerOfTomorrowIsUnderstood(t *testing.T) {
+func TestAResponseOfANewerProtocolIsAccepted(t *testing.T) {
 	for name, c := range map[string]struct {
 		text string
 		want error
@@ -297,7 +297,7 @@ func stranger(path string) int {
 	return 0
 }
 
-func TestOnlyRootIsAnswered(t *testing.T) {
+func TestOnlyRootIsServed(t *testing.T) {
 	w := newWorld(t)
 	ask := func() (int, string) {
 		cmd := exec.Command("/proc/self/exe")
@@ -322,7 +322,7 @@ func TestOnlyRootIsAnswered(t *testing.T) {
 	eventually(t, "the refusal is in the log", func() bool { return strings.Contains(w.log.String(), `"uid":12345,"error":null`) })
 }
 
-func TestTheSocketMustBeRoots(t *testing.T) {
+func TestTheSocketMustBeOwnedByRoot(t *testing.T) {
 	w := newWorld(t)
 	info := func() error {
 		_, err := w.Info(t.Context())
@@ -365,7 +365,7 @@ func link(path string) error {
 
 func unlink(path string) error { return errors.Join(os.Remove(path), os.Rename(path+".real", path)) }
 
-func TestALongPathIsNoHindrance(t *testing.T) {
+func TestALongSocketPathCanBeDialed(t *testing.T) {
 	w := newWorld(t)
 	long := shortDir(t) + "/" + strings.Repeat("x", 100)
 	if err := errors.Join(os.Mkdir(long, 0o755), os.Rename(w.dir+"/s", long+"/s")); err != nil {

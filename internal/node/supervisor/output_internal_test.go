@@ -22,7 +22,7 @@ func (g *gate) Write(p []byte) (int, error) {
 	return g.b.Write(p)
 }
 
-func TestALogThatNobodyReadsStopsNobody(t *testing.T) {
+func TestAStalledLogBlocksNoWriter(t *testing.T) {
 	g := &gate{open: make(chan struct{})}
 	o := NewOutput(g)
 	w := &childOutput{prefix: "use id: ", to: o}
@@ -48,7 +48,7 @@ func TestALogThatNobodyReadsStopsNobody(t *testing.T) {
 	}
 }
 
-func TestLinesAreBoundedAndHarmless(t *testing.T) {
+func TestLinesAreSplitAndSanitized(t *testing.T) {
 	g := &gate{open: make(chan struct{})}
 	close(g.open)
 	o := NewOutput(g)

@@ -93,7 +93,7 @@ func TestAChildHasWhatItWasGivenAndNothingElse(t *testing.T) {
 
 const zero = "0000000000000000"
 
-func TestAnExitIsThereWhenThePidfdSaysSo(t *testing.T) {
+func TestTheExitIsRecordedOnceThePidfdIsReadable(t *testing.T) {
 	w := newWorld(t)
 	for range 20 {
 		k := w.start(nil, "exit", "3", "first line\nthe endpoint is gone\n")
@@ -186,7 +186,7 @@ func TestALongListComesInParts(t *testing.T) {
 	}
 }
 
-func TestAChildThatCannotBeStartedIsAnErrorInWords(t *testing.T) {
+func TestAFailedStartReturnsADescriptiveError(t *testing.T) {
 	w := newWorld(t)
 	file := func(name, text string, mode os.FileMode) *os.File {
 		path := filepath.Join(w.dir, name)
@@ -281,7 +281,7 @@ func TestTheLongestStartFitsAPacket(t *testing.T) {
 	}
 }
 
-func TestTwoHundredStartsLeaveNothing(t *testing.T) {
+func TestTwoHundredStartsLeakNothing(t *testing.T) {
 	w := newWorld(t)
 	once := func(i int) {
 		k, err := w.tryStart(func(s *supervisor.Start) { s.CacheName = "c" + strconv.Itoa(i) }, "exit", "0", "x")
@@ -321,7 +321,7 @@ func TestTwoHundredStartsLeaveNothing(t *testing.T) {
 	eventually(t, fmt.Sprintf("%d descriptors are open as before", before), func() bool { return open() <= before })
 }
 
-func TestNothingShowsEnvironmentOrNote(t *testing.T) {
+func TestEnvironmentAndNoteAreNeverPrinted(t *testing.T) {
 	w := newWorld(t)
 	const canary = "canary-in-the-mine"
 	s := supervisor.Start{Use: "u", Args: []string{roleChild, "wait"}, Env: []string{"TOKEN=" + canary}, Note: []byte(canary), UID: ada, GID: users, Program: program(t)}
@@ -409,7 +409,7 @@ func TestAListenerIsHandedOverAndNotForwarded(t *testing.T) {
 	exchange(second)
 }
 
-func TestNobodyAnswers(t *testing.T) {
+func TestAnUnresponsiveSupervisorIsUnavailable(t *testing.T) {
 	w := newWorld(t)
 	w.stop()
 	if _, err := w.Info(t.Context()); !errors.Is(err, supervisor.ErrUnavailable) {

@@ -13,7 +13,7 @@ import (
 
 // Where a supervisor answers and closes just as its client reads, the kernel says once that
 // there is nothing more, and has the answer all the same. It says so for an empty packet too.
-func TestNoAnswerIsLostAtTheEndOfItsConnection(t *testing.T) {
+func TestNoResponseIsLostWhenThePeerCloses(t *testing.T) {
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)

@@ -43,7 +43,7 @@ func TestAChildThatDoesNotStopIsKilledAfterItsGrace(t *testing.T) {
 	}
 }
 
-func TestAChildThatUsesTooMuchMemoryIsEnded(t *testing.T) {
+func TestAChildThatExceedsItsMemoryLimitIsKilled(t *testing.T) {
 	w := newWorld(t)
 	modest := w.start(func(s *supervisor.Start) { s.Memory = 1 << 30 }, "eat", "1000")
 	hear[int](t, modest)
@@ -59,7 +59,7 @@ func TestAChildThatUsesTooMuchMemoryIsEnded(t *testing.T) {
 	}
 }
 
-func TestHelpersEndWithTheirChild(t *testing.T) {
+func TestHelpersExitWithTheirChild(t *testing.T) {
 	w := newWorld(t)
 	k := w.start(nil, "parent")
 	hear[int](t, k) // the helper's
@@ -88,7 +88,7 @@ func TestAHelperThatHoldsTheOutputDelaysNothing(t *testing.T) {
 	}
 }
 
-func TestACacheIsTheChildsAloneAndGoesWithIt(t *testing.T) {
+func TestACacheIsPrivateAndRemovedWithItsChild(t *testing.T) {
 	w := newWorld(t)
 	cached := func(name string, uid int) func(*supervisor.Start) {
 		return func(s *supervisor.Start) { s.CacheName, s.UID = name, uid }
@@ -147,7 +147,7 @@ func TestACacheIsTheChildsAloneAndGoesWithIt(t *testing.T) {
 	})
 }
 
-func TestTheEndOfTheSupervisorIsTheEndOfItsChildren(t *testing.T) {
+func TestShutdownStopsAllChildren(t *testing.T) {
 	w := newWorld(t)
 	w.stop()
 	// One that ends when it is told to has that long for it.
@@ -176,7 +176,7 @@ func TestTheEndOfTheSupervisorIsTheEndOfItsChildren(t *testing.T) {
 	}
 }
 
-func TestTheDeathOfTheSupervisorIsTheEndOfItsChildren(t *testing.T) {
+func TestKillingTheSupervisorKillsItsChildren(t *testing.T) {
 	k := supervisortest.Start(t)
 	w := &world{t: t, Client: k.Client()}
 	var children []*kid
@@ -201,7 +201,7 @@ func TestTheDeathOfTheSupervisorIsTheEndOfItsChildren(t *testing.T) {
 	}
 }
 
-func TestASupervisorThatEndsAnswersAndStartsNothing(t *testing.T) {
+func TestDuringShutdownTheSupervisorRespondsButStartsNothing(t *testing.T) {
 	w := newWorld(t)
 	k := w.start(nil, "stubborn")
 	hear[int](t, k)
@@ -211,7 +211,7 @@ func TestASupervisorThatEndsAnswersAndStartsNothing(t *testing.T) {
 		w.stop()
 	}()
 	eventually(t, "it ends", func() bool { return strings.Contains(w.log.String(), "shutting down") })
-	if _, err := w.tryStart(nil, "exit", "0", ""); !errors.Is(err, supervisor.ErrUnavailable) || !strings.Contains(err.Error(), "ending") {
+	if _, err := w.tryStart(nil, "exit", "0", ""); !errors.Is(err, supervisor.ErrUnavailable) || !strings.Contains(err.Error(), "shutting down") {
 		t.Errorf("a start: %v", err)
 	}
 	if _, all, err := w.List(t.Context()); err != nil || len(all) != 1 {
@@ -227,7 +227,7 @@ func TestASupervisorThatEndsAnswersAndStartsNothing(t *testing.T) {
 	}
 }
 
-func TestNeitherThoseThatRunNorThoseThatHaveEndedGrowWithoutBound(t *testing.T) {
+func TestRunningAndExitedChildrenAreLimited(t *testing.T) {
 	w := newWorld(t)
 	w.stop()
 	w.most = 3
@@ -253,7 +253,7 @@ func TestNeitherThoseThatRunNorThoseThatHaveEndedGrowWithoutBound(t *testing.T) 
 		hear[int](t, k)
 		running = append(running, k)
 	}
-	if _, err := w.tryStart(nil, "exit", "0", ""); err == nil || !strings.Contains(err.Error(), "3 children run") {
+	if _, err := w.tryStart(nil, "exit", "0", ""); err == nil || !strings.Contains(err.Error(), "limit of 3 running children") {
 		t.Errorf("a fourth: %v", err)
 	}
 	if err := w.Stop(t.Context(), running[0].ID, 0); err != nil {
