@@ -219,7 +219,7 @@ func TestRecoverRejectsAmbiguousPodsAndInvalidPaths(t *testing.T) {
 		"no Pod":                       {[]string{"recover"}, 2, "takes exactly one POD"},
 		"a folder without a journal":   {[]string{"recover", "ada", "--root", n.Dir + "/mistyped"}, 1, agent.ErrNoAgent.Error()},
 		"a folder that is none":        {[]string{"recover", "ada", "--root", "relative"}, 2, "want an absolute path"},
-		"a kubelet folder that is odd": {[]string{"recover", "ada", "--root", n.Root, "--kubelet-dir", "/"}, 2, "not the whole filesystem"},
+		"a kubelet folder that is odd": {[]string{"recover", "ada", "--root", n.Root, "--kubelet-dir", "/"}, 2, "want a directory other than /"},
 	} {
 		got := run(t, c.args...)
 		if got.status != c.status || !strings.Contains(got.err, c.says) || !strings.Contains(got.err, "\nhint: ") {

@@ -1,5 +1,5 @@
-// Package agentcmd is the command line of node-mounts-agent: settings, the
-// checks before a start, and the assembly of the agent from its parts.
+// Package agentcmd implements the node-mounts-agent command: it parses and validates the settings,
+// and assembles and runs the agent.
 package agentcmd
 
 import (
@@ -25,23 +25,22 @@ func withHint(err error, hint string, args ...any) error {
 	return cmdline.WithHint(err, fmt.Sprintf(hint, args...))
 }
 
-// Command is the command, for its reference.
+// Command returns the command, for generating its reference page.
 func Command() *cobra.Command { return newCommand("", os.LookupEnv, os.Geteuid) }
 
-// ConfigHook changes what the agent is made of before it is made. The command's own
-// agent is made as it is; a test's dies at a chosen call by one.
+// ConfigHook modifies the agent's configuration before the agent is created. Tests use it to inject
+// faults.
 type ConfigHook func(cfg *agent.Config) error
 
-// newCommand is the command. Its flags are those of Options, its help names their
-// variables; it runs the agent until its context ends.
+// newCommand returns the root command, which runs the agent until its context is canceled.
 func newCommand(version string, env func(string) (string, bool), euid func() int, hooks ...ConfigHook) *cobra.Command {
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-agent",
-		Short: "Mount what grant annotations ask for into the running Pods of this node",
-		Long: `node-mounts-agent serves the Pods of one node: it reads their grant annotations,
-mounts folders of the shared claim into their gateway volumes, and answers in
-the ready annotation. It runs as root, one on each node. Stopping it leaves
-every mount standing.`,
+		Short: "Mount the grants of this node's running Pods",
+		Long: `node-mounts-agent serves the Pods of one node. It reads their grant annotations,
+mounts the granted sources into their gateway volumes, and reports the status in
+the ready annotation. It runs as root, once per node. Stopping it leaves all
+mounts in place.`,
 		Args: noArguments,
 	}, version)
 	addFlags(cmd, Options())
@@ -75,7 +74,7 @@ func addFlags(cmd *cobra.Command, options []Option) {
 	}
 }
 
-// flagLookup finds what a flag was set to, if it was.
+// flagLookup returns a function that gives a flag's value and whether the flag was set.
 func flagLookup(cmd *cobra.Command) func(name string) (string, bool) {
 	return func(name string) (string, bool) {
 		f := cmd.Flags().Lookup(name)
@@ -83,16 +82,16 @@ func flagLookup(cmd *cobra.Command) func(name string) (string, bool) {
 	}
 }
 
-// flagValue is a flag's value: text, whose shape is checked with the option's own
-// rule, where the variable's is checked too.
+// flagValue keeps a flag as unparsed text, so that Option.set validates flags and environment
+// variables alike.
 type flagValue struct{ text, kind string }
 
 func (v *flagValue) String() string     { return v.text }
 func (v *flagValue) Set(s string) error { v.text = s; return nil }
 func (v *flagValue) Type() string       { return v.kind }
 
-// Main runs the command and returns its exit status. The first SIGTERM or SIGINT
-// ends the agent in order, the second at once.
+// Main runs the command and returns its exit status. The first SIGTERM or SIGINT stops the agent
+// gracefully, and the second kills it.
 func Main(version string, args []string, stdout, stderr io.Writer, hooks ...ConfigHook) int {
 	ctx, stop := signalContext()
 	defer stop()
@@ -103,14 +102,14 @@ func Main(version string, args []string, stdout, stderr io.Writer, hooks ...Conf
 	return printError(stderr, cmd.ExecuteContext(ctx))
 }
 
-// printError tells the user of an error and turns it into an exit status.
+// printError prints err with its hint and returns the exit status for it.
 func printError(stderr io.Writer, err error) int {
 	cmdline.Print(stderr, err, cmdline.Hint)
 	return cmdline.ExitCode(err)
 }
 
-// signalContext ends its context at the first SIGTERM or SIGINT. The second ends the
-// process, as it does one that does not care for signals.
+// signalContext returns a context that is canceled by the first SIGTERM or SIGINT. A second signal
+// gets the default action, which kills the process.
 func signalContext() (ctx context.Context, stop func()) {
 	ctx, stop = context.WithCancel(context.Background())
 	signals := make(chan os.Signal, 1)
@@ -120,7 +119,7 @@ func signalContext() (ctx context.Context, stop func()) {
 		case <-signals:
 		case <-ctx.Done():
 		}
-		signal.Stop(signals) // before anybody hears of the first
+		signal.Stop(signals) // restore the default action before canceling
 		stop()
 	}()
 	return ctx, stop

@@ -19,10 +19,9 @@ import (
 )
 
 const (
-	// gatewayTimeout is how long the agent may take to describe its node: the
-	// claim's bound, and what one node's table takes to read.
+	// gatewayTimeout covers the probe of the claim and reading the mount table.
 	gatewayTimeout = 20 * time.Second
-	// maxResponseBytes bounds what is read of an answer: 20,000 mounts of a long source.
+	// maxResponseBytes is enough for 20,000 mounts with long sources.
 	maxResponseBytes = 64 << 20
 )
 
@@ -30,11 +29,11 @@ func newGateway(env func(string) (string, bool)) *cobra.Command {
 	options := selectOptions("health-port")
 	cmd := &cobra.Command{
 		Use:   "gateway",
-		Short: "Print what the agent that runs here tells about its node",
-		Long: `gateway prints, as JSON, what the agent in this container tells about its node:
-whether it can serve, what the node is, and what is mounted for which Pod. It
-names folders and Secrets, so the agent answers it on loopback alone: run this in
-the agent's container.`,
+		Short: "Print the running agent's view of its node",
+		Long: `gateway prints the state of the agent in this container as JSON: its readiness,
+the node's properties, and the mounts of each Pod. The output contains paths and
+Secret names, so the agent serves it only on loopback: run this command in the
+agent's container.`,
 		Example: `  kubectl -n node-mounts-system exec ds/datalayer-node-mounts -c driver -- node-mounts-agent gateway`,
 		Args:    noArguments,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -43,7 +42,7 @@ the agent's container.`,
 				return err
 			}
 			if s.healthPort == 0 {
-				return withHint(errors.New("the agent serves no port (--health-port 0)"), "give it one")
+				return withHint(errors.New("the agent's HTTP port is disabled (--health-port 0)"), "set --health-port")
 			}
 			return printGateway(cmd.Context(), cmd.OutOrStdout(), s.healthPort)
 		},
@@ -67,25 +66,25 @@ func printGateway(ctx context.Context, out io.Writer, port int) error {
 	if err != nil {
 		return err
 	}
-	// No proxy: a variable that is meant for others must not send this elsewhere.
+	// This Transport ignores HTTP_PROXY, which must not redirect the request.
 	client := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	const hint = "is an agent running in this container, and is its --health-port %d?"
 	resp, err := client.Do(req)
 	if os.IsTimeout(err) {
-		return cmdline.Timeout(fmt.Errorf("ask the agent: %w", err), "look at its log: it does not answer")
+		return cmdline.Timeout(fmt.Errorf("query the agent: %w", err), "the agent does not respond: check its log")
 	}
 	if err != nil {
-		return withHint(fmt.Errorf("ask the agent: %w", err), hint, port)
+		return withHint(fmt.Errorf("query the agent: %w", err), hint, port)
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(io.LimitReader(resp.Body, maxResponseBytes))
 	switch {
 	case err != nil:
-		return withHint(fmt.Errorf("read the agent's answer: %w", err), "ask again")
+		return withHint(fmt.Errorf("read the agent's response: %w", err), "retry")
 	case resp.StatusCode != http.StatusOK:
-		return withHint(fmt.Errorf("the agent answers %s: %.200s", resp.Status, strings.TrimSpace(string(body))), hint, port)
+		return withHint(fmt.Errorf("the agent responded with %s: %.200s", resp.Status, strings.TrimSpace(string(body))), hint, port)
 	case !json.Valid(body):
-		return withHint(errors.New("what answers is no agent: its answer is not JSON"), hint, port)
+		return withHint(errors.New("the response is not JSON, so the server is not an agent"), hint, port)
 	}
 	_, err = out.Write(body)
 	return err

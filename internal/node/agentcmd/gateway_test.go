@@ -22,7 +22,7 @@ func answering(t *testing.T, answer http.HandlerFunc) string {
 	return port
 }
 
-func TestGatewayPrintsTheDocumentOfTheAgentThatRunsHere(t *testing.T) {
+func TestGatewayPrintsTheLocalAgentsDocument(t *testing.T) {
 	t.Setenv("HTTP_PROXY", "http://127.0.0.1:1") // it is not for this
 	const document = `{"node": "node-a", "pods": []}` + "\n"
 	port := answering(t, func(w http.ResponseWriter, r *http.Request) {
@@ -44,7 +44,7 @@ func TestGatewayPrintsTheDocumentOfTheAgentThatRunsHere(t *testing.T) {
 	}
 }
 
-func TestGatewaySaysWhyThereIsNoDocument(t *testing.T) {
+func TestGatewayExplainsItsFailures(t *testing.T) {
 	refuses := answering(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "not to you", http.StatusForbidden) })
 	other := answering(t, func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("<html>")) })
 	for _, c := range []struct {
@@ -55,7 +55,7 @@ func TestGatewaySaysWhyThereIsNoDocument(t *testing.T) {
 		{"it refuses", refuses, "403 Forbidden: not to you", 1},
 		{"something else answers", other, "not JSON", 1},
 		{"no port is served", "0", "--health-port 0", 1},
-		{"no port", "x", "--health-port", 2},
+		{"port is disabled", "x", "--health-port", 2},
 	} {
 		status, stdout, stderr := execute(0, nil, "gateway", "--health-port", c.port)
 		if status != c.status || stdout != "" || !strings.HasPrefix(stderr, "error: ") || !strings.Contains(stderr, c.error) || !strings.Contains(stderr, "\nhint: ") {
@@ -67,7 +67,7 @@ func TestGatewaySaysWhyThereIsNoDocument(t *testing.T) {
 	}
 }
 
-func TestTheNodesOwnMountsAreThoseOfItsFirstProcess(t *testing.T) {
+func TestHostMountsAreReadFromPID1(t *testing.T) {
 	proc := t.TempDir()
 	write(t, proc, map[string]string{"1/mountinfo": "1 0 8:1 / / rw shared:1 - ext4 /dev/sda1 rw\n"})
 	if hostMounts(proc) != nil {

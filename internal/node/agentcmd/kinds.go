@@ -7,29 +7,29 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 )
 
-// Bounds of the soft timeout of NFS mounts. Beneath the least, a busy server would
-// fail writes that it was about to do; the kernel's own limit is ten minutes.
+// Limits of the NFS soft timeout. Below the minimum, writes to a merely busy server would fail. The
+// maximum is the kernel's.
 const (
 	minNFSTimeout = time.Second
 	maxNFSTimeout = 10 * time.Minute
 )
 
-// kindOptions say which kinds are served beside those of the claim, and how.
+// kindOptions returns the options for Secrets and NFS.
 func kindOptions() []Option {
 	return []Option{
 		{
 			Flag: "credentials", Env: "DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS", Default: "false", Type: "true|false",
-			Help: "read the Secrets that grants name and their Pods own; needs secrets: get",
+			Help: "read Secrets that a grant names and its Pod owns; requires secrets: get",
 			set:  func(s *settings, v string) error { return parseBool(&s.credentials, v) },
 		},
 		{
 			Flag: "nfs", Env: "DATALAYER_NODE_MOUNT_GATEWAY_NFS", Default: "false", Type: "true|false",
-			Help: "serve the kind nfs; needs hostPID",
+			Help: "enable the kind nfs; requires hostPID",
 			set:  func(s *settings, v string) error { return parseBool(&s.nfs, v) },
 		},
 		{
 			Flag: "nfs-servers", Env: "DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS", Type: "list",
-			Help: "hosts, addresses and networks that exports may be mounted from; empty: any that is not the node itself or local to its link",
+			Help: "hosts, addresses and CIDRs of the allowed NFS servers; empty allows any except the node itself and link-local addresses",
 			set: func(s *settings, v string) (err error) {
 				s.nfsServers, err = delivery.ParseServers(splitList(v))
 				return err
@@ -37,7 +37,7 @@ func kindOptions() []Option {
 		},
 		{
 			Flag: "nfs-timeout", Env: "DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT", Default: delivery.DefaultSoftTimeout.String(), Type: "duration",
-			Help: "how long a call into an export waits for its server before it fails with EIO",
+			Help: "how long I/O on an NFS mount waits for the server before it fails with EIO",
 			set: func(s *settings, v string) error {
 				d, err := time.ParseDuration(v)
 				if err != nil || d < minNFSTimeout || d > maxNFSTimeout {
@@ -50,7 +50,7 @@ func kindOptions() []Option {
 	}
 }
 
-// nfsConfig are the settings of NFS, on a node whose processes the agent sees.
+// nfsConfig returns the configuration of the NFS mounter, which relies on hostPID.
 func (s settings) nfsConfig() delivery.NFS {
 	return delivery.NFS{Servers: s.nfsServers, SoftTimeout: s.nfsTimeout, HostProc: delivery.HostProc, Resolve: lookupHost}
 }

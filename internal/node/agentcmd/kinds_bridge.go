@@ -15,12 +15,12 @@ type bridgeSettings struct {
 	enabled, insecure bool
 	relayHost         string
 	caFile            string
-	owners            localbridge.Owners // set once there is a client
+	owners            localbridge.Owners // set once the Kubernetes client exists
 }
 
 const (
 	bridgeProgram = "/usr/local/bin/node-mounts-bridge"
-	// bridgeMemory is in bytes, for the process of one mount.
+	// bridgeMemory is the memory limit of one bridge's process, in bytes.
 	bridgeMemory = 512 << 20
 )
 
@@ -28,12 +28,12 @@ func bridgeOptions() []Option {
 	return []Option{
 		{
 			Flag: "local-bridges", Env: "DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES", Default: "false", Type: "true|false",
-			Help: "serve the kind local-bridge; needs the supervisor (--supervisor), Secrets (--credentials) and a relay (--relay-host)",
+			Help: "enable the kind local-bridge; requires the supervisor (--supervisor), Secrets (--credentials) and a relay (--relay-host)",
 			set:  func(s *settings, v string) error { return parseBool(&s.bridges.enabled, v) },
 		},
 		{
 			Flag: "relay-host", Env: "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST", Type: "host",
-			Help: "the relay that folders of people's computers are reached by; no Secret leads to another",
+			Help: "host of the relay; bridges may connect to no other host",
 			set: func(s *settings, v string) error {
 				if strings.ContainsAny(v, "/@ ") {
 					return errors.New("want HOST or HOST:PORT")
@@ -44,12 +44,12 @@ func bridgeOptions() []Option {
 		},
 		{
 			Flag: "allow-insecure-relay", Env: "DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY", Default: "false", Type: "true|false",
-			Help: "let a Secret name the relay without TLS (ws://)",
+			Help: "allow Secrets to specify the relay without TLS (ws://)",
 			set:  func(s *settings, v string) error { return parseBool(&s.bridges.insecure, v) },
 		},
 		{
 			Flag: "relay-ca-file", Env: "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE", Type: "path",
-			Help: "certificates in PEM that the relay is trusted by beside the system's; read when the agent starts",
+			Help: "PEM certificates to trust for the relay in addition to the system's; read at startup",
 			set:  func(s *settings, v string) error { return optional(parseAbsPath, &s.bridges.caFile, v) },
 		},
 	}

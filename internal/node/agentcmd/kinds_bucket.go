@@ -13,8 +13,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
 )
 
-// bucketSettings are the settings of the kind cloud-storage. What the agent finds out,
-// bucketRunner adds.
+// bucketSettings are the settings of the kind cloud-storage. bucketRunner adds those that are
+// determined at run time.
 type bucketSettings struct {
 	bucket.Settings
 
@@ -22,12 +22,12 @@ type bucketSettings struct {
 	caFile  string
 }
 
-// bucketOptions say where the supervisor of the node is, whether buckets are served, and how.
+// bucketOptions returns the options for the supervisor and the bucket processes.
 func bucketOptions() []Option {
 	return []Option{
 		{
 			Flag: "supervisor", Env: "DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR", Type: "namespace/selector|path",
-			Help: "the supervisor that runs filesystem processes: the namespace and the labels of its Pods (mounts/app=supervisor), or the path of its socket",
+			Help: "how to find the supervisor: the namespace and label selector of its Pods (mounts/app=supervisor), or the path of its socket",
 			set: func(s *settings, v string) error {
 				if filepath.IsAbs(v) {
 					return parseAbsPath(&s.supervisor, v)
@@ -42,12 +42,12 @@ func bucketOptions() []Option {
 		},
 		{
 			Flag: "buckets", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS", Default: "false", Type: "true|false",
-			Help: "serve the kind cloud-storage; needs the supervisor (--supervisor) and Secrets (--credentials)",
+			Help: "enable the kind cloud-storage; requires the supervisor (--supervisor) and Secrets (--credentials)",
 			set:  func(s *settings, v string) error { return parseBool(&s.buckets.enabled, v) },
 		},
 		{
 			Flag: "bucket-program", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROGRAM", Default: "/usr/local/bin/node-mounts-s3", Type: "path",
-			Help: "what serves a bucket as a filesystem: the built-in program, or mount-s3 (Mountpoint for Amazon S3)",
+			Help: "filesystem binary for buckets: the built-in one, or mount-s3 (Mountpoint for Amazon S3)",
 			set: func(s *settings, v string) error {
 				s.buckets.MountS3 = filepath.Base(v) == "mount-s3"
 				return parseAbsPath(&s.buckets.Program, v)
@@ -55,43 +55,43 @@ func bucketOptions() []Option {
 		},
 		{
 			Flag: "bucket-cache", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CACHE", Default: "1Gi", Type: "size",
-			Help: "how much of the supervisor's disk one mount may take for what is read and written",
+			Help: "maximum disk usage of one mount in the supervisor's cache",
 			set:  func(s *settings, v string) error { return parseSize(&s.buckets.CacheSize, v, 64<<20) },
 		},
 		{
 			Flag: "bucket-memory", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_MEMORY", Default: "512Mi", Type: "size",
-			Help: "how much memory the process of one mount may take before it is ended and started anew",
+			Help: "memory limit of one mount's process; a process that exceeds it is restarted",
 			set:  func(s *settings, v string) error { return parseSize(&s.buckets.Memory, v, 128<<20) },
 		},
 	}
 }
 
-// bucketServerOptions say which servers of buckets are reached, and how.
+// bucketServerOptions returns the options for connecting to S3 servers.
 func bucketServerOptions() []Option {
 	return []Option{
 		{
 			Flag: "bucket-region", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_REGION", Type: "region",
-			Help: "region of buckets whose Secret names none; empty: it is detected",
+			Help: "default region, for Secrets that specify none; empty detects the region",
 			set:  func(s *settings, v string) error { s.buckets.Region = v; return nil },
 		},
 		{
 			Flag: "bucket-endpoint", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ENDPOINT", Type: "url",
-			Help: "S3 endpoint of buckets whose Secret names none; empty: Amazon's",
+			Help: "default S3 endpoint, for Secrets that specify none; empty means Amazon S3",
 			set:  func(s *settings, v string) error { s.buckets.EndpointURL = v; return nil },
 		},
 		{
 			Flag: "bucket-path-style", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PATH_STYLE", Default: "true", Type: "true|false",
-			Help: "ask for endpoint/bucket instead of bucket.endpoint, as most servers other than Amazon's want it; Amazon's are asked in their own way",
+			Help: "use path-style URLs (endpoint/bucket), as most other servers require; ignored for Amazon's endpoints",
 			set:  func(s *settings, v string) error { return parseBool(&s.buckets.PathStyle, v) },
 		},
 		{
 			Flag: "bucket-insecure", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_INSECURE", Default: "false", Type: "true|false",
-			Help: "let a Secret name an endpoint without TLS",
+			Help: "allow Secrets to specify an endpoint without TLS",
 			set:  func(s *settings, v string) error { return parseBool(&s.buckets.Endpoints.Insecure, v) },
 		},
 		{
 			Flag: "bucket-allow", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_ALLOW", Type: "list",
-			Help: "hosts, or host:port, that a Secret may name as endpoint although their address is refused",
+			Help: "hosts, or host:port, that Secrets may specify as endpoint although their address is denied",
 			set: func(s *settings, v string) error {
 				s.buckets.Endpoints.Allow = splitList(strings.ToLower(v))
 				return nil
@@ -99,17 +99,17 @@ func bucketServerOptions() []Option {
 		},
 		{
 			Flag: "bucket-deny", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_DENY", Type: "list",
-			Help: "addresses and networks that a Secret may not name as endpoint, beside loopback, link-local, metadata services, the API server and the node",
+			Help: "addresses and CIDRs that Secrets may not specify as endpoint, in addition to loopback, link-local, metadata services, the API server and the node",
 			set:  func(s *settings, v string) error { return parseNetworks(&s.buckets.Endpoints.Deny, v) },
 		},
 		{
 			Flag: "bucket-proxy", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PROXY", Type: "url", Sensitive: true,
-			Help: "proxy for all requests to buckets, http:// or https://; mount-s3 uses none",
+			Help: "proxy for all S3 requests, http:// or https://; not supported with mount-s3",
 			set:  func(s *settings, v string) error { return parseProxy(&s.buckets.Proxy, v) },
 		},
 		{
 			Flag: "bucket-ca-file", Env: "DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE", Type: "path",
-			Help: "certificates in PEM that endpoints are trusted by beside the system's; read when the agent starts",
+			Help: "PEM certificates to trust for S3 endpoints in addition to the system's; read at startup",
 			set:  func(s *settings, v string) error { return optional(parseAbsPath, &s.buckets.caFile, v) },
 		},
 	}
@@ -118,7 +118,7 @@ func bucketServerOptions() []Option {
 func (s settings) bucketRunner(ctx context.Context, endpoint *credentials.Endpoint) (*bucket.Runner, error) {
 	denied, err := clusterAddresses(ctx, lookupHost)
 	if err != nil {
-		return nil, withHint(err, "see whether the cluster's DNS answers on this node")
+		return nil, withHint(err, "check that cluster DNS works on this node")
 	}
 	set := s.buckets.Settings
 	set.Owner = s.owner

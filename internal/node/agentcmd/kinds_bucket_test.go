@@ -141,7 +141,7 @@ func certificate(t *testing.T) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
-func TestNoSecretLeadsABucketToTheNodeOrTheAPIServer(t *testing.T) {
+func TestASecretCannotPointABucketAtTheNodeOrTheAPIServer(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
 	t.Setenv("NODE_IP", "fd00::5")
 	ca := filepath.Join(t.TempDir(), "ca.pem")
@@ -169,7 +169,7 @@ func TestNoSecretLeadsABucketToTheNodeOrTheAPIServer(t *testing.T) {
 	}
 }
 
-func TestMountS3IsKnownByItsName(t *testing.T) {
+func TestMountS3IsRecognizedByItsName(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
 	r, err := runnerOf(t, map[string]string{"bucket-program": "/opt/bin/mount-s3", "bucket-memory": "1Gi"})
 	if err != nil || !r.Settings.MountS3 {
@@ -200,7 +200,7 @@ func (l listed) List(context.Context) (supervisor.Info, []supervisor.Child, erro
 	return l.info, l.children, l.err
 }
 
-func TestTheViewTellsOfTheSupervisor(t *testing.T) {
+func TestTheViewIncludesTheSupervisor(t *testing.T) {
 	if got := (&node{}).supervisorView(t.Context()); got != nil {
 		t.Errorf("an agent that needs none tells %+v", got)
 	}

@@ -23,8 +23,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 )
 
-// gitSettings are the settings of the kind git. What is the same on every node, and what
-// the agent finds out, checkoutConfig adds.
+// gitSettings are the settings of the kind git. checkoutConfig adds the fixed ones and those that
+// are determined at run time.
 type gitSettings struct {
 	checkout.Config
 
@@ -33,28 +33,28 @@ type gitSettings struct {
 	caFile  string
 }
 
-// gitJobs is how many repositories are fetched at the same time.
+// gitJobs is the number of concurrent fetches.
 const gitJobs = 4
 
-// minGitMemory is what this program needs, with room to spare, to become git: the limit
-// holds before it does.
+// minGitMemory is enough, with a margin, for the agent's binary to exec git. The memory limit
+// already applies before the exec.
 const minGitMemory = 128 << 20
 
-// MaxGitProcesses is how many processes of git there are at the most that may take memory.
-// It is that of the agent's container: the limit of one process and this bound it.
+// MaxGitProcesses is the maximum number of concurrent git processes. Multiplied by --git-memory, it
+// gives git's peak memory in the agent's container.
 const MaxGitProcesses = gitJobs * checkout.MaxGitProcesses
 
-// gitOptions say whether repositories are fetched, and within which limits.
+// gitOptions returns the options that enable and limit git checkouts.
 func gitOptions() []Option {
 	return []Option{
 		{
 			Flag: "repositories", Env: "DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES", Default: "false", Type: "true|false",
-			Help: "serve the kind git; needs git and, for ssh, OpenSSH's client",
+			Help: "enable the kind git; requires git and, for ssh, the OpenSSH client",
 			set:  func(s *settings, v string) error { return parseBool(&s.git.enabled, v) },
 		},
 		{
 			Flag: "clone-timeout", Env: "DATALAYER_CLONE_TIMEOUT_SECONDS", Default: "300", Type: "seconds",
-			Help: "how long a checkout may take before its grant fails",
+			Help: "timeout of a checkout, after which its grant fails",
 			set: func(s *settings, v string) error {
 				var seconds int
 				err := parseInt(&seconds, v, 1, 86400)
@@ -64,41 +64,41 @@ func gitOptions() []Option {
 		},
 		{
 			Flag: "checkout-size", Env: "DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_SIZE", Default: "2Gi", Type: "size",
-			Help: "how much of the node's disk one checkout may take, its repository included",
+			Help: "maximum disk usage of one checkout, including its repository",
 			set:  func(s *settings, v string) error { return parseSize(&s.git.Limits.Bytes, v, 1<<20) },
 		},
 		{
 			Flag: "checkouts-kept", Env: "DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_KEPT", Default: "10Gi", Type: "size",
-			Help: "how much checkouts that no Pod uses may take together before they are removed; 0: none is kept",
+			Help: "maximum disk usage of cached checkouts that no Pod uses; 0 disables the cache",
 			set:  func(s *settings, v string) error { return parseSize(&s.git.Limits.IdleBytes, v, 0) },
 		},
 		{
 			Flag: "checkout-files", Env: "DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUT_FILES", Default: "200000", Type: "number",
-			Help: "how many files, folders and links one checkout may have, its repository included",
+			Help: "maximum number of files, directories and links in one checkout, including its repository",
 			set:  func(s *settings, v string) error { return parseInt(&s.git.Limits.Inodes, v, 100, 100_000_000) },
 		},
 		{
 			Flag: "checkouts-total", Env: "DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_TOTAL", Default: "50Gi", Type: "size",
-			Help: "how much all checkouts may take together, those in use included; beyond it nothing is fetched",
+			Help: "maximum disk usage of all checkouts, including those in use; above it, nothing is fetched",
 			set:  func(s *settings, v string) error { return parseSize(&s.git.Limits.TotalBytes, v, 1<<20) },
 		},
 		{
 			Flag: "checkouts-free", Env: "DATALAYER_NODE_MOUNT_GATEWAY_CHECKOUTS_FREE", Default: "10", Type: "percent",
-			Help: "how much of the disk, in bytes and in files, checkouts leave free: less of it free, and nothing is fetched",
+			Help: "percentage of the disk's bytes and inodes that must stay free; below it, nothing is fetched",
 			set:  func(s *settings, v string) error { return parseInt(&s.git.Limits.MinFreePercent, v, 0, 90) },
 		},
 		{
 			Flag: "git-memory", Env: "DATALAYER_NODE_MOUNT_GATEWAY_GIT_MEMORY", Default: "256Mi", Type: "size",
-			Help: fmt.Sprintf("how much memory one process of git may take; there are up to %d at once, in the agent's container", MaxGitProcesses),
+			Help: fmt.Sprintf("memory limit of one git process; up to %d run at once in the agent's container", MaxGitProcesses),
 			set:  func(s *settings, v string) error { return parseSize(&s.git.Limits.Memory, v, minGitMemory) },
 		},
 		{
 			Flag: "git-user", Env: "DATALAYER_NODE_MOUNT_GATEWAY_GIT_USER", Type: "uid:gid",
-			Help: "who runs git: somebody in the image's /etc/passwd who owns nothing and is not --owner; empty: " + gitAccount + ", and nobody where there is none",
+			Help: "user that git runs as; must be in the image's /etc/passwd, own no files and differ from --owner; empty means " + gitAccount + ", or 65534 if that account is missing",
 			set: func(s *settings, v string) error {
 				err := optional(parseOwner, &s.git.user, v)
 				if err == nil && v != "" && (s.git.user.UID == 0 || s.git.user.GID == 0) {
-					return errors.New("git does not run as root")
+					return errors.New("git must not run as root")
 				}
 				return err
 			},
@@ -106,54 +106,54 @@ func gitOptions() []Option {
 	}
 }
 
-// gitAccount is the account that the image has for git alone.
+// gitAccount is the image's dedicated account for git.
 const gitAccount = "node-mounts-git"
 
-// defaultGitUser is who runs git where no flag says it. nobody is whoever else on the node has
-// no account of its own: what one of them is made to do, it may do to the others.
+// defaultGitUser returns gitAccount, or else the overflow user 65534. That is only a fallback:
+// other processes on the node may share it, and a compromised one could attack git.
 func defaultGitUser(log *slog.Logger) (user beneath.Owner, err error) {
-	const nobody = 65534
+	const overflowID = 65534
 	account, err := osuser.Lookup(gitAccount)
 	if errors.As(err, new(osuser.UnknownUserError)) {
-		log.Warn("git runs as nobody, which other programs of the node may be as well: use an image with the account " + gitAccount + ", or set --git-user")
-		return beneath.Owner{UID: nobody, GID: nobody}, nil
+		log.Warn("git runs as uid 65534, which other processes on the node may share: use an image with the account " + gitAccount + ", or set --git-user")
+		return beneath.Owner{UID: overflowID, GID: overflowID}, nil
 	}
 	if err == nil {
 		err = parseOwner(&user, account.Uid+":"+account.Gid)
 	}
 	if err != nil {
-		return user, fmt.Errorf("look for git's account: %w", err)
+		return user, fmt.Errorf("look up git's account: %w", err)
 	}
 	return user, nil
 }
 
-// gitServerOptions say which servers git reaches, and how.
+// gitServerOptions returns the options for connecting to git servers.
 func gitServerOptions() []Option {
 	return []Option{
 		{
 			Flag: "git-ca-file", Env: "DATALAYER_NODE_MOUNT_GATEWAY_GIT_CA_FILE", Type: "path",
-			Help: "certificates in PEM that git trusts beside the system's; read when the agent starts",
+			Help: "PEM certificates that git trusts in addition to the system's; read at startup",
 			set:  func(s *settings, v string) error { return optional(parseAbsPath, &s.git.caFile, v) },
 		},
 		{
 			Flag: "git-proxy", Env: "DATALAYER_NODE_MOUNT_GATEWAY_GIT_PROXY", Type: "url", Sensitive: true,
-			Help: "proxy for https repositories, http:// or https://; it looks names up, and decides which addresses may be reached",
+			Help: "proxy for https repositories, http:// or https://; the proxy resolves host names and must filter addresses itself",
 			set:  func(s *settings, v string) error { return parseProxy(&s.git.Proxy, v) },
 		},
 		{
 			Flag: "git-allow", Env: "DATALAYER_NODE_MOUNT_GATEWAY_GIT_ALLOW", Type: "list",
-			Help: "address:port of servers that may be fetched from although they are on a network that is refused",
+			Help: "address:port of git servers that are allowed although their network is denied",
 			set:  func(s *settings, v string) error { return parseAddrPorts(&s.git.Network.Allow, v) },
 		},
 		{
 			Flag: "git-deny", Env: "DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY", Type: "list",
-			Help: "addresses and networks that nothing is fetched from, beside loopback, link-local, metadata services, the API server and the node",
+			Help: "addresses and CIDRs that git may not connect to, in addition to loopback, link-local, metadata services, the API server and the node",
 			set:  func(s *settings, v string) error { return parseNetworks(&s.git.Network.Deny, v) },
 		},
 	}
 }
 
-// parseSize reads bytes, with Ki, Mi, Gi or Ti as in Kubernetes.
+// parseSize parses a number of bytes with an optional suffix Ki, Mi, Gi or Ti.
 func parseSize(to *int64, v string, minimum int64) error {
 	number, unit := v, int64(1)
 	for suffix, u := range map[string]int64{"Ki": 1 << 10, "Mi": 1 << 20, "Gi": 1 << 30, "Ti": 1 << 40} {
@@ -169,7 +169,7 @@ func parseSize(to *int64, v string, minimum int64) error {
 	return nil
 }
 
-// parseProxy never repeats what it was given: a proxy's address may hold a password.
+// parseProxy validates a proxy URL. Its error omits the value, which may contain a password.
 func parseProxy(to *string, v string) error {
 	*to = v
 	if v == "" {
@@ -213,13 +213,12 @@ func lookupHost(ctx context.Context, host string) ([]netip.Addr, error) {
 	return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 }
 
-// lookupTimeout bounds the look-up of the API server's name.
+// lookupTimeout limits resolving the API server's host name.
 const lookupTimeout = 10 * time.Second
 
-// clusterAddresses are the addresses of the API server, which every container of a cluster
-// is told, and of the node, by the chart. Nothing that a tenant names is sent there, so
-// where they cannot be told, nothing is sent at all. Some clusters name the API server:
-// its addresses are those of now.
+// clusterAddresses returns the addresses of the API server (from kubelet's environment variable)
+// and of the node (from the chart's). Tenants must not make the agent connect to them, so callers
+// fail closed on an error. A host name is resolved once, at the time of the call.
 func clusterAddresses(ctx context.Context, lookup func(context.Context, string) ([]netip.Addr, error)) (all []netip.Prefix, err error) {
 	ctx, stop := context.WithTimeout(ctx, lookupTimeout)
 	defer stop()
@@ -235,7 +234,7 @@ func clusterAddresses(ctx context.Context, lookup func(context.Context, string) 
 		if a, err := netip.ParseAddr(host); err == nil {
 			found = append(found, a)
 		} else if found, err = lookup(ctx, host); err != nil {
-			return nil, fmt.Errorf("the agent must know the addresses that tenants may not have it connect to, and %s (%q) is none and cannot be looked up: %w", name, host, err)
+			return nil, fmt.Errorf("determine the addresses that tenants may not connect to: %s (%q) is not an IP address and cannot be resolved: %w", name, host, err)
 		}
 		for _, a := range found {
 			a = a.WithZone("").Unmap()
@@ -245,8 +244,7 @@ func clusterAddresses(ctx context.Context, lookup func(context.Context, string) 
 	return all, nil
 }
 
-// checkoutOpener opens the store that git's checkouts are kept in, nil where none are
-// served.
+// checkoutOpener returns a function that opens the checkout store, or nil if git is disabled.
 func (s settings) checkoutOpener(boot string, log *slog.Logger) func(context.Context) (delivery.Checkouts, error) {
 	if !s.git.enabled {
 		return nil
@@ -264,10 +262,10 @@ func (s settings) checkoutConfig(ctx context.Context, boot string, log *slog.Log
 	c := s.git.Config
 	c.Root, c.BootID, c.Log = filepath.Join(s.root, "checkouts"), boot, log
 	c.Owner = checkout.Owner(s.owner)
-	// One is left to the others where a server stalls.
+	// A stalled server must leave one job free for other servers.
 	c.Limits.Jobs, c.Limits.PerHost = gitJobs, gitJobs-1
-	// What of the node this container has: git needs none of it, and a kernel
-	// without Landlock would let it look.
+	// Hide the node's directories from git. It needs none of them, and could read them on a kernel
+	// without Landlock.
 	c.Hide = []string{"/var/run/secrets", s.kubelet, filepath.Join(s.root, "pods"), filepath.Join(s.root, "journal")}
 	if s.sharedRoot != "" {
 		c.Hide = append(c.Hide, s.sharedRoot)
@@ -283,14 +281,14 @@ func (s settings) checkoutConfig(ctx context.Context, boot string, log *slog.Log
 	denied, err := clusterAddresses(ctx, lookupHost)
 	if err != nil {
 		return c, &checkout.Error{
-			Class: checkout.Failed, Message: "the node does not know yet which addresses it must not fetch from: the agent goes on trying", Detail: err.Error(), Err: err, Internal: true,
+			Class: checkout.Failed, Message: "the node has not yet determined which addresses git may not connect to: the agent keeps retrying", Detail: err.Error(), Err: err, Internal: true,
 		}
 	}
 	c.Network.Deny = slices.Concat(c.Network.Deny, denied)
 	if _, err := netaddr.InterfaceAddrs(delivery.HostProc); err == nil {
 		c.Network.LocalProcDirs = []string{delivery.HostProc}
 	} else {
-		log.Warn("of the node's own addresses only NODE_IP is known, and repositories may be asked for at the others: let the agent see the node's processes (hostPID), or list them in --git-deny", "error", err)
+		log.Warn("only NODE_IP is known of the node's addresses, so git may connect to the others: enable hostPID, or list them in --git-deny", "error", err)
 	}
 	if s.git.caFile != "" {
 		if c.CA, err = os.ReadFile(s.git.caFile); err != nil {

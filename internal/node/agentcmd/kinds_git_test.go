@@ -184,7 +184,7 @@ func TestTheAPIServerIsRefusedHoweverItIsWritten(t *testing.T) {
 	}
 }
 
-func TestNoRepositoryIsFetchedWhereTheAPIServerIsNotKnown(t *testing.T) {
+func TestNoRepositoryIsFetchedIfTheAPIServerCannotBeResolved(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "api.invalid")
 	s := settle(t, map[string]string{"node-id": "a", "repositories": "true"}, nil)
 	if _, err := s.checkoutOpener("boot", slog.New(slog.DiscardHandler))(t.Context()); err == nil || !strings.Contains(err.Error(), "api.invalid") {

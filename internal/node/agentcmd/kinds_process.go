@@ -17,11 +17,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// supervisorTimeout is how long the supervisor may take for one answer.
+// supervisorTimeout limits each call to the supervisor.
 const supervisorTimeout = 5 * time.Second
 
-// configureProcessMounts sets up the supervisor and what it runs, where a kind needs it. find connects
-// to the supervisor of this node where its Pods are known and not its socket.
+// configureProcessMounts sets up the supervisor client and the runners, if an enabled kind needs
+// them. find is the dialer to use when --supervisor selects Pods instead of naming a socket.
 func (s settings) configureProcessMounts(ctx context.Context, cfg *agent.Config, find supervisorDial, log *slog.Logger) error {
 	if !s.buckets.enabled && !s.bridges.enabled && s.endpoint == "" {
 		return nil
@@ -54,7 +54,7 @@ func (s settings) configureProcessMounts(ctx context.Context, cfg *agent.Config,
 // supervisorDial connects to the supervisor.
 type supervisorDial = func(context.Context) (net.Conn, error)
 
-// scrapeTimeout is how long a scrape of the metrics waits for the supervisor.
+// scrapeTimeout limits the call to the supervisor during a metrics scrape.
 const scrapeTimeout = time.Second
 
 // exportPanics adds the supervisor's count of panics to the agent's metrics. k is nil without a supervisor.

@@ -12,12 +12,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// volumeOptions are of the CSI driver, which runs beside the gateway or alone.
+// volumeOptions returns the options of the CSI driver, which runs with or without the gateway.
 func volumeOptions() []Option {
 	return []Option{
 		{
 			Flag: "endpoint", Env: "CSI_ENDPOINT", Type: "unix://PATH",
-			Help: "socket at which kubelet calls the CSI driver " + csi.Name + "; empty: it does not run. Needs the supervisor (--supervisor) and a relay (--relay-host)",
+			Help: "socket of the CSI driver " + csi.Name + "; empty disables the driver; requires the supervisor (--supervisor) and a relay (--relay-host)",
 			set: func(s *settings, v string) error {
 				if path, ok := strings.CutPrefix(v, "unix://"); v != "" && (!ok || !filepath.IsAbs(path)) {
 					return errors.New("want unix:// and an absolute path")
@@ -28,13 +28,13 @@ func volumeOptions() []Option {
 		},
 		{
 			Flag: "gateway", Env: "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED", Default: "true", Type: "true|false",
-			Help: "serve the grants of Pods; false: the CSI driver runs alone",
+			Help: "serve the grants of Pods; false runs only the CSI driver",
 			set:  func(s *settings, v string) error { return parseBool(&s.gateway, v) },
 		},
 	}
 }
 
-// serveVolumes runs the CSI driver, where it is on.
+// serveVolumes starts the CSI driver if it is enabled.
 func (n *node) serveVolumes(ctx context.Context, group *errgroup.Group, r *telemetry.Recorder) error {
 	s, cfg := n.settings, n.config
 	if s.endpoint == "" {

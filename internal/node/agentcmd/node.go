@@ -10,15 +10,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 )
 
-// BootID names this boot of the node, in "boot_id+ticks". Mounts end with a boot,
-// so a record of another one describes nothing that stands.
+// BootID identifies the current boot of the node, as "boot_id+ticks". Mounts do not survive a
+// reboot, so records from another boot are stale.
 //
-// The kernel's boot_id alone does not tell. A node may be a container (kind, k3d,
-// minikube on Docker): it is started again on a kernel that runs on, and every mount
-// it had is gone. Its first process is another one then, and field 22 of
-// proc_pid_stat(5) says when that started, in clock ticks after the kernel. proc is
-// therefore the node's own (hostPID). An init that executes itself anew keeps its
-// start.
+// The kernel's boot_id is not enough. A node that is a container (kind, k3d, minikube on Docker)
+// loses its mounts when it restarts, although the kernel keeps running. ticks is therefore the
+// start time of PID 1 (field 22 of proc_pid_stat(5)), which does not change when init re-executes
+// itself. proc must be the node's own /proc (hostPID).
 func BootID(proc string) (string, error) {
 	b, err := os.ReadFile(filepath.Join(proc, "sys/kernel/random/boot_id"))
 	if err != nil {
@@ -30,14 +28,14 @@ func BootID(proc string) (string, error) {
 	}
 	start, err := procs.New(proc).StartTime(1)
 	if err != nil {
-		return "", fmt.Errorf("read when the node's first process started: %w", err)
+		return "", fmt.Errorf("read the start time of the node's PID 1: %w", err)
 	}
 	return fmt.Sprintf("%s+%d", id, start), nil
 }
 
-// hostMounts reads the node's own mount table: that of its first process, seen with
-// hostPID. A container has copies of the node's mounts at best. It is nil where that
-// process may not be looked at.
+// hostMounts returns a function that reads the node's mount table through PID 1, which requires
+// hostPID. The container's own table has only copies of the node's mounts. It returns nil if PID 1
+// is not accessible.
 func hostMounts(proc string) func() ([]mnt.Mount, error) {
 	first := filepath.Join(proc, "1")
 	if _, err := os.Readlink(filepath.Join(first, "root")); err != nil {

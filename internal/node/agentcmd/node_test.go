@@ -8,7 +8,7 @@ import (
 const bootIDFile = "sys/kernel/random/boot_id"
 
 // The lines are of Linux 6.18, with the names changed where the name says so.
-func TestABootIsTheKernelsAndTheFirstProcesss(t *testing.T) {
+func TestTheBootIDCombinesTheKernelsWithTheStartOfPID1(t *testing.T) {
 	const rest = " S 0 1 1 0 -1 4194560 33034 2371946 56 1432 174 406 8413 2530 20 0 1 0 1317 23670784 3382 18446744073709551615 1 1 0 0 0 0 671173123 4096 1260 0 0 0 17 1 0 0 0 0 0 0 0 0 0 0 0 0 0\n"
 	for _, c := range []struct{ name, stat string }{
 		{"systemd", "1 (systemd)" + rest},
@@ -26,7 +26,7 @@ func TestABootIsTheKernelsAndTheFirstProcesss(t *testing.T) {
 	}
 }
 
-func TestANodeThatIsAContainerBootsWithoutTheKernel(t *testing.T) {
+func TestRestartingAContainerNodeChangesTheBootID(t *testing.T) {
 	const before = "1 (systemd) S 0 1 1 0 -1 4194560 1 1 0 0 1 1 1 1 20 0 1 0 91841 23670784 3382 18446744073709551615\n"
 	proc := t.TempDir()
 	write(t, proc, map[string]string{bootIDFile: "5f6c\n", "1/stat": before})
@@ -49,7 +49,7 @@ func TestANodeThatIsAContainerBootsWithoutTheKernel(t *testing.T) {
 	}
 }
 
-func TestWithoutKnowingTheBootThereIsNoIdentity(t *testing.T) {
+func TestAnUnreadableBootIDIsAnError(t *testing.T) {
 	const stat = "1 (init) S 0 1 1 0 -1 4194560 1 1 0 0 1 1 1 1 20 0 1 0 7 23670784 3382\n"
 	for name, files := range map[string]map[string]string{
 		"nothing":                      {},
@@ -71,7 +71,7 @@ func TestWithoutKnowingTheBootThereIsNoIdentity(t *testing.T) {
 	}
 }
 
-func TestThisNodesBootHasAnIdentityThatStays(t *testing.T) {
+func TestTheBootIDIsStable(t *testing.T) {
 	first, err := BootID(procDir)
 	second, again := BootID(procDir)
 	if err != nil || again != nil || first != second || !strings.Contains(first, "+") {

@@ -19,12 +19,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// offlineOptions are the agent's settings that count where none runs: what it
-// keeps where.
+// offlineOptions returns the options that locate the agent's state on the node.
 func offlineOptions() []Option { return selectOptions("root", "kubelet-dir", "volume-name") }
 
-// openOffline opens what a dead agent has left on this node, by the flags of cmd
-// and the agent's own variables. Its errors say what to do (Hint).
+// openOffline opens the state that a stopped agent left on this node, using cmd's flags and the
+// agent's environment variables. Its errors carry hints.
 func openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*agent.Offline, error) {
 	s, err := resolveOptions(offlineOptions(), flagLookup(cmd), os.LookupEnv)
 	if err != nil {
@@ -45,7 +44,7 @@ func openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*ag
 	switch {
 	case errors.Is(err, journal.ErrLocked):
 		return nil, withHint(fmt.Errorf("the agent of this node is running: %w", err),
-			"leave it to the agent, which releases Pods that are gone; if it does not, stop it first")
+			"the agent releases deleted Pods itself; if it does not, stop it first")
 	case errors.Is(err, agent.ErrNoAgent):
 		return nil, withHint(err, "run it on the Pod's node, and check --root (%s)", s.root)
 	case errors.Is(err, agent.ErrNotShared):

@@ -20,7 +20,7 @@ func TestASecondAgentOfANodeIsRefused(t *testing.T) {
 	defer first.Close()
 	status, _, stderr := execute(0, nil, "--node-id", "a", "--health-port", "0", "--kubeconfig", kubeconfig(t, "http://127.0.0.1:1"),
 		"--root", root, "--log-level", "error")
-	if status != 1 || !strings.HasPrefix(stderr, "error: an agent runs on this node already") || !strings.Contains(stderr, "\nhint: end the other process") {
+	if status != 1 || !strings.HasPrefix(stderr, "error: another agent, or the recover command, is running on this node") || !strings.Contains(stderr, "\nhint: stop the other process") {
 		t.Errorf("status %d, stderr %q", status, stderr)
 	}
 }
@@ -31,7 +31,7 @@ func mkdir(t *testing.T, dir string) string {
 	return dir
 }
 
-func TestARefusalSaysWhatToDoAndWhetherItIsOfUsage(t *testing.T) {
+func TestAnErrorHasAHintAndTheRightExitStatus(t *testing.T) {
 	for want, err := range map[int]error{cmdline.ExitUsage: usageError(errors.New("e"), "do"), cmdline.ExitError: withHint(errors.New("e"), "do")} {
 		if cmdline.Hint(err) != "do" || cmdline.ExitCode(err) != want {
 			t.Errorf("%#v", err)

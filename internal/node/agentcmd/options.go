@@ -18,28 +18,28 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// Option is one setting of the agent. The flag wins over the environment
-// variable, and that over the default.
+// Option is one setting of the agent. The flag overrides the environment variable, which overrides
+// the default.
 type Option struct {
 	Flag    string // without the dashes
-	Env     string // "" when no variable sets it
+	Env     string // "" if it has no environment variable
 	Default string
-	Type    string // what a value is, in a word
+	Type    string // placeholder for the value in the help
 	Help    string
-	// AllowEmpty: a variable that is set and empty is a value. Elsewhere it is
-	// as good as unset, because a manifest has no other way to leave it out.
+	// AllowEmpty makes an empty environment variable count as a value. Otherwise it counts as
+	// unset, so that manifests can list every variable.
 	AllowEmpty bool
-	// Sensitive: a value may hold a password, and no error shows it.
+	// Sensitive keeps the value out of errors, because it may contain a password.
 	Sensitive bool
 
 	set func(s *settings, value string) error
 }
 
-// settings are the values of all options, each of the shape it has to have.
+// settings are the validated values of all options.
 type settings struct {
 	node                                 string
 	sharedRoot, root, kubelet, mountPath string
-	namespaces                           []string // empty: all
+	namespaces                           []string // empty means all
 	maxPerPod, maxPerNode                int
 	healthPort                           int
 	logLevel                             string
@@ -52,25 +52,25 @@ type settings struct {
 	nfsServers                           delivery.Servers
 	nfsTimeout                           time.Duration
 	git                                  gitSettings
-	supervisor                           string // where it is
+	supervisor                           string // NAMESPACE/SELECTOR or a socket path
 	buckets                              bucketSettings
 	bridges                              bridgeSettings
-	endpoint                             string // of the CSI driver, "" where it does not run
-	gateway                              bool   // are served
+	endpoint                             string // of the CSI driver; "" disables it
+	gateway                              bool   // whether grants are served
 }
 
-// Options is the table of the agent's settings: the flags, the documentation and
-// the tests are made from it.
+// Options returns all settings of the agent. The flags and the reference page are generated from
+// them.
 func Options() []Option {
 	return slices.Concat(nodeOptions(), limitOptions(), kindOptions(), gitOptions(), gitServerOptions(), bucketOptions(), bucketServerOptions(), bridgeOptions(), volumeOptions(), podOptions())
 }
 
-// selectOptions are the options of these flags.
+// selectOptions returns the options with the given flag names.
 func selectOptions(flags ...string) []Option {
 	return slices.DeleteFunc(Options(), func(o Option) bool { return !slices.Contains(flags, o.Flag) })
 }
 
-// nodeOptions say where the agent is.
+// nodeOptions returns the options for the node's name, directories and namespaces.
 func nodeOptions() []Option {
 	return []Option{
 		{
@@ -80,43 +80,43 @@ func nodeOptions() []Option {
 		},
 		{
 			Flag: "shared-root", Env: "DATALAYER_SHARED_FS_MOUNT_PATH", Default: nodeview.DefaultSharedRoot, Type: "path", AllowEmpty: true,
-			Help: "where the shared claim with the folders to grant is mounted; empty: there is none, and nothing of it is served",
+			Help: "path at which the shared claim is mounted; empty disables the kinds that need the claim",
 			set:  func(s *settings, v string) error { return optional(parseAbsPath, &s.sharedRoot, v) },
 		},
 		{
 			Flag: "root", Env: "DATALAYER_NODE_MOUNT_GATEWAY_ROOT", Default: nodeview.DefaultRoot, Type: "path",
-			Help: "the agent's own folder: trees and journal; a host path, propagated Bidirectional",
+			Help: "the agent's state directory, for trees and the journal; a host path with Bidirectional propagation",
 			set:  func(s *settings, v string) error { return parseAbsPath(&s.root, v) },
 		},
 		{
 			Flag: "kubelet-dir", Env: "DATALAYER_KUBELET_DIR", Default: "/var/lib/kubelet", Type: "path",
-			Help: "kubelet's folder; a host path, propagated Bidirectional",
+			Help: "kubelet's root directory; a host path with Bidirectional propagation",
 			set:  func(s *settings, v string) error { return parseAbsPath(&s.kubelet, v) },
 		},
 		{
 			Flag: "namespace", Env: "DATALAYER_RUNTIMES_NAMESPACE", Default: nodeview.DefaultNamespace, Type: "list", AllowEmpty: true,
-			Help: "namespaces whose Pods are served, separated by commas; empty: all namespaces",
+			Help: "comma-separated namespaces whose Pods are served; empty means all",
 			set:  func(s *settings, v string) error { return optional(parseLabels, &s.namespaces, v) },
 		},
 	}
 }
 
-// limitOptions say how much the agent may do, and how it is watched.
+// limitOptions returns the options for limits, observability and API access.
 func limitOptions() []Option {
 	return []Option{
 		{
 			Flag: "max-mounts-per-pod", Env: "DATALAYER_MAX_MOUNTS_PER_POD", Default: strconv.Itoa(agent.DefaultMaxPerPod), Type: "number",
-			Help: "how many mounts one Pod may have",
+			Help: "maximum number of mounts per Pod",
 			set:  func(s *settings, v string) error { return parseInt(&s.maxPerPod, v, 1, grant.MaxEntries) },
 		},
 		{
 			Flag: "max-mounts-per-node", Env: "DATALAYER_MAX_MOUNTS_PER_NODE", Default: strconv.Itoa(agent.DefaultMaxPerNode), Type: "number",
-			Help: "how many mounts all Pods of this node may have together",
+			Help: "maximum number of mounts on this node",
 			set:  func(s *settings, v string) error { return parseInt(&s.maxPerNode, v, 1, maxPerNodeLimit) },
 		},
 		{
 			Flag: "health-port", Env: "DATALAYER_LOCAL_CSI_HEALTH_PORT", Default: "9808", Type: "port",
-			Help: "port of /healthz, /readyz, /metrics and /gateway; 0: none",
+			Help: "port of /healthz, /readyz, /metrics and /gateway; 0 disables them",
 			set:  func(s *settings, v string) error { return parseInt(&s.healthPort, v, 0, 65535) },
 		},
 		{
@@ -126,23 +126,23 @@ func limitOptions() []Option {
 		},
 		{
 			Flag: "events", Env: "DATALAYER_NODE_MOUNT_GATEWAY_EVENTS", Default: "true", Type: "true|false",
-			Help: "write Kubernetes events on Pods when their mounts change; needs events: create, patch",
+			Help: "emit Kubernetes events on Pods when their mounts change; requires events: create, patch",
 			set:  func(s *settings, v string) error { return parseBool(&s.events, v) },
 		},
 		{
 			Flag: "kubeconfig", Env: "KUBECONFIG", Type: "path",
-			Help: "kubeconfig to use outside a cluster; empty: the Pod's service account",
+			Help: "kubeconfig for running outside a cluster; empty uses the Pod's service account",
 			set:  func(s *settings, v string) error { s.kubeconfig = v; return nil },
 		},
 	}
 }
 
-// podOptions say what the Pods it serves look like.
+// podOptions returns the options that describe the served Pods.
 func podOptions() []Option {
 	return []Option{
 		{
 			Flag: "annotation-prefix", Default: grant.DefaultPrefix, Type: "domain",
-			Help: "domain of the annotations and the label",
+			Help: "domain prefix of the annotations and the label",
 			set:  func(s *settings, v string) error { return parseName(&s.prefix, v, 253) },
 		},
 		{
@@ -152,28 +152,27 @@ func podOptions() []Option {
 		},
 		{
 			Flag: "mount-path", Default: grant.DefaultMountPath, Type: "path",
-			Help: "where Pods are expected to mount the volume; shown by /gateway, each Pod's own path is what counts",
+			Help: "path at which Pods are expected to mount the volume; only shown by /gateway, the agent uses each Pod's actual path",
 			set:  func(s *settings, v string) error { return parseAbsPath(&s.mountPath, v) },
 		},
 		{
 			Flag: "owner", Default: "1000:100", Type: "uid:gid",
-			Help: "who is given a home folder that the agent makes",
+			Help: "owner of the home folders that the agent creates",
 			set:  func(s *settings, v string) error { return parseOwner(&s.owner, v) },
 		},
 		{
 			Flag: "sandboxed-runtimes", Default: strings.Join(grant.DefaultSandboxedRuntimes(), ","), Type: "list", AllowEmpty: true,
-			Help: "runtime classes, by prefix, whose Pods are virtual machines, which the node's mounts do not reach",
+			Help: "name prefixes of runtime classes that run Pods in virtual machines, which the node's mounts do not reach",
 			set:  func(s *settings, v string) error { s.sandboxed = splitList(v); return nil },
 		},
 	}
 }
 
-// maxPerNodeLimit is where a cap stops being one: the kernel's own limit for a
-// mount namespace is 100,000 (fs.mount-max), and each grant is a mount in
-// several.
+// maxPerNodeLimit is the highest useful --max-mounts-per-node. The kernel allows 100,000 mounts per
+// namespace (fs.mount-max), and each grant appears several times.
 const maxPerNodeLimit = 20000
 
-// resolve gives every option its value. flag and env look one up.
+// resolve parses and validates all options. flag and env look up a value by name.
 func resolve(flag, env func(string) (string, bool)) (settings, error) {
 	s, err := resolveOptions(Options(), flag, env)
 	if err == nil {
@@ -185,19 +184,19 @@ func resolve(flag, env func(string) (string, bool)) (settings, error) {
 	return s, err
 }
 
-// checkDependencies refuses settings that are of no use without others.
+// checkDependencies rejects settings that require other settings.
 func (s settings) checkDependencies() error {
 	switch {
 	case s.buckets.enabled && s.supervisor == "":
-		return usageError(errors.New("--buckets needs --supervisor"), "a bucket is a process, and the supervisor runs it: say where it is")
+		return usageError(errors.New("--buckets needs --supervisor"), "buckets are served by processes in the supervisor: set --supervisor")
 	case s.buckets.enabled && !s.credentials:
-		return usageError(errors.New("--buckets needs --credentials"), "a bucket is read with the session in a Secret that its Pod owns")
+		return usageError(errors.New("--buckets needs --credentials"), "buckets are accessed with credentials from a Secret that the Pod owns")
 	case s.bridges.enabled && (s.supervisor == "" || !s.credentials || s.bridges.relayHost == ""):
-		return usageError(errors.New("--local-bridges needs --supervisor, --credentials and --relay-host"), "a folder of somebody's computer is a process, with a token in a Secret, over a relay")
+		return usageError(errors.New("--local-bridges needs --supervisor, --credentials and --relay-host"), "a bridge is served by a process in the supervisor, which connects to the relay with a token from a Secret")
 	case s.endpoint != "" && (s.supervisor == "" || s.bridges.relayHost == ""):
-		return usageError(errors.New("--endpoint needs --supervisor and --relay-host"), "a folder of somebody's computer is a process, over a relay")
+		return usageError(errors.New("--endpoint needs --supervisor and --relay-host"), "a CSI volume is served by a process in the supervisor, which connects to the relay")
 	case s.endpoint == "" && !s.gateway:
-		return usageError(errors.New("there is nothing to serve"), "leave out --gateway=false, or run the CSI driver (--endpoint)")
+		return usageError(errors.New("there is nothing to serve"), "remove --gateway=false, or enable the CSI driver (--endpoint)")
 	}
 	return nil
 }
@@ -231,8 +230,8 @@ func orEnv(o Option) string {
 	return " or " + o.Env
 }
 
-// checkNoOverlap refuses folders that lie in one another where that would mix what the
-// agent mounts and removes with what belongs to users or to kubelet.
+// checkNoOverlap rejects nested directories that would mix the agent's mounts and deletions with
+// the files of users or kubelet.
 func checkNoOverlap(s settings) error {
 	for _, c := range []struct{ inner, innerFlag, outer, outerFlag string }{
 		{s.root, "root", s.sharedRoot, "shared-root"},
@@ -242,14 +241,14 @@ func checkNoOverlap(s settings) error {
 		{s.kubelet, "kubelet-dir", s.sharedRoot, "shared-root"},
 	} {
 		if c.outer != "" && (c.inner == c.outer || strings.HasPrefix(c.inner, c.outer+"/")) {
-			return usageError(fmt.Errorf("--%s %s lies in --%s %s", c.innerFlag, c.inner, c.outerFlag, c.outer),
-				"give the agent a folder of its own (--root) beside kubelet's and the claim")
+			return usageError(fmt.Errorf("--%s %s is inside --%s %s", c.innerFlag, c.inner, c.outerFlag, c.outer),
+				"set --root to a dedicated directory, separate from kubelet's directory and the claim")
 		}
 	}
 	return nil
 }
 
-// Kubernetes' rules for names: a label is one part of a domain name.
+// DNS label and subdomain syntax (RFC 1123), as Kubernetes uses it for names.
 const (
 	labelPattern  = `[a-z0-9]([-a-z0-9]*[a-z0-9])?`
 	domainPattern = `\A` + labelPattern + `(\.` + labelPattern + `)*\z`
@@ -289,9 +288,9 @@ func parseAbsPath(to *string, v string) error {
 	case !filepath.IsAbs(v):
 		return errors.New("want an absolute path")
 	case strings.ContainsRune(v, 0):
-		return errors.New("a path has no NUL")
+		return errors.New("a path must not contain NUL")
 	case filepath.Clean(v) == "/":
-		return errors.New("want a folder, not the whole filesystem")
+		return errors.New("want a directory other than /")
 	}
 	*to = filepath.Clean(v)
 	return nil
@@ -315,7 +314,7 @@ func parseBool(to *bool, v string) error {
 	return nil
 }
 
-// optional reads a value that may be empty.
+// optional parses v with read, or sets the zero value if v is empty.
 func optional[T any](read func(to *T, v string) error, to *T, v string) error {
 	if v == "" {
 		*to = *new(T)
@@ -324,8 +323,8 @@ func optional[T any](read func(to *T, v string) error, to *T, v string) error {
 	return read(to, v)
 }
 
-// parseOwner reads uid:gid. -1 and its unsigned spelling mean "unchanged" to chown
-// and are no owner.
+// parseOwner parses uid:gid. It rejects -1 and its unsigned equivalent, which mean "unchanged" to
+// chown.
 func parseOwner(to *beneath.Owner, v string) error {
 	const most = 1<<31 - 1
 	u, g, ok := strings.Cut(v, ":")

@@ -131,7 +131,7 @@ func TestAnEmptyVariableIsUnsetExceptWhereEmptyMeansSomething(t *testing.T) {
 	}
 }
 
-func TestNonsenseIsRefusedWithWhatToDo(t *testing.T) {
+func TestInvalidValuesAreRejectedWithAHint(t *testing.T) {
 	long := strings.Repeat("a", 64)
 	for flag, values := range map[string][]string{
 		"node-id":             {"", "Node", "a_b", "a b", ".a", "a.", "a..b", "-a", "a\n", strings.Repeat("a.", 127) + "aa", "a,b", "a=b"},
@@ -198,7 +198,7 @@ func TestNonsenseIsRefusedWithWhatToDo(t *testing.T) {
 	}
 }
 
-func TestTheClaimMayLieInKubeletsFolder(t *testing.T) {
+func TestTheClaimMayBeInsideKubeletsDirectory(t *testing.T) {
 	// Where the agent runs on the node itself, that is where kubelet mounts it.
 	claim := "/var/lib/kubelet/pods/1/volumes/kubernetes.io~nfs/claim"
 	if got := settle(t, map[string]string{"node-id": "a", "shared-root": claim}, nil); got.sharedRoot != claim {
@@ -217,7 +217,7 @@ func execute(uid int, env map[string]string, args ...string) (status int, stdout
 	return status, out.String(), errs.String()
 }
 
-func TestTheCommandRefusesToStartOnlyWhenMisconfiguredAndSaysWhatToDo(t *testing.T) {
+func TestTheCommandRefusesToStartOnlyWhenMisconfiguredAndGivesAHint(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "")
 	t.Setenv("KUBERNETES_SERVICE_PORT", "")
 	broken := filepath.Join(t.TempDir(), "kubeconfig")
@@ -258,11 +258,11 @@ func TestTheCommandRefusesToStartOnlyWhenMisconfiguredAndSaysWhatToDo(t *testing
 	}
 }
 
-func TestAPortThatIsTakenIsToldAtOnce(t *testing.T) {
+func TestAPortInUseIsReportedImmediately(t *testing.T) {
 	port := listener(t)
 	status, _, stderr := execute(0, nil, "--node-id", "a", "--health-port", port, "--kubeconfig", kubeconfig(t, "http://127.0.0.1:1"),
 		"--root", filepath.Join(t.TempDir(), "root"), "--log-level", "error")
-	if status != 1 || !strings.Contains(stderr, "hint: another process has the port: set --health-port") {
+	if status != 1 || !strings.Contains(stderr, "hint: the port is in use: set another --health-port") {
 		t.Errorf("status %d, stderr %q", status, stderr)
 	}
 }

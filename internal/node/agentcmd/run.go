@@ -32,28 +32,28 @@ import (
 
 const procDir = "/proc"
 
-// stopTimeout is how long requests under way may take when the agent stops.
+// stopTimeout is how long HTTP requests in flight may take at shutdown.
 const stopTimeout = 5 * time.Second
 
-// startTimeout is how long the agent may take to find out what stands on the
-// node. It reads one table and asks each standing mount's storage with a bound.
+// startTimeout is how long the agent may take to discover existing mounts before the liveness probe
+// fails. Discovery reads one mount table and probes each mount with a timeout.
 const startTimeout = 2 * time.Minute
 
-// node is the running agent with what its endpoints tell.
+// node is the running agent and the state behind its HTTP endpoints.
 type node struct {
 	settings   settings
 	version    string
 	config     agent.Config
 	controller *kube.Controller
-	gateway    *agent.Agent // nil: no grants are served
-	volumes    *csi.Driver  // nil: no volumes are
+	gateway    *agent.Agent // nil if the gateway is disabled
+	volumes    *csi.Driver  // nil if the CSI driver is disabled
 	startTime  time.Time
-	started    atomic.Bool // the agent knows what stands on the node
-	viewMu     sync.Mutex  // of the node, one at a time
+	started    atomic.Bool // existing mounts have been discovered
+	viewMu     sync.Mutex  // serializes calls to view; guards no data
 }
 
-// run assembles the agent and runs it until ctx ends, which is no error. Every
-// mount is left standing: the next agent adopts them.
+// run assembles the agent and runs it until ctx is canceled, which is not an error. It leaves all
+// mounts in place for the next agent to adopt.
 func run(ctx context.Context, version string, s settings, log *slog.Logger, hooks ...ConfigHook) error {
 	kube.RouteLogs(log)
 	client, err := s.connect(version)
@@ -103,10 +103,10 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	gateway, err := agent.New(ctx, cfg)
 	switch {
 	case errors.Is(err, journal.ErrLocked):
-		return withHint(fmt.Errorf("an agent runs on this node already, or Pods of it are being recovered: %w", err),
-			"end the other process, or give this one a folder of its own (--root)")
+		return withHint(fmt.Errorf("another agent, or the recover command, is running on this node: %w", err),
+			"stop the other process, or use a separate --root")
 	case err != nil:
-		return withHint(fmt.Errorf("open the agent's own folder: %w", err), "check --root: a host path that root may write to")
+		return withHint(fmt.Errorf("open the agent's state directory: %w", err), "check --root: it must be a host path that root can write to")
 	}
 	defer gateway.Close()
 	n.gateway = gateway
@@ -118,7 +118,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 		"annotation", names.Mounts, "shared_root", s.sharedRoot, "root", s.root, "kubelet_dir", s.kubelet)
 	group.Go(func() error { return n.serve(ctx, group) })
 	err = group.Wait()
-	log.Info("stopped: every mount is left standing")
+	log.Info("stopped: all mounts are left in place")
 	return err
 }
 
@@ -134,12 +134,12 @@ func (s settings) connect(version string) (kube.Client, error) {
 	return client, nil
 }
 
-// configureEvents sets up events, where they are on.
+// configureEvents sets up the event recorder if events are enabled.
 func (s settings) configureEvents(ctx context.Context, cfg *agent.Config, version string) error {
 	if !s.events {
 		return nil
 	}
-	// A client of their own: its limit of requests must not hold up an answer.
+	// Use a separate client, so that events do not consume the rate limit of status writes.
 	own, err := kube.Connect(s.kubeconfig, "node-mounts-agent/"+version)
 	if err != nil {
 		return err
@@ -168,22 +168,21 @@ func policy(s settings) (plan.Policy, error) {
 	return pol, err
 }
 
-// serve finds out what stands on the node, then reconciles and sweeps until ctx
-// ends.
+// serve discovers existing mounts, then reconciles and resyncs until ctx is canceled.
 func (n *node) serve(ctx context.Context, group *errgroup.Group) error {
 	uids, err := n.gateway.Start(ctx)
 	if err != nil {
-		return fmt.Errorf("find out what is mounted: %w", err)
+		return fmt.Errorf("discover existing mounts: %w", err)
 	}
 	n.started.Store(true)
 	for _, uid := range uids {
-		n.controller.Enqueue(uid) // looked at after the first list, as all others
+		n.controller.Enqueue(uid) // reconciled after the first list, like all Pods
 	}
 	group.Go(func() error { return ignoreCanceled(ctx, n.gateway.Run(ctx)) })
 	return ignoreCanceled(ctx, n.controller.Run(ctx, n.gateway))
 }
 
-// ignoreCanceled drops the error of something that ended because ctx did.
+// ignoreCanceled returns nil if ctx is done, and err otherwise.
 func ignoreCanceled(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
@@ -191,7 +190,7 @@ func ignoreCanceled(ctx context.Context, err error) error {
 	return err
 }
 
-// listen serves the endpoints until ctx ends, unless they are off.
+// listen starts the HTTP endpoints, unless they are disabled. They stop when ctx is canceled.
 func (n *node) listen(ctx context.Context, group *errgroup.Group, r *telemetry.Recorder) error {
 	if n.settings.healthPort == 0 {
 		return nil
@@ -200,7 +199,7 @@ func (n *node) listen(ctx context.Context, group *errgroup.Group, r *telemetry.R
 	addr := net.JoinHostPort("", strconv.Itoa(n.settings.healthPort))
 	listener, err := net.Listen("tcp", addr)
 	if err != nil {
-		return withHint(fmt.Errorf("serve health and metrics: %w", err), "another process has the port: set --health-port, or 0 for none")
+		return withHint(fmt.Errorf("serve health and metrics: %w", err), "the port is in use: set another --health-port, or 0 to disable it")
 	}
 	deps := telemetry.Deps{Alive: n.alive, Ready: n.ready, Volumes: n.volumes.View, Registry: r.Gatherer()}
 	if n.gateway != nil {
@@ -219,15 +218,15 @@ func (n *node) listen(ctx context.Context, group *errgroup.Group, r *telemetry.R
 		last, cancel := context.WithTimeout(context.WithoutCancel(ctx), stopTimeout)
 		defer cancel()
 		if err := server.Shutdown(last); err != nil {
-			return server.Close() // a request that takes longer is cut off
+			return server.Close() // abort the remaining requests
 		}
 		return nil
 	})
 	return nil
 }
 
-// alive is the liveness probe's answer: a restart helps where a loop stands
-// still, and nowhere else. Starting is no standstill, for a while.
+// alive implements the liveness probe. It fails only if a restart would help: when a loop has
+// stalled, or startup exceeds startTimeout.
 func (n *node) alive() error {
 	if n.gateway == nil {
 		return nil
@@ -241,13 +240,13 @@ func (n *node) alive() error {
 	return nil
 }
 
-// ready is the readiness probe's answer.
+// ready implements the readiness probe.
 func (n *node) ready() error {
 	switch {
 	case n.gateway == nil:
 		return nil
 	case !n.started.Load():
-		return errors.New("starting: what is mounted on this node is not known yet")
+		return errors.New("starting: existing mounts have not been discovered yet")
 	case n.gateway.Fault() != "":
 		return errors.New(n.gateway.Fault())
 	case !n.controller.Synced():

@@ -32,7 +32,7 @@ func stuck() {
 	select {}
 }
 
-func TestASecondSignalEndsTheProcessAtOnce(t *testing.T) {
+func TestASecondSignalKillsTheProcess(t *testing.T) {
 	cmd := exec.Command("/proc/self/exe")
 	cmd.Env = append(os.Environ(), stuckEnv+"=1")
 	stdout, err := cmd.StdoutPipe()

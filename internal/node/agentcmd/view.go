@@ -10,9 +10,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// view is what /gateway shows. Requests are answered one after the other: of those
-// that come while a claim hangs, the first waits for its bound, and the others are
-// told at once what it found.
+// view returns the document for /gateway. Calls are serialized, so that while the claim hangs only
+// the first one waits for the timeout and the others get its result immediately.
 func (n *node) view(ctx context.Context) nodeview.Node {
 	n.viewMu.Lock()
 	defer n.viewMu.Unlock()
@@ -24,7 +23,7 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 	}
 	v.Facts, v.Pods = n.gateway.Describe(ctx)
 	v.Facts.Kernel = telemetry.KernelRelease()
-	_, v.Facts.Relabels, _ = procs.New(procDir).SELinux() // it could be read when the agent started
+	_, v.Facts.Relabels, _ = procs.New(procDir).SELinux() // already read successfully at startup
 	v.Facts.GVisorCaches = procs.New(procDir).GVisorDentryCacheEnabled()
 	v.Supervisor = n.supervisorView(ctx)
 	v.LostThreads = n.config.Budget.Abandoned()
@@ -37,7 +36,7 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 	return v
 }
 
-// supervisorView is the supervisor as the agent reaches it, nil where it needs none.
+// supervisorView queries the supervisor. It returns nil if the agent needs none.
 func (n *node) supervisorView(ctx context.Context) *nodeview.Supervisor {
 	if n.config.Supervisor == nil {
 		return nil
@@ -55,7 +54,7 @@ func (n *node) supervisorView(ctx context.Context) *nodeview.Supervisor {
 	return k
 }
 
-// servedKinds are the kinds that a policy serves, in the order of their table.
+// servedKinds returns the kinds that pol enables, in the order of grant.Kinds.
 func servedKinds(pol plan.Policy) []grant.Kind {
 	kinds := []grant.Kind{}
 	for _, k := range grant.Kinds() {
