@@ -19,7 +19,8 @@ const (
 	Mount   Action = "mount"
 	Unmount Action = "unmount"
 	Refuse  Action = "refuse"
-	// Adopt is a mount that an agent found when it started, so that its own log is complete.
+	// Adopt records an existing mount that the agent found at startup, so that its own log is
+	// complete.
 	Adopt Action = "adopt"
 )
 
@@ -32,12 +33,13 @@ type Record struct {
 	Mount grant.Mount
 	// Code is why the mount was refused, or grant.CodeHeld for an unmount of something still in use.
 	Code grant.Code
-	// MountedAt is when the mount was made, and pairs it with its unmount. It is zero for a refusal.
+	// MountedAt is when the mount was attached, and pairs it with its unmount. It is zero for a
+	// refusal.
 	MountedAt time.Time
 }
 
-// Log writes r to log with the message "audit". It ignores the log level, so that a
-// quieter log does not end the audit trail.
+// Log writes r to log with the message "audit". It ignores the log level, so that raising the level
+// does not disable the audit trail.
 func Log(log *slog.Logger, r Record) {
 	line := slog.NewRecord(time.Now().UTC(), slog.LevelInfo, "audit", 0)
 	line.Add("action", r.Action, "node", r.Node, "namespace", r.Namespace, "pod", r.Pod, "pod_uid", r.PodUID,
@@ -51,11 +53,12 @@ func Log(log *slog.Logger, r Record) {
 	if r.Code != "" {
 		line.Add("code", r.Code)
 	}
-	_ = log.Handler().Handle(context.Background(), line) // a log that cannot be written has nowhere to report it
+	_ = log.Handler().Handle(context.Background(), line) // there is nowhere to report a logging failure
 }
 
-// RedactSource returns a valid source as it may be logged. A URL with a password is a valid path, so one
-// that was granted under the wrong kind is redacted, and so is the query of a presigned URL.
+// RedactSource returns a validated source in a form that is safe to log. A URL with a password is
+// also a valid path, so it is redacted if it was granted under a kind that expects a path. The
+// query of a presigned URL is redacted too.
 func RedactSource(kind grant.Kind, source string) string {
 	first, _, _ := strings.Cut(source, "/")
 	if kind != grant.KindGit && kind != grant.KindNFS && strings.Contains(first, ":") {

@@ -1,4 +1,5 @@
-// Package awscreds reads the Secrets of buckets, and answers AWS SDKs with what is in them.
+// Package awscreds parses the Secret of a bucket grant and encodes its credentials for the AWS
+// SDKs' container credentials provider.
 package awscreds
 
 import (
@@ -13,7 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Keys of a Secret. The first two must be there.
+// Keys of the Secret. The first two are required.
 const (
 	KeyAccessKeyID     = "access-key-id"
 	KeySecretAccessKey = "secret-access-key"
@@ -23,48 +24,47 @@ const (
 	KeyEndpointURL     = "endpoint-url"
 )
 
-// maxValue bounds one value. Session tokens have 2 KiB where few policies are in
-// them, and some issuers' several times that.
+// maxValue is the maximum size of one value in bytes. A session token with few policies is about 2
+// KiB, and some issuers' tokens are several times larger.
 const maxValue = 32 << 10
 
 const redacted = "[redacted]"
 
-// Session is what a Secret holds. No way of printing it shows it.
+// Session holds the AWS credentials and settings from a Secret. It is redacted when printed, logged
+// or marshaled.
 type Session struct {
 	// Expiration is the zero time for keys that do not expire.
 	Expiration time.Time
-	// Region and EndpointURL are "" where the Secret has none. The URL has not been
-	// looked at yet.
+	// Region and EndpointURL are "" if the Secret omits them. Parse does not validate the URL.
 	Region, EndpointURL string
 
 	keys secret.Data
 }
 
-// Format hides the content from every verb.
+// Format implements fmt.Formatter and redacts the session for every verb.
 func (Session) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redacted) }
 
-// String hides the content.
+// String returns "[redacted]".
 func (Session) String() string { return redacted }
 
-// GoString hides the content from %#v.
+// GoString redacts the session for %#v.
 func (Session) GoString() string { return redacted }
 
-// LogValue hides the content from slog.
+// LogValue redacts the session for slog.
 func (Session) LogValue() slog.Value { return slog.StringValue(redacted) }
 
-// MarshalText hides the content from JSON, YAML and the like.
+// MarshalText redacts the session for JSON, YAML and similar encoders.
 func (Session) MarshalText() ([]byte, error) { return []byte(redacted), nil }
 
 // Expiry implements [credentials.Credential].
 func (s Session) Expiry() time.Time { return s.Expiration }
 
-// requiredKeys are the keys without which a Secret is refused by whoever reads it.
+// requiredKeys returns the keys that the Secret must have.
 func requiredKeys() []string { return []string{KeyAccessKeyID, KeySecretAccessKey} }
 
-// Parse reads the session in a Secret called name. White space around a value is
-// dropped: a file that a value was made from ends in a line break. A session that has
-// expired is none that is refused here. The error is a *secret.RefusedError, which
-// says which key is wrong and never what is in it.
+// Parse parses the data of the Secret called name. It trims white space around values, because a
+// value created from a file often ends in a newline. It accepts an expired session. The error is a
+// *secret.RefusedError that names the invalid key and never includes its value.
 func Parse(data secret.Data, name string) (Session, error) {
 	values := map[string]string{}
 	for _, key := range append(requiredKeys(), KeySessionToken, KeyExpiration, KeyRegion, KeyEndpointURL) {
@@ -84,11 +84,11 @@ func Parse(data secret.Data, name string) (Session, error) {
 	if at := values[KeyExpiration]; at != "" {
 		var err error
 		if s.Expiration, err = time.Parse(time.RFC3339, at); err != nil || s.Expiration.IsZero() {
-			return Session{}, refuse(`the %q of the Secret %q is no time of RFC 3339: write it as 2026-01-31T09:30:00Z`, KeyExpiration, name)
+			return Session{}, refuse(`the %q of the Secret %q is not an RFC 3339 time: write it as 2026-01-31T09:30:00Z`, KeyExpiration, name)
 		}
 	}
 	if !isRegion(s.Region) {
-		return Session{}, refuse("the %q of the Secret %q is no name of a region: use letters, digits, '.', '_' and '-'", KeyRegion, name)
+		return Session{}, refuse("the %q of the Secret %q is not a valid region name: use letters, digits, '.', '_' and '-'", KeyRegion, name)
 	}
 	keys := map[string][]byte{}
 	for _, key := range append(requiredKeys(), KeySessionToken) {
@@ -102,14 +102,14 @@ func refuse(format string, args ...any) error {
 	return &secret.RefusedError{Reason: fmt.Sprintf(format, args...)}
 }
 
-// valueProblem is what no value has. They become parts of headers, arguments and
-// JSON, where a control character would begin something else.
+// valueProblem describes why value is invalid, or returns "". Values are placed in HTTP headers,
+// command lines and JSON, where a control character would allow injection.
 func valueProblem(value string) string {
 	switch {
 	case len(value) > maxValue:
-		return fmt.Sprintf("is longer than %d bytes: it is no value of that kind", maxValue)
+		return fmt.Sprintf("is longer than %d bytes, which no valid value is", maxValue)
 	case strings.ContainsFunc(value, func(r rune) bool { return unicode.IsControl(r) || unicode.IsSpace(r) || r == unicode.ReplacementChar }):
-		return "has white space, a control character or no text in it: write the value alone"
+		return "contains white space, a control character or invalid UTF-8: store only the value"
 	}
 	return ""
 }
@@ -123,8 +123,8 @@ func isRegion(name string) bool {
 	})
 }
 
-// Response implements [credentials.Credential]: as SDKs read it, with an expiration that is not
-// after until.
+// Response implements [credentials.Credential]. It returns the JSON document that the SDKs expect,
+// with an expiration no later than until.
 func (s Session) Response(until time.Time) ([]byte, error) {
 	if !s.Expiration.IsZero() && s.Expiration.Before(until) {
 		until = s.Expiration

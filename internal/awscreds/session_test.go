@@ -63,15 +63,15 @@ func TestAWrongSecretIsRefusedWithoutShowingIt(t *testing.T) {
 		"two lines":         {"secret-access-key", canary + "\nx", "white space"},
 		"a header":          {"access-key-id", canary + "\r\nX: y", "white space"},
 		"a NUL":             {"session-token", canary + "\x00", "control character"},
-		"no text":           {"session-token", canary + "\xff", "no text"},
+		"no text":           {"session-token", canary + "\xff", "invalid UTF-8"},
 		"a book":            {"session-token", canary + strings.Repeat("x", 32<<10), "longer"},
 		"a day":             {"expiration", "2026-03-01", "RFC 3339"},
 		"a number":          {"expiration", "1772366400", "RFC 3339"},
 		"something else":    {"expiration", canary, "RFC 3339"},
 		"no time":           {"expiration", "0001-01-01T00:00:00Z", "RFC 3339"},
-		"a flag":            {"region", "-" + canary, "name of a region"},
-		"a path":            {"region", canary + "/x", "name of a region"},
-		"letters of others": {"region", canary + "é", "name of a region"},
+		"a flag":            {"region", "-" + canary, "valid region name"},
+		"a path":            {"region", canary + "/x", "valid region name"},
+		"letters of others": {"region", canary + "é", "valid region name"},
 	} {
 		_, err := awscreds.Parse(data(with(c.key, c.value)), "the-secret")
 		refused, ok := errors.AsType[*secret.RefusedError](err)

@@ -1,6 +1,6 @@
-// Package panics makes errors of panics. A panic in any goroutine ends the process, and
-// with the agent the care for the mounts of every Pod on its node ends: what one grant
-// brings out is to be that grant's error.
+// Package panics converts panics into errors. A panic in any goroutine terminates the process, and
+// the agent manages the mounts of every Pod on its node. A bug that one grant triggers should fail
+// only that grant.
 package panics
 
 import (
@@ -11,34 +11,34 @@ import (
 	"sync/atomic"
 )
 
-// Error is a panic that was caught. What it was is for the log alone: there may be
-// anything in it, and errors get into answers.
+// Error is a recovered panic. Its message omits the panic value, which could contain anything:
+// errors are reported in the Pod's status, so the value is only logged.
 type Error struct {
 	value  any
 	stack  string
 	logged atomic.Bool
 }
 
-func (*Error) Error() string { return "a bug of the agent: its log has the place" }
+func (*Error) Error() string { return "internal error in the agent: its log has the stack trace" }
 
-// Catch is call, with a panic in it as its error. It is for goroutines that have an
-// error to hand over and no log: where that is guarded, it is told.
+// Catch runs call and returns its error, or an *Error if it panics. Use it where no logger is
+// available; the panic is logged when the error reaches CatchAndLog.
 func Catch(call func() error) (err error) {
 	defer func() {
 		if v := recover(); v != nil {
-			err = &Error{value: v, stack: string(debug.Stack())} // the stack is known only here
+			err = &Error{value: v, stack: string(debug.Stack())} // the stack is available only here
 		}
 	}()
 	return call()
 }
 
-// CatchAndLog is Catch, and logs the panic with its stack, also one that was caught in
-// another goroutine before. Each is logged once. about says whose call it was, as the
-// arguments of a line do.
+// CatchAndLog is like Catch, but also logs the panic and its stack, even if call only returns an
+// *Error that was caught in another goroutine. Each panic is logged once. attrs are additional slog
+// key-value pairs.
 func CatchAndLog(log *slog.Logger, call func() error, attrs ...any) error {
 	err := Catch(call)
 	if caught, ok := errors.AsType[*Error](err); ok && !caught.logged.Swap(true) {
-		log.Error("a bug: a panic was caught", append(attrs, "panic", fmt.Sprint(caught.value), "stack", caught.stack)...)
+		log.Error("recovered from a panic", append(attrs, "panic", fmt.Sprint(caught.value), "stack", caught.stack)...)
 	}
 	return err
 }

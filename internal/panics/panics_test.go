@@ -18,11 +18,11 @@ func TestAPanicIsItsCallsErrorAndLoggedOnceWithItsStack(t *testing.T) {
 		return fmt.Errorf("on its way: %w", <-caught)
 	}
 	err := CatchAndLog(log, func() error { return CatchAndLog(log, far, "target", "ada") }, "pod", "p")
-	if err == nil || !strings.Contains(err.Error(), "a bug") || strings.Contains(err.Error(), "out of range") {
+	if err == nil || !strings.Contains(err.Error(), "internal error") || strings.Contains(err.Error(), "out of range") {
 		t.Errorf("%v", err)
 	}
 	got := lines.String()
-	for _, want := range []string{`"target":"ada"`, "index out of range", "bug_test.go"} {
+	for _, want := range []string{`"target":"ada"`, "index out of range", "panics_test.go"} {
 		if strings.Count(got, "\n") != 1 || !strings.Contains(got, want) {
 			t.Errorf("%s\nhas no %s, or is not one line", got, want)
 		}

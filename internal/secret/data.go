@@ -8,15 +8,15 @@ import (
 	"slices"
 )
 
-// redacted is all that any print of a Data shows.
+// redacted replaces a Data in all output.
 const redacted = "[redacted]"
 
-// Data are the values of one Secret. It shows them to Value alone: every way of
-// printing it, by whatever verb, encoder or logger, prints "[redacted]".
+// Data holds the values of one Secret. Only Value exposes them: every fmt verb, encoder and logger
+// prints "[redacted]".
 //
-// The values are in a closure because fmt calls no methods for some verbs and for
-// unexported fields of other structs: it would print a map, and what a pointer
-// leads to; of a function it has only the address.
+// The values are kept in a closure because fmt bypasses formatting methods for some verbs and for
+// unexported fields of other structs. It would then print the content of a map or a pointer's
+// target, but for a function it prints only the address.
 type Data struct {
 	values func() map[string][]byte
 }
@@ -27,7 +27,7 @@ var (
 	_ slog.LogValuer = Data{}
 )
 
-// NewData copies what it is given.
+// NewData returns a Data with a deep copy of from.
 func NewData(from map[string][]byte) Data {
 	values := make(map[string][]byte, len(from))
 	for k, v := range from {
@@ -43,14 +43,14 @@ func (d Data) all() map[string][]byte {
 	return d.values()
 }
 
-// Value is what the Secret has under key, and whether it has anything: an empty
-// value is none. The caller owns the returned bytes, and keeps them out of logs.
+// Value returns a copy of the value for key, and whether it is present and non-empty. The caller
+// must keep the bytes out of logs.
 func (d Data) Value(key string) ([]byte, bool) {
 	v := d.all()[key]
 	return slices.Clone(v), len(v) > 0
 }
 
-// Equal tells whether o has the same values.
+// Equal reports whether d and o have the same keys and values.
 func (d Data) Equal(o Data) bool {
 	others := o.all()
 	if len(d.all()) != len(others) {

@@ -1,11 +1,12 @@
-// Package secret reads the Secrets that grants name.
+// Package secret reads the Secrets that grants refer to.
 //
-// A grant is an annotation, and whoever may patch the Pod may write any name into
-// it. So a Secret is used only where it belongs to the Pod that it is read for:
-// it lies in the Pod's own namespace, and an owner reference of it has the Pod's
-// uid. That keeps a grant from naming another tenant's credential, or one of the
-// platform in the same namespace. It is asked for by its name with get alone:
-// list and watch would need, and show, every Secret of the namespace.
+// A grant is an annotation, so any user who can patch the Pod can put any Secret name in it. A
+// Secret is therefore used only if it belongs to the Pod: it is in the Pod's namespace and has an
+// owner reference with the Pod's UID. This keeps a grant from using the credential of another
+// tenant, or of the platform in the same namespace.
+//
+// Secrets are read only by name, with the get verb. list and watch would require access to, and
+// return, every Secret in the namespace.
 package secret
 
 import (
@@ -15,47 +16,47 @@ import (
 	"time"
 )
 
-// PollInterval is how often a Secret in use is read again at least: a rotated value
-// takes effect this much later, and one more request, at the latest. It is not watched:
-// that would need, and show, every Secret of the namespace.
+// PollInterval is the maximum interval between reads of a Secret that is in use. A rotated value
+// takes effect within this interval plus one request. Secrets are polled because a watch would
+// expose every Secret in the namespace.
 const PollInterval = 30 * time.Second
 
-// Errors of a Source.
+// Errors that a Source returns.
 var (
-	ErrNotFound  = errors.New("there is no such Secret")
+	ErrNotFound  = errors.New("the Secret does not exist")
 	ErrForbidden = errors.New("the agent may not read it")
 )
 
-// ErrUnavailable says that it is not known what the Secret holds: the API did not
-// answer. It is no refusal, and is worth another try.
-var ErrUnavailable = errors.New("the API could not be asked for the Secret")
+// ErrUnavailable means that the request to the API server failed, so the Secret's content is
+// unknown. Unlike a RefusedError, it is transient and should be retried.
+var ErrUnavailable = errors.New("the API server request failed for the Secret")
 
-// Ref names a Secret by the Pod that it is read for.
+// Ref identifies a Secret and the Pod on whose behalf it is read.
 type Ref struct {
 	Namespace, PodUID string
 	PodName           string
 	Name              string
 }
 
-// OwnerReference is one owner reference.
+// OwnerReference holds the relevant fields of a Kubernetes owner reference.
 type OwnerReference struct {
 	APIVersion, Kind, UID string
 }
 
-// Object is a Secret as the API has it.
+// Object holds the relevant fields of a Kubernetes Secret.
 type Object struct {
 	Owners []OwnerReference
 	Data   Data
 }
 
-// Source gets one Secret by its name. Errors: ErrNotFound, ErrForbidden, or those
-// of a request that failed.
+// Source gets a Secret from the API server by name. Errors: ErrNotFound, ErrForbidden, or the error
+// of a failed request.
 type Source interface {
 	Secret(ctx context.Context, namespace, name string) (Object, error)
 }
 
-// RefusedError says why a Secret was not used, in a sentence for the person who
-// named it.
+// RefusedError reports that a Secret cannot be used. Reason is one sentence for the user who wrote
+// the grant.
 type RefusedError struct {
 	Reason string
 	cause  error
@@ -69,28 +70,28 @@ func refuse(cause error, format string, args ...any) error {
 	return &RefusedError{Reason: fmt.Sprintf(format, args...), cause: cause}
 }
 
-// Reader reads Secrets for Pods.
+// Reader reads Secrets on behalf of Pods and enforces their ownership.
 type Reader struct {
 	Source Source
 }
 
-// Read reads the Secret now. keys are those that it must have. Errors:
-// *RefusedError, ErrUnavailable.
+// Read gets the Secret, without caching, and checks that the Pod owns it and that it has non-empty
+// values for keys. Errors: *RefusedError, ErrUnavailable.
 func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error) {
 	if ref.Namespace == "" || ref.PodUID == "" || ref.Name == "" {
-		// An empty uid would be matched by an owner reference without one.
-		return Data{}, refuse(nil, "the Secret %q cannot be read: the Pod it is for is not known", ref.Name)
+		// An empty UID would match an owner reference that has none.
+		return Data{}, refuse(nil, "the Secret %q cannot be read: the requesting Pod is unknown", ref.Name)
 	}
 	stored, err := r.Source.Secret(ctx, ref.Namespace, ref.Name)
 	switch {
 	case errors.Is(err, ErrNotFound):
-		return Data{}, refuse(err, "the Secret %q does not exist in the Pod's namespace: make it with `node-mounts secret`", ref.Name)
+		return Data{}, refuse(err, "the Secret %q does not exist in the Pod's namespace: create it with `node-mounts secret`", ref.Name)
 	case errors.Is(err, ErrForbidden):
 		return Data{}, refuse(err, "the agent may not read Secrets in the namespace %s: it needs a Role with secrets: get there, which the chart creates for each of nodeMountGateway.namespaces", ref.Namespace)
 	case err != nil:
 		return Data{}, fmt.Errorf("%w %q: %w", ErrUnavailable, ref.Name, err)
 	case !ownedByPod(stored.Owners, ref.PodUID):
-		return Data{}, refuse(nil, "the Secret %q does not belong to this Pod: make one with `node-mounts secret`", ref.Name)
+		return Data{}, refuse(nil, "the Secret %q does not belong to this Pod: create one with `node-mounts secret`", ref.Name)
 	}
 	for _, k := range keys {
 		if _, ok := stored.Data.Value(k); !ok {
@@ -100,9 +101,9 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 	return stored.Data, nil
 }
 
-// ownedByPod tells whether one of the owners is the Pod with this uid. Whether it is
-// the controller is no matter; what kind it is, is: uids of other kinds are given
-// out by others.
+// ownedByPod reports whether owners include the Pod with this UID. The reference need not be the
+// controller, but its kind must be Pod, because other API servers may assign the UIDs of other
+// kinds.
 func ownedByPod(owners []OwnerReference, uid string) bool {
 	for _, o := range owners {
 		if o.APIVersion == "v1" && o.Kind == "Pod" && o.UID == uid {

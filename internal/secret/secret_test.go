@@ -70,7 +70,7 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 	refused(t, "a missing key", r, ref("mine"), `has no "other"`, "token", "other")
 	refused(t, "an empty key", r, ref("mine"), `has no "empty"`, "empty")
 	asked := a.asks
-	refused(t, "no Pod", r, secret.Ref{Namespace: "sandboxes", Name: "blank"}, "not known")
+	refused(t, "no Pod", r, secret.Ref{Namespace: "sandboxes", Name: "blank"}, "Pod is unknown")
 	if a.asks != asked {
 		t.Error("a Secret was read for no Pod")
 	}

@@ -22,23 +22,22 @@ import (
 	"time"
 )
 
-// HTTPS serves the repositories beneath a folder by git's http-backend.
+// HTTPS serves the repositories in a directory with git-http-backend.
 type HTTPS struct {
-	// Username and Password, when set, are asked for.
+	// Username and Password, if set, are required through Basic authentication.
 	Username, Password string
-	// ProtocolV0 keeps the server at the protocol in which a commit can be asked for
-	// only where a branch or a tag ends.
+	// ProtocolV0 forces protocol version 0, in which a client can request only the tips of refs.
 	ProtocolV0 bool
 	// RedirectTo, when set, is where every request is sent instead.
 	RedirectTo string
-	// RedirectToDotGit redirects an address without ".git" to the one with it.
+	// RedirectToDotGit redirects a URL without ".git" to the one with it.
 	RedirectToDotGit bool
-	// BeforeUploadPack, when set, is asked before the answer to each request for objects begins;
-	// it returns when the answer may begin, or when the request has ended.
+	// BeforeUploadPack, if set, is called before each git-upload-pack request is served. It may
+	// block to delay the response.
 	BeforeUploadPack func(r *http.Request)
-	// ListenAddr is the address to listen at; the zero value is a port of loopback.
+	// ListenAddr is the address to listen on. The zero value picks a free loopback port.
 	ListenAddr netip.AddrPort
-	// BeforeReject is asked likewise before a request is refused.
+	// BeforeReject is like BeforeUploadPack for requests that fail authentication.
 	BeforeReject func(r *http.Request)
 
 	server *httptest.Server
@@ -47,7 +46,7 @@ type HTTPS struct {
 	sent   atomic.Int64
 }
 
-// meter counts what is answered.
+// meter counts the bytes of response bodies.
 type meter struct {
 	http.ResponseWriter
 	sent *atomic.Int64
@@ -66,7 +65,7 @@ func (h *HTTPS) Start(t testing.TB, root string) {
 	backend := &cgi.Handler{
 		Path: "/usr/lib/git-core/git-http-backend",
 		Env: append(environment(), "GIT_PROJECT_ROOT="+root, "GIT_HTTP_EXPORT_ALL=1",
-			// The repositories may belong to whoever runs the tests.
+			// The repositories may belong to another user than the server's.
 			"GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=safe.directory", "GIT_CONFIG_VALUE_0=*"),
 	}
 	h.server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -79,7 +78,7 @@ func (h *HTTPS) Start(t testing.TB, root string) {
 	t.Cleanup(h.server.Close)
 }
 
-// listen has the server listen at h.At, with a certificate for that address.
+// listen makes the server listen on h.ListenAddr, with a certificate for that address.
 func (h *HTTPS) listen(t testing.TB) {
 	t.Helper()
 	l, err := net.Listen("tcp", h.ListenAddr.String())
@@ -137,7 +136,7 @@ func (h *HTTPS) serve(backend http.Handler, w http.ResponseWriter, r *http.Reque
 	if strings.HasSuffix(r.URL.Path, "/git-upload-pack") {
 		h.count("objects")
 		if h.BeforeUploadPack != nil {
-			// The end of a connection is seen only once the request has been read.
+			// net/http detects a closed connection only after the request body has been read.
 			body, err := io.ReadAll(r.Body)
 			if err != nil {
 				return
@@ -155,15 +154,14 @@ func (h *HTTPS) count(what string) {
 	h.counts[what]++
 }
 
-// Count is how many requests came that were "refs", "objects", "refused" or
-// "redirected".
+// Count returns the number of requests of one type: "refs", "objects", "refused" or "redirected".
 func (h *HTTPS) Count(what string) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.counts[what]
 }
 
-// BytesSent is how many bytes the server has answered.
+// BytesSent returns the total size of the response bodies sent so far.
 func (h *HTTPS) BytesSent() int64 { return h.sent.Load() }
 
 // URL is the address of a repository.
@@ -174,8 +172,8 @@ func (h *HTTPS) Address() netip.AddrPort {
 	return netip.MustParseAddrPort(h.server.Listener.Addr().String())
 }
 
-// CA is the certificate of the server, in PEM. It names 127.0.0.1 and example.com, or
-// the address of At.
+// CA returns the server's certificate in PEM. It is valid for 127.0.0.1 and example.com, or for
+// ListenAddr if that is set.
 func (h *HTTPS) CA() []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: h.server.Certificate().Raw})
 }

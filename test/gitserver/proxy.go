@@ -9,9 +9,9 @@ import (
 	"testing"
 )
 
-// Proxy is a forward proxy that knows CONNECT, and one way for every name.
+// Proxy is an HTTP CONNECT proxy that forwards every connection to one address.
 type Proxy struct {
-	Upstream   string // where every connection goes, host:port
+	Upstream   string // host:port to forward to
 	LastTarget atomic.Pointer[string]
 	listener   *httptest.Server
 }

@@ -1,5 +1,5 @@
-// Package gitserver has git repositories and real servers for them, for tests:
-// git's own http-backend behind TLS, and OpenSSH's sshd, both on loopback.
+// Package gitserver provides git repositories and real servers for tests: git-http-backend behind
+// TLS, and OpenSSH's sshd, both on loopback.
 package gitserver
 
 import (
@@ -16,14 +16,14 @@ import (
 	"testing"
 )
 
-// Repository is a bare repository beneath a folder that servers serve.
+// Repository is a bare repository inside a directory that a server exports.
 type Repository struct {
-	Root string // what a server serves
-	Name string // beneath Root, and in URLs
+	Root string // the exported directory
+	Name string // path below Root, and in URLs
 	t    testing.TB
 }
 
-// NewRepository makes an empty one.
+// NewRepository creates an empty repository.
 func NewRepository(t testing.TB, root, name string) *Repository {
 	t.Helper()
 	r := &Repository{Root: root, Name: name, t: t}
@@ -34,7 +34,7 @@ func NewRepository(t testing.TB, root, name string) *Repository {
 	return r
 }
 
-// Dir is where the repository lies.
+// Dir returns the path of the repository.
 func (r *Repository) Dir() string { return filepath.Join(r.Root, r.Name) }
 
 // Git runs git in the repository and returns what it printed.
@@ -43,7 +43,7 @@ func (r *Repository) Git(args ...string) string {
 	return r.GitWithStdin("", args...)
 }
 
-// GitWithStdin runs git with a text on its standard input.
+// GitWithStdin is like Git, with input on git's standard input.
 func (r *Repository) GitWithStdin(input string, args ...string) string {
 	r.t.Helper()
 	cmd := exec.Command("git", args...)
@@ -70,7 +70,8 @@ func (r *Repository) Blob(content string) string {
 	return r.object("blob", content)
 }
 
-// object writes what git would, uncompressed: to start git for each of thousands takes long.
+// object writes an uncompressed loose object directly, because running git for each of thousands of
+// objects is slow.
 func (r *Repository) object(kind, content string) string {
 	r.t.Helper()
 	raw := fmt.Appendf(nil, "%s %d\x00%s", kind, len(content), content)
@@ -88,12 +89,12 @@ func (r *Repository) object(kind, content string) string {
 	return id
 }
 
-// Entry is one line of a tree. Nothing about it is checked.
+// Entry is one entry of a tree object. It is not validated.
 type Entry struct {
 	Mode, Name, ID string
 }
 
-// RawTree stores a tree as it is given, also one that git would never make.
+// RawTree stores a tree object verbatim, even one that git would reject, and returns its ID.
 func (r *Repository) RawTree(entries ...Entry) string {
 	r.t.Helper()
 	var raw strings.Builder
@@ -108,7 +109,7 @@ func (r *Repository) RawTree(entries ...Entry) string {
 	return r.object("tree", raw.String())
 }
 
-// Commit stores a commit of a tree, makes it the end of a branch and returns its id.
+// Commit stores a commit of tree, points branch at it and returns its ID.
 func (r *Repository) Commit(branch, tree string, parents ...string) string {
 	r.t.Helper()
 	args := []string{"commit-tree", tree, "-m", "a commit of " + tree}
@@ -120,7 +121,8 @@ func (r *Repository) Commit(branch, tree string, parents ...string) string {
 	return id
 }
 
-// CommitFiles commits plain files, by name. A name that ends in "*" is executable.
+// CommitFiles commits regular files, given as content by path. A trailing "*" in a path marks the
+// file as executable.
 func (r *Repository) CommitFiles(branch string, files map[string]string, parents ...string) string {
 	r.t.Helper()
 	index := filepath.Join(r.t.TempDir(), "index")

@@ -16,10 +16,10 @@ import (
 	"github.com/datalayer/node-mounts/test/ports"
 )
 
-// SSHDEnvVar names the program, where it is not the system's.
+// SSHDEnvVar is the environment variable that overrides the path of sshd.
 const SSHDEnvVar = "NODE_MOUNTS_SSHD"
 
-// SSH is an sshd in which a user "git" may run git alone.
+// SSH is an sshd that serves repositories to the user "git".
 type SSH struct {
 	address netip.AddrPort
 	host    []byte // the public key of the host
@@ -27,9 +27,8 @@ type SSH struct {
 	other   []byte // one that is not
 }
 
-// inside is what sshd needs of a system, made where nobody else sees it: a user
-// called git, one for its own separation of privileges, and its run folder. It runs
-// in a mount namespace of its own.
+// inside is a script that runs in a private mount namespace. It sets up the git user, the privilege
+// separation user and /run/sshd, and then executes sshd.
 const inside = `set -eu
 mount --make-rprivate /
 mount -t tmpfs -o mode=0755 tmpfs /run
@@ -39,15 +38,15 @@ mount --bind "$1/shadow" /etc/shadow
 exec "$2" -D -e -f "$1/sshd_config"
 `
 
-// StartSSH serves the repositories beneath a folder until the test ends. It needs
-// root, and fails the test where there is no sshd.
+// StartSSH serves the repositories in root until the test ends. It requires root privileges, and
+// fails the test if sshd is not available.
 func StartSSH(t testing.TB, root string) *SSH {
 	t.Helper()
 	return startSSH(t, root, "AcceptEnv GIT_PROTOCOL")
 }
 
-// StartSSHProtocolV0 is StartSSH for a server that is not told which protocol git speaks, as
-// sshd's own settings have it: it speaks the old one.
+// StartSSHProtocolV0 is like StartSSH, but the server ignores GIT_PROTOCOL, as sshd does by
+// default, and so uses protocol version 0.
 func StartSSHProtocolV0(t testing.TB, root string) *SSH {
 	t.Helper()
 	return startSSH(t, root, "#")

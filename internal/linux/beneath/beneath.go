@@ -1,15 +1,14 @@
-// Package beneath opens directories that are proven to lie under a root, and
-// makes home folders there.
+// Package beneath opens directories that are guaranteed to be inside a root directory, and creates
+// home folders there.
 //
-// A Dir is a file descriptor, not a path: once opened it names one inode, and
-// no rename or symlink swap can make it name another. Only this package makes
-// one, so an unproven path cannot reach a mount call. Resolution is openat2(2)
-// with RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS | RESOLVE_NO_MAGICLINKS; the
-// kernel allows "a/../b" under RESOLVE_BENEATH, so names with a ".." segment
-// are refused by text before it is asked.
+// A Dir is a file descriptor, not a path: once opened it refers to one inode, and no rename or
+// symlink swap can redirect it. Only this package can construct a Dir, so an unchecked path cannot
+// reach a mount call. Paths are resolved by openat2(2) with RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS |
+// RESOLVE_NO_MAGICLINKS. RESOLVE_BENEATH still allows "a/../b", so ValidatePath rejects ".."
+// components before the system call.
 //
-// Every call here may touch user storage and may therefore hang on a dead
-// server. Callers put a deadline around it (package deadline).
+// Every call in this package may access user storage, and may therefore block forever on a dead
+// server. Callers must apply a timeout (see package deadline).
 package beneath
 
 import (
@@ -23,26 +22,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrEscapes is returned for a name that leads, or could lead, outside its
-// root: a symlink or "..", whether in the text or found while resolving.
-var ErrEscapes = errors.New("leads outside its root or through a symbolic link")
+// ErrEscapes is returned for a path that could resolve outside its root: it is malformed, contains
+// "..", or traverses a symlink.
+var ErrEscapes = errors.New("path escapes its root or traverses a symbolic link")
 
-// ErrMounted is returned by OpenTarget where a mount already stands on the
-// name.
-var ErrMounted = errors.New("a mount stands here already")
+// ErrMounted is returned by OpenTarget if the path is a mount point or crosses one.
+var ErrMounted = errors.New("already a mount point")
 
 const resolveBeneath = unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_MAGICLINKS
 
-// Dir is an open directory (O_PATH) proven to lie beneath a root when it was
-// opened. The zero value is unusable. Close it as soon as the mount call is
-// done: a held descriptor inside a mount makes our own unmount busy.
+// Dir is an O_PATH file descriptor of a directory that was inside a root when it was opened. The
+// zero value is unusable. Close a Dir as soon as the mount call is done: an open descriptor inside
+// a mount makes unmounting it fail with EBUSY.
 type Dir struct {
 	fd           int
 	path         string
 	firstCreated string
 }
 
-// OpenRoot opens the directory that others are resolved beneath. The path is
+// OpenRoot opens a root directory against which other paths are resolved. p comes from trusted
 // configuration, so symlinks in it are followed.
 func OpenRoot(p string) (*Dir, error) {
 	fd, err := retry(func() (int, error) {
@@ -54,13 +52,13 @@ func OpenRoot(p string) (*Dir, error) {
 	return &Dir{fd: fd, path: path.Clean(p)}, nil
 }
 
-// Open opens rel, a directory beneath d, crossing mounts but no symlinks.
-// Errors: ErrEscapes, fs.ErrNotExist, unix.ENOTDIR.
+// Open opens the directory rel inside d. It crosses mount points but follows no symlinks. Errors:
+// ErrEscapes, fs.ErrNotExist, unix.ENOTDIR.
 func (d *Dir) Open(rel string) (*Dir, error) { return d.open(rel, 0) }
 
-// OpenTarget opens the directory rel beneath d for a mount to be attached on it.
-// ErrMounted says that a mount stands there already, or on the way (RESOLVE_NO_XDEV
-// answers EXDEV), so a second one is never stacked on it.
+// OpenTarget opens the directory rel inside d for use as a mount point. It returns ErrMounted if
+// rel or one of its parents is already a mount point (EXDEV from RESOLVE_NO_XDEV), so that mounts
+// are never stacked.
 func (d *Dir) OpenTarget(rel string) (*Dir, error) {
 	t, err := d.open(rel, unix.RESOLVE_NO_XDEV)
 	if errors.Is(err, unix.EXDEV) {
@@ -86,20 +84,20 @@ func (d *Dir) open(rel string, resolve uint64) (*Dir, error) {
 	if errors.Is(err, unix.ELOOP) || (errors.Is(err, unix.EXDEV) && resolve&unix.RESOLVE_NO_XDEV == 0) {
 		err = fmt.Errorf("%w (%w)", ErrEscapes, err)
 	} else if errors.Is(err, unix.ENOTDIR) && d.isSymlink(rel) {
-		// With O_DIRECTORY a final symlink answers ENOTDIR on some kernels.
+		// With O_DIRECTORY, some kernels return ENOTDIR for a trailing symlink.
 		err = fmt.Errorf("%w (%w)", ErrEscapes, err)
 	}
 	return nil, &fs.PathError{Op: "openat2", Path: full, Err: err}
 }
 
-// isSymlink tells whether the last component of rel is a symlink. It
-// serves the error message only.
+// isSymlink reports whether the last component of rel is a symlink. The result only selects the
+// error message; no security decision depends on it.
 func (d *Dir) isSymlink(rel string) bool {
 	var st unix.Stat_t
 	return unix.Fstatat(d.fd, rel, &st, unix.AT_SYMLINK_NOFOLLOW) == nil && st.Mode&unix.S_IFMT == unix.S_IFLNK
 }
 
-// Close closes the descriptor. The Dir is unusable afterwards.
+// Close closes the descriptor. It may be called repeatedly, and on a nil Dir.
 func (d *Dir) Close() {
 	if d != nil && d.fd >= 0 {
 		_ = unix.Close(d.fd)
@@ -107,7 +105,7 @@ func (d *Dir) Close() {
 	}
 }
 
-// Dup opens the same directory once more.
+// Dup returns a new Dir with a duplicate of d's descriptor.
 func (d *Dir) Dup() (*Dir, error) {
 	fd, err := unix.FcntlInt(uintptr(d.fd), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
@@ -116,19 +114,19 @@ func (d *Dir) Dup() (*Dir, error) {
 	return &Dir{fd: fd, path: d.path}, nil
 }
 
-// Fd is the O_PATH descriptor, owned by d.
+// Fd returns the O_PATH descriptor, which d continues to own.
 func (d *Dir) Fd() int { return d.fd }
 
-// Path is the name d was opened by, for messages and for fakes. It proves
-// nothing: never resolve it again.
+// Path returns the path by which d was opened, for use in messages and fakes. It may refer to
+// another directory by now: never resolve it again.
 func (d *Dir) Path() string { return d.path }
 
-// FirstCreated is the first folder that Create had to make for d, as a path beneath its root,
-// "" where all were there.
+// FirstCreated returns the topmost directory that Create created while opening d, relative to the
+// root. It is "" if the whole path already existed.
 func (d *Dir) FirstCreated() string { return d.firstCreated }
 
-// ReadDirNames are names in the directory, most at most, in no order. It may hang where its
-// storage does.
+// ReadDirNames returns up to limit entry names of the directory, unsorted. It blocks if the storage
+// is unresponsive.
 func (d *Dir) ReadDirNames(limit int) ([]string, error) {
 	fd, err := retry(func() (int, error) {
 		return unix.Openat(d.fd, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -141,9 +139,9 @@ func (d *Dir) ReadDirNames(limit int) ([]string, error) {
 	return f.Readdirnames(limit)
 }
 
-// Mkdir makes the directory rel beneath d, and those on the way, with exactly this
-// mode, whatever the umask. One that exists already is left as it is. Nothing is made
-// on another mount: ErrMounted.
+// Mkdir creates the directory rel inside d, and any missing parents, with exactly the given mode
+// regardless of the umask. Existing directories are not modified. It never creates a directory on
+// another mount, and returns ErrMounted instead.
 func (d *Dir) Mkdir(rel string, mode uint32) error {
 	if parent := path.Dir(rel); parent != "." && ValidatePath(rel) == nil {
 		if err := d.Mkdir(parent, mode); err != nil {
@@ -170,7 +168,8 @@ func (d *Dir) Mkdir(rel string, mode uint32) error {
 	return sub.chmod(mode)
 }
 
-// openParent opens the directory in which rel lies, on the mount of d.
+// openParent opens the parent directory of rel without leaving d's mount, and returns it with the
+// last component of rel.
 func (d *Dir) openParent(rel string) (parent *Dir, name string, err error) {
 	if err := ValidatePath(rel); err != nil {
 		return nil, "", &fs.PathError{Op: "openat2", Path: path.Join(d.path, rel), Err: err}
@@ -183,8 +182,8 @@ func (d *Dir) openParent(rel string) (parent *Dir, name string, err error) {
 	return parent, rel, err
 }
 
-// chmod sets the mode of d itself. fchmod does not take an O_PATH descriptor;
-// its /proc name leads to the same inode without resolving anything again.
+// chmod sets the mode of d. fchmod(2) rejects O_PATH descriptors, so it uses the /proc/self/fd
+// link, which refers to the same inode without a second path lookup.
 func (d *Dir) chmod(mode uint32) error {
 	err := IgnoringEINTR(func() error { return unix.Fchmodat(unix.AT_FDCWD, fmt.Sprintf("/proc/self/fd/%d", d.fd), mode, 0) })
 	if err != nil {
@@ -193,8 +192,8 @@ func (d *Dir) chmod(mode uint32) error {
 	return nil
 }
 
-// Rmdir removes the empty directory rel beneath d, and those on the way that are empty
-// then. One that is gone already is no error. Nothing here ever deletes recursively.
+// Rmdir removes the empty directory rel inside d, and any parents that become empty. A missing
+// directory is not an error. It never deletes recursively.
 func (d *Dir) Rmdir(rel string) error {
 	parent, name, err := d.openParent(rel)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -209,12 +208,13 @@ func (d *Dir) Rmdir(rel string) error {
 		return &fs.PathError{Op: "rmdir", Path: path.Join(d.path, rel), Err: err}
 	}
 	if parentPath := path.Dir(rel); parentPath != "." {
-		_ = d.Rmdir(parentPath) // it stays while something else lies in it
+		_ = d.Rmdir(parentPath) // fails if the parent has other entries
 	}
 	return nil
 }
 
-// ValidatePath refuses by its text what could lead out of a directory: ErrEscapes.
+// ValidatePath checks rel lexically. It returns ErrEscapes if rel is empty or absolute, or contains
+// a NUL byte or an empty, "." or ".." component.
 func ValidatePath(rel string) error {
 	if rel == "" || strings.HasPrefix(rel, "/") || strings.ContainsRune(rel, 0) {
 		return ErrEscapes
@@ -227,10 +227,9 @@ func ValidatePath(rel string) error {
 	return nil
 }
 
-// retry repeats a call that was interrupted, or that openat2 asks to repeat
-// because a rename raced with the resolution (EAGAIN, see openat2(2)). The
-// count is bounded: an adversary who renames without pause costs an error,
-// not the thread.
+// retry repeats call while it fails with EINTR or EAGAIN. openat2(2) returns EAGAIN when a rename
+// races with path resolution. The attempts are limited, so an attacker who renames in a loop causes
+// an error and cannot occupy the thread.
 func retry(call func() (int, error)) (int, error) {
 	const attempts = 1000
 	var fd int
@@ -244,9 +243,9 @@ func retry(call func() (int, error)) (int, error) {
 	return fd, err
 }
 
-// IgnoringEINTR repeats a call on users' storage that a signal has interrupted: Go
-// sends its own, and a server of FUSE answers them with EINTR. Package os does the same.
-// The count is bounded, because it is the server that says so.
+// IgnoringEINTR retries a system call on user storage that a signal interrupted, as package os
+// does. The Go runtime sends signals of its own, and FUSE servers respond to them with EINTR. The
+// attempts are limited because the server chooses the error.
 func IgnoringEINTR(call func() error) error {
 	_, err := retry(func() (int, error) { return 0, call() })
 	return err

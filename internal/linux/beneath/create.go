@@ -12,7 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// Owner is who a new home folder is given to.
+// Owner is the user and group that own a new home folder.
 type Owner struct {
 	UID, GID int
 }
@@ -20,37 +20,35 @@ type Owner struct {
 // HomeMode is the mode of a new home folder.
 const HomeMode = 0o775
 
-// pendingMode marks a folder that has been made but not yet given to its owner.
-// No folder in use has this mode (sticky, and nothing for anybody). A crash
-// between mkdir and chown leaves it behind, and the next attempt, on this node
-// or another, finishes it instead of taking it for an existing folder and
-// locking its owner out of it.
+// pendingMode marks a directory that has been created but not yet chowned. No directory in real use
+// has this mode (the sticky bit and no permissions). After a crash between mkdir and chown, the
+// next attempt, on any node, sees the mode and completes the setup. Without the mark it would treat
+// the directory as an existing one, and its owner would be locked out.
 const pendingMode = unix.S_ISVTX
 
-// ErrNotWritable is returned by Create for a new folder that its owner could
-// not write to: the storage refused the chown, and its own ownership rules do
-// not make the folder writable for the sandbox user either.
-var ErrNotWritable = errors.New("the new folder would not be writable for the sandbox user")
+// ErrNotWritable is returned by Create if the owner could not write to a new directory: the storage
+// rejected the chown, and its own permission rules do not give the sandbox user write access
+// either.
+var ErrNotWritable = errors.New("the new directory would not be writable for the sandbox user")
 
-// UnexpectedModeError is an ErrNotWritable for a new folder that has not the mode it was made
-// with: the storage sets modes itself, or drops the sticky bit, as go-fuse's loopback
-// does. It could not be told from one that somebody has locked, so it is not given
-// away.
+// UnexpectedModeError is an ErrNotWritable for a new directory whose mode differs from the one
+// passed to mkdir: the storage assigns modes itself, or drops the sticky bit as go-fuse's loopback
+// does. Such a directory is indistinguishable from one that a user locked on purpose, so Create
+// does not chown it.
 type UnexpectedModeError struct {
-	// Mode is what the folder has, as the storage says.
+	// Mode is the mode that the storage reports for the directory.
 	Mode uint32
 }
 
 func (e *UnexpectedModeError) Error() string {
-	return fmt.Sprintf("the storage made the new folder with mode %04o instead of %04o", e.Mode, uint32(pendingMode))
+	return fmt.Sprintf("the storage created the new directory with mode %04o instead of %04o", e.Mode, uint32(pendingMode))
 }
 
 func (e *UnexpectedModeError) Unwrap() error { return ErrNotWritable }
 
-// Create opens rel beneath d like Open, and makes what is missing, one
-// component at a time. Only what it has just made is given to owner with
-// HomeMode; an existing folder is never changed. A folder that cannot be made
-// usable is removed again, and the error is ErrNotWritable.
+// Create is like Open, but creates missing directories, one component at a time. Only newly created
+// directories get owner and HomeMode; existing ones are never modified. If a new directory cannot
+// be made writable for owner, Create removes it and returns ErrNotWritable.
 func (d *Dir) Create(rel string, owner Owner) (*Dir, error) {
 	if err := ValidatePath(rel); err != nil {
 		return nil, &fs.PathError{Op: "mkdirat", Path: path.Join(d.path, rel), Err: err}
@@ -94,7 +92,7 @@ func (d *Dir) openOrCreate(name string, owner Owner) (*Dir, error) {
 	if err := sub.initOwnership(owner, created); err != nil {
 		sub.Close()
 		if errors.Is(err, ErrNotWritable) {
-			// Only an empty folder goes: a full one answers ENOTEMPTY.
+			// This cannot delete data: a non-empty directory fails with ENOTEMPTY.
 			_ = unix.Unlinkat(d.fd, name, unix.AT_REMOVEDIR)
 		}
 		return nil, err
@@ -105,17 +103,18 @@ func (d *Dir) openOrCreate(name string, owner Owner) (*Dir, error) {
 	return sub, nil
 }
 
-// initOwnership gives a half-made folder to its owner, mode last, so that the mark
-// stays until everything else is done. Any other folder is left alone: also one
-// that we have just made, where it does not have the mode we gave it (the
-// storage sets modes itself, another node has finished it, or somebody has put
-// his own in its place). Such a one must only be writable.
+// initOwnership chowns a directory that has pendingMode. It sets the mode last, so that the mark
+// remains until the setup is complete.
+//
+// A directory with any other mode is never modified, even if the caller has just created it: the
+// storage may assign modes itself, another node may have completed the setup, or a user may have
+// swapped in another directory. In that case initOwnership only checks that owner can write to it.
 func (d *Dir) initOwnership(owner Owner, created bool) error {
 	var st unix.Stat_t
 	if err := IgnoringEINTR(func() error { return unix.Fstatat(d.fd, "", &st, unix.AT_EMPTY_PATH) }); err != nil {
 		return &fs.PathError{Op: "fstat", Path: d.path, Err: err}
 	}
-	// In a set-gid folder a new one is born set-gid.
+	// A new directory inherits the set-group-ID bit from its parent.
 	if st.Mode&0o7777&^unix.S_ISGID != pendingMode {
 		if !created {
 			return nil
@@ -132,16 +131,16 @@ func (d *Dir) initOwnership(owner Owner, created bool) error {
 	if chownErr == nil {
 		return nil
 	}
-	// An export that squashes root, or an access point that sets the owner
-	// itself, refuses the chown. What counts is whether the user can write.
+	// An NFS export with root_squash, or an access point that assigns the owner itself, rejects the
+	// chown. That is acceptable as long as the user can write.
 	if err := d.checkWritable(owner); err != nil {
 		return &fs.PathError{Op: "fchown", Path: d.path, Err: fmt.Errorf("%w: chown: %w; access: %w", ErrNotWritable, chownErr, err)}
 	}
 	return nil
 }
 
-// checkWritable asks the storage itself whether owner may write and enter d, by
-// asking as that user: mode bits do not tell what an NFS server will answer.
+// checkWritable checks that owner has write and search permission on d. It calls faccessat2(2) as
+// that user, because mode bits do not predict what an NFS server allows.
 func (d *Dir) checkWritable(owner Owner) error {
 	return thread.RunAsUser(owner.UID, owner.GID, func() error {
 		return IgnoringEINTR(func() error {

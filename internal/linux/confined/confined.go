@@ -1,13 +1,13 @@
-// Package confined starts programs that nobody trusts: git for a tenant's repository, and
-// what serves a mount.
+// Package confined starts untrusted processes: git for a tenant's repository, and the FUSE servers
+// of mounts.
 //
-// Such a program is an unprivileged user without capabilities or a way to any. It has the
-// arguments, environment and descriptors of its exec.Cmd and nothing else of the process
-// that starts it, and ends with that process. A Fence also hides files and processes.
+// A confined process runs as an unprivileged user, has no capabilities and cannot gain any. It
+// inherits only the arguments, environment and file descriptors of its exec.Cmd, and is killed when
+// its parent exits. An Isolation additionally hides files and other processes from it.
 //
-// Go's SysProcAttr cannot do this in the order that it takes. So this program is started
-// once more, reads from a socket what it is to become, gives everything up and executes
-// the other program.
+// syscall.SysProcAttr cannot apply these steps in the required order. Start therefore re-executes
+// the current binary as a helper, which reads an execRequest from a socket, drops its privileges
+// and executes the target program.
 package confined
 
 import (
@@ -29,31 +29,33 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// Argv0 is the first argument of a process that is about to become another program.
+// Argv0 is the argv[0] that identifies the re-executed helper process.
 const Argv0 = "node-mounts-confined"
 
-// Spec is what a program may do.
+// Spec describes the identity and the restrictions of a confined process.
 type Spec struct {
-	UID, GID  int            // never 0
-	Limits    map[int]uint64 // by resource, see setrlimit(2)
-	Isolation *Isolation     // nil: it sees what its user may see
-	// ExecLastFile executes the last of the command's ExtraFiles instead of its Path. The program
-	// does not keep that one.
+	UID, GID  int            // must not be 0
+	Limits    map[int]uint64 // soft and hard limit by RLIMIT_* resource, see setrlimit(2)
+	Isolation *Isolation     // if nil, only the user's permissions restrict access
+	// ExecLastFile executes the last of the command's ExtraFiles instead of its Path. The process
+	// does not inherit that descriptor.
 	ExecLastFile bool
 }
 
-// execRequest is what the new process is told. It may hold secrets, so it is no argument.
+// execRequest tells the helper what to execute. It may contain secrets, so it is sent over a socket
+// and not on the command line.
 type execRequest struct {
 	Spec      Spec
 	Path, Dir string
 	Args, Env []string
 }
 
-// Start starts the program of cmd and returns when it is being executed, or why it is not.
-// The end of ctx ends a start, but no program that runs.
+// Start starts cmd under the restrictions in s. It returns once execve(2) has succeeded, or with
+// the error that prevented it. Cancelling ctx aborts the start but does not affect a running
+// process.
 //
-// The caller must call wait, which is cmd.Wait. Until then nobody else gets the process's
-// number. What the program has started in its session ends with it.
+// The caller must call wait in place of cmd.Wait; until then the pid cannot be reused. When the
+// process exits, wait kills the rest of its process group.
 func Start(ctx context.Context, cmd *exec.Cmd, s Spec) (wait func() error, err error) {
 	sock, childSock, err := socketPair()
 	if err != nil {
@@ -61,14 +63,14 @@ func Start(ctx context.Context, cmd *exec.Cmd, s Spec) (wait func() error, err e
 	}
 	defer sock.Close()
 	req := execRequest{Spec: s, Path: cmd.Path, Dir: cmd.Dir, Args: cmd.Args, Env: cmd.Env}
-	// The program itself, also when its file has been replaced since it started.
+	// /proc/self/exe is the running binary even if its file has since been replaced.
 	cmd.Path, cmd.Dir, cmd.Env = "/proc/self/exe", "/", []string{}
 	cmd.Args = []string{Argv0, strconv.Itoa(firstExtraFD + len(cmd.ExtraFiles))}
 	cmd.ExtraFiles = append(cmd.ExtraFiles[:len(cmd.ExtraFiles):len(cmd.ExtraFiles)], childSock)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 	if s.Isolation != nil {
-		cmd.SysProcAttr.Unshareflags = unix.CLONE_NEWNS // and, by Go, every mount made private
-		// The kernel ends every process of a pid namespace with its first one.
+		cmd.SysProcAttr.Unshareflags = unix.CLONE_NEWNS // Go then also makes every mount private
+		// When the init process of a PID namespace exits, the kernel kills all others in it.
 		cmd.SysProcAttr.Cloneflags = unix.CLONE_NEWPID | unix.CLONE_NEWIPC
 	}
 	wait, err = fork(cmd)
@@ -79,9 +81,9 @@ func Start(ctx context.Context, cmd *exec.Cmd, s Spec) (wait func() error, err e
 
 	stop := context.AfterFunc(ctx, func() { _ = cmd.Process.Kill() })
 	defer stop()
-	// Why a process ended before it read this is what wait says.
+	// If the helper exits before reading the request, wait reports the reason.
 	_ = gob.NewEncoder(sock).Encode(req)
-	// The link is closed when the program is executed. What comes before is why it is not.
+	// A successful execve closes the socket. Anything written before that is an error message.
 	const most = 4 << 10
 	childErr, _ := io.ReadAll(io.LimitReader(sock, most))
 	if ctx.Err() == nil && len(childErr) == 0 {
@@ -95,7 +97,7 @@ func Start(ctx context.Context, cmd *exec.Cmd, s Spec) (wait func() error, err e
 	return nil, errors.New(string(childErr))
 }
 
-// firstExtraFD is the descriptor of the first of a command's ExtraFiles.
+// firstExtraFD is the descriptor number of exec.Cmd.ExtraFiles[0] in the child.
 const firstExtraFD = 3
 
 func socketPair() (ours, childSock *os.File, err error) {
@@ -106,8 +108,8 @@ func socketPair() (ours, childSock *os.File, err error) {
 	return os.NewFile(uintptr(pair[0]), "link"), os.NewFile(uintptr(pair[1]), "link"), nil
 }
 
-// fork starts cmd on a thread that lives as long as the process: the kernel ends the
-// process with that thread.
+// fork starts cmd from a thread that stays alive until wait is called. The kernel sends the
+// parent-death signal when the creating thread exits, not the process (see prctl(2)).
 func fork(cmd *exec.Cmd) (wait func() error, err error) {
 	started, reap, done := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	go func() {
@@ -131,27 +133,26 @@ func fork(cmd *exec.Cmd) (wait func() error, err error) {
 	}, nil
 }
 
-// waitForSession waits for cmd, and ends what it has started: a helper that lives on would
-// keep its descriptors, and with them a mount.
+// waitForSession waits for cmd to exit and then kills its process group. A surviving child would
+// keep inherited descriptors open, and with them a mount.
 func waitForSession(cmd *exec.Cmd) error {
 	pid := cmd.Process.Pid
 	for errors.Is(unix.Waitid(unix.P_PID, pid, nil, unix.WEXITED|unix.WNOWAIT, nil), unix.EINTR) {
 		continue
 	}
-	// The process is a zombie: its number is nobody else's yet.
+	// The process is an unreaped zombie, so its pid cannot have been reused.
 	_ = unix.Kill(-pid, unix.SIGKILL)
 	return cmd.Wait()
 }
 
-// Main runs this process as one that becomes another program, if it was started as one,
-// and says whether it was. A program that calls Start calls Main before anything else, and
-// exits with code.
+// Main runs the helper if args identify this process as one, and reports in ours whether they did.
+// A binary that calls Start must call Main first thing in main, and exit with code if ours is true.
 func Main(args []string) (code int, ours bool) {
 	if len(args) != 2 || args[0] != Argv0 {
 		return 0, false
 	}
-	// What follows is done to this thread alone. execve ends the others, and the process is
-	// what this thread is then.
+	// Some of the following steps affect only the calling thread. execve destroys all other
+	// threads, and the new program gets this thread's credentials and restrictions.
 	runtime.LockOSThread()
 	fd, err := strconv.Atoi(args[1])
 	if err != nil {
@@ -159,15 +160,16 @@ func Main(args []string) (code int, ours bool) {
 	}
 	sock := os.NewFile(uintptr(fd), "link")
 	err = confineAndExec(sock, fd)
-	_, _ = io.WriteString(sock, err.Error()) // a parent that has gone needs no answer
+	_, _ = io.WriteString(sock, err.Error()) // fails only if the parent has exited
 	return 1, true
 }
 
-// confineAndExec does not return when it succeeds.
+// confineAndExec reads the request from sock, whose descriptor number is fd, applies the
+// restrictions and executes the program. It returns only on failure.
 func confineAndExec(sock *os.File, fd int) error {
 	var m execRequest
 	if err := gob.NewDecoder(sock).Decode(&m); err != nil {
-		return fmt.Errorf("read what to become: %w", err)
+		return fmt.Errorf("read the exec request: %w", err)
 	}
 	if m.Spec.ExecLastFile {
 		fd--
@@ -195,45 +197,46 @@ func confineAndExec(sock *os.File, fd int) error {
 	if err := setParentDeathSignal(sock); err != nil {
 		return err
 	}
-	// This process may have been given descriptors that nobody meant for it.
+	// Do not leak descriptors that this process inherited unintentionally.
 	if err := unix.CloseRange(uint(fd), math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
-		return fmt.Errorf("close what is not the program's: %w", err)
+		return fmt.Errorf("set close-on-exec on inherited file descriptors: %w", err)
 	}
 	return fmt.Errorf("execute the program: %w", explainExecError(syscall.Exec(m.Path, m.Args, m.Env)))
 }
 
 func setLimits(limits map[int]uint64) error {
 	unix.Umask(0o022)
-	// A program that SIGXFSZ kills says nothing; one whose write fails says why. What is
-	// ignored stays so across execve.
+	// A process killed by SIGXFSZ prints nothing, whereas one whose write fails with EFBIG reports
+	// the error. Ignored signals stay ignored across execve.
 	signal.Ignore(unix.SIGXFSZ)
 	for resource, value := range limits {
 		if err := unix.Setrlimit(resource, &unix.Rlimit{Cur: value, Max: value}); err != nil {
 			return fmt.Errorf("set limit %d: %w", resource, err)
 		}
 	}
-	// 0 would still let the node's core_pattern hand a core, with a secret in it, to a
-	// program. 1 is too small for any core, and to the kernel means that none is made.
+	// With a limit of 0, a core_pattern that pipes to a program would still receive a core dump,
+	// secrets included. The kernel treats 1 as "no dump" for pipes, and it is too small for any
+	// core file.
 	if err := unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{Cur: 1, Max: 1}); err != nil {
-		return fmt.Errorf("set the limit of core files: %w", err)
+		return fmt.Errorf("set RLIMIT_CORE: %w", err)
 	}
-	// Who starts this is among the last that a node short of memory ends. What runs for
-	// tenants is among the first, before their Pods.
+	// The parent is among the OOM killer's last choices. A process that works for a tenant must not
+	// inherit that: it should be killed first, before the tenants' Pods.
 	if err := os.WriteFile("/proc/self/oom_score_adj", []byte("1000"), 0); err != nil {
-		return fmt.Errorf("be ended first where memory is short: %w", err)
+		return fmt.Errorf("set oom_score_adj: %w", err)
 	}
 	return nil
 }
 
-// explainExecError adds what to do to an error of execve.
+// explainExecError adds the likely cause to an error from execve.
 func explainExecError(err error) error {
 	switch {
 	case errors.Is(err, unix.ETXTBSY):
-		return fmt.Errorf("%w: somebody has it open for writing", err)
+		return fmt.Errorf("%w: another process has it open for writing", err)
 	case errors.Is(err, unix.EACCES):
-		return fmt.Errorf("%w: its user may not execute it, or its filesystem is mounted noexec", err)
+		return fmt.Errorf("%w: the user has no permission to execute it, or its filesystem is mounted noexec", err)
 	case errors.Is(err, unix.ENOENT):
-		return fmt.Errorf("%w: it is not there, or its dynamic linker is not in this image", err)
+		return fmt.Errorf("%w: it does not exist, or its dynamic linker is not in this image", err)
 	}
 	return err
 }

@@ -92,7 +92,7 @@ func TestNobodyBecomesRoot(t *testing.T) {
 }
 
 func TestWhyAProgramIsNotExecutedIsSaid(t *testing.T) {
-	for path, childErr := range map[string]string{"/nowhere": "no such file", "/etc/passwd": "may not execute"} {
+	for path, childErr := range map[string]string{"/nowhere": "no such file", "/etc/passwd": "no permission to execute"} {
 		if _, err := Start(t.Context(), &exec.Cmd{Path: path, Dir: "/"}, Spec{UID: 1, GID: 1}); err == nil || !strings.Contains(err.Error(), childErr) {
 			t.Errorf("%s: %v", path, err)
 		}

@@ -10,28 +10,28 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// Isolation hides what a program need not see, in namespaces of its own. It sees no process
-// but its own. Where the kernel has Landlock, it also opens nothing but the system's
-// folders, its own file, Read and Write.
+// Isolation runs a process in its own mount, PID and IPC namespaces, so that it sees no other
+// processes and none of the directories in Hide. If the kernel supports Landlock, the process can
+// also open only the system directories, its own executable, and the paths in Read and Write.
 type Isolation struct {
-	Hide  []string // folders that are empty for it
-	Read  []string // Landlock: what it may read and execute
-	Write []string // Landlock: where it may write
+	Hide  []string // directories to cover with an empty tmpfs
+	Read  []string // paths that Landlock allows reading and executing
+	Write []string // paths that Landlock allows full access to
 }
 
 func (f *Isolation) applyMounts() error {
 	for _, dir := range f.Hide {
 		if err := hideDir(dir); err != nil {
-			return fmt.Errorf("cover %s: %w", dir, err)
+			return fmt.Errorf("hide %s: %w", dir, err)
 		}
 	}
 	if err := mountProc(); err != nil {
-		return fmt.Errorf("cover the processes: %w", err)
+		return fmt.Errorf("mount a private /proc: %w", err)
 	}
 	return nil
 }
 
-// hideDir puts an empty filesystem over a folder, in this process's mount namespace.
+// hideDir mounts an empty tmpfs over dir in this process's mount namespace.
 func hideDir(dir string) error {
 	// /var/run is a symbolic link on most systems.
 	real, err := filepath.EvalSymlinks(dir)
@@ -50,9 +50,8 @@ func hideDir(dir string) error {
 	return err
 }
 
-// mountProc puts the processes of this pid namespace over those of the node: their
-// arguments are everybody's to read, and of another program of the same user the memory
-// too.
+// mountProc mounts the procfs of this PID namespace over /proc. The node's procfs would expose the
+// command line of every process, and the memory of other processes of the same user.
 func mountProc() error {
 	table := new(mnt.Kernel)
 	procfs, err := table.Mount(mnt.Filesystem{Type: "proc", Source: "proc"}, mnt.NoExec)

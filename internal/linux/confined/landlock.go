@@ -11,23 +11,24 @@ import (
 
 const (
 	landlockRead = unix.LANDLOCK_ACCESS_FS_EXECUTE | unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_READ_DIR
-	// What a rule on something that is no folder may say.
+	// The access rights that are valid in a rule for a non-directory.
 	landlockFile = unix.LANDLOCK_ACCESS_FS_EXECUTE | unix.LANDLOCK_ACCESS_FS_READ_FILE | unix.LANDLOCK_ACCESS_FS_WRITE_FILE
-	// Everything that ABI 2 has: the first in which a file may be renamed from one
-	// folder to another at all.
+	// All access rights of ABI version 2, the first that allows renaming a file between
+	// directories.
 	landlockAll = 1<<14 - 1
 )
 
-// HasLandlock tells whether the kernel has Landlock: ENOSYS before 5.13, EOPNOTSUPP where it
-// was left out, and before 5.19 one that is of no use here.
+// HasLandlock reports whether the kernel supports Landlock ABI version 2 (Linux 5.19). The system
+// call fails with ENOSYS before Linux 5.13, and with EOPNOTSUPP if Landlock is disabled.
 func HasLandlock() bool {
 	abi, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
 	return errno == 0 && abi >= 2
 }
 
-// applyLandlock adds to covering what is known to be secret: only what is known to be needed can
-// be opened. It is put up by root, who can open what is allowed. Without it, the program may
-// read what everybody may in this container, and write where everybody may.
+// applyLandlock restricts the calling thread to an allow list of paths, which complements the deny
+// list in Hide. It runs while the thread is still root and can open every allowed path. Without
+// Landlock it does nothing, and the process can access whatever is world-readable or world-writable
+// in this container.
 func (f *Isolation) applyLandlock(program string) error {
 	if !HasLandlock() {
 		return nil
@@ -56,8 +57,7 @@ func (f *Isolation) applyLandlock(program string) error {
 	return nil
 }
 
-// addLandlockRule adds a rule for a path and what is beneath it; a path that is not there
-// needs none.
+// addLandlockRule allows access to the file hierarchy at p. A missing path is skipped.
 func addLandlockRule(set int, p string, access uint64) error {
 	fd, err := unix.Open(p, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -1,10 +1,9 @@
-// Package deadline puts a bound on calls that may never return.
+// Package deadline applies a timeout to system calls that may never return.
 //
-// A stat, open or readdir on a filesystem whose server has gone blocks its
-// thread in the kernel, and nothing can take it back. Such a call runs on a
-// thread that may be lost; when the bound has passed, the caller goes on
-// without it. Lost threads are budgeted, so that one dead filesystem costs a
-// few threads and a few bounds, and not the node.
+// A stat, open or readdir on a filesystem whose server is down blocks its thread in the kernel and
+// cannot be cancelled. This package runs such a call on another thread and abandons it when the
+// timeout expires. Abandoned calls are limited per Key, so that one dead filesystem costs a few
+// threads and a few timeouts instead of exhausting the node.
 package deadline
 
 import (
@@ -18,43 +17,44 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// ErrHung says that the storage did not answer within the bound, or was not
-// asked because too many earlier calls to it have not come back.
-var ErrHung = errors.New("the storage does not answer")
+// ErrHung is returned if a call timed out, or was not started because too many earlier calls to the
+// same storage are still blocked.
+var ErrHung = errors.New("the storage does not respond")
 
-// ErrQueueTimeout is ErrHung for a call that was not made: others that are still in time
-// came before it. It says nothing of what was to be asked.
-var ErrQueueTimeout = fmt.Errorf("%w: earlier calls take their time", ErrHung)
+// ErrQueueTimeout is an ErrHung for a call that never started because it waited too long behind
+// calls that had not timed out. It implies nothing about the call's own target.
+var ErrQueueTimeout = fmt.Errorf("%w: timed out waiting behind earlier calls", ErrHung)
 
-// Key is something that calls hang on: a folder, a filesystem, a server.
+// Key identifies a resource on which calls can block: a directory, a filesystem or a server.
 type Key struct {
 	Name string
-	// Limit is how many calls may be lost to it. Then nobody else is let through, until
-	// one of them comes back: they are what notices that it answers again.
+	// Limit is the maximum number of abandoned calls. Once it is reached, new calls fail
+	// immediately until an abandoned call returns, which is how recovery is detected.
 	Limit int
-	// Shared says that many places hang on it. Calls wait for their turn then, so that
-	// no more than Limit are under way or lost together.
+	// Shared marks a resource that many paths depend on. Calls then queue, so that running and
+	// abandoned calls together never exceed Limit.
 	Shared bool
 }
 
-// Budget counts the calls to each key. The zero value is ready.
+// Budget counts the running and abandoned calls per Key. The zero value is ready to use.
 type Budget struct {
+	// mu guards all fields. It is never held while a call runs.
 	mu        sync.Mutex
 	calls     map[string]*callCounts
 	abandoned int
-	changed   chan struct{} // closed when a call has ended or is lost; nil: nobody waits
+	changed   chan struct{} // closed when a call returns or is abandoned; nil without waiters
 }
 
 type callCounts struct{ running, abandoned int }
 
-// Abandoned is how many calls have outlived their bound and not come back yet.
+// Abandoned returns the number of abandoned calls that have not returned yet.
 func (b *Budget) Abandoned() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.abandoned
 }
 
-// AbandonedFor is how many of them are charged to the key with this name.
+// AbandonedFor is like Abandoned for the Key with the given name.
 func (b *Budget) AbandonedFor(name string) int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -64,8 +64,8 @@ func (b *Budget) AbandonedFor(name string) int {
 	return 0
 }
 
-// acquire returns when the call may be made. It waits for its turn half as long again as
-// the bound: the calls before it are answered or lost by then.
+// acquire blocks until a call may start. It waits at most 1.5 times the timeout, by which time the
+// calls that were running have returned or been abandoned.
 func (b *Budget) acquire(ctx context.Context, timeout time.Duration, keys []Key) error {
 	timer := time.NewTimer(timeout + timeout/2)
 	defer timer.Stop()
@@ -84,7 +84,8 @@ func (b *Budget) acquire(ctx context.Context, timeout time.Duration, keys []Key)
 	}
 }
 
-// tryAcquire lets the call through or refuses it, or returns what to wait for.
+// tryAcquire admits the call (nil, nil), rejects it with an error, or returns a channel to wait on
+// before trying again.
 func (b *Budget) tryAcquire(keys []Key) (changed <-chan struct{}, err error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -95,7 +96,7 @@ func (b *Budget) tryAcquire(keys []Key) (changed <-chan struct{}, err error) {
 			continue
 		}
 		if c.abandoned >= k.Limit {
-			return nil, fmt.Errorf("%w: %d earlier calls have not come back", ErrHung, c.abandoned)
+			return nil, fmt.Errorf("%w: %d earlier calls have not returned", ErrHung, c.abandoned)
 		}
 		wait = wait || k.Shared && c.running+c.abandoned >= k.Limit
 	}
@@ -109,7 +110,7 @@ func (b *Budget) tryAcquire(keys []Key) (changed <-chan struct{}, err error) {
 	return nil, nil
 }
 
-// update changes what is charged to the keys, and has those who wait look again.
+// update adds the deltas to the counts of keys and wakes all waiters.
 func (b *Budget) update(keys []Key, running, abandoned int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -121,7 +122,7 @@ func (b *Budget) update(keys []Key, running, abandoned int) {
 	}
 }
 
-// addLocked does it. b.mu is held.
+// addLocked adds the deltas to the counts of keys. The caller must hold b.mu.
 func (b *Budget) addLocked(keys []Key, running, abandoned int) {
 	if b.calls == nil {
 		b.calls = make(map[string]*callCounts)
@@ -140,9 +141,11 @@ func (b *Budget) addLocked(keys []Key, running, abandoned int) {
 	}
 }
 
-// Do runs call on a goroutine of its own and waits for it at most for bound, or
-// until ctx ends. When call comes back too late its value goes to discard, which
-// releases what it holds; discard may be nil.
+// Do runs call in a new goroutine and waits until it returns, the timeout expires or ctx is done.
+// If an abandoned call later succeeds, its result is passed to discard to be released; discard may
+// be nil. A panic in call is returned as an error.
+//
+// Errors: ErrHung, ErrQueueTimeout, and those of ctx and call.
 func Do[T any](ctx context.Context, b *Budget, timeout time.Duration, call func() (T, error), discard func(T), keys ...Key) (T, error) {
 	if err := b.acquire(ctx, timeout, keys); err != nil {
 		var zero T
@@ -151,15 +154,15 @@ func Do[T any](ctx context.Context, b *Budget, timeout time.Duration, call func(
 	return run(ctx, b, timeout, call, discard, keys)
 }
 
-// Duplicable is what calls are given a copy of: a descriptor.
+// Duplicable is a resource, typically a file descriptor, that DoWithDup can duplicate.
 type Duplicable[D any] interface {
 	Dup() (D, error)
 	Close()
 }
 
-// DoWithDup is Do for a call on something that the caller may close in the meantime.
-// The call has a copy of its own, which is closed when it comes back, however
-// late: a number that was closed and used again would lead it elsewhere.
+// DoWithDup is like Do for a call on a resource that the caller may close while the call is still
+// blocked. The call receives a duplicate, which is closed when it returns. Otherwise an abandoned
+// call could operate on a reused descriptor number.
 func DoWithDup[D Duplicable[D]](ctx context.Context, b *Budget, timeout time.Duration, resource D, call func(D) error, keys ...Key) error {
 	if err := b.acquire(ctx, timeout, keys); err != nil {
 		return err

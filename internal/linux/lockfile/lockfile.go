@@ -1,4 +1,5 @@
-// Package lockfile keeps a folder for one process at a time, by a lock on a file in it.
+// Package lockfile gives one process at a time exclusive use of a directory, through flock(2) on a
+// file in it.
 package lockfile
 
 import (
@@ -13,20 +14,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrLocked: another process has the file.
-var ErrLocked = errors.New("another process has the lock")
+// ErrLocked is returned by Acquire if another process holds the lock.
+var ErrLocked = errors.New("another process holds the lock")
 
-// Acquire makes the file at path where there is none, and takes it for this process, until
-// Release or the end of the process. The file stays: without it, two processes could hold
-// locks on two files of the same name. It may be one to read only.
+// Acquire locks the file at path, creating it if necessary, until Release is called or the process
+// exits. The file may be on a read-only filesystem. It is not deleted on release: two processes
+// could then lock different inodes under the same name.
 //
-// A process that was killed and cannot end, because a thread of it is in a call that the
-// storage does not answer, has its locks until that call comes back, and does nothing any
-// more: its file is replaced by one with the same content, where the disk has room for it.
+// A killed process cannot exit while one of its threads is blocked on unresponsive storage. It runs
+// no more code, but keeps its locks until that call returns. Acquire detects this case and replaces
+// the file with a new one, copying the content if the disk has space.
 //
-// Errors: ErrTaken.
+// Errors: ErrLocked.
 func Acquire(path string) (*os.File, error) {
-	// Locked too, or two who find a killed holder would both replace its file.
+	// Lock the directory too, or two processes that find a killed holder would both replace the
+	// file.
 	dir, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return nil, err
@@ -48,17 +50,17 @@ func Acquire(path string) (*os.File, error) {
 	}
 }
 
-// endPatience is how long a process may take to end: between its kill and its end there is
-// a moment in which it looks like one that runs.
+// exitTimeout is how long Acquire waits for the holder to exit: between being killed and exiting, a
+// process briefly looks like a running one.
 const (
 	exitTimeout   = 2 * time.Second
 	retryInterval = 10 * time.Millisecond
 )
 
-// Release gives the file up and closes it. It says so explicitly: a child that is being
-// started has the descriptor too until it executes its program, and the lock with it.
+// Release unlocks and closes f. The explicit unlock is needed because a child that has been forked
+// but has not called execve yet shares the descriptor, and with it the lock.
 func Release(f *os.File) {
-	_ = flock(f, unix.LOCK_UN) // closing it is what is left
+	_ = flock(f, unix.LOCK_UN) // on failure, Close still releases the lock
 	f.Close()
 }
 
@@ -89,7 +91,7 @@ func replace(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, _ = f.WriteAt(content, 0) // a full disk keeps nobody from the folder
+	_, _ = f.WriteAt(content, 0) // a full disk must not prevent locking
 	return f, nil
 }
 
@@ -108,8 +110,8 @@ func flock(f *os.File, how int) error {
 	}
 }
 
-// holderPID is the process that took the lock, 0 where that cannot be seen: it is of another
-// pid namespace, or the filesystem has other numbers in stat(2) than in /proc/locks.
+// holderPID returns the pid that holds the lock on path. It returns 0 if the holder is in another
+// PID namespace, or if the filesystem reports different device numbers in stat(2) and /proc/locks.
 func holderPID(path string) (pid int) {
 	var st unix.Stat_t
 	locks, err := os.ReadFile("/proc/locks")
@@ -127,15 +129,16 @@ func holderPID(path string) (pid int) {
 	return 0
 }
 
-// isKilled tells whether a process was killed, by its first thread: no thread of a Go
-// program outlives that one by more than a call that hangs. One that cannot be seen is alive.
+// isKilled reports whether the process has been killed. It checks only the main thread: other
+// threads of a Go program outlive it only while they are blocked in a system call. A process whose
+// status cannot be read counts as alive.
 func isKilled(pid int) bool {
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	return err == nil && isExiting(string(status))
 }
 
-// isExiting reads a status (proc_pid_status(5)): the thread has ended, or will when its call comes
-// back.
+// isExiting reports whether status, in the format of proc_pid_status(5), describes a thread that
+// has exited or has SIGKILL pending.
 func isExiting(status string) bool {
 	for line := range strings.Lines(status) {
 		name, value, _ := strings.Cut(line, ":")

@@ -10,8 +10,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// Children implements Table. From Linux 6.8 on it costs a system call and one for
-// each mount at or beneath dir, whatever else is mounted on the node.
+// Children implements Table. Since Linux 6.8 it costs one system call per mount at or below dir,
+// regardless of how many other mounts the node has.
 func (k *Kernel) Children(dir *beneath.Dir) ([]Mount, error) {
 	p, _, err := statDir(dir.Fd())
 	if err != nil {
@@ -21,8 +21,8 @@ func (k *Kernel) Children(dir *beneath.Dir) ([]Mount, error) {
 		if mounts, err := childrenOf(p.ID); err == nil {
 			return mounts, nil
 		}
-		// A kernel or a seccomp filter without these calls, or an answer that this
-		// package does not understand: mountinfo has it too.
+		// The kernel or a seccomp filter rejects listmount or statmount, or the result has an
+		// unknown format. Fall back to mountinfo.
 	}
 	return k.childrenFromMountinfo(dir)
 }
@@ -55,7 +55,7 @@ func childrenOf(parent uint64) ([]Mount, error) {
 	for _, id := range ids {
 		st, err := statmount(id)
 		if errors.Is(err, unix.ENOENT) {
-			continue // it has gone meanwhile
+			continue // unmounted since listmount
 		}
 		if err != nil {
 			return nil, err
@@ -67,8 +67,8 @@ func childrenOf(parent uint64) ([]Mount, error) {
 	return children, nil
 }
 
-// listmount(2), which x/sys knows by number only: the unique ids of the mounts at
-// any depth beneath one, in their order.
+// listmount calls listmount(2), for which x/sys has no wrapper. It returns the unique IDs of all
+// descendants of a mount, in ascending order.
 func listmount(beneath uint64) ([]uint64, error) {
 	const batch = 512
 	var all []uint64

@@ -11,37 +11,38 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// ErrNoFilesystem is returned by Mount for a type that this kernel has no driver
-// for, and could not load one.
-var ErrNoFilesystem = errors.New("this kernel has no such filesystem")
+// ErrNoFilesystem is returned by Mount if the kernel has no driver for the filesystem type and
+// cannot load one.
+var ErrNoFilesystem = errors.New("the kernel does not support this filesystem type")
 
-// Filesystem is a filesystem that the kernel mounts itself.
+// Filesystem describes a filesystem to mount with fsopen(2) and fsconfig(2).
 type Filesystem struct {
 	Type    string   // as in /proc/filesystems
-	Source  string   // what to mount, in the driver's own form
-	Options []Option // the driver's options, in this order
-	// ReadOnly makes the filesystem itself read-only, not the mount alone: no other
-	// mount of it, whoever made that, can be written through.
+	Source  string   // in the driver's syntax
+	Options []Option // driver options, applied in order
+	// ReadOnly makes the superblock read-only, not only this mount, so that no other mount of the
+	// same superblock is writable either.
 	ReadOnly bool
 }
 
-// Option is one option of a filesystem. Without a value it is a flag.
+// Option is a filesystem option for fsconfig(2). An empty Value makes it a flag.
 type Option struct {
 	Key, Value string
 }
 
-// Detached is a mount that is attached nowhere. Close lets it go; one that was
-// attached since stays.
+// Detached is a mount that is not yet attached to a mount point. Close destroys it, unless it has
+// been attached in the meantime.
 type Detached interface {
-	// Root opens its root, so that it can be tried before anybody sees it.
+	// Root opens the mount's root directory, so that the caller can check the mount before it
+	// becomes visible.
 	Root() (*beneath.Dir, error)
 	Close()
 }
 
-// KernelError says why the kernel did not mount a filesystem.
+// KernelError is a failure of the kernel to mount a filesystem.
 type KernelError struct {
-	Step string // the call, or the option, that failed
-	// Message are what the driver itself said, "" where it said nothing.
+	Step string // the system call or option that failed
+	// Message holds the driver's error and warning messages, if it logged any.
 	Message string
 	Err     error
 }
@@ -55,7 +56,7 @@ func (e *KernelError) Error() string {
 
 func (e *KernelError) Unwrap() error { return e.Err }
 
-// detached is the kernel's Detached.
+// detached implements Detached with a mount file descriptor.
 type detached struct {
 	fd     int
 	flags  Flags
@@ -98,8 +99,8 @@ func (k *Kernel) Mount(fs Filesystem, flags Flags) (Detached, error) {
 	return d, nil
 }
 
-// checkRootIsDir refuses what could not be attached on a directory: an NFS server may
-// export a file, and attaching that says EINVAL, like much else.
+// checkRootIsDir returns ENOTDIR if the root of the mount is not a directory. An NFS server may
+// export a regular file, and attaching that would fail with an uninformative EINVAL.
 func checkRootIsDir(mfd int) error {
 	var stx unix.Statx_t
 	err := unix.Statx(mfd, "", statxFlags, unix.STATX_TYPE, &stx)
@@ -112,7 +113,7 @@ func checkRootIsDir(mfd int) error {
 	return nil
 }
 
-// createSuperblock makes the filesystem, and returns its context.
+// createSuperblock creates the superblock and returns the filesystem context descriptor.
 func createSuperblock(fs Filesystem) (int, error) {
 	fd, err := unix.Fsopen(fs.Type, unix.FSOPEN_CLOEXEC)
 	if errors.Is(err, unix.ENODEV) {
@@ -147,11 +148,10 @@ func setOption(fd int, s Option) error {
 	return unix.FsconfigSetString(fd, s.Key, s.Value)
 }
 
-// setSuperblockReadOnly makes the superblock of a detached mount read-only. What was asked for
-// when it was made is not enough: where NFS crosses from one filesystem of its
-// server to another on the way to the export, the superblock that it ends on is
-// made on that way, and inherits no "ro" (before Linux 6.18, and before the stable
-// kernels that have its fix).
+// setSuperblockReadOnly reconfigures the superblock of a detached mount as read-only. Passing "ro"
+// at creation is not enough: if the path to an NFS export crosses filesystems on the server, the
+// client creates another superblock, which does not inherit "ro" (fixed in Linux 6.18 and in stable
+// backports).
 func setSuperblockReadOnly(mfd int) error {
 	fd, err := unix.Fspick(mfd, "", unix.FSPICK_CLOEXEC|unix.FSPICK_EMPTY_PATH)
 	if err != nil {
@@ -167,8 +167,8 @@ func setSuperblockReadOnly(mfd int) error {
 	return nil
 }
 
-// kernelError is err with what the context fd has to say about it: a message for each
-// read, after a letter for its severity ("e nfs4: …"), and ENODATA at the end.
+// kernelError wraps err with the messages logged on the filesystem context fd. Each read returns
+// one message with a severity prefix ("e nfs4: …"), and ENODATA after the last.
 func kernelError(fd int, step string, err error) error {
 	var messages []string
 	buf := make([]byte, 4096)
@@ -191,7 +191,7 @@ func kernelError(fd int, step string, err error) error {
 func (k *Kernel) Attach(m Detached, target *beneath.Dir) (Record, error) {
 	d, ok := m.(*detached)
 	if !ok {
-		return Record{}, wrap("attach", target, fmt.Errorf("a mount of another table: %T", m))
+		return Record{}, wrap("attach", target, fmt.Errorf("the mount was created by another Table: %T", m))
 	}
 	if err := attach(d.fd, target); err != nil {
 		return Record{}, wrap("attach", target, err)

@@ -13,11 +13,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// OpenFUSE opens a FUSE device and describes the filesystem that whoever has the device
-// serves: the first reader of it. kind is shown as "fuse.KIND". Every user may enter
-// (allow_other), and the kernel checks owners and modes (default_permissions), which
-// the server then need not. The device must stay open until Mount has returned; a
-// copy that is kept longer keeps the kernel from noticing that the server has ended.
+// OpenFUSE opens /dev/fuse and returns the device with a Filesystem to pass to Mount. The process
+// that reads the device serves the filesystem, whose type appears as "fuse.KIND". All users may
+// access it (allow_other), and the kernel checks permissions for the server (default_permissions).
+//
+// The device must stay open until Mount returns. The caller should then close its copy, which would
+// keep the kernel from noticing that the server has exited.
 func OpenFUSE(kind, source string) (Filesystem, *os.File, error) {
 	device, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
 	if errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ENODEV) {
@@ -41,12 +42,12 @@ func OpenFUSE(kind, source string) (Filesystem, *os.File, error) {
 	}, device, nil
 }
 
-// readAheadKiB is how much the kernel asks a FUSE server for at once, in KiB, where a file is
-// read in order. With its own 128 KiB, large files are read a tenth to a fifth more slowly.
+// readAheadKiB is the readahead size of FUSE mounts. With the kernel's default of 128 KiB,
+// sequential reads of large files are 10 to 20 percent slower.
 const readAheadKiB = "1024"
 
-// setReadAhead is for a mount that is served: the kernel sets its own value when the server
-// begins. It is about speed alone, so nothing is wrong where it fails.
+// setReadAhead sets the readahead size of a FUSE mount. The server must already be running, because
+// the kernel overwrites the value at FUSE_INIT. It affects only performance, so errors are ignored.
 func (d *detached) setReadAhead() {
 	var stx unix.Statx_t
 	if d.isFUSE && unix.Statx(d.fd, "", statxFlags, 0, &stx) == nil {
@@ -55,10 +56,10 @@ func (d *detached) setReadAhead() {
 	}
 }
 
-// maxOptionLen is the longest text that fsconfig(2) takes.
+// maxOptionLen is the length in bytes of the longest string that fsconfig(2) accepts.
 const maxOptionLen = 255
 
-// truncateSource shortens what is only to be read by people.
+// truncateSource shortens source to maxOptionLen. The source of a FUSE mount is only informational.
 func truncateSource(source string) string {
 	if len(source) <= maxOptionLen {
 		return source
@@ -70,9 +71,9 @@ func truncateSource(source string) string {
 	return source[:end] + "…"
 }
 
-// fuseConnection is the kernel's Connection: the control file of this connection. It keeps
-// neither the connection nor a mount, and once the connection has gone it is that of
-// none, whatever filesystem has the device number by then.
+// fuseConnection implements FUSEConnection with the connection's "abort" file in fusectl. The open
+// file keeps neither the connection nor a mount alive. Once the connection is destroyed, writes
+// have no effect, even if its device number has been reused.
 type fuseConnection struct{ abort *os.File }
 
 func (c fuseConnection) Close() { c.abort.Close() }
@@ -84,8 +85,8 @@ func (c fuseConnection) Abort() error {
 	return nil
 }
 
-// OpenFUSEConnection implements Table. It goes through a mount of the control filesystem that is
-// attached nowhere: a container does not see the node's.
+// OpenFUSEConnection implements Table. It uses a detached mount of fusectl, because the node's
+// mount of it is not visible in a container.
 func (k *Kernel) OpenFUSEConnection(dev Dev) (FUSEConnection, error) {
 	file, err := openAbortFile(dev)
 	if err != nil {
@@ -105,8 +106,8 @@ func openAbortFile(dev Dev) (*os.File, error) {
 		return nil, err
 	}
 	defer unix.Close(mfd)
-	// The folder of a connection is called by its whole device number, which is the
-	// minor alone: FUSE has major 0.
+	// The connection's directory is named after its device number, which equals the minor number
+	// because FUSE uses major 0.
 	file, err := unix.Openat(mfd, fmt.Sprintf("%d/abort", dev.Minor), unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
@@ -114,20 +115,20 @@ func openAbortFile(dev Dev) (*os.File, error) {
 	return os.NewFile(uintptr(file), "abort"), nil
 }
 
-// moveMountBeneath is MOVE_MOUNT_BENEATH (Linux 6.5), which x/sys does not name.
+// moveMountBeneath is MOVE_MOUNT_BENEATH (Linux 6.5), which x/sys does not define.
 const moveMountBeneath = 0x200
 
-// Swap implements Table. The new mount is put beneath the old one, which is then
-// detached: there is no instant without a mount. Before Linux 6.5 the old one is
-// detached first. Nothing is ever attached on top: dead mounts would pile up.
+// Swap implements Table. It attaches the new mount beneath the old one and then detaches the old
+// one, so the mount point is never empty. Before Linux 6.5 it detaches the old mount first. It
+// never mounts on top, because dead mounts would accumulate.
 //
-// Where the old one cannot be detached, the new one stays beneath it, where nobody sees
-// it and nothing takes it away but the end of the old one: so a Swap begins with what
-// an earlier one has left, and makes nothing before that has gone.
+// If the old mount cannot be detached, the new one stays hidden beneath it and cannot be unmounted
+// separately. Swap therefore first unstacks the leftovers of an earlier failure, and attaches
+// nothing unless that succeeds.
 func (k *Kernel) Swap(m Detached, dir *beneath.Dir, name string) (Record, error) {
 	d, ok := m.(*detached)
 	if !ok {
-		return Record{}, wrap("swap", dir, fmt.Errorf("a mount of another table: %T", m))
+		return Record{}, wrap("swap", dir, fmt.Errorf("the mount was created by another Table: %T", m))
 	}
 	if err := k.unstack(dir, name); err != nil {
 		return Record{}, err
@@ -151,8 +152,7 @@ func (k *Kernel) Swap(m Detached, dir *beneath.Dir, name string) (Record, error)
 	return k.record(d.fd, d.flags), nil
 }
 
-// openMount opens the root of the mount on the directory name in dir. Errors:
-// ErrNotMounted.
+// openMount opens the root of the mount at name in dir. Errors: ErrNotMounted.
 func (k *Kernel) openMount(dir *beneath.Dir, name string) (*beneath.Dir, error) {
 	root, err := dir.Open(name)
 	if err != nil {
@@ -169,7 +169,7 @@ func (k *Kernel) openMount(dir *beneath.Dir, name string) (*beneath.Dir, error) 
 	return root, nil
 }
 
-// unstack detaches what stands on another mount of the same place, so that one is left.
+// unstack detaches the topmost mount at name in dir until only one is left.
 func (k *Kernel) unstack(dir *beneath.Dir, name string) error {
 	for {
 		stacked, err := k.isStacked(dir, name)
@@ -182,7 +182,7 @@ func (k *Kernel) unstack(dir *beneath.Dir, name string) error {
 	}
 }
 
-// isStacked tells whether the mount on the directory name in dir stands on another one.
+// isStacked reports whether the mount at name in dir covers another mount at the same mount point.
 func (k *Kernel) isStacked(dir *beneath.Dir, name string) (bool, error) {
 	top, err := k.openMount(dir, name)
 	if err != nil {
@@ -203,8 +203,8 @@ func (k *Kernel) isStacked(dir *beneath.Dir, name string) (bool, error) {
 	}), nil
 }
 
-// swapNonAtomic is Swap for kernels that mount beneath nothing. Where the new mount cannot be
-// attached, the old one comes back.
+// swapNonAtomic implements Swap for kernels without MOVE_MOUNT_BENEATH. If the new mount cannot be
+// attached, it restores a clone of the old one.
 func (k *Kernel) swapNonAtomic(d *detached, dir *beneath.Dir, name string) (Record, error) {
 	old, err := k.openMount(dir, name)
 	if err != nil {
@@ -228,7 +228,7 @@ func (k *Kernel) swapNonAtomic(d *detached, dir *beneath.Dir, name string) (Reco
 	}
 	restoreErr := unix.MoveMount(before, "", dir.Fd(), name, unix.MOVE_MOUNT_F_EMPTY_PATH)
 	if restoreErr != nil {
-		restoreErr = wrap("put back what was there in", dir, restoreErr)
+		restoreErr = wrap("restore the previous mount in", dir, restoreErr)
 	}
 	return Record{}, errors.Join(err, restoreErr)
 }

@@ -14,36 +14,37 @@ import (
 )
 
 const (
-	// A tree holds mount points and nothing else: a directory per grant.
+	// A tree contains only mount points, one directory per grant, so it can be small.
 	treeSize   = "1m"
 	treeInodes = "4096"
 	treeMode   = "0755"
 	treeFlags  = NoSUID | NoDev | NoExec
 
-	// TreeSource names the filesystem of a tree in the mount table.
+	// TreeSource is the mount source of a tree's tmpfs in mountinfo.
 	TreeSource = "node-mounts"
 )
 
-// Kernel is the mount table of the mount namespace this process is in.
+// Kernel implements Table for the mount namespace of this process. The zero value is ready to use.
 type Kernel struct {
 	listCount atomic.Int64
 }
 
 var _ Table = (*Kernel)(nil)
 
-// ListCount is how often the whole mount table has been opened. Tests hold it
-// against the rule that no grant costs a reading.
+// ListCount returns how many times mountinfo has been opened. Tests use it to check that handling a
+// grant does not read the whole mount table.
 func (k *Kernel) ListCount() int64 { return k.listCount.Load() }
 
-// openMountinfo opens the whole mount table. Nothing else in this package does.
+// openMountinfo is the only function in this package that opens mountinfo, so that ListCount is
+// accurate.
 func (k *Kernel) openMountinfo() (*os.File, error) {
 	k.listCount.Add(1)
 	return os.Open("/proc/self/mountinfo")
 }
 
-// NewTree implements Table. A new filesystem's mount is private until it is
-// attached, and gets a peer group of its own then. A bind of a folder would join
-// the peer group of the host's root, and every grant would appear twice.
+// NewTree implements Table. The mount of a new filesystem is private until it is attached, and then
+// gets its own peer group. A bind mount of a directory would instead join the peer group of the
+// host's root, and every grant would appear twice.
 func (k *Kernel) NewTree(on *beneath.Dir) (Record, error) {
 	fd, err := newTreeTmpfs()
 	if err != nil {
@@ -53,15 +54,15 @@ func (k *Kernel) NewTree(on *beneath.Dir) (Record, error) {
 	if err := attach(fd, on); err != nil {
 		return Record{}, wrap("attach tree", on, err)
 	}
-	// A no-op below a shared mount, where it got a peer group of its own as it was
-	// attached. The descriptor still names the mount, now that it is attached.
+	// This is a no-op below a shared mount, where attaching already created a new peer group. fd
+	// still refers to the mount after it is attached.
 	if err := setattr(fd, 0, 0, unix.MS_SHARED); err != nil {
 		return Record{}, wrap("make shared", on, err)
 	}
 	return k.record(fd, treeFlags), nil
 }
 
-// newTreeTmpfs makes a detached tmpfs mount.
+// newTreeTmpfs returns the descriptor of a detached tmpfs mount for a tree.
 func newTreeTmpfs() (int, error) {
 	fd, err := createSuperblock(Filesystem{
 		Type: "tmpfs", Source: TreeSource, Options: []Option{{"size", treeSize}, {"nr_inodes", treeInodes}, {"mode", treeMode}},
@@ -73,10 +74,9 @@ func newTreeTmpfs() (int, error) {
 	return unix.Fsmount(fd, unix.FSMOUNT_CLOEXEC, int(treeFlags.attrs()))
 }
 
-// Publish implements Table. The clone is a slave, recursively, so that what
-// stands in the tree already is followed too. Read-only is set on its top mount
-// alone: set recursively, a republication would take the write permission from
-// standing rw grants.
+// Publish implements Table. The clone is made a slave recursively, so that grants already in the
+// tree receive propagation too. Only the top mount is made read-only: doing that recursively would
+// make existing read-write grants read-only when the tree is published again.
 func (k *Kernel) Publish(tree, volume *beneath.Dir) (Record, error) {
 	fd, err := clone(tree)
 	if err != nil {
@@ -95,10 +95,10 @@ func (k *Kernel) Publish(tree, volume *beneath.Dir) (Record, error) {
 	return k.record(fd, PublicationFlags), nil
 }
 
-// Clone implements Table. Attributes do not propagate: a copy gets the flags
-// that the mount has at the instant it is attached, so they are set before.
-// With the source's own propagation left on, what is mounted beneath it later
-// would appear in the sandbox, writable through a read-only grant.
+// Clone implements Table. Mount attributes do not propagate: each propagated copy gets the flags
+// that the mount has when it is attached, so they must be set first. The clone is made private,
+// because otherwise a later mount below the source would propagate into the sandbox and be writable
+// through a read-only grant.
 func (k *Kernel) Clone(source *beneath.Dir, flags Flags) (Detached, error) {
 	flags |= NoSUID | NoDev
 	fd, err := clone(source)
@@ -133,8 +133,8 @@ func (k *Kernel) Unmount(dir *beneath.Dir, rel string, lazy bool) error {
 	if lazy {
 		flags |= unix.MNT_DETACH
 	}
-	// umount2 takes no descriptor. This name leads through one, so that only
-	// the last component is looked up again.
+	// umount2(2) accepts no descriptor. Going through /proc/self/fd means that only the last
+	// component is looked up again.
 	err := unix.Unmount(fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), rel), flags)
 	switch {
 	case errors.Is(err, unix.EBUSY):

@@ -9,19 +9,18 @@ import (
 	"strings"
 )
 
-// maxLine bounds what is kept of one line, in bytes: room for a root and a mount
-// point far beyond PATH_MAX. The super options at its end may be cut.
+// maxLine is the number of bytes kept of each line. That is enough for a root and a mount point far
+// longer than PATH_MAX; the super options at the end may be truncated.
 //
-// A reader with less room is a weapon: any user can mount, in a user namespace,
-// an overlay of hundreds of directories, whose options are a line of 300 KiB
-// (seen on 6.18), and nobody could read that process's table any more.
+// Failing on long lines would allow a denial of service: in a user namespace, any user can mount an
+// overlay of hundreds of directories whose options take 300 KiB (observed on Linux 6.18), which
+// would make that process's mount table unreadable.
 const maxLine = 1 << 20
 
-var errFormat = errors.New("not a line of mountinfo")
+var errFormat = errors.New("malformed mountinfo line")
 
-// ParseMountinfo reads a mount table in the format of /proc/PID/mountinfo
-// (proc_pid_mountinfo(5)). One line that is none is an error of the whole: a
-// table with a hole in it proves nothing.
+// ParseMountinfo parses a mount table in the format of proc_pid_mountinfo(5). One malformed line
+// fails the whole call, because an incomplete table cannot show that a mount is absent.
 func ParseMountinfo(r io.Reader) ([]Mount, error) {
 	lines := bufio.NewReaderSize(r, 64<<10)
 	var mounts []Mount
@@ -41,8 +40,8 @@ func ParseMountinfo(r io.Reader) ([]Mount, error) {
 	}
 }
 
-// readLine reads one line and keeps at most maxLine of it. io.EOF comes without
-// a line.
+// readLine reads one line and truncates it to maxLine. It never returns a line together with
+// io.EOF.
 func readLine(r *bufio.Reader) (string, error) {
 	var line []byte
 	for {
@@ -58,12 +57,11 @@ func readLine(r *bufio.Reader) (string, error) {
 	}
 }
 
-// parseMount reads
+// parseMount parses a line such as
 //
 //	36 35 98:0 /root /point rw,noatime shared:1 master:2 - ext4 /dev/sda1 rw
 //
-// where any number of optional fields stand before the dash. The source may be
-// empty, and may be a dash itself.
+// Any number of optional fields may precede the dash. The source may be empty or itself a dash.
 func parseMount(line string) (Mount, error) {
 	f := strings.Split(line, " ")
 	if len(f) < 10 {
@@ -98,7 +96,8 @@ func parseUint32(s string) (uint32, error) {
 	return uint32(n), err
 }
 
-// optionalField finds the number of a propagation tag ("shared:12"), 0 for none.
+// optionalField returns the peer group in an optional field such as "shared:12", or 0 if no field
+// has the tag.
 func optionalField(fields []string, tag string) int {
 	for _, f := range fields {
 		if v, ok := strings.CutPrefix(f, tag); ok {
@@ -111,8 +110,8 @@ func optionalField(fields []string, tag string) int {
 	return 0
 }
 
-// unescape undoes what the kernel does to blanks, newlines and backslashes in a
-// field: a backslash and three octal digits. Other bytes stand for themselves.
+// unescape decodes the three-digit octal escapes that the kernel writes for spaces, tabs, newlines
+// and backslashes. All other bytes are unchanged.
 func unescape(s string) string {
 	if !strings.Contains(s, `\`) {
 		return s

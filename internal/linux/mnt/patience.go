@@ -6,16 +6,15 @@ import (
 	"time"
 )
 
-// How often and how long an unmount is tried while it is busy. A tenant's
-// process that reads a directory holds it for microseconds; one that keeps a
-// file open holds it for ever.
+// Retry schedule for a busy unmount. A tenant's process that lists a directory keeps the mount busy
+// for microseconds; one that keeps a file open may do so forever.
 const (
 	initialBackoff = 5 * time.Millisecond
 	busyTimeout    = time.Second
 )
 
-// RetryWhileBusy repeats an unmount while it answers ErrBusy, with growing pauses,
-// for one second or until ctx ends. It returns the last answer.
+// RetryWhileBusy calls unmount with exponential backoff while it returns ErrBusy, for up to one
+// second or until ctx is done. It returns the result of the last call.
 func RetryWhileBusy(ctx context.Context, unmount func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, busyTimeout)
 	defer cancel()

@@ -30,18 +30,17 @@ func probeError(dir *beneath.Dir, err error) error {
 	return nil
 }
 
-// IsShared tells whether the mount that p lies on is in a peer group, so that
-// what is mounted beneath it reaches the node and its Pods.
+// IsShared reports whether the mount that contains p is in a peer group, so that mounts below it
+// propagate to the node and its Pods.
 func IsShared(mounts []Mount, p string) bool {
 	m, ok := FindMount(mounts, p)
 	return ok && m.Peer != 0
 }
 
-// FindMount finds the mount that the absolute path p lies on, by walking p over
-// the mounts as the kernel does. Neither the longest mount point nor the last
-// line is the answer: a mount may be hidden beneath another that is attached
-// further up, and one that arrives by propagation goes beneath what stands
-// there already.
+// FindMount returns the mount that contains the absolute path p, by walking the mount tree as the
+// kernel's path lookup does. Taking the longest mount point or the last line would be wrong: a
+// mount can be hidden by one that is attached higher up, and a propagated mount is inserted beneath
+// an existing one.
 func FindMount(mounts []Mount, p string) (Mount, bool) {
 	listed := make(map[int]bool, len(mounts))
 	for _, m := range mounts {
@@ -58,9 +57,8 @@ func FindMount(mounts []Mount, p string) (Mount, bool) {
 	return cur, found
 }
 
-// Subtree is the part of a mount table that a path from p downwards can lie on:
-// the mount that p lies on, and those beneath p that stand on it, at any depth.
-// Covering finds the same in it as in the whole.
+// Subtree returns the mount that contains p, and its descendants whose mount points are at or below
+// p. For paths below p, FindMount gives the same result on the subtree as on the whole table.
 func Subtree(mounts []Mount, p string) []Mount {
 	on, ok := FindMount(mounts, p)
 	if !ok {
@@ -80,8 +78,8 @@ func Subtree(mounts []Mount, p string) []Mount {
 	return part
 }
 
-// firstCrossed is the mount among those with this parent that a walk along p meets
-// first: the one attached furthest up.
+// firstCrossed returns the first mount that a lookup of p crosses among those that satisfy
+// hasParent: the one with the shortest mount point.
 func firstCrossed(mounts []Mount, p string, hasParent func(Mount) bool) (first Mount, found bool) {
 	for _, m := range mounts {
 		if hasParent(m) && Within(m.Point, p) && (!found || len(m.Point) < len(first.Point)) {
@@ -91,7 +89,7 @@ func firstCrossed(mounts []Mount, p string, hasParent func(Mount) bool) (first M
 	return first, found
 }
 
-// Within tells whether the absolute path p is dir or lies beneath it.
+// Within reports whether the absolute path p is dir or is below it. The check is lexical.
 func Within(dir, p string) bool {
 	dir, p = path.Clean(dir), path.Clean(p)
 	return p == dir || dir == "/" || len(p) > len(dir) && p[:len(dir)] == dir && p[len(dir)] == '/'

@@ -9,12 +9,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// record describes the mount whose root fd names, once it is attached. It
-// touches no user storage: the kernel answers from what it holds.
+// record describes the attached mount whose root is fd. It uses only data cached in the kernel and
+// never accesses user storage.
 //
-// The root is found by statmount (Linux 6.8) or, before that, in the mount
-// table. Where neither tells, Root stays empty: such a record matches no mount,
-// so that a restarted agent makes the mount anew instead of trusting it.
+// Root comes from statmount(2) (Linux 6.8), or else from mountinfo. If both fail, Root stays empty.
+// Such a record matches no mount, so a restarted agent remounts instead of trusting the existing
+// mount.
 func (k *Kernel) record(fd int, flags Flags) Record {
 	p, _, err := statDir(fd)
 	if err != nil {
@@ -27,8 +27,7 @@ func (k *Kernel) record(fd int, flags Flags) Record {
 	return rec
 }
 
-// statDir describes the mount that fd lies on, as far as the kernel knows it by
-// itself.
+// statDir describes the directory fd and its mount without contacting a server.
 func statDir(fd int) (DirInfo, unix.Statx_t, error) {
 	stx, unique, err := statx(fd)
 	if err != nil {
@@ -37,8 +36,8 @@ func statDir(fd int) (DirInfo, unix.Statx_t, error) {
 	p := DirInfo{Dev: Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}, Inode: stx.Ino}
 	if unique {
 		p.ID = stx.Mnt_id
-		// The superblock's number is what mountinfo shows too; filesystems with
-		// a number per subvolume (btrfs) show another one in statx.
+		// Prefer the superblock's device number, which is the one in mountinfo. On btrfs, statx
+		// reports a different number for each subvolume.
 		if st, err := statmount(p.ID); err == nil {
 			p.Dev, p.Root = st.Dev, st.Root
 		}
@@ -65,8 +64,8 @@ func (k *Kernel) recordFromMountinfo(fd int, rec Record) Record {
 
 const statxFlags = unix.AT_EMPTY_PATH | unix.AT_STATX_DONT_SYNC | unix.AT_NO_AUTOMOUNT
 
-// statx asks for the mount id, the unique one where the kernel has it, and for
-// what it knows without asking a server.
+// statx returns the cached attributes of fd without contacting a server. unique reports whether
+// stx.Mnt_id is the unique mount ID (Linux 6.8).
 func statx(fd int) (stx unix.Statx_t, unique bool, err error) {
 	if err = unix.Statx(fd, "", statxFlags, unix.STATX_INO|unix.STATX_MNT_ID_UNIQUE, &stx); err != nil {
 		return stx, false, err
@@ -74,22 +73,21 @@ func statx(fd int) (stx unix.Statx_t, unique bool, err error) {
 	return stx, stx.Mask&unix.STATX_MNT_ID_UNIQUE != 0, nil
 }
 
-// statmount(2), which x/sys knows by number only. The layout is struct
-// statmount of include/uapi/linux/mount.h.
+// Constants for statmount(2), for which x/sys has no wrapper. The offsets are those of struct
+// statmount in include/uapi/linux/mount.h.
 const (
 	statmountSBBasic  = 0x1
 	statmountMntBasic = 0x2
 	statmountMntRoot  = 0x8
 	statmountMntPoint = 0x10
-	// What is asked for: the kernel answers what it can and says in the mask what
-	// that was.
+	// The requested fields. The mask in the result lists those that the kernel filled in.
 	statmountAll = statmountSBBasic | statmountMntBasic | statmountMntRoot | statmountMntPoint
 
 	statmountOffMask     = 8
 	statmountOffDevMajor = 16
-	statmountOffParent   = 48 // unique
-	statmountOffID       = 56 // mountinfo's
-	statmountOffParentID = 60 // mountinfo's
+	statmountOffParent   = 48 // unique ID
+	statmountOffID       = 56 // ID as in mountinfo
+	statmountOffParentID = 60 // ID as in mountinfo
 	statmountOffAttr     = 64
 	statmountOffPeer     = 80
 	statmountOffMaster   = 88
@@ -100,13 +98,13 @@ const (
 	mntIDReqSize = 24
 )
 
-var errStatmountFormat = errors.New("unexpected answer")
+var errStatmountFormat = errors.New("unexpected statmount result")
 
-// statmountResult is a Mount without FSType and Source. Its Point is "" where the mount is
-// not beneath this process's root.
+// statmountResult is a Mount without FSType and Source. Point is "" if the mount is outside this
+// process's root directory.
 type statmountResult struct {
 	Mount
-	parent uint64 // the parent's unique id
+	parent uint64 // unique ID of the parent
 }
 
 func statmount(id uint64) (statmountResult, error) {
@@ -152,7 +150,7 @@ func parseStatmount(buf []byte) (statmountResult, error) {
 	return m, err
 }
 
-// statmountString reads the text whose offset in the strings stands at field.
+// statmountString returns the string whose offset in the string area is stored at buf[field:].
 func statmountString(buf []byte, field int) (string, error) {
 	off := statmountOffStrings + int(binary.NativeEndian.Uint32(buf[field:]))
 	if off < 0 || off >= len(buf) {

@@ -1,9 +1,14 @@
-// Package mnt is the node's mount table. Nothing else in the agent mounts or
-// unmounts (a test enforces it).
+// Package mnt creates, inspects and removes mounts. No other package of the agent calls the mount
+// system calls (test/arch enforces this). See mount_namespaces(7) for peer groups, slaves and
+// propagation.
 //
-// A mount is described by what it is, not by how it is reached: device, root
-// within that device, flags. Places are beneath.Dir descriptors, so a path is
-// never resolved a second time between a check and a mount call.
+// A mount is identified by its device, its root within that device and its flags, not by its path.
+// Directories are passed as beneath.Dir descriptors, so that no path is resolved again between a
+// check and a mount call.
+//
+// Each Pod has a tree: a small tmpfs in which its grants are mounted. A publication is a read-only
+// slave copy of the tree on the Pod's volume, through which the grants propagate into the
+// containers.
 package mnt
 
 import (
@@ -16,19 +21,19 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-// ErrBusy is returned by Unmount where the kernel says EBUSY: a process has a
-// file open or its working directory inside, or another mount stands beneath.
+// ErrBusy is returned by Unmount for EBUSY: a process has an open file or its working directory in
+// the mount, or the mount has child mounts.
 var ErrBusy = errors.New("busy")
 
-// ErrNotMounted is returned by Unmount for a name that no mount stands on.
-var ErrNotMounted = errors.New("no mount stands here")
+// ErrNotMounted is returned by Unmount and Swap if the path is not a mount point.
+var ErrNotMounted = errors.New("not a mount point")
 
-// ErrUnsupported is returned by Probe for a kernel without the calls that a
-// correct mount needs.
+// ErrUnsupported is returned by Probe if the kernel lacks the system calls that are needed to mount
+// safely.
 var ErrUnsupported = errors.New("this kernel cannot set mount attributes before a mount is attached (mount_setattr, Linux 5.12)")
 
-// Flags are the per-mount attributes a grant can have. There is no flag that
-// weakens a mount: attributes are only ever set, never cleared.
+// Flags are the per-mount attributes of a grant. Every flag is a restriction, and this package only
+// sets attributes and never clears them, so it cannot weaken a mount.
 type Flags uint8
 
 // The attributes, as in mount_setattr(2).
@@ -39,8 +44,8 @@ const (
 	NoExec
 )
 
-// PublicationFlags are those of a publication's own mount. The grants in it have
-// each their own.
+// PublicationFlags are the flags of a publication's top mount. The grants below it keep their own
+// flags.
 const PublicationFlags = ReadOnly | NoSUID | NoDev | NoExec
 
 var flagTable = [...]struct {
@@ -54,8 +59,7 @@ var flagTable = [...]struct {
 	{NoExec, "noexec", unix.MOUNT_ATTR_NOEXEC},
 }
 
-// String lists the set attributes as mount options, "rw" where ReadOnly is not
-// among them: "rw,nosuid,nodev".
+// String formats f as mount options, such as "rw,nosuid,nodev".
 func (f Flags) String() string {
 	var names []string
 	if f&ReadOnly == 0 {
@@ -69,7 +73,7 @@ func (f Flags) String() string {
 	return strings.Join(names, ",")
 }
 
-// attrs are the attributes as mount_setattr(2) and fsmount(2) take them.
+// attrs returns f as the MOUNT_ATTR_* bits of mount_setattr(2) and fsmount(2).
 func (f Flags) attrs() uint64 {
 	var attrs uint64
 	for _, n := range flagTable {
@@ -80,8 +84,8 @@ func (f Flags) attrs() uint64 {
 	return attrs
 }
 
-// ParseFlags reads the per-mount options of mountinfo ("ro,nosuid,relatime").
-// Options that are no Flags are ignored.
+// ParseFlags parses the per-mount options of mountinfo, such as "ro,nosuid,relatime". It ignores
+// options that have no corresponding flag.
 func ParseFlags(options string) Flags {
 	var f Flags
 	for opt := range strings.SplitSeq(options, ",") {
@@ -94,38 +98,37 @@ func ParseFlags(options string) Flags {
 	return f
 }
 
-// Dev is a device number, as mountinfo and statx name a filesystem.
+// Dev is the device number that identifies a filesystem in mountinfo and statx(2).
 type Dev struct {
 	Major, Minor uint32
 }
 
-// String is "major:minor".
+// String returns "major:minor".
 func (d Dev) String() string { return fmt.Sprintf("%d:%d", d.Major, d.Minor) }
 
-// Record is what the journal keeps of a mount, taken when it was made. It
-// recognises the mount again after a restart of the agent.
+// Record identifies a mount as it was when it was attached. The agent stores it in its journal to
+// recognize the mount after a restart.
 type Record struct {
 	Dev  Dev    `json:"dev"`
-	Root string `json:"root"` // the directory within the filesystem that is mounted
-	// Inode is the root directory's: it stays when the directory is renamed, and
-	// Root does not.
+	Root string `json:"root"` // the mounted directory, as a path within the filesystem
+	// Inode is the inode number of Root. Unlike Root, it survives a rename.
 	Inode uint64 `json:"inode,omitempty"`
 	Flags Flags  `json:"flags"`
-	// ID is the kernel's unique mount id (Linux 6.8), 0 where there is none. It
-	// is never reused, but it is another one in another mount namespace.
+	// ID is the unique mount ID (Linux 6.8), or 0 on older kernels. It is never reused, but the
+	// copy of a mount in another mount namespace has a different ID.
 	ID uint64 `json:"id,omitempty"`
-	// Note is what whoever asked for the mount should know of it, "" for nothing.
+	// Note is an optional message about the mount for the user who requested it.
 	Note string `json:"note,omitempty"`
 }
 
-// IsMountedAt tells whether the mount at p has the directory that r recorded as its
-// root, under whatever name.
+// IsMountedAt reports whether p is the root of a mount of the recorded directory, even if that
+// directory has been renamed.
 func (r Record) IsMountedAt(p DirInfo) bool {
 	return p.MountRoot && p.Dev == r.Dev && p.Inode == r.Inode && r.Inode != 0
 }
 
-// WithCurrentRoot is r under the name that the folder has at p, where that is the same
-// folder: it may have been renamed since it was mounted.
+// WithCurrentRoot returns r with Root updated from p if r is mounted at p. The directory may have
+// been renamed since it was mounted.
 func (r Record) WithCurrentRoot(p DirInfo) Record {
 	if p.Root != "" && r.IsMountedAt(p) {
 		r.Root = p.Root
@@ -133,35 +136,33 @@ func (r Record) WithCurrentRoot(p DirInfo) Record {
 	return r
 }
 
-// Matches tells whether m is the mount that r recorded: same filesystem, same
-// root, and at least the flags it was made with.
+// Matches reports whether m is the recorded mount: it has the same device and root, and at least
+// the recorded flags.
 func (r Record) Matches(m Mount) bool {
 	return m.Dev == r.Dev && m.Root == r.Root && m.Flags&r.Flags == r.Flags
 }
 
-// Covers tells whether m is a mount of the folder that r recorded, or of one in
-// it. One that has been deleted since is still covered: mountinfo says
-// "root//deleted".
+// Covers reports whether m mounts the recorded directory or one below it. That includes deleted
+// directories, which mountinfo shows as "root//deleted".
 func (r Record) Covers(m Mount) bool {
 	const deleted = "//deleted"
 	return m.Dev == r.Dev && Within(strings.TrimSuffix(r.Root, deleted), strings.TrimSuffix(m.Root, deleted))
 }
 
-// Mount is one line of a mount table.
+// Mount is one line of mountinfo; see proc_pid_mountinfo(5).
 type Mount struct {
-	ID, Parent int // mountinfo ids: reused once the mount is gone
+	ID, Parent int // reused after an unmount
 	Dev        Dev
 	Root       string // directory within the filesystem
-	Point      string // where it is attached, in the reader's namespace
-	Flags      Flags  // per mount, not of the superblock
+	Point      string // mount point, as seen by the process whose table this is
+	Flags      Flags  // per-mount flags, not those of the superblock
 	FSType     string
 	Source     string
-	Peer       int // peer group ("shared:N"), 0 when none
-	Master     int // the peer group it is a slave of ("master:N"), 0 when none
+	Peer       int // peer group ("shared:N"), or 0
+	Master     int // peer group that it is a slave of ("master:N"), or 0
 }
 
-// RelativeTo is what the mount's point is called seen from a directory, "" where it does not
-// lie beneath that.
+// RelativeTo returns the mount point relative to dir, or "" if it is not strictly below dir.
 func (m Mount) RelativeTo(dir string) string {
 	rel, ok := strings.CutPrefix(m.Point, dir+"/")
 	if !ok {
@@ -170,83 +171,80 @@ func (m Mount) RelativeTo(dir string) string {
 	return rel
 }
 
-// DirInfo is what stands at an open directory.
+// DirInfo describes an open directory and the mount that contains it.
 type DirInfo struct {
 	Dev   Dev
 	Inode uint64
-	// Root is the root of the mount within its filesystem, under its present
-	// name; "" where the kernel does not tell (before Linux 6.8).
+	// Root is the current path of the mount's root within its filesystem. It is "" before Linux
+	// 6.8.
 	Root string
-	ID   uint64 // unique mount id, 0 where the kernel has none
-	// MountRoot: the directory is the root of a mount, not a plain directory.
+	ID   uint64 // unique mount ID; 0 before Linux 6.8
+	// MountRoot is true if the directory is the root of a mount.
 	MountRoot bool
 }
 
-// FUSEConnection is one FUSE connection, and never another one.
+// FUSEConnection is a handle to one FUSE connection. It never refers to another one, even if the
+// device number is reused.
 type FUSEConnection interface {
-	// Abort ends it: calls into its filesystem that wait, and all later ones, fail. Where
-	// it has gone already, it does nothing.
+	// Abort makes all pending and future requests to the filesystem fail. It does nothing if the
+	// connection no longer exists.
 	Abort() error
 	Close()
 }
 
-// Table makes, finds and removes mounts. Implementations are safe for
-// concurrent use. The kernel's is Kernel; mnttest has one in memory. Both pass
-// mnttest.Conform.
+// Table creates, inspects and removes mounts. Implementations are safe for concurrent use. Kernel
+// is the real one and mnttest.Table an in-memory fake; both pass mnttest.RunConformance.
 type Table interface {
-	// NewTree mounts a small tmpfs on the directory, in a peer group of its own.
-	// It is where the grants of one Pod are attached.
+	// NewTree mounts a small tmpfs on the directory, in a new peer group. The grants of one Pod are
+	// attached inside it.
 	NewTree(on *beneath.Dir) (Record, error)
 
-	// Publish attaches a read-only slave of tree, with the grants that stand in
-	// it, on the Pod's volume. What is attached to the tree later arrives there;
-	// nothing attached there ever reaches the tree.
+	// Publish attaches a read-only slave copy of tree, including its current grants, on the Pod's
+	// volume. Later mounts in the tree propagate to the volume, but never the other way.
 	Publish(tree, volume *beneath.Dir) (Record, error)
 
-	// Clone makes a private copy of source, and of the mounts beneath it, attached
-	// nowhere, with flags (and NoSUID and NoDev always) set on each.
+	// Clone returns a detached, private, recursive bind mount of source. It sets flags, and always
+	// NoSUID and NoDev, on every mount in the copy.
 	Clone(source *beneath.Dir, flags Flags) (Detached, error)
-	// Mount makes a mount of a filesystem, attached nowhere, with flags (and NoSUID
-	// and NoDev always) from its first instant. It asks the filesystem's server,
-	// where it has one, and may not return: callers put a deadline around it. A
-	// superblock that speaks to a network keeps the network namespace of the thread
-	// that calls. Errors: ErrNoFilesystem, *KernelError.
+	// Mount returns a detached mount of fs that is created with flags, and always with NoSUID and
+	// NoDev. It contacts the filesystem's server, if there is one, and may block forever, so
+	// callers must apply a timeout. A network filesystem keeps using the network namespace of the
+	// calling thread. Errors: ErrNoFilesystem, *KernelError.
 	Mount(fs Filesystem, flags Flags) (Detached, error)
 
-	// Attach attaches what Clone or Mount made on target.
+	// Attach attaches a mount from Clone or Mount on target.
 	Attach(m Detached, target *beneath.Dir) (Record, error)
-	// Swap attaches what Clone or Mount made in the place of the mount that stands on the
-	// directory rel beneath dir, and detaches that one, whoever uses it. Where the kernel
-	// can (Linux 6.5), there is no instant without a mount. One that fails leaves what it
-	// found, or what the next one takes away. Errors: ErrNotMounted.
+	// Swap replaces the mount at rel inside dir with m, and detaches the old mount even if it is in
+	// use. Since Linux 6.5 the mount point is never empty in between. After a failure the old mount
+	// is still in place, possibly with a hidden one beneath it that the next Swap cleans up.
+	// Errors: ErrNotMounted.
 	Swap(m Detached, dir *beneath.Dir, rel string) (Record, error)
-	// OpenFUSEConnection opens the FUSE connection of the filesystem that has this device number
-	// now. Numbers are given again at once: it is to be opened while a mount of the
-	// filesystem is known to stand, and asked afterwards.
+	// OpenFUSEConnection opens the connection of the FUSE filesystem that currently has the device
+	// number dev. Device numbers are reused immediately, so call it while the filesystem is known
+	// to be mounted, and keep the handle for later.
 	OpenFUSEConnection(dev Dev) (FUSEConnection, error)
 
-	// Unmount takes exactly one mount, the topmost, off the directory rel beneath
-	// dir. With lazy it is detached although it is in use (MNT_DETACH): it goes
-	// from the table at once, and processes inside keep what they have.
-	// Errors: ErrBusy, ErrNotMounted.
+	// Unmount removes only the topmost mount at rel inside dir. With lazy (MNT_DETACH) it succeeds
+	// even if the mount is in use: the mount leaves the table immediately, and processes keep their
+	// existing references. Errors: ErrBusy, ErrNotMounted.
 	Unmount(dir *beneath.Dir, rel string, lazy bool) error
 
-	// Stat says what stands at dir. It reads no mount table and asks no server.
+	// Stat describes dir and its mount. It neither reads mountinfo nor contacts a server.
 	Stat(dir *beneath.Dir) (DirInfo, error)
 
-	// IsTmpfs tells whether dir lies on a tmpfs. It asks the filesystem.
+	// IsTmpfs reports whether dir is on a tmpfs. It calls statfs(2), which may contact the
+	// filesystem's server.
 	IsTmpfs(dir *beneath.Dir) (bool, error)
 
-	// Probe tells whether correct mounts can be made at all, by making a detached
-	// one of dir and dropping it. Errors: ErrUnsupported, EPERM.
+	// Probe checks that this process can mount safely, by creating and discarding a detached clone
+	// of dir. Errors: ErrUnsupported, EPERM.
 	Probe(dir *beneath.Dir) error
 
-	// Children are the mounts that stand on the mount which dir lies on, and not
-	// those on them; FSType and Source are "". Before Linux 6.8 it reads the whole
-	// table.
+	// Children returns the direct children of the mount that contains dir, with empty FSType and
+	// Source. Before Linux 6.8 it reads the whole mount table.
 	Children(dir *beneath.Dir) ([]Mount, error)
 
-	// List reads the whole mount table, 5–10 µs a mount: for the start and for
-	// the slow sweep, never for one grant.
+	// List reads the whole mount table, which takes 5–10 µs per mount. Use it at startup and in the
+	// periodic resync, never for a single grant.
 	List() ([]Mount, error)
 }

@@ -1,5 +1,6 @@
-// Package netaddr judges addresses that a tenant has chosen and that the node would
-// connect to: from its network more is in reach than from a sandbox's.
+// Package netaddr classifies IP addresses that a tenant chose and the node would connect to. The
+// node can reach more than a sandbox can, so an unchecked address would allow server-side request
+// forgery.
 package netaddr
 
 import (
@@ -14,27 +15,27 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// Class is what an address is for, where it is not for a server.
+// Class is the special purpose of an address, if it has one.
 type Class string
 
-// The kinds. Usual is every address that a server may have.
+// The address classes. Ordinary covers every address that a remote server may have.
 const (
 	Ordinary  Class = ""
-	Zoned     Class = "zoned"    // it means another host on each of the node's links
-	Reserved  Class = "none"     // no host has it: "this host", reserved
-	Loopback  Class = "loopback" // the node itself, or the agent's Pod
-	LinkLocal Class = "link"     // the node's own link or site, where metadata services are
-	Multicast Class = "many"     // multicast and broadcast
-	Metadata  Class = "metadata" // metadata services elsewhere
+	Zoned     Class = "zoned"      // has an IPv6 zone: a different host on each link
+	Reserved  Class = "reserved"   // invalid, unspecified, "this network" or reserved
+	Loopback  Class = "loopback"   // the node itself, or the agent's Pod
+	LinkLocal Class = "link-local" // link-local or site-local; most metadata services
+	Multicast Class = "multicast"  // multicast and broadcast
+	Metadata  Class = "metadata"   // cloud metadata services at other addresses
 )
 
-// specialRanges are the ranges that netip has no name for.
+// specialRanges returns the special-purpose ranges for which netip has no predicate.
 func specialRanges() map[netip.Prefix]Class {
 	return map[netip.Prefix]Class{
 		netip.MustParsePrefix("255.255.255.255/32"): Multicast,
 		netip.MustParsePrefix("0.0.0.0/8"):          Reserved,
 		netip.MustParsePrefix("240.0.0.0/4"):        Reserved,
-		netip.MustParsePrefix("fec0::/10"):          LinkLocal, // site-local, before fc00::/7
+		netip.MustParsePrefix("fec0::/10"):          LinkLocal, // site-local, the predecessor of fc00::/7
 		netip.MustParsePrefix("100.100.100.200/32"): Metadata,  // Alibaba
 		netip.MustParsePrefix("168.63.129.16/32"):   Metadata,  // Azure
 		netip.MustParsePrefix("192.0.0.192/32"):     Metadata,  // Oracle
@@ -43,7 +44,8 @@ func specialRanges() map[netip.Prefix]Class {
 	}
 }
 
-// Classify is the kind of an address, or of one that it stands for (Meanings).
+// Classify returns the first class other than Ordinary among the Equivalents of a, or Ordinary if
+// there is none.
 func Classify(a netip.Addr) Class {
 	if a.Zone() != "" {
 		return Zoned
@@ -67,7 +69,7 @@ func classOf(a netip.Addr) Class {
 	case a.IsMulticast():
 		return Multicast
 	}
-	// Broadcast lies in a reserved range: the narrowest prefix says it best.
+	// The longest prefix wins: the broadcast address is inside a reserved range.
 	best, kind := -1, Ordinary
 	for prefix, k := range specialRanges() {
 		if prefix.Contains(a) && prefix.Bits() > best {
@@ -77,9 +79,8 @@ func classOf(a netip.Addr) Class {
 	return kind
 }
 
-// Equivalents are the address and the IPv4 addresses that it may stand for: kernels and
-// translators on the way make one of the other. An IPv4 address in an IPv6 form that
-// the kernel undoes is that IPv4 address alone.
+// Equivalents returns a and the IPv4 addresses that the kernel or a translator on the path may
+// convert it to. For an IPv4-mapped IPv6 address it returns only the IPv4 address.
 func Equivalents(a netip.Addr) []netip.Addr {
 	if a.Is4() || a.Is4In6() || !a.IsValid() {
 		return []netip.Addr{a.Unmap()}
@@ -91,7 +92,7 @@ func Equivalents(a netip.Addr) []netip.Addr {
 	b := a.As16()
 	last := netip.AddrFrom4([4]byte(b[12:16]))
 	switch {
-	case netip.MustParsePrefix("::/96").Contains(a), // IPv4-compatible, the form before ::ffff:0:0/96
+	case netip.MustParsePrefix("::/96").Contains(a), // IPv4-compatible, the predecessor of ::ffff:0:0/96
 		netip.MustParsePrefix("::ffff:0:0:0/96").Contains(a), // IPv4-translated
 		netip.MustParsePrefix("64:ff9b::/96").Contains(a):    // NAT64
 		all = append(all, last)
@@ -105,9 +106,9 @@ func Equivalents(a netip.Addr) []netip.Addr {
 	return all
 }
 
-// local are the meanings of an address of a NAT64 of one's own (RFC 8215). How long
-// its prefix is, only the translator knows; where the IPv4 address lies then is
-// RFC 6052's, around an octet of zeros. A reading that begins with zero is none.
+// localNAT64Equivalents returns the IPv4 addresses that a local-use NAT64 address (RFC 8215) may
+// embed. Only the translator knows the prefix length, so every position in RFC 6052 is tried,
+// skipping the reserved zero octet. Candidates that start with 0 are dropped.
 func local(b [16]byte) (all []netip.Addr) {
 	for _, m := range [][4]byte{
 		{b[6], b[7], b[9], b[10]}, {b[7], b[9], b[10], b[11]}, {b[9], b[10], b[11], b[12]}, {b[12], b[13], b[14], b[15]},
@@ -122,29 +123,29 @@ func local(b [16]byte) (all []netip.Addr) {
 	return all
 }
 
-// Within tells whether an address, or one that it stands for, is in one of the
-// networks.
+// Within reports whether any of the Equivalents of a is in one of the networks.
 func Within(networks []netip.Prefix, a netip.Addr) bool {
 	return slices.ContainsFunc(Equivalents(a), func(m netip.Addr) bool {
 		return slices.ContainsFunc(networks, func(p netip.Prefix) bool { return p.Contains(m) })
 	})
 }
 
-// InterfaceAddrs are the addresses of the network namespace of the process or thread at proc, such
-// as "/proc/1". "/proc/thread-self" is this program's.
+// InterfaceAddrs returns the interface addresses, as single-address prefixes, in the network
+// namespace of a process or thread. proc is its /proc directory, such as "/proc/1", or
+// "/proc/thread-self" for the caller's namespace.
 func InterfaceAddrs(proc string) (all []netip.Prefix, err error) {
 	err = thread.RunDisposable(func() (err error) {
 		all, err = interfaceAddrsIn(proc)
 		return err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("read the addresses of the network of %s: %w", proc, err)
+		return nil, fmt.Errorf("read the addresses in the network namespace of %s: %w", proc, err)
 	}
 	return all, nil
 }
 
-// ipvsInterface is the interface that has the address of every Service where kube-proxy works
-// with IPVS. They are not the node's: Pods are behind them.
+// ipvsInterface is where kube-proxy in IPVS mode assigns the address of every Service. Those
+// addresses lead to Pods, not to the node.
 const ipvsInterface = "kube-ipvs0"
 
 func interfaceAddrsIn(proc string) (all []netip.Prefix, err error) {

@@ -6,28 +6,27 @@ import (
 	"strings"
 )
 
-// membership is a process's place in a Pod, as the name of its cgroup says it.
+// membership is the Pod and container of a process, as derived from its cgroup path.
 type membership struct {
-	pod       string // the Pod's uid, as podKey makes it
-	container string // "" where no component after the Pod's has an id
-	// monitor: it is no process of the Pod's containers, but the program that
-	// the runtime lets watch one.
+	pod       string // Pod UID, normalized by podKey
+	container string // "" if no component below the Pod's has a container ID
+	// monitor is true for the runtime's container monitor (conmon), which is in the Pod's cgroup
+	// but not in any of its containers.
 	monitor bool
 }
 
-// parseMemberships reads a file in the format of /proc/PID/cgroup: a line for each
-// hierarchy of cgroup v1, and one for v2. own has the reader's own paths.
+// parseMemberships parses the content of /proc/PID/cgroup, which has one line per cgroup v1
+// hierarchy and one for v2. own maps controllers to the calling process's own cgroup path.
 func parseMemberships(file string, own map[string]string) (found []membership) {
 	if !strings.Contains(file, "pod") {
-		return nil // as of most processes of a node
+		return nil // fast path for most processes on a node
 	}
 	for controllers, path := range cgroups(file) {
 		for _, m := range pathMemberships(path, own[controllers]) {
 			if m.monitor {
 				return nil
 			}
-			// Hierarchies agree, except that not every one need have a cgroup as deep as
-			// the container's.
+			// The hierarchies agree, but some may have no cgroup at the container level.
 			i := slices.IndexFunc(found, func(known membership) bool { return known.pod == m.pod })
 			if i < 0 {
 				found = append(found, m)
@@ -39,11 +38,11 @@ func parseMemberships(file string, own map[string]string) (found []membership) {
 	return found
 }
 
-// cgroups goes through the paths in such a file, by the hierarchy's controllers.
+// cgroups yields the controllers and the path of each line of /proc/PID/cgroup.
 func cgroups(file string) iter.Seq2[string, string] {
 	return func(yield func(controllers, path string) bool) {
 		for line := range strings.Lines(file) {
-			// "hierarchy:controllers:path". The path may have colons.
+			// The format is "hierarchy:controllers:path". The path may contain colons.
 			parts := strings.SplitN(strings.TrimSuffix(line, "\n"), ":", 3)
 			if len(parts) == 3 && !yield(parts[1], parts[2]) {
 				return
@@ -52,18 +51,18 @@ func cgroups(file string) iter.Seq2[string, string] {
 	}
 }
 
-// pathMemberships returns the Pods that a cgroup's path lies in, the outermost first.
-// More than one are nested: a node that itself runs in a Pod (kind).
+// pathMemberships returns the Pods that a cgroup path belongs to, outermost first. There are
+// several if the node itself runs in a Pod, as with kind.
 //
-// A container that may make cgroups can give one the name of another Pod. So a
-// Pod's component counts beneath a container of a Pod only if own, the reader's
-// path in the same hierarchy, leads through that container too: then the reader
-// is an agent of the inner node, and the names beneath are its kubelet's.
+// A container that can create cgroups could name one after another Pod. A Pod component below a
+// container therefore counts only if own, the calling process's path in the same hierarchy, passes
+// through that container too. The caller is then the agent of the inner node, and that node's
+// kubelet chose the names.
 func pathMemberships(path, own string) []membership {
 	parts := strings.Split(strings.TrimSuffix(path, " (deleted)"), "/")
 	shared := commonPrefix(parts, strings.Split(own, "/"))
 	var found []membership
-	enclosed := false // beneath a container whose Pod is not also the reader's
+	enclosed := false // below a container that the calling process is not in
 	for i, part := range parts {
 		uid, rest, ok := podUID(part)
 		if !ok {
@@ -84,31 +83,30 @@ func pathMemberships(path, own string) []membership {
 	return found
 }
 
-// parseComponent takes from a component beneath the Pod's what it says. The first id
-// counts: what a container nests inside itself is still that container.
+// parseComponent updates m from a path component below the Pod's. The first container ID wins:
+// cgroups that a container creates still belong to that container.
 func (m *membership) parseComponent(part string) {
 	if m.container != "" || m.monitor {
 		return
 	}
-	// CRI-O puts its monitor beside the container, as crio-conmon-ID[.scope].
-	// No id starts with "conmon": "o" is no hexadecimal digit.
+	// CRI-O puts its monitor next to the container, as crio-conmon-ID[.scope]. No ID starts with
+	// "conmon", because "o" is not a hexadecimal digit.
 	m.monitor = strings.HasPrefix(part, "crio-conmon")
 	if !m.monitor {
 		m.container = containerID(part)
 	}
 }
 
-// podUID takes the uid from the component that kubelet names after a Pod:
-// "podUID" with the cgroupfs driver, "…-podUID.slice" with systemd's, where "-"
-// in the uid is written "_". A runtime set to cgroupfs under a kubelet set to
-// systemd makes one component, "…-podUID.slice:cri-containerd:ID"; rest is what
-// follows the first colon.
+// podUID extracts the UID from the path component that kubelet names after a Pod: "podUID" with the
+// cgroupfs driver, or "…-podUID.slice" with the systemd driver, which writes "-" in the UID as "_".
+// A cgroupfs runtime under a systemd kubelet creates the single component
+// "…-podUID.slice:cri-containerd:ID"; rest is the part after the first colon.
 func podUID(part string) (uid, rest string, ok bool) {
 	name, rest, _ := strings.Cut(part, ":")
 	stem, slice := strings.CutSuffix(name, ".slice")
 	uid, ok = strings.CutPrefix(stem, "pod")
 	if !ok && slice {
-		// Behind the last "-": a slice's uid has none.
+		// The UID follows the last "-", because in a slice name it contains none.
 		if i := strings.LastIndexByte(stem, '-'); i >= 0 {
 			uid, ok = strings.CutPrefix(stem[i+1:], "pod")
 		}
@@ -119,9 +117,9 @@ func podUID(part string) (uid, rest string, ok bool) {
 	return uid, rest, true
 }
 
-// containerID takes the id from the component that a runtime names after a
-// container: ID, cri-containerd-ID.scope, crio-ID.scope, docker-ID.scope, or
-// "cri-containerd:ID".
+// containerID extracts the ID from the path component that a runtime names after a container: ID,
+// cri-containerd-ID.scope, crio-ID.scope, docker-ID.scope or cri-containerd:ID. It returns "" for
+// any other component.
 func containerID(part string) string {
 	const digits = 64
 	name := strings.TrimSuffix(part, ".scope")

@@ -10,16 +10,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// gofer is what gVisor calls the process that serves a container its files.
+// gofer is the argv[0] of the gVisor process that serves a container's files.
 const gofer = "runsc-gofer"
 
 func (d procDir) args() []string {
-	line, _ := os.ReadFile(d.path("cmdline")) // where it has ended, its other files say so
+	line, _ := os.ReadFile(d.path("cmdline")) // if the process has exited, other reads report it
 	return strings.Split(strings.TrimRight(string(line), "\x00"), "\x00")
 }
 
-// goferContainer is the container whose files the process serves, "" where it is no gofer of
-// gVisor. A gofer's cgroup is the Pod's: its last argument names the container.
+// goferContainer returns the ID of the container that the process serves, or "" if it is not a
+// gVisor gofer. The ID is the gofer's last argument; its cgroup identifies only the Pod.
 func (d procDir) goferContainer() string {
 	args := d.args()
 	if args[0] != gofer {
@@ -28,26 +28,26 @@ func (d procDir) goferContainer() string {
 	return containerID(args[len(args)-1])
 }
 
-// isolatesVolumes tells whether gVisor was set up to keep what is written to volumes in the
-// sandbox, where it is lost, or never to look at them again.
+// isolatesVolumes reports whether a runsc flag cuts volumes off from the host: gVisor either keeps
+// writes in an overlay, where they are lost, or never revalidates its cache.
 func isolatesVolumes(flag string) bool {
 	return strings.HasPrefix(flag, "--overlay2=all") || flag == "--file-access-mounts=exclusive"
 }
 
-// GVisorDentryCacheEnabled tells whether a container of gVisor keeps folders open that nobody uses. It
-// does unless it was started without that cache.
+// GVisorDentryCacheEnabled reports whether any gofer on the node runs without --dcache=0. With the
+// dentry cache, gVisor keeps directories open that no process uses.
 func (f *Finder) GVisorDentryCacheEnabled() bool {
 	lines, _ := filepath.Glob(filepath.Join(f.dir, "[0-9]*/cmdline"))
 	return slices.ContainsFunc(lines, func(file string) bool {
-		line, _ := os.ReadFile(file) // that of a process that has ended is empty
+		line, _ := os.ReadFile(file) // empty if the process has exited
 		args := strings.Split(string(line), "\x00")
 		return args[0] == gofer && !slices.Contains(args, "--dcache=0")
 	})
 }
 
-// visibleMounts are those of a gofer's mounts that its container sees. gVisor opens each volume
-// once, when the container starts, and finds everything in it from there: what is mounted on
-// the volume's root later is in the gofer's table, and out of the container's reach.
+// visibleMounts filters a gofer's mounts to those that its container can reach. gVisor opens each
+// volume once, at container start, and resolves all paths from that descriptor. A mount stacked on
+// the volume's root later appears in the gofer's mountinfo but is invisible to the container.
 func (d procDir) visibleMounts(mounts []mnt.Mount) ([]mnt.Mount, error) {
 	if slices.ContainsFunc(d.args(), isolatesVolumes) {
 		return slices.DeleteFunc(mounts, func(m mnt.Mount) bool { return m.Point != "/" }), nil
@@ -56,9 +56,9 @@ func (d procDir) visibleMounts(mounts []mnt.Mount) ([]mnt.Mount, error) {
 	if err != nil {
 		return nil, err
 	}
-	opened := map[int]bool{} // mounts, by their ids
+	opened := map[int]bool{} // IDs of the mounts on which the gofer has a descriptor
 	for _, fd := range fds {
-		info, _ := os.ReadFile(d.path("fdinfo/" + fd.Name())) // it may have been closed
+		info, _ := os.ReadFile(d.path("fdinfo/" + fd.Name())) // the descriptor may have been closed
 		_, after, _ := strings.Cut(string(info), "mnt_id:")
 		line, _, _ := strings.Cut(after, "\n")
 		id, _ := strconv.Atoi(strings.TrimSpace(line))

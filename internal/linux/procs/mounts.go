@@ -12,24 +12,24 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// How much is read of a mount table. Any user may have fs.mount-max mounts (100,000) in a
-// namespace, each in a line of a MiB, and where they lie on top of each other, the kernel
-// goes through all those below for each line: what a tenant makes must not be the agent's
-// work. A container has 20 to 200 mounts.
+// Limits on reading a process's mountinfo, so that a tenant cannot make the agent do unlimited
+// work. Any user can create fs.mount-max (100,000) mounts in a namespace, each with a line of 1
+// MiB, and for stacked mounts the kernel walks the whole stack for every line. A typical container
+// has 20 to 200 mounts.
 const (
-	maxTableBytes = 4 << 20 // bytes
+	maxTableBytes = 4 << 20
 	maxMounts     = 4096
 )
 
-// ErrTooLarge is returned where a process has more mounts, or longer descriptions of them,
-// than are looked through.
-var ErrTooLarge = errors.New("the mount table is too large to look through")
+// ErrTooLarge is returned if a process's mountinfo exceeds the limit on size or on the number of
+// mounts.
+var ErrTooLarge = errors.New("the mount table is too large to inspect")
 
-// Mounts returns the mount table as the process sees it: what its root
-// directory hides is not in it, and points are as it would name them. Of a gofer it is the
-// table that its container would have.
+// Mounts returns the mount table of the process. Mount points are relative to its root directory,
+// and mounts outside that root are omitted. For a gofer, it returns only the mounts that the
+// gofer's container can reach.
 //
-// Errors: ErrGone, ErrTooLarge.
+// Errors: ErrExited, ErrTooLarge.
 func (f *Finder) Mounts(p Process) ([]mnt.Mount, error) {
 	ms, err := f.mounts(p)
 	if err != nil {
@@ -46,7 +46,7 @@ func (f *Finder) mounts(p Process) ([]mnt.Mount, error) {
 	defer d.Close()
 	file, err := os.Open(d.path("mountinfo"))
 	if errors.Is(err, unix.EINVAL) {
-		// It has ended since: a process gives up its namespaces first.
+		// The process is exiting: it leaves its namespaces before it becomes a zombie.
 		err = ErrExited
 	}
 	if err != nil {

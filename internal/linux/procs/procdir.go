@@ -11,16 +11,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// procDir is an open /proc/PID directory. The kernel binds it to the process:
-// it never comes to mean another one with the same pid.
+// procDir is an open /proc/PID directory. The kernel ties the descriptor to one process, so it is
+// not affected by pid reuse.
 type procDir struct {
 	*os.File
-	start uint64 // see Process
+	start uint64 // see Process.Start
 }
 
-// open opens the directory of a process that has not ended, whoever it is. Where the
-// first thread has exited before the others, it is the directory of one that runs: the
-// process's own looks like a zombie's. Errors: ErrGone.
+// open opens the /proc directory of the live process with this pid. If the main thread has exited
+// before the others, /proc/PID looks like a zombie's, so open returns the directory of a thread
+// that is still running. Errors: ErrExited.
 func (f *Finder) open(pid int) (procDir, error) {
 	d, exited, err := openDir(filepath.Join(f.dir, strconv.Itoa(pid)))
 	if err != nil || !exited {
@@ -42,7 +42,7 @@ func (f *Finder) open(pid int) (procDir, error) {
 	return procDir{}, ErrExited
 }
 
-// reopen opens the directory of p, and of no other process with its pid.
+// reopen opens the /proc directory of p. It returns ErrExited if the pid has been reused.
 func (f *Finder) reopen(p Process) (procDir, error) {
 	d, err := f.open(p.PID)
 	if err == nil && d.start != p.Start {
@@ -52,7 +52,7 @@ func (f *Finder) reopen(p Process) (procDir, error) {
 	return d, err
 }
 
-// openDir opens the directory of a process or thread, and tells whether that has exited.
+// openDir opens the /proc directory of a process or thread and reports whether it has exited.
 func openDir(path string) (d procDir, exited bool, err error) {
 	if d.File, err = os.Open(path); err != nil {
 		return procDir{}, false, mapExited(err)
@@ -68,26 +68,26 @@ func openDir(path string) (d procDir, exited bool, err error) {
 	return d, exited, nil
 }
 
-// path is where a file of the process is found while the directory is open.
+// path returns a path to the named file of the process that is valid while d is open.
 func (d procDir) path(name string) string {
 	return fmt.Sprintf("/proc/thread-self/fd/%d/%s", d.Fd(), name)
 }
 
-// parseStat reads fields 3 and 22 of proc_pid_stat(5). Field 2 is a name the
-// process chose, in parentheses: it may have blanks and parentheses itself, and
-// no later field has a ")".
+// parseStat parses fields 3 (state) and 22 (starttime) of proc_pid_stat(5). Field 2 is a name in
+// parentheses that the process controls and that may itself contain spaces and parentheses; no
+// later field contains ")".
 func parseStat(stat string) (exited bool, start uint64, err error) {
 	i := strings.LastIndexByte(stat, ')')
-	fields := strings.Fields(stat[i+1:]) // from the third on
+	fields := strings.Fields(stat[i+1:]) // starts at field 3
 	if i < 0 || len(fields) < 20 {
 		return false, 0, errors.New("unknown format of /proc/PID/stat")
 	}
 	start, err = strconv.ParseUint(fields[19], 10, 64)
-	// X is what is just being removed.
+	// Z is a zombie; X and x mean that the process is being removed.
 	return strings.Contains("ZXx", fields[0]), start, err
 }
 
-// mountNS reads the inode of the mount namespace.
+// mountNS returns the inode number of the process's mount namespace.
 func (d procDir) mountNS() (ns uint64, err error) {
 	link, err := os.Readlink(d.path("ns/mnt"))
 	if err != nil {
@@ -99,8 +99,8 @@ func (d procDir) mountNS() (ns uint64, err error) {
 	return ns, nil
 }
 
-// mapExited is ErrGone for an error that only says that the process, or the part of it that
-// was asked for, is no longer there.
+// mapExited converts ENOENT and ESRCH, which mean that the process or the requested /proc entry no
+// longer exists, to ErrExited.
 func mapExited(err error) error {
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) {
 		return ErrExited

@@ -1,18 +1,17 @@
-// Package procs finds the processes of a Pod and what they see and hold.
+// Package procs finds the processes of a Pod, their mount tables and the mounts they use.
 //
-// It asks /proc alone, and it asks every process: a Pod's cgroup has a
-// different path for each kubelet driver, cgroup version, container runtime and
-// degree of nesting, so no path is ever built. What does name the Pod in every
-// one of them is a path component with the Pod's uid in it.
+// It reads only /proc, and scans every process. The path of a Pod's cgroup depends on the kubelet's
+// cgroup driver, the cgroup version, the container runtime and any nesting, so the package never
+// constructs one. It relies on what all layouts share: a path component that contains the Pod's
+// UID.
 //
-// A pid is no identity, because it is used again. Every look at a process goes
-// through a descriptor of its /proc directory, which the kernel binds to that
-// one process: once the process has ended, reading through it answers ESRCH,
-// whoever has the number by then.
+// Pids are reused, so a process is always inspected through a descriptor of its /proc directory.
+// The kernel ties that descriptor to one process: after the process exits, reads fail with ESRCH
+// even if the pid has been reused.
 //
-// A process whose first thread has exited goes on in the others: it is looked at through
-// one of them. Otherwise threads are not looked at by themselves, although any program may
-// give one a working directory, descriptors or a mount namespace of its own.
+// A process whose main thread has exited is inspected through one of its remaining threads.
+// Otherwise threads are not inspected individually, although any program can give a thread its own
+// working directory, descriptor table or mount namespace.
 package procs
 
 import (
@@ -24,61 +23,57 @@ import (
 	"sync"
 )
 
-// ErrExited is returned for a process that has ended, also where another one has
-// its pid by now.
-var ErrExited = errors.New("the process has ended")
+// ErrExited is returned for a process that has exited, even if its pid has been reused.
+var ErrExited = errors.New("the process has exited")
 
-// ErrIncomplete is returned where something could not be read: for want of the
-// right to look into a process (ptrace(2)), or because /proc answers in a way
-// this package does not know. What was found is returned beside it. It must
-// never be read as "nothing is there".
-var ErrIncomplete = errors.New("not every process can be looked into")
+// ErrIncomplete is returned, together with the partial result, if some process could not be
+// inspected: ptrace access was denied (see ptrace(2)), or a /proc file has an unknown format.
+// Callers must never treat it as "nothing found".
+var ErrIncomplete = errors.New("some processes cannot be inspected")
 
-// Process is one process of a Pod. PID and Start together identify it for as
-// long as the node runs.
+// Process is one process of a Pod. PID and Start together identify it until the node reboots.
 type Process struct {
 	PID int
-	// Container is the id in the name of its cgroup, 64 hexadecimal digits,
-	// "" where there is none. The Pod's sandbox (its pause process) has one too.
+	// Container is the container ID from the cgroup path (64 hexadecimal digits), or "" if there is
+	// none. The Pod's pause container has one too.
 	Container string
-	// Gofer: it is no process of the container, but the one that gVisor serves its files
-	// with.
+	// Gofer is true for the gVisor process that serves the container's files. It runs outside the
+	// container.
 	Gofer bool
-	// MountNS is the inode of /proc/PID/ns/mnt, 0 where it could not be read.
-	// For an instant after its start a container's first process is still in the
-	// runtime's own mount namespace.
+	// MountNS is the inode number of /proc/PID/ns/mnt, or 0 if that could not be read. Just after
+	// it starts, a container's first process is briefly still in the runtime's mount namespace.
 	MountNS uint64
 	// Start is when the process started, in clock ticks after boot (field 22 of
 	// /proc/PID/stat).
 	Start uint64
 }
 
-// Finder looks for processes. It is safe for concurrent use.
+// Finder finds processes by scanning /proc. It is safe for concurrent use.
 type Finder struct {
 	dir string
 
+	// mu guards running, next and last. It is not held during a scan.
 	mu sync.Mutex
-	// A scan that runs is of no use to a caller that comes while it runs: it may
-	// have passed a process that started just before the call. Such callers share
-	// the next one.
+	// A caller cannot use a scan that is already running, which may have missed a process that
+	// started just before the call. All such callers share the next scan.
 	running, next *scan
-	last          *scan // the newest that has ended, nil before the first
+	last          *scan // most recent completed scan, or nil
 }
 
-// New makes a Finder that reads the proc filesystem mounted at procDir
-// ("/proc"). It must be the node's (hostPID), or most processes are missing.
+// New returns a Finder that reads the procfs mounted at procDir, usually "/proc". It must be the
+// node's procfs (hostPID), or most processes are missing.
 func New(procDir string) *Finder { return &Finder{dir: procDir} }
 
-// List returns the processes of the Pod, by Start, then PID. Zombies are no
-// processes, and neither is CRI-O's monitor, which lives in the Pod's cgroup
-// but is the runtime's. No process is an empty result and no error.
+// List returns the processes of the Pod, sorted by Start and then PID. It omits zombies and CRI-O's
+// monitor, which is in the Pod's cgroup but belongs to the runtime. A Pod without processes yields
+// an empty result and no error.
 //
-// A call reads one small file of every process on the node, about 10 µs each;
-// concurrent calls, for whatever Pods, share one scan. It finds every process
-// that was the Pod's when it was called and still is when it returns.
+// The result includes every process that belongs to the Pod for the whole duration of the call. A
+// scan reads one small file per process on the node, about 10 µs each; concurrent calls share a
+// scan, even for different Pods.
 //
-// Errors: ErrCannotTell beside the processes found; others when /proc itself
-// cannot be read or podUID is no uid.
+// Errors: ErrIncomplete with a partial result; others if /proc cannot be read or podUID is
+// malformed.
 func (f *Finder) List(podUID string) ([]Process, error) {
 	pod, err := podKey(podUID)
 	if err != nil {
@@ -102,9 +97,8 @@ func (f *Finder) List(podUID string) ([]Process, error) {
 	return found, readErrs.err("processes of the pod " + podUID)
 }
 
-// ListCached returns those of the Pod's processes that the last scan found and that
-// are still the Pod's, in the order of Of. It makes no scan: where it returns what
-// the caller looks for, that is certain; where it does not, nothing is.
+// ListCached is like List, but does not scan: it returns the processes from the last scan that
+// still belong to the Pod. Every returned process is current, but the result may be incomplete.
 func (f *Finder) ListCached(podUID string) (found []Process) {
 	pod, err := podKey(podUID)
 	f.mu.Lock()
@@ -122,10 +116,10 @@ func (f *Finder) ListCached(podUID string) (found []Process) {
 	return found
 }
 
-// HasProcesses tells whether the Pod has a process. While one that an earlier scan found
-// is still the Pod's, no scan is made.
+// HasProcesses reports whether the Pod has any process. It skips the scan if a process from the
+// last scan still belongs to the Pod.
 //
-// Errors as of Of; ErrCannotTell only where no process was found.
+// Errors are those of List, but ErrIncomplete is returned only if no process was found.
 func (f *Finder) HasProcesses(podUID string) (bool, error) {
 	if len(f.ListCached(podUID)) > 0 {
 		return true, nil
@@ -137,8 +131,7 @@ func (f *Finder) HasProcesses(podUID string) (bool, error) {
 	return false, err
 }
 
-// StartTime says when a process started, in clock ticks after boot, whosever it is.
-// Errors: ErrGone.
+// StartTime returns the start time of any process, in clock ticks after boot. Errors: ErrExited.
 func (f *Finder) StartTime(pid int) (uint64, error) {
 	d, err := f.open(pid)
 	if err != nil {
@@ -154,9 +147,9 @@ func sortByStart(ps []Process) {
 	})
 }
 
-// identify looks at one process again, closer than the scan did. The result is
-// the zero Process with ErrGone unless it is alive and the Pod's; with another
-// error it is what could be read.
+// identify rechecks a pid that a scan found and reads the details of the process. It returns
+// ErrExited if the process has exited or no longer belongs to the Pod. With any other error, the
+// Process holds the fields that could be read.
 func (f *Finder) identify(pid int, pod string, s *scan) (Process, error) {
 	d, err := f.open(pid)
 	if err != nil {
@@ -171,7 +164,7 @@ func (f *Finder) identify(pid int, pod string, s *scan) (Process, error) {
 	if i < 0 {
 		return Process{}, ErrExited
 	}
-	// While this can be read, the pid is still that process's, and so was the cgroup.
+	// The cgroup was read by pid. If this read through d succeeds, the pid had not been reused.
 	ns, err := d.mountNS()
 	if errors.Is(err, ErrExited) {
 		return Process{}, ErrExited
@@ -183,11 +176,11 @@ func (f *Finder) identify(pid int, pod string, s *scan) (Process, error) {
 	return p, err
 }
 
-// podKey is the form of a Pod's uid that members answer: systemd's slices have
-// "_" where the uid has "-".
+// podKey validates a Pod UID and normalizes it for comparison with cgroup names, in which systemd
+// writes "-" as "_".
 func podKey(podUID string) (string, error) {
 	if podUID == "" || strings.ContainsFunc(podUID, func(r rune) bool { return !uidRune(r) }) {
-		return "", fmt.Errorf("%q is no pod uid", podUID)
+		return "", fmt.Errorf("invalid pod UID %q", podUID)
 	}
 	return strings.ReplaceAll(podUID, "_", "-"), nil
 }
@@ -196,12 +189,12 @@ func uidRune(r rune) bool {
 	return '0' <= r && r <= '9' || 'a' <= r && r <= 'z' || 'A' <= r && r <= 'Z' || r == '-' || r == '_' || r == '.'
 }
 
-// readErrors collects what could not be read while everything else was.
+// readErrors keeps the first error of an operation that continues after errors.
 type readErrors struct {
 	first error
 }
 
-// add remembers err. A process that has ended is in no doubt.
+// add records err, unless it only means that the process has exited.
 func (d *readErrors) add(pid int, err error) {
 	if err != nil && d.first == nil && !errors.Is(mapExited(err), ErrExited) {
 		d.first = fmt.Errorf("process %d: %w", pid, err)

@@ -10,18 +10,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// scan is one pass over every process of the node. Its fields are read once
-// done is closed.
+// scan is one iteration over all processes on the node. Other goroutines may read its fields only
+// after done is closed.
 type scan struct {
 	done     chan struct{}
-	pods     map[string][]int  // pids by Pod, zombies among them
-	own      map[string]string // the reader's own cgroups, path by controllers
-	readErrs readErrors        // processes whose cgroup could not be read
-	err      error             // the pass as a whole failed
+	pods     map[string][]int  // pids by Pod UID, including zombies
+	own      map[string]string // this process's cgroup paths, by controllers
+	readErrs readErrors        // failures to read a process's cgroup file
+	err      error             // failure of the whole scan
 }
 
-// requestScan returns a scan that starts after the call: a new one, or the one that
-// waits for the running one to end.
+// requestScan returns a scan that starts after the call: a new one, or the one queued behind the
+// running scan.
 func (f *Finder) requestScan() *scan {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -36,13 +36,13 @@ func (f *Finder) requestScan() *scan {
 	return f.next
 }
 
-// runScan makes the scan, and starts the one that was asked for meanwhile.
+// runScan performs s and then starts the queued scan, if there is one.
 func (f *Finder) runScan(s *scan) {
 	if err := panics.Catch(func() error { s.read(f.dir); return nil }); err != nil {
 		s.err = err
 	}
 	f.mu.Lock()
-	// Replaced whole: nothing is kept of a Pod that this scan has not seen.
+	// Replacing the whole result also drops the entries of deleted Pods.
 	f.last = s
 	f.running, f.next = f.next, nil
 	if f.running != nil {
@@ -75,7 +75,7 @@ func (s *scan) read(dir string) {
 	}
 }
 
-// memberships says in which Pods a process is.
+// memberships returns the Pods that the process belongs to.
 func (s *scan) memberships(dir string, pid int) ([]membership, error) {
 	file, err := os.ReadFile(filepath.Join(dir, strconv.Itoa(pid), "cgroup"))
 	return parseMemberships(string(file), s.own), err

@@ -14,29 +14,32 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// A Use is something that a process has on a filesystem.
+// Use is a reference that a process holds to a filesystem.
 type Use struct {
-	PID         int    // as the Pod's own programs see it; 0 for gVisor, which does not say for whom it is
-	Description string // such as "open file"
+	PID         int    // in the Pod's PID namespace; 0 under gVisor, which hides the process
+	Description string // the type of reference, such as "open file"
 	Dev         mnt.Dev
 }
 
 func (u Use) String() string {
 	if u.PID == 0 {
-		return "gVisor still has it, " + u.Description
+		return "gVisor still uses it, " + u.Description
 	}
-	return fmt.Sprintf("process %d still has it (%s)", u.PID, u.Description)
+	return fmt.Sprintf("process %d still uses it (%s)", u.PID, u.Description)
 }
 
-// FindUses finds what the processes have open, run, map or stand in on the filesystems devs,
-// on mounts that are not among shown, the mountinfo ids of those that stand: a mount that
-// was taken away lives on for who uses it. Of each process the first use is enough.
+// FindUses finds the processes in ps that still use a detached mount, which stays alive as long as
+// it is referenced. It checks the working directory, root directory, executable, open files and
+// mapped files, and returns at most one Use per process.
 //
-// What the container runtime opened on the node and handed on is left out. It may ask
-// storage: put a deadline on the call. When ctx ends, so does the look. Errors:
-// ErrCannotTell beside what was found.
+// A mount counts if its device is in devs and its mountinfo ID is not in attached. Mounts of the
+// node's own namespace do not count: the container runtime opens files there and passes them to the
+// container.
+//
+// The call may block on storage, so apply a timeout. It stops when ctx is done. Errors:
+// ErrIncomplete with a partial result.
 func (f *Finder) FindUses(ctx context.Context, ps []Process, devs map[mnt.Dev]bool, attached map[int]bool) ([]Use, error) {
-	nodeMountIDs := sync.OnceValue(f.nodeMountIDs) // read where there is something to compare
+	nodeMountIDs := sync.OnceValue(f.nodeMountIDs) // read only if there is a candidate
 	isDetached := func(dev mnt.Dev, mount int) bool { return devs[dev] && !attached[mount] && !nodeMountIDs()[mount] }
 	var found []Use
 	var readErrs readErrors
@@ -50,8 +53,8 @@ func (f *Finder) FindUses(ctx context.Context, ps []Process, devs map[mnt.Dev]bo
 	return found, readErrs.err("users of a mount")
 }
 
-// nodeMountIDs are the ids in the table of the node's first process, none where it cannot be
-// read.
+// nodeMountIDs returns the mount IDs in the mountinfo of pid 1. The set is empty if that file
+// cannot be read.
 func (f *Finder) nodeMountIDs() map[int]bool {
 	table, _ := os.ReadFile(filepath.Join(f.dir, "1/mountinfo"))
 	ids := map[int]bool{}
@@ -63,8 +66,8 @@ func (f *Finder) nodeMountIDs() map[int]bool {
 	return ids
 }
 
-// firstUse finds one thing that a process has on a mount that is gone, the zero Use where there
-// is none. unread is told what could not be looked at.
+// firstUse returns the first reference that p holds to a detached mount, or the zero Use if there
+// is none. Errors for individual references are added to readErrs.
 func (f *Finder) firstUse(ctx context.Context, p Process, isDetached func(dev mnt.Dev, mount int) bool, readErrs *readErrors) (Use, error) {
 	d, err := f.reopen(p)
 	if err != nil {
@@ -88,7 +91,7 @@ func (f *Finder) firstUse(ctx context.Context, p Process, isDetached func(dev mn
 		readErrs.add(p.PID, err)
 		if dev := (mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}); err == nil && isDetached(dev, int(stx.Mnt_id)) {
 			if d.goferContainer() != "" {
-				return Use{Description: "for one of its programs, or in its cache until one looks there", Dev: dev}, nil
+				return Use{Description: "for one of its processes, or in its cache until the path is accessed again", Dev: dev}, nil
 			}
 			return Use{PID: d.namespacePID(p.PID), Description: link.what, Dev: dev}, nil
 		}
@@ -96,7 +99,7 @@ func (f *Finder) firstUse(ctx context.Context, p Process, isDetached func(dev mn
 	return Use{}, nil
 }
 
-// namespacePID is the process's number in its own pid namespace, where it is known, and else pid.
+// namespacePID returns the pid of the process in its innermost PID namespace, falling back to pid.
 func (d procDir) namespacePID(pid int) int {
 	status, _ := os.ReadFile(d.path("status"))
 	_, after, _ := strings.Cut(string(status), "\nNSpid:")

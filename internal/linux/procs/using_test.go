@@ -147,7 +147,7 @@ func TestAProcessIsCalledAsInItsPod(t *testing.T) {
 	p := start(t, &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS}, twice(dir, "cd", dir+"/ours/sub")...)
 	uses, err := New("/proc").FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
 	check(t, err)
-	if len(uses) != 1 || uses[0].String() != "process 1 still has it (working directory)" {
+	if len(uses) != 1 || uses[0].String() != "process 1 still uses it (working directory)" {
 		t.Errorf("found %v", uses)
 	}
 
@@ -156,7 +156,7 @@ func TestAProcessIsCalledAsInItsPod(t *testing.T) {
 	tr.write(p.PID, "cmdline", "runsc-gofer\x00"+id1+"\x00")
 	uses, err = tr.finder().FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
 	check(t, err)
-	if len(uses) != 1 || !strings.HasPrefix(uses[0].String(), "gVisor still has it") {
+	if len(uses) != 1 || !strings.HasPrefix(uses[0].String(), "gVisor still uses it") {
 		t.Errorf("of gVisor: %v", uses)
 	}
 }

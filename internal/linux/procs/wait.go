@@ -12,24 +12,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// rescanInterval is between two scans while processes cannot be looked into. It
-// passes at no other time: the end of a process wakes the waiter.
+// rescanInterval is the delay between scans while they return ErrIncomplete. Otherwise there is no
+// polling: a pidfd wakes the waiter.
 const rescanInterval = 200 * time.Millisecond
 
-// WaitPodExit returns nil when the Pod has no process any more. It is meant for
-// a Pod that is being deleted: between two containers of one that goes on there
-// may be none either. Processes that start while it waits are waited for too.
-// It holds one descriptor at a time and blocks no thread, and it signals
-// nothing.
+// WaitPodExit blocks until the Pod has no processes, including any that start while it waits. Use
+// it only for a terminating Pod: a running Pod may also have no processes between two containers.
+// It keeps one process open at a time, blocks no OS thread and sends no signals.
 //
-// Errors: the context's, with ErrCannotTell where that was what kept it; those
-// of Of.
+// Errors: those of List, and that of ctx, which also wraps ErrIncomplete if incomplete scans were
+// the reason for waiting.
 func (f *Finder) WaitPodExit(ctx context.Context, podUID string) error {
-	// A process may start another and end between the moments at which a scan
-	// passes the two, if pids have just wrapped: one empty scan is no proof.
+	// Require two consecutive empty scans. If pids have just wrapped around, one scan can miss both
+	// a parent that forks and exits, and its child.
 	for empty := 0; empty < 2; {
 		if err := ctx.Err(); err != nil {
-			return fmt.Errorf("waiting for the pod %s to end: %w", podUID, err)
+			return fmt.Errorf("waiting for the processes of pod %s to exit: %w", podUID, err)
 		}
 		ps, err := f.List(podUID)
 		if err != nil && !errors.Is(err, ErrIncomplete) {
@@ -38,9 +36,9 @@ func (f *Finder) WaitPodExit(ctx context.Context, podUID string) error {
 		switch {
 		case len(ps) > 0:
 			empty = 0
-			for _, p := range ps { // all have to end, so the order does not matter
+			for _, p := range ps { // all must exit, so the order does not matter
 				if err := f.waitOne(ctx, p); err != nil {
-					return fmt.Errorf("waiting for process %d of the pod %s to end: %w", p.PID, podUID, err)
+					return fmt.Errorf("waiting for process %d of pod %s to exit: %w", p.PID, podUID, err)
 				}
 			}
 		case err != nil:
@@ -48,7 +46,7 @@ func (f *Finder) WaitPodExit(ctx context.Context, podUID string) error {
 			select {
 			case <-time.After(rescanInterval):
 			case <-ctx.Done():
-				return fmt.Errorf("waiting for the pod %s to end: %w: %w", podUID, ctx.Err(), err)
+				return fmt.Errorf("waiting for the processes of pod %s to exit: %w: %w", podUID, ctx.Err(), err)
 			}
 		default:
 			empty++
@@ -60,7 +58,7 @@ func (f *Finder) WaitPodExit(ctx context.Context, podUID string) error {
 func (f *Finder) waitOne(ctx context.Context, p Process) error {
 	fd, err := unix.PidfdOpen(p.PID, unix.PIDFD_NONBLOCK)
 	if errors.Is(err, unix.ESRCH) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
-		return nil // it has ended, or the number is a thread's by now
+		return nil // the process has exited, or a thread has reused its pid
 	}
 	if err != nil {
 		return os.NewSyscallError("pidfd_open", err)
@@ -83,8 +81,8 @@ func (f *Finder) waitOne(ctx context.Context, p Process) error {
 	return WaitExit(ctx, pidfd)
 }
 
-// WaitExit waits until the process of a pidfd has ended. The pidfd may be of another
-// pid namespace, and is made non-blocking.
+// WaitExit blocks until the process that pidfd refers to has exited or ctx is done. The process may
+// be in another PID namespace. pidfd is switched to non-blocking mode.
 func WaitExit(ctx context.Context, pidfd *os.File) error {
 	own, err := unix.FcntlInt(pidfd.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err == nil {
@@ -93,7 +91,7 @@ func WaitExit(ctx context.Context, pidfd *os.File) error {
 	if err != nil {
 		return os.NewSyscallError("dup pidfd", err)
 	}
-	f := os.NewFile(uintptr(own), "pidfd") // which the poller takes, as it does not block
+	f := os.NewFile(uintptr(own), "pidfd") // non-blocking, so the runtime poller handles it
 	defer f.Close()
 	conn, err := f.SyscallConn()
 	if err != nil {
@@ -113,8 +111,8 @@ func WaitExit(ctx context.Context, pidfd *os.File) error {
 	return errors.Join(err, pollErr)
 }
 
-// readable asks without waiting. A pidfd is readable when its process, with
-// all of its threads, has ended.
+// readable polls a pidfd without blocking. A pidfd becomes readable when all threads of its process
+// have exited.
 func readable(fd int) (bool, error) {
 	fds := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
 	for {

@@ -1,5 +1,5 @@
-// Package thread makes calls that change the thread which makes them: the namespaces it
-// is in, or the user it is to the kernel.
+// Package thread runs functions that change per-thread kernel state, such as namespaces or the
+// filesystem user ID, without affecting other goroutines.
 package thread
 
 import (
@@ -11,18 +11,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// RunDisposable makes call on a thread that ends with it, so that nothing else ever runs on what
-// call has made of the thread. It returns when call does. A panic in call is its error.
+// RunDisposable runs call on an OS thread that is destroyed afterwards, so that no other goroutine
+// inherits the state that call changed. It returns call's error, or a panic in call as an error.
 //
-// The process's first thread is not taken: it does not end before the process, and is
-// what others see of the process in /proc.
+// It never uses the main thread, which cannot be destroyed and which represents the process in
+// /proc.
 func RunDisposable(call func() error) error {
 	done := make(chan error, 1)
 	go func() {
-		// Never unlocked: the runtime ends a thread with its locked goroutine.
+		// Never unlocked: the runtime destroys a thread when its locked goroutine exits.
 		runtime.LockOSThread()
 		if unix.Gettid() == unix.Getpid() {
-			// Held here until another thread has made the call.
+			// Keep the main thread occupied, so that the nested call gets another one.
 			defer runtime.UnlockOSThread()
 			done <- RunDisposable(call)
 			return
@@ -32,11 +32,12 @@ func RunDisposable(call func() error) error {
 	return <-done
 }
 
-// RunAsUser makes call as another user of files, without root's rights to them. To signals the
-// thread stays root's: no process of that user can end it, and this process with it.
+// RunAsUser runs call with the given filesystem user and group ID and no supplementary groups, and
+// so without root's file privileges. The real and effective IDs remain root's, so that user's
+// processes cannot signal the thread and thereby kill this process.
 func RunAsUser(uid, gid int, call func() error) error {
 	return RunDisposable(func() error {
-		// These change the thread alone; the same calls of package syscall change them all.
+		// These affect only the calling thread; syscall.Setgroups would affect all threads.
 		if err := errors.Join(unix.Setgroups(nil), unix.Setfsgid(gid), unix.Setfsuid(uid)); err != nil {
 			return err
 		}
@@ -44,8 +45,9 @@ func RunAsUser(uid, gid int, call func() error) error {
 	})
 }
 
-// RunOffMainThread makes call on a thread other than the process's first. That one is given the
-// signals for the process, also while it hangs in a call, and nobody would hear of them.
+// RunOffMainThread runs call on any thread but the main one. The kernel prefers the main thread for
+// process-directed signals even while it is blocked in a system call, so a hung call there would
+// keep the signals from being handled.
 func RunOffMainThread(call func()) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -53,7 +55,7 @@ func RunOffMainThread(call func()) {
 		call()
 		return
 	}
-	done := make(chan struct{}) // until then nobody else has the first one
+	done := make(chan struct{}) // the main thread stays occupied until this is closed
 	go func() {
 		defer close(done)
 		RunOffMainThread(call)

@@ -78,7 +78,7 @@ func TestAPodWithThousandsOfMountsCostsLittleAndIsAnsweredRightlyOnceTheyHaveGon
 		mustBeQuick(t, p)
 		runtime.ReadMemStats(&after)
 		st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
-		if m := st.Messages["u1"]; !strings.Contains(m, "too large to look through") {
+		if m := st.Messages["u1"]; !strings.Contains(m, "too large to inspect") {
 			t.Errorf("the message is %q", st.Messages["u1"])
 		}
 		if got := after.TotalAlloc - before.TotalAlloc; got > most {

@@ -449,7 +449,7 @@ func TestWhatKeepsARepositoryFromBeingFetchedIsSaid(t *testing.T) {
 		t.Errorf("the first status is %+v", st)
 	}
 	for target, want := range map[string][2]string{
-		"commit": {"MOUNT_FAILED", "does not have this commit"}, "metadata": {"INVALID_SOURCE", "does not fetch from"},
+		"commit": {"MOUNT_FAILED", "does not have this commit"}, "metadata": {"INVALID_SOURCE", "is not allowed on this node"},
 		"private": {"MOUNT_FAILED", "cannot be resolved"},
 	} {
 		if !failedWith(target, want[0])(st) || !strings.Contains(st.Messages[target], want[1]) {

@@ -133,7 +133,7 @@ func TestABugThatOneGrantBringsOutIsThatGrantsErrorAlone(t *testing.T) {
 			w.annotate("u1", files("bad", "good"))
 			w.annotate("u2", files("ada"))
 			w.runFor(3 * time.Second)
-			if st := w.answerOf("u1"); call == "bind" && (st.Failed["bad"] != grant.CodeMountFailed || !strings.Contains(st.Messages["bad"], "a bug of the agent")) {
+			if st := w.answerOf("u1"); call == "bind" && (st.Failed["bad"] != grant.CodeMountFailed || !strings.Contains(st.Messages["bad"], "internal error in the agent")) {
 				t.Errorf("the grant itself: %+v", st)
 			}
 			w.sweep()

@@ -220,7 +220,7 @@ func TestAFailedStartReturnsADescriptiveError(t *testing.T) {
 		words  string
 	}{
 		"a text":             {func(s *supervisor.Start) { s.Program = file("text", "hello", 0o755) }, "exec format error"},
-		"root's alone":       {func(s *supervisor.Start) { s.Program = file("private", string(elf), 0o700) }, "may not execute"},
+		"root's alone":       {func(s *supervisor.Start) { s.Program = file("private", string(elf), 0o700) }, "no permission to execute"},
 		"no program":         {func(s *supervisor.Start) { s.Program = file("data", string(elf), 0o644) }, "not an executable regular file"},
 		"a folder":           {func(s *supervisor.Start) { s.Program = parent }, "not an executable regular file"},
 		"open for writing":   {func(s *supervisor.Start) { s.Program = busy }, "open for writing"},

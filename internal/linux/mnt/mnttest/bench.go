@@ -10,45 +10,43 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// Fixture is a node that Conform tries a mount table on. Its methods end the test
-// where they cannot do what they should.
+// Fixture is the node on which RunConformance tests a mount table. Its methods fail the test on
+// error.
 type Fixture interface {
-	// Table is the table under test.
+	// Table returns the table under test.
 	Table() mnt.Table
-	// Root is an empty directory for trees.
+	// Root returns an empty directory in which to create trees.
 	Root() string
-	// Volume is the Pod's volume: a directory with kubelet's memory filesystem
-	// mounted on it.
+	// Volume returns the Pod's volume: a directory with kubelet's tmpfs mounted on it.
 	Volume() string
-	// Claim is a filesystem with directories to grant.
+	// Claim returns the path of a filesystem with directories to grant.
 	Claim() string
-	// Mount mounts a new filesystem on a directory, as somebody else on the node
-	// would. Everything on the node is shared, as systemd leaves it.
+	// Mount mounts a new filesystem on point, as another process on the node would. All mounts on
+	// the node are shared, as under systemd.
 	Mount(t *testing.T, point string)
-	// MakePrivate takes the mount at point out of its peer group.
+	// MakePrivate removes the mount at point from its peer group.
 	MakePrivate(t *testing.T, point string)
 	// Container starts a container of the Pod with the volume at MountPath.
 	Container(t *testing.T) Container
 }
 
-// Container is a running container of a Bench's Pod.
+// Container is a running container of a Fixture's Pod.
 type Container interface {
-	// Mounts is the container's mount table.
+	// Mounts returns the container's mount table.
 	Mounts(t *testing.T) []mnt.Mount
-	// Hold keeps a file or directory open in the mount at target, a name in the
-	// volume, until release.
+	// Hold keeps a file or directory open in the mount at target, a path relative to the volume,
+	// until release is called.
 	Hold(t *testing.T, target string) (release func())
 }
 
 const (
 	treeName  = "pod"
 	sourceDir = "home/alice"
-	// rw are the flags of a grant with nothing asked for beyond the flags that
-	// every grant has.
+	// rw are the flags of a grant that requests no additional restrictions.
 	rw = grantFlags
 )
 
-// pod is what most cases start from: the bench's Pod with a tree.
+// pod is the starting state of every case: the fixture's Pod with an empty tree.
 type pod struct {
 	Fixture
 	table  mnt.Table
@@ -83,7 +81,7 @@ func openRoot(t *testing.T, at string) *beneath.Dir {
 	return d
 }
 
-// source makes a directory of the claim.
+// source creates a directory in the claim and returns its full path.
 func (p *pod) source(t *testing.T, rel string) string {
 	t.Helper()
 	full := path.Join(p.Claim(), rel)
@@ -101,7 +99,6 @@ func Bind(table mnt.Table, source, target *beneath.Dir, flags mnt.Flags) (mnt.Re
 	return table.Attach(m, target)
 }
 
-// publish publishes the tree on the volume.
 func (p *pod) publish(t *testing.T) mnt.Record {
 	t.Helper()
 	v := openRoot(t, p.Volume())
@@ -111,7 +108,7 @@ func (p *pod) publish(t *testing.T) mnt.Record {
 	return rec
 }
 
-// grant binds a directory of the claim, which it makes, at target.
+// grant creates the directory rel in the claim and bind-mounts it at target.
 func (p *pod) grant(t *testing.T, rel, target string, flags mnt.Flags) mnt.Record {
 	t.Helper()
 	p.source(t, rel)
@@ -134,7 +131,7 @@ func (p *pod) tryGrant(t *testing.T, rel, target string, flags mnt.Flags) (mnt.R
 	return Bind(p.table, src, on, flags)
 }
 
-// unpublish takes the topmost mount off the volume.
+// unpublish unmounts the topmost mount on the volume.
 func (p *pod) unpublish(t *testing.T, lazy bool) error {
 	t.Helper()
 	parent := openRoot(t, path.Dir(p.Volume()))
@@ -153,7 +150,7 @@ func (p *pod) list(t *testing.T) []mnt.Mount {
 	return mounts
 }
 
-// at gives the mounts attached at point, oldest first.
+// at returns the mounts attached at point, oldest first.
 func at(mounts []mnt.Mount, point string) []mnt.Mount {
 	var found []mnt.Mount
 	for _, m := range mounts {
@@ -164,7 +161,7 @@ func at(mounts []mnt.Mount, point string) []mnt.Mount {
 	return found
 }
 
-// one is the only mount at point.
+// one returns the mount at point, and fails the test unless there is exactly one.
 func one(t *testing.T, mounts []mnt.Mount, point string) mnt.Mount {
 	t.Helper()
 	found := at(mounts, point)
@@ -174,8 +171,8 @@ func one(t *testing.T, mounts []mnt.Mount, point string) mnt.Mount {
 	return found[0]
 }
 
-// checkCounts fails unless so many mounts stand at target: in the tree, in the
-// volume as the node sees it, and in the container.
+// checkCounts checks the number of mounts at target in the tree, in the volume as seen from the
+// node, and in the container.
 func (p *pod) checkCounts(t *testing.T, c Container, target string, inTree, inVolume, inside int) {
 	t.Helper()
 	mounts := p.list(t)

@@ -6,11 +6,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SupportsMountBeneath tells whether the kernel can put a mount beneath another (Linux 6.5):
-// without that, a mount whose place another one takes leaves a gap.
+// SupportsMountBeneath reports whether the kernel has MOVE_MOUNT_BENEATH (Linux 6.5). Without it,
+// Swap briefly leaves the mount point empty.
 func SupportsMountBeneath() bool {
 	const moveMountBeneath = 0x200
-	// Flags that it does not know are refused before the descriptors are looked at.
+	// The kernel rejects unknown flags with EINVAL before it checks the descriptors.
 	err := unix.MoveMount(-1, "", -1, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH|moveMountBeneath)
 	return errors.Is(err, unix.EBADF)
 }

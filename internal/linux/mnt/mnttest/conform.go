@@ -19,8 +19,8 @@ type conformanceCase struct {
 	run  func(t *testing.T, p *pod)
 }
 
-// RunConformance holds a mount table to what the agent builds on. open makes a new
-// bench for each case.
+// RunConformance tests the behavior of a mount table that the agent relies on. It calls open to
+// create a new fixture for each case.
 func RunConformance(t *testing.T, open func(t *testing.T) Fixture) {
 	for _, c := range slices.Concat(treeCases(), grantCases(), filesystemCases(), publishCases(), unmountCases()) {
 		t.Run(c.name, func(t *testing.T) { c.run(t, newPod(t, open(t))) })
@@ -29,11 +29,11 @@ func RunConformance(t *testing.T, open func(t *testing.T) Fixture) {
 
 func treeCases() []conformanceCase {
 	return []conformanceCase{
-		{"a tree is a memory filesystem in a peer group of its own", treeHasItsOwnGroup},
-		{"a tree is shared although what it stands on is private", treeOnPrivate},
-		{"At tells a plain directory, a volume, a tree and a grant apart", statDistinguishesMounts},
-		{"Children are what stands on a mount, and not what stands on that", childrenAreDirect},
-		{"a mount made on the volume never reaches the tree", treeReceivesNothing},
+		{"a tree is a tmpfs in its own peer group", treeHasItsOwnGroup},
+		{"a tree is shared even if its parent mount is private", treeOnPrivate},
+		{"Stat distinguishes a plain directory, a volume, a tree and a grant", statDistinguishesMounts},
+		{"Children returns only direct child mounts", childrenAreDirect},
+		{"a mount in the volume never propagates to the tree", treeReceivesNothing},
 	}
 }
 
@@ -44,7 +44,7 @@ func treeHasItsOwnGroup(t *testing.T, p *pod) {
 	equal(t, "flags", tree.Flags, treeFlags)
 	equal(t, "master", tree.Master, 0)
 	if tree.Peer == 0 {
-		t.Fatal("the tree is private: no grant would leave it")
+		t.Fatal("the tree is private: no grant would propagate from it")
 	}
 	for _, m := range mounts {
 		if m.ID != tree.ID && m.Peer == tree.Peer {
@@ -65,7 +65,7 @@ func treeOnPrivate(t *testing.T, p *pod) {
 	mounts := p.list(t)
 	equal(t, "peer group beneath", one(t, mounts, private).Peer, 0)
 	if one(t, mounts, path.Join(private, "tree")).Peer == 0 {
-		t.Error("the tree is private: no grant would leave it")
+		t.Error("the tree is private: no grant would propagate from it")
 	}
 }
 
@@ -129,7 +129,7 @@ func statDistinguishesMounts(t *testing.T, p *pod) {
 	for _, d := range []*beneath.Dir{volume, p.tree} {
 		memory, err := p.table.IsTmpfs(d)
 		noErr(t, err)
-		equal(t, d.Path()+" is in memory", memory, true)
+		equal(t, d.Path()+" is a tmpfs", memory, true)
 	}
 	equal(t, "id of the tree", info(p.tree).ID, p.record.ID)
 	equal(t, "id of the grant", info(granted).ID, rec.ID)
@@ -144,8 +144,7 @@ func statDistinguishesMounts(t *testing.T, p *pod) {
 }
 
 func treeReceivesNothing(t *testing.T, p *pod) {
-	// One grant is there before the publication and is copied with it, the other
-	// arrives in it.
+	// The first grant is copied with the publication; the second propagates into it.
 	p.source(t, "home/before/sub")
 	p.grant(t, "home/before", "before", rw)
 	p.publish(t)
@@ -154,7 +153,7 @@ func treeReceivesNothing(t *testing.T, p *pod) {
 	for _, name := range []string{"before", "after"} {
 		sub := path.Join(name, "sub")
 		if _, err := os.Stat(p.inVolume(sub)); err != nil {
-			noErr(t, os.MkdirAll(p.inVolume(sub), 0o755)) // where mounts are in memory
+			noErr(t, os.MkdirAll(p.inVolume(sub), 0o755)) // the in-memory table shows no directory contents
 		}
 		p.Mount(t, p.inVolume(sub))
 		mounts := p.list(t)
@@ -167,15 +166,15 @@ func treeReceivesNothing(t *testing.T, p *pod) {
 func grantCases() []conformanceCase {
 	return []conformanceCase{
 		{"a grant appears once in the tree, once in the volume and once in a running container", grantAppearsOnce},
-		{"a container started before the grant gets it with its flags, nested mounts too", flagsPropagate},
+		{"a container started before the grant receives it with its flags, also on nested mounts", flagsPropagate},
 		{"a grant never loses a flag that its source has", flagsAreOnlySet},
-		{"what is mounted beneath the source later stays out of the grant", sourceIsCutOff},
-		{"a second mount on a taken target is refused", occupiedTarget},
-		{"a grant may lie in a folder of the tree", deepTarget},
-		{"a record names the mount that the table lists, whatever its name", recordsMatch},
-		{"a grant is known by its source's inode after the source was renamed", renamedSource},
-		{"ten grants stand beside each other", manyGrants},
-		{"grants are made and revoked side by side", concurrentGrants},
+		{"a later mount below the source does not propagate into the grant", sourceIsCutOff},
+		{"a second mount on an occupied target is rejected", occupiedTarget},
+		{"a grant can be mounted in a subdirectory of the tree", deepTarget},
+		{"a record matches the listed mount for any directory name", recordsMatch},
+		{"a grant is recognized by inode after its source is renamed", renamedSource},
+		{"unmounting one of ten grants leaves the others mounted", manyGrants},
+		{"grants can be mounted and unmounted concurrently", concurrentGrants},
 	}
 }
 
@@ -211,7 +210,7 @@ func flagsPropagate(t *testing.T, p *pod) {
 func flagsAreOnlySet(t *testing.T, p *pod) {
 	c := p.Container(t)
 	p.publish(t)
-	// A grant as a source is a mount with flags already.
+	// Use a grant as the source, because it already has flags.
 	p.grant(t, sourceDir, "first", mnt.ReadOnly|mnt.NoExec)
 	src, err := p.tree.Open("first")
 	noErr(t, err)
@@ -248,7 +247,7 @@ func deepTarget(t *testing.T, p *pod) {
 	noErr(t, p.tree.Mkdir("models/nlp/bert", 0o755))
 	p.grant(t, sourceDir, "models/nlp/bert", rw)
 	m := one(t, p.list(t), p.inTree("models/nlp/bert"))
-	equal(t, "its name in the tree", m.RelativeTo(p.tree.Path()), "models/nlp/bert")
+	equal(t, "path relative to the tree", m.RelativeTo(p.tree.Path()), "models/nlp/bert")
 	one(t, c.Mounts(t), p.inside("models/nlp/bert"))
 	noErr(t, p.table.Unmount(p.tree, "models/nlp/bert", false))
 	noErr(t, p.tree.Rmdir("models/nlp/bert"))
@@ -269,7 +268,7 @@ func recordsMatch(t *testing.T, p *pod) {
 		matches(t, rec, one(t, c.Mounts(t), p.inside("target")))
 		equal(t, "device", rec.Dev, m.Dev)
 		equal(t, "root", rec.Root, m.Root)
-		equal(t, "last name of root", path.Base(rec.Root), name)
+		equal(t, "last component of root", path.Base(rec.Root), name)
 		noErr(t, p.table.Unmount(p.tree, "target", false))
 	}
 }
@@ -285,7 +284,7 @@ func renamedSource(t *testing.T, p *pod) {
 	info, err := p.table.Stat(granted)
 	noErr(t, err)
 	if !rec.IsMountedAt(info) || other.IsMountedAt(info) {
-		t.Errorf("%+v is at %+v, and not %+v", rec, info, other)
+		t.Errorf("want %+v to be mounted at %+v, and not %+v", rec, info, other)
 	}
 	plain, err := p.claim.Open("home")
 	noErr(t, err)
@@ -293,7 +292,7 @@ func renamedSource(t *testing.T, p *pod) {
 	info, err = p.table.Stat(plain)
 	noErr(t, err)
 	if rec.IsMountedAt(info) {
-		t.Errorf("a plain directory %+v is taken for the grant", info)
+		t.Errorf("a plain directory %+v is mistaken for the grant", info)
 	}
 }
 
@@ -343,8 +342,7 @@ func concurrentGrants(t *testing.T, p *pod) {
 	}
 }
 
-// grantAndRevoke makes a grant, fails unless it is the one that stands there,
-// and takes it away again.
+// grantAndRevoke mounts a grant, checks that it is the mount at target, and unmounts it.
 func (p *pod) grantAndRevoke(rel, target string) error {
 	src, err := p.claim.Open(rel)
 	if err != nil {
@@ -370,13 +368,13 @@ func (p *pod) grantAndRevoke(rel, target string) error {
 		return err
 	}
 	if !rec.IsMountedAt(info) || info.ID != rec.ID {
-		return fmt.Errorf("%+v stands at %s, not %+v", info, target, rec)
+		return fmt.Errorf("%+v is mounted at %s, not %+v", info, target, rec)
 	}
 	return p.table.Unmount(p.tree, target, false)
 }
 
-// matches fails unless the record recognises the mount, and no mount that
-// differs in one thing.
+// matches checks that rec matches m, and no longer does if the root, a flag or the device is
+// changed.
 func matches(t *testing.T, rec mnt.Record, m mnt.Mount) {
 	t.Helper()
 	if !rec.Matches(m) {

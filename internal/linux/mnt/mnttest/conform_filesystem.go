@@ -7,23 +7,22 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// tmpfsFilesystem is a filesystem that every kernel has and that asks nobody.
+// tmpfsFilesystem returns a filesystem that every kernel supports and that needs no server.
 func tmpfsFilesystem() mnt.Filesystem { return mnt.Filesystem{Type: "tmpfs", Source: "conform"} }
 
 func filesystemCases() []conformanceCase {
 	return []conformanceCase{
-		{"a filesystem stands nowhere until it is attached, and then has its flags at once", filesystemFlags},
-		{"a filesystem that is closed before it is attached leaves nothing", filesystemClosed},
+		{"a filesystem is invisible until it is attached, and appears with its flags set", filesystemFlags},
+		{"a filesystem that is closed before it is attached leaves no mount", filesystemClosed},
 		{"two mounts of the same source are two filesystems", filesystemsDistinct},
-		{"a filesystem is not attached on a mount", filesystemOnOccupiedTarget},
-		{"a filesystem the kernel does not have is told by name", filesystemUnknown},
+		{"a filesystem cannot be attached on an occupied target", filesystemOnOccupiedTarget},
+		{"an unknown filesystem type returns ErrNoFilesystem", filesystemUnknown},
 		{"a filesystem is unmounted like a grant", filesystemUnmounted},
-		{"a filesystem takes the place of another, whoever uses that one", filesystemSwapped},
-		{"nothing takes the place of no mount", swapWithoutMount},
+		{"Swap replaces a mount that is in use", filesystemSwapped},
+		{"Swap fails if the target is not a mount point", swapWithoutMount},
 	}
 }
 
-// attach attaches m at target.
 func (p *pod) attach(t *testing.T, m mnt.Detached, target string) (mnt.Record, error) {
 	t.Helper()
 	noErr(t, p.tree.Mkdir(target, 0o755))
@@ -71,7 +70,7 @@ func filesystemFlags(t *testing.T, p *pod) {
 		info, err := p.table.Stat(dir)
 		dir.Close()
 		noErr(t, err)
-		equal(t, "the record's mount stands there", rec.IsMountedAt(info) && rec.ID == info.ID, true)
+		equal(t, "the recorded mount is at the target", rec.IsMountedAt(info) && rec.ID == info.ID, true)
 	}
 }
 

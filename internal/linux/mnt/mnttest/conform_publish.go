@@ -10,12 +10,12 @@ import (
 func publishCases() []conformanceCase {
 	return []conformanceCase{
 		{"a publication is a read-only slave of the tree", publicationIsASlave},
-		{"a publication is read-only at its top alone", onlyTopIsReadOnly},
-		{"a publication carries what stood in the tree before it", publishedLate},
-		{"publishing again leaves standing grants as they are, and one unmount takes the new publication alone", publishedTwice},
-		{"a publication is told from the volume beneath it and from another Pod's", publicationIsRecognised},
-		{"detaching a publication leaves the tree its grants", publicationDetached},
-		{"a container started after the publication follows the tree past a new publication", containerFollowsTree},
+		{"only the top mount of a publication is read-only", onlyTopIsReadOnly},
+		{"a publication includes grants that were mounted before it", publishedLate},
+		{"publishing again leaves existing grants unchanged, and one unmount removes only the new publication", publishedTwice},
+		{"a publication is distinguishable from the volume beneath it and from another Pod's tree", publicationIsRecognised},
+		{"detaching a publication leaves the grants mounted in the tree", publicationDetached},
+		{"a container started after the publication still receives grants after the tree is published again", containerFollowsTree},
 	}
 }
 
@@ -31,7 +31,7 @@ func publicationIsASlave(t *testing.T, p *pod) {
 	equal(t, "flags", pub.Flags, publishFlags)
 	equal(t, "master", pub.Master, tree.Peer)
 	if pub.Peer == tree.Peer {
-		t.Error("the publication is a peer of the tree: what a tenant mounts would reach it")
+		t.Error("the publication is a peer of the tree: a tenant's mounts would propagate to the tree")
 	}
 	inside := at(c.Mounts(t), MountPath)
 	equal(t, "mounts in the container", len(inside), 2)
@@ -61,7 +61,7 @@ func publishedLate(t *testing.T, p *pod) {
 		p.checkCounts(t, c, "alice/nested", 1, 1, 1)
 		matches(t, rec, one(t, c.Mounts(t), p.inside("alice")))
 	}
-	// What was there first is still followed: it goes from everywhere.
+	// The unmount of a grant that predates the publication propagates too.
 	noErr(t, p.table.Unmount(p.tree, "alice", true))
 	for _, c := range []Container{before, after} {
 		p.checkCounts(t, c, "alice", 0, 0, 0)
@@ -83,7 +83,7 @@ func publishedTwice(t *testing.T, p *pod) {
 	for _, m := range at(c.Mounts(t), p.inside("alice")) {
 		equal(t, "flags in the container", m.Flags, rw)
 	}
-	// A later grant is in the tree once, however often it was published.
+	// A later grant appears once in the tree, however often the tree was published.
 	p.grant(t, "home/bob", "bob", rw)
 	one(t, p.list(t), p.inTree("bob"))
 
@@ -93,8 +93,7 @@ func publishedTwice(t *testing.T, p *pod) {
 	p.checkCounts(t, c, "alice", 1, 1, 1)
 	p.checkCounts(t, c, "bob", 1, 1, 1)
 
-	// Without grants, one unmount is one publication, and kubelet's own
-	// filesystem is left.
+	// Without grants, each unmount removes one publication, until only kubelet's tmpfs is left.
 	noErr(t, p.table.Unmount(p.tree, "alice", false))
 	noErr(t, p.table.Unmount(p.tree, "bob", false))
 	p.publish(t)
@@ -138,7 +137,7 @@ func publicationDetached(t *testing.T, p *pod) {
 	matches(t, rec, one(t, p.list(t), p.inTree("alice")))
 	equal(t, "mounts on the volume", len(at(p.list(t), p.Volume())), 1)
 	equal(t, "mounts in the container", len(at(c.Mounts(t), MountPath)), 1)
-	// Published again, it is back where it was.
+	// Publishing again restores the grant in the volume and the container.
 	p.publish(t)
 	p.checkCounts(t, c, "alice", 1, 1, 1)
 }
@@ -148,8 +147,8 @@ func containerFollowsTree(t *testing.T, p *pod) {
 	c := p.Container(t)
 	p.grant(t, "home/a", "a", rw)
 	p.checkCounts(t, c, "a", 1, 1, 1)
-	// The container's own publication is the root of its volume: nothing on the
-	// node takes it away, and it follows the tree without the node's copy.
+	// The container's copy of the publication is the root of its volume. No unmount on the node
+	// removes it, and it receives propagation from the tree without the node's copy.
 	noErr(t, p.table.Unmount(p.tree, "a", false))
 	noErr(t, p.unpublish(t, false))
 	p.publish(t)
@@ -162,13 +161,13 @@ func containerFollowsTree(t *testing.T, p *pod) {
 
 func unmountCases() []conformanceCase {
 	return []conformanceCase{
-		{"an unmount in the tree takes the grant from everywhere", unmountEverywhere},
+		{"an unmount in the tree propagates to the volume and all containers", unmountEverywhere},
 		{"a grant that a container has open is busy until it is closed", heldIsBusy},
-		{"a held grant can be detached from everywhere", heldDetached},
-		{"a grant with a mount beneath is busy, and a detach takes both", nestedIsBusy},
-		{"a grant that a container is not using goes although another is used", heldElsewhere},
-		{"a name without a mount is not mounted", notMounted},
-		{"a name that leads elsewhere is refused", badNames},
+		{"a lazy unmount removes a busy grant everywhere", heldDetached},
+		{"a grant with a child mount is busy, and a lazy unmount removes both", nestedIsBusy},
+		{"an unused grant can be unmounted while another is in use", heldElsewhere},
+		{"unmounting a path that is not a mount point returns ErrNotMounted", notMounted},
+		{"a path that escapes the tree is rejected", badNames},
 		{"a tree without grants can be unmounted, one with grants is busy", treeUnmount},
 		{"a publication that a container has open is busy", heldPublication},
 	}
@@ -187,7 +186,7 @@ func unmountEverywhere(t *testing.T, p *pod) {
 	for _, c := range []Container{before, after} {
 		p.checkCounts(t, c, "alice", 0, 0, 0)
 	}
-	equal(t, "mounts fewer", n-len(p.list(t)), 2)
+	equal(t, "mounts removed", n-len(p.list(t)), 2)
 	isErr(t, p.table.Unmount(p.tree, "alice", false), mnt.ErrNotMounted)
 	p.grant(t, sourceDir, "alice", rw)
 	for _, c := range []Container{before, after} {
@@ -216,7 +215,7 @@ func heldDetached(t *testing.T, p *pod) {
 	noErr(t, p.table.Unmount(p.tree, "alice", true))
 	p.checkCounts(t, c, "alice", 0, 0, 0)
 	isErr(t, p.table.Unmount(p.tree, "alice", true), mnt.ErrNotMounted)
-	// The target is free again although the old mount lives on in its holder.
+	// The target is free again, although the open file keeps the old mount alive.
 	p.grant(t, "home/bob", "alice", rw)
 	p.checkCounts(t, c, "alice", 1, 1, 1)
 	noErr(t, p.table.Unmount(p.tree, "alice", false))

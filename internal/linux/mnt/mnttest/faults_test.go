@@ -134,7 +134,7 @@ func TestTheLogSaysWhatWasAskedAndWhatFailed(t *testing.T) {
 	want := `newtree TREE
 publish TREE on VOLUME
 bind CLAIM/home on TREE/alice rw,nosuid,nodev
-bind CLAIM/home on TREE/alice rw,nosuid,nodev: a mount stands here already
+bind CLAIM/home on TREE/alice rw,nosuid,nodev: already a mount point
 unmount TREE/alice: busy
 detach TREE/alice
 bind CLAIM/home on TREE/alice rw,nosuid,nodev: input/output error`

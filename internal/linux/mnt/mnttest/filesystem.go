@@ -10,20 +10,20 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// drivers are the filesystems that this table can mount.
+// drivers are the filesystem types that this table can mount.
 var drivers = [...]string{"tmpfs", "nfs4"}
 
-// detached is a mount that is attached nowhere. It is made where it is attached.
+// detached implements mnt.Detached. The mount is only created when it is attached.
 type detached struct {
 	fs     mnt.Filesystem
-	source string // of a clone, "" for a filesystem
+	source string // path of the cloned directory; "" for a new filesystem
 	flags  mnt.Flags
 }
 
 // Close implements mnt.Detached.
 func (*detached) Close() {}
 
-var errNoRoot = errors.New("what a filesystem in memory shows is decided where it is attached")
+var errNoRoot = errors.New("a fake filesystem has no root directory until it is attached")
 
 // Root implements mnt.Detached.
 func (d *detached) Root() (*beneath.Dir, error) {
@@ -38,7 +38,7 @@ func (*Table) Clone(source *beneath.Dir, flags mnt.Flags) (mnt.Detached, error) 
 	return &detached{source: source.Path(), flags: flags | grantFlags}, nil
 }
 
-// Mount implements mnt.Table. Settings are not looked at, and no server is asked.
+// Mount implements mnt.Table. It ignores fs.Options and contacts no server.
 func (t *Table) Mount(fs mnt.Filesystem, flags mnt.Flags) (mnt.Detached, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -52,14 +52,14 @@ func (t *Table) Mount(fs mnt.Filesystem, flags mnt.Flags) (mnt.Detached, error) 
 	return &detached{fs: fs, flags: flags}, nil
 }
 
-// Attach implements mnt.Table. OpenTarget cannot see a mount in memory, so it is
-// this that answers beneath.ErrMounted where a mount stands on target.
+// Attach implements mnt.Table. It returns beneath.ErrMounted if target is a mount point, because
+// OpenTarget cannot detect in-memory mounts.
 func (t *Table) Attach(m mnt.Detached, target *beneath.Dir) (mnt.Record, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	d, ok := m.(*detached)
 	if !ok {
-		return mnt.Record{}, fmt.Errorf("attach %s: a mount of another table: %T", target.Path(), m)
+		return mnt.Record{}, fmt.Errorf("attach %s: the mount was created by another Table: %T", target.Path(), m)
 	}
 	op, what := "attach", target.Path()
 	if d.source != "" {
@@ -75,7 +75,7 @@ func (t *Table) Attach(m mnt.Detached, target *beneath.Dir) (mnt.Record, error) 
 	return t.attachAt(d, target.Path()), nil
 }
 
-// attachAt makes the mount where it is to stand.
+// attachAt creates the mount that d describes and attaches it at point.
 func (t *Table) attachAt(d *detached, point string) mnt.Record {
 	if d.source == "" {
 		return t.mountNew(point, memoryMajor, d.fs.Type, d.fs.Source, d.flags).record(d.flags)
@@ -100,7 +100,7 @@ func (t *Table) Swap(m mnt.Detached, dir *beneath.Dir, name string) (mnt.Record,
 	}
 	d, ok := m.(*detached)
 	if !ok {
-		return mnt.Record{}, t.logFailure(fmt.Errorf("swap %s: a mount of another table: %T", point, m))
+		return mnt.Record{}, t.logFailure(fmt.Errorf("swap %s: the mount was created by another Table: %T", point, m))
 	}
 	if err := t.unmount(point, true); err != nil {
 		return mnt.Record{}, t.logFailure(err)
@@ -108,7 +108,7 @@ func (t *Table) Swap(m mnt.Detached, dir *beneath.Dir, name string) (mnt.Record,
 	return t.attachAt(d, point), nil
 }
 
-// OpenFUSEConnection implements mnt.Table. No filesystem here has a server.
+// OpenFUSEConnection implements mnt.Table. Aborting the connection has no effect.
 func (t *Table) OpenFUSEConnection(dev mnt.Dev) (mnt.FUSEConnection, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -10,8 +10,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// filesystem is a superblock. Its directory "/x" is the real directory
-// backing + "/x".
+// filesystem models a superblock. Its directory "/x" is backed by the real directory backing +
+// "/x".
 type filesystem struct {
 	dev     mnt.Dev
 	kind    string // "tmpfs", "ext4"
@@ -19,33 +19,31 @@ type filesystem struct {
 	backing string
 }
 
-// inode is the inode of a directory of fs, as it is on the disk.
+// inode returns the inode number of the real directory that backs dir.
 func (fs *filesystem) inode(dir string) (uint64, error) {
 	var st unix.Stat_t
 	err := unix.Stat(path.Join(fs.backing, dir), &st)
 	return st.Ino, err
 }
 
-// group is a peer group. Its members receive each other's mounts, and its
-// slaves receive them too.
+// group is a peer group. Mounts propagate among its members and to its slaves.
 type group struct {
 	id      int
 	members []*mount
 }
 
-// mount is one mount of a namespace, or the top of a detached tree while ns is
-// nil. Like the kernel's, it is attached on a directory of its parent's
-// filesystem, not on a path: that is what lets an attachment find its place in
-// every copy of the parent.
+// mount is a mount in a namespace, or a detached mount while ns is nil. As in the kernel, it is
+// attached to a directory of its parent's filesystem and not to a path, so that propagation can
+// find the same directory in every copy of the parent.
 type mount struct {
 	id       int
 	ns       *namespace
 	parent   *mount
-	at       string // directory of the parent's filesystem
+	at       string // mount point, as a directory of the parent's filesystem
 	children []*mount
 	fs       *filesystem
-	root     string // the directory of fs that shows at the mount point
-	inode    uint64 // of that directory, whatever becomes of its name
+	root     string // directory of fs that is visible at the mount point
+	inode    uint64 // inode number of root, which survives a rename
 	flags    mnt.Flags
 	peer     *group
 	master   *group
@@ -57,13 +55,12 @@ type namespace struct {
 	root *mount
 }
 
-// translatePath gives the path of p, a directory of a filesystem, as seen where the
-// directory root of it is shown at point.
+// translatePath returns the path at which p is visible if its ancestor root is mounted at point.
 func translatePath(point, root, p string) string {
 	return path.Join(point, strings.TrimPrefix(p, root))
 }
 
-// point is where m is attached in its namespace.
+// point returns the mount point of m in its namespace.
 func (m *mount) point() string {
 	if m.parent == nil {
 		return "/"
@@ -71,8 +68,8 @@ func (m *mount) point() string {
 	return translatePath(m.parent.point(), m.parent.root, m.at)
 }
 
-// resolve walks p from the root of the namespace, over every mount on the way,
-// and gives the mount it ends in and the directory of that mount's filesystem.
+// resolve looks up p from the root of the namespace, crossing mount points. It returns the mount
+// that contains p and the directory within that mount's filesystem.
 func (ns *namespace) resolve(p string) (*mount, string) {
 	m, base := ns.root, "/"
 	dir := translatePath(m.root, base, path.Clean(p))
@@ -87,7 +84,7 @@ func (ns *namespace) resolve(p string) (*mount, string) {
 	}
 }
 
-// firstCrossed is the child of m that a walk to dir enters first, nil for none.
+// firstCrossed returns the first child of m that a lookup of dir crosses, or nil.
 func (m *mount) firstCrossed(dir string) *mount {
 	var first *mount
 	for _, c := range m.children {
@@ -98,7 +95,7 @@ func (m *mount) firstCrossed(dir string) *mount {
 	return first
 }
 
-// childAt is the mount attached on the directory at of m itself.
+// childAt returns the child of m that is attached on the directory at, or nil.
 func (m *mount) childAt(at string) *mount {
 	for _, c := range m.children {
 		if c.at == at {
@@ -108,7 +105,7 @@ func (m *mount) childAt(at string) *mount {
 	return nil
 }
 
-// tree lists m and every mount beneath it, parents first.
+// tree returns m and all its descendants, parents first.
 func (m *mount) tree() []*mount {
 	all := []*mount{m}
 	for _, c := range m.children {
@@ -117,10 +114,8 @@ func (m *mount) tree() []*mount {
 	return all
 }
 
-// cloneTree copies m, showing the directory root of its filesystem, and every
-// mount beneath that directory. The copies are peers of what they were copied
-// from and slaves of the same masters, as open_tree(OPEN_TREE_CLONE) makes
-// them. They are attached nowhere.
+// cloneTree returns a detached recursive copy of the directory root of m. As with
+// open_tree(OPEN_TREE_CLONE), each copy is a peer of its original and a slave of the same master.
 func (t *Table) cloneTree(m *mount, root string) *mount {
 	c := t.newMount(m.fs, root)
 	if root == m.root {
@@ -159,8 +154,8 @@ func (g *group) join(m *mount) {
 	m.peer = g
 }
 
-// leavePeerGroup takes m out of its peer group. When the group ends with it, the
-// group's slaves follow the group's own master from then on.
+// leavePeerGroup removes m from its peer group. If m was the last member, the group's slaves become
+// slaves of m's master.
 func (t *Table) leavePeerGroup(m *mount) {
 	g := m.peer
 	if g == nil {
@@ -178,7 +173,7 @@ func (t *Table) leavePeerGroup(m *mount) {
 	}
 }
 
-// makePrivate cuts the tree off from every group.
+// makePrivate applies MS_PRIVATE recursively.
 func (t *Table) makePrivate(top *mount) {
 	for _, m := range top.tree() {
 		t.leavePeerGroup(m)
@@ -186,7 +181,7 @@ func (t *Table) makePrivate(top *mount) {
 	}
 }
 
-// makeSlave lets each mount of the tree follow the group it was a peer in.
+// makeSlave applies MS_SLAVE recursively: each mount becomes a slave of its former peer group.
 func (t *Table) makeSlave(top *mount) {
 	for _, m := range top.tree() {
 		g := m.peer
@@ -197,8 +192,8 @@ func (t *Table) makeSlave(top *mount) {
 	}
 }
 
-// attach puts a detached tree on the directory at of parent, and copies of it
-// wherever the parent's group reaches.
+// attach attaches the detached mount top on the directory at of parent, and propagates it if parent
+// is shared.
 func (t *Table) attach(top, parent *mount, at string) {
 	if parent.peer != nil {
 		t.share(top)
@@ -207,7 +202,7 @@ func (t *Table) attach(top, parent *mount, at string) {
 	link(top, parent, at)
 }
 
-// share makes each mount of the tree that has no peer group the first of one.
+// share applies MS_SHARED recursively: each mount without a peer group gets a new one.
 func (t *Table) share(top *mount) {
 	for _, m := range top.tree() {
 		if m.peer == nil {
@@ -216,8 +211,8 @@ func (t *Table) share(top *mount) {
 	}
 }
 
-// propagate attaches copies of src, which has just been attached on at of
-// origin, on the other members of origin's group g and on its slaves.
+// propagate attaches copies of src, which is being attached on the directory at of origin, to the
+// other members of origin's peer group g and to its slaves.
 func (t *Table) propagate(src *mount, at string, g *group, origin *mount) {
 	for _, m := range slices.Clone(g.members) {
 		if m != origin && m.shows(at) {
@@ -238,8 +233,8 @@ func (t *Table) propagateToSlaves(src *mount, at string, g *group) {
 			}
 		case !done[s.peer]:
 			done[s.peer] = true
-			// The first member gets a slave that is a peer group of its own,
-			// the others get peers of that one.
+			// The first member gets a slave copy in a new peer group, and the other members get
+			// peers of that copy.
 			from := src
 			for _, m := range slices.Clone(s.peer.members) {
 				if !m.shows(at) {
@@ -266,12 +261,12 @@ func (t *Table) slaveOf(src *mount) *mount {
 	return c
 }
 
-// shows tells whether the directory at of the filesystem is visible in m, so
-// that something can be attached there.
+// shows reports whether the directory at of m's filesystem is visible through m, and so can be a
+// mount point in it.
 func (m *mount) shows(at string) bool { return m.ns != nil && mnt.Within(m.root, at) }
 
-// link attaches top. A mount that covers the place already (a container's own)
-// stays on top: what arrives goes beneath it.
+// link attaches top without propagation. An existing mount at the same place, such as a container's
+// own, stays on top: the new mount is inserted beneath it.
 func link(top, parent *mount, at string) {
 	over := parent.childAt(at)
 	top.parent, top.at = parent, at
@@ -294,9 +289,8 @@ func (m *mount) drop(c *mount) {
 	m.children = slices.DeleteFunc(m.children, func(x *mount) bool { return x == c })
 }
 
-// copies are the mounts that came into being with m by propagation: what is
-// attached on the same directory of every mount that the parent's group
-// reaches.
+// copies returns the propagated copies of m: the mounts attached on the same directory of every
+// mount that receives propagation from m's parent.
 func (t *Table) copies(m *mount) []*mount {
 	if m.parent == nil || m.parent.peer == nil {
 		return nil
@@ -324,8 +318,7 @@ func (t *Table) copies(m *mount) []*mount {
 	return found
 }
 
-// overmount is the one mount that covers c completely, nil where there is none or
-// something else stands in c too.
+// overmount returns the only child of m if that child is attached on m's root, and otherwise nil.
 func (m *mount) overmount() *mount {
 	if len(m.children) == 1 && m.children[0].at == m.root {
 		return m.children[0]
@@ -333,9 +326,9 @@ func (m *mount) overmount() *mount {
 	return nil
 }
 
-// busy is the kernel's answer to an umount without MNT_DETACH: a mount beneath,
-// a holder, or a holder of a copy that would go with it. A copy with mounts
-// beneath does not count: it would be left where it is.
+// busy reports whether an unmount without MNT_DETACH would fail with EBUSY: m has children or is in
+// use, or a copy that would be unmounted with it is in use. A copy with children does not count,
+// because the kernel leaves it mounted.
 func (t *Table) busy(m *mount) bool {
 	if len(m.children) > 0 || m.holds > 0 {
 		return true
@@ -348,7 +341,7 @@ func (t *Table) busy(m *mount) bool {
 	return false
 }
 
-// remove detaches m with every mount beneath it, and the copies of each.
+// remove detaches m, its descendants, and the propagated copies of each.
 func (t *Table) remove(m *mount) {
 	removed := m.tree()
 	requested := len(removed)
@@ -359,8 +352,8 @@ func (t *Table) remove(m *mount) {
 			}
 		}
 	}
-	// A copy that holds a mount which stays cannot go either; a single cover
-	// is moved down instead.
+	// A copy stays mounted if one of its children does. The exception is a single overmount, which
+	// is reattached to the copy's parent.
 	for again := true; again; {
 		again = false
 		for i := len(removed) - 1; i >= requested; i-- {
@@ -395,8 +388,7 @@ func (m *mount) allChildrenIn(removed []*mount) bool {
 	return !slices.ContainsFunc(m.children, func(c *mount) bool { return !slices.Contains(removed, c) })
 }
 
-// list is the mount table of the namespace, in the order of /proc/PID/mountinfo
-// since Linux 6.8: oldest first.
+// list returns the mount table of the namespace, oldest first, as mountinfo does since Linux 6.8.
 func (ns *namespace) list() []mnt.Mount {
 	all := ns.root.tree()
 	slices.SortFunc(all, func(a, b *mount) int { return a.id - b.id })

@@ -1,15 +1,14 @@
-// Package mnttest has a mount table in memory, and the suite that it and the
-// kernel's both pass.
+// Package mnttest provides an in-memory mnt.Table, and a conformance suite that both it and
+// mnt.Kernel pass.
 //
-// The one in memory behaves like the kernel's as far as the agent can tell:
-// peers, slaves, stacked mounts, copies of nested mounts, flags that a copy is
-// born with, EBUSY, and containers that follow the node. It is no mock: nothing
-// is expected of it, and what a test finds out it finds out by looking at
-// mounts.
+// The in-memory table models the kernel behavior that the agent can observe: peer groups, slaves,
+// stacked and nested mounts, the flags of propagated copies, EBUSY, and propagation into
+// containers. It is a fake, not a mock: tests set no expectations, and inspect the resulting mounts
+// instead.
 //
-// Directories are real ones, because a beneath.Dir is a descriptor; only the
-// mounts are in memory. The table therefore goes by Dir.Path, and a directory's
-// contents do not change when something is mounted on it.
+// Only the mounts are in memory. Directories are real, because a beneath.Dir is a file descriptor.
+// The table therefore identifies a directory by Dir.Path, and mounting on a directory does not
+// change its contents.
 package mnttest
 
 import (
@@ -30,15 +29,17 @@ const (
 	publishFlags = treeFlags | mnt.ReadOnly
 	grantFlags   = mnt.NoSUID | mnt.NoDev
 
-	// uniqueIDOffset keeps unique mount ids apart from those of mountinfo, as the
-	// kernel does: who mixes them up matches nothing.
+	// uniqueIDOffset keeps unique mount IDs distinct from mountinfo IDs, as the kernel does, so
+	// that code that confuses the two finds no match.
 	uniqueIDOffset = 1 << 32
 
 	memoryMajor, diskMajor = 0, 8
 )
 
-// Table is a mount table in memory. It is safe for concurrent use.
+// Table is an in-memory mount table. It is safe for concurrent use.
 type Table struct {
+	// mu guards all fields, and every mount, group and namespace reachable from them or from a
+	// View.
 	mu        sync.Mutex
 	node      *namespace
 	mounts    []*mount // every mount of every namespace
@@ -52,8 +53,7 @@ type Table struct {
 
 var _ mnt.Table = (*Table)(nil)
 
-// New is a node with one filesystem, mounted on "/" and shared, as systemd
-// leaves it.
+// New returns the table of a node with one filesystem, mounted on "/" and shared, as under systemd.
 func New() *Table {
 	t := &Table{faults: map[string][]error{}}
 	root := t.newMount(t.newFilesystem(diskMajor, "ext4", "/dev/sda1", "/"), "/")
@@ -127,9 +127,8 @@ func (t *Table) unmount(point string, lazy bool) error {
 	return nil
 }
 
-// Stat implements mnt.Table. It answers for what stands at the path of dir now.
-// The inode is the one of the real directory that shows there: a grant has its
-// source's.
+// Stat implements mnt.Table. It describes whatever is currently mounted at dir's path. The inode
+// number is that of the backing directory, so a grant has its source's.
 func (t *Table) Stat(dir *beneath.Dir) (mnt.DirInfo, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -159,8 +158,7 @@ func (t *Table) IsTmpfs(dir *beneath.Dir) (bool, error) {
 	return m.fs.kind == "tmpfs", nil
 }
 
-// Probe implements mnt.Table: this table can always make a mount, except where a
-// test says otherwise (FailNext "probe").
+// Probe implements mnt.Table. It succeeds unless a test has called FailNext("probe", err).
 func (t *Table) Probe(dir *beneath.Dir) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -199,29 +197,28 @@ func (t *Table) List() ([]mnt.Mount, error) {
 	return t.node.list(), nil
 }
 
-// ListCount is how often the whole table has been read through List.
+// ListCount returns the number of calls to List.
 func (t *Table) ListCount() int {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.listCount
 }
 
-// Mounts is the node's mount table, like List, but it neither counts nor fails.
+// Mounts is like List, but is not counted by ListCount and not affected by FailNext.
 func (t *Table) Mounts() []mnt.Mount {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.node.list()
 }
 
-// MountTmpfs mounts a memory filesystem on point, as kubelet does for a
-// memory-backed volume.
+// MountTmpfs mounts a tmpfs on point, as kubelet does for a memory-backed volume.
 func (t *Table) MountTmpfs(point string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mountNew(point, memoryMajor, "tmpfs", "tmpfs", 0)
 }
 
-// MountDisk mounts another filesystem on point: the shared claim, or one nested
+// MountDisk mounts a new disk filesystem on point, such as the shared claim or a filesystem nested
 // in it.
 func (t *Table) MountDisk(point string) {
 	t.mu.Lock()
@@ -237,8 +234,8 @@ func (t *Table) mountNew(point string, major uint32, kind, source string, flags 
 	return m
 }
 
-// MakePrivate takes the mount that point lies on out of its peer group: the
-// node whose kubelet directory propagates nothing. point must be a mount point.
+// MakePrivate makes the mount at point private, to simulate a node whose kubelet directory does not
+// propagate mounts. It panics if point is not a mount point.
 func (t *Table) MakePrivate(point string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -247,16 +244,16 @@ func (t *Table) MakePrivate(point string) {
 	m.master = nil
 }
 
-// ExternalUnmount takes the topmost mount off point as somebody else on the node would
-// (kubelet, an administrator): it is not logged and does not meet a fault.
+// ExternalUnmount unmounts the topmost mount at point as kubelet or an administrator would. It is
+// not logged and not affected by FailNext.
 func (t *Table) ExternalUnmount(point string, lazy bool) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.unmount(point, lazy)
 }
 
-// Hold is a process with a file open in the topmost mount at point, seen from
-// the node. An Unmount that would take this mount is busy until release.
+// Hold simulates a process on the node with an open file in the topmost mount at point. A non-lazy
+// Unmount of that mount returns ErrBusy until release is called.
 func (t *Table) Hold(point string) (release func()) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -272,22 +269,22 @@ func (t *Table) hold(m *mount) (release func()) {
 	})
 }
 
-// mountAt is the topmost mount attached at point. There being none is a mistake
-// in the test itself.
+// mountAt returns the topmost mount at point. It panics if there is none, which is a bug in the
+// test.
 func (t *Table) mountAt(ns *namespace, point string) *mount {
 	m, _ := ns.resolve(point)
 	if m.point() != path.Clean(point) {
-		panic("mnttest: no mount stands at " + point)
+		panic("mnttest: nothing is mounted at " + point)
 	}
 	return m
 }
 
-// FailNext makes the next call of this kind fail with err, after those that were
-// asked to fail before. op: "newtree", "publish", "bind", "mount", "attach",
-// "unmount" (lazy or not), "at", "inmemory", "probe", "children", "list".
+// FailNext queues err as the result of the next call of the operation op, after any errors queued
+// earlier. op is one of "newtree", "publish", "bind", "mount", "attach", "unmount" (lazy or not),
+// "at" (Stat), "inmemory" (IsTmpfs), "probe", "children" and "list".
 func (t *Table) FailNext(op string, err error) {
 	if !slices.Contains([]string{"newtree", "publish", "bind", "mount", "attach", "unmount", "at", "inmemory", "probe", "children", "list"}, op) {
-		panic("mnttest: no operation is called " + op)
+		panic("mnttest: unknown operation " + op)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -303,17 +300,16 @@ func (t *Table) nextFault(op string) error {
 	return queue[0]
 }
 
-// Log is what NewTree, Publish, Mount, Attach and Unmount were asked to do, in order, a
-// line each: "bind /claim/home on /root/pods/u/alice rw,nosuid,nodev", with
-// ": reason" where it failed.
+// Log returns one line for each attempt to change the table, in order, such as "bind /claim/home on
+// /root/pods/u/alice rw,nosuid,nodev". The line of a failed call ends in ": reason".
 func (t *Table) Log() []string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(t.log)
 }
 
-// beginOp logs an operation that changes the table and gives the fault that was
-// ordered for it.
+// beginOp logs an operation that changes the table, and returns the error that FailNext queued for
+// it, if any.
 func (t *Table) beginOp(op, what string) error {
 	t.log = append(t.log, op+" "+what)
 	if op == "detach" {
@@ -325,7 +321,7 @@ func (t *Table) beginOp(op, what string) error {
 	return nil
 }
 
-// logFailure adds why to the line of the log that enter wrote.
+// logFailure appends the reason for err to the line that beginOp logged, and returns err.
 func (t *Table) logFailure(err error) error {
 	if err != nil {
 		reason := err.Error()

@@ -6,24 +6,23 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// MountPath is where a View has the Pod's volume.
+// MountPath is the mount point of the Pod's volume in a View.
 const MountPath = "/mnt/datalayer"
 
-// View is a container: a mount namespace of its own that has the Pod's volume
-// at MountPath.
+// View simulates a container: a separate mount namespace with the Pod's volume at MountPath.
 type View struct {
 	t  *Table
 	ns *namespace
 }
 
-// Container starts a container with what is at volume now. What is mounted
-// there later arrives (mountPropagation HostToContainer).
+// Container starts a container with a recursive bind mount of volume. Later mounts in the volume
+// propagate into it (mountPropagation: HostToContainer).
 func (t *Table) Container(volume string) *View {
 	return t.container(volume, t.makeSlave)
 }
 
-// IsolatedContainer starts a container with what is at volume now and nothing that is
-// mounted there later (no mountPropagation).
+// IsolatedContainer is like Container, but later mounts do not propagate into it (mountPropagation:
+// None).
 func (t *Table) IsolatedContainer(volume string) *View {
 	return t.container(volume, t.makePrivate)
 }
@@ -35,7 +34,7 @@ func (t *Table) container(volume string, propagation func(*mount)) *View {
 	return t.newView(m, root, propagation)
 }
 
-// newView makes a namespace with a copy of what m shows at root, and beneath.
+// newView creates a namespace with a recursive copy of the directory root of m at MountPath.
 func (t *Table) newView(m *mount, root string, propagation func(*mount)) *View {
 	rootfs := t.newMount(t.newFilesystem(memoryMajor, "overlay", "overlay", "/"), "/")
 	ns := &namespace{root: rootfs}
@@ -46,8 +45,9 @@ func (t *Table) newView(m *mount, root string, propagation func(*mount)) *View {
 	return &View{t: t, ns: ns}
 }
 
-// UnsharePrivate is a process in the container that has made a private copy of all it
-// sees, as any user can in a user namespace: no unmount on the node reaches it.
+// UnsharePrivate simulates a process in the container that creates a private copy of its mount
+// namespace, as any user can in a user namespace. Unmounts on the node do not propagate into the
+// copy.
 func (v *View) UnsharePrivate() *View {
 	v.t.mu.Lock()
 	defer v.t.mu.Unlock()
@@ -55,23 +55,23 @@ func (v *View) UnsharePrivate() *View {
 	return v.t.newView(volume, volume.root, v.t.makePrivate)
 }
 
-// Mounts is the container's mount table: its own root, and the volume at
-// MountPath with what stands in it.
+// Mounts returns the container's mount table: its root, the volume at MountPath, and the mounts
+// below the volume.
 func (v *View) Mounts() []mnt.Mount {
 	v.t.mu.Lock()
 	defer v.t.mu.Unlock()
 	return v.ns.list()
 }
 
-// Hold is a process in the container with a file open in the topmost mount at
-// target, a name in the volume ("" for the volume itself).
+// Hold simulates a process in the container with an open file in the topmost mount at target, a
+// path relative to the volume ("" for the volume itself).
 func (v *View) Hold(target string) (release func()) {
 	v.t.mu.Lock()
 	defer v.t.mu.Unlock()
 	return v.t.hold(v.t.mountAt(v.ns, path.Join(MountPath, target)))
 }
 
-// Stop ends the container: its mounts and what it held are gone.
+// Stop stops the container, which removes its mounts and closes its open files.
 func (v *View) Stop() {
 	v.t.mu.Lock()
 	defer v.t.mu.Unlock()

@@ -1,4 +1,4 @@
-// Package netaddrtest has networks of their own for tests.
+// Package netaddrtest creates network namespaces for tests.
 package netaddrtest
 
 import (
@@ -12,16 +12,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// NewNamespace makes a network namespace, until the test ends, in which one interface has a
-// name and an IPv4 address. It returns the folder in /proc of somebody in it. It needs
-// root.
+// NewNamespace creates a network namespace with one interface that has the given name and IPv4
+// address. It returns the /proc directory of a thread in the namespace, which exists until the test
+// ends. It requires root.
 func NewNamespace(t testing.TB, name string, address netip.Addr) (proc string) {
 	t.Helper()
 	ready, stop := make(chan error, 1), make(chan struct{})
 	go func() {
-		ready <- thread.RunDisposable(func() error { // the namespace ends with the thread
+		ready <- thread.RunDisposable(func() error { // the namespace is destroyed with the thread
 			if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-				return fmt.Errorf("make a network: %w", err)
+				return fmt.Errorf("create a network namespace: %w", err)
 			}
 			proc = fmt.Sprintf("/proc/self/task/%d", unix.Gettid())
 			if err := configureLoopback(name, address); err != nil {
@@ -39,8 +39,8 @@ func NewNamespace(t testing.TB, name string, address netip.Addr) (proc string) {
 	return proc
 }
 
-// SetLoopback takes the loopback interface of the thread's network up, or down: what is sent
-// then gets no answer.
+// SetLoopback brings the loopback interface of the calling thread's network namespace up or down.
+// While it is down, packets get no response.
 func SetLoopback(up bool) error {
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -58,8 +58,8 @@ func SetLoopback(up bool) error {
 	return unix.IoctlIfreq(s, unix.SIOCSIFFLAGS, lo)
 }
 
-// configureLoopback names the loopback interface and gives it the address: kernels have no other
-// kind of interface for certain.
+// configureLoopback renames the loopback interface and assigns it the address. It is the only type
+// of interface that every kernel has.
 func configureLoopback(name string, address netip.Addr) error {
 	s, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

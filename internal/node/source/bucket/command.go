@@ -16,47 +16,49 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// ProcessConfig is where a program will run.
+// ProcessConfig holds the values that are specific to one filesystem process.
 type ProcessConfig struct {
-	// Cache is a folder of its own that it may write to, "" for none.
+	// Cache is the process's private cache directory, or "" for none.
 	Cache string
-	// CredentialsURL and Token are for its session.
+	// CredentialsURL is where the process fetches its AWS credentials, and Token authorizes that
+	// request.
 	CredentialsURL, Token string
 }
 
-// Command is what is run. Descriptor 3 is the FUSE device, which is not among Files.
+// Command describes a filesystem process to start. File descriptor 3 is the FUSE device, which is
+// not in Files.
 type Command struct {
 	// Args[0] is the program's name.
 	Args []string
-	// Env is all of the environment. It holds the token.
+	// Env is the complete environment. It contains the token.
 	Env []string
-	// Files are descriptors 4 and on. The caller closes them.
+	// Files become file descriptors 4 and up. The caller must close them.
 	Files []*os.File
 }
 
-// SourceError says what is wrong with the source of a grant.
+// SourceError reports that the source of a grant is invalid.
 type SourceError struct{ Reason string }
 
 func (e *SourceError) Error() string { return e.Reason }
 
 const (
-	// maxKey is the longest key that S3 has.
+	// maxKey is the maximum length of an S3 object key in bytes.
 	maxKey = 1024
-	// caPath is the first of Files, as the program sees it.
+	// caPath is the path at which the process finds Files[0].
 	caPath = "/proc/self/fd/4"
 )
 
-// mountOptions is what a grant and its Secret come to.
+// mountOptions are the options derived from a grant, its Secret and the node's settings.
 type mountOptions struct {
 	bucket, prefix   string // prefix: "" or ending in "/"
-	region, endpoint string // region: "" lets the program detect it; endpoint: "" for that of AWS
+	region, endpoint string // region: "" to autodetect; endpoint: "" for AWS
 	pathStyle        bool
 	readOnly         bool
 }
 
-// Command makes the command for a grant and the session of its Secret. Errors:
-// *secret.RefusedError where the Secret is wrong, *SourceError where the source is,
-// others where the node is in want of something.
+// Command builds the command for a grant and the session from its Secret. Errors:
+// *secret.RefusedError for an invalid Secret, *SourceError for an invalid source, and others for a
+// problem with the node.
 func (s Settings) Command(m plan.Mount, session awscreds.Session, proc ProcessConfig) (Command, error) {
 	a, err := s.mountOptions(m, session)
 	if err != nil {
@@ -71,7 +73,7 @@ func (s Settings) Command(m plan.Mount, session awscreds.Session, proc ProcessCo
 	if len(s.CA) > 0 {
 		f, err := delivery.SealedFile("buckets-ca", s.CA)
 		if err != nil {
-			return Command{}, fmt.Errorf("pass on the certificates for buckets: %w", err)
+			return Command{}, fmt.Errorf("pass the CA bundle for buckets: %w", err)
 		}
 		c.Files = append(c.Files, f)
 	}
@@ -80,16 +82,16 @@ func (s Settings) Command(m plan.Mount, session awscreds.Session, proc ProcessCo
 
 func (s Settings) mountOptions(m plan.Mount, session awscreds.Session) (mountOptions, error) {
 	if m.Kind() != grant.KindCloudStorage {
-		return mountOptions{}, &SourceError{fmt.Sprintf("the kind %q is no bucket", m.Kind())}
+		return mountOptions{}, &SourceError{fmt.Sprintf("the kind %q is not a bucket kind", m.Kind())}
 	}
 	a := mountOptions{readOnly: m.ReadOnly()}
 	a.bucket, a.prefix, _ = strings.Cut(m.Source(), "/")
 	if a.prefix != "" {
 		a.prefix += "/"
 	}
-	// One byte is for the shortest name of a file.
+	// Leave at least one byte for a file name.
 	if len(a.prefix) >= maxKey {
-		return mountOptions{}, &SourceError{fmt.Sprintf("the source's prefix is longer than a key of S3 can be, %d bytes: use a shorter one", maxKey)}
+		return mountOptions{}, &SourceError{fmt.Sprintf("the source's prefix exceeds the maximum length of an S3 key, %d bytes: use a shorter one", maxKey)}
 	}
 	e, err := s.endpoint(m, session)
 	if err != nil {
@@ -99,14 +101,14 @@ func (s Settings) mountOptions(m plan.Mount, session awscreds.Session) (mountOpt
 	if e.host != "" {
 		a.endpoint = e.String()
 		_, err := netip.ParseAddr(e.host)
-		// Before an address nothing can stand.
+		// Virtual-hosted style cannot prepend a bucket name to an IP address.
 		a.pathStyle = err == nil || s.PathStyle && !e.isAWS()
 	}
 	return a, nil
 }
 
-// endpoint is the Secret's, by the rules for it, or the node's, whose administrator
-// chose it; the zero value is that of AWS.
+// endpoint returns the Secret's endpoint, checked against the EndpointPolicy, or else the node's,
+// which the administrator chose and the policy does not apply to. The zero value means AWS.
 func (s Settings) endpoint(m plan.Mount, session awscreds.Session) (endpoint, error) {
 	if session.EndpointURL != "" {
 		e, problem := parseEndpoint(session.EndpointURL)
@@ -132,8 +134,8 @@ func refuse(format string, args ...any) error {
 	return &secret.RefusedError{Reason: fmt.Sprintf(format, args...)}
 }
 
-// environment is all that a program finds. What it lacks, the SDKs look for in files,
-// and in the metadata service of the node.
+// environment returns the complete environment of the process. It also disables the SDKs' fallbacks
+// to configuration files and to the node's instance metadata service.
 func (s Settings) environment(a mountOptions, proc ProcessConfig) []string {
 	env := []string{
 		"AWS_CONTAINER_CREDENTIALS_FULL_URI=" + proc.CredentialsURL,
@@ -146,23 +148,24 @@ func (s Settings) environment(a mountOptions, proc ProcessConfig) []string {
 		env = append(env, "AWS_REGION="+a.region)
 	}
 	if s.MountS3 && len(s.CA) > 0 {
-		// By its flag it would be refused by versions before 1.23 before TLS is.
+		// Use the variable and not the flag, which mount-s3 before 1.23 rejects before it attempts
+		// TLS.
 		env = append(env, "AWS_CA_BUNDLE="+caPath)
 	}
 	if !s.MountS3 && s.Memory > 0 {
-		// The supervisor ends a process that is larger: Go's collector starts in time.
+		// The supervisor kills a process that exceeds Memory, so make Go collect garbage earlier.
 		env = append(env, "GOMEMLIMIT="+strconv.FormatInt(s.Memory/10*8, 10))
 	}
 	if s.Proxy != "" {
-		// Not an argument: there may be a password in it. Nor the names that every library
-		// reads: the program drops those.
+		// The URL may contain a password, so it is not an argument. HTTPS_PROXY and similar
+		// variables would not work, because the program unsets them.
 		env = append(env, "NODE_MOUNTS_S3_PROXY="+s.Proxy)
 	}
 	return env
 }
 
-// A value is written after "=", for it may begin with a dash. No program is told of a read-only
-// grant: the mount itself is read-only.
+// Both functions below write flags as --name=value, because a value may start with a dash. Neither
+// passes a read-only flag, because the mount itself is read-only.
 
 func (s Settings) builtInArgs(a mountOptions, proc ProcessConfig) []string {
 	args := []string{"--fuse-fd=3", "--bucket=" + a.bucket}

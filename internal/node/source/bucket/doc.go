@@ -1,20 +1,20 @@
-// Package bucket says how the filesystem of a bucket is run: by which arguments, in
-// which environment, with which descriptors. It starts nothing.
+// Package bucket builds the arguments, environment and file descriptors of the FUSE process that
+// serves an S3 bucket. It does not start the process.
 //
-// There are two programs, the one of this project (runners/s3), and Mountpoint for
-// Amazon S3, mount-s3, from version 1.24.0. Both get the FUSE device as descriptor 3
-// and are told nothing of the credential but where it is served and the token for
-// that (package awscreds). Their environment is made from nothing.
+// Two programs are supported: the built-in one (runners/s3), and Mountpoint for Amazon S3
+// (mount-s3) 1.24.0 or newer. Both receive the FUSE device as file descriptor 3 and inherit no
+// environment. They are not started with the AWS keys, but with a URL and a token with which to
+// fetch them (see package awscreds).
 //
 // # Endpoints
 //
-// A Secret may name its endpoint, and whoever writes Secrets is a tenant. The program
-// runs in the network of its container, not in the tenant's: it must be no way to
-// what is reached from there alone. So an endpoint of a Secret is https, and names no
-// loopback, link-local, metadata or API server's address, see [Endpoints].
+// A Secret may specify an S3 endpoint, and Secrets are written by tenants. The process runs in the
+// supervisor's network, not the tenant's, so it must not give access to services that are reachable
+// only from there. An endpoint from a Secret must therefore use https and must not be a loopback,
+// link-local, metadata service or API server address; see [EndpointPolicy].
 //
-// What is looked at is the text. The program resolves a name itself, again for each
-// connection, and a name may lead anywhere: what holds there is the NetworkPolicy of
-// its Pod, and that what does not speak TLS with a certificate for this name is not
-// talked to. An answer is shown to the tenant only as far as it is one of S3.
+// Only the text of the URL is checked. The process resolves host names itself, for each connection,
+// and a name can resolve to any address. Three things limit that risk: the NetworkPolicy of the
+// process's Pod, the need for a valid TLS certificate for the name, and that the tenant sees a
+// response only if it is an S3 response.
 package bucket

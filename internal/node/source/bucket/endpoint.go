@@ -10,23 +10,22 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/netaddr"
 )
 
-// EndpointPolicy are the rules for the endpoint that a Secret names. Those of the zero
-// value are the strictest.
+// EndpointPolicy restricts the endpoint that a Secret may specify. The zero value requires https
+// and denies special-purpose addresses.
 type EndpointPolicy struct {
-	// Insecure lets them be http:// too.
+	// Insecure also allows http:// endpoints.
 	Insecure bool
-	// Allow are hosts, as "host" or "host:port", that may be named whatever Deny and
-	// the rules below say of their address. Lower case; IPv6 without brackets where
-	// there is no port.
+	// Allow lists hosts, as "host" or "host:port", that are exempt from Deny and from the built-in
+	// address rules. Use lower case, and put an IPv6 address in brackets only if a port follows.
 	Allow []string
-	// Deny are addresses that may not be named, beside loopback, link-local ones and
-	// those of metadata services: the API server's, the nodes'.
+	// Deny lists networks to deny in addition to loopback, link-local and metadata addresses, such
+	// as those of the API server and the nodes.
 	Deny []netip.Prefix
 }
 
 const maxEndpoint = 2048
 
-// endpoint is a URL that has been looked at.
+// endpoint is a parsed and normalized endpoint URL.
 type endpoint struct {
 	scheme, host, port, path string // host in lower case, IPv6 without brackets
 }
@@ -42,16 +41,17 @@ func (e endpoint) String() string {
 	return e.scheme + "://" + host + e.path
 }
 
-// isAWS tells whether it is one of AWS, where SDKs know how buckets are addressed.
+// isAWS reports whether e is an AWS endpoint, for which the SDKs choose the addressing style
+// themselves.
 func (e endpoint) isAWS() bool {
 	return slices.ContainsFunc([]string{"amazonaws.com", "amazonaws.com.cn", "api.aws"}, func(domain string) bool {
 		return strings.HasSuffix(e.host, "."+domain)
 	})
 }
 
-// parseEndpoint takes a URL apart. What it returns is made of what was looked at
-// alone, so that no reader of URLs can see another host in it. problem is the second
-// half of a sentence and never repeats the text.
+// parseEndpoint parses and validates a URL. The result contains only validated components, so no
+// other URL parser can find a different host in it. problem is "" on success; otherwise it
+// completes a sentence that starts with "the endpoint", and never quotes the URL.
 func parseEndpoint(text string) (e endpoint, problem string) {
 	if len(text) > maxEndpoint {
 		return e, "is longer than 2048 bytes: use a shorter URL"
@@ -59,17 +59,17 @@ func parseEndpoint(text string) (e endpoint, problem string) {
 	u, err := url.Parse(text)
 	switch {
 	case err != nil || u.Opaque != "":
-		return e, "is no URL: write it as https://s3.example.org"
+		return e, "is not a URL: write it as https://s3.example.org"
 	case u.Scheme != "https" && u.Scheme != "http":
-		return e, "is no https:// URL: write it as https://s3.example.org"
+		return e, "is not an https:// URL: write it as https://s3.example.org"
 	case u.User != nil:
-		return e, "has credentials in it: leave them out, they are keys of the Secret"
+		return e, "contains credentials: remove them and use the Secret's keys instead"
 	case u.RawQuery != "" || u.ForceQuery || u.Fragment != "" || strings.Contains(text, "#"):
 		return e, "has a query or a fragment: write the URL without it"
 	}
 	e = endpoint{scheme: u.Scheme, host: strings.TrimSuffix(strings.ToLower(u.Hostname()), "."), port: u.Port()}
 	if strings.HasSuffix(u.Host, ":") {
-		return e, "has a colon and no port: leave it out"
+		return e, "has a colon but no port: remove the colon"
 	}
 	if e.port != "" {
 		if n, err := strconv.ParseUint(e.port, 10, 16); err != nil || n == 0 {
@@ -84,7 +84,7 @@ func parseEndpoint(text string) (e endpoint, problem string) {
 			break
 		}
 		if segment == "" || segment == "." || segment == ".." || !isAlnumOr(segment, "-._~") {
-			return e, "has a path that is not plain: use letters, digits, '.', '_', '~' and '-'"
+			return e, "has an invalid path: use letters, digits, '.', '_', '~' and '-'"
 		}
 		e.path += "/" + segment
 	}
@@ -97,9 +97,9 @@ func isAlnumOr(text, others string) bool {
 	})
 }
 
-// isCanonicalHost tells whether it is an address as everybody writes it, or a name. What
-// ends in a number is an address to some readers ("127.1", "0x7f000001") and a name
-// to others: it is neither here.
+// isCanonicalHost reports whether host is a DNS name or an IP address in standard notation. It
+// rejects hosts that end in a number, such as "127.1" or "0x7f000001", which some parsers treat as
+// an address and others as a name.
 func isCanonicalHost(host string) bool {
 	if a, err := netip.ParseAddr(host); err == nil {
 		return a.Zone() == ""
@@ -117,7 +117,7 @@ func isCanonicalHost(host string) bool {
 	return strings.Trim(last, "0123456789") != "" && !strings.HasPrefix(last, "0x")
 }
 
-// check says what speaks against the endpoint of a Secret, "" for nothing.
+// check returns why the policy denies e, or "" if it is allowed.
 func (r EndpointPolicy) check(e endpoint) (problem string) {
 	if e.scheme != "https" && !r.Insecure {
 		return "is not https, and this node allows nothing else: write an https:// URL, or set nodeMountGateway.s3.insecure=true"
@@ -131,7 +131,7 @@ func (r EndpointPolicy) check(e endpoint) (problem string) {
 			return ""
 		}
 	}
-	const problemAddress = "names an address or a host that buckets are not read from on this node (loopback, link-local, metadata, the API server, or one the administrator denies): use another endpoint, or ask for it to be allowed"
+	const problemAddress = "names an address or host that is not allowed for buckets on this node (loopback, link-local, metadata, the API server, or one the administrator denies): use another endpoint, or have the administrator allow this one"
 	if a, err := netip.ParseAddr(e.host); err == nil {
 		if netaddr.Classify(a) != netaddr.Ordinary || netaddr.Within(r.Deny, a) {
 			return problemAddress
@@ -144,7 +144,8 @@ func (r EndpointPolicy) check(e endpoint) (problem string) {
 	return ""
 }
 
-// isReservedHost are names that lead where no bucket is, in every cluster and cloud.
+// isReservedHost reports whether host is a well-known name of localhost, a metadata service or the
+// API server.
 func isReservedHost(host string) bool {
 	if slices.Contains([]string{
 		"localhost", "localhost.localdomain", "ip6-localhost", "ip6-loopback",

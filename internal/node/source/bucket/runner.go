@@ -14,9 +14,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Runner runs the filesystems of buckets. Each has a token, for which it is given the
-// session of its own Secret and no other, at an address that only the supervisor's
-// children reach.
+// Runner implements delivery.Runner for buckets. Each process gets a token that authorizes it to
+// fetch the credentials of its own Secret only, from an address that only the supervisor's children
+// can reach.
 type Runner struct {
 	Settings    Settings
 	Credentials *credentials.Endpoint
@@ -27,7 +27,7 @@ var _ delivery.Runner = (*Runner)(nil)
 // Prepare implements delivery.Runner.
 func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credential, proc delivery.RunEnvironment, report func(error)) (*delivery.ProcessSpec, error) {
 	if c.Ref.Name == "" {
-		return nil, &delivery.ProcessError{Code: grant.CodeSecretRefused, Reason: "a bucket needs a Secret with the session for it: name one in the grant"}
+		return nil, &delivery.ProcessError{Code: grant.CodeSecretRefused, Reason: "a bucket needs a Secret with its credentials: name one in the grant"}
 	}
 	session, err := awscreds.Parse(c.Data, c.Ref.Name)
 	if err != nil {
@@ -66,15 +66,15 @@ func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, proc d
 	return r.Credentials.Open(string(note), ref, parse, report), nil
 }
 
-// Exit statuses of the program, beside 0 and 1.
+// Exit statuses of the built-in program, in addition to 0 and 1.
 const (
-	exitSource       = 3 // what is mounted is wrong
-	exitCredential   = 4 // the credential was refused
-	exitUploadFailed = 5 // it was told to end, and could not store what was written
+	exitSource       = 3 // the source is invalid
+	exitCredential   = 4 // the credential was rejected
+	exitUploadFailed = 5 // it could not upload pending writes during shutdown
 )
 
-// refusedBackoff is how long a refused credential is left alone: one that is put right in its
-// Secret is noticed at once.
+// refusedBackoff is the delay before a rejected credential is retried. An update of the Secret
+// triggers a retry immediately.
 const refusedBackoff = 30 * time.Second
 
 // ExplainExit implements delivery.Runner.
@@ -82,7 +82,7 @@ func (*Runner) ExplainExit(status int, stderr string) delivery.ExitResult {
 	procErr := &delivery.ProcessError{Code: grant.CodeMountFailed, Reason: stderr}
 	switch {
 	case stderr == "":
-		procErr.Reason = fmt.Sprintf("the filesystem's process ended with status %d", status)
+		procErr.Reason = fmt.Sprintf("the filesystem process exited with status %d", status)
 	case status == exitSource:
 		procErr.Code = grant.CodeInvalidSource
 	case status == exitCredential:
@@ -94,5 +94,5 @@ func (*Runner) ExplainExit(status int, stderr string) delivery.ExitResult {
 	case exitUploadFailed:
 		return delivery.ExitResult{Err: procErr, DataLoss: stderr}
 	}
-	return delivery.ExitResult{Err: procErr, DataLoss: procErr.Reason + ": what it had not stored by then is lost"}
+	return delivery.ExitResult{Err: procErr, DataLoss: procErr.Reason + ": writes that were not yet uploaded are lost"}
 }

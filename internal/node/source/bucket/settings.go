@@ -13,51 +13,51 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 )
 
-// Settings are those of a node.
+// Settings are the node-wide settings for bucket mounts.
 type Settings struct {
-	// Program is the file that is run, and MountS3 says that it is mount-s3 and not
-	// the program of this project.
+	// Program is the path of the executable. MountS3 is true if it is mount-s3 and not the built-in
+	// program.
 	Program string
 	MountS3 bool
 
-	// Region and EndpointURL are for Secrets that have none. Without an endpoint it is
-	// that of AWS in the region. Without a region the program detects it.
+	// Region and EndpointURL are the defaults for Secrets that omit them. An empty endpoint means
+	// the regional AWS endpoint, and an empty region is autodetected.
 	Region, EndpointURL string
-	// PathStyle puts the bucket into the path of a URL and not before the host's
-	// name, which most servers but those of AWS need. It changes nothing there.
+	// PathStyle selects path-style instead of virtual-hosted-style requests, which most servers
+	// other than AWS need. It is ignored for AWS endpoints.
 	PathStyle bool
 
-	// Owner is who files belong to in the Pod, never root.
+	// Owner owns the files as seen in the Pod. It must not be root.
 	Owner beneath.Owner
-	// CA are certificates in PEM that servers are trusted by beside the system's: for
-	// mount-s3 instead of them. Empty: the system's.
+	// CA holds PEM certificates to trust. The built-in program adds them to the system's; mount-s3
+	// uses them instead. If empty, only the system's are trusted.
 	CA []byte
-	// Proxy is the URL of a proxy for all requests to buckets, "" for none. It looks
-	// names up then, and decides which addresses may be reached. mount-s3 uses none.
+	// Proxy is the URL of a proxy for all S3 requests, or "" for none. The proxy then resolves host
+	// names and decides which addresses are reachable. mount-s3 does not support it.
 	Proxy string
 
-	// CacheSize is how many bytes of the cache's folder may be used, and Memory how
-	// many bytes of memory; 0 is no limit of ours.
+	// CacheSize and Memory limit the cache directory and the memory of each process, in bytes. 0
+	// sets no limit.
 	CacheSize, Memory int64
 
-	// Endpoints are the rules for what a Secret names.
+	// Endpoints restricts the endpoints that Secrets may specify.
 	Endpoints EndpointPolicy
 }
 
 const (
 	mebibyte = 1 << 20
-	// minMemoryTarget is the smallest that mount-s3 takes.
+	// minMemoryTarget is the smallest --memory-target that mount-s3 accepts.
 	minMemoryTarget = 512 * mebibyte
-	// mountS3Lifetime is 10 seconds, by which its runtime comes back early, and one
-	// minute.
+	// mountS3Lifetime is one minute plus the 10 seconds by which mount-s3 refreshes credentials
+	// early.
 	mountS3Lifetime = 70 * time.Second
 )
 
-// Validate says what is wrong with the settings, for whoever made them.
+// Validate returns an error, worded for the administrator, if the settings are invalid.
 func (s Settings) Validate() error {
 	switch {
 	case s.Program == "":
-		return errors.New("there is no program for buckets")
+		return errors.New("no program is configured for buckets")
 	case s.Owner.UID <= 0 || s.Owner.GID <= 0:
 		return fmt.Errorf("files of buckets cannot belong to %d:%d: choose another owner than root", s.Owner.UID, s.Owner.GID)
 	case s.CacheSize < 0 || s.CacheSize > 0 && s.CacheSize < mebibyte:
@@ -67,7 +67,7 @@ func (s Settings) Validate() error {
 	case s.MountS3 && s.Memory > 0 && s.memoryTarget() < minMemoryTarget:
 		return fmt.Errorf("mount-s3 needs %d MiB of memory: give it more, or no limit", (minMemoryTarget+minMemoryTarget/3)/mebibyte+1)
 	case strings.HasPrefix(s.Region, "-") || len(s.Region) > 64 || !isAlnumOr(s.Region, "._-"):
-		return fmt.Errorf("the region %.80q is no name of one", s.Region)
+		return fmt.Errorf("the region %.80q is not a valid region name", s.Region)
 	}
 	if s.EndpointURL != "" {
 		if _, problem := parseEndpoint(s.EndpointURL); problem != "" {
@@ -75,12 +75,12 @@ func (s Settings) Validate() error {
 		}
 	}
 	if s.Proxy != "" {
-		// What is wrong with it is not repeated: there may be a password in it.
+		// Do not include the parse error: the URL may contain a password.
 		if u, err := url.Parse(s.Proxy); err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" {
-			return errors.New("the proxy for buckets is no URL such as http://proxy.example.org:3128")
+			return errors.New("the proxy for buckets is not a URL such as http://proxy.example.org:3128")
 		}
 		if s.MountS3 {
-			return errors.New("mount-s3 uses no proxy: leave it out, or use the built-in program")
+			return errors.New("mount-s3 does not support a proxy: remove the setting, or use the built-in program")
 		}
 	}
 	return checkCA(s.CA)
@@ -93,25 +93,25 @@ func checkCA(text []byte) error {
 	found := false
 	for block, rest := pem.Decode(text); block != nil; block, rest = pem.Decode(rest) {
 		if block.Type != "CERTIFICATE" {
-			return fmt.Errorf("the certificates for buckets have a %q among them", block.Type)
+			return fmt.Errorf("the CA bundle for buckets contains a %q block, which is not a certificate", block.Type)
 		}
 		if _, err := x509.ParseCertificate(block.Bytes); err != nil {
-			return fmt.Errorf("the certificates for buckets: %w", err)
+			return fmt.Errorf("the CA bundle for buckets: %w", err)
 		}
 		found = true
 	}
 	if !found {
-		return errors.New("the certificates for buckets have none in PEM among them")
+		return errors.New("the CA bundle for buckets contains no PEM certificate")
 	}
 	return nil
 }
 
-// memoryTarget is what mount-s3 is told to stay within. It is no limit to it, so that
-// what ends a process that takes more lies above.
+// memoryTarget returns the --memory-target for mount-s3. mount-s3 may exceed its target, so the
+// target is lower than Memory, the limit at which the process is killed.
 func (s Settings) memoryTarget() int64 { return s.Memory / 4 * 3 }
 
-// CredentialLifetime is for how long credentials are to be served, so that the program comes
-// back for new ones every minute.
+// CredentialLifetime returns the lifetime to put on served credentials so that the process
+// refreshes them every minute.
 func (s Settings) CredentialLifetime() time.Duration {
 	if s.MountS3 {
 		return mountS3Lifetime

@@ -9,23 +9,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/netaddr"
 )
 
-// AddressPolicy says which addresses git may connect to. A tenant chose the host, and git
-// runs in the node's network: what only the node can reach must stay out of reach.
+// AddressPolicy restricts the addresses that git may connect to. A tenant chooses the host and git
+// runs in the node's network, so it must not reach services that only the node can reach.
+// Special-purpose addresses (see netaddr.Classify) are denied by default.
 type AddressPolicy struct {
-	// Allow are exceptions from everything below, by address and port. Tests allow a
-	// port of loopback; an administrator may allow a server on the node's network.
+	// Allow lists address and port pairs that are exempt from all other rules. Tests allow a
+	// loopback port; an administrator may allow a server on the node's network.
 	Allow []netip.AddrPort
-	// Deny are refused beside what is always refused: the API server, the nodes.
+	// Deny lists additional networks to deny, such as those of the API server and the nodes.
 	Deny []netip.Prefix
-	// LocalProcDirs are processes, such as "/proc/1", whose network's own addresses are refused
-	// too, as they are at each look-up: the node's. Those of this process always are.
+	// LocalProcDirs lists /proc directories, such as "/proc/1" for the node. The interface
+	// addresses in those processes' network namespaces are denied too, and are read again for every
+	// lookup. This process's own addresses are always denied.
 	LocalProcDirs []string
-	// Resolve looks a name up; nil is the system's resolver.
+	// Resolve resolves a host name. If nil, the system resolver is used.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
 }
 
-// denies says whether nothing is fetched from an address. own are the addresses of
-// the namespace that git runs in.
+// denies reports whether the policy forbids connecting to a and port. own holds the local interface
+// addresses.
 func (p AddressPolicy) denies(a netip.Addr, port uint16, own []netip.Prefix) bool {
 	equivalents := netaddr.Equivalents(a)
 	for _, allowed := range p.Allow {
@@ -36,8 +38,8 @@ func (p AddressPolicy) denies(a netip.Addr, port uint16, own []netip.Prefix) boo
 	return netaddr.Classify(a) != netaddr.Ordinary || netaddr.Within(p.Deny, a) || netaddr.Within(own, a)
 }
 
-// resolve looks the host up, once, and returns the addresses that may be used. They
-// are pinned: a second look-up could answer otherwise.
+// resolve resolves the host once and returns the allowed addresses. The caller must pin them,
+// because a second lookup could return others (DNS rebinding).
 func (p AddressPolicy) resolve(ctx context.Context, r remote) ([]netip.Addr, error) {
 	found := []netip.Addr{}
 	if a, ok := r.literal(); ok {
@@ -51,14 +53,14 @@ func (p AddressPolicy) resolve(ctx context.Context, r remote) ([]netip.Addr, err
 		}
 		var err error
 		if found, err = lookup(ctx, r.host); err != nil || len(found) == 0 {
-			return nil, &Error{Class: Unreachable, Message: "the name of the server cannot be resolved", Err: err}
+			return nil, &Error{Class: Unreachable, Message: "the server's host name cannot be resolved", Err: err}
 		}
 	}
 	var own []netip.Prefix
 	for _, proc := range append([]string{"/proc/thread-self"}, p.LocalProcDirs...) {
 		theirs, err := netaddr.InterfaceAddrs(proc)
 		if err != nil {
-			return nil, storageError("tell its own addresses from a server's", err)
+			return nil, storageError("list its own IP addresses", err)
 		}
 		own = append(own, theirs...)
 	}
@@ -69,7 +71,7 @@ func (p AddressPolicy) resolve(ctx context.Context, r remote) ([]netip.Addr, err
 		}
 	}
 	if len(usable) == 0 {
-		return nil, newError(AddressRefused, "the server's address is one that this node does not fetch from")
+		return nil, newError(AddressRefused, "the server's address is not allowed on this node")
 	}
 	return usable, nil
 }

@@ -14,18 +14,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// The phases of a clone, in their order.
+// The phases of a clone, in order.
 const (
 	PhaseWaiting    = "waiting"
 	PhaseResolving  = "resolving"
-	PhaseVerifying  = "proving" // that a credential opens a checkout that is there
+	PhaseVerifying  = "verifying" // checking a credential for a cached checkout
 	PhaseFetching   = "fetching"
 	PhaseMeasuring  = "measuring"
 	PhaseWriting    = "writing"
 	PhasePublishing = "publishing"
 )
 
-// clone brings the revision into work/tree.
+// clone fetches the revision and checks it out in work/tree.
 func (j *job) clone(ctx context.Context) error {
 	ctx, stop := j.monitorUsage(ctx)
 	defer stop()
@@ -44,10 +44,9 @@ func (j *job) clone(ctx context.Context) error {
 	return j.git(ctx, nil, "-C", "tree", "checkout", "--quiet", "--detach", "--force", "--no-recurse-submodules", j.revision, "--")
 }
 
-// fetch asks for the commit itself. Some servers give none that is not the end of a
-// branch unless they are told to; from those the branches and tags are fetched, deeper
-// and deeper, until the commit is among what came. options narrow what comes with the
-// commit.
+// fetch fetches the commit by its ID. Some servers allow that only for the tips of refs. For those,
+// it fetches all branches and tags with increasing depth until the commit is present. options are
+// additional arguments for git fetch, such as a filter.
 func (j *job) fetch(ctx context.Context, options ...string) error {
 	err := j.firstRequest(ctx, func(url string) []string { return fetchArguments("--depth=1", options, url, j.revision) })
 	refused, ok := errors.AsType[*Error](err)
@@ -65,19 +64,21 @@ func (j *job) fetch(ctx context.Context, options ...string) error {
 		if err := context.Cause(ctx); err != nil {
 			return err
 		}
-		// Without this file the whole history is here.
+		// A repository that is not shallow already has the whole history.
 		if _, err := os.Lstat(j.dir("work/tree/.git/shallow")); errors.Is(err, fs.ErrNotExist) {
 			break
 		}
 	}
-	return newError(NotFound, "the server gives no branch or tag that has this commit")
+	return newError(NotFound, "no branch or tag on the server contains this commit")
 }
 
-// servesTipsOnly tells a server that refuses a commit by its id from one that does not
-// have it. Of the old protocol it is git here that says so, unless the server gives
-// hidden tips: then, over ssh, the server's refusal is the same as for a commit that is
-// nowhere (over https it looks further). JGit's, such as Gerrit's, refuses so in every
-// protocol.
+// servesTipsOnly reports whether the error may mean that the server refuses to serve a commit by
+// ID, as opposed to not having it.
+//
+// With protocol v0 the git client reports "unadvertised object", unless the server allows requests
+// for hidden tips. In that case a server reached over ssh responds "not our ref", as it does for a
+// missing commit (over https it also accepts reachable commits). JGit servers such as Gerrit
+// respond with refusedWant in every protocol version.
 func (j *job) servesTipsOnly(refused *Error) bool {
 	return strings.Contains(refused.Detail, "unadvertised object") ||
 		strings.Contains(refused.Detail, refusedWant) ||
@@ -91,14 +92,15 @@ func (j *job) hasCommit(ctx context.Context) error {
 func fetchArguments(depth string, options []string, url string, wants ...string) []string {
 	arguments := []string{"-C", "tree", "fetch", depth}
 	arguments = append(arguments, options...)
-	// Progress is a sign of life where a server thinks for long before it sends.
+	// Progress messages keep the connection active while a slow server prepares the pack.
 	arguments = append(arguments, "--no-tags", "--no-recurse-submodules", "--no-write-fetch-head", "--no-auto-maintenance", "--progress", "--", url)
 	return append(arguments, wants...)
 }
 
-// verifyCredential has the server give this commit to this credential. That it names its branches
-// to it proves nothing: some name them to anybody, and some give each branch to others.
-// A server that knows filters sends the commit alone, another one all of it again.
+// verifyCredential checks that the server serves this commit to this credential, by fetching it.
+// Listing refs would not be enough: some servers advertise refs to anonymous clients, and some
+// authorize each branch separately. A server that supports filters sends only the commit object;
+// others send the whole tree again.
 func (j *job) verifyCredential(ctx context.Context) error {
 	ctx, stop := j.monitorUsage(ctx)
 	defer stop()
@@ -107,35 +109,34 @@ func (j *job) verifyCredential(ctx context.Context) error {
 		return err
 	}
 	if err := j.hasCommit(ctx); err != nil {
-		return cmp.Or(context.Cause(ctx), error(newError(NotFound, "the server does not give the commit to this credential")))
+		return cmp.Or(context.Cause(ctx), error(newError(NotFound, "the server does not serve the commit to this credential")))
 	}
 	return nil
 }
 
-// firstRequest is the first question to the server. Some redirect an address without ".git"
-// to the one with it, and a redirect is not followed: that one is tried here, on
-// the host that was checked.
+// firstRequest runs the first git command that contacts the server. Some servers redirect a URL
+// without ".git" to the one with it. Redirects are disabled, so firstRequest tries that URL itself,
+// on the host that has already been checked.
 func (j *job) firstRequest(ctx context.Context, arguments func(url string) []string) error {
 	j.url = j.remote.url
 	err := j.tryAddresses(ctx, arguments)
 	if ClassOf(err) != AddressRefused || strings.HasSuffix(strings.TrimSuffix(j.url, "/"), ".git") {
 		return err
 	}
-	// For the questions after this one. The key of the checkout stays that of the
-	// address that was asked for.
+	// Later commands use this URL too. The checkout's key is still derived from the requested URL.
 	j.url = strings.TrimSuffix(j.url, "/") + ".git"
 	return j.gitRemote(ctx, arguments(j.url)...)
 }
 
-// tryAddresses asks at the first address that answers, and leaves it pinned. curl does
-// so by itself, ssh is told one address.
+// tryAddresses runs a git command against the first reachable address of the server and leaves that
+// address pinned. curl tries all addresses itself, but ssh is configured with only one.
 func (j *job) tryAddresses(ctx context.Context, arguments func(url string) []string) error {
 	err := j.gitRemote(ctx, arguments(j.url)...)
 	if j.remote.transport != overSSH {
 		return err
 	}
 	for _, next := range j.addresses[1:] {
-		// A server that has asked for the key is the server.
+		// If the key was used for signing, the server was reachable.
 		if ClassOf(err) != Unreachable || j.credentialUsed.Load() || ctx.Err() != nil {
 			return err
 		}
@@ -147,8 +148,8 @@ func (j *job) tryAddresses(ctx context.Context, arguments func(url string) []str
 	return err
 }
 
-// measureTree adds up what the checkout will take before a byte of it is written: a
-// few kilobytes of objects can describe thousands of millions of files.
+// measureTree computes the size of the working tree before any of it is written: a few kilobytes of
+// objects can describe billions of files (a "git bomb").
 func (j *job) measureTree(ctx context.Context) error {
 	meter := treeMeter{limits: j.store.config.Limits}
 	fetched, err := measure(j.dir("work"))
@@ -156,23 +157,24 @@ func (j *job) measureTree(ctx context.Context) error {
 		return storageError("measure the checkout", err)
 	}
 	meter.usage = fetched
-	// The first process of a pid namespace is not killed by SIGPIPE, and git goes on
-	// after a failed write: nothing else would end the listing.
+	// The meter has to kill git to stop the listing: the init process of a PID namespace ignores
+	// SIGPIPE, and git continues after a failed write.
 	ctx, meter.stop = context.WithCancel(ctx)
 	defer meter.stop()
 	err = j.git(ctx, &meter, "-C", "tree", "ls-tree", "-r", "-t", "-z", "--full-tree", "--format=%(objectsize)/%(path)", j.revision)
 	return cmp.Or(meter.err, err)
 }
 
-// treeMeter reads what `ls-tree -r -t` says of each file and folder: "size/path<NUL>".
+// treeMeter is an io.Writer that adds up the output of `git ls-tree -r -t`, one "size/path<NUL>"
+// entry per file or directory, and fails when a limit is exceeded.
 type treeMeter struct {
 	usage
 
 	limits Limits
-	err    error // why the tree is not written out
+	err    error // why the tree must not be checked out
 	stop   context.CancelFunc
-	// Of the entry that is being read: what has come of its size, and the lengths of its
-	// path with a slash before it, and of the last name in that.
+	// Parser state for the current entry: the size so far, the length of the path including the
+	// leading slash, and the length of its last component.
 	size       int64
 	path, name int
 }
@@ -201,20 +203,20 @@ func (t *treeMeter) read(b byte) error {
 	case t.path > 0:
 		t.path++
 		t.name++
-	case b != '-': // which a folder has for a size
+	case b != '-': // the size of a directory is "-"
 		t.size = 10*t.size + int64(b-'0')
 	}
 	if t.path > unix.PathMax || t.name > unix.NAME_MAX {
-		return newError(Invalid, "the repository has a path longer than 4095 bytes, or a name longer than 255, which Linux cannot have")
+		return newError(Invalid, "the repository has a path longer than 4095 bytes, or a name longer than 255, which Linux does not support")
 	}
 	return nil
 }
 
-// checkUsage measures the clone, and says why it may not go on.
+// checkUsage measures the job's disk usage and returns an error if the job must stop.
 func (j *job) checkUsage(ctx context.Context) error {
 	used, err := measure(j.dir("work"))
 	if err != nil {
-		return nil //nolint:nilerr // a tree that changes while it is walked is measured again soon
+		return nil //nolint:nilerr // git changed the directory during the walk; the next check retries
 	}
 	j.bytes.Store(used.Bytes)
 	if err := j.store.config.Limits.exceeded(used); err != nil {
@@ -223,7 +225,7 @@ func (j *job) checkUsage(ctx context.Context) error {
 	return j.store.admit(ctx, j)
 }
 
-// monitorUsage ends the clone when its folder grows past a limit.
+// monitorUsage returns a context that is cancelled when the job exceeds a disk limit.
 func (j *job) monitorUsage(ctx context.Context) (watched context.Context, stop func()) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
@@ -241,7 +243,7 @@ func (j *job) monitorUsage(ctx context.Context) (watched context.Context, stop f
 			if err := panics.CatchAndLog(j.store.config.Log, func() error { return j.checkUsage(ctx) }); err != nil {
 				cancel(err)
 			}
-			// Looking costs a tenth of the time at most.
+			// Spend at most a tenth of the time measuring.
 			timer.Reset(max(200*time.Millisecond, 10*time.Since(start)))
 		}
 	}()

@@ -16,20 +16,22 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// loadExisting is the store's first act: rubbish of work that was killed goes, and so does
-// what cannot be believed. What was published in another boot may have lost its last
-// bytes with the power; to publish without waiting for the disk is worth a clone
-// after a reboot. Here all of it is only put aside: after a reboot it may be millions of
-// files, and the agent serves nobody until the store is open.
+// loadExisting indexes the checkouts on disk when the store is opened. It discards the directories
+// of interrupted jobs, unreadable checkouts, and checkouts from an earlier boot. The latter may be
+// incomplete after a power loss, because publishing does not fsync; that saving is worth one clone
+// per reboot.
+//
+// Deletion happens in the background: there may be millions of files, and the agent cannot handle
+// any Pod until the store is open.
 func (s *Store) loadExisting() error {
 	jobs, err := os.Open(filepath.Join(s.config.Root, jobsDir))
 	if err != nil {
-		return storageError("look for unfinished checkouts", err)
+		return storageError("list unfinished checkouts", err)
 	}
 	defer jobs.Close()
 	garbage, err := jobs.Readdirnames(-1)
 	if err != nil {
-		return storageError("look for unfinished checkouts", err)
+		return storageError("list unfinished checkouts", err)
 	}
 	found, err := os.ReadDir(filepath.Join(s.config.Root, readyDir))
 	if err != nil {
@@ -40,7 +42,7 @@ func (s *Store) loadExisting() error {
 		r, err := readRecord(dir)
 		info, statErr := os.Lstat(dir)
 		if err != nil || statErr != nil || r.BootID != s.config.BootID {
-			s.config.Log.Info("removing a checkout of another boot, or one that cannot be read", "key", f.Name())
+			s.config.Log.Info("removing a checkout that is unreadable or from an earlier boot", "key", f.Name())
 			name, err := s.withdraw(f.Name())
 			if err != nil {
 				return storageError("remove a checkout", err)
@@ -54,23 +56,23 @@ func (s *Store) loadExisting() error {
 	return nil
 }
 
-// removeGarbage removes what sweep has put aside. What cannot be removed is tried again at the
-// next start.
+// removeGarbage deletes the named directories in jobs/. Failures are retried the next time the
+// store is opened.
 func (s *Store) removeGarbage(garbage []string) {
 	for _, name := range garbage {
 		if s.ctx.Err() != nil {
 			return
 		}
-		s.config.Log.Info("removing an unfinished checkout, or an outdated one", "folder", name)
+		s.config.Log.Info("removing an unfinished or outdated checkout", "dir", name)
 		if err := panics.CatchAndLog(s.config.Log, func() error { return s.removeJob(name) }); err != nil {
-			s.config.Log.Error("what is left of a checkout cannot be removed", "folder", name, "error", err)
+			s.config.Log.Error("failed to remove the remains of a checkout", "dir", name, "error", err)
 		}
 	}
 }
 
-// Recover tells the store after a start which uses stand: the key of the checkout of
-// each. It returns the uses whose checkout is not there any more, in order. From now
-// on checkouts that nobody uses may go.
+// Recover registers the consumers that existed before a restart; uses maps each consumer to its
+// Checkout.Key. It returns, sorted, the consumers whose checkout no longer exists. No checkout is
+// evicted until Recover has been called.
 func (s *Store) Recover(uses map[string]string) (missing []string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -85,8 +87,8 @@ func (s *Store) Recover(uses map[string]string) (missing []string) {
 	return missing
 }
 
-// CollectGarbage removes the checkouts that nobody uses and that were used longest ago,
-// until those that are left fit the budget. It returns the bytes it has freed.
+// CollectGarbage evicts unused checkouts, least recently used first, until the remaining unused
+// ones fit in Limits.IdleBytes. It returns the number of bytes freed.
 func (s *Store) CollectGarbage(ctx context.Context) int64 {
 	return s.evictIdle(ctx, s.config.Limits.IdleBytes)
 }
@@ -102,8 +104,8 @@ func (s *Store) evictIdle(ctx context.Context, budget int64) (freed int64) {
 	return freed
 }
 
-// evictOldest removes the checkout that should go next, and returns it. It is nil when none
-// should.
+// evictOldest deletes and returns the least recently used idle checkout. It returns nil if the idle
+// checkouts fit in budget bytes.
 func (s *Store) evictOldest(budget int64) *published {
 	p, garbage, err := s.withdrawOldestIdle(budget)
 	if p == nil {
@@ -113,15 +115,16 @@ func (s *Store) evictOldest(budget int64) *published {
 		err = s.removeJob(garbage)
 	}
 	if err != nil {
-		s.config.Log.Error("a checkout cannot be removed", "key", p.key, "error", err)
+		s.config.Log.Error("failed to remove a checkout", "key", p.key, "error", err)
 	} else {
-		s.config.Log.Info("removed a checkout that nobody uses", "key", p.key, "bytes", p.record.Bytes)
+		s.config.Log.Info("removed an unused checkout", "key", p.key, "bytes", p.record.Bytes)
 	}
 	return p
 }
 
-// withdrawOldestIdle takes the checkout out of the store that should go next: nobody finds it
-// from then on, and its name is free for another clone. It is nil when none should.
+// withdrawOldestIdle removes the least recently used idle checkout from the index and from ready/,
+// which frees its key for a new clone. The caller deletes the garbage directory. oldest is nil if
+// the idle checkouts fit in budget bytes.
 func (s *Store) withdrawOldestIdle(budget int64) (oldest *published, garbage string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,8 +149,8 @@ func (s *Store) withdrawOldestIdle(budget int64) (oldest *published, garbage str
 	return oldest, garbage, err
 }
 
-// withdraw takes a checkout out of the store in one step; what it returns is rubbish
-// among the jobs, which the next start removes if nobody does before.
+// withdraw atomically moves a checkout from ready/ to jobs/ and returns its name there. If the
+// caller does not delete it, the next Open does.
 func (s *Store) withdraw(key string) (garbage string, err error) {
 	garbage = "gone-" + rand.Text()
 	err = os.Rename(s.readyPath(key), filepath.Join(s.config.Root, jobsDir, garbage))
@@ -157,17 +160,17 @@ func (s *Store) withdraw(key string) (garbage string, err error) {
 	return garbage, err
 }
 
-// Progress is one clone that is under way.
+// Progress describes a clone in progress.
 type Progress struct {
 	URL       string
 	Revision  string
 	Phase     string // one of the Phase constants
 	Bytes     int64  // on disk so far
 	StartedAt time.Time
-	Waiters   int // callers
+	Waiters   int // number of Get calls waiting for it
 }
 
-// Progress lists the clones that are under way, the oldest first.
+// Progress returns the clones in progress, oldest first.
 func (s *Store) Progress() []Progress {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -12,22 +12,22 @@ import (
 	"strings"
 )
 
-// defaultUsername is what GitHub, GitLab and Gitea take beside a token.
+// defaultUsername is a user name that GitHub, GitLab and Gitea accept with a token.
 const defaultUsername = "x-access-token"
 
-// Credential is what a tenant's Secret holds. No way of printing it shows it.
+// Credential holds the values of a tenant's Secret. It is redacted when printed or marshaled.
 type Credential struct {
-	Token      string // https; Password counts when it is empty
-	Username   string // https; "x-access-token" when it is empty
+	Token      string // https; takes precedence over Password
+	Username   string // https; defaults to "x-access-token"
 	Password   string
-	SSHKey     []byte // ssh: a private key in PEM or OpenSSH form, without passphrase
-	KnownHosts []byte // ssh: lines of known_hosts for the server
+	SSHKey     []byte // ssh: a private key in PEM or OpenSSH format, without passphrase
+	KnownHosts []byte // ssh: known_hosts lines for the server
 }
 
-// Format hides the content from every verb.
+// Format implements fmt.Formatter and redacts the credential for every verb.
 func (c Credential) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, redacted) }
 
-// MarshalText hides the content from JSON, YAML and slog.
+// MarshalText redacts the credential in JSON, YAML and slog output.
 func (c Credential) MarshalText() ([]byte, error) { return []byte(redacted), nil }
 
 func (c *Credential) username() string {
@@ -44,15 +44,15 @@ func (c *Credential) password() string {
 	return c.Password
 }
 
-// What a Secret may hold is more than any server takes: of a longer one git falls
-// silent, and so would the server.
+// Size limits in bytes. A Secret can hold longer values, but no server accepts them, and git would
+// fail without a useful message.
 const (
 	maxUsername = 1 << 10
 	maxPassword = 16 << 10
 	maxKey      = 64 << 10
 )
 
-// validate says why a credential cannot serve a transport.
+// validate checks that c, which may be nil, can be used with the transport.
 func (c *Credential) validate(t transport) error {
 	switch {
 	case t == overSSH && c == nil:
@@ -65,7 +65,7 @@ func (c *Credential) validate(t transport) error {
 		return newError(AuthRefused, "the Secret has no token and no password, which an https address needs")
 	case len(c.Username) > maxUsername || len(c.Token) > maxPassword || len(c.Password) > maxPassword ||
 		len(c.SSHKey) > maxKey || len(c.KnownHosts) > maxKey:
-		return newError(AuthRefused, fmt.Sprintf("a value of the Secret is too long: no server takes a username of more than %d bytes, a token or password of more than %d, an ssh-privatekey or known_hosts of more than %d",
+		return newError(AuthRefused, fmt.Sprintf("a value of the Secret is too long: no server accepts a username of more than %d bytes, a token or password of more than %d, an ssh-privatekey or known_hosts of more than %d",
 			maxUsername, maxPassword, maxKey))
 	case t == overHTTPS && strings.Contains(c.username(), ":"):
 		return newError(AuthRefused, "the Secret's username has a colon, which https cannot send: remove it")
@@ -75,34 +75,34 @@ func (c *Credential) validate(t transport) error {
 	return nil
 }
 
-// credentialHelper is how git's configuration says where a credential is: in descriptor 3.
-// The last word is for what git adds, which is what it wants to do.
+// credentialHelper is a git credential helper that prints the content of file descriptor 3. The
+// trailing ":" is a shell no-op that absorbs the action argument that git appends.
 const credentialHelper = "!cat <&3; :"
 
-// helperPipe is a pipe with what git reads there. So the credential is in no file, and in no
-// argument or environment of a process.
+// helperPipe returns the read end of a pipe that holds the credential in the credential helper
+// format. This keeps the credential out of files, command lines and environments.
 func (c *Credential) helperPipe() (*os.File, error) {
 	read, write, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer write.Close()
-	// The limits of usable leave it shorter than a pipe is long.
+	// This cannot block: validate limits the values to less than the pipe's capacity.
 	_, err = fmt.Fprintf(write, "username=%s\npassword=%s\n", c.username(), c.password())
 	return read, err
 }
 
-// secrets are the texts that must not be in any output: as they are, and in the
-// forms that https and its errors carry them in. Longest first, so that none hides
-// a part of another.
+// secrets returns the strings to redact from output: each value verbatim, URL-escaped and in Basic
+// authentication encoding. They are sorted longest first, so that redacting one never leaves part
+// of another visible.
 func (c *Credential) secrets() []string {
 	if c == nil {
 		return nil
 	}
 	var all []string
 	for _, s := range []string{c.Token, c.Password, c.Username} {
-		// A password of one or two letters would take every such letter out of the
-		// message and show by the gaps what it is.
+		// Redacting a value of one or two characters would mangle the message, and the gaps would
+		// reveal the value.
 		if len(s) < 3 {
 			continue
 		}
@@ -113,8 +113,8 @@ func (c *Credential) secrets() []string {
 	return slices.Compact(all)
 }
 
-// digest tells credentials apart without keeping them. salt is of this process, so
-// that a digest says nothing to anybody else.
+// digest returns a hash that identifies the credential without retaining it. salt is random per
+// Store, so the hash is useless outside this process.
 func (c *Credential) digest(salt []byte) string {
 	if c == nil {
 		return ""

@@ -1,22 +1,22 @@
-// Package checkout produces the content of git grants: one commit of a repository
-// on the node's disk, made once and shared by every Pod that may see it.
+// Package checkout provides the content of git grants. It checks out each commit once on the node's
+// disk, and shares the checkout among all Pods that may access it.
 //
-// Three parties meet here and none trusts the other. A tenant chose the URL, a
-// server chose the bytes, and the node runs git between them. So:
+// A tenant chooses the URL and a remote server chooses the content. The node trusts neither, nor
+// the git process that handles their input:
 //
-//   - git runs as a user that owns nothing, without capabilities, in namespaces of
-//     its own in which the agent's credentials are covered (package confined);
-//   - the server's address is looked up once, checked, and pinned (address.go);
-//   - git reads a credential from a pipe, and an ssh key stays in this process,
-//     which signs for ssh (credential.go, sshagent.go);
-//   - what came is measured before it is written out and inspected afterwards, by
-//     descriptor, when no process of git is left (clone.go, publish.go);
-//   - a checkout appears in the store by one rename, complete, and belongs to the
-//     sandbox's user from then on: no later git can change it.
+//   - git runs as a dedicated user without capabilities, in its own namespaces, in which the
+//     agent's credentials are hidden (package confined).
+//   - The server's address is resolved once, checked and pinned (address.go).
+//   - git reads an https credential from a pipe. An ssh key never leaves this process, which
+//     acts as ssh-agent (credential.go, sshagent.go).
+//   - The fetched tree is measured before it is checked out, and inspected through directory
+//     descriptors after all git processes have exited (clone.go, publish.go).
+//   - A checkout enters the store by one atomic rename. It then belongs to the sandbox user,
+//     so no later git process can modify it.
 //
-// A store is a folder:
+// The layout of a store on disk is:
 //
-//	Root/lock          held by the one store that uses the folder
-//	Root/jobs/NAME     work that is under way, or rubbish of work that was killed
-//	Root/ready/KEY     checkout.json and tree/, published
+//	Root/lock          locked by the Store that uses the directory
+//	Root/jobs/NAME     a job in progress, or garbage awaiting deletion
+//	Root/ready/KEY     a published checkout: checkout.json and tree/
 package checkout

@@ -9,45 +9,46 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Class says what kind of cause an error has, and with it who can do something.
+// Class categorizes the cause of an Error, and so indicates who can fix it.
 type Class string
 
-// The classes. A refused credential, an unusable address and a server that is away
-// need different people.
+// The error classes.
 const (
-	// NotFound: the server answered and has no such repository, or no such commit.
+	// NotFound means that the server responded but has no such repository or commit.
 	NotFound Class = "not-found"
-	// AuthRefused: the server wants a credential, or does not take this one, or its
-	// host key is not the one that was given.
+	// AuthRefused means that the credential is missing, unusable or rejected, or that the server's
+	// host key does not match.
 	AuthRefused Class = "auth-refused"
-	// Unreachable: no conversation with the server came about, or it broke off.
+	// Unreachable means that the connection to the server failed or was interrupted.
 	Unreachable Class = "unreachable"
-	// Timeout: the limit of time has passed.
+	// Timeout means that Limits.Timeout expired.
 	Timeout Class = "timeout"
-	// TooLarge: the limit of bytes, files or memory has passed.
+	// TooLarge means that the limit on bytes, files or memory was exceeded.
 	TooLarge Class = "too-large"
-	// DiskFull: the node has no room.
+	// DiskFull means that the node has no disk space for the checkout.
 	DiskFull Class = "disk-full"
-	// AddressRefused: the address is one that this node does not fetch from.
+	// AddressRefused means that the AddressPolicy denies the server's address, or that the server
+	// responded with a redirect.
 	AddressRefused Class = "refused"
-	// Invalid: the request, the credential's form or the repository's content cannot
-	// be used, now or later.
+	// Invalid means that the request or the repository's content is unusable; retrying does not
+	// help.
 	Invalid Class = "invalid"
-	// Failed: anything else; the message has git's own words.
+	// Failed covers all other errors. Detail usually holds git's message.
 	Failed Class = "failed"
 )
 
-// Error is why there is no checkout: one sentence for the person who asked, without
-// anything secret, and what git said where that adds something. A class that words
-// of git led to is believed as far as it fails the one request: a server, or the name
-// of a file, can have put them there.
+// Error describes why a checkout failed. Message is one sentence for the user and contains no
+// secrets.
+//
+// Class may be derived from git's output, which a server or a file name can influence. Use it only
+// to fail the one request, never for decisions that affect others.
 type Error struct {
 	Class   Class
 	Message string
-	Detail  string // git's last words, redacted; may be empty
+	Detail  string // the relevant line of git's output, redacted; may be empty
 	Err     error  // may be nil
-	// Internal says that Detail and Err speak of the node, or of what else is on its
-	// network: they are for its log, and not for a tenant.
+	// Internal is true if Detail and Err reveal information about the node or its network. They may
+	// then be logged, but must not be shown to a tenant.
 	Internal bool
 }
 
@@ -60,7 +61,7 @@ func (e *Error) Error() string {
 
 func (e *Error) Unwrap() error { return e.Err }
 
-// ClassOf is the class of an error from this package, Failed for every other.
+// ClassOf returns the class of an *Error in err's chain, or Failed if there is none.
 func ClassOf(err error) Class {
 	if e, ok := errors.AsType[*Error](err); ok {
 		return e.Class
@@ -70,7 +71,8 @@ func ClassOf(err error) Class {
 
 func newError(class Class, message string) *Error { return &Error{Class: class, Message: message} }
 
-// storageError classifies an error of the store's own work on disk.
+// storageError converts a failure of a local operation into an *Error. It returns nil for nil, and
+// an existing *Error unchanged.
 func storageError(operation string, err error) error {
 	if err == nil {
 		return nil
@@ -87,27 +89,27 @@ func storageError(operation string, err error) error {
 
 const (
 	messageDiskFull = "the node has no disk space left for the checkout"
-	// A port that is closed, a server that is not git's and a certificate that nobody
-	// signed are one to a tenant, who could tell by them what is on the node's network.
-	messageUnreachable = "no git server could be reached at this address, or its certificate is not trusted: check the address; the agent's log says what happened"
+	// A closed port, a server that is not a git server and an untrusted certificate share one
+	// message. Distinct messages would let a tenant scan the node's network.
+	messageUnreachable = "no git server could be reached at this address, or its certificate is not trusted: check the address; the agent's log has the details"
 )
 
-// errorPattern is a sentence of git, ssh, curl or a server that gives its cause away.
+// errorPattern maps a substring of the output of git, ssh, curl or a server to its cause.
 type errorPattern struct {
 	text    string // lower case
 	class   Class
 	message string
 }
 
-// errorPatterns are asked in this order: the first that matches counts, so what is
-// certain comes before what can be a consequence of something else.
+// errorPatterns returns the patterns in matching order. The first match wins, so specific causes
+// precede messages that can be a consequence of another failure.
 func errorPatterns() []errorPattern {
 	const (
 		noCommit   = "the server does not have this commit"
-		noRepo     = "the server has no such repository, or shows it to nobody without a credential"
+		noRepo     = "the server has no such repository, or hides it from clients without a credential"
 		credential = "the server does not accept the credential"
-		wanted     = "the server asks for a credential: name a Secret that has one"
-		redirected = "the server redirects to another address: write that address"
+		wanted     = "the server requires a credential: name a Secret that has one"
+		redirected = "the server redirects to another address: use that address instead"
 		hostKey    = "the server's host key is not in the known_hosts of the Secret"
 		content    = "the repository has content that git refuses"
 	)
@@ -118,7 +120,7 @@ func errorPatterns() []errorPattern {
 		{"invalid path", Invalid, content},
 		{"cannot create symlink", Invalid, content},
 		{"file name too long", Invalid, content},
-		// Of a very long path git's own words end before the reason.
+		// For a very long path, git truncates the message before the reason.
 		{"cannot create directory at", Invalid, content},
 		{"not our ref", NotFound, noCommit},
 		{"unadvertised object", NotFound, noCommit},
@@ -145,7 +147,7 @@ func errorPatterns() []errorPattern {
 		{"rpc failed", Unreachable, messageUnreachable},
 		{"protocol error", Unreachable, messageUnreachable},
 		{"unexpected disconnect", Unreachable, messageUnreachable},
-		// ssh ends so, whatever it said before.
+		// git prints this after every ssh failure, whatever the cause.
 		{"could not read from remote repository", Unreachable, messageUnreachable},
 		{"reference is not a tree", Invalid, messageNoCommit},
 		{"unable to read tree", Invalid, messageNoCommit},
@@ -154,15 +156,15 @@ func errorPatterns() []errorPattern {
 	}
 }
 
-// refusedWant begins what JGit says of a commit that it does not give by its id: "want
-// ID not valid".
+// refusedWant is the start of JGit's error for a commit that it does not serve by ID: "want ID not
+// valid".
 const refusedWant = "remote error: want "
 
 const messageNoCommit = "the revision does not name a commit"
 
-// classify turns what git printed into an error. secrets never reach it. local says
-// that git spoke to no server: then what looks like a server's words is the name of a
-// file.
+// classify converts git's stderr into an *Error, with secrets redacted. local is true if the
+// command contacted no server. Text that looks like a network error can then only come from a file
+// name, and is ignored.
 func classify(output string, local bool, secrets []string, err error) *Error {
 	own, theirs := splitOutput(output)
 	e := &Error{Class: Failed, Message: "git failed", Err: err}
@@ -181,9 +183,9 @@ func classify(output string, local bool, secrets []string, err error) *Error {
 	return e
 }
 
-// splitOutput tells the lines of git apart from those that it repeats after a server,
-// both in lower case. What a server says by ssh, or the name of a file with a line
-// break, still passes for git's.
+// splitOutput separates git's own lines from the server's error lines that git relays, lowercases
+// both, and drops other "remote:" lines. The split is not reliable: a server's stderr over ssh, or
+// a file name with a newline, looks like git's own output.
 func splitOutput(output string) (own, theirs string) {
 	for line := range strings.Lines(strings.ToLower(output)) {
 		switch {
@@ -197,8 +199,8 @@ func splitOutput(output string) (own, theirs string) {
 	return own, theirs
 }
 
-// mentionsDiskFull tells whether git speaks of a full disk. A server may have said so of its
-// own, and a file may be called so: only the disk itself tells whether it is true.
+// mentionsDiskFull reports whether git's output mentions a full disk. The text may come from the
+// server or from a file name, so the caller must confirm it with statfs.
 func mentionsDiskFull(output string) bool {
 	lower := strings.ToLower(output)
 	return slices.ContainsFunc([]string{"no space left on device", "out of diskspace", "disk quota exceeded"}, func(stderr string) bool {
@@ -206,11 +208,12 @@ func mentionsDiskFull(output string) bool {
 	})
 }
 
-// A server's words reach an annotation; they are cut and lose what is not text.
+// maxDetail limits Error.Detail, in bytes. The text is controlled by the server and ends up in an
+// annotation, so it is truncated and stripped of control characters.
 const maxDetail = 200
 
-// detailLine is the line of git's output that says most: the one with the symptom,
-// else the last.
+// detailLine returns the first line of output that contains wanted, or else the last non-empty
+// line, sanitized and truncated.
 func detailLine(output, wanted string) string {
 	var last string
 	for line := range strings.FieldsFuncSeq(output, func(r rune) bool { return r == '\n' || r == '\r' }) {
@@ -240,7 +243,7 @@ const redacted = "[redacted]"
 
 var userinfo = regexp.MustCompile(`://[^/\s'"]*@`)
 
-// redact takes userinfo and every form of the secrets out of a text.
+// redact replaces URL userinfo and all of the secrets in text.
 func redact(text string, secrets []string) string {
 	text = userinfo.ReplaceAllStringFunc(text, func(found string) string {
 		if found == "://git@" {

@@ -9,30 +9,31 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// flightKey is what two requests share when they can share the work.
+// flightKey identifies requests that can share one flight.
 type flightKey struct {
 	url, revision string
-	credential    string // its digest; empty: none
+	credential    string // digest of the credential, or "" for none
 }
 
-// flight is work that callers wait for.
+// flight is a job in progress that concurrent Get calls share, as in singleflight.
 type flight struct {
 	job       *job
 	ticket    *ticket
 	startedAt time.Time
-	waiters   int // the store's lock guards it
+	waiters   int // guarded by Store.mu
 	cancel    context.CancelCauseFunc
 	done      chan struct{}
-	// Set before done is closed. made is nil where it was removed at once.
+	// result and err are set before done is closed. result is nil if the job failed or the checkout
+	// was evicted immediately.
 	result *published
 	err    error
 }
 
-var errNoWaiters = errors.New("nobody waits for the checkout any more")
+var errNoWaiters = errors.New("no caller is waiting for the checkout")
 
-// Get returns the checkout of a commit, and makes it where there is none. Callers
-// that ask for the same at the same time wait for the same clone; when the last of
-// them gives up, it ends. The error is *Error, or that of ctx.
+// Get returns the checkout of a commit, cloning it if necessary, and registers r.Consumer as using
+// it until Release. Concurrent identical requests share one clone, which is cancelled when its last
+// caller is. The error is an *Error or the cause of ctx.
 func (s *Store) Get(ctx context.Context, r Request) (*Checkout, error) {
 	repo, err := parseRemote(r.URL)
 	if err != nil {
@@ -42,7 +43,7 @@ func (s *Store) Get(ctx context.Context, r Request) (*Checkout, error) {
 		return nil, newError(Invalid, "the revision is not a full commit id of 40 hex digits in lower case")
 	}
 	if r.Consumer == "" {
-		return nil, newError(Invalid, "the request does not say who uses the checkout")
+		return nil, newError(Invalid, "the request has no consumer")
 	}
 	if err := r.Credential.validate(repo.transport); err != nil {
 		return nil, err
@@ -61,8 +62,9 @@ func (s *Store) Get(ctx context.Context, r Request) (*Checkout, error) {
 	}
 }
 
-// find claims a checkout that is there and that this request may have without
-// asking the server.
+// find acquires a cached checkout if the request may use it without contacting the server: the
+// checkout is public, or the credential was verified within verificationTTL. Otherwise it returns
+// nil.
 func (s *Store) find(repo remote, r Request) *Checkout {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,7 +78,7 @@ func (s *Store) find(repo remote, r Request) *Checkout {
 	return s.acquireLocked(private.key, r.Consumer)
 }
 
-// markVerified notes that the server has accepted a credential for a checkout.
+// markVerified records that the server accepted the credential for the checkout.
 func (s *Store) markVerified(key string, c *Credential) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,7 +89,7 @@ func (s *Store) markVerified(key string, c *Credential) {
 	}
 }
 
-// joinFlight takes part in the flight for a request, or starts it.
+// joinFlight adds the caller as a waiter to the flight for the request, starting one if necessary.
 func (s *Store) joinFlight(repo remote, r Request) (*flight, error) {
 	key := flightKey{repo.url, r.Revision, r.Credential.digest(s.salt)}
 	s.mu.Lock()
@@ -103,8 +105,8 @@ func (s *Store) joinFlight(repo remote, r Request) (*flight, error) {
 	ctx, cancel := context.WithCancelCause(s.ctx)
 	f := &flight{
 		job: &job{store: s, remote: repo, revision: r.Revision, credential: r.Credential, order: s.flightCount},
-		// Whether the content is private, only the work tells: requests with credentials
-		// and without are one work.
+		// The content key omits the credential, because only the clone reveals whether the
+		// repository is private. Requests with and without one are serialized together.
 		ticket:    s.slots.enqueue(repo.host, repo.url+" "+r.Revision, r.Pod),
 		startedAt: s.config.Now(), waiters: 1, cancel: cancel, done: make(chan struct{}),
 	}
@@ -135,8 +137,8 @@ func (s *Store) joinFlight(repo remote, r Request) (*flight, error) {
 	return f, nil
 }
 
-// awaitFlight waits for a flight as long as its caller does, and claims what it has made;
-// nil when that is not there any more.
+// awaitFlight waits until f finishes or ctx is done, and acquires the resulting checkout. It
+// returns nil, nil if the checkout has been removed in the meantime.
 func (s *Store) awaitFlight(ctx context.Context, f *flight, r Request) (*Checkout, error) {
 	select {
 	case <-f.done:
@@ -146,7 +148,7 @@ func (s *Store) awaitFlight(ctx context.Context, f *flight, r Request) (*Checkou
 	defer s.mu.Unlock()
 	s.slots.removeWaiter(f.ticket, r.Pod)
 	if f.waiters--; f.waiters == 0 {
-		f.cancel(errNoWaiters) // too late for a flight that has ended
+		f.cancel(errNoWaiters) // no effect if the flight has finished
 	}
 	select {
 	case <-f.done:
@@ -160,9 +162,9 @@ func (s *Store) awaitFlight(ctx context.Context, f *flight, r Request) (*Checkou
 	return s.acquireLocked(f.result.key, r.Consumer), nil
 }
 
-// runFlight does the work of one flight when its turn has come. Work on one commit of one
-// repository is done once at a time: who comes second finds it there, and has to prove
-// no more than its credential.
+// runFlight waits for a slot and runs the flight's job. Jobs for the same repository and commit
+// never run concurrently, so a later one finds the checkout and at most has to verify its
+// credential.
 func (s *Store) runFlight(ctx context.Context, f *flight) (key string, err error) {
 	select {
 	case <-f.ticket.started:
@@ -176,14 +178,15 @@ func (s *Store) runFlight(ctx context.Context, f *flight) (key string, err error
 	return key, err
 }
 
-// attempt brings about the checkout that a job is for, and returns its key.
+// attempt clones the job's commit, or verifies the job's credential if a private checkout already
+// exists. It returns the checkout's key.
 func (s *Store) attempt(ctx context.Context, j *job) (key string, err error) {
 	if public := contentKey(j.remote, j.revision, false); s.isReady(public) {
 		return public, nil
 	}
 	defer func() {
 		if err := j.discard(); err != nil {
-			s.config.Log.Error("the folder of a checkout cannot be removed", "folder", j.path, "error", err)
+			s.config.Log.Error("failed to remove the job directory of a checkout", "dir", j.path, "error", err)
 		}
 	}()
 	if err := j.prepare(ctx); err != nil {
@@ -204,12 +207,12 @@ func (s *Store) attempt(ctx context.Context, j *job) (key string, err error) {
 	return key, nil
 }
 
-// cloneAndPublish clones the commit and publishes it.
+// cloneAndPublish clones the commit and adds it to the store.
 func (j *job) cloneAndPublish(ctx context.Context) (key string, err error) {
 	if err := j.clone(ctx); err != nil {
 		return "", err
 	}
-	// A server that never asked for the credential shows this to anybody.
+	// If the server never requested the credential, the commit is public.
 	private := j.credentialUsed.Load()
 	key = contentKey(j.remote, j.revision, private)
 	r, err := j.publish(key, private)
@@ -220,7 +223,7 @@ func (j *job) cloneAndPublish(ctx context.Context) (key string, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.ready[key] = &published{key: key, record: *r, idleSince: s.config.Now(), verifiedUntil: map[string]time.Time{}}
-	j.bytes.Store(0) // counted by its record from now on
+	j.bytes.Store(0) // counted through the record from now on
 	return key, nil
 }
 

@@ -15,12 +15,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 )
 
-// Main runs this process as one that becomes git, if it was started as one, and says
-// whether it was. A program that opens a Store calls it before anything else, and exits
-// with code.
+// Main calls confined.Main, which runs the helper that executes git. A binary that opens a Store
+// must call it first thing in main, and exit with code if ours is true.
 func Main(args []string) (code int, ours bool) { return confined.Main(args) }
 
-// tailBuffer keeps the end of an output: git says last why it gave up.
+// tailBuffer keeps the last maxTail bytes written to it. git prints the cause of a failure last.
 type tailBuffer struct {
 	buf []byte
 }
@@ -35,13 +34,13 @@ func (t *tailBuffer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// run runs a command of git to its end, or to the end of the command's context, and returns
-// what it printed on standard error. started gets the process's number; it may be nil. When
-// run returns, no process of git is left.
+// run runs a confined git command until it exits or its context is done, and returns the tail of
+// its stderr. started, if not nil, is called with the pid. When run returns, all of git's processes
+// have exited.
 func (c *Config) run(ctx context.Context, cmd *exec.Cmd, isolation confined.Isolation, started func(pid int)) (stderr string, err error) {
 	var words tailBuffer
 	cmd.Stderr = &words
-	// An output that somebody keeps open must not hold the job.
+	// Do not block the job if some process keeps the output pipe open.
 	cmd.WaitDelay = 10 * time.Second
 	isolation.Hide = c.Hide
 	wait, err := confined.Start(ctx, cmd, confined.Spec{
@@ -60,7 +59,7 @@ func (c *Config) run(ctx context.Context, cmd *exec.Cmd, isolation confined.Isol
 	return string(words.buf), err
 }
 
-// git runs one command of git in the job's repository. Its standard output goes to
+// git runs a git command without network protocols in the job's work directory. Its stdout goes to
 // out, which may be nil.
 func (j *job) git(ctx context.Context, out io.Writer, args ...string) error {
 	cmd := j.command(ctx, noProtocols, args...)
@@ -68,7 +67,7 @@ func (j *job) git(ctx context.Context, out io.Writer, args ...string) error {
 	return j.run(ctx, cmd, false, nil)
 }
 
-// gitRemote runs one command that talks to the server, and lends it the credential.
+// gitRemote runs a git command that contacts the server, with access to the credential.
 func (j *job) gitRemote(ctx context.Context, args ...string) error {
 	cmd := j.command(ctx, remoteProtocols, args...)
 	switch {
@@ -89,7 +88,7 @@ func (j *job) gitRemote(ctx context.Context, args ...string) error {
 	defer credPipe.Close()
 	cmd.ExtraFiles = []*os.File{credPipe}
 	err = j.run(ctx, cmd, true, nil)
-	// It is still there when the server did not ask for it.
+	// git drains the pipe only if the server requested authentication.
 	if _, readErr := credPipe.Read(make([]byte, 1)); readErr != nil {
 		j.credentialUsed.Store(true)
 	}
@@ -118,31 +117,32 @@ func (j *job) classifyFailure(remote bool, stderr string, err error) error {
 	if known, ok := errors.AsType[*Error](err); ok {
 		return known
 	}
-	// The node's paths are nobody's business.
+	// Do not reveal the node's paths to the tenant.
 	stderr = strings.ReplaceAll(stderr, j.path+"/", "")
-	// It may be so no longer: git removes what it could not write, and others make way.
+	// The disk may have space again by now, because git deletes its partial files and other
+	// checkouts are evicted. sawDiskFull covers that case.
 	if mentionsDiskFull(stderr) && (j.sawDiskFull.Load() || j.store.diskFull()) {
 		return &Error{Class: DiskFull, Message: messageDiskFull, Err: err}
 	}
 	e := classify(stderr, !remote, j.credential.secrets(), err)
 	switch {
 	case e.Class == AuthRefused && j.credential == nil && j.remote.transport == overHTTPS:
-		e.Message = "the server asks for a credential, or has no such repository: name a Secret if it is private"
+		e.Message = "the server requires a credential, or has no such repository: name a Secret if it is private"
 	case e.Class == TooLarge && e.Message == "":
 		e.Message = j.store.config.Limits.tooManyBytes()
 	}
 	return e
 }
 
-// With these protocols git speaks to a server, and with none to nobody: a repository
-// may be one that git would fetch the rest of.
+// Values for GIT_ALLOW_PROTOCOL. Local commands allow no protocol, because in a partial clone git
+// would fetch missing objects on demand.
 const (
 	remoteProtocols = "https:ssh"
 	noProtocols     = "none"
 )
 
-// environment is all that git and its children are told. LC_ALL=C keeps git's words
-// the ones that errors.go knows.
+// environment returns the complete environment of git and its children. LC_ALL=C keeps the messages
+// in the form that errorPatterns expects.
 func environment(home, config, temp, protocols string) []string {
 	return []string{
 		"PATH=/usr/local/bin:/usr/bin:/bin",

@@ -14,25 +14,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// job is the work on one checkout: a folder beneath jobs, and what is known so far.
+// job is the state of one clone or credential check. Its directory contains:
 //
-//	jobs/NAME            root's, 0711
-//	  gitconfig ssh_config known_hosts ca.pem   root's, readable
-//	  home               root's, empty
-//	  keys               the socket of the ssh key, while it is served
-//	  work               git's own: the temporary files, and
-//	  work/tree          the repository
+//	jobs/NAME      owned by root, mode 0711
+//	  gitconfig, ssh_config, known_hosts, ca.pem    owned by root, world-readable
+//	  home         owned by root, empty
+//	  keys         the ssh-agent socket, while git runs
+//	  work         owned by git's user; holds temporary files
+//	  work/tree    the repository
 type job struct {
 	store          *Store
 	path           string
 	remote         remote
 	revision       string
 	credential     *Credential
-	url            string // as the server answers to it
+	url            string // remote.url, with ".git" appended if the server needs it
 	addresses      []netip.Addr
-	credentialUsed atomic.Bool // the server asked for the credential
-	sawDiskFull    atomic.Bool // the disk was seen to be full
-	order          int         // among all flights of the store
+	credentialUsed atomic.Bool // the server requested the credential
+	sawDiskFull    atomic.Bool // the disk was full at some point during the job
+	order          int         // sequence number among the store's flights
 	phase          atomic.Pointer[string]
 	bytes          atomic.Int64
 }
@@ -41,12 +41,12 @@ func (j *job) dir(name string) string { return filepath.Join(j.path, name) }
 
 func (j *job) setPhase(phase string) { j.phase.Store(&phase) }
 
-// prepare resolves the address and lays out the folder.
+// prepare resolves the server's address and creates the job's directory.
 func (j *job) prepare(ctx context.Context) error {
 	j.setPhase(PhaseResolving)
 	c := &j.store.config
 	var err error
-	// With a proxy it is the proxy that looks names up, and decides.
+	// With a proxy, name resolution and address filtering are left to the proxy.
 	_, literal := j.remote.literal()
 	if j.remote.transport == overSSH || c.Proxy == "" || literal {
 		if j.addresses, err = c.Network.resolve(ctx, j.remote); err != nil {
@@ -57,14 +57,14 @@ func (j *job) prepare(ctx context.Context) error {
 		}
 	}
 	if j.path, err = os.MkdirTemp(filepath.Join(c.Root, jobsDir), "job-"); err != nil {
-		return storageError("make a folder for the checkout", err)
+		return storageError("create a directory for the checkout", err)
 	}
 	return storageError("prepare the checkout", j.writeFiles())
 }
 
 func (j *job) writeFiles() error {
 	c := &j.store.config
-	// git passes through; what is in here is no secret.
+	// git's user must be able to traverse the directory, which holds no secrets.
 	if err := os.Chmod(j.path, 0o711); err != nil {
 		return err
 	}
@@ -87,7 +87,7 @@ func (j *job) writeFiles() error {
 	if err := errors.Join(os.Mkdir(j.dir("work"), 0o755), os.Lchown(j.dir("work"), c.User, c.Group)); err != nil {
 		return err
 	}
-	// A repository is these: `git init` would be a process more.
+	// Create the empty repository directly, which saves running `git init`.
 	return thread.RunAsUser(c.User, c.Group, func() error {
 		git := j.dir("work/tree/.git/")
 		return errors.Join(os.MkdirAll(git+"/objects", 0o755), os.Mkdir(git+"/refs", 0o755),
@@ -96,20 +96,20 @@ func (j *job) writeFiles() error {
 	})
 }
 
-// systemCertificates is where Debian, Alpine and others have all that they trust.
+// systemCertificates is the system CA bundle on Debian, Alpine and others.
 const systemCertificates = "/etc/ssl/certs/ca-certificates.crt"
 
-// caBundle are the certificates of the system and ours: git's setting replaces the
-// system's instead of adding to them.
+// caBundle returns the system CA bundle followed by ca, because http.sslCAInfo replaces the system
+// bundle instead of extending it.
 func caBundle(ca []byte) []byte {
-	// A system without the file trusts ours alone.
+	// If the system has no bundle, only ca is trusted.
 	system, _ := os.ReadFile(systemCertificates)
 	return append(append(system, '\n'), ca...)
 }
 
-// gitConfig is the configuration of every run of the job. A file rather than
-// arguments: a proxy's address may hold a password. The repository's own
-// configuration is the few lines of layOut, and no content can reach it.
+// gitConfig returns the global git configuration for all commands of the job. It goes into a file
+// and not on the command line because the proxy URL may contain a password. The only other
+// configuration is repositoryConfig, which fetched content cannot modify.
 func (j *job) gitConfig() string {
 	c := &j.store.config
 	var b strings.Builder
@@ -119,18 +119,18 @@ func (j *job) gitConfig() string {
 	b.WriteString(fixedConfig)
 	if j.remote.transport == overHTTPS && j.credential != nil {
 		host, _, _ := strings.Cut(strings.TrimPrefix(j.remote.url, "https://"), "/")
-		set(`credential "https://`+host+`"`, "helper", credentialHelper) // and for no proxy
+		set(`credential "https://`+host+`"`, "helper", credentialHelper) // scoped to the host, so that a proxy never gets it
 	}
 	set("http", "proxy", c.Proxy)
-	// Left to itself, a curl with GnuTLS reads the system's certificates and then every file
-	// of the folder that they lie in, which have the same once more: 30 ms of a processor for
-	// each connection. So git is shown a folder that is empty.
+	// By default, curl with GnuTLS reads the system bundle and then every file in its directory,
+	// which holds the same certificates again. That costs 30 ms of CPU per connection, so sslCAPath
+	// points to an empty directory.
 	if _, err := os.Stat(systemCertificates); err == nil {
 		set("http", "sslCAInfo", systemCertificates)
 		set("http", "sslCAPath", j.dir("home"))
 	}
 	if len(c.CA) > 0 {
-		set("http", "sslCAInfo", j.dir("ca.pem")) // the last one counts
+		set("http", "sslCAInfo", j.dir("ca.pem")) // overrides the value above
 	}
 	if j.remote.transport == overSSH {
 		set("core", "sshCommand", "ssh -F "+j.dir("ssh_config"))
@@ -149,19 +149,20 @@ func (j *job) gitConfig() string {
 	return b.String()
 }
 
-// fixedConfig is what differs from git's own defaults: no other configuration is read.
+// fixedConfig holds the settings that differ from git's defaults. git reads no system or user
+// configuration.
 const fixedConfig = `
 [core]
 	hooksPath = /dev/null
 	protectHFS = true
-	# A log names who moved HEAD, and git would look this host's name up for it.
+	# A reflog entry includes an identity, for which git would resolve this host's name.
 	logAllRefUpdates = false
-	# A file beyond this is never in memory as a whole: otherwise only files much smaller
+	# Stream larger files instead of loading them into memory. Otherwise only files much smaller
 	# than Limits.Memory could be fetched.
 	bigFileThreshold = 16m
 [http]
-	# A redirect would lead past the address that was checked. Alternates that a server of
-	# the old protocol names count as redirects.
+	# A redirect would bypass the address check. This also disables the alternates that a
+	# server can name in the dumb HTTP protocol.
 	followRedirects = false
 	emptyAuth = false
 	lowSpeedLimit = 1
@@ -171,14 +172,14 @@ const fixedConfig = `
 [transfer]
 	fsckObjects = true
 [fetch]
-	# One pack instead of a file for each object: files are counted.
+	# Keep the pack instead of unpacking it: loose objects would count against Limits.Inodes.
 	unpackLimit = 1
 [pack]
 	threads = 1
 [index]
 	threads = 1
-# Old tools wrote these into histories that are in use to this day; none of them changes
-# what a checkout writes.
+# Old tools wrote these defects into histories that are still in use. None of them affects
+# the files that a checkout writes.
 [fetch "fsck"]
 	badDate = ignore
 	badDateOverflow = ignore
@@ -196,11 +197,12 @@ const fixedConfig = `
 	missingTaggerEntry = ignore
 `
 
-// sshConfig pins the server's address and its key, and offers our key alone.
+// sshConfig returns an ssh_config that pins the server's address and host key, and offers only the
+// job's key.
 func (j *job) sshConfig(address netip.Addr) string {
 	alias := j.remote.host
 	if j.remote.port != 22 {
-		// The form that known_hosts has for a port of its own.
+		// known_hosts uses this form for a non-default port.
 		alias = "[" + alias + "]:" + strconv.Itoa(int(j.remote.port))
 	}
 	return fmt.Sprintf(`HostName %s
@@ -210,7 +212,8 @@ IdentityAgent %s
 `, address, alias, j.dir("known_hosts"), j.dir("keys")) + fixedSSHConfig
 }
 
-// fixedSSHConfig is what differs from ssh's own defaults: no other configuration is read.
+// fixedSSHConfig holds the settings that differ from ssh's defaults. ssh reads no other
+// configuration.
 const fixedSSHConfig = `
 GlobalKnownHostsFile /dev/null
 StrictHostKeyChecking yes

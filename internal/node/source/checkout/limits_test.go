@@ -245,7 +245,7 @@ type holdsRemoval struct {
 }
 
 func (h holdsRemoval) Handle(ctx context.Context, r slog.Record) error {
-	if strings.HasPrefix(r.Message, "removing an unfinished checkout") {
+	if strings.HasPrefix(r.Message, "removing an unfinished") {
 		<-h.until
 	}
 	return h.Handler.Handle(ctx, r)

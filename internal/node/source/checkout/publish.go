@@ -17,7 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// record is checkout.json: what lies beside it.
+// record is the content of checkout.json, which describes the tree next to it.
 type record struct {
 	URL       string    `json:"url"`
 	Revision  string    `json:"revision"`
@@ -27,13 +27,13 @@ type record struct {
 	usage
 }
 
-// publish inspects what git left and moves it into the store. No process of git is
-// left; what it was made to write is not believed.
+// publish inspects git's output and moves it into the store. All git processes have exited, but the
+// files are untrusted, because git may have been compromised.
 func (j *job) publish(key string, private bool) (*record, error) {
 	j.setPhase(PhasePublishing)
 	c := &j.store.config
-	// In a folder of root's git cannot put anything else in the tree's place, and a link
-	// that stands there leads nowhere.
+	// Move the tree into a directory owned by root, where git's user cannot replace it. If the tree
+	// is a symlink, os.Root does not follow it out of that directory.
 	if err := errors.Join(os.Mkdir(j.dir("out"), 0o755), os.Rename(j.dir("work/tree"), j.dir("out/tree"))); err != nil {
 		return nil, storageError("open the checkout", err)
 	}
@@ -51,12 +51,12 @@ func (j *job) publish(key string, private bool) (*record, error) {
 		return nil, err
 	}
 	if err := j.sanitizeGitDir(); err != nil {
-		return nil, storageError("tidy the checkout", err)
+		return nil, storageError("clean up the checkout's .git directory", err)
 	}
 	r := record{URL: j.remote.url, Revision: j.revision, Private: private, BootID: c.BootID, CreatedAt: c.Now()}
 	r.usage, err = j.chownTree(tree)
 	if err != nil {
-		return nil, storageError("hand the checkout over", err)
+		return nil, storageError("change the owner of the checkout", err)
 	}
 	j.bytes.Store(r.Bytes)
 	if err := j.store.admit(context.Background(), j); err != nil {
@@ -65,8 +65,8 @@ func (j *job) publish(key string, private bool) (*record, error) {
 	return &r, storageError("publish the checkout", j.move(key, &r))
 }
 
-// checkHead compares the commit that git says it has checked out with the one that
-// was asked for: they differ for an annotated tag, which has an id of its own.
+// checkHead checks that HEAD is the requested revision. They differ if the revision is the ID of an
+// annotated tag.
 func (j *job) checkHead(tree *os.Root) error {
 	file, err := tree.OpenFile(".git/HEAD", unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -83,13 +83,12 @@ func (j *job) checkHead(tree *os.Root) error {
 	return nil
 }
 
-// repositoryConfig is all that a repository's own configuration says.
+// repositoryConfig is the complete content of .git/config.
 const repositoryConfig = "[core]\n\trepositoryformatversion = 0\n\tfilemode = true\n\tbare = false\n"
 
-// sanitizeGitDir leaves of .git what a checkout at a commit needs and nothing else: no branch
-// of the server, and nothing that would tell the git of a sandbox to run a program
-// or to look elsewhere. It has the rights of git's user, who owns nothing else: it can do
-// no more harm than git.
+// sanitizeGitDir reduces .git to what a detached checkout needs. It removes the server's refs, and
+// anything that could make git in a sandbox run a program or read another directory. It runs as
+// git's user, who owns nothing else, so a planted symlink gives it no more access than git had.
 func (j *job) sanitizeGitDir() error {
 	return thread.RunAsUser(j.store.config.User, j.store.config.Group, func() error {
 		git := j.dir("out/tree/.git")
@@ -107,15 +106,16 @@ func (j *job) sanitizeGitDir() error {
 			}
 		}
 		return errors.Join(
-			os.RemoveAll(git+"/objects/info"), // alternates, which are other folders with objects
+			os.RemoveAll(git+"/objects/info"), // alternates, which point to other object directories
 			os.Mkdir(git+"/refs", 0o755),
 			os.WriteFile(git+"/config", []byte(repositoryConfig), 0o644))
 	})
 }
 
-// chownTree gives every file to the sandbox's user, who may write no more than anybody
-// (the checkout is bound read-only), but whose git then accepts the repository as
-// the user's own. It refuses what no checkout of git has.
+// chownTree gives every file to the sandbox user, so that git in the sandbox accepts the
+// repository's ownership. That grants no write access, because the checkout is mounted read-only.
+// It normalizes the modes, rejects files that a git checkout cannot contain, and returns the disk
+// usage.
 func (j *job) chownTree(tree *os.Root) (u usage, err error) {
 	c := &j.store.config
 	if err := errors.Join(tree.Chmod(".", 0o755), tree.Chown(".", c.Owner.UID, c.Owner.GID)); err != nil {
@@ -129,16 +129,16 @@ func (j *job) chownTree(tree *os.Root) (u usage, err error) {
 		mode := fs.FileMode(0o644)
 		switch kind := stat.Mode & unix.S_IFMT; {
 		case stat.Uid != uint32(c.User):
-			return newError(Invalid, "the checkout holds a file that git's user does not own")
+			return newError(Invalid, "the checkout contains a file that git's user does not own")
 		case kind == unix.S_IFLNK:
 			return dir.Lchown(name, c.Owner.UID, c.Owner.GID)
 		case kind == unix.S_IFDIR:
 			mode = 0o755
 		case kind != unix.S_IFREG:
-			return newError(Invalid, "the checkout holds something that is neither file, folder nor link")
+			return newError(Invalid, "the checkout contains an entry that is not a regular file, directory or symbolic link")
 		case stat.Nlink != 1:
-			// The other name may lie anywhere, and would be given away with this one.
-			return newError(Invalid, "the checkout holds a file that has another name elsewhere")
+			// The other link could be anywhere on the disk, and the chown would affect it too.
+			return newError(Invalid, "the checkout contains a hard-linked file")
 		case stat.Mode&0o100 != 0:
 			mode = 0o755
 		}
@@ -147,7 +147,7 @@ func (j *job) chownTree(tree *os.Root) (u usage, err error) {
 	return u, err
 }
 
-// move makes the checkout appear, whole, or not at all.
+// move writes the record and atomically renames the checkout into ready/.
 func (j *job) move(key string, r *record) error {
 	out := j.dir("out")
 	content, err := json.MarshalIndent(r, "", "  ")
@@ -157,7 +157,8 @@ func (j *job) move(key string, r *record) error {
 	if err := os.WriteFile(filepath.Join(out, recordFile), append(content, '\n'), 0o600); err != nil {
 		return err
 	}
-	// The store knows of nothing there: this is what somebody has left of a checkout by hand.
+	// The key is not in the index, so anything at its path is left over from a checkout that was
+	// partly deleted by hand.
 	garbage, err := j.store.withdraw(key)
 	if err != nil {
 		return err
@@ -168,8 +169,7 @@ func (j *job) move(key string, r *record) error {
 	return j.store.removeJob(garbage)
 }
 
-// discard removes the job's folder. What cannot be removed now is removed at the
-// next start.
+// discard deletes the job's directory. If that fails, the next Open retries.
 func (j *job) discard() error {
 	if j.path == "" {
 		return nil

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// exceeded says which limit of one checkout has passed, nil when none has.
+// exceeded returns a TooLarge error if u exceeds a per-checkout limit.
 func (l Limits) exceeded(u usage) error {
 	switch {
 	case u.Inodes > l.Inodes:
@@ -19,19 +19,19 @@ func (l Limits) exceeded(u usage) error {
 }
 
 func (l Limits) tooManyBytes() string {
-	return "the repository takes more disk than this node allows for one checkout, .git included: " + sizeText(l.Bytes) + " (git.checkoutSize)"
+	return "the repository needs more disk space than this node allows for one checkout, .git included: " + sizeText(l.Bytes) + " (git.checkoutSize)"
 }
 
 func (l Limits) tooManyFiles() string {
-	return fmt.Sprintf("the repository has more files, folders and links than this node allows for one checkout, .git included: %d (git.checkoutFiles)", l.Inodes)
+	return fmt.Sprintf("the repository has more files, directories and links than this node allows for one checkout, .git included: %d (git.checkoutFiles)", l.Inodes)
 }
 
 func (l Limits) tooManyInUse() string {
-	return "the checkouts that are in use on this node take all the disk that is for them: " + sizeText(l.TotalBytes) +
-		" (git.checkoutsTotal): revoke grants of repositories there"
+	return "the checkouts in use on this node have reached their total disk limit: " + sizeText(l.TotalBytes) +
+		" (git.checkoutsTotal): revoke git grants on this node"
 }
 
-// sizeText is a size as the settings have it.
+// sizeText formats a byte count as a Kubernetes quantity, as in the chart's values.
 func sizeText(n int64) string {
 	units := []string{"", "Ki", "Mi", "Gi", "Ti"}
 	i := 0
@@ -41,8 +41,8 @@ func sizeText(n int64) string {
 	return fmt.Sprint(n, units[i])
 }
 
-// admit says whether a job may go on taking disk. Checkouts that nobody uses make way
-// for it, those unused for longest first.
+// admit returns a DiskFull error if the job may not use more disk space. It first tries to free
+// space by evicting idle checkouts, least recently used first.
 func (s *Store) admit(ctx context.Context, j *job) error {
 	for ctx.Err() == nil {
 		over, full := s.overTotal(j), s.diskFull()
@@ -60,11 +60,11 @@ func (s *Store) admit(ctx context.Context, j *job) error {
 		}
 		return newError(DiskFull, s.config.Limits.tooManyInUse())
 	}
-	return nil // it ends for another reason
+	return nil // the job is being cancelled for another reason
 }
 
-// overTotal tells whether all checkouts take more than they may, because of this job
-// and not only of those that began after it.
+// overTotal reports whether Limits.TotalBytes is exceeded by the published checkouts, j, and the
+// jobs that started before j. Later jobs are not counted, so they cannot make j fail.
 func (s *Store) overTotal(j *job) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -80,16 +80,15 @@ func (s *Store) overTotal(j *job) bool {
 	return total > s.config.Limits.TotalBytes
 }
 
-// diskFull tells whether less of the disk is free than checkouts leave free. Nobody's word
-// is taken for it.
+// diskFull reports whether statfs shows fewer free blocks or inodes than Limits.MinFreePercent.
 func (s *Store) diskFull() bool {
 	var disk unix.Statfs_t
 	if err := unix.Statfs(s.config.Root, &disk); err != nil {
 		return false
 	}
 	least := uint64(s.config.Limits.MinFreePercent)
-	// git is not root, and what is kept for root is not for it. Some filesystems do not
-	// count files.
+	// Use Bavail, because git cannot use the blocks reserved for root. Some filesystems report no
+	// inode count.
 	return disk.Bavail == 0 || disk.Bavail < disk.Blocks/100*least ||
 		disk.Files > 0 && (disk.Ffree == 0 || disk.Ffree < disk.Files/100*least)
 }

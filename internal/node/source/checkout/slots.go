@@ -6,45 +6,45 @@ import (
 	"slices"
 )
 
-// slots say whose work runs. Four things keep work waiting:
+// slots is a fair scheduler that limits concurrent jobs. A job waits while any of these is true:
 //
-//   - every slot is taken;
-//   - its server has its share. One that stalls leaves a slot to the others;
-//   - its Pod has as many slots as are free, of all or of its server's share, or
-//     more. A Pod that asks for much gets a half at most, and whoever has nothing
-//     yet finds a place however much it asks for;
-//   - somebody works on the same content, which is done once.
+//   - All slots are in use.
+//   - Its server already has perHost running jobs, so that a stalled server cannot take all
+//     slots.
+//   - Its Pod uses at least as many slots as are free, overall or for that server. One Pod thus
+//     gets at most half of the slots, and a Pod with no running job can take any free slot.
+//   - A job for the same content is running.
 //
-// Of what may run, that of the Pod with the least running comes first, of those the
-// one whose last turn is longest ago, and then what has waited longest.
+// Among runnable jobs, the Pod with the fewest running jobs goes first, then the Pod whose last job
+// started longest ago, then the job that has waited longest.
 //
-// The store's lock guards them.
+// All fields are guarded by Store.mu.
 type slots struct {
 	total, perHost int
 
-	waiting []*ticket // in the order in which they came
+	waiting []*ticket // in arrival order
 	running map[*ticket]bool
-	// lastStart is when a Pod's last turn came, counted in turns; of Pods in the queue or at
-	// work.
+	// lastStart holds, for each Pod with a waiting or running job, the value of starts when its
+	// last job started.
 	lastStart map[string]int
 	starts    int
 }
 
-// ticket is the place of one job, in the queue and then at work.
+// ticket represents one job in the scheduler, first waiting and then running.
 type ticket struct {
 	host, content string
-	// pods are those who wait for it, and how often each does. Any of them may pay with
-	// its share, or who has asked first could hold up those who ask for the same.
+	// pods counts the waiting callers by Pod. The slot can be charged to any of these Pods;
+	// otherwise the first one, if over its share, would block the others.
 	pods       map[string]int
 	chargedPod string
-	started    chan struct{} // closed when it may run
+	started    chan struct{} // closed when the job may run
 }
 
 func newSlots(all, perHost int) *slots {
 	return &slots{total: all, perHost: perHost, running: map[*ticket]bool{}, lastStart: map[string]int{}}
 }
 
-// enqueue takes a place in the queue, which ends with leave.
+// enqueue adds a job to the queue. The caller must call release with the ticket.
 func (s *slots) enqueue(host, content, pod string) *ticket {
 	t := &ticket{host: host, content: content, pods: map[string]int{pod: 1}, started: make(chan struct{})}
 	s.waiting = append(s.waiting, t)
@@ -52,7 +52,7 @@ func (s *slots) enqueue(host, content, pod string) *ticket {
 	return t
 }
 
-// addWaiter says that a Pod waits for the same, and part that it does no longer.
+// addWaiter records that a Pod is also waiting for t. removeWaiter undoes it.
 func (s *slots) addWaiter(t *ticket, pod string) {
 	t.pods[pod]++
 	s.dispatch()
@@ -64,7 +64,7 @@ func (s *slots) removeWaiter(t *ticket, pod string) {
 	}
 }
 
-// release ends a turn, whether it has come or not.
+// release removes t, whether it is waiting or running.
 func (s *slots) release(t *ticket) {
 	delete(s.running, t)
 	if i := slices.Index(s.waiting, t); i >= 0 {
@@ -74,7 +74,7 @@ func (s *slots) release(t *ticket) {
 	s.dispatch()
 }
 
-// pruneHistory drops what is known of Pods that have nothing here any more.
+// pruneHistory drops the lastStart entries of Pods with no waiting or running job.
 func (s *slots) pruneHistory() {
 	here := map[string]bool{}
 	for t := range s.running {
@@ -88,7 +88,7 @@ func (s *slots) pruneHistory() {
 	maps.DeleteFunc(s.lastStart, func(p string, _ int) bool { return !here[p] })
 }
 
-// dispatch lets run what may.
+// dispatch starts waiting jobs until none is runnable.
 func (s *slots) dispatch() {
 	for {
 		best, chosen := -1, candidate{}
@@ -110,7 +110,7 @@ func (s *slots) dispatch() {
 	}
 }
 
-// candidate is what a Pod has had when it is to pay for another turn.
+// candidate is a Pod to which a slot could be charged, with the values that set its priority.
 type candidate struct {
 	pod                string
 	running, lastStart int
@@ -120,7 +120,8 @@ func (c candidate) before(other candidate) bool {
 	return cmp.Or(cmp.Compare(c.running, other.running), cmp.Compare(c.lastStart, other.lastStart)) < 0
 }
 
-// bestCandidate is the best one of the Pods that wait for a turn and may have another slot.
+// bestCandidate returns the highest-priority Pod that waits for t and may use another slot. ok is
+// false if t cannot run now.
 func (s *slots) bestCandidate(t *ticket) (best candidate, ok bool) {
 	ofHost := 0
 	byPod, byPodOfHost := map[string]int{}, map[string]int{}

@@ -14,24 +14,25 @@ const (
 	overSSH
 )
 
-// remote is where a repository is.
+// remote is a parsed repository URL.
 type remote struct {
 	transport transport
-	url       string // as git is given it
-	host      string // lower case, no brackets, no final dot
+	url       string // normalized; this is what git receives
+	host      string // lower case, without brackets or a trailing dot
 	port      uint16
 }
 
 var fullSHA = regexp.MustCompile(`\A[0-9a-f]{40}\z`)
 
-// parseRemote takes a URL apart that grant has validated. It checks again what the
-// pin depends on: a host that git reads otherwise than we do is one we did not check.
+// parseRemote parses a URL that package grant has validated. It repeats the checks that address
+// pinning depends on: if git parsed a different host from the URL, it would connect to an unchecked
+// address.
 func parseRemote(text string) (remote, error) {
 	r := remote{transport: overSSH, port: 22}
 	var prefix, rest string
 	switch {
 	case strings.ContainsAny(text, "?#\\ \t\r\n\x00"):
-		return remote{}, newError(Invalid, "the address has a character that no repository's address has")
+		return remote{}, newError(Invalid, "the address contains a character that is not allowed in a repository URL")
 	case strings.HasPrefix(text, "https://"):
 		prefix, rest = "https://", text[len("https://"):]
 		r.transport, r.port = overHTTPS, 443
@@ -44,13 +45,13 @@ func parseRemote(text string) (remote, error) {
 	}
 	authority, path, found := strings.Cut(rest, "/")
 	if !found || path == "" || strings.Contains(authority, "@") {
-		return remote{}, newError(Invalid, "the address names no repository, or holds a credential")
+		return remote{}, newError(Invalid, "the address has no repository path, or contains a credential")
 	}
 	host := authority
 	if i := strings.LastIndexByte(authority, ':'); i > strings.LastIndexByte(authority, ']') {
 		port, err := strconv.ParseUint(authority[i+1:], 10, 16)
 		if err != nil || port == 0 {
-			return remote{}, newError(Invalid, "the address has a port that is none")
+			return remote{}, newError(Invalid, "the address has an invalid port")
 		}
 		host, r.port = authority[:i], uint16(port)
 	}
@@ -78,9 +79,9 @@ func scpRemote(r remote, rest string) (remote, error) {
 	return r, nil
 }
 
-// setHost takes a name or an address. curl and getaddrinfo read "127.1", "0x7f.1"
-// and "2130706433" as addresses, without asking the pin: a host whose last label is
-// a number must be an address in its one canonical form.
+// setHost validates and sets the host name or IP address. curl and getaddrinfo(3) parse "127.1",
+// "0x7f.1" and "2130706433" as IP addresses, which would bypass the pinned addresses. A host whose
+// last label starts with a digit must therefore be an IP address in standard notation.
 func (r *remote) setHost(host string) error {
 	bare, bracketed := strings.CutPrefix(host, "[")
 	if bracketed {
@@ -89,7 +90,7 @@ func (r *remote) setHost(host string) error {
 	bare = strings.ToLower(strings.TrimSuffix(bare, "."))
 	if a, err := netip.ParseAddr(bare); err == nil {
 		if a.Is6() != bracketed || a.Zone() != "" {
-			return newError(Invalid, "the address has a host that is not written as one")
+			return newError(Invalid, "the address has a malformed IP address as its host")
 		}
 		r.host = a.String()
 		return nil
@@ -97,13 +98,13 @@ func (r *remote) setHost(host string) error {
 	label := bare[strings.LastIndexByte(bare, '.')+1:]
 	number := label == "" || label[0] >= '0' && label[0] <= '9'
 	if bracketed || number || strings.HasPrefix(bare, "-") || strings.ContainsAny(bare, ":,/@%[]*!'\"") {
-		return newError(Invalid, "the address has a host that is neither a name nor an address in its usual form")
+		return newError(Invalid, "the address has a host that is neither a DNS name nor an IP address in standard notation")
 	}
 	r.host = bare
 	return nil
 }
 
-// literal is the host's address where the host is one.
+// literal returns the host as an IP address, if it is one.
 func (r remote) literal() (netip.Addr, bool) {
 	a, err := netip.ParseAddr(r.host)
 	return a, err == nil

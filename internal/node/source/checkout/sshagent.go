@@ -17,17 +17,17 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// signer signs for the ssh of one job. The private key stays in this process: ssh
-// gets signatures over a socket that speaks the protocol of ssh-agent.
+// signer is the ssh-agent of one job. The private key stays in this process, and ssh requests
+// signatures over a Unix socket.
 type signer struct {
 	path      string
 	listener  *net.UnixListener
 	serving   sync.WaitGroup
 	ring      signOnlyKeyring
-	namespace string // the pid namespace of the processes that may ask
+	namespace string // the PID namespace whose processes may connect
 }
 
-// signOnlyKeyring is a key ring that notes its use and takes no changes.
+// signOnlyKeyring is a read-only keyring that records whether it has signed anything.
 type signOnlyKeyring struct {
 	agent.ExtendedAgent
 	used *atomic.Bool
@@ -39,13 +39,13 @@ func (s signOnlyKeyring) Sign(key ssh.PublicKey, data []byte) (*ssh.Signature, e
 	return s.ExtendedAgent.Sign(key, data)
 }
 
-// SignWithFlags implements agent.ExtendedAgent: RSA keys sign with SHA-2 by it.
+// SignWithFlags implements agent.ExtendedAgent. RSA keys need it for SHA-2 signatures.
 func (s signOnlyKeyring) SignWithFlags(key ssh.PublicKey, data []byte, flags agent.SignatureFlags) (*ssh.Signature, error) {
 	s.used.Store(true)
 	return s.ExtendedAgent.SignWithFlags(key, data, flags)
 }
 
-// Add, Remove, RemoveAll and Lock would change the ring.
+// The remaining methods would modify the keyring or expose its keys.
 func (signOnlyKeyring) Add(agent.AddedKey) error       { return errReadOnlyKeyring }
 func (signOnlyKeyring) Remove(ssh.PublicKey) error     { return errReadOnlyKeyring }
 func (signOnlyKeyring) RemoveAll() error               { return errReadOnlyKeyring }
@@ -53,9 +53,10 @@ func (signOnlyKeyring) Lock([]byte) error              { return errReadOnlyKeyri
 func (signOnlyKeyring) Unlock([]byte) error            { return errReadOnlyKeyring }
 func (signOnlyKeyring) Signers() ([]ssh.Signer, error) { return nil, errReadOnlyKeyring }
 
-var errReadOnlyKeyring = errors.New("this key ring does not change")
+var errReadOnlyKeyring = errors.New("the keyring is read-only")
 
-// serveKey makes the socket in a folder of the job, for the user that runs ssh.
+// serveKey creates the ssh-agent socket in the job directory dir, accessible only to uid.
+// Connections are accepted once start is called.
 func serveKey(dir string, uid, gid int, c *Credential, used *atomic.Bool) (*signer, error) {
 	key, err := ssh.ParseRawPrivateKey(c.SSHKey)
 	if err != nil {
@@ -71,16 +72,16 @@ func serveKey(dir string, uid, gid int, c *Credential, used *atomic.Bool) (*sign
 		return nil, newError(Failed, "the key ring cannot sign")
 	}
 	if err := ring.Add(agent.AddedKey{PrivateKey: key}); err != nil {
-		return nil, newError(AuthRefused, "the Secret's ssh-privatekey is of a kind that ssh cannot use")
+		return nil, newError(AuthRefused, "the Secret's ssh-privatekey has a key type that ssh cannot use")
 	}
 	s := &signer{path: filepath.Join(dir, "keys"), ring: signOnlyKeyring{ring, used}}
 	s.listener, err = net.ListenUnix("unix", &net.UnixAddr{Name: s.path, Net: "unix"})
 	if err != nil {
-		return nil, fmt.Errorf("make the socket of the ssh key: %w", err)
+		return nil, fmt.Errorf("create the ssh-agent socket: %w", err)
 	}
 	if err := errors.Join(os.Chmod(s.path, 0o600), os.Lchown(s.path, uid, gid)); err != nil {
 		_ = s.listener.Close()
-		return nil, fmt.Errorf("give the socket of the ssh key away: %w", err)
+		return nil, fmt.Errorf("set the mode and owner of the ssh-agent socket: %w", err)
 	}
 	return s, nil
 }
@@ -92,22 +93,22 @@ func (s *signer) serve() {
 			return
 		}
 		if s.isJobPeer(conn) {
-			// It returns when ssh closes the connection, at the latest with its process.
+			// ServeAgent returns when ssh closes the connection or exits.
 			_ = panics.Catch(func() error { return agent.ServeAgent(s.ring, conn) })
 		}
 		_ = conn.Close()
 	}
 }
 
-// start tells the signer which process its job is, and has it answer.
+// start begins to serve the processes in the PID namespace of pid.
 func (s *signer) start(pid int) {
-	// Without an answer no peer is of the job.
+	// If this fails, namespace stays empty and every peer is rejected.
 	s.namespace, _ = os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", pid))
 	s.serving.Go(s.serve)
 }
 
-// isJobPeer says whether a peer belongs to the job: another tenant's git runs as the same
-// user, in another pid namespace.
+// isJobPeer reports whether the peer of conn is in the job's PID namespace. The socket's
+// permissions are not enough, because other tenants' git processes run as the same user.
 func (s *signer) isJobPeer(conn *net.UnixConn) bool {
 	raw, err := conn.SyscallConn()
 	if err != nil {

@@ -33,21 +33,21 @@ const (
 	lockFile   = "lock"
 )
 
-// Limits bound one checkout and all of them. Each means what it says: only Free and
-// Budget may be 0.
+// Limits are the resource limits of a Store. Zero never means unlimited, and only MinFreePercent
+// and IdleBytes may be 0.
 type Limits struct {
-	Bytes          int64         // of one checkout with its repository, as the disk counts
-	Inodes         int64         // files, folders and links of one, .git included
-	TotalBytes     int64         // bytes of all, those in use and those under way included
-	MinFreePercent int           // percent of the disk, in bytes and in files, that they leave free
-	Memory         int64         // private memory of each process of git, in bytes
-	Timeout        time.Duration // for the whole of one checkout, waiting included
-	IdleBytes      int64         // bytes of checkouts that nobody uses; 0: none is kept
-	Jobs           int           // at the same time
-	PerHost        int           // of these, for one server
+	Bytes          int64         // allocated disk space per checkout, including .git
+	Inodes         int64         // files, directories and symlinks per checkout, including .git
+	TotalBytes     int64         // all checkouts, including those in use or in progress
+	MinFreePercent int           // share of the disk's blocks and inodes to keep free
+	Memory         int64         // private memory per git process, in bytes (RLIMIT_DATA)
+	Timeout        time.Duration // per checkout, including the time in the queue
+	IdleBytes      int64         // cache size for unused checkouts; 0 keeps none
+	Jobs           int           // concurrent jobs
+	PerHost        int           // concurrent jobs per server
 }
 
-// validate refuses limits that no checkout fits: somebody left one out.
+// validate rejects limits that no checkout could meet, which indicates an unset field.
 func (l Limits) validate() error {
 	least := min(l.Bytes, l.Inodes, l.TotalBytes, l.Memory, int64(l.Timeout), int64(l.Jobs), int64(l.PerHost))
 	if least <= 0 || l.MinFreePercent < 0 || l.IdleBytes < 0 {
@@ -56,84 +56,87 @@ func (l Limits) validate() error {
 	return nil
 }
 
-// MaxGitProcesses is how many processes of git work on one checkout at the same time and keep
-// what a server sends, with Limits.Memory for each: fetch, its helper for https,
-// fetch-pack for the old protocol, and index-pack.
+// MaxGitProcesses is the number of concurrent git processes per checkout that buffer data from the
+// server, each up to Limits.Memory: fetch, the https remote helper, fetch-pack (protocol v0) and
+// index-pack.
 const MaxGitProcesses = 4
 
-// Owner is who the files of a published checkout belong to.
+// Owner is the user and group that own the files of a published checkout.
 type Owner struct{ UID, GID int }
 
-// Config is what a Store is made from.
+// Config configures a Store.
 type Config struct {
-	Root   string // a folder of its own, on a disk of the node; made 0711 root
-	BootID string // what names this boot: checkouts of another one may be incomplete
-	Git    string // the program; /usr/bin/git when empty. 2.37 or newer
-	User   int    // who runs git; owns nothing else. ssh wants it in /etc/passwd
+	Root   string // dedicated directory on a node disk; set to root, mode 0711
+	BootID string // identifies this boot; checkouts from other boots are discarded
+	Git    string // path of git 2.37 or newer; defaults to /usr/bin/git
+	User   int    // dedicated uid that runs git; ssh requires it in /etc/passwd
 	Group  int
-	Owner  Owner // of published files: the sandbox's user. Not User
-	// Hide are folders that git finds empty; /var/run/secrets when nil. The agent adds
-	// every folder of the node that it can read and git need not.
+	Owner  Owner // the sandbox user; must differ from User
+	// Hide lists directories that appear empty to git; nil means /var/run/secrets. The agent adds
+	// every node directory that it can read and git does not need.
 	Hide    []string
 	Limits  Limits
 	Network AddressPolicy
-	CA      []byte           // PEM: certificates that are trusted beside the system's
-	Proxy   string           // for https; the proxy looks names up then
-	Now     func() time.Time // nil: time.Now
-	Log     *slog.Logger     // nil: nothing is logged
+	CA      []byte           // PEM certificates to trust in addition to the system's
+	Proxy   string           // proxy URL for https; the proxy then resolves host names
+	Now     func() time.Time // defaults to time.Now
+	Log     *slog.Logger     // nil disables logging
 }
 
-// Store keeps the checkouts of a node. Its methods may be called at the same time.
+// Store is the cache of checkouts on a node. It is safe for concurrent use.
 type Store struct {
 	config Config
-	salt   []byte // of the digests of credentials, for this process
+	salt   []byte // for Credential.digest; random per Store
 	lock   *os.File
-	ctx    context.Context //nolint:containedctx // the life of the store, which jobs outlive their callers in
+	ctx    context.Context //nolint:containedctx // the store's lifetime; jobs outlive their callers' contexts
 	cancel context.CancelFunc
 	slots  *slots
 
+	// mu guards ready, consumers, flights, flightCount and recovered, the state of slots, every
+	// published, and flight.waiters. It is never held while git runs.
 	mu          sync.Mutex
 	ready       map[string]*published // by key
-	consumers   map[string]string     // key, by use
+	consumers   map[string]string     // checkout key by consumer
 	flights     map[flightKey]*flight
-	flightCount int // flights
+	flightCount int // flights started so far
 	recovered   bool
 	workers     sync.WaitGroup
 }
 
-// published is a checkout in the store. The store's lock guards it.
+// published is a checkout in the store. Its fields are guarded by Store.mu.
 type published struct {
 	key    string
 	record record
-	// waiters is how many callers have still to claim what was made for them.
+	// waiters is the number of Get calls that have yet to acquire this new checkout. It is not
+	// evicted until they have.
 	waiters   int
-	idleSince time.Time // since when nobody uses it
-	// verifiedUntil are the credentials that the server has accepted for it, and until when
-	// that is believed.
+	idleSince time.Time // when its last consumer released it
+	// verifiedUntil maps the digest of each credential that the server accepted for this checkout
+	// to the time at which that result expires.
 	verifiedUntil map[string]time.Time
 }
 
-// verificationTTL is how long an accepted credential is believed: a set of Pods that start
-// together costs the server one question, and a revoked token opens nothing for long.
+// verificationTTL is how long an accepted credential is cached. Pods that start together then cause
+// one request to the server, and a revoked token soon stops working.
 const verificationTTL = time.Minute
 
-// Request asks for one commit.
+// Request is a request for the checkout of one commit.
 type Request struct {
-	URL        string // as package grant accepts it for the kind git
+	URL        string // a valid source of a git grant
 	Revision   string // 40 hex digits
 	Credential *Credential
-	Consumer   string // who uses it, until Release: the Pod and the target
-	Pod        string // who asks: no Pod's work keeps that of the others waiting
+	Consumer   string // identifies the mount (Pod and target); pass it to Release
+	Pod        string // the requesting Pod, for fair scheduling
 }
 
-// Checkout is a folder that holds the commit, and its repository in .git.
+// Checkout is a directory with the working tree of a commit and its .git directory.
 type Checkout struct {
 	Path string
-	Key  string // for Recover
+	Key  string // identifies the checkout in Recover
 }
 
-// Open takes a folder into use, removes what a killed agent has left half done, and
-// tries git once. Before Recover, nothing is collected.
+// Open locks the store's directory, cleans up after an earlier agent, and checks that git runs. No
+// checkout is evicted until Recover is called.
 func Open(ctx context.Context, c Config) (*Store, error) {
 	if err := c.complete(); err != nil {
 		return nil, err
@@ -152,7 +155,7 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 		return nil, err
 	}
 	if !confined.HasLandlock() {
-		c.Log.Warn("this kernel has no Landlock: what git may read and write is bounded by covers and by its user alone; use Linux 5.19 or newer with landlock among its security modules")
+		c.Log.Warn("this kernel has no Landlock: only hidden directories and file permissions restrict git's file access; use Linux 5.19 or newer with landlock among its security modules")
 	}
 	return s, nil
 }
@@ -180,18 +183,18 @@ func (c *Config) complete() error {
 	}
 	switch {
 	case !filepath.IsAbs(c.Root) || !filepath.IsAbs(c.Git):
-		return errors.New("checkout: the folder and git are absolute paths")
-	// It is written into the configuration of git and ssh, and a command line, as it is.
+		return errors.New("checkout: the store directory and git must be absolute paths")
+	// Root is written unquoted into the git and ssh configuration and into a shell command.
 	case !plainPath.MatchString(c.Root):
-		return errors.New("checkout: the folder's path has a character other than letters, digits and ./_-")
+		return errors.New("checkout: the store directory's path has a character other than letters, digits and ./_-")
 	case c.User <= 0 || c.Group <= 0:
 		return errors.New("checkout: git needs a user and a group that are not root's")
 	case c.User == c.Owner.UID:
-		// git could change every checkout that was published before.
+		// Otherwise git could modify every published checkout.
 		return errors.New("checkout: the files' owner and git's user are the same")
-	// The kernel's limit for a socket is 108 bytes; the name of a job is 14.
+	// A Unix socket path is limited to 108 bytes, and a job's name takes 14 of them.
 	case len(c.Root) > 70:
-		return errors.New("checkout: the folder's path is longer than 70 bytes")
+		return errors.New("checkout: the store directory's path is longer than 70 bytes")
 	}
 	return c.Limits.validate()
 }
@@ -203,24 +206,24 @@ func (s *Store) openRoot() error {
 		mode fs.FileMode
 	}{{root, 0o711}, {filepath.Join(root, jobsDir), 0o711}, {filepath.Join(root, readyDir), 0o700}} {
 		if err := os.MkdirAll(f.path, f.mode); err != nil {
-			return storageError("make the folder of checkouts", err)
+			return storageError("create the checkout directory", err)
 		}
 		if err := errors.Join(os.Lchown(f.path, 0, 0), os.Chmod(f.path, f.mode)); err != nil {
-			return storageError("make the folder of checkouts", err)
+			return storageError("create the checkout directory", err)
 		}
 	}
 	var err error
 	if s.lock, err = lockfile.Acquire(filepath.Join(root, lockFile)); errors.Is(err, lockfile.ErrLocked) {
-		return &Error{Class: Failed, Message: "another agent uses the folder of checkouts", Detail: root, Err: err, Internal: true}
+		return &Error{Class: Failed, Message: "another agent is using the checkout directory", Detail: root, Err: err, Internal: true}
 	}
 	if err != nil {
-		return storageError("lock the folder of checkouts", err)
+		return storageError("lock the checkout directory", err)
 	}
 	return s.loadExisting()
 }
 
-// checkGit runs git once, confined as it will be: what is missing on this node shows
-// at the start, and not at the first grant. Before 2.37, git cannot pin an address.
+// checkGit runs a confined `git version`, so that a problem with the node shows at startup and not
+// at the first grant. Versions before 2.37 cannot pin an address (http.curloptResolve).
 func (s *Store) checkGit(ctx context.Context) error {
 	var out tailBuffer
 	cmd := exec.CommandContext(ctx, s.config.Git, "version")
@@ -236,7 +239,8 @@ func (s *Store) checkGit(ctx context.Context) error {
 	return nil
 }
 
-// Close ends what is under way and leaves what is published.
+// Close cancels the running jobs, waits for them and unlocks the directory. Published checkouts
+// stay on disk.
 func (s *Store) Close() {
 	s.cancel()
 	s.workers.Wait()
@@ -249,15 +253,15 @@ func (s *Store) readyPath(key string) string {
 	return filepath.Join(s.config.Root, readyDir, key)
 }
 
-// contentKey names a content. A checkout that needed a credential has another name
-// than the same commit read by anybody.
+// contentKey returns the name of a checkout in ready/. A checkout that needed a credential has a
+// different key than a public checkout of the same commit.
 func contentKey(r remote, revision string, private bool) string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%t", r.url, revision, private))
 	return hex.EncodeToString(sum[:16])
 }
 
-// acquireLocked registers a use of a checkout and returns it; nil when it is not there. The
-// caller holds the lock.
+// acquireLocked registers consumer for the checkout and returns it, or nil if it does not exist.
+// The caller must hold s.mu.
 func (s *Store) acquireLocked(key, consumer string) *Checkout {
 	p := s.ready[key]
 	if p == nil {
@@ -265,8 +269,8 @@ func (s *Store) acquireLocked(key, consumer string) *Checkout {
 	}
 	tree := filepath.Join(s.readyPath(key), treeDir)
 	if _, err := os.Lstat(tree); err != nil {
-		// Somebody has removed it by hand. Who uses it still has the mount.
-		s.config.Log.Warn("a checkout has gone from the disk", "key", key)
+		// The checkout was deleted by hand. Its current consumers keep their mounts.
+		s.config.Log.Warn("a checkout is missing from the disk", "key", key)
 		delete(s.ready, key)
 		return nil
 	}
@@ -274,7 +278,8 @@ func (s *Store) acquireLocked(key, consumer string) *Checkout {
 	return &Checkout{Path: tree, Key: key}
 }
 
-// registerLocked counts a use; a use has one checkout. The caller holds the lock.
+// registerLocked records that consumer uses the checkout, and releases its previous one. The caller
+// must hold s.mu.
 func (s *Store) registerLocked(consumer, key string) {
 	if s.consumers[consumer] != key {
 		s.unregisterLocked(consumer)
@@ -287,8 +292,8 @@ func (s *Store) unregisterLocked(consumer string) {
 	delete(s.consumers, consumer)
 	if p := s.ready[key]; p != nil && !s.inUseLocked(key) {
 		p.idleSince = s.config.Now()
-		// The order in which checkouts go outlives the agent. Where that fails, an old
-		// time is the worst.
+		// Store the time as mtime, so that the eviction order survives a restart. A failure only
+		// makes the checkout look older.
 		_ = os.Chtimes(s.readyPath(key), p.idleSince, p.idleSince)
 	}
 }
@@ -297,7 +302,8 @@ func (s *Store) inUseLocked(key string) bool {
 	return slices.Contains(slices.Collect(maps.Values(s.consumers)), key)
 }
 
-// Release says that a use has ended: nothing is mounted from its checkout any more.
+// Release records that consumer no longer has its checkout mounted. A checkout without consumers
+// can be evicted.
 func (s *Store) Release(consumer string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

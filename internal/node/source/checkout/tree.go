@@ -12,8 +12,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// walk visits everything beneath a folder, folders before what is in them. It does not leave
-// the folder, whatever links git puts there meanwhile. What disappears meanwhile is left out.
+// walk calls visit for every entry below dir, parents first. It cannot escape dir, even if git
+// creates symlinks concurrently. Entries that are deleted during the walk are skipped.
 func walk(dir *os.Root, visit func(dir *os.Root, name string, stat *syscall.Stat_t) error) error {
 	found, err := fs.ReadDir(dir.FS(), ".")
 	if err != nil {
@@ -46,7 +46,7 @@ func visitEntry(dir *os.Root, entry fs.DirEntry, visit func(*os.Root, string, *s
 	return walk(below, visit)
 }
 
-// usage is what a folder takes: bytes as the filesystem counts them, and files.
+// usage is the disk usage of a directory: allocated bytes and inodes.
 type usage struct {
 	Bytes  int64 `json:"bytes"`
 	Inodes int64 `json:"inodes"`
@@ -70,10 +70,10 @@ func measure(dir string) (u usage, err error) {
 	return u, err
 }
 
-// removeJob removes a folder among the jobs. Where something is mounted in it, all of it
-// stays: what is under a mount is not the store's.
+// removeJob recursively deletes a directory in jobs/. It deletes nothing if the directory contains
+// a mount point, because the mounted files do not belong to the store.
 func (s *Store) removeJob(name string) error {
-	jobs, err := filepath.EvalSymlinks(filepath.Join(s.config.Root, jobsDir)) // as the mount table has it
+	jobs, err := filepath.EvalSymlinks(filepath.Join(s.config.Root, jobsDir)) // mountinfo has resolved paths
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-// Package checkouttest has what tests need to open a store of checkouts.
+// Package checkouttest provides defaults for opening a checkout.Store in tests.
 package checkouttest
 
 import (
@@ -7,7 +7,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 )
 
-// Limits are wide enough not to matter: a test narrows the one that it is about.
+// Limits returns limits too high to affect a test. A test lowers the one that it checks.
 func Limits() checkout.Limits {
 	return checkout.Limits{
 		Bytes: 2 << 30, Inodes: 200_000, TotalBytes: 50 << 30, MinFreePercent: 10, Memory: 1 << 30,
