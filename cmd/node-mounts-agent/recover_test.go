@@ -139,7 +139,7 @@ func TestRecoverRefusesWhileTheAgentRuns(t *testing.T) {
 	n := node(t)
 	p := grantedTargets(t, n, "ada")
 	got := recovers(t, n, p.UID, "--force")
-	if got.status != 1 || !strings.HasPrefix(got.err, "error: the agent of this node is running: ") || !strings.Contains(got.err, "\nhint: leave it to the agent") {
+	if got.status != 1 || !strings.HasPrefix(got.err, "error: the agent of this node is running: ") || !strings.Contains(got.err, "\nhint: the agent releases deleted Pods itself") {
 		t.Errorf("%+v", got)
 	}
 	p.MustHaveStatus(grant.StateReady, []string{"data", "home"}, nil)
