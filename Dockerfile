@@ -1,6 +1,5 @@
-# The image of every program of Node Mounts. It is also the recipe of `make image`,
-# which reads the last stage and follows it without Docker: tools/image understands
-# the instructions used there, and refuses others.
+# The image with all Node Mounts binaries. `make image` builds the same image without
+# Docker, from image/config.json; a test in tools/image keeps the last stage in sync with it.
 #
 # For both architectures:
 #   docker buildx build --platform linux/amd64,linux/arm64 -t REGISTRY/node-mounts:TAG --push .
@@ -17,9 +16,8 @@ ARG TARGETARCH
 RUN --mount=type=cache,target=/root/.cache/go-build \
     make binaries ARCH="$TARGETARCH" && mv "bin/linux-$TARGETARCH" /out
 
-# Mountpoint for Amazon S3, where a version is asked for: /out is empty otherwise.
-# Without the right checksum there is no image. It needs libfuse2, and nothing else
-# of the image does.
+# Mountpoint for Amazon S3 and its libfuse2, if MOUNT_S3_VERSION is set; otherwise /out
+# is empty. A missing or wrong checksum fails the build.
 FROM debian:bookworm-slim AS mount-s3
 ARG TARGETARCH
 ARG MOUNT_S3_VERSION
@@ -34,10 +32,10 @@ COPY --from=build --chmod=0755 /out/ /usr/local/bin/
 ENV PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 ARG VERSION=unknown
 ARG REVISION=unknown
-LABEL org.opencontainers.image.title="Node Mounts"
 LABEL org.opencontainers.image.description="Puts folders into Kubernetes Pods that are already running, and takes them away again"
-LABEL org.opencontainers.image.source=https://github.com/datalayer/node-mounts
-LABEL org.opencontainers.image.licenses=Apache-2.0
-LABEL org.opencontainers.image.version=${VERSION}
-LABEL org.opencontainers.image.revision=${REVISION}
+LABEL org.opencontainers.image.licenses="Apache-2.0"
+LABEL org.opencontainers.image.revision="${REVISION}"
+LABEL org.opencontainers.image.source="https://github.com/datalayer/node-mounts"
+LABEL org.opencontainers.image.title="Node Mounts"
+LABEL org.opencontainers.image.version="${VERSION}"
 ENTRYPOINT ["/usr/local/bin/node-mounts-agent"]

@@ -1,15 +1,21 @@
 package main
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"reflect"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
 )
 
 const root = "../.."
@@ -23,35 +29,40 @@ func text(t *testing.T, name string) string {
 	return string(b)
 }
 
-// The chart, the tests and whoever looks into a node rely on these.
-func TestTheDockerfileSaysWhatTheImageIs(t *testing.T) {
-	r := mustParse(t, text(t, "Dockerfile"), map[string]string{"VERSION": "v1.2.3", "REVISION": "abc"})
-	if !regexp.MustCompile(`\Adebian:[a-z]+-slim\z`).MatchString(r.from) {
-		t.Errorf("the base is %s; tools/agent-image takes the release from debian:RELEASE-slim", r.from)
+// lastStage returns the instructions of the Dockerfile's last stage.
+func lastStage(t *testing.T) []string {
+	t.Helper()
+	all := text(t, "Dockerfile")
+	return strings.Split(strings.TrimSpace(all[strings.LastIndex(all, "\nFROM "):]), "\n")
+}
+
+// Any other instruction in the last stage would be missing from the image of `make image`.
+func TestDockerfileMatchesImageConfig(t *testing.T) {
+	t.Setenv("VERSION", "${VERSION}")
+	t.Setenv("REVISION", "${REVISION}")
+	config, err := readConfig(filepath.Join(root, "image/config.json"))
+	must(t, err)
+	stage := lastStage(t)
+	if !regexp.MustCompile(`\AFROM debian:[a-z]+-slim\z`).MatchString(stage[0]) {
+		t.Errorf("%s: tools/agent-image takes the release from debian:RELEASE-slim", stage[0])
 	}
-	want := recipe{
-		from: r.from,
-		steps: []step{
-			{run: "/tmp/image/install"},
-			{stage: "mount-s3", sources: []string{"/out/"}, target: "/"},
-			{stage: "build", sources: []string{"/out/"}, target: "/usr/local/bin/", chmod: true, mode: 0o755},
-		},
-		env: []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"},
-		labels: map[string]string{
-			"org.opencontainers.image.title":       "Node Mounts",
-			"org.opencontainers.image.description": "Puts folders into Kubernetes Pods that are already running, and takes them away again",
-			"org.opencontainers.image.source":      "https://github.com/datalayer/node-mounts",
-			"org.opencontainers.image.licenses":    "Apache-2.0",
-			"org.opencontainers.image.version":     "v1.2.3",
-			"org.opencontainers.image.revision":    "abc",
-		},
-		entrypoint: []string{"/usr/local/bin/node-mounts-agent"},
+	want := []string{
+		"RUN --mount=type=bind,source=image,target=/tmp/image /tmp/image/install",
+		"COPY --from=mount-s3 /out/ /",
+		"COPY --from=build --chmod=0755 /out/ /usr/local/bin/",
+		"ENV " + strings.Join(config.Env, " "),
+		"ARG VERSION=unknown",
+		"ARG REVISION=unknown",
 	}
-	for i := range r.steps {
-		r.steps[i].line, r.steps[i].text = 0, ""
+	for _, key := range slices.Sorted(maps.Keys(config.Labels)) {
+		want = append(want, fmt.Sprintf("LABEL %s=%q", key, config.Labels[key]))
 	}
-	if !reflect.DeepEqual(r, want) {
-		t.Errorf("got  %+v\nwant %+v", r, want)
+	want = append(want, fmt.Sprintf("ENTRYPOINT %q", config.Entrypoint))
+	if !slices.Equal(stage[1:], want) {
+		t.Errorf("the last stage is\n%s\nwant\n%s", strings.Join(stage[1:], "\n"), strings.Join(want, "\n"))
+	}
+	if compared := (v1.Config{Env: config.Env, Labels: config.Labels, Entrypoint: config.Entrypoint}); !reflect.DeepEqual(config, compared) {
+		t.Errorf("image/config.json sets a field that the Dockerfile does not: %+v", config)
 	}
 }
 
@@ -76,9 +87,9 @@ func TestBothBuildsInstallAndTrimTheSame(t *testing.T) {
 }
 
 // An account that is there already, or whose number is, would be somebody else's.
-func TestTheAccountIsGitsAlone(t *testing.T) {
+func TestGitAccountHasAUniqueNameAndID(t *testing.T) {
 	make := func(passwd string) (made string, err error) {
-		dir := lay(t, map[string]string{"etc/passwd": passwd, "etc/group": "root:x:0:\n", "etc/shadow": "root:*::::::::\n", "etc/gshadow": "root:*::\n"})
+		dir := writeFiles(t, map[string]string{"etc/passwd": passwd, "etc/group": "root:x:0:\n", "etc/shadow": "root:*::::::::\n", "etc/gshadow": "root:*::\n"})
 		if out, err := exec.Command(filepath.Join(root, "image/account"), dir+"/").CombinedOutput(); err != nil {
 			return "", fmt.Errorf("%w: %s", err, out)
 		}
@@ -103,7 +114,7 @@ func TestTheAccountIsGitsAlone(t *testing.T) {
 	}
 }
 
-func TestThePackagesAreThoseThatTheAgentStarts(t *testing.T) {
+func TestPackageListHasTheToolsTheAgentRuns(t *testing.T) {
 	have := map[string]bool{}
 	for _, line := range strings.Split(text(t, "image/packages.txt"), "\n") {
 		if line == "" || strings.HasPrefix(line, "#") {
@@ -124,58 +135,46 @@ func TestThePackagesAreThoseThatTheAgentStarts(t *testing.T) {
 	}
 }
 
-// The whole way of `make image` but for the installation, which needs a mirror: the
-// base lies in the cache already.
-func TestMakeImageFollowsTheDockerfileAndIsReproducible(t *testing.T) {
-	cache, programs := t.TempDir(), lay(t, map[string]string{"node-mounts": "cli", "node-mounts-agent": "agent"})
+// Runs `make image` with a cached base layer: building one needs a Debian mirror.
+func TestMakeImageIsReproducible(t *testing.T) {
+	cache := t.TempDir()
 	recipeID := fmt.Sprintf("%x", sha256.Sum256([]byte(text(t, "image/packages.txt")+text(t, "image/account")+text(t, "image/trim")+text(t, "tools/rootfs"))))[:12]
-	release := strings.TrimSuffix(strings.TrimPrefix(mustParse(t, text(t, "Dockerfile"), nil).from, "debian:"), "-slim")
+	release := strings.TrimSuffix(strings.TrimPrefix(lastStage(t)[0], "FROM debian:"), "-slim")
 	base := filepath.Join(cache, fmt.Sprintf("rootfs-%s-arm64-2026W02-%s.tar.gz", release, recipeID))
-	if err := os.Rename(baseOf(t, map[string]string{"etc/os-release": "x"}), base); err != nil {
-		t.Fatal(err)
-	}
-	build := func() (archive, report string) {
+	must(t, os.Rename(newLayer(t, "etc/os-release"), base))
+	build := func(modified time.Time) (archive string, content []byte) {
+		binaries := writeFiles(t, map[string]string{"node-mounts": "cli", "node-mounts-agent": "agent"})
+		must(t, os.Chtimes(filepath.Join(binaries, "node-mounts"), modified, modified))
 		archive = filepath.Join(t.TempDir(), "image.tar")
 		cmd := exec.Command(filepath.Join(root, "tools/agent-image"), "arm64", cache, imageName, archive)
-		cmd.Env = append(os.Environ(), "WEEK=2026W02", "BINARIES="+programs, "REFRESH=", "SOURCE_DATE_EPOCH=1700000000")
-		out, err := cmd.CombinedOutput()
-		if err != nil {
+		cmd.Env = append(os.Environ(), "WEEK=2026W02", "BINARIES="+binaries, "REFRESH=", "SOURCE_DATE_EPOCH=1700000000")
+		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%v\n%s", err, out)
 		}
-		return archive, string(out)
+		content, err := os.ReadFile(archive)
+		must(t, err)
+		return archive, content
 	}
-	archive, report := build()
-	img, _ := opened(t, archive)
-	if got, want := listing(t, img, 1), []string{"0755 0:0 usr/local/bin/node-mounts cli", "0755 0:0 usr/local/bin/node-mounts-agent agent"}; !reflect.DeepEqual(got, want) {
-		t.Errorf("the programs' layer is %v", got)
+	archive, first := build(time.Unix(1000, 0))
+	img, _ := openArchive(t, archive)
+	want := []string{"0644 0:0 etc/os-release", "0755 0:0 usr/local/bin/node-mounts cli", "0755 0:0 usr/local/bin/node-mounts-agent agent"}
+	if got := listFiles(t, img); !slices.Equal(got, want) {
+		t.Errorf("the image contains %q", got)
 	}
 	config, err := img.ConfigFile()
-	if err != nil {
-		t.Fatal(err)
+	must(t, err)
+	if config.Config.Labels["org.opencontainers.image.version"] == "" || config.OS != "linux" || config.Architecture != "arm64" ||
+		config.Created.Unix() != 1700000000 || !slices.Equal(config.Config.Entrypoint, []string{"/usr/local/bin/node-mounts-agent"}) {
+		t.Errorf("the config is %+v", config)
 	}
-	if version := config.Config.Labels["org.opencontainers.image.version"]; version == "" || config.Architecture != "arm64" {
-		t.Errorf("version %q for %s", version, config.Architecture)
-	}
-	second, again := build()
-	if strings.ReplaceAll(again, second, archive) != report {
-		t.Errorf("the second build differs:\n%s\n%s", report, again)
-	}
-}
-
-func TestTheTestImagesAreUnderstood(t *testing.T) {
-	pause := mustParse(t, text(t, "test/node/images/pause/Dockerfile"), nil)
-	if pause.from != "scratch" || pause.user == "" || len(pause.entrypoint) != 1 {
-		t.Errorf("pause: %+v", pause)
-	}
-	sandbox := mustParse(t, text(t, "test/node/images/sandbox/Dockerfile"), nil)
-	if sandbox.from != "scratch" || sandbox.user != "1000:100" || sandbox.workdir != "/home/jovyan" {
-		t.Errorf("sandbox: %+v", sandbox)
+	if _, second := build(time.Unix(2000, 0)); !bytes.Equal(first, second) {
+		t.Error("two builds of the same inputs differ")
 	}
 }
 
 // Folders that are complete are used as they are, also where apt is missing.
-func TestPackagesThatAreUnpackedAlreadyAreNotAskedFor(t *testing.T) {
-	dir := filepath.Join(lay(t, map[string]string{"debs/.request": " busybox-static runc\n", "debs/f": "kept"}), "debs")
+func TestUnpackedPackagesAreNotDownloadedAgain(t *testing.T) {
+	dir := filepath.Join(writeFiles(t, map[string]string{"debs/.request": " busybox-static runc\n", "debs/f": "kept"}), "debs")
 	tool := func(args ...string) (string, error) {
 		cmd := exec.Command(filepath.Join(root, "tools/debs"), args...)
 		cmd.Env = append(os.Environ(), "PATH="+without(t, "apt-get", "apt-cache"))
