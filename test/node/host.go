@@ -132,7 +132,7 @@ func processesOf(run, netns string) ([]string, error) {
 			continue // it has ended
 		}
 		ns, _ := os.Readlink(filepath.Join(dir, "ns/net"))
-		if bytes.Contains(groups, []byte("/"+run)) || netns != "" && ns == netns {
+		if inRun := bytes.Contains(groups, []byte("/"+run+"/")) || bytes.Contains(groups, []byte("/"+run+"\n")); inRun || netns != "" && ns == netns {
 			line, _ := os.ReadFile(filepath.Join(dir, "cmdline"))
 			found = append(found, fmt.Sprintf("process %s: %s", filepath.Base(dir), bytes.ReplaceAll(line, []byte{0}, []byte{' '})))
 		}

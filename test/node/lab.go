@@ -84,7 +84,12 @@ func outside() int {
 		fmt.Fprintf(os.Stderr, "error: %v\n", err)
 		return 1
 	}
-	left, err := before.Left(run, netns)
+	defer netns.Close()
+	var left []string
+	netnsName, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", netns.Fd()))
+	if err == nil {
+		left, err = before.Left(run, netnsName)
+	}
 	if err == nil {
 		err = removeRun(run)
 	}
@@ -101,9 +106,10 @@ func outside() int {
 	return status
 }
 
-// runLab starts this program in the lab and waits for it. It returns its exit
-// status and the name of its network namespace.
-func runLab(run string) (status int, netns string, err error) {
+// runLab re-executes this binary in the lab and waits for it. It returns the exit status and
+// the lab's network namespace. While that file is open, the kernel cannot reuse the
+// namespace's inode number for a namespace of a concurrent run.
+func runLab(run string) (status int, netns *os.File, err error) {
 	cmd := exec.Command(self, os.Args[1:]...)
 	cmd.Args[0] = os.Args[0]
 	cmd.Env = append(os.Environ(), roleEnv+"="+roleLab, runEnv+"="+run)
@@ -119,11 +125,11 @@ func runLab(run string) (status int, netns string, err error) {
 	signal.Notify(stop, syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT)
 	defer signal.Stop(stop)
 	if err := cmd.Start(); err != nil {
-		return 0, "", fmt.Errorf("starting the tests in namespaces of their own: %w", err)
+		return 0, nil, fmt.Errorf("starting the tests in namespaces of their own: %w", err)
 	}
-	netns, err = os.Readlink(fmt.Sprintf("/proc/%d/ns/net", cmd.Process.Pid))
+	netns, err = os.Open(fmt.Sprintf("/proc/%d/ns/net", cmd.Process.Pid))
 	if err != nil {
-		return 0, "", errors.Join(err, cmd.Process.Kill())
+		return 0, nil, errors.Join(err, cmd.Process.Kill())
 	}
 	ended := make(chan struct{})
 	go func() {
