@@ -25,6 +25,14 @@ import (
 
 const grantsPerPod = 4
 
+// scaled returns full in `make soak` and when a report is written, and quick otherwise.
+func scaled(quick, full int) int {
+	if os.Getenv("NODE_MOUNTS_SOAK") != "" || os.Getenv(reportEnv) != "" {
+		return full
+	}
+	return quick
+}
+
 // TestLoad is one node for several stories: the first wants it empty, and the last leaves it full.
 func TestLoad(t *testing.T) {
 	audit := t.TempDir()
@@ -175,10 +183,10 @@ func (w *world) room(t *testing.T) int {
 	return int(nodes.Items[0].Status.Allocatable.Pods().Value()) - len(there.Items)
 }
 
-// fill creates as many Pods as the node carries, and waits until all are Ready.
+// fill creates as many Pods as the node allows (fewer in a quick run), and waits until all are Ready.
 func (w *world) fill(t *testing.T) []*corev1.Pod {
 	t.Helper()
-	pods := make([]*corev1.Pod, w.room(t))
+	pods := make([]*corev1.Pod, scaled(25, w.room(t)))
 	for i := range pods {
 		pods[i] = w.create(t, pooled(t, fmt.Sprintf("p%03d", i), nil))
 	}

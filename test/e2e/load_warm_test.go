@@ -16,8 +16,6 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-const warmTurns = 9
-
 // watching is the same program in a new Pod and in a warm one: it reads the file in
 // the folder as soon as it can, and leaves one of its own there, whose time is the
 // kernel's. Nobody has to look from outside. Then it says what it has seen.
@@ -30,6 +28,7 @@ echo $line $(hostname) $(ls ` + folder + `/..) >>` + folder + `/who; exec tenant
 // that is made for them with the folder as its volume, and in one that runs already
 // and is granted it.
 func coldAndWarm(t *testing.T, w *world, r *report) {
+	warmTurns := scaled(3, 9)
 	var cold, started, warm, answered []time.Duration
 	for turn := range warmTurns {
 		a, b := w.cold(t, fmt.Sprintf("cold%d", turn))
@@ -57,6 +56,7 @@ else runs on the node. Milliseconds, the median of %d turns (least to most); the
 // runcAndGVisor measures, in turns, what gVisor costs a warm Pod.
 func runcAndGVisor(t *testing.T, w *world, r *report) {
 	w.offerGVisor(t)
+	warmTurns := scaled(1, 9)
 	const files, lists = 1000, 10
 	dir := w.folder(t, "files")
 	for i := range files {
