@@ -1,10 +1,8 @@
-# What gofumpt and `go vet` do not see. Every linter here has an opinion this
-# project shares; a finding is fixed, or refused with a reason beside it.
+# Fix each finding, or suppress it with a reason next to it. govet replaces `go vet`.
 version: "2"
 
 run:
-  timeout: 15m
-  # The tests of this module have no build tags; what is linted is what is built.
+  # No timeout: CI runs the linter at the lowest priority.
   tests: true
 
 linters:
@@ -14,7 +12,7 @@ linters:
     - containedctx # a context kept in a struct outlives its call
     - copyloopvar
     - errcheck
-    - errorlint # == on an error that somebody wrapped
+    - errorlint # == on an error that may be wrapped
     - gochecknoinits # registration is explicit
     - govet
     - ineffassign
@@ -62,7 +60,7 @@ linters:
     staticcheck:
       checks:
         - all
-        - -ST1000 # revive says it, once per package
+        - -ST1000 # revive reports it, once per package
         - -ST1022 # "ErrGone: the Pod exists no longer" explains it as well
         - -QF1008 # naming the embedded field is often the clearer way
   exclusions:

@@ -1,47 +1,47 @@
-# Everything a contributor runs. `make help` lists it; CONTRIBUTING.md explains it.
+# Everything a contributor runs. `make help` lists the targets; CONTRIBUTING.md explains them.
 #
-# One set of build flags everywhere: two sets would compile every dependency
-# twice. No cgo: the binaries are static, and a machine needs Go and nothing else.
+# Use the same compiler flags everywhere: each different set, such as -trimpath, compiles
+# every dependency again. Without cgo the binaries are static and need only Go to build.
 
 export CGO_ENABLED := 0
 
 GO      ?= go
+# GOGC=400 trades memory for about a quarter of the compiler's CPU time.
+BUILD    = GOGC=400 $(GO) build
 CACHE   ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/node-mounts
 BINS    := $(notdir $(wildcard cmd/*))
 
-# Programs of modules of their own: their dependencies are many, and the agent, whose
-# code is as root, has none of them.
+# Runners have their own modules, which keeps their dependencies out of the agent (it runs as root).
 RUNNERS := $(notdir $(patsubst %/,%,$(dir $(wildcard runners/*/go.mod))))
 PROGRAMS := $(BINS) $(RUNNERS:%=node-mounts-%)
 
-# Every module but the first, whose tests and code are looked at as its are; by
-# tools/gotest too.
+# The other modules that are tested and linted. tools/gotest reads this too.
 export MODULES := tools runners/s3 test/s3server
 
-# The tools are built once per set of versions and Go release, outside the tree:
-# compiling the linter takes minutes, and a clean checkout should not pay twice.
+# Tools are cached outside the tree, by their versions and the Go release, so that a clean
+# checkout does not compile the linter again.
 TOOLS_ID := $(shell { cat tools/go.sum; $(GO) env GOVERSION; } | sha256sum | cut -c1-12)
 TOOLS    := $(CACHE)/tools-$(TOOLS_ID)
 
-# etcd, kube-apiserver and the other components of Kubernetes, for tests. They are
-# one program, compiled once per set of versions; where KUBEBUILDER_ASSETS is set
-# already, what lies there is used.
+# etcd and the Kubernetes components for tests, as one cached binary. If KUBEBUILDER_ASSETS
+# is set, that directory is used instead. Keep the versions of the modules that
+# test/kubernetes/go.mod shares with go.mod equal: client-go is then compiled only once.
 KUBERNETES_ID      := $(shell { cat test/kubernetes/go.sum test/kubernetes/main.go; $(GO) env GOVERSION; } | sha256sum | cut -c1-12)
 KUBERNETES         := $(CACHE)/kubernetes-$(KUBERNETES_ID)
 KUBERNETES_VERSION  = $(shell cd test/kubernetes && $(GO) list -m -f '{{.Version}}' k8s.io/kubernetes)
 KUBERNETES_NAMES   := etcd kube-apiserver kubelet kube-controller-manager kube-scheduler kubectl
 KUBEBUILDER_ASSETS ?= $(KUBERNETES)
 
-# The image of `make image`, and for which machines: amd64 or arm64.
+# The image of `make image`, and its architecture: amd64 or arm64.
 IMAGE   ?= ghcr.io/datalayer/node-mounts
 VERSION  = $(or $(shell git describe --tags --always --dirty 2>/dev/null),unknown)
 TAG     ?= $(VERSION)
 ARCH    ?= $(shell $(GO) env GOARCH)
 
-# promtool and Prometheus as Debian has them, unpacked beside it.
+# Debian's Prometheus and promtool, unpacked but not installed.
 PROMETHEUS := $(CACHE)/debs-prometheus
 
-# SQLite and Python with their libraries, for what people do in folders.
+# SQLite and Python with their libraries, as realistic workloads on mounts.
 SQLITE := $(CACHE)/debs-sqlite
 PYTHON := $(CACHE)/debs-python
 
@@ -51,22 +51,21 @@ FUZZTIME ?= 10s
 .DEFAULT_GOAL := help
 
 .PHONY: help
-help: ## list what there is
-	@awk 'BEGIN {FS = ":.*## "} /^[a-z][a-z0-9-]*:.*## / {printf "  make %-10s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+help: ## list the targets
+	@awk 'BEGIN {FS = ":.*## "} /^[a-z][a-z0-9-]*:.*## / {printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-# A runner is compiled with the flags that the tests use too: twice is once too often.
-runner = $(GO) build -C runners/$(2) -trimpath -ldflags '-s -w' -o $(CURDIR)/$(1)/node-mounts-$(2) .
+runner = $(BUILD) -C runners/$(2) -ldflags '-s -w' -o $(CURDIR)/$(1)/node-mounts-$(2) .
 
 .PHONY: build
 build: ## compile the commands and the runners into bin/
 	@mkdir -p bin
-	$(GO) build -o bin/ $(addprefix ./cmd/,$(BINS))
+	$(BUILD) -o bin/ $(addprefix ./cmd/,$(BINS))
 	@for r in $(RUNNERS); do $(call runner,bin,$$r) || exit; done
 
 .PHONY: binaries
-binaries: ## compile the programs as the image has them, into bin/linux-ARCH/ (ARCH=arm64)
+binaries: ## compile the image's binaries into bin/linux-ARCH/ (ARCH=arm64)
 	@mkdir -p bin/linux-$(ARCH) && find bin/linux-$(ARCH) -type f $(PROGRAMS:%=! -name %) -delete
-	GOOS=linux GOARCH=$(ARCH) $(GO) build -ldflags '-s -w' -o bin/linux-$(ARCH)/ $(addprefix ./cmd/,$(BINS))
+	GOOS=linux GOARCH=$(ARCH) $(BUILD) -ldflags '-s -w' -o bin/linux-$(ARCH)/ $(addprefix ./cmd/,$(BINS))
 	@for r in $(RUNNERS); do GOOS=linux GOARCH=$(ARCH) $(call runner,bin/linux-$(ARCH),$$r) || exit; done
 
 .PHONY: image
@@ -84,41 +83,64 @@ demo: ## mount folders into a running sandbox, on this machine and without a clu
 	@$(GO) build -o bin/demo ./internal/dev/demo/cmd
 	@bin/demo
 
-.PHONY: test
-test: $(TOOLS)/gotestsum kubernetes ## run every test, on the kernel and a real API server too (root)
+.PHONY: test test-debs test-build
+test: $(TOOLS)/gotestsum kubernetes test-debs ## run every test, including those on the kernel and a real API server (root)
+	@$(TEST) tools/gotest
+
+TEST = KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) PROMTOOL=$(PROMETHEUS)/usr/bin/promtool SQLITE=$(SQLITE) PYTHON=$(PYTHON) \
+	tools/test $(TOOLS)/gotestsum
+
+test-debs:
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs -r $(SQLITE) sqlite3
 	@tools/debs -r $(PYTHON) python3-minimal
-	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) PROMTOOL=$(PROMETHEUS)/usr/bin/promtool SQLITE=$(SQLITE) PYTHON=$(PYTHON) tools/test $(TOOLS)/gotestsum tools/gotest
 
-.PHONY: race need-cc
-race: need-cc $(TOOLS)/gotestsum kubernetes ## run the tests of the concurrent packages under the race detector (root, gcc)
-	@tools/debs -r $(SQLITE) sqlite3
-	@tools/debs -r $(PYTHON) python3-minimal
-	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) SQLITE=$(SQLITE) PYTHON=$(PYTHON) tools/test $(TOOLS)/gotestsum tools/race
+test-build: $(TOOLS)/gotestsum
+	@tools/gotest build
+
+.PHONY: race race-quick race-build need-cc
+race: need-cc $(TOOLS)/gotestsum kubernetes test-debs ## test the concurrent packages with the race detector (root, gcc)
+	@$(TEST) tools/race all
+
+race-quick: need-cc $(TOOLS)/gotestsum test-debs ## the part of `make race` that CI runs: agent, supervisor, bridge
+	@$(TEST) tools/race quick
+
+race-build: need-cc
+	@tools/race build
 
 need-cc:
 	@echo '#include <stdlib.h>' | $$($(GO) env CC) -E - >/dev/null 2>&1 || { \
 		echo "make race: the race detector needs cgo, and so a C compiler and the C library's headers." >&2; \
 		echo "hint: on Debian and Ubuntu, run 'apt-get install gcc libc6-dev'." >&2; exit 1; }
 
-# runc and the network plugins as Debian has them, unpacked beside it.
+# Debian's runc and CNI plugins, unpacked but not installed.
 NODE_DEBS := $(CACHE)/debs-runc
 # containerd and gVisor, compiled once per set of versions.
 RUNTIMES  := $(CACHE)/runtimes-$(shell { cat tools/runtimes; $(GO) env GOVERSION; } | sha256sum | cut -c1-12)
-# The programs of an NFS server, for one of the virtual machines.
+# An NFS server for one of the virtual machines.
 NFS_DEBS  := $(CACHE)/debs-nfs
-# JupyterHub's KubeSpawner and what it needs, in a Python environment.
+# JupyterHub's KubeSpawner in a Python virtual environment.
 KUBESPAWNER := $(CACHE)/kubespawner-$(shell sha256sum test/e2e/testdata/kubespawner.txt | cut -c1-12)
 # Kernels of other releases, for virtual machines.
 KERNELS   := $(CACHE)/kernels
 
-.PHONY: e2e
-e2e: $(TOOLS)/gotestsum $(RUNTIMES) $(KUBESPAWNER)/installed kubernetes image test-images ## run the tests on a real node (root; E2E="-run Reboot" for some)
+# Everything that the tests download, so that CI can fetch it while it compiles.
+.PHONY: downloads e2e-downloads
+downloads: test-debs e2e-downloads
+	@for m in . $(MODULES); do $(GO) -C $$m mod download || exit; done
+	@tools/agent-image $(ARCH) $(CACHE)
+
+e2e-downloads: $(KUBESPAWNER)/installed
 	@tools/debs $(NODE_DEBS) runc containernetworking-plugins
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs -r $(NFS_DEBS) nfs-kernel-server
 	@test/vm/kernels $(KERNELS)
+
+.PHONY: e2e e2e-build
+e2e-build: $(TOOLS)/gotestsum $(RUNTIMES) kubernetes image test-images
+	@tools/e2e-parallel -build
+
+e2e: e2e-downloads e2e-build ## run the tests on real nodes (root; E2E="-run GVisor" selects some, E2E_JOBS=1 runs one at a time)
 	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_DEBS=$(NODE_DEBS) NODE_MOUNTS_RUNTIMES=$(RUNTIMES) NODE_MOUNTS_IMAGES=$(CURDIR)/bin/test-images \
 		NODE_MOUNTS_AGENT_ARCHIVE=$(CURDIR)/bin/image-$(ARCH).tar NODE_MOUNTS_AGENT_IMAGE=$(IMAGE):$(TAG) \
 		NODE_MOUNTS_COMMANDS=$(CURDIR)/bin/linux-$(ARCH) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) NODE_MOUNTS_PROMETHEUS=$(PROMETHEUS) \
@@ -126,17 +148,17 @@ e2e: $(TOOLS)/gotestsum $(RUNTIMES) $(KUBESPAWNER)/installed kubernetes image te
 		tools/e2e $(TOOLS)/gotestsum $(E2E)
 
 $(KUBESPAWNER)/installed:
-	@echo "installing KubeSpawner (once; kept in $(KUBESPAWNER))"
+	@echo "installing KubeSpawner (once; cached in $(KUBESPAWNER))"
 	@python3 -m venv --clear $(KUBESPAWNER)
 	@$(KUBESPAWNER)/bin/pip install -q -r test/e2e/testdata/kubespawner.txt
 	@touch $@
 
 $(RUNTIMES):
-	@echo "building containerd and gVisor (once, about 5 minutes on two cores; kept in $@)"
+	@echo "building containerd and gVisor (once, about 5 minutes on two cores; cached in $@)"
 	@tools/runtimes $@
 
 .PHONY: check
-check: check-format check-vet check-lint check-modules check-docs ## format, vet, lint, modules and generated pages
+check: check-format check-modules check-docs check-lint ## check formatting, go.mod files and generated pages; vet and lint
 
 .PHONY: check-format
 check-format: $(TOOLS)/gofumpt
@@ -145,16 +167,20 @@ check-format: $(TOOLS)/gofumpt
 		echo "not gofumpt-formatted; run 'make format':"; echo "$$out"; exit 1; \
 	fi
 
-.PHONY: check-vet
-check-vet:
-	$(GO) vet ./...
-	@for m in $(MODULES); do (set -x; $(GO) -C $$m vet ./...) || exit; done
-	@for os in darwin windows; do (set -x; GOOS=$$os $(GO) build ./internal/cli) || exit; done
-
+# golangci-lint includes the analyzers of `go vet`.
 .PHONY: check-lint
+check-lint: export GOGC = 400
+check-lint: export GOMEMLIMIT = 4GiB
 check-lint: $(TOOLS)/golangci-lint
 	$(TOOLS)/golangci-lint run ./...
 	@for m in $(MODULES); do (set -x; cd $$m && $(TOOLS)/golangci-lint run ./...) || exit; done
+
+.PHONY: cross cross-quick
+cross: ## check that everything compiles for macOS, Windows and arm64; run it before a release
+	@tools/cross all
+
+cross-quick: ## the part of `make cross` that CI runs: the packages with platform-specific code
+	@tools/cross quick
 
 .PHONY: check-modules
 check-modules:
@@ -170,11 +196,11 @@ format: $(TOOLS)/gofumpt ## gofumpt every Go file
 	$(TOOLS)/gofumpt -w .
 
 .PHONY: generate
-generate: ## write the CRD of PodMounts from its Go types
+generate: ## generate the PodMounts CRD from its Go types
 	$(GO) run sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0 object crd paths=./api/... output:crd:dir=charts/node-mounts/files
 
 .PHONY: docs
-docs: ## write docs/reference/ from the code's own tables
+docs: ## generate docs/reference/ from the code
 	$(GO) run ./internal/dev/docgen
 
 .PHONY: bench
@@ -187,38 +213,37 @@ fuzz: ## run every fuzz target for a few seconds (FUZZTIME=10s)
 	@tools/fuzz $(FUZZTIME)
 
 .PHONY: soak
-soak: kubernetes ## repeat what only shows after many sessions, kills and random operations (root; some hours)
+soak: kubernetes ## run the long and full-size tests, `make race` and `make cross` (root; hours)
 	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m ./test/buckets ./internal/bridge/...
 	NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -count=1 -timeout 60m -run 'ManyPods|System' ./internal/controller/controllercmd ./test/system
 	NODE_MOUNTS_SOAK=1 $(GO) -C runners/s3 test -count=1 -parallel 4 -timeout 2h .
-	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad/claims'"
+	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad'" E2E_JOBS=1
+	$(MAKE) race cross
 
 .PHONY: clean
 clean: ## remove bin/ (the tools stay in the cache)
 	rm -rf bin
 
 .PHONY: kubernetes
-kubernetes: ## compile the Kubernetes that tests run, once: 10 to 15 minutes on two cores
+kubernetes: ## build Kubernetes for the tests (once; about 8 minutes on two cores)
 ifeq ($(KUBEBUILDER_ASSETS),$(KUBERNETES))
 kubernetes: $(KUBERNETES)/kubernetes
 endif
 
-# The version is linked in as upstream's own build does: kubectl and the API
-# server compare it. GOGC: memory is plenty here, cores are not.
+# The version is linked in as upstream's build does it: kubectl and the API server compare versions.
 $(KUBERNETES)/kubernetes:
 	@mkdir -p $(KUBERNETES)
-	@echo "building Kubernetes $(KUBERNETES_VERSION) (once, 10 to 15 minutes on two cores; kept in $(KUBERNETES))"
+	@echo "building Kubernetes $(KUBERNETES_VERSION) (once, about 8 minutes on two cores; cached in $(KUBERNETES))"
 	@cd test/kubernetes && version=$(KUBERNETES_VERSION) && minor=$${version#v1.} && minor=$${minor%%.*} && \
 	X=k8s.io/component-base/version && \
-	GOGC=400 $(GO) build -ldflags "-s -w -X $$X.gitVersion=$$version -X $$X.gitMajor=1 -X $$X.gitMinor=$$minor" -o $@.$$$$ . && \
+	$(BUILD) -ldflags "-s -w -X $$X.gitVersion=$$version -X $$X.gitMajor=1 -X $$X.gitMinor=$$minor" -o $@.$$$$ . && \
 	for name in $(KUBERNETES_NAMES); do ln -sfn kubernetes $(KUBERNETES)/$$name; done && mv $@.$$$$ $@
 
-# Built to a name of its own and renamed, so that an interrupted build leaves no
-# half-written tool that a later run would take for a finished one.
+# Built under a temporary name, so that an interrupted build leaves no partial binary.
 $(TOOLS)/golangci-lint: PACKAGE = github.com/golangci/golangci-lint/v2/cmd/golangci-lint
 $(TOOLS)/gofumpt:       PACKAGE = mvdan.cc/gofumpt
 $(TOOLS)/gotestsum:     PACKAGE = gotest.tools/gotestsum
 $(TOOLS)/%:
 	@mkdir -p $(TOOLS)
-	@echo "building $* (once; kept in $(TOOLS))"
-	@cd tools && $(GO) build -o $(TOOLS)/.$*.$$$$ $(PACKAGE) && mv $(TOOLS)/.$*.$$$$ $(TOOLS)/$*
+	@echo "building $* (once; cached in $(TOOLS))"
+	@cd tools && $(BUILD) -ldflags '-s -w' -o $(TOOLS)/.$*.$$$$ $(PACKAGE) && mv $(TOOLS)/.$*.$$$$ $(TOOLS)/$*

@@ -76,7 +76,7 @@ func reexecute() int {
 	server := os.Getenv("NODE_MOUNTS_S3SERVER") // as in test/s3test
 	if server == "" {
 		server = filepath.Join(dir, "s3server")
-		build := exec.Command("go", "build", "-C", "../../test/s3server", "-trimpath", "-o", server, ".")
+		build := exec.Command("go", "build", "-C", "../../test/s3server", "-o", server, ".")
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
 		if out, err := build.CombinedOutput(); err != nil {
 			fmt.Fprintf(os.Stderr, "building test/s3server: %v\n%s", err, out)

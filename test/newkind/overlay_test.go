@@ -46,7 +46,7 @@ func TestANewKindIsAConstantAndItsEntryInTheKindTable(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "overlay.json")
 	must(t, os.WriteFile(file, overlay, 0o600))
 	// The story is in archive_test.go; the other packages have tests that walk the table.
-	cmd := exec.Command("go", "test", "-overlay", file, "-tags", "newkind", ".", "../../internal/plan", "../../internal/telemetry", "../../internal/dev/docgen")
+	cmd := exec.Command("go", "test", "-vet=off", "-ldflags=-s -w", "-overlay", file, "-tags", "newkind", ".", "../../internal/plan", "../../internal/telemetry", "../../internal/dev/docgen")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}

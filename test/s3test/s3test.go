@@ -39,7 +39,7 @@ func Build(dir string) (server, program string, err error) {
 		}
 		*b.path = filepath.Join(dir, filepath.Base(b.module))
 		group.Go(func() {
-			build := exec.Command("go", "build", "-C", filepath.Join(root(), b.module), "-trimpath", "-ldflags", "-s -w", "-o", *b.path, ".")
+			build := exec.Command("go", "build", "-C", filepath.Join(root(), b.module), "-ldflags", "-s -w", "-o", *b.path, ".")
 			build.Env = append(os.Environ(), "CGO_ENABLED=0")
 			if out, err := build.CombinedOutput(); err != nil {
 				errs[i] = fmt.Errorf("build %s: %w\n%s", b.module, err, out)
