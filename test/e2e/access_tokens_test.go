@@ -32,7 +32,7 @@ func TestWhoMayGrant(t *testing.T) {
 		name string
 		run  func(*testing.T, *world, *corev1.Pod)
 	}{
-		{"the agent answers for Pods of its node, and that is all", agentAnswersOnly},
+		{"the agent may only write the status of Pods on its node", agentAnswersOnly},
 		{"a companion's token does not grant", companionMayNotGrant},
 		{"user code finds no token", noTokenWithin},
 	} {
@@ -42,7 +42,7 @@ func TestWhoMayGrant(t *testing.T) {
 	w.leftNothing(t, p)
 	t.Run("a Pod of another shape is refused at creation", func(t *testing.T) { badShapesAreRefused(t, w) })
 	w.install(t, "admission.pods.enabled=false")
-	t.Run("without the policy it is created, and the agent says what is wrong", func(t *testing.T) { badShapesAreAnswered(t, w) })
+	t.Run("without the policy it is created, and the agent reports the problem", func(t *testing.T) { badShapesAreAnswered(t, w) })
 }
 
 func withCompanion(r *client.Runtime) {

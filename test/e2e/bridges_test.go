@@ -115,8 +115,8 @@ func (l *laptop) ingress(t *testing.T) {
 	}()
 }
 
-// TestAFolderOfALaptopIsInARunningPod follows docs/tasks/share-a-folder.md.
-func TestAFolderOfALaptopIsInARunningPod(t *testing.T) {
+// TestLocalDirectoryIsMountedInARunningPod follows docs/tasks/share-a-folder.md.
+func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	port := freePort(t, w.Address())
 	l := &laptop{world: w, dir: filepath.Join(t.TempDir(), "thesis"), relay: net.JoinHostPort(w.Address(), port)}

@@ -24,8 +24,8 @@ import (
 // bucketName is the bucket of these tests, on a server of the lab.
 const bucketName = "team-data"
 
-// TestBucketsOutliveWhatServesThem installs once and tells one story after the other.
-func TestBucketsOutliveWhatServesThem(t *testing.T) {
+// TestBucketsSurviveComponentRestarts installs once and runs its subtests in order.
+func TestBucketsSurviveComponentRestarts(t *testing.T) {
 	program, _, err := s3test.Build(t.TempDir())
 	must(t, err)
 	w := newWorld(t, setup{bare: true})
@@ -40,11 +40,11 @@ func TestBucketsOutliveWhatServesThem(t *testing.T) {
 		name string
 		tell func(*testing.T, *world, *s3test.Server)
 	}{
-		{"a bucket comes and goes in a running Pod", bucketComesAndGoes},
+		{"a bucket is mounted and unmounted in a running Pod", bucketComesAndGoes},
 		{"verify finds the supervisor", supervisorVerified},
 		{"the agent, kubelet and containerd are replaced under a bucket", bucketStays},
 		{"the supervisor is replaced under a bucket", supervisorReplaced},
-		{"an imitation of the supervisor is not believed", supervisorImitated},
+		{"a fake supervisor is rejected", supervisorImitated},
 	} {
 		t.Run(story.name, func(t *testing.T) { story.tell(t, w, s3) })
 	}

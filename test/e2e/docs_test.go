@@ -23,7 +23,7 @@ import (
 
 // A new user pastes the commands of the pages, in their order, on a cluster with the
 // usual storage class of kind and k3s.
-func TestWhoFollowsTheDocsSeesFoldersInARunningPod(t *testing.T) {
+func TestDocumentedCommandsWork(t *testing.T) {
 	n := startNode(t, nil)
 	tag(t, n, importAgent(t, n), releasedImage)
 	tag(t, n, sandboxImage, "docker.io/library/busybox:1.37")
@@ -159,7 +159,7 @@ func (r reader) acceptsYAML(t *testing.T) {
 		for i, block := range strings.Split(string(text), "\n```yaml\n")[1:] {
 			block, _, _ = strings.Cut(block, "\n```")
 			if strings.Contains(block, "\nsingleuser:\n") {
-				continue // values of JupyterHub's chart: TestJupyterHubServersHaveTheirHomes makes a Pod of them
+				continue // values of JupyterHub's chart: TestJupyterHubServersGetHomeFolders makes a Pod of them
 			}
 			whole, err := manifest(block)
 			if err != nil {

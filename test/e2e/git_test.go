@@ -16,9 +16,9 @@ import (
 	"github.com/datalayer/node-mounts/test/s3test"
 )
 
-// TestRepositoriesOnARealNode: git of the image, confined in the agent's container, and
+// TestGitRepositoriesAreMounted: git of the image, confined in the agent's container, and
 // the chart's values.
-func TestRepositoriesOnARealNode(t *testing.T) {
+func TestGitRepositoriesAreMounted(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	root := t.TempDir()
 	at := netip.MustParseAddrPort(w.Address() + ":" + freePort(t, w.Address()))

@@ -29,15 +29,15 @@ func (w *world) offerGVisor(t *testing.T) {
 	must(t, err)
 }
 
-func TestFoldersInGVisorPods(t *testing.T) {
+func TestMountsInGVisorPods(t *testing.T) {
 	w := newWorld(t, setup{})
 	w.offerGVisor(t)
 	for name, story := range map[string]func(*testing.T, *world){
-		"come to a Pod that runs, and go":             warmInGVisor,
+		"are added to and removed from a running Pod": warmInGVisor,
 		"are never writable when they are read-only":  weakerInGVisor,
-		"are there again when the container restarts": restartInGVisor,
-		"come to Pods that start under load":          startsInGVisor,
-		"come where the platform keeps the volume":    hintsForGVisor,
+		"are restored when the container restarts":    restartInGVisor,
+		"reach Pods that start under load":            startsInGVisor,
+		"work where the platform keeps the volume":    hintsForGVisor,
 		"are refused where gVisor would lose files":   overlaidInGVisor,
 	} {
 		t.Run(name, func(t *testing.T) { story(t, w) })

@@ -11,9 +11,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// TestAnInstallationTellsTheTruthSoon begins with what cannot work, mends it, and ends
+// TestInstallReportsFailuresPromptly begins with what cannot work, mends it, and ends
 // with a claim that is bound when the first agent uses it, as on kind, k3s and EKS.
-func TestAnInstallationTellsTheTruthSoon(t *testing.T) {
+func TestInstallReportsFailuresPromptly(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	ctx := within(t, 10*time.Minute)
 	size := corev1.ResourceList{corev1.ResourceStorage: resource.MustParse("1Gi")}

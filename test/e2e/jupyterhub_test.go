@@ -28,9 +28,9 @@ kubectl config --kubeconfig=hub set-credentials hub --token="$token"
 kubectl config --kubeconfig=hub set-context --current --user=hub
 `
 
-// TestJupyterHubServersHaveTheirHomes follows docs/tasks/jupyterhub.md. The real KubeSpawner makes
+// TestJupyterHubServersGetHomeFolders follows docs/tasks/jupyterhub.md. The real KubeSpawner makes
 // the server of the page's values.
-func TestJupyterHubServersHaveTheirHomes(t *testing.T) {
+func TestJupyterHubServersGetHomeFolders(t *testing.T) {
 	n := startNode(t, nil)
 	tag(t, n, importAgent(t, n), releasedImage)
 	tag(t, n, sandboxImage, "docker.io/library/busybox:1.37")

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// TestTheLifeOfAPodWithFolders installs once and tells one story after the other.
-func TestTheLifeOfAPodWithFolders(t *testing.T) {
+// TestMountsFollowThePodLifecycle installs once and runs its subtests in order.
+func TestMountsFollowThePodLifecycle(t *testing.T) {
 	w := newWorld(t, setup{node: withCommands})
 	must(t, os.MkdirAll(w.claim("datasets/mnist"), 0o755))
 	must(t, os.WriteFile(w.claim("datasets/mnist/tool"), []byte("#!/bin/sh\necho ran\n"), 0o755))
@@ -19,18 +19,18 @@ func TestTheLifeOfAPodWithFolders(t *testing.T) {
 		name string
 		tell func(*testing.T, *world)
 	}{
-		{"a folder comes and goes in a running Pod", comesAndGoes},
+		{"a directory is mounted and unmounted in a running Pod", comesAndGoes},
 		{"the home folder shows what is mounted", linked},
-		{"verify finds nothing to complain about and proves it", verified},
+		{"verify and its probe pass", verified},
 		{"the chart's own test passes, and fails without an agent", testedByHelm},
-		{"Helm takes an upgrade back under a running Pod", rolledBack},
-		{"Helm takes no agent away while a Pod has mounts", keptByHook},
+		{"Helm rolls back an upgrade under a running Pod", rolledBack},
+		{"Helm does not remove the agent while a Pod has mounts", keptByHook},
 		{"the command line grants, shows and revokes", byHand},
-		{"a container that crashes has its folders again", crashes},
+		{"a container that crashes keeps its mounts", crashes},
 		{"what is saved after the deletion is on the claim", savesAtTheEnd},
 		{"without an agent a deleted Pod stays and loses nothing", deadAgent},
 		{"kubelet and containerd restart", componentsRestartUnderGrants},
-		{"kubelet's walk for fsGroup meets no folder of a user", fsGroupWalk},
+		{"kubelet's fsGroup walk does not enter a mount", fsGroupWalk},
 	} {
 		t.Run(story.name, func(t *testing.T) { story.tell(t, w) })
 	}

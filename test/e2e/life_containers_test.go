@@ -63,7 +63,7 @@ func (w *world) crashed(t *testing.T, p *corev1.Pod) *corev1.Pod {
 }
 
 func crashes(t *testing.T, w *world) {
-	t.Run("with folders that stand", func(t *testing.T) {
+	t.Run("with existing mounts", func(t *testing.T) {
 		p := w.run(t, pooled(t, "crash", crashesOnce("joe", 2*time.Second)))
 		w.mustGrant(t, p, home("joe"), dataset("mnist"))
 		p = w.crashed(t, p)
@@ -191,7 +191,7 @@ func deadAgent(t *testing.T, w *world) {
 		w.leftNothing(t, p)
 		untouched(t, before, home0)
 	})
-	t.Run("until somebody recovers it", func(t *testing.T) {
+	t.Run("until an administrator recovers it", func(t *testing.T) {
 		t.Cleanup(func() { w.startAgentAfter(t) })
 		p := hangs(t, "recovered")
 		out, err := w.Run(within(t, time.Minute), commandsDir+"/node-mounts-agent", "recover", runtimes+"/"+p.Name)

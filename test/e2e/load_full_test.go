@@ -38,10 +38,10 @@ func TestLoad(t *testing.T) {
 	audit := t.TempDir()
 	r := newReport()
 	w := newWorld(t, setup{set: []string{"controller.enabled=true"}, node: func(o *node.Options) { auditAgent(t, o, audit) }})
-	t.Run("a warm Pod has its folder sooner than a new one", func(t *testing.T) { coldAndWarm(t, w, r) })
+	t.Run("a warm Pod gets its mount sooner than a new one", func(t *testing.T) { coldAndWarm(t, w, r) })
 	t.Run("gVisor beside runc", func(t *testing.T) { runcAndGVisor(t, w, r) })
-	t.Run("a full node is served whole", func(t *testing.T) { fullNode(t, w, r, filepath.Join(audit, "log")) })
-	t.Run("claims have their homes", func(t *testing.T) { claimsWithHomes(t, w, r) })
+	t.Run("all Pods of a full node get their mounts", func(t *testing.T) { fullNode(t, w, r, filepath.Join(audit, "log")) })
+	t.Run("claims get their home folders", func(t *testing.T) { claimsWithHomes(t, w, r) })
 	t.Logf("\n%s", r)
 	if !t.Failed() {
 		r.write(t)

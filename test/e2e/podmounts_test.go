@@ -11,8 +11,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// TestFoldersByAnObject follows docs/tasks/pod-mounts.md.
-func TestFoldersByAnObject(t *testing.T) {
+// TestPodMountsObjectGrantsMounts follows docs/tasks/pod-mounts.md.
+func TestPodMountsObjectGrantsMounts(t *testing.T) {
 	w := newWorld(t, setup{set: []string{"controller.enabled=true"}})
 	for _, dir := range []string{"home/users/ada", "datasets/penguins"} {
 		must(t, os.MkdirAll(w.claim(dir), 0o777))

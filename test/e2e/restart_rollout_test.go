@@ -17,9 +17,9 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// TestAnAgentIsReplacedUnderTenants has a claim that the kernel keeps, and that
+// TestMountsSurviveAnAgentRollout has a claim that the kernel keeps, and that
 // kubelet mounts and unmounts together with the agent's Pod.
-func TestAnAgentIsReplacedUnderTenants(t *testing.T) {
+func TestMountsSurviveAnAgentRollout(t *testing.T) {
 	w := newWorld(t, setup{bare: true, volume: &corev1.PersistentVolumeSource{Local: &corev1.LocalVolumeSource{Path: claimPath}}})
 	host(t, w.Node, "mount", "-t", "tmpfs", "claim", claimPath)
 	w.install(t)
@@ -121,10 +121,10 @@ func (b busyness) endWell(t *testing.T) {
 	}
 }
 
-// TestAClaimThatAProcessServesIsLostWithItAndComesBack has a claim whose server ends when
+// TestFUSEBackedClaimRecoversAfterItsServerExits has a claim whose server ends when
 // the last Pod of the node does that uses it, as CSI drivers of FUSE filesystems
 // do it.
-func TestAClaimThatAProcessServesIsLostWithItAndComesBack(t *testing.T) {
+func TestFUSEBackedClaimRecoversAfterItsServerExits(t *testing.T) {
 	w := newWorld(t, setup{bare: true, volume: &corev1.PersistentVolumeSource{
 		FlexVolume: &corev1.FlexPersistentVolumeSource{Driver: servedDriver},
 	}})

@@ -44,8 +44,8 @@ func (w *world) agentSandbox(t *testing.T) {
 // guardClaims is what that page says where people may create Pods.
 const guardClaims = `controller.labels.agents\.x-k8s\.io/claim-uid={system:serviceaccount:agent-sandbox-system:agent-sandbox-controller}`
 
-// TestFoldersFollowAClaim follows docs/tasks/agent-sandbox.md, with the controller of that project.
-func TestFoldersFollowAClaim(t *testing.T) {
+// TestMountsFollowASandboxClaim follows docs/tasks/agent-sandbox.md, with the controller of that project.
+func TestMountsFollowASandboxClaim(t *testing.T) {
 	w := newWorld(t, setup{set: []string{"controller.enabled=true", guardClaims}})
 	tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
 	w.agentSandbox(t)

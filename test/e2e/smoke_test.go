@@ -28,7 +28,7 @@ func TestARealNodeBehavesAsTheAgentExpects(t *testing.T) {
 	t.Run("together", func(t *testing.T) {
 		for name, story := range map[string]func(*testing.T, *node.Node){
 			"a program runs in a container, and its log is read": execAndLogs,
-			"a bind beneath the volume shows and goes":           bindShows,
+			"a bind mount and its unmount propagate":             bindShows,
 			"a leaked bind keeps the Pod":                        leakKeepsPod,
 			"a Pod reaches the API":                              podReachesAPI,
 		} {
@@ -273,9 +273,9 @@ func TestTheHostIsLeftAsItWas(t *testing.T) {
 	}
 }
 
-// TestANodeMayKeepPodsInAnotherFolder has the agent's image on it, and does by hand
+// TestNodeWorksWithACustomKubeletDir has the agent's image on it, and does by hand
 // what a privileged Pod of the agent does.
-func TestANodeMayKeepPodsInAnotherFolder(t *testing.T) {
+func TestNodeWorksWithACustomKubeletDir(t *testing.T) {
 	n := startNode(t, func(o *node.Options) { o.KubeletDir = "/data/kubelet" })
 	start := time.Now()
 	image := importAgent(t, n)
@@ -310,7 +310,7 @@ func hostPath(name, path string) corev1.Volume {
 
 // kubelet shares its own folder whatever the node does, so a Pod with a volume runs.
 // One with a folder of the node that shall propagate is refused, by the runtime.
-func TestANodeWithPrivateMountsRefusesToPropagateItsFolders(t *testing.T) {
+func TestNodeWithPrivateMountsRejectsPropagation(t *testing.T) {
 	n := startNode(t, func(o *node.Options) { o.PrivateMounts = true })
 	run(t, n, sandbox("volume"))
 	pod := sandbox("folder")

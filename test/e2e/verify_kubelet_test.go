@@ -9,9 +9,9 @@ import (
 	"github.com/datalayer/node-mounts/test/node"
 )
 
-// TestANodeWithAKubeletFolderOfItsOwn is told the usual one first, as happens where
+// TestWrongKubeletDirIsReported is told the usual one first, as happens where
 // nobody knows better, and then the right one.
-func TestANodeWithAKubeletFolderOfItsOwn(t *testing.T) {
+func TestWrongKubeletDirIsReported(t *testing.T) {
 	const elsewhere = "/data/kubelet"
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { o.KubeletDir = elsewhere }})
 	args := func(more ...string) []string {
@@ -54,8 +54,8 @@ func imageValues() []string {
 	}
 }
 
-// TestANodeWithPrivateMountsIsToldWithWhatToDo: the agent's Pod does not start there.
-func TestANodeWithPrivateMountsIsToldWithWhatToDo(t *testing.T) {
+// TestPrivateMountsAreReportedWithAHint: the agent's Pod does not start there.
+func TestPrivateMountsAreReportedWithAHint(t *testing.T) {
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { o.PrivateMounts = true }})
 	// It does not wait for its --timeout, which is ten minutes.
 	out, err := w.command(within(t, 3*time.Minute), append([]string{"install", "--claim", claimName, "-n", system}, imageValues()...)...)

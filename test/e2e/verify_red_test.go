@@ -40,7 +40,7 @@ func TestVerifyFindsEachFault(t *testing.T) {
 		{"the agent's half is off", agentsHalfOff},
 		{"the agent may read Secrets", agentReadsSecrets},
 		{"the agent is to read Secrets, and may not", agentMayNotReadSecrets},
-		{"a program keeps what was revoked", programKeepsMount},
+		{"a process holds a revoked mount", programKeepsMount},
 		{"a Pod's volume is on the disk", volumeOnDisk},
 		{"a Pod's volume does not propagate", volumeDoesNotPropagate},
 		{"the node's mounts do not propagate", mountsDoNotPropagate}, // last: it breaks the Pods that run

@@ -65,8 +65,8 @@ func (l *laptop) startsSharing(t *testing.T) (printed string, end func()) {
 	return printed, func() { must(t, cmd.Process.Signal(os.Interrupt)); _ = cmd.Wait() }
 }
 
-// TestAFolderOfALaptopIsAnInlineVolume has a real kubelet mount it, beside the gateway.
-func TestAFolderOfALaptopIsAnInlineVolume(t *testing.T) {
+// TestLocalDirectoryIsMountedAsAnInlineVolume has a real kubelet mount it, beside the gateway.
+func TestLocalDirectoryIsMountedAsAnInlineVolume(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	port := freePort(t, w.Address())
 	l := &laptop{world: w, dir: filepath.Join(t.TempDir(), "thesis"), relay: net.JoinHostPort(w.Address(), port)}

@@ -25,9 +25,9 @@ import (
 // prometheusEnv is a folder: Prometheus as Debian has it, unpacked.
 const prometheusEnv = "NODE_MOUNTS_PROMETHEUS"
 
-// TestALeakIsAlertedWhileItLasts scrapes the running agent with a real Prometheus
+// TestLeakAlertFiresUntilTheLeakIsFixed scrapes the running agent with a real Prometheus
 // that has the chart's own alerts.
-func TestALeakIsAlertedWhileItLasts(t *testing.T) {
+func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 	bin := filepath.Join(os.Getenv(prometheusEnv), "usr/bin")
 	if _, err := os.Stat(filepath.Join(bin, "prometheus")); err != nil {
 		t.Fatalf("%s: %v: run `make e2e`", prometheusEnv, err)

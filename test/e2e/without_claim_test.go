@@ -9,9 +9,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// TestWhatIsOffSaysHowToTurnItOn begins without a shared claim, is refused a home
+// TestDisabledKindReportsHowToEnableIt begins without a shared claim, is refused a home
 // folder, and runs the command that the refusal names.
-func TestWhatIsOffSaysHowToTurnItOn(t *testing.T) {
+func TestDisabledKindReportsHowToEnableIt(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	first := append([]string{"install", "-n", system, "--timeout", "3m", "--set", "nodeMountGateway.repositories=true"}, imageValues()...)
 	if out, err := w.command(within(t, 5*time.Minute), first...); err != nil {

@@ -18,11 +18,11 @@ const (
 	debsEnv    = "NODE_MOUNTS_NFS"
 )
 
-func TestExportsAreGrantedServedOutagesSurvivedAndRevoked(t *testing.T) {
+func TestNFSExportsAreMountedSurviveOutagesAndAreRevoked(t *testing.T) {
 	run(t, roleServed, server(t), "nfsd", "nfsv4")
 }
 
-func TestANodeWhoseKernelHasNoNFSClientRefusesExportsAndServesTheRest(t *testing.T) {
+func TestKernelWithoutNFSClientRejectsOnlyNFSGrants(t *testing.T) {
 	run(t, roleBare, map[string]string{})
 }
 

@@ -41,15 +41,15 @@ func chapters() []testing.InternalTest {
 		{Name: "an export is mounted in a running container with its flags", F: granted},
 		{Name: "a server may have an IPv6 address", F: overIPv6},
 		{Name: "an export that squashes root is its user's", F: squashed},
-		{Name: "a read-only export cannot be written by another way either", F: readOnly},
+		{Name: "a read-only export cannot be written through another path either", F: readOnly},
 		{Name: "what cannot be mounted is refused with the reason", F: refused},
-		{Name: "an older server is spoken to in its own version", F: older},
-		{Name: "a server that accepts and never answers holds up nobody else", F: neverAnswers},
+		{Name: "the version is negotiated with an older server", F: older},
+		{Name: "a server that accepts and never responds blocks no other mount", F: neverAnswers},
 		{Name: "a mount outlives the agent that made it and its network", F: outlives},
 		{Name: "a server that stops is EIO and not a hang, and comes back", F: stops},
 		{Name: "a mount of a server that is gone is revoked", F: revokedWhileGone},
-		{Name: "a network that goes is EIO too, and comes back", F: unplugged},
-		{Name: "a server of version 3 alone is for those who only read", F: onlyVersion3},
+		{Name: "a network outage is EIO too, and the mount recovers", F: unplugged},
+		{Name: "a server of version 3 alone is read-only", F: onlyVersion3},
 	}
 }
 

@@ -13,21 +13,21 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// runPrefix begins the names of the cgroups of a run; the pid of its outermost
-// process ends them.
+// runPrefix is the prefix of a run's cgroup name. The pid of the run's outermost process follows
+// it.
 const runPrefix = "node-mounts-"
 
-// hierarchy is one cgroup hierarchy that the host has mounted. Others are never
-// mounted: that would claim a controller for all of the machine.
+// hierarchy is a cgroup hierarchy that the host has mounted. No other is ever mounted: that would
+// claim a controller system-wide.
 type hierarchy struct {
-	Dir     string // where the host has it
-	Name    string // the folder below /sys/fs/cgroup
-	Options string // of its mount: the controllers
+	Dir     string // mount point on the host
+	Name    string // directory name under /sys/fs/cgroup
+	Options string // mount options: the controllers
 	V2      bool
 }
 
-// hierarchies reads the cgroup mounts of this process: version 1 where there are
-// any with controllers, and the unified one where there are none.
+// hierarchies returns this process's cgroup v1 mounts that have controllers, or the v2 mount if
+// there are none.
 func hierarchies() ([]hierarchy, error) {
 	b, err := os.ReadFile("/proc/self/mountinfo")
 	if err != nil {
@@ -65,8 +65,8 @@ func hierarchies() ([]hierarchy, error) {
 	return v2[:1], nil
 }
 
-// mountedControllers are the options that mount a hierarchy again, from those of
-// its superblock, which holds others ("rw", "xattr") too.
+// mountedControllers returns the options that mount a hierarchy again. It picks them from the
+// superblock options, which include others ("rw", "xattr").
 func mountedControllers(own, super string) string {
 	for line := range strings.Lines(own) {
 		_, rest, _ := strings.Cut(line, ":")
@@ -89,13 +89,13 @@ func mountedControllers(own, super string) string {
 	return ""
 }
 
-// makeGroup makes the run's cgroup in a hierarchy.
+// makeGroup creates the run's cgroup in the hierarchy.
 func (h hierarchy) makeGroup(run string) error {
 	dir := filepath.Join(h.Dir, run)
 	if err := os.Mkdir(dir, 0o755); err != nil && !os.IsExist(err) {
 		return err
 	}
-	// A version 1 cpuset takes no process before it has CPUs and memory.
+	// A v1 cpuset accepts no process until it has CPUs and memory nodes.
 	for _, name := range []string{"cpuset.cpus", "cpuset.mems"} {
 		value, err := os.ReadFile(filepath.Join(h.Dir, name))
 		if h.V2 || os.IsNotExist(err) {
@@ -116,8 +116,8 @@ func (h hierarchy) join(run string) error {
 	return os.WriteFile(filepath.Join(h.Dir, run, "cgroup.procs"), []byte("0"), 0)
 }
 
-// mount mounts the hierarchy below root, seen from this thread's cgroup
-// namespace. Without it containers would be put where the host's root is.
+// mount mounts the hierarchy under root, as seen from this thread's cgroup namespace. Otherwise
+// containers would be created in the host's root cgroup.
 func (h hierarchy) mount(root string) error {
 	at := filepath.Join(root, h.Name)
 	kind := "cgroup"
@@ -133,8 +133,8 @@ func (h hierarchy) mount(root string) error {
 	if !h.V2 {
 		return nil
 	}
-	// A cgroup of version 2 that hands controllers down may hold no process: the
-	// root of this namespace, which is not the machine's, does.
+	// A v2 cgroup that delegates controllers must have no processes. Only the host's root is
+	// exempt, not the root of this namespace.
 	if err := os.MkdirAll(filepath.Join(at, "init"), 0o755); err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func (h hierarchy) mount(root string) error {
 	return nil
 }
 
-// groupsOf lists the cgroups of runs whose name is wanted.
+// groupsOf lists the run cgroups whose names match.
 func groupsOf(wanted func(name string) bool) ([]string, error) {
 	all, err := hierarchies()
 	if err != nil {
@@ -174,13 +174,12 @@ func groupsOf(wanted func(name string) bool) ([]string, error) {
 	return found, nil
 }
 
-// removeRun removes the run's cgroups, which hold no process any more.
+// removeRun removes the run's cgroups, which must be empty.
 func removeRun(run string) error {
 	return removeGroups(func(name string) bool { return name == run })
 }
 
-// sweepRuns removes the cgroups of runs that were killed so hard that nobody was
-// left to do it.
+// sweepRuns removes the cgroups of runs that were killed before they could clean up.
 func sweepRuns() error {
 	return removeGroups(func(name string) bool {
 		pid, err := strconv.Atoi(strings.TrimPrefix(name, runPrefix))
@@ -201,9 +200,9 @@ func removeGroups(wanted func(name string) bool) error {
 	return nil
 }
 
-// removeGroup removes a cgroup and those in it, deepest first.
+// removeGroup removes a cgroup and its descendants.
 func removeGroup(dir string) error {
-	// A process that has ended leaves its cgroup a moment later.
+	// A process leaves its cgroup shortly after it exits.
 	deadline := time.Now().Add(10 * time.Second)
 	for {
 		err := removeEmpty(dir)

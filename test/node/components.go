@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// The components, by the names of their logs too.
+// Component names, which are also the names of their log files.
 const (
 	Etcd        = "etcd"
 	APIServer   = "kube-apiserver"
@@ -20,7 +20,7 @@ const (
 	Containerd  = "containerd"
 )
 
-// program is how a component is started.
+// program is a component's command line.
 type program struct {
 	name string
 	args []string
@@ -45,7 +45,7 @@ func programs(o Options) []program {
 			"--service-account-key-file=" + etcDir + "tokens.pub", "--service-account-signing-key-file=" + etcDir + "tokens.key",
 			"--authorization-mode=Node,RBAC", "--enable-admission-plugins=NodeRestriction", "--allow-privileged=true",
 			"--kubelet-client-certificate=" + etcDir + "apiserver-kubelet.crt", "--kubelet-client-key=" + etcDir + "apiserver-kubelet.key",
-			// By name it would ask a name server, of which there is none: exec and logs would hang.
+			// There is no DNS server, so exec and logs would hang on a host name.
 			"--kubelet-preferred-address-types=InternalIP",
 			"--profiling=false",
 		}, o.APIServerFlags...)},
@@ -64,11 +64,11 @@ func programs(o Options) []program {
 	}
 }
 
-// configFiles are the components' files, by their paths on the disk.
+// configFiles returns the components' configuration files by their paths on the disk.
 func configFiles() map[string]string {
 	return map[string]string{
 		"etc/hosts": "127.0.0.1 localhost\n" + nodeAddress + " " + nodeName + "\n",
-		// Look-ups fail at once: nothing listens there.
+		// Nothing listens there, so lookups fail immediately.
 		"etc/resolv.conf":             "nameserver 127.0.0.1\n",
 		"etc/hostname":                nodeName + "\n",
 		"etc/containerd/config.toml":  containerdConfig(),
@@ -82,8 +82,8 @@ func configFiles() map[string]string {
 	}
 }
 
-// containerdConfig has the runtimes runc and gvisor. restrict_oom_score_adj: in a
-// container this root may not lower a score below its own.
+// containerdConfig configures the runtimes runc and gvisor. restrict_oom_score_adj is set because
+// root in a container may not lower a score below its own.
 func containerdConfig() string {
 	return `version = 3
 [plugins."io.containerd.cri.v1.images".pinned_images]
@@ -105,8 +105,8 @@ func containerdConfig() string {
 `
 }
 
-// gvisorConfig has flags of runsc. systrap needs no KVM. The fallback: runsc is alone
-// here, and has the programs in it that are beside it elsewhere.
+// gvisorConfig holds the flags of runsc. systrap needs no KVM. The fallback policy makes runsc use
+// its embedded helpers, which are not installed separately here.
 func gvisorConfig() string {
 	return `[runsc_config]
   platform = "systrap"
@@ -114,8 +114,8 @@ func gvisorConfig() string {
 `
 }
 
-// kubeletConfig never evicts: the disk of a machine that runs tests may be nearly
-// full. The times are short, so that tests need not wait for the usual ones.
+// kubeletConfig disables eviction, because a test machine's disk may be nearly full, and shortens
+// intervals to speed up tests.
 func kubeletConfig() string {
 	return `apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
@@ -139,7 +139,7 @@ volumeStatsAggPeriod: 5s
 `
 }
 
-// StartComponent starts a component that does not run, and waits until it serves.
+// StartComponent starts a stopped component and waits until it is ready.
 func (n *Node) StartComponent(ctx context.Context, name string) error {
 	if err := n.launch(ctx, name); err != nil {
 		return err
@@ -147,18 +147,18 @@ func (n *Node) StartComponent(ctx context.Context, name string) error {
 	return n.ready(ctx, name)
 }
 
-// StopComponent asks a component to end, and kills it after two seconds: the API
-// server would wait a minute for its watches, and etcd for the API server.
+// StopComponent sends SIGTERM to a component, and SIGKILL after two seconds: the API server would
+// wait a minute for its watches, and etcd for the API server.
 func (n *Node) StopComponent(ctx context.Context, name string) error {
 	return n.end(ctx, name, syscall.SIGTERM)
 }
 
-// KillComponent ends a component as a crash does. Nothing starts it again.
+// KillComponent sends SIGKILL to a component. It is not restarted.
 func (n *Node) KillComponent(ctx context.Context, name string) error {
 	return n.end(ctx, name, syscall.SIGKILL)
 }
 
-// Restart stops a component, starts it and waits until it serves.
+// Restart stops a component, starts it and waits until it is ready.
 func (n *Node) Restart(ctx context.Context, name string) error {
 	if err := n.StopComponent(ctx, name); err != nil {
 		return err
@@ -181,7 +181,7 @@ func (n *Node) launch(ctx context.Context, name string) error {
 	return fmt.Errorf("no component is called %q", name)
 }
 
-// ready waits until a component serves.
+// ready waits until a component passes its health check.
 func (n *Node) ready(ctx context.Context, name string) error {
 	return Until(ctx, name+" to serve", func(ctx context.Context) error {
 		switch name {
@@ -195,7 +195,7 @@ func (n *Node) ready(ctx context.Context, name string) error {
 		case Kubelet:
 			return healthy(ctx, "http://127.0.0.1:10248/healthz")
 		}
-		return nil // nothing is asked of the others
+		return nil // the others have no health check
 	})
 }
 

@@ -1,16 +1,17 @@
 // Package node runs a real Kubernetes node for tests: etcd, kube-apiserver,
 // kube-controller-manager, kube-scheduler, kubelet, and containerd with runc and gVisor,
-// on this machine, in namespaces of their own.
+// isolated in Linux namespaces.
 //
-// There are three places. The *host* is the machine the tests were started on;
-// nothing of a run is seen there. The *lab* is the test binary, executed again in
-// its own mount, network and host name namespaces (Main): it shares the network
-// with the node, so tests speak to the API directly. The *machine* is the node:
-// its own pid, mount, IPC and cgroup namespaces below the lab's, a first process
-// that starts the components, and a root filesystem of its own, which is a folder
-// (the disk) with the host's /usr mounted into it.
+// There are three nested environments:
 //
-// A machine that ends takes every process and mount with it, because its first
-// process does. It ends when told to, and when the lab dies in any way: its
-// standard input ends then. Reboot ends it and starts another on the same disk.
+//   - The host is where the tests were started. A run leaves nothing on it.
+//   - The lab is the test binary, re-executed by Main in new mount, network and UTS
+//     namespaces. It shares its network with the node, so tests reach the API server directly.
+//   - The machine is the node. It has its own pid, mount, IPC and cgroup namespaces, an init
+//     process that starts the components, and a root filesystem: a directory (the disk) with
+//     the host's /usr mounted into it.
+//
+// When the machine's init exits, all its processes and mounts are destroyed. It exits on Stop,
+// and when the lab dies for any reason, which closes its standard input. Reboot starts a new
+// machine on the same disk. Labs are independent, so several test processes can run at once.
 package node

@@ -10,15 +10,15 @@ import (
 	"strings"
 )
 
-// Host is what a run could leave behind on the host, as it was at one time.
+// Host is a snapshot of the host state that a run could change.
 type Host struct {
 	pid    int
 	mounts []string          // lines of mountinfo
 	links  []string          // network devices
-	values map[string]string // sysctls and paths, and what was there
+	values map[string]string // sysctl values, and whether paths exist
 }
 
-// ReadHost looks at the host through one of its processes.
+// ReadHost takes a snapshot of the host through the /proc entries of a host process.
 func ReadHost(pid int) (Host, error) {
 	h := Host{pid: pid, values: map[string]string{}}
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", pid))
@@ -29,13 +29,13 @@ func ReadHost(pid int) (Host, error) {
 	if h.links, err = links(pid); err != nil {
 		return Host{}, err
 	}
-	// What kubelet, containerd and the network plugins change on a machine of theirs.
+	// Settings that kubelet, containerd and the CNI plugins change on a real node.
 	for _, name := range append(kubeletSysctls(), "/proc/sys/net/ipv4/ip_forward") {
 		b, err := os.ReadFile(filepath.Join(fmt.Sprintf("/proc/%d/root", pid), name))
 		if err != nil && !os.IsNotExist(err) {
 			return Host{}, err
 		}
-		// Network settings are those of the reader, wherever the path leads.
+		// Network sysctls belong to the reader's network namespace, whatever the path.
 		if strings.Contains(name, "/net/") && pid != os.Getpid() {
 			continue
 		}
@@ -68,9 +68,8 @@ func links(pid int) ([]string, error) {
 	return names, nil
 }
 
-// Left looks at the host again and says what is different, one line each; and
-// which processes of the run still run, and which of its cgroups are there. netns
-// is the lab's network namespace, and "" to leave its processes out.
+// Left returns one line for each change since the snapshot, and for each remaining process and
+// cgroup of the run. netns names the lab's network namespace; "" ignores the processes in it.
 func (h Host) Left(run, netns string) ([]string, error) {
 	now, err := ReadHost(h.pid)
 	if err != nil {
@@ -114,9 +113,8 @@ func difference(what string, was, is []string) []string {
 	return lines
 }
 
-// processesOf lists the processes in a cgroup of the run and, where netns is
-// given, in the lab's network. Containers have networks of their own, and the lab
-// itself is in no cgroup of the run: each is found by one of the two.
+// processesOf lists the processes in the run's cgroups or in the network namespace netns. Both are
+// needed: containers have their own network namespaces, and the lab is outside the run's cgroups.
 func processesOf(run, netns string) ([]string, error) {
 	dirs, err := filepath.Glob("/proc/[0-9]*")
 	if err != nil {
@@ -129,7 +127,7 @@ func processesOf(run, netns string) ([]string, error) {
 		}
 		groups, err := os.ReadFile(filepath.Join(dir, "cgroup"))
 		if err != nil {
-			continue // it has ended
+			continue // it has exited
 		}
 		ns, _ := os.Readlink(filepath.Join(dir, "ns/net"))
 		if inRun := bytes.Contains(groups, []byte("/"+run+"/")) || bytes.Contains(groups, []byte("/"+run+"\n")); inRun || netns != "" && ns == netns {

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestWhatIsLeftOnTheHostIsFound(t *testing.T) {
+func TestLeftoversOnTheHostAreFound(t *testing.T) {
 	before, err := ReadHost(os.Getpid())
 	must(t, err)
 	left := func() string {
@@ -111,7 +111,7 @@ func TestHelperLeaves(t *testing.T) {
 	must(t, os.WriteFile(file, []byte(strconv.Itoa(cmd.Process.Pid)), 0o644))
 }
 
-func TestARunThatLeavesSomethingFailsAndSaysWhat(t *testing.T) {
+func TestRunWithLeftoversFailsAndListsThem(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "pid")
 	cmd := helper(t, "TestHelperLeaves")
 	cmd.Env = append(cmd.Env, "NODE_MOUNTS_NODE_TEST_PID="+file)

@@ -13,15 +13,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// order is one line that the lab writes to the machine's first process, and
-// report the one that answers it. One is answered before the next is read.
+// order is one JSON line from the lab to the machine's init process, which replies with a report
+// before it reads the next one.
 type order struct {
 	Do       string // "start" or "end"
 	Name     string // of the component
 	Args     []string
 	Log      string         // a file, appended to
 	Signal   syscall.Signal // "end": sent first
-	Patience time.Duration  // "end": until SIGKILL
+	Patience time.Duration  // "end": delay before SIGKILL
 }
 
 type report struct {
@@ -29,8 +29,7 @@ type report struct {
 	PID   int // "start": in the machine's pid namespace
 }
 
-// supervisor is the machine's first process: it starts components, and waits for
-// every orphan of the namespace.
+// supervisor is the machine's init process. It starts components and reaps orphans.
 type supervisor struct {
 	mu      sync.Mutex
 	running map[string]*component
@@ -41,8 +40,8 @@ type component struct {
 	ended chan struct{}
 }
 
-// initRole follows the orders on standard input until it ends. The exit of the
-// first process ends all others.
+// initRole executes requests from standard input until EOF. When init exits, the kernel kills all
+// other processes in its pid namespace.
 func initRole() int {
 	s := &supervisor{running: map[string]*component{}}
 	children := make(chan os.Signal, 1)
@@ -82,7 +81,7 @@ func (s *supervisor) follow(o order) report {
 }
 
 func (s *supervisor) start(o order) (int, error) {
-	s.mu.Lock() // an end before it is noted would be nobody's
+	s.mu.Lock() // ended must not run before the pid is recorded
 	defer s.mu.Unlock()
 	if s.running[o.Name] != nil {
 		return 0, fmt.Errorf("%s runs already", o.Name)
@@ -135,7 +134,7 @@ func (s *supervisor) end(o order) error {
 	return nil
 }
 
-// reap waits for every child that has ended, own or orphaned.
+// reap waits for every exited child, including orphans.
 func (s *supervisor) reap(children <-chan os.Signal) {
 	for range children {
 		for {

@@ -18,27 +18,27 @@ const (
 	runEnv  = "NODE_MOUNTS_NODE_RUN"
 
 	roleLab     = "lab"
-	roleMachine = "machine" // makes the machine's root and becomes its first process
-	roleInit    = "init"    // is the machine's first process
+	roleMachine = "machine" // sets up the machine's root, then execs roleInit
+	roleInit    = "init"    // pid 1 of the machine
 
 	self = "/proc/self/exe"
 )
 
-// Addresses inside the lab. Its network is nobody else's, so they are fixed.
+// Addresses in the lab. They can be fixed because it has its own network namespace.
 const (
 	nodeAddress    = "10.123.0.1"
-	serviceAddress = "10.96.0.1" // of the API, as Pods find it
+	serviceAddress = "10.96.0.1" // the API server's Service address
 	podRange       = "10.244.0.0/24"
 	nodeName       = "node-1"
 )
 
-// Main is what TestMain of a package with a node in it calls:
+// Main must be called by TestMain of a package that starts nodes:
 //
 //	os.Exit(node.Main(needs, m.Run))
 //
-// It asks needs once whether there is all that the tests need, executes the binary
-// again in the lab, runs the tests there, and answers their exit status; or 1, with
-// what it is on standard error, if the host is not afterwards what it was before.
+// It calls needs once to check the prerequisites, re-executes the binary in the lab, runs the tests
+// there and returns their exit status. If the run changed the host, it prints the differences on
+// standard error and fails.
 func Main(needs func() error, run func() int) int {
 	switch os.Getenv(roleEnv) {
 	case "":
@@ -64,7 +64,7 @@ func Main(needs func() error, run func() int) int {
 	return 2
 }
 
-// outside runs the lab and looks at the host before and after it.
+// outside runs the lab and compares the host before and after.
 func outside() int {
 	if os.Geteuid() != 0 {
 		fmt.Fprintln(os.Stderr, "error: a node needs root, for its namespaces")
@@ -118,7 +118,7 @@ func runLab(run string) (status int, netns *os.File, err error) {
 		Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWUTS,
 		Pdeathsig:  syscall.SIGKILL,
 	}
-	// The death signal comes when the thread that forked ends, not the process.
+	// Pdeathsig is sent when the forking thread exits, not the process.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	stop := make(chan os.Signal, 1)
@@ -135,7 +135,7 @@ func runLab(run string) (status int, netns *os.File, err error) {
 	go func() {
 		select {
 		case s := <-stop:
-			// Asked to quit, `go test` waits for goroutines' stacks: those of the lab.
+			// `go test` sends SIGQUIT to get goroutine stacks; the lab's are the useful ones.
 			if s == syscall.SIGQUIT {
 				_ = cmd.Process.Signal(s)
 				return
@@ -159,9 +159,8 @@ func runLab(run string) (status int, netns *os.File, err error) {
 	return 0, netns, err
 }
 
-// furnishLab makes the lab's mounts its own and gives it a network: the node's
-// address, and the API's service address without anything that forwards to it,
-// because the API server listens on every address.
+// furnishLab makes the lab's mounts private and configures its network. The API server listens on
+// every address, so its Service address needs no proxy.
 func furnishLab() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("mount --make-rprivate /: %w", err)
@@ -172,7 +171,7 @@ func furnishLab() error {
 	for _, line := range []string{
 		"link set lo up",
 		"address add " + serviceAddress + "/32 dev lo",
-		// The two ends stand for a network card: kubelet wants a default route.
+		// The veth pair simulates a network card: kubelet requires a default route.
 		"link add node type veth peer name world",
 		"address add " + nodeAddress + "/24 dev node",
 		"link set node up",
@@ -183,7 +182,7 @@ func furnishLab() error {
 			return err
 		}
 	}
-	// Of the network namespace, as everything in /proc/sys/net/ipv4 that matters here.
+	// This sysctl is per network namespace.
 	return os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0)
 }
 
@@ -195,7 +194,7 @@ func ip(line string) error {
 	return nil
 }
 
-// unplug takes away the links that Pods of an ended machine had.
+// unplug deletes the network links that a stopped machine's Pods left.
 func unplug() error {
 	names, err := links(os.Getpid())
 	if err != nil {
@@ -205,7 +204,7 @@ func unplug() error {
 		if name == "lo" || name == "node" || name == "world" {
 			continue
 		}
-		// The kernel takes a Pod's link with the Pod's namespace, in its own time.
+		// The kernel deletes a Pod's link with its namespace, asynchronously.
 		if err := ip("link delete " + name); err != nil {
 			if _, gone := os.Stat("/proc/sys/net/ipv4/conf/" + name); os.IsNotExist(gone) {
 				continue
@@ -216,5 +215,5 @@ func unplug() error {
 	return nil
 }
 
-// RunName is the name of the cgroups of this run's nodes.
+// RunName returns the cgroup name of this run's nodes.
 func RunName() string { return os.Getenv(runEnv) }

@@ -13,32 +13,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// machineSpec is what the machine is made of. It comes as the first line of its
-// standard input.
+// machineSpec describes a machine. It is the first line of the machine's standard input.
 type machineSpec struct {
 	Run      string
-	Disk     string            // becomes the root filesystem, and keeps what is written there
-	Programs map[string]string // folders mounted read-only: where, and from where
-	Folders  map[string]string // folders mounted as they are
+	Disk     string            // directory that becomes the persistent root filesystem
+	Programs map[string]string // read-only bind mounts: target to source
+	Folders  map[string]string // writable bind mounts: target to source
 	BootID   string
 	Private  bool // mounts of the machine do not propagate
 }
 
-// Where things are inside the machine.
+// Paths inside the machine.
 const (
 	kubernetesDir = "/opt/kubernetes"
 	debianDir     = "/opt/debian"
 	runtimesDir   = "/opt/runtimes"
 	logDir        = "/var/log/machine"
 
-	// Kubectl is in the machine too. Its folder may be given to Pods.
+	// Kubectl is the path of kubectl in the machine. Its directory may be mounted into Pods.
 	Kubectl = kubernetesDir + "/kubectl"
 
 	bootIDFile = "/proc/sys/kernel/random/boot_id"
 )
 
-// kubeletSysctls are settings of the whole kernel that kubelet makes on a machine
-// of its own. Here it finds files in their places that hold what it wants.
+// kubeletSysctls returns the kernel-wide settings that kubelet writes on a real node. Here they are
+// covered by files that already hold the values kubelet expects.
 func kubeletSysctls() []string {
 	return []string{
 		"/proc/sys/vm/overcommit_memory", "/proc/sys/vm/panic_on_oom", "/proc/sys/kernel/panic", "/proc/sys/kernel/panic_on_oops",
@@ -46,21 +45,20 @@ func kubeletSysctls() []string {
 	}
 }
 
-// kubeletWants is the value of each of kubeletSysctls.
+// kubeletWants returns the value that kubelet expects of a sysctl.
 func kubeletWants(name string) string {
 	return map[string]string{
 		"overcommit_memory": "1", "panic_on_oom": "0", "panic": "10", "panic_on_oops": "1", "root_maxkeys": "1000000", "root_maxbytes": "25000000",
 	}[filepath.Base(name)]
 }
 
-// buildMachine runs as process 1 of a new pid namespace. It makes the machine's
-// cgroup namespace and root, and becomes its first process; so it returns only
-// what went wrong.
+// buildMachine runs as pid 1 of a new pid namespace. It creates the machine's cgroup namespace and
+// root, then execs init. It returns only on failure.
 func buildMachine() error {
-	// The cgroup namespace is the thread's until exec makes it the process's.
+	// The cgroup namespace belongs to this thread until exec.
 	runtime.LockOSThread()
 	var spec machineSpec
-	// Byte by byte: what follows is for the process this one becomes.
+	// Unbuffered: the rest of the input is for init.
 	line, err := readLine(os.Stdin)
 	if err == nil {
 		err = json.Unmarshal(line, &spec)
@@ -99,7 +97,7 @@ func machinePath() string {
 	}, ":")
 }
 
-// mountRoot mounts on the disk what a root filesystem has.
+// mountRoot mounts the system directories on the disk.
 func (s machineSpec) mountRoot(groups []hierarchy) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("mount --make-rprivate /: %w", err)
@@ -133,7 +131,7 @@ func (s machineSpec) mountRoot(groups []hierarchy) error {
 	return s.kernelFiles()
 }
 
-// systemFolders gives the machine the host's programs and devices.
+// systemFolders bind-mounts the host's binaries and devices into the machine.
 func (s machineSpec) systemFolders() error {
 	for _, name := range []string{"bin", "sbin", "lib", "lib32", "lib64", "libx32", "usr"} {
 		target, err := os.Readlink("/" + name)
@@ -169,8 +167,7 @@ func (s machineSpec) systemFolders() error {
 	return nil
 }
 
-// kernelFiles puts files of the machine's own in the place of settings that are
-// the whole kernel's.
+// kernelFiles covers kernel-wide settings with files private to the machine.
 func (s machineSpec) kernelFiles() error {
 	values := map[string]string{bootIDFile: s.BootID}
 	for _, name := range kubeletSysctls() {
@@ -195,7 +192,7 @@ func (s machineSpec) kernelFiles() error {
 	return nil
 }
 
-// bind mounts a folder on another, which it makes.
+// bind creates the directory at and bind-mounts from on it.
 func bind(from, at string, readOnly bool) error {
 	if err := os.MkdirAll(at, 0o755); err != nil {
 		return err
@@ -219,7 +216,7 @@ func (s machineSpec) pivot() error {
 		err = unix.PivotRoot(".", ".")
 	}
 	if err == nil {
-		// The old root lies on the new one now, and "." is the old one.
+		// The old root is now stacked on the new one, and "." refers to the old one.
 		err = unix.Unmount(".", unix.MNT_DETACH)
 	}
 	if err == nil {

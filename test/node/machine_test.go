@@ -91,7 +91,7 @@ func TestAMachineSeesItsOwnCgroupAsTheRoot(t *testing.T) {
 	}
 }
 
-func TestAComponentEndsWhenAskedAndIsKilledWhenItDoesNot(t *testing.T) {
+func TestComponentIsKilledIfItIgnoresSIGTERM(t *testing.T) {
 	m, logs := testMachine(t, nil)
 	m.start(t, "polite", "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done")
 	waitFor(t, "its first line", contains(filepath.Join(logs, "polite.log"), "up"))
@@ -114,7 +114,7 @@ func TestAComponentEndsWhenAskedAndIsKilledWhenItDoesNot(t *testing.T) {
 }
 
 // Shims of a container runtime outlive it, and are the first process's then.
-func TestOrphansAreWaitedFor(t *testing.T) {
+func TestOrphansAreReaped(t *testing.T) {
 	m, logs := testMachine(t, nil)
 	m.start(t, "parent", "sh -c 'sleep 0.2; exit 7' & echo orphan $!; exit 0")
 	log := filepath.Join(logs, "parent.log")
@@ -130,7 +130,7 @@ func TestOrphansAreWaitedFor(t *testing.T) {
 	})
 }
 
-func TestAnEndedMachineLeavesNoProcessAndNoMount(t *testing.T) {
+func TestStoppedMachineLeavesNoProcessAndNoMount(t *testing.T) {
 	before, err := ReadHost(os.Getpid())
 	must(t, err)
 	m, _ := testMachine(t, nil)
@@ -149,7 +149,7 @@ func TestAnEndedMachineLeavesNoProcessAndNoMount(t *testing.T) {
 }
 
 // The input is what tells the machine that the lab is there.
-func TestAMachineEndsWithItsInput(t *testing.T) {
+func TestMachineExitsWhenItsInputCloses(t *testing.T) {
 	m, _ := testMachine(t, nil)
 	m.start(t, "component", "exec sleep 1000")
 	must(t, m.input.Close())
@@ -162,7 +162,7 @@ func TestAMachineEndsWithItsInput(t *testing.T) {
 	}
 }
 
-func TestWhatGoesWrongIsSaidByTheStart(t *testing.T) {
+func TestStartReportsSetupErrors(t *testing.T) {
 	runGroup(t)
 	spec := machineSpec{Run: RunName(), Disk: t.TempDir(), Programs: map[string]string{"/opt/x": "/no/such/folder"}}
 	m, err := startMachine(t.Context(), spec, filepath.Join(t.TempDir(), "log"))
@@ -187,7 +187,7 @@ func TestHelperMachine(t *testing.T) {
 	select {}
 }
 
-func TestARunThatIsKilledLeavesNoProcessAndTheNextOneTakesItsCgroups(t *testing.T) {
+func TestKilledRunLeavesNoProcessAndTheNextRunRemovesItsCgroups(t *testing.T) {
 	runGroup(t)
 	ready := filepath.Join(t.TempDir(), "ready")
 	cmd := helper(t, "TestHelperMachine")

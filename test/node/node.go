@@ -21,17 +21,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
-// PauseImage is what containerd holds the namespaces of a Pod with.
+// PauseImage is containerd's sandbox image.
 const PauseImage = "registry.k8s.io/pause:3.10"
 
-// DefaultKubeletDir is where kubelet keeps Pods unless Options say otherwise.
+// DefaultKubeletDir is the default of Options.KubeletDir.
 const DefaultKubeletDir = "/var/lib/kubelet"
 
-// Options say what a node is made of. All paths but KubeletDir and the keys of
-// Folders are the lab's.
+// Options configure a node. Paths are in the lab, except KubeletDir and the keys of Folders.
 type Options struct {
-	// Dir is a folder for the node alone, made if it is not there: the machine's
-	// disk and its logs. It must be on a filesystem that overlayfs can write to.
+	// Dir holds the machine's disk and logs, and is created if missing. Its filesystem must be
+	// usable as an overlayfs upper layer.
 	Dir string
 	// Assets holds etcd, kube-apiserver, kube-controller-manager, kube-scheduler,
 	// kubelet and kubectl.
@@ -43,23 +42,22 @@ type Options struct {
 	// Images are OCI archives. One of them is PauseImage.
 	Images []string
 
-	// KubeletDir is kubelet's --root-dir, a path of the machine.
+	// KubeletDir is kubelet's --root-dir in the machine.
 	KubeletDir string
-	// PrivateMounts breaks the machine: mounts do not propagate, as on a node whose
-	// first process does not share them. kubelet shares its own folder all the same
-	// when it starts; `mount --make-rprivate` there, by Run, undoes that.
+	// PrivateMounts disables mount propagation, as on a node whose init does not make / shared.
+	// kubelet still makes its own directory shared when it starts; to undo that, Run `mount
+	// --make-rprivate` on it.
 	PrivateMounts bool
-	// KubeletFlags and APIServerFlags come after those that are always given.
+	// KubeletFlags and APIServerFlags are appended to the default flags.
 	KubeletFlags, APIServerFlags []string
-	// Folders are mounted in the machine: from its path to one of the lab.
+	// Folders are bind mounts, from a path in the machine to its source in the lab.
 	Folders map[string]string
 }
 
-// Node is a running node. Its methods may be called at the same time, except
-// Reboot and Stop.
+// Node is a running node. Its methods are safe for concurrent use, except Reboot and Stop.
 type Node struct {
 	o        Options
-	run      string // of the cgroups
+	run      string // cgroup name
 	boot     string // the boot id
 	machine  *machine
 	programs []program
@@ -67,8 +65,8 @@ type Node struct {
 	config   *rest.Config
 }
 
-// Start makes a node and returns when it is Ready and the API knows the default
-// service account: 10 seconds or so. Only one runs at a time in one lab.
+// Start creates a node and returns when it is Ready and the default service account exists, after
+// about 10 seconds. A lab can run only one node at a time.
 func Start(ctx context.Context, o Options) (*Node, error) {
 	if os.Getenv(roleEnv) != roleLab {
 		return nil, errors.New("starting a node: TestMain must call node.Main")
@@ -93,7 +91,7 @@ func Start(ctx context.Context, o Options) (*Node, error) {
 	return n, nil
 }
 
-// install writes what lies on the disk before the first boot.
+// install populates the disk before the first boot.
 func (n *Node) install() error {
 	for _, dir := range []string{n.log(), n.disk("etc/kubernetes"), n.disk("etc/cni/net.d"), n.disk("etc/containerd"), n.disk("root"), n.disk("var"), n.disk(n.o.KubeletDir)} {
 		if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -130,7 +128,7 @@ func (n *Node) install() error {
 	return err
 }
 
-// up starts a machine on the disk, and in it what needs no image.
+// up boots a machine from the disk and starts the components that need no image.
 func (n *Node) up(ctx context.Context) error {
 	groups, err := hierarchies()
 	if err != nil {
@@ -174,14 +172,14 @@ func (n *Node) launchRest(ctx context.Context) error {
 	return n.WaitReady(ctx)
 }
 
-// WaitReady waits until the node is Ready in this boot, and Pods can be made.
+// WaitReady waits until the node is Ready in this boot and Pods can be created.
 func (n *Node) WaitReady(ctx context.Context) error {
 	err := Until(ctx, "the node to be Ready", func(ctx context.Context) error {
 		node, err := n.client.CoreV1().Nodes().Get(ctx, nodeName, metav1.GetOptions{})
 		if err != nil {
 			return err
 		}
-		// What a kubelet of an earlier boot said stands until this one's says more.
+		// The status from before a reboot remains until the new kubelet updates it.
 		if node.Status.NodeInfo.BootID != n.boot {
 			return errors.New("kubelet has not said anything since the boot")
 		}
@@ -190,7 +188,7 @@ func (n *Node) WaitReady(ctx context.Context) error {
 				return errors.New(c.Message)
 			}
 		}
-		// A new Pod would be refused or stay away from a node that has taints still.
+		// A new Pod would not be scheduled while the node has taints.
 		if len(node.Spec.Taints) > 0 {
 			return fmt.Errorf("it has taints: %v", node.Spec.Taints)
 		}
@@ -205,8 +203,8 @@ func (n *Node) WaitReady(ctx context.Context) error {
 	})
 }
 
-// Reboot ends the machine as a power cut does and starts another one on its disk.
-// It returns when the node is Ready again; its Pods may not be.
+// Reboot kills the machine, like a power cut, and boots another from its disk. It returns when the
+// node is Ready again; its Pods may not be.
 func (n *Node) Reboot(ctx context.Context) error {
 	if err := n.down(); err != nil {
 		return fmt.Errorf("ending the machine: %w", err)
@@ -221,10 +219,10 @@ func (n *Node) Reboot(ctx context.Context) error {
 	return nil
 }
 
-// Stop ends the node. Its Dir stays.
+// Stop kills the node. Its Dir is kept.
 func (n *Node) Stop() error { return n.down() }
 
-// down ends the machine, and takes away what outlives its processes and mounts.
+// down kills the machine and removes its cgroups and network links.
 func (n *Node) down() error {
 	if n.machine == nil {
 		return removeRun(n.run)
@@ -234,46 +232,46 @@ func (n *Node) down() error {
 	return errors.Join(removeRun(n.run), unplug())
 }
 
-// Name is the node's name in the API.
+// Name returns the name of the Node object.
 func (n *Node) Name() string { return nodeName }
 
-// Address is where Pods and the lab find the node.
+// Address returns the node's IP address, reachable from Pods and the lab.
 func (n *Node) Address() string { return nodeAddress }
 
-// Config is the administrator's, without a limit that matters.
+// Config returns an administrator's client configuration with a high rate limit.
 func (n *Node) Config() *rest.Config { return rest.CopyConfig(n.config) }
 
-// Client is the administrator's.
+// Client returns an administrator's client.
 func (n *Node) Client() kubernetes.Interface { return n.client }
 
-// Kubeconfig is the administrator's file. What is in it serves in the lab, in the
-// machine and in Pods.
+// Kubeconfig returns the path of an administrator's kubeconfig. Its content is valid in the lab, in
+// the machine and in Pods.
 func (n *Node) Kubeconfig() string { return n.disk("etc/kubernetes/admin.kubeconfig") }
 
-// KubeletDir is kubelet's folder, in the machine.
+// KubeletDir returns kubelet's root directory in the machine.
 func (n *Node) KubeletDir() string { return n.o.KubeletDir }
 
-// BootID is the id of this boot, as the node tells it.
+// BootID returns the node's current boot ID.
 func (n *Node) BootID() string { return n.boot }
 
-// Path is how the lab reaches a path of the machine, through every mount there.
+// Path translates a path in the machine to one that the lab can open, with the machine's mounts.
 func (n *Node) Path(elem ...string) string {
 	return filepath.Join(append([]string{fmt.Sprintf("/proc/%d/root", n.machine.pid())}, elem...)...)
 }
 
-// MountInfo is the mount table of the machine.
+// MountInfo returns the machine's /proc/1/mountinfo.
 func (n *Node) MountInfo() (string, error) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/mountinfo", n.machine.pid()))
 	return string(b), err
 }
 
-// Logs is what a component has written since the node was made.
+// Logs returns a component's output since the node was created.
 func (n *Node) Logs(component string) (string, error) {
 	b, err := os.ReadFile(filepath.Join(n.log(), component+".log"))
 	return string(b), err
 }
 
-// KubeletLog is what kubelet has written.
+// KubeletLog returns kubelet's output.
 func (n *Node) KubeletLog() (string, error) { return n.Logs(Kubelet) }
 
 // ContainerLogs returns the logs that kubelet still has of all containers with this name, "" while the
@@ -297,12 +295,12 @@ func (n *Node) disk(elem ...string) string {
 
 func (n *Node) log() string { return filepath.Join(n.o.Dir, "log") }
 
-// tails is the end of every log, as an error.
+// tails returns the last lines of every log as an error.
 func (n *Node) tails() error {
 	return errors.New("the ends of its logs:\n" + n.Tail(15))
 }
 
-// Tail is the last lines of the log of each component.
+// Tail returns the last lines of each component's log.
 func (n *Node) Tail(lines int) string {
 	names, _ := filepath.Glob(filepath.Join(n.log(), "*.log"))
 	var b strings.Builder
@@ -328,8 +326,8 @@ func bootID() string {
 	return s[:8] + "-" + s[8:12] + "-" + s[12:16] + "-" + s[16:20] + "-" + s[20:]
 }
 
-// Until calls what until it returns no error, many times a second. It gives up
-// with the context, and says then what was waited for and what was wrong last.
+// Until polls done every 50 ms until it returns nil. When ctx ends first, the error names what was
+// awaited and wraps the last error of done.
 func Until(ctx context.Context, what string, done func(context.Context) error) error {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()

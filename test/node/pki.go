@@ -26,8 +26,8 @@ type authority struct {
 	pem  []byte
 }
 
-// writePKI makes a certificate authority and everybody's certificates and
-// kubeconfig files in dir, unless they are there.
+// writePKI writes a CA, the components' certificates and their kubeconfig files into dir, unless
+// they exist.
 func writePKI(dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, "admin.kubeconfig")); err == nil {
 		return nil
@@ -61,7 +61,7 @@ func writePKI(dir string) error {
 		{"kubelet", pkix.Name{CommonName: "system:node:" + nodeName, Organization: []string{"system:nodes"}}},
 		{"controllers", pkix.Name{CommonName: "system:kube-controller-manager"}},
 		{"scheduler", pkix.Name{CommonName: "system:kube-scheduler"}},
-		{"admin", pkix.Name{CommonName: "admin", Organization: []string{"system:masters"}}}, // last: it stands for all of them
+		{"admin", pkix.Name{CommonName: "admin", Organization: []string{"system:masters"}}}, // last: its file marks the set as complete
 	} {
 		if err := a.writeKubeconfig(filepath.Join(dir, user.name+".kubeconfig"), user.subject); err != nil {
 			return err
@@ -89,8 +89,8 @@ func newAuthority() (*authority, error) {
 	return &authority{cert: cert, key: key, pem: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})}, nil
 }
 
-// certificate is good for every use and for every address of the API: nobody but
-// the tests trusts it.
+// certificate returns a template that is valid for servers, clients and every API server address.
+// Only the tests trust it.
 func certificate(subject pkix.Name) *x509.Certificate {
 	serial, _ := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 100)) // it cannot fail
 	return &x509.Certificate{
@@ -105,7 +105,7 @@ func certificate(subject pkix.Name) *x509.Certificate {
 	}
 }
 
-// sign makes a key and a certificate for it.
+// sign generates a key and its certificate.
 func (a *authority) sign(subject pkix.Name) (cert []byte, key *ecdsa.PrivateKey, err error) {
 	if key, err = ecdsa.GenerateKey(elliptic.P256(), rand.Reader); err != nil {
 		return nil, nil, err
@@ -114,7 +114,7 @@ func (a *authority) sign(subject pkix.Name) (cert []byte, key *ecdsa.PrivateKey,
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), key, err
 }
 
-// writeTokenKey makes the key that signs the tokens of service accounts.
+// writeTokenKey generates the key that signs service account tokens.
 func writeTokenKey(dir string) error {
 	key, err := rsa.GenerateKey(rand.Reader, 2048)
 	if err != nil {

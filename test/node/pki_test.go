@@ -10,7 +10,7 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 )
 
-func TestEverybodysCertificateIsGoodForItsUse(t *testing.T) {
+func TestEachCertificateIsValidForItsUse(t *testing.T) {
 	dir := t.TempDir()
 	must(t, writePKI(dir))
 	ca, err := os.ReadFile(filepath.Join(dir, "ca.crt"))
@@ -47,7 +47,7 @@ func TestEverybodysCertificateIsGoodForItsUse(t *testing.T) {
 }
 
 // A machine that boots again must meet the tokens and certificates it gave out.
-func TestCertificatesAreMadeOnce(t *testing.T) {
+func TestCertificatesAreGeneratedOnce(t *testing.T) {
 	dir := t.TempDir()
 	must(t, writePKI(dir))
 	before, err := os.ReadFile(filepath.Join(dir, "tokens.key"))

@@ -17,8 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
-// Exec runs a program in a container. A program that ends with a status has no
-// error; code is its status.
+// Exec runs a command in a container. A non-zero exit status is returned in code, not as an error.
 func (n *Node) Exec(ctx context.Context, namespace, pod, container string, argv []string, stdin io.Reader) (stdout, stderr string, code int, err error) {
 	var out, problems bytes.Buffer
 	tick := time.NewTicker(100 * time.Millisecond)
@@ -41,11 +40,11 @@ func (n *Node) Exec(ctx context.Context, namespace, pod, container string, argv 
 	return out.String(), problems.String(), 0, err
 }
 
-// unknownToKubelet is what a kubelet says that has just started, and has not heard of its
-// Pods yet. Nothing was run.
+// unknownToKubelet is the error of a kubelet that has just started and not yet synced its Pods. The
+// command was not run.
 const unknownToKubelet = "unable to upgrade connection: pod does not exist"
 
-// WaitPod waits until the condition has nothing against a Pod.
+// WaitPod waits until condition returns nil for the Pod.
 func (n *Node) WaitPod(ctx context.Context, namespace, name string, condition func(*corev1.Pod) error) (*corev1.Pod, error) {
 	var pod *corev1.Pod
 	err := Until(ctx, "Pod "+namespace+"/"+name, func(ctx context.Context) error {
@@ -78,8 +77,8 @@ func Ready(p *corev1.Pod) error {
 	return fmt.Errorf("phase %s, not Ready%s", p.Status.Phase, why)
 }
 
-// Restarted is a condition for WaitPod: the Pod is Ready, and each of its
-// containers has another id than in the Pod before.
+// Restarted is a condition for WaitPod: the Pod is Ready, and each container's ID differs from the
+// one in before.
 func Restarted(before *corev1.Pod) func(*corev1.Pod) error {
 	ids := map[string]string{}
 	for _, s := range before.Status.ContainerStatuses {
@@ -98,7 +97,7 @@ func Restarted(before *corev1.Pod) func(*corev1.Pod) error {
 	}
 }
 
-// WaitGone waits until the API has no Pod of that name.
+// WaitGone waits until the Pod is deleted.
 func (n *Node) WaitGone(ctx context.Context, namespace, name string) error {
 	return Until(ctx, "the end of Pod "+namespace+"/"+name, func(ctx context.Context) error {
 		p, err := n.client.CoreV1().Pods(namespace).Get(ctx, name, metav1.GetOptions{})
@@ -112,7 +111,7 @@ func (n *Node) WaitGone(ctx context.Context, namespace, name string) error {
 	})
 }
 
-// VolumePath is the folder of a Pod's emptyDir volume, in the machine.
+// VolumePath returns the directory of a Pod's emptyDir volume in the machine.
 func (n *Node) VolumePath(p *corev1.Pod, volume string) string {
 	return fmt.Sprintf("%s/pods/%s/volumes/kubernetes.io~empty-dir/%s", n.o.KubeletDir, p.UID, volume)
 }

@@ -17,17 +17,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// machine is the lab's handle on the machine's first process.
+// machine is the lab's handle on the machine's init process.
 type machine struct {
 	cmd   *exec.Cmd
 	input io.Closer
 	in    *json.Encoder
 	out   *json.Decoder
-	turn  chan struct{} // holds one: the right to give an order
+	turn  chan struct{} // semaphore: one request at a time
 	ended chan struct{}
 }
 
-// startMachine starts a machine and waits until its first process takes orders.
+// startMachine starts a machine and waits until its init accepts requests.
 func startMachine(ctx context.Context, spec machineSpec, log string) (*machine, error) {
 	cmd := exec.Command(self)
 	cmd.Args = []string{"machine"}
@@ -35,7 +35,7 @@ func startMachine(ctx context.Context, spec machineSpec, log string) (*machine, 
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWIPC,
 		Pdeathsig:  syscall.SIGKILL,
-		// A Ctrl-C is for the tests, which end the machine.
+		// Ctrl-C goes to the tests, which then stop the machine.
 		Setsid: true,
 	}
 	in, err := cmd.StdinPipe()
@@ -55,13 +55,13 @@ func startMachine(ctx context.Context, spec machineSpec, log string) (*machine, 
 	m := &machine{cmd: cmd, input: in, in: json.NewEncoder(in), out: json.NewDecoder(out), turn: make(chan struct{}, 1), ended: make(chan struct{})}
 	started := make(chan error)
 	go func() {
-		// The death signal comes when the thread that forked ends. This one ends with
-		// the machine, because it is never unlocked.
+		// Pdeathsig is sent when the forking thread exits. This thread stays locked, so it lives as
+		// long as the machine.
 		runtime.LockOSThread()
 		err := cmd.Start()
 		started <- err
 		if err == nil {
-			_ = cmd.Wait() // how it ended is in its log
+			_ = cmd.Wait() // the cause is in its log
 			close(m.ended)
 		}
 	}()
@@ -69,7 +69,7 @@ func startMachine(ctx context.Context, spec machineSpec, log string) (*machine, 
 		return nil, fmt.Errorf("starting the machine: %w", err)
 	}
 	m.turn <- struct{}{}
-	// The specification is the first line, and the first report answers it.
+	// The spec is the first line; init replies once it is running.
 	if _, err := m.tell(ctx, spec); err != nil {
 		m.kill()
 		text, _ := os.ReadFile(log)
@@ -78,8 +78,8 @@ func startMachine(ctx context.Context, spec machineSpec, log string) (*machine, 
 	return m, nil
 }
 
-// tell sends one line and waits for its report. Where the context ends first, the
-// turn passes on with the report: an answer is never taken for another's.
+// tell sends one line and waits for the response. If ctx ends first, the semaphore is held until
+// the response arrives, so that responses are never mismatched.
 func (m *machine) tell(ctx context.Context, line any) (report, error) {
 	select {
 	case <-m.turn:
@@ -112,22 +112,22 @@ func (m *machine) tell(ctx context.Context, line any) (report, error) {
 
 func (m *machine) pid() int { return m.cmd.Process.Pid }
 
-// kill ends the first process, and so all of them: the kernel reports its end
-// when no other is left in its pid namespace.
+// kill kills init. The kernel reports its exit only after all other processes in its pid namespace
+// have exited.
 func (m *machine) kill() {
-	_ = m.cmd.Process.Kill() // it may have ended
+	_ = m.cmd.Process.Kill() // it may have exited
 	<-m.ended
 }
 
-// Run runs a program in the machine and returns what it writes on standard
-// output. The error says what it wrote on standard error.
+// Run runs a command in the machine and returns its standard output. The error includes its
+// standard error.
 func (n *Node) Run(ctx context.Context, argv ...string) ([]byte, error) {
 	return n.RunWith(ctx, nil, argv...)
 }
 
 // RunWith is Run with a standard input.
 func (n *Node) RunWith(ctx context.Context, stdin io.Reader, argv ...string) ([]byte, error) {
-	// The program is no child of nsenter's parent, and must not outlive it.
+	// The command is a child of nsenter, and must not outlive it.
 	cmd := exec.CommandContext(ctx, "nsenter", append([]string{
 		"--target", strconv.Itoa(n.machine.pid()), "--mount", "--pid", "--ipc", "--cgroup", "--",
 		"setpriv", "--pdeathsig", "KILL", "--",
@@ -142,7 +142,6 @@ func (n *Node) RunWith(ctx context.Context, stdin io.Reader, argv ...string) ([]
 	return out.Bytes(), nil
 }
 
-// importImages gives containerd the images.
 func (n *Node) importImages(ctx context.Context) error {
 	for _, name := range n.o.Images {
 		if err := n.Import(ctx, name); err != nil {
@@ -152,7 +151,7 @@ func (n *Node) importImages(ctx context.Context) error {
 	return nil
 }
 
-// Import gives containerd an OCI archive, a file of the lab.
+// Import loads an OCI archive from a path in the lab into containerd.
 func (n *Node) Import(ctx context.Context, archive string) error {
 	f, err := os.Open(archive)
 	if err != nil {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func TestAWaitThatRunsOutOfTimeSaysWhatWasWrongLast(t *testing.T) {
+func TestUntilReportsTheLastErrorOnTimeout(t *testing.T) {
 	held := errors.New("client rate limiter Wait returned an error: rate: Wait(n=1) would exceed context deadline")
 	for name, c := range map[string]struct {
 		errs []error // by call; the last one from then on

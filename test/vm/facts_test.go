@@ -68,7 +68,7 @@ func tellFacts() error {
 }
 
 // A kernel older than 5.12 has no mount_setattr.
-func TestANodeWithAnOldKernelIsFoundOut(t *testing.T) {
+func TestOldKernelIsDetected(t *testing.T) {
 	for kernel, want := range map[string]verify.Status{"5.10": verify.Fail, "6.1": verify.OK} {
 		f := factsOn(t, kernel)
 		if f.MountSetattr != (want == verify.OK) || !strings.HasPrefix(f.Kernel, kernel+".") {

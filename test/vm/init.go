@@ -14,8 +14,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/netaddr/netaddrtest"
 )
 
-// Init is for TestMain: where this process is the first of a virtual machine it
-// carries out the order and turns the machine off. Elsewhere it does nothing.
+// Init must be called by TestMain. As pid 1 of a virtual machine, it runs the command and powers
+// off. Elsewhere it does nothing.
 func Init() {
 	if os.Getpid() != 1 || filepath.Clean(os.Args[0]) != "/init" {
 		return
@@ -25,7 +25,7 @@ func Init() {
 	}
 	unix.Sync()
 	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF)
-	os.Exit(1) // the kernel panics, and the machine ends by panic=-1
+	os.Exit(1) // the kernel panics, and panic=-1 stops the machine
 }
 
 func carryOut() error {
@@ -73,8 +73,8 @@ func carryOut() error {
 	return nil
 }
 
-// MoveRoot puts what the machine's first file system holds onto a mount that can be
-// left for another root: rootfs itself cannot.
+// MoveRoot moves the root onto a bind mount of the initramfs, because pivot_root does not work on
+// rootfs itself.
 func MoveRoot() error {
 	const at = "/run/root"
 	return errors.Join(
@@ -106,7 +106,7 @@ func load(file string) error {
 	return err
 }
 
-// endWithParent is for children that must not outlive the test.
+// endWithParent returns attributes that kill a child when the test exits.
 func endWithParent() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }

@@ -14,14 +14,14 @@ import (
 	"github.com/cavaliergopher/cpio"
 )
 
-// initrd is the machine's first file system while it is written.
+// initrd writes the machine's initramfs.
 type initrd struct {
 	w    *cpio.Writer
 	dirs map[string]bool
 }
 
-// writeInitrd writes an archive that the kernel unpacks into its root. It is not
-// compressed: to unpack it, emulated, would take longer than to copy it.
+// writeInitrd writes the initramfs. It is not compressed: emulated decompression is slower than
+// copying.
 func (m Machine) writeInitrd(file, nonce string) (err error) {
 	f, err := os.Create(file)
 	if err != nil {
@@ -92,7 +92,7 @@ func (i *initrd) addTree(to, from string) error {
 				return err
 			}
 			return i.write(dest, cpio.TypeSymlink|0o777, []byte(target))
-		case d.Type().IsRegular(), p == from: // a link that was named is followed
+		case d.Type().IsRegular(), p == from: // follow a symlink that Files names directly
 			return i.add(dest, p)
 		}
 		return nil
@@ -134,9 +134,8 @@ func (i *initrd) write(to string, mode cpio.FileMode, data []byte) error {
 	return err
 }
 
-// modules are the files of the modules asked for, dependencies first, from the
-// kernel's own modules.dep. Debian makes that when a package is configured, so an
-// unpacked one needs a depmod once.
+// modules returns the files of m.Modules, dependencies first, from the kernel's modules.dep. Debian
+// generates that file at installation, so an unpacked package needs one run of depmod.
 func (m Machine) modules() ([]string, error) {
 	if len(m.Modules) == 0 {
 		return nil, nil
@@ -166,7 +165,7 @@ func (m Machine) modules() ([]string, error) {
 		if !ok {
 			return nil, fmt.Errorf("this kernel has no module %s", name)
 		}
-		// modules.dep lists what is needed last first.
+		// modules.dep lists dependencies in reverse load order.
 		for _, file := range slices.Backward(all) {
 			if rel := path.Join(base, file); !slices.Contains(files, rel) {
 				files = append(files, rel)

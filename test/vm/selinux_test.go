@@ -30,7 +30,7 @@ const (
 
 // As on Amazon Linux 2023, the default of EKS: SELinux is on and permissive, and
 // containerd labels no container.
-func TestANodeWithSELinuxServesWhereContainersAreNotLabelled(t *testing.T) {
+func TestMountsWorkWithSELinuxAndUnlabelledContainers(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)

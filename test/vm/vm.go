@@ -1,10 +1,9 @@
-// Package vm boots a kernel of a test's choice in a small virtual machine and runs
-// a program of the test in it: for kernels older than the machine's own, and for
-// what its kernel was built without. It needs qemu-system-x86_64 and works without
-// KVM; a boot then takes 15 to 50 seconds.
+// Package vm runs a test's command in a small virtual machine, to test older kernels and features
+// that the host's kernel lacks. It needs qemu-system-x86_64 but not KVM; a boot takes 15 to 50
+// seconds.
 //
-// The machine has no network and no disk, only what the test puts into its initial
-// file system. Its first process is the test binary itself: TestMain calls Init.
+// The machine has no network and no disk, only an initramfs. Its init process is the test binary
+// itself, whose TestMain must call Init.
 package vm
 
 import (
@@ -20,45 +19,43 @@ import (
 	"strings"
 )
 
-// Machine is a virtual machine that runs one command and ends.
+// Machine is a virtual machine that runs one command and powers off.
 type Machine struct {
 	// Kernel is a Debian kernel package, unpacked: boot/vmlinuz-* and
 	// lib/modules/*.
 	Kernel string
 	// Parameters are added to the kernel's command line.
 	Parameters string
-	// Modules are loaded with what they depend on, in this order, before the
-	// command starts.
+	// Modules are loaded in this order, with their dependencies, before the command starts.
 	Modules []string
-	// Files are put into the machine: path there -> path here. Directories are
-	// taken whole.
+	// Files maps a path in the machine to its source on the host. Directories are copied
+	// recursively.
 	Files map[string]string
 	// Command is run there as root, with PATH and with /proc, /sys, /dev, /run and
 	// /tmp mounted. The root is shared, as systemd makes it.
 	Command []string
-	// MemoryMiB is 768 unless it is set.
+	// MemoryMiB defaults to 768.
 	MemoryMiB int
 }
 
-// Result is what came of the command.
+// Result is the outcome of the command.
 type Result struct {
 	Output string // standard output and error together
 	Exit   int
 }
 
-// order is what Init finds in the machine.
+// order is the configuration that Init reads in the machine.
 type order struct {
 	Modules []string `json:"modules"` // paths, dependencies first
 	Command []string `json:"command"`
-	// Nonce marks the lines on the console that are Init's, not the command's.
+	// Nonce distinguishes Init's console lines from the command's.
 	Nonce string `json:"nonce"`
 }
 
 const orderPath = "/order.json"
 
-// Run boots the machine and waits for the command to end. A command that fails is
-// no error; a machine that does not boot, panics or outlives ctx is, with the
-// console's last lines.
+// Run boots the machine and waits for the command to exit. A failing command is not an error. If
+// the machine does not boot, panics or outlives ctx, the error includes the last console lines.
 func (m Machine) Run(ctx context.Context) (Result, error) {
 	dir, err := os.MkdirTemp("", "vm-")
 	if err != nil {
@@ -78,8 +75,8 @@ func (m Machine) Run(ctx context.Context) (Result, error) {
 	if memory == 0 {
 		memory = 768
 	}
-	// max: with fewer features than the host's processor has, kernels for clouds do
-	// not boot. The rest of the options spare an emulated boot some seconds.
+	// Cloud kernels do not boot without -cpu max. The other options make an emulated boot a few
+	// seconds faster.
 	cmd := exec.CommandContext(ctx, "qemu-system-x86_64",
 		"-M", "pc", "-accel", "tcg,thread=multi,tb-size=256", "-cpu", "max", "-smp", "1", "-m", strconv.Itoa(memory),
 		"-nographic", "-nodefaults", "-serial", "stdio", "-no-reboot",

@@ -72,7 +72,7 @@ func kernels(t *testing.T) string {
 	return dir
 }
 
-func TestACommandRunsOnAnotherKernelAndItsExitStatusComesBack(t *testing.T) {
+func TestCommandRunsOnAnotherKernelAndReturnsItsExitStatus(t *testing.T) {
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)

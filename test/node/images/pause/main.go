@@ -1,6 +1,5 @@
-// Command pause is process 1 of a Pod's sandbox in the tests: it waits, and
-// collects the children that others leave behind where the Pod shares its
-// processes.
+// Command pause is pid 1 of a test Pod's sandbox. It reaps orphans in Pods that share their pid
+// namespace.
 package main
 
 import (
@@ -16,7 +15,7 @@ func main() {
 		if s != syscall.SIGCHLD {
 			return
 		}
-		for { // one signal may stand for several children
+		for { // signals coalesce
 			pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
 			if err != nil || pid <= 0 {
 				break

@@ -10,12 +10,12 @@ import (
 	"time"
 )
 
-// usageError is a command line that says nothing to this program.
+// usageError is an invalid command line.
 type usageError string
 
 func (e usageError) Error() string { return string(e) }
 
-// run executes one command. stop receives what asks it to end.
+// run executes one command. stop receives termination signals.
 func run(args []string, stop <-chan os.Signal, out io.Writer) error {
 	if len(args) == 0 {
 		return usageError("no command")
@@ -57,8 +57,8 @@ func one(args []string, what string) (string, error) {
 
 func ready(out io.Writer) { fmt.Fprintln(out, "ready") }
 
-// wait ends at once when asked: as process 1 it has no default action for SIGTERM,
-// and a Pod whose first process ignores it takes its whole grace period to go.
+// wait exits on SIGTERM. Pid 1 has no default action for it, and the Pod's deletion would take the
+// whole grace period.
 func wait(args []string, stop <-chan os.Signal, out io.Writer) error {
 	if len(args) != 0 {
 		return usageError("wait takes no argument")
@@ -72,7 +72,7 @@ func wait(args []string, stop <-chan os.Signal, out io.Writer) error {
 		case <-stop:
 			return nil
 		case <-children:
-			for { // one signal may stand for several
+			for { // signals coalesce
 				pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
 				if err != nil || pid <= 0 {
 					break
@@ -97,7 +97,7 @@ func holdOpen(args []string, stop <-chan os.Signal, out io.Writer) error {
 	return nil
 }
 
-// writeOnTerm is a notebook that saves when it is told to end, and takes its time.
+// writeOnTerm simulates a notebook that saves slowly after SIGTERM.
 func writeOnTerm(args []string, stop <-chan os.Signal, out io.Writer) error {
 	flags := newFlags("write-on-term")
 	span := flags.Duration("for", 2*time.Second, "how long to go on writing")
@@ -114,7 +114,7 @@ func writeOnTerm(args []string, stop <-chan os.Signal, out io.Writer) error {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		// Opened anew each time: the folder may have gone since.
+		// Reopen each time: the directory may have been unmounted.
 		if err := appendTo(name, text+"\n"); err != nil {
 			return err
 		}
@@ -150,7 +150,7 @@ func crashAfter(args []string, stop <-chan os.Signal, out io.Writer) error {
 	return nil
 }
 
-// listen listens at a socket for packets, and says of each that connects that it did.
+// listen listens on a packet socket and prints a line for each connection.
 func listen(args []string, stop <-chan os.Signal, out io.Writer) error {
 	path, err := one(args, "SOCKET")
 	if err != nil {
@@ -168,7 +168,7 @@ func listen(args []string, stop <-chan os.Signal, out io.Writer) error {
 	for {
 		c, err := l.Accept()
 		if err != nil {
-			return nil // it was asked to end
+			return nil // stopped by a signal
 		}
 		fmt.Fprintln(out, "connected")
 		_ = c.Close()

@@ -11,10 +11,10 @@ import (
 	"time"
 )
 
-// terminationLog is where Kubernetes reads what a container had to say at its end.
+// terminationLog is the file from which Kubernetes reads a container's termination message.
 const terminationLog = "/dev/termination-log"
 
-// outcome is what a loop has seen. Slowest includes the operation that failed.
+// outcome is the result of a loop. Slowest includes the operation that failed.
 type outcome struct {
 	File      string  `json:"file"`
 	Done      int     `json:"done"`
@@ -29,8 +29,8 @@ func newFlags(name string) *flag.FlagSet {
 	return flags
 }
 
-// repeat does something to a file again and again. The first error ends it and is
-// recorded: a program that goes on would hide a moment in which a mount was away.
+// repeat runs a file operation in a loop. It records the first error and stops: continuing would
+// hide a moment without the mount.
 func repeat(args []string, stop <-chan os.Signal, out io.Writer, once func(name string, n int) error) error {
 	flags := newFlags("loop")
 	every := flags.Duration("every", 50*time.Millisecond, "pause between two turns")
@@ -80,7 +80,7 @@ func (o outcome) write(out io.Writer, record string) error {
 		file, err = os.OpenFile(record, os.O_WRONLY|os.O_CREATE, 0o644)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // not in a container of Kubernetes, and no record was asked for
+		return nil // not in a Kubernetes container, and no record was requested
 	}
 	if err != nil {
 		return err
@@ -89,8 +89,8 @@ func (o outcome) write(out io.Writer, record string) error {
 	return errors.Join(err, file.Close())
 }
 
-// appendLine opens the file anew, as an editor does that saves: an open descriptor
-// would survive an unmount.
+// appendLine reopens the file, like an editor that saves: an open descriptor would survive an
+// unmount.
 func appendLine(name string, n int) error {
 	return appendTo(name, fmt.Sprintf("%d %s\n", n, time.Now().UTC().Format(time.RFC3339Nano)))
 }
@@ -115,7 +115,7 @@ func readWhole(name string, _ int) error {
 	return err
 }
 
-// through repeats what is done with a file that is opened once.
+// through repeats an operation on a file that is opened once.
 func through(flags int, once func(*os.File, int) error, args []string, stop <-chan os.Signal, out io.Writer) error {
 	var file *os.File
 	defer func() { _ = file.Close() }()
@@ -131,13 +131,13 @@ func through(flags int, once func(*os.File, int) error, args []string, stop <-ch
 
 func writeLine(file *os.File, n int) error { return writeSynced(file, fmt.Sprintln(n)) }
 
-// readAgain wants to read something: an empty file tells nothing.
+// readAgain fails on an empty file, which would prove nothing.
 func readAgain(file *os.File, _ int) error {
 	_, err := file.ReadAt(make([]byte, 1), 0)
 	return err
 }
 
-// listFromWithin names the folder once, and then works in it.
+// listFromWithin resolves the directory once, and then works inside it.
 func listFromWithin(name string, n int) error {
 	if n == 0 {
 		if err := os.Chdir(name); err != nil {

@@ -1,7 +1,6 @@
-// Command tenant does to a mount what people's programs do: it keeps files open,
-// works in folders, writes until it is stopped. Tests run it in a sandbox, as its
-// user. Every command prints "ready" when what it was asked for has begun, and what
-// it has seen as one line of JSON when it ends.
+// Command tenant uses a mount the way workloads do: it keeps files open, works in directories and
+// writes until it is stopped. Tests run it in a sandbox, as the sandbox's user. Every command
+// prints "ready" once it has started, and its result as one line of JSON when it exits.
 package main
 
 import (

@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// facts are what a program sees of one path, without following a last link.
+// facts describe one path, as lstat sees it.
 type facts struct {
 	Path  string   `json:"path"`
 	Type  string   `json:"type,omitempty"` // file, dir, link, other
@@ -49,7 +49,7 @@ func look(path string) (facts, error) {
 	case unix.S_IFDIR:
 		seen.Type = "dir"
 	case unix.S_IFLNK:
-		// statfs would tell of what the link points to.
+		// statfs would follow the link.
 		seen.Type = "link"
 		return seen, nil
 	}

@@ -94,7 +94,7 @@ func TestAppendLoopWritesALineEachTurnAndReportsWhenItIsStopped(t *testing.T) {
 	}
 }
 
-func TestLoopsThroughADescriptorGoOnWithoutTheName(t *testing.T) {
+func TestLoopsOnADescriptorContinueWithoutThePath(t *testing.T) {
 	for _, name := range []string{"append-through", "read-through", "list-loop"} {
 		dir := t.TempDir()
 		target := filepath.Join(dir, "target")
@@ -172,7 +172,7 @@ func TestALoopThatCannotBeginIsNeverReady(t *testing.T) {
 	}
 }
 
-func TestWriteOnTermWritesNothingBeforeItAndGoesOnForItsTime(t *testing.T) {
+func TestWriteOnTermWritesOnlyAfterSIGTERMAndForItsDuration(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "notes")
 	c := start("write-on-term", "-for", "1s", file, "saved")
 	c.begun(t)
@@ -192,7 +192,7 @@ func TestWriteOnTermWritesNothingBeforeItAndGoesOnForItsTime(t *testing.T) {
 	}
 }
 
-func TestStatTellsOwnerModeAndTheMountsFlags(t *testing.T) {
+func TestStatReportsOwnerModeAndMountFlags(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "f")
 	if err := os.WriteFile(file, nil, 0o640); err != nil {
@@ -244,7 +244,7 @@ func procFlags(t *testing.T) []string {
 	return flags
 }
 
-func TestAWrongCommandLineIsSaidToBeOne(t *testing.T) {
+func TestInvalidCommandLineIsAUsageError(t *testing.T) {
 	for _, args := range [][]string{
 		nil,
 		{"dance"},
