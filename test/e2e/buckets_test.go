@@ -288,7 +288,7 @@ func supervisorReplaced(t *testing.T, w *world, s3 *s3test.Server) {
 		if both {
 			w.replaceAgent(t)
 		}
-		must(t, w.WaitGone(ctx, system, old.Name))
+		must(t, w.WaitDeleted(ctx, system, old.Name))
 		w.supervisorPod(ctx, t)
 		t.Logf("with the agent replaced too: %v; read again %v after the next supervisor was Ready", both, w.readsAgain(t, p))
 		if opens := w.in(t, p, "cat", "/tmp/opens"); !strings.Contains(opens, "no") {

@@ -215,7 +215,7 @@ func (w *world) create(t *testing.T, p *corev1.Pod) *corev1.Pod {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		_ = w.api.CoreV1().Pods(p.Namespace).Delete(ctx, p.Name, metav1.DeleteOptions{}) // most tests have done so
-		if err := w.WaitGone(ctx, p.Namespace, p.Name); err != nil {
+		if err := w.WaitDeleted(ctx, p.Namespace, p.Name); err != nil {
 			t.Errorf("at the end of the test: %v", err)
 		}
 	})
@@ -285,7 +285,7 @@ func (w *world) remove(t *testing.T, p *corev1.Pod) time.Duration {
 	begin := time.Now()
 	ctx := within(t, 2*time.Minute)
 	must(t, w.api.CoreV1().Pods(p.Namespace).Delete(ctx, p.Name, metav1.DeleteOptions{}))
-	must(t, w.WaitGone(ctx, p.Namespace, p.Name))
+	must(t, w.WaitDeleted(ctx, p.Namespace, p.Name))
 	return time.Since(begin)
 }
 

@@ -33,7 +33,7 @@ const (
 // withCommands gives the machine the commands, as an administrator does who has to
 // recover a Pod there.
 func withCommands(o *node.Options) {
-	o.Folders = map[string]string{commandsDir: os.Getenv(commandsEnv)}
+	o.BindMounts = map[string]string{commandsDir: os.Getenv(commandsEnv)}
 }
 
 // ok runs node-mounts, which has to end with this status, and returns what it
@@ -166,7 +166,7 @@ func (w *world) stopAgent(t *testing.T) {
 	ctx := within(t, 2*time.Minute)
 	old := w.agentPod(ctx, t)
 	w.selectNode(t, `"nowhere"`)
-	must(t, w.WaitGone(ctx, old.Namespace, old.Name))
+	must(t, w.WaitDeleted(ctx, old.Namespace, old.Name))
 }
 
 // startAgent undoes stopAgent.
@@ -199,7 +199,7 @@ func (w *world) replaceAgent(t *testing.T) {
 	ctx := within(t, 3*time.Minute)
 	old := w.agentPod(ctx, t)
 	must(t, w.api.CoreV1().Pods(system).Delete(ctx, old.Name, metav1.DeleteOptions{}))
-	must(t, w.WaitGone(ctx, old.Namespace, old.Name))
+	must(t, w.WaitDeleted(ctx, old.Namespace, old.Name))
 	w.agentPod(ctx, t)
 }
 

@@ -32,7 +32,7 @@ func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(bin, "prometheus")); err != nil {
 		t.Fatalf("%s: %v: run `make e2e`", prometheusEnv, err)
 	}
-	w := newWorld(t, setup{node: func(o *node.Options) { o.Folders = map[string]string{"/opt/prometheus": bin} }})
+	w := newWorld(t, setup{node: func(o *node.Options) { o.BindMounts = map[string]string{"/opt/prometheus": bin} }})
 	p := w.run(t, pooled(t, "watched", nil))
 	w.grant(t, p, home("ada"), dataset("none")) // something to count, and a failure
 	target := w.agentPod(within(t, time.Minute), t).Status.PodIP + ":9808"
@@ -72,7 +72,7 @@ func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 	prometheus.wantValue(t, `datalayer_mount_gateway_leaked`, "0")
 	prometheus.wantState(t, quickAlert, "inactive")
 	prometheus.wantValue(t, `datalayer_mount_gateway_leaked_total`, "1")
-	must(t, w.WaitGone(within(t, 3*time.Minute), leaky.Namespace, leaky.Name))
+	must(t, w.WaitDeleted(within(t, 3*time.Minute), leaky.Namespace, leaky.Name))
 	w.leftNothing(t, leaky)
 	w.remove(t, p)
 	w.leftNothing(t, p)

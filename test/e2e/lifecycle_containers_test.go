@@ -152,7 +152,7 @@ func savesAtTheEnd(t *testing.T, w *world) {
 	}
 	t.Logf("%d lines were saved after the deletion", lines)
 	must(t, letGo(ctx))
-	must(t, w.WaitGone(ctx, runtimes, p.Name))
+	must(t, w.WaitDeleted(ctx, runtimes, p.Name))
 	w.leftNothing(t, p)
 }
 
@@ -187,7 +187,7 @@ func deadAgent(t *testing.T, w *world) {
 		t.Cleanup(func() { w.startAgentAfter(t) })
 		p := hangs(t, "orphan")
 		w.startAgent(t)
-		must(t, w.WaitGone(within(t, 2*time.Minute), runtimes, p.Name))
+		must(t, w.WaitDeleted(within(t, 2*time.Minute), runtimes, p.Name))
 		w.leftNothing(t, p)
 		untouched(t, before, home0)
 	})
@@ -203,7 +203,7 @@ func deadAgent(t *testing.T, w *world) {
 				t.Errorf("recover does not say %q:\n%s", want, out)
 			}
 		}
-		must(t, w.WaitGone(within(t, 2*time.Minute), runtimes, p.Name))
+		must(t, w.WaitDeleted(within(t, 2*time.Minute), runtimes, p.Name))
 		w.leftNothing(t, p)
 		untouched(t, before, home0)
 		// The agent has nothing to complain about when it comes back.

@@ -101,7 +101,7 @@ func soonerThanNew(t *testing.T, w *world, r *report) {
 		w.make(t, "Sandbox", name, fields{"podTemplate": fields{"spec": p.Spec}})
 		cold = append(cold, seen(t, dir, begin))
 		w.unmake(t, "Sandbox", name)
-		must(t, w.WaitGone(within(t, time.Minute), runtimes, name))
+		must(t, w.WaitDeleted(within(t, time.Minute), runtimes, name))
 
 		name = fmt.Sprintf("warm-%d", turn)
 		dir = w.folder(t, name)

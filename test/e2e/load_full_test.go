@@ -56,7 +56,7 @@ omitStages: [RequestReceived, ResponseStarted]
 rules: [{level: Metadata, users: ["`+agentUser+`"]}]
 `), 0o644))
 	const at = "/srv/audit"
-	o.Folders = map[string]string{at: dir}
+	o.BindMounts = map[string]string{at: dir}
 	o.APIServerFlags = []string{"--audit-policy-file=" + at + "/policy.yaml", "--audit-log-path=" + at + "/log", "--audit-log-mode=blocking"}
 }
 
@@ -247,7 +247,7 @@ func (w *world) drain(t *testing.T, pods []*corev1.Pod) {
 		must(t, w.api.CoreV1().Pods(p.Namespace).Delete(ctx, p.Name, metav1.DeleteOptions{}))
 	}
 	for _, p := range pods {
-		must(t, w.WaitGone(ctx, p.Namespace, p.Name))
+		must(t, w.WaitDeleted(ctx, p.Namespace, p.Name))
 		w.leftNothing(t, p)
 	}
 }

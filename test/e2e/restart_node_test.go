@@ -125,7 +125,7 @@ func fsGroupWalk(t *testing.T, w *world) {
 		must(t, w.api.CoreV1().Pods(runtimes).Delete(ctx, p.Name, metav1.DeleteOptions{}))
 	}
 	for _, p := range pods {
-		must(t, w.WaitGone(ctx, runtimes, p.Name))
+		must(t, w.WaitDeleted(ctx, runtimes, p.Name))
 		w.leftNothing(t, p)
 	}
 	unmoved("after the Pods were deleted")

@@ -139,7 +139,7 @@ func bindShows(t *testing.T, n *node.Node) {
 	must(t, os.Remove(n.Path(at)))
 	remove(t, n, "bind")
 	start := time.Now()
-	must(t, n.WaitGone(within(t, time.Minute), "default", "bind"))
+	must(t, n.WaitDeleted(within(t, time.Minute), "default", "bind"))
 	t.Logf("gone after %s", time.Since(start).Round(time.Millisecond))
 	must(t, node.Until(within(t, time.Minute), "the Pod's folder to go", func(context.Context) error {
 		if _, err := os.Stat(n.Path(n.KubeletDir(), "pods", string(pod.UID))); !os.IsNotExist(err) {
@@ -182,7 +182,7 @@ func leakKeepsPod(t *testing.T, n *node.Node) {
 	}
 	host(t, n, "umount", at)
 	start := time.Now()
-	must(t, n.WaitGone(within(t, 90*time.Second), "default", "leak"))
+	must(t, n.WaitDeleted(within(t, 90*time.Second), "default", "leak"))
 	t.Logf("gone %s after the umount", time.Since(start).Round(time.Millisecond))
 }
 
@@ -257,13 +257,13 @@ func TestTheHostIsLeftAsItWas(t *testing.T) {
 	host(t, n, "mount", "--bind", source, at)
 	_, err = net.InterfaceByName("cni0")
 	must(t, err)
-	during, err := before.Left(node.RunName(), "")
+	during, err := before.Leftovers(node.RunName(), "")
 	must(t, err)
 	if !strings.Contains(strings.Join(during, "\n"), "process") {
 		t.Errorf("the look at the host does not see the node's processes: %q", during)
 	}
 	must(t, n.Stop())
-	left, err := before.Left(node.RunName(), "")
+	left, err := before.Leftovers(node.RunName(), "")
 	must(t, err)
 	for _, line := range left {
 		t.Error(line)

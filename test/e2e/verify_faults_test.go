@@ -285,7 +285,7 @@ func mountsDoNotPropagate(t *testing.T, w *world) {
 	w.wantRed(t, "Mount propagation (rshared)", w.Name(), []string{agentRoot + " is private"}, "Node Mount Gateway enabled on the node", "Node driver DaemonSet")
 	agent := w.agentPodAny(ctx, t)
 	must(t, w.api.CoreV1().Pods(system).Delete(ctx, agent.Name, metav1.DeleteOptions{}))
-	must(t, w.WaitGone(ctx, system, agent.Name))
+	must(t, w.WaitDeleted(ctx, system, agent.Name))
 	w.agentPod(ctx, t)
 	w.wantGreen(t)
 	p = w.run(t, pooled(t, "again", nil))

@@ -179,8 +179,8 @@ func removeRun(run string) error {
 	return removeGroups(func(name string) bool { return name == run })
 }
 
-// sweepRuns removes the cgroups of runs that were killed before they could clean up.
-func sweepRuns() error {
+// removeStaleRuns removes the cgroups of runs that were killed before they could clean up.
+func removeStaleRuns() error {
 	return removeGroups(func(name string) bool {
 		pid, err := strconv.Atoi(strings.TrimPrefix(name, runPrefix))
 		return err == nil && unix.Kill(pid, 0) == unix.ESRCH

@@ -167,14 +167,14 @@ func (n *Node) Restart(ctx context.Context, name string) error {
 }
 
 func (n *Node) end(ctx context.Context, name string, s syscall.Signal) error {
-	_, err := n.machine.tell(ctx, order{Do: "end", Name: name, Signal: s, Patience: 2 * time.Second})
+	_, err := n.machine.call(ctx, request{Do: "end", Name: name, Signal: s, GracePeriod: 2 * time.Second})
 	return err
 }
 
 func (n *Node) launch(ctx context.Context, name string) error {
 	for _, p := range n.programs {
 		if p.name == name {
-			_, err := n.machine.tell(ctx, order{Do: "start", Name: name, Args: p.args, Log: logDir + "/" + name + ".log"})
+			_, err := n.machine.call(ctx, request{Do: "start", Name: name, Args: p.args, Log: logDir + "/" + name + ".log"})
 			return err
 		}
 	}

@@ -68,9 +68,9 @@ func links(pid int) ([]string, error) {
 	return names, nil
 }
 
-// Left returns one line for each change since the snapshot, and for each remaining process and
+// Leftovers returns one line for each change since the snapshot, and for each remaining process and
 // cgroup of the run. netns names the lab's network namespace; "" ignores the processes in it.
-func (h Host) Left(run, netns string) ([]string, error) {
+func (h Host) Leftovers(run, netns string) ([]string, error) {
 	now, err := ReadHost(h.pid)
 	if err != nil {
 		return nil, err

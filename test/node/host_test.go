@@ -18,7 +18,7 @@ func TestLeftoversOnTheHostAreFound(t *testing.T) {
 	before, err := ReadHost(os.Getpid())
 	must(t, err)
 	left := func() string {
-		lines, err := before.Left(RunName(), "")
+		lines, err := before.Leftovers(RunName(), "")
 		must(t, err)
 		return strings.Join(lines, "\n")
 	}
@@ -42,7 +42,7 @@ func TestLeftoversOnTheHostAreFound(t *testing.T) {
 		{
 			"network device added: left0",
 			func() error { return ip("link add left0 type veth peer name left1") },
-			unplug,
+			deletePodLinks,
 		},
 		{
 			`/proc/sys/net/ipv4/ip_forward was "1" and is "0"`,

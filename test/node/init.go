@@ -13,24 +13,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// order is one JSON line from the lab to the machine's init process, which replies with a report
+// request is one JSON line from the lab to the machine's init process, which replies with a report
 // before it reads the next one.
-type order struct {
-	Do       string // "start" or "end"
-	Name     string // of the component
-	Args     []string
-	Log      string         // a file, appended to
-	Signal   syscall.Signal // "end": sent first
-	Patience time.Duration  // "end": delay before SIGKILL
+type request struct {
+	Do          string // "start" or "end"
+	Name        string // of the component
+	Args        []string
+	Log         string         // a file, appended to
+	Signal      syscall.Signal // "end": sent first
+	GracePeriod time.Duration  // "end": delay before SIGKILL
 }
 
-type report struct {
+type response struct {
 	Error string
 	PID   int // "start": in the machine's pid namespace
 }
 
-// supervisor is the machine's init process. It starts components and reaps orphans.
-type supervisor struct {
+// initProcess is the machine's init process. It starts components and reaps orphans.
+type initProcess struct {
 	mu      sync.Mutex
 	running map[string]*component
 }
@@ -43,28 +43,28 @@ type component struct {
 // initRole executes requests from standard input until EOF. When init exits, the kernel kills all
 // other processes in its pid namespace.
 func initRole() int {
-	s := &supervisor{running: map[string]*component{}}
+	s := &initProcess{running: map[string]*component{}}
 	children := make(chan os.Signal, 1)
 	signal.Notify(children, syscall.SIGCHLD)
 	go s.reap(children)
 	out := json.NewEncoder(os.Stdout)
 	in := json.NewDecoder(os.Stdin)
-	if err := out.Encode(report{PID: os.Getpid()}); err != nil {
+	if err := out.Encode(response{PID: os.Getpid()}); err != nil {
 		return 1
 	}
 	for {
-		var o order
+		var o request
 		if err := in.Decode(&o); err != nil {
 			return 0
 		}
-		if err := out.Encode(s.follow(o)); err != nil {
+		if err := out.Encode(s.handle(o)); err != nil {
 			return 0
 		}
 	}
 }
 
-func (s *supervisor) follow(o order) report {
-	var r report
+func (s *initProcess) handle(o request) response {
+	var r response
 	var err error
 	switch o.Do {
 	case "start":
@@ -72,7 +72,7 @@ func (s *supervisor) follow(o order) report {
 	case "end":
 		err = s.end(o)
 	default:
-		err = fmt.Errorf("%q is no order", o.Do)
+		err = fmt.Errorf("unknown request %q", o.Do)
 	}
 	if err != nil {
 		r.Error = err.Error()
@@ -80,7 +80,7 @@ func (s *supervisor) follow(o order) report {
 	return r
 }
 
-func (s *supervisor) start(o order) (int, error) {
+func (s *initProcess) start(o request) (int, error) {
 	s.mu.Lock() // ended must not run before the pid is recorded
 	defer s.mu.Unlock()
 	if s.running[o.Name] != nil {
@@ -110,7 +110,7 @@ func (s *supervisor) start(o order) (int, error) {
 	return pid, nil
 }
 
-func (s *supervisor) end(o order) error {
+func (s *initProcess) end(o request) error {
 	s.mu.Lock()
 	c := s.running[o.Name]
 	s.mu.Unlock()
@@ -120,12 +120,12 @@ func (s *supervisor) end(o order) error {
 	if err := syscall.Kill(c.pid, o.Signal); err != nil {
 		return fmt.Errorf("ending %s: %w", o.Name, err)
 	}
-	patience := time.NewTimer(o.Patience)
-	defer patience.Stop()
+	grace := time.NewTimer(o.GracePeriod)
+	defer grace.Stop()
 	select {
 	case <-c.ended:
 		return nil
-	case <-patience.C:
+	case <-grace.C:
 	}
 	if err := syscall.Kill(c.pid, syscall.SIGKILL); err != nil && !errors.Is(err, unix.ESRCH) {
 		return fmt.Errorf("killing %s: %w", o.Name, err)
@@ -135,7 +135,7 @@ func (s *supervisor) end(o order) error {
 }
 
 // reap waits for every exited child, including orphans.
-func (s *supervisor) reap(children <-chan os.Signal) {
+func (s *initProcess) reap(children <-chan os.Signal) {
 	for range children {
 		for {
 			var status syscall.WaitStatus
@@ -151,7 +151,7 @@ func (s *supervisor) reap(children <-chan os.Signal) {
 	}
 }
 
-func (s *supervisor) ended(pid int, status syscall.WaitStatus) {
+func (s *initProcess) ended(pid int, status syscall.WaitStatus) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for name, c := range s.running {

@@ -48,7 +48,7 @@ func Main(needs func() error, run func() int) int {
 		}
 		return outside()
 	case roleLab:
-		if err := furnishLab(); err != nil {
+		if err := setUpLab(); err != nil {
 			fmt.Fprintf(os.Stderr, "error: making the network of the tests: %v\n", err)
 			return 1
 		}
@@ -60,7 +60,7 @@ func Main(needs func() error, run func() int) int {
 	case roleInit:
 		return initRole()
 	}
-	fmt.Fprintf(os.Stderr, "error: %s=%q is no role\n", roleEnv, os.Getenv(roleEnv))
+	fmt.Fprintf(os.Stderr, "error: unknown role %s=%q\n", roleEnv, os.Getenv(roleEnv))
 	return 2
 }
 
@@ -73,7 +73,7 @@ func outside() int {
 	run := fmt.Sprintf("%s%d", runPrefix, os.Getpid())
 	before, err := ReadHost(os.Getpid())
 	if err == nil {
-		err = sweepRuns()
+		err = removeStaleRuns()
 	}
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "error: looking at the host: %v\n", err)
@@ -88,7 +88,7 @@ func outside() int {
 	var left []string
 	netnsName, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", netns.Fd()))
 	if err == nil {
-		left, err = before.Left(run, netnsName)
+		left, err = before.Leftovers(run, netnsName)
 	}
 	if err == nil {
 		err = removeRun(run)
@@ -159,9 +159,9 @@ func runLab(run string) (status int, netns *os.File, err error) {
 	return 0, netns, err
 }
 
-// furnishLab makes the lab's mounts private and configures its network. The API server listens on
+// setUpLab makes the lab's mounts private and configures its network. The API server listens on
 // every address, so its Service address needs no proxy.
-func furnishLab() error {
+func setUpLab() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("mount --make-rprivate /: %w", err)
 	}
@@ -194,8 +194,8 @@ func ip(line string) error {
 	return nil
 }
 
-// unplug deletes the network links that a stopped machine's Pods left.
-func unplug() error {
+// deletePodLinks deletes the network links that a stopped machine's Pods left.
+func deletePodLinks() error {
 	names, err := links(os.Getpid())
 	if err != nil {
 		return err

@@ -15,12 +15,12 @@ import (
 
 // machineSpec describes a machine. It is the first line of the machine's standard input.
 type machineSpec struct {
-	Run      string
-	Disk     string            // directory that becomes the persistent root filesystem
-	Programs map[string]string // read-only bind mounts: target to source
-	Folders  map[string]string // writable bind mounts: target to source
-	BootID   string
-	Private  bool // mounts of the machine do not propagate
+	Run        string
+	Disk       string            // directory that becomes the persistent root filesystem
+	Programs   map[string]string // read-only bind mounts: target to source
+	BindMounts map[string]string // writable bind mounts: target to source
+	BootID     string
+	Private    bool // mounts of the machine do not propagate
 }
 
 // Paths inside the machine.
@@ -45,8 +45,8 @@ func kubeletSysctls() []string {
 	}
 }
 
-// kubeletWants returns the value that kubelet expects of a sysctl.
-func kubeletWants(name string) string {
+// kubeletSysctlValue returns the value that kubelet expects of a sysctl.
+func kubeletSysctlValue(name string) string {
 	return map[string]string{
 		"overcommit_memory": "1", "panic_on_oom": "0", "panic": "10", "panic_on_oops": "1", "root_maxkeys": "1000000", "root_maxbytes": "25000000",
 	}[filepath.Base(name)]
@@ -105,7 +105,7 @@ func (s machineSpec) mountRoot(groups []hierarchy) error {
 	if err := bind(s.Disk, s.Disk, false); err != nil {
 		return err
 	}
-	if err := s.systemFolders(); err != nil {
+	if err := s.mountSystemDirs(); err != nil {
 		return err
 	}
 	for _, m := range []struct{ kind, at, options string }{
@@ -131,8 +131,8 @@ func (s machineSpec) mountRoot(groups []hierarchy) error {
 	return s.kernelFiles()
 }
 
-// systemFolders bind-mounts the host's binaries and devices into the machine.
-func (s machineSpec) systemFolders() error {
+// mountSystemDirs bind-mounts the host's binaries and devices into the machine.
+func (s machineSpec) mountSystemDirs() error {
 	for _, name := range []string{"bin", "sbin", "lib", "lib32", "lib64", "libx32", "usr"} {
 		target, err := os.Readlink("/" + name)
 		if err == nil {
@@ -159,7 +159,7 @@ func (s machineSpec) systemFolders() error {
 			return err
 		}
 	}
-	for at, from := range s.Folders {
+	for at, from := range s.BindMounts {
 		if err := bind(from, s.Disk+at, false); err != nil {
 			return err
 		}
@@ -171,7 +171,7 @@ func (s machineSpec) systemFolders() error {
 func (s machineSpec) kernelFiles() error {
 	values := map[string]string{bootIDFile: s.BootID}
 	for _, name := range kubeletSysctls() {
-		values[name] = kubeletWants(name)
+		values[name] = kubeletSysctlValue(name)
 	}
 	dir := s.Disk + "/run/kernel"
 	if err := os.MkdirAll(dir, 0o755); err != nil {

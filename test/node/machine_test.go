@@ -59,7 +59,7 @@ func TestKubeletsSysctlsAreNotTheHosts(t *testing.T) {
 	must(t, err)
 	m, _ := testMachine(t, nil)
 	for _, name := range kubeletSysctls() {
-		if got := strings.TrimSpace(m.run(t, "cat", name)); got != kubeletWants(name) {
+		if got := strings.TrimSpace(m.run(t, "cat", name)); got != kubeletSysctlValue(name) {
 			t.Fatalf("%s is %q in the machine: it is the host's, and nothing is written", name, got)
 		}
 		m.run(t, "sh", "-c", "echo 7 > "+name)
@@ -95,19 +95,19 @@ func TestComponentIsKilledIfItIgnoresSIGTERM(t *testing.T) {
 	m, logs := testMachine(t, nil)
 	m.start(t, "polite", "trap 'echo bye; exit 0' TERM; echo up; while :; do sleep 0.05; done")
 	waitFor(t, "its first line", contains(filepath.Join(logs, "polite.log"), "up"))
-	_, err := m.tell(t.Context(), order{Do: "end", Name: "polite", Signal: syscall.SIGTERM, Patience: 10 * time.Second})
+	_, err := m.call(t.Context(), request{Do: "end", Name: "polite", Signal: syscall.SIGTERM, GracePeriod: 10 * time.Second})
 	must(t, err)
 	must(t, contains(filepath.Join(logs, "polite.log"), "bye")())
 
 	pid := m.start(t, "deaf", "trap '' TERM; echo up; while :; do sleep 0.05; done")
 	waitFor(t, "its first line", contains(filepath.Join(logs, "deaf.log"), "up"))
-	if _, err := m.tell(t.Context(), order{Do: "start", Name: "deaf", Args: []string{"/bin/true"}, Log: logDir + "/deaf.log"}); err == nil {
+	if _, err := m.call(t.Context(), request{Do: "start", Name: "deaf", Args: []string{"/bin/true"}, Log: logDir + "/deaf.log"}); err == nil {
 		t.Error("it was started twice")
 	}
-	_, err = m.tell(t.Context(), order{Do: "end", Name: "deaf", Signal: syscall.SIGTERM, Patience: 100 * time.Millisecond})
+	_, err = m.call(t.Context(), request{Do: "end", Name: "deaf", Signal: syscall.SIGTERM, GracePeriod: 100 * time.Millisecond})
 	must(t, err)
 	must(t, contains(filepath.Join(logs, "machine.log"), fmt.Sprintf("deaf (process %d) ended: exit -1, signal 9", pid))())
-	if _, err := m.tell(t.Context(), order{Do: "end", Name: "deaf", Signal: syscall.SIGTERM}); err == nil {
+	if _, err := m.call(t.Context(), request{Do: "end", Name: "deaf", Signal: syscall.SIGTERM}); err == nil {
 		t.Error("what has ended could be ended again")
 	}
 	m.start(t, "deaf", "exit 0")
@@ -141,7 +141,7 @@ func TestStoppedMachineLeavesNoProcessAndNoMount(t *testing.T) {
 	}
 	m.kill()
 	must(t, removeRun(RunName()))
-	left, err := before.Left(RunName(), "")
+	left, err := before.Leftovers(RunName(), "")
 	must(t, err)
 	if len(left) > 0 {
 		t.Errorf("left: %q", left)
@@ -153,11 +153,11 @@ func TestMachineExitsWhenItsInputCloses(t *testing.T) {
 	m, _ := testMachine(t, nil)
 	m.start(t, "component", "exec sleep 1000")
 	must(t, m.input.Close())
-	patience := time.NewTimer(time.Minute)
-	defer patience.Stop()
+	grace := time.NewTimer(time.Minute)
+	defer grace.Stop()
 	select {
 	case <-m.ended:
-	case <-patience.C:
+	case <-grace.C:
 		t.Error("it runs on")
 	}
 }
@@ -213,7 +213,7 @@ func TestKilledRunLeavesNoProcessAndTheNextRunRemovesItsCgroups(t *testing.T) {
 	if len(groups) == 0 {
 		t.Error("nothing is left that could be swept")
 	}
-	must(t, sweepRuns())
+	must(t, removeStaleRuns())
 	groups, err = groupsOf(func(name string) bool { return name == run })
 	must(t, err)
 	if len(groups) != 0 {

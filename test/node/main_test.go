@@ -36,7 +36,7 @@ func testMachine(t *testing.T, change func(*machineSpec)) (m *machine, logs stri
 	t.Helper()
 	runGroup(t)
 	logs = t.TempDir()
-	spec := machineSpec{Run: RunName(), Disk: t.TempDir(), BootID: bootID(), Folders: map[string]string{logDir: logs}}
+	spec := machineSpec{Run: RunName(), Disk: t.TempDir(), BootID: bootID(), BindMounts: map[string]string{logDir: logs}}
 	if change != nil {
 		change(&spec)
 	}
@@ -56,7 +56,7 @@ func (m *machine) run(t *testing.T, argv ...string) string {
 // start starts a shell with the script, as a component.
 func (m *machine) start(t *testing.T, name, script string) int {
 	t.Helper()
-	r, err := m.tell(t.Context(), order{Do: "start", Name: name, Args: []string{"/bin/sh", "-c", script}, Log: logDir + "/" + name + ".log"})
+	r, err := m.call(t.Context(), request{Do: "start", Name: name, Args: []string{"/bin/sh", "-c", script}, Log: logDir + "/" + name + ".log"})
 	must(t, err)
 	return r.PID
 }

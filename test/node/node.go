@@ -27,7 +27,7 @@ const PauseImage = "registry.k8s.io/pause:3.10"
 // DefaultKubeletDir is the default of Options.KubeletDir.
 const DefaultKubeletDir = "/var/lib/kubelet"
 
-// Options configure a node. Paths are in the lab, except KubeletDir and the keys of Folders.
+// Options configure a node. Paths are in the lab, except KubeletDir and the keys of BindMounts.
 type Options struct {
 	// Dir holds the machine's disk and logs, and is created if missing. Its filesystem must be
 	// usable as an overlayfs upper layer.
@@ -50,8 +50,8 @@ type Options struct {
 	PrivateMounts bool
 	// KubeletFlags and APIServerFlags are appended to the default flags.
 	KubeletFlags, APIServerFlags []string
-	// Folders are bind mounts, from a path in the machine to its source in the lab.
-	Folders map[string]string
+	// BindMounts are bind mounts, from a path in the machine to its source in the lab.
+	BindMounts map[string]string
 }
 
 // Node is a running node. Its methods are safe for concurrent use, except Reboot and Stop.
@@ -142,11 +142,11 @@ func (n *Node) up(ctx context.Context) error {
 	n.boot = bootID()
 	spec := machineSpec{
 		Run: n.run, Disk: n.disk(), BootID: n.boot, Private: n.o.PrivateMounts,
-		Programs: map[string]string{kubernetesDir: n.o.Assets, runtimesDir: n.o.Runtimes, debianDir: n.o.Debs},
-		Folders:  map[string]string{logDir: n.log()},
+		Programs:   map[string]string{kubernetesDir: n.o.Assets, runtimesDir: n.o.Runtimes, debianDir: n.o.Debs},
+		BindMounts: map[string]string{logDir: n.log()},
 	}
-	for at, from := range n.o.Folders {
-		spec.Folders[at] = from
+	for at, from := range n.o.BindMounts {
+		spec.BindMounts[at] = from
 	}
 	if n.machine, err = startMachine(ctx, spec, filepath.Join(n.log(), "machine.log")); err != nil {
 		return err
@@ -229,7 +229,7 @@ func (n *Node) down() error {
 	}
 	n.machine.kill()
 	n.machine = nil
-	return errors.Join(removeRun(n.run), unplug())
+	return errors.Join(removeRun(n.run), deletePodLinks())
 }
 
 // Name returns the name of the Node object.

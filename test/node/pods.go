@@ -97,8 +97,8 @@ func Restarted(before *corev1.Pod) func(*corev1.Pod) error {
 	}
 }
 
-// WaitGone waits until the Pod is deleted.
-func (n *Node) WaitGone(ctx context.Context, namespace, name string) error {
+// WaitDeleted waits until the Pod is deleted.
+func (n *Node) WaitDeleted(ctx context.Context, namespace, name string) error {
 	return Until(ctx, "the end of Pod "+namespace+"/"+name, func(ctx context.Context) error {
 		p, err := n.client.CoreV1().Pods(namespace).Get(ctx, name, metav1.GetOptions{})
 		if apierrors.IsNotFound(err) {

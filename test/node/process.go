@@ -70,7 +70,7 @@ func startMachine(ctx context.Context, spec machineSpec, log string) (*machine, 
 	}
 	m.turn <- struct{}{}
 	// The spec is the first line; init replies once it is running.
-	if _, err := m.tell(ctx, spec); err != nil {
+	if _, err := m.call(ctx, spec); err != nil {
 		m.kill()
 		text, _ := os.ReadFile(log)
 		return nil, fmt.Errorf("starting the machine: %w: %s", err, lastLine(text))
@@ -78,15 +78,15 @@ func startMachine(ctx context.Context, spec machineSpec, log string) (*machine, 
 	return m, nil
 }
 
-// tell sends one line and waits for the response. If ctx ends first, the semaphore is held until
+// call sends one line and waits for the response. If ctx ends first, the semaphore is held until
 // the response arrives, so that responses are never mismatched.
-func (m *machine) tell(ctx context.Context, line any) (report, error) {
+func (m *machine) call(ctx context.Context, line any) (response, error) {
 	select {
 	case <-m.turn:
 	case <-ctx.Done():
-		return report{}, ctx.Err()
+		return response{}, ctx.Err()
 	}
-	var r report
+	var r response
 	done := make(chan error, 1)
 	go func() {
 		err := m.in.Encode(line)
@@ -106,7 +106,7 @@ func (m *machine) tell(ctx context.Context, line any) (report, error) {
 		}
 		return r, err
 	case <-ctx.Done():
-		return report{}, ctx.Err()
+		return response{}, ctx.Err()
 	}
 }
 

@@ -20,7 +20,7 @@ func Init() {
 	if os.Getpid() != 1 || filepath.Clean(os.Args[0]) != "/init" {
 		return
 	}
-	if err := carryOut(); err != nil {
+	if err := runInit(); err != nil {
 		fmt.Println("init:", err)
 	}
 	unix.Sync()
@@ -28,12 +28,12 @@ func Init() {
 	os.Exit(1) // the kernel panics, and panic=-1 stops the machine
 }
 
-func carryOut() error {
-	text, err := os.ReadFile(orderPath)
+func runInit() error {
+	text, err := os.ReadFile(initConfigPath)
 	if err != nil {
 		return err
 	}
-	var o order
+	var o initConfig
 	if err := json.Unmarshal(text, &o); err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func load(file string) error {
 	return err
 }
 
-// endWithParent returns attributes that kill a child when the test exits.
-func endWithParent() *syscall.SysProcAttr {
+// killWithParent returns attributes that kill a child when the test exits.
+func killWithParent() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 }

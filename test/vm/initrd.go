@@ -57,11 +57,11 @@ func (m Machine) writeInitrd(file, nonce string) (err error) {
 			return err
 		}
 	}
-	text, err := order{Modules: modules, Command: m.Command, Nonce: nonce}.encode()
+	text, err := initConfig{Modules: modules, Command: m.Command, Nonce: nonce}.encode()
 	if err != nil {
 		return err
 	}
-	return i.write(orderPath, cpio.TypeReg|0o644, text)
+	return i.write(initConfigPath, cpio.TypeReg|0o644, text)
 }
 
 func sortedKeys(m map[string]string) []string {

@@ -44,15 +44,15 @@ type Result struct {
 	Exit   int
 }
 
-// order is the configuration that Init reads in the machine.
-type order struct {
+// initConfig is the configuration that Init reads in the machine.
+type initConfig struct {
 	Modules []string `json:"modules"` // paths, dependencies first
 	Command []string `json:"command"`
 	// Nonce distinguishes Init's console lines from the command's.
 	Nonce string `json:"nonce"`
 }
 
-const orderPath = "/order.json"
+const initConfigPath = "/order.json"
 
 // Run boots the machine and waits for the command to exit. A failing command is not an error. If
 // the machine does not boot, panics or outlives ctx, the error includes the last console lines.
@@ -84,7 +84,7 @@ func (m Machine) Run(ctx context.Context) (Result, error) {
 		"-append", "console=ttyS0 panic=-1 quiet mitigations=off nokaslr tsc=reliable no_timer_check "+m.Parameters)
 	var console bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &console, &console
-	cmd.SysProcAttr = endWithParent()
+	cmd.SysProcAttr = killWithParent()
 	if err := cmd.Run(); err != nil {
 		return Result{}, fmt.Errorf("run the virtual machine: %w (%w)\n%s", err, context.Cause(ctx), tail(console.String()))
 	}
@@ -132,7 +132,7 @@ func one(pattern string) (string, error) {
 	return found[0], nil
 }
 
-func (o order) encode() ([]byte, error) {
+func (o initConfig) encode() ([]byte, error) {
 	if len(o.Command) == 0 {
 		return nil, errors.New("the machine has no command")
 	}
