@@ -97,7 +97,7 @@ func PodAttachments(p *corev1.Pod) (all []Attachment) {
 
 // SetAttachments says on a Pod what is attached to it, in the place of what was said before.
 // The Pod is named with its uid. Errors: ErrGone, that of ctx, or the API's.
-func (c *Client) SetAttachments(ctx context.Context, pod Pod, attachments ...Attachment) error {
+func (c *Client) SetAttachments(ctx context.Context, pod PodRef, attachments ...Attachment) error {
 	var value *string
 	if len(attachments) > 0 {
 		text, err := json.Marshal(attachments)

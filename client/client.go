@@ -73,8 +73,8 @@ func New(pods corev1client.PodsGetter, names grant.Names) *Client {
 	return &Client{pods: pods, names: names}
 }
 
-// Pod says which Pod is meant.
-type Pod struct {
+// PodRef says which Pod is meant.
+type PodRef struct {
 	Namespace, Name string
 	// UID binds the name to one Pod. Without it the Pod that has the name when the
 	// call begins is meant.
@@ -83,7 +83,7 @@ type Pod struct {
 
 // Request is a set that a Pod asks for, and that is to be answered.
 type Request struct {
-	Pod
+	PodRef
 	// Hash is what the answer carries.
 	Hash string
 	// Annotation is the grant annotation itself. The hash leaves out the kinds, so
@@ -105,7 +105,7 @@ func addsNothing(before, after string) bool {
 // Grant asks for exactly this set; an empty one asks for no mounts. Errors: a
 // [*grant.Refusal] before anything is sent, ErrGone, ErrEnding, that of ctx, or
 // the API's, a conflict at last where ctx has no deadline.
-func (c *Client) Grant(ctx context.Context, pod Pod, mounts ...grant.Mount) (Request, error) {
+func (c *Client) Grant(ctx context.Context, pod PodRef, mounts ...grant.Mount) (Request, error) {
 	text, err := grant.Encode(mounts)
 	if err != nil {
 		return Request{}, err
@@ -120,7 +120,7 @@ func (c *Client) Grant(ctx context.Context, pod Pod, mounts ...grant.Mount) (Req
 // Add asks for the mounts beside what is granted already. A mount takes the place
 // of one with the same target. Errors as of Grant, and ErrUnreadable; also a
 // [*grant.Refusal] where the set becomes too large.
-func (c *Client) Add(ctx context.Context, pod Pod, mounts ...grant.Mount) (Request, error) {
+func (c *Client) Add(ctx context.Context, pod PodRef, mounts ...grant.Mount) (Request, error) {
 	if _, err := grant.Encode(mounts); err != nil {
 		return Request{}, err
 	}
@@ -130,7 +130,7 @@ func (c *Client) Add(ctx context.Context, pod Pod, mounts ...grant.Mount) (Reque
 // ReplaceOwned asks for the mounts in place of all that the same writer has asked for: owns tells its entries by
 // their UID. What others have granted stays, and a mount whose target one of them has is left out. Where
 // that changes nothing, nothing is written. Errors as of Add.
-func (c *Client) ReplaceOwned(ctx context.Context, pod Pod, owns func(uid string) bool, mounts ...grant.Mount) (Request, error) {
+func (c *Client) ReplaceOwned(ctx context.Context, pod PodRef, owns func(uid string) bool, mounts ...grant.Mount) (Request, error) {
 	return c.update(ctx, pod, mutation{op: opGrant, allowTerminating: len(mounts) == 0, skipUnchanged: true, apply: func(now *string) (*string, error) {
 		var gone []string
 		add := slices.Clone(mounts)
@@ -150,7 +150,7 @@ func (c *Client) ReplaceOwned(ctx context.Context, pod Pod, owns func(uid string
 // Remove asks for what is granted without these targets. When one of them is not
 // granted it writes nothing and returns a [*NotGrantedError]. Other errors as of
 // Add, but for ErrEnding: an ending Pod can still lose its mounts.
-func (c *Client) Remove(ctx context.Context, pod Pod, targets ...string) (Request, error) {
+func (c *Client) Remove(ctx context.Context, pod PodRef, targets ...string) (Request, error) {
 	return c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(now *string) (*string, error) {
 		if missing := notGranted(now, targets); len(missing) > 0 {
 			return nil, &NotGrantedError{Targets: missing}
@@ -161,14 +161,14 @@ func (c *Client) Remove(ctx context.Context, pod Pod, targets ...string) (Reques
 
 // Clear removes the annotation and the answer: the agent releases the Pod. There
 // is nothing to wait for; Grant with an empty set is answered.
-func (c *Client) Clear(ctx context.Context, pod Pod) error {
+func (c *Client) Clear(ctx context.Context, pod PodRef) error {
 	_, err := c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(*string) (*string, error) { return nil, nil }})
 	return err
 }
 
 // CurrentRequest is the set that the Pod asks for now, for Wait. Errors: ErrGone,
 // ErrNoGrant, that of ctx, or the API's.
-func (c *Client) CurrentRequest(ctx context.Context, pod Pod) (Request, error) {
+func (c *Client) CurrentRequest(ctx context.Context, pod PodRef) (Request, error) {
 	p, err := c.getPod(ctx, pod)
 	if err != nil {
 		return Request{}, podError("read the grant of", pod, err)
@@ -181,7 +181,7 @@ func (c *Client) CurrentRequest(ctx context.Context, pod Pod) (Request, error) {
 }
 
 func (c *Client) requestOf(p *corev1.Pod) (Request, bool) {
-	a := Request{Pod: Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}}
+	a := Request{PodRef: PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}}
 	text, ok := p.Annotations[c.names.Mounts]
 	if ok {
 		a.Hash, a.Annotation = grant.Decode(text).Hash, text
@@ -190,7 +190,7 @@ func (c *Client) requestOf(p *corev1.Pod) (Request, bool) {
 }
 
 // getPod reads the Pod that is meant. ErrGone where another one has its name.
-func (c *Client) getPod(ctx context.Context, pod Pod) (*corev1.Pod, error) {
+func (c *Client) getPod(ctx context.Context, pod PodRef) (*corev1.Pod, error) {
 	p, err := notfound.GetPod(ctx, c.pods, pod.Namespace, pod.Name)
 	switch {
 	case notfound.IsPodConfirmed(err, pod.Name):
@@ -226,7 +226,7 @@ const conflictTimeout = time.Minute
 // update changes the annotation of the Pod as it was read, and reads again when
 // somebody else was faster, until ctx ends. One of the writers always wins, so
 // all of them come through; but for those who write in a loop, without reading.
-func (c *Client) update(ctx context.Context, pod Pod, e mutation) (Request, error) {
+func (c *Client) update(ctx context.Context, pod PodRef, e mutation) (Request, error) {
 	var conflictErr error // the last conflict
 	start := time.Now()
 	for backoff := newBackoff(); ; {
@@ -252,7 +252,7 @@ func (c *Client) update(ctx context.Context, pod Pod, e mutation) (Request, erro
 }
 
 // tryUpdate is one attempt. It binds the name to the Pod that it finds.
-func (c *Client) tryUpdate(ctx context.Context, pod *Pod, e mutation, conflicted bool) (Request, error) {
+func (c *Client) tryUpdate(ctx context.Context, pod *PodRef, e mutation, conflicted bool) (Request, error) {
 	p, err := c.getPod(ctx, *pod)
 	if err != nil {
 		return Request{}, err
@@ -342,7 +342,7 @@ func notGranted(now *string, targets []string) []string {
 	return slices.DeleteFunc(slices.Clone(targets), func(t string) bool { return slices.Contains(granted, t) })
 }
 
-func podError(op string, pod Pod, err error) error {
+func podError(op string, pod PodRef, err error) error {
 	return fmt.Errorf("%s Pod %s/%s: %w", op, pod.Namespace, pod.Name, err)
 }
 

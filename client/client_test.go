@@ -61,8 +61,8 @@ func TestABadGrantIsRefusedBeforeAnythingIsSent(t *testing.T) {
 	before := requests(api)
 	bad := grant.Mount{Kind: grant.KindFiles, Source: "../etc", Target: "etc"}
 	for what, try := range map[string]func() (client.Request, error){
-		"grant": func() (client.Request, error) { return p.client.Grant(t.Context(), p.Pod, home("ada"), bad) },
-		"add":   func() (client.Request, error) { return p.client.Add(t.Context(), p.Pod, home("ada"), bad) },
+		"grant": func() (client.Request, error) { return p.client.Grant(t.Context(), p.PodRef, home("ada"), bad) },
+		"add":   func() (client.Request, error) { return p.client.Add(t.Context(), p.PodRef, home("ada"), bad) },
 	} {
 		var refusal *grant.Refusal
 		if _, err := try(); !errors.As(err, &refusal) || refusal.Code != grant.CodeInvalidSource || refusal.Key != "etc" {
@@ -85,7 +85,7 @@ func TestAWriterThatAlwaysComesTooLateTriesUntilItsContextEnds(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		start := time.Now()
-		_, err := p.client.Add(ctx, p.Pod, home("ada"))
+		_, err := p.client.Add(ctx, p.PodRef, home("ada"))
 		wants(t, err, context.DeadlineExceeded)
 		if !apierrors.IsConflict(err) || time.Since(start) != time.Minute {
 			t.Errorf("after %v: %v", time.Since(start), err)
@@ -113,7 +113,7 @@ func TestAPodMadeAgainBetweenReadingAndWritingIsNotGrantedOn(t *testing.T) {
 		must(t, pods.Update(gvr, again, namespace))
 		return conflict()
 	})
-	_, err := p.client.Grant(t.Context(), p.Pod, home("ada"))
+	_, err := p.client.Grant(t.Context(), p.PodRef, home("ada"))
 	wants(t, err, client.ErrPodNotFound)
 	if granted := p.granted(); len(granted) != 0 {
 		t.Errorf("the second Pod has %v", granted)
@@ -124,7 +124,7 @@ func TestARefusalOfTheAPIIsPassedOnAsItCame(t *testing.T) {
 	p, api := inMemory(t)
 	req := p.grants(home("ada"))
 	fails(api, "patch", func(int) error { return forbidden() })
-	if _, err := p.client.Add(t.Context(), p.Pod, home("bob")); !apierrors.IsForbidden(err) {
+	if _, err := p.client.Add(t.Context(), p.PodRef, home("bob")); !apierrors.IsForbidden(err) {
 		t.Errorf("add: %v", err)
 	}
 	api.PrependWatchReactor("pods", func(clienttesting.Action) (bool, watch.Interface, error) { return true, nil, forbidden() })
@@ -135,7 +135,7 @@ func TestARefusalOfTheAPIIsPassedOnAsItCame(t *testing.T) {
 	if _, err := p.waits(req)(); !apierrors.IsServiceUnavailable(err) {
 		t.Errorf("a wait that has never reached the API: %v", err)
 	}
-	if _, err := p.client.CurrentRequest(t.Context(), p.Pod); !apierrors.IsServiceUnavailable(err) {
+	if _, err := p.client.CurrentRequest(t.Context(), p.PodRef); !apierrors.IsServiceUnavailable(err) {
 		t.Errorf("asked: %v", err)
 	}
 }
@@ -334,7 +334,7 @@ func refusalsComeThrough(t *testing.T, s *apiserver.Server) {
 	p := newPod(t, s.Client(t), "refused")
 	req := p.grants(home("ada"))
 	p.client = client.New(api.CoreV1(), names)
-	if _, err := p.client.Add(t.Context(), p.Pod, home("bob")); !apierrors.IsForbidden(err) {
+	if _, err := p.client.Add(t.Context(), p.PodRef, home("bob")); !apierrors.IsForbidden(err) {
 		t.Errorf("add: %v", err)
 	}
 	if _, err := p.waits(req)(); !apierrors.IsForbidden(err) {
@@ -359,10 +359,10 @@ func TestAServerThatIsNoAPIServerDoesNotSayThatAPodIsMissing(t *testing.T) {
 			defer server.Close()
 			api, err := kubernetes.NewForConfig(&rest.Config{Host: server.URL})
 			must(t, err)
-			c, pod := client.New(api.CoreV1(), names), client.Pod{Namespace: namespace, Name: "p", UID: "u"}
+			c, pod := client.New(api.CoreV1(), names), client.PodRef{Namespace: namespace, Name: "p", UID: "u"}
 			_, granted := c.Grant(t.Context(), pod, home("ada"))
 			_, req := c.CurrentRequest(t.Context(), pod)
-			_, waited := c.Wait(t.Context(), client.Request{Pod: pod})
+			_, waited := c.Wait(t.Context(), client.Request{PodRef: pod})
 			for op, err := range map[string]error{"Grant": granted, "Asked": req, "Wait": waited} {
 				if err == nil || errors.Is(err, client.ErrPodNotFound) {
 					t.Errorf("%s: %v", op, err)

@@ -76,7 +76,7 @@ func (e *ContentError) Error() string {
 // SecretName is the name of the Secret for a target of a Pod: the same each time,
 // so that a launch that is tried again finds its Secret, and another for each Pod,
 // because a Secret belongs to one. A target itself may be no name of a Secret.
-func SecretName(pod Pod, target string) string {
+func SecretName(pod PodRef, target string) string {
 	sum := sha256.Sum256([]byte(string(pod.UID) + "/" + target))
 	return "node-mount-" + hex.EncodeToString(sum[:10])
 }

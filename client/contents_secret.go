@@ -35,7 +35,7 @@ var (
 // Secret for its owner alone, so one that anybody else owns too is left alone:
 // [ErrNotOwned]. Other errors are that of ctx, or the API's. None has a value in
 // it. The client can: client-go logs the bodies of requests from verbosity 8 on.
-func EnsureSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod Pod, name string, data map[string][]byte) error {
+func EnsureSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod PodRef, name string, data map[string][]byte) error {
 	err := errNoOwner
 	if pod.Namespace != "" && pod.Name != "" && pod.UID != "" {
 		err = createOrUpdateSecret(ctx, secrets.Secrets(pod.Namespace), pod, name, data)
@@ -48,7 +48,7 @@ func EnsureSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod P
 
 // createOrUpdateSecret creates first: a Secret is mostly new. It looks again where somebody else was
 // faster, in making it, changing it or deleting it.
-func createOrUpdateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod Pod, name string, data map[string][]byte) error {
+func createOrUpdateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod PodRef, name string, data map[string][]byte) error {
 	for backoff := newBackoff(); ; {
 		created, err := secrets.Create(ctx, newSecret(pod, name, data), metav1.CreateOptions{})
 		if err == nil {
@@ -69,7 +69,7 @@ func createOrUpdateSecret(ctx context.Context, secrets corev1client.SecretInterf
 
 // updateSecret writes the values into a Secret that is there. again: it has changed since
 // it was read, and err says how.
-func updateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod Pod, name string, data map[string][]byte) (again bool, err error) {
+func updateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod PodRef, name string, data map[string][]byte) (again bool, err error) {
 	now, err := secrets.Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
 		return notfound.IsConfirmed(err, "secrets", name), err
@@ -95,7 +95,7 @@ func updateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod
 	return false, verifySecret(written, pod, name)
 }
 
-func newSecret(pod Pod, name string, data map[string][]byte) *corev1.Secret {
+func newSecret(pod PodRef, name string, data map[string][]byte) *corev1.Secret {
 	return &corev1.Secret{
 		ObjectMeta: metav1.ObjectMeta{
 			Name: name, Namespace: pod.Namespace,
@@ -110,13 +110,13 @@ func newSecret(pod Pod, name string, data map[string][]byte) *corev1.Secret {
 
 // isSoleOwner tells whether the Pod, and nobody else, is the owner. A second Pod
 // could be granted with the first one's credential.
-func isSoleOwner(owners []metav1.OwnerReference, pod Pod) bool {
+func isSoleOwner(owners []metav1.OwnerReference, pod PodRef) bool {
 	return len(owners) > 0 && !slices.ContainsFunc(owners, func(o metav1.OwnerReference) bool {
 		return o.APIVersion != "v1" || o.Kind != "Pod" || o.UID != pod.UID
 	})
 }
 
-func verifySecret(s *corev1.Secret, pod Pod, name string) error {
+func verifySecret(s *corev1.Secret, pod PodRef, name string) error {
 	if !notfound.IsExpectedObject(s, pod.Namespace, name) {
 		return errUnexpectedSecret
 	}

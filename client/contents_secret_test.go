@@ -29,7 +29,7 @@ const canary = "canary-5d0b7e"
 // owning is an operator with no right but the three, and a Pod.
 type owning struct {
 	api, admin kube.Client
-	pod        client.Pod
+	pod        client.PodRef
 }
 
 func (o owning) own(t *testing.T, name, value string) error {
@@ -69,7 +69,7 @@ func secretsAreOwned(t *testing.T, s *apiserver.Server) {
 			i++
 			p := newPod(t, s.Client(t), fmt.Sprintf("owner-%d", i))
 			p.UID = p.now().UID
-			test(t, owning{api: api, admin: p.api, pod: p.Pod})
+			test(t, owning{api: api, admin: p.api, pod: p.PodRef})
 		})
 	}
 }
@@ -161,8 +161,8 @@ func refusalsHaveNoValue(t *testing.T, o owning) {
 		"no name":      o.own(t, "", canary),
 		"too large":    o.own(t, "large", long),
 		"a bad key":    client.EnsureSecret(t.Context(), o.api.CoreV1(), o.pod, "key", map[string][]byte{"a b": []byte(canary)}),
-		"no namespace": client.EnsureSecret(t.Context(), o.api.CoreV1(), client.Pod{Namespace: "nowhere", Name: "p", UID: "u"}, "s", map[string][]byte{"k": []byte(canary)}),
-		"no uid":       client.EnsureSecret(t.Context(), o.api.CoreV1(), client.Pod{Namespace: namespace, Name: "p"}, "s", map[string][]byte{"k": []byte(canary)}),
+		"no namespace": client.EnsureSecret(t.Context(), o.api.CoreV1(), client.PodRef{Namespace: "nowhere", Name: "p", UID: "u"}, "s", map[string][]byte{"k": []byte(canary)}),
+		"no uid":       client.EnsureSecret(t.Context(), o.api.CoreV1(), client.PodRef{Namespace: namespace, Name: "p"}, "s", map[string][]byte{"k": []byte(canary)}),
 	} {
 		if err == nil || strings.Contains(fmt.Sprintf("%v %+v %#v", err, err, err), canary) {
 			t.Errorf("%s: %.200v", name, err)
@@ -182,7 +182,7 @@ func TestASecretThatIsBeingDeletedIsWaitedForUntilTheContextEnds(t *testing.T) {
 	}}))
 	ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 	defer cancel()
-	err := client.EnsureSecret(ctx, api.CoreV1(), p.Pod, "s", map[string][]byte{"k": []byte(canary)})
+	err := client.EnsureSecret(ctx, api.CoreV1(), p.PodRef, "s", map[string][]byte{"k": []byte(canary)})
 	wants(t, err, context.DeadlineExceeded)
 	for _, a := range api.Actions() {
 		if a.Matches("update", "secrets") {
@@ -200,7 +200,7 @@ func TestAServerThatIsNoAPIServerHasNotTakenTheSecret(t *testing.T) {
 		}))
 		api, err := kubernetes.NewForConfig(&rest.Config{Host: server.URL})
 		must(t, err)
-		err = client.EnsureSecret(t.Context(), api.CoreV1(), client.Pod{Namespace: namespace, Name: "p", UID: "u"}, "s", nil)
+		err = client.EnsureSecret(t.Context(), api.CoreV1(), client.PodRef{Namespace: namespace, Name: "p", UID: "u"}, "s", nil)
 		if err == nil || apierrors.IsAlreadyExists(err) {
 			t.Errorf("%s: %v", name, err)
 		}

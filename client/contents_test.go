@@ -15,7 +15,7 @@ const commit = "3f2a9c0d5b7e41868d0c1f2b3a4d5e6f708192a3"
 
 // everything is a launch on a deployment that serves every kind.
 func everything() client.Launch {
-	l := client.Launch{Pod: client.Pod{Namespace: namespace, Name: "p", UID: "uid-1"}, Credentials: true}
+	l := client.Launch{Pod: client.PodRef{Namespace: namespace, Name: "p", UID: "uid-1"}, Credentials: true}
 	for _, k := range grant.Kinds() {
 		l.EnabledKinds = append(l.EnabledKinds, k.Kind)
 	}

@@ -29,7 +29,7 @@ func Example() {
 
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	pod := client.Pod{Namespace: "datalayer-runtimes", Name: "pool-7x2vq", UID: "5f0c3f1e-2d6a-4c55-9e0e-6a0f6c1d7b42"}
+	pod := client.PodRef{Namespace: "datalayer-runtimes", Name: "pool-7x2vq", UID: "5f0c3f1e-2d6a-4c55-9e0e-6a0f6c1d7b42"}
 	req, err := c.Add(ctx, pod, grant.Mount{
 		Kind: grant.KindFiles, Source: "home/users/01H-eric", Target: "eric",
 		Mode: grant.ReadWrite, AllowExec: true,

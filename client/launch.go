@@ -14,7 +14,7 @@ import (
 type Launch struct {
 	// Pod owns the Secrets of the mounts that need one. Its uid is part of their
 	// names.
-	Pod Pod
+	Pod PodRef
 	// ContentsInSpec: the Pod was made with the environment's contents in its spec, and
 	// would have each of them twice. Those of a pool were not.
 	ContentsInSpec bool

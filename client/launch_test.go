@@ -124,20 +124,20 @@ func aPodTellsWhatIsAttached(t *testing.T, p *pod) {
 	}
 	got, err := client.ResolveLaunch(nil, l)
 	must(t, err)
-	must(t, p.client.SetAttachments(t.Context(), p.Pod, got.Attachments...))
+	must(t, p.client.SetAttachments(t.Context(), p.PodRef, got.Attachments...))
 	const want = `[{"uid":"a1","kind":"files","delivery":"local-bridge","target":"thesis","mode":"ro","bridge_uid":"b7"},` +
 		`{"uid":"a2","kind":"datasource","delivery":"client"},` +
 		`{"uid":"a3","kind":"files","delivery":"local-bridge","target":"photos","code":"BRIDGE_NOT_PREPARED"}]`
 	if is := p.now().Annotations["contents.datalayer.io/attachments"]; is != want {
 		t.Errorf("it tells %s, want %s", is, want)
 	}
-	must(t, p.client.SetAttachments(t.Context(), p.Pod))
+	must(t, p.client.SetAttachments(t.Context(), p.PodRef))
 	if is, found := p.now().Annotations["contents.datalayer.io/attachments"]; found {
 		t.Errorf("it still tells %s", is)
 	}
-	another := p.Pod
+	another := p.PodRef
 	another.UID = "another"
 	wants(t, p.client.SetAttachments(t.Context(), another, got.Attachments...), client.ErrPodNotFound)
 	p.delete()
-	wants(t, p.client.SetAttachments(t.Context(), p.Pod, got.Attachments...), client.ErrPodNotFound)
+	wants(t, p.client.SetAttachments(t.Context(), p.PodRef, got.Attachments...), client.ErrPodNotFound)
 }

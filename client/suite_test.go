@@ -87,12 +87,12 @@ type pod struct {
 	t      *testing.T
 	api    kube.Client
 	client *client.Client
-	client.Pod
+	client.PodRef
 }
 
 func newPod(t *testing.T, api kube.Client, name string) *pod {
 	t.Helper()
-	p := &pod{t: t, api: api, client: client.New(api.CoreV1(), names), Pod: client.Pod{Namespace: namespace, Name: name}}
+	p := &pod{t: t, api: api, client: client.New(api.CoreV1(), names), PodRef: client.PodRef{Namespace: namespace, Name: name}}
 	p.create()
 	return p
 }
@@ -143,7 +143,7 @@ func (p *pod) granted() []string { return grant.Decode(p.now().Annotations[names
 
 func (p *pod) grants(mounts ...grant.Mount) client.Request {
 	p.t.Helper()
-	req, err := p.client.Grant(p.t.Context(), p.Pod, mounts...)
+	req, err := p.client.Grant(p.t.Context(), p.PodRef, mounts...)
 	must(p.t, err)
 	return req
 }
@@ -205,7 +205,7 @@ func grantRemovesTheOldAnswer(t *testing.T, p *pod) {
 func clearTakesTheAnswerWithIt(t *testing.T, p *pod) {
 	p.answer(ready(p.grants(home("ada")), "ada"))
 	for range 2 { // the second finds nothing
-		must(t, p.client.Clear(t.Context(), p.Pod))
+		must(t, p.client.Clear(t.Context(), p.PodRef))
 		if now := p.now().Annotations; len(now) != 1 || now["other"] != "stays" {
 			t.Errorf("the Pod has %q", now)
 		}
@@ -223,12 +223,12 @@ func writersAtOnceLoseNothing(t *testing.T, p *pod) {
 		target := fmt.Sprintf("t%02d", i)
 		want = append(want, target)
 		group.Go(func() {
-			_, err := p.client.Add(t.Context(), p.Pod, home(target))
+			_, err := p.client.Add(t.Context(), p.PodRef, home(target))
 			errs <- err
 		})
 	}
 	group.Go(func() {
-		_, err := p.client.Remove(t.Context(), p.Pod, "going")
+		_, err := p.client.Remove(t.Context(), p.PodRef, "going")
 		errs <- err
 	})
 	for i := range writers {
@@ -248,12 +248,12 @@ func writersAtOnceLoseNothing(t *testing.T, p *pod) {
 func othersGrantsStay(t *testing.T, p *pod) {
 	theirs := `{"hash":"theirs","mounts":[{"kind":"later","source":"x","target":"later","extra":1},{"source":"data","target":"data","mode":"ro"}]}`
 	p.set(names.Mounts, &theirs)
-	req, err := p.client.Add(t.Context(), p.Pod, home("ada"))
+	req, err := p.client.Add(t.Context(), p.PodRef, home("ada"))
 	must(t, err)
 	if got := p.granted(); !slices.Equal(got, []string{"ada", "data", "later"}) || req.Hash == "theirs" {
 		t.Errorf("granted %v, asked %+v", got, req)
 	}
-	_, err = p.client.Remove(t.Context(), p.Pod, "later", "ada")
+	_, err = p.client.Remove(t.Context(), p.PodRef, "later", "ada")
 	must(t, err)
 	if got := p.granted(); !slices.Equal(got, []string{"data"}) {
 		t.Errorf("granted %v", got)
@@ -266,7 +266,7 @@ func aWriterReplacesItsOwnAlone(t *testing.T, p *pod) {
 		for i := range mounts {
 			mounts[i].UID = "mine"
 		}
-		req, err := p.client.ReplaceOwned(t.Context(), p.Pod, func(uid string) bool { return uid == "mine" }, mounts...)
+		req, err := p.client.ReplaceOwned(t.Context(), p.PodRef, func(uid string) bool { return uid == "mine" }, mounts...)
 		must(t, err)
 		return req
 	}
@@ -286,7 +286,7 @@ func aWriterReplacesItsOwnAlone(t *testing.T, p *pod) {
 func removingWhatIsNotGrantedWritesNothing(t *testing.T, p *pod) {
 	p.answer(ready(p.grants(home("ada")), "ada"))
 	before := p.now().ResourceVersion
-	_, err := p.client.Remove(t.Context(), p.Pod, "ada", "bob", "eve")
+	_, err := p.client.Remove(t.Context(), p.PodRef, "ada", "bob", "eve")
 	var not *client.NotGrantedError
 	if !errors.As(err, &not) || !slices.Equal(not.Targets, []string{"bob", "eve"}) {
 		t.Errorf("%v", err)
@@ -294,8 +294,8 @@ func removingWhatIsNotGrantedWritesNothing(t *testing.T, p *pod) {
 	if now := p.now(); now.ResourceVersion != before {
 		t.Errorf("the Pod was written: %q", now.Annotations)
 	}
-	must(t, p.client.Clear(t.Context(), p.Pod))
-	if _, err := p.client.Remove(t.Context(), p.Pod, "ada"); !errors.As(err, &not) {
+	must(t, p.client.Clear(t.Context(), p.PodRef))
+	if _, err := p.client.Remove(t.Context(), p.PodRef, "ada"); !errors.As(err, &not) {
 		t.Errorf("without a grant: %v", err)
 	}
 }
@@ -304,8 +304,8 @@ func unreadableIsNotMerged(t *testing.T, p *pod) {
 	broken := `{"mounts":`
 	p.set(names.Mounts, &broken)
 	for what, try := range map[string]func() (client.Request, error){
-		"add":    func() (client.Request, error) { return p.client.Add(t.Context(), p.Pod, home("ada")) },
-		"remove": func() (client.Request, error) { return p.client.Remove(t.Context(), p.Pod, "ada") },
+		"add":    func() (client.Request, error) { return p.client.Add(t.Context(), p.PodRef, home("ada")) },
+		"remove": func() (client.Request, error) { return p.client.Remove(t.Context(), p.PodRef, "ada") },
 	} {
 		var refusal *grant.Refusal
 		if _, err := try(); !errors.Is(err, client.ErrUnreadableGrant) || !errors.As(err, &refusal) || refusal.Code != grant.CodeInvalidGrant {
@@ -316,7 +316,7 @@ func unreadableIsNotMerged(t *testing.T, p *pod) {
 		t.Errorf("the Pod has %q", now)
 	}
 	// Its answer carries no hash, and can be waited for all the same.
-	req, err := p.client.CurrentRequest(t.Context(), p.Pod)
+	req, err := p.client.CurrentRequest(t.Context(), p.PodRef)
 	must(t, err)
 	result := p.waits(req)
 	want := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"*": grant.CodeInvalidGrant}}
@@ -365,7 +365,7 @@ func replacedSetEndsTheWait(t *testing.T, p *pod) {
 	_, err := result()
 	wants(t, err, client.ErrSuperseded)
 	req := p.grants(home("ada"))
-	must(t, p.client.Clear(t.Context(), p.Pod))
+	must(t, p.client.Clear(t.Context(), p.PodRef))
 	_, err = p.waits(req)()
 	wants(t, err, client.ErrSuperseded)
 }
@@ -391,12 +391,12 @@ func waitEndsWithThePod(t *testing.T, p *pod) {
 	if !errors.Is(err, client.ErrPodNotFound) && !errors.Is(err, client.ErrPodTerminating) {
 		t.Error(err)
 	}
-	_, err = p.waits(client.Request{Pod: p.Pod})()
+	_, err = p.waits(client.Request{PodRef: p.PodRef})()
 	wants(t, err, client.ErrPodNotFound)
-	_, err = p.client.Grant(t.Context(), p.Pod, home("ada"))
+	_, err = p.client.Grant(t.Context(), p.PodRef, home("ada"))
 	wants(t, err, client.ErrPodNotFound)
-	wants(t, p.client.Clear(t.Context(), p.Pod), client.ErrPodNotFound)
-	_, err = p.client.CurrentRequest(t.Context(), p.Pod)
+	wants(t, p.client.Clear(t.Context(), p.PodRef), client.ErrPodNotFound)
+	_, err = p.client.CurrentRequest(t.Context(), p.PodRef)
 	wants(t, err, client.ErrPodNotFound)
 }
 
@@ -410,8 +410,8 @@ func waitEndsWithAFinishedPod(t *testing.T, p *pod) {
 	_, err = result()
 	wants(t, err, client.ErrPodTerminating)
 	for what, try := range map[string]func() (client.Request, error){
-		"grant": func() (client.Request, error) { return p.client.Grant(t.Context(), p.Pod, home("bob")) },
-		"add":   func() (client.Request, error) { return p.client.Add(t.Context(), p.Pod, home("bob")) },
+		"grant": func() (client.Request, error) { return p.client.Grant(t.Context(), p.PodRef, home("bob")) },
+		"add":   func() (client.Request, error) { return p.client.Add(t.Context(), p.PodRef, home("bob")) },
 	} {
 		if _, err := try(); !errors.Is(err, client.ErrPodTerminating) {
 			t.Errorf("%s: %v", what, err)
@@ -422,7 +422,7 @@ func waitEndsWithAFinishedPod(t *testing.T, p *pod) {
 	if st, err := p.waits(req)(); err != nil || st.State != grant.StateReady {
 		t.Errorf("%+v, %v", st, err)
 	}
-	_, err = p.client.Remove(t.Context(), p.Pod, "ada")
+	_, err = p.client.Remove(t.Context(), p.PodRef, "ada")
 	must(t, err)
 	p.grants()
 }
@@ -438,9 +438,9 @@ func madeAgainIsAnotherPod(t *testing.T, p *pod) {
 	_, err := p.waits(req)()
 	wants(t, err, client.ErrPodNotFound)
 	before := p.now().ResourceVersion
-	_, err = p.client.Grant(t.Context(), p.Pod, home("ada"))
+	_, err = p.client.Grant(t.Context(), p.PodRef, home("ada"))
 	wants(t, err, client.ErrPodNotFound)
-	_, err = p.client.Add(t.Context(), p.Pod, home("ada"))
+	_, err = p.client.Add(t.Context(), p.PodRef, home("ada"))
 	wants(t, err, client.ErrPodNotFound)
 	if now := p.now(); now.ResourceVersion != before {
 		t.Errorf("the second Pod was written: %q", now.Annotations)
@@ -459,10 +459,10 @@ func waitLastsAsLongAsItsContext(t *testing.T, p *pod) {
 }
 
 func nothingToWaitFor(t *testing.T, p *pod) {
-	_, err := p.client.CurrentRequest(t.Context(), p.Pod)
+	_, err := p.client.CurrentRequest(t.Context(), p.PodRef)
 	wants(t, err, client.ErrNoGrant)
 	want := p.grants(home("ada"), home("bob"))
-	got, err := p.client.CurrentRequest(t.Context(), p.Pod)
+	got, err := p.client.CurrentRequest(t.Context(), p.PodRef)
 	if err != nil || got != want {
 		t.Errorf("asked %+v, %v, want %+v", got, err, want)
 	}
@@ -488,17 +488,17 @@ func aChangingPodLosesItsMounts(t *testing.T, p *pod) {
 		patches++
 		p.set("tenant", new(fmt.Sprint(patches)))
 		if patches == 2 { // another writer's grant must not be lost
-			_, err := p.client.Add(t.Context(), p.Pod, home("carol"))
+			_, err := p.client.Add(t.Context(), p.PodRef, home("carol"))
 			must(t, err)
 		}
 	}}, names)
-	req, err := client.Remove(t.Context(), p.Pod, "bob")
+	req, err := client.Remove(t.Context(), p.PodRef, "bob")
 	must(t, err)
 	if targets := grant.Decode(req.Annotation).Targets(); !slices.Equal(targets, []string{"ada", "carol"}) {
 		t.Errorf("the Pod has %v", targets)
 	}
 	p.answer(ready(req, "ada", "carol"))
-	must(t, client.Clear(t.Context(), p.Pod))
+	must(t, client.Clear(t.Context(), p.PodRef))
 	if annotations := p.now().Annotations; len(annotations) != 2 {
 		t.Errorf("the Pod has %v", annotations)
 	}

@@ -82,19 +82,19 @@ func (w *waiter) wait(ctx context.Context) (grant.Status, error) {
 		case done && err == nil:
 			return w.last, nil
 		case done:
-			return w.last, podError("wait for", w.req.Pod, err)
+			return w.last, podError("wait for", w.req.PodRef, err)
 		case ctx.Err() != nil:
 		case notfound.IsThrottled(err): // nobody was asked: what was wrong before still is
 			err = lastErr
 		case err != nil && (!w.connected || !isRetriable(err)):
-			return w.last, podError("wait for", w.req.Pod, err)
+			return w.last, podError("wait for", w.req.PodRef, err)
 		}
 		lastErr = err
 		if time.Since(start) > backoff.Cap {
 			backoff = newBackoff()
 		}
 		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
-			return w.last, podError("wait for", w.req.Pod, w.timeoutError(ctxErr, lastErr))
+			return w.last, podError("wait for", w.req.PodRef, w.timeoutError(ctxErr, lastErr))
 		}
 	}
 }
@@ -129,7 +129,7 @@ type waiter struct {
 // getAndWatch looks at the Pod and watches it until the answer is there (done), there
 // will be none (done, with an error), or the watch ends. Watches do end.
 func (w *waiter) getAndWatch(ctx context.Context) (done bool, err error) {
-	p, err := w.c.getPod(ctx, w.req.Pod)
+	p, err := w.c.getPod(ctx, w.req.PodRef)
 	if err != nil {
 		return errors.Is(err, ErrPodNotFound), err
 	}

@@ -160,7 +160,7 @@ func TestARevocationOnATerminatingPodIsWaitedFor(t *testing.T) {
 		_, err = p.waits(granted)()
 		wants(t, err, client.ErrPodTerminating)
 
-		req, err := p.client.Remove(t.Context(), p.Pod, "code")
+		req, err := p.client.Remove(t.Context(), p.PodRef, "code")
 		must(t, err)
 		result := p.waits(req)
 		synctest.Wait()
@@ -193,10 +193,16 @@ func TestAPodThatEndsBeforeAllIsThereGetsNothingMore(t *testing.T) {
 
 func TestAWriterWithoutADeadlineGivesUpWhereOthersAlwaysComeFirst(t *testing.T) {
 	for name, change := range map[string]func(context.Context, *pod) error{
-		"grant":  func(ctx context.Context, p *pod) error { _, err := p.client.Grant(ctx, p.Pod, home("bob")); return err },
-		"add":    func(ctx context.Context, p *pod) error { _, err := p.client.Add(ctx, p.Pod, home("bob")); return err },
-		"remove": func(ctx context.Context, p *pod) error { _, err := p.client.Remove(ctx, p.Pod, "ada"); return err },
-		"clear":  func(ctx context.Context, p *pod) error { return p.client.Clear(ctx, p.Pod) },
+		"grant": func(ctx context.Context, p *pod) error {
+			_, err := p.client.Grant(ctx, p.PodRef, home("bob"))
+			return err
+		},
+		"add": func(ctx context.Context, p *pod) error {
+			_, err := p.client.Add(ctx, p.PodRef, home("bob"))
+			return err
+		},
+		"remove": func(ctx context.Context, p *pod) error { _, err := p.client.Remove(ctx, p.PodRef, "ada"); return err },
+		"clear":  func(ctx context.Context, p *pod) error { return p.client.Clear(ctx, p.PodRef) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -240,7 +246,7 @@ func TestAWriterWhoseTimeIsOverSaysThatOthersCameFirst(t *testing.T) {
 					return last
 				})
 				start := time.Now()
-				_, err := p.client.Add(ctx, p.Pod, home("ada"))
+				_, err := p.client.Add(ctx, p.PodRef, home("ada"))
 				wants(t, err, context.DeadlineExceeded)
 				if !apierrors.IsConflict(err) || time.Since(start) != long {
 					t.Errorf("after %v: %v", time.Since(start), err)

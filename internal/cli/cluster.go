@@ -86,11 +86,11 @@ type session struct {
 
 // kubectlArgs names the Pod for a command of kubectl that a hint gives: pasted, it must find
 // the same Pod. mine does so for a command of this program.
-func (s *session) kubectlArgs(pod client.Pod) string {
+func (s *session) kubectlArgs(pod client.PodRef) string {
 	return pod.Name + " -n " + pod.Namespace + s.clusterArgs
 }
 
-func (s *session) podArgs(pod client.Pod) string { return s.kubectlArgs(pod) + s.prefixArg }
+func (s *session) podArgs(pod client.PodRef) string { return s.kubectlArgs(pod) + s.prefixArg }
 
 // flagArg is a flag as it was given, for a command that is pasted into a shell.
 func flagArg(flag, value string) string {
@@ -251,16 +251,16 @@ func podName(arg string) (string, error) {
 }
 
 // connectToPod connects and finds out which Pod is meant.
-func (c *clusterFlags) connectToPod(arg string) (*session, client.Pod, error) {
+func (c *clusterFlags) connectToPod(arg string) (*session, client.PodRef, error) {
 	name, err := podName(arg)
 	if err != nil {
-		return nil, client.Pod{}, err
+		return nil, client.PodRef{}, err
 	}
 	s, err := c.connect()
 	if err != nil {
-		return nil, client.Pod{}, err
+		return nil, client.PodRef{}, err
 	}
-	return s, client.Pod{Namespace: s.namespace, Name: name}, nil
+	return s, client.PodRef{Namespace: s.namespace, Name: name}, nil
 }
 
 // namespaces and contexts are for completion.

@@ -119,7 +119,7 @@ func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
 }
 
 // withReplaceHint adds what to do where a Pod's annotation is in the way.
-func (s *session) withReplaceHint(pod client.Pod, err error) error {
+func (s *session) withReplaceHint(pod client.PodRef, err error) error {
 	if errors.Is(err, client.ErrUnreadableGrant) {
 		return cmdline.WithHint(err, "`node-mounts grant "+s.podArgs(pod)+" -f FILE --replace` writes the whole set anew")
 	}

@@ -96,7 +96,7 @@ func (r *revokeOptions) run(cmd *cobra.Command, arg string, targets []string) er
 
 // revokeTargets revokes some of the set. With --ignore-not-found the others are left
 // out and it is tried again: what is granted may change meanwhile.
-func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod, revokeTargets []string) error {
+func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, revokeTargets []string) error {
 	all := slices.Clone(revokeTargets)
 	for {
 		asked, err := s.grants.Remove(ctx, pod, revokeTargets...)
@@ -119,7 +119,7 @@ func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s
 	}
 }
 
-func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod) error {
+func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef) error {
 	before, err := s.grants.CurrentRequest(ctx, pod)
 	if errors.Is(err, client.ErrNoGrant) && r.ignoreMissing {
 		return r.printUnchanged(ctx, cmd, s, pod)
@@ -138,12 +138,12 @@ func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *se
 	if err := s.grants.Clear(ctx, pod); err != nil {
 		return err
 	}
-	s.warnPodMounts(ctx, cmd, client.Request{Pod: pod, Previous: before.Annotation})
+	s.warnPodMounts(ctx, cmd, client.Request{PodRef: pod, Previous: before.Annotation})
 	return r.printNoGrant(cmd, pod, "is released")
 }
 
 // printUnchanged tells that there was nothing to revoke.
-func (r *revokeOptions) printUnchanged(ctx context.Context, cmd *cobra.Command, s *session, pod client.Pod, targets ...string) error {
+func (r *revokeOptions) printUnchanged(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, targets ...string) error {
 	asked, err := s.grants.CurrentRequest(ctx, pod)
 	if errors.Is(err, client.ErrNoGrant) {
 		return r.printNoGrant(cmd, pod, "has no grant")
@@ -155,7 +155,7 @@ func (r *revokeOptions) printUnchanged(ctx context.Context, cmd *cobra.Command, 
 }
 
 // printNoGrant tells of a Pod that asks for nothing.
-func (r *revokeOptions) printNoGrant(cmd *cobra.Command, pod client.Pod, what string) error {
+func (r *revokeOptions) printNoGrant(cmd *cobra.Command, pod client.PodRef, what string) error {
 	if r.format.structured() {
 		doc := result{Namespace: pod.Namespace, Name: pod.Name, UID: string(pod.UID), State: stateNone, Targets: []targetSummary{}}
 		return writeDocument(cmd.OutOrStdout(), r.format, doc)

@@ -225,7 +225,7 @@ func (w *world) granted(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 	var o v1alpha1.PodMounts
 	ts.Check(json.Unmarshal(text, &o))
-	_, err = client.New(w.api.CoreV1(), grant.NamesFor("")).Add(ctx, client.Pod{Namespace: ns, Name: args[1]},
+	_, err = client.New(w.api.CoreV1(), grant.NamesFor("")).Add(ctx, client.PodRef{Namespace: ns, Name: args[1]},
 		grant.Mount{UID: o.Origin(), Source: "of/" + args[0], Target: args[2]})
 	ts.Check(err)
 }

@@ -109,7 +109,7 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 
 // writeSecret writes the Secret. renewed: there was one. Where the bucket is stays as it was,
 // unless a flag says it anew.
-func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.Pod, name string, data map[string][]byte) (renewed bool, err error) {
+func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.PodRef, name string, data map[string][]byte) (renewed bool, err error) {
 	before, missing := s.core.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
 	for key, said := range map[string]string{awscreds.KeyRegion: k.region, awscreds.KeyEndpointURL: k.endpoint} {
 		if missing == nil && said == "" && before.Data[key] != nil {

@@ -52,7 +52,7 @@ func TestAnAgentThatServesAnotherNamespaceIsNotWaitedFor(t *testing.T) {
 		cmd := &cobra.Command{}
 		cmd.SetOut(io.Discard)
 		cmd.SetContext(t.Context())
-		asked := client.Request{Pod: client.Pod{Namespace: "mine", Name: "p"}, Hash: "h", Annotation: set(t, grant.Mount{Source: "x", Target: "x", Mode: grant.ReadOnly})}
+		asked := client.Request{PodRef: client.PodRef{Namespace: "mine", Name: "p"}, Hash: "h", Annotation: set(t, grant.Mount{Source: "x", Target: "x", Mode: grant.ReadOnly})}
 		err = s.waitAndPrint(t.Context(), cmd, formatTable, expectation{request: asked, timeout: time.Minute})
 		if err == nil {
 			t.Fatalf("%q: no error", serves)

@@ -101,7 +101,7 @@ func (p *podShare) mount(cmd *cobra.Command, relay admin.Client, b admin.CreateR
 
 // removeStaleShare takes back the folder of this name that this computer has shared before, if it was switched
 // off meanwhile, or the command was killed.
-func (s *session) removeStaleShare(ctx context.Context, relay admin.Client, pod client.Pod, granted, target, owner string) error {
+func (s *session) removeStaleShare(ctx context.Context, relay admin.Client, pod client.PodRef, granted, target, owner string) error {
 	for _, m := range grant.Decode(granted).Mounts {
 		if m.Target != target || m.Secret != bridgeSecretName(admin.Bridge{UID: m.Source, Owner: owner}) {
 			continue
@@ -122,7 +122,7 @@ func matchUID(m grant.Mount) func(uid string) bool {
 
 // revokeShare waits until a Pod has a folder no more, and removes its Secret. Nothing is left to do
 // where the Pod has gone, or somebody was faster.
-func (s *session) revokeShare(ctx context.Context, pod client.Pod, m grant.Mount) error {
+func (s *session) revokeShare(ctx context.Context, pod client.PodRef, m grant.Mount) error {
 	ctx, cancel := context.WithTimeout(ctx, revokeTimeout)
 	defer cancel()
 	asked, err := s.grants.ReplaceOwned(ctx, pod, matchUID(m))

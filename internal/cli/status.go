@@ -183,7 +183,7 @@ func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg 
 	return writeTargets(out, sums[0].Targets, s.format == formatWide, true)
 }
 
-func (s *session) getPod(ctx context.Context, pod client.Pod) (*corev1.Pod, error) {
+func (s *session) getPod(ctx context.Context, pod client.PodRef) (*corev1.Pod, error) {
 	p, err := notfound.GetPod(ctx, s.core, pod.Namespace, pod.Name)
 	if notfound.IsPodConfirmed(err, pod.Name) {
 		err = fmt.Errorf("%w: %w", client.ErrPodNotFound, err)

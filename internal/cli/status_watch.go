@@ -39,7 +39,7 @@ func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 		if err != nil {
 			return err
 		}
-		if _, err := c.getPod(ctx, client.Pod{Namespace: c.namespace, Name: name}); err != nil {
+		if _, err := c.getPod(ctx, client.PodRef{Namespace: c.namespace, Name: name}); err != nil {
 			return err
 		}
 		which = fields.OneTermEqualSelector(metav1.ObjectNameField, name)

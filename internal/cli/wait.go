@@ -105,7 +105,7 @@ func (w *waitFlags) withTimeout(ctx context.Context) (context.Context, context.C
 
 // wrapTimeout is the error of what was to be done before the wait, where the time was
 // over before it was done.
-func (s *session) wrapTimeout(whole, waitCtx context.Context, pod client.Pod, timeout time.Duration, err error) error {
+func (s *session) wrapTimeout(whole, waitCtx context.Context, pod client.PodRef, timeout time.Duration, err error) error {
 	if !timedOut(whole, waitCtx, err) {
 		return err
 	}
@@ -148,7 +148,7 @@ func newResult(a client.Request, st *grant.Status) result {
 // nil when the answer says that what was wanted is so.
 func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, form outputFormat, w expectation) error {
 	out := cmd.OutOrStdout()
-	if err := s.checkNamespaceServed(ctx, w.request.Pod); err != nil {
+	if err := s.checkNamespaceServed(ctx, w.request.PodRef); err != nil {
 		return failWithoutStatus(out, form, newResult(w.request, nil), err)
 	}
 	seen := make(chan podSnapshot, 1)
@@ -163,7 +163,7 @@ func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, form out
 		doc.State = stateTerminating
 		return failWithoutStatus(out, form, doc, cmdline.WithHint(
 			fmt.Errorf("it is written, and no answer comes: the Pod %s/%s is ending, and its agent takes everything away from it (%w)", asked.Namespace, asked.Name, err),
-			"`node-mounts status "+s.podArgs(asked.Pod)+"` shows no under PUBLISHED when everything is gone",
+			"`node-mounts status "+s.podArgs(asked.PodRef)+"` shows no under PUBLISHED when everything is gone",
 		))
 	case err != nil && !late:
 		return err
@@ -176,7 +176,7 @@ func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, form out
 	if late {
 		return cmdline.Timeout(
 			fmt.Errorf("after %s %w", w.timeout, cmp.Or(verdict, err)),
-			"the agent goes on: `node-mounts wait "+s.podArgs(asked.Pod)+"` waits for it; if it lasts, `kubectl describe pod "+s.kubectlArgs(asked.Pod)+"` shows the Pod's events",
+			"the agent goes on: `node-mounts wait "+s.podArgs(asked.PodRef)+"` waits for it; if it lasts, `kubectl describe pod "+s.kubectlArgs(asked.PodRef)+"` shows the Pod's events",
 		)
 	}
 	return verdict
@@ -202,7 +202,7 @@ func (s *session) waitForStatus(ctx context.Context, asked client.Request, mine 
 		if !errors.Is(err, client.ErrSuperseded) || len(mine) == 0 {
 			return asked, st, err
 		}
-		now, askErr := s.grants.CurrentRequest(ctx, client.Pod{Namespace: asked.Namespace, Name: asked.Name, UID: asked.UID})
+		now, askErr := s.grants.CurrentRequest(ctx, client.PodRef{Namespace: asked.Namespace, Name: asked.Name, UID: asked.UID})
 		if askErr != nil || !sameMountsAt(asked.Annotation, now.Annotation, mine) {
 			return asked, st, err
 		}
@@ -278,7 +278,7 @@ func (s *session) timeoutError(asked client.Request, timeout time.Duration, why 
 		return cmdline.Timeout(fmt.Errorf("%w: %w", err, why), "the API server does not answer: try again when it does")
 	}
 	if seen.progress != "" {
-		return cmdline.Timeout(fmt.Errorf("%w: %s", err, seen.progress), "the agent continues: `node-mounts wait "+s.podArgs(asked.Pod)+" --timeout 5m` waits longer")
+		return cmdline.Timeout(fmt.Errorf("%w: %s", err, seen.progress), "the agent continues: `node-mounts wait "+s.podArgs(asked.PodRef)+" --timeout 5m` waits longer")
 	}
 	known, hint := s.diagnose(seen.pod)
 	return cmdline.Timeout(fmt.Errorf("%w: %s", err, known), hint)
@@ -288,7 +288,7 @@ func (s *session) timeoutError(asked client.Request, timeout time.Duration, why 
 func (s *session) diagnose(p *corev1.Pod) (fact, hint string) {
 	node := p.Spec.NodeName
 	agents := "is an agent running on the node, is it ready, does it serve this namespace, and may it patch Pods there? `kubectl get pods -A -o wide --field-selector spec.nodeName=" + node + s.clusterArgs + "`"
-	describe := "`kubectl describe pod " + s.kubectlArgs(client.Pod{Namespace: p.Namespace, Name: p.Name}) + "` tells why"
+	describe := "`kubectl describe pod " + s.kubectlArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name}) + "` tells why"
 	sum := summarize(p, s.names)
 	last, _ := grant.DecodeStatus(p.Annotations[s.names.Ready]) // the zero value is not stale
 	switch {
@@ -313,7 +313,7 @@ func isRepository(t targetSummary) bool { return t.Kind != nil && *t.Kind == str
 // checkNamespaceServed is the error of a wait for an answer that no agent gives, because those of
 // the cluster serve other namespaces. It is nil where that is not known, as to an
 // account that may not list admission policies and DaemonSets.
-func (s *session) checkNamespaceServed(ctx context.Context, pod client.Pod) error {
+func (s *session) checkNamespaceServed(ctx context.Context, pod client.PodRef) error {
 	namespaces, err := agentclient.Namespaces(ctx, s.client, "")
 	if err != nil {
 		return nil

@@ -86,17 +86,17 @@ func (s *session) checkStatus(w expectation, st grant.Status) error {
 			failed = append(failed, f.key)
 		}
 		if strings.HasPrefix(f.key, "#") {
-			advise(s.invalidTargetHint(w.request.Pod))
+			advise(s.invalidTargetHint(w.request.PodRef))
 		}
 		if f.code == "" {
-			advise("`node-mounts status " + s.podArgs(w.request.Pod) + "` shows what is asked for and what is answered.")
+			advise("`node-mounts status " + s.podArgs(w.request.PodRef) + "` shows what is asked for and what is answered.")
 		}
 	}
 	if len(what) == 0 {
 		return nil
 	}
 	if len(failed) > 0 && !w.revokesOnFailure {
-		advise("`node-mounts revoke " + s.podArgs(w.request.Pod) + " " + strings.Join(failed, " ") + "` takes it back.")
+		advise("`node-mounts revoke " + s.podArgs(w.request.PodRef) + " " + strings.Join(failed, " ") + "` takes it back.")
 	}
 	return cmdline.WithHint(
 		fmt.Errorf("the Pod %s/%s is %s (%s)", w.request.Namespace, w.request.Name, st.State, strings.Join(what, ", ")),
@@ -119,6 +119,6 @@ func (f mismatch) remedy(message string) string {
 
 // invalidTargetHint says how an entry goes that has no valid target, and so no name to revoke
 // it by.
-func (s *session) invalidTargetHint(pod client.Pod) string {
+func (s *session) invalidTargetHint(pod client.PodRef) string {
 	return "An entry without a valid target cannot be revoked alone: `node-mounts grant " + s.podArgs(pod) + " -f FILE --replace` writes the set anew."
 }

@@ -29,7 +29,7 @@ func TestASessionOfARoleReachesItsFolderAlone(t *testing.T) {
 	issuer, err := sts.New(t.Context(), map[string]sts.Role{"taxi": {ARN: "arn:aws:iam::111122223333:role/taxi", Region: w.s3.Region, STSEndpointURL: server.URL}})
 	must(t, err)
 	session := func(source string, mode grant.Mode) s3test.Credentials {
-		data, _, err := issuer.Session(t.Context(), client.Pod{Namespace: "agents", Name: "sandbox"}, "taxi", bucketGrant(source, mode))
+		data, _, err := issuer.Session(t.Context(), client.PodRef{Namespace: "agents", Name: "sandbox"}, "taxi", bucketGrant(source, mode))
 		must(t, err)
 		return s3test.Credentials{AccessKeyID: string(data["access-key-id"]), SecretAccessKey: string(data["secret-access-key"]), SessionToken: string(data["session-token"])}
 	}

@@ -233,7 +233,7 @@ func (w *world) waitReady(t *testing.T, p *corev1.Pod) *corev1.Pod {
 func (w *world) grant(t *testing.T, p *corev1.Pod, mounts ...grant.Mount) grant.Status {
 	t.Helper()
 	ctx := within(t, time.Minute)
-	asked, err := w.operator.Grant(ctx, client.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, mounts...)
+	asked, err := w.operator.Grant(ctx, client.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, mounts...)
 	must(t, err)
 	status, err := w.operator.Wait(ctx, asked)
 	must(t, err)

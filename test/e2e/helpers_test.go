@@ -51,7 +51,7 @@ func (w *world) ok(t *testing.T, status int, args ...string) string {
 func (w *world) answered(t *testing.T, p *corev1.Pod) {
 	t.Helper()
 	ctx := within(t, 2*time.Minute)
-	asked, err := w.operator.CurrentRequest(ctx, client.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID})
+	asked, err := w.operator.CurrentRequest(ctx, client.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID})
 	must(t, err)
 	status, err := w.operator.Wait(ctx, asked)
 	must(t, err)

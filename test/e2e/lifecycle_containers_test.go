@@ -100,7 +100,7 @@ func (w *world) crashesInMidGrant(t *testing.T, held func(*corev1.Pod) grant.Mou
 	t.Helper()
 	p := w.run(t, pooled(t, "mid-grant", crashesOnce("eve", time.Millisecond)))
 	mount := held(p)
-	_, err := w.operator.Grant(within(t, time.Minute), client.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, home("eve"), mount)
+	_, err := w.operator.Grant(within(t, time.Minute), client.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, home("eve"), mount)
 	must(t, err)
 	p = w.crashed(t, p)
 	if stood := w.stoodAtTheCrash(t, p); stood != 1 {

@@ -222,7 +222,7 @@ func (w *world) everywhere(t *testing.T, pods []*corev1.Pod, set func(*corev1.Po
 	var all sync.WaitGroup
 	for i, p := range pods {
 		all.Go(func() {
-			asked, err := w.operator.Grant(ctx, client.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, set(p)...)
+			asked, err := w.operator.Grant(ctx, client.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}, set(p)...)
 			if err != nil {
 				problems[i] = err
 				return

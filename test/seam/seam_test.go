@@ -20,7 +20,7 @@ import (
 const commit = "3f2a9c0d5b7e41868d0c1f2b3a4d5e6f708192a3"
 
 // owner is the Pod that the cases are for.
-func owner() client.Pod { return client.Pod{Namespace: "default", Name: "sandbox", UID: "uid-1"} }
+func owner() client.PodRef { return client.PodRef{Namespace: "default", Name: "sandbox", UID: "uid-1"} }
 
 // crossing is a grant as a program writes it, and what the agent has to make of it.
 // What is wanted is spelled out: derived from the grant, it would change with it.

@@ -35,7 +35,7 @@ func TestAGrantArrivesWholeThroughARealAPIServer(t *testing.T) {
 	s := apiserver.Start(t)
 	api := s.Client(t)
 	names := grant.NamesFor("")
-	pod := client.Pod{Namespace: "default", Name: "sandbox"}
+	pod := client.PodRef{Namespace: "default", Name: "sandbox"}
 	body := fmt.Sprintf(`{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": %q},
 		"spec": {"nodeName": %q, "containers": [{"name": "c", "image": "i"}]}}`, pod.Name, node)
 	must(t, api.CoreV1().RESTClient().Post().AbsPath("/api/v1/namespaces", pod.Namespace, "pods").
@@ -65,12 +65,12 @@ func TestAGrantArrivesWholeThroughARealAPIServer(t *testing.T) {
 			t.Fatal("the agent saw no grant")
 		}
 	}
-	t.Run("and its Secret is accepted", func(t *testing.T) { secretIsAccepted(t, s, asked.Pod) })
+	t.Run("and its Secret is accepted", func(t *testing.T) { secretIsAccepted(t, s, asked.PodRef) })
 	cancel()
 	must(t, <-ended)
 }
 
-func secretIsAccepted(t *testing.T, s *apiserver.Server, pod client.Pod) {
+func secretIsAccepted(t *testing.T, s *apiserver.Server, pod client.PodRef) {
 	api := s.Client(t)
 	got, err := client.ResolveLaunch([]client.Content{{Target: "Taxi", Type: client.ContentS3, Bucket: "b"}},
 		client.Launch{Pod: pod, EnabledKinds: []grant.Kind{grant.KindCloudStorage}, Credentials: true})

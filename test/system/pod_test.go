@@ -147,8 +147,8 @@ func (p *pod) annotate(values map[string]*string) {
 	must(p.n.t, err)
 }
 
-func (p *pod) named() client.Pod {
-	return client.Pod{Namespace: p.n.namespace, Name: p.name, UID: types.UID(p.UID)}
+func (p *pod) named() client.PodRef {
+	return client.PodRef{Namespace: p.n.namespace, Name: p.name, UID: types.UID(p.UID)}
 }
 
 // ask writes the set and waits for nothing.

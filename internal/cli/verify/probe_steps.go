@@ -54,8 +54,8 @@ type nodeProbe struct {
 	written bool
 }
 
-func (on *nodeProbe) podRef() client.Pod {
-	return client.Pod{Namespace: on.pod.Namespace, Name: on.pod.Name}
+func (on *nodeProbe) podRef() client.PodRef {
+	return client.PodRef{Namespace: on.pod.Namespace, Name: on.pod.Name}
 }
 
 // mountPoint is a target as the container sees it, file a file in it that no other probe

@@ -92,7 +92,7 @@ func (c cluster) waitForAttachments(p *corev1.Pod, want string) {
 func attached(c cluster) {
 	c.Parallel()
 	p := c.pod("attached", nil)
-	c.must(nodemounts.New(c.api(), names).SetAttachments(c.Context(), nodemounts.Pod{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: "theirs"}))
+	c.must(nodemounts.New(c.api(), names).SetAttachments(c.Context(), nodemounts.PodRef{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: "theirs"}))
 	o := &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "attached"}, Spec: v1alpha1.PodMountsSpec{
 		Pods: v1alpha1.PodSelector{Name: p.Name}, Attachments: []v1alpha1.Attachment{
 			{UID: "home", Kind: "files", Delivery: "mount", Source: "home/users/ada", Target: "ada"},
@@ -178,7 +178,7 @@ func agentStatuses(c cluster) {
 // A bridge that somebody shares with one Pod is not for another.
 func othersBridges(c cluster) {
 	theirs, p := c.pod("theirs", nil), c.pod("mallorys", nil)
-	c.must(nodemounts.EnsureSecret(c.Context(), c.api(), nodemounts.Pod{Namespace: namespace, Name: theirs.Name, UID: theirs.UID}, "bridge-b8",
+	c.must(nodemounts.EnsureSecret(c.Context(), c.api(), nodemounts.PodRef{Namespace: namespace, Name: theirs.Name, UID: theirs.UID}, "bridge-b8",
 		map[string][]byte{"mount-token": []byte("a#b"), "relay-url": []byte("wss://relay.example.org/bridges/b8")}))
 	o := c.mounts("mallorys", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "local-bridge", Source: "b8", Target: "thesis"})
 	c.waitForCondition(o, string(grant.CodeSecretRefused), "thesis: the Secret bridge-b8 belongs to somebody else")

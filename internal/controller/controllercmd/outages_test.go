@@ -124,7 +124,7 @@ func concurrentAttachmentWriters(c cluster) {
 		before := o.DeepCopy()
 		o.Spec.Attachments[0].UID = fmt.Sprint(i + 1)
 		c.must(c.Patch(c.Context(), o, client.MergeFrom(before)))
-		c.must(api.SetAttachments(c.Context(), nodemounts.Pod{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: fmt.Sprint("theirs-", i)}))
+		c.must(api.SetAttachments(c.Context(), nodemounts.PodRef{Namespace: namespace, Name: p.Name, UID: p.UID}, nodemounts.Attachment{UID: fmt.Sprint("theirs-", i)}))
 		<-time.After(10 * time.Millisecond)
 	}
 }

@@ -29,7 +29,7 @@ import (
 type Issuer interface {
 	// Session gets one for a Pod's mount, as its Secret holds it, and says when it ends. A [*grant.Refusal]
 	// in an error is for whoever reads the object.
-	Session(ctx context.Context, pod nodemounts.Pod, role string, m grant.Mount) (data map[string][]byte, ends time.Time, err error)
+	Session(ctx context.Context, pod nodemounts.PodRef, role string, m grant.Mount) (data map[string][]byte, ends time.Time, err error)
 }
 
 const (
@@ -247,7 +247,7 @@ func (c *Controller) another(ctx context.Context, p *corev1.Pod, w desiredMount,
 			return s
 		}
 	}
-	pod := nodemounts.Pod{Namespace: p.Namespace, Name: p.Name, UID: p.UID}
+	pod := nodemounts.PodRef{Namespace: p.Namespace, Name: p.Name, UID: p.UID}
 	var data map[string][]byte
 	var ends time.Time
 	var err error

@@ -75,7 +75,7 @@ func New(ctx context.Context, roles map[string]Role) (*Issuer, error) {
 
 // Session gets a session for a Pod's mount, as its Secret holds it, and says when it ends. An error has a
 // [*grant.Refusal] for whoever reads the object; the rest is for the log.
-func (i *Issuer) Session(ctx context.Context, pod client.Pod, role string, m grant.Mount) (data map[string][]byte, ends time.Time, err error) {
+func (i *Issuer) Session(ctx context.Context, pod client.PodRef, role string, m grant.Mount) (data map[string][]byte, ends time.Time, err error) {
 	r := i.roles[role]
 	if _, isAWS := r.partition(); !isAWS {
 		r.STSEndpointURL = cmp.Or(r.STSEndpointURL, r.EndpointURL)

@@ -22,7 +22,7 @@ import (
 
 const reader = "arn:aws:iam::111122223333:role/reader"
 
-var pod = client.Pod{Namespace: "agents", Name: "sandbox"}
+var pod = client.PodRef{Namespace: "agents", Name: "sandbox"}
 
 func bucket(source string, mode grant.Mode) grant.Mount {
 	return grant.Mount{Kind: grant.KindCloudStorage, Source: source, Target: "data", Mode: mode}

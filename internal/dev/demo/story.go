@@ -168,7 +168,7 @@ func (n *node) grant(ctx context.Context, s *Step, visible string, mounts ...gra
 	if visible != "" {
 		go n.waitVisible(ctx, visible, started, seen)
 	}
-	asked, err := n.writer.Grant(ctx, client.Pod{Namespace: namespace, Name: podName}, mounts...)
+	asked, err := n.writer.Grant(ctx, client.PodRef{Namespace: namespace, Name: podName}, mounts...)
 	if err != nil {
 		return grant.Status{}, err
 	}
