@@ -1,5 +1,5 @@
-// Package fuselog is the log of the FUSE filesystems: go-fuse's own messages, and the panics that it
-// recovers in request handlers. The programs that read that log know its format from here.
+// Package fuselog is the log of the FUSE filesystems: go-fuse's own messages, and the panics that
+// it recovers in request handlers. Code that parses this log takes its format from here.
 package fuselog
 
 import (
@@ -16,13 +16,13 @@ import (
 const Prefix = "fuse: "
 
 const (
-	panicPrefix = "panic: " // as the Go runtime has it
+	panicPrefix = "panic: " // same as the Go runtime's
 	// stackInterval limits how often a stack is logged: a tenant can repeat a failing call in a loop.
 	stackInterval = 10 * time.Second
 	maxFrames     = 32
 )
 
-// Log writes to a program's standard error. go-fuse logs file names only in debug mode.
+// Log writes to the process's standard error. go-fuse logs file names only in debug mode.
 type Log struct {
 	*log.Logger
 
@@ -66,8 +66,8 @@ func (l *Log) stackDue() bool {
 	return due
 }
 
-// IsPanic reports whether a line of a program's output begins the report of a panic: one that
-// [Log.Recovered] logged, or a crash that the Go runtime did.
+// IsPanic reports whether a line of a process's output starts a panic report, either from
+// [Log.Recovered] or from a crash of the Go runtime.
 func IsPanic(line string) bool {
 	return strings.HasPrefix(strings.TrimPrefix(line, Prefix), panicPrefix) || strings.HasPrefix(line, "fatal error: ")
 }

@@ -2,7 +2,7 @@ package main
 
 import (
 	"context"
-	"crypto/md5" //nolint:gosec // it is what S3 takes
+	"crypto/md5" //nolint:gosec // S3 ETags are MD5 sums
 	"errors"
 	"fmt"
 	"io"
@@ -20,25 +20,28 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// bucket is the part of a bucket that is served. Its methods take paths beneath the
-// prefix. Each request that changes an object names the version that it is for: what the
-// server executes late, after this program has given it up, changes nothing newer.
+// bucket accesses the objects under the served prefix. Its methods take paths relative to that
+// prefix. Every write is conditional on the version it replaces, so a request that the server
+// executes after we have timed out cannot overwrite a newer object.
+//
+// listPage, listFirst, getRange and putMultipart must be called without mu. The other methods that
+// send requests must be called with mu held, and release it while they wait.
 type bucket struct {
 	turn
 	client        *s3.Client
 	name          string
 	prefix        string          // "" or ends in "/"
-	unconditional map[string]bool // the operations for which the server refuses conditions
+	unconditional map[string]bool // operations for which the server rejects conditional requests
 	inDoubt       map[inDoubtWrite]time.Time
 }
 
-// An object is one version of what is stored under a key.
+// object identifies one version of an S3 object.
 type object struct {
-	etag string // "": there is none
+	etag string // "" if the object does not exist
 	size int64
 }
 
-// An entry is what has a name in a folder; the zero value is nothing.
+// entry is a directory entry from a listing. The zero value means that the name does not exist.
 type entry struct {
 	object
 	isDir    bool
@@ -46,31 +49,32 @@ type entry struct {
 }
 
 const (
-	// pageSize is how many keys a server lists at once.
+	// pageSize is the number of keys in one page of a listing.
 	pageSize = 1000
-	// partSize is what is stored by one request: the server answers when it has it.
+	// partSize is the size in bytes of one part of a multipart upload. Smaller objects use
+	// PutObject.
 	partSize = 8 << 20
-	// maxCopySize is the most that a server copies.
+	// maxCopySize is S3's limit for CopyObject, in bytes.
 	maxCopySize = 5 << 30
-	// maxParts is how many parts S3 takes for one object.
+	// maxParts is S3's limit on the parts of one upload.
 	maxParts = 10_000
-	// uploadConcurrency is how many requests one file has at a time.
+	// uploadConcurrency is how many parts of one file are uploaded at a time.
 	uploadConcurrency = 4
-	// writerKey is the metadata in which an object says who stored it.
+	// writerKey is the user metadata key that holds the writer ID, see writeBuffer.writerID.
 	writerKey = "node-mounts-writer"
 )
 
-// openBucket asks the server for one key, so that what is wrong is said now and a wrong
-// bucket is never an empty folder.
+// openBucket creates the S3 client and lists one key, so that a misconfiguration fails at startup
+// instead of appearing as an empty directory.
 func openBucket(ctx context.Context, o options, b *credentialCache, over *transport) (*bucket, error) {
 	detectRegion := o.region == ""
 	if detectRegion {
-		o.region = "us-east-1" // AWS names the right one from there, and servers without regions accept it
+		o.region = "us-east-1" // AWS responds with the correct region, and servers without regions accept it
 	}
 	settings := s3.Options{
 		Region: o.region, UsePathStyle: o.pathStyle, Credentials: b,
-		// A session may end while a request is on its way: the next attempt has the next one.
-		// And requests for one key may meet.
+		// Also retry when the credentials expire in flight, because the next attempt uses new ones,
+		// and when conditional requests for one key collide.
 		Retryer:                    retry.AddWithErrorCodes(retry.NewStandard(), "ExpiredToken", "ConditionalRequestConflict"),
 		HTTPClient:                 over,
 		RequestChecksumCalculation: aws.RequestChecksumCalculationWhenRequired,
@@ -94,16 +98,16 @@ func openBucket(ctx context.Context, o options, b *credentialCache, over *transp
 	}
 	if o.prefix != "" && len(answer.Contents) == 0 && !*answer.IsTruncated {
 		file := strings.TrimSuffix(o.prefix, "/")
-		// Whoever may read the folder alone is refused this.
+		// Ignore errors: credentials that are limited to the prefix may not read this key.
 		if _, err := opened.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: &o.bucket, Key: &file}); err == nil {
-			return nil, exitErrorf(exitBadBucket, "%.64q is a file: name its folder", file)
+			return nil, exitErrorf(exitBadBucket, "%.64q is a file: use its directory as the prefix", file)
 		}
 	}
 	return opened, nil
 }
 
-// listPage asks for the keys that begin with something. An answer without what every listing
-// has is a proxy's page, or another server's.
+// listPage returns one page of the keys with a prefix, URL-decoded. It returns errNotS3 if the
+// response lacks the mandatory fields, as a proxy's or web server's page does.
 func (b *bucket) listPage(ctx context.Context, begin, delimiter string, limit int32, after *string) (*s3.ListObjectsV2Output, error) {
 	in := &s3.ListObjectsV2Input{Bucket: &b.name, Prefix: aws.String(b.prefix + begin), MaxKeys: &limit, ContinuationToken: after, EncodingType: types.EncodingTypeUrl}
 	if delimiter != "" {
@@ -136,8 +140,8 @@ func (b *bucket) listPage(ctx context.Context, begin, delimiter string, limit in
 	return out, nil
 }
 
-// listFirst asks for the first key that begins with something. Empty pages may come before it, as
-// where a bucket with versions has many removed ones.
+// listFirst returns a page with the first key that has a prefix, if there is one. It skips empty
+// pages, which a versioned bucket with many delete markers can return.
 func (b *bucket) listFirst(ctx context.Context, begin, delimiter string) (*s3.ListObjectsV2Output, error) {
 	page, err := b.listPage(ctx, begin, delimiter, 1, nil)
 	for err == nil && *page.IsTruncated && len(page.Contents)+len(page.CommonPrefixes) == 0 {
@@ -146,8 +150,9 @@ func (b *bucket) listFirst(ctx context.Context, begin, delimiter string) (*s3.Li
 	return page, err
 }
 
-// listDir returns what is in a folder. Where one name alone is of interest, and there are many,
-// it is what that name has; else it is all, which makes the next question unnecessary.
+// listDir returns the entries of a directory, and whether they are complete. If name is set and the
+// directory is large (many is set, or it exceeds one page), it returns only the entry for name.
+// Otherwise it returns all entries, which saves later lookups.
 func (b *bucket) listDir(folder, name string, many bool) (is map[string]entry, all bool, err error) {
 	defer b.wait()()
 	begin, is := strings.TrimPrefix(folder+"/", "/"), map[string]entry{}
@@ -177,7 +182,8 @@ func (b *bucket) listDir(folder, name string, many bool) (is map[string]entry, a
 	return map[string]entry{name: is[name]}, false, nil
 }
 
-// addEntries puts what is in a page. Where a key is a file's and a folder's, the folder is shown.
+// addEntries adds the entries in a page to a map. If a name is both an object and a prefix, the
+// directory wins.
 func (b *bucket) addEntries(to map[string]entry, begin string, page *s3.ListObjectsV2Output) {
 	begin = b.prefix + begin
 	for _, p := range page.CommonPrefixes {
@@ -194,10 +200,11 @@ func (b *bucket) addEntries(to map[string]entry, begin string, page *s3.ListObje
 	}
 }
 
-// maxFetchAttempts is how often in a row a body may end before it brings anything.
+// maxFetchAttempts limits consecutive responses that break off before delivering any data.
 const maxFetchAttempts = 4
 
-// getRange reads a range of one version of an object, which may come in several bodies.
+// getRange reads a range of one version of an object, and resumes if the response body breaks off.
+// It returns errReplaced if that version no longer exists.
 func (b *bucket) getRange(ctx context.Context, at string, is object, off int64, to []byte) (err error) {
 	for tries := 0; tries < maxFetchAttempts; tries++ {
 		var out *s3.GetObjectOutput
@@ -225,8 +232,7 @@ func (b *bucket) getRange(ctx context.Context, at string, is object, off int64, 
 	return err
 }
 
-// mapConflict is errReplaced where the server says that the object is not the one that was
-// asked for.
+// mapConflict converts the S3 errors that mean "not the expected version" to errReplaced.
 func mapConflict(err error) error {
 	switch codeOf(err) {
 	case "PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey", "NotFound", "NoSuchUpload":
@@ -235,14 +241,15 @@ func mapConflict(err error) error {
 	return err
 }
 
-// headObject returns which version is stored, and who stored it if it was this program.
+// headObject returns the current version of an object and its writer ID, if any. It returns the
+// zero object if the key does not exist.
 func (b *bucket) headObject(at string) (is object, writer string, err error) {
 	defer b.wait()()
 	out, err := b.client.HeadObject(context.Background(), &s3.HeadObjectInput{Bucket: &b.name, Key: aws.String(b.prefix + at)})
 	switch {
 	case errors.Is(mapConflict(err), errReplaced):
 		return object{}, "", nil
-	case errors.Is(err, errNotS3): // perhaps it is: the answer has no text. A listing has one.
+	case errors.Is(err, errNotS3): // a HEAD 404 has no body to show that it came from S3, so confirm with a listing
 		page, err := b.listFirst(context.Background(), at, "")
 		if err == nil && len(page.Contents) > 0 && aws.ToString(page.Contents[0].Key) == b.prefix+at {
 			err = errNotS3
@@ -262,7 +269,7 @@ func newObject(etag *string, size int64) (object, error) {
 	return object{quoteETag(etag), size}, nil
 }
 
-// quoteETag is an ETag as HTTP has it. Some servers leave out the quotes in some of their answers.
+// quoteETag returns an ETag in quotes, as HTTP requires. Some servers omit them in some responses.
 func quoteETag(etag *string) string {
 	text := aws.ToString(etag)
 	if text == "" || strings.HasSuffix(text, `"`) {
@@ -271,10 +278,13 @@ func quoteETag(etag *string) string {
 	return `"` + text + `"`
 }
 
-// putObject stores content in place of a version. Whole or in parts it has another ETag, and it is
-// stored with one that no change may still come for.
+// putObject uploads content to replace the given version.
+//
+// An in-doubt write may still match the new object if their ETags are equal. The ETag depends on
+// the part size, so putObject then picks another one. It returns errWriteInDoubt if that ETag is
+// taken too.
 func (b *bucket) putObject(at string, content io.ReaderAt, size int64, is object, writer string) (stored object, err error) {
-	each, part := max(partSize, (size+maxParts-1)/maxParts), int64(0) // 0: whole
+	each, part := max(partSize, (size+maxParts-1)/maxParts), int64(0) // 0 means a single PutObject
 	if size > partSize {
 		part = each
 	}
@@ -300,8 +310,8 @@ func (b *bucket) putObject(at string, content io.ReaderAt, size int64, is object
 	return stored, err
 }
 
-// computeETag is the ETag that content has when it is stored in parts of a size, or whole where that
-// is 0. A server that has others makes a new one each time.
+// computeETag predicts the ETag of content uploaded with the given part size, or with PutObject if
+// part is 0. Servers that compute ETags differently generate a unique one for each upload.
 func (b *bucket) computeETag(content io.ReaderAt, size, part int64) string {
 	defer b.wait()()
 	each := part
@@ -310,7 +320,7 @@ func (b *bucket) computeETag(content io.ReaderAt, size, part int64) string {
 	}
 	var sums []byte
 	for off := int64(0); off == 0 || off < size; off += each {
-		h := md5.New() //nolint:gosec // it is what S3 takes
+		h := md5.New() //nolint:gosec // S3 ETags are MD5 sums
 		_, _ = io.Copy(h, io.NewSectionReader(content, off, min(each, size-off)))
 		sums = h.Sum(sums)
 	}
@@ -320,7 +330,7 @@ func (b *bucket) computeETag(content io.ReaderAt, size, part int64) string {
 	return fmt.Sprintf("\"%x-%d\"", md5.Sum(sums), len(sums)/md5.Size) //nolint:gosec // as above
 }
 
-// putMultipart stores content in parts, several at a time, straight from the disk.
+// putMultipart uploads content in parallel parts, streaming each from disk.
 func (b *bucket) putMultipart(key *string, metadata map[string]string, content io.ReaderAt, size, part int64, cond condition) (object, error) {
 	all := context.Background()
 	upload, err := b.client.CreateMultipartUpload(all, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: key, Metadata: metadata})
@@ -356,15 +366,16 @@ func (b *bucket) putMultipart(key *string, metadata map[string]string, content i
 			return newObject(out.ETag, size)
 		}
 	}
-	// What was stored of it costs money until somebody removes it.
+	// The parts of an incomplete upload are billed until it is aborted.
 	_, _ = b.client.AbortMultipartUpload(all, &s3.AbortMultipartUploadInput{Bucket: &b.name, Key: key, UploadId: upload.UploadId})
 	return object{}, err
 }
 
-// copyObject stores a version of an object under another path, in place of what is there.
+// copyObject copies one version of an object to another path, replacing the given version there. It
+// returns EXDEV if the object is too large, or if an in-doubt write could match the copy.
 func (b *bucket) copyObject(from string, is object, to string, there object) (copied object, err error) {
 	if inDoubt := b.inDoubtETags(to); is.size > maxCopySize || slices.Contains(inDoubt, is.etag) || len(inDoubt) > 0 && strings.Contains(is.etag, "-") {
-		return object{}, syscall.EXDEV // mv copies it itself, and it is stored in another way
+		return object{}, syscall.EXDEV // mv falls back to reading and writing, which goes through putObject
 	}
 	source := strings.NewReplacer("+", "%20", "%2F", "/").Replace(url.QueryEscape(b.name + "/" + b.prefix + from))
 	err = b.conditionalWrite("copy", to, there, is.etag, func(cond condition) error {
@@ -382,7 +393,7 @@ func (b *bucket) copyObject(from string, is object, to string, there object) (co
 	return copied, err
 }
 
-// deleteObject removes one version of an object.
+// deleteObject deletes one version of an object.
 func (b *bucket) deleteObject(at string, is object) error {
 	return b.conditionalWrite("remove", at, is, "", func(cond condition) error {
 		_, err := b.client.DeleteObject(context.Background(), &s3.DeleteObjectInput{Bucket: &b.name, Key: aws.String(b.prefix + at), IfMatch: cond.match})
@@ -396,7 +407,7 @@ const (
 	maxKeyLen  = 1024
 )
 
-// checkName is for a name that the kernel has given.
+// checkName validates a file name from the kernel.
 func checkName(name string) error {
 	switch {
 	case len(name) > maxNameLen:
@@ -407,8 +418,8 @@ func checkName(name string) error {
 	return nil
 }
 
-// isValidName says whether a segment of a key can be a name in a folder, and a name a segment of a
-// key: they are the same, byte for byte. XML, in which servers list keys, cannot hold the rest.
+// isValidName reports whether a string can be both a file name and a segment of a key. Names are
+// not escaped, so this excludes the characters that XML listings cannot represent.
 func isValidName(segment string) bool {
 	return segment != "" && segment != "." && segment != ".." && len(segment) <= maxNameLen && utf8.ValidString(segment) &&
 		!strings.ContainsFunc(segment, func(r rune) bool {
@@ -416,15 +427,15 @@ func isValidName(segment string) bool {
 		})
 }
 
-// checkPrefix is for a prefix without slashes around it.
+// checkPrefix validates a prefix that has no leading or trailing slash.
 func checkPrefix(prefix string) error {
 	for segment := range strings.SplitSeq(prefix, "/") {
 		if !isValidName(segment) {
-			return exitErrorf(exitBadBucket, "the prefix %.64q has a segment that no folder can be: empty, \".\", \"..\", longer than %d bytes, no UTF-8, or with a control character", prefix, maxNameLen)
+			return exitErrorf(exitBadBucket, "the prefix %.64q has a segment that is not a valid directory name: empty, \".\", \"..\", longer than %d bytes, not UTF-8, or with a control character", prefix, maxNameLen)
 		}
 	}
 	if len(prefix) >= maxKeyLen {
-		return exitErrorf(exitBadBucket, "the prefix is longer than a key can be: it has %d bytes, a key %d", len(prefix), maxKeyLen)
+		return exitErrorf(exitBadBucket, "the prefix is too long: it has %d bytes, and a key can have at most %d", len(prefix), maxKeyLen)
 	}
 	return nil
 }

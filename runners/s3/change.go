@@ -8,11 +8,15 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 )
 
-// condition binds a change to the version that it replaces, nothing included.
+// condition holds the If-Match or If-None-Match header of a conditional write.
 type condition struct{ match, noneMatch *string }
 
-// conditionalWrite makes a change that is bound to a version, and leaves another one. A server that refuses
-// the conditions of one operation may ignore those of the others: there the version is compared before.
+// conditionalWrite runs a put, copy or delete on condition that the given version is current, and
+// returns errReplaced if it is not. result identifies the object that the write would leave, and is
+// recorded if the outcome is in doubt.
+//
+// A server that rejects conditions for one operation may silently ignore them for others. On such a
+// server, every write first compares the version with headObject.
 func (b *bucket) conditionalWrite(operation, at string, is object, result string, do func(condition) error) error {
 	ask := func(cond condition) error {
 		defer b.wait()()
@@ -43,21 +47,23 @@ func (b *bucket) conditionalWrite(operation, at string, is object, result string
 	return err
 }
 
-// maxConflictRetries is how often in a row another version may stand where one is to be changed.
+// maxConflictRetries limits the attempts of retryConditionalWrite.
 const maxConflictRetries = 100
 
-// A writeConflict is why a change was not made, or why nobody knows whether it was.
+// writeConflict describes a conditional write that failed its condition, or whose outcome is
+// unknown.
 type writeConflict struct {
-	expected, current object // what the change is for, and what stands there
-	writer            string // who has stored that
+	expected, current object // the version in the condition, and the one that exists now
+	writer            string // the writer ID of current
 	inDoubt           bool
 }
 
-// errAlreadyApplied is what decides on a clash with a change that has been made.
-const errAlreadyApplied = safeError("it is done")
+// errAlreadyApplied is returned by a conflict handler if the write turns out to have succeeded.
+const errAlreadyApplied = safeError("the write was already applied")
 
-// retryConditionalWrite makes a change to a version. Where that clashes, it is decided whether to make it to
-// what stands there: nil is yes.
+// retryConditionalWrite calls write with the expected version. After a conflict or an unknown
+// outcome, it fetches the current version and calls onConflict. That returns nil to retry against
+// the current version, errAlreadyApplied to succeed, or another error to fail.
 func (b *bucket) retryConditionalWrite(at string, is object, change func(object) error, decide func(writeConflict) error) error {
 	for range maxConflictRetries {
 		failed := change(is)
@@ -69,7 +75,7 @@ func (b *bucket) retryConditionalWrite(at string, is object, change func(object)
 		if c.current, c.writer, err = b.headObject(at); err != nil {
 			return failed
 		}
-		if c.inDoubt || c.current.etag != is.etag { // else requests met, and the server says: try again
+		if c.inDoubt || c.current.etag != is.etag { // otherwise concurrent requests collided, and S3 expects a plain retry
 			err = decide(c)
 		}
 		switch {
@@ -77,7 +83,7 @@ func (b *bucket) retryConditionalWrite(at string, is object, change func(object)
 			return nil
 		case err != nil:
 			return err
-		case errors.Is(failed, errTimeout): // whoever waits has waited long enough
+		case errors.Is(failed, errTimeout): // the caller has already waited for a full timeout
 			return failed
 		}
 		is = c.current
@@ -85,8 +91,8 @@ func (b *bucket) retryConditionalWrite(at string, is object, change func(object)
 	return errReplaced
 }
 
-// deleteAnyVersion removes what stands there. If nobody knows whether that was done, it is not done
-// again to what may have been made since.
+// deleteAnyVersion deletes whichever version is current. It does not retry an in-doubt delete,
+// which could remove an object that was created since.
 func (b *bucket) deleteAnyVersion(at string, is object) error {
 	return b.retryConditionalWrite(at, is, func(is object) error {
 		if is.etag == "" {
@@ -97,29 +103,30 @@ func (b *bucket) deleteAnyVersion(at string, is object) error {
 		switch {
 		case !c.inDoubt:
 			return nil
-		case c.current.etag == c.expected.etag: // or one that is equal
+		case c.current.etag == c.expected.etag: // not deleted, or recreated with the same content
 			return syscall.EIO
 		}
 		return errAlreadyApplied
 	})
 }
 
-// A inDoubtWrite is one that was not answered: the server may still execute it, or has.
-type inDoubtWrite struct{ path, from, to string } // the ETags before and after it; "": no object
+// inDoubtWrite is a write that got no definite response. The server may have executed it, or may
+// still do so.
+type inDoubtWrite struct{ path, from, to string } // from is the ETag in its condition, to the ETag or writer ID of its result; "" means no object
 
 const (
-	// inDoubtWindow is how long after its connection has ended a request may still be executed, and
-	// knownTime how long it is known what that leaves: a program may have the file open.
+	// inDoubtWindow is how long after its connection closed a request may still be executed.
+	// inDoubtRetention is how long its result is remembered, because the file may still be open.
 	inDoubtWindow    = time.Minute
 	inDoubtRetention = time.Hour
 )
 
-// errWriteInDoubt is that content cannot be stored now: a change that may still come is for an
-// object with just this content, and would replace or remove it.
-const errWriteInDoubt = safeError("an earlier change to this file may still arrive: it can be stored in a minute")
+// errWriteInDoubt means that content cannot be uploaded yet: an in-doubt write is conditional on
+// the same ETag, and would replace or delete the new object.
+const errWriteInDoubt = safeError("an earlier write to this file may still be executed: retry the upload in a minute")
 
-// inDoubtETags returns the ETags of the versions under a path that a change may still come for. The
-// ETag of equal content is equal.
+// inDoubtETags returns the ETags that in-doubt writes to a path may still match. Objects with equal
+// content have equal ETags. It also prunes expired records. b.mu must be held.
 func (b *bucket) inDoubtETags(at string) (etags []string) {
 	for c, since := range b.inDoubt {
 		if time.Since(since) > inDoubtRetention {
@@ -131,7 +138,8 @@ func (b *bucket) inDoubtETags(at string) (etags []string) {
 	return etags
 }
 
-// isInDoubtResult says whether a version under a path may come from a change that was not answered.
+// isInDoubtResult reports whether a version may be the result of one of our in-doubt writes. b.mu
+// must be held.
 func (b *bucket) isInDoubtResult(at, etag string) bool {
 	for c := range b.inDoubt {
 		if c.path == at && c.to == etag {

@@ -12,29 +12,32 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An writeBuffer is the content of a file that is written to here. It lies in one file in the
-// cache folder and is stored whole. It lasts as long as the file is open or not stored.
+// writeBuffer holds the whole content of a file that is being written, in an unlinked file in the
+// cache directory. It is always uploaded as a whole, and exists while the file is open or dirty.
 type writeBuffer struct {
 	file     *os.File
-	reserved int64 // that it has of the cache
-	dirty    bool  // the bucket has not got it
-	// writeback says that it is stored without being asked for: somebody was, in vain, or nobody
-	// writes to it any more.
+	reserved int64 // bytes of the cache reserved for it
+	dirty    bool  // it has changes that are not uploaded
+	// writeback schedules a background upload. It is set after an upload has failed, or when the
+	// last writer has closed the file.
 	writeback bool
-	// overwrite says that nothing of it was in an object, and nobody has opened it to change a
-	// part or failed to store it: it replaces whatever is there. Otherwise it replaces the
-	// version that it was made from, or nothing.
+	// overwrite allows the upload to replace any version of the object. It is set if the content
+	// does not derive from an object, no process has opened the file for a partial update, and no
+	// upload has failed. Otherwise the upload replaces only the version that the content is based
+	// on.
 	overwrite bool
-	// writerID is what the next object is known by: the answer to a request may be lost. "": none
-	// was made since the last one was stored.
+	// writerID is a random ID stored in the object's metadata, so that we recognize our own upload
+	// if its response is lost. It is empty if no upload has been attempted since the last
+	// successful one.
 	writerID string
 }
 
-// releaseTimeout is how long the kernel may take to say that a file that was closed is: it
-// gives room.
+// releaseTimeout is how long reserve waits for cache space. The kernel sends RELEASE asynchronously
+// after close(2), so space may be about to be freed.
 const releaseTimeout = time.Second
 
-// cacheBlockSize is what a file's size is rounded up to, and what it takes itself.
+// cacheBlockSize is the unit of cache accounting. Sizes are rounded up to it, and each file is
+// charged one extra block.
 const cacheBlockSize = 4 << 10
 
 func (f *filesystem) newWriteBuffer() (*writeBuffer, error) {
@@ -42,7 +45,7 @@ func (f *filesystem) newWriteBuffer() (*writeBuffer, error) {
 	var err error
 	f.withoutLock(func() {
 		if e.file, err = os.CreateTemp(f.cacheDir, "edit-"); err == nil {
-			_ = os.Remove(e.file.Name()) // whoever is killed leaves nothing
+			_ = os.Remove(e.file.Name()) // so that a killed process leaves no file behind
 		}
 	})
 	if err != nil {
@@ -65,7 +68,8 @@ func (f *filesystem) freeBuffer(e *writeBuffer) {
 	f.cacheFree += e.reserved
 }
 
-// reserve gives an edit the room for so many bytes.
+// reserve adjusts a buffer's cache reservation to fit size bytes. It returns ENOSPC if the cache
+// stays full.
 func (f *filesystem) reserve(e *writeBuffer, size int64) error {
 	more := (size+cacheBlockSize-1)/cacheBlockSize*cacheBlockSize + cacheBlockSize - e.reserved
 	for start := time.Now(); more > f.cacheFree; {
@@ -79,8 +83,9 @@ func (f *filesystem) reserve(e *writeBuffer, size int64) error {
 	return nil
 }
 
-// lockInode keeps others from changing a file until what it returns is called. That drops what
-// nobody has open, and is stored, removed or lost.
+// lockInode waits for exclusive access to an inode's content, name and object. Unlike f.mu, this
+// lock is held across requests. The returned function releases it, and frees the write buffer if
+// the file is closed and either clean or unlinked. f.mu must be held for both calls.
 func (f *filesystem) lockInode(n *inode) (changed func()) {
 	for n.busy {
 		f.inodeUnlocked.Wait()
@@ -96,8 +101,9 @@ func (f *filesystem) lockInode(n *inode) (changed func()) {
 	}
 }
 
-// modify changes the content of a file, which has so many bytes then. Where that fails, what
-// was there is there.
+// modify applies do to the file's write buffer, and sets the file's length to size. If there is no
+// buffer, it creates one and downloads the existing content. If it fails, the file keeps its
+// previous buffer and length. The inode must be locked.
 func (f *filesystem) modify(n *inode, size int64, do func(*writeBuffer) error) (err error) {
 	if n.staleErr != 0 {
 		return n.staleErr
@@ -125,7 +131,7 @@ func (f *filesystem) modify(n *inode, size int64, do func(*writeBuffer) error) (
 		n.buffer, n.length, n.mtime = e, size, time.Now()
 		e.dirty, e.writeback = true, false
 		f.buffered[n] = struct{}{}
-		err = f.reserve(e, size) // it has more
+		err = f.reserve(e, size) // only shrinks the reservation
 	}
 	if errors.Is(err, errReplaced) {
 		err = f.discard(n, syscall.ESTALE)
@@ -133,7 +139,7 @@ func (f *filesystem) modify(n *inode, size int64, do func(*writeBuffer) error) (
 	return err
 }
 
-// download writes the first bytes of an object to a file.
+// download copies the first size bytes of a file's object to a local file.
 func (f *filesystem) download(n *inode, size int64, to io.WriterAt) error {
 	r := f.newReader(n)
 	defer f.wait()()
@@ -142,7 +148,7 @@ func (f *filesystem) download(n *inode, size int64, to io.WriterAt) error {
 	return err
 }
 
-// write changes the content.
+// write writes data to the file's write buffer.
 func (f *filesystem) write(n *inode, data [][]byte, off int64) (written int, err error) {
 	defer f.lockInode(n)()
 	for _, d := range data {
@@ -151,7 +157,7 @@ func (f *filesystem) write(n *inode, data [][]byte, off int64) (written int, err
 	return written, f.failWrite(n, f.modify(n, max(n.length, off+int64(written)), func(e *writeBuffer) error {
 		defer f.wait()()
 		if e.writerID != "" && unix.Fallocate(int(e.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, off, int64(written)) == unix.ENOSPC {
-			return syscall.ENOSPC // half of it would change what is still to be stored
+			return syscall.ENOSPC // a partial write would corrupt content that still awaits its upload
 		}
 		for _, d := range data {
 			if _, err := e.file.WriteAt(d, off); err != nil {
@@ -163,8 +169,9 @@ func (f *filesystem) write(n *inode, data [][]byte, off int64) (written int, err
 	}))
 }
 
-// failWrite gives up a file after a change that failed: what there is of it is not what the program
-// meant. But what was to be stored before still is.
+// failWrite handles the error of a write or truncate. It discards the buffer, whose content is no
+// longer what the process intended, unless the buffer holds earlier content whose upload is being
+// retried.
 func (f *filesystem) failWrite(n *inode, err error) error {
 	if err == nil {
 		return nil
@@ -177,25 +184,27 @@ func (f *filesystem) failWrite(n *inode, err error) error {
 	return errno
 }
 
-// truncate changes the size.
+// truncate changes the size of an open file, in its write buffer.
 func (f *filesystem) truncate(n *inode, size int64) error {
 	defer f.lockInode(n)()
 	return f.failWrite(n, f.modify(n, size, func(e *writeBuffer) error {
-		// Who has just made a file empties nothing: it may have had to be the first.
+		// Truncating a file that was just created does not allow overwriting: it may have been
+		// created with O_EXCL.
 		e.overwrite = e.overwrite || size == 0 && (n.etag != "" || e.writerID != "")
 		return f.truncateBuffer(e, size)
 	}))
 }
 
-// truncateAndUpload is truncate(2): nobody closes the file, so it is stored at once. Until the bucket
-// has it nothing changes here. The kernel hears of a new size only from a call that succeeds:
-// it would go on with the old one, and find the end somewhere in between.
+// truncateAndUpload implements truncate(2) by path. No close follows, so it uploads immediately.
+// The local size changes only after the upload: the kernel adopts a new size only from a successful
+// call, and would otherwise hit EOF before the size it has cached.
 func (f *filesystem) truncateAndUpload(n *inode, size int64) error {
 	defer f.lockInode(n)()
 	var stored object
 	err := f.modify(n, size, func(e *writeBuffer) (err error) {
 		if err = f.truncateBuffer(e, max(size, n.length)); err == nil {
-			// What others have stored since is to be cut, and not what was stored here.
+			// If another client has replaced the object, truncate that version instead of
+			// overwriting it with ours.
 			stored, err = f.putBuffer(n, e, size, size == 0 || e.overwrite && e.dirty)
 		}
 		if err == nil {
@@ -209,15 +218,15 @@ func (f *filesystem) truncateAndUpload(n *inode, size int64) error {
 	return err
 }
 
-// upload puts what was written into the bucket. Every close(2) and fsync(2) waits for it.
-// What could not be stored stays, and is tried again; but what somebody else has replaced
-// meanwhile, or is incomplete, is given up.
+// upload uploads a file if it is dirty. close(2) and fsync(2) wait for it. After a failure the
+// buffer is kept and retried in the background, unless another client has replaced the object or a
+// write has failed.
 func (f *filesystem) upload(n *inode) error {
 	defer f.lockInode(n)()
 	return f.uploadLocked(n)
 }
 
-// uploadLocked is store for whoever changes the file already.
+// uploadLocked is upload for callers that have locked the inode.
 func (f *filesystem) uploadLocked(n *inode) error {
 	if n.staleErr != 0 {
 		return n.staleErr
@@ -225,7 +234,8 @@ func (f *filesystem) uploadLocked(n *inode) error {
 	if !n.isDirty() || !n.isLinked() {
 		return nil
 	}
-	// Where nobody writes to it any more, who has stored the file since is not to lose it.
+	// Once the last writer has closed the file, do not overwrite what another client has uploaded
+	// since.
 	stored, err := f.putBuffer(n, n.buffer, n.length, n.buffer.overwrite && n.writers > 0)
 	if err == nil {
 		f.markUploaded(n, stored)
@@ -233,20 +243,20 @@ func (f *filesystem) uploadLocked(n *inode) error {
 	return err
 }
 
-// markUploaded takes note that the bucket has the content.
+// markUploaded records a successful upload.
 func (f *filesystem) markUploaded(n *inode, is object) {
 	e := n.buffer
 	n.object, n.validated, n.pagesCached = is, time.Now(), true
 	e.dirty, e.writeback, e.writerID = false, false, ""
 	if at, _ := f.path(n); e.overwrite {
-		delete(f.lostWrites, at) // whoever writes a file anew does not miss it
+		delete(f.lostWrites, at) // the file was rewritten from scratch, so earlier lost writes no longer matter
 	}
 	e.overwrite = e.overwrite && !n.partialWriter
 	n.touch()
 }
 
-// putBuffer stores an edit in place of the version that it was made from; a whole one, in
-// place of any.
+// putBuffer uploads the first size bytes of a buffer. It replaces only the version that the buffer
+// is based on, or any version if overwrite is set.
 func (f *filesystem) putBuffer(n *inode, e *writeBuffer, size int64, whole bool) (stored object, err error) {
 	at, ok := f.path(n)
 	if !ok {
@@ -261,19 +271,20 @@ func (f *filesystem) putBuffer(n *inode, e *writeBuffer, size int64, whole bool)
 		inDoubt = inDoubt || c.inDoubt
 		switch {
 		case c.writer == e.writerID, c.current.etag == c.expected.etag, f.bucket.isInDoubtResult(at, c.current.etag), whole && !inDoubt:
-			return nil // what this file had before, at most
+			return nil // the current object is our own, or may be overwritten
 		case from.etag == "" && !whole:
 			return f.discard(n, syscall.EEXIST)
 		}
-		return f.discard(n, syscall.ESTALE) // it may have been made from what was stored here
+		return f.discard(n, syscall.ESTALE) // the other client's version may be based on our upload
 	})
 	if err == nil {
 		return stored, nil
 	}
-	// The bucket may have it all the same, or what was to be cut.
+	// The server may have applied the upload despite the error, so the object may differ even from
+	// a clean buffer.
 	e.dirty, e.writeback, e.overwrite = true, true, false
 	if whole && !inDoubt && !isInDoubt(err) && n.buffer == e {
-		if now, _, err := f.bucket.headObject(at); err == nil { // the next try replaces this, and nothing newer
+		if now, _, err := f.bucket.headObject(at); err == nil { // the retry may replace this version, but no newer one
 			n.object = now
 		}
 	}

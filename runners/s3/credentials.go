@@ -13,25 +13,26 @@ import (
 )
 
 const (
-	// credentialTTL is for how long credentials are used without being asked for again: they may be
-	// replaced before they end.
+	// credentialTTL is how long credentials are cached. It is short because they may be replaced
+	// before they expire.
 	credentialTTL = time.Second
-	// credentialTimeout is how long an answer is waited for. rest is for how long nobody waits again
-	// where the credentials at hand are still good: the endpoint may be silent while the process
-	// behind it is replaced.
+	// credentialTimeout limits a request to the endpoint. After a failed one, valid cached
+	// credentials are used for credentialBackoff without another request: the endpoint is down
+	// while the agent restarts.
 	credentialTimeout = 2 * time.Second
 	credentialBackoff = 5 * time.Second
 )
 
-// A credentialCache asks the endpoint for credentials. It uses what it has while the endpoint is silent,
-// and drops what the endpoint refuses. The SDK's cache does none of it.
+// credentialCache fetches credentials from the agent's endpoint. Unlike the SDK's cache, it keeps
+// using valid credentials while the endpoint is down, and drops them when the endpoint refuses the
+// request.
 type credentialCache struct {
 	endpoint *endpointcreds.Provider
 
-	mu          sync.Mutex // held while the endpoint is asked: nobody has an answer sooner
+	mu          sync.Mutex // guards the fields below; held during a request, so that concurrent callers share its result
 	cached      aws.Credentials
-	err         error     // why there are none
-	nextRefresh time.Time // when to ask again
+	err         error // why cached is empty
+	nextRefresh time.Time
 }
 
 func newCredentialCache(endpoint, token string) *credentialCache {
@@ -57,12 +58,12 @@ func (b *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
 	case given.HasKeys():
 		b.cached, b.err = given, nil
 	case errors.As(err, &refused) && refused.ErrorFault() == smithy.FaultClient:
-		b.cached, b.nextRefresh = aws.Credentials{}, time.Time{} // there may be one at once
-		b.err = exitErrorf(exitCredentialRefused, "there is no credential, says its endpoint: %s", refused.ErrorMessage())
+		b.cached, b.nextRefresh = aws.Credentials{}, time.Time{} // do not cache the refusal: new credentials may appear at any time
+		b.err = exitErrorf(exitCredentialRefused, "the credential endpoint refused the request: %s", refused.ErrorMessage())
 	case valid:
 		b.nextRefresh = time.Now().Add(credentialBackoff)
 	default:
-		b.cached, b.err = aws.Credentials{}, safeError("the credential endpoint does not answer")
+		b.cached, b.err = aws.Credentials{}, safeError("the credential endpoint is not responding")
 	}
 	return b.cached, b.err
 }

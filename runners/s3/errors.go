@@ -20,25 +20,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// A safeError is an error of this program's own. It names no file, and holds no secret.
+// safeError is an error message that is safe to log: it contains no file name and no secret.
 type safeError string
 
 const (
-	errNotS3    = safeError("the answer is not one of S3")
-	errReplaced = safeError("somebody else has replaced or removed the object")
-	// errTimeout is an answer that did not come.
-	errTimeout = safeError("the server does not answer")
+	errNotS3    = safeError("the response is not from an S3 server")
+	errReplaced = safeError("another client has replaced or removed the object")
+	errTimeout  = safeError("the server is not responding")
 )
 
 func (s safeError) Error() string { return string(s) }
 
-// CanceledError tells the SDK what it is not to try again: whoever waits has waited long
-// enough.
+// CanceledError stops the SDK from retrying after errTimeout: the caller has already waited for a
+// full timeout.
 func (s safeError) CanceledError() bool { return s == errTimeout }
 
-// status is what a system call returns for an error.
+// status converts an error to a FUSE status, and logs it unless it is a bare errno. f.mu must be
+// held.
 func (f *filesystem) status(operation string, err error) fuse.Status {
-	number, ok := err.(syscall.Errno) //nolint:errorlint // what this program decided itself; a library wraps it
+	number, ok := err.(syscall.Errno) //nolint:errorlint // a bare errno is ours; those from libraries are wrapped
 	if err == nil || ok {
 		return fuse.Status(number)
 	}
@@ -54,10 +54,11 @@ func (f *filesystem) status(operation string, err error) fuse.Status {
 	return fuse.EIO
 }
 
-// logInterval is how often something is said on stderr at most, whatever a tenant does.
+// logInterval rate-limits logging, so that a tenant cannot flood the log.
 const logInterval = 10 * time.Second
 
-// logError says on stderr what a call cannot. It writes no name of a file: they are the tenant's.
+// logError logs the cause that an errno cannot convey. It omits file names, which are tenant data.
+// f.mu must be held.
 func (f *filesystem) logError(operation string, err error) {
 	if time.Since(f.lastLog) > logInterval {
 		f.lastLog = time.Now()
@@ -67,7 +68,7 @@ func (f *filesystem) logError(operation string, err error) {
 
 var codePattern = regexp.MustCompile(`^[A-Za-z0-9.]{1,64}$`)
 
-// codeOf is what S3 calls an error, "" where it is none of S3's.
+// codeOf returns the S3 error code of err, or "" if it has no well-formed one.
 func codeOf(err error) string {
 	if api, ok := errors.AsType[smithy.APIError](err); ok && codePattern.MatchString(api.ErrorCode()) {
 		return api.ErrorCode()
@@ -75,8 +76,8 @@ func codeOf(err error) string {
 	return ""
 }
 
-// redact says an error in words of the kinds that are known here. All other text,
-// of libraries and of servers, may have a key in it.
+// redact describes an error using only fixed phrases and codes. Messages from libraries and servers
+// may contain an object key.
 func redact(err error) string {
 	var (
 		ours     safeError
@@ -92,23 +93,23 @@ func redact(err error) string {
 	case errors.As(err, &ours):
 		return string(ours)
 	case codeOf(err) != "":
-		return "the server answered " + codeOf(err)
+		return "the server responded with " + codeOf(err)
 	case errors.As(err, &response) && response.HTTPStatusCode() != 0:
-		return fmt.Sprintf("the server answered with status %d", response.HTTPStatusCode())
+		return fmt.Sprintf("the server responded with status %d", response.HTTPStatusCode())
 	case isCertificateError(err):
 		return server + "'s certificate is not trusted"
 	case errors.As(err, &lookup):
-		return server + "'s name cannot be looked up"
+		return server + "'s name cannot be resolved"
 	case errors.As(err, &number):
 		return number.Error()
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
-		return "the server ended the connection"
+		return "the server closed the connection"
 	}
-	return "an error of another kind"
+	return "unclassified error"
 }
 
-// sanitize is text of others on one line, of so many bytes at most: it is shown on terminals
-// and read by line.
+// sanitize reduces untrusted text to one printable line, truncated after limit bytes. The output is
+// shown on terminals and parsed by line.
 func sanitize(text string, limit int) string {
 	text = cmdline.Sanitize(strings.Join(strings.Fields(text), " "))
 	if len(text) > limit {
@@ -138,15 +139,15 @@ func regionOf(err error) (region string) {
 	return region
 }
 
-// startupError turns the server's answer into a status and a sentence. It takes a server's words
-// for what they are: anybody's, who may be no S3 at all.
+// startupError converts the error of the first request to an exit status and a message with a
+// remedy. It treats the server's text as untrusted: the endpoint may not be S3 at all.
 func (o options) startupError(err error) error {
 	where := "AWS in " + o.region
 	if o.endpointURL != "" {
 		where = o.endpointURL
 	}
 	var (
-		status int // 0: it said nothing
+		status int // 0 if there was no response
 		detail string
 	)
 	if ours, ok := errors.AsType[exitError](err); ok {
@@ -166,22 +167,22 @@ func (o options) startupError(err error) error {
 	case code == "NoSuchBucket", code == "InvalidBucketName":
 		return exitErrorf(exitBadBucket, "%s has no bucket %s: correct the source of the grant, or region and endpoint-url of its Secret", where, o.bucket)
 	case status/100 == 3:
-		return exitErrorf(exitBadBucket, "the bucket %s is not in region %s, says %s, which sends requests elsewhere: set region and endpoint-url to where the bucket is", o.bucket, o.region, where)
+		return exitErrorf(exitBadBucket, "the bucket %s is not in region %s: %s responded with a redirect: set region and endpoint-url to the bucket's location", o.bucket, o.region, where)
 	case status == http.StatusForbidden, status == http.StatusUnauthorized, code == "InvalidToken", code == "ExpiredToken":
-		return exitErrorf(exitCredentialRefused, "%s refuses the credential for the bucket %s (%s): write one into its Secret that may list it", where, o.bucket, detail)
+		return exitErrorf(exitCredentialRefused, "%s refused the credential for the bucket %s (%s): put a credential that may list the bucket into the Secret", where, o.bucket, detail)
 	case status != 0:
-		return exitErrorf(exitFailed, "%s answered %s: see what it is, and that it serves S3", where, detail)
+		return exitErrorf(exitFailed, "%s responded with %s: check that it is an S3 server", where, detail)
 	}
 	remedy := "correct endpoint-url in the Secret, or let the node reach it"
 	if isProxyError(err) {
-		remedy = "see the proxy that this node is told to use for buckets"
+		remedy = "check the proxy that this node is configured to use for buckets"
 	} else if isCertificateError(err) {
-		remedy = "have its authority among those that this node trusts for buckets"
+		remedy = "add its CA to those that this node trusts for buckets"
 	}
-	return exitErrorf(exitFailed, "%s cannot be asked: %s: %s", where, redact(err), remedy)
+	return exitErrorf(exitFailed, "%s cannot be reached: %s: %s", where, redact(err), remedy)
 }
 
-// isProxyError says whether it is the proxy that could not be reached, or that refuses.
+// isProxyError reports whether the proxy was unreachable or refused the connection.
 func isProxyError(err error) bool {
 	network, ok := errors.AsType[*net.OpError](err)
 	return ok && network.Op == "proxyconnect"

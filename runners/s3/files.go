@@ -10,29 +10,29 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 )
 
-// A handle is one open file description, of a folder too.
+// handle is an open file or directory.
 type handle struct {
 	inode    *inode
 	writable bool
-	reader   *reader   // of the object, if what is written here does not come first
-	names    []string  // in the folder, as they were when it was opened, or last read from the beginning
-	listed   time.Time // when opening the folder listed it; zero once it has been read
+	reader   *reader   // reads the object; unused while the inode has a write buffer
+	names    []string  // a directory's entries, as of opendir or the last rewind
+	listed   time.Time // when OpenDir listed the directory; zero after the first read
 }
 
-// Create implements [fuse.RawFileSystem]. The bucket has the file when it is closed, if it
-// is empty too.
+// Create implements [fuse.RawFileSystem]. The object is uploaded at close, even if it is empty.
 func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
 	defer f.take()()
 	dir := f.inodes[in.NodeId]
 	at, err := f.newPath(dir, name)
 	truncates := in.Flags&syscall.O_TRUNC != 0
 	if err == nil && (!truncates || len(f.bucket.inDoubtETags(at)) > 0) {
-		// Somebody else may have made it in the last minute, and whoever does not empty it
-		// wants what is there. Or it has been renamed, and the old name is still there.
+		// Check that the key is free. Without O_TRUNC, the caller expects the content of a file
+		// that another client may have created since our listing. And after a rename with an
+		// in-doubt delete, the old object may still exist.
 		var is object
 		if is, _, err = f.bucket.headObject(at); is.etag != "" {
 			dir.dir.invalidate()
-			err = syscall.ESTALE // the kernel looks again
+			err = syscall.ESTALE // the kernel repeats the lookup
 		}
 	}
 	n := f.newInode(false)
@@ -49,7 +49,7 @@ func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	return fuse.OK
 }
 
-// Mknod, Symlink and Link implement [fuse.RawFileSystem]: S3 has none of it.
+// Mknod, Symlink and Link implement [fuse.RawFileSystem]. S3 has no special files or links.
 func (*filesystem) Mknod(<-chan struct{}, *fuse.MknodIn, string, *fuse.EntryOut) fuse.Status {
 	return fuse.EPERM
 }
@@ -62,7 +62,7 @@ func (*filesystem) Link(<-chan struct{}, *fuse.LinkIn, string, *fuse.EntryOut) f
 	return fuse.EPERM
 }
 
-// newHandle counts a descriptor.
+// newHandle registers a handle for an inode, and returns its number.
 func (f *filesystem) newHandle(n *inode, writes bool) uint64 {
 	n.handles++
 	if writes {
@@ -77,15 +77,15 @@ func (f *filesystem) newHandle(n *inode, writes bool) uint64 {
 	return f.lastID
 }
 
-// Open implements [fuse.RawFileSystem]. Whoever opens a file has what the server has now:
-// where that is not what was seen, the kernel looks the name up again.
+// Open implements [fuse.RawFileSystem]. It provides close-to-open consistency: if the object has
+// changed since it was looked up, Open returns ESTALE and the kernel repeats the lookup.
 func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	defer f.take()()
 	n := f.inodes[in.NodeId]
 	truncates := in.Flags&syscall.O_TRUNC != 0
 	writes := truncates || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY
 	if _, ok := f.path(n); !ok {
-		// What the kernel would find may have been replaced as well.
+		// The inode that now has the name may be outdated too, so make the next lookup refresh it.
 		if now := n.parent.dir.children[n.name]; now != nil {
 			now.validated = time.Time{}
 		}
@@ -115,9 +115,9 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	return fuse.OK
 }
 
-// revalidate asks whether the object of a file that was opened is still there. Who reads will need
-// its beginning anyway, unless the kernel has it. A small file is fetched whole each time: so it can
-// be read when it has been replaced since.
+// revalidate checks that the object of a newly opened file is still current. For a reader it
+// fetches the first range, which is needed anyway unless the kernel has cached it. A small file is
+// always fetched whole, so that it stays readable if it is replaced later.
 func (f *filesystem) revalidate(opened *handle) error {
 	n, start := opened.inode, time.Now()
 	f.prefetchSiblings(n)
@@ -137,10 +137,11 @@ func (f *filesystem) revalidate(opened *handle) error {
 	return err
 }
 
-// discardIfReplaced gives up a file whose object somebody else had replaced when the server was asked,
-// unless it was renamed or stored here since.
+// discardIfReplaced is called when a request that started at the given time found the object
+// replaced. It discards the inode and returns true, unless this mount has renamed, uploaded or
+// modified the file since.
 func (f *filesystem) discardIfReplaced(n *inode, asked time.Time) bool {
-	f.lockInode(n)() // that may be under way
+	f.lockInode(n)() // wait for a rename or upload in progress
 	if n.isLinked() && (n.validated.After(asked) || n.isDirty()) {
 		return false
 	}
@@ -149,14 +150,13 @@ func (f *filesystem) discardIfReplaced(n *inode, asked time.Time) bool {
 }
 
 const (
-	// prefetchFiles is how many files are fetched before they are opened; after earlyTime they are
-	// fetched again.
+	// prefetchFiles is how many files are prefetched. Prefetched data expires after prefetchTTL.
 	prefetchFiles = 16
 	prefetchTTL   = time.Second
 )
 
-// prefetchSiblings fetches the small files that come after one in its folder, if the one before it
-// was opened last: whoever reads them all would wait for each.
+// prefetchSiblings prefetches the next small files in n's directory, if its files are being opened
+// in listing order. This saves one round trip per file.
 func (f *filesystem) prefetchSiblings(n *inode) {
 	dir := n.parent.dir
 	i, found := slices.BinarySearch(dir.order, n.name)
@@ -171,7 +171,7 @@ func (f *filesystem) prefetchSiblings(n *inode) {
 			continue
 		}
 		prefetched := f.newReader(next)
-		prefetched.startPart(0, initialReadSize) // nobody else has it yet
+		prefetched.startPart(0, initialReadSize) // no lock needed: the reader is not shared yet
 		next.prefetched = prefetched
 		time.AfterFunc(prefetchTTL, func() {
 			defer f.take()()
@@ -207,7 +207,7 @@ func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 	return got, f.status("read", err)
 }
 
-// read reads what was written to an open file, or its object.
+// read reads from the file's write buffer if it has one, and otherwise from its object.
 func (f *filesystem) read(opened *handle, buf []byte, off int64) (fuse.ReadResult, error) {
 	for n := opened.inode; ; {
 		start, e := time.Now(), n.buffer
@@ -220,37 +220,38 @@ func (f *filesystem) read(opened *handle, buf []byte, off int64) (fuse.ReadResul
 		var got int
 		var err error
 		f.withoutLock(func() { got, err = opened.reader.ReadAt(buf, off) })
-		if n.buffer == nil && (!errors.Is(err, errReplaced) || f.discardIfReplaced(n, start)) { // else part of it may be new
+		if n.buffer == nil && (!errors.Is(err, errReplaced) || f.discardIfReplaced(n, start)) { // otherwise the file changed during the read: retry
 			return fuse.ReadResultData(buf[:got]), err
 		}
 	}
 }
 
-// Writev implements [fuse.RawFileSystem]. The kernel says where: also for who appends.
+// Writev implements [fuse.RawFileSystem]. The kernel supplies the offset, also for O_APPEND.
 func (f *filesystem) Writev(_ <-chan struct{}, in *fuse.WriteIn, data [][]byte) (uint32, fuse.Status) {
 	defer f.take()()
 	written, err := f.write(f.handles[in.Fh].inode, data, int64(in.Offset))
 	if err != nil {
-		// The kernel's pages keep these bytes: those of a mapping always, and all on Linux 7.3. The answer
-		// must not wait until they are dropped: the kernel may keep a page locked until it has the answer.
+		// The page cache keeps the failed bytes: always for mmap, and for all writes on Linux 7.3.
+		// Invalidate asynchronously, because the kernel may keep a page locked until it has this
+		// response.
 		go f.server.InodeNotify(in.NodeId, int64(in.Offset), int64(in.Size))
 	}
 	return uint32(written), f.status("write", err)
 }
 
-// Flush implements [fuse.RawFileSystem]: close(2) waits for it.
+// Flush implements [fuse.RawFileSystem]. close(2) waits for the upload.
 func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	defer f.take()()
 	opened := f.handles[in.Fh]
 	if !opened.writable {
 		return fuse.OK
 	}
-	return f.status("store", f.upload(opened.inode))
+	return f.status("upload", f.upload(opened.inode))
 }
 
-// Fsync implements [fuse.RawFileSystem], for a descriptor that may only read too. That is what
-// sync(1) has: it asks for whoever did not look at what close(2) returned, and is told once that
-// something written to the file was given up.
+// Fsync implements [fuse.RawFileSystem]. It also works on a read-only descriptor, as sync(1) uses,
+// and there reports once that earlier writes to the file were lost. Scripts can use this after a
+// program that ignores the result of close(2).
 func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	defer f.take()()
 	opened := f.handles[in.Fh]
@@ -259,7 +260,7 @@ func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 		err = f.lostWrites[at]
 		delete(f.lostWrites, at)
 	}
-	return f.status("store", err)
+	return f.status("upload", err)
 }
 
 // Release implements [fuse.RawFileSystem].
@@ -279,7 +280,7 @@ func (f *filesystem) release(id uint64) {
 	}
 	n.partialWriter = n.partialWriter && n.writers > 0
 	if e := n.buffer; e != nil {
-		e.writeback = e.writeback || n.writers == 0 // it may have been written to through a mapping
+		e.writeback = e.writeback || n.writers == 0 // writes through mmap can arrive after the last flush
 		go f.writeback(n)
 	}
 }

@@ -13,48 +13,57 @@ import (
 )
 
 const (
-	// healthTTL is for how long a good answer to statfs(2) counts.
+	// healthTTL is how long statfs(2) caches a successful health check.
 	healthTTL = 10 * time.Second
-	// minKernelTTL is for how long the kernel believes what is known no longer.
+	// minKernelTTL is the minimum time for which the kernel caches entries and attributes.
 	minKernelTTL = time.Second
-	// shutdownTimeout bounds what is still stored when the process is told to end.
+	// shutdownTimeout limits the final uploads at shutdown.
 	shutdownTimeout = 20 * time.Second
-	// writebackInterval is between two attempts to store what nobody has open any more, and
-	// endPause the same at the end.
+	// writebackInterval is the delay between background upload attempts. shutdownRetryInterval
+	// replaces it at shutdown.
 	writebackInterval     = 5 * time.Second
 	shutdownRetryInterval = 100 * time.Millisecond
 )
 
-// filesystem answers the kernel. folders.go has the calls about names, files.go those about
-// content, and tree.go what is known of both.
+// filesystem implements the FUSE operations: those on directories in dirs.go, and those on files in
+// files.go. inode.go has the inode tree that both use.
+//
+// One mutex, mu, guards the filesystem, its inodes, handles and write buffers, and the bucket's
+// maps. A handler holds it throughout, except while it waits for the server or the disk, so state
+// may change across any such call. Unexported methods expect it to be held, unless they lock it
+// themselves. Always unlock and relock it with defer: go-fuse recovers a handler's panic, and the
+// filesystem keeps running.
+//
+// Lock order: the inode lock (see lockInode), mu, reader.mu, bufferPool.mu.
 type filesystem struct {
-	fuse.RawFileSystem // what is not here: ENOSYS
+	fuse.RawFileSystem // returns ENOSYS for all other operations
 	*turn
 
 	server        *fuse.Server
 	bucket        *bucket
-	inodeUnlocked sync.Cond // a file is not changed any more
+	inodeUnlocked sync.Cond // signaled when an inode's busy flag is cleared
 	buffers       bufferPool
 	transport     *transport
-	lastLog       time.Time // when something was said on stderr
-	lastHealthy   time.Time // when the server last listed the bucket for statfs(2)
+	lastLog       time.Time // when logError last logged
+	lastHealthy   time.Time // when the health check of statfs(2) last succeeded
 	uid, gid      uint32
 	cacheDir      string
-	cacheFree     int64 // that is left for edits
+	cacheFree     int64 // unreserved bytes of the cache
 
 	lastID     uint64
 	root       *inode
-	inodes     map[uint64]*inode        // that the kernel knows
-	handles    map[uint64]*handle       // that are open
-	buffered   map[*inode]struct{}      // that have an edit
-	lostWrites map[string]syscall.Errno // why what was written to a file was given up
-	stale      []uint64                 // that somebody writes to, and others have replaced
-	// lastMkdir is when a folder was last made. It may be a lock: what was fetched before does not count.
+	inodes     map[uint64]*inode        // those that the kernel references, by node ID
+	handles    map[uint64]*handle       // by handle number
+	buffered   map[*inode]struct{}      // inodes that have a write buffer
+	lostWrites map[string]syscall.Errno // by path: why writes were discarded, for Fsync to report
+	stale      []uint64                 // replaced inodes with writers, for invalidateStale
+	// lastMkdir is when this mount last created a directory. Programs use mkdir as a lock, so data
+	// that was prefetched before it must not be used.
 	lastMkdir time.Time
 }
 
-// serve answers the kernel until the mount is gone or ctx ends, and stores what is not
-// in the bucket by then.
+// serve serves the filesystem until it is unmounted or ctx is canceled, and then uploads the
+// remaining dirty files.
 func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuselog.Log) error {
 	f := &filesystem{
 		RawFileSystem: fuse.NewDefaultRawFileSystem(), turn: &b.turn, bucket: b, transport: over,
@@ -63,23 +72,23 @@ func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuse
 	}
 	f.inodeUnlocked.L = f.turn
 	f.root = f.newInode(true)
-	f.inodes[f.root.id] = f.root // 1, as the kernel wants it
+	f.inodes[f.root.id] = f.root // FUSE requires the root to have ID 1
 	end := f.take()
 	e, err := f.newWriteBuffer()
 	if err != nil {
-		return fmt.Errorf("the folder of --cache-dir, %s, cannot be written to: %w", o.cacheDir, err)
+		return fmt.Errorf("--cache-dir %s is not writable: %w", o.cacheDir, err)
 	}
 	f.freeBuffer(e)
 	end()
 	f.server, err = fuse.NewServer(f, fmt.Sprintf("/dev/fd/%d", o.fuseFD), &fuse.MountOptions{
 		MaxWrite: 1 << 20, MaxReadAhead: 1 << 20, MaxBackground: 64,
-		// The pages of an inode are of its content alone.
+		// A changed object gets a new inode, so the kernel need not invalidate pages by itself.
 		ExplicitDataCacheControl: true, ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC,
 		DisableXAttrs: true,
 		Logger:        log.Logger, PanicHandler: func(v any) fuse.Status { log.Recovered(v); return fuse.EIO },
 	})
 	if err != nil {
-		return fmt.Errorf("the kernel does not speak FUSE on descriptor %d: %w", o.fuseFD, err)
+		return fmt.Errorf("start the FUSE server on file descriptor %d: %w", o.fuseFD, err)
 	}
 	gone := make(chan struct{})
 	go func() { f.server.Serve(); close(gone) }()
@@ -99,15 +108,15 @@ func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuse
 	}
 }
 
-// startWriteback stores what is not in the bucket: all, or what is due. It returns how many files
-// that are.
+// startWriteback starts background uploads of the dirty files that are scheduled for writeback, or
+// of all dirty files. It returns their number. It locks f.mu.
 func (f *filesystem) startWriteback(all bool) (left int) {
 	defer f.take()()
 	for n := range f.buffered {
 		if e := n.buffer; e.dirty && n.isLinked() && (all || e.writeback) {
 			left++
 			e.writeback = true
-			if !n.busy { // whoever changes or stores it would wait for this
+			if !n.busy { // do not queue up behind a write or upload in progress
 				go f.writeback(n)
 			}
 		}
@@ -115,33 +124,32 @@ func (f *filesystem) startWriteback(all bool) (left int) {
 	return left
 }
 
-// writeback stores a file that nobody asks for.
+// writeback uploads a file if it is scheduled for writeback, and logs any error. It locks f.mu.
 func (f *filesystem) writeback(n *inode) {
 	defer f.take()()
 	defer f.lockInode(n)()
 	if n.buffer != nil && n.buffer.writeback && n.isLinked() {
 		if err := f.uploadLocked(n); err != nil {
-			f.logError("store", err)
+			f.logError("upload", err)
 		}
 	}
 }
 
-// shutdown stores what is not in the bucket, in bounded time. A server that does not take it
-// now may in a second: who wrote it has gone, and nobody else tries again.
+// shutdown uploads all dirty files, retrying until shutdownTimeout. This is the last chance to save
+// them.
 func (f *filesystem) shutdown() error {
 	for start := time.Now(); ; {
 		left := f.startWriteback(true)
-		time.Sleep(shutdownRetryInterval) // whoever waits in close(2) hears that it was stored
+		time.Sleep(shutdownRetryInterval) // also lets a pending close(2) receive its response
 		if left == 0 {
 			return nil
 		}
 		if time.Since(start) > shutdownTimeout {
-			return exitErrorf(exitUploadFailed, "%d file(s) could not be stored", left)
+			return exitErrorf(exitUploadFailed, "%d file(s) could not be uploaded", left)
 		}
 	}
 }
 
-// fillAttr says what an inode is.
 func (f *filesystem) fillAttr(n *inode, out *fuse.Attr) {
 	out.Ino, out.Nlink, out.Uid, out.Gid, out.Blksize = n.id, 1, f.uid, f.gid, 1<<20
 	if n.dir != nil {
@@ -155,7 +163,7 @@ func (f *filesystem) fillAttr(n *inode, out *fuse.Attr) {
 	out.Atime, out.Mtime, out.Ctime = when, when, when
 }
 
-// fillEntry tells the kernel of an inode.
+// fillEntry fills in a lookup response, and counts the kernel's new reference to the inode.
 func (f *filesystem) fillEntry(n *inode, out *fuse.EntryOut) {
 	n.lookups++
 	f.inodes[n.id] = n
@@ -175,8 +183,8 @@ func (f *filesystem) Forget(id, times uint64) {
 	}
 }
 
-// GetAttr implements [fuse.RawFileSystem]. A file whose name leads to something else is
-// there for those alone who have it open: who comes by its path is sent to look again.
+// GetAttr implements [fuse.RawFileSystem]. An unlinked or replaced file exists only while it is
+// open. Otherwise ESTALE makes the kernel repeat the lookup.
 func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
 	defer f.take()()
 	n := f.inodes[in.NodeId]
@@ -188,7 +196,8 @@ func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.At
 	return fuse.OK
 }
 
-// SetAttr implements [fuse.RawFileSystem]. S3 keeps no mode, owner or time.
+// SetAttr implements [fuse.RawFileSystem]. It ignores changes of mode and times, which S3 does not
+// store.
 func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
 	defer f.take()()
 	n := f.inodes[in.NodeId]
@@ -211,8 +220,8 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 	return fuse.OK
 }
 
-// StatFs implements [fuse.RawFileSystem]. It says whether the server serves the bucket,
-// which has no size: tools that look for room before they write find an exabyte.
+// StatFs implements [fuse.RawFileSystem]. It doubles as the mount's health check, and fails if the
+// bucket cannot be listed. A bucket has no capacity, so it reports an exabyte free.
 func (f *filesystem) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
 	defer f.take()()
 	if time.Since(f.lastHealthy) > healthTTL {

@@ -21,26 +21,27 @@ import (
 // Lookup implements [fuse.RawFileSystem].
 func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
 	if checkName(name) != nil {
-		return fuse.ENOENT // whoever makes it is told why it cannot be
+		return fuse.ENOENT // creating the name returns the specific error
 	}
 	defer f.take()()
 	dir, ttl := f.inodes[in.NodeId], listingTTL
-	// The kernel asks again for a name that it knows when a program wants to make it. That may be a
-	// lock which another Pod has given up.
+	// The kernel repeats the lookup of a cached name when a process tries to create it. The name
+	// may be a lock that another Pod has just released, so use the short TTL.
 	if n := dir.dir.children[name]; n != nil && n.lookups > 0 {
 		ttl = negativeTTL
 	}
 	n, err := f.lookup(dir, name, ttl)
 	f.invalidateStale()
-	if err != nil && (n == nil || n.dir == nil) { // who stands in a folder that fails would have lost it
+	if err != nil && (n == nil || n.dir == nil) { // keep a known directory despite the error, or processes would lose it as their working directory
 		return f.status("lookup", err)
 	}
 	f.fillEntry(n, out)
 	return fuse.OK
 }
 
-// invalidateStale has the kernel forget the files that others have replaced, so that who writes to one reads an
-// error first. SQLite looks for a journal, reads the database, and changes it: it must not read the old one.
+// invalidateStale drops the kernel's pages of replaced files that are open for writing, so that the
+// writer gets an error at its next read. SQLite looks up its journal, reads the database and then
+// changes it: it must not read the old version.
 func (f *filesystem) invalidateStale() {
 	stale := f.stale
 	f.stale = nil
@@ -50,7 +51,7 @@ func (f *filesystem) invalidateStale() {
 	}
 }
 
-// newPath is where something is to be made, if it can be.
+// newPath validates a new name in a directory, and returns its path.
 func (f *filesystem) newPath(dir *inode, name string) (at string, err error) {
 	if err := checkName(name); err != nil {
 		return "", err
@@ -74,11 +75,11 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 	if err != nil {
 		return f.status("mkdir", err)
 	}
-	// An empty object whose key ends in a slash stands for it. There must be none: mkdir(2)
-	// is how programs on several nodes take turns.
+	// A directory is an empty marker object whose key ends in a slash. Create it exclusively:
+	// processes on several nodes use mkdir(2) as a lock.
 	writer := rand.Text()
 	err = f.bucket.retryConditionalWrite(at+"/", object{}, func(is object) error {
-		if file, _, err := f.bucket.headObject(at); err != nil || file.etag != "" { // a folder would hide it
+		if file, _, err := f.bucket.headObject(at); err != nil || file.etag != "" { // the directory would hide this file
 			return cmp.Or(err, error(syscall.EEXIST))
 		}
 		_, err := f.bucket.putObject(at+"/", strings.NewReader(""), 0, is, writer)
@@ -93,7 +94,7 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 		return nil
 	})
 	if err != nil {
-		dir.dir.invalidate() // whoever is told so looks for it
+		dir.dir.invalidate() // after EEXIST the caller will look the name up
 		return f.status("mkdir", err)
 	}
 	f.lastMkdir = time.Now()
@@ -110,18 +111,18 @@ func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fu
 	n, err := f.lookup(dir, name, listingTTL)
 	switch {
 	case errors.Is(err, syscall.ENOENT):
-		return fuse.OK // the kernel has seen it: it went with the last file in it
+		return fuse.OK // an implicit directory, which disappeared with its last file
 	case err == nil && n.dir == nil:
 		err = syscall.ENOTDIR
 	case err == nil:
-		err = f.refresh(n, "") // others may have put something there
+		err = f.refresh(n, "") // another client may have added files
 	}
 	if err == nil && len(n.dir.children) > 0 {
 		err = syscall.ENOTEMPTY
 	}
 	if err == nil {
 		err = f.remove(n, dir)
-		dir.dir.invalidate() // a file may have been hidden by it
+		dir.dir.invalidate() // it may have hidden a file of the same name
 	}
 	return f.status("rmdir", err)
 }
@@ -148,7 +149,7 @@ func (f *filesystem) remove(n, dir *inode) (err error) {
 	if n.dir != nil {
 		at += "/"
 	}
-	if n.dir != nil || n.buffer != nil && n.buffer.writerID != "" { // only the server knows
+	if n.dir != nil || n.buffer != nil && n.buffer.writerID != "" { // only the server has the current version
 		is, _, err = f.bucket.headObject(at)
 	}
 	if err == nil {
@@ -160,9 +161,9 @@ func (f *filesystem) remove(n, dir *inode) (err error) {
 	return err
 }
 
-// ensureDirMarker has a folder stay when the last file in it goes. Without an object of its own it would go
-// too, and who puts two files there later would write the second over the first, in its place.
-// Other Pods may remove the rest, so this is done for the first file that goes, too.
+// ensureDirMarker creates a directory's marker object before a file in it is removed. Without one,
+// the directory would vanish with its last file, and two later "mv file dir" would overwrite each
+// other. Other Pods may remove the remaining files, so it also runs for the first removal.
 func (f *filesystem) ensureDirMarker(dir *inode) {
 	at, ok := f.path(dir)
 	if !ok || at == "" || dir.dir.hasMarker && len(dir.dir.children) > 1 {
@@ -171,17 +172,18 @@ func (f *filesystem) ensureDirMarker(dir *inode) {
 	var first *s3.ListObjectsV2Output
 	var err error
 	f.withoutLock(func() { first, err = f.bucket.listFirst(context.Background(), at+"/", "") })
-	if err != nil || len(first.Contents) == 0 { // others have removed all of it
+	if err != nil || len(first.Contents) == 0 { // another client may have removed the whole directory
 		return
 	}
 	if aws.ToString(first.Contents[0].Key) != f.bucket.prefix+at+"/" {
-		_, _ = f.bucket.putObject(at+"/", strings.NewReader(""), 0, object{}, "") // a full bucket can still be emptied
+		_, _ = f.bucket.putObject(at+"/", strings.NewReader(""), 0, object{}, "") // best effort: deleting must still work in a full bucket
 	}
 	dir.dir.hasMarker = true
 }
 
-// Rename implements [fuse.RawFileSystem]: a copy on the server and a removal. A folder
-// would be one for each object in it, of which any may fail: whoever moves it copies it.
+// Rename implements [fuse.RawFileSystem], as a server-side copy and a delete. Renaming a directory
+// would need that for each object and could fail halfway, so it returns EXDEV and mv copies
+// instead.
 func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
 	defer f.take()()
 	from, dir, allowReplace := f.inodes[in.NodeId], f.inodes[in.Newdir], in.Flags&unix.RENAME_NOREPLACE == 0
@@ -196,7 +198,7 @@ func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName 
 		}
 	}
 	switch {
-	case err != nil, n == there: // it has the name
+	case err != nil, n == there: // renaming a file to itself does nothing
 	case in.Flags&^unix.RENAME_NOREPLACE != 0:
 		err = syscall.EINVAL
 	case there != nil && !allowReplace:
@@ -214,12 +216,12 @@ func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName 
 	return f.status("rename", err)
 }
 
-// rename gives a file the name of there, or a free one.
+// rename moves n to a name in dir. target is the inode that has that name, or nil.
 func (f *filesystem) rename(n, there, dir *inode, name, to string, allowReplace bool) error {
 	defer f.lockInode(n)()
 	var replaces object
 	if there != nil {
-		defer f.lockInode(there)() // the kernel has no other rename in these folders meanwhile
+		defer f.lockInode(there)() // cannot deadlock: the kernel serializes renames in these directories
 		replaces = there.object
 	}
 	if err := f.uploadLocked(n); err != nil {
@@ -229,11 +231,11 @@ func (f *filesystem) rename(n, there, dir *inode, name, to string, allowReplace 
 	is, copied := n.object, object{}
 	err := f.bucket.retryConditionalWrite(to, replaces, func(there object) (err error) {
 		copied, err = f.bucket.copyObject(from, is, to, there)
-		if errors.Is(err, errReplaced) { // the one or the other
+		if errors.Is(err, errReplaced) { // either the source or the target
 			if now, _, failed := f.bucket.headObject(from); failed != nil {
 				return failed
 			} else if now.etag != is.etag {
-				return f.discard(n, syscall.ESTALE) // the kernel looks the name up again
+				return f.discard(n, syscall.ESTALE) // the kernel repeats the lookup
 			}
 		}
 		return err
@@ -244,25 +246,25 @@ func (f *filesystem) rename(n, there, dir *inode, name, to string, allowReplace 
 			return errAlreadyApplied
 		case !allowReplace && c.current.etag != "":
 			return syscall.EEXIST
-		case c.inDoubt && c.current.etag != c.expected.etag: // perhaps it was copied, and changed since
+		case c.inDoubt && c.current.etag != c.expected.etag: // the copy may have succeeded and been overwritten since
 			return syscall.EIO
 		}
 		return nil
 	})
 	if err == nil {
-		// If nobody knows whether the old one is gone, there may be two for a while. To say that
-		// the rename failed would be worse: who removes the new one then may lose both.
+		// If the delete is in doubt, both names may exist for a while. Reporting failure would be
+		// worse: a caller that then removes the new name could lose both.
 		if err = f.bucket.deleteObject(from, is); err == nil || errors.Is(err, errReplaced) || isInDoubt(err) {
 			f.move(n, there, dir, name, copied)
 			return nil
 		}
-		f.bucket.inDoubt[inDoubtWrite{to, replaces.etag, copied.etag}] = time.Now() // for the kernel nothing was renamed
+		f.bucket.inDoubt[inDoubtWrite{to, replaces.etag, copied.etag}] = time.Now() // the copy exists, but the kernel sees a failed rename
 	}
 	dir.dir.invalidate()
 	return err
 }
 
-// move gives an inode the name of there, or a free one, which leads to an object.
+// move updates the inode tree after a rename. target is the inode that is replaced, or nil.
 func (f *filesystem) move(n, there, dir *inode, name string, is object) {
 	from, _ := f.path(n)
 	n.detach()
@@ -273,17 +275,19 @@ func (f *filesystem) move(n, there, dir *inode, name string, is object) {
 	n.object, n.validated = is, time.Now()
 	to, _ := f.path(n)
 	delete(f.lostWrites, to)
-	if errno := f.lostWrites[from]; errno != 0 { // whoever asks for it asks under its new name
+	if errno := f.lostWrites[from]; errno != 0 { // Fsync will look for it under the new name
 		f.lostWrites[to] = errno
 		delete(f.lostWrites, from)
 	}
 }
 
-// OpenDir implements [fuse.RawFileSystem]. Where a folder is gone, the kernel looks its name up again.
+// OpenDir implements [fuse.RawFileSystem]. For a removed directory it returns ESTALE, and the
+// kernel repeats the lookup.
 //
-// For opendir(3) it asks for the names at once: BusyBox takes a folder that it can open and not read for
-// an empty one, and its mv would remove what it has not copied. Without O_DIRECTORY a folder is mostly
-// opened for fsync(2), as by SQLite at each commit.
+// For opendir(3) it lists the directory, so that errors surface at open. BusyBox treats a directory
+// that it can open but not read as empty, and its mv would then delete files that it has not
+// copied. Without O_DIRECTORY it does not list: such opens are mostly for fsync(2), as by SQLite at
+// each commit.
 func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	defer f.take()()
 	n := f.inodes[in.NodeId]
@@ -303,9 +307,9 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 	return fuse.OK
 }
 
-// rewind gives an open folder the names that it has now: who copies it and removes it must not find a
-// file then that was there and not listed. OpenDir cannot do that: the kernel holds back renames while a
-// folder is read, but not while it is opened.
+// rewind stores the directory's current names in the handle. A process that copies and then deletes
+// a directory must not miss a file. OpenDir's snapshot is not enough: the kernel blocks renames
+// during readdir, but not between opendir and the first readdir.
 func (f *filesystem) rewind(opened *handle) error {
 	dir, wasListed := opened.inode.dir, !opened.listed.IsZero()
 	if time.Since(opened.listed) > negativeTTL {
@@ -314,7 +318,7 @@ func (f *filesystem) rewind(opened *handle) error {
 		}
 	}
 	names := slices.Collect(maps.Keys(dir.children))
-	if wasListed { // a file that others have replaced since is no child until the next listing
+	if wasListed { // a file that another client has replaced since is missing from children until the next listing
 		names = append(names, opened.names...)
 	}
 	slices.Sort(names)
@@ -341,8 +345,8 @@ func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 	})
 }
 
-// readDir adds entries from an offset on until there is no room. The inode of an entry is
-// nil for the folder itself and the one that it is in.
+// readDir calls add for each entry from the offset on, until the buffer is full. The inode is nil
+// for "." and "..", and for names that are not cached.
 func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *inode) bool) fuse.Status {
 	defer f.take()()
 	opened := f.handles[in.Fh]
@@ -360,7 +364,7 @@ func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *inode) bo
 		case n != nil:
 			e.Mode = syscall.S_IFREG
 		case !dir.listed.IsZero():
-			continue // it was removed since
+			continue // removed since the snapshot
 		}
 		if n != nil {
 			e.Ino = n.id

@@ -1,9 +1,9 @@
-// Command node-mounts-s3 serves a bucket as a filesystem, on a FUSE mount that
-// somebody else has made.
+// Command node-mounts-s3 serves an S3 bucket as a FUSE filesystem, on a mount that the node agent
+// has created.
 //
-// It runs without capabilities, from an environment that holds nothing but where
-// credentials are asked for, and ends when the mount does. README.md says what the
-// filesystem does with each call; docs/reference/buckets.md says it to users.
+// It runs without capabilities, takes only its credential endpoint and proxy from the environment,
+// and exits when the filesystem is unmounted. README.md describes the design, and
+// docs/reference/buckets.md the behaviour of each system call.
 package main
 
 import (
@@ -27,10 +27,10 @@ const (
 	exitUploadFailed      = 5
 )
 
-// maxErrorLen is in bytes: whoever runs this program keeps no more of it.
+// maxErrorLen limits the final error message, in bytes. The parent process keeps no more than that.
 const maxErrorLen = 1024
 
-// An exitError ends the program with a status.
+// exitError is an error with an exit status.
 type exitError struct {
 	status int
 	safeError
@@ -58,7 +58,7 @@ func run(args []string) error {
 	if err != nil {
 		return err
 	}
-	debug.SetGCPercent(400) // what lives is little, and each request leaves much
+	debug.SetGCPercent(400) // the live heap is small, and each request produces much garbage
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
 	if o.proxy, err = parseProxy(os.Getenv("NODE_MOUNTS_S3_PROXY")); err != nil {

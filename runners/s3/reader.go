@@ -11,25 +11,24 @@ import (
 )
 
 const (
-	// initialReadSize is what the first request for an object fetches, largestRead what each
-	// does in the end where a file is read in order, and randomRead what one does at least
-	// where it is read here and there.
+	// Sizes of range requests, in bytes. Sequential reads start at initialReadSize and double up to
+	// maxReadSize. Random reads fetch at least randomReadSize.
 	initialReadSize = 1 << 20
 	maxReadSize     = 8 << 20
 	randomReadSize  = 128 << 10
-	// readAheadParts is how many requests are under way before somebody reads what they fetch, and
-	// remembered how many ranges of one file are kept.
+	// readAheadParts is how many parts are fetched ahead of a sequential reader. maxCachedParts is
+	// how many parts one reader keeps.
 	readAheadParts = 3
 	maxCachedParts = 2*readAheadParts + 2
-	// maxBuffered bounds what is read ahead for all files together.
+	// maxBuffered limits the bytes of read-ahead for all files together.
 	maxBuffered = 48 << 20
 )
 
-// bufferPool are the memory for what is fetched. The large ones are not Go's: it would give
-// them back and clear them again all the time, or let twice as much lie around.
+// bufferPool allocates the memory for fetched parts. Large buffers are mmapped outside the Go heap:
+// the garbage collector would keep releasing and zeroing them, or hold twice the memory.
 type bufferPool struct {
 	used atomic.Int64
-	mu   sync.Mutex
+	mu   sync.Mutex // guards free
 	free [][]byte
 }
 
@@ -47,7 +46,7 @@ func (b *bufferPool) get(size int64) []byte {
 	}
 	data, err := unix.Mmap(-1, 0, maxReadSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
 	if err != nil {
-		panic(err) // as where make has no memory
+		panic(err) // out of memory: make would panic too
 	}
 	return data[:size]
 }
@@ -61,7 +60,7 @@ func (b *bufferPool) put(data []byte) {
 	}
 }
 
-// trim gives back what nobody uses.
+// trim unmaps the free buffers.
 func (b *bufferPool) trim() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -71,32 +70,33 @@ func (b *bufferPool) trim() {
 	b.free = nil
 }
 
-// A reader fetches the object of one open file ahead of who reads it, by parallel requests
-// for ranges.
+// reader reads the object of one open file, with read-ahead by parallel range requests.
 type reader struct {
 	fetch   func(ctx context.Context, off int64, to []byte) error
-	object  object // that it reads
+	object  object // the version being read
 	created time.Time
 	buffers *bufferPool
 
+	// mu guards parts and each part's waiters. It is released while waiting for a part.
 	mu    sync.Mutex
-	parts []*part // the one that was used last is the last
+	parts []*part // least recently used first
 }
 
-// A part is a range that one request fetches.
+// part is the range of an object that one request fetches.
 type part struct {
 	off        int64
 	data       []byte
-	sequential bool // whoever reads it came from the part before it
+	sequential bool // it continues the preceding part
 	waiters    int
 	done       chan struct{}
-	err        error              // when it is done
-	cancel     context.CancelFunc // has it forgotten
+	err        error              // valid once done is closed
+	cancel     context.CancelFunc // aborts the request and frees data
 }
 
 func (p *part) end() int64 { return p.off + int64(len(p.data)) }
 
-// ReadAt waits for a range of the object, and returns how much of it there is.
+// ReadAt blocks until the range is fetched. At the end of the object it returns a short count and
+// no error.
 func (r *reader) ReadAt(to []byte, off int64) (n int, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -110,7 +110,7 @@ func (r *reader) ReadAt(to []byte, off int64) (n int, err error) {
 		r.mu.Lock()
 		p.waiters--
 		n += copy(to[n:], p.data[at-p.off:])
-		if p.err != nil || r.buffers.used.Load() > maxBuffered { // too many files are open to keep it
+		if p.err != nil || r.buffers.used.Load() > maxBuffered { // over the memory limit: do not keep the part
 			r.drop(p)
 		}
 		if p.err != nil {
@@ -120,8 +120,8 @@ func (r *reader) ReadAt(to []byte, off int64) (n int, err error) {
 	return n, nil
 }
 
-// partAt finds or begins the part that has an offset, and the ones after it where the file
-// is read in order; called with mu held.
+// partAt returns the part that contains an offset, starting its fetch if needed. For sequential
+// reads it also starts the read-ahead. r.mu must be held.
 func (r *reader) partAt(off, size int64) *part {
 	var before *part
 	for i, p := range r.parts {
@@ -132,7 +132,7 @@ func (r *reader) partAt(off, size int64) *part {
 			}
 			return p
 		}
-		// The kernel may ask for a range before the one in front of it.
+		// The kernel's concurrent reads may arrive out of order, so tolerate a gap.
 		if off >= p.end() && off-p.end() < min(int64(len(p.data)), initialReadSize) {
 			before = p
 		}
@@ -148,7 +148,7 @@ func (r *reader) partAt(off, size int64) *part {
 	return r.startPart(off, max(size, randomReadSize))
 }
 
-// readAhead begins what will be read after a part, and forgets what is before it.
+// readAhead starts fetching the parts after p, and drops the one before it. r.mu must be held.
 func (r *reader) readAhead(p *part, off int64) {
 	if i := slices.IndexFunc(r.parts, func(other *part) bool { return other.end() == p.off }); i >= 0 && off-p.off >= initialReadSize {
 		r.drop(r.parts[i])
@@ -172,7 +172,7 @@ func (r *reader) startNext(p *part) *part {
 	return next
 }
 
-// startPart begins to fetch a part; called with mu held.
+// startPart starts fetching a part in the background. r.mu must be held.
 func (r *reader) startPart(off, size int64) *part {
 	ctx, drop := context.WithCancel(context.Background())
 	p := &part{off: off, data: r.buffers.get(min(size, r.object.size-off)), done: make(chan struct{}), cancel: drop}
@@ -183,7 +183,7 @@ func (r *reader) startPart(off, size int64) *part {
 	go func() {
 		p.err = r.fetch(ctx, p.off, p.data)
 		close(p.done)
-		if p.err != nil { // the next who reads it begins anew: the server may be back
+		if p.err != nil { // do not cache the error: the next read retries
 			r.mu.Lock()
 			r.drop(p)
 			r.mu.Unlock()
@@ -194,7 +194,7 @@ func (r *reader) startPart(off, size int64) *part {
 	return p
 }
 
-// drop forgets a part, unless somebody waits for it; called with mu held.
+// drop cancels and removes a part, unless a read is waiting for it. r.mu must be held.
 func (r *reader) drop(p *part) {
 	if p.waiters == 0 {
 		r.parts = slices.DeleteFunc(r.parts, func(other *part) bool { return other == p })
@@ -202,7 +202,7 @@ func (r *reader) drop(p *part) {
 	}
 }
 
-// close ends all requests.
+// close cancels the reader's requests and frees its parts.
 func (r *reader) close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

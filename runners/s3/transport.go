@@ -17,19 +17,21 @@ import (
 	"time"
 )
 
-// idleTimeout bounds the wait for each next byte. Tests shorten it.
+// idleTimeout is how long a request may go without sending or receiving a byte. Tests shorten it.
 var idleTimeout = 10 * time.Second
 
-// maxWriteTimeouts is how often a change waits that long, as long as the server answers others: it
-// may put a large object together before it answers.
+// maxWriteTimeouts is how many idleTimeout periods a write may wait, as long as the server responds
+// to probes. Assembling a large object can take that long.
 const maxWriteTimeouts = 6
 
-// transport carries every request to the server.
+// transport is the SDK's HTTP client. It adds idle timeouts, fails fast while the server is
+// unresponsive, and detects responses that do not come from S3.
 type transport struct {
 	base *http.Transport
-	list func(context.Context) error // asks whether the server lists the bucket
-	// unresponsive says that a request was not answered, and none since. Until one is, the others do not
-	// wait as long as that one did: the kernel has some calls come one after the other.
+	list func(context.Context) error // lists one key, for probe
+	// unresponsive is set when a request times out, and cleared when a probe gets a response.
+	// Meanwhile requests fail after reprobeTimeout. The kernel serializes some operations, so full
+	// timeouts would add up.
 	unresponsive atomic.Bool
 }
 
@@ -42,7 +44,7 @@ func newTransport(o options) (*transport, error) {
 		Proxy:               http.ProxyURL(o.proxy),
 		OnProxyConnectResponse: func(_ context.Context, _ *url.URL, _ *http.Request, answer *http.Response) error {
 			if answer.StatusCode != http.StatusOK {
-				return &net.OpError{Op: "proxyconnect", Err: safeError(fmt.Sprintf("the proxy answered with status %d", answer.StatusCode))}
+				return &net.OpError{Op: "proxyconnect", Err: safeError(fmt.Sprintf("the proxy responded with status %d", answer.StatusCode))}
 			}
 			return nil
 		},
@@ -50,25 +52,24 @@ func newTransport(o options) (*transport, error) {
 	if o.caFile != "" {
 		pem, err := os.ReadFile(o.caFile)
 		if err != nil {
-			return nil, fmt.Errorf("the file of --ca-file cannot be read: %w", err)
+			return nil, fmt.Errorf("read --ca-file: %w", err)
 		}
 		roots, err := x509.SystemCertPool()
 		if err != nil {
-			return nil, fmt.Errorf("the system's certificates cannot be read: %w", err)
+			return nil, fmt.Errorf("read the system's certificates: %w", err)
 		}
 		if !roots.AppendCertsFromPEM(pem) {
-			return nil, errors.New("the file of --ca-file has no certificate in it")
+			return nil, errors.New("--ca-file contains no certificate")
 		}
 		over.TLSClientConfig = &tls.Config{RootCAs: roots}
 	}
 	return &transport{base: over}, nil
 }
 
-// Do implements [s3.HTTPClient]. It follows no redirect: the request has the session's token
-// in it, and where it leads nobody has looked at. S3's own, to the region that has the
-// bucket, is told to the user.
+// Do implements [s3.HTTPClient]. It never follows redirects, which would send the session token to
+// an unchecked host. S3's redirect to another region is reported to the user.
 func (t *transport) Do(request *http.Request) (*http.Response, error) {
-	// A request with an end of its own is one of ask itself.
+	// Only probes have a deadline, and they must not trigger another probe.
 	if _, ends := request.Context().Deadline(); !ends && t.unresponsive.Load() && errors.Is(t.probe(reprobeTimeout), errTimeout) {
 		return nil, errTimeout
 	}
@@ -85,7 +86,7 @@ func (t *transport) Do(request *http.Request) (*http.Response, error) {
 			t.unresponsive.Store(true)
 			err = errTimeout
 		}
-		if connecting, ok := errors.AsType[*net.OpError](err); changes && (!ok || connecting.Op != "dial") { // it was sent
+		if connecting, ok := errors.AsType[*net.OpError](err); changes && (!ok || connecting.Op != "dial") { // the request may have reached the server
 			err = inDoubtError{err}
 		}
 		return nil, err
@@ -98,12 +99,12 @@ func (t *transport) Do(request *http.Request) (*http.Response, error) {
 	return response, nil
 }
 
-// maxErrorBody is in bytes: more than S3 says of an error.
+// maxErrorBody is in bytes, and larger than any S3 error document.
 const maxErrorBody = 64 << 10
 
-// checkResponse is an error for an answer that is not S3's: it may be the page of somebody between
-// here and the server, who has changed nothing, or says that nothing is there. What such a
-// one could not pass on in time, or the server did not end well, may be done all the same.
+// checkResponse returns errNotS3 for a response that seems to come from a proxy or gateway: its 200
+// does not mean that a write happened, nor its 404 that a key is absent. It returns an inDoubtError
+// if a write may have been executed despite a 5xx status or a truncated response.
 func checkResponse(request *http.Request, changes bool, answer *http.Response) error {
 	failed, removes := answer.StatusCode >= http.StatusBadRequest, request.Method == http.MethodDelete
 	stores := request.Method == http.MethodPut && request.Header.Get("X-Amz-Copy-Source") == ""
@@ -125,19 +126,20 @@ func checkResponse(request *http.Request, changes bool, answer *http.Response) e
 	case !failed && (len(text) > 0 || removes && answer.StatusCode != http.StatusNoContent), answer.StatusCode == http.StatusNotFound && !isFromS3:
 		return errNotS3
 	case changes && answer.StatusCode >= http.StatusInternalServerError && !isRefused:
-		return inDoubtError{safeError(fmt.Sprintf("the server answered with status %d", answer.StatusCode))}
+		return inDoubtError{safeError(fmt.Sprintf("the server responded with status %d", answer.StatusCode))}
 	}
 	return nil
 }
 
-// withIdleTimeout ends a request where no byte of it or of its answer moves in time.
+// withIdleTimeout returns a context that is canceled with errTimeout unless progress is called at
+// least every idleTimeout. The caller must call the last result when the request has finished.
 func (t *transport) withIdleTimeout(request context.Context, changes bool) (ctx context.Context, progress, end func()) {
 	ctx, cancel := context.WithCancelCause(request)
 	var waits atomic.Int32
 	var timer *time.Timer
 	timer = time.AfterFunc(idleTimeout, func() {
 		switch {
-		case ctx.Err() != nil: // it has ended
+		case ctx.Err() != nil: // the request has finished
 		case changes && waits.Add(1) < maxWriteTimeouts && !errors.Is(t.probe(healthTimeout), errTimeout):
 			timer.Reset(idleTimeout)
 		default:
@@ -156,14 +158,14 @@ func (t *transport) withIdleTimeout(request context.Context, changes bool) (ctx 
 	return ctx, progress, end
 }
 
-// progressBody is the body of a request or of an answer.
+// progressBody wraps a request or response body, and reports each read as progress.
 type progressBody struct {
 	io.ReadCloser
 	progress, done func()
 }
 
 func (w progressBody) Read(p []byte) (int, error) {
-	w.progress() // what was read before has been taken
+	w.progress() // the previous data has been consumed
 	defer w.progress()
 	return w.ReadCloser.Read(p)
 }
@@ -173,12 +175,12 @@ func (w progressBody) Close() error {
 	return w.ReadCloser.Close()
 }
 
-// An inDoubtError is that of a request that changes something: nobody knows whether the
-// server has executed it, or will. So it is not simply made again.
+// inDoubtError wraps the error of a write that the server may have executed, or may still execute.
+// Such a write must not be retried blindly.
 type inDoubtError struct{ error }
 
 func (e inDoubtError) Unwrap() error     { return e.error }
-func (inDoubtError) CanceledError() bool { return true } // what the SDK does not try again
+func (inDoubtError) CanceledError() bool { return true } // stops the SDK's retries
 
 func isInDoubt(err error) bool {
 	_, ok := errors.AsType[inDoubtError](err)
@@ -186,14 +188,15 @@ func isInDoubt(err error) bool {
 }
 
 const (
-	// healthTimeout bounds statfs(2): whoever watches the mount asks it.
+	// healthTimeout limits a probe, and so statfs(2), which the agent uses as a health check.
 	healthTimeout = 4 * time.Second
-	// reprobeTimeout bounds the wait for a server that did not answer when it was last asked.
+	// reprobeTimeout is how long a request waits for a probe while the server is marked
+	// unresponsive.
 	reprobeTimeout = time.Second
 )
 
-// probe returns why the server does not list the bucket now. One that is slower than somebody's
-// patience is there for the next.
+// probe lists one key, and returns the error or errTimeout. After a timeout the request continues
+// in the background, so that a slow response still clears unresponsive for later callers.
 func (t *transport) probe(timeout time.Duration) error {
 	answer := make(chan error, 1)
 	go func() {

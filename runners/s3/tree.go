@@ -7,64 +7,60 @@ import (
 	"time"
 )
 
-// A turn is held by whoever answers a call, but not while that waits for the server or the
-// disk. What is known of files changes only in somebody's turn.
 type turn struct{ sync.Mutex }
 
-// take begins a turn, and wait interrupts it, until what they return is called. Always defer that
-// call: go-fuse recovers a handler's panic, and the filesystem keeps running.
 func (t *turn) take() (end func())  { t.Lock(); return t.Unlock }
 func (t *turn) wait() (goOn func()) { t.Unlock(); return t.Lock }
 
-// withLock calls do with the lock held, and withoutLock with the lock released.
+// withLock calls do with f.mu held.
 func (t *turn) withLock(do func())    { defer t.take()(); do() }
 func (t *turn) withoutLock(do func()) { defer t.wait()(); do() }
 
-// listingTTL is for how long an answer of the server about names is believed. Tests
-// shorten it.
+// listingTTL is how long the result of a listing is cached. Tests shorten it.
 var listingTTL = 60 * time.Second
 
-// negativeTTL is the same for a name that is not there: programs on other nodes make files
-// and tell each other at once.
+// negativeTTL is how long the absence of a name is cached. It is short because a process on another
+// node may create a file and immediately signal its readers.
 const negativeTTL = time.Second
 
-// An inode is a file or a folder, whatever its name is now. Its content changes only by
-// what is done through this mount: an object that somebody else stores under the same
-// name is another inode. So the kernel's pages of one are never of two objects, and
-// what is written to one never lands in another.
+// inode is a file or directory, independent of its current name. Its content changes only through
+// this mount: an object that another client uploads under the same key gets a new inode. So the
+// kernel's page cache never mixes two objects, and a write to one never lands in another.
 type inode struct {
 	id   uint64
-	busy bool // somebody changes the content, the name or the object
+	busy bool // the inode lock, see lockInode
 
-	parent        *inode     // nil: the root
-	name          string     // in it, as long as that leads here
-	dir           *directory // nil: a file
-	lookups       uint64     // that the kernel has not given back
-	handles       int        // open descriptors
-	writers       int        // those that may write
-	partialWriter bool       // one of these did not empty the file: it changes a part
-	validated     time.Time  // when the server was last asked and had it
+	parent        *inode     // nil for the root
+	name          string     // in parent; the last name if it is no longer linked
+	dir           *directory // nil for a file
+	lookups       uint64     // the kernel's lookup count
+	handles       int        // open handles
+	writers       int        // open handles that are writable
+	partialWriter bool       // a writer opened the file without truncating it
+	validated     time.Time  // when the server last confirmed it
 
-	object            // what is stored, as far as this mount knows; no etag: nothing is
-	length      int64 // of the content, stored or not
+	object            // the last known version in the bucket; no etag if there is none
+	length      int64 // of the content, including buffered writes
 	mtime       time.Time
-	buffer      *writeBuffer  // content that was written here, and may not be stored yet
+	buffer      *writeBuffer  // nil unless the file has been written through this mount
 	pagesCached bool          // the kernel may have pages of it
-	prefetched  *reader       // of a file that is expected to be opened
-	staleErr    syscall.Errno // why it has lost its name, and what was written to it; 0: it has not
+	prefetched  *reader       // started before the file is opened, see prefetchSiblings
+	staleErr    syscall.Errno // why the inode was unlinked and its writes discarded; 0 if it is usable
 }
 
+// directory is the cached state of a directory inode.
 type directory struct {
 	children  map[string]*inode
-	listed    time.Time // when the server was last asked for all names
-	large     bool      // the names did not fit into one page
-	hasMarker bool      // keep has looked after it
-	order     []string  // of the names when somebody read them last
-	next      int       // of order, after the file that was opened last
+	listed    time.Time // when the last complete listing started; zero if invalidated
+	large     bool      // the listing exceeds one page
+	hasMarker bool      // ensureDirMarker has run
+	order     []string  // the sorted names of the last readdir
+	next      int       // the index in order after the file that was opened last
 
-	listings int // requests about the names that are under way
-	// changed is when a name was changed here meanwhile: that is newer than the answer. Under
-	// "" it is when there may have come a name that neither the answer nor this mount has.
+	listings int // listing requests in progress
+	// changed records when each name changed locally during a listing, whose result is then
+	// outdated for that name. The key "" records the last invalidate: a name may exist that neither
+	// the listing nor this mount has seen.
 	changed map[string]time.Time
 }
 
@@ -77,8 +73,8 @@ func (f *filesystem) newInode(isDir bool) *inode {
 	return n
 }
 
-// path is where an inode is in the bucket, without slashes around it, or was when it still had
-// its name.
+// path returns an inode's path relative to the prefix, without leading or trailing slash. If the
+// inode or an ancestor is unlinked, it returns the last path and false.
 func (f *filesystem) path(n *inode) (at string, linked bool) {
 	for linked = true; n != f.root; n = n.parent {
 		at, linked = path.Join(n.name, at), linked && n.isLinked()
@@ -88,7 +84,8 @@ func (f *filesystem) path(n *inode) (at string, linked bool) {
 
 func (n *inode) isLinked() bool { return n.parent != nil && n.parent.dir.children[n.name] == n }
 
-// lookup returns what has a name in a folder, or ENOENT. What was seen there is believed for so long.
+// lookup returns the inode of a name in a directory, or ENOENT. It refreshes a cached entry that is
+// older than ttl. If that fails, it returns the cached inode with the error.
 func (f *filesystem) lookup(dir *inode, name string, ttl time.Duration) (n *inode, err error) {
 	n = dir.dir.children[name]
 	if n == nil && time.Since(dir.dir.listed) > negativeTTL || n != nil && time.Since(n.validated) > ttl && !n.isDirty() {
@@ -101,8 +98,8 @@ func (f *filesystem) lookup(dir *inode, name string, ttl time.Duration) (n *inod
 	return n, err
 }
 
-// isDirty says whether there is something of this mount in an inode that the server does
-// not have yet: what it says of the name does not count then.
+// isDirty reports whether a file, or any file under a directory, has changes that are not uploaded.
+// Listings do not override a dirty inode.
 func (n *inode) isDirty() bool {
 	if n.dir == nil {
 		return n.buffer != nil && n.buffer.dirty
@@ -115,8 +112,9 @@ func (n *inode) isDirty() bool {
 	return false
 }
 
-// refresh takes over what the server says of a folder, or at least of one name in it. Whoever wants
-// all names does not wait for ever for one that others replace all the time.
+// refresh updates a directory from the server: at least the given name, or all names if it is
+// empty. It repeats a listing that was invalidated while in progress. For all names it stops after
+// three attempts, so that a constantly replaced file cannot block it forever.
 func (f *filesystem) refresh(dir *inode, name string) error {
 	d := dir.dir
 	for complete, tries := false, 0; !complete && (name != "" || tries < 3); tries++ {
@@ -153,11 +151,12 @@ func (f *filesystem) refresh(dir *inode, name string) error {
 	return nil
 }
 
-// applyEntry takes over what the server says of a name, which may be nothing.
+// applyEntry updates one name from a listing that began at start. A zero entry means that the name
+// does not exist.
 func (f *filesystem) applyEntry(dir *inode, name string, is entry, start time.Time) {
 	known := dir.dir.children[name]
 	if !dir.dir.changed[name].Before(start) || known != nil && (known.isDirty() || known.busy) {
-		return // while it changes, the server has the one or the other of it
+		return // the local state is newer, or is changing right now
 	}
 	exists := is != entry{}
 	if known != nil && exists && known.etag == is.etag && (known.dir != nil) == is.isDir {
@@ -165,21 +164,21 @@ func (f *filesystem) applyEntry(dir *inode, name string, is entry, start time.Ti
 		return
 	}
 	if known != nil {
-		f.markStale(known, syscall.ESTALE) // to who would write to it
+		f.markStale(known, syscall.ESTALE) // writers get this error
 	}
 	if exists {
 		n := f.newInode(is.isDir)
 		n.attach(dir, name)
 		n.object, n.length, n.validated = is.object, is.size, start
-		if !is.isDir { // that has no time, and must not seem old: scripts remove what is
+		if !is.isDir { // directories have no mtime in S3; they keep the current time, so that cleanup scripts do not see them as old
 			n.mtime = is.modified
 		}
 	} else if dir.dir.listings > 0 {
-		dir.dir.changed[name] = start // whoever has asked later may find it again
+		dir.dir.changed[name] = start // only a listing that started later may bring it back
 	}
 }
 
-// attach gives an inode a name, and detach takes it away.
+// attach links an inode into a directory.
 func (n *inode) attach(dir *inode, name string) {
 	n.parent, n.name = dir, name
 	dir.dir.children[name] = n
@@ -193,8 +192,8 @@ func (n *inode) detach() {
 	}
 }
 
-// touch tells whoever asks about a folder that an inode in it, or somewhere beneath, has
-// changed: a folder may come and go with its last file.
+// touch records a local change of n for the listings in progress in all its ancestors. An implicit
+// directory appears and disappears with the files under it.
 func (n *inode) touch() {
 	for ; n.parent != nil; n = n.parent {
 		if f := n.parent.dir; f.listings > 0 {
@@ -203,12 +202,12 @@ func (n *inode) touch() {
 	}
 }
 
-// invalidate has the server asked anew for what is in a folder, also by who is asking now.
+// invalidate expires the directory's listing, including any that is in progress.
 func (f *directory) invalidate() {
 	f.listed, f.changed[""] = time.Time{}, time.Now()
 }
 
-// markStale takes the name of an inode that is not what has it in the bucket.
+// markStale unlinks an inode that no longer matches the object under its key.
 func (f *filesystem) markStale(n *inode, errno syscall.Errno) {
 	n.detach()
 	n.staleErr = errno
@@ -217,8 +216,8 @@ func (f *filesystem) markStale(n *inode, errno syscall.Errno) {
 	}
 }
 
-// discard gives up what was written to an inode, or what it was: whoever has it open is
-// told why, and its name is asked for anew.
+// discard marks an inode stale and abandons its buffered writes. Its open handles then fail with
+// errno, and the next lookup goes to the server. It returns errno.
 func (f *filesystem) discard(n *inode, errno syscall.Errno) error {
 	if n.isLinked() {
 		if n.isDirty() {
@@ -230,15 +229,15 @@ func (f *filesystem) discard(n *inode, errno syscall.Errno) error {
 	return errno
 }
 
-// recordLostWrite takes note that something that was written to a file is given up.
+// recordLostWrite records that data written to a file was discarded, for Fsync to report.
 func (f *filesystem) recordLostWrite(n *inode, errno syscall.Errno) {
 	if at, _ := f.path(n); n.isLinked() || n.staleErr != 0 {
 		f.lostWrites[at] = errno
 	}
 }
 
-// prune drops what the kernel does not hold and the server would be asked for anyway. It says
-// whether nothing of an inode is worth keeping.
+// prune removes the expired descendants that the kernel does not reference. It reports whether n
+// itself can be removed.
 func (n *inode) prune() bool {
 	if n.handles > 0 {
 		return false

@@ -1,4 +1,5 @@
-// Package admin makes and revokes bridges at a relay, with its admin token.
+// Package admin is the client of a relay's admin API, which creates and revokes bridges. It also
+// holds the constants that node-mounts-bridge shares with the node agent.
 package admin
 
 import (
@@ -15,51 +16,52 @@ import (
 	"time"
 )
 
-// Path is where a relay has its bridges.
+// Path is the URL path of the bridges in the admin API.
 const Path = "/api/contents/v1/bridges"
 
-// Keys of the Secret that a grant of a bridge names.
+// Keys of the Secret that the grant of a bridge refers to.
 const (
 	KeyMountToken = "mount-token"
 	KeyRelayURL   = "relay-url"
 )
 
-// TokenVariable has the mount's token for node-mounts-bridge, or what opens the URL that has it:
-// arguments are for all to read.
+// TokenVariable is the environment variable that passes the mount token to node-mounts-bridge. With
+// --token-url it holds the Authorization header for that URL instead. It is not a flag because any
+// user can read a process's arguments.
 const TokenVariable = "NODE_MOUNTS_BRIDGE_TOKEN"
 
-// TokenResponse is what such a URL answers.
+// TokenResponse is the JSON body that the --token-url endpoint returns.
 type TokenResponse struct{ Token string }
 
-// Exit statuses of node-mounts-bridge, beside those of every program here.
+// Exit statuses of node-mounts-bridge, in addition to those of package cmdline.
 const (
 	ExitNoFUSE  = 3
-	ExitRefused = 4 // by the relay
-	ExitRevoked = 5 // the folder is not shared any more
+	ExitRefused = 4 // the relay refused the connection
+	ExitRevoked = 5 // the bridge was revoked or has expired
 )
 
-// Bridge is a folder that somebody shares with one sandbox, until it is revoked.
+// Bridge is a folder that a user shares with a sandbox until it expires or is revoked.
 type Bridge struct {
 	UID     string    `json:"bridge_uid"`
-	Folder  string    `json:"folder"` // what its owner calls it
+	Folder  string    `json:"folder"` // a display name, chosen by the owner
 	Owner   string    `json:"owner,omitempty"`
 	Sandbox string    `json:"sandbox_uid"`
 	Mode    string    `json:"mode"` // ro or rw
 	Expires time.Time `json:"expires"`
 }
 
-// CreateRequest is what a bridge is asked for with.
+// CreateRequest describes the bridge to create.
 type CreateRequest struct {
 	Folder string `json:"folder"`
-	Owner  string `json:"owner,omitempty"` // who shares it, for the relay's limits; "" is one person too
+	Owner  string `json:"owner,omitempty"` // for the relay's per-person limits; all bridges without an owner count as one person's
 	// Sandbox binds the bridge: the uid of a Pod, a Sandbox or a SandboxClaim, or a Pod's NAMESPACE/NAME.
 	// "": any Pod that has the token can mount it.
 	Sandbox    string `json:"sandbox_uid"`
 	Mode       string `json:"mode"`       // ro or rw; "": rw
-	TTLSeconds int64  `json:"expires_in"` // in seconds; 0: a day
+	TTLSeconds int64  `json:"expires_in"` // 0 means one day
 }
 
-// CreateResponse is a bridge with what both ends need.
+// CreateResponse is a new bridge, with the tokens and the URL that its peers connect with.
 type CreateResponse struct {
 	Bridge
 	ClientToken string `json:"client_token"`
@@ -67,14 +69,14 @@ type CreateResponse struct {
 	RelayURL    string `json:"relay_url"`
 }
 
-// State is what is known of a bridge.
+// State is a bridge and its current connections to the relay.
 type State struct {
 	Bridge
-	Clients int `json:"clients"` // connections of who shares the folder
-	Mounts  int `json:"mounts"`  // and of who mounts it
+	Clients int `json:"clients"` // from the computer that shares the folder
+	Mounts  int `json:"mounts"`  // from mounts
 }
 
-// Client asks a relay.
+// Client calls the admin API of a relay. A nil HTTP means [http.DefaultClient].
 type Client struct {
 	URL   string // https://HOST
 	Token string
@@ -84,11 +86,12 @@ type Client struct {
 // maxResponseSize is in bytes.
 const maxResponseSize = 64 << 10
 
-// Create makes a bridge. The relay never sees the key that both tokens end in.
+// Create creates a bridge. It generates the pre-shared key locally and appends it to both tokens,
+// so the relay never sees it.
 func (c Client) Create(ctx context.Context, request CreateRequest) (CreateResponse, error) {
 	var created CreateResponse
 	if err := c.do(ctx, http.MethodPost, "", request, &created); err != nil {
-		return created, fmt.Errorf("make a bridge: %w", err)
+		return created, fmt.Errorf("create a bridge: %w", err)
 	}
 	key := make([]byte, 32)
 	_, _ = rand.Read(key) // it never fails
@@ -98,7 +101,7 @@ func (c Client) Create(ctx context.Context, request CreateRequest) (CreateRespon
 	return created, nil
 }
 
-// Revoke ends a bridge. When it returns, nothing can be read there any more.
+// Revoke revokes a bridge. When it returns nil, no file can be read through the bridge.
 func (c Client) Revoke(ctx context.Context, uid string) error {
 	if err := c.do(ctx, http.MethodDelete, "/"+uid, nil, nil); err != nil {
 		return fmt.Errorf("revoke the bridge: %w", err)
@@ -106,11 +109,12 @@ func (c Client) Revoke(ctx context.Context, uid string) error {
 	return nil
 }
 
-// State says who is connected.
+// State returns a bridge and its connection counts.
 func (c Client) State(ctx context.Context, uid string) (s State, err error) {
 	return s, c.do(ctx, http.MethodGet, "/"+uid, nil, &s)
 }
 
+// do sends in as JSON, and decodes the response into out unless out is nil.
 func (c Client) do(ctx context.Context, method, path string, in, out any) error {
 	text, err := json.Marshal(in)
 	if err != nil {
@@ -137,7 +141,7 @@ func (c Client) do(ctx context.Context, method, path string, in, out any) error 
 	if resp.StatusCode >= http.StatusMultipleChoices {
 		var failure struct{ Error string }
 		if json.Unmarshal(text, &failure) != nil || failure.Error == "" {
-			return fmt.Errorf("what answers there is no relay: %s", resp.Status)
+			return fmt.Errorf("the server is not a relay: %s", resp.Status)
 		}
 		return errors.New(failure.Error)
 	}
@@ -145,7 +149,7 @@ func (c Client) do(ctx context.Context, method, path string, in, out any) error 
 		return nil
 	}
 	if err := json.Unmarshal(text, out); err != nil {
-		return errors.New("what answers there is no relay")
+		return errors.New("the server is not a relay")
 	}
 	return nil
 }

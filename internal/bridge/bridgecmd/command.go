@@ -29,7 +29,7 @@ type settings struct {
 	mount                  bridgefs.Options
 }
 
-// Command is the command, for its reference.
+// Command returns the command, for generating the reference documentation.
 func Command() *cobra.Command { return command("", new(settings), nil) }
 
 // Main runs the command and returns its exit status.
@@ -55,16 +55,16 @@ func exitStatus(err error) int {
 func command(version string, s *settings, run func(*cobra.Command) error) *cobra.Command {
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-bridge --relay-url URL --bridge-uid UID FOLDER",
-		Short: "Mount a folder of somebody's computer",
-		Long: `node-mounts-bridge mounts a folder that somebody shares with "node-mounts share".
-That command prints the relay, the bridge and the token; the token goes into the
-variable ` + admin.TokenVariable + `.
+		Short: "Mount a folder shared from a user's computer",
+		Long: `node-mounts-bridge mounts a folder that a user shares with "node-mounts share".
+That command prints the relay, the bridge and the token; pass the token in the
+environment variable ` + admin.TokenVariable + `.
 
 The first line it prints is {"status":"connected"}, or {"status":"failed"} with a
 reason. It then runs until the folder is unmounted or no longer shared. While the
 computer cannot be reached, every access to the folder fails.`,
 		Example: `  ` + admin.TokenVariable + `=… node-mounts-bridge --relay-url wss://relay.example.org/bridges/b7 --bridge-uid b7 /mnt/thesis`,
-		Args:    cobra.ArbitraryArgs, // see check
+		Args:    cobra.ArbitraryArgs, // checked by validate
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := s.validate(args); err != nil {
 				return cmdline.FlagError(cmd, err)
@@ -74,34 +74,34 @@ computer cannot be reached, every access to the folder fails.`,
 	}, version)
 
 	f := cmd.Flags()
-	f.StringVar(&s.relayURL, "relay-url", "", "where the relay has the bridge, wss://HOST/bridges/UID")
-	f.StringVar(&s.bridge, "bridge-uid", "", "the bridge")
-	f.StringVar(&s.caFile, "relay-ca-file", "", "certificates in PEM that the relay is trusted by beside the system's")
+	f.StringVar(&s.relayURL, "relay-url", "", "URL of the bridge on the relay, wss://HOST/bridges/UID")
+	f.StringVar(&s.bridge, "bridge-uid", "", "UID of the bridge")
+	f.StringVar(&s.caFile, "relay-ca-file", "", "PEM file with CA certificates to trust for the relay, in addition to the system's")
 	f.StringVar(&s.mode, "mode", "rw", "rw or ro")
-	f.IntVar(&s.mount.UID, "uid", os.Getuid(), "user that the files belong to in the sandbox")
-	f.IntVar(&s.mount.GID, "gid", os.Getgid(), "group that the files belong to in the sandbox")
-	f.StringVar(&s.tokenURL, "token-url", "", "where the token is asked for at each connection; "+admin.TokenVariable+" is sent as Authorization")
-	f.IntVar(&s.mount.FuseFD, "fuse-fd", 0, "descriptor of /dev/fuse whose mount was made already; then there is no FOLDER")
-	f.DurationVar(&s.wait, "wait", 30*time.Second, "how long to wait at first for whoever shares the folder")
+	f.IntVar(&s.mount.UID, "uid", os.Getuid(), "user that owns the files in the sandbox")
+	f.IntVar(&s.mount.GID, "gid", os.Getgid(), "group that owns the files in the sandbox")
+	f.StringVar(&s.tokenURL, "token-url", "", "URL to fetch the token from before each connection; "+admin.TokenVariable+" is sent as the Authorization header")
+	f.IntVar(&s.mount.FuseFD, "fuse-fd", 0, "file descriptor of /dev/fuse for an existing mount, instead of FOLDER")
+	f.DurationVar(&s.wait, "wait", 30*time.Second, "how long to wait at startup for the computer that shares the folder")
 	return cmd
 }
 
 func (s *settings) validate(args []string) error {
 	switch {
 	case s.relayURL == "" || s.bridge == "":
-		return errors.New("--relay-url and --bridge-uid are needed")
+		return errors.New("--relay-url and --bridge-uid are required")
 	case !strings.HasPrefix(s.relayURL, "wss://") && !strings.HasPrefix(s.relayURL, "ws://"):
-		return errors.New("--relay-url begins with wss://")
+		return errors.New("--relay-url must begin with wss://")
 	case path.Base(s.relayURL) != s.bridge:
-		return errors.New("--relay-url is of another bridge: it ends in /bridges/UID")
+		return errors.New("--relay-url does not match --bridge-uid: it must end in /bridges/UID")
 	case s.mode != "ro" && s.mode != "rw":
-		return fmt.Errorf("--mode %.80q: it is one of rw, ro", s.mode)
+		return fmt.Errorf("--mode %.80q: must be rw or ro", s.mode)
 	case s.token == "":
-		return errors.New(admin.TokenVariable + " is not set: it has the token")
+		return errors.New(admin.TokenVariable + " is not set: set it to the mount token")
 	case s.mount.FuseFD == 0 && len(args) != 1:
-		return errors.New("name one FOLDER to mount at")
+		return errors.New("specify exactly one FOLDER as the mount point")
 	case s.mount.FuseFD != 0 && len(args) != 0:
-		return errors.New("with --fuse-fd there is no FOLDER")
+		return errors.New("--fuse-fd and FOLDER are mutually exclusive")
 	}
 	if s.tokenURL == "" {
 		if _, _, err := conn.SplitToken(s.token); err != nil {
@@ -115,7 +115,7 @@ func (s *settings) validate(args []string) error {
 	return nil
 }
 
-var errNoClient = errors.New("nobody shares the folder now")
+var errNoClient = errors.New("the computer that shares the folder is not connected")
 
 func (s *settings) run(ctx context.Context, stdout io.Writer) error {
 	client, err := conn.NewHTTPClient(s.caFile)
@@ -142,11 +142,11 @@ func (s *settings) run(ctx context.Context, stdout io.Writer) error {
 	err = bridgefs.Serve(ctx, s.mount)
 	switch {
 	case errors.Is(err, errNoClient) && errors.Is(lastDialErr, conn.ErrRelayUnreachable):
-		err = cmdline.WithHint(lastDialErr, "see whether the relay runs, and whether --relay-url is right")
+		err = cmdline.WithHint(lastDialErr, "check that the relay is running and that --relay-url is correct")
 	case errors.Is(err, errNoClient):
-		err = cmdline.WithHint(errNoClient, "run `node-mounts share` on the computer that has it, or raise --wait")
+		err = cmdline.WithHint(errNoClient, "run `node-mounts share` on that computer, or raise --wait")
 	case errors.Is(err, context.Canceled):
-		err = nil // it was told to end
+		err = nil // stopped by a signal
 	}
 	if err != nil && !connected {
 		printStatus(stdout, "failed", err)
@@ -154,13 +154,14 @@ func (s *settings) run(ctx context.Context, stdout io.Writer) error {
 	return err
 }
 
-// tokenTime bounds the wait for a token, and longestToken is in bytes.
+// Limits for fetching the token from --token-url. maxTokenSize is in bytes.
 const (
 	tokenTimeout = 10 * time.Second
 	maxTokenSize = 64 << 10
 )
 
-// currentToken is the token that counts now: it may have been renewed.
+// currentToken returns the mount token. With --token-url it fetches the token on every call,
+// because it may have been renewed.
 func (s *settings) currentToken(ctx context.Context) (string, error) {
 	if s.tokenURL == "" {
 		return s.token, nil
@@ -174,17 +175,17 @@ func (s *settings) currentToken(ctx context.Context) (string, error) {
 	req.Header.Set("Authorization", s.token)
 	resp, err := http.DefaultClient.Do(req)
 	if err != nil {
-		return "", fmt.Errorf("ask for the token: %w", err)
+		return "", fmt.Errorf("fetch the token: %w", err)
 	}
 	defer resp.Body.Close()
 	var body admin.TokenResponse
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxTokenSize)).Decode(&body); err != nil || resp.StatusCode != http.StatusOK {
-		return "", fmt.Errorf("ask for the token: %s", resp.Status)
+		return "", fmt.Errorf("fetch the token: %s", resp.Status)
 	}
 	return body.Token, nil
 }
 
-// printStatus prints what became of the mount, for programs.
+// printStatus prints the result of mounting as one line of JSON, for the parent process.
 func printStatus(stdout io.Writer, status string, err error) {
 	line := struct {
 		Status string `json:"status"`
@@ -193,5 +194,5 @@ func printStatus(stdout io.Writer, status string, err error) {
 	if err != nil {
 		line.Reason = err.Error()
 	}
-	_ = json.NewEncoder(stdout).Encode(line) // nobody reads it
+	_ = json.NewEncoder(stdout).Encode(line) // fails only if stdout is closed
 }

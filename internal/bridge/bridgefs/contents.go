@@ -10,22 +10,21 @@ import (
 )
 
 const (
-	// blockSize is in bytes: what is read at a time by whoever reads a file from one end to
-	// the other.
+	// blockSize is the unit of caching and read-ahead, in bytes.
 	blockSize = 256 << 10
-	// maxReadAheadBlocks is how many blocks are on their way for one reader.
+	// maxReadAheadBlocks limits the read-ahead for one handle.
 	maxReadAheadBlocks = 32
-	// maxCacheBytes is in bytes, of all blocks.
+	// maxCacheBytes limits the total size of the cached blocks.
 	maxCacheBytes = 64 << 20
 )
 
-// blockCache are blocks of files. Each counts for as long as its file is known to be as it was
-// when the block was read.
+// blockCache caches file content. A block is valid only while the file's cached attributes equal
+// those that the block was read with.
 type blockCache struct {
-	mu     sync.Mutex
+	mu     sync.Mutex // guards the fields below, and every readPattern
 	blocks map[blockKey]*block
-	order  []blockKey // in which they were asked for
-	size   int        // bytes
+	order  []blockKey // insertion order, for eviction
+	size   int        // total bytes
 }
 
 type blockKey struct {
@@ -34,18 +33,19 @@ type blockKey struct {
 }
 
 type block struct {
-	size  int           // in bytes, at most
-	ready chan struct{} // closed when the rest is there
+	size  int           // bytes charged to the cache; at least len(data)
+	ready chan struct{} // closed when attr and data are set, or the fetch has failed
 	attr  wire.Attributes
 	data  []byte
 }
 
-// readPattern is how far somebody has read a file, one piece after the other; the contents' mu
-// guards it.
+// readPattern detects sequential reads on a handle: end is where the last read ended, and
+// sequential counts the bytes read in sequence. blockCache.mu guards it.
 type readPattern struct{ end, sequential uint64 }
 
-// trackRead says whether a read goes on where the last ones were, and how many blocks beyond
-// it to ask for: as much as was read so far. The kernel sends some reads at once.
+// trackRead records a read. It returns whether the read is sequential, and how many blocks to read
+// ahead: as much as has been read in sequence. It tolerates some reordering, because the kernel
+// issues reads concurrently.
 func (c *blockCache) trackRead(r *readPattern, offset, size uint64) (bool, uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -59,7 +59,8 @@ func (c *blockCache) trackRead(r *readPattern, offset, size uint64) (bool, uint6
 	return sequential, min(r.sequential/blockSize, maxReadAheadBlocks)
 }
 
-// get returns a block, and asks for it if fetch is given.
+// get returns a block, which may not be ready yet. On a miss it starts fetch in the background, or
+// returns nil if fetch is nil.
 func (c *blockCache) get(at blockKey, fetch func() (*wire.Reply, error)) *block {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -78,7 +79,8 @@ func (c *blockCache) get(at blockKey, fetch func() (*wire.Reply, error)) *block 
 	return b
 }
 
-// prefetch has the contents of small files sent, those that are not here or on their way.
+// prefetch starts one background fetch of several small files, and caches those that are not
+// already cached or being fetched.
 func (c *blockCache) prefetch(files []wire.Attributes, fetch func() (*wire.Reply, error)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -107,7 +109,7 @@ func (c *blockCache) prefetch(files []wire.Attributes, fetch func() (*wire.Reply
 	}()
 }
 
-// putLocked keeps a block, and drops the oldest where there are too many; called with mu held.
+// putLocked inserts a block and evicts the oldest ones if the cache is full. c.mu must be held.
 func (c *blockCache) putLocked(at blockKey, b *block) {
 	c.removeLocked(at)
 	c.blocks[at], c.order, c.size = b, append(c.order, at), c.size+b.size
@@ -117,7 +119,7 @@ func (c *blockCache) putLocked(at blockKey, b *block) {
 	}
 }
 
-// removeLocked drops a block; called with mu held.
+// removeLocked removes a block. c.mu must be held.
 func (c *blockCache) removeLocked(at blockKey) {
 	if b := c.blocks[at]; b != nil {
 		c.size -= b.size
@@ -125,7 +127,7 @@ func (c *blockCache) removeLocked(at blockKey) {
 	}
 }
 
-// add keeps the content of a whole small file.
+// add caches the whole content of a small file.
 func (c *blockCache) add(attr *wire.Attributes, data []byte) {
 	b := &block{size: len(data), ready: make(chan struct{}), attr: *attr, data: data}
 	close(b.ready)
@@ -158,14 +160,14 @@ func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fu
 	if err != nil {
 		return nil, status(err)
 	}
-	if r.Attributes.Type == 0 { // the file may change once more, and no time of it shows that
+	if r.Attributes.Type == 0 { // the data is not safe to cache: the file could change again without a new ctime
 		time.AfterFunc(kernelCacheTTL, func() { f.invalidate([]wire.FileID{h.node.fileID}) })
 	}
 	return fuse.ReadResultData(r.Data), fuse.OK
 }
 
-// readCached reads from blocks, and asks for those that are missing if fetches is true. It
-// fails where the file is not known to be what they are of.
+// readCached serves a read from the block cache, fetching missing blocks if fetchMissing is set. It
+// returns false unless all blocks match the file's cached attributes.
 func (f *filesystem) readCached(t *session, h *handle, offset uint64, buffer []byte, fetchMissing bool, ahead uint64) ([]byte, bool) {
 	attr, cached := f.cached(t, h.node)
 	if !cached || offset >= attr.Size {

@@ -12,29 +12,30 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// handle is one open file description, of a folder too.
+// handle is an open file or directory. A file handle is lazy if it was opened from the cache and
+// has no remote handle yet.
 type handle struct {
 	node        *node
-	entries     []wire.Entry // of a folder, as they were when it was opened, or read again from the beginning
-	listStart   time.Time    // for these entries
-	listEnd     time.Time    // when they came
-	readStarted bool         // somebody has begun to read them
+	entries     []wire.Entry // a directory's entries, as of opendir or the last rewind
+	listStart   time.Time    // when listing the entries began
+	listEnd     time.Time    // when it finished
+	readStarted bool         // ReadDir has been called
 
 	pattern  readPattern
 	flags    wire.Flags
-	openMu   sync.Mutex // held by who opens the file anew, or closes it
-	released bool       // guarded by opening
+	openMu   sync.Mutex // serializes opening and closing the remote handle
+	released bool       // guarded by openMu
 
-	// Guarded by the writes' mu.
+	// Guarded by writeQueue.mu.
 
-	errAtOpen   *writeError // the last one when it was opened, which does not concern it
-	errReported *writeError // the last one that a write has told of
-	unflushed   *session    // in which it has written what the other end's disk may still refuse
+	errAtOpen   *writeError // the file's last write error at open, which this handle does not report
+	errReported *writeError // the last write error that this handle has reported
+	unflushed   *session    // the session with writes that the client's filesystem may still fail at flush; nil if none
 
-	// Written with both opening and the nodes' mu held, read with either.
+	// Written with both openMu and nodeTable.mu held; read with either.
 
-	session  *session // in which number is the other end's word for it
-	remoteFh uint64   //
+	session  *session // the session in which remoteFh is valid; nil for a lazy handle
+	remoteFh uint64   // the client's handle for the file
 }
 
 func (f *filesystem) addHandle(h *handle) uint64 {
@@ -59,7 +60,8 @@ func (f *filesystem) removeHandle(fh uint64) *handle {
 	return h
 }
 
-// newHandle keeps what the other end has opened. Something may have been lost before.
+// newHandle registers a handle for a file that was just opened, and returns its number. writeErr is
+// the file's last write error from before the open.
 func (f *filesystem) newHandle(n *node, flags wire.Flags, writeErr *writeError, t *session, r *wire.Reply) uint64 {
 	h := &handle{node: n, flags: flags & (wire.FlagRead | wire.FlagWrite), errAtOpen: writeErr, session: t, remoteFh: r.Handle}
 	if flags&wire.FlagTruncate != 0 {
@@ -101,7 +103,7 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	writeErr := n.writes.wait()
 	if flags == wire.FlagRead && f.nodes.hasNoWriters(n) && f.pinCachedContent(t, n) {
 		out.Fh = f.newHandle(n, flags, writeErr, nil, &wire.Reply{})
-		go f.openLazyHandles(n) // it is not to go meanwhile, but nobody waits for that
+		go f.openLazyHandles(n) // open it on the client in the background, so that the handle survives an unlink there
 		return fuse.OK
 	}
 	if flags != wire.FlagRead {
@@ -118,8 +120,9 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	return fuse.OK
 }
 
-// pinCachedContent says whether all of a file is here, so nobody need be asked to open it. Whoever
-// reads small files one after the other has the next ones sent.
+// pinCachedContent reports whether the whole file is cached, so that it can be opened without a
+// round trip. If so, it pins the content to the node. It also prefetches the next small files when
+// a directory is being read in order.
 func (f *filesystem) pinCachedContent(t *session, n *node) bool {
 	attr, cached := f.cached(t, n)
 	if !cached || attr.Size == 0 || attr.Size > maxPrefetchFileSize {
@@ -150,8 +153,9 @@ func (f *filesystem) pinCachedContent(t *session, n *node) bool {
 	return true
 }
 
-// replacedContent is the content of a file that had been opened without asking when others removed
-// it or put another one in its place, nil if that is not known.
+// replacedContent returns the pinned content of a lazily opened file, if err shows that the file
+// was deleted or replaced on the client before it could be opened there. It returns nil otherwise,
+// or if the content is outdated.
 func (f *filesystem) replacedContent(t *session, n *node, err error) *block {
 	if t == nil || !errors.Is(err, syscall.ESTALE) {
 		return nil
@@ -163,14 +167,14 @@ func (f *filesystem) replacedContent(t *session, n *node, err error) *block {
 	return b
 }
 
-// openLazyHandles opens a file that was opened without asking, before it loses its name, or when
-// somebody changes it.
+// openLazyHandles opens a file on the client for each of its handles that is not open there. Call
+// it before the file is unlinked or modified.
 func (f *filesystem) openLazyHandles(n *node) {
 	if n == nil {
 		return
 	}
 	for _, h := range f.nodes.handles(n) {
-		_, _ = f.remoteHandle(h, f.remote.current()) // whoever reads hears of an error
+		_, _ = f.remoteHandle(h, f.remote.current()) // the next read reports any error
 	}
 }
 
@@ -178,8 +182,8 @@ func (f *filesystem) openLazyHandles(n *node) {
 func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	h := f.removeHandle(in.Fh)
 	f.nodes.removeHandle(h)
-	go func() { // nobody waits for it
-		h.node.writes.wait() // of a mapping too
+	go func() { // close(2) does not wait for Release
+		h.node.writes.wait() // including the writeback of mmapped pages
 		h.openMu.Lock()
 		defer h.openMu.Unlock()
 		h.released = true
@@ -190,7 +194,8 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	}()
 }
 
-// callHandleAfterWrites asks for something with an open file, after all that was written to it.
+// callHandleAfterWrites waits for the file's pending writes, and then sends a request on its
+// handle.
 func (f *filesystem) callHandleAfterWrites(fh uint64, req *wire.Request) (*wire.Reply, error) {
 	h := f.handle(fh)
 	h.node.writes.wait()
@@ -204,8 +209,8 @@ func (f *filesystem) callHandle(h *handle, t *session, req *wire.Request) (r *wi
 	return t.call(req)
 }
 
-// remoteHandle is the other end's word for an open file. After a loss of the link it is opened
-// anew, if it is the same file still.
+// remoteHandle returns the client's handle for h in the given session. It opens the file if h is
+// lazy or from an earlier session, and fails with ESTALE if the file has been replaced.
 func (f *filesystem) remoteHandle(h *handle, t *session) (uint64, error) {
 	if t == nil {
 		return 0, errDisconnected
@@ -240,7 +245,7 @@ func (f *filesystem) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Sta
 	case unix.FALLOC_FL_KEEP_SIZE:
 		req.Flags = wire.FlagKeepSize
 	default:
-		return fuse.ENOTSUP // as holes
+		return fuse.ENOTSUP // for example, punching holes
 	}
 	_, err := f.callHandleAfterWrites(in.Fh, req)
 	return status(err)

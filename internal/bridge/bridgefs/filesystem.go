@@ -1,5 +1,9 @@
-// Package bridgefs is the end of a bridge that mounts: a filesystem that passes what the
-// kernel asks for to the computer that has the folder. It keeps no files itself.
+// Package bridgefs is the mount side of a bridge: a FUSE filesystem that forwards requests to the
+// client, the computer that shares the folder. It caches only in memory.
+//
+// Locks that are held across a request to the client, handle.openMu and cachedDir.listMu, are
+// acquired first and never together. Of the others, only nodeTable.mu is held while another is
+// acquired: writeQueue.mu.
 package bridgefs
 
 import (
@@ -19,54 +23,55 @@ import (
 )
 
 const (
-	// maxWriteSize is in bytes, of one request of the kernel.
+	// maxWriteSize is the size in bytes of the largest FUSE request.
 	maxWriteSize = 1 << 20
-	// kernelCacheTTL is for how long the kernel asks no more about what it was told.
+	// kernelCacheTTL is how long the kernel caches entries and attributes.
 	kernelCacheTTL = 20 * time.Millisecond
-	// defaultMaxCachedFiles is of how many files something is remembered: each takes some 700 bytes, and the agent
-	// ends a mount that takes 512 MiB.
+	// defaultMaxCachedFiles limits the files with cached metadata. Each uses about 700 bytes, and a
+	// mount's process is killed at 512 MiB.
 	defaultMaxCachedFiles = 250_000
 )
 
-// Options say what is mounted, and how.
+// Options configure [Serve].
 type Options struct {
-	FuseFD     int    // an open /dev/fuse, whose mount somebody else has made
-	MountPoint string // or where to mount
+	FuseFD     int    // an open /dev/fuse that the caller has already mounted; used if MountPoint is empty
+	MountPoint string // the directory to mount on
 	ReadOnly   bool
-	UID, GID   int       // whom all files seem to belong to
+	UID, GID   int       // the owner reported for all files
 	Log        io.Writer // for go-fuse's messages and for panics; not nil
 	Dial       func(context.Context) (*conn.Conn, error)
-	// Connected is called when the folder can be reached for the first time. May be nil.
+	// Connected, if not nil, is called once, after the first connection to the client.
 	Connected      func()
-	MaxCachedFiles int // files of which something is remembered; 0: as many as fit into the memory that a mount may have
+	MaxCachedFiles int // limits the files with cached metadata; 0 selects a default that fits the memory limit
 }
 
-// errUnmounted is that somebody has unmounted the folder.
+// errUnmounted means that another process unmounted the filesystem.
 var errUnmounted = errors.New("the folder was unmounted")
 
-// ErrNoFUSE is that this system lets nobody mount a filesystem of their own.
-var ErrNoFUSE = errors.New("a folder cannot be mounted here")
+// ErrNoFUSE means that a FUSE filesystem cannot be mounted on this system, or by this user.
+var ErrNoFUSE = errors.New("cannot mount a FUSE filesystem here")
 
-// filesystem answers the kernel. names.go has the calls about names, files.go those about
-// content.
+// filesystem implements the FUSE operations: those on directories in dirs.go, and those on files in
+// files.go, reads.go and writes.go.
 type filesystem struct {
-	fuse.RawFileSystem // what is not here: ENOSYS
+	fuse.RawFileSystem // returns ENOSYS for all other operations
 
 	server      *fuse.Server
-	mountID     uint64 // where this program has mounted the folder
+	mountID     uint64 // the kernel's ID of the mount on Options.MountPoint
 	remote      remote
 	nodes       *nodeTable
 	blocks      blockCache
 	uid, gid    uint32
-	writeBudget *semaphore.Weighted // bytes of writes
+	writeBudget *semaphore.Weighted // limits the bytes of writes in flight
 
+	// mu guards lastFh, handles, lastDirChange and stale.
 	mu            sync.Mutex
 	lastFh        uint64
 	handles       map[uint64]*handle
-	lastDirChange time.Time // when a name was last made, changed or removed here
+	lastDirChange time.Time // when this mount last created, renamed or removed an entry
 
-	stale       map[wire.FileID]bool // what the kernel is to read anew
-	staleSignal chan struct{}        // has room for one
+	stale       map[wire.FileID]bool // files whose kernel caches invalidateLoop has yet to drop
+	staleSignal chan struct{}        // wakes invalidateLoop; capacity 1
 }
 
 func newFilesystem(o *Options) *filesystem {
@@ -82,13 +87,15 @@ func newFilesystem(o *Options) *filesystem {
 	return f
 }
 
-// Serve answers the kernel until the mount is gone, ctx ends or the relay refuses.
+// Serve connects to the client, mounts the filesystem and serves it, reconnecting as needed. It
+// returns when the filesystem is unmounted, ctx is canceled, the bridge is revoked or the relay
+// refuses the connection. It unmounts MountPoint only if ctx was canceled.
 func Serve(ctx context.Context, o Options) error {
 	f := newFilesystem(&o)
 	parent := ctx
 	ctx, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	// Nothing is mounted, or answered, before there is a folder to show.
+	// Mount only after the first connection to the client.
 	mount := sync.OnceValue(func() error {
 		if err := f.mount(&o); err != nil {
 			return err
@@ -111,12 +118,12 @@ func Serve(ctx context.Context, o Options) error {
 	case f.server != nil && o.MountPoint != "" && parent.Err() != nil:
 		return unmount(o.MountPoint, f.mountID)
 	}
-	// The mount stays, and every access to it fails: what a program writes there would else
-	// land in the empty folder beneath.
+	// Leave the dead mount in place, so that every access fails. Otherwise processes would write
+	// into the empty directory underneath.
 	return err
 }
 
-// waitForWrites waits until all that was written is on the other computer, or the link has ended.
+// waitForWrites blocks until the client has acknowledged all writes, or the connection has failed.
 func (f *filesystem) waitForWrites() {
 	for _, number := range f.nodes.nodeIDs() {
 		if n := f.nodes.get(number); n != nil {
@@ -125,7 +132,7 @@ func (f *filesystem) waitForWrites() {
 	}
 }
 
-// invalidate is that the kernel has an old content of some files. It returns at once.
+// invalidate schedules dropping the kernel's caches of the given files. It does not block.
 func (f *filesystem) invalidate(ids []wire.FileID) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -138,8 +145,8 @@ func (f *filesystem) invalidate(ids []wire.FileID) {
 	}
 }
 
-// invalidateLoop has the kernel read files anew. It may have to wait for a page that is read just
-// now, so it is not for those who receive the answers.
+// invalidateLoop drops the kernel's caches of stale files. InodeNotify can block on a page that is
+// being read, so it must not run on the goroutine that receives replies.
 func (f *filesystem) invalidateLoop(ctx context.Context) {
 	for {
 		select {
@@ -151,7 +158,7 @@ func (f *filesystem) invalidateLoop(ctx context.Context) {
 			for id := range stale {
 				if n := f.nodes.getByFileID(id); n != nil {
 					f.openLazyHandles(n)
-					_ = f.server.InodeNotify(n.nodeID, 0, 0) // as in dropCaches
+					_ = f.server.InodeNotify(n.nodeID, 0, 0) // see dropCaches
 				}
 			}
 		case <-ctx.Done():
@@ -160,14 +167,15 @@ func (f *filesystem) invalidateLoop(ctx context.Context) {
 	}
 }
 
-// evictLoop forgets all files that nobody has open, each time there are too many, and has the kernel do so.
+// evictLoop checks every second whether more than limit files are cached. If so, it resets the
+// metadata cache and makes the kernel forget the files that are not open.
 func (f *filesystem) evictLoop(ctx context.Context, limit int) {
 	for ctx.Err() == nil {
 		if t := f.remote.current(); t != nil {
 			f.invalidate(t.cache.trim(limit))
 		}
 		for _, at := range f.nodes.evictable(limit) {
-			_ = f.server.EntryNotify(at.dir.nodeID, at.name) // an error is that it has forgotten it
+			_ = f.server.EntryNotify(at.dir.nodeID, at.name) // fails if the kernel has already forgotten it
 		}
 		select {
 		case <-time.After(time.Second):
@@ -176,23 +184,23 @@ func (f *filesystem) evictLoop(ctx context.Context, limit int) {
 	}
 }
 
-// dropCaches has the kernel forget what it has read: while the other computer cannot be
-// reached nobody knows whether it is still so.
+// dropCaches drops the kernel's caches of all files. They cannot be validated while the client is
+// disconnected.
 func (f *filesystem) dropCaches() {
 	for _, number := range f.nodes.nodeIDs() {
-		_ = f.server.InodeNotify(number, 0, 0) // an error is that it knows no such node any more
+		_ = f.server.InodeNotify(number, 0, 0) // fails if the kernel has already forgotten the node
 	}
 }
 
 // String implements [fuse.RawFileSystem].
 func (f *filesystem) String() string { return "node-mounts-bridge" }
 
-// call has the other computer do something with a node.
+// call sends a request about a node in the current session, and waits for the reply.
 func (f *filesystem) call(n *node, req *wire.Request) (*wire.Reply, error) {
 	return f.callIn(f.remote.current(), n, req)
 }
 
-// callIn is ask for what counts in one talk alone.
+// callIn is like call, but in the given session.
 func (f *filesystem) callIn(t *session, n *node, req *wire.Request) (*wire.Reply, error) {
 	if t == nil {
 		return nil, errDisconnected
@@ -209,10 +217,11 @@ func (f *filesystem) callIn(t *session, n *node, req *wire.Request) (*wire.Reply
 		f.mu.Unlock()
 	}
 	if errors.Is(err, syscall.EBADF) {
-		return f.callIn(t, n, req) // that descriptor was closed meanwhile
+		return f.callIn(t, n, req) // the remote handle was closed concurrently
 	}
 	if errors.Is(err, syscall.ESTALE) || errors.Is(err, syscall.ENOENT) {
-		// Somebody has moved it, and the news is on its way. The kernel looks again.
+		// The file was moved on the client and the notification has not arrived yet. Bypass the
+		// cache when the kernel repeats the lookup.
 		t.cache.markUncertain(f.nodes.ancestry(n))
 	}
 	return r, err
@@ -270,7 +279,7 @@ func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.At
 	return fuse.OK
 }
 
-// stat says what a node is, from memory if it is known.
+// stat returns a node's attributes, from the cache if possible.
 func (f *filesystem) stat(n *node) (wire.Attributes, error) {
 	t := f.remote.current()
 	if n == nil || t == nil {
@@ -341,7 +350,7 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 	return fuse.OK
 }
 
-// cached is what a file is, if nobody need be asked.
+// cachedAttr returns a node's attributes if the metadata cache has valid ones.
 func (f *filesystem) cached(t *session, n *node) (attr wire.Attributes, cached bool) {
 	if t == nil {
 		return attr, false

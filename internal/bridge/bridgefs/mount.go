@@ -33,7 +33,8 @@ func (f *filesystem) mount(o *Options) error {
 	return nil
 }
 
-// mountID says which mount stands on a folder. It asks nobody who serves it.
+// mountID returns the ID of the mount at a path, or 0 on error. It sends no FUSE request, so it
+// cannot hang.
 func mountID(folder string) uint64 {
 	var attr unix.Statx_t
 	if err := unix.Statx(unix.AT_FDCWD, folder, unix.AT_STATX_DONT_SYNC, unix.STATX_MNT_ID, &attr); err != nil {
@@ -42,8 +43,8 @@ func mountID(folder string) uint64 {
 	return attr.Mnt_id
 }
 
-// mountTarget is where to mount, or the descriptor of a mount that was made. A folder must be empty, or
-// have a mount that has ended.
+// mountTarget returns the mount point argument for go-fuse: /dev/fd/N if the kernel mount exists,
+// or else the directory. The directory must be empty or hold a dead FUSE mount.
 func (o *Options) mountTarget() (string, error) {
 	if o.MountPoint == "" {
 		return fmt.Sprintf("/dev/fd/%d", o.FuseFD), nil
@@ -54,7 +55,7 @@ func (o *Options) mountTarget() (string, error) {
 	case err != nil && !isDead:
 		return "", err
 	case len(entries) > 0:
-		return "", fmt.Errorf("%s is not empty: nobody could reach what is in it", o.MountPoint)
+		return "", fmt.Errorf("%s is not empty: the mount would hide its contents", o.MountPoint)
 	}
 	fd, err := o.mountOver()
 	switch {
@@ -65,10 +66,11 @@ func (o *Options) mountTarget() (string, error) {
 	case isDead:
 		return o.MountPoint, unmount(o.MountPoint, mountID(o.MountPoint))
 	}
-	return o.MountPoint, nil // fusermount3 mounts there for whoever is not root
+	return o.MountPoint, nil // go-fuse runs fusermount3 for unprivileged users
 }
 
-// readMountPoint are those of the folder. An old mount whose process was killed may never answer.
+// readMountPoint lists the mount point, with a timeout: an old mount whose process was killed may
+// never respond.
 func (o *Options) readMountPoint() (readMountPoint []os.DirEntry, err error) {
 	done := make(chan struct{})
 	go func() {
@@ -79,12 +81,12 @@ func (o *Options) readMountPoint() (readMountPoint []os.DirEntry, err error) {
 	case <-done:
 		return readMountPoint, err
 	case <-time.After(5 * time.Second):
-		return nil, fmt.Errorf("%s does not answer: run `umount -f %[1]s`, and then this again", o.MountPoint)
+		return nil, fmt.Errorf("%s is not responding: run `umount -f %[1]s` and try again", o.MountPoint)
 	}
 }
 
-// mountOver mounts over what is there: what a program writes meanwhile never lands in the folder
-// beneath.
+// mountOver mounts on top of any dead mount instead of unmounting it first, so that a concurrent
+// write can never land in the directory underneath.
 func (o *Options) mountOver() (fd int, err error) {
 	if fd, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0); err != nil {
 		return 0, err
@@ -100,11 +102,11 @@ func (o *Options) mountOver() (fd int, err error) {
 	return fd, err
 }
 
-// unmount takes a mount away, with those beneath it that have ended, and also from programs that
-// are in it. Where another one has taken its place, nothing is taken away.
+// unmount lazily unmounts the mount with the given ID, and the dead mounts stacked under it. It
+// does nothing if another mount is now on top.
 func unmount(folder string, id uint64) error {
 	for mountID(folder) == id {
-		if exec.Command("umount", "-l", folder).Run() != nil { // it is for root alone
+		if exec.Command("umount", "-l", folder).Run() != nil { // works only for root
 			if text, err := exec.Command("fusermount3", "-u", "-z", folder).CombinedOutput(); err != nil {
 				return fmt.Errorf("unmount %s: %w: %s", folder, err, text)
 			}

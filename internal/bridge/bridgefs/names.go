@@ -12,10 +12,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// maxPrefetchEntries is how many entries are asked for when somebody goes through all folders.
+// maxPrefetchEntries is how many entries are prefetched when a recursive walk is detected.
 const maxPrefetchEntries = 10_000
 
-// fillEntry tells the kernel of what has a name in a folder.
+// fillEntry fills in a lookup response, and counts the kernel's new reference to the node.
 func (f *filesystem) fillEntry(in *node, name string, attr *wire.Attributes, out *fuse.EntryOut) {
 	out.NodeId = f.nodes.addLookup(in, name, attr).nodeID
 	out.SetEntryTimeout(kernelCacheTTL)
@@ -23,7 +23,7 @@ func (f *filesystem) fillEntry(in *node, name string, attr *wire.Attributes, out
 	f.fillAttr(attr, &out.Attr)
 }
 
-// createEntry asks for something new in a folder.
+// createEntry sends a request that creates a name in a directory.
 func (f *filesystem) createEntry(dir uint64, name string, req *wire.Request, out *fuse.EntryOut) fuse.Status {
 	in := f.nodes.get(dir)
 	req.Name = name
@@ -54,8 +54,9 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 	return fuse.OK
 }
 
-// lookup says what a name in a folder leads to: to nothing where it has no kind. The kernel
-// believes it, and may have written more to that file than has arrived. So this arrives first.
+// lookup returns the attributes of a name in a directory, with a zero Type if it does not exist. It
+// first waits for the file's pending writes: the kernel would otherwise adopt a size that lacks
+// them.
 func (f *filesystem) lookup(t *session, dir *node, name string) (wire.Attributes, error) {
 	n := f.nodes.child(dir, name)
 	for {
@@ -77,23 +78,23 @@ func (f *filesystem) lookup(t *session, dir *node, name string) (wire.Attributes
 		if now == nil || now == n {
 			return attr, nil
 		}
-		n = now // others have put it there
+		n = now // the name now refers to another known node: wait for that one's writes
 	}
 }
 
-// ensureListed learns all names in a folder, unless they are known or too many.
+// ensureListed lists a directory into the cache, unless it is already cached or cannot be watched.
 func (f *filesystem) ensureListed(t *session, n *node) {
 	if _, needed := t.cache.needsListing(n.fileID); !needed {
 		return
 	}
 	if names := f.nodes.dentriesOf(n); len(names) > 0 && t.cache.shouldPrefetchSubtree(names[0].dir.fileID) {
-		_, _ = f.call(names[0].dir, &wire.Request{Operation: wire.OpList, Size: maxPrefetchEntries}) // as below
+		_, _ = f.call(names[0].dir, &wire.Request{Operation: wire.OpList, Size: maxPrefetchEntries}) // best effort, as below
 	}
 	folder, _ := t.cache.needsListing(n.fileID)
 	folder.listMu.Lock()
 	defer folder.listMu.Unlock()
 	if _, needed := t.cache.needsListing(n.fileID); needed {
-		// An error is one of whoever asks for what is in it.
+		// Ignore the error: the caller falls back to its own request, which reports it.
 		_, _ = f.call(n, &wire.Request{Operation: wire.OpList})
 	}
 }
@@ -108,7 +109,7 @@ func (f *filesystem) Symlink(_ <-chan struct{}, in *fuse.InHeader, to, name stri
 	return f.createEntry(in.NodeId, name, &wire.Request{Operation: wire.OpSymlink, Text: to}, out)
 }
 
-// Mknod implements [fuse.RawFileSystem]: there are no devices, FIFOs and sockets.
+// Mknod implements [fuse.RawFileSystem]. It supports only regular files.
 func (f *filesystem) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
 	if in.Mode&syscall.S_IFMT != syscall.S_IFREG {
 		return fuse.EPERM
@@ -137,7 +138,7 @@ func (f *filesystem) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *
 	return fuse.OK
 }
 
-// callWithTarget is ask for what concerns a second folder.
+// callWithTarget is like call, for requests that also have a target directory.
 func (f *filesystem) callWithTarget(at, to *node, req *wire.Request) (*wire.Reply, error) {
 	var err error
 	if req.To, err = f.nodes.fileRef(to, nil); err != nil {
@@ -178,7 +179,7 @@ func (f *filesystem) remove(dir uint64, name string, op wire.Operation) fuse.Sta
 // Rename implements [fuse.RawFileSystem].
 func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
 	if in.Flags != 0 {
-		return fuse.EINVAL // not every computer can: programs do without
+		return fuse.EINVAL // not every client platform supports the flags; callers fall back
 	}
 	from, to := f.nodes.get(in.NodeId), f.nodes.get(in.Newdir)
 	f.openLazyHandles(f.nodes.child(to, newName))
@@ -189,8 +190,9 @@ func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName 
 	return fuse.OK
 }
 
-// OpenDir implements [fuse.RawFileSystem]. It asks for the names: BusyBox takes a folder that it can open
-// and not read for an empty one, and its mv would remove what it has not copied.
+// OpenDir implements [fuse.RawFileSystem]. It lists the directory, so that errors surface at open.
+// BusyBox treats a directory that it can open but not read as empty, and its mv would then delete
+// files that it has not copied.
 func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	n := f.nodes.get(in.NodeId)
 	if n == nil {
@@ -204,7 +206,7 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 	return fuse.OK
 }
 
-// snapshotDir has an open folder show what is in it now.
+// snapshotDir stores the directory's current entries in the handle.
 func (f *filesystem) snapshotDir(h *handle) fuse.Status {
 	t := f.remote.current()
 	if t == nil {
@@ -216,7 +218,7 @@ func (f *filesystem) snapshotDir(h *handle) fuse.Status {
 	if !cached {
 		r, err := f.call(h.node, &wire.Request{Operation: wire.OpList})
 		if errors.Is(err, syscall.ENOENT) {
-			return fuse.Status(syscall.ESTALE) // programs take ENOENT for the end of a folder
+			return fuse.Status(syscall.ESTALE) // readdir(3) treats ENOENT as the end of the directory
 		}
 		if err != nil {
 			return status(err)
@@ -224,14 +226,14 @@ func (f *filesystem) snapshotDir(h *handle) fuse.Status {
 		entries = r.Listings[0].Entries
 	}
 	folder := wire.Attributes{ID: h.node.fileID, Type: wire.TypeDir}
-	slices.SortFunc(entries, func(a, b wire.Entry) int { return strings.Compare(a.Name, b.Name) }) // as next gives them
+	slices.SortFunc(entries, func(a, b wire.Entry) int { return strings.Compare(a.Name, b.Name) }) // the order that prefetchCandidates assumes
 	h.entries = append([]wire.Entry{{Name: ".", Attributes: folder}, {Name: "..", Attributes: folder}}, entries...)
 	h.listEnd = time.Now()
 	return fuse.OK
 }
 
-// isOutdated says whether to ask again for the names that OpenDir has got. The kernel holds back
-// renames while a folder is read, but not while it is opened.
+// isOutdated reports whether the snapshot taken by OpenDir must be refreshed. The kernel blocks
+// renames during readdir, but not between opendir and the first readdir.
 func (f *filesystem) isOutdated(h *handle) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -268,12 +270,12 @@ func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 	})
 }
 
-// readDir adds entries until there is no room. Whoever reads from the beginning sees what is
-// there now.
+// readDir calls add for each entry until the buffer is full. Reading from offset 0 refreshes the
+// snapshot.
 func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *node, *wire.Attributes) bool) fuse.Status {
 	h := f.handle(in.Fh)
 	if in.Offset == 0 && (h.readStarted || f.isOutdated(h)) {
-		if s := f.snapshotDir(h); !s.Ok() && h.readStarted { // the first time it has those of OpenDir
+		if s := f.snapshotDir(h); !s.Ok() && h.readStarted { // the first read can fall back to OpenDir's snapshot
 			return s
 		}
 	}

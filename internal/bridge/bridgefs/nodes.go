@@ -9,20 +9,21 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// maxDepth is how many folders may lie in each other: more than fit into a path.
+// maxDepth limits walks up the tree. No path within PATH_MAX is deeper.
 const maxDepth = 2048
 
-// node is a file or folder that the kernel knows, whatever its names are.
+// node is an inode that the kernel has looked up. nodeTable.mu guards lookups, dentries, children,
+// open and pinned.
 type node struct {
-	nodeID   uint64 // the kernel's word for it
+	nodeID   uint64 // the FUSE node ID; 1 is the root
 	fileID   wire.FileID
 	typ      wire.FileType
 	lookups  uint64
-	dentries []dentry // where it was seen, the last one first
+	dentries []dentry // its known names, most recently seen first
 	children map[string]*node
 	open     []*handle
 	writes   writeQueue
-	pinned   *block // the content, if somebody has opened the file without asking
+	pinned   *block // the content, if the file was opened lazily from the cache
 }
 
 func newNode(number uint64, id wire.FileID, typ wire.FileType) *node {
@@ -34,13 +35,16 @@ func newNode(number uint64, id wire.FileID, typ wire.FileType) *node {
 	return n
 }
 
+// dentry is a name in a directory.
 type dentry struct {
 	dir  *node
 	name string
 }
 
-// nodeTable is everything that the kernel knows. mu is always released by defer: go-fuse recovers a
-// handler's panic, and the filesystem keeps running.
+// nodeTable holds all nodes.
+//
+// mu guards the table and the links between its nodes. Always release it with defer: go-fuse
+// recovers a handler's panic, and the filesystem keeps running.
 type nodeTable struct {
 	mu         sync.Mutex
 	lastNodeID uint64
@@ -59,7 +63,8 @@ func (t *nodeTable) get(number uint64) *node {
 	return t.byNodeID[number]
 }
 
-// addLookup is the node of what has a name in a folder; the kernel holds it once more.
+// addLookup returns the node for a directory entry, creating it if needed, and increments its
+// lookup count.
 func (t *nodeTable) addLookup(in *node, name string, attr *wire.Attributes) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -74,14 +79,14 @@ func (t *nodeTable) addLookup(in *node, name string, attr *wire.Attributes) *nod
 	return n
 }
 
-// linkLocked gives a node a name, which nothing else has then; called with mu held.
+// linkLocked points a name at n, replacing any previous node. t.mu must be held.
 func (t *nodeTable) linkLocked(n, in *node, name string) {
 	t.unlinkLocked(in, name)
 	in.children[name] = n
 	n.dentries = slices.Insert(n.dentries, 0, dentry{in, name})
 }
 
-// unlinkLocked is that a name leads to nothing; called with mu held.
+// unlinkLocked removes a name. t.mu must be held.
 func (t *nodeTable) unlinkLocked(in *node, name string) {
 	n := in.children[name]
 	if n == nil {
@@ -119,8 +124,8 @@ func (t *nodeTable) forget(number, nlookup uint64) {
 	}
 }
 
-// dropIfUnusedLocked forgets a node that neither the kernel nor a path needs, nor who syncs the file next; called with
-// mu held.
+// dropIfUnusedLocked removes a node unless the kernel references it, it has children, or it holds a
+// write error that the next fsync must report. t.mu must be held.
 func (t *nodeTable) dropIfUnusedLocked(n *node) {
 	if n.nodeID == 1 || n.lookups > 0 || len(n.children) > 0 || len(n.dentries) > 0 && n.writes.hasUnsyncedError() {
 		return
@@ -134,8 +139,8 @@ func (t *nodeTable) dropIfUnusedLocked(n *node) {
 	}
 }
 
-// fileRef is how the other end finds a node: by a descriptor that is open in this talk, or by
-// where it was seen last.
+// fileRef returns the reference by which the client finds a node: its last known path, and a remote
+// handle if one is open in the given session. It returns ESTALE if there is neither.
 func (t *nodeTable) fileRef(n *node, in *session) (wire.FileRef, error) {
 	if n == nil {
 		return wire.FileRef{}, syscall.ESTALE
@@ -156,8 +161,8 @@ func (t *nodeTable) fileRef(n *node, in *session) (wire.FileRef, error) {
 	return p, nil
 }
 
-// path is where a node was seen last; called with mu held. What has no name any more has
-// none. What others have moved may seem to lie in itself until it is seen again.
+// path returns the node's last known path, or false if it is unlinked. Renames on the client can
+// leave a cycle until the next lookup, hence the depth limit. nodeTable.mu must be held.
 func (n *node) path() (string, bool) {
 	var parts []string
 	for ; n.nodeID != 1; n = n.dentries[0].dir {
@@ -170,7 +175,7 @@ func (n *node) path() (string, bool) {
 	return path.Join(parts...), true
 }
 
-// ancestry are the names that lead to a node.
+// ancestry returns the dentries from a node up to the root.
 func (t *nodeTable) ancestry(n *node) []dentry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -181,27 +186,27 @@ func (t *nodeTable) ancestry(n *node) []dentry {
 	return all
 }
 
-// setRoot is that the shared folder itself is this one.
+// setRoot records the file ID of the shared directory.
 func (t *nodeTable) setRoot(root wire.FileID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.byNodeID[1]
-	if n.fileID != root { // after a reconnect it is the same, and handlers read it without the lock
+	if n.fileID != root { // unchanged after a reconnect; skip the write, because handlers read it without the lock
 		delete(t.byFileID, n.fileID)
 		n.fileID = root
 	}
 	t.byFileID[root] = n
 }
 
-// inodeNumber is the number that programs see: that of the file on its disk, which another disk in the folder may
-// have given too.
+// inodeNumber returns st_ino for a file: its inode number on the client, mixed with the device
+// number, because the shared folder may span several filesystems.
 func (t *nodeTable) inodeNumber(id wire.FileID) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return id.Inode ^ (id.Device^t.byNodeID[1].fileID.Device)<<32
 }
 
-// applyNotification takes over where others have moved what the kernel knows.
+// applyNotification updates the names of nodes that were renamed on the client.
 func (t *nodeTable) applyNotification(notification *wire.Notification) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -238,14 +243,14 @@ func (t *nodeTable) pinnedContent(n *node) *block {
 	return n.pinned
 }
 
-// hasNoWriters says whether nobody here has a file open to write to it.
+// hasNoWriters reports whether no handle of this mount has the file open for writing.
 func (t *nodeTable) hasNoWriters(n *node) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return !slices.ContainsFunc(n.open, func(h *handle) bool { return h.flags&wire.FlagWrite != 0 })
 }
 
-// child is what has a name in a folder, as far as the kernel knows.
+// child returns the node of a name in a directory, or nil if there is none.
 func (t *nodeTable) child(in *node, name string) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -255,21 +260,22 @@ func (t *nodeTable) child(in *node, name string) *node {
 	return in.children[name]
 }
 
-// getByFileID is the node of a file, nil where the kernel does not know it.
+// getByFileID returns the node of a file, or nil if there is none.
 func (t *nodeTable) getByFileID(id wire.FileID) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.byFileID[id]
 }
 
-// dentriesOf are where a node was seen.
+// dentriesOf returns a copy of the node's known names.
 func (t *nodeTable) dentriesOf(n *node) []dentry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(n.dentries)
 }
 
-// evictable are the names of files that nobody has open, if there are more nodes than most.
+// evictable returns the names of all files that are not open, if the table holds more than limit
+// nodes.
 func (t *nodeTable) evictable(limit int) (all []dentry) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -284,7 +290,7 @@ func (t *nodeTable) evictable(limit int) (all []dentry) {
 	return all
 }
 
-// nodeIDs are those of all nodes.
+// nodeIDs returns the IDs of all nodes.
 func (t *nodeTable) nodeIDs() []uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()

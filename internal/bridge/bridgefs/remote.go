@@ -14,49 +14,52 @@ import (
 )
 
 const (
-	// requestTimeout is how long the other computer may say nothing but that it is there: its disk may
-	// sleep. While it says more, a slow line needs the time.
+	// requestTimeout fails a request once the connection has carried only heartbeats for this long.
+	// It allows for a disk spinning up. Other traffic extends it, because a slow network delays
+	// replies.
 	requestTimeout = 30 * time.Second
-	// diskTimeout is how long its disk may take to store a file, or to fetch it from a cloud.
+	// diskTimeout replaces requestTimeout for operations that may flush a file or download it from
+	// cloud storage.
 	diskTimeout = 10 * time.Minute
-	// initialBackoff and longestPause are between two attempts to connect.
+	// The delay between connection attempts doubles from initialBackoff up to maxBackoff.
 	initialBackoff = 100 * time.Millisecond
 	maxBackoff     = 2 * time.Second
 )
 
-// errDisconnected is what every call answers while the other computer cannot be reached.
+// errDisconnected is returned by every operation while the client is unreachable.
 const errDisconnected = syscall.ENOTCONN
 
-// remote is the computer that has the folder, over one link after the other.
+// remote maintains the connection to the client, with a new session after each reconnect.
 type remote struct {
 	dial    func(context.Context) (*conn.Conn, error)
-	mountID string // of this mount: the other end knows by it what it has asked for earlier
+	mountID string // random; lets the client recognize this mount's previous session
 	notify  func(n *wire.Notification, changed []wire.FileID)
 
-	mu      sync.Mutex
-	session *session // nil: there is no link
+	// mu guards session.
+	mu      sync.Mutex // guards lastID and pending
+	session *session   // nil while disconnected
 }
 
-// session is what is said over one link.
+// session is the state of one connection to the client.
 type session struct {
 	conn    *conn.Conn
 	cache   *metadataCache
-	notify  func(n *wire.Notification, changed []wire.FileID) // it returns at once
-	mu      sync.Mutex
+	notify  func(n *wire.Notification, changed []wire.FileID) // must not block
+	mu      sync.Mutex                                        // guards lastID and pending
 	lastID  uint64
-	pending map[uint64]chan *wire.Reply // nil: the talk has ended
+	pending map[uint64]chan *wire.Reply // by request ID; nil after abort
 }
 
-// hooks are told of what becomes of the link.
+// hooks are called by remote.run as the connection changes state.
 type hooks struct {
-	hello        func(*wire.Reply) // of the first answer over each, before anybody asks for more
-	connected    func() error      // then; an error ends it
-	closing      func()            // it is to end, and can be used still
-	disconnected func()            // every call that was under way has failed, and there is no other link yet
+	hello        func(*wire.Reply) // with the reply to each OpHello, before any other request is sent
+	connected    func() error      // after hello, once the session is current; an error stops run
+	closing      func()            // when ctx is canceled, while the session is still usable
+	disconnected func()            // after all pending requests have failed, before reconnecting
 }
 
-// run has a link for as long as ctx lasts. It returns when the bridge has ended, or the relay
-// lets nobody in.
+// run connects and reconnects until ctx is canceled, the bridge is revoked or the relay refuses the
+// connection.
 func (r *remote) run(ctx context.Context, on hooks) error {
 	backoff := initialBackoff
 	for ctx.Err() == nil {
@@ -88,7 +91,7 @@ func (r *remote) run(ctx context.Context, on hooks) error {
 		r.setSession(nil)
 		t.abort()
 		on.disconnected()
-		t.conn.Close() // whoever has ended the bridge waits for this
+		t.conn.Close() // only now: the relay confirms a revocation when the mount disconnects
 		if err := t.conn.Err(); errors.Is(err, conn.ErrRevoked) {
 			return err
 		}
@@ -102,7 +105,7 @@ func (r *remote) setSession(t *session) {
 	r.session = t
 }
 
-// current is the present talk.
+// current returns the current session, or nil while disconnected.
 func (r *remote) current() *session {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -116,7 +119,7 @@ func (r *remote) connect(ctx context.Context) (*session, *wire.Reply, error) {
 	}
 	t := &session{conn: l, cache: newMetadataCache(), notify: r.notify, pending: map[uint64]chan *wire.Reply{}}
 	go t.receiveLoop()
-	go func() { <-l.Done(); t.abort() }() // listen may hear of it later
+	go func() { <-l.Done(); t.abort() }() // receiveLoop may stay blocked after the connection fails
 	hello, err := t.call(&wire.Request{Operation: wire.OpHello, Offset: wire.Version, Text: r.mountID})
 	if err != nil {
 		l.Close()
@@ -126,7 +129,7 @@ func (r *remote) connect(ctx context.Context) (*session, *wire.Reply, error) {
 
 func newID() string { return rand.Text() }
 
-// receiveLoop hands out the replies until the link ends.
+// receiveLoop dispatches replies and notifications until the connection fails.
 func (t *session) receiveLoop() {
 	for {
 		m, err := t.conn.Receive()
@@ -156,11 +159,12 @@ func (t *session) deliver(number uint64, r *wire.Reply) {
 	defer t.mu.Unlock()
 	if to := t.pending[number]; to != nil {
 		delete(t.pending, number)
-		to <- r // there is room
+		to <- r // buffered, so it does not block
 	}
 }
 
-// abort fails what is under way. What was known may be of before a write that has failed.
+// abort fails all pending requests. It also disables the cache, which may predate a write whose
+// reply was lost.
 func (t *session) abort() {
 	t.cache.reset(math.MaxUint64)
 	t.mu.Lock()
@@ -171,8 +175,8 @@ func (t *session) abort() {
 	t.pending = nil
 }
 
-// call asks for something and waits for the answer. It may have been done where the error
-// is errGone, but will not be later than the next talk begins.
+// call sends a request and waits for the reply. After errDisconnected the request may or may not
+// have been executed, but it will not be once the next session has started.
 func (t *session) call(req *wire.Request) (*wire.Reply, error) {
 	wait, err := t.send(req)
 	if err != nil {
@@ -181,7 +185,8 @@ func (t *session) call(req *wire.Request) (*wire.Reply, error) {
 	return wait()
 }
 
-// send asks for something. The request may be altered then.
+// send sends a request and returns a function that waits for the reply. A nil session returns
+// errDisconnected.
 func (t *session) send(req *wire.Request) (wait func() (*wire.Reply, error), err error) {
 	if t == nil {
 		return nil, errDisconnected
@@ -208,7 +213,8 @@ func (t *session) send(req *wire.Request) (wait func() (*wire.Reply, error), err
 	return func() (*wire.Reply, error) { return t.result(req, t.wait(replyCh, timeout)) }, nil
 }
 
-// result checks the response to a request, nil if none came, and caches what it reports.
+// result validates the reply to a request and applies it to the cache. A nil reply means that the
+// session failed.
 func (t *session) result(req *wire.Request, r *wire.Reply) (*wire.Reply, error) {
 	if r == nil {
 		return nil, errDisconnected
@@ -223,7 +229,8 @@ func (t *session) result(req *wire.Request, r *wire.Reply) (*wire.Reply, error) 
 	return r, nil
 }
 
-// wait returns an answer, nil where the talk ends first. Whoever gives up a request gives up the talk.
+// wait returns the reply, or nil if the session fails first. On timeout it closes the connection,
+// so that the abandoned request cannot take effect after a later one.
 func (t *session) wait(replyCh <-chan *wire.Reply, timeout time.Duration) *wire.Reply {
 	for left := timeout; left > 0; left = timeout - t.conn.IdleTime() {
 		select {

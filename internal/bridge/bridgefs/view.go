@@ -9,49 +9,53 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// metadataCache is what is known of the folders that the other end watches. It ends with the talk.
+// metadataCache caches the entries and attributes of the directories that the client watches.
+// Notifications keep it current, so it is valid for one session only. Its times are on the client's
+// logical clock, see [wire.Interval].
 type metadataCache struct {
-	mu         sync.Mutex
+	mu         sync.Mutex // guards the fields below and the values in the maps
 	dirs       map[wire.FileID]*cachedDir
 	files      map[wire.FileID]*cachedFile
-	validAfter uint64 // what was seen before this moment counts no more
-	latest     uint64 // the latest moment of which something was heard
+	validAfter uint64 // observations up to this time are ignored
+	latest     uint64 // the time of the newest observation
 }
 
-// cachedDir is where its names lead.
+// cachedDir is the cached state of one directory.
 type cachedDir struct {
-	listMu    sync.Mutex // held by who asks for a listing
+	listMu    sync.Mutex // held during a listing request, to avoid duplicates
 	names     map[string]*cachedName
-	watched   bool // all names are here, and there will be news of them
-	unwatched bool // it is not watched
+	watched   bool // names is complete, and the client reports changes
+	unwatched bool // the client does not watch it, for example because it is too large
 
-	subdirsListed  int  // how many folders in it were asked for
-	subtreeFetched bool // all that is beneath was asked for
+	subdirsListed  int  // how many of its subdirectories have been listed
+	subtreeFetched bool // its subtree has been prefetched
 
-	sequentialOpens int    // how many small files were opened, one after the other
-	lastOpened      string // of them
-	lastPrefetched  string // the last name whose content was asked for
+	sequentialOpens int    // how many small files were opened in name order
+	lastOpened      string // the last of those
+	lastPrefetched  string // the last name whose content was prefetched
 }
 
-// cachedName is where a name leads: to nothing if the ID is zero.
+// cachedName is a cached directory entry. A zero target is a negative entry.
 type cachedName struct {
 	observation
 	target wire.FileID
 }
 
-// cachedFile is what is known of a file or folder.
+// cachedFile holds the cached attributes of a file or directory.
 type cachedFile struct {
 	observation
 	attr wire.Attributes
 }
 
-// observation is when something was seen to be so.
+// observation records when a cached value was observed on the client.
 type observation struct {
 	when      wire.Interval
-	uncertain bool // others have seen something else, and nobody knows what was first
+	uncertain bool // concurrent observations disagree, so the value must not be used
 }
 
-// merge decides between what is known and what was seen, and says whether to believe that.
+// merge records a new observation, and reports whether it is strictly newer and so replaces the
+// cached value. If the two overlap and the values are not the same, the cached value becomes
+// uncertain.
 func (s *observation) merge(when wire.Interval, same bool) bool {
 	if when.Start > s.when.End {
 		s.when, s.uncertain = when, false
@@ -68,7 +72,7 @@ func newMetadataCache() *metadataCache {
 	return &metadataCache{dirs: map[wire.FileID]*cachedDir{}, files: map[wire.FileID]*cachedFile{}}
 }
 
-// dirLocked is what is known of one; called with mu held.
+// dirLocked returns the state of a directory, creating it if needed. c.mu must be held.
 func (c *metadataCache) dirLocked(id wire.FileID) *cachedDir {
 	f := c.dirs[id]
 	if f == nil {
@@ -78,8 +82,8 @@ func (c *metadataCache) dirLocked(id wire.FileID) *cachedDir {
 	return f
 }
 
-// updateFileLocked takes over what a file is; called with mu held. It says whether it was known,
-// and is another now.
+// updateFileLocked merges observed attributes, and reports whether they replaced different ones.
+// c.mu must be held.
 func (c *metadataCache) updateFileLocked(attr *wire.Attributes, when wire.Interval) bool {
 	f := c.files[attr.ID]
 	if f == nil {
@@ -94,14 +98,14 @@ func (c *metadataCache) updateFileLocked(attr *wire.Attributes, when wire.Interv
 	return !same
 }
 
-// sameVersion says whether a file is as it was. Reading it changes nothing.
+// sameVersion reports whether two sets of attributes are equal except for atime.
 func sameVersion(a, b *wire.Attributes) bool {
 	x, y := *a, *b
 	x.Atime = y.Atime
 	return x == y
 }
 
-// updateNameLocked takes over where a name leads; called with mu held.
+// updateNameLocked merges an observed directory entry. c.mu must be held.
 func (c *metadataCache) updateNameLocked(f *cachedDir, name string, to wire.FileID, when wire.Interval) {
 	l := f.names[name]
 	if l == nil {
@@ -111,7 +115,7 @@ func (c *metadataCache) updateNameLocked(f *cachedDir, name string, to wire.File
 	}
 }
 
-// applyReply takes over what the answer to a request says.
+// applyReply updates the cache from the reply to a request.
 func (c *metadataCache) applyReply(req *wire.Request, r *wire.Reply) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -154,8 +158,8 @@ func (c *metadataCache) applyReply(req *wire.Request, r *wire.Reply) {
 	}
 }
 
-// applyDirChangeLocked is that a request has changed a name in a folder, and so the folder's own times; called with
-// mu held.
+// applyDirChangeLocked records that a request changed a directory entry, and with it the
+// directory's timestamps. c.mu must be held.
 func (c *metadataCache) applyDirChangeLocked(in wire.FileID, name string, to wire.FileID, r *wire.Reply) {
 	c.updateNameLocked(c.dirLocked(in), name, to, r.Interval)
 	if f := c.files[in]; r.Parent.ID == in {
@@ -165,7 +169,7 @@ func (c *metadataCache) applyDirChangeLocked(in wire.FileID, name string, to wir
 	}
 }
 
-// applyListingsLocked takes over listings; called with mu held.
+// applyListingsLocked caches the listings in a reply. c.mu must be held.
 func (c *metadataCache) applyListingsLocked(r *wire.Reply) {
 	for _, l := range r.Listings {
 		f := c.dirLocked(l.Dir.ID)
@@ -195,7 +199,8 @@ func (c *metadataCache) applyListingsLocked(r *wire.Reply) {
 	}
 }
 
-// reset forgets what was seen before a moment, and returns the files that were known.
+// reset empties the cache, and makes it ignore observations up to the given time. It returns the
+// files that were cached.
 func (c *metadataCache) reset(before uint64) []wire.FileID {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -203,13 +208,13 @@ func (c *metadataCache) reset(before uint64) []wire.FileID {
 	c.validAfter = max(c.validAfter, before)
 	maps.DeleteFunc(c.dirs, func(_ wire.FileID, f *cachedDir) bool {
 		clear(f.names)
-		return !f.unwatched // else it would be listed again
+		return !f.unwatched // remember unwatched directories, or they would be listed again
 	})
 	clear(c.files)
 	return all
 }
 
-// trim is forget for all, if more than most files are known.
+// trim resets the cache if it holds more than limit files, and returns the evicted files.
 func (c *metadataCache) trim(limit int) []wire.FileID {
 	c.mu.Lock()
 	cached, last := len(c.files), c.latest
@@ -220,7 +225,7 @@ func (c *metadataCache) trim(limit int) []wire.FileID {
 	return c.reset(last)
 }
 
-// applyNotification takes over news, and returns the files that others have changed.
+// applyNotification updates the cache, and returns the files that changed on the client.
 func (c *metadataCache) applyNotification(n *wire.Notification) []wire.FileID {
 	if n.Overflow != 0 {
 		return c.reset(n.Interval.End)
@@ -241,14 +246,14 @@ func (c *metadataCache) applyNotification(n *wire.Notification) []wire.FileID {
 		switch {
 		case event.Name != "":
 			c.updateNameLocked(c.dirLocked(event.Dir), event.Name, attr.ID, n.Interval)
-		case attr.Type == 0: // it is watched no more
+		case attr.Type == 0: // the directory is no longer watched
 			delete(c.dirs, event.Dir)
 		}
 	}
 	return changed
 }
 
-// markUncertain is that some of these names lead elsewhere now.
+// markUncertain makes lookups of these names bypass the cache.
 func (c *metadataCache) markUncertain(names []dentry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -259,7 +264,7 @@ func (c *metadataCache) markUncertain(names []dentry) {
 	}
 }
 
-// needsListing returns what is known of a folder, and whether to ask for a listing.
+// needsListing returns the state of a directory, and whether it should be listed.
 func (c *metadataCache) needsListing(id wire.FileID) (*cachedDir, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -267,8 +272,8 @@ func (c *metadataCache) needsListing(id wire.FileID) (*cachedDir, bool) {
 	return f, !f.watched && !f.unwatched
 }
 
-// shouldPrefetchSubtree says whether to ask for all that lies in a folder, once: somebody goes from one
-// folder in it to the next.
+// shouldPrefetchSubtree counts the listing of a subdirectory of id. It returns true once, for the
+// second one, which suggests a recursive walk.
 func (c *metadataCache) shouldPrefetchSubtree(id wire.FileID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -281,11 +286,11 @@ func (c *metadataCache) shouldPrefetchSubtree(id wire.FileID) bool {
 	return true
 }
 
-// maxPrefetchFileSize is the largest of which the content is sent unasked, in bytes.
+// maxPrefetchFileSize is the size in bytes of the largest file whose content is prefetched.
 const maxPrefetchFileSize = 64 << 10
 
-// prefetchCandidates are the files that come after a name in a folder and are small: somebody reads one
-// after the other. There are more each time.
+// prefetchCandidates records the open of a small file. If the directory's files are being opened in
+// name order, it returns the next small files. The batch grows with the length of the sequence.
 func (c *metadataCache) prefetchCandidates(in wire.FileID, name string) (names []string, files []wire.Attributes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -316,8 +321,8 @@ func (c *metadataCache) prefetchCandidates(in wire.FileID, name string) (names [
 	return names, files
 }
 
-// lookup says what a name in a folder leads to, if that is known: to nothing where it has no
-// kind.
+// lookup returns the cached attributes of a name in a directory. A zero Type with cached set means
+// that the name does not exist.
 func (c *metadataCache) lookup(in wire.FileID, name string) (attr wire.Attributes, cached bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -337,7 +342,7 @@ func (c *metadataCache) lookup(in wire.FileID, name string) (attr wire.Attribute
 	return c.attrLocked(l.target)
 }
 
-// isCurrent says whether nobody has heard of a change to a file since it was so.
+// isCurrent reports whether attr is the latest known version of its file.
 func (c *metadataCache) isCurrent(attr *wire.Attributes) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -345,8 +350,9 @@ func (c *metadataCache) isCurrent(attr *wire.Attributes) bool {
 	return f != nil && !f.uncertain && sameVersion(&f.attr, attr)
 }
 
-// attrLocked are those of what lies in a watched folder; called with mu held. A file may be
-// changed by another name, and the times of a folder by what is in it.
+// attrLocked returns a file's cached attributes, and whether notifications keep them valid. They do
+// not for a file with several hard links, which can change through an unwatched name, nor for a
+// directory that is not itself watched. c.mu must be held.
 func (c *metadataCache) attrLocked(id wire.FileID) (wire.Attributes, bool) {
 	f := c.files[id]
 	if f == nil || f.uncertain {
@@ -359,14 +365,15 @@ func (c *metadataCache) attrLocked(id wire.FileID) (wire.Attributes, bool) {
 	return f.attr, f.attr.Links == 1
 }
 
-// dirAttr is look for the shared folder itself, which has no name.
+// dirAttr returns the cached attributes of a directory. Unlike lookup, it also works for the root,
+// which has no name.
 func (c *metadataCache) dirAttr(id wire.FileID) (wire.Attributes, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.attrLocked(id)
 }
 
-// entries are all in a folder, if they are known.
+// entries returns all entries of a directory, or false if they are not all cached.
 func (c *metadataCache) entries(in wire.FileID) ([]wire.Entry, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -13,26 +13,26 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// maxInFlightBytes is how many bytes may be on their way to the other computer.
+// maxInFlightBytes limits the written bytes that the client has not acknowledged.
 const maxInFlightBytes = 8 << 20
 
-// writeQueue are those to one file that the other end has not answered. Whoever wrote learns at
-// the next write if one has failed, and then at every fsync and close.
+// writeQueue holds the asynchronous writes to one file. A failure is reported once by the next
+// write, and then by every fsync and close.
 type writeQueue struct {
-	mu       sync.Mutex
-	done     sync.Cond
-	inFlight []*chunk    // on their way
-	next     *chunk      // grows until another one was answered, or it is large
-	lastErr  *writeError // the last one; nil: none since the file was empty
+	mu       sync.Mutex  // guards the fields below, writeError.synced, and the handles' error state
+	done     sync.Cond   // signaled when a chunk completes
+	inFlight []*chunk    // sent, not yet acknowledged
+	next     *chunk      // coalesces writes until a chunk completes or it is full
+	lastErr  *writeError // nil if no write has failed since the file was last truncated to 0
 }
 
-// writeError is that something was not stored.
+// writeError is the failure of an asynchronous write.
 type writeError struct {
 	err    error
-	synced bool // by an fsync: many programs do not look at what close returns
+	synced bool // an fsync has reported it; close does not count, because many programs ignore its result
 }
 
-// chunk is what was written to a part of a file.
+// chunk is a contiguous range of written data.
 type chunk struct {
 	handle *handle
 	offset uint64
@@ -41,13 +41,13 @@ type chunk struct {
 
 func (p *chunk) end() uint64 { return p.offset + uint64(len(p.data)) }
 
-// overlapsLocked says whether a part of a file is on its way; called with mu held.
+// overlapsLocked reports whether a chunk in flight overlaps the range. w.mu must be held.
 func (w *writeQueue) overlapsLocked(from, to uint64) bool {
 	return slices.ContainsFunc(w.inFlight, func(p *chunk) bool { return from < p.end() && p.offset < to })
 }
 
-// add takes what was written, unless another piece is to be sent before it. It returns what
-// is to be sent now, if anything.
+// add queues data. It returns a chunk that the caller must send now, if any. If added is false, the
+// caller must call add again after sending it.
 func (w *writeQueue) add(h *handle, from uint64, data []byte) (now *chunk, added bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -62,7 +62,7 @@ func (w *writeQueue) add(h *handle, from uint64, data []byte) (now *chunk, added
 		if !w.overlapsLocked(from, from+uint64(len(data))) {
 			break
 		}
-		w.done.Wait() // they could arrive in another order
+		w.done.Wait() // the client may execute overlapping writes in either order
 	}
 	w.next = &chunk{h, from, bytes.Clone(data)}
 	if len(w.inFlight) == 0 {
@@ -71,7 +71,8 @@ func (w *writeQueue) add(h *handle, from uint64, data []byte) (now *chunk, added
 	return nil, true
 }
 
-// dequeueLocked returns the next piece, which is on its way then; called with mu held.
+// dequeueLocked marks the next chunk as in flight and returns it, or nil if there is none. w.mu
+// must be held.
 func (w *writeQueue) dequeueLocked() *chunk {
 	p := w.next
 	if p != nil {
@@ -80,7 +81,7 @@ func (w *writeQueue) dequeueLocked() *chunk {
 	return p
 }
 
-// complete is the end of a piece. It returns what waited for that.
+// complete removes a finished chunk, and returns the next chunk to send, if any.
 func (w *writeQueue) complete(p *chunk) *chunk {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -89,8 +90,7 @@ func (w *writeQueue) complete(p *chunk) *chunk {
 	return w.dequeueLocked()
 }
 
-// recordResult is the end of a write over t, or of what was to store it, for those who ask later
-// whether something was lost.
+// recordResult records the outcome of a write, flush, sync or close, for later calls to report.
 func (w *writeQueue) recordResult(h *handle, t *session, r *wire.Reply, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -102,7 +102,8 @@ func (w *writeQueue) recordResult(h *handle, t *session, r *wire.Reply, err erro
 	}
 }
 
-// clearError is that a file has nothing any more of which something could be lost.
+// clearError clears the write error after the file was truncated to 0, unless a newer one has
+// occurred.
 func (w *writeQueue) clearError(writeErr *writeError) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -111,8 +112,8 @@ func (w *writeQueue) clearError(writeErr *writeError) {
 	}
 }
 
-// wait waits until all that was written before was answered: what the other end says of the
-// file then has it. Others may go on to write. It returns what was lost last.
+// wait blocks until all writes queued before the call have completed, so that the client's
+// attributes reflect them. It does not block later writes. It returns the last write error.
 func (w *writeQueue) wait() *writeError {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -130,7 +131,8 @@ func (w *writeQueue) idle() bool {
 	return len(w.inFlight) == 0
 }
 
-// checkError says what was lost since a file was opened. Who goes on writing is told once.
+// checkError returns the last write error since h was opened. If isWrite is set, it returns each
+// error only once.
 func (w *writeQueue) checkError(h *handle, isWrite bool) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -141,7 +143,8 @@ func (w *writeQueue) checkError(h *handle, isWrite bool) error {
 	return w.lastErr.err
 }
 
-// checkErrorForSync is failed for an fsync. What was lost before concerns it too, if none has told of that.
+// checkErrorForSync is checkError for fsync. It also returns an error from before h was opened, if
+// no fsync has reported that yet.
 func (w *writeQueue) checkErrorForSync(h *handle) error {
 	w.mu.Lock()
 	if w.lastErr != nil && !w.lastErr.synced {
@@ -157,8 +160,9 @@ func (w *writeQueue) hasUnsyncedError() bool {
 	return w.lastErr != nil && !w.lastErr.synced
 }
 
-// takeUnflushed returns the talk in which h has written what the disk may still refuse, nil if there is none.
-// Who takes it asks the disk: in a later talk, nobody would know.
+// takeUnflushed returns and clears the session in which h has writes that may still fail at flush,
+// or nil. The caller must flush in that session: a later one reopens the file and would miss the
+// error.
 func (w *writeQueue) takeUnflushed(h *handle) *session {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -171,18 +175,18 @@ func (w *writeQueue) takeUnflushed(h *handle) *session {
 func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	h := f.handle(in.Fh)
 	if err := f.write(h, in, data); err != nil {
-		f.invalidate([]wire.FileID{h.node.fileID}) // the kernel may keep what was not written
+		f.invalidate([]wire.FileID{h.node.fileID}) // the page cache may hold the data that was not written
 		return 0, status(err)
 	}
 	return uint32(len(data)), fuse.OK
 }
 
-// write sends what was written. Only the other computer knows where a file ends, so whoever
-// appends waits for it; pages of a mapping have their place.
+// write queues a write. O_APPEND writes are synchronous, because only the client knows where the
+// file ends. The writeback of mmapped pages always uses its offset.
 func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
 	t := f.remote.current()
 	w := &h.node.writes
-	isPage := in.WriteFlags&fuse.WRITE_CACHE != 0 // of a mapping: no program hears what this returns
+	isPage := in.WriteFlags&fuse.WRITE_CACHE != 0 // writeback of an mmapped page: no process sees the result
 	if !isPage {
 		if err := w.checkError(h, true); err != nil {
 			return err
@@ -202,7 +206,7 @@ func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
 		}
 		return err
 	}
-	_ = f.writeBudget.Acquire(context.Background(), int64(len(data))) // it has no end that could come first
+	_ = f.writeBudget.Acquire(context.Background(), int64(len(data))) // cannot fail with this context
 	for added := false; !added; {
 		var now *chunk
 		now, added = w.add(h, in.Offset, data)
@@ -211,19 +215,20 @@ func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
 	return nil
 }
 
-// send sends a piece, and what comes after it.
+// send sends a chunk, if it is not nil, and completes it in the background.
 func (f *filesystem) send(p *chunk) {
 	if p == nil {
 		return
 	}
 	t := f.remote.current()
 	wait := func() (*wire.Reply, error) { return nil, syscall.EIO }
-	// After a panic too: every later call on the file waits for this piece.
+	// Deferred so that it also runs after a panic: every later operation on the file waits for this
+	// chunk.
 	defer func() { go f.finish(p, t, wait) }()
 	wait = f.beginWrite(p, t)
 }
 
-// beginWrite sends a piece, and returns a function that waits for the result.
+// beginWrite sends a chunk, and returns a function that waits for the result.
 func (f *filesystem) beginWrite(p *chunk, t *session) (wait func() (*wire.Reply, error)) {
 	number, err := f.remoteHandle(p.handle, t)
 	if err == nil {
@@ -235,12 +240,12 @@ func (f *filesystem) beginWrite(p *chunk, t *session) (wait func() (*wire.Reply,
 	return wait
 }
 
-// finish records the result of a piece, and sends the next one.
+// finish records the result of a chunk, and sends the next one.
 func (f *filesystem) finish(p *chunk, t *session, wait func() (*wire.Reply, error)) {
 	r, err := wait()
 	f.writeBudget.Release(int64(len(p.data)))
 	if err != nil {
-		f.invalidate([]wire.FileID{p.handle.node.fileID}) // the kernel has what was not stored
+		f.invalidate([]wire.FileID{p.handle.node.fileID}) // the page cache holds data that was not written
 	}
 	w := &p.handle.node.writes
 	w.recordResult(p.handle, t, r, err)
@@ -270,7 +275,7 @@ func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 		t = f.remote.current()
 	}
 	r, err := f.callHandle(h, t, &wire.Request{Operation: wire.OpSync})
-	if isUnflushed || !errors.Is(err, errDisconnected) { // else the other computer has it, and can store it later
+	if isUnflushed || !errors.Is(err, errDisconnected) { // otherwise no data is lost: the client has it, and a later fsync can succeed
 		w.recordResult(h, t, r, err)
 	}
 	if writeErr := w.checkErrorForSync(h); writeErr != nil {

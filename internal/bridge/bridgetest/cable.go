@@ -1,5 +1,5 @@
-// Package bridgetest has what tests of bridges need: a network that is as far, as slow and
-// as unreliable as the one between a person's computer and a cluster.
+// Package bridgetest simulates the network between a user's computer and a cluster, with latency,
+// limited bandwidth and outages.
 package bridgetest
 
 import (
@@ -11,22 +11,24 @@ import (
 	"time"
 )
 
-// Proxy passes TCP connections on to an address, until something happens to it.
+// Proxy is a TCP proxy that injects faults.
 type Proxy struct {
 	target   string
 	delay    time.Duration // one way
 	listener net.Listener
 
+	// mu guards conns, isCut, rate, frozen and blackholed.
 	mu         sync.Mutex
 	conns      map[net.Conn]bool
 	isCut      bool
-	rate       int           // bytes per second, each way; 0: as many as come
-	frozen     chan struct{} // closed when it thaws; nil: it is not frozen
-	blackholed chan struct{} // closed when those who are connected now have no way any more
-	closed     chan struct{} // closed with the cable
+	rate       int           // bytes per second in each direction; 0 means unlimited
+	frozen     chan struct{} // closed by Restore; nil unless frozen
+	blackholed chan struct{} // closed by Blackhole, for the connections that exist then
+	closed     chan struct{} // closed when the test finishes
 }
 
-// NewProxy lays a cable to an address, over which everything takes a while.
+// NewProxy starts a proxy to an address, with a delay in each direction. It stops when the test
+// finishes.
 func NewProxy(t testing.TB, to string, delay time.Duration) *Proxy {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -39,10 +41,10 @@ func NewProxy(t testing.TB, to string, delay time.Duration) *Proxy {
 	return p
 }
 
-// Address is where the cable begins.
+// Address returns the address that the proxy listens on.
 func (p *Proxy) Address() string { return p.listener.Addr().String() }
 
-// Cut ends all connections, and those that are made until Mend.
+// Cut closes all connections, and closes new ones until Restore is called.
 func (p *Proxy) Cut() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -52,7 +54,7 @@ func (p *Proxy) Cut() {
 	}
 }
 
-// Freeze keeps everything back until Mend.
+// Freeze holds back all data until Restore is called.
 func (p *Proxy) Freeze() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -61,8 +63,8 @@ func (p *Proxy) Freeze() {
 	}
 }
 
-// Blackhole is that a computer has another address now: nothing arrives any more over the connections that
-// there are, and nobody is told.
+// Blackhole silently stops delivering data on the existing connections, as when a laptop's IP
+// address changes. New connections work.
 func (p *Proxy) Blackhole() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -70,14 +72,14 @@ func (p *Proxy) Blackhole() {
 	p.blackholed = make(chan struct{})
 }
 
-// Throttle lets no more bytes through in a second, each way.
+// Throttle limits each direction to rate bytes per second.
 func (p *Proxy) Throttle(rate int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.rate = rate
 }
 
-// Restore makes it whole again. What was kept back arrives now.
+// Restore undoes Cut and Freeze, and delivers the data that was held back.
 func (p *Proxy) Restore() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -129,7 +131,7 @@ type chunk struct {
 	due  time.Time
 }
 
-// forward takes what comes and gives it on when its time has come.
+// forward copies one direction of a connection, applying the delay and the faults.
 func (p *Proxy) forward(from, to net.Conn, blackholed <-chan struct{}) {
 	inFlight := make(chan chunk, 1024)
 	go func() {

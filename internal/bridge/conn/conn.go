@@ -1,5 +1,6 @@
-// Package conn connects the two ends of a bridge over a relay, which can read nothing of
-// what they say and can change, repeat or leave out nothing without ending the connection.
+// Package conn connects the two peers of a bridge through a relay, with end-to-end encryption. The
+// relay cannot read the traffic, and any frame that it alters, replays or drops breaks the
+// connection.
 package conn
 
 import (
@@ -19,29 +20,30 @@ import (
 )
 
 const (
-	// heartbeatInterval is how often an end says that it is there, and silence after how long without
-	// a word the other one counts as gone.
+	// heartbeatInterval is how often a peer sends a heartbeat. A connection fails when no frame has
+	// arrived for heartbeatTimeout.
 	heartbeatInterval = time.Second
 	heartbeatTimeout  = 3 * time.Second
 
-	// sendQueueLen is how many frames wait to be sent before whoever sends more waits too.
+	// sendQueueLen is how many frames can be queued before Send blocks.
 	sendQueueLen = 16
 )
 
-// ErrPeerTimeout is that nothing was heard from the other end.
-var ErrPeerTimeout = errors.New("the other end does not answer")
+// ErrPeerTimeout means that no frame arrived from the peer in time.
+var ErrPeerTimeout = errors.New("the peer is not responding")
 
-// ErrPeerLeft is that the other end is not connected to the relay any more.
-var ErrPeerLeft = errors.New("the other end has left")
+// ErrPeerLeft means that the peer disconnected from the relay.
+var ErrPeerLeft = errors.New("the peer disconnected")
 
-// ErrRevoked is that the bridge was revoked. The relay waits for Close.
-var ErrRevoked = errors.New("the folder is shared no more")
+// ErrRevoked means that the bridge was revoked. The relay waits for [Conn.Close] before it confirms
+// the revocation.
+var ErrRevoked = errors.New("the folder is no longer shared")
 
-// ErrClosed is that this end has closed the connection.
+// ErrClosed means that [Conn.Close] was called.
 var ErrClosed = errors.New("the connection was closed")
 
-// Conn is one connection between the two ends. What is sent arrives in whole messages, but
-// not always in order: short messages overtake long ones.
+// Conn is an encrypted connection between the two peers. It delivers whole messages, but not always
+// in order: small messages overtake large ones.
 type Conn struct {
 	socket                   *websocket.Conn
 	sendCipher, recvCipher   *noise.CipherState
@@ -49,16 +51,16 @@ type Conn struct {
 	reassembler              wire.Reassembler
 	readBuf                  []byte
 	peerTimer                *time.Timer
-	ctx                      context.Context //nolint:containedctx // for whoever waits, with the reason
+	ctx                      context.Context //nolint:containedctx // signals failure to waiters, with the cause
 	cancel                   context.CancelCauseFunc
 	writer                   sync.WaitGroup
 
-	lastAwake atomic.Int64 // when this end last was, in nanoseconds since 1970: also a computer that sleeps counts those
+	lastAwake atomic.Int64 // when heartbeatLoop last ran, in Unix nanoseconds: unlike the monotonic clock, these advance during suspend
 
-	lastActivity atomic.Int64 // when anything but a sign of life last went or came, as now says it
+	lastActivity atomic.Int64 // when a frame other than a heartbeat was last sent or received, on the clock of now
 
-	start       time.Time    // both ends count microseconds, each from its own begin
-	clockOffset atomic.Int64 // how much more the other end has counted, by its last sign of life; 0: none has come
+	start       time.Time    // each peer counts microseconds from its own start
+	clockOffset atomic.Int64 // the peer's clock minus ours, as of its last heartbeat; 0 before the first
 	rtt         atomic.Int64
 }
 
@@ -75,27 +77,27 @@ func newConn(socket *websocket.Conn, sendCipher, recvCipher *noise.CipherState) 
 	return c
 }
 
-// fail ends the link for the first reason that is given. The connection stays until Close.
+// fail marks the connection as failed. The first cause wins. The socket stays open until Close.
 func (c *Conn) fail(cause error) {
 	c.cancel(cause)
 	c.peerTimer.Stop()
 }
 
-// Close ends the link, if it has not ended, and its connection. What was not sent is not
-// sent any more.
+// Close closes the connection and discards the frames that are still queued.
 func (c *Conn) Close() {
 	c.fail(ErrClosed)
 	_ = c.socket.CloseNow()
 	c.writer.Wait()
 }
 
-// Done is closed when the link has ended.
+// Done returns a channel that is closed when the connection has failed or was closed.
 func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
 
-// Err says why the link has ended, nil before.
+// Err returns why the connection failed, or nil while it is usable.
 func (c *Conn) Err() error { return context.Cause(c.ctx) }
 
-// Send hands a message over. An error means that the other end may have it or not.
+// Send queues a message, and blocks while the queue is full. After an error, the peer may or may
+// not have received the message.
 func (c *Conn) Send(m wire.Message) error {
 	queue := c.smallFrames
 	if len(m.Body) > wire.MaxFrameSize/2 {
@@ -112,7 +114,7 @@ func (c *Conn) Send(m wire.Message) error {
 	return nil
 }
 
-// writeLoop sends the frames that wait, the short messages first.
+// writeLoop encrypts and sends the queued frames, those of small messages first.
 func (c *Conn) writeLoop() {
 	var sealed []byte
 	for {
@@ -141,14 +143,14 @@ func (c *Conn) writeLoop() {
 	}
 }
 
-// heartbeatLoop says each second that this end is there, and notes it also while a slow line takes nothing.
+// heartbeatLoop sends heartbeats, and updates lastAwake even while a slow network blocks sending.
 func (c *Conn) heartbeatLoop() {
 	for c.checkAlive() == nil {
 		c.lastAwake.Store(time.Now().UnixNano())
 		for frame := range wire.Frames(c.heartbeat()) {
 			select {
 			case c.smallFrames <- frame:
-			default: // the other end hears enough
+			default: // the queued frames keep the connection alive
 			}
 		}
 		select {
@@ -158,8 +160,9 @@ func (c *Conn) heartbeatLoop() {
 	}
 }
 
-// checkAlive is an error where the other end has given up by now what it has asked for: this end has
-// failed, or has slept for too long.
+// checkAlive returns an error if the connection has failed, or if this process was suspended for
+// longer than heartbeatTimeout. In both cases the peer has abandoned its pending requests, so they
+// must not be executed.
 func (c *Conn) checkAlive() error {
 	if time.Now().UnixNano()-c.lastAwake.Load() > int64(heartbeatTimeout) {
 		c.fail(ErrPeerTimeout)
@@ -167,11 +170,11 @@ func (c *Conn) checkAlive() error {
 	return c.Err()
 }
 
-// now is in microseconds.
+// now returns the microseconds since the connection started.
 func (c *Conn) now() int64 { return time.Since(c.start).Microseconds() }
 
-// heartbeat says what time it is here, and what time it would be at the other end if its last
-// one had come at once.
+// heartbeat returns a message with our clock and our estimate of the peer's. The estimate assumes
+// that the peer's last heartbeat arrived without delay.
 func (c *Conn) heartbeat() wire.Message {
 	now := c.now()
 	m := wire.Message{Type: wire.MsgHeartbeat, ID: uint64(now)}
@@ -181,7 +184,7 @@ func (c *Conn) heartbeat() wire.Message {
 	return m
 }
 
-// updateRTT learns from a sign of life how long the way is, there and back.
+// updateRTT computes the clock offset and the round-trip time from the peer's heartbeat.
 func (c *Conn) updateRTT(m wire.Message) {
 	now := c.now()
 	c.clockOffset.Store(int64(m.ID) - now)
@@ -190,19 +193,19 @@ func (c *Conn) updateRTT(m wire.Message) {
 	}
 }
 
-// RTT is how long a message and its answer are on the way, 0 while nobody knows: it is
-// measured each second.
+// RTT returns the round-trip time to the peer, or 0 before the first measurement. Every heartbeat
+// updates it.
 func (c *Conn) RTT() time.Duration {
 	return time.Duration(c.rtt.Load()) * time.Microsecond
 }
 
-// IdleTime is for how long nothing but signs of life went or came.
+// IdleTime returns how long only heartbeats have been sent or received.
 func (c *Conn) IdleTime() time.Duration {
 	return time.Duration(c.now()-c.lastActivity.Load()) * time.Microsecond
 }
 
-// Receive returns the next message. One goroutine may call it. Where the link ends because the other
-// end is silent, Receive returns only after Close.
+// Receive returns the next message. Only one goroutine may call it. After [ErrPeerTimeout], a
+// blocked Receive returns only when Close is called.
 func (c *Conn) Receive() (wire.Message, error) {
 	for {
 		frame, err := c.readFrame()
@@ -229,13 +232,13 @@ func (c *Conn) Receive() (wire.Message, error) {
 	}
 }
 
-// readFrame reads and opens one frame.
+// readFrame reads and decrypts one frame.
 func (c *Conn) readFrame() ([]byte, error) {
-	typ, r, err := c.socket.Reader(context.Background()) // both end with Close
+	typ, r, err := c.socket.Reader(context.Background()) // Close unblocks this and the read below
 	if err != nil {
 		return nil, err
 	}
-	if typ == websocket.MessageText { // the relay's own word
+	if typ == websocket.MessageText { // text messages are events from the relay
 		var e Event
 		if err := json.NewDecoder(r).Decode(&e); err == nil && e.Event == EventRevoked {
 			return nil, ErrRevoked
@@ -243,7 +246,7 @@ func (c *Conn) readFrame() ([]byte, error) {
 		return nil, ErrPeerLeft
 	}
 	n, err := io.ReadFull(r, c.readBuf)
-	if !errors.Is(err, io.ErrUnexpectedEOF) { // the buffer has room for more than any frame
+	if !errors.Is(err, io.ErrUnexpectedEOF) { // the buffer is larger than any valid frame
 		return nil, errors.Join(wire.ErrInvalidFrame, err)
 	}
 	c.peerTimer.Reset(heartbeatTimeout)

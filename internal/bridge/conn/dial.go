@@ -19,67 +19,72 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// Role is which end somebody is.
+// Role identifies one of the two peers of a bridge.
 type Role string
 
-// The two ends.
+// The roles.
 const (
-	RoleClient Role = "client" // shares a folder
+	RoleClient Role = "client" // shares a directory
 	RoleMount  Role = "mount"  // mounts it
 )
 
-// What a relay closes a connection with when there is no use in coming again.
+// WebSocket close codes with which the relay rejects a connection permanently. Retrying does not
+// help.
 const (
-	StatusInvalidToken websocket.StatusCode = 4401 // the token is none, or not for this
+	StatusInvalidToken websocket.StatusCode = 4401 // the token is invalid, or for another bridge or role
 	StatusRefused      websocket.StatusCode = 4403
-	StatusRevoked      websocket.StatusCode = 4410 // the bridge has ended
+	StatusRevoked      websocket.StatusCode = 4410 // the bridge was revoked or has expired
 )
 
-// RefusedError is that the relay lets nobody in with this token.
+// RefusedError means that the relay rejected a connection or a request.
 type RefusedError struct {
 	Status websocket.StatusCode
 	Reason string
 }
 
-func (r *RefusedError) Error() string { return "the relay refuses: " + r.Reason }
+func (r *RefusedError) Error() string { return "the relay refused the connection: " + r.Reason }
 
-// ErrRelayUnreachable is that nobody answers where the relay should be.
+// ErrRelayUnreachable means that the WebSocket connection to the relay could not be established.
 var ErrRelayUnreachable = errors.New("the relay cannot be reached")
 
-// AuthMessage is the first thing that an end says to a relay, as JSON.
+// AuthMessage is the first message that a peer sends to the relay, as JSON.
 type AuthMessage struct {
 	Role  Role   `json:"role"`
 	Token string `json:"token"`
 }
 
-// Event is what a relay says, as JSON, before and between what the ends say.
+// Event is a control message from the relay, sent as JSON in a WebSocket text message.
 type Event struct {
 	Event  string `json:"event"`
 	Role   Role   `json:"role,omitempty"`
 	Bridge string `json:"bridge_uid,omitempty"`
 }
 
-// The events.
+// The values of Event.Event.
 const (
 	EventAccepted  = "accepted"
 	EventPaired    = "paired"
 	EventPeerLeft  = "peer-left"
 	EventKeepAlive = "keepalive"
-	EventRevoked   = "ended" // the bridge was revoked: the mount forgets what it has read, and then closes
+	EventRevoked   = "ended" // the mount must drop its caches and then close the connection
 )
 
-// keySize is that of the key that both ends have, and the relay has not.
+// keySize is the size in bytes of the pre-shared key. Both peers have the key; the relay does not.
 const keySize = 32
 
-// handshakeTimeout bounds what is said before a connection is sealed.
+// handshakeTimeout limits the Noise handshake.
 const handshakeTimeout = 10 * time.Second
 
-// relayTimeout is after how long without a word from the relay another one is tried. It says
-// something every 10 seconds.
+// relayTimeout is how long Dial waits for the relay's next event. The relay sends a keepalive every
+// 10 seconds.
 const relayTimeout = 25 * time.Second
 
-// Dial connects to the relay at a URL that ends in /bridges/UID, and waits for the other
-// end. The token is what the relay gave, a "#", and the key of both ends.
+// Dial connects to the relay at url, which ends in /bridges/UID, and blocks until the peer has
+// connected too. token is the relay's signed token, a "#", and the pre-shared key. A nil client
+// means [http.DefaultClient].
+//
+// The error wraps [ErrRelayUnreachable] if the relay cannot be reached, and is a [*RefusedError] if
+// the relay rejects the connection permanently.
 func Dial(ctx context.Context, client *http.Client, url, token string, role Role) (*Conn, error) {
 	signed, key, err := SplitToken(token)
 	if err != nil {
@@ -89,7 +94,7 @@ func Dial(ctx context.Context, client *http.Client, url, token string, role Role
 	socket, _, err := websocket.Dial(traced, url, &websocket.DialOptions{HTTPClient: client}) //nolint:bodyclose // it has none
 	if err != nil {
 		if opErr, ok := errors.AsType[*net.OpError](err); ok {
-			err = opErr // what is around it says nothing to anybody
+			err = opErr // the wrapping errors add only noise
 		}
 		return nil, fmt.Errorf("%w: %w", ErrRelayUnreachable, err)
 	}
@@ -106,12 +111,13 @@ func Dial(ctx context.Context, client *http.Client, url, token string, role Role
 	return c, nil
 }
 
-// SplitToken returns what the relay wants to see of a token, and the key that it must not.
+// SplitToken splits a token into the signed part, which is sent to the relay, and the pre-shared
+// key, which must never be.
 func SplitToken(token string) (signed string, key []byte, err error) {
 	signed, text, ok := strings.Cut(token, "#")
 	key, err = base64.RawURLEncoding.DecodeString(text)
 	if !ok || signed == "" || err != nil || len(key) != keySize {
-		return "", nil, errors.New("the token is incomplete: it has two parts, with a # between them")
+		return "", nil, errors.New("the token is incomplete: expected two parts separated by #")
 	}
 	return signed, key, nil
 }
@@ -128,6 +134,7 @@ func Sandbox(token string) string {
 	return claims.Sandbox
 }
 
+// pair authenticates to the relay, waits for the peer, and performs the handshake with it.
 func pair(ctx context.Context, socket *websocket.Conn, auth AuthMessage, bridge string, key []byte) (*Conn, error) {
 	hello, err := json.Marshal(auth)
 	if err != nil {
@@ -139,7 +146,7 @@ func pair(ctx context.Context, socket *websocket.Conn, auth AuthMessage, bridge 
 	for paired := false; !paired; {
 		var e Event
 		if err := readMessage(ctx, socket, relayTimeout, websocket.MessageText, func(text []byte) error { return json.Unmarshal(text, &e) }); err != nil {
-			return nil, fmt.Errorf("wait for the other end: %w", err)
+			return nil, fmt.Errorf("wait for the peer: %w", err)
 		}
 		paired = e.Event == EventPaired
 	}
@@ -147,12 +154,12 @@ func pair(ctx context.Context, socket *websocket.Conn, auth AuthMessage, bridge 
 	defer cancel()
 	sendCipher, recvCipher, err := handshake(ctx, socket, auth.Role == RoleMount, bridge, key)
 	if err != nil {
-		return nil, fmt.Errorf("agree on a key with the other end: %w", err)
+		return nil, fmt.Errorf("handshake with the peer: %w", err)
 	}
 	return newConn(socket, sendCipher, recvCipher), nil
 }
 
-// readMessage reads one message of a sort.
+// readMessage reads one WebSocket message, which must be of type typ, and passes it to do.
 func readMessage(ctx context.Context, socket *websocket.Conn, timeout time.Duration, typ websocket.MessageType, do func([]byte) error) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -161,12 +168,12 @@ func readMessage(ctx context.Context, socket *websocket.Conn, timeout time.Durat
 		return err
 	}
 	if info != typ {
-		return fmt.Errorf("a %v where a %v is expected", info, typ)
+		return fmt.Errorf("got a %v, expected a %v", info, typ)
 	}
 	return do(text)
 }
 
-// handshake is the Noise handshake NNpsk0: who has the key of the bridge is the other end.
+// handshake runs the Noise handshake NNpsk0. Knowing the pre-shared key authenticates the peer.
 func handshake(ctx context.Context, socket *websocket.Conn, initiator bool, bridge string, key []byte) (sendCipher, recvCipher *noise.CipherState, err error) {
 	state, err := noise.NewHandshakeState(noise.Config{
 		CipherSuite: noise.NewCipherSuite(noise.DH25519, noise.CipherAESGCM, noise.HashSHA256),

@@ -10,8 +10,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// maxUnsent is how many bytes the system may take before it can send them. It would take megabytes, and short
-// messages cannot overtake those: over a slow line, ls would wait for seconds while a large file is read.
+// maxUnsent limits the unsent bytes in the kernel's socket buffer. By default it holds megabytes,
+// which small messages cannot overtake: on a slow network, ls would wait for seconds while a large
+// file is read.
 const maxUnsent = 128 << 10
 
 func limitUnsent(info httptrace.GotConnInfo) {

@@ -8,11 +8,11 @@ import (
 	"os"
 )
 
-// NewHTTPClient returns a client that trusts the certificates in a file (PEM) beside the system's, or nil,
-// which is the system's client, if there is no file.
+// NewHTTPClient returns a client that trusts the PEM certificates in caFile in addition to the
+// system's. If caFile is empty it returns nil, which [Dial] treats as the default client.
 func NewHTTPClient(caFile string) (*http.Client, error) {
 	if caFile == "" {
-		return nil, nil //nolint:nilnil // as Dial takes it
+		return nil, nil //nolint:nilnil // nil selects the default client
 	}
 	pem, err := os.ReadFile(caFile)
 	if err != nil {
@@ -23,7 +23,7 @@ func NewHTTPClient(caFile string) (*http.Client, error) {
 		return nil, fmt.Errorf("read the system's certificates: %w", err)
 	}
 	if !roots.AppendCertsFromPEM(pem) {
-		return nil, fmt.Errorf("--relay-ca-file: there is no certificate in %s", caFile)
+		return nil, fmt.Errorf("--relay-ca-file: no certificate found in %s", caFile)
 	}
 	transport := http.DefaultTransport.(*http.Transport).Clone()
 	transport.TLSClientConfig = &tls.Config{RootCAs: roots}

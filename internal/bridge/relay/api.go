@@ -15,14 +15,15 @@ import (
 )
 
 const (
-	// defaultTTL is how long a bridge counts where nobody says it, and longestLife the
-	// most that can be asked for.
+	// defaultTTL is the lifetime of a bridge whose request sets none. maxTTL is the longest
+	// allowed.
 	defaultTTL = 24 * time.Hour
 	maxTTL     = 30 * 24 * time.Hour
 	// maxRequestSize is in bytes.
 	maxRequestSize = 4 << 10
 )
 
+// registerAPI registers the routes of the admin API, all of which require the admin token.
 func (r *Relay) registerAPI() {
 	for pattern, handle := range map[string]http.HandlerFunc{
 		"POST " + admin.Path: r.handleCreate, "GET " + admin.Path + "/{bridge}": r.handleGet, "DELETE " + admin.Path + "/{bridge}": r.handleRevoke,
@@ -42,7 +43,7 @@ func (r *Relay) registerAPI() {
 func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request) {
 	var want admin.CreateRequest
 	if err := json.NewDecoder(http.MaxBytesReader(w, req.Body, maxRequestSize)).Decode(&want); err != nil {
-		writeJSON(w, http.StatusBadRequest, errors.New("the request is no JSON object with folder, owner, sandbox_uid, mode and expires_in, of 4 KiB at most"))
+		writeJSON(w, http.StatusBadRequest, errors.New("the request must be a JSON object of at most 4 KiB with folder, owner, sandbox_uid, mode and expires_in"))
 		return
 	}
 	ttl := time.Duration(want.TTLSeconds) * time.Second
@@ -53,7 +54,7 @@ func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request) {
 		want.Mode = "rw"
 	}
 	if want.Mode != "ro" && want.Mode != "rw" || ttl <= 0 || ttl > maxTTL {
-		writeJSON(w, http.StatusBadRequest, errors.New("mode is ro or rw, and expires_in from 1 to 2592000 seconds"))
+		writeJSON(w, http.StatusBadRequest, errors.New("mode must be ro or rw, and expires_in between 1 and 2592000 seconds"))
 		return
 	}
 	b := admin.Bridge{UID: strings.ToLower(rand.Text()), Folder: want.Folder, Owner: want.Owner, Sandbox: want.Sandbox, Mode: want.Mode, Expires: time.Now().Add(ttl).UTC()}
@@ -64,20 +65,20 @@ func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	if err != nil {
-		r.settings.Log.Error("a bridge was not made", "error", err)
-		writeJSON(w, http.StatusInternalServerError, errors.New("the relay cannot remember it: see its log"))
+		r.settings.Log.Error("failed to create bridge", "error", err)
+		writeJSON(w, http.StatusInternalServerError, errors.New("the relay failed to save the bridge: see its log"))
 		return
 	}
 	token := func(role conn.Role) string {
 		return Sign(r.settings.Key, Claims{Bridge: b.UID, Role: role, Expires: b.Expires.Unix(), Sandbox: b.Sandbox})
 	}
-	r.settings.Log.Info("a bridge was made", "bridge", b.UID, "mode", b.Mode, "expires", b.Expires)
+	r.settings.Log.Info("created bridge", "bridge", b.UID, "mode", b.Mode, "expires", b.Expires)
 	writeJSON(w, http.StatusCreated, admin.CreateResponse{
 		Bridge: b, ClientToken: token(conn.RoleClient), MountToken: token(conn.RoleMount), RelayURL: r.baseURL(req) + "/bridges/" + b.UID,
 	})
 }
 
-// baseURL is where the ends find this relay.
+// baseURL returns the WebSocket URL at which peers reach this relay.
 func (r *Relay) baseURL(req *http.Request) string {
 	switch {
 	case r.settings.URL != "":
@@ -107,7 +108,7 @@ func (r *Relay) handleGet(w http.ResponseWriter, req *http.Request) {
 	writeJSON(w, http.StatusOK, s)
 }
 
-var errNoBridge = errors.New("there is no such bridge: it was revoked, or has expired")
+var errNoBridge = errors.New("no such bridge: it was revoked or has expired")
 
 func (r *Relay) handleRevoke(w http.ResponseWriter, req *http.Request) {
 	uid := req.PathValue("bridge")
@@ -116,19 +117,19 @@ func (r *Relay) handleRevoke(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	if err := r.Revoke(uid); err != nil {
-		r.settings.Log.Error("a bridge was not revoked", "bridge", uid, "error", err)
-		writeJSON(w, http.StatusInternalServerError, errors.New("the relay cannot remember that it was revoked: see its log"))
+		r.settings.Log.Error("failed to revoke bridge", "bridge", uid, "error", err)
+		writeJSON(w, http.StatusInternalServerError, errors.New("the relay failed to save the revocation: see its log"))
 		return
 	}
 	w.WriteHeader(http.StatusNoContent)
 }
 
-// writeJSON writes a document, or an error as one.
+// writeJSON writes a JSON response. An error is written as {"error": "..."}.
 func writeJSON(w http.ResponseWriter, status int, what any) {
 	if err, ok := what.(error); ok {
 		what = map[string]string{"error": err.Error()}
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(what) // whoever asked has gone
+	_ = json.NewEncoder(w).Encode(what) // fails only if the caller has disconnected
 }

@@ -13,10 +13,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 )
 
-// store are those that count, in a file so that a relay which is started anew knows them.
+// store holds the bridges that have not been revoked, and persists them so that they survive a
+// restart.
 type store struct {
-	path string // "": in no file
+	path string // the state file; "" keeps the bridges in memory only
 
+	// mu guards byUID and the state file. It may be acquired while Relay.mu is held.
 	mu    sync.Mutex
 	byUID map[string]admin.Bridge
 }
@@ -28,18 +30,18 @@ func openStore(path string) (*store, error) {
 	}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return b, b.update(func() error { return nil }) // whether it can be written shows now
+		return b, b.update(func() error { return nil }) // fail at startup if the file is not writable
 	}
 	if err == nil {
 		err = json.Unmarshal(text, &b.byUID)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("read the bridges: %w", err)
+		return nil, fmt.Errorf("read the state file: %w", err)
 	}
 	return b, nil
 }
 
-// get returns a bridge that counts now.
+// get returns a bridge, and whether it exists and has not expired.
 func (b *store) get(uid string) (admin.Bridge, bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -47,7 +49,7 @@ func (b *store) get(uid string) (admin.Bridge, bool) {
 	return found, ok && time.Now().Before(found.Expires)
 }
 
-// count is how many count now.
+// count returns the number of bridges that have not expired.
 func (b *store) count() (n int) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -59,7 +61,7 @@ func (b *store) count() (n int) {
 	return n
 }
 
-// add adds a bridge, unless that goes beyond a limit: then the error is a *link.Refused.
+// add adds a bridge. It returns a *conn.RefusedError if that would exceed a limit.
 func (b *store) add(bridge admin.Bridge, l Limits) error {
 	return b.update(func() error {
 		if refused := l.checkBridge(b.byUID, bridge.Owner); refused != nil {
@@ -74,7 +76,7 @@ func (b *store) remove(uid string) error {
 	return b.update(func() error { delete(b.byUID, uid); return nil })
 }
 
-// update changes the bridges here and in the file, or neither.
+// update removes expired bridges, applies a change and saves the result. On error it rolls back.
 func (b *store) update(what func() error) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -101,11 +103,11 @@ func (b *store) save() error {
 	}
 	file, err := os.OpenFile(b.path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
-		return fmt.Errorf("write the bridges: %w", err)
+		return fmt.Errorf("write the state file: %w", err)
 	}
 	_, err = file.Write(text)
-	if err = errors.Join(err, file.Sync(), file.Close()); err != nil { // a power cut leaves the old file or the new one
-		return fmt.Errorf("write the bridges: %w", err)
+	if err = errors.Join(err, file.Sync(), file.Close()); err != nil { // sync first, so that a power failure leaves the old file or the new one
+		return fmt.Errorf("write the state file: %w", err)
 	}
 	return os.Rename(b.path+".new", b.path)
 }

@@ -14,30 +14,30 @@ import (
 )
 
 const (
-	// keepAliveInterval is how often somebody who waits hears from the relay: what is between
-	// them ends connections on which nothing is said.
+	// keepAliveInterval is how often the relay sends to an endpoint that waits for its peer.
+	// Proxies and load balancers close idle connections.
 	keepAliveInterval = 10 * time.Second
-	// idleTimeout is after how long without a word one of two ends that talk is gone.
+	// idleTimeout is how long an endpoint may be unresponsive before the relay disconnects it.
 	idleTimeout = 10 * time.Second
-	// maxMessageSize is in bytes, for one message: a sealed frame.
+	// maxMessageSize is the size in bytes of the largest encrypted frame.
 	maxMessageSize = 65535
 )
 
-// endpoint is one connection.
+// endpoint is the connection of one client or mount to the relay.
 type endpoint struct {
 	socket     *websocket.Conn
 	role       conn.Role
 	owner      string         // of its bridge
-	expires    time.Time      // when that expires
-	peer       chan *endpoint // gets the other end, once
-	done       chan struct{}  // closed when this one has left
-	revoked    atomic.Bool    // nothing is passed on any more
+	expires    time.Time      // of its bridge
+	peer       chan *endpoint // receives the paired endpoint, once
+	done       chan struct{}  // closed when this endpoint is unregistered
+	revoked    atomic.Bool    // stops forwarding
 	countBytes func(bytes int)
-	buffer     []byte // for one message, once there is one
+	buffer     []byte // holds one message; allocated on first use
 }
 
-// forward gives what one end says to the other, one message after the other: nobody can make
-// the relay keep more than one.
+// forward waits for the peer and then copies this endpoint's messages to it. It buffers one message
+// at a time, so a slow reader cannot make the relay use more memory.
 func (e *endpoint) forward(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -53,7 +53,7 @@ func (e *endpoint) forward(ctx context.Context) {
 	}
 	defer peer.closePeerLeft()
 	for err == nil && !e.revoked.Load() {
-		// Each end says something every second, and reads whatever comes.
+		// A healthy peer sends a heartbeat every second and always reads.
 		timeoutCtx, done := context.WithTimeout(ctx, idleTimeout)
 		e.countBytes(len(message))
 		if err = peer.socket.Write(timeoutCtx, typ, message); err == nil {
@@ -61,12 +61,12 @@ func (e *endpoint) forward(ctx context.Context) {
 		}
 		done()
 	}
-	for err == nil { // it was revoked, and has to forget what it has read before it leaves
+	for err == nil { // revoked: wait for the mount to drop its caches and disconnect
 		_, _, err = e.read(ctx)
 	}
 }
 
-// read reads one message.
+// read returns the next message, which is valid until the next call.
 func (e *endpoint) read(ctx context.Context) (websocket.MessageType, []byte, error) {
 	typ, from, err := e.socket.Reader(ctx)
 	if err != nil {
@@ -82,19 +82,19 @@ func (e *endpoint) read(ctx context.Context) (websocket.MessageType, []byte, err
 	return typ, e.buffer[:n], err
 }
 
-// waitForPeer waits for the other end, and is nil where this one leaves first.
+// waitForPeer returns the paired endpoint, or nil if ctx is canceled first.
 func (e *endpoint) waitForPeer(ctx context.Context) *endpoint {
 	alive := time.NewTicker(keepAliveInterval)
 	defer alive.Stop()
 	for {
 		select {
 		case peer := <-e.peer:
-			_ = sendEvent(ctx, peer.socket, conn.Event{Event: conn.EventPaired}) // an error shows when more is written
+			_ = sendEvent(ctx, peer.socket, conn.Event{Event: conn.EventPaired}) // the next write reports any error
 			return peer
 		case <-alive.C:
 			timeoutCtx, done := context.WithTimeout(ctx, idleTimeout)
 			if sendEvent(timeoutCtx, e.socket, conn.Event{Event: conn.EventKeepAlive}) != nil || e.socket.Ping(timeoutCtx) != nil {
-				_ = e.socket.CloseNow() // as one that sleeps
+				_ = e.socket.CloseNow() // for example, a suspended laptop
 			}
 			done()
 		case <-ctx.Done():
@@ -103,15 +103,15 @@ func (e *endpoint) waitForPeer(ctx context.Context) *endpoint {
 	}
 }
 
-// closePeerLeft tells an end that the other one has left.
+// closePeerLeft notifies an endpoint that its peer has disconnected, and closes it.
 func (e *endpoint) closePeerLeft() {
-	if !e.revoked.Load() { // else it is told so
+	if !e.revoked.Load() { // otherwise Revoke notifies and closes it
 		e.trySend(conn.Event{Event: conn.EventPeerLeft})
 		_ = e.socket.CloseNow()
 	}
 }
 
-// trySend is say for an end that may not listen.
+// trySend sends an event on a best-effort basis, with a short timeout.
 func (e *endpoint) trySend(what conn.Event) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()

@@ -9,29 +9,29 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 )
 
-// Limits are how much a relay takes on; 0 is any number. A person is the owner of a bridge.
+// Limits cap the bridges and connections of a relay. 0 means unlimited.
 type Limits struct {
-	Bridges, BridgesPerOwner         int // in all, and of one person
+	Bridges, BridgesPerOwner         int // in total, and for each owner
 	Connections, ConnectionsPerOwner int
 }
 
-// maxConnectionsPerBridge is how many connections one bridge may have.
 const maxConnectionsPerBridge = 64
 
-// ownerLimitError is what somebody is told who goes beyond a limit of their own.
+// ownerLimitError returns the permanent refusal for exceeding the limit of one owner or bridge.
 func ownerLimitError(limit int, text string) *conn.RefusedError {
 	return &conn.RefusedError{Status: conn.StatusRefused, Reason: fmt.Sprintf(text, limit)}
 }
 
-// relayLimitError is the same for a limit of all. It passes: the ends of a bridge come again by
-// themselves.
+// relayLimitError returns the temporary refusal for exceeding a relay-wide limit. Peers retry after
+// it.
 func relayLimitError(limit int, text string) *conn.RefusedError {
 	return &conn.RefusedError{Status: websocket.StatusTryAgainLater, Reason: fmt.Sprintf(text, limit)}
 }
 
 func reached(n, limit int) bool { return limit > 0 && n >= limit }
 
-// checkBridge says why there may not be one more bridge; nil: there may.
+// checkBridge returns a refusal if another bridge for owner would exceed a limit, and nil
+// otherwise.
 func (l Limits) checkBridge(all map[string]admin.Bridge, owner string) *conn.RefusedError {
 	own := 0
 	for _, b := range all {
@@ -41,14 +41,15 @@ func (l Limits) checkBridge(all map[string]admin.Bridge, owner string) *conn.Ref
 	}
 	switch {
 	case reached(own, l.BridgesPerOwner):
-		return ownerLimitError(l.BridgesPerOwner, "one person may have %d bridges: revoke one, or raise --max-bridges-per-person of the relay")
+		return ownerLimitError(l.BridgesPerOwner, "limit of %d bridges per person reached: revoke one, or raise the relay's --max-bridges-per-person")
 	case reached(len(all), l.Bridges):
-		return relayLimitError(l.Bridges, "the relay may have %d bridges: try again later, or raise its --max-bridges")
+		return relayLimitError(l.Bridges, "the relay's limit of %d bridges is reached: try again later, or raise its --max-bridges")
 	}
 	return nil
 }
 
-// checkConnection says why a bridge may not have one more connection; nil: it may.
+// checkConnection returns a refusal if another connection to b would exceed a limit, and nil
+// otherwise.
 func (l Limits) checkConnection(all map[string]map[*endpoint]bool, b admin.Bridge) *conn.RefusedError {
 	total, own := 0, 0
 	for _, endpoints := range all {
@@ -61,11 +62,11 @@ func (l Limits) checkConnection(all map[string]map[*endpoint]bool, b admin.Bridg
 	}
 	switch {
 	case len(all[b.UID]) >= maxConnectionsPerBridge:
-		return ownerLimitError(maxConnectionsPerBridge, "one bridge may have %d connections: unmount the folder where nobody needs it")
+		return ownerLimitError(maxConnectionsPerBridge, "limit of %d connections per bridge reached: unmount the folder where it is not needed")
 	case reached(own, l.ConnectionsPerOwner):
-		return ownerLimitError(l.ConnectionsPerOwner, "one person may have %d connections: end one, or raise --max-connections-per-person of the relay")
+		return ownerLimitError(l.ConnectionsPerOwner, "limit of %d connections per person reached: close one, or raise the relay's --max-connections-per-person")
 	case reached(total, l.Connections):
-		return relayLimitError(l.Connections, "the relay may have %d connections: try again later, or raise its --max-connections")
+		return relayLimitError(l.Connections, "the relay's limit of %d connections is reached: try again later, or raise its --max-connections")
 	}
 	return nil
 }

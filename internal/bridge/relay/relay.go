@@ -1,5 +1,5 @@
-// Package relay connects the two ends of bridges, which both dial out to it. It passes on
-// what they say and can read none of it.
+// Package relay implements the server that connects the two peers of a bridge. Both dial out to it
+// over WebSocket. It forwards their encrypted messages and cannot read them.
 package relay
 
 import (
@@ -20,42 +20,43 @@ import (
 )
 
 const (
-	// authTimeout is how long somebody may take to say who they are.
+	// authTimeout is how long a new connection has to send its token.
 	authTimeout = 10 * time.Second
-	// revokeTimeout is how long a mount has to forget what it has read, once its bridge was
-	// revoked. One that does not answer has forgotten it by then.
+	// revokeTimeout is how long Revoke waits for mounts to drop their caches and disconnect. It
+	// exceeds the heartbeat timeout, after which an unreachable mount drops its caches by itself.
 	revokeTimeout = 3500 * time.Millisecond
 )
 
-// Settings are those of a relay.
+// Settings configure a [Relay].
 type Settings struct {
 	Key        []byte // signs the tokens; relays with the same key accept each other's
-	AdminToken string // lets its owner make and revoke bridges; "": nobody can
-	URL        string // where the ends find it: wss://HOST; "": as whoever makes a bridge does
-	StateFile  string // the file that the bridges are in; "": none
+	AdminToken string // authorizes creating and revoking bridges; "" disables the admin API
+	URL        string // where peers reach the relay, wss://HOST; "" uses the host of the create request
+	StateFile  string // persists the bridges; "" keeps them in memory only
 	Limits     Limits
 	Log        *slog.Logger
 }
 
-// Relay is an [http.Handler] for /bridges/UID and the API that makes bridges.
+// Relay is an [http.Handler] that serves /bridges/UID and the admin API.
 type Relay struct {
 	settings Settings
 	bridges  *store
 	metrics  *telemetry.Relay
 	mux      *http.ServeMux
 
+	// mu guards the fields below. Lock order: mu, then store.mu.
 	mu        sync.Mutex
-	endpoints map[string]map[*endpoint]bool // of each bridge
-	waiting   map[waitKey][]*endpoint       // in the order in which they came
+	endpoints map[string]map[*endpoint]bool // by bridge UID
+	waiting   map[waitKey][]*endpoint       // unpaired endpoints, oldest first
 }
 
-// waitKey is where an end waits for the other one.
+// waitKey identifies a queue of endpoints that wait for a peer.
 type waitKey struct {
 	bridge string
 	role   conn.Role
 }
 
-// New makes a relay.
+// New returns a relay. It fails if the state file cannot be read or created.
 func New(s Settings) (*Relay, error) {
 	b, err := openStore(s.StateFile)
 	if err != nil {
@@ -67,17 +68,17 @@ func New(s Settings) (*Relay, error) {
 	return r, nil
 }
 
-// Metrics are the relay's.
+// Metrics returns the relay's Prometheus metrics.
 func (r *Relay) Metrics() prometheus.Gatherer { return r.metrics.Gatherer() }
 
 // ServeHTTP implements [http.Handler].
 func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) { r.mux.ServeHTTP(w, req) }
 
 func (r *Relay) handleConnect(w http.ResponseWriter, req *http.Request) {
-	// Browsers have no tokens: it does not matter which page asks.
+	// Skip the Origin check: connections authenticate with a token, not with cookies.
 	socket, err := websocket.Accept(w, req, &websocket.AcceptOptions{InsecureSkipVerify: true})
 	if err != nil {
-		return // it was answered
+		return // Accept has written the response
 	}
 	defer func() { _ = socket.CloseNow() }()
 	socket.SetReadLimit(maxMessageSize)
@@ -106,7 +107,6 @@ func (r *Relay) refuse(socket *websocket.Conn, refusal *conn.RefusedError) {
 	_ = socket.Close(refusal.Status, refusal.Reason)
 }
 
-// countRefusal counts a refusal.
 func (r *Relay) countRefusal(refusal *conn.RefusedError) {
 	reason := telemetry.RefusedToken
 	switch refusal.Status {
@@ -120,7 +120,7 @@ func (r *Relay) countRefusal(refusal *conn.RefusedError) {
 	r.metrics.Refused(reason)
 }
 
-// authenticate reads who somebody says to be.
+// authenticate reads the first message of a connection and verifies the token in it.
 func (r *Relay) authenticate(ctx context.Context, socket *websocket.Conn, bridge string) (Claims, error) {
 	ctx, cancel := context.WithTimeout(ctx, authTimeout)
 	defer cancel()
@@ -130,7 +130,7 @@ func (r *Relay) authenticate(ctx context.Context, socket *websocket.Conn, bridge
 	}
 	var first conn.AuthMessage
 	if err := json.Unmarshal(text, &first); err != nil {
-		return Claims{}, errors.New("the first message is no JSON object with role and token")
+		return Claims{}, errors.New("the first message must be a JSON object with role and token")
 	}
 	claims, err := verify(r.settings.Key, first.Token, time.Now())
 	if err == nil && (claims.Bridge != bridge || claims.Role != first.Role) {
@@ -143,11 +143,13 @@ func (r *Relay) authenticate(ctx context.Context, socket *websocket.Conn, bridge
 	return claims, err
 }
 
-// register adds an end to those of its bridge, or says why it may not.
+// register adds an endpoint to its bridge. It returns a refusal if the bridge does not exist or a
+// limit is reached.
 func (r *Relay) register(bridge string, e *endpoint) *conn.RefusedError {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	// Whoever revokes the bridge either sees this end or was faster.
+	// Check under mu: a concurrent Revoke has either removed the bridge already or will see this
+	// endpoint.
 	b, ok := r.bridges.get(bridge)
 	if !ok {
 		return &conn.RefusedError{Status: conn.StatusRevoked, Reason: errNoBridge.Error()}
@@ -164,7 +166,7 @@ func (r *Relay) register(bridge string, e *endpoint) *conn.RefusedError {
 	return nil
 }
 
-// pair brings an end together with the one that waits for it, or has it wait.
+// pair connects e with a waiting endpoint of the other role, or queues e if there is none.
 func (r *Relay) pair(bridge string, e *endpoint) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -173,7 +175,7 @@ func (r *Relay) pair(bridge string, e *endpoint) {
 		other.role = conn.RoleMount
 	}
 	if waiting := r.waiting[other]; len(waiting) > 0 {
-		last := len(waiting) - 1 // an older one may have gone without a word
+		last := len(waiting) - 1 // take the newest: an older connection may be dead without our knowing
 		r.setWaiting(other, waiting[:last])
 		waiting[last].peer <- e
 		e.peer <- waiting[last]
@@ -194,7 +196,7 @@ func (r *Relay) unregister(bridge string, e *endpoint) {
 	r.mu.Unlock()
 	close(e.done)
 	select {
-	case peer := <-e.peer: // it came in the same moment
+	case peer := <-e.peer: // paired just before it disconnected
 		peer.closePeerLeft()
 	default:
 	}
@@ -208,8 +210,8 @@ func (r *Relay) setWaiting(key waitKey, waiting []*endpoint) {
 	}
 }
 
-// Revoke ends a bridge: first its tokens, then whoever shares the folder, then the mounts.
-// When it returns, nothing can be read there any more.
+// Revoke deletes a bridge, which invalidates its tokens, and disconnects its mounts and clients.
+// When it returns, the mounts have dropped their caches, so no file can be read through the bridge.
 func (r *Relay) Revoke(bridge string) error {
 	if err := r.bridges.remove(bridge); err != nil {
 		return err
@@ -236,11 +238,11 @@ func (r *Relay) Revoke(bridge string) error {
 		}
 		_ = e.socket.CloseNow()
 	}
-	r.settings.Log.Info("a bridge was revoked", "bridge", bridge)
+	r.settings.Log.Info("revoked bridge", "bridge", bridge)
 	return nil
 }
 
-// Close tells all ends to go elsewhere.
+// Close disconnects all endpoints. They will try to reconnect.
 func (r *Relay) Close() {
 	r.mu.Lock()
 	defer r.mu.Unlock()

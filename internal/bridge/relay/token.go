@@ -12,22 +12,24 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 )
 
-// Claims is what a token allows: to be one end of one bridge for some time.
+// Claims are the signed content of a token: it admits one role to one bridge until it expires.
 type Claims struct {
 	Bridge  string    `json:"bridge"`
 	Role    conn.Role `json:"role"`
-	Expires int64     `json:"expires"` // in seconds since 1970
-	// Sandbox is the one that the bridge is bound to. Nodes read it with [conn.Sandbox].
+	Expires int64     `json:"expires"` // in Unix seconds
+	// Sandbox is the sandbox that the bridge is bound to, if any. Nodes read it with
+	// [conn.Sandbox].
 	Sandbox string `json:"sandbox_uid,omitempty"`
 }
 
 var errInvalidToken = errors.New("the token is not valid")
 
-// Sign makes a token that relays with the same key accept.
+// Sign returns a token that relays with the same key accept: the claims as JSON, a dot, and their
+// HMAC-SHA256, both in base64url.
 func Sign(key []byte, claims Claims) string {
 	text, err := json.Marshal(claims)
 	if err != nil {
-		panic(err) // there is nothing in a Grant that JSON has not
+		panic(err) // Claims always marshal
 	}
 	return encoding.EncodeToString(text) + "." + encoding.EncodeToString(mac(key, text))
 }

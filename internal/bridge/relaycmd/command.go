@@ -20,14 +20,14 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// Variables with what arguments must not have: those are for all to read.
+// Secrets are passed in the environment because any user can read a process's arguments.
 const (
 	keyVariable   = "NODE_MOUNTS_RELAY_KEY"
 	adminVariable = "NODE_MOUNTS_RELAY_TOKEN"
 )
 
-// maxUnauthenticated is how many connections there may be, beside those of bridges, that have not
-// said who they are.
+// maxUnauthenticated is how many connections the listener accepts beyond --max-connections, as
+// headroom for those that have not authenticated yet.
 const maxUnauthenticated = 100
 
 // minSecretLen is in bytes.
@@ -38,7 +38,7 @@ type settings struct {
 	relay.Settings
 }
 
-// Command is the command, for its reference.
+// Command returns the command, for generating the reference documentation.
 func Command() *cobra.Command { return command("", nil) }
 
 // Main runs the command and returns its exit status.
@@ -51,12 +51,12 @@ func command(version string, env func(string) (string, bool)) *cobra.Command {
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-relay",
 		Short: "Connect folders that people share with the sandboxes that mount them",
-		Long: `node-mounts-relay is where "node-mounts share" and the sandbox's side meet: both
-dial out to it. It passes on what they say and can read none of it.
+		Long: `node-mounts-relay connects "node-mounts share" with the mount in a sandbox. Both
+dial out to it. It forwards their encrypted traffic and cannot read it.
 
-` + adminVariable + ` is the token with which bridges are made and revoked: set it here
+` + adminVariable + ` is the admin token for creating and revoking bridges: set it here
 and for "node-mounts share". ` + keyVariable + ` signs the tokens of the
-bridges; without it they end with this process.`,
+bridges; without it, they become invalid when this process exits.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := s.complete(env); err != nil {
 				return cmdline.FlagError(cmd, err)
@@ -71,32 +71,33 @@ bridges; without it they end with this process.`,
 	}, version)
 
 	f := cmd.Flags()
-	f.StringVar(&s.listen, "listen", ":9402", "`address` to listen at")
-	f.StringVar(&s.metricsListen, "metrics-listen", ":9403", "`address` of /metrics, /healthz and /readyz; empty: none")
-	f.StringVar(&s.URL, "url", "", "where both ends find this relay, such as wss://relay.example.org; empty: as whoever makes a bridge does")
-	f.StringVar(&s.StateFile, "state", "", "`file` that remembers the bridges; empty: they end with this process")
-	f.StringVar(&s.certificate, "tls-cert", "", "`file` with the certificate, in PEM; empty: no TLS, as behind an ingress")
+	f.StringVar(&s.listen, "listen", ":9402", "`address` to listen on")
+	f.StringVar(&s.metricsListen, "metrics-listen", ":9403", "`address` of /metrics, /healthz and /readyz; empty disables them")
+	f.StringVar(&s.URL, "url", "", "URL at which clients and mounts reach this relay, such as wss://relay.example.org; if empty, the host of the request that creates a bridge")
+	f.StringVar(&s.StateFile, "state", "", "`file` that persists the bridges; if empty, they are lost when this process exits")
+	f.StringVar(&s.certificate, "tls-cert", "", "`file` with the certificate, in PEM; empty disables TLS, for use behind an ingress")
 	f.StringVar(&s.certificateKey, "tls-key", "", "`file` with the certificate's key, in PEM")
-	f.IntVar(&s.Limits.Bridges, "max-bridges", 1000, "bridges there may be; 0: any `number`, as for the other limits")
-	f.IntVar(&s.Limits.BridgesPerOwner, "max-bridges-per-person", 100, "`number` of bridges with the same owner; those without are one person's")
-	f.IntVar(&s.Limits.Connections, "max-connections", 4000, "`number` of connections there may be; each takes up to 100 KiB of memory")
-	f.IntVar(&s.Limits.ConnectionsPerOwner, "max-connections-per-person", 400, "`number` of connections to the bridges of one person")
+	f.IntVar(&s.Limits.Bridges, "max-bridges", 1000, "maximum `number` of bridges; 0 means unlimited, as for the other limits")
+	f.IntVar(&s.Limits.BridgesPerOwner, "max-bridges-per-person", 100, "maximum `number` of bridges per owner; all bridges without an owner count as one person's")
+	f.IntVar(&s.Limits.Connections, "max-connections", 4000, "maximum `number` of connections; each uses up to 100 KiB of memory")
+	f.IntVar(&s.Limits.ConnectionsPerOwner, "max-connections-per-person", 400, "maximum `number` of connections to the bridges of one person")
 	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
 	return cmd
 }
 
+// complete reads the secrets from the environment and validates the settings.
 func (s *settings) complete(env func(string) (string, bool)) error {
 	s.AdminToken, _ = env(adminVariable)
 	key, _ := env(keyVariable)
 	switch {
 	case len(s.AdminToken) < minSecretLen:
-		return fmt.Errorf("%s is not set, or has less than %d characters", adminVariable, minSecretLen)
+		return fmt.Errorf("%s is not set, or is shorter than %d characters", adminVariable, minSecretLen)
 	case key != "" && len(key) < minSecretLen:
-		return fmt.Errorf("%s has less than %d characters", keyVariable, minSecretLen)
+		return fmt.Errorf("%s is shorter than %d characters", keyVariable, minSecretLen)
 	case key == "" && s.StateFile != "":
-		return fmt.Errorf("with --state, %s must be set: the tokens of the bridges are worth nothing without it", keyVariable)
+		return fmt.Errorf("with --state, %s must be set: otherwise the bridges' tokens are invalid after a restart", keyVariable)
 	case (s.certificate == "") != (s.certificateKey == ""):
-		return errors.New("--tls-cert and --tls-key go together")
+		return errors.New("--tls-cert and --tls-key must be set together")
 	}
 	if s.Key = []byte(key); key == "" {
 		s.Key = []byte(rand.Text())
@@ -113,7 +114,7 @@ func (s *settings) serve(ctx context.Context, log *slog.Logger) error {
 	if s.certificate != "" {
 		pair, err := tls.LoadX509KeyPair(s.certificate, s.certificateKey)
 		if err != nil {
-			return cmdline.WithHint(fmt.Errorf("read the certificate: %w", err), "--tls-cert and --tls-key take files in PEM; behind an ingress leave them out")
+			return cmdline.WithHint(fmt.Errorf("read the certificate: %w", err), "--tls-cert and --tls-key must be PEM files; omit both behind an ingress")
 		}
 		config = &tls.Config{Certificates: []tls.Certificate{pair}, MinVersion: tls.VersionTLS12}
 	}
@@ -131,7 +132,7 @@ func (s *settings) serve(ctx context.Context, log *slog.Logger) error {
 	if err != nil {
 		return err
 	}
-	log.Info("the relay listens", "address", l.Addr().String(), "metrics", metrics)
+	log.Info("listening", "address", l.Addr().String(), "metrics", metrics)
 	go func() {
 		if config != nil {
 			serveErr <- server.ServeTLS(l, "", "")
@@ -143,27 +144,28 @@ func (s *settings) serve(ctx context.Context, log *slog.Logger) error {
 	case err := <-serveErr:
 		return err
 	case <-ctx.Done():
-		log.Info("the relay ends: both ends of each bridge look for it again")
+		log.Info("shutting down; clients and mounts will try to reconnect")
 		_ = server.Close() // no new connections
 		r.Close()
 		return nil
 	}
 }
 
-// serveMetrics serves health and metrics until this process ends, and returns the address.
+// serveMetrics starts the health and metrics server, which runs until the process exits, and
+// returns its address.
 func (s *settings) serveMetrics(ctx context.Context, r *relay.Relay, serveErr chan<- error) (string, error) {
 	if s.metricsListen == "" {
 		return "", nil
 	}
 	l, err := net.Listen("tcp", s.metricsListen)
 	if err != nil {
-		return "", cmdline.WithHint(fmt.Errorf("serve metrics: %w", err), "choose another address with --metrics-listen, or an empty one for none")
+		return "", cmdline.WithHint(fmt.Errorf("serve metrics: %w", err), "choose another address with --metrics-listen, or set it to empty to disable metrics")
 	}
 	server := telemetry.NewServer(s.metricsListen, telemetry.Handler(telemetry.Deps{
 		Alive: func() error { return nil },
 		Ready: func() error {
 			if ctx.Err() != nil {
-				return errors.New("the relay ends")
+				return errors.New("the relay is shutting down")
 			}
 			return nil
 		},

@@ -15,8 +15,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// Exclude has nothing exist for the mounts that a .gitignore with these lines would ignore. It
-// is called before the folder is served.
+// Exclude hides from mounts every path that a .gitignore file with these lines would ignore. It
+// returns an error for an invalid pattern. Call it before serving the folder.
 func (f *Folder) Exclude(lines string) error {
 	if f.caseInsensitive = isCaseInsensitive(f.root); f.caseInsensitive {
 		lines = foldCase(lines)
@@ -29,7 +29,7 @@ func (f *Folder) Exclude(lines string) error {
 	return nil
 }
 
-// isExcluded says whether a path is excluded: by its own name, or by that of a folder on the way.
+// isExcluded reports whether a path or one of its parent directories is excluded.
 func (f *Folder) isExcluded(local string, isDir bool) bool {
 	if f.excluded == nil || local == "." {
 		return false
@@ -40,8 +40,9 @@ func (f *Folder) isExcluded(local string, isDir bool) bool {
 	return f.excluded.MatchPath(filepath.ToSlash(local), isDir)
 }
 
-// isCanonical says whether a path has only folders on the way, no links, and all names as the
-// folders list them. By another path one could get at what is excluded.
+// isCanonical reports whether a path traverses no symlinks and spells each name as its directory
+// lists it. Any other path could reach an excluded file without matching a pattern. It returns true
+// if nothing is excluded.
 func (f *Folder) isCanonical(local string) bool {
 	for f.excluded != nil && local != "." {
 		in, name := filepath.Split(local)
@@ -57,8 +58,8 @@ func (f *Folder) isCanonical(local string) bool {
 	return true
 }
 
-// checkDirRename says whether a folder can get another path: not if something in it is excluded by
-// one of them alone.
+// checkDirRename returns EACCES if renaming a directory would change whether any file in it is
+// excluded.
 func (f *Folder) checkDirRename(from, to string) error {
 	if f.excluded == nil {
 		return nil
@@ -79,13 +80,15 @@ func (f *Folder) checkDirRename(from, to string) error {
 	})
 }
 
-// locate says where an open file is now, and whether mounts may use it there.
+// locate returns the current path of an open file, and whether that path is still shared: inside
+// the folder and not excluded.
 func (f *Folder) locate(file *os.File, typ wire.FileType) (at string, isShared bool) {
 	at, isInside := pathOf(f.root, file)
 	return at, isInside && !f.isExcluded(at, typ == wire.TypeDir)
 }
 
-// isCaseInsensitive says whether a name leads to the same file in capitals, or in small letters.
+// isCaseInsensitive probes whether the filesystem ignores case, by looking up an existing name in
+// another case.
 func isCaseInsensitive(root *os.Root) bool {
 	names := readDirNames(root, ".")
 	for _, name := range names {
@@ -96,11 +99,11 @@ func isCaseInsensitive(root *os.Root) bool {
 			}
 		}
 	}
-	return runtime.GOOS != "linux" // nothing is there to try it with
+	return runtime.GOOS != "linux" // no name to probe with: assume the platform's default
 }
 
-// foldCase makes all spellings of a name the same, as file systems do that ignore case: for them
-// "ſ" is an "s" too, and it does not matter how "é" is put together.
+// foldCase maps all spellings of a name to one, as case-insensitive filesystems do: they treat "ſ"
+// as "s", and composed and decomposed "é" as equal.
 func foldCase(name string) string {
 	return strings.ToLower(strings.ToUpper(norm.NFC.String(name)))
 }
@@ -111,6 +114,6 @@ func readDirNames(root *os.Root, local string) []string {
 		return nil
 	}
 	defer dir.Close()
-	names, _ := dir.Readdirnames(-1) // where some are missing, they do not exist for a mount
+	names, _ := dir.Readdirnames(-1) // names missing after an error are hidden from mounts, which is safe
 	return names
 }

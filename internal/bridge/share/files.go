@@ -12,7 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// open opens a file that is there. It is not emptied before it is sure which one it is.
+// open opens an existing file. It truncates only after verifying that it opened the intended file.
 func (s *session) open(req *wire.Request, reply *wire.Reply) error {
 	if s.folder.readOnly && req.Flags&(wire.FlagWrite|wire.FlagTruncate) != 0 {
 		return syscall.EROFS
@@ -35,7 +35,7 @@ func (s *session) open(req *wire.Request, reply *wire.Reply) error {
 	}
 	return s.finishOpen(f, reply, func(current wire.Attributes) error {
 		if current.ID != attr.ID {
-			return syscall.ESTALE // it was replaced in this moment
+			return syscall.ESTALE // replaced between resolve and open
 		}
 		if req.Flags&wire.FlagTruncate != 0 {
 			return f.Truncate(0)
@@ -47,7 +47,7 @@ func (s *session) open(req *wire.Request, reply *wire.Reply) error {
 	})
 }
 
-// create makes a file where none is. Whoever wants one that is there opens it.
+// create creates a new file. It never opens an existing one: that goes through open and its checks.
 func (s *session) create(req *wire.Request, reply *wire.Reply) error {
 	s.folder.renameMu.RLock()
 	defer s.folder.renameMu.RUnlock()
@@ -57,18 +57,19 @@ func (s *session) create(req *wire.Request, reply *wire.Reply) error {
 	}
 	f, err := s.folder.root.OpenFile(local, openFlags(req.Flags)|os.O_CREATE|os.O_EXCL, fs.FileMode(req.Mode&0o777))
 	if errors.Is(err, fs.ErrExist) && req.Flags&wire.FlagExclusive == 0 {
-		return syscall.ESTALE // it came in this moment: the kernel looks again
+		return syscall.ESTALE // created concurrently: the kernel repeats the lookup
 	}
 	if err != nil {
 		return err
 	}
 	return s.finishOpen(f, reply, func(wire.Attributes) error {
-		_ = f.Chmod(fs.FileMode(req.Mode & 0o777)) // as in mkdir
+		_ = f.Chmod(fs.FileMode(req.Mode & 0o777)) // bypass the umask, as in mkdir
 		return nil
 	})
 }
 
-// finishOpen keeps a file open if it may be.
+// finishOpen runs check on a newly opened file and assigns it a handle. On error it closes the
+// file.
 func (s *session) finishOpen(f *os.File, reply *wire.Reply, check func(wire.Attributes) error) error {
 	current, err := fstat(f)
 	if err == nil && current.Type != wire.TypeRegular {
@@ -86,7 +87,7 @@ func (s *session) finishOpen(f *os.File, reply *wire.Reply, check func(wire.Attr
 		return err
 	}
 	if dataAttr.Atime = reply.Attributes.Atime; dataAttr != reply.Attributes {
-		reply.Data = nil // it was changed since that was read
+		reply.Data = nil // the file changed after the data was read
 	}
 	reply.Handle = s.addFile(f)
 	return nil
@@ -110,7 +111,7 @@ func (s *session) read(req *wire.Request, reply *wire.Reply) error {
 	return readAt(f, req.Offset, min(req.Size, maxReadSize), reply)
 }
 
-// readFiles reads small files, for whoever reads one after the other.
+// readFiles returns the content of several small files, for the mount's prefetching.
 func (s *session) readFiles(req *wire.Request, reply *wire.Reply) error {
 	if _, _, err := s.resolve(req.At); err != nil {
 		return err
@@ -120,9 +121,9 @@ func (s *session) readFiles(req *wire.Request, reply *wire.Reply) error {
 		var one wire.Reply
 		at := wire.FileRef{Path: path.Join(req.At.Path, req.Names[0])}
 		if s.open(&wire.Request{At: at, Flags: wire.FlagRead, Size: min(req.Size, budget)}, &one) != nil {
-			continue // whoever wants it hears why
+			continue // a real open of this file will report the error
 		}
-		_ = s.closeFile(one.Handle) // it was open for reading
+		_ = s.closeFile(one.Handle) // read-only, so no data can be lost
 		budget -= uint64(len(one.Data))
 		if len(one.Data) > 0 {
 			reply.Listings[0].Entries = append(reply.Listings[0].Entries, wire.Entry{Name: req.Names[0], Attributes: one.Attributes, Data: one.Data})
@@ -131,7 +132,8 @@ func (s *session) readFiles(req *wire.Request, reply *wire.Reply) error {
 	return nil
 }
 
-// readAt reads, and says which file that was if it has not changed meanwhile.
+// readAt reads into reply.Data. It sets reply.Attributes only if the data is safe to cache under
+// them: the file did not change during the read, and a later change would alter its ctime.
 func readAt(f *os.File, offset, size uint64, reply *wire.Reply) error {
 	before, err := fstat(f)
 	if err != nil {
@@ -150,8 +152,8 @@ func readAt(f *os.File, offset, size uint64, reply *wire.Reply) error {
 	return err
 }
 
-// isRacyTimestamp says whether another change may have the same time: systems count in steps of up to 10 ms, and
-// some disks in seconds.
+// isRacyTimestamp reports whether a ctime is so recent that another change could get the same one.
+// Kernel timestamps advance in steps of up to 10 ms, and those of some filesystems in seconds.
 func isRacyTimestamp(changed int64) bool {
 	step := 20 * time.Millisecond
 	if changed%1e9 == 0 {
@@ -190,7 +192,7 @@ func (s *session) allocate(req *wire.Request, reply *wire.Reply) error {
 	return err
 }
 
-// sync has the disk keep a file, or the names in a folder.
+// sync fsyncs an open file, or a directory.
 func (s *session) sync(req *wire.Request) error {
 	if req.At.Handle != 0 {
 		f, err := s.file(req.At.Handle)
@@ -219,8 +221,8 @@ func (s *session) flush(req *wire.Request) error {
 	return flush(f)
 }
 
-// setAttr changes attributes: of an open file by its descriptor, since it may have no name
-// any more.
+// setAttr changes attributes. It uses the descriptor if the file is open, because the file may have
+// been unlinked.
 func (s *session) setAttr(req *wire.Request, reply *wire.Reply) error {
 	s.folder.renameMu.RLock()
 	defer s.folder.renameMu.RUnlock()
@@ -243,7 +245,7 @@ func (s *session) setAttr(req *wire.Request, reply *wire.Reply) error {
 	}
 	if req.Mask&(wire.AttrMtime|wire.AttrAtime) != 0 && err == nil {
 		if local == "" {
-			return syscall.ESTALE // it was removed, and is open still
+			return syscall.ESTALE // unlinked but still open; setting times needs a path
 		}
 		err = setTimes(s.folder.root, local, req)
 	}
@@ -262,7 +264,7 @@ func (s *session) truncate(f *os.File, local string, attr wire.Attributes, size 
 	if f != nil {
 		if err := f.Truncate(size); !errors.Is(err, syscall.EINVAL) {
 			return err
-		} // it is open for reading only
+		} // EINVAL: the descriptor is read-only
 	}
 	if attr.Type != wire.TypeRegular {
 		return syscall.EISDIR
@@ -281,8 +283,9 @@ func (s *session) truncate(f *os.File, local string, attr wire.Attributes, size 
 	return errors.Join(err, f.Close())
 }
 
-// chmod sets the permissions. No program on this computer gets to run as its owner because of a mount: such
-// a bit is left out, as systems do where somebody may not set it.
+// chmod sets the permissions. A mount must not create setuid or setgid programs on this computer,
+// so on files the special bits can be kept but not added. They are dropped silently, as chmod(2)
+// does for an unprivileged caller.
 func (s *session) chmod(f *os.File, local string, attr wire.Attributes, mode uint64) error {
 	if attr.Type != wire.TypeDir {
 		mode &= 0o777 | attr.Mode

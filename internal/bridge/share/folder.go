@@ -1,5 +1,5 @@
-// Package share is the end of a bridge that has the folder: it does what the mounts ask
-// for, and nothing outside the folder. The files themselves are the only memory.
+// Package share is the client side of a bridge. It runs on the user's computer and executes the
+// requests of mounts, confined to the shared folder. It caches nothing.
 package share
 
 import (
@@ -19,47 +19,49 @@ import (
 )
 
 const (
-	// maxConcurrentRequests is how many requests of one mount are worked on: more than it asks for, also
-	// while a disk wakes up.
+	// maxConcurrentRequests limits the requests in progress for one mount. It is more than a mount
+	// has outstanding, even while a disk spins up.
 	maxConcurrentRequests = 1024
 	// maxReadSize is in bytes.
 	maxReadSize = 1 << 20
 )
 
-// Folder is a folder that is shared.
+// Folder is a directory that is shared with mounts. Its locks are acquired in this order: renameMu,
+// then any one of mu, session.mu and watcher.mu.
 type Folder struct {
 	root     *os.Root
 	readOnly bool
 
-	// renameMu is held by who renames or removes, and shared by who uses a path: between the check
-	// that a path leads to the file that is meant, and its use, no mount changes it.
+	// renameMu is write-locked for rename and remove, and read-locked while a path is used. No
+	// mount can then change what a path resolves to between its check and its use.
 	renameMu sync.RWMutex
 
-	excluded        *gitignore.Matcher // nil: nothing
-	caseInsensitive bool               // a name leads to the same file in all its spellings
+	excluded        *gitignore.Matcher // nil if nothing is excluded
+	caseInsensitive bool               // set by Exclude
 
-	clock atomic.Uint64 // of intervals
+	clock atomic.Uint64 // the logical clock of wire.Interval
 
+	// mu guards sessions, which is keyed by mount ID, and activity.
 	mu       sync.Mutex
 	sessions map[string]*session
 	activity Activity
 }
 
-// Activity is what the mounts have done.
+// Activity summarizes how mounts have used a folder.
 type Activity struct {
-	Mounts        int           // now
-	RTT           time.Duration // there and back, of the mount that is farthest away; 0: not known yet
+	Mounts        int           // currently connected
+	RTT           time.Duration // the highest round-trip time of any mount; 0 until measured
 	Read, Written uint64        // bytes
-	LastOpened    string        // the file that was opened last
+	LastOpened    string        // path of the most recently opened file
 }
 
-// Activity says what the mounts have done so far.
+// Activity returns the current statistics.
 func (f *Folder) Activity() Activity {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	a := f.activity
 	for _, s := range f.sessions {
-		if s.conn.Err() == nil { // else its connection was lost, which the network may not know yet
+		if s.conn.Err() == nil { // skip failed connections that are not closed yet
 			a.Mounts++
 			a.RTT = max(a.RTT, s.conn.RTT())
 		}
@@ -77,10 +79,10 @@ func (f *Folder) recordActivity(req *wire.Request, reply *wire.Reply) {
 	}
 }
 
-// tick is another moment: later than all that were before it.
+// tick advances the logical clock and returns its new value.
 func (f *Folder) tick() uint64 { return f.clock.Add(1) }
 
-// New opens a folder to share it.
+// New opens dir for sharing.
 func New(dir string, readOnly bool) (*Folder, error) {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
@@ -89,7 +91,7 @@ func New(dir string, readOnly bool) (*Folder, error) {
 	return &Folder{root: root, readOnly: readOnly, sessions: map[string]*session{}}, nil
 }
 
-// Close ends all sessions.
+// Close closes all sessions, waits for their requests to finish, and closes the directory.
 func (f *Folder) Close() error {
 	f.mu.Lock()
 	var all []*session
@@ -103,20 +105,22 @@ func (f *Folder) Close() error {
 	return f.root.Close()
 }
 
-// session is what one mount has open over one link.
+// session is the state of one connection from a mount.
 type session struct {
 	folder *Folder
 	conn   *conn.Conn
 	done   chan struct{}
 
-	watcher *watcher // nil: this system tells no changes
+	watcher *watcher // nil if change notifications are unavailable
 
+	// mu guards files, which is keyed by handle, and lastHandle.
 	mu         sync.Mutex
 	files      map[uint64]*os.File
 	lastHandle uint64
 }
 
-// Serve does what a mount asks for until the link ends.
+// Serve executes the requests of one mount until the connection fails. It closes the connection and
+// returns the cause.
 func (f *Folder) Serve(l *conn.Conn) error {
 	s := &session{folder: f, conn: l, done: make(chan struct{}), files: map[uint64]*os.File{}}
 	defer close(s.done)
@@ -131,10 +135,10 @@ func (f *Folder) Serve(l *conn.Conn) error {
 	}
 	if hello.Operation != wire.OpHello || hello.Offset != wire.Version {
 		s.reply(m.ID, &wire.Reply{Error: wire.ErrorOf(syscall.ENOTSUP)})
-		return fmt.Errorf("the mount speaks version %d of the protocol, and this is %d", hello.Offset, wire.Version)
+		return fmt.Errorf("the mount uses protocol version %d, but this client uses version %d", hello.Offset, wire.Version)
 	}
-	// What the same mount has asked for on an earlier link is done, or never will be, before
-	// it asks for more. So nothing that it gave up happens later.
+	// Close the mount's previous session and wait for its requests before serving new ones.
+	// Otherwise a request that the mount has abandoned could take effect after a later one.
 	f.mu.Lock()
 	previous := f.sessions[hello.Text]
 	f.sessions[hello.Text] = s
@@ -162,7 +166,7 @@ func (f *Folder) removeSession(id string, s *session) {
 	}
 }
 
-// close ends a session and waits until all it did is done.
+// close closes the connection and waits for the session's requests to finish.
 func (s *session) close() {
 	s.conn.Close()
 	<-s.done
@@ -174,7 +178,7 @@ func (s *session) serveRequests() error {
 	defer func() {
 		workers.Wait()
 		for _, file := range s.files {
-			_ = file.Close() // who wrote to it has asked for Sync if they want to know
+			_ = file.Close() // the mount is disconnected, so there is no one to report an error to
 		}
 	}()
 	for {
@@ -190,6 +194,7 @@ func (s *session) serveRequests() error {
 	}
 }
 
+// handle executes one request and sends the reply.
 func (s *session) handle(m wire.Message) {
 	var req wire.Request
 	reply, start := &wire.Reply{}, s.folder.tick()
@@ -208,7 +213,8 @@ func (s *session) handle(m wire.Message) {
 	s.reply(m.ID, reply)
 }
 
-// parentAttributes is what a folder is in which a request has changed a name, nothing where it has not.
+// parentAttributes returns the attributes of the directory whose entries a request changed, or zero
+// for other requests.
 func (s *session) parentAttributes(req *wire.Request) (attr wire.Attributes) {
 	at := req.At
 	switch req.Operation {
@@ -220,16 +226,16 @@ func (s *session) parentAttributes(req *wire.Request) (attr wire.Attributes) {
 	}
 	s.folder.renameMu.RLock()
 	defer s.folder.renameMu.RUnlock()
-	_, attr, _ = s.resolve(at) // an error is one of who asks for it
+	_, attr, _ = s.resolve(at) // on error the mount sends its own stat
 	return attr
 }
 
 func (s *session) reply(number uint64, reply *wire.Reply) {
 	body := reply.Encode(nil)
-	if len(body) > wire.MaxMessageSize { // a folder with more than some 100,000 names; after EOVERFLOW, ls would go on for ever
+	if len(body) > wire.MaxMessageSize { // a directory with over about 100,000 entries; not EOVERFLOW, which makes ls loop forever
 		body = (&wire.Reply{Error: wire.ErrorOf(syscall.EFBIG), Interval: reply.Interval}).Encode(nil)
 	}
-	// An error is that the link has ended, which whoever receives sees.
+	// Send fails only if the connection has failed, which serveRequests detects.
 	_ = s.conn.Send(wire.Message{Type: wire.MsgReply, ID: number, Body: body})
 }
 
@@ -243,7 +249,7 @@ func (s *session) file(handle uint64) (*os.File, error) {
 		return nil, errNotOpen
 	}
 	if _, isShared := s.folder.locate(f, wire.TypeRegular); !isShared {
-		return nil, syscall.EACCES // its owner has moved it elsewhere
+		return nil, syscall.EACCES // the user moved it out of the folder, or to an excluded path
 	}
 	return f, nil
 }
@@ -267,7 +273,7 @@ func (s *session) closeFile(handle uint64) error {
 	return f.Close()
 }
 
-// dispatch does what is asked for.
+// dispatch calls the handler for the request's operation.
 func (s *session) dispatch(req *wire.Request, reply *wire.Reply) error {
 	switch req.Operation {
 	case wire.OpHello:

@@ -8,7 +8,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// kind is 0 for what does not exist on a bridge: devices, FIFOs and sockets.
+// fileType returns 0 for the types that are not shared: devices, FIFOs and sockets.
 func fileType(info fs.FileInfo) wire.FileType {
 	switch {
 	case info.Mode().IsRegular():

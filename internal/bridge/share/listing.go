@@ -14,28 +14,29 @@ import (
 )
 
 const (
-	// maxWatchedEntries is how many entries a folder may have that is watched: in a larger one
-	// every change would cost more than it saves.
+	// maxWatchedEntries is the size of the largest directory that is watched. In larger ones,
+	// notifications cost more than caching saves.
 	maxWatchedEntries = 20_000
-	// maxPrefetchEntries is how many entries of folders beneath may be sent with a listing.
+	// maxPrefetchEntries limits the entries of subdirectories that are sent with a listing.
 	maxPrefetchEntries = 10_000
-	// notifyInterval is between two looks for changes: a program that writes makes many.
+	// notifyInterval is the delay between notifications. It batches the many events of a process
+	// that is writing.
 	notifyInterval = 10 * time.Millisecond
 )
 
-// watchedDir is a folder whose changes are told. It is held open: nothing else can take its
-// place.
+// watchedDir is a directory whose changes are reported to the mount. It is kept open, so it remains
+// the same directory whatever happens to its path.
 type watchedDir struct {
 	id      wire.FileID
 	root    *os.Root
-	wd      int32 // the watcher's
-	removed bool  // it has gone, or is not watched any more
+	wd      int32 // inotify watch descriptor
+	removed bool  // the directory was deleted, or its watch was removed
 }
 
 func (w *watchedDir) close() { _ = w.root.Close() }
 
-// list says what is in a folder, and in those beneath as far as there is room: whoever looks
-// at one folder after the other is spared the way for each.
+// list lists a directory, and then its subdirectories breadth-first, up to req.Size entries. This
+// saves a recursive walk one round trip per directory.
 func (s *session) list(req *wire.Request, reply *wire.Reply) error {
 	s.folder.renameMu.RLock()
 	defer s.folder.renameMu.RUnlock()
@@ -60,7 +61,7 @@ func (s *session) list(req *wire.Request, reply *wire.Reply) error {
 			at := filepath.Join(paths[i], e.Name)
 			sub, err := s.listDir(at)
 			if err != nil || len(sub.Entries) > budget {
-				continue // whoever wants it asks for it
+				continue // the mount lists it separately if needed
 			}
 			budget -= len(sub.Entries) + 1
 			reply.Listings, paths = append(reply.Listings, sub), append(paths, at)
@@ -69,12 +70,13 @@ func (s *session) list(req *wire.Request, reply *wire.Reply) error {
 	return nil
 }
 
-// skipPrefetch are folders with many files that nobody reads who looks at those around them.
+// skipPrefetch reports whether a directory typically holds many files that a walk of its parent
+// does not read.
 func skipPrefetch(in, name string) bool {
 	return name == "node_modules" || name == "objects" && path.Base(filepath.ToSlash(in)) == ".git"
 }
 
-// listDir is what is in a folder. It is watched before it is read, so no change is missed.
+// listDir lists one directory. It adds the watch before reading, so that no change is missed.
 func (s *session) listDir(local string) (wire.Listing, error) {
 	root, err := s.folder.root.OpenRoot(local)
 	if err != nil {
@@ -119,19 +121,19 @@ func (s *session) readEntries(local string, root *os.Root, dir *os.File) ([]wire
 	var all []wire.Entry
 	for _, name := range names {
 		if s.folder.isExcluded(filepath.Join(local, name), false) {
-			continue // unasked: it may be on a disk that does not answer
+			continue // skip without a stat: it may be an unresponsive mount point
 		}
 		attr, err := lstatAt(root, dir, name)
 		if err != nil || attr.Type == 0 || s.folder.isExcluded(filepath.Join(local, name), attr.Type == wire.TypeDir) {
-			continue // an error is that it has gone
+			continue // an error means that it was just deleted
 		}
 		all = append(all, wire.Entry{Name: name, Attributes: attr})
 	}
 	return all, nil
 }
 
-// notifyLoop tells the mount what changes in folders that it has listed, until the watcher is
-// closed.
+// notifyLoop sends the mount notifications of changes in the directories that it has listed, until
+// the watcher is closed.
 func (s *session) notifyLoop() {
 	for {
 		changes, err := s.watcher.next()
@@ -149,7 +151,7 @@ func (s *session) notifyLoop() {
 				continue
 			}
 			delete(names, "")
-			names["."] = true // its own times may have changed with them
+			names["."] = true // the directory's own timestamps may have changed too
 			for name := range names {
 				name, wasDir := strings.CutSuffix(name, "/")
 				if name != "." && s.folder.isExcluded(path.Join(at, name), wasDir) {
@@ -160,7 +162,7 @@ func (s *session) notifyLoop() {
 					notification.Overflow = 1
 				}
 				if s.folder.isExcluded(path.Join(at, name), event.Attributes.Type == wire.TypeDir) {
-					event.Attributes = wire.Attributes{} // something excluded took its place
+					event.Attributes = wire.Attributes{} // replaced by an excluded file: report it as removed
 				}
 				notification.Events = append(notification.Events, event)
 			}
@@ -176,7 +178,7 @@ func (s *session) notifyLoop() {
 	}
 }
 
-// locate is [Folder.place] of a watched folder.
+// locate is [Folder.locate] for a watched directory.
 func (s *session) locate(w *watchedDir) (at string, isShared bool) {
 	dir, err := w.root.Open(".")
 	if err != nil {
@@ -186,7 +188,7 @@ func (s *session) locate(w *watchedDir) (at string, isShared bool) {
 	return s.folder.locate(dir, wire.TypeDir)
 }
 
-// event says what a name leads to now.
+// event returns the current state of an entry, or of the directory itself for ".".
 func (w *watchedDir) event(name string) (wire.Event, error) {
 	n := wire.Event{Dir: w.id, Name: name}
 	if w.removed {

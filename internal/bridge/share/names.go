@@ -12,8 +12,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// resolve returns where a place is here, and what is there. Where the file that is meant is not there any
-// more, the kernel looks again, and finds its other names.
+// resolve returns the local path and the attributes of a file. If the path no longer leads to the
+// file with p.ID it returns ESTALE, which makes the sandbox's kernel repeat the lookup.
 func (s *session) resolve(p wire.FileRef) (string, wire.Attributes, error) {
 	local, attr, err := s.lookup(p.Path)
 	if p.ID != (wire.FileID{}) && (errors.Is(err, fs.ErrNotExist) || err == nil && p.ID != attr.ID) {
@@ -22,17 +22,19 @@ func (s *session) resolve(p wire.FileRef) (string, wire.Attributes, error) {
 	return local, attr, err
 }
 
+// lookup returns the local path and the attributes for a slash-separated path. An excluded path is
+// ENOENT.
 func (s *session) lookup(at string) (string, wire.Attributes, error) {
 	local, err := localize(at)
 	if err != nil {
 		return "", wire.Attributes{}, err
 	}
 	if s.folder.isExcluded(local, false) {
-		return "", wire.Attributes{}, syscall.ENOENT // unasked, as in describe
+		return "", wire.Attributes{}, syscall.ENOENT // without a stat, as in readEntries
 	}
 	attr, err := lstat(s.folder.root, local)
 	if s.folder.isExcluded(local, attr.Type == wire.TypeDir) || !s.folder.isCanonical(local) {
-		return "", wire.Attributes{}, syscall.ENOENT // also where another error would tell something
+		return "", wire.Attributes{}, syscall.ENOENT // before checking err, which could reveal that the file exists
 	}
 	if err != nil {
 		return "", wire.Attributes{}, err
@@ -43,8 +45,8 @@ func (s *session) lookup(at string) (string, wire.Attributes, error) {
 	return local, attr, nil
 }
 
-// localize makes a path one of this system. None leads out of the folder by its words, and
-// what links would do with it is the business of [os.Root].
+// localize converts a slash-separated relative path to a local one. It rejects paths that escape
+// the folder lexically; [os.Root] prevents escapes through symlinks.
 func localize(slashPath string) (string, error) {
 	if slashPath == "" {
 		return ".", nil
@@ -55,12 +57,12 @@ func localize(slashPath string) (string, error) {
 		}
 	}
 	if runtime.GOOS != "windows" {
-		return slashPath, nil // names need not be text
+		return slashPath, nil // filepath.Localize would reject names that are not UTF-8
 	}
 	return filepath.Localize(slashPath)
 }
 
-// child is the place of a name in a folder. The folder is the one that is meant.
+// child returns a reference to a name in a directory, after verifying the directory's identity.
 func (s *session) child(in wire.FileRef, name string) (wire.FileRef, error) {
 	if name == "" || name == "." || name == ".." || strings.Contains(name, "/") {
 		return wire.FileRef{}, syscall.EINVAL
@@ -72,8 +74,8 @@ func (s *session) child(in wire.FileRef, name string) (wire.FileRef, error) {
 	return wire.FileRef{Path: path.Join(in.Path, name)}, err
 }
 
-// newPath is where something can be made in a folder. No name that is excluded will do, nor
-// one that something excluded has.
+// newPath returns the local path for a new directory entry. It returns EACCES if the new entry
+// would be excluded, or would replace an excluded one.
 func (s *session) newPath(in wire.FileRef, name string, typ wire.FileType) (string, error) {
 	at, err := s.child(in, name)
 	if err != nil {
@@ -114,7 +116,8 @@ func (s *session) stat(req *wire.Request, reply *wire.Reply) error {
 	if err == nil {
 		_, reply.Attributes, err = s.resolve(at)
 	}
-	// Others may move the folder in this moment. Then nobody knows whether the name is in it.
+	// If the directory was moved concurrently, ENOENT does not prove that the name is absent from
+	// it.
 	if _, _, dirErr := s.resolve(req.At); errors.Is(err, fs.ErrNotExist) && dirErr != nil {
 		return syscall.ESTALE
 	}
@@ -136,8 +139,8 @@ func (s *session) mkdir(req *wire.Request, reply *wire.Reply) error {
 	if err != nil {
 		return err
 	}
-	// Here another umask may count than for who asks. Its parent may have handed down its group. An error
-	// is that all on this disk belongs to somebody else.
+	// Set the mode explicitly, because the local umask may differ from the sandbox's, and keep an
+	// inherited setgid bit. Ignore errors: on some filesystems all files belong to another user.
 	_ = s.chmod(nil, local, attr, req.Mode&0o777|attr.Mode&0o7000)
 	_, reply.Attributes, err = s.resolve(at)
 	return err
@@ -192,12 +195,12 @@ func (s *session) rename(req *wire.Request, reply *wire.Reply) error {
 	return err
 }
 
-// removeTargetDir removes an empty folder that another one shall replace: Go's Rename replaces
-// files alone.
+// removeTargetDir removes the empty directory that a rename is to replace. Go's Rename replaces
+// only files.
 func (s *session) removeTargetDir(from, to string) error {
 	target, err := s.folder.root.Lstat(to)
 	if err != nil || !target.IsDir() || from == to {
-		return nil // whatever is wrong, Rename says it
+		return nil // Rename reports any error
 	}
 	attr, err := s.folder.root.Lstat(from)
 	switch {
@@ -229,7 +232,8 @@ func (s *session) hardLink(req *wire.Request, reply *wire.Reply) error {
 	return err
 }
 
-// symlink makes a link. Where it leads is for the sandbox to find out: here none is followed.
+// symlink creates a symbolic link. Its target is not checked: the sandbox's kernel resolves it, and
+// this side follows no links.
 func (s *session) symlink(req *wire.Request, reply *wire.Reply) error {
 	s.folder.renameMu.RLock()
 	defer s.folder.renameMu.RUnlock()

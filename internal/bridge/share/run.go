@@ -8,12 +8,14 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 )
 
-// redialInterval is between two attempts to connect.
+// redialInterval is the delay after a failed connection attempt.
 const redialInterval = time.Second
 
-// Run serves whoever mounts the folder, until ctx ends or the relay refuses. One connection
-// always waits for the next mount. It is made anew where another one has gone silent: this computer
-// may have another address now, and nobody tells.
+// Run serves mounts until ctx is canceled or the relay returns a [*conn.RefusedError].
+//
+// It always keeps one connection waiting at the relay for the next mount. When an active connection
+// times out, Run redials the waiting one too: this computer's address may have changed, which
+// breaks connections silently.
 func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*conn.Conn, error)) error {
 	timedOut := make(chan struct{})
 	for ctx.Err() == nil {
@@ -41,7 +43,7 @@ func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*conn.Conn
 		go func() { _ = f.Serve(l) }()
 		go func() {
 			<-l.Done()
-			l.Close() // Serve waits for that
+			l.Close() // unblocks Serve
 			if errors.Is(l.Err(), conn.ErrPeerTimeout) {
 				select {
 				case timedOut <- struct{}{}:

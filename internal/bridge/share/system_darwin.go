@@ -17,7 +17,7 @@ const (
 	openNoAtime  = 0
 )
 
-// look says what a path leads to. Links are not followed.
+// lstat returns the attributes of a path without following symlinks.
 func lstat(root *os.Root, local string) (wire.Attributes, error) {
 	info, err := root.Lstat(local)
 	if err != nil {
@@ -29,7 +29,8 @@ func lstat(root *os.Root, local string) (wire.Attributes, error) {
 func attributes(info fs.FileInfo) wire.Attributes {
 	s := info.Sys().(*syscall.Stat_t)
 	return wire.Attributes{
-		// When a file was born changes with an older mtime, as tar sets it. APFS gives no number twice.
+		// No Btime: it changes when an older mtime is set, as tar does. APFS never reuses inode
+		// numbers.
 		ID:   wire.FileID{Device: uint64(s.Dev) + 1, Inode: s.Ino},
 		Type: fileType(info), Mode: uint64(s.Mode & 0o7777), Links: uint64(s.Nlink), Size: uint64(s.Size), Blocks: uint64(s.Blocks),
 		Mtime: s.Mtimespec.Nano(), Ctime: s.Ctimespec.Nano(), Atime: s.Atimespec.Nano(),
@@ -64,7 +65,8 @@ func setTimes(root *os.Root, local string, req *wire.Request) error {
 	return unix.UtimesNanoAt(int(dir.Fd()), filepath.Base(local), times, unix.AT_SYMLINK_NOFOLLOW)
 }
 
-// isOnOwnDisk says whether a file is on no network disk: that may refuse at close what was written before.
+// isOnLocalFS reports whether a file is on a local filesystem. A network filesystem may report
+// write errors only at close.
 func isOnLocalFS(f *os.File) bool {
 	var stat unix.Statfs_t
 	err := unix.Fstatfs(int(f.Fd()), &stat)

@@ -12,14 +12,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// openNonblock has an open of a FIFO return, should one have come in the place of a file.
+// openNonblock keeps open from blocking if the file was just replaced by a FIFO.
 const openNonblock = unix.O_NONBLOCK
 
-// openNoAtime leaves the time of the last access as it is, where the file is one's own: some
-// is read that nobody may want.
+// openNoAtime keeps prefetching from updating access times. Only the file's owner may use it.
 const openNoAtime = unix.O_NOATIME
 
-// lstat says what a path leads to. Links are not followed.
+// lstat returns the attributes of a path without following symlinks.
 func lstat(root *os.Root, local string) (wire.Attributes, error) {
 	dir, err := openParent(root, local)
 	if err != nil {
@@ -29,7 +28,7 @@ func lstat(root *os.Root, local string) (wire.Attributes, error) {
 	return lstatAt(root, dir, filepath.Base(local))
 }
 
-// lstatAt is look for a name in a folder that is open.
+// lstatAt is lstat for a name in an open directory.
 func lstatAt(_ *os.Root, dir *os.File, name string) (wire.Attributes, error) {
 	return statx(dir, name, unix.AT_SYMLINK_NOFOLLOW)
 }
@@ -43,7 +42,7 @@ func statx(at *os.File, name string, flags int) (wire.Attributes, error) {
 	}
 	nanoseconds := func(t unix.StatxTimestamp) int64 { return t.Sec*1e9 + int64(t.Nsec) }
 	btime := nanoseconds(s.Btime)
-	if s.Mask&unix.STATX_BTIME == 0 { // it tells a file from a later one with its number
+	if s.Mask&unix.STATX_BTIME == 0 { // the file handle also distinguishes files that reuse an inode number
 		if h, _, err := unix.NameToHandleAt(int(at.Fd()), name, flags&unix.AT_EMPTY_PATH); err == nil {
 			sum := fnv.New64()
 			_, _ = sum.Write(h.Bytes())
@@ -69,7 +68,7 @@ func appendTo(f *os.File, data []byte) error {
 	return nil
 }
 
-// setTimes sets those that are asked for, of a symbolic link itself too.
+// setTimes sets the timestamps that req.Mask selects, without following symlinks.
 func setTimes(root *os.Root, local string, req *wire.Request) error {
 	dir, err := openParent(root, local)
 	if err != nil {
@@ -86,7 +85,8 @@ func setTimes(root *os.Root, local string, req *wire.Request) error {
 	return unix.UtimesNanoAt(int(dir.Fd()), filepath.Base(local), times, unix.AT_SYMLINK_NOFOLLOW)
 }
 
-// timespec leaves it to the system what time is now: who does not own a file may set no other.
+// timespec converts a wire time. TimeNow becomes UTIME_NOW, the only value allowed for a caller
+// that does not own the file.
 func timespec(when int64) unix.Timespec {
 	if when == wire.TimeNow {
 		return unix.Timespec{Nsec: unix.UTIME_NOW}
@@ -102,7 +102,7 @@ func allocate(f *os.File, offset, size int64, keepSize bool) error {
 	return unix.Fallocate(int(f.Fd()), mode, offset, size)
 }
 
-// flush is what close does with what was written, and the file stays open.
+// flush returns the errors that close(2) would report, by closing a duplicate of the descriptor.
 func flush(f *os.File) error {
 	other, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
@@ -113,8 +113,8 @@ func flush(f *os.File) error {
 
 func nameMax(s *unix.Statfs_t) uint64 { return uint64(s.Namelen) }
 
-// pathOf says where an open file is now, and whether that is in the folder still. One that was
-// removed is where it was.
+// pathOf returns the current path of an open file relative to root, and whether it is still inside
+// root. For an unlinked file it returns the last path.
 func pathOf(root *os.Root, f *os.File) (at string, isInside bool) {
 	dir, err := root.Open(".")
 	if err != nil {

@@ -11,11 +11,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// watcher is for systems that tell what changes in a folder. Elsewhere every question is
-// asked of the disk.
+// watcher is a stub: change notifications are implemented only on Linux. Without them the mount
+// sends every lookup to the client.
 type watcher struct{}
 
-var errOverflow = errors.New("changes were lost")
+var errOverflow = errors.New("change events were lost")
 
 func newWatcher() (*watcher, error)                             { return nil, errors.ErrUnsupported }
 func (*watcher) add(*os.File, *watchedDir) (bool, error)        { return false, errors.ErrUnsupported }
@@ -25,13 +25,13 @@ func (*watcher) close()                                         {}
 func allocate(_ *os.File, _, _ int64, _ bool) error             { return errors.ErrUnsupported }
 func flush(f *os.File) error                                    { return f.Sync() }
 
-// lookIn is look for a name in a folder that is open.
+// lstatAt is lstat for a name in an open directory.
 func lstatAt(root *os.Root, _ *os.File, name string) (wire.Attributes, error) {
 	return lstat(root, name)
 }
 
-// appendTo writes at the end as it is now. A program on this computer that appends in the
-// same moment may write there too.
+// appendTo writes at the current end of the file. It is not atomic: a local process that appends
+// concurrently may write to the same offset.
 func appendTo(f *os.File, data []byte) error {
 	end, err := f.Seek(0, io.SeekEnd)
 	if err == nil {
@@ -40,11 +40,12 @@ func appendTo(f *os.File, data []byte) error {
 	return err
 }
 
-// pathOf does not know where an open file is: who moves it out of the folder has to wait until
-// it is closed.
+// pathOf cannot locate an open file on this platform. A file that is moved out of the folder stays
+// accessible until the mount closes it.
 func pathOf(*os.Root, *os.File) (at string, isInside bool) { return ".", true }
 
-// moment is a time in nanoseconds since 1970, also where that is [wire.Now].
+// resolveTime returns a wire time in Unix nanoseconds, replacing [wire.TimeNow] with the current
+// time.
 func resolveTime(when int64) int64 {
 	if when == wire.TimeNow {
 		return time.Now().UnixNano()

@@ -11,7 +11,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// openParent opens the folder that a path leads into. A FIFO in its place would have to be waited for.
+// openParent opens the parent directory of a path. Without O_DIRECTORY, a FIFO in its place would
+// block the call.
 func openParent(root *os.Root, local string) (*os.File, error) {
 	return root.OpenFile(filepath.Dir(local), os.O_RDONLY|unix.O_DIRECTORY, 0)
 }

@@ -18,8 +18,8 @@ const (
 	openNoAtime  = 0
 )
 
-// look says what a path leads to. Only an open file has a number by which to know it again;
-// a link is known by its path.
+// lstat returns the attributes of a path without following symlinks. Windows reports a file index
+// only for an open file, so a symlink is identified by a hash of its path.
 func lstat(root *os.Root, local string) (wire.Attributes, error) {
 	info, err := root.Lstat(local)
 	if err != nil {
@@ -63,7 +63,8 @@ func fstat(f *os.File) (wire.Attributes, error) {
 	return attr, nil
 }
 
-// isOnOwnDisk says whether a file is on no network disk: that may refuse at close what was written before.
+// isOnLocalFS reports whether a file is on a local drive. A network drive may report write errors
+// only at close.
 func isOnLocalFS(f *os.File) bool {
 	path, err := filepath.Abs(f.Name())
 	if err != nil {
@@ -74,7 +75,7 @@ func isOnLocalFS(f *os.File) bool {
 }
 
 func setTimes(root *os.Root, local string, req *wire.Request) error {
-	var atime, mtime time.Time // zero: left as it attr
+	var atime, mtime time.Time // zero means unchanged
 	if req.Mask&wire.AttrAtime != 0 {
 		atime = time.Unix(0, resolveTime(req.Atime))
 	}

@@ -12,23 +12,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watcher tells which names change in folders.
+// watcher reports changes in directories, using inotify.
 type watcher struct {
 	inotify *os.File
-	maxDirs int // folders: others are not watched
+	maxDirs int // further directories are not watched
 
+	// mu guards dirs, which is keyed by watch descriptor.
 	mu   sync.Mutex
 	dirs map[int32]*watchedDir
 }
 
-// changeEvents are what may change what a mount knows of a folder. Of a write through a mapping nothing
-// tells but the close.
+// changeEvents are the events that can invalidate a mount's cache. A write through mmap raises no
+// event until IN_CLOSE_WRITE.
 const changeEvents = unix.IN_CREATE | unix.IN_DELETE | unix.IN_MOVED_FROM | unix.IN_MOVED_TO | unix.IN_MODIFY | unix.IN_CLOSE_WRITE |
 	unix.IN_ATTRIB | unix.IN_ONLYDIR | unix.IN_EXCL_UNLINK
 
-// localFilesystems are the filesystems that tell of each change, take names for what they are, and have room for
-// what they take. Of what another computer changes on a network disk nobody tells, it may refuse at close
-// what was written before, and FAT has more names for a file than it lists.
+// localFilesystems are the filesystems that report every change, have no aliases for names, and
+// report ENOSPC at write. By contrast, a network filesystem does not report changes by other
+// computers and may fail at close, and FAT has short names that it does not list.
 var localFilesystems = []int64{
 	unix.EXT4_SUPER_MAGIC, unix.XFS_SUPER_MAGIC, unix.BTRFS_SUPER_MAGIC, unix.TMPFS_MAGIC, unix.OVERLAYFS_SUPER_MAGIC, unix.F2FS_SUPER_MAGIC,
 	0x2fc12fc1, // ZFS
@@ -38,7 +39,7 @@ var localFilesystems = []int64{
 func isOnLocalFS(f *os.File) bool {
 	var stat unix.Statfs_t
 	err := unix.Fstatfs(int(f.Fd()), &stat)
-	return err == nil && slices.Contains(localFilesystems, int64(stat.Type)) //nolint:unconvert // 386 has fewer bits
+	return err == nil && slices.Contains(localFilesystems, int64(stat.Type)) //nolint:unconvert // Type is 32 bits on 386
 }
 
 func newWatcher() (*watcher, error) {
@@ -46,15 +47,15 @@ func newWatcher() (*watcher, error) {
 	if err != nil {
 		return nil, fmt.Errorf("inotify: %w", err)
 	}
-	var open unix.Rlimit // files, and each folder is one of them
+	var open unix.Rlimit // each watched directory holds a file descriptor
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &open); err != nil {
 		return nil, errors.Join(err, unix.Close(fd))
 	}
 	return &watcher{inotify: os.NewFile(uintptr(fd), "inotify"), maxDirs: int(open.Cur / 8), dirs: map[int32]*watchedDir{}}, nil
 }
 
-// add watches a folder, whatever its name is, and says whether f was kept for that: it is
-// not where another one is there for it.
+// add watches the open directory dir. kept reports whether the watcher took ownership of f; it does
+// not if the directory is already watched.
 func (w *watcher) add(dir *os.File, f *watchedDir) (kept bool, err error) {
 	if !isOnLocalFS(dir) {
 		return false, errors.ErrUnsupported
@@ -78,15 +79,15 @@ func (w *watcher) add(dir *os.File, f *watchedDir) (kept bool, err error) {
 	return true, nil
 }
 
-// remove ends the watch of a folder, which is among the next changes.
+// remove removes a watch. A later call of next returns the directory with removed set.
 func (w *watcher) remove(f *watchedDir) {
-	_ = w.control(func(fd int) error { // an error is that it has ended
+	_ = w.control(func(fd int) error { // fails only if the watch is already removed
 		_, err := unix.InotifyRmWatch(fd, uint32(f.wd))
 		return err
 	})
 }
 
-// control does something with the queue, unless that is closed.
+// control calls fn with the inotify descriptor. It fails if the watcher is closed.
 func (w *watcher) control(fn func(fd int) error) error {
 	raw, err := w.inotify.SyscallConn()
 	if err != nil {
@@ -98,11 +99,11 @@ func (w *watcher) control(fn func(fd int) error) error {
 	return err
 }
 
-// errOverflow is that there were more changes than the system remembers.
-var errOverflow = errors.New("changes were lost")
+// errOverflow means that the inotify queue overflowed.
+var errOverflow = errors.New("change events were lost")
 
-// next waits for changes, and returns the names in each folder that they are about: with a /
-// at the end if that was a folder.
+// next blocks until there are events, and returns the changed names by directory. Names of
+// subdirectories end in "/".
 func (w *watcher) next() (map[*watchedDir]map[string]bool, error) {
 	buffer := make([]byte, 64<<10)
 	n, err := w.inotify.Read(buffer)

@@ -6,19 +6,20 @@ import (
 	"syscall"
 )
 
-// Error is why something was not done, in numbers that are the same on all systems.
+// Error is an errno in a numbering that is the same on every operating system. 0 means success.
 type Error uint64
 
-// errnos has the system's word for each Error, from 1 on. New ones are added at the end.
+// errnos maps Error n to the local errno at index n-1. The order is part of the protocol: only
+// append.
 var errnos = [...]syscall.Errno{
-	syscall.EIO, // whatever has no number of its own
+	syscall.EIO, // for errors that have no number of their own
 	syscall.ENOENT, syscall.EEXIST, syscall.EACCES, syscall.EPERM, syscall.ENOTDIR, syscall.EISDIR, syscall.ENOTEMPTY,
 	syscall.EINVAL, syscall.ENOSPC, syscall.EDQUOT, syscall.EFBIG, syscall.EROFS, syscall.ENAMETOOLONG, syscall.EXDEV,
 	syscall.EMLINK, syscall.EBUSY, syscall.ETXTBSY, syscall.ELOOP, syscall.ESTALE, syscall.EBADF, syscall.EMFILE,
 	syscall.ENOTSUP, syscall.EOVERFLOW, syscall.ENOMEM,
 }
 
-// ErrorOf is the number of an error, 0 for nil.
+// ErrorOf converts err to its wire number. It returns 0 for nil, and EIO for an unknown error.
 func ErrorOf(err error) Error {
 	if err == nil {
 		return 0
@@ -31,7 +32,7 @@ func ErrorOf(err error) Error {
 			}
 		}
 	}
-	switch { // systems that have other words for it
+	switch { // Windows uses other error numbers
 	case errors.Is(err, fs.ErrNotExist):
 		return ErrorOf(syscall.ENOENT)
 	case errors.Is(err, fs.ErrExist):
@@ -44,13 +45,13 @@ func ErrorOf(err error) Error {
 	return ErrorOf(syscall.EIO)
 }
 
-// Errno is this system's word for it, 0 for none.
+// Errno converts e to the local errno. It returns 0 for success.
 func (e Error) Errno() syscall.Errno {
 	if e == 0 {
 		return 0
 	}
 	if e > Error(len(errnos)) {
-		return syscall.EIO // of a later release
+		return syscall.EIO // added by a later release
 	}
 	return errnos[e-1]
 }

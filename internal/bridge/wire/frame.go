@@ -7,42 +7,44 @@ import (
 )
 
 const (
-	// MaxFrameSize is in bytes. Sealed, it is the longest message that Noise allows.
+	// MaxFrameSize is in bytes. With the 16-byte authentication tag, it is the largest Noise
+	// message.
 	MaxFrameSize = 65535 - 16
 
-	// MaxMessageSize is in bytes: a folder with some 100,000 names fits.
+	// MaxMessageSize is in bytes. It fits the listing of a directory with about 100,000 entries.
 	MaxMessageSize = 16 << 20
 
-	// maxBuffered is how much of unfinished messages an end keeps for the other.
+	// maxBuffered limits the bytes of incomplete messages that a Reassembler holds.
 	maxBuffered = 4 * MaxMessageSize
 )
 
-// MessageType says what a frame is a part of.
+// MessageType identifies what the body of a [Message] encodes.
 type MessageType byte
 
-// The sorts of messages. The number of a sign of life is the time of who sends it, in
-// microseconds since some moment. Its body is a uvarint, the time of the other end as far as
-// it has told: by how much that is late, it knows how long the way is.
+// The message types.
+//
+// A heartbeat's ID is the sender's clock, in microseconds since an arbitrary start. Its body, if
+// any, is a uvarint: the sender's estimate of the receiver's clock, based on the last heartbeat it
+// received. The estimate lags the receiver's clock by one round-trip time.
 const (
-	MsgHeartbeat    MessageType = iota // a sign of life
+	MsgHeartbeat    MessageType = iota // keeps the connection alive
 	MsgRequest                         // a [Request]
-	MsgReply                           // the [Reply] to the request with the same number
-	MsgNotification                    // [News]
+	MsgReply                           // the [Reply] to the request with the same ID
+	MsgNotification                    // a [Notification]
 )
 
-// flagMore marks a frame whose message goes on in another one.
+// flagMore is set in the type byte of every frame of a message but the last.
 const flagMore = 0x80
 
-// Message is a request or reply with its number, as a frame has it.
+// Message is an encoded message body with its type and ID.
 type Message struct {
 	Type MessageType
 	ID   uint64
 	Body []byte
 }
 
-// Frames cuts a message into frames: a byte with its sort and whether more follows, its
-// number as a uvarint, and a part of its body. Between the frames of one message there
-// may be those of others.
+// Frames splits a message into frames. A frame consists of one byte (the type and flagMore), the
+// message ID as a uvarint, and a part of the body. Frames of different messages may be interleaved.
 func Frames(m Message) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		for body := m.Body; ; {
@@ -60,7 +62,8 @@ func Frames(m Message) iter.Seq[[]byte] {
 	}
 }
 
-// Reassembler puts messages together again.
+// Reassembler rebuilds messages from frames. The zero value is ready to use. It is not safe for
+// concurrent use.
 type Reassembler struct {
 	partial  map[messageKey][]byte
 	buffered int
@@ -71,13 +74,14 @@ type messageKey struct {
 	id  uint64
 }
 
-// Errors of a peer that does not keep to the rules.
+// Errors for a peer that violates the protocol.
 var (
-	ErrInvalidFrame = errors.New("a frame that is none")
-	ErrTooLarge     = errors.New("a message that is too long")
+	ErrInvalidFrame = errors.New("invalid frame")
+	ErrTooLarge     = errors.New("message is too large")
 )
 
-// Add takes the next frame, and says whether a message is whole with it.
+// Add consumes the next frame. If the frame completes a message, Add returns that message and true.
+// It fails with [ErrInvalidFrame] or [ErrTooLarge].
 func (r *Reassembler) Add(frame []byte) (m Message, complete bool, err error) {
 	if len(frame) == 0 {
 		return m, false, ErrInvalidFrame

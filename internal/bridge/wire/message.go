@@ -1,14 +1,13 @@
-// Package wire is what the two ends of a bridge say to each other. The end that mounts
-// sends requests, the end that shares a folder answers each with one reply, and tells news
-// of the folders that it has listed.
+// Package wire defines the protocol between the two peers of a bridge: the mount, in the sandbox,
+// and the client, on the computer that shares a directory. The mount sends requests. The client
+// sends one reply to each, and notifications of changes in the directories that it has listed.
 //
-// A message is a row of fields. Each begins with its number: twice the number for a
-// uvarint, twice the number and one for bytes, which have their length as a uvarint in
-// front. A field that is zero or empty is left out, and one that is not known is passed
-// over, so fields can be added without a new [Version]. Numbers below zero are written
-// as zigzag varints.
+// A message is a sequence of fields. Each field starts with a tag: twice the field number for a
+// uvarint, or twice the field number plus one for bytes, which are prefixed with their length as a
+// uvarint. Zero and empty fields are omitted and unknown fields are skipped, so adding a field
+// needs no new [Version]. Signed integers are zigzag varints.
 //
-// Messages travel in frames, see [Frames].
+// Messages are sent in frames, see [Frames].
 package wire
 
 import (
@@ -18,54 +17,54 @@ import (
 	"math"
 )
 
-// Version is that of the messages. Ends with other versions do not talk to each other.
+// Version is the protocol version. Peers with different versions cannot connect.
 const Version = 1
 
-// Operation says what is asked for.
+// Operation is the type of a [Request].
 type Operation uint64
 
-// The operations, and what they take beside a place. What is not listed here is in the reply.
+// The operations. The comments list the [Request] fields that each uses besides At.
 const (
-	OpHello     Operation = iota + 1 // Offset: the version; Text: whose session this is
+	OpHello     Operation = iota + 1 // Offset: the protocol version; Text: the ID of the mount
 	OpStat                           // Name
-	OpList                           // Size: how many entries of folders beneath may come too
-	OpOpen                           // Flags; Size: the content may come too if it is no longer
+	OpList                           // Size: how many entries of subdirectories to prefetch
+	OpOpen                           // Flags; Size: also return the content if the file is no larger
 	OpCreate                         // Name, Flags, Mode
-	OpRead                           // Handle, Offset, Size; with attributes if the data is of one moment
+	OpRead                           // Handle, Offset, Size; the reply has attributes only if the data is safe to cache
 	OpWrite                          // Handle, Offset, Flags, Data
 	OpSync                           // Handle
 	OpClose                          // Handle
-	OpSetAttr                        // Changes, and Mode, Size, Mtime, Atime
+	OpSetAttr                        // Mask, and Mode, Size, Mtime, Atime
 	OpMkdir                          // Name, Mode
 	OpUnlink                         // Name
 	OpRmdir                          // Name
 	OpRename                         // Name, To, NewName
 	OpLink                           // To, NewName
-	OpSymlink                        // Name, Text: where it leads
+	OpSymlink                        // Name, Text: the link's target
 	OpReadlink                       //
 	OpStatFS                         //
 	OpAllocate                       // Handle, Offset, Size, Flags
-	OpReadFiles                      // Names: the files in a folder whose content is wanted; Size: of the largest
-	OpFlush                          // Handle: what Close does, and the file stays open
+	OpReadFiles                      // Names: files in the directory At to read whole; Size: skip larger files
+	OpFlush                          // Handle: report the errors that OpClose would, but keep the file open
 )
 
-// Flags of Open, Create and Write.
+// Flags modify OpOpen, OpCreate, OpWrite and OpAllocate.
 type Flags uint64
 
 // The flags.
 const (
 	FlagRead Flags = 1 << iota
 	FlagWrite
-	FlagTruncate  // cut to nothing
-	FlagExclusive // there must be none
-	FlagAppend    // Write: at the end, wherever that is now
-	FlagKeepSize  // Allocate: the file becomes no longer
+	FlagTruncate  // O_TRUNC
+	FlagExclusive // O_EXCL
+	FlagAppend    // OpWrite: ignore Offset and write at the current end of the file
+	FlagKeepSize  // OpAllocate: FALLOC_FL_KEEP_SIZE
 )
 
-// AttrMask say which attributes are to be changed.
+// AttrMask selects the attributes that OpSetAttr changes.
 type AttrMask uint64
 
-// The attributes that can be changed.
+// The attributes that OpSetAttr can change.
 const (
 	AttrMode AttrMask = 1 << iota
 	AttrSize
@@ -73,115 +72,115 @@ const (
 	AttrAtime
 )
 
-// TimeNow is the time when a file is changed, by the clock of the end that shares.
+// TimeNow, as Mtime or Atime of a request, means the client's current time, like UTIME_NOW.
 const TimeNow = math.MinInt64
 
-// FileID says which file something is, whatever its name is. It is not zero. A disk gives the
-// number of a file that is gone to another one, which was born later.
+// FileID identifies a file independently of its names. A valid FileID is never zero. Filesystems
+// reuse inode numbers, so it includes the creation time.
 type FileID struct {
 	Device, Inode uint64
-	Btime         int64 // in nanoseconds since 1970; 0: this disk does not know
+	Btime         int64 // creation time in Unix nanoseconds, or a hash of the file handle; 0 if neither is available
 }
 
-// FileRef is a file or folder: an open one, or one by its path from the shared folder. The
-// path must lead to the file that is meant still, where that is said.
+// FileRef refers to a file or directory, by an open handle or by its path relative to the shared
+// directory. If ID is set and the path now resolves to another file, the request fails with ESTALE.
 type FileRef struct {
 	Handle uint64
 	Path   string
 	ID     FileID
 }
 
-// Request is what the end that mounts asks for.
+// Request is a filesystem operation that the mount sends to the client.
 type Request struct {
 	Operation    Operation
 	At, To       FileRef
-	Name         string // in the folder At
+	Name         string // in the directory At
 	Names        []string
-	NewName      string // in the folder To
+	NewName      string // in the directory To
 	Offset, Size uint64
 	Flags        Flags
 	Mask         AttrMask
 	Mode         uint64
-	Mtime, Atime int64 // in nanoseconds since 1970, or Now
+	Mtime, Atime int64 // in Unix nanoseconds, or TimeNow
 	Text         string
 	Data         []byte
 }
 
-// FileType is what a file is.
+// FileType is the type of a file. In [Attributes], 0 means that there is no file.
 type FileType uint64
 
-// The kinds. There are no others on a bridge.
+// The file types. Devices, FIFOs and sockets are not shared.
 const (
 	TypeRegular FileType = iota + 1
 	TypeDir
 	TypeSymlink
 )
 
-// Attributes are what is known of a file.
+// Attributes are a file's metadata, as in stat(2). Times are in Unix nanoseconds.
 type Attributes struct {
 	ID           FileID
 	Type         FileType
 	Mode, Links  uint64
-	Size, Blocks uint64 // a block has 512 bytes
+	Size, Blocks uint64 // bytes, and 512-byte blocks
 	Mtime, Ctime int64
 	Atime        int64
 }
 
-// Entry is one name in a folder.
+// Entry is a directory entry.
 type Entry struct {
 	Name       string
 	Attributes Attributes
-	Data       []byte // Contents: of the whole file
+	Data       []byte // OpReadFiles: the file's whole content
 }
 
-// Listing is all that is in a folder.
+// Listing is the complete content of a directory.
 type Listing struct {
 	Dir     Attributes
 	Entries []Entry
-	Watched uint64 // 1: there will be news of it
+	Watched uint64 // 1 if the client sends notifications for this directory
 }
 
-// Interval is when something was looked at, or done, by a clock of the end that shares. It
-// was so at some moment between both: what was seen in a later interval is newer, and of
-// two that overlap nobody knows.
+// Interval brackets an observation or operation on the client's logical clock: it happened at some
+// point between Start and End. An observation with a later interval is newer. The order of
+// overlapping intervals is unknown.
 type Interval struct{ Start, End uint64 }
 
-// Reply is the answer to a request.
+// Reply is the response to a [Request].
 type Reply struct {
 	Error          Error
 	Interval       Interval
 	Attributes     Attributes
 	Handle         uint64
-	Listings       []Listing // List: of the folder, and of those beneath; Contents: what there was time for
+	Listings       []Listing // OpList: the directory, then prefetched subdirectories; OpReadFiles: the files that fit
 	Data           []byte
 	Text           string
-	Blocks         uint64 // Space, in blocks of 4096 bytes
+	Blocks         uint64 // OpStatFS: in blocks of 4096 bytes
 	BlocksFree     uint64
 	Files          uint64
 	FilesFree      uint64
 	NameMax        uint64
-	ReadOnly       uint64     // Hello: 1 where nothing may be changed
-	DeferredErrors uint64     // Write: 1 where the disk may say only at Flush, Sync or Close that it has no room
-	Parent         Attributes // of the one in which a name was made, changed or removed: who did it asks next
+	ReadOnly       uint64     // OpHello: 1 if the share is read-only
+	DeferredErrors uint64     // OpWrite: 1 if the filesystem may report a write error only at flush, sync or close
+	Parent         Attributes // the directory whose entries the request changed; saves the stat that usually follows
 }
 
-// Notification is what was seen when something had changed in folders that are watched.
+// Notification reports changes in watched directories.
 type Notification struct {
 	Interval Interval
 	Events   []Event
-	Overflow uint64 // 1: more has changed, and nobody knows what
+	Overflow uint64 // 1 if events were lost: any file may have changed
 }
 
-// Event is what a name in a folder leads to now: to nothing where there are no attributes.
-// Without a name it is about the folder itself.
+// Event reports the current state of a directory entry. Zero Attributes mean that the entry was
+// removed. An empty Name refers to the directory itself.
 type Event struct {
 	Dir        FileID
 	Name       string
 	Attributes Attributes
 }
 
-// message is what has numbered fields: the first has number 1. A number is never used
-// for something else, and a field's type never changes.
+// message is a struct with numbered fields. fields returns pointers to them, starting with number
+// 1. Never reuse a number or change a field's type.
 type message interface{ fields() []any }
 
 func (i *FileID) fields() []any       { return []any{&i.Device, &i.Inode, &i.Btime} }
@@ -212,22 +211,22 @@ func (r *Reply) fields() []any {
 	}
 }
 
-// Encode adds a request to b.
+// Encode appends the encoded request to b.
 func (r *Request) Encode(b []byte) []byte { return encode(b, r) }
 
-// Encode adds a reply to b.
+// Encode appends the encoded reply to b.
 func (r *Reply) Encode(b []byte) []byte { return encode(b, r) }
 
-// Encode adds news to b.
+// Encode appends the encoded notification to b.
 func (n *Notification) Encode(b []byte) []byte { return encode(b, n) }
 
-// Decode reads news.
+// Decode parses b into n.
 func (n *Notification) Decode(b []byte) error { return decode(b, n) }
 
-// Decode reads a request. Its Data is a part of b.
+// Decode parses b into r. r.Data aliases b.
 func (r *Request) Decode(b []byte) error { return decode(b, r) }
 
-// Decode reads a reply. Its Data is a part of b.
+// Decode parses b into r. r.Data aliases b.
 func (r *Reply) Decode(b []byte) error { return decode(b, r) }
 
 func encode(b []byte, m message) []byte {
@@ -259,7 +258,7 @@ func encode(b []byte, m message) []byte {
 	return b
 }
 
-// encodeList adds one field for each part of a list, also where that is empty.
+// encodeList appends one field for each element, even for an element that encodes to no bytes.
 func encodeList[T any, M interface {
 	*T
 	message
@@ -287,7 +286,7 @@ func encodeBytes[T string | []byte](b []byte, number uint64, value T) []byte {
 	return append(b, value...)
 }
 
-var errTruncated = errors.New("a message is cut")
+var errTruncated = errors.New("message is truncated")
 
 func decode(b []byte, m message) error {
 	fields := m.fields()
@@ -310,7 +309,7 @@ func decode(b []byte, m message) error {
 		}
 		number := key >> 1
 		if number == 0 || number > uint64(len(fields)) {
-			continue // of a later release
+			continue // added by a later release
 		}
 		if err := decodeField(fields[number-1], key&1 != 0, value, bytes); err != nil {
 			return err
@@ -327,12 +326,12 @@ func decodeField(field any, isBytes bool, value uint64, bytes []byte) error {
 		*f = int64(value>>1) ^ -int64(value&1)
 	default:
 		if !isBytes {
-			return fmt.Errorf("a number where a %T is expected", field)
+			return fmt.Errorf("got a number for a field of type %T", field)
 		}
 		return decodeBytes(field, bytes)
 	}
 	if isBytes {
-		return fmt.Errorf("bytes where a %T is expected", field)
+		return fmt.Errorf("got bytes for a field of type %T", field)
 	}
 	return nil
 }

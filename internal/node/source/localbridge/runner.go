@@ -1,4 +1,5 @@
-// Package localbridge says how the agent runs the filesystems of bridges.
+// Package localbridge lets the node agent run node-mounts-bridge, the FUSE filesystem for a folder
+// shared from a user's computer.
 package localbridge
 
 import (
@@ -21,26 +22,27 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Runner runs node-mounts-bridge, once for each mount. The process asks for its token each time
-// it connects: a renewed one takes effect in a mount that stands.
+// Runner runs one node-mounts-bridge process for each mount. The process fetches its token each
+// time it connects, so a renewed token takes effect without a remount.
 type Runner struct {
 	Program     string
-	RelayHost   string // HOST or HOST:PORT: no Secret leads elsewhere
-	Insecure    bool   // the relay may be asked without TLS
-	CA          []byte // PEM: certificates that the relay is trusted by beside the system's
+	RelayHost   string // HOST or HOST:PORT; the only relay that a Secret may name
+	Insecure    bool   // allow ws:// without TLS
+	CA          []byte // PEM certificates to trust for the relay, in addition to the system's
 	Owner       beneath.Owner
 	Memory      int64                 // bytes, 0 for no limit
-	Credentials *credentials.Endpoint // nil: the process is given its token once, when it starts
-	Owners      Owners                // nil: a Pod is known by its uid and name alone
+	Credentials *credentials.Endpoint // if nil, the process gets its token once, at startup
+	Owners      Owners                // if nil, a bridge can be bound only to a Pod's UID or name
 }
 
 var _ delivery.Runner = (*Runner)(nil)
 
 const (
-	// connectTimeout is how long the process waits for the computer that has the folder. The agent waits a
-	// little longer for the process.
+	// connectTimeout is how long the process waits for the computer that shares the folder. The
+	// agent's timeout for the process is slightly longer.
 	connectTimeout = 10 * time.Second
-	// retryBackoff is how long a folder is left alone that is not shared any more.
+	// retryBackoff delays the next mount attempt after the process has exited with an error, for
+	// example because the folder is no longer shared.
 	retryBackoff = 30 * time.Second
 )
 
@@ -49,7 +51,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	if c.Ref.Name == "" {
 		return nil, &delivery.ProcessError{
 			Code:   grant.CodeSecretRefused,
-			Reason: fmt.Sprintf("a folder of somebody's computer needs a Secret with %s and %s: name one in the grant", admin.KeyMountToken, admin.KeyRelayURL),
+			Reason: fmt.Sprintf("a bridge needs a Secret with %s and %s: name one in the grant", admin.KeyMountToken, admin.KeyRelayURL),
 		}
 	}
 	if _, err := parse(c.Data, c.Ref.Name); err != nil {
@@ -75,7 +77,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 		Cleanup: func() {},
 	}
 	if r.Memory > 0 {
-		run.Env = []string{"GOMEMLIMIT=" + strconv.FormatInt(r.Memory/4*3, 10)} // beyond Memory the process is ended
+		run.Env = []string{"GOMEMLIMIT=" + strconv.FormatInt(r.Memory/4*3, 10)} // the process is killed if it exceeds Memory
 	}
 	if r.Credentials != nil {
 		tokens, err := r.Credentials.URL(ctx, at.Instance)
@@ -87,7 +89,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	if len(r.CA) > 0 {
 		f, err := delivery.SealedFile("relay-ca", r.CA)
 		if err != nil {
-			return nil, fmt.Errorf("pass on the certificates for the relay: %w", err)
+			return nil, fmt.Errorf("pass the relay's CA certificates to the process: %w", err)
 		}
 		run.Files = append(run.Files, f)
 		run.Args = append(run.Args, "--relay-ca-file=/proc/self/fd/4") // the first of Files
@@ -103,7 +105,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	return run, nil
 }
 
-// Resume implements delivery.Runner. The note is what opens the token.
+// Resume implements delivery.Runner. note is the process's authorization for the token endpoint.
 func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.RunEnvironment, report func(error)) (end func(), err error) {
 	if r.Credentials == nil {
 		return func() {}, nil
@@ -114,7 +116,7 @@ func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, at del
 	return r.Credentials.Open(string(note), ref, parse, report), nil
 }
 
-// relayURLFromSecret is where a Secret says that the bridge is.
+// relayURLFromSecret returns the validated URL of the bridge from its Secret.
 func (r *Runner) relayURLFromSecret(c delivery.Credential, bridge string) (string, error) {
 	text, _ := c.Data.Value(admin.KeyRelayURL)
 	relay, problem := r.ParseRelayURL(string(text), bridge)
@@ -124,26 +126,27 @@ func (r *Runner) relayURLFromSecret(c delivery.Credential, bridge string) (strin
 	return relay, nil
 }
 
-// ParseRelayURL reads where a bridge is: on the relay of this node, and at this bridge. Whoever writes it
-// is a tenant. problem says what is wrong with it.
+// ParseRelayURL validates a tenant-supplied URL: it must point to this node's relay and to the
+// given bridge. If it is invalid, problem is a phrase that completes a sentence about the URL, such
+// as "is not a URL".
 func (r *Runner) ParseRelayURL(text, bridge string) (relay, problem string) {
 	u, err := url.Parse(strings.TrimSpace(text))
 	switch {
 	case err != nil || u.Host == "":
-		return "", "is no URL: write it as wss://" + r.RelayHost + "/bridges/" + bridge
+		return "", "is not a URL: write it as wss://" + r.RelayHost + "/bridges/" + bridge
 	case u.Scheme != "wss" && (u.Scheme != "ws" || !r.Insecure):
-		return "", "does not begin with wss://: this node allows nothing else"
+		return "", "must begin with wss:// on this node"
 	case u.User != nil || u.RawQuery != "" || u.Fragment != "":
-		return "", "has more in it than a host and a path: leave out user, query and fragment"
+		return "", "must have only a host and a path: remove the user, query and fragment"
 	case u.Host != r.RelayHost && u.Hostname() != r.RelayHost:
-		return "", "names another relay than that of this node, " + r.RelayHost
+		return "", "names a relay other than this node's, " + r.RelayHost
 	case u.EscapedPath() != u.Path || !strings.HasSuffix(u.Path, "/bridges/"+bridge) || strings.Contains(u.Path, ".."):
-		return "", "is not that of this bridge: it ends in /bridges/" + bridge
+		return "", "does not match this bridge: it must end in /bridges/" + bridge
 	}
 	return u.String(), ""
 }
 
-// A token is what a Secret has for the process.
+// token is the credential that the process fetches: the mount token in its Secret.
 type token struct{ secret.Data }
 
 func parse(data secret.Data, name string) (credentials.Credential, error) {
@@ -152,12 +155,12 @@ func parse(data secret.Data, name string) (credentials.Credential, error) {
 		return nil, &secret.RefusedError{Reason: fmt.Sprintf("the Secret %q has no %q: add that key", name, admin.KeyMountToken)}
 	}
 	if _, _, err := conn.SplitToken(strings.TrimSpace(string(text))); err != nil {
-		return nil, &secret.RefusedError{Reason: fmt.Sprintf("the %q of the Secret %q is incomplete: it has two parts, with a # between them", admin.KeyMountToken, name)}
+		return nil, &secret.RefusedError{Reason: fmt.Sprintf("the %q of the Secret %q is incomplete: expected two parts separated by #", admin.KeyMountToken, name)}
 	}
 	return token{data}, nil
 }
 
-// Expiry implements credentials.Credential: the relay knows.
+// Expiry implements credentials.Credential. It reports no expiry, because the relay enforces that.
 func (token) Expiry() time.Time { return time.Time{} }
 
 // Response implements credentials.Credential.
@@ -171,12 +174,12 @@ func (*Runner) ExplainExit(status int, message string) delivery.ExitResult {
 	cause := &delivery.ProcessError{Code: grant.CodeMountFailed, Reason: message, MinBackoff: retryBackoff}
 	switch {
 	case message == "":
-		cause.Reason, cause.MinBackoff = fmt.Sprintf("the filesystem's process ended with status %d", status), 0
+		cause.Reason, cause.MinBackoff = fmt.Sprintf("the filesystem process exited with status %d", status), 0
 	case status == admin.ExitRefused:
 		cause.Code = grant.CodeSecretRefused
 	}
 	if status == 0 {
 		return delivery.ExitResult{Err: cause}
 	}
-	return delivery.ExitResult{Err: cause, DataLoss: cause.Reason + ": what it had not stored by then is lost"}
+	return delivery.ExitResult{Err: cause, DataLoss: cause.Reason + ": writes that had not reached the computer are lost"}
 }

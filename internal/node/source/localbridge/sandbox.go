@@ -11,8 +11,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Owners returns the uids of the Sandbox and the SandboxClaim that a Pod belongs to, if any. A Pod's own
-// owner references and labels are no proof: its creator writes them.
+// Owners returns the UIDs of the Sandbox and the SandboxClaim that a Pod belongs to, if any. It
+// must not rely on the Pod's own owner references or labels, which the Pod's creator controls.
 type Owners func(ctx context.Context, namespace, name, uid string) ([]string, error)
 
 // CheckSandbox returns a *secret.RefusedError if the mount token in data is bound to a sandbox, and the
@@ -33,7 +33,8 @@ func (r *Runner) CheckSandbox(ctx context.Context, data secret.Data, ref secret.
 			return nil
 		}
 	}
-	// The sandbox is not named: the reader of this message may have no right to the Secret.
+	// Do not name the bound sandbox: the reader of this message may not be allowed to read the
+	// Secret.
 	return &secret.RefusedError{Reason: fmt.Sprintf(
 		"the bridge is bound to another sandbox: create a bridge whose sandbox_uid is %s/%s, or the uid of this Pod, its Sandbox or its SandboxClaim",
 		ref.Namespace, ref.PodName)}
@@ -44,8 +45,9 @@ func sandboxOf(data secret.Data) string {
 	return conn.Sandbox(string(token))
 }
 
-// parseBoundTo is parse for a process that has not connected yet. The process gets its token from a
-// later read of the Secret, which must not replace the token that CheckSandbox saw with another sandbox's.
+// parseBoundTo returns a parse function that also requires the token to be bound to sandbox. The
+// process gets its token from a later read of the Secret, which must not replace the token that
+// CheckSandbox saw with another sandbox's.
 func parseBoundTo(sandbox string) credentials.Parse {
 	return func(data secret.Data, name string) (credentials.Credential, error) {
 		c, err := parse(data, name)
