@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 	"unicode/utf8"
@@ -27,7 +28,8 @@ import (
 // listPage, listFirst, getRange and putMultipart must be called without mu. The other methods that
 // send requests must be called with mu held, and release it while they wait.
 type bucket struct {
-	turn
+	mu sync.Mutex // shared with the filesystem, see filesystem.mu; guards the two maps below
+
 	client        *s3.Client
 	name          string
 	prefix        string          // "" or ends in "/"
@@ -154,7 +156,8 @@ func (b *bucket) listFirst(ctx context.Context, begin, delimiter string) (*s3.Li
 // directory is large (many is set, or it exceeds one page), it returns only the entry for name.
 // Otherwise it returns all entries, which saves later lookups.
 func (b *bucket) listDir(folder, name string, many bool) (is map[string]entry, all bool, err error) {
-	defer b.wait()()
+	b.mu.Unlock()
+	defer b.mu.Lock()
 	begin, is := strings.TrimPrefix(folder+"/", "/"), map[string]entry{}
 	for after := (*string)(nil); name == "" || !many; many = true {
 		page, err := b.listPage(context.Background(), begin, "/", pageSize, after)
@@ -244,7 +247,8 @@ func mapConflict(err error) error {
 // headObject returns the current version of an object and its writer ID, if any. It returns the
 // zero object if the key does not exist.
 func (b *bucket) headObject(at string) (is object, writer string, err error) {
-	defer b.wait()()
+	b.mu.Unlock()
+	defer b.mu.Lock()
 	out, err := b.client.HeadObject(context.Background(), &s3.HeadObjectInput{Bucket: &b.name, Key: aws.String(b.prefix + at)})
 	switch {
 	case errors.Is(mapConflict(err), errReplaced):
@@ -313,7 +317,8 @@ func (b *bucket) putObject(at string, content io.ReaderAt, size int64, is object
 // computeETag predicts the ETag of content uploaded with the given part size, or with PutObject if
 // part is 0. Servers that compute ETags differently generate a unique one for each upload.
 func (b *bucket) computeETag(content io.ReaderAt, size, part int64) string {
-	defer b.wait()()
+	b.mu.Unlock()
+	defer b.mu.Lock()
 	each := part
 	if part == 0 {
 		each = max(size, 1)

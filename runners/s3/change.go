@@ -19,7 +19,8 @@ type condition struct{ match, noneMatch *string }
 // server, every write first compares the version with headObject.
 func (b *bucket) conditionalWrite(operation, at string, is object, result string, do func(condition) error) error {
 	ask := func(cond condition) error {
-		defer b.wait()()
+		b.mu.Unlock()
+		defer b.mu.Lock()
 		return mapConflict(do(cond))
 	}
 	if len(b.unconditional) > 0 {

@@ -59,7 +59,8 @@ func (f *filesystem) newWriteBuffer() (*writeBuffer, error) {
 }
 
 func (f *filesystem) truncateBuffer(e *writeBuffer, size int64) error {
-	defer f.wait()()
+	f.mu.Unlock()
+	defer f.mu.Lock()
 	return e.file.Truncate(size)
 }
 
@@ -86,7 +87,7 @@ func (f *filesystem) reserve(e *writeBuffer, size int64) error {
 // lockInode waits for exclusive access to an inode's content, name and object. Unlike f.mu, this
 // lock is held across requests. The returned function releases it, and frees the write buffer if
 // the file is closed and either clean or unlinked. f.mu must be held for both calls.
-func (f *filesystem) lockInode(n *inode) (changed func()) {
+func (f *filesystem) lockInode(n *inode) (unlock func()) {
 	for n.busy {
 		f.inodeUnlocked.Wait()
 	}
@@ -142,7 +143,8 @@ func (f *filesystem) modify(n *inode, size int64, do func(*writeBuffer) error) (
 // download copies the first size bytes of a file's object to a local file.
 func (f *filesystem) download(n *inode, size int64, to io.WriterAt) error {
 	r := f.newReader(n)
-	defer f.wait()()
+	f.mu.Unlock()
+	defer f.mu.Lock()
 	defer r.close()
 	_, err := io.CopyBuffer(io.NewOffsetWriter(to, 0), io.NewSectionReader(r, 0, size), make([]byte, initialReadSize))
 	return err
@@ -150,12 +152,14 @@ func (f *filesystem) download(n *inode, size int64, to io.WriterAt) error {
 
 // write writes data to the file's write buffer.
 func (f *filesystem) write(n *inode, data [][]byte, off int64) (written int, err error) {
-	defer f.lockInode(n)()
+	unlock := f.lockInode(n)
+	defer unlock()
 	for _, d := range data {
 		written += len(d)
 	}
 	return written, f.failWrite(n, f.modify(n, max(n.length, off+int64(written)), func(e *writeBuffer) error {
-		defer f.wait()()
+		f.mu.Unlock()
+		defer f.mu.Lock()
 		if e.writerID != "" && unix.Fallocate(int(e.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, off, int64(written)) == unix.ENOSPC {
 			return syscall.ENOSPC // a partial write would corrupt content that still awaits its upload
 		}
@@ -186,7 +190,8 @@ func (f *filesystem) failWrite(n *inode, err error) error {
 
 // truncate changes the size of an open file, in its write buffer.
 func (f *filesystem) truncate(n *inode, size int64) error {
-	defer f.lockInode(n)()
+	unlock := f.lockInode(n)
+	defer unlock()
 	return f.failWrite(n, f.modify(n, size, func(e *writeBuffer) error {
 		// Truncating a file that was just created does not allow overwriting: it may have been
 		// created with O_EXCL.
@@ -199,7 +204,8 @@ func (f *filesystem) truncate(n *inode, size int64) error {
 // The local size changes only after the upload: the kernel adopts a new size only from a successful
 // call, and would otherwise hit EOF before the size it has cached.
 func (f *filesystem) truncateAndUpload(n *inode, size int64) error {
-	defer f.lockInode(n)()
+	unlock := f.lockInode(n)
+	defer unlock()
 	var stored object
 	err := f.modify(n, size, func(e *writeBuffer) (err error) {
 		if err = f.truncateBuffer(e, max(size, n.length)); err == nil {
@@ -222,7 +228,8 @@ func (f *filesystem) truncateAndUpload(n *inode, size int64) error {
 // buffer is kept and retried in the background, unless another client has replaced the object or a
 // write has failed.
 func (f *filesystem) upload(n *inode) error {
-	defer f.lockInode(n)()
+	unlock := f.lockInode(n)
+	defer unlock()
 	return f.uploadLocked(n)
 }
 

@@ -21,7 +21,8 @@ type handle struct {
 
 // Create implements [fuse.RawFileSystem]. The object is uploaded at close, even if it is empty.
 func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
 	at, err := f.newPath(dir, name)
 	truncates := in.Flags&syscall.O_TRUNC != 0
@@ -80,7 +81,8 @@ func (f *filesystem) newHandle(n *inode, writes bool) uint64 {
 // Open implements [fuse.RawFileSystem]. It provides close-to-open consistency: if the object has
 // changed since it was looked up, Open returns ESTALE and the kernel repeats the lookup.
 func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	n := f.inodes[in.NodeId]
 	truncates := in.Flags&syscall.O_TRUNC != 0
 	writes := truncates || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY
@@ -141,7 +143,8 @@ func (f *filesystem) revalidate(opened *handle) error {
 // replaced. It discards the inode and returns true, unless this mount has renamed, uploaded or
 // modified the file since.
 func (f *filesystem) discardIfReplaced(n *inode, asked time.Time) bool {
-	f.lockInode(n)() // wait for a rename or upload in progress
+	unlock := f.lockInode(n) // wait for a rename or upload in progress
+	unlock()
 	if n.isLinked() && (n.validated.After(asked) || n.isDirty()) {
 		return false
 	}
@@ -174,7 +177,8 @@ func (f *filesystem) prefetchSiblings(n *inode) {
 		prefetched.startPart(0, initialReadSize) // no lock needed: the reader is not shared yet
 		next.prefetched = prefetched
 		time.AfterFunc(prefetchTTL, func() {
-			defer f.take()()
+			f.mu.Lock()
+			defer f.mu.Unlock()
 			if next.prefetched == prefetched {
 				next.prefetched = nil
 				prefetched.close()
@@ -196,7 +200,8 @@ func (f *filesystem) newReader(n *inode) *reader {
 
 // Read implements [fuse.RawFileSystem].
 func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	opened := f.handles[in.Fh]
 	opened.inode.pagesCached = true
 	got, err := f.read(opened, buf[:in.Size], int64(in.Offset))
@@ -228,7 +233,8 @@ func (f *filesystem) read(opened *handle, buf []byte, off int64) (fuse.ReadResul
 
 // Writev implements [fuse.RawFileSystem]. The kernel supplies the offset, also for O_APPEND.
 func (f *filesystem) Writev(_ <-chan struct{}, in *fuse.WriteIn, data [][]byte) (uint32, fuse.Status) {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	written, err := f.write(f.handles[in.Fh].inode, data, int64(in.Offset))
 	if err != nil {
 		// The page cache keeps the failed bytes: always for mmap, and for all writes on Linux 7.3.
@@ -241,7 +247,8 @@ func (f *filesystem) Writev(_ <-chan struct{}, in *fuse.WriteIn, data [][]byte) 
 
 // Flush implements [fuse.RawFileSystem]. close(2) waits for the upload.
 func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	opened := f.handles[in.Fh]
 	if !opened.writable {
 		return fuse.OK
@@ -253,7 +260,8 @@ func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 // and there reports once that earlier writes to the file were lost. Scripts can use this after a
 // program that ignores the result of close(2).
 func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	opened := f.handles[in.Fh]
 	err := f.upload(opened.inode)
 	if at, _ := f.path(opened.inode); err == nil && !opened.writable && f.lostWrites[at] != 0 {
@@ -265,7 +273,8 @@ func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 
 // Release implements [fuse.RawFileSystem].
 func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.release(in.Fh)
 }
 

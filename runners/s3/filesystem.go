@@ -37,7 +37,8 @@ const (
 // Lock order: the inode lock (see lockInode), mu, reader.mu, bufferPool.mu.
 type filesystem struct {
 	fuse.RawFileSystem // returns ENOSYS for all other operations
-	*turn
+
+	mu *sync.Mutex // points to bucket.mu
 
 	server        *fuse.Server
 	bucket        *bucket
@@ -62,24 +63,38 @@ type filesystem struct {
 	lastMkdir time.Time
 }
 
+// withLock calls do with f.mu held.
+func (f *filesystem) withLock(do func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	do()
+}
+
+// withoutLock releases f.mu, which must be held, while it calls do.
+func (f *filesystem) withoutLock(do func()) {
+	f.mu.Unlock()
+	defer f.mu.Lock()
+	do()
+}
+
 // serve serves the filesystem until it is unmounted or ctx is canceled, and then uploads the
 // remaining dirty files.
 func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuselog.Log) error {
 	f := &filesystem{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), turn: &b.turn, bucket: b, transport: over,
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), mu: &b.mu, bucket: b, transport: over,
 		uid: uint32(o.uid), gid: uint32(o.gid), cacheDir: o.cacheDir, cacheFree: o.cacheSize,
 		inodes: map[uint64]*inode{}, handles: map[uint64]*handle{}, buffered: map[*inode]struct{}{}, lostWrites: map[string]syscall.Errno{},
 	}
-	f.inodeUnlocked.L = f.turn
+	f.inodeUnlocked.L = f.mu
 	f.root = f.newInode(true)
 	f.inodes[f.root.id] = f.root // FUSE requires the root to have ID 1
-	end := f.take()
+	f.mu.Lock()
 	e, err := f.newWriteBuffer()
 	if err != nil {
 		return fmt.Errorf("--cache-dir %s is not writable: %w", o.cacheDir, err)
 	}
 	f.freeBuffer(e)
-	end()
+	f.mu.Unlock()
 	f.server, err = fuse.NewServer(f, fmt.Sprintf("/dev/fd/%d", o.fuseFD), &fuse.MountOptions{
 		MaxWrite: 1 << 20, MaxReadAhead: 1 << 20, MaxBackground: 64,
 		// A changed object gets a new inode, so the kernel need not invalidate pages by itself.
@@ -111,7 +126,8 @@ func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuse
 // startWriteback starts background uploads of the dirty files that are scheduled for writeback, or
 // of all dirty files. It returns their number. It locks f.mu.
 func (f *filesystem) startWriteback(all bool) (left int) {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	for n := range f.buffered {
 		if e := n.buffer; e.dirty && n.isLinked() && (all || e.writeback) {
 			left++
@@ -126,8 +142,10 @@ func (f *filesystem) startWriteback(all bool) (left int) {
 
 // writeback uploads a file if it is scheduled for writeback, and logs any error. It locks f.mu.
 func (f *filesystem) writeback(n *inode) {
-	defer f.take()()
-	defer f.lockInode(n)()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	unlock := f.lockInode(n)
+	defer unlock()
 	if n.buffer != nil && n.buffer.writeback && n.isLinked() {
 		if err := f.uploadLocked(n); err != nil {
 			f.logError("upload", err)
@@ -176,7 +194,8 @@ func (f *filesystem) fillEntry(n *inode, out *fuse.EntryOut) {
 
 // Forget implements [fuse.RawFileSystem].
 func (f *filesystem) Forget(id, times uint64) {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	n := f.inodes[id]
 	if n.lookups -= times; n.lookups == 0 && n != f.root {
 		delete(f.inodes, id)
@@ -186,7 +205,8 @@ func (f *filesystem) Forget(id, times uint64) {
 // GetAttr implements [fuse.RawFileSystem]. An unlinked or replaced file exists only while it is
 // open. Otherwise ESTALE makes the kernel repeat the lookup.
 func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	n := f.inodes[in.NodeId]
 	if _, ok := f.path(n); !ok && n.dir == nil && n.handles == 0 {
 		return fuse.Status(syscall.ESTALE)
@@ -199,7 +219,8 @@ func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.At
 // SetAttr implements [fuse.RawFileSystem]. It ignores changes of mode and times, which S3 does not
 // store.
 func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	n := f.inodes[in.NodeId]
 	uid, hasUID := in.GetUID()
 	gid, hasGID := in.GetGID()
@@ -223,7 +244,8 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 // StatFs implements [fuse.RawFileSystem]. It doubles as the mount's health check, and fails if the
 // bucket cannot be listed. A bucket has no capacity, so it reports an exabyte free.
 func (f *filesystem) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	if time.Since(f.lastHealthy) > healthTTL {
 		var err error
 		f.withoutLock(func() { err = f.transport.probe(healthTimeout) })

@@ -23,7 +23,8 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 	if checkName(name) != nil {
 		return fuse.ENOENT // creating the name returns the specific error
 	}
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	dir, ttl := f.inodes[in.NodeId], listingTTL
 	// The kernel repeats the lookup of a cached name when a process tries to create it. The name
 	// may be a lock that another Pod has just released, so use the short TTL.
@@ -45,7 +46,8 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 func (f *filesystem) invalidateStale() {
 	stale := f.stale
 	f.stale = nil
-	defer f.wait()()
+	f.mu.Unlock()
+	defer f.mu.Lock()
 	for _, id := range stale {
 		_ = f.server.InodeNotify(id, 0, 0)
 	}
@@ -69,7 +71,8 @@ func (f *filesystem) newPath(dir *inode, name string) (at string, err error) {
 
 // Mkdir implements [fuse.RawFileSystem].
 func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
 	at, err := f.newPath(dir, name)
 	if err != nil {
@@ -106,7 +109,8 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 
 // Rmdir implements [fuse.RawFileSystem].
 func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
 	n, err := f.lookup(dir, name, listingTTL)
 	switch {
@@ -129,7 +133,8 @@ func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fu
 
 // Unlink implements [fuse.RawFileSystem].
 func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
 	n, err := f.lookup(dir, name, listingTTL)
 	if err == nil && n.dir != nil {
@@ -142,7 +147,8 @@ func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) f
 }
 
 func (f *filesystem) remove(n, dir *inode) (err error) {
-	defer f.lockInode(n)()
+	unlock := f.lockInode(n)
+	defer unlock()
 	f.ensureDirMarker(dir)
 	at, _ := f.path(n)
 	is := n.object
@@ -185,7 +191,8 @@ func (f *filesystem) ensureDirMarker(dir *inode) {
 // would need that for each object and could fail halfway, so it returns EXDEV and mv copies
 // instead.
 func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	from, dir, allowReplace := f.inodes[in.NodeId], f.inodes[in.Newdir], in.Flags&unix.RENAME_NOREPLACE == 0
 	to, err := f.newPath(dir, newName)
 	var n, there *inode
@@ -218,10 +225,12 @@ func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName 
 
 // rename moves n to a name in dir. target is the inode that has that name, or nil.
 func (f *filesystem) rename(n, there, dir *inode, name, to string, allowReplace bool) error {
-	defer f.lockInode(n)()
+	unlock := f.lockInode(n)
+	defer unlock()
 	var replaces object
 	if there != nil {
-		defer f.lockInode(there)() // cannot deadlock: the kernel serializes renames in these directories
+		unlockTarget := f.lockInode(there) // cannot deadlock: the kernel serializes renames in these directories
+		defer unlockTarget()
 		replaces = there.object
 	}
 	if err := f.uploadLocked(n); err != nil {
@@ -289,7 +298,8 @@ func (f *filesystem) move(n, there, dir *inode, name string, is object) {
 // copied. Without O_DIRECTORY it does not list: such opens are mostly for fsync(2), as by SQLite at
 // each commit.
 func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	n := f.inodes[in.NodeId]
 	if _, ok := f.path(n); !ok {
 		return fuse.Status(syscall.ESTALE)
@@ -348,7 +358,8 @@ func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 // readDir calls add for each entry from the offset on, until the buffer is full. The inode is nil
 // for "." and "..", and for names that are not cached.
 func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *inode) bool) fuse.Status {
-	defer f.take()()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	opened := f.handles[in.Fh]
 	dir := opened.inode.dir
 	if in.Offset == 0 {

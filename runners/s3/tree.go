@@ -2,19 +2,9 @@ package main
 
 import (
 	"path"
-	"sync"
 	"syscall"
 	"time"
 )
-
-type turn struct{ sync.Mutex }
-
-func (t *turn) take() (end func())  { t.Lock(); return t.Unlock }
-func (t *turn) wait() (goOn func()) { t.Unlock(); return t.Lock }
-
-// withLock calls do with f.mu held.
-func (t *turn) withLock(do func())    { defer t.take()(); do() }
-func (t *turn) withoutLock(do func()) { defer t.wait()(); do() }
 
 // listingTTL is how long the result of a listing is cached. Tests shorten it.
 var listingTTL = 60 * time.Second
