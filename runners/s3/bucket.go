@@ -68,50 +68,50 @@ const (
 
 // openBucket creates the S3 client and lists one key, so that a misconfiguration fails at startup
 // instead of appearing as an empty directory.
-func openBucket(ctx context.Context, o options, b *credentialCache, over *transport) (*bucket, error) {
+func openBucket(ctx context.Context, o options, creds *credentialCache, httpClient *transport) (*bucket, error) {
 	detectRegion := o.region == ""
 	if detectRegion {
 		o.region = "us-east-1" // AWS responds with the correct region, and servers without regions accept it
 	}
 	settings := s3.Options{
-		Region: o.region, UsePathStyle: o.pathStyle, Credentials: b,
+		Region: o.region, UsePathStyle: o.pathStyle, Credentials: creds,
 		// Also retry when the credentials expire in flight, because the next attempt uses new ones,
 		// and when conditional requests for one key collide.
 		Retryer:                    retry.AddWithErrorCodes(retry.NewStandard(), "ExpiredToken", "ConditionalRequestConflict"),
-		HTTPClient:                 over,
+		HTTPClient:                 httpClient,
 		RequestChecksumCalculation: aws.RequestChecksumCalculationWhenRequired,
 		ResponseChecksumValidation: aws.ResponseChecksumValidationWhenRequired,
 	}
 	if o.endpointURL != "" {
 		settings.BaseEndpoint = &o.endpointURL
 	}
-	opened := &bucket{client: s3.New(settings), name: o.bucket, prefix: o.prefix, unconditional: map[string]bool{}, inDoubt: map[inDoubtWrite]time.Time{}}
-	over.list = func(ctx context.Context) error {
-		_, err := opened.listPage(ctx, "", "", 1, nil)
+	b := &bucket{client: s3.New(settings), name: o.bucket, prefix: o.prefix, unconditional: map[string]bool{}, inDoubt: map[inDoubtWrite]time.Time{}}
+	httpClient.list = func(ctx context.Context) error {
+		_, err := b.listPage(ctx, "", "", 1, nil)
 		return err
 	}
-	answer, err := opened.listPage(ctx, "", "", 1, nil)
+	page, err := b.listPage(ctx, "", "", 1, nil)
 	if named := regionOf(err); detectRegion && named != "" && named != o.region {
 		o.region = named
-		return openBucket(ctx, o, b, over)
+		return openBucket(ctx, o, creds, httpClient)
 	}
 	if err != nil {
 		return nil, o.startupError(err)
 	}
-	if o.prefix != "" && len(answer.Contents) == 0 && !*answer.IsTruncated {
+	if o.prefix != "" && len(page.Contents) == 0 && !*page.IsTruncated {
 		file := strings.TrimSuffix(o.prefix, "/")
 		// Ignore errors: credentials that are limited to the prefix may not read this key.
-		if _, err := opened.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: &o.bucket, Key: &file}); err == nil {
+		if _, err := b.client.HeadObject(ctx, &s3.HeadObjectInput{Bucket: &o.bucket, Key: &file}); err == nil {
 			return nil, exitErrorf(exitBadBucket, "%.64q is a file: use its directory as the prefix", file)
 		}
 	}
-	return opened, nil
+	return b, nil
 }
 
 // listPage returns one page of the keys with a prefix, URL-decoded. It returns errNotS3 if the
 // response lacks the mandatory fields, as a proxy's or web server's page does.
-func (b *bucket) listPage(ctx context.Context, begin, delimiter string, limit int32, after *string) (*s3.ListObjectsV2Output, error) {
-	in := &s3.ListObjectsV2Input{Bucket: &b.name, Prefix: aws.String(b.prefix + begin), MaxKeys: &limit, ContinuationToken: after, EncodingType: types.EncodingTypeUrl}
+func (b *bucket) listPage(ctx context.Context, keyPrefix, delimiter string, limit int32, token *string) (*s3.ListObjectsV2Output, error) {
+	in := &s3.ListObjectsV2Input{Bucket: &b.name, Prefix: aws.String(b.prefix + keyPrefix), MaxKeys: &limit, ContinuationToken: token, EncodingType: types.EncodingTypeUrl}
 	if delimiter != "" {
 		in.Delimiter = &delimiter
 	}
@@ -119,7 +119,7 @@ func (b *bucket) listPage(ctx context.Context, begin, delimiter string, limit in
 	if err != nil {
 		return nil, err
 	}
-	if out.IsTruncated == nil || *out.IsTruncated && (out.NextContinuationToken == nil || after != nil && *out.NextContinuationToken == *after) {
+	if out.IsTruncated == nil || *out.IsTruncated && (out.NextContinuationToken == nil || token != nil && *out.NextContinuationToken == *token) {
 		return nil, errNotS3
 	}
 	texts := []*string{out.Prefix}
@@ -144,61 +144,61 @@ func (b *bucket) listPage(ctx context.Context, begin, delimiter string, limit in
 
 // listFirst returns a page with the first key that has a prefix, if there is one. It skips empty
 // pages, which a versioned bucket with many delete markers can return.
-func (b *bucket) listFirst(ctx context.Context, begin, delimiter string) (*s3.ListObjectsV2Output, error) {
-	page, err := b.listPage(ctx, begin, delimiter, 1, nil)
+func (b *bucket) listFirst(ctx context.Context, keyPrefix, delimiter string) (*s3.ListObjectsV2Output, error) {
+	page, err := b.listPage(ctx, keyPrefix, delimiter, 1, nil)
 	for err == nil && *page.IsTruncated && len(page.Contents)+len(page.CommonPrefixes) == 0 {
-		page, err = b.listPage(ctx, begin, delimiter, 1, page.NextContinuationToken)
+		page, err = b.listPage(ctx, keyPrefix, delimiter, 1, page.NextContinuationToken)
 	}
 	return page, err
 }
 
 // listDir returns the entries of a directory, and whether they are complete. If name is set and the
-// directory is large (many is set, or it exceeds one page), it returns only the entry for name.
+// directory is large (large is set, or it exceeds one page), it returns only the entry for name.
 // Otherwise it returns all entries, which saves later lookups.
-func (b *bucket) listDir(folder, name string, many bool) (is map[string]entry, all bool, err error) {
+func (b *bucket) listDir(dir, name string, large bool) (entries map[string]entry, complete bool, err error) {
 	b.mu.Unlock()
 	defer b.mu.Lock()
-	begin, is := strings.TrimPrefix(folder+"/", "/"), map[string]entry{}
-	for after := (*string)(nil); name == "" || !many; many = true {
-		page, err := b.listPage(context.Background(), begin, "/", pageSize, after)
+	keyPrefix, entries := strings.TrimPrefix(dir+"/", "/"), map[string]entry{}
+	for token := (*string)(nil); name == "" || !large; large = true {
+		page, err := b.listPage(context.Background(), keyPrefix, "/", pageSize, token)
 		if err != nil {
 			return nil, false, err
 		}
-		b.addEntries(is, begin, page)
+		b.addEntries(entries, keyPrefix, page)
 		if !*page.IsTruncated {
-			return is, true, nil
+			return entries, true, nil
 		}
-		after = page.NextContinuationToken
+		token = page.NextContinuationToken
 	}
-	var file, inDir *s3.ListObjectsV2Output
+	var asFile, asDir *s3.ListObjectsV2Output
 	group, ctx := errgroup.WithContext(context.Background())
-	group.Go(func() (err error) { file, err = b.listFirst(ctx, begin+name, "/"); return err })
-	group.Go(func() (err error) { inDir, err = b.listFirst(ctx, begin+name+"/", ""); return err })
+	group.Go(func() (err error) { asFile, err = b.listFirst(ctx, keyPrefix+name, "/"); return err })
+	group.Go(func() (err error) { asDir, err = b.listFirst(ctx, keyPrefix+name+"/", ""); return err })
 	if err := group.Wait(); err != nil {
 		return nil, false, err
 	}
-	clear(is)
-	b.addEntries(is, begin, file)
-	if len(inDir.Contents) > 0 {
-		is[name] = entry{isDir: true}
+	clear(entries)
+	b.addEntries(entries, keyPrefix, asFile)
+	if len(asDir.Contents) > 0 {
+		entries[name] = entry{isDir: true}
 	}
-	return map[string]entry{name: is[name]}, false, nil
+	return map[string]entry{name: entries[name]}, false, nil
 }
 
 // addEntries adds the entries in a page to a map. If a name is both an object and a prefix, the
 // directory wins.
-func (b *bucket) addEntries(to map[string]entry, begin string, page *s3.ListObjectsV2Output) {
-	begin = b.prefix + begin
+func (b *bucket) addEntries(entries map[string]entry, keyPrefix string, page *s3.ListObjectsV2Output) {
+	keyPrefix = b.prefix + keyPrefix
 	for _, p := range page.CommonPrefixes {
-		name := strings.TrimSuffix(strings.TrimPrefix(aws.ToString(p.Prefix), begin), "/")
+		name := strings.TrimSuffix(strings.TrimPrefix(aws.ToString(p.Prefix), keyPrefix), "/")
 		if isValidName(name) {
-			to[name] = entry{isDir: true}
+			entries[name] = entry{isDir: true}
 		}
 	}
 	for _, o := range page.Contents {
-		name := strings.TrimPrefix(aws.ToString(o.Key), begin)
-		if isValidName(name) && !to[name].isDir {
-			to[name] = entry{object: object{quoteETag(o.ETag), aws.ToInt64(o.Size)}, modified: aws.ToTime(o.LastModified)}
+		name := strings.TrimPrefix(aws.ToString(o.Key), keyPrefix)
+		if isValidName(name) && !entries[name].isDir {
+			entries[name] = entry{object: object{quoteETag(o.ETag), aws.ToInt64(o.Size)}, modified: aws.ToTime(o.LastModified)}
 		}
 	}
 }
@@ -208,27 +208,27 @@ const maxFetchAttempts = 4
 
 // getRange reads a range of one version of an object, and resumes if the response body breaks off.
 // It returns errReplaced if that version no longer exists.
-func (b *bucket) getRange(ctx context.Context, at string, is object, off int64, to []byte) (err error) {
+func (b *bucket) getRange(ctx context.Context, relPath string, version object, off int64, buf []byte) (err error) {
 	for tries := 0; tries < maxFetchAttempts; tries++ {
 		var out *s3.GetObjectOutput
 		out, err = b.client.GetObject(ctx, &s3.GetObjectInput{
-			Bucket: &b.name, Key: aws.String(b.prefix + at), IfMatch: &is.etag, Range: aws.String(fmt.Sprintf("bytes=%d-%d", off, off+int64(len(to))-1)),
+			Bucket: &b.name, Key: aws.String(b.prefix + relPath), IfMatch: &version.etag, Range: aws.String(fmt.Sprintf("bytes=%d-%d", off, off+int64(len(buf))-1)),
 		})
 		if err != nil {
 			return mapConflict(err)
 		}
-		begins := off == 0 && out.ContentRange == nil || strings.HasPrefix(aws.ToString(out.ContentRange), fmt.Sprintf("bytes %d-", off))
-		if quoteETag(out.ETag) != is.etag || aws.ToInt64(out.ContentLength) != int64(len(to)) || !begins {
+		startsAtOffset := off == 0 && out.ContentRange == nil || strings.HasPrefix(aws.ToString(out.ContentRange), fmt.Sprintf("bytes %d-", off))
+		if quoteETag(out.ETag) != version.etag || aws.ToInt64(out.ContentLength) != int64(len(buf)) || !startsAtOffset {
 			_ = out.Body.Close()
 			return errNotS3
 		}
 		var n int
-		n, err = io.ReadFull(out.Body, to)
+		n, err = io.ReadFull(out.Body, buf)
 		_ = out.Body.Close()
 		if err == nil || errors.Is(err, errTimeout) || ctx.Err() != nil {
 			return err
 		}
-		if off, to = off+int64(n), to[n:]; n > 0 {
+		if off, buf = off+int64(n), buf[n:]; n > 0 {
 			tries = 0
 		}
 	}
@@ -246,24 +246,24 @@ func mapConflict(err error) error {
 
 // headObject returns the current version of an object and its writer ID, if any. It returns the
 // zero object if the key does not exist.
-func (b *bucket) headObject(at string) (is object, writer string, err error) {
+func (b *bucket) headObject(relPath string) (version object, writer string, err error) {
 	b.mu.Unlock()
 	defer b.mu.Lock()
-	out, err := b.client.HeadObject(context.Background(), &s3.HeadObjectInput{Bucket: &b.name, Key: aws.String(b.prefix + at)})
+	out, err := b.client.HeadObject(context.Background(), &s3.HeadObjectInput{Bucket: &b.name, Key: aws.String(b.prefix + relPath)})
 	switch {
 	case errors.Is(mapConflict(err), errReplaced):
 		return object{}, "", nil
 	case errors.Is(err, errNotS3): // a HEAD 404 has no body to show that it came from S3, so confirm with a listing
-		page, err := b.listFirst(context.Background(), at, "")
-		if err == nil && len(page.Contents) > 0 && aws.ToString(page.Contents[0].Key) == b.prefix+at {
+		page, err := b.listFirst(context.Background(), relPath, "")
+		if err == nil && len(page.Contents) > 0 && aws.ToString(page.Contents[0].Key) == b.prefix+relPath {
 			err = errNotS3
 		}
 		return object{}, "", err
 	case err != nil:
 		return object{}, "", err
 	}
-	is, err = newObject(out.ETag, aws.ToInt64(out.ContentLength))
-	return is, out.Metadata[writerKey], err
+	version, err = newObject(out.ETag, aws.ToInt64(out.ContentLength))
+	return version, out.Metadata[writerKey], err
 }
 
 func newObject(etag *string, size int64) (object, error) {
@@ -287,31 +287,31 @@ func quoteETag(etag *string) string {
 // An in-doubt write may still match the new object if their ETags are equal. The ETag depends on
 // the part size, so putObject then picks another one. It returns errWriteInDoubt if that ETag is
 // taken too.
-func (b *bucket) putObject(at string, content io.ReaderAt, size int64, is object, writer string) (stored object, err error) {
-	each, part := max(partSize, (size+maxParts-1)/maxParts), int64(0) // 0 means a single PutObject
+func (b *bucket) putObject(relPath string, content io.ReaderAt, size int64, version object, writer string) (uploaded object, err error) {
+	step, part := max(partSize, (size+maxParts-1)/maxParts), int64(0) // 0 means a single PutObject
 	if size > partSize {
-		part = each
+		part = step
 	}
-	if inDoubt := b.inDoubtETags(at); len(inDoubt) > 0 && slices.Contains(inDoubt, b.computeETag(content, size, part)) {
-		if part += each; slices.Contains(inDoubt, b.computeETag(content, size, part)) {
+	if inDoubt := b.inDoubtETags(relPath); len(inDoubt) > 0 && slices.Contains(inDoubt, b.computeETag(content, size, part)) {
+		if part += step; slices.Contains(inDoubt, b.computeETag(content, size, part)) {
 			return object{}, errWriteInDoubt
 		}
 	}
-	key, metadata := aws.String(b.prefix+at), map[string]string{writerKey: writer}
-	err = b.conditionalWrite("put", at, is, writer, func(cond condition) error {
+	key, metadata := aws.String(b.prefix+relPath), map[string]string{writerKey: writer}
+	err = b.conditionalWrite("put", relPath, version, writer, func(cond condition) error {
 		if part > 0 {
-			stored, err = b.putMultipart(key, metadata, content, size, part, cond)
+			uploaded, err = b.putMultipart(key, metadata, content, size, part, cond)
 			return err
 		}
 		out, err := b.client.PutObject(context.Background(), &s3.PutObjectInput{
 			Bucket: &b.name, Key: key, Metadata: metadata, Body: io.NewSectionReader(content, 0, size), ContentLength: &size, IfMatch: cond.match, IfNoneMatch: cond.noneMatch,
 		})
 		if err == nil {
-			stored, err = newObject(out.ETag, size)
+			uploaded, err = newObject(out.ETag, size)
 		}
 		return err
 	})
-	return stored, err
+	return uploaded, err
 }
 
 // computeETag predicts the ETag of content uploaded with the given part size, or with PutObject if
@@ -319,14 +319,14 @@ func (b *bucket) putObject(at string, content io.ReaderAt, size int64, is object
 func (b *bucket) computeETag(content io.ReaderAt, size, part int64) string {
 	b.mu.Unlock()
 	defer b.mu.Lock()
-	each := part
+	step := part
 	if part == 0 {
-		each = max(size, 1)
+		step = max(size, 1)
 	}
 	var sums []byte
-	for off := int64(0); off == 0 || off < size; off += each {
+	for off := int64(0); off == 0 || off < size; off += step {
 		h := md5.New() //nolint:gosec // S3 ETags are MD5 sums
-		_, _ = io.Copy(h, io.NewSectionReader(content, off, min(each, size-off)))
+		_, _ = io.Copy(h, io.NewSectionReader(content, off, min(step, size-off)))
 		sums = h.Sum(sums)
 	}
 	if part == 0 {
@@ -337,8 +337,8 @@ func (b *bucket) computeETag(content io.ReaderAt, size, part int64) string {
 
 // putMultipart uploads content in parallel parts, streaming each from disk.
 func (b *bucket) putMultipart(key *string, metadata map[string]string, content io.ReaderAt, size, part int64, cond condition) (object, error) {
-	all := context.Background()
-	upload, err := b.client.CreateMultipartUpload(all, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: key, Metadata: metadata})
+	background := context.Background()
+	upload, err := b.client.CreateMultipartUpload(background, &s3.CreateMultipartUploadInput{Bucket: &b.name, Key: key, Metadata: metadata})
 	if err != nil {
 		return object{}, err
 	}
@@ -346,7 +346,7 @@ func (b *bucket) putMultipart(key *string, metadata map[string]string, content i
 		return object{}, errNotS3
 	}
 	parts := make([]types.CompletedPart, max(1, (size+part-1)/part))
-	group, ctx := errgroup.WithContext(all)
+	group, ctx := errgroup.WithContext(background)
 	group.SetLimit(uploadConcurrency)
 	for i := range parts {
 		group.Go(func() error {
@@ -364,7 +364,7 @@ func (b *bucket) putMultipart(key *string, metadata map[string]string, content i
 	}
 	if err = group.Wait(); err == nil {
 		var out *s3.CompleteMultipartUploadOutput
-		out, err = b.client.CompleteMultipartUpload(all, &s3.CompleteMultipartUploadInput{
+		out, err = b.client.CompleteMultipartUpload(background, &s3.CompleteMultipartUploadInput{
 			Bucket: &b.name, Key: key, UploadId: upload.UploadId, MultipartUpload: &types.CompletedMultipartUpload{Parts: parts}, IfMatch: cond.match, IfNoneMatch: cond.noneMatch,
 		})
 		if err == nil {
@@ -372,26 +372,26 @@ func (b *bucket) putMultipart(key *string, metadata map[string]string, content i
 		}
 	}
 	// The parts of an incomplete upload are billed until it is aborted.
-	_, _ = b.client.AbortMultipartUpload(all, &s3.AbortMultipartUploadInput{Bucket: &b.name, Key: key, UploadId: upload.UploadId})
+	_, _ = b.client.AbortMultipartUpload(background, &s3.AbortMultipartUploadInput{Bucket: &b.name, Key: key, UploadId: upload.UploadId})
 	return object{}, err
 }
 
 // copyObject copies one version of an object to another path, replacing the given version there. It
 // returns EXDEV if the object is too large, or if an in-doubt write could match the copy.
-func (b *bucket) copyObject(from string, is object, to string, there object) (copied object, err error) {
-	if inDoubt := b.inDoubtETags(to); is.size > maxCopySize || slices.Contains(inDoubt, is.etag) || len(inDoubt) > 0 && strings.Contains(is.etag, "-") {
+func (b *bucket) copyObject(from string, version object, to string, target object) (copied object, err error) {
+	if inDoubt := b.inDoubtETags(to); version.size > maxCopySize || slices.Contains(inDoubt, version.etag) || len(inDoubt) > 0 && strings.Contains(version.etag, "-") {
 		return object{}, syscall.EXDEV // mv falls back to reading and writing, which goes through putObject
 	}
 	source := strings.NewReplacer("+", "%20", "%2F", "/").Replace(url.QueryEscape(b.name + "/" + b.prefix + from))
-	err = b.conditionalWrite("copy", to, there, is.etag, func(cond condition) error {
+	err = b.conditionalWrite("copy", to, target, version.etag, func(cond condition) error {
 		out, err := b.client.CopyObject(context.Background(), &s3.CopyObjectInput{
-			Bucket: &b.name, Key: aws.String(b.prefix + to), CopySource: &source, CopySourceIfMatch: &is.etag, IfMatch: cond.match, IfNoneMatch: cond.noneMatch,
+			Bucket: &b.name, Key: aws.String(b.prefix + to), CopySource: &source, CopySourceIfMatch: &version.etag, IfMatch: cond.match, IfNoneMatch: cond.noneMatch,
 		})
 		if err == nil && out.CopyObjectResult == nil {
 			err = errNotS3
 		}
 		if err == nil {
-			copied, err = newObject(out.CopyObjectResult.ETag, is.size)
+			copied, err = newObject(out.CopyObjectResult.ETag, version.size)
 		}
 		return err
 	})
@@ -399,9 +399,9 @@ func (b *bucket) copyObject(from string, is object, to string, there object) (co
 }
 
 // deleteObject deletes one version of an object.
-func (b *bucket) deleteObject(at string, is object) error {
-	return b.conditionalWrite("remove", at, is, "", func(cond condition) error {
-		_, err := b.client.DeleteObject(context.Background(), &s3.DeleteObjectInput{Bucket: &b.name, Key: aws.String(b.prefix + at), IfMatch: cond.match})
+func (b *bucket) deleteObject(relPath string, version object) error {
+	return b.conditionalWrite("remove", relPath, version, "", func(cond condition) error {
+		_, err := b.client.DeleteObject(context.Background(), &s3.DeleteObjectInput{Bucket: &b.name, Key: aws.String(b.prefix + relPath), IfMatch: cond.match})
 		return err
 	})
 }

@@ -17,33 +17,33 @@ type condition struct{ match, noneMatch *string }
 //
 // A server that rejects conditions for one operation may silently ignore them for others. On such a
 // server, every write first compares the version with headObject.
-func (b *bucket) conditionalWrite(operation, at string, is object, result string, do func(condition) error) error {
-	ask := func(cond condition) error {
+func (b *bucket) conditionalWrite(operation, relPath string, version object, result string, do func(condition) error) error {
+	send := func(cond condition) error {
 		b.mu.Unlock()
 		defer b.mu.Lock()
 		return mapConflict(do(cond))
 	}
 	if len(b.unconditional) > 0 {
-		if now, _, err := b.headObject(at); err != nil {
+		if current, _, err := b.headObject(relPath); err != nil {
 			return err
-		} else if now.etag != is.etag {
+		} else if current.etag != version.etag {
 			return errReplaced
 		}
 	}
 	if b.unconditional[operation] {
-		return ask(condition{})
+		return send(condition{})
 	}
-	cond := condition{match: &is.etag}
-	if is.etag == "" {
+	cond := condition{match: &version.etag}
+	if version.etag == "" {
 		cond = condition{noneMatch: aws.String("*")}
 	}
-	err := ask(cond)
+	err := send(cond)
 	if isInDoubt(err) {
-		b.inDoubt[inDoubtWrite{at, is.etag, result}] = time.Now()
+		b.inDoubt[inDoubtWrite{relPath, version.etag, result}] = time.Now()
 	}
 	if codeOf(err) == "NotImplemented" {
 		b.unconditional[operation] = true
-		return b.conditionalWrite(operation, at, is, result, do)
+		return b.conditionalWrite(operation, relPath, version, result, do)
 	}
 	return err
 }
@@ -65,41 +65,41 @@ const errAlreadyApplied = safeError("the write was already applied")
 // retryConditionalWrite calls write with the expected version. After a conflict or an unknown
 // outcome, it fetches the current version and calls onConflict. That returns nil to retry against
 // the current version, errAlreadyApplied to succeed, or another error to fail.
-func (b *bucket) retryConditionalWrite(at string, is object, change func(object) error, decide func(writeConflict) error) error {
+func (b *bucket) retryConditionalWrite(relPath string, expected object, write func(object) error, onConflict func(writeConflict) error) error {
 	for range maxConflictRetries {
-		failed := change(is)
-		c := writeConflict{expected: is, inDoubt: isInDoubt(failed)}
-		if !c.inDoubt && !errors.Is(failed, errReplaced) {
-			return failed
+		writeErr := write(expected)
+		c := writeConflict{expected: expected, inDoubt: isInDoubt(writeErr)}
+		if !c.inDoubt && !errors.Is(writeErr, errReplaced) {
+			return writeErr
 		}
 		var err error
-		if c.current, c.writer, err = b.headObject(at); err != nil {
-			return failed
+		if c.current, c.writer, err = b.headObject(relPath); err != nil {
+			return writeErr
 		}
-		if c.inDoubt || c.current.etag != is.etag { // otherwise concurrent requests collided, and S3 expects a plain retry
-			err = decide(c)
+		if c.inDoubt || c.current.etag != expected.etag { // otherwise concurrent requests collided, and S3 expects a plain retry
+			err = onConflict(c)
 		}
 		switch {
 		case errors.Is(err, errAlreadyApplied):
 			return nil
 		case err != nil:
 			return err
-		case errors.Is(failed, errTimeout): // the caller has already waited for a full timeout
-			return failed
+		case errors.Is(writeErr, errTimeout): // the caller has already waited for a full timeout
+			return writeErr
 		}
-		is = c.current
+		expected = c.current
 	}
 	return errReplaced
 }
 
 // deleteAnyVersion deletes whichever version is current. It does not retry an in-doubt delete,
 // which could remove an object that was created since.
-func (b *bucket) deleteAnyVersion(at string, is object) error {
-	return b.retryConditionalWrite(at, is, func(is object) error {
-		if is.etag == "" {
+func (b *bucket) deleteAnyVersion(relPath string, version object) error {
+	return b.retryConditionalWrite(relPath, version, func(version object) error {
+		if version.etag == "" {
 			return nil
 		}
-		return b.deleteObject(at, is)
+		return b.deleteObject(relPath, version)
 	}, func(c writeConflict) error {
 		switch {
 		case !c.inDoubt:
@@ -128,11 +128,11 @@ const errWriteInDoubt = safeError("an earlier write to this file may still be ex
 
 // inDoubtETags returns the ETags that in-doubt writes to a path may still match. Objects with equal
 // content have equal ETags. It also prunes expired records. b.mu must be held.
-func (b *bucket) inDoubtETags(at string) (etags []string) {
+func (b *bucket) inDoubtETags(relPath string) (etags []string) {
 	for c, since := range b.inDoubt {
 		if time.Since(since) > inDoubtRetention {
 			delete(b.inDoubt, c)
-		} else if c.path == at && time.Since(since) < inDoubtWindow {
+		} else if c.path == relPath && time.Since(since) < inDoubtWindow {
 			etags = append(etags, c.from)
 		}
 	}
@@ -141,9 +141,9 @@ func (b *bucket) inDoubtETags(at string) (etags []string) {
 
 // isInDoubtResult reports whether a version may be the result of one of our in-doubt writes. b.mu
 // must be held.
-func (b *bucket) isInDoubtResult(at, etag string) bool {
+func (b *bucket) isInDoubtResult(relPath, etag string) bool {
 	for c := range b.inDoubt {
-		if c.path == at && c.to == etag {
+		if c.path == relPath && c.to == etag {
 			return true
 		}
 	}

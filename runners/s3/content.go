@@ -41,46 +41,46 @@ const releaseTimeout = time.Second
 const cacheBlockSize = 4 << 10
 
 func (f *filesystem) newWriteBuffer() (*writeBuffer, error) {
-	e := &writeBuffer{}
+	wb := &writeBuffer{}
 	var err error
 	f.withoutLock(func() {
-		if e.file, err = os.CreateTemp(f.cacheDir, "edit-"); err == nil {
-			_ = os.Remove(e.file.Name()) // so that a killed process leaves no file behind
+		if wb.file, err = os.CreateTemp(f.cacheDir, "edit-"); err == nil {
+			_ = os.Remove(wb.file.Name()) // so that a killed process leaves no file behind
 		}
 	})
 	if err != nil {
 		return nil, err
 	}
-	if err := f.reserve(e, 0); err != nil {
-		f.freeBuffer(e)
+	if err := f.reserve(wb, 0); err != nil {
+		f.freeBuffer(wb)
 		return nil, err
 	}
-	return e, nil
+	return wb, nil
 }
 
-func (f *filesystem) truncateBuffer(e *writeBuffer, size int64) error {
+func (f *filesystem) truncateBuffer(wb *writeBuffer, size int64) error {
 	f.mu.Unlock()
 	defer f.mu.Lock()
-	return e.file.Truncate(size)
+	return wb.file.Truncate(size)
 }
 
-func (f *filesystem) freeBuffer(e *writeBuffer) {
-	f.withoutLock(func() { _ = e.file.Close() })
-	f.cacheFree += e.reserved
+func (f *filesystem) freeBuffer(wb *writeBuffer) {
+	f.withoutLock(func() { _ = wb.file.Close() })
+	f.cacheFree += wb.reserved
 }
 
 // reserve adjusts a buffer's cache reservation to fit size bytes. It returns ENOSPC if the cache
 // stays full.
-func (f *filesystem) reserve(e *writeBuffer, size int64) error {
-	more := (size+cacheBlockSize-1)/cacheBlockSize*cacheBlockSize + cacheBlockSize - e.reserved
-	for start := time.Now(); more > f.cacheFree; {
+func (f *filesystem) reserve(wb *writeBuffer, size int64) error {
+	extra := (size+cacheBlockSize-1)/cacheBlockSize*cacheBlockSize + cacheBlockSize - wb.reserved
+	for start := time.Now(); extra > f.cacheFree; {
 		if time.Since(start) > releaseTimeout {
 			return syscall.ENOSPC
 		}
 		f.withoutLock(func() { time.Sleep(10 * time.Millisecond) })
 	}
-	f.cacheFree -= more
-	e.reserved += more
+	f.cacheFree -= extra
+	wb.reserved += extra
 	return nil
 }
 
@@ -94,10 +94,10 @@ func (f *filesystem) lockInode(n *inode) (unlock func()) {
 	n.busy = true
 	return func() {
 		defer func() { n.busy = false; f.inodeUnlocked.Broadcast() }()
-		if e := n.buffer; e != nil && n.handles == 0 && (!e.dirty || !n.isLinked()) {
+		if wb := n.buffer; wb != nil && n.handles == 0 && (!wb.dirty || !n.isLinked()) {
 			n.buffer = nil
 			delete(f.buffered, n)
-			f.freeBuffer(e)
+			f.freeBuffer(wb)
 		}
 	}
 }
@@ -109,30 +109,30 @@ func (f *filesystem) modify(n *inode, size int64, do func(*writeBuffer) error) (
 	if n.staleErr != 0 {
 		return n.staleErr
 	}
-	e, there := n.buffer, n.length
-	if e == nil {
-		if e, err = f.newWriteBuffer(); err != nil {
+	wb, bufferSize := n.buffer, n.length
+	if wb == nil {
+		if wb, err = f.newWriteBuffer(); err != nil {
 			return err
 		}
 		defer func() {
-			if n.buffer != e {
-				f.freeBuffer(e)
+			if n.buffer != wb {
+				f.freeBuffer(wb)
 			}
 		}()
-		there = 0
+		bufferSize = 0
 	}
-	err = f.reserve(e, max(there, size))
-	if keeps := min(n.length, size); err == nil && n.buffer == nil && keeps > 0 {
-		err = f.download(n, keeps, e.file)
-	}
-	if err == nil {
-		err = do(e)
+	err = f.reserve(wb, max(bufferSize, size))
+	if keep := min(n.length, size); err == nil && n.buffer == nil && keep > 0 {
+		err = f.download(n, keep, wb.file)
 	}
 	if err == nil {
-		n.buffer, n.length, n.mtime = e, size, time.Now()
-		e.dirty, e.writeback = true, false
+		err = do(wb)
+	}
+	if err == nil {
+		n.buffer, n.length, n.mtime = wb, size, time.Now()
+		wb.dirty, wb.writeback = true, false
 		f.buffered[n] = struct{}{}
-		err = f.reserve(e, size) // only shrinks the reservation
+		err = f.reserve(wb, size) // only shrinks the reservation
 	}
 	if errors.Is(err, errReplaced) {
 		err = f.discard(n, syscall.ESTALE)
@@ -157,14 +157,14 @@ func (f *filesystem) write(n *inode, data [][]byte, off int64) (written int, err
 	for _, d := range data {
 		written += len(d)
 	}
-	return written, f.failWrite(n, f.modify(n, max(n.length, off+int64(written)), func(e *writeBuffer) error {
+	return written, f.failWrite(n, f.modify(n, max(n.length, off+int64(written)), func(wb *writeBuffer) error {
 		f.mu.Unlock()
 		defer f.mu.Lock()
-		if e.writerID != "" && unix.Fallocate(int(e.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, off, int64(written)) == unix.ENOSPC {
+		if wb.writerID != "" && unix.Fallocate(int(wb.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, off, int64(written)) == unix.ENOSPC {
 			return syscall.ENOSPC // a partial write would corrupt content that still awaits its upload
 		}
 		for _, d := range data {
-			if _, err := e.file.WriteAt(d, off); err != nil {
+			if _, err := wb.file.WriteAt(d, off); err != nil {
 				return err
 			}
 			off += int64(len(d))
@@ -182,7 +182,7 @@ func (f *filesystem) failWrite(n *inode, err error) error {
 	}
 	errno := syscall.Errno(f.status("write", err))
 	f.recordLostWrite(n, errno)
-	if e := n.buffer; e == nil || e.writerID == "" || e.overwrite {
+	if wb := n.buffer; wb == nil || wb.writerID == "" || wb.overwrite {
 		return f.discard(n, errno)
 	}
 	return errno
@@ -192,11 +192,11 @@ func (f *filesystem) failWrite(n *inode, err error) error {
 func (f *filesystem) truncate(n *inode, size int64) error {
 	unlock := f.lockInode(n)
 	defer unlock()
-	return f.failWrite(n, f.modify(n, size, func(e *writeBuffer) error {
+	return f.failWrite(n, f.modify(n, size, func(wb *writeBuffer) error {
 		// Truncating a file that was just created does not allow overwriting: it may have been
 		// created with O_EXCL.
-		e.overwrite = e.overwrite || size == 0 && (n.etag != "" || e.writerID != "")
-		return f.truncateBuffer(e, size)
+		wb.overwrite = wb.overwrite || size == 0 && (n.etag != "" || wb.writerID != "")
+		return f.truncateBuffer(wb, size)
 	}))
 }
 
@@ -206,20 +206,20 @@ func (f *filesystem) truncate(n *inode, size int64) error {
 func (f *filesystem) truncateAndUpload(n *inode, size int64) error {
 	unlock := f.lockInode(n)
 	defer unlock()
-	var stored object
-	err := f.modify(n, size, func(e *writeBuffer) (err error) {
-		if err = f.truncateBuffer(e, max(size, n.length)); err == nil {
+	var uploaded object
+	err := f.modify(n, size, func(wb *writeBuffer) (err error) {
+		if err = f.truncateBuffer(wb, max(size, n.length)); err == nil {
 			// If another client has replaced the object, truncate that version instead of
 			// overwriting it with ours.
-			stored, err = f.putBuffer(n, e, size, size == 0 || e.overwrite && e.dirty)
+			uploaded, err = f.putBuffer(n, wb, size, size == 0 || wb.overwrite && wb.dirty)
 		}
 		if err == nil {
-			err = f.truncateBuffer(e, size)
+			err = f.truncateBuffer(wb, size)
 		}
 		return err
 	})
 	if err == nil {
-		f.markUploaded(n, stored)
+		f.markUploaded(n, uploaded)
 	}
 	return err
 }
@@ -243,56 +243,56 @@ func (f *filesystem) uploadLocked(n *inode) error {
 	}
 	// Once the last writer has closed the file, do not overwrite what another client has uploaded
 	// since.
-	stored, err := f.putBuffer(n, n.buffer, n.length, n.buffer.overwrite && n.writers > 0)
+	uploaded, err := f.putBuffer(n, n.buffer, n.length, n.buffer.overwrite && n.writers > 0)
 	if err == nil {
-		f.markUploaded(n, stored)
+		f.markUploaded(n, uploaded)
 	}
 	return err
 }
 
 // markUploaded records a successful upload.
-func (f *filesystem) markUploaded(n *inode, is object) {
-	e := n.buffer
-	n.object, n.validated, n.pagesCached = is, time.Now(), true
-	e.dirty, e.writeback, e.writerID = false, false, ""
-	if at, _ := f.path(n); e.overwrite {
-		delete(f.lostWrites, at) // the file was rewritten from scratch, so earlier lost writes no longer matter
+func (f *filesystem) markUploaded(n *inode, version object) {
+	wb := n.buffer
+	n.object, n.validated, n.pagesCached = version, time.Now(), true
+	wb.dirty, wb.writeback, wb.writerID = false, false, ""
+	if relPath, _ := f.path(n); wb.overwrite {
+		delete(f.lostWrites, relPath) // the file was rewritten from scratch, so earlier lost writes no longer matter
 	}
-	e.overwrite = e.overwrite && !n.partialWriter
+	wb.overwrite = wb.overwrite && !n.partialWriter
 	n.touch()
 }
 
 // putBuffer uploads the first size bytes of a buffer. It replaces only the version that the buffer
 // is based on, or any version if overwrite is set.
-func (f *filesystem) putBuffer(n *inode, e *writeBuffer, size int64, whole bool) (stored object, err error) {
-	at, ok := f.path(n)
+func (f *filesystem) putBuffer(n *inode, wb *writeBuffer, size int64, overwrite bool) (uploaded object, err error) {
+	relPath, ok := f.path(n)
 	if !ok {
 		return object{}, f.discard(n, syscall.ESTALE)
 	}
 	from, inDoubt := n.object, false
-	e.writerID = cmp.Or(e.writerID, rand.Text())
-	err = f.bucket.retryConditionalWrite(at, from, func(is object) error {
-		stored, err = f.bucket.putObject(at, e.file, size, is, e.writerID)
+	wb.writerID = cmp.Or(wb.writerID, rand.Text())
+	err = f.bucket.retryConditionalWrite(relPath, from, func(version object) error {
+		uploaded, err = f.bucket.putObject(relPath, wb.file, size, version, wb.writerID)
 		return err
 	}, func(c writeConflict) error {
 		inDoubt = inDoubt || c.inDoubt
 		switch {
-		case c.writer == e.writerID, c.current.etag == c.expected.etag, f.bucket.isInDoubtResult(at, c.current.etag), whole && !inDoubt:
+		case c.writer == wb.writerID, c.current.etag == c.expected.etag, f.bucket.isInDoubtResult(relPath, c.current.etag), overwrite && !inDoubt:
 			return nil // the current object is our own, or may be overwritten
-		case from.etag == "" && !whole:
+		case from.etag == "" && !overwrite:
 			return f.discard(n, syscall.EEXIST)
 		}
 		return f.discard(n, syscall.ESTALE) // the other client's version may be based on our upload
 	})
 	if err == nil {
-		return stored, nil
+		return uploaded, nil
 	}
 	// The server may have applied the upload despite the error, so the object may differ even from
 	// a clean buffer.
-	e.dirty, e.writeback, e.overwrite = true, true, false
-	if whole && !inDoubt && !isInDoubt(err) && n.buffer == e {
-		if now, _, err := f.bucket.headObject(at); err == nil { // the retry may replace this version, but no newer one
-			n.object = now
+	wb.dirty, wb.writeback, wb.overwrite = true, true, false
+	if overwrite && !inDoubt && !isInDoubt(err) && n.buffer == wb {
+		if current, _, err := f.bucket.headObject(relPath); err == nil { // the retry may replace this version, but no newer one
+			n.object = current
 		}
 	}
 	return object{}, err

@@ -42,28 +42,28 @@ func newCredentialCache(endpoint, token string) *credentialCache {
 }
 
 // Retrieve implements [aws.CredentialsProvider].
-func (b *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	valid := b.cached.HasKeys() && !b.cached.Expired()
-	if time.Now().Before(b.nextRefresh) && (valid || b.err != nil) {
-		return b.cached, b.err
+func (c *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	valid := c.cached.HasKeys() && !c.cached.Expired()
+	if time.Now().Before(c.nextRefresh) && (valid || c.err != nil) {
+		return c.cached, c.err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), credentialTimeout)
 	defer cancel()
-	given, err := b.endpoint.Retrieve(ctx)
-	b.nextRefresh = time.Now().Add(credentialTTL)
+	creds, err := c.endpoint.Retrieve(ctx)
+	c.nextRefresh = time.Now().Add(credentialTTL)
 	var refused smithy.APIError
 	switch {
-	case given.HasKeys():
-		b.cached, b.err = given, nil
+	case creds.HasKeys():
+		c.cached, c.err = creds, nil
 	case errors.As(err, &refused) && refused.ErrorFault() == smithy.FaultClient:
-		b.cached, b.nextRefresh = aws.Credentials{}, time.Time{} // do not cache the refusal: new credentials may appear at any time
-		b.err = exitErrorf(exitCredentialRefused, "the credential endpoint refused the request: %s", refused.ErrorMessage())
+		c.cached, c.nextRefresh = aws.Credentials{}, time.Time{} // do not cache the refusal: new credentials may appear at any time
+		c.err = exitErrorf(exitCredentialRefused, "the credential endpoint refused the request: %s", refused.ErrorMessage())
 	case valid:
-		b.nextRefresh = time.Now().Add(credentialBackoff)
+		c.nextRefresh = time.Now().Add(credentialBackoff)
 	default:
-		b.cached, b.err = aws.Credentials{}, safeError("the credential endpoint is not responding")
+		c.cached, c.err = aws.Credentials{}, safeError("the credential endpoint is not responding")
 	}
-	return b.cached, b.err
+	return c.cached, c.err
 }

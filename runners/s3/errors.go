@@ -38,9 +38,9 @@ func (s safeError) CanceledError() bool { return s == errTimeout }
 // status converts an error to a FUSE status, and logs it unless it is a bare errno. f.mu must be
 // held.
 func (f *filesystem) status(operation string, err error) fuse.Status {
-	number, ok := err.(syscall.Errno) //nolint:errorlint // a bare errno is ours; those from libraries are wrapped
+	errno, ok := err.(syscall.Errno) //nolint:errorlint // a bare errno is ours; those from libraries are wrapped
 	if err == nil || ok {
-		return fuse.Status(number)
+		return fuse.Status(errno)
 	}
 	f.logError(operation, err)
 	switch {
@@ -82,7 +82,7 @@ func redact(err error) string {
 	var (
 		ours     safeError
 		response *smithyhttp.ResponseError
-		number   syscall.Errno
+		errno    syscall.Errno
 		lookup   *net.DNSError
 	)
 	server := "the server"
@@ -100,8 +100,8 @@ func redact(err error) string {
 		return server + "'s certificate is not trusted"
 	case errors.As(err, &lookup):
 		return server + "'s name cannot be resolved"
-	case errors.As(err, &number):
-		return number.Error()
+	case errors.As(err, &errno):
+		return errno.Error()
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF):
 		return "the server closed the connection"
 	}
@@ -142,9 +142,9 @@ func regionOf(err error) (region string) {
 // startupError converts the error of the first request to an exit status and a message with a
 // remedy. It treats the server's text as untrusted: the endpoint may not be S3 at all.
 func (o options) startupError(err error) error {
-	where := "AWS in " + o.region
+	endpoint := "AWS in " + o.region
 	if o.endpointURL != "" {
-		where = o.endpointURL
+		endpoint = o.endpointURL
 	}
 	var (
 		status int // 0 if there was no response
@@ -165,13 +165,13 @@ func (o options) startupError(err error) error {
 	case other != "" && other != o.region:
 		return exitErrorf(exitBadBucket, "the bucket %s is in region %s, not in %s: set region to %s", o.bucket, other, o.region, other)
 	case code == "NoSuchBucket", code == "InvalidBucketName":
-		return exitErrorf(exitBadBucket, "%s has no bucket %s: correct the source of the grant, or region and endpoint-url of its Secret", where, o.bucket)
+		return exitErrorf(exitBadBucket, "%s has no bucket %s: correct the source of the grant, or region and endpoint-url of its Secret", endpoint, o.bucket)
 	case status/100 == 3:
-		return exitErrorf(exitBadBucket, "the bucket %s is not in region %s: %s responded with a redirect: set region and endpoint-url to the bucket's location", o.bucket, o.region, where)
+		return exitErrorf(exitBadBucket, "the bucket %s is not in region %s: %s responded with a redirect: set region and endpoint-url to the bucket's location", o.bucket, o.region, endpoint)
 	case status == http.StatusForbidden, status == http.StatusUnauthorized, code == "InvalidToken", code == "ExpiredToken":
-		return exitErrorf(exitCredentialRefused, "%s refused the credential for the bucket %s (%s): put a credential that may list the bucket into the Secret", where, o.bucket, detail)
+		return exitErrorf(exitCredentialRefused, "%s refused the credential for the bucket %s (%s): put a credential that may list the bucket into the Secret", endpoint, o.bucket, detail)
 	case status != 0:
-		return exitErrorf(exitFailed, "%s responded with %s: check that it is an S3 server", where, detail)
+		return exitErrorf(exitFailed, "%s responded with %s: check that it is an S3 server", endpoint, detail)
 	}
 	remedy := "correct endpoint-url in the Secret, or let the node reach it"
 	if isProxyError(err) {
@@ -179,7 +179,7 @@ func (o options) startupError(err error) error {
 	} else if isCertificateError(err) {
 		remedy = "add its CA to those that this node trusts for buckets"
 	}
-	return exitErrorf(exitFailed, "%s cannot be reached: %s: %s", where, redact(err), remedy)
+	return exitErrorf(exitFailed, "%s cannot be reached: %s: %s", endpoint, redact(err), remedy)
 }
 
 // isProxyError reports whether the proxy was unreachable or refused the connection.

@@ -24,21 +24,21 @@ func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
-	at, err := f.newPath(dir, name)
+	relPath, err := f.newPath(dir, name)
 	truncates := in.Flags&syscall.O_TRUNC != 0
-	if err == nil && (!truncates || len(f.bucket.inDoubtETags(at)) > 0) {
+	if err == nil && (!truncates || len(f.bucket.inDoubtETags(relPath)) > 0) {
 		// Check that the key is free. Without O_TRUNC, the caller expects the content of a file
 		// that another client may have created since our listing. And after a rename with an
 		// in-doubt delete, the old object may still exist.
-		var is object
-		if is, _, err = f.bucket.headObject(at); is.etag != "" {
-			dir.dir.invalidate()
+		var version object
+		if version, _, err = f.bucket.headObject(relPath); version.etag != "" {
+			dir.dirState.invalidate()
 			err = syscall.ESTALE // the kernel repeats the lookup
 		}
 	}
 	n := f.newInode(false)
 	if err == nil {
-		err = f.modify(n, 0, func(e *writeBuffer) error { e.overwrite = truncates; return nil })
+		err = f.modify(n, 0, func(wb *writeBuffer) error { wb.overwrite = truncates; return nil })
 	}
 	if err != nil {
 		return f.status("create", err)
@@ -64,9 +64,9 @@ func (*filesystem) Link(<-chan struct{}, *fuse.LinkIn, string, *fuse.EntryOut) f
 }
 
 // newHandle registers a handle for an inode, and returns its number.
-func (f *filesystem) newHandle(n *inode, writes bool) uint64 {
+func (f *filesystem) newHandle(n *inode, writable bool) uint64 {
 	n.handles++
-	if writes {
+	if writable {
 		n.writers++
 	}
 	reader := f.newReader(n)
@@ -74,7 +74,7 @@ func (f *filesystem) newHandle(n *inode, writes bool) uint64 {
 		reader, n.prefetched = n.prefetched, nil
 	}
 	f.lastID++
-	f.handles[f.lastID] = &handle{inode: n, writable: writes, reader: reader}
+	f.handles[f.lastID] = &handle{inode: n, writable: writable, reader: reader}
 	return f.lastID
 }
 
@@ -85,21 +85,21 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	defer f.mu.Unlock()
 	n := f.inodes[in.NodeId]
 	truncates := in.Flags&syscall.O_TRUNC != 0
-	writes := truncates || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY
+	writable := truncates || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY
 	if _, ok := f.path(n); !ok {
 		// The inode that now has the name may be outdated too, so make the next lookup refresh it.
-		if now := n.parent.dir.children[n.name]; now != nil {
-			now.validated = time.Time{}
+		if current := n.parent.dirState.children[n.name]; current != nil {
+			current.validated = time.Time{}
 		}
 		return fuse.Status(syscall.ESTALE)
 	}
-	if writes && !truncates {
+	if writable && !truncates {
 		n.partialWriter = true
 		if n.buffer != nil && !n.buffer.dirty {
 			n.buffer.overwrite = false
 		}
 	}
-	out.Fh = f.newHandle(n, writes)
+	out.Fh = f.newHandle(n, writable)
 	var err error
 	if truncates {
 		err = f.truncate(n, 0)
@@ -111,7 +111,7 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 		return f.status("open", err)
 	}
 	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
-	if !writes {
+	if !writable {
 		out.OpenFlags |= fuse.FOPEN_NOFLUSH
 	}
 	return fuse.OK
@@ -120,20 +120,20 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 // revalidate checks that the object of a newly opened file is still current. For a reader it
 // fetches the first range, which is needed anyway unless the kernel has cached it. A small file is
 // always fetched whole, so that it stays readable if it is replaced later.
-func (f *filesystem) revalidate(opened *handle) error {
-	n, start := opened.inode, time.Now()
+func (f *filesystem) revalidate(h *handle) error {
+	n, start := h.inode, time.Now()
 	f.prefetchSiblings(n)
 	if n.isDirty() {
 		return nil
 	}
-	if !opened.writable && n.buffer == nil && n.size > 0 && (!n.pagesCached || n.size <= randomReadSize) {
-		_, err := f.read(opened, make([]byte, 1), 0)
+	if !h.writable && n.buffer == nil && n.size > 0 && (!n.pagesCached || n.size <= randomReadSize) {
+		_, err := f.read(h, make([]byte, 1), 0)
 		return err
 	}
-	is := n.object
-	at, _ := f.path(n)
-	now, _, err := f.bucket.headObject(at)
-	if err == nil && now.etag != is.etag && f.discardIfReplaced(n, start) {
+	version := n.object
+	relPath, _ := f.path(n)
+	current, _, err := f.bucket.headObject(relPath)
+	if err == nil && current.etag != version.etag && f.discardIfReplaced(n, start) {
 		err = errReplaced
 	}
 	return err
@@ -142,10 +142,10 @@ func (f *filesystem) revalidate(opened *handle) error {
 // discardIfReplaced is called when a request that started at the given time found the object
 // replaced. It discards the inode and returns true, unless this mount has renamed, uploaded or
 // modified the file since.
-func (f *filesystem) discardIfReplaced(n *inode, asked time.Time) bool {
+func (f *filesystem) discardIfReplaced(n *inode, start time.Time) bool {
 	unlock := f.lockInode(n) // wait for a rename or upload in progress
 	unlock()
-	if n.isLinked() && (n.validated.After(asked) || n.isDirty()) {
+	if n.isLinked() && (n.validated.After(start) || n.isDirty()) {
 		return false
 	}
 	_ = f.discard(n, syscall.ESTALE)
@@ -161,7 +161,7 @@ const (
 // prefetchSiblings prefetches the next small files in n's directory, if its files are being opened
 // in listing order. This saves one round trip per file.
 func (f *filesystem) prefetchSiblings(n *inode) {
-	dir := n.parent.dir
+	dir := n.parent.dirState
 	i, found := slices.BinarySearch(dir.order, n.name)
 	inOrder := found && i == dir.next
 	dir.next = i + 1
@@ -170,7 +170,7 @@ func (f *filesystem) prefetchSiblings(n *inode) {
 	}
 	for _, name := range dir.order[i+1 : min(i+1+prefetchFiles, len(dir.order))] {
 		next := dir.children[name]
-		if next == nil || next.prefetched != nil || next.size == 0 || next.size > initialReadSize || next.pagesCached || next.isDirty() || f.buffers.used.Load() > maxBuffered/2 {
+		if next == nil || next.prefetched != nil || next.size == 0 || next.size > initialReadSize || next.pagesCached || next.isDirty() || f.bufferPool.used.Load() > maxBuffered/2 {
 			continue
 		}
 		prefetched := f.newReader(next)
@@ -188,12 +188,12 @@ func (f *filesystem) prefetchSiblings(n *inode) {
 }
 
 func (f *filesystem) newReader(n *inode) *reader {
-	r := &reader{object: n.object, created: time.Now(), buffers: &f.buffers}
+	r := &reader{object: n.object, created: time.Now(), buffers: &f.bufferPool}
 	r.fetch = func(ctx context.Context, off int64, to []byte) error {
-		var at string
-		var is object
-		f.withLock(func() { at, _ = f.path(n); is = n.object })
-		return f.bucket.getRange(ctx, at, is, off, to)
+		var relPath string
+		var version object
+		f.withLock(func() { relPath, _ = f.path(n); version = n.object })
+		return f.bucket.getRange(ctx, relPath, version, off, to)
 	}
 	return r
 }
@@ -202,9 +202,9 @@ func (f *filesystem) newReader(n *inode) *reader {
 func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	opened := f.handles[in.Fh]
-	opened.inode.pagesCached = true
-	got, err := f.read(opened, buf[:in.Size], int64(in.Offset))
+	h := f.handles[in.Fh]
+	h.inode.pagesCached = true
+	got, err := f.read(h, buf[:in.Size], int64(in.Offset))
 	if errors.Is(err, errReplaced) {
 		f.logError("read", err)
 		err = syscall.EIO
@@ -213,18 +213,18 @@ func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 }
 
 // read reads from the file's write buffer if it has one, and otherwise from its object.
-func (f *filesystem) read(opened *handle, buf []byte, off int64) (fuse.ReadResult, error) {
-	for n := opened.inode; ; {
-		start, e := time.Now(), n.buffer
-		if n.staleErr != 0 && (e != nil || opened.writable) {
+func (f *filesystem) read(h *handle, buf []byte, off int64) (fuse.ReadResult, error) {
+	for n := h.inode; ; {
+		start, wb := time.Now(), n.buffer
+		if n.staleErr != 0 && (wb != nil || h.writable) {
 			return nil, n.staleErr
 		}
-		if e != nil {
-			return fuse.ReadResultFd(e.file.Fd(), off, int(max(0, min(int64(len(buf)), n.length-off)))), nil
+		if wb != nil {
+			return fuse.ReadResultFd(wb.file.Fd(), off, int(max(0, min(int64(len(buf)), n.length-off)))), nil
 		}
 		var got int
 		var err error
-		f.withoutLock(func() { got, err = opened.reader.ReadAt(buf, off) })
+		f.withoutLock(func() { got, err = h.reader.ReadAt(buf, off) })
 		if n.buffer == nil && (!errors.Is(err, errReplaced) || f.discardIfReplaced(n, start)) { // otherwise the file changed during the read: retry
 			return fuse.ReadResultData(buf[:got]), err
 		}
@@ -249,11 +249,11 @@ func (f *filesystem) Writev(_ <-chan struct{}, in *fuse.WriteIn, data [][]byte) 
 func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	opened := f.handles[in.Fh]
-	if !opened.writable {
+	h := f.handles[in.Fh]
+	if !h.writable {
 		return fuse.OK
 	}
-	return f.status("upload", f.upload(opened.inode))
+	return f.status("upload", f.upload(h.inode))
 }
 
 // Fsync implements [fuse.RawFileSystem]. It also works on a read-only descriptor, as sync(1) uses,
@@ -262,11 +262,11 @@ func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	opened := f.handles[in.Fh]
-	err := f.upload(opened.inode)
-	if at, _ := f.path(opened.inode); err == nil && !opened.writable && f.lostWrites[at] != 0 {
-		err = f.lostWrites[at]
-		delete(f.lostWrites, at)
+	h := f.handles[in.Fh]
+	err := f.upload(h.inode)
+	if relPath, _ := f.path(h.inode); err == nil && !h.writable && f.lostWrites[relPath] != 0 {
+		err = f.lostWrites[relPath]
+		delete(f.lostWrites, relPath)
 	}
 	return f.status("upload", err)
 }
@@ -279,17 +279,17 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 }
 
 func (f *filesystem) release(id uint64) {
-	opened := f.handles[id]
+	h := f.handles[id]
 	delete(f.handles, id)
-	opened.reader.close()
-	n := opened.inode
+	h.reader.close()
+	n := h.inode
 	n.handles--
-	if opened.writable {
+	if h.writable {
 		n.writers--
 	}
 	n.partialWriter = n.partialWriter && n.writers > 0
-	if e := n.buffer; e != nil {
-		e.writeback = e.writeback || n.writers == 0 // writes through mmap can arrive after the last flush
+	if wb := n.buffer; wb != nil {
+		wb.writeback = wb.writeback || n.writers == 0 // writes through mmap can arrive after the last flush
 		go f.writeback(n)
 	}
 }

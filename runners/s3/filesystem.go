@@ -43,7 +43,7 @@ type filesystem struct {
 	server        *fuse.Server
 	bucket        *bucket
 	inodeUnlocked sync.Cond // signaled when an inode's busy flag is cleared
-	buffers       bufferPool
+	bufferPool    bufferPool
 	transport     *transport
 	lastLog       time.Time // when logError last logged
 	lastHealthy   time.Time // when the health check of statfs(2) last succeeded
@@ -79,9 +79,9 @@ func (f *filesystem) withoutLock(do func()) {
 
 // serve serves the filesystem until it is unmounted or ctx is canceled, and then uploads the
 // remaining dirty files.
-func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuselog.Log) error {
+func serve(ctx context.Context, o options, b *bucket, httpClient *transport, log *fuselog.Log) error {
 	f := &filesystem{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), mu: &b.mu, bucket: b, transport: over,
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), mu: &b.mu, bucket: b, transport: httpClient,
 		uid: uint32(o.uid), gid: uint32(o.gid), cacheDir: o.cacheDir, cacheFree: o.cacheSize,
 		inodes: map[uint64]*inode{}, handles: map[uint64]*handle{}, buffered: map[*inode]struct{}{}, lostWrites: map[string]syscall.Errno{},
 	}
@@ -89,11 +89,11 @@ func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuse
 	f.root = f.newInode(true)
 	f.inodes[f.root.id] = f.root // FUSE requires the root to have ID 1
 	f.mu.Lock()
-	e, err := f.newWriteBuffer()
+	wb, err := f.newWriteBuffer()
 	if err != nil {
 		return fmt.Errorf("--cache-dir %s is not writable: %w", o.cacheDir, err)
 	}
-	f.freeBuffer(e)
+	f.freeBuffer(wb)
 	f.mu.Unlock()
 	f.server, err = fuse.NewServer(f, fmt.Sprintf("/dev/fd/%d", o.fuseFD), &fuse.MountOptions{
 		MaxWrite: 1 << 20, MaxReadAhead: 1 << 20, MaxBackground: 64,
@@ -105,17 +105,17 @@ func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuse
 	if err != nil {
 		return fmt.Errorf("start the FUSE server on file descriptor %d: %w", o.fuseFD, err)
 	}
-	gone := make(chan struct{})
-	go func() { f.server.Serve(); close(gone) }()
-	again, tidy := time.NewTicker(writebackInterval), time.NewTicker(listingTTL)
+	unmounted := make(chan struct{})
+	go func() { f.server.Serve(); close(unmounted) }()
+	writebackTicker, pruneTicker := time.NewTicker(writebackInterval), time.NewTicker(listingTTL)
 	for {
 		select {
-		case <-again.C:
+		case <-writebackTicker.C:
 			f.startWriteback(false)
-		case <-tidy.C:
+		case <-pruneTicker.C:
 			f.withLock(func() { f.root.prune() })
-			f.buffers.trim()
-		case <-gone:
+			f.bufferPool.trim()
+		case <-unmounted:
 			return f.shutdown()
 		case <-ctx.Done():
 			return f.shutdown()
@@ -125,19 +125,19 @@ func serve(ctx context.Context, o options, b *bucket, over *transport, log *fuse
 
 // startWriteback starts background uploads of the dirty files that are scheduled for writeback, or
 // of all dirty files. It returns their number. It locks f.mu.
-func (f *filesystem) startWriteback(all bool) (left int) {
+func (f *filesystem) startWriteback(all bool) (dirty int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for n := range f.buffered {
-		if e := n.buffer; e.dirty && n.isLinked() && (all || e.writeback) {
-			left++
-			e.writeback = true
+		if wb := n.buffer; wb.dirty && n.isLinked() && (all || wb.writeback) {
+			dirty++
+			wb.writeback = true
 			if !n.busy { // do not queue up behind a write or upload in progress
 				go f.writeback(n)
 			}
 		}
 	}
-	return left
+	return dirty
 }
 
 // writeback uploads a file if it is scheduled for writeback, and logs any error. It locks f.mu.
@@ -157,20 +157,20 @@ func (f *filesystem) writeback(n *inode) {
 // them.
 func (f *filesystem) shutdown() error {
 	for start := time.Now(); ; {
-		left := f.startWriteback(true)
+		dirty := f.startWriteback(true)
 		time.Sleep(shutdownRetryInterval) // also lets a pending close(2) receive its response
-		if left == 0 {
+		if dirty == 0 {
 			return nil
 		}
 		if time.Since(start) > shutdownTimeout {
-			return exitErrorf(exitUploadFailed, "%d file(s) could not be uploaded", left)
+			return exitErrorf(exitUploadFailed, "%d file(s) could not be uploaded", dirty)
 		}
 	}
 }
 
 func (f *filesystem) fillAttr(n *inode, out *fuse.Attr) {
 	out.Ino, out.Nlink, out.Uid, out.Gid, out.Blksize = n.id, 1, f.uid, f.gid, 1<<20
-	if n.dir != nil {
+	if n.dirState != nil {
 		out.Mode = syscall.S_IFDIR | 0o775
 	} else {
 		out.Mode = syscall.S_IFREG | 0o664
@@ -193,11 +193,11 @@ func (f *filesystem) fillEntry(n *inode, out *fuse.EntryOut) {
 }
 
 // Forget implements [fuse.RawFileSystem].
-func (f *filesystem) Forget(id, times uint64) {
+func (f *filesystem) Forget(id, nlookup uint64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.inodes[id]
-	if n.lookups -= times; n.lookups == 0 && n != f.root {
+	if n.lookups -= nlookup; n.lookups == 0 && n != f.root {
 		delete(f.inodes, id)
 	}
 }
@@ -208,7 +208,7 @@ func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.At
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.inodes[in.NodeId]
-	if _, ok := f.path(n); !ok && n.dir == nil && n.handles == 0 {
+	if _, ok := f.path(n); !ok && n.dirState == nil && n.handles == 0 {
 		return fuse.Status(syscall.ESTALE)
 	}
 	out.SetTimeout(minKernelTTL)
@@ -228,11 +228,11 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 		return fuse.EPERM
 	}
 	if size, ok := in.GetSize(); ok {
-		change := f.truncate
+		truncate := f.truncate
 		if _, isOpen := in.GetFh(); !isOpen {
-			change = f.truncateAndUpload
+			truncate = f.truncateAndUpload
 		}
-		if err := change(n, int64(size)); err != nil {
+		if err := truncate(n, int64(size)); err != nil {
 			return f.status("truncate", err)
 		}
 	}

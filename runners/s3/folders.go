@@ -28,12 +28,12 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 	dir, ttl := f.inodes[in.NodeId], listingTTL
 	// The kernel repeats the lookup of a cached name when a process tries to create it. The name
 	// may be a lock that another Pod has just released, so use the short TTL.
-	if n := dir.dir.children[name]; n != nil && n.lookups > 0 {
+	if n := dir.dirState.children[name]; n != nil && n.lookups > 0 {
 		ttl = negativeTTL
 	}
 	n, err := f.lookup(dir, name, ttl)
 	f.invalidateStale()
-	if err != nil && (n == nil || n.dir == nil) { // keep a known directory despite the error, or processes would lose it as their working directory
+	if err != nil && (n == nil || n.dirState == nil) { // keep a known directory despite the error, or processes would lose it as their working directory
 		return f.status("lookup", err)
 	}
 	f.fillEntry(n, out)
@@ -54,19 +54,19 @@ func (f *filesystem) invalidateStale() {
 }
 
 // newPath validates a new name in a directory, and returns its path.
-func (f *filesystem) newPath(dir *inode, name string) (at string, err error) {
+func (f *filesystem) newPath(dir *inode, name string) (relPath string, err error) {
 	if err := checkName(name); err != nil {
 		return "", err
 	}
-	folder, ok := f.path(dir)
+	dirPath, ok := f.path(dir)
 	if !ok {
 		return "", syscall.ESTALE
 	}
-	at = path.Join(folder, name)
-	if len(f.bucket.prefix)+len(at) > maxKeyLen {
+	relPath = path.Join(dirPath, name)
+	if len(f.bucket.prefix)+len(relPath) > maxKeyLen {
 		return "", syscall.ENAMETOOLONG
 	}
-	return at, nil
+	return relPath, nil
 }
 
 // Mkdir implements [fuse.RawFileSystem].
@@ -74,18 +74,18 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
-	at, err := f.newPath(dir, name)
+	relPath, err := f.newPath(dir, name)
 	if err != nil {
 		return f.status("mkdir", err)
 	}
 	// A directory is an empty marker object whose key ends in a slash. Create it exclusively:
 	// processes on several nodes use mkdir(2) as a lock.
 	writer := rand.Text()
-	err = f.bucket.retryConditionalWrite(at+"/", object{}, func(is object) error {
-		if file, _, err := f.bucket.headObject(at); err != nil || file.etag != "" { // the directory would hide this file
+	err = f.bucket.retryConditionalWrite(relPath+"/", object{}, func(version object) error {
+		if file, _, err := f.bucket.headObject(relPath); err != nil || file.etag != "" { // the directory would hide this file
 			return cmp.Or(err, error(syscall.EEXIST))
 		}
-		_, err := f.bucket.putObject(at+"/", strings.NewReader(""), 0, is, writer)
+		_, err := f.bucket.putObject(relPath+"/", strings.NewReader(""), 0, version, writer)
 		return err
 	}, func(c writeConflict) error {
 		switch {
@@ -97,7 +97,7 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 		return nil
 	})
 	if err != nil {
-		dir.dir.invalidate() // after EEXIST the caller will look the name up
+		dir.dirState.invalidate() // after EEXIST the caller will look the name up
 		return f.status("mkdir", err)
 	}
 	f.lastMkdir = time.Now()
@@ -116,17 +116,17 @@ func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fu
 	switch {
 	case errors.Is(err, syscall.ENOENT):
 		return fuse.OK // an implicit directory, which disappeared with its last file
-	case err == nil && n.dir == nil:
+	case err == nil && n.dirState == nil:
 		err = syscall.ENOTDIR
 	case err == nil:
 		err = f.refresh(n, "") // another client may have added files
 	}
-	if err == nil && len(n.dir.children) > 0 {
+	if err == nil && len(n.dirState.children) > 0 {
 		err = syscall.ENOTEMPTY
 	}
 	if err == nil {
 		err = f.remove(n, dir)
-		dir.dir.invalidate() // it may have hidden a file of the same name
+		dir.dirState.invalidate() // it may have hidden a file of the same name
 	}
 	return f.status("rmdir", err)
 }
@@ -137,7 +137,7 @@ func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) f
 	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
 	n, err := f.lookup(dir, name, listingTTL)
-	if err == nil && n.dir != nil {
+	if err == nil && n.dirState != nil {
 		err = syscall.EISDIR
 	}
 	if err == nil {
@@ -150,16 +150,16 @@ func (f *filesystem) remove(n, dir *inode) (err error) {
 	unlock := f.lockInode(n)
 	defer unlock()
 	f.ensureDirMarker(dir)
-	at, _ := f.path(n)
-	is := n.object
-	if n.dir != nil {
-		at += "/"
+	relPath, _ := f.path(n)
+	version := n.object
+	if n.dirState != nil {
+		relPath += "/"
 	}
-	if n.dir != nil || n.buffer != nil && n.buffer.writerID != "" { // only the server has the current version
-		is, _, err = f.bucket.headObject(at)
+	if n.dirState != nil || n.buffer != nil && n.buffer.writerID != "" { // only the server has the current version
+		version, _, err = f.bucket.headObject(relPath)
 	}
 	if err == nil {
-		err = f.bucket.deleteAnyVersion(at, is)
+		err = f.bucket.deleteAnyVersion(relPath, version)
 	}
 	if err == nil {
 		n.detach()
@@ -171,20 +171,20 @@ func (f *filesystem) remove(n, dir *inode) (err error) {
 // the directory would vanish with its last file, and two later "mv file dir" would overwrite each
 // other. Other Pods may remove the remaining files, so it also runs for the first removal.
 func (f *filesystem) ensureDirMarker(dir *inode) {
-	at, ok := f.path(dir)
-	if !ok || at == "" || dir.dir.hasMarker && len(dir.dir.children) > 1 {
+	relPath, ok := f.path(dir)
+	if !ok || relPath == "" || dir.dirState.hasMarker && len(dir.dirState.children) > 1 {
 		return
 	}
 	var first *s3.ListObjectsV2Output
 	var err error
-	f.withoutLock(func() { first, err = f.bucket.listFirst(context.Background(), at+"/", "") })
+	f.withoutLock(func() { first, err = f.bucket.listFirst(context.Background(), relPath+"/", "") })
 	if err != nil || len(first.Contents) == 0 { // another client may have removed the whole directory
 		return
 	}
-	if aws.ToString(first.Contents[0].Key) != f.bucket.prefix+at+"/" {
-		_, _ = f.bucket.putObject(at+"/", strings.NewReader(""), 0, object{}, "") // best effort: deleting must still work in a full bucket
+	if aws.ToString(first.Contents[0].Key) != f.bucket.prefix+relPath+"/" {
+		_, _ = f.bucket.putObject(relPath+"/", strings.NewReader(""), 0, object{}, "") // best effort: deleting must still work in a full bucket
 	}
-	dir.dir.hasMarker = true
+	dir.dirState.hasMarker = true
 }
 
 // Rename implements [fuse.RawFileSystem], as a server-side copy and a delete. Renaming a directory
@@ -195,62 +195,62 @@ func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName 
 	defer f.mu.Unlock()
 	from, dir, allowReplace := f.inodes[in.NodeId], f.inodes[in.Newdir], in.Flags&unix.RENAME_NOREPLACE == 0
 	to, err := f.newPath(dir, newName)
-	var n, there *inode
+	var n, target *inode
 	if err == nil {
 		n, err = f.lookup(from, name, listingTTL)
 	}
 	if err == nil {
-		if there, err = f.lookup(dir, newName, listingTTL); errors.Is(err, syscall.ENOENT) {
+		if target, err = f.lookup(dir, newName, listingTTL); errors.Is(err, syscall.ENOENT) {
 			err = nil
 		}
 	}
 	switch {
-	case err != nil, n == there: // renaming a file to itself does nothing
+	case err != nil, n == target: // renaming a file to itself does nothing
 	case in.Flags&^unix.RENAME_NOREPLACE != 0:
 		err = syscall.EINVAL
-	case there != nil && !allowReplace:
+	case target != nil && !allowReplace:
 		err = syscall.EEXIST
-	case n.dir != nil:
+	case n.dirState != nil:
 		err = syscall.EXDEV
-	case there != nil && there.dir != nil:
+	case target != nil && target.dirState != nil:
 		err = syscall.EISDIR
 	default:
 		if from != dir {
 			f.ensureDirMarker(from)
 		}
-		err = f.rename(n, there, dir, newName, to, allowReplace)
+		err = f.rename(n, target, dir, newName, to, allowReplace)
 	}
 	return f.status("rename", err)
 }
 
 // rename moves n to a name in dir. target is the inode that has that name, or nil.
-func (f *filesystem) rename(n, there, dir *inode, name, to string, allowReplace bool) error {
+func (f *filesystem) rename(n, target, dir *inode, name, to string, allowReplace bool) error {
 	unlock := f.lockInode(n)
 	defer unlock()
-	var replaces object
-	if there != nil {
-		unlockTarget := f.lockInode(there) // cannot deadlock: the kernel serializes renames in these directories
+	var replaced object
+	if target != nil {
+		unlockTarget := f.lockInode(target) // cannot deadlock: the kernel serializes renames in these directories
 		defer unlockTarget()
-		replaces = there.object
+		replaced = target.object
 	}
 	if err := f.uploadLocked(n); err != nil {
 		return err
 	}
 	from, _ := f.path(n)
-	is, copied := n.object, object{}
-	err := f.bucket.retryConditionalWrite(to, replaces, func(there object) (err error) {
-		copied, err = f.bucket.copyObject(from, is, to, there)
+	version, copied := n.object, object{}
+	err := f.bucket.retryConditionalWrite(to, replaced, func(target object) (err error) {
+		copied, err = f.bucket.copyObject(from, version, to, target)
 		if errors.Is(err, errReplaced) { // either the source or the target
-			if now, _, failed := f.bucket.headObject(from); failed != nil {
-				return failed
-			} else if now.etag != is.etag {
+			if current, _, headErr := f.bucket.headObject(from); headErr != nil {
+				return headErr
+			} else if current.etag != version.etag {
 				return f.discard(n, syscall.ESTALE) // the kernel repeats the lookup
 			}
 		}
 		return err
 	}, func(c writeConflict) error {
 		switch {
-		case c.inDoubt && c.current.etag == is.etag:
+		case c.inDoubt && c.current.etag == version.etag:
 			copied = c.current
 			return errAlreadyApplied
 		case !allowReplace && c.current.etag != "":
@@ -263,25 +263,25 @@ func (f *filesystem) rename(n, there, dir *inode, name, to string, allowReplace 
 	if err == nil {
 		// If the delete is in doubt, both names may exist for a while. Reporting failure would be
 		// worse: a caller that then removes the new name could lose both.
-		if err = f.bucket.deleteObject(from, is); err == nil || errors.Is(err, errReplaced) || isInDoubt(err) {
-			f.move(n, there, dir, name, copied)
+		if err = f.bucket.deleteObject(from, version); err == nil || errors.Is(err, errReplaced) || isInDoubt(err) {
+			f.move(n, target, dir, name, copied)
 			return nil
 		}
-		f.bucket.inDoubt[inDoubtWrite{to, replaces.etag, copied.etag}] = time.Now() // the copy exists, but the kernel sees a failed rename
+		f.bucket.inDoubt[inDoubtWrite{to, replaced.etag, copied.etag}] = time.Now() // the copy exists, but the kernel sees a failed rename
 	}
-	dir.dir.invalidate()
+	dir.dirState.invalidate()
 	return err
 }
 
 // move updates the inode tree after a rename. target is the inode that is replaced, or nil.
-func (f *filesystem) move(n, there, dir *inode, name string, is object) {
+func (f *filesystem) move(n, target, dir *inode, name string, version object) {
 	from, _ := f.path(n)
 	n.detach()
-	if there != nil {
-		there.detach()
+	if target != nil {
+		target.detach()
 	}
 	n.attach(dir, name)
-	n.object, n.validated = is, time.Now()
+	n.object, n.validated = version, time.Now()
 	to, _ := f.path(n)
 	delete(f.lostWrites, to)
 	if errno := f.lostWrites[from]; errno != 0 { // Fsync will look for it under the new name
@@ -311,8 +311,8 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 		}
 	}
 	out.Fh = f.newHandle(n, false)
-	if opened := f.handles[out.Fh]; lists {
-		opened.names, opened.listed = slices.Collect(maps.Keys(n.dir.children)), time.Now()
+	if h := f.handles[out.Fh]; lists {
+		h.names, h.listed = slices.Collect(maps.Keys(n.dirState.children)), time.Now()
 	}
 	return fuse.OK
 }
@@ -320,20 +320,20 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 // rewind stores the directory's current names in the handle. A process that copies and then deletes
 // a directory must not miss a file. OpenDir's snapshot is not enough: the kernel blocks renames
 // during readdir, but not between opendir and the first readdir.
-func (f *filesystem) rewind(opened *handle) error {
-	dir, wasListed := opened.inode.dir, !opened.listed.IsZero()
-	if time.Since(opened.listed) > negativeTTL {
-		if err := f.refresh(opened.inode, ""); err != nil && !wasListed { // see OpenDir
+func (f *filesystem) rewind(h *handle) error {
+	dir, wasListed := h.inode.dirState, !h.listed.IsZero()
+	if time.Since(h.listed) > negativeTTL {
+		if err := f.refresh(h.inode, ""); err != nil && !wasListed { // see OpenDir
 			return err
 		}
 	}
 	names := slices.Collect(maps.Keys(dir.children))
 	if wasListed { // a file that another client has replaced since is missing from children until the next listing
-		names = append(names, opened.names...)
+		names = append(names, h.names...)
 	}
 	slices.Sort(names)
 	dir.order = slices.Compact(names)
-	opened.names, opened.listed = append([]string{".", ".."}, dir.order...), time.Time{}
+	h.names, h.listed = append([]string{".", ".."}, dir.order...), time.Time{}
 	return nil
 }
 
@@ -360,17 +360,17 @@ func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *inode) bool) fuse.Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	opened := f.handles[in.Fh]
-	dir := opened.inode.dir
+	h := f.handles[in.Fh]
+	dir := h.inode.dirState
 	if in.Offset == 0 {
-		if err := f.rewind(opened); err != nil {
+		if err := f.rewind(h); err != nil {
 			return f.status("readdir", err)
 		}
 	}
-	for i := in.Offset; i < uint64(len(opened.names)); i++ {
-		e, n := fuse.DirEntry{Name: opened.names[i], Off: i + 1}, dir.children[opened.names[i]]
+	for i := in.Offset; i < uint64(len(h.names)); i++ {
+		e, n := fuse.DirEntry{Name: h.names[i], Off: i + 1}, dir.children[h.names[i]]
 		switch {
-		case i < 2 || n != nil && n.dir != nil:
+		case i < 2 || n != nil && n.dirState != nil:
 			e.Mode = syscall.S_IFDIR
 		case n != nil:
 			e.Mode = syscall.S_IFREG

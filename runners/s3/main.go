@@ -47,10 +47,10 @@ func main() {
 	if err == nil {
 		return
 	}
-	is := exitError{status: exitFailed}
-	errors.As(err, &is)
+	exitErr := exitError{status: exitFailed}
+	errors.As(err, &exitErr)
 	fmt.Fprintln(os.Stderr, "error:", sanitize(err.Error(), maxErrorLen))
-	os.Exit(is.status)
+	os.Exit(exitErr.status)
 }
 
 func run(args []string) error {
@@ -64,13 +64,13 @@ func run(args []string) error {
 	if o.proxy, err = parseProxy(os.Getenv("NODE_MOUNTS_S3_PROXY")); err != nil {
 		return err
 	}
-	over, err := newTransport(o)
+	httpClient, err := newTransport(o)
 	if err != nil {
 		return err
 	}
-	b, err := openBucket(ctx, o, newCredentialCache(os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"), os.Getenv("AWS_CONTAINER_AUTHORIZATION_TOKEN")), over)
+	b, err := openBucket(ctx, o, newCredentialCache(os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"), os.Getenv("AWS_CONTAINER_AUTHORIZATION_TOKEN")), httpClient)
 	if err != nil {
 		return err
 	}
-	return serve(ctx, o, b, over, fuselog.New(os.Stderr))
+	return serve(ctx, o, b, httpClient, fuselog.New(os.Stderr))
 }

@@ -36,15 +36,15 @@ type transport struct {
 }
 
 func newTransport(o options) (*transport, error) {
-	over := &http.Transport{
+	base := &http.Transport{
 		DialContext:         (&net.Dialer{Timeout: 5 * time.Second}).DialContext,
 		TLSHandshakeTimeout: 5 * time.Second,
 		IdleConnTimeout:     time.Minute,
 		MaxIdleConnsPerHost: 16,
 		Proxy:               http.ProxyURL(o.proxy),
-		OnProxyConnectResponse: func(_ context.Context, _ *url.URL, _ *http.Request, answer *http.Response) error {
-			if answer.StatusCode != http.StatusOK {
-				return &net.OpError{Op: "proxyconnect", Err: safeError(fmt.Sprintf("the proxy responded with status %d", answer.StatusCode))}
+		OnProxyConnectResponse: func(_ context.Context, _ *url.URL, _ *http.Request, response *http.Response) error {
+			if response.StatusCode != http.StatusOK {
+				return &net.OpError{Op: "proxyconnect", Err: safeError(fmt.Sprintf("the proxy responded with status %d", response.StatusCode))}
 			}
 			return nil
 		},
@@ -61,38 +61,38 @@ func newTransport(o options) (*transport, error) {
 		if !roots.AppendCertsFromPEM(pem) {
 			return nil, errors.New("--ca-file contains no certificate")
 		}
-		over.TLSClientConfig = &tls.Config{RootCAs: roots}
+		base.TLSClientConfig = &tls.Config{RootCAs: roots}
 	}
-	return &transport{base: over}, nil
+	return &transport{base: base}, nil
 }
 
 // Do implements [s3.HTTPClient]. It never follows redirects, which would send the session token to
 // an unchecked host. S3's redirect to another region is reported to the user.
 func (t *transport) Do(request *http.Request) (*http.Response, error) {
 	// Only probes have a deadline, and they must not trigger another probe.
-	if _, ends := request.Context().Deadline(); !ends && t.unresponsive.Load() && errors.Is(t.probe(reprobeTimeout), errTimeout) {
+	if _, hasDeadline := request.Context().Deadline(); !hasDeadline && t.unresponsive.Load() && errors.Is(t.probe(reprobeTimeout), errTimeout) {
 		return nil, errTimeout
 	}
-	changes := request.Method != http.MethodGet && request.Method != http.MethodHead
-	ctx, progress, end := t.withIdleTimeout(request.Context(), changes)
+	isWrite := request.Method != http.MethodGet && request.Method != http.MethodHead
+	ctx, progress, done := t.withIdleTimeout(request.Context(), isWrite)
 	sent := request.WithContext(ctx)
 	if request.Body != nil && request.Body != http.NoBody {
 		sent.Body = progressBody{request.Body, progress, func() {}}
 	}
 	response, err := t.base.RoundTrip(sent)
 	if err != nil {
-		end()
+		done()
 		if network, ok := errors.AsType[net.Error](err); ok && network.Timeout() {
 			t.unresponsive.Store(true)
 			err = errTimeout
 		}
-		if connecting, ok := errors.AsType[*net.OpError](err); changes && (!ok || connecting.Op != "dial") { // the request may have reached the server
+		if connecting, ok := errors.AsType[*net.OpError](err); isWrite && (!ok || connecting.Op != "dial") { // the request may have reached the server
 			err = inDoubtError{err}
 		}
 		return nil, err
 	}
-	response.Body = progressBody{response.Body, progress, end}
-	if err = checkResponse(request, changes, response); err != nil {
+	response.Body = progressBody{response.Body, progress, done}
+	if err = checkResponse(request, isWrite, response); err != nil {
 		_ = response.Body.Close()
 		return nil, err
 	}
@@ -105,42 +105,42 @@ const maxErrorBody = 64 << 10
 // checkResponse returns errNotS3 for a response that seems to come from a proxy or gateway: its 200
 // does not mean that a write happened, nor its 404 that a key is absent. It returns an inDoubtError
 // if a write may have been executed despite a 5xx status or a truncated response.
-func checkResponse(request *http.Request, changes bool, answer *http.Response) error {
-	failed, removes := answer.StatusCode >= http.StatusBadRequest, request.Method == http.MethodDelete
-	stores := request.Method == http.MethodPut && request.Header.Get("X-Amz-Copy-Source") == ""
-	if !failed && !removes && !stores {
+func checkResponse(request *http.Request, isWrite bool, response *http.Response) error {
+	failed, isDelete := response.StatusCode >= http.StatusBadRequest, request.Method == http.MethodDelete
+	isUpload := request.Method == http.MethodPut && request.Header.Get("X-Amz-Copy-Source") == ""
+	if !failed && !isDelete && !isUpload {
 		return nil
 	}
-	text, err := io.ReadAll(io.LimitReader(answer.Body, maxErrorBody))
-	_ = answer.Body.Close()
-	answer.Body = io.NopCloser(bytes.NewReader(text))
+	body, err := io.ReadAll(io.LimitReader(response.Body, maxErrorBody))
+	_ = response.Body.Close()
+	response.Body = io.NopCloser(bytes.NewReader(body))
 	isRefused := slices.ContainsFunc([]string{"SlowDown", "ServiceUnavailable", "NotImplemented"}, func(code string) bool {
-		return bytes.Contains(text, []byte("<Code>"+code+"<"))
+		return bytes.Contains(body, []byte("<Code>"+code+"<"))
 	})
-	isFromS3 := answer.Header.Get("X-Amz-Request-Id") != "" || bytes.Contains(text, []byte("<Code>"))
+	isFromS3 := response.Header.Get("X-Amz-Request-Id") != "" || bytes.Contains(body, []byte("<Code>"))
 	switch {
-	case err != nil && changes:
+	case err != nil && isWrite:
 		return inDoubtError{err}
 	case err != nil:
 		return err
-	case !failed && (len(text) > 0 || removes && answer.StatusCode != http.StatusNoContent), answer.StatusCode == http.StatusNotFound && !isFromS3:
+	case !failed && (len(body) > 0 || isDelete && response.StatusCode != http.StatusNoContent), response.StatusCode == http.StatusNotFound && !isFromS3:
 		return errNotS3
-	case changes && answer.StatusCode >= http.StatusInternalServerError && !isRefused:
-		return inDoubtError{safeError(fmt.Sprintf("the server responded with status %d", answer.StatusCode))}
+	case isWrite && response.StatusCode >= http.StatusInternalServerError && !isRefused:
+		return inDoubtError{safeError(fmt.Sprintf("the server responded with status %d", response.StatusCode))}
 	}
 	return nil
 }
 
 // withIdleTimeout returns a context that is canceled with errTimeout unless progress is called at
-// least every idleTimeout. The caller must call the last result when the request has finished.
-func (t *transport) withIdleTimeout(request context.Context, changes bool) (ctx context.Context, progress, end func()) {
+// least every idleTimeout. The caller must call done when the request has finished.
+func (t *transport) withIdleTimeout(request context.Context, isWrite bool) (ctx context.Context, progress, done func()) {
 	ctx, cancel := context.WithCancelCause(request)
 	var waits atomic.Int32
 	var timer *time.Timer
 	timer = time.AfterFunc(idleTimeout, func() {
 		switch {
 		case ctx.Err() != nil: // the request has finished
-		case changes && waits.Add(1) < maxWriteTimeouts && !errors.Is(t.probe(healthTimeout), errTimeout):
+		case isWrite && waits.Add(1) < maxWriteTimeouts && !errors.Is(t.probe(healthTimeout), errTimeout):
 			timer.Reset(idleTimeout)
 		default:
 			t.unresponsive.Store(true)
@@ -151,11 +151,11 @@ func (t *transport) withIdleTimeout(request context.Context, changes bool) (ctx 
 		waits.Store(0)
 		timer.Reset(idleTimeout)
 	}
-	end = func() {
+	done = func() {
 		timer.Stop()
 		cancel(nil)
 	}
-	return ctx, progress, end
+	return ctx, progress, done
 }
 
 // progressBody wraps a request or response body, and reports each read as progress.
@@ -198,7 +198,7 @@ const (
 // probe lists one key, and returns the error or errTimeout. After a timeout the request continues
 // in the background, so that a slow response still clears unresponsive for later callers.
 func (t *transport) probe(timeout time.Duration) error {
-	answer := make(chan error, 1)
+	result := make(chan error, 1)
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), healthTimeout)
 		defer cancel()
@@ -209,10 +209,10 @@ func (t *transport) probe(timeout time.Duration) error {
 		if !errors.Is(err, errTimeout) {
 			t.unresponsive.Store(false)
 		}
-		answer <- err
+		result <- err
 	}()
 	select {
-	case err := <-answer:
+	case err := <-result:
 		return err
 	case <-time.After(timeout):
 		return errTimeout

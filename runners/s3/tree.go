@@ -20,14 +20,14 @@ type inode struct {
 	id   uint64
 	busy bool // the inode lock, see lockInode
 
-	parent        *inode     // nil for the root
-	name          string     // in parent; the last name if it is no longer linked
-	dir           *directory // nil for a file
-	lookups       uint64     // the kernel's lookup count
-	handles       int        // open handles
-	writers       int        // open handles that are writable
-	partialWriter bool       // a writer opened the file without truncating it
-	validated     time.Time  // when the server last confirmed it
+	parent        *inode    // nil for the root
+	name          string    // in parent; the last name if it is no longer linked
+	dirState      *dirState // nil for a file
+	lookups       uint64    // the kernel's lookup count
+	handles       int       // open handles
+	writers       int       // open handles that are writable
+	partialWriter bool      // a writer opened the file without truncating it
+	validated     time.Time // when the server last confirmed it
 
 	object            // the last known version in the bucket; no etag if there is none
 	length      int64 // of the content, including buffered writes
@@ -38,8 +38,8 @@ type inode struct {
 	staleErr    syscall.Errno // why the inode was unlinked and its writes discarded; 0 if it is usable
 }
 
-// directory is the cached state of a directory inode.
-type directory struct {
+// dirState is the cached state of a directory inode.
+type dirState struct {
 	children  map[string]*inode
 	listed    time.Time // when the last complete listing started; zero if invalidated
 	large     bool      // the listing exceeds one page
@@ -58,29 +58,29 @@ func (f *filesystem) newInode(isDir bool) *inode {
 	f.lastID++
 	n := &inode{id: f.lastID, validated: time.Now(), mtime: time.Now()}
 	if isDir {
-		n.dir = &directory{children: map[string]*inode{}, changed: map[string]time.Time{}}
+		n.dirState = &dirState{children: map[string]*inode{}, changed: map[string]time.Time{}}
 	}
 	return n
 }
 
 // path returns an inode's path relative to the prefix, without leading or trailing slash. If the
 // inode or an ancestor is unlinked, it returns the last path and false.
-func (f *filesystem) path(n *inode) (at string, linked bool) {
+func (f *filesystem) path(n *inode) (relPath string, linked bool) {
 	for linked = true; n != f.root; n = n.parent {
-		at, linked = path.Join(n.name, at), linked && n.isLinked()
+		relPath, linked = path.Join(n.name, relPath), linked && n.isLinked()
 	}
-	return at, linked
+	return relPath, linked
 }
 
-func (n *inode) isLinked() bool { return n.parent != nil && n.parent.dir.children[n.name] == n }
+func (n *inode) isLinked() bool { return n.parent != nil && n.parent.dirState.children[n.name] == n }
 
 // lookup returns the inode of a name in a directory, or ENOENT. It refreshes a cached entry that is
 // older than ttl. If that fails, it returns the cached inode with the error.
 func (f *filesystem) lookup(dir *inode, name string, ttl time.Duration) (n *inode, err error) {
-	n = dir.dir.children[name]
-	if n == nil && time.Since(dir.dir.listed) > negativeTTL || n != nil && time.Since(n.validated) > ttl && !n.isDirty() {
+	n = dir.dirState.children[name]
+	if n == nil && time.Since(dir.dirState.listed) > negativeTTL || n != nil && time.Since(n.validated) > ttl && !n.isDirty() {
 		err = f.refresh(dir, name)
-		n = dir.dir.children[name]
+		n = dir.dirState.children[name]
 	}
 	if err == nil && n == nil {
 		err = syscall.ENOENT
@@ -91,10 +91,10 @@ func (f *filesystem) lookup(dir *inode, name string, ttl time.Duration) (n *inod
 // isDirty reports whether a file, or any file under a directory, has changes that are not uploaded.
 // Listings do not override a dirty inode.
 func (n *inode) isDirty() bool {
-	if n.dir == nil {
+	if n.dirState == nil {
 		return n.buffer != nil && n.buffer.dirty
 	}
-	for _, child := range n.dir.children {
+	for _, child := range n.dirState.children {
 		if child.isDirty() {
 			return true
 		}
@@ -106,9 +106,9 @@ func (n *inode) isDirty() bool {
 // empty. It repeats a listing that was invalidated while in progress. For all names it stops after
 // three attempts, so that a constantly replaced file cannot block it forever.
 func (f *filesystem) refresh(dir *inode, name string) error {
-	d := dir.dir
-	for complete, tries := false, 0; !complete && (name != "" || tries < 3); tries++ {
-		at, ok := f.path(dir)
+	d := dir.dirState
+	for upToDate, tries := false, 0; !upToDate && (name != "" || tries < 3); tries++ {
+		relPath, ok := f.path(dir)
 		if !ok {
 			return syscall.ESTALE
 		}
@@ -117,24 +117,24 @@ func (f *filesystem) refresh(dir *inode, name string) error {
 		}
 		start := time.Now()
 		d.listings++
-		is, all, err := f.bucket.listDir(at, name, d.large)
+		entries, complete, err := f.bucket.listDir(relPath, name, d.large)
 		d.listings--
 		if err != nil {
 			return err
 		}
-		complete = d.changed[""].Before(start)
-		for name, now := range is {
-			f.applyEntry(dir, name, now, start)
+		upToDate = d.changed[""].Before(start)
+		for name, e := range entries {
+			f.applyEntry(dir, name, e, start)
 		}
-		if d.large = !all || len(is) > pageSize; !all {
+		if d.large = !complete || len(entries) > pageSize; !complete {
 			continue
 		}
 		for name := range d.children {
-			if _, there := is[name]; !there {
+			if _, listed := entries[name]; !listed {
 				f.applyEntry(dir, name, entry{}, start)
 			}
 		}
-		if complete {
+		if upToDate {
 			d.listed = start
 		}
 	}
@@ -143,41 +143,41 @@ func (f *filesystem) refresh(dir *inode, name string) error {
 
 // applyEntry updates one name from a listing that began at start. A zero entry means that the name
 // does not exist.
-func (f *filesystem) applyEntry(dir *inode, name string, is entry, start time.Time) {
-	known := dir.dir.children[name]
-	if !dir.dir.changed[name].Before(start) || known != nil && (known.isDirty() || known.busy) {
+func (f *filesystem) applyEntry(dir *inode, name string, e entry, start time.Time) {
+	cached := dir.dirState.children[name]
+	if !dir.dirState.changed[name].Before(start) || cached != nil && (cached.isDirty() || cached.busy) {
 		return // the local state is newer, or is changing right now
 	}
-	exists := is != entry{}
-	if known != nil && exists && known.etag == is.etag && (known.dir != nil) == is.isDir {
-		known.validated = start
+	exists := e != entry{}
+	if cached != nil && exists && cached.etag == e.etag && (cached.dirState != nil) == e.isDir {
+		cached.validated = start
 		return
 	}
-	if known != nil {
-		f.markStale(known, syscall.ESTALE) // writers get this error
+	if cached != nil {
+		f.markStale(cached, syscall.ESTALE) // writers get this error
 	}
 	if exists {
-		n := f.newInode(is.isDir)
+		n := f.newInode(e.isDir)
 		n.attach(dir, name)
-		n.object, n.length, n.validated = is.object, is.size, start
-		if !is.isDir { // directories have no mtime in S3; they keep the current time, so that cleanup scripts do not see them as old
-			n.mtime = is.modified
+		n.object, n.length, n.validated = e.object, e.size, start
+		if !e.isDir { // directories have no mtime in S3; they keep the current time, so that cleanup scripts do not see them as old
+			n.mtime = e.modified
 		}
-	} else if dir.dir.listings > 0 {
-		dir.dir.changed[name] = start // only a listing that started later may bring it back
+	} else if dir.dirState.listings > 0 {
+		dir.dirState.changed[name] = start // only a listing that started later may bring it back
 	}
 }
 
 // attach links an inode into a directory.
 func (n *inode) attach(dir *inode, name string) {
 	n.parent, n.name = dir, name
-	dir.dir.children[name] = n
+	dir.dirState.children[name] = n
 	n.touch()
 }
 
 func (n *inode) detach() {
 	if n.isLinked() {
-		delete(n.parent.dir.children, n.name)
+		delete(n.parent.dirState.children, n.name)
 		n.touch()
 	}
 }
@@ -186,14 +186,14 @@ func (n *inode) detach() {
 // directory appears and disappears with the files under it.
 func (n *inode) touch() {
 	for ; n.parent != nil; n = n.parent {
-		if f := n.parent.dir; f.listings > 0 {
+		if f := n.parent.dirState; f.listings > 0 {
 			f.changed[n.name] = time.Now()
 		}
 	}
 }
 
 // invalidate expires the directory's listing, including any that is in progress.
-func (f *directory) invalidate() {
+func (f *dirState) invalidate() {
 	f.listed, f.changed[""] = time.Time{}, time.Now()
 }
 
@@ -214,15 +214,15 @@ func (f *filesystem) discard(n *inode, errno syscall.Errno) error {
 			f.recordLostWrite(n, errno)
 		}
 		f.markStale(n, errno)
-		n.parent.dir.invalidate()
+		n.parent.dirState.invalidate()
 	}
 	return errno
 }
 
 // recordLostWrite records that data written to a file was discarded, for Fsync to report.
 func (f *filesystem) recordLostWrite(n *inode, errno syscall.Errno) {
-	if at, _ := f.path(n); n.isLinked() || n.staleErr != 0 {
-		f.lostWrites[at] = errno
+	if relPath, _ := f.path(n); n.isLinked() || n.staleErr != 0 {
+		f.lostWrites[relPath] = errno
 	}
 }
 
@@ -232,14 +232,14 @@ func (n *inode) prune() bool {
 	if n.handles > 0 {
 		return false
 	}
-	if n.dir != nil {
-		for name, child := range n.dir.children {
+	if n.dirState != nil {
+		for name, child := range n.dirState.children {
 			if child.prune() {
-				delete(n.dir.children, name)
-				n.dir.listed = time.Time{}
+				delete(n.dirState.children, name)
+				n.dirState.listed = time.Time{}
 			}
 		}
-		if len(n.dir.children) > 0 || n.dir.listings > 0 {
+		if len(n.dirState.children) > 0 || n.dirState.listings > 0 {
 			return false
 		}
 	}

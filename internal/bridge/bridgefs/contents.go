@@ -61,15 +61,15 @@ func (c *blockCache) trackRead(r *readPattern, offset, size uint64) (bool, uint6
 
 // get returns a block, which may not be ready yet. On a miss it starts fetch in the background, or
 // returns nil if fetch is nil.
-func (c *blockCache) get(at blockKey, fetch func() (*wire.Reply, error)) *block {
+func (c *blockCache) get(key blockKey, fetch func() (*wire.Reply, error)) *block {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	b := c.blocks[at]
+	b := c.blocks[key]
 	if b != nil || fetch == nil {
 		return b
 	}
 	b = &block{size: blockSize, ready: make(chan struct{})}
-	c.putLocked(at, b)
+	c.putLocked(key, b)
 	go func() {
 		defer close(b.ready)
 		if r, err := fetch(); err == nil {
@@ -86,9 +86,9 @@ func (c *blockCache) prefetch(files []wire.Attributes, fetch func() (*wire.Reply
 	defer c.mu.Unlock()
 	pending := map[wire.FileID]*block{}
 	for _, attr := range files {
-		if at := (blockKey{attr.ID, 0}); c.blocks[at] == nil {
+		if key := (blockKey{attr.ID, 0}); c.blocks[key] == nil {
 			pending[attr.ID] = &block{size: int(attr.Size), ready: make(chan struct{})}
-			c.putLocked(at, pending[attr.ID])
+			c.putLocked(key, pending[attr.ID])
 		}
 	}
 	go func() {
@@ -110,9 +110,9 @@ func (c *blockCache) prefetch(files []wire.Attributes, fetch func() (*wire.Reply
 }
 
 // putLocked inserts a block and evicts the oldest ones if the cache is full. c.mu must be held.
-func (c *blockCache) putLocked(at blockKey, b *block) {
-	c.removeLocked(at)
-	c.blocks[at], c.order, c.size = b, append(c.order, at), c.size+b.size
+func (c *blockCache) putLocked(key blockKey, b *block) {
+	c.removeLocked(key)
+	c.blocks[key], c.order, c.size = b, append(c.order, key), c.size+b.size
 	for c.size > maxCacheBytes {
 		c.removeLocked(c.order[0])
 		c.order = c.order[1:]
@@ -120,10 +120,10 @@ func (c *blockCache) putLocked(at blockKey, b *block) {
 }
 
 // removeLocked removes a block. c.mu must be held.
-func (c *blockCache) removeLocked(at blockKey) {
-	if b := c.blocks[at]; b != nil {
+func (c *blockCache) removeLocked(key blockKey) {
+	if b := c.blocks[key]; b != nil {
 		c.size -= b.size
-		delete(c.blocks, at)
+		delete(c.blocks, key)
 	}
 }
 
@@ -136,24 +136,24 @@ func (c *blockCache) add(attr *wire.Attributes, data []byte) {
 	c.putLocked(blockKey{attr.ID, 0}, b)
 }
 
-func (c *blockCache) drop(at blockKey, b *block) {
+func (c *blockCache) drop(key blockKey, b *block) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.blocks[at] == b {
-		c.removeLocked(at)
+	if c.blocks[key] == b {
+		c.removeLocked(key)
 	}
 }
 
 // Read implements [fuse.RawFileSystem].
 func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fuse.ReadResult, fuse.Status) {
-	h, t := f.handle(in.Fh), f.remote.current()
+	h, sess := f.handle(in.Fh), f.remote.current()
 	h.node.writes.wait()
 	sequential, ahead := f.blocks.trackRead(&h.pattern, in.Offset, uint64(in.Size))
-	if data, ok := f.readCached(t, h, in.Offset, buffer[:in.Size], sequential, ahead); ok {
+	if data, ok := f.readCached(sess, h, in.Offset, buffer[:in.Size], sequential, ahead); ok {
 		return fuse.ReadResultData(data), fuse.OK
 	}
 	r, err := f.callHandleAfterWrites(in.Fh, &wire.Request{Operation: wire.OpRead, Offset: in.Offset, Size: uint64(in.Size)})
-	if b := f.replacedContent(t, h.node, err); b != nil {
+	if b := f.replacedContent(sess, h.node, err); b != nil {
 		from := min(in.Offset, uint64(len(b.data)))
 		return fuse.ReadResultData(b.data[from:min(uint64(len(b.data)), from+uint64(in.Size))]), fuse.OK
 	}
@@ -168,36 +168,36 @@ func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fu
 
 // readCached serves a read from the block cache, fetching missing blocks if fetchMissing is set. It
 // returns false unless all blocks match the file's cached attributes.
-func (f *filesystem) readCached(t *session, h *handle, offset uint64, buffer []byte, fetchMissing bool, ahead uint64) ([]byte, bool) {
-	attr, cached := f.cached(t, h.node)
+func (f *filesystem) readCached(sess *session, h *handle, offset uint64, buffer []byte, fetchMissing bool, ahead uint64) ([]byte, bool) {
+	attr, cached := f.cached(sess, h.node)
 	if !cached || offset >= attr.Size {
 		return nil, false
 	}
 	want := buffer[:min(uint64(len(buffer)), attr.Size-offset)]
-	fetch := func(number uint64) func() (*wire.Reply, error) {
+	fetch := func(index uint64) func() (*wire.Reply, error) {
 		if !fetchMissing {
 			return nil
 		}
 		return func() (*wire.Reply, error) {
-			return f.callHandle(h, t, &wire.Request{Operation: wire.OpRead, Offset: number * blockSize, Size: blockSize})
+			return f.callHandle(h, sess, &wire.Request{Operation: wire.OpRead, Offset: index * blockSize, Size: blockSize})
 		}
 	}
 	first, last := offset/blockSize, (offset+uint64(len(want))-1)/blockSize
-	for number := first; number <= last+ahead && number*blockSize < attr.Size; number++ {
-		f.blocks.get(blockKey{h.node.fileID, number}, fetch(number))
+	for index := first; index <= last+ahead && index*blockSize < attr.Size; index++ {
+		f.blocks.get(blockKey{h.node.fileID, index}, fetch(index))
 	}
 	got := want[:0]
-	for number := first; number <= last; number++ {
-		at := blockKey{h.node.fileID, number}
-		b := f.blocks.get(at, fetch(number))
+	for index := first; index <= last; index++ {
+		key := blockKey{h.node.fileID, index}
+		b := f.blocks.get(key, fetch(index))
 		if b == nil {
 			return nil, false
 		}
 		<-b.ready
-		now, cached := f.cached(t, h.node)
-		from := offset + uint64(len(got)) - number*blockSize
-		if !cached || !sameVersion(&now, &attr) || !sameVersion(&now, &b.attr) || from >= uint64(len(b.data)) {
-			f.blocks.drop(at, b)
+		current, cached := f.cached(sess, h.node)
+		from := offset + uint64(len(got)) - index*blockSize
+		if !cached || !sameVersion(&current, &attr) || !sameVersion(&current, &b.attr) || from >= uint64(len(b.data)) {
+			f.blocks.drop(key, b)
 			return nil, false
 		}
 		got = append(got, b.data[from:min(uint64(len(b.data)), from+uint64(len(want)-len(got)))]...)

@@ -62,8 +62,8 @@ func (f *filesystem) removeHandle(fh uint64) *handle {
 
 // newHandle registers a handle for a file that was just opened, and returns its number. writeErr is
 // the file's last write error from before the open.
-func (f *filesystem) newHandle(n *node, flags wire.Flags, writeErr *writeError, t *session, r *wire.Reply) uint64 {
-	h := &handle{node: n, flags: flags & (wire.FlagRead | wire.FlagWrite), errAtOpen: writeErr, session: t, remoteFh: r.Handle}
+func (f *filesystem) newHandle(n *node, flags wire.Flags, writeErr *writeError, sess *session, r *wire.Reply) uint64 {
+	h := &handle{node: n, flags: flags & (wire.FlagRead | wire.FlagWrite), errAtOpen: writeErr, session: sess, remoteFh: r.Handle}
 	if flags&wire.FlagTruncate != 0 {
 		n.writes.clearError(writeErr)
 	}
@@ -84,24 +84,24 @@ func wireFlags(flags uint32) wire.Flags {
 
 // Create implements [fuse.RawFileSystem].
 func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
-	dir, t, flags := f.nodes.get(in.NodeId), f.remote.current(), wireFlags(in.Flags)
-	r, err := f.callIn(t, dir, &wire.Request{Operation: wire.OpCreate, Name: name, Flags: flags, Mode: uint64(in.Mode)})
+	dir, sess, flags := f.nodes.get(in.NodeId), f.remote.current(), wireFlags(in.Flags)
+	r, err := f.callIn(sess, dir, &wire.Request{Operation: wire.OpCreate, Name: name, Flags: flags, Mode: uint64(in.Mode)})
 	if err != nil {
 		return status(err)
 	}
 	f.fillEntry(dir, name, &r.Attributes, &out.EntryOut)
-	out.Fh = f.newHandle(f.nodes.get(out.NodeId), flags, nil, t, r)
+	out.Fh = f.newHandle(f.nodes.get(out.NodeId), flags, nil, sess, r)
 	return fuse.OK
 }
 
 // Open implements [fuse.RawFileSystem].
 func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	n, t, flags := f.nodes.get(in.NodeId), f.remote.current(), wireFlags(in.Flags)
+	n, sess, flags := f.nodes.get(in.NodeId), f.remote.current(), wireFlags(in.Flags)
 	if n == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
 	writeErr := n.writes.wait()
-	if flags == wire.FlagRead && f.nodes.hasNoWriters(n) && f.pinCachedContent(t, n) {
+	if flags == wire.FlagRead && f.nodes.hasNoWriters(n) && f.pinCachedContent(sess, n) {
 		out.Fh = f.newHandle(n, flags, writeErr, nil, &wire.Reply{})
 		go f.openLazyHandles(n) // open it on the client in the background, so that the handle survives an unlink there
 		return fuse.OK
@@ -109,22 +109,22 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	if flags != wire.FlagRead {
 		f.openLazyHandles(n)
 	}
-	r, err := f.callIn(t, n, &wire.Request{Operation: wire.OpOpen, Flags: flags, Size: blockSize})
+	r, err := f.callIn(sess, n, &wire.Request{Operation: wire.OpOpen, Flags: flags, Size: blockSize})
 	if err != nil {
 		return status(err)
 	}
 	if len(r.Data) > 0 {
 		f.blocks.add(&r.Attributes, r.Data)
 	}
-	out.Fh = f.newHandle(n, flags, writeErr, t, r)
+	out.Fh = f.newHandle(n, flags, writeErr, sess, r)
 	return fuse.OK
 }
 
 // pinCachedContent reports whether the whole file is cached, so that it can be opened without a
 // round trip. If so, it pins the content to the node. It also prefetches the next small files when
 // a directory is being read in order.
-func (f *filesystem) pinCachedContent(t *session, n *node) bool {
-	attr, cached := f.cached(t, n)
+func (f *filesystem) pinCachedContent(sess *session, n *node) bool {
+	attr, cached := f.cached(sess, n)
 	if !cached || attr.Size == 0 || attr.Size > maxPrefetchFileSize {
 		return false
 	}
@@ -132,10 +132,10 @@ func (f *filesystem) pinCachedContent(t *session, n *node) bool {
 	if len(dentries) == 0 { // it was unlinked just now
 		return false
 	}
-	at := dentries[0]
-	if names, files := t.cache.prefetchCandidates(at.dir.fileID, at.name); len(names) > 0 {
+	d := dentries[0]
+	if names, files := sess.cache.prefetchCandidates(d.dir.fileID, d.name); len(names) > 0 {
 		f.blocks.prefetch(files, func() (*wire.Reply, error) {
-			return f.callIn(t, at.dir, &wire.Request{Operation: wire.OpReadFiles, Names: names, Size: maxPrefetchFileSize})
+			return f.callIn(sess, d.dir, &wire.Request{Operation: wire.OpReadFiles, Names: names, Size: maxPrefetchFileSize})
 		})
 	}
 	b := f.blocks.get(blockKey{n.fileID, 0}, nil)
@@ -143,8 +143,8 @@ func (f *filesystem) pinCachedContent(t *session, n *node) bool {
 		return false
 	}
 	<-b.ready
-	now, cached := f.cached(t, n)
-	if !cached || !sameVersion(&now, &b.attr) || uint64(len(b.data)) != now.Size {
+	current, cached := f.cached(sess, n)
+	if !cached || !sameVersion(&current, &b.attr) || uint64(len(b.data)) != current.Size {
 		return false
 	}
 	f.nodes.mu.Lock()
@@ -156,12 +156,12 @@ func (f *filesystem) pinCachedContent(t *session, n *node) bool {
 // replacedContent returns the pinned content of a lazily opened file, if err shows that the file
 // was deleted or replaced on the client before it could be opened there. It returns nil otherwise,
 // or if the content is outdated.
-func (f *filesystem) replacedContent(t *session, n *node, err error) *block {
-	if t == nil || !errors.Is(err, syscall.ESTALE) {
+func (f *filesystem) replacedContent(sess *session, n *node, err error) *block {
+	if sess == nil || !errors.Is(err, syscall.ESTALE) {
 		return nil
 	}
 	b := f.nodes.pinnedContent(n)
-	if b == nil || !t.cache.isCurrent(&b.attr) {
+	if b == nil || !sess.cache.isCurrent(&b.attr) {
 		return nil
 	}
 	return b
@@ -202,38 +202,38 @@ func (f *filesystem) callHandleAfterWrites(fh uint64, req *wire.Request) (*wire.
 	return f.callHandle(h, f.remote.current(), req)
 }
 
-func (f *filesystem) callHandle(h *handle, t *session, req *wire.Request) (r *wire.Reply, err error) {
-	if req.At.Handle, err = f.remoteHandle(h, t); err != nil {
+func (f *filesystem) callHandle(h *handle, sess *session, req *wire.Request) (r *wire.Reply, err error) {
+	if req.At.Handle, err = f.remoteHandle(h, sess); err != nil {
 		return nil, err
 	}
-	return t.call(req)
+	return sess.call(req)
 }
 
 // remoteHandle returns the client's handle for h in the given session. It opens the file if h is
 // lazy or from an earlier session, and fails with ESTALE if the file has been replaced.
-func (f *filesystem) remoteHandle(h *handle, t *session) (uint64, error) {
-	if t == nil {
+func (f *filesystem) remoteHandle(h *handle, sess *session) (uint64, error) {
+	if sess == nil {
 		return 0, errDisconnected
 	}
 	h.openMu.Lock()
 	defer h.openMu.Unlock()
 	switch {
-	case h.session == t:
+	case h.session == sess:
 		return h.remoteFh, nil
 	case h.released:
 		return 0, syscall.EBADF
 	}
-	return f.reopen(h, t)
+	return f.reopen(h, sess)
 }
 
-func (f *filesystem) reopen(h *handle, t *session) (uint64, error) {
-	r, err := f.callIn(t, h.node, &wire.Request{Operation: wire.OpOpen, Flags: h.flags})
+func (f *filesystem) reopen(h *handle, sess *session) (uint64, error) {
+	r, err := f.callIn(sess, h.node, &wire.Request{Operation: wire.OpOpen, Flags: h.flags})
 	if err != nil {
 		return 0, err
 	}
 	f.nodes.mu.Lock()
 	defer f.nodes.mu.Unlock()
-	h.session, h.remoteFh = t, r.Handle
+	h.session, h.remoteFh = sess, r.Handle
 	return r.Handle, nil
 }
 

@@ -93,14 +93,14 @@ func newFilesystem(o *Options) *filesystem {
 func Serve(ctx context.Context, o Options) error {
 	f := newFilesystem(&o)
 	parent := ctx
-	ctx, end := context.WithCancelCause(ctx)
-	defer end(nil)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
 	// Mount only after the first connection to the client.
 	mount := sync.OnceValue(func() error {
 		if err := f.mount(&o); err != nil {
 			return err
 		}
-		go func() { f.server.Serve(); end(errUnmounted) }()
+		go func() { f.server.Serve(); cancel(errUnmounted) }()
 		go f.invalidateLoop(ctx)
 		go f.evictLoop(ctx, cmp.Or(o.MaxCachedFiles, defaultMaxCachedFiles))
 		if o.Connected != nil {
@@ -125,8 +125,8 @@ func Serve(ctx context.Context, o Options) error {
 
 // waitForWrites blocks until the client has acknowledged all writes, or the connection has failed.
 func (f *filesystem) waitForWrites() {
-	for _, number := range f.nodes.nodeIDs() {
-		if n := f.nodes.get(number); n != nil {
+	for _, nodeID := range f.nodes.nodeIDs() {
+		if n := f.nodes.get(nodeID); n != nil {
 			n.writes.wait()
 		}
 	}
@@ -171,11 +171,11 @@ func (f *filesystem) invalidateLoop(ctx context.Context) {
 // metadata cache and makes the kernel forget the files that are not open.
 func (f *filesystem) evictLoop(ctx context.Context, limit int) {
 	for ctx.Err() == nil {
-		if t := f.remote.current(); t != nil {
-			f.invalidate(t.cache.trim(limit))
+		if sess := f.remote.current(); sess != nil {
+			f.invalidate(sess.cache.trim(limit))
 		}
-		for _, at := range f.nodes.evictable(limit) {
-			_ = f.server.EntryNotify(at.dir.nodeID, at.name) // fails if the kernel has already forgotten it
+		for _, d := range f.nodes.evictable(limit) {
+			_ = f.server.EntryNotify(d.dir.nodeID, d.name) // fails if the kernel has already forgotten it
 		}
 		select {
 		case <-time.After(time.Second):
@@ -187,8 +187,8 @@ func (f *filesystem) evictLoop(ctx context.Context, limit int) {
 // dropCaches drops the kernel's caches of all files. They cannot be validated while the client is
 // disconnected.
 func (f *filesystem) dropCaches() {
-	for _, number := range f.nodes.nodeIDs() {
-		_ = f.server.InodeNotify(number, 0, 0) // fails if the kernel has already forgotten the node
+	for _, nodeID := range f.nodes.nodeIDs() {
+		_ = f.server.InodeNotify(nodeID, 0, 0) // fails if the kernel has already forgotten the node
 	}
 }
 
@@ -201,15 +201,15 @@ func (f *filesystem) call(n *node, req *wire.Request) (*wire.Reply, error) {
 }
 
 // callIn is like call, but in the given session.
-func (f *filesystem) callIn(t *session, n *node, req *wire.Request) (*wire.Reply, error) {
-	if t == nil {
+func (f *filesystem) callIn(sess *session, n *node, req *wire.Request) (*wire.Reply, error) {
+	if sess == nil {
 		return nil, errDisconnected
 	}
 	var err error
-	if req.At, err = f.nodes.fileRef(n, t); err != nil {
+	if req.At, err = f.nodes.fileRef(n, sess); err != nil {
 		return nil, err
 	}
-	r, err := t.call(req)
+	r, err := sess.call(req)
 	switch req.Operation {
 	case wire.OpCreate, wire.OpMkdir, wire.OpSymlink, wire.OpLink, wire.OpRename, wire.OpUnlink, wire.OpRmdir:
 		f.mu.Lock()
@@ -217,12 +217,12 @@ func (f *filesystem) callIn(t *session, n *node, req *wire.Request) (*wire.Reply
 		f.mu.Unlock()
 	}
 	if errors.Is(err, syscall.EBADF) {
-		return f.callIn(t, n, req) // the remote handle was closed concurrently
+		return f.callIn(sess, n, req) // the remote handle was closed concurrently
 	}
 	if errors.Is(err, syscall.ESTALE) || errors.Is(err, syscall.ENOENT) {
 		// The file was moved on the client and the notification has not arrived yet. Bypass the
 		// cache when the kernel repeats the lookup.
-		t.cache.markUncertain(f.nodes.ancestry(n))
+		sess.cache.markUncertain(f.nodes.ancestry(n))
 	}
 	return r, err
 }
@@ -266,7 +266,7 @@ func splitTime(nanoseconds int64) (uint64, uint32) {
 }
 
 // Forget implements [fuse.RawFileSystem].
-func (f *filesystem) Forget(number, nlookup uint64) { f.nodes.forget(number, nlookup) }
+func (f *filesystem) Forget(nodeID, nlookup uint64) { f.nodes.forget(nodeID, nlookup) }
 
 // GetAttr implements [fuse.RawFileSystem].
 func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
@@ -281,22 +281,22 @@ func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.At
 
 // stat returns a node's attributes, from the cache if possible.
 func (f *filesystem) stat(n *node) (wire.Attributes, error) {
-	t := f.remote.current()
-	if n == nil || t == nil {
+	sess := f.remote.current()
+	if n == nil || sess == nil {
 		return wire.Attributes{}, errDisconnected
 	}
 	n.writes.wait()
 	if n.typ == wire.TypeDir {
-		f.ensureListed(t, n)
-		if attr, cached := t.cache.dirAttr(n.fileID); cached {
+		f.ensureListed(sess, n)
+		if attr, cached := sess.cache.dirAttr(n.fileID); cached {
 			return attr, nil
 		}
 	}
-	if attr, cached := f.cached(t, n); cached {
+	if attr, cached := f.cached(sess, n); cached {
 		return attr, nil
 	}
 	r, err := f.call(n, &wire.Request{Operation: wire.OpStat})
-	if b := f.replacedContent(t, n, err); b != nil {
+	if b := f.replacedContent(sess, n, err); b != nil {
 		attr := b.attr
 		attr.Links = 0
 		return attr, nil
@@ -351,12 +351,12 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 }
 
 // cachedAttr returns a node's attributes if the metadata cache has valid ones.
-func (f *filesystem) cached(t *session, n *node) (attr wire.Attributes, cached bool) {
-	if t == nil {
+func (f *filesystem) cached(sess *session, n *node) (attr wire.Attributes, cached bool) {
+	if sess == nil {
 		return attr, false
 	}
-	for _, at := range f.nodes.dentriesOf(n) {
-		if attr, cached := t.cache.lookup(at.dir.fileID, at.name); cached && attr.ID == n.fileID {
+	for _, d := range f.nodes.dentriesOf(n) {
+		if attr, cached := sess.cache.lookup(d.dir.fileID, d.name); cached && attr.ID == n.fileID {
 			return attr, true
 		}
 	}

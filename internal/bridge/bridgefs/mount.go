@@ -15,12 +15,12 @@ import (
 )
 
 func (f *filesystem) mount(o *Options) error {
-	at, err := o.mountTarget()
+	target, err := o.mountTarget()
 	if err != nil {
 		return err
 	}
 	log := fuselog.New(o.Log)
-	f.server, err = fuse.NewServer(f, at, &fuse.MountOptions{
+	f.server, err = fuse.NewServer(f, target, &fuse.MountOptions{
 		FsName: "bridge", Name: "node-mounts", Options: o.mountOptions(),
 		MaxWrite: maxWriteSize, MaxReadAhead: maxWriteSize, MaxBackground: 48,
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC, DisableXAttrs: true,
@@ -35,12 +35,12 @@ func (f *filesystem) mount(o *Options) error {
 
 // mountID returns the ID of the mount at a path, or 0 on error. It sends no FUSE request, so it
 // cannot hang.
-func mountID(folder string) uint64 {
-	var attr unix.Statx_t
-	if err := unix.Statx(unix.AT_FDCWD, folder, unix.AT_STATX_DONT_SYNC, unix.STATX_MNT_ID, &attr); err != nil {
+func mountID(mountPoint string) uint64 {
+	var stat unix.Statx_t
+	if err := unix.Statx(unix.AT_FDCWD, mountPoint, unix.AT_STATX_DONT_SYNC, unix.STATX_MNT_ID, &stat); err != nil {
 		return 0
 	}
-	return attr.Mnt_id
+	return stat.Mnt_id
 }
 
 // mountTarget returns the mount point argument for go-fuse: /dev/fd/N if the kernel mount exists,
@@ -104,15 +104,15 @@ func (o *Options) mountOver() (fd int, err error) {
 
 // unmount lazily unmounts the mount with the given ID, and the dead mounts stacked under it. It
 // does nothing if another mount is now on top.
-func unmount(folder string, id uint64) error {
-	for mountID(folder) == id {
-		if exec.Command("umount", "-l", folder).Run() != nil { // works only for root
-			if text, err := exec.Command("fusermount3", "-u", "-z", folder).CombinedOutput(); err != nil {
-				return fmt.Errorf("unmount %s: %w: %s", folder, err, text)
+func unmount(mountPoint string, id uint64) error {
+	for mountID(mountPoint) == id {
+		if exec.Command("umount", "-l", mountPoint).Run() != nil { // works only for root
+			if text, err := exec.Command("fusermount3", "-u", "-z", mountPoint).CombinedOutput(); err != nil {
+				return fmt.Errorf("unmount %s: %w: %s", mountPoint, err, text)
 			}
 		}
-		if _, err := os.ReadDir(folder); errors.Is(err, syscall.ENOTCONN) {
-			id = mountID(folder)
+		if _, err := os.ReadDir(mountPoint); errors.Is(err, syscall.ENOTCONN) {
+			id = mountID(mountPoint)
 		}
 	}
 	return nil

@@ -16,33 +16,33 @@ import (
 const maxPrefetchEntries = 10_000
 
 // fillEntry fills in a lookup response, and counts the kernel's new reference to the node.
-func (f *filesystem) fillEntry(in *node, name string, attr *wire.Attributes, out *fuse.EntryOut) {
-	out.NodeId = f.nodes.addLookup(in, name, attr).nodeID
+func (f *filesystem) fillEntry(dir *node, name string, attr *wire.Attributes, out *fuse.EntryOut) {
+	out.NodeId = f.nodes.addLookup(dir, name, attr).nodeID
 	out.SetEntryTimeout(kernelCacheTTL)
 	out.SetAttrTimeout(kernelCacheTTL)
 	f.fillAttr(attr, &out.Attr)
 }
 
 // createEntry sends a request that creates a name in a directory.
-func (f *filesystem) createEntry(dir uint64, name string, req *wire.Request, out *fuse.EntryOut) fuse.Status {
-	in := f.nodes.get(dir)
+func (f *filesystem) createEntry(dirID uint64, name string, req *wire.Request, out *fuse.EntryOut) fuse.Status {
+	dir := f.nodes.get(dirID)
 	req.Name = name
-	r, err := f.call(in, req)
+	r, err := f.call(dir, req)
 	if err != nil {
 		return status(err)
 	}
-	f.fillEntry(in, name, &r.Attributes, out)
+	f.fillEntry(dir, name, &r.Attributes, out)
 	return fuse.OK
 }
 
 // Lookup implements [fuse.RawFileSystem].
 func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	dir, t := f.nodes.get(in.NodeId), f.remote.current()
-	if t == nil || dir == nil {
+	dir, sess := f.nodes.get(in.NodeId), f.remote.current()
+	if sess == nil || dir == nil {
 		return fuse.Status(errDisconnected)
 	}
-	f.ensureListed(t, dir)
-	attr, err := f.lookup(t, dir, name)
+	f.ensureListed(sess, dir)
+	attr, err := f.lookup(sess, dir, name)
 	if err != nil {
 		return status(err)
 	}
@@ -57,13 +57,13 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 // lookup returns the attributes of a name in a directory, with a zero Type if it does not exist. It
 // first waits for the file's pending writes: the kernel would otherwise adopt a size that lacks
 // them.
-func (f *filesystem) lookup(t *session, dir *node, name string) (wire.Attributes, error) {
+func (f *filesystem) lookup(sess *session, dir *node, name string) (wire.Attributes, error) {
 	n := f.nodes.child(dir, name)
 	for {
 		if n != nil {
 			n.writes.wait()
 		}
-		attr, cached := t.cache.lookup(dir.fileID, name)
+		attr, cached := sess.cache.lookup(dir.fileID, name)
 		if !cached {
 			r, err := f.call(dir, &wire.Request{Operation: wire.OpStat, Name: name})
 			if errors.Is(err, syscall.ENOENT) {
@@ -74,26 +74,26 @@ func (f *filesystem) lookup(t *session, dir *node, name string) (wire.Attributes
 			}
 			attr = r.Attributes
 		}
-		now := f.nodes.getByFileID(attr.ID)
-		if now == nil || now == n {
+		current := f.nodes.getByFileID(attr.ID)
+		if current == nil || current == n {
 			return attr, nil
 		}
-		n = now // the name now refers to another known node: wait for that one's writes
+		n = current // the name now refers to another known node: wait for that one's writes
 	}
 }
 
 // ensureListed lists a directory into the cache, unless it is already cached or cannot be watched.
-func (f *filesystem) ensureListed(t *session, n *node) {
-	if _, needed := t.cache.needsListing(n.fileID); !needed {
+func (f *filesystem) ensureListed(sess *session, n *node) {
+	if _, needed := sess.cache.needsListing(n.fileID); !needed {
 		return
 	}
-	if names := f.nodes.dentriesOf(n); len(names) > 0 && t.cache.shouldPrefetchSubtree(names[0].dir.fileID) {
+	if names := f.nodes.dentriesOf(n); len(names) > 0 && sess.cache.shouldPrefetchSubtree(names[0].dir.fileID) {
 		_, _ = f.call(names[0].dir, &wire.Request{Operation: wire.OpList, Size: maxPrefetchEntries}) // best effort, as below
 	}
-	folder, _ := t.cache.needsListing(n.fileID)
-	folder.listMu.Lock()
-	defer folder.listMu.Unlock()
-	if _, needed := t.cache.needsListing(n.fileID); needed {
+	dir, _ := sess.cache.needsListing(n.fileID)
+	dir.listMu.Lock()
+	defer dir.listMu.Unlock()
+	if _, needed := sess.cache.needsListing(n.fileID); needed {
 		// Ignore the error: the caller falls back to its own request, which reports it.
 		_, _ = f.call(n, &wire.Request{Operation: wire.OpList})
 	}
@@ -166,12 +166,12 @@ func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fu
 	return f.remove(in.NodeId, name, wire.OpRmdir)
 }
 
-func (f *filesystem) remove(dir uint64, name string, op wire.Operation) fuse.Status {
-	in := f.nodes.get(dir)
-	f.openLazyHandles(f.nodes.child(in, name))
-	_, err := f.call(in, &wire.Request{Operation: op, Name: name})
+func (f *filesystem) remove(dirID uint64, name string, op wire.Operation) fuse.Status {
+	dir := f.nodes.get(dirID)
+	f.openLazyHandles(f.nodes.child(dir, name))
+	_, err := f.call(dir, &wire.Request{Operation: op, Name: name})
 	if err == nil || errors.Is(err, syscall.ENOENT) {
-		f.nodes.unlink(in, name)
+		f.nodes.unlink(dir, name)
 	}
 	return status(err)
 }
@@ -208,13 +208,13 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 
 // snapshotDir stores the directory's current entries in the handle.
 func (f *filesystem) snapshotDir(h *handle) fuse.Status {
-	t := f.remote.current()
-	if t == nil {
+	sess := f.remote.current()
+	if sess == nil {
 		return fuse.Status(errDisconnected)
 	}
 	h.listStart = time.Now()
-	f.ensureListed(t, h.node)
-	entries, cached := t.cache.entries(h.node.fileID)
+	f.ensureListed(sess, h.node)
+	entries, cached := sess.cache.entries(h.node.fileID)
 	if !cached {
 		r, err := f.call(h.node, &wire.Request{Operation: wire.OpList})
 		if errors.Is(err, syscall.ENOENT) {
@@ -225,9 +225,9 @@ func (f *filesystem) snapshotDir(h *handle) fuse.Status {
 		}
 		entries = r.Listings[0].Entries
 	}
-	folder := wire.Attributes{ID: h.node.fileID, Type: wire.TypeDir}
+	dir := wire.Attributes{ID: h.node.fileID, Type: wire.TypeDir}
 	slices.SortFunc(entries, func(a, b wire.Entry) int { return strings.Compare(a.Name, b.Name) }) // the order that prefetchCandidates assumes
-	h.entries = append([]wire.Entry{{Name: ".", Attributes: folder}, {Name: "..", Attributes: folder}}, entries...)
+	h.entries = append([]wire.Entry{{Name: ".", Attributes: dir}, {Name: "..", Attributes: dir}}, entries...)
 	h.listEnd = time.Now()
 	return fuse.OK
 }
@@ -256,14 +256,14 @@ func (f *filesystem) ReadDir(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEn
 
 // ReadDirPlus implements [fuse.RawFileSystem].
 func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	t := f.remote.current()
-	if t == nil {
+	sess := f.remote.current()
+	if sess == nil {
 		return fuse.Status(errDisconnected)
 	}
 	return f.readDir(in, func(e fuse.DirEntry, dir *node, attr *wire.Attributes) bool {
 		to := out.AddDirLookupEntry(e)
 		n := f.nodes.getByFileID(attr.ID)
-		if to != nil && e.Off > 2 && (n == nil || n.writes.idle()) && t.cache.isCurrent(attr) {
+		if to != nil && e.Off > 2 && (n == nil || n.writes.idle()) && sess.cache.isCurrent(attr) {
 			f.fillEntry(dir, e.Name, attr, to)
 		}
 		return to != nil

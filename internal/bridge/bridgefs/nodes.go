@@ -26,8 +26,8 @@ type node struct {
 	pinned   *block // the content, if the file was opened lazily from the cache
 }
 
-func newNode(number uint64, id wire.FileID, typ wire.FileType) *node {
-	n := &node{nodeID: number, fileID: id, typ: typ}
+func newNode(nodeID uint64, id wire.FileID, typ wire.FileType) *node {
+	n := &node{nodeID: nodeID, fileID: id, typ: typ}
 	if typ == wire.TypeDir {
 		n.children = map[string]*node{}
 	}
@@ -57,15 +57,15 @@ func newNodeTable() *nodeTable {
 	return &nodeTable{lastNodeID: 1, byNodeID: map[uint64]*node{1: root}, byFileID: map[wire.FileID]*node{}}
 }
 
-func (t *nodeTable) get(number uint64) *node {
+func (t *nodeTable) get(nodeID uint64) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.byNodeID[number]
+	return t.byNodeID[nodeID]
 }
 
 // addLookup returns the node for a directory entry, creating it if needed, and increments its
 // lookup count.
-func (t *nodeTable) addLookup(in *node, name string, attr *wire.Attributes) *node {
+func (t *nodeTable) addLookup(dir *node, name string, attr *wire.Attributes) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	n := t.byFileID[attr.ID]
@@ -75,33 +75,33 @@ func (t *nodeTable) addLookup(in *node, name string, attr *wire.Attributes) *nod
 		t.byNodeID[n.nodeID], t.byFileID[n.fileID] = n, n
 	}
 	n.lookups++
-	t.linkLocked(n, in, name)
+	t.linkLocked(n, dir, name)
 	return n
 }
 
 // linkLocked points a name at n, replacing any previous node. t.mu must be held.
-func (t *nodeTable) linkLocked(n, in *node, name string) {
-	t.unlinkLocked(in, name)
-	in.children[name] = n
-	n.dentries = slices.Insert(n.dentries, 0, dentry{in, name})
+func (t *nodeTable) linkLocked(n, dir *node, name string) {
+	t.unlinkLocked(dir, name)
+	dir.children[name] = n
+	n.dentries = slices.Insert(n.dentries, 0, dentry{dir, name})
 }
 
 // unlinkLocked removes a name. t.mu must be held.
-func (t *nodeTable) unlinkLocked(in *node, name string) {
-	n := in.children[name]
+func (t *nodeTable) unlinkLocked(dir *node, name string) {
+	n := dir.children[name]
 	if n == nil {
 		return
 	}
-	delete(in.children, name)
-	n.dentries = slices.DeleteFunc(n.dentries, func(other dentry) bool { return other == dentry{in, name} })
+	delete(dir.children, name)
+	n.dentries = slices.DeleteFunc(n.dentries, func(other dentry) bool { return other == dentry{dir, name} })
 	t.dropIfUnusedLocked(n)
-	t.dropIfUnusedLocked(in)
+	t.dropIfUnusedLocked(dir)
 }
 
-func (t *nodeTable) unlink(in *node, name string) {
+func (t *nodeTable) unlink(dir *node, name string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.unlinkLocked(in, name)
+	t.unlinkLocked(dir, name)
 }
 
 func (t *nodeTable) rename(from *node, name string, to *node, newName string) {
@@ -115,10 +115,10 @@ func (t *nodeTable) rename(from *node, name string, to *node, newName string) {
 	}
 }
 
-func (t *nodeTable) forget(number, nlookup uint64) {
+func (t *nodeTable) forget(nodeID, nlookup uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if n := t.byNodeID[number]; n != nil {
+	if n := t.byNodeID[nodeID]; n != nil {
 		n.lookups -= min(nlookup, n.lookups)
 		t.dropIfUnusedLocked(n)
 	}
@@ -134,14 +134,14 @@ func (t *nodeTable) dropIfUnusedLocked(n *node) {
 	if t.byFileID[n.fileID] == n {
 		delete(t.byFileID, n.fileID)
 	}
-	for _, at := range slices.Clone(n.dentries) {
-		t.unlinkLocked(at.dir, at.name)
+	for _, d := range slices.Clone(n.dentries) {
+		t.unlinkLocked(d.dir, d.name)
 	}
 }
 
 // fileRef returns the reference by which the client finds a node: its last known path, and a remote
 // handle if one is open in the given session. It returns ESTALE if there is neither.
-func (t *nodeTable) fileRef(n *node, in *session) (wire.FileRef, error) {
+func (t *nodeTable) fileRef(n *node, sess *session) (wire.FileRef, error) {
 	if n == nil {
 		return wire.FileRef{}, syscall.ESTALE
 	}
@@ -151,7 +151,7 @@ func (t *nodeTable) fileRef(n *node, in *session) (wire.FileRef, error) {
 	at, ok := n.path()
 	p.Path = at
 	for _, h := range n.open {
-		if in != nil && h.session == in && (p.Handle == 0 || h.flags&wire.FlagWrite != 0) {
+		if sess != nil && h.session == sess && (p.Handle == 0 || h.flags&wire.FlagWrite != 0) {
 			p.Handle, ok = h.remoteFh, true
 		}
 	}
@@ -211,10 +211,10 @@ func (t *nodeTable) applyNotification(notification *wire.Notification) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for i := range notification.Events {
-		at := &notification.Events[i]
-		in, n := t.byFileID[at.Dir], t.byFileID[at.Attributes.ID]
-		if at.Name != "" && in != nil && in.typ == wire.TypeDir && n != nil && n.nodeID != 1 && in.children[at.Name] != n {
-			t.linkLocked(n, in, at.Name)
+		event := &notification.Events[i]
+		dir, n := t.byFileID[event.Dir], t.byFileID[event.Attributes.ID]
+		if event.Name != "" && dir != nil && dir.typ == wire.TypeDir && n != nil && n.nodeID != 1 && dir.children[event.Name] != n {
+			t.linkLocked(n, dir, event.Name)
 		}
 	}
 }
@@ -251,13 +251,13 @@ func (t *nodeTable) hasNoWriters(n *node) bool {
 }
 
 // child returns the node of a name in a directory, or nil if there is none.
-func (t *nodeTable) child(in *node, name string) *node {
+func (t *nodeTable) child(dir *node, name string) *node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if in == nil {
+	if dir == nil {
 		return nil
 	}
-	return in.children[name]
+	return dir.children[name]
 }
 
 // getByFileID returns the node of a file, or nil if there is none.
@@ -295,8 +295,8 @@ func (t *nodeTable) nodeIDs() []uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	var all []uint64
-	for number := range t.byNodeID {
-		all = append(all, number)
+	for nodeID := range t.byNodeID {
+		all = append(all, nodeID)
 	}
 	return all
 }

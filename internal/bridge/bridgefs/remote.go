@@ -63,7 +63,7 @@ type hooks struct {
 func (r *remote) run(ctx context.Context, on hooks) error {
 	backoff := initialBackoff
 	for ctx.Err() == nil {
-		t, hello, err := r.connect(ctx)
+		sess, hello, err := r.connect(ctx)
 		var refused *conn.RefusedError
 		if errors.As(err, &refused) {
 			return err
@@ -78,31 +78,31 @@ func (r *remote) run(ctx context.Context, on hooks) error {
 		}
 		backoff = initialBackoff
 		on.hello(hello)
-		r.setSession(t)
+		r.setSession(sess)
 		if err := on.connected(); err != nil {
-			t.conn.Close()
+			sess.conn.Close()
 			return err
 		}
 		select {
-		case <-t.conn.Done():
+		case <-sess.conn.Done():
 		case <-ctx.Done():
 			on.closing()
 		}
 		r.setSession(nil)
-		t.abort()
+		sess.abort()
 		on.disconnected()
-		t.conn.Close() // only now: the relay confirms a revocation when the mount disconnects
-		if err := t.conn.Err(); errors.Is(err, conn.ErrRevoked) {
+		sess.conn.Close() // only now: the relay confirms a revocation when the mount disconnects
+		if err := sess.conn.Err(); errors.Is(err, conn.ErrRevoked) {
 			return err
 		}
 	}
 	return context.Cause(ctx)
 }
 
-func (r *remote) setSession(t *session) {
+func (r *remote) setSession(sess *session) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.session = t
+	r.session = sess
 }
 
 // current returns the current session, or nil while disconnected.
@@ -113,72 +113,72 @@ func (r *remote) current() *session {
 }
 
 func (r *remote) connect(ctx context.Context) (*session, *wire.Reply, error) {
-	l, err := r.dial(ctx)
+	c, err := r.dial(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
-	t := &session{conn: l, cache: newMetadataCache(), notify: r.notify, pending: map[uint64]chan *wire.Reply{}}
-	go t.receiveLoop()
-	go func() { <-l.Done(); t.abort() }() // receiveLoop may stay blocked after the connection fails
-	hello, err := t.call(&wire.Request{Operation: wire.OpHello, Offset: wire.Version, Text: r.mountID})
+	sess := &session{conn: c, cache: newMetadataCache(), notify: r.notify, pending: map[uint64]chan *wire.Reply{}}
+	go sess.receiveLoop()
+	go func() { <-c.Done(); sess.abort() }() // receiveLoop may stay blocked after the connection fails
+	hello, err := sess.call(&wire.Request{Operation: wire.OpHello, Offset: wire.Version, Text: r.mountID})
 	if err != nil {
-		l.Close()
+		c.Close()
 	}
-	return t, hello, err
+	return sess, hello, err
 }
 
 func newID() string { return rand.Text() }
 
 // receiveLoop dispatches replies and notifications until the connection fails.
-func (t *session) receiveLoop() {
+func (sess *session) receiveLoop() {
 	for {
-		m, err := t.conn.Receive()
+		m, err := sess.conn.Receive()
 		if err != nil {
 			return
 		}
 		if m.Type == wire.MsgNotification {
 			var n wire.Notification
 			if err = n.Decode(m.Body); err == nil {
-				t.notify(&n, t.cache.applyNotification(&n))
+				sess.notify(&n, sess.cache.applyNotification(&n))
 			}
 		} else {
 			r := &wire.Reply{}
 			if err = r.Decode(m.Body); err == nil {
-				t.deliver(m.ID, r)
+				sess.deliver(m.ID, r)
 			}
 		}
 		if err != nil {
-			t.conn.Close()
+			sess.conn.Close()
 			return
 		}
 	}
 }
 
-func (t *session) deliver(number uint64, r *wire.Reply) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if to := t.pending[number]; to != nil {
-		delete(t.pending, number)
-		to <- r // buffered, so it does not block
+func (sess *session) deliver(id uint64, r *wire.Reply) {
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	if replyCh := sess.pending[id]; replyCh != nil {
+		delete(sess.pending, id)
+		replyCh <- r // buffered, so it does not block
 	}
 }
 
 // abort fails all pending requests. It also disables the cache, which may predate a write whose
 // reply was lost.
-func (t *session) abort() {
-	t.cache.reset(math.MaxUint64)
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, to := range t.pending {
-		close(to)
+func (sess *session) abort() {
+	sess.cache.reset(math.MaxUint64)
+	sess.mu.Lock()
+	defer sess.mu.Unlock()
+	for _, replyCh := range sess.pending {
+		close(replyCh)
 	}
-	t.pending = nil
+	sess.pending = nil
 }
 
 // call sends a request and waits for the reply. After errDisconnected the request may or may not
 // have been executed, but it will not be once the next session has started.
-func (t *session) call(req *wire.Request) (*wire.Reply, error) {
-	wait, err := t.send(req)
+func (sess *session) call(req *wire.Request) (*wire.Reply, error) {
+	wait, err := sess.send(req)
 	if err != nil {
 		return nil, err
 	}
@@ -187,42 +187,42 @@ func (t *session) call(req *wire.Request) (*wire.Reply, error) {
 
 // send sends a request and returns a function that waits for the reply. A nil session returns
 // errDisconnected.
-func (t *session) send(req *wire.Request) (wait func() (*wire.Reply, error), err error) {
-	if t == nil {
+func (sess *session) send(req *wire.Request) (wait func() (*wire.Reply, error), err error) {
+	if sess == nil {
 		return nil, errDisconnected
 	}
 	replyCh := make(chan *wire.Reply, 1)
-	t.mu.Lock()
-	if t.pending == nil {
-		t.mu.Unlock()
+	sess.mu.Lock()
+	if sess.pending == nil {
+		sess.mu.Unlock()
 		return nil, errDisconnected
 	}
-	t.lastID++
-	number := t.lastID
-	t.pending[number] = replyCh
-	t.mu.Unlock()
+	sess.lastID++
+	id := sess.lastID
+	sess.pending[id] = replyCh
+	sess.mu.Unlock()
 	timeout := requestTimeout
 	switch req.Operation {
 	case wire.OpOpen, wire.OpRead, wire.OpReadFiles, wire.OpFlush, wire.OpSync, wire.OpClose:
 		timeout = diskTimeout
 	}
-	if t.conn.Send(wire.Message{Type: wire.MsgRequest, ID: number, Body: req.Encode(nil)}) != nil {
-		t.abort()
+	if sess.conn.Send(wire.Message{Type: wire.MsgRequest, ID: id, Body: req.Encode(nil)}) != nil {
+		sess.abort()
 		return nil, errDisconnected
 	}
-	return func() (*wire.Reply, error) { return t.result(req, t.wait(replyCh, timeout)) }, nil
+	return func() (*wire.Reply, error) { return sess.result(req, sess.wait(replyCh, timeout)) }, nil
 }
 
 // result validates the reply to a request and applies it to the cache. A nil reply means that the
 // session failed.
-func (t *session) result(req *wire.Request, r *wire.Reply) (*wire.Reply, error) {
+func (sess *session) result(req *wire.Request, r *wire.Reply) (*wire.Reply, error) {
 	if r == nil {
 		return nil, errDisconnected
 	}
 	if r.Error == 0 && len(r.Listings) == 0 && (req.Operation == wire.OpList || req.Operation == wire.OpReadFiles) {
 		return nil, syscall.EIO // the client is not trusted to follow the protocol
 	}
-	t.cache.applyReply(req, r)
+	sess.cache.applyReply(req, r)
 	if errno := r.Error.Errno(); errno != 0 {
 		return nil, errno
 	}
@@ -231,14 +231,14 @@ func (t *session) result(req *wire.Request, r *wire.Reply) (*wire.Reply, error) 
 
 // wait returns the reply, or nil if the session fails first. On timeout it closes the connection,
 // so that the abandoned request cannot take effect after a later one.
-func (t *session) wait(replyCh <-chan *wire.Reply, timeout time.Duration) *wire.Reply {
-	for left := timeout; left > 0; left = timeout - t.conn.IdleTime() {
+func (sess *session) wait(replyCh <-chan *wire.Reply, timeout time.Duration) *wire.Reply {
+	for left := timeout; left > 0; left = timeout - sess.conn.IdleTime() {
 		select {
 		case r := <-replyCh:
 			return r
 		case <-time.After(left):
 		}
 	}
-	t.conn.Close()
+	sess.conn.Close()
 	return nil
 }

@@ -106,12 +106,12 @@ func sameVersion(a, b *wire.Attributes) bool {
 }
 
 // updateNameLocked merges an observed directory entry. c.mu must be held.
-func (c *metadataCache) updateNameLocked(f *cachedDir, name string, to wire.FileID, when wire.Interval) {
-	l := f.names[name]
-	if l == nil {
-		f.names[name] = &cachedName{observation{when: when}, to}
-	} else if l.merge(when, l.target == to) {
-		l.target = to
+func (c *metadataCache) updateNameLocked(f *cachedDir, name string, target wire.FileID, when wire.Interval) {
+	entry := f.names[name]
+	if entry == nil {
+		f.names[name] = &cachedName{observation{when: when}, target}
+	} else if entry.merge(when, entry.target == target) {
+		entry.target = target
 	}
 }
 
@@ -160,9 +160,9 @@ func (c *metadataCache) applyReply(req *wire.Request, r *wire.Reply) {
 
 // applyDirChangeLocked records that a request changed a directory entry, and with it the
 // directory's timestamps. c.mu must be held.
-func (c *metadataCache) applyDirChangeLocked(in wire.FileID, name string, to wire.FileID, r *wire.Reply) {
-	c.updateNameLocked(c.dirLocked(in), name, to, r.Interval)
-	if f := c.files[in]; r.Parent.ID == in {
+func (c *metadataCache) applyDirChangeLocked(dir wire.FileID, name string, target wire.FileID, r *wire.Reply) {
+	c.updateNameLocked(c.dirLocked(dir), name, target, r.Interval)
+	if f := c.files[dir]; r.Parent.ID == dir {
 		c.updateFileLocked(&r.Parent, r.Interval)
 	} else if f != nil {
 		f.merge(wire.Interval{Start: f.when.Start, End: r.Interval.End}, false)
@@ -257,9 +257,9 @@ func (c *metadataCache) applyNotification(n *wire.Notification) []wire.FileID {
 func (c *metadataCache) markUncertain(names []dentry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, at := range names {
-		if l := c.dirLocked(at.dir.fileID).names[at.name]; l != nil {
-			l.uncertain = true
+	for _, d := range names {
+		if entry := c.dirLocked(d.dir.fileID).names[d.name]; entry != nil {
+			entry.uncertain = true
 		}
 	}
 }
@@ -291,10 +291,10 @@ const maxPrefetchFileSize = 64 << 10
 
 // prefetchCandidates records the open of a small file. If the directory's files are being opened in
 // name order, it returns the next small files. The batch grows with the length of the sequence.
-func (c *metadataCache) prefetchCandidates(in wire.FileID, name string) (names []string, files []wire.Attributes) {
+func (c *metadataCache) prefetchCandidates(dir wire.FileID, name string) (names []string, files []wire.Attributes) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.dirLocked(in)
+	f := c.dirLocked(dir)
 	if name <= f.lastOpened || f.sequentialOpens == 0 {
 		f.sequentialOpens, f.lastPrefetched = 0, name
 	}
@@ -323,23 +323,23 @@ func (c *metadataCache) prefetchCandidates(in wire.FileID, name string) (names [
 
 // lookup returns the cached attributes of a name in a directory. A zero Type with cached set means
 // that the name does not exist.
-func (c *metadataCache) lookup(in wire.FileID, name string) (attr wire.Attributes, cached bool) {
+func (c *metadataCache) lookup(dir wire.FileID, name string) (attr wire.Attributes, cached bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.dirs[in]
+	f := c.dirs[dir]
 	if f == nil || !f.watched {
 		return attr, false
 	}
-	l := f.names[name]
+	entry := f.names[name]
 	switch {
-	case l == nil:
+	case entry == nil:
 		return attr, true
-	case l.uncertain:
+	case entry.uncertain:
 		return attr, false
-	case l.target == wire.FileID{}:
+	case entry.target == wire.FileID{}:
 		return attr, true
 	}
-	return c.attrLocked(l.target)
+	return c.attrLocked(entry.target)
 }
 
 // isCurrent reports whether attr is the latest known version of its file.
@@ -359,8 +359,8 @@ func (c *metadataCache) attrLocked(id wire.FileID) (wire.Attributes, bool) {
 		return wire.Attributes{}, false
 	}
 	if f.attr.Type == wire.TypeDir {
-		inside := c.dirs[id]
-		return f.attr, inside != nil && inside.watched
+		dir := c.dirs[id]
+		return f.attr, dir != nil && dir.watched
 	}
 	return f.attr, f.attr.Links == 1
 }
@@ -374,20 +374,20 @@ func (c *metadataCache) dirAttr(id wire.FileID) (wire.Attributes, bool) {
 }
 
 // entries returns all entries of a directory, or false if they are not all cached.
-func (c *metadataCache) entries(in wire.FileID) ([]wire.Entry, bool) {
+func (c *metadataCache) entries(dir wire.FileID) ([]wire.Entry, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.dirs[in]
+	f := c.dirs[dir]
 	if f == nil || !f.watched {
 		return nil, false
 	}
 	var all []wire.Entry
-	for name, l := range f.names {
-		if l.uncertain {
+	for name, entry := range f.names {
+		if entry.uncertain {
 			return nil, false
 		}
-		if l.target != (wire.FileID{}) {
-			attr := c.files[l.target]
+		if entry.target != (wire.FileID{}) {
+			attr := c.files[entry.target]
 			if attr == nil {
 				return nil, false
 			}

@@ -39,16 +39,16 @@ type chunk struct {
 	data   []byte
 }
 
-func (p *chunk) end() uint64 { return p.offset + uint64(len(p.data)) }
+func (c *chunk) end() uint64 { return c.offset + uint64(len(c.data)) }
 
 // overlapsLocked reports whether a chunk in flight overlaps the range. w.mu must be held.
 func (w *writeQueue) overlapsLocked(from, to uint64) bool {
-	return slices.ContainsFunc(w.inFlight, func(p *chunk) bool { return from < p.end() && p.offset < to })
+	return slices.ContainsFunc(w.inFlight, func(c *chunk) bool { return from < c.end() && c.offset < to })
 }
 
 // add queues data. It returns a chunk that the caller must send now, if any. If added is false, the
 // caller must call add again after sending it.
-func (w *writeQueue) add(h *handle, from uint64, data []byte) (now *chunk, added bool) {
+func (w *writeQueue) add(h *handle, from uint64, data []byte) (toSend *chunk, added bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for {
@@ -74,31 +74,31 @@ func (w *writeQueue) add(h *handle, from uint64, data []byte) (now *chunk, added
 // dequeueLocked marks the next chunk as in flight and returns it, or nil if there is none. w.mu
 // must be held.
 func (w *writeQueue) dequeueLocked() *chunk {
-	p := w.next
-	if p != nil {
-		w.next, w.inFlight = nil, append(w.inFlight, p)
+	c := w.next
+	if c != nil {
+		w.next, w.inFlight = nil, append(w.inFlight, c)
 	}
-	return p
+	return c
 }
 
 // complete removes a finished chunk, and returns the next chunk to send, if any.
-func (w *writeQueue) complete(p *chunk) *chunk {
+func (w *writeQueue) complete(c *chunk) *chunk {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.inFlight = slices.DeleteFunc(w.inFlight, func(other *chunk) bool { return other == p })
+	w.inFlight = slices.DeleteFunc(w.inFlight, func(other *chunk) bool { return other == c })
 	w.done.Broadcast()
 	return w.dequeueLocked()
 }
 
 // recordResult records the outcome of a write, flush, sync or close, for later calls to report.
-func (w *writeQueue) recordResult(h *handle, t *session, r *wire.Reply, err error) {
+func (w *writeQueue) recordResult(h *handle, sess *session, r *wire.Reply, err error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
 	case err != nil:
 		w.lastErr = &writeError{err: err}
 	case r.DeferredErrors != 0 && h.unflushed == nil:
-		h.unflushed = t
+		h.unflushed = sess
 	}
 }
 
@@ -117,8 +117,8 @@ func (w *writeQueue) clearError(writeErr *writeError) {
 func (w *writeQueue) wait() *writeError {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, p := range append(slices.Clone(w.inFlight), w.next) {
-		for p != nil && (p == w.next || slices.Contains(w.inFlight, p)) {
+	for _, c := range append(slices.Clone(w.inFlight), w.next) {
+		for c != nil && (c == w.next || slices.Contains(w.inFlight, c)) {
 			w.done.Wait()
 		}
 	}
@@ -166,9 +166,9 @@ func (w *writeQueue) hasUnsyncedError() bool {
 func (w *writeQueue) takeUnflushed(h *handle) *session {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	t := h.unflushed
+	sess := h.unflushed
 	h.unflushed = nil
-	return t
+	return sess
 }
 
 // Write implements [fuse.RawFileSystem].
@@ -184,7 +184,7 @@ func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 // write queues a write. O_APPEND writes are synchronous, because only the client knows where the
 // file ends. The writeback of mmapped pages always uses its offset.
 func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
-	t := f.remote.current()
+	sess := f.remote.current()
 	w := &h.node.writes
 	isPage := in.WriteFlags&fuse.WRITE_CACHE != 0 // writeback of an mmapped page: no process sees the result
 	if !isPage {
@@ -192,7 +192,7 @@ func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
 			return err
 		}
 	}
-	if t == nil {
+	if sess == nil {
 		if isPage {
 			w.recordResult(h, nil, nil, errDisconnected)
 		}
@@ -200,39 +200,39 @@ func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
 	}
 	if in.Flags&syscall.O_APPEND != 0 && !isPage {
 		w.wait()
-		r, err := f.callHandle(h, t, &wire.Request{Operation: wire.OpWrite, Flags: wire.FlagAppend, Data: data})
+		r, err := f.callHandle(h, sess, &wire.Request{Operation: wire.OpWrite, Flags: wire.FlagAppend, Data: data})
 		if err == nil {
-			w.recordResult(h, t, r, nil)
+			w.recordResult(h, sess, r, nil)
 		}
 		return err
 	}
 	_ = f.writeBudget.Acquire(context.Background(), int64(len(data))) // cannot fail with this context
 	for added := false; !added; {
-		var now *chunk
-		now, added = w.add(h, in.Offset, data)
-		f.send(now)
+		var toSend *chunk
+		toSend, added = w.add(h, in.Offset, data)
+		f.send(toSend)
 	}
 	return nil
 }
 
 // send sends a chunk, if it is not nil, and completes it in the background.
-func (f *filesystem) send(p *chunk) {
-	if p == nil {
+func (f *filesystem) send(c *chunk) {
+	if c == nil {
 		return
 	}
-	t := f.remote.current()
+	sess := f.remote.current()
 	wait := func() (*wire.Reply, error) { return nil, syscall.EIO }
 	// Deferred so that it also runs after a panic: every later operation on the file waits for this
 	// chunk.
-	defer func() { go f.finish(p, t, wait) }()
-	wait = f.beginWrite(p, t)
+	defer func() { go f.finish(c, sess, wait) }()
+	wait = f.beginWrite(c, sess)
 }
 
 // beginWrite sends a chunk, and returns a function that waits for the result.
-func (f *filesystem) beginWrite(p *chunk, t *session) (wait func() (*wire.Reply, error)) {
-	number, err := f.remoteHandle(p.handle, t)
+func (f *filesystem) beginWrite(c *chunk, sess *session) (wait func() (*wire.Reply, error)) {
+	remoteFh, err := f.remoteHandle(c.handle, sess)
 	if err == nil {
-		wait, err = t.send(&wire.Request{Operation: wire.OpWrite, At: wire.FileRef{Handle: number}, Offset: p.offset, Data: p.data})
+		wait, err = sess.send(&wire.Request{Operation: wire.OpWrite, At: wire.FileRef{Handle: remoteFh}, Offset: c.offset, Data: c.data})
 	}
 	if err != nil {
 		return func() (*wire.Reply, error) { return nil, err }
@@ -241,15 +241,15 @@ func (f *filesystem) beginWrite(p *chunk, t *session) (wait func() (*wire.Reply,
 }
 
 // finish records the result of a chunk, and sends the next one.
-func (f *filesystem) finish(p *chunk, t *session, wait func() (*wire.Reply, error)) {
+func (f *filesystem) finish(c *chunk, sess *session, wait func() (*wire.Reply, error)) {
 	r, err := wait()
-	f.writeBudget.Release(int64(len(p.data)))
+	f.writeBudget.Release(int64(len(c.data)))
 	if err != nil {
-		f.invalidate([]wire.FileID{p.handle.node.fileID}) // the page cache holds data that was not written
+		f.invalidate([]wire.FileID{c.handle.node.fileID}) // the page cache holds data that was not written
 	}
-	w := &p.handle.node.writes
-	w.recordResult(p.handle, t, r, err)
-	f.send(w.complete(p))
+	w := &c.handle.node.writes
+	w.recordResult(c.handle, sess, r, err)
+	f.send(w.complete(c))
 }
 
 // Flush implements [fuse.RawFileSystem].
@@ -257,9 +257,9 @@ func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	h := f.handle(in.Fh)
 	w := &h.node.writes
 	w.wait()
-	if t := w.takeUnflushed(h); t != nil {
-		r, err := f.callHandle(h, t, &wire.Request{Operation: wire.OpFlush})
-		w.recordResult(h, t, r, err)
+	if sess := w.takeUnflushed(h); sess != nil {
+		r, err := f.callHandle(h, sess, &wire.Request{Operation: wire.OpFlush})
+		w.recordResult(h, sess, r, err)
 	}
 	return status(w.checkError(h, false))
 }
@@ -269,14 +269,14 @@ func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	h := f.handle(in.Fh)
 	w := &h.node.writes
 	w.wait()
-	t := w.takeUnflushed(h)
-	isUnflushed := t != nil
+	sess := w.takeUnflushed(h)
+	isUnflushed := sess != nil
 	if !isUnflushed {
-		t = f.remote.current()
+		sess = f.remote.current()
 	}
-	r, err := f.callHandle(h, t, &wire.Request{Operation: wire.OpSync})
+	r, err := f.callHandle(h, sess, &wire.Request{Operation: wire.OpSync})
 	if isUnflushed || !errors.Is(err, errDisconnected) { // otherwise no data is lost: the client has it, and a later fsync can succeed
-		w.recordResult(h, t, r, err)
+		w.recordResult(h, sess, r, err)
 	}
 	if writeErr := w.checkErrorForSync(h); writeErr != nil {
 		return status(writeErr)

@@ -125,11 +125,11 @@ func (r *Relay) handleRevoke(w http.ResponseWriter, req *http.Request) {
 }
 
 // writeJSON writes a JSON response. An error is written as {"error": "..."}.
-func writeJSON(w http.ResponseWriter, status int, what any) {
-	if err, ok := what.(error); ok {
-		what = map[string]string{"error": err.Error()}
+func writeJSON(w http.ResponseWriter, status int, body any) {
+	if err, ok := body.(error); ok {
+		body = map[string]string{"error": err.Error()}
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(what) // fails only if the caller has disconnected
+	_ = json.NewEncoder(w).Encode(body) // fails only if the caller has disconnected
 }

@@ -24,36 +24,36 @@ type store struct {
 }
 
 func openStore(path string) (*store, error) {
-	b := &store{path: path, byUID: map[string]admin.Bridge{}}
+	s := &store{path: path, byUID: map[string]admin.Bridge{}}
 	if path == "" {
-		return b, nil
+		return s, nil
 	}
 	text, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return b, b.update(func() error { return nil }) // fail at startup if the file is not writable
+		return s, s.update(func() error { return nil }) // fail at startup if the file is not writable
 	}
 	if err == nil {
-		err = json.Unmarshal(text, &b.byUID)
+		err = json.Unmarshal(text, &s.byUID)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("read the state file: %w", err)
 	}
-	return b, nil
+	return s, nil
 }
 
 // get returns a bridge, and whether it exists and has not expired.
-func (b *store) get(uid string) (admin.Bridge, bool) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	found, ok := b.byUID[uid]
+func (s *store) get(uid string) (admin.Bridge, bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	found, ok := s.byUID[uid]
 	return found, ok && time.Now().Before(found.Expires)
 }
 
 // count returns the number of bridges that have not expired.
-func (b *store) count() (n int) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	for _, bridge := range b.byUID {
+func (s *store) count() (n int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, bridge := range s.byUID {
 		if time.Now().Before(bridge.Expires) {
 			n++
 		}
@@ -62,46 +62,46 @@ func (b *store) count() (n int) {
 }
 
 // add adds a bridge. It returns a *conn.RefusedError if that would exceed a limit.
-func (b *store) add(bridge admin.Bridge, l Limits) error {
-	return b.update(func() error {
-		if refused := l.checkBridge(b.byUID, bridge.Owner); refused != nil {
+func (s *store) add(bridge admin.Bridge, l Limits) error {
+	return s.update(func() error {
+		if refused := l.checkBridge(s.byUID, bridge.Owner); refused != nil {
 			return refused
 		}
-		b.byUID[bridge.UID] = bridge
+		s.byUID[bridge.UID] = bridge
 		return nil
 	})
 }
 
-func (b *store) remove(uid string) error {
-	return b.update(func() error { delete(b.byUID, uid); return nil })
+func (s *store) remove(uid string) error {
+	return s.update(func() error { delete(s.byUID, uid); return nil })
 }
 
 // update removes expired bridges, applies a change and saves the result. On error it rolls back.
-func (b *store) update(what func() error) error {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	before := maps.Clone(b.byUID)
+func (s *store) update(change func() error) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	before := maps.Clone(s.byUID)
 	now := time.Now()
-	maps.DeleteFunc(b.byUID, func(_ string, bridge admin.Bridge) bool { return now.After(bridge.Expires) })
-	err := what()
+	maps.DeleteFunc(s.byUID, func(_ string, bridge admin.Bridge) bool { return now.After(bridge.Expires) })
+	err := change()
 	if err == nil {
-		err = b.save()
+		err = s.save()
 	}
 	if err != nil {
-		b.byUID = before
+		s.byUID = before
 	}
 	return err
 }
 
-func (b *store) save() error {
-	if b.path == "" {
+func (s *store) save() error {
+	if s.path == "" {
 		return nil
 	}
-	text, err := json.Marshal(b.byUID)
+	text, err := json.Marshal(s.byUID)
 	if err != nil {
 		return err
 	}
-	file, err := os.OpenFile(b.path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
+	file, err := os.OpenFile(s.path+".new", os.O_CREATE|os.O_TRUNC|os.O_WRONLY, 0o600)
 	if err != nil {
 		return fmt.Errorf("write the state file: %w", err)
 	}
@@ -109,5 +109,5 @@ func (b *store) save() error {
 	if err = errors.Join(err, file.Sync(), file.Close()); err != nil { // sync first, so that a power failure leaves the old file or the new one
 		return fmt.Errorf("write the state file: %w", err)
 	}
-	return os.Rename(b.path+".new", b.path)
+	return os.Rename(s.path+".new", s.path)
 }

@@ -112,10 +112,10 @@ func (e *endpoint) closePeerLeft() {
 }
 
 // trySend sends an event on a best-effort basis, with a short timeout.
-func (e *endpoint) trySend(what conn.Event) {
+func (e *endpoint) trySend(event conn.Event) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 	defer cancel()
-	_ = sendEvent(ctx, e.socket, what)
+	_ = sendEvent(ctx, e.socket, event)
 }
 
 func sendEvent(ctx context.Context, to *websocket.Conn, e conn.Event) error {

@@ -45,15 +45,15 @@ func (f *Folder) isExcluded(local string, isDir bool) bool {
 // if nothing is excluded.
 func (f *Folder) isCanonical(local string) bool {
 	for f.excluded != nil && local != "." {
-		in, name := filepath.Split(local)
-		in = filepath.Clean(in)
-		if attr, err := lstat(f.root, in); err != nil || attr.Type != wire.TypeDir {
+		parent, name := filepath.Split(local)
+		parent = filepath.Clean(parent)
+		if attr, err := lstat(f.root, parent); err != nil || attr.Type != wire.TypeDir {
 			return false
 		}
-		if f.caseInsensitive && !slices.Contains(readDirNames(f.root, in), name) {
+		if f.caseInsensitive && !slices.Contains(readDirNames(f.root, parent), name) {
 			return false
 		}
-		local = in
+		local = parent
 	}
 	return true
 }

@@ -121,11 +121,11 @@ type session struct {
 
 // Serve executes the requests of one mount until the connection fails. It closes the connection and
 // returns the cause.
-func (f *Folder) Serve(l *conn.Conn) error {
-	s := &session{folder: f, conn: l, done: make(chan struct{}), files: map[uint64]*os.File{}}
+func (f *Folder) Serve(c *conn.Conn) error {
+	s := &session{folder: f, conn: c, done: make(chan struct{}), files: map[uint64]*os.File{}}
 	defer close(s.done)
-	defer l.Close()
-	m, err := l.Receive()
+	defer c.Close()
+	m, err := c.Receive()
 	if err != nil {
 		return err
 	}
@@ -152,7 +152,7 @@ func (f *Folder) Serve(l *conn.Conn) error {
 		notifier.Go(s.notifyLoop)
 		defer notifier.Wait()
 		defer s.watcher.close()
-		defer l.Close()
+		defer c.Close()
 	}
 	s.handle(m)
 	return s.serveRequests()
@@ -230,13 +230,13 @@ func (s *session) parentAttributes(req *wire.Request) (attr wire.Attributes) {
 	return attr
 }
 
-func (s *session) reply(number uint64, reply *wire.Reply) {
+func (s *session) reply(id uint64, reply *wire.Reply) {
 	body := reply.Encode(nil)
 	if len(body) > wire.MaxMessageSize { // a directory with over about 100,000 entries; not EOVERFLOW, which makes ls loop forever
 		body = (&wire.Reply{Error: wire.ErrorOf(syscall.EFBIG), Interval: reply.Interval}).Encode(nil)
 	}
 	// Send fails only if the connection has failed, which serveRequests detects.
-	_ = s.conn.Send(wire.Message{Type: wire.MsgReply, ID: number, Body: body})
+	_ = s.conn.Send(wire.Message{Type: wire.MsgReply, ID: id, Body: body})
 }
 
 var errNotOpen = fmt.Errorf("no such open file: %w", syscall.EBADF)

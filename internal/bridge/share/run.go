@@ -19,16 +19,16 @@ const redialInterval = time.Second
 func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*conn.Conn, error)) error {
 	timedOut := make(chan struct{})
 	for ctx.Err() == nil {
-		dialCtx, end := context.WithCancel(ctx)
+		dialCtx, cancel := context.WithCancel(ctx)
 		go func() {
 			select {
 			case <-timedOut:
-				end()
+				cancel()
 			case <-dialCtx.Done():
 			}
 		}()
-		l, err := dial(dialCtx)
-		end()
+		c, err := dial(dialCtx)
+		cancel()
 		var refused *conn.RefusedError
 		if errors.As(err, &refused) {
 			return err
@@ -40,11 +40,11 @@ func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*conn.Conn
 			}
 			continue
 		}
-		go func() { _ = f.Serve(l) }()
+		go func() { _ = f.Serve(c) }()
 		go func() {
-			<-l.Done()
-			l.Close() // unblocks Serve
-			if errors.Is(l.Err(), conn.ErrPeerTimeout) {
+			<-c.Done()
+			c.Close() // unblocks Serve
+			if errors.Is(c.Err(), conn.ErrPeerTimeout) {
 				select {
 				case timedOut <- struct{}{}:
 				case <-ctx.Done():

@@ -17,7 +17,8 @@ type watcher struct{}
 
 var errOverflow = errors.New("change events were lost")
 
-func newWatcher() (*watcher, error)                             { return nil, errors.ErrUnsupported }
+func newWatcher() (*watcher, error) { return nil, errors.ErrUnsupported }
+
 func (*watcher) add(*os.File, *watchedDir) (bool, error)        { return false, errors.ErrUnsupported }
 func (*watcher) remove(*watchedDir)                             {}
 func (*watcher) next() (map[*watchedDir]map[string]bool, error) { return nil, errors.ErrUnsupported }

@@ -62,12 +62,12 @@ func (w *watcher) add(dir *os.File, f *watchedDir) (kept bool, err error) {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	number := -1
+	wd := -1
 	err = w.control(func(fd int) (err error) {
-		number, err = unix.InotifyAddWatch(fd, fmt.Sprintf("/proc/self/fd/%d", dir.Fd()), changeEvents)
+		wd, err = unix.InotifyAddWatch(fd, fmt.Sprintf("/proc/self/fd/%d", dir.Fd()), changeEvents)
 		return err
 	})
-	f.wd = int32(number)
+	f.wd = int32(wd)
 	if err != nil || w.dirs[f.wd] != nil {
 		return false, err
 	}
@@ -114,14 +114,14 @@ func (w *watcher) next() (map[*watchedDir]map[string]bool, error) {
 	defer w.mu.Unlock()
 	changes := map[*watchedDir]map[string]bool{}
 	for b := buffer[:n]; len(b) >= unix.SizeofInotifyEvent; {
-		number, mask := int32(binary.NativeEndian.Uint32(b)), binary.NativeEndian.Uint32(b[4:])
+		wd, mask := int32(binary.NativeEndian.Uint32(b)), binary.NativeEndian.Uint32(b[4:])
 		end := unix.SizeofInotifyEvent + int(binary.NativeEndian.Uint32(b[12:]))
 		name := strings.TrimRight(string(b[unix.SizeofInotifyEvent:end]), "\x00")
 		b = b[end:]
 		if name != "" && mask&unix.IN_ISDIR != 0 {
 			name += "/"
 		}
-		f := w.dirs[number]
+		f := w.dirs[wd]
 		switch {
 		case mask&unix.IN_Q_OVERFLOW != 0:
 			return nil, errOverflow
@@ -133,7 +133,7 @@ func (w *watcher) next() (map[*watchedDir]map[string]bool, error) {
 		}
 		if f != nil && mask&unix.IN_IGNORED != 0 {
 			f.removed = true
-			delete(w.dirs, number)
+			delete(w.dirs, wd)
 		}
 	}
 	return changes, nil
