@@ -106,7 +106,7 @@ func TestAnOpenFileIsWithinTheCacheSize(t *testing.T) {
 	m.wantContent("old", "replaced")
 }
 
-func TestClosedFilesMakeRoom(t *testing.T) {
+func TestClosingAFileFreesCacheSpace(t *testing.T) {
 	s := startServer(t)
 	m, dir := limited(t, s)
 	content := pattern(300 << 10)
@@ -157,7 +157,7 @@ func TestClosedFilesMakeRoom(t *testing.T) {
 	}
 }
 
-func TestFoldersAndRemovedFilesLeaveNothingInTheCache(t *testing.T) {
+func TestDirectoriesAndRemovedFilesLeaveNothingInTheCache(t *testing.T) {
 	s := startServer(t)
 	m, dir := limited(t, s)
 	for i := range 100 {
@@ -206,7 +206,7 @@ func TestObjectsThatAreLargerThanTheCache(t *testing.T) {
 	}
 }
 
-func TestAFileThatOneProgramHasNoRoomToChangeIsReadByOthers(t *testing.T) {
+func TestAFileTooLargeToModifyIsStillReadable(t *testing.T) {
 	s := startServer(t)
 	content := string(pattern(3 << 20))
 	s.put("large", []byte(content))
@@ -218,7 +218,7 @@ func TestAFileThatOneProgramHasNoRoomToChangeIsReadByOthers(t *testing.T) {
 }
 
 // A program goes on with a file that it had no room for.
-func TestAFileWithoutRoomIsOpenedAgainWhoeverHasItOpen(t *testing.T) {
+func TestAFileCanBeReopenedAfterENOSPCWhileStillOpen(t *testing.T) {
 	for _, begins := range []string{"", "one\n"} {
 		t.Run(fmt.Sprintf("after %q", begins), func(t *testing.T) {
 			s := startServer(t)
@@ -240,7 +240,7 @@ func TestAFileWithoutRoomIsOpenedAgainWhoeverHasItOpen(t *testing.T) {
 }
 
 // Shells do not look at what close returns. The file may have another name by then.
-func TestSyncSaysThatThereWasNoRoomForTheRest(t *testing.T) {
+func TestSyncReportsAnEarlierENOSPC(t *testing.T) {
 	for _, script := range []string{"sync report.tmp", "mv report.tmp report; sync report"} {
 		t.Run(script, func(t *testing.T) {
 			s := startServer(t)
@@ -258,7 +258,7 @@ func TestSyncSaysThatThereWasNoRoomForTheRest(t *testing.T) {
 	}
 }
 
-func TestAFullDiskStoresNothingHalf(t *testing.T) {
+func TestAFullDiskUploadsNoPartialFile(t *testing.T) {
 	s := startServer(t)
 	content := pattern(3 << 20)
 	s.put("large", content)

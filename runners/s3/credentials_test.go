@@ -187,7 +187,7 @@ func eventually(t *testing.T, what string, do func() error, between func()) {
 	}
 }
 
-func TestASilentEndpointCostsNothingWhileTheSessionIsGood(t *testing.T) {
+func TestAnUnresponsiveEndpointCausesNoDelayWhileTheSessionIsValid(t *testing.T) {
 	s := startServer(t)
 	content := pattern(32 << 20)
 	s.put("file", content)
@@ -273,7 +273,7 @@ func TestAnEndpointOfS3ThatIsDown(t *testing.T) {
 	}
 }
 
-func TestACloseThatCannotStoreFails(t *testing.T) {
+func TestCloseFailsIfTheUploadFails(t *testing.T) {
 	s, m := whole(t)
 	m.write("file", "old")
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
@@ -306,7 +306,7 @@ func TestACloseThatCannotStoreFails(t *testing.T) {
 }
 
 // Many programs ask for something when a session is over, and the endpoint is silent.
-func TestASilentEndpointIsWaitedForTogether(t *testing.T) {
+func TestConcurrentRequestsShareOneWaitForAnUnresponsiveEndpoint(t *testing.T) {
 	s := startServer(t)
 	const calls = 10
 	for i := range calls {

@@ -198,7 +198,7 @@ func TestAFileThatReplacesOneThatIsWrittenStays(t *testing.T) {
 }
 
 // The same while the server takes its time to store what was written.
-func TestAFileThatReplacesOneThatIsStoredStays(t *testing.T) {
+func TestAFileThatReplacesOneBeingUploadedStays(t *testing.T) {
 	s, m := whole(t)
 	m.write("report", "the report of yesterday")
 	m.write("final", "final")
@@ -322,7 +322,7 @@ func TestAMaintenancePageDamagesNothing(t *testing.T) {
 }
 
 // Each file has been listed, and somebody else has stored another object since.
-func TestAnObjectThatSomebodyReplaced(t *testing.T) {
+func TestAnObjectReplacedByAnotherClientIsDetected(t *testing.T) {
 	before := strings.Repeat("before\n", 1000)
 	for what, after := range map[string]string{"shorter": "after\n", "longer": strings.Repeat("after\n", 5000)} {
 		replaced := func(t *testing.T) (*server, *mount, func()) {
@@ -410,7 +410,7 @@ func TestARemovalThatWasRefusedBringsNothingBack(t *testing.T) {
 	}
 }
 
-func TestAStoreThatFailedReplacesNoNewerFile(t *testing.T) {
+func TestAFailedUploadReplacesNoNewerFile(t *testing.T) {
 	for _, there := range []bool{false, true} {
 		t.Run(fmt.Sprint("it was there: ", there), func(t *testing.T) {
 			t.Parallel()
@@ -532,7 +532,7 @@ func TestARenameThatFailedChangesNoName(t *testing.T) {
 }
 
 // cat reads from the kernel's memory until it asks for the size.
-func TestATruncateThatFailedCutsNothing(t *testing.T) {
+func TestAFailedTruncateChangesNothing(t *testing.T) {
 	s := startServer(t)
 	long := bytes.Repeat([]byte("thesis.\n"), 180_000)
 	s.put("file", long)

@@ -34,7 +34,7 @@ func openFolder(name string) (*os.File, error) {
 	return os.OpenFile(name, os.O_RDONLY|syscall.O_DIRECTORY, 0)
 }
 
-func TestAFileThatIsBeingRenamedMovesWithItsFolder(t *testing.T) {
+func TestAFileThatIsBeingRenamedMovesWithItsDirectory(t *testing.T) {
 	copying, renamed := make(chan struct{}), make(chan error, 1)
 	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("X-Amz-Copy-Source") != "" {
@@ -51,7 +51,7 @@ func TestAFileThatIsBeingRenamedMovesWithItsFolder(t *testing.T) {
 	must(t, err)
 }
 
-func TestAFolderHasWhatWasMadeBetweenOpeningAndReadingIt(t *testing.T) {
+func TestReaddirIncludesEntriesCreatedAfterOpendir(t *testing.T) {
 	m, other := mountFakeS3(t, (*fakeS3).ServeHTTP)
 	for _, c := range []struct {
 		name  string
@@ -70,7 +70,7 @@ func TestAFolderHasWhatWasMadeBetweenOpeningAndReadingIt(t *testing.T) {
 }
 
 // BusyBox would take it for empty.
-func TestAFolderThatWasOpenedIsReadOnceWithoutTheStore(t *testing.T) {
+func TestAnOpenedDirectoryIsReadOnceWithoutTheServer(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("x"))
 	dir, err := openFolder(start(t, s, startEndpoint(t, s.Credentials)).dir)
@@ -89,7 +89,7 @@ func TestAFolderThatWasOpenedIsReadOnceWithoutTheStore(t *testing.T) {
 }
 
 // SQLite does so at each commit, and the folder may be large.
-func TestAFolderThatIsOpenedOnlyToSyncItIsNotListed(t *testing.T) {
+func TestADirectoryThatIsOpenedOnlyToSyncItIsNotListed(t *testing.T) {
 	var requests atomic.Int32
 	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		requests.Add(1)
@@ -102,7 +102,7 @@ func TestAFolderThatIsOpenedOnlyToSyncItIsNotListed(t *testing.T) {
 	}
 }
 
-func TestAFolderThatTwoPodsEmptyStays(t *testing.T) {
+func TestADirectoryThatTwoPodsEmptyStays(t *testing.T) {
 	a, b := mountFakeS3(t, (*fakeS3).ServeHTTP, "inbox/1", "inbox/2")
 	a.names("inbox")
 	b.names("inbox")
@@ -112,7 +112,7 @@ func TestAFolderThatTwoPodsEmptyStays(t *testing.T) {
 	}
 }
 
-func TestAFolderWhoseLastFileWasNeverStoredStays(t *testing.T) {
+func TestADirectoryWhoseLastFileWasNeverUploadedStays(t *testing.T) {
 	m, _ := mountFakeS3(t, (*fakeS3).ServeHTTP, "inbox/1")
 	lock, err := os.Create(m.path("inbox/lock"))
 	must(t, err)
@@ -122,7 +122,7 @@ func TestAFolderWhoseLastFileWasNeverStoredStays(t *testing.T) {
 	}
 }
 
-func TestAFolderThatOthersHaveRemovedAndFilledAgainStays(t *testing.T) {
+func TestADirectoryThatOthersHaveRemovedAndFilledAgainStays(t *testing.T) {
 	s, f := startFakeS3(t)
 	f.reset("inbox/1")
 	m := start(t, s, startEndpoint(t, s.Credentials))
@@ -191,7 +191,7 @@ func TestListingsThatOverlapMissNoFile(t *testing.T) {
 	}
 }
 
-func TestALockThatAnotherPodHasGivenUpIsFreeAfterASecond(t *testing.T) {
+func TestALockThatAnotherPodReleasedIsFreeAfterASecond(t *testing.T) {
 	for name, lock := range map[string]func(string) error{
 		"folder": func(at string) error { return os.Mkdir(at, 0o755) },
 		"file": func(at string) error {

@@ -218,7 +218,7 @@ func (f *fakeS3) list(w http.ResponseWriter, query url.Values) {
 	fmt.Fprintf(w, "<ListBucketResult><EncodingType>url</EncodingType><IsTruncated>%t</IsTruncated>%s</ListBucketResult>", more, text)
 }
 
-func TestAStoreThatRefusesConditionsStores(t *testing.T) {
+func TestUploadsWorkOnAServerWithoutConditionalWrites(t *testing.T) {
 	s, f := startFakeS3(t)
 	f.plain = true
 	m := start(t, s, startEndpoint(t, s.Credentials))
@@ -229,7 +229,7 @@ func TestAStoreThatRefusesConditionsStores(t *testing.T) {
 	}
 }
 
-func TestAStoreThatRefusesConditionsOnRemovalsStillGetsThemOnUploads(t *testing.T) {
+func TestAServerThatRejectsConditionalDeletesStillGetsConditionalUploads(t *testing.T) {
 	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		hasCondition := r.Header.Get("If-Match")+r.Header.Get("If-None-Match") != ""
 		if r.Method == http.MethodDelete && hasCondition {
@@ -244,7 +244,7 @@ func TestAStoreThatRefusesConditionsOnRemovalsStillGetsThemOnUploads(t *testing.
 	must(t, m.shell("rm old; mkdir lock; echo new >file"))
 }
 
-func TestAStoreThatRefusesSomeConditionsIsNotTrustedWithTheOthers(t *testing.T) {
+func TestAServerThatRejectsSomeConditionsIsNotTrustedWithTheOthers(t *testing.T) {
 	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
 		f.plain = true
 		if r.Method == http.MethodDelete {
@@ -276,7 +276,7 @@ func TestAnETagWithoutQuotesIsTheSameVersion(t *testing.T) {
 }
 
 // A folder hides a file of its name.
-func TestMkdirOfAFileThatAnotherNodeHasJustMade(t *testing.T) {
+func TestMkdirFailsOnAFileThatAnotherNodeJustCreated(t *testing.T) {
 	s, _ := startFakeS3(t)
 	e := startEndpoint(t, s.Credentials)
 	a, b := start(t, s, e), start(t, s, e)
@@ -289,7 +289,7 @@ func TestMkdirOfAFileThatAnotherNodeHasJustMade(t *testing.T) {
 }
 
 // A job writes its output for hours, and somebody on another node makes a folder of that name.
-func TestAFileThatAFolderHidesIsThereWhenTheFolderIsMoved(t *testing.T) {
+func TestAFileHiddenByADirectoryAppearsWhenTheDirectoryIsMoved(t *testing.T) {
 	s, _ := startFakeS3(t)
 	a, b := startForgetful(t, s), startForgetful(t, s)
 	f, err := os.Create(b.path("results"))

@@ -64,7 +64,7 @@ func TestObjectsAreFiles(t *testing.T) {
 }
 
 // A server lists a thousand names at once. Who looks for one name does not wait for all.
-func TestAFolderWithMoreNamesThanAPage(t *testing.T) {
+func TestADirectoryWithMoreNamesThanAPage(t *testing.T) {
 	const files = 1500
 	s := startServer(t)
 	for i := range files {
@@ -155,7 +155,7 @@ func TestWritesAreObjects(t *testing.T) {
 	}
 }
 
-func TestOpeningToTruncateStoresOnce(t *testing.T) {
+func TestOpeningWithTruncateUploadsOnce(t *testing.T) {
 	s, m := whole(t)
 	m.write("file", "the first content")
 	var before, after map[string]int
@@ -167,7 +167,7 @@ func TestOpeningToTruncateStoresOnce(t *testing.T) {
 	}
 }
 
-func TestEveryCloseStores(t *testing.T) {
+func TestEveryCloseUploads(t *testing.T) {
 	s, m := whole(t)
 	a, err := os.OpenFile(m.path("shared"), os.O_CREATE|os.O_RDWR, 0o644)
 	must(t, err)
@@ -221,7 +221,7 @@ func TestARemovedFileStaysRemoved(t *testing.T) {
 	}
 }
 
-func TestFolders(t *testing.T) {
+func TestDirectories(t *testing.T) {
 	s, m := whole(t)
 	must(t, os.MkdirAll(m.path("one/two"), 0o755))
 	if !s.has("one/two") {
@@ -248,7 +248,7 @@ func TestFolders(t *testing.T) {
 }
 
 // Who copies two files into a folder that has gone writes the second over the first, in its place.
-func TestAFolderStaysWhenItsLastFileGoes(t *testing.T) {
+func TestADirectorySurvivesTheRemovalOfItsLastFile(t *testing.T) {
 	s := startServer(t)
 	for _, key := range []string{"removed/a", "moved/a", "deep/er/a"} {
 		s.put(key, []byte("0\n"))
@@ -269,7 +269,7 @@ func TestAFolderStaysWhenItsLastFileGoes(t *testing.T) {
 }
 
 // Scripts that clean up remove what is older than some days.
-func TestAFolderOfNewFilesIsNotOld(t *testing.T) {
+func TestADirectoryOfNewFilesHasARecentMtime(t *testing.T) {
 	s := startServer(t)
 	s.put("results/new", []byte("0"))
 	m := start(t, s, startEndpoint(t, s.Credentials))
@@ -327,7 +327,7 @@ func TestRenames(t *testing.T) {
 	}
 }
 
-func TestWhatABucketCannotDo(t *testing.T) {
+func TestUnsupportedOperationsFail(t *testing.T) {
 	_, m := whole(t)
 	m.write("file", "x")
 	if err := os.Symlink("file", m.path("link")); !errors.Is(err, syscall.EPERM) {

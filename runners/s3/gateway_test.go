@@ -149,7 +149,7 @@ func TestLoseNoLineToABadGateway(t *testing.T) {
 }
 
 // One node renames a file, and another one appends to it under its new name at once.
-func TestLoseNoLineToARenameWithoutAnAnswer(t *testing.T) {
+func TestLoseNoLineToARenameWithoutAResponse(t *testing.T) {
 	for what, loses := range map[string]func(t *testing.T, s *server, then func()) string{
 		"502": func(t *testing.T, s *server, then func()) string { return badGateway(t, s, "PUT", then) },
 		"the connection ends": func(t *testing.T, s *server, then func()) string {
@@ -211,7 +211,7 @@ func TestLoseNoBackupToAGatewayTimeout(t *testing.T) {
 
 // One node could not store a file, another one has made it since, and then somebody on the
 // first asks whether it is in the bucket, or cuts it.
-func TestLoseNoNewerFileToALaterTry(t *testing.T) {
+func TestLoseNoNewerFileToARetry(t *testing.T) {
 	for _, script := range []string{"sync f", "truncate -s 4 f", "touch f", "mv f g", "rm f"} {
 		for _, there := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%s, there before: %t", script, there), func(t *testing.T) {
@@ -246,7 +246,7 @@ func TestLoseNoNewerFileToALaterTry(t *testing.T) {
 }
 
 // Something between here and the store answers everything with 200 and nothing else.
-func TestLoseNoRemovalToAnEmptyAnswer(t *testing.T) {
+func TestLoseNoRemovalToAnEmptyResponse(t *testing.T) {
 	s := startServer(t)
 	s.put("f", []byte("secret"))
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}

@@ -49,7 +49,7 @@ func (s *server) requests() (sum int) {
 	return sum
 }
 
-func TestStatfsSaysWhetherTheServerAnswers(t *testing.T) {
+func TestStatfsReportsWhetherTheServerResponds(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
 	m := start(t, s, e)
@@ -86,7 +86,7 @@ func TestStatfsSaysWhetherTheServerAnswers(t *testing.T) {
 	m.until(nil, 3*healthTTL)
 }
 
-func TestNoNameOfAFileIsSaid(t *testing.T) {
+func TestFileNamesAreNotLogged(t *testing.T) {
 	const name = "name-of-a-tenant"
 	for _, kind := range []string{"refuse", "unavailable"} {
 		s := startServer(t)
@@ -111,7 +111,7 @@ func TestNoNameOfAFileIsSaid(t *testing.T) {
 	}
 }
 
-func TestErrorsAreSaidWithoutNames(t *testing.T) {
+func TestErrorsAreRedacted(t *testing.T) {
 	const name = "name-of-a-tenant"
 	for _, err := range []error{
 		errors.New(name),

@@ -79,7 +79,7 @@ func TestALockIsNotRemovedTwice(t *testing.T) {
 }
 
 // A node lets go of a lock without an answer and takes it again, just when another one does.
-func TestALockThatWasRemovedWithoutAnAnswerIsTakenOnce(t *testing.T) {
+func TestALockIsTakenOnceAfterAnInDoubtDelete(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
 	a, b := start(t, s, e, "--endpoint-url", dropsResponse(t, s, isMethod("DELETE"), func() {})), start(t, s, e)
@@ -128,7 +128,7 @@ func executesLate(t *testing.T, s *server, means func(*http.Request) bool) (url 
 
 // Something on the way ends the connection at once, and the server does what it was asked
 // later: for an empty file, and there is another one by then.
-func TestAStoreWithoutAConnectionReplacesNoNewerFile(t *testing.T) {
+func TestAnUploadWithoutAConnectionReplacesNoNewerFile(t *testing.T) {
 	s := startServer(t)
 	s.put("y", nil)
 	url, execute := executesLate(t, s, isMethod("PUT"))
@@ -144,7 +144,7 @@ func TestAStoreWithoutAConnectionReplacesNoNewerFile(t *testing.T) {
 
 // A removal is executed late, while programs write to the file that the user still has, or to a
 // new one of that name.
-func TestALateRemovalTakesNothingThatIsWrittenSince(t *testing.T) {
+func TestALateDeleteRemovesNoNewerWrite(t *testing.T) {
 	for what, c := range map[string]struct {
 		remove func(*mount) error
 		flags  int
@@ -189,7 +189,7 @@ func TestALateRemovalTakesNothingThatIsWrittenSince(t *testing.T) {
 
 // The file that was renamed is still there under its old name too, when a new one of that name is
 // stored at the second try.
-func TestANewFileReplacesWhatWasToBeRenamed(t *testing.T) {
+func TestANewFileReplacesTheSourceOfARenameWithALateDelete(t *testing.T) {
 	s := startServer(t)
 	s.put("y", []byte("old content"))
 	url, _ := executesLate(t, s, isMethod("DELETE"))
@@ -249,7 +249,7 @@ func TestAFileIsRenamedAfterALateRemovalOfTheOneBefore(t *testing.T) {
 
 // A removal is executed late, just when the file is as it was when it was to be removed, and
 // then the server takes no more.
-func TestALateRemovalFindsNoFileThatIsEmptiedAgain(t *testing.T) {
+func TestALateDeleteDoesNotMatchAFileTruncatedAgain(t *testing.T) {
 	s := startServer(t)
 	s.put("y", nil)
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
@@ -283,7 +283,7 @@ func TestALateRemovalFindsNoFileThatIsEmptiedAgain(t *testing.T) {
 
 // An empty file can be stored in two ways, and a change that may still come is for each of
 // them.
-func TestWhatCannotBeStoredSafelyIsAnErrorAndInNobodysWay(t *testing.T) {
+func TestAnUnsafeUploadFailsWithoutBlockingOthers(t *testing.T) {
 	s := startServer(t)
 	s.put("y", nil)
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
@@ -325,7 +325,7 @@ func TestWhatCannotBeStoredSafelyIsAnErrorAndInNobodysWay(t *testing.T) {
 	s.wantObject("y", "other")
 }
 
-func TestALineThatIsAppendedToAStoreWithoutAnAnswerStays(t *testing.T) {
+func TestAnAppendAfterAnInDoubtUploadStays(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
 	b := start(t, s, e)
@@ -339,7 +339,7 @@ func TestALineThatIsAppendedToAStoreWithoutAnAnswerStays(t *testing.T) {
 	s.wantObject("log", "line of a\nline of b\n")
 }
 
-func TestWhatWasDoneWithoutAnAnswerIsDone(t *testing.T) {
+func TestAnAppliedWriteSucceedsDespiteALostResponse(t *testing.T) {
 	for what, c := range map[string]struct {
 		means func(*http.Request) bool
 		do    func(m *mount) error
@@ -369,7 +369,7 @@ func TestWhatWasDoneWithoutAnAnswerIsDone(t *testing.T) {
 }
 
 // The second half of a rename is executed late, and the user has cleaned up by then.
-func TestAFileWhoseOldNameGoesLateIsThere(t *testing.T) {
+func TestARenamedFileSurvivesALateDeleteOfItsOldName(t *testing.T) {
 	s := startServer(t)
 	p, url := startInterceptor(t, s)
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", url)
@@ -384,7 +384,7 @@ func TestAFileWhoseOldNameGoesLateIsThere(t *testing.T) {
 }
 
 // The server does not answer uploads, and everything else.
-func TestAFileThatCannotBeStoredCanBeRemoved(t *testing.T) {
+func TestAFileThatCannotBeUploadedCanBeRemoved(t *testing.T) {
 	s := startServer(t)
 	m := prepare(t, s, startEndpoint(t, s.Credentials))
 	m.command.Env = append(m.command.Env, hurriesVariable+"=1")
@@ -399,7 +399,7 @@ func TestAFileThatCannotBeStoredCanBeRemoved(t *testing.T) {
 }
 
 // A listing is answered between the two halves of a rename.
-func TestAFileIsWrittenOnAfterItsRenameWhateverIsLookedFor(t *testing.T) {
+func TestAFileStaysWritableAfterItsRenameDespiteLookups(t *testing.T) {
 	s := startServer(t)
 	s.put("other", []byte("x"))
 	var m *mount
@@ -431,7 +431,7 @@ func TestAFileIsWrittenOnAfterItsRenameWhateverIsLookedFor(t *testing.T) {
 	s.wantObject("final", "one\ntwo\n")
 }
 
-func TestADescriptorToReadThatEmptiesTheFileSaysWhetherThatWasStored(t *testing.T) {
+func TestAReadOnlyTruncatingOpenReportsUploadErrors(t *testing.T) {
 	s := startServer(t)
 	s.put("f", []byte("content"))
 	m := start(t, s, startEndpoint(t, s.Credentials))
@@ -444,7 +444,7 @@ func TestADescriptorToReadThatEmptiesTheFileSaysWhetherThatWasStored(t *testing.
 }
 
 // What a program changes through a mapping, and cannot be stored, nobody else reads.
-func TestAChangeThatFailedIsReadByNobody(t *testing.T) {
+func TestAFailedWriteIsNeverRead(t *testing.T) {
 	s := startServer(t)
 	content := pattern(3 << 20)
 	s.put("f", content)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestALargeFileIsStoredInParts(t *testing.T) {
+func TestALargeFileIsUploadedInParts(t *testing.T) {
 	s, m := whole(t)
 	content := pattern(210 << 20)
 	must(t, os.WriteFile(m.path("large"), content, 0o644))

@@ -36,7 +36,7 @@ func nodes(t *testing.T, keys ...string) (s *server, a, b *mount) {
 }
 
 // Whoever opens a file without O_TRUNC wants what is in it.
-func TestOpeningAFileThatAnotherNodeMadeEmptiesNothing(t *testing.T) {
+func TestOpeningAFileThatAnotherNodeCreatedDoesNotTruncateIt(t *testing.T) {
 	for _, script := range []string{"touch file", "exec 3<>file", "flock file true", "dd if=/dev/null of=file conv=notrunc status=none"} {
 		t.Run(script, func(t *testing.T) {
 			s, a, b := nodes(t)
@@ -48,7 +48,7 @@ func TestOpeningAFileThatAnotherNodeMadeEmptiesNothing(t *testing.T) {
 	}
 }
 
-func TestADatabaseThatAnotherNodeMadeStays(t *testing.T) {
+func TestADatabaseThatAnotherNodeCreatedStays(t *testing.T) {
 	program := unpacked.Program("SQLITE", "sqlite3")
 	s, a, b := nodes(t)
 	b.names("")
@@ -72,7 +72,7 @@ func TestADatabaseThatAnotherNodeHasChangedStays(t *testing.T) {
 }
 
 // A program that works in a folder, which somebody clears and fills again.
-func TestWhatIsWrittenInAFolderThatWasAwayIsStored(t *testing.T) {
+func TestWritesInADirectoryThatBrieflyVanishedAreUploaded(t *testing.T) {
 	s := startServer(t)
 	s.put("job/state", []byte("0"))
 	m := startForgetful(t, s)
@@ -111,7 +111,7 @@ func TestWhatIsWrittenInAFolderThatWasAwayIsStored(t *testing.T) {
 }
 
 // A program reads a folder file by file, and comes to one that was changed under a lock.
-func TestWhatIsReadUnderALockWasNotFetchedBefore(t *testing.T) {
+func TestReadsUnderALockUseNoEarlierPrefetch(t *testing.T) {
 	_, a, b := nodes(t, "a", "counter")
 	b.names("")
 	must(t, os.Mkdir(a.path("lock"), 0o755))
@@ -123,7 +123,7 @@ func TestWhatIsReadUnderALockWasNotFetchedBefore(t *testing.T) {
 }
 
 // The kernel still knows the folder, and this program that it is gone.
-func TestAFolderThatAnotherNodeHasRemovedIsGone(t *testing.T) {
+func TestADirectoryThatAnotherNodeHasRemovedIsGone(t *testing.T) {
 	_, a, b := nodes(t, "run/deep/file")
 	b.names("run")
 	b.wantContent("run/deep/file", "0\n")
@@ -138,7 +138,7 @@ func TestAFolderThatAnotherNodeHasRemovedIsGone(t *testing.T) {
 }
 
 // What mv(1) does to a folder that it takes to another filesystem: copy, and remove all that is there.
-func TestAFolderIsCopiedWithWhatAnotherNodeHasPutThere(t *testing.T) {
+func TestCopyingADirectoryIncludesAnotherNodesFiles(t *testing.T) {
 	_, a, b := nodes(t, "run/one")
 	b.names("run")
 	a.write("run/report", "precious")
@@ -149,7 +149,7 @@ func TestAFolderIsCopiedWithWhatAnotherNodeHasPutThere(t *testing.T) {
 }
 
 // The folder may have been a lock.
-func TestRemovingAFileThatIsGoneMakesNoFolder(t *testing.T) {
+func TestRemovingAMissingFileCreatesNoDirectory(t *testing.T) {
 	s, a, b := nodes(t, "run/file")
 	b.wantContent("run/file", "0\n")
 	must(t, os.RemoveAll(a.path("run")))
@@ -161,7 +161,7 @@ func TestRemovingAFileThatIsGoneMakesNoFolder(t *testing.T) {
 
 // The reference says that a folder can be a lock, and that the next program that opens a
 // closed file reads it.
-func TestNodesThatTakeTurnsCount(t *testing.T) {
+func TestNodesCanShareACounterUnderALock(t *testing.T) {
 	s, a, b := nodes(t, "counter")
 	for i := range 6 {
 		m := []*mount{a, b}[i%2]
@@ -178,7 +178,7 @@ func TestNodesThatTakeTurnsCount(t *testing.T) {
 }
 
 // What gzip, mv between folders and logrotate do: read, write elsewhere, remove.
-func TestWhatAnotherNodeAppendedIsNotRemovedUnread(t *testing.T) {
+func TestAnotherNodesAppendIsNotRemovedUnread(t *testing.T) {
 	for what, script := range map[string]string{"gzip": "gzip log; zcat log.gz", "mv": "mv folder moved; cat moved/log"} {
 		t.Run(what, func(t *testing.T) {
 			name := map[string]string{"gzip": "log", "mv": "folder/log"}[what]
@@ -198,7 +198,7 @@ func TestWhatAnotherNodeAppendedIsNotRemovedUnread(t *testing.T) {
 }
 
 // A job fails on a node with a broken network, and succeeds on another one.
-func TestAStoreThatFailedIsNotRepeatedOverANewerFile(t *testing.T) {
+func TestAFailedUploadIsNotRetriedOverANewerFile(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
 	p, url := startInterceptor(t, s)
@@ -229,7 +229,7 @@ func TestARenameThatMayReplaceNothingReplacesNothing(t *testing.T) {
 }
 
 // sync(1) opens a file to read, and so do databases.
-func TestFsyncOfAReadOnlyDescriptorStores(t *testing.T) {
+func TestFsyncOfAReadOnlyDescriptorUploads(t *testing.T) {
 	s, m := whole(t)
 	w, err := os.Create(m.path("file"))
 	must(t, err)
@@ -243,7 +243,7 @@ func TestFsyncOfAReadOnlyDescriptorStores(t *testing.T) {
 	s.wantObject("file", "content")
 }
 
-func TestSyncAfterACloseThatFailedSaysSo(t *testing.T) {
+func TestSyncReportsAnEarlierFailedClose(t *testing.T) {
 	s, m := whole(t)
 	s.fault("unavailable")
 	if err := m.add("file", "content", os.O_CREATE|os.O_WRONLY, 0); err == nil {
@@ -255,7 +255,7 @@ func TestSyncAfterACloseThatFailedSaysSo(t *testing.T) {
 }
 
 // Shells do not look at what close returns, and the reference says: run sync.
-func TestSyncAfterALineThatWasGivenUpSaysSo(t *testing.T) {
+func TestSyncReportsADiscardedAppend(t *testing.T) {
 	s, a, b := nodes(t, "log")
 	f, err := os.OpenFile(b.path("log"), os.O_APPEND|os.O_WRONLY, 0)
 	must(t, err)
@@ -269,7 +269,7 @@ func TestSyncAfterALineThatWasGivenUpSaysSo(t *testing.T) {
 }
 
 // The same for numpy.memmap, which closes its descriptor at once.
-func TestSyncAfterAMappingThatWasGivenUpSaysSo(t *testing.T) {
+func TestSyncReportsADiscardedMmapWrite(t *testing.T) {
 	s, a, b := nodes(t, "data")
 	f := b.openToWrite("data")
 	data, err := unix.Mmap(int(f.Fd()), 0, 2, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
@@ -309,7 +309,7 @@ func TestALogHasTheLinesOfAllNodes(t *testing.T) {
 	}
 }
 
-func TestAFileThatWasMadeLongerReadsSo(t *testing.T) {
+func TestAnExtendedFileReadsAtItsNewLength(t *testing.T) {
 	s := startServer(t)
 	for _, name := range []string{"a", "b", "c"} {
 		s.put(name, []byte("0123456789"))
@@ -356,7 +356,7 @@ func (p *slowResponses) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 }
 
 // Listing many names takes seconds. Meanwhile the only file of a folder is replaced.
-func TestAFolderWhoseOnlyFileIsReplacedStays(t *testing.T) {
+func TestADirectoryWhoseOnlyFileIsReplacedStays(t *testing.T) {
 	s := startServer(t)
 	s.put("job/state", []byte("0"))
 	p := &slowResponses{interceptor: &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}}
@@ -436,7 +436,7 @@ func conflict(t *testing.T, s *server, method string) (url string) {
 }
 
 // A session may end while a request is on its way; the next one is there already.
-func TestARequestThatASessionsEndOvertookIsMadeAgain(t *testing.T) {
+func TestARequestIsRetriedIfItsSessionExpiresInFlight(t *testing.T) {
 	s := startServer(t)
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", refusesOnce(t, s, "PUT", http.StatusBadRequest, "ExpiredToken"))
 	if err := m.add("log", "one\n", os.O_CREATE|os.O_WRONLY, 0); err != nil {
@@ -445,7 +445,7 @@ func TestARequestThatASessionsEndOvertookIsMadeAgain(t *testing.T) {
 	s.wantObject("log", "one\n")
 }
 
-func TestAConflictWithNobodyLosesNothing(t *testing.T) {
+func TestASpuriousConflictLosesNothing(t *testing.T) {
 	s := startServer(t)
 	s.put("log", []byte("one\n"))
 	m := start(t, s, startEndpoint(t, s.Credentials), "--endpoint-url", conflict(t, s, "PUT"))
@@ -464,7 +464,7 @@ func TestAConflictLeavesNoOldName(t *testing.T) {
 	}
 }
 
-func TestRenamingAFileThatAnotherNodeHasReplacedAsksAFewTimes(t *testing.T) {
+func TestRenamingAFileThatAnotherNodeReplacedSendsFewRequests(t *testing.T) {
 	s, a, b := nodes(t, "f")
 	b.wantContent("f", "0\n")
 	a.write("f", "1\n")
@@ -477,7 +477,7 @@ func TestRenamingAFileThatAnotherNodeHasReplacedAsksAFewTimes(t *testing.T) {
 	}
 }
 
-func TestARenameThatFailedTakesNothingFromTheFileThatHasTheName(t *testing.T) {
+func TestAFailedRenameLeavesTheTargetIntact(t *testing.T) {
 	s := startServer(t)
 	s.put("a", []byte("a"))
 	s.put("b", []byte("b"))
@@ -517,7 +517,7 @@ func TestARenameThatAnotherNodeHasDoneStays(t *testing.T) {
 }
 
 // Uploaded folders have no object of their own.
-func TestMkdirOfAFolderThatAnotherNodeFilledHidesNothing(t *testing.T) {
+func TestMkdirOfADirectoryThatAnotherNodeFilledHidesNothing(t *testing.T) {
 	s := startServer(t)
 	m := start(t, s, startEndpoint(t, s.Credentials))
 	m.names("")
@@ -532,7 +532,7 @@ func TestMkdirOfAFolderThatAnotherNodeFilledHidesNothing(t *testing.T) {
 }
 
 // Somebody reads a large file, and somebody else has no room to change it.
-func TestAWriteWithoutRoomDisturbsNoReader(t *testing.T) {
+func TestAWriteToAFullCacheDisturbsNoReader(t *testing.T) {
 	s := startServer(t)
 	content := pattern(30 << 20)
 	s.put("large", content)
@@ -547,7 +547,7 @@ func TestAWriteWithoutRoomDisturbsNoReader(t *testing.T) {
 	must(t, readAt(f, content[25<<20:25<<20+100], 25<<20))
 }
 
-func TestSizesAroundPartsComeBack(t *testing.T) {
+func TestSizesNearPartBoundariesRoundTrip(t *testing.T) {
 	s, a, b := nodes(t)
 	b.names("")
 	for _, size := range []int{0, 1, 4095, 4096, 4097, 1<<20 - 1, 1 << 20, 1<<20 + 1, 8<<20 - 1, 8 << 20, 8<<20 + 1, 16<<20 - 1, 16 << 20, 16<<20 + 1} {
@@ -609,7 +609,7 @@ func TestTruncateThatReturnsZeroTruncates(t *testing.T) {
 }
 
 // A copy on the server keeps the metadata, by which an upload is known.
-func TestARestoredVersionIsNotReplacedByAChangeToAPart(t *testing.T) {
+func TestARestoredVersionIsNotReplacedByAPartialUpdate(t *testing.T) {
 	s, m, _ := nodes(t, "log")
 	onServer := func(command ...string) {
 		t.Helper()
@@ -632,7 +632,7 @@ func TestARestoredVersionIsNotReplacedByAChangeToAPart(t *testing.T) {
 }
 
 // Files are fetched before they are opened.
-func TestTheFirstOpenReadsWhatIsThere(t *testing.T) {
+func TestTheFirstOpenReadsTheCurrentObject(t *testing.T) {
 	s := startServer(t)
 	for i := range 3 {
 		s.put(fmt.Sprint("part-", i), []byte("old"))
@@ -670,7 +670,7 @@ func TestALockThatAnotherNodeHoldsStays(t *testing.T) {
 }
 
 // Some programs make their pid file so, and empty it before they write.
-func TestAFileThatMustBeNewReplacesNothingOnceItIsEmptied(t *testing.T) {
+func TestAnExclusivelyCreatedFileReplacesNothingAfterTruncation(t *testing.T) {
 	s, a, b := nodes(t)
 	f, err := os.OpenFile(a.path("pid"), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o644)
 	must(t, err)
@@ -684,7 +684,7 @@ func TestAFileThatMustBeNewReplacesNothingOnceItIsEmptied(t *testing.T) {
 }
 
 // One node, and nobody else: the answer to who opens the file comes after another has stored it.
-func TestOpeningAFileTakesNothingFromWhoWritesIt(t *testing.T) {
+func TestOpeningAFileDoesNotDisturbItsWriter(t *testing.T) {
 	s := startServer(t)
 	s.put("status", []byte("old"))
 	p, url := startInterceptor(t, s)
@@ -727,7 +727,7 @@ func far(t *testing.T, s *server) (url string) {
 }
 
 // The same without anybody in the middle: a program saves its state, and others look at it.
-func TestAProgramThatSavesItsStateWhileOthersLook(t *testing.T) {
+func TestAProcessCanSaveItsStateWhileOthersReadIt(t *testing.T) {
 	for what, flags := range map[string]int{"to read": os.O_RDONLY, "to append": os.O_WRONLY | os.O_APPEND} {
 		t.Run(what, func(t *testing.T) {
 			s := startServer(t)
@@ -808,7 +808,7 @@ func TestAFileThatIsReplacedDuringAListingIsThere(t *testing.T) {
 }
 
 // The same, and a program goes through a folder file by file.
-func TestAFileThatIsReplacedWhileSomebodyReadsTheFolderIsThere(t *testing.T) {
+func TestAFileReplacedDuringReaddirIsListed(t *testing.T) {
 	s := startServer(t)
 	for i := range 600 {
 		s.put(fmt.Sprintf("file-%03d", i), []byte("x"))
@@ -829,7 +829,7 @@ func TestAFileThatIsReplacedWhileSomebodyReadsTheFolderIsThere(t *testing.T) {
 }
 
 // Other nodes replace a file during each listing, and somebody here finds out.
-func TestAListingEndsWhateverIsReplaced(t *testing.T) {
+func TestAListingFinishesDespiteConstantReplacements(t *testing.T) {
 	s := startServer(t)
 	const files = 10
 	content := pattern(4 << 20)
@@ -916,14 +916,14 @@ func TestEveryLineThatWasAppendedIsThere(t *testing.T) {
 }
 
 // Every job that runs on many nodes does this.
-func TestMkdirOfWhatAnotherNodeHasJustMade(t *testing.T) {
+func TestMkdirAllAcceptsADirectoryThatAnotherNodeJustCreated(t *testing.T) {
 	_, a, b := nodes(t)
 	b.names("")
 	must(t, a.shell("mkdir -p runs/1"))
 	must(t, b.shell("mkdir -p runs/2; ls runs/1"))
 }
 
-func TestAFileThatAnotherNodeMadeIsFoundWithinSeconds(t *testing.T) {
+func TestAFileThatAnotherNodeCreatedIsFoundWithinSeconds(t *testing.T) {
 	_, a, b := nodes(t)
 	b.names("")
 	a.write("result", "42")
@@ -943,7 +943,7 @@ func TestTheLastOfTwoRedirectionsWins(t *testing.T) {
 }
 
 // A file that gets the name that it has, while another node replaces it.
-func TestAFileThatGetsItsOwnNameHoldsNobodyUp(t *testing.T) {
+func TestRenamingAFileToItselfDoesNotDeadlock(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("0"))
 	m := start(t, s, startEndpoint(t, s.Credentials))

@@ -154,7 +154,7 @@ func TestOddPrefixes(t *testing.T) {
 	}
 }
 
-func TestWhatNoKeyCanBeIsRefused(t *testing.T) {
+func TestNamesThatCannotBeKeysAreRefused(t *testing.T) {
 	s := startServer(t)
 	s.put("inv\xff", []byte("x"))
 	s.put("unlisted\x01", []byte("x")) // the server does not encode keys
@@ -218,7 +218,7 @@ func TestKeysThatAreEncoded(t *testing.T) {
 }
 
 // In the order of keys there may be a thousand names between a file and the folder of its name.
-func TestAFolderThatHidesAFileStaysTheSame(t *testing.T) {
+func TestADirectoryThatHidesAFileStaysTheSame(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		const file = `<Contents><Key>run</Key><ETag>"1"</ETag><Size>1</Size></Contents>`
 		switch query := r.URL.Query(); {

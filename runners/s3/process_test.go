@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestWhatIsClosedIsStoredBeforeTheRunnerCanDie(t *testing.T) {
+func TestAClosedFileIsUploadedBeforeTheRunnerCanDie(t *testing.T) {
 	s := startServer(t)
 	e := startEndpoint(t, s.Credentials)
 	content := pattern(12 << 20)
@@ -34,7 +34,7 @@ func TestWhatIsClosedIsStoredBeforeTheRunnerCanDie(t *testing.T) {
 	}
 }
 
-func TestSIGTERMFinishesWhatIsBeingStored(t *testing.T) {
+func TestSIGTERMFinishesUploadsInProgress(t *testing.T) {
 	s, m := whole(t)
 	s.control("POST", "/fault?kind=hang&operation=put", nil)
 	closed := make(chan error, 1)
@@ -62,7 +62,7 @@ func TestSIGTERMFinishesWhatIsBeingStored(t *testing.T) {
 	}
 }
 
-func TestWhatCouldNotBeStoredAtTheEndIsSaid(t *testing.T) {
+func TestFailedUploadsAtShutdownAreReported(t *testing.T) {
 	s, m := whole(t)
 	m.write("closed", "stored")
 	unclosed, err := os.Create(m.path("unclosed"))
@@ -98,7 +98,7 @@ func (s *server) waitFor(operation string, times int) {
 	}
 }
 
-func TestUnmountingEndsTheRunner(t *testing.T) {
+func TestUnmountingStopsTheRunner(t *testing.T) {
 	_, m := whole(t)
 	m.write("file", "x")
 	must(t, unix.Unmount(m.dir, 0))
@@ -160,7 +160,7 @@ func TestItNeedsNothingButItsDescriptors(t *testing.T) {
 	}
 }
 
-func TestItStopsWhereItCannotServe(t *testing.T) {
+func TestItExitsIfItCannotServeTheBucket(t *testing.T) {
 	s := startServer(t)
 	s.put("data.csv", []byte("a,b"))
 	secure := startServer(t, "--tls")
@@ -213,7 +213,7 @@ func TestItStopsWhereItCannotServe(t *testing.T) {
 	}
 }
 
-func TestWithoutARegionTheServerNamesIt(t *testing.T) {
+func TestTheRegionIsDetectedIfNotSet(t *testing.T) {
 	for _, region := range []string{"us-east-1", "eu-north-1"} {
 		s := startServer(t, "--region", region)
 		s.put("data.csv", []byte("a,b"))
@@ -221,7 +221,7 @@ func TestWithoutARegionTheServerNamesIt(t *testing.T) {
 	}
 }
 
-func TestAPrivateAuthority(t *testing.T) {
+func TestAPrivateCAIsTrusted(t *testing.T) {
 	s := startServer(t, "--tls")
 	authority := filepath.Join(t.TempDir(), "ca.pem")
 	must(t, os.WriteFile(authority, []byte(s.CA), 0o644))
@@ -236,7 +236,7 @@ func TestAPrivateAuthority(t *testing.T) {
 	}
 }
 
-func TestABucketThatGoesIsNoEmptyFolder(t *testing.T) {
+func TestADeletedBucketIsAnErrorAndNotAnEmptyDirectory(t *testing.T) {
 	s := startServer(t)
 	s.put("dir/file", []byte("x"))
 	m := start(t, s, startEndpoint(t, s.Credentials))

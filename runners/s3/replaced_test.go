@@ -23,7 +23,7 @@ func TestATemporaryFileThatIsRenamedBeforeItsCloseReplacesANewerFile(t *testing.
 }
 
 // A shell does not look at what close returns, and mv comes after it.
-func TestAFileThatCannotBeStoredIsNotRenamed(t *testing.T) {
+func TestAFileThatCannotBeUploadedIsNotRenamed(t *testing.T) {
 	s, _, b := nodes(t, "report")
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	if b.shell("echo mine >tmp; mv tmp report") == nil {
@@ -37,7 +37,7 @@ func TestAFileThatCannotBeStoredIsNotRenamed(t *testing.T) {
 }
 
 // The server takes nothing for a moment.
-func TestAFileThatCouldNotBeStoredReplacesWhatWasThereBefore(t *testing.T) {
+func TestARetriedUploadReplacesThePreviousObject(t *testing.T) {
 	s, a, b := nodes(t, "report")
 	b.wantContent("report", "0\n")
 	a.write("report", "theirs")
@@ -50,7 +50,7 @@ func TestAFileThatCouldNotBeStoredReplacesWhatWasThereBefore(t *testing.T) {
 }
 
 // mv copies a folder, and removes all that is there then.
-func TestMovingAFolderTakesWhatAnotherNodeHasPutThere(t *testing.T) {
+func TestMovingADirectoryIncludesAnotherNodesFiles(t *testing.T) {
 	s, a, b := nodes(t, "run/one", "run/deep/two")
 	b.names("run")
 	b.names("run/deep")

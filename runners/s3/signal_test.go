@@ -12,7 +12,7 @@ import (
 
 // A program that hears of a child, or of a window's size, goes on reading its file and
 // renaming it.
-func TestASignalThatMeansNothingInterruptsNothing(t *testing.T) {
+func TestAnIgnoredSignalInterruptsNothing(t *testing.T) {
 	s := startServer(t)
 	content := pattern(32 << 20)
 	s.put("large", content)

@@ -21,9 +21,9 @@ var callLimit = idleTimeout + healthTimeout + callsBefore*reprobeTimeout
 const callsBefore = 10
 
 // Whatever hangs holds nothing that another call waits for without a bound.
-func TestNothingWaitsWithoutABoundForAServerThatHangs(t *testing.T) { wantTimeouts(t, "hang") }
+func TestEveryCallTimesOutIfTheServerHangs(t *testing.T) { wantTimeouts(t, "hang") }
 
-func TestNothingWaitsWithoutABoundForAServerThatStalls(t *testing.T) { wantTimeouts(t, "stall") }
+func TestEveryCallTimesOutIfTheServerStalls(t *testing.T) { wantTimeouts(t, "stall") }
 
 func wantTimeouts(t *testing.T, fault string) {
 	s := startServer(t)
@@ -104,7 +104,7 @@ func wantTimeouts(t *testing.T, fault string) {
 }
 
 // A large object takes its time to be stored, and the caller waits for it.
-func TestAServerThatIsSlowIsNotOneThatHangs(t *testing.T) {
+func TestASlowServerDoesNotTimeOut(t *testing.T) {
 	s, m := whole(t)
 	s.control("POST", "/fault?kind=hang&operation=put", nil)
 	result := make(chan error, 1)
@@ -121,7 +121,7 @@ func TestAServerThatIsSlowIsNotOneThatHangs(t *testing.T) {
 }
 
 // A server that takes more than a second for each answer does not answer one time, and then it does.
-func TestASlowServerIsThereAgainAfterAnOutage(t *testing.T) {
+func TestASlowServerIsUsedAgainAfterAnOutage(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("x"))
 	var wait atomic.Int64
@@ -141,7 +141,7 @@ func TestASlowServerIsThereAgainAfterAnOutage(t *testing.T) {
 }
 
 // Python asks for the name of the folder that it stands in.
-func TestWhoStandsInAFolderStandsThereAfterAnOutage(t *testing.T) {
+func TestAWorkingDirectorySurvivesAnOutage(t *testing.T) {
 	s := startServer(t)
 	m := startForgetful(t, s)
 	must(t, os.Mkdir(m.path("home"), 0o755))
@@ -158,7 +158,7 @@ func TestWhoStandsInAFolderStandsThereAfterAnOutage(t *testing.T) {
 }
 
 // BusyBox does not look at what readdir returns: its mv copies nothing then, and removes all.
-func TestAFolderThatCannotBeReadCannotBeOpened(t *testing.T) {
+func TestADirectoryThatCannotBeReadCannotBeOpened(t *testing.T) {
 	s := startServer(t)
 	s.put("dir/file", []byte("x"))
 	m := start(t, s, startEndpoint(t, s.Credentials))

@@ -147,7 +147,7 @@ func TestEveryRequestGoesThroughTheProxy(t *testing.T) {
 	}
 }
 
-func TestAProxyThatRefusesIsToldWithoutItsPassword(t *testing.T) {
+func TestAProxysRefusalIsReportedWithoutItsPassword(t *testing.T) {
 	s := startServer(t, "--tls")
 	refusing, at := startProxy(t, s.Endpoint)
 	refusing.status = http.StatusForbidden
@@ -180,7 +180,7 @@ func authority(t *testing.T) string {
 }
 
 // In the namespace of this test the server's authority is the system's.
-func TestAnAuthorityOfOurOwnStandsBesideTheSystems(t *testing.T) {
+func TestACustomCAIsTrustedInAdditionToTheSystems(t *testing.T) {
 	s := startServer(t, "--tls")
 	const dir = "/etc/ssl/certs"
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "mode=0755"))
@@ -276,7 +276,7 @@ func TestNoRedirectIsFollowedLater(t *testing.T) {
 }
 
 // The last line that begins with "error: " is the reason that a user is told.
-func TestAServersWordsCannotPassForOurs(t *testing.T) {
+func TestAServersMessageCannotForgeOurOutput(t *testing.T) {
 	s := startServer(t)
 	const forged = "&#10;error: forged"
 	for message, code := range map[string]string{
@@ -311,7 +311,7 @@ func wantOneLine(t *testing.T, m *mount, status int) {
 	}
 }
 
-func TestTextOfOthersIsPlain(t *testing.T) {
+func TestUntrustedTextIsSanitized(t *testing.T) {
 	for text, want := range map[string]string{
 		"plain":             "plain",
 		" two\n\t lines\r ": "two lines",

@@ -10,7 +10,7 @@ import (
 )
 
 // A node has made a file, and still reads it. Another one replaces it.
-func TestTruncateCutsWhatAnotherNodeHasStored(t *testing.T) {
+func TestTruncateAppliesToAnotherNodesUpload(t *testing.T) {
 	for what, reads := range map[string]bool{"while somebody reads it": true, "of a path": false} {
 		t.Run(what, func(t *testing.T) {
 			s, a, b := nodes(t)
@@ -34,7 +34,7 @@ func TestTruncateCutsWhatAnotherNodeHasStored(t *testing.T) {
 }
 
 // The kernel tells later of a close(2) than it lets the program go on.
-func TestTruncateStoresRightAfterAClose(t *testing.T) {
+func TestTruncateUploadsRightAfterAClose(t *testing.T) {
 	s, m := whole(t)
 	for i := range sample(1500) {
 		m.write("f", fmt.Sprint("hello ", i))
@@ -47,7 +47,7 @@ func TestTruncateStoresRightAfterAClose(t *testing.T) {
 
 // truncate fails, and the server has done it all the same. Who wrote the file asks whether it
 // is stored.
-func TestFsyncAfterATruncateWithoutAnAnswerStores(t *testing.T) {
+func TestFsyncUploadsAfterAnInDoubtTruncate(t *testing.T) {
 	s, m := whole(t)
 	f, err := os.Create(m.path("f"))
 	must(t, err)

@@ -55,7 +55,7 @@ func writeAt(t *testing.T, f *os.File, text string, off int64) {
 }
 
 // What was written is not lost when the server is away at the first fsync.
-func TestAFileIsStoredAfterAnOutage(t *testing.T) {
+func TestAFileIsUploadedAfterAnOutage(t *testing.T) {
 	for _, kind := range []string{"unavailable", "refuse"} {
 		t.Run(kind, func(t *testing.T) {
 			s := startServer(t)
@@ -80,7 +80,7 @@ func TestAFileIsStoredAfterAnOutage(t *testing.T) {
 }
 
 // The server is away, and what is to be stored fills the node's disk.
-func TestAFileThatIsStillToBeStoredOutlivesAWriteWithoutRoom(t *testing.T) {
+func TestAPendingUploadSurvivesAWriteToAFullCache(t *testing.T) {
 	s := startServer(t)
 	m, _ := limited(t, s)
 	work := pattern(smallCache / 2)
@@ -100,7 +100,7 @@ func TestAFileThatIsStillToBeStoredOutlivesAWriteWithoutRoom(t *testing.T) {
 }
 
 // The same where others fill the disk: a write that it has no room for writes as much as it can.
-func TestAFileThatIsStillToBeStoredOutlivesAWriteToAFullDisk(t *testing.T) {
+func TestAPendingUploadSurvivesAWriteToAFullDisk(t *testing.T) {
 	s := startServer(t)
 	dir := cacheDir(t)
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=512k,mode=0777"))
@@ -122,7 +122,7 @@ func TestAFileThatIsStillToBeStoredOutlivesAWriteToAFullDisk(t *testing.T) {
 
 // The same while another program has the file open to write: what that has not finished is not
 // stored.
-func TestAFileIsStoredAfterAnOutageWhoeverHasItOpen(t *testing.T) {
+func TestAFileIsUploadedAfterAnOutageWhileStillOpen(t *testing.T) {
 	s := startServer(t)
 	s.put("log", []byte("0\n"))
 	s.put("table", []byte("0\n"))
@@ -144,11 +144,11 @@ func TestAFileIsStoredAfterAnOutageWhoeverHasItOpen(t *testing.T) {
 
 // The server is away for some seconds when the grant is revoked, and comes back within the
 // time that there is.
-func TestTheEndWaitsForAServerThatIsUnavailable(t *testing.T) { endsLate(t, "unavailable") }
+func TestShutdownWaitsForAServerThatIsUnavailable(t *testing.T) { endsLate(t, "unavailable") }
 
-func TestTheEndWaitsForAServerThatHangs(t *testing.T) { endsLate(t, "hang") }
+func TestShutdownWaitsForAServerThatHangs(t *testing.T) { endsLate(t, "hang") }
 
-func TestTheEndWaitsForAServerThatRefuses(t *testing.T) { endsLate(t, "refuse") }
+func TestShutdownWaitsForAServerThatRefuses(t *testing.T) { endsLate(t, "refuse") }
 
 func endsLate(t *testing.T, fault string) {
 	for _, known := range []bool{false, true} {
@@ -204,7 +204,7 @@ func TestAFileIsReplacedRightAfterItsClose(t *testing.T) {
 }
 
 // A file is open for longer than its folder is known, and another program opens it.
-func TestAnFsyncStoresWhateverElseIsOpen(t *testing.T) {
+func TestFsyncUploadsWhileOtherHandlesAreOpen(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("0123456789"))
 	m := startForgetful(t, s)
@@ -226,7 +226,7 @@ func TestAnFsyncStoresWhateverElseIsOpen(t *testing.T) {
 }
 
 // The same, and the first one's store takes longer than the second one's.
-func TestAnOlderStoreDoesNotOvertakeANewerOne(t *testing.T) {
+func TestAnOlderUploadDoesNotOvertakeANewerOne(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("0123456789"))
 	m := startForgetful(t, s)
@@ -259,7 +259,7 @@ func TestAnOlderStoreDoesNotOvertakeANewerOne(t *testing.T) {
 }
 
 // Nobody knows whether the server has what was written when the file gets another name.
-func TestAFileIsRenamedAfterAStoreWithoutAnAnswer(t *testing.T) {
+func TestAFileIsRenamedAfterAnInDoubtUpload(t *testing.T) {
 	s := startServer(t)
 	s.put("from", []byte("old"))
 	m := start(t, s, startEndpoint(t, s.Credentials))
@@ -282,7 +282,7 @@ func TestAFileIsRenamedAfterAStoreWithoutAnAnswer(t *testing.T) {
 
 // A rename fails, and the server has done it all the same: what is written to the file that was
 // to be replaced is stored in its place.
-func TestAFileIsStoredAfterARenameOntoItWithoutAnAnswer(t *testing.T) {
+func TestAFileIsUploadedAfterAnInDoubtRenameOntoIt(t *testing.T) {
 	s := startServer(t)
 	s.put("from", []byte("copied"))
 	s.put("to", []byte("old"))

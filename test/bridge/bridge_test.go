@@ -137,7 +137,7 @@ func relayAt(t *testing.T) (variable string) {
 	return "NODE_MOUNTS_RELAY=http://" + at.Address
 }
 
-func TestAFolderIsSharedAsThePageSays(t *testing.T) {
+func TestAFolderCanBeSharedAsDocumented(t *testing.T) {
 	must(t, unix.Mount("mnt", "/mnt", "tmpfs", 0, ""))
 	thesis := filepath.Join(t.TempDir(), "thesis")
 	must(t, os.Mkdir(thesis, 0o755))
@@ -188,7 +188,7 @@ func TestAFolderIsSharedAsThePageSays(t *testing.T) {
 	}
 }
 
-func TestARelayWithACertificateOfOnesOwnAuthorityIsTrusted(t *testing.T) {
+func TestARelayWithAPrivateCAIsTrusted(t *testing.T) {
 	must(t, unix.Mount("mnt", "/mnt", "tmpfs", 0, ""))
 	thesis, cert, key := filepath.Join(t.TempDir(), "thesis"), filepath.Join(t.TempDir(), "relay.crt"), filepath.Join(t.TempDir(), "relay.key")
 	must(t, errors.Join(os.Mkdir(thesis, 0o755), os.Mkdir("/mnt/thesis", 0o755)))
@@ -208,7 +208,7 @@ func TestARelayWithACertificateOfOnesOwnAuthorityIsTrusted(t *testing.T) {
 	run(t, "env "+strings.TrimSpace(command)).until("connected")
 }
 
-func TestAFolderIsMountedWhereNothingIsAndUnmountedAlsoWhereSomebodyIs(t *testing.T) {
+func TestMountingNeedsAnEmptyDirectoryAndUnmountingWorksWhileBusy(t *testing.T) {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP) // under nohup, the programs would ignore it
 	defer signal.Reset(syscall.SIGHUP)
 	must(t, unix.Mount("mnt", "/mnt", "tmpfs", 0, ""))
@@ -253,7 +253,7 @@ func TestAFolderIsMountedWhereNothingIsAndUnmountedAlsoWhereSomebodyIs(t *testin
 	}
 }
 
-func TestAFolderIsBackAfterTheRelayWasReplaced(t *testing.T) {
+func TestAMountRecoversAfterTheRelayIsReplaced(t *testing.T) {
 	must(t, unix.Mount("mnt", "/mnt", "tmpfs", 0, ""))
 	thesis := filepath.Join(t.TempDir(), "thesis")
 	must(t, os.Mkdir(thesis, 0o755))
@@ -286,7 +286,7 @@ func TestAFolderIsBackAfterTheRelayWasReplaced(t *testing.T) {
 }
 
 // Whoever has no token can take the places of strangers, and no more.
-func TestConnectionsThatSayNothingAreBounded(t *testing.T) {
+func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
 	_, relay := startRelay(t, "--max-connections 1")
 	var all []net.Conn
 	for range 101 {
@@ -309,7 +309,7 @@ func TestConnectionsThatSayNothingAreBounded(t *testing.T) {
 	must(t, ask(20*time.Second))
 }
 
-func TestARelayCanBeWatched(t *testing.T) {
+func TestARelayServesHealthAndMetrics(t *testing.T) {
 	_, at := startRelay(t, "")
 	for path, want := range map[string]string{"healthz": "ok\n", "readyz": "ok\n", "metrics": "\ndatalayer_mount_relay_bridges 0\n"} {
 		a, err := http.Get("http://" + at.Metrics + "/" + path)
@@ -322,7 +322,7 @@ func TestARelayCanBeWatched(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrongIsSaid(t *testing.T) {
+func TestErrorsExplainTheProblem(t *testing.T) {
 	at := relayAt(t)
 	dir := t.TempDir()
 	for _, c := range []struct {
@@ -351,7 +351,7 @@ func TestWhatIsWrongIsSaid(t *testing.T) {
 
 // The laptop's battery ran out, and the folder was shared and mounted anew. Then somebody ends the old
 // command too.
-func TestEndingAnOldMountLeavesTheNewOne(t *testing.T) {
+func TestStoppingAnOldMountLeavesTheNewOne(t *testing.T) {
 	must(t, unix.Mount("mnt", "/mnt", "tmpfs", 0, ""))
 	t.Cleanup(func() { _ = unix.Unmount("/mnt", unix.MNT_DETACH) })
 	thesis := filepath.Join(t.TempDir(), "thesis")
@@ -386,7 +386,7 @@ func TestEndingAnOldMountLeavesTheNewOne(t *testing.T) {
 	}
 }
 
-func TestAMountThatHangsIsNamedAndCanBeEnded(t *testing.T) {
+func TestAHungMountIsReportedAndCanBeUnmounted(t *testing.T) {
 	must(t, unix.Mount("mnt", "/mnt", "tmpfs", 0, ""))
 	t.Cleanup(func() { _ = unix.Unmount("/mnt", unix.MNT_DETACH) })
 	thesis := filepath.Join(t.TempDir(), "thesis")

@@ -268,7 +268,7 @@ func (k *kubelet) running() (all []string) {
 	return all
 }
 
-func TestAVolumeThatIsWrittenWronglyIsRefused(t *testing.T) {
+func TestAnInvalidVolumeIsRefused(t *testing.T) {
 	k := newKubelet(t)
 	for says, change := range map[string]func(q *spec.NodePublishVolumeRequest){
 		"inline volumes":    func(q *spec.NodePublishVolumeRequest) { delete(q.VolumeContext, "csi.storage.k8s.io/ephemeral") },

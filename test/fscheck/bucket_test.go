@@ -313,7 +313,7 @@ func TestABucketThatFailsPasses(t *testing.T) {
 	}
 }
 
-func TestABucketThatLiesIsFound(t *testing.T) {
+func TestAnIncorrectBucketIsDetected(t *testing.T) {
 	for _, lie := range []string{
 		"a store is not made",
 		"a store that was given up replaces a newer one",

@@ -44,7 +44,7 @@ func TestAnotherUserMakesTheCalls(t *testing.T) {
 }
 
 // Somebody does each of these behind the checker's back, again and again until it is seen.
-func TestALieIsFound(t *testing.T) {
+func TestAnIncorrectResultIsDetected(t *testing.T) {
 	for name, do := range map[string]func(dir string, r *rand.Rand) error{
 		"a byte is altered": func(dir string, r *rand.Rand) error {
 			path, data := pick(dir, r)

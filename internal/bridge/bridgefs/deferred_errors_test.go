@@ -55,7 +55,7 @@ func TestAnFsyncThatFailsOnTheLaptopFailsInTheSandboxEachTime(t *testing.T) {
 }
 
 // The laptop closes its files when the link breaks, and has nobody to tell what comes of it.
-func TestACloseThatFailsWithoutALinkFailsInTheSandboxLater(t *testing.T) {
+func TestACloseThatFailsWhileDisconnectedIsReportedLater(t *testing.T) {
 	c, f := writeOnFullDisk(t)
 	_, err := f.Stat() // the laptop has answered
 	must(t, err)
@@ -90,7 +90,7 @@ func loseNote(t *testing.T) *chain {
 }
 
 // Shells, and Python when it ends, do not look at what close returns.
-func TestSyncAfterACloseThatFailedSaysSo(t *testing.T) {
+func TestSyncReportsAnEarlierFailedClose(t *testing.T) {
 	c := loseNote(t)
 	for _, programs := range []string{"cat", "sync"} {
 		f, err := os.Open(filepath.Join(c.mount, "note"))
@@ -104,7 +104,7 @@ func TestSyncAfterACloseThatFailedSaysSo(t *testing.T) {
 	}
 }
 
-func TestAFileThatWasEmptiedHasLostNothing(t *testing.T) {
+func TestTruncatingAFileClearsItsWriteError(t *testing.T) {
 	c := loseNote(t)
 	f := c.create(t, "note")
 	_, err := f.WriteString("once more")

@@ -7,7 +7,7 @@ import (
 )
 
 // A program looks at each file of a large data set. The agent ends a mount that takes too much memory.
-func TestFilesThatNobodyUsesAreForgotten(t *testing.T) {
+func TestUnusedFilesAreEvicted(t *testing.T) {
 	c := start(t, 0)
 	used := func() int {
 		runtime.GC()

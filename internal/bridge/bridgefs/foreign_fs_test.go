@@ -48,7 +48,7 @@ func startOnForeignFS(t *testing.T, fetching time.Duration) *chain {
 	return startIn(t, disk, 0)
 }
 
-func TestFilesAreMadeOnADiskOfSomebodyElse(t *testing.T) {
+func TestFilesCanBeCreatedOnAFilesystemOwnedByAnotherUser(t *testing.T) {
 	c := startOnForeignFS(t, 0)
 	sh(t, c.mount, "echo one >f; mkdir d; echo two >d/f; touch f")
 	if text, err := os.ReadFile(filepath.Join(c.laptop, "d/f")); err != nil || string(text) != "two\n" {
@@ -58,7 +58,7 @@ func TestFilesAreMadeOnADiskOfSomebodyElse(t *testing.T) {
 
 // iCloud and OneDrive leave the names of files alone on a laptop, and fetch what somebody reads. In make
 // soak, that takes longer than a disk may to answer.
-func TestAFileThatACloudHasIsRead(t *testing.T) {
+func TestAFileThatIsSlowToDownloadFromCloudStorageIsRead(t *testing.T) {
 	t.Parallel()
 	fetching := 100 * time.Millisecond
 	if os.Getenv("NODE_MOUNTS_SOAK") != "" {

@@ -42,7 +42,7 @@ func flush(path string) error {
 	return nil
 }
 
-func TestAMappingThatWasLostIsAnErrorAtEachFsync(t *testing.T) {
+func TestALostMmapWriteIsAnErrorAtEachFsync(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	must(t, os.WriteFile(filepath.Join(c.laptop, "array"), bytes.Repeat([]byte("0"), os.Getpagesize()), 0o644))
 	<-time.After(newsTime)
@@ -79,7 +79,7 @@ func TestAMappingThatWasLostIsAnErrorAtEachFsync(t *testing.T) {
 	t.Log(say("close"))
 }
 
-func TestWhatTheLaptopWritesThroughAMappingIsReadOnceTheFileIsClosed(t *testing.T) {
+func TestMmapWritesOnTheLaptopAreVisibleAfterClose(t *testing.T) {
 	c := start(t, 0)
 	for _, name := range strings.Split("abcdefgh", "") {
 		must(t, os.WriteFile(filepath.Join(c.laptop, name), []byte("old"), 0o644))

@@ -116,7 +116,7 @@ func (h *holder) waitReconnected(want string) {
 	h.t.Errorf("after the outage reading comes to %s, want %s", got, want)
 }
 
-func TestWithoutALinkEveryCallFailsAndNothingOldIsRead(t *testing.T) {
+func TestWhileDisconnectedEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
 	for name, o := range map[string]struct {
 		begin func(*chain)
 		limit time.Duration
@@ -152,7 +152,7 @@ func TestWithoutALinkEveryCallFailsAndNothingOldIsRead(t *testing.T) {
 	}
 }
 
-func TestTheFolderIsBackSoonAfterALongOutage(t *testing.T) {
+func TestTheMountRecoversSoonAfterALongOutage(t *testing.T) {
 	c := start(t, 0)
 	c.near.Cut()
 	<-time.After(6500 * time.Millisecond)
@@ -165,7 +165,7 @@ func TestTheFolderIsBackSoonAfterALongOutage(t *testing.T) {
 }
 
 // Whoever ends the mount waits for what is on its way, but not for a laptop that sleeps.
-func TestTheEndDoesNotWaitForALaptopThatIsAway(t *testing.T) {
+func TestShutdownDoesNotWaitForAnUnreachableLaptop(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0)
 	f := c.create(t, "f")
@@ -181,7 +181,7 @@ func TestTheEndDoesNotWaitForALaptopThatIsAway(t *testing.T) {
 }
 
 // What a mount had open does not stay open on a laptop that hears nothing of it any more.
-func TestTheLaptopClosesTheFilesOfAMountThatIsAway(t *testing.T) {
+func TestTheLaptopClosesTheFilesOfADisconnectedMount(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0)
 	c.create(t, "f")
@@ -202,7 +202,7 @@ func TestTheLaptopClosesTheFilesOfAMountThatIsAway(t *testing.T) {
 }
 
 // The laptop comes home, and has another address there.
-func TestTheFolderIsBackSoonAfterTheLaptopHasMoved(t *testing.T) {
+func TestTheMountRecoversSoonAfterTheLaptopChangesAddress(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0)
 	c.far.Blackhole()
@@ -255,7 +255,7 @@ func write(t *testing.T, path, content string) {
 
 // What was written and cannot be stored is an error at the next chance, and not a file that
 // seems to be there.
-func TestWhatIsNotStoredIsAnErrorAtClose(t *testing.T) {
+func TestAnUnacknowledgedWriteIsAnErrorAtClose(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	f, err := os.Create(filepath.Join(c.mount, "f"))
 	if err != nil {

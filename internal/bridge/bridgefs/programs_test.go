@@ -46,7 +46,7 @@ func (c *chain) onLaptop(t *testing.T, script string) {
 // A repository that was made on the laptop: the first status in the sandbox looks at each file, as
 // their owner is another one there, and the next one at none. Git trusts no file that is as new as
 // its index: these are older.
-func TestGitHashesNothingAnew(t *testing.T) {
+func TestGitDoesNotRehashUnchangedFiles(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	c.onLaptop(t, `for i in $(seq 50); do head -c 100000 /dev/urandom >$i; done; touch -d '1 minute ago' *; git init -q; git add .; git commit -qm all`)
 	if got := sh(t, c.mount, "git status --short"); got != "" {
@@ -92,7 +92,7 @@ func TestTwoProgramsShareADatabase(t *testing.T) {
 }
 
 // sed -i saves as editors do: it writes a new file, and gives it the name of the old one.
-func TestWhatAnEditorSavesIsSeenOnTheOtherSide(t *testing.T) {
+func TestAnEditorsSaveIsVisibleOnTheOtherSide(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	write(t, filepath.Join(c.laptop, "chapter"), "one\n")
 	for _, save := range []struct{ in, see, words string }{{c.mount, c.laptop, "two"}, {c.laptop, c.mount, "three"}, {c.mount, c.laptop, "four"}} {
@@ -105,7 +105,7 @@ func TestWhatAnEditorSavesIsSeenOnTheOtherSide(t *testing.T) {
 }
 
 // Programs on the laptop that wait for changes, such as a build, hear of the sandbox's.
-func TestAWatcherOnTheLaptopHearsOfTheSandbox(t *testing.T) {
+func TestAWatcherOnTheLaptopSeesChangesFromTheSandbox(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	queue, err := unix.InotifyInit1(unix.IN_CLOEXEC)
 	must(t, err)
@@ -131,7 +131,7 @@ func TestAWatcherOnTheLaptopHearsOfTheSandbox(t *testing.T) {
 }
 
 // Colleagues share a folder that has new files belong to their group: a copy is of that group at first.
-func TestAFolderIsCopiedIntoOneThatHandsDownItsGroup(t *testing.T) {
+func TestADirectoryCanBeCopiedIntoASetgidDirectory(t *testing.T) {
 	c := start(t, 0)
 	c.onLaptop(t, "chmod 2775 .")
 	from := filepath.Join(t.TempDir(), "results")
@@ -143,7 +143,7 @@ func TestAFolderIsCopiedIntoOneThatHandsDownItsGroup(t *testing.T) {
 }
 
 // They have run chmod -R g+s on it: the kernel takes that from a file before a program that is not root writes.
-func TestAFileWithAllBitsOfItsFolderIsWritten(t *testing.T) {
+func TestASetgidFileIsWritable(t *testing.T) {
 	c := start(t, 0)
 	c.onLaptop(t, "echo old >written; echo old >saved; chmod -R 2777 .")
 	sh(t, c.mount, "setpriv --reuid 1000 --regid 1000 --clear-groups sh -ec 'echo new >written; sed -i s/old/new/ saved'")

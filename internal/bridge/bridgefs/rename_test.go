@@ -16,7 +16,7 @@ import (
 )
 
 // The owner renames a folder while a program in the sandbox works in it.
-func TestWhoStandsInAFolderThatIsRenamedSeesItsFiles(t *testing.T) {
+func TestARenamedWorkingDirectoryStillShowsItsFiles(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	if err := os.Mkdir(filepath.Join(c.laptop, "one"), 0o755); err != nil {
 		t.Fatal(err)
@@ -30,7 +30,7 @@ func TestWhoStandsInAFolderThatIsRenamedSeesItsFiles(t *testing.T) {
 }
 
 // A list that is too long for one message is refused, never cut short: with an error after which ls ends.
-func TestAFolderWithTooManyNamesIsRefused(t *testing.T) {
+func TestADirectoryWithTooManyNamesIsRefused(t *testing.T) {
 	c := start(t, 0)
 	long := strings.Repeat("n", 240)
 	dir := c.fill(t, wire.MaxMessageSize/len(long), long)
@@ -49,7 +49,7 @@ func TestAFolderWithTooManyNamesIsRefused(t *testing.T) {
 	}
 }
 
-func TestAFileThatIsMovedOutOfTheFolderIsReadNoMore(t *testing.T) {
+func TestAFileMovedOutOfTheFolderCanNoLongerBeRead(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	write(t, filepath.Join(c.laptop, "f"), "shared")
 	f, err := os.OpenFile(filepath.Join(c.mount, "f"), os.O_RDWR, 0)
@@ -74,7 +74,7 @@ func TestAFileThatIsMovedOutOfTheFolderIsReadNoMore(t *testing.T) {
 }
 
 // A program opens files beneath a folder that another one renames to and fro.
-func TestAFolderThatIsRenamedLosesNoName(t *testing.T) {
+func TestARenamedDirectoryKeepsAllEntries(t *testing.T) {
 	c := start(t, 20*time.Millisecond)
 	must(t, os.MkdirAll(filepath.Join(c.laptop, "0/sub"), 0o755))
 	write(t, filepath.Join(c.laptop, "0/sub/f"), "the owner's")
@@ -122,7 +122,7 @@ func TestFilesOnTwoDisksAreNotTheSame(t *testing.T) {
 }
 
 // The last name that the sandbox has seen goes, as at the end of a save that links and removes.
-func TestAFileThatHasLostANameIsOpenedByTheOther(t *testing.T) {
+func TestAFileCanBeOpenedByItsRemainingHardLink(t *testing.T) {
 	laptop := t.TempDir()
 	write(t, filepath.Join(laptop, "kept"), "content")
 	must(t, os.Link(filepath.Join(laptop, "kept"), filepath.Join(laptop, "gone")))
@@ -138,7 +138,7 @@ func TestAFileThatHasLostANameIsOpenedByTheOther(t *testing.T) {
 }
 
 // BusyBox does not look at what readdir returns: its mv copies nothing then, and removes all.
-func TestAFolderThatCannotBeReadCannotBeOpened(t *testing.T) {
+func TestADirectoryThatCannotBeReadCannotBeOpened(t *testing.T) {
 	c := start(t, 0)
 	must(t, os.Mkdir(filepath.Join(c.laptop, "dir"), 0o755))
 	write(t, filepath.Join(c.laptop, "dir/file"), "content")
@@ -158,7 +158,7 @@ func TestAFolderThatCannotBeReadCannotBeOpened(t *testing.T) {
 	}
 }
 
-func TestAFolderHasWhatWasMadeBetweenOpeningAndReadingIt(t *testing.T) {
+func TestReaddirIncludesEntriesCreatedAfterOpendir(t *testing.T) {
 	c := start(t, 0)
 	dir, err := os.Open(c.mount)
 	must(t, err)

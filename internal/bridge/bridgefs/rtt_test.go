@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-func TestWhoSharesAFolderKnowsHowFarAwayItIsMounted(t *testing.T) {
+func TestTheClientMeasuresTheRoundTripTime(t *testing.T) {
 	const there = 100 * time.Millisecond
 	c := start(t, there)
 	var attr time.Duration
@@ -22,7 +22,7 @@ func TestWhoSharesAFolderKnowsHowFarAwayItIsMounted(t *testing.T) {
 	}
 }
 
-func TestWhoHasLostTheConnectionKnowsItWithinSeconds(t *testing.T) {
+func TestALostConnectionIsDetectedWithinSeconds(t *testing.T) {
 	c := start(t, 0)
 	c.far.Freeze()
 	defer c.far.Restore()

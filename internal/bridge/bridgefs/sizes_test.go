@@ -11,7 +11,7 @@ import (
 
 // What was written counts at once, also while it is on its way: here to a folder with so
 // many files that nobody watches it.
-func TestASizeIsNeverAnEarlierOne(t *testing.T) {
+func TestAFileSizeIsNeverStale(t *testing.T) {
 	c := start(t, 20*time.Millisecond)
 	dir := c.fill(t, 20_001, "")
 	f, err := os.Create(filepath.Join(dir, "z"))

@@ -29,7 +29,7 @@ func startOnCoarseTimeFS(t *testing.T) *chain {
 }
 
 // A program keeps a number in a file, and adds to it.
-func TestAFileThatIsWrittenTwiceInAMomentIsReadAnew(t *testing.T) {
+func TestAFileWrittenTwiceWithinOneTimestampIsReread(t *testing.T) {
 	c := startOnCoarseTimeFS(t)
 	for i := range 10 {
 		want := fmt.Sprint(i)
@@ -41,7 +41,7 @@ func TestAFileThatIsWrittenTwiceInAMomentIsReadAnew(t *testing.T) {
 }
 
 // The same on the laptop, while a program in the sandbox looks: by the name, and by a descriptor.
-func TestAFileThatTheLaptopWritesTwiceInAMomentIsReadAnew(t *testing.T) {
+func TestAFileTheLaptopWritesTwiceWithinOneTimestampIsReread(t *testing.T) {
 	c := startOnCoarseTimeFS(t)
 	begun := time.Now()
 	<-time.After(begun.Truncate(time.Second).Add(1100 * time.Millisecond).Sub(begun)) // both in one second
@@ -64,7 +64,7 @@ func TestAFileThatTheLaptopWritesTwiceInAMomentIsReadAnew(t *testing.T) {
 }
 
 // As TestADescriptorOfARemovedFileReachesNoOther.
-func TestADescriptorOfARemovedFileReachesNoOtherOnAnOldDisk(t *testing.T) {
+func TestADescriptorOfARemovedFileReachesNoOtherWithoutBirthTimes(t *testing.T) {
 	c := startOnCoarseTimeFS(t)
 	scratch := c.create(t, "scratch")
 	must(t, os.Remove(filepath.Join(c.mount, "scratch")))

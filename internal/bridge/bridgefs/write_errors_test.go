@@ -30,7 +30,7 @@ func (c *chain) create(t *testing.T, name string) *os.File {
 }
 
 // Short messages overtake long ones, and pieces that follow one another are sent as one.
-func TestTheLastOfTwoWritesToAPlaceCounts(t *testing.T) {
+func TestTheLastOfTwoOverlappingWritesWins(t *testing.T) {
 	const page = 4096
 	c := start(t, 20*time.Millisecond)
 	f := c.create(t, "f")
@@ -99,7 +99,7 @@ func writeMapped(path string) error {
 	return unix.Munmap(memory)
 }
 
-func TestWhatIsWrittenThroughAMappingAfterCloseIsStored(t *testing.T) {
+func TestMmapWritesAfterCloseReachTheClient(t *testing.T) {
 	c := start(t, 20*time.Millisecond)
 	cmd := exec.Command("/proc/self/exe")
 	cmd.Env = append(os.Environ(), mapVariable+"="+filepath.Join(c.mount, "f"))
@@ -119,7 +119,7 @@ func TestWhatIsWrittenThroughAMappingAfterCloseIsStored(t *testing.T) {
 }
 
 // The network was away, and what the sandbox was told has failed arrives with it.
-func TestWhatHasFailedIsNotDoneLater(t *testing.T) {
+func TestAFailedRequestIsNotExecutedLater(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	on := filepath.Join(c.laptop, "thesis")
 	must(t, c.edit("thesis", []byte("one"), false))
@@ -191,7 +191,7 @@ func (c *chain) eventually(t *testing.T, do func() error) {
 }
 
 // Who opens a file after a write to it was lost, before anybody was told, stands for it.
-func TestALostWriteIsToldToWhoSyncsTheFileFirst(t *testing.T) {
+func TestALostWriteIsReportedToTheFirstFsync(t *testing.T) {
 	c := start(t, 20*time.Millisecond)
 	f := c.create(t, "f")
 	c.near.Freeze() // so that it never arrives
@@ -212,7 +212,7 @@ func TestALostWriteIsToldToWhoSyncsTheFileFirst(t *testing.T) {
 }
 
 // What is known of a file is of before the write that is lost.
-func TestAStatInWhichTheLinkBreaksDoesNotTellOfEarlier(t *testing.T) {
+func TestAStatInterruptedByADisconnectReturnsNoStaleAttributes(t *testing.T) {
 	c := start(t, 20*time.Millisecond)
 	f := c.create(t, "f")
 	_, err := f.WriteString("kept")

@@ -79,7 +79,7 @@ func connectBothVia(t *testing.T, url string, b admin.CreateResponse) (client, m
 	return other.l, mount
 }
 
-func TestOnlyTheRightTokenLetsIn(t *testing.T) {
+func TestOnlyTheRightTokenIsAccepted(t *testing.T) {
 	c := start(t, settings())
 	b, other := bridge(t, c), bridge(t, c)
 	key := b.MountToken[strings.Index(b.MountToken, "#"):]
@@ -119,7 +119,7 @@ func TestOnlyTheRightTokenLetsIn(t *testing.T) {
 	}
 }
 
-func TestWhoHasAnotherKeyIsNotTheOtherEnd(t *testing.T) {
+func TestAPeerWithAnotherKeyFailsTheHandshake(t *testing.T) {
 	b := bridge(t, start(t, settings()))
 	wrong := b
 	wrong.ClientToken = b.ClientToken[:len(b.ClientToken)-8] + "AAAAAAAA"
@@ -136,7 +136,7 @@ func TestWhoHasAnotherKeyIsNotTheOtherEnd(t *testing.T) {
 	}
 }
 
-func TestBridgesAreThereAfterARestart(t *testing.T) {
+func TestBridgesSurviveARestart(t *testing.T) {
 	s := settings()
 	s.StateFile = filepath.Join(t.TempDir(), "bridges.json")
 	first := start(t, s)
@@ -153,7 +153,7 @@ func TestBridgesAreThereAfterARestart(t *testing.T) {
 	}
 }
 
-func TestTheAPISaysWhatIsWrong(t *testing.T) {
+func TestTheAPIExplainsInvalidRequests(t *testing.T) {
 	c := start(t, settings())
 	if _, err := c.Create(t.Context(), admin.CreateRequest{Mode: "rx"}); err == nil || !strings.Contains(err.Error(), "mode is ro or rw") {
 		t.Errorf("a wrong mode: %v", err)
@@ -236,7 +236,7 @@ func enter(t *testing.T, b admin.CreateResponse, token string, role conn.Role) *
 	return socket
 }
 
-func TestOnePersonDoesNotTakeWhatOthersNeed(t *testing.T) {
+func TestOnePersonCannotExhaustTheRelaysLimits(t *testing.T) {
 	s := settings()
 	s.Limits = relay.Limits{Bridges: 3, BridgesPerOwner: 2, Connections: 3, ConnectionsPerOwner: 2}
 	c := start(t, s)
@@ -280,7 +280,7 @@ func TestOnePersonDoesNotTakeWhatOthersNeed(t *testing.T) {
 	}
 }
 
-func TestWhatARelayDoesIsCounted(t *testing.T) {
+func TestRelayActivityIsCountedInMetrics(t *testing.T) {
 	c, r := startRelay(t, settings())
 	b := bridge(t, c)
 	reader, writer := enter(t, b, b.ClientToken, conn.RoleClient), enter(t, b, b.MountToken, conn.RoleMount)
@@ -319,7 +319,7 @@ func TestWhatARelayDoesIsCounted(t *testing.T) {
 	}
 }
 
-func TestBothEndsHearThatTheRelayEnds(t *testing.T) {
+func TestBothPeersAreDisconnectedWhenTheRelayShutsDown(t *testing.T) {
 	c, r := startRelay(t, settings())
 	client, mount := connectBoth(t, bridge(t, c))
 	r.Close()
@@ -343,7 +343,7 @@ func TestOneBridgeDoesNotTakeAllConnections(t *testing.T) {
 	}
 }
 
-func TestABridgeEndsWhenItExpires(t *testing.T) {
+func TestABridgeDisconnectsWhenItExpires(t *testing.T) {
 	c := start(t, settings())
 	b, err := c.Create(t.Context(), admin.CreateRequest{Folder: "thesis", TTLSeconds: 2})
 	if err != nil {

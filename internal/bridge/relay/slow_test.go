@@ -22,7 +22,7 @@ func connectBothSlowly(t *testing.T, rate int) (client, mount *conn.Conn) {
 
 // A system may take megabytes to send at once, and then no more until a third of them has gone. Over a slow
 // line that lasts for seconds.
-func TestWhoSendsSlowlyHasNotLeft(t *testing.T) {
+func TestASlowSenderDoesNotTimeOut(t *testing.T) {
 	t.Parallel()
 	client, mount := connectBothSlowly(t, 35_000)
 	go receive(client)

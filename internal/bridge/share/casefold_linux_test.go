@@ -81,7 +81,7 @@ func (s *session) opens(name string) error {
 	return s.dispatch(&wire.Request{Operation: wire.OpOpen, At: at(name), Flags: wire.FlagRead}, &wire.Reply{})
 }
 
-func TestNoOtherSpellingLeadsToWhatIsExcluded(t *testing.T) {
+func TestNoOtherSpellingReachesAnExcludedFile(t *testing.T) {
 	s := shareAnyCase(t, "Env\n*.key", "env", "ID.KEY", "file")
 	for name, want := range map[string]error{
 		"file": nil, "env": syscall.ENOENT, "ENV": syscall.ENOENT, "1~e": syscall.ENOENT, "ID.KEY": syscall.ENOENT, "id.key": syscall.ENOENT,
@@ -97,7 +97,7 @@ func TestNoOtherSpellingLeadsToWhatIsExcluded(t *testing.T) {
 	}
 }
 
-func TestCaseDoesNotCountWhereAllNamesAreCapitals(t *testing.T) {
+func TestCaseInsensitivityIsDetectedWithUppercaseNames(t *testing.T) {
 	s := shareAnyCase(t, "key", "2026", "KEY")
 	if err := s.opens("KEY"); !errors.Is(err, syscall.ENOENT) {
 		t.Errorf("what is excluded is opened: %v", err)

@@ -127,7 +127,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestOnlyFilesFoldersAndLinksAreSeen(t *testing.T) {
+func TestOnlyFilesDirectoriesAndLinksAreSeen(t *testing.T) {
 	dir := t.TempDir()
 	others := map[string]uint32{"fifo": unix.S_IFIFO, "socket": unix.S_IFSOCK, "device": unix.S_IFCHR}
 	for name, typ := range others {
@@ -172,7 +172,7 @@ func TestAReadOnlyFolderIsNotChanged(t *testing.T) {
 }
 
 // Colleagues share a folder that has new files belong to their group.
-func TestANewFolderIsOfTheGroupThatItsParentHandsDown(t *testing.T) {
+func TestANewDirectoryInheritsTheGroupOfASetgidParent(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.Chmod(dir, 0o775|os.ModeSetgid))
 	s := &session{folder: open(t, dir, false), files: map[uint64]*os.File{}}

@@ -37,7 +37,7 @@ func excluding(t *testing.T, lines string, names ...string) (*session, string) {
 
 func at(path string) wire.FileRef { return wire.FileRef{Path: path} }
 
-func TestWhatIsExcludedDoesNotExistForAnyOperation(t *testing.T) {
+func TestExcludedFilesDoNotExistForAnyOperation(t *testing.T) {
 	s, dir := excluding(t, ".env\nsecret/", ".env", "secret/plan", "file", "folder/", "moved")
 	must(t, os.Symlink("secret", filepath.Join(dir, "link")))
 	var moved wire.Reply
@@ -93,7 +93,7 @@ func TestWhatIsExcludedDoesNotExistForAnyOperation(t *testing.T) {
 	}
 }
 
-func TestAFolderIsListedWithoutWhatIsExcluded(t *testing.T) {
+func TestListingsOmitExcludedFiles(t *testing.T) {
 	s, _ := excluding(t, "*.key\n!keep.key\n/top\nbuild/\n**/deep/x", "a.key", "keep.key", "top", "sub/top", "build/out", "sub/build", "sub/deep/x", "sub/deep/y")
 	var reply wire.Reply
 	must(t, s.dispatch(&wire.Request{Operation: wire.OpList, Size: 100}, &reply))
@@ -113,7 +113,7 @@ func TestAFolderIsListedWithoutWhatIsExcluded(t *testing.T) {
 	}
 }
 
-func TestAFolderCannotBeMovedAwayFromItsPatterns(t *testing.T) {
+func TestADirectoryCannotBeRenamedToEscapeItsExcludes(t *testing.T) {
 	s, _ := excluding(t, "/old/plan\n*.pyc\n/out/*.txt", "old/plan", "package/a.pyc", "package/a.py", "notes/a.txt", "full/a.pyc")
 	for _, c := range []struct {
 		from, to string
@@ -134,14 +134,14 @@ func TestAFolderCannotBeMovedAwayFromItsPatterns(t *testing.T) {
 	}
 }
 
-func TestAPatternThatIsNoneIsRefused(t *testing.T) {
+func TestAnInvalidPatternIsRefused(t *testing.T) {
 	if err := open(t, t.TempDir(), false).Exclude("*.key\n[a-"); err == nil {
 		t.Error("it is passed over, and what it should hide is seen")
 	}
 }
 
 // A disk of another computer is mounted in the folder, as by sshfs, and that computer is away.
-func TestWhatIsExcludedNeedNotAnswer(t *testing.T) {
+func TestAnUnresponsiveExcludedMountBlocksNothing(t *testing.T) {
 	s, dir := excluding(t, "remote", "remote/", "file")
 	device, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	must(t, err)

@@ -61,7 +61,7 @@ func collectEvents(t *testing.T, l *conn.Conn, last string) map[string]wire.File
 	}
 }
 
-func TestNoNewsTellOfWhatIsExcluded(t *testing.T) {
+func TestNotificationsOmitExcludedFiles(t *testing.T) {
 	s, dir := excluding(t, "*.key\nbuild/\nout/", "build", "old", "gone/", "folder/")
 	l := notifications(t, s.folder)
 	in := func(name string) string { return filepath.Join(dir, name) }
@@ -87,7 +87,7 @@ func TestNoNewsTellOfWhatIsExcluded(t *testing.T) {
 }
 
 // Its owner moves a folder to where mounts may not look.
-func TestNoNewsComeFromAFolderThatWasMovedAway(t *testing.T) {
+func TestADirectoryMovedOutOfTheFolderSendsNoNotifications(t *testing.T) {
 	for where, to := range map[string]string{"beside": t.TempDir(), "excluded": ""} {
 		t.Run(where, func(t *testing.T) {
 			s, dir := excluding(t, "secret/", "secret/", "folder/", "other/")
@@ -107,7 +107,7 @@ func TestNoNewsComeFromAFolderThatWasMovedAway(t *testing.T) {
 }
 
 // Each folder that is watched is held open, and a system lets a program have some thousand files open.
-func TestFilesCanBeOpenedWhereThereAreVeryManyFolders(t *testing.T) {
+func TestFilesCanBeOpenedWhereThereAreVeryManyDirectories(t *testing.T) {
 	dir := t.TempDir()
 	for i := range 300 {
 		must(t, os.Mkdir(filepath.Join(dir, strconv.Itoa(i)), 0o755))
@@ -127,7 +127,7 @@ func TestFilesCanBeOpenedWhereThereAreVeryManyFolders(t *testing.T) {
 }
 
 // Programs look at a folder after each change in it: the answer has it, so that they need not ask.
-func TestWhoChangesAFolderIsToldWhatItIsNow(t *testing.T) {
+func TestAReplyToADirectoryChangeHasTheParentsAttributes(t *testing.T) {
 	s, _ := excluding(t, "", "file", "folder/")
 	for _, req := range []wire.Request{
 		{Operation: wire.OpCreate, Name: "new"},

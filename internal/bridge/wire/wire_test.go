@@ -38,7 +38,7 @@ func TestVectors(t *testing.T) {
 	}
 }
 
-func TestAFieldOfALaterReleaseIsPassedOver(t *testing.T) {
+func TestAFieldFromALaterReleaseIsSkipped(t *testing.T) {
 	known := (&wire.Request{Operation: wire.OpStat, Name: "a"}).Encode(nil)
 	later := append([]byte{0xfe, 0x01, 5, 0xff, 0x01, 2, 'x', 'y'}, known...)
 	var q wire.Request
@@ -72,7 +72,7 @@ func normalize(q wire.Request) wire.Request {
 	return q
 }
 
-func TestMessagesComeWholeOverFramesInAnyOrder(t *testing.T) {
+func TestInterleavedFramesAreReassembled(t *testing.T) {
 	sent := map[uint64][]byte{}
 	var queues [][][]byte
 	for i := range uint64(50) {
@@ -109,7 +109,7 @@ func TestMessagesComeWholeOverFramesInAnyOrder(t *testing.T) {
 	}
 }
 
-func TestNobodyFillsTheMemory(t *testing.T) {
+func TestReassemblyMemoryIsLimited(t *testing.T) {
 	var joiner wire.Reassembler
 	frame := make([]byte, wire.MaxFrameSize)
 	frame[0] = 0x81 // of a request that goes on

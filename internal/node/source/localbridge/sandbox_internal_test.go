@@ -27,7 +27,7 @@ func TestATokenCannotBeSwappedForAnotherSandboxsAfterTheCheck(t *testing.T) {
 	}
 }
 
-func TestAFailedLookupOfTheSandboxIsAnErrorAndNoRefusal(t *testing.T) {
+func TestAFailedSandboxLookupIsAnErrorAndNotARefusal(t *testing.T) {
 	r := &Runner{Owners: func(context.Context, string, string, string) ([]string, error) { return nil, context.DeadlineExceeded }}
 	if err := r.CheckSandbox(t.Context(), boundTo("ada"), secret.Ref{Namespace: "ns", PodName: "p", PodUID: "u"}); !errors.Is(err, context.DeadlineExceeded) {
 		t.Error(err)
