@@ -118,7 +118,7 @@ func (s *server) disturb(r *rand.Rand) (end func()) {
 		query += "&share=" + []string{"0.1", "0.5", "1"}[r.IntN(3)]
 	}
 	s.fault(query)
-	return s.whole
+	return s.clearFaults
 }
 
 // replace kills the runner and has another one serve the same folder.
@@ -128,7 +128,7 @@ func (m *mount) replace(s *server, e *endpoint) *mount {
 	<-m.ended
 	// The next one does not know what this one has given up, and S3 has no condition that
 	// tells equal contents apart: such requests are executed now.
-	s.whole()
+	s.clearFaults()
 	must(m.t, syscall.Unmount(m.dir, 0x2)) // MNT_DETACH
 	next := prepareAt(m.t, m.dir, s, e)
 	next.begin()

@@ -166,20 +166,20 @@ func TestPermanentKeysAreReplaced(t *testing.T) {
 	}
 }
 
-// patience is how long a test waits for what takes milliseconds.
-const patience = time.Minute
+// testTimeout is how long a test waits for what takes milliseconds.
+const testTimeout = time.Minute
 
 // eventually tries until do succeeds.
 func eventually(t *testing.T, what string, do func() error, between func()) {
 	t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for {
 		err := do()
 		if err == nil {
 			return
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within %s: %v", what, patience, err)
+			t.Fatalf("%s: not within %s: %v", what, testTimeout, err)
 		}
 		if between != nil {
 			between()
@@ -259,7 +259,7 @@ func TestAnEndpointOfS3ThatIsDown(t *testing.T) {
 			if err := within(t, callLimit, "open", func() error { _, err := os.Open(m.path("file")); return err }); !errors.Is(err, syscall.EIO) {
 				t.Errorf("open: got %v", err)
 			}
-			s.whole()
+			s.clearFaults()
 			if err := within(t, 2*idleTimeout, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
 				t.Errorf("after it: %v", err)
 			}
@@ -287,7 +287,7 @@ func TestCloseFailsIfTheUploadFails(t *testing.T) {
 	if got := string(s.object("file")); got != "old" {
 		t.Errorf("the object is %q", got)
 	}
-	s.whole()
+	s.clearFaults()
 	// The content is not lost while the runner lives: the next close stores it.
 	f, err = os.OpenFile(m.path("file"), os.O_WRONLY|os.O_APPEND, 0)
 	must(t, err)

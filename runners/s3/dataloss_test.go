@@ -216,7 +216,7 @@ func TestAFileThatReplacesOneBeingUploadedStays(t *testing.T) {
 		renamed <- err
 	case <-time.After(time.Second):
 	}
-	s.whole()
+	s.clearFaults()
 	if err := within(t, callTime, "close", func() error { return <-closed }); err != nil {
 		t.Errorf("close: %v", err)
 	}
@@ -403,7 +403,7 @@ func TestARemovalThatWasRefusedBringsNothingBack(t *testing.T) {
 	if os.Remove(a.path("file")) == nil {
 		t.Error("it is removed")
 	}
-	s.whole()
+	s.clearFaults()
 	must(t, os.Rename(b.path("file"), b.path("elsewhere")))
 	if err := f.Close(); !errors.Is(err, syscall.ESTALE) || s.has("file") {
 		t.Errorf("close returned %v, and the file is back: %t", err, s.has("file"))

@@ -291,7 +291,7 @@ func TestMkdirFailsOnAFileThatAnotherNodeJustCreated(t *testing.T) {
 // A job writes its output for hours, and somebody on another node makes a folder of that name.
 func TestAFileHiddenByADirectoryAppearsWhenTheDirectoryIsMoved(t *testing.T) {
 	s, _ := startFakeS3(t)
-	a, b := startForgetful(t, s), startForgetful(t, s)
+	a, b := startWithShortTTL(t, s), startWithShortTTL(t, s)
 	f, err := os.Create(b.path("results"))
 	must(t, err)
 	_, err = f.WriteString("a day's work")

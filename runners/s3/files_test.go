@@ -253,7 +253,7 @@ func TestADirectorySurvivesTheRemovalOfItsLastFile(t *testing.T) {
 	for _, key := range []string{"removed/a", "moved/a", "deep/er/a"} {
 		s.put(key, []byte("0\n"))
 	}
-	m := startForgetful(t, s)
+	m := startWithShortTTL(t, s)
 	must(t, m.shell("mkdir done; rm removed/a; mv moved/a done; rm -r deep/er"))
 	<-time.After(2 * time.Second)
 	must(t, m.shell("for d in removed moved deep; do echo 1 >one; echo 2 >two; mv one $d; mv two $d; done"))

@@ -73,7 +73,7 @@ func TestStatfsReportsWhetherTheServerResponds(t *testing.T) {
 		if err := m.statfs(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("%s: got %v", kind, err)
 		}
-		s.whole()
+		s.clearFaults()
 		m.until(nil, 3*healthTTL)
 	}
 	must(t, os.Rename(s.dir, s.dir+"-gone"))
@@ -105,7 +105,7 @@ func TestFileNamesAreNotLogged(t *testing.T) {
 		}
 		must(t, m.command.Process.Kill())
 		<-m.ended
-		if detail := m.stderr.String(); !strings.Contains(detail, "store failed: ") || strings.Contains(detail, name) || strings.Contains(detail, "another kind") {
+		if detail := m.stderr.String(); !strings.Contains(detail, "upload failed: ") || strings.Contains(detail, name) || strings.Contains(detail, "unclassified") {
 			t.Errorf("%s: it said %q", kind, detail)
 		}
 	}

@@ -199,7 +199,7 @@ func TestANewFileReplacesTheSourceOfARenameWithALateDelete(t *testing.T) {
 	if os.WriteFile(m.path("y"), []byte("new"), 0o644) == nil {
 		t.Error("it was stored")
 	}
-	s.whole()
+	s.clearFaults()
 	eventually(t, "it is stored", func() error {
 		if got := string(s.object("y")); got != "new" {
 			return fmt.Errorf("y is %q", got)
@@ -242,7 +242,7 @@ func TestAFileIsRenamedAfterALateRemovalOfTheOneBefore(t *testing.T) {
 		t.Error("it was stored")
 	}
 	execute()
-	s.whole()
+	s.clearFaults()
 	must(t, os.Rename(m.path("out"), m.path("final")))
 	s.wantObject("final", "new")
 }
@@ -395,7 +395,7 @@ func TestAFileThatCannotBeUploadedCanBeRemoved(t *testing.T) {
 		t.Error("it was stored")
 	}
 	<-time.After(2 * writebackInterval) // it is tried again and again
-	must(t, within(t, idleTimeout+patience/2, "unlink", func() error { return os.Remove(m.path("file")) }))
+	must(t, within(t, idleTimeout+testTimeout/2, "unlink", func() error { return os.Remove(m.path("file")) }))
 }
 
 // A listing is answered between the two halves of a rename.

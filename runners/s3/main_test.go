@@ -213,7 +213,7 @@ func (s *server) fault(kind string) {
 	s.control("POST", "/fault?kind="+kind, nil)
 }
 
-func (s *server) whole() {
+func (s *server) clearFaults() {
 	s.t.Helper()
 	s.control("DELETE", "/fault", nil)
 }

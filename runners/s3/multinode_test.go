@@ -75,7 +75,7 @@ func TestADatabaseThatAnotherNodeHasChangedStays(t *testing.T) {
 func TestWritesInADirectoryThatBrieflyVanishedAreUploaded(t *testing.T) {
 	s := startServer(t)
 	s.put("job/state", []byte("0"))
-	m := startForgetful(t, s)
+	m := startWithShortTTL(t, s)
 	dir, err := unix.Open(m.path("job"), unix.O_RDONLY|unix.O_DIRECTORY, 0)
 	must(t, err)
 	defer unix.Close(dir)
@@ -384,7 +384,7 @@ func TestADirectoryWhoseOnlyFileIsReplacedStays(t *testing.T) {
 	go func() { listed <- m.names("") }()
 	select {
 	case <-came:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("nobody lists the root")
 	}
 	write := func(text string) error {
@@ -510,7 +510,7 @@ func TestARenameThatAnotherNodeHasDoneStays(t *testing.T) {
 	if err := os.Rename(a.path("conf.new"), a.path("conf")); err == nil {
 		t.Fatal("it worked")
 	}
-	s.whole()
+	s.clearFaults()
 	must(t, os.Rename(b.path("conf.new"), b.path("conf")))
 	_ = f.Close() // it fails
 	s.wantObject("conf", "a day's work")
@@ -571,7 +571,7 @@ func TestSizesNearPartBoundariesRoundTrip(t *testing.T) {
 func TestAnIdleDescriptorHidesNoNewerFile(t *testing.T) {
 	s := startServer(t)
 	s.put("config", []byte("old"))
-	m := startForgetful(t, s)
+	m := startWithShortTTL(t, s)
 	m.openToWrite("config")
 	m.wantContent("config", "old")
 	s.put("config", []byte("new"))
@@ -590,7 +590,7 @@ func TestTruncateThatReturnsZeroTruncates(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("old"))
 	s.put("other", []byte("other"))
-	m := startForgetful(t, s)
+	m := startWithShortTTL(t, s)
 	for range sample(20) {
 		s.put("file", []byte("old"))
 		<-time.After(700 * time.Millisecond)

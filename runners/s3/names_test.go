@@ -235,7 +235,7 @@ func TestADirectoryThatHidesAFileStaysTheSame(t *testing.T) {
 	t.Cleanup(server.Close)
 	s := startServer(t)
 	s.Endpoint = server.URL
-	m := startForgetful(t, s)
+	m := startWithShortTTL(t, s)
 	before, err := os.Stat(m.path("run"))
 	must(t, err)
 	<-time.After(forgotten)

@@ -50,8 +50,8 @@ func TestSIGTERMFinishesUploadsInProgress(t *testing.T) {
 		t.Fatal("it ended while an object was being stored")
 	case <-time.After(300 * time.Millisecond):
 	}
-	s.whole()
-	if status := m.wait(patience); status != 0 {
+	s.clearFaults()
+	if status := m.wait(testTimeout); status != 0 {
 		t.Errorf("exit status %d", status)
 	}
 	if err := <-closed; err != nil {
@@ -71,10 +71,10 @@ func TestFailedUploadsAtShutdownAreReported(t *testing.T) {
 	writeAt(t, unclosed, "written, not closed", 0)
 	s.control("POST", "/fault?kind=unavailable&operation=put", nil)
 	must(t, m.command.Process.Signal(syscall.SIGTERM))
-	if status := m.wait(shutdownTimeout + patience); status != exitUploadFailed {
+	if status := m.wait(shutdownTimeout + testTimeout); status != exitUploadFailed {
 		t.Errorf("exit status %d, want %d", status, exitUploadFailed)
 	}
-	if detail := m.stderr.String(); !strings.Contains(detail, "error: 1 file(s) could not be stored") {
+	if detail := m.stderr.String(); !strings.Contains(detail, "error: 1 file(s) could not be uploaded") {
 		t.Errorf("it said %q", detail)
 	}
 	if s.has("unclosed") {
@@ -85,7 +85,7 @@ func TestFailedUploadsAtShutdownAreReported(t *testing.T) {
 // waitFor waits until the server was asked for an operation that often.
 func (s *server) waitFor(operation string, times int) {
 	s.t.Helper()
-	deadline := time.Now().Add(patience)
+	deadline := time.Now().Add(testTimeout)
 	for {
 		var counts map[string]int
 		s.control("GET", "/stats", &counts)
@@ -102,7 +102,7 @@ func TestUnmountingStopsTheRunner(t *testing.T) {
 	_, m := whole(t)
 	m.write("file", "x")
 	must(t, unix.Unmount(m.dir, 0))
-	if status := m.wait(patience); status != 0 {
+	if status := m.wait(testTimeout); status != 0 {
 		t.Errorf("exit status %d", status)
 	}
 }
@@ -187,13 +187,13 @@ func TestItExitsIfItCannotServeTheBucket(t *testing.T) {
 		{"no Secret", s, refusing, nil, exitCredentialRefused, "the Secret is not there"},
 		{"nobody there", s, whole, []string{"--endpoint-url", "http://127.0.0.1:9"}, exitFailed, "connection refused"},
 		{"an unknown authority", secure, startEndpoint(t, secure.Credentials), nil, exitFailed, "certificate"},
-		{"no such cache", s, whole, []string{"--cache-dir", "/proc/nothing"}, exitFailed, "cannot be written"},
+		{"no such cache", s, whole, []string{"--cache-dir", "/proc/nothing"}, exitFailed, "is not writable"},
 		{"a file", s, whole, []string{"--prefix", "data.csv"}, exitBadBucket, "\"data.csv\" is a file"},
 		{"a prefix that leaves", s, whole, []string{"--prefix", "a/../b"}, exitBadBucket, "prefix"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			m := launch(t, c.server, c.endpoint, c.args...)
-			if status := m.wait(patience); status != c.status {
+			if status := m.wait(testTimeout); status != c.status {
 				t.Errorf("exit status %d, want %d", status, c.status)
 			}
 			lines := strings.Split(strings.TrimSpace(m.stderr.String()), "\n")

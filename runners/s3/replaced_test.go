@@ -29,7 +29,7 @@ func TestAFileThatCannotBeUploadedIsNotRenamed(t *testing.T) {
 	if b.shell("echo mine >tmp; mv tmp report") == nil {
 		t.Error("mv returned 0, and the store has neither")
 	}
-	s.whole()
+	s.clearFaults()
 	s.eventuallyHas(t, "tmp", "mine\n")
 	s.wantObject("report", "0\n")
 	must(t, b.shell("mv tmp report"))
@@ -45,7 +45,7 @@ func TestARetriedUploadReplacesThePreviousObject(t *testing.T) {
 	if os.WriteFile(b.path("report"), []byte("mine"), 0o644) == nil {
 		t.Error("it was stored")
 	}
-	s.whole()
+	s.clearFaults()
 	s.eventuallyHas(t, "report", "mine")
 }
 

@@ -90,7 +90,7 @@ func wantTimeouts(t *testing.T, fault string) {
 	}
 	must(t, within(t, time.Second, "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
 
-	s.whole()
+	s.clearFaults()
 	eventually(t, "everything works", func() error {
 		return within(t, callLimit, "a call", func() error {
 			return errors.Join(at(read)(), os.WriteFile(m.path("written"), []byte("whole"), 0o644), os.WriteFile(m.path("new"), []byte("whole"), 0o644))
@@ -114,7 +114,7 @@ func TestASlowServerDoesNotTimeOut(t *testing.T) {
 		t.Errorf("close(2) did not wait for a server that answers other requests: %v", err)
 	case <-time.After(callLimit):
 	}
-	s.whole()
+	s.clearFaults()
 	if err := <-result; err != nil {
 		t.Errorf("stored in the end: %v", err)
 	}
@@ -143,7 +143,7 @@ func TestASlowServerIsUsedAgainAfterAnOutage(t *testing.T) {
 // Python asks for the name of the folder that it stands in.
 func TestAWorkingDirectorySurvivesAnOutage(t *testing.T) {
 	s := startServer(t)
-	m := startForgetful(t, s)
+	m := startWithShortTTL(t, s)
 	must(t, os.Mkdir(m.path("home"), 0o755))
 	stands, err := os.Open(m.path("home"))
 	must(t, err)
@@ -151,7 +151,7 @@ func TestAWorkingDirectorySurvivesAnOutage(t *testing.T) {
 	s.fault("refuse")
 	<-time.After(forgotten)
 	_, _ = os.Stat(m.path("home"))
-	s.whole()
+	s.clearFaults()
 	if now, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", stands.Fd())); err != nil || now != m.path("home") {
 		t.Errorf("it is in %q now: %v", now, err)
 	}
@@ -168,7 +168,7 @@ func TestADirectoryThatCannotBeReadCannotBeOpened(t *testing.T) {
 		_, err = dir.ReadDir(-1)
 		t.Errorf("it was opened, and reading it returned %v", err)
 	}
-	s.whole()
+	s.clearFaults()
 	eventually(t, "it is read", func() error {
 		entries, err := os.ReadDir(m.path("dir"))
 		if err == nil && len(entries) != 1 {

@@ -152,9 +152,9 @@ func TestAProxysRefusalIsReportedWithoutItsPassword(t *testing.T) {
 	refusing, at := startProxy(t, s.Endpoint)
 	refusing.status = http.StatusForbidden
 	for words, at := range map[string]string{
-		"the proxy answered with status 403": at,
-		"connection refused: see the proxy":  "http://user:" + proxyPassword + "@127.0.0.1:9",
-		"NODE_MOUNTS_S3_PROXY is no":         "socks://" + proxyPassword,
+		"the proxy responded with status 403": at,
+		"connection refused: check the proxy": "http://user:" + proxyPassword + "@127.0.0.1:9",
+		"NODE_MOUNTS_S3_PROXY is not":         "socks://" + proxyPassword,
 	} {
 		m := prepare(t, s, startEndpoint(t, s.Credentials))
 		m.command.Env = append(m.command.Env, "NODE_MOUNTS_S3_PROXY="+at)

@@ -58,7 +58,7 @@ func TestFsyncUploadsAfterAnInDoubtTruncate(t *testing.T) {
 	if os.Truncate(m.path("f"), 3) == nil {
 		t.Error("truncate without an answer worked")
 	}
-	s.whole()
+	s.clearFaults()
 	must(t, f.Sync())
 	s.wantObject("f", "the work of a year")
 }

@@ -18,8 +18,8 @@ const outage = writebackInterval + time.Second
 // forgotten is more than the time after which a forgetful runner knows nothing of a folder.
 const forgotten = 5 * time.Second
 
-// startForgetful starts a runner that forgets what it knows of a folder within seconds.
-func startForgetful(t *testing.T, s *server) *mount {
+// startWithShortTTL starts a runner that forgets what it knows of a folder within seconds.
+func startWithShortTTL(t *testing.T, s *server) *mount {
 	t.Helper()
 	m := prepare(t, s, startEndpoint(t, s.Credentials))
 	m.command.Env = append(m.command.Env, forgetsVariable+"=1")
@@ -70,7 +70,7 @@ func TestAFileIsUploadedAfterAnOutage(t *testing.T) {
 				t.Fatal("fsync without a server worked")
 			}
 			<-time.After(outage)
-			s.whole()
+			s.clearFaults()
 			eventually(t, "fsync works again", f.Sync, nil)
 			if got := s.object("big"); !bytes.Equal(got, want) {
 				t.Errorf("fsync returned 0, and the object has %d bytes, at 10 %q", len(got), got[10:13])
@@ -94,7 +94,7 @@ func TestAPendingUploadSurvivesAWriteToAFullCache(t *testing.T) {
 	if _, err := f.WriteAt([]byte("more"), smallCache); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("writing on: got %v", err)
 	}
-	s.whole()
+	s.clearFaults()
 	t.Logf("close: %v", f.Close())
 	s.eventuallyHas(t, "work", string(work))
 }
@@ -115,7 +115,7 @@ func TestAPendingUploadSurvivesAWriteToAFullDisk(t *testing.T) {
 	if n, err := f.WriteAt(make([]byte, 1<<20), 0); n > 0 || !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("writing on: got %d, %v", n, err)
 	}
-	s.whole()
+	s.clearFaults()
 	t.Logf("close: %v", f.Close())
 	s.eventuallyHas(t, "work", string(work))
 }
@@ -136,7 +136,7 @@ func TestAFileIsUploadedAfterAnOutageWhileStillOpen(t *testing.T) {
 		}
 	}
 	writeAt(t, table, "half a line", 4)
-	s.whole()
+	s.clearFaults()
 	s.eventuallyHas(t, "log", "0\n1\n")
 	<-time.After(time.Second)
 	s.wantObject("table", "0\n")
@@ -171,8 +171,8 @@ func endsLate(t *testing.T, fault string) {
 			}
 			must(t, m.command.Process.Signal(syscall.SIGTERM))
 			<-time.After(3 * time.Second)
-			s.whole()
-			if status := m.wait(shutdownTimeout + patience); status != 0 {
+			s.clearFaults()
+			if status := m.wait(shutdownTimeout + testTimeout); status != 0 {
 				t.Errorf("exit status %d", status)
 			}
 			if !s.has("unclosed") {
@@ -207,7 +207,7 @@ func TestAFileIsReplacedRightAfterItsClose(t *testing.T) {
 func TestFsyncUploadsWhileOtherHandlesAreOpen(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("0123456789"))
-	m := startForgetful(t, s)
+	m := startWithShortTTL(t, s)
 	a := m.openToWrite("file")
 	writeAt(t, a, "a", 0)
 	must(t, a.Sync())
@@ -229,7 +229,7 @@ func TestFsyncUploadsWhileOtherHandlesAreOpen(t *testing.T) {
 func TestAnOlderUploadDoesNotOvertakeANewerOne(t *testing.T) {
 	s := startServer(t)
 	s.put("file", []byte("0123456789"))
-	m := startForgetful(t, s)
+	m := startWithShortTTL(t, s)
 	a := m.openToWrite("file")
 	<-time.After(forgotten)
 	_, err := os.Stat(m.path("file"))
@@ -246,7 +246,7 @@ func TestAnOlderUploadDoesNotOvertakeANewerOne(t *testing.T) {
 		newer <- err
 	case <-time.After(3 * time.Second):
 	}
-	s.whole()
+	s.clearFaults()
 	if err := <-older; err != nil {
 		t.Errorf("fsync of the older: %v", err)
 	}
@@ -269,7 +269,7 @@ func TestAFileIsRenamedAfterAnInDoubtUpload(t *testing.T) {
 	if err := f.Sync(); err == nil {
 		t.Error("fsync without an answer worked")
 	}
-	s.whole()
+	s.clearFaults()
 	s.wantObject("from", "new")
 	writeAt(t, f, "er", 3)
 	must(t, os.Rename(m.path("from"), m.path("to")))
@@ -293,7 +293,7 @@ func TestAFileIsUploadedAfterAnInDoubtRenameOntoIt(t *testing.T) {
 	if err := os.Rename(m.path("from"), m.path("to")); err == nil {
 		t.Error("a rename without an answer worked")
 	}
-	s.whole()
+	s.clearFaults()
 	s.wantObject("to", "copied")
 	must(t, os.Truncate(m.path("to"), 2))
 	must(t, f.Close())

@@ -1,5 +1,5 @@
-// Package bridge has the programs of a bridge work together as docs/tasks/share-a-folder.md
-// says: a relay, somebody who shares a folder, and a sandbox that mounts it.
+// Package bridge tests the relay, the sharing client and the mount together, as
+// docs/tasks/share-a-folder.md describes them.
 package bridge
 
 import (
@@ -127,7 +127,7 @@ func startRelay(t *testing.T, flags string) (*program, addresses) {
 	t.Helper()
 	r := run(t, "node-mounts-relay --listen 127.0.0.1:0 --metrics-listen 127.0.0.1:0 "+flags, token, "NODE_MOUNTS_RELAY_KEY=a-key-that-is-long-enough")
 	var at addresses
-	must(t, json.Unmarshal([]byte(r.until("the relay listens")), &at))
+	must(t, json.Unmarshal([]byte(r.until(`"msg":"listening"`)), &at))
 	return r, at
 }
 
@@ -202,7 +202,7 @@ func TestARelayWithAPrivateCAIsTrusted(t *testing.T) {
 	_, relay := startRelay(t, "--tls-cert "+cert+" --tls-key "+key)
 	at := "NODE_MOUNTS_RELAY=https://" + relay.Address
 	run(t, "node-mounts share "+thesis, at, token).until("name that with --relay-ca-file")
-	run(t, "node-mounts share --relay-ca-file "+key+" "+thesis, at, token).until("there is no certificate in")
+	run(t, "node-mounts share --relay-ca-file "+key+" "+thesis, at, token).until("no certificate found in")
 	share := run(t, "node-mounts share "+thesis, at, token, "NODE_MOUNTS_RELAY_CA_FILE="+cert)
 	_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
 	run(t, "env "+strings.TrimSpace(command)).until("connected")
@@ -227,7 +227,7 @@ func TestMountingNeedsAnEmptyDirectoryAndUnmountingWorksWhileBusy(t *testing.T) 
 
 	must(t, os.Remove("/mnt/my thesis/full"))
 	bridge = run(t, "setpriv --bounding-set -sys_admin env "+strings.TrimSpace(command))
-	if said := bridge.until("error:"); !strings.Contains(said, "cannot be mounted here: operation not permitted") {
+	if said := bridge.until("error:"); !strings.Contains(said, "cannot mount a FUSE filesystem here: operation not permitted") {
 		t.Error(said)
 	}
 	if status := bridge.ends(); status != 3 {
@@ -338,7 +338,7 @@ func TestErrorsExplainTheProblem(t *testing.T) {
 		{"node-mounts share --exclude-from none " + dir, "open none", 1, []string{at, token}},
 		{"node-mounts-relay", "NODE_MOUNTS_RELAY_TOKEN is not set", 2, nil},
 		{"node-mounts-bridge --relay-url ws://h/bridges/b --bridge-uid b " + dir, "NODE_MOUNTS_BRIDGE_TOKEN is not set", 2, nil},
-		{"node-mounts-bridge --relay-url ws://h/bridges/b --bridge-uid c " + dir, "of another bridge", 2, nil},
+		{"node-mounts-bridge --relay-url ws://h/bridges/b --bridge-uid c " + dir, "does not match --bridge-uid", 2, nil},
 		{"node-mounts-bridge --relay-url ws://127.0.0.1:1/bridges/b --bridge-uid b --wait 1s " + dir, "the relay cannot be reached: dial tcp", 1, []string{"NODE_MOUNTS_BRIDGE_TOKEN=x#" + strings.Repeat("A", 43)}},
 	} {
 		p := run(t, c.script, c.env...)

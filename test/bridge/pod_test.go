@@ -207,12 +207,12 @@ func TestNoSecretLeadsToAnotherRelayOrBridge(t *testing.T) {
 	p.Start(simnode.ContainerOptions{})
 	url := w.bridge.RelayURL
 	for _, c := range []struct{ token, url, says string }{
-		{w.bridge.MountToken, strings.Replace(url, relayHost, "localhost", 1), "another relay"},
+		{w.bridge.MountToken, strings.Replace(url, relayHost, "localhost", 1), "a relay other than"},
 		{w.bridge.MountToken, url + "x", "this bridge"},
-		{w.bridge.MountToken, strings.Replace(url, "wss://", "wss://ada@", 1), "more in it"},
-		{w.bridge.MountToken, url + "?x", "more in it"},
+		{w.bridge.MountToken, strings.Replace(url, "wss://", "wss://ada@", 1), "only a host and a path"},
+		{w.bridge.MountToken, url + "?x", "only a host and a path"},
 		{w.bridge.MountToken, strings.Replace(url, "wss://", "ws://", 1), "wss://"},
-		{w.bridge.MountToken, "", "is no URL"},
+		{w.bridge.MountToken, "", "is not a URL"},
 		{"half", url, "incomplete"},
 	} {
 		w.put(p, c.token, c.url)

@@ -212,8 +212,8 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 	if text, err := os.ReadFile(chapterOf(first)); err == nil {
 		t.Errorf("a bridge that was revoked is read: %q", text)
 	}
-	k.until(first, "bridge disconnected: the folder is shared no more", 2*time.Second)
-	k.stats(first, "bridge disconnected: the folder is shared no more")
+	k.until(first, "bridge disconnected: the folder is no longer shared", 2*time.Second)
+	k.stats(first, "bridge disconnected: the folder is no longer shared")
 	if entries, err := os.ReadDir(first.TargetPath); err == nil {
 		t.Errorf("the dead mount is an empty folder: %v", entries)
 	}
@@ -275,20 +275,20 @@ func TestAnInvalidVolumeIsRefused(t *testing.T) {
 		"token is missing":  func(q *spec.NodePublishVolumeRequest) { q.Secrets = nil },
 		"make them agree":   func(q *spec.NodePublishVolumeRequest) { q.Readonly = true },
 		"neither ro nor rw": func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["mount-mode"] = "RO" },
-		"does not begin with": func(q *spec.NodePublishVolumeRequest) {
+		"must begin with": func(q *spec.NodePublishVolumeRequest) {
 			q.VolumeContext["relay-url"] = "http://127.0.0.1/bridges/" + k.bridge.UID
 		},
-		"another relay": func(q *spec.NodePublishVolumeRequest) {
+		"a relay other than": func(q *spec.NodePublishVolumeRequest) {
 			q.VolumeContext["relay-url"] = "wss://example.org/bridges/" + k.bridge.UID
 		},
-		"more in it": func(q *spec.NodePublishVolumeRequest) {
+		"only a host and a path": func(q *spec.NodePublishVolumeRequest) {
 			q.VolumeContext["relay-url"] = "wss://ada:x@127.0.0.1/bridges/" + k.bridge.UID
 		},
-		"that of this bridge":    func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["bridge-uid"] = "other" },
-		"attribute \"hostPath\"": func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["hostPath"] = "/etc" },
-		"attribute \"source\"":   func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["source"] = "%2Fetc" },
-		"not a path":             func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["sandbox-uid"] = "../../etc" },
-		"kubelet's directory":    func(q *spec.NodePublishVolumeRequest) { q.TargetPath = "/etc/x" },
+		"does not match this bridge": func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["bridge-uid"] = "other" },
+		"attribute \"hostPath\"":     func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["hostPath"] = "/etc" },
+		"attribute \"source\"":       func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["source"] = "%2Fetc" },
+		"not a path":                 func(q *spec.NodePublishVolumeRequest) { q.VolumeContext["sandbox-uid"] = "../../etc" },
+		"kubelet's directory":        func(q *spec.NodePublishVolumeRequest) { q.TargetPath = "/etc/x" },
 	} {
 		q := k.volume("a", grant.ReadWrite)
 		q.VolumeContext = maps.Clone(q.VolumeContext)

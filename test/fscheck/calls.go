@@ -20,8 +20,8 @@ const (
 	syncs     = 2 // map: msync before munmap
 )
 
-// Main makes the system calls of a checker where this process was started for that, and
-// does not return then. Call it first in TestMain.
+// Main must be called first in TestMain. In a worker process that [Check] started, it executes
+// system calls and does not return.
 func Main() {
 	if os.Getenv(processEnv) == "" {
 		return

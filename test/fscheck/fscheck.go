@@ -1,14 +1,14 @@
-// Package fscheck is the first test of any filesystem this project writes. It runs
-// random operations on a folder and holds every answer against what it remembers:
+// Package fscheck is a model-based checker for filesystems. It runs random operations in a
+// directory, and compares every result with its model:
 //
-//   - no byte that fsync or close acknowledged is ever lost, altered or in another file;
-//   - no half file appears in the store;
-//   - a read is the truth or an error.
+//   - data that fsync or close acknowledged is never lost, altered or found in another file;
+//   - no partial file appears in the backend;
+//   - a read returns the correct data or an error.
 //
-// To use it for a new filesystem, call [Main] first in TestMain, mount the filesystem,
-// and give [Check] an empty folder of it. Start with Dir and For alone. Then say with
-// Refuses what the filesystem cannot do, let Stored read the store, and make things go
-// wrong with Disturb and Restart:
+// To check a new filesystem, call [Main] first in TestMain, mount the filesystem, and pass [Check]
+// an empty directory on it. Start with only Dir and Duration. Then declare unsupported operations
+// with MayRefuse, give access to the backend with ReadBackend, and inject faults with InjectFault
+// and Restart:
 //
 //	func TestMain(m *testing.M) {
 //		fscheck.Main()
@@ -16,17 +16,16 @@
 //	}
 //
 //	func TestFilesystemKeepsItsFiles(t *testing.T) {
-//		fscheck.Check(t, fscheck.Options{Dir: mounted(t), Seed: rand.Uint64(), For: time.Minute})
+//		fscheck.Check(t, fscheck.Options{Dir: mounted(t), Seed: rand.Uint64(), Duration: time.Minute})
 //	}
 //
-// A failure prints the seed and the story of the file. Every 8 bytes that are written
-// say by which operation and for which offset, so the message names the operation whose
-// bytes were found in the wrong place.
+// A failure prints the seed and the history of the file. Every 8 bytes written encode their
+// operation and offset, so the message names the operation whose data was misplaced.
 //
-// What is taken to be right, beyond POSIX: a store is made at fsync and at close, of the
-// whole file. One that failed may still arrive until the next one is acknowledged. After a
-// failed write the file may refuse everything until it is truncated to nothing or opened
-// anew, and what was not stored may be gone by then.
+// Beyond POSIX, the model assumes that fsync and close upload the whole file. A failed upload may
+// still be applied until the next one is acknowledged. After a failed write, the file may fail
+// every operation until it is truncated to 0 or reopened, and data that was not uploaded may be
+// lost.
 package fscheck
 
 import (
@@ -40,54 +39,53 @@ import (
 	"time"
 )
 
-// Options say what is checked, and what the filesystem may do.
+// Options configure [Check], and declare what the filesystem is allowed to do.
 type Options struct {
-	Dir       string        // an empty folder of the filesystem
-	Seed      uint64        // the same seed makes the same choices, as long as the answers are the same
-	Duration  time.Duration // without the look at everything at the end
-	Processes int           // how many make the system calls; 0: 3
-	UID, GID  int           // whom they run as, who must be let into all folders above Dir; 0: as this process
+	Dir       string        // an empty directory on the filesystem
+	Seed      uint64        // the same seed gives the same operations, as long as the results are the same
+	Duration  time.Duration // excluding the final check of all files
+	Processes int           // how many processes make system calls; 0 means 3
+	UID, GID  int           // their identity, which needs access to all parents of Dir; 0 means this process's
 
-	// MayRefuse says what the filesystem may refuse at any time; nil: nothing. A refused
-	// operation has done nothing. The operations are open, read, write, truncate, fsync,
-	// close, map, stat, look (open, read and close a whole file), unlink, rename, link,
-	// symlink, readdir, mkdir, rmdir and "rename folder". Those on a descriptor whose file
-	// has been removed since end in " removed": "read removed".
+	// MayRefuse reports whether an operation may fail with err at any time, without effect. If nil,
+	// none may. The operations are open, read, write, truncate, fsync, close, map, stat, look
+	// (open, read and close a whole file), unlink, rename, link, symlink, readdir, mkdir, rmdir and
+	// "rename folder". Operations on a descriptor of an unlinked file have the suffix " removed",
+	// as in "read removed".
 	MayRefuse func(operation string, err syscall.Errno) bool
 
-	// MayFail says what may fail at any time, and may be done all the same; nil: nothing.
-	// Operations are as in Refuses.
+	// MayFail is like MayRefuse, but the failed operation may have taken effect.
 	MayFail func(operation string, err syscall.Errno) bool
 
-	// InjectFault makes something go wrong: a server that hangs, answers that are cut. end is
-	// called some seconds later. From its start until [Grace] after end any operation may
-	// fail. nil: nothing goes wrong.
+	// InjectFault, if not nil, starts a fault such as a hanging server or truncated responses. end
+	// is called a few seconds later. Any operation may fail from the start until [GracePeriod]
+	// after end.
 	InjectFault func(r *rand.Rand) (end func())
 
-	// Restart kills the process that serves the filesystem and has another one serve the
-	// same Dir before it returns. Every descriptor is dead after it. nil: never.
+	// Restart, if not nil, kills the filesystem's process, and returns once a new one serves Dir.
+	// It invalidates all descriptors.
 	Restart func()
 
-	// ReadBackend reads a file from behind the filesystem; name is relative to Dir. Its error is
-	// fs.ErrNotExist where there is none. It is asked by several goroutines. nil: nobody
-	// looks there.
+	// ReadBackend, if not nil, reads a file directly from the backend. name is relative to Dir. It
+	// returns fs.ErrNotExist for a missing file, and must be safe for concurrent use.
 	ReadBackend func(name string) ([]byte, error)
 
-	// InPlace is that changes are made in the store one by one: what was written is there
-	// at fsync or close, in part if they fail, and everything else when the call returns.
-	// Nothing arrives later.
+	// InPlace declares that the backend is modified in place, not by whole-file uploads. Writes are
+	// applied by fsync or close, partially if those fail, and other operations when they return.
+	// Nothing is applied later.
 	InPlace bool
 
-	// WriteBackend changes a file behind the filesystem, in place or by a new one that takes its
-	// name. It returns when the filesystem must show it. nil: nobody does.
+	// WriteBackend, if not nil, changes a file directly in the backend, in place or by renaming a
+	// new file over it. It returns once the filesystem must show the change.
 	WriteBackend func(name string, content []byte, inPlace bool) error
 
-	// IsTemporary says which names in folders are of the server behind, for a moment; nil: none.
+	// IsTemporary, if not nil, reports whether a name is a temporary file of the backend, which
+	// listings may include.
 	IsTemporary func(name string) bool
 }
 
-// GracePeriod is how long after a disturbance operations may still fail, and stores that
-// were given up may still arrive.
+// GracePeriod is how long after a fault operations may still fail, and abandoned uploads may still
+// be applied.
 const GracePeriod = 5 * time.Second
 
 // crews is how many sets of files are worked on at the same time.
@@ -114,8 +112,7 @@ type checker struct {
 	known     map[string]bool // every name that can be in Dir
 }
 
-// Check runs random operations on a folder until the time is up, and fails t at the
-// first lie.
+// Check runs random operations in o.Dir for o.Duration, and fails t at the first incorrect result.
 func Check(t testing.TB, o Options) {
 	t.Helper()
 	if o.Processes == 0 {

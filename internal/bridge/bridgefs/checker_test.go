@@ -37,8 +37,8 @@ func (c *chain) options(t *testing.T) fscheck.Options {
 	}
 }
 
-// newsTime is after how long the other side sees an edit, on a busy machine too.
-const newsTime = 200 * time.Millisecond
+// notifyDelay is after how long the other side sees an edit, on a busy machine too.
+const notifyDelay = 200 * time.Millisecond
 
 // saving is how the file is called that an editor gives the name of the old one.
 const saving = ".new"
@@ -46,7 +46,7 @@ const saving = ".new"
 // edit is what an editor on the laptop does.
 func (c *chain) edit(name string, content []byte, inPlace bool) error {
 	path := filepath.Join(c.laptop, name)
-	defer func() { <-time.After(newsTime) }()
+	defer func() { <-time.After(notifyDelay) }()
 	if inPlace {
 		return os.WriteFile(path, content, 0o644)
 	}

@@ -60,7 +60,7 @@ func TestACloseThatFailsWhileDisconnectedIsReportedLater(t *testing.T) {
 	_, err := f.Stat() // the laptop has answered
 	must(t, err)
 	c.near.Cut()
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	c.near.Restore()
 	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "thesis")); return err })
 	if f.Close() == nil {
@@ -80,7 +80,7 @@ func loseNote(t *testing.T) *chain {
 	if f.Close() == nil {
 		t.Fatal("close worked without a link")
 	}
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	if _, err = os.Stat(filepath.Join(c.mount, "note")); err == nil { // the kernel forgets the file
 		t.Fatal("stat worked without a link")
 	}
@@ -122,7 +122,7 @@ func TestTheBytesOfAFailedWriteDoNotStay(t *testing.T) {
 	must(t, err)
 	defer f.Close()
 	c.near.Cut()
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	page[0] = 1
 	if _, err := f.WriteAt(page, 0); err == nil && f.Sync() == nil {
 		t.Fatal("it was written without a link")

@@ -156,7 +156,7 @@ func (c *chain) fill(t *testing.T, count int, prefix string) string {
 	if err := os.Rename(dir, filepath.Join(c.laptop, "many")); err != nil {
 		t.Fatal(err)
 	}
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	return filepath.Join(c.mount, "many")
 }
 

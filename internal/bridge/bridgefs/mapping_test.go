@@ -45,7 +45,7 @@ func flush(path string) error {
 func TestALostMmapWriteIsAnErrorAtEachFsync(t *testing.T) {
 	c := start(t, 2*time.Millisecond)
 	must(t, os.WriteFile(filepath.Join(c.laptop, "array"), bytes.Repeat([]byte("0"), os.Getpagesize()), 0o644))
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	cmd := exec.Command("/proc/self/exe")
 	cmd.Env = append(os.Environ(), flushVariable+"="+filepath.Join(c.mount, "array"))
 	in, err1 := cmd.StdinPipe()
@@ -63,7 +63,7 @@ func TestALostMmapWriteIsAnErrorAtEachFsync(t *testing.T) {
 	}
 	say("")
 	c.near.Cut()
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	t.Log("without a link: ", say("flush"))
 	c.near.Restore()
 	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "array")); return err })
@@ -85,7 +85,7 @@ func TestMmapWritesOnTheLaptopAreVisibleAfterClose(t *testing.T) {
 		must(t, os.WriteFile(filepath.Join(c.laptop, name), []byte("old"), 0o644))
 	}
 	for range 2 {
-		<-time.After(newsTime)
+		<-time.After(notifyDelay)
 		sh(t, c.mount, "cat *")
 	}
 	for _, name := range strings.Split("abcdefgh", "") {
@@ -96,7 +96,7 @@ func TestMmapWritesOnTheLaptopAreVisibleAfterClose(t *testing.T) {
 		copy(memory, "new")
 		must(t, errors.Join(unix.Munmap(memory), f.Close()))
 	}
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	if got := sh(t, c.mount, "cat *"); got != strings.Repeat("new", 8) {
 		t.Errorf("the sandbox reads %s", got)
 	}

@@ -250,7 +250,7 @@ func write(t *testing.T, path, content string) {
 	if err := os.WriteFile(path, []byte(content), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 }
 
 // What was written and cannot be stored is an error at the next chance, and not a file that

@@ -40,7 +40,7 @@ func sh(t *testing.T, dir, script string) string {
 func (c *chain) onLaptop(t *testing.T, script string) {
 	t.Helper()
 	sh(t, c.laptop, script)
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 }
 
 // A repository that was made on the laptop: the first status in the sandbox looks at each file, as
@@ -71,7 +71,7 @@ func TestPythonImportsFromAFolder(t *testing.T) {
 		t.Errorf("it prints %q", got)
 	}
 	write(t, filepath.Join(c.laptop, "chapters/one.py"), "words = 2000\n")
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	if got := sh(t, c.mount, python+" thesis.py"); got != "2000\n" {
 		t.Errorf("after an edit on the laptop it prints %q", got)
 	}
@@ -97,7 +97,7 @@ func TestAnEditorsSaveIsVisibleOnTheOtherSide(t *testing.T) {
 	write(t, filepath.Join(c.laptop, "chapter"), "one\n")
 	for _, save := range []struct{ in, see, words string }{{c.mount, c.laptop, "two"}, {c.laptop, c.mount, "three"}, {c.mount, c.laptop, "four"}} {
 		sh(t, save.in, "sed -i s/.*/"+save.words+"/ chapter")
-		<-time.After(newsTime)
+		<-time.After(notifyDelay)
 		if got := sh(t, save.see, "cat chapter; ls"); got != save.words+"\nchapter\n" {
 			t.Errorf("the other side has %q", got)
 		}

@@ -62,7 +62,7 @@ func TestAFileMovedOutOfTheFolderCanNoLongerBeRead(t *testing.T) {
 		t.Fatal(err)
 	}
 	write(t, private, "my password")
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	b := make([]byte, 100)
 	if n, _ := f.ReadAt(b, 0); string(b[:n]) == "my password" {
 		t.Error("the sandbox reads what was never shared")

@@ -46,7 +46,7 @@ func TestAFileTheLaptopWritesTwiceWithinOneTimestampIsReread(t *testing.T) {
 	begun := time.Now()
 	<-time.After(begun.Truncate(time.Second).Add(1100 * time.Millisecond).Sub(begun)) // both in one second
 	must(t, os.WriteFile(filepath.Join(c.laptop, "state"), []byte("one"), 0o644))
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	f, err := os.Open(filepath.Join(c.mount, "state"))
 	must(t, err)
 	defer f.Close()
@@ -69,7 +69,7 @@ func TestADescriptorOfARemovedFileReachesNoOtherWithoutBirthTimes(t *testing.T) 
 	scratch := c.create(t, "scratch")
 	must(t, os.Remove(filepath.Join(c.mount, "scratch")))
 	c.near.Cut() // the laptop closes it
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	must(t, os.WriteFile(filepath.Join(c.laptop, "thesis"), []byte("a year of work"), 0o644))
 	c.near.Restore()
 	c.eventually(t, func() error { _, err := os.Stat(filepath.Join(c.mount, "thesis")); return err })

@@ -148,7 +148,7 @@ func TestADescriptorOfARemovedFileReachesNoOther(t *testing.T) {
 	number := inode(t, filepath.Join(c.laptop, "old"))
 	must(t, os.Remove(filepath.Join(c.mount, "old")))
 	c.near.Cut() // the laptop closes it
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	other := ""
 	for i := 0; i < 100 && other == ""; i++ {
 		name := fmt.Sprint("new", i)
@@ -198,7 +198,7 @@ func TestALostWriteIsReportedToTheFirstFsync(t *testing.T) {
 	_, err := f.WriteString("lost")
 	must(t, err)
 	c.near.Cut()
-	<-time.After(newsTime)
+	<-time.After(notifyDelay)
 	c.near.Restore()
 	var second *os.File
 	c.eventually(t, func() (err error) {
@@ -222,7 +222,7 @@ func TestAStatInterruptedByADisconnectReturnsNoStaleAttributes(t *testing.T) {
 	c.near.Freeze() // so that it never arrives
 	_, err = f.WriteString("lost")
 	must(t, err)
-	time.AfterFunc(newsTime, c.near.Cut)
+	time.AfterFunc(notifyDelay, c.near.Cut)
 	if attr, err := f.Stat(); err == nil && attr.Size() != 8 {
 		t.Errorf("after 8 bytes were written, there are %d", attr.Size())
 	}

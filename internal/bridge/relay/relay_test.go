@@ -155,7 +155,7 @@ func TestBridgesSurviveARestart(t *testing.T) {
 
 func TestTheAPIExplainsInvalidRequests(t *testing.T) {
 	c := start(t, settings())
-	if _, err := c.Create(t.Context(), admin.CreateRequest{Mode: "rx"}); err == nil || !strings.Contains(err.Error(), "mode is ro or rw") {
+	if _, err := c.Create(t.Context(), admin.CreateRequest{Mode: "rx"}); err == nil || !strings.Contains(err.Error(), "mode must be ro or rw") {
 		t.Errorf("a wrong mode: %v", err)
 	}
 	if err := c.Revoke(t.Context(), "none"); err == nil || !strings.Contains(err.Error(), "no such bridge") {
@@ -251,7 +251,7 @@ func TestOnePersonCannotExhaustTheRelaysLimits(t *testing.T) {
 	if err := errors.Join(err1, err2, err3); err != nil {
 		t.Fatal(err)
 	}
-	if none == nil || !strings.Contains(none.Error(), "one person may have 2 bridges") {
+	if none == nil || !strings.Contains(none.Error(), "limit of 2 bridges per person") {
 		t.Errorf("one more of the same person: %v", none)
 	}
 	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, c.URL+admin.Path, strings.NewReader(`{"owner":"ada"}`))
@@ -262,7 +262,7 @@ func TestOnePersonCannotExhaustTheRelaysLimits(t *testing.T) {
 	if a, err := http.DefaultClient.Do(req); err != nil || a.Body.Close() != nil || a.StatusCode != http.StatusTooManyRequests {
 		t.Errorf("it is answered %v, %v", a, err)
 	}
-	if last == nil || !strings.Contains(last.Error(), "the relay may have 3 bridges") {
+	if last == nil || !strings.Contains(last.Error(), "the relay's limit of 3 bridges") {
 		t.Errorf("one more in all: %v", last)
 	}
 
@@ -270,7 +270,7 @@ func TestOnePersonCannotExhaustTheRelaysLimits(t *testing.T) {
 		enter(t, b, b.ClientToken, conn.RoleClient)
 	}
 	_, err = conn.Dial(t.Context(), nil, adas.RelayURL, adas.MountToken, conn.RoleMount)
-	if refused, ok := errors.AsType[*conn.RefusedError](err); !ok || refused.Status != conn.StatusRefused || !strings.Contains(refused.Reason, "one person may have 2 connections") {
+	if refused, ok := errors.AsType[*conn.RefusedError](err); !ok || refused.Status != conn.StatusRefused || !strings.Contains(refused.Reason, "limit of 2 connections per person") {
 		t.Errorf("one more connection of the same person: %v", err)
 	}
 	// No *conn.Refused: both ends try it again.
