@@ -124,7 +124,7 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 // round trip. If so, it pins the content to the node. It also prefetches the next small files when
 // a directory is being read in order.
 func (f *filesystem) pinCachedContent(sess *session, n *node) bool {
-	attr, cached := f.cached(sess, n)
+	attr, cached := f.cachedAttr(sess, n)
 	if !cached || attr.Size == 0 || attr.Size > maxPrefetchFileSize {
 		return false
 	}
@@ -143,7 +143,7 @@ func (f *filesystem) pinCachedContent(sess *session, n *node) bool {
 		return false
 	}
 	<-b.ready
-	current, cached := f.cached(sess, n)
+	current, cached := f.cachedAttr(sess, n)
 	if !cached || !sameVersion(&current, &b.attr) || uint64(len(b.data)) != current.Size {
 		return false
 	}

@@ -292,7 +292,7 @@ func (f *filesystem) stat(n *node) (wire.Attributes, error) {
 			return attr, nil
 		}
 	}
-	if attr, cached := f.cached(sess, n); cached {
+	if attr, cached := f.cachedAttr(sess, n); cached {
 		return attr, nil
 	}
 	r, err := f.call(n, &wire.Request{Operation: wire.OpStat})
@@ -351,7 +351,7 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 }
 
 // cachedAttr returns a node's attributes if the metadata cache has valid ones.
-func (f *filesystem) cached(sess *session, n *node) (attr wire.Attributes, cached bool) {
+func (f *filesystem) cachedAttr(sess *session, n *node) (attr wire.Attributes, cached bool) {
 	if sess == nil {
 		return attr, false
 	}

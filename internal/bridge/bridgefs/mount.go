@@ -71,15 +71,15 @@ func (o *Options) mountTarget() (string, error) {
 
 // readMountPoint lists the mount point, with a timeout: an old mount whose process was killed may
 // never respond.
-func (o *Options) readMountPoint() (readMountPoint []os.DirEntry, err error) {
+func (o *Options) readMountPoint() (entries []os.DirEntry, err error) {
 	done := make(chan struct{})
 	go func() {
-		readMountPoint, err = os.ReadDir(o.MountPoint)
+		entries, err = os.ReadDir(o.MountPoint)
 		close(done)
 	}()
 	select {
 	case <-done:
-		return readMountPoint, err
+		return entries, err
 	case <-time.After(5 * time.Second):
 		return nil, fmt.Errorf("%s is not responding: run `umount -f %[1]s` and try again", o.MountPoint)
 	}

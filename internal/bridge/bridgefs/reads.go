@@ -169,7 +169,7 @@ func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fu
 // readCached serves a read from the block cache, fetching missing blocks if fetchMissing is set. It
 // returns false unless all blocks match the file's cached attributes.
 func (f *filesystem) readCached(sess *session, h *handle, offset uint64, buffer []byte, fetchMissing bool, ahead uint64) ([]byte, bool) {
-	attr, cached := f.cached(sess, h.node)
+	attr, cached := f.cachedAttr(sess, h.node)
 	if !cached || offset >= attr.Size {
 		return nil, false
 	}
@@ -194,7 +194,7 @@ func (f *filesystem) readCached(sess *session, h *handle, offset uint64, buffer 
 			return nil, false
 		}
 		<-b.ready
-		current, cached := f.cached(sess, h.node)
+		current, cached := f.cachedAttr(sess, h.node)
 		from := offset + uint64(len(got)) - index*blockSize
 		if !cached || !sameVersion(&current, &attr) || !sameVersion(&current, &b.attr) || from >= uint64(len(b.data)) {
 			f.blocks.drop(key, b)

@@ -134,7 +134,7 @@ func (f *Folder) Serve(c *conn.Conn) error {
 		return err
 	}
 	if hello.Operation != wire.OpHello || hello.Offset != wire.Version {
-		s.reply(m.ID, &wire.Reply{Error: wire.ErrorOf(syscall.ENOTSUP)})
+		s.sendReply(m.ID, &wire.Reply{Error: wire.ErrorOf(syscall.ENOTSUP)})
 		return fmt.Errorf("the mount uses protocol version %d, but this client uses version %d", hello.Offset, wire.Version)
 	}
 	// Close the mount's previous session and wait for its requests before serving new ones.
@@ -210,7 +210,7 @@ func (s *session) handle(m wire.Message) {
 	}
 	s.folder.recordActivity(&req, reply)
 	reply.Interval = wire.Interval{Start: start, End: s.folder.tick()}
-	s.reply(m.ID, reply)
+	s.sendReply(m.ID, reply)
 }
 
 // parentAttributes returns the attributes of the directory whose entries a request changed, or zero
@@ -230,7 +230,7 @@ func (s *session) parentAttributes(req *wire.Request) (attr wire.Attributes) {
 	return attr
 }
 
-func (s *session) reply(id uint64, reply *wire.Reply) {
+func (s *session) sendReply(id uint64, reply *wire.Reply) {
 	body := reply.Encode(nil)
 	if len(body) > wire.MaxMessageSize { // a directory with over about 100,000 entries; not EOVERFLOW, which makes ls loop forever
 		body = (&wire.Reply{Error: wire.ErrorOf(syscall.EFBIG), Interval: reply.Interval}).Encode(nil)
