@@ -12,12 +12,11 @@ import (
 	"strings"
 	"syscall"
 	"time"
+	"unicode"
 
 	"github.com/aws/smithy-go"
 	smithyhttp "github.com/aws/smithy-go/transport/http"
 	"github.com/hanwen/go-fuse/v2/fuse"
-
-	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // safeError is an error message that is safe to log: it contains no file name and no secret.
@@ -111,7 +110,12 @@ func redact(err error) string {
 // sanitize reduces untrusted text to one printable line, truncated after limit bytes. The output is
 // shown on terminals and parsed by line.
 func sanitize(text string, limit int) string {
-	text = cmdline.Sanitize(strings.Join(strings.Fields(text), " "))
+	text = strings.Map(func(r rune) rune {
+		if unicode.IsPrint(r) {
+			return r
+		}
+		return unicode.ReplacementChar
+	}, strings.Join(strings.Fields(text), " "))
 	if len(text) > limit {
 		text = strings.ToValidUTF8(text[:limit], "") + "…"
 	}
