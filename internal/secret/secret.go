@@ -82,7 +82,7 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 		// An empty UID would match an owner reference that has none.
 		return Data{}, refuse(nil, "the Secret %q cannot be read: the requesting Pod is unknown", ref.Name)
 	}
-	stored, err := r.Source.Secret(ctx, ref.Namespace, ref.Name)
+	obj, err := r.Source.Secret(ctx, ref.Namespace, ref.Name)
 	switch {
 	case errors.Is(err, ErrNotFound):
 		return Data{}, refuse(err, "the Secret %q does not exist in the Pod's namespace: create it with `node-mounts secret`", ref.Name)
@@ -90,15 +90,15 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 		return Data{}, refuse(err, "the agent may not read Secrets in the namespace %s: it needs a Role with secrets: get there, which the chart creates for each of nodeMountGateway.namespaces", ref.Namespace)
 	case err != nil:
 		return Data{}, fmt.Errorf("%w %q: %w", ErrUnavailable, ref.Name, err)
-	case !ownedByPod(stored.Owners, ref.PodUID):
+	case !ownedByPod(obj.Owners, ref.PodUID):
 		return Data{}, refuse(nil, "the Secret %q does not belong to this Pod: create one with `node-mounts secret`", ref.Name)
 	}
 	for _, k := range keys {
-		if _, ok := stored.Data.Value(k); !ok {
+		if _, ok := obj.Data.Value(k); !ok {
 			return Data{}, refuse(nil, "the Secret %q has no %q: add that key", ref.Name, k)
 		}
 	}
-	return stored.Data, nil
+	return obj.Data, nil
 }
 
 // ownedByPod reports whether owners include the Pod with this UID. The reference need not be the

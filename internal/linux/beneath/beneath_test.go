@@ -31,9 +31,9 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func openRoot(t *testing.T, at string) *beneath.Dir {
+func openRoot(t *testing.T, prefix string) *beneath.Dir {
 	t.Helper()
-	d, err := beneath.OpenRoot(at)
+	d, err := beneath.OpenRoot(prefix)
 	must(t, err)
 	t.Cleanup(d.Close)
 	return d

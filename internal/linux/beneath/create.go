@@ -53,9 +53,9 @@ func (d *Dir) Create(rel string, owner Owner) (*Dir, error) {
 	if err := ValidatePath(rel); err != nil {
 		return nil, &fs.PathError{Op: "mkdirat", Path: path.Join(d.path, rel), Err: err}
 	}
-	cur, at := d, ""
+	cur, prefix := d, ""
 	for seg := range strings.SplitSeq(rel, "/") {
-		at = path.Join(at, seg)
+		prefix = path.Join(prefix, seg)
 		next, err := cur.openOrCreate(seg, owner)
 		if cur != d {
 			cur.Close()
@@ -66,7 +66,7 @@ func (d *Dir) Create(rel string, owner Owner) (*Dir, error) {
 		if cur.firstCreated != "" {
 			next.firstCreated = cur.firstCreated
 		} else if next.firstCreated != "" {
-			next.firstCreated = at
+			next.firstCreated = prefix
 		}
 		cur = next
 	}

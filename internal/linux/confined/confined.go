@@ -84,8 +84,8 @@ func Start(ctx context.Context, cmd *exec.Cmd, s Spec) (wait func() error, err e
 	// If the helper exits before reading the request, wait reports the reason.
 	_ = gob.NewEncoder(sock).Encode(req)
 	// A successful execve closes the socket. Anything written before that is an error message.
-	const most = 4 << 10
-	childErr, _ := io.ReadAll(io.LimitReader(sock, most))
+	const maxErrorLen = 4 << 10
+	childErr, _ := io.ReadAll(io.LimitReader(sock, maxErrorLen))
 	if ctx.Err() == nil && len(childErr) == 0 {
 		return wait, nil
 	}

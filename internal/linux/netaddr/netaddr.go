@@ -101,7 +101,7 @@ func Equivalents(a netip.Addr) []netip.Addr {
 	case netip.MustParsePrefix("2001::/32").Contains(a): // Teredo
 		all = append(all, netip.AddrFrom4([4]byte{^b[12], ^b[13], ^b[14], ^b[15]}))
 	case netip.MustParsePrefix("64:ff9b:1::/48").Contains(a):
-		all = append(all, local(b)...)
+		all = append(all, localNAT64Equivalents(b)...)
 	}
 	return all
 }
@@ -109,7 +109,7 @@ func Equivalents(a netip.Addr) []netip.Addr {
 // localNAT64Equivalents returns the IPv4 addresses that a local-use NAT64 address (RFC 8215) may
 // embed. Only the translator knows the prefix length, so every position in RFC 6052 is tried,
 // skipping the reserved zero octet. Candidates that start with 0 are dropped.
-func local(b [16]byte) (all []netip.Addr) {
+func localNAT64Equivalents(b [16]byte) (all []netip.Addr) {
 	for _, m := range [][4]byte{
 		{b[6], b[7], b[9], b[10]}, {b[7], b[9], b[10], b[11]}, {b[9], b[10], b[11], b[12]}, {b[12], b[13], b[14], b[15]},
 	} {

@@ -66,9 +66,9 @@ func configureLoopback(name string, address netip.Addr) error {
 		return err
 	}
 	defer unix.Close(s)
-	var rename struct{ is, becomes, rest [unix.IFNAMSIZ]byte }
-	copy(rename.is[:], "lo")
-	copy(rename.becomes[:], name)
+	var rename struct{ oldName, newName, padding [unix.IFNAMSIZ]byte }
+	copy(rename.oldName[:], "lo")
+	copy(rename.newName[:], name)
 	if name != "lo" {
 		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(s), unix.SIOCSIFNAME, uintptr(unsafe.Pointer(&rename))); errno != 0 {
 			return fmt.Errorf("rename the interface: %w", errno)
@@ -78,8 +78,8 @@ func configureLoopback(name string, address netip.Addr) error {
 	if err != nil {
 		return err
 	}
-	four := address.As4()
-	if err := request.SetInet4Addr(four[:]); err != nil {
+	ipv4 := address.As4()
+	if err := request.SetInet4Addr(ipv4[:]); err != nil {
 		return err
 	}
 	return unix.IoctlIfreq(s, unix.SIOCSIFADDR, request)

@@ -56,7 +56,7 @@ func parse(data secret.Data, name string) (credentials.Credential, error) {
 }
 
 // Resume implements delivery.Runner. The note is the token.
-func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, proc delivery.RunEnvironment, report func(error)) (end func(), err error) {
+func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, proc delivery.RunEnvironment, report func(error)) (release func(), err error) {
 	if len(note) == 0 {
 		return nil, errors.New("the process has no token: it was started by another program")
 	}

@@ -58,11 +58,11 @@ func (p AddressPolicy) resolve(ctx context.Context, r remote) ([]netip.Addr, err
 	}
 	var own []netip.Prefix
 	for _, proc := range append([]string{"/proc/thread-self"}, p.LocalProcDirs...) {
-		theirs, err := netaddr.InterfaceAddrs(proc)
+		addrs, err := netaddr.InterfaceAddrs(proc)
 		if err != nil {
 			return nil, storageError("list its own IP addresses", err)
 		}
-		own = append(own, theirs...)
+		own = append(own, addrs...)
 	}
 	var usable []netip.Addr
 	for _, a := range found {

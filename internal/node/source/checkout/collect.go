@@ -152,7 +152,7 @@ func (s *Store) withdrawOldestIdle(budget int64) (oldest *published, garbage str
 // withdraw atomically moves a checkout from ready/ to jobs/ and returns its name there. If the
 // caller does not delete it, the next Open does.
 func (s *Store) withdraw(key string) (garbage string, err error) {
-	garbage = "gone-" + rand.Text()
+	garbage = "garbage-" + rand.Text()
 	err = os.Rename(s.readyPath(key), filepath.Join(s.config.Root, jobsDir, garbage))
 	if errors.Is(err, fs.ErrNotExist) {
 		return garbage, nil

@@ -108,7 +108,7 @@ func errorPatterns() []errorPattern {
 		noCommit   = "the server does not have this commit"
 		noRepo     = "the server has no such repository, or hides it from clients without a credential"
 		credential = "the server does not accept the credential"
-		wanted     = "the server requires a credential: name a Secret that has one"
+		required   = "the server requires a credential: name a Secret that has one"
 		redirected = "the server redirects to another address: use that address instead"
 		hostKey    = "the server's host key is not in the known_hosts of the Secret"
 		content    = "the repository has content that git refuses"
@@ -127,8 +127,8 @@ func errorPatterns() []errorPattern {
 		{refusedWant, NotFound, noCommit},
 		{"couldn't find remote ref", NotFound, noCommit},
 		{"host key verification failed", AuthRefused, hostKey},
-		{"could not read username", AuthRefused, wanted},
-		{"could not read password", AuthRefused, wanted},
+		{"could not read username", AuthRefused, required},
+		{"could not read password", AuthRefused, required},
 		{"authentication failed", AuthRefused, credential},
 		{"permission denied", AuthRefused, credential},
 		{"returned error: 401", AuthRefused, credential},
@@ -166,19 +166,19 @@ const messageNoCommit = "the revision does not name a commit"
 // command contacted no server. Text that looks like a network error can then only come from a file
 // name, and is ignored.
 func classify(output string, local bool, secrets []string, err error) *Error {
-	own, theirs := splitOutput(output)
+	own, remote := splitOutput(output)
 	e := &Error{Class: Failed, Message: "git failed", Err: err}
-	wanted := ""
+	pattern := ""
 	for _, s := range errorPatterns() {
 		if local && s.class != TooLarge && s.class != Invalid {
 			continue
 		}
-		if strings.Contains(own, s.text) || s.class == NotFound && strings.Contains(theirs, s.text) {
-			e.Class, e.Message, wanted = s.class, s.message, s.text
+		if strings.Contains(own, s.text) || s.class == NotFound && strings.Contains(remote, s.text) {
+			e.Class, e.Message, pattern = s.class, s.message, s.text
 			break
 		}
 	}
-	e.Detail = detailLine(redact(output, secrets), wanted)
+	e.Detail = detailLine(redact(output, secrets), pattern)
 	e.Internal = e.Class == Unreachable
 	return e
 }
@@ -186,17 +186,17 @@ func classify(output string, local bool, secrets []string, err error) *Error {
 // splitOutput separates git's own lines from the server's error lines that git relays, lowercases
 // both, and drops other "remote:" lines. The split is not reliable: a server's stderr over ssh, or
 // a file name with a newline, looks like git's own output.
-func splitOutput(output string) (own, theirs string) {
+func splitOutput(output string) (own, remote string) {
 	for line := range strings.Lines(strings.ToLower(output)) {
 		switch {
 		case strings.HasPrefix(line, "remote:"):
 		case strings.Contains(line, "remote error:"):
-			theirs += line
+			remote += line
 		default:
 			own += line
 		}
 	}
-	return own, theirs
+	return own, remote
 }
 
 // mentionsDiskFull reports whether git's output mentions a full disk. The text may come from the
@@ -212,9 +212,9 @@ func mentionsDiskFull(output string) bool {
 // annotation, so it is truncated and stripped of control characters.
 const maxDetail = 200
 
-// detailLine returns the first line of output that contains wanted, or else the last non-empty
+// detailLine returns the first line of output that contains pattern, or else the last non-empty
 // line, sanitized and truncated.
-func detailLine(output, wanted string) string {
+func detailLine(output, pattern string) string {
 	var last string
 	for line := range strings.FieldsFuncSeq(output, func(r rune) bool { return r == '\n' || r == '\r' }) {
 		line = strings.TrimSpace(strings.Map(printable, line))
@@ -222,7 +222,7 @@ func detailLine(output, wanted string) string {
 			continue
 		}
 		last = line
-		if wanted != "" && strings.Contains(strings.ToLower(line), wanted) {
+		if pattern != "" && strings.Contains(strings.ToLower(line), pattern) {
 			break
 		}
 	}

@@ -38,8 +38,8 @@ func (t *tailBuffer) Write(p []byte) (int, error) {
 // its stderr. started, if not nil, is called with the pid. When run returns, all of git's processes
 // have exited.
 func (c *Config) run(ctx context.Context, cmd *exec.Cmd, isolation confined.Isolation, started func(pid int)) (stderr string, err error) {
-	var words tailBuffer
-	cmd.Stderr = &words
+	var stderrTail tailBuffer
+	cmd.Stderr = &stderrTail
 	// Do not block the job if some process keeps the output pipe open.
 	cmd.WaitDelay = 10 * time.Second
 	isolation.Hide = c.Hide
@@ -56,7 +56,7 @@ func (c *Config) run(ctx context.Context, cmd *exec.Cmd, isolation confined.Isol
 		started(cmd.Process.Pid)
 	}
 	err = wait()
-	return string(words.buf), err
+	return string(stderrTail.buf), err
 }
 
 // git runs a git command without network protocols in the job's work directory. Its stdout goes to

@@ -76,16 +76,16 @@ func (s *slots) release(t *ticket) {
 
 // pruneHistory drops the lastStart entries of Pods with no waiting or running job.
 func (s *slots) pruneHistory() {
-	here := map[string]bool{}
+	active := map[string]bool{}
 	for t := range s.running {
-		here[t.chargedPod] = true
+		active[t.chargedPod] = true
 	}
 	for _, t := range s.waiting {
 		for p := range t.pods {
-			here[p] = true
+			active[p] = true
 		}
 	}
-	maps.DeleteFunc(s.lastStart, func(p string, _ int) bool { return !here[p] })
+	maps.DeleteFunc(s.lastStart, func(p string, _ int) bool { return !active[p] })
 }
 
 // dispatch starts waiting jobs until none is runnable.
@@ -123,22 +123,22 @@ func (c candidate) before(other candidate) bool {
 // bestCandidate returns the highest-priority Pod that waits for t and may use another slot. ok is
 // false if t cannot run now.
 func (s *slots) bestCandidate(t *ticket) (best candidate, ok bool) {
-	ofHost := 0
-	byPod, byPodOfHost := map[string]int{}, map[string]int{}
+	runningOnHost := 0
+	byPod, byPodOnHost := map[string]int{}, map[string]int{}
 	for r := range s.running {
 		if r.content == t.content {
 			return candidate{}, false
 		}
 		byPod[r.chargedPod]++
 		if r.host == t.host {
-			ofHost++
-			byPodOfHost[r.chargedPod]++
+			runningOnHost++
+			byPodOnHost[r.chargedPod]++
 		}
 	}
-	free, freeOfHost := s.total-len(s.running), s.perHost-ofHost
+	free, freeOnHost := s.total-len(s.running), s.perHost-runningOnHost
 	for p := range t.pods {
 		c := candidate{p, byPod[p], s.lastStart[p]}
-		if c.running < free && byPodOfHost[p] < freeOfHost && (!ok || c.before(best)) {
+		if c.running < free && byPodOnHost[p] < freeOnHost && (!ok || c.before(best)) {
 			best, ok = c, true
 		}
 	}

@@ -115,14 +115,14 @@ func (s *signer) isJobPeer(conn *net.UnixConn) bool {
 		return false
 	}
 	var cred *unix.Ucred
-	var failed error
+	var credErr error
 	if err := raw.Control(func(fd uintptr) {
-		cred, failed = unix.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, unix.SO_PEERCRED)
-	}); err != nil || failed != nil {
+		cred, credErr = unix.GetsockoptUcred(int(fd), syscall.SOL_SOCKET, unix.SO_PEERCRED)
+	}); err != nil || credErr != nil {
 		return false
 	}
-	theirs, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", cred.Pid))
-	return err == nil && theirs == s.namespace
+	peerNamespace, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/pid", cred.Pid))
+	return err == nil && peerNamespace == s.namespace
 }
 
 func (s *signer) close() {
