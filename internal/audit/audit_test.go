@@ -36,7 +36,7 @@ func TestTheSignatureOfAPresignedURLIsNotLogged(t *testing.T) {
 	}
 }
 
-func TestTheDocumentedQueryFindsWhoHadADirectoryOnTuesday(t *testing.T) {
+func TestTheDocumentedQueryFindsThePodsThatMountedADirectoryOnAGivenDay(t *testing.T) {
 	const monday, tuesday, wednesday, never = 2, 3, 4, 0
 	out := bytes.NewBufferString("a line that is not JSON\n")
 	log := slog.New(slog.NewJSONHandler(out, &slog.HandlerOptions{Level: slog.LevelError}))

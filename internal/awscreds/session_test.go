@@ -37,7 +37,7 @@ func with(key, value string) map[string]string {
 	return v
 }
 
-func TestASecretIsReadWithWhatKubectlAndIssuersMakeOfIt(t *testing.T) {
+func TestParseAcceptsSecretsAsKubectlAndIssuersWriteThem(t *testing.T) {
 	at := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
 	for _, text := range []string{
 		"2026-03-01T12:00:00Z", "2026-03-01T12:00:00Z\n", "2026-03-01T13:00:00+01:00", "2026-03-01T12:00:00+00:00", "2026-03-01T12:00:00.000Z",
@@ -55,7 +55,7 @@ func TestASecretIsReadWithWhatKubectlAndIssuersMakeOfIt(t *testing.T) {
 	}
 }
 
-func TestAWrongSecretIsRefusedWithoutShowingIt(t *testing.T) {
+func TestAnInvalidSecretIsRejectedWithoutRevealingItsValues(t *testing.T) {
 	for what, c := range map[string]struct{ key, value, says string }{
 		"no id":             {"access-key-id", "", "add that key"},
 		"an id of spaces":   {"access-key-id", " \n", "add that key"},
@@ -84,7 +84,7 @@ func TestAWrongSecretIsRefusedWithoutShowingIt(t *testing.T) {
 	}
 }
 
-func TestNoPrintOfASessionShowsIt(t *testing.T) {
+func TestASessionIsRedactedInEveryFormat(t *testing.T) {
 	values := with("region", canary)
 	values["endpoint-url"] = "https://" + canary + ".example.org"
 	s, err := awscreds.Parse(data(values), "s")

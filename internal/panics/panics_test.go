@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestAPanicIsItsCallsErrorAndLoggedOnceWithItsStack(t *testing.T) {
+func TestAPanicIsReturnedAsAnErrorAndLoggedOnceWithItsStack(t *testing.T) {
 	var lines bytes.Buffer
 	log := slog.New(slog.NewJSONHandler(&lines, nil))
 	far := func() error {
@@ -29,7 +29,7 @@ func TestAPanicIsItsCallsErrorAndLoggedOnceWithItsStack(t *testing.T) {
 	}
 }
 
-func TestWhatDoesNotPanicStaysAsItIs(t *testing.T) {
+func TestTheResultOfACallThatDoesNotPanicIsUnchanged(t *testing.T) {
 	var lines bytes.Buffer
 	log, want := slog.New(slog.NewJSONHandler(&lines, nil)), errors.New("no")
 	for _, e := range []error{nil, want} {

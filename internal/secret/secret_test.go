@@ -90,7 +90,7 @@ func refused(t *testing.T, what string, r *secret.Reader, ref secret.Ref, says s
 	}
 }
 
-func TestAnAPIThatDoesNotAnswerIsNoRefusal(t *testing.T) {
+func TestAFailedAPIRequestIsNotARefusal(t *testing.T) {
 	a := &api{err: errors.New("connection refused")}
 	_, err := (&secret.Reader{Source: a}).Read(t.Context(), ref("mine"))
 	var refused *secret.RefusedError
@@ -99,7 +99,7 @@ func TestAnAPIThatDoesNotAnswerIsNoRefusal(t *testing.T) {
 	}
 }
 
-func TestNoPrintOfDataShowsAValue(t *testing.T) {
+func TestDataIsRedactedInEveryFormat(t *testing.T) {
 	d := secret.NewData(map[string][]byte{"token": []byte(canary)})
 	holder := struct {
 		D      secret.Data
@@ -130,7 +130,7 @@ func TestNoPrintOfDataShowsAValue(t *testing.T) {
 	}
 }
 
-func TestDataIsACopyOnTheWayInAndOnTheWayOut(t *testing.T) {
+func TestDataCopiesValuesOnInputAndOutput(t *testing.T) {
 	in := map[string][]byte{"k": []byte("v")}
 	d := secret.NewData(in)
 	in["k"][0] = 'x'

@@ -33,7 +33,7 @@ func wants(t *testing.T, what string, err, want error) {
 	}
 }
 
-func TestAnAgentThatIsReplacedDisturbsNobody(t *testing.T) {
+func TestRestartingTheAgentDoesNotDisruptMounts(t *testing.T) {
 	w := newWorld(t)
 	content := bytes.Repeat([]byte("x"), 1<<20)
 	w.s3.Put(bucketName, "a", content)
@@ -152,7 +152,7 @@ func (w *world) mounts(c *simnode.Container) int {
 	return len(ms)
 }
 
-func TestWhatIsWrittenWhenThePodEndsIsStored(t *testing.T) {
+func TestPendingWritesAreUploadedWhenThePodTerminates(t *testing.T) {
 	w := newWorld(t)
 	p, c := w.granted("pod", bucketName, grant.ReadWrite, w.s3.Key())
 	content := bytes.Repeat([]byte("y"), 8<<20)
@@ -169,7 +169,7 @@ func TestWhatIsWrittenWhenThePodEndsIsStored(t *testing.T) {
 	}
 }
 
-func TestASupervisorThatIsReplacedCostsOldHandlesAlone(t *testing.T) {
+func TestRestartingTheSupervisorBreaksOnlyOpenHandles(t *testing.T) {
 	w := newWorld(t)
 	w.s3.Put(bucketName, "a.txt", []byte("a"))
 	p, c := w.granted("pod", bucketName, grant.ReadWrite, w.s3.Key())

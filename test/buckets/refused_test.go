@@ -56,7 +56,7 @@ func TestAWrongBucketIsNeverMounted(t *testing.T) {
 	w.refused("metadata-service", bucketName, endpoint, "SECRET_REFUSED", "")
 }
 
-func TestAServerThatIsAwayIsAFailureWithinABoundAndMountedWhenItIsBack(t *testing.T) {
+func TestAnUnreachableServerFailsWithinATimeoutAndIsMountedAfterItRecovers(t *testing.T) {
 	w := newWorld(t)
 	w.s3.Put(bucketName, "a.txt", []byte("a"))
 	w.s3.Fault("refuse")
@@ -71,7 +71,7 @@ func TestAServerThatIsAwayIsAFailureWithinABoundAndMountedWhenItIsBack(t *testin
 	}
 }
 
-func TestAServerIsTrustedByThePrivateAuthorityAlone(t *testing.T) {
+func TestAServerWithAPrivateCAIsTrustedOnlyIfThatCAIsConfigured(t *testing.T) {
 	w := newWorld(t, "--tls")
 	w.s3.Put(bucketName, "a.txt", []byte("a"))
 	p, c := w.granted("trusted", bucketName, grant.ReadOnly, w.s3.Key())
@@ -136,7 +136,7 @@ func (w *world) two(first, second s3test.Credentials) *agenttest.Pod {
 	return p
 }
 
-func TestOneMountCannotHaveTheSessionOfAnother(t *testing.T) {
+func TestOneMountCannotFetchTheCredentialsOfAnother(t *testing.T) {
 	w := newWorld(t)
 	first, second, third := w.s3.Session(hour), w.s3.Session(hour), w.s3.Session(hour)
 	p := w.two(first, second)
@@ -183,7 +183,7 @@ func TestOneMountCannotHaveTheSessionOfAnother(t *testing.T) {
 	})
 }
 
-func TestTheProcessesOfAPodCannotLookIntoEachOther(t *testing.T) {
+func TestTheFilesystemProcessesOfAPodCannotInspectEachOther(t *testing.T) {
 	w := newWorld(t)
 	p := w.two(w.s3.Key(), w.s3.Key())
 	type process struct {
@@ -218,7 +218,7 @@ func TestTheProcessesOfAPodCannotLookIntoEachOther(t *testing.T) {
 	}
 }
 
-func TestTheKeysAreNowhere(t *testing.T) {
+func TestTheKeysDoNotLeak(t *testing.T) {
 	w := newWorld(t)
 	w.s3.Put(bucketName, "a.txt", []byte("a"))
 	key := w.s3.Session(hour)

@@ -17,7 +17,7 @@ import (
 
 // The session that a PodMounts with a role gets is enough for everything that programs do in its folder,
 // and for nothing beside it.
-func TestASessionOfARoleReachesItsFolderAlone(t *testing.T) {
+func TestARoleSessionCanAccessOnlyItsPrefix(t *testing.T) {
 	w := newWorld(t)
 	must(t, os.Mkdir(filepath.Join(w.s3.Dir, "other-data"), 0o755))
 	for _, folder := range []string{"taxi", "taxi2", "a*$", "abc$"} {

@@ -28,7 +28,7 @@ const hour = time.Hour
 // sessionLength is how long the sessions of these tests last.
 const sessionLength = 8 * time.Second
 
-func TestAFileThatIsOpenIsReadOnOverTheEndOfSessions(t *testing.T) {
+func TestAnOpenFileStaysReadableAcrossSessionExpiry(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	content := bytes.Repeat([]byte("0123456789abcdef"), 64<<10) // 1 MiB
@@ -151,7 +151,7 @@ func TestASessionThatIsNotRefreshedIsAnErrorAndNoHang(t *testing.T) {
 	})
 }
 
-func TestASecretThatIsTakenAwayIsToldAndOneThatIsRotatedIsUsed(t *testing.T) {
+func TestADeletedSecretIsReportedAndARotatedOneIsUsed(t *testing.T) {
 	t.Parallel()
 	w := newWorld(t)
 	w.s3.Put(bucketName, "a.txt", []byte("a"))

@@ -1,5 +1,5 @@
-// Package buckets tests the kind cloud-storage as a whole: an agent on the kernel, a
-// supervisor, the program that serves a bucket, and an S3 server whose sessions end.
+// Package buckets tests cloud-storage grants end to end: an agent with real mounts, a supervisor,
+// the bucket filesystem process, and an S3 server whose sessions expire.
 package buckets
 
 import (

@@ -44,7 +44,7 @@ var badNames = []string{
 	"", ".", "..", "/", "/etc", "a/..", "../a", "a/../b", "a/../../b", "./a", "a/.", "a/./b", "a//b", "//a", "a/", "/a", "a\x00b", "\x00", "a/\x00", "..\x00",
 }
 
-func TestOpenRefusesByTextWhatCouldLeadOutside(t *testing.T) {
+func TestOpenRejectsPathsThatCouldEscapeTheRoot(t *testing.T) {
 	root := t.TempDir()
 	must(t, os.MkdirAll(root+"/a/b", 0o755))
 	r := openRoot(t, root)
@@ -58,7 +58,7 @@ func TestOpenRefusesByTextWhatCouldLeadOutside(t *testing.T) {
 	}
 }
 
-func TestOpenFollowsNoLink(t *testing.T) {
+func TestOpenFollowsNoSymlink(t *testing.T) {
 	root, outside := t.TempDir(), t.TempDir()
 	must(t, os.MkdirAll(root+"/a/b", 0o755))
 	must(t, os.Mkdir(outside+"/b", 0o755))
@@ -94,7 +94,7 @@ func TestOpenFollowsNoLink(t *testing.T) {
 	}
 }
 
-func TestOpenNamesOneInodeWhateverBecomesOfTheName(t *testing.T) {
+func TestADirKeepsItsInodeWhenItsPathChanges(t *testing.T) {
 	root, outside := t.TempDir(), t.TempDir()
 	odd := "sp ace\nnew\\line"
 	must(t, os.MkdirAll(filepath.Join(root, "a", odd), 0o755))
@@ -118,7 +118,7 @@ func TestOpenNamesOneInodeWhateverBecomesOfTheName(t *testing.T) {
 	}
 }
 
-func TestTheRootIsConfigurationAndMayBeALink(t *testing.T) {
+func TestTheRootMayBeASymlink(t *testing.T) {
 	root := t.TempDir()
 	must(t, os.MkdirAll(root+"/real/a", 0o755))
 	must(t, os.Symlink("real", root+"/link"))
@@ -187,7 +187,7 @@ func TestCloseIsSafeToRepeat(t *testing.T) {
 	none.Close()
 }
 
-func TestMkdirGivesExactlyTheModeAskedFor(t *testing.T) {
+func TestMkdirSetsExactlyTheRequestedMode(t *testing.T) {
 	umask(t, 0o077)
 	root := t.TempDir()
 	r := openRoot(t, root)
@@ -212,7 +212,7 @@ func TestMkdirGivesExactlyTheModeAskedFor(t *testing.T) {
 	}
 }
 
-func TestMkdirChangesNothingThroughALink(t *testing.T) {
+func TestMkdirChangesNothingThroughASymlink(t *testing.T) {
 	root, outside := t.TempDir(), t.TempDir()
 	must(t, os.Chmod(outside, 0o700))
 	must(t, os.Symlink(outside, root+"/link"))
@@ -223,7 +223,7 @@ func TestMkdirChangesNothingThroughALink(t *testing.T) {
 	}
 }
 
-func TestALinkPutInThePlaceOfAFolderJustMadeChangesNothingOutside(t *testing.T) {
+func TestASymlinkSwappedInForANewDirectoryChangesNothingOutsideTheRoot(t *testing.T) {
 	outside := t.TempDir()
 	must(t, os.Chmod(outside, 0o700))
 	before := stat(t, outside)
@@ -245,7 +245,7 @@ func TestALinkPutInThePlaceOfAFolderJustMadeChangesNothingOutside(t *testing.T) 
 	}
 }
 
-func TestDirectoriesOnTheWayComeAndGoWithTheirLastOne(t *testing.T) {
+func TestParentsAreCreatedAndAreRemovedWithTheirLastChild(t *testing.T) {
 	root := t.TempDir()
 	d := openRoot(t, root)
 	must(t, d.Mkdir("a/b/c", 0o555))
@@ -269,7 +269,7 @@ func TestDirectoriesOnTheWayComeAndGoWithTheirLastOne(t *testing.T) {
 	}
 }
 
-func TestRmdirTakesAnEmptyDirectoryAndNothingElse(t *testing.T) {
+func TestRmdirRemovesOnlyEmptyDirectories(t *testing.T) {
 	root := t.TempDir()
 	r := openRoot(t, root)
 	must(t, os.MkdirAll(root+"/full/sub", 0o755))

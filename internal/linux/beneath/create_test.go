@@ -83,7 +83,7 @@ func umask(t *testing.T, mask int) {
 	t.Cleanup(func() { unix.Umask(old) })
 }
 
-func TestANewFolderAndEachMissingOneOnTheWayIsTheUsers(t *testing.T) {
+func TestANewDirectoryAndItsNewParentsAreOwnedByTheUser(t *testing.T) {
 	for _, mask := range []int{0o022, 0o077, 0o777, 0} {
 		umask(t, mask)
 		root := t.TempDir()
@@ -94,7 +94,7 @@ func TestANewFolderAndEachMissingOneOnTheWayIsTheUsers(t *testing.T) {
 	}
 }
 
-func TestAFolderMadeInASetGIDFolderIsTheUsers(t *testing.T) {
+func TestANewDirectoryInASetGIDDirectoryIsOwnedByTheUser(t *testing.T) {
 	root := t.TempDir()
 	must(t, os.Mkdir(root+"/home", 0o755))
 	must(t, os.Chown(root+"/home", 0, 4711))
@@ -107,7 +107,7 @@ func TestAFolderMadeInASetGIDFolderIsTheUsers(t *testing.T) {
 	}
 }
 
-func TestAnExistingFolderIsNeverChanged(t *testing.T) {
+func TestAnExistingDirectoryIsNeverChanged(t *testing.T) {
 	for _, mode := range []uint32{0o000, 0o100, 0o500, 0o555, 0o700, 0o755, 0o775, 0o777, 0o1777, 0o1700, 0o2770, 0o2000, 0o4755, 0o7777} {
 		for _, owner := range []beneath.Owner{{UID: 0, GID: 0}, {UID: 1000, GID: 1000}, {UID: 4711, GID: 100}, {UID: 65534, GID: 65534}} {
 			// Each of them in turn is the one that exists with its parents.
@@ -132,7 +132,7 @@ func TestAnExistingFolderIsNeverChanged(t *testing.T) {
 	}
 }
 
-func TestAHalfMadeFolderIsFinished(t *testing.T) {
+func TestCreateCompletesADirectoryWithThePendingMode(t *testing.T) {
 	// What a crash leaves behind between mkdir, chown and chmod.
 	for _, left := range []entry{{mode: 0o1000}, {mode: 0o1000, uid: 1000, gid: 100}, {mode: 0o3000, gid: 4711}} {
 		for i := range parents {
@@ -157,7 +157,7 @@ func TestAHalfMadeFolderIsFinished(t *testing.T) {
 	}
 }
 
-func TestManyAtOnceMakeOneFolder(t *testing.T) {
+func TestConcurrentCallsCreateOneDirectory(t *testing.T) {
 	const workers = 32
 	for range 20 {
 		root := t.TempDir()
@@ -192,7 +192,7 @@ func TestManyAtOnceMakeOneFolder(t *testing.T) {
 	}
 }
 
-func TestALinkOnTheWayIsRefusedAndNothingIsMadeOutside(t *testing.T) {
+func TestASymlinkInThePathIsRejectedAndNothingIsCreatedOutside(t *testing.T) {
 	outside := t.TempDir()
 	must(t, os.Mkdir(outside+"/users", 0o700))
 	before := stat(t, outside+"/users")
@@ -220,7 +220,7 @@ func TestALinkOnTheWayIsRefusedAndNothingIsMadeOutside(t *testing.T) {
 	}
 }
 
-func TestAnAdversaryOnTheWayGetsNothingMadeOrGivenAwayOutside(t *testing.T) {
+func TestARacingAttackerGetsNothingCreatedOrChownedOutside(t *testing.T) {
 	root, outside := t.TempDir(), t.TempDir()
 	victim := filepath.Join(outside, "victim")
 	for _, d := range []string{filepath.Join(root, "users"), victim} {
@@ -283,7 +283,7 @@ func TestAnAdversaryOnTheWayGetsNothingMadeOrGivenAwayOutside(t *testing.T) {
 	}
 }
 
-func TestAFileOnTheWayIsNoFolder(t *testing.T) {
+func TestCreateFailsOnAFileInThePath(t *testing.T) {
 	root := t.TempDir()
 	must(t, os.WriteFile(root+"/home", nil, 0o644))
 	if err := create(t, root, home); !errors.Is(err, unix.ENOTDIR) {
@@ -291,7 +291,7 @@ func TestAFileOnTheWayIsNoFolder(t *testing.T) {
 	}
 }
 
-func TestCreateRefusesByTextWhatOpenRefuses(t *testing.T) {
+func TestCreateRejectsTheSamePathsAsOpen(t *testing.T) {
 	root := t.TempDir()
 	r := openRoot(t, root)
 	for _, rel := range badNames {
@@ -306,7 +306,7 @@ func TestCreateRefusesByTextWhatOpenRefuses(t *testing.T) {
 	}
 }
 
-func TestStorageThatRefusesToGiveAFolderAwayIsAskedWhetherTheUserCanWrite(t *testing.T) {
+func TestCreateChecksWriteAccessIfTheStorageRejectsChown(t *testing.T) {
 	for _, c := range []struct {
 		name    string
 		storage *storage
@@ -369,7 +369,7 @@ func TestStorageThatRefusesToGiveAFolderAwayIsAskedWhetherTheUserCanWrite(t *tes
 	}
 }
 
-func TestAHalfMadeFolderOnStorageThatRefusesIsRemovedOnlyWhereItIsEmpty(t *testing.T) {
+func TestAnUnwritablePendingDirectoryIsRemovedOnlyIfEmpty(t *testing.T) {
 	s := &storage{uid: 65534, gid: 65534, chown: unix.EPERM}
 	root := s.mount(t)
 	must(t, os.Mkdir(root+"/alice", 0o755))
@@ -385,7 +385,7 @@ func TestAHalfMadeFolderOnStorageThatRefusesIsRemovedOnlyWhereItIsEmpty(t *testi
 
 // go-fuse's loopback hands the permission bits alone to the folder beneath it, and
 // calls a mode of 0000 0755 unless it is told not to.
-func TestAFolderThatHasNotTheModeItWasMadeWithIsRefusedWithTheModeItHas(t *testing.T) {
+func TestANewDirectoryWithAnUnexpectedModeIsRejectedWithThatMode(t *testing.T) {
 	for name, c := range map[string]struct {
 		storage *storage
 		mode    uint32
@@ -417,7 +417,7 @@ func TestAFolderThatHasNotTheModeItWasMadeWithIsRefusedWithTheModeItHas(t *testi
 	}
 }
 
-func TestAnExistingFolderIsNotAskedWhetherTheUserCanWrite(t *testing.T) {
+func TestWriteAccessToAnExistingDirectoryIsNotChecked(t *testing.T) {
 	s := &storage{uid: 65534, gid: 65534, chown: unix.EPERM}
 	root := s.mount(t)
 	must(t, os.Mkdir(root+"/alice", 0o700))

@@ -9,7 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 )
 
-func TestAnInterruptedCallIsMadeAgainAndNotForEver(t *testing.T) {
+func TestIgnoringEINTRRetriesALimitedNumberOfTimes(t *testing.T) {
 	calls := 0
 	err := beneath.IgnoringEINTR(func() error {
 		if calls++; calls < 3 {

@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestACallIsRepeatedWhileItIsInterruptedAndNotForEver(t *testing.T) {
+func TestRetryRepeatsAnInterruptedCallALimitedNumberOfTimes(t *testing.T) {
 	for _, again := range []error{unix.EINTR, unix.EAGAIN} {
 		calls := 0
 		fd, err := retry(func() (int, error) {

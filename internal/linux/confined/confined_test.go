@@ -46,7 +46,7 @@ func run(t *testing.T, s Spec, script string, files ...*os.File) string {
 	return out.String()
 }
 
-func TestAProgramHasNothingThatItWasNotGiven(t *testing.T) {
+func TestAConfinedProcessInheritsNothingFromItsParent(t *testing.T) {
 	t.Setenv("PARENTS_OWN", "canary")
 	leak, err := unix.Open(os.DevNull, unix.O_RDONLY, 0)
 	if err != nil {
@@ -83,7 +83,7 @@ func TestAProgramHasNothingThatItWasNotGiven(t *testing.T) {
 	}
 }
 
-func TestNobodyBecomesRoot(t *testing.T) {
+func TestStartRefusesToRunAsRoot(t *testing.T) {
 	for _, s := range []Spec{{UID: 0, GID: 1}, {UID: 1, GID: 0}, {UID: -1, GID: 1}} {
 		if _, err := Start(t.Context(), &exec.Cmd{Path: "/bin/true"}, s); err == nil || !strings.Contains(err.Error(), "root") {
 			t.Errorf("%+v: %v", s, err)
@@ -91,7 +91,7 @@ func TestNobodyBecomesRoot(t *testing.T) {
 	}
 }
 
-func TestWhyAProgramIsNotExecutedIsSaid(t *testing.T) {
+func TestStartReportsWhyExecFailed(t *testing.T) {
 	for path, childErr := range map[string]string{"/nowhere": "no such file", "/etc/passwd": "no permission to execute"} {
 		if _, err := Start(t.Context(), &exec.Cmd{Path: path, Dir: "/"}, Spec{UID: 1, GID: 1}); err == nil || !strings.Contains(err.Error(), childErr) {
 			t.Errorf("%s: %v", path, err)
@@ -105,7 +105,7 @@ func TestWhyAProgramIsNotExecutedIsSaid(t *testing.T) {
 	}
 }
 
-func TestWhoseParentHasGoneIsTold(t *testing.T) {
+func TestTheHelperDetectsThatItsParentHasExited(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	defer func() { _ = unix.Prctl(unix.PR_SET_PDEATHSIG, 0, 0, 0, 0) }()

@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 )
 
-func TestACallInTimeReturnsItsAnswer(t *testing.T) {
+func TestACallWithinTheTimeoutReturnsItsResult(t *testing.T) {
 	var b deadline.Budget
 	v, err := deadline.Do(t.Context(), &b, time.Minute, func() (int, error) { return 7, nil }, nil)
 	if v != 7 || err != nil {
@@ -30,7 +30,7 @@ func TestACallInTimeReturnsItsAnswer(t *testing.T) {
 	}
 }
 
-func TestALateAnswerIsDiscardedAndItsPlaceGivenBack(t *testing.T) {
+func TestALateResultIsDiscardedAndItsBudgetReleased(t *testing.T) {
 	var b deadline.Budget
 	key := deadline.Key{Name: "fs", Limit: 1}
 	release, discarded := make(chan struct{}), make(chan int)
@@ -61,7 +61,7 @@ func TestALateAnswerIsDiscardedAndItsPlaceGivenBack(t *testing.T) {
 	}
 }
 
-func TestOneKeyBeingFullLeavesOthersAlone(t *testing.T) {
+func TestAKeyAtItsLimitDoesNotAffectOthers(t *testing.T) {
 	var b deadline.Budget
 	release := make(chan struct{})
 	defer close(release)
@@ -80,7 +80,7 @@ func TestOneKeyBeingFullLeavesOthersAlone(t *testing.T) {
 	}
 }
 
-func TestCallsThatAreInTimeDoNotCountAgainstEachOther(t *testing.T) {
+func TestRunningCallsDoNotCountAgainstTheLimit(t *testing.T) {
 	var b deadline.Budget
 	key := deadline.Key{Name: "dataset", Limit: 1}
 	const pods = 10
@@ -101,7 +101,7 @@ func TestCallsThatAreInTimeDoNotCountAgainstEachOther(t *testing.T) {
 	wg.Wait()
 }
 
-func TestTheEndOfTheContextEndsTheWait(t *testing.T) {
+func TestCancellingTheContextStopsTheWait(t *testing.T) {
 	var b deadline.Budget
 	ctx, cancel := context.WithCancel(t.Context())
 	release := make(chan struct{})
@@ -114,7 +114,7 @@ func TestTheEndOfTheContextEndsTheWait(t *testing.T) {
 
 // The kernel gives a signal for the process to the first thread, even while that hangs in
 // a call: nobody would hear of it.
-func TestTheFirstThreadMakesNoCall(t *testing.T) {
+func TestNoCallRunsOnTheMainThread(t *testing.T) {
 	var b deadline.Budget
 	var calls sync.WaitGroup
 	for range 64 {
@@ -134,7 +134,7 @@ func TestTheFirstThreadMakesNoCall(t *testing.T) {
 	calls.Wait()
 }
 
-func TestManyPlacesOfAHungStorageCostItsLimitAndTwoBounds(t *testing.T) {
+func TestManyPathsOnHungStorageCostAtMostItsLimitAndTwoTimeouts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b deadline.Budget
 		const places, limit, bound = 100, 4, time.Second
@@ -176,7 +176,7 @@ func TestManyPlacesOfAHungStorageCostItsLimitAndTwoBounds(t *testing.T) {
 	})
 }
 
-func TestWhoWaitsForASlowStorageHasATurnAndNotForEver(t *testing.T) {
+func TestCallsToSlowStorageQueueForALimitedTime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b deadline.Budget
 		key := deadline.Key{Name: "storage", Limit: 1, Shared: true}

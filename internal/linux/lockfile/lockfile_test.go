@@ -32,7 +32,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestOneProcessHasTheFileAtATime(t *testing.T) {
+func TestOneProcessHoldsTheLockAtATime(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "lock")
 	cmd := exec.Command("/proc/self/exe")
 	cmd.Env = append(os.Environ(), pathEnv+"="+path)
@@ -87,7 +87,7 @@ func TestAFileThatIsReplacedKeepsItsContent(t *testing.T) {
 	}
 }
 
-func TestWhichThreadsEnd(t *testing.T) {
+func TestIsExitingRecognizesExitedAndKilledThreads(t *testing.T) {
 	const running = "Name:\tnode-mounts\nState:\tS (sleeping)\nSigPnd:\t0000000000000000\nShdPnd:\t0000000000004000\n"
 	for status, want := range map[string]bool{
 		running: false,

@@ -14,7 +14,7 @@ import (
 
 // What NFS needs on kernels where the superblock that a mount ends on has not
 // inherited "ro". A tmpfs that was made writable stands for it.
-func TestASuperblockThatCameWritableIsMadeReadOnly(t *testing.T) {
+func TestAWritableSuperblockIsReconfiguredReadOnly(t *testing.T) {
 	fd, err := createSuperblock(Filesystem{Type: "tmpfs", Source: "test"})
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +43,7 @@ func TestASuperblockThatCameWritableIsMadeReadOnly(t *testing.T) {
 	}
 }
 
-func TestAFileIsNoFolderToMount(t *testing.T) {
+func TestAMountWhoseRootIsAFileIsRejected(t *testing.T) {
 	fd, err := unix.Open(t.TempDir(), unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -102,7 +102,7 @@ func standingOn(t *testing.T, k *Kernel, dir *beneath.Dir) (n int) {
 	return n
 }
 
-func TestWhatASwapCouldNotDetachDoesNotPileUp(t *testing.T) {
+func TestFailedSwapsDoNotStackMounts(t *testing.T) {
 	k := &Kernel{}
 	dir := swaps(t, k)
 	old, err := k.openMount(dir, "target")
@@ -138,7 +138,7 @@ func TestWhatASwapCouldNotDetachDoesNotPileUp(t *testing.T) {
 	}
 }
 
-func TestASwapThatFailsLeavesWhatItFound(t *testing.T) {
+func TestAFailedSwapKeepsTheOldMount(t *testing.T) {
 	k := &Kernel{}
 	closed := memory(t, k)
 	closed.Close()
@@ -168,7 +168,7 @@ func TestASwapThatFailsLeavesWhatItFound(t *testing.T) {
 	}
 }
 
-func TestASwapOnKernelsThatMountBeneathNothing(t *testing.T) {
+func TestSwapWorksWithoutMoveMountBeneath(t *testing.T) {
 	k := &Kernel{}
 	dir, m := swaps(t, k), memory(t, k)
 	defer m.Close()

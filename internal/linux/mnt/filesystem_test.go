@@ -50,7 +50,7 @@ func TestAReadOnlyFilesystemCannotBeWrittenThroughAnotherMountOfItEither(t *test
 	}
 }
 
-func TestAMountThatTakesThePlaceOfAnotherLeavesNoGap(t *testing.T) {
+func TestSwapNeverLeavesTheMountPointEmpty(t *testing.T) {
 	if !mnttest.SupportsMountBeneath() {
 		t.Skip("this kernel puts no mount beneath another (Linux 6.5)")
 	}
@@ -104,7 +104,7 @@ func TestAMountThatTakesThePlaceOfAnotherLeavesNoGap(t *testing.T) {
 	}
 }
 
-func TestTheKernelsOwnWordsAreInTheError(t *testing.T) {
+func TestTheErrorIncludesTheDriversMessage(t *testing.T) {
 	_, err := (&mnt.Kernel{}).Mount(mnt.Filesystem{Type: "tmpfs", Source: "test", Options: []mnt.Option{{"no-such-option", "x"}}}, 0)
 	var kernel *mnt.KernelError
 	if !errors.As(err, &kernel) || !errors.Is(err, unix.EINVAL) || kernel.Step != "no-such-option" || !strings.Contains(kernel.Message, "Unknown parameter 'no-such-option'") {
@@ -156,7 +156,7 @@ func TestAConnectionIsAborted(t *testing.T) {
 	must(t, conn.Abort())
 }
 
-func TestAConnectionThatHasGoneIsNotTheOneThatHasItsNumberByNow(t *testing.T) {
+func TestAbortDoesNotAffectAConnectionThatReusesTheDeviceNumber(t *testing.T) {
 	table := &mnt.Kernel{}
 	for range 100 {
 		m, device, dev := served(t, table)
@@ -180,7 +180,7 @@ func TestAConnectionThatHasGoneIsNotTheOneThatHasItsNumberByNow(t *testing.T) {
 	t.Skip("others on this machine got the number each time")
 }
 
-func TestThereIsNoConnectionOfWhatIsNoFUSE(t *testing.T) {
+func TestOpenFUSEConnectionFailsForOtherFilesystems(t *testing.T) {
 	if _, err := (&mnt.Kernel{}).OpenFUSEConnection(mnt.Dev{Minor: 1 << 19}); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("it says %v", err)
 	}

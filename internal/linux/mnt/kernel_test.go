@@ -116,7 +116,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-func TestNoGrantCostsAReadingOfTheTable(t *testing.T) {
+func TestAGrantDoesNotReadTheMountTable(t *testing.T) {
 	b := newBench(t)
 	at := filepath.Join(b.Root(), "pod")
 	home := filepath.Join(b.Claim(), "home")
@@ -154,7 +154,7 @@ func TestNoGrantCostsAReadingOfTheTable(t *testing.T) {
 	}
 }
 
-func TestATargetPlantedAsALinkIsRefused(t *testing.T) {
+func TestATargetThatIsASymlinkIsRejected(t *testing.T) {
 	b := newBench(t)
 	at := filepath.Join(b.Root(), "pod")
 	home := filepath.Join(b.Claim(), "home")

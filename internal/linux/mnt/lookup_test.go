@@ -6,7 +6,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-func TestCoveringWalksOverTheMountsAsTheKernelDoes(t *testing.T) {
+func TestFindMountWalksTheMountsAsTheKernelDoes(t *testing.T) {
 	mounts := []mnt.Mount{
 		{ID: 1, Parent: 0, Point: "/"},
 		{ID: 2, Parent: 1, Point: "/a/b"}, // hidden by 5
@@ -28,7 +28,7 @@ func TestCoveringWalksOverTheMountsAsTheKernelDoes(t *testing.T) {
 	}
 }
 
-func TestBeneathIsEnoughToFindWhatCoversAPathThere(t *testing.T) {
+func TestFindMountGivesTheSameResultOnASubtree(t *testing.T) {
 	mounts := []mnt.Mount{
 		{ID: 1, Parent: 1, Point: "/"},
 		{ID: 2, Parent: 1, Point: "/mnt/shared"},
@@ -58,7 +58,7 @@ func TestBeneathIsEnoughToFindWhatCoversAPathThere(t *testing.T) {
 	}
 }
 
-func TestCoveringOfATableWithoutARoot(t *testing.T) {
+func TestFindMountHandlesATableWithoutARoot(t *testing.T) {
 	mounts := []mnt.Mount{
 		{ID: 10, Parent: 3, Point: "/var/lib/kubelet", Peer: 4},
 		{ID: 11, Parent: 10, Point: "/var/lib/kubelet/pods/u/v"},
@@ -74,7 +74,7 @@ func TestCoveringOfATableWithoutARoot(t *testing.T) {
 	}
 }
 
-func TestCoveringEndsWhateverTheTableSays(t *testing.T) {
+func TestFindMountTerminatesOnAnyTable(t *testing.T) {
 	circle := []mnt.Mount{{ID: 1, Parent: 0, Point: "/"}, {ID: 2, Parent: 1, Point: "/a"}, {ID: 3, Parent: 2, Point: "/a"}, {ID: 2, Parent: 3, Point: "/a"}}
 	if _, ok := mnt.FindMount(circle, "/a/b"); !ok {
 		t.Error("no mount found")
@@ -85,7 +85,7 @@ func TestCoveringEndsWhateverTheTableSays(t *testing.T) {
 	}
 }
 
-func TestSharedIsAboutTheMountThatAPathLiesOn(t *testing.T) {
+func TestIsSharedChecksTheMountThatContainsThePath(t *testing.T) {
 	mounts := []mnt.Mount{
 		{ID: 1, Parent: 0, Point: "/", Peer: 1},
 		{ID: 2, Parent: 1, Point: "/private"},
@@ -99,7 +99,7 @@ func TestSharedIsAboutTheMountThatAPathLiesOn(t *testing.T) {
 	}
 }
 
-func TestWithinComparesWholeNames(t *testing.T) {
+func TestWithinComparesWholeComponents(t *testing.T) {
 	for _, c := range []struct {
 		dir, p string
 		want   bool

@@ -83,7 +83,7 @@ func TestMountinfoOfAContainerIsRead(t *testing.T) {
 	}
 }
 
-func TestOctalEscapesAreUndoneAndNothingElseIs(t *testing.T) {
+func TestOnlyOctalEscapesAreDecoded(t *testing.T) {
 	for field, want := range map[string]string{
 		`/a\040b`:         "/a b",
 		`/\011\012\134`:   "/\t\n\\",
@@ -117,7 +117,7 @@ func TestALineOfAnyLengthIsRead(t *testing.T) {
 	}
 }
 
-func TestATableThatCannotBeReadIsAnErrorAndNotAHole(t *testing.T) {
+func TestAMalformedLineFailsTheWholeTable(t *testing.T) {
 	good := "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
 	for _, bad := range []string{
 		"\n",
@@ -149,7 +149,7 @@ func TestATableThatCannotBeReadIsAnErrorAndNotAHole(t *testing.T) {
 
 // One line of a process's table is as long as its user likes: here by the depth
 // of a mount point, which is no longer a path that any call takes.
-func TestTheTableIsReadWhereAMountPointIsDeeperThanAnyPath(t *testing.T) {
+func TestAMountPointLongerThanPathMaxIsParsed(t *testing.T) {
 	b := newBench(t)
 	name := strings.Repeat("x", 255)
 	dir, err := unix.Open(b.Claim(), unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)

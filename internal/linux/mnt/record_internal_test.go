@@ -65,7 +65,7 @@ func TestOnAnOlderKernelTheRecordIsTheSame(t *testing.T) {
 	}
 }
 
-func TestARecordOfNothingMatchesNoMount(t *testing.T) {
+func TestAnEmptyRecordMatchesNoMount(t *testing.T) {
 	var k Kernel
 	rec := k.record(-1, NoSUID)
 	if rec.Root != "" || rec.Matches(Mount{Root: "/", Flags: NoSUID}) {
@@ -76,7 +76,7 @@ func TestARecordOfNothingMatchesNoMount(t *testing.T) {
 	}
 }
 
-func TestAnAnswerOfStatmountThatMakesNoSenseIsAnError(t *testing.T) {
+func TestAMalformedStatmountResultIsAnError(t *testing.T) {
 	answer := func(mask uint64, offset uint32, text string) []byte {
 		buf := make([]byte, 1024)
 		binary.NativeEndian.PutUint64(buf[statmountOffMask:], mask)

@@ -15,7 +15,7 @@ import (
 
 var errHeld = fmt.Errorf("umount: %w: %w", mnt.ErrBusy, unix.EBUSY)
 
-func TestAnUnmountIsRepeatedWhileItIsBusy(t *testing.T) {
+func TestABusyUnmountIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		calls := 0
 		err := mnt.RetryWhileBusy(t.Context(), func() error {
@@ -30,7 +30,7 @@ func TestAnUnmountIsRepeatedWhileItIsBusy(t *testing.T) {
 	})
 }
 
-func TestAnUnmountThatStaysBusyIsGivenUpAfterASecond(t *testing.T) {
+func TestRetriesOfABusyUnmountStopAfterASecond(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		var at []time.Duration
@@ -52,7 +52,7 @@ func TestAnUnmountThatStaysBusyIsGivenUpAfterASecond(t *testing.T) {
 	})
 }
 
-func TestAnUnmountThatFailsOtherwiseIsNotRepeated(t *testing.T) {
+func TestOtherUnmountErrorsAreNotRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		start, calls := time.Now(), 0
 		err := mnt.RetryWhileBusy(t.Context(), func() error { calls++; return mnt.ErrNotMounted })
@@ -62,7 +62,7 @@ func TestAnUnmountThatFailsOtherwiseIsNotRepeated(t *testing.T) {
 	})
 }
 
-func TestAnUnmountIsTriedOnceAlthoughTheTimeIsUp(t *testing.T) {
+func TestAnUnmountIsTriedOnceEvenIfTheContextIsDone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		cancel()

@@ -102,7 +102,7 @@ func files(t *testing.T, dir string) int {
 	return n
 }
 
-func TestKubeletsTeardownWithAGrantStandingAndNoAgent(t *testing.T) {
+func TestKubeletsTeardownWithAMountedGrantAndNoAgent(t *testing.T) {
 	for _, c := range []struct {
 		name string
 		surface
@@ -146,7 +146,7 @@ func TestKubeletsTeardownWithAGrantStandingAndNoAgent(t *testing.T) {
 	}
 }
 
-func TestKubeletsFirstUnmountTakesThePublicationAndItsSecondItsOwn(t *testing.T) {
+func TestKubeletsFirstUnmountRemovesThePublicationAndItsSecondTheTmpfs(t *testing.T) {
 	b := newBench(t)
 	tree, _ := newSurface(t, b, surface{memory: true, readOnly: true})
 	must(t, b.table.Unmount(tree, "alice", false))

@@ -9,7 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/netaddr/netaddrtest"
 )
 
-func TestAnAddressThatIsNotForAServerIsSpecialInEveryForm(t *testing.T) {
+func TestASpecialPurposeAddressIsClassifiedInEveryForm(t *testing.T) {
 	for kind, addresses := range map[netaddr.Class][]string{
 		netaddr.Loopback: {
 			"127.0.0.1", "127.9.9.9", "::1", "::ffff:127.0.0.1", "::127.0.0.1", "::ffff:0:127.0.0.1", "64:ff9b::7f00:1", "2002:7f00:1::",
@@ -53,7 +53,7 @@ func TestAnAddressIsWithinANetworkInEveryForm(t *testing.T) {
 	}
 }
 
-func TestTheOwnAddressesAreThoseOfTheNamespaceAndNotOfServices(t *testing.T) {
+func TestInterfaceAddrsListsTheNamespacesAddressesWithoutServices(t *testing.T) {
 	address := netip.MustParseAddr("203.0.113.7")
 	for name, want := range map[string]bool{"lo": true, "kube-ipvs0": false} {
 		theirs, err := netaddr.InterfaceAddrs(netaddrtest.NewNamespace(t, name, address))

@@ -183,7 +183,7 @@ func TestACgroupFileNamesThePodAndTheContainer(t *testing.T) {
 	}
 }
 
-func TestAContainersIDIsSixtyFourDigitsBehindASeparator(t *testing.T) {
+func TestAContainerIDIsSixtyFourHexDigitsAfterASeparator(t *testing.T) {
 	for part, want := range map[string]string{
 		id1:                               id1,
 		"crio-" + id1 + ".scope":          id1,

@@ -12,7 +12,7 @@ const goferTable = `20 10 0:30 / / rw - overlay overlay rw
 23 22 0:33 /home/ada /mnt/datalayer/ada rw - ext4 claim rw
 `
 
-func TestAContainerOfGVisorSeesWhatItsGoferHasOpened(t *testing.T) {
+func TestAGVisorContainerSeesOnlyTheMountsThatItsGoferOpened(t *testing.T) {
 	for name, c := range map[string]struct {
 		opened, setting string
 		sees            []int

@@ -10,7 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-func TestMountsAreTheProcesssOwn(t *testing.T) {
+func TestMountsReturnsTheTableOfTheProcess(t *testing.T) {
 	dir := t.TempDir()
 	c := namespaced(t, "tmpfs", dir)
 	ms, err := New("/proc").Mounts(c.Process)
@@ -26,7 +26,7 @@ func TestMountsAreTheProcesssOwn(t *testing.T) {
 	}
 }
 
-func TestMountsOfAProcessThatHasEndedAreGone(t *testing.T) {
+func TestMountsOfAnExitedProcessReturnsErrExited(t *testing.T) {
 	c := start(t, nil)
 	f := New("/proc")
 	_, err := f.Mounts(c.Process)

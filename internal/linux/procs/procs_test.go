@@ -45,7 +45,7 @@ func TestAPodsProcessesAreFoundOldestFirst(t *testing.T) {
 	}
 }
 
-func TestZombiesAndTheRuntimesMonitorAreNoProcessesOfThePod(t *testing.T) {
+func TestListOmitsZombiesAndTheRuntimesMonitor(t *testing.T) {
 	tr := newTree(t)
 	tr.add(1, systemd(uidA, id1), 'Z', 1)
 	tr.add(2, systemd(uidA, id1), 'X', 1)
@@ -58,7 +58,7 @@ func TestZombiesAndTheRuntimesMonitorAreNoProcessesOfThePod(t *testing.T) {
 	}
 }
 
-func TestAUidIsNeverPartOfAnother(t *testing.T) {
+func TestAUIDDoesNotMatchAsASubstring(t *testing.T) {
 	tr := newTree(t)
 	tr.add(1, cgroupfs(static, id1), 'S', 1)
 	tr.add(2, systemd(static, id1), 'S', 2)
@@ -78,7 +78,7 @@ func TestAUidIsNeverPartOfAnother(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoUidIsRefused(t *testing.T) {
+func TestAMalformedUIDIsRejected(t *testing.T) {
 	f := newTree(t).finder()
 	for _, uid := range []string{"", "a/b", "a b", "*", "a\x00"} {
 		if _, err := f.List(uid); err == nil {
@@ -90,7 +90,7 @@ func TestWhatIsNoUidIsRefused(t *testing.T) {
 	}
 }
 
-func TestANameMadeToMisleadTheParserOfStatDoesNot(t *testing.T) {
+func TestACraftedProcessNameDoesNotMisleadTheStatParser(t *testing.T) {
 	tr := newTree(t)
 	tr.add(1, systemd(uidA, id1), 'S', 77)
 	tr.stat(1, "a) Z 1 1 1 0 -1 0 0 0 0 0 0 0 0 0 0 0 1 0 5 (\n", 'S', 77)
@@ -117,7 +117,7 @@ func TestAScanSurvivesProcessesThatVanishAndLinesOfAnyLength(t *testing.T) {
 	}
 }
 
-func TestAProcessThatCannotBeReadIsDoubtBesideWhatWasFound(t *testing.T) {
+func TestAnUnreadableProcessYieldsErrIncompleteAndAPartialResult(t *testing.T) {
 	tr := newTree(t)
 	tr.add(1, systemd(uidA, id1), 'S', 1)
 	check(t, os.MkdirAll(filepath.Join(tr.dir, "2", "cgroup"), 0o755)) // reading it fails: EISDIR
@@ -172,7 +172,7 @@ func TestCallersDuringAScanShareTheNextOne(t *testing.T) {
 	}
 }
 
-func TestHasMakesNoScanWhileAKnownProcessIsStillThePods(t *testing.T) {
+func TestHasProcessesSkipsTheScanWhileACachedProcessIsInThePod(t *testing.T) {
 	tr := newTree(t)
 	tr.add(2, systemd(uidA, id1), 'S', 1)
 	tr.add(3, systemd(uidA, id1), 'S', 2)
@@ -203,7 +203,7 @@ func TestHasMakesNoScanWhileAKnownProcessIsStillThePods(t *testing.T) {
 	}
 }
 
-func TestKnownIsWhatTheLastScanFoundAndStillIsThePods(t *testing.T) {
+func TestListCachedReturnsProcessesOfTheLastScanThatAreStillInThePod(t *testing.T) {
 	tr := newTree(t)
 	tr.add(10, systemd(uidA, id1), 'S', 100)
 	tr.add(11, systemd(uidA, id1), 'S', 50)
@@ -227,7 +227,7 @@ func TestKnownIsWhatTheLastScanFoundAndStillIsThePods(t *testing.T) {
 	}
 }
 
-func TestNothingIsKeptOfAPodWithoutProcesses(t *testing.T) {
+func TestAPodWithoutProcessesIsDroppedFromTheCache(t *testing.T) {
 	tr := newTree(t)
 	tr.add(1, systemd(uidA, id1), 'S', 1)
 	tr.add(2, systemd(uidB, id1), 'S', 1)
@@ -255,7 +255,7 @@ func TestARealProcessIsFoundWithItsStartAndNamespace(t *testing.T) {
 	}
 }
 
-func TestAProcessWhoseFirstThreadHasExitedIsStillOne(t *testing.T) {
+func TestAProcessWhoseMainThreadHasExitedIsStillListed(t *testing.T) {
 	tr := newTree(t)
 	c := start(t, nil, "exit-first-thread")
 	tr.link(c.Process, systemd(uidA, id1))
@@ -268,8 +268,8 @@ func TestAProcessWhoseFirstThreadHasExitedIsStillOne(t *testing.T) {
 	check(t, err)
 }
 
-// BenchmarkOf measures a scan of this machine, and per process on it.
-func BenchmarkOf(b *testing.B) {
+// BenchmarkList measures a scan of this machine, and per process on it.
+func BenchmarkList(b *testing.B) {
 	f := New("/proc")
 	n := 0
 	for b.Loop() {
@@ -292,7 +292,7 @@ func BenchmarkOf(b *testing.B) {
 }
 
 // Its first thread has exited. Whether another one runs cannot be seen.
-func TestAProcessWhoseThreadsCannotBeListedIsADoubt(t *testing.T) {
+func TestAProcessWhoseThreadsCannotBeListedYieldsErrIncomplete(t *testing.T) {
 	tr := newTree(t)
 	const uid = "2b2b2b2b-0000-4000-8000-000000000000"
 	tr.add(7, "0::/kubepods/pod"+uid+"/"+strings.Repeat("a", 64)+"\n", 'Z', 1)

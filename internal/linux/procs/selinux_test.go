@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestOnlyALabelWithCategoriesIsAContainersOwn(t *testing.T) {
+func TestOnlyALabelWithCategoriesIsAContainerLabel(t *testing.T) {
 	for label, want := range map[string]bool{
 		"system_u:system_r:container_t:s0:c1,c2\x00":            true,
 		"system_u:system_r:container_t:s0:c1,c2-s0:c1,c2\x00":   true,

@@ -49,7 +49,7 @@ func usesOf(t *testing.T, c *running, dir string) []string {
 	return out
 }
 
-func TestWhatAProcessHasOnAMountThatWasTakenAwayIsFound(t *testing.T) {
+func TestUsesOfADetachedMountAreFound(t *testing.T) {
 	for name, c := range map[string]struct {
 		does []string
 		what string
@@ -76,7 +76,7 @@ func TestWhatAProcessHasOnAMountThatWasTakenAwayIsFound(t *testing.T) {
 	}
 }
 
-func TestAProcessWhoseFirstThreadHasExitedIsLookedAt(t *testing.T) {
+func TestAProcessWhoseMainThreadHasExitedIsInspected(t *testing.T) {
 	dir := t.TempDir()
 	p := namespaced(t, twice(dir, "open", dir+"/ours/f", "exit-first-thread")...)
 	uses, err := New("/proc").FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)
@@ -86,7 +86,7 @@ func TestAProcessWhoseFirstThreadHasExitedIsLookedAt(t *testing.T) {
 	}
 }
 
-func TestAFileHandedOverFromAnotherNamespaceIsFound(t *testing.T) {
+func TestAFilePassedFromAnotherNamespaceIsFound(t *testing.T) {
 	dir := t.TempDir()
 	owner := namespaced(t, twice(dir)...)
 	// What a socket would pass, /proc opens.
@@ -98,7 +98,7 @@ func TestAFileHandedOverFromAnotherNamespaceIsFound(t *testing.T) {
 	}
 }
 
-func TestAProcessThatHasEndedUsesNothingAndHidesNothing(t *testing.T) {
+func TestAnExitedProcessYieldsNoUseAndNoError(t *testing.T) {
 	dir := t.TempDir()
 	gone := start(t, nil)
 	gone.end()
@@ -110,7 +110,7 @@ func TestAProcessThatHasEndedUsesNothingAndHidesNothing(t *testing.T) {
 	}
 }
 
-func TestWithoutTheRightToLookTheAnswerIsDoubt(t *testing.T) {
+func TestFindUsesReturnsErrIncompleteWithoutPtraceAccess(t *testing.T) {
 	victim := start(t, nil)
 	nobody := &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
 	c := start(t, nobody, "holding", strconv.Itoa(victim.PID))
@@ -119,7 +119,7 @@ func TestWithoutTheRightToLookTheAnswerIsDoubt(t *testing.T) {
 	}
 }
 
-func TestALookThatIsGivenUpEndsInDoubt(t *testing.T) {
+func TestFindUsesReturnsErrIncompleteWhenCancelled(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	c := start(t, nil)
@@ -128,8 +128,8 @@ func TestALookThatIsGivenUpEndsInDoubt(t *testing.T) {
 	}
 }
 
-// BenchmarkUsing looks through this process: descriptors and maps.
-func BenchmarkUsing(b *testing.B) {
+// BenchmarkFindUses looks through this process: descriptors and maps.
+func BenchmarkFindUses(b *testing.B) {
 	f := New("/proc")
 	started, err := f.StartTime(os.Getpid())
 	if err != nil {
@@ -142,7 +142,7 @@ func BenchmarkUsing(b *testing.B) {
 	}
 }
 
-func TestAProcessIsCalledAsInItsPod(t *testing.T) {
+func TestAUseReportsThePIDInsideThePod(t *testing.T) {
 	dir := t.TempDir()
 	p := start(t, &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS}, twice(dir, "cd", dir+"/ours/sub")...)
 	uses, err := New("/proc").FindUses(t.Context(), []Process{p.Process}, map[mnt.Dev]bool{p.mount(t, dir).Dev: true}, nil)

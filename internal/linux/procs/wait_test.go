@@ -25,7 +25,7 @@ func mustStillWait(t *testing.T, after string, done <-chan error) {
 	}
 }
 
-func TestThePodHasEndedWithItsLastProcessAndNotBefore(t *testing.T) {
+func TestWaitPodExitReturnsOnlyAfterTheLastProcessExits(t *testing.T) {
 	tr := newTree(t)
 	first, second, other := start(t, nil), start(t, nil), start(t, nil)
 	tr.link(first.Process, systemd(uidA, id1))
@@ -48,7 +48,7 @@ func TestThePodHasEndedWithItsLastProcessAndNotBefore(t *testing.T) {
 	}
 }
 
-func TestAProcessNobodyHasWaitedForHasEnded(t *testing.T) {
+func TestAZombieCountsAsExited(t *testing.T) {
 	tr := newTree(t)
 	c := start(t, nil)
 	tr.link(c.Process, systemd(uidA, id1))
@@ -58,7 +58,7 @@ func TestAProcessNobodyHasWaitedForHasEnded(t *testing.T) {
 	check(t, within20s(t, "the end of a process", done))
 }
 
-func TestAProcessWhoseFirstThreadHasExitedHasNotEnded(t *testing.T) {
+func TestAProcessWhoseMainThreadHasExitedIsStillWaitedFor(t *testing.T) {
 	tr := newTree(t)
 	c := start(t, nil, "exit-first-thread")
 	tr.link(c.Process, systemd(uidA, id1))
@@ -68,7 +68,7 @@ func TestAProcessWhoseFirstThreadHasExitedHasNotEnded(t *testing.T) {
 	check(t, within20s(t, "the end of the others", done))
 }
 
-func TestWaitingEndsWithTheContext(t *testing.T) {
+func TestWaitPodExitStopsWhenTheContextIsDone(t *testing.T) {
 	tr := newTree(t)
 	c := start(t, nil)
 	tr.link(c.Process, systemd(uidA, id1))
@@ -81,7 +81,7 @@ func TestWaitingEndsWithTheContext(t *testing.T) {
 	}
 }
 
-func TestAPodWithoutProcessesHasEnded(t *testing.T) {
+func TestWaitPodExitReturnsForAPodWithoutProcesses(t *testing.T) {
 	check(t, within20s(t, "a pod without processes", waiting(t.Context(), newTree(t).finder())))
 }
 
@@ -94,7 +94,7 @@ func TestAReusedPidIsNotWaitedFor(t *testing.T) {
 	check(t, within20s(t, "the end of the process before", done))
 }
 
-func TestWhileItCannotBeToldThePodHasNotEnded(t *testing.T) {
+func TestWaitPodExitKeepsWaitingWhileScansAreIncomplete(t *testing.T) {
 	tr := newTree(t)
 	unreadable := filepath.Join(tr.dir, "1", "cgroup")
 	check(t, os.MkdirAll(unreadable, 0o755))
@@ -111,7 +111,7 @@ func TestWhileItCannotBeToldThePodHasNotEnded(t *testing.T) {
 	check(t, within20s(t, "a pod without processes", done))
 }
 
-func TestWaitingHoldsNoDescriptorAfterwards(t *testing.T) {
+func TestWaitPodExitLeaksNoDescriptor(t *testing.T) {
 	tr := newTree(t)
 	c := start(t, nil)
 	tr.link(c.Process, systemd(uidA, id1))

@@ -14,7 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-func TestACallHasAThreadThatEndsWithIt(t *testing.T) {
+func TestRunDisposableDestroysItsThread(t *testing.T) {
 	said := errors.New("said")
 	var tids sync.Map
 	var calls sync.WaitGroup
@@ -51,7 +51,7 @@ func TestACallHasAThreadThatEndsWithIt(t *testing.T) {
 	})
 }
 
-func TestAPanicIsTheCallsError(t *testing.T) {
+func TestRunDisposableReturnsAPanicAsAnError(t *testing.T) {
 	err := RunDisposable(func() error { panic("oh") })
 	if _, ok := errors.AsType[*panics.Error](err); !ok {
 		t.Errorf("got %v", err)

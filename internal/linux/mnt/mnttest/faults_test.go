@@ -67,7 +67,7 @@ func points(mounts []mnt.Mount) []string {
 	return out
 }
 
-func TestAnOrderedFaultFailsOneCallAndChangesNothing(t *testing.T) {
+func TestAnInjectedFaultFailsOneCallAndChangesNothing(t *testing.T) {
 	p := newPublished(t)
 	target := openDir(t, filepath.Join(p.root, "alice"))
 	made, err := p.table.Mount(mnt.Filesystem{Type: "nfs4", Source: "h:/x"}, mnt.NoExec)
@@ -113,7 +113,7 @@ func TestAnOrderedFaultFailsOneCallAndChangesNothing(t *testing.T) {
 	}
 }
 
-func TestTheLogSaysWhatWasAskedAndWhatFailed(t *testing.T) {
+func TestTheLogRecordsCallsAndFailures(t *testing.T) {
 	p := newPublished(t)
 	must(t, p.bind(t))
 	if err := p.bind(t); !errors.Is(err, beneath.ErrMounted) {
@@ -172,7 +172,7 @@ func TestAContainerWithoutPropagationReceivesNothing(t *testing.T) {
 	}
 }
 
-func TestOnANodeWithAPrivateVolumeNothingArrives(t *testing.T) {
+func TestNothingPropagatesFromAPrivateVolume(t *testing.T) {
 	b := newBench(t)
 	b.table.MakePrivate(b.volume)
 	v := b.table.Container(b.volume)
@@ -189,7 +189,7 @@ func TestOnANodeWithAPrivateVolumeNothingArrives(t *testing.T) {
 	}
 }
 
-func TestAPinKeepsTheGrantAfterItIsGoneFromEverywhere(t *testing.T) {
+func TestAPrivateNamespaceCopyKeepsAnUnmountedGrant(t *testing.T) {
 	p := newPublished(t)
 	v := p.table.Container(p.volume)
 	must(t, p.bind(t))
@@ -220,7 +220,7 @@ func TestAStoppedContainerHoldsNothing(t *testing.T) {
 	must(t, p.table.Unmount(p.tree, "alice", false))
 }
 
-func TestKubeletsUmountsTakeThePublicationThenItsOwnFilesystem(t *testing.T) {
+func TestKubeletsUnmountsRemoveThePublicationAndThenItsTmpfs(t *testing.T) {
 	p := newPublished(t)
 	must(t, p.bind(t))
 	if err := p.table.ExternalUnmount(p.volume, false); !errors.Is(err, unix.EBUSY) {
@@ -239,7 +239,7 @@ func TestKubeletsUmountsTakeThePublicationThenItsOwnFilesystem(t *testing.T) {
 	}
 }
 
-func TestAMistakenTestPanics(t *testing.T) {
+func TestMisuseOfTheFakePanics(t *testing.T) {
 	p := newPublished(t)
 	for name, call := range map[string]func(){
 		"hold where no mount stands": func() { p.table.Hold(filepath.Join(p.root, "nothing")) },

@@ -75,7 +75,7 @@ func certificate(t *testing.T) []byte {
 	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})
 }
 
-func TestEachProgramIsGivenWhatItUnderstands(t *testing.T) {
+func TestEachProgramGetsItsOwnFlags(t *testing.T) {
 	base := func(change func(*bucket.Settings)) bucket.Settings {
 		s := settings()
 		if change != nil {
@@ -160,7 +160,7 @@ func TestEachProgramIsGivenWhatItUnderstands(t *testing.T) {
 	}
 }
 
-func TestTheEnvironmentIsMadeFromNothing(t *testing.T) {
+func TestTheEnvironmentInheritsNothing(t *testing.T) {
 	for _, name := range []string{"AWS_ACCESS_KEY_ID", "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI", "AWS_PROFILE", "HTTPS_PROXY", "HOME", "LD_PRELOAD"} {
 		t.Setenv(name, canary)
 	}
@@ -200,7 +200,7 @@ func closeFiles(c bucket.Command) {
 
 // Whatever else is asked for, what can be seen in /proc has nothing of the session,
 // and arguments have nothing of the token.
-func TestNoArgumentAndNoVariableHasTheSession(t *testing.T) {
+func TestNoArgumentOrVariableContainsTheCredentials(t *testing.T) {
 	ca := certificate(t)
 	for _, mountS3 := range []bool{false, true} {
 		for _, endpoint := range []string{"", "https://s3.example.org"} {
@@ -221,7 +221,7 @@ func TestNoArgumentAndNoVariableHasTheSession(t *testing.T) {
 	}
 }
 
-func TestABucketIsWhatIsBeforeTheFirstSlash(t *testing.T) {
+func TestTheBucketNameEndsAtTheFirstSlash(t *testing.T) {
 	for source, want := range map[string][2]string{
 		"photos":                {"photos", ""},
 		"photos/":               {"photos", ""},
@@ -261,7 +261,7 @@ func TestABucketIsWhatIsBeforeTheFirstSlash(t *testing.T) {
 	}
 }
 
-func TestASourceThatIsNoBucketIsRefused(t *testing.T) {
+func TestAnInvalidSourceIsRejected(t *testing.T) {
 	for what, m := range map[string]plan.Mount{
 		"a folder":      mount(t, grant.KindFiles, "photos", grant.ReadWrite),
 		"a long prefix": bucketAt(t, "photos/"+strings.Repeat(strings.Repeat("x", 200)+"/", 6)),
@@ -289,7 +289,7 @@ func TestWithoutARegionTheProgramDetectsIt(t *testing.T) {
 	}
 }
 
-func TestCertificatesArePassedAsAFileThatNobodyCanChange(t *testing.T) {
+func TestCertificatesArePassedAsASealedFile(t *testing.T) {
 	ca := certificate(t)
 	for _, mountS3 := range []bool{false, true} {
 		s := settings()
@@ -328,7 +328,7 @@ func TestCertificatesArePassedAsAFileThatNobodyCanChange(t *testing.T) {
 	}
 }
 
-func TestSettingsThatCannotWorkAreToldToWhoMadeThem(t *testing.T) {
+func TestValidateRejectsInvalidSettings(t *testing.T) {
 	ca := certificate(t)
 	for what, change := range map[string]func(*bucket.Settings){
 		"no program":        func(s *bucket.Settings) { s.Program = "" },
@@ -361,7 +361,7 @@ func TestSettingsThatCannotWorkAreToldToWhoMadeThem(t *testing.T) {
 	}
 }
 
-func TestAProgramComesBackForItsSessionEveryMinute(t *testing.T) {
+func TestEachProgramRefreshesItsCredentialsEveryMinute(t *testing.T) {
 	s := settings()
 	// That for Go asks 5 minutes before the end, mount-s3's runtime 10 seconds.
 	if got := s.CredentialLifetime() - 5*time.Minute; got != time.Minute {

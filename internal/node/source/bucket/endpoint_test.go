@@ -25,7 +25,7 @@ func endpointOf(t *testing.T, s bucket.Settings, url string) (string, error) {
 	return strings.TrimPrefix(got.Args[i], "--endpoint-url="), nil
 }
 
-func TestAnEndpointIsPassedAsItWasLookedAt(t *testing.T) {
+func TestAnEndpointIsPassedInItsValidatedForm(t *testing.T) {
 	for url, want := range map[string]string{
 		"https://s3.example.org":                     "https://s3.example.org",
 		"HTTPS://S3.Example.ORG.:443/":               "https://s3.example.org:443",
@@ -44,7 +44,7 @@ func TestAnEndpointIsPassedAsItWasLookedAt(t *testing.T) {
 	}
 }
 
-func TestASecretCannotTurnTheProgramOnTheNode(t *testing.T) {
+func TestASecretCannotPointTheProcessAtTheNode(t *testing.T) {
 	s := settings()
 	s.Endpoints.Deny = []netip.Prefix{netip.MustParsePrefix("10.96.0.1/32"), netip.MustParsePrefix("192.168.7.0/24")}
 	for _, url := range []string{
@@ -79,7 +79,7 @@ func TestASecretCannotTurnTheProgramOnTheNode(t *testing.T) {
 	}
 }
 
-func TestTheAdministratorMayAllowWhatIsRefused(t *testing.T) {
+func TestTheAdministratorCanAllowADeniedEndpoint(t *testing.T) {
 	s := settings()
 	s.Endpoints = bucket.EndpointPolicy{
 		Insecure: true, Allow: []string{"127.0.0.1:9000", "minio.localhost", "::1", "[fd00:ec2::254]:443"},

@@ -135,7 +135,7 @@ func (w *world) tries() (out tried) {
 	return out
 }
 
-func TestTheLimitsOfGitHold(t *testing.T) {
+func TestGitsResourceLimitsAreEnforced(t *testing.T) {
 	got := newWorld(t).tries()
 	// A core file of a process that knows a token must not be: 1 is what the kernel
 	// takes for "none" also where a core goes to a program.
@@ -157,7 +157,7 @@ func TestTheLimitsOfGitHold(t *testing.T) {
 }
 
 // The agent is what a node ends last. What it starts for tenants goes first.
-func TestWhereMemoryIsShortGitGoesFirst(t *testing.T) {
+func TestGitIsTheOOMKillersFirstChoice(t *testing.T) {
 	if got := newWorld(t).tries().OOM; got != "1000" {
 		t.Errorf("oom_score_adj is %s", got)
 	}
@@ -171,7 +171,7 @@ func TestGitSeesNoProcessButItsOwn(t *testing.T) {
 	}
 }
 
-func TestTheLogSaysWhereThereIsNoLandlock(t *testing.T) {
+func TestAKernelWithoutLandlockIsLogged(t *testing.T) {
 	w := newWorld(t)
 	w.open(nil)
 	if said := strings.Contains(w.log.String(), "Landlock"); said == hasLandlock() {
@@ -190,15 +190,15 @@ const fencelessVariable = "NODE_MOUNTS_TEST_FENCELESS"
 // A kernel before 5.13 does not know the call, and one that was started without
 // Landlock refuses it. Here a filter answers in the kernel's place, and what holds with
 // the fence is asked again without it.
-func TestWithoutLandlockTheRestHolds(t *testing.T) {
+func TestTheOtherRestrictionsApplyWithoutLandlock(t *testing.T) {
 	if os.Getenv(fencelessVariable) != "" {
 		t.Fatal("the tests that run without Landlock run this one")
 	}
 	for _, errno := range []unix.Errno{unix.ENOSYS, unix.EOPNOTSUPP} {
 		t.Run(unix.ErrnoName(errno), func(t *testing.T) {
 			again := []string{
-				"TestAPrivateRepositoryOpensToItsCredentialAlone", "TestTheTokenIsNowhere", "TestGitSeesNothingOfTheAgent",
-				"TestGitSeesNoProcessButItsOwn", "TestTheLimitsOfGitHold", "TestTheLogSaysWhereThereIsNoLandlock",
+				"TestAPrivateRepositoryRequiresItsCredential", "TestTheTokenDoesNotLeak", "TestGitSeesNothingOfTheAgent",
+				"TestGitSeesNoProcessButItsOwn", "TestGitsResourceLimitsAreEnforced", "TestAKernelWithoutLandlockIsLogged",
 			}
 			cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.v", "-test.run", "^("+strings.Join(again, "|")+")$")
 			cmd.Env = append(os.Environ(), fencelessVariable+"="+strconv.Itoa(int(errno)))

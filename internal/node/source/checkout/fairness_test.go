@@ -92,7 +92,7 @@ func (w *world) undisturbed() {
 	}
 }
 
-func TestAPodThatAsksForMuchLeavesRoomForTheOthers(t *testing.T) {
+func TestAPodWithManyRequestsLeavesSlotsForOthers(t *testing.T) {
 	for name, hosts := range map[string]int{"of many servers": dozen, "of one server": 1} {
 		t.Run(name, func(t *testing.T) {
 			server := &gitserver.HTTPS{}
@@ -108,7 +108,7 @@ func TestAPodThatAsksForMuchLeavesRoomForTheOthers(t *testing.T) {
 
 // The greedy Pod has asked first, and waits with the others: its share keeps none of
 // them from what it wants as well.
-func TestARepositoryThatAPodWaitsForInVainIsFetchedForAnother(t *testing.T) {
+func TestARepositoryQueuedForAThrottledPodIsFetchedForAnother(t *testing.T) {
 	server := &gitserver.HTTPS{}
 	w, repo := greedy(t, dozen, server)
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -133,7 +133,7 @@ func TestARepositoryThatAPodWaitsForInVainIsFetchedForAnother(t *testing.T) {
 }
 
 // Work on one content is done once, but who waits for a slot holds up nobody else.
-func TestAWrongCredentialThatWaitsKeepsNobodyFromTheRepository(t *testing.T) {
+func TestAQueuedRequestWithAWrongCredentialDoesNotBlockOthers(t *testing.T) {
 	server := private(&gitserver.HTTPS{})
 	w, repo := greedy(t, dozen, server)
 	sha := repo.CommitFiles("main", map[string]string{"README": "secret\n"})

@@ -45,7 +45,7 @@ func TestAPublicRepositoryIsCheckedOutAtItsCommit(t *testing.T) {
 	w.nothingLeft()
 }
 
-func TestTheSandboxUserCanAskGitAboutTheCheckout(t *testing.T) {
+func TestTheSandboxUserCanRunGitInTheCheckout(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -73,7 +73,7 @@ func TestTheSandboxUserCanAskGitAboutTheCheckout(t *testing.T) {
 	}
 }
 
-func TestACommitThatIsNotThereIsSaidToBeMissing(t *testing.T) {
+func TestAMissingCommitIsReportedAsNotFound(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -83,7 +83,7 @@ func TestACommitThatIsNotThereIsSaidToBeMissing(t *testing.T) {
 	w.fails(checkout.Request{URL: server.URL("no/such.git"), Revision: strings.Repeat("ab", 20)}, checkout.NotFound)
 }
 
-func TestARevisionThatIsNoCommitIsRefused(t *testing.T) {
+func TestARevisionThatIsNotACommitIsRejected(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -97,7 +97,7 @@ func TestARevisionThatIsNoCommitIsRefused(t *testing.T) {
 	w.fails(checkout.Request{URL: server.URL(repo.Name), Revision: sha[:39]}, checkout.Invalid)
 }
 
-func TestAServerOfTheOldProtocolIsAskedForItsBranches(t *testing.T) {
+func TestBranchesAreFetchedFromAProtocolV0Server(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "the one\n"})
@@ -125,7 +125,7 @@ func private(server *gitserver.HTTPS) *gitserver.HTTPS {
 	return server
 }
 
-func TestAPrivateRepositoryOpensToItsCredentialAlone(t *testing.T) {
+func TestAPrivateRepositoryRequiresItsCredential(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "secret\n"})
@@ -147,7 +147,7 @@ func TestAPrivateRepositoryOpensToItsCredentialAlone(t *testing.T) {
 	}
 }
 
-func TestAPrivateCheckoutIsNotGivenToWhoHasNoCredentialForIt(t *testing.T) {
+func TestACachedPrivateCheckoutRequiresAValidCredential(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "secret\n"})
@@ -190,7 +190,7 @@ func TestAPrivateCheckoutIsNotGivenToWhoHasNoCredentialForIt(t *testing.T) {
 	}
 }
 
-func TestACheckoutThatNeededNoCredentialIsForEverybody(t *testing.T) {
+func TestACheckoutThatNeededNoCredentialIsPublic(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -205,7 +205,7 @@ func TestACheckoutThatNeededNoCredentialIsForEverybody(t *testing.T) {
 	}
 }
 
-func TestACertificateThatNobodySignedIsNotTrusted(t *testing.T) {
+func TestACertificateFromAnUnknownCAIsNotTrusted(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -231,7 +231,7 @@ func TestARedirectToAnotherServerIsNotFollowed(t *testing.T) {
 	}
 }
 
-func TestAnAddressThatLacksGitAtItsEndIsAskedWithIt(t *testing.T) {
+func TestARedirectedURLIsRetriedWithTheDotGitSuffix(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -246,7 +246,7 @@ func TestAnAddressThatLacksGitAtItsEndIsAskedWithIt(t *testing.T) {
 	w.fails(ask, checkout.AuthRefused)
 }
 
-func TestANameIsLookedUpOnceAndPinned(t *testing.T) {
+func TestAHostNameIsResolvedOnceAndPinned(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -268,7 +268,7 @@ func TestANameIsLookedUpOnceAndPinned(t *testing.T) {
 	}
 }
 
-func TestAddressesOfTheNodeAreNotFetchedFrom(t *testing.T) {
+func TestAddressesOfTheNodeAreDenied(t *testing.T) {
 	w := newWorld(t)
 	w.open(nil, func(c *checkout.Config) {
 		c.Network.Deny = []netip.Prefix{netip.MustParsePrefix("10.96.0.1/32")}
@@ -295,7 +295,7 @@ func TestAddressesOfTheNodeAreNotFetchedFrom(t *testing.T) {
 	}
 }
 
-func TestAProxyIsUsedAndLooksTheNameUp(t *testing.T) {
+func TestAProxyIsUsedAndResolvesTheHostName(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -312,7 +312,7 @@ func TestAProxyIsUsedAndLooksTheNameUp(t *testing.T) {
 	}
 }
 
-func TestTenRequestsAtOnceAreOneClone(t *testing.T) {
+func TestTenConcurrentRequestsShareOneClone(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -349,7 +349,7 @@ func TestTenRequestsAtOnceAreOneClone(t *testing.T) {
 	}
 }
 
-func TestACloneThatNobodyWaitsForEnds(t *testing.T) {
+func TestACloneWithoutWaitersIsCancelled(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})

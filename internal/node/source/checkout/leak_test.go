@@ -146,7 +146,7 @@ func memoryOf(pid int) string {
 	return all.String()
 }
 
-func TestALookoutSeesWhatIsShown(t *testing.T) {
+func TestTheLeakDetectorFindsAPlantedSecret(t *testing.T) {
 	l := newLookout(t)
 	const secret = "lookout-canary"
 	l.secrets = []string{secret}
@@ -202,7 +202,7 @@ func holding(t *testing.T, path, content string, owner int) (end func()) {
 	return func() { _ = os.Remove(path) }
 }
 
-func TestTheTokenIsNowhere(t *testing.T) {
+func TestTheTokenDoesNotLeak(t *testing.T) {
 	l := newLookout(t)
 	// The prompts of git have the username in them: it is to be asked for in another way.
 	const user = "canary-9c41-user"
@@ -250,7 +250,7 @@ func forms(t *testing.T, key []byte) (all []string) {
 	return append(all, lines[3:len(lines)-1]...)
 }
 
-func TestThePrivateKeyIsNowhere(t *testing.T) {
+func TestThePrivateKeyDoesNotLeak(t *testing.T) {
 	l := newLookout(t)
 	w := l.w
 	repo := w.repository()

@@ -49,7 +49,7 @@ func TestARepositoryThatIsTooLargeIsRefused(t *testing.T) {
 
 // Ten levels of ten folders each, all the same: twenty objects, ten thousand million
 // files.
-func TestATreeThatUnfoldsToThousandsOfMillionsOfFilesIsRefusedBeforeItIsWritten(t *testing.T) {
+func TestATreeThatExpandsToBillionsOfFilesIsRejectedBeforeCheckout(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	mode, id := "100644", repo.Blob("boom")
@@ -86,7 +86,7 @@ func TestAFileLargerThanTheMemoryOfGitIsFetched(t *testing.T) {
 }
 
 // Few files, each beneath a thousand folders that no other file is in.
-func TestATreeThatUnfoldsToMillionsOfFoldersIsRefusedBeforeItIsWritten(t *testing.T) {
+func TestATreeThatExpandsToMillionsOfDirectoriesIsRejectedBeforeCheckout(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	e := gitserver.Entry{Mode: "100644", Name: "f", ID: repo.Blob("x")}
@@ -104,7 +104,7 @@ func TestATreeThatUnfoldsToMillionsOfFoldersIsRefusedBeforeItIsWritten(t *testin
 	w.fails(checkout.Request{URL: server.URL(repo.Name), Revision: sha}, checkout.TooLarge)
 }
 
-func TestCheckoutsThatNobodyUsesGoInTheOrderOfTheirLastUse(t *testing.T) {
+func TestUnusedCheckoutsAreEvictedLeastRecentlyUsedFirst(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	server := w.https(&gitserver.HTTPS{})
@@ -150,7 +150,7 @@ func TestCheckoutsThatNobodyUsesGoInTheOrderOfTheirLastUse(t *testing.T) {
 	w.nothingLeft()
 }
 
-func TestNothingIsCollectedBeforeTheUsesAreKnown(t *testing.T) {
+func TestNothingIsEvictedBeforeRecover(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"f": "x"})
@@ -181,7 +181,7 @@ func TestNothingIsCollectedBeforeTheUsesAreKnown(t *testing.T) {
 	}
 }
 
-func TestACheckoutOfAnotherBootIsMadeAgain(t *testing.T) {
+func TestACheckoutFromAnEarlierBootIsClonedAgain(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"f": "x"})
@@ -204,7 +204,7 @@ func TestACheckoutOfAnotherBootIsMadeAgain(t *testing.T) {
 
 // After a reboot every checkout is outdated, and the agent serves nobody before the store
 // is open: however many files there are, they go later.
-func TestNobodyWaitsForTheRemovalOfWhatAnotherBootHasLeft(t *testing.T) {
+func TestCheckoutsFromAnEarlierBootAreDeletedInTheBackground(t *testing.T) {
 	w := newWorld(t)
 	w.open(nil)
 	w.store.Close()
@@ -256,7 +256,7 @@ func TestAMountInACheckoutStopsItsRemoval(t *testing.T) {
 	inNamespace(t, "mounted")
 }
 
-func TestAFullDiskIsSaidToBeFullAndLeavesNothing(t *testing.T) {
+func TestAFullDiskIsReportedAndLeavesNoFiles(t *testing.T) {
 	inNamespace(t, "full")
 }
 

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/crypto/ssh/agent"
 )
 
-func TestAnAddressIsTakenApartAsGitTakesIt(t *testing.T) {
+func TestAURLIsParsedAsGitParsesIt(t *testing.T) {
 	for text, want := range map[string]remote{
 		"https://Git.Example.org/a/b.git":     {overHTTPS, "https://git.example.org/a/b.git", "git.example.org", 443},
 		"https://git.example.org.:443/a":      {overHTTPS, "https://git.example.org/a", "git.example.org", 443},
@@ -41,7 +41,7 @@ func TestAnAddressIsTakenApartAsGitTakesIt(t *testing.T) {
 	}
 }
 
-func TestWhatGitSaysIsClassifiedAndRedacted(t *testing.T) {
+func TestGitsOutputIsClassifiedAndRedacted(t *testing.T) {
 	c := &Credential{Token: "tok/en+1"}
 	e := classify("remote: x\x1b[31m\nfatal: Authentication failed for 'https://x-access-token:tok%2Fen+1@h/r/'\n", false, c.secrets(), nil)
 	if e.Class != AuthRefused || strings.Contains(e.Error(), "tok") {
@@ -54,7 +54,7 @@ func TestWhatGitSaysIsClassifiedAndRedacted(t *testing.T) {
 }
 
 // "want ID not valid" is JGit's, and so Gerrit's.
-func TestARefusalToGiveACommitByItsIDIsToldFromOneThatIsNotThere(t *testing.T) {
+func TestARefusalToServeACommitByIDIsDistinguishedFromAMissingCommit(t *testing.T) {
 	for stderr, tips := range map[string]bool{
 		"fatal: remote error: want d88f6220a1daa9c1edf88f57459a8bbf59367bb1 not valid\n":                 true,
 		"error: Server does not allow request for unadvertised object d88f6220a1daa9c1edf88f57459a8bb\n": true,
@@ -67,7 +67,7 @@ func TestARefusalToGiveACommitByItsIDIsToldFromOneThatIsNotThere(t *testing.T) {
 	}
 }
 
-func TestAClassIsTakenFromWhoeverCanKnowIt(t *testing.T) {
+func TestAnErrorClassIsDerivedOnlyFromAPlausibleSource(t *testing.T) {
 	for _, try := range []struct {
 		output string
 		local  bool
@@ -90,7 +90,7 @@ func TestAClassIsTakenFromWhoeverCanKnowIt(t *testing.T) {
 	}
 }
 
-func TestACredentialIsForItsServerAlone(t *testing.T) {
+func TestACredentialIsScopedToItsServer(t *testing.T) {
 	for _, try := range []struct {
 		url, question string
 		answered      bool
@@ -128,7 +128,7 @@ func TestACredentialIsForItsServerAlone(t *testing.T) {
 	}
 }
 
-func TestTheKeyRingSignsForItsJobAlone(t *testing.T) {
+func TestTheKeyringSignsOnlyForItsJob(t *testing.T) {
 	dir, err := os.MkdirTemp("", "co")
 	if err != nil {
 		t.Fatal(err)
@@ -180,7 +180,7 @@ func TestTheKeyRingSignsForItsJobAlone(t *testing.T) {
 	}
 }
 
-func TestASettingThatCouldNotWorkIsRefusedAtTheStart(t *testing.T) {
+func TestAnInvalidConfigIsRejectedAtStartup(t *testing.T) {
 	good := Config{
 		Root: "/r", User: 1, Group: 1, Owner: Owner{1000, 100},
 		Limits: Limits{Bytes: 1, Inodes: 1, TotalBytes: 1, Memory: 1, Timeout: 1, Jobs: 1, PerHost: 1},

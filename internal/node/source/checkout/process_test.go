@@ -132,7 +132,7 @@ exit 3
 }
 
 // An exploited git: the real one, and then something of its own.
-func TestAGitThatDoesMoreThanItShouldIsNotBelieved(t *testing.T) {
+func TestTheOutputOfACompromisedGitIsNotTrusted(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -185,7 +185,7 @@ func TestAGitThatDoesMoreThanItShouldIsNotBelieved(t *testing.T) {
 	}
 }
 
-func TestAKilledAgentLeavesNothingRunningAndRubbishThatTheNextRemoves(t *testing.T) {
+func TestAKilledAgentLeavesNoProcessesAndTheNextRemovesItsGarbage(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -249,7 +249,7 @@ func victim(root string) int {
 }
 
 // A process that is being started has every descriptor for a moment.
-func TestAStoreThatIsClosedIsFreeAlthoughAChildHasItsDescriptors(t *testing.T) {
+func TestCloseUnlocksTheStoreEvenIfAChildSharesItsDescriptors(t *testing.T) {
 	w := newWorld(t)
 	w.open(nil)
 	child := -1

@@ -11,7 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
-func TestAPathThatNoProgramCanNameIsRefusedBeforeItIsKept(t *testing.T) {
+func TestAPathThatIsTooLongForLinuxIsRejected(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	blob := repo.Blob("x")
@@ -42,7 +42,7 @@ func TestAPathThatNoProgramCanNameIsRefusedBeforeItIsKept(t *testing.T) {
 	w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: fits})
 }
 
-func TestALimitThatIsPassedIsNamed(t *testing.T) {
+func TestTheErrorNamesTheExceededLimit(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	server := w.https(&gitserver.HTTPS{})
@@ -62,7 +62,7 @@ func TestALimitThatIsPassedIsNamed(t *testing.T) {
 	}
 }
 
-func TestAllCheckoutsTogetherHaveALimitAndThoseInUseStay(t *testing.T) {
+func TestTheTotalLimitIsEnforcedWithoutEvictingCheckoutsInUse(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	server := w.https(&gitserver.HTTPS{})
@@ -102,7 +102,7 @@ func TestAllCheckoutsTogetherHaveALimitAndThoseInUseStay(t *testing.T) {
 	}
 }
 
-func TestAValueOfASecretThatNoServerTakesIsRefusedAtOnce(t *testing.T) {
+func TestAnOversizedSecretValueIsRejectedImmediately(t *testing.T) {
 	w := newWorld(t)
 	server := w.https(&gitserver.HTTPS{})
 	w.open([]*gitserver.HTTPS{server})

@@ -16,7 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/test/gitserver"
 )
 
-func TestAPublicCommitAskedForWithCredentialsAndWithoutIsOneClone(t *testing.T) {
+func TestRequestsWithAndWithoutCredentialsShareOneCloneOfAPublicCommit(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -52,7 +52,7 @@ func TestAPublicCommitAskedForWithCredentialsAndWithoutIsOneClone(t *testing.T) 
 	}
 }
 
-func TestWhatIsLeftOfACheckoutByHandIsReplaced(t *testing.T) {
+func TestAPartlyDeletedCheckoutIsReplaced(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -68,7 +68,7 @@ func TestWhatIsLeftOfACheckoutByHandIsReplaced(t *testing.T) {
 	w.nothingLeft()
 }
 
-func TestACheckoutIsKeptForWhoeverWaitedForItAndNoLonger(t *testing.T) {
+func TestANewCheckoutIsNotEvictedUntilItsWaitersAcquireIt(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -89,7 +89,7 @@ func TestACheckoutIsKeptForWhoeverWaitedForItAndNoLonger(t *testing.T) {
 	}
 }
 
-func TestTheNextAddressIsTriedWhereAServerIsNotAtTheFirst(t *testing.T) {
+func TestTheNextAddressIsTriedIfTheFirstIsUnreachable(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -114,7 +114,7 @@ func TestTheNextAddressIsTriedWhereAServerIsNotAtTheFirst(t *testing.T) {
 	}
 }
 
-func TestAnAddressOfTheNodeOrThePodIsNotFetchedFromWhateverItIs(t *testing.T) {
+func TestAnyInterfaceAddressOfTheNodeOrThePodIsDenied(t *testing.T) {
 	w := newWorld(t)
 	own := netip.MustParseAddr("203.0.113.7")
 	w.open(nil, func(c *checkout.Config) {
@@ -127,7 +127,7 @@ func TestAnAddressOfTheNodeOrThePodIsNotFetchedFromWhateverItIs(t *testing.T) {
 }
 
 // Whether a port is open, what listens there and by what name is the network's affair.
-func TestWhereNoRepositoryIsTheAnswerIsOneSentence(t *testing.T) {
+func TestAllUnreachableServersProduceTheSameMessage(t *testing.T) {
 	w := newWorld(t)
 	stranger, trusts := other(t, func(http.ResponseWriter, *http.Request) {})
 	open := strings.TrimPrefix(stranger.URL, "https://")

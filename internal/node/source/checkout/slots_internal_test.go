@@ -60,7 +60,7 @@ func TestOneServerTakesItsShareOfTheSlotsAndNoMore(t *testing.T) {
 	q.run(t, "with a place at the server", "b slow 2", "c slow 3", "d slow 4")
 }
 
-func TestAPodHasNoMoreSlotsThanItLeaves(t *testing.T) {
+func TestAPodGetsAtMostHalfOfTheSlots(t *testing.T) {
 	q := newQueue(4, 3)
 	q.ask("greedy h1 1", "greedy h2 2", "greedy h3 3", "greedy h4 4")
 	q.run(t, "alone", "greedy h1 1", "greedy h2 2")
@@ -75,7 +75,7 @@ func TestAPodHasNoMoreSlotsThanItLeaves(t *testing.T) {
 	q.run(t, "with room for all", "greedy h2 2", "greedy h3 3", "second h2 6")
 }
 
-func TestAPodLeavesAPlaceAtItsServer(t *testing.T) {
+func TestAPodLeavesASlotFreeForItsServer(t *testing.T) {
 	q := newQueue(8, 3)
 	q.ask("greedy h 1", "greedy h 2", "greedy h 3")
 	q.run(t, "alone", "greedy h 1", "greedy h 2")
@@ -83,7 +83,7 @@ func TestAPodLeavesAPlaceAtItsServer(t *testing.T) {
 	q.run(t, "with another Pod", "greedy h 1", "greedy h 2", "other h 4")
 }
 
-func TestOneSlotGoesRoundThePods(t *testing.T) {
+func TestASingleSlotIsSharedRoundRobin(t *testing.T) {
 	q := newQueue(1, 1)
 	q.ask("a h 1", "a h 2", "b h 3")
 	q.run(t, "at first", "a h 1")
@@ -93,7 +93,7 @@ func TestOneSlotGoesRoundThePods(t *testing.T) {
 	q.run(t, "then", "a h 2")
 }
 
-func TestWorkOnOneContentIsDoneOnceAndWaitsWithoutASlot(t *testing.T) {
+func TestJobsForTheSameContentAreSerializedAndWaitWithoutASlot(t *testing.T) {
 	q := newQueue(3, 2)
 	q.ask("a h same", "b h same", "c h same", "d h other", "e g third")
 	q.run(t, "at first", "a h same", "d h other", "e g third")
@@ -103,7 +103,7 @@ func TestWorkOnOneContentIsDoneOnceAndWaitsWithoutASlot(t *testing.T) {
 	q.run(t, "then", "c h same", "d h other", "e g third")
 }
 
-func TestAnyPodThatWaitsForATurnPaysForIt(t *testing.T) {
+func TestASlotCanBeChargedToAnyWaitingPod(t *testing.T) {
 	q := newQueue(4, 3)
 	q.ask("greedy h1 1", "greedy h2 2", "greedy h3 3")
 	q.run(t, "alone", "greedy h1 1", "greedy h2 2")
@@ -121,7 +121,7 @@ func TestAnyPodThatWaitsForATurnPaysForIt(t *testing.T) {
 	}
 }
 
-func TestWhoGivesUpLeavesNothingInTheQueue(t *testing.T) {
+func TestACancelledJobLeavesNothingInTheQueue(t *testing.T) {
 	q := newQueue(1, 1)
 	q.ask("a h 1", "b h 2", "c h 3")
 	q.end("b h 2")

@@ -11,7 +11,7 @@ import (
 
 func mustAddress(s string) netip.AddrPort { return netip.MustParseAddrPort(s) }
 
-func TestARepositoryOverSSHOpensToItsKeyOnTheKnownHostAlone(t *testing.T) {
+func TestSSHRequiresTheRightKeyAndAKnownHost(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "over ssh\n"})
@@ -46,7 +46,7 @@ func TestARepositoryOverSSHOpensToItsKeyOnTheKnownHostAlone(t *testing.T) {
 	w.fails(ask, checkout.NotFound)
 }
 
-func TestACommitBeneathABranchIsFoundOverSSHInTheOldProtocol(t *testing.T) {
+func TestAnAncestorOfABranchIsFetchedOverSSHWithProtocolV0(t *testing.T) {
 	for _, tips := range []string{"false", "true"} {
 		t.Run("allowTipSHA1InWant="+tips, func(t *testing.T) {
 			w := newWorld(t)

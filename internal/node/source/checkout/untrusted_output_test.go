@@ -37,7 +37,7 @@ func says(w http.ResponseWriter, r *http.Request) {
 	_, _ = io.WriteString(w, packet("# service=git-upload-pack\n")+"0000"+packet("ERR "+stderr+"\n"))
 }
 
-func TestWhatAServerOrAFileNameSaysFailsItsOwnGrantAndNothingElse(t *testing.T) {
+func TestForgedErrorTextFailsOnlyItsOwnGrant(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	server := w.https(&gitserver.HTTPS{})
@@ -94,7 +94,7 @@ func guarded(w *world, asks func(r *http.Request) bool) http.HandlerFunc {
 	}
 }
 
-func TestACredentialIsProvenByTheCommitAndNotByTheBranches(t *testing.T) {
+func TestACredentialIsVerifiedByFetchingTheCommitNotByListingRefs(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "secret\n"})
@@ -114,7 +114,7 @@ func TestACredentialIsProvenByTheCommitAndNotByTheBranches(t *testing.T) {
 	}
 }
 
-func TestARepositoryThatHasBecomePublicOpensToAnyCredential(t *testing.T) {
+func TestARepositoryThatBecamePublicAcceptsAnyCredential(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"README": "hello\n"})
@@ -136,7 +136,7 @@ func TestARepositoryThatHasBecomePublicOpensToAnyCredential(t *testing.T) {
 	w.fails(ask, checkout.AuthRefused)
 }
 
-func TestAProofCostsTheCommitAloneWhereTheServerKnowsFilters(t *testing.T) {
+func TestVerificationFetchesOnlyTheCommitIfTheServerSupportsFilters(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	sha := repo.CommitFiles("main", map[string]string{"f": noise(8 << 20)})
