@@ -55,7 +55,7 @@ func parse(data secret.Data, name string) (credentials.Credential, error) {
 	return awscreds.Parse(data, name)
 }
 
-// Resume implements delivery.Runner. The note is the token.
+// Resume implements delivery.Runner. note holds the token that Prepare generated.
 func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, proc delivery.RunEnvironment, report func(error)) (release func(), err error) {
 	if len(note) == 0 {
 		return nil, errors.New("the process has no token: it was started by another program")

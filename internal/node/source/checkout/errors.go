@@ -166,14 +166,14 @@ const messageNoCommit = "the revision does not name a commit"
 // command contacted no server. Text that looks like a network error can then only come from a file
 // name, and is ignored.
 func classify(output string, local bool, secrets []string, err error) *Error {
-	own, remote := splitOutput(output)
+	own, relayed := splitOutput(output)
 	e := &Error{Class: Failed, Message: "git failed", Err: err}
 	pattern := ""
 	for _, s := range errorPatterns() {
 		if local && s.class != TooLarge && s.class != Invalid {
 			continue
 		}
-		if strings.Contains(own, s.text) || s.class == NotFound && strings.Contains(remote, s.text) {
+		if strings.Contains(own, s.text) || s.class == NotFound && strings.Contains(relayed, s.text) {
 			e.Class, e.Message, pattern = s.class, s.message, s.text
 			break
 		}
@@ -186,25 +186,25 @@ func classify(output string, local bool, secrets []string, err error) *Error {
 // splitOutput separates git's own lines from the server's error lines that git relays, lowercases
 // both, and drops other "remote:" lines. The split is not reliable: a server's stderr over ssh, or
 // a file name with a newline, looks like git's own output.
-func splitOutput(output string) (own, remote string) {
+func splitOutput(output string) (own, relayed string) {
 	for line := range strings.Lines(strings.ToLower(output)) {
 		switch {
 		case strings.HasPrefix(line, "remote:"):
 		case strings.Contains(line, "remote error:"):
-			remote += line
+			relayed += line
 		default:
 			own += line
 		}
 	}
-	return own, remote
+	return own, relayed
 }
 
 // mentionsDiskFull reports whether git's output mentions a full disk. The text may come from the
 // server or from a file name, so the caller must confirm it with statfs.
 func mentionsDiskFull(output string) bool {
 	lower := strings.ToLower(output)
-	return slices.ContainsFunc([]string{"no space left on device", "out of diskspace", "disk quota exceeded"}, func(stderr string) bool {
-		return strings.Contains(lower, stderr)
+	return slices.ContainsFunc([]string{"no space left on device", "out of diskspace", "disk quota exceeded"}, func(phrase string) bool {
+		return strings.Contains(lower, phrase)
 	})
 }
 
