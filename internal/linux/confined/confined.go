@@ -42,7 +42,7 @@ type Spec struct {
 	ExecLastFile bool
 }
 
-// execRequest tells the helper what to execute. It may contain secrets, so it is sent over a socket
+// execRequest describes the program to execute. It may contain secrets, so it is sent over a socket
 // and not on the command line.
 type execRequest struct {
 	Spec      Spec

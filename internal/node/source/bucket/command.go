@@ -158,7 +158,7 @@ func (s Settings) environment(a mountOptions, proc ProcessConfig) []string {
 	}
 	if s.Proxy != "" {
 		// The URL may contain a password, so it is not an argument. HTTPS_PROXY and similar
-		// variables would not work, because the program unsets them.
+		// variables would not work, because the program ignores them.
 		env = append(env, "NODE_MOUNTS_S3_PROXY="+s.Proxy)
 	}
 	return env
