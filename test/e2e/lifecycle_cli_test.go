@@ -87,7 +87,7 @@ func byHand(t *testing.T, w *world) {
 func debugged(t *testing.T, w *world, name, uid string) {
 	t.Helper()
 	dir := filepath.Join(t.TempDir(), "bundle")
-	if out := w.ok(t, 0, "debug", name, "-n", runtimes, "-o", dir); strings.Contains(out, "left out") {
+	if out := w.ok(t, 0, "debug", name, "-n", runtimes, "-o", dir); strings.Contains(out, "skipped ") {
 		t.Errorf("debug: %s", out)
 	}
 	text, err := os.ReadFile(filepath.Join(dir, "agent-view.json"))

@@ -1,10 +1,15 @@
-// Package bundle collects texts about a fault into one file that may be passed on:
-// without secrets, and with a page that says what is in it and what is not.
+// Package bundle builds the archive that `node-mounts debug` writes for bug reports.
+//
+// No credential may reach the archive, so nothing is copied wholesale and then redacted. A field
+// is included only if a function here names it, and only if it is a name, a number, an
+// enumerated value, or a message that our own code wrote (see Message). Text from other
+// programs is dropped, or reduced to phrases from a fixed list.
 package bundle
 
 import (
 	"archive/tar"
 	"compress/gzip"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -14,89 +19,73 @@ import (
 	"time"
 )
 
-// Bundle is what has been collected. Make one with New.
+// Bundle is a set of files in memory. Create one with New.
 type Bundle struct {
-	// Name is the folder that everything is in.
-	Name    string
-	made    time.Time
-	redact  *Redactor
+	name    string
+	created time.Time
 	files   []file
-	missing []string
+	skipped []string
 }
 
 type file struct {
-	name, what string
-	body       []byte
+	name, description string
+	body              []byte
 }
 
-// New is an empty bundle. Nothing gets into it but through redact.
-func New(name string, made time.Time, redact *Redactor) *Bundle {
-	return &Bundle{Name: name, made: made, redact: redact}
+// New returns an empty bundle. name is the top-level directory of its archive.
+func New(name string, created time.Time) *Bundle { return &Bundle{name: name, created: created} }
+
+// Add adds a file, which README.txt lists with its description. body is not filtered.
+func (b *Bundle) Add(name, description string, body []byte) {
+	b.files = append(b.files, file{name, description, body})
 }
 
-// Document adds v as JSON. what says what it is.
-func (b *Bundle) Document(name, what string, v any) {
-	body, err := b.redact.Document(v)
+// AddJSON adds v as an indented JSON file. v is not filtered.
+func (b *Bundle) AddJSON(name, description string, v any) {
+	body, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
-		b.Miss(name, err)
+		b.Skip(name, err)
 		return
 	}
-	b.files = append(b.files, file{name, what, body})
+	b.Add(name, description, append(body, '\n'))
 }
 
-// Lines adds a log.
-func (b *Bundle) Lines(name, what string, lines []string) {
-	var body strings.Builder
-	for _, l := range lines {
-		body.WriteString(b.redact.Line(l) + "\n")
-	}
-	b.files = append(b.files, file{name, what, []byte(body.String())})
+// Skip notes in README.txt that a file could not be collected. It records only the causes of
+// err, whose text may quote a server's URL or a credential plugin's output.
+func (b *Bundle) Skip(name string, err error) {
+	b.skipped = append(b.skipped, strings.Join(append([]string{name}, causes(err.Error())...), ": "))
 }
 
-// Miss records what could not be read, and why.
-func (b *Bundle) Miss(name string, why error) {
-	b.missing = append(b.missing, name+": "+b.redact.Text(strings.ReplaceAll(why.Error(), "\n", "; ")))
-}
-
-// Missing is what could not be read, a line each.
-func (b *Bundle) Missing() []string { return b.missing }
-
-// Len is how many files there are, without README.txt.
+// Len returns the number of files, not counting README.txt.
 func (b *Bundle) Len() int { return len(b.files) }
 
-// readme says what is in the bundle.
 func (b *Bundle) readme() []byte {
 	var t strings.Builder
-	fmt.Fprintf(&t, "%s, collected %s\n\nIn it:\n", b.Name, b.made.UTC().Format(time.RFC3339))
+	fmt.Fprintf(&t, "%s, collected %s\n\n", b.name, b.created.UTC().Format(time.RFC3339))
 	for _, f := range b.files {
-		fmt.Fprintf(&t, "  %-24s %s\n", f.name, f.what)
+		fmt.Fprintf(&t, "  %-24s %s\n", f.name, f.description)
 	}
 	t.WriteString(`
-Left out, or written as ` + Removed + `: the values of environment variables, commands and
-arguments of containers, what their probes and hooks run, ask for and print,
-annotations that are not the gateway's, names and folders of other Pods on the node,
-what a URL has before "@" and after "?", and what looks like a password, a token or a
-key. Those values are taken out of every file where they stand as a whole, or in
-base64, and have six characters or more. Events and the containers' states lose each
-single word of them, unless it is part of a name of the Pod's.
-No Secret was read. It has names of Pods, nodes, folders and people's homes: look
-through it before you pass it on.
+These files hold a fixed list of fields. No Secret was read. Environment variables,
+commands, arguments, annotations, other Pods and text written by other programs are
+omitted; "causes" lists the well-known phrases found in such text. Use kubectl logs and
+kubectl describe to see the rest.
+
+The files do contain labels and the names of Pods, nodes, images and home folders.
+Review them before you share them.
 `)
-	if len(b.missing) > 0 {
-		t.WriteString("\nCould not be read:\n")
-		for _, m := range b.missing {
-			t.WriteString("  " + m + "\n")
-		}
+	if len(b.skipped) > 0 {
+		t.WriteString("\nSkipped:\n  " + strings.Join(b.skipped, "\n  ") + "\n")
 	}
 	return []byte(t.String())
 }
 
-// Write writes the bundle: a compressed archive where the name ends so, else a folder.
-// Neither may exist already.
+// Write writes the bundle to path: as a gzipped tar archive if path ends in .tar.gz or .tgz,
+// otherwise as a directory. It returns an error matching fs.ErrExist if path exists.
 func (b *Bundle) Write(path string) (err error) {
 	files := append([]file{{name: "README.txt", body: b.readme()}}, b.files...)
 	if !strings.HasSuffix(path, ".tar.gz") && !strings.HasSuffix(path, ".tgz") {
-		return writeFolder(path, files)
+		return writeDir(path, files)
 	}
 	out, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -104,13 +93,13 @@ func (b *Bundle) Write(path string) (err error) {
 	}
 	defer func() {
 		if err = errors.Join(err, out.Close()); err != nil {
-			_ = os.Remove(path) // half an archive helps nobody
+			_ = os.Remove(path) // do not leave a partial archive
 		}
 	}()
 	return b.archive(out, files)
 }
 
-func writeFolder(dir string, files []file) error {
+func writeDir(dir string, files []file) error {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		return err
 	}
@@ -126,7 +115,7 @@ func (b *Bundle) archive(w io.Writer, files []file) error {
 	packed := gzip.NewWriter(w)
 	archive := tar.NewWriter(packed)
 	for _, f := range files {
-		head := &tar.Header{Typeflag: tar.TypeReg, Name: b.Name + "/" + f.name, Mode: 0o600, Size: int64(len(f.body)), ModTime: b.made}
+		head := &tar.Header{Typeflag: tar.TypeReg, Name: b.name + "/" + f.name, Mode: 0o600, Size: int64(len(f.body)), ModTime: b.created}
 		if err := archive.WriteHeader(head); err != nil {
 			return err
 		}
