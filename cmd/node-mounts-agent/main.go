@@ -1,5 +1,5 @@
-// Command node-mounts-agent mounts what grant annotations ask for into the
-// running Pods of this node.
+// Command node-mounts-agent mounts the directories that grant annotations request into the running
+// Pods of its node.
 package main
 
 import (
@@ -11,8 +11,8 @@ import (
 )
 
 func main() {
-	// Before anything else: git runs as this program, confined, and asks it for
-	// credentials.
+	// This must come first: the agent re-executes this binary to confine git, and git runs it as
+	// its credential helper.
 	if code, ours := checkout.Main(os.Args); ours {
 		os.Exit(code)
 	}

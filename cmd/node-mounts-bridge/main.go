@@ -1,4 +1,4 @@
-// Command node-mounts-bridge mounts a folder that somebody shares with `node-mounts share`.
+// Command node-mounts-bridge mounts a folder that a user shares with `node-mounts share`.
 package main
 
 import (

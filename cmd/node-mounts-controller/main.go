@@ -1,4 +1,4 @@
-// Command node-mounts-controller mounts folders into Pods as PodMounts objects say.
+// Command node-mounts-controller reconciles PodMounts objects into grants on Pods.
 package main
 
 import (

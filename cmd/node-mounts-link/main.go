@@ -1,5 +1,4 @@
-// Command node-mounts-link shows the folders that are mounted into a sandbox in its home
-// folder.
+// Command node-mounts-link runs in a sandbox and symlinks each mount into the home folder.
 package main
 
 import (

@@ -1,5 +1,4 @@
-// Command node-mounts-relay connects folders that people share with the sandboxes that mount
-// them.
+// Command node-mounts-relay connects users' shared folders to the sandboxes that mount them.
 package main
 
 import (

@@ -1,5 +1,5 @@
-// Command node-mounts-supervisor hosts the processes that serve mounts, so that they
-// outlive the agent.
+// Command node-mounts-supervisor runs the processes that serve mounts, so that they survive a
+// restart of the agent.
 package main
 
 import (
@@ -11,7 +11,7 @@ import (
 )
 
 func main() {
-	// Before anything else: a child starts as this program.
+	// This must come first: the supervisor starts each child by re-executing this binary.
 	if code, ours := supervisor.Main(os.Args); ours {
 		os.Exit(code)
 	}

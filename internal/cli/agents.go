@@ -20,23 +20,21 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// agentFlags is whether and where agents are asked what they see.
+// agentFlags holds the flags that control where and whether the agents are queried.
 type agentFlags struct {
 	namespace string
 	disabled  bool
 }
 
-// addFlags adds the flags to a command.
 func (a *agentFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&a.namespace, "agent-namespace", "", agentNamespaceUsage)
 }
 
-const agentNamespaceUsage = "namespace of the agents; without it that of the release that owns the admission policies, or " + nodeview.DefaultReleaseNamespace
+const agentNamespaceUsage = "namespace of the agents; defaults to that of the release that owns the admission policies, or " + nodeview.DefaultReleaseNamespace
 
-// validate looks at the flags alone.
 func (a *agentFlags) validate() error { return checkNamespace("--agent-namespace", a.namespace) }
 
-// withPermissionHint says, where the agents may not be listed, what would be allowed more often.
+// withPermissionHint adds permissionHint to a Forbidden error.
 func (a *agentFlags) withPermissionHint(err error) error {
 	if !apierrors.IsForbidden(err) {
 		return err
@@ -44,49 +42,49 @@ func (a *agentFlags) withPermissionHint(err error) error {
 	return cmdline.WithHint(err, a.permissionHint())
 }
 
-// permissionHint are those that asking the agents needs.
+// permissionHint names the RBAC permissions needed to query the agents.
 func (a *agentFlags) permissionHint() string {
 	if a.namespace == "" {
-		return "to ask the agents needs list on pods and create on pods/exec in their namespace: --agent-namespace names it"
+		return "querying the agents requires list on pods and create on pods/exec in their namespace; set it with --agent-namespace"
 	}
-	return "to ask the agents needs list on pods and create on pods/exec in namespace " + a.namespace
+	return "querying the agents requires list on pods and create on pods/exec in namespace " + a.namespace
 }
 
-// addNoAgentsFlag adds --no-agents.
 func (a *agentFlags) addNoAgentsFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&a.disabled, "no-agents", false, "do not ask the agents: what only they know is shown as -")
+	cmd.Flags().BoolVar(&a.disabled, "no-agents", false, "do not query the agents; their columns show -")
 }
 
-// agents are the cluster's in a namespace; "" is where agentclient.Namespaces finds them.
+// agents returns a client for the agents in namespace. If namespace is empty,
+// agentclient.Namespaces discovers it.
 func (s *session) agents(namespace string) agentclient.Interface {
 	return &agentclient.Cluster{Client: s.client, Config: s.config, Namespace: namespace}
 }
 
-// agentViews is what the agents see.
+// agentViews holds the result of querying the agents.
 type agentViews struct {
-	// nodes are the answers, by the node's name.
+	// nodes maps a node's name to its agent's response.
 	nodes map[string]agentclient.Response
-	// warnings says what could not be seen, and why: a line each.
+	// warnings has one line for each reason why a view is missing.
 	warnings []string
-	// forbidden: the agents may not be listed.
+	// forbidden is set if the user may not list the agents.
 	forbidden bool
 }
 
-// queryAgents asks the agents of the nodes.
+// queryAgents fetches the view of the agent on each of the given nodes.
 func queryAgents(ctx context.Context, agents agentclient.Interface, nodes []string) agentViews {
 	out := agentViews{nodes: map[string]agentclient.Response{}}
 	found, err := agents.List(ctx)
 	if err == nil && len(found.Agents) == 0 {
-		err = errors.New("no agents are found (" + agentclient.Selector + "): --agent-namespace names their namespace")
+		err = errors.New("no agents found (" + agentclient.Selector + "): set their namespace with --agent-namespace")
 	}
 	if err != nil {
-		out.warnings = []string{fmt.Sprintf("the agents were not asked: %v", err)}
+		out.warnings = []string{fmt.Sprintf("cannot query the agents: %v", err)}
 		out.forbidden = apierrors.IsForbidden(err)
 		return out
 	}
 	var wanted []agentclient.Agent
 	for _, name := range nodes {
-		agent := agentclient.Agent{Node: name, Reason: "none is found"}
+		agent := agentclient.Agent{Node: name, Reason: "no agent found"}
 		if i := slices.IndexFunc(found.Agents, func(a agentclient.Agent) bool { return a.Node == name }); i >= 0 {
 			agent = found.Agents[i]
 		}
@@ -96,7 +94,7 @@ func queryAgents(ctx context.Context, agents agentclient.Interface, nodes []stri
 	for _, a := range agentclient.DescribeAll(ctx, agents, wanted, agentclient.DefaultTimeout) {
 		out.nodes[a.Node] = a
 		if a.Err != nil {
-			// Without what differs from one node to the next: many that fail alike are one line.
+			// Mask the Pod name, so that nodes with the same failure share one warning.
 			alike := strings.ReplaceAll(a.Err.Error(), cmp.Or(a.Pod, "POD"), "POD")
 			why[alike] = append(why[alike], a)
 		}
@@ -106,20 +104,20 @@ func queryAgents(ctx context.Context, agents agentclient.Interface, nodes []stri
 		for _, a := range why[w] {
 			names = append(names, a.Node)
 		}
-		// One of those that fail alike speaks for all, under its own name.
-		out.warnings = append(out.warnings, fmt.Sprintf("not known of %s: %v", strings.Join(names, ", "), why[w][0].Err))
+		// Show the first node's error for the whole group.
+		out.warnings = append(out.warnings, fmt.Sprintf("cannot query the agent on %s: %v", strings.Join(names, ", "), why[w][0].Err))
 	}
 	return out
 }
 
-// mergeInto puts what the Pod's agent sees into the summary. Nothing is added where it was
-// not asked or did not answer.
+// mergeInto adds the agent's view of the Pod to sum. It does nothing if that agent was not queried
+// or did not respond.
 func (s agentViews) mergeInto(sum *podSummary) {
 	answer, asked := s.nodes[sum.Node]
 	if !asked || answer.Err != nil {
 		return
 	}
-	var seen nodeview.Pod // stays empty where nothing of it is on its node
+	var seen nodeview.Pod // stays empty if the agent has no state for the Pod
 	if i := slices.IndexFunc(answer.View.Pods, func(p nodeview.Pod) bool { return p.UID == sum.UID }); i >= 0 {
 		seen = answer.View.Pods[i]
 	}
@@ -133,7 +131,7 @@ func (s agentViews) mergeInto(sum *podSummary) {
 	for _, h := range seen.Held {
 		i := slices.IndexFunc(sum.Targets, func(t targetSummary) bool { return t.Target == h.Target && t.Code == string(grant.CodeHeld) })
 		switch {
-		case i < 0: // the Pod is on its way out and has got no answer about it
+		case i < 0: // a terminating Pod's status does not list it
 			sum.Targets = append(sum.Targets, targetSummary{Target: h.Target, State: targetHeld, Reason: h.Reason})
 			sum.Held++
 		case sum.Targets[i].Reason == "":
@@ -143,17 +141,16 @@ func (s agentViews) mergeInto(sum *podSummary) {
 	slices.SortStableFunc(sum.Targets, func(a, b targetSummary) int { return strings.Compare(a.Target, b.Target) })
 }
 
-// setFetchProgress adds how far content has come that is being made: the answer, where there is
-// one already, says "not yet" and no more.
+// setFetchProgress shows the progress of a running fetch. The status only reports NOT_READY.
 func (t *targetSummary) setFetchProgress(m nodeview.Mount) {
 	if m.State != nodeview.StateFetching || m.Progress == nil || t.State != targetPending && t.Code != string(grant.CodeNotReady) {
 		return
 	}
 	t.State = targetFetching
-	t.Reason = fmt.Sprintf("%s, %s so far", cmp.Or(m.Progress.Phase, "beginning"), formatBytes(m.Progress.Bytes))
+	t.Reason = fmt.Sprintf("%s, %s so far", cmp.Or(m.Progress.Phase, "starting"), formatBytes(m.Progress.Bytes))
 }
 
-// formatBytes is a size for people.
+// formatBytes formats n with a binary unit, such as "1.5 MiB".
 func formatBytes(n int64) string {
 	const ki = 1 << 10
 	unit, size := "B", float64(n)
@@ -166,7 +163,7 @@ func formatBytes(n int64) string {
 	return strconv.FormatFloat(math.Round(10*size)/10, 'f', -1, 64) + " " + unit
 }
 
-// nodesOf are the nodes that the Pods are on.
+// nodesOf returns the sorted names of the Pods' nodes.
 func nodesOf(pods []podSummary) []string {
 	names := map[string]bool{}
 	for _, p := range pods {

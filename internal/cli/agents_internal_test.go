@@ -88,8 +88,8 @@ func TestAHeldMountThatTheAnswerHasIsNotCountedTwice(t *testing.T) {
 
 func TestWithoutAgentsOneLineSaysWhy(t *testing.T) {
 	for want, f := range map[string]*agentclienttest.Fake{
-		"the agents were not asked: no rights": {Err: errors.New("no rights")},
-		"the agents were not asked: no agents are found (" + agentclient.Selector + "): --agent-namespace names their namespace": {},
+		"cannot query the agents: no rights": {Err: errors.New("no rights")},
+		"cannot query the agents: no agents found (" + agentclient.Selector + "): set their namespace with --agent-namespace": {},
 	} {
 		if s := queryAgents(t.Context(), f, []string{"node-a", "node-b"}); len(s.warnings) != 1 || s.warnings[0] != want {
 			t.Errorf("%q, want %q", s.warnings, want)

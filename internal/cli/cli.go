@@ -1,4 +1,4 @@
-// Package cli is the node-mounts command, which is a plugin of kubectl too.
+// Package cli implements the node-mounts command, which also works as a kubectl plugin.
 package cli
 
 import (
@@ -15,26 +15,24 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// programName is what the command is called, and pluginName what kubectl looks
-// for when it is asked for `kubectl node-mounts`: a dash in the words of a plugin
-// is an underscore in the file's name. completerName is what it asks for
-// completions.
+// Names under which the binary is installed. kubectl runs pluginName for `kubectl node-mounts` (a
+// dash in a plugin's name becomes an underscore in the file name), and completerName for its shell
+// completion.
 const (
 	programName   = "node-mounts"
 	pluginName    = "kubectl-node_mounts"
 	completerName = "kubectl_complete-node_mounts"
 )
 
-// Invocation is how the program was started.
+// Invocation holds the arguments and standard streams of one run.
 type Invocation struct {
-	// Args are all words of the command line, the program's name included: it says
-	// whether kubectl started it.
+	// Args is the full command line. Args[0] shows whether kubectl started the command.
 	Args []string
-	// In is what `-f -` reads.
+	// In is read by `-f -`.
 	In io.Reader
-	// Out takes results, Err errors ("error:") and what to do about them ("hint:").
+	// Out receives results. Err receives errors ("error:") and hints ("hint:").
 	Out, Err io.Writer
-	// Version is the program's.
+	// Version is printed by --version.
 	Version string
 }
 
@@ -62,8 +60,8 @@ func Run(ctx context.Context, inv Invocation) int {
 	return cmdline.ExitCode(err)
 }
 
-// errorTrackingWriter remembers that a result could not be written: a command must not succeed
-// whose result nobody has got, also where it is a line that it does not look after.
+// errorTrackingWriter records the first write error, so that Run fails if output was lost even
+// where a command ignores the result of fmt.Fprint.
 type errorTrackingWriter struct {
 	to  io.Writer
 	err error
@@ -77,16 +75,16 @@ func (o *errorTrackingWriter) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// Command is the command as documentation shows it.
+// Command returns the root command, for generating the reference documentation.
 func Command() *cobra.Command { return newRoot(programName, "") }
 
 func newRoot(name, version string) *cobra.Command {
 	root := &cobra.Command{
 		Use:   programName,
-		Short: "Puts folders into Kubernetes Pods that are already running",
-		Long: `node-mounts mounts folders into Pods that are already running, and unmounts them
-again. It writes an annotation on the Pod. The agent on the Pod's node reads it,
-mounts the folders, and answers.`,
+		Short: "Mount directories into running Kubernetes Pods",
+		Long: `node-mounts mounts directories into running Pods and unmounts them again. It writes
+a grant annotation on the Pod. The agent on the Pod's node mounts what the grant
+requests and reports the status in a second annotation.`,
 		Annotations:   map[string]string{cobra.CommandDisplayNameAnnotation: name},
 		Version:       version,
 		SilenceUsage:  true,
@@ -111,12 +109,12 @@ mounts the folders, and answers.`,
 		newExplain(), newVerify(),
 		newInstall(), newUninstall(), newSecretCommand(), newShare(),
 	)
-	// A name of a file is offered where one is wanted, see takesFile, and nowhere else.
+	// Complete file names only for flags that opt in with completeFilename.
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
 	for _, cmd := range allCommands(root) {
-		if cmd.Name() == "help" { // cobra's own: it would answer an unknown topic with success
+		if cmd.Name() == "help" { // cobra's help command would exit 0 on an unknown topic
 			cmd.Args = func(_ *cobra.Command, topic []string) error {
 				found, rest, err := root.Find(topic)
 				if err != nil || found != root {
@@ -125,7 +123,7 @@ mounts the folders, and answers.`,
 				return root.Args(root, rest)
 			}
 		}
-		if !cmd.Runnable() { // cobra's own: it would answer anything with its help
+		if !cmd.Runnable() { // cobra would print help and exit 0 for any arguments
 			cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 		}
 		cmd.Args = asUsage(cmd.Args)
@@ -134,7 +132,7 @@ mounts the folders, and answers.`,
 	return root
 }
 
-// allCommands are the command and everything below it.
+// allCommands returns cmd and all its descendants.
 func allCommands(cmd *cobra.Command) []*cobra.Command {
 	out := []*cobra.Command{cmd}
 	for _, c := range cmd.Commands() {
@@ -143,7 +141,7 @@ func allCommands(cmd *cobra.Command) []*cobra.Command {
 	return out
 }
 
-// asUsage makes wrong arguments an error of usage, also in cobra's own commands.
+// asUsage turns the errors of an argument validator into usage errors.
 func asUsage(check cobra.PositionalArgs) cobra.PositionalArgs {
 	if check == nil {
 		return nil
@@ -156,7 +154,8 @@ func asUsage(check cobra.PositionalArgs) cobra.PositionalArgs {
 	}
 }
 
-// argsBetween checks the number of arguments and says what they are: "POD", "TARGET...".
+// argsBetween requires between least and most arguments; a negative most means no limit. what
+// describes them in errors, such as "a POD".
 func argsBetween(least, most int, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		switch {
@@ -165,13 +164,13 @@ func argsBetween(least, most int, what string) cobra.PositionalArgs {
 		case most >= 0 && len(args) > most && most == 0:
 			return fmt.Errorf("%s takes no arguments, got %q", cmd.CommandPath(), args[0])
 		case most >= 0 && len(args) > most:
-			return fmt.Errorf("%s takes %s and nothing more, got %q", cmd.CommandPath(), what, args[most])
+			return fmt.Errorf("%s takes %s, got extra argument %q", cmd.CommandPath(), what, args[most])
 		}
 		return nil
 	}
 }
 
-// outputFormat is the form of a result. The first of a command's forms is the default.
+// outputFormat is a value of -o.
 type outputFormat string
 
 const (
@@ -182,7 +181,7 @@ const (
 	formatText  outputFormat = "text"
 )
 
-// addFlag adds -o for the forms that a command has.
+// addFlag adds -o with the given formats. The first is the default.
 func (o *outputFormat) addFlag(cmd *cobra.Command, forms ...outputFormat) {
 	*o = forms[0]
 	var names []string
@@ -193,7 +192,7 @@ func (o *outputFormat) addFlag(cmd *cobra.Command, forms ...outputFormat) {
 	complete(cmd, "output", names...)
 }
 
-// structured tells whether the result is a document rather than a table or text.
+// structured reports whether the format is JSON or YAML.
 func (o outputFormat) structured() bool { return o == formatJSON || o == formatYAML }
 
 type outputFlag struct {
@@ -202,10 +201,10 @@ type outputFlag struct {
 }
 
 func (f *outputFlag) String() string { return string(*f.value) }
-func (f *outputFlag) Type() string   { return "form" }
+func (f *outputFlag) Type() string   { return "format" }
 func (f *outputFlag) Set(s string) error {
 	if !slices.Contains(f.formats, outputFormat(s)) {
-		return fmt.Errorf("it is one of %v", f.formats)
+		return fmt.Errorf("must be one of %v", f.formats)
 	}
 	*f.value = outputFormat(s)
 	return nil

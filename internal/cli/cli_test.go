@@ -157,7 +157,7 @@ func contested(t *testing.T) (kubeconfig string) {
 
 func TestAPodThatOthersAlwaysWriteFirstIsSaidToBeThat(t *testing.T) {
 	got := run(t, "grant", "sandbox", "--source", "y", "--target", "y", "--wait", "--timeout", "1s", "--kubeconfig", contested(t))
-	if got.status != 4 || !strings.HasPrefix(got.err, "error: within 1s: grant on Pod here/sandbox: ") || !strings.Contains(got.err, "modified") ||
+	if got.status != 4 || !strings.HasPrefix(got.err, "error: timed out after 1s: grant on Pod here/sandbox: ") || !strings.Contains(got.err, "modified") ||
 		!strings.Contains(got.err, "\nhint: something writes the Pod all the time: ") {
 		t.Errorf("%+v", got)
 	}
@@ -178,8 +178,8 @@ func TestWhatIsWrongWithACommandLineIsSaidWithoutACluster(t *testing.T) {
 		{2, "hint: kubletDir: is kubeletDir meant?", []string{"install", "--claim", "homes", "--set", "kubletDir=/x"}},
 		{2, "error: --target is missing: ", []string{"grant", "sandbox", "--source", "home/ada"}},
 		{2, "error: --source is missing: ", []string{"grant", "sandbox", "--target", "ada"}},
-		{1, `"tarlget" of mount 0 has no meaning` + "\nhint: did you mean target?", []string{"grant", "sandbox", "-f", mistyped}},
-		{2, `error: "Not A Name" is no name of a Pod`, []string{"status", "Not A Name"}},
+		{1, `unknown field "tarlget" in mount 0` + "\nhint: did you mean target?", []string{"grant", "sandbox", "-f", mistyped}},
+		{2, `error: "Not A Name" is not a valid Pod name`, []string{"status", "Not A Name"}},
 		{2, `error: unknown command "foo"`, []string{"help", "foo"}},
 		{2, "did you mean `node-mounts status`?", []string{"help", "statsu"}},
 	} {

@@ -30,12 +30,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// defaultRequestTimeout bounds one request, so that an API server that accepts
-// connections and answers nothing does not hold the terminal for ever.
+// defaultRequestTimeout limits each request, so that an API server that accepts connections but
+// never responds does not hang the command.
 const defaultRequestTimeout = 20 * time.Second
 
-// clusterFlags is which API server a command talks to, and as whom: the flags of
-// kubectl, with kubectl's meaning.
+// clusterFlags holds the flags that select the cluster and the namespace. They mean the same as in
+// kubectl.
 type clusterFlags struct {
 	namespace, context, kubeconfig string
 	allNamespaces                  bool
@@ -43,56 +43,52 @@ type clusterFlags struct {
 	timeout                        time.Duration
 }
 
-// addFlags adds the flags to a command.
 func (c *clusterFlags) addFlags(cmd *cobra.Command) {
-	c.addNamespaceFlag(cmd, "", "namespace of the Pod; without it that of the kubeconfig")
+	c.addNamespaceFlag(cmd, "", "namespace of the Pod (default: from the kubeconfig)")
 	c.addServerFlags(cmd)
-	cmd.Flags().StringVar(&c.prefix, "annotation-prefix", grant.DefaultPrefix, "domain of the annotations and the label")
+	cmd.Flags().StringVar(&c.prefix, "annotation-prefix", grant.DefaultPrefix, "domain prefix of the annotations and the label")
 }
 
-// addNamespaceFlag adds -n.
 func (c *clusterFlags) addNamespaceFlag(cmd *cobra.Command, without, usage string) {
 	cmd.Flags().StringVarP(&c.namespace, "namespace", "n", without, usage)
 	completeWith(cmd, "namespace", c.namespaces)
 }
 
-// addServerFlags adds what says which API server it is.
 func (c *clusterFlags) addServerFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.StringVar(&c.context, "context", "", "context of the kubeconfig; without it the current one")
-	f.StringVar(&c.kubeconfig, "kubeconfig", "", "kubeconfig to use; without it KUBECONFIG or ~/.kube/config")
-	f.DurationVar(&c.timeout, "request-timeout", defaultRequestTimeout, "how long one request may take, 0 for ever")
+	f.StringVar(&c.context, "context", "", "kubeconfig context to use (default: the current context)")
+	f.StringVar(&c.kubeconfig, "kubeconfig", "", "kubeconfig file to use (default: KUBECONFIG or ~/.kube/config)")
+	f.DurationVar(&c.timeout, "request-timeout", defaultRequestTimeout, "timeout for each API request; 0 means none")
 	completeFilename(cmd, "kubeconfig")
 	completeWith(cmd, "context", c.contexts)
 }
 
-// addAllNamespacesFlag adds -A.
 func (c *clusterFlags) addAllNamespacesFlag(cmd *cobra.Command) {
-	cmd.Flags().BoolVarP(&c.allNamespaces, "all-namespaces", "A", false, "the Pods of all namespaces")
+	cmd.Flags().BoolVarP(&c.allNamespaces, "all-namespaces", "A", false, "list Pods in all namespaces")
 }
 
-// session is a connection as a command uses it.
+// session holds the API clients and settings of one command.
 type session struct {
 	config    *rest.Config
 	client    kubernetes.Interface
 	core      corev1client.CoreV1Interface
 	grants    *client.Client
-	namespace string // "" is all of them
+	namespace string // "" means all namespaces
 	names     grant.Names
-	// clusterArgs are the flags that lead to this cluster, for the commands that hints
-	// name; prefixed is the flag that leads to these annotations.
+	// clusterArgs and prefixArg repeat the user's --context, --kubeconfig and --annotation-prefix
+	// for commands suggested in hints. Each is empty or starts with a space.
 	clusterArgs, prefixArg string
 }
 
-// kubectlArgs names the Pod for a command of kubectl that a hint gives: pasted, it must find
-// the same Pod. mine does so for a command of this program.
+// kubectlArgs returns the arguments that select pod in a kubectl command suggested in a hint.
 func (s *session) kubectlArgs(pod client.PodRef) string {
 	return pod.Name + " -n " + pod.Namespace + s.clusterArgs
 }
 
+// podArgs is like kubectlArgs, for a node-mounts command.
 func (s *session) podArgs(pod client.PodRef) string { return s.kubectlArgs(pod) + s.prefixArg }
 
-// flagArg is a flag as it was given, for a command that is pasted into a shell.
+// flagArg returns " --flag value" quoted for a shell, or "" if value is empty.
 func flagArg(flag, value string) string {
 	if value == "" {
 		return ""
@@ -100,7 +96,7 @@ func flagArg(flag, value string) string {
 	return " --" + flag + " " + shellQuote(value)
 }
 
-// shellQuote is the value as a word of a shell.
+// shellQuote quotes value for a POSIX shell if necessary.
 func shellQuote(value string) string {
 	if strings.ContainsFunc(value, func(r rune) bool {
 		return !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("/._:@-", r)
@@ -110,12 +106,12 @@ func shellQuote(value string) string {
 	return value
 }
 
-// connect makes the clients. It sends nothing.
+// connect creates the API clients. It sends no requests.
 func (c *clusterFlags) connect() (*session, error) {
 	if err := c.validate(); err != nil {
 		return nil, err
 	}
-	cfg, err := c.config() // before the namespace: sound looks at what both read
+	cfg, err := c.config() // first, because it validates the URLs that Namespace parses too
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +120,7 @@ func (c *clusterFlags) connect() (*session, error) {
 		return nil, c.kubeconfigError(err)
 	}
 	if namespaceProblem(namespace) != "" {
-		return nil, c.kubeconfigError(fmt.Errorf("its namespace %.80q is no name of one", namespace))
+		return nil, c.kubeconfigError(fmt.Errorf("its namespace %.80q is not a valid namespace name", namespace))
 	}
 	clientset, err := kubernetes.NewForConfig(cfg)
 	if err != nil {
@@ -142,25 +138,24 @@ func (c *clusterFlags) connect() (*session, error) {
 	return s, nil
 }
 
-// validate looks at the flags alone.
 func (c *clusterFlags) validate() error {
 	if problems := validation.IsDNS1123Subdomain(c.prefix); len(problems) > 0 {
-		return cmdline.Usage(fmt.Errorf("--annotation-prefix %.80q is no domain: %s", c.prefix, problems[0]), "")
+		return cmdline.Usage(fmt.Errorf("--annotation-prefix %.80q is not a valid domain: %s", c.prefix, problems[0]), "")
 	}
 	if c.timeout < 0 {
-		return cmdline.Usage(fmt.Errorf("--request-timeout %s is no time: 0 is for ever", c.timeout), "")
+		return cmdline.Usage(fmt.Errorf("--request-timeout %s must not be negative; 0 means no timeout", c.timeout), "")
 	}
 	return checkNamespace("--namespace", c.namespace)
 }
 
-// checkNamespace refuses what can be no namespace, where a flag has a value: whoever
-// asks for Pods there would be told that there are none.
+// checkNamespace rejects a flag value that is not a valid namespace name. The API server would
+// return an empty list for it rather than an error.
 func checkNamespace(flag, value string) error {
 	if value == "" {
 		return nil
 	}
 	if problem := namespaceProblem(value); problem != "" {
-		return cmdline.Usage(fmt.Errorf("%s %.80q is no name of a namespace: %s", flag, value, problem), "")
+		return cmdline.Usage(fmt.Errorf("%s %.80q is not a valid namespace name: %s", flag, value, problem), "")
 	}
 	return nil
 }
@@ -172,7 +167,7 @@ func namespaceProblem(value string) string {
 	return ""
 }
 
-// config is how the API server is reached.
+// config loads the REST config from the kubeconfig.
 func (c *clusterFlags) config() (*rest.Config, error) {
 	loader := c.loader()
 	raw, err := loader.RawConfig()
@@ -186,28 +181,28 @@ func (c *clusterFlags) config() (*rest.Config, error) {
 	if err != nil {
 		return nil, c.kubeconfigError(err)
 	}
-	cfg.Timeout = c.timeout       // of a watch too; who waits begins another
-	cfg.QPS, cfg.Burst = 100, 200 // some commands ask a hundred small questions
+	cfg.Timeout = c.timeout       // also limits watches, which client.Wait restarts
+	cfg.QPS, cfg.Burst = 100, 200 // some commands send about a hundred small requests
 	cfg.UserAgent = programName
 	cfg.WarningHandler = rest.NoWarnings{}
 	return cfg, nil
 }
 
-// validateURLs looks at the addresses that will be used, before those do who repeat in their
-// errors what they cannot read: there may be a password in it.
+// validateURLs checks the server and proxy URLs of the selected context. client-go's own errors
+// would quote an invalid URL, including any password in it.
 func (c *clusterFlags) validateURLs(raw clientcmdapi.Config) error {
 	in := raw.Contexts[cmp.Or(c.context, raw.CurrentContext)]
 	if in == nil || raw.Clusters[in.Cluster] == nil {
-		return nil // told by whoever looks for it
+		return nil // client-go reports this
 	}
 	used := raw.Clusters[in.Cluster]
 	if used.Server != "" {
 		if _, _, err := rest.DefaultServerURL(used.Server, "", schema.GroupVersion{}, true); err != nil {
-			return fmt.Errorf("the server of its cluster %.80q is no URL", in.Cluster)
+			return fmt.Errorf("the server of its cluster %.80q is not a valid URL", in.Cluster)
 		}
 	}
 	if u, err := url.Parse(used.ProxyURL); used.ProxyURL != "" && (err != nil || !slices.Contains([]string{"http", "https", "socks5"}, u.Scheme)) {
-		return fmt.Errorf("the proxy-url of its cluster %.80q is no URL of a proxy (http, https or socks5)", in.Cluster)
+		return fmt.Errorf("the proxy-url of its cluster %.80q is not a valid proxy URL (http, https or socks5)", in.Cluster)
 	}
 	return nil
 }
@@ -220,10 +215,10 @@ func (c *clusterFlags) loader() clientcmd.ClientConfig {
 	return clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, overrides)
 }
 
-// kubeconfigError is the error of a kubeconfig that leads to no cluster. KUBECONFIG wins over
-// everything but the flag, also where none of its files is there.
+// kubeconfigError explains why the kubeconfig cannot be used. Without --kubeconfig, KUBECONFIG
+// takes precedence over ~/.kube/config even if none of its files exist.
 func (c *clusterFlags) kubeconfigError(err error) error {
-	const correct = "correct KUBECONFIG or set --kubeconfig; without both, ~/.kube/config is used"
+	const correct = "fix KUBECONFIG or set --kubeconfig; if neither is set, ~/.kube/config is used"
 	empty, files := clientcmd.IsEmptyConfig(err), os.Getenv(clientcmd.RecommendedConfigPathEnvVar)
 	exists := func(file string) bool {
 		_, err := os.Stat(file)
@@ -235,22 +230,21 @@ func (c *clusterFlags) kubeconfigError(err error) error {
 	case named && empty:
 		return cmdline.WithHint(fmt.Errorf("there is no cluster in %s, which KUBECONFIG names", files), correct)
 	case empty:
-		return cmdline.WithHint(errors.New("there is no kubeconfig, and this is not a Pod"), "set --kubeconfig or KUBECONFIG")
+		return cmdline.WithHint(errors.New("no kubeconfig found, and not running in a Pod"), "set --kubeconfig or KUBECONFIG")
 	}
-	return cmdline.WithHint(fmt.Errorf("the kubeconfig cannot be used: %w", err), "check --kubeconfig, --context and KUBECONFIG: `kubectl config view` shows what is in them")
+	return cmdline.WithHint(fmt.Errorf("the kubeconfig cannot be used: %w", err), "check --kubeconfig, --context and KUBECONFIG: `kubectl config view` shows the merged configuration")
 }
 
-// podName is the name of the Pod that an argument names: "sandbox", or "pod/sandbox" as
-// kubectl prints it.
+// podName parses a POD argument: "sandbox", or "pod/sandbox" as kubectl prints it.
 func podName(arg string) (string, error) {
 	name := strings.TrimPrefix(strings.TrimPrefix(arg, "pods/"), "pod/")
 	if problems := validation.IsDNS1123Subdomain(name); len(problems) > 0 {
-		return "", cmdline.Usage(fmt.Errorf("%.80q is no name of a Pod", arg), "give its name alone; -n chooses the namespace")
+		return "", cmdline.Usage(fmt.Errorf("%.80q is not a valid Pod name", arg), "pass only the name; select the namespace with -n")
 	}
 	return name, nil
 }
 
-// connectToPod connects and finds out which Pod is meant.
+// connectToPod creates the API clients and resolves a POD argument. It does not fetch the Pod.
 func (c *clusterFlags) connectToPod(arg string) (*session, client.PodRef, error) {
 	name, err := podName(arg)
 	if err != nil {
@@ -263,7 +257,7 @@ func (c *clusterFlags) connectToPod(arg string) (*session, client.PodRef, error)
 	return s, client.PodRef{Namespace: s.namespace, Name: name}, nil
 }
 
-// namespaces and contexts are for completion.
+// namespaces lists the namespaces for shell completion.
 func (c *clusterFlags) namespaces(ctx context.Context) []string {
 	s, err := c.connect()
 	if err != nil {

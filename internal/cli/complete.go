@@ -12,19 +12,18 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// completionTimeout is how long a key press may wait for the API server.
+// completionTimeout limits how long shell completion waits for the API server.
 const completionTimeout = 2 * time.Second
 
-// complete offers fixed values for a flag.
+// complete registers fixed completions for a flag.
 func complete(cmd *cobra.Command, flag string, values ...string) {
 	completeWith(cmd, flag, func(context.Context) []string { return values })
 }
 
-// completeWith offers what find finds for a flag. A completion that fails offers
-// nothing: there is nowhere to say why.
+// completeWith registers find as the source of a flag's completions. find returns nothing on
+// failure, since completion cannot show errors.
 func completeWith(cmd *cobra.Command, flag string, find func(context.Context) []string) {
-	// The error is a flag that does not exist or has a completion already: the
-	// tests walk all commands.
+	// This fails only for an unknown or already registered flag, which the tests would catch.
 	_ = cmd.RegisterFlagCompletionFunc(flag, func(cmd *cobra.Command, _ []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 		defer cancel()
@@ -32,23 +31,24 @@ func completeWith(cmd *cobra.Command, flag string, find func(context.Context) []
 	})
 }
 
-// completeFilename leaves it to the shell to offer names of files. Errors are as in completeWith.
+// completeFilename lets the shell complete file names for the flags. It ignores errors like
+// completeWith.
 func completeFilename(cmd *cobra.Command, flags ...string) {
 	for _, f := range flags {
 		_ = cmd.RegisterFlagCompletionFunc(f, cobra.FixedCompletions(nil, cobra.ShellCompDirectiveDefault))
 	}
 }
 
-// filterPrefix are the values that begin so, sorted.
+// filterPrefix returns the sorted values that start with prefix.
 func filterPrefix(values []string, prefix string) []string {
 	values = slices.DeleteFunc(slices.Clone(values), func(v string) bool { return !strings.HasPrefix(v, prefix) })
 	slices.Sort(values)
 	return values
 }
 
-// completePod offers Pods for the first argument, and for the others what then
-// finds for that Pod.
-func (c *clusterFlags) completePod(wanted func(podSummary) bool, then func(podSummary) []string) cobra.CompletionFunc {
+// completePod completes the first argument with the Pods that match include, and later arguments
+// with the result of more for that Pod. more may be nil.
+func (c *clusterFlags) completePod(include func(podSummary) bool, more func(podSummary) []string) cobra.CompletionFunc {
 	return func(cmd *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 		ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 		defer cancel()
@@ -60,24 +60,24 @@ func (c *clusterFlags) completePod(wanted func(podSummary) bool, then func(podSu
 		if len(args) == 0 {
 			pods, _ := s.summaries(ctx)
 			for _, p := range pods {
-				if wanted(p) {
+				if include(p) {
 					found = append(found, p.Name)
 				}
 			}
-		} else if name, err := podName(args[0]); err == nil && then != nil {
+		} else if name, err := podName(args[0]); err == nil && more != nil {
 			if p, err := s.core.Pods(s.namespace).Get(ctx, name, metav1.GetOptions{}); err == nil {
-				found = slices.DeleteFunc(then(summarize(p, s.names)), func(t string) bool { return slices.Contains(args[1:], t) })
+				found = slices.DeleteFunc(more(summarize(p, s.names)), func(t string) bool { return slices.Contains(args[1:], t) })
 			}
 		}
 		return filterPrefix(found, prefix), cobra.ShellCompDirectiveNoFileComp
 	}
 }
 
-// anyPod and grantedPod are which Pods are offered.
+// anyPod and grantedPod are filters for completePod.
 func anyPod(podSummary) bool       { return true }
 func grantedPod(p podSummary) bool { return p.Desired > 0 }
 
-// completeCode offers the codes, short, each with its meaning.
+// completeCode completes codes without their prefix, each with its meaning.
 func completeCode(_ *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var found []cobra.Completion
 	for _, c := range grant.Codes() {

@@ -18,24 +18,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// ExitStatus is one row of the table of exit statuses.
+// ExitStatus describes one exit status of the command.
 type ExitStatus struct {
 	Status  int
 	Meaning string
 }
 
-// ExitStatuses is the table of exit statuses.
+// ExitStatuses returns all exit statuses, for the reference documentation.
 func ExitStatuses() []ExitStatus {
 	return []ExitStatus{
-		{cmdline.ExitOK, "done; with --wait: everything is as you asked"},
-		{cmdline.ExitError, "an error, or at least one mount is not as you asked"},
-		{cmdline.ExitUsage, "the command line is wrong"},
+		{cmdline.ExitOK, "success; with --wait, all mounts are in the desired state"},
+		{cmdline.ExitError, "an error, or at least one mount is not in the desired state"},
+		{cmdline.ExitUsage, "invalid command line"},
 		{cmdline.ExitCheckFailed, "a check failed"},
-		{cmdline.ExitTimeout, "no final answer in time"},
+		{cmdline.ExitTimeout, "timed out waiting for a final status"},
 	}
 }
 
-// printError tells the user of an error of a command. name is what the program is called by.
+// printError prints err and its hints. name replaces "node-mounts" in the hints, and command is the
+// path of the command that failed.
 func printError(w io.Writer, name, command string, err error) {
 	told := err
 	if errors.Is(err, context.Canceled) {
@@ -47,7 +48,7 @@ func printError(w io.Writer, name, command string, err error) {
 	})
 }
 
-// hintOf says what to do about an error, "" where the error says it.
+// hintOf returns advice for err, or "" if there is none.
 func hintOf(err error, command string) string {
 	var refusal *grant.Refusal
 	var unreachable *url.Error
@@ -56,57 +57,57 @@ func hintOf(err error, command string) string {
 	case hint != "":
 		return hint
 	case errors.As(err, &refusal) && refusal.Code == grant.CodeSecretRefused:
-		return "" // before anything is sent its name alone is looked at
+		return "" // the remedy is about the Secret's contents, but the CLI only checks its name
 	case errors.As(err, &refusal):
 		return remedy(refusal.Code)
 	case cmdline.ExitCode(err) == cmdline.ExitUsage:
 		return "see `" + command + " --help`"
 	case errors.Is(err, client.ErrPodNotFound):
-		return "`kubectl get pods` lists the Pods; -n chooses the namespace"
+		return "`kubectl get pods` lists the Pods; select the namespace with -n"
 	case errors.Is(err, client.ErrNoGrant):
-		return "`node-mounts grant` asks for a mount"
+		return "use `node-mounts grant` to request a mount"
 	case errors.Is(err, client.ErrPodTerminating):
-		return "grant on another Pod"
+		return "use another Pod"
 	case errors.Is(err, client.ErrSuperseded):
-		return "`node-mounts wait` waits for the set that the Pod asks for now"
+		return "`node-mounts wait` waits for the Pod's current grant"
 	case apierrors.IsConflict(err):
-		return "something writes the Pod all the time: `kubectl get pod POD -o yaml --show-managed-fields` shows what; try again when it has ended"
+		return "another client keeps updating the Pod: `kubectl get pod POD -o yaml --show-managed-fields` shows which; retry when it has stopped"
 	case apierrors.IsForbidden(err):
 		return forbiddenHint(err)
 	case apierrors.IsUnauthorized(err):
 		return "log in to the cluster again, or check --kubeconfig and --context"
 	case tlsHint(err) != "":
 		return tlsHint(err)
-	case strings.Contains(err.Error(), "getting credentials: "): // client-go makes a text of what its plugin says
-		return "the kubeconfig has a program for credentials (users[].user.exec), and it gave none: install it, or run its command by itself to see why"
+	case strings.Contains(err.Error(), "getting credentials: "): // client-go flattens the credential plugin's error into text
+		return "the kubeconfig's credential plugin (users[].user.exec) failed: install it, or run it directly to see why"
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &unreachable):
-		return "the API server does not answer: check --kubeconfig and --context, or raise --request-timeout"
+		return "the API server does not respond: check --kubeconfig and --context, or raise --request-timeout"
 	}
 	return ""
 }
 
-// forbiddenHint says what is needed for what the API server refuses.
+// forbiddenHint returns advice for a Forbidden error, from either RBAC or an admission policy.
 func forbiddenHint(err error) string {
-	const look = "`kubectl auth can-i --list` shows what your account may do"
-	// The API server names the policy in the message and nowhere else.
+	const canI = "`kubectl auth can-i --list` shows what your account may do"
+	// The policy's name appears only in the message.
 	if _, policy, denied := strings.Cut(err.Error(), "ValidatingAdmissionPolicy '"); denied {
 		if name, _, _ := strings.Cut(policy, "'"); !strings.HasSuffix(name, "-grants") {
-			return "an admission policy denies this, not RBAC: its message says what to change"
+			return "an admission policy denies this, not RBAC: see its message for what to change"
 		}
-		return "only named writers may grant: an administrator adds your user name (`kubectl auth whoami`) to the chart's admission.grants.writers, " +
+		return "only listed writers may grant: ask an administrator to add your user name (`kubectl auth whoami`) to the chart's admission.grants.writers, " +
 			"or your group to admission.grants.writerGroups, with `node-mounts install --set`"
 	}
 	var status apierrors.APIStatus
 	if errors.As(err, &status) && status.Status().Details != nil {
 		if what := status.Status().Details.Kind; what != "" && what != "pods" {
-			return "this needs a right on " + what + " that your account does not have: " + look
+			return "your account lacks a permission on " + what + ": " + canI
 		}
 	}
-	return "this needs get, list, watch and patch on pods: " + look
+	return "this needs get, list, watch and patch on pods: " + canI
 }
 
-// tlsHint says what to do where the API server answers and its certificate is not
-// accepted, "" for other errors: it is no question of whether it can be reached.
+// tlsHint returns advice for a TLS error, or "" for other errors. Such a server is reachable, so
+// the advice for connection errors would mislead.
 func tlsHint(err error) string {
 	var name x509.HostnameError
 	var invalid x509.CertificateInvalidError
@@ -119,14 +120,14 @@ func tlsHint(err error) string {
 	case errors.As(err, &invalid) && invalid.Reason == x509.Expired:
 		return "the API server's certificate has expired or is not valid yet: renew it, and check this machine's clock"
 	case errors.As(err, &authority), errors.As(err, &invalid), errors.As(err, &verification):
-		return "the API server's certificate is not trusted: check certificate-authority in the kubeconfig, and that the server is the one it is for"
+		return "the API server's certificate is not trusted: check certificate-authority in the kubeconfig, and that it belongs to this server"
 	case errors.As(err, &record), errors.Is(err, http.ErrSchemeMismatch):
-		return "what answers there speaks no TLS: check server in the kubeconfig"
+		return "the server does not use TLS: check server in the kubeconfig"
 	}
 	return ""
 }
 
-// remedy is the code table's word on what to do.
+// remedy returns the code's remedy from the grant package, or "" for an unknown code.
 func remedy(code grant.Code) string {
 	for _, c := range grant.Codes() {
 		if c.Code == code {

@@ -11,7 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// codePrefix begins every code. On the command line it may be left out.
+// codePrefix starts every code. It is optional on the command line.
 const codePrefix = "NODE_MOUNT_GATEWAY_"
 
 func shortCode[T ~string](code T) string { return strings.TrimPrefix(string(code), codePrefix) }
@@ -19,10 +19,10 @@ func shortCode[T ~string](code T) string { return strings.TrimPrefix(string(code
 func newExplain() *cobra.Command {
 	return &cobra.Command{
 		Use:   "explain [CODE...]",
-		Short: "Say what a code means and what to do, without a cluster",
-		Long: `explain says what happened where an answer has a code, and what to do about it.
-The code may be written with or without ` + codePrefix + `, in any case. Without a
-code it lists them all.`,
+		Short: "Explain a failure code and how to fix it (needs no cluster)",
+		Long: `explain describes a code from a Pod's status and what to do about it. Codes are
+case-insensitive, and the prefix ` + codePrefix + ` is optional. Without
+arguments it lists all codes.`,
 		Example:           `  node-mounts explain mount_failed`,
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: completeCode,
@@ -56,7 +56,7 @@ func findCodes(args []string) ([]grant.CodeInfo, error) {
 		wanted := shortCode(strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(arg), "-", "_")))
 		i := slices.Index(known, wanted)
 		if i < 0 {
-			return nil, cmdline.Usage(fmt.Errorf("there is no code %.80q", arg), cmdline.Suggest(wanted, known, len(wanted)/3, "`node-mounts explain` lists them"))
+			return nil, cmdline.Usage(fmt.Errorf("unknown code %.80q", arg), cmdline.Suggest(wanted, known, len(wanted)/3, "`node-mounts explain` lists them"))
 		}
 		found = append(found, grant.Codes()[i])
 	}

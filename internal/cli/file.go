@@ -18,19 +18,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// parseMounts reads a file of mounts: what an annotation may hold, and stricter
-// than a reader of annotations. A name without a meaning is a mistyped one, and
-// would grant more than was meant; a target that is there twice is a mistake. It also
-// returns notes of what was made of sources that may have been meant otherwise.
+// parseMounts parses a file in the format of the grant annotation, but more strictly than the agent
+// does. An unknown field is an error, because a typo could grant more than intended, and so is a
+// duplicate target. notes explains how ambiguous sources were interpreted.
 func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) {
 	docs, err := readDocuments(text)
 	switch {
 	case err != nil:
-		return nil, nil, fmt.Errorf("it is neither JSON nor YAML: %w", err)
+		return nil, nil, fmt.Errorf("not valid JSON or YAML: %w", err)
 	case len(docs) == 0:
-		return nil, nil, errors.New("it is empty")
+		return nil, nil, errors.New("the file is empty")
 	case len(docs) > 1:
-		return nil, nil, cmdline.WithHint(errors.New("it has more than one document"), "put all mounts into one list")
+		return nil, nil, cmdline.WithHint(errors.New("the file has more than one document"), "put all mounts into one list")
 	}
 	written, err := readEntries(docs[0])
 	if err != nil {
@@ -52,7 +51,7 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 		source, _ := is["source"].(string)
 		info, _ := m.Kind.Info()
 		if info.OnClaim() && strings.Contains(source, "://") {
-			return nil, nil, fmt.Errorf("%s: the source is an address, and not a folder of the shared volume: say of which kind it is: git, cloud-storage or nfs", m.Target)
+			return nil, nil, fmt.Errorf("%s: the source is a URL, not a directory on the shared volume: set kind to git, cloud-storage or nfs", m.Target)
 		}
 		if is["mode"] == nil {
 			set.Mounts[i].Mode = info.DefaultMode()
@@ -62,8 +61,7 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 	return set.Mounts, notes, nil
 }
 
-// readDocuments reads values of JSON, or the documents of YAML that are not empty, as
-// JSON.
+// readDocuments returns the JSON values or non-empty YAML documents in text, as JSON.
 func readDocuments(text []byte) ([]json.RawMessage, error) {
 	if values, err := readAll(json.NewDecoder(bytes.NewReader(text)).Decode); err == nil {
 		return values, nil
@@ -78,7 +76,7 @@ func readDocuments(text []byte) ([]json.RawMessage, error) {
 		if err != nil {
 			return err
 		}
-		return yaml.UnmarshalStrict(one, value) // as Kubernetes reads its values
+		return yaml.UnmarshalStrict(one, value) // same conversion rules as Kubernetes
 	})
 }
 
@@ -99,32 +97,33 @@ func readAll(next func(value any) error) ([]json.RawMessage, error) {
 	}
 }
 
-// noteAbsoluteSource adds a note where a path was written as if from the root of a filesystem.
+// noteAbsoluteSource adds a note if the source was written as an absolute path, which is still
+// relative to the shared volume.
 func noteAbsoluteSource(notes []string, written string, m grant.Mount) []string {
 	info, _ := m.Kind.Info()
 	if !info.OnClaim() || !strings.HasPrefix(strings.TrimSpace(written), "/") {
 		return notes
 	}
-	return append(notes, fmt.Sprintf("%s: the source is the folder %q of the shared volume", m.Target, m.Source))
+	return append(notes, fmt.Sprintf("%s: the source is the directory %q on the shared volume", m.Target, m.Source))
 }
 
-// readEntries looks for names that a reader of annotations passes over, and returns the
-// mounts as they are written, by target. What is no set at all, grant.Decode refuses.
+// readEntries rejects the unknown fields that grant.Decode would ignore, and returns the raw mounts
+// by target. It leaves malformed input for grant.Decode to reject.
 func readEntries(text []byte) (map[string]map[string]any, error) {
 	var items []map[string]any
 	if json.Unmarshal(text, &items) != nil {
 		var set map[string]json.RawMessage
 		_ = json.Unmarshal(text, &set)
 		if name := firstUnknownKey(set, grant.SetFields()); name != "" {
-			return nil, fmt.Errorf("%.80q has no meaning: beside \"mounts\" there is only \"hash\"", name)
+			return nil, fmt.Errorf("unknown field %.80q: only \"mounts\" and \"hash\" are allowed", name)
 		}
 		_ = json.Unmarshal(set["mounts"], &items)
 	}
 	written := map[string]map[string]any{}
 	for i, item := range items {
 		if name := firstUnknownKey(item, grant.MountFields()); name != "" {
-			return nil, cmdline.WithHint(fmt.Errorf("%.80q of mount %d has no meaning", name, i),
-				cmdline.Suggest(name, grant.MountFields(), 2, "the names are "+strings.Join(grant.MountFields(), ", ")))
+			return nil, cmdline.WithHint(fmt.Errorf("unknown field %.80q in mount %d", name, i),
+				cmdline.Suggest(name, grant.MountFields(), 2, "valid fields are "+strings.Join(grant.MountFields(), ", ")))
 		}
 		target, _ := item["target"].(string)
 		written[strings.TrimSpace(target)] = item
@@ -132,7 +131,7 @@ func readEntries(text []byte) (map[string]map[string]any, error) {
 	return written, nil
 }
 
-// firstUnknownKey is a name that is not among those known, "" where there is none.
+// firstUnknownKey returns the first key of object, in sorted order, that is not in known, or "".
 func firstUnknownKey[V any](object map[string]V, known []string) string {
 	for _, name := range slices.Sorted(maps.Keys(object)) {
 		if !slices.Contains(known, name) {
@@ -142,12 +141,12 @@ func firstUnknownKey[V any](object map[string]V, known []string) string {
 	return ""
 }
 
-// errTooLarge is an input that has more in it than is read.
-var errTooLarge = errors.New("it is too large")
+// errTooLarge is returned by readInput for input over the limit.
+var errTooLarge = errors.New("input is too large")
 
-// readInput reads a file that the command line names, - for standard input, if it
-// has at most so many bytes. hint is what to do where it cannot be opened.
-func readInput(stdin io.Reader, file string, most int64, hint string) ([]byte, error) {
+// readInput reads at most limit bytes from file, or from stdin if file is "-". hint is attached to
+// the error if the file cannot be opened.
+func readInput(stdin io.Reader, file string, limit int64, hint string) ([]byte, error) {
 	in := stdin
 	if file != "-" {
 		f, err := os.Open(file)
@@ -157,8 +156,8 @@ func readInput(stdin io.Reader, file string, most int64, hint string) ([]byte, e
 		defer f.Close()
 		in = f
 	}
-	b, err := io.ReadAll(io.LimitReader(in, most+1))
-	if err == nil && int64(len(b)) > most {
+	b, err := io.ReadAll(io.LimitReader(in, limit+1))
+	if err == nil && int64(len(b)) > limit {
 		return nil, errTooLarge
 	}
 	return b, err

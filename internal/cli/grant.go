@@ -14,7 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// grantOptions are the flags of grant.
+// grantOptions holds the flags of the grant command.
 type grantOptions struct {
 	clusterFlags
 	format outputFormat
@@ -27,7 +27,7 @@ type grantOptions struct {
 	replace bool
 	wait    waitFlags
 
-	// notes say what was made of sources that may have been meant otherwise.
+	// notes explains how ambiguous sources were interpreted.
 	notes []string
 }
 
@@ -35,16 +35,15 @@ func newGrant() *cobra.Command {
 	var g grantOptions
 	cmd := &cobra.Command{
 		Use:   "grant POD (--source SOURCE --target TARGET | -f FILE)",
-		Short: "Ask for folders in a running Pod, beside those it has",
-		Long: `grant mounts a folder into a running Pod. What is mounted already stays; a folder
-with the same target is replaced. If something is wrong with the command line or
-the file, nothing is changed.
+		Short: "Mount directories into a running Pod",
+		Long: `grant mounts a directory into a running Pod. Existing mounts are kept, except one with
+the same target, which is replaced. If a flag or the file is invalid, nothing is changed.
 
-With --wait it waits until the folders are mounted, or says why they are not.
+With --wait it waits until the mounts are ready, or reports why they failed.
 
-A file has a list of mounts in JSON or YAML, or an object with "mounts". Each mount
-has "source" and "target", and if needed "kind", "mode", "allow_exec", "revision" and
-"secret". Without a kind, a folder of the shared volume is mounted as it is.`,
+The file is JSON or YAML: a list of mounts, or an object with a "mounts" list. Each mount
+has "source" and "target", and optionally "kind", "mode", "allow_exec", "revision" and
+"secret". Without a kind, the source is an existing directory on the shared volume.`,
 		Example: `  node-mounts grant sandbox --source home/users/ada --target ada --wait
   node-mounts grant sandbox --kind shared-folder --source datasets/penguins --target penguins
   echo '[{"kind": "files", "source": "home/users/ada", "target": "ada"}]' | node-mounts grant sandbox -f - --replace`,
@@ -52,15 +51,15 @@ has "source" and "target", and if needed "kind", "mode", "allow_exec", "revision
 		RunE: func(cmd *cobra.Command, args []string) error { return g.run(cmd, args[0]) },
 	}
 	f := cmd.Flags()
-	f.StringVar(&g.source, "source", "", "what to mount: a folder of the shared volume, or what the kind needs")
-	f.StringVar(&g.target, "target", "", "name of the folder in the Pod")
+	f.StringVar(&g.source, "source", "", "what to mount: a directory on the shared volume, or the address that the kind requires")
+	f.StringVar(&g.target, "target", "", "name of the directory in the Pod")
 	f.StringVar(&g.kind, "kind", string(grant.KindFiles), `kind: `+kindNames())
-	f.StringVar(&g.mode, "mode", "", "rw or ro; without it ro for shared-folder and git, and rw for others")
-	f.BoolVar(&g.noExec, "no-exec", false, "let no program run from the folder")
-	f.StringVar(&g.revision, "revision", "", "commit id, for git")
-	f.StringVar(&g.secret, "secret", "", "name of a Secret that the Pod owns, where the kind needs one")
+	f.StringVar(&g.mode, "mode", "", "rw or ro (default: ro for shared-folder and git, otherwise rw)")
+	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
+	f.StringVar(&g.revision, "revision", "", "commit ID, for kind git")
+	f.StringVar(&g.secret, "secret", "", "name of a Secret owned by the Pod, for kinds that need credentials")
 	f.StringVarP(&g.file, "filename", "f", "", "file with the mounts, - for standard input")
-	f.BoolVar(&g.replace, "replace", false, "make it the whole set: what the Pod has besides is revoked")
+	f.BoolVar(&g.replace, "replace", false, "replace the whole grant, revoking the Pod's other mounts")
 	g.wait.addFlags(cmd)
 	g.addFlags(cmd)
 	g.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
@@ -71,7 +70,7 @@ has "source" and "target", and if needed "kind", "mode", "allow_exec", "revision
 	return cmd
 }
 
-// kindNames are the kinds that are offered.
+// kindNames returns the comma-separated kinds that --kind offers.
 func kindNames() string {
 	var names []string
 	for _, k := range grant.Kinds() {
@@ -115,18 +114,19 @@ func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
 	if !g.replace {
 		w.mounted = targets
 	}
-	return s.printOrWait(ctx, cmd, g.format, g.wait, w, "asks for "+strings.Join(targets, ", "))
+	return s.printOrWait(ctx, cmd, g.format, g.wait, w, "granted "+strings.Join(targets, ", "))
 }
 
-// withReplaceHint adds what to do where a Pod's annotation is in the way.
+// withReplaceHint suggests --replace if err means that the Pod's grant annotation is invalid.
 func (s *session) withReplaceHint(pod client.PodRef, err error) error {
 	if errors.Is(err, client.ErrUnreadableGrant) {
-		return cmdline.WithHint(err, "`node-mounts grant "+s.podArgs(pod)+" -f FILE --replace` writes the whole set anew")
+		return cmdline.WithHint(err, "`node-mounts grant "+s.podArgs(pod)+" -f FILE --replace` replaces the whole grant")
 	}
 	return err
 }
 
-// printOrWait tells what was written, and waits for the answer where that is wanted.
+// printOrWait reports a grant that was just written: with --wait it waits for the status and prints
+// that, otherwise it prints what, a summary of the change.
 func (s *session) printOrWait(ctx context.Context, cmd *cobra.Command, form outputFormat, wait waitFlags, w expectation, what string) error {
 	s.warnPodMounts(ctx, cmd, w.request)
 	if wait.wait {
@@ -135,23 +135,23 @@ func (s *session) printOrWait(ctx context.Context, cmd *cobra.Command, form outp
 	if form.structured() {
 		return writeDocument(cmd.OutOrStdout(), form, newResult(w.request, nil))
 	}
-	_, err := fmt.Fprintf(cmd.OutOrStdout(), "pod/%s %s (set %s)\n", w.request.Name, what, w.request.Hash)
+	_, err := fmt.Fprintf(cmd.OutOrStdout(), "pod/%s %s (hash %s)\n", w.request.Name, what, w.request.Hash)
 	return err
 }
 
-// mounts are what is to be granted, by every rule of the contract.
+// mounts returns the validated mounts from the flags or the file.
 func (g *grantOptions) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 	if g.file == "" {
 		switch {
 		case g.source == "" && g.target == "":
-			return nil, cmdline.Usage(errors.New("what to mount is not said: give --source and --target, or -f"), "")
+			return nil, cmdline.Usage(errors.New("nothing to mount: pass --source and --target, or -f"), "")
 		case g.source == "":
-			return nil, cmdline.Usage(errors.New("--source is missing: what to mount"), "")
+			return nil, cmdline.Usage(errors.New("--source is missing: the directory or address to mount"), "")
 		case g.target == "":
-			return nil, cmdline.Usage(errors.New("--target is missing: the name of the folder in the Pod"), "")
+			return nil, cmdline.Usage(errors.New("--target is missing: the name of the directory in the Pod"), "")
 		}
 		if !cmd.Flags().Changed("kind") && strings.Contains(g.source, ":/") {
-			return nil, cmdline.Usage(errors.New("--source is an address, and not a folder of the shared volume: say --kind git, cloud-storage or nfs"), "")
+			return nil, cmdline.Usage(errors.New("--source is a URL, not a directory on the shared volume: pass --kind git, cloud-storage or nfs"), "")
 		}
 		return g.mountFromFlags()
 	}
@@ -162,11 +162,11 @@ func (g *grantOptions) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 		}
 	}
 	if len(given) > 0 {
-		return nil, cmdline.Usage(fmt.Errorf("with -f the file says what to mount: leave out %s", strings.Join(given, ", ")), "")
+		return nil, cmdline.Usage(fmt.Errorf("-f cannot be combined with %s", strings.Join(given, ", ")), "")
 	}
 	text, err := readInput(cmd.InOrStdin(), g.file, grant.MaxAnnotationBytes, "-f takes a file with the mounts, or - for standard input")
 	if errors.Is(err, errTooLarge) {
-		return nil, fmt.Errorf("%s is larger than an annotation may be", g.file)
+		return nil, fmt.Errorf("%s exceeds the size limit of an annotation", g.file)
 	}
 	if err != nil {
 		return nil, err
@@ -186,10 +186,10 @@ func (g *grantOptions) mountFromFlags() ([]grant.Mount, error) {
 	kind := grant.Kind(strings.TrimSpace(g.kind))
 	info, ok := kind.Info()
 	if !ok {
-		return nil, cmdline.Usage(fmt.Errorf("--kind %.80q: it is one of %s, or \"\"", g.kind, kindNames()), "")
+		return nil, cmdline.Usage(fmt.Errorf("--kind %.80q: must be one of %s, or \"\"", g.kind, kindNames()), "")
 	}
 	if mode := strings.ToLower(strings.TrimSpace(g.mode)); mode != "" && mode != string(grant.ReadOnly) && mode != string(grant.ReadWrite) {
-		return nil, cmdline.Usage(fmt.Errorf("--mode %.80q: it is one of %s, %s", g.mode, grant.ReadWrite, grant.ReadOnly), "")
+		return nil, cmdline.Usage(fmt.Errorf("--mode %.80q: must be one of %s, %s", g.mode, grant.ReadWrite, grant.ReadOnly), "")
 	}
 	m := grant.Mount{
 		Kind: kind, Source: g.source, Target: g.target, Mode: cmp.Or(grant.Mode(g.mode), info.DefaultMode()),
@@ -199,7 +199,7 @@ func (g *grantOptions) mountFromFlags() ([]grant.Mount, error) {
 		return nil, cmdline.Usage(errors.New(problem), "")
 	}
 	m, err := grant.Clean(m)
-	if refusal, ok := errors.AsType[*grant.Refusal](err); ok && refusal.Key == "#0" { // a set's word for a place in it
+	if refusal, ok := errors.AsType[*grant.Refusal](err); ok && refusal.Key == "#0" { // the entry's index means nothing on the command line
 		refusal.Key = "--target"
 	}
 	if err != nil {
@@ -209,15 +209,15 @@ func (g *grantOptions) mountFromFlags() ([]grant.Mount, error) {
 	return []grant.Mount{m}, nil
 }
 
-// flagConflict says which flag does not go with the kind, or is missing.
+// flagConflict describes a flag that is missing or invalid for the kind, or returns "".
 func (g *grantOptions) flagConflict(kind grant.KindInfo) string {
 	switch {
 	case kind.ReadOnly && strings.EqualFold(strings.TrimSpace(g.mode), string(grant.ReadWrite)):
 		return fmt.Sprintf("--mode rw: %s is always mounted read-only", kind.Kind)
 	case kind.Delivery != grant.DeliveryMaterialize && g.revision != "":
-		return "--revision goes with --kind git alone"
+		return "--revision requires --kind git"
 	case kind.NeedsCredentials && g.secret == "":
-		return fmt.Sprintf("--secret is missing: %s needs the name of a Secret; `node-mounts secret` makes one", kind.Kind)
+		return fmt.Sprintf("--secret is missing: %s needs the name of a Secret; `node-mounts secret` creates one", kind.Kind)
 	}
 	return ""
 }

@@ -11,29 +11,28 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// nodeRow is what is to be said of one node.
+// nodeRow is one node in the output of `status --nodes`.
 type nodeRow struct {
 	Node    string `json:"node"`
 	Agent   string `json:"agent"` // ready, not ready or none
 	Version string `json:"version,omitempty"`
-	// Pods, Mounts and Leaked are counted by the agent, and absent where it did not
-	// answer.
+	// Pods, Mounts and Leaked are nil if the agent did not respond.
 	Pods   *int   `json:"pods,omitempty"`
 	Mounts *int   `json:"mounts,omitempty"`
 	Leaked *int   `json:"leaked,omitempty"`
-	Reason string `json:"reason,omitempty"` // why something is not as it should be
-	// View is the agent's whole document.
+	Reason string `json:"reason,omitempty"` // why the agent is not ready or did not respond
+	// View is the agent's full response.
 	View *nodeview.Node `json:"view,omitempty"`
 }
 
-// listNodes shows every node as its agent sees it.
+// listNodes prints every node as its agent reports it.
 func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.Interface, form outputFormat) error {
 	found, err := agents.List(ctx)
 	if err != nil {
 		return err
 	}
 	for _, what := range found.Warnings {
-		fmt.Fprintln(errOut, cmdline.Sanitize("not known: "+what))
+		fmt.Fprintln(errOut, cmdline.Sanitize("warning: "+what))
 	}
 	answers := agentclient.DescribeAll(ctx, agents, found.Agents, agentclient.DefaultTimeout)
 	rows := []nodeRow{}
@@ -44,7 +43,7 @@ func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.In
 		return writeDocument(out, form, map[string]any{"nodes": rows})
 	}
 	if len(rows) == 0 {
-		fmt.Fprintf(errOut, "No agents are found (%s): --agent-namespace names their namespace.\n", agentclient.Selector)
+		fmt.Fprintf(errOut, "No agents found (%s): set their namespace with --agent-namespace.\n", agentclient.Selector)
 		return nil
 	}
 	if err := writeNodes(out, rows); err != nil {
@@ -81,7 +80,7 @@ func nodeRowOf(a agentclient.Response) nodeRow {
 	return row
 }
 
-// formatCount is a number, "" where it is not known.
+// formatCount formats *n, or returns "" if n is nil.
 func formatCount(n *int) string {
 	if n == nil {
 		return ""
@@ -98,7 +97,7 @@ func writeNodes(w io.Writer, nodes []nodeRow) error {
 	return writeTable(w, []string{"NODE", "AGENT", "VERSION", "PODS", "MOUNTS", "LEAKED", "REASON"}, rows)
 }
 
-// writeGateway writes a line for each folder that is bound, and for each that is held.
+// writeGateway writes one row per mount, including held mounts.
 func writeGateway(w io.Writer, answers []agentclient.Response, wide bool) error {
 	fmt.Fprintln(w, "\nNode Mount Gateway")
 	head := []string{"NAMESPACE", "POD", "TARGET", "KIND", "SOURCE", "MODE", "STATE"}

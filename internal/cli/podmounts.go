@@ -14,10 +14,10 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// listPodMounts are the PodMounts of a namespace.
+// listPodMounts returns the PodMounts in a namespace.
 func (s *session) listPodMounts(ctx context.Context, namespace string) ([]v1alpha1.PodMounts, error) {
 	answer := s.core.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", namespace, "podmounts").Do(ctx)
-	if err := answer.Error(); err != nil { // Raw's own says less
+	if err := answer.Error(); err != nil { // more detailed than the error from Raw
 		return nil, err
 	}
 	text, _ := answer.Raw()
@@ -26,8 +26,8 @@ func (s *session) listPodMounts(ctx context.Context, namespace string) ([]v1alph
 	return all.Items, err
 }
 
-// podMountsByTarget are the names of the PodMounts that have granted folders, by the folders' targets. There are
-// none where this account may not read them.
+// podMountsByTarget maps each target in a grant annotation to the name of the PodMounts that
+// granted it. The map is empty if the user may not list PodMounts.
 func (s *session) podMountsByTarget(ctx context.Context, namespace, annotation string) map[string]string {
 	names, mounts := map[string]string{}, grant.Decode(annotation).Mounts
 	if !slices.ContainsFunc(mounts, func(m grant.Mount) bool { return strings.HasPrefix(m.UID, v1alpha1.OriginPrefix) }) {
@@ -44,7 +44,8 @@ func (s *session) podMountsByTarget(ctx context.Context, namespace, annotation s
 	return names
 }
 
-// warnPodMounts says what PodMounts do about folders of theirs that this command has taken away or replaced.
+// warnPodMounts prints a hint for each mount that this command revoked or replaced although a
+// PodMounts manages it.
 func (s *session) warnPodMounts(ctx context.Context, cmd *cobra.Command, asked client.Request) {
 	now, objects := grant.Decode(asked.Annotation), s.podMountsByTarget(ctx, asked.Namespace, asked.Previous)
 	for _, m := range grant.Decode(asked.Previous).Mounts {
@@ -54,7 +55,7 @@ func (s *session) warnPodMounts(ctx context.Context, cmd *cobra.Command, asked c
 		}
 		does := "will mount it again"
 		if slices.Contains(now.Targets(), m.Target) {
-			does = "cannot mount its own folder there until you revoke yours"
+			does = "cannot use this target until you revoke your mount"
 		}
 		fmt.Fprintf(cmd.ErrOrStderr(), "hint: %s: the PodMounts %s %s. Change or delete that object instead: `kubectl edit podmounts %s -n %s%s`\n",
 			m.Target, name, does, name, asked.Namespace, s.clusterArgs)

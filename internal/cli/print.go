@@ -9,7 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// writeDocument writes v as JSON or YAML, with the same names in both.
+// writeDocument writes v as JSON or YAML. Both use the JSON field names.
 func writeDocument(w io.Writer, form outputFormat, v any) error {
 	if form == formatYAML {
 		b, err := yaml.Marshal(v)

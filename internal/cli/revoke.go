@@ -13,7 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// revokeOptions are the flags of revoke.
+// revokeOptions holds the flags of the revoke command.
 type revokeOptions struct {
 	clusterFlags
 	format        outputFormat
@@ -26,14 +26,14 @@ func newRevoke() *cobra.Command {
 	var r revokeOptions
 	cmd := &cobra.Command{
 		Use:   "revoke POD (TARGET... | --all | --release)",
-		Short: "Take folders away from a running Pod",
-		Long: `revoke takes folders away from a running Pod. No file is deleted. If one of the
-targets is not mounted there, nothing is changed.
+		Short: "Unmount directories from a running Pod",
+		Long: `revoke unmounts directories from a running Pod. It deletes no files. If one of the
+targets is not granted, nothing is changed.
 
-With --all it takes everything away. With --release it also removes the annotation,
-and there will be no answer.
+--all revokes every mount. --release also removes the grant annotation, after which
+the agent reports no status.
 
-With --wait it waits until the folders are gone and no process uses them.`,
+With --wait it waits until the directories are unmounted and no process uses them.`,
 		Example: `  node-mounts revoke sandbox penguins --wait
   node-mounts revoke sandbox --all --wait`,
 		Args: argsBetween(1, -1, "a POD and what to revoke"),
@@ -42,7 +42,7 @@ With --wait it waits until the folders are gone and no process uses them.`,
 	f := cmd.Flags()
 	f.BoolVar(&r.all, "all", false, "revoke everything")
 	f.BoolVar(&r.release, "release", false, "revoke everything and remove the annotation")
-	f.BoolVar(&r.ignoreMissing, "ignore-not-found", false, "do not fail if a target is not mounted")
+	f.BoolVar(&r.ignoreMissing, "ignore-not-found", false, "do not fail if a target is not granted")
 	r.wait.addFlags(cmd)
 	r.addFlags(cmd)
 	r.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
@@ -50,7 +50,7 @@ With --wait it waits until the folders are gone and no process uses them.`,
 	return cmd
 }
 
-// grantedTargets are the targets that a Pod asks for.
+// grantedTargets returns the targets in a Pod's grant.
 func grantedTargets(s podSummary) []string {
 	var names []string
 	for _, t := range s.Targets {
@@ -69,13 +69,13 @@ func (r *revokeOptions) run(cmd *cobra.Command, arg string, targets []string) er
 		}
 	}
 	if ways != 1 {
-		return cmdline.Usage(fmt.Errorf("say what to revoke: targets, or --all, or --release"), "")
+		return cmdline.Usage(fmt.Errorf("specify exactly one of TARGET..., --all or --release"), "")
 	}
 	if err := r.wait.validate(cmd); err != nil {
 		return err
 	}
 	if r.release && r.wait.wait {
-		return cmdline.Usage(fmt.Errorf("nothing is answered after --release, so there is nothing to wait for"), "--all --wait revokes everything and waits")
+		return cmdline.Usage(fmt.Errorf("--release cannot be combined with --wait: the agent reports no status after a release"), "--all --wait revokes everything and waits")
 	}
 	s, pod, err := r.connectToPod(arg)
 	if err != nil {
@@ -94,8 +94,8 @@ func (r *revokeOptions) run(cmd *cobra.Command, arg string, targets []string) er
 	return s.wrapTimeout(cmd.Context(), ctx, pod, r.wait.timeout, err)
 }
 
-// revokeTargets revokes some of the set. With --ignore-not-found the others are left
-// out and it is tried again: what is granted may change meanwhile.
+// revokeTargets removes targets from the grant. With --ignore-not-found it drops the missing ones
+// and retries in a loop, because the grant may change concurrently.
 func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, revokeTargets []string) error {
 	all := slices.Clone(revokeTargets)
 	for {
@@ -104,7 +104,7 @@ func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s
 		switch {
 		case err == nil:
 			w := expectation{request: asked, timeout: r.wait.timeout, revoked: all}
-			return s.printOrWait(ctx, cmd, r.format, r.wait, w, "no longer asks for "+strings.Join(revokeTargets, ", "))
+			return s.printOrWait(ctx, cmd, r.format, r.wait, w, "revoked "+strings.Join(revokeTargets, ", "))
 		case !ok:
 			return s.withReplaceHint(pod, err)
 		case slices.ContainsFunc(missing.Targets, func(t string) bool { return strings.HasPrefix(t, "#") }):
@@ -133,16 +133,16 @@ func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *se
 		if err != nil {
 			return err
 		}
-		return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: asked, timeout: r.wait.timeout}, "asks for nothing")
+		return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: asked, timeout: r.wait.timeout}, "revoked all mounts")
 	}
 	if err := s.grants.Clear(ctx, pod); err != nil {
 		return err
 	}
 	s.warnPodMounts(ctx, cmd, client.Request{PodRef: pod, Previous: before.Annotation})
-	return r.printNoGrant(cmd, pod, "is released")
+	return r.printNoGrant(cmd, pod, "released")
 }
 
-// printUnchanged tells that there was nothing to revoke.
+// printUnchanged reports that there was nothing to revoke.
 func (r *revokeOptions) printUnchanged(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, targets ...string) error {
 	asked, err := s.grants.CurrentRequest(ctx, pod)
 	if errors.Is(err, client.ErrNoGrant) {
@@ -151,10 +151,10 @@ func (r *revokeOptions) printUnchanged(ctx context.Context, cmd *cobra.Command, 
 	if err != nil {
 		return err
 	}
-	return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: asked, timeout: r.wait.timeout, revoked: targets}, "did not ask for it")
+	return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: asked, timeout: r.wait.timeout, revoked: targets}, "unchanged")
 }
 
-// printNoGrant tells of a Pod that asks for nothing.
+// printNoGrant prints the result for a Pod without a grant annotation.
 func (r *revokeOptions) printNoGrant(cmd *cobra.Command, pod client.PodRef, what string) error {
 	if r.format.structured() {
 		doc := result{Namespace: pod.Namespace, Name: pod.Name, UID: string(pod.UID), State: stateNone, Targets: []targetSummary{}}

@@ -21,7 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// secretOptions are the flags of secret.
+// secretOptions holds the flags of the secret command.
 type secretOptions struct {
 	clusterFlags
 	credentialFlags
@@ -32,20 +32,20 @@ func newSecretCommand() *cobra.Command {
 	var k secretOptions
 	cmd := &cobra.Command{
 		Use:   "secret POD --source SOURCE",
-		Short: "Make the Secret that a bucket or a private repository needs",
-		Long: `secret writes a credential into a Secret that belongs to the Pod, and prints the
-command that mounts the bucket or the repository with it. Run it again to renew the
-credential: what is mounted stays mounted. The Secret goes when the Pod goes. One of
-the same name that does not belong to this Pod alone is left as it is.
+		Short: "Create the Secret for a bucket or a private repository",
+		Long: `secret stores a credential in a Secret owned by the Pod, and prints the command that
+mounts the bucket or repository with it. Run it again to renew the credential; existing
+mounts stay in place. The Secret is deleted with the Pod. An existing Secret of the same
+name is not changed unless this Pod is its only owner.
 
-A bucket: the keys come from AWS_ACCESS_KEY_ID and the variables beside it, else from
-~/.aws/credentials, where AWS_PROFILE chooses the profile. If you log in another way,
-pipe what the aws command prints into it, as below.
+For a bucket, the keys come from AWS_ACCESS_KEY_ID and its related variables, or else from
+the AWS_PROFILE profile in ~/.aws/credentials. For other login methods, pipe in the output
+of the AWS CLI, as in the examples.
 
-A repository by https: paste the token when you are asked, or pipe it in. What
-` + "`git credential fill`" + ` prints will do too. By ssh: give a key without a passphrase.
+For an HTTPS repository, paste the token at the prompt, or pipe in the token or the output
+of ` + "`git credential fill`" + `. For an SSH repository, pass a key without a passphrase.
 
-No flag takes a credential: it would stay in your shell's history.`,
+No flag takes a credential, because it would end up in your shell's history.`,
 		Example: `  node-mounts secret sandbox --source photos/2026 --region eu-west-1
   aws configure export-credentials | node-mounts secret sandbox --source photos/2026 -f -
   node-mounts secret sandbox --source https://git.example.org/team/tutorial.git
@@ -55,12 +55,12 @@ No flag takes a credential: it would stay in your shell's history.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&k.source, "source", "", "BUCKET, BUCKET/PREFIX, or the address of a repository")
-	f.StringVar(&k.name, "name", "", "name of the Secret; without it, it is made of the Pod's and the source")
+	f.StringVar(&k.name, "name", "", "name of the Secret (default: derived from the Pod's name and the source)")
 	f.StringVarP(&k.file, "filename", "f", "", "file with the credential, - for standard input")
-	f.StringVar(&k.region, "region", "", "region of the bucket; without it that of your aws configuration")
-	f.StringVar(&k.endpoint, "endpoint-url", "", "server of the bucket, if it is not AWS; without it AWS_ENDPOINT_URL")
+	f.StringVar(&k.region, "region", "", "region of the bucket (default: from your AWS configuration)")
+	f.StringVar(&k.endpoint, "endpoint-url", "", "S3 endpoint, if not AWS (default: AWS_ENDPOINT_URL)")
 	f.StringVar(&k.sshKey, "ssh-key", "", "file with the private key")
-	f.StringVar(&k.knownHosts, "known-hosts", "", "file with the ssh server's own key; without it ~/.ssh/known_hosts")
+	f.StringVar(&k.knownHosts, "known-hosts", "", "file with the SSH server's host key (default: ~/.ssh/known_hosts)")
 	completeFilename(cmd, "filename", "ssh-key", "known-hosts")
 	k.addFlags(cmd)
 	cmd.ValidArgsFunction = k.completePod(anyPod, nil)
@@ -69,15 +69,15 @@ No flag takes a credential: it would stay in your shell's history.`,
 
 func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 	if k.source == "" {
-		return cmdline.Usage(errors.New("what the credential is for is not said: give --source"), "")
+		return cmdline.Usage(errors.New("--source is missing: the bucket or repository that the credential is for"), "")
 	}
 	m := grant.Mount{Kind: grant.KindCloudStorage, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
 	read := k.readBucket
-	if strings.Contains(m.Source, ":") { // no bucket has one in its name
+	if strings.Contains(m.Source, ":") { // bucket names have no colon
 		m.Kind, m.Revision, read = grant.KindGit, strings.Repeat("0", 40), k.readRepository
 	}
 	m, err := grant.Clean(m)
-	if refusal, ok := errors.AsType[*grant.Refusal](err); ok { // there is no target yet
+	if refusal, ok := errors.AsType[*grant.Refusal](err); ok { // the target is only a placeholder
 		refusal.Key = "--source"
 	}
 	if err != nil {
@@ -89,9 +89,9 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 	}
 	name := cmp.Or(k.name, pod.Name+"-"+slugify(m.Source))
 	if problems := validation.IsDNS1123Subdomain(name); len(problems) > 0 {
-		return cmdline.Usage(fmt.Errorf("%.80q is no name of a Secret: %s", name, problems[0]), "give another one with --name")
+		return cmdline.Usage(fmt.Errorf("%.80q is not a valid Secret name: %s", name, problems[0]), "choose another with --name")
 	}
-	p, err := s.getPod(cmd.Context(), pod) // before anybody is asked for a token
+	p, err := s.getPod(cmd.Context(), pod) // fail before prompting for a token
 	if err != nil {
 		return err
 	}
@@ -107,8 +107,8 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 	return printSecret(cmd.OutOrStdout(), s.podArgs(pod), m, name, renewed, data)
 }
 
-// writeSecret writes the Secret. renewed: there was one. Where the bucket is stays as it was,
-// unless a flag says it anew.
+// writeSecret creates or updates the Secret and reports whether it already existed. It keeps the
+// existing region and endpoint unless a flag sets them.
 func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.PodRef, name string, data map[string][]byte) (renewed bool, err error) {
 	before, missing := s.core.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
 	for key, said := range map[string]string{awscreds.KeyRegion: k.region, awscreds.KeyEndpointURL: k.endpoint} {
@@ -118,12 +118,12 @@ func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.
 	}
 	err = client.EnsureSecret(ctx, s.core, pod, name, data)
 	if errors.Is(err, client.ErrNotOwned) {
-		err = cmdline.WithHint(err, "it was left as it is: give another name with --name")
+		err = cmdline.WithHint(err, "the Secret was not changed: choose another name with --name")
 	}
 	return missing == nil, err
 }
 
-// printSecret says what was made, without a value, and what to do next.
+// printSecret prints the Secret's name and keys, never its values, and the command to run next.
 func printSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bool, data map[string][]byte) error {
 	keys := strings.Join(slices.Sorted(maps.Keys(data)), ", ")
 	if renewed {
@@ -138,12 +138,12 @@ func printSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bo
 		revision = " --revision COMMIT"
 	}
 	target := strings.TrimSuffix(path.Base(m.Source), ".git")
-	_, err := fmt.Fprintf(w, "secret/%s made (%s)\nNow mount it:\n  %s grant %s --kind %s --source %s%s --secret %s --target %s --mode ro --wait\n",
+	_, err := fmt.Fprintf(w, "secret/%s created (%s)\nNow mount it:\n  %s grant %s --kind %s --source %s%s --secret %s --target %s --mode ro --wait\n",
 		name, keys, programName, pod, m.Kind, shellQuote(m.Source), revision, name, shellQuote(target))
 	return err
 }
 
-// slugify is a source as a part of a name.
+// slugify converts source into text that is valid in an object name.
 func slugify(source string) string {
 	if _, rest, ok := strings.Cut(source, "://"); ok {
 		source = rest

@@ -20,28 +20,29 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// maxCredentialBytes is more than any credential has.
+// maxCredentialBytes is larger than any real credential.
 const maxCredentialBytes = 64 << 10
 
-const exportCredentialsHint = "`aws configure export-credentials | node-mounts secret … -f -` takes those of any login"
+const exportCredentialsHint = "`aws configure export-credentials | node-mounts secret … -f -` works with any AWS login method"
 
-// credentialFlags says where a credential is.
+// credentialFlags holds the flags that locate a credential.
 type credentialFlags struct {
 	file, region, endpoint, sshKey, knownHosts string
 }
 
 func (c *credentialFlags) read(cmd *cobra.Command, file string) ([]byte, error) {
-	text, err := readInput(cmd.InOrStdin(), file, maxCredentialBytes, "give a file that you can read")
+	text, err := readInput(cmd.InOrStdin(), file, maxCredentialBytes, "pass a readable file")
 	if errors.Is(err, errTooLarge) {
-		err = fmt.Errorf("%s is larger than %d KiB: it is no credential", file, maxCredentialBytes>>10)
+		err = fmt.Errorf("%s is larger than %d KiB, too large for a credential", file, maxCredentialBytes>>10)
 	}
 	return text, err
 }
 
-// readBucket finds the keys of a bucket where the aws command does.
+// readBucket returns the Secret data for a bucket, from -f or from the sources that the AWS CLI
+// uses.
 func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][]byte, error) {
 	if c.sshKey+c.knownHosts != "" {
-		return nil, cmdline.Usage(errors.New("a bucket has no ssh key: leave out --ssh-key and --known-hosts"), "")
+		return nil, cmdline.Usage(errors.New("--ssh-key and --known-hosts do not apply to a bucket"), "")
 	}
 	found := awsProfile()
 	if c.file != "" {
@@ -56,7 +57,7 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 	found[awscreds.KeyRegion] = cmp.Or(c.region, found[awscreds.KeyRegion])
 	found[awscreds.KeyEndpointURL] = cmp.Or(c.endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"))
 	if found[awscreds.KeyAccessKeyID] == "" || found[awscreds.KeySecretAccessKey] == "" {
-		return nil, cmdline.WithHint(errors.New("no access key with its secret is in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in ~/.aws/credentials"), exportCredentialsHint)
+		return nil, cmdline.WithHint(errors.New("no credentials found in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in ~/.aws/credentials"), exportCredentialsHint)
 	}
 	data := map[string][]byte{}
 	for key, value := range found {
@@ -71,8 +72,8 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 	return data, err
 }
 
-// awsProfile are the keys, by those of a Secret, in the environment, else in the
-// files of the aws command.
+// awsProfile returns the credentials and region from the environment, or else from the AWS CLI's
+// files. The map's keys are those of the Secret.
 func awsProfile() map[string]string {
 	home, _ := os.UserHomeDir()
 	profile := cmp.Or(os.Getenv("AWS_PROFILE"), "default")
@@ -91,7 +92,7 @@ func awsProfile() map[string]string {
 	return found
 }
 
-// readINI reads the sections of these names in a file. One that is not there has none.
+// readINI returns the keys in the named sections of an INI file. A missing file has no keys.
 func readINI(file string, sections ...string) map[string]string {
 	found, wanted := map[string]string{}, false
 	text, _ := os.ReadFile(file)
@@ -111,46 +112,46 @@ func readINI(file string, sections ...string) map[string]string {
 	return found
 }
 
-// parseAWSCredentials puts what `aws configure export-credentials` or `aws sts` prints into
+// parseAWSCredentials parses the output of `aws configure export-credentials` or `aws sts` into
 // found.
 func parseAWSCredentials(text []byte, found map[string]string) error {
-	type keys struct{ AccessKeyID, SecretAccessKey, SessionToken, Expiration string } // matched in any case
+	type keys struct{ AccessKeyID, SecretAccessKey, SessionToken, Expiration string } // encoding/json ignores case
 	var doc struct {
 		keys
 		Credentials keys
 	}
 	if json.Unmarshal(text, &doc) != nil {
-		return errors.New("this is not JSON with an AccessKeyId") // the error could show a part of it
+		return errors.New("the input is not JSON with an AccessKeyId") // the parser's error could quote the credential
 	}
 	k := doc.Credentials
 	if k.AccessKeyID == "" {
 		k = doc.keys
 	}
 	if k.AccessKeyID == "" {
-		return errors.New("there is no AccessKeyId in it")
+		return errors.New("the input has no AccessKeyId")
 	}
 	found[awscreds.KeyAccessKeyID], found[awscreds.KeySecretAccessKey] = k.AccessKeyID, k.SecretAccessKey
 	found[awscreds.KeySessionToken], found[awscreds.KeyExpiration] = k.SessionToken, k.Expiration
 	return nil
 }
 
-// readRepository reads the credential of a repository.
+// readRepository returns the Secret data for a git repository.
 func (c *credentialFlags) readRepository(cmd *cobra.Command, source string) (map[string][]byte, error) {
 	if c.region+c.endpoint != "" {
-		return nil, cmdline.Usage(errors.New("a repository has no region: leave out --region and --endpoint-url"), "")
+		return nil, cmdline.Usage(errors.New("--region and --endpoint-url do not apply to a repository"), "")
 	}
 	if !strings.HasPrefix(source, "https://") {
 		return c.readSSH(cmd)
 	}
 	if c.sshKey+c.knownHosts != "" {
-		return nil, cmdline.Usage(errors.New("an https address takes a token: leave out --ssh-key and --known-hosts, or give the ssh address"), "")
+		return nil, cmdline.Usage(errors.New("an HTTPS URL needs a token: omit --ssh-key and --known-hosts, or use the SSH URL"), "")
 	}
 	text, err := c.readToken(cmd)
 	if err != nil {
 		return nil, err
 	}
 	data := map[string][]byte{}
-	for line := range bytes.Lines(text) { // as `git credential fill` prints them
+	for line := range bytes.Lines(text) { // the output format of `git credential fill`
 		key, value, _ := bytes.Cut(bytes.TrimSpace(line), []byte("="))
 		if k := string(key); k == "username" || k == "password" {
 			data[k] = value
@@ -158,27 +159,27 @@ func (c *credentialFlags) readRepository(cmd *cobra.Command, source string) (map
 	}
 	if token := bytes.TrimSpace(text); len(data["password"]) == 0 {
 		if len(token) == 0 || bytes.ContainsAny(token, " \n") {
-			return nil, cmdline.WithHint(errors.New("this is no token"), "give the token alone, or what `git credential fill` prints")
+			return nil, cmdline.WithHint(errors.New("the input is not a token"), "pass only the token, or the output of `git credential fill`")
 		}
 		data = map[string][]byte{"token": token}
 	}
 	return data, nil
 }
 
-// readToken asks for a token where a person sits, and reads it elsewhere.
+// readToken prompts for a token on a terminal, and otherwise reads it from -f or standard input.
 func (c *credentialFlags) readToken(cmd *cobra.Command) ([]byte, error) {
 	in, ok := cmd.InOrStdin().(*os.File)
 	if c.file != "" || !ok || !term.IsTerminal(int(in.Fd())) {
 		return c.read(cmd, cmp.Or(c.file, "-"))
 	}
-	fmt.Fprint(cmd.ErrOrStderr(), "Token (it is not shown): ")
+	fmt.Fprint(cmd.ErrOrStderr(), "Token (input is hidden): ")
 	defer fmt.Fprintln(cmd.ErrOrStderr())
 	return term.ReadPassword(int(in.Fd()))
 }
 
 func (c *credentialFlags) readSSH(cmd *cobra.Command) (map[string][]byte, error) {
 	if c.sshKey == "" || c.file != "" {
-		return nil, cmdline.Usage(errors.New("an ssh address takes a key: give --ssh-key, and leave out -f"), "")
+		return nil, cmdline.Usage(errors.New("an SSH URL needs a key: pass --ssh-key and omit -f"), "")
 	}
 	home, _ := os.UserHomeDir()
 	key, err := c.read(cmd, c.sshKey)

@@ -22,18 +22,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// Variables of share.
+// Environment variables of the share command.
 const (
 	relayVariable      = "NODE_MOUNTS_RELAY"
 	relayTokenVariable = "NODE_MOUNTS_RELAY_TOKEN"
 	relayCAVariable    = "NODE_MOUNTS_RELAY_CA_FILE"
 )
 
-// shareOptions are the flags of share.
+// shareOptions holds the flags of the share command.
 type shareOptions struct {
 	relay    string
 	caFile   string
-	client   *http.Client // that trusts it
+	client   *http.Client // trusts caFile
 	readOnly bool
 	sandbox  string
 	duration time.Duration
@@ -46,15 +46,14 @@ func newShare() *cobra.Command {
 	var s shareOptions
 	cmd := &cobra.Command{
 		Use:   "share FOLDER",
-		Short: "Share a folder of this computer with a sandbox, until Ctrl-C",
-		Long: `share lets a sandbox read and write a folder of this computer in place. With --pod
-the folder appears in that running Pod, in /mnt/datalayer. Without it, share prints
-the command that mounts the folder in another sandbox. When share ends, the sandbox
-has the folder no more. Nothing outside the folder can be reached, and nothing in it
-that --exclude names: for the sandbox it does not exist.
+		Short: "Share a folder on this computer with a sandbox, until Ctrl-C",
+		Long: `share lets a sandbox read and write a folder on this computer, without copying it. With
+--pod it mounts the folder in that running Pod, under /mnt/datalayer. Otherwise it prints
+the command that mounts the folder in a sandbox. The sandbox loses access when share
+exits. It cannot see files outside the folder or files that match --exclude.
 
-Both sides dial out to a relay, which cannot read what they say. ` + relayVariable + ` has
-its address, and ` + relayTokenVariable + ` its admin token.`,
+Both sides connect to a relay, which cannot decrypt their traffic. Set ` + relayVariable + `
+to its address and ` + relayTokenVariable + ` to its admin token.`,
 		Example: `  ` + relayVariable + `=https://relay.example.org ` + relayTokenVariable + `=… node-mounts share ~/thesis --pod sandbox
   node-mounts share ~/thesis --exclude .env --exclude '*.key' --exclude node_modules/`,
 		Args: argsBetween(1, 1, "a FOLDER"),
@@ -62,21 +61,21 @@ its address, and ` + relayTokenVariable + ` its admin token.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&s.relay, "relay", os.Getenv(relayVariable), "address of the relay, https://HOST")
-	f.StringVar(&s.caFile, "relay-ca-file", os.Getenv(relayCAVariable), "certificates in PEM that the relay is trusted by beside the system's")
-	f.BoolVar(&s.readOnly, "read-only", false, "let the sandbox read, and change nothing")
-	f.StringArrayVar(&s.patterns, "exclude", nil, "hide what matches this pattern, as a .gitignore in FOLDER would have it; may be repeated")
-	f.StringArrayVar(&s.files, "exclude-from", nil, "file of such patterns; those of --exclude count more; may be repeated")
-	f.DurationVar(&s.duration, "for", 24*time.Hour, "end by itself after this time")
+	f.StringVar(&s.caFile, "relay-ca-file", os.Getenv(relayCAVariable), "PEM file with additional CA certificates for the relay")
+	f.BoolVar(&s.readOnly, "read-only", false, "share the folder read-only")
+	f.StringArrayVar(&s.patterns, "exclude", nil, "hide paths that match this .gitignore pattern, relative to FOLDER; may be repeated")
+	f.StringArrayVar(&s.files, "exclude-from", nil, "file of .gitignore patterns, which --exclude overrides; may be repeated")
+	f.DurationVar(&s.duration, "for", 24*time.Hour, "stop sharing after this duration")
 	f.StringVar(&s.sandbox, "sandbox", "", "without --pod, let only this sandbox mount the folder: a Pod's NAMESPACE/NAME, or the uid of a Pod, Sandbox or SandboxClaim")
 	s.pod.addFlags(cmd)
 	cmd.ValidArgsFunction = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)
 	return cmd
 }
 
-// shutdownTimeout is how long the end may take.
+// shutdownTimeout limits the cleanup after sharing stops.
 const shutdownTimeout = time.Minute
 
-// folderName is what a folder is called, also where it is given as ".".
+// folderName returns the base name of dir, resolving paths such as ".".
 func folderName(dir string) string {
 	if whole, err := filepath.Abs(dir); err == nil {
 		dir = whole
@@ -87,7 +86,7 @@ func folderName(dir string) string {
 	return "folder"
 }
 
-// shareOwner is who shares a folder, and on which computer: ada-laptop.
+// shareOwner identifies the user and the computer, such as "ada-laptop".
 func shareOwner() string {
 	name, _ := os.Hostname()
 	if who, err := user.Current(); err == nil {
@@ -100,13 +99,13 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 	token := os.Getenv(relayTokenVariable)
 	switch {
 	case s.relay == "":
-		return cmdline.Usage(errors.New("the relay is not known"), "set "+relayVariable+" or --relay to its address; `node-mounts-relay --help` says how to run one")
+		return cmdline.Usage(errors.New("no relay is configured"), "set "+relayVariable+" or --relay to its address; `node-mounts-relay --help` explains how to run one")
 	case !strings.HasPrefix(s.relay, "http://") && !strings.HasPrefix(s.relay, "https://"):
-		return cmdline.Usage(fmt.Errorf("the relay's address %.200q has no https:// before it", s.relay), "a relay without TLS has http://")
+		return cmdline.Usage(fmt.Errorf("the relay's address %.200q must start with https://", s.relay), "use http:// for a relay without TLS")
 	case s.pod.name == "" && s.pod.target != "":
-		return cmdline.Usage(errors.New("--target names the folder in a Pod: say in which one with --pod"), "")
+		return cmdline.Usage(errors.New("--target requires --pod"), "")
 	case s.pod.name != "" && s.sandbox != "":
-		return cmdline.Usage(errors.New("--pod binds the folder to that Pod: leave out --sandbox"), "")
+		return cmdline.Usage(errors.New("--pod cannot be combined with --sandbox: it already restricts the folder to that Pod"), "")
 	case token == "":
 		return cmdline.Usage(errors.New(relayTokenVariable+" is not set"), "set it to the relay's admin token")
 	}
@@ -134,29 +133,29 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 	}
 	b, err := relay.Create(cmd.Context(), want)
 	if _, ok := errors.AsType[*tls.CertificateVerificationError](err); ok {
-		return cmdline.WithHint(err, "if the relay has a certificate of your own authority, name that with --relay-ca-file")
+		return cmdline.WithHint(err, "if the relay uses a private CA, pass its certificate with --relay-ca-file")
 	}
 	if err != nil {
 		return cmdline.WithHint(err, "check "+relayVariable+" and "+relayTokenVariable)
 	}
 	err = s.serve(cmd, relay, folder, b)
 	if refused, ok := errors.AsType[*conn.RefusedError](err); ok {
-		return fmt.Errorf("%s is shared no more: %s", dir, refused.Reason)
+		return fmt.Errorf("%s is no longer shared: %s", dir, refused.Reason)
 	}
-	// Only now: what the sandbox has written by then is stored.
+	// Revoke the bridge last, after the sandbox has flushed its writes.
 	end, done := context.WithTimeout(context.WithoutCancel(cmd.Context()), shutdownTimeout)
 	defer done()
 	if revoked := relay.Revoke(end, b.UID); revoked != nil {
-		return errors.Join(err, cmdline.WithHint(revoked, "the sandbox cannot reach the folder any more, as this command has ended"))
+		return errors.Join(err, cmdline.WithHint(revoked, "the sandbox can no longer reach the folder, because this command has exited"))
 	}
 	if err == nil {
-		fmt.Fprintf(cmd.ErrOrStderr(), "%s is shared no more\n", dir)
+		fmt.Fprintf(cmd.ErrOrStderr(), "%s is no longer shared\n", dir)
 	}
 	return err
 }
 
-// serve shares a folder until Ctrl-C. A Pod gives it back while it can still store what it has
-// written.
+// serve shares the folder until Ctrl-C or --for expires. On Ctrl-C it unmounts the folder from the
+// Pod while still serving, so that the Pod can flush its writes.
 func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *share.Folder, b admin.CreateResponse) error {
 	ctx, stop := context.WithTimeout(context.WithoutCancel(cmd.Context()), s.duration)
 	defer stop()
@@ -167,7 +166,7 @@ func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *sha
 			l, err := conn.Dial(ctx, s.client, b.RelayURL, b.ClientToken, conn.RoleClient)
 			if away := errors.Is(err, conn.ErrRelayUnreachable) && ctx.Err() == nil; away != said {
 				if said = away; away {
-					fmt.Fprintln(cmd.ErrOrStderr(), "the relay cannot be reached: trying again")
+					fmt.Fprintln(cmd.ErrOrStderr(), "cannot reach the relay: retrying")
 				}
 			}
 			return l, err
@@ -196,12 +195,12 @@ func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *sha
 	go printActivity(ctx, cmd.ErrOrStderr(), folder)
 	select {
 	case err := <-ended:
-		if ctx.Err() != nil { // it was to end now
+		if ctx.Err() != nil { // --for expired
 			err = nil
 		}
 		return errors.Join(err, unmount())
 	case <-cmd.Context().Done():
-		fmt.Fprintln(cmd.ErrOrStderr(), "ending: Ctrl-C again does not wait for the sandbox")
+		fmt.Fprintln(cmd.ErrOrStderr(), "stopping: press Ctrl-C again to exit without waiting for the sandbox")
 		return unmount()
 	}
 }
@@ -216,16 +215,16 @@ func (s *shareOptions) exclude(folder *share.Folder) error {
 		if err != nil {
 			return err
 		}
-		lines = append(lines, strings.TrimPrefix(string(text), "\ufeff")) // as editors on Windows begin a file
+		lines = append(lines, strings.TrimPrefix(string(text), "\ufeff")) // Windows editors add a byte order mark
 	}
 	if err := folder.Exclude(strings.Join(append(lines, s.patterns...), "\n")); err != nil {
-		return cmdline.Usage(err, "`git help ignore` says how patterns are written")
+		return cmdline.Usage(err, "see `git help ignore` for the pattern syntax")
 	}
 	return nil
 }
 
-// printActivity tells what a folder is used for: a line that changes on a terminal, and a
-// line for each sandbox that comes or goes elsewhere.
+// printActivity shows the folder's activity. On a terminal it updates one line every second;
+// otherwise it prints a line whenever the number of mounts changes.
 func printActivity(ctx context.Context, to io.Writer, folder *share.Folder) {
 	file, ok := to.(*os.File)
 	live := ok && term.IsTerminal(int(file.Fd()))
@@ -244,7 +243,7 @@ func printActivity(ctx context.Context, to io.Writer, folder *share.Folder) {
 		now := folder.Activity()
 		switch {
 		case live:
-			columns, _, _ := term.GetSize(int(file.Fd())) // 0 where nobody knows
+			columns, _, _ := term.GetSize(int(file.Fd())) // 0 if unknown
 			fmt.Fprintf(to, "\r%-[1]*.[1]*[2]s", max(78, columns-1), cmdline.Sanitize(activityLine(before, now)))
 		case now.Mounts != before.Mounts:
 			fmt.Fprintln(to, mountCountText(now.Mounts))
@@ -253,7 +252,7 @@ func printActivity(ctx context.Context, to io.Writer, folder *share.Folder) {
 	}
 }
 
-// activityLine says what happened within a second.
+// activityLine describes the activity between two samples taken one second apart.
 func activityLine(before, now share.Activity) string {
 	line := mountCountText(now.Mounts)
 	if now.RTT > 0 {

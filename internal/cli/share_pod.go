@@ -18,19 +18,19 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// revokeTimeout is how long a Pod may take to give a folder back: what a program there has written
-// is stored first.
+// revokeTimeout limits the wait for a Pod to unmount a shared folder, including the flush of its
+// writes.
 const revokeTimeout = 30 * time.Second
 
-// podShare has the agent of a running Pod mount what is shared.
+// podShare mounts a shared folder into a running Pod by granting it.
 type podShare struct {
 	clusterFlags
 	name, target string
 }
 
 func (p *podShare) addFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&p.name, "pod", "", "mount the folder in this running Pod, and take it away at the end")
-	cmd.Flags().StringVar(&p.target, "target", "", "name of the folder in the Pod; without it, that of FOLDER")
+	cmd.Flags().StringVar(&p.name, "pod", "", "mount the folder in this running Pod, and unmount it on exit")
+	cmd.Flags().StringVar(&p.target, "target", "", "name of the folder in the Pod (default: the base name of FOLDER)")
 	p.clusterFlags.addFlags(cmd)
 	pods := p.completePod(anyPod, nil)
 	_ = cmd.RegisterFlagCompletionFunc("pod", func(cmd *cobra.Command, _ []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
@@ -38,10 +38,11 @@ func (p *podShare) addFlags(cmd *cobra.Command) {
 	})
 }
 
-// bridgeSecretName is the name of a bridge's Secret. It says whose the bridge is.
+// bridgeSecretName returns the name of a bridge's Secret. removeStaleShare relies on the owner in
+// it.
 func bridgeSecretName(b admin.Bridge) string { return "bridge-" + b.Owner + "-" + b.UID }
 
-// uid returns the Pod's uid, to bind the bridge to.
+// uid returns the Pod's UID, to which the bridge is restricted.
 func (p *podShare) uid(ctx context.Context) (string, error) {
 	s, pod, err := p.connectToPod(p.name)
 	if err != nil {
@@ -56,7 +57,8 @@ func (p *podShare) uid(ctx context.Context) (string, error) {
 	return string(is.UID), nil
 }
 
-// mount grants a bridge, with a Secret of its own. What it returns takes both away.
+// mount creates the bridge's Secret, grants the bridge and waits for the mount. unmount undoes
+// both.
 func (p *podShare) mount(cmd *cobra.Command, relay admin.Client, b admin.CreateResponse) (unmount func() error, err error) {
 	m, err := grant.Clean(grant.Mount{
 		UID:  "share/" + b.UID,
@@ -88,7 +90,7 @@ func (p *podShare) mount(cmd *cobra.Command, relay admin.Client, b admin.CreateR
 	unmount = func() error { return s.revokeShare(context.WithoutCancel(cmd.Context()), pod, m) }
 	asked, err := s.grants.ReplaceOwned(ctx, pod, matchUID(m), m)
 	if err == nil && !slices.ContainsFunc(grant.Decode(asked.Annotation).Mounts, func(is grant.Mount) bool { return is.UID == m.UID }) {
-		err = cmdline.Usage(fmt.Errorf("the Pod has a folder %q already", m.Target), "choose another name with --target")
+		err = cmdline.Usage(fmt.Errorf("the Pod already has a mount named %q", m.Target), "choose another name with --target")
 	}
 	if err == nil {
 		err = s.waitAndPrint(ctx, cmd, formatTable, expectation{request: asked, timeout: wait.timeout, mounted: []string{m.Target}, revokesOnFailure: true})
@@ -99,15 +101,15 @@ func (p *podShare) mount(cmd *cobra.Command, relay admin.Client, b admin.CreateR
 	return unmount, nil
 }
 
-// removeStaleShare takes back the folder of this name that this computer has shared before, if it was switched
-// off meanwhile, or the command was killed.
+// removeStaleShare revokes a mount at target that the same owner left behind, because the computer
+// was shut down or the command was killed.
 func (s *session) removeStaleShare(ctx context.Context, relay admin.Client, pod client.PodRef, granted, target, owner string) error {
 	for _, m := range grant.Decode(granted).Mounts {
 		if m.Target != target || m.Secret != bridgeSecretName(admin.Bridge{UID: m.Source, Owner: owner}) {
 			continue
 		}
 		if now, err := relay.State(ctx, m.Source); err == nil && now.Clients > 0 {
-			continue // another command shares it
+			continue // another share command is still serving it
 		}
 		_ = relay.Revoke(ctx, m.Source) // it may have expired
 		return s.revokeShare(ctx, pod, m)
@@ -115,13 +117,13 @@ func (s *session) removeStaleShare(ctx context.Context, relay admin.Client, pod 
 	return nil
 }
 
-// matchUID tells the entry of a folder that is shared from those of others.
+// matchUID returns a predicate that selects m's entry in the grant.
 func matchUID(m grant.Mount) func(uid string) bool {
 	return func(uid string) bool { return uid == m.UID }
 }
 
-// revokeShare waits until a Pod has a folder no more, and removes its Secret. Nothing is left to do
-// where the Pod has gone, or somebody was faster.
+// revokeShare revokes m, waits until it is unmounted, and deletes its Secret. It succeeds if the
+// Pod, the grant or the Secret was already deleted.
 func (s *session) revokeShare(ctx context.Context, pod client.PodRef, m grant.Mount) error {
 	ctx, cancel := context.WithTimeout(ctx, revokeTimeout)
 	defer cancel()

@@ -19,33 +19,32 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
-// statusOptions are the flags of status.
+// statusOptions holds the flags of the status command.
 type statusOptions struct {
 	clusterFlags
 	agentFlags
 	format       outputFormat
 	nodes        bool
 	wantNone     bool
-	watchChanges bool // --watch
+	watchChanges bool
 }
 
 func newStatus() *cobra.Command {
 	var s statusOptions
 	cmd := &cobra.Command{
 		Use:   "status [POD]",
-		Short: "Show what Pods ask for and what is mounted",
-		Long: `status lists the Pods into which folders are mounted, or can be. With a Pod it shows
-each folder, and why one is not there. A stale status is for an earlier request, or from
-before the node went down or the containers stopped.
+		Short: "Show the desired and actual mounts of Pods",
+		Long: `status lists the Pods that have mounts or can receive them. Given a Pod, it shows each
+mount and the reason for any failure. A stale status is for an earlier grant, or was
+written before the node went down or the containers stopped.
 
-It also asks the agents of the Pods' nodes, which needs create on pods/exec in their
-namespace. What is not known is shown as -, with the reason on standard error.
+It also queries the agents on the Pods' nodes, which requires create on pods/exec in their
+namespace. Unavailable values are shown as -, with the reason on standard error.
 
-With --watch it shows each folder, and then a line whenever one comes, goes or fails,
-until you press Ctrl-C.
+With --watch it prints each mount, and then a line for every change until you press Ctrl-C.
 
-With --nodes it shows every node that has an agent or should have one, and what
-is bound for which Pod on it.`,
+With --nodes it shows every node that has or should have an agent, and the mounts of
+each Pod on it.`,
 		Example: `  node-mounts status -A
   node-mounts status sandbox -n datalayer-runtimes -o wide
   node-mounts status --watch
@@ -57,9 +56,9 @@ is bound for which Pod on it.`,
 	s.addAllNamespacesFlag(cmd)
 	s.agentFlags.addFlags(cmd)
 	s.addNoAgentsFlag(cmd)
-	cmd.Flags().BoolVar(&s.nodes, "nodes", false, "show the nodes, as their agents see them")
-	cmd.Flags().BoolVar(&s.wantNone, "expect-none", false, "print nothing, and fail while a Pod has mounts: the agents are still needed")
-	cmd.Flags().BoolVarP(&s.watchChanges, "watch", "w", false, "show each change, as it happens")
+	cmd.Flags().BoolVar(&s.nodes, "nodes", false, "show the nodes, as reported by their agents")
+	cmd.Flags().BoolVar(&s.wantNone, "expect-none", false, "print nothing, and fail if any Pod still has mounts and so needs its agent")
+	cmd.Flags().BoolVarP(&s.watchChanges, "watch", "w", false, "watch for changes")
 	s.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
 	cmd.ValidArgsFunction = s.completePod(anyPod, nil)
 	return cmd
@@ -68,13 +67,13 @@ is bound for which Pod on it.`,
 func (s *statusOptions) run(cmd *cobra.Command, args []string) error {
 	switch {
 	case s.wantNone && (s.nodes || len(args) > 0):
-		return cmdline.Usage(fmt.Errorf("--expect-none is about the Pods of a namespace: leave out POD and --nodes"), "")
+		return cmdline.Usage(fmt.Errorf("--expect-none cannot be combined with POD or --nodes"), "")
 	case s.nodes && len(args) > 0:
-		return cmdline.Usage(fmt.Errorf("with --nodes no POD is shown: leave one out"), "")
+		return cmdline.Usage(fmt.Errorf("--nodes cannot be combined with POD"), "")
 	case s.nodes && s.disabled:
-		return cmdline.Usage(fmt.Errorf("--nodes asks the agents: leave out --no-agents"), "")
+		return cmdline.Usage(fmt.Errorf("--nodes cannot be combined with --no-agents"), "")
 	case len(args) > 0 && s.allNamespaces:
-		return cmdline.Usage(fmt.Errorf("a POD is in one namespace: use -n instead of -A"), "")
+		return cmdline.Usage(fmt.Errorf("POD cannot be combined with -A: use -n"), "")
 	}
 	if err := s.agentFlags.validate(); err != nil {
 		return err
@@ -116,7 +115,7 @@ func (s *statusOptions) list(ctx context.Context, out, errOut io.Writer) error {
 	if err != nil {
 		err = fmt.Errorf("list the Pods%s: %w", inNamespace(c.namespace), err)
 		if s.allNamespaces && apierrors.IsForbidden(err) {
-			err = cmdline.WithHint(err, "-A needs list on pods in all namespaces: -n chooses one")
+			err = cmdline.WithHint(err, "-A needs list on pods in all namespaces: select one with -n")
 		}
 		return err
 	}
@@ -131,7 +130,8 @@ func (s *statusOptions) list(ctx context.Context, out, errOut io.Writer) error {
 	return writePods(out, pods, s.format == formatWide, s.allNamespaces)
 }
 
-// addAgentViews adds what the agents see of the Pods, and tells what they could not be asked.
+// addAgentViews merges the agents' views into pods and prints a warning for those that are
+// unavailable.
 func (s *statusOptions) addAgentViews(ctx context.Context, errOut io.Writer, c *session, pods []podSummary) {
 	nodes := nodesOf(pods)
 	if s.disabled || len(nodes) == 0 {
@@ -194,9 +194,9 @@ func (s *session) getPod(ctx context.Context, pod client.PodRef) (*corev1.Pod, e
 	return p, nil
 }
 
-// writePods writes a line for each Pod.
+// writePods writes one row per Pod.
 func writePods(w io.Writer, pods []podSummary, wide, namespaces bool) error {
-	head := []string{"NAME", "STATE", "ASKED", "MOUNTED", "FAILED", "HELD", "PUBLISHED", "LEAKED", "ANSWER", "AGE"}
+	head := []string{"NAME", "STATE", "DESIRED", "MOUNTED", "FAILED", "HELD", "PUBLISHED", "LEAKED", "STATUS", "AGE"}
 	if namespaces {
 		head = append([]string{"NAMESPACE"}, head...)
 	}
@@ -220,17 +220,18 @@ func writePods(w io.Writer, pods []podSummary, wide, namespaces bool) error {
 	return writeTable(w, head, rows)
 }
 
-// writeTargets writes a line for each folder; seen adds what status alone looks for.
-func writeTargets(w io.Writer, targets []targetSummary, wide, seen bool) error {
+// writeTargets writes one row per target. detailed adds the columns that only the status command
+// fills in.
+func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) error {
 	head := []string{"TARGET", "KIND", "SOURCE", "MODE"}
 	if wide {
 		head = append(head, "EXEC", "REVISION", "SECRET")
 	}
-	if wide && seen {
+	if wide && detailed {
 		head = append(head, "PODMOUNTS")
 	}
 	head = append(head, "STATE")
-	if seen {
+	if detailed {
 		head = append(head, "FLAGS")
 	}
 	head = append(head, "CODE", "REASON")
@@ -244,11 +245,11 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, seen bool) error {
 			}
 			row = append(row, exec, t.Revision, t.Secret)
 		}
-		if wide && seen {
+		if wide && detailed {
 			row = append(row, t.PodMounts)
 		}
 		row = append(row, t.State)
-		if seen {
+		if detailed {
 			row = append(row, t.Flags)
 		}
 		rows = append(rows, append(row, shortCode(t.Code), t.Reason))
@@ -256,7 +257,7 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, seen bool) error {
 	return writeTable(w, head, rows)
 }
 
-// yesNo is a fact, "" where it is not known.
+// yesNo formats *b, or returns "" if b is nil.
 func yesNo(b *bool) string {
 	switch {
 	case b == nil:
@@ -267,7 +268,7 @@ func yesNo(b *bool) string {
 	return "no"
 }
 
-// kindCell makes the kind "" visible, and keeps it apart from none.
+// kindCell quotes the empty kind, to distinguish it from a missing one.
 func kindCell(kind *string) string {
 	if kind == nil {
 		return ""

@@ -21,13 +21,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// targetGone is a folder that was asked for, and is not there any more.
+// targetGone is the state of a target that was revoked, or whose Pod was deleted.
 const targetGone = "gone"
 
-// watch shows what changes until it is interrupted, which is no error.
+// watch prints changes until it is interrupted, and then returns nil.
 func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 	if s.format != formatTable || s.nodes || s.wantNone {
-		return cmdline.Usage(errors.New("--watch shows lines: leave out --output, --nodes and --expect-none"), "")
+		return cmdline.Usage(errors.New("--watch cannot be combined with --output, --nodes or --expect-none"), "")
 	}
 	c, err := s.connect()
 	if err != nil {
@@ -44,8 +44,8 @@ func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 		}
 		which = fields.OneTermEqualSelector(metav1.ObjectNameField, name)
 	}
-	// What the API server refuses now is an error. Whatever it says later may pass: while
-	// it starts it even refuses what it will allow.
+	// Fail if this first request fails. Later errors are retried, because a restarting API server
+	// briefly denies requests that it normally allows.
 	if _, err := c.core.Pods(c.namespace).List(ctx, metav1.ListOptions{FieldSelector: which.String(), Limit: 1}); err != nil {
 		return fmt.Errorf("list the Pods%s: %w", inNamespace(c.namespace), err)
 	}
@@ -54,7 +54,7 @@ func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 	trouble := ""
 	err = pods.SetWatchErrorHandlerWithContext(func(_ context.Context, _ *cache.Reflector, err error) {
 		if err.Error() != trouble {
-			fmt.Fprintln(cmd.ErrOrStderr(), "warning: the Pods cannot be watched now, trying again:", cmdline.Sanitize(err.Error()))
+			fmt.Fprintln(cmd.ErrOrStderr(), "warning: cannot watch the Pods, retrying:", cmdline.Sanitize(err.Error()))
 		}
 		trouble = err.Error()
 	})
@@ -74,23 +74,22 @@ func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	pods.RunWithContext(klog.NewContext(ctx, logr.Discard())) // it would log on the terminal
+	pods.RunWithContext(klog.NewContext(ctx, logr.Discard())) // keep the informer's log off the terminal
 	return nil
 }
 
-// watchPrinter shows mounts as they come and go.
+// watchPrinter prints changes to the Pods' mounts.
 type watchPrinter struct {
 	names      grant.Names
 	namespaces bool
 	out        io.Writer
-	// shown are the folders of each Pod, by NAMESPACE/NAME and target, as they were shown
-	// last.
+	// shown holds the last printed state, by NAMESPACE/NAME and target.
 	shown map[string]map[string]targetSummary
 }
 
-// podChanged writes a line for each folder of the Pod that is not as it was. What is asked
-// for anew and was there stays what it was until it is answered, and what is asked for
-// no more until the agent has taken it away.
+// podChanged prints each target that differs from its last printed state. To avoid flicker, an
+// unchanged target keeps its state while the status of a new grant is pending, and a revoked target
+// keeps it until the agent confirms the unmount.
 func (w *watchPrinter) podChanged(p *corev1.Pod) {
 	pod := p.Namespace + "/" + p.Name
 	sum, before, now := summarize(p, w.names), w.shown[pod], map[string]targetSummary{}
@@ -121,18 +120,18 @@ func (w *watchPrinter) podChanged(p *corev1.Pod) {
 	w.shown[pod] = now
 }
 
-// podDeleted writes that all folders of a Pod have gone with it.
+// podDeleted prints all of a deleted Pod's targets as gone.
 func (w *watchPrinter) podDeleted(p *corev1.Pod) {
 	pod := p.Namespace + "/" + p.Name
 	for _, name := range slices.Sorted(maps.Keys(w.shown[pod])) {
 		t := w.shown[pod][name]
-		t.State, t.Reason = targetGone, "the Pod is gone"
+		t.State, t.Reason = targetGone, "the Pod was deleted"
 		w.printLine(p, t)
 	}
 	delete(w.shown, pod)
 }
 
-// printLine writes one folder. The columns have a width: what comes later is not known.
+// printLine prints one target. Columns have fixed widths, because future rows are unknown.
 func (w *watchPrinter) printLine(p *corev1.Pod, t targetSummary) {
 	pod := p.Name
 	if w.namespaces {

@@ -16,35 +16,35 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// What a summary calls the state of a Pod, where it is not the answer's.
+// Pod states in addition to those that the agent reports.
 const (
-	stateNone    = "none"    // nothing is asked
-	statePending = "pending" // asked, and not answered yet
-	// The Pod gets nothing any more, whatever it asks for, and what it had goes.
-	stateTerminating = "ending"   // it is being deleted
-	stateFinished    = "finished" // its containers have ended for good
+	stateNone    = "none"    // the Pod has no grant
+	statePending = "pending" // the grant has no status yet
+	// In the last two states the agent unmounts everything and ignores new grants.
+	stateTerminating = "terminating" // the Pod is being deleted
+	stateFinished    = "finished"    // its phase is Succeeded or Failed
 )
 
-// What a summary calls the answer.
+// Values of podSummary.Status.
 const (
 	statusCurrent    = "current"
-	statusStale      = "stale" // for another set than the Pod asks for, or client.Stale
+	statusStale      = "stale" // for another grant than the current one, or client.Stale
 	statusNone       = "none"
 	statusUnreadable = "unreadable"
 )
 
-// States of one target.
+// Target states.
 const (
 	targetMounted  = "mounted"
 	targetFailed   = "failed"
-	targetDead     = "dead"     // it stands, and its storage does not answer
-	targetHeld     = "held"     // taken away, and a process may still have it
-	targetPending  = "pending"  // not answered yet
-	targetFetching = "fetching" // its content is being made, as its agent sees it
-	targetUnknown  = "unknown"  // the answer does not say
+	targetDead     = "dead"     // mounted, but the storage does not respond
+	targetHeld     = "held"     // revoked, but a process may still have it open
+	targetPending  = "pending"  // no status yet
+	targetFetching = "fetching" // the agent is fetching the content
+	targetUnknown  = "unknown"  // missing from the status
 )
 
-// podSummary is what is to be said of one Pod.
+// podSummary is one Pod in the output of the status command.
 type podSummary struct {
 	Namespace string    `json:"namespace"`
 	Name      string    `json:"name"`
@@ -54,23 +54,23 @@ type podSummary struct {
 	Created   time.Time `json:"created"`
 
 	State  string `json:"state"`
-	Status string `json:"answer"`
+	Status string `json:"status"`
 	Hash   string `json:"hash,omitempty"`
-	// Desired counts the entries of the set, Mounted, Failed and Held the targets. One
-	// that was revoked, is held, and was granted again is both mounted and held.
-	Desired int `json:"asked"`
+	// Desired counts the grant's entries. Mounted, Failed and Held count targets. A target that was
+	// granted again while its previous mount is held counts as both mounted and held.
+	Desired int `json:"desired"`
 	Mounted int `json:"mounted"`
 	Failed  int `json:"failed"`
 	Held    int `json:"held"`
-	// Published and Leaked are what the Pod's agent sees, and absent where it was not
-	// asked or did not answer.
+	// Published and Leaked come from the agent, and are nil if it was not queried or did not
+	// respond.
 	Published *bool           `json:"published,omitempty"`
 	Leaked    *int            `json:"leaked,omitempty"`
 	Targets   []targetSummary `json:"targets"`
 }
 
-// targetSummary is what is to be said of one folder. Kind, Source and what follows are
-// those of the grant, and empty where nothing valid is granted under this name.
+// targetSummary is the state of one target. Kind through Secret come from the grant, and are empty
+// if the grant has no valid entry for the target.
 type targetSummary struct {
 	Target    string  `json:"target"`
 	Kind      *string `json:"kind,omitempty"`
@@ -79,15 +79,14 @@ type targetSummary struct {
 	AllowExec *bool   `json:"allow_exec,omitempty"`
 	Revision  string  `json:"revision,omitempty"`
 	Secret    string  `json:"secret,omitempty"`
-	PodMounts string  `json:"podmounts,omitempty"` // the object that has granted it, where status looks for it
+	PodMounts string  `json:"podmounts,omitempty"` // the PodMounts that granted it, if looked up
 	State     string  `json:"state"`
-	Flags     string  `json:"flags,omitempty"` // of the mount, as its agent sees it
+	Flags     string  `json:"flags,omitempty"` // mount flags, from the agent
 	Code      string  `json:"code,omitempty"`
 	Reason    string  `json:"reason,omitempty"`
 }
 
-// summarize says what a Pod asks for and what was answered to that. An answer to
-// another set counts for nothing.
+// summarize combines a Pod's grant and status. It ignores a stale status.
 func summarize(p *corev1.Pod, names grant.Names) podSummary {
 	s := podSummary{
 		Namespace: p.Namespace, Name: p.Name, UID: string(p.UID), Node: p.Spec.NodeName,
@@ -124,7 +123,7 @@ func summarize(p *corev1.Pod, names grant.Names) podSummary {
 	return s
 }
 
-// terminalState is the state of a Pod that gets no mounts any more, "" of others.
+// terminalState returns the state of a Pod that can no longer get mounts, or "".
 func terminalState(p *corev1.Pod) string {
 	switch {
 	case p.DeletionTimestamp != nil:
@@ -135,8 +134,8 @@ func terminalState(p *corev1.Pod) string {
 	return ""
 }
 
-// count counts the targets. What is said of the whole set is no target: what it costs
-// is counted with those that are.
+// count sets the counters. It skips the grant.WholeSet row, because the targets that such a failure
+// affects are counted themselves.
 func (s *podSummary) count() {
 	for _, t := range s.Targets {
 		if t.Target == grant.WholeSet {
@@ -154,8 +153,8 @@ func (s *podSummary) count() {
 	}
 }
 
-// targetSummaries are the folders of a set and of the answer to it, nil where there is
-// none yet, sorted; what concerns the whole set comes first.
+// targetSummaries returns one row per target in set or status, sorted, with grant.WholeSet first.
+// status is nil if there is none yet.
 func targetSummaries(set grant.Set, answer *grant.Status) []targetSummary {
 	rows := []targetSummary{}
 	for _, m := range set.Mounts {
@@ -166,8 +165,8 @@ func targetSummaries(set grant.Set, answer *grant.Status) []targetSummary {
 		}, answer))
 	}
 	for _, r := range set.Refused {
-		// The reason is known before the answer. The source is not shown: what is
-		// wrong with it may be that it holds a password.
+		// Validation already gives the reason. Omit the source: it may be invalid because it
+		// contains a password.
 		rows = append(rows, applyStatus(targetSummary{Target: r.Key, Code: string(r.Code), Reason: r.Message}, answer))
 	}
 	if r := set.Invalid; r != nil {
@@ -188,7 +187,7 @@ func targetSummaries(set grant.Set, answer *grant.Status) []targetSummary {
 	return rows
 }
 
-// applyStatus adds what the answer says of the target.
+// applyStatus sets t's state, code and reason from status, which may be nil.
 func applyStatus(t targetSummary, answer *grant.Status) targetSummary {
 	if answer == nil {
 		t.State = targetPending
@@ -203,7 +202,7 @@ func applyStatus(t targetSummary, answer *grant.Status) targetSummary {
 	_, whole := answer.Failed[grant.WholeSet]
 	switch {
 	case failed && code == grant.CodeHeld && mounted:
-		t.State = targetMounted // again: what is held is the mount before
+		t.State = targetMounted // granted again; the previous mount is the held one
 	case failed && code == grant.CodeHeld:
 		t.State = targetHeld
 	case failed && mounted:
@@ -220,8 +219,8 @@ func applyStatus(t targetSummary, answer *grant.Status) targetSummary {
 	return t
 }
 
-// summaries are the Pods that have a grant, an answer, or the gateway's label, by
-// namespace and name. Annotations cannot be selected by, so all Pods are read.
+// summaries returns the Pods that have a grant, a status or the gateway label, sorted by namespace
+// and name. It lists all Pods, because selectors cannot match annotations.
 func (s *session) summaries(ctx context.Context) ([]podSummary, error) {
 	found := []podSummary{}
 	pages := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {

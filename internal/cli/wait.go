@@ -25,12 +25,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// defaultWait is how long an answer is waited for. A folder takes milliseconds; a
-// Pod whose container has to start first takes as long as that.
+// defaultWait is the default --timeout. A mount takes milliseconds, but the Pod's containers may
+// have to start first.
 const defaultWait = time.Minute
 
-// snapshotLead is how long before the end of a wait a Pod that has not answered is
-// looked at, at most: after the end there is no time left for it.
+// snapshotLead is the most time before the deadline at which the Pod is fetched to explain a
+// timeout. After the deadline no request can be sent.
 const snapshotLead = 2 * time.Second
 
 func newWait() *cobra.Command {
@@ -39,9 +39,9 @@ func newWait() *cobra.Command {
 	w := waitFlags{wait: true}
 	cmd := &cobra.Command{
 		Use:   "wait POD",
-		Short: "Wait until the agent has answered what a Pod asks for",
-		Long: `wait waits until everything that the Pod asks for is mounted, and everything that was
-revoked is gone. The agent reports when every mount has succeeded or failed, so a slow
+		Short: "Wait until the agent reports the status of a Pod's grant",
+		Long: `wait waits until everything in the Pod's grant is mounted and everything revoked is
+unmounted. The agent reports when every mount has succeeded or failed, so a slow
 repository delays the result. If the Pod has not started yet (` + shortCode(grant.CodeNotReady) + `), it keeps waiting.`,
 		Example: `  node-mounts wait sandbox --timeout 10s`,
 		Args:    argsBetween(1, 1, "a POD"),
@@ -64,38 +64,38 @@ repository delays the result. If the Pod has not started yet (` + shortCode(gran
 	}
 	c.addFlags(cmd)
 	form.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
-	cmd.Flags().DurationVar(&w.timeout, "timeout", defaultWait, "how long it may take in all")
+	cmd.Flags().DurationVar(&w.timeout, "timeout", defaultWait, "timeout for the whole command")
 	cmd.ValidArgsFunction = c.completePod(grantedPod, nil)
 	return cmd
 }
 
-// waitFlags are the flags of a command that can wait for the answer.
+// waitFlags holds --wait and --timeout.
 type waitFlags struct {
 	wait    bool
 	timeout time.Duration
 }
 
 func (w *waitFlags) addFlags(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&w.wait, "wait", false, "wait for the answer")
-	cmd.Flags().DurationVar(&w.timeout, "timeout", defaultWait, "how long it may take in all, with --wait")
+	cmd.Flags().BoolVar(&w.wait, "wait", false, "wait for the agent to report the status")
+	cmd.Flags().DurationVar(&w.timeout, "timeout", defaultWait, "timeout for the whole command, with --wait")
 }
 
 func (w *waitFlags) validate(cmd *cobra.Command) error {
 	if !w.wait && cmd.Flags().Changed("timeout") {
-		return cmdline.Usage(fmt.Errorf("--timeout has no meaning without --wait"), "")
+		return cmdline.Usage(fmt.Errorf("--timeout requires --wait"), "")
 	}
 	return validateTimeout(w.timeout)
 }
 
 func validateTimeout(timeout time.Duration) error {
 	if timeout <= 0 {
-		return cmdline.Usage(fmt.Errorf("--timeout %s is no time to wait", timeout), "")
+		return cmdline.Usage(fmt.Errorf("--timeout %s must be positive", timeout), "")
 	}
 	return nil
 }
 
-// withTimeout ends what a command that waits does with the API server: --timeout is for
-// all of it, also for what comes before the wait.
+// withTimeout applies --timeout if --wait is set. It covers all of the command's requests,
+// including those before the wait.
 func (w *waitFlags) withTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if !w.wait {
 		return context.WithCancel(ctx)
@@ -103,36 +103,36 @@ func (w *waitFlags) withTimeout(ctx context.Context) (context.Context, context.C
 	return context.WithTimeout(ctx, w.timeout)
 }
 
-// wrapTimeout is the error of what was to be done before the wait, where the time was
-// over before it was done.
-func (s *session) wrapTimeout(whole, waitCtx context.Context, pod client.PodRef, timeout time.Duration, err error) error {
-	if !timedOut(whole, waitCtx, err) {
+// wrapTimeout turns err into a timeout error if --timeout expired during a request before the wait.
+// parent is the command's context and waitCtx the result of withTimeout.
+func (s *session) wrapTimeout(parent, waitCtx context.Context, pod client.PodRef, timeout time.Duration, err error) error {
+	if !timedOut(parent, waitCtx, err) {
 		return err
 	}
-	err = fmt.Errorf("within %s: %w", timeout, err)
+	err = fmt.Errorf("timed out after %s: %w", timeout, err)
 	if apierrors.IsConflict(err) {
 		return cmdline.Timeout(err, "")
 	}
-	return cmdline.Timeout(err, "the API server does not answer: when it does, `node-mounts status "+s.podArgs(pod)+"` tells what the Pod asks for")
+	return cmdline.Timeout(err, "the API server does not respond: when it does, `node-mounts status "+s.podArgs(pod)+"` shows the Pod's grant")
 }
 
-// timedOut tells whether an error means that the time of a wait was over.
-func timedOut(whole, waitCtx context.Context, err error) bool {
-	return whole.Err() == nil && (errors.Is(err, context.DeadlineExceeded) && errors.Is(waitCtx.Err(), context.DeadlineExceeded) ||
-		err != nil && strings.Contains(err.Error(), "would exceed context deadline")) // client-go, before it asks
+// timedOut reports whether err was caused by waitCtx's deadline, rather than by canceling parent.
+func timedOut(parent, waitCtx context.Context, err error) bool {
+	return parent.Err() == nil && (errors.Is(err, context.DeadlineExceeded) && errors.Is(waitCtx.Err(), context.DeadlineExceeded) ||
+		err != nil && strings.Contains(err.Error(), "would exceed context deadline")) // from client-go's rate limiter
 }
 
-// result is what grant, revoke and wait tell of a Pod.
+// result is the output of grant, revoke and wait.
 type result struct {
 	Namespace string          `json:"namespace"`
 	Name      string          `json:"name"`
 	UID       string          `json:"uid,omitempty"`
 	Hash      string          `json:"hash,omitempty"`
-	State     string          `json:"state"` // of the answer, "pending" without one, "none" where nothing is asked, "ending" where none comes
+	State     string          `json:"state"` // from the status, or statePending, stateNone or stateTerminating
 	Targets   []targetSummary `json:"targets"`
 }
 
-// newResult is the result by an answer, nil where there is none yet.
+// newResult returns the result for a request. st is nil if there is no status yet.
 func newResult(a client.Request, st *grant.Status) result {
 	state := statePending
 	if st != nil {
@@ -144,8 +144,8 @@ func newResult(a client.Request, st *grant.Status) result {
 	}
 }
 
-// waitAndPrint waits for the final answer to the set until ctx ends, and writes it. Its error is
-// nil when the answer says that what was wanted is so.
+// waitAndPrint waits for the final status until ctx is done, and prints it. It returns nil only if
+// the status meets w.
 func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, form outputFormat, w expectation) error {
 	out := cmd.OutOrStdout()
 	if err := s.checkNamespaceServed(ctx, w.request.PodRef); err != nil {
@@ -162,8 +162,8 @@ func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, form out
 		doc := newResult(w.request, nil)
 		doc.State = stateTerminating
 		return failWithoutStatus(out, form, doc, cmdline.WithHint(
-			fmt.Errorf("it is written, and no answer comes: the Pod %s/%s is ending, and its agent takes everything away from it (%w)", asked.Namespace, asked.Name, err),
-			"`node-mounts status "+s.podArgs(asked.PodRef)+"` shows no under PUBLISHED when everything is gone",
+			fmt.Errorf("the grant was updated, but no status will follow: Pod %s/%s is terminating, so its agent unmounts everything (%w)", asked.Namespace, asked.Name, err),
+			"`node-mounts status "+s.podArgs(asked.Pod)+"` shows no under PUBLISHED once everything is unmounted",
 		))
 	case err != nil && !late:
 		return err
@@ -176,41 +176,41 @@ func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, form out
 	if late {
 		return cmdline.Timeout(
 			fmt.Errorf("after %s %w", w.timeout, cmp.Or(verdict, err)),
-			"the agent goes on: `node-mounts wait "+s.podArgs(asked.PodRef)+"` waits for it; if it lasts, `kubectl describe pod "+s.kubectlArgs(asked.PodRef)+"` shows the Pod's events",
+			"the agent continues: `node-mounts wait "+s.podArgs(asked.Pod)+"` keeps waiting; if this persists, `kubectl describe pod "+s.kubectlArgs(asked.Pod)+"` shows the Pod's events",
 		)
 	}
 	return verdict
 }
 
-// failWithoutStatus writes the document of a wait that has ended without an answer: who
-// asks for documents gets one, and a person reads the error.
-func failWithoutStatus(out io.Writer, form outputFormat, doc result, why error) error {
+// failWithoutStatus returns err for a wait that got no status. With -o json or yaml it prints doc
+// first, so that scripts always get a document.
+func failWithoutStatus(out io.Writer, form outputFormat, doc result, cause error) error {
 	if form.structured() {
 		if err := writeDocument(out, form, doc); err != nil {
 			return err
 		}
 	}
-	return why
+	return cause
 }
 
-// waitForStatus waits for the answer to the set, or to a later one as long as that asks
-// for the same at the targets of mine: what somebody else adds or takes beside
-// them is no concern of who granted these.
-func (s *session) waitForStatus(ctx context.Context, asked client.Request, mine []string) (client.Request, grant.Status, error) {
+// waitForStatus waits for the status of req. If the grant is replaced, it continues with the new
+// one as long as the entries for targets are unchanged, so that concurrent changes to other targets
+// do not fail the wait.
+func (s *session) waitForStatus(ctx context.Context, asked client.Request, targets []string) (client.Request, grant.Status, error) {
 	for {
-		st, err := s.grants.Wait(ctx, asked, mine...)
-		if !errors.Is(err, client.ErrSuperseded) || len(mine) == 0 {
+		st, err := s.grants.Wait(ctx, asked, targets...)
+		if !errors.Is(err, client.ErrSuperseded) || len(targets) == 0 {
 			return asked, st, err
 		}
 		now, askErr := s.grants.CurrentRequest(ctx, client.PodRef{Namespace: asked.Namespace, Name: asked.Name, UID: asked.UID})
-		if askErr != nil || !sameMountsAt(asked.Annotation, now.Annotation, mine) {
+		if askErr != nil || !sameMountsAt(asked.Annotation, now.Annotation, targets) {
 			return asked, st, err
 		}
 		asked = now
 	}
 }
 
-// sameMountsAt tells whether two sets ask for the same at the targets.
+// sameMountsAt reports whether two grant annotations have the same entries for targets.
 func sameMountsAt(a, b string, targets []string) bool {
 	at := func(annotation string) map[string]grant.Mount {
 		out := make(map[string]grant.Mount)
@@ -235,14 +235,15 @@ func (r result) write(out io.Writer, form outputFormat) error {
 	return writeTargets(out, r.Targets, form == formatWide, false)
 }
 
-// podSnapshot is a Pod as it was shortly before a wait for its answer ended.
+// podSnapshot is the state of a Pod shortly before a wait timed out.
 type podSnapshot struct {
 	pod      *corev1.Pod
-	progress string // of the agent's last Event about the set, "" if there is none
+	progress string // the agent's last Event about the grant, or ""
 	err      error
 }
 
-// snapshotBeforeDeadline looks at the Pod shortly before ctx ends.
+// snapshotBeforeDeadline sends a podSnapshot shortly before ctx's deadline, unless the returned
+// timer is stopped.
 func (s *session) snapshotBeforeDeadline(ctx context.Context, asked client.Request, seen chan<- podSnapshot) *time.Timer {
 	end, _ := ctx.Deadline()
 	left := time.Until(end)
@@ -270,12 +271,11 @@ func (s *session) progress(ctx context.Context, asked client.Request) string {
 	return cmdline.Sanitize(last.Message)
 }
 
-// timeoutError says what is known of an answer that did not come: of the API, of the Pod,
-// and of where its agent should be.
+// timeoutError explains, from the snapshot, why no status arrived.
 func (s *session) timeoutError(asked client.Request, timeout time.Duration, why error, seen podSnapshot) error {
-	err := fmt.Errorf("no answer within %s to the set %s of Pod %s/%s", timeout, asked.Hash, asked.Namespace, asked.Name)
+	err := fmt.Errorf("no status within %s for grant %s of Pod %s/%s", timeout, asked.Hash, asked.Namespace, asked.Name)
 	if seen.err != nil {
-		return cmdline.Timeout(fmt.Errorf("%w: %w", err, why), "the API server does not answer: try again when it does")
+		return cmdline.Timeout(fmt.Errorf("%w: %w", err, why), "the API server does not respond: retry later")
 	}
 	if seen.progress != "" {
 		return cmdline.Timeout(fmt.Errorf("%w: %s", err, seen.progress), "the agent continues: `node-mounts wait "+s.podArgs(asked.PodRef)+" --timeout 5m` waits longer")
@@ -284,35 +284,35 @@ func (s *session) timeoutError(asked client.Request, timeout time.Duration, why 
 	return cmdline.Timeout(fmt.Errorf("%w: %s", err, known), hint)
 }
 
-// diagnose says in what state a Pod is that has no answer, and what to look at.
+// diagnose describes the state of a Pod without a current status, and suggests what to check.
 func (s *session) diagnose(p *corev1.Pod) (fact, hint string) {
 	node := p.Spec.NodeName
 	agents := "is an agent running on the node, is it ready, does it serve this namespace, and may it patch Pods there? `kubectl get pods -A -o wide --field-selector spec.nodeName=" + node + s.clusterArgs + "`"
-	describe := "`kubectl describe pod " + s.kubectlArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name}) + "` tells why"
+	describe := "`kubectl describe pod " + s.kubectlArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name}) + "` shows why"
 	sum := summarize(p, s.names)
 	last, _ := grant.DecodeStatus(p.Annotations[s.names.Ready]) // the zero value is not stale
 	switch {
 	case node == "":
-		return fmt.Sprintf("it is on no node yet (phase %s)", p.Status.Phase), describe
+		return fmt.Sprintf("it is not scheduled yet (phase %s)", p.Status.Phase), describe
 	case client.IsStale(p, last):
 		return fmt.Sprintf("its status is stale: since it was written, its containers have stopped or node %s has gone down", node), describe + "; then: " + agents
 	case sum.Status == statusStale:
-		return fmt.Sprintf("the answer it has, by the agent on node %s, is to an earlier set", node), agents
+		return fmt.Sprintf("its status, from the agent on node %s, is for an earlier grant", node), agents
 	case p.Status.Phase == corev1.PodPending:
-		return fmt.Sprintf("no container of it runs on node %s yet, and mounts come after the first", node), describe + "; then: " + agents
+		return fmt.Sprintf("none of its containers has started on node %s, and mounting waits for the first", node), describe + "; then: " + agents
 	case sum.Status == statusNone && slices.ContainsFunc(sum.Targets, isRepository):
-		return fmt.Sprintf("it runs on node %s, where a repository may still be fetched", node), describe + "; then: " + agents
+		return fmt.Sprintf("it runs on node %s, which may still be fetching a repository", node), describe + "; then: " + agents
 	case sum.Status == statusUnreadable:
-		return fmt.Sprintf("the answer it has on node %s is not an agent's", node), agents
+		return fmt.Sprintf("it runs on node %s, and its status was not written by an agent", node), agents
 	}
-	return fmt.Sprintf("it runs on node %s, and nothing there has answered", node), agents
+	return fmt.Sprintf("it runs on node %s, and no agent there has reported a status", node), agents
 }
 
 func isRepository(t targetSummary) bool { return t.Kind != nil && *t.Kind == string(grant.KindGit) }
 
-// checkNamespaceServed is the error of a wait for an answer that no agent gives, because those of
-// the cluster serve other namespaces. It is nil where that is not known, as to an
-// account that may not list admission policies and DaemonSets.
+// checkNamespaceServed returns an error if no agent serves the Pod's namespace, so that no status
+// will come. It returns nil if it cannot find out, for example without permission to list admission
+// policies and DaemonSets.
 func (s *session) checkNamespaceServed(ctx context.Context, pod client.PodRef) error {
 	namespaces, err := agentclient.Namespaces(ctx, s.client, "")
 	if err != nil {
@@ -328,7 +328,7 @@ func (s *session) checkNamespaceServed(ctx context.Context, pod client.PodRef) e
 	}
 	widened := strings.Join(append(verify.ServedNamespaces(sets[:1]), pod.Namespace), ",")
 	return cmdline.WithHint(
-		fmt.Errorf("it is written, and no answer comes: no agent serves the namespace %s, only %s", pod.Namespace, strings.Join(served, ", ")),
+		fmt.Errorf("the grant was updated, but no status will follow: no agent serves the namespace %s, only %s", pod.Namespace, strings.Join(served, ", ")),
 		"revoke the grant, add the namespace with `node-mounts install -n "+sets[0].Namespace+s.clusterArgs+" --set 'nodeMountGateway.namespaces={"+widened+"}'`, and grant again",
 	)
 }

@@ -60,9 +60,9 @@ func TestAnAnswerIsJudgedByWhatTheCommandAskedFor(t *testing.T) {
 		want          string
 	}{
 		"all of it stands":                       {both, nil, nil, grant.Status{Mounted: []string{"ada", "data"}}, ""},
-		"ready is said of what does not stand":   {both, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}}, "data=not among what is mounted"},
+		"ready is said of what does not stand":   {both, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}}, "data=not mounted"},
 		"ready is said beside a failure":         {alone, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}, Failed: failed{"ada": dead}}, "ada=" + string(dead)},
-		"ready is said of nothing":               {both, []string{"ada"}, nil, grant.Status{State: grant.StateReady}, "ada=not among what is mounted"},
+		"ready is said of nothing":               {both, []string{"ada"}, nil, grant.Status{State: grant.StateReady}, "ada=not mounted"},
 		"ready is said of what was taken":        {nothing, nil, nil, grant.Status{State: grant.StateReady, Mounted: []string{"ada"}}, "ada=still mounted"},
 		"ready is said of one that was taken":    {alone, nil, []string{"data"}, grant.Status{State: grant.StateReady, Mounted: []string{"ada", "data"}}, "data=still mounted"},
 		"an answer without room for all":         {both, nil, nil, grant.Status{State: grant.StateReady, Messages: map[string]string{grant.WholeSet: "too long"}}, ""},

@@ -11,38 +11,38 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// expectation is what a command that waits has asked for, and judges the answer by. Where
-// it names targets, what is said of others is no concern of its: somebody else's
-// folder that is held would otherwise fail whoever grants beside it.
+// expectation is the outcome that a command waits for. If it names targets, all others are ignored,
+// so that another user's held mount does not fail an unrelated grant.
 type expectation struct {
 	request client.Request
 	timeout time.Duration
-	// mounted are targets that are to be mounted, gone those that are not to be there
-	// any more. Without either the set is what is wanted: all of it, and nothing else.
+	// mounted lists the targets that must be mounted, and revoked those that must not be. If both
+	// are empty, the status must match the whole grant.
 	mounted, revoked []string
-	// revokesOnFailure: whoever asked takes back what has failed.
+	// revokesOnFailure is set if the command revokes failed mounts itself, so no hint needs to
+	// suggest it.
 	revokesOnFailure bool
 }
 
-// targets are those that the command is about, none where that is the whole set.
+// targets returns the targets that the command concerns, or none for the whole grant.
 func (w expectation) targets() []string { return slices.Concat(w.mounted, w.revoked) }
 
-// revokesOnly tells whether the command only takes away.
+// revokesOnly reports whether the command adds no mounts.
 func (w expectation) revokesOnly() bool {
 	set := grant.Decode(w.request.Annotation)
 	return len(w.revoked) > 0 || len(w.mounted) == 0 && set.Invalid == nil && len(set.Mounts)+len(set.Refused) == 0
 }
 
-// mismatch is one thing that is not as it is wanted. Code is empty where the answer does
-// not say it, but shows it.
+// mismatch is one difference between the status and the expectation. code is empty if the status
+// reports no failure for the target.
 type mismatch struct {
 	key  string
 	code grant.Code
 	text string
 }
 
-// mismatches compares an answer with what is wanted. The state that it sums itself up to
-// is not relied on: anything that may patch the Pod can write one.
+// mismatches compares a status with the expectation. It does not trust the overall state, because
+// any client that can patch the Pod can write one.
 func (w expectation) mismatches(st grant.Status) []mismatch {
 	mine := w.targets()
 	var found []mismatch
@@ -52,11 +52,11 @@ func (w expectation) mismatches(st grant.Status) []mismatch {
 		}
 		asked, mounted := t.Kind != nil && !slices.Contains(w.revoked, t.Target), t.State == targetMounted
 		switch {
-		case asked && mounted && (t.Code == "" || slices.Contains(w.mounted, t.Target)): // what is held is the mount before
+		case asked && mounted && (t.Code == "" || slices.Contains(w.mounted, t.Target)): // a held code refers to the previous mount
 		case t.Code != "":
 			found = append(found, mismatch{t.Target, grant.Code(t.Code), t.Code})
 		case asked && !truncated(st):
-			found = append(found, mismatch{key: t.Target, text: "not among what is mounted"})
+			found = append(found, mismatch{key: t.Target, text: "not mounted"})
 		case !asked && mounted:
 			found = append(found, mismatch{key: t.Target, text: "still mounted"})
 		}
@@ -64,16 +64,16 @@ func (w expectation) mismatches(st grant.Status) []mismatch {
 	return found
 }
 
-// truncated tells whether an answer had no room for all that is mounted: it says so
-// in a message of the whole set that has not failed.
+// truncated reports whether the status omits mounted targets for lack of space. The agent marks
+// that with a message for grant.WholeSet that has no failure code.
 func truncated(st grant.Status) bool {
 	_, failed := st.Failed[grant.WholeSet]
 	return st.Messages[grant.WholeSet] != "" && !failed
 }
 
-// checkStatus is the error of an answer by which something is not as it is wanted.
+// checkStatus returns an error with hints if the status does not meet w.
 func (s *session) checkStatus(w expectation, st grant.Status) error {
-	var what, hints, failed []string // failed of what this command has granted
+	var what, hints, failed []string // failed lists the targets that this command granted
 	advise := func(text string) {
 		if text != "" && !slices.Contains(hints, text) {
 			hints = append(hints, text)
@@ -89,14 +89,14 @@ func (s *session) checkStatus(w expectation, st grant.Status) error {
 			advise(s.invalidTargetHint(w.request.PodRef))
 		}
 		if f.code == "" {
-			advise("`node-mounts status " + s.podArgs(w.request.PodRef) + "` shows what is asked for and what is answered.")
+			advise("`node-mounts status " + s.podArgs(w.request.PodRef) + "` shows the grant and its status.")
 		}
 	}
 	if len(what) == 0 {
 		return nil
 	}
 	if len(failed) > 0 && !w.revokesOnFailure {
-		advise("`node-mounts revoke " + s.podArgs(w.request.PodRef) + " " + strings.Join(failed, " ") + "` takes it back.")
+		advise("`node-mounts revoke " + s.podArgs(w.request.PodRef) + " " + strings.Join(failed, " ") + "` removes the failed grant.")
 	}
 	return cmdline.WithHint(
 		fmt.Errorf("the Pod %s/%s is %s (%s)", w.request.Namespace, w.request.Name, st.State, strings.Join(what, ", ")),
@@ -104,8 +104,8 @@ func (s *session) checkStatus(w expectation, st grant.Status) error {
 	)
 }
 
-// remedy is what to do about it. Where the reasons of a code have nothing in common,
-// the agent's message says what to do about this one.
+// remedy returns advice for the mismatch. For codes with many unrelated causes, the agent's message
+// is more useful than the code's general remedy.
 func (f mismatch) remedy(message string) string {
 	switch f.code {
 	case grant.CodeSecretRefused, grant.CodeUnsupportedKind, grant.CodeProcessUnsupported,
@@ -117,8 +117,7 @@ func (f mismatch) remedy(message string) string {
 	return remedy(f.code)
 }
 
-// invalidTargetHint says how an entry goes that has no valid target, and so no name to revoke
-// it by.
+// invalidTargetHint explains how to remove an entry that has no valid target to revoke it by.
 func (s *session) invalidTargetHint(pod client.PodRef) string {
-	return "An entry without a valid target cannot be revoked alone: `node-mounts grant " + s.podArgs(pod) + " -f FILE --replace` writes the set anew."
+	return "An entry without a valid target cannot be revoked individually: `node-mounts grant " + s.podArgs(pod) + " -f FILE --replace` replaces the whole grant."
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// SetupRoot makes a command the first of a program. It takes no arguments unless it
-// says so.
+// SetupRoot configures cmd as a binary's root command. Unless cmd.Args is set, it rejects
+// positional arguments.
 func SetupRoot(cmd *cobra.Command, version string) *cobra.Command {
 	cmd.Version, cmd.SilenceUsage, cmd.SilenceErrors = version, true, true
 	cmd.CompletionOptions.DisableDefaultCmd = true
@@ -20,7 +20,7 @@ func SetupRoot(cmd *cobra.Command, version string) *cobra.Command {
 	if cmd.Args == nil {
 		cmd.Args = func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return FlagError(cmd, fmt.Errorf("%q is no flag, and there are no arguments", args[0]))
+				return FlagError(cmd, fmt.Errorf("unexpected argument %q", args[0]))
 			}
 			return nil
 		}
@@ -28,7 +28,7 @@ func SetupRoot(cmd *cobra.Command, version string) *cobra.Command {
 	return cmd
 }
 
-// FlagError is a usage error whose hint points to the help of cmd.
+// FlagError returns a usage error whose hint points to cmd's help.
 func FlagError(cmd *cobra.Command, err error) error {
 	return Usage(err, "see "+cmd.CommandPath()+" --help")
 }

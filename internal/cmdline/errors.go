@@ -1,6 +1,5 @@
-// Package cmdline is how a program ends that could not do what it was asked for: an
-// error, what to do about it, and the exit status. All programs have the same ones,
-// so a script that reads the status of one can read that of any.
+// Package cmdline holds what all our binaries share: errors that carry a hint and an exit code, and
+// the helpers that print them. Every binary uses the same exit codes.
 package cmdline
 
 import (
@@ -8,7 +7,7 @@ import (
 	"iter"
 )
 
-// Exit statuses.
+// Exit codes.
 const (
 	ExitOK = iota
 	ExitError
@@ -17,20 +16,21 @@ const (
 	ExitTimeout
 )
 
-// WithHint is an error with what to do about it.
+// WithHint attaches advice for the user to err. The exit code is ExitError unless err carries
+// another.
 func WithHint(err error, hint string) error { return &hintedError{err, hint, ExitError} }
 
-// Usage is a command line, or an environment, that asks for what cannot be. The hint
-// is "" where nothing better is known than to look at the command's help.
+// Usage marks err as an invalid command line or environment (ExitUsage). hint may be empty if there
+// is no better advice than --help.
 func Usage(err error, hint string) error { return &hintedError{err, hint, ExitUsage} }
 
-// CheckFailed is that something which was looked at is not as it must be.
+// CheckFailed marks err as a failed check (ExitCheckFailed).
 func CheckFailed(err error, hint string) error { return &hintedError{err, hint, ExitCheckFailed} }
 
-// Timeout is an answer that did not come in time.
+// Timeout marks err as a timeout (ExitTimeout).
 func Timeout(err error, hint string) error { return &hintedError{err, hint, ExitTimeout} }
 
-// hintedError is an error with a hint, "" for none, and the status that it ends in.
+// hintedError is an error with an exit code and an optional hint.
 type hintedError struct {
 	error
 	hint     string
@@ -39,10 +39,10 @@ type hintedError struct {
 
 func (a *hintedError) Unwrap() error { return a.error }
 
-// Hint is what to do, for who has the error alone.
+// Hint lets callers that do not import this package get the hint.
 func (a *hintedError) Hint() string { return Hint(a) }
 
-// Hint is what to do about an error, "" where it does not say.
+// Hint returns the outermost non-empty hint in err's tree, or "".
 func Hint(err error) string {
 	for a := range hintedErrors(err) {
 		if a.hint != "" {
@@ -52,9 +52,8 @@ func Hint(err error) string {
 	return ""
 }
 
-// ExitCode is the exit status that an error ends in. Of several that it is made of,
-// that nothing was understood outweighs that an answer is missing, and this that one
-// came which is not good.
+// ExitCode returns the exit code for err. If err's tree has several, the precedence is ExitUsage,
+// ExitTimeout, ExitCheckFailed, ExitError.
 func ExitCode(err error) int {
 	if err == nil {
 		return ExitOK
@@ -71,13 +70,13 @@ func ExitCode(err error) int {
 	return ExitError
 }
 
-// hintedErrors are those that an error is or wraps, from the outside in.
+// hintedErrors iterates over the hintedErrors in err's tree, outermost first.
 func hintedErrors(err error) iter.Seq[*hintedError] {
 	return func(yield func(*hintedError) bool) { walk(err, yield) }
 }
 
 func walk(err error, yield func(*hintedError) bool) bool {
-	if a, ok := err.(*hintedError); ok && !yield(a) { //nolint:errorlint // what it wraps comes next
+	if a, ok := err.(*hintedError); ok && !yield(a) { //nolint:errorlint // walk does the unwrapping
 		return false
 	}
 	switch w := err.(type) { //nolint:errorlint // as above
@@ -93,7 +92,7 @@ func walk(err error, yield func(*hintedError) bool) bool {
 	return true
 }
 
-// ErrorList are errors that are told one by one.
+// ErrorList is a list of errors that Print shows on separate lines.
 type ErrorList []error
 
 func (s ErrorList) Error() string   { return errors.Join(s...).Error() }

@@ -9,9 +9,9 @@ import (
 	"unicode"
 )
 
-// Print tells the user of an error: what it is, a line each, and what to do, each
-// thing once. hint says what to do about one of them; Hint does where nothing more is
-// known.
+// Print writes an "error:" line for err, or for each error in an ErrorList, followed by "hint:"
+// lines, without duplicates. hint returns the advice for one error; most callers pass Hint. A nil
+// err prints nothing.
 func Print(w io.Writer, err error, hint func(error) string) {
 	if err == nil {
 		return
@@ -37,8 +37,8 @@ func Print(w io.Writer, err error, hint func(error) string) {
 	}
 }
 
-// oneLine makes a line of text that has several. Some programs leave lines between
-// theirs empty, or end one with a mark of its own.
+// oneLine joins the non-empty lines of text, adding a semicolon where a line has no final
+// punctuation.
 func oneLine(text string) string {
 	var one string
 	for line := range strings.Lines(text) {
@@ -55,8 +55,8 @@ func oneLine(text string) string {
 	return one
 }
 
-// Sanitize makes text safe for a terminal. Whoever may annotate a Pod chooses some of
-// it, and must not choose what the terminal of whoever looks at it does.
+// Sanitize replaces non-printable characters, so that a user who can annotate a Pod cannot inject
+// terminal escape sequences.
 func Sanitize(text string) string {
 	return strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {
@@ -66,7 +66,7 @@ func Sanitize(text string) string {
 	}, text)
 }
 
-// Plural is a number with the word for what it counts: one for 1, many for others.
+// Plural returns n followed by the noun one if n is 1, and by many otherwise.
 func Plural(n int, one, many string) string {
 	if n == 1 {
 		return "1 " + one

@@ -1,7 +1,7 @@
 package cmdline
 
-// Nearest is the known name that a mistyped one is most like, the first of equals,
-// and "" where more than most bytes would have to change.
+// Nearest returns the known name with the smallest edit distance to typed, the first in case of a
+// tie. It returns "" if every distance exceeds maxDistance.
 func Nearest(typed string, known []string, maxDistance int) string {
 	nearest, least := "", maxDistance+1
 	for _, name := range known {
@@ -12,8 +12,7 @@ func Nearest(typed string, known []string, maxDistance int) string {
 	return nearest
 }
 
-// Suggest asks whether a known name was meant that a mistyped one is like, and is otherwise
-// where there is none.
+// Suggest returns "did you mean NAME?" for the Nearest name, or fallback if there is none.
 func Suggest(typed string, known []string, maxDistance int, fallback string) string {
 	if like := Nearest(typed, known, maxDistance); like != "" {
 		return "did you mean " + like + "?"
@@ -21,8 +20,7 @@ func Suggest(typed string, known []string, maxDistance int, fallback string) str
 	return fallback
 }
 
-// editDistance is how many bytes have to be added, left out or changed to make b of a
-// (Levenshtein's).
+// editDistance returns the Levenshtein distance between a and b, in bytes.
 func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {

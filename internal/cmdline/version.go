@@ -2,8 +2,7 @@ package cmdline
 
 import "runtime/debug"
 
-// Version is the program's: the module's, or the commit's where the build knows no
-// tag.
+// Version returns the main module's version: a tag, a pseudo-version, or "unknown".
 func Version() string {
 	if info, ok := debug.ReadBuildInfo(); ok && info.Main.Version != "" {
 		return info.Main.Version

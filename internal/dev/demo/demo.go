@@ -1,7 +1,6 @@
-// Package demo runs the main job on one machine without a cluster: a node in
-// namespaces of its own, the agent, a Kubernetes API in memory, and a sandbox
-// that is already running when folders are granted to it. Everything it says is
-// seen from inside the sandbox.
+// Package demo shows Node Mounts on one machine without a cluster. It starts a simulated node in
+// private namespaces, the agent, an in-memory Kubernetes API and a running sandbox, then grants and
+// revokes mounts and reports what the sandbox sees.
 package demo
 
 import (
@@ -22,23 +21,23 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// ErrFailed is returned when something that was shown did not go as it must.
-var ErrFailed = cmdline.CheckFailed(errors.New("the demo saw something that must not happen"), "")
+// ErrFailed is returned when one of the demo's checks fails.
+var ErrFailed = cmdline.CheckFailed(errors.New("a check of the demo failed"), "")
 
 // ErrOutput is returned when the demo's output cannot be written.
 var ErrOutput = errors.New("write the demo's output")
 
-// Format is how the demo reports.
+// Format is the demo's output format.
 type Format string
 
-// The formats.
+// Output formats.
 const (
 	Text Format = "text"
 	JSON Format = "json"
 )
 
-// Run shows the whole story on out. It first executes the program again, in a mount
-// namespace of its own.
+// Run runs the demo and writes its output to out. It first re-executes the binary in a new mount
+// namespace.
 func Run(ctx context.Context, out io.Writer, format Format) error {
 	if err := simnode.Enter(); err != nil {
 		if errors.Is(err, syscall.EPERM) {
@@ -46,8 +45,8 @@ func Run(ctx context.Context, out io.Writer, format Format) error {
 		}
 		return err
 	}
-	// A write to a pipe that nobody reads would end the program where it is
-	// (os/signal, SIGPIPE), and leave the demo's folder behind.
+	// By default a write to a closed pipe kills the process (see os/signal), which would leave the
+	// demo's directory behind.
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, syscall.SIGPIPE)
 	defer signal.Stop(pipe)
@@ -55,8 +54,8 @@ func Run(ctx context.Context, out io.Writer, format Format) error {
 	if format == JSON {
 		text.w = io.Discard
 	}
-	text.line("Node Mounts, on one node in namespaces of its own (Linux %s): no cluster, nothing outside is touched.", telemetry.KernelRelease())
-	text.line("A sandbox is running as uid 1000. Its folder %s is empty.", simnode.DefaultMountPath)
+	text.line("Node Mounts, on a simulated node in private namespaces (Linux %s). Nothing outside them is changed.", telemetry.KernelRelease())
+	text.line("A sandbox is running as uid 1000. Its directory %s is empty.", simnode.DefaultMountPath)
 	if text.err != nil {
 		return text.err
 	}
@@ -66,7 +65,7 @@ func Run(ctx context.Context, out io.Writer, format Format) error {
 		err = ErrFailed
 	}
 	if err != nil && ctx.Err() == nil && text.err == nil && log.Len() > 0 {
-		fmt.Fprintf(os.Stderr, "--- what the agent logged ---\n%s", log.String())
+		fmt.Fprintf(os.Stderr, "--- agent log ---\n%s", log.String())
 	}
 	if format == JSON && ctx.Err() == nil {
 		if werr := report.writeJSON(out); werr != nil {
@@ -76,7 +75,7 @@ func Run(ctx context.Context, out io.Writer, format Format) error {
 	return err
 }
 
-// runScenario makes the node, goes through the story, and looks at what is left.
+// runScenario creates the node, runs the steps, and checks that nothing is left behind.
 func runScenario(ctx context.Context, text *printer, log io.Writer) (Report, error) {
 	report := Report{Kernel: telemetry.KernelRelease(), OK: true, Steps: []Step{}}
 	before, err := mountPoints()
@@ -104,7 +103,7 @@ func runScenario(ctx context.Context, text *printer, log io.Writer) (Report, err
 	return report, errors.Join(err, lerr)
 }
 
-// leftovers are the mounts that were not there before, and the demo's folder.
+// leftovers returns the mount points that are not in before, and dir if it still exists.
 func leftovers(before map[string]bool, dir string) ([]string, error) {
 	after, err := mountPoints()
 	left := []string{}
@@ -128,8 +127,7 @@ func mountPoints() (map[string]bool, error) {
 	return points, err
 }
 
-// createDataset puts a small dataset on the claim, with a program in it, as an
-// administrator would.
+// createDataset puts a small dataset with an executable on the claim, as an administrator would.
 func (n *node) createDataset() error {
 	dir := filepath.Join(n.sim.Claim, "datasets", "mnist")
 	return errors.Join(

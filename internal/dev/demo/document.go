@@ -8,30 +8,28 @@ import (
 	"time"
 )
 
-// Report is everything the demo shows: printed as it happens, or as one JSON
-// object at the end.
+// Report is the result of the demo, as printed by -o json.
 type Report struct {
 	Kernel string `json:"kernel"`
 	Steps  []Step `json:"steps"`
-	// Left are the mounts and folders that were there after the end and not
-	// before.
+	// Left lists the mounts and directories that the demo left behind.
 	Left []string `json:"left"`
 	OK   bool     `json:"ok"`
 }
 
-// Step is one thing that is done to the Pod, and what is seen of it.
+// Step is one change to the Pod and its observed effects.
 type Step struct {
 	Title string `json:"title"`
-	// Visible and Ready are the times from the writing of the grant until the
-	// sandbox saw it, and until the answer could be read, in microseconds.
+	// Visible and Ready are the microseconds from writing the grant until the mount appeared in the
+	// sandbox and until the status arrived.
 	Visible int64   `json:"visible_us,omitempty"`
 	Ready   int64   `json:"ready_us,omitempty"`
-	State   string  `json:"answer,omitempty"`
+	State   string  `json:"state,omitempty"`
 	Listing []Entry `json:"listing,omitempty"`
 	Checks  []Check `json:"checks"`
 }
 
-// Entry is one folder as the sandbox sees it.
+// Entry is one mount as the sandbox sees it.
 type Entry struct {
 	Name  string `json:"name"`
 	Mode  string `json:"mode"`
@@ -40,23 +38,22 @@ type Entry struct {
 	Flags string `json:"flags"`
 }
 
-// Check is something that was tried, and whether it went as it must.
+// Check is one assertion of a step.
 type Check struct {
 	Name     string `json:"what"`
 	Observed string `json:"seen"`
 	OK       bool   `json:"ok"`
 }
 
-// outputError is ErrOutput with its reason. It is one error and no list of two:
-// whoever takes joined errors apart keeps it whole.
+// outputError is ErrOutput with its cause. It is not a joined error, so that cmdline.Except does
+// not split it.
 type outputError struct{ reason error }
 
 func (e outputError) Error() string        { return ErrOutput.Error() + ": " + e.reason.Error() }
 func (e outputError) Unwrap() error        { return e.reason }
 func (e outputError) Is(target error) bool { return target == ErrOutput }
 
-// printer writes one line after the other as things happen, until one cannot be
-// written.
+// printer writes lines until the first write error, which it keeps in err.
 type printer struct {
 	w   io.Writer
 	err error
@@ -94,9 +91,9 @@ func timing(s Step) string {
 		return (time.Duration(n) * time.Microsecond).Round(10 * time.Microsecond).String()
 	}
 	if s.Visible == 0 {
-		return fmt.Sprintf("answered %s after %s", s.State, us(s.Ready))
+		return fmt.Sprintf("status %s after %s", s.State, us(s.Ready))
 	}
-	return fmt.Sprintf("in the sandbox after %s, answered %s after %s", us(s.Visible), s.State, us(s.Ready))
+	return fmt.Sprintf("in the sandbox after %s, status %s after %s", us(s.Visible), s.State, us(s.Ready))
 }
 
 func (p *printer) summary(d Report) {
@@ -106,7 +103,7 @@ func (p *printer) summary(d Report) {
 		p.line("\nNothing is left behind.")
 	}
 	if !d.OK {
-		p.line("Something did not go as it must: see FAIL above.")
+		p.line("Some checks failed: see FAIL above.")
 	}
 }
 

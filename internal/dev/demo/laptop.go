@@ -26,11 +26,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// bridgeProgram is what this program is called where it mounts the laptop's folder.
+// bridgeProgram is the name under which this binary acts as the bridge filesystem.
 const bridgeProgram = "node-mounts-bridge"
 
-// Main is a process of the demo's node, if this one was started as one, and ends then. It is the
-// first call of every program that has the demo.
+// Main runs the helper role that this process was started for and exits, or returns if there is
+// none. Call it first in main and TestMain.
 func Main() {
 	simnode.Main()
 	if code, ours := supervisor.Main(os.Args); ours {
@@ -41,13 +41,13 @@ func Main() {
 	}
 }
 
-// laptop is somebody's computer, which shares a folder over a relay.
+// laptop simulates a user's computer that shares a folder through a relay.
 type laptop struct {
 	dir    string
 	bridge admin.CreateResponse
 }
 
-// Secret implements [secret.Source]: the demo's API has the laptop's alone.
+// Secret implements [secret.Source]. It always returns the bridge's Secret.
 func (l *laptop) Secret(context.Context, string, string) (secret.Object, error) {
 	return secret.Object{
 		Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: podUID}},
@@ -57,7 +57,7 @@ func (l *laptop) Secret(context.Context, string, string) (secret.Object, error) 
 	}, nil
 }
 
-// startLaptop shares a folder until ctx ends.
+// startLaptop starts a relay and shares dir through it until ctx is done.
 func startLaptop(ctx context.Context, dir string) (*laptop, error) {
 	if err := errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(filepath.Join(dir, "thesis.txt"), []byte("chapter one\n"), 0o644)); err != nil {
 		return nil, err
@@ -71,7 +71,7 @@ func startLaptop(ctx context.Context, dir string) (*laptop, error) {
 		return nil, err
 	}
 	server := &http.Server{Handler: r, ReadHeaderTimeout: time.Second}
-	go func() { _ = server.Serve(l) }() // it ends with Close
+	go func() { _ = server.Serve(l) }() // returns on Close
 	context.AfterFunc(ctx, func() { _ = server.Close() })
 	folder, err := share.New(dir, false)
 	if err != nil {
@@ -90,7 +90,8 @@ func startLaptop(ctx context.Context, dir string) (*laptop, error) {
 	return &laptop{dir, bridge}, nil
 }
 
-// configureAgent has an agent mount the laptop's folder. What runs for it ends with ctx.
+// configureAgent enables local bridges in cfg and starts a supervisor, which runs until ctx is
+// done.
 func (l *laptop) configureAgent(ctx context.Context, cfg *agent.Config, dir string) error {
 	program := filepath.Join(dir, bridgeProgram)
 	self, err := os.Executable()
@@ -100,7 +101,7 @@ func (l *laptop) configureAgent(ctx context.Context, cfg *agent.Config, dir stri
 	if err != nil {
 		return err
 	}
-	listener, err := net.ListenUnix("unixpacket", &net.UnixAddr{Net: "unixpacket"}) // the kernel names it
+	listener, err := net.ListenUnix("unixpacket", &net.UnixAddr{Net: "unixpacket"}) // autobind to an abstract address
 	if err != nil {
 		return err
 	}

@@ -35,7 +35,7 @@ const (
 	podUID    = "5f0c3f1e-2d6a-4c55-9e0e-6a0f6c1d7b42"
 )
 
-// node is a node with an agent on it, and one Pod from a warm pool.
+// node is a simulated node with an agent and one Pod from a warm pool.
 type node struct {
 	sim     *simnode.Node
 	pod     *simnode.Pod
@@ -48,8 +48,8 @@ type node struct {
 	stop    func() error
 }
 
-// start makes the node, the Pod's volume and its container as kubelet does, and
-// then runs the agent.
+// start creates the node and the Pod's volume and container, as kubelet would, and starts the
+// agent.
 func start(ctx context.Context, log io.Writer) (*node, error) {
 	sim, err := simnode.New(simnode.Options{})
 	if err != nil {
@@ -144,14 +144,13 @@ func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 	return nil
 }
 
-// Close ends the Pod as kubelet does, then the agent and the node. Its error
-// lists what would not go.
+// Close stops the agent and the node. Its error lists the mounts that could not be removed.
 func (n *node) Close() error {
 	return errors.Join(n.stop(), n.sim.Close())
 }
 
-// deletePod deletes the Pod: its container ends, the agent releases it, kubelet
-// takes the volume away.
+// deletePod deletes the Pod and, like kubelet, retries tearing down its volume until the agent has
+// unmounted everything in it.
 func (n *node) deletePod(ctx context.Context) error {
 	if err := n.client.CoreV1().Pods(namespace).Delete(ctx, podName, metav1.DeleteOptions{}); err != nil {
 		return err
@@ -166,7 +165,7 @@ func (n *node) deletePod(ctx context.Context) error {
 			break
 		}
 	}
-	return fmt.Errorf("kubelet cannot take the volume away: %w", errors.Join(err, ctx.Err()))
+	return fmt.Errorf("kubelet cannot remove the volume: %w", errors.Join(err, ctx.Err()))
 }
 
 func sleep(ctx context.Context, d time.Duration) error {

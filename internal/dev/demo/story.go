@@ -19,11 +19,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
 
-// sandboxPath is a path in the sandbox's gateway folder.
+// sandboxPath returns the path of name below the sandbox's mount directory.
 func sandboxPath(name string) string { return path.Join(simnode.DefaultMountPath, name) }
 
-// runSteps goes through the steps. An error is the demo's own; what the product
-// does wrong is a check that failed.
+// runSteps runs all steps. It returns an error only if the demo itself breaks; wrong behavior of
+// the product is recorded as a failed check.
 func (n *node) runSteps(ctx context.Context, text *printer, report *Report) error {
 	if err := n.createDataset(); err != nil {
 		return err
@@ -32,10 +32,10 @@ func (n *node) runSteps(ctx context.Context, text *printer, report *Report) erro
 		title string
 		run   func(context.Context, *Step) error
 	}{
-		{"Grant a home folder (rw, made on first use) and a dataset (ro, noexec)", n.stepGrant},
-		{"Change the set: the home folder becomes read-only, the dataset goes", n.stepChange},
-		{"Grant one good folder and three bad ones", n.stepRefuse},
-		{"Grant a folder of somebody's laptop, over a relay", n.stepShare},
+		{"Grant a home folder (rw, created on first use) and a dataset (ro, noexec)", n.stepGrant},
+		{"Change the grant: make the home folder read-only and revoke the dataset", n.stepChange},
+		{"Grant one valid mount and three invalid ones", n.stepRefuse},
+		{"Grant a folder on a user's laptop, through a relay", n.stepShare},
 		{"Revoke everything", n.stepRevoke},
 		{"Delete the Pod", n.stepDelete},
 	} {
@@ -61,7 +61,7 @@ func (n *node) stepGrant(ctx context.Context, s *Step) error {
 	if _, err := n.grant(ctx, s, "ada", home, data); err != nil {
 		return err
 	}
-	s.add("the answer", s.State, s.State == "ready")
+	s.add("the status", s.State, s.State == "ready")
 	if err := n.list(s); err != nil {
 		return err
 	}
@@ -74,7 +74,7 @@ func (n *node) stepGrant(ctx context.Context, s *Step) error {
 	s.try("writing mnist/README", n.sandbox.WriteFile(sandboxPath("mnist/README"), text, 0o644), unix.EROFS)
 	_, _, err = n.sandbox.Exec(sandboxPath("mnist/tool"))
 	s.try("running mnist/tool", err, unix.EACCES)
-	s.try("making a folder beside them", n.sandbox.Mkdir(sandboxPath("mine"), 0o755), unix.EROFS, unix.EACCES)
+	s.try("creating a directory next to the mounts", n.sandbox.Mkdir(sandboxPath("mine"), 0o755), unix.EROFS, unix.EACCES)
 	return nil
 }
 
@@ -104,7 +104,7 @@ func (n *node) stepRefuse(ctx context.Context, s *Step) error {
 	if err != nil {
 		return err
 	}
-	s.add("the good one is mounted", strings.Join(st.Mounted, " "), slices.Equal(st.Mounted, []string{"ada"}))
+	s.add("the valid one is mounted", strings.Join(st.Mounted, " "), slices.Equal(st.Mounted, []string{"ada"}))
 	for _, want := range []struct {
 		target string
 		code   grant.Code
@@ -121,7 +121,7 @@ func (n *node) stepRevoke(ctx context.Context, s *Step) error {
 		return err
 	}
 	names, err := n.sandbox.ReadDir(simnode.DefaultMountPath)
-	s.add("folders in the sandbox", fmt.Sprint(len(names)), err == nil && len(names) == 0)
+	s.add("mounts in the sandbox", fmt.Sprint(len(names)), err == nil && len(names) == 0)
 	b, err := os.ReadFile(filepath.Join(n.sim.Claim, home.Source, "notes.txt"))
 	s.add("ada/notes.txt on the claim", strings.TrimSpace(string(b)), err == nil && len(b) > 0)
 	return nil
@@ -135,14 +135,14 @@ func (n *node) stepDelete(ctx context.Context, s *Step) error {
 	if err := n.deletePod(ctx); err != nil {
 		return err
 	}
-	s.add("the volume is gone", "after "+time.Since(started).Round(100*time.Microsecond).String(), true)
-	for { // the agent forgets the Pod in its own time
+	s.add("the volume is removed", "after "+time.Since(started).Round(100*time.Microsecond).String(), true)
+	for { // the agent removes the tree asynchronously
 		entries, err := os.ReadDir(filepath.Join(n.sim.Root, "pods"))
 		if err != nil {
 			return err
 		}
 		if len(entries) == 0 {
-			s.add("the Pod's tree is gone", "nothing is mounted for it", true)
+			s.add("the Pod's tree is removed", "nothing is mounted for it", true)
 			return nil
 		}
 		if err := sleep(ctx, time.Millisecond); err != nil {
@@ -151,15 +151,15 @@ func (n *node) stepDelete(ctx context.Context, s *Step) error {
 	}
 }
 
-// statusTimeout is how long an answer may take.
+// statusTimeout limits the wait for a status.
 const statusTimeout = 30 * time.Second
 
-// grant writes the set and waits for the answer to it; and until the sandbox sees the
-// folder named visible, when one is named.
+// grant replaces the Pod's grant and waits for the status. If visible is not empty, it also waits
+// until that target appears in the sandbox.
 func (n *node) grant(ctx context.Context, s *Step, visible string, mounts ...grant.Mount) (grant.Status, error) {
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 	defer cancel()
-	// The first call into the sandbox starts a process: not part of the time.
+	// The first call into the sandbox starts a process; keep that out of the measurement.
 	if _, err := n.sandbox.Stat(simnode.DefaultMountPath); err != nil {
 		return grant.Status{}, err
 	}
@@ -188,8 +188,8 @@ func (n *node) grant(ctx context.Context, s *Step, visible string, mounts ...gra
 	return st, nil
 }
 
-// waitVisible looks through the sandbox's root until the folder is there: in its mount
-// namespace, without the pipe to its process, which would be most of the time.
+// waitVisible polls until the target appears in the sandbox. It goes through /proc/PID/root,
+// because a round trip to the sandbox's process would dominate the measurement.
 func (n *node) waitVisible(ctx context.Context, name string, started time.Time, seen chan<- time.Duration) {
 	inside := fmt.Sprintf("/proc/%d/root%s", n.sandbox.PID(), sandboxPath(name))
 	for ctx.Err() == nil {
@@ -201,8 +201,7 @@ func (n *node) waitVisible(ctx context.Context, name string, started time.Time, 
 	}
 }
 
-// list shows the gateway folder as the sandbox sees it, with the mount options
-// of its own mount table.
+// list records the sandbox's mounts, with the flags from its own mount table.
 func (n *node) list(s *Step) error {
 	names, err := n.sandbox.ReadDir(simnode.DefaultMountPath)
 	if err != nil {
@@ -232,8 +231,7 @@ func (s *Step) add(what, seen string, ok bool) {
 	s.Checks = append(s.Checks, Check{Name: what, Observed: seen, OK: ok})
 }
 
-// try records a call that must succeed (no want) or be refused with one of the
-// errors wanted.
+// try records a check that err matches one of want, or is nil if want has no non-nil errors.
 func (s *Step) try(what string, err error, want ...error) {
 	want = slices.DeleteFunc(want, func(e error) bool { return e == nil })
 	refusedRight := slices.ContainsFunc(want, func(e error) bool { return errors.Is(err, e) })

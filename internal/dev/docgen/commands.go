@@ -14,14 +14,14 @@ func cliPage(root *cobra.Command, statuses []cli.ExitStatus) string {
 	var b strings.Builder
 	b.WriteString("# Command line\n\n")
 	fmt.Fprintf(&b, generated, "internal/cli")
-	b.WriteString(root.Short + ". As a plugin of kubectl,\n" + code("kubectl node-mounts") + ", it is the same program under another name " +
-		"([how](../tasks/use-with-kubectl.md)).\nAn error says what is wrong (`error:`) and what to do (`hint:`).\n\n")
-	table(&b, "Command", "What it does")
+	b.WriteString(root.Short + ". The same binary works as the\nkubectl plugin " + code("kubectl node-mounts") + " " +
+		"([setup](../tasks/use-with-kubectl.md)).\nFailures print an `error:` line and, where possible, a `hint:` line with what to do.\n\n")
+	table(&b, "Command", "Description")
 	for _, cmd := range visibleCommands(root) {
 		row(&b, fmt.Sprintf("[%s](#%s)", code(cmd.Name()), cmd.Name()), cmd.Short)
 	}
 	b.WriteString("\n")
-	table(&b, "Exit status", "Means")
+	table(&b, "Exit status", "Meaning")
 	for _, s := range statuses {
 		row(&b, fmt.Sprint(s.Status), s.Meaning)
 	}
@@ -31,7 +31,7 @@ func cliPage(root *cobra.Command, statuses []cli.ExitStatus) string {
 	return b.String()
 }
 
-// visibleCommands are the commands that a reader looks for: help explains itself.
+// visibleCommands returns root's subcommands, except hidden ones and help.
 func visibleCommands(root *cobra.Command) []*cobra.Command {
 	var cmds []*cobra.Command
 	for _, c := range root.Commands() {
@@ -55,14 +55,14 @@ func section(b *strings.Builder, cmd *cobra.Command) {
 	flagTable(b, cmd.NonInheritedFlags())
 }
 
-// flagTable writes what can be said, where anything can. The value's name is what the
-// flag's text has in backquotes.
+// flagTable writes a table of flags, if there are any. As in pflag, a backquoted word in a flag's
+// usage names its value.
 func flagTable(b *strings.Builder, flags *pflag.FlagSet) {
 	if !flags.HasAvailableFlags() {
 		return
 	}
 	b.WriteString("\n")
-	table(b, "Flag", "Value", "Default", "What it is")
+	table(b, "Flag", "Value", "Default", "Description")
 	flags.VisitAll(func(f *pflag.Flag) {
 		if f.Hidden || f.Name == "help" {
 			return
@@ -84,7 +84,7 @@ func flagTable(b *strings.Builder, flags *pflag.FlagSet) {
 	})
 }
 
-// programPage is the reference of a program that has no commands below it.
+// programPage returns the reference page of a binary without subcommands.
 func programPage(title, source string, cmd *cobra.Command) string {
 	var b strings.Builder
 	b.WriteString("# " + title + "\n\n")

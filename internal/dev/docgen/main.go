@@ -1,12 +1,10 @@
-// Command docgen writes the pages of docs/reference from the tables the program
-// itself runs on, and the chart's README from its values, so that a page cannot
-// say what the code no longer does.
+// Command docgen generates docs/reference from the tables in the code, and the chart's README from
+// its values, so that they cannot drift apart.
 //
 //	go run ./internal/dev/docgen          write the pages
-//	go run ./internal/dev/docgen -check   fail when one of them is stale, or when the prose
-//	                                  of a page is wider than 120 columns
+//	go run ./internal/dev/docgen -check   fail if a page is stale or has prose wider than 120 columns
 //
-// It runs in the module's root. Exit status: 0 done, 1 stale or failed, 2 usage.
+// Run it in the module's root. It exits with 1 if a check or a write fails, and 2 on a usage error.
 package main
 
 import (
@@ -19,7 +17,7 @@ import (
 
 func main() {
 	check := flag.Bool("check", false, "write nothing; fail when a page is stale or its prose too wide")
-	dir := flag.String("dir", filepath.Join("docs", "reference"), "where the pages are")
+	dir := flag.String("dir", filepath.Join("docs", "reference"), "directory of the generated pages")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		flag.Usage()

@@ -20,10 +20,10 @@ import (
 
 const generated = marker + " from the code. Edit the table in %s instead. -->\n\n"
 
-// marker is in every page that is generated.
+// marker identifies generated pages.
 const marker = "<!-- Written by `make docs`"
 
-// pages returns everything docs/reference holds.
+// pages returns the generated pages of docs/reference.
 func pages() []page {
 	return []page{
 		{"kinds.md", kindsPage(grant.Kinds())},
@@ -44,13 +44,13 @@ func kindsPage(kinds []grant.KindInfo) string {
 	var b strings.Builder
 	b.WriteString("# Kinds\n\n")
 	fmt.Fprintf(&b, generated, "grant/kind.go")
-	b.WriteString("A grant's `kind` says what is mounted, how its `source` is written and how the agent makes the mount.\n\n")
-	table(&b, "Kind", "What it is", "Source", "Delivery", "Missing folder", "Mode", "Chart value that turns it on")
+	b.WriteString("A grant's `kind` determines what is mounted, the format of its `source`, and how the agent mounts it.\n\n")
+	table(&b, "Kind", "Description", "Source", "Delivery", "Missing directory", "Mode", "Enabled by chart value")
 	for _, k := range kinds {
 		missing, mode, value := "—", "as granted", code(k.ChartValue)
 		switch {
 		case k.CreatesSource:
-			missing = "made"
+			missing = "created"
 		case k.OnClaim():
 			missing = "refused"
 		}
@@ -59,8 +59,8 @@ func kindsPage(kinds []grant.KindInfo) string {
 		}
 		row(&b, code(quoteEmpty(string(k.Kind))), k.Summary, k.SourceForm, code(string(k.Delivery)), missing, mode, value)
 	}
-	b.WriteString("\nIn a path, and in the export of `nfs`, repeated slashes count as one and one at the end as none: `h:/a//b/` is\n" +
-		"`h:/a/b`. An export that begins with two is refused.\n")
+	b.WriteString("\nIn paths and `nfs` exports, repeated slashes are collapsed and a trailing slash is dropped: `h:/a//b/` is\n" +
+		"`h:/a/b`. An export that starts with two slashes is refused.\n")
 	return b.String()
 }
 
@@ -68,9 +68,9 @@ func codesPage(codes []grant.CodeInfo) string {
 	var b strings.Builder
 	b.WriteString("# Codes\n\n")
 	fmt.Fprintf(&b, generated, "grant/code.go")
-	b.WriteString("Why something in a mount set is not as it was asked. They appear in the answer's `failed`, by target\n" +
-		"([how to read an answer](../tasks/read-an-answer.md)). The last two are of attachments, and appear in the Pod's annotation\n" +
-		"`contents.datalayer.io/attachments` ([what it says](../tasks/environment-contents.md#5-attachments)).\n\n")
+	b.WriteString("A code explains why a target is not in its desired state. Codes appear in the status under `failed`, by target\n" +
+		"([how to read a status](../tasks/read-an-answer.md)). The last two apply to attachments and appear in the annotation\n" +
+		"`contents.datalayer.io/attachments` ([format](../tasks/environment-contents.md#5-attachments)).\n\n")
 	table(&b, "Code", "What happened", "What to do", "Final")
 	for _, c := range codes {
 		final := "yes"
@@ -79,11 +79,11 @@ func codesPage(codes []grant.CodeInfo) string {
 		}
 		row(&b, code(string(c.Code)), c.Meaning, c.Remedy, final)
 	}
-	b.WriteString("\nAn answer is final for whoever waits (`node-mounts wait`, `--wait`, `Wait` of the package `operator`) when nothing in it\n" +
-		"has failed, or something has with a code that is final. By a code that is not, nothing is wrong: it takes its time, and\n" +
-		"the agent answers again without being asked. By all the others something is wrong. The agent tries some of them again by\n" +
-		"itself too, as the remedy says, and answers again when that helps; but it may never help, so they end a wait. A code\n" +
-		"that is not in this table, of a newer agent, counts as final.\n")
+	b.WriteString("\nA wait (`node-mounts wait`, `--wait`, or `Wait` in the `client` package) ends when the status has no failures, or has one\n" +
+		"with a final code. A code that is not final means that work is in progress, and the agent will update the status. The\n" +
+		"agent also retries after some final codes, as the table describes, and updates the status if a retry succeeds. They end\n" +
+		"a wait because a retry may never succeed. A code from a newer agent that is not in this table\n" +
+		"counts as final.\n")
 	return b.String()
 }
 
@@ -91,9 +91,9 @@ func flagsPage(options []agentcmd.Option, root *cobra.Command) string {
 	var b strings.Builder
 	b.WriteString("# Flags of the agent\n\n")
 	fmt.Fprintf(&b, generated, "internal/node/agentcmd/options.go")
-	b.WriteString("`node-mounts-agent` takes every setting as a flag. A flag wins over its environment variable, and that over the\n" +
-		"default. A variable that is set and empty is as good as unset, except where the table says that empty is a value.\n\n")
-	table(&b, "Flag", "Variable", "Value", "Default", "What it is")
+	b.WriteString("`node-mounts-agent` takes every setting as a flag. A flag overrides its environment variable, which overrides the\n" +
+		"default. An empty variable counts as unset, except for settings marked \"empty is a value\".\n\n")
+	table(&b, "Flag", "Variable", "Value", "Default", "Description")
 	for _, o := range options {
 		env, value, help := "—", "—", o.Help
 		if o.Env != "" {
@@ -117,17 +117,17 @@ func metricsPage(agent, relay []telemetry.Info) string {
 	var b strings.Builder
 	b.WriteString("# Metrics\n\n")
 	fmt.Fprintf(&b, generated, "internal/telemetry")
-	b.WriteString("Served in the Prometheus text format at `/metrics` of the agent, beside the Go runtime's own (`go_*`, `process_*`).\n" +
-		"Every value of a label is there from the start, at 0: an alert on an increase sees the first one. No label holds a uid,\n" +
+	b.WriteString("The agent serves these in the Prometheus text format at `/metrics`, with the Go runtime's metrics (`go_*`, `process_*`).\n" +
+		"Every label value is initialized to 0, so an alert on an increase catches the first event. No label contains a UID,\n" +
 		"a path or a URL.\n\n")
 	metricsTable(&b, agent)
-	b.WriteString("\n## The relay\n\n`node-mounts-relay` serves its own at `/metrics` of `--metrics-listen`.\n\n")
+	b.WriteString("\n## The relay\n\n`node-mounts-relay` serves its metrics at `/metrics` on the `--metrics-listen` address.\n\n")
 	metricsTable(&b, relay)
 	return b.String()
 }
 
 func metricsTable(b *strings.Builder, metrics []telemetry.Info) {
-	table(b, "Metric", "Type", "Labels", "What it counts")
+	table(b, "Metric", "Type", "Labels", "Description")
 	for _, m := range metrics {
 		labels := "—"
 		if len(m.Labels) > 0 {
@@ -137,13 +137,13 @@ func metricsTable(b *strings.Builder, metrics []telemetry.Info) {
 	}
 }
 
-// table writes the head of a Markdown table.
+// table writes the header of a Markdown table.
 func table(b *strings.Builder, head ...string) {
 	row(b, head...)
 	b.WriteString("|" + strings.Repeat("---|", len(head)) + "\n")
 }
 
-// row writes one line of it. A bar would end the cell, a line break the row.
+// row writes a table row, escaping the characters that would end a cell or the row.
 func row(b *strings.Builder, cells ...string) {
 	escape := strings.NewReplacer("|", `\|`, "\n", " ")
 	b.WriteString("|")

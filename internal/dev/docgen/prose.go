@@ -11,12 +11,11 @@ import (
 	"unicode/utf8"
 )
 
-// columns is the width of prose. Tables, blocks of code and the targets of links are as
-// wide as they are.
+// columns is the maximum width of prose. Tables, code blocks and link targets are exempt.
 const columns = 120
 
-// prosePages are the pages that are held to it, in the module's root. docs/performance.md is
-// what `make bench` measured and wrote.
+// prosePages returns the pages whose width is checked, relative to the module's root.
+// docs/performance.md is exempt because `make bench` generates it.
 func prosePages() (pages []string, err error) {
 	err = filepath.WalkDir("docs", func(path string, _ fs.DirEntry, err error) error {
 		if filepath.Ext(path) == ".md" && path != filepath.Join("docs", "performance.md") {
@@ -44,7 +43,7 @@ func checkProse(pages []string) error {
 
 var linkTarget = regexp.MustCompile(`\]\([^)]*\)`)
 
-// tooWide returns the numbers, from 1, of the lines of prose that are too wide.
+// tooWide returns the 1-based numbers of the prose lines that exceed columns.
 func tooWide(text string) []int {
 	var wide []int
 	block := false

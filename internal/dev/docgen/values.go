@@ -13,10 +13,10 @@ import (
 	"github.com/datalayer/node-mounts/charts"
 )
 
-// chartDir is where the chart is, from the module's root.
+// chartDir is the chart's directory, relative to the module's root.
 const chartDir = "charts/node-mounts"
 
-// chartPage is the chart's README.
+// chartPage returns the chart's README.
 func chartPage() (string, error) {
 	chart, err := charts.NodeMounts()
 	if err != nil {
@@ -33,8 +33,8 @@ func chartPage() (string, error) {
 	return valuesPage(values), nil
 }
 
-// value is one value of the chart with the comment above it. A group has values
-// below it that are explained themselves, and no default of its own.
+// value is a chart value with the comment above it. A group is a value whose children are
+// documented individually; its own default is not shown.
 type value struct {
 	path, description string
 	defaultJSON       string // JSON
@@ -43,8 +43,8 @@ type value struct {
 
 var valueKey = regexp.MustCompile(`\A( *)([A-Za-z][A-Za-z0-9]*):`)
 
-// readValues reads a chart's values: blocks of YAML, two spaces a level. Every
-// value is explained, by its own comment or by that of one above it.
+// readValues parses a values.yaml in block style with two-space indentation. It fails unless every
+// value or one of its ancestors has a comment.
 func readValues(text string) ([]value, error) {
 	var tree map[string]any
 	if err := yaml.UnmarshalStrict([]byte(text), &tree); err != nil {
@@ -67,7 +67,7 @@ func readValues(text string) ([]value, error) {
 			path = append(path[:depth:depth], key[2])
 			v := value{path: strings.Join(path, "."), description: strings.Join(comment, " ")}
 			if v.description == "" && !documented(all, v.path) && !isMap(tree, path) {
-				return nil, fmt.Errorf("line %d: %s is explained by no comment", n+1, v.path)
+				return nil, fmt.Errorf("line %d: %s has no comment", n+1, v.path)
 			}
 			if v.description != "" || isMap(tree, path) && !documented(all, v.path) {
 				all = append(all, v)
@@ -78,8 +78,7 @@ func readValues(text string) ([]value, error) {
 	return all, fillDefaults(all, tree)
 }
 
-// documented says whether a value above the path has a comment of its own and so
-// speaks for it.
+// documented reports whether an ancestor of path has a comment.
 func documented(all []value, path string) bool {
 	for _, v := range all {
 		if v.description != "" && strings.HasPrefix(path, v.path+".") {
@@ -106,7 +105,7 @@ func lookup(tree map[string]any, path []string) any {
 	return here
 }
 
-// fillDefaults finds the groups, and the defaults of all else.
+// fillDefaults sets the group and defaultJSON fields of all values.
 func fillDefaults(all []value, tree map[string]any) error {
 	for i := range all {
 		v := &all[i]
@@ -126,11 +125,11 @@ func valuesPage(values []value) string {
 	var b strings.Builder
 	b.WriteString("# Chart node-mounts\n\n")
 	b.WriteString("<!-- Written by `make docs`. Edit the comments in values.yaml instead. -->\n\n")
-	b.WriteString("Runs one agent of Node Mounts on each node. How to install it, and what to look at before and after, is in\n" +
-		"[docs/tasks/install.md](../../docs/tasks/install.md). The least that has to be said:\n\n" +
+	b.WriteString("Runs the Node Mounts agent on every node. For installation steps and checks, see\n" +
+		"[docs/tasks/install.md](../../docs/tasks/install.md). The minimal values are:\n\n" +
 		"```yaml\nnodeMountGateway:\n  enabled: true\n  sharedFilesystemClaim: datalayer-shared-fs   # in the release's namespace\n```\n\n" +
-		"A key that is not in these tables is refused, and so are values that cannot work together.\n")
-	var own []value // at the top, and in no group
+		"The chart rejects keys that are not in these tables, and incompatible combinations of values.\n")
+	var own []value // top-level values that are not groups
 	for i, v := range values {
 		if strings.Contains(v.path, ".") {
 			continue
@@ -151,13 +150,13 @@ func valuesPage(values []value) string {
 		}
 		valueTable(&b, below)
 	}
-	b.WriteString("\n## Names and places\n\n")
+	b.WriteString("\n## General\n\n")
 	valueTable(&b, own)
 	return b.String()
 }
 
 func valueTable(b *strings.Builder, values []value) {
-	table(b, "Value", "Default", "What it is")
+	table(b, "Value", "Default", "Description")
 	for _, v := range values {
 		text := code(v.defaultJSON)
 		if v.group {

@@ -25,7 +25,7 @@ list: [] # beside it
 
 func TestValuesAreReadWithTheirComments(t *testing.T) {
 	_, err := readValues(someValues)
-	if err == nil || !strings.Contains(err.Error(), "list is explained by no comment") {
+	if err == nil || !strings.Contains(err.Error(), "list has no comment") {
 		t.Fatalf("a value without a comment: %v", err)
 	}
 	values, err := readValues(strings.ReplaceAll(someValues, "list:", "# Some.\nlist:"))

@@ -15,9 +15,9 @@ import (
 	typedcorev1 "k8s.io/client-go/kubernetes/typed/core/v1"
 )
 
-// Handler serves the Pods of client as the Kubernetes API does, in JSON: get,
-// list, watch and merge patch, which is all that the agent asks for. It cannot
-// begin a watch with a list, as servers before 1.32 could not.
+// Handler serves client's Pods over HTTP like the Kubernetes API, in JSON. It supports the verbs
+// that the agent uses: get, list, watch and patch. Like servers before 1.32, it rejects streaming
+// lists (sendInitialEvents).
 func Handler(client interface {
 	CoreV1() typedcorev1.CoreV1Interface
 },
@@ -78,10 +78,10 @@ func respond(w http.ResponseWriter, obj runtime.Object, err error) {
 		w.WriteHeader(int(status.Code))
 		obj = &status
 	}
-	_ = json.NewEncoder(w).Encode(obj) // a client that went away needs no answer
+	_ = json.NewEncoder(w).Encode(obj) // fails only if the client disconnected
 }
 
-// streamWatch streams a watch until the client goes.
+// streamWatch streams watch events until the client disconnects.
 func streamWatch(w http.ResponseWriter, r *http.Request, pods typedcorev1.PodInterface, o metav1.ListOptions) {
 	events, err := pods.Watch(r.Context(), o)
 	if err != nil {

@@ -1,7 +1,6 @@
-// Package kubetest is a Kubernetes API in memory that treats Pods as a real API
-// server does where the agent depends on it: uids and resource versions are
-// assigned, writes that carry old ones are refused with the server's errors, and
-// field selectors select. client-go's own fake accepts every write.
+// Package kubetest is an in-memory Kubernetes API with the Pod semantics that the agent depends on:
+// it assigns UIDs and resource versions, rejects stale writes with the real server's errors, and
+// applies field selectors. client-go's fake accepts every write.
 package kubetest
 
 import (
@@ -27,24 +26,24 @@ import (
 	clienttesting "k8s.io/client-go/testing"
 )
 
-// Client is client-go's fake clientset with the core group alone: the others take a
-// minute to compile.
+// Client is a fake clientset with only the core group, because the other groups take a minute to
+// compile.
 type Client struct {
 	clienttesting.Fake
 	objects clienttesting.ObjectTracker
 }
 
-// CoreV1 is the core group.
+// CoreV1 returns the client for the core group.
 func (c *Client) CoreV1() typedcorev1.CoreV1Interface { return &fake.FakeCoreV1{Fake: &c.Fake} }
 
-// Tracker is where the objects are.
+// Tracker returns the object store.
 func (c *Client) Tracker() clienttesting.ObjectTracker { return c.objects }
 
-// IsWatchListSemanticsUnSupported tells reflectors to begin with a list.
+// IsWatchListSemanticsUnSupported makes reflectors start with a list request.
 func (c *Client) IsWatchListSemanticsUnSupported() bool { return true }
 
-// NewClient returns a client of a new API in memory that holds pods. Reactors
-// that the caller prepends come first, as with any fake clientset.
+// NewClient returns a client for a new in-memory API that contains pods. Reactors that the caller
+// prepends run first, as with any fake clientset.
 func NewClient(pods ...*corev1.Pod) (*Client, error) {
 	client := &Client{objects: clienttesting.NewObjectTracker(scheme.Scheme, scheme.Codecs.UniversalDecoder())}
 	client.AddReactor("*", "*", clienttesting.ObjectReaction(client.objects))
@@ -70,9 +69,8 @@ func NewClient(pods ...*corev1.Pod) (*Client, error) {
 // clientset runs its reactors one at a time, so it needs no lock.
 type server struct {
 	objects clienttesting.ObjectTracker
-	// version is the resource version given out last. The tracker counts the same
-	// way, unseen, and resumes watches by its own count: the two have to agree, so
-	// a write that fails takes none.
+	// version is the last resource version assigned. The tracker keeps its own private counter and
+	// resumes watches by it. The two must agree, so a failed write must not increment version.
 	version int
 }
 
@@ -80,8 +78,8 @@ func podsResource() schema.GroupVersionResource {
 	return corev1.SchemeGroupVersion.WithResource("pods")
 }
 
-// next returns a copy of p with the next resource version, and with a namespace
-// and a uid where it has none.
+// next returns a copy of p with the next resource version, and with the namespace and UID
+// defaulted.
 func (s *server) next(p *corev1.Pod, namespace string) *corev1.Pod {
 	p = p.DeepCopy()
 	if p.Namespace == "" {
@@ -145,9 +143,9 @@ func (s *server) patch(action clienttesting.Action) (bool, runtime.Object, error
 	})
 }
 
-// replace stores what change makes of the Pod unless it names another uid or a
-// resource version that is not the Pod's: checked in the server's order, so that
-// a Pod made again under its old name is a conflict.
+// replace stores the result of change, unless its resource version or UID differs from the stored
+// Pod's. It checks them in the same order as the API server, so that a Pod recreated under the same
+// name causes a conflict.
 func (s *server) replace(namespace, name string, change func(*corev1.Pod) (*corev1.Pod, error)) (bool, runtime.Object, error) {
 	obj, err := s.objects.Get(podsResource(), namespace, name)
 	if err != nil {
@@ -155,7 +153,7 @@ func (s *server) replace(namespace, name string, change func(*corev1.Pod) (*core
 	}
 	current, ok := obj.(*corev1.Pod)
 	if !ok {
-		return true, nil, fmt.Errorf("kubetest: %T is no pod", obj)
+		return true, nil, fmt.Errorf("kubetest: %T is not a Pod", obj)
 	}
 	p, err := change(current)
 	switch {
@@ -187,7 +185,7 @@ func (s *server) list(action clienttesting.Action) (bool, runtime.Object, error)
 	}
 	all, ok := obj.(*corev1.PodList)
 	if !ok {
-		return true, nil, fmt.Errorf("kubetest: %T is no list of pods", obj)
+		return true, nil, fmt.Errorf("kubetest: %T is not a PodList", obj)
 	}
 	some := &corev1.PodList{ListMeta: all.ListMeta}
 	for _, p := range all.Items {

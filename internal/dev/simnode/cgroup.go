@@ -12,18 +12,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Enroll puts every process of the node's containers that is there when it is
-// called into its container's cgroup. The kernel does that for real ones as they
-// are forked; here a process that a container's program forks by itself shows no
-// cgroup until somebody looks. An agent under test calls it before each look, so
-// that a tenant cannot leave its cgroup by a fork.
+// Enroll assigns every current process of the node's containers to its container's simulated
+// cgroup. Real cgroups are inherited on fork; simulated ones are not. An agent under test calls
+// Enroll before each process scan, so that a tenant cannot escape its cgroup by forking.
 func (n *Node) Enroll() error {
 	n.mu.Lock()
 	containers := slices.Clone(n.containers)
 	n.mu.Unlock()
 	byNamespace := make(map[string]*sharedContainer, len(containers))
 	for _, c := range containers {
-		if !c.exited() { // its namespace's number may be another's by now
+		if !c.exited() { // the namespace's inode number may have been reused
 			byNamespace[c.pidNS] = c
 		}
 	}
@@ -44,9 +42,8 @@ func (n *Node) Enroll() error {
 	return errors.Join(errs...)
 }
 
-// containerOf finds the container by the pid namespace that it was started in, or
-// by one that the process's lies in: any user may make those. nil for a process
-// that is none's, or has ended.
+// containerOf returns the container whose PID namespace is the process's or an ancestor of it; any
+// user can create nested ones. It returns nil if there is none or the process has exited.
 func containerOf(pid int, byNamespace map[string]*sharedContainer) *sharedContainer {
 	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/pid", pid))
 	if err != nil {
@@ -61,7 +58,7 @@ func containerOf(pid int, byNamespace map[string]*sharedContainer) *sharedContai
 		if c := byNamespace[name]; c != nil {
 			return c
 		}
-		// EPERM where the namespace above is not beneath ours (ioctl_ns(2)).
+		// This fails with EPERM if the parent is outside our own PID namespace (ioctl_ns(2)).
 		up, err := unix.IoctlRetInt(int(ns.Fd()), unix.NS_GET_PARENT)
 		if err != nil {
 			return nil
@@ -80,7 +77,7 @@ func (c *sharedContainer) exited() bool {
 	}
 }
 
-// enroll marks the process unless it is, or has ended.
+// enroll calls bindCgroupFile unless the process is already enrolled or has exited.
 func (c *sharedContainer) enroll(pid int) error {
 	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", pid))
 	if err == nil && string(line) != c.cgroupLine() {
@@ -92,28 +89,26 @@ func (c *sharedContainer) enroll(pid int) error {
 	return err
 }
 
-// cgroupFile is what the processes of the container have for a cgroup.
+// cgroupFile returns the file that replaces /proc/PID/cgroup for the container's processes.
 func (c *sharedContainer) cgroupFile() string {
 	return filepath.Join(c.node.Dir, "run", c.id+".cgroup")
 }
 
-// cgroupLine is what they would have on a node with containerd and the systemd
+// cgroupLine returns that file's content, as on a node with containerd and the systemd cgroup
 // driver.
 func (c *sharedContainer) cgroupLine() string {
 	return fmt.Sprintf("0::/kubepods.slice/kubepods-burstable.slice/kubepods-burstable-pod%s.slice/cri-containerd-%s.scope\n",
 		strings.ReplaceAll(c.pod, "-", "_"), c.id)
 }
 
-// writeCgroupFile writes the container's line, once, before any process shows it: a
-// reader never finds half of it.
+// writeCgroupFile writes the file before it is bound anywhere, so readers never see partial
+// content.
 func (c *sharedContainer) writeCgroupFile() error {
 	return os.WriteFile(c.cgroupFile(), []byte(c.cgroupLine()), 0o444)
 }
 
-// bindCgroupFile shows that line for a process, in the agent's view alone: the file is
-// bound over /proc/<pid>/cgroup in the agent's own namespace. The machine's
-// cgroups are not touched, and the mount goes with the process, because its
-// directory in /proc does.
+// bindCgroupFile bind-mounts cgroupFile over /proc/PID/cgroup in the agent's mount namespace only.
+// The real cgroups are untouched. The mount disappears with the process's /proc directory.
 func (c *sharedContainer) bindCgroupFile(pid int) error {
 	on := fmt.Sprintf("/proc/%d/cgroup", pid)
 	return mountAll([]mountStep{
@@ -122,8 +117,8 @@ func (c *sharedContainer) bindCgroupFile(pid int) error {
 	})
 }
 
-// bindCgroupFileInner marks the process that the container names by the pid inner, and
-// answers the agent's name for it.
+// bindCgroupFileInner is bindCgroupFile for a PID in the container's namespace. It returns the PID
+// in the agent's namespace.
 func (c *sharedContainer) bindCgroupFileInner(inner int) (int, error) {
 	pid, err := c.outerPID(inner)
 	if err != nil {
@@ -132,8 +127,7 @@ func (c *sharedContainer) bindCgroupFileInner(inner int) (int, error) {
 	return pid, c.bindCgroupFile(pid)
 }
 
-// outerPID looks for the process of the container's pid namespace that has the
-// pid inner there.
+// outerPID translates a PID in the container's namespace to the agent's namespace.
 func (c *sharedContainer) outerPID(inner int) (int, error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
@@ -144,7 +138,7 @@ func (c *sharedContainer) outerPID(inner int) (int, error) {
 		if _, err := fmt.Sscanf(e.Name(), "%d", &pid); err != nil {
 			continue
 		}
-		// A process that ends while we look is not the one, which waits for us.
+		// Skip processes that exit during the scan; the one we want is waiting for us.
 		if ns, err := pidNamespace(pid); err != nil || ns != c.pidNS {
 			continue
 		}
@@ -156,8 +150,7 @@ func (c *sharedContainer) outerPID(inner int) (int, error) {
 	return 0, fmt.Errorf("process %d of the container: %w", inner, ErrExited)
 }
 
-// innermostPID is the last number of the NSpid line: the pid that a process has in
-// its own pid namespace.
+// innermostPID returns the last number of the NSpid line: the process's PID in its own namespace.
 func innermostPID(status string) string {
 	for line := range strings.Lines(status) {
 		if pids, ok := strings.CutPrefix(line, "NSpid:"); ok {

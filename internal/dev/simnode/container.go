@@ -17,51 +17,47 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// DefaultMountPath is where a container has the Pod's volume unless told
-// otherwise.
+// DefaultMountPath is where a container mounts the Pod's volume by default.
 const DefaultMountPath = grant.DefaultMountPath
 
-// ContainerOptions say how a container is started.
+// ContainerOptions configures StartContainer.
 type ContainerOptions struct {
-	ID        string // 64 hex digits; made up when ""
-	MountPath string // DefaultMountPath when ""
-	Private   bool   // mount the volume without HostToContainer: later mounts do not arrive
-	UserNS    bool   // as with hostUsers: false; every user must be able to reach Node.Dir
+	ID        string // 64 hex digits; random if empty
+	MountPath string // DefaultMountPath if empty
+	Private   bool   // mount the volume without HostToContainer, so later mounts do not propagate
+	UserNS    bool   // like hostUsers: false; Node.Dir must be accessible to all users
 	Sandbox   bool   // the pause container: in the Pod's cgroup, without the volume
-	// ExtraBinds are other directories or files of the host, by host path, and
-	// the path that each has in the container.
+	// ExtraBinds maps additional host files or directories to their paths in the container.
 	ExtraBinds map[string]string
 }
 
-// Container is a running container, or a view of one as another user (AsUser,
-// Pinned). Its methods run inside it. They are safe for concurrent use, block as
-// long as the kernel blocks them, and fail with ErrEnded once the container has
-// ended; the errors of the kernel carry their errno.
+// Container is a running container, or a view of one as another user (AsUser, Pinned). Its methods
+// run inside the container and are safe for concurrent use. They block as long as the system call
+// does, return errors that wrap the errno, and fail with ErrExited once the container has exited.
 type Container struct {
 	shared *sharedContainer
-	via    string    // the helper that runs the operations, "" for the first process
-	user   *identity // whose helper that is, where it is started on first use
+	via    string    // route to the helper that runs the operations; "" for the init process
+	user   *identity // if set, the helper is started as this user on first use
 }
 
 type identity struct{ uid, gid int }
 
-// sharedContainer is what the views of one container share.
+// sharedContainer is the state shared by all views of one container.
 type sharedContainer struct {
 	node  *Node
 	pod   string
 	id    string
 	pid   int
-	pidNS string // of the container, as /proc names it
+	pidNS string // as shown by /proc/PID/ns/pid
 	first *client
 	done  chan struct{}
 
 	mu      sync.Mutex
-	helpers map[string]int // by via: pids in the agent's pid namespace
+	helpers map[string]int // PIDs in the agent's namespace, by via
 }
 
-// StartContainer starts a container of the Pod, as the container runtime does:
-// first a process in the Pod's cgroup, then its mounts. When it returns, the
-// container sees its volume with what is mounted in it.
+// StartContainer starts a container of the Pod like a container runtime: first a process in the
+// Pod's cgroup, then its mounts. On return, the container sees its volume and the mounts in it.
 func (p *Pod) StartContainer(o ContainerOptions) (*Container, error) {
 	if o.ID == "" {
 		var id [32]byte
@@ -92,7 +88,7 @@ func (p *Pod) StartContainer(o ContainerOptions) (*Container, error) {
 	return &Container{shared: c}, nil
 }
 
-// start starts the container's first process, which waits for its rootfs.
+// start starts the container's init process, which then waits for its rootfs.
 func (c *sharedContainer) start(userNS bool) error {
 	ours, theirs, err := socketPair(unix.SOCK_STREAM)
 	if err != nil {
@@ -108,7 +104,7 @@ func (c *sharedContainer) start(userNS bool) error {
 	c.pidNS, err = pidNamespace(pid)
 	c.node.add(c)
 	go func() {
-		// An error says that the host has ended, and with it the container.
+		// An error means that the host process has exited, and the container with it.
 		_, _ = c.node.host.call(request{Op: opWait, Handle: pid})
 		close(c.done)
 	}()
@@ -128,11 +124,11 @@ func (c *sharedContainer) stop() error {
 	}
 	c.first.close()
 	c.node.remove(c)
-	_ = os.Remove(c.cgroupFile()) // gone with the node at the latest
+	_ = os.Remove(c.cgroupFile()) // Node.Close removes it otherwise
 	return err
 }
 
-// do runs req in the process that this view stands for.
+// do runs req in this view's process.
 func (c *Container) do(req request) (response, error) {
 	if c.user != nil {
 		if err := c.shared.startUser(c.via, *c.user); err != nil {
@@ -151,7 +147,7 @@ func (c *sharedContainer) errorf(err error) error {
 	return fmt.Errorf("container %.12s: %w", c.id, err)
 }
 
-// startUser starts the helper that runs as u, once.
+// startUser starts the helper that runs as u, unless it is already running.
 func (c *sharedContainer) startUser(via string, u identity) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -161,8 +157,8 @@ func (c *sharedContainer) startUser(via string, u identity) error {
 	return c.spawn(via, request{Op: opSpawn, UID: u.uid, GID: u.gid})
 }
 
-// spawn starts a helper, to be reached by via, and puts it into the Pod's cgroup.
-// c.mu is held.
+// spawn starts the helper with the route via and adds it to the Pod's cgroup. The caller holds
+// c.mu.
 func (c *sharedContainer) spawn(via string, req request) error {
 	req.To = filepath.Base(via)
 	if dir := filepath.Dir(via); dir != "." {
@@ -180,12 +176,11 @@ func (c *sharedContainer) spawn(via string, req request) error {
 	return nil
 }
 
-// ID is the container's id.
+// ID returns the container's ID.
 func (c *Container) ID() string { return c.shared.id }
 
-// PID is the pid of the container's first process, or of the process that the
-// view runs its operations in, once there is one. It is the agent's and the
-// host's name for it, not the container's own.
+// PID returns the PID of this view's helper if it has been started, and otherwise of the
+// container's init process. The PID is in the agent's and host's namespace.
 func (c *Container) PID() int {
 	c.shared.mu.Lock()
 	defer c.shared.mu.Unlock()
@@ -195,23 +190,21 @@ func (c *Container) PID() int {
 	return c.shared.pid
 }
 
-// Done is closed when the container has ended, whoever ended it, and nothing of
-// it runs any more.
+// Done returns a channel that is closed when all of the container's processes have exited.
 func (c *Container) Done() <-chan struct{} { return c.shared.done }
 
-// Stop kills every process of the container and waits until they are gone. To
-// stop one that has ended is no error.
+// Stop kills all processes of the container and waits for them. It succeeds if they have already
+// exited.
 func (c *Container) Stop() error { return c.shared.errorf(c.shared.stop()) }
 
-// AsUser is the container as a process of uid and gid sees it that has no other
-// group and, unless uid is 0, no capability. The process is started at the first
-// operation.
+// AsUser returns a view whose operations run as uid and gid, without supplementary groups and,
+// unless uid is 0, without capabilities. Its process starts on first use.
 func (c *Container) AsUser(uid, gid int) *Container {
 	u := identity{uid, gid}
 	return &Container{shared: c.shared, via: strconv.Itoa(uid) + ":" + strconv.Itoa(gid), user: &u}
 }
 
-// Mounts is the mount table as this process of the container sees it.
+// Mounts returns the mount table of this view's process.
 func (c *Container) Mounts() ([]mnt.Mount, error) {
 	ms, err := mountsOf(c.PID())
 	return ms, c.shared.errorf(err)
@@ -225,17 +218,16 @@ const (
 
 const pinName = "pin"
 
-// Pinned is the container as the process that PinPrivate started sees it.
+// Pinned returns a view whose operations run in the process that PinPrivate started.
 func (c *Container) Pinned() *Container {
 	v := c.AsUser(sandboxUID, sandboxGID)
 	return &Container{shared: c.shared, via: v.via + "/" + pinName}
 }
 
-// PinPrivate does what any user can do to keep a mount: uid 1000, without a
-// capability, starts a process in a user and a mount namespace of its own and
-// makes everything there private (`unshare -Urm --propagation private`). No
-// unmount reaches it from then on. The process runs until Unpin. When it does not
-// see path, that is the error, and there is no pin.
+// PinPrivate keeps a mount alive the way any unprivileged user can: as uid 1000 it runs the
+// equivalent of `unshare -Urm --propagation private`, after which unmounts no longer propagate to
+// that process. The process runs until Unpin. If path does not exist in it, PinPrivate unpins and
+// returns an error.
 func (c *Container) PinPrivate(path string) error {
 	user := c.AsUser(sandboxUID, sandboxGID)
 	pinned := c.Pinned()
@@ -259,7 +251,7 @@ func (c *sharedContainer) startPin(via string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if _, ok := c.helpers[via]; ok {
-		return fmt.Errorf("a pin is there already: %w", fs.ErrExist)
+		return fmt.Errorf("already pinned: %w", fs.ErrExist)
 	}
 	return c.spawn(via, request{Op: opSpawn, Flag: true})
 }
@@ -267,7 +259,7 @@ func (c *sharedContainer) startPin(via string) error {
 // PinRead reads a file through the process of PinPrivate.
 func (c *Container) PinRead(path string) ([]byte, error) { return c.Pinned().ReadFile(path) }
 
-// Unpin ends the process of PinPrivate, and its namespaces with it.
+// Unpin kills the process that PinPrivate started, which destroys its namespaces.
 func (c *Container) Unpin() error {
 	_, err := c.AsUser(sandboxUID, sandboxGID).do(request{Op: opKillHelper, To: pinName})
 	c.shared.mu.Lock()

@@ -15,14 +15,13 @@ import (
 const (
 	// dirPrefix is followed by the digits that os.MkdirTemp adds.
 	dirPrefix = "node-mounts-"
-	// staleAfter is how old a folder is that sweep takes for left behind: between
-	// being made and being locked one looks abandoned.
+	// staleAfter is the minimum age of a directory that removeStaleDirs removes. A new directory
+	// looks abandoned until it is locked.
 	staleAfter = 10 * time.Minute
 )
 
-// makeDir makes the directory that the node is mounted on, and a temporary one
-// where none is named. That one is locked for as long as the process has lock:
-// to others it is an empty folder.
+// makeDir creates the node's mount point, or a temporary one if dir is empty. A temporary directory
+// is locked while lock is open, because it looks empty from other mount namespaces.
 func makeDir(dir string) (path string, created bool, lock *os.File, err error) {
 	if dir == "" {
 		removeStaleDirs(os.TempDir())
@@ -38,14 +37,14 @@ func makeDir(dir string) (path string, created bool, lock *os.File, err error) {
 	} else if !errors.Is(err, fs.ErrExist) {
 		return "", false, nil, err
 	}
-	// The kernel names mounts by the resolved path.
+	// The mount table lists resolved paths.
 	if path, err = filepath.Abs(dir); err == nil {
 		path, err = filepath.EvalSymlinks(path)
 	}
 	return path, created, lock, err
 }
 
-// lockDir takes the lock that ends with the process, however that ends.
+// lockDir takes an flock on dir, which the kernel releases when the process exits.
 func lockDir(dir string) (*os.File, error) {
 	f, err := os.OpenFile(dir, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
 	if err != nil {
@@ -58,11 +57,9 @@ func lockDir(dir string) (*os.File, error) {
 	return f, nil
 }
 
-// removeStaleDirs removes the folders that nodes left in temp because their program was
-// killed. Their mounts went with it. A node that runs is mounted in a namespace
-// of its own, and rmdir here would take it from there (since Linux 3.18), so a
-// folder that is locked is left alone. Nothing that is in a folder is removed,
-// and what cannot be removed stays: it is in nobody's way.
+// removeStaleDirs removes the empty directories that killed processes left in temp. It skips locked
+// ones: since Linux 3.18, rmdir would detach a running node's mounts in their own namespace. Errors
+// are ignored.
 func removeStaleDirs(temp string) {
 	entries, err := os.ReadDir(temp)
 	if err != nil {
@@ -73,7 +70,7 @@ func removeStaleDirs(temp string) {
 		if !ours || digits == "" || strings.Trim(digits, "0123456789") != "" {
 			continue
 		}
-		info, err := e.Info() // of the folder itself, never of what a link names
+		info, err := e.Info() // does not follow symlinks
 		if err != nil || !info.IsDir() || time.Since(info.ModTime()) < staleAfter {
 			continue
 		}

@@ -10,10 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// FileInfo is what stat(2) says of a file, seen from inside a container.
+// FileInfo is the result of stat(2) inside a container.
 type FileInfo struct {
 	Mode     fs.FileMode
-	UID, GID int // as the container's user namespace names them
+	UID, GID int // in the container's user namespace
 	Nlink    uint64
 	Size     int64 // bytes
 	Dev      uint64
@@ -89,7 +89,7 @@ func (w *worker) lookupHeld(handle int) (held, error) {
 	return h, nil
 }
 
-// hold opens a file for reading, and for writing where that is allowed.
+// hold opens a file read-write, or read-only if that fails, and keeps it open.
 func (w *worker) hold(req request) (response, error) {
 	f, err := os.OpenFile(req.Path, os.O_RDWR, 0)
 	if err != nil {
@@ -101,7 +101,7 @@ func (w *worker) hold(req request) (response, error) {
 	return w.addHeld(held{file: f}), nil
 }
 
-// mapFile maps a file and closes it: the mapping alone holds the mount.
+// mapFile maps a file and closes it, so that only the mapping keeps the mount busy.
 func (w *worker) mapFile(req request) (response, error) {
 	f, err := os.Open(req.Path)
 	if err != nil {

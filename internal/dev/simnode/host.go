@@ -18,10 +18,10 @@ const (
 	opWait  = "container-wait"
 )
 
-// host is roleHost: it makes and takes away volumes as kubelet does, and is the
-// parent of the containers, whose namespaces are copies of its own.
+// host implements roleHost. It sets up and tears down volumes like kubelet. It is the parent of the
+// containers, whose mount namespaces are copies of its own.
 type host struct {
-	descriptors *os.File // where the sockets of new containers come from
+	descriptors *os.File // receives the sockets of new containers
 
 	mu         sync.Mutex
 	containers map[int]*child // by pid
@@ -43,11 +43,10 @@ func (h *host) operations() map[string]handler {
 	}
 }
 
-// boot gives the host a /proc with nothing mounted in it. A container with a user
-// namespace may mount one of its own only if it sees a complete one already
-// (mount_too_revealing in the kernel), and the agent's has files mounted over.
-// It is private first: where the agent's /proc is shared, the new one would cover
-// that too.
+// boot mounts a clean /proc for the host. A container with a user namespace may mount procfs only
+// if a fully visible one already exists (mount_too_revealing in the kernel), and the agent's /proc
+// has files mounted over it. /proc is made private first, or the new mount would propagate to the
+// agent.
 func boot(request) error {
 	if err := unix.Mount("", "/proc", "", unix.MS_PRIVATE, ""); err != nil {
 		return &fs.PathError{Op: "mount(private)", Path: "/proc", Err: err}
@@ -58,9 +57,8 @@ func boot(request) error {
 	return nil
 }
 
-// start starts the first process of a container on the socket that was sent
-// before the request. It is pid 1 of a pid namespace: when it is killed, the
-// kernel ends everything that it has started, and waits for that.
+// start starts a container's init process on the socket that was sent before the request. It is PID
+// 1 of a new PID namespace, so when it dies the kernel kills and reaps all its descendants.
 func (h *host) start(req request) (response, error) {
 	sock, err := receiveFD(h.descriptors)
 	if err != nil {
@@ -70,14 +68,13 @@ func (h *host) start(req request) (response, error) {
 	cmd := role(self, roleWorker, req.To, sock)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS | unix.CLONE_NEWPID}
 	if req.Flag {
-		// As kubelet's: 65,536 ids that are nobody else's.
+		// Like kubelet, use a dedicated range of 65,536 IDs.
 		const first, size = 65536, 65536
 		cmd.SysProcAttr.Cloneflags |= unix.CLONE_NEWUSER
 		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: first, Size: size}}
 		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: first, Size: size}}
 		cmd.SysProcAttr.GidMappingsEnableSetgroups = true
-		// Without it the process would keep an id that has no name in there, and
-		// lose its capabilities with the exec.
+		// Otherwise the process would keep an unmapped ID and lose its capabilities on exec.
 		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: 0, Gid: 0}
 	}
 	c, err := start(cmd)
@@ -96,7 +93,7 @@ func (h *host) container(pid int) (*child, error) {
 	if c := h.containers[pid]; c != nil {
 		return c, nil
 	}
-	return nil, fmt.Errorf("process %d is no container's: %w", pid, ErrExited)
+	return nil, fmt.Errorf("process %d is not a container: %w", pid, ErrExited)
 }
 
 func (h *host) kill(req request) error {
@@ -107,7 +104,7 @@ func (h *host) kill(req request) error {
 	return c.kill()
 }
 
-// wait answers when the container has ended, and forgets it.
+// wait blocks until the container has exited, then removes it from h.containers.
 func (h *host) wait(req request) error {
 	c, err := h.container(req.Handle)
 	if err != nil {
@@ -116,7 +113,7 @@ func (h *host) wait(req request) error {
 	<-c.done
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	// A new container may have been given the pid in the meantime.
+	// A new container may have reused the PID.
 	if h.containers[req.Handle] == c {
 		delete(h.containers, req.Handle)
 	}

@@ -22,44 +22,43 @@ const (
 	opWalk     = "volume-chown-walk"
 )
 
-// Pod is one Pod on a node: its volume, which kubelet makes and takes away, and
-// its containers.
+// Pod is a Pod on a simulated node, with one gateway volume and any number of containers.
 type Pod struct {
 	UID  string
 	node *Node
 }
 
-// NewPod is the Pod with this uid. Nothing is made on the node yet.
+// NewPod returns a Pod with the given UID. It creates nothing on the node.
 func (n *Node) NewPod(uid string) *Pod { return &Pod{UID: uid, node: n} }
 
-// VolumePath is where kubelet keeps the Pod's gateway volume.
+// VolumePath returns the host path of the Pod's gateway volume.
 func (p *Pod) VolumePath() string {
 	return filepath.Join(p.node.Kubelet, "pods", p.UID, "volumes", "kubernetes.io~empty-dir", VolumeName)
 }
 
-// SetUpVolume makes the volume as kubelet does: a directory, and a tmpfs of 1 MiB
-// on it unless it is disk-backed.
+// SetUpVolume creates the volume like kubelet: a directory, with a 1 MiB tmpfs on it unless disk is
+// set.
 func (p *Pod) SetUpVolume(disk bool) error {
 	_, err := p.node.host.call(request{Op: opSetUp, Path: p.VolumePath(), Flag: disk})
 	return p.errorf("setting up the volume", err)
 }
 
-// ChownWalk is kubelet's walk for fsGroup: everything in the volume, across
-// mounts, is given to gid, made readable and writable for it, and directories
-// setgid. Symlinks are not followed. Like kubelet's it goes on after an error;
-// the first one is returned.
+// ChownWalk applies fsGroup like kubelet. It crosses mount points, sets the group to gid, adds
+// group read and write permission, and sets setgid on directories. It does not follow symlinks. It
+// continues after errors and returns the first.
 func (p *Pod) ChownWalk(gid int) error {
 	_, err := p.node.host.call(request{Op: opWalk, Path: p.VolumePath(), GID: gid})
 	return p.errorf("the walk for fsGroup", err)
 }
 
-// TearDownVolume is one attempt of kubelet's to take the volume away. how is the
-// branch it took: "tmpfs" where the topmost mount of the volume is one (it is
-// unmounted once and then removed), "disk" for anything else (it is removed
-// recursively, through whatever is mounted in it). It is no error, and how is
-// "gone", when there is no volume. kubelet repeats the attempt until it succeeds.
+// TearDownVolume makes one of kubelet's attempts to remove the volume; kubelet retries until one
+// succeeds. how is the branch taken:
 //
-// Errors carry the errno: unix.EBUSY where a mount stands in it.
+//   - "tmpfs": the topmost mount is a tmpfs, which is unmounted once before the directory is removed;
+//   - "disk": the directory is removed recursively, through any mounts in it;
+//   - "gone": the volume does not exist, which is not an error.
+//
+// Errors wrap the errno, such as unix.EBUSY if the volume has submounts.
 func (p *Pod) TearDownVolume() (how string, err error) {
 	resp, err := p.node.host.call(request{Op: opTearDown, Path: p.VolumePath()})
 	return resp.Text, p.errorf("tearing down the volume", err)
@@ -73,8 +72,8 @@ func (p *Pod) errorf(what string, err error) error {
 }
 
 func setUpVolume(req request) error {
-	// 0755, where kubelet has 0750: there the container runtime opens the volume
-	// before it enters a user namespace, here the container's process itself does.
+	// kubelet uses 0750, because a real runtime opens the volume before it enters a user namespace.
+	// Here the container's own process opens it.
 	if err := os.MkdirAll(req.Path, 0o755); err != nil {
 		return err
 	}
@@ -94,8 +93,7 @@ func chownWalk(req request) error {
 			first = err
 		}
 	}
-	// As kubelet: the mode is the one found before the walk descends, and what
-	// cannot be read is reported and stepped over.
+	// Like kubelet, read the mode before descending, and record and skip unreadable entries.
 	err := filepath.Walk(req.Path, func(path string, info fs.FileInfo, err error) error {
 		if err != nil {
 			keep(err)
@@ -105,7 +103,7 @@ func chownWalk(req request) error {
 			keep(err)
 		}
 		if info.Mode()&fs.ModeSymlink != 0 {
-			return nil // chmod would change what it points to
+			return nil // chmod would follow the link
 		}
 		add := fs.FileMode(0o660)
 		if info.IsDir() {
@@ -133,8 +131,7 @@ func tearDownVolume(req request) (response, error) {
 	if err := unix.Statfs(req.Path, &super); err != nil {
 		return response{}, &fs.PathError{Op: "statfs", Path: req.Path, Err: err}
 	}
-	// kubelet looks at the topmost mount, whoever made it, and believes what it
-	// says over what the Pod's spec says.
+	// kubelet decides by the topmost mount, regardless of who mounted it and of the Pod's spec.
 	if st.Attributes&unix.STATX_ATTR_MOUNT_ROOT == 0 || super.Type != unix.TMPFS_MAGIC {
 		return response{Text: "disk"}, os.RemoveAll(req.Path)
 	}

@@ -13,13 +13,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// Mounts is the host's mount table, from Dir downwards.
+// Mounts returns the host's mounts at and below Dir.
 func (n *Node) Mounts() ([]mnt.Mount, error) {
 	ms, err := mountsOf(n.HostPID())
 	return below(ms, n.Dir), err
 }
 
-// mountsOf reads the mount table of a process. Paths in it are that process's.
+// mountsOf reads the mount table of a process. Paths are relative to that process's root.
 func mountsOf(pid int) ([]mnt.Mount, error) {
 	f, err := os.Open(fmt.Sprintf("/proc/%d/mountinfo", pid))
 	if err != nil {
@@ -35,13 +35,12 @@ func below(ms []mnt.Mount, dir string) []mnt.Mount {
 	})
 }
 
-var errHasSubmounts = errors.New("mounts stand beneath it")
+var errHasSubmounts = errors.New("it has submounts")
 
-// unmountBelow takes the mounts at and below dir out of our namespace, leaves
-// first. Each round reads the table anew: with one mount its copies elsewhere in
-// the table go as well, and mounts that others hid become reachable.
+// unmountBelow unmounts everything at and below dir in our namespace, leaves first. It rereads the
+// table in each round, because an unmount propagates to peer mounts and uncovers hidden ones.
 func unmountBelow(dir string) error {
-	end := time.Now().Add(5 * time.Second) // on a busy machine
+	end := time.Now().Add(5 * time.Second) // enough for a loaded machine
 	for {
 		ms, err := mountsOf(os.Getpid())
 		if err != nil {
@@ -71,8 +70,7 @@ func unmountBelow(dir string) error {
 		if progress {
 			continue
 		}
-		// A child that is being started has our descriptors until it executes its
-		// program, and a mount is busy for that long.
+		// A forked child holds our file descriptors until it execs, which keeps a mount busy.
 		if time.Now().After(end) {
 			return detach(dir, stuck)
 		}
@@ -80,11 +78,11 @@ func unmountBelow(dir string) error {
 	}
 }
 
-// unmountExactly unmounts m, and not another mount that hides it: the path is
-// believed only if it leads to the mount with this id.
+// unmountExactly unmounts m, after checking that its path does not resolve to another mount on top
+// of it.
 func unmountExactly(m mnt.Mount) error {
 	var st unix.Statx_t
-	// No question to the filesystem, which may be dead.
+	// Do not query the filesystem, which may be dead.
 	flags := unix.AT_SYMLINK_NOFOLLOW | unix.AT_NO_AUTOMOUNT | unix.AT_STATX_DONT_SYNC
 	if err := unix.Statx(unix.AT_FDCWD, m.Point, flags, unix.STATX_MNT_ID, &st); err != nil {
 		return err

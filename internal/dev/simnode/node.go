@@ -1,18 +1,16 @@
-// Package simnode is a node in namespaces: what a real one gives the agent, for
-// the tests on the kernel and for the demo, without a cluster.
+// Package simnode simulates a Kubernetes node with Linux namespaces, for kernel tests and the demo.
 //
-// There are three kinds of mount namespaces, as on a node:
+// As on a real node, there are three kinds of mount namespace:
 //
-//   - the agent's: that of the process which calls New, see Enter;
-//   - the host's: a child process that makes and takes away volumes exactly as
-//     kubelet does. Its namespace is a copy in the same peer groups, so what
-//     either mounts below Node.Dir appears in both, as with a hostPath volume
-//     mounted Bidirectional;
-//   - one for each container: children of the host, with a root of their own, in
-//     which the Pod's volume is a slave (HostToContainer).
+//   - the agent's, which is that of the process that calls New (see Enter);
+//   - the host's, in a child process that sets up and tears down volumes like kubelet. It shares
+//     peer groups with the agent's, so mounts below Node.Dir propagate both ways, as with a
+//     Bidirectional hostPath volume;
+//   - one per container, in children of the host, with a separate root in which the Pod's volume
+//     is a slave mount (HostToContainer).
 //
-// Nothing outlives the process that called New: every process is killed with its
-// parent, and their namespaces go with them.
+// Nothing outlives the process that called New: each process is killed when its parent dies, which
+// destroys its namespaces.
 package simnode
 
 import (
@@ -28,30 +26,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Options say what kind of node it is.
+// Options configures New.
 type Options struct {
-	// Dir is the directory that the node is made on; it is made when it is not
-	// there. "" stands for a new temporary one, and removes those that programs
-	// which were killed have left empty.
+	// Dir is the node's mount point, and is created if missing. If it is empty, New creates a
+	// temporary directory and removes those that killed processes left behind.
 	Dir string
-	// Private makes the kubelet directory private: the broken node, on which
-	// nothing that is mounted there reaches a container.
+	// Private makes the kubelet directory a private mount. This simulates a misconfigured node on
+	// which mounts do not propagate to containers.
 	Private bool
 }
 
-// Node is a node. Its paths are absolute and the same for agent and host.
+// Node is a simulated node. Its paths are absolute and the same for the agent and the host.
 type Node struct {
-	Dir     string // a shared tmpfs: stands for the host's "/"
+	Dir     string // a shared tmpfs that plays the host's "/"
 	Kubelet string // kubelet's directory
-	Root    string // the agent's own directory, plain and empty
-	Claim   string // the shared filesystem claim, a tmpfs of its own
+	Root    string // the agent's state directory, initially empty
+	Claim   string // the shared filesystem claim, a separate tmpfs
 
 	createdDir bool
-	lock       *os.File // says to others that a temporary Dir is in use
+	lock       *os.File // marks a temporary Dir as in use
 	proc       *child
 	host       *client
-	// starting keeps the descriptor that is sent together with the request that
-	// it belongs to.
+	// starting pairs each socket sent over descriptors with its request.
 	starting    sync.Mutex
 	descriptors *os.File
 
@@ -60,11 +56,11 @@ type Node struct {
 	closed     bool
 }
 
-// New makes a node. The program must have called Main and Enter.
+// New creates a node. The process must have called Main and Enter.
 func New(o Options) (*Node, error) {
 	n := &Node{}
 	if err := n.start(o); err != nil {
-		return nil, fmt.Errorf("making a node: %w", errors.Join(err, n.Close()))
+		return nil, fmt.Errorf("creating a node: %w", errors.Join(err, n.Close()))
 	}
 	return n, nil
 }
@@ -75,7 +71,7 @@ func (n *Node) start(o Options) error {
 		return err
 	}
 	if !in {
-		return errors.New("this process is not in a mount namespace of its own: call simnode.Enter first")
+		return errors.New("this process is not in its own mount namespace: call simnode.Enter first")
 	}
 	dir, created, lock, err := makeDir(o.Dir)
 	n.createdDir, n.lock = created, lock
@@ -88,8 +84,7 @@ func (n *Node) start(o Options) error {
 	return n.startHost()
 }
 
-// mount makes the node's filesystems. What is mounted before the host process
-// is started is in its namespace from the beginning.
+// mount mounts the node's filesystems. The host process, which starts later, inherits them.
 func (n *Node) mount(dir string, private bool) error {
 	if err := mountAll([]mountStep{
 		{from: "node", on: dir, fstype: "tmpfs", data: "mode=0755"},
@@ -100,10 +95,10 @@ func (n *Node) mount(dir string, private bool) error {
 		}
 		return err
 	}
-	// From here on there is something for Close to undo.
+	// Setting Dir makes Close unmount it.
 	n.Dir = dir
 	n.Kubelet, n.Root, n.Claim = filepath.Join(dir, "kubelet"), filepath.Join(dir, "gateway"), filepath.Join(dir, "claim")
-	// kubelet makes the folder of its Pods when it starts.
+	// kubelet creates its pods directory at startup.
 	for _, d := range []string{n.Kubelet, filepath.Join(n.Kubelet, "pods"), n.Root, n.Claim, filepath.Join(dir, "run"), n.scratch()} {
 		if err := mkdir(d, 0o755); err != nil {
 			return err
@@ -116,7 +111,7 @@ func (n *Node) mount(dir string, private bool) error {
 	return mountAll(steps)
 }
 
-// scratch is where containers build their roots, each in a namespace of its own.
+// scratch returns the directory on which each container builds its root, in its own namespace.
 func (n *Node) scratch() string { return filepath.Join(n.Dir, "run", "rootfs") }
 
 func (n *Node) startHost() error {
@@ -136,8 +131,8 @@ func (n *Node) startHost() error {
 	}
 	defer take.Close()
 	cmd := role(exe, roleHost, "host", theirs, take)
-	// A session of its own: Ctrl-C on the terminal is for the program, which
-	// decides when its node ends.
+	// Use a new session, so that Ctrl-C reaches only the caller, which decides when to close the
+	// node.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWNS, Setsid: true}
 	n.proc, err = start(cmd)
 	if err != nil {
@@ -153,9 +148,8 @@ func (n *Node) startHost() error {
 	return nil
 }
 
-// executable is the binary that the host is started from, and everything else
-// from there. Users in a container must be able to execute it, which they cannot
-// where it was built under a strict umask: then it is a copy.
+// executable returns the binary from which the host and all its descendants start. Container users
+// must be able to execute it, so a binary built under a strict umask is copied.
 func (n *Node) executable() (string, error) {
 	const forAll = 0o005
 	info, err := os.Stat(self)
@@ -176,10 +170,10 @@ func (n *Node) executable() (string, error) {
 	return path, errors.Join(err, out.Chmod(0o755), out.Close())
 }
 
-// HostPID is the pid of the host process.
+// HostPID returns the PID of the host process.
 func (n *Node) HostPID() int { return n.proc.pid() }
 
-// startProcess has the host start a process with sock as its socket.
+// startProcess makes the host start a process that serves sock.
 func (n *Node) startProcess(sock *os.File, req request) (pid int, err error) {
 	n.starting.Lock()
 	defer n.starting.Unlock()
@@ -202,9 +196,9 @@ func (n *Node) remove(c *sharedContainer) {
 	n.containers = slices.DeleteFunc(n.containers, func(o *sharedContainer) bool { return o == c })
 }
 
-// Close ends the containers and the host, and takes every mount below Dir away,
-// one by one and without force. What will not go because it is in use is listed
-// in the error, and only then detached with Dir. A Dir that New made is removed.
+// Close stops the containers and the host and unmounts everything below Dir, one mount at a time.
+// Mounts that stay busy are listed in the error and then lazily detached. Close removes Dir if New
+// created it.
 func (n *Node) Close() error {
 	n.mu.Lock()
 	containers := slices.Clone(n.containers)

@@ -5,7 +5,7 @@ import (
 	"io/fs"
 )
 
-// Handle names what a container holds: an open file or a mapping.
+// Handle identifies an open file or a mapping in a container.
 type Handle int
 
 // ReadFile reads a whole file.
@@ -14,7 +14,7 @@ func (c *Container) ReadFile(path string) ([]byte, error) {
 	return resp.Data, err
 }
 
-// WriteFile makes or truncates a file and writes data to it, like os.WriteFile.
+// WriteFile is like os.WriteFile.
 func (c *Container) WriteFile(path string, data []byte, perm fs.FileMode) error {
 	_, err := c.do(request{Op: opWrite, Path: path, Data: data, Mode: uint32(perm)})
 	return err
@@ -26,7 +26,7 @@ func (c *Container) ReadDir(path string) ([]string, error) {
 	return resp.Names, err
 }
 
-// Stat follows symlinks.
+// Stat is like os.Stat; it follows symlinks.
 func (c *Container) Stat(path string) (FileInfo, error) {
 	resp, err := c.do(request{Op: opStat, Path: path})
 	if err != nil || resp.Info == nil {
@@ -41,13 +41,13 @@ func (c *Container) Chmod(path string, mode fs.FileMode) error {
 	return err
 }
 
-// Symlink makes name a symlink to target.
+// Symlink creates name as a symlink to target.
 func (c *Container) Symlink(target, name string) error {
 	_, err := c.do(request{Op: opSymlink, Path: target, To: name})
 	return err
 }
 
-// Mkdir makes one directory.
+// Mkdir creates one directory.
 func (c *Container) Mkdir(path string, perm fs.FileMode) error {
 	_, err := c.do(request{Op: opMkdir, Path: path, Mode: uint32(perm)})
 	return err
@@ -59,21 +59,19 @@ func (c *Container) Remove(path string) error {
 	return err
 }
 
-// OpenDevice opens a device node for reading and writing and closes it:
-// unix.EACCES on a mount with nodev.
+// OpenDevice opens a device node read-write and closes it. It fails with unix.EACCES on a nodev
+// mount.
 func (c *Container) OpenDevice(path string) error {
 	_, err := c.do(request{Op: opDevice, Path: path})
 	return err
 }
 
-// Exec runs the program at the path argv[0] and waits for its end. exit is its
-// status, or 128 and the signal that ended it; output is what it wrote to both
-// streams. err says that it could not be started: unix.EACCES on a mount with
-// noexec.
+// Exec runs the executable at argv[0] and waits for it. exit is its exit code, or 128 plus the
+// signal that killed it. output is its combined stdout and stderr. err is set if it could not be
+// started, such as unix.EACCES on a noexec mount.
 //
-// A copy of the running binary prints the ids that it runs with,
-// "uid=1000 euid=0 gid=100 egid=100": with the set-uid bit, that tells whether
-// the mount honours it.
+// A copy of the running binary prints its IDs, such as "uid=1000 euid=0 gid=100 egid=100". With the
+// setuid bit, that shows whether the mount honors setuid.
 func (c *Container) Exec(argv ...string) (exit int, output string, err error) {
 	if len(argv) == 0 {
 		return 0, "", c.shared.errorf(errors.New("exec without a program"))
@@ -89,40 +87,37 @@ func (c *Container) Exec(argv ...string) (exit int, output string, err error) {
 	return resp.N, resp.Text, err
 }
 
-// Hold opens a file, or a directory, and keeps it open: for writing too where
-// that is allowed.
+// Hold opens a file or directory, read-write if allowed, and keeps it open.
 func (c *Container) Hold(path string) (Handle, error) {
 	resp, err := c.do(request{Op: opHold, Path: path})
 	return Handle(resp.N), err
 }
 
-// Mmap maps a file, which must not be empty, and closes it: only the mapping is
-// left to hold it.
+// Mmap maps a non-empty file and closes it, so that only the mapping references it.
 func (c *Container) Mmap(path string) (Handle, error) {
 	resp, err := c.do(request{Op: opMap, Path: path})
 	return Handle(resp.N), err
 }
 
-// HeldRead reads from the start of what h holds.
+// HeldRead returns the whole content of the file or mapping h.
 func (c *Container) HeldRead(h Handle) ([]byte, error) {
 	resp, err := c.do(request{Op: opHeldRead, Handle: int(h)})
 	return resp.Data, err
 }
 
-// HeldWrite writes at the start of the open file that h holds.
+// HeldWrite writes data at offset 0 of the open file h.
 func (c *Container) HeldWrite(h Handle, data []byte) error {
 	_, err := c.do(request{Op: opHeldWrite, Handle: int(h), Data: data})
 	return err
 }
 
-// Drop closes or unmaps what h holds.
+// Drop closes or unmaps h.
 func (c *Container) Drop(h Handle) error {
 	_, err := c.do(request{Op: opDrop, Handle: int(h)})
 	return err
 }
 
-// Chdir changes the working directory of the process; relative paths start
-// there.
+// Chdir changes the working directory of this view's process.
 func (c *Container) Chdir(path string) error {
 	_, err := c.do(request{Op: opChdir, Path: path})
 	return err
@@ -134,13 +129,13 @@ func (c *Container) Mount(fstype, path string) error {
 	return err
 }
 
-// BindMount binds src, without the mounts beneath it, on dst.
+// BindMount bind-mounts src on dst, non-recursively.
 func (c *Container) BindMount(src, dst string) error {
 	_, err := c.do(request{Op: opBind, Path: src, To: dst})
 	return err
 }
 
-// Unmount takes the topmost mount off path, and not by detaching it.
+// Unmount unmounts the topmost mount at path, without MNT_DETACH.
 func (c *Container) Unmount(path string) error {
 	_, err := c.do(request{Op: opUnmount, Path: path})
 	return err

@@ -13,15 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ErrExited is returned by every operation of a process that has ended.
-var ErrExited = errors.New("the process has ended")
+// ErrExited is returned by every operation on a process that has exited.
+var ErrExited = errors.New("the process has exited")
 
-// request is one line of JSON on a process's socket. A process answers requests
-// in any order and each on a thread of its own: one that hangs on a dead
-// filesystem must not keep the others from being answered.
+// request is one line of JSON sent to a process. The process handles requests concurrently and
+// responds in any order, so that one blocked on a dead filesystem does not delay the others.
 type request struct {
 	ID     uint64   `json:"id"`
-	Via    string   `json:"via,omitempty"` // names of helpers to hand it on to, joined by "/"
+	Via    string   `json:"via,omitempty"` // names of the helpers to forward it through, joined by "/"
 	Op     string   `json:"op"`
 	Path   string   `json:"path,omitempty"`
 	To     string   `json:"to,omitempty"`
@@ -35,7 +34,7 @@ type request struct {
 	Rootfs *rootfs  `json:"rootfs,omitempty"`
 }
 
-// response is one line of JSON the other way.
+// response is one line of JSON sent back.
 type response struct {
 	ID    uint64       `json:"id"`
 	Err   *remoteError `json:"err,omitempty"`
@@ -46,20 +45,20 @@ type response struct {
 	Text  string       `json:"text,omitempty"`
 }
 
-// remoteError is an error of another process. The errno survives the pipe, so
-// errors.Is(err, unix.EROFS) and errors.Is(err, fs.ErrNotExist) hold.
+// remoteError is an error from another process. It preserves the errno, so errors.Is(err,
+// unix.EROFS) and errors.Is(err, fs.ErrNotExist) work.
 type remoteError struct {
 	Errno  int    `json:"errno,omitempty"`
-	Exited bool   `json:"ended,omitempty"` // ErrEnded, of a process further on
+	Exited bool   `json:"exited,omitempty"` // the error was ErrExited from a helper
 	Text   string `json:"text"`
 }
 
 func (e *remoteError) Error() string { return e.Text }
 
-// Is passes ErrEnded on.
+// Is matches ErrExited if the remote error did.
 func (e *remoteError) Is(target error) bool { return e.Exited && target == ErrExited }
 
-// Unwrap is the errno, nil where there was none.
+// Unwrap returns the errno, or nil if there is none.
 func (e *remoteError) Unwrap() error {
 	if e.Errno == 0 {
 		return nil
@@ -87,7 +86,7 @@ type client struct {
 
 	mu      sync.Mutex
 	last    uint64
-	waiting map[uint64]chan response // nil once the process has ended
+	waiting map[uint64]chan response // nil once the process has exited
 }
 
 func newClient(sock *os.File) *client {
@@ -119,8 +118,8 @@ func (c *client) receive() {
 	c.waiting = nil
 }
 
-// call sends req and waits for its answer, however long that takes. The error
-// is the other process's, or ErrEnded.
+// call sends req and waits for the response without a timeout. It returns the remote error, or
+// ErrExited.
 func (c *client) call(req request) (response, error) {
 	reply := make(chan response, 1)
 	c.mu.Lock()
@@ -158,7 +157,7 @@ func (c *client) close() { c.sock.Close() }
 // handler is one operation of a process.
 type handler func(request) (response, error)
 
-// serve answers the requests on sock until the other end is closed.
+// serve handles the requests on sock until the peer closes it.
 func serve(sock io.ReadWriter, handle handler) {
 	dec, enc := json.NewDecoder(sock), json.NewEncoder(sock)
 	var writing sync.Mutex
@@ -172,14 +171,13 @@ func serve(sock io.ReadWriter, handle handler) {
 			resp.ID, resp.Err = req.ID, wireError(err)
 			writing.Lock()
 			defer writing.Unlock()
-			// A write that fails means that nobody is there to hear of it: the
-			// reading side ends this process.
+			// If the write fails the peer is gone, and the read loop returns.
 			_ = enc.Encode(resp)
 		}()
 	}
 }
 
-// dispatch hands a request to the operation that it names.
+// dispatch returns a handler that selects the operation by req.Op.
 func dispatch(ops map[string]handler) handler {
 	return func(req request) (response, error) {
 		if op := ops[req.Op]; op != nil {
@@ -189,13 +187,13 @@ func dispatch(ops map[string]handler) handler {
 	}
 }
 
-// noResult makes a handler of an operation whose answer is its error.
+// noResult adapts an operation that returns only an error.
 func noResult(op func(request) error) handler {
 	return func(req request) (response, error) { return response{}, op(req) }
 }
 
-// socketPair is two connected ends that no other child inherits. The first is
-// ours; it is non-blocking, so that closing it ends a read on it.
+// socketPair returns a connected, close-on-exec socket pair. The sockets are non-blocking, so that
+// Close interrupts a pending read.
 func socketPair(kind int) (ours, theirs *os.File, err error) {
 	fds, err := unix.Socketpair(unix.AF_UNIX, kind|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
@@ -204,14 +202,13 @@ func socketPair(kind int) (ours, theirs *os.File, err error) {
 	return os.NewFile(uintptr(fds[0]), "ours"), os.NewFile(uintptr(fds[1]), "theirs"), nil
 }
 
-// sendFD gives a copy of f to the process at the other end of a SOCK_SEQPACKET
-// socket.
+// sendFD sends f's file descriptor over a SOCK_SEQPACKET socket.
 func sendFD(over, f *os.File) error {
 	rights := unix.UnixRights(int(f.Fd()))
 	return os.NewSyscallError("sendmsg", unix.Sendmsg(int(over.Fd()), []byte{0}, rights, nil, 0))
 }
 
-// receiveFD takes what sendFD sent.
+// receiveFD receives a file descriptor from sendFD.
 func receiveFD(over *os.File) (*os.File, error) {
 	oob := make([]byte, unix.CmsgSpace(4))
 	_, n, _, _, err := unix.Recvmsg(int(over.Fd()), make([]byte, 1), oob, unix.MSG_CMSG_CLOEXEC)

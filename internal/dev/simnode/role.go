@@ -15,31 +15,29 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// roleEnv marks a process that was started as a part of a node.
+// roleEnv names the role of a process that was started as part of a node.
 const roleEnv = "NODE_MOUNTS_SIMNODE_ROLE"
 
-// enteredEnv holds the mount namespace that Enter made ("mnt:[4026532000]"). A
-// process that inherits it in that namespace is inside as well; one that was
-// given another namespace since is not.
+// enteredEnv holds the mount namespace that Enter created, such as "mnt:[4026532000]". A child that
+// inherits the variable counts as entered only if it is still in that namespace.
 const enteredEnv = "NODE_MOUNTS_SIMNODE_NAMESPACE"
 
 const (
-	roleHost   = "host"   // the node's own mount namespace, with kubelet in it
-	roleWorker = "worker" // the first process of a container, and its helpers
-	roleExec   = "exec"   // waits for leave, then becomes another program
-	roleWhoami = "whoami" // prints who it runs as: what Exec makes of a copy of this binary
+	roleHost   = "host"   // plays kubelet in the node's mount namespace
+	roleWorker = "worker" // a container's init process, or one of its helpers
+	roleExec   = "exec"   // waits for a request, then execs it
+	roleWhoami = "whoami" // prints its IDs; used when Exec runs a copy of this binary
 )
 
-// self is the running binary, also where its path no longer leads to it: in a
-// container, or after `go test` has removed it.
+// self refers to the running binary even where its path does not, as in a container or after `go
+// test` has deleted it.
 const self = "/proc/self/exe"
 
-// socketFD is the descriptor a role talks through.
+// socketFD is the file descriptor on which a role receives requests.
 const socketFD = 3
 
-// Main runs the role that this process was started for, and ends it, or returns
-// at once in a process that was started for none. It is the first call of main
-// and of TestMain in every program that uses this package.
+// Main runs the role that this process was started for and exits, or returns if there is none.
+// Every binary that uses this package must call it first in main or TestMain.
 func Main() {
 	role := os.Getenv(roleEnv)
 	if role == "" {
@@ -53,7 +51,7 @@ func Main() {
 }
 
 func run(role string) error {
-	// kubelet's and a container runtime's, whatever the caller's shell has.
+	// Use the umask of kubelet and container runtimes, not the caller's.
 	unix.Umask(0o022)
 	switch role {
 	case roleHost:
@@ -72,49 +70,46 @@ func run(role string) error {
 	return nil
 }
 
-// Enter puts the program into a mount namespace of its own, where nothing it
-// mounts reaches the machine: it unshares one, makes everything in it private,
-// and executes the program again, with the same arguments, in the same process.
-// There is no second process, so signals, exit status and standard streams need
-// no passing on. In the new namespace, and in children started there, Enter
-// returns nil at once.
+// Enter moves the process into a new, private mount namespace, so that its mounts do not affect the
+// machine. It unshares the namespace and re-executes the binary with the same arguments. There is
+// no second process, so signals, the exit code and the standard streams need no forwarding. Inside
+// that namespace, including in child processes, Enter returns nil immediately.
 //
-// Call it after Main and before anything else: what the program has done so far
-// is lost. Where the process may not, the error is EPERM and says what it needs.
+// Call it right after Main, because the exec discards all earlier work. Without CAP_SYS_ADMIN the
+// error wraps EPERM.
 func Enter() error {
 	in, err := entered()
 	if in || err != nil {
 		return err
 	}
-	// The namespace belongs to the thread until exec makes it the process's. A
-	// thread that has one and could not exec is never used again: it is not
-	// unlocked.
+	// The namespace belongs to this thread until the exec. The thread is never unlocked, so that it
+	// is not reused if the exec fails.
 	runtime.LockOSThread()
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		if errors.Is(err, unix.EPERM) {
 			return fmt.Errorf("a mount namespace needs root's CAP_SYS_ADMIN: unshare: %w", err)
 		}
-		return fmt.Errorf("making a mount namespace: unshare: %w", err)
+		return fmt.Errorf("creating a mount namespace: unshare: %w", err)
 	}
-	// A new namespace is a peer of the old one where "/" is shared: private, or
-	// every mount made here would appear on the machine as well.
+	// If "/" is shared, the new namespace is a peer of the old one, and mounts would propagate to
+	// the machine.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("making the mount namespace private: mount: %w", err)
 	}
 	shadowInitMountinfo()
 	ns, err := os.Readlink("/proc/thread-self/ns/mnt")
 	if err != nil {
-		return fmt.Errorf("naming the mount namespace: %w", err)
+		return fmt.Errorf("reading the mount namespace ID: %w", err)
 	}
 	if err := os.Setenv(enteredEnv, ns); err != nil {
 		return err
 	}
-	return fmt.Errorf("executing the program again: exec: %w", syscall.Exec(executablePath(), os.Args, os.Environ()))
+	return fmt.Errorf("re-executing the binary: exec: %w", syscall.Exec(executablePath(), os.Args, os.Environ()))
 }
 
-// executablePath is the running binary by its path, where that still leads to it. By
-// self it is executed from the mount that it was started from: one of the namespace
-// that was left, of which no table that an agent can read here tells.
+// executablePath returns the running binary's path, or self if the path no longer refers to it.
+// Executing self would use the mount in the old namespace, which appears in no mount table that an
+// agent here can read.
 func executablePath() string {
 	path, err := os.Executable()
 	if err != nil {
@@ -130,31 +125,31 @@ func executablePath() string {
 	return path
 }
 
-// shadowInitMountinfo shows this process's mount table as that of the machine's first process:
-// it is what an agent takes for its node's, and the node's is the one made here.
-// Where it cannot be shown, an agent cannot look at it either, and goes without.
+// shadowInitMountinfo binds this process's mountinfo over that of PID 1, which the agent reads as
+// its node's mount table. If the bind fails, the agent cannot read that file either and works
+// without it.
 func shadowInitMountinfo() {
 	_ = unix.Mount("/proc/self/mountinfo", "/proc/1/mountinfo", "", unix.MS_BIND, "")
 }
 
-// entered tells whether this process is in a namespace that Enter made.
+// entered reports whether this process is in a namespace that Enter created.
 func entered() (bool, error) {
 	ns, err := os.Readlink("/proc/self/ns/mnt")
 	if err != nil {
-		return false, fmt.Errorf("naming the mount namespace: %w", err)
+		return false, fmt.Errorf("reading the mount namespace ID: %w", err)
 	}
 	return os.Getenv(enteredEnv) == ns, nil
 }
 
-// child is a process of ours that dies with us.
+// child is a child process that is killed when we die.
 type child struct {
 	cmd  *exec.Cmd
-	done chan struct{} // closed when it has ended and has been waited for
+	done chan struct{} // closed once it has exited and been reaped
 }
 
-// start runs cmd. Its death signal is tied to the *thread* that forked, not to
-// the process (prctl(2), PR_SET_PDEATHSIG), and a Go program may end threads: so
-// one thread forks, and does nothing but wait until the child has ended.
+// start starts cmd. The parent-death signal is tied to the forking thread rather than the process
+// (prctl(2), PR_SET_PDEATHSIG), and Go may terminate threads. So the forking thread stays locked
+// until the child has exited.
 func start(cmd *exec.Cmd) (*child, error) {
 	if cmd.SysProcAttr == nil {
 		cmd.SysProcAttr = &syscall.SysProcAttr{}
@@ -170,7 +165,7 @@ func start(cmd *exec.Cmd) (*child, error) {
 		if err != nil {
 			return
 		}
-		// How it ended is in cmd.ProcessState.
+		// The exit status is in cmd.ProcessState.
 		_ = cmd.Wait()
 		close(c.done)
 	}()
@@ -179,7 +174,7 @@ func start(cmd *exec.Cmd) (*child, error) {
 
 func (c *child) pid() int { return c.cmd.Process.Pid }
 
-// kill ends it and waits for that. One that has ended already is no error.
+// kill kills the child and waits for it. It succeeds if the child has already exited.
 func (c *child) kill() error {
 	if err := c.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("killing %s: %w", c.cmd.Args[0], err)
@@ -188,14 +183,13 @@ func (c *child) kill() error {
 	return nil
 }
 
-// stderrWaitDelay is how long what an ended process has said is waited for: one that
-// it started may have the other end of the pipe.
+// stderrWaitDelay limits the wait for an exited process's stderr, which its own children may still
+// hold open.
 const stderrWaitDelay = time.Second
 
-// role is a command that runs this binary, or the copy of it at exe, as one of
-// the roles, with its descriptors from socketFD on. label is what ps shows. What it
-// says comes through a pipe: inherited, a file that the program's output goes to
-// would look like one that the Pod has open.
+// role returns a command that runs exe, this binary or a copy, in the named role, with files
+// starting at socketFD. label is shown by ps. Stderr goes through a pipe, because an inherited log
+// file would look like a file that the Pod has open.
 func role(exe, name, label string, files ...*os.File) *exec.Cmd {
 	return &exec.Cmd{
 		Path:       exe,
@@ -207,9 +201,9 @@ func role(exe, name, label string, files ...*os.File) *exec.Cmd {
 	}
 }
 
-// execProgram is roleExec: it waits for the argument vector on sock, so that
-// its process can be given a cgroup line first, and executes it. What comes back
-// on sock is the error, or the end of the stream once exec has closed it.
+// execProgram implements roleExec. It waits for argv on sock, so that the process can be enrolled
+// in a cgroup first, and then execs it. The peer reads either an error or, once exec has closed
+// sock, EOF.
 func execProgram(sock *os.File) error {
 	unix.CloseOnExec(socketFD)
 	var req request

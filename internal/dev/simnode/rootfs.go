@@ -13,19 +13,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// rootfs says what a container sees. Paths are the host's, except where they
-// name a place in the container.
+// rootfs describes a container's root filesystem. Paths are on the host unless noted.
 type rootfs struct {
 	Scratch string            `json:"scratch"`          // an empty directory to build it on
 	Volume  string            `json:"volume,omitempty"` // "" for none
-	Mount   string            `json:"mount,omitempty"`  // where the volume is, in the container
+	Mount   string            `json:"mount,omitempty"`  // the volume's path in the container
 	Private bool              `json:"private,omitempty"`
 	Binds   map[string]string `json:"binds,omitempty"` // host path to path in the container
 }
 
-// enter makes r the root of this process's mount namespace, in the order in
-// which a container runtime does it: everything becomes a slave first, so that
-// what the host mounts arrives and what is done here stays here.
+// enter makes r the root of this process's mount namespace, in the same order as a container
+// runtime. All mounts first become slaves, so that host mounts propagate in and nothing propagates
+// out.
 func (r rootfs) enter() error {
 	if err := mountAll([]mountStep{
 		{on: "/", flags: unix.MS_REC | unix.MS_SLAVE},
@@ -67,10 +66,9 @@ func (r rootfs) enter() error {
 	return r.pivot()
 }
 
-// programFiles are the files that this program needs to be executed once more:
-// none where it is static. Built with cgo (the race detector, or a plain `go
-// test` on a machine with a C compiler) it has a loader and libraries, which are
-// found where they are on the host.
+// programFiles returns the dynamic loader and shared libraries needed to re-execute this binary, by
+// their host paths. There are none for a static binary. Binaries are dynamic with cgo: under the
+// race detector, or with a plain `go test` when a C compiler is installed.
 func programFiles() ([]string, error) {
 	f, err := elf.Open(self)
 	if err != nil {
@@ -104,8 +102,8 @@ func programFiles() ([]string, error) {
 	return files, nil
 }
 
-// mountSystem mounts a /proc of this pid namespace and /dev/null. The device is
-// bound, not made: a user namespace may not make one.
+// mountSystem mounts /proc for this PID namespace and /dev/null. The device is bind-mounted,
+// because a user namespace cannot create device nodes.
 func (r rootfs) mountSystem() error {
 	if err := mountAll([]mountStep{{
 		from: "proc", on: filepath.Join(r.Scratch, "proc"), fstype: "proc",
@@ -116,7 +114,7 @@ func (r rootfs) mountSystem() error {
 	return r.bind("/dev/null", "/dev/null", unix.MS_PRIVATE)
 }
 
-// bind makes the directory or file from appear at to in the container.
+// bind bind-mounts the host file or directory from at the container path to.
 func (r rootfs) bind(from, to string, propagation uintptr) error {
 	on := filepath.Join(r.Scratch, to)
 	info, err := os.Stat(from)
@@ -137,8 +135,7 @@ func (r rootfs) bind(from, to string, propagation uintptr) error {
 	})
 }
 
-// pivot leaves the old root behind. Once it is detached nothing of the host is
-// reachable by a path, as in a container.
+// pivot switches to the new root and detaches the old one, so that no host path is reachable.
 func (r rootfs) pivot() error {
 	if err := unix.PivotRoot(r.Scratch, filepath.Join(r.Scratch, "old")); err != nil {
 		return &fs.PathError{Op: "pivot_root", Path: r.Scratch, Err: err}
@@ -168,7 +165,7 @@ func mountAll(steps []mountStep) error {
 	return nil
 }
 
-// mkdir makes a directory with exactly this mode, whatever the umask.
+// mkdir creates a directory with exactly this mode, regardless of the umask.
 func mkdir(path string, mode fs.FileMode) error {
 	if err := os.Mkdir(path, mode); err != nil {
 		return err

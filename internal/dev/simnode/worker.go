@@ -43,9 +43,9 @@ const (
 	opExec       = "exec"
 )
 
-// worker is roleWorker: a process in a container that does what it is told. The
-// first process of a container is one; its helpers, who run as somebody else or
-// in namespaces of their own, are others, and are reached through it.
+// worker implements roleWorker: it executes requests inside a container. The container's init
+// process is a worker, and forwards requests to its helpers, which are workers that run as another
+// user or in other namespaces.
 type worker struct {
 	table handler
 
@@ -67,7 +67,7 @@ type helper struct {
 	*client
 }
 
-// program is a process that waits for leave to become another program.
+// program is a roleExec process that is waiting for its argv.
 type program struct {
 	*child
 	sock *os.File
@@ -99,7 +99,7 @@ func newWorker() *worker {
 	return w
 }
 
-// handle answers req, or hands it on to the helper that it is for.
+// handle executes req, or forwards it to the helper named in req.Via.
 func (w *worker) handle(req request) (response, error) {
 	if req.Via == "" {
 		return w.table(req)
@@ -115,9 +115,9 @@ func (w *worker) handle(req request) (response, error) {
 	return h.call(req)
 }
 
-// spawn starts the helper named To: as UID and GID without any capability, or,
-// with Flag, as this process's user in a user and mount namespace of its own.
-// The answer is its pid in this pid namespace.
+// spawn starts the helper named req.To and returns its PID in this PID namespace. It runs as
+// req.UID and req.GID without capabilities or, if req.Flag is set, as this user in new user and
+// mount namespaces.
 func (w *worker) spawn(req request) (response, error) {
 	ours, theirs, err := socketPair(unix.SOCK_STREAM)
 	if err != nil {
@@ -132,8 +132,7 @@ func (w *worker) spawn(req request) (response, error) {
 			GidMappings: []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getegid(), Size: 1}},
 		}
 	} else {
-		// Leaving uid 0 takes the capabilities away, and exec does not give them
-		// back to another user.
+		// Switching from uid 0 drops all capabilities, and exec does not restore them.
 		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(req.UID), Gid: uint32(req.GID)}}
 	}
 	c, err := start(cmd)
@@ -147,7 +146,7 @@ func (w *worker) spawn(req request) (response, error) {
 	return response{N: c.pid()}, nil
 }
 
-// killHelper ends the helper named To.
+// killHelper kills the helper named req.To.
 func (w *worker) killHelper(req request) error {
 	w.mu.Lock()
 	h, ok := w.helpers[req.To]
@@ -160,8 +159,8 @@ func (w *worker) killHelper(req request) error {
 	return h.kill()
 }
 
-// prepare starts the process of a program and answers its pid in this pid
-// namespace. It runs the program once exec says so.
+// prepare starts a roleExec process and returns its PID in this PID namespace. The process waits
+// until exec is called.
 func (w *worker) prepare(req request) (response, error) {
 	ours, theirs, err := socketPair(unix.SOCK_STREAM)
 	if err != nil {
@@ -181,7 +180,7 @@ func (w *worker) prepare(req request) (response, error) {
 	return response{N: p.pid()}, nil
 }
 
-// exec lets the prepared process run its program, and answers how it ended.
+// exec sends argv to a prepared process and returns its exit status and output.
 func (w *worker) exec(req request) (response, error) {
 	w.mu.Lock()
 	p := w.prepared[req.Handle]
@@ -194,7 +193,7 @@ func (w *worker) exec(req request) (response, error) {
 	if err := json.NewEncoder(p.sock).Encode(req); err != nil {
 		return response{}, errors.Join(fmt.Errorf("starting a program: %w", err), p.kill())
 	}
-	// The process closes the socket by executing the program, or says why not.
+	// A successful exec closes the socket; otherwise the process sends an error.
 	var failed response
 	err := json.NewDecoder(p.sock).Decode(&failed)
 	<-p.done
@@ -207,7 +206,7 @@ func (w *worker) exec(req request) (response, error) {
 	return response{N: exitStatus(p.cmd), Text: p.out.String()}, nil
 }
 
-// exitStatus is the exit code, or 128 and the signal, as a shell gives it.
+// exitStatus returns the exit code, or 128 plus the signal, as a shell does.
 func exitStatus(cmd *exec.Cmd) int {
 	if ws, ok := cmd.ProcessState.Sys().(syscall.WaitStatus); ok && ws.Signaled() {
 		return 128 + int(ws.Signal())

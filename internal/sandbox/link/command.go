@@ -16,7 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// Command is the command, for its reference.
+// Command returns the root command, for generating the reference documentation.
 func Command() *cobra.Command { return command("") }
 
 // Main runs the command and returns its exit status.
@@ -29,11 +29,10 @@ func command(version string) *cobra.Command {
 	var background bool
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-link",
-		Short: "Show mounted folders in the home folder",
-		Long: `node-mounts-link runs in a sandbox and keeps a link in the home folder for each
-folder that is mounted: /home/jovyan/ada leads to /mnt/datalayer/ada. A link appears
-and goes with its mount. If the home folder has a file, a folder or another link of
-that name, it stays as it is.`,
+		Short: "Symlink a sandbox's mounts into its home folder",
+		Long: `node-mounts-link runs in a sandbox and maintains a symlink in the home folder for each
+mount: /home/jovyan/ada points to /mnt/datalayer/ada. The link is created and removed
+with its mount. An existing file, directory or other link of that name is left alone.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := l.validate(); err != nil {
 				return err
@@ -45,29 +44,29 @@ that name, it stays as it is.`,
 		},
 	}, version)
 	f := cmd.Flags()
-	f.StringVar(&l.mountDir, "folders", grant.DefaultMountPath, "where folders are mounted")
+	f.StringVar(&l.mountDir, "folders", grant.DefaultMountPath, "directory that contains the mounts")
 	f.StringVar(&l.home, "home", "/home/jovyan", "the home folder")
-	f.BoolVar(&background, "background", false, "check the two folders, then run in the background")
+	f.BoolVar(&background, "background", false, "check both directories, then run in the background")
 	return cmd
 }
 
-// validate finds out whether links can be made. The mount table has no paths that lead
-// through links, so folders becomes what it really is.
+// validate checks that links can be created. It resolves symlinks in mountDir, because the mount
+// table lists resolved paths.
 func (l *linker) validate() (err error) {
 	if !filepath.IsAbs(l.mountDir) {
-		return cmdline.Usage(fmt.Errorf("--folders %s does not begin with a slash", l.mountDir), "give the whole path")
+		return cmdline.Usage(fmt.Errorf("--folders %s is not an absolute path", l.mountDir), "pass an absolute path")
 	}
 	if l.mountDir, err = filepath.EvalSymlinks(l.mountDir); err != nil {
-		return cmdline.WithHint(err, "set --folders to where the container mounts the volume for folders")
+		return cmdline.WithHint(err, "set --folders to the mount path of the gateway volume")
 	}
 	if err := unix.Access(l.home+"/", unix.W_OK|unix.X_OK); err != nil {
-		return cmdline.WithHint(fmt.Errorf("no links can be made in %s: %w", l.home, err), "set --home to a folder that this user may write to")
+		return cmdline.WithHint(fmt.Errorf("cannot create links in %s: %w", l.home, err), "set --home to a directory that this user can write to")
 	}
 	return nil
 }
 
-// run is follow until ctx ends. A thread that waits for mounts cannot be told to end:
-// it ends with the process.
+// run calls watchMounts until ctx is done. The goroutine blocked in poll(2) cannot be interrupted
+// and exits with the process.
 func (l linker) run(ctx context.Context, stderr io.Writer) error {
 	done := make(chan error, 1)
 	go func() { done <- l.watchMounts(stderr) }()
@@ -79,8 +78,8 @@ func (l linker) run(ctx context.Context, stderr io.Writer) error {
 	}
 }
 
-// daemonize runs the program again, in a session of its own and without this one's output:
-// a container runtime waits until nobody has that open.
+// daemonize re-executes the binary in a new session without this process's output streams, because
+// a container runtime waits until those are closed.
 func (l linker) daemonize() error {
 	cmd := exec.Command(os.Args[0], "--folders", l.mountDir, "--home", l.home)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}

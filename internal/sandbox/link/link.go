@@ -1,8 +1,8 @@
-// Package link is node-mounts-link, which shows the folders that are mounted into a
-// sandbox in its home folder. It runs in the sandbox, as the sandbox's user.
+// Package link implements node-mounts-link, which symlinks each of a sandbox's mounts into its home
+// folder. It runs in the sandbox as the sandbox's user.
 //
-// Each sandbox has a copy of it. So it is a program of 3 MB, and no command of
-// node-mounts, which has 70.
+// Every sandbox needs a copy, so it is a separate 3 MB binary rather than a subcommand of the 70 MB
+// node-mounts.
 package link
 
 import (
@@ -20,18 +20,17 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-// linker are those of one home folder: home/NAME leads to folders/NAME.
+// linker maintains the symlinks home/NAME -> mountDir/NAME.
 type linker struct{ mountDir, home string }
 
-// watchMounts makes and removes links as folders come and go. It ends when it cannot know
-// of them any more.
+// watchMounts creates and removes links as mounts appear and disappear. It returns only if the
+// mount table cannot be read.
 //
-// It reads the mount table and never looks into the folders. A folder is there before
-// something is mounted on it, and for a moment after; one whose storage is dead would
-// not answer. The kernel wakes a reader of the table at each change
+// It never lists mountDir: a mount point exists briefly before and after its mount, and accessing a
+// mount with dead storage would block. The kernel signals POLLPRI on the mount table at each change
 // (proc_pid_mounts(5)).
 func (l linker) watchMounts(stderr io.Writer) error {
-	// Not os.Open: Go would wait for the file's events too, and each comes only once.
+	// os.Open would register the file with Go's poller, which would consume the events.
 	fd, err := unix.Open("/proc/self/mountinfo", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("open the mount table: %w", err)
@@ -43,7 +42,7 @@ func (l linker) watchMounts(stderr io.Writer) error {
 		if err != nil {
 			return err
 		}
-		// A full disk may have room at the next change.
+		// Keep running after errors: a full disk may have space at the next change.
 		cmdline.Print(stderr, l.update(mounted), cmdline.Hint)
 		if _, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLPRI}}, -1); err != nil && !errors.Is(err, unix.EINTR) {
 			return fmt.Errorf("wait for mounts: %w", err)
@@ -51,7 +50,7 @@ func (l linker) watchMounts(stderr io.Writer) error {
 	}
 }
 
-// mounted are the names in folders at which, or beneath which, something is mounted.
+// mounted returns the entries of mountDir that have a mount at or below them.
 func (l linker) mounted(table io.ReadSeeker) (map[string]bool, error) {
 	if _, err := table.Seek(0, io.SeekStart); err != nil {
 		return nil, err
@@ -67,8 +66,8 @@ func (l linker) mounted(table io.ReadSeeker) (map[string]bool, error) {
 	return names, err
 }
 
-// update removes links to what is not mounted any more, also those that a checkpoint
-// brought back, and makes those that are missing. What else has such a name stays.
+// update removes stale links, including those restored from a checkpoint, and creates missing ones.
+// It leaves other files with the same name alone.
 func (l linker) update(mounted map[string]bool) error {
 	entries, err := os.ReadDir(l.home)
 	if err != nil {
@@ -77,9 +76,9 @@ func (l linker) update(mounted map[string]bool) error {
 	var errs []error
 	for _, entry := range entries {
 		file := filepath.Join(l.home, entry.Name())
-		dest, _ := os.Readlink(file) // "" where it is no link
+		dest, _ := os.Readlink(file) // "" if it is not a symlink
 		if dest == filepath.Join(l.mountDir, entry.Name()) && !mounted[entry.Name()] {
-			// Not os.Remove, which removes empty folders too.
+			// os.Remove would also remove an empty directory.
 			if err := unix.Unlink(file); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				errs = append(errs, fmt.Errorf("remove the link %s: %w", file, err))
 			}

@@ -209,11 +209,11 @@ func TestOneLinkShowsAllThatIsMountedBeneathAFolder(t *testing.T) {
 func TestItSaysWhyItCannotMakeLinks(t *testing.T) {
 	s := start(t, t.TempDir())
 	for _, c := range []struct{ args, says string }{
-		{"--home=/home/ada", "no links can be made in /home/ada: no such file or directory"},
-		{"--home=/etc", "no links can be made in /etc: "},
-		{"--home=" + program, "no links can be made in " + program + ": not a directory"},
+		{"--home=/home/ada", "cannot create links in /home/ada: no such file or directory"},
+		{"--home=/etc", "cannot create links in /etc: "},
+		{"--home=" + program, "cannot create links in " + program + ": not a directory"},
 		{"--folders=/mnt/other", "/mnt/other: no such file or directory"},
-		{"--folders=mnt", "--folders mnt does not begin with a slash"},
+		{"--folders=mnt", "--folders mnt is not an absolute path"},
 	} {
 		for _, background := range []string{"--background=false", "--background"} {
 			if status, out := s.run(c.args, background); status == 0 || !strings.Contains(out, c.says) || !strings.Contains(out, "\nhint: ") {

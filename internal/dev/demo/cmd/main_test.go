@@ -175,7 +175,7 @@ func TestAStartupFailureIsReportedOnce(t *testing.T) {
 	p := newProcess(t)
 	p.Env = append(p.Env, "TMPDIR=/nowhere")
 	must(t, p.Start())
-	p.mustEnd(t, 1, "error: making a node: stat /nowhere: no such file or directory\n")
+	p.mustEnd(t, 1, "error: creating a node: stat /nowhere: no such file or directory\n")
 
 	// Built under a strict umask, nobody but root could run it.
 	must(t, os.Chmod("/proc/self/exe", 0o755))
