@@ -193,7 +193,7 @@ func annotate(t *testing.T, client kube.Client, value *string, until func(ready 
 	}
 }
 
-func TestTheAgentServesAGrantAndLeavesItStandingWhenItStops(t *testing.T) {
+func TestTheAgentMountsAGrantAndLeavesItMountedWhenItStops(t *testing.T) {
 	node, err := simnode.New(simnode.Options{})
 	if err != nil {
 		t.Fatal(err)

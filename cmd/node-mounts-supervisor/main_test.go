@@ -259,7 +259,7 @@ func (c *running) ended(pidfd *os.File) {
 	}
 }
 
-func TestSIGTERMReachesTheChildrenAndTheSupervisorEndsInOrder(t *testing.T) {
+func TestSIGTERMReachesTheChildrenAndTheSupervisorExitsGracefully(t *testing.T) {
 	c := start(t, "now", nil, "--grace", "300ms")
 	_, _, polite := c.child("cache", "wait")
 	_, _, stubborn := c.child("", "stubborn")
@@ -309,7 +309,7 @@ func TestNoChildOutlivesAKilledSupervisor(t *testing.T) {
 	}
 }
 
-func TestTheFirstProcessOfANamespaceWaitsForOrphans(t *testing.T) {
+func TestAsPID1TheSupervisorReapsOrphans(t *testing.T) {
 	c := start(t, "pid 1", &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS})
 	k, _, pidfd := c.child("", "orphans")
 	// The exits of children are not taken away from it.
@@ -383,7 +383,7 @@ func TestThreeCapabilitiesSuffice(t *testing.T) {
 	c.ended(stubborn)
 }
 
-func TestASupervisorWhoseLogIsClosedGoesOn(t *testing.T) {
+func TestTheSupervisorSurvivesAClosedLog(t *testing.T) {
 	read, write, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -433,7 +433,7 @@ func TestASupervisorWhoseLogIsClosedGoesOn(t *testing.T) {
 	}
 }
 
-func TestACheckAsksTheSupervisorThatListens(t *testing.T) {
+func TestCheckQueriesTheRunningSupervisor(t *testing.T) {
 	c := start(t, "as in a container", nil)
 	// What kubelet runs in the container may do no more than the supervisor.
 	ask := func(socket string) (int, string, string) {

@@ -82,30 +82,30 @@ func queryAgents(ctx context.Context, agents agentclient.Interface, nodes []stri
 		out.forbidden = apierrors.IsForbidden(err)
 		return out
 	}
-	var wanted []agentclient.Agent
+	var selected []agentclient.Agent
 	for _, name := range nodes {
 		agent := agentclient.Agent{Node: name, Reason: "no agent found"}
 		if i := slices.IndexFunc(found.Agents, func(a agentclient.Agent) bool { return a.Node == name }); i >= 0 {
 			agent = found.Agents[i]
 		}
-		wanted = append(wanted, agent)
+		selected = append(selected, agent)
 	}
-	why := map[string][]agentclient.Response{}
-	for _, a := range agentclient.DescribeAll(ctx, agents, wanted, agentclient.DefaultTimeout) {
+	failures := map[string][]agentclient.Response{}
+	for _, a := range agentclient.DescribeAll(ctx, agents, selected, agentclient.DefaultTimeout) {
 		out.nodes[a.Node] = a
 		if a.Err != nil {
 			// Mask the Pod name, so that nodes with the same failure share one warning.
-			alike := strings.ReplaceAll(a.Err.Error(), cmp.Or(a.Pod, "POD"), "POD")
-			why[alike] = append(why[alike], a)
+			key := strings.ReplaceAll(a.Err.Error(), cmp.Or(a.Pod, "POD"), "POD")
+			failures[key] = append(failures[key], a)
 		}
 	}
-	for _, w := range slices.Sorted(maps.Keys(why)) {
+	for _, w := range slices.Sorted(maps.Keys(failures)) {
 		var names []string
-		for _, a := range why[w] {
+		for _, a := range failures[w] {
 			names = append(names, a.Node)
 		}
 		// Show the first node's error for the whole group.
-		out.warnings = append(out.warnings, fmt.Sprintf("cannot query the agent on %s: %v", strings.Join(names, ", "), why[w][0].Err))
+		out.warnings = append(out.warnings, fmt.Sprintf("cannot query the agent on %s: %v", strings.Join(names, ", "), failures[w][0].Err))
 	}
 	return out
 }
@@ -113,22 +113,22 @@ func queryAgents(ctx context.Context, agents agentclient.Interface, nodes []stri
 // mergeInto adds the agent's view of the Pod to sum. It does nothing if that agent was not queried
 // or did not respond.
 func (s agentViews) mergeInto(sum *podSummary) {
-	answer, asked := s.nodes[sum.Node]
-	if !asked || answer.Err != nil {
+	response, queried := s.nodes[sum.Node]
+	if !queried || response.Err != nil {
 		return
 	}
-	var seen nodeview.Pod // stays empty if the agent has no state for the Pod
-	if i := slices.IndexFunc(answer.View.Pods, func(p nodeview.Pod) bool { return p.UID == sum.UID }); i >= 0 {
-		seen = answer.View.Pods[i]
+	var view nodeview.Pod // stays empty if the agent has no state for the Pod
+	if i := slices.IndexFunc(response.View.Pods, func(p nodeview.Pod) bool { return p.UID == sum.UID }); i >= 0 {
+		view = response.View.Pods[i]
 	}
-	sum.Published, sum.Leaked = &seen.Published, &seen.Leaked
-	for _, m := range seen.Mounts {
+	sum.Published, sum.Leaked = &view.Published, &view.Leaked
+	for _, m := range view.Mounts {
 		if i := slices.IndexFunc(sum.Targets, func(t targetSummary) bool { return t.Target == m.Target }); i >= 0 {
 			sum.Targets[i].Flags = m.Flags
 			sum.Targets[i].setFetchProgress(m)
 		}
 	}
-	for _, h := range seen.Held {
+	for _, h := range view.Held {
 		i := slices.IndexFunc(sum.Targets, func(t targetSummary) bool { return t.Target == h.Target && t.Code == string(grant.CodeHeld) })
 		switch {
 		case i < 0: // a terminating Pod's status does not list it

@@ -36,7 +36,7 @@ func seen() nodeview.Node {
 	}
 }
 
-func TestWhatAnAgentSeesIsAddedToItsPodsAlone(t *testing.T) {
+func TestAnAgentsViewIsMergedOnlyIntoItsOwnPods(t *testing.T) {
 	var f agentclienttest.Fake
 	f.AddNode(seen())
 	f.AddFailing("node-b", errors.New("agent-node-b is broken"))
@@ -75,7 +75,7 @@ func TestWhatAnAgentSeesIsAddedToItsPodsAlone(t *testing.T) {
 	}
 }
 
-func TestAHeldMountThatTheAnswerHasIsNotCountedTwice(t *testing.T) {
+func TestAHeldMountInTheStatusIsNotCountedTwice(t *testing.T) {
 	var f agentclienttest.Fake
 	f.AddNode(seen())
 	sum := podSummary{UID: "u1", Node: "node-a", Held: 1, Targets: []targetSummary{{Target: "old", State: targetHeld, Code: string(grant.CodeHeld)}}}
@@ -86,7 +86,7 @@ func TestAHeldMountThatTheAnswerHasIsNotCountedTwice(t *testing.T) {
 	}
 }
 
-func TestWithoutAgentsOneLineSaysWhy(t *testing.T) {
+func TestMissingAgentsProduceOneWarning(t *testing.T) {
 	for want, f := range map[string]*agentclienttest.Fake{
 		"cannot query the agents: no rights": {Err: errors.New("no rights")},
 		"cannot query the agents: no agents found (" + agentclient.Selector + "): set their namespace with --agent-namespace": {},
@@ -97,7 +97,7 @@ func TestWithoutAgentsOneLineSaysWhy(t *testing.T) {
 	}
 }
 
-func TestNodesAreShownWithWhatIsBoundOnThem(t *testing.T) {
+func TestNodesAreListedWithTheirMounts(t *testing.T) {
 	var f agentclienttest.Fake
 	f.AddNode(seen())
 	f.AddNode(nodeview.Node{Node: "node-b", Reason: "run `mount --make-rshared /`", Pods: []nodeview.Pod{{UID: "u9"}}})
@@ -133,7 +133,7 @@ func TestNodesAreShownWithWhatIsBoundOnThem(t *testing.T) {
 	}
 }
 
-func TestACertificateThatIsNotAcceptedIsNoSilence(t *testing.T) {
+func TestACertificateErrorIsNotReportedAsAnUnreachableServer(t *testing.T) {
 	server := httptest.NewUnstartedServer(nil)
 	server.Config.ErrorLog = log.New(io.Discard, "", 0)
 	server.StartTLS()

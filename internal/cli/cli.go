@@ -156,15 +156,15 @@ func asUsage(check cobra.PositionalArgs) cobra.PositionalArgs {
 
 // argsBetween requires between least and most arguments; a negative most means no limit. what
 // describes them in errors, such as "a POD".
-func argsBetween(least, most int, what string) cobra.PositionalArgs {
+func argsBetween(minArgs, maxArgs int, what string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		switch {
-		case len(args) < least:
+		case len(args) < minArgs:
 			return fmt.Errorf("%s needs %s", cmd.CommandPath(), what)
-		case most >= 0 && len(args) > most && most == 0:
+		case maxArgs >= 0 && len(args) > maxArgs && maxArgs == 0:
 			return fmt.Errorf("%s takes no arguments, got %q", cmd.CommandPath(), args[0])
-		case most >= 0 && len(args) > most:
-			return fmt.Errorf("%s takes %s, got extra argument %q", cmd.CommandPath(), what, args[most])
+		case maxArgs >= 0 && len(args) > maxArgs:
+			return fmt.Errorf("%s takes %s, got extra argument %q", cmd.CommandPath(), what, args[maxArgs])
 		}
 		return nil
 	}
@@ -182,13 +182,13 @@ const (
 )
 
 // addFlag adds -o with the given formats. The first is the default.
-func (o *outputFormat) addFlag(cmd *cobra.Command, forms ...outputFormat) {
-	*o = forms[0]
+func (o *outputFormat) addFlag(cmd *cobra.Command, formats ...outputFormat) {
+	*o = formats[0]
 	var names []string
-	for _, f := range forms {
+	for _, f := range formats {
 		names = append(names, string(f))
 	}
-	cmd.Flags().VarP(&outputFlag{o, forms}, "output", "o", strings.Join(names, ", "))
+	cmd.Flags().VarP(&outputFlag{o, formats}, "output", "o", strings.Join(names, ", "))
 	complete(cmd, "output", names...)
 }
 

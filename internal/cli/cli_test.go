@@ -85,7 +85,7 @@ func api(t *testing.T, watched func()) (kubeconfig string) {
 	})
 }
 
-func TestAWaitThatIsInterruptedSaysSoAndNothingMore(t *testing.T) {
+func TestAnInterruptedWaitPrintsOnlyTheInterruption(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	kubeconfig := api(t, cancel)
@@ -115,7 +115,7 @@ func mute(t *testing.T, hasStatus int32) (kubeconfig string) {
 	})
 }
 
-func TestATimeoutIsForAllThatACommandDoes(t *testing.T) {
+func TestTheTimeoutCoversTheWholeCommand(t *testing.T) {
 	for name, args := range map[string][]string{
 		"grant":  {"grant", "sandbox", "--source", "y", "--target", "y", "--wait"},
 		"set":    {"grant", "sandbox", "--source", "y", "--target", "y", "--wait", "--replace"},
@@ -155,7 +155,7 @@ func contested(t *testing.T) (kubeconfig string) {
 	})
 }
 
-func TestAPodThatOthersAlwaysWriteFirstIsSaidToBeThat(t *testing.T) {
+func TestPersistentConflictsAreReportedWithAHint(t *testing.T) {
 	got := run(t, "grant", "sandbox", "--source", "y", "--target", "y", "--wait", "--timeout", "1s", "--kubeconfig", contested(t))
 	if got.status != 4 || !strings.HasPrefix(got.err, "error: timed out after 1s: grant on Pod here/sandbox: ") || !strings.Contains(got.err, "modified") ||
 		!strings.Contains(got.err, "\nhint: something writes the Pod all the time: ") {
@@ -163,7 +163,7 @@ func TestAPodThatOthersAlwaysWriteFirstIsSaidToBeThat(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrongWithACommandLineIsSaidWithoutACluster(t *testing.T) {
+func TestUsageErrorsAreReportedWithoutACluster(t *testing.T) {
 	t.Setenv("KUBECONFIG", filepath.Join(t.TempDir(), "absent"))
 	mistyped := filepath.Join(t.TempDir(), "mounts.yaml")
 	must(t, os.WriteFile(mistyped, []byte("- {source: home/ada, tarlget: ada}\n"), 0o600))
@@ -192,7 +192,7 @@ func TestWhatIsWrongWithACommandLineIsSaidWithoutACluster(t *testing.T) {
 	}
 }
 
-func TestEveryCommandExplainsItself(t *testing.T) {
+func TestEveryCommandAndFlagHasHelp(t *testing.T) {
 	for _, cmd := range commands(cli.Command()) {
 		if cmd.Short == "" || cmd.RunE == nil && cmd.Run == nil {
 			t.Errorf("%s has no description or does nothing", cmd.CommandPath())
@@ -211,7 +211,7 @@ func TestEveryCommandExplainsItself(t *testing.T) {
 	}
 }
 
-func TestTheCommandsInTheProseOfTheDocsAreThoseOfTheProgram(t *testing.T) {
+func TestCommandsQuotedInTheDocsExist(t *testing.T) {
 	pages, err := filepath.Glob("../../docs/*/*.md")
 	must(t, err)
 	found := 0

@@ -49,8 +49,8 @@ func (c *clusterFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&c.prefix, "annotation-prefix", grant.DefaultPrefix, "domain prefix of the annotations and the label")
 }
 
-func (c *clusterFlags) addNamespaceFlag(cmd *cobra.Command, without, usage string) {
-	cmd.Flags().StringVarP(&c.namespace, "namespace", "n", without, usage)
+func (c *clusterFlags) addNamespaceFlag(cmd *cobra.Command, defaultValue, usage string) {
+	cmd.Flags().StringVarP(&c.namespace, "namespace", "n", defaultValue, usage)
 	completeWith(cmd, "namespace", c.namespaces)
 }
 
@@ -191,18 +191,18 @@ func (c *clusterFlags) config() (*rest.Config, error) {
 // validateURLs checks the server and proxy URLs of the selected context. client-go's own errors
 // would quote an invalid URL, including any password in it.
 func (c *clusterFlags) validateURLs(raw clientcmdapi.Config) error {
-	in := raw.Contexts[cmp.Or(c.context, raw.CurrentContext)]
-	if in == nil || raw.Clusters[in.Cluster] == nil {
+	selected := raw.Contexts[cmp.Or(c.context, raw.CurrentContext)]
+	if selected == nil || raw.Clusters[selected.Cluster] == nil {
 		return nil // client-go reports this
 	}
-	used := raw.Clusters[in.Cluster]
-	if used.Server != "" {
-		if _, _, err := rest.DefaultServerURL(used.Server, "", schema.GroupVersion{}, true); err != nil {
-			return fmt.Errorf("the server of its cluster %.80q is not a valid URL", in.Cluster)
+	cluster := raw.Clusters[selected.Cluster]
+	if cluster.Server != "" {
+		if _, _, err := rest.DefaultServerURL(cluster.Server, "", schema.GroupVersion{}, true); err != nil {
+			return fmt.Errorf("the server of its cluster %.80q is not a valid URL", selected.Cluster)
 		}
 	}
-	if u, err := url.Parse(used.ProxyURL); used.ProxyURL != "" && (err != nil || !slices.Contains([]string{"http", "https", "socks5"}, u.Scheme)) {
-		return fmt.Errorf("the proxy-url of its cluster %.80q is not a valid proxy URL (http, https or socks5)", in.Cluster)
+	if u, err := url.Parse(cluster.ProxyURL); cluster.ProxyURL != "" && (err != nil || !slices.Contains([]string{"http", "https", "socks5"}, u.Scheme)) {
+		return fmt.Errorf("the proxy-url of its cluster %.80q is not a valid proxy URL (http, https or socks5)", selected.Cluster)
 	}
 	return nil
 }
@@ -218,7 +218,7 @@ func (c *clusterFlags) loader() clientcmd.ClientConfig {
 // kubeconfigError explains why the kubeconfig cannot be used. Without --kubeconfig, KUBECONFIG
 // takes precedence over ~/.kube/config even if none of its files exist.
 func (c *clusterFlags) kubeconfigError(err error) error {
-	const correct = "fix KUBECONFIG or set --kubeconfig; if neither is set, ~/.kube/config is used"
+	const hint = "fix KUBECONFIG or set --kubeconfig; if neither is set, ~/.kube/config is used"
 	empty, files := clientcmd.IsEmptyConfig(err), os.Getenv(clientcmd.RecommendedConfigPathEnvVar)
 	exists := func(file string) bool {
 		_, err := os.Stat(file)
@@ -226,9 +226,9 @@ func (c *clusterFlags) kubeconfigError(err error) error {
 	}
 	switch named := c.kubeconfig == "" && files != ""; {
 	case named && !slices.ContainsFunc(filepath.SplitList(files), exists):
-		return cmdline.WithHint(fmt.Errorf("KUBECONFIG names %s, which does not exist", files), correct)
+		return cmdline.WithHint(fmt.Errorf("KUBECONFIG names %s, which does not exist", files), hint)
 	case named && empty:
-		return cmdline.WithHint(fmt.Errorf("there is no cluster in %s, which KUBECONFIG names", files), correct)
+		return cmdline.WithHint(fmt.Errorf("there is no cluster in %s, which KUBECONFIG names", files), hint)
 	case empty:
 		return cmdline.WithHint(errors.New("no kubeconfig found, and not running in a Pod"), "set --kubeconfig or KUBECONFIG")
 	}

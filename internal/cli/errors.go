@@ -38,12 +38,12 @@ func ExitStatuses() []ExitStatus {
 // printError prints err and its hints. name replaces "node-mounts" in the hints, and command is the
 // path of the command that failed.
 func printError(w io.Writer, name, command string, err error) {
-	told := err
+	rest := err
 	if errors.Is(err, context.Canceled) {
 		fmt.Fprintln(w, "error: interrupted")
-		told = cmdline.Except(err, context.Canceled)
+		rest = cmdline.Except(err, context.Canceled)
 	}
-	cmdline.Print(w, told, func(err error) string {
+	cmdline.Print(w, rest, func(err error) string {
 		return strings.ReplaceAll(hintOf(err, command), "`"+programName, "`"+name)
 	})
 }

@@ -28,7 +28,7 @@ func TestErrorsBecomeExitStatusesInOnePlace(t *testing.T) {
 	}
 }
 
-func TestWhatIsReportedIsSafeForATerminalAndComplete(t *testing.T) {
+func TestPrintedErrorsAreSanitizedAndComplete(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want string

@@ -53,10 +53,10 @@ func findCodes(args []string) ([]grant.CodeInfo, error) {
 	}
 	var found []grant.CodeInfo
 	for _, arg := range args {
-		wanted := shortCode(strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(arg), "-", "_")))
-		i := slices.Index(known, wanted)
+		code := shortCode(strings.ToUpper(strings.ReplaceAll(strings.TrimSpace(arg), "-", "_")))
+		i := slices.Index(known, code)
 		if i < 0 {
-			return nil, cmdline.Usage(fmt.Errorf("unknown code %.80q", arg), cmdline.Suggest(wanted, known, len(wanted)/3, "`node-mounts explain` lists them"))
+			return nil, cmdline.Usage(fmt.Errorf("unknown code %.80q", arg), cmdline.Suggest(code, known, len(code)/3, "`node-mounts explain` lists them"))
 		}
 		found = append(found, grant.Codes()[i])
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-func TestWhatIsBeingFetchedSaysHowFarItIs(t *testing.T) {
+func TestAFetchShowsItsProgress(t *testing.T) {
 	fetching := nodeview.Mount{State: nodeview.StateFetching, Progress: &nodeview.Progress{Phase: "fetching", Bytes: 3 << 19}}
 	notReady := string(grant.CodeNotReady)
 	for name, c := range map[string]struct {

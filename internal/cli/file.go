@@ -47,13 +47,13 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 		return nil, nil, errs
 	}
 	for i, m := range set.Mounts {
-		is := written[m.Target]
-		source, _ := is["source"].(string)
+		entry := written[m.Target]
+		source, _ := entry["source"].(string)
 		info, _ := m.Kind.Info()
 		if info.OnClaim() && strings.Contains(source, "://") {
 			return nil, nil, fmt.Errorf("%s: the source is a URL, not a directory on the shared volume: set kind to git, cloud-storage or nfs", m.Target)
 		}
-		if is["mode"] == nil {
+		if entry["mode"] == nil {
 			set.Mounts[i].Mode = info.DefaultMode()
 		}
 		notes = noteAbsoluteSource(notes, source, m)

@@ -98,11 +98,11 @@ func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
 	}
 	ctx, cancel := g.wait.withTimeout(cmd.Context())
 	defer cancel()
-	ask := s.grants.Add
+	write := s.grants.Add
 	if g.replace {
-		ask = s.grants.Grant
+		write = s.grants.Grant
 	}
-	asked, err := ask(ctx, pod, mounts...)
+	req, err := write(ctx, pod, mounts...)
 	if err != nil {
 		return s.wrapTimeout(cmd.Context(), ctx, pod, g.wait.timeout, s.withReplaceHint(pod, err))
 	}
@@ -110,7 +110,7 @@ func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
 	for _, m := range mounts {
 		targets = append(targets, m.Target)
 	}
-	w := expectation{request: asked, timeout: g.wait.timeout}
+	w := expectation{request: req, timeout: g.wait.timeout}
 	if !g.replace {
 		w.mounted = targets
 	}
@@ -127,13 +127,13 @@ func (s *session) withReplaceHint(pod client.PodRef, err error) error {
 
 // printOrWait reports a grant that was just written: with --wait it waits for the status and prints
 // that, otherwise it prints what, a summary of the change.
-func (s *session) printOrWait(ctx context.Context, cmd *cobra.Command, form outputFormat, wait waitFlags, w expectation, what string) error {
+func (s *session) printOrWait(ctx context.Context, cmd *cobra.Command, format outputFormat, wait waitFlags, w expectation, what string) error {
 	s.warnPodMounts(ctx, cmd, w.request)
 	if wait.wait {
-		return s.waitAndPrint(ctx, cmd, form, w)
+		return s.waitAndPrint(ctx, cmd, format, w)
 	}
-	if form.structured() {
-		return writeDocument(cmd.OutOrStdout(), form, newResult(w.request, nil))
+	if format.structured() {
+		return writeDocument(cmd.OutOrStdout(), format, newResult(w.request, nil))
 	}
 	_, err := fmt.Fprintf(cmd.OutOrStdout(), "pod/%s %s (hash %s)\n", w.request.Name, what, w.request.Hash)
 	return err
@@ -171,8 +171,8 @@ func (g *grantOptions) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 	if err != nil {
 		return nil, err
 	}
-	mounts, rooted, err := parseMounts(text)
-	g.notes = rooted
+	mounts, notes, err := parseMounts(text)
+	g.notes = notes
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", g.file, err)
 	}

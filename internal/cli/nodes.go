@@ -26,7 +26,7 @@ type nodeRow struct {
 }
 
 // listNodes prints every node as its agent reports it.
-func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.Interface, form outputFormat) error {
+func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.Interface, format outputFormat) error {
 	found, err := agents.List(ctx)
 	if err != nil {
 		return err
@@ -34,13 +34,13 @@ func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.In
 	for _, what := range found.Warnings {
 		fmt.Fprintln(errOut, cmdline.Sanitize("warning: "+what))
 	}
-	answers := agentclient.DescribeAll(ctx, agents, found.Agents, agentclient.DefaultTimeout)
+	responses := agentclient.DescribeAll(ctx, agents, found.Agents, agentclient.DefaultTimeout)
 	rows := []nodeRow{}
-	for _, a := range answers {
+	for _, a := range responses {
 		rows = append(rows, nodeRowOf(a))
 	}
-	if form.structured() {
-		return writeDocument(out, form, map[string]any{"nodes": rows})
+	if format.structured() {
+		return writeDocument(out, format, map[string]any{"nodes": rows})
 	}
 	if len(rows) == 0 {
 		fmt.Fprintf(errOut, "No agents found (%s): set their namespace with --agent-namespace.\n", agentclient.Selector)
@@ -49,7 +49,7 @@ func listNodes(ctx context.Context, out, errOut io.Writer, agents agentclient.In
 	if err := writeNodes(out, rows); err != nil {
 		return err
 	}
-	return writeGateway(out, answers, form == formatWide)
+	return writeGateway(out, responses, format == formatWide)
 }
 
 func nodeRowOf(a agentclient.Response) nodeRow {
@@ -98,7 +98,7 @@ func writeNodes(w io.Writer, nodes []nodeRow) error {
 }
 
 // writeGateway writes one row per mount, including held mounts.
-func writeGateway(w io.Writer, answers []agentclient.Response, wide bool) error {
+func writeGateway(w io.Writer, responses []agentclient.Response, wide bool) error {
 	fmt.Fprintln(w, "\nNode Mount Gateway")
 	head := []string{"NAMESPACE", "POD", "TARGET", "KIND", "SOURCE", "MODE", "STATE"}
 	if wide {
@@ -112,7 +112,7 @@ func writeGateway(w io.Writer, answers []agentclient.Response, wide bool) error 
 		}
 		rows = append(rows, row)
 	}
-	for _, a := range answers {
+	for _, a := range responses {
 		if a.View == nil {
 			continue
 		}

@@ -12,7 +12,7 @@ import (
 
 // What something else than the API server answers says nothing of the Pod: neither
 // that it does not exist, nor what is in it.
-func TestWhoIsNoAPIServerIsNotBelievedAboutAPod(t *testing.T) {
+func TestA404FromAProxyDoesNotMeanThatThePodWasDeleted(t *testing.T) {
 	for name, answer := range map[string]http.HandlerFunc{
 		"a page that is not found": http.NotFound,
 		"an empty document": func(w http.ResponseWriter, _ *http.Request) {

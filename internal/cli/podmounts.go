@@ -16,11 +16,11 @@ import (
 
 // listPodMounts returns the PodMounts in a namespace.
 func (s *session) listPodMounts(ctx context.Context, namespace string) ([]v1alpha1.PodMounts, error) {
-	answer := s.core.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", namespace, "podmounts").Do(ctx)
-	if err := answer.Error(); err != nil { // more detailed than the error from Raw
+	response := s.core.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", namespace, "podmounts").Do(ctx)
+	if err := response.Error(); err != nil { // more detailed than the error from Raw
 		return nil, err
 	}
-	text, _ := answer.Raw()
+	text, _ := response.Raw()
 	var all v1alpha1.PodMountsList
 	err := json.Unmarshal(text, &all)
 	return all.Items, err
@@ -46,18 +46,18 @@ func (s *session) podMountsByTarget(ctx context.Context, namespace, annotation s
 
 // warnPodMounts prints a hint for each mount that this command revoked or replaced although a
 // PodMounts manages it.
-func (s *session) warnPodMounts(ctx context.Context, cmd *cobra.Command, asked client.Request) {
-	now, objects := grant.Decode(asked.Annotation), s.podMountsByTarget(ctx, asked.Namespace, asked.Previous)
-	for _, m := range grant.Decode(asked.Previous).Mounts {
+func (s *session) warnPodMounts(ctx context.Context, cmd *cobra.Command, req client.Request) {
+	current, objects := grant.Decode(req.Annotation), s.podMountsByTarget(ctx, req.Namespace, req.Previous)
+	for _, m := range grant.Decode(req.Previous).Mounts {
 		name := objects[m.Target]
-		if name == "" || slices.Contains(now.Mounts, m) {
+		if name == "" || slices.Contains(current.Mounts, m) {
 			continue
 		}
-		does := "will mount it again"
-		if slices.Contains(now.Targets(), m.Target) {
-			does = "cannot use this target until you revoke your mount"
+		consequence := "will mount it again"
+		if slices.Contains(current.Targets(), m.Target) {
+			consequence = "cannot use this target until you revoke your mount"
 		}
 		fmt.Fprintf(cmd.ErrOrStderr(), "hint: %s: the PodMounts %s %s. Change or delete that object instead: `kubectl edit podmounts %s -n %s%s`\n",
-			m.Target, name, does, name, asked.Namespace, s.clusterArgs)
+			m.Target, name, consequence, name, req.Namespace, s.clusterArgs)
 	}
 }

@@ -10,8 +10,8 @@ import (
 )
 
 // writeDocument writes v as JSON or YAML. Both use the JSON field names.
-func writeDocument(w io.Writer, form outputFormat, v any) error {
-	if form == formatYAML {
+func writeDocument(w io.Writer, format outputFormat, v any) error {
+	if format == formatYAML {
 		b, err := yaml.Marshal(v)
 		if err == nil {
 			_, err = w.Write(b)

@@ -62,13 +62,13 @@ func grantedTargets(s podSummary) []string {
 }
 
 func (r *revokeOptions) run(cmd *cobra.Command, arg string, targets []string) error {
-	ways := 0
-	for _, way := range []bool{len(targets) > 0, r.all, r.release} {
-		if way {
-			ways++
+	given := 0
+	for _, set := range []bool{len(targets) > 0, r.all, r.release} {
+		if set {
+			given++
 		}
 	}
-	if ways != 1 {
+	if given != 1 {
 		return cmdline.Usage(fmt.Errorf("specify exactly one of TARGET..., --all or --release"), "")
 	}
 	if err := r.wait.validate(cmd); err != nil {
@@ -96,15 +96,15 @@ func (r *revokeOptions) run(cmd *cobra.Command, arg string, targets []string) er
 
 // revokeTargets removes targets from the grant. With --ignore-not-found it drops the missing ones
 // and retries in a loop, because the grant may change concurrently.
-func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, revokeTargets []string) error {
-	all := slices.Clone(revokeTargets)
+func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, targets []string) error {
+	all := slices.Clone(targets)
 	for {
-		asked, err := s.grants.Remove(ctx, pod, revokeTargets...)
+		req, err := s.grants.Remove(ctx, pod, targets...)
 		missing, ok := errors.AsType[*client.NotGrantedError](err)
 		switch {
 		case err == nil:
-			w := expectation{request: asked, timeout: r.wait.timeout, revoked: all}
-			return s.printOrWait(ctx, cmd, r.format, r.wait, w, "revoked "+strings.Join(revokeTargets, ", "))
+			w := expectation{request: req, timeout: r.wait.timeout, revoked: all}
+			return s.printOrWait(ctx, cmd, r.format, r.wait, w, "revoked "+strings.Join(targets, ", "))
 		case !ok:
 			return s.withReplaceHint(pod, err)
 		case slices.ContainsFunc(missing.Targets, func(t string) bool { return strings.HasPrefix(t, "#") }):
@@ -112,8 +112,8 @@ func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s
 		case !r.ignoreMissing:
 			return cmdline.WithHint(err, "`node-mounts status "+s.podArgs(pod)+"` shows what is granted; nothing was changed")
 		}
-		revokeTargets = slices.DeleteFunc(revokeTargets, func(t string) bool { return slices.Contains(missing.Targets, t) })
-		if len(revokeTargets) == 0 {
+		targets = slices.DeleteFunc(targets, func(t string) bool { return slices.Contains(missing.Targets, t) })
+		if len(targets) == 0 {
 			return r.printUnchanged(ctx, cmd, s, pod, all...)
 		}
 	}
@@ -129,11 +129,11 @@ func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *se
 	}
 	pod.UID = before.UID
 	if r.all {
-		asked, err := s.grants.Grant(ctx, pod)
+		req, err := s.grants.Grant(ctx, pod)
 		if err != nil {
 			return err
 		}
-		return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: asked, timeout: r.wait.timeout}, "revoked all mounts")
+		return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: req, timeout: r.wait.timeout}, "revoked all mounts")
 	}
 	if err := s.grants.Clear(ctx, pod); err != nil {
 		return err
@@ -144,14 +144,14 @@ func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *se
 
 // printUnchanged reports that there was nothing to revoke.
 func (r *revokeOptions) printUnchanged(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, targets ...string) error {
-	asked, err := s.grants.CurrentRequest(ctx, pod)
+	req, err := s.grants.CurrentRequest(ctx, pod)
 	if errors.Is(err, client.ErrNoGrant) {
 		return r.printNoGrant(cmd, pod, "has no grant")
 	}
 	if err != nil {
 		return err
 	}
-	return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: asked, timeout: r.wait.timeout, revoked: targets}, "unchanged")
+	return s.printOrWait(ctx, cmd, r.format, r.wait, expectation{request: req, timeout: r.wait.timeout, revoked: targets}, "unchanged")
 }
 
 // printNoGrant prints the result for a Pod without a grant annotation.

@@ -110,9 +110,9 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 // writeSecret creates or updates the Secret and reports whether it already existed. It keeps the
 // existing region and endpoint unless a flag sets them.
 func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.PodRef, name string, data map[string][]byte) (renewed bool, err error) {
-	before, missing := s.core.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
-	for key, said := range map[string]string{awscreds.KeyRegion: k.region, awscreds.KeyEndpointURL: k.endpoint} {
-		if missing == nil && said == "" && before.Data[key] != nil {
+	before, getErr := s.core.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
+	for key, flagValue := range map[string]string{awscreds.KeyRegion: k.region, awscreds.KeyEndpointURL: k.endpoint} {
+		if getErr == nil && flagValue == "" && before.Data[key] != nil {
 			data[key] = before.Data[key]
 		}
 	}
@@ -120,7 +120,7 @@ func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.
 	if errors.Is(err, client.ErrNotOwned) {
 		err = cmdline.WithHint(err, "the Secret was not changed: choose another name with --name")
 	}
-	return missing == nil, err
+	return getErr == nil, err
 }
 
 // printSecret prints the Secret's name and keys, never its values, and the command to run next.

@@ -94,18 +94,18 @@ func awsProfile() map[string]string {
 
 // readINI returns the keys in the named sections of an INI file. A missing file has no keys.
 func readINI(file string, sections ...string) map[string]string {
-	found, wanted := map[string]string{}, false
+	found, inSection := map[string]string{}, false
 	text, _ := os.ReadFile(file)
 	for line := range strings.Lines(string(text)) {
 		line = strings.TrimSpace(line)
 		if strings.HasPrefix(line, "[") {
-			wanted = false
+			inSection = false
 			for _, s := range sections {
-				wanted = wanted || strings.TrimSpace(strings.Trim(line, "[]")) == s
+				inSection = inSection || strings.TrimSpace(strings.Trim(line, "[]")) == s
 			}
 			continue
 		}
-		if key, value, ok := strings.Cut(line, "="); ok && wanted {
+		if key, value, ok := strings.Cut(line, "="); ok && inSection {
 			found[strings.TrimSpace(key)] = strings.TrimSpace(value)
 		}
 	}

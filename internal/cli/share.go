@@ -77,8 +77,8 @@ const shutdownTimeout = time.Minute
 
 // folderName returns the base name of dir, resolving paths such as ".".
 func folderName(dir string) string {
-	if whole, err := filepath.Abs(dir); err == nil {
-		dir = whole
+	if abs, err := filepath.Abs(dir); err == nil {
+		dir = abs
 	}
 	if name := filepath.Base(dir); name != string(filepath.Separator) {
 		return name
@@ -89,8 +89,8 @@ func folderName(dir string) string {
 // shareOwner identifies the user and the computer, such as "ada-laptop".
 func shareOwner() string {
 	name, _ := os.Hostname()
-	if who, err := user.Current(); err == nil {
-		name = who.Username + "-" + name
+	if u, err := user.Current(); err == nil {
+		name = u.Username + "-" + name
 	}
 	return slugify(name)
 }
@@ -143,10 +143,10 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 		return fmt.Errorf("%s is no longer shared: %s", dir, refused.Reason)
 	}
 	// Revoke the bridge last, after the sandbox has flushed its writes.
-	end, done := context.WithTimeout(context.WithoutCancel(cmd.Context()), shutdownTimeout)
-	defer done()
-	if revoked := relay.Revoke(end, b.UID); revoked != nil {
-		return errors.Join(err, cmdline.WithHint(revoked, "the sandbox can no longer reach the folder, because this command has exited"))
+	cleanupCtx, cancel := context.WithTimeout(context.WithoutCancel(cmd.Context()), shutdownTimeout)
+	defer cancel()
+	if revokeErr := relay.Revoke(cleanupCtx, b.UID); revokeErr != nil {
+		return errors.Join(err, cmdline.WithHint(revokeErr, "the sandbox can no longer reach the folder, because this command has exited"))
 	}
 	if err == nil {
 		fmt.Fprintf(cmd.ErrOrStderr(), "%s is no longer shared\n", dir)
@@ -159,13 +159,13 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *share.Folder, b admin.CreateResponse) error {
 	ctx, stop := context.WithTimeout(context.WithoutCancel(cmd.Context()), s.duration)
 	defer stop()
-	ended := make(chan error, 1)
+	done := make(chan error, 1)
 	go func() {
-		said := false
-		ended <- folder.Run(ctx, func(ctx context.Context) (*conn.Conn, error) {
+		warned := false
+		done <- folder.Run(ctx, func(ctx context.Context) (*conn.Conn, error) {
 			l, err := conn.Dial(ctx, s.client, b.RelayURL, b.ClientToken, conn.RoleClient)
-			if away := errors.Is(err, conn.ErrRelayUnreachable) && ctx.Err() == nil; away != said {
-				if said = away; away {
+			if unreachable := errors.Is(err, conn.ErrRelayUnreachable) && ctx.Err() == nil; unreachable != warned {
+				if warned = unreachable; unreachable {
 					fmt.Fprintln(cmd.ErrOrStderr(), "cannot reach the relay: retrying")
 				}
 			}
@@ -194,7 +194,7 @@ func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *sha
 	}
 	go printActivity(ctx, cmd.ErrOrStderr(), folder)
 	select {
-	case err := <-ended:
+	case err := <-done:
 		if ctx.Err() != nil { // --for expired
 			err = nil
 		}

@@ -7,7 +7,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/share"
 )
 
-func TestWhoSharesAFolderSeesWhatItIsUsedFor(t *testing.T) {
+func TestShareShowsTheFoldersActivity(t *testing.T) {
 	before := share.Activity{Read: 1 << 20}
 	for want, now := range map[string]share.Activity{
 		"no sandbox is connected, read 0 B/s, written 0 B/s  ": before,

@@ -50,11 +50,11 @@ func (p *podShare) uid(ctx context.Context) (string, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, defaultWait)
 	defer cancel()
-	is, err := s.getPod(ctx, pod)
+	current, err := s.getPod(ctx, pod)
 	if err != nil {
 		return "", err
 	}
-	return string(is.UID), nil
+	return string(current.UID), nil
 }
 
 // mount creates the bridge's Secret, grants the bridge and waits for the mount. unmount undoes
@@ -74,12 +74,12 @@ func (p *podShare) mount(cmd *cobra.Command, relay admin.Client, b admin.CreateR
 	wait := waitFlags{wait: true, timeout: defaultWait}
 	ctx, cancel := wait.withTimeout(cmd.Context())
 	defer cancel()
-	is, err := s.getPod(ctx, pod)
+	current, err := s.getPod(ctx, pod)
 	if err != nil {
 		return nil, err
 	}
-	pod.UID = is.UID
-	if err := s.removeStaleShare(ctx, relay, pod, is.Annotations[s.names.Mounts], m.Target, b.Owner); err != nil {
+	pod.UID = current.UID
+	if err := s.removeStaleShare(ctx, relay, pod, current.Annotations[s.names.Mounts], m.Target, b.Owner); err != nil {
 		return nil, err
 	}
 	if err := client.EnsureSecret(ctx, s.core, pod, m.Secret, map[string][]byte{
@@ -88,12 +88,12 @@ func (p *podShare) mount(cmd *cobra.Command, relay admin.Client, b admin.CreateR
 		return nil, err
 	}
 	unmount = func() error { return s.revokeShare(context.WithoutCancel(cmd.Context()), pod, m) }
-	asked, err := s.grants.ReplaceOwned(ctx, pod, matchUID(m), m)
-	if err == nil && !slices.ContainsFunc(grant.Decode(asked.Annotation).Mounts, func(is grant.Mount) bool { return is.UID == m.UID }) {
+	req, err := s.grants.ReplaceOwned(ctx, pod, matchUID(m), m)
+	if err == nil && !slices.ContainsFunc(grant.Decode(req.Annotation).Mounts, func(entry grant.Mount) bool { return entry.UID == m.UID }) {
 		err = cmdline.Usage(fmt.Errorf("the Pod already has a mount named %q", m.Target), "choose another name with --target")
 	}
 	if err == nil {
-		err = s.waitAndPrint(ctx, cmd, formatTable, expectation{request: asked, timeout: wait.timeout, mounted: []string{m.Target}, revokesOnFailure: true})
+		err = s.waitAndPrint(ctx, cmd, formatTable, expectation{request: req, timeout: wait.timeout, mounted: []string{m.Target}, revokesOnFailure: true})
 	}
 	if err != nil {
 		return nil, errors.Join(s.withReplaceHint(pod, err), unmount())
@@ -108,7 +108,7 @@ func (s *session) removeStaleShare(ctx context.Context, relay admin.Client, pod 
 		if m.Target != target || m.Secret != bridgeSecretName(admin.Bridge{UID: m.Source, Owner: owner}) {
 			continue
 		}
-		if now, err := relay.State(ctx, m.Source); err == nil && now.Clients > 0 {
+		if state, err := relay.State(ctx, m.Source); err == nil && state.Clients > 0 {
 			continue // another share command is still serving it
 		}
 		_ = relay.Revoke(ctx, m.Source) // it may have expired
@@ -127,16 +127,16 @@ func matchUID(m grant.Mount) func(uid string) bool {
 func (s *session) revokeShare(ctx context.Context, pod client.PodRef, m grant.Mount) error {
 	ctx, cancel := context.WithTimeout(ctx, revokeTimeout)
 	defer cancel()
-	asked, err := s.grants.ReplaceOwned(ctx, pod, matchUID(m))
-	if err == nil && !slices.Contains(grant.Decode(asked.Annotation).Targets(), m.Target) {
-		_, _, err = s.waitForStatus(ctx, asked, []string{m.Target})
+	req, err := s.grants.ReplaceOwned(ctx, pod, matchUID(m))
+	if err == nil && !slices.Contains(grant.Decode(req.Annotation).Targets(), m.Target) {
+		_, _, err = s.waitForStatus(ctx, req, []string{m.Target})
 	}
 	if errors.Is(err, client.ErrPodNotFound) || errors.Is(err, client.ErrPodTerminating) || errors.Is(err, client.ErrNoGrant) {
 		err = nil
 	}
-	gone := s.core.Secrets(pod.Namespace).Delete(ctx, m.Secret, metav1.DeleteOptions{})
-	if apierrors.IsNotFound(gone) {
-		gone = nil
+	deleteErr := s.core.Secrets(pod.Namespace).Delete(ctx, m.Secret, metav1.DeleteOptions{})
+	if apierrors.IsNotFound(deleteErr) {
+		deleteErr = nil
 	}
-	return errors.Join(err, gone)
+	return errors.Join(err, deleteErr)
 }

@@ -137,14 +137,14 @@ func (s *statusOptions) addAgentViews(ctx context.Context, errOut io.Writer, c *
 	if s.disabled || len(nodes) == 0 {
 		return
 	}
-	seen := queryAgents(ctx, c.agents(s.agentFlags.namespace), nodes)
-	if seen.forbidden {
-		seen.warnings = append(seen.warnings, s.agentFlags.permissionHint())
+	views := queryAgents(ctx, c.agents(s.agentFlags.namespace), nodes)
+	if views.forbidden {
+		views.warnings = append(views.warnings, s.agentFlags.permissionHint())
 	}
 	for i := range pods {
-		seen.mergeInto(&pods[i])
+		views.mergeInto(&pods[i])
 	}
-	for _, line := range seen.warnings {
+	for _, line := range views.warnings {
 		fmt.Fprintln(errOut, cmdline.Sanitize(line))
 	}
 }

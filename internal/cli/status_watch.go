@@ -33,7 +33,7 @@ func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
-	ctx, which := cmd.Context(), fields.Everything()
+	ctx, selector := cmd.Context(), fields.Everything()
 	if len(args) > 0 {
 		name, err := podName(args[0])
 		if err != nil {
@@ -42,28 +42,28 @@ func (s *statusOptions) watch(cmd *cobra.Command, args []string) error {
 		if _, err := c.getPod(ctx, client.PodRef{Namespace: c.namespace, Name: name}); err != nil {
 			return err
 		}
-		which = fields.OneTermEqualSelector(metav1.ObjectNameField, name)
+		selector = fields.OneTermEqualSelector(metav1.ObjectNameField, name)
 	}
 	// Fail if this first request fails. Later errors are retried, because a restarting API server
 	// briefly denies requests that it normally allows.
-	if _, err := c.core.Pods(c.namespace).List(ctx, metav1.ListOptions{FieldSelector: which.String(), Limit: 1}); err != nil {
+	if _, err := c.core.Pods(c.namespace).List(ctx, metav1.ListOptions{FieldSelector: selector.String(), Limit: 1}); err != nil {
 		return fmt.Errorf("list the Pods%s: %w", inNamespace(c.namespace), err)
 	}
 	w := watchPrinter{names: c.names, namespaces: s.allNamespaces, out: cmd.OutOrStdout(), shown: map[string]map[string]targetSummary{}}
-	pods := cache.NewSharedInformer(cache.NewListWatchFromClient(c.core.RESTClient(), "pods", c.namespace, which), &corev1.Pod{}, 0)
-	trouble := ""
+	pods := cache.NewSharedInformer(cache.NewListWatchFromClient(c.core.RESTClient(), "pods", c.namespace, selector), &corev1.Pod{}, 0)
+	lastErr := ""
 	err = pods.SetWatchErrorHandlerWithContext(func(_ context.Context, _ *cache.Reflector, err error) {
-		if err.Error() != trouble {
+		if err.Error() != lastErr {
 			fmt.Fprintln(cmd.ErrOrStderr(), "warning: cannot watch the Pods, retrying:", cmdline.Sanitize(err.Error()))
 		}
-		trouble = err.Error()
+		lastErr = err.Error()
 	})
 	if err != nil {
 		return err
 	}
 	_, err = pods.AddEventHandler(cache.ResourceEventHandlerFuncs{
-		AddFunc:    func(now any) { w.podChanged(now.(*corev1.Pod)) },
-		UpdateFunc: func(_, now any) { w.podChanged(now.(*corev1.Pod)) },
+		AddFunc:    func(current any) { w.podChanged(current.(*corev1.Pod)) },
+		UpdateFunc: func(_, current any) { w.podChanged(current.(*corev1.Pod)) },
 		DeleteFunc: func(last any) {
 			if missed, ok := last.(cache.DeletedFinalStateUnknown); ok {
 				last = missed.Obj
@@ -92,14 +92,14 @@ type watchPrinter struct {
 // keeps it until the agent confirms the unmount.
 func (w *watchPrinter) podChanged(p *corev1.Pod) {
 	pod := p.Namespace + "/" + p.Name
-	sum, before, now := summarize(p, w.names), w.shown[pod], map[string]targetSummary{}
+	sum, before, current := summarize(p, w.names), w.shown[pod], map[string]targetSummary{}
 	for _, t := range sum.Targets {
 		old, known := before[t.Target]
 		same := old.Source == t.Source && old.Mode == t.Mode
 		if known && same && t.State == targetPending {
 			t = old
 		}
-		now[t.Target] = t
+		current[t.Target] = t
 		if !known || !same || old.State != t.State || old.Reason != t.Reason {
 			w.printLine(p, t)
 		}
@@ -107,17 +107,17 @@ func (w *watchPrinter) podChanged(p *corev1.Pod) {
 	done := sum.Status == statusCurrent || sum.Hash == "" && sum.Status == statusNone
 	for _, name := range slices.Sorted(maps.Keys(before)) {
 		t := before[name]
-		if _, asked := now[name]; asked {
+		if _, exists := current[name]; exists {
 			continue
 		}
 		if !done {
-			now[name] = t
+			current[name] = t
 			continue
 		}
 		t.State, t.Reason = targetGone, ""
 		w.printLine(p, t)
 	}
-	w.shown[pod] = now
+	w.shown[pod] = current
 }
 
 // podDeleted prints all of a deleted Pod's targets as gone.

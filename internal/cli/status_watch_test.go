@@ -21,7 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/test/textlog"
 )
 
-func TestAWatchShowsMountsComeAndGoAlsoAfterTheAPIServerHasRestarted(t *testing.T) {
+func TestWatchShowsChangesAcrossAnAPIServerRestart(t *testing.T) {
 	s := apiserver.Start(t)
 	pods, names := s.Client(t).CoreV1().Pods("default"), grant.NamesFor("")
 	_, err := pods.Create(t.Context(), &corev1.Pod{

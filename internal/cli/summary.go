@@ -93,12 +93,12 @@ func summarize(p *corev1.Pod, names grant.Names) podSummary {
 		Phase: string(p.Status.Phase), Created: p.CreationTimestamp.UTC(), State: stateNone, Status: statusNone,
 	}
 	var set grant.Set
-	text, asked := p.Annotations[names.Mounts]
-	if asked {
+	text, hasGrant := p.Annotations[names.Mounts]
+	if hasGrant {
 		set = grant.Decode(text)
 		s.State, s.Hash, s.Desired = statePending, set.Hash, len(set.Mounts)+len(set.Refused)
 	}
-	var answer *grant.Status
+	var status *grant.Status
 	if ready, ok := p.Annotations[names.Ready]; ok {
 		st, err := grant.DecodeStatus(ready)
 		switch {
@@ -107,15 +107,15 @@ func summarize(p *corev1.Pod, names grant.Names) podSummary {
 		case st.Hash != set.Hash, client.IsStale(p, st):
 			s.Status = statusStale
 		default:
-			answer, s.Status, s.State = &st, statusCurrent, string(st.State)
+			status, s.Status, s.State = &st, statusCurrent, string(st.State)
 		}
 	}
-	s.Targets = targetSummaries(set, answer)
-	if over := terminalState(p); over != "" {
-		s.State = over
+	s.Targets = targetSummaries(set, status)
+	if state := terminalState(p); state != "" {
+		s.State = state
 		for i := range s.Targets {
 			if s.Targets[i].State == targetPending {
-				s.Targets[i].State = over
+				s.Targets[i].State = state
 			}
 		}
 	}
@@ -155,31 +155,31 @@ func (s *podSummary) count() {
 
 // targetSummaries returns one row per target in set or status, sorted, with grant.WholeSet first.
 // status is nil if there is none yet.
-func targetSummaries(set grant.Set, answer *grant.Status) []targetSummary {
+func targetSummaries(set grant.Set, status *grant.Status) []targetSummary {
 	rows := []targetSummary{}
 	for _, m := range set.Mounts {
 		kind, exec := string(m.Kind), m.AllowExec
 		rows = append(rows, applyStatus(targetSummary{
 			Target: m.Target, Kind: &kind, Source: m.Source, Mode: string(m.Mode), AllowExec: &exec,
 			Revision: m.Revision, Secret: m.Secret,
-		}, answer))
+		}, status))
 	}
 	for _, r := range set.Refused {
 		// Validation already gives the reason. Omit the source: it may be invalid because it
 		// contains a password.
-		rows = append(rows, applyStatus(targetSummary{Target: r.Key, Code: string(r.Code), Reason: r.Message}, answer))
+		rows = append(rows, applyStatus(targetSummary{Target: r.Key, Code: string(r.Code), Reason: r.Message}, status))
 	}
 	if r := set.Invalid; r != nil {
-		rows = append(rows, applyStatus(targetSummary{Target: grant.WholeSet, Code: string(r.Code), Reason: r.Message}, answer))
+		rows = append(rows, applyStatus(targetSummary{Target: grant.WholeSet, Code: string(r.Code), Reason: r.Message}, status))
 	}
-	if answer != nil {
-		also := slices.Clone(answer.Mounted)
-		for key := range answer.Failed {
-			also = append(also, key)
+	if status != nil {
+		reported := slices.Clone(status.Mounted)
+		for key := range status.Failed {
+			reported = append(reported, key)
 		}
-		for _, key := range also {
+		for _, key := range reported {
 			if !slices.ContainsFunc(rows, func(t targetSummary) bool { return t.Target == key }) {
-				rows = append(rows, applyStatus(targetSummary{Target: key}, answer))
+				rows = append(rows, applyStatus(targetSummary{Target: key}, status))
 			}
 		}
 	}
@@ -188,18 +188,18 @@ func targetSummaries(set grant.Set, answer *grant.Status) []targetSummary {
 }
 
 // applyStatus sets t's state, code and reason from status, which may be nil.
-func applyStatus(t targetSummary, answer *grant.Status) targetSummary {
-	if answer == nil {
+func applyStatus(t targetSummary, status *grant.Status) targetSummary {
+	if status == nil {
 		t.State = targetPending
 		return t
 	}
-	t.Reason = cmp.Or(answer.Messages[t.Target], t.Reason)
-	code, failed := answer.Failed[t.Target]
+	t.Reason = cmp.Or(status.Messages[t.Target], t.Reason)
+	code, failed := status.Failed[t.Target]
 	if failed {
 		t.Code = string(code)
 	}
-	mounted := slices.Contains(answer.Mounted, t.Target)
-	_, whole := answer.Failed[grant.WholeSet]
+	mounted := slices.Contains(status.Mounted, t.Target)
+	_, whole := status.Failed[grant.WholeSet]
 	switch {
 	case failed && code == grant.CodeHeld && mounted:
 		t.State = targetMounted // granted again; the previous mount is the held one
@@ -228,10 +228,10 @@ func (s *session) summaries(ctx context.Context) ([]podSummary, error) {
 	})
 	err := pages.EachListItem(ctx, metav1.ListOptions{}, func(object runtime.Object) error {
 		p := object.(*corev1.Pod)
-		_, asked := p.Annotations[s.names.Mounts]
+		_, hasGrant := p.Annotations[s.names.Mounts]
 		_, hasStatus := p.Annotations[s.names.Ready]
-		_, pooled := p.Labels[s.names.Label]
-		if asked || hasStatus || pooled {
+		_, hasLabel := p.Labels[s.names.Label]
+		if hasGrant || hasStatus || hasLabel {
 			found = append(found, summarize(p, s.names))
 		}
 		return nil

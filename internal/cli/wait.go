@@ -35,7 +35,7 @@ const snapshotLead = 2 * time.Second
 
 func newWait() *cobra.Command {
 	var c clusterFlags
-	var form outputFormat
+	var format outputFormat
 	w := waitFlags{wait: true}
 	cmd := &cobra.Command{
 		Use:   "wait POD",
@@ -55,15 +55,15 @@ repository delays the result. If the Pod has not started yet (` + shortCode(gran
 			}
 			ctx, cancel := w.withTimeout(cmd.Context())
 			defer cancel()
-			asked, err := s.grants.CurrentRequest(ctx, pod)
+			req, err := s.grants.CurrentRequest(ctx, pod)
 			if err != nil {
 				return s.wrapTimeout(cmd.Context(), ctx, pod, w.timeout, err)
 			}
-			return s.waitAndPrint(ctx, cmd, form, expectation{request: asked, timeout: w.timeout})
+			return s.waitAndPrint(ctx, cmd, format, expectation{request: req, timeout: w.timeout})
 		},
 	}
 	c.addFlags(cmd)
-	form.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
+	format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
 	cmd.Flags().DurationVar(&w.timeout, "timeout", defaultWait, "timeout for the whole command")
 	cmd.ValidArgsFunction = c.completePod(grantedPod, nil)
 	return cmd
@@ -146,47 +146,47 @@ func newResult(a client.Request, st *grant.Status) result {
 
 // waitAndPrint waits for the final status until ctx is done, and prints it. It returns nil only if
 // the status meets w.
-func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, form outputFormat, w expectation) error {
+func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, format outputFormat, w expectation) error {
 	out := cmd.OutOrStdout()
 	if err := s.checkNamespaceServed(ctx, w.request.PodRef); err != nil {
-		return failWithoutStatus(out, form, newResult(w.request, nil), err)
+		return failWithoutStatus(out, format, newResult(w.request, nil), err)
 	}
-	seen := make(chan podSnapshot, 1)
-	defer s.snapshotBeforeDeadline(ctx, w.request, seen).Stop()
-	asked, st, err := s.waitForStatus(ctx, w.request, w.targets())
-	late := timedOut(cmd.Context(), ctx, err)
+	snapshot := make(chan podSnapshot, 1)
+	defer s.snapshotBeforeDeadline(ctx, w.request, snapshot).Stop()
+	req, st, err := s.waitForStatus(ctx, w.request, w.targets())
+	expired := timedOut(cmd.Context(), ctx, err)
 	switch {
-	case late && st.State == "":
-		return failWithoutStatus(out, form, newResult(w.request, nil), s.timeoutError(asked, w.timeout, err, <-seen))
+	case expired && st.State == "":
+		return failWithoutStatus(out, format, newResult(w.request, nil), s.timeoutError(req, w.timeout, err, <-snapshot))
 	case errors.Is(err, client.ErrPodTerminating) && w.revokesOnly():
 		doc := newResult(w.request, nil)
 		doc.State = stateTerminating
-		return failWithoutStatus(out, form, doc, cmdline.WithHint(
-			fmt.Errorf("the grant was updated, but no status will follow: Pod %s/%s is terminating, so its agent unmounts everything (%w)", asked.Namespace, asked.Name, err),
-			"`node-mounts status "+s.podArgs(asked.Pod)+"` shows no under PUBLISHED once everything is unmounted",
+		return failWithoutStatus(out, format, doc, cmdline.WithHint(
+			fmt.Errorf("the grant was updated, but no status will follow: Pod %s/%s is terminating, so its agent unmounts everything (%w)", req.Namespace, req.Name, err),
+			"`node-mounts status "+s.podArgs(req.PodRef)+"` shows no under PUBLISHED once everything is unmounted",
 		))
-	case err != nil && !late:
+	case err != nil && !expired:
 		return err
 	}
-	w.request = asked
-	if err := newResult(asked, &st).write(out, form); err != nil {
+	w.request = req
+	if err := newResult(req, &st).write(out, format); err != nil {
 		return err
 	}
 	verdict := s.checkStatus(w, st)
-	if late {
+	if expired {
 		return cmdline.Timeout(
 			fmt.Errorf("after %s %w", w.timeout, cmp.Or(verdict, err)),
-			"the agent continues: `node-mounts wait "+s.podArgs(asked.Pod)+"` keeps waiting; if this persists, `kubectl describe pod "+s.kubectlArgs(asked.Pod)+"` shows the Pod's events",
+			"the agent continues: `node-mounts wait "+s.podArgs(req.PodRef)+"` keeps waiting; if this persists, `kubectl describe pod "+s.kubectlArgs(req.PodRef)+"` shows the Pod's events",
 		)
 	}
 	return verdict
 }
 
-// failWithoutStatus returns err for a wait that got no status. With -o json or yaml it prints doc
+// failWithoutStatus returns cause for a wait that got no status. With -o json or yaml it prints doc
 // first, so that scripts always get a document.
-func failWithoutStatus(out io.Writer, form outputFormat, doc result, cause error) error {
-	if form.structured() {
-		if err := writeDocument(out, form, doc); err != nil {
+func failWithoutStatus(out io.Writer, format outputFormat, doc result, cause error) error {
+	if format.structured() {
+		if err := writeDocument(out, format, doc); err != nil {
 			return err
 		}
 	}
@@ -196,17 +196,17 @@ func failWithoutStatus(out io.Writer, form outputFormat, doc result, cause error
 // waitForStatus waits for the status of req. If the grant is replaced, it continues with the new
 // one as long as the entries for targets are unchanged, so that concurrent changes to other targets
 // do not fail the wait.
-func (s *session) waitForStatus(ctx context.Context, asked client.Request, targets []string) (client.Request, grant.Status, error) {
+func (s *session) waitForStatus(ctx context.Context, req client.Request, targets []string) (client.Request, grant.Status, error) {
 	for {
-		st, err := s.grants.Wait(ctx, asked, targets...)
+		st, err := s.grants.Wait(ctx, req, targets...)
 		if !errors.Is(err, client.ErrSuperseded) || len(targets) == 0 {
-			return asked, st, err
+			return req, st, err
 		}
-		now, askErr := s.grants.CurrentRequest(ctx, client.PodRef{Namespace: asked.Namespace, Name: asked.Name, UID: asked.UID})
-		if askErr != nil || !sameMountsAt(asked.Annotation, now.Annotation, targets) {
-			return asked, st, err
+		current, getErr := s.grants.CurrentRequest(ctx, client.PodRef{Namespace: req.Namespace, Name: req.Name, UID: req.UID})
+		if getErr != nil || !sameMountsAt(req.Annotation, current.Annotation, targets) {
+			return req, st, err
 		}
-		asked = now
+		req = current
 	}
 }
 
@@ -224,15 +224,15 @@ func sameMountsAt(a, b string, targets []string) bool {
 	return maps.Equal(at(a), at(b))
 }
 
-func (r result) write(out io.Writer, form outputFormat) error {
-	if form.structured() {
-		return writeDocument(out, form, r)
+func (r result) write(out io.Writer, format outputFormat) error {
+	if format.structured() {
+		return writeDocument(out, format, r)
 	}
 	fmt.Fprintf(out, "pod/%s %s\n", r.Name, r.State)
 	if len(r.Targets) == 0 {
 		return nil
 	}
-	return writeTargets(out, r.Targets, form == formatWide, false)
+	return writeTargets(out, r.Targets, format == formatWide, false)
 }
 
 // podSnapshot is the state of a Pod shortly before a wait timed out.
@@ -244,27 +244,27 @@ type podSnapshot struct {
 
 // snapshotBeforeDeadline sends a podSnapshot shortly before ctx's deadline, unless the returned
 // timer is stopped.
-func (s *session) snapshotBeforeDeadline(ctx context.Context, asked client.Request, seen chan<- podSnapshot) *time.Timer {
-	end, _ := ctx.Deadline()
-	left := time.Until(end)
+func (s *session) snapshotBeforeDeadline(ctx context.Context, req client.Request, snapshot chan<- podSnapshot) *time.Timer {
+	deadline, _ := ctx.Deadline()
+	left := time.Until(deadline)
 	return time.AfterFunc(left-min(left/2, snapshotLead), func() {
-		p, err := s.core.Pods(asked.Namespace).Get(ctx, asked.Name, metav1.GetOptions{})
-		seen <- podSnapshot{p, s.progress(ctx, asked), err}
+		p, err := s.core.Pods(req.Namespace).Get(ctx, req.Name, metav1.GetOptions{})
+		snapshot <- podSnapshot{p, s.progress(ctx, req), err}
 	})
 }
 
 // progress returns the agent's last Event about why the set has no status yet, or "" if there is
 // none or Events cannot be listed.
-func (s *session) progress(ctx context.Context, asked client.Request) string {
-	events, err := s.core.Events(asked.Namespace).List(ctx, metav1.ListOptions{
-		FieldSelector: fields.Set{"involvedObject.uid": string(asked.UID), "reason": nodeview.ReasonPending}.String(),
+func (s *session) progress(ctx context.Context, req client.Request) string {
+	events, err := s.core.Events(req.Namespace).List(ctx, metav1.ListOptions{
+		FieldSelector: fields.Set{"involvedObject.uid": string(req.UID), "reason": nodeview.ReasonPending}.String(),
 	})
 	if err != nil {
 		return ""
 	}
 	var last corev1.Event
 	for _, e := range events.Items {
-		if strings.Contains(e.Message, asked.Hash) && !e.LastTimestamp.Before(&last.LastTimestamp) {
+		if strings.Contains(e.Message, req.Hash) && !e.LastTimestamp.Before(&last.LastTimestamp) {
 			last = e
 		}
 	}
@@ -272,20 +272,20 @@ func (s *session) progress(ctx context.Context, asked client.Request) string {
 }
 
 // timeoutError explains, from the snapshot, why no status arrived.
-func (s *session) timeoutError(asked client.Request, timeout time.Duration, why error, seen podSnapshot) error {
-	err := fmt.Errorf("no status within %s for grant %s of Pod %s/%s", timeout, asked.Hash, asked.Namespace, asked.Name)
-	if seen.err != nil {
-		return cmdline.Timeout(fmt.Errorf("%w: %w", err, why), "the API server does not respond: retry later")
+func (s *session) timeoutError(req client.Request, timeout time.Duration, cause error, snapshot podSnapshot) error {
+	err := fmt.Errorf("no status within %s for grant %s of Pod %s/%s", timeout, req.Hash, req.Namespace, req.Name)
+	if snapshot.err != nil {
+		return cmdline.Timeout(fmt.Errorf("%w: %w", err, cause), "the API server does not respond: retry later")
 	}
-	if seen.progress != "" {
-		return cmdline.Timeout(fmt.Errorf("%w: %s", err, seen.progress), "the agent continues: `node-mounts wait "+s.podArgs(asked.PodRef)+" --timeout 5m` waits longer")
+	if snapshot.progress != "" {
+		return cmdline.Timeout(fmt.Errorf("%w: %s", err, snapshot.progress), "the agent continues: `node-mounts wait "+s.podArgs(req.PodRef)+" --timeout 5m` waits longer")
 	}
-	known, hint := s.diagnose(seen.pod)
-	return cmdline.Timeout(fmt.Errorf("%w: %s", err, known), hint)
+	diagnosis, hint := s.diagnose(snapshot.pod)
+	return cmdline.Timeout(fmt.Errorf("%w: %s", err, diagnosis), hint)
 }
 
 // diagnose describes the state of a Pod without a current status, and suggests what to check.
-func (s *session) diagnose(p *corev1.Pod) (fact, hint string) {
+func (s *session) diagnose(p *corev1.Pod) (diagnosis, hint string) {
 	node := p.Spec.NodeName
 	agents := "is an agent running on the node, is it ready, does it serve this namespace, and may it patch Pods there? `kubectl get pods -A -o wide --field-selector spec.nodeName=" + node + s.clusterArgs + "`"
 	describe := "`kubectl describe pod " + s.kubectlArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name}) + "` shows why"

@@ -18,7 +18,7 @@ func set(t *testing.T, mounts ...grant.Mount) string {
 }
 
 // Eight people grant at once: each waits for the folder that is theirs.
-func TestALaterSetIsFollowedWhileItAsksForTheSame(t *testing.T) {
+func TestAWaitFollowsANewGrantWithTheSameEntries(t *testing.T) {
 	mine := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada", Mode: grant.ReadWrite, AllowExec: true}
 	other := grant.Mount{Source: "d", Target: "data", Mode: grant.ReadOnly}
 	changed := mine
@@ -47,7 +47,7 @@ func keysOf(flaws []mismatch) string {
 	return strings.Join(keys, " ")
 }
 
-func TestAnAnswerIsJudgedByWhatTheCommandAskedFor(t *testing.T) {
+func TestAStatusIsCheckedOnlyForTheCommandsTargets(t *testing.T) {
 	ada := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada"}
 	data := grant.Mount{Source: "d", Target: "data"}
 	both, alone, nothing := set(t, ada, data), set(t, ada), set(t)
@@ -84,7 +84,7 @@ func TestAnAnswerIsJudgedByWhatTheCommandAskedFor(t *testing.T) {
 }
 
 // A Secret is refused for many reasons, and "create it" is the answer to one of them.
-func TestWhatToDoIsChosenByTheReason(t *testing.T) {
+func TestTheHintDependsOnTheFailureReason(t *testing.T) {
 	mount := grant.Mount{Kind: grant.KindCloudStorage, Source: "b", Target: "b", Mode: grant.ReadOnly, Secret: "s"}
 	const reason = `endpoint-url is not https: use an https:// address`
 	for name, c := range map[string]struct {
@@ -108,7 +108,7 @@ func TestWhatToDoIsChosenByTheReason(t *testing.T) {
 	}
 }
 
-func TestWhatACommandTakesBackItselfNobodyIsToldToRevoke(t *testing.T) {
+func TestNoRevokeHintIfTheCommandRevokesOnFailure(t *testing.T) {
 	mount := grant.Mount{Kind: grant.KindFiles, Source: "home/ada", Target: "ada"}
 	st := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{"ada": grant.CodeMountFailed}}
 	for _, returns := range []bool{false, true} {

@@ -11,7 +11,7 @@ import (
 
 var errPlain = errors.New("e")
 
-func TestAnErrorEndsInItsStatusHoweverItIsWrapped(t *testing.T) {
+func TestExitCodeSurvivesWrapping(t *testing.T) {
 	wrapped := func(err error) error { return fmt.Errorf("wrapped: %w", err) }
 	for name, c := range map[string]struct {
 		err  error
@@ -35,7 +35,7 @@ func TestAnErrorEndsInItsStatusHoweverItIsWrapped(t *testing.T) {
 	}
 }
 
-func TestAnErrorSaysWhatToDoByTheOutermostThatKnows(t *testing.T) {
+func TestHintReturnsTheOutermostHint(t *testing.T) {
 	for want, err := range map[string]error{
 		"":      fmt.Errorf("e: %w", cmdline.Usage(errPlain, "")),
 		"outer": cmdline.WithHint(fmt.Errorf("e: %w", cmdline.WithHint(errPlain, "inner")), "outer"),
@@ -51,7 +51,7 @@ func TestAnErrorSaysWhatToDoByTheOutermostThatKnows(t *testing.T) {
 	}
 }
 
-func TestAnErrorIsWhatItWasMadeOf(t *testing.T) {
+func TestAHintedErrorMatchesTheErrorItWraps(t *testing.T) {
 	var hinted interface{ Hint() string }
 	err := cmdline.WithHint(cmdline.Usage(errPlain, "h"), "")
 	if !errors.As(err, &hinted) || hinted.Hint() != "h" || !errors.Is(err, errPlain) || err.Error() != "e" {
@@ -59,7 +59,7 @@ func TestAnErrorIsWhatItWasMadeOf(t *testing.T) {
 	}
 }
 
-func TestWhatIsToldIsSafeForATerminalAndEachThingIsToldOnce(t *testing.T) {
+func TestPrintSanitizesAndDeduplicates(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		want string
@@ -83,7 +83,7 @@ func TestWhatIsToldIsSafeForATerminalAndEachThingIsToldOnce(t *testing.T) {
 	}
 }
 
-func TestACountHasItsWord(t *testing.T) {
+func TestPluralChoosesTheNoun(t *testing.T) {
 	for n, want := range map[int]string{0: "0 rows fail", 1: "1 row fails", 2: "2 rows fail"} {
 		if got := cmdline.Plural(n, "row fails", "rows fail"); got != want {
 			t.Errorf("%d: %q, want %q", n, got, want)

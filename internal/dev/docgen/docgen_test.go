@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-func TestWhatWasWrittenIsFresh(t *testing.T) {
+func TestWrittenPagesPassTheCheck(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "reference")
 	if err := write(dir, pages()); err != nil {
 		t.Fatal(err)
@@ -45,7 +45,7 @@ func TestCheckNamesTheFirstLineThatDiffers(t *testing.T) {
 	}
 }
 
-func TestCheckFindsMissingPagesAndPagesNobodyWrites(t *testing.T) {
+func TestCheckFindsMissingAndOrphanedPages(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.WriteFile(filepath.Join(dir, "old.md"), fmt.Appendf(nil, "# Old\n\n"+generated, "old.go"), 0o600); err != nil {
 		t.Fatal(err)

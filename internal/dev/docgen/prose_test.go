@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-func TestProseIsAsWideAsItMayBe(t *testing.T) {
+func TestOnlyProseIsLimitedInWidth(t *testing.T) {
 	full, more := strings.Repeat("é", columns), strings.Repeat("é", columns+1)
 	for name, test := range map[string]struct {
 		text string

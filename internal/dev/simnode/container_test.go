@@ -258,7 +258,7 @@ func TestOpenFilesDirectoriesAndMappingsHoldAMount(t *testing.T) {
 	check(t, unix.Unmount(on, 0))
 }
 
-func TestAPinKeepsWhatEverybodyElseHasLost(t *testing.T) {
+func TestAPinKeepsAMountAfterItIsUnmounted(t *testing.T) {
 	n := newNode(t, simnode.Options{})
 	p := newPod(t, n)
 	c := startContainer(t, p, simnode.ContainerOptions{})
@@ -328,7 +328,7 @@ func TestAnOperationThatHangsDelaysNoOther(t *testing.T) {
 	}
 }
 
-func TestAContainerThatIsKilledTakesItsProcessesAlong(t *testing.T) {
+func TestKillingAContainerKillsAllItsProcesses(t *testing.T) {
 	n := newNode(t, simnode.Options{})
 	p := newPod(t, n)
 	c := startContainer(t, p, simnode.ContainerOptions{})

@@ -40,7 +40,7 @@ func TestTearingDownAMemoryVolumeStopsAtAGrant(t *testing.T) {
 	}
 }
 
-func TestEachTearDownTakesOneMountOffAMemoryVolume(t *testing.T) {
+func TestEachTearDownUnmountsAMemoryVolumeOnce(t *testing.T) {
 	n := newNode(t, simnode.Options{})
 	p := newPod(t, n)
 	check(t, unix.Mount("stacked", p.VolumePath(), "tmpfs", 0, ""))

@@ -64,7 +64,7 @@ func TestHostAndAgentSeeEachOthersMounts(t *testing.T) {
 	}
 }
 
-func TestOnAPrivateKubeletDirectoryNothingArrives(t *testing.T) {
+func TestMountsDoNotPropagateFromAPrivateKubeletDirectory(t *testing.T) {
 	n := newNode(t, simnode.Options{Private: true})
 	p := newPod(t, n)
 	c := startContainer(t, p, simnode.ContainerOptions{})
@@ -211,7 +211,7 @@ func TestNothingSurvivesTheDeathOfTheProgram(t *testing.T) {
 	}
 }
 
-func TestANewNodeRemovesWhatKilledProgramsHaveLeftAndNothingElse(t *testing.T) {
+func TestNewRemovesOnlyStaleDirectories(t *testing.T) {
 	temp := t.TempDir()
 	t.Setenv("TMPDIR", temp)
 	long := time.Now().Add(-time.Hour)

@@ -122,7 +122,7 @@ func (s sandbox) shows(want ...string) {
 	}
 }
 
-func TestALinkAppearsAndGoesWithItsMount(t *testing.T) {
+func TestALinkIsCreatedAndRemovedWithItsMount(t *testing.T) {
 	s := start(t, t.TempDir())
 	s.runInBackground() // before the agent has put anything on the volume
 	s.mounts("ada", "thesis")
@@ -135,7 +135,7 @@ func TestALinkAppearsAndGoesWithItsMount(t *testing.T) {
 	s.shows()
 }
 
-func TestWhatAPersonHasInTheHomeFolderStays(t *testing.T) {
+func TestUserFilesInTheHomeFolderAreKept(t *testing.T) {
 	dir := t.TempDir()
 	must(t, os.WriteFile(filepath.Join(dir, "file"), nil, 0o600))
 	must(t, os.Mkdir(filepath.Join(dir, "folder"), 0o700))
@@ -186,7 +186,7 @@ func restore(t *testing.T, checkpoint io.Reader, dir string) {
 	}
 }
 
-func TestOneLinkShowsAllThatIsMountedBeneathAFolder(t *testing.T) {
+func TestNestedMountsShareOneLink(t *testing.T) {
 	s := start(t, t.TempDir())
 	s.runInBackground()
 	var mounted []string
@@ -206,7 +206,7 @@ func TestOneLinkShowsAllThatIsMountedBeneathAFolder(t *testing.T) {
 	s.shows()
 }
 
-func TestItSaysWhyItCannotMakeLinks(t *testing.T) {
+func TestInvalidDirectoriesAreReported(t *testing.T) {
 	s := start(t, t.TempDir())
 	for _, c := range []struct{ args, says string }{
 		{"--home=/home/ada", "cannot create links in /home/ada: no such file or directory"},
@@ -223,7 +223,7 @@ func TestItSaysWhyItCannotMakeLinks(t *testing.T) {
 	}
 }
 
-func TestItEndsWhenItIsToldTo(t *testing.T) {
+func TestItExitsOnASignal(t *testing.T) {
 	dir, folders := t.TempDir(), t.TempDir()
 	must(t, unix.Mount("test", folders, "tmpfs", 0, ""))
 	t.Cleanup(func() { _ = unix.Unmount(folders, unix.MNT_DETACH) })

@@ -44,20 +44,20 @@ type mismatch struct {
 // mismatches compares a status with the expectation. It does not trust the overall state, because
 // any client that can patch the Pod can write one.
 func (w expectation) mismatches(st grant.Status) []mismatch {
-	mine := w.targets()
+	targets := w.targets()
 	var found []mismatch
 	for _, t := range targetSummaries(grant.Decode(w.request.Annotation), &st) {
-		if len(mine) > 0 && t.Target != grant.WholeSet && !slices.Contains(mine, t.Target) {
+		if len(targets) > 0 && t.Target != grant.WholeSet && !slices.Contains(targets, t.Target) {
 			continue
 		}
-		asked, mounted := t.Kind != nil && !slices.Contains(w.revoked, t.Target), t.State == targetMounted
+		desired, mounted := t.Kind != nil && !slices.Contains(w.revoked, t.Target), t.State == targetMounted
 		switch {
-		case asked && mounted && (t.Code == "" || slices.Contains(w.mounted, t.Target)): // a held code refers to the previous mount
+		case desired && mounted && (t.Code == "" || slices.Contains(w.mounted, t.Target)): // a held code refers to the previous mount
 		case t.Code != "":
 			found = append(found, mismatch{t.Target, grant.Code(t.Code), t.Code})
-		case asked && !truncated(st):
+		case desired && !truncated(st):
 			found = append(found, mismatch{key: t.Target, text: "not mounted"})
-		case !asked && mounted:
+		case !desired && mounted:
 			found = append(found, mismatch{key: t.Target, text: "still mounted"})
 		}
 	}
@@ -74,29 +74,29 @@ func truncated(st grant.Status) bool {
 // checkStatus returns an error with hints if the status does not meet w.
 func (s *session) checkStatus(w expectation, st grant.Status) error {
 	var what, hints, failed []string // failed lists the targets that this command granted
-	advise := func(text string) {
+	addHint := func(text string) {
 		if text != "" && !slices.Contains(hints, text) {
 			hints = append(hints, text)
 		}
 	}
 	for _, f := range w.mismatches(st) {
 		what = append(what, f.key+": "+f.text)
-		advise(f.remedy(st.Messages[f.key]))
+		addHint(f.remedy(st.Messages[f.key]))
 		if slices.Contains(w.mounted, f.key) {
 			failed = append(failed, f.key)
 		}
 		if strings.HasPrefix(f.key, "#") {
-			advise(s.invalidTargetHint(w.request.PodRef))
+			addHint(s.invalidTargetHint(w.request.PodRef))
 		}
 		if f.code == "" {
-			advise("`node-mounts status " + s.podArgs(w.request.PodRef) + "` shows the grant and its status.")
+			addHint("`node-mounts status " + s.podArgs(w.request.PodRef) + "` shows the grant and its status.")
 		}
 	}
 	if len(what) == 0 {
 		return nil
 	}
 	if len(failed) > 0 && !w.revokesOnFailure {
-		advise("`node-mounts revoke " + s.podArgs(w.request.PodRef) + " " + strings.Join(failed, " ") + "` removes the failed grant.")
+		addHint("`node-mounts revoke " + s.podArgs(w.request.PodRef) + " " + strings.Join(failed, " ") + "` removes the failed grant.")
 	}
 	return cmdline.WithHint(
 		fmt.Errorf("the Pod %s/%s is %s (%s)", w.request.Namespace, w.request.Name, st.State, strings.Join(what, ", ")),
