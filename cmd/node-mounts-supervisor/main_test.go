@@ -478,7 +478,7 @@ func TestTheCommandLine(t *testing.T) {
 		{[]string{"--log-level", "loud"}, 2, "", "--log-level \"loud\""},
 		{[]string{"--socket", "supervisor.sock"}, 2, "", "absolute"},
 		{[]string{"--cache-root", "/"}, 2, "", "--cache-root \"/\""},
-		{[]string{"more"}, 2, "", "\"more\" is no flag"},
+		{[]string{"more"}, 2, "", "unexpected argument \"more\""},
 		{[]string{"--socket", "/proc/nowhere/supervisor.sock"}, 1, "", "error: create the socket: "},
 		{[]string{"--socket", t.TempDir() + "/s", "--cache-root", "/nowhere"}, 1, "", "must be a directory owned by root"},
 	} {

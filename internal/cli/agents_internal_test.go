@@ -67,8 +67,8 @@ func TestAnAgentsViewIsMergedOnlyIntoItsOwnPods(t *testing.T) {
 		}
 	}
 	want := []string{
-		"not known of node-b, node-c: agent-node-b is broken",
-		"not known of node-d: no agent runs on the node: none is found",
+		"cannot query the agent on node-b, node-c: agent-node-b is broken",
+		"cannot query the agent on node-d: no agent runs on the node: no agent found",
 	}
 	if fmt.Sprint(s.warnings) != fmt.Sprint(want) {
 		t.Errorf("%q", s.warnings)
@@ -119,7 +119,7 @@ func TestNodesAreListedWithTheirMounts(t *testing.T) {
 		"sandboxes   one   ada      files   home/ada   rw     mounted\n" +
 		"sandboxes   one   any      \"\"      x          ro     mounted\n" +
 		"sandboxes   one   old      -       -          -      held\n"
-	if out.String() != want || errOut.String() != "not known: which other nodes there are\n" {
+	if out.String() != want || errOut.String() != "warning: which other nodes there are\n" {
 		t.Errorf("got\n%s\nwant\n%s\nstderr %q", out.String(), want, errOut.String())
 	}
 	out.Reset()
@@ -148,7 +148,7 @@ func TestACertificateErrorIsNotReportedAsAnUnreachableServer(t *testing.T) {
 		"not trusted":  {&tls.Config{}, server.URL, "the API server's certificate is not trusted: check certificate-authority"},
 		"another name": {&tls.Config{RootCAs: trusted, ServerName: "kubernetes.example.net"}, server.URL, "the API server's certificate is for another name"},
 		"expired":      {&tls.Config{RootCAs: trusted, Time: func() time.Time { return server.Certificate().NotAfter.Add(time.Hour) }}, server.URL, "the API server's certificate has expired"},
-		"silent":       {&tls.Config{}, "https://127.0.0.1:1", "the API server does not answer"},
+		"silent":       {&tls.Config{}, "https://127.0.0.1:1", "the API server does not respond"},
 	} {
 		client := &http.Client{Transport: &http.Transport{TLSClientConfig: c.config}}
 		_, err := client.Get(c.url) //nolint:bodyclose // each of them fails
@@ -159,7 +159,7 @@ func TestACertificateErrorIsNotReportedAsAnUnreachableServer(t *testing.T) {
 	plain := httptest.NewServer(nil)
 	defer plain.Close()
 	_, err := http.Get(strings.Replace(plain.URL, "http:", "https:", 1)) //nolint:bodyclose // it fails
-	if hint := hintOf(err, programName); !strings.Contains(hint, "speaks no TLS") {
+	if hint := hintOf(err, programName); !strings.Contains(hint, "does not use TLS") {
 		t.Errorf("%v: hint %q", err, hint)
 	}
 }

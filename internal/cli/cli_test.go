@@ -97,12 +97,12 @@ func TestAnInterruptedWaitPrintsOnlyTheInterruption(t *testing.T) {
 
 // mute serves the Pod of api until it was asked that often, and then accepts requests
 // and answers none. It fails the test when somebody asks after having given one up.
-func mute(t *testing.T, hasStatus int32) (kubeconfig string) {
+func mute(t *testing.T, responses int32) (kubeconfig string) {
 	t.Helper()
 	var asked atomic.Int32
 	var givenUp atomic.Bool
 	return serve(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
-		if asked.Add(1) <= hasStatus {
+		if asked.Add(1) <= responses {
 			next.ServeHTTP(w, r)
 			return
 		}
@@ -123,15 +123,15 @@ func TestTheTimeoutCoversTheWholeCommand(t *testing.T) {
 		"all":    {"revoke", "sandbox", "--all", "--wait"},
 		"wait":   {"wait", "sandbox"},
 	} {
-		for hasStatus := range int32(4) {
-			t.Run(fmt.Sprintf("%s, %d answers", name, hasStatus), func(t *testing.T) {
+		for responses := range int32(4) {
+			t.Run(fmt.Sprintf("%s, %d responses", name, responses), func(t *testing.T) {
 				t.Parallel()
-				kubeconfig := mute(t, hasStatus)
+				kubeconfig := mute(t, responses)
 				got := run(t, append(args, "--timeout", "1s", "--request-timeout", "0", "--kubeconfig", kubeconfig, "-o", "json")...)
-				if got.status != 4 || !strings.Contains(got.err, "within 1s") || !strings.Contains(got.err, "\nhint: ") {
+				if got.status != 4 || !regexp.MustCompile(`(within|timed out after) 1s`).MatchString(got.err) || !strings.Contains(got.err, "\nhint: ") {
 					t.Errorf("%+v", got)
 				}
-				if strings.HasPrefix(got.err, "error: no answer") != (got.out != "") {
+				if strings.HasPrefix(got.err, "error: no status") != (got.out != "") {
 					t.Errorf("the document is %q, with\n%s", got.out, got.err)
 				}
 			})
@@ -158,7 +158,7 @@ func contested(t *testing.T) (kubeconfig string) {
 func TestPersistentConflictsAreReportedWithAHint(t *testing.T) {
 	got := run(t, "grant", "sandbox", "--source", "y", "--target", "y", "--wait", "--timeout", "1s", "--kubeconfig", contested(t))
 	if got.status != 4 || !strings.HasPrefix(got.err, "error: timed out after 1s: grant on Pod here/sandbox: ") || !strings.Contains(got.err, "modified") ||
-		!strings.Contains(got.err, "\nhint: something writes the Pod all the time: ") {
+		!strings.Contains(got.err, "\nhint: another client keeps updating the Pod: ") {
 		t.Errorf("%+v", got)
 	}
 }

@@ -15,10 +15,10 @@ func TestAMissingKubeconfigIsNamed(t *testing.T) {
 		variable, context string
 		says, hint        string
 	}{
-		"one file":            {absent, "", "KUBECONFIG names " + absent + ", which does not exist", "correct KUBECONFIG"},
-		"one, with a context": {absent, "there", "KUBECONFIG names " + absent + ", which does not exist", "correct KUBECONFIG"},
-		"several":             {absent + string(filepath.ListSeparator) + gone, "", "KUBECONFIG names " + absent + string(filepath.ListSeparator) + gone + ", which does not exist", "correct KUBECONFIG"},
-		"a file without any":  {"/dev/null", "", "there is no cluster in /dev/null", "correct KUBECONFIG"},
+		"one file":            {absent, "", "KUBECONFIG names " + absent + ", which does not exist", "fix KUBECONFIG"},
+		"one, with a context": {absent, "there", "KUBECONFIG names " + absent + ", which does not exist", "fix KUBECONFIG"},
+		"several":             {absent + string(filepath.ListSeparator) + gone, "", "KUBECONFIG names " + absent + string(filepath.ListSeparator) + gone + ", which does not exist", "fix KUBECONFIG"},
+		"a file without any":  {"/dev/null", "", "there is no cluster in /dev/null", "fix KUBECONFIG"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Setenv("KUBECONFIG", c.variable)

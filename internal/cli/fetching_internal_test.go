@@ -19,7 +19,7 @@ func TestAFetchShowsItsProgress(t *testing.T) {
 		"failed otherwise":  {targetSummary{State: targetFailed, Code: "X"}, targetSummary{State: targetFailed, Code: "X"}, fetching},
 		"ending":            {targetSummary{State: stateTerminating}, targetSummary{State: stateTerminating}, fetching},
 		"mounted by now":    {targetSummary{State: targetPending}, targetSummary{State: targetPending}, nodeview.Mount{State: "mounted"}},
-		"not begun":         {targetSummary{State: targetPending}, targetSummary{State: targetFetching, Reason: "beginning, 0 B so far"}, nodeview.Mount{State: nodeview.StateFetching, Progress: &nodeview.Progress{}}},
+		"not begun":         {targetSummary{State: targetPending}, targetSummary{State: targetFetching, Reason: "starting, 0 B so far"}, nodeview.Mount{State: nodeview.StateFetching, Progress: &nodeview.Progress{}}},
 		"just less than 1":  {targetSummary{State: targetPending}, targetSummary{State: targetFetching, Reason: "writing, 1023 B so far"}, nodeview.Mount{State: nodeview.StateFetching, Progress: &nodeview.Progress{Phase: "writing", Bytes: 1023}}},
 	} {
 		if c.target.setFetchProgress(c.mount); c.target != c.want {

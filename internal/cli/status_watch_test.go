@@ -98,7 +98,7 @@ func TestWatchShowsChangesAcrossAnAPIServerRestart(t *testing.T) {
 	answer("3", "bob") // not before has ada's gone
 	shows("sandbox ada gone rw home/ada")
 	must(t, pods.Delete(t.Context(), "sandbox", *metav1.NewDeleteOptions(0)))
-	shows("sandbox bob gone rw home/bob (the Pod is gone)")
+	shows("sandbox bob gone rw home/bob (the Pod was deleted)")
 
 	interrupt()
 	if status := <-ended; status != 0 || strings.Contains(errs.String(), "error:") {

@@ -201,7 +201,7 @@ func TestARelayWithAPrivateCAIsTrusted(t *testing.T) {
 
 	_, relay := startRelay(t, "--tls-cert "+cert+" --tls-key "+key)
 	at := "NODE_MOUNTS_RELAY=https://" + relay.Address
-	run(t, "node-mounts share "+thesis, at, token).until("name that with --relay-ca-file")
+	run(t, "node-mounts share "+thesis, at, token).until("pass its certificate with --relay-ca-file")
 	run(t, "node-mounts share --relay-ca-file "+key+" "+thesis, at, token).until("no certificate found in")
 	share := run(t, "node-mounts share "+thesis, at, token, "NODE_MOUNTS_RELAY_CA_FILE="+cert)
 	_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
@@ -330,7 +330,7 @@ func TestErrorsExplainTheProblem(t *testing.T) {
 		status       int
 		env          []string
 	}{
-		{"node-mounts share " + dir, "the relay is not known", 2, []string{token}},
+		{"node-mounts share " + dir, "no relay is configured", 2, []string{token}},
 		{"node-mounts share " + dir, "NODE_MOUNTS_RELAY_TOKEN is not set", 2, []string{at}},
 		{"node-mounts share " + dir + "/none", "no such file", 1, []string{at, token}},
 		{"node-mounts share " + dir, "admin token", 1, []string{at, token + "-not"}},

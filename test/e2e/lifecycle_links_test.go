@@ -38,7 +38,7 @@ func linked(t *testing.T, w *world) {
 	// Who looks at a Pod with a home folder that is none sees why it does not start.
 	p = w.create(t, pooled(t, "homeless", func(r *client.Runtime) { withLinks(r); r.Home = "/etc" }))
 	_, err := w.WaitPod(within(t, time.Minute), p.Namespace, p.Name, func(p *corev1.Pod) error {
-		if s := fmt.Sprint(p.Status.ContainerStatuses); !strings.Contains(s, "no links can be made in /etc") {
+		if s := fmt.Sprint(p.Status.ContainerStatuses); !strings.Contains(s, "cannot create links in /etc") {
 			return fmt.Errorf("its containers: %s", s)
 		}
 		return nil
