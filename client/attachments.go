@@ -14,40 +14,40 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// AttachmentsAnnotation tells what is attached to a Pod: a JSON list of
-// [Attachment]. It grants nothing.
+// AttachmentsAnnotation lists a Pod's attachments as a JSON array of [Attachment]. It is
+// informational and grants nothing.
 const AttachmentsAnnotation = "contents.datalayer.io/attachments"
 
-// The deliveries of attachments that come to mounts. There are others, such as
-// "client": a database is queried, and not mounted.
+// The attachment deliveries that result in a mount. Others do not: with "client", for example, the
+// sandbox queries a database.
 const (
 	DeliveryMount       = "mount"
 	DeliveryLocalBridge = "local-bridge"
 )
 
-// Attachment is a source of the Contents service, and how it reaches a sandbox.
+// Attachment describes a source of the Contents service and how it is delivered to a sandbox.
 type Attachment struct {
 	UID string `json:"uid,omitempty"`
-	// Kind is what the source is: "files" (a home folder), "cloud-storage", "volume",
-	// "datasource" and others. It is no kind of a grant.
+	// Kind is the type of the source: "files" (a home folder), "cloud-storage", "volume",
+	// "datasource" and others. It is not a [grant.Kind].
 	Kind     string `json:"kind,omitempty"`
 	Delivery string `json:"delivery,omitempty"`
-	// Source is the home folder's path beneath the shared claim, or the bucket with a
-	// prefix. A Pod does not tell it.
+	// Source is the home folder's path beneath the shared claim, or the bucket and prefix. It is
+	// not written to the annotation.
 	Source string     `json:"-"`
 	Target string     `json:"target,omitempty"`
 	Mode   grant.Mode `json:"mode,omitempty"`
-	// Bridge is the uid of the bridge to a person's own computer. Its token is in the
-	// Secret of the mount alone.
+	// Bridge is the uid of the bridge to a user's computer. The bridge's token is stored only in
+	// the mount's Secret.
 	Bridge string `json:"bridge_uid,omitempty"`
-	// AttachedBy is who has attached it, where several do.
+	// AttachedBy identifies the writer of this entry, if a Pod has several writers.
 	AttachedBy string `json:"by,omitempty"`
-	// Code says why the sandbox starts without it.
+	// Code is set if the sandbox starts without this attachment, and gives the reason.
 	Code grant.Code `json:"code,omitempty"`
 }
 
-// Mount is what an attachment is mounted as, and false where it is nothing to mount:
-// a volume has a claim of its own, which a running Pod cannot be given.
+// Mount returns the mount for an attachment, or false if it is not delivered as a mount. A volume
+// is not, because it has its own claim, which cannot be added to a running Pod.
 func (a Attachment) Mount() (grant.Mount, bool) {
 	m := grant.Mount{UID: a.UID, Source: a.Source, Target: a.Target}
 	switch {
@@ -65,11 +65,11 @@ func (a Attachment) Mount() (grant.Mount, bool) {
 	return m, true
 }
 
-// BridgeSecretName is the name of the Secret with a bridge's mount-token and relay-url.
+// BridgeSecretName returns the name of the Secret that holds a bridge's mount-token and relay-url.
 func BridgeSecretName(bridge string) string { return "bridge-" + strings.ToLower(bridge) }
 
-// addAttachment grants what an attachment comes to. A sandbox starts without one that
-// cannot be had.
+// addAttachment adds an attachment and its mount. If the mount is unavailable, it sets the
+// attachment's Code instead of failing the launch.
 func (w *resolver) addAttachment(field string, a Attachment) {
 	m, isMounted := a.Mount()
 	info, _ := m.Kind.Info()
@@ -89,14 +89,15 @@ func (w *resolver) addAttachment(field string, a Attachment) {
 	w.result.Attachments = append(w.result.Attachments, a)
 }
 
-// PodAttachments is what a Pod tells of its attachments.
+// PodAttachments returns the attachments in a Pod's annotation.
 func PodAttachments(p *corev1.Pod) (all []Attachment) {
-	_ = json.Unmarshal([]byte(p.Annotations[AttachmentsAnnotation]), &all) // what cannot be read says nothing
+	_ = json.Unmarshal([]byte(p.Annotations[AttachmentsAnnotation]), &all) // an invalid annotation counts as empty
 	return all
 }
 
-// SetAttachments says on a Pod what is attached to it, in the place of what was said before.
-// The Pod is named with its uid. Errors: ErrGone, that of ctx, or the API's.
+// SetAttachments replaces a Pod's attachments annotation, or removes it if there are no
+// attachments. pod.UID must be set. The error wraps [ErrPodNotFound], the context's error or an API
+// error.
 func (c *Client) SetAttachments(ctx context.Context, pod PodRef, attachments ...Attachment) error {
 	var value *string
 	if len(attachments) > 0 {
@@ -115,8 +116,8 @@ func (c *Client) SetAttachments(ctx context.Context, pod PodRef, attachments ...
 	if err == nil {
 		return nil
 	}
-	if _, gone := c.getPod(ctx, pod); errors.Is(gone, ErrPodNotFound) { // or another has its name
-		err = gone
+	if _, getErr := c.getPod(ctx, pod); errors.Is(getErr, ErrPodNotFound) { // also if the Pod was recreated
+		err = getErr
 	}
-	return podError("tell the attachments of", pod, err)
+	return podError("set the attachments of", pod, err)
 }

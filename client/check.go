@@ -12,18 +12,16 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Names of containers, unless a deployment chooses its own.
+// Default container names.
 const (
 	DefaultCompanion = "companion"
 	DefaultBlocker   = "block-cloud-metadata"
 )
 
-// volumeLimit is what the gateway volume may hold at most: its inodes are mount
-// points, and nothing else belongs there.
+// volumeLimit is the maximum size of the gateway volume, which holds only mount points.
 const volumeLimit = "1Mi"
 
-// Rules are what a deployment's Pods are checked against. Zero values are the
-// defaults of the agent.
+// Rules configure [CheckTemplate] and [CheckPod]. Zero values select the agent's defaults.
 type Rules struct {
 	// Names are the keys of the annotations and the label.
 	Names grant.Names
@@ -32,14 +30,14 @@ type Rules struct {
 	// SandboxedRuntimes are prefixes of runtime class names to refuse; nil means
 	// grant.DefaultSandboxedRuntimes.
 	SandboxedRuntimes []string
-	// Trusted are the names of containers that run no user code and may hold a
-	// token; nil means DefaultCompanion. Every other container runs user code.
+	// Trusted lists the containers that run no user code and may hold a token; nil means
+	// DefaultCompanion. All other containers are assumed to run user code.
 	Trusted []string
 	// Blocker is the name of the init container that blocks the metadata service,
 	// the only one that may be privileged; empty means DefaultBlocker.
 	Blocker string
-	// Strict also refuses what is unwise but breaks no guarantee, such as a missing
-	// seccomp profile. The chart's admission policy admits such Pods.
+	// Strict also rejects settings that are risky but break no guarantee, such as a missing seccomp
+	// profile. The chart's admission policy admits such Pods.
 	Strict bool
 }
 
@@ -62,17 +60,15 @@ func (r Rules) withDefaults() Rules {
 	return r
 }
 
-// CheckTemplate says whether Pods of the template can be granted folders, and
-// whether user code in them can neither grant itself any nor get past a grant.
-// The error is a [*TemplateError] with every problem there is.
+// CheckTemplate verifies that Pods created from the template can receive mounts, and that user code
+// in them can neither grant itself a mount nor bypass a grant's limits. The error is a
+// [*TemplateError] that lists every problem.
 //
-// It sees what the template says and no more. It cannot see
+// It inspects only the template, so it cannot detect:
 //
-//   - whether a Secret that user code mounts or has in its environment holds a
-//     service account's token, or what a CSI volume hands out;
-//   - what a trusted container does with its token, and what the image of one
-//     does at all;
-//   - what only the node knows: SELinux, an old kernel, kubelet's propagation.
+//   - a service account token in a Secret or a CSI volume that user code can read;
+//   - what a trusted container's image does, for example with its token;
+//   - properties of the node: SELinux, an old kernel, kubelet's mount propagation.
 func CheckTemplate(rules Rules, template *corev1.PodTemplateSpec) error {
 	c := newChecker(rules, template.ObjectMeta, template.Spec)
 	c.checkNoStatus()
@@ -81,8 +77,8 @@ func CheckTemplate(rules Rules, template *corev1.PodTemplateSpec) error {
 	return c.err()
 }
 
-// CheckPod is CheckTemplate for a Pod that exists: the last look before it is
-// handed out. The Pod may have a grant and an answer.
+// CheckPod is like [CheckTemplate] for an existing Pod, as a last check before the Pod is assigned
+// to a user. The Pod may already have a grant and a status.
 func CheckPod(rules Rules, pod *corev1.Pod) error {
 	c := newChecker(rules, pod.ObjectMeta, pod.Spec)
 	c.check()
@@ -115,7 +111,8 @@ func newChecker(rules Rules, meta metav1.ObjectMeta, spec corev1.PodSpec) *check
 	return c
 }
 
-// add notes a problem: what is there, in the format's words.
+// add records a problem. The format describes the offending setting; the reason's explanation is
+// appended.
 func (c *checker) add(reason Reason, field, format string, args ...any) {
 	info := c.reasons[reason]
 	c.problems = append(c.problems, Problem{
@@ -123,7 +120,7 @@ func (c *checker) add(reason Reason, field, format string, args ...any) {
 	})
 }
 
-// addIfStrict notes a problem that breaks no guarantee.
+// addIfStrict records a problem that breaks no guarantee, in strict mode only.
 func (c *checker) addIfStrict(reason Reason, field, format string, args ...any) {
 	if c.rules.Strict {
 		c.add(reason, field, format, args...)
@@ -153,7 +150,7 @@ func (c *checker) check() {
 
 func (c *checker) checkNoStatus() {
 	if _, ok := c.meta.Annotations[c.rules.Names.Ready]; ok {
-		c.add(ReasonStatusInTemplate, mapKeyPath("metadata.annotations", c.rules.Names.Ready), "the template carries an answer")
+		c.add(ReasonStatusInTemplate, mapKeyPath("metadata.annotations", c.rules.Names.Ready), "the template has the ready annotation")
 	}
 }
 
@@ -166,14 +163,14 @@ func (c *checker) checkMetadata() {
 		c.add(ReasonLabel, mapKeyPath("metadata.labels", c.rules.Names.Label), "%s", what)
 	}
 	if _, ok := c.meta.Annotations[corev1.MirrorPodAnnotationKey]; ok {
-		c.add(ReasonMirror, mapKeyPath("metadata.annotations", corev1.MirrorPodAnnotationKey), "the Pod is a mirror")
+		c.add(ReasonMirror, mapKeyPath("metadata.annotations", corev1.MirrorPodAnnotationKey), "the Pod is a mirror Pod")
 	}
 }
 
-// checkIsolation is about what keeps the node's mounts from containers, or changes them.
+// checkIsolation finds isolation features that hide or alter the node's mounts.
 func (c *checker) checkIsolation() {
 	if c.spec.HostUsers != nil && !*c.spec.HostUsers {
-		c.add(ReasonUserNamespace, "spec.hostUsers", "the Pod has a user namespace of its own")
+		c.add(ReasonUserNamespace, "spec.hostUsers", "the Pod has its own user namespace")
 	}
 	if class := c.spec.RuntimeClassName; class != nil {
 		for _, prefix := range c.rules.SandboxedRuntimes {
@@ -184,7 +181,7 @@ func (c *checker) checkIsolation() {
 		}
 	}
 	if c.spec.SecurityContext != nil && c.spec.SecurityContext.SELinuxOptions != nil {
-		c.add(ReasonSELinux, "spec.securityContext.seLinuxOptions", "the Pod has an SELinux context of its own")
+		c.add(ReasonSELinux, "spec.securityContext.seLinuxOptions", "the Pod has its own SELinux context")
 	}
 }
 
@@ -198,21 +195,19 @@ func (c *checker) checkNamespaces() {
 		{"hostIPC", c.spec.HostIPC && c.rules.Strict},
 	} {
 		if host.on {
-			c.add(ReasonHostNamespace, "spec."+host.field, "the Pod is in a namespace of the node")
+			c.add(ReasonHostNamespace, "spec."+host.field, "the Pod shares a namespace with the node")
 		}
 	}
-	// Two containers of one uid can ptrace each other once they see each other, and
-	// /proc/<pid>/root leads past the other's mount namespace. Without a trusted
-	// container there is nothing to reach.
+	// Containers with the same uid and PID namespace can ptrace each other, and /proc/<pid>/root
+	// leads into the other's mount namespace. That matters only if there is a trusted container.
 	trusted := slices.ContainsFunc(c.containers, func(k container) bool { return k.trusted && k.isLongRunning() })
 	if shared := c.spec.ShareProcessNamespace; shared != nil && *shared && trusted {
-		c.add(ReasonSharedProcesses, "spec.shareProcessNamespace", "the containers see each other's processes")
+		c.add(ReasonSharedProcesses, "spec.shareProcessNamespace", "the containers share a PID namespace")
 	}
 }
 
 func (c *checker) checkTokenAutomount() {
-	// Unset means what the service account says, and that means true unless it
-	// says otherwise: neither is for this Pod to rely on.
+	// If the field is unset, the service account decides, and its default is true.
 	if auto := c.spec.AutomountServiceAccountToken; auto == nil || *auto {
 		c.add(ReasonTokenAutomounted, "spec.automountServiceAccountToken", "it is not false")
 	}
@@ -227,21 +222,20 @@ func (c *checker) checkGatewayVolume() {
 	field := fmt.Sprintf("spec.volumes[%d]", i)
 	dir := c.spec.Volumes[i].EmptyDir
 	if dir == nil {
-		c.add(ReasonVolumeMissing, field, "the volume %q is no emptyDir", c.rules.Volume)
+		c.add(ReasonVolumeMissing, field, "the volume %q is not an emptyDir", c.rules.Volume)
 		return
 	}
 	if dir.Medium != corev1.StorageMediumMemory {
 		c.add(ReasonVolumeOnDisk, field+".emptyDir.medium", "the volume %q is not memory-backed", c.rules.Volume)
 	}
-	// kubelet takes a limit of zero for none.
+	// kubelet treats a limit of zero as no limit.
 	switch limit := dir.SizeLimit; {
 	case limit == nil || limit.Sign() <= 0:
 		c.addIfStrict(ReasonVolumeSize, field+".emptyDir.sizeLimit", "the volume %q has no size limit", c.rules.Volume)
 	case limit.Cmp(resource.MustParse(volumeLimit)) > 0:
-		c.addIfStrict(ReasonVolumeSize, field+".emptyDir.sizeLimit", "the volume %q may hold %s", c.rules.Volume, limit)
+		c.addIfStrict(ReasonVolumeSize, field+".emptyDir.sizeLimit", "the volume %q has a size limit of %s", c.rules.Volume, limit)
 	}
-	// A container that reaches it in another way than it should has a problem of
-	// its own; this one is for a Pod in which nobody tries.
+	// checkGatewayMounts reports containers that mount the volume incorrectly.
 	if !slices.ContainsFunc(c.containers, func(k container) bool {
 		return k.section == sectionContainers && slices.ContainsFunc(k.VolumeMounts, c.isGatewayMount)
 	}) {
@@ -251,7 +245,7 @@ func (c *checker) checkGatewayVolume() {
 
 func (c *checker) isGatewayMount(m corev1.VolumeMount) bool { return m.Name == c.rules.Volume }
 
-// checkProjections is about volumes that hold the Pod's annotations.
+// checkProjections finds volumes that expose the Pod's annotations.
 func (c *checker) checkProjections() {
 	for i, v := range c.spec.Volumes {
 		field := fmt.Sprintf("spec.volumes[%d]", i)
@@ -272,12 +266,13 @@ func (c *checker) checkProjections() {
 func (c *checker) checkDownwardAPI(field string, items []corev1.DownwardAPIVolumeFile) {
 	for i, item := range items {
 		if item.FieldRef != nil && c.projectsGrant(item.FieldRef.FieldPath) {
-			c.addIfStrict(ReasonAnnotationInReach, fmt.Sprintf("%s.items[%d].fieldRef.fieldPath", field, i), "the volume shows %s", item.FieldRef.FieldPath)
+			c.addIfStrict(ReasonAnnotationInReach, fmt.Sprintf("%s.items[%d].fieldRef.fieldPath", field, i), "the volume exposes %s", item.FieldRef.FieldPath)
 		}
 	}
 }
 
-// projectsGrant tells whether a field path shows one of the annotations, or all.
+// projectsGrant reports whether a downward API field path exposes the grant or the ready
+// annotation.
 func (c *checker) projectsGrant(path string) bool {
 	rest, ok := strings.CutPrefix(path, "metadata.annotations")
 	if !ok {
@@ -287,5 +282,5 @@ func (c *checker) projectsGrant(path string) bool {
 	return key == "" || key == c.rules.Names.Mounts || key == c.rules.Names.Ready
 }
 
-// mapKeyPath is the field of one key in a map.
+// mapKeyPath returns the field path of one key of a map.
 func mapKeyPath(field, key string) string { return field + "['" + key + "']" }

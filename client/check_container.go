@@ -11,32 +11,31 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// The lists of containers that a Pod's spec has.
+// The container lists of a Pod spec.
 const (
 	sectionInit       = "initContainers"
 	sectionContainers = "containers"
 	sectionEphemeral  = "ephemeralContainers"
 )
 
-// container is one container of any list.
+// container is an init, regular or ephemeral container.
 type container struct {
 	corev1.Container
 	section string
-	field   string // its path
-	// trusted: it runs no user code. blocker: it is the init container that blocks
-	// the metadata service, which runs none either and has ended before any runs.
+	field   string // field path, such as "spec.containers[0]"
+	// A trusted container runs no user code. The blocker is the init container that blocks the
+	// metadata service; it runs no user code either, and exits before any starts.
 	trusted, blocker bool
 }
 
-// isLongRunning tells whether it runs beside the Pod's other containers.
+// isLongRunning reports whether k runs alongside the Pod's other containers.
 func (k container) isLongRunning() bool { return k.section != sectionInit || k.isSidecar() }
 
-// isSidecar tells whether it is a sidecar: an init container that does not end.
+// isSidecar reports whether k is an init container that keeps running.
 func (k container) isSidecar() bool {
 	return k.RestartPolicy != nil && *k.RestartPolicy == corev1.ContainerRestartPolicyAlways
 }
 
-// runsUserCode tells whether what runs in it is the user's.
 func (k container) runsUserCode() bool { return !k.trusted && !k.blocker }
 
 func (c *checker) listContainers() []container {
@@ -45,8 +44,8 @@ func (c *checker) listContainers() []container {
 		all = append(all, container{
 			Container: k, section: section, field: fmt.Sprintf("spec.%s[%d]", section, i),
 			trusted: section != sectionEphemeral && slices.Contains(c.rules.Trusted, k.Name),
-			// A restart policy of its own makes it run longer, or again, whichever
-			// it is: the exception is for a container that runs once, and first.
+			// The exception is for a container that runs once. With any restart policy of its own
+			// it could run longer or again.
 			blocker: section == sectionInit && k.Name == c.rules.Blocker && k.RestartPolicy == nil,
 		})
 	}
@@ -77,15 +76,15 @@ func (c *checker) checkContainer(k container) {
 	}
 }
 
-// checkGatewayMounts is about how a container mounts the gateway volume.
+// checkGatewayMounts checks how a container mounts the gateway volume.
 func (c *checker) checkGatewayMounts(k container) {
 	for i, m := range k.VolumeMounts {
 		if !c.isGatewayMount(m) {
 			continue
 		}
 		field := fmt.Sprintf("%s.volumeMounts[%d]", k.field, i)
-		// Bidirectional would carry mounts as well, and those of the container out to
-		// the node.
+		// Bidirectional would also deliver mounts, but would propagate the container's own mounts
+		// to the node.
 		if m.MountPropagation == nil || *m.MountPropagation != corev1.MountPropagationHostToContainer {
 			c.add(ReasonNoPropagation, field+".mountPropagation", "%q mounts the volume without HostToContainer", k.Name)
 		}
@@ -100,11 +99,11 @@ func (c *checker) checkGatewayMounts(k container) {
 	}
 }
 
-// checkOverlaps finds other volumes at, above or beneath the mount m. The kernel lets
-// a folder be removed or renamed that is a mount point in another mount namespace
-// only, and the mount goes with it: so a volume above is one that another
-// container of the Pod can pull from under the grants. One beneath is hidden by
-// the publication, and leaves a folder in the gateway volume.
+// checkOverlaps finds other volumes mounted at, above or beneath m. The kernel allows removing or
+// renaming a directory that is a mount point only in another mount namespace, and detaches the
+// mount. So with a volume above m, another container of the Pod could remove the grants. A volume
+// beneath m is hidden when the agent publishes the tree, and leaves a directory in the gateway
+// volume.
 func (c *checker) checkOverlaps(k container, m corev1.VolumeMount) {
 	for i, other := range k.VolumeMounts {
 		if !c.isGatewayMount(other) && (within(other.MountPath, m.MountPath) || within(m.MountPath, other.MountPath)) {
@@ -119,8 +118,8 @@ func (c *checker) checkOverlaps(k container, m corev1.VolumeMount) {
 	}
 }
 
-// within tells whether the path is the folder or lies in it. A relative path is
-// one from the container's root, as the runtimes take it.
+// within reports whether file is dir or is beneath it. Like container runtimes, it resolves
+// relative paths from the root.
 func within(file, dir string) bool {
 	file, dir = path.Clean("/"+file), path.Clean("/"+dir)
 	return file == dir || dir == "/" || strings.HasPrefix(file, dir+"/")
@@ -135,7 +134,8 @@ func (c *checker) checkEnv(k container) {
 	}
 }
 
-// checkSecurityContext is about what the kernel lets a container do.
+// checkSecurityContext checks a container's privileges, capabilities, SELinux options and seccomp
+// profile.
 func (c *checker) checkSecurityContext(k container) {
 	var profile *corev1.SeccompProfile
 	if c.spec.SecurityContext != nil {
@@ -154,42 +154,41 @@ func (c *checker) checkSecurityContext(k container) {
 			}
 		}
 		if own.SELinuxOptions != nil {
-			c.add(ReasonSELinux, field+".seLinuxOptions", "%q has an SELinux context of its own", k.Name)
+			c.add(ReasonSELinux, field+".seLinuxOptions", "%q has its own SELinux context", k.Name)
 		}
 		if own.SeccompProfile != nil {
 			profile = own.SeccompProfile
 		}
 	}
-	// A Localhost profile is the deployment's own choice of a filter.
+	// A Localhost profile is a filter that the administrator chose.
 	if profile == nil || profile.Type != corev1.SeccompProfileTypeRuntimeDefault && profile.Type != corev1.SeccompProfileTypeLocalhost {
 		c.addIfStrict(ReasonSeccomp, field+".seccompProfile", "%q runs without a seccomp filter", k.Name)
 	}
 }
 
-// capabilityRisk says what a capability is refused for, "" where it is not. Those that
-// the runtimes give to every container are not here. strictOnly is true for one
-// that has no effect outside the Pod.
+// capabilityRisk returns why a capability is rejected, or "" if it is allowed. The runtimes'
+// default capabilities are allowed. strictOnly is true if the capability has no effect outside the
+// Pod.
 func capabilityRisk(capability corev1.Capability) (what string, strictOnly bool) {
 	switch strings.TrimPrefix(strings.ToUpper(string(capability)), "CAP_") {
 	case "ALL":
-		return "all of them", false
+		return "every capability", false
 	case "SYS_ADMIN":
-		return "it mounts, and makes a read-only grant writable", false
+		return "it can mount, and make a read-only grant writable", false
 	case "SYS_PTRACE":
-		return "it reads the memory and the files of other processes", true
+		return "it can read the memory and files of other processes", true
 	case "DAC_READ_SEARCH":
-		// open_by_handle_at(2) takes a handle on any file of the filesystem, and a
-		// grant is enough to name the filesystem.
-		return "it opens any file of the filesystem that a granted folder is on", false
+		// open_by_handle_at(2) opens any file of a filesystem, given one mount of it.
+		return "it can open any file on the filesystem of a granted directory", false
 	case "SYS_MODULE", "BPF", "PERFMON", "SYS_RAWIO", "SYS_BOOT":
-		return "it is power over the node's kernel", false
+		return "it gives control over the node's kernel", false
 	case "NET_ADMIN":
-		return "it takes the block of the metadata service away", true
+		return "it can unblock the metadata service", true
 	}
 	return "", false
 }
 
-// checkVolumeAccess is about what a container's user code can read.
+// checkVolumeAccess checks which volumes a container with user code can read.
 func (c *checker) checkVolumeAccess(k container) {
 	for i, m := range k.VolumeMounts {
 		field := fmt.Sprintf("%s.volumeMounts[%d]", k.field, i)
@@ -212,15 +211,14 @@ func exposesMounts(hostPath string) bool {
 	})
 }
 
-// isAPICredential tells whether a projected source is one that the API server takes:
-// a token for its audience, or a certificate in the Pod's name.
+// isAPICredential reports whether the API server would accept a projected source: a token for its
+// audience, or a Pod certificate.
 func isAPICredential(s corev1.VolumeProjection) bool {
 	token := s.ServiceAccountToken
 	return token != nil && (token.Audience == "" || strings.Contains(token.Audience, "kubernetes")) || s.PodCertificate != nil
 }
 
-// checkInitOrder sees to it that nothing of the user's runs before the metadata service
-// is blocked, in a Pod that blocks it.
+// checkInitOrder verifies that no user code runs before the blocker, if the Pod has one.
 func (c *checker) checkInitOrder() {
 	blocker := slices.IndexFunc(c.containers, func(k container) bool { return k.blocker })
 	for i, k := range c.containers {

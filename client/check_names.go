@@ -10,9 +10,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// checkDuplicateNames finds names that two volumes or two containers have. The API refuses
-// them; here they would hide one behind the other, and a container is trusted by its
-// name.
+// checkDuplicateNames finds volumes or containers that share a name. The API server rejects them
+// too, but here one would hide the other, and containers are trusted by name.
 func (c *checker) checkDuplicateNames() {
 	seen := map[string]bool{}
 	for i, v := range c.spec.Volumes {
@@ -23,7 +22,7 @@ func (c *checker) checkDuplicateNames() {
 	}
 	clear(seen)
 	for _, k := range c.containers {
-		if k.section == sectionEphemeral { // which have a rule of their own
+		if k.section == sectionEphemeral { // covered by ReasonEphemeral
 			continue
 		}
 		if seen[k.Name] {
@@ -33,31 +32,31 @@ func (c *checker) checkDuplicateNames() {
 	}
 }
 
-// checkUnknownVolumes finds mounts of volumes that the Pod has not. The gateway volume has
-// a rule of its own.
+// checkUnknownVolumes finds mounts of volumes that the Pod does not define. A missing gateway
+// volume is reported by checkGatewayVolume.
 func (c *checker) checkUnknownVolumes(k container) {
 	for i, m := range k.VolumeMounts {
 		if _, found := c.volumes[m.Name]; !found && !c.isGatewayMount(m) {
-			c.add(ReasonUnknownVolume, fmt.Sprintf("%s.volumeMounts[%d].name", k.field, i), "%q mounts the volume %q, which is not there", k.Name, m.Name)
+			c.add(ReasonUnknownVolume, fmt.Sprintf("%s.volumeMounts[%d].name", k.field, i), "%q mounts the volume %q, which is not defined", k.Name, m.Name)
 		}
 	}
 }
 
-// checkMountPath is about where a container has the gateway volume.
+// checkMountPath checks the path at which a container mounts the gateway volume.
 func (c *checker) checkMountPath(k container, field string, m corev1.VolumeMount) {
-	// What the runtimes mount themselves, and would be hidden, or hide the volume.
-	taken := func(dir string) bool { return within(m.MountPath, dir) }
-	// Without what is in these an image does not start.
-	whole := []string{"/", "/bin", "/etc", "/lib", "/lib64", "/run", "/sbin", "/usr", "/var"}
+	// The runtime mounts these itself, so they would hide the volume or be hidden by it.
+	isBeneath := func(dir string) bool { return within(m.MountPath, dir) }
+	// An image cannot start if one of these is hidden.
+	essential := []string{"/", "/bin", "/etc", "/lib", "/lib64", "/run", "/sbin", "/usr", "/var"}
 	switch {
 	case !path.IsAbs(m.MountPath) || path.Clean(m.MountPath) != m.MountPath:
-		c.add(ReasonMountPath, field, "%q mounts the volume at %q, which is written with more than its way from the root", k.Name, m.MountPath)
-	case slices.Contains(whole, m.MountPath), slices.ContainsFunc([]string{"/proc", "/sys", "/dev"}, taken):
+		c.add(ReasonMountPath, field, "%q mounts the volume at %q, which is not a clean absolute path", k.Name, m.MountPath)
+	case slices.Contains(essential, m.MountPath), slices.ContainsFunc([]string{"/proc", "/sys", "/dev"}, isBeneath):
 		c.add(ReasonMountPath, field, "%q mounts the volume at %s", k.Name, m.MountPath)
 	}
 }
 
-// checkGrant is about a grant that every Pod of the template is born with.
+// checkGrant validates the template's grant annotation, if it has one.
 func (c *checker) checkGrant() {
 	text, found := c.meta.Annotations[c.rules.Names.Mounts]
 	if !found {
@@ -65,7 +64,7 @@ func (c *checker) checkGrant() {
 	}
 	field, set := mapKeyPath("metadata.annotations", c.rules.Names.Mounts), grant.Decode(text)
 	if set.Invalid != nil {
-		c.add(ReasonGrantInvalid, field, "the grant cannot be read (%s)", set.Invalid.Message)
+		c.add(ReasonGrantInvalid, field, "the grant cannot be parsed (%s)", set.Invalid.Message)
 	}
 	for _, r := range set.Refused {
 		c.add(ReasonGrantInvalid, field, "the grant's entry %q is refused (%s)", r.Key, r.Message)

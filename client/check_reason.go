@@ -5,14 +5,14 @@ import (
 	"strings"
 )
 
-// Reason says which rule of [CheckTemplate] a Pod breaks. Programs may act on
-// them: they are added, never renamed.
+// Reason identifies a rule of [CheckTemplate]. Reasons are stable: new ones may be added, but none
+// is renamed.
 type Reason string
 
 // The reasons, in the order of Reasons.
 const (
 	ReasonLabel             Reason = "LabelMissing"
-	ReasonStatusInTemplate  Reason = "AnswerInTemplate"
+	ReasonStatusInTemplate  Reason = "StatusInTemplate"
 	ReasonGrantInvalid      Reason = "GrantInvalid"
 	ReasonMirror            Reason = "MirrorPod"
 	ReasonUserNamespace     Reason = "UserNamespace"
@@ -41,15 +41,14 @@ const (
 	ReasonMetadataOpen      Reason = "MetadataOpen"
 )
 
-// ReasonInfo explains one reason to the person who meets it.
+// ReasonInfo explains a Reason to users.
 type ReasonInfo struct {
 	Reason Reason
-	Why    string // what would happen, a clause that follows "because"
-	Fix    string // what to do, one clause
+	Why    string // the consequence, as a clause that can follow "because"
+	Fix    string // the remedy, as one clause
 }
 
-// Reasons returns the table of rules: every reason, each once. The caller owns
-// the returned slice.
+// Reasons returns a description of every Reason. The caller owns the returned slice.
 func Reasons() []ReasonInfo {
 	return append(podReasons(), containerReasons()...)
 }
@@ -57,23 +56,23 @@ func Reasons() []ReasonInfo {
 func podReasons() []ReasonInfo {
 	return []ReasonInfo{
 		{
-			ReasonLabel, "whoever hands out a Pod tells by the label that it can be granted folders",
+			ReasonLabel, "the label marks the Pods that can receive mounts",
 			`set the label to "true"`,
 		},
 		{
-			ReasonStatusInTemplate, "an answer that was there before a grant passes for the answer to it",
+			ReasonStatusInTemplate, "a status that predates a grant could be mistaken for that grant's status",
 			"remove the annotation: the agent writes it",
 		},
 		{
-			ReasonGrantInvalid, "the agent answers every Pod of the template with that refusal",
-			"write it with grant.Encode, or grant when a Pod is handed out",
+			ReasonGrantInvalid, "the agent would refuse it in every Pod of the template",
+			"write it with grant.Encode, or grant when a Pod is assigned",
 		},
 		{
-			ReasonMirror, "a static Pod's mirror is not the Pod that runs: nothing arrives through it",
+			ReasonMirror, "changes to a mirror Pod do not reach the static Pod that runs",
 			"create the Pod through the API",
 		},
 		{
-			ReasonUserNamespace, "in a user namespace of the Pod's own the granted folders would have the wrong owners",
+			ReasonUserNamespace, "granted files would have the wrong owners in it",
 			"remove hostUsers: false",
 		},
 		{
@@ -81,11 +80,11 @@ func podReasons() []ReasonInfo {
 			"use runc or gVisor",
 		},
 		{
-			ReasonSELinux, "the container runtime would relabel the granted folders at every start of a container",
+			ReasonSELinux, "the container runtime would relabel the granted directories whenever a container starts",
 			"remove seLinuxOptions",
 		},
 		{
-			ReasonHostNamespace, "user code would be next to the node's own processes, sockets or memory, and what a container does to its network is done to the node",
+			ReasonHostNamespace, "user code would have access to the node's processes, sockets or memory, and a container's network changes would affect the node",
 			"remove it",
 		},
 		{
@@ -93,11 +92,11 @@ func podReasons() []ReasonInfo {
 			"remove shareProcessNamespace",
 		},
 		{
-			ReasonEphemeral, "a container added to a running Pod was checked by nobody, and may share the processes of another",
-			"hand out a Pod that nobody has debugged in",
+			ReasonEphemeral, "a container added to a running Pod has not been checked, and may share the processes of another",
+			"use a Pod without debug containers",
 		},
 		{
-			ReasonDuplicateName, "the API refuses two of one name, and what is checked of the one would pass for the other",
+			ReasonDuplicateName, "the API server rejects duplicate names, and one could be mistaken for the other",
 			"choose another name",
 		},
 		{
@@ -105,15 +104,15 @@ func podReasons() []ReasonInfo {
 			"add the volume as an emptyDir",
 		},
 		{
-			ReasonVolumeOnDisk, "kubelet empties a volume on disk by deleting recursively, through a mount that did not come down, in the user's own folder",
+			ReasonVolumeOnDisk, "kubelet deletes a disk-backed volume recursively, which would delete the user's files if an unmount had failed",
 			"set emptyDir.medium to Memory",
 		},
 		{
-			ReasonVolumeSize, "the volume is memory and holds mount points alone; without a small limit it is a place to fill",
+			ReasonVolumeSize, "the volume holds only mount points, and without a small limit it can be used to fill the node's memory",
 			"set emptyDir.sizeLimit to 1Mi",
 		},
 		{
-			ReasonNotMounted, "no container would see what is granted",
+			ReasonNotMounted, "no container would see the granted mounts",
 			"mount it in the runtime container with mountPropagation: HostToContainer",
 		},
 	}
@@ -122,11 +121,11 @@ func podReasons() []ReasonInfo {
 func containerReasons() []ReasonInfo {
 	return []ReasonInfo{
 		{
-			ReasonUnknownVolume, "the API refuses the Pod",
+			ReasonUnknownVolume, "the API server rejects the Pod",
 			"add the volume, or remove the mount",
 		},
 		{
-			ReasonNoPropagation, "what is mounted after the container has started does not arrive in it",
+			ReasonNoPropagation, "mounts added after the container has started would not be visible in it",
 			"set mountPropagation to HostToContainer",
 		},
 		{
@@ -134,73 +133,72 @@ func containerReasons() []ReasonInfo {
 			"mount the whole volume",
 		},
 		{
-			ReasonMountPath, "it would hide what the image and the runtime have there, or be hidden, and the container would not start",
-			"mount it in a folder of its own, such as /mnt/datalayer",
+			ReasonMountPath, "it would hide files of the image or the runtime, or be hidden by them, and the container would not start",
+			"mount it at a dedicated path, such as /mnt/datalayer",
 		},
 		{
-			ReasonOverlap, "of two volumes in one place one hides the other, and whoever can remove the folder between them removes the mount",
+			ReasonOverlap, "one volume would hide the other, and removing a directory between them would remove the mount",
 			"mount the other volume elsewhere",
 		},
 		{
-			ReasonTokenAutomounted, "kubelet puts the service account's token into every container, and whoever may patch the Pod may grant itself any folder",
+			ReasonTokenAutomounted, "kubelet puts the service account's token into every container, and a token that can patch the Pod can grant any directory",
 			"set automountServiceAccountToken to false in the Pod's spec",
 		},
 		{
-			ReasonTokenInReach, "whoever holds the token may patch the Pod, and so grant itself any folder",
-			"mount the credential in the companion alone",
+			ReasonTokenInReach, "user code could use it to patch the Pod and grant itself any directory",
+			"mount the credential only in the companion",
 		},
 		{
-			ReasonAnnotationInReach, "the grant names folders of the claim and Secrets that the sandbox has no business knowing",
-			"project the single annotations that the container needs",
+			ReasonAnnotationInReach, "the grant contains paths on the claim and Secret names that the sandbox should not see",
+			"project only the annotations that the container needs",
 		},
 		{
 			ReasonPrivileged, "a privileged container can make a read-only grant writable and reach every disk of the node",
-			"remove privileged; the one privileged container is the init container that blocks the metadata service",
+			"remove privileged; only the init container that blocks the metadata service may have it",
 		},
 		{
-			ReasonCapability, "with it a container gets past what a grant allows, or past the other guards of the Pod",
+			ReasonCapability, "the container could bypass the limits of a grant or the Pod's other protections",
 			"remove it from capabilities.add",
 		},
 		{
-			ReasonSeccomp, "without a filter user code can make namespaces of its own, in which a folder that was revoked lives on",
+			ReasonSeccomp, "without a filter user code can create its own namespaces, in which a revoked mount survives",
 			"set seccompProfile.type to RuntimeDefault, for the Pod or the container",
 		},
 		{
-			ReasonHostPath, "a folder of the node in reach of user code is outside every grant, and may be the way to all of them",
+			ReasonHostPath, "a host directory is not covered by any grant, and may expose the mounts of all Pods",
 			"remove the hostPath volume from the container",
 		},
 		{
-			ReasonMetadataOpen, "user code that runs before the metadata service is blocked gets the node's credentials from it",
+			ReasonMetadataOpen, "user code that runs before the metadata service is blocked can get the node's credentials from it",
 			"make the blocking init container the first one",
 		},
 	}
 }
 
-// Problem is one rule that a Pod breaks.
+// Problem is one violation of a rule.
 type Problem struct {
-	// Field is the path of what breaks it, as kubectl explains it:
+	// Field is the path of the offending field, such as
 	// "spec.containers[0].securityContext.privileged".
 	Field  string
 	Reason Reason
-	// Message says what is there and why that cannot stay, in one sentence.
+	// Message describes the setting and why it is rejected, in one sentence.
 	Message string
-	// Fix says what to do.
+	// Fix describes the remedy.
 	Fix string
 }
 
-// String is the problem in one line.
+// String formats the problem as one line.
 func (p Problem) String() string { return fmt.Sprintf("%s: %s: %s", p.Field, p.Message, p.Fix) }
 
-// TemplateError lists every problem of a Pod or a template, in the order of its
-// fields.
+// TemplateError lists every problem of a Pod or a template, in field order.
 type TemplateError struct {
 	Problems []Problem
 }
 
-// Error has a line for each problem.
+// Error returns one line per problem.
 func (e *TemplateError) Error() string {
 	lines := make([]string, 0, len(e.Problems)+1)
-	lines = append(lines, "the Pod is not fit for grants:")
+	lines = append(lines, "the Pod cannot safely receive mounts:")
 	for _, p := range e.Problems {
 		lines = append(lines, "  "+p.String())
 	}

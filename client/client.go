@@ -1,16 +1,31 @@
-// Package client is for programs that grant: it writes the grant annotation of
-// a Pod and waits for the answer to exactly that set.
+// Package client grants mounts to running Pods and waits until they are mounted.
 //
-// Three rules make it safe to have several writers and to reuse names:
+// A [Client] writes a Pod's grant annotation. The agent on the Pod's node applies it and reports a
+// [grant.Status] in the ready annotation:
 //
-//   - A write carries the uid and the resource version that were read. Of two
-//     writers at once one is told to look again, and none loses anything. A
-//     revocation that met a conflict is conditional on the grant annotation instead,
-//     so that a tenant who keeps changing the Pod cannot block it.
-//   - A Pod that was made again under its name is another Pod. What was meant for
-//     the first is never granted to the second.
-//   - A write removes the old answer. Two equal sets in a row have the same hash,
-//     and without that the answer to the first would pass for one to the second.
+//	c := client.New(clientset.CoreV1(), grant.NamesFor(""))
+//	pod := client.PodRef{Namespace: "sandboxes", Name: "notebook"}
+//	req, err := c.Add(ctx, pod, grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: "ada"})
+//	if err != nil {
+//		return err
+//	}
+//	status, err := c.Wait(ctx, req)
+//
+// For a pool of Pods, [PodTemplate] builds a template that can receive mounts, and [CheckTemplate]
+// validates an existing one. [ResolveLaunch] computes the mounts of a sandbox, and [EnsureSecret]
+// creates the Secrets that they need.
+//
+// # Concurrent writers
+//
+// Several writers can share a Pod, and Pod names can be reused:
+//
+//   - Writes are conditional on the Pod's UID and resource version, and are retried on
+//     conflict. A revocation is retried conditional on the grant annotation instead, so
+//     that a tenant who keeps updating the Pod cannot block it.
+//   - A Pod that is recreated under the same name never receives a grant that was meant
+//     for its predecessor.
+//   - Each write removes the ready annotation. Equal sets have the same hash, so an old
+//     status could otherwise be mistaken for the new one.
 package client
 
 import (
@@ -34,24 +49,25 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/revocation"
 )
 
-// Errors of this package. Those of the API are wrapped, as they came.
+// Errors returned by this package. Test for them with [errors.Is]; API errors are wrapped too.
 var (
-	// ErrPodNotFound: the Pod does not exist, or another one has its name.
+	// ErrPodNotFound means that the Pod does not exist, or was recreated with another UID.
 	ErrPodNotFound = errors.New("the Pod does not exist")
-	// ErrPodTerminating: the Pod is being deleted or has finished. It gets no new mounts.
-	// Wait still waits for a revocation until the Pod has finished.
-	ErrPodTerminating = errors.New("the Pod is ending and gets no new mounts")
-	// ErrNoGrant: the Pod has no grant annotation, so nothing will be answered.
+	// ErrPodTerminating means that the Pod is being deleted or has finished, so it gets no new
+	// mounts. Revocations still work, and Wait waits for them until the Pod has finished.
+	ErrPodTerminating = errors.New("the Pod is terminating and gets no new mounts")
+	// ErrNoGrant means that the Pod has no grant annotation, so the agent reports no status.
 	ErrNoGrant = errors.New("the Pod has no grant annotation")
-	// ErrUnreadableGrant: what the Pod asks for cannot be read, so nothing can be added to
-	// it or taken from it. It wraps a [*grant.Refusal]. Grant writes it anew.
-	ErrUnreadableGrant = errors.New("what the Pod asks for cannot be read")
-	// ErrSuperseded: another set has been written since. The answer will be to
-	// that one.
-	ErrSuperseded = errors.New("another set has been written since")
+	// ErrUnreadableGrant means that the Pod's grant annotation cannot be parsed, so entries cannot
+	// be added or removed. The error also wraps a [*grant.Refusal]. [Client.Grant] overwrites such
+	// an annotation.
+	ErrUnreadableGrant = errors.New("the Pod's grant annotation cannot be parsed")
+	// ErrSuperseded means that the grant was changed during Wait, so the agent will not report a
+	// status for the request.
+	ErrSuperseded = errors.New("the grant was changed by a later write")
 )
 
-// NotGrantedError says that Remove was given targets that are not granted.
+// NotGrantedError is returned by [Client.Remove] for targets that are not in the grant.
 type NotGrantedError struct {
 	Targets []string
 }
@@ -61,39 +77,40 @@ func (e *NotGrantedError) Error() string {
 	return "not granted: " + strings.Join(e.Targets, ", ")
 }
 
-// Client grants on Pods. It needs get and patch on pods, and watch for Wait. It
-// is safe for concurrent use.
+// Client changes the grants of Pods. It needs the get and patch permissions on pods, and watch for
+// Wait. It is safe for concurrent use.
 type Client struct {
 	pods  corev1client.PodsGetter
 	names grant.Names
 }
 
-// New makes a Client for the annotations that the deployment uses.
+// New returns a Client that uses the given annotation keys, which must match the agents'.
 func New(pods corev1client.PodsGetter, names grant.Names) *Client {
 	return &Client{pods: pods, names: names}
 }
 
-// PodRef says which Pod is meant.
+// PodRef identifies a Pod.
 type PodRef struct {
 	Namespace, Name string
-	// UID binds the name to one Pod. Without it the Pod that has the name when the
-	// call begins is meant.
+	// UID is optional. If it is empty, the call applies to the Pod that has the name when the call
+	// starts.
 	UID types.UID
 }
 
-// Request is a set that a Pod asks for, and that is to be answered.
+// Request identifies one version of a Pod's grant. Pass it to [Client.Wait].
 type Request struct {
 	PodRef
-	// Hash is what the answer carries.
+	// Hash is the hash of the set, which the agent repeats in its status.
 	Hash string
-	// Annotation is the grant annotation itself. The hash leaves out the kinds, so
-	// it does not tell every two sets apart.
+	// Annotation is the value of the grant annotation. The hash does not cover kinds, so two
+	// different sets can have the same hash.
 	Annotation string
-	// Previous is what the annotation was before the call that has written this one.
+	// Previous is the value that the write replaced.
 	Previous string
 }
 
-// onlyRevokes reports whether the write added nothing. The agent of a terminating Pod still confirms such a set.
+// onlyRevokes reports whether the write added no mount. The agent reports a status for such a write
+// even if the Pod is terminating.
 func (a Request) onlyRevokes() bool { return a.Previous != "" && addsNothing(a.Previous, a.Annotation) }
 
 // addsNothing reports whether every mount of the annotation after is also in before.
@@ -102,9 +119,11 @@ func addsNothing(before, after string) bool {
 	return !slices.ContainsFunc(grant.Decode(after).Mounts, func(m grant.Mount) bool { return !slices.Contains(mounts, m) })
 }
 
-// Grant asks for exactly this set; an empty one asks for no mounts. Errors: a
-// [*grant.Refusal] before anything is sent, ErrGone, ErrEnding, that of ctx, or
-// the API's, a conflict at last where ctx has no deadline.
+// Grant replaces the Pod's grant with the given mounts. With none, it revokes all mounts.
+//
+// Invalid mounts return a [*grant.Refusal] before any request is sent. Other errors wrap
+// [ErrPodNotFound], [ErrPodTerminating], the context's error or an API error. Conflicts are retried
+// until the context's deadline, or for a minute if it has none.
 func (c *Client) Grant(ctx context.Context, pod PodRef, mounts ...grant.Mount) (Request, error) {
 	text, err := grant.Encode(mounts)
 	if err != nil {
@@ -117,57 +136,56 @@ func (c *Client) Grant(ctx context.Context, pod PodRef, mounts ...grant.Mount) (
 	return c.update(ctx, pod, e)
 }
 
-// Add asks for the mounts beside what is granted already. A mount takes the place
-// of one with the same target. Errors as of Grant, and ErrUnreadable; also a
-// [*grant.Refusal] where the set becomes too large.
+// Add adds mounts to the Pod's grant, replacing entries with the same target. It returns the errors
+// of [Client.Grant], [ErrUnreadableGrant], or a [*grant.Refusal] if the set becomes too large.
 func (c *Client) Add(ctx context.Context, pod PodRef, mounts ...grant.Mount) (Request, error) {
 	if _, err := grant.Encode(mounts); err != nil {
 		return Request{}, err
 	}
-	return c.update(ctx, pod, mutation{op: opGrant, apply: func(now *string) (*string, error) { return merge(now, mounts) }})
+	return c.update(ctx, pod, mutation{op: opGrant, apply: func(current *string) (*string, error) { return merge(current, mounts) }})
 }
 
-// ReplaceOwned asks for the mounts in place of all that the same writer has asked for: owns tells its entries by
-// their UID. What others have granted stays, and a mount whose target one of them has is left out. Where
-// that changes nothing, nothing is written. Errors as of Add.
+// ReplaceOwned replaces the caller's own entries in the Pod's grant with mounts. owns reports
+// whether an entry belongs to the caller, given its [grant.Mount.UID]. Other writers' entries are
+// kept, and a mount whose target overlaps one of theirs is skipped. If the grant would not change,
+// nothing is written. It returns the errors of [Client.Add].
 func (c *Client) ReplaceOwned(ctx context.Context, pod PodRef, owns func(uid string) bool, mounts ...grant.Mount) (Request, error) {
-	return c.update(ctx, pod, mutation{op: opGrant, allowTerminating: len(mounts) == 0, skipUnchanged: true, apply: func(now *string) (*string, error) {
-		var gone []string
+	return c.update(ctx, pod, mutation{op: opGrant, allowTerminating: len(mounts) == 0, skipUnchanged: true, apply: func(current *string) (*string, error) {
+		var remove []string
 		add := slices.Clone(mounts)
-		if now != nil {
-			for _, m := range grant.Decode(*now).Mounts {
+		if current != nil {
+			for _, m := range grant.Decode(*current).Mounts {
 				if owns(m.UID) {
-					gone = append(gone, m.Target)
+					remove = append(remove, m.Target)
 				} else {
 					add = slices.DeleteFunc(add, func(own grant.Mount) bool { return grant.Overlap(own.Target, m.Target) })
 				}
 			}
 		}
-		return merge(now, add, gone...)
+		return merge(current, add, remove...)
 	}})
 }
 
-// Remove asks for what is granted without these targets. When one of them is not
-// granted it writes nothing and returns a [*NotGrantedError]. Other errors as of
-// Add, but for ErrEnding: an ending Pod can still lose its mounts.
+// Remove revokes the given targets. If one of them is not granted, it writes nothing and returns a
+// [*NotGrantedError]. Otherwise it returns the errors of [Client.Add], except [ErrPodTerminating].
 func (c *Client) Remove(ctx context.Context, pod PodRef, targets ...string) (Request, error) {
-	return c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(now *string) (*string, error) {
-		if missing := notGranted(now, targets); len(missing) > 0 {
+	return c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(current *string) (*string, error) {
+		if missing := notGranted(current, targets); len(missing) > 0 {
 			return nil, &NotGrantedError{Targets: missing}
 		}
-		return merge(now, nil, targets...)
+		return merge(current, nil, targets...)
 	}})
 }
 
-// Clear removes the annotation and the answer: the agent releases the Pod. There
-// is nothing to wait for; Grant with an empty set is answered.
+// Clear removes the grant and ready annotations, which makes the agent unmount everything and
+// release the Pod. No status follows; to wait for the unmounts, use [Client.Grant] with no mounts.
 func (c *Client) Clear(ctx context.Context, pod PodRef) error {
 	_, err := c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(*string) (*string, error) { return nil, nil }})
 	return err
 }
 
-// CurrentRequest is the set that the Pod asks for now, for Wait. Errors: ErrGone,
-// ErrNoGrant, that of ctx, or the API's.
+// CurrentRequest returns the Pod's current grant, for use with [Client.Wait]. The error wraps
+// [ErrPodNotFound], [ErrNoGrant], the context's error or an API error.
 func (c *Client) CurrentRequest(ctx context.Context, pod PodRef) (Request, error) {
 	p, err := c.getPod(ctx, pod)
 	if err != nil {
@@ -189,7 +207,7 @@ func (c *Client) requestOf(p *corev1.Pod) (Request, bool) {
 	return a, ok
 }
 
-// getPod reads the Pod that is meant. ErrGone where another one has its name.
+// getPod reads a Pod. It returns ErrPodNotFound if the Pod does not exist or has another UID.
 func (c *Client) getPod(ctx context.Context, pod PodRef) (*corev1.Pod, error) {
 	p, err := notfound.GetPod(ctx, c.pods, pod.Namespace, pod.Name)
 	switch {
@@ -198,36 +216,35 @@ func (c *Client) getPod(ctx context.Context, pod PodRef) (*corev1.Pod, error) {
 	case err != nil:
 		return nil, err
 	case pod.UID != "" && p.UID != pod.UID:
-		return nil, fmt.Errorf("%w: its name belongs to another Pod now (uid %s)", ErrPodNotFound, p.UID)
+		return nil, fmt.Errorf("%w: it was recreated (uid %s)", ErrPodNotFound, p.UID)
 	}
 	return p, nil
 }
 
-// What a change is called in errors.
+// Operation names for error messages.
 const (
 	opGrant  = "grant on"
 	opRevoke = "revoke on"
 )
 
-// mutation is one change of the grant annotation.
+// mutation is one change to the grant annotation.
 type mutation struct {
 	op string
-	// apply makes the new annotation of the one that is there, nil for none.
-	apply func(now *string) (*string, error)
-	// allowTerminating: it takes mounts away, which an ending Pod can still have done.
+	// apply computes the new annotation from the current one. nil means no annotation.
+	apply func(current *string) (*string, error)
+	// allowTerminating is set for revocations, which also apply to a terminating Pod.
 	allowTerminating bool
-	// skipUnchanged: an annotation that stays as it is keeps its answer.
+	// skipUnchanged skips the write, and so keeps the status, if the annotation would not change.
 	skipUnchanged bool
 }
 
-// conflictTimeout is how long a change is tried whose context has no deadline.
+// conflictTimeout is how long conflicts are retried if the context has no deadline.
 const conflictTimeout = time.Minute
 
-// update changes the annotation of the Pod as it was read, and reads again when
-// somebody else was faster, until ctx ends. One of the writers always wins, so
-// all of them come through; but for those who write in a loop, without reading.
+// update applies a mutation, and retries on conflict until ctx is done. One writer wins each round,
+// so all of them eventually succeed, unless another client writes unconditionally in a loop.
 func (c *Client) update(ctx context.Context, pod PodRef, e mutation) (Request, error) {
-	var conflictErr error // the last conflict
+	var conflictErr error
 	start := time.Now()
 	for backoff := newBackoff(); ; {
 		a, err := c.tryUpdate(ctx, &pod, e, conflictErr != nil)
@@ -236,14 +253,14 @@ func (c *Client) update(ctx context.Context, pod PodRef, e mutation) (Request, e
 			return a, nil
 		case apierrors.IsConflict(err):
 			conflictErr = err
-		case conflictErr != nil && notfound.IsThrottled(err): // nobody was asked, and time will not be left for it
-		case conflictErr != nil && ctx.Err() != nil: // the conflicts are why it has taken so long
+		case conflictErr != nil && notfound.IsThrottled(err): // never sent, so keep reporting the conflict
+		case conflictErr != nil && ctx.Err() != nil: // the conflicts caused the timeout
 			return Request{}, podError(e.op, pod, fmt.Errorf("%w: %w", err, conflictErr))
 		default:
 			return Request{}, podError(e.op, pod, err)
 		}
-		if _, bounded := ctx.Deadline(); !bounded && time.Since(start) >= conflictTimeout {
-			return Request{}, podError(e.op, pod, fmt.Errorf("others changed the Pod before each attempt of %s: %w", conflictTimeout, conflictErr))
+		if _, hasDeadline := ctx.Deadline(); !hasDeadline && time.Since(start) >= conflictTimeout {
+			return Request{}, podError(e.op, pod, fmt.Errorf("every attempt for %s conflicted with another writer: %w", conflictTimeout, conflictErr))
 		}
 		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
 			return Request{}, podError(e.op, pod, fmt.Errorf("%w: %w", ctxErr, conflictErr))
@@ -251,13 +268,13 @@ func (c *Client) update(ctx context.Context, pod PodRef, e mutation) (Request, e
 	}
 }
 
-// tryUpdate is one attempt. It binds the name to the Pod that it finds.
+// tryUpdate makes one attempt. It sets pod.UID, so that a retry cannot apply to a recreated Pod.
 func (c *Client) tryUpdate(ctx context.Context, pod *PodRef, e mutation, conflicted bool) (Request, error) {
 	p, err := c.getPod(ctx, *pod)
 	if err != nil {
 		return Request{}, err
 	}
-	pod.UID = p.UID // whoever has the name at the next attempt
+	pod.UID = p.UID
 	before := p.Annotations[c.names.Mounts]
 	text, err := e.apply(annotation(p, c.names.Mounts))
 	revokes := err == nil && before != "" && (text == nil || *text != before && addsNothing(before, *text))
@@ -285,8 +302,7 @@ func (c *Client) tryUpdate(ctx context.Context, pod *PodRef, e mutation, conflic
 	return a, nil
 }
 
-// patch writes the annotation, or removes it where text is nil, and removes the
-// answer with it.
+// patch sets the grant annotation, or removes it if text is nil, and removes the ready annotation.
 func (c *Client) patch(ctx context.Context, p *corev1.Pod, text *string) (*corev1.Pod, error) {
 	body, err := json.Marshal(map[string]any{"metadata": map[string]any{
 		"uid": p.UID, "resourceVersion": p.ResourceVersion,
@@ -298,7 +314,8 @@ func (c *Client) patch(ctx context.Context, p *corev1.Pod, text *string) (*corev
 	return c.pods.Pods(p.Namespace).Patch(ctx, p.Name, types.MergePatchType, body, metav1.PatchOptions{})
 }
 
-// isTerminating tells whether the agent has stopped granting to the Pod.
+// isTerminating reports whether a Pod is being deleted or has finished. The agent adds no mounts to
+// it.
 func isTerminating(p *corev1.Pod) bool {
 	return p.DeletionTimestamp != nil || isFinished(p)
 }
@@ -314,28 +331,27 @@ func annotation(p *corev1.Pod, name string) *string {
 	return nil
 }
 
-func merge(now *string, add []grant.Mount, remove ...string) (*string, error) {
-	was := ""
-	if now != nil {
-		was = *now
+func merge(current *string, add []grant.Mount, remove ...string) (*string, error) {
+	before := ""
+	if current != nil {
+		before = *current
 	}
-	if was != "" {
-		if refusal := grant.Decode(was).Invalid; refusal != nil {
+	if before != "" {
+		if refusal := grant.Decode(before).Invalid; refusal != nil {
 			return nil, fmt.Errorf("%w: %w", ErrUnreadableGrant, refusal)
 		}
 	}
-	text, err := grant.Merge(was, add, remove...)
+	text, err := grant.Merge(before, add, remove...)
 	return &text, err
 }
 
-// notGranted are the targets that the annotation has no entry for, not even a
-// refused one.
-func notGranted(now *string, targets []string) []string {
+// notGranted returns the targets for which the annotation has no entry, valid or refused.
+func notGranted(current *string, targets []string) []string {
 	var granted []string
-	if now != nil {
-		set := grant.Decode(*now)
+	if current != nil {
+		set := grant.Decode(*current)
 		if set.Invalid != nil {
-			return nil // Merge says what is wrong
+			return nil // merge reports the error
 		}
 		granted = set.Targets()
 	}
@@ -346,13 +362,13 @@ func podError(op string, pod PodRef, err error) error {
 	return fmt.Errorf("%s Pod %s/%s: %w", op, pod.Namespace, pod.Name, err)
 }
 
-// newBackoff grow from 10 ms to a second, each of them random by half: writers that
-// met once should not meet again.
+// newBackoff returns an exponential backoff from 10 ms to 1 s. The jitter keeps writers that
+// conflicted once from conflicting again.
 func newBackoff() *wait.Backoff {
 	return &wait.Backoff{Duration: 10 * time.Millisecond, Factor: 2, Jitter: 0.5, Steps: 10, Cap: time.Second}
 }
 
-// sleep waits for d, or until ctx ends and returns its error.
+// sleep waits for d. It returns the context's error if ctx is done first.
 func sleep(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

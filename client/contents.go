@@ -11,71 +11,69 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// ContentType says where a content of an environment comes from.
+// ContentType is the storage type of a [Content].
 type ContentType string
 
-// The types of contents, and the kind that each is granted as.
+// The content types, each with the kind that it is granted as.
 const (
 	ContentGit ContentType = "git" // git
-	ContentNFS ContentType = "nfs" // shared-folder, or nfs where it names a server
+	ContentNFS ContentType = "nfs" // shared-folder, or nfs if Server is set
 	ContentS3  ContentType = "s3"  // cloud-storage
 )
 
-// Content is one thing that an environment promises its sandboxes. A field that
-// its type does not use has to be empty: it would say that the type is mistyped.
+// Content is a repository, dataset or bucket that an environment provides to all its sandboxes.
+// Fields that do not apply to its Type must be empty, which catches a wrong Type.
 type Content struct {
-	// Name is what people call it. It is the uid of the grant.
+	// Name is the display name. It becomes the mount's UID.
 	Name string
-	// Target is the folder's name in the sandbox; empty means that it is made of
-	// Name.
+	// Target is the directory name in the sandbox. If it is empty, it is derived from Name.
 	Target string
 	Type   ContentType
 
 	URL      string // git: the repository, without credentials
 	Revision string // git: the full commit id
-	// Private: the repository is fetched with a credential. A bucket always is.
+	// Private means that the repository needs credentials. Buckets always do.
 	Private bool
 
-	Server string // nfs: the host of an export; empty means the shared claim
-	Path   string // nfs: the export of Server, from its root
-	// SubPath is the folder beneath the shared claim, of a content of type nfs that
-	// names no Server.
+	Server string // nfs: the NFS server; empty means the shared claim
+	Path   string // nfs: the absolute path of the export on Server
+	// SubPath is the directory beneath the shared claim, for type nfs without a Server.
 	SubPath string
 
 	Bucket string // s3
-	Prefix string // s3: what the keys begin with; empty means the whole bucket
+	Prefix string // s3: the key prefix; empty means the whole bucket
 
-	// Mode is the most that the environment permits; empty means read-only.
+	// Mode is the most permissive mode that the environment allows; empty means read-only.
 	Mode grant.Mode
-	// NoExec forbids programs in a repository. Data never has any.
+	// NoExec forbids executing files from a repository. Other types are never executable.
 	NoExec bool
 }
 
-// ContentError lists everything that is wrong with what a launch is to be granted.
+// ContentError lists every invalid field of a launch and its contents.
 type ContentError struct {
 	Problems []ContentProblem
 }
 
-// ContentProblem is one field that cannot be used.
+// ContentProblem describes one invalid field.
 type ContentProblem struct {
 	Field   string // "contents[2].revision"
 	Code    grant.Code
-	Message string // one sentence; it repeats nothing that may be a credential
+	Message string // one sentence; never quotes a value that may be a credential
 }
 
-// Error has a line for each problem.
+// Error returns one line per problem.
 func (e *ContentError) Error() string {
 	lines := make([]string, 0, len(e.Problems)+1)
-	lines = append(lines, "the launch cannot be granted what it has:")
+	lines = append(lines, "the launch has invalid mounts or contents:")
 	for _, p := range e.Problems {
 		lines = append(lines, "  "+p.Field+": "+p.Message)
 	}
 	return strings.Join(lines, "\n")
 }
 
-// SecretName is the name of the Secret for a target of a Pod: the same each time,
-// so that a launch that is tried again finds its Secret, and another for each Pod,
-// because a Secret belongs to one. A target itself may be no name of a Secret.
+// SecretName returns the name of the Secret for one target of a Pod. It is deterministic, so that a
+// retried launch finds its Secret, and unique per Pod, because a Secret has one owner. The target
+// is hashed because it may not be a valid Secret name.
 func SecretName(pod PodRef, target string) string {
 	sum := sha256.Sum256([]byte(string(pod.UID) + "/" + target))
 	return "node-mount-" + hex.EncodeToString(sum[:10])
@@ -94,7 +92,7 @@ func (w *resolver) addContent(i int, c Content) {
 		w.addProblem(field+"mode", grant.CodeInvalidGrant, `mode is neither "ro" nor "rw"`)
 	}
 	if c.Private && c.Type == ContentNFS {
-		w.addProblem(field+"private", grant.CodeSecretRefused, "NFS uses no credential: the server decides by the node's address")
+		w.addProblem(field+"private", grant.CodeSecretRefused, "NFS uses no credentials: the server authorizes the node's address")
 	}
 	if len(w.problems) > before {
 		return
@@ -102,7 +100,7 @@ func (w *resolver) addContent(i int, c Content) {
 	info, _ := m.Kind.Info()
 	m.UID, m.Target = c.Name, target
 	m.Mode = effectiveMode(info, c.Mode, w.launch.Mode)
-	// A repository holds programs as well, which the commit has pinned.
+	// Only a repository is executable, because its commit pins the code.
 	m.AllowExec = m.Kind == grant.KindGit && !c.NoExec
 	if c.Private || info.NeedsCredentials {
 		m.Secret = SecretName(w.launch.Pod, target)
@@ -119,8 +117,7 @@ func (w *resolver) addContent(i int, c Content) {
 	w.appendMount(m)
 }
 
-// effectiveMode is the most that everybody permits. A shared checkout is read-only
-// whatever anybody says.
+// effectiveMode returns the most restrictive of the kind's, the content's and the launch's modes.
 func effectiveMode(info grant.KindInfo, content, launch grant.Mode) grant.Mode {
 	if info.ReadOnly || normalizeMode(content) != grant.ReadWrite || normalizeMode(launch) == grant.ReadOnly {
 		return grant.ReadOnly
@@ -132,19 +129,19 @@ func normalizeMode(m grant.Mode) grant.Mode {
 	return grant.Mode(strings.ToLower(strings.TrimSpace(string(m))))
 }
 
-// checkSupported is what the deployment's agents would answer to a mount that none of
-// them makes, and nil for any other.
+// checkSupported returns the refusal that the agents would report if the deployment cannot mount m,
+// and nil if it can.
 func (w *resolver) checkSupported(info grant.KindInfo, m grant.Mount) *grant.Refusal {
 	switch {
 	case !slices.Contains(w.launch.EnabledKinds, m.Kind):
 		return &grant.Refusal{
 			Key: m.Target, Code: info.UnsupportedCode(),
-			Message: fmt.Sprintf("no agent of this deployment serves the kind %q: set %s", info.Kind, info.ChartValue),
+			Message: fmt.Sprintf("the kind %q is not enabled in this deployment: set %s", info.Kind, info.ChartValue),
 		}
 	case m.Secret != "" && !w.launch.Credentials:
 		return &grant.Refusal{
 			Key: m.Target, Code: grant.CodeSecretRefused,
-			Message: "no agent of this deployment may read Secrets: turn nodeMountGateway.credentials on",
+			Message: "the agents of this deployment may not read Secrets: enable nodeMountGateway.credentials",
 		}
 	}
 	return nil

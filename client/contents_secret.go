@@ -16,25 +16,24 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
-// ErrNotOwned: there is a Secret of the name that is not this Pod's, or not this
-// Pod's alone. It was neither read nor written.
-var ErrNotOwned = errors.New("a Secret of this name is there and does not belong to this Pod alone")
+// ErrNotOwned means that a Secret with the name exists, but the Pod is not its only owner. The
+// Secret was left unchanged.
+var ErrNotOwned = errors.New("the Secret exists and is not owned solely by this Pod")
 
 var (
-	errNoOwner = errors.New("the Pod that is to own it has to be named with its uid")
-	// errUnexpectedSecret: any JSON object is read as a Secret, one without a name.
-	errUnexpectedSecret = errors.New("what answers is not a Kubernetes API server: its document is not the Secret")
+	errNoOwner = errors.New("the owning Pod's namespace, name and uid are required")
+	// Any JSON object decodes as a Secret without a name, so responses are verified.
+	errUnexpectedSecret = errors.New("the response is not the requested Secret: the server may not be a Kubernetes API server")
 )
 
-// EnsureSecret makes a Secret that the Pod owns, or gives the one that it owns these
-// values and no others: a session that was renewed takes effect like this, without
-// a new mount. The Pod is named with its uid. The cluster deletes the Secret when
-// the Pod is gone, and at once where there is no such Pod.
+// EnsureSecret creates a Secret that is owned by the Pod, or replaces the data of one that the Pod
+// already owns. Updated credentials take effect without a remount. pod.UID must be set. The garbage
+// collector deletes the Secret with the Pod, or at once if there is no such Pod.
 //
-// It needs create, get and update on secrets, and nothing on pods. Agents use a
-// Secret for its owner alone, so one that anybody else owns too is left alone:
-// [ErrNotOwned]. Other errors are that of ctx, or the API's. None has a value in
-// it. The client can: client-go logs the bodies of requests from verbosity 8 on.
+// It needs the create, get and update permissions on secrets, and none on pods. Agents use a Secret
+// only for its owner, so a Secret with any other owner is left unchanged and [ErrNotOwned] is
+// returned. Other errors wrap the context's error or an API error. Errors never contain the data,
+// but client-go logs request bodies at verbosity 8 and above.
 func EnsureSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod PodRef, name string, data map[string][]byte) error {
 	err := errNoOwner
 	if pod.Namespace != "" && pod.Name != "" && pod.UID != "" {
@@ -46,8 +45,8 @@ func EnsureSecret(ctx context.Context, secrets corev1client.SecretsGetter, pod P
 	return nil
 }
 
-// createOrUpdateSecret creates first: a Secret is mostly new. It looks again where somebody else was
-// faster, in making it, changing it or deleting it.
+// createOrUpdateSecret tries to create first, because the Secret is usually new. It retries if
+// another writer creates, updates or deletes the Secret concurrently.
 func createOrUpdateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod PodRef, name string, data map[string][]byte) error {
 	for backoff := newBackoff(); ; {
 		created, err := secrets.Create(ctx, newSecret(pod, name, data), metav1.CreateOptions{})
@@ -57,8 +56,8 @@ func createOrUpdateSecret(ctx context.Context, secrets corev1client.SecretInterf
 		if !apierrors.IsAlreadyExists(err) {
 			return err
 		}
-		again, err := updateSecret(ctx, secrets, pod, name, data)
-		if !again {
+		retry, err := updateSecret(ctx, secrets, pod, name, data)
+		if !retry {
 			return err
 		}
 		if ctxErr := sleep(ctx, backoff.Step()); ctxErr != nil {
@@ -67,28 +66,28 @@ func createOrUpdateSecret(ctx context.Context, secrets corev1client.SecretInterf
 	}
 }
 
-// updateSecret writes the values into a Secret that is there. again: it has changed since
-// it was read, and err says how.
-func updateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod PodRef, name string, data map[string][]byte) (again bool, err error) {
-	now, err := secrets.Get(ctx, name, metav1.GetOptions{})
+// updateSecret replaces the data of an existing Secret. If retry is true, the Secret changed
+// concurrently and err describes how.
+func updateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod PodRef, name string, data map[string][]byte) (retry bool, err error) {
+	current, err := secrets.Get(ctx, name, metav1.GetOptions{})
 	if err != nil {
 		return notfound.IsConfirmed(err, "secrets", name), err
 	}
-	if err := verifySecret(now, pod, name); err != nil {
+	if err := verifySecret(current, pod, name); err != nil {
 		return false, err
 	}
 	switch {
-	case !isSoleOwner(now.OwnerReferences, pod):
+	case !isSoleOwner(current.OwnerReferences, pod):
 		return false, ErrNotOwned
-	case now.DeletionTimestamp != nil:
-		return true, errors.New("the Secret of this name is being deleted")
-	case maps.EqualFunc(now.Data, data, bytes.Equal):
+	case current.DeletionTimestamp != nil:
+		return true, errors.New("the Secret is being deleted")
+	case maps.EqualFunc(current.Data, data, bytes.Equal):
 		return false, nil
 	}
-	// It goes back with the uid and the resource version that were read: the owner
-	// that was seen is the owner of what is written.
-	now.Data = data
-	written, err := secrets.Update(ctx, now, metav1.UpdateOptions{})
+	// The update carries the UID and resource version that were read, so the owner cannot have
+	// changed since the check.
+	current.Data = data
+	written, err := secrets.Update(ctx, current, metav1.UpdateOptions{})
 	if err != nil {
 		return apierrors.IsConflict(err) || notfound.IsConfirmed(err, "secrets", name), err
 	}
@@ -99,8 +98,8 @@ func newSecret(pod PodRef, name string, data map[string][]byte) *corev1.Secret {
 	return &corev1.Secret{
 		ObjectMeta: metav1.ObjectMeta{
 			Name: name, Namespace: pod.Namespace,
-			// Not the controller, and it blocks nothing: that would need a right on the
-			// Pod's finalizers where a cluster enforces it.
+			// Neither controller nor blockOwnerDeletion is set: some clusters would then require a
+			// permission on the Pod's finalizers.
 			OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: pod.Name, UID: pod.UID}},
 		},
 		Type: corev1.SecretTypeOpaque,
@@ -108,8 +107,8 @@ func newSecret(pod PodRef, name string, data map[string][]byte) *corev1.Secret {
 	}
 }
 
-// isSoleOwner tells whether the Pod, and nobody else, is the owner. A second Pod
-// could be granted with the first one's credential.
+// isSoleOwner reports whether the Pod is the only owner. A second owning Pod could mount with the
+// first one's credentials.
 func isSoleOwner(owners []metav1.OwnerReference, pod PodRef) bool {
 	return len(owners) > 0 && !slices.ContainsFunc(owners, func(o metav1.OwnerReference) bool {
 		return o.APIVersion != "v1" || o.Kind != "Pod" || o.UID != pod.UID

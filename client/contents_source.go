@@ -10,11 +10,11 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// placeholderCommit stands in where a rule is asked about another field.
+// placeholderCommit is a valid revision, used while another field is validated.
 const placeholderCommit = "0000000000000000000000000000000000000000"
 
-// validateMount is what the rules of grants say of a mount, nil where they accept it.
-// They stop at the first field that is wrong, so each is asked about by itself.
+// validateMount returns the refusal for m, or nil if it is valid. grant.Clean stops at the first
+// invalid field, so callers validate one field at a time, with placeholders for the others.
 func validateMount(m grant.Mount) *grant.Refusal {
 	if m.Target == "" {
 		m.Target = "t"
@@ -29,7 +29,7 @@ func validateMount(m grant.Mount) *grant.Refusal {
 	return nil
 }
 
-// validate notes what the rules have against a mount as a problem of the field.
+// validate reports whether m is valid, and records a problem for field if it is not.
 func (w *resolver) validate(field string, m grant.Mount) bool {
 	if refused := validateMount(m); refused != nil {
 		w.addProblem(field, refused.Code, "%s", refused.Message)
@@ -38,7 +38,7 @@ func (w *resolver) validate(field string, m grant.Mount) bool {
 	return true
 }
 
-// resolveTarget is the content's own, or made of its name, and nobody else's.
+// resolveTarget returns the content's target, derived from its name if necessary, and reserves it.
 func (w *resolver) resolveTarget(field string, i int, c Content) string {
 	field, target := field+"target", strings.TrimSpace(c.Target)
 	if target == "" {
@@ -56,19 +56,18 @@ func (w *resolver) resolveTarget(field string, i int, c Content) string {
 	return target
 }
 
-// targetFromName makes a target of a name: what no target may have becomes a hyphen. A
-// name with letters of other scripts is refused, because it would lose them, and
-// two names might become one.
+// targetFromName derives a target by replacing invalid characters with hyphens. It rejects
+// non-ASCII names, because different names could collapse into the same target.
 func targetFromName(name string) (target, problem string) {
 	name = strings.TrimSpace(name)
 	if name == "" {
-		return "", "there is neither a name nor a target: give it one of them"
+		return "", "name and target are both empty: set one of them"
 	}
 	var b strings.Builder
 	for _, r := range name {
 		switch {
 		case r == '/' || r == '\\' || r == utf8.RuneError || r > unicode.MaxASCII || unicode.IsControl(r):
-			return "", "the name cannot become a target, because of a slash, a control character or a letter that is not ASCII: give it a target"
+			return "", "cannot derive a target from a name with a slash, a control character or a non-ASCII character: set a target"
 		case r == '.' || r == '_' || r == '-' || r >= '0' && r <= '9' || r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z':
 			b.WriteRune(r)
 		default:
@@ -77,12 +76,12 @@ func targetFromName(name string) (target, problem string) {
 	}
 	target = strings.TrimRight(strings.TrimLeft(b.String(), ".-"), "-")
 	if target == "" {
-		return "", "the name has no letter or digit that a target could have: give it a target"
+		return "", "cannot derive a target from a name without letters or digits: set a target"
 	}
 	return target, ""
 }
 
-// sourceMount is the kind and the source of a content, and whether its type is known.
+// sourceMount returns a mount with the content's kind and source, or false if its type is unknown.
 func (w *resolver) sourceMount(field string, c Content) (grant.Mount, bool) {
 	switch c.Type {
 	case ContentGit:
@@ -92,7 +91,7 @@ func (w *resolver) sourceMount(field string, c Content) (grant.Mount, bool) {
 	case ContentS3:
 		return w.bucketMount(field, c), true
 	}
-	w.addProblem(field+"type", grant.CodeUnsupportedKind, `the type is none of "git", "nfs" and "s3"`)
+	w.addProblem(field+"type", grant.CodeUnsupportedKind, `the type must be "git", "nfs" or "s3"`)
 	return grant.Mount{}, false
 }
 
@@ -108,12 +107,12 @@ func (w *resolver) gitMount(field string, c Content) grant.Mount {
 	return m
 }
 
-// nfsMount is one of the shared claim, or an export of a server of its own.
+// nfsMount returns a mount of the shared claim, or of an export if the content names a server.
 func (w *resolver) nfsMount(field string, c Content) grant.Mount {
 	server, path := strings.TrimSpace(c.Server), strings.TrimSpace(c.Path)
 	if server == "" {
 		if path != "" {
-			w.addProblem(field+"server", grant.CodeInvalidSource, "a path is that of a server's export: name the server, or write a sub-path of the shared claim")
+			w.addProblem(field+"server", grant.CodeInvalidSource, "path requires a server: set the server, or use subPath for the shared claim")
 			return grant.Mount{}
 		}
 		m := grant.Mount{Kind: grant.KindSharedFolder, Source: c.SubPath}
@@ -123,16 +122,16 @@ func (w *resolver) nfsMount(field string, c Content) grant.Mount {
 		return m
 	}
 	if c.SubPath != "" {
-		w.addProblem(field+"subPath", grant.CodeInvalidSource, "a sub-path is one of the shared claim, and the content names a server: write the whole path")
+		w.addProblem(field+"subPath", grant.CodeInvalidSource, "subPath applies only to the shared claim: with a server, put the whole path in path")
 	}
-	// Only an IPv6 address has colons. Without brackets a server of "h:/a" would
-	// choose the export, and its path would not.
+	// Only an IPv6 address has colons. Without brackets, a server of "h:/a" would override the
+	// path.
 	host := server
 	if strings.Contains(host, ":") && !strings.HasPrefix(host, "[") {
 		host = "[" + host + "]"
 	}
 	if strings.Contains(host, "/") || validateMount(grant.Mount{Kind: grant.KindNFS, Source: host + ":/"}) != nil {
-		w.addProblem(field+"server", grant.CodeInvalidSource, "the server is no host: use a DNS name or an address")
+		w.addProblem(field+"server", grant.CodeInvalidSource, "the server is not a valid host: use a DNS name or an address")
 		host = "h"
 	}
 	m := grant.Mount{Kind: grant.KindNFS, Source: host + ":" + path}
@@ -142,15 +141,15 @@ func (w *resolver) nfsMount(field string, c Content) grant.Mount {
 	return m
 }
 
-// bucketMount joins the prefix onto the bucket. The slash at its end keeps white space
-// before it: such a prefix is another one.
+// bucketMount joins the bucket and the prefix. The trailing slash protects white space at the end
+// of the prefix, which is significant.
 func (w *resolver) bucketMount(field string, c Content) grant.Mount {
 	bucket, prefix := strings.TrimSpace(c.Bucket), strings.TrimSpace(c.Prefix)
 	named := w.required(field+"bucket", bucket)
 	switch {
 	case !named:
 	case strings.Contains(bucket, "/"):
-		w.addProblem(field+"bucket", grant.CodeInvalidSource, "the bucket has a slash: write what follows as the prefix")
+		w.addProblem(field+"bucket", grant.CodeInvalidSource, "the bucket has a slash: move the rest to prefix")
 		named = false
 	default:
 		named = w.validate(field+"bucket", grant.Mount{Kind: grant.KindCloudStorage, Source: bucket})
@@ -169,11 +168,11 @@ func (w *resolver) required(field, text string) bool {
 	if strings.TrimSpace(text) != "" {
 		return true
 	}
-	w.addProblem(field, grant.CodeInvalidSource, "it is empty: a content of this type needs it")
+	w.addProblem(field, grant.CodeInvalidSource, "the field is required for this content type")
 	return false
 }
 
-// checkUnusedFields finds fields that the content's type does not use.
+// checkUnusedFields reports fields that are set but do not apply to the content's type.
 func (w *resolver) checkUnusedFields(field string, c Content) {
 	for _, f := range []struct {
 		of         ContentType
@@ -188,7 +187,7 @@ func (w *resolver) checkUnusedFields(field string, c Content) {
 		{ContentS3, "prefix", c.Prefix},
 	} {
 		if f.of != c.Type && f.text != "" {
-			w.addProblem(field+f.name, grant.CodeInvalidGrant, "a content of type %q has none: remove it, or correct the type", c.Type)
+			w.addProblem(field+f.name, grant.CodeInvalidGrant, "the field does not apply to type %q: remove it, or correct the type", c.Type)
 		}
 	}
 }

@@ -10,74 +10,71 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Launch is somebody's sandbox: the Pod that is to be theirs, and what they bring.
+// Launch describes a sandbox that is being started for a user: its Pod and the mounts that it
+// requests.
 type Launch struct {
-	// Pod owns the Secrets of the mounts that need one. Its uid is part of their
-	// names.
+	// Pod owns the Secrets of the mounts. Its UID is part of their names.
 	Pod PodRef
-	// ContentsInSpec: the Pod was made with the environment's contents in its spec, and
-	// would have each of them twice. Those of a pool were not.
+	// ContentsInSpec means that the Pod's spec already has the environment's contents as volumes,
+	// so they are not granted again. It is false for pooled Pods.
 	ContentsInSpec bool
-	// EnabledKinds are the kinds that the deployment's agents serve.
+	// EnabledKinds are the kinds that the deployment's agents can mount.
 	EnabledKinds []grant.Kind
-	// Credentials: the agents may read the Secrets that grants name.
+	// Credentials means that the agents may read the Secrets that grants name.
 	Credentials bool
-	// Mode narrows all contents; empty leaves to each what it permits.
+	// Mode restricts the mode of all contents; empty keeps each content's own.
 	Mode grant.Mode
-	// Mounts are those that were asked for, such as a team's home folder.
+	// Mounts are the explicitly requested mounts, such as a team's home folder.
 	Mounts []grant.Mount
-	// Home is the owner's own home folder, of kind files. It is granted beside any
-	// other home folder, and never alone: who asked for none gets none.
+	// Home is the user's own home folder, of kind files. It is granted only if the launch mounts
+	// another home folder.
 	Home grant.Mount
-	// Attachments are what the owner has attached in the Contents service.
+	// Attachments are the sources that the user attached in the Contents service.
 	Attachments []Attachment
 }
 
-// LaunchGrants is what a launch comes to.
+// LaunchGrants is the result of [ResolveLaunch].
 type LaunchGrants struct {
-	// Mounts are all that the Pod is to be granted: the launch's own, then the
-	// contents, clean.
+	// Mounts are the cleaned mounts to grant: the launch's own, then the contents.
 	Mounts []grant.Mount
-	// Secrets have to be there before the mounts are granted: see [OwnSecret].
+	// Secrets must be created before the mounts are granted; see [EnsureSecret].
 	Secrets []RequiredSecret
-	// Unsupported are the contents that are right and yet cannot be granted here. A
-	// launch that has any needs a Pod of its own, made with them.
+	// Unsupported lists the valid contents that this deployment cannot mount. If there are any, the
+	// launch needs a dedicated Pod that has them in its spec.
 	Unsupported []UnsupportedContent
-	// Attachments are those of the launch, with a code where the sandbox starts
-	// without one: see [Client.Tell].
+	// Attachments are the launch's attachments, with Code set for those that cannot be mounted.
+	// Pass them to [Client.SetAttachments].
 	Attachments []Attachment
 }
 
-// RequiredSecret is a Secret that a mount names.
+// RequiredSecret is a Secret that a mount refers to.
 type RequiredSecret struct {
 	Target string
 	Kind   grant.Kind
 	Name   string // of the Secret, in the Pod's namespace
 }
 
-// UnsupportedContent is a content that no agent of the deployment would mount, because of its
-// kind or the Secret that it needs.
+// UnsupportedContent is a content that the deployment cannot mount, because its kind is disabled or
+// the agents may not read Secrets.
 type UnsupportedContent struct {
-	Index   int // of the content
+	Index   int // index into the contents
 	Kind    grant.Kind
-	Refusal grant.Refusal // what an agent would answer
+	Refusal grant.Refusal // what an agent would report
 }
 
-// errNoPod: the names of Secrets would be the same for every Pod.
-var errNoPod = errors.New("some mounts need Secrets, and the Pod that is to own them is not named with its uid")
+// Without the Pod's UID, all Pods would get the same Secret names.
+var errNoPod = errors.New("some mounts need Secrets, which requires the Pod's uid")
 
-// ResolveLaunch is everything that a launch's Pod is granted, by two rules:
+// ResolveLaunch computes the mounts to grant for a launch. It makes no API requests.
 //
-//   - An environment's contents are its promise. They are granted whatever else the
-//     launch asks for.
-//   - A launch that mounts any home folder has its owner's own too. One that mounts
-//     none gets none.
+//   - The environment's contents are always granted, whatever else the launch requests.
+//   - A launch that mounts any home folder also gets the user's own. A launch that
+//     mounts none does not.
+//   - A content is writable only if both the content and the launch allow it, and only
+//     repositories are executable.
 //
-// What a content permits and what the launch asks for narrow each other, and data is
-// never executable.
-//
-// The error is a [*ContentError] with every problem, or says that a Secret needs
-// the Pod's uid.
+// Invalid input returns a [*ContentError] that lists every problem. It is also an error if a mount
+// needs a Secret and launch.Pod.UID is empty.
 func ResolveLaunch(contents []Content, launch Launch) (LaunchGrants, error) {
 	w := resolver{launch: launch, targetOwners: make(map[string]string)}
 	if !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite}, normalizeMode(launch.Mode)) {
@@ -104,10 +101,10 @@ func ResolveLaunch(contents []Content, launch Launch) (LaunchGrants, error) {
 	return w.result, nil
 }
 
-// resolver collects what a launch comes to, and what is wrong with it.
+// resolver accumulates the result and the problems of one ResolveLaunch call.
 type resolver struct {
 	launch       Launch
-	targetOwners map[string]string // who has a target
+	targetOwners map[string]string // the field that reserved each target
 	result       LaunchGrants
 	problems     []ContentProblem
 }
@@ -116,14 +113,15 @@ func (w *resolver) addProblem(field string, code grant.Code, format string, args
 	w.problems = append(w.problems, ContentProblem{Field: field, Code: code, Message: fmt.Sprintf(format, args...)})
 }
 
-// reserveTarget gives a target to a field, unless another one has it.
-func (w *resolver) reserveTarget(field, of, target string) bool {
+// reserveTarget reserves a target for owner. If it overlaps a reserved one, it records a problem
+// for field and returns false.
+func (w *resolver) reserveTarget(field, owner, target string) bool {
 	targets := slices.Sorted(maps.Keys(w.targetOwners))
 	if i := slices.IndexFunc(targets, func(other string) bool { return grant.Overlap(other, target) }); i >= 0 {
-		w.addProblem(field, grant.CodeInvalidTarget, "the target %q is that of %s, or one lies in the other: give one of them another", target, w.targetOwners[targets[i]])
+		w.addProblem(field, grant.CodeInvalidTarget, "the target %q overlaps that of %s: change one of them", target, w.targetOwners[targets[i]])
 		return false
 	}
-	w.targetOwners[target] = of
+	w.targetOwners[target] = owner
 	return true
 }
 
@@ -134,7 +132,7 @@ func (w *resolver) appendMount(m grant.Mount) {
 	}
 }
 
-// addMount grants a mount of the launch's own.
+// addMount validates and adds a mount that is not a content.
 func (w *resolver) addMount(field string, m grant.Mount) {
 	m, err := grant.Clean(m)
 	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
@@ -144,7 +142,7 @@ func (w *resolver) addMount(field string, m grant.Mount) {
 	}
 }
 
-// addHome adds the owner's own home folder to any other.
+// addHome adds the user's own home folder if another home folder is mounted.
 func (w *resolver) addHome() {
 	home, hasHome := strings.Trim(w.launch.Home.Source, "/"), false
 	for _, m := range w.result.Mounts {

@@ -40,7 +40,6 @@ func suite() map[string]func(*testing.T, *pod) {
 		"a wait ends with the answer to its set and no other":     waitEndsWithItsAnswer,
 		"a wait goes on while it is only not there yet":           waitGoesOnWhileItIsNotThereYet,
 		"a wait ends with a failure beside what is not there yet": waitEndsWithAFailure,
-		"the first answer can be had, whatever it says":           firstAnswerCanBeHad,
 		"an answer to an equal set before is no answer":           equalSetIsAnsweredAnew,
 		"a wait for a set that was replaced ends":                 replacedSetEndsTheWait,
 		"a set of other kinds is another set, with the same hash": otherKindsAreAnotherSet,

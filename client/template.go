@@ -14,33 +14,32 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Defaults of a Runtime.
+// Defaults for the fields of [Runtime].
 const (
 	DefaultRuntime = "runtime"
-	// DefaultUser and DefaultGroup are whom the agent gives the home folders that
-	// it makes.
+	// DefaultUser and DefaultGroup own the home folders that the agent creates.
 	DefaultUser  = 1000
 	DefaultGroup = 100
-	// DefaultBlockerImage has a shell and an ip that knows blackhole routes.
+	// DefaultBlockerImage has a shell and an ip command that supports blackhole routes.
 	DefaultBlockerImage = "busybox:1.37"
-	// MetadataAddress is where clouds serve a node's identity and credentials.
+	// MetadataAddress is the address of the cloud metadata service, which serves the node's
+	// credentials.
 	MetadataAddress = "169.254.169.254"
 )
 
-// tokenVolume is the volume with the companion's token, and tokenPath where the
-// Kubernetes clients look for one.
+// The volume with the companion's token, and the path where Kubernetes clients expect it.
 const (
 	tokenVolume = "companion-token"
 	tokenPath   = "/var/run/secrets/kubernetes.io/serviceaccount"
 )
 
-// DefaultTokenLifetime is how long the companion's token is good for; kubelet renews
-// it before.
+// DefaultTokenLifetime is the lifetime of the companion's token. kubelet renews it before it
+// expires.
 const DefaultTokenLifetime = time.Hour
 
-// Runtime says what a pooled Pod is made of. Only Image has to be set.
+// Runtime describes a pooled Pod for [PodTemplate]. Only Image is required.
 type Runtime struct {
-	// Image and what it runs; an empty Command is the image's own.
+	// Image, Command, Args and Env are those of the runtime container.
 	Image   string
 	Command []string
 	Args    []string
@@ -49,77 +48,74 @@ type Runtime struct {
 	Resources corev1.ResourceRequirements
 	// Container is the container's name; empty means DefaultRuntime.
 	Container string
-	// User and Group are what runs in the Pod; zero means DefaultUser and
-	// DefaultGroup: user code never runs as root.
+	// User and Group are the IDs that the container runs as; zero means DefaultUser and
+	// DefaultGroup. User code never runs as root.
 	User, Group int64
-	// FSGroup is the group that kubelet gives the Pod's volumes to; zero means none.
-	// It does not touch what is granted.
+	// FSGroup is the Pod's fsGroup; zero means none. It does not affect granted mounts.
 	FSGroup int64
 
-	// Names, Volume and MountPath are those that the agent is set up with; zero
-	// values are its defaults.
+	// Names, Volume and MountPath must match the agent's settings; zero values select its defaults.
 	Names     grant.Names
 	Volume    string
 	MountPath string
 	// SandboxedRuntimes are as in Rules.
 	SandboxedRuntimes []string
 
-	// Companion is a second container, which runs none of the user's code; nil
-	// means none.
+	// Companion is an optional second container that runs no user code.
 	Companion *Companion
 
 	// BlockerImage is the image of the init container that blocks MetadataAddress;
 	// empty means DefaultBlockerImage.
 	BlockerImage string
-	// AllowMetadataAccess leaves that container out: for a cluster whose network blocks the
-	// address, or that is in no cloud. Such a Pod has no privileged container.
+	// AllowMetadataAccess omits that init container, so that the Pod has no privileged container.
+	// Use it if the cluster's network blocks the address, or outside a cloud.
 	AllowMetadataAccess bool
 
-	// LinkImage is the image of Node Mounts, for its program node-mounts-link: it runs in
-	// the runtime container and links each granted folder into Home. Empty means no links.
+	// LinkImage is the Node Mounts image. If it is set, node-mounts-link is copied from it and runs
+	// in the runtime container, where it creates a symlink in Home for each mount.
 	LinkImage string
-	// Home is the home folder in Image, which User may write to; empty means
+	// Home is the home directory in Image, which User must be able to write to; empty means
 	// /home/jovyan.
 	Home string
 
-	// Volumes and Mounts are others that the runtime container has.
+	// Volumes and Mounts are additional volumes of the runtime container.
 	Volumes []corev1.Volume
 	Mounts  []corev1.VolumeMount
 
 	Labels, Annotations map[string]string
-	// ServiceAccount is whose token the companion has; empty means "default".
+	// ServiceAccount is the account of the companion's token; empty means "default".
 	ServiceAccount string
 	// RuntimeClass is the Pod's runtime class; empty means the cluster's default.
 	RuntimeClass string
-	// TerminationGracePeriod is how long the Pod has to end, rounded up to whole seconds; zero means the
-	// API's default, 30 s. Granted folders stay until its containers have ended.
+	// TerminationGracePeriod is rounded up to whole seconds; zero means the API's default of 30 s.
+	// Granted mounts remain until the containers have exited.
 	TerminationGracePeriod time.Duration
 	NodeSelector           map[string]string
 	Tolerations            []corev1.Toleration
 	ImagePullSecrets       []corev1.LocalObjectReference
 }
 
-// Companion is the container beside the runtime that may talk to the API: it
-// alone has a token.
+// Companion describes a container next to the runtime container. It is the only one with a service
+// account token.
 type Companion struct {
 	Image   string
 	Command []string
 	Args    []string
 	Env     []corev1.EnvVar
-	// Name is the container's; empty means DefaultCompanion.
+	// Name is the container's name; empty means DefaultCompanion.
 	Name      string
 	Resources corev1.ResourceRequirements
-	// User and Group are what it runs as; zero means those of the runtime.
+	// User and Group are the IDs that it runs as; zero means those of the runtime.
 	User, Group int64
-	// Audience is whom the token is for; empty means the API server.
+	// Audience is the token's audience; empty means the API server.
 	Audience string
-	// TokenLifetime is at least ten minutes; zero means DefaultTokenLife.
+	// TokenLifetime must be at least ten minutes; zero means DefaultTokenLifetime.
 	TokenLifetime time.Duration
-	// MountGateway: it sees the granted folders too.
+	// MountGateway makes the granted mounts visible in the companion too.
 	MountGateway bool
 }
 
-// Rules are what the Pods of this runtime are checked against. They are strict.
+// Rules returns the strict rules that Pods of this runtime must satisfy.
 func (r Runtime) Rules() Rules {
 	r = r.withDefaults()
 	rules := Rules{Names: r.Names, Volume: r.Volume, SandboxedRuntimes: r.SandboxedRuntimes, Trusted: []string{}, Strict: true}
@@ -129,13 +125,12 @@ func (r Runtime) Rules() Rules {
 	return rules.withDefaults()
 }
 
-// PodTemplate makes the template of a pool's Pods. What it returns passes
-// CheckTemplate with the runtime's Rules. The template shares nothing with r.
-// Errors: a [*TemplateError] where r asks for something that does not pass, or
-// one that names what r lacks.
+// PodTemplate returns a Pod template that can receive mounts and passes [CheckTemplate] with
+// r.Rules(). The template shares no memory with r. If r violates a rule, the error wraps a
+// [*TemplateError]; other errors name a missing or invalid field.
 func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
 	if err := r.validate(); err != nil {
-		return nil, fmt.Errorf("make a Pod template: %w", err)
+		return nil, fmt.Errorf("build Pod template: %w", err)
 	}
 	r = r.withDefaults()
 	template := &corev1.PodTemplateSpec{
@@ -149,36 +144,35 @@ func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
 	if r.RuntimeClass != "" {
 		metav1.SetMetaDataAnnotation(&template.ObjectMeta, grant.GVisorForceSharedAnnotation(r.Volume), "true")
 	}
-	template = template.DeepCopy() // of what r and the template have in common
+	template = template.DeepCopy() // do not alias r's slices and maps
 	if err := CheckTemplate(r.Rules(), template); err != nil {
-		return nil, fmt.Errorf("make a Pod template: %w", err)
+		return nil, fmt.Errorf("build Pod template: %w", err)
 	}
 	return template, nil
 }
 
-// validate says what the runtime lacks, as far as the API would not say it in
-// words of its own.
+// validate checks the fields for which the API server would not give a clear error.
 func (r Runtime) validate() error {
 	switch {
 	case r.Image == "":
 		return fmt.Errorf("the runtime has no image")
 	case r.User < 0 || r.Group < 0 || r.FSGroup < 0:
-		return fmt.Errorf("users and groups are numbers from 1")
+		return fmt.Errorf("user and group IDs must not be negative")
 	case r.MountPath != "" && !strings.HasPrefix(r.MountPath, "/"):
 		return fmt.Errorf("the mount path %q does not begin with a slash", r.MountPath)
 	case r.TerminationGracePeriod < 0:
-		return fmt.Errorf("a Pod cannot have %v to end", r.TerminationGracePeriod)
+		return fmt.Errorf("the termination grace period %v is negative", r.TerminationGracePeriod)
 	case r.Companion == nil:
 		return nil
 	case r.Companion.Image == "":
 		return fmt.Errorf("the companion has no image")
 	case r.Companion.User < 0 || r.Companion.Group < 0:
-		return fmt.Errorf("users and groups are numbers from 1")
+		return fmt.Errorf("user and group IDs must not be negative")
 	case r.withDefaults().Container == r.withDefaults().Companion.Name:
-		// By its name a container is trusted with a token.
+		// Containers are trusted by name.
 		return fmt.Errorf("the runtime and the companion are both named %q", r.withDefaults().Container)
 	case r.Companion.TokenLifetime != 0 && r.Companion.TokenLifetime < 10*time.Minute:
-		return fmt.Errorf("a token lives for ten minutes at least, not %v", r.Companion.TokenLifetime)
+		return fmt.Errorf("the token lifetime must be at least ten minutes, not %v", r.Companion.TokenLifetime)
 	}
 	return nil
 }
@@ -217,7 +211,7 @@ func (r Runtime) spec() corev1.PodSpec {
 		ServiceAccountName: r.ServiceAccount,
 		// kubelet would put the token into every container.
 		AutomountServiceAccountToken: ptr.To(false),
-		// The environment would name every service of the namespace to user code.
+		// Service links would reveal every Service of the namespace to user code.
 		EnableServiceLinks: ptr.To(false),
 		SecurityContext: &corev1.PodSecurityContext{
 			SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault},
@@ -258,8 +252,9 @@ func (r Runtime) container() corev1.Container {
 	}
 }
 
-// volume is memory, or a mount that did not come down would be deleted through;
-// and small, because it holds mount points alone.
+// volume returns the gateway volume. It is memory-backed, because kubelet deletes a disk-backed
+// volume recursively, even through a leftover mount. It is small, because it holds only mount
+// points.
 func (r Runtime) volume() corev1.Volume {
 	return corev1.Volume{Name: r.Volume, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{
 		Medium: corev1.StorageMediumMemory, SizeLimit: ptr.To(resource.MustParse(volumeLimit)),
@@ -270,10 +265,9 @@ func (r Runtime) mount() corev1.VolumeMount {
 	return corev1.VolumeMount{Name: r.Volume, MountPath: r.MountPath, MountPropagation: ptr.To(corev1.MountPropagationHostToContainer)}
 }
 
-// blocker is the one privileged container of the Pod. The route that it makes
-// belongs to the Pod's network, so it outlasts the container, and user code
-// lacks NET_ADMIN to remove it. replace rather than add: an init container may
-// run again in the same network.
+// blocker returns the Pod's only privileged container. Its route belongs to the Pod's network
+// namespace, so it outlives the container, and user code lacks NET_ADMIN to remove it. It uses
+// "replace" rather than "add" because an init container may run again in the same namespace.
 func (r Runtime) blocker() corev1.Container {
 	return corev1.Container{
 		Name: DefaultBlocker, Image: r.BlockerImage,
@@ -297,8 +291,8 @@ func (r Runtime) companion() corev1.Container {
 	return k
 }
 
-// tokenVolume is what kubelet would have put there itself, for one container alone:
-// the token, the cluster's certificate and the namespace.
+// tokenVolume returns the equivalent of kubelet's automounted volume (token, CA certificate and
+// namespace), so that it can be mounted in only one container.
 func (r Runtime) tokenVolume() corev1.Volume {
 	return corev1.Volume{Name: tokenVolume, VolumeSource: corev1.VolumeSource{Projected: &corev1.ProjectedVolumeSource{
 		Sources: []corev1.VolumeProjection{

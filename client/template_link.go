@@ -2,15 +2,15 @@ package client
 
 import corev1 "k8s.io/api/core/v1"
 
-// linkProgram is the name of the program that links granted folders into the home, and of
-// the volume and the init container that bring it into the Pod.
+// linkBinary names the binary that symlinks mounts into the home directory, and also the volume and
+// the init container that copy it into the Pod.
 const (
 	linkBinary = "node-mounts-link"
 	linkPath   = "/opt/node-mounts"
 )
 
-// addLinker has the runtime container start the program once it runs. Only a process in that
-// container can write to its home.
+// addLinker starts linkBinary in a postStart hook of the runtime container, because only a process
+// in that container can write to its home directory.
 func (r Runtime) addLinker(spec *corev1.PodSpec) {
 	volume := corev1.VolumeMount{Name: linkBinary, MountPath: linkPath}
 	spec.Volumes = append(spec.Volumes, corev1.Volume{Name: linkBinary, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})

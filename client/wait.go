@@ -21,48 +21,41 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
-// Wait returns the status of the set when it is final: everything is mounted, or
-// something has failed. The agent writes none while a mount is pending, so a slow
-// repository delays the status of the whole set. A Pod whose container is late
-// ([grant.Code.Passes]) does not end the wait, because another status follows. With
-// targets, failures of other targets do not end it either. A status that reports
-// failures is no error: look at its State. A [Stale] status counts as none.
+// Wait blocks until the agent reports a final status for req: everything is mounted, or something
+// has failed. A failed mount is not an error; check the State of the status. The agent reports
+// nothing while a mount is pending, so one slow repository delays the whole set. Wait keeps waiting
+// after a transient code ([grant.Code.Transient]) and ignores a stale status ([IsStale]). If
+// targets are given, it also ignores failures of other targets.
 //
-// It waits through the end of a watch and through an API that is away for a
-// while, until ctx ends. Errors: ErrGone, ErrEnding, ErrSuperseded, that of ctx
-// (with what is missing by the last answer, and with the API's last error, if that
-// was failing), or the API's where it refuses. The Status beside an error is the last
-// answer to the set, the zero one where there was none. Give ctx a deadline: where no
-// agent runs, nothing is ever answered.
+// Wait survives closed watches and API server outages until ctx is done. Give ctx a deadline,
+// because no status ever arrives from a node without an agent.
+//
+// The error wraps [ErrPodNotFound], [ErrPodTerminating], [ErrSuperseded], a non-retriable API
+// error, or the context's error together with the pending targets and the last API error. With an
+// error, Wait returns the last status for req, or the zero Status if there was none.
 func (c *Client) Wait(ctx context.Context, req Request, targets ...string) (grant.Status, error) {
-	w := waiter{c: c, req: req, missing: func(st grant.Status) []string { return pendingKeys(st, targets) }}
+	w := waiter{c: c, req: req, targets: targets}
 	return w.wait(ctx)
 }
 
-// WaitFirst is like Wait, but also returns the status in which the agent reports, after
-// a minute, that the Pod has not started.
-func (c *Client) WaitFirst(ctx context.Context, req Request) (grant.Status, error) {
-	w := waiter{c: c, req: req, missing: func(grant.Status) []string { return nil }}
-	return w.wait(ctx)
-}
-
-// IsStale reports whether the mounts that st lists may be gone, although the annotation is still
-// on the Pod: the containers it was written for no longer run, as after a reboot, or the node is
-// down. Treat a stale status like none. After a mere container restart the agent writes it again.
+// IsStale reports whether the mounts that st lists may no longer exist, although the annotation is
+// still on the Pod: the containers that it was written for have exited, as after a reboot, or the
+// node is down. Treat a stale status as absent. After a plain container restart the agent writes it
+// again.
 func IsStale(p *corev1.Pod, st grant.Status) bool {
 	return st.IsStale(podinfo.RunningContainers(p.Status)) || len(st.Mounted) > 0 && podinfo.NodeLost(p.Status)
 }
 
-// pendingKeys are the keys of what is not there yet by an answer that is not final, and
-// none by one that is. Where something has failed, waiting for the rest makes nothing
-// ready. Without targets all keys count.
+// pendingKeys returns the keys of st.Failed that have a transient code, or nil if the status is
+// final. One permanent failure makes it final, because waiting cannot make the set ready. If
+// targets is empty, all keys count.
 func pendingKeys(st grant.Status, targets []string) []string {
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(st.Failed)) {
-		code, mine := st.Failed[key], slices.Contains(targets, key)
+		code, requested := st.Failed[key], slices.Contains(targets, key)
 		switch {
-		case len(targets) > 0 && !mine && key != grant.WholeSet:
-		case mine && code == grant.CodeHeld && slices.Contains(st.Mounted, key): // what is held is the mount before
+		case len(targets) > 0 && !requested && key != grant.WholeSet:
+		case requested && code == grant.CodeHeld && slices.Contains(st.Mounted, key): // the held mount is the one that was replaced
 		case !code.Transient():
 			return nil
 		default:
@@ -72,7 +65,7 @@ func pendingKeys(st grant.Status, targets []string) []string {
 	return out
 }
 
-// wait goes on until nothing is missing.
+// wait watches the Pod, reconnecting with backoff, until the status is final.
 func (w *waiter) wait(ctx context.Context) (grant.Status, error) {
 	var lastErr error
 	for backoff := newBackoff(); ; {
@@ -84,7 +77,7 @@ func (w *waiter) wait(ctx context.Context) (grant.Status, error) {
 		case done:
 			return w.last, podError("wait for", w.req.PodRef, err)
 		case ctx.Err() != nil:
-		case notfound.IsThrottled(err): // nobody was asked: what was wrong before still is
+		case notfound.IsThrottled(err): // never sent, so the previous error still applies
 			err = lastErr
 		case err != nil && (!w.connected || !isRetriable(err)):
 			return w.last, podError("wait for", w.req.PodRef, err)
@@ -99,14 +92,13 @@ func (w *waiter) wait(ctx context.Context) (grant.Status, error) {
 	}
 }
 
-// timeoutError is the end of a wait's context, with what is missing and what is wrong
-// with the API, where something is.
+// timeoutError adds the pending targets and the last API error, if any, to the context's error.
 func (w *waiter) timeoutError(ctxErr, lastErr error) error {
 	if errors.Is(lastErr, ctxErr) {
 		lastErr = nil
 	}
-	if left := w.missing(w.last); len(left) > 0 {
-		ctxErr = fmt.Errorf("%w: not there yet: %s", ctxErr, strings.Join(left, ", "))
+	if pending := pendingKeys(w.last, w.targets); len(pending) > 0 {
+		ctxErr = fmt.Errorf("%w: still pending: %s", ctxErr, strings.Join(pending, ", "))
 	}
 	if lastErr != nil {
 		ctxErr = fmt.Errorf("%w: %w", ctxErr, lastErr)
@@ -114,20 +106,19 @@ func (w *waiter) timeoutError(ctxErr, lastErr error) error {
 	return ctxErr
 }
 
-// waiter is one call of Wait.
+// waiter holds the state of one Wait call.
 type waiter struct {
-	c   *Client
-	req Request
-	// missing is what an answer leaves to wait for, nothing when it ends the wait.
-	missing func(grant.Status) []string
-	last    grant.Status // the answer that the Pod had when it was seen last
-	// connected: the API has answered once. What fails before that is a client that
-	// is set up wrongly, and no use waiting for.
+	c       *Client
+	req     Request
+	targets []string
+	last    grant.Status // the most recent status for req
+	// connected is set after the first successful request. An error before that probably means a
+	// misconfigured client, and is not retried.
 	connected bool
 }
 
-// getAndWatch looks at the Pod and watches it until the answer is there (done), there
-// will be none (done, with an error), or the watch ends. Watches do end.
+// getAndWatch reads the Pod and watches it. It returns done if the status is final, or, with an
+// error, if no status will come. Otherwise the watch has closed and the caller should retry.
 func (w *waiter) getAndWatch(ctx context.Context) (done bool, err error) {
 	p, err := w.c.getPod(ctx, w.req.PodRef)
 	if err != nil {
@@ -154,11 +145,11 @@ func (w *waiter) getAndWatch(ctx context.Context) (done bool, err error) {
 			return false, nil
 		case e, ok := <-events.ResultChan():
 			if !ok || e.Type == watch.Error {
-				return false, nil // the next look tells what is wrong, if anything is
+				return false, nil // the next Get reports the error, if there is one
 			}
 			p, isPod := e.Object.(*corev1.Pod)
 			switch {
-			case !isPod: // a bookmark, at most
+			case !isPod: // a bookmark
 			case e.Type == watch.Deleted:
 				return true, ErrPodNotFound
 			default:
@@ -170,21 +161,20 @@ func (w *waiter) getAndWatch(ctx context.Context) (done bool, err error) {
 	}
 }
 
-// observe reads the Pod's answer if it is one to the set, and says whether there
-// is nothing left to wait for.
+// observe records the Pod's status if it is for req, and reports whether the wait is over.
 func (w *waiter) observe(p *corev1.Pod) (done bool, err error) {
 	if p.UID != w.req.UID {
 		return true, ErrPodNotFound
 	}
-	if now := annotation(p, w.c.names.Mounts); now == nil || *now != w.req.Annotation {
+	if current := annotation(p, w.c.names.Mounts); current == nil || *current != w.req.Annotation {
 		return true, ErrSuperseded
 	}
 	w.last = grant.Status{}
 	if text := annotation(p, w.c.names.Ready); text != nil {
-		// What cannot be read is not the agent's.
+		// An unparsable status was not written by the agent.
 		if st, err := grant.DecodeStatus(*text); err == nil && st.Hash == w.req.Hash && !IsStale(p, st) {
 			w.last = st
-			if len(w.missing(st)) == 0 {
+			if len(pendingKeys(st, w.targets)) == 0 {
 				return true, nil
 			}
 		}
@@ -195,12 +185,11 @@ func (w *waiter) observe(p *corev1.Pod) (done bool, err error) {
 	return false, nil
 }
 
-// isRetriable tells whether an error of the API may pass by waiting: nobody answered,
-// or the server says that it is not well. One that refuses goes on refusing.
+// isRetriable reports whether an error is a connection failure, a 5xx or a 429.
 func isRetriable(err error) bool {
 	var status apierrors.APIStatus
 	if !errors.As(err, &status) || apierrors.IsUnexpectedServerError(err) {
-		return true // not an API server's word: a load balancer between two of them, say
+		return true // not from an API server, but for example from a load balancer
 	}
 	code := status.Status().Code
 	return code >= http.StatusInternalServerError || code == http.StatusTooManyRequests

@@ -46,7 +46,7 @@ func waitGoesOnWhileItIsNotThereYet(t *testing.T, p *pod) {
 	fetching := answer(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
 	p.answer(fetching)
 	st, err := p.still(req)
-	if !reflect.DeepEqual(st, fetching) || err == nil || !strings.Contains(err.Error(), "not there yet: code ("+string(grant.CodeNotReady)+")") {
+	if !reflect.DeepEqual(st, fetching) || err == nil || !strings.Contains(err.Error(), "still pending: code ("+string(grant.CodeNotReady)+")") {
 		t.Errorf("at the end of its time: %+v, %v", st, err)
 	}
 	p.answer(ready(req, "ada", "code"))
@@ -65,17 +65,6 @@ func waitEndsWithAFailure(t *testing.T, p *pod) {
 	}
 	// Who waits for the other alone goes on.
 	if st, err := p.still(req, "code"); !reflect.DeepEqual(st, want) || err == nil || strings.Contains(err.Error(), "ada") {
-		t.Errorf("%+v, %v", st, err)
-	}
-}
-
-func firstAnswerCanBeHad(t *testing.T, p *pod) {
-	req := p.grants(home("ada"), home("code"))
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	want := answer(req, []string{"ada"}, failures{"code": grant.CodeNotReady})
-	p.answer(want)
-	if st, err := p.client.WaitFirst(ctx, req); err != nil || !reflect.DeepEqual(st, want) {
 		t.Errorf("%+v, %v", st, err)
 	}
 }
@@ -119,7 +108,7 @@ func TestAWaitEndsWithWhatIsFinalForItsTargets(t *testing.T) {
 					must(t, err)
 				} else {
 					wants(t, err, context.DeadlineExceeded)
-					want := "not there yet: " + strings.ReplaceAll(c.missing, ",", " ("+string(notReady)+"),") + " (" + string(notReady) + ")"
+					want := "still pending: " + strings.ReplaceAll(c.missing, ",", " ("+string(notReady)+"),") + " (" + string(notReady) + ")"
 					if err == nil || !strings.Contains(err.Error(), want) {
 						t.Errorf("%v, want %q", err, want)
 					}
@@ -143,7 +132,7 @@ func TestAWaitThatEndsWithoutAnAnswerHasNone(t *testing.T) {
 		p.set(names.Ready, nil)
 		st, err := result()
 		wants(t, err, context.DeadlineExceeded)
-		if st.State != "" || strings.Contains(err.Error(), "not there yet") {
+		if st.State != "" || strings.Contains(err.Error(), "still pending") {
 			t.Errorf("%+v, %v", st, err)
 		}
 	})
@@ -215,7 +204,7 @@ func TestAWriterWithoutADeadlineGivesUpWhereOthersAlwaysComeFirst(t *testing.T) 
 				if took := time.Since(start); !apierrors.IsConflict(err) || took < time.Minute || took > 62*time.Second || tries < 30 {
 					t.Errorf("after %v and %d attempts: %v", took, tries, err)
 				}
-				if err == nil || !strings.Contains(err.Error(), "default/p: others changed the Pod before each attempt of 1m0s") {
+				if err == nil || !strings.Contains(err.Error(), "default/p: every attempt for 1m0s conflicted with another writer") {
 					t.Errorf("%v", err)
 				}
 			})

@@ -45,7 +45,7 @@ func firstStatusIsComplete(t *testing.T, c *cluster) {
 	release()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	st, err := n.operator.WaitFirst(ctx, asked)
+	st, err := n.operator.Wait(ctx, asked)
 	must(t, err)
 	p.mustBeReady(st, set)
 	if _, err := p.ctr.ReadFile(in + "code/README.md"); err != nil {
