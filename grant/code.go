@@ -2,8 +2,8 @@ package grant
 
 import "slices"
 
-// Code says why a grant, or a whole set, was not mounted. Codes are part of the
-// contract: a writer may act on them, so none changes its meaning.
+// Code is the reason why a mount, or a whole set, was not mounted. Codes are stable: programs may
+// act on them, and their meanings do not change.
 type Code string
 
 // The codes, in the order of Codes.
@@ -21,89 +21,87 @@ const (
 	CodeNotReady           Code = "NODE_MOUNT_GATEWAY_NOT_READY"
 	CodeHeld               Code = "NODE_MOUNT_GATEWAY_HELD"
 
-	// Of attachments, which are no grants yet.
+	// These apply to attachments that could not be turned into a grant.
 	CodeBridgeNotPrepared Code = "BRIDGE_NOT_PREPARED"
 	CodeGatewayKindOff    Code = "GATEWAY_KIND_OFF"
 )
 
-// CodeInfo explains one code to the person who meets it.
+// CodeInfo explains a Code to users.
 type CodeInfo struct {
 	Code      Code
 	Meaning   string // one sentence: what happened
 	Remedy    string // one sentence: what to do
-	Transient bool   // nothing is wrong: it takes its time, and the agent answers again by itself
+	Transient bool   // see [Code.Transient]
 }
 
-// Transient tells whether an answer with this code is not the last word: nothing is
-// wrong, and nobody has to do anything. It is false for every other code, also where
-// the agent goes on trying: what has gone wrong may stay so. A code that is not in
-// the table does not pass.
+// Transient reports whether the code is expected to clear without any action, so that a caller
+// should wait for the next status. It is false for failures, even those that the agent retries, and
+// for unknown codes.
 func (c Code) Transient() bool {
 	table := Codes()
 	i := slices.IndexFunc(table, func(info CodeInfo) bool { return info.Code == c })
 	return i >= 0 && table[i].Transient
 }
 
-// Codes returns the code table: every code, each once. The caller owns the
-// returned slice.
+// Codes returns a description of every Code. The caller owns the returned slice.
 func Codes() []CodeInfo {
 	return []CodeInfo{
 		{
-			Code: CodeUnsupportedKind, Meaning: "The grant names a kind that this deployment does not serve, or that does not exist.",
-			Remedy: "Use a kind that the documentation lists as served, and turn its chart value on.",
+			Code: CodeUnsupportedKind, Meaning: "The kind does not exist, or is not enabled in this deployment.",
+			Remedy: "Use a documented kind, and enable it with its chart value.",
 		},
 		{
-			Code: CodeInvalidSource, Meaning: "The source or the revision does not have the form its kind requires, it leads out of the claim, or the bucket is not there.",
-			Remedy: "Correct the source to the form of its kind; a git grant also needs a full commit id.",
+			Code: CodeInvalidSource, Meaning: "The source or the revision has the wrong format for its kind, the source escapes the claim, or the bucket does not exist.",
+			Remedy: "Write the source in the format of its kind; a git grant also needs a full commit id.",
 		},
 		{
-			Code: CodeInvalidTarget, Meaning: "The target is not a folder's name, or another entry of the set has it, lies in it or has it inside.",
-			Remedy: "Use a name of at most 127 letters, digits, '.', '_' and '-' that starts with a letter, a digit or '_', or up to three such names with slashes between them.",
+			Code: CodeInvalidTarget, Meaning: "The target is not a valid directory name, or it equals, contains or is inside the target of another entry.",
+			Remedy: "Use a name of at most 127 letters, digits, '.', '_' and '-' that starts with a letter, a digit or '_', or up to three such names separated by slashes.",
 		},
 		{
-			Code: CodeSecretRefused, Meaning: "The Secret named by the grant was not used: its name is not valid, it does not exist, the Pod does not own it, the agent may not read it, its bridge is bound to another sandbox, or the server refuses what is in it.",
+			Code: CodeSecretRefused, Meaning: "The Secret in the grant cannot be used: its name is invalid, it does not exist, the Pod does not own it, the agent may not read it, its bridge is bound to another sandbox, or the server rejects its credentials.",
 			Remedy: "Read the message for the cause; `node-mounts secret` creates a Secret that the Pod owns.",
 		},
 		{
-			Code: CodeMountFailed, Meaning: "The mount was attempted and did not happen, or could not be seen from the container.",
-			Remedy: "Read the message for the cause the kernel or the server gave; the agent goes on trying.",
+			Code: CodeMountFailed, Meaning: "Mounting failed, or the mount is not visible in the container.",
+			Remedy: "Read the message for the kernel's or the server's error; the agent keeps retrying.",
 		},
 		{
-			Code: CodeMountDead, Meaning: "The mount was made, and the filesystem behind it no longer answers.",
-			Remedy: "Close the files open in it and wait for the agent to start it again; a bucket may need a new session in its Secret.",
+			Code: CodeMountDead, Meaning: "The mount succeeded, but its filesystem no longer responds.",
+			Remedy: "Close the files that are open in it and wait for the agent to remount it; a bucket may need new credentials in its Secret.",
 		},
 		{
-			Code: CodeProcessUnsupported, Meaning: "The kind needs a filesystem process, and this agent runs none of that kind.",
-			Remedy: "Turn the kind's chart value on if this release serves the kind, or use one that needs no process.",
+			Code: CodeProcessUnsupported, Meaning: "The kind needs a filesystem process, and this agent is not configured to run one.",
+			Remedy: "Enable the kind with its chart value, or use a kind that needs no process.",
 		},
 		{
-			Code: CodeTooManyMounts, Meaning: "The set is larger than a Pod or its node may hold, so nothing new of it was mounted.",
+			Code: CodeTooManyMounts, Meaning: "The set exceeds the mount limit of the Pod or its node, so none of its new entries was mounted.",
 			Remedy: "Grant fewer mounts, or raise nodeMountGateway.maxMountsPerPod or nodeMountGateway.maxMountsPerNode.",
 		},
 		{
-			Code: CodeInvalidGrant, Meaning: "The annotation, or one entry of it, cannot be read; a field that cannot be read is never taken for the weaker choice.",
-			Remedy: "Write the annotation with the grant package or to the documented format, and remove what is not part of it.",
+			Code: CodeInvalidGrant, Meaning: "The annotation, or one of its entries, is malformed; an invalid field never falls back to a more permissive default.",
+			Remedy: "Write the annotation with the grant package or in the documented format, and remove anything else from it.",
 		},
 		{
 			Code: CodePodUnsupported, Meaning: "This Pod or its node cannot receive mounts.",
-			Remedy: "Read the message for what is missing, and create the Pod from the documented template.",
+			Remedy: "Read the message for the cause, and create the Pod from the documented template.",
 		},
 		{
-			Code: CodeNotReady, Meaning: "After a minute the Pod still has no volume or no running container, or the agent cannot reach the processes of its mounts.",
-			Remedy:    "Wait, because the agent goes on trying; if it lasts, look at the Pod's events.",
+			Code: CodeNotReady, Meaning: "After a minute the Pod still has no volume or no running container, or the agent cannot reach the filesystem processes of its mounts.",
+			Remedy:    "Wait while the agent retries; if it persists, check the Pod's events.",
 			Transient: true,
 		},
 		{
-			Code: CodeHeld, Meaning: "The mount was revoked and taken from the tree, but a process of the Pod still holds it, or it cannot be told whether one does.",
-			Remedy: "End the process that has a file or its working directory there, or delete the Pod to be certain.",
+			Code: CodeHeld, Meaning: "The mount was revoked and unmounted, but a process in the Pod still uses it, or the agent cannot rule that out.",
+			Remedy: "Stop the process that has an open file or its working directory there, or delete the Pod to be certain.",
 		},
 		{
-			Code: CodeBridgeNotPrepared, Meaning: "The sandbox started without a folder of somebody's computer: there is no bridge to it yet.",
-			Remedy: "Make the bridge and its Secret, and attach the folder with the bridge's uid.",
+			Code: CodeBridgeNotPrepared, Meaning: "The sandbox started without a folder from a user's computer, because its bridge does not exist yet.",
+			Remedy: "Create the bridge and its Secret, and attach the folder with the bridge's uid.",
 		},
 		{
-			Code: CodeGatewayKindOff, Meaning: "The sandbox started without an attachment: no agent of this deployment mounts its kind.",
-			Remedy: "Turn the kind's chart value on, and nodeMountGateway.credentials too for buckets and folders of computers.",
+			Code: CodeGatewayKindOff, Meaning: "The sandbox started without an attachment, because its kind is not enabled in this deployment.",
+			Remedy: "Enable the kind with its chart value; buckets and bridges also need nodeMountGateway.credentials.",
 		},
 	}
 }

@@ -7,33 +7,33 @@ import (
 	"strings"
 )
 
-// Set is what a grant annotation says.
+// Set is a decoded grant annotation.
 type Set struct {
-	// Hash is what the answer to this set must carry: the annotation's own hash,
-	// or, where it has none of 1 to 128 printable characters, that of Mounts. It
-	// is "" where nothing could be read.
+	// Hash is the hash that the status for this set must carry: the annotation's own if that has 1
+	// to 128 printable characters, and otherwise the hash of Mounts. It is "" if the annotation
+	// could not be parsed.
 	Hash string
-	// Mounts are the valid entries, sorted by target, each target once.
+	// Mounts are the valid entries, sorted by target. Targets are unique.
 	Mounts []Mount
-	// Refused are the other entries, in the order of the annotation.
+	// Refused describes the invalid entries, in annotation order.
 	Refused []Refusal
-	// Invalid is set where nothing of the annotation counts. It asks for nothing,
-	// not even for an empty set: what is mounted stays.
+	// Invalid is set if the annotation is refused as a whole. That is not the same as an empty set:
+	// the agent keeps the existing mounts.
 	Invalid *Refusal
 }
 
-// Decode reads a grant annotation: an object {"hash","mounts"}, or the bare array
-// of mounts. It never fails: what cannot be used is a refusal in the set.
+// Decode parses a grant annotation: an object {"hash","mounts"}, or a bare array of mounts. It
+// never fails; problems are reported in [Set.Refused] and [Set.Invalid].
 //
-// The annotation is not trusted. One longer than MaxAnnotationBytes is refused
-// before it is parsed, so memory is bounded; one with more than MaxEntries
-// entries is refused whole, and keeps its hash.
+// The annotation is untrusted. One longer than MaxAnnotationBytes is refused before it is parsed,
+// which limits memory use. One with more than MaxEntries entries is refused as a whole, but keeps
+// its hash.
 func Decode(annotation string) Set {
 	set, _ := decode(annotation)
 	return set
 }
 
-// decode is Decode, with the entries as they are written where there is a set.
+// decode is like Decode, but also returns the raw entries unless the set is invalid.
 func decode(annotation string) (Set, []json.RawMessage) {
 	if len(annotation) > MaxAnnotationBytes {
 		return unreadable(fmt.Sprintf("the annotation is larger than %d bytes: grant fewer mounts", MaxAnnotationBytes)), nil
@@ -56,7 +56,7 @@ func decode(annotation string) (Set, []json.RawMessage) {
 		}
 		hash = validHash(top["hash"].text("").text)
 		if items, ok = elements(top["mounts"].raw, MaxEntries); !ok {
-			return unreadable("the annotation has no list of mounts: write an empty list to ask for none"), nil
+			return unreadable("the annotation has no list of mounts: write an empty list to grant none"), nil
 		}
 	}
 	if len(items) > MaxEntries {
@@ -66,8 +66,8 @@ func decode(annotation string) (Set, []json.RawMessage) {
 	return decodeSet(items, hash), items
 }
 
-// Entries returns the valid fields of each entry of an annotation, by the keys that a refusal
-// can have: "#<index>", and the target. It is for reporting what was refused: the mounts are
+// Entries returns the valid fields of each entry of an annotation, under both keys that a [Refusal]
+// can have: "#<index>" and the target. Use it only to report refused entries: the mounts are
 // incomplete, and must not be mounted.
 func Entries(annotation string) map[string]Mount {
 	_, items := decode(annotation)
@@ -90,12 +90,11 @@ func Entries(annotation string) map[string]Mount {
 	return entries
 }
 
-// SetFields are the names that the object of an annotation has. Readers pass over any
-// other.
+// SetFields returns the keys of the annotation's top-level object. Decode ignores other keys.
 func SetFields() []string { return []string{"hash", "mounts"} }
 
-// MountFields are the names that one of its mounts has. Readers pass over any other, but
-// refuse another spelling of these.
+// MountFields returns the keys of an entry. Decode ignores other keys, but refuses variant
+// spellings of these, such as "allowExec".
 func MountFields() []string {
 	return []string{"uid", "kind", "source", "target", "mode", "allow_exec", "revision", "secret"}
 }
@@ -104,10 +103,9 @@ func unreadable(message string) Set {
 	return Set{Invalid: &Refusal{Key: WholeSet, Code: CodeInvalidGrant, Message: message}}
 }
 
-// decodeSet reads the entries, and reads them a second time where white space at
-// the end of a source leaves open which folder is meant: "home/u " is the clean
-// form of "/home/u /", and also a careless "home/u". A hash over the sources as
-// they are written says that they are clean, and names the folder the writer meant.
+// decodeSet decodes the entries. White space at either end of a source is ambiguous: "home/u " may
+// be the cleaned form of "/home/u /", or a careless "home/u". It is trimmed, unless the
+// annotation's hash matches only the untrimmed sources.
 func decodeSet(items []json.RawMessage, hash string) Set {
 	entries := make([]entry, len(items))
 	spaced := false
@@ -145,8 +143,8 @@ func decodeEntry(raw json.RawMessage) entry {
 	return e
 }
 
-// cleanSet applies the rules to every entry. The first entry of a target counts,
-// also when it is refused: a later one is refused, and does not slip in under its name.
+// cleanSet validates every entry. The first entry for a target wins even if it is refused, so that
+// a later duplicate cannot be mounted in its place.
 func cleanSet(entries []entry) Set {
 	var set Set
 	var seen []string
@@ -169,7 +167,7 @@ func cleanSet(entries []entry) Set {
 	return set
 }
 
-// overlapProblem says why a target cannot stand beside others, "" if it can.
+// overlapProblem returns an error message if target overlaps one of others, and "" otherwise.
 func overlapProblem(others []string, target string) string {
 	i := slices.IndexFunc(others, func(other string) bool { return Overlap(other, target) })
 	switch {
@@ -178,13 +176,13 @@ func overlapProblem(others []string, target string) string {
 	case others[i] == target:
 		return "the target " + target + " is in the set already: choose another one"
 	}
-	return "one of the targets " + others[i] + " and " + target + " lies in the other: choose another one"
+	return "the targets " + others[i] + " and " + target + " are nested: choose another one"
 }
 
 func byTarget(a, b Mount) int { return strings.Compare(a.Target, b.Target) }
 
-// validHash returns the hash that can be echoed: printable, and of a sane length.
-// Any other is "", as if there were none.
+// validHash returns the trimmed hash if it is safe to repeat in a status (1 to 128 printable
+// characters), and "" otherwise.
 func validHash(hash string) string {
 	if hash = trimSpace(hash); consistsOf(hash, 128, isPrintable) {
 		return hash

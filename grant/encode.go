@@ -8,12 +8,11 @@ import (
 	"slices"
 )
 
-// Encode writes the grant annotation for a set: the mounts cleaned, sorted by
-// target, and their hash.
+// Encode returns the grant annotation for a set: the cleaned mounts, sorted by target, and their
+// hash.
 //
-// The error is a [*Refusal]: that of the first mount that breaks a rule (its Key
-// is the target, or "#<index>"), or of the whole set where it has more than
-// MaxEntries mounts or needs more than MaxAnnotationBytes.
+// The error is a [*Refusal] for the first invalid mount (its Key is the target, or "#<index>"), or
+// for the whole set if it exceeds MaxEntries or MaxAnnotationBytes.
 func Encode(mounts []Mount) (string, error) {
 	entries := make([]entry, len(mounts))
 	for i, m := range mounts {
@@ -30,8 +29,8 @@ func Encode(mounts []Mount) (string, error) {
 	return encodeSet(Hash(set.Mounts), items)
 }
 
-// encodeSet writes an annotation of entries as they are, and refuses one that no reader
-// would take.
+// encodeSet builds an annotation from encoded entries. It fails if Decode would refuse it as too
+// large.
 func encodeSet(hash string, items []json.RawMessage) (string, error) {
 	if len(items) > MaxEntries {
 		message := fmt.Sprintf("the set has more than %d mounts: grant fewer", MaxEntries)
@@ -53,9 +52,9 @@ func encodeSet(hash string, items []json.RawMessage) (string, error) {
 	return string(b), nil
 }
 
-// Hash returns the hash of a set of cleaned mounts: 16 lower-case hex digits. The
-// order of the mounts does not matter, of equal targets the first counts. UID and
-// Kind are not part of it.
+// Hash returns the hash of a set of cleaned mounts, as 16 lower-case hex digits. It does not depend
+// on the order of the mounts, and does not cover UID and Kind. Of several mounts with the same
+// target, only the first counts.
 func Hash(mounts []Mount) string {
 	sorted := slices.Clone(mounts)
 	slices.SortStableFunc(sorted, byTarget)
@@ -77,8 +76,8 @@ func Hash(mounts []Mount) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// appendMount writes one mount as the annotation holds it, keys sorted. Revision
-// and secret are there only where they say something.
+// appendMount appends the JSON of one mount, with sorted keys. Revision and secret are omitted if
+// empty.
 func appendMount(b []byte, m Mount) []byte {
 	b = appendAccess(append(b, '{'), m.AllowExec)
 	b = appendNext(b, "kind", string(m.Kind))
@@ -99,7 +98,7 @@ func appendAccess(b []byte, allowExec bool) []byte {
 	return fmt.Appendf(b, `"allow_exec":%t`, allowExec)
 }
 
-// appendNext appends a member that follows another one.
+// appendNext appends a comma and an object member.
 func appendNext(b []byte, key, text string) []byte {
 	return appendMember(append(b, ','), key, text)
 }

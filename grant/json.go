@@ -10,26 +10,24 @@ import (
 	"unicode/utf8"
 )
 
-// Reasons why a value of an annotation is not used. Each is the second half of a
-// sentence that starts with the field's name.
+// Reasons for rejecting a value. Each completes a sentence that starts with the field's name.
 const (
 	faultType      = "is not a string"
 	faultBool      = "is not true or false"
 	faultDuplicate = "is given more than once: write it once"
-	faultSpelling  = "is spelled in another way: write it exactly as here"
+	faultSpelling  = "is misspelled: write it exactly as shown here"
 	faultText      = "is not valid Unicode text"
 )
 
 // member is the value of one key of a JSON object.
 type member struct {
-	raw   json.RawMessage // nil where the key is absent
-	fault string          // why the value does not count
+	raw   json.RawMessage // nil if the key is absent
+	fault string          // why the value is rejected; "" if it is not
 }
 
-// members returns the values of the named keys of a JSON object. A key that is one of
-// them but for its spelling ("Mode", "allowExec") is a fault: whoever wrote "Mode": "ro"
-// must not get a writable mount. It reports false where raw is no object. raw must be
-// valid JSON.
+// members returns the values of the named keys of a JSON object, or false if raw is not an object.
+// A variant spelling ("Mode", "allowExec") is a fault rather than an unknown key, so that "Mode":
+// "ro" cannot result in a writable mount. raw must be valid JSON.
 func members(raw []byte, names ...string) (map[string]member, bool) {
 	dec := json.NewDecoder(bytes.NewReader(raw))
 	if token, err := dec.Token(); err != nil || token != json.Delim('{') {
@@ -61,12 +59,12 @@ func members(raw []byte, names ...string) (map[string]member, bool) {
 	return found, true
 }
 
-// foldKey is a key without what people spell in different ways.
+// foldKey normalizes a key's case and underscores.
 func foldKey(key string) string { return strings.ToLower(strings.ReplaceAll(key, "_", "")) }
 
-// elements returns the elements of a JSON array, and false where raw is none. It
-// stops after limit+1, so that a caller can tell that there are too many without
-// holding them all. raw must be valid JSON.
+// elements returns the elements of a JSON array, or false if raw is not an array. It stops after
+// limit+1, so that the caller can detect an oversized array without loading it. raw must be valid
+// JSON.
 func elements(raw []byte, limit int) ([]json.RawMessage, bool) {
 	dec := json.NewDecoder(bytes.NewReader(raw))
 	if token, err := dec.Token(); err != nil || token != json.Delim('[') {
@@ -83,7 +81,7 @@ func elements(raw []byte, limit int) ([]json.RawMessage, bool) {
 	return items, true
 }
 
-// text reads a member as a string. An absent one is the fallback.
+// text decodes a member as a string, or returns fallback if it is absent.
 func (m member) text(fallback string) field {
 	switch {
 	case m.fault != "":
@@ -101,7 +99,7 @@ func (m member) text(fallback string) field {
 	return field{text: *s}
 }
 
-// boolean reads a member as true or false. An absent one is the fallback.
+// boolean decodes a member as a bool, or returns fallback if it is absent.
 func (m member) boolean(fallback bool) (value bool, fault string) {
 	switch {
 	case m.fault != "":
@@ -116,9 +114,8 @@ func (m member) boolean(fallback bool) (value bool, fault string) {
 	return *b, ""
 }
 
-// isValidText reports whether a JSON string has a meaning as text. encoding/json reads
-// invalid UTF-8 and lone surrogates as U+FFFD: a source would then name a folder
-// that nobody wrote.
+// isValidText reports whether a JSON string is valid Unicode. encoding/json replaces invalid UTF-8
+// and lone surrogates with U+FFFD, which would turn a source into a different path.
 func isValidText(raw []byte) bool {
 	if !utf8.Valid(raw) {
 		return false
@@ -129,7 +126,7 @@ func isValidText(raw []byte) bool {
 		}
 		unit, ok := escapedUnit(raw[i:])
 		if !ok {
-			i++ // a short escape, of two bytes
+			i++ // a two-byte escape
 			continue
 		}
 		i += 5
@@ -154,9 +151,8 @@ func escapedUnit(raw []byte) (rune, bool) {
 	return rune(unit), err == nil
 }
 
-// appendString appends s as a canonical JSON string: ASCII alone, lower-case
-// escapes, DEL escaped too, and "<", ">" and "&" as they are. Invalid UTF-8 is
-// written as U+FFFD.
+// appendString appends s as a canonical JSON string: only ASCII, lower-case escapes, DEL escaped,
+// and "<", ">" and "&" unescaped. Invalid UTF-8 is written as U+FFFD.
 func appendString(b []byte, s string) []byte {
 	b = append(b, '"')
 	for _, r := range s {

@@ -1,7 +1,6 @@
 package grant
 
-// Kind says what a mount is. It decides how the source is read and how the mount
-// is delivered.
+// Kind is the type of a mount. It determines the format of the source and the [Delivery].
 type Kind string
 
 // The kinds, in the order of Kinds.
@@ -15,51 +14,50 @@ const (
 	KindLocalBridge  Kind = "local-bridge"
 )
 
-// Delivery says what the agent does to produce a mount. Several kinds share one.
+// Delivery is the mechanism that the agent uses to create a mount. Several kinds can share one.
 type Delivery string
 
 const (
-	// DeliveryBind binds a folder that is already on a filesystem of the node.
+	// DeliveryBind bind-mounts a directory of a filesystem that is already mounted on the node.
 	DeliveryBind Delivery = "bind"
-	// DeliveryFilesystem has the kernel mount an NFS export; no process stays.
+	// DeliveryFilesystem mounts an NFS export with the kernel's client.
 	DeliveryFilesystem Delivery = "filesystem"
-	// DeliveryProcess runs a userspace filesystem for as long as the mount stands.
+	// DeliveryProcess runs a userspace filesystem for the lifetime of the mount.
 	DeliveryProcess Delivery = "process"
-	// DeliveryMaterialize produces the content on the node first, then binds it.
+	// DeliveryMaterialize first downloads the content to the node, then bind-mounts it.
 	DeliveryMaterialize Delivery = "materialize"
 )
 
-// KindInfo is one row of the kind table.
+// KindInfo describes a Kind.
 type KindInfo struct {
 	Kind     Kind
 	Delivery Delivery
 
-	Summary    string // what it is, in one phrase
-	SourceForm string // how a source is written, in one phrase
+	Summary    string // a short description, as a phrase
+	SourceForm string // the format of a source, as a phrase
 
-	CreatesSource    bool   // a missing folder is made
-	ReadOnly         bool   // always mounted read-only, whatever the grant says
-	Shared           bool   // many people use it, so that a change by mistake is one for all
-	ChartValue       string // chart value that turns the kind on: true, or the name of the claim
-	NeedsCredentials bool   // needs an agent that reads Secrets
+	CreatesSource    bool   // a missing source directory is created
+	ReadOnly         bool   // always mounted read-only, regardless of the grant's mode
+	Shared           bool   // used by many users, so the default mode is read-only
+	ChartValue       string // the chart value that enables the kind: a bool, or the claim's name
+	NeedsCredentials bool   // the agent must be allowed to read Secrets
 
-	// source cleans a source of this kind, or returns what is wrong with it as
-	// the second half of a sentence that starts with the source.
+	// source cleans a source of this kind. A problem completes a sentence that starts with the
+	// source.
 	source func(text string) (cleaned, problem string)
-	// keepsSpaces: white space at the ends of a cleaned source belongs to it.
+	// keepsSpaces means that white space at either end of a cleaned source is significant.
 	keepsSpaces bool
 }
 
 // claimValue is the chart value that names the shared claim.
 const claimValue = "nodeMountGateway.sharedFilesystemClaim"
 
-// Kinds returns the kind table: every kind, each once. The caller owns the
-// returned slice.
+// Kinds returns a description of every Kind. The caller owns the returned slice.
 func Kinds() []KindInfo {
 	return []KindInfo{
 		{
 			Kind: KindPlain, Delivery: DeliveryBind,
-			Summary:    "a folder of the claim, bound as it is",
+			Summary:    "an existing directory of the claim",
 			SourceForm: "path beneath the claim",
 			ChartValue: claimValue,
 			source:     relativeSource, keepsSpaces: true,
@@ -112,10 +110,10 @@ func Kinds() []KindInfo {
 	}
 }
 
-// OnClaim tells whether a source is a folder of the shared claim.
+// OnClaim reports whether sources of this kind are directories of the shared claim.
 func (i KindInfo) OnClaim() bool { return i.Delivery == DeliveryBind }
 
-// DefaultMode is what to ask for on behalf of somebody who has named no mode.
+// DefaultMode returns the mode that tools should grant if the user did not specify one.
 func (i KindInfo) DefaultMode() Mode {
 	if i.ReadOnly || i.Shared {
 		return ReadOnly
@@ -123,7 +121,7 @@ func (i KindInfo) DefaultMode() Mode {
 	return ReadWrite
 }
 
-// UnsupportedCode is the code of a grant whose kind no agent serves.
+// UnsupportedCode returns the code that the agent reports if this kind is not enabled.
 func (i KindInfo) UnsupportedCode() Code {
 	if i.Delivery == DeliveryProcess {
 		return CodeProcessUnsupported
@@ -131,7 +129,7 @@ func (i KindInfo) UnsupportedCode() Code {
 	return CodeUnsupportedKind
 }
 
-// HelmSetting turns the kind on, as `--set` takes it.
+// HelmSetting returns the argument of Helm's --set that enables the kind.
 func (i KindInfo) HelmSetting() string {
 	if i.OnClaim() {
 		return i.ChartValue + "=CLAIM"
@@ -139,7 +137,7 @@ func (i KindInfo) HelmSetting() string {
 	return i.ChartValue + "=true"
 }
 
-// Info returns the row of the kind table for k, and whether there is one.
+// Info returns the description of k, or false if k is unknown.
 func (k Kind) Info() (KindInfo, bool) {
 	for _, info := range Kinds() {
 		if info.Kind == k {

@@ -6,14 +6,13 @@ import (
 	"slices"
 )
 
-// Merge returns the grant annotation with mounts added to what it grants, and
-// with the entries of the targets in remove taken out. A mount takes the place of
-// an entry of the same target. Every other entry stays as it is written, also one
-// that this version of the package would refuse: a writer must not lose what
-// another one granted. An empty annotation is one that grants nothing.
+// Merge adds mounts to a grant annotation and removes the entries whose targets are in remove. An
+// added mount replaces an entry with the same target. All other entries are preserved verbatim,
+// even those that this version of the package would refuse, so that one writer never drops
+// another's grants. An empty annotation is treated as an empty set.
 //
-// The error is a [*Refusal]: the annotation cannot be read (write a whole set
-// with Encode instead), a mount breaks a rule, or the result is too large.
+// The error is a [*Refusal] if the annotation cannot be parsed (overwrite it with [Encode]
+// instead), a mount is invalid, or the result is too large.
 func Merge(annotation string, add []Mount, remove ...string) (string, error) {
 	var items []json.RawMessage
 	if annotation != "" {
@@ -46,8 +45,8 @@ func Merge(annotation string, add []Mount, remove ...string) (string, error) {
 	return encodeItems(append(items, fresh...))
 }
 
-// Targets are the targets that the set has an entry for, sorted: those of Mounts,
-// and of the refused entries those that have a valid one.
+// Targets returns the sorted targets of all entries, including refused entries whose target is
+// valid.
 func (s Set) Targets() []string {
 	var targets []string
 	for _, m := range s.Mounts {
@@ -62,9 +61,9 @@ func (s Set) Targets() []string {
 	return targets
 }
 
-// protectSpaces rewrites the entries whose source begins or ends with white space that
-// belongs to it. As they stand, only the hash of their set says so, and the set
-// is about to get another one; between slashes the white space speaks for itself.
+// protectSpaces wraps in slashes each source that has significant white space at either end.
+// Otherwise only the set's hash marks the white space as significant (see decodeSet), and the hash
+// is about to change.
 func protectSpaces(mounts []Mount, items []json.RawMessage) []json.RawMessage {
 	out := slices.Clone(items)
 	for _, m := range mounts {
@@ -81,8 +80,7 @@ func protectSpaces(mounts []Mount, items []json.RawMessage) []json.RawMessage {
 	return out
 }
 
-// encodeItems writes an annotation of entries as they are, with the hash of those
-// that are valid.
+// encodeItems builds an annotation from raw entries, with the hash of the valid ones.
 func encodeItems(items []json.RawMessage) (string, error) {
 	compact := make([]json.RawMessage, len(items))
 	for i, item := range items {

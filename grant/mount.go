@@ -6,39 +6,38 @@ import (
 	"unicode/utf8"
 )
 
-// Mode says whether the Pod may write to a mount.
+// Mode is the access mode of a mount.
 type Mode string
 
 const (
-	// ReadOnly mounts are read-only, with everything mounted beneath them.
+	// ReadOnly makes a mount and all its submounts read-only.
 	ReadOnly Mode = "ro"
-	// ReadWrite mounts can be written as far as file permissions allow.
+	// ReadWrite allows writes, subject to file permissions.
 	ReadWrite Mode = "rw"
 )
 
-// Mount is one grant. What [Decode] and [Clean] return is cleaned and valid; what
-// a caller fills in is neither until it went through Clean or [Encode].
+// Mount is one entry of a grant. Mounts returned by [Decode] and [Clean] are cleaned and valid;
+// [Encode] cleans and validates its input.
 type Mount struct {
-	UID       string // the writer's own name for it; not checked, not hashed
+	UID       string // an identifier chosen by the writer; not validated or hashed
 	Kind      Kind
-	Source    string // in the form of its kind, see KindInfo.SourceForm
-	Target    string // the folder in the Pod's mount directory: a name, or up to three as in models/nlp/bert
-	Mode      Mode   // "" is read as ReadWrite by Clean and Encode
-	AllowExec bool   // programs may be executed from it
+	Source    string // in the format of its kind; see KindInfo.SourceForm
+	Target    string // path beneath the Pod's mount directory: one to three segments, as in models/nlp/bert
+	Mode      Mode   // Clean and Encode treat "" as ReadWrite
+	AllowExec bool   // files in the mount may be executed
 	Revision  string // git: commit id, 40 lower-case hex digits
-	Secret    string // name of a Secret that the Pod owns; "" where none is needed
+	Secret    string // name of a Secret that the Pod owns; "" if none is needed
 
-	// exact repeats Source where that is clean and yet begins or ends with white
-	// space ("/home/u /" cleans to "home/u "). Trimming such a source again would
-	// make another folder of it.
+	// exact is a copy of Source if that is cleaned but starts or ends with white space ("/home/u /"
+	// cleans to "home/u "). Trimming it again would name a different directory.
 	exact string
 }
 
-// Refusal says why an entry, or the whole set, is not mounted. It is an error.
+// Refusal is the error for an entry, or a whole set, that is not mounted.
 type Refusal struct {
 	Key     string // key in Status.Failed: the valid target, "#<index>", or WholeSet
 	Code    Code
-	Message string // one sentence for the person who wrote the grant
+	Message string // one sentence for the author of the grant
 }
 
 // Error returns the code, the key and the message.
@@ -46,10 +45,9 @@ func (r *Refusal) Error() string {
 	return fmt.Sprintf("%s: %s: %s", r.Code, r.Key, r.Message)
 }
 
-// Clean trims the fields of m, checks each by the rules of the contract, and
-// returns the mount as it is hashed and written. The error is a [*Refusal] whose
-// Key is the target, or "#0" where that is not valid. Cleaning what Clean
-// returned changes nothing.
+// Clean trims and validates the fields of m, and returns the mount as it is hashed and encoded. It
+// is idempotent. The error is a [*Refusal] whose Key is the target, or "#0" if the target is
+// invalid.
 func Clean(m Mount) (Mount, error) {
 	cleaned, refusal := entryOf(m).clean(0)
 	if refusal != nil {
@@ -58,20 +56,20 @@ func Clean(m Mount) (Mount, error) {
 	return cleaned, nil
 }
 
-// field is the value of a text field, or the reason why there is none.
+// field is the value of a string field, or the reason why it was rejected.
 type field struct {
 	text  string
-	fault string // second half of a sentence that starts with the field's name
+	fault string // completes a sentence that starts with the field's name
 }
 
-// entry is a mount before any rule was applied, from an annotation or a caller.
+// entry is an unvalidated mount, from an annotation or a caller.
 type entry struct {
 	uid, kind, source, target, mode, revision, secret field
 
 	allowExec      bool
 	allowExecFault string
-	exact          bool // the source is clean already: its white space belongs to it
-	notObject      bool // the annotation has something else in its place
+	exact          bool // the source is already cleaned, so its white space is significant
+	notObject      bool // the array element is not a JSON object
 }
 
 func entryOf(m Mount) entry {
@@ -91,26 +89,26 @@ func entryOf(m Mount) entry {
 	}
 }
 
-// targetKey returns the entry's valid target, or "" and what is wrong with it.
+// targetKey returns the entry's target, or "" and an error message if it is invalid.
 func (e entry) targetKey() (target, problem string) {
 	if e.target.fault != "" {
 		return "", "target " + e.target.fault
 	}
 	target = trimSpace(e.target.text)
 	if !validTarget(target) {
-		return "", describeField("target", target) + " is not a folder's name: use at most 127 letters, digits, '.', '_' and '-', the first a letter, a digit or '_'; or up to three such names, as in models/nlp/bert"
+		return "", describeField("target", target) + " is not a valid directory name: use at most 127 letters, digits, '.', '_' and '-', the first a letter, a digit or '_'; or up to three such names, as in models/nlp/bert"
 	}
 	return target, ""
 }
 
-// clean applies the rules in the order of the contract: the target first, so that
-// a refusal has a key; the kind before the source, because it says how that is read.
+// clean validates the entry. The order is part of the protocol: the target first, so that a refusal
+// has a key, and the kind before the source, because it determines the source's format.
 func (e entry) clean(index int) (Mount, *Refusal) {
 	refuse := func(key string, code Code, message string) (Mount, *Refusal) {
 		return Mount{}, &Refusal{Key: key, Code: code, Message: message}
 	}
 	if e.notObject {
-		return refuse(indexKey(index), CodeInvalidGrant, "the entry is not an object: write each mount as one")
+		return refuse(indexKey(index), CodeInvalidGrant, "the entry is not an object: write each mount as a JSON object")
 	}
 	target, problem := e.targetKey()
 	if problem != "" {
@@ -146,7 +144,7 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 	return m, nil
 }
 
-// indexKey is the key of an entry that has no valid target.
+// indexKey returns the refusal key of an entry without a valid target.
 func indexKey(index int) string { return fmt.Sprintf("#%d", index) }
 
 func (e entry) kindInfo() (KindInfo, string) {
@@ -156,13 +154,13 @@ func (e entry) kindInfo() (KindInfo, string) {
 	kind := trimSpace(e.kind.text)
 	info, ok := Kind(kind).Info()
 	if !ok {
-		return KindInfo{}, describeField("kind", kind) + " is not one that can be mounted"
+		return KindInfo{}, describeField("kind", kind) + " is not a known kind"
 	}
 	return info, ""
 }
 
-// access reads mode and allow_exec. Neither has a fallback: a mode that is
-// mistyped must not become the writable one.
+// access validates mode and allow_exec. An invalid value has no fallback, so that a mistyped mode
+// cannot become writable.
 func (e entry) access() (Mode, string) {
 	if e.mode.fault != "" {
 		return "", "mode " + e.mode.fault
@@ -192,8 +190,8 @@ func (e entry) cleanSource(info KindInfo) (string, string) {
 	return cleaned, ""
 }
 
-// cleanRevision wants a pinned commit of git. Other kinds have no use for a
-// revision; it is kept, because it is part of their hash.
+// cleanRevision requires a full commit id for git. Other kinds do not use the revision, but it is
+// kept because it is part of the hash.
 func (e entry) cleanRevision(kind Kind) (string, string) {
 	if e.revision.fault != "" {
 		return "", "revision " + e.revision.fault
@@ -214,7 +212,7 @@ func (e entry) cleanSecret() (string, string) {
 	}
 	secret := trimSpace(e.secret.text)
 	if secret != "" && !validSecretName(secret) {
-		// Never repeated: somebody may have written the secret itself.
+		// The value is never quoted: a user may have pasted the secret itself.
 		return "", "secret is not the name of a Kubernetes Secret: use lower-case letters, digits, '-' and '.'"
 	}
 	return secret, ""

@@ -22,26 +22,26 @@ const (
 	problemSpace      = "has white space or a control character: remove it"
 )
 
-// relativeSource reads a path beneath the claim. openat2 with RESOLVE_BENEATH
-// accepts "a/../b", which names another folder than the one somebody reviewed:
-// ".." is refused here, by its text.
+// relativeSource cleans a path beneath the claim. It refuses ".." lexically: openat2 with
+// RESOLVE_BENEATH accepts "a/../b", which is not the directory that a reviewer or a policy would
+// expect.
 func relativeSource(text string) (cleaned, problem string) {
 	if strings.ContainsAny(text, "\\\x00") {
-		return "", `has a backslash or a NUL: separate folders with "/"`
+		return "", `has a backslash or a NUL: separate directories with "/"`
 	}
 	cleaned, problem = joinSegments(text)
 	switch {
 	case problem != "":
 		return "", problem
 	case cleaned == "":
-		return "", "names no folder: write a path beneath the claim"
+		return "", "names no directory: write a path beneath the claim"
 	case len(cleaned) > maxPath:
 		return "", "is longer than 4096 bytes: use a shorter path"
 	}
 	return cleaned, ""
 }
 
-// joinSegments drops empty segments, and with them slashes at both ends.
+// joinSegments drops empty path segments, including leading and trailing slashes.
 func joinSegments(text string) (joined, problem string) {
 	var b strings.Builder
 	for segment := range strings.SplitSeq(text, "/") {
@@ -61,8 +61,8 @@ func joinSegments(text string) (joined, problem string) {
 	return b.String(), ""
 }
 
-// bucketSource reads bucket[/prefix]. Bucket names differ between object stores,
-// so only what could be mistaken for something else is refused.
+// bucketSource cleans bucket[/prefix]. Naming rules differ between object stores, so it refuses
+// only names that could be mistaken for something else, such as a flag or a URL.
 func bucketSource(text string) (cleaned, problem string) {
 	cleaned, problem = relativeSource(text)
 	if problem != "" {
@@ -75,7 +75,7 @@ func bucketSource(text string) (cleaned, problem string) {
 	return cleaned, ""
 }
 
-// bridgeSource reads the uid of a bridge, which becomes part of a URL.
+// bridgeSource validates the uid of a bridge, which becomes part of a URL.
 func bridgeSource(text string) (cleaned, problem string) {
 	cleaned, problem = relativeSource(text)
 	if problem != "" {
@@ -87,10 +87,8 @@ func bridgeSource(text string) (cleaned, problem string) {
 	return cleaned, ""
 }
 
-// nfsSource reads host:/export. Inside the export empty segments are dropped, as
-// in a path beneath the claim ("h:/a//b/" is "h:/a/b"); one that begins with "//"
-// is refused. The kernel takes mount options as a list separated by commas, so a
-// comma in the export could add one.
+// nfsSource cleans host:/export. Empty segments are dropped ("h:/a//b/" becomes "h:/a/b"), but an
+// export that starts with "//" is refused. So is a comma, which could inject a mount option.
 func nfsSource(text string) (cleaned, problem string) {
 	if len(text) > maxRemote {
 		return "", "is longer than 2048 bytes: use a shorter export"
@@ -116,9 +114,8 @@ func nfsSource(text string) (cleaned, problem string) {
 	return host + ":/" + joined, ""
 }
 
-// gitSource reads the URL of a repository. Only transports that cannot reach the
-// node's own files or run a command of the URL's choice are left; nothing in it
-// can be taken for a flag by git or ssh.
+// gitSource validates the URL of a repository. It allows only transports that cannot read the
+// node's files or run a command, and nothing that git or ssh could parse as a flag.
 func gitSource(text string) (cleaned, problem string) {
 	if len(text) > maxRemote {
 		return "", "is longer than 2048 bytes: use a shorter URL"
@@ -145,8 +142,8 @@ func gitSource(text string) (cleaned, problem string) {
 	return "", "is not an https://, ssh://git@ or git@host:path address without other credentials"
 }
 
-// urlProblem checks host[:port]/path. git and servers decode per-cent escapes at
-// different places, so the path must be harmless before and after decoding.
+// urlProblem checks host[:port]/path. git and servers decode percent escapes at different stages,
+// so the path must be safe both before and after decoding.
 func urlProblem(rest string) string {
 	authority, path, _ := strings.Cut(rest, "/")
 	if strings.Contains(authority, "@") {
@@ -168,7 +165,7 @@ func urlProblem(rest string) string {
 	}
 	decoded, err := url.PathUnescape(path)
 	if err != nil {
-		return "has a per-cent sign that starts no escape: write it as %25"
+		return "has an invalid percent escape: write a percent sign as %25"
 	}
 	if strings.ContainsFunc(decoded, unicode.IsControl) || strings.Contains(decoded, `\`) {
 		return "hides a control character or a backslash in an escape: remove it"
@@ -176,7 +173,7 @@ func urlProblem(rest string) string {
 	return repositoryProblem(decoded)
 }
 
-// repositoryProblem checks the path of a repository; one slash may end it.
+// repositoryProblem checks the path of a repository. One trailing slash is allowed.
 func repositoryProblem(path string) string {
 	for segment := range strings.SplitSeq(strings.TrimSuffix(path, "/"), "/") {
 		switch {
@@ -213,7 +210,7 @@ func validHost(host string) bool {
 	if len(host) > 253 {
 		return false
 	}
-	// A name may end in the root's dot.
+	// A fully qualified name may have a trailing dot.
 	for label := range strings.SplitSeq(strings.TrimSuffix(host, "."), ".") {
 		ok := consistsOf(label, 63, func(c byte) bool { return isAlnum(c) || c == '-' || c == '_' })
 		if !ok || label[0] == '-' || label[len(label)-1] == '-' {

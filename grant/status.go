@@ -8,63 +8,61 @@ import (
 	"strings"
 )
 
-// State sums a Status up.
+// State summarizes a [Status].
 type State string
 
 const (
 	// StateReady means that nothing failed.
 	StateReady State = "ready"
-	// StateDegraded means that some mounts stand and others failed, or that a
-	// mount that was made has died.
+	// StateDegraded means that some mounts succeeded and others failed, or that a mount has stopped
+	// responding.
 	StateDegraded State = "degraded"
-	// StateFailed means that the whole set was refused, or that no mount could be
-	// made.
+	// StateFailed means that the whole set was refused, or that every mount failed.
 	StateFailed State = "failed"
 )
 
-// Bounds of a ready annotation, in bytes.
+// Limits of the ready annotation. Sizes are in bytes.
 const (
-	maxStatus       = 64 << 10 // all of it, encoded
+	maxStatus       = 64 << 10 // the whole annotation
 	maxMessage      = 512      // one message, before it is encoded
-	maxOmissionNote = 160      // the note about what was left out, encoded
+	maxOmissionNote = 160      // the encoded note about omitted entries
 
-	maxContainers  = 4   // IDs in Containers
-	maxContainerID = 128 // one of them; containerd's have 77 bytes
+	maxContainers  = 4   // number of IDs in Containers
+	maxContainerID = 128 // one ID; containerd's have 77 bytes
 )
 
-// Status is the agent's answer to one set.
+// Status is the content of the ready annotation: the agent's report on one set.
 type Status struct {
-	Hash    string          // of the set that is answered
-	State   State           // anything but the three states is written as failed
-	Mounted []string        // targets that stand, sorted when decoded
+	Hash    string          // the hash of the set that this status describes
+	State   State           // an unknown state is encoded as StateFailed
+	Mounted []string        // the mounted targets; sorted by DecodeStatus
 	Failed  map[string]Code // by target, "#<index>", or WholeSet
-	// Messages are one sentence each, by the keys of Failed. One for a target that is
-	// only in Mounted says what is to be known of it: that its folder is new.
+	// Messages holds one sentence for each key of Failed. A message for a target that is only in
+	// Mounted is informational, for example that its directory was just created.
 	Messages map[string]string
-	// Containers are the IDs of containers that ran when the status was written, as in the
-	// Pod's status.containerStatuses, or NoContainer. A reboot ends them together with the
-	// mounts. It is empty where nothing is mounted. At most four are encoded.
+	// Containers are the IDs, as in status.containerStatuses, of containers that were running when
+	// the status was written, or NoContainer. A reboot stops them and removes the mounts, so they
+	// show whether the status is stale. It is empty if nothing is mounted. At most four are
+	// encoded.
 	Containers []string
 }
 
 // NoContainer is in Status.Containers if no container of the Pod was running.
 const NoContainer = "none"
 
-// IsStale reports whether none of the status's containers is among running: the IDs of the Pod's
-// running containers, or NoContainer. A status that names no containers is never outlived.
+// IsStale reports whether none of s.Containers is still running. running holds the IDs of the Pod's
+// running containers, or NoContainer. A status without containers is never stale.
 func (s Status) IsStale(running []string) bool {
 	return len(s.Containers) > 0 && !slices.ContainsFunc(s.Containers, func(id string) bool { return slices.Contains(running, id) })
 }
 
-// Encode writes the ready annotation: keys and lists sorted, compact, ASCII, and
-// never more than 64 KiB. The same status gives the same bytes. A hash that no
-// set can have is written as "".
+// Encode returns the ready annotation: compact ASCII JSON with sorted keys and lists, of at most 64
+// KiB. The output is deterministic. An invalid hash is encoded as "".
 //
-// Messages are cut to 512 bytes each. Where there is not room for everything, the
-// longest messages go first, then entries of Mounted, and only then entries of
-// Failed, of which the first of each code stays longest; no code is ever
-// shortened. What was left out of a list is counted in the message of WholeSet,
-// unless that has one of its own.
+// Each message is truncated to 512 bytes. If the status is still too large, Encode drops the
+// longest messages first, then entries of Mounted, and only then entries of Failed, keeping one
+// entry per code as long as possible. The number of dropped entries is reported in the message for
+// WholeSet, unless that already has one.
 func (s Status) Encode() string {
 	state := s.State
 	if state != StateReady && state != StateDegraded {
@@ -78,7 +76,7 @@ func (s Status) Encode() string {
 	mounted, room, mountedLeft := fit(s.mountedParts(), room)
 	messages := s.messageParts()
 	if _, taken := s.Messages[WholeSet]; !taken && failedLeft+mountedLeft > 0 {
-		note := fmt.Sprintf("The answer is too long: %d failures and %d mounts are not listed.", failedLeft, mountedLeft)
+		note := fmt.Sprintf("The status is too long: %d failures and %d mounts are not listed.", failedLeft, mountedLeft)
 		messages = slices.Insert(messages, 0, memberPart(WholeSet, note))
 		room += maxOmissionNote
 	}
@@ -90,7 +88,7 @@ func (s Status) Encode() string {
 	return string(appendStatus(nil, hash, state, containers, failed, mounted, messages))
 }
 
-// part is one item of a list or object of the annotation.
+// part is one element of an array, or one member of an object, in the annotation.
 type part struct {
 	key  string
 	text string // encoded
@@ -102,7 +100,8 @@ func memberPart(key, text string) part {
 
 func byKey(a, b part) int { return strings.Compare(a.key, b.key) }
 
-// fit keeps the parts that fit into room bytes, each with a comma, in their order.
+// fit returns the parts that fit into room bytes, counting a comma for each, and preserves their
+// order.
 func fit(parts []part, room int) (kept []part, left, dropped int) {
 	for _, p := range parts {
 		if len(p.text)+1 > room {
@@ -115,8 +114,8 @@ func fit(parts []part, room int) (kept []part, left, dropped int) {
 	return kept, room, dropped
 }
 
-// failedParts returns the members of "failed", the most telling first: the whole
-// set, then one entry of each code, then the rest.
+// failedParts returns the members of "failed" by priority: WholeSet, then one entry per code, then
+// the rest.
 func (s Status) failedParts() []part {
 	var first, rest []part
 	seen := make(map[Code]bool)
@@ -154,8 +153,7 @@ func (s Status) containerParts() []part {
 	return parts
 }
 
-// messageParts returns the messages, the one of the whole set first, then the
-// shortest: the longest are those that find no room.
+// messageParts returns the messages by priority: WholeSet, then the shortest first.
 func (s Status) messageParts() []part {
 	var parts []part
 	for key, message := range s.Messages {
@@ -176,8 +174,7 @@ func (s Status) messageParts() []part {
 	return parts
 }
 
-// appendStatus writes the annotation from its parts. Containers and messages are
-// left out where there are none.
+// appendStatus appends the annotation. Containers and messages are omitted if nil.
 func appendStatus(b []byte, hash string, state State, containers, failed, mounted, messages []part) []byte {
 	b = append(b, '{')
 	if containers != nil {
@@ -207,9 +204,8 @@ func appendParts(b []byte, parts []part) []byte {
 	return b
 }
 
-// DecodeStatus reads a ready annotation. Keys it does not know, and messages it
-// cannot read, are ignored; empty lists and maps are nil. The error is a
-// [*Refusal] with CodeInvalidGrant.
+// DecodeStatus parses a ready annotation. It ignores unknown keys and malformed messages, and
+// returns empty lists and maps as nil. The error is a [*Refusal] with CodeInvalidGrant.
 func DecodeStatus(annotation string) (Status, error) {
 	refuse := func(message string) (Status, error) {
 		return Status{}, &Refusal{Key: WholeSet, Code: CodeInvalidGrant, Message: "ready annotation: " + message}
@@ -249,12 +245,13 @@ func DecodeStatus(annotation string) (Status, error) {
 	return s.normalize(), nil
 }
 
-// decodeOptional reads a member where there is one; an absent one and null are empty.
+// decodeOptional decodes a member and reports success. An absent or null member leaves into
+// unchanged.
 func decodeOptional[T any](m member, into *T) bool {
 	return m.fault == "" && (m.raw == nil || json.Unmarshal(m.raw, into) == nil)
 }
 
-// normalize replaces empty lists and maps by nil, so that equal answers compare equal.
+// normalize replaces empty lists and maps with nil, so that equal statuses compare equal.
 func (s Status) normalize() Status {
 	if len(s.Mounted) == 0 {
 		s.Mounted = nil

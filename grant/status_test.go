@@ -140,7 +140,7 @@ func TestMountsMakeRoomBeforeFailuresDo(t *testing.T) {
 	if len(got.Failed) != 600 || len(got.Mounted) == 0 || len(got.Mounted) >= 600 {
 		t.Errorf("%d failures, %d mounts", len(got.Failed), len(got.Mounted))
 	}
-	want := fmt.Sprintf("The answer is too long: 0 failures and %d mounts are not listed.", 600-len(got.Mounted))
+	want := fmt.Sprintf("The status is too long: 0 failures and %d mounts are not listed.", 600-len(got.Mounted))
 	if got.Messages[WholeSet] != want {
 		t.Errorf("%q, want %q", got.Messages[WholeSet], want)
 	}

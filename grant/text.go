@@ -8,12 +8,12 @@ import (
 	"unicode/utf8"
 )
 
-// maxQuoted is how long input may be that a message repeats, in bytes.
+// maxQuoted is the length in bytes of the longest input that a message quotes.
 const maxQuoted = 80
 
-// trimSpace removes white space from both ends. The separators U+001C to U+001F
-// count too: other writers of the contract trim them, unicode.IsSpace does not
-// know them, and a difference here would be a difference of the hash.
+// trimSpace trims white space, including the separators U+001C to U+001F. unicode.IsSpace excludes
+// those, but other implementations of the protocol trim them, and a difference would change the
+// hash.
 func trimSpace(s string) string { return strings.TrimFunc(s, isSpace) }
 
 func isSpace(r rune) bool {
@@ -31,9 +31,8 @@ func truncate(s string, limit int) string {
 	return s[:limit]
 }
 
-// describeField names a field and repeats what is in it, where that is short and plainly
-// no more than a name or a path. A message goes into an annotation and an event
-// that others read.
+// describeField returns a field's name and quoted value for a message. Messages appear in
+// annotations and events, so a value that may hold credentials is omitted.
 func describeField(field, s string) string {
 	if mayHoldCredentials(s) {
 		return field + " (not repeated here, it may hold credentials)"
@@ -41,19 +40,17 @@ func describeField(field, s string) string {
 	return field + " " + quote(s)
 }
 
-// mayHoldCredentials reports whether a text must not be repeated: what stands
-// before an "@" or after a ":" may be a password, what stands in a query a token,
-// and a long text may be a key. Whatever the field or the kind says: an address may
-// have been written in the wrong one.
+// mayHoldCredentials reports whether s is unsafe to quote: text before "@" or after ":" may be a
+// password, a query may hold a token, and a long text may be a key. It applies to every field and
+// kind, because a URL may have been put in the wrong one.
 func mayHoldCredentials(s string) bool {
 	return len(s) > maxQuoted || strings.ContainsAny(s, "@:?#=&%")
 }
 
-// quote makes input fit for a message, without control characters.
+// quote escapes control characters, so that s is safe in a message.
 func quote(s string) string { return strconv.Quote(s) }
 
-// consistsOf reports whether s is not empty, not longer than limit bytes, and made
-// of bytes that ok accepts.
+// consistsOf reports whether s has 1 to limit bytes, all of which satisfy ok.
 func consistsOf(s string, limit int, ok func(byte) bool) bool {
 	if s == "" || len(s) > limit {
 		return false
@@ -76,7 +73,7 @@ func isName(c byte) bool { return isAlnum(c) || c == '.' || c == '_' || c == '-'
 func isPrintable(c byte) bool { return c >= 0x20 && c <= 0x7e }
 func isLowerHex(c byte) bool  { return isDigit(c) || (c >= 'a' && c <= 'f') }
 
-// maxSegments is how many names a target may have, with slashes between them.
+// maxSegments is the maximum number of path segments in a target.
 const maxSegments = 3
 
 // validTarget accepts names that are not hidden, cannot be read as a command-line
@@ -88,7 +85,7 @@ func validTarget(s string) bool {
 	})
 }
 
-// Overlap says whether two targets are one, or one lies in the other: a Pod cannot have both.
+// Overlap reports whether two targets are equal or nested. A Pod cannot have both.
 func Overlap(a, b string) bool {
 	return strings.HasPrefix(a+"/", b+"/") || strings.HasPrefix(b+"/", a+"/")
 }
@@ -107,8 +104,8 @@ func validSecretName(s string) bool {
 	return true
 }
 
-// sanitizeUID keeps a uid that can be shown anywhere and drops any other: it
-// identifies nothing here, so it is no reason to refuse a mount.
+// sanitizeUID returns the trimmed uid, or "" if it is not safe to display. The uid is
+// informational, so an invalid one does not fail the mount.
 func sanitizeUID(s string) string {
 	s = trimSpace(s)
 	if len(s) > 128 || !utf8.ValidString(s) || strings.ContainsFunc(s, unicode.IsControl) {
