@@ -1,4 +1,8 @@
-// Package v1alpha1 has PodMounts: folders in Pods that are already running, as a Kubernetes object.
+// Package v1alpha1 defines the PodMounts resource, which mounts directories into running Pods.
+//
+// Register the types with [AddToScheme], and create objects with a controller-runtime client. The
+// controller writes each object's mounts into the grant annotations of the selected Pods, and
+// reports the result in the Ready condition.
 //
 // +kubebuilder:object:generate=true
 // +groupName=mounts.datalayer.io
@@ -16,10 +20,11 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 )
 
-// GroupVersion is that of the objects here.
+// GroupVersion is the API group and version of this package.
 var GroupVersion = schema.GroupVersion{Group: "mounts.datalayer.io", Version: "v1alpha1"}
 
-// OriginPrefix is the prefix of the "uid" of every grant that an object makes. See [PodMounts.Origin].
+// OriginPrefix starts the "uid" of every grant entry that comes from a PodMounts. See
+// [PodMounts.Origin].
 const OriginPrefix = "podmounts/"
 
 // TemplatePattern matches sources that look like a template but would be mounted literally, and so give
@@ -27,11 +32,13 @@ const OriginPrefix = "podmounts/"
 // [user] and :user. The CRD's validation rules repeat it.
 const TemplatePattern = `[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels`
 
-// maxOriginName is what the 128 bytes of a grant's uid leave for the object's name.
+// maxOriginName limits the object's name in an origin, so that the origin fits into the 128 bytes
+// of a grant's uid.
 const maxOriginName = 72
 
-// Origin is the "uid" of the object's grants, which the audit trail shows: "podmounts/UID/NAME", with the
-// name cut to 72 bytes. For a sandboxClaim, "@" and a digest of the claim's name follow.
+// Origin returns the "uid" of the object's grant entries, which appears in the audit log:
+// "podmounts/UID/NAME", with the name truncated to 72 bytes. For a sandboxClaim, "@" and a digest
+// of the claim's name follow.
 func (o *PodMounts) Origin() string {
 	origin := fmt.Sprintf("%s%s/%.*s", OriginPrefix, o.UID, maxOriginName, o.Name)
 	if claim := o.Spec.Pods.SandboxClaim; claim != "" {
@@ -41,7 +48,7 @@ func (o *PodMounts) Origin() string {
 	return origin
 }
 
-// OriginUID returns the UID of the object that a grant's "uid" names, or "" if it names none.
+// OriginUID returns the object UID in an origin, or "" if origin does not come from a PodMounts.
 func OriginUID(origin string) types.UID {
 	rest, ok := strings.CutPrefix(origin, OriginPrefix)
 	if !ok {
@@ -51,15 +58,15 @@ func OriginUID(origin string) types.UID {
 	return types.UID(uid)
 }
 
-// AddToScheme makes clients know the objects.
+// AddToScheme registers the types of this package with a scheme.
 func AddToScheme(s *runtime.Scheme) error {
 	s.AddKnownTypes(GroupVersion, &PodMounts{}, &PodMountsList{})
 	metav1.AddToGroupVersion(s, GroupVersion)
 	return nil
 }
 
-// PodMounts mounts folders into Pods that are already running. They are there for as long as the
-// object is.
+// PodMounts mounts directories into running Pods. The mounts are removed when the object is
+// deleted.
 //
 // +kubebuilder:object:root=true
 // +kubebuilder:subresource:status
@@ -76,7 +83,7 @@ type PodMounts struct {
 	Status PodMountsStatus `json:"status,omitempty"`
 }
 
-// PodMountsList is a list of them.
+// PodMountsList is a list of PodMounts.
 //
 // +kubebuilder:object:root=true
 type PodMountsList struct {
@@ -86,13 +93,13 @@ type PodMountsList struct {
 	Items []PodMounts `json:"items"`
 }
 
-// PodMountsSpec says what is mounted into which Pods.
+// PodMountsSpec defines what to mount, and into which Pods.
 //
-// +kubebuilder:validation:XValidation:rule="has(self.mounts) || has(self.attachments)",message="say what to mount: in mounts, or in attachments"
+// +kubebuilder:validation:XValidation:rule="has(self.mounts) || has(self.attachments)",message="at least one of mounts and attachments is required"
 type PodMountsSpec struct {
-	// Which Pods of this namespace get the folders.
+	// Selects the Pods, in this namespace, that receive the mounts.
 	Pods PodSelector `json:"pods"`
-	// The folders. Each has a target of its own.
+	// The directories to mount. Targets must be unique.
 	//
 	// +kubebuilder:validation:MinItems=1
 	// +kubebuilder:validation:MaxItems=32
@@ -100,7 +107,8 @@ type PodMountsSpec struct {
 	// +listMapKey=target
 	// +optional
 	Mounts []Mount `json:"mounts,omitempty"`
-	// What people have attached in the Contents service. A Pod starts without an attachment that cannot be had.
+	// Sources that users attached in the Contents service. A Pod counts as ready without an
+	// attachment that cannot be mounted.
 	//
 	// +kubebuilder:validation:MinItems=1
 	// +kubebuilder:validation:MaxItems=32
@@ -110,22 +118,23 @@ type PodMountsSpec struct {
 	Attachments []Attachment `json:"attachments,omitempty"`
 }
 
-// PodSelector says which Pods are meant: by one of its fields.
+// PodSelector selects Pods. Exactly one field must be set.
 //
-// +kubebuilder:validation:XValidation:rule="(has(self.name) ? 1 : 0) + (has(self.selector) ? 1 : 0) + (has(self.sandboxClaim) ? 1 : 0) == 1",message="say which Pods: by name, selector or sandboxClaim, and by one of them alone"
+// +kubebuilder:validation:XValidation:rule="(has(self.name) ? 1 : 0) + (has(self.selector) ? 1 : 0) + (has(self.sandboxClaim) ? 1 : 0) == 1",message="exactly one of name, selector and sandboxClaim is required"
 type PodSelector struct {
-	// The Pod with this name, also one that is made later.
+	// Selects the Pod with this name, even if it is created later.
 	//
 	// +kubebuilder:validation:MaxLength=253
 	// +kubebuilder:validation:MinLength=1
 	// +optional
 	Name string `json:"name,omitempty"`
-	// All Pods with these labels.
+	// Selects all Pods with these labels.
 	//
-	// +kubebuilder:validation:XValidation:rule="has(self.matchLabels) && size(self.matchLabels) > 0 || has(self.matchExpressions) && size(self.matchExpressions) > 0",message="say which labels: an empty selector means every Pod"
+	// +kubebuilder:validation:XValidation:rule="has(self.matchLabels) && size(self.matchLabels) > 0 || has(self.matchExpressions) && size(self.matchExpressions) > 0",message="the selector must not be empty: it would select every Pod"
 	// +optional
 	Selector *metav1.LabelSelector `json:"selector,omitempty"`
-	// The Pod that this SandboxClaim of kubernetes-sigs/agent-sandbox has, also after it was suspended and resumed.
+	// Selects the Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox), including its new Pod
+	// after a suspend and resume.
 	//
 	// +kubebuilder:validation:MaxLength=253
 	// +kubebuilder:validation:MinLength=1
@@ -133,7 +142,8 @@ type PodSelector struct {
 	SandboxClaim string `json:"sandboxClaim,omitempty"`
 }
 
-// Matches says whether a Pod is meant by its name or its labels. Which Pod a claim has is not known here.
+// Matches reports whether Name or Selector selects the Pod. It returns false for a SandboxClaim,
+// which takes API requests to resolve.
 func (p PodSelector) Matches(pod metav1.Object) bool {
 	if p.Selector == nil {
 		return p.Name != "" && p.Name == pod.GetName()
@@ -142,57 +152,66 @@ func (p PodSelector) Matches(pod metav1.Object) bool {
 	return err == nil && selector.Matches(labels.Set(pod.GetLabels()))
 }
 
-// Mount is one folder.
+// Mount is one directory to mount.
 //
-// +kubebuilder:validation:XValidation:rule="!has(self.role) || self.kind == 'cloud-storage' && !has(self.secret)",message="a role is for a mount of kind cloud-storage that names no secret"
+// +kubebuilder:validation:XValidation:rule="!has(self.role) || self.kind == 'cloud-storage' && !has(self.secret)",message="role requires the kind cloud-storage, and cannot be combined with secret"
 // +kubebuilder:validation:XValidation:rule="!self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
 type Mount struct {
-	// What the source is: "files" (a home folder, made when it is first mounted), "shared-folder" (a dataset), "nfs", "git", "cloud-storage" or "local-bridge".
+	// The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
+	// dataset), "nfs", "git", "cloud-storage" or "local-bridge".
 	//
 	// +kubebuilder:validation:Enum=files;shared-folder;nfs;git;cloud-storage;local-bridge
 	// +kubebuilder:default=files
 	// +optional
 	Kind string `json:"kind,omitempty"`
-	// What to mount, in the form of its kind: "home/users/ada", "nas:/export", "https://github.com/…". $(metadata.labels['KEY']) stands for a label of the Pod.
+	// The source, in the format of its kind: "home/users/ada", "nas:/export",
+	// "https://github.com/…". $(metadata.labels['KEY']) expands to a label of the Pod.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=4096
 	Source string `json:"source"`
-	// The folder in the Pod, beneath /mnt/datalayer: a name, or up to three as in models/nlp/bert.
+	// The path beneath /mnt/datalayer in the Pod: one to three segments, as in models/nlp/bert.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=383
 	Target string `json:"target"`
-	// "rw" to read and write, "ro" to read alone. Without a mode a shared-folder is read alone, and everything else can be written to.
+	// "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder and git, and to
+	// "rw" for other kinds.
 	//
 	// +kubebuilder:validation:Enum=ro;rw
 	// +optional
 	Mode string `json:"mode,omitempty"`
-	// False lets no program run from the folder. Without it programs may.
+	// Whether files in the mount may be executed. Defaults to true.
 	//
 	// +optional
 	AllowExec *bool `json:"allowExec,omitempty"`
-	// The commit of a Git repository: 40 hexadecimal digits.
+	// The commit to mount, for the kind "git": 40 hexadecimal digits.
 	//
 	// +optional
 	Revision string `json:"revision,omitempty"`
-	// The Secret with the credentials. The Pod must own it. A "local-bridge" without one takes its token from the Secret "bridge-" and the source.
+	// The name of a Secret with credentials. The Pod must own it. If it is unset for a
+	// "local-bridge", the token comes from the Secret "bridge-SOURCE".
 	//
 	// +optional
 	Secret string `json:"secret,omitempty"`
-	// The role that a bucket is read with, by its name in the chart's controller.roles. It takes no Secret.
+	// The role used to access a bucket, by its name in the chart's controller.roles. Cannot be
+	// combined with secret.
 	//
 	// +kubebuilder:validation:MaxLength=63
 	// +kubebuilder:validation:MinLength=1
 	// +optional
 	Role string `json:"role,omitempty"`
-	// Mount it only where the Pod gets another home folder too, of kind "files". So a sandbox with a team's folder has its owner's own, and one without folders has none.
+	// If true, mount only in Pods that also get another home folder (kind "files"). Use it to add a
+	// user's own home folder to the sandboxes that mount a team's.
 	//
 	// +optional
 	OnlyWithHome bool `json:"onlyWithHome,omitempty"`
 }
 
-// Attachment is a source of the Contents service, and how it reaches the Pod. A home folder (kind "files") and a bucket ("cloud-storage") are mounted if the delivery is "mount", and a folder of somebody's computer if it is "local-bridge". Everything else is told on the Pod, and not mounted.
+// Attachment describes a source of the Contents service and how it is delivered to the Pod. With
+// the delivery "mount", a home folder (kind "files") or a bucket ("cloud-storage") is mounted. With
+// "local-bridge", a folder of a user's computer is mounted. Other attachments are only listed in an
+// annotation of the Pod.
 //
 // +kubebuilder:validation:XValidation:rule="has(self.target) || !(self.delivery == 'local-bridge' || self.delivery == 'mount' && self.kind in ['files', 'cloud-storage'])",message="an attachment that is mounted needs a target"
 // +kubebuilder:validation:XValidation:rule="!has(self.source) || self.delivery != 'mount' || !(self.kind in ['files', 'cloud-storage']) || !self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
@@ -202,55 +221,56 @@ type Attachment struct {
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=253
 	UID string `json:"uid"`
-	// What the source is.
+	// The type of the source.
 	//
 	// +kubebuilder:validation:Enum=files;dataset;volume;cloud-storage;datasource;data-server;mcp;environment
 	Kind string `json:"kind"`
-	// How it reaches the Pod.
+	// How the source is delivered to the Pod.
 	//
 	// +kubebuilder:validation:Enum=mount;local-bridge;materialize;client;environment
 	Delivery string `json:"delivery"`
-	// The home folder's path on the shared volume, or the bucket with a prefix.
+	// The home folder's path on the shared claim, or the bucket and prefix.
 	//
 	// +kubebuilder:validation:MaxLength=4096
 	// +optional
 	Source string `json:"source,omitempty"`
-	// The folder in the Pod, as in mounts.
+	// The path in the Pod, as in mounts.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=383
 	// +optional
 	Target string `json:"target,omitempty"`
-	// "rw" to read and write, which is the default, or "ro" to read alone.
+	// "rw" (read-write, the default) or "ro" (read-only).
 	//
 	// +kubebuilder:validation:Enum=ro;rw
 	// +optional
 	Mode string `json:"mode,omitempty"`
-	// The uid of the bridge to somebody's computer. Its token is in the Secret "bridge-" and this uid.
+	// The uid of the bridge to a user's computer. Its token comes from the Secret "bridge-UID".
 	//
 	// +kubebuilder:validation:MaxLength=246
 	// +optional
 	Bridge string `json:"bridge,omitempty"`
-	// The role that a bucket is read with, as in mounts.
+	// The role used to access a bucket, as in mounts.
 	//
 	// +kubebuilder:validation:MaxLength=63
 	// +optional
 	Role string `json:"role,omitempty"`
 }
 
-// PodMountsStatus says what has come of it.
+// PodMountsStatus is the observed state of the mounts.
 type PodMountsStatus struct {
-	// Ready says whether all Pods have all folders, and none still has a removed one. Its reason is the code of the first failure.
+	// The Ready condition is true if all Pods have all mounts, and no Pod still has a removed one.
+	// After a failure, its reason is the first failure's code.
 	//
 	// +listType=map
 	// +listMapKey=type
 	// +optional
 	Conditions []metav1.Condition `json:"conditions,omitempty"`
-	// How many Pods have all folders, and how many there are: "2/3".
+	// The number of ready Pods and of all Pods, such as "2/3".
 	//
 	// +optional
 	Summary string `json:"summary,omitempty"`
-	// Some of the Pods: those without a folder first, 20 at most.
+	// The status of up to 20 Pods. Pods that are not ready come first.
 	//
 	// +listType=map
 	// +listMapKey=name
@@ -258,13 +278,13 @@ type PodMountsStatus struct {
 	Pods []PodStatus `json:"pods,omitempty"`
 }
 
-// PodStatus is what one Pod has.
+// PodStatus is the state of the mounts in one Pod.
 type PodStatus struct {
 	// The Pod's name.
 	Name string `json:"name"`
-	// Whether it has all folders.
+	// Whether the Pod has all mounts.
 	Ready bool `json:"ready"`
-	// What is missing, and what to do.
+	// Which mounts are missing, and why.
 	//
 	// +optional
 	Message string `json:"message,omitempty"`
