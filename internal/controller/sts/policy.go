@@ -16,15 +16,15 @@ type statement struct {
 	Condition map[string]map[string]string `json:",omitempty"`
 }
 
-// escapeWildcards writes what would be a pattern in a policy as the character itself.
+// escapeWildcards escapes the characters that have a special meaning in an IAM policy.
 var escapeWildcards = strings.NewReplacer("*", "${*}", "?", "${?}", "$", "${$}")
 
-// sessionPolicy allows what a mount does: to list its part of the bucket and to read the objects there, and to
-// write them where it is not read-only. The role's own policy limits it further.
+// sessionPolicy returns an IAM policy that allows listing and reading the mount's bucket and
+// prefix, and writing if the mount is read-write. The role's own policy restricts it further.
 func sessionPolicy(r Role, m grant.Mount) string {
 	bucket, prefix, _ := strings.Cut(m.Source, "/")
 	if prefix != "" {
-		prefix += "/" // "taxi" is not "taxi2"
+		prefix += "/" // so that "taxi" does not match "taxi2"
 	}
 	partition, isAWS := r.partition()
 	keys := escapeWildcards.Replace(prefix) + "*"
@@ -38,14 +38,15 @@ func sessionPolicy(r Role, m grant.Mount) string {
 	}
 	all := []statement{list, objects}
 	if isAWS && r.STSEndpointURL == "" {
-		// At AWS, S3 decrypts objects in the name of whoever asks. Other servers refuse these actions.
+		// On AWS, S3 calls KMS with the caller's permissions. Other servers reject these actions.
 		all = append(all, statement{"Allow", []string{"kms:Decrypt", "kms:GenerateDataKey"}, "*", map[string]map[string]string{"StringLike": {"kms:ViaService": "s3.*"}}})
 	}
-	text, _ := json.Marshal(map[string]any{"Version": "2012-10-17", "Statement": all}) // strings alone
+	text, _ := json.Marshal(map[string]any{"Version": "2012-10-17", "Statement": all}) // cannot fail for strings
 	return escapeNonASCII(string(text))
 }
 
-// escapeNonASCII writes the other characters of a JSON document as \uXXXX: STS takes few of them.
+// escapeNonASCII replaces non-ASCII characters in a JSON document with \uXXXX, because STS rejects
+// most of them.
 func escapeNonASCII(document string) string {
 	var b strings.Builder
 	for _, unit := range utf16.Encode([]rune(document)) {

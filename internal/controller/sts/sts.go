@@ -1,5 +1,6 @@
-// Package sts gets sessions for buckets from STS. Each may do what one mount does, and no more. It is
-// the only package with the SDK of AWS, and the controller's alone.
+// Package sts obtains temporary bucket credentials (sessions) from AWS STS or a compatible server.
+// Each session is limited to what one mount needs. This is the only package that imports the AWS
+// SDK, and only the controller imports it.
 package sts
 
 import (
@@ -21,16 +22,17 @@ import (
 	"github.com/datalayer/node-mounts/internal/awscreds"
 )
 
-// sessionSeconds is how long a session lasts, in seconds: the most that AWS gives to who has a role already.
+// sessionSeconds is the lifetime of a session: the maximum that AWS allows with role chaining.
 const sessionSeconds = 3600
 
-// Role is one that mounts may name. The administrator writes it.
+// Role is an IAM role that mounts may use. The administrator defines it in the chart's
+// controller.roles.
 type Role struct {
 	ARN string `json:"arn"`
-	// Region is where the buckets are. Without it each mount detects the region of its bucket.
+	// Region is the region of the buckets. If it is empty, each mount detects its bucket's region.
 	Region string `json:"region,omitempty"`
-	// EndpointURL is the server of the buckets, and STSEndpointURL that of sessions. Without them it is AWS.
-	// For an ARN that is not of AWS, STSEndpointURL defaults to EndpointURL, as MinIO serves both.
+	// EndpointURL and STSEndpointURL are the S3 and STS endpoints; empty means AWS. For a non-AWS
+	// ARN, STSEndpointURL defaults to EndpointURL, because MinIO serves both.
 	EndpointURL    string `json:"endpointURL,omitempty"`
 	STSEndpointURL string `json:"stsEndpointURL,omitempty"`
 }
@@ -45,7 +47,7 @@ func (r Role) partition() (name string, isAWS bool) {
 	return "aws", false
 }
 
-// ParseRoles reads roles by their names, as the chart writes them.
+// ParseRoles parses a JSON object that maps names to roles.
 func ParseRoles(text string) (map[string]Role, error) {
 	roles := map[string]Role{}
 	d := json.NewDecoder(strings.NewReader(text))
@@ -61,26 +63,27 @@ func ParseRoles(text string) (map[string]Role, error) {
 	return roles, nil
 }
 
-// Issuer gets the sessions.
+// Issuer obtains sessions with AssumeRole.
 type Issuer struct {
 	roles  map[string]Role
 	client *sts.Client
 }
 
-// New makes one with the credential that the SDK finds: of the service account on EKS, or in the environment.
+// New returns an Issuer that uses the SDK's default credentials, such as the service account's on
+// EKS or those in the environment.
 func New(ctx context.Context, roles map[string]Role) (*Issuer, error) {
 	c, err := config.LoadDefaultConfig(ctx)
 	return &Issuer{roles, sts.NewFromConfig(c)}, err
 }
 
-// Session gets a session for a Pod's mount, as its Secret holds it, and says when it ends. An error has a
-// [*grant.Refusal] for whoever reads the object; the rest is for the log.
-func (i *Issuer) Session(ctx context.Context, pod client.PodRef, role string, m grant.Mount) (data map[string][]byte, ends time.Time, err error) {
+// Session returns credentials for one mount of a Pod as Secret data, and their expiry. The error
+// wraps a [*grant.Refusal] that is safe to show to tenants; the rest of it is for the log.
+func (i *Issuer) Session(ctx context.Context, pod client.PodRef, role string, m grant.Mount) (data map[string][]byte, expires time.Time, err error) {
 	r := i.roles[role]
 	if _, isAWS := r.partition(); !isAWS {
 		r.STSEndpointURL = cmp.Or(r.STSEndpointURL, r.EndpointURL)
 	}
-	name := pod.Name + "@" + pod.Namespace // CloudTrail shows it
+	name := pod.Name + "@" + pod.Namespace // appears in CloudTrail
 	out, err := i.client.AssumeRole(ctx, &sts.AssumeRoleInput{
 		RoleArn: &r.ARN, RoleSessionName: aws.String(name[:min(len(name), 64)]), DurationSeconds: aws.Int32(sessionSeconds), Policy: aws.String(sessionPolicy(r, m)),
 	}, func(o *sts.Options) {
@@ -90,14 +93,14 @@ func (i *Issuer) Session(ctx context.Context, pod client.PodRef, role string, m 
 		}
 	})
 	if err == nil && (out.Credentials == nil || out.Credentials.Expiration == nil) {
-		err = errors.New("the answer has no session that ends")
+		err = errors.New("the response has no credentials with an expiration")
 	}
 	if err != nil {
-		why := "STS cannot be asked"
+		why := "the request to STS failed"
 		if api, ok := errors.AsType[smithy.APIError](err); ok {
-			why = "STS answers " + api.ErrorCode()
+			why = "STS returned " + api.ErrorCode()
 		}
-		refusal := &grant.Refusal{Key: m.Target, Code: grant.CodeSecretRefused, Message: fmt.Sprintf("there is no session of the role %s: %s; the controller's log says more", role, why)}
+		refusal := &grant.Refusal{Key: m.Target, Code: grant.CodeSecretRefused, Message: fmt.Sprintf("cannot assume the role %s: %s; see the controller's log", role, why)}
 		return nil, time.Time{}, fmt.Errorf("%w: %w", refusal, err)
 	}
 	data = map[string][]byte{}

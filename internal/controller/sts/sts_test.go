@@ -126,7 +126,7 @@ func TestARefusalIsToldInFewWordsAndLoggedInMany(t *testing.T) {
 	s.SetDeny(true)
 	_, _, err := i.Session(t.Context(), pod, "reader", bucket("datasets", grant.ReadOnly))
 	refusal, ok := errors.AsType[*grant.Refusal](err)
-	if !ok || refusal.Code != grant.CodeSecretRefused || !strings.Contains(refusal.Message, "role reader: STS answers AccessDenied") || strings.Contains(refusal.Message, "arn:") {
+	if !ok || refusal.Code != grant.CodeSecretRefused || !strings.Contains(refusal.Message, "role reader: STS returned AccessDenied") || strings.Contains(refusal.Message, "arn:") {
 		t.Errorf("it is told %+v", refusal)
 	}
 	if !strings.Contains(err.Error(), reader) {

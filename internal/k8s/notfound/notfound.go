@@ -1,6 +1,6 @@
-// Package notfound tells what an API server said does not exist from what somebody
-// else's answer only looks like: a load balancer without a backend, a proxy, or a
-// server at the wrong address answers 404 too, and a client takes it for NotFound.
+// Package notfound distinguishes an API server's NotFound from other 404 responses. A load balancer
+// without a backend, a proxy or a server at the wrong address also returns 404, and client-go
+// reports all of them as NotFound.
 package notfound
 
 import (
@@ -15,20 +15,19 @@ import (
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 )
 
-// ErrUnconfirmed is beside a 404 that is no API server's word on the object.
-var ErrUnconfirmed = errors.New("what answers 404 is not a Kubernetes API server that was asked for this object")
+// ErrUnconfirmed marks a 404 that is not an API server's NotFound for the requested object.
+var ErrUnconfirmed = errors.New("the 404 response is not from a Kubernetes API server, or is not about this object")
 
-// ErrUnexpectedObject is a document that came without an error and is not what was asked for: it
-// would be read as an empty object, and must not pass for the word that there is none.
-var ErrUnexpectedObject = errors.New("what answers is not a Kubernetes API server: its document is not what was asked for")
+// ErrUnexpectedObject means that a successful response did not contain the requested object. It
+// decodes as an empty object, which must not be mistaken for proof that the object does not exist.
+var ErrUnexpectedObject = errors.New("the response is not the requested object: the server is not a Kubernetes API server")
 
-// podsResource is how an API server's Status names what it is about.
 const podsResource = "pods"
 
-// GetPod reads a Pod. PodSaid tells of its error whether the Pod does not exist; any
-// other is ErrNotSaid, ErrNotIt, or the API's, and says nothing of that.
+// GetPod reads a Pod. Only an error for which IsPodConfirmed is true means that the Pod does not
+// exist; ErrUnconfirmed, ErrUnexpectedObject and other API errors do not.
 func GetPod(ctx context.Context, from corev1client.PodsGetter, namespace, name string) (*corev1.Pod, error) {
-	// No resource version: a quorum read. "0" would be any API server's old copy.
+	// An empty resource version makes this a quorum read. "0" could return a stale copy.
 	p, err := from.Pods(namespace).Get(ctx, name, metav1.GetOptions{})
 	switch {
 	case err == nil && !IsExpectedObject(p, namespace, name):
@@ -41,14 +40,14 @@ func GetPod(ctx context.Context, from corev1client.PodsGetter, namespace, name s
 	return nil, err
 }
 
-// IsPodConfirmed is Said of a Pod.
+// IsPodConfirmed is IsConfirmed for a Pod.
 func IsPodConfirmed(err error, name string) bool { return IsConfirmed(err, podsResource, name) }
 
-// IsConfirmed tells whether err is an API server's word that this object does not exist:
-// a Status that it wrote itself, with the resource and the name in it.
+// IsConfirmed reports whether err is a NotFound Status for this resource and name that an API
+// server wrote.
 //
-// client-go makes the same Status, with both names, of any 404 whose body it cannot
-// read. It marks those with a cause.
+// client-go synthesizes the same Status for any 404 whose body it cannot decode, but marks it with
+// a cause.
 func IsConfirmed(err error, resource, name string) bool {
 	var status apierrors.APIStatus
 	if !apierrors.IsNotFound(err) || apierrors.IsUnexpectedServerError(err) || !errors.As(err, &status) {
@@ -58,16 +57,15 @@ func IsConfirmed(err error, resource, name string) bool {
 	return d != nil && d.Kind == resource && d.Name == name
 }
 
-// IsExpectedObject tells whether an object that came without an error is the one that was asked
-// for. JSON of any kind, "{}" for one, is read as an object without a name.
+// IsExpectedObject reports whether o is the object that was requested. Any JSON object, such as
+// "{}", decodes without error into an object that has no name.
 func IsExpectedObject(o metav1.Object, namespace, name string) bool {
 	return o.GetUID() != "" && o.GetNamespace() == namespace && o.GetName() == name
 }
 
-// IsThrottled tells whether err is of a request that was never sent: the client's own
-// limit would have let it go after the end of its context. It says nothing of the
-// server, and must not take the place of what the server said before. client-go has
-// no type for it, only these words.
+// IsThrottled reports whether a request was never sent, because client-go's rate limiter would have
+// delayed it past the context's deadline. Such an error reveals nothing about the server, and
+// should not replace an earlier one. client-go has no type for it, so this matches the message.
 func IsThrottled(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "client rate limiter Wait returned an error")
 }

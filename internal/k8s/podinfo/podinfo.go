@@ -1,4 +1,4 @@
-// Package podinfo reads from a Pod of the API what the agent decides by.
+// Package podinfo extracts from a Kubernetes Pod the fields that the agent needs.
 package podinfo
 
 import (
@@ -15,8 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Read reads the facts of a Pod that the agent decides by: names are the
-// annotations' names, volume is the name of the gateway volume. It judges
+// Read converts a Pod to a plan.Pod. volume is the name of the gateway volume. Read validates
 // nothing, and keeps no reference to p.
 func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 	pod := plan.Pod{
@@ -35,7 +34,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 	}
 	if p.DeletionTimestamp != nil {
 		pod.Terminating = true
-		pod.GracePeriod = time.Duration(min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32)) * time.Second // more could overflow
+		pod.GracePeriod = time.Duration(min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32)) * time.Second // avoid overflow
 	}
 	if p.Spec.RuntimeClassName != nil {
 		pod.RuntimeClass = *p.Spec.RuntimeClassName
@@ -63,14 +62,13 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 	return pod
 }
 
-// container is what containers of the three sorts have in common.
+// container holds the common fields of init, regular and ephemeral containers.
 type container struct {
 	name, id string
 	init     bool
-	// ephemeral marks a debugging container, added to a Pod that runs. Whether a
-	// Pod can receive mounts is decided by what it was made with: one that mounts
-	// the volume without propagation sees no grants, and must not cost the Pod its
-	// folders, so Read leaves it out.
+	// ephemeral marks a debug container that was added to a running Pod. If it mounts the volume
+	// without propagation, Read ignores it: it sees no grants, but must not make the Pod
+	// unsupported.
 	ephemeral bool
 	mounts    []corev1.VolumeMount
 }
@@ -92,8 +90,8 @@ func containers(p *corev1.Pod) []container {
 	return all
 }
 
-// runningIDs maps the names of running containers to their ids as the runtime
-// spells them in cgroup paths: the API's "containerd://<id>" without the scheme.
+// runningIDs maps the names of running containers to their IDs as they appear in cgroup paths:
+// "containerd://<id>" without the scheme.
 func runningIDs(statuses []corev1.ContainerStatus) map[string]string {
 	ids := make(map[string]string, len(statuses))
 	for _, s := range statuses {
@@ -114,8 +112,8 @@ func propagates(m corev1.VolumeMount) bool {
 		(*m.MountPropagation == corev1.MountPropagationHostToContainer || *m.MountPropagation == corev1.MountPropagationBidirectional)
 }
 
-// gatewayVolume finds the emptyDir of that name. A volume of the name and of
-// another type counts as none: it is not the one the agent may publish on.
+// gatewayVolume returns the emptyDir with that name, or nil. The agent must not publish on a volume
+// of any other type.
 func gatewayVolume(p *corev1.Pod, name string) *plan.Volume {
 	for _, v := range p.Spec.Volumes {
 		if v.Name == name && v.EmptyDir != nil {
@@ -132,9 +130,8 @@ func annotation(p *corev1.Pod, name string) *string {
 	return nil
 }
 
-// Strip returns the part of a Pod that Read reads, for the informer's
-// store: a full Pod is 5 to 20 kB, most of it managedFields, environment and
-// probes, and none of the environment's values have business in the agent's
+// Strip returns only the fields that Read uses, for an informer's store. A full Pod is 5 to 20 kB,
+// mostly managedFields, environment and probes, and environment values should not be in the agent's
 // memory.
 func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 	s := &corev1.Pod{

@@ -9,7 +9,7 @@ import (
 )
 
 // RunningContainers returns the IDs of the Pod's running containers for grant.Status.Containers, or
-// grant.NoContainer alone if none runs.
+// only grant.NoContainer if none is running.
 func RunningContainers(st corev1.PodStatus) []string {
 	var ids []string
 	for _, c := range slices.Concat(st.ContainerStatuses, st.InitContainerStatuses, st.EphemeralContainerStatuses) {
@@ -24,8 +24,8 @@ func RunningContainers(st corev1.PodStatus) []string {
 }
 
 // NodeLost reports whether the node lifecycle controller has marked the Pod as not ready because
-// its node is. That changes the Ready condition alone. kubelet makes Ready differ from
-// ContainersReady only for readiness gates.
+// its node is not ready. That changes only the Ready condition, whereas kubelet makes Ready differ
+// from ContainersReady only for readiness gates.
 func NodeLost(st corev1.PodStatus) bool {
 	var unready, containersReady bool
 	for _, c := range st.Conditions {

@@ -1,5 +1,5 @@
-// Package ststest has an STS server for tests. It looks at requests as closely as AWS does, and its
-// sessions may end after seconds.
+// Package ststest provides a fake STS server. It validates requests as strictly as AWS does, but
+// can issue sessions that expire within seconds.
 package ststest
 
 import (
@@ -30,10 +30,10 @@ const (
 	token          = "token-of-the-service-account"
 )
 
-// controller are the credentials that the controller gets for its service account.
+// controller holds the credentials that the controller gets for its service account.
 var controller = aws.Credentials{AccessKeyID: "ASIACONTROLLER", SecretAccessKey: "secret-of-the-controller", SessionToken: "session-of-the-controller"}
 
-// Credentials are a session, in the words of STS.
+// Credentials is a session in the XML format of STS.
 type Credentials struct {
 	AccessKeyID     string `xml:"AccessKeyId"`
 	SecretAccessKey string
@@ -41,7 +41,7 @@ type Credentials struct {
 	Expiration      string // RFC 3339
 }
 
-// Server is an STS server.
+// Server is a fake STS server.
 type Server struct {
 	URL string
 
@@ -53,8 +53,9 @@ type Server struct {
 	deny     bool
 }
 
-// Start has a server give the sessions that issue makes, until the test ends. Programs of the test find
-// it, and the credential for it, as Pods on EKS do.
+// Start runs a server until the test finishes. issue creates each session. Start sets the
+// environment variables that a Pod on EKS has, so that the AWS SDK finds the server and a web
+// identity token.
 func Start(t testing.TB, issue func(policy string) Credentials) *Server {
 	t.Helper()
 	s := &Server{t: t, issue: issue}
@@ -73,14 +74,14 @@ func Start(t testing.TB, issue func(policy string) Credentials) *Server {
 	return s
 }
 
-// SetDeny has the server refuse every session, or no longer.
+// SetDeny sets whether the server responds to AssumeRole with AccessDenied.
 func (s *Server) SetDeny(deny bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.deny = deny
 }
 
-// Requests are the requests for sessions since the start.
+// Requests returns all AssumeRole requests so far.
 func (s *Server) Requests() []url.Values {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,11 +92,11 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	form, unreadable := url.ParseQuery(string(body))
 	if err != nil || unreadable != nil || r.Method != http.MethodPost || form.Get("Version") != "2011-06-15" {
-		s.t.Errorf("STS is asked %s %q: %v, %v", r.Method, body, err, unreadable)
+		s.t.Errorf("invalid STS request %s %q: %v, %v", r.Method, body, err, unreadable)
 	}
 	if form.Get("Action") == "AssumeRoleWithWebIdentity" {
 		if form.Get("WebIdentityToken") != token || form.Get("RoleArn") != controllerRole {
-			s.t.Errorf("the controller says that it is %q", form)
+			s.t.Errorf("wrong web identity: %q", form)
 		}
 		respond(w, "AssumeRoleWithWebIdentity", Credentials{
 			controller.AccessKeyID, controller.SecretAccessKey, controller.SessionToken, time.Now().Add(time.Hour).UTC().Format(time.RFC3339),
@@ -118,30 +119,30 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 }
 
 func respond(w http.ResponseWriter, action string, c Credentials) {
-	text, _ := xml.Marshal(c) // strings alone
+	text, _ := xml.Marshal(c) // cannot fail for strings
 	fmt.Fprintf(w, `<%[1]sResponse xmlns="https://sts.amazonaws.com/doc/2011-06-15/"><%[1]sResult>%[2]s</%[1]sResult></%[1]sResponse>`, action, text)
 }
 
-// What AWS takes, by the reference of AssumeRole.
+// Constraints from the API reference of AssumeRole.
 var (
 	isName   = regexp.MustCompile(`^[\w+=,.@-]{2,64}$`)
 	isRole   = regexp.MustCompile(`^arn:aws(-cn)?:iam::\d{12}:role/`)
 	isPolicy = regexp.MustCompile(`^[\t\n\r\x{20}-\x{FF}]+$`)
 )
 
-// validate says why AWS would refuse a request.
+// validate returns why AWS would reject a request, or "" if it would accept it.
 func validate(r *http.Request, body []byte, form url.Values) string {
 	switch {
 	case form.Get("Action") != "AssumeRole":
-		return "it does something else"
+		return "the action is not AssumeRole"
 	case !isRole.MatchString(form.Get("RoleArn")):
-		return "the role is none"
+		return "the role ARN is invalid"
 	case !isName.MatchString(form.Get("RoleSessionName")):
-		return "the session's name has other characters"
+		return "the session name is invalid"
 	case form.Get("DurationSeconds") != "3600":
-		return "who has a role already may ask for an hour"
+		return "the duration is not one hour, the limit with role chaining"
 	case len(form.Get("Policy")) > 2048 || !isPolicy.MatchString(form.Get("Policy")) || !json.Valid([]byte(form.Get("Policy"))):
-		return "the policy is none, too long, or has other characters"
+		return "the policy is too long, has invalid characters or is not JSON"
 	case !isSigned(r, body):
 		return "the signature is wrong"
 	}
@@ -150,7 +151,7 @@ func validate(r *http.Request, body []byte, form url.Values) string {
 
 var authorization = regexp.MustCompile(`^AWS4-HMAC-SHA256 Credential=[^/]+/\d{8}/([a-z0-9-]+)/sts/aws4_request, SignedHeaders=([a-z0-9;-]+), Signature=`)
 
-// isSigned signs the request again, and compares.
+// isSigned verifies the SigV4 signature by signing the request again.
 func isSigned(r *http.Request, body []byte) bool {
 	parts := authorization.FindStringSubmatch(r.Header.Get("Authorization"))
 	at, err := time.Parse("20060102T150405Z", r.Header.Get("X-Amz-Date"))
