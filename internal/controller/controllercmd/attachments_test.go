@@ -105,7 +105,7 @@ func attached(c cluster) {
 	c.must(c.Create(c.Context(), o))
 	c.waitForAttachments(p, "theirs: home: laptop:BRIDGE_NOT_PREPARED away:BRIDGE_NOT_PREPARED taxis:"+string(grant.CodeSecretRefused)+" sales:")
 	c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
-	c.waitForCondition(o, "BRIDGE_NOT_PREPARED", "attached starts without photos: it has no bridge yet; taxis: the role unknown is not known: the chart's controller.roles says which are; thesis: there is no Secret bridge-b7")
+	c.waitForCondition(o, "BRIDGE_NOT_PREPARED", "attached starts without photos: the attachment has no bridge yet; taxis: the role unknown is not defined in the chart's controller.roles; thesis: there is no Secret bridge-b7")
 	if o.Status.Summary != "1/1" {
 		c.Errorf("the Pod counts as not ready: %+v", o.Status)
 	}
@@ -181,34 +181,6 @@ func othersBridges(c cluster) {
 	c.must(nodemounts.EnsureSecret(c.Context(), c.api(), nodemounts.PodRef{Namespace: namespace, Name: theirs.Name, UID: theirs.UID}, "bridge-b8",
 		map[string][]byte{"mount-token": []byte("a#b"), "relay-url": []byte("wss://relay.example.org/bridges/b8")}))
 	o := c.mounts("mallorys", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "local-bridge", Source: "b8", Target: "thesis"})
-	c.waitForCondition(o, string(grant.CodeSecretRefused), "thesis: the Secret bridge-b8 belongs to somebody else")
+	c.waitForCondition(o, string(grant.CodeSecretRefused), "thesis: the Secret bridge-b8 is owned by another object")
 	c.waitForGrants(p, map[string]string{})
-}
-
-// Somebody has pasted the wrong token, and corrects it.
-func correctedBridge(c cluster) {
-	c.Parallel()
-	p := newPod("corrected", nil)
-	p.Annotations = map[string]string{"away": "yes"}
-	c.must(c.Create(c.Context(), p))
-	bridge := &corev1.Secret{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "bridge-b9"}, Data: map[string][]byte{
-		"mount-token": []byte("wrong"), "relay-url": []byte("wss://relay.example.org/bridges/b9"),
-	}}
-	c.must(c.Create(c.Context(), bridge))
-	c.mounts("corrected", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "local-bridge", Source: "b9", Target: "thesis"})
-	c.waitForGrants(p, map[string]string{"thesis": "b9"})
-	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(p), p))
-	set, before := grant.Decode(p.Annotations[names.Mounts]), p.DeepCopy()
-	p.Annotations[names.Ready] = grant.Status{Hash: set.Hash, State: grant.StateFailed, Failed: map[string]grant.Code{"thesis": grant.CodeSecretRefused}}.Encode()
-	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
-	bridge.Data["mount-token"] = []byte("right")
-	c.must(c.Update(c.Context(), bridge))
-	c.eventually("the Pod's Secret has the right token", func() error {
-		var its corev1.Secret
-		c.must(c.Get(c.Context(), types.NamespacedName{Namespace: namespace, Name: set.Mounts[0].Secret}, &its))
-		if token := string(its.Data["mount-token"]); token != "right" {
-			return fmt.Errorf("it is %s", token)
-		}
-		return nil
-	})
 }

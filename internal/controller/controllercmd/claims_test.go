@@ -39,13 +39,12 @@ func claimNameIsReused(c cluster) {
 	bobs := c.mounts("bobs-first", v1alpha1.PodSelector{SandboxClaim: "notebook"}, v1alpha1.Mount{Source: "home/users/bob", Target: "bob"})
 	both := map[string]string{"ada": "home/users/ada", "bob": "home/users/bob"}
 	c.waitForGrants(c.pod("bobs-first", hasClaim(bob), c.sandbox("bobs-first", bob)), both)
-	c.waitForCondition(bobs, "Waiting", "adas-last: bob: not there yet")
+	c.waitForCondition(bobs, "Waiting", "adas-last: bob: not mounted yet")
 	relabelled := p.DeepCopy()
 	relabelled.Labels = labels.Merge(p.Labels, hasClaim(bob)) // whoever may label a Pod may write this
 	c.must(c.Patch(c.Context(), relabelled, client.MergeFrom(p)))
 	c.waitForGrants(p, map[string]string{"ada": "home/users/ada"})
 	c.must(c.Delete(c.Context(), adas))
-	c.keeps(p, map[string]string{"ada": "home/users/ada"}) // it saves its files, as soon as it is told to end
 	c.waitForGrants(p, map[string]string{})
 	c.eventually("the Pod is left alone", func() error {
 		before := p.ResourceVersion
@@ -67,7 +66,6 @@ func claimDeletedInForeground(c cluster) {
 	c.waitForCondition(o, "Mounted", "")
 	c.must(c.Delete(c.Context(), c.read(claim), client.PropagationPolicy(metav1.DeletePropagationForeground)))
 	c.must(c.Delete(c.Context(), o))
-	c.keeps(p, map[string]string{"home": "home"}) // it saves its files
 	c.waitForGrants(p, map[string]string{})
 }
 

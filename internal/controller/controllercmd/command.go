@@ -1,4 +1,4 @@
-// Package controllercmd is the command line of node-mounts-controller.
+// Package controllercmd implements the node-mounts-controller command.
 package controllercmd
 
 import (
@@ -25,6 +25,7 @@ import (
 	"k8s.io/client-go/kubernetes"
 	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
 	"k8s.io/client-go/rest"
+	"k8s.io/utils/clock"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/cache"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -42,10 +43,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// uploads is how long files may still be uploaded after a bucket was unmounted: 30 seconds, and the way
-// there. Tests shorten it.
-var uploads = 40 * time.Second
-
 // defaultGracePeriod covers a Pod's default termination grace period of 30 seconds and the garbage
 // collector's lag, and keeps every revocation under a minute.
 const defaultGracePeriod = 40 * time.Second
@@ -57,25 +54,40 @@ type settings struct {
 	releaseNamespace                             string
 	gracePeriod                                  time.Duration
 	leaderElect                                  bool
+	timing
 }
 
-// Command is the command, for its reference.
-func Command() *cobra.Command { return command("") }
+// timing holds the delays that have no flag. See podmounts.Config.
+type timing struct{ secretRetention, statusDelay time.Duration }
+
+func defaultTiming() timing {
+	return timing{
+		secretRetention: 40 * time.Second, // a bucket may upload for 30 seconds after its unmount, plus a margin
+		statusDelay:     500 * time.Millisecond,
+	}
+}
+
+// Command returns the command, for generating its reference page.
+func Command() *cobra.Command { return command("", defaultTiming()) }
 
 // Main runs the command and returns its exit status.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
-	debug.SetGCPercent(50) // most of its memory are the Pods that it knows, and they stay
-	return cmdline.ExitCode(cmdline.Run(command(version), args, stdout, stderr))
+	return execute(command(version, defaultTiming()), args, stdout, stderr)
 }
 
-func command(version string) *cobra.Command {
-	var s settings
+func execute(cmd *cobra.Command, args []string, stdout, stderr io.Writer) int {
+	debug.SetGCPercent(50) // the heap is mostly long-lived cached Pods
+	return cmdline.ExitCode(cmdline.Run(cmd, args, stdout, stderr))
+}
+
+func command(version string, t timing) *cobra.Command {
+	s := settings{timing: t}
 	var roles string
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-controller",
-		Short: "Mount folders into Pods as PodMounts objects say",
-		Long: `node-mounts-controller watches PodMounts, and writes their folders into the grant
-annotations of the Pods that they mean. The agents mount them.`,
+		Short: "Grant the mounts of PodMounts objects to running Pods",
+		Long: `node-mounts-controller watches PodMounts, and writes their mounts into the grant
+annotations of the Pods that they select. The agents mount them.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			log, err := telemetry.NewLogger(cmd.ErrOrStderr(), s.logLevel)
 			if err != nil {
@@ -98,13 +110,13 @@ annotations of the Pods that they mean. The agents mount them.`,
 	f.StringVar(&s.namespace, "namespace", "datalayer-runtimes", "comma-separated `namespaces` whose Pods and PodMounts are served; empty: all")
 	f.StringVar(&s.prefix, "annotation-prefix", grant.DefaultPrefix, "`domain` of the annotations and the label")
 	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources may use; admission must guard them")
-	f.StringSliceVar(&s.kinds, "kinds", allKinds(), "`kinds` of mounts that the agents serve")
-	f.StringVar(&roles, "roles", "{}", "roles that buckets may be read with, as `JSON`: what the chart has in controller.roles")
-	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases that freeze a Pod whose constant writes starve a revocation; empty: freeze none")
-	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long after its own or its claim's deletion a Pod keeps revoked mounts, to save its files")
+	f.StringSliceVar(&s.kinds, "kinds", allKinds(), "`kinds` of mounts that are enabled in the agents")
+	f.StringVar(&roles, "roles", "{}", "roles that bucket mounts may use, as `JSON` in the format of the chart's controller.roles")
+	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases that freeze a Pod whose constant writes starve a revocation; empty: never freeze")
+	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long a Pod keeps revoked mounts after it or its claim was deleted, to save its files")
 	f.StringVar(&s.metrics, "metrics-listen", ":9404", "`address` of /metrics; 0: none")
 	f.StringVar(&s.health, "health-listen", ":9405", "`address` of /healthz and /readyz; 0: none")
-	f.BoolVar(&s.leaderElect, "leader-elect", false, "let one of several controllers work, and the others wait")
+	f.BoolVar(&s.leaderElect, "leader-elect", false, "use leader election, so that only one replica is active")
 	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
 	return cmd
 }
@@ -123,7 +135,8 @@ func scheme() (*runtime.Scheme, error) {
 	return s, errors.Join(clientgoscheme.AddToScheme(s), v1alpha1.AddToScheme(s))
 }
 
-// leaseName is what controllers of the same Pods share: one of them works. Those of another release do not wait for it.
+// leaseName returns the name of the leader election Lease. It depends on the served namespaces, so
+// that the controllers of different releases do not block each other.
 func (s settings) leaseName() string {
 	const name = "node-mounts-controller"
 	switch all := s.namespaces(); len(all) {
@@ -144,7 +157,7 @@ func (s settings) namespaces() []string {
 	return slices.Compact(all)
 }
 
-func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) error {
+func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Logger) error {
 	ctrl.SetLogger(logr.FromSlogHandler(log.Handler()))
 	known, err := scheme()
 	if err != nil {
@@ -162,7 +175,7 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 			&corev1.Pod{}: {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
 		}},
 	}
-	api, err := kubernetes.NewForConfig(to)
+	api, err := kubernetes.NewForConfig(restConfig)
 	if err != nil {
 		return err
 	}
@@ -170,7 +183,7 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 	if o.Cache.DefaultNamespaces, skipped, err = splitByAccess(ctx, api, s.namespaces()); err != nil {
 		return err
 	}
-	m, err := ctrl.NewManager(to, o)
+	m, err := ctrl.NewManager(restConfig, o)
 	if err != nil {
 		return err
 	}
@@ -178,50 +191,43 @@ func (s settings) run(ctx context.Context, to *rest.Config, log *slog.Logger) er
 	if err != nil {
 		return err
 	}
-	var serves []grant.Kind
+	cfg := podmounts.Config{
+		Names: names, Labels: s.labels, Roles: slices.Collect(maps.Keys(s.roles)), ReleaseNamespace: s.releaseNamespace,
+		RevocationGracePeriod: s.gracePeriod, SecretRetention: s.secretRetention, StatusDelay: s.statusDelay,
+		Issuer: issuer, Secrets: api.CoreV1(), AuditLog: log, Clock: clock.RealClock{},
+	}
 	for _, k := range s.kinds {
-		serves = append(serves, grant.Kind(k))
+		cfg.EnabledKinds = append(cfg.EnabledKinds, grant.Kind(k))
 	}
-	c := &podmounts.Controller{
-		Names: names, Labels: s.labels, ReleaseNamespace: s.releaseNamespace, RevocationGracePeriod: s.gracePeriod, Log: log,
-		Roles: slices.Collect(maps.Keys(s.roles)), Issuer: issuer, Secrets: api.CoreV1(), Serves: serves, Uploads: uploads,
-	}
-	if err := errors.Join(c.Add(m), m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping)); err != nil {
+	if err := errors.Join(podmounts.SetupWithManager(m, cfg), m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping)); err != nil {
 		return err
 	}
 	log.Info("starting", "namespace", s.namespace, "annotation", names.Mounts)
 	return runUntilAccessible(ctx, m, api, skipped, log)
 }
 
-// maxAttachments limits the attachments annotation, in bytes. A tenant can write it, and parsing takes forty
-// times its size. A longer one is replaced like an unreadable one.
+// maxAttachments limits the attachments annotation, in bytes. A tenant can write it, and parsing it
+// takes forty times its size in memory. A longer one is treated as unreadable and overwritten.
 const maxAttachments = 32 << 10
 
-// transform drops the metadata that the controller does not read, before lighten: tenants could fill the
-// cache with it.
+// transform strips a Pod down to the fields that the controller reads. There may be tens of
+// thousands of Pods, and tenants could fill the cache with metadata.
 func transform(names grant.Names) func(any) (any, error) {
 	return func(o any) (any, error) {
 		if p, ok := o.(*corev1.Pod); ok {
 			maps.DeleteFunc(p.Annotations, func(key, value string) bool {
 				return key != names.Mounts && key != names.Ready && (key != nodemounts.AttachmentsAnnotation || len(value) > maxAttachments)
 			})
-			p.Annotations, p.Finalizers = maps.Collect(maps.All(p.Annotations)), nil // a map keeps the space of deleted keys
+			p.Annotations, p.Finalizers = maps.Collect(maps.All(p.Annotations)), nil // copied, because a map keeps the memory of deleted keys
 			owner := metav1.GetControllerOf(p)
 			p.OwnerReferences = nil
 			if owner != nil && len(owner.Name) <= validation.DNS1123SubdomainMaxLength {
 				p.OwnerReferences = []metav1.OwnerReference{*owner}
 			}
+			p.ManagedFields = nil
+			p.Spec = corev1.PodSpec{NodeName: p.Spec.NodeName}
+			p.Status = podinfo.StripStatus(p.Status)
 		}
-		return lighten(o)
+		return o, nil
 	}
-}
-
-// lighten leaves of a Pod what the controller looks at: there may be tens of thousands.
-func lighten(o any) (any, error) {
-	if p, ok := o.(*corev1.Pod); ok {
-		p.ManagedFields = nil
-		p.Spec = corev1.PodSpec{NodeName: p.Spec.NodeName}
-		p.Status = podinfo.StripStatus(p.Status)
-	}
-	return o, nil
 }

@@ -31,7 +31,7 @@ const (
 	userLabel = "hub.jupyter.org/username"
 
 	// gracePeriod is the revocation grace period of startCluster's controller.
-	gracePeriod = 8 * time.Second
+	gracePeriod = time.Second
 )
 
 var names = grant.NamesFor("")
@@ -81,7 +81,7 @@ func startCluster(t *testing.T) cluster {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: allKinds(), gracePeriod: gracePeriod}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: allKinds(), gracePeriod: gracePeriod, timing: shortTiming}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	}()
 	t.Cleanup(func() {
 		cancel()
@@ -200,37 +200,35 @@ func TestPodMounts(t *testing.T) {
 	t.Parallel() // it waits most of the time
 	c := startCluster(t)
 	for name, test := range map[string]func(cluster){
-		"a status from before a reboot is stale": rebootedNode,
-		"folders come and go with the object":    mountsFollowObject,
-		"a changed folder is ready when there":   changedFolder,
-		"what others have granted stays":         othersStay,
-		"each Pod gets its own person's folder":  ownFolders,
-		"of two objects the older one counts":    olderCounts,
-		"a Pod follows its claim":                claims,
-		"a claim is taken back":                  sandboxReassigned,
-		"a claim's name is another person's":     claimNameIsReused,
-		"a claim goes with its Pod":              claimDeletedBeforePod,
-		"a claim goes after its object":          claimDeletedInForeground,
-		"a claim's object is for it alone":       ownedByClaim,
-		"a claim says late which Pod it has":     claimStatusIsLate,
-		"a Pod ends in the middle":               podTerminatesEarly,
-		"a failure is told before who waits":     failureFirst,
-		"an answer is told as it is meant":       agentStatuses,
-		"too much for a Pod":                     tooMuch,
-		"too much beside others' annotations":    tooMuchBesideOthers,
-		"what is wrong is refused or said":       wrong,
-		"each launch gets what it should":        launches,
-		"what is attached is mounted and told":   attached,
-		"others' bridges are left alone":         othersBridges,
-		"a bridge's token is corrected":          correctedBridge,
-		"others tell of attachments as well":     concurrentAttachmentWriters,
-		"programs run unless that is refused":    programsRun,
-		"a tenant cannot block revocation":       tenantsCannotBlockRevocation,
-		"removing a label revokes":               labelsRemoved,
-		"an invalid code freezes no status":      invalidCodeInStatus,
-		"templates are refused":                  templates,
-		"a grant names its object":               originNamesTheObject,
-		"a terminating Pod has time to save":     terminatingPodSaves,
+		"a status from before a reboot is stale":           rebootedNode,
+		"mounts are added and removed with the object":     mountsFollowObject,
+		"a changed mount is ready only once it is mounted": changedFolder,
+		"other writers' grants are kept":                   othersStay,
+		"each Pod gets its own user's home folder":         ownFolders,
+		"the older of two objects wins a target":           olderCounts,
+		"a Pod follows its claim":                          claims,
+		"a sandbox is reassigned to another claim":         sandboxReassigned,
+		"a claim's name is reused by another user":         claimNameIsReused,
+		"a claim is deleted before its Pod":                claimDeletedBeforePod,
+		"a claim is deleted in the foreground":             claimDeletedInForeground,
+		"an object owned by a claim applies only to it":    ownedByClaim,
+		"a claim names its sandbox late":                   claimStatusIsLate,
+		"a Pod terminates before its agent reports":        podTerminatesEarly,
+		"failed Pods are listed before waiting ones":       failureFirst,
+		"the agent's codes reach the condition":            agentStatuses,
+		"too many mounts block no other object":            tooMuch,
+		"full annotations block no revocation":             tooMuchBesideOthers,
+		"invalid specs are rejected or reported":           wrong,
+		"each launch gets the expected mounts":             launches,
+		"attachments are mounted and listed":               attached,
+		"another Pod's bridge is refused":                  othersBridges,
+		"other writers' attachments are kept":              concurrentAttachmentWriters,
+		"allowExec defaults to true":                       programsRun,
+		"a tenant cannot block revocation":                 tenantsCannotBlockRevocation,
+		"removing a label revokes":                         labelsRemoved,
+		"an invalid code freezes no status":                invalidCodeInStatus,
+		"templates are refused":                            templates,
+		"a grant names its object":                         originNamesTheObject,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t)) })
 	}
@@ -304,7 +302,7 @@ func othersStay(c cluster) {
 	c.must(c.Patch(c.Context(), p, client.MergeFrom(before)))
 	o := c.mounts("shared", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "mine", Target: "mine"}, v1alpha1.Mount{Source: "mine", Target: "other"})
 	c.waitForGrants(p, map[string]string{"mine": "mine", "other": "other"})
-	c.waitForCondition(o, string(grant.CodeInvalidGrant), "other: the target belongs to somebody else")
+	c.waitForCondition(o, string(grant.CodeInvalidGrant), "other: the target belongs to a grant that was written directly")
 	c.must(c.Delete(c.Context(), o))
 	c.waitForGrants(p, map[string]string{"other": "other"})
 }
@@ -506,14 +504,14 @@ func tooMuchBesideOthers(c cluster) {
 
 func wrong(c cluster) {
 	for says, spec := range map[string]v1alpha1.PodMountsSpec{
-		"by one of them alone": {Pods: v1alpha1.PodSelector{Name: "a", SandboxClaim: "b"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
-		"say which Pods":       {Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
-		"say which labels":     {Pods: v1alpha1.PodSelector{Selector: &metav1.LabelSelector{}}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
-		"say what to mount":    {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{}},
-		"Duplicate value":      {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}, {Source: "b", Target: "a"}}},
-		"supported values":     {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "ftp", Source: "a", Target: "a"}}},
-		"a role is for":        {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a", Role: "a"}}},
-		"that names no secret": {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "cloud-storage", Source: "a", Target: "a", Role: "a", Secret: "a"}}},
+		"exactly one of name":          {Pods: v1alpha1.PodSelector{Name: "a", SandboxClaim: "b"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
+		"and sandboxClaim is required": {Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
+		"must not be empty":            {Pods: v1alpha1.PodSelector{Selector: &metav1.LabelSelector{}}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
+		"at least one of mounts":       {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{}},
+		"Duplicate value":              {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}, {Source: "b", Target: "a"}}},
+		"supported values":             {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "ftp", Source: "a", Target: "a"}}},
+		"role requires the kind":       {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a", Role: "a"}}},
+		"combined with secret":         {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "cloud-storage", Source: "a", Target: "a", Role: "a", Secret: "a"}}},
 	} {
 		err := c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "wrong"}, Spec: spec})
 		if !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), says) {

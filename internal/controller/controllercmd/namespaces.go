@@ -17,12 +17,13 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/cache"
 )
 
-// accessInterval is how often the controller checks a namespace that it had to skip.
+// accessInterval is how often the controller rechecks its access to a skipped namespace.
 const accessInterval = 5 * time.Second
 
-// splitByAccess returns the cache's configuration for the namespaces, without those in which the controller
-// has no Role, as in one that was deleted. The cache would never sync with such a namespace, and no other
-// would be served. watched is nil, which means all, only if namespaces is empty.
+// splitByAccess returns the cache configuration for the namespaces, and skips those in which the
+// controller has no Role, for example because the namespace was deleted. With such a namespace the
+// cache would never sync, and no namespace would be served. watched is nil, which means all, only
+// if namespaces is empty.
 func splitByAccess(ctx context.Context, api kubernetes.Interface, namespaces []string) (watched map[string]cache.Config, skipped []string, err error) {
 	if len(namespaces) == 0 {
 		return nil, nil, nil
@@ -56,7 +57,7 @@ func runUntilAccessible(ctx context.Context, m ctrl.Manager, api kubernetes.Inte
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(func() error { return m.Start(ctx) })
 	group.Go(func() error {
-		_ = wait.PollUntilContextCancel(ctx, accessInterval, false, func(ctx context.Context) (bool, error) { // it fails only when ctx ends
+		_ = wait.PollUntilContextCancel(ctx, accessInterval, false, func(ctx context.Context) (bool, error) { // fails only when ctx is done
 			return slices.ContainsFunc(skipped, func(name string) bool { return listPods(ctx, api, name) == nil }), nil
 		})
 		if ctx.Err() != nil {

@@ -49,14 +49,15 @@ func TestControllers(t *testing.T) {
 		test func(cluster)
 	}{
 		{"it is killed after each step", killedAfterEachStep}, // first: it counts all Secrets
-		{"folders need no right to read Secrets", noRightToReadSecrets},
-		{"an object is made anew while the watch is away", recreatedDuringOutage},
-		{"a claim says that it has a Pod while that is looked at", claimStatusChangesDuringLookup},
+		{"plain mounts need no access to Secrets", noRightToReadSecrets},
+		{"an object is recreated while the watch is down", recreatedDuringOutage},
+		{"a claim names its sandbox during a lookup", claimStatusChangesDuringLookup},
 		{"a Pod that changes before each write loses its mounts", podChangesBeforeEachWrite},
 		{"revocation needs no claim lookup", claimLookupFails},
+		{"a terminating Pod has time to save", terminatingPodSaves},
 		{"a forbidden namespace stops no other", forbiddenNamespace},
 		{"an object is not ready while a removed mount is held", notReadyWhileHeld},
-		{"Pods that claim to be claimed keep nobody waiting", forgedClaims},
+		{"forged claim labels delay no other Pod", forgedClaims},
 	} {
 		t.Run(story.name, func(t *testing.T) { story.test(c.on(t)) })
 	}

@@ -35,17 +35,12 @@ func (c cluster) terminate(p *corev1.Pod) {
 
 func home(target string) v1alpha1.Mount { return v1alpha1.Mount{Source: target, Target: target} }
 
-// keeps fails if a Pod loses these grants while the controller has had time to revoke them.
-func (c cluster) keeps(p *corev1.Pod, want map[string]string) {
-	c.Helper()
-	<-time.After(gracePeriod / 4)
-	c.waitForGrants(p, want)
-}
-
-// `kubectl delete -f` deletes a Pod and its object together. However long the Pod's own grace period is, the
-// revocation's ends.
+// `kubectl delete -f` deletes a Pod and its object together. The revocation's grace period is counted from
+// the deletion as the API server records it, however long the Pod's own grace period is.
 func terminatingPodSaves(c cluster) {
-	c.Parallel()
+	api := c.handler()
+	kill := c.runBehind(api, "--revocation-grace-period=1h")
+	defer func() { kill() }()
 	var pods []*corev1.Pod
 	for name, seconds := range map[string]int64{"ten-years": tenYears, "overflowing": 1 << 34} {
 		p := newPod(name, nil)
@@ -54,12 +49,16 @@ func terminatingPodSaves(c cluster) {
 		o := c.mounts(name, v1alpha1.PodSelector{Name: name}, home("home"))
 		c.waitForCondition(o, "Mounted", "")
 		c.must(c.Delete(c.Context(), p, client.GracePeriodSeconds(seconds)))
+		c.waitForCondition(o, "NoPods", "")
 		c.must(c.Delete(c.Context(), o))
 		if seconds == tenYears {
-			c.keeps(p, map[string]string{"home": "home"})
+			<-time.After(time.Second) // time to revoke by mistake
+			c.waitForGrants(p, map[string]string{"home": "home"})
 		}
 		pods = append(pods, p)
 	}
+	kill()
+	kill = c.runBehind(api, "--revocation-grace-period=1s")
 	for _, p := range pods {
 		c.waitForGrants(p, map[string]string{})
 	}
@@ -168,7 +167,7 @@ func claimLookupFails(c cluster) {
 		api.ServeHTTP(w, r)
 	}))()
 	c.waitForGrants(p, map[string]string{"kept": "kept"})
-	c.waitForCondition(edited, "Waiting", "added: not there yet")
+	c.waitForCondition(edited, "Waiting", "added: not mounted yet")
 }
 
 // report writes the status that the agent of a Pod would, for its current grants.

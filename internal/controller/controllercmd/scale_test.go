@@ -33,7 +33,7 @@ func startController(t *testing.T, s *apiserver.Server, rights ...rbacv1.PolicyR
 	c := controller{T: t, metrics: "127.0.0.1:" + ports.Free(t, "127.0.0.1")}
 	cmd := exec.Command(os.Args[0], "--namespace", namespace, "--metrics-listen", c.metrics, "--health-listen", "0")
 	s.User(t, "controller", rights...)
-	cmd.Env = append(os.Environ(), runVariable+"=1", "KUBECONFIG="+s.Kubeconfig(t, "controller"))
+	cmd.Env = append(os.Environ(), runVariable+"=1", defaultTimingVariable+"=1", "KUBECONFIG="+s.Kubeconfig(t, "controller"))
 	cmd.Stderr = os.Stderr
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)

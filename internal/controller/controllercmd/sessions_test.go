@@ -28,10 +28,19 @@ import (
 // The test binary is the controller where this is set.
 const runVariable = "CONTROLLER_TEST_RUN"
 
+// That controller has shortTiming unless this is set too.
+const defaultTimingVariable = "CONTROLLER_TEST_DEFAULT_TIMING"
+
+// The tests of package podmounts check the delays themselves, with a fake clock.
+var shortTiming = timing{secretRetention: 200 * time.Millisecond, statusDelay: 10 * time.Millisecond}
+
 func TestMain(m *testing.M) {
-	uploads = 4 * time.Second
 	if os.Getenv(runVariable) != "" {
-		os.Exit(Main("test", os.Args[1:], os.Stdout, os.Stderr))
+		t := shortTiming
+		if os.Getenv(defaultTimingVariable) != "" {
+			t = defaultTiming()
+		}
+		os.Exit(execute(command("test", t), os.Args[1:], os.Stdout, os.Stderr))
 	}
 	os.Exit(m.Run())
 }
@@ -124,11 +133,10 @@ func TestRoles(t *testing.T) {
 		name string
 		test func(issuing)
 	}{
-		{"a session is renewed in its Secret before it ends", renewed},
-		{"a controller that is started anew goes on with the sessions that there are", restartKeepsSessions},
-		{"a Secret goes with its mount", secretIsDeleted},
-		{"others' Secrets stay", othersSecrets},
-		{"what STS refuses is said, tried again, and keeps no other folder waiting", refused},
+		{"a restarted controller reuses existing sessions", restartKeepsSessions},
+		{"a Secret is deleted after its mount", secretIsDeleted},
+		{"unrelated Secrets are kept", othersSecrets},
+		{"an STS error is reported and retried, and delays no other mount", refused},
 		{"a terminating Pod's session is renewed", renewedWhileTerminating},
 		{"each refusal is audited once, without credentials", refusalsAreAudited},
 		{"sessions are issued in each listed namespace", severalNamespaces},
@@ -143,46 +151,14 @@ func TestRoles(t *testing.T) {
 	}
 }
 
-func renewed(c issuing) {
-	kill := c.run()
-	c.lifetime.Store(int64(12 * time.Second))
-	p := c.pod("renewed", nil)
-	c.mounts("renewed", v1alpha1.PodSelector{Name: p.Name}, bucket("taxi", "reader"))
-	first := c.session(p, "taxi", isThere)
-	if len(first.OwnerReferences) != 1 || first.OwnerReferences[0].UID != p.UID || string(first.Data["region"]) != "eu-west-1" {
-		c.Errorf("the Secret is of %v, in %q", first.OwnerReferences, first.Data["region"])
-	}
-	another := func(than *corev1.Secret) func(*corev1.Secret) error {
-		return func(s *corev1.Secret) error {
-			ends, err := time.Parse(time.RFC3339, string(than.Data["expiration"]))
-			if err == nil && time.Now().After(ends) {
-				c.Fatal("the session has ended before there was another one")
-			}
-			if s.UID != than.UID || string(s.Data["access-key-id"]) == string(than.Data["access-key-id"]) {
-				return errors.New("it is the same")
-			}
-			return err
-		}
-	}
-	c.session(p, "taxi", another(first))
-
-	kill()
-	c.lifetime.Store(int64(time.Hour))
-	c.run()
-	c.session(p, "taxi", func(s *corev1.Secret) error {
-		ends, err := time.Parse(time.RFC3339, string(s.Data["expiration"]))
-		if err == nil && time.Until(ends) < time.Minute {
-			err = errors.New("it ends soon")
-		}
-		return err
-	})
-}
-
 func restartKeepsSessions(c issuing) {
 	kill := c.run()
 	p := c.pod("kept", nil)
 	o := c.mounts("kept", v1alpha1.PodSelector{Name: p.Name}, bucket("kept", "reader"))
 	s := c.session(p, "kept", isThere)
+	if len(s.OwnerReferences) != 1 || s.OwnerReferences[0].UID != p.UID || string(s.Data["region"]) != "eu-west-1" {
+		c.Errorf("the Secret is owned by %v, and has the region %q", s.OwnerReferences, s.Data["region"])
+	}
 	c.waitForCondition(o, "Mounted", "")
 	kill()
 	asked := len(c.sts.Requests())
@@ -206,12 +182,10 @@ func secretIsDeleted(c issuing) {
 	first, second := c.session(p, "one", isThere), c.session(p, "two", isThere)
 	c.must(c.Delete(c.Context(), one))
 	c.waitForGrants(p, map[string]string{"two": "datasets/two"})
-	<-time.After(uploads / 2)
-	c.must(c.Get(c.Context(), client.ObjectKeyFromObject(first), first)) // its last files are uploaded with it
+	c.waitForDeletion(first)
 	kill()
 	c.must(c.Delete(c.Context(), two))
 	c.run()
-	c.waitForDeletion(first)
 	c.waitForDeletion(second)
 	c.waitForGrants(p, map[string]string{})
 }
@@ -233,12 +207,12 @@ func refused(c issuing) {
 	c.sts.SetDeny(true)
 	p := c.pod("refused", nil)
 	o := c.mounts("refused", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, bucket("taxi", "reader"))
-	c.waitForCondition(o, string(grant.CodeSecretRefused), "taxi: there is no session of the role reader: STS answers AccessDenied")
+	c.waitForCondition(o, string(grant.CodeSecretRefused), "taxi: cannot assume the role reader: STS returned AccessDenied")
 	c.waitForGrants(p, map[string]string{"home": "home"})
 	c.sts.SetDeny(false)
 	c.session(p, "taxi", isThere)
 	c.waitForCondition(o, "Mounted", "")
 
 	o = c.mounts("unknown", v1alpha1.PodSelector{Name: p.Name}, bucket("other", "admin"))
-	c.waitForCondition(o, string(grant.CodeSecretRefused), "other: the role admin is not known")
+	c.waitForCondition(o, string(grant.CodeSecretRefused), "other: the role admin is not defined")
 }

@@ -13,21 +13,21 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/log"
 )
 
-// The API server starts a patch over whenever the Pod changes under it, so a tenant who writes faster than
-// that starves a revocation for ever. The controller then freezes the Pod: while a Lease with frozenLabel
-// names it, the chart's admission policy denies every other writer.
+// frozenLabel marks the Leases that freeze a Pod. The API server restarts a patch whenever the Pod
+// changes concurrently, so a tenant who writes fast enough can starve a revocation forever. While
+// such a Lease names a Pod, the chart's admission policy denies all other writers.
 const frozenLabel = "mounts.datalayer.io/frozen-pod"
 
 const (
 	// starvedAfter is how long a revocation may take before its Pod is frozen.
 	starvedAfter = 3 * time.Second
-	// maxFrozen is how long it may take then.
+	// maxFrozen is how long the revocation may take while the Pod is frozen.
 	maxFrozen = 20 * time.Second
 )
 
-// writeOrFreeze calls write, and again with the Pod frozen if it does not return in time.
-func (c *Controller) writeOrFreeze(ctx context.Context, p *corev1.Pod, write func(context.Context) error) error {
-	if c.ReleaseNamespace == "" {
+// writeOrFreeze calls write. If that times out, it freezes the Pod and calls write again.
+func (r *grantReconciler) writeOrFreeze(ctx context.Context, pod *corev1.Pod, write func(context.Context) error) error {
+	if r.ReleaseNamespace == "" {
 		return write(ctx)
 	}
 	first, cancel := context.WithTimeout(ctx, starvedAfter)
@@ -37,32 +37,33 @@ func (c *Controller) writeOrFreeze(ctx context.Context, p *corev1.Pod, write fun
 	}
 	log.FromContext(ctx).Info("freezing the Pod: a revocation is starved by other writes")
 	lease := &coordinationv1.Lease{
-		ObjectMeta: metav1.ObjectMeta{Namespace: c.ReleaseNamespace, Name: "frozen-" + string(p.UID), Labels: map[string]string{frozenLabel: "true"}},
-		Spec:       coordinationv1.LeaseSpec{HolderIdentity: new(p.Namespace + "/" + p.Name)},
+		ObjectMeta: metav1.ObjectMeta{Namespace: r.ReleaseNamespace, Name: "frozen-" + string(pod.UID), Labels: map[string]string{frozenLabel: "true"}},
+		Spec:       coordinationv1.LeaseSpec{HolderIdentity: new(pod.Namespace + "/" + pod.Name)},
 	}
-	// Also if Create fails: its response may be all that was lost.
-	defer retry(ctx, func() error { return client.IgnoreNotFound(c.client.Delete(ctx, lease)) })
+	// Deferred before Create, which may succeed even though its response is lost.
+	defer retryUnfreeze(ctx, func() error { return client.IgnoreNotFound(r.client.Delete(ctx, lease)) })
 	frozen, cancel := context.WithTimeout(ctx, maxFrozen)
 	defer cancel()
-	if err := client.IgnoreAlreadyExists(c.client.Create(frozen, lease)); err != nil {
+	if err := client.IgnoreAlreadyExists(r.client.Create(frozen, lease)); err != nil {
 		return err
 	}
 	return write(frozen)
 }
 
-// unfreezeAll removes the Leases that a killed controller has left behind.
-func (c *Controller) unfreezeAll(ctx context.Context) error {
-	if c.ReleaseNamespace != "" {
-		retry(ctx, func() error {
-			return c.client.DeleteAllOf(ctx, &coordinationv1.Lease{}, client.InNamespace(c.ReleaseNamespace), client.HasLabels{frozenLabel})
+// unfreezeAll deletes the Leases that a killed controller process left behind.
+func (r *grantReconciler) unfreezeAll(ctx context.Context) error {
+	if r.ReleaseNamespace != "" {
+		retryUnfreeze(ctx, func() error {
+			return r.client.DeleteAllOf(ctx, &coordinationv1.Lease{}, client.InNamespace(r.ReleaseNamespace), client.HasLabels{frozenLabel})
 		})
 	}
 	return nil
 }
 
-// retry calls unfreeze until it succeeds or ctx ends. A Pod that stays frozen cannot be updated or deleted.
-func retry(ctx context.Context, unfreeze func() error) {
-	_ = wait.PollUntilContextCancel(ctx, time.Second, true, func(context.Context) (bool, error) { // it fails only when ctx ends
+// retryUnfreeze calls unfreeze until it succeeds or ctx is done. A Pod that stays frozen cannot be
+// updated or deleted.
+func retryUnfreeze(ctx context.Context, unfreeze func() error) {
+	_ = wait.PollUntilContextCancel(ctx, time.Second, true, func(context.Context) (bool, error) { // fails only when ctx is done
 		err := unfreeze()
 		if err != nil {
 			log.FromContext(ctx).Error(err, "unfreezing a Pod")

@@ -11,163 +11,207 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/utils/ptr"
+	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
 	"sigs.k8s.io/controller-runtime/pkg/log"
-	"sigs.k8s.io/controller-runtime/pkg/reconcile"
+	"sigs.k8s.io/controller-runtime/pkg/manager"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	nodemounts "github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/k8s/revocation"
 )
 
-// podState is what the grants loop remembers of a Pod.
-type podState struct {
-	shutdown time.Time      // when the Pod or its claim was deleted, as far as a revocation had to know
-	audited  []audit.Record // current refusals that are in the audit trail
-}
-
 // errStale means that a revocation was computed from an outdated annotation.
 var errStale = errors.New("the Pod's grants have changed since they were read")
 
-// reconcileGrants makes a Pod's grants match the objects.
-func (c *Controller) reconcileGrants(ctx context.Context, r reconcile.Request) (reconcile.Result, error) {
-	var p corev1.Pod
-	err := c.client.Get(ctx, r.NamespacedName, &p)
+// grantReconciler writes the grant and attachments annotations of Pods.
+type grantReconciler struct {
+	*shared
+	graceStart podMap[time.Time]      // when the Pod or its claim was deleted; set by the first revocation
+	audited    podMap[[]audit.Record] // the current refusals that are already in the audit log
+}
+
+// SetupWithManager registers the reconciler, and the removal of stale freeze Leases at startup.
+func (r *grantReconciler) SetupWithManager(mgr ctrl.Manager) error {
+	if err := mgr.Add(manager.RunnableFunc(r.unfreezeAll)); err != nil {
+		return err
+	}
+	return ctrl.NewControllerManagedBy(mgr).Named("pods").For(&corev1.Pod{}).
+		WithOptions(controllerOptions(podWorkers)).
+		Watches(&v1alpha1.PodMounts{}, enqueueAfter(0, r.mapObjectToPods), ignoreStatusUpdates()).
+		WatchesRawSource(r.grantTrigger.source(&handler.EnqueueRequestForObject{})).
+		Complete(r)
+}
+
+// Reconcile makes a Pod's annotations match the objects that select it.
+func (r *grantReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
+	var pod corev1.Pod
+	err := r.client.Get(ctx, req.NamespacedName, &pod)
 	if apierrors.IsNotFound(err) {
-		c.states.delete(r.NamespacedName)
-		return reconcile.Result{}, c.revokeUnlabelled(ctx, r.NamespacedName)
+		r.graceStart.delete(req.NamespacedName)
+		r.audited.delete(req.NamespacedName)
+		return ctrl.Result{}, r.revokeUnlabelled(ctx, req.NamespacedName)
 	}
 	if err != nil {
-		return reconcile.Result{}, err
+		return ctrl.Result{}, err
 	}
-	want, err := c.wanted(ctx, &p)
+	desired, err := r.desiredState(ctx, &pod)
 	if err != nil {
-		return reconcile.Result{}, err
+		return ctrl.Result{}, err
 	}
-	if len(c.revoked(&p, want.desiredMounts)) > 0 {
-		if left := c.graceLeft(ctx, &p); left > 0 {
-			return reconcile.Result{RequeueAfter: left}, nil
+	if len(r.toRevoke(&pod, desired.mounts)) > 0 {
+		if remaining := r.remainingGrace(ctx, &pod); remaining > 0 {
+			return ctrl.Result{RequeueAfter: remaining}, nil
 		}
 	}
-	err = c.writeGrants(ctx, &p, want.desiredMounts)
+	err = r.writeGrant(ctx, &pod, desired.mounts)
 	if errors.Is(err, errStale) {
-		return reconcile.Result{RequeueAfter: time.Second}, nil
+		return ctrl.Result{RequeueAfter: time.Second}, nil
 	}
-	if !isEnding(&p) {
-		c.auditRefusals(&p, c.problems(&p, want))
-		err = errors.Join(err, c.tellAttached(ctx, &p, want))
+	if !isTerminating(&pod) {
+		r.auditRefusals(&pod, r.allProblems(&pod, desired))
+		err = errors.Join(err, r.writeAttachments(ctx, &pod, desired))
 	}
-	return reconcile.Result{}, err
+	return ctrl.Result{}, err
 }
 
-// revoked returns the controller's entries in a Pod's grants that are no longer desired.
-func (c *Controller) revoked(p *corev1.Pod, desiredMounts []desiredMount) []grant.Mount {
-	desired := c.ready(p, desiredMounts)
-	return slices.DeleteFunc(c.entries(p), func(m grant.Mount) bool { return containsMount(desired, m) })
+// toRevoke returns the managed entries of a Pod's grant that are no longer desired.
+func (r *grantReconciler) toRevoke(pod *corev1.Pod, desired []desiredMount) []grant.Mount {
+	keep := r.grantable(pod, desired)
+	return slices.DeleteFunc(r.managedMounts(pod), func(m grant.Mount) bool { return containsMount(keep, m) })
 }
 
-// graceLeft returns how long a revocation still waits for a Pod that is shutting down. An object is often
-// deleted together with its Pod or claim, and the Pod saves its files on SIGTERM. The wait is counted once for
-// each Pod and does not depend on the Pod's own grace period, so a tenant cannot extend it.
-func (c *Controller) graceLeft(ctx context.Context, p *corev1.Pod) time.Duration {
-	state, _ := c.states.get(p)
-	switch has, _ := c.claimOf(p); {
-	case !state.shutdown.IsZero():
-	case p.DeletionTimestamp != nil: // it is the end of the Pod's grace period
-		state.shutdown = p.DeletionTimestamp.Add(-time.Duration(ptr.Deref(p.DeletionGracePeriodSeconds, 0)) * time.Second)
-	case has.name != "":
-		deleted, err := c.claimDeleted(ctx, p, has)
+// remainingGrace returns how long a revocation must still wait for a Pod that is shutting down. An object is
+// often deleted together with its Pod or claim, while the Pod saves its files on SIGTERM. The grace period
+// starts once per Pod and does not depend on the Pod's own, so a tenant cannot extend it.
+func (r *grantReconciler) remainingGrace(ctx context.Context, pod *corev1.Pod) time.Duration {
+	start, _ := r.graceStart.get(pod)
+	switch claim, _ := r.claimOf(pod); {
+	case !start.IsZero():
+	case pod.DeletionTimestamp != nil: // the timestamp is the end of the Pod's own grace period
+		start = pod.DeletionTimestamp.Add(-time.Duration(ptr.Deref(pod.DeletionGracePeriodSeconds, 0)) * time.Second)
+	case claim.name != "":
+		deleted, err := r.claimDeleted(ctx, pod.Namespace, claim)
 		if err != nil {
 			log.FromContext(ctx).Error(err, "revoking without a grace period")
 		}
 		if deleted {
-			state.shutdown = time.Now()
+			start = r.Clock.Now()
 		}
 	}
-	if now := time.Now(); state.shutdown.After(now) { // clock skew, or a grace period that overflows a Duration
-		state.shutdown = now
+	now := r.Clock.Now()
+	if start.After(now) { // clock skew, or a grace period that overflows a Duration
+		start = now
 	}
-	c.states.set(p, state)
-	return time.Until(state.shutdown.Add(c.RevocationGracePeriod))
+	r.graceStart.set(pod, start)
+	return start.Add(r.RevocationGracePeriod).Sub(now)
 }
 
-// revokeUnlabelled revokes the grants of a Pod that left the cache by losing the gateway label: its agent
-// would keep them mounted.
-func (c *Controller) revokeUnlabelled(ctx context.Context, name types.NamespacedName) error {
-	var p corev1.Pod
-	if err := c.live.Get(ctx, name, &p); err != nil {
+// revokeUnlabelled revokes the grants of a Pod that left the cache because it lost the gateway label. Its
+// agent would otherwise keep them mounted.
+func (r *grantReconciler) revokeUnlabelled(ctx context.Context, name types.NamespacedName) error {
+	var pod corev1.Pod
+	if err := r.apiReader.Get(ctx, name, &pod); err != nil {
 		return client.IgnoreNotFound(err)
 	}
-	if _, labelled := p.Labels[c.Names.Label]; labelled {
+	if _, labelled := pod.Labels[r.Names.Label]; labelled {
 		return nil
 	}
-	return c.revoke(ctx, &p, c.entries(&p))
+	return r.revoke(ctx, &pod, r.managedMounts(&pod))
 }
 
-// writeGrants replaces the controller's entries in a Pod's grants. Adding entries can fail for many reasons
-// that a tenant controls, so entries that are no longer desired are then revoked on their own.
-func (c *Controller) writeGrants(ctx context.Context, p *corev1.Pod, desiredMounts []desiredMount) (err error) {
-	current, desired := c.entries(p), c.ready(p, desiredMounts)
-	if !isEnding(p) && slices.ContainsFunc(desired, func(m grant.Mount) bool { return !slices.Contains(current, m) }) {
+// writeGrant replaces the managed entries of a Pod's grant. A tenant can make adding entries fail in many
+// ways; the entries that are no longer desired are then revoked in a separate write.
+func (r *grantReconciler) writeGrant(ctx context.Context, pod *corev1.Pod, desired []desiredMount) (err error) {
+	current := r.managedMounts(pod)
+	if !isTerminating(pod) && slices.ContainsFunc(r.grantable(pod, desired), func(m grant.Mount) bool { return !slices.Contains(current, m) }) {
 		var written bool
-		if written, err = c.add(ctx, p, desiredMounts); written {
+		if written, err = r.replaceGrant(ctx, pod, desired); written {
 			return nil
 		}
 	}
-	return errors.Join(err, c.revoke(ctx, p, c.revoked(p, desiredMounts)))
+	return errors.Join(err, r.revoke(ctx, pod, r.toRevoke(pod, desired)))
 }
 
-// add writes the full desired set, provided that the Pod is still as it was read.
-func (c *Controller) add(ctx context.Context, p *corev1.Pod, desiredMounts []desiredMount) (written bool, err error) {
-	current := c.entries(p)
-	if slices.ContainsFunc(desiredMounts, func(w desiredMount) bool {
-		return w.from.of.Spec.Pods.SandboxClaim != "" && !containsMount(current, w.Mount)
+// replaceGrant writes the full desired set, unless the Pod has changed since it was read.
+func (r *grantReconciler) replaceGrant(ctx context.Context, pod *corev1.Pod, desired []desiredMount) (written bool, err error) {
+	current := r.managedMounts(pod)
+	if slices.ContainsFunc(desired, func(m desiredMount) bool {
+		return m.spec.object.Spec.Pods.SandboxClaim != "" && !containsMount(current, m.Mount)
 	}) {
-		// The name of a deleted claim may belong to another user by now.
-		has, _ := c.claimOf(p)
-		if has.name == "" {
+		// If the Pod's claim was deleted, its name may now belong to another user's claim.
+		claim, _ := r.claimOf(pod)
+		if claim.name == "" {
 			return false, nil
 		}
-		if deleted, err := c.claimDeleted(ctx, p, has); deleted || err != nil {
+		if deleted, err := r.claimDeleted(ctx, pod.Namespace, claim); deleted || err != nil {
 			return false, err
 		}
 	}
-	text, err := c.merge(p, c.ready(p, desiredMounts))
+	text, err := r.mergeGrant(pod, r.grantable(pod, desired))
 	if err == nil {
-		written, err = c.annotate(ctx, p, map[string]string{c.Names.Mounts: text, c.Names.Ready: ""})
+		written, err = r.annotate(ctx, pod, map[string]string{r.Names.Mounts: text, r.Names.Ready: ""})
 	}
 	if _, refused := errors.AsType[*grant.Refusal](err); refused || apierrors.IsInvalid(err) {
-		return false, nil // too large for the Pod: the objects' status reports it
+		return false, nil // too large for the Pod; the objects' status reports it
 	}
 	return written, err
 }
 
-// revoke removes entries from a Pod's grants. Other writes to the Pod do not conflict with it, and it only
-// shrinks the annotations, so their size limit cannot block it either.
-func (c *Controller) revoke(ctx context.Context, p *corev1.Pod, entries []grant.Mount) error {
+// revoke removes entries from a Pod's grant. The patch does not conflict with other writes to the Pod, and
+// it only shrinks the annotations, so their size limit cannot block it either.
+func (r *grantReconciler) revoke(ctx context.Context, pod *corev1.Pod, entries []grant.Mount) error {
 	if len(entries) == 0 {
 		return nil
 	}
-	text, err := grant.Merge(p.Annotations[c.Names.Mounts], nil, targetsOf(entries)...)
+	text, err := grant.Merge(pod.Annotations[r.Names.Mounts], nil, targetsOf(entries)...)
 	if err != nil {
 		return err
 	}
-	patch := revocation.Patch(p, c.Names, &text)
-	err = c.writeOrFreeze(ctx, p, func(ctx context.Context) error { return c.patch(ctx, p, types.JSONPatchType, patch) })
+	patch := revocation.Patch(pod, r.Names, &text)
+	err = r.writeOrFreeze(ctx, pod, func(ctx context.Context) error { return r.patch(ctx, pod, types.JSONPatchType, patch) })
 	if revocation.IsStale(err) {
 		return errStale
 	}
 	return client.IgnoreNotFound(err)
 }
 
-// merge returns the Pod's grant annotation with these mounts in place of the controller's entries.
-func (c *Controller) merge(p *corev1.Pod, mounts []grant.Mount) (string, error) {
-	return grant.Merge(p.Annotations[c.Names.Mounts], mounts, targetsOf(c.entries(p))...)
+// writeAttachments updates the Pod's attachments annotation, and keeps the entries of other writers.
+func (r *grantReconciler) writeAttachments(ctx context.Context, pod *corev1.Pod, desired desiredState) error {
+	if pod.Annotations[nodemounts.AttachmentsAnnotation] == "" && len(desired.attachments) == 0 {
+		return nil
+	}
+	current := nodemounts.PodAttachments(pod)
+	updated := slices.DeleteFunc(slices.Clone(current), func(a nodemounts.Attachment) bool { return isManaged(a.AttachedBy) })
+	problems := slices.Concat(desired.problems, r.credentialProblems(pod, desired.mounts))
+	for _, a := range desired.attachments {
+		for _, p := range problems {
+			if v1alpha1.OriginUID(a.AttachedBy) == p.objectUID && a.Target == p.target {
+				a.Code = p.code
+			}
+		}
+		updated = append(updated, a)
+	}
+	if slices.Equal(current, updated) {
+		return nil
+	}
+	var text []byte
+	if len(updated) > 0 {
+		var err error
+		if text, err = json.Marshal(updated); err != nil {
+			return err
+		}
+	}
+	_, err := r.annotate(ctx, pod, map[string]string{nodemounts.AttachmentsAnnotation: string(text)})
+	return err
 }
 
 // annotate sets annotations of a Pod, and removes those whose value is empty. If the Pod has changed since it
-// was read, nothing is written: the change triggers another reconcile.
-func (c *Controller) annotate(ctx context.Context, p *corev1.Pod, values map[string]string) (written bool, err error) {
+// was read, nothing is written; that change triggers another reconcile.
+func (r *grantReconciler) annotate(ctx context.Context, pod *corev1.Pod, values map[string]string) (written bool, err error) {
 	annotations := map[string]any{}
 	for name, value := range values {
 		annotations[name] = nil
@@ -175,9 +219,9 @@ func (c *Controller) annotate(ctx context.Context, p *corev1.Pod, values map[str
 			annotations[name] = value
 		}
 	}
-	body, err := json.Marshal(map[string]any{"metadata": map[string]any{"resourceVersion": p.ResourceVersion, "annotations": annotations}})
+	body, err := json.Marshal(map[string]any{"metadata": map[string]any{"resourceVersion": pod.ResourceVersion, "annotations": annotations}})
 	if err == nil {
-		err = c.patch(ctx, p, types.MergePatchType, body)
+		err = r.patch(ctx, pod, types.MergePatchType, body)
 	}
 	if apierrors.IsConflict(err) || apierrors.IsNotFound(err) {
 		return false, nil
@@ -185,47 +229,31 @@ func (c *Controller) annotate(ctx context.Context, p *corev1.Pod, values map[str
 	return err == nil, err
 }
 
-// patch patches a Pod and updates p from the response.
-func (c *Controller) patch(ctx context.Context, p *corev1.Pod, kind types.PatchType, body []byte) error {
+// patch patches a Pod and, on success, replaces *pod with the response.
+func (r *grantReconciler) patch(ctx context.Context, pod *corev1.Pod, patchType types.PatchType, body []byte) error {
 	var patched corev1.Pod
-	patched.Namespace, patched.Name = p.Namespace, p.Name
-	if err := c.client.Patch(ctx, &patched, client.RawPatch(kind, body)); err != nil {
+	patched.Namespace, patched.Name = pod.Namespace, pod.Name
+	if err := r.client.Patch(ctx, &patched, client.RawPatch(patchType, body)); err != nil {
 		return err
 	}
-	*p = patched
+	*pod = patched
 	return nil
 }
 
-// auditRefusals writes an audit line for each refusal that the previous reconcile did not have.
-func (c *Controller) auditRefusals(p *corev1.Pod, problems []problem) {
-	state, _ := c.states.get(p)
+// auditRefusals logs each refusal that is new since the previous reconcile.
+func (r *grantReconciler) auditRefusals(pod *corev1.Pod, problems []problem) {
+	previous, _ := r.audited.get(pod)
 	var current []audit.Record
-	for _, pr := range problems {
-		if pr.message == "" {
+	for _, p := range problems {
+		if p.message == "" {
 			continue
 		}
-		r := audit.Record{Action: audit.Refuse, Namespace: p.Namespace, Pod: p.Name, PodUID: string(p.UID), Mount: pr.mount, Code: pr.code}
-		current = append(current, r)
-		if !slices.Contains(state.audited, r) {
-			r.Node = p.Spec.NodeName // not part of the key: scheduling the Pod is no new refusal
-			audit.Log(c.Log, r)
+		record := audit.Record{Action: audit.Refuse, Namespace: pod.Namespace, Pod: pod.Name, PodUID: string(pod.UID), Mount: p.mount, Code: p.code}
+		current = append(current, record)
+		if !slices.Contains(previous, record) {
+			record.Node = pod.Spec.NodeName // set after the comparison, so that scheduling the Pod does not repeat the line
+			audit.Log(r.AuditLog, record)
 		}
 	}
-	state.audited = current
-	c.states.set(p, state)
-}
-
-// containsMount reports whether one of mounts equals m, whichever object granted it.
-func containsMount(mounts []grant.Mount, m grant.Mount) bool {
-	return slices.ContainsFunc(mounts, func(other grant.Mount) bool {
-		other.UID = m.UID
-		return other == m
-	})
-}
-
-func targetsOf(mounts []grant.Mount) (targets []string) {
-	for _, m := range mounts {
-		targets = append(targets, m.Target)
-	}
-	return targets
+	r.audited.set(pod, current)
 }

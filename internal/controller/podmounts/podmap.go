@@ -8,8 +8,8 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 )
 
-// podMap holds one value for each Pod. A Pod that is recreated under its name does not inherit it. One loop
-// writes it and any loop may read it, so stored values are never modified.
+// podMap holds one value per Pod. A Pod that is recreated under the same name does not inherit it.
+// One reconciler writes it and any may read it, so stored values must not be modified.
 type podMap[T any] struct {
 	mu     sync.Mutex // guards values; no other lock is taken under it
 	values map[types.NamespacedName]podValue[T]

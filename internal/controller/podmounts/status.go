@@ -3,7 +3,6 @@ package podmounts
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"reflect"
 	"regexp"
@@ -13,171 +12,191 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/reconcile"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
-	nodemounts "github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// mostPods is how many Pods a status names.
-const mostPods = 20
-
-// The condition, and its reasons beside the codes of the agent.
 const (
-	ready         = "Ready"
-	reasonMounted = "Mounted"
-	reasonNoPods  = "NoPods"
-	reasonWaiting = "Waiting"
+	// maxStatusPods limits the length of status.pods.
+	maxStatusPods = 20
+	// maxMessageLength limits a Pod's message, in characters. The API server rejects very long ones.
+	maxMessageLength = 2000
 )
 
-// validReason matches codes that the API server accepts as a reason. Any other would block the object's status.
+// The Ready condition. Its reason is one of these, or a grant.Code.
+const (
+	conditionReady = "Ready"
+	reasonMounted  = "Mounted"
+	reasonNoPods   = "NoPods"
+	reasonWaiting  = "Waiting"
+)
+
+// validReason matches the codes that the API server accepts as a reason. Any other would block status updates.
 var validReason = regexp.MustCompile(`^[A-Z][A-Z0-9_]{0,126}[A-Z0-9]$`)
 
-// tell writes what has come of an object.
-func (c *Controller) tell(ctx context.Context, r reconcile.Request) (reconcile.Result, error) {
-	var o v1alpha1.PodMounts
-	if err := c.client.Get(ctx, r.NamespacedName, &o); err != nil {
-		delete(c.tracked, r.NamespacedName)
-		return reconcile.Result{}, client.IgnoreNotFound(err)
-	}
-	rows, codes, err := c.rows(ctx, &o)
-	if err != nil {
-		return reconcile.Result{}, err
-	}
-	status := *o.Status.DeepCopy()
-	describe(&status, rows, codes, o.Generation)
-	if reflect.DeepEqual(status, o.Status) {
-		return reconcile.Result{}, nil
-	}
-	o.Status = status
-	return reconcile.Result{}, client.IgnoreNotFound(c.client.Status().Update(ctx, &o))
+// statusReconciler writes the status of PodMounts objects.
+type statusReconciler struct {
+	*shared
+	tracked map[types.NamespacedName]trackedTargets // needs no lock: there is one worker
 }
 
-// rows are the Pods of an object, and the codes of their failures by their names. The first is the one to tell of.
-func (c *Controller) rows(ctx context.Context, o *v1alpha1.PodMounts) (rows []v1alpha1.PodStatus, codes map[string]grant.Code, err error) {
-	before := c.trackedOf(o)
-	pods, err := c.podsWith(ctx, o, before.byPod)
+// SetupWithManager registers the reconciler.
+func (r *statusReconciler) SetupWithManager(mgr ctrl.Manager) error {
+	onPodEvent := enqueueAfter(r.StatusDelay, r.mapPodToObjects)
+	return ctrl.NewControllerManagedBy(mgr).Named("podmounts").For(&v1alpha1.PodMounts{}).
+		WithOptions(controllerOptions(1)).
+		Watches(&corev1.Pod{}, onPodEvent).
+		WatchesRawSource(r.statusTrigger.source(onPodEvent)).
+		Complete(r)
+}
+
+// Reconcile computes an object's status from its Pods, and writes it if it has changed.
+func (r *statusReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
+	var o v1alpha1.PodMounts
+	if err := r.client.Get(ctx, req.NamespacedName, &o); err != nil {
+		delete(r.tracked, req.NamespacedName)
+		return ctrl.Result{}, client.IgnoreNotFound(err)
+	}
+	results, targets, err := r.evaluatePods(ctx, &o)
+	if err != nil {
+		return ctrl.Result{}, err
+	}
+	r.track(&o, targets)
+	status := computeStatus(&o, results, metav1.NewTime(r.Clock.Now()))
+	if reflect.DeepEqual(status, o.Status) {
+		return ctrl.Result{}, nil
+	}
+	o.Status = status
+	return ctrl.Result{}, client.IgnoreNotFound(r.client.Status().Update(ctx, &o))
+}
+
+// podResult is an entry of status.pods with the code of its first failure.
+type podResult struct {
+	v1alpha1.PodStatus
+	code grant.Code
+}
+
+// rank sorts Pods that are not ready before ready ones, and within each group those with a failure first.
+func (p podResult) rank() (rank int) {
+	if p.Ready {
+		rank += 2
+	}
+	if p.code == "" {
+		rank++
+	}
+	return rank
+}
+
+// evaluatePods returns a result for each Pod of an object, most relevant first, and the targets to track
+// by Pod name.
+func (r *statusReconciler) evaluatePods(ctx context.Context, o *v1alpha1.PodMounts) (results []podResult, tracked map[string][]string, err error) {
+	previous := r.previousTargets(o)
+	pods, err := r.podsToEvaluate(ctx, o, previous)
 	if err != nil {
 		return nil, nil, err
 	}
-	codes = map[string]grant.Code{}
-	tracked := trackedTargets{o.UID, map[string][]string{}}
+	tracked = map[string][]string{}
 	for i := range pods {
-		p := &pods[i]
-		want, err := c.wanted(ctx, p)
+		pod := &pods[i]
+		desired, err := r.desiredState(ctx, pod)
 		if err != nil {
 			return nil, nil, err
 		}
-		targets, unmounting := c.removals(o, p, want.desiredMounts, before.byPod[p.Name])
+		targets, unmounting := r.pendingUnmounts(o, pod, desired.mounts, previous[pod.Name])
 		if len(targets) > 0 {
-			tracked.byPod[p.Name] = targets
+			tracked[pod.Name] = targets
 		}
-		var row v1alpha1.PodStatus
+		var result podResult
 		switch {
-		case c.selects(o, p) && !isEnding(p):
-			row, codes[p.Name] = c.row(o, p, want.desiredMounts, slices.Concat(c.problems(p, want), unmounting))
+		case r.selects(o, pod) && !isTerminating(pod):
+			result = r.evaluatePod(o, pod, desired.mounts, slices.Concat(r.allProblems(pod, desired), unmounting))
 		case len(unmounting) > 0:
-			row, codes[p.Name] = c.row(o, p, nil, unmounting)
+			result = r.evaluatePod(o, pod, nil, unmounting)
 		default:
 			continue
 		}
-		row.Targets = targets
-		rows = append(rows, row)
+		result.Targets = targets
+		results = append(results, result)
 	}
-	c.tracked[client.ObjectKeyFromObject(o)] = tracked
-	slices.SortFunc(rows, func(a, b v1alpha1.PodStatus) int {
-		rank := func(r v1alpha1.PodStatus) int { // failures first, then who waits
-			return map[bool]int{true: 2}[r.Ready] + map[bool]int{true: 1}[codes[r.Name] == ""]
-		}
-		return cmp.Or(rank(a)-rank(b), strings.Compare(a.Name, b.Name))
-	})
-	return rows, codes, nil
+	slices.SortFunc(results, func(a, b podResult) int { return cmp.Or(a.rank()-b.rank(), strings.Compare(a.Name, b.Name)) })
+	return results, tracked, nil
 }
 
-// unfit are the mounts that a Pod's grants cannot take, such as too many of them.
-func (c *Controller) unfit(p *corev1.Pod, desiredMounts []desiredMount) (problems []problem) {
-	has, mounts := c.entries(p), c.ready(p, desiredMounts)
-	if !slices.ContainsFunc(mounts, func(m grant.Mount) bool { return !containsMount(has, m) }) {
-		return nil
+// evaluatePod compares an object's desired mounts with the status that the Pod's agent reports. It ignores
+// the mounts and problems of other objects.
+func (r *statusReconciler) evaluatePod(o *v1alpha1.PodMounts, pod *corev1.Pod, desired []desiredMount, problems []problem) podResult {
+	result := podResult{PodStatus: v1alpha1.PodStatus{Name: pod.Name, Ready: true}}
+	var messages []string
+	report := func(message string, code grant.Code, optional bool) {
+		messages = append(messages, message)
+		result.code, result.Ready = cmp.Or(result.code, code), result.Ready && optional
 	}
-	_, err := c.merge(p, mounts)
-	refusal, isRefused := errors.AsType[*grant.Refusal](err)
-	for _, w := range desiredMounts {
-		if isRefused && !containsMount(has, w.Mount) {
-			problems = append(problems, w.from.problem(w.Mount, refusal.Code, refusal.Message))
+	hasProblem := map[string]bool{} // by target
+	for _, p := range problems {
+		if p.objectUID != o.UID {
+			continue
+		}
+		hasProblem[p.target] = true
+		if p.message != "" {
+			report(p.target+": "+p.message, p.code, p.optional)
 		}
 	}
-	return problems
-}
-
-// answer is that of a Pod's agent, and whether it is about what the Pod is granted now.
-func (c *Controller) answer(p *corev1.Pod) (answer grant.Status, isAnswered bool) {
-	text := p.Annotations[c.Names.Mounts]
-	answer, err := grant.DecodeStatus(p.Annotations[c.Names.Ready])
-	return answer, text == "" || err == nil && answer.Hash == grant.Decode(text).Hash && !nodemounts.IsStale(p, answer)
-}
-
-// mostText is how many characters the message of a Pod has: the API server refuses statuses with very long ones.
-const mostText = 2000
-
-// row is what a Pod has of an object, by the answer of its agent.
-func (c *Controller) row(o *v1alpha1.PodMounts, p *corev1.Pod, desiredMounts []desiredMount, problems []problem) (v1alpha1.PodStatus, grant.Code) {
-	var missing []string
-	var first grant.Code
-	isReady := true
-	fail := func(target string, code grant.Code, message string, isOptional bool) {
-		missing, first, isReady = append(missing, target+": "+message), cmp.Or(first, code), isReady && isOptional
+	granted := r.managedMounts(pod)
+	status, upToDate := r.agentStatus(pod)
+	if !upToDate {
+		report("waiting for the agent of its node", "", false)
 	}
-	for _, pr := range problems {
-		if pr.of == o.UID && pr.message != "" {
-			fail(pr.target, pr.code, pr.message, pr.isOptional)
+	for _, m := range desired {
+		if !upToDate || m.spec.object.UID != o.UID || hasProblem[m.spec.Target] {
+			continue
 		}
-	}
-	has := c.entries(p)
-	answer, isAnswered := c.answer(p)
-	if !isAnswered {
-		missing, isReady = append(missing, "waiting for the agent of its node"), false
-	}
-	for _, w := range desiredMounts {
-		key, isMounted := w.Target, slices.Contains(answer.Mounted, w.Target)
-		if answer.Failed[key] == "" && !isMounted {
+		key, mounted := m.Target, slices.Contains(status.Mounted, m.Target)
+		if status.Failed[key] == "" && !mounted {
 			key = grant.WholeSet
 		}
-		code := answer.Failed[key]
-		switch {
-		case !isAnswered, w.from.of.UID != o.UID, slices.ContainsFunc(problems, func(pr problem) bool { return pr.of == o.UID && pr.target == w.from.Target }):
-		case !containsMount(has, w.Mount), code == "" && !isMounted: // another folder may have the target still
-			missing, isReady = append(missing, w.Target+": not there yet"), false
-		case code != "": // HELD at a mounted target: a process holds the mount that it replaced
-			fail(w.Target, code, cmp.Or(answer.Messages[key], string(code)), w.from.isAttached && !code.Transient() && code != grant.CodeHeld)
+		switch code := status.Failed[key]; {
+		case !containsMount(granted, m.Mount), code == "" && !mounted: // the target may still hold a different mount
+			report(m.Target+": not mounted yet", "", false)
+		case code != "": // CodeHeld on a mounted target means that a process still holds the mount it replaced
+			report(m.Target+": "+cmp.Or(status.Messages[key], string(code)), code, m.spec.optional && !code.Transient() && code != grant.CodeHeld)
 		}
 	}
-	if first != "" && !validReason.MatchString(string(first)) {
-		first = grant.CodeMountFailed
+	if result.code != "" && !validReason.MatchString(string(result.code)) {
+		result.code = grant.CodeMountFailed
 	}
-	return v1alpha1.PodStatus{Name: p.Name, Ready: isReady, Message: fmt.Sprintf("%.*s", mostText, strings.Join(missing, "; "))}, first
+	result.Message = fmt.Sprintf("%.*s", maxMessageLength, strings.Join(messages, "; "))
+	return result
 }
 
-func describe(s *v1alpha1.PodMountsStatus, rows []v1alpha1.PodStatus, codes map[string]grant.Code, generation int64) {
-	whole := 0
-	for _, r := range rows {
-		if r.Ready {
-			whole++
+// computeStatus returns an object's new status. The Ready condition describes the first result.
+func computeStatus(o *v1alpha1.PodMounts, results []podResult, now metav1.Time) v1alpha1.PodMountsStatus {
+	status := v1alpha1.PodMountsStatus{Conditions: slices.Clone(o.Status.Conditions)}
+	ready := 0
+	for i, result := range results {
+		if result.Ready {
+			ready++
+		}
+		if i < maxStatusPods {
+			status.Pods = append(status.Pods, result.PodStatus)
 		}
 	}
-	s.Summary, s.Pods = fmt.Sprintf("%d/%d", whole, len(rows)), rows[:min(len(rows), mostPods)]
-	is := metav1.Condition{Type: ready, Status: metav1.ConditionFalse, ObservedGeneration: generation}
+	status.Summary = fmt.Sprintf("%d/%d", ready, len(results))
+
+	c := metav1.Condition{Type: conditionReady, Status: metav1.ConditionFalse, ObservedGeneration: o.Generation, LastTransitionTime: now}
 	switch {
-	case len(rows) == 0:
-		is.Reason, is.Message = reasonNoPods, "no running Pod with the gateway's label matches spec.pods"
-	case whole == len(rows) && rows[0].Message != "":
-		is.Status, is.Reason, is.Message = metav1.ConditionTrue, string(codes[rows[0].Name]), fmt.Sprintf("%s starts without %s", rows[0].Name, rows[0].Message)
-	case whole == len(rows):
-		is.Status, is.Reason, is.Message = metav1.ConditionTrue, reasonMounted, fmt.Sprintf("%d of %d Pods have all folders", whole, len(rows))
+	case len(results) == 0:
+		c.Reason, c.Message = reasonNoPods, "no running Pod with the gateway's label matches spec.pods"
+	case ready < len(results):
+		c.Reason, c.Message = string(cmp.Or(results[0].code, reasonWaiting)), fmt.Sprintf("%s: %s", results[0].Name, results[0].Message)
+	case results[0].Message != "": // an attachment is missing
+		c.Status, c.Reason, c.Message = metav1.ConditionTrue, string(results[0].code), fmt.Sprintf("%s starts without %s", results[0].Name, results[0].Message)
 	default:
-		is.Reason, is.Message = string(cmp.Or(codes[rows[0].Name], reasonWaiting)), fmt.Sprintf("%s: %s", rows[0].Name, rows[0].Message)
+		c.Status, c.Reason, c.Message = metav1.ConditionTrue, reasonMounted, fmt.Sprintf("%d of %d Pods have all mounts", ready, len(results))
 	}
-	meta.SetStatusCondition(&s.Conditions, is)
+	meta.SetStatusCondition(&status.Conditions, c)
+	return status
 }

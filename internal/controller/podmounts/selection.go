@@ -1,0 +1,189 @@
+package podmounts
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/types"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
+)
+
+// Cache indexes. They keep the cost of an event independent of the number of Pods and objects.
+const (
+	podsByName         = "metadata.name"
+	podsByOrigin       = "origin"      // by the UIDs of the objects that their grant entries come from
+	objectsBySelector  = "selector"    // by selectorKey and by uidKey
+	objectsByStatusPod = "status.pods" // by the names of the Pods in their status
+)
+
+// maxIndexedLabels is the number of Pod labels up to which each is looked up in the index. Above it, all
+// objects of the namespace are scanned instead, because a tenant can add thousands of labels.
+const maxIndexedLabels = 64
+
+// readOnly skips the deep copy for lists whose items are not modified.
+const readOnly = client.UnsafeDisableDeepCopy
+
+type index struct {
+	object client.Object
+	name   string
+	keys   client.IndexerFunc
+}
+
+func (s *shared) indexes() []index {
+	return []index{
+		{&corev1.Pod{}, podsByName, func(o client.Object) []string { return []string{o.GetName()} }},
+		{&corev1.Pod{}, podsByOrigin, func(o client.Object) (uids []string) {
+			for _, m := range s.managedMounts(o.(*corev1.Pod)) {
+				uids = append(uids, string(v1alpha1.OriginUID(m.UID)))
+			}
+			return uids
+		}},
+		{&v1alpha1.PodMounts{}, objectsBySelector, func(o client.Object) []string {
+			return []string{selectorKey(o.(*v1alpha1.PodMounts).Spec.Pods), uidKey(o.GetUID())}
+		}},
+		{&v1alpha1.PodMounts{}, objectsByStatusPod, func(o client.Object) (names []string) {
+			for _, p := range o.(*v1alpha1.PodMounts).Status.Pods {
+				names = append(names, p.Name)
+			}
+			return names
+		}},
+	}
+}
+
+// selectorKey returns an index key for a property that all selected Pods have: their name, their claim or
+// one label. It returns "any" for a selector that has only expressions.
+func selectorKey(p v1alpha1.PodSelector) string {
+	switch {
+	case p.Name != "":
+		return "name " + p.Name
+	case p.SandboxClaim != "":
+		return "claim " + p.SandboxClaim
+	case p.Selector != nil && len(p.Selector.MatchLabels) > 0:
+		first := slices.Min(slices.Collect(maps.Keys(p.Selector.MatchLabels)))
+		return "label " + first + " " + p.Selector.MatchLabels[first]
+	}
+	return "any"
+}
+
+func uidKey(uid types.UID) string { return "uid " + string(uid) }
+
+// selects reports whether an object applies to a Pod. Until the Pod's claim has been looked up, as after a
+// restart, an object for a claim applies only if the Pod already has an entry from it. The entry's uid
+// includes a digest of the claim's name, so it stops matching when spec.pods.sandboxClaim changes.
+func (s *shared) selects(o *v1alpha1.PodMounts, pod *corev1.Pod) bool {
+	if o.Spec.Pods.SandboxClaim == "" {
+		return o.Spec.Pods.Matches(pod)
+	}
+	if claim, known := s.claimOf(pod); known {
+		return selectsClaim(o, claim)
+	}
+	origin := o.Origin()
+	return selectsClaim(o, claimRef{o.Spec.Pods.SandboxClaim, types.UID(pod.Labels[agentsandbox.ClaimUIDLabel])}) &&
+		slices.ContainsFunc(s.managedMounts(pod), func(m grant.Mount) bool { return m.UID == origin })
+}
+
+// selectsClaim reports whether an object names a claim. An object that is owned by a claim never applies
+// to a later claim of the same name, even if it has not been garbage collected yet.
+func selectsClaim(o *v1alpha1.PodMounts, claim claimRef) bool {
+	return claim.name != "" && claim.name == o.Spec.Pods.SandboxClaim && !slices.ContainsFunc(o.OwnerReferences, func(owner metav1.OwnerReference) bool {
+		return owner.Kind == agentsandbox.ClaimKind && owner.UID != claim.uid
+	})
+}
+
+// podsFor returns the Pods that an object selects, and those that still have grant entries from it.
+func (s *shared) podsFor(ctx context.Context, o *v1alpha1.PodMounts) ([]corev1.Pod, error) {
+	options := []client.ListOption{client.InNamespace(o.Namespace), readOnly}
+	switch {
+	case o.Spec.Pods.Name != "":
+		options = append(options, client.MatchingFields{podsByName: o.Spec.Pods.Name})
+	case o.Spec.Pods.SandboxClaim != "":
+		options = append(options, client.HasLabels{agentsandbox.ClaimUIDLabel})
+	default:
+		selector, err := metav1.LabelSelectorAsSelector(o.Spec.Pods.Selector)
+		if err != nil {
+			selector = labels.Nothing()
+		}
+		options = append(options, client.MatchingLabelsSelector{Selector: selector})
+	}
+	var candidates, granted corev1.PodList
+	err := errors.Join(
+		s.client.List(ctx, &candidates, options...),
+		s.client.List(ctx, &granted, client.InNamespace(o.Namespace), client.MatchingFields{podsByOrigin: string(o.UID)}, readOnly),
+	)
+	pods := append(slices.DeleteFunc(candidates.Items, func(p corev1.Pod) bool { return !s.selects(o, &p) }), granted.Items...)
+	seen := make(map[string]bool, len(pods))
+	return slices.DeleteFunc(pods, func(p corev1.Pod) bool {
+		duplicate := seen[p.Name]
+		seen[p.Name] = true
+		return duplicate
+	}), err
+}
+
+// objectsFor returns the objects that select a Pod, oldest first.
+func (s *shared) objectsFor(ctx context.Context, pod *corev1.Pod) (objects []v1alpha1.PodMounts, err error) {
+	collect := func(options ...client.ListOption) {
+		var list v1alpha1.PodMountsList
+		err = errors.Join(err, s.client.List(ctx, &list, append(options, client.InNamespace(pod.Namespace), readOnly)...))
+		objects = append(objects, slices.DeleteFunc(list.Items, func(o v1alpha1.PodMounts) bool { return !s.selects(&o, pod) })...)
+	}
+	if len(pod.Labels) > maxIndexedLabels {
+		collect()
+	} else {
+		for _, key := range s.selectorKeysOf(pod) {
+			collect(client.MatchingFields{objectsBySelector: key})
+		}
+	}
+	slices.SortFunc(objects, func(a, b v1alpha1.PodMounts) int {
+		return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp.Time), strings.Compare(a.Name, b.Name))
+	})
+	return slices.CompactFunc(objects, func(a, b v1alpha1.PodMounts) bool { return a.UID == b.UID }), err
+}
+
+// selectorKeysOf returns every key of objectsBySelector under which an object that selects pod may be.
+func (s *shared) selectorKeysOf(pod *corev1.Pod) []string {
+	keys := []string{selectorKey(v1alpha1.PodSelector{}), selectorKey(v1alpha1.PodSelector{Name: pod.Name})}
+	switch claim, known := s.claimOf(pod); {
+	case claim.name != "":
+		keys = append(keys, selectorKey(v1alpha1.PodSelector{SandboxClaim: claim.name}))
+	case !known:
+		for _, m := range s.managedMounts(pod) {
+			keys = append(keys, uidKey(v1alpha1.OriginUID(m.UID)))
+		}
+	}
+	for key, value := range pod.Labels {
+		keys = append(keys, selectorKey(v1alpha1.PodSelector{Selector: metav1.SetAsLabelSelector(labels.Set{key: value})}))
+	}
+	return keys
+}
+
+// mapObjectToPods is a handler.MapFunc from a PodMounts to the Pods that it affects.
+func (s *shared) mapObjectToPods(ctx context.Context, o client.Object) (requests []ctrl.Request) {
+	pods, _ := s.podsFor(ctx, o.(*v1alpha1.PodMounts)) // reads only the cache
+	for i := range pods {
+		requests = append(requests, requestFor(&pods[i]))
+	}
+	return requests
+}
+
+// mapPodToObjects is a handler.MapFunc from a Pod to the objects whose status depends on it.
+func (s *shared) mapPodToObjects(ctx context.Context, pod client.Object) (requests []ctrl.Request) {
+	objects, _ := s.objectsFor(ctx, pod.(*corev1.Pod)) // both calls read only the cache
+	var reporting v1alpha1.PodMountsList
+	_ = s.client.List(ctx, &reporting, client.InNamespace(pod.GetNamespace()), client.MatchingFields{objectsByStatusPod: pod.GetName()}, readOnly)
+	for _, o := range append(objects, reporting.Items...) {
+		requests = append(requests, requestFor(&o))
+	}
+	return requests
+}

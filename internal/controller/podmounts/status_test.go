@@ -1,0 +1,98 @@
+package podmounts
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// expectReady reconciles an object's status, and checks and returns its Ready condition.
+func (f *fixture) expectReady(o *v1alpha1.PodMounts, status metav1.ConditionStatus, reason, text string) metav1.Condition {
+	f.Helper()
+	f.reconcile(f.statuses, o)
+	f.reload(o)
+	c := meta.FindStatusCondition(o.Status.Conditions, conditionReady)
+	if c == nil || c.Status != status || c.Reason != reason || !strings.Contains(c.Message, text) {
+		f.Fatalf("the condition is %+v, want %s, %s and %q", c, status, reason, text)
+	}
+	return *c
+}
+
+func TestTheStatusFollowsTheAgentAndIsWrittenOnlyWhenItChanges(t *testing.T) {
+	f := newFixture(t)
+	o := f.createObject("o", v1alpha1.PodSelector{Name: "pod"}, home("home"))
+	f.expectReady(o, metav1.ConditionFalse, reasonNoPods, "")
+	pod := f.createPod("pod")
+	f.expectReady(o, metav1.ConditionFalse, reasonWaiting, "home: not mounted yet")
+	f.expectGrant(pod, "home")
+	f.expectReady(o, metav1.ConditionFalse, reasonWaiting, "waiting for the agent")
+	f.report(pod, map[string]grant.Code{"home": grant.CodeMountDead})
+	f.expectReady(o, metav1.ConditionFalse, string(grant.CodeMountDead), "pod: home: ")
+
+	f.clock.Step(time.Minute)
+	f.report(pod, nil)
+	if c := f.expectReady(o, metav1.ConditionTrue, reasonMounted, "1 of 1"); !c.LastTransitionTime.Time.Equal(f.clock.Now()) {
+		t.Errorf("the last transition was at %s", c.LastTransitionTime)
+	}
+	version := o.ResourceVersion
+	f.clock.Step(time.Minute)
+	if f.expectReady(o, metav1.ConditionTrue, reasonMounted, ""); o.ResourceVersion != version {
+		t.Error("an unchanged status was written")
+	}
+}
+
+func TestTheStatusListsFailedThenWaitingPodsUpToALimit(t *testing.T) {
+	f := newFixture(t)
+	o := f.createObject("o", v1alpha1.PodSelector{Selector: metav1.SetAsLabelSelector(map[string]string{"team": "a"})}, home("home"))
+	for i := range maxStatusPods {
+		pod := f.createPod(fmt.Sprint("a-ready-", i))
+		f.expectGrant(pod, "home")
+		f.report(pod, nil)
+	}
+	f.createPod("b-waiting")
+	failed := f.createPod("c-failed")
+	f.expectGrant(failed, "home")
+	f.report(failed, map[string]grant.Code{"home": grant.CodeMountFailed})
+	f.expectReady(o, metav1.ConditionFalse, string(grant.CodeMountFailed), "c-failed: ")
+	if s := o.Status; s.Summary != "20/22" || len(s.Pods) != maxStatusPods || s.Pods[1].Name != "b-waiting" {
+		t.Errorf("the status is %+v", s)
+	}
+}
+
+func TestAnObjectIsReadyWithoutAnAttachmentThatCannotBeMounted(t *testing.T) {
+	f := newFixture(t)
+	pod := f.createPod("pod")
+	o := f.createObject("o", byName(pod))
+	f.update(o, func() {
+		o.Spec.Attachments = []v1alpha1.Attachment{{UID: "a", Kind: "files", Delivery: "local-bridge", Target: "thesis"}}
+	})
+	f.expectGrant(pod)
+	f.expectReady(o, metav1.ConditionTrue, string(grant.CodeBridgeNotPrepared), "pod starts without thesis")
+}
+
+func TestAnObjectIsNotReadyUntilARemovedMountIsReleased(t *testing.T) {
+	f := newFixture(t)
+	pod := f.createPod("pod")
+	o := f.createObject("o", byName(pod), home("kept"), home("removed"))
+	f.expectGrant(pod, "kept", "removed")
+	f.report(pod, nil)
+	f.expectReady(o, metav1.ConditionTrue, reasonMounted, "")
+
+	f.update(o, func() { o.Spec.Mounts = o.Spec.Mounts[:1] })
+	f.expectReady(o, metav1.ConditionFalse, reasonWaiting, "removed: waiting for the unmount")
+	f.expectGrant(pod, "kept")
+	f.expectReady(o, metav1.ConditionFalse, reasonWaiting, "removed: waiting for the unmount")
+	f.restart(interceptor.Funcs{})
+	f.report(pod, map[string]grant.Code{"removed": grant.CodeHeld})
+	f.expectReady(o, metav1.ConditionFalse, string(grant.CodeHeld), "removed: ")
+	f.report(pod, nil)
+	f.expectReady(o, metav1.ConditionTrue, reasonMounted, "")
+}
