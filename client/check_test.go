@@ -413,7 +413,7 @@ func breaksNoGuarantee(s shape) bool {
 	}, s.name)
 }
 
-func TestATemplateThatBreaksARuleIsRefusedForIt(t *testing.T) {
+func TestATemplateThatBreaksARuleIsRefusedWithItsReason(t *testing.T) {
 	for _, s := range refused() {
 		t.Run(s.name, func(t *testing.T) {
 			p := template(t)
@@ -500,7 +500,7 @@ func TestAllProblemsAreListedAtOnce(t *testing.T) {
 	}
 }
 
-func TestAPodIsCheckedWithItsGrantAndAnswer(t *testing.T) {
+func TestCheckPodAcceptsAGrantAndAStatus(t *testing.T) {
 	created := template(t)
 	p := &corev1.Pod{ObjectMeta: created.ObjectMeta, Spec: created.Spec}
 	p.Annotations = map[string]string{names.Mounts: "[]", names.Ready: "{}"}
@@ -513,7 +513,7 @@ func TestAPodIsCheckedWithItsGrantAndAnswer(t *testing.T) {
 	}
 }
 
-func TestADeploymentHasNamesOfItsOwn(t *testing.T) {
+func TestRulesUseCustomNames(t *testing.T) {
 	rules := client.Rules{
 		Names: grant.NamesFor("example.org"), Volume: "folders", Trusted: []string{"helper"}, Blocker: "first", SandboxedRuntimes: []string{"vm"},
 	}
@@ -548,7 +548,7 @@ func unsupported(p *podTemplate) string {
 	return podinfo.Read(pod, names, pol.VolumeName).Unsupported(pol)
 }
 
-func TestTheAgentTakesWhateverPasses(t *testing.T) {
+func TestTheAgentSupportsEveryPodThatPassesTheCheck(t *testing.T) {
 	judge := func(t *testing.T, p *podTemplate) (passes, supported bool) {
 		t.Helper()
 		err, reason := client.CheckTemplate(client.Rules{}, p), unsupported(p)

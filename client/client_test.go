@@ -74,7 +74,7 @@ func TestABadGrantIsRefusedBeforeAnythingIsSent(t *testing.T) {
 	}
 }
 
-func TestAWriterThatAlwaysComesTooLateTriesUntilItsContextEnds(t *testing.T) {
+func TestConflictsAreRetriedUntilTheContextIsDone(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, api := inMemory(t)
 		tries := 0
@@ -98,7 +98,7 @@ func TestAWriterThatAlwaysComesTooLateTriesUntilItsContextEnds(t *testing.T) {
 
 // The API server compares resource versions first, so the writer learns of a
 // conflict, and must not take the next Pod for its own.
-func TestAPodMadeAgainBetweenReadingAndWritingIsNotGrantedOn(t *testing.T) {
+func TestAPodRecreatedBetweenReadAndWriteGetsNoGrant(t *testing.T) {
 	p, api := inMemory(t)
 	fails(api, "patch", func(n int) error {
 		if n > 1 {
@@ -120,7 +120,7 @@ func TestAPodMadeAgainBetweenReadingAndWritingIsNotGrantedOn(t *testing.T) {
 	}
 }
 
-func TestARefusalOfTheAPIIsPassedOnAsItCame(t *testing.T) {
+func TestAPIErrorsAreWrapped(t *testing.T) {
 	p, api := inMemory(t)
 	req := p.grants(home("ada"))
 	fails(api, "patch", func(int) error { return forbidden() })
@@ -140,7 +140,7 @@ func TestARefusalOfTheAPIIsPassedOnAsItCame(t *testing.T) {
 	}
 }
 
-func TestAWaitLivesThroughAnAPIThatIsAway(t *testing.T) {
+func TestWaitSurvivesAnAPIOutage(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, api := inMemory(t)
 		req := p.grants(home("ada"))
@@ -167,7 +167,7 @@ func TestAWaitLivesThroughAnAPIThatIsAway(t *testing.T) {
 	})
 }
 
-func TestAWaitThatEndsWhileTheAPIIsAwaySaysSo(t *testing.T) {
+func TestATimeoutDuringAnOutageIncludesTheAPIError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, api := inMemory(t)
 		req := p.grants(home("ada"))
@@ -189,7 +189,7 @@ func TestAWaitThatEndsWhileTheAPIIsAwaySaysSo(t *testing.T) {
 }
 
 // The words are those of client-go's own limiter, which sends nothing.
-func TestAWaitWhoseClientHoldsItsQuestionsBackEndsWithItsContextAlone(t *testing.T) {
+func TestAThrottledWaitReturnsOnlyTheContextError(t *testing.T) {
 	for name, from := range map[string]int{"from the first": 1, "later": 2} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -215,7 +215,7 @@ func TestAWaitWhoseClientHoldsItsQuestionsBackEndsWithItsContextAlone(t *testing
 }
 
 // Watches end in four ways, and each time the answer must not be missed.
-func TestAWaitSurvivesEveryEndOfAWatch(t *testing.T) {
+func TestWaitSurvivesClosedWatches(t *testing.T) {
 	ctxErr := func() watch.Interface {
 		w := watch.NewFake()
 		w.Stop()
@@ -342,7 +342,7 @@ func refusalsComeThrough(t *testing.T, s *apiserver.Server) {
 	}
 }
 
-func TestAServerThatIsNoAPIServerDoesNotSayThatAPodIsMissing(t *testing.T) {
+func TestA404FromAnotherServerIsNotErrPodNotFound(t *testing.T) {
 	for name, c := range map[string]struct {
 		code int
 		body string

@@ -317,7 +317,7 @@ func TestTwoContentsOfOneTargetAreRefused(t *testing.T) {
 	}
 }
 
-func TestAContentThatIsNotServedIsReturnedForTheLaunchToDecide(t *testing.T) {
+func TestAnUnsupportedContentIsReturnedToTheCaller(t *testing.T) {
 	l := everything()
 	private := repository("private")
 	private.Private = true

@@ -10,7 +10,7 @@ import (
 )
 
 // docs/tasks/environment-contents.md has the same table.
-func TestWhatEachLaunchIsGranted(t *testing.T) {
+func TestEachLaunchGetsTheExpectedMounts(t *testing.T) {
 	attached := func(kind, delivery, target string) client.Attachment {
 		return client.Attachment{Kind: kind, Delivery: delivery, Source: "some/" + target, Target: target, Bridge: "b7"}
 	}
@@ -58,7 +58,7 @@ func TestWhatEachLaunchIsGranted(t *testing.T) {
 	}
 }
 
-func TestWhatAnAttachmentIsMountedAs(t *testing.T) {
+func TestAnAttachmentBecomesAMountOfItsKind(t *testing.T) {
 	want := map[string]grant.Kind{"files mount": grant.KindFiles, "cloud-storage mount": grant.KindCloudStorage}
 	for _, kind := range []string{"files", "dataset", "volume", "cloud-storage", "datasource", "data-server", "mcp", "environment"} {
 		want[kind+" local-bridge"] = grant.KindLocalBridge
@@ -71,7 +71,7 @@ func TestWhatAnAttachmentIsMountedAs(t *testing.T) {
 	}
 }
 
-func TestASandboxStartsWithoutAnAttachmentThatCannotBeHad(t *testing.T) {
+func TestASandboxStartsWithoutAnUnavailableAttachment(t *testing.T) {
 	bridge := client.Attachment{UID: "a1", Kind: "files", Delivery: "local-bridge", Bridge: "01HB", Target: "thesis", Mode: grant.ReadOnly}
 	missing, photos := bridge, client.Attachment{UID: "a2", Kind: "cloud-storage", Delivery: "mount", Source: "b/photos", Target: "photos"}
 	missing.Bridge = ""
@@ -102,7 +102,7 @@ func TestASandboxStartsWithoutAnAttachmentThatCannotBeHad(t *testing.T) {
 	}
 }
 
-func TestWhatIsWrongWithALaunchIsListedByItsFields(t *testing.T) {
+func TestProblemsOfALaunchAreListedByField(t *testing.T) {
 	l := everything()
 	l.Mounts = []grant.Mount{home("team"), {Kind: grant.KindFiles, Source: "../etc", Target: "etc"}}
 	l.Attachments = []client.Attachment{{Kind: "files", Delivery: "mount", Source: "home/b", Target: "team"}, {Kind: "files", Delivery: "mount", Source: "home/c", Target: "."}}
@@ -114,7 +114,7 @@ func TestWhatIsWrongWithALaunchIsListedByItsFields(t *testing.T) {
 	}
 }
 
-func aPodTellsWhatIsAttached(t *testing.T, p *pod) {
+func aPodListsItsAttachments(t *testing.T, p *pod) {
 	p.UID = p.now().UID
 	l := everything()
 	l.Attachments = []client.Attachment{

@@ -21,7 +21,7 @@ func running(ids ...string) corev1.PodStatus {
 	return st
 }
 
-func TestAStatusIsStaleOnceItsContainersAreGone(t *testing.T) {
+func TestAStatusIsStaleOnceItsContainersHaveExited(t *testing.T) {
 	exited := corev1.PodStatus{ContainerStatuses: []corev1.ContainerStatus{{
 		ContainerID: "a", State: corev1.ContainerState{Terminated: &corev1.ContainerStateTerminated{ExitCode: 255}},
 	}}}
@@ -59,7 +59,7 @@ func TestAStatusIsStaleOnceItsContainersAreGone(t *testing.T) {
 	}
 }
 
-func TestAWaitDoesNotEndWithTheStatusFromBeforeAReboot(t *testing.T) {
+func TestWaitIgnoresAStatusFromBeforeAReboot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := inMemory(t)
 		req := p.grants(home("ada"))

@@ -29,26 +29,26 @@ var names = grant.NamesFor("")
 // suite is what holds on every Kubernetes API, the one in memory and a real one.
 func suite() map[string]func(*testing.T, *pod) {
 	return map[string]func(*testing.T, *pod){
-		"a grant removes the old answer":                          grantRemovesTheOldAnswer,
-		"a removed grant takes the answer with it":                clearTakesTheAnswerWithIt,
+		"a grant removes the old status":                          grantRemovesTheOldStatus,
+		"Clear removes the status too":                            clearRemovesTheStatus,
 		"writers at once lose nothing":                            writersAtOnceLoseNothing,
 		"a Pod that keeps changing loses its mounts":              aChangingPodLosesItsMounts,
 		"what another writer granted stays":                       othersGrantsStay,
 		"a writer replaces what is its own":                       aWriterReplacesItsOwnAlone,
 		"removing what is not granted writes nothing":             removingWhatIsNotGrantedWritesNothing,
 		"an annotation that cannot be read is not overwritten":    unreadableIsNotMerged,
-		"a wait ends with the answer to its set and no other":     waitEndsWithItsAnswer,
-		"a wait goes on while it is only not there yet":           waitGoesOnWhileItIsNotThereYet,
-		"a wait ends with a failure beside what is not there yet": waitEndsWithAFailure,
-		"an answer to an equal set before is no answer":           equalSetIsAnsweredAnew,
+		"Wait returns only the status of its own set":             waitReturnsItsStatus,
+		"Wait continues after a transient code":                   waitContinuesWhilePending,
+		"Wait returns a failure despite transient codes":          waitEndsWithAFailure,
+		"the status of an earlier equal set is ignored":           equalSetGetsANewStatus,
 		"a wait for a set that was replaced ends":                 replacedSetEndsTheWait,
 		"a set of other kinds is another set, with the same hash": otherKindsAreAnotherSet,
-		"a wait for a Pod that goes ends":                         waitEndsWithThePod,
+		"Wait fails if the Pod is deleted":                        waitEndsWithThePod,
 		"a wait for a Pod that finishes ends":                     waitEndsWithAFinishedPod,
-		"a Pod made again under its name is another one":          madeAgainIsAnotherPod,
+		"a recreated Pod is a different Pod":                      recreatedPodIsAnotherPod,
 		"a wait lasts as long as its context":                     waitLastsAsLongAsItsContext,
 		"a Pod without a grant has nothing to wait for":           nothingToWaitFor,
-		"a Pod tells what is attached, and no source of it":       aPodTellsWhatIsAttached,
+		"a Pod lists its attachments without their sources":       aPodListsItsAttachments,
 	}
 }
 
@@ -188,7 +188,7 @@ func ready(a client.Request, mounted ...string) grant.Status {
 	return grant.Status{Hash: a.Hash, State: grant.StateReady, Mounted: mounted}
 }
 
-func grantRemovesTheOldAnswer(t *testing.T, p *pod) {
+func grantRemovesTheOldStatus(t *testing.T, p *pod) {
 	p.answer(grant.Status{Hash: "old", State: grant.StateReady})
 	req := p.grants(home("ada"))
 	now := p.now()
@@ -201,7 +201,7 @@ func grantRemovesTheOldAnswer(t *testing.T, p *pod) {
 	}
 }
 
-func clearTakesTheAnswerWithIt(t *testing.T, p *pod) {
+func clearRemovesTheStatus(t *testing.T, p *pod) {
 	p.answer(ready(p.grants(home("ada")), "ada"))
 	for range 2 { // the second finds nothing
 		must(t, p.client.Clear(t.Context(), p.PodRef))
@@ -326,7 +326,7 @@ func unreadableIsNotMerged(t *testing.T, p *pod) {
 	p.grants(home("ada"))
 }
 
-func waitEndsWithItsAnswer(t *testing.T, p *pod) {
+func waitReturnsItsStatus(t *testing.T, p *pod) {
 	req := p.grants(home("ada"))
 	result := p.waits(req)
 	p.answer(grant.Status{Hash: "0000000000000000", State: grant.StateReady, Mounted: []string{"other"}})
@@ -344,7 +344,7 @@ func waitEndsWithItsAnswer(t *testing.T, p *pod) {
 	}
 }
 
-func equalSetIsAnsweredAnew(t *testing.T, p *pod) {
+func equalSetGetsANewStatus(t *testing.T, p *pod) {
 	first := p.grants(home("ada"))
 	p.answer(ready(first, "ada"))
 	second := p.grants(home("ada"))
@@ -426,7 +426,7 @@ func waitEndsWithAFinishedPod(t *testing.T, p *pod) {
 	p.grants()
 }
 
-func madeAgainIsAnotherPod(t *testing.T, p *pod) {
+func recreatedPodIsAnotherPod(t *testing.T, p *pod) {
 	p.UID = p.now().UID
 	req := p.grants(home("ada"))
 	p.delete()

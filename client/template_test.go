@@ -77,7 +77,7 @@ func TestAnImageIsEnoughForAPooledPod(t *testing.T) {
 	}
 }
 
-func TestWhatARuntimeSaysIsInItsTemplate(t *testing.T) {
+func TestEveryRuntimeFieldReachesTheTemplate(t *testing.T) {
 	r := full()
 	created, err := client.PodTemplate(r)
 	must(t, err)
@@ -111,7 +111,7 @@ func TestWhatARuntimeSaysIsInItsTemplate(t *testing.T) {
 }
 
 // The API takes whole seconds: less than was asked for would be too little.
-func TestTheTimeToEndIsRoundedUp(t *testing.T) {
+func TestTheTerminationGracePeriodIsRoundedUp(t *testing.T) {
 	for grace, want := range map[time.Duration]int64{time.Nanosecond: 1, 500 * time.Millisecond: 1, time.Second: 1, 1001 * time.Millisecond: 2} {
 		created, err := client.PodTemplate(client.Runtime{Image: "jupyter", TerminationGracePeriod: grace})
 		must(t, err)
@@ -136,7 +136,7 @@ func TestATemplateSharesNothingWithItsRuntime(t *testing.T) {
 	}
 }
 
-func TestARuntimeThatAsksForTooMuchIsRefused(t *testing.T) {
+func TestARuntimeThatBreaksARuleIsRefused(t *testing.T) {
 	for name, c := range map[string]struct {
 		reason client.Reason
 		change func(*client.Runtime)
@@ -174,7 +174,7 @@ func TestARuntimeThatAsksForTooMuchIsRefused(t *testing.T) {
 	}
 }
 
-func TestARuntimeThatLacksSomethingIsRefused(t *testing.T) {
+func TestAnIncompleteRuntimeIsRefused(t *testing.T) {
 	for name, change := range map[string]func(*client.Runtime){
 		"no image":                      func(r *client.Runtime) { r.Image = "" },
 		"no image of the companion":     func(r *client.Runtime) { r.Companion.Image = "" },
@@ -210,7 +210,7 @@ func TestARuntimeNamedLikeACompanionIsNotTrusted(t *testing.T) {
 }
 
 // The page shows a template in full; this is what keeps it true.
-func TestThePageShowsTheTemplateThatIsMade(t *testing.T) {
+func TestTheDocsShowTheGeneratedTemplate(t *testing.T) {
 	page, err := os.ReadFile("../docs/tasks/build-a-pool.md")
 	must(t, err)
 	_, after, _ := strings.Cut(string(page), "```yaml\n")
@@ -231,7 +231,7 @@ func TestThePageShowsTheTemplateThatIsMade(t *testing.T) {
 	}
 }
 
-func TestTheRuntimeStartsWhatLinksFoldersIntoItsHome(t *testing.T) {
+func TestTheRuntimeContainerStartsTheLinker(t *testing.T) {
 	created, err := client.PodTemplate(full())
 	must(t, err)
 	want := []string{"/opt/node-mounts/node-mounts-link", "--background", "--folders=/granted", "--home=/home/ada"}
@@ -240,7 +240,7 @@ func TestTheRuntimeStartsWhatLinksFoldersIntoItsHome(t *testing.T) {
 	}
 }
 
-func TestThePageShowsWhatLinksFoldersIntoTheHome(t *testing.T) {
+func TestTheDocsShowTheLinkerConfiguration(t *testing.T) {
 	page, err := os.ReadFile("../docs/tasks/build-a-pool.md")
 	must(t, err)
 	text, _, _ := strings.Cut(strings.Split(string(page), "```yaml\n")[2], "```")
@@ -294,7 +294,7 @@ func some(random *rand.Rand) client.Runtime {
 	return r
 }
 
-func TestWhatIsMadePasses(t *testing.T) {
+func TestGeneratedTemplatesPassTheCheck(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 4))
 	for range 500 {
 		r := some(random)

@@ -39,7 +39,7 @@ func (p *pod) still(req client.Request, targets ...string) (grant.Status, error)
 	return st, err
 }
 
-func waitGoesOnWhileItIsNotThereYet(t *testing.T, p *pod) {
+func waitContinuesWhilePending(t *testing.T, p *pod) {
 	req := p.grants(home("ada"), home("code"))
 	result := p.waits(req)
 	p.answer(answer(req, nil, failures{"*": grant.CodeNotReady}))
@@ -69,7 +69,7 @@ func waitEndsWithAFailure(t *testing.T, p *pod) {
 	}
 }
 
-func TestAWaitEndsWithWhatIsFinalForItsTargets(t *testing.T) {
+func TestWaitReturnsOnceTheStatusIsFinalForItsTargets(t *testing.T) {
 	const notReady, held, dead, failed = grant.CodeNotReady, grant.CodeHeld, grant.CodeMountDead, grant.CodeMountFailed
 	two := []string{"ada", "code"}
 	for name, c := range map[string]struct {
@@ -122,7 +122,7 @@ func TestAWaitEndsWithWhatIsFinalForItsTargets(t *testing.T) {
 }
 
 // What was answered before is not the answer to what is asked now.
-func TestAWaitThatEndsWithoutAnAnswerHasNone(t *testing.T) {
+func TestWaitReturnsTheZeroStatusIfNoneWasReported(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := inMemory(t)
 		req := p.grants(home("ada"))
@@ -160,7 +160,7 @@ func TestARevocationOnATerminatingPodIsWaitedFor(t *testing.T) {
 	})
 }
 
-func TestAPodThatEndsBeforeAllIsThereGetsNothingMore(t *testing.T) {
+func TestWaitFailsIfThePodTerminatesWhileMountsArePending(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, _ := inMemory(t)
 		req := p.grants(home("ada"), home("code"))
@@ -180,7 +180,7 @@ func TestAPodThatEndsBeforeAllIsThereGetsNothingMore(t *testing.T) {
 	})
 }
 
-func TestAWriterWithoutADeadlineGivesUpWhereOthersAlwaysComeFirst(t *testing.T) {
+func TestConflictRetriesStopWithoutADeadline(t *testing.T) {
 	for name, change := range map[string]func(context.Context, *pod) error{
 		"grant": func(ctx context.Context, p *pod) error {
 			_, err := p.client.Grant(ctx, p.PodRef, home("bob"))
@@ -213,7 +213,7 @@ func TestAWriterWithoutADeadlineGivesUpWhereOthersAlwaysComeFirst(t *testing.T) 
 }
 
 // The words are those of client-go's own limiter, which sends nothing.
-func TestAWriterWhoseTimeIsOverSaysThatOthersCameFirst(t *testing.T) {
+func TestATimeoutAfterConflictsIncludesTheConflict(t *testing.T) {
 	const long = 2 * time.Minute // more than is tried without a deadline
 	for name, last := range map[string]error{
 		"it waits":                     nil,

@@ -24,7 +24,7 @@ func targets(set Set) string {
 	return strings.Join(all, " ")
 }
 
-func TestABadEntryCostsNoOtherEntry(t *testing.T) {
+func TestABadEntryDoesNotAffectOtherEntries(t *testing.T) {
 	set := Decode(`{"hash":"h1","mounts":[
 		{"source":"a","target":"good"}, 7, null, "x", [{"source":"a","target":"inner"}],
 		{"source":"a"}, {"source":"a","target":5}, {"source":"..","target":"bad"},
@@ -74,7 +74,7 @@ func TestAFieldOfTheWrongTypeIsRefusedWithItsCode(t *testing.T) {
 	}
 }
 
-func TestWhatIsAbsentOrUnknownIsNoReasonToRefuse(t *testing.T) {
+func TestAbsentAndUnknownFieldsAreAccepted(t *testing.T) {
 	plain := Mount{Source: "a", Target: "t", Mode: ReadWrite, AllowExec: true}
 	for entry, want := range map[string]Mount{
 		`{"source":"a","target":"t"}`:                                 plain,
@@ -117,7 +117,7 @@ func TestATargetInsideAnotherOneIsRefused(t *testing.T) {
 	}
 }
 
-func TestAnUnreadableAnnotationIsRefusedWholeAndAsksForNothing(t *testing.T) {
+func TestAnUnparsableAnnotationIsRefusedAsAWhole(t *testing.T) {
 	for _, annotation := range []string{
 		"", " ", "null", "7", `"x"`, "true", "{}", `{"hash":"h"}`, `{"hash":"h","mounts":null}`, `{"hash":"h","mounts":{}}`,
 		`{"hash":"h","mounts":"[]"}`, `{"Mounts":[]}`, `{"mounts":[]`, `[]]`, `[] []`, `{"mounts":[]}x`, `[{"source":"a","target":"t"}`,
@@ -143,7 +143,7 @@ func TestAnEmptySetIsReadable(t *testing.T) {
 	}
 }
 
-func TestTheWritersOwnHashIsAnsweredWhereItCanBe(t *testing.T) {
+func TestTheWritersHashIsKeptIfItIsValid(t *testing.T) {
 	const computed = "390f038b6f69688e" // of the mount below, with or without the refused entry
 	long := strings.Repeat("h", 128)
 	for hash, want := range map[string]string{
@@ -159,7 +159,7 @@ func TestTheWritersOwnHashIsAnsweredWhereItCanBe(t *testing.T) {
 	}
 }
 
-func TestTheHashSaysWhetherWhiteSpaceBelongsToASource(t *testing.T) {
+func TestTheHashDecidesWhetherWhiteSpaceIsSignificant(t *testing.T) {
 	written, err := Encode([]Mount{valid(KindFiles, "/home/u /")})
 	if err != nil {
 		t.Fatal(err)

@@ -48,7 +48,7 @@ func TestMergeAddsReplacesAndRemovesByTarget(t *testing.T) {
 	}
 }
 
-func TestMergeRefusesAMountInsideAnotherOneUnlessThatGoes(t *testing.T) {
+func TestMergeRefusesANestedMountUnlessTheOtherIsRemoved(t *testing.T) {
 	one := mustMerge(t, "", []grant.Mount{files("home/a", "data/a")})
 	for _, target := range []string{"data", "data/a/b"} {
 		if out, err := grant.Merge(one, []grant.Mount{files("home/b", target)}); err == nil {

@@ -62,7 +62,7 @@ func TestAStatusOfAnotherWriterIsRead(t *testing.T) {
 	}
 }
 
-func TestAnAnswerThatCannotBeReadIsNoAnswer(t *testing.T) {
+func TestAMalformedStatusIsRejected(t *testing.T) {
 	for _, annotation := range []string{
 		"", "null", "[]", "{}", `{"state":"READY"}`, `{"State":"ready"}`, `{"state":7}`, `{"state":"ready","state":"failed"}`,
 		`{"state":"ready","hash":7}`, `{"state":"ready","mounted":{}}`, `{"state":"ready","mounted":[1]}`,
@@ -146,7 +146,7 @@ func TestMountsMakeRoomBeforeFailuresDo(t *testing.T) {
 	}
 }
 
-func TestEveryCodeStaysInAnAnswerThatIsTooLong(t *testing.T) {
+func TestATruncatedStatusKeepsEveryCode(t *testing.T) {
 	s := crowd(5000, 127, 512)
 	for i, info := range Codes() {
 		s.Failed[fmt.Sprintf("z%d", i)] = info.Code

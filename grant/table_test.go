@@ -58,7 +58,7 @@ func TestEveryCodeHasOneRowThatExplainsIt(t *testing.T) {
 
 // A writer that waits through a code that is final waits in vain, and one that does
 // not wait through one that passes takes "not yet" for "no".
-func TestOnlyWhatTakesItsTimePasses(t *testing.T) {
+func TestOnlyNotReadyIsTransient(t *testing.T) {
 	for _, row := range Codes() {
 		if want := row.Code == CodeNotReady; row.Transient != want || row.Code.Transient() != want {
 			t.Errorf("%s: the table says that it passes: %v, the code %v, want %v", row.Code, row.Transient, row.Code.Transient(), want)

@@ -205,7 +205,7 @@ func arrives(t *testing.T, cases []crossing, annotation, hash string) {
 	}
 }
 
-func TestWhatAnOperatorWritesArrivesAtTheAgentWhole(t *testing.T) {
+func TestAClientsGrantReachesTheAgentUnchanged(t *testing.T) {
 	cases := all(t)
 	annotation, err := grant.Encode(written(cases))
 	if err != nil {
@@ -248,7 +248,7 @@ func TestEveryFieldOfAGrantIsInTheTableAndInTheIdentity(t *testing.T) {
 
 // A member that the reader does not know would be passed over. So each that is
 // written is spoilt: the reader has to notice. The uid is the writer's own.
-func TestTheAgentReadsEveryMemberThatAnOperatorWrites(t *testing.T) {
+func TestTheAgentReadsEveryFieldThatAClientWrites(t *testing.T) {
 	seen := map[string]bool{}
 	for _, c := range all(t) {
 		text, err := grant.Encode([]grant.Mount{c.written})
@@ -285,7 +285,7 @@ func TestTheAgentReadsEveryMemberThatAnOperatorWrites(t *testing.T) {
 
 // A launch decides by this whether it needs a Pod of its own, before any agent is
 // asked: it has to be what the agent would say.
-func TestAnOperatorAndAnAgentRefuseTheSameContentsWithTheSameCodes(t *testing.T) {
+func TestClientAndAgentRefuseTheSameContentsWithTheSameCodes(t *testing.T) {
 	contents := []client.Content{
 		{Target: "git", Type: client.ContentGit, URL: "https://h/r", Revision: commit},
 		{Target: "private", Type: client.ContentGit, URL: "https://h/r", Revision: commit, Private: true},

@@ -43,7 +43,7 @@ func start(t *testing.T, region string) (*ststest.Server, *sts.Issuer) {
 	return s, i
 }
 
-func TestASessionIsWhatTheSecretOfABucketHolds(t *testing.T) {
+func TestASessionHasTheKeysOfABucketSecret(t *testing.T) {
 	s, i := start(t, "eu-central-1")
 	data, ends, err := i.Session(t.Context(), pod, "reader", bucket("datasets/taxi", grant.ReadOnly))
 	if err != nil || !ends.Equal(time.Date(2030, 1, 31, 9, 30, 0, 0, time.UTC)) {
@@ -121,7 +121,7 @@ func TestAMinIORoleNeedsOnlyItsEndpoint(t *testing.T) {
 	}
 }
 
-func TestARefusalIsToldInFewWordsAndLoggedInMany(t *testing.T) {
+func TestARefusalOmitsTheDetailsOfTheError(t *testing.T) {
 	s, i := start(t, "eu-central-1")
 	s.SetDeny(true)
 	_, _, err := i.Session(t.Context(), pod, "reader", bucket("datasets", grant.ReadOnly))

@@ -21,7 +21,7 @@ import (
 
 const status = `{"kind":"Status","apiVersion":"v1","status":"Failure","reason":"NotFound","code":404,"message":"not found","details":{"name":%q,"kind":%q}}`
 
-func TestOnlyAnAPIServersStatusOnTheObjectItselfSaysThatItDoesNotExist(t *testing.T) {
+func TestOnlyAnAPIServersNotFoundForTheObjectIsConfirmed(t *testing.T) {
 	for name, c := range map[string]struct {
 		code int
 		kind string
@@ -66,7 +66,7 @@ func TestOnlyAnAPIServersStatusOnTheObjectItselfSaysThatItDoesNotExist(t *testin
 	}
 }
 
-func TestARequestThatTheClientHeldBackUntilItWasTooLateWasNotSent(t *testing.T) {
+func TestARateLimiterErrorCountsAsThrottled(t *testing.T) {
 	asked := 0
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		asked++

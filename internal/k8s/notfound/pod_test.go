@@ -17,7 +17,7 @@ import (
 
 const pod = `{"kind":"Pod","apiVersion":"v1","metadata":{"name":%q,"namespace":%q,"uid":%q}}`
 
-func TestAPodIsTheOneThatWasAskedForOrAnErrorThatSaysWhatIsKnown(t *testing.T) {
+func TestGetPodReturnsTheRequestedPodOrClassifiesTheError(t *testing.T) {
 	for name, c := range map[string]struct {
 		code int
 		body string

@@ -191,7 +191,7 @@ func TestASecretThatIsBeingDeletedIsWaitedForUntilTheContextEnds(t *testing.T) {
 	}
 }
 
-func TestAServerThatIsNoAPIServerHasNotTakenTheSecret(t *testing.T) {
+func TestEnsureSecretRejectsResponsesOfOtherServers(t *testing.T) {
 	for name, code := range map[string]int{"an empty document": http.StatusOK, "a page": http.StatusNotFound, "a proxy": http.StatusBadGateway} {
 		server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "application/json")
