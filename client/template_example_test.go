@@ -44,7 +44,7 @@ func ExamplePodTemplate_refused() {
 	_, err := client.PodTemplate(client.Runtime{Image: "jupyter", RuntimeClass: "kata-qemu"})
 	fmt.Println(err)
 	// Output:
-	// make a Pod template: the Pod is not fit for grants:
+	// build Pod template: the Pod cannot safely receive mounts:
 	//   spec.runtimeClassName: the runtime class is "kata-qemu": the Pod is a virtual machine, which the node's mounts do not reach: use runc or gVisor
 }
 
@@ -73,5 +73,5 @@ func ExampleCheckTemplate() {
 	// VolumeOnDisk       spec.volumes[0].emptyDir.medium: set emptyDir.medium to Memory
 	// VolumeSize         spec.volumes[0].emptyDir.sizeLimit: set emptyDir.sizeLimit to 1Mi
 	// NoPropagation      spec.containers[0].volumeMounts[0].mountPropagation: set mountPropagation to HostToContainer
-	// Privileged         spec.containers[0].securityContext.privileged: remove privileged; the one privileged container is the init container that blocks the metadata service
+	// Privileged         spec.containers[0].securityContext.privileged: remove privileged; only the init container that blocks the metadata service may have it
 }
