@@ -213,8 +213,8 @@ spec:
     schema:
       openAPIV3Schema:
         description: |-
-          PodMounts mounts folders into Pods that are already running. They are there for as long as the
-          object is.
+          PodMounts mounts directories into running Pods. The mounts are removed when the object is
+          deleted.
         properties:
           apiVersion:
             description: |-
@@ -234,25 +234,26 @@ spec:
           metadata:
             type: object
           spec:
-            description: PodMountsSpec says what is mounted into which Pods.
+            description: PodMountsSpec defines what to mount, and into which Pods.
             properties:
               attachments:
-                description: What people have attached in the Contents service. A
-                  Pod starts without an attachment that cannot be had.
+                description: |-
+                  Sources that users attached in the Contents service. A Pod counts as ready without an
+                  attachment that cannot be mounted.
                 items:
-                  description: Attachment is a source of the Contents service, and
-                    how it reaches the Pod. A home folder (kind "files") and a bucket
-                    ("cloud-storage") are mounted if the delivery is "mount", and
-                    a folder of somebody's computer if it is "local-bridge". Everything
-                    else is told on the Pod, and not mounted.
+                  description: |-
+                    Attachment describes a source of the Contents service and how it is delivered to the Pod. With
+                    the delivery "mount", a home folder (kind "files") or a bucket ("cloud-storage") is mounted. With
+                    "local-bridge", a folder of a user's computer is mounted. Other attachments are only listed in an
+                    annotation of the Pod.
                   properties:
                     bridge:
-                      description: The uid of the bridge to somebody's computer. Its
-                        token is in the Secret "bridge-" and this uid.
+                      description: The uid of the bridge to a user's computer. Its
+                        token comes from the Secret "bridge-UID".
                       maxLength: 246
                       type: string
                     delivery:
-                      description: How it reaches the Pod.
+                      description: How the source is delivered to the Pod.
                       enum:
                       - mount
                       - local-bridge
@@ -261,7 +262,7 @@ spec:
                       - environment
                       type: string
                     kind:
-                      description: What the source is.
+                      description: The type of the source.
                       enum:
                       - files
                       - dataset
@@ -273,23 +274,22 @@ spec:
                       - environment
                       type: string
                     mode:
-                      description: '"rw" to read and write, which is the default,
-                        or "ro" to read alone.'
+                      description: '"rw" (read-write, the default) or "ro" (read-only).'
                       enum:
                       - ro
                       - rw
                       type: string
                     role:
-                      description: The role that a bucket is read with, as in mounts.
+                      description: The role used to access a bucket, as in mounts.
                       maxLength: 63
                       type: string
                     source:
-                      description: The home folder's path on the shared volume, or
-                        the bucket with a prefix.
+                      description: The home folder's path on the shared claim, or
+                        the bucket and prefix.
                       maxLength: 4096
                       type: string
                     target:
-                      description: The folder in the Pod, as in mounts.
+                      description: The path in the Pod, as in mounts.
                       maxLength: 383
                       minLength: 1
                       type: string
@@ -320,19 +320,19 @@ spec:
                 - uid
                 x-kubernetes-list-type: map
               mounts:
-                description: The folders. Each has a target of its own.
+                description: The directories to mount. Targets must be unique.
                 items:
-                  description: Mount is one folder.
+                  description: Mount is one directory to mount.
                   properties:
                     allowExec:
-                      description: False lets no program run from the folder. Without
-                        it programs may.
+                      description: Whether files in the mount may be executed. Defaults
+                        to true.
                       type: boolean
                     kind:
                       default: files
-                      description: 'What the source is: "files" (a home folder, made
-                        when it is first mounted), "shared-folder" (a dataset), "nfs",
-                        "git", "cloud-storage" or "local-bridge".'
+                      description: |-
+                        The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
+                        dataset), "nfs", "git", "cloud-storage" or "local-bridge".
                       enum:
                       - files
                       - shared-folder
@@ -342,43 +342,44 @@ spec:
                       - local-bridge
                       type: string
                     mode:
-                      description: '"rw" to read and write, "ro" to read alone. Without
-                        a mode a shared-folder is read alone, and everything else
-                        can be written to.'
+                      description: |-
+                        "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder and git, and to
+                        "rw" for other kinds.
                       enum:
                       - ro
                       - rw
                       type: string
                     onlyWithHome:
-                      description: Mount it only where the Pod gets another home folder
-                        too, of kind "files". So a sandbox with a team's folder has
-                        its owner's own, and one without folders has none.
+                      description: |-
+                        If true, mount only in Pods that also get another home folder (kind "files"). Use it to add a
+                        user's own home folder to the sandboxes that mount a team's.
                       type: boolean
                     revision:
-                      description: 'The commit of a Git repository: 40 hexadecimal
+                      description: 'The commit to mount, for the kind "git": 40 hexadecimal
                         digits.'
                       type: string
                     role:
-                      description: The role that a bucket is read with, by its name
-                        in the chart's controller.roles. It takes no Secret.
+                      description: |-
+                        The role used to access a bucket, by its name in the chart's controller.roles. Cannot be
+                        combined with secret.
                       maxLength: 63
                       minLength: 1
                       type: string
                     secret:
-                      description: The Secret with the credentials. The Pod must own
-                        it. A "local-bridge" without one takes its token from the
-                        Secret "bridge-" and the source.
+                      description: |-
+                        The name of a Secret with credentials. The Pod must own it. If it is unset for a
+                        "local-bridge", the token comes from the Secret "bridge-SOURCE".
                       type: string
                     source:
-                      description: 'What to mount, in the form of its kind: "home/users/ada",
-                        "nas:/export", "https://github.com/…". $(metadata.labels[''KEY''])
-                        stands for a label of the Pod.'
+                      description: |-
+                        The source, in the format of its kind: "home/users/ada", "nas:/export",
+                        "https://github.com/…". $(metadata.labels['KEY']) expands to a label of the Pod.
                       maxLength: 4096
                       minLength: 1
                       type: string
                     target:
-                      description: 'The folder in the Pod, beneath /mnt/datalayer:
-                        a name, or up to three as in models/nlp/bert.'
+                      description: 'The path beneath /mnt/datalayer in the Pod: one
+                        to three segments, as in models/nlp/bert.'
                       maxLength: 383
                       minLength: 1
                       type: string
@@ -387,8 +388,8 @@ spec:
                   - target
                   type: object
                   x-kubernetes-validations:
-                  - message: a role is for a mount of kind cloud-storage that names
-                      no secret
+                  - message: role requires the kind cloud-storage, and cannot be combined
+                      with secret
                     rule: '!has(self.role) || self.kind == ''cloud-storage'' && !has(self.secret)'
                   - fieldPath: .source
                     message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
@@ -402,21 +403,24 @@ spec:
                 - target
                 x-kubernetes-list-type: map
               pods:
-                description: Which Pods of this namespace get the folders.
+                description: Selects the Pods, in this namespace, that receive the
+                  mounts.
                 properties:
                   name:
-                    description: The Pod with this name, also one that is made later.
+                    description: Selects the Pod with this name, even if it is created
+                      later.
                     maxLength: 253
                     minLength: 1
                     type: string
                   sandboxClaim:
-                    description: The Pod that this SandboxClaim of kubernetes-sigs/agent-sandbox
-                      has, also after it was suspended and resumed.
+                    description: |-
+                      Selects the Pod of this SandboxClaim (kubernetes-sigs/agent-sandbox), including its new Pod
+                      after a suspend and resume.
                     maxLength: 253
                     minLength: 1
                     type: string
                   selector:
-                    description: All Pods with these labels.
+                    description: Selects all Pods with these labels.
                     properties:
                       matchExpressions:
                         description: matchExpressions is a list of label selector
@@ -462,28 +466,29 @@ spec:
                     type: object
                     x-kubernetes-map-type: atomic
                     x-kubernetes-validations:
-                    - message: 'say which labels: an empty selector means every Pod'
+                    - message: 'the selector must not be empty: it would select every
+                        Pod'
                       rule: has(self.matchLabels) && size(self.matchLabels) > 0 ||
                         has(self.matchExpressions) && size(self.matchExpressions)
                         > 0
                 type: object
                 x-kubernetes-validations:
-                - message: 'say which Pods: by name, selector or sandboxClaim, and
-                    by one of them alone'
+                - message: exactly one of name, selector and sandboxClaim is required
                   rule: '(has(self.name) ? 1 : 0) + (has(self.selector) ? 1 : 0) +
                     (has(self.sandboxClaim) ? 1 : 0) == 1'
             required:
             - pods
             type: object
             x-kubernetes-validations:
-            - message: 'say what to mount: in mounts, or in attachments'
+            - message: at least one of mounts and attachments is required
               rule: has(self.mounts) || has(self.attachments)
           status:
-            description: PodMountsStatus says what has come of it.
+            description: PodMountsStatus is the observed state of the mounts.
             properties:
               conditions:
-                description: Ready says whether all Pods have all folders, and none
-                  still has a removed one. Its reason is the code of the first failure.
+                description: |-
+                  The Ready condition is true if all Pods have all mounts, and no Pod still has a removed one.
+                  After a failure, its reason is the first failure's code.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -543,19 +548,19 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               pods:
-                description: 'Some of the Pods: those without a folder first, 20 at
-                  most.'
+                description: The status of up to 20 Pods. Pods that are not ready
+                  come first.
                 items:
-                  description: PodStatus is what one Pod has.
+                  description: PodStatus is the state of the mounts in one Pod.
                   properties:
                     message:
-                      description: What is missing, and what to do.
+                      description: Which mounts are missing, and why.
                       type: string
                     name:
                       description: The Pod's name.
                       type: string
                     ready:
-                      description: Whether it has all folders.
+                      description: Whether the Pod has all mounts.
                       type: boolean
                     targets:
                       description: The targets of this object in the Pod, including
@@ -573,8 +578,7 @@ spec:
                 - name
                 x-kubernetes-list-type: map
               summary:
-                description: 'How many Pods have all folders, and how many there are:
-                  "2/3".'
+                description: The number of ready Pods and of all Pods, such as "2/3".
                 type: string
             type: object
         required:
