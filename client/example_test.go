@@ -35,7 +35,7 @@ func Example() {
 		Mode: grant.ReadWrite, AllowExec: true,
 	})
 	if err != nil {
-		fmt.Println(err) // a *grant.Refusal, ErrGone, ErrEnding, or the API's
+		fmt.Println(err) // a *grant.Refusal, ErrPodNotFound, ErrPodTerminating, or an API error
 		return
 	}
 	answer, err := c.Wait(ctx, req)
