@@ -12,8 +12,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// A pooled Pod is handed to a person: their home is granted beside what the Pod
-// has, and the launch goes on when the agent says that it is there.
+// This example assigns a pooled Pod to a user: it adds their home folder to the Pod's grant, and
+// waits until the agent reports it mounted.
 func Example() {
 	cfg, err := clientcmd.BuildConfigFromFlags("", clientcmd.RecommendedHomeFile)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/datalayer/node-mounts/client"
 )
 
-// A pool needs an image; everything that grants depend on is there.
+// Only the image is required. PodTemplate adds everything that mounts depend on.
 func ExamplePodTemplate() {
 	template, err := client.PodTemplate(client.Runtime{
 		Image:     "quay.io/jupyter/base-notebook:2026-01-05",
@@ -20,7 +20,7 @@ func ExamplePodTemplate() {
 		fmt.Println(err)
 		return
 	}
-	// A Pod of the pool, made from the template.
+	// A Pod of the pool, created from the template.
 	pod := &corev1.Pod{ObjectMeta: template.ObjectMeta, Spec: template.Spec}
 	pod.GenerateName = "pool-"
 
@@ -38,8 +38,7 @@ func ExamplePodTemplate() {
 	// companion: companion-token at /var/run/secrets/kubernetes.io/serviceaccount
 }
 
-// A runtime that asks for what grants cannot stand is told so when its template
-// is made.
+// PodTemplate rejects a Runtime whose Pods could not receive mounts.
 func ExamplePodTemplate_refused() {
 	_, err := client.PodTemplate(client.Runtime{Image: "jupyter", RuntimeClass: "kata-qemu"})
 	fmt.Println(err)
@@ -48,8 +47,7 @@ func ExamplePodTemplate_refused() {
 	//   spec.runtimeClassName: the runtime class is "kata-qemu": the Pod is a virtual machine, which the node's mounts do not reach: use runc or gVisor
 }
 
-// A template that somebody wrote by hand is checked as a whole: every problem is
-// in the error.
+// CheckTemplate reports all problems of a hand-written template in one error.
 func ExampleCheckTemplate() {
 	template := &corev1.PodTemplateSpec{}
 	template.Labels = map[string]string{"runtime-pools.datalayer.io/node-mount-gateway": "true"}

@@ -6,7 +6,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// A writer grants a home folder, and knows which answer to wait for.
+// The annotation includes the hash that the agent repeats in its status.
 func ExampleEncode() {
 	mounts := []grant.Mount{{
 		Kind: grant.KindFiles, Source: "home/users/01H-eric", Target: "eric",
@@ -24,7 +24,7 @@ func ExampleEncode() {
 	// 390f038b6f69688e
 }
 
-// One bad entry is refused under its target, and costs the other nothing.
+// An invalid entry is refused under its target, and does not affect the other entry.
 func ExampleDecode() {
 	set := grant.Decode(`[{"source":"data/mnist","target":"mnist","mode":"ro"},
 		{"source":"../etc","target":"etc"}]`)
