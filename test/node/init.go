@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// request is one JSON line from the lab to the machine's init process, which replies with a report
+// request is one JSON line from the lab to the machine's init process, which replies with a response
 // before it reads the next one.
 type request struct {
 	Do          string // "start" or "end"
