@@ -175,6 +175,14 @@ check-lint: $(TOOLS)/golangci-lint
 	$(TOOLS)/golangci-lint run ./...
 	@for m in $(MODULES); do (set -x; cd $$m && $(TOOLS)/golangci-lint run ./...) || exit; done
 
+# Optional: installs conda-forge's build of the pinned linter, which saves compiling it.
+.PHONY: prebuilt-linter
+prebuilt-linter:
+	@[ -e $(TOOLS)/golangci-lint ] || { \
+		version=$$($(GO) -C tools list -m -f '{{.Version}}' github.com/golangci/golangci-lint/v2) && \
+		micromamba create -q -y -p $(TOOLS)/conda --override-channels -c conda-forge golangci-lint==$${version#v} && \
+		ln -s conda/bin/golangci-lint $(TOOLS)/golangci-lint; } || echo "no prebuilt golangci-lint: make check will compile it"
+
 .PHONY: cross cross-quick
 cross: ## check that everything compiles for macOS, Windows and arm64; run it before a release
 	@tools/cross all
@@ -231,12 +239,14 @@ kubernetes: $(KUBERNETES)/kubernetes
 endif
 
 # The version is linked in as upstream's build does it: kubectl and the API server compare versions.
+# Without inlining and DWARF, the packages that only this binary uses compile a fifth faster.
 $(KUBERNETES)/kubernetes:
 	@mkdir -p $(KUBERNETES)
 	@echo "building Kubernetes $(KUBERNETES_VERSION) (once, about 8 minutes on two cores; cached in $(KUBERNETES))"
 	@cd test/kubernetes && version=$(KUBERNETES_VERSION) && minor=$${version#v1.} && minor=$${minor%%.*} && \
 	X=k8s.io/component-base/version && \
-	$(BUILD) -ldflags "-s -w -X $$X.gitVersion=$$version -X $$X.gitMajor=1 -X $$X.gitMinor=$$minor" -o $@.$$$$ . && \
+	$(BUILD) -gcflags 'k8s.io/kubernetes/...=-l -dwarf=false' \
+		-ldflags "-s -w -X $$X.gitVersion=$$version -X $$X.gitMajor=1 -X $$X.gitMinor=$$minor" -o $@.$$$$ . && \
 	for name in $(KUBERNETES_NAMES); do ln -sfn kubernetes $(KUBERNETES)/$$name; done && mv $@.$$$$ $@
 
 # Built under a temporary name, so that an interrupted build leaves no partial binary.
