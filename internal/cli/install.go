@@ -71,14 +71,17 @@ func (r *releasing) open(cmd *cobra.Command) (install.Cluster, *session, error) 
 	return install.Cluster{Client: s.client, Helm: helm, Agents: s.agents(s.namespace), Progress: progress}, s, err
 }
 
-const installHelp = `install puts the agents of this version on the nodes: it looks at the cluster first,
-installs the chart as Helm does (release ` + install.ReleaseName + `; helm list, upgrade,
-rollback and uninstall work on it), waits for the agent of every node, and checks
-what it made. What cannot work ends it within half a minute, with what to do. It may
-be repeated: the second time it upgrades, or says that there is nothing to change.
+const installHelp = `install deploys this version of the agents. It runs preflight checks, installs the
+chart as the Helm release ` + install.ReleaseName + ` (helm list, upgrade, rollback and
+uninstall work on it), waits until its Pods are ready, and runs the checks of verify.
+Run it again to upgrade; it does nothing if the release is up to date.
 
-The agents come first, the operator's half after them: with --operator it is turned
-on when everything else is well, and never before.
+While it waits, it prints the warning events of the Pods and the events of an unbound
+claim. Ctrl-C stops the wait and leaves the release applied. An upgrade that is not
+ready within --timeout is rolled back, unless that could leave mounts behind. A first
+install stays in place, so that you can inspect it.
+
+With --operator, the gateway is enabled in the Operator last, after all checks pass.
 
 The release gets a namespace of its own, which is created if it is missing. The shared
 claim must be in it; install never creates, changes or deletes a claim.
@@ -213,7 +216,7 @@ func (r *releasing) writeReport(out io.Writer, report install.Report, err error)
 	for _, part := range []struct {
 		title string
 		rows  []install.Row
-	}{{"Preflight", report.Preflight}, {"Rollout", report.Rollout}, {"Checks", report.Checks}} {
+	}{{"Preflight", report.Preflight}, {"Checks", report.Checks}} {
 		if err := writeRows(out, part.title, part.rows); err != nil {
 			return err
 		}

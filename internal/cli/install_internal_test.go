@@ -18,7 +18,7 @@ func TestAReportIsTablesWithWhatToDoBeneath(t *testing.T) {
 			{Check: "Claim", Status: verify.OK, Detail: "homes"},
 			{Check: "Node", Node: "one", Status: verify.Warn, Detail: "silent", Hint: "repeat"},
 		},
-		Rollout: []install.Row{{Check: "Agent", Node: "two", Status: verify.OK, Hint: "not told: it is well"}},
+		Checks: []install.Row{{Check: "Agent", Node: "two", Status: verify.OK, Hint: "not told: it is well"}},
 	}
 	var out strings.Builder
 	r := releasing{form: formatText}
@@ -31,8 +31,8 @@ Node        warn     one    silent
 What to do:
   Node, one: repeat
 
-ROLLOUT   STATUS   NODE   DETAIL
-Agent     ok       two    -
+CHECKS   STATUS   NODE   DETAIL
+Agent    ok       two    -
 
 Upgraded: revision 2 of r in n, and every node has its agent.
 Who may grant: ada, cluster administrators.

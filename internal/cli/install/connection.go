@@ -1,9 +1,6 @@
 package install
 
 import (
-	"sync"
-
-	"helm.sh/helm/v4/pkg/kube"
 	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/client-go/discovery"
 	"k8s.io/client-go/discovery/cached/memory"
@@ -11,7 +8,6 @@ import (
 	"k8s.io/client-go/restmapper"
 	"k8s.io/client-go/tools/clientcmd"
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
-	"k8s.io/kubectl/pkg/validation"
 )
 
 // restClientGetter is one API server and one namespace, as Helm wants to be told of them.
@@ -53,27 +49,4 @@ func (c *restClientGetter) ToRESTMapper() (meta.RESTMapper, error) { return c.ma
 func (c *restClientGetter) ToRawKubeConfigLoader() clientcmd.ClientConfig {
 	in := clientcmdapi.Context{Namespace: c.namespace}
 	return clientcmd.NewDefaultClientConfig(*clientcmdapi.NewConfig(), &clientcmd.ConfigOverrides{Context: in})
-}
-
-// validatorCache keeps what the API server can check of objects. To find it out takes its
-// schemas, which are megabytes, and Helm asks each time that it reads a manifest.
-type validatorCache struct {
-	kube.Factory
-
-	mu         sync.Mutex
-	validators map[string]validation.Schema
-}
-
-// Validator checks objects as strictly as the directive says.
-func (r *validatorCache) Validator(directive string) (validation.Schema, error) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if known, ok := r.validators[directive]; ok {
-		return known, nil
-	}
-	result, err := r.Factory.Validator(directive)
-	if err == nil {
-		r.validators[directive] = result
-	}
-	return result, err
 }

@@ -2,6 +2,7 @@ package install
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"regexp"
 	"strings"
@@ -128,18 +129,18 @@ func (c Cluster) withOperatorWarning(ctx context.Context, named *Operator, failu
 	ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), diagnosticsTimeout)
 	defer stop()
 	operators, err := c.enabledOperators(ctx, named)
-	if err != nil {
-		return failure // it has a cause that matters more
+	if err != nil || len(operators) == 0 {
+		return failure
 	}
-	errs := cmdline.ErrorList{failure}
+	errs, isList := errors.AsType[cmdline.ErrorList](failure)
+	if !isList {
+		errs = cmdline.ErrorList{failure}
+	}
 	for _, o := range operators {
 		errs = append(errs, cmdline.WithHint(
-			fmt.Errorf("THE OPERATOR'S HALF IS ON (%s) and the agents' half has failed: where no agent runs, Pods wait for mounts that nobody makes", o),
-			"until the agents are ready, turn it off: `"+o.SetEnvCommand(false)+"`",
+			fmt.Errorf("the gateway is enabled in the Operator (%s): on nodes without a ready agent, Pods wait for mounts indefinitely", o),
+			"disable it until the agents are ready: `"+o.SetEnvCommand(false)+"`",
 		))
-	}
-	if len(errs) == 1 {
-		return failure
 	}
 	return errs
 }

@@ -10,7 +10,6 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
-	"time"
 
 	"helm.sh/helm/v4/pkg/action"
 	helmcommon "helm.sh/helm/v4/pkg/chart/common"
@@ -26,7 +25,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/client-go/rest"
-	"k8s.io/kubectl/pkg/validation"
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
@@ -34,9 +32,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// hookTimeout bounds the hooks of an installation, of which the chart has none. Helm
-// wants one.
-const hookTimeout = time.Minute
+// maxHistory is the number of revisions to keep, as in the helm command.
+const maxHistory = 10
 
 // offlineKubeVersion is the Kubernetes that manifests are rendered for where none is asked:
 // the first that serves all the chart can make. Helm's own default is what it was
@@ -66,9 +63,6 @@ func NewHelm(cfg *rest.Config, namespace string, logs io.Writer) (*Helm, error) 
 	}
 	if err != nil {
 		return nil, fmt.Errorf("preparing Helm: %w", err)
-	}
-	if client, ok := h.cfg.KubeClient.(*kube.Client); ok {
-		client.Factory = &validatorCache{Factory: client.Factory, validators: map[string]validation.Schema{}}
 	}
 	return h, nil
 }
@@ -115,7 +109,7 @@ func (c Cluster) prepare(ctx context.Context, r Request) (*plan, error) {
 		return nil, err
 	}
 	if installed(t.last) {
-		if err := h.recoverUnfinished(t.last); err != nil {
+		if err := h.recoverUnfinished(t.last, r.Timeout); err != nil {
 			return nil, err
 		}
 		if err := t.compare(loaded); err != nil {
@@ -125,7 +119,7 @@ func (c Cluster) prepare(ctx context.Context, r Request) (*plan, error) {
 	t.settings = settingsFromValues(t.allValues, h.namespace)
 	result, err := h.run(ctx, r, t, action.DryRunServer)
 	if err != nil {
-		return nil, h.renderError(err)
+		return nil, c.renderError(ctx, t, err)
 	}
 	if t.objects, err = parseManifest(result.Manifest, h.namespace); err != nil {
 		return nil, err
@@ -167,15 +161,22 @@ func settingsFromValues(all map[string]any, namespace string) Serving {
 }
 
 // renderError tells errors of values from those of the cluster.
-func (h *Helm) renderError(err error) error {
-	if apierrors.IsForbidden(err) || apierrors.IsUnauthorized(err) {
+func (c Cluster) renderError(ctx context.Context, t *plan, err error) error {
+	if apierrors.IsForbidden(err) {
+		return cmdline.WithHint(err, forbiddenHint)
+	}
+	if apierrors.IsUnauthorized(err) {
 		return err
 	}
 	if strings.Contains(err.Error(), "invalid ownership metadata") {
-		return h.ownershipError(err)
+		return c.Helm.ownershipError(err)
 	}
-	if said := templateError(err); said.Error() != err.Error() { // the values are at fault
-		return cmdline.Usage(said, valuesHint)
+	if rejected := templateError(err); rejected.Error() != err.Error() {
+		// A plain `install` fails here, for lack of a claim, if -n was forgotten.
+		if others := c.otherReleaseNamespaces(ctx); !installed(t.last) && len(others) > 0 {
+			return cmdline.Usage(rejected, fmt.Sprintf("the release is installed in namespace %s: to upgrade it, add -n %s", strings.Join(others, ", "), others[0]))
+		}
+		return cmdline.Usage(rejected, valuesHint)
 	}
 	return cmdline.WithHint(fmt.Errorf("preparing the release: %w", err), "check --set, --values and the variables: `node-mounts install --dry-run` renders without a cluster")
 }
@@ -220,20 +221,29 @@ func installed(last *release.Release) bool {
 	return last != nil && last.Info.Status != common.StatusUninstalled
 }
 
-// run installs or upgrades, or finds out what that would do.
+// run installs or upgrades the release and, except in a dry run, waits until it is ready.
+// With an error it also returns the new revision if there is one. The caller must have
+// validated the values.
 func (h *Helm) run(ctx context.Context, r Request, t *plan, dry action.DryRunStrategy) (*release.Release, error) {
-	c, err := loadChart(r.Chart) // Helm changes the chart it is given
+	c, err := loadChart(r.Chart) // Helm modifies the chart
 	if err != nil {
 		return nil, err
 	}
+	waitOpts := waitOptions(ctx)
+	if dry == action.DryRunNone {
+		// Ctrl-C ends only the wait. Applying takes seconds, and must not stop halfway.
+		ctx = context.WithoutCancel(ctx)
+	}
+	// Helm's OpenAPI validation downloads megabytes of schemas, and server-side apply
+	// rejects unknown fields anyway.
 	var result releases.Releaser
 	if installed(t.last) {
 		up := action.NewUpgrade(h.cfg)
 		up.Namespace, up.DryRunStrategy = h.namespace, dry
-		up.ResetValues = true // prepare has put them together
-		up.Timeout, up.WaitStrategy = hookTimeout, kube.HookOnlyStrategy
-		up.MaxHistory = 10 // as Helm's command
-		up.ForceConflicts = r.ForceConflicts
+		up.ResetValues = true // prepare has merged the old values
+		up.Timeout, up.WaitStrategy, up.WaitOptions = r.Timeout, kube.StatusWatcherStrategy, waitOpts
+		up.MaxHistory, up.ForceConflicts = maxHistory, r.ForceConflicts
+		up.SkipSchemaValidation, up.DisableOpenAPIValidation = true, true
 		result, err = up.RunWithContext(ctx, ReleaseName, c, t.values)
 	} else {
 		in := action.NewInstall(h.cfg)
@@ -243,36 +253,15 @@ func (h *Helm) run(ctx context.Context, r Request, t *plan, dry action.DryRunStr
 		in.ReleaseName, in.Namespace, in.DryRunStrategy = ReleaseName, h.namespace, dry
 		in.ForceConflicts = r.ForceConflicts
 		in.Replace = t.last != nil // uninstalled, with its history kept
-		in.Timeout, in.WaitStrategy = hookTimeout, kube.HookOnlyStrategy
+		in.Timeout, in.WaitStrategy, in.WaitOptions = r.Timeout, kube.StatusWatcherStrategy, waitOpts
+		in.SkipSchemaValidation, in.DisableOpenAPIValidation = true, true
 		result, err = in.RunWithContext(ctx, c, t.values)
 	}
 	if err != nil {
-		return nil, err
+		failed, _ := result.(*release.Release)
+		return failed, err
 	}
 	return asV1Release(result)
-}
-
-// apply makes it so.
-func (h *Helm) apply(ctx context.Context, r Request, t *plan, tell func(string, ...any)) (int, Change, error) {
-	if t.unchanged {
-		tell("nothing to change: revision %d is what was asked for", t.last.Version)
-		return t.last.Version, Unchanged, nil
-	}
-	change := Installed
-	if installed(t.last) {
-		change = Upgraded
-	}
-	tell("applying %s", cmdline.Plural(len(t.objects), "object", "objects"))
-	// This takes seconds. An interrupt in the middle would leave half a release.
-	result, err := h.run(context.WithoutCancel(ctx), r, t, action.DryRunNone)
-	if err != nil {
-		hint := h.back(t)
-		if apierrors.IsConflict(err) {
-			hint = "somebody else has set these fields: put the values into the release (--set), or take the fields back with --force-conflicts; until then " + hint
-		}
-		return 0, "", cmdline.WithHint(fmt.Errorf("applying the release: %w", err), hint)
-	}
-	return result.Version, change, nil
 }
 
 // Render is the chart as manifests. It needs no cluster: what the chart makes only

@@ -29,12 +29,8 @@ const (
 	DefaultTimeout   = 10 * time.Minute
 )
 
-// defaultInterval is how often a wait looks again.
-const defaultInterval = time.Second
-
-// defaultPatience is enough for kubelet to pull an image twice and to start a container
-// three times, and for the controller of claims, which looks again every 15 seconds.
-const defaultPatience = 16 * time.Second
+// defaultInterval is the default of Cluster.Interval.
+const defaultInterval = 2 * time.Second
 
 // diagnosticsTimeout is how long an installation that has failed or was interrupted may still
 // look for what to tell.
@@ -62,8 +58,6 @@ type Cluster struct {
 	Progress func(line string)
 	// Interval is how often a wait looks again, 0 is a second.
 	Interval time.Duration
-	// Patience is how long agents may fail before that is final, 0 is 16 seconds.
-	Patience time.Duration
 }
 
 func (c Cluster) progressf(format string, args ...any) {
@@ -73,9 +67,6 @@ func (c Cluster) progressf(format string, args ...any) {
 }
 
 func (c Cluster) interval() time.Duration { return cmp.Or(c.Interval, defaultInterval) }
-
-// patience is how long something may fail before it counts as failed for good.
-func (c Cluster) patience() time.Duration { return cmp.Or(c.Patience, defaultPatience) }
 
 // Request is what to install.
 type Request struct {
@@ -121,7 +112,6 @@ type Report struct {
 	Revision  int    `json:"revision,omitempty"`
 	Change    Change `json:"change,omitempty"`
 	Preflight []Row  `json:"preflight"`
-	Rollout   []Row  `json:"rollout"`
 	Checks    []Row  `json:"checks"`
 	// Writers describes who may grant.
 	Writers string `json:"writers,omitempty"`
@@ -133,7 +123,7 @@ type Report struct {
 func (c Cluster) Install(ctx context.Context, r Request) (Report, error) {
 	report := Report{
 		Release: ReleaseName, Namespace: r.Namespace,
-		Preflight: []Row{}, Rollout: []Row{}, Checks: []Row{},
+		Preflight: []Row{}, Checks: []Row{},
 	}
 	err := c.install(ctx, r, &report)
 	if errors.Is(err, context.Canceled) {
@@ -189,15 +179,10 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	if err := c.adoptCRD(ctx, todo); err != nil {
 		return err
 	}
-	if report.Revision, report.Change, err = c.Helm.apply(ctx, r, todo, c.progressf); err != nil {
+	if err := c.apply(ctx, r, todo, report); err != nil {
 		return err
 	}
 	report.Writers = todo.writers()
-	if err := c.rollout(ctx, r, todo, report); err != nil {
-		return err
-	}
-	c.supervisors(ctx, todo.agent.Namespace)
-	c.Helm.remember(c.progressf)
 	if err := c.verify(ctx, r, todo, report); err != nil {
 		return err
 	}

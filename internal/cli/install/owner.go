@@ -35,19 +35,24 @@ func (h *Helm) ownershipError(err error) error {
 	return cmdline.WithHint(err, fmt.Sprintf("to change it, repeat this command with -n %s; to move it, remove it first: `node-mounts uninstall -n %s`", namespace, namespace))
 }
 
-// otherNamespaceHint says where the release is that is not in this namespace. Who may not list
-// admission policies and DaemonSets is told how to find it.
-func (c Cluster) otherNamespaceHint(ctx context.Context) string {
-	candidates, _ := agentclient.Namespaces(ctx, c.Client, "") // the default is still worth a look
-	sets, err := agentclient.DaemonSets(ctx, c.Client, candidates)
+// otherReleaseNamespaces returns the other namespaces that contain the release. It finds
+// none if the user may not list admission policies and DaemonSets.
+func (c Cluster) otherReleaseNamespaces(ctx context.Context) []string {
+	candidates, _ := agentclient.Namespaces(ctx, c.Client, "") // with an error, the default namespace
+	sets, _ := agentclient.DaemonSets(ctx, c.Client, candidates)
 	var found []string
 	for _, s := range sets {
-		if s.Annotations[releaseNameAnnotation] == ReleaseName {
-			found = append(found, "`node-mounts uninstall -n "+s.Namespace+"`")
+		if s.Annotations[releaseNameAnnotation] == ReleaseName && s.Namespace != c.Helm.namespace {
+			found = append(found, s.Namespace)
 		}
 	}
-	if err != nil || len(found) == 0 {
-		return "-n chooses the namespace of the release: `helm list -A` shows where it is"
+	return found
+}
+
+// otherNamespaceHint is the hint for an uninstall in a namespace without the release.
+func (c Cluster) otherNamespaceHint(ctx context.Context) string {
+	if others := c.otherReleaseNamespaces(ctx); len(others) > 0 {
+		return "the release is in another namespace: `node-mounts uninstall -n " + strings.Join(others, "` or `node-mounts uninstall -n ") + "`"
 	}
-	return "it is in another namespace: " + strings.Join(found, " or ")
+	return "-n selects the namespace of the release: `helm list -A` shows it"
 }

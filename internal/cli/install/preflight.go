@@ -22,7 +22,6 @@ const (
 	rowRuntimes  = "Runtimes namespace"
 	rowClaim     = "Shared filesystem claim"
 	rowGrants    = "Existing grants"
-	rowRights    = "Your permissions"
 )
 
 // preflight finds out what would go wrong. Nothing of the release has been sent.
@@ -37,7 +36,6 @@ func (c Cluster) preflight(ctx context.Context, r Request, t *plan, report *Repo
 		func() ([]Row, error) { return c.checkNamespaces(ctx, r, t) },
 		func() ([]Row, error) { return c.checkClaims(ctx, t, len(nodes)) },
 		func() ([]Row, error) { return c.checkGrants(ctx, r, t) },
-		func() ([]Row, error) { return c.checkRights(ctx, r, t) },
 	} {
 		rows, err := check()
 		report.Preflight = append(report.Preflight, rows...)

@@ -105,6 +105,11 @@ func claimed(t *testing.T, s *apiserver.Server, p *place) {
 		strings.Contains(err.Error(), "metadata") || !strings.Contains(hintOf(err), "repeat this command with -n "+p.namespace) {
 		t.Errorf("install: %v\n%s", err, hintOf(err))
 	}
+	plain := p.request
+	plain.Values = map[string]any{}
+	if _, err = p.cluster.Install(t.Context(), plain); !strings.Contains(hintOf(err), "is installed in namespace") || !strings.Contains(hintOf(err), p.namespace) {
+		t.Errorf("install without values: %v\n%s", err, hintOf(err))
+	}
 	_, err = p.cluster.Uninstall(t.Context(), install.UninstallRequest{Timeout: time.Minute})
 	if !errors.Is(err, install.ErrNotInstalled) || !strings.Contains(hintOf(err), "`node-mounts uninstall -n "+p.namespace+"`") {
 		t.Errorf("uninstall: %v\n%s", err, hintOf(err))

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"reflect"
-	"strconv"
 	"strings"
 	"time"
 
@@ -14,7 +13,6 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/kubernetes/scheme"
@@ -22,64 +20,33 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// goodLabel is the newest revision whose agents were seen ready on every node. Helm
-// hands a release's labels on to its next revision, so a failed one knows it too.
-const goodLabel = "node-mounts-good-revision"
-
-// pendingBound is how long a release is believed to be at work. What is done while it
-// is pending takes seconds: the rollout is waited for afterwards.
-const pendingBound = time.Minute
-
-// recoverUnfinished lets an installation go on from a release that Helm refuses to upgrade: one
-// whose installation was killed, or one that `helm uninstall` has left, as the chart's
-// hook refuses that while Pods have mounts.
-func (h *Helm) recoverUnfinished(last *release.Release) error {
+// recoverUnfinished resets the status of a release that Helm would refuse to upgrade:
+// "uninstalling", left by a `helm uninstall` that the chart's pre-delete hook rejected, or
+// pending, left by an install that was killed. A release is pending during Helm's wait, so
+// it counts as abandoned only a minute after the timeout.
+func (h *Helm) recoverUnfinished(last *release.Release, timeout time.Duration) error {
+	remaining := time.Until(last.Info.LastDeployed.Add(timeout + time.Minute))
 	switch {
 	case last.Info.Status == common.StatusUninstalling:
 		last.Info.Status = common.StatusDeployed
 	case !last.Info.Status.IsPending():
 		return nil
-	case time.Since(last.Info.LastDeployed) < pendingBound:
+	case remaining > 0:
 		return cmdline.WithHint(
-			fmt.Errorf("release %s is %s: another installation runs, or one was killed just now", ReleaseName, last.Info.Status),
-			"repeat this command in a minute",
+			fmt.Errorf("release %s is %s: another install is running, or was killed recently", ReleaseName, last.Info.Status),
+			fmt.Sprintf("run this command again in %s; if no other install is running, a lower --timeout shortens that", remaining.Round(time.Second)),
 		)
 	default:
-		last.SetStatus(common.StatusFailed, "the installation was killed")
+		last.SetStatus(common.StatusFailed, "the install was killed")
 	}
 	if err := h.cfg.Releases.Update(last); err != nil {
-		return fmt.Errorf("going on from release %s, which was left unfinished: %w", ReleaseName, err)
+		return fmt.Errorf("resetting the status of the unfinished release %s: %w", ReleaseName, err)
 	}
 	return nil
 }
 
-// remember notes that the newest revision's agents were seen ready. It is for later
-// hints alone, so a failure is told and stops nothing.
-func (h *Helm) remember(tell func(string, ...any)) {
-	last, err := h.lastRevision()
-	if err == nil && last.Labels[goodLabel] != strconv.Itoa(last.Version) {
-		last.Labels = labels.Merge(last.Labels, labels.Set{goodLabel: strconv.Itoa(last.Version)})
-		err = h.cfg.Releases.Update(last)
-	}
-	if err != nil {
-		tell("warning: that this revision is good could not be noted: %v", err)
-	}
-}
-
-// back says how to return to what was: to the newest revision that was seen good, or
-// to nothing.
-func (h *Helm) back(t *plan) string {
-	if t.last != nil {
-		if version, err := strconv.Atoi(t.last.Labels[goodLabel]); err == nil {
-			if _, err := h.cfg.Releases.Get(ReleaseName, version); err == nil {
-				return fmt.Sprintf("mend it and repeat this command, or return to what was: `helm rollback %s %d -n %s`", ReleaseName, version, h.namespace)
-			}
-		}
-	}
-	return fmt.Sprintf("mend it and repeat this command, or take it away: `node-mounts uninstall -n %s`", h.namespace)
-}
-
-// upToDate tells whether a release is what would be made, and stands as it was applied.
+// upToDate reports whether the last revision is deployed, equals the rendered one, and
+// its objects have not been modified or deleted since.
 func (h *Helm) upToDate(ctx context.Context, last, result *release.Release) (bool, error) {
 	if last == nil || last.Info.Status != common.StatusDeployed ||
 		last.Manifest != result.Manifest || last.Chart.Metadata.Version != result.Chart.Metadata.Version {
@@ -107,7 +74,7 @@ func (h *Helm) upToDate(ctx context.Context, last, result *release.Release) (boo
 			Body(body).Do(ctx).Get()
 		switch {
 		case apierrors.IsForbidden(err):
-			return false, nil // the preflight says what is missing
+			return false, nil // the upgrade reports the missing permission
 		case err != nil:
 			return false, fmt.Errorf("comparing %s with the release: %w", o.ObjectName(), err)
 		}

@@ -14,18 +14,14 @@ import (
 
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
-	rbacv1 "k8s.io/api/rbac/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/rest"
 
 	"github.com/datalayer/node-mounts/charts"
-	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
 	"github.com/datalayer/node-mounts/internal/cli/install"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
-	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
@@ -119,31 +115,59 @@ func (n *nodes) round(ctx context.Context) error {
 			return err
 		}
 	}
+	deployments, err := n.api.AppsV1().Deployments(n.namespace).List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=node-mounts"})
+	if err != nil {
+		return err
+	}
+	for _, d := range deployments.Items {
+		if d.Status.ObservedGeneration == d.Generation {
+			continue
+		}
+		all := *d.Spec.Replicas
+		d.Status = appsv1.DeploymentStatus{
+			ObservedGeneration: d.Generation, Replicas: all, UpdatedReplicas: all, ReadyReplicas: all, AvailableReplicas: all,
+			Conditions: []appsv1.DeploymentCondition{
+				{Type: appsv1.DeploymentAvailable, Status: corev1.ConditionTrue},
+				{Type: appsv1.DeploymentProgressing, Status: corev1.ConditionTrue, Reason: "NewReplicaSetAvailable"},
+			},
+		}
+		if _, err := n.api.AppsV1().Deployments(n.namespace).UpdateStatus(ctx, &d, metav1.UpdateOptions{}); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
-// serve makes a DaemonSet's Pods, replaces those of an older template, and says so.
+// serve creates a DaemonSet's Pods, replaces outdated ones, and writes its status.
 func (n *nodes) serve(ctx context.Context, set *appsv1.DaemonSet, pods []corev1.Pod) error {
 	generation := fmt.Sprint(set.Generation)
-	claimNamespace := map[string]bool{}
+	hasPod := map[string]bool{}
+	status := appsv1.DaemonSetStatus{ObservedGeneration: set.Generation, DesiredNumberScheduled: int32(len(n.names))}
 	for i := range pods {
 		p := &pods[i]
 		if !metav1.IsControlledBy(p, set) {
 			continue
 		}
-		if p.Labels["pod-template-generation"] != generation {
+		if p.Labels["pod-template-generation"] == generation {
+			status.UpdatedNumberScheduled++
+		} else if set.Spec.UpdateStrategy.Type != appsv1.OnDeleteDaemonSetStrategyType {
 			if err := n.api.CoreV1().Pods(n.namespace).Delete(ctx, p.Name, metav1.DeleteOptions{GracePeriodSeconds: new(int64(0))}); err != nil {
 				return err
 			}
 			continue
 		}
-		claimNamespace[p.Spec.NodeName] = true
+		hasPod[p.Spec.NodeName] = true
+		status.CurrentNumberScheduled++
+		if _, fails := n.fails[p.Spec.NodeName]; !fails {
+			status.NumberReady++
+			status.NumberAvailable++
+		}
 		if err := n.start(ctx, p); err != nil {
 			return err
 		}
 	}
 	for _, name := range n.names {
-		if claimNamespace[name] {
+		if hasPod[name] {
 			continue
 		}
 		p := &corev1.Pod{ObjectMeta: set.Spec.Template.ObjectMeta, Spec: set.Spec.Template.Spec}
@@ -154,11 +178,10 @@ func (n *nodes) serve(ctx context.Context, set *appsv1.DaemonSet, pods []corev1.
 			return err
 		}
 	}
-	all := int32(len(n.names))
-	if set.Status.ObservedGeneration == set.Generation && set.Status.UpdatedNumberScheduled == int32(len(claimNamespace)) {
+	if reflect.DeepEqual(set.Status, status) {
 		return nil
 	}
-	set.Status.ObservedGeneration, set.Status.DesiredNumberScheduled, set.Status.UpdatedNumberScheduled = set.Generation, all, int32(len(claimNamespace))
+	set.Status = status
 	_, err := n.api.AppsV1().DaemonSets(n.namespace).UpdateStatus(ctx, set, metav1.UpdateOptions{})
 	return err
 }
@@ -231,7 +254,7 @@ func newPlace(t *testing.T, api kubernetes.Interface, cfg *rest.Config, namespac
 	var lines []string
 	p := &place{
 		nodes: &nodes{api: api, namespace: namespace, names: []string{"one", "two"}, other: make(chan struct{}, 1)},
-		cluster: install.Cluster{Client: kubernetes.NewForConfigOrDie(cfg), Helm: helm, Interval: 100 * time.Millisecond, Progress: func(line string) {
+		cluster: install.Cluster{Client: kubernetes.NewForConfigOrDie(cfg), Helm: helm, Interval: 200 * time.Millisecond, Progress: func(line string) {
 			mu.Lock()
 			defer mu.Unlock()
 			lines = append(lines, line)
@@ -301,41 +324,39 @@ func TestOnAServer(t *testing.T) {
 		_, err = api.CoreV1().Nodes().UpdateStatus(t.Context(), n, metav1.UpdateOptions{})
 		must(t, err)
 	}
-	for _, story := range []struct {
+	for i, test := range []struct {
 		name string
-		tell func(*testing.T, *apiserver.Server, *place)
+		run  func(*testing.T, *apiserver.Server, *place)
 	}{
-		{"the agents come first, the checks then, and the operator's half last", inOrder},
-		{"the second installation changes nothing, and another value upgrades", repeated},
-		{"what cannot work ends the installation soon, with what to do", hopeless},
-		{"an agent that cannot serve its node says why", unfit},
-		{"agents that the namespace refuses end it soon, too", refused},
-		{"a failure that passes does not end the installation", passing},
-		{"a claim that cannot be bound is told once, and one that waits for its consumer is well", unbound},
-		{"an interrupt says in which state the release is, and the next installation works", interrupted},
-		{"an installation that was killed does not stop the next one", killed},
-		{"agents that do not become ready leave the operator's half alone, and it is said why", unready},
-		{"a failure tells loudly of an operator's half that is on", loud},
-		{"checks that fail leave the operator's half off", unchecked},
-		{"who may not install is told what is missing, and nothing is made", forbidden},
-		{"a claim that is not there stops the installation", claimless},
-		{"an uninstallation turns the operator off and takes everything away", removed},
-		{"an uninstallation refuses while Pods have mounts", inUse},
-		{"an uninstallation asks the agents, and not the annotations alone", asked},
-		{"what mounts are found by does not change while some stand", settled},
-		{"what somebody has changed by hand is seen and taken back when told to", drifted},
-		{"a way back leads to a revision that was good", wayBack},
-		{"an upgrade keeps what was set, and says what changes", kept},
+		{"the agents are ready before the checks, and the Operator is enabled last", inOrder},
+		{"a second install changes nothing, and a new value upgrades", repeated},
+		{"the events of a claim are printed and returned if its provisioner never responds", testSilentProvisioner},
+		{"warnings and crashes of the release's Pods are printed once", testPodEvents},
+		{"an interrupt reports the state of the release, and the next install works", testInterrupt},
+		{"an upgrade that times out is rolled back unless that could leave mounts behind", testRollback},
+		{"an upgrade does not wait for OnDelete Pods to be replaced", testOnDelete},
+		{"a forbidden install leaves no agents, keeps the claims and has a hint", testForbidden},
+		{"a killed install does not block the next one", killed},
+		{"failed checks leave the Operator disabled", unchecked},
+		{"a missing claim fails the preflight", claimless},
+		{"uninstall disables the Operator and deletes the release", removed},
+		{"uninstall refuses while Pods have mounts", inUse},
+		{"uninstall queries the agents in addition to the annotations", asked},
+		{"values that locate mounts cannot change while there are mounts", settled},
+		{"manual changes are detected, and overwritten with force-conflicts", drifted},
+		{"an upgrade keeps earlier values and lists the changes", kept},
 		{"a release in another namespace is named", claimed},
-		{"helm uninstall refuses while Pods have mounts, and leaves nothing of that", unhelmed},
+		{"helm uninstall refuses while Pods have mounts, and deletes its hook", unhelmed},
 		{"the release's namespace is created, and the kept CRD follows a reinstall", moved},
 		{"a claim in a served namespace is pointed out, and the shared layout warns", shared},
 		{"the first installer may grant, and no later one", installer},
 		{"namespaces are added unless they hold unchecked grants, and removed when unused", joinNames},
 	} {
-		t.Run(story.name, func(t *testing.T) {
-			name := "place-" + strings.ToLower(strings.Fields(story.name)[len(strings.Fields(story.name))-1]) + fmt.Sprint(len(story.name))
-			story.tell(t, s, newPlace(t, api, s.Admin, name))
+		t.Run(test.name, func(t *testing.T) {
+			// A fake kubelet needs more than client-go's default of five requests a second.
+			cfg := rest.CopyConfig(s.Admin)
+			cfg.QPS = -1
+			test.run(t, s, newPlace(t, kubernetes.NewForConfigOrDie(cfg), cfg, fmt.Sprintf("test-%02d", i)))
 		})
 	}
 }
@@ -354,7 +375,7 @@ func inOrder(t *testing.T, _ *apiserver.Server, p *place) {
 	if got := strings.Join(p.seen, " "); got != "agents checks" || verified != "" || p.operatorIs(t) != "true" {
 		t.Errorf("the order is %q, the operator's half was %q at the checks and is %q", got, verified, p.operatorIs(t))
 	}
-	if report.Change != install.Installed || report.Revision != 1 || len(report.Rollout) != 2 || report.Operator != p.namespace+"/datalayer-operator" {
+	if report.Change != install.Installed || report.Revision != 1 || report.Operator != p.namespace+"/datalayer-operator" {
 		t.Errorf("%+v", report)
 	}
 	if sets := p.sets(t); sets != 1 {
@@ -384,7 +405,6 @@ func repeated(t *testing.T, _ *apiserver.Server, p *place) {
 	step(install.Installed, 1)
 	step(install.Unchanged, 1)
 	p.request.Values["nodeMountGateway"].(map[string]any)["maxMountsPerPod"] = 7
-	p.slowUntil("agents are being replaced")
 	step(install.Upgraded, 2)
 	pods, err := p.api.CoreV1().Pods(p.namespace).List(t.Context(), metav1.ListOptions{LabelSelector: "pod-template-generation=1"})
 	must(t, err)
@@ -397,210 +417,17 @@ func repeated(t *testing.T, _ *apiserver.Server, p *place) {
 	step(install.Unchanged, 3)
 }
 
-// row is the rollout's row about a node.
-func row(t *testing.T, report install.Report, node string) install.Row {
-	t.Helper()
-	i := slices.IndexFunc(report.Rollout, func(r install.Row) bool { return r.Node == node })
-	if i < 0 {
-		t.Fatalf("no row about %q: %+v", node, report.Rollout)
-	}
-	return report.Rollout[i]
-}
-
-func hopeless(t *testing.T, _ *apiserver.Server, p *place) {
-	p.request.Timeout, p.cluster.Patience = time.Hour, 500*time.Millisecond // the test's own time is shorter
-	for _, c := range []struct {
-		container    corev1.ContainerStatus
-		detail, hint string
-	}{
-		{waits("CreateContainerError", `path "/x" is mounted on "/" but it is not a shared mount`), "mounts are private", "make-rshared"},
-		{ended(128, "it is not a shared or slave mount"), "mounts are private", "make-rshared"},
-		{waits("ErrImagePull", "not found"), "the image agent:1 cannot be pulled: not found", "image.repository"},
-		{waits("ImagePullBackOff", "not found"), "the image agent:1 cannot be pulled: not found", "image.repository"},
-		{waits("InvalidImageName", ""), "the image agent:1 cannot be pulled: InvalidImageName", "image.repository"},
-		{ended(1, "a line of its log\nerror: there is no cluster\nhint: look for one\n"), "its agent ends with 1: there is no cluster", "look for one"},
-		{ended(137, ""), "its agent ends with 137", "describe pods"},
-	} {
-		p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"two": c.container} })
-		report, err := p.cluster.Install(t.Context(), p.request)
-		one, two := row(t, report, "one"), row(t, report, "two")
-		if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || !strings.Contains(hintOf(err), "uninstall") && !strings.Contains(hintOf(err), "repeat") {
-			t.Errorf("%v\n%s", err, hintOf(err))
-		}
-		if one.Status != verify.OK || two.Status != verify.Fail || !strings.Contains(two.Detail, c.detail) || !strings.Contains(two.Hint, c.hint) {
-			t.Errorf("%+v, want %s, and %s", two, c.detail, c.hint)
-		}
-		if !strings.Contains(p.progress(), "rollout: two: "+two.Detail) {
-			t.Errorf("it was not told while it waited:\n%s", p.progress())
-		}
-	}
-	if p.operatorIs(t) != "" || slices.Contains(p.seen, "checks") {
-		t.Errorf("the operator's half is %q, seen %v", p.operatorIs(t), p.seen)
-	}
-}
-
-func unfit(t *testing.T, _ *apiserver.Server, p *place) {
-	p.request.Timeout, p.cluster.Patience = time.Hour, time.Second
-	p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"two": {State: running()}} })
-	agents := &agentclienttest.Fake{}
-	agents.AddNode(nodeview.Node{Node: "one", Ready: true})
-	agents.AddNode(nodeview.Node{Node: "two", Reason: "this node cannot mount: it has no mount_setattr"})
-	p.cluster.Agents = agents
-	report, err := p.cluster.Install(t.Context(), p.request)
-	if two := row(t, report, "two"); cmdline.ExitCode(err) != cmdline.ExitCheckFailed || two.Detail != "this node cannot mount: it has no mount_setattr" {
-		t.Errorf("%v, %+v", err, two)
-	}
-	if slices.Contains(agents.Described(), "agent-one") {
-		t.Error("an agent that is ready was asked")
-	}
-}
-
-func passing(t *testing.T, _ *apiserver.Server, p *place) {
-	p.set(func(n *nodes) {
-		n.fails = map[string]corev1.ContainerStatus{"two": waits("ErrImagePull", "the registry is away")}
-	})
-	tell := p.cluster.Progress
-	p.cluster.Progress = func(line string) {
-		tell(line)
-		if strings.Contains(line, "the registry is away") {
-			p.set(func(n *nodes) { n.fails = nil })
-		}
-	}
-	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
-		t.Errorf("%v\n%s", err, p.progress())
-	}
-}
-
-// says is an event about an object, as controllers write them.
-func (p *place) says(t *testing.T, about metav1.Object, kind, reason, message string, at time.Time) {
-	t.Helper()
-	_, err := p.api.CoreV1().Events(p.namespace).Create(t.Context(), &corev1.Event{
-		ObjectMeta:     metav1.ObjectMeta{GenerateName: "event-"},
-		InvolvedObject: corev1.ObjectReference{Namespace: p.namespace, Name: about.GetName(), UID: about.GetUID()},
-		Type:           kind, Reason: reason, Message: message, LastTimestamp: metav1.NewTime(at),
-	}, metav1.CreateOptions{})
-	must(t, err)
-}
-
-func refused(t *testing.T, _ *apiserver.Server, p *place) {
-	p.request.Timeout, p.cluster.Patience = time.Hour, 500*time.Millisecond
-	p.set(func(n *nodes) { n.slow = true })
-	tell := p.cluster.Progress
-	p.cluster.Progress = func(line string) {
-		tell(line)
-		if strings.Contains(line, "0 of 2") {
-			set, err := p.api.AppsV1().DaemonSets(p.namespace).Get(t.Context(), p.namespace, metav1.GetOptions{})
-			must(t, err)
-			p.says(t, set, "Warning", "FailedCreate", "pods is forbidden: exceeded quota", time.Now())
-		}
-	}
-	report, err := p.cluster.Install(t.Context(), p.request)
-	if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || len(report.Rollout) != 1 || !strings.Contains(report.Rollout[0].Detail, "exceeded quota") {
-		t.Errorf("%v\n%+v", err, report.Rollout)
-	}
-}
-
-func unbound(t *testing.T, _ *apiserver.Server, p *place) {
-	p.request.Timeout, p.cluster.Patience = time.Hour, 500*time.Millisecond
-	claim, err := p.api.CoreV1().PersistentVolumeClaims(p.namespace).Get(t.Context(), "homes", metav1.GetOptions{})
-	must(t, err)
-	claim.Status.Phase = corev1.ClaimPending
-	claim, err = p.api.CoreV1().PersistentVolumeClaims(p.namespace).UpdateStatus(t.Context(), claim, metav1.UpdateOptions{})
-	must(t, err)
-	pending := waits("ContainerCreating", "")
-	p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"one": pending, "two": pending} })
-
-	now := time.Now()
-	for i, e := range []struct{ kind, reason, message string }{
-		{"Normal", "FailedBinding", "no persistent volumes available for this claim and no storage class is set"},
-		{"Warning", "ProvisioningFailed", `storageclass.storage.k8s.io "fast" not found`},
-		{"Warning", "ProvisioningFailed", "failed to provision volume: only ReadWriteOnce is supported"},
-	} {
-		p.says(t, claim, e.kind, e.reason, e.message, now.Add(time.Duration(2*i)*time.Second))
-		// The controller of claims goes on saying this.
-		p.says(t, claim, "Normal", "ExternalProvisioning", "Waiting for a volume to be created", now.Add(time.Duration(2*i+1)*time.Second))
-		report, err := p.cluster.Install(t.Context(), p.request)
-		if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || len(report.Rollout) != 1 || !strings.Contains(report.Rollout[0].Detail, e.message) || !strings.Contains(report.Rollout[0].Hint, "storageClassName") {
-			t.Errorf("%v\n%+v", err, report.Rollout)
-		}
-		if strings.Count(p.progress(), e.message) != 1 {
-			t.Errorf("it is not told once:\n%s", p.progress())
-		}
-	}
-
-	p.says(t, claim, "Normal", "WaitForFirstConsumer", "waiting for first consumer to be created before binding", now.Add(time.Minute))
-	p.request.Timeout = 3 * time.Second // longer than its patience
-	if report, err := p.cluster.Install(t.Context(), p.request); !errors.Is(err, install.ErrTimeout) || len(report.Rollout) != 2 {
-		t.Errorf("%v\n%+v", err, report.Rollout)
-	}
-	p.set(func(n *nodes) { n.fails = nil })
-	p.request.Timeout = time.Minute
-	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
-		t.Error(err)
-	}
-}
-
-func interrupted(t *testing.T, _ *apiserver.Server, p *place) {
-	for _, c := range []struct{ told, says string }{
-		{"preflight: ", "nothing was changed"},
-		{"applying ", "revision 1 of " + install.ReleaseName + " is applied"},
-	} {
-		cluster := p.cluster
-		ctx, interrupt := context.WithCancel(t.Context())
-		cluster.Progress = func(line string) {
-			if strings.HasPrefix(line, c.told) {
-				interrupt()
-			}
-		}
-		if _, err := cluster.Install(ctx, p.request); !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), c.says) {
-			t.Errorf("interrupted at %q: %v", c.told, err)
-		}
-	}
-	if report, err := p.cluster.Install(t.Context(), p.request); err != nil || report.Change != install.Unchanged {
-		t.Errorf("%v %+v", err, report)
-	}
-}
-
 func killed(t *testing.T, _ *apiserver.Server, p *place) {
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
 	}
 	must(t, p.cluster.Helm.MarkPending(0))
-	if _, err := p.cluster.Install(t.Context(), p.request); err == nil || !strings.Contains(hintOf(err), "in a minute") {
+	if _, err := p.cluster.Install(t.Context(), p.request); err == nil || !strings.Contains(hintOf(err), "run this command again in") {
 		t.Errorf("it may still run: %v", err)
 	}
-	must(t, p.cluster.Helm.MarkPending(2*time.Minute))
+	must(t, p.cluster.Helm.MarkPending(p.request.Timeout+2*time.Minute))
 	if report, err := p.cluster.Install(t.Context(), p.request); err != nil || report.Change != install.Upgraded {
 		t.Errorf("%v %+v", err, report)
-	}
-}
-
-func unready(t *testing.T, _ *apiserver.Server, p *place) {
-	p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"one": waits("ContainerCreating", "")} })
-	p.request.Timeout = 3 * time.Second
-	report, err := p.cluster.Install(t.Context(), p.request)
-	if !errors.Is(err, install.ErrTimeout) || !strings.Contains(hintOf(err), "uninstall") {
-		t.Errorf("%v", err)
-	}
-	if one := row(t, report, "one"); one.Status != verify.Fail || one.Detail != "its agent is not ready" || !strings.Contains(one.Hint, "describe pods") {
-		t.Errorf("%+v", one)
-	}
-	if p.operatorIs(t) != "" || slices.Contains(p.seen, "checks") {
-		t.Errorf("the operator's half is %q, seen %v", p.operatorIs(t), p.seen)
-	}
-}
-
-func loud(t *testing.T, _ *apiserver.Server, p *place) {
-	p.turnOn(t)
-	p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"one": waits("ErrImagePull", "")} })
-	p.cluster.Patience = 100 * time.Millisecond
-	_, err := p.cluster.Install(t.Context(), p.request)
-	if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || !strings.Contains(err.Error(), "OPERATOR'S HALF IS ON") {
-		t.Errorf("%v", err)
-	}
-	p.request.Operator = nil // it is found by its name
-	if _, err = p.cluster.Install(t.Context(), p.request); !strings.Contains(fmt.Sprint(err), "("+p.namespace+"/datalayer-operator)") {
-		t.Errorf("%v", err)
 	}
 }
 
@@ -621,33 +448,6 @@ func unchecked(t *testing.T, _ *apiserver.Server, p *place) {
 	report, err := p.cluster.Install(t.Context(), p.request)
 	if !errors.Is(err, verify.ErrFailed) || len(report.Checks) != 2 || p.operatorIs(t) != "" {
 		t.Errorf("%v, %+v, the operator's half is %q", err, report.Checks, p.operatorIs(t))
-	}
-}
-
-func forbidden(t *testing.T, s *apiserver.Server, p *place) {
-	_, user := s.User(t, "halfway",
-		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"secrets", "namespaces", "nodes", "persistentvolumeclaims", "pods"}, Verbs: []string{"get", "list", "create", "update", "delete"}},
-		rbacv1.PolicyRule{APIGroups: []string{"*"}, Resources: []string{"*"}, Verbs: []string{"get"}},
-		rbacv1.PolicyRule{APIGroups: []string{"apps", "rbac.authorization.k8s.io"}, Resources: []string{"*"}, Verbs: []string{"create", "patch", "delete"}})
-	user.QPS, user.Burst = 100, 200
-	helm, err := install.NewHelm(user, p.namespace, io.Discard)
-	must(t, err)
-	p.cluster.Client, p.cluster.Helm = kubernetes.NewForConfigOrDie(user), helm
-	report, err := p.cluster.Install(t.Context(), p.request)
-	if !errors.Is(err, verify.ErrFailed) {
-		t.Fatal(err)
-	}
-	row := report.Preflight[slices.IndexFunc(report.Preflight, func(r install.Row) bool { return r.Check == "Your permissions" })]
-	for _, missing := range []string{"create serviceaccounts in " + p.namespace, "create networkpolicies.networking.k8s.io", "watch pods in " + p.namespace + " (the agent's role grants it"} {
-		if row.Status != verify.Fail || !strings.Contains(row.Detail, missing) {
-			t.Errorf("no %q in %+v", missing, row)
-		}
-	}
-	if strings.Contains(row.Detail, "daemonsets") || strings.Contains(row.Detail, "secrets") {
-		t.Errorf("what is there is called missing: %s", row.Detail)
-	}
-	if sets := p.sets(t); sets != 0 {
-		t.Errorf("%d DaemonSets", sets)
 	}
 }
 

@@ -12,7 +12,6 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient/agentclienttest"
 	"github.com/datalayer/node-mounts/internal/cli/install"
-	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
@@ -135,21 +134,5 @@ func drifted(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 	if report, err = p.cluster.Install(t.Context(), p.request); err != nil || report.Change != install.Unchanged {
 		t.Errorf("again: %v %s", err, report.Change)
-	}
-}
-
-func wayBack(t *testing.T, _ *apiserver.Server, p *place) {
-	p.request.Operator = nil
-	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
-		t.Fatal(err)
-	}
-	p.cluster.Patience = 100 * time.Millisecond
-	for i, revision := range []int{2, 3} {
-		p.request.Values["nodeMountGateway"].(map[string]any)["maxMountsPerPod"] = 7 + i
-		p.set(func(n *nodes) { n.fails = map[string]corev1.ContainerStatus{"one": waits("ImagePullBackOff", "")} })
-		report, err := p.cluster.Install(t.Context(), p.request)
-		if cmdline.ExitCode(err) != cmdline.ExitCheckFailed || report.Revision != revision || !strings.Contains(hintOf(err), "helm rollback "+install.ReleaseName+" 1 -n") {
-			t.Errorf("%d: %v\n%s", report.Revision, err, hintOf(err))
-		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"helm.sh/helm/v4/pkg/kube"
 	release "helm.sh/helm/v4/pkg/release/v1"
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/wait"
 
@@ -94,8 +95,11 @@ func (c Cluster) waitForAgentsDeleted(ctx context.Context, timeout time.Duration
 	var left []string
 	err := wait.PollUntilContextCancel(ctx, c.interval(), true, func(ctx context.Context) (bool, error) {
 		list, err := c.Client.CoreV1().Pods(c.Helm.namespace).List(ctx, metav1.ListOptions{LabelSelector: agentclient.Selector})
+		if apierrors.IsForbidden(err) || apierrors.IsUnauthorized(err) {
+			return false, err
+		}
 		if err != nil {
-			return false, transient(err)
+			return false, nil //nolint:nilerr // retry while the API server is unavailable
 		}
 		now := []string{}
 		for _, p := range list.Items {

@@ -1,0 +1,167 @@
+package install
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/fluxcd/cli-utils/pkg/kstatus/polling/statusreaders"
+	"github.com/fluxcd/cli-utils/pkg/kstatus/status"
+	"helm.sh/helm/v4/pkg/action"
+	"helm.sh/helm/v4/pkg/kube"
+	"helm.sh/helm/v4/pkg/release/common"
+	release "helm.sh/helm/v4/pkg/release/v1"
+	"helm.sh/helm/v4/pkg/storage/driver"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/cli-runtime/pkg/resource"
+
+	"github.com/datalayer/node-mounts/internal/cmdline"
+)
+
+const forbiddenHint = "install as a cluster administrator: the chart has cluster-scoped objects and roles; `kubectl auth can-i --list` shows your permissions"
+
+// apply has Helm install or upgrade the release and wait until its objects are ready.
+// Meanwhile it prints the events that explain a delay.
+func (c Cluster) apply(ctx context.Context, r Request, p *plan, report *Report) error {
+	if p.unchanged {
+		c.progressf("nothing to change: revision %d is up to date", p.last.Version)
+		report.Revision, report.Change = p.last.Version, Unchanged
+	} else {
+		c.progressf("applying %s and waiting up to %s for the Pods", cmdline.Plural(len(p.objects), "object", "objects"), r.Timeout)
+	}
+	stopEvents := c.reportEvents(ctx, p.agent)
+	rel, err := c.Helm.applyAndWait(ctx, r, p)
+	problems := stopEvents()
+	if rel != nil {
+		report.Revision, report.Change = rel.Version, Installed
+		if installed(p.last) {
+			report.Change = Upgraded
+		}
+	}
+	if err == nil || errors.Is(err, context.Canceled) {
+		return err
+	}
+
+	// Helm's error for an object that is not ready has no type.
+	notReady := strings.Contains(err.Error(), " not ready. status: ")
+	errs := cmdline.ErrorList{applyError(err)}
+	if notReady {
+		reason := strings.TrimSuffix(err.Error(), "\n"+context.DeadlineExceeded.Error())
+		errs = append(cmdline.ErrorList{fmt.Errorf("%w (--timeout %s): %s", ErrTimeout, r.Timeout, reason)}, problems...)
+		// Only the checks show why a running agent is not ready, and a rollback replaces it.
+		_ = c.verify(ctx, r, p, report)
+	}
+	if rel != nil && rel.Info.Status == common.StatusFailed {
+		errs = append(errs, c.Helm.rollBack(rel, p, notReady))
+	}
+	return errs
+}
+
+// applyAndWait returns the new revision, or nil if none was created.
+func (h *Helm) applyAndWait(ctx context.Context, r Request, p *plan) (*release.Release, error) {
+	if !p.unchanged {
+		return h.run(ctx, r, p, action.DryRunNone)
+	}
+	objects, err := h.cfg.KubeClient.Build(strings.NewReader(p.last.Manifest), false)
+	if err != nil {
+		return nil, err
+	}
+	waiter, err := h.cfg.KubeClient.(kube.InterfaceWaitOptions).GetWaiterWithOptions(kube.StatusWatcherStrategy, waitOptions(ctx)...)
+	if err != nil {
+		return nil, err
+	}
+	return nil, waiter.Wait(objects, r.Timeout)
+}
+
+// applyError adds a hint to an error from sending the objects to the API server.
+func applyError(err error) error {
+	hint := ""
+	switch {
+	case apierrors.IsConflict(err):
+		hint = "another field manager owns these fields: put their values into the release with --set, or overwrite them with --force-conflicts"
+	case apierrors.IsForbidden(err):
+		hint = forbiddenHint
+	}
+	return cmdline.WithHint(fmt.Errorf("applying the release: %w", err), hint)
+}
+
+// waitOptions configures Helm's wait, which ends when ctx is canceled.
+func waitOptions(ctx context.Context) []kube.WaitOption {
+	// The watcher passes objects to the reader, so the reader needs no RESTMapper.
+	return []kube.WaitOption{kube.WithWaitContext(ctx), kube.WithKStatusReaders(statusreaders.NewGenericStatusReader(nil, computeStatus))}
+}
+
+// computeStatus is Helm's readiness rule, except that the Pods of an OnDelete DaemonSet
+// (supervisor, claim holder) need not be up to date. No upgrade replaces those Pods, so
+// Helm would wait for them until the timeout.
+func computeStatus(u *unstructured.Unstructured) (*status.Result, error) {
+	if u.GetKind() == "DaemonSet" && stringValue(u.Object, "spec.updateStrategy.type") == "OnDelete" {
+		u = u.DeepCopy()
+		setValue(u.Object, "status.updatedNumberScheduled", lookupValue(u.Object, "status.desiredNumberScheduled"))
+	}
+	return status.Compute(u)
+}
+
+// rollBack handles a failed revision and returns an error that describes the state of the
+// release. applied reports whether all objects were applied and only the wait failed.
+//
+// Helm's RollbackOnFailure is not used because it cannot be made conditional. It would
+// also run after Ctrl-C, remove agents that already have mounts, and delete the relay's
+// claim.
+func (h *Helm) rollBack(failed *release.Release, p *plan, applied bool) error {
+	kept := cmdline.WithHint(fmt.Errorf("revision %d stays applied", failed.Version),
+		fmt.Sprintf("fix the cause and run this command again, or remove the release: `node-mounts uninstall -n %s`", h.namespace))
+	found, err := h.cfg.Releases.Deployed(ReleaseName)
+	switch {
+	case errors.Is(err, driver.ErrNoDeployedReleases) && (applied || installed(p.last)):
+		return kept // agents on some nodes may have mounts by now
+	case errors.Is(err, driver.ErrNoDeployedReleases):
+		return h.deletePartialInstall(failed)
+	case err != nil:
+		return fmt.Errorf("finding the revision to roll back to: %w", err)
+	}
+	target, err := asV1Release(found)
+	if err != nil {
+		return err
+	}
+	_, targetValues, err := releaseSettings(target)
+	if err != nil {
+		return err
+	}
+	if applied && len(unsafeChanges(p.allValues, targetValues))+len(servedNamespaces(p.allValues).without(servedNamespaces(targetValues))) > 0 {
+		return kept // the old agents would not find the mounts created during the wait
+	}
+	rollback := action.NewRollback(h.cfg)
+	rollback.Version, rollback.MaxHistory, rollback.WaitStrategy = target.Version, maxHistory, kube.HookOnlyStrategy
+	if err := rollback.Run(ReleaseName); err != nil {
+		return fmt.Errorf("rolling back to revision %d: %w", target.Version, err)
+	}
+	return cmdline.WithHint(fmt.Errorf("the release was rolled back to revision %d", target.Version),
+		"fix the cause and run this command again with the same values")
+}
+
+// deletePartialInstall deletes the objects of a first install that the API server rejected
+// in part: its agents could otherwise run without the admission policies. Claims and the
+// CRD stay, because they may have existed before and hold data.
+func (h *Helm) deletePartialInstall(failed *release.Release) error {
+	objects, err := h.cfg.KubeClient.Build(strings.NewReader(failed.Manifest), false)
+	if err != nil {
+		return fmt.Errorf("reading the release: %w", err)
+	}
+	objects = objects.Filter(func(o *resource.Info) bool {
+		kind := o.Mapping.GroupVersionKind.Kind
+		return kind != "PersistentVolumeClaim" && kind != "CustomResourceDefinition" && !apierrors.IsNotFound(o.Get())
+	})
+	var errs []error
+	if len(objects) > 0 {
+		_, errs = h.cfg.KubeClient.Delete(objects, metav1.DeletePropagationBackground)
+	}
+	failed.Info.Status = common.StatusUninstalled
+	if err := errors.Join(append(errs, h.cfg.Releases.Update(failed))...); err != nil {
+		return fmt.Errorf("deleting the partly installed release: %w", err)
+	}
+	return errors.New("the partly installed release was deleted")
+}
