@@ -20,7 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// releasing is what install and uninstall have in common.
+// releaseOptions holds the flags that install and uninstall share.
 type releasing struct {
 	cluster  clusterFlags
 	timeout  time.Duration
@@ -34,14 +34,13 @@ func (r *releasing) bind(cmd *cobra.Command, operator string) {
 	c.prefix = grant.DefaultPrefix
 	c.addNamespaceFlag(cmd, install.DefaultNamespace, "namespace of the release and of the shared claim")
 	c.addServerFlags(cmd)
-	f.DurationVar(&r.timeout, "timeout", install.DefaultTimeout, "how long each wait for the nodes may take")
+	f.DurationVar(&r.timeout, "timeout", install.DefaultTimeout, "how long to wait for the release's Pods")
 	f.StringVar(&r.operator, "operator", "", operator)
-	f.BoolVar(&r.verbose, "verbose", false, "tell what Helm does on standard error")
+	f.BoolVar(&r.verbose, "verbose", false, "write Helm's log to standard error")
 	r.form.addFlag(cmd, formatText, formatJSON)
 }
 
-// half is the Deployment that --operator names, nil without one. It looks at the
-// other flags too.
+// validate checks the flags and returns the Deployment that --operator names, or nil.
 func (r *releasing) half() (*install.Operator, error) {
 	if err := r.cluster.validate(); err != nil {
 		return nil, err
@@ -56,7 +55,7 @@ func (r *releasing) half() (*install.Operator, error) {
 	return &o, err
 }
 
-// open makes the clients. It sends nothing.
+// open creates the clients without contacting the cluster.
 func (r *releasing) open(cmd *cobra.Command) (install.Cluster, *session, error) {
 	s, err := r.cluster.connect()
 	if err != nil {
@@ -83,7 +82,7 @@ install stays in place, so that you can inspect it.
 
 With --operator, the gateway is enabled in the Operator last, after all checks pass.
 
-The release gets a namespace of its own, which is created if it is missing. The shared
+The release has a dedicated namespace, which is created if it is missing. The shared
 claim must be in it; install never creates, changes or deletes a claim.
 
 Only named writers may grant. The first install adds you, as the value
@@ -91,8 +90,8 @@ admission.grants.installedBy; --set admission.grants.installedBy= removes you.
 
 An upgrade keeps the values that were set before, and lists those that change.
 
-Values of the chart come from these variables, then --values, then --set, then
---claim; what is later wins:
+Chart values come from these environment variables, then --values, then --set, then
+--claim; later ones take precedence:
 
 `
 
@@ -103,7 +102,7 @@ func newInstall() *cobra.Command {
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "install",
-		Short: "Install or upgrade the agents in a cluster, checked before and after",
+		Short: "Install or upgrade the agents in a cluster, and verify them",
 		Long:  installHelp + variables(),
 		Example: `  node-mounts install --claim datalayer-shared-fs
   node-mounts install --claim datalayer-shared-fs --operator datalayer/datalayer-operator
@@ -111,7 +110,7 @@ func newInstall() *cobra.Command {
 		Args: argsBetween(0, 0, ""),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if dryRun && cmd.Flags().Changed("output") {
-				return cmdline.Usage(errors.New("--dry-run writes manifests, and -o chooses the form of a report"), "")
+				return cmdline.Usage(errors.New("--dry-run writes manifests and cannot be combined with -o"), "")
 			}
 			half, err := r.half()
 			if err != nil {
@@ -126,7 +125,7 @@ func newInstall() *cobra.Command {
 				return err
 			}
 			if request.Chart, err = charts.NodeMounts(); err != nil {
-				return fmt.Errorf("reading the chart of this program: %w", err)
+				return fmt.Errorf("reading the embedded chart: %w", err)
 			}
 			request.Namespace, request.Values, request.Timeout, request.Operator = r.cluster.namespace, values, r.timeout, half
 			if dryRun {
@@ -134,35 +133,35 @@ func newInstall() *cobra.Command {
 				fmt.Fprint(cmd.OutOrStdout(), text)
 				return err
 			}
-			if err := install.ValidateValues(request.Chart, values); err != nil { // before a cluster is looked for
+			if err := install.ValidateValues(request.Chart, values); err != nil { // before loading the kubeconfig
 				return err
 			}
 			return r.install(cmd, request)
 		},
 	}
-	r.bind(cmd, "NAMESPACE/DEPLOYMENT[/CONTAINER] to turn on when the agents are well")
+	r.bind(cmd, "NAMESPACE/DEPLOYMENT[/CONTAINER] in which to enable the gateway once the checks pass")
 	bindValues(cmd, &settings)
 	f := cmd.Flags()
-	f.BoolVar(&request.ResetValues, "reset-values", false, "begin with the chart's own values, and not with those of the release")
+	f.BoolVar(&request.ResetValues, "reset-values", false, "discard the values of the installed release")
 	f.BoolVar(&request.CreateNamespace, "create-namespace", false, "create the served namespaces that do not exist")
 	f.BoolVar(&request.KeepGrants, "keep-grants", false, "accept grants and user labels that Pods already have, although no admission policy has checked them")
-	f.BoolVar(&request.SkipPreflight, "skip-preflight", false, "look at nothing before installing")
-	f.BoolVar(&request.ForceConflicts, "force-conflicts", false, "take back fields of the release's objects that others have set, such as by kubectl edit")
-	f.BoolVar(&dryRun, "dry-run", false, "write the manifests to standard output, and ask no cluster: earlier values and your user name are not in them")
+	f.BoolVar(&request.SkipPreflight, "skip-preflight", false, "skip the preflight checks")
+	f.BoolVar(&request.ForceConflicts, "force-conflicts", false, "overwrite fields of the release's objects that were changed outside Helm, for example by kubectl edit")
+	f.BoolVar(&dryRun, "dry-run", false, "write the manifests to standard output without contacting a cluster; they lack earlier values and your user name")
 	return cmd
 }
 
-// bindValues adds the flags that say the chart's values.
+// addValueFlags adds the flags that set chart values.
 func bindValues(cmd *cobra.Command, settings *install.ValueSources) {
 	f := cmd.Flags()
-	f.StringVar(&settings.Claim, "claim", "", "shared claim to mount; turns the gateway on")
-	f.StringArrayVar(&settings.Set, "set", nil, "a value of the chart, as name.of.value=text; may be repeated")
-	f.StringArrayVar(&settings.SetString, "set-string", nil, "as --set, where true and 123 are texts; may be repeated")
-	f.StringArrayVarP(&settings.Files, "values", "f", nil, "file of values in YAML, - for standard input; may be repeated")
+	f.StringVar(&settings.Claim, "claim", "", "shared claim to mount; enables the gateway")
+	f.StringArrayVar(&settings.Set, "set", nil, "set a chart value, as name.of.value=text; may be repeated")
+	f.StringArrayVar(&settings.SetString, "set-string", nil, "like --set, but the value is always a string; may be repeated")
+	f.StringArrayVarP(&settings.Files, "values", "f", nil, "YAML file of chart values, or - for standard input; may be repeated")
 	completeFilename(cmd, "values")
 }
 
-// variables are the rows of the table of variables.
+// variablesHelp lists the environment variables for the help text.
 func variables() string {
 	var b strings.Builder
 	for _, v := range install.Variables() {
@@ -194,8 +193,8 @@ func (r *releasing) install(cmd *cobra.Command, request install.Request) error {
 		}
 		return verify.Evaluate(verify.Gather(ctx, verify.Cluster{API: c.Client, Agents: askedAgents{c.Agents}, Settings: s})), nil
 	}
-	// The first Ctrl-C ends it within seconds. The next ones must not end it before it
-	// has said in which state the release is.
+	// The first Ctrl-C cancels the context. Ignore further ones, so that the command can report the
+	// state of the release.
 	again := make(chan os.Signal, 1)
 	signal.Notify(again, os.Interrupt, syscall.SIGTERM)
 	defer signal.Stop(again)
@@ -224,21 +223,21 @@ func (r *releasing) writeReport(out io.Writer, report install.Report, err error)
 	if err != nil || report.Change == "" {
 		return nil
 	}
-	what := "revision %d of %s in %s, and every node has its agent.\n"
+	what := "revision %d of %s in %s is ready.\n"
 	if report.Change == install.Unchanged {
-		what = "Nothing has changed: " + what
+		what = "Unchanged: " + what
 	} else {
 		what = strings.ToUpper(string(report.Change[:1])) + string(report.Change[1:]) + ": " + what
 	}
 	fmt.Fprintf(out, what, report.Revision, report.Release, report.Namespace)
 	fmt.Fprintf(out, "Who may grant: %s.\n", cmdline.Sanitize(report.Writers))
 	if report.Operator != "" {
-		fmt.Fprintf(out, "The operator's half is on: %s.\n", report.Operator)
+		fmt.Fprintf(out, "The gateway is enabled in the Operator: %s.\n", report.Operator)
 	}
 	return nil
 }
 
-// writeRows writes a table of checks, and beneath it what to do.
+// writeRows writes a table of checks, followed by their hints.
 func writeRows(out io.Writer, title string, rows []install.Row) error {
 	if len(rows) == 0 {
 		return nil

@@ -16,16 +16,15 @@ func newUninstall() *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "uninstall",
-		Short: "Take the agents away from a cluster",
-		Long: `uninstall turns the operator's half off, where --operator names it, and then takes
-away what install made. It asks every agent first, and refuses while Pods have mounts
-or an agent does not say whether they have, and while an operator's half is on that it
-was not told to turn off: without agents nobody takes a mount away, and nobody makes
-one that is asked for.
+		Short: "Remove the agents from a cluster",
+		Long: `uninstall disables the gateway in the Operator that --operator names, and then deletes
+the release. Without agents, grants are neither mounted nor unmounted. So it queries
+every agent first, and refuses if Pods have mounts, if an agent that may have mounts
+does not respond, or if the gateway would stay enabled in an Operator.
 
-On the nodes the agents' own folder stays: their records, and an empty tmpfs for each
-living Pod that had mounts. In the cluster the namespace, the shared claim and the
-CRD of PodMounts stay.`,
+The agents' directory stays on the nodes, with their journals and an empty tmpfs for
+each running Pod that had mounts. The namespace, the shared claim and the PodMounts
+CRD stay in the cluster.`,
 		Example: `  node-mounts uninstall
   node-mounts uninstall --operator datalayer/datalayer-operator`,
 		Args: argsBetween(0, 0, ""),
@@ -45,8 +44,8 @@ CRD of PodMounts stay.`,
 			return r.writeRemoved(cmd, done)
 		},
 	}
-	r.bind(cmd, "NAMESPACE/DEPLOYMENT[/CONTAINER] to turn off first")
-	cmd.Flags().BoolVar(&force, "force", false, "also when Pods have mounts or may have, or the operator's half is on")
+	r.bind(cmd, "NAMESPACE/DEPLOYMENT[/CONTAINER] in which to disable the gateway first")
+	cmd.Flags().BoolVar(&force, "force", false, "uninstall even if Pods have or may have mounts, or the gateway is enabled in the Operator")
 	return cmd
 }
 
@@ -61,16 +60,16 @@ func (r *releasing) writeRemoved(cmd *cobra.Command, done install.UninstallRepor
 		errs = append(errs, err)
 	}
 	if done.Operator != "" {
-		say("The operator's half is off: %s.\n", done.Operator)
+		say("The gateway is disabled in the Operator: %s.\n", done.Operator)
 	}
-	say("Uninstalled: %s in %s. Its history is gone too.\n", done.Release, done.Namespace)
+	say("Uninstalled: %s in %s, including its history.\n", done.Release, done.Namespace)
 	if n := len(done.PodsWithMounts); n > 0 {
-		say("%s: %s. When one is deleted it hangs in Terminating until its mounts are taken down on its node (`node-mounts-agent recover POD`).\n",
+		say("%s: %s. If you delete such a Pod, it hangs in Terminating until its mounts are unmounted on the node (`node-mounts-agent recover POD`).\n",
 			cmdline.Plural(n, "Pod keeps its mounts", "Pods keep their mounts"), cmdline.Sanitize(strings.Join(done.PodsWithMounts, ", ")))
 	}
 	if len(done.UnreachableNodes) > 0 {
-		say("What is still mounted is not known where no agent answered: %s.\n", cmdline.Sanitize(strings.Join(done.UnreachableNodes, ", ")))
+		say("Mounts may remain on nodes where no agent responded: %s.\n", cmdline.Sanitize(strings.Join(done.UnreachableNodes, ", ")))
 	}
-	say("What stays on the nodes is %[1]s: the agents' records, and a tmpfs in %[1]s/pods for each living Pod that had mounts. Agents that are installed again take it over. To remove it for good, once those Pods are gone: `umount %[1]s/pods/*` and `rm -r --one-file-system %[1]s` on the node.\n", done.StateDir)
+	say("%[1]s stays on the nodes: it holds the agents' journals, and a tmpfs in %[1]s/pods for each running Pod that had mounts. A new install reuses it. To remove it after those Pods are deleted, run `umount %[1]s/pods/*` and `rm -r --one-file-system %[1]s` on the node.\n", done.StateDir)
 	return errors.Join(errs...)
 }

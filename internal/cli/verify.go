@@ -17,7 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// verification is a call of verify.
+// verifyOptions holds the flags of the verify command.
 type verification struct {
 	clusterFlags
 	settings verify.Settings
@@ -30,16 +30,16 @@ func newVerify() *cobra.Command {
 	var v verification
 	cmd := &cobra.Command{
 		Use:   "verify",
-		Short: "Check that folders arrive in Pods, and that only those who should can grant them",
-		Long: `verify asks the API server and the agent of every node, and judges the answers
-row by row: ok, warn, fail, or skip where a row does not apply. It changes
-nothing, reads no Secret, and ends with status 3 when a row fails, in every form
-of output. What could not be found out is not ok.
+		Short: "Check that mounts reach Pods, and that only authorized writers can grant them",
+		Long: `verify queries the API server and the agent of every node, and reports each check as
+ok, warn, fail, or skip if it does not apply. It changes nothing and reads no
+Secrets. It exits with status 3 if a check fails, in every output format. A check
+whose input could not be read is never ok.
 
-With --probe it also proves each node by doing it: a throw-away Pod is granted a
-folder, writes to it, is restarted, loses it again, and is deleted.`,
+With --probe it also tests each node with a temporary Pod: it grants a directory,
+writes to it, restarts the container, revokes the grant, and deletes the Pod.`,
 		Example: `  node-mounts verify
-  node-mounts verify --agent-only           # before the Operator's half is on
+  node-mounts verify --agent-only           # before the Operator is enabled
   node-mounts verify -o json                # for a pipeline
   node-mounts verify --probe --node worker-1`,
 		Args: argsBetween(0, 0, "no arguments"),
@@ -53,17 +53,17 @@ folder, writes to it, is restarted, loses it again, and is deleted.`,
 func (v *verification) bind(cmd *cobra.Command) {
 	v.clusterFlags.addFlags(cmd)
 	f := cmd.Flags()
-	f.Lookup("namespace").Usage = "namespace of the runtimes; without it those that the agents serve"
-	f.Lookup("annotation-prefix").Usage += "; unless given, what the agents are started with counts"
+	f.Lookup("namespace").Usage = "namespace of the runtimes; defaults to those that the agents serve"
+	f.Lookup("annotation-prefix").Usage += "; defaults to the agents' setting"
 	s := &v.settings
 	f.StringVar(&s.AgentNamespace, "agent-namespace", "", agentNamespaceUsage)
 	f.StringVar(&s.Operator, "operator", verify.DefaultOperator, "name of the Operator's Deployment")
-	f.StringVar(&s.OperatorNamespace, "operator-namespace", "", "namespace of the Operator; without it all are searched")
-	f.BoolVar(&s.AgentOnly, "agent-only", false, "the Operator's half is not on yet, and need not be")
-	f.BoolVar(&s.OpenGrants, "open-grants", false, "the grants policy is off on purpose: warn, and do not fail")
+	f.StringVar(&s.OperatorNamespace, "operator-namespace", "", "namespace of the Operator; defaults to all namespaces")
+	f.BoolVar(&s.AgentOnly, "agent-only", false, "do not require the gateway to be enabled in the Operator yet")
+	f.BoolVar(&s.OpenGrants, "open-grants", false, "the grants policy is off on purpose: warn instead of failing")
 	f.StringVar(&s.RuntimeAccount, "runtime-account", verify.DefaultRuntimeAccount, "service account of the runtimes")
 	f.StringSliceVar(&s.Companions, "companion", []string{client.DefaultCompanion}, "containers that run no user code and may have a token")
-	f.StringVar(&s.Volume, "volume-name", "", "name of the gateway volume; without it what the agents say")
+	f.StringVar(&s.Volume, "volume-name", "", "name of the gateway volume; defaults to the agents' setting")
 	f.BoolVar(&v.json, "json", false, "the same as -o json")
 	v.probe.bind(cmd)
 }
@@ -71,7 +71,7 @@ func (v *verification) bind(cmd *cobra.Command) {
 func (v *verification) run(cmd *cobra.Command) error {
 	if v.json {
 		if f := cmd.Flags().Lookup("output"); f.Changed && v.form != formatJSON {
-			return cmdline.Usage(fmt.Errorf("--json and -o %s exclude each other", v.form), "")
+			return cmdline.Usage(fmt.Errorf("--json and -o %s are mutually exclusive", v.form), "")
 		}
 		v.form = formatJSON
 	}
@@ -104,12 +104,12 @@ func (v *verification) run(cmd *cobra.Command) error {
 	}
 	report.count()
 	interrupted := errors.Is(probed, context.Canceled)
-	report.OK = report.OK && !interrupted // what could not be found out is not ok
+	report.OK = report.OK && !interrupted // an incomplete run is not ok
 	if err := report.write(cmd.OutOrStdout(), cmd.ErrOrStderr(), v.form); err != nil {
 		return err
 	}
 	errs := failures(slices.Concat(report.Results, report.Probe), cmdline.CheckFailed)
-	if interrupted { // that is no verdict, but what was left behind is told
+	if interrupted { // not a failed check, but report what the probe left behind
 		errs = failures(report.Probe, cmdline.WithHint)
 	}
 	if probed != nil {
@@ -121,8 +121,8 @@ func (v *verification) run(cmd *cobra.Command) error {
 	return errs
 }
 
-// unusableFacts is an error where nothing could be asked: that is no verdict on the
-// cluster.
+// connectionError returns an error if the API server could not be queried at all, which is not a
+// result of the checks.
 func unusableFacts(ctx context.Context, f verify.Facts) error {
 	err := f.DaemonSets.Err
 	var status apierrors.APIStatus
@@ -137,13 +137,13 @@ func unusableFacts(ctx context.Context, f verify.Facts) error {
 	return nil
 }
 
-// askedAgents asks the fleet for verify.
+// verifyAgents adapts agentclient.Interface to verify.Agents.
 type askedAgents struct {
 	fleet agentclient.Interface
 }
 
-// Nodes implements verify.Agents. A node without an agent is not among them: verify
-// knows better which should have one.
+// Nodes implements verify.Agents. It omits nodes without an agent, because verify decides itself
+// which nodes need one.
 func (a askedAgents) Nodes(ctx context.Context) ([]verify.AgentResponse, error) {
 	found, err := a.fleet.List(ctx)
 	if err != nil {
@@ -156,9 +156,9 @@ func (a askedAgents) Nodes(ctx context.Context) ([]verify.AgentResponse, error) 
 		var exit exec.CodeExitError
 		switch {
 		case answer.Err == nil:
-		case errors.Is(answer.Err, agentclient.ErrForbidden): // the rest names the Pod, and makes a line of every node
+		case errors.Is(answer.Err, agentclient.ErrForbidden): // drop the Pod's name, so that all nodes share one row
 			n.Err = agentclient.ErrForbidden
-		case errors.As(answer.Err, &exit) && exit.Code == cmdline.ExitError: // the agent's program ran, and found nobody who answers
+		case errors.As(answer.Err, &exit) && exit.Code == cmdline.ExitError: // the exec worked, but the agent's endpoint did not respond
 			n.Err = fmt.Errorf("%w: %w", verify.ErrNoGateway, answer.Err)
 		case !answer.Ready && answer.Reason != "":
 			n.Err = fmt.Errorf("%s: %w", answer.Reason, answer.Err)

@@ -11,7 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// findings are the document of a verification.
+// verifyReport is the output of the verify command.
 type findings struct {
 	OK bool `json:"ok"`
 	// Summary counts checks, each by its worst result.
@@ -72,8 +72,7 @@ func (f *findings) write(out, errOut io.Writer, form outputFormat) error {
 	return nil
 }
 
-// verdict is the sentence that it all comes down to, "" for a verification that was
-// interrupted.
+// verdict returns the closing sentence, or "" if the run was interrupted.
 func (f *findings) verdict() string {
 	nodes, bad, why := map[string]bool{}, map[string]bool{}, ""
 	for _, r := range slices.Concat(f.Results, f.Probe) {
@@ -96,13 +95,13 @@ func (f *findings) verdict() string {
 	return ""
 }
 
-// group is one result of several nodes.
+// resultGroup is a result that several nodes share.
 type group struct {
 	verify.Result
 	nodes []string
 }
 
-// together makes one line of the nodes that say the same of one check.
+// groupResults merges results that differ only in their node.
 func together(results []verify.Result) []group {
 	var groups []group
 	at := map[verify.Result]int{}
@@ -122,7 +121,7 @@ func together(results []verify.Result) []group {
 	return groups
 }
 
-// on names the nodes. What is well on many needs no names.
+// nodeList formats the group's nodes. Several healthy nodes are only counted.
 func (g group) on() string {
 	const few = 3
 	switch n := len(g.nodes); {
@@ -137,8 +136,7 @@ func (g group) on() string {
 	}
 }
 
-// failures is an error for each check that failed, as with makes one of it and of what to
-// do.
+// failures returns an error for each failed check. with attaches the hint and the exit code.
 func failures(results []verify.Result, with func(err error, hint string) error) cmdline.ErrorList {
 	var failed cmdline.ErrorList
 	for _, r := range together(results) {

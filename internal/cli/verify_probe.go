@@ -18,10 +18,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// defaultProbeTimeout is for one step: an image may have to be fetched.
+// defaultProbeTimeout applies to each step, and allows for an image pull.
 const defaultProbeTimeout = 2 * time.Minute
 
-// probing is --probe and what belongs to it.
+// probeOptions holds --probe and its related flags.
 type probing struct {
 	on    bool
 	nodes []string
@@ -31,24 +31,24 @@ type probing struct {
 
 func (p *probing) bind(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.BoolVar(&p.on, "probe", false, "prove each node: make a Pod there, grant it a folder, use it, and take all away again")
-	f.StringSliceVar(&p.nodes, "node", nil, "probe these nodes alone")
-	f.StringVar(&p.image, "probe-image", "", "image of the probe's Pod, with sh, cat and ls; without it the agent's own")
+	f.BoolVar(&p.on, "probe", false, "test each node: create a Pod, grant it a directory, use it, and clean up")
+	f.StringSliceVar(&p.nodes, "node", nil, "probe only these nodes")
+	f.StringVar(&p.image, "probe-image", "", "image of the probe's Pod, with sh, cat and ls; defaults to the agent's image")
 	f.DurationVar(&p.bound, "probe-timeout", defaultProbeTimeout, "how long one step of the probe may take")
 }
 
 func (p *probing) check() error {
 	switch {
 	case !p.on && (len(p.nodes) > 0 || p.image != ""):
-		return cmdline.Usage(errors.New("--node and --probe-image go with --probe"), "")
+		return cmdline.Usage(errors.New("--node and --probe-image require --probe"), "")
 	case p.bound <= 0:
-		return cmdline.Usage(fmt.Errorf("--probe-timeout %s is no time", p.bound), "")
+		return cmdline.Usage(fmt.Errorf("--probe-timeout must be positive, got %s", p.bound), "")
 	}
 	return nil
 }
 
-// run probes the nodes, and tells of each step as it is taken. An interrupted probe
-// has put away what it made, and its results are told.
+// run probes the nodes and prints each step as it finishes. If interrupted, it cleans up and
+// returns the results so far with the context's error.
 func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, cfg *rest.Config, f verify.Facts) ([]verify.Result, error) {
 	probe := verify.NewProbe(f)
 	probe.API, probe.Exec, probe.StepTimeout = c.API, containers{agentclient.Executor{Client: c.API, Config: cfg}}, p.bound
@@ -61,9 +61,9 @@ func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, c
 	}
 	switch {
 	case len(nodes) == 0:
-		return nil, cmdline.WithHint(errors.New("there is no node to probe: no agent was found"), "--node names one")
+		return nil, cmdline.WithHint(errors.New("there is no node to probe: no agent was found"), "select one with --node")
 	case probe.Image == "":
-		return nil, cmdline.WithHint(errors.New("there is no image for the probe's Pod: no agent was found"), "--probe-image names one")
+		return nil, cmdline.WithHint(errors.New("there is no image for the probe's Pod: no agent was found"), "select one with --probe-image")
 	}
 	for _, node := range nodes {
 		if err := verify.CanProbe(f, node); err != nil {
@@ -78,10 +78,10 @@ func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, c
 	return results, ctx.Err()
 }
 
-// containers runs the probe's commands.
+// probeExecutor runs the probe's commands.
 type containers struct{ agentclient.Executor }
 
-// maxOutput bounds what is kept of a command's output: a mount table is the longest.
+// maxOutput limits a command's output, of which mountinfo is the longest.
 const maxOutput = 8 << 20
 
 // Run implements verify.Executor.

@@ -1,6 +1,6 @@
-// Package agentclient finds the agents of a cluster and asks each what it sees on its
-// node. An agent answers on loopback alone, so it is asked by a command that runs in
-// its container: who asks needs the right to exec there, and no other.
+// Package agentclient lists the agents of a cluster and fetches each one's view of its node. An
+// agent listens only on loopback, so the client runs a command in the agent's container. That
+// requires only the pods/exec permission.
 package agentclient
 
 import (
@@ -18,84 +18,80 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// What an agent's Pods and its DaemonSet are found by: the labels that the chart gives
-// them.
+// Labels, selectors and container names of the chart's workloads.
 const (
 	NameLabel      = "app.kubernetes.io/name"
 	ComponentLabel = "app.kubernetes.io/component"
-	// Name is everything's that the chart makes, Component the agents' alone.
+	// Name is the NameLabel of all the chart's objects. Component is the agents' ComponentLabel.
 	Name      = "node-mounts"
 	Component = "agent"
 	Selector  = NameLabel + "=" + Name + "," + ComponentLabel + "=" + Component
-	// Container is the agent's in its Pod.
+	// Container is the name of the agent's container.
 	Container = "driver"
-	// SupervisorSelector finds the supervisors' Pods, and SupervisorContainer is the supervisor's there.
+	// SupervisorSelector selects the supervisors' Pods.
 	SupervisorSelector  = NameLabel + "=" + Name + "," + ComponentLabel + "=supervisor"
 	SupervisorContainer = "supervisor"
-	// ControllerSelector and ControllerContainer are the same of the controller of PodMounts.
+	// ControllerSelector selects the PodMounts controller.
 	ControllerSelector = NameLabel + "=" + Name + "," + ComponentLabel + "=controller"
-	// RelaySelector is the same of the relay for folders of people's computers.
+	// RelaySelector selects the bridge relay.
 	RelaySelector       = NameLabel + "=" + Name + "," + ComponentLabel + "=relay"
 	ControllerContainer = "controller"
-	// VersionLabel has the version.
+	// VersionLabel holds the chart's appVersion.
 	VersionLabel = "app.kubernetes.io/version"
 )
 
-// Agent is one node's agent, or that it has none: Pod is "" then, and Reason says
-// why.
+// Agent describes the agent of one node. If the node has none, Pod is "" and Reason explains why.
 type Agent struct {
 	Node      string `json:"node"`
 	Namespace string `json:"namespace,omitempty"`
 	Pod       string `json:"pod,omitempty"`
 	Ready     bool   `json:"ready"`
-	// Version is what its labels say, "" where they do not.
+	// Version is the Pod's VersionLabel, or "".
 	Version string `json:"version,omitempty"`
-	// Reason says why it is not ready.
+	// Reason explains why the agent is not ready.
 	Reason string `json:"reason,omitempty"`
 }
 
-// Inventory are the agents of a cluster.
+// Inventory lists the agents of a cluster.
 type Inventory struct {
 	Agents []Agent
-	// Warnings says what could not be looked at, and therefore may be missing.
+	// Warnings describes lookups that failed, so that the list may be incomplete.
 	Warnings []string
 }
 
-// Interface finds agents and asks one. Cluster is one; fleettest has one in memory.
+// Interface lists and queries agents. Cluster implements it, and agentclienttest has a fake.
 type Interface interface {
-	// List are all agents that there are, by node, and the nodes that should have
-	// one and have none.
+	// List returns the agents, and the nodes that should have one but do not, sorted by node.
 	List(ctx context.Context) (Inventory, error)
-	// Describe has one agent describe its node.
+	// Describe fetches an agent's view of its node.
 	Describe(ctx context.Context, a Agent) (nodeview.Node, error)
 }
 
-// Response is what became of asking one agent: the document, or why there is none.
+// Response is the result of querying one agent. Exactly one of View and Err is set.
 type Response struct {
 	Agent
 	View *nodeview.Node
 	Err  error
 }
 
-// ErrNoAgent says that a node has no agent that could be asked.
+// ErrNoAgent means that a node has no agent to query.
 var ErrNoAgent = errors.New("no agent runs on the node")
 
-// ErrTimeout says that an agent did not answer in time.
-var ErrTimeout = errors.New("the agent does not answer")
+// ErrTimeout means that an agent did not respond in time.
+var ErrTimeout = errors.New("the agent did not respond")
 
-// Bounds of asking.
+// Limits for querying agents.
 const (
-	// DefaultTimeout is how long one agent may take. It answers within 5 seconds also
-	// where its claim hangs.
+	// DefaultTimeout is the timeout for one agent. An agent responds within 5 seconds even if its
+	// claim hangs.
 	DefaultTimeout = 10 * time.Second
-	// maxConcurrent is how many are asked at the same time: each is a connection through
-	// the API server.
+	// maxConcurrent limits parallel queries, each of which is a connection through the API server.
 	maxConcurrent = 32
 )
 
-// DescribeAll asks all of them, in parallel and each with the bound. A node that hangs or has
-// no agent is told by its Answer, and costs the others nothing: who does not come
-// back in time is not waited for. The answers are by node.
+// DescribeAll queries the targets in parallel, each with its own timeout, and returns the responses
+// sorted by node. A missing or hanging agent gets an error in its Response and does not affect the
+// others.
 func DescribeAll(ctx context.Context, agents Interface, targets []Agent, timeout time.Duration) []Response {
 	responses := make([]Response, len(targets))
 	var group errgroup.Group
@@ -106,7 +102,7 @@ func DescribeAll(ctx context.Context, agents Interface, targets []Agent, timeout
 			return nil
 		})
 	}
-	_ = group.Wait() // what went wrong is in the answers
+	_ = group.Wait() // errors are in the responses
 	slices.SortStableFunc(responses, func(a, b Response) int { return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Pod, b.Pod)) })
 	return responses
 }
@@ -117,7 +113,7 @@ func describeWithTimeout(ctx context.Context, agents Interface, a Agent, timeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	done := make(chan Response, 1) // not waited for: a connection may not notice its context's end
+	done := make(chan Response, 1) // buffered: a connection may ignore ctx and outlive this call
 	go func() {
 		view, err := agents.Describe(ctx, a)
 		if err != nil {
@@ -132,7 +128,8 @@ func describeWithTimeout(ctx context.Context, agents Interface, a Agent, timeout
 	case <-ctx.Done():
 		out = Response{Agent: a, Err: ctx.Err()}
 	}
-	// Whatever it broke with. The connection's own deadline may come a moment earlier.
+	// Report any error after the deadline as a timeout. The connection's own deadline may expire
+	// just before the context's.
 	if out.Err != nil && (errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(out.Err, os.ErrDeadlineExceeded)) {
 		out.Err = fmt.Errorf("%w within %s", ErrTimeout, timeout)
 	}

@@ -18,13 +18,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// Cluster is a cluster that is asked by its API server.
+// Cluster implements Interface through a cluster's API server.
 type Cluster struct {
 	Client kubernetes.Interface
-	// Config is what Client was made from: a command in a container has a connection
-	// of its own.
+	// Config is the configuration of Client. Exec needs it to open its own connection.
 	Config *rest.Config
-	// Namespace is the agents' one; "" is those that Namespaces finds.
+	// Namespace is the agents' namespace. If empty, Namespaces finds it.
 	Namespace string
 }
 
@@ -33,7 +32,7 @@ var _ Interface = (*Cluster)(nil)
 // ReleaseNamespaceAnnotation is where Helm records the namespace of an object's release.
 const ReleaseNamespaceAnnotation = "meta.helm.sh/release-namespace"
 
-// Namespaces returns the namespaces in which to look for agents: the given one, or
+// Namespaces returns the namespaces in which to search for agents: override, or
 // else those of the releases that own the chart's admission policies, or else the
 // default. If the policies cannot be listed, it returns the default with the error.
 //
@@ -74,11 +73,10 @@ func DaemonSets(ctx context.Context, client kubernetes.Interface, namespaces []s
 	return all, nil
 }
 
-// List implements Agents. Which nodes should have an agent needs the right to list
-// DaemonSets and nodes; without it that is said, and the agents are found all the
-// same.
+// List implements Interface. Finding nodes without an agent requires permission to list DaemonSets
+// and nodes; without it, List returns the agents and a warning.
 func (c *Cluster) List(ctx context.Context) (Inventory, error) {
-	namespaces, _ := Namespaces(ctx, c.Client, c.Namespace) // the default is still worth a look
+	namespaces, _ := Namespaces(ctx, c.Client, c.Namespace) // with an error, the default namespace
 	byNode := map[string]corev1.Pod{}
 	for _, ns := range namespaces {
 		pods := pager.New(func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
@@ -101,15 +99,15 @@ func (c *Cluster) List(ctx context.Context) (Inventory, error) {
 	}
 	missing, err := c.nodesWithoutAgent(ctx, namespaces, byNode)
 	if err != nil {
-		found.Warnings = append(found.Warnings, fmt.Sprintf("which nodes have no agent: %v", err))
+		found.Warnings = append(found.Warnings, fmt.Sprintf("could not find the nodes without an agent: %v", err))
 	}
 	found.Agents = append(found.Agents, missing...)
 	slices.SortFunc(found.Agents, func(a, b Agent) int { return cmp.Or(strings.Compare(a.Node, b.Node), strings.Compare(a.Pod, b.Pod)) })
 	return found, nil
 }
 
-// preferPod tells which of two agent Pods of a node to ask: during a rollout the old one
-// ends while the new one starts.
+// preferPod reports whether to query a instead of b. During a rollout, a node can have a
+// terminating agent and a starting one.
 func preferPod(a, b corev1.Pod) bool {
 	rank := func(p corev1.Pod) int {
 		switch {
@@ -136,14 +134,13 @@ func agentFromPod(p corev1.Pod) Agent {
 	return a
 }
 
-// PodReady tells whether an agent's Pod is, and is to stay.
+// PodReady reports whether a Pod is ready and not terminating.
 func PodReady(p corev1.Pod) bool {
 	return p.DeletionTimestamp == nil && slices.ContainsFunc(p.Status.Conditions, func(c corev1.PodCondition) bool {
 		return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
 	})
 }
 
-// notReadyReason says why a Pod is not.
 func notReadyReason(p corev1.Pod) string {
 	if p.DeletionTimestamp != nil {
 		return "its Pod is being deleted"
@@ -154,11 +151,11 @@ func notReadyReason(p corev1.Pod) string {
 		}
 		switch {
 		case c.State.Waiting != nil && c.State.Waiting.Reason != "":
-			return "its container waits: " + c.State.Waiting.Reason
+			return "its container is waiting: " + c.State.Waiting.Reason
 		case c.State.Terminated != nil:
-			return fmt.Sprintf("its container has ended with %d", c.State.Terminated.ExitCode)
+			return fmt.Sprintf("its container exited with code %d", c.State.Terminated.ExitCode)
 		case c.State.Running != nil && !c.Ready:
-			return "its container runs and is not ready"
+			return "its container is running but not ready"
 		}
 	}
 	if p.Status.Phase != corev1.PodRunning && p.Status.Phase != "" {
@@ -167,7 +164,7 @@ func notReadyReason(p corev1.Pod) string {
 	return "its Pod is not ready"
 }
 
-// nodesWithoutAgent are the nodes that a DaemonSet covers and that have no agent.
+// nodesWithoutAgent returns the nodes that a DaemonSet covers and that have no agent Pod.
 func (c *Cluster) nodesWithoutAgent(ctx context.Context, namespaces []string, byNode map[string]corev1.Pod) ([]Agent, error) {
 	sets, err := DaemonSets(ctx, c.Client, namespaces)
 	if err != nil || len(sets) == 0 {
@@ -180,7 +177,7 @@ func (c *Cluster) nodesWithoutAgent(ctx context.Context, namespaces []string, by
 	err = nodes.EachListItem(ctx, metav1.ListOptions{}, func(object runtime.Object) error {
 		n := object.(*corev1.Node)
 		if _, has := byNode[n.Name]; !has && anyCovers(sets, n) {
-			missing = append(missing, Agent{Node: n.Name, Reason: "no Pod of the DaemonSet is on it"})
+			missing = append(missing, Agent{Node: n.Name, Reason: "the DaemonSet has no Pod on it"})
 		}
 		return nil
 	})

@@ -17,25 +17,24 @@ import (
 	"k8s.io/streaming/pkg/httpstream"
 )
 
-// Executor runs programs in the containers of a cluster.
+// Executor runs commands in the containers of a cluster.
 type Executor struct {
 	Client kubernetes.Interface
 	Config *rest.Config
 }
 
-// ContainerRef is a container.
+// ContainerRef identifies a container.
 type ContainerRef struct{ Namespace, Pod, Container string }
 
-// Streams are a program's. Those that are nil are not connected.
+// Streams are a command's standard streams. Nil streams are not connected.
 type Streams struct {
 	In       io.Reader
 	Out, Err io.Writer
 }
 
-// Exec runs a program and returns when it has ended, by a WebSocket, and by SPDY
-// where the server or something on the way to it knows no WebSockets (before
-// Kubernetes 1.31). A status that is not zero is an exec.CodeExitError of client-go.
-// ctx alone bounds it.
+// Exec runs a command and waits for it to exit. It uses a WebSocket, and falls back to SPDY if the
+// server (before Kubernetes 1.31) or a proxy does not support that. A non-zero exit status is
+// client-go's exec.CodeExitError. Only ctx limits the duration.
 func (c Executor) Exec(ctx context.Context, in ContainerRef, argv []string, s Streams) error {
 	request := c.Client.CoreV1().RESTClient().Post().Namespace(in.Namespace).Resource("pods").Name(in.Pod).SubResource("exec").
 		VersionedParams(&corev1.PodExecOptions{
@@ -43,7 +42,7 @@ func (c Executor) Exec(ctx context.Context, in ContainerRef, argv []string, s St
 			Stdin: s.In != nil, Stdout: s.Out != nil, Stderr: s.Err != nil,
 		}, scheme.ParameterCodec)
 	config := rest.CopyConfig(c.Config)
-	config.Timeout = 0 // this one would break the connection off
+	config.Timeout = 0 // the request timeout would close the stream
 	socket, err := remotecommand.NewWebSocketExecutor(config, http.MethodGet, request.URL().String())
 	if err != nil {
 		return err
@@ -58,17 +57,16 @@ func (c Executor) Exec(ctx context.Context, in ContainerRef, argv []string, s St
 	if err != nil {
 		return err
 	}
-	// Else a connection that ends at its bound would be logged, on the terminal of
-	// whoever asks.
+	// Otherwise client-go logs to the user's terminal when ctx closes the connection.
 	ctx = klog.NewContext(ctx, logr.Discard())
 	return executor.StreamWithContext(ctx, remotecommand.StreamOptions{Stdin: s.In, Stdout: s.Out, Stderr: s.Err})
 }
 
-// ErrOutputTooLarge says that a program writes more than is read from it.
+// ErrOutputTooLarge means that a write exceeded a LimitedBuffer's limit.
 var ErrOutputTooLarge = errors.New("the output is too large")
 
-// LimitedBuffer keeps what is written, up to Most bytes; beyond it Write fails with
-// ErrTooMuch, or drops.
+// LimitedBuffer holds up to Limit bytes. Beyond that, Write returns ErrOutputTooLarge or, if Drop
+// is set, discards the excess.
 type LimitedBuffer struct {
 	bytes.Buffer
 	Limit int

@@ -10,12 +10,12 @@ import (
 	"k8s.io/klog/v2"
 )
 
-// agentOS is the one whose mounts an agent makes.
+// agentOS is the only operating system that agents run on.
 const agentOS = "linux"
 
-// Covers tells whether a DaemonSet of agents with this Pod has one on a node, by the
-// rules of Kubernetes' own controller (selector, required affinity, and taints), and
-// because a Pod of another system's node cannot be an agent.
+// Covers reports whether an agent DaemonSet with this Pod spec should have a Pod on the node. It
+// follows the DaemonSet controller (node selector, required affinity and taints), and also requires
+// Linux.
 func Covers(pod corev1.PodSpec, node *corev1.Node) bool {
 	nodeOS := cmp.Or(node.Labels[corev1.LabelOSStable], node.Status.NodeInfo.OperatingSystem, agentOS)
 	return nodeOS == agentOS && labels.SelectorFromSet(pod.NodeSelector).Matches(labels.Set(node.Labels)) &&
@@ -23,19 +23,18 @@ func Covers(pod corev1.PodSpec, node *corev1.Node) bool {
 		!slices.ContainsFunc(node.Spec.Taints, func(t corev1.Taint) bool { return untolerated(t, pod) })
 }
 
-// matchesAffinity tells whether the required part of a node affinity matches. Its terms are
-// alternatives.
+// matchesAffinity reports whether any required node affinity term matches.
 func matchesAffinity(a *corev1.Affinity, node *corev1.Node) bool {
 	if a == nil || a.NodeAffinity == nil || a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution == nil {
 		return true
 	}
 	return slices.ContainsFunc(a.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms, func(t corev1.NodeSelectorTerm) bool {
-		return len(t.MatchExpressions)+len(t.MatchFields) > 0 && // a term without any matches nothing
+		return len(t.MatchExpressions)+len(t.MatchFields) > 0 && // an empty term matches nothing
 			matchesAll(t.MatchExpressions, labels.Set(node.Labels)) && matchesAll(t.MatchFields, labels.Set{"metadata.name": node.Name})
 	})
 }
 
-// matchesAll tells whether every expression of a term holds.
+// matchesAll reports whether every expression of a term matches.
 func matchesAll(expressions []corev1.NodeSelectorRequirement, set labels.Set) bool {
 	operators := map[corev1.NodeSelectorOperator]selection.Operator{
 		corev1.NodeSelectorOpIn: selection.In, corev1.NodeSelectorOpNotIn: selection.NotIn,
@@ -48,7 +47,7 @@ func matchesAll(expressions []corev1.NodeSelectorRequirement, set labels.Set) bo
 	})
 }
 
-// untolerated tells whether a taint keeps a DaemonSet's Pod off a node.
+// untolerated reports whether a taint keeps a DaemonSet's Pod off a node.
 func untolerated(t corev1.Taint, pod corev1.PodSpec) bool {
 	return t.Effect != corev1.TaintEffectPreferNoSchedule && !alwaysTolerated(t.Key, pod.HostNetwork) &&
 		!slices.ContainsFunc(pod.Tolerations, func(o corev1.Toleration) bool {
@@ -56,10 +55,10 @@ func untolerated(t corev1.Taint, pod corev1.PodSpec) bool {
 		})
 }
 
-// alwaysTolerated are the taints that the controller makes every DaemonSet's Pods
-// tolerate: what a node suffers passes, and its agent is to be there then. It adds
-// not-ready and unreachable for NoExecute alone; the same key for NoSchedule holds a
-// new Pod up until the node is well, and says nothing of whether one belongs there.
+// alwaysTolerated reports whether the DaemonSet controller adds a toleration for the taint. These
+// taints mark temporary node conditions. The controller tolerates not-ready and unreachable only
+// for NoExecute, but NoSchedule merely delays a new Pod until the node recovers, so the node still
+// counts as covered.
 func alwaysTolerated(key string, hostNetwork bool) bool {
 	return slices.Contains([]string{
 		corev1.TaintNodeNotReady, corev1.TaintNodeUnreachable, corev1.TaintNodeUnschedulable,

@@ -11,21 +11,20 @@ import (
 )
 
 const (
-	// maxStdout bounds what one agent may send: 20,000 mounts of a long source.
+	// maxStdout limits an agent's response. It allows for 20,000 mounts with long sources.
 	maxStdout = 64 << 20
-	// maxStderr bounds what is kept of its errors.
+	// maxStderr limits how much error output is kept.
 	maxStderr = 4 << 10
 )
 
-// ErrForbidden says that who asks may not run commands in the agents' Pods, which
-// needs create on pods/exec there.
+// ErrForbidden means that the user lacks create on pods/exec in the agents' namespace.
 var ErrForbidden = errors.New("you may not run commands in the agents' Pods (create on pods/exec)")
 
-// describeCommand is what is run in the agent's container. It is the agent's own program: an
-// image has no other that is certain to be there.
+// describeCommand returns the command to run in the agent's container. It uses the agent's binary,
+// the only one that every image has.
 func describeCommand() []string { return []string{"node-mounts-agent", "gateway"} }
 
-// Describe implements Agents.
+// Describe implements Interface.
 func (c *Cluster) Describe(ctx context.Context, a Agent) (nodeview.Node, error) {
 	out := &LimitedBuffer{Limit: maxStdout}
 	stderr := &LimitedBuffer{Limit: maxStderr, Drop: true}
@@ -36,14 +35,14 @@ func (c *Cluster) Describe(ctx context.Context, a Agent) (nodeview.Node, error) 
 	}
 	var view nodeview.Node
 	if err := json.Unmarshal(out.Bytes(), &view); err != nil {
-		return nodeview.Node{}, fmt.Errorf("the agent's answer cannot be read: %w", err)
+		return nodeview.Node{}, fmt.Errorf("decode the agent's response: %w", err)
 	}
 	return view, nil
 }
 
-// execError adds what the command complained of: its error, and not the hint.
+// execError adds the first line of the command's stderr, without its hint, to err.
 func execError(err error, stderr string) error {
-	// The refusal of an upgrade has lost its type on the way.
+	// A rejected connection upgrade is not a typed API error.
 	if strings.Contains(err.Error(), " is forbidden: ") {
 		return fmt.Errorf("%w: %w", ErrForbidden, err)
 	}
@@ -51,5 +50,5 @@ func execError(err error, stderr string) error {
 	if line == "" {
 		return fmt.Errorf("run a command in the agent's container: %w", err)
 	}
-	return fmt.Errorf("ask the agent in its container: %s (%w)", line, err)
+	return fmt.Errorf("query the agent in its container: %s (%w)", line, err)
 }

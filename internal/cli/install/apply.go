@@ -41,8 +41,11 @@ func (c Cluster) apply(ctx context.Context, r Request, p *plan, report *Report) 
 			report.Change = Upgraded
 		}
 	}
-	if err == nil || errors.Is(err, context.Canceled) {
-		return err
+	if err == nil {
+		return nil
+	}
+	if ctx.Err() != nil && strings.Contains(err.Error(), ctx.Err().Error()) { // Helm does not always wrap it
+		return ctx.Err()
 	}
 
 	// Helm's error for an object that is not ready has no type.
@@ -112,12 +115,15 @@ func computeStatus(u *unstructured.Unstructured) (*status.Result, error) {
 // also run after Ctrl-C, remove agents that already have mounts, and delete the relay's
 // claim.
 func (h *Helm) rollBack(failed *release.Release, p *plan, applied bool) error {
-	kept := cmdline.WithHint(fmt.Errorf("revision %d stays applied", failed.Version),
-		fmt.Sprintf("fix the cause and run this command again, or remove the release: `node-mounts uninstall -n %s`", h.namespace))
+	keep := func(reason string) error {
+		return cmdline.WithHint(fmt.Errorf("revision %d stays applied: %s", failed.Version, reason),
+			fmt.Sprintf("fix the cause and run this command again, or remove the release: `node-mounts uninstall -n %s`", h.namespace))
+	}
 	found, err := h.cfg.Releases.Deployed(ReleaseName)
 	switch {
 	case errors.Is(err, driver.ErrNoDeployedReleases) && (applied || installed(p.last)):
-		return kept // agents on some nodes may have mounts by now
+		// Do not uninstall: the agents on some nodes may have mounts by now.
+		return keep("there is no working revision to roll back to")
 	case errors.Is(err, driver.ErrNoDeployedReleases):
 		return h.deletePartialInstall(failed)
 	case err != nil:
@@ -132,7 +138,7 @@ func (h *Helm) rollBack(failed *release.Release, p *plan, applied bool) error {
 		return err
 	}
 	if applied && len(unsafeChanges(p.allValues, targetValues))+len(servedNamespaces(p.allValues).without(servedNamespaces(targetValues))) > 0 {
-		return kept // the old agents would not find the mounts created during the wait
+		return keep("after a rollback, the agents would not find the mounts created during the wait")
 	}
 	rollback := action.NewRollback(h.cfg)
 	rollback.Version, rollback.MaxHistory, rollback.WaitStrategy = target.Version, maxHistory, kube.HookOnlyStrategy

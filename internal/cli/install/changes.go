@@ -31,8 +31,8 @@ func diffValues(before, after map[string]any, prefix string) []string {
 	return out
 }
 
-// formatValue is a value as JSON: it is read from there where a release has it, and a number
-// must be the same number.
+// formatValue formats a value as JSON. Helm stores values as JSON, so an int and the float64 read
+// back from the release must compare equal.
 func formatValue(value any) string {
 	if value == nil {
 		return "(none)"
@@ -44,8 +44,8 @@ func formatValue(value any) string {
 	return string(text)
 }
 
-// mayContainSecret tells whether people put passwords into a value: into the URL of a proxy,
-// and into what they add to the agent.
+// mayContainSecret reports whether a value can hold a password: a proxy URL, or the agent's extra
+// arguments and environment.
 func mayContainSecret(name string) bool {
 	return strings.HasSuffix(name, ".proxy") || strings.HasPrefix(name, "driver.extra")
 }

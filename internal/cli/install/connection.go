@@ -10,7 +10,7 @@ import (
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
 )
 
-// restClientGetter is one API server and one namespace, as Helm wants to be told of them.
+// restClientGetter implements Helm's RESTClientGetter for one API server and namespace.
 type restClientGetter struct {
 	config    *rest.Config
 	namespace string
@@ -18,11 +18,10 @@ type restClientGetter struct {
 	mapper    meta.RESTMapper
 }
 
-// newRESTClientGetter sends nothing.
+// newRESTClientGetter does not contact the API server.
 func newRESTClientGetter(cfg *rest.Config, namespace string) (*restClientGetter, error) {
 	cfg = rest.CopyConfig(cfg)
-	// A preflight asks a hundred small questions; at client-go's own five a second it
-	// would take twenty seconds.
+	// Helm makes several requests per object; client-go's default of 5 QPS would add many seconds.
 	cfg.QPS, cfg.Burst = 100, 200
 	client, err := discovery.NewDiscoveryClientForConfig(cfg)
 	if err != nil {
@@ -32,20 +31,20 @@ func newRESTClientGetter(cfg *rest.Config, namespace string) (*restClientGetter,
 	return &restClientGetter{cfg, namespace, cached, restmapper.NewDeferredDiscoveryRESTMapper(cached)}, nil
 }
 
-// ToRESTConfig is the configuration, to keep.
+// ToRESTConfig returns a copy of the client configuration.
 func (c *restClientGetter) ToRESTConfig() (*rest.Config, error) {
 	return rest.CopyConfig(c.config), nil
 }
 
-// ToDiscoveryClient knows what the server serves.
+// ToDiscoveryClient returns the cached discovery client.
 func (c *restClientGetter) ToDiscoveryClient() (discovery.CachedDiscoveryInterface, error) {
 	return c.discovery, nil
 }
 
-// ToRESTMapper knows which resource a kind is.
+// ToRESTMapper returns the mapper from kinds to resources.
 func (c *restClientGetter) ToRESTMapper() (meta.RESTMapper, error) { return c.mapper, nil }
 
-// ToRawKubeConfigLoader is asked for the namespace of objects that name none.
+// ToRawKubeConfigLoader returns a config from which Helm reads only the default namespace.
 func (c *restClientGetter) ToRawKubeConfigLoader() clientcmd.ClientConfig {
 	in := clientcmdapi.Context{Namespace: c.namespace}
 	return clientcmd.NewDefaultClientConfig(*clientcmdapi.NewConfig(), &clientcmd.ConfigOverrides{Context: in})

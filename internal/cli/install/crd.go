@@ -45,7 +45,7 @@ func (c Cluster) orphanedCRD(ctx context.Context, t *plan) (*metav1.PartialObjec
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("looking for the CRD %s: %w", crdName, err)
+		return nil, fmt.Errorf("getting the CRD %s: %w", crdName, err)
 	}
 	name, namespace := crd.Annotations[releaseNameAnnotation], crd.Annotations[agentclient.ReleaseNamespaceAnnotation]
 	if name == "" || namespace == "" || name == ReleaseName && namespace == c.Helm.namespace {
@@ -60,7 +60,7 @@ func (c Cluster) orphanedCRD(ctx context.Context, t *plan) (*metav1.PartialObjec
 		c.progressf("warning: the CRD is not upgraded: it belongs to release %s in namespace %s, which you may not read", name, namespace)
 		return nil, nil
 	case err != nil:
-		return nil, fmt.Errorf("looking for release %s in namespace %s, which owns the CRD: %w", name, namespace, err)
+		return nil, fmt.Errorf("reading release %s in namespace %s, which owns the CRD: %w", name, namespace, err)
 	case len(revisions.Items) > 0:
 		return nil, nil
 	}

@@ -16,11 +16,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// Operator is the Deployment that is the other half: it writes the grants.
+// Operator identifies the Deployment that writes the grants.
 type Operator struct {
 	Namespace, Name string
-	// Container is the one to set the variable of; "" is the only one, or the one that
-	// has it.
+	// Container gets the gateway's environment variable. If empty, it is the only container, or the
+	// one that already has the variable.
 	Container string
 }
 
@@ -28,21 +28,21 @@ func (o Operator) String() string { return o.Namespace + "/" + o.Name }
 
 var operatorPattern = regexp.MustCompile(`\A([a-z0-9.-]+)/([a-z0-9.-]+)(?:/([a-z0-9.-]+))?\z`)
 
-// ParseOperator reads NAMESPACE/DEPLOYMENT, or NAMESPACE/DEPLOYMENT/CONTAINER.
+// ParseOperator parses NAMESPACE/DEPLOYMENT or NAMESPACE/DEPLOYMENT/CONTAINER.
 func ParseOperator(text string) (Operator, error) {
 	parts := operatorPattern.FindStringSubmatch(text)
 	if parts == nil {
-		return Operator{}, cmdline.Usage(fmt.Errorf("--operator %.80q names no Deployment", text), "write NAMESPACE/DEPLOYMENT, or NAMESPACE/DEPLOYMENT/CONTAINER")
+		return Operator{}, cmdline.Usage(fmt.Errorf("invalid --operator %.80q", text), "use NAMESPACE/DEPLOYMENT or NAMESPACE/DEPLOYMENT/CONTAINER")
 	}
 	return Operator{parts[1], parts[2], parts[3]}, nil
 }
 
-// resolveOperator finds the Deployment and which of its containers the variable is for, and whether
-// it writes grants.
+// resolveOperator fills in o.Container from the Deployment, and reports whether the gateway is
+// enabled there.
 func (c Cluster) resolveOperator(ctx context.Context, o Operator) (found Operator, on bool, err error) {
 	d, err := c.Client.AppsV1().Deployments(o.Namespace).Get(ctx, o.Name, metav1.GetOptions{})
 	if err != nil {
-		return o, false, fmt.Errorf("looking for the operator's Deployment %s: %w", o, err)
+		return o, false, fmt.Errorf("getting the Operator's Deployment %s: %w", o, err)
 	}
 	o.Container, err = chooseContainer(d.Spec.Template.Spec.Containers, o)
 	return o, verify.OperatorEnabled(d.Spec.Template.Spec), err
@@ -63,29 +63,30 @@ func chooseContainer(all []corev1.Container, o Operator) (string, error) {
 	}
 	switch {
 	case o.Container != "":
-		return "", cmdline.Usage(fmt.Errorf("%s has no container %q", o, o.Container), "it has "+strings.Join(names, ", "))
+		return "", cmdline.Usage(fmt.Errorf("%s has no container %q", o, o.Container), "its containers are "+strings.Join(names, ", "))
 	case len(has) == 1:
 		return has[0], nil
 	case len(names) == 1:
 		return names[0], nil
 	}
-	return "", cmdline.Usage(fmt.Errorf("which container of %s is the operator?", o), fmt.Sprintf("add it: --operator %s/CONTAINER, one of %s", o, strings.Join(names, ", ")))
+	return "", cmdline.Usage(fmt.Errorf("which container of %s is the Operator?", o), fmt.Sprintf("use --operator %s/CONTAINER with one of %s", o, strings.Join(names, ", ")))
 }
 
-// setOperatorEnabled sets the variable. The Deployment replaces its Pods itself, where that changes it.
+// setOperatorEnabled sets the gateway's environment variable. A change triggers a rollout of the
+// Deployment.
 func (c Cluster) setOperatorEnabled(ctx context.Context, o Operator, to bool) error {
-	// valueFrom goes: where a ConfigMap gave the value, both would be refused.
+	// Clear valueFrom: the API server rejects a variable that has both.
 	body := fmt.Sprintf(`{"spec": {"template": {"spec": {"containers": [{"name": %q, "env": [{"name": %q, "value": "%t", "valueFrom": null}]}]}}}}`,
 		o.Container, gatewayVariable, to)
 	_, err := c.Client.AppsV1().Deployments(o.Namespace).Patch(ctx, o.Name, types.StrategicMergePatchType, []byte(body), metav1.PatchOptions{})
 	if err != nil {
-		return fmt.Errorf("setting %s=%t on the operator's Deployment %s: %w", gatewayVariable, to, o, err)
+		return fmt.Errorf("setting %s=%t on the Operator's Deployment %s: %w", gatewayVariable, to, o, err)
 	}
-	c.progressf("%s: %s is %t now", o, gatewayVariable, to)
+	c.progressf("%s: set %s=%t", o, gatewayVariable, to)
 	return nil
 }
 
-// SetEnvCommand is the command that turns the operator's half on or off by hand.
+// SetEnvCommand returns the kubectl command that enables or disables the gateway in the Operator.
 func (o Operator) SetEnvCommand(to bool) string {
 	command := fmt.Sprintf("kubectl -n %s set env deployment/%s %s=%t", o.Namespace, o.Name, gatewayVariable, to)
 	if o.Container != "" {
@@ -94,8 +95,9 @@ func (o Operator) SetEnvCommand(to bool) string {
 	return command
 }
 
-// enabledOperators are the operator's Deployments that are on: the one that was named, or
-// those of its name in all namespaces. Who may not look finds none.
+// enabledOperators returns the Operators that have the gateway enabled. It checks the named one or,
+// if named is nil, the Deployments with the default name in all namespaces. Without permission to
+// list those, it returns none.
 func (c Cluster) enabledOperators(ctx context.Context, named *Operator) ([]Operator, error) {
 	if named != nil {
 		o, on, err := c.resolveOperator(ctx, *named)
@@ -109,7 +111,7 @@ func (c Cluster) enabledOperators(ctx context.Context, named *Operator) ([]Opera
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("looking for the operator: %w", err)
+		return nil, fmt.Errorf("listing the Operator's Deployments: %w", err)
 	}
 	var out []Operator
 	for i := range list.Items {
@@ -120,11 +122,11 @@ func (c Cluster) enabledOperators(ctx context.Context, named *Operator) ([]Opera
 	return out, nil
 }
 
-// withOperatorWarning adds to an installation's failure that the operator's half is on: its
-// Pods carry the volume and wait for mounts that nobody makes.
+// withOperatorWarning adds an error to a failed install for each Operator that has the gateway
+// enabled, because its Pods depend on the agents.
 func (c Cluster) withOperatorWarning(ctx context.Context, named *Operator, failure error) error {
 	if cmdline.ExitCode(failure) == cmdline.ExitUsage {
-		return failure // nothing was looked at
+		return failure // the install did not start
 	}
 	ctx, stop := context.WithTimeout(context.WithoutCancel(ctx), diagnosticsTimeout)
 	defer stop()

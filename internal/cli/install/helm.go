@@ -35,25 +35,24 @@ import (
 // maxHistory is the number of revisions to keep, as in the helm command.
 const maxHistory = 10
 
-// offlineKubeVersion is the Kubernetes that manifests are rendered for where none is asked:
-// the first that serves all the chart can make. Helm's own default is what it was
-// compiled with, or 1.20.
+// offlineKubeVersion is the version that Render assumes: the oldest that serves every API in the
+// chart. Helm's default is the version it was compiled with, or 1.20.
 const offlineKubeVersion = "v1.30.0"
 
-// Helm is the releases of one namespace, stored as Helm's own command stores them:
-// `helm list`, `upgrade`, `rollback` and `uninstall` work on what is made here.
+// Helm manages the release in one namespace. It stores it like the helm command, so `helm list`,
+// `upgrade`, `rollback` and `uninstall` work on it.
 type Helm struct {
 	cfg       *action.Configuration
 	getter    *restClientGetter
 	namespace string
 }
 
-// NewHelm makes one. It sends nothing. What Helm says while it works goes to logs.
+// NewHelm returns a Helm that writes its log to logs. It does not contact the API server.
 func NewHelm(cfg *rest.Config, namespace string, logs io.Writer) (*Helm, error) {
-	// Objects are applied on the server, where each field has a manager. With another
-	// name than Helm's own, the next `helm upgrade` would be told of conflicts.
+	// With any other field manager, server-side apply would report conflicts to the next `helm
+	// upgrade`.
 	kube.ManagedFieldsManager = "helm"
-	// Some of Helm writes to the standard logger, whatever it is given.
+	// Parts of Helm write to the standard logger regardless of the configured one.
 	log.SetOutput(logs)
 	handler := slog.NewTextHandler(logs, nil)
 	h := &Helm{cfg: action.NewConfiguration(action.ConfigurationSetLogger(handler)), namespace: namespace}
@@ -62,27 +61,27 @@ func NewHelm(cfg *rest.Config, namespace string, logs io.Writer) (*Helm, error) 
 		err = h.cfg.Init(h.getter, namespace, "secrets")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("preparing Helm: %w", err)
+		return nil, fmt.Errorf("initializing Helm: %w", err)
 	}
 	return h, nil
 }
 
-// plan is what an installation would do, found out without changing anything.
+// plan describes what an install would do.
 type plan struct {
-	values      map[string]any // those to store with the release
-	allValues   map[string]any // with the chart's own
+	values      map[string]any // stored with the release
+	allValues   map[string]any // values merged with the chart's defaults
 	settings    Serving
 	last        *release.Release
-	oldSettings Serving        // what the agents of last were told
-	oldValues   map[string]any // all values of last
-	changes     []string       // of values, each as "name: old -> new"
+	oldSettings Serving        // settings of last
+	oldValues   map[string]any // allValues of last
+	changes     []string       // changed values, as "name: old -> new"
 	unchanged   bool
 	objects     []unstructured.Unstructured
 	agent       *appsv1.DaemonSet
 	orphanedCRD *metav1.PartialObjectMetadata // the CRD, if it is to be adopted
 }
 
-// prepare renders the chart for this cluster and compares it with what is there.
+// prepare renders the chart for this cluster and compares it with the installed release.
 func (c Cluster) prepare(ctx context.Context, r Request) (*plan, error) {
 	h := c.Helm
 	loaded, err := loadChart(r.Chart)
@@ -90,7 +89,7 @@ func (c Cluster) prepare(ctx context.Context, r Request) (*plan, error) {
 		return nil, err
 	}
 	t := &plan{values: r.Values}
-	if _, err = coalesceAndValidate(loaded, t.values); err != nil { // before anything is asked
+	if _, err = coalesceAndValidate(loaded, t.values); err != nil { // fail before the first request
 		return nil, err
 	}
 	if t.last, err = h.lastRevision(); err != nil {
@@ -136,7 +135,7 @@ func (c Cluster) prepare(ctx context.Context, r Request) (*plan, error) {
 	return t, err
 }
 
-// compare finds out what changes against the installed release.
+// compare records the differences from the installed release.
 func (t *plan) compare(c *chart.Chart) (err error) {
 	if t.oldSettings, t.oldValues, err = releaseSettings(t.last); err != nil {
 		return err
@@ -148,7 +147,7 @@ func (t *plan) compare(c *chart.Chart) (err error) {
 	return nil
 }
 
-// settingsFromValues reads what the agents are told out of all values of a chart.
+// settingsFromValues derives the settings for verify from the chart's merged values.
 func settingsFromValues(all map[string]any, namespace string) Serving {
 	sandboxed, _, _ := unstructured.NestedStringSlice(all, "nodeMountGateway", "sandboxedRuntimes")
 	actions, _, _ := unstructured.NestedStringSlice(all, "admission", "grants", "actions")
@@ -160,7 +159,7 @@ func settingsFromValues(all map[string]any, namespace string) Serving {
 	}
 }
 
-// renderError tells errors of values from those of the cluster.
+// renderError adds a hint and an exit code to the error of a dry run.
 func (c Cluster) renderError(ctx context.Context, t *plan, err error) error {
 	if apierrors.IsForbidden(err) {
 		return cmdline.WithHint(err, forbiddenHint)
@@ -178,11 +177,11 @@ func (c Cluster) renderError(ctx context.Context, t *plan, err error) error {
 		}
 		return cmdline.Usage(rejected, valuesHint)
 	}
-	return cmdline.WithHint(fmt.Errorf("preparing the release: %w", err), "check --set, --values and the variables: `node-mounts install --dry-run` renders without a cluster")
+	return cmdline.WithHint(fmt.Errorf("rendering the release: %w", err), "check --set, --values and the environment variables: `node-mounts install --dry-run` renders without a cluster")
 }
 
-// templateError is an error of values in the chart's own words. Helm puts around them
-// what helps who writes charts. The schema has been asked before, by sound.
+// templateError extracts the message of a template's `fail` from Helm's error, without the
+// template's name and position. It returns other errors unchanged.
 func templateError(err error) error {
 	if _, refusal, found := strings.Cut(err.Error(), "execution error at ("); found {
 		if _, refusal, found = strings.Cut(refusal, "): "); found {
@@ -192,7 +191,7 @@ func templateError(err error) error {
 	return err
 }
 
-// lastRevision is the release's last revision, nil when there is none.
+// lastRevision returns the newest revision of the release, or nil if there is none.
 func (h *Helm) lastRevision() (*release.Release, error) {
 	found, err := h.cfg.Releases.Last(ReleaseName)
 	switch {
@@ -201,7 +200,7 @@ func (h *Helm) lastRevision() (*release.Release, error) {
 	case err != nil:
 		err = fmt.Errorf("reading the release %s in namespace %s: %w", ReleaseName, h.namespace, err)
 		if apierrors.IsForbidden(err) {
-			err = cmdline.WithHint(err, "releases are Secrets: this needs get, list, create, update and delete on them in that namespace")
+			err = cmdline.WithHint(err, "releases are Secrets: you need get, list, create, update and delete on secrets in that namespace")
 		}
 		return nil, err
 	}
@@ -211,12 +210,12 @@ func (h *Helm) lastRevision() (*release.Release, error) {
 func asV1Release(found releases.Releaser) (*release.Release, error) {
 	r, ok := found.(*release.Release)
 	if !ok {
-		return nil, fmt.Errorf("the release %s is of a kind this version does not know: %T", ReleaseName, found)
+		return nil, fmt.Errorf("the release %s has the unsupported type %T", ReleaseName, found)
 	}
 	return r, nil
 }
 
-// installed tells whether there is a release to upgrade.
+// installed reports whether there is a release to upgrade.
 func installed(last *release.Release) bool {
 	return last != nil && last.Info.Status != common.StatusUninstalled
 }
@@ -264,8 +263,8 @@ func (h *Helm) run(ctx context.Context, r Request, t *plan, dry action.DryRunStr
 	return asV1Release(result)
 }
 
-// Render is the chart as manifests. It needs no cluster: what the chart makes only
-// where an API is served is made when Kubernetes itself serves it.
+// Render returns the chart's manifests without contacting a cluster. Templates that depend on an
+// API see only the built-in APIs of Kubernetes.
 func Render(ctx context.Context, from fs.FS, namespace string, values map[string]any) (string, error) {
 	if err := ValidateValues(from, values); err != nil {
 		return "", err

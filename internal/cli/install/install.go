@@ -1,9 +1,9 @@
-// Package install puts the agent's half of Node Mounts into a cluster and takes it
-// out again: a preflight, the chart by Helm's library, the rollout on every node,
-// the checks, and only then the operator's half.
+// Package install installs, upgrades and uninstalls the Helm release. An install runs preflight
+// checks, applies the chart, waits until it is ready, runs the checks of package verify, and only
+// then enables the gateway in the Operator.
 //
-// The order is the point. With the operator's half on and no agent, Pods carry the
-// gateway volume and wait for mounts that nobody makes.
+// The order matters: if the Operator is enabled without agents, its Pods wait for mounts
+// indefinitely.
 package install
 
 import (
@@ -22,7 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// Names of what is installed, and where without being told.
+// The release's name, and the defaults for its namespace and for Request.Timeout.
 const (
 	ReleaseName      = "datalayer-node-mounts"
 	DefaultNamespace = nodeview.DefaultReleaseNamespace
@@ -32,31 +32,30 @@ const (
 // defaultInterval is the default of Cluster.Interval.
 const defaultInterval = 2 * time.Second
 
-// diagnosticsTimeout is how long an installation that has failed or was interrupted may still
-// look for what to tell.
+// diagnosticsTimeout limits the requests that add details to a failed or interrupted install.
 const diagnosticsTimeout = 20 * time.Second
 
-// ErrTimeout is an installation whose nodes did not become ready in time. One that
-// stopped at a check is a verify.ErrFailed.
-var ErrTimeout = cmdline.Timeout(errors.New("not ready in time"), "")
+// ErrTimeout means that the release did not become ready, or was not deleted, in time. A failed
+// check is verify.ErrFailed instead.
+var ErrTimeout = cmdline.Timeout(errors.New("timed out"), "")
 
-// Row is one thing that was checked or waited for.
+// Row is the result of one check.
 type Row = verify.Result
 
 func newRow(check, node string, status verify.Status, detail, hint string) Row {
 	return Row{Check: check, Node: node, Status: status, Detail: detail, Hint: hint}
 }
 
-// Cluster is what an installation acts on.
+// Cluster is the target of an install or uninstall.
 type Cluster struct {
 	Client kubernetes.Interface
 	Helm   *Helm
-	// Agents are asked what is mounted before anything that would leave it behind; nil:
-	// the annotations of the Pods alone tell.
+	// Agents are queried for their mounts before a change that could leave mounts behind. If nil,
+	// only the Pods' annotations are used.
 	Agents agentclient.Interface
-	// Progress takes one line at a time for who waits.
+	// Progress, if set, is called with each progress line. Calls do not overlap.
 	Progress func(line string)
-	// Interval is how often a wait looks again, 0 is a second.
+	// Interval is the polling interval. Zero means two seconds.
 	Interval time.Duration
 }
 
@@ -68,44 +67,43 @@ func (c Cluster) progressf(format string, args ...any) {
 
 func (c Cluster) interval() time.Duration { return cmp.Or(c.Interval, defaultInterval) }
 
-// Request is what to install.
+// Request describes an install or upgrade.
 type Request struct {
 	// Chart has Chart.yaml at its root.
 	Chart     fs.FS
 	Namespace string
 	Values    map[string]any
-	// ResetValues begins with the chart's own values, and not with those of the release
-	// that is there.
+	// ResetValues discards the values of the installed release.
 	ResetValues bool
 	// CreateNamespace creates the served namespaces. The release's own is always created.
 	CreateNamespace bool
 	// KeepGrants accepts the grants and user labels that Pods had before a policy guarded them.
 	KeepGrants    bool
 	SkipPreflight bool
-	// ForceConflicts takes back the fields that others have set.
+	// ForceConflicts overwrites fields that another field manager owns.
 	ForceConflicts bool
-	// Timeout bounds the rollout.
+	// Timeout limits the wait for the release to become ready.
 	Timeout time.Duration
-	// Verify are the checks after the rollout, nil is none.
+	// Verify, if set, runs the checks after the wait.
 	Verify func(ctx context.Context, s Serving) ([]Row, error)
-	// Operator is the operator's half to turn on, nil leaves it alone.
+	// Operator, if set, gets the gateway enabled once all checks pass.
 	Operator *Operator
 }
 
-// Serving is what the agents were told to serve, as the checks have to know it.
+// Serving holds the settings of the agents that the checks need.
 type Serving = verify.Settings
 
-// Change is what was done to the release.
+// Change is the effect of an install on the release.
 type Change string
 
-// Changes.
+// Values of Change.
 const (
 	Unchanged Change = "unchanged"
 	Installed Change = "installed"
 	Upgraded  Change = "upgraded"
 )
 
-// Report is what was found and done, as far as it came.
+// Report is the result of an install, up to the step that failed.
 type Report struct {
 	Release   string `json:"release"`
 	Namespace string `json:"namespace"`
@@ -115,11 +113,11 @@ type Report struct {
 	Checks    []Row  `json:"checks"`
 	// Writers describes who may grant.
 	Writers string `json:"writers,omitempty"`
-	// Operator is the Deployment that was turned on, NAMESPACE/NAME.
+	// Operator is the Deployment that was enabled, as NAMESPACE/NAME.
 	Operator string `json:"operator,omitempty"`
 }
 
-// Install does all of it. The report is valid with every error.
+// Install installs or upgrades the release. The report is valid even with an error.
 func (c Cluster) Install(ctx context.Context, r Request) (Report, error) {
 	report := Report{
 		Release: ReleaseName, Namespace: r.Namespace,
@@ -135,15 +133,14 @@ func (c Cluster) Install(ctx context.Context, r Request) (Report, error) {
 	return report, err
 }
 
-// interrupted says in which state an installation is that was interrupted. It makes
-// nothing that has to be put away.
+// interrupted describes the state of the release after Ctrl-C.
 func interrupted(r Report) error {
 	if r.Change == "" {
 		return errors.New("nothing was changed in the cluster")
 	}
 	return cmdline.WithHint(
-		fmt.Errorf("revision %d of %s is applied, and its agents start without this command", r.Revision, r.Release),
-		fmt.Sprintf("repeat this command to wait for them, or take the release away: `node-mounts uninstall -n %s`", r.Namespace),
+		fmt.Errorf("revision %d of %s is applied, and its Pods continue to start", r.Revision, r.Release),
+		fmt.Sprintf("run this command again to wait for them, or remove the release: `node-mounts uninstall -n %s`", r.Namespace),
 	)
 }
 
@@ -152,7 +149,7 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	if err != nil {
 		return err
 	}
-	// This one cannot be skipped: what it keeps from being lost is not the caller's alone.
+	// --skip-preflight does not skip this check, because it protects other users' mounts.
 	if err := c.checkSafeToChange(ctx, todo); err != nil {
 		return err
 	}
@@ -160,12 +157,12 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 		c.progressf("change: %s", change)
 	}
 	if r.SkipPreflight {
-		report.Preflight = append(report.Preflight, Row{Check: "Preflight", Status: verify.Skip, Detail: "it was not asked for"})
+		report.Preflight = append(report.Preflight, Row{Check: "Preflight", Status: verify.Skip, Detail: "--skip-preflight is set"})
 	} else if err := c.preflight(ctx, r, todo, report); err != nil {
 		return err
 	}
 	var operator Operator
-	if r.Operator != nil { // before anything is sent: it may be misspelt
+	if r.Operator != nil { // catch a misspelled name before changing anything
 		if operator, _, err = c.resolveOperator(ctx, *r.Operator); err != nil {
 			return err
 		}
@@ -195,21 +192,21 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	return nil
 }
 
-// verify runs the checks between the two halves.
+// verify runs r.Verify, and returns verify.ErrFailed if a check fails.
 func (c Cluster) verify(ctx context.Context, r Request, t *plan, report *Report) error {
 	if r.Verify == nil {
 		return nil
 	}
-	c.progressf("checking")
+	c.progressf("running the checks")
 	rows, err := r.Verify(ctx, t.settings)
 	report.Checks = append(report.Checks, rows...)
 	if err != nil {
-		return fmt.Errorf("checking what was installed: %w", err)
+		return fmt.Errorf("verifying the release: %w", err)
 	}
 	if n := countFailed(rows); n > 0 {
 		return cmdline.WithHint(
-			fmt.Errorf("the agents run, and %s: %w", cmdline.Plural(n, "check does not pass", "checks do not pass"), verify.ErrFailed),
-			"mend it and repeat this command; the operator's half stays as it is until all pass",
+			fmt.Errorf("the release is installed, but %s: %w", cmdline.Plural(n, "check does not pass", "checks do not pass"), verify.ErrFailed),
+			"fix the cause and run this command again; the Operator is not changed until all checks pass",
 		)
 	}
 	return nil

@@ -14,8 +14,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
-// parseManifest reads the objects of a manifest. One that names no namespace gets the release's,
-// also where its kind has none.
+// parseManifest decodes a manifest. Objects without a namespace get the given one, even if they are
+// cluster-scoped.
 func parseManifest(manifest, namespace string) ([]unstructured.Unstructured, error) {
 	var out []unstructured.Unstructured
 	documents := yaml.NewYAMLToJSONDecoder(strings.NewReader(manifest))
@@ -38,7 +38,6 @@ func parseManifest(manifest, namespace string) ([]unstructured.Unstructured, err
 	}
 }
 
-// fromUnstructured makes an object of a manifest a typed one.
 func fromUnstructured(o unstructured.Unstructured, into any) error {
 	if err := runtime.DefaultUnstructuredConverter.FromUnstructured(o.Object, into); err != nil {
 		return fmt.Errorf("reading %s %s of the manifest: %w", o.GetKind(), o.GetName(), err)
@@ -46,7 +45,7 @@ func fromUnstructured(o unstructured.Unstructured, into any) error {
 	return nil
 }
 
-// findAgent finds the DaemonSet of the agents in a manifest.
+// findAgent returns the agents' DaemonSet.
 func findAgent(objects []unstructured.Unstructured) (*appsv1.DaemonSet, error) {
 	for _, o := range objects {
 		if o.GetKind() != "DaemonSet" {

@@ -11,28 +11,27 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// maxKeyDistance is how many letters apart a key of values and the one that is meant
-// may be.
+// maxKeyDistance is the largest edit distance at which a value key is suggested.
 const maxKeyDistance = 3
 
-// valueSchema is as much of a chart's schema as says which keys there are. Where it has
-// none, any key will do.
+// valueSchema is the part of the chart's JSON schema that lists the keys. A node without properties
+// accepts any key.
 type valueSchema struct {
 	Properties map[string]valueSchema `json:"properties"`
 	Type       any                    `json:"type"`
 }
 
-// suggestValues asks for each key that the chart does not have whether one that is like it
-// was meant, "" where none is.
+// suggestValues returns corrections for unknown keys and for strings that need --set-string, or ""
+// if it has none.
 func suggestValues(schema []byte, values map[string]any) string {
 	var root valueSchema
 	if json.Unmarshal(schema, &root) != nil {
-		return "" // the refusal itself has been told
+		return "" // the caller reports the schema error
 	}
 	return strings.Join(root.suggestions(values, "", root.paths("")), " ")
 }
 
-// paths are those of all keys, sorted.
+// paths returns the sorted, dotted paths of all keys.
 func (s valueSchema) paths(prefix string) []string {
 	var out []string
 	for _, key := range slices.Sorted(maps.Keys(s.Properties)) {
@@ -54,28 +53,28 @@ func (s valueSchema) suggestions(values map[string]any, prefix string, all []str
 		}
 		nearest := cmdline.Nearest(prefix+key, all, maxKeyDistance)
 		if i := slices.IndexFunc(all, func(p string) bool { return strings.HasSuffix(p, "."+key) }); nearest == "" && i >= 0 {
-			nearest = all[i] // the right name in a wrong place
+			nearest = all[i] // the right key under the wrong parent
 		}
 		if nearest != "" {
-			out = append(out, fmt.Sprintf("%s%s: is %s meant?", prefix, key, nearest))
+			out = append(out, fmt.Sprintf("%s%s: did you mean %s?", prefix, key, nearest))
 		}
 	}
 	return out
 }
 
-// schemaError is a refusal by the schema as one sentence.
+// schemaError formats a schema validation error as one line.
 func schemaError(err error) error {
 	var lines []string
 	for line := range strings.Lines(err.Error()) {
 		if line, found := strings.CutPrefix(strings.TrimSpace(line), "- "); found {
 			if value, _, found := strings.Cut(line, " does not match pattern "); found {
-				line = value + " is not a valid value" // and no regular expression
+				line = value + " is not a valid value" // omit the regular expression
 			}
 			lines = append(lines, line)
 		}
 	}
 	if len(lines) == 0 {
-		return fmt.Errorf("the values are not those of the chart: %w", err)
+		return fmt.Errorf("invalid chart values: %w", err)
 	}
-	return errors.New("the values are not those of the chart: " + strings.Join(lines, "; "))
+	return errors.New("invalid chart values: " + strings.Join(lines, "; "))
 }

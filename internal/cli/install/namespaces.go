@@ -15,7 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
-// namespaces is a set of namespaces; "" is all of them.
+// namespaces is a set of namespace names; "" means all namespaces.
 type namespaces []string
 
 // servedNamespaces returns the namespaces that a chart with these values serves.
@@ -45,7 +45,7 @@ func (n namespaces) String() string {
 
 func (n namespaces) has(name string) bool { return slices.Contains(n, "") || slices.Contains(n, name) }
 
-// without returns those that other does not cover. "" stays unless other has it too.
+// without returns the namespaces that other does not cover. "" stays unless other has it too.
 func (n namespaces) without(other namespaces) namespaces {
 	return slices.DeleteFunc(slices.Clone(n), other.has)
 }
@@ -65,7 +65,7 @@ func (c Cluster) checkNamespaces(ctx context.Context, r Request, t *plan) ([]Row
 		row.Detail += " will be created"
 	} else if level := own.Labels[verify.EnforceLabel]; level != "" && level != "privileged" {
 		row.Status, row.Detail = verify.Fail, fmt.Sprintf("%s enforces the Pod Security level %q, and the agent is privileged", r.Namespace, level)
-		row.Hint = fmt.Sprintf("`kubectl label namespace %s --overwrite %s=privileged`, or install into a namespace of its own with a claim of its own", r.Namespace, verify.EnforceLabel)
+		row.Hint = fmt.Sprintf("`kubectl label namespace %s --overwrite %s=privileged`, or install into a dedicated namespace with its own claim", r.Namespace, verify.EnforceLabel)
 	}
 	if row.Status == verify.OK && slices.Contains(servedNamespaces(t.allValues), r.Namespace) {
 		row.Status, row.Detail, row.Hint = verify.Warn, r.Namespace+" is also served: "+verify.SharedNamespaceRisk, verify.SharedNamespaceHint
@@ -81,21 +81,21 @@ func (c Cluster) checkNamespaces(ctx context.Context, r Request, t *plan) ([]Row
 			row.Detail += " will be created"
 		} else if other == nil {
 			row.Status, row.Detail = verify.Fail, name+" does not exist"
-			row.Hint = "`kubectl create namespace " + name + "`, or --create-namespace; --set '" + namespacesValue + "={A,B}' serves others"
+			row.Hint = "`kubectl create namespace " + name + "`, or --create-namespace; --set '" + namespacesValue + "={A,B}' serves other namespaces"
 		}
 		rows = append(rows, row)
 	}
 	return rows, nil
 }
 
-// getNamespace is nil where it does not exist.
+// getNamespace returns nil if the namespace does not exist.
 func (c Cluster) getNamespace(ctx context.Context, name string) (*corev1.Namespace, error) {
 	found, err := c.Client.CoreV1().Namespaces().Get(ctx, name, metav1.GetOptions{})
 	if notfound.IsConfirmed(err, "namespaces", name) {
 		return nil, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("looking for the namespace %s: %w", name, err)
+		return nil, fmt.Errorf("getting the namespace %s: %w", name, err)
 	}
 	return found, nil
 }
@@ -121,8 +121,8 @@ func (c Cluster) missingNamespaces(ctx context.Context, r Request, t *plan) ([]s
 	return missing, nil
 }
 
-// createNamespaces creates them outside of the release, so that no uninstall or
-// rollback deletes one, and the claim with it.
+// createNamespaces creates the missing namespaces outside the release, so that an uninstall or
+// rollback never deletes one, and the claim with it.
 func (c Cluster) createNamespaces(ctx context.Context, r Request, t *plan) error {
 	missing, err := c.missingNamespaces(ctx, r, t)
 	if err != nil {
@@ -141,7 +141,6 @@ func (c Cluster) createNamespaces(ctx context.Context, r Request, t *plan) error
 	return nil
 }
 
-// listPods lists the Pods of the namespaces.
 func (c Cluster) listPods(ctx context.Context, in namespaces) ([]corev1.Pod, error) {
 	var all []corev1.Pod
 	for _, name := range in {

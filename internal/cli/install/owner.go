@@ -12,8 +12,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// ownershipError names the release that has made the objects before. Helm tells of their
-// annotations.
+// ownershipError rewrites Helm's "invalid ownership metadata" error to name the release that owns
+// the existing objects.
 func (h *Helm) ownershipError(err error) error {
 	is := func(key string) string {
 		found := regexp.MustCompile(`meta\.helm\.sh/` + key + `" must equal "[^"]*": current value is "([^"]*)"`).FindStringSubmatch(err.Error())
@@ -24,15 +24,15 @@ func (h *Helm) ownershipError(err error) error {
 	}
 	name, namespace := is("release-name"), is("release-namespace")
 	if name+namespace == "" {
-		return cmdline.WithHint(errors.New("it is installed already, and not by Helm"),
-			"change it where it came from, such as GitOps or `kubectl apply`, or remove it there first")
+		return cmdline.WithHint(errors.New("Node Mounts is already installed, but not by Helm"),
+			"upgrade it with the tool that installed it, such as GitOps or `kubectl apply`, or remove it first")
 	}
 	name, namespace = cmp.Or(name, ReleaseName), cmp.Or(namespace, h.namespace)
-	err = fmt.Errorf("it is installed already: release %s in namespace %s", name, namespace)
+	err = fmt.Errorf("already installed as release %s in namespace %s", name, namespace)
 	if name != ReleaseName {
-		return cmdline.WithHint(err, fmt.Sprintf("change it with `helm upgrade %s -n %s`, or remove it first: `helm uninstall %s -n %s`", name, namespace, name, namespace))
+		return cmdline.WithHint(err, fmt.Sprintf("upgrade it with `helm upgrade %s -n %s`, or remove it first: `helm uninstall %s -n %s`", name, namespace, name, namespace))
 	}
-	return cmdline.WithHint(err, fmt.Sprintf("to change it, repeat this command with -n %s; to move it, remove it first: `node-mounts uninstall -n %s`", namespace, namespace))
+	return cmdline.WithHint(err, fmt.Sprintf("to upgrade it, repeat this command with -n %s; to move it, remove it first: `node-mounts uninstall -n %s`", namespace, namespace))
 }
 
 // otherReleaseNamespaces returns the other namespaces that contain the release. It finds

@@ -16,7 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
 )
 
-// Names of the checks before anything is installed.
+// Names of the preflight checks.
 const (
 	rowNamespace = "Release namespace"
 	rowRuntimes  = "Runtimes namespace"
@@ -24,9 +24,9 @@ const (
 	rowGrants    = "Existing grants"
 )
 
-// preflight finds out what would go wrong. Nothing of the release has been sent.
+// preflight runs the checks that precede any change to the cluster.
 func (c Cluster) preflight(ctx context.Context, r Request, t *plan, report *Report) error {
-	c.progressf("preflight: the cluster")
+	c.progressf("running the preflight checks")
 	nodes, err := c.listNodes(ctx)
 	if err != nil {
 		return err
@@ -45,8 +45,8 @@ func (c Cluster) preflight(ctx context.Context, r Request, t *plan, report *Repo
 	}
 	if n := countFailed(report.Preflight); n > 0 {
 		return cmdline.WithHint(
-			fmt.Errorf("nothing was installed: %w: %s", verify.ErrFailed, cmdline.Plural(n, "row of the preflight fails", "rows of the preflight fail")),
-			"each row says what to do; --skip-preflight installs all the same",
+			fmt.Errorf("nothing was installed: %w: %s", verify.ErrFailed, cmdline.Plural(n, "preflight check fails", "preflight checks fail")),
+			"follow the hints above, or use --skip-preflight to install anyway",
 		)
 	}
 	return nil
@@ -60,7 +60,7 @@ func (c Cluster) listNodes(ctx context.Context) ([]corev1.Node, error) {
 	return list.Items, nil
 }
 
-// claimNames are the claims that the agents mount.
+// claimNames returns the names of the claims that a DaemonSet mounts.
 func claimNames(set *appsv1.DaemonSet) []string {
 	var names []string
 	for _, v := range set.Spec.Template.Spec.Volumes {
@@ -80,7 +80,7 @@ func (c Cluster) checkClaims(ctx context.Context, t *plan, nodes int) ([]Row, er
 		case notfound.IsConfirmed(err, "persistentvolumeclaims", name):
 			rows = append(rows, c.missingClaim(ctx, t, name))
 		case err != nil:
-			return rows, fmt.Errorf("looking for the claim %s: %w", name, err)
+			return rows, fmt.Errorf("getting the claim %s: %w", name, err)
 		default:
 			rows = append(rows, checkClaim(claim, nodes))
 		}
@@ -88,8 +88,8 @@ func (c Cluster) checkClaims(ctx context.Context, t *plan, nodes int) ([]Row, er
 	return rows, nil
 }
 
-// missingClaim is the row for a claim that the release's namespace lacks. The reference
-// has it in the served namespace, so that is where to look.
+// missingClaim returns the row for a claim that is not in the release's namespace. It searches the
+// served namespaces, where the reference deployment has the claim.
 func (c Cluster) missingClaim(ctx context.Context, t *plan, name string) Row {
 	releaseNamespace := t.agent.Namespace
 	row := newRow(rowClaim, "", verify.Fail, fmt.Sprintf("%s does not exist in namespace %s", name, releaseNamespace),
@@ -108,8 +108,8 @@ func (c Cluster) missingClaim(ctx context.Context, t *plan, name string) Row {
 	return row
 }
 
-// checkClaim says whether a claim can be mounted on every node. Whether one that is
-// not bound yet will be shows in the rollout: many are bound when a Pod first uses them.
+// checkClaim checks that a claim can be mounted on every node. A pending claim passes, because many
+// are bound only when a Pod first uses them.
 func checkClaim(claim *corev1.PersistentVolumeClaim, nodes int) Row {
 	var modes []string
 	for _, m := range claim.Spec.AccessModes {
@@ -120,13 +120,13 @@ func checkClaim(claim *corev1.PersistentVolumeClaim, nodes int) Row {
 	one := slices.Contains(claim.Spec.AccessModes, corev1.ReadWriteOnce)
 	switch {
 	case claim.DeletionTimestamp != nil:
-		row.Status, row.Hint = verify.Fail, "it is being deleted: make another one"
+		row.Status, row.Hint = verify.Fail, "the claim is being deleted: create a new one"
 	case claim.Status.Phase == corev1.ClaimLost:
-		row.Status, row.Hint = verify.Fail, "its volume is gone: make another one"
+		row.Status, row.Hint = verify.Fail, "the claim's volume no longer exists: create a new claim"
 	case !many && one && nodes <= 1:
-		row.Status, row.Hint = verify.Warn, "it serves this one node: a second one would not get it, which needs ReadWriteMany"
+		row.Status, row.Hint = verify.Warn, "this works on a single node; more nodes need ReadWriteMany"
 	case !many:
-		row.Status, row.Hint = verify.Fail, "every node mounts it for writing: it must be ReadWriteMany"
+		row.Status, row.Hint = verify.Fail, "every node mounts the claim for writing, so it must be ReadWriteMany"
 	}
 	return row
 }

@@ -56,18 +56,18 @@ func (h *Helm) upToDate(ctx context.Context, last, result *release.Release) (boo
 	if err != nil {
 		return false, fmt.Errorf("reading the release: %w", err)
 	}
-	// One after another: a few dozen at most.
+	// Sequential requests are fast enough for a few dozen objects.
 	for _, o := range objects {
 		body, err := runtime.Encode(unstructured.UnstructuredJSONScheme, o.Object)
 		if err != nil {
 			return false, fmt.Errorf("reading the release: %w", err)
 		}
 		if err := o.Get(); apierrors.IsNotFound(err) {
-			return false, nil // somebody has deleted it
+			return false, nil // deleted outside Helm
 		} else if err != nil {
-			return false, fmt.Errorf("looking for %s: %w", o.ObjectName(), err)
+			return false, fmt.Errorf("getting %s: %w", o.ObjectName(), err)
 		}
-		force := true // whoever has changed it: what matters is whether it is changed
+		force := true // report a difference even if another manager owns the field
 		applied, err := o.Client.Patch(types.ApplyPatchType).
 			NamespaceIfScoped(o.Namespace, o.Namespaced()).Resource(o.Mapping.Resource.Resource).Name(o.Name).
 			VersionedParams(&metav1.PatchOptions{DryRun: []string{metav1.DryRunAll}, Force: &force, FieldManager: kube.ManagedFieldsManager}, scheme.ParameterCodec).
@@ -86,8 +86,8 @@ func (h *Helm) upToDate(ctx context.Context, last, result *release.Release) (boo
 	return true, nil
 }
 
-// equalIgnoringMetadata compares two states of an object, but for its metadata: every write changes some
-// of that, and Helm adds its own.
+// equalIgnoringMetadata compares two versions of an object. Metadata is ignored because every write
+// changes it, and Helm adds labels and annotations.
 func equalIgnoringMetadata(a, b runtime.Object) (bool, error) {
 	var contents [2]map[string]any
 	for i, o := range []runtime.Object{a, b} {

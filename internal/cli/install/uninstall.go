@@ -23,36 +23,37 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// ErrInUse is an uninstallation while Pods have mounts.
+// ErrInUse means that an uninstall or upgrade was refused because Pods have mounts.
 var ErrInUse = errors.New("some Pods have mounts")
 
-// ErrNotInstalled is an uninstallation of what is not there.
-var ErrNotInstalled = errors.New("it is not installed")
+// ErrNotInstalled means that there is no release to uninstall.
+var ErrNotInstalled = errors.New("not installed")
 
-// UninstallRequest is what is to be taken away.
+// UninstallRequest describes an uninstall.
 type UninstallRequest struct {
-	// Force also where Pods have mounts, or may have: they keep them, and nobody takes
-	// them away.
+	// Force uninstalls even if Pods have or may have mounts. Those mounts stay, with no agent to
+	// unmount them.
 	Force    bool
 	Timeout  time.Duration
 	Operator *Operator
 }
 
-// UninstallReport is what was done.
+// UninstallReport is the result of an uninstall.
 type UninstallReport struct {
 	Release   string `json:"release"`
 	Namespace string `json:"namespace"`
-	// PodsWithMounts are the Pods that had mounts, NAMESPACE/NAME.
+	// PodsWithMounts lists the Pods that had mounts, as NAMESPACE/NAME.
 	PodsWithMounts []string `json:"using"`
-	// UnreachableNodes are the nodes where it is not known what is mounted, and why.
+	// UnreachableNodes lists the nodes whose mounts are unknown, as "NODE (reason)".
 	UnreachableNodes []string `json:"unasked"`
-	// Operator is the Deployment that was turned off, NAMESPACE/NAME.
+	// Operator is the Deployment that was disabled, as NAMESPACE/NAME.
 	Operator string `json:"operator,omitempty"`
-	// StateDir is what is left on the nodes.
+	// StateDir is the agents' directory, which stays on the nodes.
 	StateDir string `json:"stays"`
 }
 
-// Uninstall turns the operator's half off, and takes the agents away.
+// Uninstall disables the gateway in the Operator and then deletes the release. Unless r.Force is
+// set, it returns ErrInUse or ErrMountsUnknown if Pods have or may have mounts.
 func (c Cluster) Uninstall(ctx context.Context, r UninstallRequest) (UninstallReport, error) {
 	done := UninstallReport{Release: ReleaseName, Namespace: c.Helm.namespace, PodsWithMounts: []string{}, UnreachableNodes: []string{}}
 	last, err := c.Helm.lastRevision()
@@ -81,14 +82,14 @@ func (c Cluster) Uninstall(ctx context.Context, r UninstallRequest) (UninstallRe
 	if done.Operator, err = c.disableOperator(ctx, r); err != nil {
 		return done, err
 	}
-	c.progressf("taking the release away")
+	c.progressf("deleting the release")
 	if err := c.Helm.uninstall(r.Timeout); err != nil {
 		return done, err
 	}
 	return done, c.waitForAgentsDeleted(ctx, r.Timeout)
 }
 
-// waitForAgentsDeleted waits until the agents have ended. The DaemonSet is gone before them.
+// waitForAgentsDeleted waits for the agents' Pods, which are deleted after their DaemonSet.
 func (c Cluster) waitForAgentsDeleted(ctx context.Context, timeout time.Duration) error {
 	ctx, stop := context.WithTimeout(ctx, timeout)
 	defer stop()
@@ -106,25 +107,25 @@ func (c Cluster) waitForAgentsDeleted(ctx context.Context, timeout time.Duration
 			now = append(now, p.Name+" on "+p.Spec.NodeName)
 		}
 		if len(now) != len(left) {
-			c.progressf("%s still there", cmdline.Plural(len(now), "agent is", "agents are"))
+			c.progressf("%s still terminating", cmdline.Plural(len(now), "agent is", "agents are"))
 		}
 		left = now
 		return len(left) == 0, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
 		return cmdline.WithHint(
-			fmt.Errorf("the release is gone, and after %s agents are still there (%s): %w", timeout, joinNames(left), ErrTimeout),
-			"is the kubelet of their nodes alive? `kubectl get nodes`",
+			fmt.Errorf("the release is deleted, but after %s agents are still terminating (%s): %w", timeout, joinNames(left), ErrTimeout),
+			"check that their nodes are Ready: `kubectl get nodes`",
 		)
 	}
 	if err != nil {
-		return fmt.Errorf("waiting for the agents to end: %w", err)
+		return fmt.Errorf("waiting for the agents to terminate: %w", err)
 	}
 	return nil
 }
 
-// disableOperator is the first half of an uninstallation. An operator that goes on granting
-// makes Pods that wait for ever.
+// disableOperator disables the gateway in r.Operator and returns its name. Without r.Operator it
+// refuses if an enabled Operator exists, whose Pods would wait for mounts indefinitely.
 func (c Cluster) disableOperator(ctx context.Context, r UninstallRequest) (string, error) {
 	if r.Operator != nil {
 		o, _, err := c.resolveOperator(ctx, *r.Operator)
@@ -139,14 +140,14 @@ func (c Cluster) disableOperator(ctx context.Context, r UninstallRequest) (strin
 	}
 	for _, o := range operators {
 		return "", cmdline.WithHint(
-			fmt.Errorf("the operator's half is on: %s would go on to ask for mounts that nobody makes", o),
-			fmt.Sprintf("turn it off first: `%s`, or --operator %s does it here", o.SetEnvCommand(false), o),
+			fmt.Errorf("the gateway is enabled in the Operator (%s): without agents, its Pods would wait for mounts indefinitely", o),
+			fmt.Sprintf("disable it first with `%s`, or add --operator %s", o.SetEnvCommand(false), o),
 		)
 	}
 	return "", nil
 }
 
-// releaseSettings are what the agents of a release were told, and all its values.
+// releaseSettings returns the agents' settings and the merged values of a revision.
 func releaseSettings(last *release.Release) (s Serving, all map[string]any, err error) {
 	all, err = util.CoalesceValues(last.Chart, last.Config)
 	if err != nil {
@@ -155,9 +156,9 @@ func releaseSettings(last *release.Release) (s Serving, all map[string]any, err 
 	return settingsFromValues(all, last.Namespace), all, nil
 }
 
-// hasMounts tells whether an agent has something of the Pod to take away. The answer
-// lists what stands; a grant that is not answered yet may stand in part. Of a Pod
-// that has ended the agent has taken all away, and its answer stays.
+// hasMounts reports whether a Pod's annotations show that it has or may have mounts. The status
+// lists the mounts, and a grant without a status may be partly mounted. A finished Pod has none,
+// although its status annotation stays.
 func hasMounts(p *corev1.Pod, names grant.Names) bool {
 	if p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
 		return false
@@ -186,13 +187,13 @@ func joinNames(pods []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(pods[:most], ", "), len(pods)-most)
 }
 
-// uninstall takes the release away, and waits until its objects are gone.
+// uninstall deletes the release and waits until its objects are deleted.
 func (h *Helm) uninstall(timeout time.Duration) error {
 	un := action.NewUninstall(h.cfg)
 	un.Timeout, un.WaitStrategy, un.DeletionPropagation = timeout, kube.StatusWatcherStrategy, "background"
-	un.DisableHooks = true // the agents themselves have been asked
+	un.DisableHooks = true // the caller has already checked for mounts
 	if _, err := un.Run(ReleaseName); err != nil {
-		return cmdline.WithHint(fmt.Errorf("taking the release away: %w", err), "repeat this command; `helm uninstall "+ReleaseName+" -n "+h.namespace+"` does the same")
+		return cmdline.WithHint(fmt.Errorf("deleting the release: %w", err), "run this command again; `helm uninstall "+ReleaseName+" -n "+h.namespace+"` does the same")
 	}
 	return nil
 }

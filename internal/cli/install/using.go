@@ -16,18 +16,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// usage is what stands on the nodes, as far as it is known.
+// usage describes the mounts that exist or may exist on the nodes.
 type usage struct {
-	// pods have mounts, NAMESPACE/NAME.
+	// pods lists the Pods with mounts, as NAMESPACE/NAME.
 	pods []string
-	// unreachable are nodes with Pods that may have mounts and no agent that says so, with
-	// the reason.
+	// unreachable lists the nodes that have gateway Pods but no responding agent, as "NODE
+	// (reason)".
 	unreachable []string
 }
 
 func (u usage) empty() bool { return len(u.pods)+len(u.unreachable) == 0 }
 
-// err is why nothing is done while something stands or may stand.
+// err returns the reason to refuse a change. u must not be empty.
 func (u usage) err() error {
 	var parts []error
 	if len(u.pods) > 0 {
@@ -42,8 +42,8 @@ func (u usage) err() error {
 	return fmt.Errorf("%w; %w", parts[0], parts[1])
 }
 
-// revokeCommand is the command that takes mounts away and waits for it. Without the wait
-// the answer is gone before the mounts are.
+// revokeCommand returns the command to suggest. It needs --wait, because revoking removes the
+// status annotation before the mounts are unmounted.
 func (u usage) revokeCommand() string {
 	namespace, pod := "NAMESPACE", "POD"
 	if len(u.pods) == 1 {
@@ -52,35 +52,34 @@ func (u usage) revokeCommand() string {
 	return fmt.Sprintf("`node-mounts revoke %s --all --wait -n %s`", pod, namespace)
 }
 
-// hint is what to do before the agents go.
+// hint returns the hint for a refused uninstall.
 func (u usage) hint() string {
-	const keep = "; with --force mounts stay, and their Pods hang in Terminating when they are deleted"
+	const keep = "; with --force the mounts stay, and their Pods hang in Terminating when they are deleted"
 	if len(u.pods) == 0 {
-		return "bring those agents back, or delete the Pods of those nodes: `node-mounts status` shows them" + keep
+		return "restore those agents, or delete the Pods on those nodes: `node-mounts status` shows them" + keep
 	}
 	return "revoke them (" + u.revokeCommand() + ") or delete the Pods" + keep
 }
 
-// CheckUnused is an error while Pods have mounts, as far as their annotations tell. The
-// chart's hook asks it before `helm uninstall`, and may do no more than list Pods.
+// CheckUnused returns an error if the annotations of any Pod show mounts. The chart's pre-delete
+// hook calls it, with permission only to list Pods.
 func CheckUnused(ctx context.Context, client kubernetes.Interface, s Serving) error {
 	u, err := Cluster{Client: client}.findUsage(ctx, s, namespaces{s.Namespace}, nil)
 	if err != nil || u.empty() {
 		return err
 	}
-	return cmdline.CheckFailed(u.err(), "without agents nobody unmounts them, and these Pods would hang in Terminating: revoke them ("+u.revokeCommand()+
-		") or delete the Pods, and repeat; `helm uninstall --no-hooks` removes the agents all the same")
+	return cmdline.CheckFailed(u.err(), "without agents the mounts stay, and these Pods would hang in Terminating: revoke them ("+u.revokeCommand()+
+		") or delete the Pods, and try again; `helm uninstall --no-hooks` removes the agents anyway")
 }
 
-// findUsage finds out which Pods have mounts. The annotations alone do not tell: a
-// revocation removes the answer at once, and an agent that is dead takes nothing
-// away. So the agents are asked, and one that does not answer counts where a Pod of
-// its node carries the gateway volume: nothing can stand for any other Pod.
-// Pods in the namespaces of except do not count.
+// findUsage finds the Pods with mounts in the namespaces in, without those in except. Annotations
+// are not enough: revoking removes the status at once, even if the agent is down and unmounts
+// nothing. So it also queries the agents. An unreachable agent matters only if a Pod on its node
+// has the gateway volume, since no other Pod can have mounts.
 func (c Cluster) findUsage(ctx context.Context, s Serving, in, except namespaces) (usage, error) {
 	list, err := c.listPods(ctx, in)
 	if err != nil {
-		return usage{}, fmt.Errorf("looking for Pods with mounts: %w", err)
+		return usage{}, fmt.Errorf("listing Pods to find their mounts: %w", err)
 	}
 	pods, unknown := map[string]bool{}, map[string]string{}
 	for i := range list {
@@ -124,18 +123,18 @@ func (c Cluster) findUsage(ctx context.Context, s Serving, in, except namespaces
 	return u, nil
 }
 
-// describeNodes asks every agent what stands on its node.
+// describeNodes queries every agent.
 func (c Cluster) describeNodes(ctx context.Context) ([]agentclient.Response, error) {
-	c.progressf("asking the agents what is mounted")
+	c.progressf("querying the agents for mounts")
 	found, err := c.Agents.List(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("looking for the agents: %w", err)
+		return nil, fmt.Errorf("listing the agents: %w", err)
 	}
 	return agentclient.DescribeAll(ctx, c.Agents, found.Agents, agentclient.DefaultTimeout), nil
 }
 
-// hasLiveMounts tells whether something would be left of a Pod without its agent that keeps
-// it from ending. Its empty tree does not: kubelet unmounts a tmpfs.
+// hasLiveMounts reports whether a Pod has mounts that would block its termination without an agent.
+// An empty tree does not, because kubelet unmounts a tmpfs.
 func hasLiveMounts(p nodeview.Pod) bool { return len(p.Mounts)+len(p.Held)+p.Leaked > 0 }
 
 func podName(p nodeview.Pod) string {
@@ -149,9 +148,8 @@ func hasVolume(p *corev1.Pod, name string) bool {
 	return slices.ContainsFunc(p.Spec.Volumes, func(v corev1.Volume) bool { return v.Name == name })
 }
 
-// checkSafeToChange refuses a change of what the agents find their mounts by while some stand:
-// the agents of after would know nothing of them. The same goes for a namespace that
-// is no longer served, but only its own Pods count.
+// checkSafeToChange refuses an upgrade after which the agents would not find the existing mounts.
+// If the upgrade only stops serving namespaces, only Pods in those count.
 func (c Cluster) checkSafeToChange(ctx context.Context, t *plan) error {
 	if !installed(t.last) {
 		return nil
@@ -173,11 +171,11 @@ func (c Cluster) checkSafeToChange(ctx context.Context, t *plan) error {
 	}
 	return cmdline.WithHint(
 		fmt.Errorf("nothing was changed: %s, while %w", strings.Join(changes, ", "), u.err()),
-		"revoke everything first ("+u.revokeCommand()+", for each Pod) and repeat this command: agents with another value would leave those mounts behind",
+		"revoke everything first ("+u.revokeCommand()+", for each Pod) and run this command again: the new agents would leave those mounts behind",
 	)
 }
 
-// unsafeChanges are the values that mounts are found by and that would be others.
+// unsafeChanges describes the changes to values by which the agents locate their mounts.
 func unsafeChanges(before, after map[string]any) []string {
 	var out []string
 	for _, path := range []string{"nodeMountGateway.root", "kubeletDir", prefixValue, "nodeMountGateway.volumeName"} {
@@ -192,5 +190,5 @@ func unsafeChanges(before, after map[string]any) []string {
 	return out
 }
 
-// ErrMountsUnknown is an uninstallation while it is not known what stands.
-var ErrMountsUnknown = errors.New("what is mounted is not known where no agent answers")
+// ErrMountsUnknown means that a change was refused because an agent could not be queried.
+var ErrMountsUnknown = errors.New("mounts are unknown on nodes without a responding agent")

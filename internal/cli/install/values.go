@@ -15,17 +15,16 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// ValueSources are where values come from; what is later in it wins.
+// ValueSources are the sources of chart values. Later fields override earlier ones.
 type ValueSources struct {
 	Environ   []string
 	Files     []string // YAML; "-" is standard input
-	Set       []string // a.b=c, as Helm's --set
-	SetString []string // a.b=c, as Helm's --set-string
-	Claim     string   // turns the gateway on, with this claim
+	Set       []string // a.b=c, like Helm's --set
+	SetString []string // a.b=c, like Helm's --set-string
+	Claim     string   // enables the gateway with this claim
 }
 
-// Values are the chart's values that the settings say, and warnings about the
-// environment.
+// Values returns the merged values, and warnings about unknown environment variables.
 func (s ValueSources) Values() (all map[string]any, warnings []string, err error) {
 	all, warnings, err = FromEnvironment(s.Environ)
 	if err != nil {
@@ -34,7 +33,7 @@ func (s ValueSources) Values() (all map[string]any, warnings []string, err error
 	flags := values.Options{ValueFiles: s.Files, Values: s.Set, StringValues: s.SetString}
 	given, err := flags.MergeValues(nil)
 	if err != nil {
-		return nil, nil, cmdline.Usage(err, "--values takes a file of YAML, or - for standard input; --set is written as name.of.value=text")
+		return nil, nil, cmdline.Usage(err, "--values takes a YAML file, or - for standard input; --set takes name.of.value=text")
 	}
 	all = loader.MergeMaps(all, given)
 	if s.Claim != "" {
@@ -42,13 +41,12 @@ func (s ValueSources) Values() (all map[string]any, warnings []string, err error
 		setValue(all, enabledValue, true)
 	}
 	if claim := stringValue(all, claimValue); claim != "" && len(validation.IsDNS1123Subdomain(claim)) > 0 {
-		return nil, nil, cmdline.Usage(fmt.Errorf("no claim can have the name %.80q", claim),
+		return nil, nil, cmdline.Usage(fmt.Errorf("invalid claim name %.80q", claim),
 			`a name has lower-case letters, digits, "-" and ".", and begins and ends with a letter or a digit`)
 	}
 	return all, warnings, nil
 }
 
-// loadChart reads a chart.
 func loadChart(from fs.FS) (*chart.Chart, error) {
 	var files []*archive.BufferedFile
 	err := fs.WalkDir(from, ".", func(path string, entry fs.DirEntry, err error) error {
@@ -69,7 +67,7 @@ func loadChart(from fs.FS) (*chart.Chart, error) {
 	return c, nil
 }
 
-// ValidateValues refuses values that the chart does not have. It asks no cluster.
+// ValidateValues checks values against the chart's schema, without contacting a cluster.
 func ValidateValues(from fs.FS, values map[string]any) error {
 	c, err := loadChart(from)
 	if err == nil {
@@ -78,8 +76,8 @@ func ValidateValues(from fs.FS, values map[string]any) error {
 	return err
 }
 
-// coalesceAndValidate refuses values that the chart's schema does not know. What else cannot work,
-// the templates refuse.
+// coalesceAndValidate merges values with the chart's defaults and validates the result against the
+// schema. The templates reject other invalid combinations.
 func coalesceAndValidate(c *chart.Chart, values map[string]any) (common map[string]any, err error) {
 	all, err := util.CoalesceValues(c, values)
 	if err != nil {
@@ -91,5 +89,5 @@ func coalesceAndValidate(c *chart.Chart, values map[string]any) (common map[stri
 	return all, nil
 }
 
-// valuesHint is what to do about values that the chart refuses.
-const valuesHint = "check --set, --values and the variables: the chart's README lists all values"
+// valuesHint is the hint for values that the chart rejects.
+const valuesHint = "check --set, --values and the environment variables: the chart's README lists all values"

@@ -15,9 +15,9 @@ import (
 // Variable is an environment variable that sets a value of the chart.
 type Variable struct {
 	Name string
-	// Value is where in the chart's values it goes; "" is nowhere.
+	// Value is the dotted path of the chart value, or "" if the variable sets none.
 	Value string
-	// Bool: it is true, false, 1 or 0.
+	// Bool is set if the variable must be true, false, 1 or 0.
 	Bool        bool
 	Description string
 }
@@ -35,12 +35,12 @@ const (
 	installedByValue = "admission.grants.installedBy"
 )
 
-// Variables is the table of environment variables.
+// Variables returns the supported environment variables.
 func Variables() []Variable {
 	return []Variable{
 		{enabledVariable, "", true, "false refuses to install anything"},
 		{gatewayVariable, enabledValue, true, "run the gateway on the nodes"},
-		{claimVariable, claimValue, false, "the claim with the folders to grant"},
+		{claimVariable, claimValue, false, "the claim that holds the directories to grant"},
 		{"DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS", "nodeMountGateway.credentials", true, "let the agents read Secrets that grants name"},
 		{"DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS", "nodeMountGateway.buckets", true, "serve cloud-storage"},
 		{"DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES", "nodeMountGateway.localBridges", true, "serve local-bridge; needs relay.host"},
@@ -48,9 +48,8 @@ func Variables() []Variable {
 	}
 }
 
-// FromEnvironment makes chart values of the variables in an environment, whose
-// entries are NAME=VALUE. An empty variable is as good as none. Each warning is a
-// sentence about a variable that looks like one of ours and means nothing.
+// FromEnvironment converts NAME=VALUE entries to chart values. It ignores empty variables, and
+// returns a warning for each unknown variable with the project's prefix.
 func FromEnvironment(environ []string) (values map[string]any, warnings []string, err error) {
 	values = map[string]any{}
 	known := map[string]Variable{}
@@ -62,11 +61,11 @@ func FromEnvironment(environ []string) (values map[string]any, warnings []string
 		v, ok := known[name]
 		if !ok {
 			if strings.HasPrefix(name, variablePrefix) {
-				hint := "`--set` sets what has no variable"
+				hint := "use `--set` for values that have no variable"
 				if nearest := cmdline.Nearest(name, slices.Sorted(maps.Keys(known)), maxVariableDistance); nearest != "" {
-					hint = "is " + nearest + " meant?"
+					hint = "did you mean " + nearest + "?"
 				}
-				warnings = append(warnings, name+" is set and not read: "+hint)
+				warnings = append(warnings, name+" is unknown and ignored: "+hint)
 			}
 			continue
 		}
@@ -92,30 +91,29 @@ func (v Variable) parse(text string) (any, error) {
 	on := text == "true" || text == "1"
 	switch {
 	case !on && text != "false" && text != "0":
-		return nil, cmdline.Usage(fmt.Errorf("%s is %.80q", v.Name, text), "it is true, false, 1 or 0: "+v.Description)
+		return nil, cmdline.Usage(fmt.Errorf("%s is %.80q", v.Name, text), "use true, false, 1 or 0: "+v.Description)
 	case v.Name == enabledVariable && !on:
-		return nil, cmdline.Usage(fmt.Errorf("%s is %s", v.Name, text), "unset it to install; `node-mounts uninstall` takes away what is installed")
+		return nil, cmdline.Usage(fmt.Errorf("%s is %s", v.Name, text), "unset it to install; `node-mounts uninstall` removes an existing release")
 	}
 	return on, nil
 }
 
-// maxVariableDistance is how many letters apart two names may be and still be taken for the
-// same one, mistyped.
+// maxVariableDistance is the largest edit distance at which a variable name is suggested.
 const maxVariableDistance = 5
 
-// setValue puts a value at a path with dots. What it cannot pass through, the chart's schema
-// refuses.
+// setValue sets the value at a dotted path. It fails only if a parent is not a map, which the
+// chart's schema rejects later.
 func setValue(values map[string]any, path string, value any) {
 	_ = unstructured.SetNestedField(values, value, strings.Split(path, ".")...)
 }
 
-// lookupValue finds what is at a path with dots, nil when there is nothing.
+// lookupValue returns the value at a dotted path, or nil.
 func lookupValue(values map[string]any, path string) any {
 	found, _, _ := unstructured.NestedFieldNoCopy(values, strings.Split(path, ".")...)
 	return found
 }
 
-// stringValue is what look finds, "" where it is no text.
+// stringValue returns the string at a dotted path, or "".
 func stringValue(values map[string]any, path string) string {
 	found, _ := lookupValue(values, path).(string)
 	return found

@@ -52,14 +52,14 @@ func (t *plan) writers() string {
 	return "anyone who may patch or create Pods in a served namespace"
 }
 
-// userLabels returns the keys of the Pod labels that decide whose folders a Pod gets.
+// userLabels returns the keys of the Pod labels that decide whose directories a Pod gets.
 func userLabels(all map[string]any) []string {
 	labels, _ := lookupValue(all, "controller.labels").(map[string]any)
 	return slices.Sorted(maps.Keys(labels))
 }
 
-// checkGrants looks for grants and user labels that this installation would be the first
-// to act on. Admission only sees writes, so any tenant may have put them there.
+// checkGrants finds grants and user labels that this install would be the first to act on.
+// Admission only sees writes, so any tenant may have put them there.
 func (c Cluster) checkGrants(ctx context.Context, r Request, t *plan) ([]Row, error) {
 	var guarded namespaces
 	if installed(t.last) && t.oldSettings.Names == t.settings.Names {
@@ -72,10 +72,10 @@ func (c Cluster) checkGrants(ctx context.Context, r Request, t *plan) ([]Row, er
 	}
 	pods, err := c.listPods(ctx, servedNamespaces(t.allValues))
 	if apierrors.IsForbidden(err) {
-		return []Row{newRow(rowGrants, "", verify.Fail, "could not be checked: "+err.Error(), "this needs list on pods in the served namespaces")}, nil
+		return []Row{newRow(rowGrants, "", verify.Fail, "could not be checked: "+err.Error(), "you need list on pods in the served namespaces")}, nil
 	}
 	if err != nil {
-		return nil, fmt.Errorf("looking for Pods with grants: %w", err)
+		return nil, fmt.Errorf("listing Pods to find their grants: %w", err)
 	}
 	var found []string
 	for _, p := range pods {

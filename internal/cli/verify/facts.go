@@ -19,20 +19,19 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// Settings are what the cluster is expected to be called and to look like. What is
-// empty is what the agents say, and the default where they say nothing.
+// Settings are the names and options that the checks expect. Empty fields default to the agents'
+// configuration, and then to the built-in defaults.
 type Settings struct {
 	Names grant.Names
 	// Volume is the name of the gateway volume.
 	Volume string
-	// Namespace is that of the runtimes; "" is what the agents say they serve.
+	// Namespace is the runtimes' namespace. If empty, the agents' served namespaces are checked.
 	Namespace string
-	// AgentNamespace is that of the agents; "" is where agentclient.Namespaces finds them.
+	// AgentNamespace is the agents' namespace. If empty, agentclient.Namespaces finds it.
 	AgentNamespace string
-	// Operator is the name of the Operator's Deployment, looked for in
-	// OperatorNamespace, "" for all.
+	// Operator is the name of the Operator's Deployment in OperatorNamespace ("" for all).
 	Operator, OperatorNamespace string
-	// AgentOnly: the Operator's half is not expected to be on yet.
+	// AgentOnly means that the gateway need not be enabled in the Operator yet.
 	AgentOnly bool
 	// OpenGrants means that the grants policy was turned off on purpose, so its absence
 	// is a warning and not a failure.
@@ -46,28 +45,27 @@ type Settings struct {
 	SandboxedRuntimes []string
 }
 
-// Fetched is something that was looked up, or why it could not be.
+// Fetched is a value read from the cluster, or the error from reading it.
 type Fetched[T any] struct {
 	Value T
 	Err   error
 }
 
-// AgentResponse is what became of asking the agent of one node.
+// AgentResponse is the result of querying the agent of one node.
 type AgentResponse struct {
 	Node string
-	// Pod is the agent's; "" where none runs.
+	// Pod is the name of the agent's Pod, or "" if there is none.
 	Pod   string
 	Ready bool
-	// View is what the agent tells of its node. Without it Err says why there is
-	// none: it is ErrNoGateway where the agent was asked and serves none.
+	// View is the agent's description of its node. If it is nil, Err is the reason.
 	View *nodeview.Node
 	Err  error
 }
 
-// ErrNoGateway is that an agent's container answers and no gateway in it.
-var ErrNoGateway = errors.New("the agent runs and does not serve /gateway")
+// ErrNoGateway means that the agent's container is reachable but does not serve /gateway.
+var ErrNoGateway = errors.New("the agent is running but does not serve /gateway")
 
-// noGateway tells whether the agent was asked, and had nothing to tell.
+// noGateway reports whether the agent was reachable but returned no view.
 func (a AgentResponse) noGateway() bool { return a.View == nil && errors.Is(a.Err, ErrNoGateway) }
 
 // Account is a service account.
@@ -82,20 +80,20 @@ const (
 	accountsGroup = "system:serviceaccounts"
 )
 
-// user is the name under which the API server authenticates the account.
+// user returns the account's user name in the API server.
 func (a Account) user() string { return accountPrefix + a.Namespace + ":" + a.Name }
 
-// groups are those that the account's token has.
+// groups returns the groups of the account's token.
 func (a Account) groups() []string {
 	return []string{accountsGroup, accountsGroup + ":" + a.Namespace, "system:authenticated"}
 }
 
-// Permission is one thing that an account may or may not do.
+// Permission is an action of an account, to be checked with a SubjectAccessReview.
 type Permission struct {
 	Account
 	// Resource has its API group after a dot, as in kubectl.
 	Verb, Resource, Subresource string
-	// In is the namespace, "" for all of them.
+	// In is the namespace of the resource, or "" for all namespaces.
 	In string
 }
 
@@ -105,49 +103,47 @@ type Address struct {
 	Port int32
 }
 
-// Facts are what was found out about a cluster.
+// Facts is the state of a cluster, as read by Gather.
 type Facts struct {
 	Settings Settings
 
-	// SearchedNamespaces are the namespaces in which agents were looked for.
+	// SearchedNamespaces are the namespaces that were searched for agents.
 	SearchedNamespaces []string
-	// DaemonSets are the agents'; Others are all others in their namespaces.
+	// DaemonSets are the agents' DaemonSets. OtherDaemonSets are the rest in their namespaces.
 	DaemonSets      Fetched[[]appsv1.DaemonSet]
 	OtherDaemonSets Fetched[[]appsv1.DaemonSet]
 	Responses       Fetched[[]AgentResponse]
 	Nodes           Fetched[[]corev1.Node]
-	// Operators are the Deployments of the Operator's name.
+	// Operators are the Deployments named Settings.Operator.
 	Operators Fetched[[]appsv1.Deployment]
-	// Claim is the one the agents mount, nil where they mount none.
+	// Claim is the claim that the agents mount, or nil if there is none.
 	Claim Fetched[*corev1.PersistentVolumeClaim]
-	// Pods are those that carry the gateway's label or its volume and have not
-	// finished.
+	// Pods are the unfinished Pods that have the gateway's label or volume.
 	Pods Fetched[[]corev1.Pod]
-	// Handlers are the runtime classes' handlers, by name.
+	// Handlers maps the name of each runtime class to its handler.
 	Handlers Fetched[map[string]string]
-	// NetworkPolicies are the network policies in the agents' namespaces; API is where the
-	// API server is.
+	// NetworkPolicies are those in the agents' namespaces. APIAddresses are the API server's.
 	NetworkPolicies Fetched[[]networkingv1.NetworkPolicy]
 	APIAddresses    Fetched[[]Address]
 	// AdmissionPolicies are the chart's admission policies that deny requests.
 	AdmissionPolicies Fetched[[]admissionv1.ValidatingAdmissionPolicy]
 	// Namespaces are the served namespaces that exist.
 	Namespaces Fetched[[]corev1.Namespace]
-	// Controllers are those of PodMounts. The rest is looked up where there is one: the CRD,
-	// nil where it does not exist, and the service accounts of the served namespaces.
+	// Controllers are the PodMounts controllers. Only if there is one, Gather also reads the CRD
+	// (nil if it does not exist) and the service accounts of the served namespaces.
 	Controllers Fetched[[]appsv1.Deployment]
 	CRD         Fetched[*metav1.PartialObjectMetadata]
 	Accounts    Fetched[[]Account]
-	// Relays are those for folders of people's computers.
+	// Relays are the Deployments of the bridge relay.
 	Relays Fetched[[]appsv1.Deployment]
-	// Automount is what each account of the runtimes says, nil where the account
-	// does not exist; an account that says nothing automounts.
+	// Automount is automountServiceAccountToken of each runtime account: true if unset, and nil if
+	// the account does not exist.
 	Automount map[Account]Fetched[*bool]
-	// Allowed are the answers to the questions that questions lists.
+	// Allowed holds the result of each review that permissionsToReview lists.
 	Allowed map[Permission]Fetched[bool]
 }
 
-// views are the answers that have one.
+// views returns the views of the agents that responded.
 func (f Facts) views() []nodeview.Node {
 	var views []nodeview.Node
 	for _, a := range f.Responses.Value {
@@ -158,7 +154,7 @@ func (f Facts) views() []nodeview.Node {
 	return views
 }
 
-// checkedNamespaces are the namespaces to check; [""] is all.
+// checkedNamespaces returns the namespaces to check; [""] means all.
 func (f Facts) checkedNamespaces() []string {
 	if f.Settings.Namespace != "" {
 		return []string{f.Settings.Namespace}
@@ -166,7 +162,7 @@ func (f Facts) checkedNamespaces() []string {
 	return f.servedNamespaces()
 }
 
-// servedNamespaces returns the namespaces whose Pods the agents serve; [""] is all.
+// servedNamespaces returns the namespaces whose Pods the agents serve; [""] means all.
 func (f Facts) servedNamespaces() []string {
 	var all []string
 	for _, d := range f.views() {
@@ -188,8 +184,8 @@ func (f Facts) servedNamespaces() []string {
 	return slices.Compact(all)
 }
 
-// ServedNamespaces are the namespaces whose Pods the agents of these DaemonSets serve, "" for all
-// of them. There is none where a DaemonSet does not say it.
+// ServedNamespaces returns the namespaces that the agents of these DaemonSets are configured to
+// serve; "" means all. It returns nil if a DaemonSet lacks the setting.
 func ServedNamespaces(sets []appsv1.DaemonSet) []string {
 	var all []string
 	for _, ds := range sets {
@@ -205,7 +201,7 @@ func ServedNamespaces(sets []appsv1.DaemonSet) []string {
 	return slices.Compact(all)
 }
 
-// agentAccounts are the service accounts of the agents.
+// agentAccounts returns the service accounts of the agents.
 func (f Facts) agentAccounts() []Account {
 	var all []Account
 	for _, ds := range f.DaemonSets.Value {
@@ -220,8 +216,8 @@ func (f Facts) agentAccounts() []Account {
 	return all
 }
 
-// runtimeAccounts are the accounts that runtimes have, by their name and by the
-// Pods that are there.
+// runtimeAccounts returns Settings.RuntimeAccount in each checked namespace, and the accounts of
+// the existing gateway Pods.
 func (f Facts) runtimeAccounts() []Account {
 	var all []Account
 	add := func(a Account) {
@@ -250,7 +246,7 @@ func accountOf(p corev1.Pod) Account {
 	return Account{p.Namespace, p.Spec.ServiceAccountName}
 }
 
-// agentContainer is the agent's container, whatever else its Pod has.
+// agentContainer returns the agent's container, or else the Pod's first one.
 func agentContainer(ds appsv1.DaemonSet) corev1.Container {
 	containers := ds.Spec.Template.Spec.Containers
 	for _, c := range containers {
@@ -264,8 +260,8 @@ func agentContainer(ds appsv1.DaemonSet) corev1.Container {
 	return corev1.Container{}
 }
 
-// agentSetting is what the agent's container says about a setting, as flag or as
-// variable; "" is none. A flag wins, as it does in the agent.
+// agentSetting returns a setting of the agent's container from its flag or, with lower precedence
+// as in the agent, its environment variable. Either name may be "".
 func agentSetting(ds appsv1.DaemonSet, variable, flag string) (string, bool) {
 	c := agentContainer(ds)
 	if value, ok := flagValue(slices.Concat(c.Command, c.Args), flag); ok {
@@ -279,7 +275,7 @@ func agentSetting(ds appsv1.DaemonSet, variable, flag string) (string, bool) {
 	return "", false
 }
 
-// flagValue is the value of a flag among arguments.
+// flagValue returns the value of --flag in args.
 func flagValue(args []string, flag string) (string, bool) {
 	if flag == "" {
 		return "", false
@@ -295,7 +291,7 @@ func flagValue(args []string, flag string) (string, bool) {
 	return "", false
 }
 
-// claimPath is where the agent has the claim, "" where it was told of none.
+// claimPath returns the claim's mount point in the agent, or "" if no claim is configured.
 func (f Facts) claimPath(ds appsv1.DaemonSet) string {
 	if views := f.views(); len(views) > 0 {
 		return views[0].Facts.Claim.Path
@@ -306,7 +302,7 @@ func (f Facts) claimPath(ds appsv1.DaemonSet) string {
 	return nodeview.DefaultSharedRoot
 }
 
-// claimVolume is the volume that the agent's container has at the claim's path.
+// claimVolume returns the volume mounted at claimPath, or nil.
 func (f Facts) claimVolume(ds appsv1.DaemonSet) *corev1.Volume {
 	path := f.claimPath(ds)
 	for _, m := range agentContainer(ds).VolumeMounts {
@@ -322,7 +318,7 @@ func (f Facts) claimVolume(ds appsv1.DaemonSet) *corev1.Volume {
 	return nil
 }
 
-// claimName is the persistent volume claim behind it, "" where it is none.
+// claimName returns the name of claimVolume's PersistentVolumeClaim, or "".
 func (f Facts) claimName(ds appsv1.DaemonSet) string {
 	if v := f.claimVolume(ds); v != nil && v.PersistentVolumeClaim != nil {
 		return v.PersistentVolumeClaim.ClaimName

@@ -28,9 +28,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// Names that a deployment has unless it chooses others.
+// Default names of a deployment.
 const (
-	// EnabledVariable turns each half on.
+	// EnabledVariable enables the gateway, both in the agent and in the Operator.
 	EnabledVariable = "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED"
 
 	DefaultNamespace      = nodeview.DefaultNamespace
@@ -38,26 +38,25 @@ const (
 	DefaultRuntimeAccount = "datalayer-runtimes-sa"
 )
 
-// Agents asks the agent of every node.
+// Agents queries the agent of every node.
 type Agents interface {
-	// Nodes returns an answer for every node that an agent runs on or should: one
-	// that could not be asked costs the others nothing. An error means that nobody
-	// could be.
+	// Nodes returns a response for each agent. The failure of one agent is in its response; an
+	// error means that the agents could not be listed.
 	Nodes(ctx context.Context) ([]AgentResponse, error)
 }
 
-// Cluster is what facts are gathered from.
+// Cluster is the source of Facts.
 type Cluster struct {
 	API      kubernetes.Interface
 	Agents   Agents
 	Settings Settings
 }
 
-// Gather finds out all that Judge needs. What cannot be read is noted with the
-// reason, and costs the rest nothing.
+// Gather reads the facts that Evaluate needs. A failed read is recorded in its field and does not
+// stop the others.
 func Gather(ctx context.Context, c Cluster) Facts {
 	f := Facts{Settings: c.Settings, Automount: map[Account]Fetched[*bool]{}, Allowed: map[Permission]Fetched[bool]{}}
-	agentNamespaces, _ := agentclient.Namespaces(ctx, c.API, c.Settings.AgentNamespace) // f.Admission has the same error
+	agentNamespaces, _ := agentclient.Namespaces(ctx, c.API, c.Settings.AgentNamespace) // f.AdmissionPolicies gets the same error
 	f.SearchedNamespaces = agentNamespaces
 	f.DaemonSets = fetched(agentclient.DaemonSets(ctx, c.API, agentNamespaces))
 	f.Responses = fetched(c.Agents.Nodes(ctx))
@@ -103,14 +102,13 @@ func (f Facts) agentNamespaces() []string {
 	return all
 }
 
-// listPaged reads a list in pages: an answer with every Pod of a large cluster is a
-// burden on the API server.
+// listPaged lists in pages, to limit the load on the API server of a large cluster.
 func listPaged[T any](ctx context.Context, opts metav1.ListOptions, read func(context.Context, metav1.ListOptions) (runtime.Object, error)) ([]T, error) {
 	var all []T
 	err := pager.New(read).EachListItem(ctx, opts, func(o runtime.Object) error {
 		item, ok := o.(any).(*T)
 		if !ok {
-			return fmt.Errorf("a list has %T in it", o)
+			return fmt.Errorf("unexpected list item of type %T", o)
 		}
 		all = append(all, *item)
 		return nil
@@ -124,7 +122,8 @@ func (c Cluster) daemonSets(ctx context.Context, namespace string) ([]appsv1.Dae
 	})
 }
 
-// otherDaemonSets are the DaemonSets beside the agents: one of them may hold the claim.
+// otherDaemonSets returns the other DaemonSets in the agents' namespaces. One may be the claim
+// holder.
 func (c Cluster) otherDaemonSets(ctx context.Context, f Facts) ([]appsv1.DaemonSet, error) {
 	var all []appsv1.DaemonSet
 	for _, ns := range f.agentNamespaces() {
@@ -197,8 +196,7 @@ func (c Cluster) networkPolicies(ctx context.Context, namespaces []string) ([]ne
 	return all, nil
 }
 
-// apiAddresses are the API server's: the service, as Pods are told by their
-// environment, and the endpoints behind it.
+// apiAddresses returns the addresses of the kubernetes Service and of its endpoints.
 func (c Cluster) apiAddresses(ctx context.Context) ([]Address, error) {
 	const name = "kubernetes"
 	service, err := c.API.CoreV1().Services(metav1.NamespaceDefault).Get(ctx, name, metav1.GetOptions{})
@@ -251,7 +249,7 @@ func (c Cluster) claim(ctx context.Context, f Facts) (*corev1.PersistentVolumeCl
 	return nil, nil
 }
 
-// deployments are installed with the agents.
+// deployments lists the Deployments that match selector.
 func (c Cluster) deployments(ctx context.Context, namespaces []string, selector string) ([]appsv1.Deployment, error) {
 	var all []appsv1.Deployment
 	for _, ns := range namespaces {
@@ -267,7 +265,7 @@ func (c Cluster) deployments(ctx context.Context, namespaces []string, selector 
 func (c Cluster) crd(ctx context.Context) (*metav1.PartialObjectMetadata, error) {
 	const resource = "customresourcedefinitions"
 	answer := c.API.CoreV1().RESTClient().Get().AbsPath("/apis/apiextensions.k8s.io/v1", resource, crdName).Do(ctx)
-	err := answer.Error() // Raw's own says less
+	err := answer.Error() // more detailed than the error of Raw
 	if notfound.IsConfirmed(err, resource, crdName) {
 		return nil, nil
 	}
@@ -279,7 +277,8 @@ func (c Cluster) crd(ctx context.Context) (*metav1.PartialObjectMetadata, error)
 	return &crd, json.Unmarshal(text, &crd)
 }
 
-// admissionPolicies are the chart's policies whose binding denies. A cluster before 1.30 has none.
+// admissionPolicies returns the chart's policies that have a binding with the Deny action. A
+// cluster before 1.30 has none.
 func (c Cluster) admissionPolicies(ctx context.Context) ([]admissionv1.ValidatingAdmissionPolicy, error) {
 	api := c.API.AdmissionregistrationV1()
 	bindings, err := api.ValidatingAdmissionPolicyBindings().List(ctx, metav1.ListOptions{})
@@ -345,7 +344,7 @@ func (c Cluster) automount(ctx context.Context, a Account) (*bool, error) {
 	return account.AutomountServiceAccountToken, nil
 }
 
-// reviewPermissions puts every question to the API server's authorizers, a few at a time.
+// reviewPermissions fills f.Allowed, with a few requests in parallel.
 func (c Cluster) reviewPermissions(ctx context.Context, f Facts) {
 	const together = 8
 	var mu sync.Mutex
@@ -360,10 +359,10 @@ func (c Cluster) reviewPermissions(ctx context.Context, f Facts) {
 			return nil
 		})
 	}
-	_ = group.Wait() // what could not be asked is in the answer
+	_ = group.Wait() // errors are in f.Allowed
 }
 
-// reviewPermission asks for an account of this cluster, with the groups that its token has.
+// reviewPermission sends a SubjectAccessReview with the user and groups of the account's token.
 func (c Cluster) reviewPermission(ctx context.Context, q Permission) (bool, error) {
 	resource, group, _ := strings.Cut(q.Resource, ".")
 	review := &authorizationv1.SubjectAccessReview{Spec: authorizationv1.SubjectAccessReviewSpec{

@@ -9,7 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// permissionsToReview are all that the rows about access ask.
+// permissionsToReview returns all permissions that the checks depend on.
 func (f Facts) permissionsToReview() []Permission {
 	var all []Permission
 	for _, a := range f.agentAccounts() {
@@ -28,7 +28,7 @@ func (f Facts) permissionsToReview() []Permission {
 	return all
 }
 
-// agentPodPermissions are what the agent needs.
+// agentPodPermissions returns the permissions on Pods that the agent needs.
 func agentPodPermissions(a Account, served []string) []Permission {
 	var all []Permission
 	for _, ns := range served {
@@ -39,8 +39,8 @@ func agentPodPermissions(a Account, served []string) []Permission {
 	return all
 }
 
-// grantPermissions are the ways to write an annotation on a Pod. The API lets a
-// writer of pods/status change annotations too, and a Pod can be created with one.
+// grantPermissions returns the permissions that allow writing a Pod's annotations. A writer of
+// pods/status can change them too, and a Pod can be created with them.
 func grantPermissions(a Account) []Permission {
 	var all []Permission
 	for _, verb := range []string{"patch", "update"} {
@@ -51,8 +51,8 @@ func grantPermissions(a Account) []Permission {
 	return append(all, Permission{Account: a, Verb: "create", Resource: "pods", In: a.Namespace})
 }
 
-// secretPermissions are what the agent may need where it serves, then what it must
-// not have.
+// secretPermissions returns the permissions on Secrets that the agent may need in the served
+// namespaces, and those that it must not have.
 func (f Facts) secretPermissions(a Account) []Permission {
 	var all []Permission
 	ask := func(verb, ns string) {
@@ -73,8 +73,8 @@ func (f Facts) secretPermissions(a Account) []Permission {
 	return all
 }
 
-// unservedNamespaces are namespaces that stand for all that the agent does not serve; "" is
-// every one.
+// unservedNamespaces returns a sample of the namespaces that the agent does not serve; "" means
+// cluster-wide.
 func unservedNamespaces(a Account, served []string) []string {
 	if slices.Contains(served, "") {
 		return nil
@@ -88,15 +88,15 @@ func unservedNamespaces(a Account, served []string) []string {
 	return all
 }
 
-// filterAllowed are the questions answered with yes. An answer that is missing is an
-// error: it is never taken for a no.
+// filterAllowed returns the permissions that are allowed. A missing review is an error, never a
+// denial.
 func (f Facts) filterAllowed(permissions []Permission) ([]Permission, error) {
 	var allowed []Permission
 	for _, q := range permissions {
 		answer, asked := f.Allowed[q]
 		switch {
 		case !asked:
-			return nil, fmt.Errorf("whether %s may %s was not asked", q.Account, q)
+			return nil, fmt.Errorf("no access review for whether %s may %s", q.Account, q)
 		case answer.Err != nil:
 			return nil, answer.Err
 		case answer.Value:
@@ -118,12 +118,12 @@ func (q Permission) String() string {
 	return q.Verb + " " + what + " " + where
 }
 
-const accessReviews = "what accounts may do (create on subjectaccessreviews)"
+const accessReviews = "the accounts' permissions (needs create on subjectaccessreviews)"
 
 func checkAgentPodAccess(f Facts) []Result {
 	accounts := f.agentAccounts()
 	if len(accounts) == 0 {
-		return single(Skip, "there is no agent whose account could be asked for")
+		return single(Skip, "no agent was found")
 	}
 	var missing []string
 	for _, a := range accounts {
@@ -148,9 +148,9 @@ func checkSecretAccess(f Facts) []Result {
 	accounts, views := f.agentAccounts(), f.views()
 	switch {
 	case len(accounts) == 0:
-		return single(Skip, "there is no agent whose account could be asked for")
+		return single(Skip, "no agent was found")
 	case len(views) == 0:
-		return single(Skip, "no agent tells whether it reads Secrets")
+		return single(Skip, "no agent reports whether it reads Secrets")
 	}
 	credentials := views[0].Credentials
 	for _, d := range views {
@@ -198,8 +198,8 @@ func checkRuntimeCannotGrant(f Facts) []Result {
 	return all
 }
 
-// checkRuntimeAccount judges one account of runtimes: what it may, then who has its
-// token.
+// checkRuntimeAccount checks the permissions of a runtime account, and then whether user code can
+// reach its token.
 func (f Facts) checkRuntimeAccount(a Account) Result {
 	what, err := f.describeGrantPermissions(a)
 	if err != nil {
@@ -230,17 +230,17 @@ func (f Facts) checkRuntimeAccount(a Account) Result {
 	case automount.Err != nil:
 		return readFailure("the service account "+a.String(), automount.Err)[0]
 	case automount.Value == nil:
-		return Result{Status: Warn, Detail: what + "there is no such account and no Pod of it yet"}
+		return Result{Status: Warn, Detail: what + "the account does not exist yet, and no Pod uses it"}
 	case *automount.Value:
-		return Result{Status: Warn, Detail: what + "no Pod of it is there, and one that says nothing would get its token in every container"}
+		return Result{Status: Warn, Detail: what + "no Pod uses it yet, but by default a Pod would get its token in every container"}
 	}
-	return Result{Status: Warn, Detail: what + "no Pod of it is there, and none gets its token unasked"}
+	return Result{Status: Warn, Detail: what + "no Pod uses it yet, and its token is not mounted by default"}
 }
 
-// describeGrantPermissions describes the rights with which an account could get at a mount, "" if it
-// has none. Patching Pods counts even under the grants policy, because it can replace
-// the image of another user's Pod. Creating Pods counts only if the new Pod could carry
-// a grant, or run as a trusted account.
+// describeGrantPermissions describes the permissions with which an account could obtain a mount, or
+// returns "". Patching Pods counts even under the grants policy, because it can replace the image
+// of another user's Pod. Creating Pods counts only if the new Pod could carry a grant, or run as a
+// trusted account.
 func (f Facts) describeGrantPermissions(a Account) (string, error) {
 	pods, err := f.filterAllowed(grantPermissions(a))
 	if err != nil {
@@ -276,9 +276,8 @@ func joinVerbs(permissions []Permission) string {
 	return strings.Join(all, ", ")
 }
 
-// tokenExposure says where user code can reach a token of the Pod's account, "" where
-// it cannot. An init container that ends is none: it has ended before the Pod is
-// handed to anybody.
+// tokenExposure describes how user code can reach the token of the Pod's account, or returns "".
+// Ordinary init containers do not count: they exit before a user gets the Pod.
 func (f Facts) tokenExposure(p corev1.Pod, a Account) string {
 	if f.automounts(p, a) {
 		return "automountServiceAccountToken is on"
@@ -296,15 +295,15 @@ func (f Facts) tokenExposure(p corev1.Pod, a Account) string {
 	}
 	switch {
 	case companion && p.Spec.ShareProcessNamespace != nil && *p.Spec.ShareProcessNamespace:
-		return "shareProcessNamespace lets it look into the companion through /proc"
+		return "shareProcessNamespace exposes the companion through /proc"
 	case companion && p.Spec.HostPID:
-		return "hostPID lets it look into the companion through /proc"
+		return "hostPID exposes the companion through /proc"
 	}
 	return ""
 }
 
-// automounts tells whether kubelet puts the token into every container: the Pod's
-// word counts before the account's, and without any it does.
+// automounts reports whether the token is mounted into every container. The Pod's setting overrides
+// the account's, and the default is true.
 func (f Facts) automounts(p corev1.Pod, a Account) bool {
 	if p.Spec.AutomountServiceAccountToken != nil {
 		return *p.Spec.AutomountServiceAccountToken
@@ -313,7 +312,7 @@ func (f Facts) automounts(p corev1.Pod, a Account) bool {
 	return account == nil || *account
 }
 
-// longRunningContainers are the containers that are there while user code runs.
+// longRunningContainers returns the containers that run at the same time as user code.
 func longRunningContainers(p corev1.Pod) []corev1.Container {
 	all := slices.Clone(p.Spec.Containers)
 	for _, c := range p.Spec.InitContainers {
@@ -327,9 +326,8 @@ func longRunningContainers(p corev1.Pod) []corev1.Container {
 	return all
 }
 
-// mountedTokenVolume is the volume with a token among those that a container mounts. A Secret
-// that holds one is known by the name that Kubernetes gives it: verify reads no
-// Secret.
+// mountedTokenVolume returns the name of a mounted volume that holds a token, or "". A token Secret
+// is recognized by its conventional name, because verify reads no Secrets.
 func mountedTokenVolume(p corev1.Pod, mounts []corev1.VolumeMount) string {
 	for _, m := range mounts {
 		for _, v := range p.Spec.Volumes {
@@ -353,8 +351,8 @@ func hasToken(v corev1.Volume, account string) bool {
 	})
 }
 
-// isAPIAudience tells whether the API server takes a token of that audience. Cloud
-// identities have audiences of their own, and such a token is no way in.
+// isAPIAudience reports whether the API server accepts tokens with that audience. It rejects those
+// of cloud identities, which have their own audiences.
 func isAPIAudience(audience string) bool {
 	return audience == "" || strings.Contains(audience, "kubernetes")
 }

@@ -19,7 +19,7 @@ func checkDaemonSet(f Facts) []Result {
 	case f.DaemonSets.Err != nil:
 		return readFailure("the agents' DaemonSet", f.DaemonSets.Err)
 	case len(f.DaemonSets.Value) == 0:
-		return single(Fail, "there is none with the labels "+agentclient.Selector+" in namespace "+strings.Join(f.SearchedNamespaces, ", ")+" (--agent-namespace names another)")
+		return single(Fail, "no DaemonSet has the labels "+agentclient.Selector+" in namespace "+strings.Join(f.SearchedNamespaces, ", ")+" (--agent-namespace selects another)")
 	}
 	var all []Result
 	for _, ds := range f.DaemonSets.Value {
@@ -27,15 +27,15 @@ func checkDaemonSet(f Facts) []Result {
 		r := Result{Status: OK, Detail: fmt.Sprintf("%d/%d ready", s.NumberReady, s.DesiredNumberScheduled)}
 		switch {
 		case s.ObservedGeneration < ds.Generation:
-			r.Status, r.Detail = Warn, "its controller has not seen the last change yet"
+			r.Status, r.Detail = Warn, "the DaemonSet controller has not observed the last change yet"
 		case s.DesiredNumberScheduled == 0:
 			r.Status, r.Detail = Fail, "it covers no node"
 		case s.NumberReady < s.DesiredNumberScheduled:
 			r.Status = Fail
 		case s.UpdatedNumberScheduled < s.DesiredNumberScheduled:
 			r.Status = Warn
-			r.Detail += fmt.Sprintf(", %d of this revision", s.UpdatedNumberScheduled)
-			r.Hint = "A rollout is under way, or waits: `kubectl rollout status` on the DaemonSet."
+			r.Detail += fmt.Sprintf(", %d up to date", s.UpdatedNumberScheduled)
+			r.Hint = "A rollout is in progress or stuck: run `kubectl rollout status` on the DaemonSet."
 		}
 		if len(f.DaemonSets.Value) > 1 || r.Status != OK {
 			r.Detail = ds.Namespace + "/" + ds.Name + ": " + r.Detail
@@ -52,7 +52,8 @@ func inNamespace(ns string) string {
 	return " in namespace " + ns
 }
 
-// gatewayState is whether one half is on, or that nothing tells.
+// gatewayState is whether the gateway is enabled in one of its two halves: the agent or the
+// Operator.
 type gatewayState int
 
 const (
@@ -65,7 +66,7 @@ func checkOperatorAndAgentAgree(f Facts) []Result {
 	agent, agentReason := agentState(f)
 	op, opReason, err := operatorState(f)
 	if err != nil {
-		return readFailure("the Operator's half", err)
+		return readFailure("the Operator's state", err)
 	}
 	reason := strings.Trim(agentReason+"; "+opReason, "; ")
 	switch {
@@ -96,19 +97,19 @@ func agentState(f Facts) (gatewayState, string) {
 	}
 	for _, ds := range f.DaemonSets.Value {
 		if said, isOff := agentDisabled(ds); isOff {
-			return gatewayOff, fmt.Sprintf("%s/%s says %s=%s", ds.Namespace, ds.Name, EnabledVariable, said)
+			return gatewayOff, fmt.Sprintf("%s/%s sets %s=%s", ds.Namespace, ds.Name, EnabledVariable, said)
 		}
 	}
 	if len(f.Responses.Value) > 0 && !slices.ContainsFunc(f.Responses.Value, func(a AgentResponse) bool { return !a.noGateway() }) {
 		return gatewayOff, "no agent serves /gateway"
 	}
-	// Nobody could be asked, and the DaemonSet is there for nothing else.
-	return gatewayOn, "the agent's half by its DaemonSet alone"
+	// No agent responded, but the DaemonSet has no other purpose than the gateway.
+	return gatewayOn, "the agent's state is inferred from its DaemonSet"
 }
 
-// operatorState is told by the Operator's Deployment, or by the Pods that it has
-// labelled where it is another program. why is what tells, where that is not the
-// usual.
+// operatorState reads the state from the Operator's Deployment. Without one, it infers the state
+// from Pods with the gateway's label, which another program may have created. The reason is empty
+// in the normal case.
 func operatorState(f Facts) (h gatewayState, reason string, err error) {
 	if f.Operators.Err != nil {
 		return gatewayUnknown, "", f.Operators.Err
@@ -132,9 +133,9 @@ func operatorState(f Facts) (h gatewayState, reason string, err error) {
 		}
 	}
 	if labelled > 0 {
-		return gatewayOn, "both halves on, by " + cmdline.Plural(labelled, "Pod", "Pods") + " with the gateway's label", nil
+		return gatewayOn, "both halves on, inferred from " + cmdline.Plural(labelled, "Pod", "Pods") + " with the gateway's label", nil
 	}
-	return gatewayUnknown, fmt.Sprintf("nothing tells whether the Operator's half is on: there is no Deployment %s%s and no Pod with the label %s",
+	return gatewayUnknown, fmt.Sprintf("cannot determine whether the Operator's half is on: there is no Deployment %s%s and no Pod with the label %s",
 		f.Settings.Operator, inNamespace(f.Settings.OperatorNamespace), f.Settings.Names.Label), nil
 }
 
@@ -155,21 +156,21 @@ func checkClaim(f Facts) []Result {
 	return append([]Result{cluster}, nodes...)
 }
 
-// checkClaimOnNode is the claim as a node has it. A claim that is bound in the API may be
-// missing on a node all the same.
+// checkClaimOnNode checks the claim's mount on a node, which can be missing even if the claim is
+// bound.
 func checkClaimOnNode(n nodeview.Node, name string) Result {
 	c := n.Facts.Claim
 	switch {
-	case c.Path == "": // there is none to have
+	case c.Path == "": // no claim is configured
 	case !c.Mounted:
-		return Result{Status: Fail, Detail: fmt.Sprintf("no filesystem is mounted at %s: folders would be the node's own (%s)", c.Path, name)}
+		return Result{Status: Fail, Detail: fmt.Sprintf("no filesystem is mounted at %s: directories would be on the node's disk (%s)", c.Path, name)}
 	case !c.Responsive:
-		return Result{Status: Fail, Detail: fmt.Sprintf("%s at %s does not answer (%s)", cmp.Or(c.Filesystem, "the filesystem"), c.Path, name)}
+		return Result{Status: Fail, Detail: fmt.Sprintf("%s at %s does not respond (%s)", cmp.Or(c.Filesystem, "the filesystem"), c.Path, name)}
 	}
 	return Result{Status: OK}
 }
 
-// checkClaimObject is the claim as the API has it.
+// checkClaimObject checks the PersistentVolumeClaim object.
 func checkClaimObject(f Facts) Result {
 	if f.Claim.Err != nil {
 		return readFailure("the claim", f.Claim.Err)[0]
@@ -182,11 +183,11 @@ func checkClaimObject(f Facts) Result {
 	pvc := f.Claim.Value
 	switch {
 	case path == "":
-		return Result{Status: OK, Detail: "none: what needs one is off"}
+		return Result{Status: OK, Detail: "none: the kinds that need a claim are disabled"}
 	case volume == nil:
 		return Result{Status: Fail, Detail: fmt.Sprintf("%s/%s mounts no volume at %s", ds.Namespace, ds.Name, path)}
 	case volume.HostPath != nil:
-		return Result{Status: OK, Detail: "no claim: the node's own " + volume.HostPath.Path}
+		return Result{Status: OK, Detail: "no claim: the host path " + volume.HostPath.Path}
 	case volume.PersistentVolumeClaim == nil:
 		return Result{Status: OK, Detail: "no claim: the volume " + volume.Name}
 	case pvc == nil:
@@ -194,7 +195,7 @@ func checkClaimObject(f Facts) Result {
 	case pvc.Status.Phase != corev1.ClaimBound:
 		return Result{Status: Fail, Detail: fmt.Sprintf("%s is %s, not Bound", pvc.Name, cmp.Or(string(pvc.Status.Phase), "new"))}
 	case pvc.DeletionTimestamp != nil:
-		return Result{Status: Warn, Detail: pvc.Name + " is being deleted: it goes with the last Pod that mounts it"}
+		return Result{Status: Warn, Detail: pvc.Name + " is being deleted: it will be removed once no Pod mounts it"}
 	case !slices.Contains(pvc.Spec.AccessModes, corev1.ReadWriteMany) && ds.Status.DesiredNumberScheduled > 1:
 		return Result{Status: Warn, Detail: fmt.Sprintf("%s is not ReadWriteMany and %d nodes need it", pvc.Name, ds.Status.DesiredNumberScheduled)}
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
-// crdName is that of the CRD of PodMounts.
+// crdName is the name of the PodMounts CRD.
 const crdName = "podmounts.mounts.datalayer.io"
 
 func checkController(f Facts) []Result {
@@ -29,7 +29,7 @@ func checkController(f Facts) []Result {
 		r := checkDeploymentReady(d)
 		crd, controller := f.CRD.Value.Labels[agentclient.VersionLabel], d.Labels[agentclient.VersionLabel]
 		if r.Status == OK && crd != controller {
-			r.Status, r.Detail = Warn, fmt.Sprintf("the controller is of version %s, and the CRD of %s", controller, cmp.Or(crd, "an unknown one"))
+			r.Status, r.Detail = Warn, fmt.Sprintf("the controller's version is %s, but the CRD's is %s", controller, cmp.Or(crd, "unknown"))
 		}
 		all = append(all, r)
 	}
@@ -39,7 +39,7 @@ func checkController(f Facts) []Result {
 func checkRelay(f Facts) []Result {
 	switch {
 	case f.Relays.Err != nil:
-		return single(Skip, "it is not known whether there is a relay: "+oneLine(f.Relays.Err))
+		return single(Skip, "could not list the relay's Deployment: "+oneLine(f.Relays.Err))
 	case len(f.Relays.Value) == 0:
 		return single(Skip, "relay.deploy is off")
 	}
@@ -50,30 +50,31 @@ func checkRelay(f Facts) []Result {
 	return all
 }
 
-// checkDeploymentReady tells whether a Deployment has a Pod that works.
+// checkDeploymentReady checks that a Deployment has a ready Pod.
 func checkDeploymentReady(d appsv1.Deployment) Result {
 	r := Result{Status: OK, Detail: fmt.Sprintf("%d/%d ready", d.Status.ReadyReplicas, d.Status.Replicas)}
 	switch {
 	case d.Status.ReadyReplicas == 0 && isStarting(d):
-		r.Status, r.Detail, r.Hint = Warn, r.Detail+", it is starting", "`kubectl rollout status` on the Deployment tells when it is there. If it does not come, `kubectl logs` on its Pod says why."
+		r.Status, r.Detail, r.Hint = Warn, r.Detail+", starting", "Wait with `kubectl rollout status` on the Deployment. If it does not become ready, check `kubectl logs` on its Pod."
 	case d.Status.ReadyReplicas == 0:
 		r.Status = Fail
 	}
 	return r
 }
 
-// isStarting tells whether Kubernetes still waits for the first Pod of a change. It does so for ten minutes.
+// isStarting reports whether a rollout is within its progress deadline, ten minutes by default.
 func isStarting(d appsv1.Deployment) bool {
 	return d.Status.ObservedGeneration < d.Generation || slices.ContainsFunc(d.Status.Conditions, func(c appsv1.DeploymentCondition) bool {
 		return c.Type == appsv1.DeploymentProgressing && c.Status == corev1.ConditionTrue && c.Reason != "NewReplicaSetAvailable"
 	})
 }
 
-// skipWithoutController is the verdict where there is none. Who may not look for one is told nothing new.
+// skipWithoutController returns a Skip result if there is no controller or it could not be listed,
+// and nil otherwise.
 func (f Facts) skipWithoutController() []Result {
 	switch {
 	case f.Controllers.Err != nil:
-		return single(Skip, "it is not known whether there is a controller: "+oneLine(f.Controllers.Err))
+		return single(Skip, "could not list the controller's Deployment: "+oneLine(f.Controllers.Err))
 	case len(f.Controllers.Value) == 0:
 		return single(Skip, "controller.enabled is off")
 	}

@@ -13,15 +13,14 @@ import (
 	"k8s.io/apimachinery/pkg/util/intstr"
 )
 
-// checkNetworkPolicy judges by the text of the policies. Plugins differ in whether they
-// look at a packet before or after the service's address is replaced by an
-// endpoint's, so both should be let through, or one of them where an agent is ready
-// and proves that it is the one that counts. Some plugins enforce nothing: an agent
-// that is ready in spite of a policy makes it a warning.
+// checkNetworkPolicy evaluates the policies' specs. CNI plugins differ in whether they filter
+// before or after the Service's address is translated to an endpoint's. So both must be allowed,
+// unless a ready agent shows that the allowed one is enough. Some plugins enforce nothing: if an
+// agent is ready despite a policy, the result is only a warning.
 func checkNetworkPolicy(f Facts) []Result {
 	switch {
 	case len(f.DaemonSets.Value) == 0:
-		return single(Skip, "there is no agent that a policy could stop")
+		return single(Skip, "no agent was found")
 	case f.NetworkPolicies.Err != nil:
 		return readFailure("network policies", f.NetworkPolicies.Err)
 	}
@@ -33,8 +32,8 @@ func checkNetworkPolicy(f Facts) []Result {
 		}
 		switch {
 		case f.APIAddresses.Err == nil:
-		case anyAgentReady(f): // where the API server is could not be read; they have found it
-			names = append(names, policyNames(selecting)+" lets agents be ready")
+		case anyAgentReady(f): // the address is unknown, but a ready agent has reached it
+			names = append(names, policyNames(selecting)+" (agents are ready)")
 			continue
 		default:
 			return readFailure("the address of the API server", f.APIAddresses.Err)
@@ -56,7 +55,7 @@ func checkNetworkPolicy(f Facts) []Result {
 		names = append(names, policyNames(selecting))
 	}
 	if len(names) == 0 {
-		return single(OK, "no policy limits what the agents may reach")
+		return single(OK, "no policy restricts the agents' egress")
 	}
 	return single(OK, joinFirst(names, ", "))
 }
@@ -73,7 +72,7 @@ func policyNames(policies []networkingv1.NetworkPolicy) string {
 	return joinFirst(names, ", ")
 }
 
-// egressPolicies are those that limit what the DaemonSet's Pods may reach.
+// egressPolicies returns the policies that restrict the egress of the DaemonSet's Pods.
 func egressPolicies(policies []networkingv1.NetworkPolicy, ds appsv1.DaemonSet) []networkingv1.NetworkPolicy {
 	var selecting []networkingv1.NetworkPolicy
 	for _, p := range policies {
@@ -94,7 +93,8 @@ func allowsEgress(p networkingv1.NetworkPolicy, a Address) bool {
 	})
 }
 
-// matchesPort: a port that is named means a Pod's, and the API server is none.
+// matchesPort reports whether a rule covers a TCP port. Named ports refer to Pods, so they never
+// match the API server.
 func matchesPort(p networkingv1.NetworkPolicyPort, port int32) bool {
 	if p.Protocol != nil && *p.Protocol != corev1.ProtocolTCP {
 		return false
@@ -110,8 +110,8 @@ func matchesPort(p networkingv1.NetworkPolicyPort, port int32) bool {
 	return p.Port.IntVal == port
 }
 
-// matchesAddress: a peer that selects Pods does not mean the API server, which runs in
-// the host's network or outside of the cluster.
+// matchesAddress reports whether a peer covers an address. Pod selectors never match the API
+// server, which runs in the host network or outside the cluster.
 func matchesAddress(to networkingv1.NetworkPolicyPeer, ip netip.Addr) bool {
 	if to.IPBlock == nil {
 		return false

@@ -9,15 +9,15 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// perNode judges what each agent tells of its node. A node that tells nothing is
-// skipped here: that it could not be asked is a failure of its own.
+// perNode evaluates each agent's view. It skips nodes without a view, which checkEveryNodeQueried
+// reports.
 func perNode(f Facts, evaluate func(nodeview.Node) Result) []Result {
 	if f.Responses.Err != nil || len(f.Responses.Value) == 0 {
-		return single(Skip, "no agent was asked")
+		return single(Skip, "no agent was queried")
 	}
 	var all []Result
 	for _, a := range f.Responses.Value {
-		r := Result{Status: Skip, Detail: "not asked: see \"Every node asked\""}
+		r := Result{Status: Skip, Detail: "no response: see \"Every node queried\""}
 		switch {
 		case a.View != nil:
 			r = evaluate(*a.View)
@@ -37,7 +37,7 @@ func checkPropagation(f Facts) []Result {
 		for _, p := range []struct {
 			what string
 			is   nodeview.Propagation
-		}{{"kubelet's folder " + n.KubeletDir, kubelet}, {"the agent's root " + n.Root, root}} {
+		}{{"kubelet's directory " + n.KubeletDir, kubelet}, {"the agent's root " + n.Root, root}} {
 			if p.is != nodeview.Shared {
 				problems = append(problems, fmt.Sprintf("%s is %s", p.what, cmp.Or(string(p.is), string(nodeview.Unknown))))
 			}
@@ -61,15 +61,15 @@ func checkKernel(f Facts) []Result {
 func checkGatewayEnabled(f Facts) []Result {
 	for _, ds := range f.DaemonSets.Value {
 		if said, isOff := agentDisabled(ds); isOff {
-			return single(Fail, fmt.Sprintf("the DaemonSet %s/%s says %s=%s", ds.Namespace, ds.Name, EnabledVariable, said))
+			return single(Fail, fmt.Sprintf("the DaemonSet %s/%s sets %s=%s", ds.Namespace, ds.Name, EnabledVariable, said))
 		}
 	}
 	if f.Responses.Err != nil || len(f.Responses.Value) == 0 {
-		return single(Skip, "no agent was asked")
+		return single(Skip, "no agent was queried")
 	}
 	var all []Result
 	for _, a := range f.Responses.Value {
-		r := Result{Node: a.Node, Status: Skip, Detail: "not asked: see \"Every node asked\""}
+		r := Result{Node: a.Node, Status: Skip, Detail: "no response: see \"Every node queried\""}
 		switch {
 		case a.noGateway():
 			r.Status, r.Detail = Fail, oneLine(a.Err)
@@ -102,9 +102,9 @@ func checkLeakedMounts(f Facts) []Result {
 		switch {
 		case n.Leaked > 0:
 			r.Status = Fail
-		case held > 0: // they go with the processes that have them
+		case held > 0: // released when the processes that hold them exit
 			r.Status, r.Detail = Warn, cmdline.Plural(held, "revoked mount is", "revoked mounts are")+" still in use"
-			r.Hint = "`node-mounts status POD` says by which process: end it, or delete the Pod."
+			r.Hint = "`node-mounts status POD` shows the process: stop it, or delete the Pod."
 		}
 		if len(pods) > 0 {
 			r.Detail += " (" + joinFirst(pods, ", ") + ")"
@@ -123,7 +123,7 @@ func checkTrees(f Facts) []Result {
 			case "tmpfs":
 				tmpfsTrees++
 			default:
-				problems = append(problems, fmt.Sprintf("that of %s is %s", podName(p), p.Tree))
+				problems = append(problems, fmt.Sprintf("the tree of %s is %s", podName(p), p.Tree))
 			}
 		}
 		switch {
@@ -146,7 +146,7 @@ func podName(p nodeview.Pod) string {
 func checkKubeletRoot(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
 		if !n.Facts.KubeletFound {
-			return Result{Status: Fail, Detail: n.KubeletDir + " is not where kubelet keeps its Pods"}
+			return Result{Status: Fail, Detail: n.KubeletDir + " is not kubelet's root directory"}
 		}
 		return Result{Status: OK, Detail: n.KubeletDir}
 	})
@@ -167,9 +167,9 @@ func checkSELinux(f Facts) []Result {
 func checkGVisorCache(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
 		if n.Facts.GVisorCaches {
-			return Result{Status: Warn, Detail: "it runs with a cache of open folders"}
+			return Result{Status: Warn, Detail: "gVisor runs with its directory cache (dcache) enabled"}
 		}
-		return Result{Status: OK, Detail: "no container runs with a cache of open folders"}
+		return Result{Status: OK, Detail: "no container runs with gVisor's directory cache"}
 	})
 }
 
@@ -182,24 +182,24 @@ func checkClaimOutlivesAgent(f Facts) []Result {
 		case !c.Mounted:
 			return Result{Status: Skip, Detail: "no claim is mounted: see \"Shared filesystem claim\""}
 		case c.Backing == nodeview.BackedByKernel:
-			return Result{Status: OK, Detail: cmp.Or(c.Filesystem, "kept") + ", kept by the kernel"}
+			return Result{Status: OK, Detail: cmp.Or(c.Filesystem, "the filesystem") + ", served by the kernel"}
 		case c.Backing == nodeview.BackedByProcess:
-			what = cmp.Or(c.Filesystem, "its filesystem") + " is kept by a process"
+			what = cmp.Or(c.Filesystem, "the filesystem") + " is served by a process"
 		default:
-			what = "it cannot be told what keeps " + cmp.Or(c.Filesystem, "its filesystem")
+			what = cmp.Or(c.Filesystem, "the filesystem") + " may be served by a process"
 		}
 		switch {
 		case held == "":
-			return Result{Status: Warn, Detail: what + " and may end with the agent's Pod (claimHolder.enabled keeps it)"}
+			return Result{Status: Warn, Detail: what + " and may be unmounted with the agent's Pod (claimHolder.enabled prevents that)"}
 		case partly != "":
-			return Result{Status: Warn, Detail: what + "; " + partly, Hint: "Look at the Pods of that DaemonSet."}
+			return Result{Status: Warn, Detail: what + "; " + partly, Hint: "Check the Pods of that DaemonSet."}
 		}
 		return Result{Status: OK, Detail: what + " and held by the DaemonSet " + held}
 	})
 }
 
-// findClaimHolder is the DaemonSet that mounts the agents' claim and is not rolled, "" where
-// there is none; partly says where it is not ready everywhere.
+// findClaimHolder returns the name of an OnDelete DaemonSet that mounts the agents' claim, or "".
+// partly is a message if it is not ready on all nodes.
 func findClaimHolder(f Facts) (name, partly string) {
 	for _, ds := range f.DaemonSets.Value {
 		claim := f.claimName(ds)

@@ -13,16 +13,16 @@ import (
 
 func checkEveryNodeQueried(f Facts) []Result {
 	if f.Responses.Err != nil {
-		return single(Fail, "the agents could not be asked: "+oneLine(f.Responses.Err))
+		return single(Fail, "the agents could not be queried: "+oneLine(f.Responses.Err))
 	}
 	asked := map[string]bool{}
 	var all []Result
 	for _, a := range f.Responses.Value {
 		if a.View != nil || a.noGateway() {
-			asked[a.Node] = true // what serves no gateway has been asked
+			asked[a.Node] = true // an agent without a gateway has still responded
 			continue
 		}
-		all = append(all, Result{Node: a.Node, Status: Fail, Detail: "could not be asked: " + oneLine(a.Err)})
+		all = append(all, Result{Node: a.Node, Status: Fail, Detail: "could not be queried: " + oneLine(a.Err)})
 	}
 	if f.Nodes.Err != nil {
 		return append(all, checkAgentCount(f, len(asked)))
@@ -35,7 +35,7 @@ func checkEveryNodeQueried(f Facts) []Result {
 		case known:
 		case pods > 0:
 			all = append(all, Result{Node: n.Name, Status: Fail, Detail: "no agent runs there, and " + cmdline.Plural(pods, "gateway Pod waits", "gateway Pods wait") + " for one"})
-		case n.Spec.Unschedulable: // no runtime comes there
+		case n.Spec.Unschedulable: // no runtime will be scheduled there
 		case covered:
 			all = append(all, Result{Node: n.Name, Status: Fail, Detail: "no agent runs there"})
 		default:
@@ -46,23 +46,23 @@ func checkEveryNodeQueried(f Facts) []Result {
 		return all
 	}
 	if len(asked) == 0 {
-		return single(Fail, "there is no agent to ask")
+		return single(Fail, "no agent was found")
 	}
 	detail := cmdline.Plural(len(asked), "node", "nodes")
 	if left > 0 {
-		detail += "; " + cmdline.Plural(left, "other", "others") + " without an agent, as the DaemonSet's rules have it"
+		detail += "; " + cmdline.Plural(left, "other", "others") + " excluded by the DaemonSet's scheduling rules"
 	}
 	return single(OK, detail)
 }
 
-// checkAgentCount compares with what the DaemonSet's controller counts, for an account that
-// may not list nodes.
+// checkAgentCount compares the number of responses with the DaemonSets' status. It is the fallback
+// for a user who may not list nodes.
 func checkAgentCount(f Facts, asked int) Result {
 	desired := 0
 	for _, ds := range f.DaemonSets.Value {
 		desired += int(ds.Status.DesiredNumberScheduled)
 	}
-	r := Result{Status: OK, Detail: fmt.Sprintf("%d of %d that the DaemonSet counts (the nodes could not be listed)", asked, desired)}
+	r := Result{Status: OK, Detail: fmt.Sprintf("%d of %d desired agents (the nodes could not be listed)", asked, desired)}
 	if asked < desired || asked == 0 {
 		r.Status = Fail
 	}
@@ -79,7 +79,7 @@ func countPodsOnNode(f Facts, node string) int {
 	return n
 }
 
-// covers tells whether a DaemonSet of agents should have a Pod on the node.
+// covers reports whether an agent DaemonSet should have a Pod on the node.
 func (f Facts) covers(n *corev1.Node) bool {
 	return slices.ContainsFunc(f.DaemonSets.Value, func(ds appsv1.DaemonSet) bool { return agentclient.Covers(ds.Spec.Template.Spec, n) })
 }

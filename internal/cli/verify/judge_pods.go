@@ -12,8 +12,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
-// perPod judges every gateway Pod: judge returns what is wrong with one, and
-// whether that is certain. right is the verdict where nothing is.
+// perPod evaluates every gateway Pod. evaluate returns a Pod's problem, or "", and whether it is
+// certain (Fail) or not (Warn). okDetail is the detail if no Pod has a problem.
 func perPod(f Facts, right string, evaluate func(corev1.Pod) (problem string, certain bool)) []Result {
 	if f.Pods.Err != nil {
 		return readFailure("the Pods of the runtimes", f.Pods.Err)
@@ -49,13 +49,13 @@ func perPod(f Facts, right string, evaluate func(corev1.Pod) (problem string, ce
 	return all
 }
 
-// hasGatewayLabel tells whether a Pod's label says that it has the gateway's volume.
+// hasGatewayLabel reports whether a Pod is labelled as having the gateway volume.
 func hasGatewayLabel(p corev1.Pod, label string) bool {
 	v, ok := p.Labels[label]
 	return ok && !strings.EqualFold(v, "false")
 }
 
-// findVolume is a Pod's gateway volume, nil where it has none.
+// findVolume returns the Pod's volume with that name, or nil.
 func findVolume(p corev1.Pod, name string) *corev1.Volume {
 	for _, v := range p.Spec.Volumes {
 		if v.Name == name {
@@ -70,13 +70,13 @@ func checkMemoryBacked(f Facts) []Result {
 		v := findVolume(p, f.Settings.Volume)
 		switch {
 		case v == nil:
-			return fmt.Sprintf("no volume %q, though the label %s says so", f.Settings.Volume, f.Settings.Names.Label), true
+			return fmt.Sprintf("no volume %q, although it has the label %s", f.Settings.Volume, f.Settings.Names.Label), true
 		case v.EmptyDir == nil:
-			return fmt.Sprintf("the volume %q is no emptyDir", v.Name), true
+			return fmt.Sprintf("the volume %q is not an emptyDir", v.Name), true
 		case v.EmptyDir.Medium != corev1.StorageMediumMemory:
 			return fmt.Sprintf("the volume %q is on the node's disk", v.Name), true
 		case !hasGatewayLabel(p, f.Settings.Names.Label):
-			return fmt.Sprintf("it has the volume and not the label %s=true: an Operator that looks for the label does not use it", f.Settings.Names.Label), false
+			return fmt.Sprintf("it has the volume but not the label %s=true: an Operator that selects by the label ignores it", f.Settings.Names.Label), false
 		}
 		return "", true
 	})
@@ -85,7 +85,7 @@ func checkMemoryBacked(f Facts) []Result {
 func checkVolumeMounts(f Facts) []Result {
 	return perPod(f, "HostToContainer, no subPath", func(p corev1.Pod) (string, bool) {
 		if findVolume(p, f.Settings.Volume) == nil {
-			return "", true // memoryBacked tells
+			return "", true // reported by checkMemoryBacked
 		}
 		facts := podinfo.Read(&p, f.Settings.Names, f.Settings.Volume)
 		inside := false
@@ -102,20 +102,20 @@ func checkVolumeMounts(f Facts) []Result {
 		case !inside:
 			return "no container mounts it", true
 		case facts.Mirror:
-			return "it is a static Pod's mirror, whose volumes the agent does not know", true
+			return "it is a static Pod's mirror, whose volumes the agent cannot find", true
 		}
 		return "", true
 	})
 }
 
 func checkRuntimeClass(f Facts) []Result {
-	results := perPod(f, "the node's mounts arrive", func(p corev1.Pod) (string, bool) {
+	results := perPod(f, "the node's mounts propagate", func(p corev1.Pod) (string, bool) {
 		if p.Spec.HostUsers != nil && !*p.Spec.HostUsers {
-			return "it has a user namespace of its own (hostUsers: false)", true
+			return "it has its own user namespace (hostUsers: false)", true
 		}
 		shared := grant.GVisorForceSharedAnnotation(f.Settings.Volume)
 		if _, own := p.Annotations["dev.gvisor.spec.mount."+f.Settings.Volume+".type"]; own && p.Annotations[shared] != "true" {
-			return fmt.Sprintf("gVisor keeps the volume to itself: it needs the annotation %s: \"true\"", shared), true
+			return fmt.Sprintf("gVisor does not share the volume with the node: it needs the annotation %s: \"true\"", shared), true
 		}
 		if p.Spec.RuntimeClassName == nil {
 			return "", true
@@ -135,8 +135,8 @@ func checkRuntimeClass(f Facts) []Result {
 	return results
 }
 
-// checkSeccomp looks at what is there while user code runs. An init container that ends
-// is not: the one that blocks the metadata address is privileged, and has ended.
+// checkSeccomp checks the containers that run at the same time as user code. It ignores ordinary
+// init containers, such as the privileged one that blocks the metadata address.
 func checkSeccomp(f Facts) []Result {
 	return perPod(f, "filtered", func(p corev1.Pod) (string, bool) {
 		unset := ""
@@ -155,7 +155,7 @@ func checkSeccomp(f Facts) []Result {
 	})
 }
 
-// isSidecar tells whether an init container stays: a sidecar.
+// isSidecar reports whether an init container keeps running.
 func isSidecar(c corev1.Container) bool {
 	return c.RestartPolicy != nil && *c.RestartPolicy == corev1.ContainerRestartPolicyAlways
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// processKinds are the kinds a node serves whose filesystem is a process.
+// processKinds returns the kinds on a node whose filesystem is served by a process.
 func processKinds(n nodeview.Node) []grant.Kind {
 	var kinds []grant.Kind
 	for _, k := range grant.Kinds() {
@@ -28,9 +28,9 @@ func checkSupervisor(f Facts) []Result {
 		kinds := processKinds(n)
 		switch {
 		case len(kinds) == 0:
-			return Result{Status: Skip, Detail: "no kind is served that needs one"}
+			return Result{Status: Skip, Detail: "no enabled kind needs a supervisor"}
 		case n.Supervisor == nil:
-			return Result{Status: Fail, Detail: fmt.Sprintf("the agent serves %s and tells of no supervisor", kinds[0])}
+			return Result{Status: Fail, Detail: fmt.Sprintf("the agent serves %s but reports no supervisor", kinds[0])}
 		case !n.Supervisor.Reachable:
 			return Result{Status: Fail, Detail: cmp.Or(n.Supervisor.Reason, "the agent gives no reason")}
 		}
@@ -42,7 +42,7 @@ func checkSupervisorVersion(f Facts) []Result {
 	return perNode(f, func(n nodeview.Node) Result {
 		k := n.Supervisor
 		if k == nil || !k.Reachable {
-			return Result{Status: Skip, Detail: "no supervisor tells of itself"}
+			return Result{Status: Skip, Detail: "no supervisor is reachable"}
 		}
 		both := fmt.Sprintf("supervisor %s, agent %s", cmp.Or(k.Version, "unknown"), cmp.Or(n.Version, "unknown"))
 		if k.Version == n.Version {
@@ -52,7 +52,7 @@ func checkSupervisorVersion(f Facts) []Result {
 		agent, agentErr := version.ParseSemantic(n.Version)
 		switch {
 		case err != nil || agentErr != nil:
-			return Result{Status: Skip, Detail: both + ": which one is older cannot be told"}
+			return Result{Status: Skip, Detail: both + ": the versions cannot be compared"}
 		case supervisor.LessThan(agent):
 			return Result{Status: Warn, Detail: both}
 		}

@@ -15,8 +15,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
-// The chart's admission policies: their component labels, and the annotations with the
-// JSON lists of who may write what they guard.
+// Component labels of the chart's admission policies, and the annotations that list each policy's
+// trusted users and groups as JSON.
 const (
 	GrantsPolicy            = "grants-policy"
 	LabelsPolicy            = "labels-policy"
@@ -24,14 +24,14 @@ const (
 	TrustedGroupsAnnotation = "mounts.datalayer.io/trusted-groups"
 )
 
-// EnforceLabel has the Pod Security level that a namespace enforces.
+// EnforceLabel holds the Pod Security level that a namespace enforces.
 const EnforceLabel = "pod-security.kubernetes.io/enforce"
 
-// What a release in a served namespace exposes, and how to end that.
+// The risk of installing the release in a served namespace, and the fix.
 const (
 	SharedNamespaceRisk = "pods/exec there is root on the node, and create pods is enough to mount the whole claim, " +
 		"run as the controller's account, join the relay's Service, or pose as the supervisor"
-	SharedNamespaceHint = "Install into a namespace of its own: docs/tasks/install.md#move-an-existing-claim. " +
+	SharedNamespaceHint = "Install into a dedicated namespace: docs/tasks/install.md#move-an-existing-claim. " +
 		"Until then, give only cluster administrators the right to create Pods, or to exec into them, in this one."
 )
 
@@ -151,14 +151,15 @@ func checkOwnNamespace(f Facts) []Result {
 	return single(OK, strings.Join(agentNamespaces, ", "))
 }
 
-// podMountsPermissions are the ways to have the controller write a grant.
+// podMountsPermissions returns the permissions with which an account can make the controller write
+// a grant.
 func (f Facts) podMountsPermissions(a Account) []Permission {
 	if len(f.Controllers.Value) == 0 {
 		return nil
 	}
 	namespaces := f.checkedNamespaces()
 	if slices.Contains(namespaces, "") {
-		namespaces = []string{a.Namespace} // a cluster-wide right shows here too
+		namespaces = []string{a.Namespace} // a cluster-wide permission shows here too
 	}
 	var all []Permission
 	for _, ns := range namespaces {
@@ -169,8 +170,8 @@ func (f Facts) podMountsPermissions(a Account) []Permission {
 	return all
 }
 
-// trustedAccountsIn describes the service accounts that decide who gets which mount, and that
-// live in a namespace for which in is true.
+// trustedAccountsIn describes the service accounts that control grants and whose namespace
+// satisfies in.
 func (f Facts) trustedAccountsIn(in func(namespace string) bool) ([]string, error) {
 	var all []string
 	for _, p := range f.AdmissionPolicies.Value {
@@ -210,7 +211,7 @@ func checkTrustedAccounts(f Facts) []Result {
 	case len(f.DaemonSets.Value) == 0:
 		return single(Skip, "no agent was found")
 	case f.AdmissionPolicies.Err != nil || f.Controllers.Err != nil:
-		return single(Skip, "it is not known who may grant")
+		return single(Skip, "could not determine who may grant")
 	case f.Accounts.Err != nil:
 		return readFailure("the service accounts of the served namespaces", f.Accounts.Err)
 	}

@@ -21,42 +21,41 @@ import (
 
 // Executor runs a command in a container.
 type Executor interface {
-	// Run returns what the command wrote to standard output. A command that ends
-	// with another status than 0 is an *ExitError.
+	// Run returns the command's standard output. A non-zero exit status is an *ExitError.
 	Run(ctx context.Context, namespace, pod, container string, command ...string) (string, error)
 }
 
-// ExitError is a command that ran and did not end well.
+// ExitError is the error of a command that exited with a non-zero status.
 type ExitError struct {
 	Status int
 	Stderr string
 }
 
 func (e *ExitError) Error() string {
-	return fmt.Sprintf("the command ended with %d: %s", e.Status, cmp.Or(strings.TrimSpace(e.Stderr), "it said nothing"))
+	return fmt.Sprintf("the command exited with code %d: %s", e.Status, cmp.Or(strings.TrimSpace(e.Stderr), "no error output"))
 }
 
-// Probe proves nodes by doing what is else argued about: a throw-away Pod on each,
-// made as a pooled Pod is, gets a folder, uses it, and loses it.
+// Probe tests nodes end to end. On each it creates a temporary Pod like a pooled one, grants it a
+// directory, uses the mount, and revokes it.
 type Probe struct {
 	API  kubernetes.Interface
 	Exec Executor
-	// Names, Volume and MountPath are the deployment's.
+	// Names, Volume and MountPath must match the agents' configuration.
 	Names             grant.Names
 	Volume, MountPath string
-	// Namespace is where the Pods are made, one that the agents serve.
+	// Namespace is a served namespace in which to create the Pods.
 	Namespace string
-	// Image has a shell, cat and ls. PullPolicy is how it is fetched.
+	// Image must have sh, cat and ls.
 	Image      string
 	PullPolicy corev1.PullPolicy
 	// StepTimeout is how long one step may take.
 	StepTimeout time.Duration
-	// OnResult hears of each step when it has been taken, one at a time; nil: nobody does.
+	// OnResult, if set, is called after each step. Calls do not overlap.
 	OnResult func(Result)
 }
 
-// NewProbe is the probe that suits a cluster, as far as the facts tell: an image that
-// is empty is the agent's own, which its nodes have.
+// NewProbe returns a Probe configured for the cluster. It uses the agent's image, which the nodes
+// already have. The caller must set API, Exec and StepTimeout.
 func NewProbe(f Facts) Probe {
 	p := Probe{Names: f.Settings.Names, Volume: f.Settings.Volume, Namespace: f.checkedNamespaces()[0], MountPath: grant.DefaultMountPath}
 	if p.Namespace == "" {
@@ -72,7 +71,7 @@ func NewProbe(f Facts) Probe {
 	return p
 }
 
-// ProbeNodes are the nodes that have an agent.
+// ProbeNodes returns the sorted names of the nodes that have an agent.
 func ProbeNodes(f Facts) []string {
 	var nodes []string
 	for _, a := range f.Responses.Value {
@@ -82,28 +81,28 @@ func ProbeNodes(f Facts) []string {
 	return slices.Compact(nodes)
 }
 
-// step is one thing that a probe shows.
+// step is one step of a probe.
 type step struct {
 	name string
-	hint string // what to do where it fails
+	hint string // shown if the step fails
 	run  func(context.Context, *nodeProbe) (note string, err error)
 }
 
-// steps are the probe, in its order. The last is done whatever became of the others.
+// steps returns the steps in order. The last one cleans up, and runs even after a failure.
 func steps() []step {
 	return []step{
-		{"a Pod runs", "`kubectl describe pod` and the node's events say more; verify --probe-image names another image.", runPod},
-		{"a folder is granted", "`node-mounts explain CODE`, and the agent's log on that node. If the admission policy denies the grant, run verify as the user who installed, or as one of admission.grants.writers.", grantFolder},
-		{"a file is written and read", "The claim is not writable for the sandbox's user: look at its export options and at who owns the folder.", writeFile},
-		{"nosuid, nodev, owner", "Compare the agent's version with this program's.", checkFlags},
-		{"a read-only grant refuses a write", "Compare the agent's version with this program's.", checkReadOnly},
-		{"the folder outlives a restart of the container", "The container runtime does not carry the node's mounts into new containers: look at mountPropagation and the runtime's configuration.", checkRestart},
-		{"a revoked folder is gone", "A process may hold it: `node-mounts status` says which Pod and why.", checkRevoke},
-		{"the Pod is deleted in time", "docs/tasks/recover-a-stuck-pod.md says how to free it.", deletePod},
+		{"a Pod runs", "Check `kubectl describe pod` and the node's events; verify --probe-image selects another image.", runPod},
+		{"a directory is granted", "Check `node-mounts explain CODE` and the agent's log on that node. If the admission policy denies the grant, run verify as the user who installed, or as one of admission.grants.writers.", grantFolder},
+		{"a file is written and read", "The claim is not writable for the sandbox's user: check its export options and the directory's owner.", writeFile},
+		{"nosuid, nodev, owner", "Compare the agent's version with the CLI's.", checkFlags},
+		{"a read-only grant refuses a write", "Compare the agent's version with the CLI's.", checkReadOnly},
+		{"the mount survives a container restart", "The container runtime does not propagate the node's mounts into new containers: check mountPropagation and the runtime's configuration.", checkRestart},
+		{"a revoked mount is unmounted", "A process may hold it: `node-mounts status` shows the Pod and the reason.", checkRevoke},
+		{"the Pod is deleted in time", "See docs/tasks/recover-a-stuck-pod.md.", deletePod},
 	}
 }
 
-// ProbeSteps are the names of the steps.
+// ProbeSteps returns the names of the steps.
 func ProbeSteps() []string {
 	var names []string
 	for _, s := range steps() {
@@ -112,8 +111,8 @@ func ProbeSteps() []string {
 	return names
 }
 
-// CanProbe says why a node cannot be probed at all: that is seen before anything is made
-// there and waited for. What could not be found out stands in no probe's way.
+// CanProbe returns an error if the facts show that probing the node cannot work, so that no Pod is
+// created in vain. Facts that could not be read do not prevent a probe.
 func CanProbe(f Facts, node string) error {
 	if f.Nodes.Err == nil {
 		var known []string
@@ -129,17 +128,16 @@ func CanProbe(f Facts, node string) error {
 		}
 	}
 	if f.Responses.Err == nil && !slices.Contains(ProbeNodes(f), node) {
-		return cmdline.WithHint(fmt.Errorf("no agent is on node %q: nobody would answer a grant there", node), "`node-mounts status --nodes` says why a node has none")
+		return cmdline.WithHint(fmt.Errorf("node %q has no agent to mount a grant", node), "`node-mounts status --nodes` shows why a node has none")
 	}
 	if sets := f.DaemonSets.Value; len(sets) > 0 && f.claimPath(sets[0]) == "" {
-		return cmdline.WithHint(errors.New("the probe grants a folder of the shared claim, and there is none"), "grant a Pod what is served instead, or set a claim: `node-mounts install --claim NAME`")
+		return cmdline.WithHint(errors.New("the probe grants a directory of the shared claim, and there is none"), "test with a grant of an enabled kind instead, or set a claim: `node-mounts install --claim NAME`")
 	}
 	return nil
 }
 
-// Run probes the nodes, a few at a time, and returns a result for each step, by node.
-// Where ctx ends, what was made is taken away all the same, and no step that had not
-// been taken is said to have failed.
+// Run probes the nodes, a few at a time, and returns a result for each step, sorted by node. If ctx
+// is canceled, it still cleans up, and reports unfinished steps as skipped.
 func (p Probe) Run(ctx context.Context, nodes []string) []Result {
 	const together = 4
 	var mu sync.Mutex
@@ -161,22 +159,22 @@ func (p Probe) Run(ctx context.Context, nodes []string) []Result {
 			return nil
 		})
 	}
-	_ = group.Wait() // what went wrong is in the results
+	_ = group.Wait() // errors are in the results
 	slices.SortStableFunc(all, func(a, b Result) int { return cmp.Compare(a.Node, b.Node) })
 	return all
 }
 
-func (p Probe) runOnNode(ctx context.Context, runOnNode string, report func(Result)) []Result {
-	on := &nodeProbe{Probe: p, node: runOnNode, grants: client.New(p.API.CoreV1(), p.Names)}
+func (p Probe) runOnNode(ctx context.Context, node string, report func(Result)) []Result {
+	on := &nodeProbe{Probe: p, node: node, grants: client.New(p.API.CoreV1(), p.Names)}
 	all := steps()
 	var results []Result
 	blocked := false
 	for _, s := range all[:len(all)-1] {
-		r := Result{Check: s.name, Node: runOnNode, Status: Skip, Detail: "not reached"}
+		r := Result{Check: s.name, Node: node, Status: Skip, Detail: "not reached"}
 		if !blocked && ctx.Err() == nil {
 			r = on.runStep(ctx, s)
 			if ctx.Err() != nil && r.Status == Fail {
-				// Whoever interrupts it is why it did not end well.
+				// The step failed because of the interrupt.
 				r.Status, r.Detail, r.Hint = Skip, "interrupted", ""
 			}
 			blocked = r.Status == Fail
@@ -184,21 +182,21 @@ func (p Probe) runOnNode(ctx context.Context, runOnNode string, report func(Resu
 		}
 		results = append(results, r)
 	}
-	// What was made goes, also when somebody has lost patience.
+	// Clean up even after an interrupt.
 	ctx = context.WithoutCancel(ctx)
 	if on.written {
 		on.cleanUp(ctx)
 	}
 	last := all[len(all)-1]
 	if on.pod == nil {
-		return append(results, Result{Check: last.name, Node: runOnNode, Status: Skip, Detail: "there is none"})
+		return append(results, Result{Check: last.name, Node: node, Status: Skip, Detail: "no Pod was created"})
 	}
 	r := on.runStep(ctx, last)
 	report(r)
 	return append(results, r)
 }
 
-// errWarning is a step whose outcome is not as it should be and does no harm.
+// errWarning marks an unexpected but harmless outcome of a step.
 var errWarning = errors.New("doubtful")
 
 func (on *nodeProbe) runStep(ctx context.Context, s step) Result {
@@ -215,7 +213,7 @@ func (on *nodeProbe) runStep(ctx context.Context, s step) Result {
 	case errors.Is(err, errWarning):
 		r.Status, r.Hint = Warn, s.hint
 	case err != nil:
-		r.Status, r.Detail, r.Hint = Fail, oneLine(err)+" (after "+elapsed+")", cmp.Or(cmdline.Hint(err), s.hint) // it may know better than the step
+		r.Status, r.Detail, r.Hint = Fail, oneLine(err)+" (after "+elapsed+")", cmp.Or(cmdline.Hint(err), s.hint) // the error's hint is more specific
 	}
 	return r
 }

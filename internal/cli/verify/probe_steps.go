@@ -23,16 +23,15 @@ import (
 )
 
 const (
-	// probeDir on the claim has one folder for each node, which stays, empty: the
-	// probe reaches the claim through its Pod alone, and a Pod cannot remove the
-	// folder that it was granted.
+	// probeDir on the claim has a directory for each node. These stay behind, empty: the probe
+	// reaches the claim only through its Pod, which cannot remove its own mount point.
 	probeDir = ".node-mounts-probe"
-	// The two targets are the same folder.
+	// Both targets mount the same directory.
 	writableTarget, readOnlyTarget = "probe", "probe-ro"
 
-	// probeInterval is between two looks.
+	// probeInterval is the polling interval.
 	probeInterval = 500 * time.Millisecond
-	// What is run inside. $1 is a file or folder.
+	// Scripts that run in the Pod. $1 is a path.
 	writeScript     = `printf %s "$2" >"$1" && cat "$1"`
 	readScript      = `cat "$1"`
 	overwriteScript = `printf x >"$1"`
@@ -40,12 +39,12 @@ const (
 	ownerScript     = `ls -ldn "$1"`
 	mountinfoScript = `cat /proc/self/mountinfo`
 	terminateScript = `kill -TERM 1`
-	// idleScript is a process 1 that a signal ends: the kernel drops those that it
-	// has no handler for.
+	// idleScript runs as PID 1. It traps SIGTERM, because the kernel drops signals for which PID 1
+	// has no handler.
 	idleScript = `trap 'exit 0' TERM; while :; do sleep 3600 & wait $!; done`
 )
 
-// nodeProbe is one node's probe under way.
+// nodeProbe is the state of the probe on one node.
 type nodeProbe struct {
 	Probe
 	node    string
@@ -58,8 +57,7 @@ func (on *nodeProbe) podRef() client.PodRef {
 	return client.PodRef{Namespace: on.pod.Namespace, Name: on.pod.Name}
 }
 
-// mountPoint is a target as the container sees it, file a file in it that no other probe
-// writes.
+// mountPoint returns the path of a target in the container.
 func (on *nodeProbe) mountPoint(target string) string { return on.MountPath + "/" + target }
 
 func (on *nodeProbe) canaryFile(target string) string {
@@ -71,8 +69,8 @@ func (on *nodeProbe) shell(ctx context.Context, script string, args ...string) (
 	return on.Exec.Run(ctx, on.pod.Namespace, on.pod.Name, client.DefaultRuntime, command...)
 }
 
-// runPod makes a Pod as a pool does. A scheduler places it, so that the node's
-// resources count; it tolerates what an agent does.
+// runPod creates a Pod like a pooled one. It goes through the scheduler, so that the node's
+// resources count, and tolerates all taints, like the agent.
 func runPod(ctx context.Context, on *nodeProbe) (string, error) {
 	template, err := client.PodTemplate(client.Runtime{
 		Image: on.Image, Command: []string{"sh", "-c", idleScript}, Names: on.Names, Volume: on.Volume, MountPath: on.MountPath,
@@ -86,40 +84,40 @@ func runPod(ctx context.Context, on *nodeProbe) (string, error) {
 	pod := &corev1.Pod{ObjectMeta: template.ObjectMeta, Spec: template.Spec}
 	pod.GenerateName, pod.Namespace = "node-mounts-probe-", on.Namespace
 	pod.Spec.Containers[0].ImagePullPolicy = on.PullPolicy
-	// One that was left behind by a program that was killed does not run for ever.
+	// Limit the life of a Pod that is left behind if the CLI is killed.
 	pod.Spec.ActiveDeadlineSeconds = ptr.To(max(int64(on.StepTimeout/time.Second)*int64(len(ProbeSteps())), 1))
 	pod.Spec.Affinity = &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{
 		RequiredDuringSchedulingIgnoredDuringExecution: &corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{{
 			MatchFields: []corev1.NodeSelectorRequirement{{Key: "metadata.name", Operator: corev1.NodeSelectorOpIn, Values: []string{on.node}}},
 		}}},
 	}}
-	// Not ctx: of a creation that is given up the Pod may be made all the same, and
-	// nobody would know which to take away.
+	// Do not cancel the request: it could still create the Pod, and without the generated name the
+	// probe could not delete it.
 	createCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), on.StepTimeout)
 	defer cancel()
 	if on.pod, err = on.API.CoreV1().Pods(on.Namespace).Create(createCtx, pod, metav1.CreateOptions{}); err != nil {
 		on.pod = nil
-		return "", fmt.Errorf("make the Pod: %w", err)
+		return "", fmt.Errorf("create the Pod: %w", err)
 	}
 	return on.pod.Namespace + "/" + on.pod.Name, on.waitForRunning(ctx, 0)
 }
 
-// waitForRunning waits until the container runs and has been started again so many times.
+// waitForRunning waits until the container is ready and has restarted at least restarts times.
 func (on *nodeProbe) waitForRunning(ctx context.Context, restarts int32) error {
-	reason := "nothing is known of it yet"
+	reason := "its status has not been read yet"
 	err := wait.PollUntilContextCancel(ctx, probeInterval, true, func(ctx context.Context) (bool, error) {
 		p, err := notfound.GetPod(ctx, on.API.CoreV1(), on.pod.Namespace, on.pod.Name)
 		switch {
 		case notfound.IsPodConfirmed(err, on.pod.Name), err == nil && p.UID != on.pod.UID:
-			return false, errors.New("somebody has deleted the Pod")
+			return false, errors.New("the Pod was deleted")
 		case err != nil:
-			// What was seen of the Pod is more than that there was no time to look again.
+			// Keep the Pod's last status if the request failed only because time ran out.
 			if ctx.Err() == nil && !notfound.IsThrottled(err) {
 				reason = err.Error()
 			}
 			return false, nil
 		case p.Status.Phase == corev1.PodFailed || p.Status.Phase == corev1.PodSucceeded:
-			return false, fmt.Errorf("the Pod has ended: %s", cmp.Or(p.Status.Message, p.Status.Reason, string(p.Status.Phase)))
+			return false, fmt.Errorf("the Pod has terminated: %s", cmp.Or(p.Status.Message, p.Status.Reason, string(p.Status.Phase)))
 		}
 		if err := permanentStartError(p); err != nil {
 			return false, err
@@ -130,27 +128,27 @@ func (on *nodeProbe) waitForRunning(ctx context.Context, restarts int32) error {
 		}), nil
 	})
 	if wait.Interrupted(err) {
-		return fmt.Errorf("the Pod does not run: %s", reason)
+		return fmt.Errorf("the Pod is not running: %s", reason)
 	}
 	return err
 }
 
-// permanentStartError says why waiting for the Pod is of no use, nil where it may be.
+// permanentStartError returns an error if the Pod can never start.
 func permanentStartError(p *corev1.Pod) error {
 	for _, s := range p.Status.ContainerStatuses {
 		w := s.State.Waiting
 		switch {
 		case w == nil:
 		case IsPrivateMountError(w.Message):
-			return cmdline.WithHint(fmt.Errorf("the Pod does not run: %s", waitingReason(p)), SharedMountsHint)
+			return cmdline.WithHint(fmt.Errorf("the Pod is not running: %s", waitingReason(p)), SharedMountsHint)
 		case isPermanentImageError(w.Reason):
-			return fmt.Errorf("the Pod does not run: %s", waitingReason(p))
+			return fmt.Errorf("the Pod is not running: %s", waitingReason(p))
 		}
 	}
 	return nil
 }
 
-// waitingReason says why a Pod does not run yet.
+// waitingReason describes why a Pod is not running yet.
 func waitingReason(p *corev1.Pod) string {
 	for _, s := range p.Status.ContainerStatuses {
 		if s.State.Waiting != nil {
@@ -194,8 +192,8 @@ func writeFile(ctx context.Context, on *nodeProbe) (string, error) {
 	return "", nil
 }
 
-// checkFlags looks at the mounts from inside. Storage that gives its files an owner
-// of its own (a squashing export) is writable all the same, which was shown before.
+// checkFlags checks the mount flags and the owner inside the container. A wrong owner, as on an NFS
+// export that squashes users, is only a warning: writeFile has already succeeded.
 func checkFlags(ctx context.Context, on *nodeProbe) (string, error) {
 	table, err := on.shell(ctx, mountinfoScript)
 	if err != nil {
@@ -204,7 +202,7 @@ func checkFlags(ctx context.Context, on *nodeProbe) (string, error) {
 	for target, needs := range map[string][]string{writableTarget: {"nosuid", "nodev", "rw"}, readOnlyTarget: {"nosuid", "nodev", "ro", "noexec"}} {
 		flags := mountFlags(table, on.mountPoint(target))
 		if flags == nil {
-			return "", fmt.Errorf("%s is no mount inside", on.mountPoint(target))
+			return "", fmt.Errorf("%s is not a mount point in the container", on.mountPoint(target))
 		}
 		for _, flag := range needs {
 			if !slices.Contains(flags, flag) {
@@ -217,13 +215,13 @@ func checkFlags(ctx context.Context, on *nodeProbe) (string, error) {
 		return "", err
 	}
 	if fields := strings.Fields(out); len(fields) < 4 || fields[2] != fmt.Sprint(client.DefaultUser) {
-		return fmt.Sprintf("the folder is not the sandbox's (uid %d): %s", client.DefaultUser, oneLine(errors.New(out))), errWarning
+		return fmt.Sprintf("the directory is not owned by the sandbox's user (uid %d): %s", client.DefaultUser, oneLine(errors.New(out))), errWarning
 	}
 	return "", nil
 }
 
-// mountFlags are the flags of the topmost mount at a place: the sixth field of its last
-// line in mountinfo (proc_pid_mountinfo(5)).
+// mountFlags returns the flags of the topmost mount at mountPoint, or nil: the sixth field of its
+// last line in mountinfo (proc_pid_mountinfo(5)).
 func mountFlags(mountinfo, mountPoint string) []string {
 	var flags []string
 	for line := range strings.Lines(mountinfo) {
@@ -242,16 +240,15 @@ func checkReadOnly(ctx context.Context, on *nodeProbe) (string, error) {
 		return "", fmt.Errorf("%s could be written", on.canaryFile(readOnlyTarget))
 	case !errors.As(err, &exit):
 		return "", err
-	case !strings.Contains(strings.ToLower(exit.Stderr), "read-only file system"): // EROFS, as every libc says it
-		return "", fmt.Errorf("it is refused for another reason: %w", err)
+	case !strings.Contains(strings.ToLower(exit.Stderr), "read-only file system"): // EROFS in every libc
+		return "", fmt.Errorf("the write failed for another reason: %w", err)
 	}
 	return "", nil
 }
 
-// checkRestart ends process 1 from inside, and looks for the folder in the container that
-// comes after.
+// checkRestart terminates PID 1 and reads the canary file in the restarted container.
 func checkRestart(ctx context.Context, on *nodeProbe) (string, error) {
-	// The command may be ended with its container, so how it ends says nothing.
+	// The command may be killed with its container, so its error alone is not a failure.
 	_, execErr := on.shell(ctx, terminateScript)
 	if err := on.waitForRunning(ctx, 1); err != nil {
 		return "", errors.Join(err, execErr)
@@ -267,7 +264,7 @@ func checkRevoke(ctx context.Context, on *nodeProbe) (string, error) {
 	if err := on.removeCanary(ctx); err != nil {
 		return "", err
 	}
-	asked, err := on.grants.Grant(ctx, on.podRef()) // an empty set is answered, a removed annotation is not
+	asked, err := on.grants.Grant(ctx, on.podRef()) // an empty grant gets a status; a removed annotation does not
 	if err != nil {
 		return "", err
 	}
@@ -280,13 +277,13 @@ func checkRevoke(ctx context.Context, on *nodeProbe) (string, error) {
 	}
 	for _, target := range []string{writableTarget, readOnlyTarget} {
 		if mountFlags(table, on.mountPoint(target)) != nil {
-			return "", fmt.Errorf("%s is still mounted inside", on.mountPoint(target))
+			return "", fmt.Errorf("%s is still mounted in the container", on.mountPoint(target))
 		}
 	}
 	return "", nil
 }
 
-// waitForStatus waits for the answer, and says why it is not that all is well.
+// waitForStatus waits for the agent's status, and returns an error unless it is ready.
 func (on *nodeProbe) waitForStatus(ctx context.Context, asked client.Request) error {
 	answer, err := on.grants.Wait(ctx, asked)
 	if err != nil || answer.State == grant.StateReady {
@@ -297,48 +294,47 @@ func (on *nodeProbe) waitForStatus(ctx context.Context, asked client.Request) er
 		reason = append(reason, strings.TrimSuffix(fmt.Sprintf("%s: %s: %s", target, code, answer.Messages[target]), ": "))
 	}
 	slices.Sort(reason)
-	return fmt.Errorf("the agent answers %s: %s", answer.State, strings.Join(reason, "; "))
+	return fmt.Errorf("the agent reports %s: %s", answer.State, strings.Join(reason, "; "))
 }
 
-// removeCanary takes the probe's file away, while there is a way to it.
+// removeCanary removes the canary file, which is possible only while the mount exists.
 func (on *nodeProbe) removeCanary(ctx context.Context) error {
 	if !on.written {
 		return nil
 	}
 	if _, err := on.shell(ctx, removeScript, on.canaryFile(writableTarget)); err != nil {
-		return fmt.Errorf("take %s away: %w", on.canaryFile(writableTarget), err)
+		return fmt.Errorf("remove %s: %w", on.canaryFile(writableTarget), err)
 	}
 	on.written = false
 	return nil
 }
 
-// cleanUp takes the file away after a step that failed. Where that fails too, the file
-// stays on the claim: some bytes, under the probe's own folder.
+// cleanUp removes the canary file after a failed step. If that fails too, a few bytes stay under
+// probeDir.
 func (on *nodeProbe) cleanUp(ctx context.Context) {
 	const patience = 10 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	if on.pod != nil {
-		_ = on.removeCanary(ctx) // the step that failed is what is told
+		_ = on.removeCanary(ctx) // the failed step is already reported
 	}
 }
 
-// deletePod deletes the Pod and waits until it is gone: a mount that was left behind
-// would keep it.
+// deletePod deletes the Pod and waits until it no longer exists. A leaked mount would block that.
 func deletePod(ctx context.Context, on *nodeProbe) (string, error) {
 	err := on.API.CoreV1().Pods(on.pod.Namespace).Delete(ctx, on.pod.Name, metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(on.pod.UID))})
 	if err != nil && !notfound.IsPodConfirmed(err, on.pod.Name) && !apierrors.IsConflict(err) {
 		return "", fmt.Errorf("delete the Pod %s/%s: %w", on.pod.Namespace, on.pod.Name, err)
 	}
-	seen := "is still there"
+	seen := "still exists"
 	err = wait.PollUntilContextCancel(ctx, probeInterval, true, func(ctx context.Context) (bool, error) {
 		p, err := notfound.GetPod(ctx, on.API.CoreV1(), on.pod.Namespace, on.pod.Name)
 		gone := notfound.IsPodConfirmed(err, on.pod.Name)
 		switch {
 		case err == nil:
-			seen = "is still there"
+			seen = "still exists"
 		case !gone && ctx.Err() == nil && !notfound.IsThrottled(err):
-			seen = "cannot be looked for: " + err.Error()
+			seen = "cannot be read: " + err.Error()
 		}
 		return gone || err == nil && p.UID != on.pod.UID, nil
 	})

@@ -9,14 +9,13 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// OperatorEnabled tells whether Pods of the Operator write grants: whether the variable
-// is on in one of their containers. A value that comes from elsewhere is not known,
-// and counts as off.
+// OperatorEnabled reports whether any container of the Operator's Pod has EnabledVariable set to
+// true. A valueFrom is not resolved, and counts as false.
 func OperatorEnabled(pod corev1.PodSpec) bool {
 	return slices.ContainsFunc(slices.Concat(pod.InitContainers, pod.Containers), ContainerEnabled)
 }
 
-// ContainerEnabled tells the same of one container.
+// ContainerEnabled reports whether a container has EnabledVariable set to true.
 func ContainerEnabled(c corev1.Container) bool {
 	return slices.ContainsFunc(c.Env, func(e corev1.EnvVar) bool {
 		on, said := parseBool(e.Value)
@@ -24,17 +23,16 @@ func ContainerEnabled(c corev1.Container) bool {
 	})
 }
 
-// agentDisabled tells whether a DaemonSet says that the agent's half is off, and in
-// which words. One that says nothing is on: it is there for nothing else.
+// agentDisabled reports whether a DaemonSet sets EnabledVariable to false, and returns the value as
+// written. Without the variable the gateway counts as enabled, since the DaemonSet has no other
+// purpose.
 func agentDisabled(ds appsv1.DaemonSet) (value string, off bool) {
 	value, _ = agentSetting(ds, EnabledVariable, "")
 	on, said := parseBool(value)
 	return strings.TrimSpace(value), said && !on
 }
 
-// parseBool reads a switch as it stands in a manifest: true or 1, false or 0, written
-// as Go's strconv does or in any other case, and with spaces around it. said is
-// whether it is one.
+// parseBool is strconv.ParseBool, but ignores case and surrounding spaces.
 func parseBool(value string) (on, said bool) {
 	on, err := strconv.ParseBool(strings.ToLower(strings.TrimSpace(value)))
 	return on, err == nil

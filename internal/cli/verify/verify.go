@@ -1,7 +1,6 @@
-// Package verify answers whether a cluster can put folders into its Pods, and
-// whether only those who should can ask for it. It gathers what the API and the
-// agents say, notes what could not be found out, and judges that alone: what was
-// gathered can be judged again, and a test can hand in any cluster.
+// Package verify checks that a cluster can mount grants into its Pods, and that only authorized
+// writers can grant. Gather reads Facts from the API server and the agents, including any read
+// errors. Evaluate turns them into results without I/O, so tests can supply any cluster.
 package verify
 
 import (
@@ -11,14 +10,14 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// ErrFailed is that something is not as it must be.
+// ErrFailed means that at least one check failed.
 var ErrFailed = cmdline.CheckFailed(errors.New("a check failed"), "")
 
-// Status is the verdict of a check.
+// Status is the outcome of a check.
 type Status string
 
-// Statuses. What could not be found out is never OK: it is Fail, or Skip where
-// another check says why.
+// Values of Status. A check whose input could not be read is never OK: it is Fail, or Skip if
+// another check reports the cause.
 const (
 	OK   Status = "ok"
 	Warn Status = "warn"
@@ -26,26 +25,26 @@ const (
 	Skip Status = "skip"
 )
 
-// Result is the verdict of one check, on one node where it is about nodes.
+// Result is the outcome of a check. A check of nodes has one Result per node.
 type Result struct {
 	Check  string `json:"check"`
 	Node   string `json:"node,omitempty"`
 	Status Status `json:"status"`
-	Detail string `json:"detail"`         // what was found
-	Hint   string `json:"hint,omitempty"` // what to do; empty where there is nothing to do
+	Detail string `json:"detail"`         // the finding
+	Hint   string `json:"hint,omitempty"` // the fix, if one is needed
 }
 
-// Check is one row: what is asked, and what it means when the answer is no.
+// Check describes one check.
 type Check struct {
 	Name   string
-	Impact string // what a failure means, a sentence
-	Remedy string // what to do about it, a sentence
+	Impact string // the consequence of a failure, as a sentence
+	Remedy string // the fix, as a sentence
 
 	evaluate func(Facts) []Result
 }
 
-// Checks is the table of checks, in the order in which they are told: the command
-// line, the documentation and the tests are made from it.
+// Checks returns all checks in output order. The CLI, the reference page and the tests use this
+// table.
 func Checks() []Check {
 	var all []Check
 	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), relayChecks(), nodeChecks()} {
@@ -54,19 +53,19 @@ func Checks() []Check {
 	return all
 }
 
-// basicChecks are what has to be true before a folder arrives anywhere.
+// basicChecks are the prerequisites for any mount.
 func basicChecks() []Check {
 	return []Check{
 		{
 			Name:     "Node driver DaemonSet",
-			Impact:   "On some node no agent runs: grants of the Pods there are neither made nor answered.",
-			Remedy:   "Install the agent, or look at what keeps its Pods from being ready: `kubectl describe` on the DaemonSet and its Pods.",
+			Impact:   "A node has no ready agent: grants of its Pods are not mounted and get no status.",
+			Remedy:   "Install the agent, or find out why its Pods are not ready: run `kubectl describe` on the DaemonSet and its Pods.",
 			evaluate: checkDaemonSet,
 		},
 		{
 			Name:     "Mount propagation (rshared)",
 			Impact:   "Grants succeed on the node and are invisible in the sandbox.",
-			Remedy:   "Run `mount --make-rshared /` on the node and make it permanent, then delete the agent's Pod there: its own mounts (Bidirectional) were left alone, and only new ones are shared.",
+			Remedy:   "Run `mount --make-rshared /` on the node and make it permanent, then delete the agent's Pod there: its existing Bidirectional mounts stay private, and only new ones are shared.",
 			evaluate: checkPropagation,
 		},
 		{
@@ -77,76 +76,76 @@ func basicChecks() []Check {
 		},
 		{
 			Name:     "Node Mount Gateway enabled on the node",
-			Impact:   "The agent's half is off, or the agent cannot serve: nothing is mounted on that node.",
-			Remedy:   "Set nodeMountGateway.enabled, or do what the agent's reason says.",
+			Impact:   "The gateway is disabled in the agent, or the agent is not ready: nothing is mounted on that node.",
+			Remedy:   "Set nodeMountGateway.enabled, or fix the problem that the agent reports.",
 			evaluate: checkGatewayEnabled,
 		},
 		{
 			Name:   "Operator and agent agree",
-			Impact: "One half is on without the other: nothing mounts, and nothing says so.",
+			Impact: "The gateway is enabled in only one of the Operator and the agent: nothing is mounted, and no error is reported.",
 			Remedy: "Set DATALAYER_NODE_MOUNT_GATEWAY_ENABLED=true in the Operator and nodeMountGateway.enabled for the agent. " +
-				"The agent comes first; between the two, --agent-only asks for its half alone.",
+				"Enable the agent first, and use --agent-only until the Operator follows.",
 			evaluate: checkOperatorAndAgentAgree,
 		},
 		{
 			Name:     "Shared filesystem claim",
-			Impact:   "There is nothing to bind: home folders cannot be granted, or would be folders of the node's own disk.",
-			Remedy:   "Create the claim that nodeMountGateway.sharedFilesystemClaim names, ReadWriteMany and bound, in the agent's namespace; look at the storage where it does not answer.",
+			Impact:   "There is nothing to bind: home folders cannot be granted, or would be on the node's disk.",
+			Remedy:   "Create the claim that nodeMountGateway.sharedFilesystemClaim names, ReadWriteMany and bound, in the agent's namespace; check the storage if it does not respond.",
 			evaluate: checkClaim,
 		},
 	}
 }
 
-// accessChecks are about who may do what.
+// accessChecks cover the permissions of the agent and the runtimes, and leaked mounts.
 func accessChecks() []Check {
 	return []Check{
 		{
 			Name:     "Agent may patch a pod",
-			Impact:   "The agent cannot read its Pods or cannot answer: writers wait for ever.",
-			Remedy:   "Give the agent's service account get, list, watch and patch on pods where the runtimes are.",
+			Impact:   "The agent cannot read its Pods or write their status: writers wait indefinitely.",
+			Remedy:   "Give the agent's service account get, list, watch and patch on pods in the runtimes' namespaces.",
 			evaluate: checkAgentPodAccess,
 		},
 		{
 			Name:   "A runtime may NOT grant itself a mount",
-			Impact: "A sandbox can reach a token that may rewrite its own grant: it could mount any folder of the claim.",
-			Remedy: "Set automountServiceAccountToken: false on the service account and the Pod, and mount the one projected token into the companion alone. " +
-				"The permission by itself is a warning: RBAC cannot say \"your own Pod only\".",
+			Impact: "A sandbox can reach a token that may rewrite its own grant: it could mount any directory of the claim.",
+			Remedy: "Set automountServiceAccountToken: false on the service account and the Pod, and mount the one projected token only into the companion. " +
+				"The permission by itself is a warning: RBAC cannot express \"your own Pod only\".",
 			evaluate: checkRuntimeCannotGrant,
 		},
 		{
 			Name:     "Agent Secret access matches config",
 			Impact:   "Either a mount that needs a credential cannot read it, or the agent holds a permission that nothing uses.",
-			Remedy:   "Let nodeMountGateway.credentials and the Role agree: secrets get in the namespace of the runtimes, nowhere else, and no list or watch.",
+			Remedy:   "Make the Role match nodeMountGateway.credentials: get on secrets only in the runtimes' namespaces, and no list or watch.",
 			evaluate: checkSecretAccess,
 		},
 		{
 			Name:     "No leaked mounts",
-			Impact:   "Each one is a Pod that will hang in Terminating.",
-			Remedy:   "`node-mounts status` shows the Pods; docs/tasks/recover-a-stuck-pod.md says how to free them.",
+			Impact:   "A Pod with a leaked mount will hang in Terminating.",
+			Remedy:   "`node-mounts status` shows the Pods; to free them, see docs/tasks/recover-a-stuck-pod.md.",
 			evaluate: checkLeakedMounts,
 		},
 	}
 }
 
-// podChecks are about the Pods that should receive folders.
+// podChecks cover the specs of the gateway Pods.
 func podChecks() []Check {
 	return []Check{
 		{
 			Name:     "Gateway volume is memory-backed",
-			Impact:   "kubelet would delete through a mount that was left behind, into somebody's folder; the agent refuses such a Pod.",
-			Remedy:   "Make the pool's Pods with the gateway's label, and with emptyDir.medium: Memory for the gateway volume.",
+			Impact:   "kubelet would delete a user's files through a leaked mount, so the agent refuses such a Pod.",
+			Remedy:   "Create the pool's Pods with the gateway's label, and with emptyDir.medium: Memory for the gateway volume.",
 			evaluate: checkMemoryBacked,
 		},
 		{
 			Name:     "Gateway volume reaches the containers",
-			Impact:   "The folders do not appear in the container, and the agent refuses the Pod.",
+			Impact:   "The mounts do not appear in the container, and the agent refuses the Pod.",
 			Remedy:   "Mount the volume with mountPropagation: HostToContainer and without subPath, in every container that mounts it.",
 			evaluate: checkVolumeMounts,
 		},
 		{
 			Name:     "Runtime class supported",
-			Impact:   "The Pod is a virtual machine, has a user namespace, or has gVisor keep the gateway volume to itself: the node's mounts do not arrive.",
-			Remedy:   "Give pooled Pods runc or gVisor, leave hostUsers unset, and add the annotation that is named.",
+			Impact:   "The Pod is a virtual machine, has a user namespace, or runs in gVisor without sharing the gateway volume: the node's mounts do not propagate into it.",
+			Remedy:   "Give pooled Pods runc or gVisor, leave hostUsers unset, and add the annotation named in the result.",
 			evaluate: checkRuntimeClass,
 		},
 		{
@@ -158,12 +157,12 @@ func podChecks() []Check {
 	}
 }
 
-// tenantChecks are about what ordinary rights in a served namespace lead to.
+// tenantChecks cover what a tenant with ordinary permissions in a served namespace can do.
 func tenantChecks() []Check {
 	return []Check{
 		{
 			Name:   "Only named writers may grant",
-			Impact: "Anyone who may patch a Pod, or create a Pod, Job or Deployment, can mount any user's folder.",
+			Impact: "Anyone who may patch a Pod, or create a Pod, Job or Deployment, can mount any user's directory.",
 			Remedy: "Set admission.grants.enabled, with Deny among its actions, and name who may grant in its writers. It needs Kubernetes 1.30. " +
 				"If it is off on purpose, verify --open-grants makes this a warning.",
 			evaluate: checkNamedWriters,
@@ -190,91 +189,91 @@ func tenantChecks() []Check {
 	}
 }
 
-// controllerChecks are about the controller of PodMounts, where there is one.
+// controllerChecks cover the optional PodMounts controller.
 func controllerChecks() []Check {
 	return []Check{
 		{
 			Name:   "Controller of PodMounts",
-			Impact: "The folders of PodMounts neither come nor go. If the CRD is of another version, it may lack fields.",
-			Remedy: "Look at what keeps the controller's Pod from being ready: `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=controller. " +
+			Impact: "PodMounts are neither granted nor revoked. If the CRD has another version, it may lack fields.",
+			Remedy: "Find out why the controller is not ready: run `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=controller. " +
 				"To update the CRD, run `node-mounts install` with --set controller.crds=true.",
 			evaluate: checkController,
 		},
 	}
 }
 
-// relayChecks are about the chart's relay, where there is one.
+// relayChecks cover the optional bridge relay.
 func relayChecks() []Check {
 	return []Check{{
-		Name:     "Relay there",
-		Impact:   "Nobody can share a folder of their computer, and those that are shared cannot be reached.",
-		Remedy:   "Look at what keeps the relay's Pod from being ready: `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=relay.",
+		Name:     "Relay ready",
+		Impact:   "Users cannot share local folders, and existing shares are unreachable.",
+		Remedy:   "Find out why the relay is not ready: run `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=relay.",
 		evaluate: checkRelay,
 	}}
 }
 
-// nodeChecks are about what carries the mounts.
+// nodeChecks cover the configuration of the nodes and their components.
 func nodeChecks() []Check {
 	return []Check{
 		{
 			Name:     "Trees are tmpfs",
-			Impact:   "The folder that holds a Pod's mounts is on the node's disk, where an emptyDir's teardown deletes instead of unmounting.",
-			Remedy:   "Look at the agent's log on that node, and replace the Pods named.",
+			Impact:   "The directory that holds a Pod's mounts is on the node's disk, where an emptyDir's teardown deletes instead of unmounting.",
+			Remedy:   "Check the agent's log on that node, and replace the listed Pods.",
 			evaluate: checkTrees,
 		},
 		{
 			Name:     "kubelet root found",
-			Impact:   "kubelet keeps its Pods elsewhere than the agent looks: no volume is found, the agent is not ready and refuses every grant.",
-			Remedy:   "Set the chart's kubelet directory to what kubelet runs with (--root-dir).",
+			Impact:   "The agent has the wrong kubelet directory: it finds no volumes, is not ready and refuses every grant.",
+			Remedy:   "Set the chart's kubeletDir to kubelet's --root-dir.",
 			evaluate: checkKubeletRoot,
 		},
 		{
 			Name:     "SELinux relabels nothing",
-			Impact:   "The container runtime gives containers SELinux labels. It would relabel users' folders at every container start, so the agent refuses the Pods of the node.",
-			Remedy:   "Keep gateway Pods on nodes where it does not: SELinux off, or containerd with `enable_selinux = false`, which is its default.",
+			Impact:   "The container runtime gives containers SELinux labels. It would relabel users' directories at every container start, so the agent refuses the Pods of the node.",
+			Remedy:   "Run gateway Pods on nodes without relabelling: SELinux off, or containerd with `enable_selinux = false`, which is its default.",
 			evaluate: checkSELinux,
 		},
 		{
-			Name:     "gVisor lets folders go",
-			Impact:   "gVisor keeps unmounted folders open in its cache. They are answered as held until a program looks at their place, or until the Pod ends. Files that were written into a bucket are stored as late.",
+			Name:     "gVisor releases revoked mounts",
+			Impact:   "gVisor keeps unmounted directories open in its cache. They are reported as held until a process accesses the mount point, or the Pod terminates. Uploads of files written to a bucket are delayed as long.",
 			Remedy:   "Set dcache = \"0\" under [runsc_config] in the configuration of runsc on that node. New Pods use it.",
 			evaluate: checkGVisorCache,
 		},
 		{
-			Name:     "NetworkPolicy lets the watch through",
-			Impact:   "The agent cannot reach the API server: it hears of no grant.",
+			Name:     "NetworkPolicy allows the API server",
+			Impact:   "The agent cannot reach the API server, so it sees no grants.",
 			Remedy:   "Allow egress to the API server: apiServer.port and apiServer.cidr of the chart, with the port that its endpoints have.",
 			evaluate: checkNetworkPolicy,
 		},
 		{
 			Name:     "Claim outlives the agent",
-			Impact:   "A process keeps the claim's filesystem answering and may end when the agent's Pod is replaced, with every home folder of the node.",
-			Remedy:   "Set claimHolder.enabled in the chart: a DaemonSet that mounts the claim and is not rolled.",
+			Impact:   "A process serves the claim's filesystem and may exit when the agent's Pod is replaced, which breaks every home folder on the node.",
+			Remedy:   "Set claimHolder.enabled in the chart: a DaemonSet that mounts the claim and is not restarted by upgrades.",
 			evaluate: checkClaimOutlivesAgent,
 		},
 		{
-			Name:     "Supervisor there",
-			Impact:   "Nothing runs the filesystems that are processes: no bucket is mounted on that node, and those that stood are dead.",
-			Remedy:   "Look at what keeps the supervisor's Pod from being ready: `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=supervisor on that node.",
+			Name:     "Supervisor reachable",
+			Impact:   "FUSE filesystems cannot run on that node: no bucket can be mounted, and existing bucket mounts are dead.",
+			Remedy:   "Find out why the supervisor is not ready: run `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=supervisor on that node.",
 			evaluate: checkSupervisor,
 		},
 		{
 			Name:   "Supervisor not older than the agent",
-			Impact: "The supervisor is of an earlier release: it goes on, without what was mended since. No update replaces it, because its processes end with it.",
-			Remedy: "Delete the supervisor's Pod on that node when a short interruption is fine, best when the node is drained: " +
-				"its buckets answer with an error for about a second, and what is open in them stays broken.",
+			Impact: "The supervisor is from an earlier release and lacks later fixes. Upgrades do not replace it, because that would stop its FUSE processes.",
+			Remedy: "Delete the supervisor's Pod on that node when a short interruption is acceptable, ideally when the node is drained: " +
+				"its bucket mounts return errors for about a second, and files that are open in them stay broken.",
 			evaluate: checkSupervisorVersion,
 		},
 		{
-			Name:     "Every node asked",
-			Impact:   "Nothing is known of that node: the rows above do not speak for it.",
-			Remedy:   "Let the agent run and be ready there; who verifies needs create on pods/exec in its namespace.",
+			Name:     "Every node queried",
+			Impact:   "The state of that node is unknown: the other checks do not cover it.",
+			Remedy:   "Make sure that the agent is ready on that node, and that you have create on pods/exec in its namespace.",
 			evaluate: checkEveryNodeQueried,
 		},
 	}
 }
 
-// Evaluate says what is right and wrong with a cluster. It asks nobody.
+// Evaluate runs all checks on the facts. It does no I/O.
 func Evaluate(f Facts) []Result {
 	var all []Result
 	for _, c := range Checks() {
@@ -289,7 +288,7 @@ func Evaluate(f Facts) []Result {
 	return all
 }
 
-// Worst is the verdict over several results.
+// Worst returns the most severe status of the results.
 func Worst(results []Result) Status {
 	order := map[Status]int{OK: 1, Skip: 2, Warn: 3, Fail: 4}
 	worst := OK
@@ -305,17 +304,17 @@ func single(status Status, detail string) []Result {
 	return []Result{{Status: status, Detail: detail}}
 }
 
-// readFailure is the verdict on what could not be looked up.
+// readFailure returns the result for an input that could not be read.
 func readFailure(what string, err error) []Result {
 	return []Result{{
 		Status: Fail, Detail: "could not be checked: " + what + ": " + oneLine(err),
-		Hint: "docs/tasks/verify.md lists what the account that verifies must be allowed to read.",
+		Hint: "docs/tasks/verify.md lists the permissions that verify needs.",
 	}}
 }
 
 func oneLine(err error) string { return strings.Join(strings.Fields(err.Error()), " ") }
 
-// joinFirst joins the first few of many names or sentences.
+// joinFirst joins the first three items and counts the rest.
 func joinFirst(all []string, sep string) string {
 	const few = 3
 	if len(all) <= few {

@@ -1,5 +1,5 @@
-// Package agentclienttest has a fleet of agents in memory. They behave: one answers, one
-// takes as long as its asker has patience, one is not there.
+// Package agentclienttest provides in-memory agents that respond, fail, hang or are missing, and a
+// fake exec endpoint.
 package agentclienttest
 
 import (
@@ -11,12 +11,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// ErrNoSuchPod is the answer for a Pod that is no agent of the fleet.
+// ErrNoSuchPod is returned by Describe for an unknown Pod.
 var ErrNoSuchPod = errors.New("pods not found")
 
-// Fake implements agentclient.Agents. The zero value has no agents.
+// Fake implements agentclient.Interface. The zero value has no agents.
 type Fake struct {
-	// Err is why the agents cannot be found.
+	// Err, if set, is returned by List.
 	Err error
 
 	mu        sync.Mutex
@@ -24,7 +24,7 @@ type Fake struct {
 	warnings  []string
 	views     map[string]nodeview.Node
 	errs      map[string]error
-	hanging   map[string]chan struct{} // closed when it gives up
+	hanging   map[string]chan struct{} // closed to unblock Describe
 	described []string
 }
 
@@ -36,7 +36,7 @@ func (f *Fake) add(node string) agentclient.Agent {
 	return a
 }
 
-// AddNode adds a node whose agent answers with view.
+// AddNode adds a node whose agent responds with view.
 func (f *Fake) AddNode(view nodeview.Node) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -46,7 +46,7 @@ func (f *Fake) AddNode(view nodeview.Node) {
 	f.views[f.add(view.Node).Pod] = view
 }
 
-// AddFailing adds a node whose agent cannot be asked.
+// AddFailing adds a node for which Describe returns err.
 func (f *Fake) AddFailing(node string, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -56,8 +56,8 @@ func (f *Fake) AddFailing(node string, err error) {
 	f.errs[f.add(node).Pod] = err
 }
 
-// AddHanging adds a node whose agent does not answer, and does not notice that nobody waits
-// for it any more either, until giveUp is called, once.
+// AddHanging adds a node for which Describe blocks, ignoring its context, until unblock is called.
+// Call unblock only once.
 func (f *Fake) AddHanging(node string) (unblock func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -76,21 +76,21 @@ func (f *Fake) AddMissing(node, reason string) {
 	f.agents = append(f.agents, agentclient.Agent{Node: node, Reason: reason})
 }
 
-// AddWarning adds what cannot be looked at.
+// AddWarning adds a warning to the Inventory.
 func (f *Fake) AddWarning(warning string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.warnings = append(f.warnings, warning)
 }
 
-// Described are the Pods that have been asked.
+// Described returns the names of the Pods that Describe was called for.
 func (f *Fake) Described() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return append([]string(nil), f.described...)
 }
 
-// List implements agentclient.Agents.
+// List implements agentclient.Interface.
 func (f *Fake) List(context.Context) (agentclient.Inventory, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -100,7 +100,7 @@ func (f *Fake) List(context.Context) (agentclient.Inventory, error) {
 	return agentclient.Inventory{Agents: append([]agentclient.Agent(nil), f.agents...), Warnings: append([]string(nil), f.warnings...)}, nil
 }
 
-// Describe implements agentclient.Agents.
+// Describe implements agentclient.Interface.
 func (f *Fake) Describe(_ context.Context, a agentclient.Agent) (nodeview.Node, error) {
 	f.mu.Lock()
 	f.described = append(f.described, a.Pod)

@@ -14,17 +14,16 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// Result is what a command in a container came to.
+// Result is the outcome of a fake command.
 type Result struct {
 	Stdout, Stderr string
 	// Code is its exit status.
 	Code int
-	// Hangs: it does not end, until whoever asked goes.
+	// Hangs makes the command run until the client disconnects.
 	Hangs bool
 }
 
-// The channels of a command's WebSocket, by the first byte of each message
-// (v5.channel.k8s.io).
+// Channel numbers of the v5.channel.k8s.io protocol: the first byte of each message.
 const (
 	stdoutChannel = 1
 	stderrChannel = 2
@@ -32,12 +31,12 @@ const (
 	protocol      = "v5.channel.k8s.io"
 )
 
-// Exec answers a request to run a command in a container as an API server does, over
-// a WebSocket. run is told the path of the request, the container and the command.
+// Exec serves a pods/exec request over a WebSocket, like an API server. run receives the request
+// path, the container and the command.
 func Exec(w http.ResponseWriter, r *http.Request, run func(path, container string, command []string) Result) {
 	offered := strings.Split(strings.Join(r.Header.Values("Sec-Websocket-Protocol"), ","), ",")
 	if !strings.EqualFold(r.Header.Get("Upgrade"), "websocket") || !slices.ContainsFunc(offered, func(p string) bool { return strings.TrimSpace(p) == protocol }) {
-		http.Error(w, "unable to upgrade: WebSockets with "+protocol+" alone are served", http.StatusBadRequest)
+		http.Error(w, "unable to upgrade: only WebSockets with "+protocol+" are supported", http.StatusBadRequest)
 		return
 	}
 	conn, rw, err := http.NewResponseController(w).Hijack()
@@ -63,7 +62,7 @@ func Exec(w http.ResponseWriter, r *http.Request, run func(path, container strin
 		channel byte
 		text    string
 	}{{stdoutChannel, result.Stdout}, {stderrChannel, result.Stderr}, {statusChannel, status(result.Code)}} {
-		// In pieces, as a container's output arrives.
+		// Send the output in chunks, like a real container.
 		for text := part.text; text != ""; {
 			n := min(len(text), 32<<10)
 			frame(rw.Writer, 0x2, append([]byte{part.channel}, text[:n]...))
@@ -71,10 +70,10 @@ func Exec(w http.ResponseWriter, r *http.Request, run func(path, container strin
 		}
 	}
 	frame(rw.Writer, 0x8, []byte{0x03, 0xe8}) // close, 1000
-	_ = rw.Flush()                            // an asker that went away needs no answer
+	_ = rw.Flush()                            // fails only if the client has disconnected
 }
 
-// status is how a command's end is told: v1.Status, with the exit code as a cause.
+// status encodes an exit code as a v1.Status.
 func status(code int) string {
 	s := metav1.Status{Status: metav1.StatusSuccess}
 	if code != 0 {
@@ -90,7 +89,7 @@ func status(code int) string {
 	return string(b)
 }
 
-// frame writes one whole message (RFC 6455, section 5.2). A server masks nothing.
+// frame writes one unfragmented message (RFC 6455, section 5.2). Servers do not mask.
 func frame(w *bufio.Writer, opcode byte, payload []byte) {
 	head := []byte{0x80 | opcode}
 	switch n := len(payload); {
@@ -101,5 +100,5 @@ func frame(w *bufio.Writer, opcode byte, payload []byte) {
 	default:
 		head = binary.BigEndian.AppendUint64(append(head, 127), uint64(n))
 	}
-	_, _ = w.Write(append(head, payload...)) // Flush tells
+	_, _ = w.Write(append(head, payload...)) // Flush returns the error
 }

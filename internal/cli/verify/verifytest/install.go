@@ -15,9 +15,9 @@ import (
 	"k8s.io/utils/ptr"
 )
 
-// Install makes the cluster in an API server: two nodes "one" and "two" with an agent
-// each, one sandbox, and the rights that an installation gives. No controller runs, so
-// their parts are written too.
+// Install creates the healthy cluster in an API server: two nodes, "one" and "two", with an agent
+// each, one sandbox, and the RBAC of a release. No controllers run, so it also writes the status of
+// the objects.
 func Install(ctx context.Context, api kubernetes.Interface) error {
 	for _, ns := range []string{AgentNamespace, OperatorNamespace, RuntimesNamespace} {
 		if _, err := api.CoreV1().Namespaces().Create(ctx, new(Namespace(ns)), metav1.CreateOptions{}); err != nil {
@@ -63,7 +63,7 @@ func createAgents(ctx context.Context, api kubernetes.Interface) error {
 	return nil
 }
 
-// createPod makes a Pod as kubelet would have it.
+// createPod creates a Pod and sets its status.
 func createPod(ctx context.Context, api kubernetes.Interface, p *corev1.Pod, status corev1.PodStatus) error {
 	created, err := api.CoreV1().Pods(p.Namespace).Create(ctx, p, metav1.CreateOptions{})
 	if err != nil {
@@ -74,7 +74,7 @@ func createPod(ctx context.Context, api kubernetes.Interface, p *corev1.Pod, sta
 	return err
 }
 
-// createPods are the sandbox, one that has finished, and one that is nobody's concern.
+// createPods creates the sandbox, a finished sandbox, and an unrelated Pod.
 func createPods(ctx context.Context, api kubernetes.Interface) error {
 	running, done := Sandbox(), Sandbox()
 	done.Name = "done"
@@ -118,7 +118,7 @@ func createClaim(ctx context.Context, api kubernetes.Interface) error {
 	return err
 }
 
-// createRBAC are the agents' and the runtimes' roles.
+// createRBAC creates the runtimes' account, and the roles of the agents and the runtimes.
 func createRBAC(ctx context.Context, api kubernetes.Interface) error {
 	_, err := api.CoreV1().ServiceAccounts(RuntimesNamespace).Create(ctx, &corev1.ServiceAccount{
 		ObjectMeta: metav1.ObjectMeta{Name: RuntimeAccount().Name}, AutomountServiceAccountToken: ptr.To(false),
@@ -128,8 +128,8 @@ func createRBAC(ctx context.Context, api kubernetes.Interface) error {
 		Allow(ctx, api, "runtime", RuntimeAccount().Namespace, RuntimeAccount().Name, "pods", "get", "patch", "delete"))
 }
 
-// Allow lets a service account do something in the runtimes' namespace, by a Role of
-// that name.
+// Allow creates a Role and a RoleBinding, both named role, that give a service account verbs on a
+// resource in the runtimes' namespace.
 func Allow(ctx context.Context, api kubernetes.Interface, role, namespace, account, resource string, verbs ...string) error {
 	meta := metav1.ObjectMeta{Name: role, Namespace: RuntimesNamespace}
 	rules := []rbacv1.PolicyRule{{APIGroups: []string{""}, Resources: []string{resource}, Verbs: verbs}}

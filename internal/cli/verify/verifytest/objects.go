@@ -1,5 +1,5 @@
-// Package verifytest has a cluster on which every check of verify passes: its
-// objects one by one, for a test to spoil, and as a whole in an API server.
+// Package verifytest provides a cluster that passes every check of verify: as single objects for a
+// test to modify, and as a whole in an API server.
 package verifytest
 
 import (
@@ -23,22 +23,22 @@ const (
 	RuntimesNamespace = verify.DefaultNamespace
 )
 
-// AgentAccount is the agents' service account.
+// AgentAccount returns the agents' service account.
 func AgentAccount() verify.Account {
 	return verify.Account{Namespace: AgentNamespace, Name: "datalayer-node-mounts"}
 }
 
-// RuntimeAccount is the runtimes'.
+// RuntimeAccount returns the runtimes' service account.
 func RuntimeAccount() verify.Account {
 	return verify.Account{Namespace: RuntimesNamespace, Name: verify.DefaultRuntimeAccount}
 }
 
-// Node is a Linux node.
+// Node returns a Linux node.
 func Node(name string) corev1.Node {
 	return corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{corev1.LabelOSStable: "linux"}}}
 }
 
-// View is what the agent of a healthy node tells.
+// View returns an agent's view of a healthy node.
 func View(node string) *nodeview.Node {
 	return &nodeview.Node{
 		Node: node, Namespaces: []string{RuntimesNamespace}, Version: "v1.2.3", Ready: true, KubeletDir: "/var/lib/kubelet",
@@ -53,14 +53,14 @@ func View(node string) *nodeview.Node {
 	}
 }
 
-// ClaimVolume is a volume of the shared claim.
+// ClaimVolume returns a volume for the shared claim.
 func ClaimVolume(name string) corev1.Volume {
 	return corev1.Volume{Name: name, VolumeSource: corev1.VolumeSource{
 		PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: "datalayer-shared-fs"},
 	}}
 }
 
-// AgentDaemonSet is the agents' DaemonSet, ready on two nodes.
+// AgentDaemonSet returns the agents' DaemonSet, ready on two nodes.
 func AgentDaemonSet() appsv1.DaemonSet {
 	return appsv1.DaemonSet{
 		ObjectMeta: metav1.ObjectMeta{Namespace: AgentNamespace, Name: "datalayer-node-mounts", Labels: AgentLabels()},
@@ -82,7 +82,7 @@ func AgentDaemonSet() appsv1.DaemonSet {
 	}
 }
 
-// OperatorDeployment is an Operator whose half is on.
+// OperatorDeployment returns an Operator with the gateway enabled.
 func OperatorDeployment() appsv1.Deployment {
 	labels := map[string]string{"app": "operator"}
 	return appsv1.Deployment{
@@ -99,7 +99,7 @@ func OperatorDeployment() appsv1.Deployment {
 	}
 }
 
-// ControllerDeployment is a controller of PodMounts that works.
+// ControllerDeployment returns a ready PodMounts controller.
 func ControllerDeployment() appsv1.Deployment {
 	const name = "datalayer-node-mounts-controller"
 	labels := map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: "controller", agentclient.VersionLabel: "1.2.3"}
@@ -116,12 +116,14 @@ func ControllerDeployment() appsv1.Deployment {
 	}
 }
 
-// GrantsPolicy is the chart's policy that lets the controller write grants, as far as verify reads it.
+// GrantsPolicy returns the fields that verify reads of the chart's grants policy, with the
+// controller as the writer.
 func GrantsPolicy() admissionv1.ValidatingAdmissionPolicy {
 	return Policy(verify.GrantsPolicy, grant.NamesFor("").Mounts, "system:serviceaccount:"+AgentNamespace+":"+ControllerDeployment().Name)
 }
 
-// Policy looks like the chart's policy that lets only one user write a key. It denies nothing.
+// Policy returns an imitation of a chart policy that lets only one user write a key. It denies
+// nothing.
 func Policy(component, key, user string) admissionv1.ValidatingAdmissionPolicy {
 	return admissionv1.ValidatingAdmissionPolicy{
 		ObjectMeta: metav1.ObjectMeta{
@@ -143,7 +145,7 @@ func Policy(component, key, user string) admissionv1.ValidatingAdmissionPolicy {
 	}
 }
 
-// Namespace is a namespace; the served one enforces the baseline level of Pod Security.
+// Namespace returns a namespace. The served one enforces the baseline level of Pod Security.
 func Namespace(name string) corev1.Namespace {
 	n := corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: name}}
 	if name == RuntimesNamespace {
@@ -152,14 +154,14 @@ func Namespace(name string) corev1.Namespace {
 	return n
 }
 
-// TokenVolume is a projected volume with the account's token.
+// TokenVolume returns a projected volume with the account's token.
 func TokenVolume(name string) corev1.Volume {
 	return corev1.Volume{Name: name, VolumeSource: corev1.VolumeSource{Projected: &corev1.ProjectedVolumeSource{
 		Sources: []corev1.VolumeProjection{{ServiceAccountToken: &corev1.ServiceAccountTokenProjection{Path: "token"}}},
 	}}}
 }
 
-// Sandbox is a pooled Pod as it should be: the one token is the companion's.
+// Sandbox returns a correctly configured pooled Pod, in which only the companion has a token.
 func Sandbox() corev1.Pod {
 	p := corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Namespace: RuntimesNamespace, Name: "sandbox", Labels: map[string]string{grant.NamesFor("").Label: "true"}},
@@ -183,12 +185,12 @@ func Sandbox() corev1.Pod {
 	return p
 }
 
-// MountToken mounts the volume "token" where clients look for one.
+// MountToken mounts the volume "token" at the standard path.
 func MountToken(c *corev1.Container) {
 	c.VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{Name: "token", MountPath: "/var/run/secrets/kubernetes.io/serviceaccount"})
 }
 
-// AgentLabels are what the agents are found by.
+// AgentLabels returns the labels of the agents.
 func AgentLabels() map[string]string {
 	return map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: agentclient.Component}
 }
