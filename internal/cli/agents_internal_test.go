@@ -102,7 +102,7 @@ func TestNodesAreListedWithTheirMounts(t *testing.T) {
 	f.AddNode(seen())
 	f.AddNode(nodeview.Node{Node: "node-b", Reason: "run `mount --make-rshared /`", Pods: []nodeview.Pod{{UID: "u9"}}})
 	f.AddFailing("node-c", errors.New("the connection broke"))
-	f.AddMissing("node-d", "no Pod of the DaemonSet is on it")
+	f.AddMissing("node-d", "the DaemonSet has no Pod on it")
 	f.AddWarning("which other nodes there are")
 	var out, errOut bytes.Buffer
 	if err := listNodes(t.Context(), &out, &errOut, &f, formatTable); err != nil {
@@ -113,7 +113,7 @@ func TestNodesAreListedWithTheirMounts(t *testing.T) {
 		"node-a   ready       v0.3.0    1      2        1        -\n" +
 		"node-b   not ready   -         0      0        0        run `mount --make-rshared /`\n" +
 		"node-c   ready       v1        -      -        -        the connection broke\n" +
-		"node-d   none        -         -      -        -        no Pod of the DaemonSet is on it\n" +
+		"node-d   none        -         -      -        -        the DaemonSet has no Pod on it\n" +
 		"\nNode Mount Gateway\n" +
 		"NAMESPACE   POD   TARGET   KIND    SOURCE     MODE   STATE\n" +
 		"sandboxes   one   ada      files   home/ada   rw     mounted\n" +

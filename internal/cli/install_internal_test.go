@@ -11,7 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-func TestAReportIsTablesWithWhatToDoBeneath(t *testing.T) {
+func TestTheInstallReportHasTablesFollowedByHints(t *testing.T) {
 	report := install.Report{
 		Release: "r", Namespace: "n", Revision: 2, Change: install.Upgraded, Operator: "o/d", Writers: "ada, cluster administrators",
 		Preflight: []install.Row{
@@ -34,9 +34,9 @@ What to do:
 CHECKS   STATUS   NODE   DETAIL
 Agent    ok       two    -
 
-Upgraded: revision 2 of r in n, and every node has its agent.
+Upgraded: revision 2 of r in n is ready.
 Who may grant: ada, cluster administrators.
-The operator's half is on: o/d.
+The gateway is enabled in the Operator: o/d.
 `
 	if out.String() != want {
 		t.Errorf("got\n%s\nwant\n%s", out.String(), want)
@@ -47,7 +47,7 @@ The operator's half is on: o/d.
 	}
 }
 
-func TestAnInstallationEndsWithTheStatusOfWhatStoppedIt(t *testing.T) {
+func TestInstallExitsWithTheCodeOfItsFailure(t *testing.T) {
 	late := fmt.Errorf("two nodes: %w", install.ErrTimeout)
 	check := fmt.Errorf("one row: %w", verify.ErrFailed)
 	for name, test := range map[string]struct {

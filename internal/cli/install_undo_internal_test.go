@@ -9,12 +9,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/install"
 )
 
-func TestAnUninstallationSaysWhatStays(t *testing.T) {
+func TestUninstallReportsLeftovers(t *testing.T) {
 	for want, done := range map[string]install.UninstallReport{
 		"1 Pod keeps its mounts: n/a.":                                               {PodsWithMounts: []string{"n/a"}},
 		"2 Pods keep their mounts: n/a, n/b.":                                        {PodsWithMounts: []string{"n/a", "n/b"}},
-		"not known where no agent answered: one (it is dead)":                        {UnreachableNodes: []string{"one (it is dead)"}},
-		"What stays on the nodes is /r: the agents' records, and a tmpfs in /r/pods": {StateDir: "/r"},
+		"may remain on nodes where no agent responded: one (it is dead)":                        {UnreachableNodes: []string{"one (it is dead)"}},
+		"/r stays on the nodes: it holds the agents' journals, and a tmpfs in /r/pods": {StateDir: "/r"},
 	} {
 		var out strings.Builder
 		cmd := &cobra.Command{}

@@ -8,7 +8,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 )
 
-func TestOneCheckIsNotSeveral(t *testing.T) {
+func TestTheSummaryUsesTheSingularForOneCheck(t *testing.T) {
 	for want, results := range map[string][]verify.Result{
 		"\n1 check: 1 ok,":  {{Check: "a", Status: verify.OK}},
 		"\n2 checks: 2 ok,": {{Check: "a", Status: verify.OK}, {Check: "b", Status: verify.OK}},

@@ -200,7 +200,7 @@ func noGateway(t *testing.T, v *verified) {
 	got := v.run(t)
 	for _, part := range []string{
 		"fail  two  the agent runs and does not serve /gateway: ask the agent in its container: ask the agent: connection refused",
-		"\nEvery node asked  ok  -  2 nodes\n",
+		"\nEvery node queried  ok  -  2 nodes\n",
 	} {
 		if !strings.Contains(got.out, part) {
 			t.Errorf("no %q in\n%s", part, got.out)
@@ -234,7 +234,7 @@ func mayNotExec(t *testing.T, v *verified) {
 	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
 	must(t, writeKubeconfig(reader, "default", kubeconfig))
 	got := run(t, "verify", "--kubeconfig", kubeconfig)
-	if got.status != 3 || !strings.Contains(got.err, "error: Every node asked: one,two: could not be asked: you may not run commands in the agents' Pods") {
+	if got.status != 3 || !strings.Contains(got.err, "error: Every node queried: one,two: could not be queried: you may not run commands in the agents' Pods") {
 		t.Errorf("%+v", got)
 	}
 	if strings.Contains(got.out, "could not be checked") {
@@ -252,7 +252,7 @@ func probeCannot(t *testing.T, v *verified) {
 	for _, part := range []string{
 		"\nNODE  PROBE  STATUS  DETAIL\n",
 		"\none  a Pod runs  fail  the Pod does not run: ",
-		"\none  a folder is granted  skip  not reached\n",
+		"\none  a directory is granted  skip  not reached\n",
 		"\none  the Pod is deleted in time  ok  ",
 	} {
 		if !strings.Contains(got.out, part) {
@@ -292,7 +292,7 @@ func probeOfNoNode(t *testing.T, v *verified) {
 	}
 }
 
-func TestVerifyOfAClusterThatDoesNotAnswerIsNoVerdict(t *testing.T) {
+func TestAnUnreachableClusterIsAnErrorAndNotAFailedCheck(t *testing.T) {
 	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
 	must(t, writeKubeconfig(&rest.Config{Host: "http://127.0.0.1:1"}, "default", kubeconfig))
 	got := run(t, "verify", "--kubeconfig", kubeconfig)
@@ -301,7 +301,7 @@ func TestVerifyOfAClusterThatDoesNotAnswerIsNoVerdict(t *testing.T) {
 	}
 }
 
-func TestVerifyRefusesWhatItCannotUnderstand(t *testing.T) {
+func TestVerifyRejectsInvalidFlags(t *testing.T) {
 	for _, args := range [][]string{
 		{"--json", "-o", "yaml"}, {"-o", "xml"}, {"--node", "x"}, {"--probe-image", "x"}, {"--probe", "--probe-timeout", "0s"}, {"now"}, {"--annotation-prefix", "A B"},
 	} {

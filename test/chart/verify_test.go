@@ -49,7 +49,7 @@ func testsAccount(t *testing.T, j *judge) {
 	for _, result := range verify.Evaluate(facts) {
 		said[result.Check] = string(result.Status) + ": " + result.Detail
 	}
-	if said["Controller of PodMounts"] != "warn: 0/0 ready, it is starting" || !strings.HasPrefix(said["Only named writers may grant"], "ok: ") {
+	if said["Controller of PodMounts"] != "warn: 0/0 ready, starting" || !strings.HasPrefix(said["Only named writers may grant"], "ok: ") {
 		t.Errorf("of the controller, which nobody runs here, it says %v", said)
 	}
 	for name, err := range failures(reflect.ValueOf(facts), "") {

@@ -11,9 +11,9 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// TestInstallReportsFailuresPromptly begins with what cannot work, mends it, and ends
+// TestInstallReportsWhyItsPodsAreNotReady begins with what cannot work, mends it, and ends
 // with a claim that is bound when the first agent uses it, as on kind, k3s and EKS.
-func TestInstallReportsFailuresPromptly(t *testing.T) {
+func TestInstallReportsWhyItsPodsAreNotReady(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
 	ctx := within(t, 10*time.Minute)
 	size := corev1.ResourceList{corev1.ResourceStorage: resource.MustParse("1Gi")}
@@ -44,13 +44,13 @@ func TestInstallReportsFailuresPromptly(t *testing.T) {
 		t.Logf("%s %v: %s\n%s", claim, set, time.Since(start).Round(time.Second), out)
 		return out, exitCode(err)
 	}
-	if out, exit := install("missing"); exit != 3 || !strings.Contains(out, `"missing" not found`) || !strings.Contains(out, "storageClassName") {
+	if out, exit := install("missing", "--timeout", "20s"); exit != 4 || !strings.Contains(out, `"missing" not found`) || !strings.Contains(out, "storageClassName") {
 		t.Error("a claim whose class does not exist")
 	}
-	if out, exit := install("default"); exit != 3 || !strings.Contains(out, "no storage class is set") || !strings.Contains(out, "storageClassName") {
+	if out, exit := install("default", "--timeout", "20s"); exit != 4 || !strings.Contains(out, "no storage class is set") || !strings.Contains(out, "storageClassName") {
 		t.Error("a claim without a class, where none is the default")
 	}
-	if out, exit := install("late", "--set-string", "image.tag=none"); exit != 3 || !strings.Contains(out, ":none cannot be pulled") || !strings.Contains(out, "image.repository") {
+	if out, exit := install("late", "--set-string", "image.tag=none", "--timeout", "45s"); exit != 4 || !strings.Contains(out, "ErrImageNeverPull") || !strings.Contains(out, "image.repository") {
 		t.Error("an image that does not exist")
 	}
 	if out, exit := install("late"); exit != 0 || !strings.Contains(out, "Next, try it on every node: node-mounts verify --probe") {

@@ -174,11 +174,11 @@ func operatorsHalfOff(t *testing.T, w *world) {
 func agentsHalfOff(t *testing.T, w *world) {
 	w.operatorDeployment(t, "true")
 	ctx := within(t, 3*time.Minute)
-	if out, err := w.command(ctx, "uninstall", "-n", system); exitCode(err) != 1 || !strings.Contains(out, "the operator's half is on") {
+	if out, err := w.command(ctx, "uninstall", "-n", system); exitCode(err) != 1 || !strings.Contains(out, "the gateway is enabled in the Operator") {
 		t.Errorf("uninstall does what this story is about: %v\n%s", err, out)
 	}
 	must(t, w.api.AppsV1().DaemonSets(system).DeleteCollection(ctx, metav1.DeleteOptions{}, metav1.ListOptions{}))
-	w.wantRed(t, halves, "", []string{"the agent's half is off", "no DaemonSet"}, "Node driver DaemonSet", "Every node asked")
+	w.wantRed(t, halves, "", []string{"the agent's half is off", "no DaemonSet"}, "Node driver DaemonSet", "Every node queried")
 	w.install(t, "admission.pods.enabled=false")
 	w.wantGreen(t)
 }

@@ -20,11 +20,11 @@ func TestWrongKubeletDirIsReported(t *testing.T) {
 
 	// kubelet has made that folder all the same, for the sockets of device plugins, so the
 	// agent's Pod starts, and says what is wrong.
-	out, err := w.command(within(t, 2*time.Minute), args()...)
-	if exitCode(err) != 3 || !strings.Contains(out, node.DefaultKubeletDir+` has no directory "pods"`) || !strings.Contains(out, "kubeletDir") {
+	out, err := w.command(within(t, 2*time.Minute), args("--timeout", "45s")...)
+	if exitCode(err) != 4 || !strings.Contains(out, node.DefaultKubeletDir+` has no directory "pods"`) || !strings.Contains(out, "kubeletDir") {
 		t.Errorf("the installation ends with %d: %s", exitCode(err), out)
 	}
-	w.wantRed(t, "kubelet root found", w.Name(), []string{node.DefaultKubeletDir + " is not where kubelet keeps its Pods"},
+	w.wantRed(t, "kubelet root found", w.Name(), []string{node.DefaultKubeletDir + " is not kubelet's root directory"},
 		"Node Mount Gateway enabled on the node", "Node driver DaemonSet")
 
 	w.install(t, "kubeletDir="+elsewhere)
@@ -57,9 +57,8 @@ func imageValues() []string {
 // TestPrivateMountsAreReportedWithAHint: the agent's Pod does not start there.
 func TestPrivateMountsAreReportedWithAHint(t *testing.T) {
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { o.PrivateMounts = true }})
-	// It does not wait for its --timeout, which is ten minutes.
-	out, err := w.command(within(t, 3*time.Minute), append([]string{"install", "--claim", claimName, "-n", system}, imageValues()...)...)
-	if exitCode(err) != 3 || !strings.Contains(out, "the node's mounts are private") || !strings.Contains(out, "mount --make-rshared /") || !strings.Contains(out, w.Name()) {
+	out, err := w.command(within(t, 3*time.Minute), append([]string{"install", "--claim", claimName, "-n", system, "--timeout", "30s"}, imageValues()...)...)
+	if exitCode(err) != 4 || !strings.Contains(out, "the node's mounts are private") || !strings.Contains(out, "mount --make-rshared /") || !strings.Contains(out, w.Name()) {
 		t.Errorf("it ends with %d:\n%s", exitCode(err), out)
 	}
 }

@@ -84,8 +84,8 @@ func TestAgentsAreFoundByTheirLabelsAndNodesWithoutOneAreNamed(t *testing.T) {
 	got := found(t, &agentclient.Cluster{Client: client, Namespace: "agents"})
 	want := []agentclient.Agent{
 		{Node: "node-a", Namespace: "agents", Pod: "a", Ready: true, Version: "v0.3.0"},
-		{Node: "node-b", Namespace: "agents", Pod: "b", Version: "v0.3.0", Reason: "its container waits: CrashLoopBackOff"},
-		{Node: "node-c", Reason: "no Pod of the DaemonSet is on it"},
+		{Node: "node-b", Namespace: "agents", Pod: "b", Version: "v0.3.0", Reason: "its container is waiting: CrashLoopBackOff"},
+		{Node: "node-c", Reason: "the DaemonSet has no Pod on it"},
 	}
 	if !slices.Equal(got.Agents, want) || len(got.Warnings) != 0 {
 		t.Errorf("got  %+v, unknown %v\nwant %+v", got.Agents, got.Warnings, want)
@@ -105,7 +105,7 @@ func TestANodeThatTheDaemonSetDoesNotChooseLacksNoAgent(t *testing.T) {
 	}
 }
 
-func TestOfTwoAgentsOfANodeTheOneThatServesIsAsked(t *testing.T) {
+func TestTheReadyAgentOfANodeIsPreferred(t *testing.T) {
 	now := metav1.Now()
 	ending := func(p *corev1.Pod) { p.DeletionTimestamp, p.Finalizers = &now, []string{"x/y"} }
 	for name, other := range map[string]func(p *corev1.Pod){
@@ -143,11 +143,11 @@ func forbid(client *fake.Clientset, resource string) {
 	})
 }
 
-func TestWhatMayNotBeLookedAtIsSaidAndTheAgentsAreFoundAllTheSame(t *testing.T) {
+func TestAForbiddenLookupIsAWarningAndAgentsAreStillListed(t *testing.T) {
 	client := fake.NewClientset(agentPod("a", "node-a", nil), daemonSet(nil))
 	forbid(client, "nodes")
 	got := found(t, &agentclient.Cluster{Client: client, Namespace: "agents"})
-	if len(got.Agents) != 1 || len(got.Warnings) != 1 || !strings.HasPrefix(got.Warnings[0], "which nodes have no agent: ") {
+	if len(got.Agents) != 1 || len(got.Warnings) != 1 || !strings.HasPrefix(got.Warnings[0], "could not find the nodes without an agent: ") {
 		t.Errorf("got %+v", got)
 	}
 	forbid(client, "pods")
@@ -157,7 +157,7 @@ func TestWhatMayNotBeLookedAtIsSaidAndTheAgentsAreFoundAllTheSame(t *testing.T) 
 	}
 }
 
-func TestANodeThatHangsOrHasNoAgentCostsTheOthersNothing(t *testing.T) {
+func TestAHangingOrMissingAgentDoesNotAffectTheOthers(t *testing.T) {
 	synctest.Test(t, testHangingAgent) // time passes where all others have answered
 }
 
@@ -167,7 +167,7 @@ func testHangingAgent(t *testing.T) {
 	defer f.AddHanging("node-a")() // no goroutine may be left in there
 	f.AddNode(nodeview.Node{Node: "node-b", Leaked: 1})
 	f.AddFailing("node-c", broken)
-	f.AddMissing("node-d", "no Pod of the DaemonSet is on it")
+	f.AddMissing("node-d", "the DaemonSet has no Pod on it")
 	for range 40 { // more than are asked at once
 		f.AddNode(nodeview.Node{Node: "node-z"})
 	}
@@ -201,7 +201,7 @@ func testHangingAgent(t *testing.T) {
 	}
 }
 
-func TestWhoAsksMayGo(t *testing.T) {
+func TestDescribeAllReturnsWhenCanceled(t *testing.T) {
 	var f agentclienttest.Fake
 	f.AddHanging("node-a")
 	all, err := f.List(t.Context())

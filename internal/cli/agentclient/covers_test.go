@@ -113,7 +113,7 @@ func TestATaintKeepsADaemonSetOffUnlessItOrItsControllerToleratesIt(t *testing.T
 	}
 }
 
-func TestAnAgentIsForLinuxAlone(t *testing.T) {
+func TestOnlyLinuxNodesAreCovered(t *testing.T) {
 	everything := tolerating(corev1.Toleration{Operator: corev1.TolerationOpExists})
 	reports := func(nodeOS string) func(*corev1.Node) {
 		return func(n *corev1.Node) { n.Status.NodeInfo.OperatingSystem = nodeOS }

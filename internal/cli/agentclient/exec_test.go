@@ -42,7 +42,7 @@ func someAgent() agentclient.Agent {
 	return agentclient.Agent{Node: "node-a", Namespace: "agents", Pod: "agent-x", Ready: true}
 }
 
-func TestAnAgentIsAskedByACommandInItsContainer(t *testing.T) {
+func TestAnAgentIsQueriedByACommandInItsContainer(t *testing.T) {
 	view := nodeview.Node{Node: "node-a", Leaked: 2, Pods: []nodeview.Pod{{UID: "u", Name: strings.Repeat("long", 1<<20)}}}
 	text, err := json.Marshal(view)
 	if err != nil {
@@ -60,7 +60,7 @@ func TestAnAgentIsAskedByACommandInItsContainer(t *testing.T) {
 	}
 }
 
-func TestAnAgentsComplaintIsToldWithoutItsHint(t *testing.T) {
+func TestAnAgentsErrorIsReturnedWithoutItsHint(t *testing.T) {
 	c := running(t, func(string, string, []string) agentclienttest.Result {
 		return agentclienttest.Result{Code: 1, Stderr: "error: ask the agent: connection refused\nhint: what\n"}
 	})
@@ -70,7 +70,7 @@ func TestAnAgentsComplaintIsToldWithoutItsHint(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoDocumentIsAnError(t *testing.T) {
+func TestAnUndecodableResponseIsAnError(t *testing.T) {
 	for name, out := range map[string]string{"nothing": "", "text": "hello", "a cut one": `{"node":"a"`} {
 		c := running(t, func(string, string, []string) agentclienttest.Result { return agentclienttest.Result{Stdout: out} })
 		if got, err := c.Describe(t.Context(), someAgent()); err == nil || !strings.Contains(err.Error(), "cannot be read") {
@@ -79,7 +79,7 @@ func TestWhatIsNoDocumentIsAnError(t *testing.T) {
 	}
 }
 
-func TestACommandThatHangsIsLeftAtItsBound(t *testing.T) {
+func TestAHangingCommandTimesOut(t *testing.T) {
 	c := running(t, func(string, string, []string) agentclienttest.Result { return agentclienttest.Result{Hangs: true} })
 	got := agentclient.DescribeAll(t.Context(), c, []agentclient.Agent{someAgent()}, 200*time.Millisecond)
 	if got[0].Err == nil || !strings.Contains(got[0].Err.Error(), agentclient.ErrTimeout.Error()) {
@@ -89,7 +89,7 @@ func TestACommandThatHangsIsLeftAtItsBound(t *testing.T) {
 
 // A server from before WebSockets gets a second request, by SPDY, whose refusal says
 // why.
-func TestWhoMayNotRunCommandsIsToldSo(t *testing.T) {
+func TestAForbiddenExecReturnsErrForbidden(t *testing.T) {
 	var upgrades []string
 	c := server(t, func(w http.ResponseWriter, r *http.Request) {
 		upgrades = append(upgrades, r.Header.Get("Upgrade"))
@@ -109,7 +109,7 @@ func TestWhoMayNotRunCommandsIsToldSo(t *testing.T) {
 	}
 }
 
-func TestAServerThatAcceptsAndSaysNothingIsLeftAtItsBound(t *testing.T) {
+func TestAServerThatNeverRespondsTimesOut(t *testing.T) {
 	silent, end := context.WithCancel(context.Background())
 	c := server(t, func(http.ResponseWriter, *http.Request) { <-silent.Done() })
 	t.Cleanup(end)

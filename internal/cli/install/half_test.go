@@ -12,7 +12,7 @@ import (
 )
 
 // The checks judge the same Deployment: what they call on cannot be off here.
-func TestTheOperatorsHalfIsOnWhereTheChecksSaySo(t *testing.T) {
+func TestInstallAndVerifyAgreeOnWhetherTheOperatorIsEnabled(t *testing.T) {
 	says := func(name, value string) corev1.Container {
 		return corev1.Container{Name: name, Env: []corev1.EnvVar{{Name: gatewayVariable, Value: value}}}
 	}

@@ -86,7 +86,7 @@ func TestTheOperatorsContainerIsTheOnlyOneOrTheOneThatHasTheVariable(t *testing.
 	}
 }
 
-func TestAPodHasMountsWhenItsAnswerListsSomeOrIsStillToCome(t *testing.T) {
+func TestAPodHasMountsWhenItsStatusListsSomeOrIsPending(t *testing.T) {
 	names := grant.NamesFor("")
 	set := `{"hash":"h1","mounts":[{"uid":"u","kind":"files","source":"home/users/u","target":"ada","mode":"rw","allow_exec":true}]}`
 	stands := `{"failed":{},"hash":"h1","mounted":["ada"],"state":"ready"}`

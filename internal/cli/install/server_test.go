@@ -471,11 +471,11 @@ func removed(t *testing.T, _ *apiserver.Server, p *place) {
 		t.Fatal(err)
 	}
 	removal := install.UninstallRequest{Timeout: time.Minute}
-	if _, err := p.cluster.Uninstall(t.Context(), removal); err == nil || !strings.Contains(err.Error(), "operator's half is on") {
+	if _, err := p.cluster.Uninstall(t.Context(), removal); err == nil || !strings.Contains(err.Error(), "the gateway is enabled in the Operator") {
 		t.Errorf("with the operator on: %v", err)
 	}
 	removal.Operator = p.request.Operator
-	p.slowUntil("2 agents are still there")
+	p.slowUntil("2 agents are still terminating")
 	done, err := p.cluster.Uninstall(t.Context(), removal)
 	if err != nil || p.operatorIs(t) != "false" || done.StateDir != "/var/lib/datalayer/node-mount-gateway" {
 		t.Errorf("%v, the operator's half is %q, %+v", err, p.operatorIs(t), done)

@@ -54,7 +54,7 @@ func TestVariablesSetValuesOfTheChart(t *testing.T) {
 	}
 }
 
-func TestASwitchThatIsNoSwitchIsAnErrorOfUsage(t *testing.T) {
+func TestAnInvalidBooleanVariableIsAUsageError(t *testing.T) {
 	for _, entry := range []string{gatewayVariable + "=yes", gatewayVariable + "=True", gatewayVariable + "=2", enabledVariable + "=on", enabledVariable + "=false", enabledVariable + "=0"} {
 		if _, _, err := FromEnvironment([]string{entry}); !isUsage(err) {
 			t.Errorf("%s: %v, want an error of usage", entry, err)
@@ -62,12 +62,12 @@ func TestASwitchThatIsNoSwitchIsAnErrorOfUsage(t *testing.T) {
 	}
 }
 
-func TestAVariableThatMeansNothingIsWarnedAboutWithTheNearestName(t *testing.T) {
+func TestAnUnknownVariableGetsAWarningWithTheNearestName(t *testing.T) {
 	for name, want := range map[string]string{
-		"DATALAYER_NODE_MOUNT_GATEWAY_ENABLE":       "is " + gatewayVariable + " meant",
-		"DATALAYER_NODE_MOUNTS_GATEWAY_ENABLED":     "is " + gatewayVariable + " meant",
-		"DATALAYER_NODE_MOUNT_ENABLED":              "is " + enabledVariable + " meant",
-		"DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIAL":   "is DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS meant",
+		"DATALAYER_NODE_MOUNT_GATEWAY_ENABLE":       "did you mean " + gatewayVariable,
+		"DATALAYER_NODE_MOUNTS_GATEWAY_ENABLED":     "did you mean " + gatewayVariable,
+		"DATALAYER_NODE_MOUNT_ENABLED":              "did you mean " + enabledVariable,
+		"DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIAL":   "did you mean DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS",
 		"DATALAYER_NODE_MOUNT_SOMETHING_ELSE_OF_IT": "--set",
 	} {
 		_, warnings, err := FromEnvironment([]string{name + "=x"})
@@ -92,7 +92,7 @@ func TestEveryVariableNamesAValueThatTheChartHas(t *testing.T) {
 	}
 }
 
-func TestWhatIsLaterWins(t *testing.T) {
+func TestLaterValueSourcesTakePrecedence(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "values.yaml")
 	later := filepath.Join(t.TempDir(), "later.yaml")
 	for name, text := range map[string]string{
@@ -122,7 +122,7 @@ func TestWhatIsLaterWins(t *testing.T) {
 	}
 }
 
-func TestSettingsThatCannotBeReadAreErrorsOfUsage(t *testing.T) {
+func TestUnreadableValueSourcesAreUsageErrors(t *testing.T) {
 	for name, s := range map[string]ValueSources{
 		"no file":   {Files: []string{"/nonexistent/values.yaml"}},
 		"no YAML":   {Files: []string{"values_test.go"}},
@@ -181,12 +181,12 @@ func TestTheChartIsRenderedWithoutACluster(t *testing.T) {
 	}
 }
 
-func TestAKeyThatTheChartDoesNotHaveIsAskedAbout(t *testing.T) {
+func TestAnUnknownValueKeyGetsASuggestion(t *testing.T) {
 	chart := chartOf(t)
 	for set, want := range map[string]string{
-		"nodeMountGateway.maxMountPerPod=3":     "nodeMountGateway.maxMountPerPod: is nodeMountGateway.maxMountsPerPod meant?",
-		"kubletDir=/x":                          "kubletDir: is kubeletDir meant?",
-		"maxMountsPerPod=3":                     "maxMountsPerPod: is nodeMountGateway.maxMountsPerPod meant?",
+		"nodeMountGateway.maxMountPerPod=3":     "nodeMountGateway.maxMountPerPod: did you mean nodeMountGateway.maxMountsPerPod?",
+		"kubletDir=/x":                          "kubletDir: did you mean kubeletDir?",
+		"maxMountsPerPod=3":                     "maxMountsPerPod: did you mean nodeMountGateway.maxMountsPerPod?",
 		"xyzzyqrst=1":                           "check --set",
 		"nodeMountGateway.maxMountsPerPod=many": "check --set",
 		"image.tag=2916926":                     "use --set-string image.tag=2916926",

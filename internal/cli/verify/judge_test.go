@@ -79,15 +79,15 @@ const (
 	checkTrees                 = "Trees are tmpfs"
 	checkKubeletRoot           = "kubelet root found"
 	checkSELinux               = "SELinux relabels nothing"
-	checkGVisorCache           = "gVisor lets folders go"
-	network                    = "NetworkPolicy lets the watch through"
+	checkGVisorCache           = "gVisor releases revoked mounts"
+	network                    = "NetworkPolicy allows the API server"
 	checkClaimOutlivesAgent    = "Claim outlives the agent"
-	checkSupervisor            = "Supervisor there"
+	checkSupervisor            = "Supervisor reachable"
 	checkSupervisorVersion     = "Supervisor not older than the agent"
-	checkEveryNodeQueried      = "Every node asked"
+	checkEveryNodeQueried      = "Every node queried"
 	controller                 = "Controller of PodMounts"
 	writers                    = "Only named writers may grant"
-	relay                      = "Relay there"
+	relay                      = "Relay ready"
 	checkOwnNamespace          = "Release has its own namespace"
 	trusted                    = "No trusted account among tenants"
 	checkPodSecurity           = "Pod Security in served namespaces"
@@ -158,7 +158,7 @@ func clusterCases() map[string]testCase {
 		"the DaemonSet cannot be read":           {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets = verify.Fetched[[]appsv1.DaemonSet]{Err: errForbidden} }, verify.Fail, "forbidden"},
 		"an agent is not ready":                  {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets.Value[0].Status.NumberReady = 1 }, verify.Fail, "1/2 ready"},
 		"the DaemonSet covers nothing":           {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets.Value[0].Status = appsv1.DaemonSetStatus{} }, verify.Fail, "no node"},
-		"a rollout is under way":                 {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets.Value[0].Status.UpdatedNumberScheduled = 1 }, verify.Warn, "1 of this revision"},
+		"a rollout is under way":                 {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets.Value[0].Status.UpdatedNumberScheduled = 1 }, verify.Warn, "1 up to date"},
 		"the agent's half alone":                 {checkOperatorAndAgentAgree, func(f *verify.Facts) { f.Operators.Value[0].Spec.Template.Spec.Containers[0].Env[0].Value = "false" }, verify.Fail, "the Operator's half is off"},
 		"the agent's half alone, as it begins":   {checkOperatorAndAgentAgree, agentFirst, verify.OK, "not expected"},
 		"the Operator's half alone":              {checkOperatorAndAgentAgree, func(f *verify.Facts) { noViews(f); f.DaemonSets.Value = nil }, verify.Fail, "the agent's half is off: there is no DaemonSet"},
@@ -168,7 +168,7 @@ func clusterCases() map[string]testCase {
 		"another Operator, told by its Pods":     {checkOperatorAndAgentAgree, func(f *verify.Facts) { f.Operators.Value = nil }, verify.OK, "by 1 Pod"},
 		"nothing tells of an Operator":           {checkOperatorAndAgentAgree, func(f *verify.Facts) { f.Operators.Value, f.Pods.Value = nil, nil }, verify.Skip, "no Deployment datalayer-operator"},
 		"Deployments cannot be read":             {checkOperatorAndAgentAgree, func(f *verify.Facts) { f.Operators.Err = errForbidden }, verify.Fail, "forbidden"},
-		"nobody may ask, the DaemonSet tells":    {checkOperatorAndAgentAgree, func(f *verify.Facts) { unreachableAgent(f) }, verify.OK, "DaemonSet alone"},
+		"nobody may ask, the DaemonSet tells":    {checkOperatorAndAgentAgree, func(f *verify.Facts) { unreachableAgent(f) }, verify.OK, "inferred from its DaemonSet"},
 	}
 }
 
@@ -221,12 +221,12 @@ func nodeCases() map[string]testCase {
 		"a leak of a Pod that is forgotten": {checkLeakedMounts, gatewayOn(func(n *nodeview.Node) { n.Leaked = 1 }), verify.Fail, "1 mount would not unmount"},
 		"a tree on the disk":                {checkTrees, gatewayOn(func(n *nodeview.Node) { n.Pods[0].Tree = "ext4" }), verify.Fail, "sandbox is ext4"},
 		"no trees yet":                      {checkTrees, func(f *verify.Facts) { f.Responses.Value[0].View.Pods, f.Responses.Value[1].View.Pods = nil, nil }, verify.Skip, "no Pod has a tree"},
-		"another kubelet root":              {checkKubeletRoot, gatewayOn(func(n *nodeview.Node) { n.Facts.KubeletFound = false }), verify.Fail, "/var/lib/kubelet is not where"},
+		"another kubelet root":              {checkKubeletRoot, gatewayOn(func(n *nodeview.Node) { n.Facts.KubeletFound = false }), verify.Fail, "/var/lib/kubelet is not kubelet's root"},
 		"SELinux":                           {checkSELinux, gatewayOn(func(n *nodeview.Node) { n.Facts.SELinux, n.Facts.Relabels = true, true }), verify.Fail, "on, and the container runtime relabels volumes"},
 		"SELinux without labels":            {checkSELinux, gatewayOn(func(n *nodeview.Node) { n.Facts.SELinux = true }), verify.OK, "on, and no container is labelled"},
-		"gVisor with its cache":             {checkGVisorCache, gatewayOn(func(n *nodeview.Node) { n.Facts.GVisorCaches = true }), verify.Warn, "a cache of open folders"},
-		"no agent at all":                   {checkKernel, func(f *verify.Facts) { f.Responses.Value = nil }, verify.Skip, "no agent was asked"},
-		"a claim kept by a process":         {checkClaimOutlivesAgent, fuse, verify.Warn, "fuse.juicefs is kept by a process and may end with the agent's Pod (claimHolder.enabled"},
+		"gVisor with its cache":             {checkGVisorCache, gatewayOn(func(n *nodeview.Node) { n.Facts.GVisorCaches = true }), verify.Warn, "directory cache"},
+		"no agent at all":                   {checkKernel, func(f *verify.Facts) { f.Responses.Value = nil }, verify.Skip, "no agent was queried"},
+		"a claim kept by a process":         {checkClaimOutlivesAgent, fuse, verify.Warn, "fuse.juicefs is served by a process and may be unmounted with the agent's Pod (claimHolder.enabled"},
 		"a claim kept by something unknown": {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Backing = nodeview.BackingUnknown }), verify.Warn, "cannot be told"},
 		"a claim with a holder":             {checkClaimOutlivesAgent, func(f *verify.Facts) { fuse(f); hold(f, 2) }, verify.OK, "held by the DaemonSet"},
 		"a holder on one node alone":        {checkClaimOutlivesAgent, func(f *verify.Facts) { fuse(f); hold(f, 1) }, verify.Warn, "ready on 1 of 2"},
@@ -234,8 +234,8 @@ func nodeCases() map[string]testCase {
 			fuse(f)
 			hold(f, 2)
 			f.OtherDaemonSets.Value[0].Spec.UpdateStrategy.Type = "RollingUpdate"
-		}, verify.Warn, "may end"},
-		"a holder of another claim":  {checkClaimOutlivesAgent, func(f *verify.Facts) { fuse(f); hold(f, 2); otherClaim(f) }, verify.Warn, "may end"},
+		}, verify.Warn, "may be unmounted"},
+		"a holder of another claim":  {checkClaimOutlivesAgent, func(f *verify.Facts) { fuse(f); hold(f, 2); otherClaim(f) }, verify.Warn, "may be unmounted"},
 		"nothing mounted to outlive": {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Mounted = false }), verify.Skip, "no claim is mounted"},
 	}
 }
@@ -268,7 +268,7 @@ func otherClaim(f *verify.Facts) {
 func claimCases() map[string]testCase {
 	return map[string]testCase{
 		"the claim does not exist": {checkClaim, func(f *verify.Facts) { f.Claim.Value = nil }, verify.Fail, "datalayer-shared-fs does not exist"},
-		"there is no claim":        {checkClaim, claimless, verify.OK, "none: what needs one is off"},
+		"there is no claim":        {checkClaim, claimless, verify.OK, "none: the kinds that need a claim are disabled"},
 		"the claim is pending":     {checkClaim, func(f *verify.Facts) { f.Claim.Value.Status.Phase = corev1.ClaimPending }, verify.Fail, "is Pending"},
 		"the claim is for one node": {checkClaim, func(f *verify.Facts) {
 			f.Claim.Value.Spec.AccessModes = []corev1.PersistentVolumeAccessMode{corev1.ReadWriteOnce}
@@ -336,7 +336,7 @@ func networkCases() map[string]testCase {
 		"an API server that cannot be found":            {network, func(f *verify.Facts) { limit()(f); f.APIAddresses.Err = errForbidden }, verify.Fail, "forbidden"},
 		"agents that are ready, and a policy": {network, func(f *verify.Facts) {
 			f.NetworkPolicies.Value, f.APIAddresses.Err = []networkingv1.NetworkPolicy{policy()}, errForbidden
-		}, verify.OK, "lets agents be ready"},
+		}, verify.OK, "(agents are ready)"},
 		"policies, and no agent they may limit": {network, func(f *verify.Facts) { limit()(f); f.DaemonSets.Value = nil }, verify.Skip, "no agent"},
 	}
 }

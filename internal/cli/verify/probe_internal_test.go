@@ -16,7 +16,7 @@ import (
 
 // A load balancer without a backend answers 404 too, and client-go takes it for
 // NotFound: it is no word that the Pod has gone.
-func TestWhatAProxyAnswersIsNoWordThatThePodHasGone(t *testing.T) {
+func TestAProxysNotFoundDoesNotMeanThePodWasDeleted(t *testing.T) {
 	pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Name: "probe", UID: "u"}}
 	for said, test := range map[string]struct {
 		err  error
@@ -30,7 +30,7 @@ func TestWhatAProxyAnswersIsNoWordThatThePodHasGone(t *testing.T) {
 		on := &nodeProbe{Probe: Probe{API: client, Namespace: pod.Namespace}, pod: pod}
 		ctx, cancel := context.WithTimeout(t.Context(), 2*probeInterval)
 		err := on.waitForRunning(ctx, 0)
-		if deleted := err != nil && strings.Contains(err.Error(), "somebody has deleted"); deleted != test.gone {
+		if deleted := err != nil && strings.Contains(err.Error(), "was deleted"); deleted != test.gone {
 			t.Errorf("404 %s: waiting for it: %v", said, err)
 		}
 		client.PrependReactor("delete", "pods", func(clienttesting.Action) (bool, runtime.Object, error) { return true, nil, nil })

@@ -71,14 +71,14 @@ func testProbeFindsFaults(t *testing.T, api testAPI) {
 		notWritable:     {2, verify.Fail, "Permission denied"},
 		suid:            {3, verify.Fail, "without nosuid"},
 		executable:      {3, verify.Fail, "without noexec"},
-		squashed:        {3, verify.Warn, "not the sandbox's"},
+		squashed:        {3, verify.Warn, "not owned by the sandbox's user"},
 		roIsWritable:    {4, verify.Fail, "could be written"},
 		roForOthers:     {4, verify.Fail, "another reason"},
 		lostAtRestart:   {5, verify.Fail, "No such file"},
 		noRestart:       {5, verify.Fail, "does not run"},
-		staysMounted:    {6, verify.Fail, "still mounted inside"},
+		staysMounted:    {6, verify.Fail, "still mounted in the container"},
 		heldAfterRevoke: {6, verify.Fail, "held by a process"},
-		stuck:           {7, verify.Fail, "still there"},
+		stuck:           {7, verify.Fail, "still exists"},
 	} {
 		t.Run(string(f), func(t *testing.T) {
 			t.Parallel()
@@ -193,7 +193,7 @@ func testProbeFailsFast(t *testing.T, api testAPI) {
 }
 
 // The scripts are run by a real shell, on a folder that is none of a Pod.
-func TestTheScriptsDoWhatTheirNamesSay(t *testing.T) {
+func TestTheProbeScriptsWorkInARealShell(t *testing.T) {
 	s := verify.ProbeScripts()
 	file := filepath.Join(t.TempDir(), "it's here")
 	sh := func(script string, args ...string) string {
@@ -223,7 +223,7 @@ func TestTheScriptsDoWhatTheirNamesSay(t *testing.T) {
 	}
 }
 
-func TestTheProbeSuitsWhatTheAgentsSay(t *testing.T) {
+func TestTheProbeUsesTheAgentsConfiguration(t *testing.T) {
 	f := healthy()
 	f.Responses.Value[0].View.MountPath = "/data"
 	p := verify.NewProbe(f)
@@ -241,10 +241,10 @@ func TestTheProbeSuitsWhatTheAgentsSay(t *testing.T) {
 	}
 }
 
-func TestANodeThatCannotBeProbedIsToldBeforeAnythingIsMade(t *testing.T) {
+func TestANodeThatCannotBeProbedIsRejectedBeforeAPodIsCreated(t *testing.T) {
 	f := healthy()
 	f.Responses.Value = f.Responses.Value[:1]
-	for node, says := range map[string]string{"one": "", "onee": `there is no node "onee"`, "two": "no agent is on node"} {
+	for node, says := range map[string]string{"one": "", "onee": `there is no node "onee"`, "two": "has no agent"} {
 		if err := verify.CanProbe(f, node); (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v", node, err)
 		}

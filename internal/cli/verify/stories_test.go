@@ -44,7 +44,7 @@ func accessCases() map[string]testCase {
 			may(agentAccount, "watch", "pods", "", "team", false), may(agentAccount, "patch", "pods", "", "team", false)), verify.Fail, "may not get pods in team"},
 		"the agent may not patch":                  {checkAgentPodAccess, may(agentAccount, "patch", "pods", "", runtimes, false), verify.Fail, "may not patch pods in datalayer-runtimes"},
 		"the agent may not watch":                  {checkAgentPodAccess, may(agentAccount, "watch", "pods", "", runtimes, false), verify.Fail, "may not watch pods"},
-		"nobody tells what the agent may":          {checkAgentPodAccess, func(f *verify.Facts) { clear(f.Allowed) }, verify.Fail, "was not asked"},
+		"nobody tells what the agent may":          {checkAgentPodAccess, func(f *verify.Facts) { clear(f.Allowed) }, verify.Fail, "no access review"},
 		"rights cannot be asked for":               {checkAgentPodAccess, refuseReviews, verify.Fail, "forbidden"},
 		"no agent whose rights could be asked for": {checkAgentPodAccess, func(f *verify.Facts) { f.DaemonSets.Value = nil }, verify.Skip, "no agent"},
 
@@ -55,7 +55,7 @@ func accessCases() map[string]testCase {
 		"Secrets of every namespace":           {checkSecretAccess, all(credentials, reads, may(agentAccount, "get", "secrets", "", "", true)), verify.Fail, "may get secrets in every namespace"},
 		"Secrets may be listed":                {checkSecretAccess, all(credentials, reads, may(agentAccount, "list", "secrets", "", runtimes, true)), verify.Fail, "may list secrets"},
 		"agents that differ about Secrets":     {checkSecretAccess, gatewayOn(func(n *nodeview.Node) { n.Credentials = true }), verify.Fail, "differ"},
-		"no agent tells about Secrets":         {checkSecretAccess, unreachableAgent, verify.Skip, "no agent tells"},
+		"no agent tells about Secrets":         {checkSecretAccess, unreachableAgent, verify.Skip, "no agent reports"},
 		"a right to Secrets that is not known": {checkSecretAccess, refuseReviews, verify.Fail, "forbidden"},
 
 		"a runtime that may not patch":            {runtimeGrants, noRights, verify.OK, "can patch pods: no"},
@@ -77,10 +77,10 @@ func accessCases() map[string]testCase {
 		"a companion with the host's processes":   {runtimeGrants, spec(func(p *corev1.PodSpec) { p.HostPID = true }), verify.Fail, "hostPID"},
 		"a companion of another name":             {runtimeGrants, func(f *verify.Facts) { f.Settings.Companions = []string{"helper"} }, verify.Fail, `container "companion" mounts`},
 		"an account that Pods have in its place":  {runtimeGrants, otherAccount, verify.Fail, "other-sa can patch"},
-		"no Pods, an account that says nothing":   {runtimeGrants, all(noPods, automounted), verify.Warn, "no Pod of it is there, and one that says nothing"},
-		"no Pods, an account that says no":        {runtimeGrants, noPods, verify.Warn, "none gets its token unasked"},
+		"no Pods, an account that says nothing":   {runtimeGrants, all(noPods, automounted), verify.Warn, "no Pod uses it yet, but by default"},
+		"no Pods, an account that says no":        {runtimeGrants, noPods, verify.Warn, "its token is not mounted by default"},
 		"Pods whose account is not there":         {runtimeGrants, func(f *verify.Facts) { clear(f.Automount) }, verify.Fail, "automountServiceAccountToken is on"},
-		"no Pods and no account":                  {runtimeGrants, all(noPods, func(f *verify.Facts) { clear(f.Automount) }), verify.Warn, "no such account"},
+		"no Pods and no account":                  {runtimeGrants, all(noPods, func(f *verify.Facts) { clear(f.Automount) }), verify.Warn, "does not exist yet"},
 		"an account that cannot be read":          {runtimeGrants, unreadableAccount, verify.Fail, "forbidden"},
 		"a runtime's rights cannot be asked for":  {runtimeGrants, refuseReviews, verify.Fail, "forbidden"},
 		"Pods that cannot be read, for the token": {runtimeGrants, func(f *verify.Facts) { f.Pods.Err = errForbidden }, verify.Fail, "forbidden"},
@@ -255,10 +255,10 @@ func coverageCases() map[string]testCase {
 		return corev1.NodeSelectorTerm{MatchFields: []corev1.NodeSelectorRequirement{{Key: "metadata.name", Operator: corev1.NodeSelectorOpIn, Values: []string{name}}}}
 	}
 	return map[string]testCase{
-		"nobody may ask":                    {checkEveryNodeQueried, unreachableAgent, verify.Fail, "could not be asked: user is forbidden"},
+		"nobody may ask":                    {checkEveryNodeQueried, unreachableAgent, verify.Fail, "could not be queried: user is forbidden"},
 		"nobody could be asked at all":      {checkEveryNodeQueried, func(f *verify.Facts) { f.Responses = verify.Fetched[[]verify.AgentResponse]{Err: errForbidden} }, verify.Fail, "forbidden"},
 		"agents that serve none were asked": {checkEveryNodeQueried, noViews, verify.OK, "2 nodes"},
-		"no agents":                         {checkEveryNodeQueried, all(noPods, func(f *verify.Facts) { f.Responses.Value, f.Nodes.Value = nil, nil }), verify.Fail, "no agent to ask"},
+		"no agents":                         {checkEveryNodeQueried, all(noPods, func(f *verify.Facts) { f.Responses.Value, f.Nodes.Value = nil, nil }), verify.Fail, "no agent was found"},
 		"a node without an agent":           {checkEveryNodeQueried, third(func(*corev1.Node) {}), verify.Fail, "no agent runs there"},
 		"a cordoned node":                   {checkEveryNodeQueried, third(func(n *corev1.Node) { n.Spec.Unschedulable = true }), verify.OK, "2 nodes"},
 		"a cordoned node with a Pod":        {checkEveryNodeQueried, all(third(func(n *corev1.Node) { n.Spec.Unschedulable = true }), move("three")), verify.Fail, "1 gateway Pod waits"},
@@ -282,7 +282,7 @@ func coverageCases() map[string]testCase {
 		"an affinity by another name":       {checkEveryNodeQueried, require(named("four")), verify.OK, "1 other"},
 		"an affinity without a term":        {checkEveryNodeQueried, require(corev1.NodeSelectorTerm{}), verify.OK, "1 other"},
 		"a node that is covered by nothing": {checkEveryNodeQueried, all(tainted(taint), move("three")), verify.Fail, "waits"},
-		"nodes that cannot be listed":       {checkEveryNodeQueried, func(f *verify.Facts) { f.Nodes.Err = errForbidden }, verify.OK, "2 of 2 that the DaemonSet counts"},
+		"nodes that cannot be listed":       {checkEveryNodeQueried, func(f *verify.Facts) { f.Nodes.Err = errForbidden }, verify.OK, "2 of 2 desired agents"},
 		"fewer answers than the DaemonSet counts": {checkEveryNodeQueried, func(f *verify.Facts) {
 			f.Nodes.Err = errForbidden
 			f.Responses.Value = f.Responses.Value[:1]
@@ -313,8 +313,8 @@ func supervisorCases() map[string]testCase {
 	return map[string]testCase{
 		"a supervisor that does not answer":        {checkSupervisor, is(&nodeview.Supervisor{Reason: "no supervisor runs on this node"}), verify.Fail, "no supervisor runs on this node"},
 		"a supervisor that gives no reason":        {checkSupervisor, is(&nodeview.Supervisor{}), verify.Fail, "no reason"},
-		"a bucket's agent that tells of none":      {checkSupervisor, is(nil), verify.Fail, "serves cloud-storage and tells of no supervisor"},
-		"no kind that needs a supervisor":          {checkSupervisor, everywhere, verify.Skip, "no kind is served"},
+		"a bucket's agent that tells of none":      {checkSupervisor, is(nil), verify.Fail, "serves cloud-storage but reports no supervisor"},
+		"no kind that needs a supervisor":          {checkSupervisor, everywhere, verify.Skip, "no enabled kind"},
 		"a supervisor that runs nothing":           {checkSupervisor, is(&nodeview.Supervisor{Reachable: true, Version: "v1.2.3"}), verify.OK, "0 processes"},
 		"a supervisor of an earlier release":       {checkSupervisorVersion, of("v1.10.0", "v1.9.0"), verify.Warn, "supervisor v1.9.0, agent v1.10.0"},
 		"a supervisor of an earlier commit":        {checkSupervisorVersion, of("v0.0.0-20260201000000-aaaaaaaaaaaa", "v0.0.0-20260101000000-ffffffffffff+dirty"), verify.Warn, "supervisor v0.0.0-2026"},
@@ -340,11 +340,11 @@ func controllerCases() map[string]testCase {
 	return map[string]testCase{
 		"a controller that is not ready":    {controller, awaited(corev1.ConditionFalse, "ProgressDeadlineExceeded"), verify.Fail, "0/1 ready"},
 		"a controller that has ended":       {controller, awaited(corev1.ConditionTrue, "NewReplicaSetAvailable"), verify.Fail, "0/1 ready"},
-		"a controller that starts":          {controller, awaited(corev1.ConditionTrue, "ReplicaSetUpdated"), verify.Warn, "0/1 ready, it is starting"},
+		"a controller that starts":          {controller, awaited(corev1.ConditionTrue, "ReplicaSetUpdated"), verify.Warn, "0/1 ready, starting"},
 		"no CRD":                            {controller, func(f *verify.Facts) { f.CRD.Value = nil }, verify.Fail, "there is no CRD"},
 		"a CRD that cannot be read":         {controller, func(f *verify.Facts) { f.CRD.Err = errForbidden }, verify.Fail, "forbidden"},
-		"a CRD of another version":          {controller, func(f *verify.Facts) { f.Controllers.Value[0].Labels[agentclient.VersionLabel] = "1.3.0" }, verify.Warn, "of version 1.3.0, and the CRD of 1.2.3"},
-		"a CRD that somebody else has made": {controller, func(f *verify.Facts) { f.CRD.Value.Labels = nil }, verify.Warn, "an unknown one"},
+		"a CRD of another version":          {controller, func(f *verify.Facts) { f.Controllers.Value[0].Labels[agentclient.VersionLabel] = "1.3.0" }, verify.Warn, "version is 1.3.0, but the CRD's is 1.2.3"},
+		"a CRD that somebody else has made": {controller, func(f *verify.Facts) { f.CRD.Value.Labels = nil }, verify.Warn, "the CRD's is unknown"},
 		"no controller":                     {controller, none, verify.Skip, "controller.enabled is off"},
 		"a controller that cannot be seen":  {controller, hidden, verify.Skip, "not known"},
 	}

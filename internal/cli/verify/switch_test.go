@@ -21,7 +21,7 @@ func containerWithSwitch(value string) corev1.Container {
 	return corev1.Container{Name: "says", Env: []corev1.EnvVar{{Name: "OTHER", Value: "true"}, {Name: verify.EnabledVariable, Value: value}}}
 }
 
-func TestAnOperatorIsOnWhereOneOfItsContainersSaysSo(t *testing.T) {
+func TestAnOperatorIsEnabledIfAnyContainerSetsTheVariable(t *testing.T) {
 	silent := corev1.Container{Name: "silent"}
 	on, off, neither := switches()
 	for _, value := range on {
@@ -67,10 +67,10 @@ func evaluateWithSwitch(value string) []verify.Result {
 	return rows
 }
 
-func TestADaemonSetIsOffWhereItSaysSoInAnySpelling(t *testing.T) {
+func TestADaemonSetIsDisabledByAnySpellingOfFalse(t *testing.T) {
 	on, off, neither := switches()
 	for _, value := range off {
-		want := fmt.Sprintf("says %s=%s", verify.EnabledVariable, strings.TrimSpace(value))
+		want := fmt.Sprintf("sets %s=%s", verify.EnabledVariable, strings.TrimSpace(value))
 		rows := evaluateWithSwitch(value)
 		for _, r := range rows {
 			if r.Status != verify.Fail || !strings.Contains(r.Detail, want) {
