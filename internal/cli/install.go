@@ -21,15 +21,15 @@ import (
 )
 
 // releaseOptions holds the flags that install and uninstall share.
-type releasing struct {
+type releaseOptions struct {
 	cluster  clusterFlags
 	timeout  time.Duration
 	operator string
 	verbose  bool
-	form     outputFormat
+	format   outputFormat
 }
 
-func (r *releasing) bind(cmd *cobra.Command, operator string) {
+func (r *releaseOptions) addFlags(cmd *cobra.Command, operator string) {
 	c, f := &r.cluster, cmd.Flags()
 	c.prefix = grant.DefaultPrefix
 	c.addNamespaceFlag(cmd, install.DefaultNamespace, "namespace of the release and of the shared claim")
@@ -37,11 +37,11 @@ func (r *releasing) bind(cmd *cobra.Command, operator string) {
 	f.DurationVar(&r.timeout, "timeout", install.DefaultTimeout, "how long to wait for the release's Pods")
 	f.StringVar(&r.operator, "operator", "", operator)
 	f.BoolVar(&r.verbose, "verbose", false, "write Helm's log to standard error")
-	r.form.addFlag(cmd, formatText, formatJSON)
+	r.format.addFlag(cmd, formatText, formatJSON)
 }
 
 // validate checks the flags and returns the Deployment that --operator names, or nil.
-func (r *releasing) half() (*install.Operator, error) {
+func (r *releaseOptions) validate() (*install.Operator, error) {
 	if err := r.cluster.validate(); err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func (r *releasing) half() (*install.Operator, error) {
 }
 
 // open creates the clients without contacting the cluster.
-func (r *releasing) open(cmd *cobra.Command) (install.Cluster, *session, error) {
+func (r *releaseOptions) open(cmd *cobra.Command) (install.Cluster, *session, error) {
 	s, err := r.cluster.connect()
 	if err != nil {
 		return install.Cluster{}, nil, err
@@ -96,14 +96,14 @@ Chart values come from these environment variables, then --values, then --set, t
 `
 
 func newInstall() *cobra.Command {
-	var r releasing
+	var r releaseOptions
 	var request install.Request
 	var settings install.ValueSources
 	var dryRun bool
 	cmd := &cobra.Command{
 		Use:   "install",
 		Short: "Install or upgrade the agents in a cluster, and verify them",
-		Long:  installHelp + variables(),
+		Long:  installHelp + variablesHelp(),
 		Example: `  node-mounts install --claim datalayer-shared-fs
   node-mounts install --claim datalayer-shared-fs --operator datalayer/datalayer-operator
   node-mounts install --claim datalayer-shared-fs --dry-run >manifests.yaml`,
@@ -112,7 +112,7 @@ func newInstall() *cobra.Command {
 			if dryRun && cmd.Flags().Changed("output") {
 				return cmdline.Usage(errors.New("--dry-run writes manifests and cannot be combined with -o"), "")
 			}
-			half, err := r.half()
+			operator, err := r.validate()
 			if err != nil {
 				return err
 			}
@@ -127,7 +127,7 @@ func newInstall() *cobra.Command {
 			if request.Chart, err = charts.NodeMounts(); err != nil {
 				return fmt.Errorf("reading the embedded chart: %w", err)
 			}
-			request.Namespace, request.Values, request.Timeout, request.Operator = r.cluster.namespace, values, r.timeout, half
+			request.Namespace, request.Values, request.Timeout, request.Operator = r.cluster.namespace, values, r.timeout, operator
 			if dryRun {
 				text, err := install.Render(cmd.Context(), request.Chart, request.Namespace, values)
 				fmt.Fprint(cmd.OutOrStdout(), text)
@@ -139,8 +139,8 @@ func newInstall() *cobra.Command {
 			return r.install(cmd, request)
 		},
 	}
-	r.bind(cmd, "NAMESPACE/DEPLOYMENT[/CONTAINER] in which to enable the gateway once the checks pass")
-	bindValues(cmd, &settings)
+	r.addFlags(cmd, "NAMESPACE/DEPLOYMENT[/CONTAINER] in which to enable the gateway once the checks pass")
+	addValueFlags(cmd, &settings)
 	f := cmd.Flags()
 	f.BoolVar(&request.ResetValues, "reset-values", false, "discard the values of the installed release")
 	f.BoolVar(&request.CreateNamespace, "create-namespace", false, "create the served namespaces that do not exist")
@@ -152,7 +152,7 @@ func newInstall() *cobra.Command {
 }
 
 // addValueFlags adds the flags that set chart values.
-func bindValues(cmd *cobra.Command, settings *install.ValueSources) {
+func addValueFlags(cmd *cobra.Command, settings *install.ValueSources) {
 	f := cmd.Flags()
 	f.StringVar(&settings.Claim, "claim", "", "shared claim to mount; enables the gateway")
 	f.StringArrayVar(&settings.Set, "set", nil, "set a chart value, as name.of.value=text; may be repeated")
@@ -162,7 +162,7 @@ func bindValues(cmd *cobra.Command, settings *install.ValueSources) {
 }
 
 // variablesHelp lists the environment variables for the help text.
-func variables() string {
+func variablesHelp() string {
 	var b strings.Builder
 	for _, v := range install.Variables() {
 		to := v.Value
@@ -178,7 +178,7 @@ func variables() string {
 	return strings.TrimSuffix(b.String(), "\n")
 }
 
-func (r *releasing) install(cmd *cobra.Command, request install.Request) error {
+func (r *releaseOptions) install(cmd *cobra.Command, request install.Request) error {
 	c, session, err := r.open(cmd)
 	if err != nil {
 		return err
@@ -191,26 +191,26 @@ func (r *releasing) install(cmd *cobra.Command, request install.Request) error {
 		if s.OpenGrants {
 			flags += " --open-grants"
 		}
-		return verify.Evaluate(verify.Gather(ctx, verify.Cluster{API: c.Client, Agents: askedAgents{c.Agents}, Settings: s})), nil
+		return verify.Evaluate(verify.Gather(ctx, verify.Cluster{API: c.Client, Agents: verifyAgents{c.Agents}, Settings: s})), nil
 	}
 	// The first Ctrl-C cancels the context. Ignore further ones, so that the command can report the
 	// state of the release.
-	again := make(chan os.Signal, 1)
-	signal.Notify(again, os.Interrupt, syscall.SIGTERM)
-	defer signal.Stop(again)
+	ignored := make(chan os.Signal, 1)
+	signal.Notify(ignored, os.Interrupt, syscall.SIGTERM)
+	defer signal.Stop(ignored)
 	report, err := c.Install(cmd.Context(), request)
 	if werr := r.writeReport(cmd.OutOrStdout(), report, err); werr != nil {
 		return werr
 	}
-	if err == nil && r.form == formatText {
+	if err == nil && r.format == formatText {
 		fmt.Fprintf(cmd.OutOrStdout(), "Next, try it on every node: %s verify --probe%s\n", cmd.Root().CommandPath(), flags)
 	}
 	return err
 }
 
-func (r *releasing) writeReport(out io.Writer, report install.Report, err error) error {
-	if r.form == formatJSON {
-		return writeDocument(out, r.form, report)
+func (r *releaseOptions) writeReport(out io.Writer, report install.Report, err error) error {
+	if r.format == formatJSON {
+		return writeDocument(out, r.format, report)
 	}
 	for _, part := range []struct {
 		title string
@@ -242,14 +242,14 @@ func writeRows(out io.Writer, title string, rows []install.Row) error {
 	if len(rows) == 0 {
 		return nil
 	}
-	results := together(rows)
+	results := groupResults(rows)
 	if err := writeResults(out, strings.ToUpper(title), results); err != nil {
 		return err
 	}
 	var todo []string
 	for _, row := range results {
 		if row.Hint != "" && (row.Status == verify.Fail || row.Status == verify.Warn) {
-			where := strings.TrimSuffix(row.Check+", "+row.on(), ", ")
+			where := strings.TrimSuffix(row.Check+", "+row.nodeList(), ", ")
 			todo = append(todo, cmdline.Sanitize("  "+where+": "+row.Hint))
 		}
 	}

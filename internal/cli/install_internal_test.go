@@ -21,7 +21,7 @@ func TestTheInstallReportHasTablesFollowedByHints(t *testing.T) {
 		Checks: []install.Row{{Check: "Agent", Node: "two", Status: verify.OK, Hint: "not told: it is well"}},
 	}
 	var out strings.Builder
-	r := releasing{form: formatText}
+	r := releaseOptions{format: formatText}
 	if err := r.writeReport(&out, report, nil); err != nil {
 		t.Fatal(err)
 	}

@@ -18,16 +18,16 @@ import (
 )
 
 // verifyOptions holds the flags of the verify command.
-type verification struct {
+type verifyOptions struct {
 	clusterFlags
 	settings verify.Settings
-	form     outputFormat
+	format   outputFormat
 	json     bool
-	probe    probing
+	probe    probeOptions
 }
 
 func newVerify() *cobra.Command {
-	var v verification
+	var v verifyOptions
 	cmd := &cobra.Command{
 		Use:   "verify",
 		Short: "Check that mounts reach Pods, and that only authorized writers can grant them",
@@ -46,11 +46,11 @@ writes to it, restarts the container, revokes the grant, and deletes the Pod.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return v.run(cmd) },
 	}
 	v.bind(cmd)
-	v.form.addFlag(cmd, formatTable, formatJSON, formatYAML)
+	v.format.addFlag(cmd, formatTable, formatJSON, formatYAML)
 	return cmd
 }
 
-func (v *verification) bind(cmd *cobra.Command) {
+func (v *verifyOptions) bind(cmd *cobra.Command) {
 	v.clusterFlags.addFlags(cmd)
 	f := cmd.Flags()
 	f.Lookup("namespace").Usage = "namespace of the runtimes; defaults to those that the agents serve"
@@ -65,18 +65,18 @@ func (v *verification) bind(cmd *cobra.Command) {
 	f.StringSliceVar(&s.Companions, "companion", []string{client.DefaultCompanion}, "containers that run no user code and may have a token")
 	f.StringVar(&s.Volume, "volume-name", "", "name of the gateway volume; defaults to the agents' setting")
 	f.BoolVar(&v.json, "json", false, "the same as -o json")
-	v.probe.bind(cmd)
+	v.probe.addFlags(cmd)
 }
 
-func (v *verification) run(cmd *cobra.Command) error {
+func (v *verifyOptions) run(cmd *cobra.Command) error {
 	if v.json {
-		if f := cmd.Flags().Lookup("output"); f.Changed && v.form != formatJSON {
-			return cmdline.Usage(fmt.Errorf("--json and -o %s are mutually exclusive", v.form), "")
+		if f := cmd.Flags().Lookup("output"); f.Changed && v.format != formatJSON {
+			return cmdline.Usage(fmt.Errorf("--json and -o %s are mutually exclusive", v.format), "")
 		}
-		v.form = formatJSON
+		v.format = formatJSON
 	}
 	for _, err := range []error{
-		v.probe.check(),
+		v.probe.validate(),
 		checkNamespace("--agent-namespace", v.settings.AgentNamespace), checkNamespace("--operator-namespace", v.settings.OperatorNamespace),
 	} {
 		if err != nil {
@@ -91,21 +91,21 @@ func (v *verification) run(cmd *cobra.Command) error {
 	if err != nil {
 		return err
 	}
-	cluster := verify.Cluster{API: s.client, Agents: askedAgents{s.agents(v.settings.AgentNamespace)}, Settings: v.settings}
+	cluster := verify.Cluster{API: s.client, Agents: verifyAgents{s.agents(v.settings.AgentNamespace)}, Settings: v.settings}
 	ctx := cmd.Context()
 	facts := verify.Gather(ctx, cluster)
-	if err := unusableFacts(ctx, facts); err != nil {
+	if err := connectionError(ctx, facts); err != nil {
 		return err
 	}
-	report := findings{Results: verify.Evaluate(facts)}
+	report := verifyReport{Results: verify.Evaluate(facts)}
 	var probed error
-	if v.probe.on {
+	if v.probe.enabled {
 		report.Probe, probed = v.probe.run(ctx, cmd.ErrOrStderr(), cluster, s.config, facts)
 	}
 	report.count()
 	interrupted := errors.Is(probed, context.Canceled)
 	report.OK = report.OK && !interrupted // an incomplete run is not ok
-	if err := report.write(cmd.OutOrStdout(), cmd.ErrOrStderr(), v.form); err != nil {
+	if err := report.write(cmd.OutOrStdout(), cmd.ErrOrStderr(), v.format); err != nil {
 		return err
 	}
 	errs := failures(slices.Concat(report.Results, report.Probe), cmdline.CheckFailed)
@@ -123,7 +123,7 @@ func (v *verification) run(cmd *cobra.Command) error {
 
 // connectionError returns an error if the API server could not be queried at all, which is not a
 // result of the checks.
-func unusableFacts(ctx context.Context, f verify.Facts) error {
+func connectionError(ctx context.Context, f verify.Facts) error {
 	err := f.DaemonSets.Err
 	var status apierrors.APIStatus
 	switch {
@@ -138,30 +138,30 @@ func unusableFacts(ctx context.Context, f verify.Facts) error {
 }
 
 // verifyAgents adapts agentclient.Interface to verify.Agents.
-type askedAgents struct {
-	fleet agentclient.Interface
+type verifyAgents struct {
+	client agentclient.Interface
 }
 
 // Nodes implements verify.Agents. It omits nodes without an agent, because verify decides itself
 // which nodes need one.
-func (a askedAgents) Nodes(ctx context.Context) ([]verify.AgentResponse, error) {
-	found, err := a.fleet.List(ctx)
+func (a verifyAgents) Nodes(ctx context.Context) ([]verify.AgentResponse, error) {
+	found, err := a.client.List(ctx)
 	if err != nil {
 		return nil, err
 	}
 	agents := slices.DeleteFunc(found.Agents, func(a agentclient.Agent) bool { return a.Pod == "" })
 	var nodes []verify.AgentResponse
-	for _, answer := range agentclient.DescribeAll(ctx, a.fleet, agents, agentclient.DefaultTimeout) {
-		n := verify.AgentResponse{Node: answer.Node, Pod: answer.Pod, Ready: answer.Ready, View: answer.View, Err: answer.Err}
+	for _, resp := range agentclient.DescribeAll(ctx, a.client, agents, agentclient.DefaultTimeout) {
+		n := verify.AgentResponse{Node: resp.Node, Pod: resp.Pod, Ready: resp.Ready, View: resp.View, Err: resp.Err}
 		var exit exec.CodeExitError
 		switch {
-		case answer.Err == nil:
-		case errors.Is(answer.Err, agentclient.ErrForbidden): // drop the Pod's name, so that all nodes share one row
+		case resp.Err == nil:
+		case errors.Is(resp.Err, agentclient.ErrForbidden): // drop the Pod's name, so that all nodes share one row
 			n.Err = agentclient.ErrForbidden
-		case errors.As(answer.Err, &exit) && exit.Code == cmdline.ExitError: // the exec worked, but the agent's endpoint did not respond
-			n.Err = fmt.Errorf("%w: %w", verify.ErrNoGateway, answer.Err)
-		case !answer.Ready && answer.Reason != "":
-			n.Err = fmt.Errorf("%s: %w", answer.Reason, answer.Err)
+		case errors.As(resp.Err, &exit) && exit.Code == cmdline.ExitError: // the exec worked, but the agent's endpoint did not respond
+			n.Err = fmt.Errorf("%w: %w", verify.ErrNoGateway, resp.Err)
+		case !resp.Ready && resp.Reason != "":
+			n.Err = fmt.Errorf("%s: %w", resp.Reason, resp.Err)
 		}
 		nodes = append(nodes, n)
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // verifyReport is the output of the verify command.
-type findings struct {
+type verifyReport struct {
 	OK bool `json:"ok"`
 	// Summary counts checks, each by its worst result.
 	Summary map[verify.Status]int `json:"summary"`
@@ -20,7 +20,7 @@ type findings struct {
 	Probe   []verify.Result       `json:"probe,omitempty"`
 }
 
-func (f *findings) count() {
+func (f *verifyReport) count() {
 	byCheck := map[string][]verify.Result{}
 	for _, r := range slices.Concat(f.Results, f.Probe) {
 		byCheck[r.Check] = append(byCheck[r.Check], r)
@@ -33,19 +33,19 @@ func (f *findings) count() {
 }
 
 // writeResults writes a table of checks.
-func writeResults(out io.Writer, title string, results []group) error {
+func writeResults(out io.Writer, title string, results []resultGroup) error {
 	var rows [][]string
 	for _, r := range results {
-		rows = append(rows, []string{r.Check, string(r.Status), r.on(), r.Detail})
+		rows = append(rows, []string{r.Check, string(r.Status), r.nodeList(), r.Detail})
 	}
 	return writeTable(out, []string{title, "STATUS", "NODE", "DETAIL"}, rows)
 }
 
-func (f *findings) write(out, errOut io.Writer, form outputFormat) error {
+func (f *verifyReport) write(out, errOut io.Writer, form outputFormat) error {
 	if form.structured() {
 		return writeDocument(out, form, f)
 	}
-	results := together(f.Results)
+	results := groupResults(f.Results)
 	if err := writeResults(out, "CHECK", results); err != nil {
 		return err
 	}
@@ -73,46 +73,46 @@ func (f *findings) write(out, errOut io.Writer, form outputFormat) error {
 }
 
 // verdict returns the closing sentence, or "" if the run was interrupted.
-func (f *findings) verdict() string {
-	nodes, bad, why := map[string]bool{}, map[string]bool{}, ""
+func (f *verifyReport) verdict() string {
+	nodes, failedNodes, reason := map[string]bool{}, map[string]bool{}, ""
 	for _, r := range slices.Concat(f.Results, f.Probe) {
 		nodes[r.Node] = true
 		if r.Status == verify.Fail {
-			bad[r.Node] = true
-			why = cmp.Or(why, strings.TrimPrefix(r.Node+": ", ": ")+r.Check+": "+r.Detail)
+			failedNodes[r.Node] = true
+			reason = cmp.Or(reason, strings.TrimPrefix(r.Node+": ", ": ")+r.Check+": "+r.Detail)
 		}
 	}
 	delete(nodes, "")
-	delete(bad, "")
+	delete(failedNodes, "")
 	switch {
 	case f.OK:
 		return fmt.Sprintf("This cluster is ready: %d of %s.", len(nodes), cmdline.Plural(len(nodes), "node", "nodes"))
-	case len(bad) > 0:
-		return fmt.Sprintf("This cluster is not ready: %d of %s cannot serve. The first reason: %s", len(bad), cmdline.Plural(len(nodes), "node", "nodes"), why)
-	case why != "":
-		return "This cluster is not ready: " + why
+	case len(failedNodes) > 0:
+		return fmt.Sprintf("This cluster is not ready: %d of %s cannot serve. The first reason: %s", len(failedNodes), cmdline.Plural(len(nodes), "node", "nodes"), reason)
+	case reason != "":
+		return "This cluster is not ready: " + reason
 	}
 	return ""
 }
 
 // resultGroup is a result that several nodes share.
-type group struct {
+type resultGroup struct {
 	verify.Result
 	nodes []string
 }
 
 // groupResults merges results that differ only in their node.
-func together(results []verify.Result) []group {
-	var groups []group
-	at := map[verify.Result]int{}
+func groupResults(results []verify.Result) []resultGroup {
+	var groups []resultGroup
+	index := map[verify.Result]int{}
 	for _, r := range results {
 		key := r
 		key.Node = ""
-		i, there := at[key]
-		if !there {
+		i, exists := index[key]
+		if !exists {
 			i = len(groups)
-			at[key] = i
-			groups = append(groups, group{Result: key})
+			index[key] = i
+			groups = append(groups, resultGroup{Result: key})
 		}
 		if r.Node != "" {
 			groups[i].nodes = append(groups[i].nodes, r.Node)
@@ -122,13 +122,13 @@ func together(results []verify.Result) []group {
 }
 
 // nodeList formats the group's nodes. Several healthy nodes are only counted.
-func (g group) on() string {
-	const few = 3
+func (g resultGroup) nodeList() string {
+	const limit = 3
 	switch n := len(g.nodes); {
-	case n <= few && g.Status != verify.OK, n == 1:
+	case n <= limit && g.Status != verify.OK, n == 1:
 		return strings.Join(g.nodes, ",")
 	case g.Status != verify.OK:
-		return fmt.Sprintf("%s and %d more", strings.Join(g.nodes[:few], ","), n-few)
+		return fmt.Sprintf("%s and %d more", strings.Join(g.nodes[:limit], ","), n-limit)
 	case n == 0:
 		return ""
 	default:
@@ -139,12 +139,12 @@ func (g group) on() string {
 // failures returns an error for each failed check. with attaches the hint and the exit code.
 func failures(results []verify.Result, with func(err error, hint string) error) cmdline.ErrorList {
 	var failed cmdline.ErrorList
-	for _, r := range together(results) {
+	for _, r := range groupResults(results) {
 		if r.Status != verify.Fail {
 			continue
 		}
 		what := r.Detail
-		if on := r.on(); on != "" {
+		if on := r.nodeList(); on != "" {
 			what = on + ": " + what
 		}
 		failed = append(failed, with(fmt.Errorf("%s: %s", r.Check, what), r.Hint))

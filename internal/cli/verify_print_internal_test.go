@@ -13,7 +13,7 @@ func TestTheSummaryUsesTheSingularForOneCheck(t *testing.T) {
 		"\n1 check: 1 ok,":  {{Check: "a", Status: verify.OK}},
 		"\n2 checks: 2 ok,": {{Check: "a", Status: verify.OK}, {Check: "b", Status: verify.OK}},
 	} {
-		f := &findings{Results: results}
+		f := &verifyReport{Results: results}
 		f.count()
 		var out strings.Builder
 		if err := f.write(&out, io.Discard, formatText); err != nil || !strings.Contains(out.String(), want) {
@@ -33,7 +33,7 @@ func TestAVerificationEndsWithOneSentence(t *testing.T) {
 		"This cluster is not ready: 1 of 2 nodes cannot serve. The first reason: two: mounts: private": {ok, on("one", verify.OK), on("two", verify.Fail)},
 		"This cluster is not ready: mounts: private":                                                   {ok, on("one", verify.OK), on("", verify.Fail)},
 	} {
-		f := &findings{Results: results}
+		f := &verifyReport{Results: results}
 		f.count()
 		var out strings.Builder
 		if err := f.write(&out, io.Discard, formatText); err != nil || !strings.HasSuffix(out.String(), "\n"+want+"\n") {

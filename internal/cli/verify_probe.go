@@ -22,36 +22,36 @@ import (
 const defaultProbeTimeout = 2 * time.Minute
 
 // probeOptions holds --probe and its related flags.
-type probing struct {
-	on    bool
-	nodes []string
-	image string
-	bound time.Duration
+type probeOptions struct {
+	enabled bool
+	nodes   []string
+	image   string
+	timeout time.Duration
 }
 
-func (p *probing) bind(cmd *cobra.Command) {
+func (p *probeOptions) addFlags(cmd *cobra.Command) {
 	f := cmd.Flags()
-	f.BoolVar(&p.on, "probe", false, "test each node: create a Pod, grant it a directory, use it, and clean up")
+	f.BoolVar(&p.enabled, "probe", false, "test each node: create a Pod, grant it a directory, use it, and clean up")
 	f.StringSliceVar(&p.nodes, "node", nil, "probe only these nodes")
 	f.StringVar(&p.image, "probe-image", "", "image of the probe's Pod, with sh, cat and ls; defaults to the agent's image")
-	f.DurationVar(&p.bound, "probe-timeout", defaultProbeTimeout, "how long one step of the probe may take")
+	f.DurationVar(&p.timeout, "probe-timeout", defaultProbeTimeout, "how long one step of the probe may take")
 }
 
-func (p *probing) check() error {
+func (p *probeOptions) validate() error {
 	switch {
-	case !p.on && (len(p.nodes) > 0 || p.image != ""):
+	case !p.enabled && (len(p.nodes) > 0 || p.image != ""):
 		return cmdline.Usage(errors.New("--node and --probe-image require --probe"), "")
-	case p.bound <= 0:
-		return cmdline.Usage(fmt.Errorf("--probe-timeout must be positive, got %s", p.bound), "")
+	case p.timeout <= 0:
+		return cmdline.Usage(fmt.Errorf("--probe-timeout must be positive, got %s", p.timeout), "")
 	}
 	return nil
 }
 
 // run probes the nodes and prints each step as it finishes. If interrupted, it cleans up and
 // returns the results so far with the context's error.
-func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, cfg *rest.Config, f verify.Facts) ([]verify.Result, error) {
+func (p *probeOptions) run(ctx context.Context, errOut io.Writer, c verify.Cluster, cfg *rest.Config, f verify.Facts) ([]verify.Result, error) {
 	probe := verify.NewProbe(f)
-	probe.API, probe.Exec, probe.StepTimeout = c.API, containers{agentclient.Executor{Client: c.API, Config: cfg}}, p.bound
+	probe.API, probe.Exec, probe.StepTimeout = c.API, probeExecutor{agentclient.Executor{Client: c.API, Config: cfg}}, p.timeout
 	if p.image != "" {
 		probe.Image, probe.PullPolicy = p.image, ""
 	}
@@ -79,19 +79,19 @@ func (p *probing) run(ctx context.Context, errOut io.Writer, c verify.Cluster, c
 }
 
 // probeExecutor runs the probe's commands.
-type containers struct{ agentclient.Executor }
+type probeExecutor struct{ agentclient.Executor }
 
 // maxOutput limits a command's output, of which mountinfo is the longest.
 const maxOutput = 8 << 20
 
 // Run implements verify.Executor.
-func (c containers) Run(ctx context.Context, namespace, pod, container string, command ...string) (string, error) {
-	out, complaint := &agentclient.LimitedBuffer{Limit: maxOutput}, &agentclient.LimitedBuffer{Limit: maxOutput}
+func (c probeExecutor) Run(ctx context.Context, namespace, pod, container string, command ...string) (string, error) {
+	out, stderr := &agentclient.LimitedBuffer{Limit: maxOutput}, &agentclient.LimitedBuffer{Limit: maxOutput}
 	in := agentclient.ContainerRef{Namespace: namespace, Pod: pod, Container: container}
-	err := c.Exec(ctx, in, command, agentclient.Streams{Out: out, Err: complaint})
+	err := c.Exec(ctx, in, command, agentclient.Streams{Out: out, Err: stderr})
 	var exit exec.CodeExitError
 	if errors.As(err, &exit) {
-		return out.String(), &verify.ExitError{Status: exit.Code, Stderr: complaint.String()}
+		return out.String(), &verify.ExitError{Status: exit.Code, Stderr: stderr.String()}
 	}
 	if err != nil {
 		return "", fmt.Errorf("run a command in %s/%s: %w", namespace, pod, err)

@@ -25,19 +25,19 @@ const forbiddenHint = "install as a cluster administrator: the chart has cluster
 
 // apply has Helm install or upgrade the release and wait until its objects are ready.
 // Meanwhile it prints the events that explain a delay.
-func (c Cluster) apply(ctx context.Context, r Request, p *plan, report *Report) error {
-	if p.unchanged {
-		c.progressf("nothing to change: revision %d is up to date", p.last.Version)
-		report.Revision, report.Change = p.last.Version, Unchanged
+func (c Cluster) apply(ctx context.Context, r Request, pl *plan, report *Report) error {
+	if pl.unchanged {
+		c.progressf("nothing to change: revision %d is up to date", pl.last.Version)
+		report.Revision, report.Change = pl.last.Version, Unchanged
 	} else {
-		c.progressf("applying %s and waiting up to %s for the Pods", cmdline.Plural(len(p.objects), "object", "objects"), r.Timeout)
+		c.progressf("applying %s and waiting up to %s for the Pods", cmdline.Plural(len(pl.objects), "object", "objects"), r.Timeout)
 	}
-	stopEvents := c.reportEvents(ctx, p.agent)
-	rel, err := c.Helm.applyAndWait(ctx, r, p)
+	stopEvents := c.reportEvents(ctx, pl.agent)
+	rel, err := c.Helm.applyAndWait(ctx, r, pl)
 	problems := stopEvents()
 	if rel != nil {
 		report.Revision, report.Change = rel.Version, Installed
-		if installed(p.last) {
+		if installed(pl.last) {
 			report.Change = Upgraded
 		}
 	}
@@ -55,20 +55,20 @@ func (c Cluster) apply(ctx context.Context, r Request, p *plan, report *Report) 
 		reason := strings.TrimSuffix(err.Error(), "\n"+context.DeadlineExceeded.Error())
 		errs = append(cmdline.ErrorList{fmt.Errorf("%w (--timeout %s): %s", ErrTimeout, r.Timeout, reason)}, problems...)
 		// Only the checks show why a running agent is not ready, and a rollback replaces it.
-		_ = c.verify(ctx, r, p, report)
+		_ = c.verify(ctx, r, pl, report)
 	}
 	if rel != nil && rel.Info.Status == common.StatusFailed {
-		errs = append(errs, c.Helm.rollBack(rel, p, notReady))
+		errs = append(errs, c.Helm.rollBack(rel, pl, notReady))
 	}
 	return errs
 }
 
 // applyAndWait returns the new revision, or nil if none was created.
-func (h *Helm) applyAndWait(ctx context.Context, r Request, p *plan) (*release.Release, error) {
-	if !p.unchanged {
-		return h.run(ctx, r, p, action.DryRunNone)
+func (h *Helm) applyAndWait(ctx context.Context, r Request, pl *plan) (*release.Release, error) {
+	if !pl.unchanged {
+		return h.run(ctx, r, pl, action.DryRunNone)
 	}
-	objects, err := h.cfg.KubeClient.Build(strings.NewReader(p.last.Manifest), false)
+	objects, err := h.cfg.KubeClient.Build(strings.NewReader(pl.last.Manifest), false)
 	if err != nil {
 		return nil, err
 	}
@@ -114,14 +114,14 @@ func computeStatus(u *unstructured.Unstructured) (*status.Result, error) {
 // Helm's RollbackOnFailure is not used because it cannot be made conditional. It would
 // also run after Ctrl-C, remove agents that already have mounts, and delete the relay's
 // claim.
-func (h *Helm) rollBack(failed *release.Release, p *plan, applied bool) error {
+func (h *Helm) rollBack(failed *release.Release, pl *plan, applied bool) error {
 	keep := func(reason string) error {
 		return cmdline.WithHint(fmt.Errorf("revision %d stays applied: %s", failed.Version, reason),
 			fmt.Sprintf("fix the cause and run this command again, or remove the release: `node-mounts uninstall -n %s`", h.namespace))
 	}
 	found, err := h.cfg.Releases.Deployed(ReleaseName)
 	switch {
-	case errors.Is(err, driver.ErrNoDeployedReleases) && (applied || installed(p.last)):
+	case errors.Is(err, driver.ErrNoDeployedReleases) && (applied || installed(pl.last)):
 		// Do not uninstall: the agents on some nodes may have mounts by now.
 		return keep("there is no working revision to roll back to")
 	case errors.Is(err, driver.ErrNoDeployedReleases):
@@ -137,7 +137,7 @@ func (h *Helm) rollBack(failed *release.Release, p *plan, applied bool) error {
 	if err != nil {
 		return err
 	}
-	if applied && len(unsafeChanges(p.allValues, targetValues))+len(servedNamespaces(p.allValues).without(servedNamespaces(targetValues))) > 0 {
+	if applied && len(unsafeChanges(pl.allValues, targetValues))+len(servedNamespaces(pl.allValues).without(servedNamespaces(targetValues))) > 0 {
 		return keep("after a rollback, the agents would not find the mounts created during the wait")
 	}
 	rollback := action.NewRollback(h.cfg)

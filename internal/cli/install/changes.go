@@ -15,17 +15,17 @@ func diffValues(before, after map[string]any, prefix string) []string {
 	maps.Copy(both, after)
 	for _, key := range slices.Sorted(maps.Keys(both)) {
 		name := prefix + key
-		from, deep := before[key].(map[string]any)
-		to, deeper := after[key].(map[string]any)
-		if deep || deeper {
+		from, oldIsMap := before[key].(map[string]any)
+		to, newIsMap := after[key].(map[string]any)
+		if oldIsMap || newIsMap {
 			out = append(out, diffValues(from, to, name+".")...)
 			continue
 		}
-		if was, is := formatValue(before[key]), formatValue(after[key]); was != is {
+		if oldValue, newValue := formatValue(before[key]), formatValue(after[key]); oldValue != newValue {
 			if mayContainSecret(name) {
-				was, is = "(not shown)", "(not shown)"
+				oldValue, newValue = "(not shown)", "(not shown)"
 			}
-			out = append(out, fmt.Sprintf("%s: %s -> %s", name, was, is))
+			out = append(out, fmt.Sprintf("%s: %s -> %s", name, oldValue, newValue))
 		}
 	}
 	return out

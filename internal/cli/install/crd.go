@@ -32,8 +32,8 @@ func (h *Helm) crds() (metadata.ResourceInterface, error) {
 // orphanedCRD returns the CRD if this release should install it and an uninstalled one
 // still owns it, and nil otherwise. The chart leaves another release's CRD alone, so it
 // would never be upgraded again.
-func (c Cluster) orphanedCRD(ctx context.Context, t *plan) (*metav1.PartialObjectMetadata, error) {
-	if lookupValue(t.allValues, "controller.enabled") != true || lookupValue(t.allValues, "controller.crds") != true {
+func (c Cluster) orphanedCRD(ctx context.Context, pl *plan) (*metav1.PartialObjectMetadata, error) {
+	if lookupValue(pl.allValues, "controller.enabled") != true || lookupValue(pl.allValues, "controller.crds") != true {
 		return nil, nil
 	}
 	crds, err := c.Helm.crds()
@@ -68,15 +68,15 @@ func (c Cluster) orphanedCRD(ctx context.Context, t *plan) (*metav1.PartialObjec
 }
 
 // adoptCRD makes this release the owner of an orphaned CRD. Its objects are not touched.
-func (c Cluster) adoptCRD(ctx context.Context, t *plan) error {
-	if t.orphanedCRD == nil {
+func (c Cluster) adoptCRD(ctx context.Context, pl *plan) error {
+	if pl.orphanedCRD == nil {
 		return nil
 	}
 	crds, err := c.Helm.crds()
 	if err != nil {
 		return err
 	}
-	c.progressf("adopting the CRD of the uninstalled release in %s", t.orphanedCRD.Annotations[agentclient.ReleaseNamespaceAnnotation])
+	c.progressf("adopting the CRD of the uninstalled release in %s", pl.orphanedCRD.Annotations[agentclient.ReleaseNamespaceAnnotation])
 	patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: %q, %q: %q}}}`, releaseNameAnnotation, ReleaseName, agentclient.ReleaseNamespaceAnnotation, c.Helm.namespace)
 	if _, err := crds.Patch(ctx, crdName, types.MergePatchType, []byte(patch), metav1.PatchOptions{FieldManager: kube.ManagedFieldsManager}); err != nil {
 		return fmt.Errorf("adopting the CRD %s: %w", crdName, err)

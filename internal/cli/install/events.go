@@ -42,14 +42,14 @@ func (c Cluster) reportEvents(ctx context.Context, agent *appsv1.DaemonSet) (sto
 		return events
 	}
 	pollCtx, cancel := context.WithCancel(ctx)
-	done := make(chan struct{})
+	report := make(chan struct{})
 	go func() {
-		defer close(done)
+		defer close(report)
 		wait.UntilWithContext(pollCtx, func(ctx context.Context) { poll(ctx) }, c.interval())
 	}()
 	return func() []error {
 		cancel()
-		<-done
+		<-report
 		events := poll(ctx)
 		var errs []error
 		for _, e := range events[max(0, len(events)-maxEventsInError):] {

@@ -88,61 +88,61 @@ func (c Cluster) prepare(ctx context.Context, r Request) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &plan{values: r.Values}
-	if _, err = coalesceAndValidate(loaded, t.values); err != nil { // fail before the first request
+	pl := &plan{values: r.Values}
+	if _, err = coalesceAndValidate(loaded, pl.values); err != nil { // fail before the first request
 		return nil, err
 	}
-	if t.last, err = h.lastRevision(); err != nil {
+	if pl.last, err = h.lastRevision(); err != nil {
 		return nil, err
 	}
-	if installed(t.last) && !r.ResetValues {
-		t.values = loader.MergeMaps(t.last.Config, t.values)
+	if installed(pl.last) && !r.ResetValues {
+		pl.values = loader.MergeMaps(pl.last.Config, pl.values)
 	}
-	if t.values, err = c.withInstaller(ctx, t.values); err != nil {
+	if pl.values, err = c.withInstaller(ctx, pl.values); err != nil {
 		return nil, err
 	}
-	if t.allValues, err = coalesceAndValidate(loaded, t.values); err != nil {
+	if pl.allValues, err = coalesceAndValidate(loaded, pl.values); err != nil {
 		return nil, err
 	}
-	if err := checkEffective(r.Values, t.allValues); err != nil {
+	if err := checkEffective(r.Values, pl.allValues); err != nil {
 		return nil, err
 	}
-	if installed(t.last) {
-		if err := h.recoverUnfinished(t.last, r.Timeout); err != nil {
+	if installed(pl.last) {
+		if err := h.recoverUnfinished(pl.last, r.Timeout); err != nil {
 			return nil, err
 		}
-		if err := t.compare(loaded); err != nil {
+		if err := pl.compare(loaded); err != nil {
 			return nil, err
 		}
 	}
-	t.settings = settingsFromValues(t.allValues, h.namespace)
-	result, err := h.run(ctx, r, t, action.DryRunServer)
+	pl.settings = settingsFromValues(pl.allValues, h.namespace)
+	result, err := h.run(ctx, r, pl, action.DryRunServer)
 	if err != nil {
-		return nil, c.renderError(ctx, t, err)
+		return nil, c.renderError(ctx, pl, err)
 	}
-	if t.objects, err = parseManifest(result.Manifest, h.namespace); err != nil {
+	if pl.objects, err = parseManifest(result.Manifest, h.namespace); err != nil {
 		return nil, err
 	}
-	if t.agent, err = findAgent(t.objects); err != nil {
+	if pl.agent, err = findAgent(pl.objects); err != nil {
 		return nil, err
 	}
-	if t.orphanedCRD, err = c.orphanedCRD(ctx, t); err != nil {
+	if pl.orphanedCRD, err = c.orphanedCRD(ctx, pl); err != nil {
 		return nil, err
 	}
-	if len(t.changes) == 0 && t.orphanedCRD == nil {
-		t.unchanged, err = h.upToDate(ctx, t.last, result)
+	if len(pl.changes) == 0 && pl.orphanedCRD == nil {
+		pl.unchanged, err = h.upToDate(ctx, pl.last, result)
 	}
-	return t, err
+	return pl, err
 }
 
 // compare records the differences from the installed release.
-func (t *plan) compare(c *chart.Chart) (err error) {
-	if t.oldSettings, t.oldValues, err = releaseSettings(t.last); err != nil {
+func (pl *plan) compare(c *chart.Chart) (err error) {
+	if pl.oldSettings, pl.oldValues, err = releaseSettings(pl.last); err != nil {
 		return err
 	}
-	t.changes = diffValues(t.oldValues, t.allValues, "")
-	if was, is := t.last.Chart.Metadata.Version, c.Metadata.Version; was != is {
-		t.changes = append([]string{"version: " + was + " -> " + is}, t.changes...)
+	pl.changes = diffValues(pl.oldValues, pl.allValues, "")
+	if before, after := pl.last.Chart.Metadata.Version, c.Metadata.Version; before != after {
+		pl.changes = append([]string{"version: " + before + " -> " + after}, pl.changes...)
 	}
 	return nil
 }
@@ -160,7 +160,7 @@ func settingsFromValues(all map[string]any, namespace string) Serving {
 }
 
 // renderError adds a hint and an exit code to the error of a dry run.
-func (c Cluster) renderError(ctx context.Context, t *plan, err error) error {
+func (c Cluster) renderError(ctx context.Context, pl *plan, err error) error {
 	if apierrors.IsForbidden(err) {
 		return cmdline.WithHint(err, forbiddenHint)
 	}
@@ -172,7 +172,7 @@ func (c Cluster) renderError(ctx context.Context, t *plan, err error) error {
 	}
 	if rejected := templateError(err); rejected.Error() != err.Error() {
 		// A plain `install` fails here, for lack of a claim, if -n was forgotten.
-		if others := c.otherReleaseNamespaces(ctx); !installed(t.last) && len(others) > 0 {
+		if others := c.otherReleaseNamespaces(ctx); !installed(pl.last) && len(others) > 0 {
 			return cmdline.Usage(rejected, fmt.Sprintf("the release is installed in namespace %s: to upgrade it, add -n %s", strings.Join(others, ", "), others[0]))
 		}
 		return cmdline.Usage(rejected, valuesHint)
@@ -223,7 +223,7 @@ func installed(last *release.Release) bool {
 // run installs or upgrades the release and, except in a dry run, waits until it is ready.
 // With an error it also returns the new revision if there is one. The caller must have
 // validated the values.
-func (h *Helm) run(ctx context.Context, r Request, t *plan, dry action.DryRunStrategy) (*release.Release, error) {
+func (h *Helm) run(ctx context.Context, r Request, pl *plan, dry action.DryRunStrategy) (*release.Release, error) {
 	c, err := loadChart(r.Chart) // Helm modifies the chart
 	if err != nil {
 		return nil, err
@@ -236,14 +236,14 @@ func (h *Helm) run(ctx context.Context, r Request, t *plan, dry action.DryRunStr
 	// Helm's OpenAPI validation downloads megabytes of schemas, and server-side apply
 	// rejects unknown fields anyway.
 	var result releases.Releaser
-	if installed(t.last) {
+	if installed(pl.last) {
 		up := action.NewUpgrade(h.cfg)
 		up.Namespace, up.DryRunStrategy = h.namespace, dry
 		up.ResetValues = true // prepare has merged the old values
 		up.Timeout, up.WaitStrategy, up.WaitOptions = r.Timeout, kube.StatusWatcherStrategy, waitOpts
 		up.MaxHistory, up.ForceConflicts = maxHistory, r.ForceConflicts
 		up.SkipSchemaValidation, up.DisableOpenAPIValidation = true, true
-		result, err = up.RunWithContext(ctx, ReleaseName, c, t.values)
+		result, err = up.RunWithContext(ctx, ReleaseName, c, pl.values)
 	} else {
 		in := action.NewInstall(h.cfg)
 		if in.KubeVersion, err = helmcommon.ParseKubeVersion(offlineKubeVersion); err != nil {
@@ -251,10 +251,10 @@ func (h *Helm) run(ctx context.Context, r Request, t *plan, dry action.DryRunStr
 		}
 		in.ReleaseName, in.Namespace, in.DryRunStrategy = ReleaseName, h.namespace, dry
 		in.ForceConflicts = r.ForceConflicts
-		in.Replace = t.last != nil // uninstalled, with its history kept
+		in.Replace = pl.last != nil // uninstalled, with its history kept
 		in.Timeout, in.WaitStrategy, in.WaitOptions = r.Timeout, kube.StatusWatcherStrategy, waitOpts
 		in.SkipSchemaValidation, in.DisableOpenAPIValidation = true, true
-		result, err = in.RunWithContext(ctx, c, t.values)
+		result, err = in.RunWithContext(ctx, c, pl.values)
 	}
 	if err != nil {
 		failed, _ := result.(*release.Release)

@@ -145,20 +145,20 @@ func interrupted(r Report) error {
 }
 
 func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
-	todo, err := c.prepare(ctx, r)
+	pl, err := c.prepare(ctx, r)
 	if err != nil {
 		return err
 	}
 	// --skip-preflight does not skip this check, because it protects other users' mounts.
-	if err := c.checkSafeToChange(ctx, todo); err != nil {
+	if err := c.checkSafeToChange(ctx, pl); err != nil {
 		return err
 	}
-	for _, change := range todo.changes {
+	for _, change := range pl.changes {
 		c.progressf("change: %s", change)
 	}
 	if r.SkipPreflight {
 		report.Preflight = append(report.Preflight, Row{Check: "Preflight", Status: verify.Skip, Detail: "--skip-preflight is set"})
-	} else if err := c.preflight(ctx, r, todo, report); err != nil {
+	} else if err := c.preflight(ctx, r, pl, report); err != nil {
 		return err
 	}
 	var operator Operator
@@ -170,17 +170,17 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if err := c.createNamespaces(ctx, r, todo); err != nil {
+	if err := c.createNamespaces(ctx, r, pl); err != nil {
 		return err
 	}
-	if err := c.adoptCRD(ctx, todo); err != nil {
+	if err := c.adoptCRD(ctx, pl); err != nil {
 		return err
 	}
-	if err := c.apply(ctx, r, todo, report); err != nil {
+	if err := c.apply(ctx, r, pl, report); err != nil {
 		return err
 	}
-	report.Writers = todo.writers()
-	if err := c.verify(ctx, r, todo, report); err != nil {
+	report.Writers = pl.writers()
+	if err := c.verify(ctx, r, pl, report); err != nil {
 		return err
 	}
 	if r.Operator != nil {
@@ -193,12 +193,12 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 }
 
 // verify runs r.Verify, and returns verify.ErrFailed if a check fails.
-func (c Cluster) verify(ctx context.Context, r Request, t *plan, report *Report) error {
+func (c Cluster) verify(ctx context.Context, r Request, pl *plan, report *Report) error {
 	if r.Verify == nil {
 		return nil
 	}
 	c.progressf("running the checks")
-	rows, err := r.Verify(ctx, t.settings)
+	rows, err := r.Verify(ctx, pl.settings)
 	report.Checks = append(report.Checks, rows...)
 	if err != nil {
 		return fmt.Errorf("verifying the release: %w", err)

@@ -30,7 +30,7 @@ import (
 )
 
 // releaseIn directs later commands at a release in another namespace, as the user of cfg.
-func (p *place) releaseIn(t *testing.T, cfg *rest.Config, namespace string) {
+func (p *testEnv) releaseIn(t *testing.T, cfg *rest.Config, namespace string) {
 	t.Helper()
 	cfg = rest.CopyConfig(cfg)
 	cfg.QPS, cfg.Burst = 100, 200
@@ -38,19 +38,19 @@ func (p *place) releaseIn(t *testing.T, cfg *rest.Config, namespace string) {
 	must(t, err)
 	p.cluster.Client, p.cluster.Helm, p.request.Namespace = kubernetes.NewForConfigOrDie(cfg), helm, namespace
 	if namespace != p.namespace {
-		(&nodes{api: p.api, namespace: namespace, names: p.names}).work(t)
+		(&fakeNodes{api: p.api, namespace: namespace, names: p.names}).work(t)
 	}
 }
 
 // with sets values as --set does, for this and all later installations.
-func (p *place) with(t *testing.T, values ...string) {
+func (p *testEnv) with(t *testing.T, values ...string) {
 	t.Helper()
 	given, _, err := install.ValueSources{Set: values}.Values()
 	must(t, err)
 	p.request.Values = loader.MergeMaps(p.request.Values, given)
 }
 
-func (p *place) mustInstall(t *testing.T) install.Report {
+func (p *testEnv) mustInstall(t *testing.T) install.Report {
 	t.Helper()
 	report, err := p.cluster.Install(t.Context(), p.request)
 	if err != nil {
@@ -68,7 +68,7 @@ func preflightRow(t *testing.T, report install.Report, check string) install.Row
 	return report.Preflight[i]
 }
 
-func moved(t *testing.T, s *apiserver.Server, p *place) {
+func testCRDAdoption(t *testing.T, s *apiserver.Server, p *testEnv) {
 	ctx, client := t.Context(), dynamic.NewForConfigOrDie(s.Admin)
 	crds := client.Resource(schema.GroupVersionResource{Group: "apiextensions.k8s.io", Version: "v1", Resource: "customresourcedefinitions"})
 	objects := client.Resource(schema.GroupVersionResource{Group: "mounts.datalayer.io", Version: "v1alpha1", Resource: "podmounts"}).Namespace(p.namespace)
@@ -113,8 +113,8 @@ func moved(t *testing.T, s *apiserver.Server, p *place) {
 	_, err = crds.Update(ctx, outdated, metav1.UpdateOptions{})
 	must(t, err)
 	p.mustInstall(t)
-	if now := crd(); now.GetAnnotations()["meta.helm.sh/release-namespace"] != releaseNamespace || now.GetLabels()["app.kubernetes.io/version"] == "" {
-		t.Errorf("the CRD was not adopted and upgraded: %v, %v", now.GetAnnotations(), now.GetLabels())
+	if current := crd(); current.GetAnnotations()["meta.helm.sh/release-namespace"] != releaseNamespace || current.GetLabels()["app.kubernetes.io/version"] == "" {
+		t.Errorf("the CRD was not adopted and upgraded: %v, %v", current.GetAnnotations(), current.GetLabels())
 	}
 	_, err = p.cluster.Uninstall(ctx, removal)
 	must(t, err)
@@ -129,7 +129,7 @@ func moved(t *testing.T, s *apiserver.Server, p *place) {
 	}
 }
 
-func shared(t *testing.T, s *apiserver.Server, p *place) {
+func testSharedNamespace(t *testing.T, s *apiserver.Server, p *testEnv) {
 	p.request.Operator = nil
 	p.releaseIn(t, s.Admin, p.namespace+"-system")
 	report, err := p.cluster.Install(t.Context(), p.request)
@@ -147,7 +147,7 @@ func shared(t *testing.T, s *apiserver.Server, p *place) {
 	}
 }
 
-func installer(t *testing.T, s *apiserver.Server, p *place) {
+func testInstalledBy(t *testing.T, s *apiserver.Server, p *testEnv) {
 	everything := rbacv1.PolicyRule{APIGroups: []string{"*"}, Resources: []string{"*"}, Verbs: []string{"*"}}
 	_, ada := s.User(t, "ada", everything)
 	_, bob := s.User(t, "bob", everything)
@@ -170,7 +170,7 @@ func installer(t *testing.T, s *apiserver.Server, p *place) {
 	}
 }
 
-func joinNames(t *testing.T, _ *apiserver.Server, p *place) {
+func testNamespaceList(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	ctx, names := t.Context(), grant.NamesFor("")
 	a, b := p.namespace+"-a", p.namespace+"-b"
 	serve := func(list ...string) { p.with(t, "nodeMountGateway.namespaces={"+strings.Join(list, ",")+"}") }

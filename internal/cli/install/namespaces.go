@@ -51,11 +51,11 @@ func (n namespaces) without(other namespaces) namespaces {
 }
 
 // tenantNamespaces returns the served namespaces that are listed by name, except the release's.
-func (t *plan) tenantNamespaces() []string {
-	return slices.DeleteFunc(servedNamespaces(t.allValues), func(name string) bool { return name == "" || name == t.agent.Namespace })
+func (pl *plan) tenantNamespaces() []string {
+	return slices.DeleteFunc(servedNamespaces(pl.allValues), func(name string) bool { return name == "" || name == pl.agent.Namespace })
 }
 
-func (c Cluster) checkNamespaces(ctx context.Context, r Request, t *plan) ([]Row, error) {
+func (c Cluster) checkNamespaces(ctx context.Context, r Request, pl *plan) ([]Row, error) {
 	own, err := c.getNamespace(ctx, r.Namespace)
 	if err != nil {
 		return nil, err
@@ -67,11 +67,11 @@ func (c Cluster) checkNamespaces(ctx context.Context, r Request, t *plan) ([]Row
 		row.Status, row.Detail = verify.Fail, fmt.Sprintf("%s enforces the Pod Security level %q, and the agent is privileged", r.Namespace, level)
 		row.Hint = fmt.Sprintf("`kubectl label namespace %s --overwrite %s=privileged`, or install into a dedicated namespace with its own claim", r.Namespace, verify.EnforceLabel)
 	}
-	if row.Status == verify.OK && slices.Contains(servedNamespaces(t.allValues), r.Namespace) {
+	if row.Status == verify.OK && slices.Contains(servedNamespaces(pl.allValues), r.Namespace) {
 		row.Status, row.Detail, row.Hint = verify.Warn, r.Namespace+" is also served: "+verify.SharedNamespaceRisk, verify.SharedNamespaceHint
 	}
 	rows := []Row{row}
-	for _, name := range t.tenantNamespaces() {
+	for _, name := range pl.tenantNamespaces() {
 		other, err := c.getNamespace(ctx, name)
 		if err != nil {
 			return rows, err
@@ -101,13 +101,13 @@ func (c Cluster) getNamespace(ctx context.Context, name string) (*corev1.Namespa
 }
 
 // missingNamespaces returns the namespaces that the installation has to create.
-func (c Cluster) missingNamespaces(ctx context.Context, r Request, t *plan) ([]string, error) {
+func (c Cluster) missingNamespaces(ctx context.Context, r Request, pl *plan) ([]string, error) {
 	var names, missing []string
-	if t.last == nil { // a release is stored in its namespace
+	if pl.last == nil { // a release is stored in its namespace
 		names = append(names, r.Namespace)
 	}
 	if r.CreateNamespace {
-		names = append(names, t.tenantNamespaces()...)
+		names = append(names, pl.tenantNamespaces()...)
 	}
 	for _, name := range names {
 		found, err := c.getNamespace(ctx, name)
@@ -123,8 +123,8 @@ func (c Cluster) missingNamespaces(ctx context.Context, r Request, t *plan) ([]s
 
 // createNamespaces creates the missing namespaces outside the release, so that an uninstall or
 // rollback never deletes one, and the claim with it.
-func (c Cluster) createNamespaces(ctx context.Context, r Request, t *plan) error {
-	missing, err := c.missingNamespaces(ctx, r, t)
+func (c Cluster) createNamespaces(ctx context.Context, r Request, pl *plan) error {
+	missing, err := c.missingNamespaces(ctx, r, pl)
 	if err != nil {
 		return err
 	}

@@ -15,14 +15,14 @@ import (
 // ownershipError rewrites Helm's "invalid ownership metadata" error to name the release that owns
 // the existing objects.
 func (h *Helm) ownershipError(err error) error {
-	is := func(key string) string {
+	currentValue := func(key string) string {
 		found := regexp.MustCompile(`meta\.helm\.sh/` + key + `" must equal "[^"]*": current value is "([^"]*)"`).FindStringSubmatch(err.Error())
 		if found == nil {
 			return ""
 		}
 		return found[1]
 	}
-	name, namespace := is("release-name"), is("release-namespace")
+	name, namespace := currentValue("release-name"), currentValue("release-namespace")
 	if name+namespace == "" {
 		return cmdline.WithHint(errors.New("Node Mounts is already installed, but not by Helm"),
 			"upgrade it with the tool that installed it, such as GitOps or `kubectl apply`, or remove it first")

@@ -25,17 +25,17 @@ const (
 )
 
 // preflight runs the checks that precede any change to the cluster.
-func (c Cluster) preflight(ctx context.Context, r Request, t *plan, report *Report) error {
+func (c Cluster) preflight(ctx context.Context, r Request, pl *plan, report *Report) error {
 	c.progressf("running the preflight checks")
 	nodes, err := c.listNodes(ctx)
 	if err != nil {
 		return err
 	}
-	nodes = slices.DeleteFunc(nodes, func(n corev1.Node) bool { return !agentclient.Covers(t.agent.Spec.Template.Spec, &n) })
+	nodes = slices.DeleteFunc(nodes, func(n corev1.Node) bool { return !agentclient.Covers(pl.agent.Spec.Template.Spec, &n) })
 	for _, check := range []func() ([]Row, error){
-		func() ([]Row, error) { return c.checkNamespaces(ctx, r, t) },
-		func() ([]Row, error) { return c.checkClaims(ctx, t, len(nodes)) },
-		func() ([]Row, error) { return c.checkGrants(ctx, r, t) },
+		func() ([]Row, error) { return c.checkNamespaces(ctx, r, pl) },
+		func() ([]Row, error) { return c.checkClaims(ctx, pl, len(nodes)) },
+		func() ([]Row, error) { return c.checkGrants(ctx, r, pl) },
 	} {
 		rows, err := check()
 		report.Preflight = append(report.Preflight, rows...)
@@ -71,14 +71,14 @@ func claimNames(set *appsv1.DaemonSet) []string {
 	return names
 }
 
-func (c Cluster) checkClaims(ctx context.Context, t *plan, nodes int) ([]Row, error) {
-	a := t.agent
+func (c Cluster) checkClaims(ctx context.Context, pl *plan, nodes int) ([]Row, error) {
+	a := pl.agent
 	var rows []Row
 	for _, name := range claimNames(a) {
 		claim, err := c.Client.CoreV1().PersistentVolumeClaims(a.Namespace).Get(ctx, name, metav1.GetOptions{})
 		switch {
 		case notfound.IsConfirmed(err, "persistentvolumeclaims", name):
-			rows = append(rows, c.missingClaim(ctx, t, name))
+			rows = append(rows, c.missingClaim(ctx, pl, name))
 		case err != nil:
 			return rows, fmt.Errorf("getting the claim %s: %w", name, err)
 		default:
@@ -90,11 +90,11 @@ func (c Cluster) checkClaims(ctx context.Context, t *plan, nodes int) ([]Row, er
 
 // missingClaim returns the row for a claim that is not in the release's namespace. It searches the
 // served namespaces, where the reference deployment has the claim.
-func (c Cluster) missingClaim(ctx context.Context, t *plan, name string) Row {
-	releaseNamespace := t.agent.Namespace
+func (c Cluster) missingClaim(ctx context.Context, pl *plan, name string) Row {
+	releaseNamespace := pl.agent.Namespace
 	row := newRow(rowClaim, "", verify.Fail, fmt.Sprintf("%s does not exist in namespace %s", name, releaseNamespace),
 		"a Pod mounts only claims of its own namespace: create the claim in "+releaseNamespace+" (and first the namespace, if it is missing), or choose the claim's namespace with -n")
-	for _, namespace := range servedNamespaces(t.allValues) {
+	for _, namespace := range servedNamespaces(pl.allValues) {
 		// An error only costs the better hint.
 		list, err := c.Client.CoreV1().PersistentVolumeClaims(namespace).List(ctx, metav1.ListOptions{FieldSelector: "metadata.name=" + name})
 		if err == nil && len(list.Items) > 0 {

@@ -28,7 +28,7 @@ import (
 )
 
 // setting is a variable of the agents as they are installed.
-func (p *place) setting(t *testing.T, name string) string {
+func (p *testEnv) setting(t *testing.T, name string) string {
 	t.Helper()
 	set, err := p.api.AppsV1().DaemonSets(p.namespace).Get(t.Context(), p.namespace, metav1.GetOptions{})
 	must(t, err)
@@ -40,7 +40,7 @@ func (p *place) setting(t *testing.T, name string) string {
 	return ""
 }
 
-func kept(t *testing.T, _ *apiserver.Server, p *place) {
+func testValuesAreKept(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	const git, nfs = "DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES", "DATALAYER_NODE_MOUNT_GATEWAY_NFS"
 	p.request.Operator, p.request.SkipPreflight = nil, true
 	first := p.request.Values
@@ -86,7 +86,7 @@ func kept(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func claimed(t *testing.T, s *apiserver.Server, p *place) {
+func testOtherNamespace(t *testing.T, s *apiserver.Server, p *testEnv) {
 	p.request.Operator, p.request.SkipPreflight = nil, true
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
@@ -125,7 +125,7 @@ func claimed(t *testing.T, s *apiserver.Server, p *place) {
 }
 
 // helm is what `helm uninstall` does.
-func (p *place) helm(t *testing.T, cfg *rest.Config) error {
+func (p *testEnv) helm(t *testing.T, cfg *rest.Config) error {
 	t.Helper()
 	settings := helmcli.New()
 	settings.KubeConfig = kubeconfig(t, cfg, "")
@@ -154,7 +154,7 @@ func kubeconfig(t *testing.T, cfg *rest.Config, account string) string {
 
 // hooks runs the Pods of the chart's hooks until the test ends, with the rights of their
 // account. What each said comes out of the channel.
-func (p *place) hooks(t *testing.T, cfg *rest.Config) <-chan string {
+func (p *testEnv) hooks(t *testing.T, cfg *rest.Config) <-chan string {
 	t.Helper()
 	account := kubeconfig(t, cfg, "system:serviceaccount:"+p.namespace+":"+p.namespace+"-revoke-first")
 	pods, said := p.api.CoreV1().Pods(p.namespace), make(chan string, 10)
@@ -181,7 +181,7 @@ func (p *place) hooks(t *testing.T, cfg *rest.Config) <-chan string {
 	return said
 }
 
-func unhelmed(t *testing.T, s *apiserver.Server, p *place) {
+func testHelmUninstall(t *testing.T, s *apiserver.Server, p *testEnv) {
 	half := p.request.Operator
 	p.request.Operator, p.request.SkipPreflight = nil, true
 	answer := map[string]string{"runtime-pools.datalayer.io/node-mount-gateway-ready": `{"failed":{},"hash":"h","mounted":["ada"],"state":"ready"}`}
@@ -217,7 +217,7 @@ func unhelmed(t *testing.T, s *apiserver.Server, p *place) {
 }
 
 // noHooks fails where something of a hook is left.
-func (p *place) noHooks(t *testing.T) {
+func (p *testEnv) noHooks(t *testing.T) {
 	t.Helper()
 	name, options := p.namespace+"-revoke-first", metav1.GetOptions{}
 	_, pod := p.api.CoreV1().Pods(p.namespace).Get(t.Context(), name, options)

@@ -25,9 +25,9 @@ import (
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
-// nodes are two nodes and what works on them: the controller of DaemonSets and the
+// fakeNodes are two nodes and what works on them: the controller of DaemonSets and the
 // kubelets, as far as an installation meets them.
-type nodes struct {
+type fakeNodes struct {
 	api       kubernetes.Interface
 	namespace string
 	names     []string
@@ -39,7 +39,7 @@ type nodes struct {
 	other chan struct{}                     // something of this is another
 }
 
-func (n *nodes) set(edit func(*nodes)) {
+func (n *fakeNodes) set(edit func(*fakeNodes)) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	edit(n)
@@ -49,14 +49,14 @@ func (n *nodes) set(edit func(*nodes)) {
 	}
 }
 
-func (n *nodes) note(what string) {
+func (n *fakeNodes) note(what string) {
 	if !slices.Contains(n.seen, what) {
 		n.seen = append(n.seen, what)
 	}
 }
 
 // work does what controller and kubelets do, whenever something changes, until the test ends.
-func (n *nodes) work(t *testing.T) {
+func (n *fakeNodes) work(t *testing.T) {
 	t.Helper()
 	ctx, stop := context.WithCancel(context.Background())
 	sets, err := n.api.AppsV1().DaemonSets(n.namespace).Watch(ctx, metav1.ListOptions{})
@@ -87,7 +87,7 @@ func (n *nodes) work(t *testing.T) {
 	t.Cleanup(func() { stop(); <-ended })
 }
 
-func (n *nodes) round(ctx context.Context) error {
+func (n *fakeNodes) round(ctx context.Context) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	pods, err := n.api.CoreV1().Pods(n.namespace).List(ctx, metav1.ListOptions{})
@@ -139,7 +139,7 @@ func (n *nodes) round(ctx context.Context) error {
 }
 
 // serve creates a DaemonSet's Pods, replaces outdated ones, and writes its status.
-func (n *nodes) serve(ctx context.Context, set *appsv1.DaemonSet, pods []corev1.Pod) error {
+func (n *fakeNodes) serve(ctx context.Context, set *appsv1.DaemonSet, pods []corev1.Pod) error {
 	generation := fmt.Sprint(set.Generation)
 	hasPod := map[string]bool{}
 	status := appsv1.DaemonSetStatus{ObservedGeneration: set.Generation, DesiredNumberScheduled: int32(len(n.names))}
@@ -186,20 +186,20 @@ func (n *nodes) serve(ctx context.Context, set *appsv1.DaemonSet, pods []corev1.
 	return err
 }
 
-func (n *nodes) start(ctx context.Context, p *corev1.Pod) error {
+func (n *fakeNodes) start(ctx context.Context, p *corev1.Pod) error {
 	condition := corev1.ConditionFalse
 	container, fails := n.fails[p.Spec.NodeName]
 	if !fails {
 		condition, container = corev1.ConditionTrue, corev1.ContainerStatus{Ready: true, State: running()}
 	}
 	container.Name = "driver"
-	now := []corev1.ContainerStatus{container}
-	if len(p.Status.Conditions) > 0 && reflect.DeepEqual(p.Status.ContainerStatuses, now) {
+	current := []corev1.ContainerStatus{container}
+	if len(p.Status.Conditions) > 0 && reflect.DeepEqual(p.Status.ContainerStatuses, current) {
 		return nil
 	}
 	p.Status.Phase = corev1.PodRunning
 	p.Status.Conditions = []corev1.PodCondition{{Type: corev1.PodReady, Status: condition}}
-	p.Status.ContainerStatuses = now
+	p.Status.ContainerStatuses = current
 	_, err := n.api.CoreV1().Pods(n.namespace).UpdateStatus(ctx, p, metav1.UpdateOptions{})
 	return err
 }
@@ -208,26 +208,26 @@ func running() corev1.ContainerState {
 	return corev1.ContainerState{Running: &corev1.ContainerStateRunning{}}
 }
 
-// waits is a container that kubelet cannot start.
-func waits(reason, message string) corev1.ContainerStatus {
+// waiting is a container that kubelet cannot start.
+func waiting(reason, message string) corev1.ContainerStatus {
 	return corev1.ContainerStatus{Image: "agent:1", State: corev1.ContainerState{Waiting: &corev1.ContainerStateWaiting{Reason: reason, Message: message}}}
 }
 
-// ended is a container that ended and was started again.
-func ended(code int32, message string) corev1.ContainerStatus {
+// crashed is a container that ended and was started again.
+func crashed(code int32, message string) corev1.ContainerStatus {
 	return corev1.ContainerStatus{State: running(), LastTerminationState: corev1.ContainerState{Terminated: &corev1.ContainerStateTerminated{ExitCode: code, Message: message}}}
 }
 
-// place is a cluster to install into, as one test sees it.
-type place struct {
-	*nodes
+// testEnv is a cluster to install into, as one test sees it.
+type testEnv struct {
+	*fakeNodes
 	cluster  install.Cluster
 	request  install.Request
 	progress func() string
 }
 
-// newPlace makes a namespace with a claim, and an operator that is off.
-func newPlace(t *testing.T, api kubernetes.Interface, cfg *rest.Config, namespace string) *place {
+// newTestEnv makes a namespace with a claim, and an operator that is off.
+func newTestEnv(t *testing.T, api kubernetes.Interface, cfg *rest.Config, namespace string) *testEnv {
 	t.Helper()
 	_, err := api.CoreV1().Namespaces().Create(t.Context(), &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: namespace}}, metav1.CreateOptions{})
 	must(t, err)
@@ -252,8 +252,8 @@ func newPlace(t *testing.T, api kubernetes.Interface, cfg *rest.Config, namespac
 	must(t, err)
 	var mu sync.Mutex
 	var lines []string
-	p := &place{
-		nodes: &nodes{api: api, namespace: namespace, names: []string{"one", "two"}, other: make(chan struct{}, 1)},
+	p := &testEnv{
+		fakeNodes: &fakeNodes{api: api, namespace: namespace, names: []string{"one", "two"}, other: make(chan struct{}, 1)},
 		cluster: install.Cluster{Client: kubernetes.NewForConfigOrDie(cfg), Helm: helm, Interval: 200 * time.Millisecond, Progress: func(line string) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -275,7 +275,7 @@ func newPlace(t *testing.T, api kubernetes.Interface, cfg *rest.Config, namespac
 		},
 	}
 	p.request.Verify = func(context.Context, install.Serving) ([]install.Row, error) {
-		p.set(func(n *nodes) { n.note("checks") })
+		p.set(func(n *fakeNodes) { n.note("checks") })
 		return []install.Row{{Check: "all", Status: verify.OK}}, nil
 	}
 	p.work(t)
@@ -283,18 +283,18 @@ func newPlace(t *testing.T, api kubernetes.Interface, cfg *rest.Config, namespac
 }
 
 // slowUntil keeps the controllers from working until this is told.
-func (p *place) slowUntil(told string) {
-	p.set(func(n *nodes) { n.slow = true })
+func (p *testEnv) slowUntil(told string) {
+	p.set(func(n *fakeNodes) { n.slow = true })
 	tell := p.cluster.Progress
 	p.cluster.Progress = func(line string) {
 		tell(line)
 		if strings.Contains(line, told) {
-			p.set(func(n *nodes) { n.slow = false })
+			p.set(func(n *fakeNodes) { n.slow = false })
 		}
 	}
 }
 
-func (p *place) operatorIs(t *testing.T) string {
+func (p *testEnv) operatorIs(t *testing.T) string {
 	t.Helper()
 	d, err := p.api.AppsV1().Deployments(p.namespace).Get(t.Context(), "datalayer-operator", metav1.GetOptions{})
 	must(t, err)
@@ -307,7 +307,7 @@ func (p *place) operatorIs(t *testing.T) string {
 }
 
 // sets counts the DaemonSets that are there.
-func (p *place) sets(t *testing.T) int {
+func (p *testEnv) sets(t *testing.T) int {
 	t.Helper()
 	all, err := p.api.AppsV1().DaemonSets(p.namespace).List(t.Context(), metav1.ListOptions{})
 	must(t, err)
@@ -326,46 +326,46 @@ func TestOnAServer(t *testing.T) {
 	}
 	for i, test := range []struct {
 		name string
-		run  func(*testing.T, *apiserver.Server, *place)
+		run  func(*testing.T, *apiserver.Server, *testEnv)
 	}{
-		{"the agents are ready before the checks, and the Operator is enabled last", inOrder},
-		{"a second install changes nothing, and a new value upgrades", repeated},
+		{"the agents are ready before the checks, and the Operator is enabled last", testOrder},
+		{"a second install changes nothing, and a new value upgrades", testRepeatedInstall},
 		{"the events of a claim are printed and returned if its provisioner never responds", testSilentProvisioner},
 		{"warnings and crashes of the release's Pods are printed once", testPodEvents},
 		{"an interrupt reports the state of the release, and the next install works", testInterrupt},
 		{"an upgrade that times out is rolled back unless that could leave mounts behind", testRollback},
 		{"an upgrade does not wait for OnDelete Pods to be replaced", testOnDelete},
 		{"a forbidden install leaves no agents, keeps the claims and has a hint", testForbidden},
-		{"a killed install does not block the next one", killed},
-		{"failed checks leave the Operator disabled", unchecked},
-		{"a missing claim fails the preflight", claimless},
-		{"uninstall disables the Operator and deletes the release", removed},
-		{"uninstall refuses while Pods have mounts", inUse},
-		{"uninstall queries the agents in addition to the annotations", asked},
-		{"values that locate mounts cannot change while there are mounts", settled},
-		{"manual changes are detected, and overwritten with force-conflicts", drifted},
-		{"an upgrade keeps earlier values and lists the changes", kept},
-		{"a release in another namespace is named", claimed},
-		{"helm uninstall refuses while Pods have mounts, and deletes its hook", unhelmed},
-		{"the release's namespace is created, and the kept CRD follows a reinstall", moved},
-		{"a claim in a served namespace is pointed out, and the shared layout warns", shared},
-		{"the first installer may grant, and no later one", installer},
-		{"namespaces are added unless they hold unchecked grants, and removed when unused", joinNames},
+		{"a killed install does not block the next one", testKilledInstall},
+		{"failed checks leave the Operator disabled", testFailedChecks},
+		{"a missing claim fails the preflight", testMissingClaim},
+		{"uninstall disables the Operator and deletes the release", testUninstall},
+		{"uninstall refuses while Pods have mounts", testUninstallInUse},
+		{"uninstall queries the agents in addition to the annotations", testUninstallQueriesAgents},
+		{"values that locate mounts cannot change while there are mounts", testUnsafeChange},
+		{"manual changes are detected, and overwritten with force-conflicts", testDrift},
+		{"an upgrade keeps earlier values and lists the changes", testValuesAreKept},
+		{"a release in another namespace is named", testOtherNamespace},
+		{"helm uninstall refuses while Pods have mounts, and deletes its hook", testHelmUninstall},
+		{"the release's namespace is created, and the kept CRD follows a reinstall", testCRDAdoption},
+		{"a claim in a served namespace is pointed out, and the shared layout warns", testSharedNamespace},
+		{"the first installer may grant, and no later one", testInstalledBy},
+		{"namespaces are added unless they hold unchecked grants, and removed when unused", testNamespaceList},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			// A fake kubelet needs more than client-go's default of five requests a second.
 			cfg := rest.CopyConfig(s.Admin)
 			cfg.QPS = -1
-			test.run(t, s, newPlace(t, kubernetes.NewForConfigOrDie(cfg), cfg, fmt.Sprintf("test-%02d", i)))
+			test.run(t, s, newTestEnv(t, kubernetes.NewForConfigOrDie(cfg), cfg, fmt.Sprintf("test-%02d", i)))
 		})
 	}
 }
 
-func inOrder(t *testing.T, _ *apiserver.Server, p *place) {
+func testOrder(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	verified := ""
 	p.request.Verify = func(context.Context, install.Serving) ([]install.Row, error) {
 		verified = p.operatorIs(t)
-		p.set(func(n *nodes) { n.note("checks") })
+		p.set(func(n *fakeNodes) { n.note("checks") })
 		return []install.Row{{Check: "all", Status: verify.OK}}, nil
 	}
 	report, err := p.cluster.Install(t.Context(), p.request)
@@ -393,7 +393,7 @@ func inOrder(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func repeated(t *testing.T, _ *apiserver.Server, p *place) {
+func testRepeatedInstall(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	p.request.Operator = nil
 	step := func(change install.Change, revision int) {
 		t.Helper()
@@ -417,7 +417,7 @@ func repeated(t *testing.T, _ *apiserver.Server, p *place) {
 	step(install.Unchanged, 3)
 }
 
-func killed(t *testing.T, _ *apiserver.Server, p *place) {
+func testKilledInstall(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
 	}
@@ -431,7 +431,7 @@ func killed(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func (p *place) turnOn(t *testing.T) {
+func (p *testEnv) turnOn(t *testing.T) {
 	t.Helper()
 	d, err := p.api.AppsV1().Deployments(p.namespace).Get(t.Context(), "datalayer-operator", metav1.GetOptions{})
 	must(t, err)
@@ -441,7 +441,7 @@ func (p *place) turnOn(t *testing.T) {
 	must(t, err)
 }
 
-func unchecked(t *testing.T, _ *apiserver.Server, p *place) {
+func testFailedChecks(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	p.request.Verify = func(context.Context, install.Serving) ([]install.Row, error) {
 		return []install.Row{{Check: "one", Status: verify.Warn}, {Check: "other", Status: verify.Fail}}, nil
 	}
@@ -451,7 +451,7 @@ func unchecked(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func claimless(t *testing.T, _ *apiserver.Server, p *place) {
+func testMissingClaim(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	p.request.Values["nodeMountGateway"].(map[string]any)["sharedFilesystemClaim"] = "nothing"
 	p.request.Values["nodeMountGateway"].(map[string]any)["namespace"] = "nowhere"
 	report, err := p.cluster.Install(t.Context(), p.request)
@@ -466,7 +466,7 @@ func claimless(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func removed(t *testing.T, _ *apiserver.Server, p *place) {
+func testUninstall(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
 	}
@@ -476,9 +476,9 @@ func removed(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 	removal.Operator = p.request.Operator
 	p.slowUntil("2 agents are still terminating")
-	done, err := p.cluster.Uninstall(t.Context(), removal)
-	if err != nil || p.operatorIs(t) != "false" || done.StateDir != "/var/lib/datalayer/node-mount-gateway" {
-		t.Errorf("%v, the operator's half is %q, %+v", err, p.operatorIs(t), done)
+	report, err := p.cluster.Uninstall(t.Context(), removal)
+	if err != nil || p.operatorIs(t) != "false" || report.StateDir != "/var/lib/datalayer/node-mount-gateway" {
+		t.Errorf("%v, the operator's half is %q, %+v", err, p.operatorIs(t), report)
 	}
 	if sets := p.sets(t); sets != 0 {
 		t.Errorf("%d DaemonSets are there", sets)
@@ -493,7 +493,7 @@ func removed(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func inUse(t *testing.T, _ *apiserver.Server, p *place) {
+func testUninstallInUse(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	p.request.Operator = nil
 	// Before the release is there: its policy lets nobody but the agent answer.
 	pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "sandbox", Annotations: map[string]string{
@@ -512,8 +512,8 @@ func inUse(t *testing.T, _ *apiserver.Server, p *place) {
 		t.Errorf("%d DaemonSets are there", sets)
 	}
 	removal.Force = true
-	done, err := p.cluster.Uninstall(t.Context(), removal)
-	if sets := p.sets(t); err != nil || sets != 0 || len(done.PodsWithMounts) != 1 {
-		t.Errorf("%v; %d DaemonSets, %+v", err, sets, done)
+	report, err := p.cluster.Uninstall(t.Context(), removal)
+	if sets := p.sets(t); err != nil || sets != 0 || len(report.PodsWithMounts) != 1 {
+		t.Errorf("%v; %d DaemonSets, %+v", err, sets, report)
 	}
 }

@@ -55,45 +55,45 @@ type UninstallReport struct {
 // Uninstall disables the gateway in the Operator and then deletes the release. Unless r.Force is
 // set, it returns ErrInUse or ErrMountsUnknown if Pods have or may have mounts.
 func (c Cluster) Uninstall(ctx context.Context, r UninstallRequest) (UninstallReport, error) {
-	done := UninstallReport{Release: ReleaseName, Namespace: c.Helm.namespace, PodsWithMounts: []string{}, UnreachableNodes: []string{}}
+	report := UninstallReport{Release: ReleaseName, Namespace: c.Helm.namespace, PodsWithMounts: []string{}, UnreachableNodes: []string{}}
 	last, err := c.Helm.lastRevision()
 	if err != nil {
-		return done, err
+		return report, err
 	}
 	if !installed(last) {
-		return done, cmdline.WithHint(
+		return report, cmdline.WithHint(
 			fmt.Errorf("release %s in namespace %s: %w", ReleaseName, c.Helm.namespace, ErrNotInstalled),
 			c.otherNamespaceHint(ctx),
 		)
 	}
 	s, all, err := releaseSettings(last)
 	if err != nil {
-		return done, err
+		return report, err
 	}
-	done.StateDir = cmp.Or(stringValue(all, "nodeMountGateway.root"), nodeview.DefaultRoot)
+	report.StateDir = cmp.Or(stringValue(all, "nodeMountGateway.root"), nodeview.DefaultRoot)
 	u, err := c.findUsage(ctx, s, servedNamespaces(all), nil)
 	if err != nil {
-		return done, err
+		return report, err
 	}
-	done.PodsWithMounts, done.UnreachableNodes = append(done.PodsWithMounts, u.pods...), append(done.UnreachableNodes, u.unreachable...)
+	report.PodsWithMounts, report.UnreachableNodes = append(report.PodsWithMounts, u.pods...), append(report.UnreachableNodes, u.unreachable...)
 	if !u.empty() && !r.Force {
-		return done, cmdline.WithHint(u.err(), u.hint())
+		return report, cmdline.WithHint(u.err(), u.hint())
 	}
-	if done.Operator, err = c.disableOperator(ctx, r); err != nil {
-		return done, err
+	if report.Operator, err = c.disableOperator(ctx, r); err != nil {
+		return report, err
 	}
 	c.progressf("deleting the release")
 	if err := c.Helm.uninstall(r.Timeout); err != nil {
-		return done, err
+		return report, err
 	}
-	return done, c.waitForAgentsDeleted(ctx, r.Timeout)
+	return report, c.waitForAgentsDeleted(ctx, r.Timeout)
 }
 
 // waitForAgentsDeleted waits for the agents' Pods, which are deleted after their DaemonSet.
 func (c Cluster) waitForAgentsDeleted(ctx context.Context, timeout time.Duration) error {
 	ctx, stop := context.WithTimeout(ctx, timeout)
 	defer stop()
-	var left []string
+	var remaining []string
 	err := wait.PollUntilContextCancel(ctx, c.interval(), true, func(ctx context.Context) (bool, error) {
 		list, err := c.Client.CoreV1().Pods(c.Helm.namespace).List(ctx, metav1.ListOptions{LabelSelector: agentclient.Selector})
 		if apierrors.IsForbidden(err) || apierrors.IsUnauthorized(err) {
@@ -102,19 +102,19 @@ func (c Cluster) waitForAgentsDeleted(ctx context.Context, timeout time.Duration
 		if err != nil {
 			return false, nil //nolint:nilerr // retry while the API server is unavailable
 		}
-		now := []string{}
+		current := []string{}
 		for _, p := range list.Items {
-			now = append(now, p.Name+" on "+p.Spec.NodeName)
+			current = append(current, p.Name+" on "+p.Spec.NodeName)
 		}
-		if len(now) != len(left) {
-			c.progressf("%s still terminating", cmdline.Plural(len(now), "agent is", "agents are"))
+		if len(current) != len(remaining) {
+			c.progressf("%s still terminating", cmdline.Plural(len(current), "agent is", "agents are"))
 		}
-		left = now
-		return len(left) == 0, nil
+		remaining = current
+		return len(remaining) == 0, nil
 	})
 	if errors.Is(err, context.DeadlineExceeded) {
 		return cmdline.WithHint(
-			fmt.Errorf("the release is deleted, but after %s agents are still terminating (%s): %w", timeout, joinNames(left), ErrTimeout),
+			fmt.Errorf("the release is deleted, but after %s agents are still terminating (%s): %w", timeout, joinNames(remaining), ErrTimeout),
 			"check that their nodes are Ready: `kubectl get nodes`",
 		)
 	}
@@ -180,11 +180,11 @@ func hasMounts(p *corev1.Pod, names grant.Names) bool {
 }
 
 func joinNames(pods []string) string {
-	const most = 10
-	if len(pods) <= most {
+	const limit = 10
+	if len(pods) <= limit {
 		return strings.Join(pods, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(pods[:most], ", "), len(pods)-most)
+	return fmt.Sprintf("%s and %d more", strings.Join(pods[:limit], ", "), len(pods)-limit)
 }
 
 // uninstall deletes the release and waits until its objects are deleted.

@@ -21,7 +21,7 @@ import (
 const shortTimeout = 2 * time.Second
 
 // emit creates an event about an object.
-func (p *place) emit(t *testing.T, kind string, about metav1.Object, eventType, reason, message string) {
+func (p *testEnv) emit(t *testing.T, kind string, about metav1.Object, eventType, reason, message string) {
 	t.Helper()
 	_, err := p.api.CoreV1().Events(p.namespace).Create(t.Context(), &corev1.Event{
 		ObjectMeta:     metav1.ObjectMeta{GenerateName: "event-"},
@@ -32,8 +32,8 @@ func (p *place) emit(t *testing.T, kind string, about metav1.Object, eventType, 
 }
 
 // failOn sets the status of the containers on the nodes. Without nodes, all are ready.
-func (p *place) failOn(status corev1.ContainerStatus, names ...string) {
-	p.set(func(n *nodes) {
+func (p *testEnv) failOn(status corev1.ContainerStatus, names ...string) {
+	p.set(func(n *fakeNodes) {
 		n.fails = map[string]corev1.ContainerStatus{}
 		for _, name := range names {
 			n.fails[name] = status
@@ -42,7 +42,7 @@ func (p *place) failOn(status corev1.ContainerStatus, names ...string) {
 }
 
 // onProgress calls f for each progress line that contains text.
-func (p *place) onProgress(text string, f func()) {
+func (p *testEnv) onProgress(text string, f func()) {
 	record := p.cluster.Progress
 	p.cluster.Progress = func(line string) {
 		record(line)
@@ -65,7 +65,7 @@ func wantPrinted(t *testing.T, err error, texts ...string) {
 	}
 }
 
-func testSilentProvisioner(t *testing.T, _ *apiserver.Server, p *place) {
+func testSilentProvisioner(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	const message = "Waiting for a volume to be created by the external provisioner 'nfs.csi.k8s.io'"
 	claims := p.api.CoreV1().PersistentVolumeClaims(p.namespace)
 	claim, err := claims.Get(t.Context(), "homes", metav1.GetOptions{})
@@ -73,7 +73,7 @@ func testSilentProvisioner(t *testing.T, _ *apiserver.Server, p *place) {
 	claim.Status.Phase = corev1.ClaimPending
 	claim, err = claims.UpdateStatus(t.Context(), claim, metav1.UpdateOptions{})
 	must(t, err)
-	p.failOn(waits("ContainerCreating", ""), "one", "two")
+	p.failOn(waiting("ContainerCreating", ""), "one", "two")
 	p.emit(t, "PersistentVolumeClaim", claim, "Normal", "ExternalProvisioning", message)
 
 	p.request.Timeout = shortTimeout
@@ -95,9 +95,9 @@ func testSilentProvisioner(t *testing.T, _ *apiserver.Server, p *place) {
 	p.mustInstall(t)
 }
 
-func testPodEvents(t *testing.T, _ *apiserver.Server, p *place) {
+func testPodEvents(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	const private = `path "/x" is mounted on "/" but it is not a shared mount`
-	p.failOn(ended(1, "a log line\nerror: no cluster\nhint: create one\n"), "one", "two")
+	p.failOn(crashed(1, "a log line\nerror: no cluster\nhint: create one\n"), "one", "two")
 	stranger, err := p.api.CoreV1().Pods(p.namespace).Create(t.Context(), &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Name: "stranger"}, Spec: corev1.PodSpec{Containers: []corev1.Container{{Name: "c", Image: "i"}}},
 	}, metav1.CreateOptions{})
@@ -120,9 +120,9 @@ func testPodEvents(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func testInterrupt(t *testing.T, _ *apiserver.Server, p *place) {
+func testInterrupt(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	const quota = "pods is forbidden: exceeded quota"
-	p.set(func(n *nodes) { n.slow = true })
+	p.set(func(n *fakeNodes) { n.slow = true })
 	for _, c := range []struct{ at, want string }{
 		{"preflight", "nothing was changed"},
 		{"applying ", "revision 1 of " + install.ReleaseName + " is applied"},
@@ -142,16 +142,16 @@ func testInterrupt(t *testing.T, _ *apiserver.Server, p *place) {
 			t.Errorf("interrupted at %q: %v", c.at, err)
 		}
 	}
-	p.set(func(n *nodes) { n.slow = false })
+	p.set(func(n *fakeNodes) { n.slow = false })
 	p.mustInstall(t)
 }
 
-func testRollback(t *testing.T, _ *apiserver.Server, p *place) {
+func testRollback(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	const nfs = "DATALAYER_NODE_MOUNT_GATEWAY_NFS"
 	p.request.Operator = nil
 	p.mustInstall(t)
 	p.turnOn(t)
-	p.failOn(waits("ImagePullBackOff", ""), "one")
+	p.failOn(waiting("ImagePullBackOff", ""), "one")
 	p.request.Timeout = shortTimeout
 	p.with(t, "nodeMountGateway.nfs=true")
 	report, err := p.cluster.Install(t.Context(), p.request)
@@ -167,7 +167,7 @@ func testRollback(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func testOnDelete(t *testing.T, _ *apiserver.Server, p *place) {
+func testOnDelete(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	p.request.Operator = nil
 	p.with(t, "claimHolder.enabled=true")
 	p.mustInstall(t)
@@ -179,7 +179,7 @@ func testOnDelete(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func testForbidden(t *testing.T, s *apiserver.Server, p *place) {
+func testForbidden(t *testing.T, s *apiserver.Server, p *testEnv) {
 	_, user := s.User(t, "no-policies",
 		rbacv1.PolicyRule{APIGroups: []string{"*"}, Resources: []string{"*"}, Verbs: []string{"get", "list", "watch"}},
 		rbacv1.PolicyRule{APIGroups: []string{"", "apps", "rbac.authorization.k8s.io", "networking.k8s.io"}, Resources: []string{"*"}, Verbs: []string{"*"}})

@@ -43,9 +43,9 @@ func (c Cluster) withInstaller(ctx context.Context, values map[string]any) (map[
 }
 
 // writers describes who may grant once the release is applied.
-func (t *plan) writers() string {
-	for _, o := range t.objects {
-		if o.GetKind() == "ValidatingAdmissionPolicy" && o.GetLabels()[agentclient.ComponentLabel] == verify.GrantsPolicy && !t.settings.OpenGrants {
+func (pl *plan) writers() string {
+	for _, o := range pl.objects {
+		if o.GetKind() == "ValidatingAdmissionPolicy" && o.GetLabels()[agentclient.ComponentLabel] == verify.GrantsPolicy && !pl.settings.OpenGrants {
 			return verify.DescribeWriters(o.GetAnnotations())
 		}
 	}
@@ -60,17 +60,17 @@ func userLabels(all map[string]any) []string {
 
 // checkGrants finds grants and user labels that this install would be the first to act on.
 // Admission only sees writes, so any tenant may have put them there.
-func (c Cluster) checkGrants(ctx context.Context, r Request, t *plan) ([]Row, error) {
+func (c Cluster) checkGrants(ctx context.Context, r Request, pl *plan) ([]Row, error) {
 	var guarded namespaces
-	if installed(t.last) && t.oldSettings.Names == t.settings.Names {
-		guarded = servedNamespaces(t.oldValues)
+	if installed(pl.last) && pl.oldSettings.Names == pl.settings.Names {
+		guarded = servedNamespaces(pl.oldValues)
 	}
-	keys, guardedKeys := userLabels(t.allValues), userLabels(t.oldValues)
+	keys, guardedKeys := userLabels(pl.allValues), userLabels(pl.oldValues)
 	newKeys := slices.DeleteFunc(slices.Clone(keys), func(key string) bool { return slices.Contains(guardedKeys, key) })
-	if len(servedNamespaces(t.allValues).without(guarded))+len(newKeys) == 0 {
+	if len(servedNamespaces(pl.allValues).without(guarded))+len(newKeys) == 0 {
 		return nil, nil
 	}
-	pods, err := c.listPods(ctx, servedNamespaces(t.allValues))
+	pods, err := c.listPods(ctx, servedNamespaces(pl.allValues))
 	if apierrors.IsForbidden(err) {
 		return []Row{newRow(rowGrants, "", verify.Fail, "could not be checked: "+err.Error(), "you need list on pods in the served namespaces")}, nil
 	}
@@ -79,12 +79,12 @@ func (c Cluster) checkGrants(ctx context.Context, r Request, t *plan) ([]Row, er
 	}
 	var found []string
 	for _, p := range pods {
-		granted := !t.settings.OpenGrants && len(grant.Decode(p.Annotations[t.settings.Names.Mounts]).Mounts) > 0
+		granted := !pl.settings.OpenGrants && len(grant.Decode(p.Annotations[pl.settings.Names.Mounts]).Mounts) > 0
 		unchecked := keys
 		if guarded.has(p.Namespace) {
 			granted, unchecked = false, newKeys
 		}
-		labelled := metav1.HasLabel(p.ObjectMeta, t.settings.Names.Label) &&
+		labelled := metav1.HasLabel(p.ObjectMeta, pl.settings.Names.Label) &&
 			slices.ContainsFunc(unchecked, func(key string) bool { return metav1.HasLabel(p.ObjectMeta, key) })
 		if (granted || labelled) && p.Status.Phase != corev1.PodSucceeded && p.Status.Phase != corev1.PodFailed {
 			found = append(found, p.Namespace+"/"+p.Name)

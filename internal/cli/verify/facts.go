@@ -328,7 +328,7 @@ func (f Facts) claimName(ds appsv1.DaemonSet) string {
 
 // applyDefaults fills in the settings that are empty.
 func (f *Facts) applyDefaults() {
-	said := func(flag string) string {
+	agentFlag := func(flag string) string {
 		for _, ds := range f.DaemonSets.Value {
 			if v, ok := agentSetting(ds, "", flag); ok {
 				return v
@@ -338,12 +338,12 @@ func (f *Facts) applyDefaults() {
 	}
 	s := &f.Settings
 	if s.Names == (grant.Names{}) {
-		s.Names = grant.NamesFor(said("annotation-prefix"))
+		s.Names = grant.NamesFor(agentFlag("annotation-prefix"))
 	}
 	for _, d := range f.views() {
 		s.Volume = cmp.Or(s.Volume, d.VolumeName)
 	}
-	s.Volume = cmp.Or(s.Volume, said("volume-name"), grant.DefaultVolumeName)
+	s.Volume = cmp.Or(s.Volume, agentFlag("volume-name"), grant.DefaultVolumeName)
 	s.Operator = cmp.Or(s.Operator, DefaultOperator)
 	s.RuntimeAccount = cmp.Or(s.RuntimeAccount, DefaultRuntimeAccount)
 	if s.Companions == nil {
@@ -351,7 +351,7 @@ func (f *Facts) applyDefaults() {
 	}
 	if s.SandboxedRuntimes == nil {
 		s.SandboxedRuntimes = grant.DefaultSandboxedRuntimes()
-		if list := said("sandboxed-runtimes"); list != "" {
+		if list := agentFlag("sandboxed-runtimes"); list != "" {
 			s.SandboxedRuntimes = strings.Split(list, ",")
 		}
 	}

@@ -264,15 +264,15 @@ func (c Cluster) deployments(ctx context.Context, namespaces []string, selector 
 
 func (c Cluster) crd(ctx context.Context) (*metav1.PartialObjectMetadata, error) {
 	const resource = "customresourcedefinitions"
-	answer := c.API.CoreV1().RESTClient().Get().AbsPath("/apis/apiextensions.k8s.io/v1", resource, crdName).Do(ctx)
-	err := answer.Error() // more detailed than the error of Raw
+	result := c.API.CoreV1().RESTClient().Get().AbsPath("/apis/apiextensions.k8s.io/v1", resource, crdName).Do(ctx)
+	err := result.Error() // more detailed than the error of Raw
 	if notfound.IsConfirmed(err, resource, crdName) {
 		return nil, nil
 	}
 	if err != nil {
 		return nil, err
 	}
-	text, _ := answer.Raw()
+	text, _ := result.Raw()
 	var crd metav1.PartialObjectMetadata
 	return &crd, json.Unmarshal(text, &crd)
 }
@@ -352,10 +352,10 @@ func (c Cluster) reviewPermissions(ctx context.Context, f Facts) {
 	group.SetLimit(together)
 	for _, q := range f.permissionsToReview() {
 		group.Go(func() error {
-			answer := fetched(c.reviewPermission(ctx, q))
+			result := fetched(c.reviewPermission(ctx, q))
 			mu.Lock()
 			defer mu.Unlock()
-			f.Allowed[q] = answer
+			f.Allowed[q] = result
 			return nil
 		})
 	}
@@ -371,9 +371,9 @@ func (c Cluster) reviewPermission(ctx context.Context, q Permission) (bool, erro
 			Namespace: q.In, Verb: q.Verb, Group: group, Resource: resource, Subresource: q.Subresource,
 		},
 	}}
-	answer, err := c.API.AuthorizationV1().SubjectAccessReviews().Create(ctx, review, metav1.CreateOptions{})
+	result, err := c.API.AuthorizationV1().SubjectAccessReviews().Create(ctx, review, metav1.CreateOptions{})
 	if err != nil {
 		return false, err
 	}
-	return answer.Status.Allowed, nil
+	return result.Status.Allowed, nil
 }

@@ -92,7 +92,7 @@ type step struct {
 func steps() []step {
 	return []step{
 		{"a Pod runs", "Check `kubectl describe pod` and the node's events; verify --probe-image selects another image.", runPod},
-		{"a directory is granted", "Check `node-mounts explain CODE` and the agent's log on that node. If the admission policy denies the grant, run verify as the user who installed, or as one of admission.grants.writers.", grantFolder},
+		{"a directory is granted", "Check `node-mounts explain CODE` and the agent's log on that node. If the admission policy denies the grant, run verify as the user who installed, or as one of admission.grants.writers.", grantDirectory},
 		{"a file is written and read", "The claim is not writable for the sandbox's user: check its export options and the directory's owner.", writeFile},
 		{"nosuid, nodev, owner", "Compare the agent's version with the CLI's.", checkFlags},
 		{"a read-only grant refuses a write", "Compare the agent's version with the CLI's.", checkReadOnly},
@@ -165,33 +165,33 @@ func (p Probe) Run(ctx context.Context, nodes []string) []Result {
 }
 
 func (p Probe) runOnNode(ctx context.Context, node string, report func(Result)) []Result {
-	on := &nodeProbe{Probe: p, node: node, grants: client.New(p.API.CoreV1(), p.Names)}
+	np := &nodeProbe{Probe: p, node: node, grants: client.New(p.API.CoreV1(), p.Names)}
 	all := steps()
 	var results []Result
-	blocked := false
+	stopped := false
 	for _, s := range all[:len(all)-1] {
 		r := Result{Check: s.name, Node: node, Status: Skip, Detail: "not reached"}
-		if !blocked && ctx.Err() == nil {
-			r = on.runStep(ctx, s)
+		if !stopped && ctx.Err() == nil {
+			r = np.runStep(ctx, s)
 			if ctx.Err() != nil && r.Status == Fail {
 				// The step failed because of the interrupt.
 				r.Status, r.Detail, r.Hint = Skip, "interrupted", ""
 			}
-			blocked = r.Status == Fail
+			stopped = r.Status == Fail
 			report(r)
 		}
 		results = append(results, r)
 	}
 	// Clean up even after an interrupt.
 	ctx = context.WithoutCancel(ctx)
-	if on.written {
-		on.cleanUp(ctx)
+	if np.written {
+		np.cleanUp(ctx)
 	}
 	last := all[len(all)-1]
-	if on.pod == nil {
+	if np.pod == nil {
 		return append(results, Result{Check: last.name, Node: node, Status: Skip, Detail: "no Pod was created"})
 	}
-	r := on.runStep(ctx, last)
+	r := np.runStep(ctx, last)
 	report(r)
 	return append(results, r)
 }
@@ -199,13 +199,13 @@ func (p Probe) runOnNode(ctx context.Context, node string, report func(Result)) 
 // errWarning marks an unexpected but harmless outcome of a step.
 var errWarning = errors.New("doubtful")
 
-func (on *nodeProbe) runStep(ctx context.Context, s step) Result {
-	ctx, cancel := context.WithTimeout(ctx, on.StepTimeout)
+func (np *nodeProbe) runStep(ctx context.Context, s step) Result {
+	ctx, cancel := context.WithTimeout(ctx, np.StepTimeout)
 	defer cancel()
 	start := time.Now()
-	note, err := s.run(ctx, on)
+	note, err := s.run(ctx, np)
 	elapsed := time.Since(start).Round(time.Millisecond).String()
-	r := Result{Check: s.name, Node: on.node, Status: OK, Detail: elapsed}
+	r := Result{Check: s.name, Node: np.node, Status: OK, Detail: elapsed}
 	if note != "" {
 		r.Detail += ", " + note
 	}

@@ -27,14 +27,14 @@ func TestAProxysNotFoundDoesNotMeanThePodWasDeleted(t *testing.T) {
 	} {
 		client := fake.NewClientset(pod)
 		client.PrependReactor("*", "pods", func(clienttesting.Action) (bool, runtime.Object, error) { return true, nil, test.err })
-		on := &nodeProbe{Probe: Probe{API: client, Namespace: pod.Namespace}, pod: pod}
+		np := &nodeProbe{Probe: Probe{API: client, Namespace: pod.Namespace}, pod: pod}
 		ctx, cancel := context.WithTimeout(t.Context(), 2*probeInterval)
-		err := on.waitForRunning(ctx, 0)
+		err := np.waitForRunning(ctx, 0)
 		if deleted := err != nil && strings.Contains(err.Error(), "was deleted"); deleted != test.gone {
 			t.Errorf("404 %s: waiting for it: %v", said, err)
 		}
 		client.PrependReactor("delete", "pods", func(clienttesting.Action) (bool, runtime.Object, error) { return true, nil, nil })
-		_, err = deletePod(ctx, on)
+		_, err = deletePod(ctx, np)
 		if (err == nil) != test.gone {
 			t.Errorf("404 %s: deleting it: %v", said, err)
 		}

@@ -53,27 +53,27 @@ type nodeProbe struct {
 	written bool
 }
 
-func (on *nodeProbe) podRef() client.PodRef {
-	return client.PodRef{Namespace: on.pod.Namespace, Name: on.pod.Name}
+func (np *nodeProbe) podRef() client.PodRef {
+	return client.PodRef{Namespace: np.pod.Namespace, Name: np.pod.Name}
 }
 
 // mountPoint returns the path of a target in the container.
-func (on *nodeProbe) mountPoint(target string) string { return on.MountPath + "/" + target }
+func (np *nodeProbe) mountPoint(target string) string { return np.MountPath + "/" + target }
 
-func (on *nodeProbe) canaryFile(target string) string {
-	return on.mountPoint(target) + "/canary-" + on.pod.Name
+func (np *nodeProbe) canaryFile(target string) string {
+	return np.mountPoint(target) + "/canary-" + np.pod.Name
 }
 
-func (on *nodeProbe) shell(ctx context.Context, script string, args ...string) (string, error) {
+func (np *nodeProbe) shell(ctx context.Context, script string, args ...string) (string, error) {
 	command := append([]string{"sh", "-c", script, "probe"}, args...)
-	return on.Exec.Run(ctx, on.pod.Namespace, on.pod.Name, client.DefaultRuntime, command...)
+	return np.Exec.Run(ctx, np.pod.Namespace, np.pod.Name, client.DefaultRuntime, command...)
 }
 
 // runPod creates a Pod like a pooled one. It goes through the scheduler, so that the node's
 // resources count, and tolerates all taints, like the agent.
-func runPod(ctx context.Context, on *nodeProbe) (string, error) {
+func runPod(ctx context.Context, np *nodeProbe) (string, error) {
 	template, err := client.PodTemplate(client.Runtime{
-		Image: on.Image, Command: []string{"sh", "-c", idleScript}, Names: on.Names, Volume: on.Volume, MountPath: on.MountPath,
+		Image: np.Image, Command: []string{"sh", "-c", idleScript}, Names: np.Names, Volume: np.Volume, MountPath: np.MountPath,
 		AllowMetadataAccess: true, TerminationGracePeriod: 5 * time.Second,
 		Tolerations: []corev1.Toleration{{Operator: corev1.TolerationOpExists}},
 		Labels:      map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: "probe"},
@@ -82,33 +82,33 @@ func runPod(ctx context.Context, on *nodeProbe) (string, error) {
 		return "", err
 	}
 	pod := &corev1.Pod{ObjectMeta: template.ObjectMeta, Spec: template.Spec}
-	pod.GenerateName, pod.Namespace = "node-mounts-probe-", on.Namespace
-	pod.Spec.Containers[0].ImagePullPolicy = on.PullPolicy
+	pod.GenerateName, pod.Namespace = "node-mounts-probe-", np.Namespace
+	pod.Spec.Containers[0].ImagePullPolicy = np.PullPolicy
 	// Limit the life of a Pod that is left behind if the CLI is killed.
-	pod.Spec.ActiveDeadlineSeconds = ptr.To(max(int64(on.StepTimeout/time.Second)*int64(len(ProbeSteps())), 1))
+	pod.Spec.ActiveDeadlineSeconds = ptr.To(max(int64(np.StepTimeout/time.Second)*int64(len(ProbeSteps())), 1))
 	pod.Spec.Affinity = &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{
 		RequiredDuringSchedulingIgnoredDuringExecution: &corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{{
-			MatchFields: []corev1.NodeSelectorRequirement{{Key: "metadata.name", Operator: corev1.NodeSelectorOpIn, Values: []string{on.node}}},
+			MatchFields: []corev1.NodeSelectorRequirement{{Key: "metadata.name", Operator: corev1.NodeSelectorOpIn, Values: []string{np.node}}},
 		}}},
 	}}
 	// Do not cancel the request: it could still create the Pod, and without the generated name the
 	// probe could not delete it.
-	createCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), on.StepTimeout)
+	createCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), np.StepTimeout)
 	defer cancel()
-	if on.pod, err = on.API.CoreV1().Pods(on.Namespace).Create(createCtx, pod, metav1.CreateOptions{}); err != nil {
-		on.pod = nil
+	if np.pod, err = np.API.CoreV1().Pods(np.Namespace).Create(createCtx, pod, metav1.CreateOptions{}); err != nil {
+		np.pod = nil
 		return "", fmt.Errorf("create the Pod: %w", err)
 	}
-	return on.pod.Namespace + "/" + on.pod.Name, on.waitForRunning(ctx, 0)
+	return np.pod.Namespace + "/" + np.pod.Name, np.waitForRunning(ctx, 0)
 }
 
 // waitForRunning waits until the container is ready and has restarted at least restarts times.
-func (on *nodeProbe) waitForRunning(ctx context.Context, restarts int32) error {
+func (np *nodeProbe) waitForRunning(ctx context.Context, restarts int32) error {
 	reason := "its status has not been read yet"
 	err := wait.PollUntilContextCancel(ctx, probeInterval, true, func(ctx context.Context) (bool, error) {
-		p, err := notfound.GetPod(ctx, on.API.CoreV1(), on.pod.Namespace, on.pod.Name)
+		p, err := notfound.GetPod(ctx, np.API.CoreV1(), np.pod.Namespace, np.pod.Name)
 		switch {
-		case notfound.IsPodConfirmed(err, on.pod.Name), err == nil && p.UID != on.pod.UID:
+		case notfound.IsPodConfirmed(err, np.pod.Name), err == nil && p.UID != np.pod.UID:
 			return false, errors.New("the Pod was deleted")
 		case err != nil:
 			// Keep the Pod's last status if the request failed only because time ran out.
@@ -163,30 +163,30 @@ func waitingReason(p *corev1.Pod) string {
 	return "its phase is " + cmp.Or(string(p.Status.Phase), "unknown")
 }
 
-func grantFolder(ctx context.Context, on *nodeProbe) (string, error) {
-	source := probeDir + "/" + on.node
-	asked, err := on.grants.Grant(ctx, on.podRef(),
+func grantDirectory(ctx context.Context, np *nodeProbe) (string, error) {
+	source := probeDir + "/" + np.node
+	request, err := np.grants.Grant(ctx, np.podRef(),
 		grant.Mount{Kind: grant.KindFiles, Source: source, Target: writableTarget, Mode: grant.ReadWrite, AllowExec: true},
 		grant.Mount{Kind: grant.KindFiles, Source: source, Target: readOnlyTarget, Mode: grant.ReadOnly})
 	if err != nil {
 		return "", err
 	}
-	return "", on.waitForStatus(ctx, asked)
+	return "", np.waitForStatus(ctx, request)
 }
 
-func writeFile(ctx context.Context, on *nodeProbe) (string, error) {
-	on.written = true
+func writeFile(ctx context.Context, np *nodeProbe) (string, error) {
+	np.written = true
 	for _, target := range []string{writableTarget, readOnlyTarget} {
 		script := readScript
 		if target == writableTarget {
 			script = writeScript
 		}
-		out, err := on.shell(ctx, script, on.canaryFile(target), on.pod.Name)
+		out, err := np.shell(ctx, script, np.canaryFile(target), np.pod.Name)
 		if err != nil {
-			return "", fmt.Errorf("%s: %w", on.canaryFile(target), err)
+			return "", fmt.Errorf("%s: %w", np.canaryFile(target), err)
 		}
-		if out != on.pod.Name {
-			return "", fmt.Errorf("%s: read %.80q, wrote %q", on.canaryFile(target), out, on.pod.Name)
+		if out != np.pod.Name {
+			return "", fmt.Errorf("%s: read %.80q, wrote %q", np.canaryFile(target), out, np.pod.Name)
 		}
 	}
 	return "", nil
@@ -194,23 +194,23 @@ func writeFile(ctx context.Context, on *nodeProbe) (string, error) {
 
 // checkFlags checks the mount flags and the owner inside the container. A wrong owner, as on an NFS
 // export that squashes users, is only a warning: writeFile has already succeeded.
-func checkFlags(ctx context.Context, on *nodeProbe) (string, error) {
-	table, err := on.shell(ctx, mountinfoScript)
+func checkFlags(ctx context.Context, np *nodeProbe) (string, error) {
+	table, err := np.shell(ctx, mountinfoScript)
 	if err != nil {
 		return "", err
 	}
 	for target, needs := range map[string][]string{writableTarget: {"nosuid", "nodev", "rw"}, readOnlyTarget: {"nosuid", "nodev", "ro", "noexec"}} {
-		flags := mountFlags(table, on.mountPoint(target))
+		flags := mountFlags(table, np.mountPoint(target))
 		if flags == nil {
-			return "", fmt.Errorf("%s is not a mount point in the container", on.mountPoint(target))
+			return "", fmt.Errorf("%s is not a mount point in the container", np.mountPoint(target))
 		}
 		for _, flag := range needs {
 			if !slices.Contains(flags, flag) {
-				return "", fmt.Errorf("%s is mounted %s, without %s", on.mountPoint(target), strings.Join(flags, ","), flag)
+				return "", fmt.Errorf("%s is mounted %s, without %s", np.mountPoint(target), strings.Join(flags, ","), flag)
 			}
 		}
 	}
-	out, err := on.shell(ctx, ownerScript, on.mountPoint(writableTarget))
+	out, err := np.shell(ctx, ownerScript, np.mountPoint(writableTarget))
 	if err != nil {
 		return "", err
 	}
@@ -232,12 +232,12 @@ func mountFlags(mountinfo, mountPoint string) []string {
 	return flags
 }
 
-func checkReadOnly(ctx context.Context, on *nodeProbe) (string, error) {
-	_, err := on.shell(ctx, overwriteScript, on.canaryFile(readOnlyTarget))
+func checkReadOnly(ctx context.Context, np *nodeProbe) (string, error) {
+	_, err := np.shell(ctx, overwriteScript, np.canaryFile(readOnlyTarget))
 	var exit *ExitError
 	switch {
 	case err == nil:
-		return "", fmt.Errorf("%s could be written", on.canaryFile(readOnlyTarget))
+		return "", fmt.Errorf("%s could be written", np.canaryFile(readOnlyTarget))
 	case !errors.As(err, &exit):
 		return "", err
 	case !strings.Contains(strings.ToLower(exit.Stderr), "read-only file system"): // EROFS in every libc
@@ -247,99 +247,99 @@ func checkReadOnly(ctx context.Context, on *nodeProbe) (string, error) {
 }
 
 // checkRestart terminates PID 1 and reads the canary file in the restarted container.
-func checkRestart(ctx context.Context, on *nodeProbe) (string, error) {
+func checkRestart(ctx context.Context, np *nodeProbe) (string, error) {
 	// The command may be killed with its container, so its error alone is not a failure.
-	_, execErr := on.shell(ctx, terminateScript)
-	if err := on.waitForRunning(ctx, 1); err != nil {
+	_, execErr := np.shell(ctx, terminateScript)
+	if err := np.waitForRunning(ctx, 1); err != nil {
 		return "", errors.Join(err, execErr)
 	}
-	out, err := on.shell(ctx, readScript, on.canaryFile(writableTarget))
-	if err == nil && out != on.pod.Name {
-		err = fmt.Errorf("%s: read %.80q", on.canaryFile(writableTarget), out)
+	out, err := np.shell(ctx, readScript, np.canaryFile(writableTarget))
+	if err == nil && out != np.pod.Name {
+		err = fmt.Errorf("%s: read %.80q", np.canaryFile(writableTarget), out)
 	}
 	return "", err
 }
 
-func checkRevoke(ctx context.Context, on *nodeProbe) (string, error) {
-	if err := on.removeCanary(ctx); err != nil {
+func checkRevoke(ctx context.Context, np *nodeProbe) (string, error) {
+	if err := np.removeCanary(ctx); err != nil {
 		return "", err
 	}
-	asked, err := on.grants.Grant(ctx, on.podRef()) // an empty grant gets a status; a removed annotation does not
+	request, err := np.grants.Grant(ctx, np.podRef()) // an empty grant gets a status; a removed annotation does not
 	if err != nil {
 		return "", err
 	}
-	if err := on.waitForStatus(ctx, asked); err != nil {
+	if err := np.waitForStatus(ctx, request); err != nil {
 		return "", err
 	}
-	table, err := on.shell(ctx, mountinfoScript)
+	table, err := np.shell(ctx, mountinfoScript)
 	if err != nil {
 		return "", err
 	}
 	for _, target := range []string{writableTarget, readOnlyTarget} {
-		if mountFlags(table, on.mountPoint(target)) != nil {
-			return "", fmt.Errorf("%s is still mounted in the container", on.mountPoint(target))
+		if mountFlags(table, np.mountPoint(target)) != nil {
+			return "", fmt.Errorf("%s is still mounted in the container", np.mountPoint(target))
 		}
 	}
 	return "", nil
 }
 
 // waitForStatus waits for the agent's status, and returns an error unless it is ready.
-func (on *nodeProbe) waitForStatus(ctx context.Context, asked client.Request) error {
-	answer, err := on.grants.Wait(ctx, asked)
-	if err != nil || answer.State == grant.StateReady {
+func (np *nodeProbe) waitForStatus(ctx context.Context, request client.Request) error {
+	status, err := np.grants.Wait(ctx, request)
+	if err != nil || status.State == grant.StateReady {
 		return err
 	}
 	var reason []string
-	for target, code := range answer.Failed {
-		reason = append(reason, strings.TrimSuffix(fmt.Sprintf("%s: %s: %s", target, code, answer.Messages[target]), ": "))
+	for target, code := range status.Failed {
+		reason = append(reason, strings.TrimSuffix(fmt.Sprintf("%s: %s: %s", target, code, status.Messages[target]), ": "))
 	}
 	slices.Sort(reason)
-	return fmt.Errorf("the agent reports %s: %s", answer.State, strings.Join(reason, "; "))
+	return fmt.Errorf("the agent reports %s: %s", status.State, strings.Join(reason, "; "))
 }
 
 // removeCanary removes the canary file, which is possible only while the mount exists.
-func (on *nodeProbe) removeCanary(ctx context.Context) error {
-	if !on.written {
+func (np *nodeProbe) removeCanary(ctx context.Context) error {
+	if !np.written {
 		return nil
 	}
-	if _, err := on.shell(ctx, removeScript, on.canaryFile(writableTarget)); err != nil {
-		return fmt.Errorf("remove %s: %w", on.canaryFile(writableTarget), err)
+	if _, err := np.shell(ctx, removeScript, np.canaryFile(writableTarget)); err != nil {
+		return fmt.Errorf("remove %s: %w", np.canaryFile(writableTarget), err)
 	}
-	on.written = false
+	np.written = false
 	return nil
 }
 
 // cleanUp removes the canary file after a failed step. If that fails too, a few bytes stay under
 // probeDir.
-func (on *nodeProbe) cleanUp(ctx context.Context) {
+func (np *nodeProbe) cleanUp(ctx context.Context) {
 	const patience = 10 * time.Second
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	if on.pod != nil {
-		_ = on.removeCanary(ctx) // the failed step is already reported
+	if np.pod != nil {
+		_ = np.removeCanary(ctx) // the failed step is already reported
 	}
 }
 
 // deletePod deletes the Pod and waits until it no longer exists. A leaked mount would block that.
-func deletePod(ctx context.Context, on *nodeProbe) (string, error) {
-	err := on.API.CoreV1().Pods(on.pod.Namespace).Delete(ctx, on.pod.Name, metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(on.pod.UID))})
-	if err != nil && !notfound.IsPodConfirmed(err, on.pod.Name) && !apierrors.IsConflict(err) {
-		return "", fmt.Errorf("delete the Pod %s/%s: %w", on.pod.Namespace, on.pod.Name, err)
+func deletePod(ctx context.Context, np *nodeProbe) (string, error) {
+	err := np.API.CoreV1().Pods(np.pod.Namespace).Delete(ctx, np.pod.Name, metav1.DeleteOptions{Preconditions: metav1.NewUIDPreconditions(string(np.pod.UID))})
+	if err != nil && !notfound.IsPodConfirmed(err, np.pod.Name) && !apierrors.IsConflict(err) {
+		return "", fmt.Errorf("delete the Pod %s/%s: %w", np.pod.Namespace, np.pod.Name, err)
 	}
 	seen := "still exists"
 	err = wait.PollUntilContextCancel(ctx, probeInterval, true, func(ctx context.Context) (bool, error) {
-		p, err := notfound.GetPod(ctx, on.API.CoreV1(), on.pod.Namespace, on.pod.Name)
-		gone := notfound.IsPodConfirmed(err, on.pod.Name)
+		p, err := notfound.GetPod(ctx, np.API.CoreV1(), np.pod.Namespace, np.pod.Name)
+		gone := notfound.IsPodConfirmed(err, np.pod.Name)
 		switch {
 		case err == nil:
 			seen = "still exists"
 		case !gone && ctx.Err() == nil && !notfound.IsThrottled(err):
 			seen = "cannot be read: " + err.Error()
 		}
-		return gone || err == nil && p.UID != on.pod.UID, nil
+		return gone || err == nil && p.UID != np.pod.UID, nil
 	})
 	if err != nil {
-		return "", fmt.Errorf("the Pod %s/%s %s", on.pod.Namespace, on.pod.Name, seen)
+		return "", fmt.Errorf("the Pod %s/%s %s", np.pod.Namespace, np.pod.Name, seen)
 	}
 	return "", nil
 }

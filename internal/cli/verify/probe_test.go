@@ -124,16 +124,16 @@ func testProbeCleansUp(t *testing.T, api testAPI) {
 				n.later(cancel)
 			}
 			p := n.probe(30 * time.Second)
-			var told []string
-			p.OnResult = func(r verify.Result) { told = append(told, r.Check) }
+			var message []string
+			p.OnResult = func(r verify.Result) { message = append(message, r.Check) }
 			results := p.Run(ctx, []string{"worker"})
 			for j, r := range results[:len(results)-1] {
 				if want := map[bool]string{true: "interrupted"}[j == i]; r.Status == verify.Fail || j == i && r.Status == verify.Skip && r.Detail != want {
 					t.Errorf("%+v of a probe that was interrupted at step %d", r, i)
 				}
 			}
-			if len(told) < i+1 || told[len(told)-1] != verify.ProbeSteps()[7] {
-				t.Errorf("told of %q", told)
+			if len(message) < i+1 || message[len(message)-1] != verify.ProbeSteps()[7] {
+				t.Errorf("told of %q", message)
 			}
 			if last := results[len(results)-1]; last.Status != verify.OK {
 				t.Errorf("%+v", last)

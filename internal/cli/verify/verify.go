@@ -316,9 +316,9 @@ func oneLine(err error) string { return strings.Join(strings.Fields(err.Error())
 
 // joinFirst joins the first three items and counts the rest.
 func joinFirst(all []string, sep string) string {
-	const few = 3
-	if len(all) <= few {
+	const limit = 3
+	if len(all) <= limit {
 		return strings.Join(all, sep)
 	}
-	return strings.Join(all[:few], sep) + sep + cmdline.Plural(len(all)-few, "more", "more")
+	return strings.Join(all[:limit], sep) + sep + cmdline.Plural(len(all)-limit, "more", "more")
 }

@@ -47,8 +47,8 @@ func (s valueSchema) suggestions(values map[string]any, prefix string, all []str
 			if _, isText := values[key].(string); below.Type == "string" && !isText && values[key] != nil {
 				out = append(out, fmt.Sprintf("use --set-string %s%s=%v", prefix, key, values[key]))
 			}
-			deeper, _ := values[key].(map[string]any)
-			out = append(out, below.suggestions(deeper, prefix+key+".", all)...)
+			newIsMap, _ := values[key].(map[string]any)
+			out = append(out, below.suggestions(newIsMap, prefix+key+".", all)...)
 			continue
 		}
 		nearest := cmdline.Nearest(prefix+key, all, maxKeyDistance)

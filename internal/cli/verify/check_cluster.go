@@ -96,8 +96,8 @@ func agentState(f Facts) (gatewayState, string) {
 		return gatewayOff, "there is no DaemonSet of agents"
 	}
 	for _, ds := range f.DaemonSets.Value {
-		if said, isOff := agentDisabled(ds); isOff {
-			return gatewayOff, fmt.Sprintf("%s/%s sets %s=%s", ds.Namespace, ds.Name, EnabledVariable, said)
+		if value, isOff := agentDisabled(ds); isOff {
+			return gatewayOff, fmt.Sprintf("%s/%s sets %s=%s", ds.Namespace, ds.Name, EnabledVariable, value)
 		}
 	}
 	if len(f.Responses.Value) > 0 && !slices.ContainsFunc(f.Responses.Value, func(a AgentResponse) bool { return !a.noGateway() }) {

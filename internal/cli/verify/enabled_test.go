@@ -11,7 +11,7 @@ import (
 )
 
 // switches are values of the variable: on, off, or neither.
-func switches() (on, off, neither []string) {
+func switches() (np, off, neither []string) {
 	return []string{"true", "True", "TRUE", "tRuE", "1", " true\n", "t"},
 		[]string{"false", "False", "0", " FALSE ", "f"},
 		[]string{"", "yes", "on", "2", "-1", "true false"}
@@ -23,8 +23,8 @@ func containerWithSwitch(value string) corev1.Container {
 
 func TestAnOperatorIsEnabledIfAnyContainerSetsTheVariable(t *testing.T) {
 	silent := corev1.Container{Name: "silent"}
-	on, off, neither := switches()
-	for _, value := range on {
+	np, off, neither := switches()
+	for _, value := range np {
 		for where, pod := range map[string]corev1.PodSpec{
 			"the only container": {Containers: []corev1.Container{containerWithSwitch(value)}},
 			"the second":         {Containers: []corev1.Container{silent, containerWithSwitch(value)}},
@@ -68,7 +68,7 @@ func evaluateWithSwitch(value string) []verify.Result {
 }
 
 func TestADaemonSetIsDisabledByAnySpellingOfFalse(t *testing.T) {
-	on, off, neither := switches()
+	np, off, neither := switches()
 	for _, value := range off {
 		want := fmt.Sprintf("sets %s=%s", verify.EnabledVariable, strings.TrimSpace(value))
 		rows := evaluateWithSwitch(value)
@@ -81,7 +81,7 @@ func TestADaemonSetIsDisabledByAnySpellingOfFalse(t *testing.T) {
 			t.Errorf("%q: two checks look at it, and not %+v", value, rows)
 		}
 	}
-	for _, value := range append(on, neither...) {
+	for _, value := range append(np, neither...) {
 		for _, r := range evaluateWithSwitch(value) {
 			if strings.Contains(r.Detail, verify.EnabledVariable) {
 				t.Errorf("%q is taken for off: %+v", value, r)

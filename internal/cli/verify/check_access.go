@@ -93,13 +93,13 @@ func unservedNamespaces(a Account, served []string) []string {
 func (f Facts) filterAllowed(permissions []Permission) ([]Permission, error) {
 	var allowed []Permission
 	for _, q := range permissions {
-		answer, asked := f.Allowed[q]
+		review, reviewed := f.Allowed[q]
 		switch {
-		case !asked:
+		case !reviewed:
 			return nil, fmt.Errorf("no access review for whether %s may %s", q.Account, q)
-		case answer.Err != nil:
-			return nil, answer.Err
-		case answer.Value:
+		case review.Err != nil:
+			return nil, review.Err
+		case review.Value:
 			allowed = append(allowed, q)
 		}
 	}

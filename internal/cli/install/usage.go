@@ -150,22 +150,22 @@ func hasVolume(p *corev1.Pod, name string) bool {
 
 // checkSafeToChange refuses an upgrade after which the agents would not find the existing mounts.
 // If the upgrade only stops serving namespaces, only Pods in those count.
-func (c Cluster) checkSafeToChange(ctx context.Context, t *plan) error {
-	if !installed(t.last) {
+func (c Cluster) checkSafeToChange(ctx context.Context, pl *plan) error {
+	if !installed(pl.last) {
 		return nil
 	}
-	changes := unsafeChanges(t.oldValues, t.allValues)
+	changes := unsafeChanges(pl.oldValues, pl.allValues)
 	var unaffected namespaces
 	if len(changes) == 0 {
-		unaffected = servedNamespaces(t.allValues)
+		unaffected = servedNamespaces(pl.allValues)
 	}
-	if len(servedNamespaces(t.oldValues).without(servedNamespaces(t.allValues))) > 0 {
-		changes = append(changes, fmt.Sprintf("the served namespaces would change from %s to %s", servedNamespaces(t.oldValues), servedNamespaces(t.allValues)))
+	if len(servedNamespaces(pl.oldValues).without(servedNamespaces(pl.allValues))) > 0 {
+		changes = append(changes, fmt.Sprintf("the served namespaces would change from %s to %s", servedNamespaces(pl.oldValues), servedNamespaces(pl.allValues)))
 	}
 	if len(changes) == 0 {
 		return nil
 	}
-	u, err := c.findUsage(ctx, t.oldSettings, servedNamespaces(t.oldValues), unaffected)
+	u, err := c.findUsage(ctx, pl.oldSettings, servedNamespaces(pl.oldValues), unaffected)
 	if err != nil || u.empty() {
 		return err
 	}
@@ -184,8 +184,8 @@ func unsafeChanges(before, after map[string]any) []string {
 		}
 	}
 	// Running Pods would keep writing to the old volume. A first claim changes no mount.
-	if was, is := stringValue(before, claimValue), stringValue(after, claimValue); was != "" && was != is {
-		out = append(out, fmt.Sprintf("%s would change from %q to %q", claimValue, was, is))
+	if oldValue, newValue := stringValue(before, claimValue), stringValue(after, claimValue); oldValue != "" && oldValue != newValue {
+		out = append(out, fmt.Sprintf("%s would change from %q to %q", claimValue, oldValue, newValue))
 	}
 	return out
 }

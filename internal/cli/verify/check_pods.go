@@ -14,7 +14,7 @@ import (
 
 // perPod evaluates every gateway Pod. evaluate returns a Pod's problem, or "", and whether it is
 // certain (Fail) or not (Warn). okDetail is the detail if no Pod has a problem.
-func perPod(f Facts, right string, evaluate func(corev1.Pod) (problem string, certain bool)) []Result {
+func perPod(f Facts, okDetail string, evaluate func(corev1.Pod) (problem string, certain bool)) []Result {
 	if f.Pods.Err != nil {
 		return readFailure("the Pods of the runtimes", f.Pods.Err)
 	}
@@ -24,13 +24,13 @@ func perPod(f Facts, right string, evaluate func(corev1.Pod) (problem string, ce
 	var failed, uncertain []string
 	for _, p := range f.Pods.Value {
 		problem, certain := evaluate(p)
-		told := p.Namespace + "/" + p.Name + ": " + problem
+		message := p.Namespace + "/" + p.Name + ": " + problem
 		switch {
 		case problem == "":
 		case certain:
-			failed = append(failed, told)
+			failed = append(failed, message)
 		default:
-			uncertain = append(uncertain, told)
+			uncertain = append(uncertain, message)
 		}
 	}
 	count := func(n int) string {
@@ -44,7 +44,7 @@ func perPod(f Facts, right string, evaluate func(corev1.Pod) (problem string, ce
 		all = append(all, Result{Status: Warn, Detail: count(len(uncertain)) + joinFirst(uncertain, "; ")})
 	}
 	if len(all) == 0 {
-		all = single(OK, right+" ("+cmdline.Plural(len(f.Pods.Value), "Pod", "Pods")+")")
+		all = single(OK, okDetail+" ("+cmdline.Plural(len(f.Pods.Value), "Pod", "Pods")+")")
 	}
 	return all
 }

@@ -15,21 +15,21 @@ func checkEveryNodeQueried(f Facts) []Result {
 	if f.Responses.Err != nil {
 		return single(Fail, "the agents could not be queried: "+oneLine(f.Responses.Err))
 	}
-	asked := map[string]bool{}
+	queried := map[string]bool{}
 	var all []Result
 	for _, a := range f.Responses.Value {
 		if a.View != nil || a.noGateway() {
-			asked[a.Node] = true // an agent without a gateway has still responded
+			queried[a.Node] = true // an agent without a gateway has still responded
 			continue
 		}
 		all = append(all, Result{Node: a.Node, Status: Fail, Detail: "could not be queried: " + oneLine(a.Err)})
 	}
 	if f.Nodes.Err != nil {
-		return append(all, checkAgentCount(f, len(asked)))
+		return append(all, checkAgentCount(f, len(queried)))
 	}
-	left := 0
+	excluded := 0
 	for _, n := range f.Nodes.Value {
-		known := asked[n.Name] || slices.ContainsFunc(f.Responses.Value, func(a AgentResponse) bool { return a.Node == n.Name })
+		known := queried[n.Name] || slices.ContainsFunc(f.Responses.Value, func(a AgentResponse) bool { return a.Node == n.Name })
 		pods := countPodsOnNode(f, n.Name)
 		switch covered := f.covers(&n); {
 		case known:
@@ -39,31 +39,31 @@ func checkEveryNodeQueried(f Facts) []Result {
 		case covered:
 			all = append(all, Result{Node: n.Name, Status: Fail, Detail: "no agent runs there"})
 		default:
-			left++
+			excluded++
 		}
 	}
 	if len(all) > 0 {
 		return all
 	}
-	if len(asked) == 0 {
+	if len(queried) == 0 {
 		return single(Fail, "no agent was found")
 	}
-	detail := cmdline.Plural(len(asked), "node", "nodes")
-	if left > 0 {
-		detail += "; " + cmdline.Plural(left, "other", "others") + " excluded by the DaemonSet's scheduling rules"
+	detail := cmdline.Plural(len(queried), "node", "nodes")
+	if excluded > 0 {
+		detail += "; " + cmdline.Plural(excluded, "other", "others") + " excluded by the DaemonSet's scheduling rules"
 	}
 	return single(OK, detail)
 }
 
 // checkAgentCount compares the number of responses with the DaemonSets' status. It is the fallback
 // for a user who may not list nodes.
-func checkAgentCount(f Facts, asked int) Result {
+func checkAgentCount(f Facts, queried int) Result {
 	desired := 0
 	for _, ds := range f.DaemonSets.Value {
 		desired += int(ds.Status.DesiredNumberScheduled)
 	}
-	r := Result{Status: OK, Detail: fmt.Sprintf("%d of %d desired agents (the nodes could not be listed)", asked, desired)}
-	if asked < desired || asked == 0 {
+	r := Result{Status: OK, Detail: fmt.Sprintf("%d of %d desired agents (the nodes could not be listed)", queried, desired)}
+	if queried < desired || queried == 0 {
 		r.Status = Fail
 	}
 	return r

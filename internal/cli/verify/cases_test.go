@@ -296,14 +296,14 @@ func move(to string) func(*verify.Facts) {
 
 func supervisorCases() map[string]testCase {
 	// on changes what the first node tells.
-	on := func(change func(*nodeview.Node)) func(*verify.Facts) {
+	np := func(change func(*nodeview.Node)) func(*verify.Facts) {
 		return func(f *verify.Facts) { change(f.Responses.Value[0].View) }
 	}
 	is := func(k *nodeview.Supervisor) func(*verify.Facts) {
-		return on(func(n *nodeview.Node) { n.Supervisor = k })
+		return np(func(n *nodeview.Node) { n.Supervisor = k })
 	}
 	of := func(agent, supervisor string) func(*verify.Facts) {
-		return on(func(n *nodeview.Node) { n.Version, n.Supervisor.Version = agent, supervisor })
+		return np(func(n *nodeview.Node) { n.Version, n.Supervisor.Version = agent, supervisor })
 	}
 	everywhere := func(f *verify.Facts) {
 		for _, a := range f.Responses.Value {

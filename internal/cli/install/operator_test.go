@@ -47,9 +47,9 @@ func TestInstallAndVerifyAgreeOnWhetherTheOperatorIsEnabled(t *testing.T) {
 				if err := c.setOperatorEnabled(t.Context(), o, to); err != nil {
 					t.Errorf("turned to %t: %v", to, err)
 				}
-				now, err := client.AppsV1().Deployments("ns").Get(t.Context(), d.Name, metav1.GetOptions{})
-				if err != nil || verify.ContainerEnabled(now.Spec.Template.Spec.Containers[0]) != to {
-					t.Errorf("turned to %t: %+v, %v", to, now.Spec.Template.Spec.Containers, err)
+				current, err := client.AppsV1().Deployments("ns").Get(t.Context(), d.Name, metav1.GetOptions{})
+				if err != nil || verify.ContainerEnabled(current.Spec.Template.Spec.Containers[0]) != to {
+					t.Errorf("turned to %t: %+v, %v", to, current.Spec.Template.Spec.Containers, err)
 				}
 			}
 		})

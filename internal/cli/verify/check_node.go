@@ -60,8 +60,8 @@ func checkKernel(f Facts) []Result {
 
 func checkGatewayEnabled(f Facts) []Result {
 	for _, ds := range f.DaemonSets.Value {
-		if said, isOff := agentDisabled(ds); isOff {
-			return single(Fail, fmt.Sprintf("the DaemonSet %s/%s sets %s=%s", ds.Namespace, ds.Name, EnabledVariable, said))
+		if value, isOff := agentDisabled(ds); isOff {
+			return single(Fail, fmt.Sprintf("the DaemonSet %s/%s sets %s=%s", ds.Namespace, ds.Name, EnabledVariable, value))
 		}
 	}
 	if f.Responses.Err != nil || len(f.Responses.Value) == 0 {

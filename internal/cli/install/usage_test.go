@@ -29,7 +29,7 @@ func hintOf(err error) string {
 
 // sandbox makes a Pod with the gateway volume and no annotation: granted, and
 // revoked while no agent ran.
-func (p *place) sandbox(t *testing.T, node string) {
+func (p *testEnv) sandbox(t *testing.T, node string) {
 	t.Helper()
 	pod := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Name: "sandbox"}, Spec: corev1.PodSpec{
 		NodeName: node, Containers: []corev1.Container{{Name: "c", Image: "i"}},
@@ -39,7 +39,7 @@ func (p *place) sandbox(t *testing.T, node string) {
 	must(t, err)
 }
 
-func asked(t *testing.T, _ *apiserver.Server, p *place) {
+func testUninstallQueriesAgents(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	p.request.Operator = nil
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
@@ -82,7 +82,7 @@ func asked(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func settled(t *testing.T, _ *apiserver.Server, p *place) {
+func testUnsafeChange(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	p.request.Operator = nil
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)
@@ -110,7 +110,7 @@ func settled(t *testing.T, _ *apiserver.Server, p *place) {
 	}
 }
 
-func drifted(t *testing.T, _ *apiserver.Server, p *place) {
+func testDrift(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	p.request.Operator = nil
 	if _, err := p.cluster.Install(t.Context(), p.request); err != nil {
 		t.Fatal(err)

@@ -18,8 +18,8 @@ func OperatorEnabled(pod corev1.PodSpec) bool {
 // ContainerEnabled reports whether a container has EnabledVariable set to true.
 func ContainerEnabled(c corev1.Container) bool {
 	return slices.ContainsFunc(c.Env, func(e corev1.EnvVar) bool {
-		on, said := parseBool(e.Value)
-		return e.Name == EnabledVariable && on && said
+		enabled, valid := parseBool(e.Value)
+		return e.Name == EnabledVariable && enabled && valid
 	})
 }
 
@@ -28,12 +28,12 @@ func ContainerEnabled(c corev1.Container) bool {
 // purpose.
 func agentDisabled(ds appsv1.DaemonSet) (value string, off bool) {
 	value, _ = agentSetting(ds, EnabledVariable, "")
-	on, said := parseBool(value)
-	return strings.TrimSpace(value), said && !on
+	enabled, valid := parseBool(value)
+	return strings.TrimSpace(value), valid && !enabled
 }
 
 // parseBool is strconv.ParseBool, but ignores case and surrounding spaces.
-func parseBool(value string) (on, said bool) {
-	on, err := strconv.ParseBool(strings.ToLower(strings.TrimSpace(value)))
-	return on, err == nil
+func parseBool(value string) (enabled, valid bool) {
+	enabled, err := strconv.ParseBool(strings.ToLower(strings.TrimSpace(value)))
+	return enabled, err == nil
 }
