@@ -48,12 +48,12 @@ func TestSignalsEndAnInstallationWhichSaysHowToGoOn(t *testing.T) {
 	}
 	_ = p.Wait() // its status is looked at
 	if said := told.String(); p.ProcessState.ExitCode() != 1 || !strings.Contains(said, "error: interrupted\n") ||
-		!strings.Contains(said, "error: revision 1 of datalayer-node-mounts is applied") || !strings.Contains(said, "hint: repeat this command") {
+		!strings.Contains(said, "error: revision 1 of datalayer-node-mounts is applied") || !strings.Contains(said, "hint: run this command again") {
 		t.Errorf("%v:\n%s", p.ProcessState, said)
 	}
-	releases, err := api.CoreV1().Secrets(here).List(t.Context(), metav1.ListOptions{LabelSelector: "owner=helm,status=deployed"})
+	releases, err := api.CoreV1().Secrets(here).List(t.Context(), metav1.ListOptions{LabelSelector: "owner=helm,status=failed"})
 	must(t, err)
 	if len(releases.Items) != 1 {
-		t.Errorf("%d releases are deployed", len(releases.Items))
+		t.Errorf("%d releases are marked failed; a pending one would block the next install", len(releases.Items))
 	}
 }

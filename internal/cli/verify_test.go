@@ -100,14 +100,14 @@ func TestVerify(t *testing.T) {
 		name string
 		run  func(*testing.T, *verified)
 	}{
-		{"a healthy cluster ends with status 0 and a warning", healthyIsOK},
-		{"a failed check ends with status 3 in every form", failureEndsWithThree},
-		{"an agent that serves no gateway is told apart from one that cannot be asked", noGateway},
-		{"the agent's half alone is what may be asked for", agentOnly},
-		{"an account that may not ask agents is told so", mayNotExec},
-		{"a probe says what it cannot do, and leaves no Pod", probeCannot},
-		{"a probe that is interrupted is no verdict", probeInterrupted},
-		{"a node that is not there is not probed", probeOfNoNode},
+		{"a healthy cluster exits with status 0 and a warning", healthyIsOK},
+		{"a failed check exits with status 3 in every format", failureEndsWithThree},
+		{"an agent that serves no gateway is distinguished from an unreachable one", noGateway},
+		{"agent-only does not require the Operator", agentOnly},
+		{"a user without pods/exec gets an error that names it", mayNotExec},
+		{"a failed probe reports the reason and leaves no Pod", probeCannot},
+		{"an interrupted probe is not a failed check", probeInterrupted},
+		{"an unknown node is not probed", probeOfNoNode},
 	} {
 		t.Run(test.name, func(t *testing.T) { test.run(t, v) })
 	}
@@ -174,14 +174,14 @@ func failureEndsWithThree(t *testing.T, v *verified) {
 	got := v.run(t)
 	for _, part := range []string{
 		"\nMount propagation (rshared)  ok  one  shared\n",
-		"\nMount propagation (rshared)  fail  two  kubelet's folder /var/lib/kubelet is private\n",
+		"\nMount propagation (rshared)  fail  two  kubelet's directory /var/lib/kubelet is private\n",
 		", 1 fail, ",
 	} {
 		if !strings.Contains(got.out, part) {
 			t.Errorf("no %q in\n%s", part, got.out)
 		}
 	}
-	if want := "error: Mount propagation (rshared): two: kubelet's folder /var/lib/kubelet is private\nhint: Run `mount --make-rshared /`"; got.status != 3 || !strings.Contains(got.err, want) {
+	if want := "error: Mount propagation (rshared): two: kubelet's directory /var/lib/kubelet is private\nhint: Run `mount --make-rshared /`"; got.status != 3 || !strings.Contains(got.err, want) {
 		t.Errorf("status %d: %s", got.status, got.err)
 	}
 	v.documents(t, 3, func(d newResult) {
@@ -199,7 +199,7 @@ func noGateway(t *testing.T, v *verified) {
 	defer v.tells("two", func(*nodeview.Node) {})
 	got := v.run(t)
 	for _, part := range []string{
-		"fail  two  the agent runs and does not serve /gateway: ask the agent in its container: ask the agent: connection refused",
+		"fail  two  the agent is running but does not serve /gateway: query the agent in its container: ask the agent: connection refused",
 		"\nEvery node queried  ok  -  2 nodes\n",
 	} {
 		if !strings.Contains(got.out, part) {
@@ -251,7 +251,7 @@ func probeCannot(t *testing.T, v *verified) {
 	got := v.run(t, "--probe", "--node", "one", "--probe-timeout", "2s")
 	for _, part := range []string{
 		"\nNODE  PROBE  STATUS  DETAIL\n",
-		"\none  a Pod runs  fail  the Pod does not run: ",
+		"\none  a Pod runs  fail  the Pod is not running: ",
 		"\none  a directory is granted  skip  not reached\n",
 		"\none  the Pod is deleted in time  ok  ",
 	} {

@@ -65,7 +65,7 @@ func TestAnAgentsErrorIsReturnedWithoutItsHint(t *testing.T) {
 		return agentclienttest.Result{Code: 1, Stderr: "error: ask the agent: connection refused\nhint: what\n"}
 	})
 	_, err := c.Describe(t.Context(), someAgent())
-	if err == nil || !strings.Contains(err.Error(), "ask the agent in its container: ask the agent: connection refused (") || strings.Contains(err.Error(), "what") {
+	if err == nil || !strings.Contains(err.Error(), "query the agent in its container: ask the agent: connection refused (") || strings.Contains(err.Error(), "what") {
 		t.Errorf("%v", err)
 	}
 }
@@ -73,7 +73,7 @@ func TestAnAgentsErrorIsReturnedWithoutItsHint(t *testing.T) {
 func TestAnUndecodableResponseIsAnError(t *testing.T) {
 	for name, out := range map[string]string{"nothing": "", "text": "hello", "a cut one": `{"node":"a"`} {
 		c := running(t, func(string, string, []string) agentclienttest.Result { return agentclienttest.Result{Stdout: out} })
-		if got, err := c.Describe(t.Context(), someAgent()); err == nil || !strings.Contains(err.Error(), "cannot be read") {
+		if got, err := c.Describe(t.Context(), someAgent()); err == nil || !strings.Contains(err.Error(), "decode") {
 			t.Errorf("%s: %+v, %v", name, got, err)
 		}
 	}

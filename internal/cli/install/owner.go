@@ -32,7 +32,7 @@ func (h *Helm) ownershipError(err error) error {
 	if name != ReleaseName {
 		return cmdline.WithHint(err, fmt.Sprintf("upgrade it with `helm upgrade %s -n %s`, or remove it first: `helm uninstall %s -n %s`", name, namespace, name, namespace))
 	}
-	return cmdline.WithHint(err, fmt.Sprintf("to upgrade it, repeat this command with -n %s; to move it, remove it first: `node-mounts uninstall -n %s`", namespace, namespace))
+	return cmdline.WithHint(err, fmt.Sprintf("to upgrade it, run this command with -n %s; to move it, remove it first: `node-mounts uninstall -n %s`", namespace, namespace))
 }
 
 // otherReleaseNamespaces returns the other namespaces that contain the release. It finds

@@ -102,7 +102,7 @@ func testOtherNamespace(t *testing.T, s *apiserver.Server, p *testEnv) {
 	move(p.namespace + "-2")
 	_, err := p.cluster.Install(t.Context(), p.request)
 	if err == nil || !strings.Contains(err.Error(), "release "+install.ReleaseName+" in namespace "+p.namespace) ||
-		strings.Contains(err.Error(), "metadata") || !strings.Contains(hintOf(err), "repeat this command with -n "+p.namespace) {
+		strings.Contains(err.Error(), "metadata") || !strings.Contains(hintOf(err), "run this command with -n "+p.namespace) {
 		t.Errorf("install: %v\n%s", err, hintOf(err))
 	}
 	plain := p.request

@@ -124,7 +124,7 @@ func testInterrupt(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	const quota = "pods is forbidden: exceeded quota"
 	p.set(func(n *fakeNodes) { n.slow = true })
 	for _, c := range []struct{ at, want string }{
-		{"preflight", "nothing was changed"},
+		{"running the preflight", "nothing was changed"},
 		{"applying ", "revision 1 of " + install.ReleaseName + " is applied"},
 		{"DaemonSet " + p.namespace + ": FailedCreate: " + quota, "revision 2 of " + install.ReleaseName + " is applied"},
 	} {

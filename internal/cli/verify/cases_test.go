@@ -163,7 +163,7 @@ func podCases() map[string]testCase {
 		"a volume on the disk":              {memory, spec(func(p *corev1.PodSpec) { p.Volumes[0].EmptyDir.Medium = "" }), verify.Fail, "on the node's disk"},
 		"a volume of huge pages":            {memory, spec(func(p *corev1.PodSpec) { p.Volumes[0].EmptyDir.Medium = "HugePages" }), verify.Fail, "on the node's disk"},
 		"a label without the volume":        {memory, spec(func(p *corev1.PodSpec) { p.Volumes[0].Name = "other" }), verify.Fail, "1 of 1 Pod: datalayer-runtimes/sandbox: no volume"},
-		"a volume of another type":          {memory, spec(func(p *corev1.PodSpec) { p.Volumes[0].VolumeSource = verifytest.TokenVolume("x").VolumeSource }), verify.Fail, "no emptyDir"},
+		"a volume of another type":          {memory, spec(func(p *corev1.PodSpec) { p.Volumes[0].VolumeSource = verifytest.TokenVolume("x").VolumeSource }), verify.Fail, "not an emptyDir"},
 		"a volume without the label":        {memory, func(f *verify.Facts) { f.Pods.Value[0].Labels = nil }, verify.Warn, "not the label"},
 		"no Pods to look at":                {memory, noPods, verify.Skip, "no Pod"},
 		"Pods that cannot be read":          {memory, func(f *verify.Facts) { f.Pods.Err = errForbidden }, verify.Fail, "forbidden"},
@@ -262,7 +262,7 @@ func coverageCases() map[string]testCase {
 		"a node without an agent":           {checkEveryNodeQueried, third(func(*corev1.Node) {}), verify.Fail, "no agent runs there"},
 		"a cordoned node":                   {checkEveryNodeQueried, third(func(n *corev1.Node) { n.Spec.Unschedulable = true }), verify.OK, "2 nodes"},
 		"a cordoned node with a Pod":        {checkEveryNodeQueried, all(third(func(n *corev1.Node) { n.Spec.Unschedulable = true }), move("three")), verify.Fail, "1 gateway Pod waits"},
-		"a node of another system":          {checkEveryNodeQueried, third(func(n *corev1.Node) { n.Labels[corev1.LabelOSStable] = "windows" }), verify.OK, "1 other without an agent"},
+		"a node of another system":          {checkEveryNodeQueried, third(func(n *corev1.Node) { n.Labels[corev1.LabelOSStable] = "windows" }), verify.OK, "1 other excluded"},
 		"a node with a taint":               {checkEveryNodeQueried, tainted(taint), verify.OK, "1 other"},
 		"a taint that keeps nothing out":    {checkEveryNodeQueried, tainted(corev1.Taint{Key: "gpu", Effect: corev1.TaintEffectPreferNoSchedule}), verify.Fail, "no agent runs"},
 		"a node that is not well":           {checkEveryNodeQueried, tainted(corev1.Taint{Key: "node.kubernetes.io/not-ready", Effect: corev1.TaintEffectNoExecute}), verify.Fail, "no agent runs"},
@@ -320,7 +320,7 @@ func supervisorCases() map[string]testCase {
 		"a supervisor of an earlier commit":        {checkSupervisorVersion, of("v0.0.0-20260201000000-aaaaaaaaaaaa", "v0.0.0-20260101000000-ffffffffffff+dirty"), verify.Warn, "supervisor v0.0.0-2026"},
 		"a supervisor of a later release":          {checkSupervisorVersion, of("v1.9.0", "v1.10.0"), verify.OK, "supervisor v1.10.0"},
 		"a supervisor of a release before the tag": {checkSupervisorVersion, of("v1.2.3", "v1.2.3-rc.1"), verify.Warn, "v1.2.3-rc.1"},
-		"versions that are none":                   {checkSupervisorVersion, of("v1.2.3", "(devel)"), verify.Skip, "cannot be told"},
+		"versions that are none":                   {checkSupervisorVersion, of("v1.2.3", "(devel)"), verify.Skip, "cannot be compared"},
 		"the same version that is none":            {checkSupervisorVersion, of("unknown", "unknown"), verify.OK, "supervisor unknown"},
 		"the version of no supervisor":             {checkSupervisorVersion, is(&nodeview.Supervisor{Reason: "gone"}), verify.Skip, "no supervisor"},
 	}
@@ -346,7 +346,7 @@ func controllerCases() map[string]testCase {
 		"a CRD of another version":          {controller, func(f *verify.Facts) { f.Controllers.Value[0].Labels[agentclient.VersionLabel] = "1.3.0" }, verify.Warn, "version is 1.3.0, but the CRD's is 1.2.3"},
 		"a CRD that somebody else has made": {controller, func(f *verify.Facts) { f.CRD.Value.Labels = nil }, verify.Warn, "the CRD's is unknown"},
 		"no controller":                     {controller, none, verify.Skip, "controller.enabled is off"},
-		"a controller that cannot be seen":  {controller, hidden, verify.Skip, "not known"},
+		"a controller that cannot be seen":  {controller, hidden, verify.Skip, "could not list"},
 	}
 }
 
@@ -356,6 +356,6 @@ func relayCases() map[string]testCase {
 			f.Relays.Value[0].Status = appsv1.DeploymentStatus{Replicas: 1}
 		}, verify.Fail, "0/1 ready"},
 		"no relay":                    {relay, func(f *verify.Facts) { f.Relays.Value = nil }, verify.Skip, "relay.deploy is off"},
-		"a relay that cannot be seen": {relay, func(f *verify.Facts) { f.Relays.Err = errForbidden }, verify.Skip, "not known"},
+		"a relay that cannot be seen": {relay, func(f *verify.Facts) { f.Relays.Err = errForbidden }, verify.Skip, "could not list"},
 	}
 }

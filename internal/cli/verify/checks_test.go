@@ -154,7 +154,7 @@ var errForbidden = errors.New("user is forbidden")
 
 func clusterCases() map[string]testCase {
 	return map[string]testCase{
-		"no DaemonSet":                           {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets.Value = nil }, verify.Fail, "there is none"},
+		"no DaemonSet":                           {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets.Value = nil }, verify.Fail, "no DaemonSet has the labels"},
 		"the DaemonSet cannot be read":           {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets = verify.Fetched[[]appsv1.DaemonSet]{Err: errForbidden} }, verify.Fail, "forbidden"},
 		"an agent is not ready":                  {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets.Value[0].Status.NumberReady = 1 }, verify.Fail, "1/2 ready"},
 		"the DaemonSet covers nothing":           {checkDaemonSet, func(f *verify.Facts) { f.DaemonSets.Value[0].Status = appsv1.DaemonSetStatus{} }, verify.Fail, "no node"},
@@ -165,7 +165,7 @@ func clusterCases() map[string]testCase {
 		"the Operator's half, agents serve none": {checkOperatorAndAgentAgree, noViews, verify.Fail, "no agent serves /gateway"},
 		"the Operator's half, the switch is off": {checkOperatorAndAgentAgree, func(f *verify.Facts) { noViews(f); switchOff(f) }, verify.Fail, "=false"},
 		"neither half":                           {checkOperatorAndAgentAgree, func(f *verify.Facts) { noViews(f); f.Operators.Value[0].Spec = appsv1.DeploymentSpec{} }, verify.OK, "neither half"},
-		"another Operator, told by its Pods":     {checkOperatorAndAgentAgree, func(f *verify.Facts) { f.Operators.Value = nil }, verify.OK, "by 1 Pod"},
+		"another Operator, told by its Pods":     {checkOperatorAndAgentAgree, func(f *verify.Facts) { f.Operators.Value = nil }, verify.OK, "inferred from 1 Pod"},
 		"nothing tells of an Operator":           {checkOperatorAndAgentAgree, func(f *verify.Facts) { f.Operators.Value, f.Pods.Value = nil, nil }, verify.Skip, "no Deployment datalayer-operator"},
 		"Deployments cannot be read":             {checkOperatorAndAgentAgree, func(f *verify.Facts) { f.Operators.Err = errForbidden }, verify.Fail, "forbidden"},
 		"nobody may ask, the DaemonSet tells":    {checkOperatorAndAgentAgree, func(f *verify.Facts) { unreachableAgent(f) }, verify.OK, "inferred from its DaemonSet"},
@@ -205,12 +205,12 @@ func nodeCases() map[string]testCase {
 		"private propagation":              {checkPropagation, gatewayOn(func(n *nodeview.Node) { n.Facts.KubeletPropagation = nodeview.Private }), verify.Fail, "/var/lib/kubelet is private"},
 		"the agent's root is a slave":      {checkPropagation, gatewayOn(func(n *nodeview.Node) { n.Facts.RootPropagation = nodeview.Slave }), verify.Fail, "is slave"},
 		"propagation that is not known":    {checkPropagation, gatewayOn(func(n *nodeview.Node) { n.Facts.KubeletPropagation = "" }), verify.Fail, "is unknown"},
-		"propagation of a node not asked":  {checkPropagation, unreachableAgent, verify.Skip, "not asked"},
+		"propagation of a node not asked":  {checkPropagation, unreachableAgent, verify.Skip, "no response"},
 		"an old kernel":                    {checkKernel, gatewayOn(func(n *nodeview.Node) { n.Facts.MountSetattr, n.Facts.Kernel = false, "5.10.0" }), verify.Fail, "5.10.0 has no mount_setattr"},
 		"an agent that is not ready":       {checkGatewayEnabled, gatewayOn(func(n *nodeview.Node) { n.Ready, n.Reason = false, "no shared root" }), verify.Fail, "no shared root"},
 		"an agent that serves none":        {checkGatewayEnabled, noViews, verify.Fail, "does not serve"},
 		"the gateway switched off":         {checkGatewayEnabled, switchOff, verify.Fail, "=false"},
-		"an agent that could not be asked": {checkGatewayEnabled, unreachableAgent, verify.Skip, "not asked"},
+		"an agent that could not be asked": {checkGatewayEnabled, unreachableAgent, verify.Skip, "no response"},
 		"a leaked mount":                   {checkLeakedMounts, gatewayOn(func(n *nodeview.Node) { n.Leaked, n.Pods[0].Leaked = 2, 2 }), verify.Fail, "2 mounts would not unmount (datalayer-runtimes/sandbox: 2)"},
 		"a revoked mount that is in use": {checkLeakedMounts, gatewayOn(func(n *nodeview.Node) {
 			n.Pods[0].Held = []nodeview.Held{{Target: "ada"}}
@@ -227,7 +227,7 @@ func nodeCases() map[string]testCase {
 		"gVisor with its cache":             {checkGVisorCache, gatewayOn(func(n *nodeview.Node) { n.Facts.GVisorCaches = true }), verify.Warn, "directory cache"},
 		"no agent at all":                   {checkKernel, func(f *verify.Facts) { f.Responses.Value = nil }, verify.Skip, "no agent was queried"},
 		"a claim kept by a process":         {checkClaimOutlivesAgent, fuse, verify.Warn, "fuse.juicefs is served by a process and may be unmounted with the agent's Pod (claimHolder.enabled"},
-		"a claim kept by something unknown": {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Backing = nodeview.BackingUnknown }), verify.Warn, "cannot be told"},
+		"a claim kept by something unknown": {checkClaimOutlivesAgent, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Backing = nodeview.BackingUnknown }), verify.Warn, "may be served by a process"},
 		"a claim with a holder":             {checkClaimOutlivesAgent, func(f *verify.Facts) { fuse(f); hold(f, 2) }, verify.OK, "held by the DaemonSet"},
 		"a holder on one node alone":        {checkClaimOutlivesAgent, func(f *verify.Facts) { fuse(f); hold(f, 1) }, verify.Warn, "ready on 1 of 2"},
 		"a holder that is rolled": {checkClaimOutlivesAgent, func(f *verify.Facts) {
@@ -277,10 +277,10 @@ func claimCases() map[string]testCase {
 		"the claim cannot be read":        {checkClaim, func(f *verify.Facts) { f.Claim = verify.Fetched[*corev1.PersistentVolumeClaim]{Err: errForbidden} }, verify.Fail, "forbidden"},
 		"nothing is at the claim's path":  {checkClaim, func(f *verify.Facts) { f.DaemonSets.Value[0].Spec.Template.Spec.Containers[0].VolumeMounts = nil }, verify.Fail, "mounts no volume at /mnt/shared-fs"},
 		"the claim is not on a node":      {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Mounted = false }), verify.Fail, "no filesystem is mounted at /mnt/shared-fs"},
-		"the claim does not answer there": {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Responsive = false }), verify.Fail, "does not answer"},
+		"the claim does not answer there": {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Responsive = false }), verify.Fail, "does not respond"},
 		"a host path instead of a claim": {checkClaim, func(f *verify.Facts) {
 			f.DaemonSets.Value[0].Spec.Template.Spec.Volumes[0].VolumeSource = corev1.VolumeSource{HostPath: &corev1.HostPathVolumeSource{Path: "/srv"}}
-		}, verify.OK, "the node's own /srv"},
+		}, verify.OK, "the host path /srv"},
 		"no agent that mounts a claim": {checkClaim, func(f *verify.Facts) { f.DaemonSets.Value, f.Responses.Value = nil, nil }, verify.Skip, "no agent"},
 	}
 }

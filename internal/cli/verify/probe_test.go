@@ -46,13 +46,13 @@ func TestOnARealAPIServer(t *testing.T) {
 	api := startAPI(t)
 	must(t, verifytest.Install(t.Context(), api.admin)) // for all: their order is any
 	for name, test := range map[string]func(*testing.T, testAPI){
-		"a probe finds what a node cannot do":                   testProbeFindsFaults,
-		"a probe that is interrupted takes away what it made":   testProbeCleansUp,
-		"a probe of an account that may make no Pods says so":   testProbeWithoutPermission,
-		"a probe that runs out of time says what it saw last":   testProbeOfPendingPod,
-		"a Pod that can never run is not waited for":            testProbeFailsFast,
-		"what is gathered is what is there":                     testGather,
-		"what may not be read is noted and costs the rest none": testGatherWithLimitedPermissions,
+		"a probe finds the faults of a node":                     testProbeFindsFaults,
+		"a probe that is interrupted cleans up":                  testProbeCleansUp,
+		"a probe without permission to create Pods reports that": testProbeWithoutPermission,
+		"a probe that times out reports the Pod's last status":   testProbeOfPendingPod,
+		"a Pod that can never run is not waited for":             testProbeFailsFast,
+		"Gather reads the cluster's objects":                     testGather,
+		"a forbidden read does not affect the other facts":       testGatherWithLimitedPermissions,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, api) })
 	}
@@ -75,7 +75,7 @@ func testProbeFindsFaults(t *testing.T, api testAPI) {
 		roIsWritable:    {4, verify.Fail, "could be written"},
 		roForOthers:     {4, verify.Fail, "another reason"},
 		lostAtRestart:   {5, verify.Fail, "No such file"},
-		noRestart:       {5, verify.Fail, "does not run"},
+		noRestart:       {5, verify.Fail, "is not running"},
 		staysMounted:    {6, verify.Fail, "still mounted in the container"},
 		heldAfterRevoke: {6, verify.Fail, "held by a process"},
 		stuck:           {7, verify.Fail, "still exists"},
