@@ -1,6 +1,5 @@
-// Package plan decides what should stand in a Pod and what has to be done for
-// it. It is pure: it reads no file, no clock and no mount table, so that every
-// decision can be tested as a value.
+// Package plan computes the desired mounts of a Pod and the steps that lead to them. It reads no
+// files, clock or mount table, so every decision can be tested as a pure function.
 package plan
 
 import (
@@ -10,9 +9,9 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// Identity is what makes a grant the same grant: a change in any of it is a
-// revocation followed by a grant. The kind is part of it although it is not
-// hashed; the writer's uid is not.
+// Identity holds the fields that define a grant. If any of them changes, the old mount is revoked
+// and a new one is mounted. The kind is included although the set's hash omits it; the writer's uid
+// is not.
 type Identity struct {
 	Kind      grant.Kind `json:"kind"`
 	Source    string     `json:"source"`
@@ -22,8 +21,8 @@ type Identity struct {
 	Secret    string     `json:"secret,omitempty"`
 }
 
-// Mount is one grant that passed every rule. Only Build makes one, so a path
-// nobody has validated cannot be handed to a delivery.
+// Mount is a grant that has passed validation and the policy. Only Build creates one, so an
+// unvalidated path cannot reach a mounter.
 type Mount struct {
 	target   string
 	origin   string
@@ -31,45 +30,45 @@ type Mount struct {
 	info     grant.KindInfo
 }
 
-// Target is the mount's place in the Pod's volume.
+// Target returns the mount's path relative to the Pod's volume.
 func (m Mount) Target() string { return m.target }
 
-// Origin is the uid that the writer gave the grant.
+// Origin returns the uid that the writer gave the grant.
 func (m Mount) Origin() string { return m.origin }
 
-// Identity is what the journal remembers m by.
+// Identity returns the fields that the journal records for m.
 func (m Mount) Identity() Identity { return m.identity }
 
-// Source is what is mounted, in the form of m's kind.
+// Source returns the source, in the format of m's kind.
 func (m Mount) Source() string { return m.identity.Source }
 
-// Kind is m's kind.
+// Kind returns m's kind.
 func (m Mount) Kind() grant.Kind { return m.identity.Kind }
 
-// Delivery is how m is made.
+// Delivery returns the delivery of m's kind, which selects the mounter.
 func (m Mount) Delivery() grant.Delivery { return m.info.Delivery }
 
-// CreatesSource tells whether a missing source is made rather than refused.
+// CreatesSource reports whether a missing source is created rather than refused.
 func (m Mount) CreatesSource() bool { return m.info.CreatesSource }
 
-// ReadOnly tells whether m refuses writes: by its mode or by its kind.
+// ReadOnly reports whether m is read-only, because of its mode or its kind.
 func (m Mount) ReadOnly() bool { return m.info.ReadOnly || m.identity.Mode != grant.ReadWrite }
 
-// NoExec tells whether nothing in m may be executed.
+// NoExec reports whether m is mounted noexec.
 func (m Mount) NoExec() bool { return !m.identity.AllowExec }
 
-// Plan is what one grant annotation comes to under a policy.
+// Plan is the desired state that results from a grant annotation and a policy.
 type Plan struct {
-	// Hash is echoed in the answer.
+	// Hash is the set's hash, which the status repeats.
 	Hash   string
 	Mounts []Mount
-	// Refused are the entries that can never be mounted as they are.
+	// Refused are the entries that cannot be mounted unless they are changed.
 	Refused []grant.Refusal
-	// SetRefusal refuses the set: nothing new is mounted. It is about the set as it
-	// is asked; see Steps for what it means for what stands.
+	// SetRefusal, if not nil, refuses the whole set: nothing new is mounted. Diff decides what
+	// happens to existing mounts.
 	SetRefusal *grant.Refusal
-	// Unreadable: the annotation could not be read, so nobody knows what it no
-	// longer asks for. What stands stays.
+	// Unreadable is true if the annotation could not be decoded. The desired state is then unknown,
+	// so existing mounts are kept.
 	Unreadable bool
 }
 
@@ -87,8 +86,8 @@ func Build(set grant.Set, pol Policy) Plan {
 	return p
 }
 
-// admit refuses a kind nobody serves before a Secret is looked at, so that a
-// grant that cannot be applied leaves nothing behind suggesting that it was.
+// admit applies the policy to one entry. It checks the kind before the Secret, so that the refusal
+// of a disabled kind does not suggest that only the Secret is the problem.
 func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	refuse := func(code grant.Code, format string, args ...any) (Mount, *grant.Refusal) {
 		return Mount{}, &grant.Refusal{Key: m.Target, Code: code, Message: fmt.Sprintf(format, args...)}
@@ -113,8 +112,8 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	}, nil
 }
 
-// enableHint ends a refusal with the command that turns on what the grant needs: the kind,
-// and the reading of Secrets, without which the chart serves no bucket.
+// enableHint returns the suffix of a refusal that names the command to enable what the grant needs:
+// its kind, and access to Secrets, which the chart requires for buckets.
 func enableHint(m grant.Mount, info grant.KindInfo, pol Policy) string {
 	var set string
 	if !pol.EnabledKinds[m.Kind] {
@@ -132,23 +131,23 @@ func enableHint(m grant.Mount, info grant.KindInfo, pol Policy) string {
 	return ": `node-mounts install" + set + "` turns it on"
 }
 
-// ActualMount is a mount that the journal has for the Pod.
+// ActualMount is a mount that the journal records for the Pod.
 type ActualMount struct {
 	Target   string
 	Identity Identity
-	// Mounted: it was completely made, and nothing says that it is to go.
+	// Mounted is false if the mount is incomplete or is being unmounted.
 	Mounted bool
 }
 
-// Steps are what leads from what stands to what is asked. Revocations come
-// first, and are never held up by a cap or a refusal.
+// Steps lead from the actual mounts to the desired ones. Revocations run first; limits and refusals
+// never block them.
 type Steps struct {
 	Revoke []string // targets
 	Grant  []Mount
 	Keep   []Mount
 }
 
-// Diff compares what stands with the plan.
+// Diff compares the actual mounts with the plan.
 func Diff(actual []ActualMount, p Plan) Steps {
 	var s Steps
 	desired := make(map[string]Mount, len(p.Mounts))
@@ -175,10 +174,9 @@ func Diff(actual []ActualMount, p Plan) Steps {
 	return s
 }
 
-// CheckLimits refuses the plan as a whole where it asks for something new and would
-// exceed a cap. others is how many mounts stand in the node's other Pods. A set
-// that asks for nothing new is never refused: what stands is not taken away
-// because a cap was lowered.
+// CheckLimits returns a refusal of the whole set if its new mounts would exceed a limit, and nil
+// otherwise. others is the number of mounts in the node's other Pods. A set without new mounts is
+// never refused, so lowering a limit unmounts nothing.
 func (p Plan) CheckLimits(steps Steps, others int, pol Policy) *grant.Refusal {
 	n := len(steps.Keep) + len(steps.Grant)
 	var msg string
@@ -188,7 +186,7 @@ func (p Plan) CheckLimits(steps Steps, others int, pol Policy) *grant.Refusal {
 	case n > pol.MaxPerPod:
 		msg = fmt.Sprintf("the set asks for %d mounts; a Pod may have %d", n, pol.MaxPerPod)
 	case others+n > pol.MaxPerNode:
-		// Not how many there are: the answer would change with every other Pod.
+		// The message omits the node's count, or the status would change whenever another Pod does.
 		msg = fmt.Sprintf("the set asks for %d mounts, and with those of its other Pods this node would have more than %d", n, pol.MaxPerNode)
 	default:
 		return nil

@@ -7,64 +7,63 @@ import (
 	"time"
 )
 
-// Pod is what the agent knows of a Pod: facts read from the API and nothing
-// decided yet.
+// Pod holds the fields of a Kubernetes Pod that the agent uses.
 type Pod struct {
 	UID, Namespace, Name string
 	ResourceVersion      string
 	Node                 string // spec.nodeName
-	Pooled               bool   // it has the gateway's label
+	Pooled               bool   // has the gateway's label
 	Finished             bool   // phase Succeeded or Failed
-	// Terminating: the Pod is being deleted. Grace is how long it has from then
-	// on, as long as the API says (metadata.deletionGracePeriodSeconds). When that
-	// ends is the API server's to say, by a clock that is not this node's.
+	// Terminating is true if the Pod has a deletion timestamp, and GracePeriod is its
+	// metadata.deletionGracePeriodSeconds. The timestamp itself is omitted because it comes from
+	// the API server's clock, which may differ from the node's.
 	Terminating bool
 	GracePeriod time.Duration
-	// Grant and Ready are the two annotations, nil where absent.
+	// Grant and Ready are the values of the grant and ready annotations, or nil if absent.
 	Grant, Ready *string
-	// Containers are the running containers, as grant.Status names them.
+	// Containers identifies the running containers, in the format of grant.Status.Containers.
 	Containers []string
 
-	Volume          *Volume       // the gateway volume, nil when the Pod has none
-	VolumeMounts    []VolumeMount // every volumeMount of it, in every container
-	OtherMountPaths []string      // where the Pod's containers mount their other volumes
+	Volume          *Volume       // the gateway volume, or nil if the Pod has none
+	VolumeMounts    []VolumeMount // every volumeMount of the gateway volume, in every container
+	OtherMountPaths []string      // mount paths of the containers' other volumes
 	RuntimeClass    string
 	HostUsers       bool // false: the Pod has a user namespace of its own
-	Mirror          bool // a static Pod's mirror
+	Mirror          bool // the mirror of a static Pod
 }
 
 // Volume is the gateway volume as the Pod's spec declares it.
 type Volume struct {
-	// Memory: emptyDir with medium Memory. Anything else is deleted recursively
-	// by kubelet when the Pod goes, through whatever is mounted in it.
+	// Memory is true for an emptyDir with medium Memory. kubelet deletes any other emptyDir
+	// recursively when the Pod is deleted, including the contents of anything mounted in it.
 	Memory bool
 }
 
 // VolumeMount is one container's mount of the gateway volume.
 type VolumeMount struct {
 	Container string
-	// ContainerID is the running container's id without the runtime's scheme, "" while
-	// it is not running. A restarted container has another one.
+	// ContainerID is the ID of the running container without the runtime's scheme, or "" if the
+	// container is not running. It changes when the container restarts.
 	ContainerID     string
-	Init            bool // an init container (a sidecar included)
+	Init            bool // an init container or a sidecar
 	Path            string
 	SubPath         bool
 	HostToContainer bool // mountPropagation HostToContainer or Bidirectional
 }
 
-// Unsupported says why the Pod can receive no mounts, in a sentence for the
-// person who wrote it, or "" when it can. The check is on the spec alone; what
-// only the node knows is checked when the volume is opened.
+// Unsupported returns the reason why the Pod cannot receive mounts, as a sentence for the Pod's
+// author, or "" if it can. It checks only the spec; the agent checks the node's side when it opens
+// the volume.
 func (p Pod) Unsupported(pol Policy) string {
 	switch {
 	case p.Mirror:
 		return "a static Pod's mirror cannot receive mounts: the node's agent does not own its volumes"
 	case p.Volume == nil:
-		return fmt.Sprintf("the Pod has no emptyDir volume named %q: docs/tasks/first-mount.md says how to create a Pod with it", pol.VolumeName)
+		return fmt.Sprintf("the Pod has no emptyDir volume named %q: docs/tasks/first-mount.md explains how to create a Pod with it", pol.VolumeName)
 	case !p.Volume.Memory:
-		return fmt.Sprintf("the volume %q is not memory-backed (emptyDir.medium: Memory): kubelet would delete through the mounts when the Pod goes", pol.VolumeName)
+		return fmt.Sprintf("the volume %q is not memory-backed (emptyDir.medium: Memory): kubelet would delete the mounted files along with the Pod", pol.VolumeName)
 	case !p.HostUsers:
-		return "the Pod runs in a user namespace of its own (hostUsers: false), where mounts would have the wrong owners"
+		return "the Pod runs in its own user namespace (hostUsers: false), where mounts would have the wrong owners"
 	case slices.ContainsFunc(pol.SandboxedRuntimes, func(s string) bool { return s != "" && strings.HasPrefix(p.RuntimeClass, s) }):
 		return fmt.Sprintf("the runtime class %q makes the Pod a virtual machine, which the node's mounts do not reach", p.RuntimeClass)
 	}
@@ -89,10 +88,10 @@ func unsupportedVolumeMounts(mounts []VolumeMount, volume string) string {
 	return ""
 }
 
-// Ref names one Pod. Namespace and Name are empty where only a tree was found.
+// Ref identifies a Pod. Namespace and Name are empty if the agent found only the Pod's tree.
 type Ref struct {
 	UID, Namespace, Name string
 }
 
-// Ref names p.
+// Ref returns the Pod's reference.
 func (p Pod) Ref() Ref { return Ref{UID: p.UID, Namespace: p.Namespace, Name: p.Name} }

@@ -2,24 +2,24 @@ package plan
 
 import "github.com/datalayer/node-mounts/grant"
 
-// Policy is the node's configuration as far as plans depend on it.
+// Policy is the part of the agent's configuration that affects plans.
 type Policy struct {
 	Node string
-	// MaxPerPod and MaxPerNode cap how many mounts may stand.
+	// MaxPerPod and MaxPerNode limit the number of mounts.
 	MaxPerPod, MaxPerNode int
 	// VolumeName is the name of the gateway volume in a Pod.
 	VolumeName string
 	// SandboxedRuntimes are prefixes of runtime class names whose Pods are virtual
 	// machines (Kata).
 	SandboxedRuntimes []string
-	// SELinux: the node has it on. Whether the container runtime relabels there, a
-	// container tells.
+	// SELinux is true if SELinux is enabled on the node. Whether the container runtime relabels
+	// volumes can only be read from a running container.
 	SELinux bool
-	// Credentials: the agent may read the Secrets that grants name.
+	// Credentials is true if the agent may read the Secrets that grants name.
 	Credentials bool
-	// ReleaseNamespace is the namespace of the agents' release, "" where `node-mounts install`
-	// finds it by itself.
+	// ReleaseNamespace is the namespace of the Helm release, or "" if `node-mounts install` finds
+	// it without -n.
 	ReleaseNamespace string
-	// EnabledKinds are the kinds this agent can deliver.
+	// EnabledKinds are the kinds that this agent mounts.
 	EnabledKinds map[grant.Kind]bool
 }

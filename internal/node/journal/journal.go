@@ -1,9 +1,8 @@
-// Package journal is the agent's record of each Pod on disk.
+// Package journal stores the agent's state on disk, one JSON record per Pod.
 //
-// A pass over a Pod writes what it is about to do before it does it, so that a
-// SIGKILL at any point leaves nothing unknown: whatever may stand in the mount
-// table is named here. There is no fsync: mounts do not survive a reboot
-// either, and the boot in the record tells that one has happened.
+// The agent writes its intent before it mounts anything, so after a SIGKILL at any point the record
+// lists every mount that may exist. Records are not fsynced: mounts do not survive a reboot either,
+// and the boot ID in a record reveals that one happened.
 package journal
 
 import (
@@ -25,111 +24,113 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Version is the format's. A reader refuses a newer one: what it does not
-// understand it must not call complete.
+// Version is the version of the record format. Readers reject any other version, because they could
+// mistake a partly understood record for a complete one.
 const Version = 1
 
 // Pod is the record of one Pod.
 type Pod struct {
 	Version int `json:"version"`
-	// BootID is the boot of the node that the record is of.
+	// BootID identifies the boot of the node during which the record was written.
 	BootID string `json:"boot_id"`
 
 	UID       string `json:"uid"`
 	Namespace string `json:"namespace,omitempty"`
 	Name      string `json:"name,omitempty"`
-	// Node is for the audit lines of `node-mounts-agent recover`, which has no other way to know it.
+	// Node is for the audit lines of `node-mounts-agent recover`, which has no other source for it.
 	Node string `json:"node,omitempty"`
 
-	// Tree and Publication are the two mounts every grant needs, nil where they
-	// are not wanted.
+	// Tree is the tmpfs that holds the Pod's mount points, and Publication is its bind mount on the
+	// Pod's volume. Each is nil until the agent is about to mount it.
 	Tree        *TreeMount `json:"tree,omitempty"`
 	Publication *TreeMount `json:"publication,omitempty"`
-	// StaleDevices are the devices of trees, or of what was made of them, that stand on
-	// the Pod's volume and are not its publication.
+	// StaleDevices are the devices of other mounts on the Pod's volume that came from a tree but
+	// are not the current publication.
 	StaleDevices []mnt.Dev `json:"stale,omitempty"`
 
 	Mounts []Entry `json:"mounts,omitempty"`
 	Held   []Held  `json:"held,omitempty"`
 }
 
-// TreeMount is the tree or the publication. It is written without a record first.
+// TreeMount is the tree or its publication. Record is nil between writing the intent and mounting.
 type TreeMount struct {
 	Record *mnt.Record `json:"record,omitempty"`
-	// Invalid: something stands in its place that was not made, or not completely,
-	// as this agent makes it. It is taken down and made anew.
+	// Invalid is true if the mount is incomplete or differs from what this agent would mount. The
+	// agent unmounts and recreates it.
 	Invalid bool `json:"unsound,omitempty"`
 }
 
-// State is how far a grant has come.
+// State is the progress of a mount.
 type State string
 
-// The states. What is Granting or Revoking may stand or not: only the mount
-// table can tell.
+// States of an Entry. In Granting and Revoking, only the mount table shows whether the mount
+// exists.
 const (
 	Granting State = "granting"
 	Mounted  State = "mounted"
 	Revoking State = "revoking"
 )
 
-// Entry is one grant.
+// Entry is the record of one mount in the Pod's tree.
 type Entry struct {
 	Target   string        `json:"target"`
 	Identity plan.Identity `json:"identity"`
 	State    State         `json:"state"`
-	// Record is there once the mount was made.
+	// Record is nil until the mount is attached.
 	Record *mnt.Record `json:"record,omitempty"`
-	// Verified: a container of the Pod has been seen to have it.
+	// Verified is true once the mount has been found in the mount table of one of the Pod's
+	// containers.
 	Verified bool `json:"proven,omitempty"`
-	// Origin and MountedAt are those of the mount's audit line, which its unmount repeats.
+	// Origin and MountedAt appear in the mount's audit line and again in that of its unmount.
 	Origin    string    `json:"origin,omitempty"`
 	MountedAt time.Time `json:"mounted_at,omitzero"`
 }
 
-// Delivery is what the grant's kind is delivered by, "" for a kind that is not known.
+// Delivery returns the delivery of the entry's kind, or "" for an unknown kind.
 func (e Entry) Delivery() grant.Delivery {
 	info, _ := e.Identity.Kind.Info()
 	return info.Delivery
 }
 
-// Held is a mount that was taken from the tree while a process still has it.
+// Held is a mount that was unmounted from the tree but that a process can still access.
 type Held struct {
 	Target string `json:"target"`
 	// Entry is the mount's entry before it was revoked.
 	Entry  Entry      `json:"grant,omitzero"`
 	Record mnt.Record `json:"record"`
-	// Nested are the mounts that stood beneath it: device and root only.
+	// Nested are its submounts; only Dev and Root are set.
 	Nested []mnt.Record `json:"nested,omitempty"`
-	// Busy: the kernel said that it was in use when it was taken away. Seen: there was a
-	// reason to be seen, so that it is in use no longer when that has gone.
+	// Busy is true if the unmount failed with EBUSY. BusyExplained is true once a cause for that
+	// has been found; the mount is then considered free when the cause disappears.
 	Busy          bool `json:"busy,omitempty"`
 	BusyExplained bool `json:"seen,omitempty"`
-	// Reason says what holds it, or why that cannot be told.
+	// Reason describes what holds the mount, or why that could not be determined.
 	Reason string `json:"why"`
 }
 
-// HasCopy tells whether a mount is a copy of it, or of one that stood beneath it.
+// HasCopy reports whether m is a copy of the held mount or of one of its submounts.
 func (h Held) HasCopy(m mnt.Mount) bool {
 	return h.Record.Covers(m) || slices.ContainsFunc(h.Nested, func(r mnt.Record) bool { return r.Covers(m) })
 }
 
-// IsRegranted tells whether e is the same folder in the same place again, and allows as much.
+// IsRegranted reports whether e mounts the same directory at the same target again, with at least
+// the same access.
 func (h Held) IsRegranted(e Entry) bool {
 	return e.Target == h.Target && e.State == Mounted && e.Record != nil &&
 		e.Record.Matches(mnt.Mount{Dev: h.Record.Dev, Root: h.Record.Root, Flags: h.Record.Flags})
 }
 
-// OnDevice tells whether it, or one that stood beneath it, is of a filesystem.
+// OnDevice reports whether the held mount or one of its submounts is on the filesystem dev.
 func (h Held) OnDevice(dev mnt.Dev) bool {
 	return h.Record.Dev == dev || slices.ContainsFunc(h.Nested, func(r mnt.Record) bool { return r.Dev == dev })
 }
 
-// Ref names the Pod.
+// Ref returns the Pod's reference.
 func (p *Pod) Ref() plan.Ref {
 	return plan.Ref{UID: p.UID, Namespace: p.Namespace, Name: p.Name}
 }
 
-// Find returns the entry for target, nil when there is none.
+// Find returns the entry for target, or nil.
 func (p *Pod) Find(target string) *Entry {
 	i := slices.IndexFunc(p.Mounts, func(e Entry) bool { return e.Target == target })
 	if i < 0 {
@@ -143,7 +144,7 @@ func (p *Pod) Drop(target string) {
 	p.Mounts = slices.DeleteFunc(p.Mounts, func(e Entry) bool { return e.Target == target })
 }
 
-// ActualMounts is what plan.Diff compares with.
+// ActualMounts returns the entries as input for plan.Diff.
 func (p *Pod) ActualMounts() []plan.ActualMount {
 	out := make([]plan.ActualMount, len(p.Mounts))
 	for i, e := range p.Mounts {
@@ -152,11 +153,11 @@ func (p *Pod) ActualMounts() []plan.ActualMount {
 	return out
 }
 
-// uidPattern keeps a UID usable as a file name. Kubernetes uses UUIDs, and 32 hex
-// digits for static Pods.
+// uidPattern matches UIDs that are safe as file names. Kubernetes uses UUIDs, and 32 hex digits for
+// static Pods.
 var uidPattern = regexp.MustCompile(`\A[A-Za-z0-9][A-Za-z0-9-]{0,127}\z`)
 
-// ValidUID tells whether uid can name a tree and a record.
+// ValidUID reports whether uid can be the name of a tree and of a record.
 func ValidUID(uid string) bool { return uidPattern.MatchString(uid) }
 
 const (
@@ -164,14 +165,14 @@ const (
 	tempPrefix = ".new-"
 )
 
-// Store is the folder of all records. Different Pods may be written at once.
+// Store is the directory of records. The records of different Pods may be written concurrently.
 type Store struct {
 	dir      string
 	lockFile *os.File
 }
 
-// Open makes the folder if it is missing, and takes it for this process until
-// Close. ErrLocked where another process has it.
+// Open creates the directory if needed and locks it until Close. It returns ErrLocked if another
+// process has the lock.
 func Open(dir string) (*Store, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("journal: %w", err)
@@ -183,25 +184,23 @@ func Open(dir string) (*Store, error) {
 	return &Store{dir: dir, lockFile: locked}, nil
 }
 
-// Close lets another process have the journal.
+// Close releases the lock.
 func (s *Store) Close() { lockfile.Release(s.lockFile) }
 
-// Load reads every record. A record that cannot be read is set aside under
-// another name and reported: its Pod is then one of which only the tree is
-// known.
+// Load returns all readable records. It renames each unreadable record to *.unreadable and reports
+// it in the error; the agent then knows that Pod only by its tree.
 func (s *Store) Load() ([]Pod, error) {
 	return s.readAll(os.Remove, func(path string) error { return os.Rename(path, path+".unreadable") })
 }
 
-// Read reads every record and changes nothing: what cannot be read is only
-// reported. It is for programs that may be older than the records.
+// Read is like Load but modifies nothing. It is for binaries that may be older than the records.
 func (s *Store) Read() ([]Pod, error) {
 	ignore := func(string) error { return nil }
 	return s.readAll(ignore, ignore)
 }
 
-// readAll reads every record. What a write that was cut off has left is given to cut,
-// for the record it was to replace still stands; one that cannot be read to bad.
+// readAll reads every record. It calls onTemp for the temporary file of an interrupted write, which
+// left the previous record intact, and onUnreadable for a record that cannot be read.
 func (s *Store) readAll(onTemp, onUnreadable func(path string) error) ([]Pod, error) {
 	names, err := os.ReadDir(s.dir)
 	if err != nil {
@@ -249,29 +248,28 @@ func (s *Store) read(uid string) (Pod, error) {
 	return p, nil
 }
 
-// validate finds what no agent writes. One damaged byte in the name of a field is
-// enough: the text is still JSON, and the field is missing. What else can be missing
-// is made good by the mount table; a target that names no folder could never be
-// revoked.
+// validate rejects records that no agent writes. One corrupted byte in a field name is enough to
+// cause that: the file is still valid JSON, but the field is missing. Most missing fields are
+// restored from the mount table, but a mount with an invalid target could never be revoked.
 //
-// A field that is not known is no fault. A newer agent adds fields under the same
-// Version where an older one may ignore them. If that one refused them after a
-// rollback, it would take the mounts of every running Pod down to make them anew.
+// Unknown fields are accepted. A newer agent adds fields under the same Version if older ones can
+// ignore them. If an older agent rejected them after a rollback, it would remount everything in
+// every running Pod.
 func (p *Pod) validate() error {
 	for _, e := range p.Mounts {
 		if beneath.ValidatePath(e.Target) != nil {
-			return fmt.Errorf("a grant has the target %q, which names no folder", e.Target)
+			return fmt.Errorf("a grant has the target %q, which is not a valid path", e.Target)
 		}
 	}
 	for _, h := range p.Held {
 		if beneath.ValidatePath(h.Target) != nil || h.Record == (mnt.Record{}) {
-			return fmt.Errorf("it does not say which mount is held as %q", h.Target)
+			return fmt.Errorf("the held mount %q is incomplete", h.Target)
 		}
 	}
 	return nil
 }
 
-// Save writes the record, replacing the old one at once or not at all.
+// Save replaces the Pod's record atomically.
 func (s *Store) Save(p *Pod) error {
 	if !ValidUID(p.UID) {
 		return fmt.Errorf("journal: %q cannot name a record", p.UID)
@@ -291,10 +289,11 @@ func (s *Store) Save(p *Pod) error {
 	return nil
 }
 
-// probeSize is more than the record of a Pod with many mounts needs.
+// probeSize exceeds the size of the record of a Pod with many mounts.
 const probeSize = 64 << 10
 
-// CheckWritable tells whether records can be written now, by writing one of no Pod.
+// CheckWritable returns an error if a record could not be written now. It writes and removes a
+// temporary file.
 func (s *Store) CheckWritable() error {
 	temp := filepath.Join(s.dir, tempPrefix+".room")
 	err := write(temp, make([]byte, probeSize))
@@ -307,17 +306,17 @@ func (s *Store) CheckWritable() error {
 	return nil
 }
 
-// write leaves no part of a file that does not fit: it would be in the way of the
-// others.
+// write removes the file if the write fails, so that a partial file does not use up space that
+// other records need.
 func write(file string, b []byte) error {
 	err := os.WriteFile(file, b, 0o600)
 	if err != nil {
-		_ = os.Remove(file) // it is not always there
+		_ = os.Remove(file) // it may not exist
 	}
 	return err
 }
 
-// Remove forgets the Pod. One that is unknown is no error.
+// Remove deletes the Pod's record. A missing record is not an error.
 func (s *Store) Remove(uid string) error {
 	if !ValidUID(uid) {
 		return fmt.Errorf("journal: %q cannot name a record", uid)

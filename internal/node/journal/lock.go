@@ -10,14 +10,14 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
 )
 
-// ErrLocked: another process works with these records, so an agent runs on this
-// node already, or somebody recovers Pods of it.
-var ErrLocked = errors.New("another process has the journal")
+// ErrLocked is returned by Open if another process has the journal open: a running agent, or
+// `node-mounts-agent recover`.
+var ErrLocked = errors.New("the journal is locked by another process")
 
-// lockName is no record's name: those end in suffix.
+// lockName cannot collide with a record, whose name ends in suffix.
 const lockName = "lock"
 
-// lock takes the folder for this process, or answers ErrLocked.
+// lock locks the directory for this process, or returns ErrLocked.
 func lock(dir string) (*os.File, error) {
 	f, err := lockfile.Acquire(filepath.Join(dir, lockName))
 	if errors.Is(err, lockfile.ErrLocked) {
@@ -26,15 +26,14 @@ func lock(dir string) (*os.File, error) {
 	return f, err
 }
 
-// SetPIDNamespace leaves a word for whoever opens the journal later, for as long as the file
-// of the lock is there. It takes the place of the last one. One that is there already
-// is not written again, and the last one goes only when it is written: a disk that is
-// full has no room for either.
+// SetPIDNamespace stores the name of the agent's PID namespace in the lock file, for later users of
+// the journal. To work on a full disk, it skips the write if the value is unchanged, and truncates
+// only after writing.
 func (s *Store) SetPIDNamespace(namespace string) error {
 	if last, err := s.PIDNamespace(); err == nil && last == namespace {
 		return nil
 	}
-	// By its name: the descriptor of the lock may be one to read only.
+	// Reopen by name: the lock's file descriptor may be read-only.
 	f, err := os.OpenFile(s.lockFile.Name(), os.O_WRONLY, 0)
 	if err != nil {
 		return fmt.Errorf("journal: %w", err)
@@ -49,10 +48,10 @@ func (s *Store) SetPIDNamespace(namespace string) error {
 	return nil
 }
 
-// maxNamespaceLen is how much of a word is read: Sign is given a few bytes.
+// maxNamespaceLen limits how much of the lock file is read.
 const maxNamespaceLen = 256
 
-// PIDNamespace is the word that was left last, "" where there is none.
+// PIDNamespace returns the value last stored by SetPIDNamespace, or "" if there is none.
 func (s *Store) PIDNamespace() (string, error) {
 	b, err := io.ReadAll(io.NewSectionReader(s.lockFile, 0, maxNamespaceLen))
 	if err != nil {

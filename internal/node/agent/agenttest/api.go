@@ -1,5 +1,5 @@
-// Package agenttest has what tests of the agent stand on: a Kubernetes API in
-// memory, and a node in namespaces with an agent on it.
+// Package agenttest provides fixtures for tests of the agent: an in-memory Kubernetes API, and a
+// simulated node that runs an agent.
 package agenttest
 
 import (
@@ -14,9 +14,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// API is a Kubernetes API in memory that keeps the rules agents depend on:
-// resource versions, conflicts, uids. Its watched copy is always up to date
-// unless Hide makes it stale.
+// API is an in-memory Kubernetes API with resource versions, conflicts and UIDs. Its watch cache is
+// up to date unless HideFromCache or SetCached makes it stale.
 type API struct {
 	mu          sync.Mutex
 	pods        map[string]plan.Pod
@@ -32,12 +31,12 @@ type API struct {
 
 var _ agent.API = (*API)(nil)
 
-// NewAPI makes an API without Pods.
+// NewAPI returns an API without Pods.
 func NewAPI() *API {
 	return &API{pods: map[string]plan.Pod{}, hidden: map[string]bool{}, cached: map[string]plan.Pod{}, queue: map[string]bool{}, enqueued: make(chan struct{})}
 }
 
-// Put creates or changes a Pod.
+// Put creates or replaces a Pod.
 func (a *API) Put(p plan.Pod) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -47,7 +46,7 @@ func (a *API) Put(p plan.Pod) {
 	delete(a.cached, p.UID)
 }
 
-// Update edits a Pod.
+// Update applies edit to a Pod.
 func (a *API) Update(uid string, edit func(p *plan.Pod)) {
 	a.mu.Lock()
 	p := a.pods[uid]
@@ -64,45 +63,43 @@ func (a *API) Delete(uid string) {
 	delete(a.pods, uid)
 }
 
-// HideFromCache makes the watched copy lack a Pod that exists, as after a stale list.
+// HideFromCache omits an existing Pod from the watch cache, as a stale list does.
 func (a *API) HideFromCache(uid string, hide bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.hidden[uid] = hide
 }
 
-// SetCached has the watched copy of a Pod be this one, as when the watch is late, until
-// the Pod is written the next time.
+// SetCached makes the watch cache return p, as a lagging watch does, until the next Put.
 func (a *API) SetCached(p plan.Pod) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.cached[p.UID] = p
 }
 
-// SetError makes every request fail with err, nil ends that.
+// SetError makes every request fail with err. nil restores normal operation.
 func (a *API) SetError(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.err = err
 }
 
-// BeforeNextWrite has f called once, with the Pod's uid, when the next answer arrives
-// and before it is looked at: what f changes comes between the agent's reading
-// and its writing.
+// BeforeNextWrite calls f once, with the Pod's UID, at the start of the next WriteStatus. Changes
+// that f makes fall between the agent's read and its write.
 func (a *API) BeforeNextWrite(f func(uid string)) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.beforeWrite = f
 }
 
-// StatusWrites is how many answers have been written.
+// StatusWrites returns the number of successful WriteStatus calls.
 func (a *API) StatusWrites() int {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.writes
 }
 
-// Status is the Pod's answer as a reader sees it, nil when it has none.
+// Status returns the Pod's decoded status, or nil if it has none.
 func (a *API) Status(t testing.TB, uid string) *grant.Status {
 	t.Helper()
 	a.mu.Lock()
@@ -113,7 +110,7 @@ func (a *API) Status(t testing.TB, uid string) *grant.Status {
 	}
 	st, err := grant.DecodeStatus(*p.Ready)
 	if err != nil {
-		t.Fatalf("the answer cannot be read: %v\n%s", err, *p.Ready)
+		t.Fatalf("the status cannot be read: %v\n%s", err, *p.Ready)
 	}
 	return &st
 }
@@ -168,7 +165,7 @@ func (a *API) WriteStatus(_ context.Context, pod plan.Pod, ready *string) error 
 	return nil
 }
 
-// Enqueue implements agent.API. Queued tells what was asked for.
+// Enqueue implements agent.API. TakeQueued reports its calls.
 func (a *API) Enqueue(uid string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -177,14 +174,14 @@ func (a *API) Enqueue(uid string) {
 	a.enqueued = make(chan struct{})
 }
 
-// Enqueued is closed at the next Enqueue, for whatever Pod.
+// Enqueued returns a channel that is closed at the next Enqueue of any Pod.
 func (a *API) Enqueued() <-chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return a.enqueued
 }
 
-// TakeQueued tells whether a pass was asked for since the last call.
+// TakeQueued reports whether the Pod has been enqueued since the last call.
 func (a *API) TakeQueued(uid string) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()

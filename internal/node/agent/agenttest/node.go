@@ -29,50 +29,48 @@ import (
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
-// NodeName is the node of every test.
+// NodeName is the name of the node in every test.
 const NodeName = "node-a"
 
-// Node is a node in namespaces with an agent on the real kernel.
+// Node is a simulated node with an agent that uses the real kernel.
 type Node struct {
 	*simnode.Node
 	T     testing.TB
 	API   *API
 	Table *mnt.Kernel
 	Agent *agent.Agent
-	// Clock and Bound may be changed before Restart.
+	// Changes to these fields take effect at the next Restart.
 	Clock          clock.Clock
 	BootID         string
 	Policy         plan.Policy
 	StorageTimeout time.Duration
-	// Processes looks through /proc, and Mounter is Table, unless they are
-	// replaced before Restart.
+	// Processes and AgentTable are what the agent uses. They default to /proc and Table.
 	Processes  agent.Processes
 	AgentTable mnt.Table
-	// NFS and those that follow are the agent's from the next Restart on.
-	NFS delivery.NFS
-	// HostMounts is the table of a node that does not have this one.
+	NFS        delivery.NFS
+	// HostMounts returns the node's mount table, if it differs from the agent's.
 	HostMounts func() ([]mnt.Mount, error)
 	Secrets    agent.Secrets
 	Checkouts  func(ctx context.Context) (delivery.Checkouts, error)
 	Supervisor delivery.Supervisor
 	Runners    map[grant.Kind]delivery.Runner
 	Events     agent.Events
-	// Metrics and Budget are the running agent's.
+	// Metrics and Budget belong to the running agent.
 	Metrics *telemetry.Recorder
 	Budget  *deadline.Budget
 
-	salt string // in every uid: tests that run at once share /proc
+	salt string // suffix of every UID, because parallel tests share /proc
 	stop context.CancelFunc
 }
 
-// NewNode makes the node and starts an agent on it. Both go with the test, which
-// fails when a mount is left.
+// NewNode creates a node and starts an agent on it. Both are removed when the test ends, and a
+// remaining mount fails the test.
 func NewNode(t testing.TB) *Node {
 	t.Helper()
 	return NewNodeWith(t, simnode.Options{})
 }
 
-// NewNodeWith is NewNode for a node of another kind.
+// NewNodeWith is NewNode with options.
 func NewNodeWith(t testing.TB, o simnode.Options) *Node {
 	t.Helper()
 	sim, err := simnode.New(o)
@@ -95,7 +93,7 @@ func NewNodeWith(t testing.TB, o simnode.Options) *Node {
 	return n
 }
 
-// StopAgent ends the agent as its death would: every mount is left standing.
+// StopAgent stops the agent and leaves every mount in place, as a crash would.
 func (n *Node) StopAgent() {
 	if n.stop != nil {
 		n.stop()
@@ -104,8 +102,7 @@ func (n *Node) StopAgent() {
 	}
 }
 
-// Restart replaces the agent by a new one, as a rollout does: nothing but the
-// journal and the mount table is passed on.
+// Restart replaces the agent, as a rollout does. Only the journal and the mount table survive.
 func (n *Node) Restart() {
 	n.T.Helper()
 	n.StopAgent()
@@ -140,25 +137,25 @@ func (w logWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Reconcile makes one pass over the Pod and fails the test on an error.
+// Reconcile reconciles the Pod once, and fails the test on an error.
 func (n *Node) Reconcile(uid string) time.Duration {
 	n.T.Helper()
 	after, err := n.Agent.Reconcile(n.T.Context(), uid)
 	if err != nil {
-		n.T.Fatalf("pass over %s: %v", uid, err)
+		n.T.Fatalf("reconciling %s: %v", uid, err)
 	}
 	return after
 }
 
-// Pod is a Pod on the node, in the API and in namespaces.
+// Pod is a Pod that exists both in the API and on the simulated node.
 type Pod struct {
 	*simnode.Pod
 	N   *Node
 	Ctr *simnode.Container
 }
 
-// NewPod puts a pooled Pod into the API: nothing of it is on the node yet. Its
-// uid begins with name and is nobody else's.
+// NewPod adds a pooled Pod to the API, but not yet to the node. Its UID is unique and starts with
+// name.
 func (n *Node) NewPod(name string) *Pod {
 	uid := name + n.salt
 	n.API.Put(plan.Pod{
@@ -169,7 +166,7 @@ func (n *Node) NewPod(name string) *Pod {
 	return &Pod{Pod: n.Node.NewPod(uid), N: n}
 }
 
-// RunningPod is a pooled Pod whose container runs.
+// RunningPod returns a pooled Pod with a running container.
 func (n *Node) RunningPod(name string) *Pod {
 	n.T.Helper()
 	p := n.NewPod(name)
@@ -180,7 +177,7 @@ func (n *Node) RunningPod(name string) *Pod {
 	return p
 }
 
-// Start starts the Pod's container, or starts it again, and tells the API.
+// Start starts or restarts the Pod's container and updates the API.
 func (p *Pod) Start(o simnode.ContainerOptions) *simnode.Container {
 	p.N.T.Helper()
 	c, err := p.StartContainer(o)
@@ -192,8 +189,7 @@ func (p *Pod) Start(o simnode.ContainerOptions) *simnode.Container {
 	return c
 }
 
-// Grant writes the Pod's grant annotation and removes the old answer, as a
-// writer does.
+// Grant writes the Pod's grant annotation and removes the old status, as a writer does.
 func (p *Pod) Grant(mounts ...grant.Mount) {
 	p.N.T.Helper()
 	text, err := grant.Encode(mounts)
@@ -208,14 +204,14 @@ func (p *Pod) Annotate(text *string) {
 	p.N.API.Update(p.UID, func(api *plan.Pod) { api.Grant, api.Ready = text, nil })
 }
 
-// Status is the Pod's answer.
+// Status returns the Pod's status, or nil.
 func (p *Pod) Status() *grant.Status { return p.N.API.Status(p.N.T, p.UID) }
 
-// Reconcile makes one pass over the Pod.
+// Reconcile reconciles the Pod once.
 func (p *Pod) Reconcile() time.Duration { p.N.T.Helper(); return p.N.Reconcile(p.UID) }
 
-// AwaitEnqueuedStatus makes passes when somebody asks for them, and at no other time, until the Pod
-// has an answer that does: what it says was noticed, and not come upon.
+// AwaitEnqueuedStatus reconciles the Pod only when it is enqueued, until its status matches. This
+// shows that the agent detected the change, rather than finding it by polling.
 func (p *Pod) AwaitEnqueuedStatus(matches func(st *grant.Status) bool) *grant.Status {
 	n := p.N
 	n.T.Helper()
@@ -231,13 +227,13 @@ func (p *Pod) AwaitEnqueuedStatus(matches func(st *grant.Status) bool) *grant.St
 		select {
 		case <-enqueued:
 		case <-late:
-			n.T.Fatalf("nobody asks for a pass that changes the answer %+v", p.Status())
+			n.T.Fatalf("the Pod was not enqueued; its status is still %+v", p.Status())
 		}
 	}
 }
 
-// AwaitStatus makes passes, when the API and the passes ask for them, until the Pod has
-// an answer that does.
+// AwaitStatus reconciles the Pod whenever it is enqueued or its requeue delay expires, until its
+// status matches.
 func (p *Pod) AwaitStatus(matches func(st *grant.Status) bool) *grant.Status {
 	n := p.N
 	n.T.Helper()
@@ -259,13 +255,13 @@ func (p *Pod) AwaitStatus(matches func(st *grant.Status) bool) *grant.Status {
 		case <-enqueued:
 		case <-timer.C:
 		case <-late:
-			n.T.Fatalf("the answer is %+v", p.Status())
+			n.T.Fatalf("the status is %+v", p.Status())
 		}
 		timer.Stop()
 	}
 }
 
-// StartNamed starts another container of the Pod and tells the API.
+// StartNamed starts another container of the Pod and updates the API.
 func (p *Pod) StartNamed(name string, o simnode.ContainerOptions) *simnode.Container {
 	p.N.T.Helper()
 	c, err := p.StartContainer(o)
@@ -282,29 +278,28 @@ func (p *Pod) StartNamed(name string, o simnode.ContainerOptions) *simnode.Conta
 	return c
 }
 
-// MustReport makes a pass and holds the answer against what is wanted: the
-// state, what is mounted, and the codes by target.
+// MustReport reconciles the Pod once and then calls MustHaveStatus.
 func (p *Pod) MustReport(state grant.State, mounted []string, failed map[string]grant.Code) *grant.Status {
 	p.N.T.Helper()
 	p.Reconcile()
 	return p.MustHaveStatus(state, mounted, failed)
 }
 
-// MustHaveStatus holds the answer that the Pod has against what is wanted.
+// MustHaveStatus checks the state, the mounted targets and the failure codes of the Pod's status.
 func (p *Pod) MustHaveStatus(state grant.State, mounted []string, failed map[string]grant.Code) *grant.Status {
 	t := p.N.T
 	t.Helper()
 	st := p.Status()
 	if st == nil {
-		t.Fatal("there is no answer")
+		t.Fatal("there is no status")
 	}
 	if st.State != state || !slices.Equal(st.Mounted, mounted) || !maps.Equal(st.Failed, failed) {
-		t.Fatalf("answer %s %v %v %v, want %s %v %v", st.State, st.Mounted, st.Failed, st.Messages, state, mounted, failed)
+		t.Fatalf("status %s %v %v %v, want %s %v %v", st.State, st.Mounted, st.Failed, st.Messages, state, mounted, failed)
 	}
 	return st
 }
 
-// MakeClaimDir makes a folder on the claim with an owner and files.
+// MakeClaimDir creates a directory with files on the claim and returns its path.
 func (n *Node) MakeClaimDir(rel string, mode os.FileMode, files ...string) string {
 	n.T.Helper()
 	dir := filepath.Join(n.Claim, rel)
@@ -318,7 +313,7 @@ func (n *Node) MakeClaimDir(rel string, mode os.FileMode, files ...string) strin
 	return dir
 }
 
-// RemainingMounts are the mounts below the node's own folders that are not the node's.
+// RemainingMounts returns the mount points below the agent's root directory.
 func (n *Node) RemainingMounts() []string {
 	n.T.Helper()
 	mounts, err := n.Table.List()
@@ -334,8 +329,8 @@ func (n *Node) RemainingMounts() []string {
 	return left
 }
 
-// Metric is the sum of all series of a metric of the running agent, by its name, where
-// the common prefix may be left out.
+// Metric returns the sum of all series of a counter or gauge of the running agent. name omits the
+// common prefix.
 func (n *Node) Metric(name string) float64 {
 	n.T.Helper()
 	series := n.series(name)
@@ -349,9 +344,8 @@ func (n *Node) Metric(name string) float64 {
 	return sum
 }
 
-// Observed is how often a histogram of the running agent was told a value, and the sum
-// of them, over all series: none, where nothing was told yet. The name is without the
-// common prefix.
+// Observed returns the sample count and sum over all series of a histogram of the running agent.
+// name omits the common prefix.
 func (n *Node) Observed(name string) (count uint64, sum float64) {
 	n.T.Helper()
 	for _, m := range n.series(name) {

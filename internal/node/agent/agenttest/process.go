@@ -17,11 +17,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
 )
 
-// Process is node-mounts-agent as a process, alive or not.
+// Process is a node-mounts-agent process.
 type Process struct {
 	PID  int
-	Done <-chan struct{} // closed when it has ended
-	// State says how it ended, once it has.
+	Done <-chan struct{} // closed when the process has exited
+	// State is set once the process has exited.
 	State *os.ProcessState
 
 	t       testing.TB
@@ -29,7 +29,7 @@ type Process struct {
 	timeout time.Duration
 }
 
-// Flags are those of an agent of the node that is called name in the API.
+// Flags returns the command line for an agent on n. name is the node's name in the API.
 func Flags(n *simnode.Node, name, namespace, kubeconfig string) []string {
 	return []string{
 		"--node-id", name, "--namespace", namespace, "--shared-root", n.Claim, "--root", n.Root, "--kubelet-dir", n.Kubelet,
@@ -37,8 +37,8 @@ func Flags(n *simnode.Node, name, namespace, kubeconfig string) []string {
 	}
 }
 
-// StartProcess starts the agent that cmd runs; it dies with the test's program at
-// the latest. patience is how long its methods wait for it.
+// StartProcess starts cmd, which is killed at the latest when the test binary exits. timeout
+// applies to the methods that wait.
 func StartProcess(t testing.TB, cmd *exec.Cmd, timeout time.Duration) *Process {
 	t.Helper()
 	done, started := make(chan struct{}), make(chan error)
@@ -49,8 +49,8 @@ func StartProcess(t testing.TB, cmd *exec.Cmd, timeout time.Duration) *Process {
 	}
 	cmd.SysProcAttr.Pdeathsig = syscall.SIGKILL
 	go func() {
-		// The death signal is tied to the thread that forks (prctl(2)): it does nothing
-		// else.
+		// The parent-death signal is tied to the forking thread (prctl(2)), so that thread must
+		// stay alive.
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		err := cmd.Start()
@@ -61,7 +61,7 @@ func StartProcess(t testing.TB, cmd *exec.Cmd, timeout time.Duration) *Process {
 		if err != nil {
 			return
 		}
-		_ = cmd.Wait() // how it ended is in its state
+		_ = cmd.Wait() // ProcessState has the result
 		p.State = cmd.ProcessState
 		close(done)
 	}()
@@ -71,7 +71,7 @@ func StartProcess(t testing.TB, cmd *exec.Cmd, timeout time.Duration) *Process {
 	return p
 }
 
-// Alive tells whether it has not ended.
+// Alive reports whether the process is still running.
 func (p *Process) Alive() bool {
 	select {
 	case <-p.Done:
@@ -81,14 +81,14 @@ func (p *Process) Alive() bool {
 	}
 }
 
-// Kill ends it by SIGKILL, also where it has ended.
+// Kill sends SIGKILL and waits. It does nothing if the process has exited.
 func (p *Process) Kill() {
 	p.t.Helper()
 	p.signal(unix.SIGKILL)
 	<-p.Done
 }
 
-// Stop ends it as kubelet does, and returns its exit status.
+// Stop sends SIGTERM, as kubelet does, and returns the exit status.
 func (p *Process) Stop() int {
 	p.t.Helper()
 	p.signal(unix.SIGTERM)
@@ -96,13 +96,13 @@ func (p *Process) Stop() int {
 	return p.State.ExitCode()
 }
 
-// WaitExited waits until it has ended.
+// WaitExited waits until the process has exited.
 func (p *Process) WaitExited() {
 	p.t.Helper()
 	select {
 	case <-p.Done:
 	case <-time.After(p.timeout):
-		p.t.Fatal("the agent does not end")
+		p.t.Fatal("the agent does not exit")
 	}
 }
 
@@ -111,25 +111,25 @@ func (p *Process) signal(s unix.Signal) {
 	if !p.Alive() {
 		return
 	}
-	// It may have ended since and been waited for: Done is closed a moment later.
+	// The process may have been reaped just before Done is closed.
 	if err := unix.Kill(p.PID, s); err != nil && !errors.Is(err, unix.ESRCH) {
 		p.t.Fatal(err)
 	}
 }
 
-// Killed tells whether a SIGKILL was its end.
+// Killed reports whether the process died of SIGKILL.
 func (p *Process) Killed() bool {
 	status, ok := p.State.Sys().(syscall.WaitStatus)
 	return ok && status.Signaled() && status.Signal() == syscall.SIGKILL
 }
 
-// Log is what it has written to standard error so far.
+// Log returns the process's standard error so far.
 func (p *Process) Log() string {
 	log, _ := p.log.snapshot()
 	return log
 }
 
-// WaitForLog waits until its log has the text.
+// WaitForLog waits until the log contains text.
 func (p *Process) WaitForLog(text string) {
 	p.t.Helper()
 	end := time.After(p.timeout)
@@ -142,15 +142,15 @@ func (p *Process) WaitForLog(text string) {
 		case <-changed:
 		case <-p.Done:
 			if !strings.Contains(p.Log(), text) {
-				p.t.Fatalf("the agent ended before it said %q", text)
+				p.t.Fatalf("the agent exited before it logged %q", text)
 			}
 		case <-end:
-			p.t.Fatalf("the agent did not say %q", text)
+			p.t.Fatalf("the agent did not log %q", text)
 		}
 	}
 }
 
-// output is what a process has written so far, and who waits for more.
+// output collects a process's output and notifies waiters.
 type output struct {
 	mu      sync.Mutex
 	text    bytes.Buffer

@@ -7,8 +7,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 )
 
-// enrolled looks through /proc after every process there has been put into its
-// cgroup, those too that a tenant has forked.
+// enrolled is a procs.Finder that first moves every process, including those forked by tenants,
+// into its Pod's cgroup.
 type enrolled struct {
 	*procs.Finder
 	node *simnode.Node

@@ -7,7 +7,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Secrets are those of a test's API. The zero value has none.
+// Secrets is an in-memory secret.Source. The zero value is empty.
 type Secrets struct {
 	mu     sync.Mutex
 	stored map[string]secret.Object
@@ -29,7 +29,7 @@ func (s *Secrets) Put(p *Pod, name string, data map[string][]byte) {
 	s.Set(p, name, secret.Object{Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: p.UID}}, Data: secret.NewData(data)})
 }
 
-// Set writes a Secret beside a Pod, whoever owns it.
+// Set writes a Secret with any owner in the Pod's namespace.
 func (s *Secrets) Set(p *Pod, name string, is secret.Object) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -39,7 +39,7 @@ func (s *Secrets) Set(p *Pod, name string, is secret.Object) {
 	s.stored[namespaceOf(p)+"/"+name] = is
 }
 
-// Delete deletes a Secret beside a Pod.
+// Delete deletes a Secret in the Pod's namespace.
 func (s *Secrets) Delete(p *Pod, name string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,31 +13,31 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 )
 
-// Bind delivers kinds whose content is on the shared claim already.
+// Bind is the mounter for directories on the shared claim.
 type Bind struct {
 	Table mnt.Table
-	// Claim is where the shared claim is mounted on this node, "" where there is none.
+	// Claim is the mount point of the shared claim on this node, or "" if there is none.
 	Claim string
-	// Owner is given the folders that are made.
+	// Owner is the owner of the directories that Mount creates.
 	Owner beneath.Owner
-	// Timeout is how long the claim may take to resolve a source.
+	// Timeout is how long resolving a source on the claim may take.
 	Timeout time.Duration
 	// BudgetKeys are what threads that the claim at this path hangs are charged to.
 	BudgetKeys func(path string) []deadline.Key
-	// Budget counts those threads.
+	// Budget limits the threads that are blocked on the claim.
 	Budget *deadline.Budget
 }
 
 var _ Mounter = (*Bind)(nil)
 
-// Mount implements Maker. A dead mount is made anew once its source lies on another
-// filesystem that answers: the claim has been mounted again.
+// Mount implements Mounter. It replaces a dead mount only if the source is now on a different,
+// responsive filesystem, which means that the claim has been remounted.
 func (b *Bind) Mount(ctx context.Context, g Grant) (Mount, error) {
-	made, err := deadline.Do(ctx, b.Budget, b.Timeout, func() (Mount, error) { return b.clone(g) }, Mount.Close, b.BudgetKeys(b.Claim+"/"+g.Source())...)
+	mount, err := deadline.Do(ctx, b.Budget, b.Timeout, func() (Mount, error) { return b.clone(g) }, Mount.Close, b.BudgetKeys(b.Claim+"/"+g.Source())...)
 	if err != nil && g.Dead != nil {
 		err = errors.Join(ErrSameStorage, err)
 	}
-	return made, err
+	return mount, err
 }
 
 func (b *Bind) clone(g Grant) (Mount, error) {
@@ -51,14 +51,14 @@ func (b *Bind) clone(g Grant) (Mount, error) {
 		return Mount{}, err
 	}
 	defer source.Close()
-	made, err := b.Table.Clone(source, g.Flags())
+	mount, err := b.Table.Clone(source, g.Flags())
 	if err != nil {
 		return Mount{}, err
 	}
-	return Mount{Detached: made, Note: newDirectoryNote(claim, source.FirstCreated(), g.Source())}, nil
+	return Mount{Detached: mount, Note: newDirectoryNote(claim, source.FirstCreated(), g.Source())}, nil
 }
 
-// openSource resolves a grant's source beneath the claim, and has its storage answer.
+// openSource resolves a grant's source beneath the claim and checks that its storage responds.
 func (b *Bind) openSource(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
 	open := claim.Open
 	if g.CreatesSource() && g.Dead == nil {
@@ -75,8 +75,8 @@ func (b *Bind) openSource(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
 		}
 	}
 	if err == nil {
-		// The root of a mount is opened without a question to its server. One that
-		// hangs must not get as far as the sandbox, where every look at it hangs too.
+		// Opening the root of a mount does not contact its server. A hung mount must not reach the
+		// sandbox, where every access to it would hang too.
 		err = mountcheck.ReadDir(source)
 	}
 	if err == nil && !g.ReadOnly() {
@@ -89,8 +89,8 @@ func (b *Bind) openSource(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
 	return source, nil
 }
 
-// checkWritable refuses a source on a mount or a filesystem that is read-only as a
-// whole: a bind of it would be as well, whatever was granted.
+// checkWritable rejects a source on a read-only mount or filesystem: a bind mount of it would be
+// read-only regardless of the grant.
 func checkWritable(source *beneath.Dir) error {
 	var fs unix.Statfs_t
 	if err := beneath.IgnoringEINTR(func() error { return unix.Fstatfs(source.Fd(), &fs) }); err != nil {
@@ -103,8 +103,8 @@ func checkWritable(source *beneath.Dir) error {
 	return nil
 }
 
-// openClaim opens the claim anew each time: it may have been mounted, or mounted
-// again, after the agent started.
+// openClaim opens the claim. The result is not cached, because the claim may be mounted or
+// remounted after the agent has started.
 func (b *Bind) openClaim() (*beneath.Dir, error) {
 	claim, err := beneath.OpenRoot(b.Claim)
 	if err != nil {

@@ -15,8 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 )
 
-// Explain is the one place that turns an error of a delivery into the code and
-// the sentence of the answer.
+// Explain maps an error of a mounter to the code and message for the Pod's status.
 func Explain(err error) (grant.Code, string) {
 	if code, text := explainFilesystem(err); text != "" {
 		return code, text
@@ -28,16 +27,16 @@ func Explain(err error) (grant.Code, string) {
 		return code, text
 	}
 	if lost, ok := errors.AsType[*beneath.UnexpectedModeError](err); ok {
-		return grant.CodeMountFailed, lost.Error() + ": it drops the sticky bit, or sets modes itself, and the sandbox user could not write there: " +
-			"make the folder on the claim and give it to that user, or use storage that keeps modes"
+		return grant.CodeMountFailed, lost.Error() + ": the storage drops the sticky bit or sets its own modes, so the sandbox user could not write there: " +
+			"create the directory on the claim and chown it to that user, or use storage that keeps modes"
 	}
 	switch {
 	case errors.Is(err, ErrTargetOccupied):
 		return grant.CodeMountFailed, ErrTargetOccupied.Error()
 	case errors.Is(err, beneath.ErrEscapes):
-		return grant.CodeInvalidSource, "the source leads outside the shared claim or through a symbolic link: name the real folder"
+		return grant.CodeInvalidSource, "the source leads outside the shared claim or through a symbolic link: name the real directory"
 	case errors.Is(err, unix.ENOTDIR):
-		return grant.CodeInvalidSource, "the source is not a folder"
+		return grant.CodeInvalidSource, "the source is not a directory"
 	case errors.Is(err, unix.ENAMETOOLONG):
 		return grant.CodeInvalidSource, "a name in the source is too long for the filesystem"
 	case errors.Is(err, ErrClaimMissing):
@@ -45,13 +44,13 @@ func Explain(err error) (grant.Code, string) {
 	case errors.Is(err, ErrReadOnly), errors.Is(err, unix.EROFS):
 		return grant.CodeMountFailed, ErrReadOnly.Error() + ": mount it writable, or grant it ro"
 	case errors.Is(err, beneath.ErrNotWritable):
-		return grant.CodeMountFailed, "the storage made the new folder unwritable for the sandbox user: " + errorText(err)
+		return grant.CodeMountFailed, "the storage made the new directory unwritable for the sandbox user: " + errorText(err)
 	case errors.Is(err, mnt.ErrBusy):
-		return grant.CodeMountFailed, "the Pod's volume has to be prepared anew, and a program has it open: restart the container, or use another Pod"
+		return grant.CodeMountFailed, "the Pod's volume has to be remounted, but a process has it open: restart the container, or use another Pod"
 	case errors.Is(err, beneath.ErrMounted):
-		return grant.CodeMountFailed, "another mount stands at the target: the agent looks again by itself"
+		return grant.CodeMountFailed, "something else is mounted at the target: the agent keeps retrying"
 	case errors.Is(err, deadline.ErrHung):
-		return grant.CodeMountFailed, "the storage does not answer: the agent goes on trying"
+		return grant.CodeMountFailed, "the storage does not respond: the agent keeps retrying"
 	case errors.Is(err, mountcheck.ErrDeleted):
 		return grant.CodeMountFailed, mountcheck.ErrDeleted.Error() + ": revoke it, and grant it again"
 	case errors.Is(err, fs.ErrNotExist):
@@ -60,8 +59,8 @@ func Explain(err error) (grant.Code, string) {
 	return grant.CodeMountFailed, "the mount failed: " + errorText(err)
 }
 
-// errorText is the kernel's own word for an error, without the node's paths: no error
-// gets into an answer by another way.
+// errorText returns the text of a system error without the node's paths. Every system error in a
+// status must go through it.
 func errorText(err error) string {
 	if errno, ok := errors.AsType[unix.Errno](err); ok {
 		return fmt.Sprintf("%s (%s)", unix.ErrnoName(errno), errno.Error())
@@ -75,7 +74,7 @@ func errorText(err error) string {
 	return err.Error()
 }
 
-// isSystemError tells whether an error is one of the system's, which may have paths in it.
+// isSystemError reports whether err comes from a system call, and so may contain paths.
 func isSystemError(err error) bool {
 	_, errno := errors.AsType[unix.Errno](err)
 	_, path := errors.AsType[*fs.PathError](err)

@@ -11,35 +11,32 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Filesystem delivers kinds that the kernel mounts itself: NFS exports. Nothing
-// runs afterwards.
+// Filesystem is the mounter for filesystems that the kernel implements: NFS exports. It starts no
+// process.
 //
-// What the sandbox sees when the server goes: calls wait for the soft timeout and
-// then say EIO. Nothing becomes an empty folder. When the server is back, so is the
-// mount.
+// If the server is down, calls in the sandbox block for the soft timeout and then fail with EIO;
+// the mount never turns into an empty directory. The mount works again when the server is back.
 type Filesystem struct {
 	Table mnt.Table
 	NFS   NFS
-	// Timeout is how long a server may take to accept a connection, and then to mount.
+	// Timeout applies to connecting to the server, and again to mounting.
 	Timeout time.Duration
-	// Budget counts the threads that servers hang.
+	// Budget limits the threads that are blocked on servers.
 	Budget *deadline.Budget
 }
 
 var _ Mounter = (*Filesystem)(nil)
 
 const (
-	// threadsPerServer is how many threads one server may cost while it hangs: each comes
-	// back after the soft timeout at the latest. That many for what is mounted, and again
-	// for what is being mounted.
+	// threadsPerServer is how many threads may be blocked on one server, for existing mounts and
+	// again for new ones. Each returns after the soft timeout at the latest.
 	threadsPerServer = 6
 	threadsPerExport = 1
 )
 
-// ServerKeys is what a thread is charged to that hangs in a standing mount of an export: all
-// that is mounted of the server hangs with it. What is being mounted has a budget of its
-// own: it asks more of the server, its portmapper for one, and that this is silent says
-// nothing of what stands.
+// ServerKeys returns the budget keys for calls into an existing mount of an export: all mounts of a
+// server hang together. New mounts have a separate budget, because mounting uses further services
+// such as the portmapper, whose failure does not affect existing mounts.
 func ServerKeys(source string) []deadline.Key {
 	export, err := parseExport(source)
 	if err != nil {
@@ -48,12 +45,12 @@ func ServerKeys(source string) []deadline.Key {
 	return []deadline.Key{export.key("server:")}
 }
 
-func (e export) key(of string) deadline.Key {
-	return deadline.Key{Name: of + e.host, Limit: threadsPerServer, Shared: true}
+func (e export) key(prefix string) deadline.Key {
+	return deadline.Key{Name: prefix + e.host, Limit: threadsPerServer, Shared: true}
 }
 
-// Mount implements Maker. A mount that does not answer is never made anew: the kernel's
-// client goes on by itself when the server is back.
+// Mount implements Mounter. It never replaces a dead mount: the kernel's client resumes when the
+// server is back.
 func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if g.Dead != nil {
 		return Mount{}, ErrSameStorage
@@ -66,7 +63,7 @@ func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if err != nil {
 		return Mount{}, err
 	}
-	timeout := f.Timeout // the call may outlive Make
+	timeout := f.Timeout // the call may outlive Mount
 	made, err := deadline.Do(ctx, f.Budget, 2*timeout,
 		func() (mnt.Detached, error) {
 			return f.NFS.mount(f.Table, export, addresses, timeout, g.ReadOnly(), g.Flags())
@@ -75,14 +72,14 @@ func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
 		deadline.Key{Name: "export:" + g.Source(), Limit: threadsPerExport},
 		export.key("mounting:"))
 	if errors.Is(err, deadline.ErrHung) {
-		err = &ServerError{Server: export.host, Reason: "accepts connections but does not answer: see whether its NFS service runs", Err: err}
+		err = &ServerError{Server: export.host, Reason: "accepts connections but does not respond: check that its NFS service is running", Err: err}
 	}
 	return Mount{Detached: made}, err
 }
 
-// explainFilesystem is Explain for what servers and Secrets are refused by, "" for
-// other errors. It comes first: the errno that such an error carries means
-// something else there than in a mount of the claim.
+// explainFilesystem is Explain for errors of NFS servers and Secrets; it returns "" for others. It
+// must run first, because the errno in such an error means something different than in a mount of
+// the claim.
 func explainFilesystem(err error) (grant.Code, string) {
 	if refused, ok := errors.AsType[*secret.RefusedError](err); ok {
 		return grant.CodeSecretRefused, refused.Reason
@@ -90,7 +87,7 @@ func explainFilesystem(err error) (grant.Code, string) {
 	server, ok := errors.AsType[*ServerError](err)
 	switch {
 	case errors.Is(err, secret.ErrUnavailable):
-		return grant.CodeMountFailed, "the API server does not answer for the Secret: the agent goes on trying"
+		return grant.CodeMountFailed, "the Secret cannot be read from the API server: the agent keeps retrying"
 	case errors.Is(err, ErrNoClient):
 		return grant.CodeMountFailed, ErrNoClient.Error()
 	case ok && errors.Is(err, ErrServerRefused):

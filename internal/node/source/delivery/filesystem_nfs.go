@@ -17,29 +17,29 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
-// NFS says how exports are mounted, and of which servers.
+// NFS configures how exports are mounted, and from which servers.
 type NFS struct {
 	Servers Servers
 	// SoftTimeout is how long a call into a mount waits for a server before it
 	// fails with EIO.
 	SoftTimeout time.Duration
-	// HostProc is /proc/<pid> of a process of the node itself, whose network the
-	// mounts are to speak through. "" is the agent's own network.
+	// HostProc is /proc/<pid> of a host process whose network namespace the mounts use, or "" for
+	// the agent's own.
 	HostProc string
-	// Resolve looks a name up.
+	// Resolve returns the addresses of a host name.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
 }
 
-// HostProc is the node's first process, as an agent with hostPID sees it.
+// HostProc is the /proc directory of the node's init process, as an agent with hostPID sees it.
 const HostProc = "/proc/1"
 
-// DefaultSoftTimeout is the soft timeout of an agent that is not told another.
+// DefaultSoftTimeout is the default for NFS.SoftTimeout.
 const DefaultSoftTimeout = 30 * time.Second
 
-// ServerError says what is wrong with a server, or with the node's way to it.
+// ServerError describes a problem with an NFS server or with the network path to it.
 type ServerError struct {
 	Server string
-	Reason string // the second half of a sentence that starts with the server
+	Reason string // completes the sentence "the NFS server NAME ..."
 	Err    error
 }
 
@@ -47,45 +47,44 @@ func (e *ServerError) Error() string { return fmt.Sprintf("the NFS server %s %s"
 
 func (e *ServerError) Unwrap() error { return e.Err }
 
-// ErrNoClient says that the node's kernel cannot mount NFS.
-var ErrNoClient = errors.New("this node's kernel has no NFS client: load its modules (modprobe nfsv4), and install the package that has them where there are none")
+// ErrNoClient means that the node's kernel cannot mount NFS.
+var ErrNoClient = errors.New("this node's kernel has no NFS client: load its modules (modprobe nfsv4), after installing their package if they are missing")
 
-// nfsPort is where every version is spoken to. NFS 3 has another service besides,
-// mountd, whose port the server's portmapper tells.
+// All NFS versions use nfsPort. NFS 3 also needs mountd, whose port the client gets from the
+// portmapper.
 const (
 	nfsPort        = 2049
 	portmapperPort = 111
 )
 
-// retransmissions within one soft timeout. Over TCP the kernel waits timeo for an
-// answer, and one timeo more after each (nfs_init_timeout_values).
+// retransmissions is the number of retransmissions within one soft timeout. Over TCP the kernel
+// waits timeo for a reply, and another timeo after each retransmission (nfs_init_timeout_values).
 const retransmissions = 2
 
-// export is a source, taken apart.
+// export is a parsed source of the form host:/path.
 type export struct {
 	host string // a name or an address, without brackets
 	path string // absolute
 }
 
-// parseExport takes apart what grant has checked already.
+// parseExport splits a source that package grant has already validated.
 func parseExport(source string) (export, error) {
 	i := strings.Index(source, ":/")
 	if i <= 0 {
-		return export{}, fmt.Errorf("the source %q is no export", source)
+		return export{}, fmt.Errorf("the source %q is not an NFS export", source)
 	}
 	return export{host: strings.Trim(source[:i], "[]"), path: source[i+1:]}, nil
 }
 
-// resolve finds the addresses of a server that may be mounted from. What is
-// mounted is an address that was checked, never the name: a second look-up could
-// answer with another.
+// resolve returns the allowed addresses of a server. The mount uses a checked address and never the
+// name, because a second lookup could return a different address.
 func (n NFS) resolve(ctx context.Context, host string, timeout time.Duration) ([]netip.Addr, error) {
 	addresses := []netip.Addr{}
 	if a, err := netip.ParseAddr(host); err == nil {
 		addresses = append(addresses, a)
 	} else {
 		if !n.Servers.mayResolve(host) {
-			return nil, refuseServer(host, "is not among those that this node mounts from (--nfs-servers)")
+			return nil, refuseServer(host, notAllowed)
 		}
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
@@ -116,19 +115,19 @@ func dnsReason(err error) string {
 	return "the name could not be looked up"
 }
 
-// ErrServerRefused says that configuration keeps the node from a server.
+// ErrServerRefused means that the agent's configuration does not allow the server.
 var ErrServerRefused = errors.New("refused by configuration")
 
 func refuseServer(host, reason string) error {
 	return &ServerError{Server: host, Reason: reason, Err: ErrServerRefused}
 }
 
-// version3 is the last to be tried, and for read-only grants alone: its locks need
-// rpcbind and statd on the node. Without those two sandboxes would both be given the
-// lock that they ask for, which is no loss where neither can write.
+// version3 is tried last, and only for read-only grants. Its locks need rpcbind and statd on the
+// node; without them two sandboxes could hold the same lock, which is harmless only if neither can
+// write.
 const version3 = "3"
 
-// versions are tried in this order.
+// versions returns the NFS versions to try, in order.
 func versions(readOnly bool) []string {
 	all := []string{"4.2", "4.1", "4.0"}
 	if readOnly {
@@ -137,7 +136,7 @@ func versions(readOnly bool) []string {
 	return all
 }
 
-// mount mounts the export, attached nowhere.
+// mount returns a detached mount of the export.
 func (n NFS) mount(table mnt.Table, e export, addresses []netip.Addr, timeout time.Duration, readOnly bool, flags mnt.Flags) (m mnt.Detached, err error) {
 	err = thread.RunDisposable(func() (err error) {
 		m, err = n.mountOnThread(table, e, addresses, timeout, readOnly, flags)
@@ -146,7 +145,8 @@ func (n NFS) mount(table mnt.Table, e export, addresses []netip.Addr, timeout ti
 	return m, err
 }
 
-// mountOnThread is mount, on a thread of its own: that enters the node's network.
+// mountOnThread implements mount. It must run on a disposable thread, because it enters the node's
+// network namespace.
 func (n NFS) mountOnThread(table mnt.Table, e export, addresses []netip.Addr, timeout time.Duration, readOnly bool, flags mnt.Flags) (mnt.Detached, error) {
 	if err := enterHostNamespaces(n.HostProc); err != nil {
 		return nil, fmt.Errorf("entering the node's network: %w", err)
@@ -162,7 +162,7 @@ func (n NFS) mountOnThread(table mnt.Table, e export, addresses []netip.Addr, ti
 		return nil, &ServerError{Server: e.host, Reason: fmt.Sprintf("cannot be reached at %s, port %d: %s", server, nfsPort, errorText(err)), Err: err}
 	}
 	if client == server && !n.Servers.containsAddress(server) {
-		// An address of the node's that is not loopback: only the connection tells.
+		// Only the connection reveals that a non-loopback address belongs to the node.
 		return nil, refuseServer(e.host, isNodeItself)
 	}
 	for _, version := range versions(readOnly) {
@@ -178,7 +178,7 @@ func (n NFS) mountOnThread(table mnt.Table, e export, addresses []netip.Addr, ti
 		if err == nil {
 			return m, nil
 		}
-		// What a server, or this kernel, says of a version it does not have.
+		// Try the next version only if the server or the kernel lacks this one.
 		if !errors.Is(err, unix.EPROTONOSUPPORT) && !isUnknownVersion(err) {
 			break
 		}
@@ -186,8 +186,8 @@ func (n NFS) mountOnThread(table mnt.Table, e export, addresses []netip.Addr, ti
 	return nil, explainMountError(e, readOnly, err)
 }
 
-// probePortmapper tries what the kernel asks first where it speaks NFS 3: a firewall that
-// is silent would cost it a thread. Half the bound is left for the mount.
+// probePortmapper connects to the portmapper, which the kernel contacts first for NFS 3: a firewall
+// that drops packets would block the mount's thread. It leaves half the timeout for the mount.
 func probePortmapper(server netip.Addr, e export, timeout time.Duration) error {
 	_, err := probePort(server, portmapperPort, timeout/2)
 	if err != nil {
@@ -197,7 +197,7 @@ func probePortmapper(server netip.Addr, e export, timeout time.Duration) error {
 	return nil
 }
 
-// fsType is the version's filesystem, as the kernel calls it.
+// fsType returns the kernel's filesystem type for an NFS version.
 func fsType(version string) string {
 	if version == version3 {
 		return "nfs"
@@ -205,7 +205,7 @@ func fsType(version string) string {
 	return "nfs4"
 }
 
-// mountSource names the export to the kernel, and to whoever reads a mount table.
+// mountSource returns the source string for the kernel, which also appears in the mount table.
 func mountSource(server netip.Addr, e export) string {
 	host := e.host
 	if server.Is6() && strings.Contains(host, ":") {
@@ -214,13 +214,13 @@ func mountSource(server netip.Addr, e export) string {
 	return host + ":" + e.path
 }
 
-// settings are the options of the kernel's NFS client. nosharecache keeps every
-// grant on a superblock of its own: a mount table shows "/" as the root of every
-// NFS mount whatever its export, so the device is all that tells two of them
-// apart, and a read-only grant must not lend its superblock to a writable one.
+// settings returns the options for the kernel's NFS client. nosharecache gives every grant its own
+// superblock, for two reasons. The mount table shows "/" as the root of every NFS mount, so only
+// the device distinguishes two of them. And a writable grant must not share the superblock of a
+// read-only one.
 //
-// In NFS 3 the kernel also speaks to the portmapper and to mountd. They are told to
-// be at the same address; of what a portmapper answers it takes the port alone.
+// For NFS 3 the kernel also contacts the portmapper and mountd. The options pin both to the
+// server's address; the kernel uses only the port from the portmapper's reply.
 func (n NFS) settings(server, client netip.Addr, version string) []mnt.Option {
 	proto := "tcp"
 	if server.Is6() {
@@ -240,7 +240,7 @@ func (n NFS) settings(server, client netip.Addr, version string) []mnt.Option {
 		return append(settings, mnt.Option{Key: "clientaddr", Value: client.String()})
 	}
 	return append(settings,
-		mnt.Option{Key: "port", Value: strconv.Itoa(nfsPort)}, // or the portmapper is asked for it
+		mnt.Option{Key: "port", Value: strconv.Itoa(nfsPort)}, // otherwise the kernel queries the portmapper
 		mnt.Option{Key: "mountaddr", Value: server.String()},
 		mnt.Option{Key: "mountproto", Value: proto},
 		mnt.Option{Key: "nolock"})
@@ -251,21 +251,22 @@ func isUnknownVersion(err error) bool {
 	return ok && k.Step == "vers"
 }
 
-// isModuleMissing tells a kernel that lacks a version from a server that does: both
-// say EPROTONOSUPPORT, and only the kernel says this.
+// isModuleMissing reports whether the kernel, rather than the server, lacks a version. Both cause
+// EPROTONOSUPPORT, but only the former comes with this message.
 func isModuleMissing(err error) bool {
 	k, ok := errors.AsType[*mnt.KernelError](err)
 	return ok && strings.Contains(k.Message, "Version unavailable")
 }
 
-// noCommonVersion is the second half of a sentence that starts with the server.
+// noCommonVersion returns a ServerError.Reason.
 func noCommonVersion(versions []string) string {
 	return fmt.Sprintf("and this node have none of NFS %s in common", strings.Join(versions, ", "))
 }
 
 const enableNFS4 = "turn NFS 4 on at the server"
 
-// versionAdvice says what to do about a server that was asked for every version.
+// versionAdvice returns the ServerError.Reason, with a remedy, for a server with which no version
+// worked.
 func versionAdvice(readOnly bool, err error) string {
 	switch without := isModuleMissing(err); {
 	case without && readOnly:
@@ -273,12 +274,13 @@ func versionAdvice(readOnly bool, err error) string {
 	case without:
 		return noCommonVersion(versions(false)) + ": load the module of this node's kernel (modprobe nfsv4)"
 	case !readOnly:
-		return noCommonVersion(versions(false)) + ", and NFS 3 is for read-only grants alone, because its locks do not hold between sandboxes: grant it read-only, or " + enableNFS4
+		return noCommonVersion(versions(false)) + ", and NFS 3 is for read-only grants only, because its locks do not hold between sandboxes: grant it read-only, or " + enableNFS4
 	}
 	return noCommonVersion(versions(true)) + ": " + enableNFS4
 }
 
-// explainMountError says what the kernel's error means where it means one thing.
+// explainMountError converts the error of an NFS mount call into a ServerError with a specific
+// reason.
 func explainMountError(e export, readOnly bool, err error) error {
 	detail := ""
 	if k, ok := errors.AsType[*mnt.KernelError](err); ok && k.Message != "" {
@@ -297,11 +299,11 @@ func explainMountError(e export, readOnly bool, err error) error {
 	case errors.Is(err, unix.EPROTONOSUPPORT), isUnknownVersion(err):
 		return refused("%s", versionAdvice(readOnly, err))
 	case errors.Is(err, unix.EOPNOTSUPP):
-		return refused("has only NFS 3 for this node, and no mountd that its portmapper knows: start it with version 3, or %s", enableNFS4)
+		return refused("has only NFS 3 for this node, and no mountd is registered with its portmapper: start mountd with version 3, or %s", enableNFS4)
 	case errors.Is(err, unix.ETIMEDOUT):
-		return refused("accepts connections but does not answer: see whether its NFS service runs")
+		return refused("accepts connections but does not respond: check that its NFS service is running")
 	case errors.Is(err, unix.ENOTDIR):
-		return refused("exports %s, which is not a folder", e.path)
+		return refused("exports %s, which is not a directory", e.path)
 	}
 	return refused("could not be mounted from: %s", errorText(err))
 }

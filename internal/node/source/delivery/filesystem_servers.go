@@ -9,19 +9,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/netaddr"
 )
 
-// Servers are the NFS servers that a node mounts from. A grant names one, and so
-// has the node itself speak to it, from a network where more is in reach than a
-// sandbox's network policy would allow.
+// Servers is the allow list of NFS servers. It matters because a grant makes the node itself
+// connect to the server, from a network that reaches more than a sandbox's network policy allows.
 //
-// Without any, every address is allowed that is not the node itself or local to
-// its link. With some, only those are; and an address of those special ones must
-// be listed itself, because a name leads wherever its owner says.
+// An empty list allows every address except special ones, such as the node's own and link-local
+// addresses. Otherwise only listed servers are allowed. A special address must always be listed as
+// an address, because the owner of a name can point it anywhere.
 type Servers struct {
-	names    []string // in lower case, without the root's dot
+	names    []string // in lower case, without a trailing dot
 	prefixes []netip.Prefix
 }
 
-// ParseServers reads names of hosts, addresses, and networks such as 10.0.0.0/8.
+// ParseServers parses host names, addresses, and networks such as 10.0.0.0/8.
 func ParseServers(list []string) (Servers, error) {
 	var s Servers
 	for _, text := range list {
@@ -39,7 +38,7 @@ func ParseServers(list []string) (Servers, error) {
 		}
 		name := canonical(text)
 		if name == "" || strings.ContainsAny(name, "/:*[] ") {
-			return Servers{}, errors.New("want names of hosts, addresses, and networks such as 10.0.0.0/8")
+			return Servers{}, errors.New("want host names, addresses, and networks such as 10.0.0.0/8")
 		}
 		s.names = append(s.names, name)
 	}
@@ -48,21 +47,20 @@ func ParseServers(list []string) (Servers, error) {
 
 func canonical(host string) string { return strings.ToLower(strings.TrimSuffix(host, ".")) }
 
-// unrestricted tells whether none are listed.
+// unrestricted reports whether the list is empty.
 func (s Servers) unrestricted() bool { return len(s.names)+len(s.prefixes) == 0 }
 
-// mayResolve tells whether it is worth looking the name up: it is listed, or its
-// addresses may be.
+// mayResolve reports whether host is worth resolving: it is listed, or its addresses might be.
 func (s Servers) mayResolve(host string) bool {
 	return s.unrestricted() || len(s.prefixes) > 0 || slices.Contains(s.names, canonical(host))
 }
 
-// containsAddress tells whether the address itself is listed, alone or in a network.
+// containsAddress reports whether the address is listed, directly or as part of a network.
 func (s Servers) containsAddress(a netip.Addr) bool {
 	return slices.ContainsFunc(s.prefixes, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
-// refusal says why host may not be mounted from at the address, "" when it may.
+// refusal returns the reason why host is not allowed at address a, or "" if it is allowed.
 func (s Servers) refusal(host string, a netip.Addr) string {
 	if s.containsAddress(a) {
 		return ""
@@ -73,15 +71,17 @@ func (s Servers) refusal(host string, a netip.Addr) string {
 	if s.unrestricted() || slices.Contains(s.names, canonical(host)) {
 		return ""
 	}
-	return "is not among those that this node mounts from (--nfs-servers)"
+	return notAllowed
 }
 
 const (
-	unlessListed = ": it is not mounted from unless --nfs-servers has the address"
+	notAllowed   = "is not among the servers that this node allows (--nfs-servers)"
+	unlessListed = ": it is refused unless --nfs-servers lists the address"
 	isNodeItself = "is the node itself" + unlessListed
 )
 
-// specialAddressRefusal says what an address is that no server has, "" for every other.
+// specialAddressRefusal returns the reason for refusing a special address, or "" for an ordinary
+// one.
 func specialAddressRefusal(a netip.Addr) string {
 	switch netaddr.Classify(a) {
 	case netaddr.Ordinary:
@@ -89,13 +89,13 @@ func specialAddressRefusal(a netip.Addr) string {
 	case netaddr.Loopback:
 		return isNodeItself
 	case netaddr.LinkLocal:
-		return "has an address of the node's own link, as metadata services have" + unlessListed
+		return "has a link-local address, like a metadata service" + unlessListed
 	case netaddr.Metadata:
 		return "has the address of a metadata service" + unlessListed
 	case netaddr.Multicast:
-		return "has an address of many" + unlessListed
+		return "has a multicast or broadcast address" + unlessListed
 	case netaddr.Zoned:
 		return "has an address with a zone" + unlessListed
 	}
-	return "has an address that is none" + unlessListed
+	return "has an invalid address" + unlessListed
 }

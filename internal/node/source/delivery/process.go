@@ -21,7 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Supervisor runs processes that outlive the agent. *supervisor.Client is one.
+// Supervisor runs processes that outlive the agent. *supervisor.Client implements it.
 type Supervisor interface {
 	List(ctx context.Context) (supervisor.Info, []supervisor.Child, error)
 	Start(ctx context.Context, s supervisor.Start) (supervisor.Info, supervisor.Child, *os.File, error)
@@ -33,76 +33,76 @@ type Supervisor interface {
 
 var _ Supervisor = (*supervisor.Client)(nil)
 
-// Runner says how the filesystems of a kind are run.
+// Runner describes how to run the FUSE process of one kind.
 type Runner interface {
-	// Prepare looks at a grant and its Secret, before anything is made, and says what
-	// is to be run. tell hears what becomes of the credential afterwards: nil while it
-	// can be used, and else why not.
+	// Prepare validates a grant and its Secret, before anything is mounted, and returns the process
+	// to run. The runner calls onCredential whenever the credential's state changes later: with nil
+	// if it is usable, otherwise with the reason.
 	Prepare(ctx context.Context, m plan.Mount, c Credential, at RunEnvironment, onCredential func(error)) (*ProcessSpec, error)
-	// Resume goes on serving a process that an earlier agent started with this note.
-	Resume(ctx context.Context, note []byte, ref secret.Ref, at RunEnvironment, onCredential func(error)) (end func(), err error)
-	// ExplainExit says what an exit status of the program means. words is the sentence that it
-	// ended with, "" where there was none.
+	// Resume resumes serving credentials to a process that an earlier agent started. resumeData is
+	// its ProcessSpec.ResumeData, and cleanup has the role of ProcessSpec.Cleanup.
+	Resume(ctx context.Context, resumeData []byte, ref secret.Ref, at RunEnvironment, onCredential func(error)) (cleanup func(), err error)
+	// ExplainExit interprets the process's exit status. output is its last error message, or "".
 	ExplainExit(status int, output string) ExitResult
 }
 
-// RunEnvironment is where a process will run.
+// RunEnvironment describes where a process will run.
 type RunEnvironment struct {
 	supervisor.Info
-	// CacheDir is a folder of its own that the process may write to, "" where there is none.
+	// CacheDir is a private directory that the process may write to, or "" if there is none.
 	CacheDir string
 }
 
-// ProcessSpec is a process to be. Its descriptor 3 is the FUSE device. It answers no request
-// before it has found what it serves, and STATFS by asking its server, within seconds
-// and with an error where that does not answer.
+// ProcessSpec describes a FUSE process to start. Its file descriptor 3 is the FUSE device. The
+// process must not respond to any request before it has found its source. It must handle STATFS by
+// contacting its server, and respond within seconds, with an error if the server is unreachable.
 type ProcessSpec struct {
-	Name        string   // what the filesystem is called: fuse.NAME
-	Executable  string   // a file of the agent's image
-	Args, Env   []string // Args[0] is the program's name
+	Name        string   // the filesystem type is fuse.NAME
+	Executable  string   // a path in the agent's image
+	Args, Env   []string // Args[0] is the process name
 	Files       []*os.File
-	MemoryLimit int64 // resident bytes it may have, 0 for no limit
-	// ResumeData is what an agent that comes later needs for Resume. It may hold a secret
-	// that is worth nothing elsewhere.
+	MemoryLimit int64 // resident bytes; 0 means no limit
+	// ResumeData is passed to Runner.Resume by a later agent. It may contain a secret that is
+	// useless outside this node.
 	ResumeData []byte
-	// Cleanup is called once: the process has ended, or was never started.
+	// Cleanup is called once, after the process has exited or failed to start.
 	Cleanup func()
 }
 
-// Process delivers kinds whose filesystem is a process: buckets. The agent makes the
-// mount and hands the FUSE device to a process that the supervisor runs, so that neither
-// a crash nor a rollout of the agent is seen in a sandbox.
+// Process is the mounter for FUSE filesystems: buckets and bridges. It creates the mount and passes
+// the FUSE device to a process that the supervisor runs, so that sandboxes are unaffected by a
+// crash or rollout of the agent.
 //
-// After a revocation the process has a while to store what was written. Whoever still
-// has a file open has errors, and nothing else: the connection is aborted.
+// After a revocation the process has stopGrace to upload pending writes. The FUSE connection is
+// aborted, so files that are still open return only errors.
 //
-// What the sandbox sees when the process ends: EIO or ENOTCONN, never an empty
-// folder. The mount stands until another process has answered on another mount,
-// which then takes its place.
+// If the process exits, the sandbox sees EIO or ENOTCONN, never an empty directory. The dead mount
+// stays until a new process has responded on a new mount, which then replaces it.
 type Process struct {
-	// Owner tells the processes of one Process from those of another with the same supervisor.
+	// Owner distinguishes this mounter's processes from others at the same supervisor.
 	Owner      string
 	Table      mnt.Table
-	Supervisor Supervisor // nil: this agent runs none
+	Supervisor Supervisor // nil if no process kind is enabled
 	Runners    map[grant.Kind]Runner
-	// StartTimeout is how long a filesystem may take for its first answer.
+	// StartTimeout is how long a new process may take to respond for the first time.
 	StartTimeout time.Duration
 	Budget       *deadline.Budget
 	Log          *slog.Logger
-	// Lifetime is the agent's.
+	// Lifetime is canceled when the agent stops. Start sets it, OnChange and OnDataLoss; a caller
+	// that uses Recover instead of Start must set all three.
 	Lifetime context.Context //nolint:containedctx // see above
-	// OnChange is told the Pod of which a process has ended, or a credential has changed.
+	// OnChange is called with the Pod's UID when one of its processes exits or the state of a
+	// credential changes.
 	OnChange func(uid string)
-	// OnDataLoss is told of a mount that was released, and not all that was written to it is
-	// stored.
+	// OnDataLoss is called if writes to a released mount could not be uploaded.
 	OnDataLoss func(s Attachment, why string)
 
 	mu        sync.Mutex
-	recovered bool // the supervisor has said which processes run
-	// processes are those of mounts that stand or are about to, also those that have
-	// ended, by the device of their filesystem.
+	recovered bool // the supervisor has listed its processes
+	// processes holds the process of every attached or nearly attached mount, even after it has
+	// exited, by the device of its filesystem.
 	processes map[mnt.Dev]*process
-	watched   map[string]bool // the supervisor's ids of those whose end will be noticed
+	watched   map[string]bool // supervisor IDs of the processes that a goroutine waits for
 	lastUID   int
 }
 
@@ -113,45 +113,46 @@ var (
 
 // Errors of Process.
 var (
-	// ErrNoSupervisor: there is nobody who would run the process.
-	ErrNoSupervisor = errors.New("the supervisor, which runs filesystem processes on this node, does not answer")
-	// ErrNotRecovered: the agent has just started, and has not heard from the supervisor
-	// which processes run.
-	ErrNotRecovered = errors.New("the agent has not heard from the supervisor yet which processes run")
+	// ErrNoSupervisor means that the supervisor is unreachable.
+	ErrNoSupervisor = errors.New("the supervisor, which runs filesystem processes on this node, does not respond")
+	// ErrNotRecovered means that the agent has just started and has not yet listed the supervisor's
+	// processes.
+	ErrNotRecovered = errors.New("the agent has not yet received the list of running processes from the supervisor")
 )
 
-// ProcessError says why a process does not serve.
+// ProcessError describes why a process does not serve its mount.
 type ProcessError struct {
 	Code   grant.Code
 	Reason string
-	// MinBackoff is how long to wait before another one is tried, 0 for as long as usual.
+	// MinBackoff is the minimum delay before another process is started; 0 selects the default.
 	MinBackoff time.Duration
 }
 
 func (e *ProcessError) Error() string { return e.Reason }
 
-// firstUID is the uid of the first process: far from those of people, of services
-// and of the ranges that are given to user namespaces.
+// firstUID is the UID of the first process. It is far from the UIDs of users and services, and from
+// the ranges allocated to user namespaces.
 const firstUID = 2_000_000_000
 
-// process is one filesystem's process. What changes is guarded by Process.mu.
+// process is the state of one FUSE process. Process.mu guards its mutable fields.
 type process struct {
-	key, podUID string // uid is the Pod's
+	key, podUID string // key is Attachment.Key
 	kind        grant.Kind
 	dev         mnt.Dev
-	childID     string             // the supervisor's, once it runs
-	conn        mnt.FUSEConnection // of the filesystem; nil where it could not be opened
-	cleanup     func()             // Run.End
-	adopted     bool               // it is watched by this agent
-	exited      chan struct{}      // closed with end
+	childID     string             // the supervisor's ID; "" until the process has started
+	conn        mnt.FUSEConnection // nil if it could not be opened
+	cleanup     func()             // ProcessSpec.Cleanup
+	adopted     bool               // this agent started or adopted it
+	exited      chan struct{}      // closed when exit is set
 	exit        *ExitResult
 
-	probeErr      error       // why it, or its server, did not answer when it was asked
-	credentialErr error       // why its credential cannot be used any more
-	released      *Attachment // its mount stands no more
+	probeErr      error       // result of the last probe
+	credentialErr error       // why its credential is no longer usable
+	released      *Attachment // set by Release
 }
 
-// Mount implements Maker: it makes a mount, and starts the process that serves it.
+// Mount implements Mounter. It creates a FUSE mount, starts its process and waits for the first
+// response.
 func (d *Process) Mount(ctx context.Context, g Grant) (Mount, error) {
 	runner := d.Runners[g.Kind()]
 	switch {
@@ -161,18 +162,18 @@ func (d *Process) Mount(ctx context.Context, g Grant) (Mount, error) {
 		return Mount{}, ErrNotRecovered
 	}
 	p := &process{key: mountKey(g.UID, g.Target()), podUID: g.UID, kind: g.Kind(), cleanup: func() {}, adopted: true, exited: make(chan struct{})}
-	made, err := d.start(ctx, p, runner, g)
+	detached, err := d.start(ctx, p, runner, g)
 	if err != nil {
 		d.discard(p)
 		return Mount{}, err
 	}
-	if err := d.awaitFirstResponse(ctx, made, p); err != nil {
+	if err := d.awaitFirstResponse(ctx, detached, p); err != nil {
 		err = p.explainStartFailure(ctx, err)
 		d.discard(p)
-		made.Close()
+		detached.Close()
 		return Mount{}, err
 	}
-	return Mount{Detached: made, Done: func(attached bool) {
+	return Mount{Detached: detached, Done: func(attached bool) {
 		if !attached {
 			d.discard(p)
 		} else if g.Dead != nil {
@@ -204,20 +205,20 @@ func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant)
 	}
 	defer device.Close()
 	fs.ReadOnly = g.ReadOnly()
-	made, err := d.Table.Mount(fs, g.Flags())
+	detached, err := d.Table.Mount(fs, g.Flags())
 	if err != nil {
 		return nil, err
 	}
-	if err := d.startChild(ctx, p, made, run, device, cache); err != nil {
-		made.Close()
+	if err := d.startChild(ctx, p, detached, run, device, cache); err != nil {
+		detached.Close()
 		return nil, err
 	}
-	return made, nil
+	return detached, nil
 }
 
-// startChild gives the device of a mount to a new process.
-func (d *Process) startChild(ctx context.Context, p *process, made mnt.Detached, run *ProcessSpec, device *os.File, cache string) error {
-	root, err := made.Root()
+// startChild has the supervisor start the process, and passes it the mount's FUSE device.
+func (d *Process) startChild(ctx context.Context, p *process, detached mnt.Detached, run *ProcessSpec, device *os.File, cache string) error {
+	root, err := detached.Root()
 	if err != nil {
 		return err
 	}
@@ -247,8 +248,7 @@ func (d *Process) startChild(ctx context.Context, p *process, made mnt.Detached,
 	return nil
 }
 
-// register makes p the one that serves the filesystem with this device, and returns a user that
-// no other process has.
+// register records p as the process of the filesystem dev, and allocates a unique UID for it.
 func (d *Process) register(p *process, dev mnt.Dev, conn mnt.FUSEConnection) (uid int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -261,11 +261,11 @@ func (d *Process) register(p *process, dev mnt.Dev, conn mnt.FUSEConnection) (ui
 	return d.lastUID
 }
 
-// awaitFirstResponse asks a mount that is attached nowhere yet for what its process and, behind it,
-// its server answer. The names in it are not asked for: there may be so many that it
-// takes minutes, and a Runner's program answers nothing before it has found its source.
-func (d *Process) awaitFirstResponse(ctx context.Context, made mnt.Detached, p *process) error {
-	root, err := made.Root()
+// awaitFirstResponse calls statfs on the detached mount, which reaches the process and its server.
+// It does not list the directory: that can take minutes, and a process responds only once it has
+// found its source anyway.
+func (d *Process) awaitFirstResponse(ctx context.Context, detached mnt.Detached, p *process) error {
+	root, err := detached.Root()
 	if err != nil {
 		return err
 	}
@@ -274,18 +274,18 @@ func (d *Process) awaitFirstResponse(ctx context.Context, made mnt.Detached, p *
 		return struct{}{}, mountcheck.Statfs(root)
 	}, nil, deadline.Key{Name: "process:" + p.key, Limit: 1})
 	if errors.Is(err, deadline.ErrHung) {
-		err = &ProcessError{Code: grant.CodeMountFailed, Reason: fmt.Sprintf("the filesystem did not answer within %s", d.StartTimeout)}
+		err = &ProcessError{Code: grant.CodeMountFailed, Reason: fmt.Sprintf("the filesystem did not respond within %s", d.StartTimeout)}
 	}
 	return err
 }
 
-// setCredentialError is told what becomes of the credential of a process.
+// setCredentialError is the onCredential callback of a Runner.
 func (d *Process) setCredentialError(p *process, err error) {
 	d.mu.Lock()
 	changed := (p.credentialErr == nil) != (err == nil) || err != nil && err.Error() != p.credentialErr.Error()
 	p.credentialErr = err
 	if changed {
-		p.probeErr = nil // what it said with the credential before
+		p.probeErr = nil // it refers to the previous credential
 	}
 	serves := d.processes[p.dev] == p
 	d.mu.Unlock()
@@ -294,7 +294,7 @@ func (d *Process) setCredentialError(p *process, err error) {
 	}
 }
 
-// childNote is what the supervisor keeps for a later agent.
+// childNote is the data that the supervisor stores with a process for later agents.
 type childNote struct {
 	Owner  string  `json:"owner,omitempty"`
 	Dev    mnt.Dev `json:"dev"`
@@ -302,13 +302,13 @@ type childNote struct {
 }
 
 func (n childNote) encode() []byte {
-	b, _ := json.Marshal(n) // numbers and bytes
+	b, _ := json.Marshal(n) // cannot fail: only numbers and bytes
 	return b
 }
 
 func decodeNote(c supervisor.Child) childNote {
 	var n childNote
-	_ = json.Unmarshal(c.Note, &n) // one that is not ours is nobody's
+	_ = json.Unmarshal(c.Note, &n) // a foreign note yields the zero value, which matches no mount
 	return n
 }
 

@@ -10,22 +10,22 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 )
 
-// ErrNotAdopted: a process runs, and this agent could not take it over yet.
-var ErrNotAdopted = errors.New("the agent has not taken over the filesystem's process yet")
+// ErrNotAdopted means that a process is running but this agent has not been able to adopt it yet.
+var ErrNotAdopted = errors.New("the agent has not adopted the filesystem's process yet")
 
-// isRecovered tells whether it is known which processes run.
+// isRecovered reports whether Recover has listed the supervisor's processes.
 func (d *Process) isRecovered() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.recovered
 }
 
-// Recover takes over the processes that an earlier agent started, and ends those that
-// serve nothing. Until the supervisor has answered, nothing is started. standing says what
-// stands now: the supervisor may take its time.
+// Recover adopts the processes that an earlier agent started, and stops orphans. Mount fails until
+// Recover has reached the supervisor. attached returns the current mounts; it is a function because
+// they may change while the supervisor is being queried.
 //
-// Errors: ErrNoSupervisor, and ErrNotAdopted where some processes run and could not be taken
-// over. These are left as they are, and Recover is to be called again.
+// Recover returns ErrNoSupervisor, or ErrNotAdopted if some running processes could not be adopted.
+// It leaves those running, and the caller should retry.
 func (d *Process) Recover(ctx context.Context, attached func() []Attachment) error {
 	info, children, err := d.Supervisor.List(ctx)
 	if err != nil {
@@ -38,14 +38,14 @@ func (d *Process) Recover(ctx context.Context, attached func() []Attachment) err
 			return c.Exit == nil && c.Use == s.Key() && d.servesDevice(c, s.Record.Dev)
 		})
 		if i < 0 {
-			continue // nobody serves it
+			continue // it has no process
 		}
 		err := d.adopt(ctx, s, children[i], info)
 		if errors.Is(err, supervisor.ErrUnavailable) {
-			return supervisorError(err) // nor does it answer for the others
+			return supervisorError(err) // the remaining calls would fail too
 		}
 		if err != nil {
-			d.Log.Warn("taking over a filesystem's process: it is left as it is", "use", s.Key(), "error", err)
+			d.Log.Warn("cannot adopt a filesystem's process, leaving it running", "use", s.Key(), "error", err)
 			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", ErrNotAdopted, s.Key(), err))
 		}
 	}
@@ -57,7 +57,7 @@ func (d *Process) Recover(ctx context.Context, attached func() []Attachment) err
 	}
 	d.mu.Unlock()
 	now := attached()
-	for _, s := range found { // what went meanwhile may have found nothing to end
+	for _, s := range found { // a concurrent Release may have found no process to stop
 		if !slices.Contains(now, s) {
 			d.Release(s, false)
 		}
@@ -66,15 +66,15 @@ func (d *Process) Recover(ctx context.Context, attached func() []Attachment) err
 	return failed
 }
 
-// servesDevice tells whether a child is one of ours that serves this filesystem.
+// servesDevice reports whether c belongs to this mounter and serves the filesystem dev.
 func (d *Process) servesDevice(c supervisor.Child, dev mnt.Dev) bool {
 	n := decodeNote(c)
 	return n.Owner == d.Owner && n.Dev == dev
 }
 
-// adopt goes on watching a process that serves a mount. A mount is dead only where the
-// supervisor says that its process has ended: an answer that was lost says nothing, and a
-// process that was ended for it would take the tenant's open files along.
+// adopt resumes watching the process of a mount. It considers the mount dead only if the supervisor
+// reports that the process has exited. A failed request proves nothing, and restarting the process
+// because of one would break the tenant's open files.
 func (d *Process) adopt(ctx context.Context, s Attachment, c supervisor.Child, info supervisor.Info) error {
 	p := d.findOrRegister(s, c)
 	if p.adopted {
@@ -98,7 +98,7 @@ func (d *Process) adopt(ctx context.Context, s Attachment, c supervisor.Child, i
 		return err
 	}
 	d.mu.Lock()
-	released := d.processes[p.dev] != p // its mount was taken away meanwhile, and it was told to end
+	released := d.processes[p.dev] != p // Release has stopped it in the meantime
 	if !released {
 		p.adopted, p.cleanup = true, finish
 	}
@@ -109,11 +109,11 @@ func (d *Process) adopt(ctx context.Context, s Attachment, c supervisor.Child, i
 		return nil
 	}
 	d.watch(p, p.childID, pidfd)
-	d.Log.Info("took over a filesystem's process", "use", p.key, "child", p.childID)
+	d.Log.Info("adopted a filesystem's process", "use", p.key, "child", p.childID)
 	return nil
 }
 
-// findOrRegister is the process that serves a standing mount, taken over or not.
+// findOrRegister returns the process of a mount, which may not be adopted yet.
 func (d *Process) findOrRegister(s Attachment, c supervisor.Child) *process {
 	d.mu.Lock()
 	p := d.processes[s.Record.Dev]
@@ -121,19 +121,19 @@ func (d *Process) findOrRegister(s Attachment, c supervisor.Child) *process {
 	if p != nil {
 		return p
 	}
-	// The number is the mount's own while that stands.
+	// The device number cannot be reused while the mount exists.
 	conn, err := d.Table.OpenFUSEConnection(s.Record.Dev)
 	if err != nil {
 		d.Log.Warn("opening a filesystem's connection", "use", s.Key(), "error", err)
-		conn = nil // the mount is served all the same
+		conn = nil // the mount works without it
 	}
 	p = &process{key: s.Key(), podUID: s.Pod.UID, kind: s.Identity.Kind, childID: c.ID, cleanup: func() {}, exited: make(chan struct{})}
 	d.register(p, s.Record.Dev, conn)
 	return p
 }
 
-// StopOrphans ends the processes that serve nothing: of a start that an agent did not live
-// to see the end of, or of a revocation that did not reach the supervisor.
+// StopOrphans stops processes that serve no mount. They remain if an agent died while starting one,
+// or if the request to stop one did not reach the supervisor.
 func (d *Process) StopOrphans(ctx context.Context) {
 	if d.Supervisor == nil || !d.isRecovered() {
 		return
@@ -148,20 +148,20 @@ func (d *Process) StopOrphans(ctx context.Context) {
 		case serves, decodeNote(c).Owner != d.Owner, c.Exit != nil && watched:
 			continue
 		case c.Exit == nil:
-			d.Log.Info("ending a process that serves nothing", "use", c.Use, "child", c.ID)
+			d.Log.Info("stopping an orphaned process", "use", c.Use, "child", c.ID)
 			err = d.Supervisor.Stop(ctx, c.ID, stopGrace)
 		default:
-			d.Log.Info("a process that served nothing has ended", "use", c.Use, "exit", c.Exit)
+			d.Log.Info("an orphaned process has exited", "use", c.Use, "exit", c.Exit)
 			err = d.Supervisor.Forget(ctx, c.ID)
 		}
 		if err != nil {
-			d.Log.Warn("ending a process that serves nothing", "use", c.Use, "child", c.ID, "error", err)
+			d.Log.Warn("stopping an orphaned process", "use", c.Use, "child", c.ID, "error", err)
 		}
 	}
 }
 
-// childState tells whether a child serves a mount, or is about to, and whether its end will be
-// noticed.
+// childState reports whether c serves a mount, or is about to, and whether a goroutine waits for
+// its exit.
 func (d *Process) childState(c supervisor.Child) (serves, watched bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()

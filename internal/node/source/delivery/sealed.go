@@ -8,8 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SealedFile is a file in memory that has this content and never another, for the Files of a
-// [Run]: the program runs as another user, and each of its copies sees the same.
+// SealedFile returns a sealed memfd with the given content, for ProcessSpec.Files. The process runs
+// as another user and cannot change the content.
 func SealedFile(name string, content []byte) (*os.File, error) {
 	const flags = unix.MFD_CLOEXEC | unix.MFD_ALLOW_SEALING
 	fd, err := unix.MemfdCreate(name, flags|unix.MFD_NOEXEC_SEAL)

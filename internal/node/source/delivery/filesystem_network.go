@@ -11,12 +11,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// enterHostNamespaces puts the calling thread into the network and UTS namespaces of the process
+// enterHostNamespaces moves the calling thread into the network and UTS namespaces of the process
 // at proc.
 //
-// A superblock keeps the network namespace of the thread that made it. Through the
-// agent's own, every NFS mount of the node would go silent when the agent's Pod is
-// replaced. The host's name is what the client tells the server to be known by.
+// A superblock keeps the network namespace of the thread that created it. With the agent's own
+// namespace, every NFS mount on the node would hang when the agent's Pod is replaced. The NFS
+// client identifies itself to the server by the host name.
 func enterHostNamespaces(proc string) error {
 	if proc == "" {
 		return nil
@@ -39,10 +39,9 @@ func enterHostNamespaces(proc string) error {
 	return nil
 }
 
-// probePort connects to a port of an address and hangs up: a server that is not
-// there is found out within bound, where the kernel's client would take minutes and
-// a thread. It returns the address that the node has on that connection. The calls
-// are made by hand because they have to be made on this thread.
+// probePort opens and closes a TCP connection and returns its local address. It detects an absent
+// server within timeout, whereas the kernel's client would block a thread for minutes. It uses raw
+// system calls because they must run on the calling thread, in its network namespace.
 func probePort(server netip.Addr, port int, timeout time.Duration) (netip.Addr, error) {
 	family, to := unix.AF_INET, unix.Sockaddr(&unix.SockaddrInet4{Port: port, Addr: inet4(server)})
 	if server.Is6() {
@@ -69,10 +68,10 @@ func probePort(server netip.Addr, port int, timeout time.Duration) (netip.Addr, 
 	case *unix.SockaddrInet6:
 		return netip.AddrFrom16(a.Addr), nil
 	}
-	return netip.Addr{}, fmt.Errorf("an address of the kind %T", name)
+	return netip.Addr{}, fmt.Errorf("unexpected address type %T", name)
 }
 
-// awaitConnect waits until the connection stands or has failed.
+// awaitConnect waits until a non-blocking connect has succeeded or failed.
 func awaitConnect(s int, timeout time.Duration) error {
 	for end := time.Now().Add(timeout); ; {
 		left := time.Until(end)
@@ -94,7 +93,7 @@ func awaitConnect(s int, timeout time.Duration) error {
 	}
 }
 
-// inet4 is the address as IPv4, zeros where it is none.
+// inet4 returns the bytes of an IPv4 address, or zeros for any other.
 func inet4(a netip.Addr) [4]byte {
 	if a.Is4() {
 		return a.As4()

@@ -19,22 +19,20 @@ import (
 )
 
 const (
-	// stopGrace is how long a process that is told to end may take to store what was
-	// written.
+	// stopGrace is how long a process may take to upload pending writes after it is asked to stop.
 	stopGrace = 30 * time.Second
-	// exitTimeout is how long the exit of a process may take to be known, once its
-	// filesystem has stopped answering.
+	// exitTimeout is how long to wait for a process's exit status once its filesystem has failed.
 	exitTimeout = 2 * time.Second
 )
 
-// ExitResult is what the end of a process means.
+// ExitResult is the interpretation of a process's exit.
 type ExitResult struct {
 	Err *ProcessError
-	// DataLoss says what was written and could not be stored, "" where nothing is lost.
+	// DataLoss describes writes that could not be uploaded, or is "" if none were lost.
 	DataLoss string
 }
 
-// watch notices the end of a process.
+// watch starts a goroutine that waits for the process to exit.
 func (d *Process) watch(p *process, id string, pidfd *os.File) {
 	d.mu.Lock()
 	if d.watched == nil {
@@ -46,7 +44,7 @@ func (d *Process) watch(p *process, id string, pidfd *os.File) {
 		err := procs.WaitExit(d.Lifetime, pidfd)
 		pidfd.Close()
 		if d.Lifetime.Err() != nil {
-			return // the agent ends, and the process does not
+			return // the agent is stopping; the process keeps running
 		}
 		if err != nil {
 			d.Log.Error("watching a filesystem's process", "use", p.key, "error", err)
@@ -55,7 +53,7 @@ func (d *Process) watch(p *process, id string, pidfd *os.File) {
 	}()
 }
 
-// recordExit records how a process ended, and tells whom it concerns.
+// recordExit stores the result of an exit and invokes the callbacks.
 func (d *Process) recordExit(p *process, end ExitResult) {
 	d.mu.Lock()
 	p.exit = &end
@@ -65,7 +63,7 @@ func (d *Process) recordExit(p *process, end ExitResult) {
 	d.mu.Unlock()
 	p.cleanup()
 	if serves {
-		d.Log.Warn("a filesystem's process has ended", "use", p.key, "kind", p.kind, "why", end.Err)
+		d.Log.Warn("a filesystem's process has exited", "use", p.key, "kind", p.kind, "why", end.Err)
 		d.OnChange(p.podUID)
 	}
 	if released != nil && end.DataLoss != "" {
@@ -79,41 +77,41 @@ func (d *Process) reportDataLoss(s Attachment, why string) {
 	}
 }
 
-// fetchExit asks the supervisor how a process ended.
+// fetchExit gets the exit status of a process from the supervisor.
 func (d *Process) fetchExit(p *process) ExitResult {
 	ctx, cancel := context.WithTimeout(d.Lifetime, exitTimeout)
 	defer cancel()
 	child, err := d.Supervisor.Child(ctx, p.childID)
 	if err != nil || child.Exit == nil {
 		return ExitResult{
-			Err:      &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process has ended, with the supervisor that ran it: another one is started"},
-			DataLoss: "how its process ended is not known, because the supervisor that ran it has ended too or does not answer: what it had not stored is lost",
+			Err:      &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited together with its supervisor: a new one is being started"},
+			DataLoss: "the exit status of its process is unknown, because the supervisor also exited or does not respond: any pending writes are lost",
 		}
 	}
 	if err := d.Supervisor.Forget(ctx, p.childID); err != nil {
-		d.Log.Warn("forgetting a process that has ended", "child", p.childID, "error", err)
+		d.Log.Warn("removing an exited process from the supervisor", "child", p.childID, "error", err)
 	}
 	return d.explainExit(p.kind, *child.Exit)
 }
 
-// explainExit says what an exit means. What the program itself has to say of it, its Runner
-// knows.
+// explainExit interprets an exit. The kind's Runner interprets the process's own exit codes.
 func (d *Process) explainExit(kind grant.Kind, e supervisor.Exit) ExitResult {
 	var why string
 	switch runner := d.Runners[kind]; {
 	case e.OutOfMemory:
-		why = "the filesystem's process took more memory than it may have, and was ended"
+		why = "the filesystem's process exceeded its memory limit and was killed"
 	case e.Signal != 0:
-		why = fmt.Sprintf("the filesystem's process was ended by signal %d (%s)", int(e.Signal), e.Signal)
+		why = fmt.Sprintf("the filesystem's process was killed by signal %d (%s)", int(e.Signal), e.Signal)
 	case runner != nil:
 		return runner.ExplainExit(e.Code, lastError(e.Output))
 	default:
-		why = fmt.Sprintf("the filesystem's process ended with status %d", e.Code)
+		why = fmt.Sprintf("the filesystem's process exited with status %d", e.Code)
 	}
-	return ExitResult{Err: &ProcessError{Code: grant.CodeMountDead, Reason: why}, DataLoss: why + ": what it had not stored by then is lost"}
+	return ExitResult{Err: &ProcessError{Code: grant.CodeMountDead, Reason: why}, DataLoss: why + ": any pending writes are lost"}
 }
 
-// lastError is what a program ended with: "error: SENTENCE". Lines of its FUSE log are no reason.
+// lastError returns the text of the last "error: " line of a process's output, or else its last
+// line. It ignores lines of the FUSE log.
 func lastError(output string) string {
 	lines := slices.DeleteFunc(strings.Split(strings.TrimSpace(output), "\n"), func(line string) bool { return strings.HasPrefix(line, fuselog.Prefix) })
 	if len(lines) == 0 {
@@ -127,8 +125,8 @@ func lastError(output string) string {
 	return strings.TrimSpace(lines[len(lines)-1])
 }
 
-// explainStartFailure says why a filesystem gave no first answer: by its process, where that has
-// ended.
+// explainStartFailure replaces the error of the first request by the reason for the process's exit,
+// if it has exited.
 func (p *process) explainStartFailure(ctx context.Context, err error) error {
 	if _, hangs := errors.AsType[*ProcessError](err); hangs {
 		return err
@@ -164,8 +162,8 @@ func (d *Process) Release(s Attachment, abort bool) {
 	d.closeConnection(p, abort)
 }
 
-// unregister returns the process of a filesystem that is mounted no more, nil where there is none: its device
-// number may be another one's by now, as after a reboot.
+// unregister removes and returns the process of an unmounted filesystem, or nil. It compares the
+// key as well, because the device number may have been reused, for example after a reboot.
 func (d *Process) unregister(dev mnt.Dev, use string) *process {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -177,7 +175,7 @@ func (d *Process) unregister(dev mnt.Dev, use string) *process {
 	return p
 }
 
-// discard ends a process whose mount was never attached.
+// discard stops a process whose mount was never attached.
 func (d *Process) discard(p *process) {
 	if p.dev != (mnt.Dev{}) {
 		d.unregister(p.dev, p.key)
@@ -186,7 +184,7 @@ func (d *Process) discard(p *process) {
 	d.closeConnection(p, true) // a call of this agent's may hang in it
 }
 
-// stop tells a process to end, where it runs.
+// stop asks the supervisor to stop a process, unless it has already exited.
 func (d *Process) stop(p *process, grace time.Duration) {
 	d.mu.Lock()
 	id, ended := p.childID, p.exit != nil
@@ -206,9 +204,9 @@ func (d *Process) stop(p *process, grace time.Duration) {
 	}
 }
 
-// closeConnection closes the connection of a filesystem. With cut, every call that waits in it fails,
-// and so does each later one: a process that is stopped or hangs ends none by itself. One
-// that runs takes it for an unmount, and goes on to store what was written.
+// closeConnection closes the FUSE connection. With abort, all blocked and future calls on it fail;
+// a stopped or hung process would never complete them. A running process treats the abort as an
+// unmount and still uploads pending writes.
 func (d *Process) closeConnection(p *process, abort bool) {
 	if p == nil {
 		return
@@ -229,7 +227,7 @@ func (d *Process) closeConnection(p *process, abort bool) {
 	}
 }
 
-// RecordProbe records what came of asking a standing mount whether it answers.
+// RecordProbe stores the result of probing the filesystem dev, for Health.
 func (d *Process) RecordProbe(dev mnt.Dev, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -238,7 +236,7 @@ func (d *Process) RecordProbe(dev mnt.Dev, err error) {
 	}
 }
 
-// IsRunning tells whether a filesystem has a process that this agent watches.
+// IsRunning reports whether the filesystem dev has a running process that this agent watches.
 func (d *Process) IsRunning(dev mnt.Dev) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -246,7 +244,7 @@ func (d *Process) IsRunning(dev mnt.Dev) bool {
 	return p != nil && p.exit == nil && p.adopted
 }
 
-// HasExited tells whether nobody serves a standing filesystem any more.
+// HasExited reports whether the filesystem dev is known to have no process.
 func (d *Process) HasExited(dev mnt.Dev) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -254,9 +252,9 @@ func (d *Process) HasExited(dev mnt.Dev) bool {
 	return d.recovered && (p == nil || p.exit != nil)
 }
 
-// Count tells how many filesystems of a kind stand, and how many of them cannot reach what they
-// serve.
-func (d *Process) Count(k grant.Kind) (attached, away int) {
+// Count returns the number of mounted filesystems of a kind, and how many of them cannot reach
+// their server.
+func (d *Process) Count(k grant.Kind) (attached, unreachable int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, p := range d.processes {
@@ -265,14 +263,14 @@ func (d *Process) Count(k grant.Kind) (attached, away int) {
 		}
 		attached++
 		if p.exit != nil || p.probeErr != nil {
-			away++
+			unreachable++
 		}
 	}
-	return attached, away
+	return attached, unreachable
 }
 
-// Health says what is wrong with a standing mount, nil where nothing is known to be.
-// ErrNotRecovered and ErrNotAdopted say that it is not known yet.
+// Health returns the known problem of the filesystem dev, or nil. It does no I/O. ErrNotRecovered
+// and ErrNotAdopted mean that the state is not known yet.
 func (d *Process) Health(dev mnt.Dev) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -283,7 +281,7 @@ func (d *Process) Health(dev mnt.Dev) error {
 	case p == nil && !d.recovered:
 		return ErrNotRecovered
 	case p == nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process has ended while no agent watched it: another one is started"}
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited while no agent was watching it: a new one is being started"}
 	case p.exit != nil:
 		return p.exit.Err
 	case !p.adopted:
@@ -291,28 +289,28 @@ func (d *Process) Health(dev mnt.Dev) error {
 	case p.credentialErr != nil:
 		return &ProcessError{Code: grant.CodeMountDead, Reason: "nothing new can be read or written: " + p.credentialErr.Error()}
 	case errors.Is(p.probeErr, deadline.ErrHung):
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process runs and does not answer: calls into the mount wait: revoke the grant and grant it again if it stays so"}
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but does not respond, so calls into the mount block: if this persists, revoke the grant and grant it again"}
 	case p.probeErr != nil && p.kind == grant.KindLocalBridge:
 		return &ProcessError{Code: grant.CodeMountDead, Reason: "the computer that shares the folder cannot be reached: when it can, the folder is there again"}
 	case p.probeErr != nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process runs, and cannot reach what it serves: " + errorText(p.probeErr) +
-			": see whether its server runs and its credential is good; it goes on by itself then"}
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but cannot reach its server: " + errorText(p.probeErr) +
+			": check that the server is running and the credential is valid; the mount then recovers automatically"}
 	}
 	return nil
 }
 
-// explainProcess is Explain for processes, "" for other errors.
+// explainProcess is Explain for errors of Process; it returns "" for others.
 func explainProcess(err error) (grant.Code, string) {
 	if why, ok := errors.AsType[*ProcessError](err); ok {
 		return why.Code, why.Reason
 	}
 	switch {
 	case errors.Is(err, ErrNoSupervisor):
-		return grant.CodeMountFailed, ErrNoSupervisor.Error() + ": see whether its Pod runs there; the agent goes on trying"
+		return grant.CodeMountFailed, ErrNoSupervisor.Error() + ": check that its Pod is running there; the agent keeps retrying"
 	case errors.Is(err, ErrNotRecovered):
 		return grant.CodeNotReady, ErrNotRecovered.Error()
 	case errors.Is(err, ErrNotAdopted):
-		return grant.CodeNotReady, ErrNotAdopted.Error() + ": it runs on, and the agent goes on trying"
+		return grant.CodeNotReady, ErrNotAdopted.Error() + ": the process is still running, and the agent keeps retrying"
 	}
 	return "", ""
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// credential is what a Secret holds for git. Which of it a server needs, and what is
-// missing, only the address tells: the store says so.
+// credential converts a Secret's data into git credentials. The store checks that the keys required
+// by the URL are present.
 func credential(data secret.Data) *checkout.Credential {
 	text := func(key string) string {
 		v, _ := data.Value(key)
@@ -23,33 +23,33 @@ func credential(data secret.Data) *checkout.Credential {
 	}
 }
 
-// contentError is why there is no content.
+// contentError wraps an error of fetching content.
 type contentError struct{ err error }
 
 func (e *contentError) Error() string { return e.err.Error() }
 
 func (e *contentError) Unwrap() error { return e.err }
 
-// explainContent is Explain for content that could not be made, "" for other errors.
+// explainContent is Explain for a contentError; it returns "" for other errors.
 func explainContent(err error) (grant.Code, string) {
 	failed, ok := errors.AsType[*contentError](err)
 	if !ok {
 		return "", ""
 	}
-	why, ok := errors.AsType[*checkout.Error](failed.err)
+	cause, ok := errors.AsType[*checkout.Error](failed.err)
 	if !ok {
 		return grant.CodeMountFailed, "there is no checkout: " + errorText(failed.err)
 	}
-	text := why.Message
+	text := cause.Message
 	switch {
-	case why.Class == checkout.DiskFull, why.Class == checkout.TooLarge:
-		// git's own words name files, and add nothing.
-	case isSystemError(why.Err):
-		text += ": " + errorText(why.Err)
-	case !why.Internal:
-		text = why.Error()
+	case cause.Class == checkout.DiskFull, cause.Class == checkout.TooLarge:
+		// git's output would only add file names.
+	case isSystemError(cause.Err):
+		text += ": " + errorText(cause.Err)
+	case !cause.Internal:
+		text = cause.Error()
 	}
-	switch why.Class {
+	switch cause.Class {
 	case checkout.AuthRefused:
 		return grant.CodeSecretRefused, text
 	case checkout.AddressRefused, checkout.Invalid:
@@ -58,15 +58,15 @@ func explainContent(err error) (grant.Code, string) {
 	return grant.CodeMountFailed, text
 }
 
-// Backoff is how long to wait after the count-th failure of a grant before it is tried
-// again, 0 for as long as usual.
+// Backoff returns the delay before retrying a mount that has failed count times in a row, most
+// recently with err. It returns 0 if the caller's default backoff applies.
 func Backoff(err error, count int) time.Duration {
 	first, last := time.Duration(0), 30*time.Second
-	if errors.Is(err, ErrNoSupervisor) { // one that is replaced is away for a second or two
+	if errors.Is(err, ErrNoSupervisor) { // replacing a supervisor takes a second or two
 		return 300 * time.Millisecond
 	}
-	if why, ok := errors.AsType[*ProcessError](err); ok {
-		first = max(time.Second, why.MinBackoff)
+	if cause, ok := errors.AsType[*ProcessError](err); ok {
+		first = max(time.Second, cause.MinBackoff)
 	}
 	if failed, ok := errors.AsType[*contentError](err); ok {
 		first, last = contentBackoff(failed.err)
@@ -74,20 +74,20 @@ func Backoff(err error, count int) time.Duration {
 	return min(first<<min(max(count-1, 0), 10), last)
 }
 
-// contentBackoff are the first and the last pause between tries to fetch something. Each is a
-// process and a conversation with somebody's server; what is too large is downloaded again
-// to find that out.
+// contentBackoff returns the initial and maximum backoff for a failed fetch. Each retry starts a
+// process and contacts a third party's server, and an oversized repository is downloaded again
+// before it fails.
 func contentBackoff(err error) (first, last time.Duration) {
 	switch checkout.ClassOf(err) {
 	case checkout.AuthRefused:
-		// Another Secret is noticed by itself, and a server that counts wrong credentials
-		// locks out the address of the node, which is every tenant's.
+		// The agent detects a changed Secret separately. A server that counts failed logins would
+		// block the node's address, which all tenants share.
 		return secret.PollInterval, 10 * time.Minute
 	case checkout.TooLarge, checkout.Timeout:
 		return time.Minute, 10 * time.Minute
 	case checkout.Invalid:
-		// A commit does not change, and neither does an address. Another git, or another
-		// limit, comes with another agent, which has no failures yet.
+		// The commit and the URL never change. A different git version or limit arrives only with a
+		// new agent, which starts without backoff.
 		return time.Hour, 24 * time.Hour
 	}
 	return 2 * time.Second, 2 * time.Minute
