@@ -185,6 +185,11 @@ func examples() []example {
 		{"internal/node/agent", "internal/node/agent/a.go", true, "package agent\nimport _ \"github.com/datalayer/node-mounts/internal/node/kube\" // <-\n"},
 		{"internal/node/agent", "internal/node/agent/a.go", false, "package agent\nimport _ \"github.com/datalayer/node-mounts/internal/linux/mnt\"\n"},
 
+		{"the agent names", "internal/node/agent/a.go", true, "package agent\nimport \"" + modulePath + "/internal/node/source/delivery\"\nvar b delivery.Bind // <-\n"},
+		{"the agent names", "internal/node/agent/a.go", true, "package agent\nimport \"" + modulePath + "/grant\"\nconst d = grant.DeliveryProcess // <-\n"},
+		{"the agent names", "internal/node/agent/a.go", true, "package agent\nimport \"" + modulePath + "/internal/node/source/checkout\" // <-\n"},
+		{"the agent names", "internal/node/agent/a.go", false, "package agent\nimport \"" + modulePath + "/internal/node/source/delivery\"\nvar m delivery.Mounter\n"},
+
 		{"package names", "internal/util/a.go", true, "package util\n"},
 		{"package names", "internal/common/a.go", true, "package mounts\n"},
 		{"package names", "pkg/mnt/a.go", true, "package mnt\n"},

@@ -72,6 +72,11 @@ func rules() []rule {
 			agentWithoutClient,
 		},
 		{
+			"the agent names no concrete mounter",
+			"a new delivery must need no change in internal/node/agent: add what the agent has to know to delivery.Mounter or its Traits",
+			agentWithoutMounters,
+		},
+		{
 			"package names are domain nouns",
 			"a package called util has no scope, so everything ends up in it",
 			packageNames,
@@ -218,6 +223,25 @@ func agentWithoutClient(s source) []string {
 	return importsOf(s, func(p string) bool {
 		return under(p, "k8s.io/client-go", modulePath+"/internal/node/kube")
 	})
+}
+
+// mounterContract matches the names in package delivery that are common to all mounters.
+var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Host|Fetcher|Grant|Credential|Mount|Attachment|` +
+	`Explain|Backoff|SourceKeys|ErrSameStorage|ErrTargetOccupied)\z`)
+
+func agentWithoutMounters(s source) []string {
+	const sources = modulePath + "/internal/node/source"
+	if s.test() || path.Dir(s.path) != "internal/node/agent" {
+		return nil
+	}
+	found := importsOf(s, func(p string) bool { return under(p, sources) && p != sources+"/delivery" })
+	s.selects(func(importPath, name string, pos token.Pos) {
+		isDeliveryConstant := importPath == modulePath+"/grant" && strings.HasPrefix(name, "Delivery") && name != "Delivery"
+		if isDeliveryConstant || importPath == sources+"/delivery" && !mounterContract.MatchString(name) {
+			found = append(found, fmt.Sprintf("%s: %s.%s", s.at(pos), path.Base(importPath), name))
+		}
+	})
+	return found
 }
 
 func standardLibraryOnly(s source) []string {

@@ -88,7 +88,7 @@ func (l *local) binds(others int) bind {
 	l.b.Helper()
 	out := bind{pods: len(l.pods), others: others, table: l.mounts()}
 	d := &delivery.Bind{
-		Table: l.table, Budget: l.budget, BudgetKeys: l.agent.Keys,
+		Table: l.table, Budget: l.budget,
 		Claim: l.Claim, Owner: beneath.Owner{UID: sandboxID, GID: groupID}, Timeout: agent.DefaultStorageTimeout,
 	}
 	ways := []struct {

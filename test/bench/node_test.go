@@ -21,6 +21,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
@@ -147,7 +148,10 @@ func newLocal(b *testing.B) *local {
 	store, err := journal.Open(filepath.Join(l.Root, "journal"))
 	must(b, err)
 	l.agent, err = agent.New(b.Context(), agent.Config{
-		Claim:  agent.Claim{Path: l.Claim, Owner: beneath.Owner{UID: sandboxID, GID: groupID}, Timeout: agent.DefaultStorageTimeout},
+		Mounters: delivery.NewMounters(delivery.Config{
+			Table: meteredTable{l.table, l.meter}, Budget: l.budget, StorageTimeout: agent.DefaultStorageTimeout,
+			ClaimPath: l.Claim, ClaimOwner: beneath.Owner{UID: sandboxID, GID: groupID},
+		}),
 		Policy: pol, Root: l.Root, Kubelet: l.Kubelet, BootID: "bench",
 		Journal:   meteredJournal{store, l.meter},
 		Table:     meteredTable{l.table, l.meter},

@@ -268,8 +268,8 @@ func refused(t *testing.T) {
 	st := p.Status()
 	t.Logf("%+v", st)
 	for target, want := range map[string][2]string{
-		"none": {"MOUNT_FAILED", "has no export /none"}, "file": {"MOUNT_FAILED", "not a folder"},
-		"metadata": {"INVALID_SOURCE", "metadata"}, "other": {"INVALID_SOURCE", "not among those"},
+		"none": {"MOUNT_FAILED", "has no export /none"}, "file": {"MOUNT_FAILED", "not a directory"},
+		"metadata": {"INVALID_SOURCE", "metadata"}, "other": {"INVALID_SOURCE", "not among the servers"},
 		"away": {"MOUNT_FAILED", "cannot be reached at 127.0.0.3, port 2049: ECONNREFUSED"},
 	} {
 		if got := string(st.Failed[target]); got != "NODE_MOUNT_GATEWAY_"+want[0] || !strings.Contains(st.Messages[target], want[1]) {
@@ -330,7 +330,7 @@ func neverAnswers(t *testing.T) {
 		t.Fatal("a pass does not end")
 	}
 	st := stuck.Status()
-	if st.Failed["silent"] != grant.CodeMountFailed || !strings.Contains(st.Messages["silent"], "accepts connections but does not answer") {
+	if st.Failed["silent"] != grant.CodeMountFailed || !strings.Contains(st.Messages["silent"], "accepts connections but does not respond") {
 		t.Errorf("%+v", st)
 	}
 	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })

@@ -30,10 +30,10 @@ func onlyVersion3(t *testing.T) {
 	must(t, onNode(func() error { return command("rpc.mountd", "-N", "2") }))
 	must(t, resumeServer(version3()...))
 
-	refuses(t, n, "writer", address, grant.ReadWrite, "none of NFS 4.2, 4.1, 4.0 in common, and NFS 3 is for read-only grants alone", "grant it read-only, or turn NFS 4 on")
+	refuses(t, n, "writer", address, grant.ReadWrite, "none of NFS 4.2, 4.1, 4.0 in common, and NFS 3 is for read-only grants only", "grant it read-only, or turn NFS 4 on")
 	refuses(t, n, "module", address, grant.ReadOnly, "this node's kernel has no NFS 3: load its module (modprobe nfsv3)")
 	must(t, loadClient3())
-	refuses(t, n, "writer-still", address, grant.ReadWrite, "NFS 3 is for read-only grants alone")
+	refuses(t, n, "writer-still", address, grant.ReadWrite, "NFS 3 is for read-only grants only")
 
 	p := withExport(t, n, "three", "/srv", grant.ReadOnly)
 	isVersion3(t, n, p)
@@ -125,14 +125,14 @@ func withoutPortmapper(t *testing.T, n *agenttest.Node) {
 	fd, err := listenSilently(address, portmapperPort)
 	must(t, err)
 	began := time.Now()
-	refuses(t, n, "silent-portmapper", address, grant.ReadOnly, "does not answer")
+	refuses(t, n, "silent-portmapper", address, grant.ReadOnly, "does not respond")
 	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	t.Logf("the thread was back after %s", time.Since(began).Round(time.Second))
 	unix.Close(fd)
 	another, err := startPortmapper() // which knows no service
 	must(t, err)
 	eventually(t, "another portmapper listens", func() bool { return isOpen(portmapperPort) })
-	refuses(t, n, "no-mountd", address, grant.ReadOnly, "no mountd that its portmapper knows")
+	refuses(t, n, "no-mountd", address, grant.ReadOnly, "no mountd is registered with its portmapper")
 	must(t, another.Process.Kill())
 	_ = another.Wait()
 }
@@ -152,7 +152,7 @@ func staysAtTheAddress(t *testing.T, n *agenttest.Node) {
 	l, err := lyingPortmapper(fmt.Sprintf("%s.%d.%d", silent, port>>8, port&0xff))
 	must(t, err)
 	defer func() { _ = l.Close() }()
-	refuses(t, n, "sent-away", "["+address6+"]", grant.ReadOnly, "does not answer")
+	refuses(t, n, "sent-away", "["+address6+"]", grant.ReadOnly, "does not respond")
 	eventually(t, "the lost thread is back", func() bool { return n.Budget.Abandoned() == 0 })
 	if !wasCalled(ours) {
 		t.Error("nobody has connected to the port that the portmapper named")

@@ -92,7 +92,7 @@ func startLaptop(ctx context.Context, dir string) (*laptop, error) {
 
 // configureAgent enables local bridges in cfg and starts a supervisor, which runs until ctx is
 // done.
-func (l *laptop) configureAgent(ctx context.Context, cfg *agent.Config, dir string) error {
+func (l *laptop) configureAgent(ctx context.Context, cfg *agent.Config, sources *delivery.Config, dir string) error {
 	program := filepath.Join(dir, bridgeProgram)
 	self, err := os.Executable()
 	if err == nil {
@@ -111,9 +111,9 @@ func (l *laptop) configureAgent(ctx context.Context, cfg *agent.Config, dir stri
 	go func() { _ = (&supervisor.Server{Log: cfg.Log, Grace: time.Second}).Serve(ctx, listener) }()
 	client := &supervisor.Client{Dial: dial, Timeout: statusTimeout}
 	reader := &secret.Reader{Source: l}
-	cfg.Supervisor, cfg.Secrets = client, reader
+	sources.Supervisor, cfg.Secrets = client, reader
 	cfg.Policy.EnabledKinds[grant.KindLocalBridge], cfg.Policy.Credentials = true, true
-	cfg.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
+	sources.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
 		Program: program, RelayHost: "127.0.0.1", Insecure: true, Owner: beneath.Owner{UID: 1000, GID: 100},
 		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: cfg.Log}, Listener: client.Listener, Log: cfg.Log, Context: ctx},
 	}}

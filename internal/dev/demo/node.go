@@ -25,6 +25,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/kube"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
@@ -114,15 +115,19 @@ func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 		return err
 	}
 	cfg := agent.Config{
-		Policy: agent.DefaultPolicy(nodeName), Root: n.sim.Root, Kubelet: n.sim.Kubelet, BootID: "demo",
-		Claim: agent.Claim{Path: n.sim.Claim, Owner: beneath.Owner{UID: 1000, GID: 100}, Timeout: agent.DefaultStorageTimeout},
+		Policy: agent.DefaultPolicy(nodeName), Root: n.sim.Root, Kubelet: n.sim.Kubelet, ClaimPath: n.sim.Claim, BootID: "demo",
 		Table: n.table, Processes: procs.New("/proc"), API: controller, Budget: &deadline.Budget{},
 		Metrics: telemetry.NewRecorder("demo", telemetry.KernelRelease()), Clock: clock.RealClock{}, Log: log,
 	}
-	if err := n.laptop.configureAgent(ctx, &cfg, n.sim.Dir); err != nil {
+	sources := delivery.Config{
+		Table: cfg.Table, Budget: cfg.Budget, Log: log, StorageTimeout: agent.DefaultStorageTimeout,
+		ClaimPath: n.sim.Claim, ClaimOwner: beneath.Owner{UID: 1000, GID: 100},
+	}
+	if err := n.laptop.configureAgent(ctx, &cfg, &sources, n.sim.Dir); err != nil {
 		cancel()
 		return err
 	}
+	cfg.Mounters = delivery.NewMounters(sources)
 	a, err := agent.New(ctx, cfg)
 	if err != nil {
 		cancel()

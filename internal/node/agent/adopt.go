@@ -1,105 +1,141 @@
 package agent
 
 import (
+	"context"
 	"path"
+	"reflect"
 	"slices"
 
+	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 )
 
-// places are where a Pod's mounts stand on this node.
-type places struct {
-	tree, volume string
+// adopt corrects the Pod's state from the mount table. It mounts and unmounts nothing.
+func (r *reconciler) adopt(ctx context.Context, table []mnt.Mount) {
+	s, old := r.state, r.state.record()
+	c := tableComparison{
+		table: table, bootID: r.cfg.BootID, treePath: r.fs.treePath(s.ref.UID), volumePath: r.fs.volumePath(s.ref.UID),
+		currentRoot: func(e journal.Entry) string {
+			tree, err := r.fs.trees.Open(s.ref.UID)
+			if err != nil {
+				return e.Record.Root
+			}
+			defer tree.Close()
+			return r.currentRecord(ctx, tree, e).Root
+		},
+	}
+	actual := c.correct(*old)
+	s.restore(&actual)
+	r.pods.reserve(s, len(actual.Mounts))
+	rebooted := old.BootID != r.cfg.BootID
+	for _, e := range old.Mounts {
+		now := actual.Find(e.Target)
+		if e.Record != nil && (now == nil || now.Record.Dev != e.Record.Dev) {
+			r.releaseResources(e, false) // another process has unmounted it
+		}
+		if now == nil || rebooted { // otherwise revoke logs it
+			r.auditUnmounted(e)
+		}
+	}
+	if rebooted {
+		for _, h := range old.Held {
+			r.audit(audit.Unmount, h.Entry, "")
+		}
+	}
+	if reflect.DeepEqual(*old, actual) {
+		return
+	}
+	r.log.Warn("the mount table differs from the journal", "entries_before", len(old.Mounts), "entries_after", len(actual.Mounts))
+	for _, m := range s.mounts.inJournal() {
+		m.retainSeen(nil)
+	}
+	r.trySave()
 }
 
-// sameRoot tells whether the mount at target still has the directory that the
-// record names, although its name has changed. It is asked only then.
-type sameRoot func(target string, rec mnt.Record) (root string, ok bool)
+// tableComparison compares the journal record of one Pod with the mount table.
+type tableComparison struct {
+	table                []mnt.Mount
+	bootID               string
+	treePath, volumePath string
+	// currentRoot returns the current path of an entry's source directory, which differs from
+	// Record.Root after a rename. It is called only for an entry that does not match the table.
+	currentRoot func(e journal.Entry) string
+}
 
-// reconciled compares a Pod's record with the mount table and returns the record
-// as the table proves it. What matches what the journal recorded when it was
-// mounted is adopted; anything else that stands becomes an entry to revoke, and
-// what does not stand is dropped. It decides only; nothing is mounted or
-// unmounted here.
-func reconciled(j journal.Pod, mounts []mnt.Mount, at places, bootID string, renamed sameRoot) journal.Pod {
-	if j.BootID != bootID {
-		// Mounts do not survive a reboot. Whatever stands is not from this record.
+// correct returns the record as the mount table confirms it. A mount that matches its entry is
+// kept. Any other mount in the tree, and any entry without a mount, is marked as revoking. If the
+// tree itself is gone, all entries are dropped.
+func (c tableComparison) correct(j journal.Pod) journal.Pod {
+	if j.BootID != c.bootID {
+		// Mounts do not survive a reboot, so no current mount is from this record.
 		j = journal.Pod{UID: j.UID, Namespace: j.Namespace, Name: j.Name, Node: j.Node}
 	}
-	j.BootID = bootID
+	j.BootID = c.bootID
 	j.Mounts, j.Held = slices.Clone(j.Mounts), slices.Clone(j.Held)
-	tree, stands := treeMount(mounts, at.tree)
-	if !stands {
+	tree, ok := mnt.FindMount(c.table, c.treePath)
+	if !ok || tree.Point != path.Clean(c.treePath) {
 		j.Tree, j.Publication, j.Mounts = nil, nil, nil
-		j.StaleDevices = ours(mounts, at.volume)
+		j.StaleDevices = c.treeDevicesOnVolume()
 		return j
 	}
-	published := publication(j.Publication, mounts, tree, at.volume)
-	if j.Tree == nil || j.Tree.Record == nil || !j.Tree.Record.Matches(tree) || tree.Peer == 0 {
-		// A tree that the journal does not know, or not completely, or that
-		// nothing propagates from. It is known well enough to be taken down: by
-		// its place. One that is published was made completely, and stays: while
-		// a program has the volume open, as gVisor has, no other can take its place.
-		j.Tree = &journal.TreeMount{Record: &mnt.Record{Dev: tree.Dev, Root: tree.Root, Flags: tree.Flags}, Invalid: published == nil || tree.Peer == 0}
-		revokeAllOf(j.Mounts)
+	publication := c.findPublication(j.Publication, tree)
+	propagates := tree.Peer != 0
+	if recorded := j.Tree != nil && j.Tree.Record != nil && j.Tree.Record.Matches(tree); !recorded || !propagates {
+		// None of the mounts can be trusted. The tree itself stays if it is published: that shows that it
+		// is complete, and it could not be replaced while a process such as gVisor has the volume open.
+		j.Tree = &journal.TreeMount{Record: recordOf(tree), Invalid: publication == nil || !propagates}
+		markRevoking(j.Mounts)
 	}
-	j.Mounts = entries(j.Mounts, mounts, tree, renamed)
-	j.Publication, j.StaleDevices = published, nil
+	j.Mounts = c.correctEntries(j.Mounts, tree)
+	j.Publication, j.StaleDevices = publication, nil
 	if j.Publication == nil {
-		j.StaleDevices = ours(mounts, at.volume)
+		j.StaleDevices = c.treeDevicesOnVolume()
 	}
 	if slices.Contains(j.StaleDevices, tree.Dev) {
-		// Whatever was made of this tree has the grants in it, and can be taken
-		// away once they have gone.
-		revokeAllOf(j.Mounts)
+		// A stale publication of this tree contains copies of its mounts, and cannot be unmounted before them.
+		markRevoking(j.Mounts)
 	}
 	return j
 }
 
-func revokeAllOf(entries []journal.Entry) {
+func recordOf(m mnt.Mount) *mnt.Record { return &mnt.Record{Dev: m.Dev, Root: m.Root, Flags: m.Flags} }
+
+func markRevoking(entries []journal.Entry) {
 	for i := range entries {
 		entries[i].State = journal.Revoking
 	}
 }
 
-// treeMount finds the tree at its place. The topmost one counts.
-func treeMount(mounts []mnt.Mount, point string) (mnt.Mount, bool) {
-	m, ok := mnt.FindMount(mounts, point)
-	return m, ok && m.Point == path.Clean(point)
-}
-
-// publication recognises the tree's publication by device, root, flags and the
-// peer group it is a slave of. The topmost mount of the volume counts: what is
-// beneath it nobody sees.
-func publication(known *journal.TreeMount, mounts []mnt.Mount, tree mnt.Mount, volume string) *journal.TreeMount {
-	m, ok := mnt.FindMount(mounts, volume)
-	if !ok || m.Point != volume || m.Dev != tree.Dev || m.Root != tree.Root || m.Master != tree.Peer ||
+// findPublication returns the tree's publication, or nil. It must be the topmost mount on the
+// volume, have the tree's device and root and the right flags, and be a slave of the tree's peer group.
+func (c tableComparison) findPublication(recorded *journal.TreeMount, tree mnt.Mount) *journal.TreeMount {
+	m, ok := mnt.FindMount(c.table, c.volumePath)
+	if !ok || m.Point != c.volumePath || m.Dev != tree.Dev || m.Root != tree.Root || m.Master != tree.Peer ||
 		m.Flags&mnt.PublicationFlags != mnt.PublicationFlags {
 		return nil
 	}
-	if known != nil && known.Record != nil && known.Record.Matches(m) {
-		return known
+	if recorded != nil && recorded.Record != nil && recorded.Record.Matches(m) {
+		return recorded
 	}
-	return &journal.TreeMount{Record: &mnt.Record{Dev: m.Dev, Root: m.Root, Flags: m.Flags}}
+	return &journal.TreeMount{Record: recordOf(m)}
 }
 
-// ours are the filesystems on the volume that some agent made for a tree.
-func ours(mounts []mnt.Mount, volume string) []mnt.Dev {
+// treeDevicesOnVolume returns the devices of all trees, of any agent, that are mounted on the volume.
+func (c tableComparison) treeDevicesOnVolume() []mnt.Dev {
 	var devs []mnt.Dev
-	for _, m := range mounts {
-		if m.Point == volume && m.Source == mnt.TreeSource && !slices.Contains(devs, m.Dev) {
+	for _, m := range c.table {
+		if m.Point == c.volumePath && m.Source == mnt.TreeSource && !slices.Contains(devs, m.Dev) {
 			devs = append(devs, m.Dev)
 		}
 	}
 	return devs
 }
 
-// entries are the grants that stand in the tree or may have left something in it, with
-// what is to become of them. What the journal does not know comes last.
-func entries(known []journal.Entry, mounts []mnt.Mount, tree mnt.Mount, renamed sameRoot) []journal.Entry {
-	out := slices.Clone(known)
-	for _, m := range mounts {
+// correctEntries corrects the recorded entries, and appends one for each other mount in the tree.
+func (c tableComparison) correctEntries(recorded []journal.Entry, tree mnt.Mount) []journal.Entry {
+	out := slices.Clone(recorded)
+	for _, m := range c.table {
 		target := m.RelativeTo(tree.Point)
 		if m.Parent == tree.ID && target != "" && !slices.ContainsFunc(out, func(e journal.Entry) bool { return e.Target == target }) {
 			out = append(out, journal.Entry{Target: target})
@@ -107,35 +143,31 @@ func entries(known []journal.Entry, mounts []mnt.Mount, tree mnt.Mount, renamed 
 	}
 	for i, e := range out {
 		point := path.Join(tree.Point, e.Target)
-		at := slices.IndexFunc(mounts, func(m mnt.Mount) bool { return m.Parent == tree.ID && m.Point == point })
-		if at < 0 { // it does not stand, but its empty folder may
+		at := slices.IndexFunc(c.table, func(m mnt.Mount) bool { return m.Parent == tree.ID && m.Point == point })
+		if at < 0 { // not mounted, but its mount point may remain
 			out[i].State = journal.Revoking
 			continue
 		}
-		out[i] = proven(e, mounts[at], renamed)
-		if slices.ContainsFunc(mounts, func(on mnt.Mount) bool { return on.Parent == mounts[at].ID && on.Point == point }) {
-			out[i].State = journal.Revoking // something else stands on it
+		out[i] = c.correctEntry(e, c.table[at])
+		if slices.ContainsFunc(c.table, func(top mnt.Mount) bool { return top.Parent == c.table[at].ID && top.Point == point }) {
+			out[i].State = journal.Revoking // something else is mounted on top of it
 		}
 	}
 	return out
 }
 
-// proven adopts the entry, or turns it into one that is to be revoked.
-func proven(e journal.Entry, m mnt.Mount, renamed sameRoot) journal.Entry {
+// correctEntry returns e if it describes m, and otherwise an entry that revokes m.
+func (c tableComparison) correctEntry(e journal.Entry, m mnt.Mount) journal.Entry {
 	if e.State == journal.Mounted && e.Record != nil {
-		if e.Record.Matches(m) {
+		rec := *e.Record
+		if !rec.Matches(m) {
+			rec.Root = c.currentRoot(e)
+		}
+		if rec.Matches(m) {
+			e.Record = &rec
 			return e
 		}
-		if root, ok := renamed(e.Target, *e.Record); ok {
-			rec := *e.Record
-			rec.Root = root
-			e.Record = &rec
-			if rec.Matches(m) {
-				return e
-			}
-		}
 	}
-	e.State = journal.Revoking
-	e.Record = &mnt.Record{Dev: m.Dev, Root: m.Root, Flags: m.Flags}
+	e.State, e.Record = journal.Revoking, recordOf(m)
 	return e
 }

@@ -11,74 +11,75 @@ import (
 )
 
 // auditRecord returns an audit record about the Pod.
-func (p *pass) auditRecord(action audit.Action, m grant.Mount, code grant.Code) audit.Record {
+func (r *reconciler) auditRecord(action audit.Action, m grant.Mount, code grant.Code) audit.Record {
+	ref := r.state.ref
 	return audit.Record{
-		Action: action, Node: cmp.Or(p.Policy.Node, p.j.Node), Namespace: p.j.Namespace, Pod: p.j.Name, PodUID: p.j.UID, Mount: m, Code: code,
+		Action: action, Node: cmp.Or(r.cfg.Policy.Node, r.state.journal.node), Namespace: ref.Namespace, Pod: ref.Name, PodUID: ref.UID, Mount: m, Code: code,
 	}
 }
 
 // audit logs a mount or an unmount.
-func (p *pass) audit(action audit.Action, e journal.Entry, code grant.Code) {
+func (r *reconciler) audit(action audit.Action, e journal.Entry, code grant.Code) {
 	id := e.Identity
-	r := p.auditRecord(action, grant.Mount{UID: e.Origin, Kind: id.Kind, Source: id.Source, Target: e.Target, Mode: id.Mode, Revision: id.Revision}, code)
-	r.MountedAt = e.MountedAt
-	audit.Log(p.AuditLog, r)
+	rec := r.auditRecord(action, grant.Mount{UID: e.Origin, Kind: id.Kind, Source: id.Source, Target: e.Target, Mode: id.Mode, Revision: id.Revision}, code)
+	rec.MountedAt = e.MountedAt
+	audit.Log(r.cfg.AuditLog, rec)
 }
 
-// auditUnmounted logs that mounts are gone. An entry without a record was never mounted.
-func (p *pass) auditUnmounted(entries ...journal.Entry) {
-	for _, e := range entries {
-		if e.Record != nil {
-			p.audit(audit.Unmount, e, "")
-		}
+// auditUnmounted logs an unmount, unless the entry has no record and so was never mounted.
+func (r *reconciler) auditUnmounted(e journal.Entry) {
+	if e.Record != nil {
+		r.audit(audit.Unmount, e, "")
 	}
 }
 
-// refusal identifies an audited refusal. The message tells two invalid sources apart.
-type refusal struct {
+// auditedRefusal identifies a refusal in the audit trail. The message distinguishes two invalid sources.
+type auditedRefusal struct {
 	audit.Record
 	message string
 }
 
 // auditRefusals logs each of the current refusals that the last reconcile did not have.
-func (p *pass) auditRefusals() {
-	if len(p.failed) == 0 {
-		p.refused = nil
+func (r *reconciler) auditRefusals() {
+	request := &r.state.request
+	if len(r.problems) == 0 {
+		request.refusals = nil
 		return
 	}
-	entries := grant.Entries(*p.pod.Grant)
-	pending, _ := p.pendingMounts()
-	var current []refusal
-	for _, key := range slices.Sorted(maps.Keys(p.failed)) {
-		r := p.failed[key]
-		if r.Code == grant.CodeHeld || r.Code == grant.CodeMountDead || r.Code.Transient() || p.hidden[key] || pending[key] != "" {
+	entries := grant.Entries(*r.pod.Grant)
+	pending, _ := r.pendingMounts()
+	var current []auditedRefusal
+	for _, key := range slices.Sorted(maps.Keys(r.problems)) {
+		p := r.problems[key]
+		wasMounted := p.code == grant.CodeHeld || p.code == grant.CodeMountDead || p.invisible
+		if wasMounted || p.code.Transient() || pending[key] != "" {
 			continue
 		}
-		for _, m := range p.refusedMounts(key, entries) {
-			now := refusal{Record: p.auditRecord(audit.Refuse, m, r.Code)}
+		for _, m := range r.refusedMounts(key, entries) {
+			refusal := auditedRefusal{Record: r.auditRecord(audit.Refuse, m, p.code)}
 			if m.Source == "" {
-				now.message = r.Message
+				refusal.message = p.message
 			}
-			if !slices.Contains(p.refused, now) {
-				audit.Log(p.AuditLog, now.Record)
+			if !slices.Contains(request.refusals, refusal) {
+				audit.Log(r.cfg.AuditLog, refusal.Record)
 			}
-			current = append(current, now)
+			current = append(current, refusal)
 		}
 	}
-	p.refused = current
+	request.refusals = current
 }
 
 // refusedMounts returns the mounts that a key of Status.Failed refuses.
-func (p *pass) refusedMounts(key string, entries map[string]grant.Mount) []grant.Mount {
+func (r *reconciler) refusedMounts(key string, entries map[string]grant.Mount) []grant.Mount {
 	switch {
 	case key != grant.WholeSet:
 		return []grant.Mount{entries[key]}
-	case p.plan.Unreadable:
+	case r.desired.Unreadable:
 		return []grant.Mount{{Target: grant.WholeSet}}
 	}
 	var missing []grant.Mount
-	for _, m := range p.plan.Mounts {
-		if p.j.Find(m.Target()) == nil {
+	for _, m := range r.desired.Mounts {
+		if !r.state.mounts.get(m.Target()).inJournal() {
 			missing = append(missing, entries[m.Target()])
 		}
 	}

@@ -35,7 +35,7 @@ func TestWhatTheKernelCallsBusyForNobodyToBeSeenIsHeldUntilThePodsProcessesHaveE
 			tenant.letGo()
 			for range 2 {
 				st := p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
-				if !strings.Contains(st.Messages["u1"], "the kernel called it busy") {
+				if !strings.Contains(st.Messages["u1"], "the kernel reported it busy") {
 					t.Errorf("the message is %q", st.Messages["u1"])
 				}
 				n.Restart()

@@ -8,11 +8,12 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/audit"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Reasons of the events on a Pod, as `kubectl describe pod` shows them.
+// Reasons of the Events on a Pod, as `kubectl describe pod` shows them.
 const (
 	ReasonReady       = "NodeMountsReady"
 	ReasonDegraded    = "NodeMountsDegraded"
@@ -23,33 +24,32 @@ const (
 	ReasonContentLost = "NodeMountContentLost"
 )
 
-// Events tells people what happens to a Pod's mounts. Losing one loses nothing
-// else. *kube.Events is one.
+// Events emits Kubernetes Events, on a best-effort basis. *kube.Events implements it.
 type Events interface {
-	// Event is about one Pod. warning marks what somebody should look at.
+	// Event emits an Event about the Pod, of type Warning or Normal.
 	Event(p plan.Pod, warning bool, reason, message string)
 }
 
-// NoEvents tells nobody.
+// NoEvents discards all Events.
 type NoEvents struct{}
 
 // Event implements Events.
 func (NoEvents) Event(plan.Pod, bool, string, string) {}
 
-// tell makes an event of an answer that has been written.
-func (p *pass) tell(st grant.Status) {
+// emitStatusEvent emits the Event for a status that has been written.
+func (r *reconciler) emitStatusEvent(st grant.Status) {
 	reason := map[grant.State]string{grant.StateReady: ReasonReady, grant.StateDegraded: ReasonDegraded, grant.StateFailed: ReasonFailed}[st.State]
-	p.Events.Event(p.pod, st.State != grant.StateReady, reason, p.describe(st))
+	r.cfg.Events.Event(r.pod, st.State != grant.StateReady, reason, r.state.describe(st))
 }
 
 // describe formats a status for an Event: its failures, then its mounts with their sources.
 func (s *podState) describe(st grant.Status) string {
 	var parts, mounted []string
 	for _, key := range slices.Sorted(maps.Keys(st.Failed)) {
-		parts = append(parts, fmt.Sprintf("%s: %s (%s)", subject(key), st.Messages[key], st.Failed[key]))
+		parts = append(parts, fmt.Sprintf("%s: %s (%s)", eventSubject(key), st.Messages[key], st.Failed[key]))
 	}
 	for _, target := range st.Mounted {
-		id := s.j.Find(target).Identity
+		id := s.mounts.get(target).entry.Identity
 		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, audit.RedactSource(id.Kind, id.Source)))
 	}
 	if len(mounted) == 0 {
@@ -58,10 +58,17 @@ func (s *podState) describe(st grant.Status) string {
 	return strings.Join(append(parts, "mounted: "+strings.Join(mounted, ", ")), "; ")
 }
 
-// subject is how an Event names a key of Status.Failed.
-func subject(key string) string {
+// eventSubject returns how an Event names a key of Status.Failed.
+func eventSubject(key string) string {
 	if key == grant.WholeSet {
 		return "the set"
 	}
 	return key
+}
+
+// reportDataLoss logs and emits that writes to a revoked mount were lost.
+func (a *Agent) reportDataLoss(m delivery.Attachment, reason string) {
+	a.cfg.Log.Error("content is lost", "pod", m.Pod, "target", m.Target, "reason", reason)
+	pod := plan.Pod{UID: m.Pod.UID, Namespace: m.Pod.Namespace, Name: m.Pod.Name}
+	a.cfg.Events.Event(pod, true, ReasonContentLost, fmt.Sprintf("%s was revoked, and some writes to it were not stored: %s", m.Target, reason))
 }

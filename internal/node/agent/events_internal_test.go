@@ -8,25 +8,23 @@ import (
 	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-type told []string
+type eventLog []string
 
-func (t *told) Event(_ plan.Pod, warning bool, reason, message string) {
+func (l *eventLog) Event(_ plan.Pod, warning bool, reason, message string) {
 	kind := "normal "
 	if warning {
 		kind = "warning "
 	}
-	*t = append(*t, kind+reason+": "+message)
+	*l = append(*l, kind+reason+": "+message)
 }
 
-func TestAnAnswerIsToldInWordsThatNameEveryTarget(t *testing.T) {
-	var events told
-	p := &pass{Agent: &Agent{Config: Config{Events: &events}}, podState: newState(journal.Pod{Mounts: []journal.Entry{
-		{Target: "ada", Identity: plan.Identity{Source: "home/ada"}}, {Target: "mnist", Identity: plan.Identity{Source: "data/mnist"}},
-	}})}
+func TestTheEventForAStatusNamesEveryTarget(t *testing.T) {
+	var events eventLog
+	r := testReconciler(Config{Events: &events}, mountedEntry("", "home/ada", "ada", mnt.Dev{}), mountedEntry("", "data/mnist", "mnist", mnt.Dev{}))
 	for _, st := range []grant.Status{
 		{State: grant.StateReady},
 		{State: grant.StateReady, Mounted: []string{"ada", "mnist"}},
@@ -36,7 +34,7 @@ func TestAnAnswerIsToldInWordsThatNameEveryTarget(t *testing.T) {
 		},
 		{State: grant.StateFailed, Failed: map[string]grant.Code{"*": "C"}, Messages: map[string]string{"*": "why"}},
 	} {
-		p.tell(st)
+		r.emitStatusEvent(st)
 	}
 	want := []string{
 		"normal NodeMountsReady: nothing is mounted",
@@ -45,19 +43,23 @@ func TestAnAnswerIsToldInWordsThatNameEveryTarget(t *testing.T) {
 		"warning NodeMountsFailed: the set: why (C); nothing is mounted",
 	}
 	if !slices.Equal(events, want) {
-		t.Errorf("told %q\nwant %q", []string(events), want)
+		t.Errorf("got %q\nwant %q", []string(events), want)
 	}
 }
 
-func TestWhatIsDeadForTheReasonThatKeepsItSoIsExplainedOnce(t *testing.T) {
-	const why = "the bridge has expired"
-	for second, want := range map[string]string{
-		why:             why,
-		"no relay runs": why + "; another one could not be mounted: no relay runs",
+func TestARemountThatFailsForTheSameReasonIsExplainedOnce(t *testing.T) {
+	const reason = "the bridge has expired"
+	for remountErr, want := range map[string]string{
+		reason:          reason,
+		"no relay runs": reason + "; remounting failed: no relay runs",
 	} {
-		p := &pass{failed: outcome{}, podState: &podState{dead: map[string]string{"thesis": why}, failures: map[string]failure{"thesis": {message: second}}}}
-		p.addFailures()
-		if got := p.failed["thesis"].Message; got != want {
+		r := testReconciler(Config{}, mountedEntry("", "", "thesis", mnt.Dev{}))
+		m := r.state.mounts.get("thesis")
+		m.markDead(reason)
+		m.startJob(newTestJob())
+		m.fail(failure{message: remountErr})
+		r.addMountProblems()
+		if got := r.problems["thesis"].message; got != want {
 			t.Errorf("%q", got)
 		}
 	}
@@ -65,16 +67,16 @@ func TestWhatIsDeadForTheReasonThatKeepsItSoIsExplainedOnce(t *testing.T) {
 
 // As when a new agent has not reached the processes of its node yet.
 func TestATransientFailureIsPendingUntilItsTimeout(t *testing.T) {
-	clock := clocktesting.NewFakeClock(time.Now())
-	p := &pass{Agent: &Agent{Config: Config{Clock: clock}}, podState: newState(journal.Pod{}), failed: outcome{}}
-	p.failures["data"] = failure{code: grant.CodeNotReady, message: "why", since: clock.Now()}
-	p.failures["other"] = failure{code: grant.CodeMountFailed, message: "why", since: clock.Now()}
-	if pending, timeout := p.pendingMounts(); len(pending) != 1 || pending["data"] != "why" || timeout != mountTimeout {
+	fake := clocktesting.NewFakeClock(time.Now())
+	r := testReconciler(Config{Clock: fake})
+	r.state.mounts.get("data").restoreFailure(failure{code: grant.CodeNotReady, message: "why", since: fake.Now()})
+	r.state.mounts.get("other").restoreFailure(failure{code: grant.CodeMountFailed, message: "why", since: fake.Now()})
+	if pending, timeout := r.pendingMounts(); len(pending) != 1 || pending["data"] != "why" || timeout != mountTimeout {
 		t.Errorf("pending %v for %s", pending, timeout)
 	}
-	clock.Step(mountTimeout)
-	p.addFailures()
-	if pending, _ := p.pendingMounts(); len(pending) != 0 || p.failed["data"].Code != grant.CodeMountFailed {
-		t.Errorf("after the timeout: pending %v, failed %v", pending, p.failed)
+	fake.Step(mountTimeout)
+	r.addMountProblems()
+	if pending, _ := r.pendingMounts(); len(pending) != 0 || r.problems["data"].code != grant.CodeMountFailed {
+		t.Errorf("after the timeout: pending %v, failed %v", pending, r.problems)
 	}
 }

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/audit"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -14,152 +16,180 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/journal"
 )
 
-// A mount that was taken away lives on where a process has something open in it, which the
-// kernel tells by calling it busy, and where a process has a copy of it in a mount
-// namespace of its own.
+// A mount is held if a process can still access it after it was unmounted. That happens in two ways:
+// the process has a file open in it, which makes the unmount fail with EBUSY, or it has a copy of
+// the mount in its own mount namespace.
 
-// searchBound is how long a search for processes may take that nothing hangs. It ends by
-// itself then, with what it has found; localBound is for one that hangs.
-const searchBound = localBound * 4 / 5
+const (
+	// searchTimeout ends a slow search for holders with a partial result. It is shorter than
+	// localTimeout, which abandons a search that is blocked.
+	searchTimeout = localTimeout * 4 / 5
+	// Range of the interval between searches. A search costs more the more mounts a tenant has
+	// created, so the interval is at least searchCostFactor times the duration of the last one.
+	minHeldRecheck   = 5 * time.Second
+	maxHeldRecheck   = time.Minute
+	searchCostFactor = 20
+)
 
-// recheckHeld looks again at what was held. What nobody has any more is revoked at last.
-func (p *pass) recheckHeld(ctx context.Context) {
-	if len(p.j.Held) == 0 {
-		return
+// recheckInterval returns when to search again, or 0 if nothing is held.
+func (h *heldState) recheckInterval() time.Duration {
+	if len(h.mounts) == 0 {
+		return 0
 	}
-	p.takeCopies(ctx)
-	began := p.Clock.Now()
-	p.j.Held = p.heldOf(ctx, p.j.Held)
-	p.searchTook = p.Clock.Since(began)
-	p.note()
+	return min(max(minHeldRecheck, searchCostFactor*h.searchTook), maxHeldRecheck)
 }
 
-// heldOf returns those of the mounts that the Pod still has, each with the reason, and
-// tells of the others that they are revoked.
-func (p *pass) heldOf(ctx context.Context, taken []journal.Held) []journal.Held {
-	q := search{uid: p.j.UID, volumes: p.pod.OtherMountPaths, taken: slices.Clone(taken), held: slices.Clone(p.j.Held)}
-	for _, e := range p.j.Mounts {
-		if e.State == journal.Mounted && e.Record != nil {
-			q.granted = append(q.granted, *e.Record)
-		}
+// recordHeld adds those of the just-unmounted mounts that are still held to the Pod's state.
+func (r *reconciler) recordHeld(ctx context.Context, unmounted []journal.Held) {
+	for _, h := range r.stillHeld(ctx, unmounted) {
+		r.state.held.mounts = append(r.state.held.mounts, h)
+		r.audit(audit.Unmount, h.Entry, grant.CodeHeld)
+		r.cfg.Events.Event(r.pod, true, ReasonHeld, fmt.Sprintf("%s was revoked, but %s", h.Target, h.Reason))
+		r.log.Error("mount is held", "target", h.Target, "reason", h.Reason)
 	}
-	bounded, cancel := context.WithTimeout(ctx, searchBound)
+}
+
+// recheckHeld drops the held mounts that no process can access any longer.
+func (r *reconciler) recheckHeld(ctx context.Context) {
+	held := &r.state.held
+	if len(held.mounts) == 0 {
+		return
+	}
+	r.unmountOrphanedCopies(ctx)
+	started := r.cfg.Clock.Now()
+	held.mounts = r.stillHeld(ctx, held.mounts)
+	held.searchTook = r.cfg.Clock.Since(started)
+	r.trySave()
+}
+
+// stillHeld returns the candidates that are held, each with its Reason, and reports the others as revoked.
+func (r *reconciler) stillHeld(ctx context.Context, candidates []journal.Held) []journal.Held {
+	q := holderSearch{
+		cfg: r.cfg, uid: r.state.ref.UID, otherVolumes: r.pod.OtherMountPaths,
+		candidates: slices.Clone(candidates), alreadyHeld: slices.Clone(r.state.held.mounts),
+	}
+	for _, m := range r.state.mounts.attached() {
+		q.granted = append(q.granted, *m.entry.Record)
+	}
+	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
-	found, err := deadline.Do(ctx, p.Budget, localBound, func() ([]journal.Held, error) { return p.find(bounded, q), nil }, nil,
+	found, err := deadline.Do(ctx, r.cfg.Budget, localTimeout, func() ([]journal.Held, error) { return q.run(searchCtx), nil }, nil,
 		deadline.Key{Name: "holders:" + q.uid, Limit: 2})
 	if err != nil {
-		found = slices.Clone(taken)
+		found = slices.Clone(candidates)
 		for i := range found {
-			found[i].Reason = p.cannotTell(err)
+			found[i].Reason = q.inconclusive(err)
 		}
 	}
 	return slices.DeleteFunc(found, func(h journal.Held) bool {
 		if h.Reason == "" {
-			p.isRevoked(h.Target)
-			p.audit(audit.Unmount, h.Entry, "")
+			r.reportRevoked(h.Target)
+			r.audit(audit.Unmount, h.Entry, "")
 		}
 		return h.Reason == ""
 	})
 }
 
-// search is what looking for mounts at a Pod's processes needs to know. It is a copy: a
-// search that hangs outlives its pass.
-type search struct {
-	uid     string
-	taken   []journal.Held
-	held    []journal.Held // that were taken before
-	granted []mnt.Record   // what the Pod may have
-	volumes []string       // where its other volumes are
+// holderSearch searches a Pod's processes for unmounted mounts. It holds copies of the Pod's state,
+// because a blocked search outlives its reconcile.
+type holderSearch struct {
+	cfg          *Config
+	uid          string
+	candidates   []journal.Held
+	alreadyHeld  []journal.Held
+	granted      []mnt.Record // mounts that the Pod is entitled to
+	otherVolumes []string     // mount paths of its other volumes
 }
 
-// find says of each mount who has it, "" where nobody has. Not being able to look is an
-// answer too, and never a no.
-func (a *Agent) find(ctx context.Context, q search) []journal.Held {
-	ps, err := a.Processes.List(q.uid)
-	for i := range q.taken {
-		q.taken[i].Reason = ""
+// run returns the candidates with Reason set, or with Reason "" if they are not held. If the search
+// is incomplete, all of them count as held.
+func (q *holderSearch) run(ctx context.Context) []journal.Held {
+	ps, err := q.cfg.Processes.List(q.uid)
+	for i := range q.candidates {
+		q.candidates[i].Reason = ""
 	}
 	if len(ps) == 0 && err == nil {
-		return q.taken
+		return q.candidates
 	}
-	shown, unread := a.findCopies(ctx, q, ps)
-	err = errors.Join(err, unread)
-	filesystems := map[mnt.Dev]bool{}
-	for _, h := range q.taken {
-		filesystems[h.Record.Dev] = true
-		for _, r := range h.Nested {
-			filesystems[r.Dev] = true
+	visible, copiesErr := q.findCopies(ctx, ps)
+	devices := map[mnt.Dev]bool{}
+	for _, h := range q.candidates {
+		devices[h.Record.Dev] = true
+		for _, nested := range h.Nested {
+			devices[nested.Dev] = true
 		}
 	}
-	uses, unread := a.Processes.FindUses(ctx, ps, filesystems, shown)
-	err = errors.Join(err, unread)
-	for i := range q.taken {
-		h := &q.taken[i]
-		use := slices.IndexFunc(uses, func(u procs.Use) bool { return q.isOf(u, *h) })
+	uses, usesErr := q.cfg.Processes.FindUses(ctx, ps, devices, visible)
+	err = errors.Join(err, copiesErr, usesErr)
+	for i := range q.candidates {
+		h := &q.candidates[i]
+		use := slices.IndexFunc(uses, func(u procs.Use) bool { return q.attributes(u, *h) })
 		switch {
 		case h.Reason != "":
 		case use >= 0:
 			h.BusyExplained, h.Reason = true, uses[use].String()
 		case err != nil:
-			h.Reason = a.cannotTell(err)
+			h.Reason = q.inconclusive(err)
 		case h.Busy && !h.BusyExplained:
-			h.Reason = "the kernel called it busy, and no process of the Pod was seen to have it"
+			h.Reason = "the kernel reported it busy, although no process of the Pod was found using it"
 		}
 	}
-	return q.taken
+	return q.candidates
 }
 
-// isOf tells whether somebody uses a mount. Nothing shows which one of a filesystem it is: it
-// is one that the kernel called busy, if there is any.
-func (q search) isOf(u procs.Use, h journal.Held) bool {
-	return h.OnDevice(u.Dev) && (h.Busy || !slices.ContainsFunc(slices.Concat(q.taken, q.held), func(other journal.Held) bool {
-		return other.Busy && other.OnDevice(u.Dev)
-	}))
+// attributes reports whether u is a use of h. A use identifies only the filesystem, so it is
+// attributed to the busy mounts of that filesystem, or to all of them if none was busy.
+func (q *holderSearch) attributes(u procs.Use, h journal.Held) bool {
+	busyOnDevice := func(other journal.Held) bool { return other.Busy && other.OnDevice(u.Dev) }
+	return h.OnDevice(u.Dev) && (h.Busy || !slices.ContainsFunc(slices.Concat(q.candidates, q.alreadyHeld), busyOnDevice))
 }
 
-// findCopies looks through the mount namespaces of the processes, and returns the ids of
-// all mounts there.
-func (a *Agent) findCopies(ctx context.Context, q search, ps []procs.Process) (shown map[int]bool, err error) {
-	shown = map[int]bool{}
-	read, started := map[uint64]bool{}, map[string]bool{}
-	for _, p := range ps { // in the order of their start
+// findCopies sets the Reason of each candidate that has a copy in a mount namespace of the
+// processes. It returns the IDs of all mounts in those namespaces.
+func (q *holderSearch) findCopies(ctx context.Context, ps []procs.Process) (visible map[int]bool, err error) {
+	visible = map[int]bool{}
+	seenNamespaces, seenContainers := map[uint64]bool{}, map[string]bool{}
+	for _, p := range ps { // sorted by start time
 		if ctx.Err() != nil {
-			return shown, errors.Join(err, ctx.Err())
+			return visible, errors.Join(err, ctx.Err())
 		}
-		isContainers := !started[p.Container]
-		started[p.Container] = true
-		if read[p.MountNS] {
+		isContainerInit := !seenContainers[p.Container]
+		seenContainers[p.Container] = true
+		if seenNamespaces[p.MountNS] {
 			continue
 		}
-		mounts, unread := a.Processes.Mounts(p)
-		if errors.Is(unread, procs.ErrExited) {
+		mounts, readErr := q.cfg.Processes.Mounts(p)
+		if errors.Is(readErr, procs.ErrExited) {
 			continue
 		}
-		read[p.MountNS] = true
-		err = errors.Join(err, unread)
+		seenNamespaces[p.MountNS] = true
+		err = errors.Join(err, readErr)
 		for _, m := range mounts {
-			shown[m.ID] = true
-			// In a namespace of its own a tenant may have mounted anything over a volume.
-			if isContainers && slices.Contains(q.volumes, m.Point) || slices.ContainsFunc(q.granted, func(r mnt.Record) bool { return r.Matches(m) }) {
+			visible[m.ID] = true
+			// Trust a volume's path only in the container's own namespace. In another one, the tenant may
+			// have mounted anything over it.
+			isOtherVolume := isContainerInit && slices.Contains(q.otherVolumes, m.Point)
+			if isOtherVolume || slices.ContainsFunc(q.granted, func(rec mnt.Record) bool { return rec.Matches(m) }) {
 				continue
 			}
-			for i := range q.taken {
-				if q.taken[i].HasCopy(m) {
-					q.taken[i].Reason = fmt.Sprintf("process %d has a copy of the mount at %q", p.PID, m.Point)
+			for i := range q.candidates {
+				if q.candidates[i].HasCopy(m) {
+					q.candidates[i].Reason = fmt.Sprintf("process %d has a copy of the mount at %q", p.PID, m.Point)
 				}
 			}
 		}
 	}
-	return shown, err
+	return visible, err
 }
 
-func (a *Agent) cannotTell(err error) string {
-	why := strings.NewReplacer(a.Root, "", "\n", "; ").Replace(err.Error())
+// inconclusive returns the Reason for a search that failed with err.
+func (q *holderSearch) inconclusive(err error) string {
+	cause := strings.NewReplacer(q.cfg.Root, "", "\n", "; ").Replace(err.Error())
 	switch {
 	case errors.Is(err, procs.ErrTooLarge):
-		why = procs.ErrTooLarge.Error()
+		cause = procs.ErrTooLarge.Error()
 	case errors.Is(err, context.DeadlineExceeded):
-		why = "looking through the Pod's processes took longer than " + searchBound.String()
+		cause = "searching the Pod's processes took longer than " + searchTimeout.String()
 	}
-	return "it cannot be told whether a process still has it: " + why
+	return "it is unknown whether a process still uses it: " + cause
 }

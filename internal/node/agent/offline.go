@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 
@@ -18,41 +17,38 @@ import (
 
 // Errors of Offline.
 var (
-	// ErrNoAgent: no agent has ever worked with this folder.
+	// ErrNoAgent means that no agent has ever used the root directory.
 	ErrNoAgent = errors.New("no agent has kept a journal here")
-	// ErrNotShared: what is unmounted in this mount namespace stays mounted on the
-	// node.
-	ErrNotShared = errors.New("not on a shared mount in this mount namespace, so what is unmounted here stays mounted on the node")
-	// ErrUnknownPod: nothing of the Pod is on this node.
-	ErrUnknownPod = errors.New("nothing of this Pod is on this node")
-	// ErrInUse: the Pod is running.
-	ErrInUse = errors.New("processes of the Pod run, and would lose their folders")
-	// ErrProcessesUnknown: it cannot be told whether the Pod is running.
-	ErrProcessesUnknown = errors.New("it cannot be told whether processes of the Pod run")
+	// ErrNotShared means that unmounts in this mount namespace would not propagate to the node.
+	ErrNotShared = errors.New("not on a shared mount in this mount namespace, so unmounts here would not reach the node")
+	// ErrUnknownPod means that the Pod has neither a record nor mounts on this node.
+	ErrUnknownPod = errors.New("this node has no record or mounts of the Pod")
+	// ErrInUse means that the Pod is running.
+	ErrInUse = errors.New("the Pod has running processes, which would lose their mounts")
+	// ErrProcessesUnknown means that the Pod may be running.
+	ErrProcessesUnknown = errors.New("cannot determine whether the Pod has running processes")
 )
 
-// Offline takes down what a dead agent has left of Pods, as the agent itself
-// would once they are gone. While it is open no agent can start on the node.
+// Offline releases Pods on a node whose agent is not running, exactly as the agent would after
+// their deletion. No agent can start on the node while it is open.
 type Offline struct {
-	a *Agent
+	agent *Agent
 }
 
-// OpenOffline opens an agent's folders without being an agent. Of cfg it needs
-// Root, Kubelet, BootID, Table, Processes, Budget, Metrics, Clock, Log and the policy's
-// VolumeName; there is no API to ask, and no storage is looked at. Errors:
-// ErrNoAgent, ErrNotShared, journal.ErrLocked.
+// OpenOffline opens an agent's directories. From cfg it needs Root, Kubelet, BootID, Mounters, Table,
+// Processes, Budget, Metrics, Clock, Log and Policy.VolumeName. It uses no API server, starts no
+// mounter and probes no storage. It may return ErrNoAgent, ErrNotShared or journal.ErrLocked.
 func OpenOffline(ctx context.Context, cfg Config) (*Offline, error) {
-	// Opened, a folder is made, and then a mistyped one would seem to be the
-	// agent's.
-	if _, err := os.Stat(filepath.Join(cfg.Root, "journal")); err != nil {
+	// New would create the directory, and a mistyped path would then look like an agent's.
+	if _, err := os.Stat(cfg.journalDir()); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrNoAgent, err)
 	}
-	cfg.API = nobody{}
+	cfg.API = emptyAPI{}
 	a, err := New(ctx, cfg)
 	if err != nil {
 		return nil, err
 	}
-	o := &Offline{a: a}
+	o := &Offline{agent: a}
 	if err := o.load(); err != nil {
 		a.Close()
 		return nil, err
@@ -60,55 +56,44 @@ func OpenOffline(ctx context.Context, cfg Config) (*Offline, error) {
 	return o, nil
 }
 
-// Close lets an agent start.
-func (o *Offline) Close() { o.a.Close() }
+// Close unlocks the journal, so that an agent can start.
+func (o *Offline) Close() { o.agent.Close() }
 
-// load finds everything that an agent can have left, without changing anything.
+// load registers every Pod that has a record or a mount. It modifies nothing.
 func (o *Offline) load() error {
-	a := o.a
-	if err := a.readTable(); err != nil {
+	a := o.agent
+	table, err := a.cfg.Table.List()
+	if err != nil {
 		return err
 	}
-	for _, dir := range []string{a.Root, a.Kubelet} {
-		if !mnt.IsShared(a.table(), dir) {
+	for _, dir := range []string{a.cfg.Root, a.cfg.Kubelet} {
+		if !mnt.IsShared(table, dir) {
 			return fmt.Errorf("%s is %w", dir, ErrNotShared)
 		}
 	}
-	pods, err := a.store.Read()
+	records, err := a.cfg.Journal.Read()
 	if err != nil {
-		a.Log.Warn("some records cannot be read: of those Pods only the mounts are known", "error", err)
+		a.cfg.Log.Warn("some records cannot be read: those Pods are known only by their mounts", "error", err)
 	}
-	if err := a.know(pods); err != nil {
+	if err := a.loadPods(records); err != nil {
 		return err
 	}
-	// A publication whose tree and record are lost is in kubelet's way all the same.
-	for _, m := range a.table() {
-		uid, _, _ := strings.Cut(strings.TrimPrefix(m.Point, path.Join(a.Kubelet, "pods")+"/"), "/")
-		if m.Source == mnt.TreeSource && journal.ValidUID(uid) && m.Point == a.volumePath(uid) {
-			a.state(uid, true)
+	// A publication blocks kubelet even if its tree and its record are lost.
+	for _, m := range table {
+		uid, _, _ := strings.Cut(strings.TrimPrefix(m.Point, path.Join(a.cfg.Kubelet, "pods")+"/"), "/")
+		if m.Source == mnt.TreeSource && journal.ValidUID(uid) && m.Point == a.fs.volumePath(uid) {
+			a.pods.add(uid)
 		}
 	}
 	return nil
 }
 
-// readTable reads the mount table and nothing else of the node.
-func (a *Agent) readTable() error {
-	table, err := a.Table.List()
-	if err != nil {
-		return err
-	}
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.filesystems = table
-	return nil
-}
-
-// Pods are the Pods that something is known of, by namespace, name and uid. The
-// names are empty where only mounts were found.
+// Pods returns the Pods that have a record or a mount, sorted by namespace, name and UID. The
+// namespace and name are empty for a Pod without a record.
 func (o *Offline) Pods() []plan.Ref {
 	var refs []plan.Ref
-	for uid, s := range o.a.states() {
-		refs = append(refs, plan.Ref{UID: uid, Namespace: s.j.Namespace, Name: s.j.Name})
+	for _, s := range o.agent.pods.all() {
+		refs = append(refs, s.ref)
 	}
 	slices.SortFunc(refs, func(x, y plan.Ref) int {
 		return slices.Compare([]string{x.Namespace, x.Name, x.UID}, []string{y.Namespace, y.Name, y.UID})
@@ -116,63 +101,60 @@ func (o *Offline) Pods() []plan.Ref {
 	return refs
 }
 
-// Recovery is what Recover did.
+// Recovery is the result of Offline.Recover.
 type Recovery struct {
 	Pod plan.Ref
-	// Unmounted are the mounts that were taken down.
+	// Unmounted are the mounts that were unmounted.
 	Unmounted []nodeview.Mount
-	// Held are mounts that were taken down while a process may still have them.
+	// Held are unmounted mounts that a process may still use.
 	Held []nodeview.Held
-	// Remaining are the places where something still stands, and keeps kubelet from
-	// removing the volume.
+	// Remaining are the mount points that are still mounted and keep kubelet from removing the volume.
 	Remaining []string
 }
 
-// Recover takes down everything of the Pod with this uid, as the agent does when
-// the API server says that the Pod is gone: each grant, then the publication, then
-// the tree, one mount at a time, and directories by rmdir alone. Repeating it does
-// no harm. The Recovery tells what was done also beside an error.
+// Recover releases the Pod with this UID: it unmounts each grant, then the publication, then the
+// tree, and removes directories only with rmdir. It is idempotent. The Recovery is valid even if
+// there is an error.
 //
-// Errors: ErrUnknown, ErrInUse and ErrUnseen unless force is set, and what kept a
-// mount from going.
+// Recover returns ErrUnknownPod, ErrInUse or ErrProcessesUnknown (the last two only without force),
+// or the error of an unmount.
 func (o *Offline) Recover(ctx context.Context, uid string, force bool) (Recovery, error) {
-	a := o.a
-	s := a.state(uid, false)
+	a := o.agent
+	s := a.pods.get(uid)
 	if s == nil {
 		return Recovery{Pod: plan.Ref{UID: uid}}, ErrUnknownPod
 	}
-	rec := Recovery{Pod: plan.Ref{UID: uid, Namespace: s.j.Namespace, Name: s.j.Name}}
-	if err := a.unused(uid); err != nil && !force {
+	rec := Recovery{Pod: s.ref}
+	if err := o.checkNotRunning(uid); err != nil && !force {
 		return rec, err
 	}
-	if err := a.readTable(); err != nil {
+	table, err := a.cfg.Table.List()
+	if err != nil {
 		return rec, err
 	}
 	s.mu.Lock()
-	(&pass{Agent: a, podState: s}).adopt(ctx, a.table())
-	before := slices.SortedFunc(slices.Values(s.j.Mounts), func(x, y journal.Entry) int { return strings.Compare(x.Target, y.Target) })
+	a.newReconciler(s, plan.Pod{}).adopt(ctx, table)
+	before := s.record().Mounts
 	s.mu.Unlock()
-	_, err := a.Reconcile(ctx, uid)
+	slices.SortFunc(before, func(x, y journal.Entry) int { return strings.Compare(x.Target, y.Target) })
+	_, releaseErr := a.Reconcile(ctx, uid)
+	after := s.record()
 	for _, e := range before {
-		if s.j.Find(e.Target) == nil {
-			rec.Unmounted = append(rec.Unmounted, viewed(e))
+		if after.Find(e.Target) == nil {
+			rec.Unmounted = append(rec.Unmounted, mountView(e))
 		}
 	}
-	for _, h := range s.j.Held {
-		rec.Held = append(rec.Held, nodeview.Held{Target: h.Target, Reason: h.Reason})
-	}
-	var lerr error
-	rec.Remaining, lerr = o.left(uid)
-	return rec, errors.Join(err, lerr)
+	rec.Held = heldViews(after.Held)
+	rec.Remaining, err = o.remainingMounts(uid)
+	return rec, errors.Join(releaseErr, err)
 }
 
-// unused makes sure that no process of the Pod runs. Not being able to tell is
-// no proof.
-func (a *Agent) unused(uid string) error {
-	if err := a.seesAsBefore(); err != nil {
+// checkNotRunning returns nil only if the Pod certainly has no processes.
+func (o *Offline) checkNotRunning(uid string) error {
+	if err := o.checkPIDNamespace(); err != nil {
 		return fmt.Errorf("%w: %w", ErrProcessesUnknown, err)
 	}
-	running, err := a.Processes.HasProcesses(uid)
+	running, err := o.agent.cfg.Processes.HasProcesses(uid)
 	switch {
 	case running:
 		return ErrInUse
@@ -182,55 +164,44 @@ func (a *Agent) unused(uid string) error {
 	return nil
 }
 
-// sign leaves the name of the PID namespace that the agent finds Pods' processes
-// in. In another one they are not there to be found, and every Pod seems to have
-// ended.
-func (a *Agent) sign() error {
-	ns, err := os.Readlink(pidNamespace)
+// checkPIDNamespace returns an error unless this process is in the last agent's PID namespace.
+func (o *Offline) checkPIDNamespace() error {
+	own, err := os.Readlink(pidNamespacePath)
 	if err != nil {
 		return err
 	}
-	return a.unwritable(a.store.SetPIDNamespace(ns))
-}
-
-const pidNamespace = "/proc/self/ns/pid"
-
-// seesAsBefore tells whether this process sees those that the last agent saw.
-func (a *Agent) seesAsBefore() error {
-	ns, err := os.Readlink(pidNamespace)
-	if err != nil {
-		return err
-	}
-	agents, err := a.store.PIDNamespace()
-	if err == nil && agents != ns {
-		err = fmt.Errorf("the agent looked for them in another PID namespace (%s) than this one (%s)", agents, ns)
+	agents, err := o.agent.cfg.Journal.PIDNamespace()
+	if err == nil && agents != own {
+		err = fmt.Errorf("the agent ran in another PID namespace (%s) than this one (%s)", agents, own)
 	}
 	return err
 }
 
-// left looks for mounts of the Pod, in a mount table of its own: what was done is
-// proven by what stands.
-func (o *Offline) left(uid string) ([]string, error) {
-	table, err := o.a.Table.List()
+// remainingMounts returns the Pod's mount points from a fresh mount table, independently of what
+// the release reported.
+func (o *Offline) remainingMounts(uid string) ([]string, error) {
+	table, err := o.agent.cfg.Table.List()
 	if err != nil {
 		return nil, err
 	}
-	tree, volume := o.a.treePath(uid), o.a.volumePath(uid)
-	var left []string
+	tree, volume := o.agent.fs.treePath(uid), o.agent.fs.volumePath(uid)
+	var points []string
 	for _, m := range table {
-		if mnt.Within(tree, m.Point) || m.Point == volume && m.Source == mnt.TreeSource || mnt.Within(volume, m.Point) && m.Point != volume {
-			left = append(left, m.Point)
+		isPublication := m.Point == volume && m.Source == mnt.TreeSource
+		inVolume := m.Point != volume && mnt.Within(volume, m.Point)
+		if mnt.Within(tree, m.Point) || isPublication || inVolume {
+			points = append(points, m.Point)
 		}
 	}
-	return left, nil
+	return points, nil
 }
 
-// nobody is an API that knows no Pod: all of them are gone.
-type nobody struct{}
+// emptyAPI is an API in which every Pod has been deleted.
+type emptyAPI struct{}
 
-func (nobody) Pod(string) (plan.Pod, bool) { return plan.Pod{}, false }
-func (nobody) LivePod(context.Context, plan.Ref) (plan.Pod, bool, error) {
+func (emptyAPI) Pod(string) (plan.Pod, bool) { return plan.Pod{}, false }
+func (emptyAPI) LivePod(context.Context, plan.Ref) (plan.Pod, bool, error) {
 	return plan.Pod{}, false, nil
 }
-func (nobody) WriteStatus(context.Context, plan.Pod, *string) error { return ErrPodNotFound }
-func (nobody) Enqueue(string)                                       {}
+func (emptyAPI) WriteStatus(context.Context, plan.Pod, *string) error { return ErrPodNotFound }
+func (emptyAPI) Enqueue(string)                                       {}

@@ -19,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -32,7 +33,8 @@ func openOfflineAt(t testing.TB, n *agenttest.Node, root string) (*agent.Offline
 	t.Helper()
 	return agent.OpenOffline(t.Context(), agent.Config{
 		Policy: plan.Policy{VolumeName: n.Policy.VolumeName}, Root: root, Kubelet: n.Kubelet, BootID: n.BootID,
-		Table: n.Table, Processes: n.Processes, Budget: &deadline.Budget{}, Metrics: n.Metrics, Clock: n.Clock, Log: slog.New(slog.DiscardHandler),
+		Mounters: delivery.NewMounters(delivery.Config{}),
+		Table:    n.Table, Processes: n.Processes, Budget: &deadline.Budget{}, Metrics: n.Metrics, Clock: n.Clock, Log: slog.New(slog.DiscardHandler),
 	})
 }
 

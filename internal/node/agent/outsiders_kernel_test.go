@@ -43,7 +43,7 @@ func TestAProcessOfTheNodeInAGrantHoldsItUntilThePodsProcessesHaveEnded(t *testi
 			leave := standsIn(t, where(n, p))
 			p.Grant(home("h/u2", "u2"))
 			st := p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
-			if !strings.Contains(st.Messages["u1"], "no process of the Pod was seen to have it") {
+			if !strings.Contains(st.Messages["u1"], "no process of the Pod was found using it") {
 				t.Errorf("the message is %q", st.Messages["u1"])
 			}
 			n.Restart()

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // Readers treat the first status for their hash as final, so none is written while a mount is
@@ -17,118 +17,140 @@ import (
 // keeps the last failure, so that other changes are still reported.
 
 const (
-	// mountTimeout is how long a mount may be pending, in addition to Config.CloneTimeout for
-	// a repository. Mounters fail sooner, with a better message; this covers one that does not.
+	// mountTimeout is how long a mount may be pending, in addition to its mounter's ExtraTimeout.
+	// Mounters fail sooner, with a better message; this covers one that does not.
 	mountTimeout = time.Minute
-	// progressDelay is how long a status is withheld before an Event says why.
+	// progressDelay is how long a status is withheld before an Event reports the reason.
 	progressDelay = 5 * time.Second
 )
 
-// timeLeft returns how long the job's mount may still be pending.
-func (p *pass) timeLeft(w *job) time.Duration {
-	timeout := mountTimeout
-	if w.mount.Delivery() == grant.DeliveryMaterialize {
-		timeout += p.CloneTimeout
-	}
-	return timeout - p.Clock.Since(w.since)
+// requestState tracks the current request: a value of the grant annotation that a writer expects a
+// status for.
+type requestState struct {
+	annotation string
+	since      time.Time
+	// statusVersion is the resource version of the Pod that has the status, or that the status was
+	// written to. It is "" until then.
+	statusVersion string
+	// measured is true if the time to ready has been recorded, or is unknown. The reconcile that
+	// observes the ready status sets it; no other status is written before that.
+	measured bool
+	// lastProgress is the message of the last Event about pending mounts.
+	lastProgress string
+	// refusals are the current refusals, which are already in the audit trail.
+	refusals []auditedRefusal
 }
 
-// pendingMounts returns what each pending target waits for, and the time until the first of their
-// timeouts. Nothing is pending in a set that is refused as a whole.
-func (p *pass) pendingMounts() (pending map[string]string, timeout time.Duration) {
-	pending = map[string]string{}
-	_, refused := p.failed[grant.WholeSet]
-	add := func(target, reason string, left time.Duration) {
-		if !refused && left > 0 && p.j.Find(target) == nil { // else it replaces a dead mount, which is reported as dead
-			pending[target], timeout = reason, earliest(timeout, left)
-		}
+// observe updates q from the Pod and reports whether the Pod has a request that is new to this
+// agent. A writer makes a new request by changing the annotation, or by removing or replacing its
+// status. A Pod that lacks a status because none was written yet, or because the watch has not
+// delivered the write, makes no new request.
+func (q *requestState) observe(pod plan.Pod, now time.Time) (isNew bool) {
+	st, reported := statusFor(pod.Ready, grant.Decode(*pod.Grant).Hash)
+	statusRemoved := !reported && q.statusVersion != "" && q.statusVersion != pod.ResourceVersion
+	if isNew = q.since.IsZero() || q.annotation != *pod.Grant || statusRemoved; isNew {
+		// If the status exists already, the start of the request is unknown and is not measured.
+		q.annotation, q.since, q.statusVersion, q.measured = *pod.Grant, now, "", reported
 	}
-	for target, w := range p.jobs {
-		if _, isRetry := p.failures[target]; !isRetry {
-			add(target, p.ways[w.mount.Delivery()].doing, p.timeLeft(w))
-		}
+	if reported {
+		q.statusVersion, q.measured = pod.ResourceVersion, q.measured || st.State == grant.StateReady
 	}
-	for target, f := range p.failures {
-		if f.code.Transient() {
-			add(target, f.message, mountTimeout-p.Clock.Since(f.since))
-		}
-	}
-	return pending, timeout
-}
-
-// withhold is called instead of writing the status. It returns when to reconcile again, or 0 if
-// nothing is pending and the status is due. kubelet is what kubelet has not done yet, or "".
-func (p *pass) withhold(ctx context.Context, kubelet notYetError) (time.Duration, error) {
-	pending, again := p.pendingMounts()
-	st, reported := statusFor(p.pod.Ready, p.plan.Hash)
-	outdated := reported && (len(pending) > 0 || p.overstates(st))
-	if len(pending) > 0 {
-		again = earliest(again, p.again(kubelet != ""))
-	}
-	if poll := p.awaitKubelet(); kubelet != "" && poll > 0 {
-		pending[grant.WholeSet], again = string(kubelet), earliest(again, poll)
-	}
-	if len(pending) == 0 {
-		return 0, nil
-	}
-	p.show(phaseWaiting, nil)
-	if outdated {
-		return again, p.retract(ctx)
-	}
-	if quiet := progressDelay - p.Clock.Since(p.since); quiet > 0 {
-		return min(again, quiet), nil
-	}
-	if !reported {
-		p.reportProgress(pending)
-	}
-	return again, nil
-}
-
-// overstates reports whether st lists a target that is not mounted, as after a reboot.
-func (p *pass) overstates(st grant.Status) bool {
-	return slices.ContainsFunc(st.Mounted, func(target string) bool {
-		e := p.j.Find(target)
-		return e == nil || e.State != journal.Mounted
-	})
-}
-
-// reportProgress emits an Event with what is pending and what has failed so far, once for each change.
-func (p *pass) reportProgress(pending map[string]string) {
-	var parts []string
-	for _, key := range slices.Sorted(maps.Keys(pending)) {
-		parts = append(parts, subject(key)+": "+pending[key])
-	}
-	st := status(p.plan.Hash, &p.j, p.failed, p.hidden)
-	maps.DeleteFunc(st.Failed, func(key string, _ grant.Code) bool { return pending[key] != "" })
-	message := fmt.Sprintf("set %s is pending: %s; %s", p.plan.Hash, strings.Join(parts, "; "), p.describe(st))
-	if message != p.progress {
-		p.progress = message
-		p.Events.Event(p.pod, false, ReasonPending, message)
-	}
+	return isNew
 }
 
 // startRequest is called once for each request, and by a new agent for the current one. A request
 // without a status gets a new attempt at each mount, because the cause may have been fixed. A mount
 // that the status already reports as failed is retried, and must not become pending again.
-func (p *pass) startRequest() {
-	p.progress = ""
-	st, reported := statusFor(p.pod.Ready, p.plan.Hash)
+func (r *reconciler) startRequest() {
+	r.state.request.lastProgress = ""
+	st, reported := statusFor(r.pod.Ready, r.desired.Hash)
 	if !reported {
-		clear(p.failures)
+		for _, m := range r.state.mounts.withFailure() {
+			m.clearFailure()
+		}
 		return
 	}
-	for _, m := range p.plan.Mounts {
-		target := m.Target()
-		if _, known := p.failures[target]; !known && st.Failed[target] == grant.CodeMountFailed && p.j.Find(target) == nil {
-			p.failures[target] = failure{identity: m.Identity(), code: grant.CodeMountFailed, message: st.Messages[target]}
+	for _, want := range r.desired.Mounts {
+		m := r.state.mounts.get(want.Target())
+		if st.Failed[m.target] == grant.CodeMountFailed && m.failure == nil && !m.inJournal() {
+			m.restoreFailure(failure{identity: want.Identity(), code: grant.CodeMountFailed, message: st.Messages[m.target]})
 		}
 	}
 }
 
-// earliest returns the shorter of two delays, where 0 means never.
-func earliest(a, b time.Duration) time.Duration {
-	if a == 0 || b == 0 {
-		return a + b
+// timeLeft returns how long the job's mount may still be pending.
+func (r *reconciler) timeLeft(j *job) time.Duration {
+	return mountTimeout + j.traits.ExtraTimeout - r.cfg.Clock.Since(j.started)
+}
+
+// pendingMounts returns what each pending target waits for, and the time until the first of their
+// timeouts. Nothing is pending in a set that is refused as a whole.
+func (r *reconciler) pendingMounts() (pending map[string]string, timeout time.Duration) {
+	pending = map[string]string{}
+	if r.problems.has(grant.WholeSet) {
+		return pending, 0
 	}
-	return min(a, b)
+	add := func(target, reason string, left time.Duration) {
+		if left > 0 {
+			pending[target], timeout = reason, earliest(timeout, left)
+		}
+	}
+	for _, m := range r.state.mounts.all() {
+		switch f := m.failure; {
+		case m.inJournal(): // a mount that is being replaced is reported as dead
+		case f != nil && f.code.Transient():
+			add(m.target, f.message, mountTimeout-r.cfg.Clock.Since(f.since))
+		case f == nil && m.phase == phaseMounting:
+			add(m.target, m.job.traits.WaitingFor, r.timeLeft(m.job))
+		}
+	}
+	return pending, timeout
+}
+
+// withholdStatus is called before writing the status. It returns when to reconcile again, or 0 if
+// nothing is pending and the status is due. notReady is what the whole Pod waits for, or "".
+func (r *reconciler) withholdStatus(ctx context.Context, notReady notReadyError) (time.Duration, error) {
+	pending, delay := r.pendingMounts()
+	st, reported := statusFor(r.pod.Ready, r.desired.Hash)
+	outdated := reported && (len(pending) > 0 || r.listsMissingMount(st))
+	if len(pending) > 0 {
+		delay = earliest(delay, r.requeueAfter(notReady != ""))
+	}
+	if poll := r.kubeletPollInterval(); notReady != "" && poll > 0 {
+		pending[grant.WholeSet], delay = string(notReady), earliest(delay, poll)
+	}
+	if len(pending) == 0 {
+		return 0, nil
+	}
+	r.updateView(viewWaiting, nil)
+	if outdated {
+		return delay, r.removeStatus(ctx)
+	}
+	if quiet := progressDelay - r.cfg.Clock.Since(r.state.request.since); quiet > 0 {
+		return min(delay, quiet), nil
+	}
+	if !reported {
+		r.reportProgress(pending)
+	}
+	return delay, nil
+}
+
+// listsMissingMount reports whether st lists a target that is not mounted, as after a reboot.
+func (r *reconciler) listsMissingMount(st grant.Status) bool {
+	return slices.ContainsFunc(st.Mounted, func(target string) bool { return !r.state.mounts.get(target).isAttached() })
+}
+
+// reportProgress emits an Event with what is pending and what has failed so far, once for each change.
+func (r *reconciler) reportProgress(pending map[string]string) {
+	var parts []string
+	for _, key := range slices.Sorted(maps.Keys(pending)) {
+		parts = append(parts, eventSubject(key)+": "+pending[key])
+	}
+	st := r.state.buildStatus(r.desired.Hash, r.problems)
+	maps.DeleteFunc(st.Failed, func(key string, _ grant.Code) bool { return pending[key] != "" })
+	message := fmt.Sprintf("set %s is pending: %s; %s", r.desired.Hash, strings.Join(parts, "; "), r.state.describe(st))
+	if request := &r.state.request; message != request.lastProgress {
+		request.lastProgress = message
+		r.cfg.Events.Event(r.pod, false, ReasonPending, message)
+	}
 }

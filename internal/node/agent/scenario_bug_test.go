@@ -14,7 +14,6 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
-	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/telemetry"
@@ -114,13 +113,8 @@ func TestABugThatOneGrantBringsOutIsThatGrantsErrorAlone(t *testing.T) {
 			var log lines
 			ctx, cancel := context.WithCancel(t.Context())
 			w.stop, w.metrics = cancel, telemetry.NewRecorder("story", "story")
-			a, err := agent.New(ctx, agent.Config{
-				Claim:  agent.Claim{Path: w.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Timeout: 5 * time.Second},
-				Policy: w.policy, Root: w.root, Kubelet: w.kubelet, BootID: "boot",
-				Table:     buggy{mortal{Table: w.table, death: w.death, moved: w.moved}, call, &fixed, &hit},
-				Processes: w.cast, API: w.api, Budget: &deadline.Budget{},
-				Metrics: w.metrics, Clock: w.clock, Log: slog.New(slog.NewTextHandler(&log, nil)),
-			})
+			table := buggy{mortal{Table: w.table, death: w.death, moved: w.moved}, call, &fixed, &hit}
+			a, err := agent.New(ctx, w.agentConfig(table, slog.New(slog.NewTextHandler(&log, nil))))
 			must(t, err)
 			w.agent = a
 			_, err = a.Start(ctx)

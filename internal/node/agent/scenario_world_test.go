@@ -24,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 	"github.com/datalayer/node-mounts/test/textlog"
@@ -123,6 +124,18 @@ func (w *world) moved(place string) {
 	}
 }
 
+func (w *world) agentConfig(table mnt.Table, log *slog.Logger) agent.Config {
+	budget := &deadline.Budget{}
+	return agent.Config{
+		Policy: w.policy, Root: w.root, Kubelet: w.kubelet, ClaimPath: w.claim, BootID: fmt.Sprintf("boot-%d", w.boots),
+		Mounters: delivery.NewMounters(delivery.Config{
+			Table: table, Budget: budget, Log: log, StorageTimeout: agent.DefaultStorageTimeout,
+			ClaimPath: w.claim, ClaimOwner: beneath.Owner{UID: userID, GID: groupID},
+		}),
+		Table: table, Processes: w.cast, API: w.api, Budget: budget, Metrics: w.metrics, Clock: w.clock, Log: log,
+	}
+}
+
 // startAgent starts an agent that knows nothing but the journal and the mounts.
 func (w *world) startAgent() {
 	w.stopAgent()
@@ -131,13 +144,9 @@ func (w *world) startAgent() {
 	w.death = &death{journal: filepath.Join(w.root, "journal")}
 	store, err := journal.Open(filepath.Join(w.root, "journal"))
 	w.must(err)
-	a, err := agent.New(ctx, agent.Config{
-		Journal: paper{store, &w.disk},
-		Claim:   agent.Claim{Path: w.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Timeout: 5 * time.Second},
-		Policy:  w.policy, Root: w.root, Kubelet: w.kubelet, BootID: fmt.Sprintf("boot-%d", w.boots),
-		Table: mortal{Table: w.table, death: w.death, moved: w.moved}, Processes: w.cast, API: w.api, Budget: &deadline.Budget{},
-		Metrics: w.metrics, Clock: w.clock, Log: slog.New(&w.log), AuditLog: slog.New(slog.NewJSONHandler(&w.audit, nil)),
-	})
+	cfg := w.agentConfig(mortal{Table: w.table, death: w.death, moved: w.moved}, slog.New(&w.log))
+	cfg.Journal, cfg.AuditLog = paper{store, &w.disk}, slog.New(slog.NewJSONHandler(&w.audit, nil))
+	a, err := agent.New(ctx, cfg)
 	w.must(err)
 	w.agent = a
 	uids, err := a.Start(ctx)

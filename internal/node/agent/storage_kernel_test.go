@@ -103,7 +103,7 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 			})
 			<-ended
 			st := p.MustHaveStatus(grant.StateDegraded, []string{"u2"}, codes("u1", "MOUNT_FAILED"))
-			if !strings.Contains(st.Messages["u1"], "does not answer") {
+			if !strings.Contains(st.Messages["u1"], "does not respond") {
 				t.Errorf("the message is %q", st.Messages["u1"])
 			}
 			// Trying again costs neither time nor threads, and shows the sandbox nothing.

@@ -193,7 +193,7 @@ func TestADeadProcessIsReplacedByNoneThatDoesNotAnswer(t *testing.T) {
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.AwaitStatus(isDead("data"))
 	st := p.AwaitStatus(func(st *grant.Status) bool {
-		return isReady(st) || strings.Contains(st.Messages["data"], "did not answer")
+		return isReady(st) || strings.Contains(st.Messages["data"], "did not respond")
 	})
 	if !isDead("data")(st) {
 		t.Fatalf("the answer is %+v", st)
@@ -281,7 +281,7 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 		st = p.Status()
 		return st != nil && isDead("data")(st)
 	})
-	if !strings.Contains(st.Messages["data"], "does not answer") {
+	if !strings.Contains(st.Messages["data"], "does not respond") {
 		t.Errorf("the answer is %+v", st)
 	}
 	if got, err := oc.ReadFile(in + "data/other.txt"); err != nil || string(got) != "other.txt\n" {
@@ -397,7 +397,7 @@ func TestAPodIsToldWhatTheProcessOfARevokedMountCouldNotStore(t *testing.T) {
 	within(t, "the Pod is told of the others", func() bool {
 		return told(agent.ReasonContentLost, "bad ", "2 files could not be stored") &&
 			told(agent.ReasonContentLost, "taken ", "2 files could not be stored") &&
-			told(agent.ReasonContentLost, "killed ", "ended by signal 9 (killed)")
+			told(agent.ReasonContentLost, "killed ", "killed by signal 9 (killed)")
 	})
 	p.Grant()
 	p.AwaitStatus(func(st *grant.Status) bool { return isReady(st) && len(st.Mounted) == 0 })

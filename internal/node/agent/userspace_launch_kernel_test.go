@@ -143,7 +143,7 @@ func TestTheStatusWaitsForAProcessThatStartsUntilItsTimeout(t *testing.T) {
 	}
 	clock.Step(time.Second)
 	st := p.MustReport(grant.StateDegraded, []string{"ada"}, codes("data", "MOUNT_FAILED"))
-	if !strings.Contains(st.Messages["data"], "process is being started") {
+	if !strings.Contains(st.Messages["data"], "process is starting") {
 		t.Errorf("the status is %+v", st)
 	}
 	g.open()

@@ -27,7 +27,7 @@ func TestAServerThatGoesDownUnderAStandingMountIsTold(t *testing.T) {
 		}
 	}
 	within(t, "it is told", swept(isDead("data")))
-	if st := p.Status(); st.State != grant.StateDegraded || !strings.Contains(st.Messages["data"], "cannot reach what it serves: EHOSTUNREACH") {
+	if st := p.Status(); st.State != grant.StateDegraded || !strings.Contains(st.Messages["data"], "cannot reach its server: EHOSTUNREACH") {
 		t.Errorf("the answer is %+v", st)
 	}
 	if _, err := c.ReadFile(in + "data/a.txt"); err != nil {

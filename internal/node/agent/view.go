@@ -2,7 +2,6 @@ package agent
 
 import (
 	"context"
-	"path"
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -10,105 +9,95 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/hostinfo"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Views are all Pods that have something on this node, by namespace and name. It
-// looks at nothing: what a Pod's tree is, Describe tells.
+// Values of nodeview.Pod.Phase.
+const (
+	viewServed      = "served"
+	viewWaiting     = "waiting"
+	viewTerminating = "terminating"
+	viewReleasing   = "releasing"
+)
+
+// Views returns the Pods that the agent manages, sorted by namespace and name. It does no I/O, and
+// so leaves their Tree field empty; Describe sets it.
 func (a *Agent) Views() []nodeview.Pod {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	out := make([]nodeview.Pod, 0, len(a.known))
-	for uid, s := range a.known {
-		v := s.view
-		v.UID = uid // a Pod of which no pass has been made has no view yet
-		v.Mounts = a.withProgress(v.Mounts)
-		out = append(out, v)
+	views := a.pods.views()
+	for i := range views {
+		views[i].Mounts = a.withProgress(views[i].Mounts)
 	}
-	slices.SortFunc(out, func(x, y nodeview.Pod) int {
+	slices.SortFunc(views, func(x, y nodeview.Pod) int {
 		return slices.Compare([]string{x.Namespace, x.Name, x.UID}, []string{y.Namespace, y.Name, y.UID})
 	})
+	return views
+}
+
+// withProgress returns a copy of mounts with the current progress of each download.
+func (a *Agent) withProgress(mounts []nodeview.Mount) []nodeview.Mount {
+	out := append([]nodeview.Mount{}, mounts...)
+	for i, m := range out {
+		if fetcher, ok := a.cfg.Mounters.For(m.Kind).(delivery.Fetcher); ok && m.Progress != nil {
+			progress := *m.Progress
+			progress.Phase, progress.Bytes = fetcher.Progress(plan.Identity{Kind: m.Kind, Source: m.Source, Revision: m.Revision})
+			out[i].Progress = &progress
+		}
+	}
 	return out
 }
 
-// Describe finds out how the node is and what stands of each Pod, now. It reads the
-// mount table once and asks the claim with its bound: callers ask one at a time,
-// so that a claim that hangs costs one thread and not one for each. The kernel's
-// release is for the caller to add.
+// Describe returns the current state of the node and its Pods, except for the kernel release. It
+// reads the mount table once and probes the claim with a timeout. Callers must not call it
+// concurrently, so that a hung claim blocks only one thread.
 func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
-	pods := a.Views()
-	table, err := a.Table.List()
+	cfg, pods := a.cfg, a.Views()
+	table, err := cfg.Table.List()
 	if err != nil {
-		a.Log.Error("reading the mount table", "error", err)
+		cfg.Log.Error("reading the mount table", "error", err)
 	}
-	trees := mnt.Subtree(table, a.podsDir())
+	trees := mnt.Subtree(table, a.fs.treesPath())
 	for i := range pods {
-		at := path.Join(a.podsDir(), pods[i].UID)
-		if m, ok := mnt.FindMount(trees, at); ok && m.Point == at {
+		point := a.fs.treePath(pods[i].UID)
+		if m, ok := mnt.FindMount(trees, point); ok && m.Point == point {
 			pods[i].Tree = m.FSType
 		}
 	}
+	// The extra key keeps repeated calls from blocking more than one thread.
+	keys := append(delivery.SourceKeys(a.node.cachedTable(), cfg.ClaimPath), deadline.Key{Name: "describe:" + cfg.ClaimPath, Limit: 1})
 	return hostinfo.Gather(ctx, hostinfo.Node{
-		Table: a.Table, Mounts: table, Host: a.hostMounts(), Probe: a.pods, Root: a.Root, Kubelet: a.Kubelet, SELinux: a.Policy.SELinux,
-		Claim: a.Claim.Path, Timeout: a.Claim.Timeout, Budget: a.Budget, Keys: a.claimKeys(),
+		Table: cfg.Table, Mounts: table, Host: a.hostMounts(), Probe: a.fs.trees, Root: cfg.Root, Kubelet: cfg.Kubelet, SELinux: cfg.Policy.SELinux,
+		Claim: cfg.ClaimPath, Timeout: cfg.StorageTimeout, Budget: cfg.Budget, Keys: keys,
 	}), pods
 }
 
-// hostMounts is the node's own mount table, nil where it is this one or cannot be read.
-func (a *Agent) hostMounts() []mnt.Mount {
-	if a.HostMounts == nil {
-		return nil
-	}
-	mounts, err := a.HostMounts()
-	if err != nil {
-		a.Log.Error("reading the node's mount table", "error", err)
-		return nil
-	}
-	return mounts
-}
-
-// claimKeys are what a question to the claim that hangs is charged to: itself, so that
-// however often somebody asks it costs one thread, and the filesystem.
-func (a *Agent) claimKeys() []deadline.Key {
-	return append(a.Keys(a.Claim.Path), deadline.Key{Name: "look:" + a.Claim.Path, Limit: 1})
-}
-
-// show refreshes what /gateway and the gauges say of the Pod. answer is nil
-// where none was given in this pass.
-func (p *pass) show(phase string, answer *grant.Status) {
+// updateView updates the Pod's entry in /gateway, and the gauges. A nil status keeps the last one.
+func (r *reconciler) updateView(phase string, status *grant.Status) {
+	s := r.state
 	v := nodeview.Pod{
-		UID: p.j.UID, Namespace: p.j.Namespace, Name: p.j.Name, Phase: phase,
-		Published: p.j.Publication != nil && p.j.Publication.Record != nil,
-		Mounts:    []nodeview.Mount{}, Status: answer,
+		UID: s.ref.UID, Namespace: s.ref.Namespace, Name: s.ref.Name, Phase: phase,
+		Published: s.tree.publication != nil && s.tree.publication.Record != nil,
+		Mounts:    []nodeview.Mount{}, Held: heldViews(s.held.mounts), Status: status,
 	}
-	if p.volumeStuck {
+	if s.tree.stuck {
 		v.Leaked++
 	}
-	for _, e := range p.j.Mounts {
-		v.Mounts = append(v.Mounts, viewed(e))
-		if e.State == journal.Revoking && p.stuck[e.Target] {
+	for _, m := range s.mounts.inJournal() {
+		v.Mounts = append(v.Mounts, mountView(m.entry))
+		if m.phase == phaseStuck {
 			v.Leaked++
 		}
 	}
-	for target, w := range p.jobs {
-		if w.dead == nil {
-			v.Mounts = append(v.Mounts, onItsWay(target, w))
+	for _, m := range s.mounts.withJob() {
+		if m.phase == phaseMounting {
+			v.Mounts = append(v.Mounts, r.jobView(m.job))
 		}
 	}
-	for _, h := range p.j.Held {
-		v.Held = append(v.Held, nodeview.Held{Target: h.Target, Reason: h.Reason})
-	}
-	p.Agent.mu.Lock()
-	defer p.Agent.mu.Unlock()
-	if answer == nil {
-		v.Status = p.view.Status
-	}
-	p.view = v
-	p.count()
+	r.pods.setView(s, v)
 }
 
-// viewed is a journal's entry as others see it.
-func viewed(e journal.Entry) nodeview.Mount {
+func mountView(e journal.Entry) nodeview.Mount {
 	m := nodeview.Mount{
 		Target: e.Target, Kind: e.Identity.Kind, Source: e.Identity.Source, Mode: e.Identity.Mode, AllowExec: e.Identity.AllowExec,
 		Revision: e.Identity.Revision, Secret: e.Identity.Secret, State: string(e.State),
@@ -119,55 +108,18 @@ func viewed(e journal.Entry) nodeview.Mount {
 	return m
 }
 
-// onItsWay is a mount that is being made, as others see it.
-func onItsWay(target string, w *job) nodeview.Mount {
-	e := journal.Entry{Target: target, Identity: w.mount.Identity(), State: journal.Granting}
-	if w.mount.Delivery() != grant.DeliveryMaterialize {
-		return viewed(e)
+func (r *reconciler) jobView(j *job) nodeview.Mount {
+	m := mountView(journal.Entry{Target: j.mount.Target(), Identity: j.mount.Identity(), State: journal.Granting})
+	if r.isFetch(j) {
+		m.State, m.Progress = nodeview.StateFetching, &nodeview.Progress{Since: j.started}
 	}
-	e.State = nodeview.StateFetching
-	m := viewed(e)
-	m.Progress = &nodeview.Progress{Since: w.since}
 	return m
 }
 
-// withProgress adds how far what is being fetched has come by now.
-func (a *Agent) withProgress(mounts []nodeview.Mount) []nodeview.Mount {
-	out := append([]nodeview.Mount{}, mounts...)
-	for i, m := range out {
-		if m.Progress == nil {
-			continue
-		}
-		now := *m.Progress
-		if p := a.contents.Progress(m.Revision); p != nil {
-			now.Phase, now.Bytes = p.Phase, p.Bytes
-		}
-		out[i].Progress = &now
+func heldViews(held []journal.Held) []nodeview.Held {
+	var out []nodeview.Held
+	for _, h := range held {
+		out = append(out, nodeview.Held{Target: h.Target, Reason: h.Reason})
 	}
 	return out
 }
-
-// count sets the gauges. a.mu is held.
-func (a *Agent) count() {
-	var pods, mounts, leaked, held int
-	for _, s := range a.known {
-		if s.view.Published || len(s.view.Mounts) > 0 {
-			pods++
-		}
-		for _, m := range s.view.Mounts {
-			if m.State == string(journal.Mounted) {
-				mounts++
-			}
-		}
-		leaked += s.view.Leaked
-		held += len(s.view.Held)
-	}
-	a.Metrics.SetPods(pods)
-	a.Metrics.SetMounts(mounts)
-	a.Metrics.SetLeaked(leaked)
-	a.Metrics.SetHeld(held)
-}
-
-// Bridges is how many folders of people's own computers are mounted, and how many of them cannot be
-// reached.
-func (a *Agent) Bridges() (mounted, away int) { return a.userspace.Count(grant.KindLocalBridge) }

@@ -8,7 +8,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/node/agent"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 )
 
 func bridgeVariables() map[string]string {
@@ -29,8 +29,8 @@ func TestLocalBridgesNeedASupervisorSecretsAndARelay(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var cfg agent.Config
-	if err := s.configureProcessMounts(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
+	cfg := delivery.Config{Log: slog.New(slog.DiscardHandler)}
+	if err := s.configureProcessMounts(t.Context(), &cfg, nil, found); err != nil {
 		t.Fatal(err)
 	}
 	if !pol.EnabledKinds[grant.KindLocalBridge] || cfg.Runners[grant.KindLocalBridge] == nil || cfg.Runners[grant.KindCloudStorage] != nil {

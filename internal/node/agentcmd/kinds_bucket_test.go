@@ -20,8 +20,8 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
@@ -96,8 +96,8 @@ func TestBucketsAreServedOnlyWhereTheyAreTurnedOn(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		var cfg agent.Config
-		if err := s.configureProcessMounts(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
+		cfg := delivery.Config{Log: slog.New(slog.DiscardHandler)}
+		if err := s.configureProcessMounts(t.Context(), &cfg, nil, found); err != nil {
 			t.Fatal(err)
 		}
 		want := on == "true"
@@ -111,8 +111,8 @@ func TestTheSupervisorIsFoundByItsPodsOrByItsSocket(t *testing.T) {
 	t.Setenv("KUBERNETES_SERVICE_HOST", "10.96.0.1")
 	for where, byPods := range map[string]bool{"mounts/app=supervisor": true, filepath.Join(t.TempDir(), "supervisor.sock"): false} {
 		s := settle(t, bucketsOn(map[string]string{"supervisor": where}), nil)
-		var cfg agent.Config
-		if err := s.configureProcessMounts(t.Context(), &cfg, found, slog.New(slog.DiscardHandler)); err != nil {
+		cfg := delivery.Config{Log: slog.New(slog.DiscardHandler)}
+		if err := s.configureProcessMounts(t.Context(), &cfg, nil, found); err != nil {
 			t.Fatal(err)
 		}
 		_, _, err := cfg.Supervisor.List(t.Context())
@@ -215,7 +215,7 @@ func TestTheViewIncludesTheSupervisor(t *testing.T) {
 		},
 		"not there": {listed{err: errFound}, nodeview.Supervisor{Reason: errFound.Error()}},
 	} {
-		got := (&node{config: agent.Config{Supervisor: c.supervisor}}).supervisorView(t.Context())
+		got := (&node{supervisor: c.supervisor}).supervisorView(t.Context())
 		if got == nil || *got != c.want {
 			t.Errorf("%s: %+v", name, got)
 		}

@@ -2,7 +2,6 @@ package agentcmd
 
 import (
 	"context"
-	"log/slog"
 	"net"
 	"path/filepath"
 	"time"
@@ -22,7 +21,7 @@ const supervisorTimeout = 5 * time.Second
 
 // configureProcessMounts sets up the supervisor client and the runners, if an enabled kind needs
 // them. find is the dialer to use when --supervisor selects Pods instead of naming a socket.
-func (s settings) configureProcessMounts(ctx context.Context, cfg *agent.Config, find supervisorDial, log *slog.Logger) error {
+func (s settings) configureProcessMounts(ctx context.Context, cfg *delivery.Config, secrets agent.Secrets, find supervisorDial) error {
 	if !s.buckets.enabled && !s.bridges.enabled && s.endpoint == "" {
 		return nil
 	}
@@ -32,8 +31,8 @@ func (s settings) configureProcessMounts(ctx context.Context, cfg *agent.Config,
 	k := &supervisor.Client{Dial: find, Timeout: supervisorTimeout}
 	cfg.Supervisor = k
 	endpoint := &credentials.Endpoint{
-		Server:   &credentials.Server{Secrets: cfg.Secrets, Clock: clock.RealClock{}, Log: log, Lifetime: s.buckets.CredentialLifetime()},
-		Listener: k.Listener, Log: log, Context: ctx,
+		Server:   &credentials.Server{Secrets: secrets, Clock: clock.RealClock{}, Log: cfg.Log, Lifetime: s.buckets.CredentialLifetime()},
+		Listener: k.Listener, Log: cfg.Log, Context: ctx,
 	}
 	cfg.Runners = map[grant.Kind]delivery.Runner{}
 	if s.bridges.enabled {

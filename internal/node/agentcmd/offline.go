@@ -15,6 +15,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
@@ -38,7 +39,8 @@ func openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*ag
 	}
 	o, err := agent.OpenOffline(ctx, agent.Config{
 		Policy: plan.Policy{VolumeName: s.volume}, Root: s.root, Kubelet: s.kubelet, BootID: boot,
-		Table: &mnt.Kernel{}, Processes: procs.New(procDir), Budget: &deadline.Budget{},
+		Mounters: delivery.NewMounters(delivery.Config{Log: log}), // only to release: nothing is mounted
+		Table:    &mnt.Kernel{}, Processes: procs.New(procDir), Budget: &deadline.Budget{},
 		Metrics: telemetry.NewRecorder("", ""), Clock: clock.RealClock{}, Log: log, AuditLog: slog.New(slog.NewJSONHandler(cmd.ErrOrStderr(), nil)),
 	})
 	switch {

@@ -24,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/csi"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/kube"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/secret"
@@ -44,6 +45,7 @@ type node struct {
 	settings   settings
 	version    string
 	config     agent.Config
+	supervisor delivery.Supervisor // nil if no enabled kind needs one
 	controller *kube.Controller
 	gateway    *agent.Agent // nil if the gateway is disabled
 	volumes    *csi.Driver  // nil if the CSI driver is disabled
@@ -76,15 +78,14 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
 	group, ctx := errgroup.WithContext(ctx)
 	cfg := agent.Config{
-		Policy: pol, Root: s.root, Kubelet: s.kubelet, BootID: boot,
-		Claim: agent.Claim{Path: s.sharedRoot, Owner: s.owner, Timeout: agent.DefaultStorageTimeout},
+		Policy: pol, Root: s.root, Kubelet: s.kubelet, ClaimPath: s.sharedRoot, BootID: boot,
 		Table: &mnt.Kernel{}, Processes: procs.New(procDir), API: controller, Budget: &deadline.Budget{},
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
-		NFS:       s.nfsConfig(),
-		Checkouts: s.checkoutOpener(boot, log), CloneTimeout: s.git.Limits.Timeout,
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
 	}
-	if err := errors.Join(s.configureProcessMounts(ctx, &cfg, kube.NewSupervisor(client, s.supervisor, s.node, s.kubelet).Dial, log), s.configureEvents(ctx, &cfg, version)); err != nil {
+	sources := s.mounterConfig(boot, log)
+	dial := kube.NewSupervisor(client, s.supervisor, s.node, s.kubelet).Dial
+	if err := errors.Join(s.configureProcessMounts(ctx, &sources, cfg.Secrets, dial), s.configureEvents(ctx, &cfg, version)); err != nil {
 		return err
 	}
 	for _, hook := range hooks {
@@ -92,7 +93,9 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 			return err
 		}
 	}
-	n := &node{settings: s, version: version, config: cfg, controller: controller, startTime: time.Now()}
+	sources.Table, sources.Budget = cfg.Table, cfg.Budget // after the hooks, which may wrap them
+	cfg.Mounters = delivery.NewMounters(sources)
+	n := &node{settings: s, version: version, config: cfg, supervisor: sources.Supervisor, controller: controller, startTime: time.Now()}
 	if err := n.serveVolumes(ctx, group, recorder); err != nil {
 		return err
 	}
@@ -100,17 +103,13 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 		log.Info("starting the CSI driver alone", "version", version, "node", s.node, "endpoint", s.endpoint)
 		return errors.Join(n.listen(ctx, group, recorder), group.Wait())
 	}
-	gateway, err := agent.New(ctx, cfg)
-	switch {
-	case errors.Is(err, journal.ErrLocked):
-		return withHint(fmt.Errorf("another agent, or the recover command, is running on this node: %w", err),
-			"stop the other process, or use a separate --root")
-	case err != nil:
-		return withHint(fmt.Errorf("open the agent's state directory: %w", err), "check --root: it must be a host path that root can write to")
+	gateway, err := newAgent(ctx, cfg)
+	if err != nil {
+		return err
 	}
 	defer gateway.Close()
 	n.gateway = gateway
-	recorder.CountBridges(gateway.Bridges)
+	recorder.CountBridges(cfg.Mounters.Bridges)
 	if err := n.listen(ctx, group, recorder); err != nil {
 		return err
 	}
@@ -120,6 +119,27 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	err = group.Wait()
 	log.Info("stopped: all mounts are left in place")
 	return err
+}
+
+// mounterConfig returns the mounters' settings, except for those of configureProcessMounts.
+func (s settings) mounterConfig(bootID string, log *slog.Logger) delivery.Config {
+	return delivery.Config{
+		Log: log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: s.sharedRoot, ClaimOwner: s.owner,
+		NFS: s.nfsConfig(), Checkouts: s.checkoutOpener(bootID, log), CloneTimeout: s.git.Limits.Timeout,
+	}
+}
+
+// newAgent is agent.New with hints in its errors.
+func newAgent(ctx context.Context, cfg agent.Config) (*agent.Agent, error) {
+	a, err := agent.New(ctx, cfg)
+	switch {
+	case errors.Is(err, journal.ErrLocked):
+		return nil, withHint(fmt.Errorf("another agent, or the recover command, is running on this node: %w", err),
+			"stop the other process, or use a separate --root")
+	case err != nil:
+		return nil, withHint(fmt.Errorf("open the agent's state directory: %w", err), "check --root: it must be a host path that root can write to")
+	}
+	return a, nil
 }
 
 // connect creates the Kubernetes client.
@@ -195,7 +215,7 @@ func (n *node) listen(ctx context.Context, group *errgroup.Group, r *telemetry.R
 	if n.settings.healthPort == 0 {
 		return nil
 	}
-	exportPanics(ctx, r, n.config.Supervisor)
+	exportPanics(ctx, r, n.supervisor)
 	addr := net.JoinHostPort("", strconv.Itoa(n.settings.healthPort))
 	listener, err := net.Listen("tcp", addr)
 	if err != nil {

@@ -38,10 +38,10 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 
 // supervisorView queries the supervisor. It returns nil if the agent needs none.
 func (n *node) supervisorView(ctx context.Context) *nodeview.Supervisor {
-	if n.config.Supervisor == nil {
+	if n.supervisor == nil {
 		return nil
 	}
-	info, children, err := n.config.Supervisor.List(ctx)
+	info, children, err := n.supervisor.List(ctx)
 	if err != nil {
 		return &nodeview.Supervisor{Reason: err.Error()}
 	}

@@ -247,7 +247,9 @@ func (d *Driver) release(removed volume) {
 			return
 		}
 	}
-	d.process.Release(removed.activeMount(), false)
+	if err := d.process.Release(removed.activeMount(), false); err != nil {
+		d.Log.Warn("releasing a bridge's process", "bridge", removed.Bridge, "error", err)
+	}
 }
 
 // handleProcessExit checks whether a bridge's process has exited. If so, it unmounts the bridge's
@@ -262,7 +264,7 @@ func (d *Driver) handleProcessExit(bridge string) {
 		d.auditUnmounted(v)
 		v.ExitReason = "its process has exited"
 		if why := d.process.Health(v.Record.Dev); why != nil {
-			v.ExitReason = strings.TrimSuffix(why.Error(), ": another one is started") // only kubelet restarts a volume's process
+			v.ExitReason = strings.TrimSuffix(why.Error(), ": a new one is being started") // only kubelet restarts a volume's process
 		}
 		parent, name, err := d.openParent(v.Target)
 		if err == nil {

@@ -55,6 +55,8 @@ type Node struct {
 	Supervisor delivery.Supervisor
 	Runners    map[grant.Kind]delivery.Runner
 	Events     agent.Events
+	// Mounters replace the standard mounters of their deliveries.
+	Mounters delivery.Mounters
 	// Metrics and Budget belong to the running agent.
 	Metrics *telemetry.Recorder
 	Budget  *deadline.Budget
@@ -108,19 +110,24 @@ func (n *Node) Restart() {
 	n.StopAgent()
 	ctx, cancel := context.WithCancel(context.Background())
 	n.Metrics, n.Budget = telemetry.NewRecorder("test", "test"), &deadline.Budget{}
+	log := slog.New(slog.NewTextHandler(logWriter{n.T}, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	mounters := delivery.NewMounters(delivery.Config{
+		Table: n.AgentTable, Budget: n.Budget, Log: log, StorageTimeout: n.StorageTimeout,
+		ClaimPath: n.Claim, ClaimOwner: beneath.Owner{UID: 1000, GID: 100}, NFS: n.NFS,
+		Checkouts: n.Checkouts, CloneTimeout: 5 * time.Minute, Supervisor: n.Supervisor, Runners: n.Runners,
+	})
+	maps.Copy(mounters, n.Mounters)
 	a, err := agent.New(ctx, agent.Config{
-		Claim:  agent.Claim{Path: n.Claim, Owner: beneath.Owner{UID: 1000, GID: 100}, Timeout: n.StorageTimeout},
-		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, BootID: n.BootID,
-		Table: n.AgentTable, Processes: n.Processes, API: n.API, Budget: n.Budget, NFS: n.NFS, HostMounts: n.HostMounts, Secrets: n.Secrets, Checkouts: n.Checkouts,
-		Supervisor: n.Supervisor, Runners: n.Runners, Events: n.Events, CloneTimeout: 5 * time.Minute,
-		Metrics: n.Metrics, Clock: n.Clock, Log: slog.New(slog.NewTextHandler(logWriter{n.T}, &slog.HandlerOptions{Level: slog.LevelDebug})),
+		Policy: n.Policy, Root: n.Root, Kubelet: n.Kubelet, ClaimPath: n.Claim, BootID: n.BootID, StorageTimeout: n.StorageTimeout,
+		Mounters: mounters, Table: n.AgentTable, HostMounts: n.HostMounts, Processes: n.Processes, Budget: n.Budget,
+		API: n.API, Secrets: n.Secrets, Events: n.Events, Metrics: n.Metrics, Clock: n.Clock, Log: log,
 	})
 	if err != nil {
 		cancel()
 		n.T.Fatal(err)
 	}
 	n.Agent, n.stop = a, cancel
-	n.Metrics.CountBridges(a.Bridges)
+	n.Metrics.CountBridges(mounters.Bridges)
 	uids, err := n.Agent.Start(ctx)
 	if err != nil {
 		n.T.Fatal(err)

@@ -3,6 +3,7 @@ package delivery
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -15,6 +16,7 @@ import (
 
 // Bind is the mounter for directories on the shared claim.
 type Bind struct {
+	Defaults
 	Table mnt.Table
 	// Claim is the mount point of the shared claim on this node, or "" if there is none.
 	Claim string
@@ -22,18 +24,34 @@ type Bind struct {
 	Owner beneath.Owner
 	// Timeout is how long resolving a source on the claim may take.
 	Timeout time.Duration
-	// BudgetKeys are what threads that the claim at this path hangs are charged to.
-	BudgetKeys func(path string) []deadline.Key
 	// Budget limits the threads that are blocked on the claim.
 	Budget *deadline.Budget
+
+	// claimMounts caches the mounts of the claim and beneath it, from the last CheckNode.
+	claimMounts atomic.Pointer[[]mnt.Mount]
 }
 
 var _ Mounter = (*Bind)(nil)
 
+// Traits implements Mounter.
+func (*Bind) Traits() Traits { return Traits{WaitingFor: "the shared volume has not responded yet"} }
+
+// SourceKeys returns the budget keys for a call on a path of the claim: the path itself, so that
+// retries block no further threads, and its filesystem, so that one dead server does not affect
+// others. table must contain the claim's mounts.
+func SourceKeys(table []mnt.Mount, path string) []deadline.Key {
+	fsys, _ := mnt.FindMount(table, path)
+	return []deadline.Key{{Name: "source:" + path, Limit: 1}, mountcheck.FilesystemKey(fsys.Dev)}
+}
+
 // Mount implements Mounter. It replaces a dead mount only if the source is now on a different,
 // responsive filesystem, which means that the claim has been remounted.
 func (b *Bind) Mount(ctx context.Context, g Grant) (Mount, error) {
-	mount, err := deadline.Do(ctx, b.Budget, b.Timeout, func() (Mount, error) { return b.clone(g) }, Mount.Close, b.BudgetKeys(b.Claim+"/"+g.Source())...)
+	var mounts []mnt.Mount
+	if cached := b.claimMounts.Load(); cached != nil {
+		mounts = *cached
+	}
+	mount, err := deadline.Do(ctx, b.Budget, b.Timeout, func() (Mount, error) { return b.clone(g) }, Mount.Close, SourceKeys(mounts, b.Claim+"/"+g.Source())...)
 	if err != nil && g.Dead != nil {
 		err = errors.Join(ErrSameStorage, err)
 	}
@@ -69,8 +87,8 @@ func (b *Bind) openSource(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
 		return nil, err
 	}
 	if g.Dead != nil {
-		var place mnt.DirInfo
-		if place, err = b.Table.Stat(source); err == nil && place.Dev == g.Dead.Dev {
+		var info mnt.DirInfo
+		if info, err = b.Table.Stat(source); err == nil && info.Dev == g.Dead.Dev {
 			err = ErrSameStorage
 		}
 	}
@@ -110,8 +128,8 @@ func (b *Bind) openClaim() (*beneath.Dir, error) {
 	if err != nil {
 		return nil, errors.Join(ErrClaimMissing, err)
 	}
-	place, err := b.Table.Stat(claim)
-	if err == nil && !place.MountRoot {
+	info, err := b.Table.Stat(claim)
+	if err == nil && !info.MountRoot {
 		err = ErrClaimMissing
 	}
 	if err != nil {
@@ -121,12 +139,12 @@ func (b *Bind) openClaim() (*beneath.Dir, error) {
 	return claim, nil
 }
 
-// Usable says why nothing can be bound on this node now, nil where something can, or no
-// claim is to be there.
-func (b *Bind) Usable(ctx context.Context) error {
+// CheckNode implements Mounter. It checks that the claim, if one is configured, is mounted.
+func (b *Bind) CheckNode(ctx context.Context, table []mnt.Mount) error {
 	if b.Claim == "" {
 		return nil
 	}
+	b.claimMounts.Store(new(mnt.Subtree(table, b.Claim)))
 	_, err := deadline.Do(ctx, b.Budget, b.Timeout, func() (struct{}, error) {
 		claim, err := b.openClaim()
 		claim.Close()

@@ -8,6 +8,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
@@ -17,6 +18,7 @@ import (
 // If the server is down, calls in the sandbox block for the soft timeout and then fail with EIO;
 // the mount never turns into an empty directory. The mount works again when the server is back.
 type Filesystem struct {
+	Defaults
 	Table mnt.Table
 	NFS   NFS
 	// Timeout applies to connecting to the server, and again to mounting.
@@ -34,11 +36,19 @@ const (
 	threadsPerExport = 1
 )
 
-// ServerKeys returns the budget keys for calls into an existing mount of an export: all mounts of a
-// server hang together. New mounts have a separate budget, because mounting uses further services
-// such as the portmapper, whose failure does not affect existing mounts.
-func ServerKeys(source string) []deadline.Key {
-	export, err := parseExport(source)
+// Traits implements Mounter.
+func (*Filesystem) Traits() Traits { return Traits{WaitingFor: "the server has not responded yet"} }
+
+// Probe implements Mounter. It fetches the root's attributes from the server.
+func (*Filesystem) Probe(_ context.Context, _ Attachment, inRoot RootFunc) error {
+	return inRoot(mountcheck.Stat)
+}
+
+// BudgetKeys implements Mounter: all mounts of a server hang together. New mounts have a separate
+// budget, because mounting uses further services such as the portmapper, whose failure does not
+// affect existing mounts.
+func (*Filesystem) BudgetKeys(a Attachment) []deadline.Key {
+	export, err := parseExport(a.Identity.Source)
 	if err != nil {
 		return nil
 	}
@@ -64,7 +74,7 @@ func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
 		return Mount{}, err
 	}
 	timeout := f.Timeout // the call may outlive Mount
-	made, err := deadline.Do(ctx, f.Budget, 2*timeout,
+	detached, err := deadline.Do(ctx, f.Budget, 2*timeout,
 		func() (mnt.Detached, error) {
 			return f.NFS.mount(f.Table, export, addresses, timeout, g.ReadOnly(), g.Flags())
 		},
@@ -74,7 +84,7 @@ func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if errors.Is(err, deadline.ErrHung) {
 		err = &ServerError{Server: export.host, Reason: "accepts connections but does not respond: check that its NFS service is running", Err: err}
 	}
-	return Mount{Detached: made}, err
+	return Mount{Detached: detached}, err
 }
 
 // explainFilesystem is Explain for errors of NFS servers and Secrets; it returns "" for others. It

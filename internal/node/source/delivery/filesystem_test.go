@@ -138,32 +138,32 @@ func TestAServerIsMountedFromOnlyWhereItMayBe(t *testing.T) {
 		{nil, "127.9.9.9:/x", refused, "is the node itself"},
 		{nil, "[::1]:/x", refused, "is the node itself"},
 		{nil, "[::ffff:127.0.0.1]:/x", refused, "is the node itself"},
-		{nil, "0.0.0.0:/x", refused, "that is none"},
-		{nil, "0.1.2.3:/x", refused, "that is none"},
+		{nil, "0.0.0.0:/x", refused, "invalid address"},
+		{nil, "0.1.2.3:/x", refused, "invalid address"},
 		{nil, "169.254.169.254:/x", refused, "metadata"},
-		{nil, "[fe80::1]:/x", refused, "node's own link"},
+		{nil, "[fe80::1]:/x", refused, "link-local"},
 		{nil, "[fd00:ec2::254]:/x", refused, "metadata"},
 		{nil, "100.100.100.200:/x", refused, "metadata"},
 		{nil, "[fd20:ce::254]:/x", refused, "metadata"},
 		{nil, "[64:ff9b::7f00:1]:/x", refused, "is the node itself"},
-		{nil, "[64:ff9b:1::a9fe:a9fe]:/x", refused, "node's own link"},
+		{nil, "[64:ff9b:1::a9fe:a9fe]:/x", refused, "link-local"},
 		{nil, "[::ffff:0:7f00:1]:/x", refused, "is the node itself"},
-		{nil, "[fec0::1]:/x", refused, "node's own link"},
-		{nil, "240.0.0.1:/x", refused, "that is none"},
-		{nil, "224.0.0.1:/x", refused, "of many"},
+		{nil, "[fec0::1]:/x", refused, "link-local"},
+		{nil, "240.0.0.1:/x", refused, "invalid address"},
+		{nil, "224.0.0.1:/x", refused, "multicast"},
 		{nil, "here:/x", refused, "is the node itself"},
 		{nil, "mapped:/x", refused, "metadata"},
 		{nil, "nowhere:/x", tried, "the name does not exist"},
 		{nil, "outside:/x", tried, "cannot be reached at 203.0.113.7"},
 		{nil, "both:/x", tried, "cannot be reached at 203.0.113.7"},
 		{[]string{"127.0.0.0/8"}, "here:/x", tried, "cannot be reached at 127.0.0.1"},
-		{[]string{"127.0.0.0/8"}, "outside:/x", refused, "not among those"},
+		{[]string{"127.0.0.0/8"}, "outside:/x", refused, "not among the servers"},
 		{[]string{"here"}, "here:/x", refused, "is the node itself"},
 		{[]string{"OUTSIDE."}, "outside:/x", tried, "cannot be reached"},
-		{[]string{"outside"}, "203.0.113.7:/x", refused, "not among those"},
-		{[]string{"outside"}, "nowhere:/x", refused, "not among those"},
+		{[]string{"outside"}, "203.0.113.7:/x", refused, "not among the servers"},
+		{[]string{"outside"}, "nowhere:/x", refused, "not among the servers"},
 		{[]string{"203.0.113.7"}, "203.0.113.7:/x", tried, "cannot be reached"},
-		{[]string{"203.0.113.7"}, "203.0.113.8:/x", refused, "not among those"},
+		{[]string{"203.0.113.7"}, "203.0.113.8:/x", refused, "not among the servers"},
 	} {
 		f := filesystem(t, b, b.table, proc, c.servers...)
 		failsWith(t, b, f, c.source, c.code, c.says)
@@ -265,7 +265,7 @@ func TestAServerThatAcceptsAndNeverAnswersCostsOneThreadAnExportAndSixInAll(t *t
 			m := exported(t, "127.0.0.1:/"+export, grant.ReadWrite)
 			wg.Go(func() {
 				_, err := b.deliver(t, f, m)
-				if code, why := delivery.Explain(err); code != grant.CodeMountFailed || !strings.Contains(why, "does not answer") {
+				if code, why := delivery.Explain(err); code != grant.CodeMountFailed || !strings.Contains(why, "does not respond") {
 					t.Errorf("%s: %s %q", m.Source(), code, why)
 				}
 			})
@@ -276,7 +276,7 @@ func TestAServerThatAcceptsAndNeverAnswersCostsOneThreadAnExportAndSixInAll(t *t
 		t.Errorf("%d threads are lost", lost)
 	}
 	for _, export := range strings.Fields("a b c d e f g h") {
-		failsWith(t, b, f, "127.0.0.1:/"+export, grant.CodeMountFailed, "does not answer")
+		failsWith(t, b, f, "127.0.0.1:/"+export, grant.CodeMountFailed, "does not respond")
 	}
 	if lost := b.bind.Budget.Abandoned(); lost != 6 {
 		t.Errorf("%d threads are lost", lost)
@@ -417,13 +417,13 @@ func TestNFS3IsAskedForLastAndForNobodyWhoWrites(t *testing.T) {
 		says   string
 		asks   []string
 	}{
-		{"a writer", grant.ReadWrite, without4, "none of NFS 4.2, 4.1, 4.0 in common, and NFS 3 is for read-only grants alone, because its locks do not hold between sandboxes: grant it read-only, or turn NFS 4 on at the server", four},
+		{"a writer", grant.ReadWrite, without4, "none of NFS 4.2, 4.1, 4.0 in common, and NFS 3 is for read-only grants only, because its locks do not hold between sandboxes: grant it read-only, or turn NFS 4 on at the server", four},
 		{"a writer, and no module for 4", grant.ReadWrite, map[string]error{"4.2": noModule, "4.1": noModule, "4.0": noModule}, "none of NFS 4.2, 4.1, 4.0 in common: load the module of this node's kernel (modprobe nfsv4) (NFS: Version unavailable)", four},
 		{"neither", grant.ReadOnly, with("3", notThere), "none of NFS 4.2, 4.1, 4.0, 3 in common: turn NFS 4 on at the server", all},
 		{"no module for 3", grant.ReadOnly, with("3", noModule), "none of NFS 4.2, 4.1, 4.0 in common, and this node's kernel has no NFS 3: load its module (modprobe nfsv3), or turn NFS 4 on at the server", all},
 		{"4 is there and the export is not", grant.ReadOnly, map[string]error{"4.2": &mnt.KernelError{Step: "create", Err: unix.ENOENT}}, "has no export /srv", four[:1]},
 		{"4.1 is there and the node is not let in", grant.ReadOnly, map[string]error{"4.2": notThere, "4.1": &mnt.KernelError{Step: "create", Err: unix.EACCES}}, "does not let this node mount /srv", four[:2]},
-		{"3 has no mountd", grant.ReadOnly, with("3", &mnt.KernelError{Step: "create", Err: unix.EOPNOTSUPP}), "has only NFS 3 for this node, and no mountd that its portmapper knows: start it with version 3, or turn NFS 4 on at the server", all},
+		{"3 has no mountd", grant.ReadOnly, with("3", &mnt.KernelError{Step: "create", Err: unix.EOPNOTSUPP}), "has only NFS 3 for this node, and no mountd is registered with its portmapper: start mountd with version 3, or turn NFS 4 on at the server", all},
 		{"3 is there and the export is not", grant.ReadOnly, with("3", &mnt.KernelError{Step: "create", Err: unix.ENOENT}), "has no export /srv", all},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -456,7 +456,7 @@ func TestWhatSecretsAreRefusedByIsTheirCode(t *testing.T) {
 		says string
 	}{
 		{&secret.RefusedError{Reason: "the Secret is somebody else's"}, grant.CodeSecretRefused, "somebody else's"},
-		{fmt.Errorf("%w: https://10.0.0.1:443 refused", secret.ErrUnavailable), grant.CodeMountFailed, "the API server does not answer"},
+		{fmt.Errorf("%w: https://10.0.0.1:443 refused", secret.ErrUnavailable), grant.CodeMountFailed, "cannot be read from the API server"},
 	} {
 		if code, text := delivery.Explain(c.err); code != c.code || !strings.Contains(text, c.says) || strings.Contains(text, "10.0.0.1") {
 			t.Errorf("%v is explained as %s: %s", c.err, code, text)

@@ -83,7 +83,7 @@ func newBench(t *testing.T) *bench {
 	const bound = 5 * time.Second
 	b.bind = &delivery.Bind{
 		Table: b.table, Claim: b.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Timeout: bound,
-		BudgetKeys: func(string) []deadline.Key { return nil }, Budget: budget,
+		Budget: budget,
 	}
 	return b
 }
@@ -217,14 +217,14 @@ func TestWhatIsRefusedIsNotMadeAndSaysWhy(t *testing.T) {
 func TestNothingIsMadeWhereTheClaimIsNotMounted(t *testing.T) {
 	b := newBench(t)
 	must(t, unix.Unmount(b.claim, 0))
-	wants(t, "a bare folder", b.bind.Usable(t.Context()), delivery.ErrClaimMissing)
+	wants(t, "a bare folder", b.bind.CheckNode(t.Context(), nil), delivery.ErrClaimMissing)
 	_, err := b.deliver(t, b.bind, home(t, "users/ada"))
 	wants(t, "a home on a bare folder", err, delivery.ErrClaimMissing)
 	must(t, os.Remove(b.claim)) // it is empty
-	wants(t, "no folder", b.bind.Usable(t.Context()), delivery.ErrClaimMissing)
+	wants(t, "no folder", b.bind.CheckNode(t.Context(), nil), delivery.ErrClaimMissing)
 	must(t, os.Mkdir(b.claim, 0o755))
 	must(t, unix.Mount(filepath.Join(b.fs, "shared"), b.claim, "", unix.MS_BIND, ""))
-	must(t, b.bind.Usable(t.Context()))
+	must(t, b.bind.CheckNode(t.Context(), nil))
 }
 
 // A dead mount is made anew from another filesystem alone: the same one answers again

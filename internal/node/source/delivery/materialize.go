@@ -3,20 +3,23 @@ package delivery
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"path"
 	"sync"
+	"time"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Checkouts makes the content of git grants. *checkout.Store is one.
+// Checkouts is the node's cache of git checkouts. *checkout.Store implements it.
 type Checkouts interface {
 	Get(ctx context.Context, r checkout.Request) (*checkout.Checkout, error)
-	Release(use string)
-	Recover(uses map[string]string) (missing []string)
+	Release(consumer string)
+	Recover(keys map[string]string) (missing []string)
 	CollectGarbage(ctx context.Context) int64
 	Progress() []checkout.Progress
 	Close()
@@ -24,58 +27,88 @@ type Checkouts interface {
 
 var _ Checkouts = (*checkout.Store)(nil)
 
-// Materialize delivers kinds whose content is nowhere on the node before: a Checkouts
-// fetches it, and it is mounted when it is there. It is read-only whatever the grant
-// says, because every Pod of the node shares it. Content that nobody uses any more is
-// collected later.
+// Materialize is the mounter for content that must be fetched to the node first: git repositories.
+// Its mounts are read-only regardless of the grant, because all Pods on the node share a checkout.
 //
-// What the sandbox sees when it breaks: a local folder, which goes with the node's
-// disk. Content that somebody removes by hand is fetched again.
+// A mount is a local directory, so it fails only with the node's disk. A checkout that is deleted
+// by hand is fetched again.
 type Materialize struct {
+	Defaults
 	Table mnt.Table
+	// Open opens the store. It is nil if repositories are disabled.
+	Open func(ctx context.Context) (Checkouts, error)
+	// Timeout is the store's timeout for one checkout.
+	Timeout time.Duration
+	Log     *slog.Logger
 
-	mu         sync.Mutex
-	store      Checkouts
-	openErr    error
-	closed     bool
-	collecting sync.Mutex
+	attachments func() []Attachment // set by Start
+	opening     sync.Mutex          // held by openStore
+	collecting  sync.Mutex          // held during garbage collection
+
+	mu      sync.Mutex // guards the fields below
+	store   Checkouts
+	openErr error
+	closed  bool
 }
 
 var (
-	_ Mounter  = (*Materialize)(nil)
-	_ Releaser = (*Materialize)(nil)
+	_ Mounter = (*Materialize)(nil)
+	_ Fetcher = (*Materialize)(nil)
 )
 
-// Serve gives the delivery its store, once, or says why it has none. The contents of
-// what stands are kept; those that have gone from the disk are returned.
-func (d *Materialize) Serve(store Checkouts, fault error, attached []Attachment) (missing []string) {
-	if store != nil {
-		keys := make(map[string]string, len(attached))
-		for _, s := range attached {
-			keys[s.Key()] = checkoutKey(s.Record)
-		}
-		missing = store.Recover(keys)
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if d.closed {
-		if store != nil {
-			store.Close()
-		}
-		return nil
-	}
-	d.store, d.openErr = store, fault
-	return missing
+var errNoStore = errors.New("repositories are not enabled on this agent")
+
+// Traits implements Mounter.
+func (d *Materialize) Traits() Traits {
+	return Traits{WaitingFor: "the repository is being fetched", Slow: true, ExtraTimeout: d.Timeout}
 }
 
-// checkoutKey is the content of a mount, which its record has: a checkout lies at
-// ready/KEY/tree, and the root of a bind is where its source lies in its filesystem.
+// Start implements Mounter. It opens the store.
+func (d *Materialize) Start(ctx context.Context, host Host) {
+	d.attachments = host.Attachments
+	d.openStore(ctx)
+}
+
+// openStore opens the store, unless it is open, and registers the checkouts that are mounted. After
+// a failure, Mount returns the error and the next Resync retries.
+func (d *Materialize) openStore(ctx context.Context) {
+	if d.Open == nil || !d.opening.TryLock() {
+		return
+	}
+	defer d.opening.Unlock()
+	if store, _ := d.currentStore(); store != nil || ctx.Err() != nil {
+		return
+	}
+	store, err := d.Open(ctx)
+	if err != nil {
+		d.Log.Error("opening the checkouts", "error", err)
+		d.setStore(nil, err)
+		return
+	}
+	keys := map[string]string{}
+	for _, a := range d.attachments() {
+		keys[a.Key()] = checkoutKey(a.Record)
+	}
+	missing := store.Recover(keys)
+	if !d.setStore(store, nil) {
+		store.Close()
+	} else if len(missing) > 0 {
+		d.Log.Warn("mounted checkouts are missing from the disk", "mounts", missing)
+	}
+}
+
+// checkoutKey returns the store's key for a mounted checkout. Checkouts are at ready/KEY/tree, and
+// the root of a bind mount is the path of its source within its filesystem.
 func checkoutKey(rec mnt.Record) string { return path.Base(path.Dir(rec.Root)) }
 
-// Serving tells whether there is a store.
-func (d *Materialize) Serving() bool {
-	store, _ := d.currentStore()
-	return store != nil
+// setStore records the result of opening the store. It returns false after Close.
+func (d *Materialize) setStore(store Checkouts, err error) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.closed {
+		d.store, d.openErr = store, err
+	}
+	return !d.closed
 }
 
 func (d *Materialize) currentStore() (Checkouts, error) {
@@ -87,16 +120,14 @@ func (d *Materialize) currentStore() (Checkouts, error) {
 	return d.store, d.openErr
 }
 
-var errNoStore = errors.New("this agent keeps no checkouts")
-
-// Mount implements Maker.
+// Mount implements Mounter.
 func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 	store, err := d.currentStore()
 	if err != nil {
 		return Mount{}, &contentError{err: err}
 	}
-	use := mountKey(g.UID, g.Target())
-	request := checkout.Request{URL: g.Source(), Revision: g.Identity().Revision, Consumer: use, Pod: g.UID}
+	key := mountKey(g.UID, g.Target())
+	request := checkout.Request{URL: g.Source(), Revision: g.Identity().Revision, Consumer: key, Pod: g.UID}
 	if g.Identity().Secret != "" {
 		request.Credential = credential(g.Credential.Data)
 	}
@@ -104,20 +135,20 @@ func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if err != nil {
 		return Mount{}, &contentError{err: err}
 	}
-	made, err := d.clone(content.Path, g.Flags()|mnt.ReadOnly)
+	detached, err := d.clone(content.Path, g.Flags()|mnt.ReadOnly)
 	if err != nil {
-		store.Release(use)
+		store.Release(key)
 		return Mount{}, err
 	}
-	return Mount{Detached: made, Done: func(attached bool) {
+	return Mount{Detached: detached, Done: func(attached bool) {
 		if !attached {
-			store.Release(use)
+			store.Release(key)
 		}
 	}}, nil
 }
 
-func (d *Materialize) clone(at string, flags mnt.Flags) (mnt.Detached, error) {
-	source, err := beneath.OpenRoot(at)
+func (d *Materialize) clone(dir string, flags mnt.Flags) (mnt.Detached, error) {
+	source, err := beneath.OpenRoot(dir)
 	if err != nil {
 		return nil, err
 	}
@@ -128,31 +159,31 @@ func (d *Materialize) clone(at string, flags mnt.Flags) (mnt.Detached, error) {
 	return d.Table.Clone(source, flags)
 }
 
-// Release implements Supplier.
-func (d *Materialize) Release(s Attachment, _ bool) {
+// Release implements Mounter. The checkout stays cached until it is garbage-collected.
+func (d *Materialize) Release(a Attachment, _ bool) error {
 	if store, err := d.currentStore(); err == nil {
-		store.Release(s.Key())
-	}
-}
-
-// Progress says how far a commit has come, nil where it is not being fetched. Its id is
-// that of no other repository, or of one with the same content.
-func (d *Materialize) Progress(revision string) *checkout.Progress {
-	store, err := d.currentStore()
-	if err != nil {
-		return nil
-	}
-	for _, p := range store.Progress() {
-		if p.Revision == revision {
-			return &p
-		}
+		store.Release(a.Key())
 	}
 	return nil
 }
 
-// Collect removes contents that nobody uses, beyond what is kept for the next Pod. It
-// returns at once where it is under way.
-func (d *Materialize) Collect(ctx context.Context) {
+// Progress implements Fetcher. It matches by commit ID alone: two repositories with the same commit
+// have the same content.
+func (d *Materialize) Progress(id plan.Identity) (phase string, bytes int64) {
+	if store, err := d.currentStore(); err == nil {
+		for _, p := range store.Progress() {
+			if p.Revision == id.Revision {
+				return p.Phase, p.Bytes
+			}
+		}
+	}
+	return "", 0
+}
+
+// Resync implements Mounter. It retries opening the store and removes unused checkouts that exceed
+// the cache.
+func (d *Materialize) Resync(ctx context.Context) {
+	d.openStore(ctx)
 	store, err := d.currentStore()
 	if err != nil || !d.collecting.TryLock() {
 		return
@@ -161,7 +192,7 @@ func (d *Materialize) Collect(ctx context.Context) {
 	store.CollectGarbage(ctx)
 }
 
-// Close closes the store. Everything fetched is left.
+// Close implements Mounter. It closes the store and leaves all checkouts on disk.
 func (d *Materialize) Close() {
 	d.mu.Lock()
 	store := d.store

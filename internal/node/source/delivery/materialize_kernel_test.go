@@ -40,8 +40,8 @@ func TestAContentIsAskedForInTheNameOfItsPod(t *testing.T) {
 		t.Fatalf("%+v", p)
 	}
 	store := refusing{asked: make(chan checkout.Request, 1)}
-	d := &delivery.Materialize{Table: b.table}
-	d.Serve(store, nil, nil)
+	d := &delivery.Materialize{Table: b.table, Open: func(context.Context) (delivery.Checkouts, error) { return store, nil }}
+	d.Start(t.Context(), delivery.Host{Attachments: func() []delivery.Attachment { return nil }})
 	defer d.Close()
 	if _, err := b.deliver(t, d, p.Mounts[0]); !errors.Is(err, errRefused) {
 		t.Errorf("it says %v", err)

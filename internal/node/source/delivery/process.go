@@ -36,17 +36,23 @@ var _ Supervisor = (*supervisor.Client)(nil)
 // Runner describes how to run the FUSE process of one kind.
 type Runner interface {
 	// Prepare validates a grant and its Secret, before anything is mounted, and returns the process
-	// to run. The runner calls onCredential whenever the credential's state changes later: with nil
+	// to spec. The runner calls onCredential whenever the credential's state changes later: with nil
 	// if it is usable, otherwise with the reason.
-	Prepare(ctx context.Context, m plan.Mount, c Credential, at RunEnvironment, onCredential func(error)) (*ProcessSpec, error)
+	Prepare(ctx context.Context, m plan.Mount, c Credential, env RunEnvironment, onCredential func(error)) (*ProcessSpec, error)
 	// Resume resumes serving credentials to a process that an earlier agent started. resumeData is
 	// its ProcessSpec.ResumeData, and cleanup has the role of ProcessSpec.Cleanup.
-	Resume(ctx context.Context, resumeData []byte, ref secret.Ref, at RunEnvironment, onCredential func(error)) (cleanup func(), err error)
+	Resume(ctx context.Context, resumeData []byte, ref secret.Ref, env RunEnvironment, onCredential func(error)) (cleanup func(), err error)
 	// ExplainExit interprets the process's exit status. output is its last error message, or "".
 	ExplainExit(status int, output string) ExitResult
 }
 
-// RunEnvironment describes where a process will run.
+// OutageExplainer is implemented by a Runner that has a better message than the generic one for a
+// running process that cannot reach its server.
+type OutageExplainer interface {
+	ExplainOutage() string
+}
+
+// RunEnvironment describes where a process will spec.
 type RunEnvironment struct {
 	supervisor.Info
 	// CacheDir is a private directory that the process may write to, or "" if there is none.
@@ -79,6 +85,7 @@ type ProcessSpec struct {
 // If the process exits, the sandbox sees EIO or ENOTCONN, never an empty directory. The dead mount
 // stays until a new process has responded on a new mount, which then replaces it.
 type Process struct {
+	Defaults
 	// Owner distinguishes this mounter's processes from others at the same supervisor.
 	Owner      string
 	Table      mnt.Table
@@ -95,7 +102,7 @@ type Process struct {
 	// credential changes.
 	OnChange func(uid string)
 	// OnDataLoss is called if writes to a released mount could not be uploaded.
-	OnDataLoss func(s Attachment, why string)
+	OnDataLoss func(a Attachment, reason string)
 
 	mu        sync.Mutex
 	recovered bool // the supervisor has listed its processes
@@ -106,10 +113,12 @@ type Process struct {
 	lastUID   int
 }
 
-var (
-	_ Mounter  = (*Process)(nil)
-	_ Releaser = (*Process)(nil)
-)
+var _ Mounter = (*Process)(nil)
+
+// Traits implements Mounter.
+func (*Process) Traits() Traits {
+	return Traits{WaitingFor: "the filesystem's process is starting and has not responded yet", Slow: true, AbortsOnRelease: true}
+}
 
 // Errors of Process.
 var (
@@ -177,7 +186,7 @@ func (d *Process) Mount(ctx context.Context, g Grant) (Mount, error) {
 		if !attached {
 			d.discard(p)
 		} else if g.Dead != nil {
-			d.closeConnection(d.unregister(g.Dead.Dev, p.key), false)
+			d.forget(g.Dead.Dev, p.key)
 		}
 	}}, nil
 }
@@ -187,19 +196,19 @@ func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant)
 	if err != nil {
 		return nil, supervisorError(err)
 	}
-	at := RunEnvironment{Info: info}
+	env := RunEnvironment{Info: info}
 	cache := ""
 	if info.CacheRoot != "" {
 		cache = strings.ToLower(rand.Text())
-		at.CacheDir = info.CacheRoot + "/" + cache
+		env.CacheDir = info.CacheRoot + "/" + cache
 	}
-	run, err := runner.Prepare(ctx, g.Mount, g.Credential, at, func(err error) { d.setCredentialError(p, err) })
+	spec, err := runner.Prepare(ctx, g.Mount, g.Credential, env, func(err error) { d.setCredentialError(p, err) })
 	if err != nil {
 		return nil, err
 	}
-	p.cleanup = sync.OnceFunc(run.Cleanup)
-	defer closeAll(run.Files)
-	fs, device, err := mnt.OpenFUSE(run.Name, g.Source())
+	p.cleanup = sync.OnceFunc(spec.Cleanup)
+	defer closeAll(spec.Files)
+	fs, device, err := mnt.OpenFUSE(spec.Name, g.Source())
 	if err != nil {
 		return nil, err
 	}
@@ -209,7 +218,7 @@ func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant)
 	if err != nil {
 		return nil, err
 	}
-	if err := d.startChild(ctx, p, detached, run, device, cache); err != nil {
+	if err := d.startChild(ctx, p, detached, spec, device, cache); err != nil {
 		detached.Close()
 		return nil, err
 	}
@@ -217,29 +226,29 @@ func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant)
 }
 
 // startChild has the supervisor start the process, and passes it the mount's FUSE device.
-func (d *Process) startChild(ctx context.Context, p *process, detached mnt.Detached, run *ProcessSpec, device *os.File, cache string) error {
+func (d *Process) startChild(ctx context.Context, p *process, detached mnt.Detached, spec *ProcessSpec, device *os.File, cache string) error {
 	root, err := detached.Root()
 	if err != nil {
 		return err
 	}
-	place, err := d.Table.Stat(root)
+	info, err := d.Table.Stat(root)
 	root.Close()
 	if err != nil {
 		return err
 	}
-	conn, err := d.Table.OpenFUSEConnection(place.Dev)
+	conn, err := d.Table.OpenFUSEConnection(info.Dev)
 	if err != nil {
 		return err
 	}
-	uid := d.register(p, place.Dev, conn)
-	executable, err := os.Open(run.Executable)
+	uid := d.register(p, info.Dev, conn)
+	executable, err := os.Open(spec.Executable)
 	if err != nil {
-		return &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "the agent's image has no " + run.Executable}
+		return &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "the agent's image has no " + spec.Executable}
 	}
 	defer executable.Close()
 	_, child, pidfd, err := d.Supervisor.Start(ctx, supervisor.Start{
-		Use: p.key, Note: childNote{Owner: d.Owner, Dev: place.Dev, Runner: run.ResumeData}.encode(), Args: run.Args, Env: run.Env, UID: uid, GID: uid,
-		Memory: run.MemoryLimit, CacheName: cache, Program: executable, Files: append([]*os.File{device}, run.Files...),
+		Use: p.key, Note: childNote{Owner: d.Owner, Dev: info.Dev, Runner: spec.ResumeData}.encode(), Args: spec.Args, Env: spec.Env, UID: uid, GID: uid,
+		Memory: spec.MemoryLimit, CacheName: cache, Program: executable, Files: append([]*os.File{device}, spec.Files...),
 	})
 	if err != nil {
 		return supervisorError(err)
@@ -287,9 +296,9 @@ func (d *Process) setCredentialError(p *process, err error) {
 	if changed {
 		p.probeErr = nil // it refers to the previous credential
 	}
-	serves := d.processes[p.dev] == p
+	current := d.processes[p.dev] == p
 	d.mu.Unlock()
-	if changed && serves {
+	if changed && current {
 		d.OnChange(p.podUID)
 	}
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/fuselog"
-	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
@@ -54,26 +53,26 @@ func (d *Process) watch(p *process, id string, pidfd *os.File) {
 }
 
 // recordExit stores the result of an exit and invokes the callbacks.
-func (d *Process) recordExit(p *process, end ExitResult) {
+func (d *Process) recordExit(p *process, exit ExitResult) {
 	d.mu.Lock()
-	p.exit = &end
+	p.exit = &exit
 	delete(d.watched, p.childID)
-	serves, released := d.processes[p.dev] == p, p.released
+	current, released := d.processes[p.dev] == p, p.released
 	close(p.exited)
 	d.mu.Unlock()
 	p.cleanup()
-	if serves {
-		d.Log.Warn("a filesystem's process has exited", "use", p.key, "kind", p.kind, "why", end.Err)
+	if current {
+		d.Log.Warn("a filesystem's process has exited", "use", p.key, "kind", p.kind, "reason", exit.Err)
 		d.OnChange(p.podUID)
 	}
-	if released != nil && end.DataLoss != "" {
-		d.reportDataLoss(*released, end.DataLoss)
+	if released != nil && exit.DataLoss != "" {
+		d.reportDataLoss(*released, exit.DataLoss)
 	}
 }
 
-func (d *Process) reportDataLoss(s Attachment, why string) {
-	if s.Identity.Mode != grant.ReadOnly {
-		d.OnDataLoss(s, why)
+func (d *Process) reportDataLoss(a Attachment, reason string) {
+	if a.Identity.Mode != grant.ReadOnly {
+		d.OnDataLoss(a, reason)
 	}
 }
 
@@ -96,18 +95,18 @@ func (d *Process) fetchExit(p *process) ExitResult {
 
 // explainExit interprets an exit. The kind's Runner interprets the process's own exit codes.
 func (d *Process) explainExit(kind grant.Kind, e supervisor.Exit) ExitResult {
-	var why string
+	var reason string
 	switch runner := d.Runners[kind]; {
 	case e.OutOfMemory:
-		why = "the filesystem's process exceeded its memory limit and was killed"
+		reason = "the filesystem's process exceeded its memory limit and was killed"
 	case e.Signal != 0:
-		why = fmt.Sprintf("the filesystem's process was killed by signal %d (%s)", int(e.Signal), e.Signal)
+		reason = fmt.Sprintf("the filesystem's process was killed by signal %d (%s)", int(e.Signal), e.Signal)
 	case runner != nil:
 		return runner.ExplainExit(e.Code, lastError(e.Output))
 	default:
-		why = fmt.Sprintf("the filesystem's process exited with status %d", e.Code)
+		reason = fmt.Sprintf("the filesystem's process exited with status %d", e.Code)
 	}
-	return ExitResult{Err: &ProcessError{Code: grant.CodeMountDead, Reason: why}, DataLoss: why + ": any pending writes are lost"}
+	return ExitResult{Err: &ProcessError{Code: grant.CodeMountDead, Reason: reason}, DataLoss: reason + ": any pending writes are lost"}
 }
 
 // lastError returns the text of the last "error: " line of a process's output, or else its last
@@ -128,7 +127,7 @@ func lastError(output string) string {
 // explainStartFailure replaces the error of the first request by the reason for the process's exit,
 // if it has exited.
 func (p *process) explainStartFailure(ctx context.Context, err error) error {
-	if _, hangs := errors.AsType[*ProcessError](err); hangs {
+	if _, timedOut := errors.AsType[*ProcessError](err); timedOut {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, exitTimeout)
@@ -138,171 +137,106 @@ func (p *process) explainStartFailure(ctx context.Context, err error) error {
 	case <-ctx.Done():
 		return err
 	}
-	why := *p.exit.Err
-	if why.Code == grant.CodeMountDead { // nothing was mounted
-		why.Code = grant.CodeMountFailed
+	reason := *p.exit.Err
+	if reason.Code == grant.CodeMountDead { // nothing was mounted
+		reason.Code = grant.CodeMountFailed
 	}
-	return &why
+	return &reason
 }
 
-// Release implements Supplier: the process is told to end.
-func (d *Process) Release(s Attachment, abort bool) {
-	p := d.unregister(s.Record.Dev, s.Key())
+// Release implements Mounter. It stops the process. If the supervisor is unreachable, StopOrphans
+// does so later.
+func (d *Process) Release(a Attachment, abort bool) error {
+	p := d.unregister(a.Record.Dev, a.Key())
 	if p == nil {
-		return
+		return nil
 	}
 	d.mu.Lock()
-	p.released = &s
-	end := p.exit
+	p.released = &a
+	exit := p.exit
 	d.mu.Unlock()
-	if end != nil && end.DataLoss != "" { // its mount had gone before
-		d.reportDataLoss(s, end.DataLoss)
+	if exit != nil && exit.DataLoss != "" { // the process exited before the release
+		d.reportDataLoss(a, exit.DataLoss)
 	}
-	d.stop(p, stopGrace)
-	d.closeConnection(p, abort)
+	return errors.Join(d.stop(p, stopGrace), d.closeConnection(p, abort))
 }
 
 // unregister removes and returns the process of an unmounted filesystem, or nil. It compares the
 // key as well, because the device number may have been reused, for example after a reboot.
-func (d *Process) unregister(dev mnt.Dev, use string) *process {
+func (d *Process) unregister(dev mnt.Dev, key string) *process {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	p := d.processes[dev]
-	if p == nil || p.key != use {
+	if p == nil || p.key != key {
 		return nil
 	}
 	delete(d.processes, dev)
 	return p
 }
 
-// discard stops a process whose mount was never attached.
+// forget drops a process that has already exited.
+func (d *Process) forget(dev mnt.Dev, key string) {
+	if p := d.unregister(dev, key); p != nil {
+		_ = d.closeConnection(p, false) // only an abort can fail
+	}
+}
+
+// discard stops a process whose mount was never attached. It aborts the connection, because one of
+// the agent's own calls may be blocked on it.
 func (d *Process) discard(p *process) {
 	if p.dev != (mnt.Dev{}) {
 		d.unregister(p.dev, p.key)
 	}
-	d.stop(p, 0)
-	d.closeConnection(p, true) // a call of this agent's may hang in it
+	if err := errors.Join(d.stop(p, 0), d.closeConnection(p, true)); err != nil {
+		d.Log.Warn("discarding a filesystem's process", "use", p.key, "error", err)
+	}
 }
 
 // stop asks the supervisor to stop a process, unless it has already exited.
-func (d *Process) stop(p *process, grace time.Duration) {
+func (d *Process) stop(p *process, grace time.Duration) error {
 	d.mu.Lock()
-	id, ended := p.childID, p.exit != nil
+	id, exited := p.childID, p.exit != nil
 	d.mu.Unlock()
-	if id == "" { // it never ran
+	if id == "" { // it never started
 		p.cleanup()
-		return
+		return nil
 	}
-	if ended {
-		return
+	if exited {
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.Lifetime), exitTimeout)
 	defer cancel()
 	if err := d.Supervisor.Stop(ctx, id, grace); err != nil {
-		// Tend ends it, when the supervisor answers again.
-		d.Log.Warn("ending a filesystem's process", "use", p.key, "child", id, "error", err)
+		return fmt.Errorf("stopping the filesystem's process %s: %w", id, err)
 	}
+	return nil
 }
 
 // closeConnection closes the FUSE connection. With abort, all blocked and future calls on it fail;
 // a stopped or hung process would never complete them. A running process treats the abort as an
 // unmount and still uploads pending writes.
-func (d *Process) closeConnection(p *process, abort bool) {
-	if p == nil {
-		return
-	}
+func (d *Process) closeConnection(p *process, abort bool) error {
 	d.mu.Lock()
 	conn := p.conn
 	p.conn = nil
 	d.mu.Unlock()
 	if conn == nil {
-		return
+		return nil
 	}
 	defer conn.Close()
 	if !abort {
-		return
+		return nil
 	}
 	if err := conn.Abort(); err != nil {
-		d.Log.Warn("aborting a filesystem's connection", "use", p.key, "error", err)
-	}
-}
-
-// RecordProbe stores the result of probing the filesystem dev, for Health.
-func (d *Process) RecordProbe(dev mnt.Dev, err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if p := d.processes[dev]; p != nil {
-		p.probeErr = err
-	}
-}
-
-// IsRunning reports whether the filesystem dev has a running process that this agent watches.
-func (d *Process) IsRunning(dev mnt.Dev) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	p := d.processes[dev]
-	return p != nil && p.exit == nil && p.adopted
-}
-
-// HasExited reports whether the filesystem dev is known to have no process.
-func (d *Process) HasExited(dev mnt.Dev) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	p := d.processes[dev]
-	return d.recovered && (p == nil || p.exit != nil)
-}
-
-// Count returns the number of mounted filesystems of a kind, and how many of them cannot reach
-// their server.
-func (d *Process) Count(k grant.Kind) (attached, unreachable int) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, p := range d.processes {
-		if p.kind != k || p.released != nil {
-			continue
-		}
-		attached++
-		if p.exit != nil || p.probeErr != nil {
-			unreachable++
-		}
-	}
-	return attached, unreachable
-}
-
-// Health returns the known problem of the filesystem dev, or nil. It does no I/O. ErrNotRecovered
-// and ErrNotAdopted mean that the state is not known yet.
-func (d *Process) Health(dev mnt.Dev) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	p := d.processes[dev]
-	switch {
-	case p == nil && d.Supervisor == nil:
-		return nil
-	case p == nil && !d.recovered:
-		return ErrNotRecovered
-	case p == nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited while no agent was watching it: a new one is being started"}
-	case p.exit != nil:
-		return p.exit.Err
-	case !p.adopted:
-		return ErrNotAdopted
-	case p.credentialErr != nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "nothing new can be read or written: " + p.credentialErr.Error()}
-	case errors.Is(p.probeErr, deadline.ErrHung):
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but does not respond, so calls into the mount block: if this persists, revoke the grant and grant it again"}
-	case p.probeErr != nil && p.kind == grant.KindLocalBridge:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the computer that shares the folder cannot be reached: when it can, the folder is there again"}
-	case p.probeErr != nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but cannot reach its server: " + errorText(p.probeErr) +
-			": check that the server is running and the credential is valid; the mount then recovers automatically"}
+		return fmt.Errorf("aborting the FUSE connection: %w", err)
 	}
 	return nil
 }
 
 // explainProcess is Explain for errors of Process; it returns "" for others.
 func explainProcess(err error) (grant.Code, string) {
-	if why, ok := errors.AsType[*ProcessError](err); ok {
-		return why.Code, why.Reason
+	if reason, ok := errors.AsType[*ProcessError](err); ok {
+		return reason.Code, reason.Reason
 	}
 	switch {
 	case errors.Is(err, ErrNoSupervisor):

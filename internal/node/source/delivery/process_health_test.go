@@ -9,13 +9,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-func TestWhoHasAFolderOfAComputerIsToldThatItIsAway(t *testing.T) {
+type explainingRunner struct{ Runner }
+
+func (explainingRunner) ExplainOutage() string { return "the runner's own message" }
+
+func TestARunnerCanReplaceTheGenericMessageForAnOutage(t *testing.T) {
 	for kind, want := range map[grant.Kind]string{
-		grant.KindLocalBridge:  "the computer that shares the folder",
-		grant.KindCloudStorage: "see whether its server runs",
+		grant.KindLocalBridge:  "the runner's own message",
+		grant.KindCloudStorage: "check that the server is running",
 	} {
 		dev := mnt.Dev{Major: 1}
 		d := &Process{processes: map[mnt.Dev]*process{dev: {kind: kind, adopted: true, probeErr: syscall.ENOTCONN}}}
+		d.Runners = map[grant.Kind]Runner{grant.KindLocalBridge: explainingRunner{}}
 		if err := d.Health(dev); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v", kind, err)
 		}

@@ -5,13 +5,59 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/supervisor"
+	"github.com/datalayer/node-mounts/internal/panics"
 )
 
 // ErrNotAdopted means that a process is running but this agent has not been able to adopt it yet.
 var ErrNotAdopted = errors.New("the agent has not adopted the filesystem's process yet")
+
+const (
+	// recoverTimeout is how long Start waits for the supervisor.
+	recoverTimeout = 2 * time.Second
+	// Backoff between attempts to recover.
+	recoverMinBackoff = 500 * time.Millisecond
+	recoverMaxBackoff = 30 * time.Second
+)
+
+// Start implements Mounter. It calls Recover, and retries in the background if that fails. In the
+// meantime only Pods with process mounts have to wait.
+func (d *Process) Start(ctx context.Context, host Host) {
+	d.Lifetime, d.OnChange, d.OnDataLoss = host.Lifetime, host.Enqueue, host.ReportDataLoss
+	if d.Supervisor == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, recoverTimeout)
+	defer cancel()
+	if err := d.Recover(ctx, host.Attachments); err != nil {
+		d.Log.Warn("cannot adopt filesystem processes yet, retrying", "error", err)
+		go d.retryRecover(host, err)
+	}
+}
+
+// retryRecover calls Recover until it succeeds, and then enqueues the Pods that were waiting.
+func (d *Process) retryRecover(host Host, err error) {
+	for backoff := recoverMinBackoff; err != nil; backoff = min(2*backoff, recoverMaxBackoff) {
+		if errors.Is(err, ErrNoSupervisor) {
+			backoff = recoverMinBackoff // replacing a supervisor takes a second or two
+		}
+		select {
+		case <-host.Lifetime.Done():
+			return
+		case <-host.Clock.After(backoff):
+		}
+		err = panics.CatchAndLog(d.Log, func() error { return d.Recover(host.Lifetime, host.Attachments) })
+	}
+	for _, a := range host.Attachments() {
+		host.Enqueue(a.Pod.UID)
+	}
+}
+
+// Resync implements Mounter.
+func (d *Process) Resync(ctx context.Context) { d.StopOrphans(ctx) }
 
 // isRecovered reports whether Recover has listed the supervisor's processes.
 func (d *Process) isRecovered() bool {
@@ -33,20 +79,20 @@ func (d *Process) Recover(ctx context.Context, attached func() []Attachment) err
 	}
 	var failed error
 	found := attached()
-	for _, s := range found {
+	for _, a := range found {
 		i := slices.IndexFunc(children, func(c supervisor.Child) bool {
-			return c.Exit == nil && c.Use == s.Key() && d.servesDevice(c, s.Record.Dev)
+			return c.Exit == nil && c.Use == a.Key() && d.servesDevice(c, a.Record.Dev)
 		})
 		if i < 0 {
 			continue // it has no process
 		}
-		err := d.adopt(ctx, s, children[i], info)
+		err := d.adopt(ctx, a, children[i], info)
 		if errors.Is(err, supervisor.ErrUnavailable) {
 			return supervisorError(err) // the remaining calls would fail too
 		}
 		if err != nil {
-			d.Log.Warn("cannot adopt a filesystem's process, leaving it running", "use", s.Key(), "error", err)
-			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", ErrNotAdopted, s.Key(), err))
+			d.Log.Warn("cannot adopt a filesystem's process, leaving it running", "use", a.Key(), "error", err)
+			failed = errors.Join(failed, fmt.Errorf("%w: %s: %w", ErrNotAdopted, a.Key(), err))
 		}
 	}
 	d.mu.Lock()
@@ -57,9 +103,12 @@ func (d *Process) Recover(ctx context.Context, attached func() []Attachment) err
 	}
 	d.mu.Unlock()
 	now := attached()
-	for _, s := range found { // a concurrent Release may have found no process to stop
-		if !slices.Contains(now, s) {
-			d.Release(s, false)
+	for _, a := range found { // a concurrent Release may have found no process to stop
+		if slices.Contains(now, a) {
+			continue
+		}
+		if err := d.Release(a, false); err != nil {
+			d.Log.Warn("releasing a mount", "use", a.Key(), "error", err)
 		}
 	}
 	d.StopOrphans(ctx)
@@ -75,8 +124,8 @@ func (d *Process) servesDevice(c supervisor.Child, dev mnt.Dev) bool {
 // adopt resumes watching the process of a mount. It considers the mount dead only if the supervisor
 // reports that the process has exited. A failed request proves nothing, and restarting the process
 // because of one would break the tenant's open files.
-func (d *Process) adopt(ctx context.Context, s Attachment, c supervisor.Child, info supervisor.Info) error {
-	p := d.findOrRegister(s, c)
+func (d *Process) adopt(ctx context.Context, a Attachment, c supervisor.Child, info supervisor.Info) error {
+	p := d.findOrRegister(a, c)
 	if p.adopted {
 		return nil
 	}
@@ -86,13 +135,13 @@ func (d *Process) adopt(ctx context.Context, s Attachment, c supervisor.Child, i
 	}
 	pidfd, err := d.Supervisor.Pidfd(ctx, p.childID)
 	if errors.Is(err, supervisor.ErrExited) || errors.Is(err, supervisor.ErrUnknownChild) {
-		d.closeConnection(d.unregister(p.dev, p.key), false)
+		d.forget(p.dev, p.key)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	finish, err := runner.Resume(ctx, decodeNote(c).Runner, s.Secret, RunEnvironment{Info: info}, func(err error) { d.setCredentialError(p, err) })
+	cleanup, err := runner.Resume(ctx, decodeNote(c).Runner, a.Secret, RunEnvironment{Info: info}, func(err error) { d.setCredentialError(p, err) })
 	if err != nil {
 		pidfd.Close()
 		return err
@@ -100,12 +149,12 @@ func (d *Process) adopt(ctx context.Context, s Attachment, c supervisor.Child, i
 	d.mu.Lock()
 	released := d.processes[p.dev] != p // Release has stopped it in the meantime
 	if !released {
-		p.adopted, p.cleanup = true, finish
+		p.adopted, p.cleanup = true, cleanup
 	}
 	d.mu.Unlock()
 	if released {
 		pidfd.Close()
-		finish()
+		cleanup()
 		return nil
 	}
 	d.watch(p, p.childID, pidfd)
@@ -114,21 +163,21 @@ func (d *Process) adopt(ctx context.Context, s Attachment, c supervisor.Child, i
 }
 
 // findOrRegister returns the process of a mount, which may not be adopted yet.
-func (d *Process) findOrRegister(s Attachment, c supervisor.Child) *process {
+func (d *Process) findOrRegister(a Attachment, c supervisor.Child) *process {
 	d.mu.Lock()
-	p := d.processes[s.Record.Dev]
+	p := d.processes[a.Record.Dev]
 	d.mu.Unlock()
 	if p != nil {
 		return p
 	}
 	// The device number cannot be reused while the mount exists.
-	conn, err := d.Table.OpenFUSEConnection(s.Record.Dev)
+	conn, err := d.Table.OpenFUSEConnection(a.Record.Dev)
 	if err != nil {
-		d.Log.Warn("opening a filesystem's connection", "use", s.Key(), "error", err)
+		d.Log.Warn("opening a filesystem's connection", "use", a.Key(), "error", err)
 		conn = nil // the mount works without it
 	}
-	p = &process{key: s.Key(), podUID: s.Pod.UID, kind: s.Identity.Kind, childID: c.ID, cleanup: func() {}, exited: make(chan struct{})}
-	d.register(p, s.Record.Dev, conn)
+	p = &process{key: a.Key(), podUID: a.Pod.UID, kind: a.Identity.Kind, childID: c.ID, cleanup: func() {}, exited: make(chan struct{})}
+	d.register(p, a.Record.Dev, conn)
 	return p
 }
 

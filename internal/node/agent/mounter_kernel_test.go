@@ -16,27 +16,33 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// memory is all that a new delivery needs: it makes a mount, here an empty one in memory,
-// and leaves it to others where that is attached.
-type memory struct{ table mnt.Table }
+// memory is the smallest possible mounter: it returns an empty tmpfs.
+type memory struct {
+	delivery.Defaults
+	table mnt.Table
+}
+
+func (memory) Traits() delivery.Traits {
+	return delivery.Traits{WaitingFor: "the tmpfs is being created"}
+}
 
 func (m memory) Mount(_ context.Context, g delivery.Grant) (delivery.Mount, error) {
-	made, err := m.table.Mount(mnt.Filesystem{Type: "tmpfs", Source: g.Source(), ReadOnly: g.ReadOnly()}, g.Flags())
-	return delivery.Mount{Detached: made}, err
+	mount, err := m.table.Mount(mnt.Filesystem{Type: "tmpfs", Source: g.Source(), ReadOnly: g.ReadOnly()}, g.Flags())
+	return delivery.Mount{Detached: mount}, err
 }
 
 func TestWhatAMakerMakesIsAttachedInAPodAndWhereKubeletWantsAVolume(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.Policy.EnabledKinds[grant.KindNFS] = true
+	mounter := memory{table: n.Table}
+	n.Mounters = delivery.Mounters{grant.DeliveryFilesystem: mounter}
 	n.Restart()
-	maker := memory{n.Table}
-	n.Agent.MakeWith(grant.DeliveryFilesystem, maker)
-	asked := grant.Mount{Kind: grant.KindNFS, Source: "nas:/scratch", Target: "scratch", Mode: grant.ReadWrite}
+	desired := grant.Mount{Kind: grant.KindNFS, Source: "nas:/scratch", Target: "scratch", Mode: grant.ReadWrite}
 
 	// By the agent, in a Pod that runs.
 	p := n.RunningPod("pod")
-	p.Grant(asked)
+	p.Grant(desired)
 	p.MustReport(grant.StateReady, []string{"scratch"}, nil)
 	must(t, p.Ctr.WriteFile(in+"scratch/f", []byte("here"), 0o644))
 	p.Grant()
@@ -45,13 +51,13 @@ func TestWhatAMakerMakesIsAttachedInAPodAndWhereKubeletWantsAVolume(t *testing.T
 	// By a CSI driver, at the path that kubelet has named.
 	volume := filepath.Join(n.Kubelet, "pods/uid/volumes/kubernetes.io~csi/scratch/mount")
 	must(t, os.MkdirAll(volume, 0o750))
-	made, err := maker.Mount(t.Context(), delivery.Grant{Mount: plan.Build(grant.Set{Mounts: []grant.Mount{asked}}, n.Policy).Mounts[0]})
+	mount, err := mounter.Mount(t.Context(), delivery.Grant{Mount: plan.Build(grant.Set{Mounts: []grant.Mount{desired}}, n.Policy).Mounts[0]})
 	must(t, err)
-	defer made.Close()
+	defer mount.Close()
 	on, err := beneath.OpenRoot(volume)
 	must(t, err)
 	defer on.Close()
-	_, err = n.Table.Attach(made.Detached, on)
+	_, err = n.Table.Attach(mount.Detached, on)
 	must(t, err)
 	must(t, os.WriteFile(filepath.Join(volume, "f"), []byte("here too"), 0o644))
 	must(t, unix.Unmount(volume, unix.MNT_DETACH))

@@ -1,0 +1,196 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+const (
+	// notReadyTimeout is how long the agent waits, for example for kubelet to create the volume and
+	// start a container, before it reports NOT_READY.
+	notReadyTimeout = time.Minute
+	// Range of the polling interval during that wait.
+	minPollInterval = 50 * time.Millisecond
+	maxPollInterval = time.Second
+)
+
+// notReadyError names a step, usually kubelet's, that the agent is waiting for. It is not a failure.
+type notReadyError string
+
+func (e notReadyError) Error() string { return string(e) }
+
+// apply reconciles a live Pod that has a grant annotation, and writes its status at most once.
+func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
+	r.desired, r.problems = plan.Build(grant.Decode(*r.pod.Grant), r.cfg.Policy), problems{}
+	r.clearUndesiredFailures()
+	r.cancelUndesiredJobs(r.desired.Mounts)
+	if r.state.request.observe(r.pod, r.cfg.Clock.Now()) {
+		r.startRequest()
+	}
+	if err := r.removeInvalidTree(ctx); err != nil {
+		return r.finish(ctx, err)
+	}
+	steps := plan.Diff(r.state.record().ActualMounts(), r.desired)
+	// Revoke first: no limit or error may keep a revoked mount in the Pod.
+	revokeErr := r.revoke(ctx, steps.Revoke)
+	requeueAfter, err := r.finish(ctx, r.ensureMounts(ctx, steps))
+	return requeueAfter, errors.Join(revokeErr, err)
+}
+
+// ensureMounts mounts what is missing and verifies the result. It returns only errors that affect
+// the whole Pod; the failure of one mount is recorded in its mountState.
+func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) error {
+	refusal := r.admitSet(steps)
+	r.problems.addRefusals(refusal, r.desired.Refused)
+	if r.state.mounts.count() == 0 && (refusal != nil || len(steps.Grant) == 0) {
+		return nil
+	}
+	tree, err := r.ensureTree(ctx)
+	if err != nil {
+		return err
+	}
+	defer tree.Close()
+	if err := r.updateHealth(ctx); err != nil {
+		return err
+	}
+	if refusal == nil && r.node.cannotMount() == "" {
+		r.pollRefusedSecrets(ctx)
+		r.startJobs(steps.Grant)
+		err := r.attachResults(ctx, tree)
+		if unwritable, ok := errors.AsType[*journalError](err); ok {
+			r.problems.add(grant.WholeSet, grant.CodeMountFailed, unwritable.Error())
+		} else if err != nil {
+			return err
+		}
+		r.reportFetches()
+	}
+	return r.verify(ctx, tree)
+}
+
+// admitSet returns the reason why the Pod can get no new mounts. If there is none, it reserves the
+// new mounts against the node's limit and returns nil.
+func (r *reconciler) admitSet(steps plan.Steps) *grant.Refusal {
+	existing := r.state.mounts.count()
+	others := r.pods.reserve(r.state, existing+len(steps.Grant))
+	refusal := r.desired.SetRefusal
+	if reason := r.pod.Unsupported(r.cfg.Policy); reason != "" && len(r.desired.Mounts) > 0 {
+		refusal = &grant.Refusal{Key: grant.WholeSet, Code: grant.CodePodUnsupported, Message: reason}
+	}
+	if refusal == nil {
+		refusal = r.desired.CheckLimits(steps, others, r.cfg.Policy)
+	}
+	if fault := r.node.cannotMount(); refusal == nil && fault != "" && len(steps.Grant) > 0 {
+		refusal = &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeMountFailed, Message: fault}
+	}
+	if refusal != nil {
+		r.pods.reserve(r.state, existing)
+	}
+	return refusal
+}
+
+// finish writes the status, unless a mount is pending, and returns the result of the reconcile.
+// err is the error that affected the whole Pod, or nil.
+func (r *reconciler) finish(ctx context.Context, err error) (time.Duration, error) {
+	code, message := grant.CodeMountFailed, ""
+	var retryErr error // returned to the caller, which retries with backoff
+	notReady, _ := errors.AsType[notReadyError](err)
+	switch {
+	case err == nil:
+	case notReady != "":
+		code, message = grant.CodeNotReady, notReady.Error()
+	case ctx.Err() != nil:
+		return 0, err
+	case errors.Is(err, errTreeLost):
+		r.log.Warn("preparing the Pod's tree", "error", err)
+		return minPollInterval, nil
+	case errors.Is(err, errRelabels):
+		code, message = grant.CodePodUnsupported, err.Error()
+	case isJournalError(err):
+		message = err.Error()
+	default:
+		code, message = delivery.Explain(err)
+		retryErr = err
+		r.log.Warn("preparing the Pod's tree", "error", err)
+	}
+	r.addMountProblems()
+	defer r.auditRefusals()
+	if err == nil || notReady != "" {
+		if requeueAfter, err := r.withholdStatus(ctx, notReady); requeueAfter > 0 {
+			return requeueAfter, err
+		}
+	}
+	if message != "" {
+		r.problems.add(grant.WholeSet, code, message)
+	}
+	if err := r.writeStatus(ctx, r.state.buildStatus(r.desired.Hash, r.problems)); err != nil {
+		return 0, errors.Join(retryErr, err)
+	}
+	return r.requeueAfter(code == grant.CodeNotReady || r.problems.anyInvisible()), retryErr
+}
+
+// kubeletPollInterval returns when to check again on a Pod that is not ready for its mounts, or 0
+// once notReadyTimeout has passed. Until then the agent writes no status, because a status is a
+// result and not a progress report.
+func (r *reconciler) kubeletPollInterval() time.Duration {
+	waited := r.cfg.Clock.Since(r.state.request.since)
+	if waited >= notReadyTimeout {
+		return 0
+	}
+	if r.state.tree.publication == nil {
+		return minPollInterval // gVisor opens the volume soon after the Pod's first process starts
+	}
+	return min(max(minPollInterval, waited/4), maxPollInterval)
+}
+
+// addMountProblems adds the dead, failed, timed-out and held mounts to r.problems.
+func (r *reconciler) addMountProblems() {
+	for _, m := range r.state.mounts.all() {
+		switch f := m.failure; {
+		case m.isDead() && f != nil && f.message != m.deadReason:
+			r.problems.add(m.target, grant.CodeMountDead, m.deadReason+"; remounting failed: "+f.message)
+		case m.isDead():
+			r.problems.add(m.target, grant.CodeMountDead, m.deadReason)
+		case f != nil && f.code.Transient(): // reported only after its timeout, and then as final
+			r.problems.add(m.target, grant.CodeMountFailed, f.message)
+		case f != nil:
+			r.problems.add(m.target, f.code, f.message)
+		case m.job != nil && r.timeLeft(m.job) <= 0:
+			r.problems.add(m.target, grant.CodeMountFailed, "timed out: "+m.job.traits.WaitingFor+": the agent keeps trying")
+		}
+	}
+	for _, want := range r.desired.Mounts {
+		if !r.state.mounts.get(want.Target()).inJournal() && r.blockedByGVisorCache(want) {
+			r.problems.add(want.Target(), grant.CodeHeld,
+				"gVisor still caches this directory with other permissions: stop the processes that use it, then list its old path once (ls)")
+		}
+	}
+	r.problems.addHeld(r.state)
+}
+
+// requeueAfter returns the delay until the next retry or remount is due, or 0 if only an event can
+// change anything. poll is true while the agent waits for kubelet or a container.
+func (r *reconciler) requeueAfter(poll bool) (delay time.Duration) {
+	within := func(d time.Duration) { delay = earliest(delay, max(d, minPollInterval)) }
+	now := r.cfg.Clock.Now()
+	for _, m := range r.state.mounts.all() {
+		switch {
+		case m.job != nil: // the job enqueues the Pod
+		case m.failure != nil:
+			within(m.failure.nextAction().Sub(now))
+		case m.isDead() && r.mountStatus(m).NeedsRemount:
+			within(minRemountInterval - now.Sub(m.remountedAt))
+		}
+	}
+	if poll {
+		within(maxPollInterval)
+	}
+	if r.problems.has(grant.WholeSet) && delay == 0 {
+		return maxBackoff
+	}
+	return delay
+}

@@ -1,0 +1,149 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/audit"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/panics"
+)
+
+// mountPointMode lets the sandbox list an empty mount point, and nothing more.
+const mountPointMode = 0o555
+
+// attachAll attaches the mounts that jobs have returned, after writing all of them to the journal.
+// A mount that fails does not affect the others. The only error is a *journalError, and then
+// nothing was attached.
+func (r *reconciler) attachAll(ctx context.Context, tree *beneath.Dir, results []jobResult) error {
+	mounts := &r.state.mounts
+	var ready []jobResult
+	anyNew := false
+	for _, res := range results {
+		m := mounts.get(res.job.mount.Target())
+		switch {
+		case errors.Is(res.err, delivery.ErrSameStorage):
+			m.abort() // not a failure: the dead mount waits for its storage
+		case res.err != nil:
+			r.recordFailure(m, res, res.err)
+		case m.phase == phaseRemounting:
+			ready = append(ready, res)
+		default:
+			m.beginAttach(mounts.nextOrder(), r.cfg.Clock.Now())
+			ready, anyNew = append(ready, res), true
+		}
+	}
+	if len(ready) == 0 {
+		return nil
+	}
+	if err := r.save(); err != nil {
+		for _, res := range ready {
+			res.done(false)
+			mounts.get(res.job.mount.Target()).abort()
+		}
+		if !anyNew {
+			return nil // the status still reports the mounts as dead
+		}
+		r.pods.reserve(r.state, mounts.count())
+		return err
+	}
+	for _, res := range ready {
+		r.attachOne(ctx, tree, mounts.get(res.job.mount.Target()), res)
+	}
+	r.trySave()
+	return nil
+}
+
+// attachOne attaches one mount and records the outcome.
+func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountState, res jobResult) {
+	want, isRemount := res.job.mount, m.phase == phaseRemounting
+	var rec mnt.Record
+	err := panics.CatchAndLog(r.log, func() (err error) {
+		if isRemount {
+			rec, err = r.swap(ctx, tree, m.target, res)
+		} else {
+			rec, err = r.attach(tree, m.target, res)
+		}
+		if flags := (delivery.Grant{Mount: want}).Flags(); err == nil && rec.Flags&flags != flags {
+			err = fmt.Errorf("the mount has the flags %s, but the grant requires %s", rec.Flags, flags)
+		}
+		return err
+	}, "target", m.target)
+	if err != nil {
+		r.recordFailure(m, res, err)
+		if !isRemount {
+			r.undoAttach(ctx, tree, m)
+		}
+		return
+	}
+	rec.Note = res.Note
+	old := m.entry
+	m.attached(rec, r.cfg.Clock.Now())
+	r.audit(audit.Mount, m.entry, "")
+	r.cfg.Metrics.Granted(want.Kind(), res.took)
+	r.log.Info("granted", "target", m.target, "kind", want.Kind(), "flags", rec.Flags.String(), "took", res.took, "remount", isRemount)
+	switch {
+	case !isRemount:
+	case res.job.traits.AbortsOnRelease:
+		r.auditUnmounted(old)
+	default:
+		r.recordHeld(ctx, []journal.Held{{Target: old.Target, Entry: old, Record: *res.job.replaces}})
+	}
+}
+
+// attach creates the mount point and attaches the mount. The mount point is not created any earlier,
+// so that the sandbox does not see an empty directory while the job runs.
+func (r *reconciler) attach(tree *beneath.Dir, target string, res jobResult) (rec mnt.Record, err error) {
+	defer func() { res.done(err == nil) }()
+	for _, other := range r.state.mounts.targets() {
+		if other != target && grant.Overlap(other, target) {
+			return mnt.Record{}, fmt.Errorf("%w: %s is not unmounted yet", delivery.ErrTargetOccupied, other)
+		}
+	}
+	if err := tree.Mkdir(target, mountPointMode); err != nil {
+		return mnt.Record{}, err
+	}
+	point, err := tree.OpenTarget(target)
+	if errors.Is(err, beneath.ErrEscapes) || errors.Is(err, unix.ENOTDIR) {
+		return mnt.Record{}, errors.Join(delivery.ErrTargetOccupied, err)
+	}
+	if err != nil {
+		return mnt.Record{}, err
+	}
+	defer point.Close()
+	return r.cfg.Table.Attach(res.Detached, point)
+}
+
+// swap replaces a dead mount. The call may hang on that mount and outlive the reconcile, so it opens
+// the tree again and releases res itself.
+func (r *reconciler) swap(ctx context.Context, tree *beneath.Dir, target string, res jobResult) (mnt.Record, error) {
+	uid := r.state.ref.UID
+	return deadline.Do(ctx, r.cfg.Budget, localTimeout, func() (mnt.Record, error) {
+		tree, err := r.fs.trees.Open(uid)
+		if err != nil {
+			res.done(false)
+			return mnt.Record{}, err
+		}
+		defer tree.Close()
+		rec, err := r.cfg.Table.Swap(res.Detached, tree, target)
+		res.done(err == nil)
+		return rec, err
+	}, nil, mountKey(tree, target))
+}
+
+// undoAttach removes what a failed attach has left. If that fails too, the next reconcile revokes it.
+func (r *reconciler) undoAttach(ctx context.Context, tree *beneath.Dir, m *mountState) {
+	if err := r.fs.unmount(ctx, tree, m.target, false); err != nil {
+		r.log.Error("undoing a failed grant", "target", m.target, "error", err)
+		return
+	}
+	m.unmounted()
+}

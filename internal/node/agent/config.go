@@ -1,0 +1,145 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"path/filepath"
+	"time"
+
+	"k8s.io/utils/clock"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+// Errors that an API returns.
+var (
+	// ErrConflict means that the Pod's resource version has changed. The agent retries.
+	ErrConflict = errors.New("the Pod has changed since it was read")
+	// ErrPodNotFound means that no Pod with this UID exists.
+	ErrPodNotFound = errors.New("the Pod no longer exists")
+	// ErrForbidden means that the agent may not read Pods in the Pod's namespace.
+	ErrForbidden = errors.New("the agent has no Role in the Pod's namespace")
+)
+
+// API is the agent's view of Kubernetes.
+type API interface {
+	// Pod returns a Pod of this node from the watch cache.
+	Pod(uid string) (plan.Pod, bool)
+	// LivePod gets the Pod from the API server. The agent calls it before it releases a Pod that is
+	// missing from the cache, because a stale cache must not cost a running Pod its mounts.
+	LivePod(ctx context.Context, ref plan.Ref) (plan.Pod, bool, error)
+	// WriteStatus sets the ready annotation, or removes it if ready is nil. It returns ErrConflict
+	// if pod is outdated, and ErrPodNotFound if it has been deleted.
+	WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error
+	// Enqueue requests a reconcile of the Pod.
+	Enqueue(uid string)
+}
+
+// Processes finds and inspects the processes of Pods. *procs.Finder implements it.
+type Processes interface {
+	List(uid string) ([]procs.Process, error)
+	HasProcesses(uid string) (bool, error)
+	ListCached(uid string) []procs.Process
+	HasContainerLabel(p procs.Process) (bool, error)
+	Mounts(p procs.Process) ([]mnt.Mount, error)
+	FindUses(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, visible map[int]bool) ([]procs.Use, error)
+	WaitPodExit(ctx context.Context, uid string) error
+}
+
+// Secrets reads the Secrets that grants name. *secret.Reader implements it.
+type Secrets interface {
+	Read(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
+}
+
+// Metrics records the agent's metrics. *telemetry.Recorder implements it.
+type Metrics interface {
+	Granted(kind grant.Kind, took time.Duration)
+	Failed(code grant.Code)
+	Revoked()
+	Released()
+	Leaked()
+	Ready(took time.Duration)
+	SetPods(n int)
+	SetMounts(n int)
+	SetLeaked(n int)
+	SetHeld(n int)
+}
+
+// Journal stores a record for each Pod. *journal.Store implements it.
+type Journal interface {
+	Load() ([]journal.Pod, error)
+	Read() ([]journal.Pod, error)
+	Save(p *journal.Pod) error
+	CheckWritable() error
+	Remove(uid string) error
+	SetPIDNamespace(namespace string) error
+	PIDNamespace() (string, error)
+	Close()
+}
+
+// Config holds the agent's settings and dependencies.
+type Config struct {
+	Policy plan.Policy
+	// Root is the agent's directory for trees and the journal. Kubelet is kubelet's root directory.
+	Root, Kubelet string
+	// ClaimPath is the mount point of the shared claim, or "" if there is none. Only Describe uses it.
+	ClaimPath string
+	// BootID identifies the current boot of the node. Mounts recorded under another one are gone.
+	BootID string
+	// StorageTimeout is how long a mount may take to respond to a probe; 0 selects the default.
+	StorageTimeout time.Duration
+
+	// Mounters create the mounts. The agent starts and closes them.
+	Mounters delivery.Mounters
+	Table    mnt.Table
+	// HostMounts reads the node's mount table. It is nil if that is the agent's own table, or is
+	// not accessible.
+	HostMounts func() ([]mnt.Mount, error)
+	Processes  Processes
+	// Budget limits the threads that are blocked in system calls.
+	Budget *deadline.Budget
+	// Journal defaults to a journal.Store in Root.
+	Journal Journal
+
+	API API
+	// Secrets is required if Policy.Credentials is set.
+	Secrets Secrets
+	// Events defaults to NoEvents.
+	Events Events
+
+	Metrics Metrics
+	Clock   clock.Clock
+	Log     *slog.Logger
+	// AuditLog receives the audit trail. It defaults to Log.
+	AuditLog *slog.Logger
+}
+
+func (c *Config) journalDir() string { return filepath.Join(c.Root, "journal") }
+
+// Defaults of a node's configuration.
+const (
+	DefaultMaxPerPod      = 32
+	DefaultMaxPerNode     = 512
+	DefaultStorageTimeout = 5 * time.Second
+)
+
+// DefaultPolicy returns the policy of an unconfigured node, which enables the kinds on the shared claim.
+func DefaultPolicy(node string) plan.Policy {
+	pol := plan.Policy{
+		Node: node, MaxPerPod: DefaultMaxPerPod, MaxPerNode: DefaultMaxPerNode,
+		VolumeName: grant.DefaultVolumeName, SandboxedRuntimes: grant.DefaultSandboxedRuntimes(),
+		EnabledKinds: make(map[grant.Kind]bool),
+	}
+	for _, k := range grant.Kinds() {
+		pol.EnabledKinds[k.Kind] = k.OnClaim()
+	}
+	return pol
+}

@@ -1,0 +1,91 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+// Default backoff of a failing mount. Watch events do not shorten it, because every status write
+// causes one.
+const (
+	minBackoff = 500 * time.Millisecond
+	maxBackoff = 30 * time.Second
+)
+
+// failure describes the last failed attempt at a mount, and when to retry.
+type failure struct {
+	identity plan.Identity
+	code     grant.Code
+	message  string
+	count    int       // consecutive failures
+	since    time.Time // time of the first of them
+	retryAt  time.Time
+	// refusedSecret is the Secret that caused the failure, and pollSecretAt is when to check whether
+	// it has changed. Both are zero if the failure had another cause.
+	refusedSecret secret.Data
+	pollSecretAt  time.Time
+}
+
+// nextAction returns when the failure next needs a reconcile.
+func (f *failure) nextAction() time.Time {
+	if !f.pollSecretAt.IsZero() && f.pollSecretAt.Before(f.retryAt) {
+		return f.pollSecretAt
+	}
+	return f.retryAt
+}
+
+// recordFailure ends the attempt res at the mount m with err, and schedules the retry.
+func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {
+	now := r.cfg.Clock.Now()
+	f := failure{identity: res.job.mount.Identity(), count: 1, since: now}
+	if last := m.failure; last != nil {
+		f.count, f.since = last.count+1, last.since
+	}
+	f.code, f.message = delivery.Explain(err)
+	f.retryAt = now.Add(cmp.Or(delivery.Backoff(err, f.count), min(minBackoff<<min(f.count-1, 10), maxBackoff)))
+	if f.code == grant.CodeSecretRefused && f.identity.Secret != "" {
+		f.refusedSecret, f.pollSecretAt = res.secret, now // it may have been fixed during the attempt
+	}
+	m.fail(f)
+	r.log.Warn("grant failed", "target", m.target, "kind", f.identity.Kind, "code", f.code, "attempt", f.count, "error", err)
+}
+
+// clearUndesiredFailures forgets the failures of mounts that are no longer desired.
+func (r *reconciler) clearUndesiredFailures() {
+	for _, m := range r.state.mounts.withFailure() {
+		if !containsMount(r.desired.Mounts, m.target, m.failure.identity) {
+			m.clearFailure()
+		}
+	}
+}
+
+// pollRefusedSecrets ends the backoff of each mount whose refused Secret has changed, so that a
+// user who has fixed the Secret does not have to wait.
+func (r *reconciler) pollRefusedSecrets(ctx context.Context) {
+	now := r.cfg.Clock.Now()
+	for _, m := range r.state.mounts.withFailure() {
+		f := m.failure
+		if f.pollSecretAt.IsZero() || now.Before(f.pollSecretAt) || !m.inBackoff(now) {
+			continue
+		}
+		f.pollSecretAt = now.Add(secret.PollInterval)
+		data, err := r.cfg.Secrets.Read(ctx, r.state.secretRef(f.identity))
+		if !errors.Is(err, secret.ErrUnavailable) && (err != nil || !data.Equal(f.refusedSecret)) {
+			f.retryAt = now
+		}
+	}
+}
+
+// resetBackoffs makes every failed mount due for a retry.
+func (s *podState) resetBackoffs() {
+	for _, m := range s.mounts.withFailure() {
+		m.failure.retryAt = time.Time{}
+	}
+}

@@ -1,0 +1,87 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/panics"
+)
+
+// updateHealth updates the phase of every attached mount from its mounter's Status. In the Pod's
+// first reconcile it also probes the mounts; later probes are left to Resync.
+func (r *reconciler) updateHealth(ctx context.Context) error {
+	if !r.state.probed {
+		r.state.probed = true
+		r.probeAll(ctx)
+	}
+	attached := r.state.mounts.attached()
+	for _, m := range attached {
+		m.allowRemount()
+	}
+	for _, m := range attached {
+		status := r.mountStatus(m)
+		if status.Unknown && r.cfg.Clock.Since(r.state.request.since) < notReadyTimeout {
+			return notReadyError(status.Err.Error())
+		}
+		if status.Monitored {
+			setHealth(m, status.Err)
+		}
+	}
+	return nil
+}
+
+// mountStatus returns what the mounter knows about an attached mount.
+func (r *reconciler) mountStatus(m *mountState) delivery.Status {
+	return r.mounter(m.entry.Identity).Status(r.state.attachment(m.entry))
+}
+
+func setHealth(m *mountState, err error) {
+	if err == nil {
+		m.markHealthy()
+		return
+	}
+	_, reason := delivery.Explain(err)
+	m.markDead(reason)
+}
+
+// probeAll probes the storage of every attached mount. Dead mounts stay in place: an I/O error shows
+// the user that something is wrong, and an empty directory would not. The probes run in parallel, so
+// they take one timeout, or two if many wait for the budget of a shared storage. A mount that could
+// not be probed keeps its phase.
+func (r *reconciler) probeAll(ctx context.Context) {
+	tree, err := r.fs.trees.Open(r.state.ref.UID)
+	if err != nil {
+		return
+	}
+	defer tree.Close()
+	var probes sync.WaitGroup
+	for _, m := range r.state.mounts.attached() {
+		probes.Go(func() { // each goroutine modifies only its own m
+			err := panics.CatchAndLog(r.log, func() error { return r.probe(ctx, tree, m.entry) }, "target", m.target)
+			if skipped := errors.Is(err, deadline.ErrQueueTimeout) || err != nil && ctx.Err() != nil; !skipped {
+				setHealth(m, err)
+			}
+		})
+	}
+	probes.Wait()
+}
+
+func (r *reconciler) probe(ctx context.Context, tree *beneath.Dir, e journal.Entry) error {
+	return r.mounter(e.Identity).Probe(ctx, r.state.attachment(e), func(check func(root *beneath.Dir) error) error {
+		_, err := r.fs.inspect(ctx, tree, e.Target, r.budgetKeys(e), check)
+		return err
+	})
+}
+
+// budgetKeys identifies the storage that a mount shares with others.
+func (r *reconciler) budgetKeys(e journal.Entry) []deadline.Key {
+	if e.Record == nil {
+		return nil
+	}
+	return r.mounter(e.Identity).BudgetKeys(r.state.attachment(e))
+}

@@ -1,0 +1,261 @@
+package agent
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/panics"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+const (
+	// slowJobWait is how long a reconcile waits for the job of a slow mounter. Content that is
+	// already on the node then needs no second reconcile.
+	slowJobWait = 50 * time.Millisecond
+	// fastJobWait is how long it waits for other jobs, whose calls have their own timeouts.
+	fastJobWait = 10 * time.Second
+	// minRemountInterval is the minimum time between two replacements of a dead mount.
+	minRemountInterval = time.Second
+)
+
+// job is one call of Mounter.Mount. It runs in a goroutine so that a slow mount blocks neither the
+// Pod's other mounts nor the work queue. A reconcile takes its result and attaches it. A canceled
+// job releases its result itself.
+type job struct {
+	mount    plan.Mount
+	traits   delivery.Traits
+	replaces *mnt.Record // the dead mount, or nil
+	started  time.Time
+	cancel   context.CancelFunc
+	// fetchReported is true once an Event has announced the download.
+	fetchReported bool
+	// background is true once no reconcile waits for the job. It then enqueues the Pod when it finishes.
+	background atomic.Bool
+
+	finished chan struct{}  // closed when the result is ready
+	result   chan jobResult // unbuffered; the receiver must call done
+	exited   chan struct{}  // closed when the goroutine has exited
+}
+
+// jobResult is the result of a job.
+type jobResult struct {
+	delivery.Mount
+	job    *job
+	secret secret.Data // the content of the grant's Secret during this attempt
+	took   time.Duration
+	err    error
+}
+
+// done reports to the mounter whether the mount was attached, and closes it.
+func (res jobResult) done(attached bool) {
+	if res.err != nil {
+		return
+	}
+	if res.Done != nil {
+		res.Done(attached)
+	}
+	res.Close()
+}
+
+// jobRunner runs the jobs of all Pods.
+type jobRunner struct {
+	cfg      *Config
+	lifetime context.Context //nolint:containedctx // the agent's lifetime: jobs outlive a reconcile
+	running  sync.WaitGroup
+}
+
+// start starts a job that mounts want at the target m of the Pod s. It requires s.mu.
+func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
+	ctx, cancel := context.WithCancel(jr.lifetime)
+	j := &job{
+		mount: want, traits: jr.cfg.Mounters.For(want.Kind()).Traits(), replaces: m.entry.Record,
+		started: jr.cfg.Clock.Now(), cancel: cancel,
+		finished: make(chan struct{}), result: make(chan jobResult), exited: make(chan struct{}),
+	}
+	uid, ref, previous := s.ref.UID, s.secretRef(want.Identity()), m.canceledJob
+	m.startJob(j)
+	jr.running.Go(func() {
+		defer close(j.exited)
+		defer cancel()
+		if previous != nil {
+			<-previous // two jobs for one target would release each other's resources
+		}
+		res := jr.run(ctx, j, uid, ref)
+		close(j.finished)
+		select {
+		case s.jobFinished <- struct{}{}:
+		default: // a wakeup is already pending
+		}
+		if j.background.Load() {
+			jr.cfg.API.Enqueue(uid)
+		}
+		select {
+		case j.result <- res:
+		case <-ctx.Done():
+			res.done(false)
+		}
+	})
+}
+
+// run reads the grant's Secret and calls the mounter. It reads the Secret even if the kind does not
+// use one, so that naming a forbidden Secret never appears to work.
+func (jr *jobRunner) run(ctx context.Context, j *job, uid string, ref secret.Ref) jobResult {
+	started, res := jr.cfg.Clock.Now(), jobResult{job: j}
+	g := delivery.Grant{Mount: j.mount, UID: uid, Dead: j.replaces}
+	res.err = panics.CatchAndLog(jr.cfg.Log, func() (err error) {
+		if ref.Name != "" {
+			res.secret, err = jr.cfg.Secrets.Read(ctx, ref)
+			g.Credential = delivery.Credential{Ref: ref, Data: res.secret}
+		}
+		if err == nil {
+			res.Mount, err = jr.cfg.Mounters.For(g.Kind()).Mount(ctx, g)
+		}
+		return err
+	}, "uid", uid, "target", g.Target())
+	res.took = jr.cfg.Clock.Since(started)
+	return res
+}
+
+// startJobs starts a job for each missing or dead mount that is due.
+func (r *reconciler) startJobs(missing []plan.Mount) {
+	for _, want := range missing {
+		if m := r.state.mounts.get(want.Target()); r.mountIsDue(m, want) {
+			r.jobs.start(r.state, m, want)
+		}
+	}
+	for _, want := range r.desired.Mounts {
+		if m := r.state.mounts.get(want.Target()); r.remountIsDue(m, want) {
+			r.jobs.start(r.state, m, want)
+		}
+	}
+}
+
+// mountIsDue reports whether to attempt a missing mount now.
+func (r *reconciler) mountIsDue(m *mountState, want plan.Mount) bool {
+	targetIsFree := m.phase == phaseUnmounted || m.phase == phaseFailed
+	return targetIsFree && !m.inBackoff(r.cfg.Clock.Now()) && !r.blockedByGVisorCache(want)
+}
+
+// remountIsDue reports whether to attempt replacing a dead mount now.
+func (r *reconciler) remountIsDue(m *mountState, want plan.Mount) bool {
+	if m.phase != phaseDead || m.entry.Identity != want.Identity() {
+		return false
+	}
+	now, status := r.cfg.Clock.Now(), r.mountStatus(m)
+	recoversByItself := status.Monitored && !status.NeedsRemount
+	justRemounted := now.Sub(m.remountedAt) < minRemountInterval
+	return !m.justDied && !recoversByItself && !justRemounted && !m.inBackoff(now)
+}
+
+// blockedByGVisorCache reports whether gVisor still has files of want's source open through a held
+// mount with other flags. gVisor identifies files by device and inode, and would keep using the old
+// mount's permissions.
+func (r *reconciler) blockedByGVisorCache(want plan.Mount) bool {
+	flags := delivery.Grant{Mount: want}.Flags()
+	conflicts := func(h journal.Held) bool {
+		source := h.Entry.Identity.Source
+		sameFiles := grant.Overlap(source, want.Source()) || source == "" && h.Target == want.Target()
+		return sameFiles && (h.Record.Flags^flags)&(mnt.ReadOnly|mnt.NoExec) != 0
+	}
+	return slices.ContainsFunc(r.state.held.mounts, conflicts) &&
+		slices.ContainsFunc(r.cfg.Processes.ListCached(r.state.ref.UID), func(p procs.Process) bool { return p.Gofer })
+}
+
+// attachResults attaches the result of each job as it finishes. It returns when all remaining jobs
+// have taken long enough to be moved to the background.
+func (r *reconciler) attachResults(ctx context.Context, tree *beneath.Dir) error {
+	slowTimer, fastTimer := time.NewTimer(slowJobWait), time.NewTimer(fastJobWait)
+	defer slowTimer.Stop()
+	defer fastTimer.Stop()
+	for {
+		// Take results before checking for foreground jobs: a job that finished just before it was
+		// moved to the background does not enqueue the Pod.
+		if results := r.takeResults(); len(results) > 0 {
+			if err := r.attachAll(ctx, tree, results); err != nil {
+				return err
+			}
+			continue
+		}
+		running := r.state.mounts.withJob()
+		if !slices.ContainsFunc(running, func(m *mountState) bool { return !m.job.background.Load() }) {
+			return ctx.Err()
+		}
+		select {
+		case <-r.state.jobFinished:
+		case <-slowTimer.C:
+			for _, m := range running {
+				if m.job.traits.Slow {
+					m.job.background.Store(true)
+				}
+			}
+		case <-fastTimer.C:
+			for _, m := range running {
+				m.job.background.Store(true)
+			}
+		}
+	}
+}
+
+// takeResults returns the results of the finished jobs, sorted by target.
+func (r *reconciler) takeResults() []jobResult {
+	var results []jobResult
+	for _, m := range r.state.mounts.withJob() {
+		select {
+		case <-m.job.finished:
+		default:
+			continue
+		}
+		select {
+		case res := <-m.job.result:
+			results = append(results, res)
+		case <-m.job.exited: // the agent is stopping
+			m.abort()
+		}
+	}
+	slices.SortFunc(results, func(a, b jobResult) int { return cmp.Compare(a.job.mount.Target(), b.job.mount.Target()) })
+	return results
+}
+
+// cancelUndesiredJobs cancels every job whose mount is not among desired.
+func (r *reconciler) cancelUndesiredJobs(desired []plan.Mount) {
+	for _, m := range r.state.mounts.withJob() {
+		if want := m.job.mount; !containsMount(desired, m.target, want.Identity()) {
+			m.cancelJob()
+			r.log.Info("canceled a mount that is no longer desired", "target", m.target, "kind", want.Kind())
+		}
+	}
+}
+
+func containsMount(mounts []plan.Mount, target string, id plan.Identity) bool {
+	return slices.ContainsFunc(mounts, func(m plan.Mount) bool { return m.Target() == target && m.Identity() == id })
+}
+
+// isFetch reports whether the job downloads content.
+func (r *reconciler) isFetch(j *job) bool {
+	_, ok := r.mounter(j.mount.Identity()).(delivery.Fetcher)
+	return ok
+}
+
+// reportFetches emits one Event for each running download. The status reports its result.
+func (r *reconciler) reportFetches() {
+	for _, m := range r.state.mounts.withJob() {
+		if j := m.job; !j.fetchReported && r.isFetch(j) {
+			j.fetchReported = true
+			id := j.mount.Identity()
+			r.cfg.Events.Event(r.pod, false, ReasonFetching, fmt.Sprintf("%s: fetching %s at %s", m.target, id.Source, id.Revision))
+			r.log.Info("fetching", "target", m.target, "source", id.Source, "revision", id.Revision)
+		}
+	}
+}

@@ -1,0 +1,174 @@
+package agent
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+// podState is all that the agent knows about one Pod. mu guards every field except those of
+// podSummary, and is held for a whole reconcile.
+type podState struct {
+	mu  sync.Mutex
+	ref plan.Ref
+
+	mounts      mountSet
+	tree        treeState
+	held        heldState
+	request     requestState
+	termination terminationState
+	journal     journalState
+
+	// jobFinished wakes a reconcile that waits for the Pod's jobs.
+	jobFinished chan struct{}
+	// probed is true once this agent has probed the mounts that it adopted.
+	probed bool
+	// lastReconcile is the value of Agent.reconciles after the Pod's last reconcile.
+	lastReconcile int64
+
+	summary podSummary
+}
+
+// treeState describes the Pod's tree. The first three fields are those of journal.Pod.
+type treeState struct {
+	mount, publication *journal.TreeMount
+	staleDevices       []mnt.Dev
+	// stuck is true if the Pod has no processes left but its publication cannot be unmounted.
+	stuck bool
+}
+
+// heldState lists the revoked mounts that a process of the Pod can still access.
+type heldState struct {
+	mounts []journal.Held
+	// searchTook is the duration of the last search for those processes.
+	searchTook time.Duration
+}
+
+// terminationState tracks a terminating Pod.
+type terminationState struct {
+	since    time.Time // when this agent first saw the Pod terminating
+	watching bool      // a goroutine is waiting for the Pod's processes to exit
+}
+
+// journalState holds the remaining fields of journal.Pod.
+type journalState struct {
+	bootID, node string
+	dirty        bool // the last write failed
+}
+
+func newPodState(uid, bootID string) *podState {
+	return &podState{ref: plan.Ref{UID: uid}, journal: journalState{bootID: bootID}, jobFinished: make(chan struct{}, 1)}
+}
+
+// record returns the Pod's journal record.
+func (s *podState) record() *journal.Pod {
+	j := &journal.Pod{
+		BootID: s.journal.bootID, Node: s.journal.node, UID: s.ref.UID, Namespace: s.ref.Namespace, Name: s.ref.Name,
+		Tree: s.tree.mount, Publication: s.tree.publication, StaleDevices: s.tree.staleDevices, Held: s.held.mounts,
+	}
+	for _, m := range s.mounts.inJournal() {
+		j.Mounts = append(j.Mounts, m.entry)
+	}
+	return j
+}
+
+// restore is the inverse of record.
+func (s *podState) restore(j *journal.Pod) {
+	s.ref, s.journal.bootID, s.journal.node = j.Ref(), j.BootID, j.Node
+	s.tree.mount, s.tree.publication, s.tree.staleDevices = j.Tree, j.Publication, j.StaleDevices
+	s.held.mounts = j.Held
+	for _, m := range s.mounts.inJournal() {
+		if j.Find(m.target) == nil {
+			m.lost()
+		}
+	}
+	for _, e := range j.Mounts {
+		s.mounts.get(e.Target).adopt(e, s.mounts.nextOrder())
+	}
+}
+
+// attachment describes a mount to its mounter. e.Record must not be nil.
+func (s *podState) attachment(e journal.Entry) delivery.Attachment {
+	return delivery.Attachment{Pod: s.ref, Target: e.Target, Identity: e.Identity, Record: *e.Record, Secret: s.secretRef(e.Identity)}
+}
+
+// secretRef returns the Secret that a grant names. Its Name is "" if the grant names none.
+func (s *podState) secretRef(id plan.Identity) secret.Ref {
+	return secret.Ref{Namespace: s.ref.Namespace, PodUID: s.ref.UID, PodName: s.ref.Name, Name: id.Secret}
+}
+
+// mountSet holds the state of each target of a Pod. The zero value is empty.
+type mountSet struct {
+	byTarget  map[string]*mountState
+	lastOrder int
+}
+
+// get returns the state of a target. An unknown target starts in phaseUnmounted.
+func (s *mountSet) get(target string) *mountState {
+	m := s.byTarget[target]
+	if m == nil {
+		if s.byTarget == nil {
+			s.byTarget = map[string]*mountState{}
+		}
+		m = &mountState{target: target}
+		s.byTarget[target] = m
+	}
+	return m
+}
+
+// nextOrder returns the position for a new journal entry.
+func (s *mountSet) nextOrder() int {
+	s.lastOrder++
+	return s.lastOrder
+}
+
+// filter returns the states that match, in the order of the journal and then by target.
+func (s *mountSet) filter(match func(*mountState) bool) []*mountState {
+	var out []*mountState
+	for _, m := range s.byTarget {
+		if match(m) {
+			out = append(out, m)
+		}
+	}
+	slices.SortFunc(out, func(a, b *mountState) int {
+		return cmp.Or(cmp.Compare(a.order, b.order), cmp.Compare(a.target, b.target))
+	})
+	return out
+}
+
+func (s *mountSet) all() []*mountState       { return s.filter(func(*mountState) bool { return true }) }
+func (s *mountSet) inJournal() []*mountState { return s.filter((*mountState).inJournal) }
+func (s *mountSet) attached() []*mountState  { return s.filter((*mountState).isAttached) }
+
+func (s *mountSet) withJob() []*mountState {
+	return s.filter(func(m *mountState) bool { return m.job != nil })
+}
+
+func (s *mountSet) withFailure() []*mountState {
+	return s.filter(func(m *mountState) bool { return m.failure != nil })
+}
+
+// count returns the number of journal entries, which is what the limits on mounts apply to.
+func (s *mountSet) count() int { return len(s.inJournal()) }
+
+// targets returns the targets of all journal entries.
+func (s *mountSet) targets() []string {
+	var out []string
+	for _, m := range s.inJournal() {
+		out = append(out, m.target)
+	}
+	return out
+}
+
+// prune drops the states that hold no information.
+func (s *mountSet) prune() {
+	maps.DeleteFunc(s.byTarget, func(_ string, m *mountState) bool { return m.isEmpty() })
+}

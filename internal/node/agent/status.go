@@ -1,0 +1,161 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// problems collects the failures for one status, keyed like grant.Status.Failed: by target, or by
+// grant.WholeSet.
+type problems map[string]problem
+
+type problem struct {
+	code    grant.Code
+	message string
+	// invisible is true if the target is mounted on the node but a container does not see it.
+	invisible bool
+}
+
+func (p problems) has(key string) bool {
+	_, ok := p[key]
+	return ok
+}
+
+// add records a problem, unless the key already has one.
+func (p problems) add(key string, code grant.Code, message string) {
+	if !p.has(key) {
+		p[key] = problem{code: code, message: message}
+	}
+}
+
+// addInvisible records that a container does not see the mount at target.
+func (p problems) addInvisible(target, message string) {
+	p.add(target, grant.CodeMountFailed, message)
+	entry := p[target]
+	entry.invisible = true
+	p[target] = entry
+}
+
+func (p problems) anyInvisible() bool {
+	for _, entry := range p {
+		if entry.invisible {
+			return true
+		}
+	}
+	return false
+}
+
+// addRefusals records the refusal of the whole set, which may be nil, and those of its entries.
+func (p problems) addRefusals(set *grant.Refusal, entries []grant.Refusal) {
+	if set != nil {
+		p.add(grant.WholeSet, set.Code, set.Message)
+	}
+	for _, r := range entries {
+		p.add(r.Key, r.Code, r.Message)
+	}
+}
+
+// unmountFailedReason completes the sentence "the mount was revoked, but ...".
+const unmountFailedReason = "the unmount failed: the agent keeps retrying"
+
+// addHeld records the revoked mounts that the Pod can still access.
+func (p problems) addHeld(s *podState) {
+	for _, h := range s.held.mounts {
+		if !h.IsRegranted(s.mounts.get(h.Target).entry) {
+			p.add(h.Target, grant.CodeHeld, "revoked, but "+h.Reason)
+		}
+	}
+	for _, m := range s.mounts.filter((*mountState).isRevoked) {
+		p.add(m.target, grant.CodeHeld, "revoked, but "+unmountFailedReason)
+	}
+}
+
+// buildStatus returns the status for the set with this hash.
+func (s *podState) buildStatus(hash string, found problems) grant.Status {
+	st := grant.Status{Hash: hash, Mounted: []string{}, Failed: map[string]grant.Code{}, Messages: map[string]string{}}
+	for _, m := range s.mounts.attached() {
+		if found[m.target].invisible {
+			continue
+		}
+		st.Mounted = append(st.Mounted, m.target)
+		if note := m.entry.Record.Note; note != "" {
+			st.Messages[m.target] = note
+		}
+	}
+	slices.Sort(st.Mounted)
+	anySuccess := len(st.Mounted) > 0
+	for key, p := range found {
+		st.Failed[key], st.Messages[key] = p.code, p.message
+		anySuccess = anySuccess || p.code == grant.CodeHeld // a held mount was mounted successfully
+	}
+	switch {
+	case len(found) == 0:
+		st.State = grant.StateReady
+	case found.has(grant.WholeSet) || !anySuccess:
+		st.State = grant.StateFailed
+	default:
+		st.State = grant.StateDegraded
+	}
+	return st
+}
+
+// writeStatus writes st to the Pod's ready annotation, unless that already has the same value.
+func (r *reconciler) writeStatus(ctx context.Context, st grant.Status) error {
+	r.updateView(viewServed, new(st))
+	old, reported := statusFor(r.pod.Ready, st.Hash)
+	if len(st.Mounted) > 0 {
+		st.Containers = r.pod.Containers
+		// While no container runs, a stale status must stay stale: the node may be shutting down.
+		if reported && old.Containers != nil && (!old.IsStale(st.Containers) || slices.Contains(st.Containers, grant.NoContainer)) {
+			st.Containers = old.Containers
+		}
+	}
+	value := st.Encode()
+	if r.pod.Ready != nil && *r.pod.Ready == value {
+		return nil
+	}
+	err := r.cfg.API.WriteStatus(ctx, r.pod, &value)
+	switch {
+	case errors.Is(err, ErrPodNotFound):
+		return nil // the deletion event triggers the release
+	case err != nil:
+		return err
+	}
+	request := &r.state.request
+	request.statusVersion = r.pod.ResourceVersion
+	if old.Containers = st.Containers; reported && old.Encode() == value { // only a container has restarted
+		return nil
+	}
+	r.emitStatusEvent(st)
+	for _, code := range st.Failed {
+		r.cfg.Metrics.Failed(code)
+	}
+	if st.State == grant.StateReady && !request.measured {
+		r.cfg.Metrics.Ready(r.cfg.Clock.Since(request.since))
+	}
+	r.log.Info("wrote status", "hash", st.Hash, "state", st.State, "mounted", len(st.Mounted), "failed", st.Failed)
+	return nil
+}
+
+// removeStatus removes the Pod's ready annotation.
+func (r *reconciler) removeStatus(ctx context.Context) error {
+	if r.pod.Ready == nil {
+		return nil
+	}
+	if err := r.cfg.API.WriteStatus(ctx, r.pod, nil); err != nil && !errors.Is(err, ErrPodNotFound) {
+		return err
+	}
+	return nil
+}
+
+// statusFor decodes the ready annotation, and reports whether it is a status for this hash.
+func statusFor(ready *string, hash string) (st grant.Status, ok bool) {
+	if ready == nil {
+		return st, false
+	}
+	st, err := grant.DecodeStatus(*ready)
+	return st, err == nil && st.Hash == hash
+}

@@ -1,0 +1,123 @@
+package agent
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// verify checks that every running container with the volume has every attached mount in its own
+// mount table, once per container start. Propagation is not assumed, because a mount that exists on
+// the node but is invisible in the sandbox would fail silently.
+//
+// verify returns a notReadyError if it cannot check a new mount yet. A mount that was verified once
+// stays verified while the containers restart.
+func (r *reconciler) verify(ctx context.Context, tree *beneath.Dir) error {
+	attached := r.state.mounts.attached()
+	unverifiable := func(reason string) error {
+		if slices.ContainsFunc(attached, func(m *mountState) bool { return !m.entry.Verified }) {
+			return notReadyError(reason)
+		}
+		return nil
+	}
+	unchecked := uncheckedContainers(r.pod.VolumeMounts, attached)
+	if len(unchecked) == 0 {
+		return unverifiable(noContainerRunning)
+	}
+	views, err := r.readViews(unchecked)
+	if errors.Is(err, mountcheck.ErrUnknown) {
+		return unverifiable("the container's processes are not visible (the agent needs hostPID)")
+	}
+	if err != nil {
+		return unverifiable(fmt.Sprintf("the container's mounts cannot be read: %v", err))
+	}
+	for _, m := range attached {
+		if slices.ContainsFunc(views, func(v mountcheck.View) bool { return !v.HasMount(m.target, *m.entry.Record) }) {
+			m.updateRecord(r.currentRecord(ctx, tree, m.entry)) // the source may have been renamed
+		}
+	}
+	r.compareViews(views, attached)
+	return nil
+}
+
+const noContainerRunning = "no container that mounts the volume is running"
+
+// uncheckedContainers returns the running containers that have not been seen to have every one of
+// the mounts. It also makes the mounts forget containers that no longer run.
+func uncheckedContainers(containers []plan.VolumeMount, mounts []*mountState) []plan.VolumeMount {
+	var ids []string
+	var unchecked []plan.VolumeMount
+	for _, c := range containers {
+		ids = append(ids, c.ContainerID)
+		if c.ContainerID != "" && c.HostToContainer && slices.ContainsFunc(mounts, func(m *mountState) bool { return !m.seenBy[c.ContainerID] }) {
+			unchecked = append(unchecked, c)
+		}
+	}
+	for _, m := range mounts {
+		m.retainSeen(ids)
+	}
+	return unchecked
+}
+
+// readViews reads the containers' mount tables. It tries the cached processes first, because
+// listing processes costs more than all the rest of a reconcile.
+func (r *reconciler) readViews(containers []plan.VolumeMount) ([]mountcheck.View, error) {
+	finder, uid := r.cfg.Processes, r.state.ref.UID
+	views, err := mountcheck.ReadViews(finder, containers, finder.ListCached(uid))
+	if err == nil && len(views) == len(containers) {
+		return views, nil
+	}
+	ps, err := finder.List(uid)
+	if err != nil && !errors.Is(err, procs.ErrIncomplete) {
+		return nil, err
+	}
+	return mountcheck.ReadViews(finder, containers, ps)
+}
+
+// currentRecord returns e.Record with the current path of the mount's source directory.
+func (r *reconciler) currentRecord(ctx context.Context, tree *beneath.Dir, e journal.Entry) mnt.Record {
+	info, _ := r.fs.inspect(ctx, tree, e.Target, r.budgetKeys(e), nil) // after an error, info matches no record
+	return e.Record.WithCurrentRoot(info)
+}
+
+// compareViews marks each mount as seen by each container, or records that it is invisible.
+func (r *reconciler) compareViews(views []mountcheck.View, mounts []*mountState) {
+	changed := false
+	for _, v := range views {
+		for _, m := range mounts {
+			switch id := v.Use.ContainerID; {
+			case m.seenBy[id]:
+			case v.HasMount(m.target, *m.entry.Record):
+				changed = changed || !m.entry.Verified
+				m.markSeen(id)
+			default:
+				r.problems.addInvisible(m.target,
+					fmt.Sprintf("the mount exists on the node but container %q does not see it: %s", v.Use.Container, r.explainInvisible(v)))
+			}
+		}
+	}
+	if changed {
+		r.trySave()
+	}
+}
+
+// explainInvisible returns the likely reason why a container does not see a mount, with a remedy.
+func (r *reconciler) explainInvisible(v mountcheck.View) string {
+	switch {
+	case !v.Gofer:
+		return "mountPropagation must be HostToContainer and kubelet's directory shared"
+	case !slices.ContainsFunc(v.Mounts, func(m mnt.Mount) bool { return m.Point == v.Use.Path }):
+		return fmt.Sprintf("gVisor does not share the volume with the node: create the Pod with the annotation %s: \"true\", and do not set overlay2 or file-access-mounts for runsc",
+			grant.GVisorForceSharedAnnotation(r.cfg.Policy.VolumeName))
+	}
+	return "gVisor opened the volume before the agent had prepared it: restart the container, or use another Pod"
+}

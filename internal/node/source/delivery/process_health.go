@@ -1,0 +1,111 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+)
+
+// Probe implements Mounter. It calls statfs, which a running process forwards to its server.
+func (d *Process) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error {
+	if d.IsRunning(a.Record.Dev) {
+		err := inRoot(mountcheck.Statfs)
+		if err != nil && ctx.Err() != nil {
+			return err // the probe was canceled, so it has no result
+		}
+		d.RecordProbe(a.Record.Dev, err)
+	}
+	return d.Health(a.Record.Dev)
+}
+
+// Status implements Mounter. A mount needs replacing only after its process has exited; a running
+// process reconnects by itself.
+func (d *Process) Status(a Attachment) Status {
+	err := d.Health(a.Record.Dev)
+	return Status{
+		Monitored:    true,
+		Err:          err,
+		Unknown:      errors.Is(err, ErrNotRecovered) || errors.Is(err, ErrNotAdopted),
+		NeedsRemount: d.HasExited(a.Record.Dev),
+	}
+}
+
+// BudgetKeys implements Mounter. Each mount has its own process, so mounts hang independently.
+func (*Process) BudgetKeys(Attachment) []deadline.Key { return nil }
+
+// RecordProbe stores the result of probing the filesystem dev, for Health.
+func (d *Process) RecordProbe(dev mnt.Dev, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if p := d.processes[dev]; p != nil {
+		p.probeErr = err
+	}
+}
+
+// IsRunning reports whether the filesystem dev has a running process that this agent watches.
+func (d *Process) IsRunning(dev mnt.Dev) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	p := d.processes[dev]
+	return p != nil && p.exit == nil && p.adopted
+}
+
+// HasExited reports whether the filesystem dev is known to have no process.
+func (d *Process) HasExited(dev mnt.Dev) bool {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	p := d.processes[dev]
+	return d.recovered && (p == nil || p.exit != nil)
+}
+
+// Count returns the number of mounted filesystems of a kind, and how many of them cannot reach
+// their server.
+func (d *Process) Count(k grant.Kind) (mounted, unreachable int) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, p := range d.processes {
+		if p.kind != k || p.released != nil {
+			continue
+		}
+		mounted++
+		if p.exit != nil || p.probeErr != nil {
+			unreachable++
+		}
+	}
+	return mounted, unreachable
+}
+
+// Health returns the known problem of the filesystem dev, or nil. It does no I/O. ErrNotRecovered
+// and ErrNotAdopted mean that the state is not known yet.
+func (d *Process) Health(dev mnt.Dev) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	p := d.processes[dev]
+	switch {
+	case p == nil && d.Supervisor == nil:
+		return nil
+	case p == nil && !d.recovered:
+		return ErrNotRecovered
+	case p == nil:
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited while no agent was watching it: a new one is being started"}
+	case p.exit != nil:
+		return p.exit.Err
+	case !p.adopted:
+		return ErrNotAdopted
+	case p.credentialErr != nil:
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "nothing new can be read or written: " + p.credentialErr.Error()}
+	case errors.Is(p.probeErr, deadline.ErrHung):
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but does not respond, so calls into the mount block: if this persists, revoke the grant and grant it again"}
+	case p.probeErr != nil:
+		if runner, ok := d.Runners[p.kind].(OutageExplainer); ok {
+			return &ProcessError{Code: grant.CodeMountDead, Reason: runner.ExplainOutage()}
+		}
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process is running but cannot reach its server: " + errorText(p.probeErr) +
+			": check that the server is running and the credential is valid; the mount then recovers automatically"}
+	}
+	return nil
+}
