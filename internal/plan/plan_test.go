@@ -61,7 +61,7 @@ func TestEveryKindIsServedOrRefusedByItsDelivery(t *testing.T) {
 	wantRefused(t, plan.Build(set(grant.Mount{Kind: "smb", Source: "s", Target: "t"}), policy()), grant.CodeUnsupportedKind)
 }
 
-func TestWhatIsSwitchedOffSaysHowItIsTurnedOn(t *testing.T) {
+func TestTheRefusalOfADisabledKindExplainsHowToEnableIt(t *testing.T) {
 	readers, elsewhere := policy(), policy()
 	readers.Credentials, elsewhere.ReleaseNamespace = true, "mounts"
 	for name, c := range map[string]struct {
@@ -107,7 +107,7 @@ func TestASecretIsRefusedOnAnAgentThatMayNotReadSecretsAndOnlyAfterTheKind(t *te
 	}
 }
 
-func TestAGitMountIsReadOnlyWhateverTheGrantSays(t *testing.T) {
+func TestAGitMountIsReadOnlyRegardlessOfTheMode(t *testing.T) {
 	pol := policy()
 	pol.EnabledKinds[grant.KindGit] = true
 	p := plan.Build(set(grant.Mount{Kind: grant.KindGit, Source: "s", Target: "t", Mode: grant.ReadWrite}), pol)
@@ -116,7 +116,7 @@ func TestAGitMountIsReadOnlyWhateverTheGrantSays(t *testing.T) {
 	}
 }
 
-func TestAnythingInTheIdentityMakesAGrantAnother(t *testing.T) {
+func TestAnyChangeOfIdentityRemountsAGrant(t *testing.T) {
 	base := grant.Mount{Kind: grant.KindFiles, Source: "a", Target: "t", Mode: grant.ReadWrite, AllowExec: true}
 	was := actualMount(plan.Build(set(base), policy()), true)
 	if s := plan.Diff(was, plan.Build(set(base), policy())); len(s.Revoke)+len(s.Grant) != 0 || len(s.Keep) != 1 {
@@ -143,7 +143,7 @@ func TestAnythingInTheIdentityMakesAGrantAnother(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoLongerAskedIsRevokedAlsoWhenItsEntryIsRefused(t *testing.T) {
+func TestAMountIsRevokedEvenIfItsNewEntryIsRefused(t *testing.T) {
 	was := actualMount(plan.Build(set(grant.Mount{Source: "a", Target: "t"}, grant.Mount{Source: "b", Target: "u"}), policy()), true)
 	refused := grant.Set{Hash: "h", Refused: []grant.Refusal{{Key: "t", Code: grant.CodeInvalidGrant}}}
 	s := plan.Diff(was, plan.Build(refused, policy()))
@@ -152,7 +152,7 @@ func TestWhatIsNoLongerAskedIsRevokedAlsoWhenItsEntryIsRefused(t *testing.T) {
 	}
 }
 
-func TestAnUnreadableAnnotationLeavesWhatStandsAndGrantsNothing(t *testing.T) {
+func TestAnUnreadableAnnotationKeepsExistingMountsAndGrantsNothing(t *testing.T) {
 	was := actualMount(plan.Build(set(grant.Mount{Source: "a", Target: "t"}), policy()), true)
 	p := plan.Build(grant.Set{Invalid: &grant.Refusal{Key: grant.WholeSet, Code: grant.CodeInvalidGrant}}, policy())
 	if s := plan.Diff(was, p); len(s.Revoke)+len(s.Grant) != 0 {
@@ -164,7 +164,7 @@ func TestAnUnreadableAnnotationLeavesWhatStandsAndGrantsNothing(t *testing.T) {
 	}
 }
 
-func TestAnInterruptedGrantIsRevokedBeforeItIsMadeAgain(t *testing.T) {
+func TestAnInterruptedGrantIsRevokedBeforeItIsMountedAgain(t *testing.T) {
 	p := plan.Build(set(grant.Mount{Source: "a", Target: "t"}), policy())
 	s := plan.Diff(actualMount(p, false), p)
 	if !slices.Equal(s.Revoke, []string{"t"}) || !slices.Equal(targets(s.Grant), []string{"t"}) {
@@ -172,7 +172,7 @@ func TestAnInterruptedGrantIsRevokedBeforeItIsMadeAgain(t *testing.T) {
 	}
 }
 
-func TestCapsRefuseTheNewSetAndNeverTheRevocation(t *testing.T) {
+func TestLimitsRefuseTheNewSetAndNeverTheRevocation(t *testing.T) {
 	many := func(n int) plan.Plan {
 		var mounts []grant.Mount
 		for i := range n {
@@ -202,7 +202,7 @@ func TestCapsRefuseTheNewSetAndNeverTheRevocation(t *testing.T) {
 	}
 }
 
-func TestAPodThatCannotReceiveMountsIsToldWhy(t *testing.T) {
+func TestAnUnsupportedPodHasAReason(t *testing.T) {
 	good := plan.Pod{HostUsers: true, Volume: &plan.Volume{Memory: true}, VolumeMounts: []plan.VolumeMount{{Container: "c", HostToContainer: true}}}
 	if reason := good.Unsupported(policy()); reason != "" {
 		t.Fatalf("a good Pod: %s", reason)

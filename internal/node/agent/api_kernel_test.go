@@ -23,7 +23,7 @@ func undisturbed(t testing.TB, n *agenttest.Node, p *agenttest.Pod, before map[s
 	}
 }
 
-func TestAWatchThatIsBehindReleasesNothing(t *testing.T) {
+func TestAStaleWatchCacheReleasesNothing(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	before := ids(t, n, p)
@@ -70,7 +70,7 @@ func TestAPodThatTheAPIHasOnAnotherNodeIsReleasedHere(t *testing.T) {
 	}
 }
 
-func TestAnAnswerThatCouldNotBeWrittenIsWrittenOnceTheAPIIsBack(t *testing.T) {
+func TestAStatusThatCouldNotBeWrittenIsWrittenOnceTheAPIIsBack(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
@@ -92,7 +92,7 @@ func TestAnAnswerThatCouldNotBeWrittenIsWrittenOnceTheAPIIsBack(t *testing.T) {
 	}
 }
 
-func TestASetThatWasReplacedMeanwhileNeverGetsTheOldAnswer(t *testing.T) {
+func TestAReplacedSetNeverGetsTheOldStatus(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
@@ -107,7 +107,7 @@ func TestASetThatWasReplacedMeanwhileNeverGetsTheOldAnswer(t *testing.T) {
 	}
 }
 
-func TestAPodThatWasCreatedAgainNeverGetsTheOldAnswer(t *testing.T) {
+func TestARecreatedPodNeverGetsTheOldStatus(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p, q := n.RunningPod("pod"), n.RunningPod("again")
@@ -129,7 +129,7 @@ func TestAPodThatWasCreatedAgainNeverGetsTheOldAnswer(t *testing.T) {
 	}
 }
 
-func TestAnAnswerThatWasDeletedOrForgedIsWrittenAgainAndChangesNothing(t *testing.T) {
+func TestADeletedOrForgedStatusIsRewrittenAndChangesNoMount(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	before := ids(t, n, p)
@@ -183,7 +183,7 @@ func TestAPodWithoutAGrantIsNeverTouched(t *testing.T) {
 	}
 }
 
-func TestAPodOfAnotherNodeIsNoneOfOurs(t *testing.T) {
+func TestAPodOnAnotherNodeIsIgnored(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
@@ -195,7 +195,7 @@ func TestAPodOfAnotherNodeIsNoneOfOurs(t *testing.T) {
 	}
 }
 
-func TestAnUnreadableAnnotationKeepsWhatStands(t *testing.T) {
+func TestAnUnreadableAnnotationKeepsExistingMounts(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	before := ids(t, n, p)

@@ -7,7 +7,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
-func TestFoldersInFoldersOfTheirOwnComeAndGo(t *testing.T) {
+func TestNestedTargetsAreMountedAndUnmounted(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")

@@ -9,7 +9,7 @@ import (
 )
 
 // A cgroup is inherited: no fork leads out of it, and no namespace.
-func TestAForkedChildHoldsAGrantAfterItsParentHasEnded(t *testing.T) {
+func TestAForkedChildHoldsAGrantAfterItsParentHasExited(t *testing.T) {
 	t.Parallel()
 	for _, what := range []string{forkOnce, forkApart} {
 		t.Run(what, func(t *testing.T) {
@@ -22,7 +22,7 @@ func TestAForkedChildHoldsAGrantAfterItsParentHasEnded(t *testing.T) {
 
 // The kernel knew that it was in use and nobody could be seen to use it: no look
 // can take that back while the Pod's processes run.
-func TestWhatTheKernelCallsBusyForNobodyToBeSeenIsHeldUntilThePodsProcessesHaveEnded(t *testing.T) {
+func TestABusyMountWithoutAVisibleHolderIsHeldUntilThePodsProcessesExit(t *testing.T) {
 	t.Parallel()
 	for _, what := range []string{parkInSocket, parkInRing} {
 		t.Run(what, func(t *testing.T) {
@@ -61,7 +61,7 @@ func TestARevokedGrantWithAFilesystemBeneathItsSourceIsNotHeld(t *testing.T) {
 }
 
 // Not parallel: it measures what the whole process allocates.
-func TestAPodWithThousandsOfMountsCostsLittleAndIsAnsweredRightlyOnceTheyHaveGone(t *testing.T) {
+func TestAPodWithThousandsOfMountsIsCheapAndGetsACorrectStatusOnceTheyAreGone(t *testing.T) {
 	n, p := granted(t)
 	other := n.RunningPod("other")
 	other.Grant(home("h/u1", "u1"))

@@ -113,7 +113,7 @@ func TestAFullDiskKeepsNoMountInASandbox(t *testing.T) {
 	fresh.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
-func TestAnAgentThatStartsOnAFullDiskTakesAwayWhatIsNotAsked(t *testing.T) {
+func TestAnAgentThatStartsOnAFullDiskUnmountsRevokedGrants(t *testing.T) {
 	t.Parallel()
 	n, dir := smallDisk(t)
 	p, q := n.RunningPod("pod"), n.RunningPod("gone")
@@ -146,7 +146,7 @@ func TestAnAgentThatStartsOnAFullDiskTakesAwayWhatIsNotAsked(t *testing.T) {
 	}
 }
 
-func TestADeadGrantThatCannotBeMadeAnewStaysInItsPlace(t *testing.T) {
+func TestADeadMountThatCannotBeReplacedStaysMounted(t *testing.T) {
 	t.Parallel()
 	n, dir := smallDisk(t)
 	n.StorageTimeout = shortBound

@@ -137,7 +137,7 @@ func (s *stall) hold(r *http.Request) {
 
 func (s *stall) let() { s.once.Do(func() { close(s.release) }) }
 
-func TestARepositoryAppearsInARunningPodReadOnlyWhateverTheGrantSays(t *testing.T) {
+func TestARepositoryAppearsInARunningPodReadOnlyRegardlessOfTheMode(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
 	p := n.RunningPod("pod")
@@ -161,7 +161,7 @@ func TestARepositoryAppearsInARunningPodReadOnlyWhateverTheGrantSays(t *testing.
 	}
 }
 
-func TestACheckoutThatNobodyUsesIsCollectedAndOneInUseIsNot(t *testing.T) {
+func TestOnlyUnusedCheckoutsAreCollected(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
 	n.limits.IdleBytes = 0
@@ -188,7 +188,7 @@ func TestACheckoutThatNobodyUsesIsCollectedAndOneInUseIsNot(t *testing.T) {
 	}
 }
 
-func TestACheckoutWhoseMountSomebodyElseTookAwayIsCollectedToo(t *testing.T) {
+func TestACheckoutThatWasUnmountedExternallyIsCollected(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
 	n.limits.IdleBytes = 0
@@ -219,7 +219,7 @@ func TestARestartedAgentKeepsTheMountAndFetchesNothing(t *testing.T) {
 	}
 }
 
-func TestTenPodsThatAskAtOnceCostOneClone(t *testing.T) {
+func TestTenConcurrentGrantsCostOneClone(t *testing.T) {
 	t.Parallel()
 	held := newStall()
 	n := newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: held.hold})
@@ -243,7 +243,7 @@ func TestTenPodsThatAskAtOnceCostOneClone(t *testing.T) {
 	}
 }
 
-func TestFoldersAreThereWhileAClonesServerStalls(t *testing.T) {
+func TestDirectoriesAreMountedWhileACloneStalls(t *testing.T) {
 	t.Parallel()
 	held := newStall()
 	n := newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: held.hold})
@@ -290,7 +290,7 @@ func (n *gitNode) fetching(p *agenttest.Pod, target string) nodeview.Mount {
 	return nodeview.Mount{}
 }
 
-func TestACloneThatNobodyAsksForAnyMoreEnds(t *testing.T) {
+func TestACloneThatIsNoLongerDesiredIsCanceled(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(n *gitNode, p *agenttest.Pod){
 		"another set":   func(_ *gitNode, p *agenttest.Pod) { p.Grant(home("h/1", "h")); p.Reconcile() },
@@ -434,7 +434,7 @@ func TestAPrivateRepositoryNeedsACredentialAndItIsShownNowhere(t *testing.T) {
 	}
 }
 
-func TestWhatKeepsARepositoryFromBeingFetchedIsSaid(t *testing.T) {
+func TestTheStatusReportsWhyARepositoryCannotBeFetched(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{})
 	p := n.RunningPod("pod")
@@ -486,7 +486,7 @@ func TestANodeWithoutGitServesEverythingElseAndGitOnceItIsThere(t *testing.T) {
 	n.ready(p)
 }
 
-func TestACheckoutThatWasRemovedByHandIsMadeAnew(t *testing.T) {
+func TestACheckoutThatWasRemovedByHandIsFetchedAgain(t *testing.T) {
 	t.Parallel()
 	heard := &listener{TB: t}
 	n := newGitNode(heard, &gitserver.HTTPS{})
@@ -507,7 +507,7 @@ func TestACheckoutThatWasRemovedByHandIsMadeAnew(t *testing.T) {
 	}
 }
 
-func TestAfterARebootTheAnswerDoesNotClaimWhatIsStillBeingFetched(t *testing.T) {
+func TestAfterARebootTheStatusOmitsARepositoryThatIsStillBeingFetched(t *testing.T) {
 	t.Parallel()
 	held := newStall()
 	var rebooted atomic.Bool

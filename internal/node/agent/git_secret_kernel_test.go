@@ -16,7 +16,7 @@ func (s *gitSecrets) set(name string, has map[string]string) {
 	s.has[name] = has
 }
 
-func TestASecretThatIsPutRightIsTriedWithinItsPollInterval(t *testing.T) {
+func TestAFixedSecretIsRetriedWithinItsPollInterval(t *testing.T) {
 	t.Parallel()
 	n := newGitNode(t, &gitserver.HTTPS{Username: "x-access-token", Password: "right"})
 	secrets := &gitSecrets{has: map[string]map[string]string{"s": {"token": "wrong"}}}
@@ -69,7 +69,7 @@ func TestASecretThatIsPutRightIsTriedWithinItsPollInterval(t *testing.T) {
 	}
 }
 
-func TestASecretThatIsPutRightWhileItFailsIsTriedAtOnce(t *testing.T) {
+func TestASecretThatIsFixedDuringTheAttemptIsRetriedImmediately(t *testing.T) {
 	t.Parallel()
 	held := newStall()
 	n := newGitNode(t, &gitserver.HTTPS{Username: "x-access-token", Password: "right", BeforeReject: held.hold})

@@ -29,7 +29,7 @@ func (b *blinkered) FindUses(ctx context.Context, ps []procs.Process, devs map[m
 	return b.Processes.FindUses(ctx, ps, devs, shown)
 }
 
-func TestWhatCouldNotBeLookedAtIsNeverCalledRevoked(t *testing.T) {
+func TestAMountIsHeldWhileTheProcessesCannotBeInspected(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	b := &blinkered{Processes: n.Processes}

@@ -46,7 +46,7 @@ func mustCostFew(t testing.TB, n *agenttest.Node, what string) {
 	}
 }
 
-func TestManyMountsOnOneHungStorageCostAFewThreadsAndAreAllFoundAgain(t *testing.T) {
+func TestManyMountsOnOneHungStorageCostAFewThreadsAndAllRecover(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
 	n.Policy.MaxPerPod = 64
@@ -126,7 +126,7 @@ func TestAPodOnHealthyStorageIsServedBehindManyWhoseStorageHangs(t *testing.T) {
 }
 
 // Grants of what hangs cost no more than what stands, together.
-func TestGrantsAndStandingMountsOfOneHungStorageShareItsThreads(t *testing.T) {
+func TestNewAndExistingMountsOfOneHungStorageShareItsThreads(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
 	p, q := n.RunningPod("pod"), n.RunningPod("other")
@@ -147,7 +147,7 @@ func TestGrantsAndStandingMountsOfOneHungStorageShareItsThreads(t *testing.T) {
 }
 
 // Each bucket has a process of its own: that some of them hang says nothing of another.
-func TestBucketsThatHangAreNoReasonNotToAskAnother(t *testing.T) {
+func TestHungBucketsDoNotPreventProbingAnother(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.StorageTimeout = shortBound
 	n.Restart()
@@ -177,7 +177,7 @@ func TestBucketsThatHangAreNoReasonNotToAskAnother(t *testing.T) {
 	p.AwaitStatus(isReady)
 }
 
-func TestAQuestionThatNobodyWaitedForChangesNothing(t *testing.T) {
+func TestACanceledProbeChangesNothing(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.StorageTimeout = shortBound
 	n.Restart()

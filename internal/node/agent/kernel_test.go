@@ -14,7 +14,7 @@ import (
 
 const in = simnode.DefaultMountPath + "/"
 
-func TestWhoGrantsAFolderThatIsNotThereIsToldThatItIsNewAndWhatHePerhapsMeant(t *testing.T) {
+func TestTheStatusReportsANewDirectoryAndSuggestsASimilarName(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("datasets/penguins/2024", 0o755, "train")
@@ -39,7 +39,7 @@ func TestWhoGrantsAFolderThatIsNotThereIsToldThatItIsNewAndWhatHePerhapsMeant(t 
 	}
 }
 
-func TestAHomeFolderAppearsInARunningPodAndGoesAgain(t *testing.T) {
+func TestAHomeFolderIsMountedAndUnmountedInARunningPod(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("datasets/mnist", 0o755, "train")
 	p := n.RunningPod("pod-1")

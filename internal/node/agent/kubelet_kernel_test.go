@@ -117,7 +117,7 @@ func TestAWalkAcrossAPublicationRuinsAHomeFolder(t *testing.T) {
 	}
 }
 
-func TestKubeletsTeardownIsRefusedWhileGrantsStandAndSucceedsAfterTheRelease(t *testing.T) {
+func TestKubeletsTeardownFailsWhileGrantsAreMountedAndSucceedsAfterTheRelease(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	dir := privateHome(t, n, "home/users/u1")

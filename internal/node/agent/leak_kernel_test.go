@@ -11,7 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
-func TestAVolumeThatKubeletCannotUnmountIsLeakedOnceThePodHasEnded(t *testing.T) {
+func TestAVolumeThatKubeletCannotUnmountIsLeakedOnceThePodHasExited(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	foreign := filepath.Join(p.VolumePath(), "u1", "foreign")

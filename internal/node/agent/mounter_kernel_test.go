@@ -31,7 +31,7 @@ func (m memory) Mount(_ context.Context, g delivery.Grant) (delivery.Mount, erro
 	return delivery.Mount{Detached: mount}, err
 }
 
-func TestWhatAMakerMakesIsAttachedInAPodAndWhereKubeletWantsAVolume(t *testing.T) {
+func TestAMountersMountCanBeAttachedInAPodOrAsACSIVolume(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.Policy.EnabledKinds[grant.KindNFS] = true

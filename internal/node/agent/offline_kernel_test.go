@@ -188,7 +188,7 @@ func TestARunningPodIsRecoveredOnlyByForce(t *testing.T) {
 	tearDown(t, p)
 }
 
-func TestWhoCannotSeeTheProcessesOfAPodDoesNotTakeItForEnded(t *testing.T) {
+func TestRecoveryRefusesAPodWhoseProcessesItCannotSee(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
@@ -224,7 +224,7 @@ type blind struct{ agent.Processes }
 func (blind) HasProcesses(string) (bool, error) { return false, procs.ErrIncomplete }
 
 // A mount of somebody else's is not the agent's to take. It is told of.
-func TestWhatKeepsAVolumeBusyIsNamed(t *testing.T) {
+func TestRecoveryNamesTheMountsThatRemain(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("home/users/u1", 0o755)
@@ -247,7 +247,7 @@ func TestWhatKeepsAVolumeBusyIsNamed(t *testing.T) {
 	tearDown(t, p)
 }
 
-func TestRecoveringLooksOnlyWhereAnAgentWasAndWhereItReachesTheNode(t *testing.T) {
+func TestRecoveryRequiresAJournalAndSharedMounts(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.StopAgent()

@@ -26,7 +26,7 @@ func (g inGVisor) ListCached(uid string) []procs.Process {
 }
 
 // gVisor knows files by device and inode: it would go on with the rights of the old mount.
-func TestAFolderThatGVisorStillHasIsNotMountedWithOtherRights(t *testing.T) {
+func TestADirectoryThatGVisorStillCachesIsNotMountedWithOtherPermissions(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ old, next grant.Mount }{
 		"weaker, in its place":      {home("h/u1", "u"), dataset("h/u1", "u")},
@@ -55,7 +55,7 @@ func TestAFolderThatGVisorStillHasIsNotMountedWithOtherRights(t *testing.T) {
 }
 
 // gVisor opens the volume when the container starts, and everything in it from there.
-func TestWhoOpensThePooledPodsVolumeBeforeTheFirstGrantSeesIt(t *testing.T) {
+func TestAProcessThatOpensAPooledPodsVolumeEarlySeesTheFirstGrant(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("h", 0o755, "file")

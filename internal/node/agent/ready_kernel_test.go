@@ -22,7 +22,7 @@ func observed(t *testing.T, n *agenttest.Node, name string, count uint64, sum ti
 	}
 }
 
-func TestTheTimeToAnAnswerCountsFromTheRequest(t *testing.T) {
+func TestTheTimeToReadyCountsFromTheRequest(t *testing.T) {
 	t.Parallel()
 	n, s, clock := withStorage(t)
 	p := n.NewPod("pod")
@@ -71,7 +71,7 @@ func TestTheTimeToAnAnswerCountsFromTheRequest(t *testing.T) {
 	observed(t, n, "ready_seconds", 1, 0)
 }
 
-func TestAnAnswerThatTheWatchHasNotBroughtBackIsNotAskedForAgain(t *testing.T) {
+func TestAStatusThatTheWatchHasNotDeliveredStartsNoNewRequest(t *testing.T) {
 	t.Parallel()
 	n, _, clock := withStorage(t)
 	p := n.NewPod("pod")
@@ -91,7 +91,7 @@ func TestAnAnswerThatTheWatchHasNotBroughtBackIsNotAskedForAgain(t *testing.T) {
 	observed(t, n, "ready_seconds", 1, 2*time.Minute)
 }
 
-func TestASetThatIsWrittenAgainIsWaitedForAsLong(t *testing.T) {
+func TestARewrittenSetGetsTheFullTimeout(t *testing.T) {
 	t.Parallel()
 	n, _, clock := withStorage(t)
 	p := n.RunningPod("pod")
@@ -128,7 +128,7 @@ func (b slowBind) Clone(source *beneath.Dir, flags mnt.Flags) (mnt.Detached, err
 	return b.Table.Clone(source, flags)
 }
 
-func TestTheTimeOfAGrantIsThatOfItsMaking(t *testing.T) {
+func TestTheDurationOfAGrantIsThatOfItsMountCall(t *testing.T) {
 	t.Parallel()
 	n, _, clock := withStorage(t)
 	n.AgentTable = slowBind{n.Table, clock}

@@ -86,7 +86,7 @@ func TestTenRestartsTouchNoneOfThirtyTwoMounts(t *testing.T) {
 // What an agent finds when it comes back, and what is to become of it. Each
 // starts from two grants, u1 rw and u2 ro, and ends with both as they should be,
 // each mounted once.
-func TestAnAgentThatComesBackRepairsWhatHasBecomeOfItsMounts(t *testing.T) {
+func TestARestartedAgentRepairsItsMounts(t *testing.T) {
 	t.Parallel()
 	journalOf := func(n *agenttest.Node, p *agenttest.Pod) string {
 		return filepath.Join(n.Root, "journal", p.UID+".json")
@@ -215,7 +215,7 @@ func repair(t testing.TB, n *agenttest.Node, p *agenttest.Pod) {
 	t.Error("it does not come to rest")
 }
 
-func TestASweepRepairsWhatOthersUnmounted(t *testing.T) {
+func TestAResyncRepairsExternalUnmounts(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	sweep := func() {
@@ -257,7 +257,7 @@ func TestATreeWhosePodIsGoneIsReleasedWithoutAJournal(t *testing.T) {
 }
 
 // Two agents may have met on a rollout. Each publication goes, and no more.
-func TestOfTwoPublicationsBothGoAndKubeletsVolumeStays(t *testing.T) {
+func TestStackedPublicationsAreUnmountedAndKubeletsVolumeStays(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	own := standing(t, p.VolumePath())[0]
@@ -288,7 +288,7 @@ func TestOfTwoPublicationsBothGoAndKubeletsVolumeStays(t *testing.T) {
 // A publication that is a peer of the tree would let a tenant plant a link where
 // the next grant is attached, and a writable one a folder that looks like a grant.
 // A publication that lacks any of its flags is none.
-func TestAPublicationThatIsNoReadOnlySlaveIsReplaced(t *testing.T) {
+func TestAPublicationThatIsNotAReadOnlySlaveIsReplaced(t *testing.T) {
 	t.Parallel()
 	const all = unix.MOUNT_ATTR_RDONLY | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOEXEC
 	for name, planted := range map[string]struct {
@@ -338,7 +338,7 @@ func TestAPublicationThatIsNoReadOnlySlaveIsReplaced(t *testing.T) {
 
 // The node has booted: nothing stands, kubelet makes the volume anew, and the
 // journal is another boot's.
-func TestAfterARebootMountsAreMadeAnewOnceKubeletHasStartedThePodAgain(t *testing.T) {
+func TestAfterARebootMountsAreRecreatedOnceKubeletHasRestartedThePod(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	must(t, p.Ctr.Stop())
@@ -379,7 +379,7 @@ func (k *killed) Unmount(dir *beneath.Dir, name string, lazy bool) error {
 	return err
 }
 
-func TestAnAgentThatIsKilledAfterAnUnmountStillKnowsWhomToLookFor(t *testing.T) {
+func TestTheSearchForHoldersSurvivesAKillAfterTheUnmount(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	k := &killed{Table: n.Table, at: make(chan struct{}), dead: make(chan struct{})}

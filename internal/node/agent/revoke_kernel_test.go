@@ -85,7 +85,7 @@ func TestARevokedGrantWithAnOpenFileIsHeldUntilItIsClosed(t *testing.T) {
 	})
 }
 
-func TestARevokedGrantThatAProcessStandsInIsHeldUntilItLeaves(t *testing.T) {
+func TestARevokedGrantIsHeldWhileItIsAWorkingDirectory(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	user := p.Ctr.AsUser(userID, groupID)
@@ -103,7 +103,7 @@ func TestARevokedGrantThatIsMappedIsHeldUntilItIsUnmapped(t *testing.T) {
 
 // No unmount arrives in such a namespace. With the folder in the tree that the
 // mount stands on, the kernel takes it from there all the same.
-func TestARevokedGrantGoesFromANamespaceOfTheUsersOwn(t *testing.T) {
+func TestARevokedGrantIsUnmountedInATenantsNamespace(t *testing.T) {
 	t.Parallel()
 	_, p := granted(t)
 	must(t, p.Ctr.PinPrivate(in+"u1/f"))
@@ -118,7 +118,7 @@ func TestARevokedGrantGoesFromANamespaceOfTheUsersOwn(t *testing.T) {
 	}
 }
 
-func TestARevokedGrantWithAFileOpenInANamespaceOfTheUsersOwnIsHeldUntilThatEnds(t *testing.T) {
+func TestARevokedGrantWithAFileOpenInATenantsNamespaceIsHeldUntilItExits(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	must(t, p.Ctr.PinPrivate(in+"u1/f"))
@@ -132,7 +132,7 @@ func TestARevokedGrantWithAFileOpenInANamespaceOfTheUsersOwnIsHeldUntilThatEnds(
 	})
 }
 
-func TestARevokedGrantBoundInANamespaceOfTheUsersOwnIsHeldUntilThatEnds(t *testing.T) {
+func TestARevokedGrantBoundInATenantsNamespaceIsHeldUntilItExits(t *testing.T) {
 	t.Parallel()
 	// The second is where the Pod has a volume, on the same claim for all that the
 	// agent knows: a place where a copy is expected, and a good one to hide in.
@@ -301,7 +301,7 @@ func TestAGrantThatIsHeldGrantedAgainAndRevokedIsStillHeld(t *testing.T) {
 	p.MustReport(grant.StateDegraded, nil, codes("u1", "HELD", "u2", "HELD"))
 }
 
-func TestAVolumeOfThePodOnTheSameClaimIsNoCopy(t *testing.T) {
+func TestAVolumeOfThePodOnTheSameClaimIsNotACopy(t *testing.T) {
 	t.Parallel()
 	for name, flags := range map[string]uintptr{"with its own flags": 0, "with a grant's flags": unix.MS_NOSUID | unix.MS_NODEV} {
 		t.Run(name, func(t *testing.T) {
@@ -331,7 +331,7 @@ func TestAVolumeOfThePodOnTheSameClaimIsNoCopy(t *testing.T) {
 	}
 }
 
-func TestAGrantThatStandsIsNoCopyOfAnotherWithTheSameSource(t *testing.T) {
+func TestAMountedGrantIsNotACopyOfAnotherWithTheSameSource(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("h/u1/sub", 0o777, "f")
@@ -381,7 +381,7 @@ func TestARecursiveGrantIsRevokedAlthoughUmountCallsItBusy(t *testing.T) {
 	}
 }
 
-func TestAFolderRenamedOrDeletedWhileItIsMountedIsProvenAdoptedAndRevoked(t *testing.T) {
+func TestADirectoryRenamedOrDeletedWhileMountedIsVerifiedAdoptedAndRevoked(t *testing.T) {
 	t.Parallel()
 	for name, change := range map[string]func(dir string) error{
 		"renamed": func(dir string) error { return os.Rename(dir, dir+"-renamed") },
@@ -436,7 +436,7 @@ func TestAFolderRenamedOrDeletedWhileItIsMountedIsProvenAdoptedAndRevoked(t *tes
 }
 
 // Many at once cost no more than one.
-func TestManyHeldGrantsAreRevokedWithinTheSameBound(t *testing.T) {
+func TestManyHeldGrantsAreRevokedWithinOneTimeout(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")

@@ -67,7 +67,7 @@ func (p paper) Remove(uid string) error {
 // disks are the states that a story can order.
 func disks() map[string]error {
 	return map[string]error{
-		"full": syscall.ENOSPC, "over-quota": syscall.EDQUOT, "broken": syscall.EIO, "read-only": syscall.EROFS, "well": nil,
+		"full": syscall.ENOSPC, "over-quota": syscall.EDQUOT, "broken": syscall.EIO, "read-only": syscall.EROFS, "ok": nil,
 	}
 }
 

@@ -21,20 +21,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// Each file is one story of a node, from the first line to the last. A command
-// that changes something prints nothing; pass and run print what the agent did.
+// Each file in testdata/scenarios is a sequence of commands against one simulated node. A command
+// that changes something prints nothing; reconcile, resync and run print what the agent did.
 //
-//	pod, grant, annotate, ungrant, terminate, finish, delete   what writers do
-//	kubelet, sandbox, start, stop, end, hold, pin               what runs on the node
-//	pass, run, sweep, await, advance                            the agent's work, and time
-//	agent, node, fault, disk, mount, umount, lose, blind        what goes wrong
-//	hide, api, meanwhile, forge, unanswer                       what the API does
-//	answer, sees, table, folders, journal, metrics, patches,    questions
-//	readyz, log, audit
+//	writers     pod, grant, annotate, remove-grant, terminate, finish, delete
+//	the node    kubelet, sandbox, start, stop, exit, open, close, pin, unpin, mkdir, rename
+//	the agent   reconcile, resync, run, await, advance
+//	faults      agent, node, fault, disk, mount, umount, lose-journal, hide-processes
+//	the API     hide, unhide, api, before-write, forge-status, remove-status
+//	queries     status, sees, table, empty-dirs, journal, metrics, patches, readyz, log, audit
 //
-// With -rewrite the files are written anew: read the difference, and commit only
-// what you understand.
-func TestScenariosGoAsTheirFilesTell(t *testing.T) {
+// With -rewrite the expected output is regenerated. Review the diff before you commit it.
+func TestScenariosMatchTheirFiles(t *testing.T) {
 	files, err := filepath.Glob("testdata/scenarios/*.txt")
 	must(t, err)
 	if len(files) == 0 {
@@ -175,8 +173,8 @@ func podCommands() []command {
 		}),
 		quiet("grant", func(w *world, a args) { w.annotate(a.uid(), new(a.mounts())) }),
 		quiet("annotate", func(w *world, a args) { w.annotate(a.uid(), new(a.d.Input)) }),
-		quiet("ungrant", func(w *world, a args) { w.change(a.uid(), func(p *plan.Pod) { p.Grant = nil }) }),
-		quiet("meanwhile", func(w *world, a args) {
+		quiet("remove-grant", func(w *world, a args) { w.change(a.uid(), func(p *plan.Pod) { p.Grant = nil }) }),
+		quiet("before-write", func(w *world, a args) {
 			if a.has("deleted") {
 				w.api.BeforeNextWrite(w.api.Delete)
 				return
@@ -184,11 +182,11 @@ func podCommands() []command {
 			text := a.mounts()
 			w.api.BeforeNextWrite(func(uid string) { w.annotate(uid, &text) })
 		}),
-		quiet("forge", func(w *world, a args) {
+		quiet("forge-status", func(w *world, a args) {
 			text := a.d.Input
 			w.change(a.uid(), func(p *plan.Pod) { p.Ready = &text })
 		}),
-		quiet("unanswer", func(w *world, a args) { w.change(a.uid(), func(p *plan.Pod) { p.Ready = nil }) }),
+		quiet("remove-status", func(w *world, a args) { w.change(a.uid(), func(p *plan.Pod) { p.Ready = nil }) }),
 		quiet("terminate", func(w *world, a args) {
 			grace := a.duration(a.value("grace"))
 			w.change(a.uid(), func(p *plan.Pod) { p.Terminating, p.GracePeriod = true, grace })
@@ -209,7 +207,7 @@ func podCommands() []command {
 			w.queue.event(a.uid())
 		}),
 		quiet("api", func(w *world, a args) {
-			w.api.SetError(map[string]error{"up": nil, "forbidden": agent.ErrForbidden, "down": errors.New("the API server does not answer")}[a.word(0)])
+			w.api.SetError(map[string]error{"up": nil, "forbidden": agent.ErrForbidden, "down": errors.New("the API server does not respond")}[a.word(0)])
 		}),
 	}
 }
@@ -228,10 +226,10 @@ func containerCommands() []command {
 			w.cast.exit(func(x *actor) bool { return x.uid == a.uid() && x.name == a.word(1) })
 			w.change(a.uid(), func(p *plan.Pod) { p.VolumeMounts[a.use()].ContainerID = "" })
 		}),
-		quiet("end", func(w *world, a args) { w.end(a.uid()) }),
+		quiet("exit", func(w *world, a args) { w.end(a.uid()) }),
 		quiet("await", func(w *world, a args) { w.await(a.uid()) }),
-		quiet("hold", func(w *world, a args) { w.cast.hold(w.actor(a.uid()), a.word(1)) }),
-		quiet("let-go", func(w *world, a args) { w.cast.letGo(w.actor(a.uid()), a.word(1)) }),
+		quiet("open", func(w *world, a args) { w.cast.hold(w.actor(a.uid()), a.word(1)) }),
+		quiet("close", func(w *world, a args) { w.cast.letGo(w.actor(a.uid()), a.word(1)) }),
 		quiet("pin", func(w *world, a args) {
 			x := w.actor(a.uid())
 			w.cast.enter(a.uid(), "pin", x.Container, x.view.UnsharePrivate())
@@ -239,7 +237,7 @@ func containerCommands() []command {
 		quiet("unpin", func(w *world, a args) {
 			w.cast.exit(func(x *actor) bool { return x.uid == a.uid() && x.name == "pin" })
 		}),
-		quiet("blind", func(w *world, a args) { w.cast.setBlind(a.word(0) == "on", a.word(0) == "lost") }),
+		quiet("hide-processes", func(w *world, a args) { w.cast.setBlind(a.word(0) == "on", a.word(0) == "lost") }),
 	}
 }
 
@@ -286,7 +284,7 @@ func nodeCommands() []command {
 			w.policy.MaxPerNode = a.number("max-per-node", w.policy.MaxPerNode)
 			w.startAgent()
 		}),
-		quiet("folder", func(w *world, a args) { w.must(os.MkdirAll(filepath.Join(w.claim, a.word(0)), 0o755)) }),
+		quiet("mkdir", func(w *world, a args) { w.must(os.MkdirAll(filepath.Join(w.claim, a.word(0)), 0o755)) }),
 		quiet("rename", func(w *world, a args) {
 			w.must(os.Rename(filepath.Join(w.claim, a.word(0)), filepath.Join(w.claim, a.word(1))))
 		}),
@@ -349,9 +347,9 @@ func (w *world) place(p string) string {
 
 func agentCommands() []command {
 	return []command{
-		{"pass", func(w *world, a args) []string { return w.tellPass(w.pass(a.uid())) }},
-		{"run", func(w *world, a args) []string { return w.run(a.duration(a.word(0)), a.has("sweeping")) }},
-		{"sweep", func(w *world, _ args) []string {
+		{"reconcile", func(w *world, a args) []string { return w.tellPass(w.pass(a.uid())) }},
+		{"run", func(w *world, a args) []string { return w.run(a.duration(a.word(0)), a.has("resyncing")) }},
+		{"resync", func(w *world, _ args) []string {
 			w.sweep()
 			return w.tellNews()
 		}},
@@ -371,7 +369,7 @@ func agentCommands() []command {
 				a.d.Fatalf(a.t, "the agent cannot %s", a.word(0))
 			}
 		}),
-		quiet("lose", func(w *world, a args) { w.must(os.Remove(filepath.Join(w.root, "journal", a.uid()+".json"))) }),
+		quiet("lose-journal", func(w *world, a args) { w.must(os.Remove(filepath.Join(w.root, "journal", a.uid()+".json"))) }),
 	}
 }
 
@@ -401,7 +399,7 @@ func (w *world) run(d time.Duration, sweeping bool) []string {
 		}
 		if !ok || at.After(end) {
 			w.clock.SetTime(end)
-			return append(lines, fmt.Sprintf("%d passes, %d answers written", passes, w.api.StatusWrites()-answers))
+			return append(lines, fmt.Sprintf("%d reconciles, %d status writes", passes, w.api.StatusWrites()-answers))
 		}
 		if at.After(w.clock.Now()) {
 			w.clock.SetTime(at)
@@ -420,7 +418,7 @@ func (w *world) run(d time.Duration, sweeping bool) []string {
 // questions change nothing.
 func questions() []command {
 	return []command{
-		{"answer", func(w *world, a args) []string { return w.tellAnswer(a.uid()) }},
+		{"status", func(w *world, a args) []string { return w.tellAnswer(a.uid()) }},
 		{"table", func(w *world, _ args) []string { return w.tellMounts() }},
 		{"sees", func(w *world, a args) []string {
 			name := ""
@@ -429,11 +427,11 @@ func questions() []command {
 			}
 			x, ok := w.cast.find(a.uid(), name)
 			if !ok {
-				return []string{"it does not run"}
+				return []string{"not running"}
 			}
 			return w.tellView(x)
 		}},
-		{"folders", func(w *world, a args) []string { return w.tellFolders(a.uid()) }},
+		{"empty-dirs", func(w *world, a args) []string { return w.tellFolders(a.uid()) }},
 		{"journal", func(w *world, a args) []string { return w.tellJournal(a.uid()) }},
 		{"metrics", func(w *world, _ args) []string { return w.tellMetrics() }},
 		{"readyz", func(w *world, _ args) []string { return []string{cmp.Or(w.paths(w.agent.Fault()), "ready")} }},

@@ -334,7 +334,7 @@ type storyAPI struct {
 
 // WriteStatus implements agent.API.
 func (a *storyAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
-	return a.w.death.at("answer", func() error {
+	return a.w.death.at("status", func() error {
 		a.judge(pod, ready)
 		if err := a.API.WriteStatus(ctx, pod, ready); err != nil {
 			return err

@@ -70,7 +70,7 @@ func withSecret(m grant.Mount, name string) grant.Mount {
 	return m
 }
 
-func TestASecretIsLookedAtBeforeAnythingIsMadeAndItsValueIsShownNowhere(t *testing.T) {
+func TestASecretIsCheckedBeforeMountingAndItsValueIsShownNowhere(t *testing.T) {
 	heard := &listener{TB: t}
 	n := agenttest.NewNode(heard)
 	api := &secrets{has: map[string]string{}}

@@ -106,7 +106,7 @@ func TestADatasetThatAppearsIsMountedByItself(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"late"}, nil)
 }
 
-func TestAFolderThatIsMadeIsTheUsersAndOneThatExistsIsLeftAlone(t *testing.T) {
+func TestANewDirectoryBelongsToTheUserAndAnExistingOneIsUnchanged(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	dir := n.MakeClaimDir("home/users/old", 0o700, "f")
@@ -129,7 +129,7 @@ func TestAFolderThatIsMadeIsTheUsersAndOneThatExistsIsLeftAlone(t *testing.T) {
 	}
 }
 
-func TestTooManyMountsRefuseTheNewSetAndTakeNothingThatStands(t *testing.T) {
+func TestTooManyMountsRefuseTheNewSetAndKeepExistingMounts(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.Policy.MaxPerPod, n.Policy.MaxPerNode = 3, 5
@@ -172,7 +172,7 @@ func TestTooManyMountsRefuseTheNewSetAndTakeNothingThatStands(t *testing.T) {
 	must(t, p.Ctr.WriteFile(in+"t2/f", nil, 0o644))
 }
 
-func TestACapThatWasLoweredTakesNothingThatStands(t *testing.T) {
+func TestALoweredLimitKeepsExistingMounts(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
@@ -185,7 +185,7 @@ func TestACapThatWasLoweredTakesNothingThatStands(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"t2"}, nil)
 }
 
-func TestPodsThatCannotReceiveMountsAreToldAtOnce(t *testing.T) {
+func TestPodsThatCannotReceiveMountsAreRefusedImmediately(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	for name, shape := range map[string]func(p *plan.Pod){
@@ -324,7 +324,7 @@ func TestAGrantThatTheContainerDoesNotSeeIsNotReady(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"t"}, nil)
 }
 
-func TestANodeWithAPrivateKubeletDirectorySaysSo(t *testing.T) {
+func TestAPrivateKubeletDirectoryIsReportedAsAFault(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNodeWith(t, simnode.Options{Private: true})
 	if !strings.Contains(n.Agent.Fault(), "make-rshared") {
@@ -339,7 +339,7 @@ func TestANodeWithAPrivateKubeletDirectorySaysSo(t *testing.T) {
 	absent(t, filepath.Join(n.Claim, "h"))
 }
 
-func TestANodeWhoseKubeletKeepsItsPodsElsewhereSaysSoUntilTheyAreThere(t *testing.T) {
+func TestAMissingPodsDirectoryIsAFaultUntilItExists(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	pods := filepath.Join(n.Kubelet, "pods")
@@ -370,7 +370,7 @@ func TestANodeWhoseKubeletKeepsItsPodsElsewhereSaysSoUntilTheyAreThere(t *testin
 	p.MustReport(grant.StateReady, []string{"t"}, nil)
 }
 
-func TestNothingIsMadeOnABareClaimDirectoryAndGrantsSucceedOnceItIsMounted(t *testing.T) {
+func TestNothingIsCreatedOnAnUnmountedClaimAndGrantsSucceedOnceItIsMounted(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
@@ -402,7 +402,7 @@ func TestNothingIsMadeOnABareClaimDirectoryAndGrantsSucceedOnceItIsMounted(t *te
 }
 
 // The table costs 5 to 10 µs for each mount on the node.
-func TestNoPassReadsTheMountTable(t *testing.T) {
+func TestNoReconcileReadsTheMountTable(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")

@@ -160,7 +160,7 @@ func TestManySourcesOnOneHungStorageStayWithinItsThreads(t *testing.T) {
 	q.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
-func TestAGrantWhoseStorageHangsIsDeadUntilItAnswersAgain(t *testing.T) {
+func TestAGrantWhoseStorageHangsIsDeadUntilItRespondsAgain(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
 	p, q := n.RunningPod("pod"), n.RunningPod("other")
@@ -191,7 +191,7 @@ func TestAGrantWhoseStorageHangsIsDeadUntilItAnswersAgain(t *testing.T) {
 	undisturbed(t, n, p, before)
 }
 
-func TestAHungGrantIsRevokedWithinTheBoundAndItsStuckReaderNamed(t *testing.T) {
+func TestAHungGrantIsRevokedWithinTheTimeoutAndItsStuckReaderNamed(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
 	p := n.RunningPod("pod")
@@ -215,7 +215,7 @@ func TestAHungGrantIsRevokedWithinTheBoundAndItsStuckReaderNamed(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
-func TestADeadStorageIsReportedLeftStandingAndRevocable(t *testing.T) {
+func TestADeadMountIsReportedStaysMountedAndCanBeRevoked(t *testing.T) {
 	t.Parallel()
 	n, s, clock := withStorage(t)
 	p := n.RunningPod("pod")
@@ -290,7 +290,7 @@ func TestStorageThatSetsTheOwnerItselfIsAcceptedIfTheUserCanWrite(t *testing.T) 
 	}
 }
 
-func TestStorageThatGivesNewFoldersToSomebodyElseIsRefusedAndLeftAsItWas(t *testing.T) {
+func TestStorageThatGivesNewDirectoriesAnotherOwnerIsRefusedAndLeftUnchanged(t *testing.T) {
 	t.Parallel()
 	const nobody = 65534
 	for name, c := range map[string]struct {

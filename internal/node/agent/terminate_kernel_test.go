@@ -20,7 +20,7 @@ func terminate(n *agenttest.Node, p *agenttest.Pod) {
 	n.API.Update(p.UID, func(p *plan.Pod) { p.Terminating, p.GracePeriod = true, 30*time.Second })
 }
 
-func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessEnds(t *testing.T) {
+func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessExits(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	pause, err := p.StartContainer(simnode.ContainerOptions{Sandbox: true})
@@ -65,7 +65,7 @@ func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessEnds(t *t
 	}
 }
 
-func TestAPodThatDoesNotEndIsReleasedHalfAMinuteAfterItsGracePeriod(t *testing.T) {
+func TestAPodThatDoesNotExitIsReleasedHalfAMinuteAfterItsGracePeriod(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	clock := clocktesting.NewFakeClock(time.Now())
@@ -100,7 +100,7 @@ func TestAPodThatDoesNotEndIsReleasedHalfAMinuteAfterItsGracePeriod(t *testing.T
 	clean(t, n, p)
 }
 
-func TestATerminatingPodIsGrantedNothingNewAndRevokedWhatItNoLongerAsks(t *testing.T) {
+func TestATerminatingPodGetsNoNewMountsButLosesRevokedOnes(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	terminate(n, p)
@@ -143,7 +143,7 @@ func TestATerminatingPodThatWasNeverServedIsLeftAlone(t *testing.T) {
 	}
 }
 
-func TestAnAgentThatComesBackKeepsTheMountsOfATerminatingPod(t *testing.T) {
+func TestARestartedAgentKeepsTheMountsOfATerminatingPod(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	terminate(n, p)
@@ -162,7 +162,7 @@ func TestAnAgentThatComesBackKeepsTheMountsOfATerminatingPod(t *testing.T) {
 	clean(t, n, p)
 }
 
-func TestAFinishedPodIsReleasedAndItsAnswerRemoved(t *testing.T) {
+func TestAFinishedPodIsReleasedAndItsStatusRemoved(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	must(t, p.Ctr.Stop())
@@ -183,7 +183,7 @@ func TestAFinishedPodIsReleasedAndItsAnswerRemoved(t *testing.T) {
 }
 
 // A Job's Pod may have finished and still be there when it is deleted.
-func TestAFinishedPodThatHoldsSomethingSaysSo(t *testing.T) {
+func TestAFinishedPodReportsItsHeldMounts(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	_, err := p.Ctr.Hold(in + "u1/f")
@@ -201,7 +201,7 @@ func TestAFinishedPodThatHoldsSomethingSaysSo(t *testing.T) {
 
 // An agent that is made to serve another namespace does not watch the Pod any more. Its
 // mounts keep kubelet from the volume, so it cannot go before the agent lets it.
-func TestAPodThatNoWatchShowsAnyMoreIsReleasedWhenTheAPIServerSaysThatItEnds(t *testing.T) {
+func TestAPodMissingFromTheWatchIsReleasedWhenTheAPIServerReportsItTerminating(t *testing.T) {
 	t.Parallel()
 	for name, end := range map[string]func(api *plan.Pod){
 		"deleted":  func(api *plan.Pod) { api.Terminating = true },

@@ -30,7 +30,7 @@ func (k *fasterKubelet) Unmount(dir *beneath.Dir, name string, lazy bool) error 
 	return mnt.ErrBusy
 }
 
-func TestAnUnmountThatIsTriedAgainIsNotOfKubeletsOwnVolume(t *testing.T) {
+func TestARetriedUnmountNeverHitsKubeletsOwnVolume(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("h", 0o755)

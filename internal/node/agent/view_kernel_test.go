@@ -16,7 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-func TestTheAgentTellsWhatItsNodeIsAndWhatStands(t *testing.T) {
+func TestDescribeReportsTheNodeAndItsMounts(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.MakeClaimDir("home/ada", 0o755, "f")
 	p := n.RunningPod("pod")
@@ -51,7 +51,7 @@ func TestTheAgentTellsWhatItsNodeIsAndWhatStands(t *testing.T) {
 	tearDown(t, p)
 }
 
-func TestANodeWhoseMountsReachNoPodSaysSo(t *testing.T) {
+func TestDescribeReportsMissingPropagation(t *testing.T) {
 	n := agenttest.NewNodeWith(t, simnode.Options{Private: true})
 	facts, pods := n.Agent.Describe(t.Context())
 	if facts.KubeletPropagation != nodeview.Private || facts.RootPropagation != nodeview.Shared || !facts.MountSetattr || len(pods) != 0 {
@@ -61,7 +61,7 @@ func TestANodeWhoseMountsReachNoPodSaysSo(t *testing.T) {
 
 // The agent's own mounts stay shared when the node's are made private, and reach
 // nobody any more.
-func TestANodeThatMadeItsMountsPrivateSinceIsNotReadyAndTellsTheSame(t *testing.T) {
+func TestANodeThatLaterMadeItsMountsPrivateIsNotReadyAndDescribeAgrees(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	wantFault := func(want bool) {
@@ -118,7 +118,7 @@ func TestAHeldMountIsReportedAsHeldAndNotAsLeaked(t *testing.T) {
 	tearDown(t, p)
 }
 
-func TestAClaimThatHangsDelaysALookByItsBoundAndCostsOneThread(t *testing.T) {
+func TestAHungClaimDelaysDescribeByItsTimeoutAndCostsOneThread(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	n.StorageTimeout = shortBound
@@ -153,7 +153,7 @@ func TestAClaimThatHangsDelaysALookByItsBoundAndCostsOneThread(t *testing.T) {
 }
 
 // Readers decode the document: an empty list is one, and not null.
-func TestAPodOfWhichNothingIsKnownYetIsADocumentOfItsOwn(t *testing.T) {
+func TestAPodThatWasNeverReconciledHasAValidView(t *testing.T) {
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
 	p.Grant()

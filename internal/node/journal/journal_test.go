@@ -81,7 +81,7 @@ func TestARecordComesBackAsItWasSaved(t *testing.T) {
 	}
 }
 
-func TestAWriteThatWasCutOffLeavesTheOldRecord(t *testing.T) {
+func TestAnInterruptedWriteLeavesTheOldRecord(t *testing.T) {
 	s, dir := open(t)
 	want := record()
 	if err := s.Save(&want); err != nil {
@@ -156,7 +156,7 @@ func TestARecordThatNoAgentWritesIsSetAside(t *testing.T) {
 	}
 }
 
-func TestWhatANewerAgentHasAddedCostsNoRecord(t *testing.T) {
+func TestUnknownFieldsOfANewerAgentAreIgnored(t *testing.T) {
 	s, dir := open(t)
 	damage(t, s, dir, `{"target"`, `{"added":{"later":1},"target"`)
 	if pods, err := s.Load(); err != nil || len(pods) != 1 || !reflect.DeepEqual(pods[0], record()) {
@@ -245,7 +245,7 @@ func TestReadingChangesNothing(t *testing.T) {
 	}
 }
 
-func TestATrialLeavesNothing(t *testing.T) {
+func TestCheckWritableLeavesNoFile(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "journal")
 	s, err := journal.Open(dir)
 	if err != nil {

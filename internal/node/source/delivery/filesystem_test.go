@@ -124,7 +124,7 @@ func modeFailsWith(t *testing.T, b *bench, f *delivery.Filesystem, source string
 	}
 }
 
-func TestAServerIsMountedFromOnlyWhereItMayBe(t *testing.T) {
+func TestOnlyAllowedServersAreMounted(t *testing.T) {
 	b := newBench(t)
 	proc, _ := network(t)
 	const refused, tried = grant.CodeInvalidSource, grant.CodeMountFailed
@@ -170,7 +170,7 @@ func TestAServerIsMountedFromOnlyWhereItMayBe(t *testing.T) {
 	}
 }
 
-func TestTheNodeIsNotMountedFromByAnotherAddressOfItsOwnEither(t *testing.T) {
+func TestTheNodesNonLoopbackAddressesAreRefusedToo(t *testing.T) {
 	b := newBench(t)
 	proc, in := network(t)
 	listen(t, in, nfs, 8)
@@ -193,7 +193,7 @@ func TestTheNodeIsNotMountedFromByAnotherAddressOfItsOwnEither(t *testing.T) {
 	made.Close()
 }
 
-func TestAServerThatIsNotThereCostsTheBoundAndNoThread(t *testing.T) {
+func TestAnAbsentServerCostsTheTimeoutAndNoThread(t *testing.T) {
 	b := newBench(t)
 	proc, in := network(t)
 	f := filesystem(t, b, b.table, proc, "127.0.0.1")
@@ -225,7 +225,7 @@ func TestAServerThatIsNotThereCostsTheBoundAndNoThread(t *testing.T) {
 
 // A kernel without an NFS client, as many have that are not for servers. Where this
 // machine's has one, it is the server that does not answer.
-func TestAKernelWithoutAnNFSClientIsTheAnswer(t *testing.T) {
+func TestAKernelWithoutAnNFSClientIsReported(t *testing.T) {
 	b := newBench(t)
 	proc, in := network(t)
 	listen(t, in, nfs, 8)
@@ -252,7 +252,7 @@ func (h hanging) Mount(fs mnt.Filesystem, flags mnt.Flags) (mnt.Detached, error)
 	return h.Table.Mount(mnt.Filesystem{Type: "tmpfs", Source: fs.Source}, flags)
 }
 
-func TestAServerThatAcceptsAndNeverAnswersCostsOneThreadAnExportAndSixInAll(t *testing.T) {
+func TestAnUnresponsiveServerCostsOneThreadPerExportAndSixInAll(t *testing.T) {
 	b := newBench(t)
 	proc, in := network(t)
 	listen(t, in, nfs, 100)
@@ -374,7 +374,7 @@ func (a *asked) asksFor(t *testing.T, want ...string) {
 	a.fs = nil
 }
 
-func TestAServerThatHasNFS3AloneIsMountedReadOnlyWithoutLocks(t *testing.T) {
+func TestAnNFS3OnlyServerIsMountedReadOnlyWithoutLocks(t *testing.T) {
 	b := newBench(t)
 	proc, in := network(t)
 	listen(t, in, nfs, 100)
@@ -402,7 +402,7 @@ func TestAServerThatHasNFS3AloneIsMountedReadOnlyWithoutLocks(t *testing.T) {
 	b.undo(t)
 }
 
-func TestNFS3IsAskedForLastAndForNobodyWhoWrites(t *testing.T) {
+func TestNFS3IsTriedLastAndOnlyForReadOnlyGrants(t *testing.T) {
 	without4 := map[string]error{"4.2": notThere, "4.1": notThere, "4.0": notThere}
 	with := func(vers string, err error) map[string]error {
 		refuse := maps.Clone(without4)
@@ -439,7 +439,7 @@ func TestNFS3IsAskedForLastAndForNobodyWhoWrites(t *testing.T) {
 }
 
 // The kernel's own question would wait for as long as a firewall is silent.
-func TestAServerWithoutAPortmapperIsNotAskedForNFS3(t *testing.T) {
+func TestNFS3IsNotTriedWithoutAPortmapper(t *testing.T) {
 	b := newBench(t)
 	proc, in := network(t)
 	listen(t, in, nfs, 100)
@@ -449,7 +449,7 @@ func TestAServerWithoutAPortmapperIsNotAskedForNFS3(t *testing.T) {
 	a.asksFor(t, "4.2", "4.1", "4.0")
 }
 
-func TestWhatSecretsAreRefusedByIsTheirCode(t *testing.T) {
+func TestSecretErrorsMapToTheirCodes(t *testing.T) {
 	for _, c := range []struct {
 		err  error
 		code grant.Code

@@ -167,7 +167,7 @@ func (b *bench) undo(t testing.TB) {
 	must(t, b.tree.Rmdir("target"))
 }
 
-func TestAHomeFolderIsMadeForItsUserAndBound(t *testing.T) {
+func TestAHomeFolderIsCreatedForItsUserAndBound(t *testing.T) {
 	b := newBench(t)
 	rec, err := b.deliver(t, b.bind, home(t, "users/ada"))
 	must(t, err)
@@ -182,7 +182,7 @@ func TestAHomeFolderIsMadeForItsUserAndBound(t *testing.T) {
 	b.undo(t)
 }
 
-func TestWhatIsRefusedIsNotMadeAndSaysWhy(t *testing.T) {
+func TestARefusedSourceIsNotCreatedAndHasAReason(t *testing.T) {
 	b := newBench(t)
 	shared := filepath.Join(b.fs, "shared")
 	must(t, os.WriteFile(filepath.Join(shared, "file"), nil, 0o644))
@@ -214,7 +214,7 @@ func TestWhatIsRefusedIsNotMadeAndSaysWhy(t *testing.T) {
 	}
 }
 
-func TestNothingIsMadeWhereTheClaimIsNotMounted(t *testing.T) {
+func TestNothingIsCreatedIfTheClaimIsNotMounted(t *testing.T) {
 	b := newBench(t)
 	must(t, unix.Unmount(b.claim, 0))
 	wants(t, "a bare folder", b.bind.CheckNode(t.Context(), nil), delivery.ErrClaimMissing)
@@ -229,7 +229,7 @@ func TestNothingIsMadeWhereTheClaimIsNotMounted(t *testing.T) {
 
 // A dead mount is made anew from another filesystem alone: the same one answers again
 // by itself, and nothing is created in its place.
-func TestADeadMountIsMadeAnewOnceItsClaimIsAnotherOne(t *testing.T) {
+func TestADeadMountIsReplacedOnceItsClaimIsRemounted(t *testing.T) {
 	b := newBench(t)
 	rec, err := b.deliver(t, b.bind, home(t, "users/ada"))
 	must(t, err)

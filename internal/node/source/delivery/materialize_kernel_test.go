@@ -29,7 +29,7 @@ func (refusing) Recover(map[string]string) []string { return nil }
 func (refusing) Close() {}
 
 // Places are shared among Pods: whose a request is has to be said.
-func TestAContentIsAskedForInTheNameOfItsPod(t *testing.T) {
+func TestACheckoutRequestNamesItsPod(t *testing.T) {
 	b := newBench(t)
 	set := grant.Set{Mounts: []grant.Mount{{
 		Kind: grant.KindGit, Source: "https://git.example.org/r", Revision: "3f786850e387550fdab836ed7e6dc881de23001b",

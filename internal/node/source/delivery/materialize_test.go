@@ -45,13 +45,13 @@ func TestTooLargeIsNotDownloadedAgainAtOnce(t *testing.T) {
 	}
 }
 
-func TestWhatNeverChangesIsNotTriedForEver(t *testing.T) {
+func TestAPermanentFailureHasALongBackoff(t *testing.T) {
 	if p := Backoff(&contentError{&checkout.Error{Class: checkout.Invalid}}, 1); p < time.Hour {
 		t.Errorf("it is after %s", p)
 	}
 }
 
-func TestAnAnswerHasNoPathOfTheNodeAndNothingOfItsNetwork(t *testing.T) {
+func TestAMessageRevealsNoPathOrAddressOfTheNode(t *testing.T) {
 	const secret = "/node/path"
 	for _, err := range []error{
 		&fs.PathError{Op: "open", Path: secret, Err: unix.EACCES},

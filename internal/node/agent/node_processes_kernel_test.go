@@ -34,7 +34,7 @@ func inTree(n *agenttest.Node, p *agenttest.Pod) string {
 func inVolume(_ *agenttest.Node, p *agenttest.Pod) string { return filepath.Join(p.VolumePath(), "u1") }
 
 // The kernel calls the grant busy, and the agent looks at the Pod's processes alone.
-func TestAProcessOfTheNodeInAGrantHoldsItUntilThePodsProcessesHaveEnded(t *testing.T) {
+func TestANodeProcessInAGrantHoldsItUntilThePodsProcessesExit(t *testing.T) {
 	t.Parallel()
 	for name, where := range map[string]func(*agenttest.Node, *agenttest.Pod) string{"in the tree": inTree, "in the volume": inVolume} {
 		t.Run(name, func(t *testing.T) {

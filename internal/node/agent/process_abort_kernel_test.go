@@ -74,7 +74,7 @@ func (c counted) Close() {
 
 // When the supervisor has been asked, the number of a filesystem that was taken away may be
 // another Pod's. What is aborted then is what was opened while it was its own.
-func TestARevocationAbortsNothingByItsNumber(t *testing.T) {
+func TestARevocationNeverAbortsAConnectionByDeviceNumber(t *testing.T) {
 	hold := func(p *agenttest.Pod) (drop func()) {
 		h, err := p.Ctr.Hold(in + "data/a.txt")
 		must(t, err)

@@ -103,7 +103,7 @@ func files(targets ...string) *string {
 
 // A bug in the code that serves one grant would end the process with all its
 // goroutines, again and again: nobody else on the node would be served.
-func TestABugThatOneGrantBringsOutIsThatGrantsErrorAlone(t *testing.T) {
+func TestAPanicInOneGrantFailsOnlyThatGrant(t *testing.T) {
 	for _, call := range []string{"bind", "unmount", "look"} {
 		t.Run(call, func(t *testing.T) {
 			w := newWorld(t)
@@ -140,7 +140,7 @@ func TestABugThatOneGrantBringsOutIsThatGrantsErrorAlone(t *testing.T) {
 			if st := w.answerOf("u1"); !slices.Contains(st.Mounted, "good") {
 				t.Errorf("the other grant: %+v", st)
 			}
-			if hit.Load() == 0 || !log.has("scenario_bug_test.go") {
+			if hit.Load() == 0 || !log.has("scenario_panic_test.go") {
 				t.Errorf("the bug came out %d times, and its stack is not in the log: the test shows nothing", hit.Load())
 			}
 			fixed.Store(true)

@@ -30,7 +30,7 @@ func (s *unswappable) Swap(m mnt.Detached, dir *beneath.Dir, name string) (mnt.R
 	return mnt.Record{}, errors.New("no room for another mount")
 }
 
-func TestAMountThatCannotBePutInPlaceIsTriedAgainEverMoreSeldom(t *testing.T) {
+func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
 	n := newUserspaceNode(t)
 	s := &unswappable{Table: n.AgentTable}
 	s.full.Store(true)
@@ -65,7 +65,7 @@ func TestAMountThatCannotBePutInPlaceIsTriedAgainEverMoreSeldom(t *testing.T) {
 	}
 }
 
-func TestARestoreThatMeetsNoSupervisorIsTriedAgainSoon(t *testing.T) {
+func TestARemountWithoutASupervisorIsRetriedSoon(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)

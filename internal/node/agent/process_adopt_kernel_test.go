@@ -66,7 +66,7 @@ func (r *resuming) Resume(ctx context.Context, note []byte, ref secret.Ref, at d
 	return r.folders.Resume(ctx, note, ref, at, tell)
 }
 
-func TestAnAnswerThatIsLostWhileTheAgentIsReplacedCostsATenantNothing(t *testing.T) {
+func TestALostSupervisorResponseDuringARolloutDoesNotAffectTheTenant(t *testing.T) {
 	lost := fmt.Errorf("%w: i/o timeout", supervisor.ErrUnavailable)
 	for name, fails := range map[string]struct{ pidfd, resume []error }{
 		"the supervisor's":        {pidfd: []error{lost}},
@@ -106,7 +106,7 @@ func TestAnAnswerThatIsLostWhileTheAgentIsReplacedCostsATenantNothing(t *testing
 	}
 }
 
-func TestAProcessThatHasEndedBeforeItWasTakenOverIsReplaced(t *testing.T) {
+func TestAProcessThatExitedBeforeItsAdoptionIsReplaced(t *testing.T) {
 	for _, gone := range []error{supervisor.ErrExited, supervisor.ErrUnknownChild} {
 		n := newUserspaceNode(t)
 		n.folder("bucket", "a.txt")
@@ -124,7 +124,7 @@ func TestAProcessThatHasEndedBeforeItWasTakenOverIsReplaced(t *testing.T) {
 	}
 }
 
-func TestAProcessThatIsNotTakenOverYetIsEndedByARevocation(t *testing.T) {
+func TestARevocationStopsAProcessThatIsNotAdoptedYet(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)

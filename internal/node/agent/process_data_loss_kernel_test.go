@@ -57,7 +57,7 @@ func TestNothingIsLostOfAReadOnlyMount(t *testing.T) {
 	n.mustTellNothingLost(p, events, func() { must(t, unix.Kill(stopped, unix.SIGKILL)) })
 }
 
-func TestAPodThatIsGoneIsToldOfItsLoss(t *testing.T) {
+func TestDataLossIsReportedForADeletedPod(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt", unstorableName)
 	events := n.listening()
@@ -88,7 +88,7 @@ func (w *tended) Child(ctx context.Context, id string) (supervisor.Child, error)
 	return w.Supervisor.Child(ctx, id)
 }
 
-func TestASweepThatComesBetweenTheEndOfAProcessAndTheQuestionForgetsNothing(t *testing.T) {
+func TestAResyncJustAfterAProcessExitsKeepsItsExitStatus(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	w := &tended{Supervisor: n.Supervisor}

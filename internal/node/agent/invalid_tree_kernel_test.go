@@ -17,7 +17,7 @@ import (
 
 // A tree that nothing propagates from: as an agent leaves it that was killed
 // between attaching and sharing it, or as somebody on the node makes it.
-func TestATreeThatNothingPropagatesFromIsMadeAnew(t *testing.T) {
+func TestATreeWithoutPropagationIsRecreated(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	must(t, unix.Mount("", treeOf(n, p), "", unix.MS_PRIVATE, ""))
@@ -51,7 +51,7 @@ func TestAnAgentWithoutItsRecordServesAPodThatHasItsVolumeOpen(t *testing.T) {
 	}
 }
 
-func TestAPodIsToldThatItsTreeCannotBeMadeAnewWhileItsVolumeIsOpen(t *testing.T) {
+func TestTheStatusReportsThatTheTreeCannotBeRecreatedWhileTheVolumeIsOpen(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	volume, err := os.OpenRoot(p.VolumePath())
@@ -66,7 +66,7 @@ func TestAPodIsToldThatItsTreeCannotBeMadeAnewWhileItsVolumeIsOpen(t *testing.T)
 }
 
 // The deadline of a Pod is by the API server's clock.
-func TestANodeWhoseClockIsAheadTakesNoHomeFromAContainerThatSaves(t *testing.T) {
+func TestClockSkewDoesNotUnmountTheHomeOfAContainerThatIsSaving(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	clock := clocktesting.NewFakeClock(time.Now().Add(time.Hour))
@@ -85,7 +85,7 @@ func TestANodeWhoseClockIsAheadTakesNoHomeFromAContainerThatSaves(t *testing.T) 
 	clean(t, n, p)
 }
 
-func TestAMountThatDiedIsNotCalledReadyByTheNextAgent(t *testing.T) {
+func TestADeadMountIsNotReportedReadyByTheNextAgent(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
 	p := n.RunningPod("pod")
@@ -125,7 +125,7 @@ func TestAWritableGrantOfAReadOnlyClaimIsRefusedUntilItIsWritable(t *testing.T) 
 }
 
 // Only root on the node can put anything into a tree.
-func TestWhatSomebodyPutIntoATreeIsNeitherMountedOnNorTakenForAMount(t *testing.T) {
+func TestAForeignFileInATreeIsNeitherMountedOnNorMistakenForAMount(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	tree := treeOf(n, p)

@@ -32,7 +32,7 @@ func (w *world) tellPass(again time.Duration, err error) []string {
 	case err != nil:
 		return append(lines, "error: "+w.paths(err.Error()))
 	case again > 0:
-		return append(lines, "again after "+again.Round(time.Millisecond).String())
+		return append(lines, "requeue after "+again.Round(time.Millisecond).String())
 	}
 	return append(lines, "done")
 }
@@ -69,7 +69,7 @@ func (w *world) tellMounting() []string {
 		switch {
 		case i > 0 && l == lines[i-1]:
 		case i+1 < len(lines) && l == lines[i+1]:
-			told = append(told, l+", again and again")
+			told = append(told, l+", repeatedly")
 		default:
 			told = append(told, l)
 		}
@@ -95,16 +95,16 @@ func grantOf(line string) string {
 func (w *world) tellAnswer(uid string) []string {
 	st := w.api.Status(w.t, uid)
 	if st == nil {
-		return []string{"no answer"}
+		return []string{"no status"}
 	}
-	head := "answer " + string(st.State)
+	head := "status " + string(st.State)
 	p, _, err := w.api.LivePod(w.t.Context(), plan.Ref{UID: uid})
 	switch {
 	case err != nil:
 	case p.Grant == nil:
-		head += " although nothing is asked"
+		head += " without a grant"
 	case grant.Decode(*p.Grant).Hash != st.Hash:
-		head += " to another set"
+		head += " for another set"
 	case st.IsStale(p.Containers):
 		head += " (stale)"
 	}
@@ -184,7 +184,7 @@ func (w *world) tellFolders(uid string) []string {
 	for _, e := range entries {
 		at := filepath.Join(w.tree(uid), e.Name())
 		if !slices.ContainsFunc(w.table.Mounts(), func(m mnt.Mount) bool { return m.Point == at }) {
-			lines = append(lines, e.Name()+" is an empty folder")
+			lines = append(lines, e.Name()+" is an empty directory")
 		}
 	}
 	return orNothing(lines)
@@ -204,7 +204,7 @@ func (w *world) tellJournal(uid string) []string {
 		switch {
 		case base == nil:
 		case base.Record == nil:
-			lines = append(lines, name+" wanted")
+			lines = append(lines, name+" intended")
 		default:
 			lines = append(lines, name)
 		}

@@ -84,7 +84,7 @@ func gatedNode(t *testing.T) (*userspaceNode, *gated) {
 
 // No pass waits for a process: with one worker, whoever asks for nothing of that kind is
 // served while any number of others wait for theirs.
-func TestPodsThatWaitForTheirProcessesHoldUpNobody(t *testing.T) {
+func TestPodsThatWaitForTheirProcessesBlockNoOtherPod(t *testing.T) {
 	n, g := gatedNode(t)
 	g.shut()
 	n.MakeClaimDir("h/q", 0o755)
@@ -150,7 +150,7 @@ func TestTheStatusWaitsForAProcessThatStartsUntilItsTimeout(t *testing.T) {
 	p.AwaitStatus(isReady)
 }
 
-func TestWhoDoesNotWaitForAProcessAnyMoreLeavesNothing(t *testing.T) {
+func TestACanceledProcessStartLeavesNothing(t *testing.T) {
 	for name, end := range map[string]func(n *userspaceNode, p *agenttest.Pod){
 		"it is revoked": func(_ *userspaceNode, p *agenttest.Pod) {
 			p.Grant()
@@ -206,7 +206,7 @@ func TestWhoDoesNotWaitForAProcessAnyMoreLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestAProcessThatIsRestoredHoldsUpNobody(t *testing.T) {
+func TestARemountBlocksNoOtherMount(t *testing.T) {
 	n, g := gatedNode(t)
 	n.MakeClaimDir("h/p", 0o755)
 	p := n.RunningPod("pod")

@@ -36,7 +36,7 @@ func (n *userspaceNode) running(source string, mode grant.Mode) (*agenttest.Pod,
 	return p, c
 }
 
-func TestAFilesystemThatIsAProcessIsGrantedAndRevoked(t *testing.T) {
+func TestAFUSEMountIsGrantedAndRevoked(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	for _, mode := range []grant.Mode{grant.ReadWrite, grant.ReadOnly} {
@@ -74,7 +74,7 @@ func TestAFilesystemThatIsAProcessIsGrantedAndRevoked(t *testing.T) {
 	}
 }
 
-func TestAFilesystemThatDoesNotComeToServeIsAFailureAndLeavesNothing(t *testing.T) {
+func TestAProcessThatFailsToStartIsAFailureAndLeavesNothing(t *testing.T) {
 	n := newUserspaceNode(t)
 	for source, want := range map[string]struct{ code, says string }{
 		"wrong":      {"INVALID_SOURCE", "there is no such bucket"},
@@ -138,7 +138,7 @@ func pauses(t *testing.T, clock *clocktesting.FakeClock, p *agenttest.Pod) (all 
 	return all
 }
 
-func TestADeadProcessIsReplacedWithoutAnEmptyFolder(t *testing.T) {
+func TestADeadProcessIsReplacedWithoutAnEmptyDirectory(t *testing.T) {
 	n := newUserspaceNode(t)
 	clock := clocktesting.NewFakeClock(time.Now())
 	n.Clock = clock
@@ -181,7 +181,7 @@ func TestADeadProcessIsReplacedWithoutAnEmptyFolder(t *testing.T) {
 	}
 }
 
-func TestADeadProcessIsReplacedByNoneThatDoesNotAnswer(t *testing.T) {
+func TestADeadProcessIsNotReplacedByAnUnresponsiveOne(t *testing.T) {
 	t.Parallel()
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
@@ -240,7 +240,7 @@ func TestASupervisorThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 	}
 }
 
-func TestAnAgentWithoutASupervisorSaysNothingAboutProcessesItDoesNotKnow(t *testing.T) {
+func TestAnAgentThatCannotReachTheSupervisorReportsNothingAboutUnknownProcesses(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
@@ -314,7 +314,7 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 1 })
 }
 
-func TestARevocationFreesWhoWaitsForAProcessThatNobodyHasFoundToHang(t *testing.T) {
+func TestARevocationUnblocksCallersOfAProcessWhoseHangIsUndetected(t *testing.T) {
 	t.Parallel()
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
@@ -343,7 +343,7 @@ func TestARevocationFreesWhoWaitsForAProcessThatNobodyHasFoundToHang(t *testing.
 	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
-func TestARevokedFilesystemIsOfNoUseToWhoHasItOpen(t *testing.T) {
+func TestOpenFilesOfARevokedFUSEMountFail(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
@@ -360,7 +360,7 @@ func TestARevokedFilesystemIsOfNoUseToWhoHasItOpen(t *testing.T) {
 	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
-func TestAPodIsToldWhatTheProcessOfARevokedMountCouldNotStore(t *testing.T) {
+func TestDataLossInARevokedMountIsReported(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("good", "a.txt")
 	n.folder("bad", "a.txt", unstorableName)
@@ -407,7 +407,7 @@ func TestAPodIsToldWhatTheProcessOfARevokedMountCouldNotStore(t *testing.T) {
 	}
 }
 
-func TestAProcessThatServesNothingIsEnded(t *testing.T) {
+func TestAnOrphanedProcessIsStopped(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
@@ -419,7 +419,7 @@ func TestAProcessThatServesNothingIsEnded(t *testing.T) {
 	within(t, "one process is left", func() bool { return len(n.supervisor.Children()) == 1 })
 }
 
-func TestAProcessThatNoMountEverHadIsEnded(t *testing.T) {
+func TestAProcessThatNeverHadAMountIsStopped(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	n.folder("orphan", silentName)
@@ -494,7 +494,7 @@ func TestTheProcessesOfAPodAreDifferentUsers(t *testing.T) {
 	}
 }
 
-func TestACredentialThatCannotBeUsedAnyMoreIsTold(t *testing.T) {
+func TestAnUnusableCredentialIsReported(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
@@ -528,7 +528,7 @@ func TestADeletedPodLeavesNoProcess(t *testing.T) {
 	}
 }
 
-func TestAMountThatOthersTakeAwayTakesItsProcessWithIt(t *testing.T) {
+func TestAnExternalUnmountStopsTheMountsProcess(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
@@ -539,7 +539,7 @@ func TestAMountThatOthersTakeAwayTakesItsProcessWithIt(t *testing.T) {
 	within(t, "the process has ended", func() bool { return len(n.supervisor.Children()) == 0 })
 }
 
-func TestAPodThatGoesWhileTheSupervisorDoesNotAnswerLeavesNoProcess(t *testing.T) {
+func TestAPodDeletedWhileTheSupervisorIsUnreachableLeavesNoProcess(t *testing.T) {
 	t.Parallel() // its grace passes
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")

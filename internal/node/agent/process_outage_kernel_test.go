@@ -12,7 +12,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-func TestAServerThatGoesDownUnderAStandingMountIsTold(t *testing.T) {
+func TestAServerOutageUnderAMountIsReported(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
@@ -40,7 +40,7 @@ func TestAServerThatGoesDownUnderAStandingMountIsTold(t *testing.T) {
 	}
 }
 
-func TestAProcessWhoseServerIsDownDoesNotComeToServe(t *testing.T) {
+func TestAProcessWhoseServerIsDownIsNotMounted(t *testing.T) {
 	n := newUserspaceNode(t)
 	n.folder("bucket", downName)
 	p := n.RunningPod("pod")

@@ -19,7 +19,7 @@ func back(t testing.TB, s *storage) {
 	must(t, os.WriteFile(filepath.Join(s.dir, "u1/f"), []byte("again"), 0o644))
 }
 
-func TestADeadGrantIsMountedAnewWhenItsStorageIsBack(t *testing.T) {
+func TestADeadMountIsReplacedWhenItsStorageIsBack(t *testing.T) {
 	t.Parallel()
 	for name, restart := range map[string]bool{"by the agent that saw it die": false, "by the next agent": true} {
 		t.Run(name, func(t *testing.T) {
@@ -57,7 +57,7 @@ func TestADeadGrantIsMountedAnewWhenItsStorageIsBack(t *testing.T) {
 	}
 }
 
-func TestAGrantWhoseClaimWasMountedAnewIsLeftAloneWhileItLives(t *testing.T) {
+func TestAHealthyMountIsKeptWhenItsClaimIsRemounted(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
 	p := n.RunningPod("pod")
@@ -70,7 +70,7 @@ func TestAGrantWhoseClaimWasMountedAnewIsLeftAloneWhileItLives(t *testing.T) {
 	undisturbed(t, n, p, before)
 }
 
-func TestAFolderThatIsOpenInADeadGrantIsHeldAndTheNewOneIsThere(t *testing.T) {
+func TestADeadMountWithAnOpenDirectoryIsReplacedAndHeld(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
 	p := n.RunningPod("pod")

@@ -98,7 +98,7 @@ func TestFlagsHoldInsideContainersStartedBeforeAndAfterTheGrant(t *testing.T) {
 	flagsHold(t, early)
 }
 
-func TestARestartedContainerProvesItsMountsAgain(t *testing.T) {
+func TestMountsAreVerifiedAgainInARestartedContainer(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
@@ -125,7 +125,7 @@ func TestARestartedContainerProvesItsMountsAgain(t *testing.T) {
 	p.MustReport(grant.StateReady, []string{"t"}, nil)
 }
 
-func TestAContainerRestartedInMidGrantIsProvenUnderItsNewID(t *testing.T) {
+func TestAContainerRestartedInMidGrantIsVerifiedUnderItsNewID(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	p := n.RunningPod("pod")
