@@ -174,8 +174,8 @@ func TestAPodWithoutAGrantIsNeverTouched(t *testing.T) {
 	}
 	n.Restart()
 	p.Reconcile()
-	if n.API.StatusWrites() != 0 || len(standing(t, p.VolumePath())) != 1 {
-		t.Errorf("%d answers, on the volume %+v", n.API.StatusWrites(), standing(t, p.VolumePath()))
+	if n.API.StatusWrites() != 0 || len(mountsAt(t, p.VolumePath())) != 1 {
+		t.Errorf("%d answers, on the volume %+v", n.API.StatusWrites(), mountsAt(t, p.VolumePath()))
 	}
 	absent(t, treeOf(n, p))
 	if n.API.TakeQueued(p.UID) {
@@ -190,8 +190,8 @@ func TestAPodOnAnotherNodeIsIgnored(t *testing.T) {
 	n.API.Update(p.UID, func(p *plan.Pod) { p.Node = "node-b" })
 	p.Grant(home("h/u1", "u1"))
 	p.Reconcile()
-	if n.API.StatusWrites() != 0 || len(standing(t, p.VolumePath())) != 1 {
-		t.Errorf("%d answers, on the volume %+v", n.API.StatusWrites(), standing(t, p.VolumePath()))
+	if n.API.StatusWrites() != 0 || len(mountsAt(t, p.VolumePath())) != 1 {
+		t.Errorf("%d answers, on the volume %+v", n.API.StatusWrites(), mountsAt(t, p.VolumePath()))
 	}
 }
 

@@ -27,7 +27,7 @@ func (h *hangingClaim) Stat(d *beneath.Dir) (mnt.DirInfo, error) {
 }
 
 func TestAClaimThatHangsKeepsNoOtherKindFromBeingServed(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	h := &hangingClaim{Table: n.Table, claim: n.Claim, end: make(chan struct{})}
 	n.AgentTable, n.StorageTimeout = h, time.Second

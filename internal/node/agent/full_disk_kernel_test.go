@@ -49,8 +49,8 @@ func fill(t *testing.T, dir string) (empty func()) {
 	return func() { must(t, os.Remove(f.Name())) }
 }
 
-// tellsOfTheDisk holds what is said of a full disk against what a reader needs.
-func tellsOfTheDisk(t *testing.T, said, dir string) {
+// checkDiskFullMessage holds what is said of a full disk against what a reader needs.
+func checkDiskFullMessage(t *testing.T, said, dir string) {
 	t.Helper()
 	for _, part := range []string{dir, "no space left on device", "free space on the node"} {
 		if !strings.Contains(said, part) {
@@ -77,12 +77,12 @@ func TestAFullDiskKeepsNoMountInASandbox(t *testing.T) {
 	if err := p.Ctr.WriteFile(in+"u2/f", []byte("x"), 0o644); err == nil {
 		t.Error("the sandbox writes into what was revoked")
 	}
-	tellsOfTheDisk(t, n.Agent.Fault(), dir)
+	checkDiskFullMessage(t, n.Agent.Fault(), dir)
 
 	// What is asked for now is refused in the first pass, and stays so without a word more.
 	p.Grant(home("h/u1", "u1"), home("h/u2", "u2"))
 	st := p.MustReport(grant.StateFailed, []string{"u1"}, codes(grant.WholeSet, "MOUNT_FAILED"))
-	tellsOfTheDisk(t, st.Messages[grant.WholeSet], dir)
+	checkDiskFullMessage(t, st.Messages[grant.WholeSet], dir)
 	fresh := n.RunningPod("fresh")
 	fresh.Grant(home("h/u2", "u2"))
 	fresh.MustReport(grant.StateFailed, []string{}, codes(grant.WholeSet, "MOUNT_FAILED"))
@@ -129,11 +129,11 @@ func TestAnAgentThatStartsOnAFullDiskUnmountsRevokedGrants(t *testing.T) {
 	p.Grant(home("h/u1", "u1"))
 	must(t, q.Ctr.Stop())
 	n.API.Delete(q.UID)
-	before := standing(t, filepath.Join(treeOf(n, p), "u1"))
+	before := mountsAt(t, filepath.Join(treeOf(n, p), "u1"))
 	n.Restart()
-	tellsOfTheDisk(t, n.Agent.Fault(), dir)
+	checkDiskFullMessage(t, n.Agent.Fault(), dir)
 	p.MustReport(grant.StateReady, []string{"u1"}, nil)
-	if now := standing(t, filepath.Join(treeOf(n, p), "u1")); len(now) != 1 || now[0].ID != before[0].ID {
+	if now := mountsAt(t, filepath.Join(treeOf(n, p), "u1")); len(now) != 1 || now[0].ID != before[0].ID {
 		t.Errorf("what is asked for was made anew: %+v, before %+v", now, before)
 	}
 	q.Reconcile()
@@ -149,7 +149,7 @@ func TestAnAgentThatStartsOnAFullDiskUnmountsRevokedGrants(t *testing.T) {
 func TestADeadMountThatCannotBeReplacedStaysMounted(t *testing.T) {
 	t.Parallel()
 	n, dir := smallDisk(t)
-	n.StorageTimeout = shortBound
+	n.StorageTimeout = shortTimeout
 	n.Restart()
 	s := serve(t, filepath.Join(n.Claim, "remote"), rules{})
 	must(t, os.Mkdir(filepath.Join(s.dir, "u1"), 0o777))
@@ -160,7 +160,7 @@ func TestADeadMountThatCannotBeReplacedStaysMounted(t *testing.T) {
 	must(t, n.Agent.Resync(t.Context()))
 	dead := codes("u1", "MOUNT_DEAD")
 	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, dead)
-	back(t, s)
+	restoreStorage(t, s)
 	must(t, n.Agent.Resync(t.Context()))
 	empty := fill(t, dir)
 	p.MustReport(grant.StateDegraded, []string{"u1", "u2"}, dead)

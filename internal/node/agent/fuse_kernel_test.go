@@ -31,9 +31,9 @@ const (
 	arrived = "arrived"
 )
 
-// hangBound is how long a storage may hang. It is longer than any test needs: in
+// hangTimeout is how long a storage may hang. It is longer than any test needs: in
 // that time the agent has given up many times over.
-const hangBound = 2 * time.Minute
+const hangTimeout = 2 * time.Minute
 
 // storage is a filesystem whose server is in the tests' hands: it can stop
 // answering, die, and refuse root what it gives to users.
@@ -145,8 +145,8 @@ func (s *storage) hang() (arrived <-chan struct{}) {
 	s.watch.Go(func() {
 		select {
 		case <-resumed:
-		case <-time.After(hangBound):
-			s.t.Errorf("somebody has waited for the storage for %s: its server is killed", hangBound)
+		case <-time.After(hangTimeout):
+			s.t.Errorf("somebody has waited for the storage for %s: its server is killed", hangTimeout)
 			s.end()
 		}
 	})

@@ -79,14 +79,14 @@ func (n *gitNode) repository(target string) grant.Mount {
 	}
 }
 
-func (n *gitNode) answered(p *agenttest.Pod, does func(st *grant.Status) bool) *grant.Status {
+func (n *gitNode) awaitStatus(p *agenttest.Pod, does func(st *grant.Status) bool) *grant.Status {
 	n.T.Helper()
 	return p.AwaitStatus(does)
 }
 
 func (n *gitNode) ready(p *agenttest.Pod) *grant.Status {
 	n.T.Helper()
-	return n.answered(p, func(st *grant.Status) bool { return st.State == grant.StateReady })
+	return n.awaitStatus(p, func(st *grant.Status) bool { return st.State == grant.StateReady })
 }
 
 func failedWith(target string, code string) func(st *grant.Status) bool {
@@ -210,10 +210,10 @@ func TestARestartedAgentKeepsTheMountAndFetchesNothing(t *testing.T) {
 	p := n.RunningPod("pod")
 	p.Grant(n.repository("code"))
 	n.ready(p)
-	before, asked := standing(t, filepath.Join(treeOf(n.Node, p), "code")), n.server.Count("refs")
+	before, asked := mountsAt(t, filepath.Join(treeOf(n.Node, p), "code")), n.server.Count("refs")
 	n.Restart()
 	p.MustReport(grant.StateReady, []string{"code"}, nil)
-	after := standing(t, filepath.Join(treeOf(n.Node, p), "code"))
+	after := mountsAt(t, filepath.Join(treeOf(n.Node, p), "code"))
 	if len(before) != 1 || len(after) != 1 || before[0].ID != after[0].ID || n.server.Count("refs") != asked {
 		t.Errorf("before %v, after %v; asked %d and %d times", before, after, asked, n.server.Count("refs"))
 	}
@@ -346,19 +346,19 @@ func (s *gitSecrets) Read(_ context.Context, ref secret.Ref, _ ...string) (secre
 	return secret.NewData(data), nil
 }
 
-// toldEvents are the events of a node, as text.
-type toldEvents struct {
+// recordedEvents are the events of a node, as text.
+type recordedEvents struct {
 	mu   sync.Mutex
 	text strings.Builder
 }
 
-func (e *toldEvents) Event(_ plan.Pod, _ bool, reason, message string) {
+func (e *recordedEvents) Event(_ plan.Pod, _ bool, reason, message string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	_, _ = fmt.Fprintln(&e.text, reason, message)
 }
 
-func (e *toldEvents) String() string {
+func (e *recordedEvents) String() string {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.text.String()
@@ -372,7 +372,7 @@ func TestAPrivateRepositoryNeedsACredentialAndItIsShownNowhere(t *testing.T) {
 	n.Secrets = &gitSecrets{has: map[string]map[string]string{
 		"good": {"token": canary, "username": "x-access-token"}, "bad": {"password": wrong, "username": wrongUser}, "empty": {"other": "x"},
 	}}
-	events := &toldEvents{}
+	events := &recordedEvents{}
 	n.Events = events
 	n.Policy.Credentials = true
 	n.Restart()
@@ -380,7 +380,7 @@ func TestAPrivateRepositoryNeedsACredentialAndItIsShownNowhere(t *testing.T) {
 	var texts []string
 	for name, says := range map[string]string{"bad": "does not accept", "empty": "no token and no password", "": "name a Secret"} {
 		p.Grant(withSecret(n.repository("code"), name))
-		st := n.answered(p, failedWith("code", "SECRET_REFUSED"))
+		st := n.awaitStatus(p, failedWith("code", "SECRET_REFUSED"))
 		if !strings.Contains(st.Messages["code"], says) || st.State != grant.StateFailed {
 			t.Errorf("%s: %s, %q", name, st.State, st.Messages["code"])
 		}
@@ -392,12 +392,12 @@ func TestAPrivateRepositoryNeedsACredentialAndItIsShownNowhere(t *testing.T) {
 	// Another Pod that only knows the address does not get it.
 	q := n.RunningPod("other")
 	q.Grant(n.repository("code"))
-	n.answered(q, failedWith("code", "SECRET_REFUSED"))
+	n.awaitStatus(q, failedWith("code", "SECRET_REFUSED"))
 	q.Annotate(nil)
 	q.Reconcile()
 	// Neither does one with a Secret that the server does not accept.
 	q.Grant(withSecret(n.repository("code"), "bad"))
-	st := n.answered(q, anyStatus)
+	st := n.awaitStatus(q, anyStatus)
 	if !failedWith("code", "SECRET_REFUSED")(st) || len(st.Mounted) != 0 {
 		t.Errorf("a wrong Secret is answered %+v", st)
 	}
@@ -444,7 +444,7 @@ func TestTheStatusReportsWhyARepositoryCannotBeFetched(t *testing.T) {
 	metadata := n.repository("metadata")
 	metadata.Source = "https://169.254.169.254/x.git"
 	p.Grant(commit, private, metadata, n.repository("good"))
-	st := n.answered(p, anyStatus)
+	st := n.awaitStatus(p, anyStatus)
 	if !slices.Equal(st.Mounted, []string{"good"}) {
 		t.Errorf("the first status is %+v", st)
 	}
@@ -495,7 +495,7 @@ func TestACheckoutThatWasRemovedByHandIsFetchedAgain(t *testing.T) {
 	n.ready(p)
 	must(t, os.RemoveAll(filepath.Join(n.Root, "checkouts", "ready", n.checkouts()[0])))
 	must(t, n.Agent.Resync(t.Context()))
-	n.answered(p, func(*grant.Status) bool {
+	n.awaitStatus(p, func(*grant.Status) bool {
 		_, err := p.Ctr.ReadFile(in + "code/README.md")
 		return err == nil
 	})

@@ -86,8 +86,8 @@ func treeOf(n *agenttest.Node, p *agenttest.Pod) string {
 	return filepath.Join(n.Root, "pods", p.UID)
 }
 
-// standing are the mounts that the agent's own table has at a place.
-func standing(t testing.TB, point string) []mnt.Mount {
+// mountsAt are the mounts that the agent's own table has at a place.
+func mountsAt(t testing.TB, point string) []mnt.Mount {
 	t.Helper()
 	var k mnt.Kernel // not the agent's: that one counts how often it is read
 	ms, err := k.List()
@@ -129,7 +129,7 @@ func tearDown(t testing.TB, p *agenttest.Pod) {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	how, err := p.TearDownVolume()
-	for end := time.Now().Add(patience); errors.Is(err, unix.EBUSY) && time.Now().Before(end); {
+	for end := time.Now().Add(testTimeout); errors.Is(err, unix.EBUSY) && time.Now().Before(end); {
 		<-tick.C
 		how, err = p.TearDownVolume()
 	}

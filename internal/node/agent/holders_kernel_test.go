@@ -16,13 +16,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent"
 )
 
-// blinkered cannot look into processes while it is on.
-type blinkered struct {
+// uninspectable cannot look into processes while it is on.
+type uninspectable struct {
 	agent.Processes
 	on atomic.Bool
 }
 
-func (b *blinkered) FindUses(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
+func (b *uninspectable) FindUses(ctx context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
 	if b.on.Load() {
 		return nil, procs.ErrIncomplete
 	}
@@ -32,7 +32,7 @@ func (b *blinkered) FindUses(ctx context.Context, ps []procs.Process, devs map[m
 func TestAMountIsHeldWhileTheProcessesCannotBeInspected(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
-	b := &blinkered{Processes: n.Processes}
+	b := &uninspectable{Processes: n.Processes}
 	n.Processes = b
 	n.Restart()
 	p.Reconcile()

@@ -20,9 +20,9 @@ import (
 // threads is how many threads one filesystem may cost.
 var threads = mountcheck.FilesystemKey(mnt.Dev{}).Limit
 
-// standingOn grants a Pod n folders of the storage, and returns their targets and what
+// mountedOn grants a Pod n folders of the storage, and returns their targets and what
 // is said of them when it hangs.
-func standingOn(t testing.TB, s *storage, p *agenttest.Pod, n int) (targets []string, dead map[string]grant.Code) {
+func mountedOn(t testing.TB, s *storage, p *agenttest.Pod, n int) (targets []string, dead map[string]grant.Code) {
 	t.Helper()
 	var mounts []grant.Mount
 	var pairs []string
@@ -52,7 +52,7 @@ func TestManyMountsOnOneHungStorageCostAFewThreadsAndAllRecover(t *testing.T) {
 	n.Policy.MaxPerPod = 64
 	n.Restart()
 	p := n.RunningPod("pod")
-	targets, dead := standingOn(t, s, p, 60)
+	targets, dead := mountedOn(t, s, p, 60)
 	before := ids2(t, p)
 	s.hang()
 	for range 3 {
@@ -85,7 +85,7 @@ func TestAPodOnHealthyStorageIsServedBehindManyWhoseStorageHangs(t *testing.T) {
 	all := map[*agenttest.Pod]map[string]grant.Code{}
 	for i := range 2 * workers {
 		p := n.RunningPod(fmt.Sprintf("p%02d", i))
-		_, all[p] = standingOn(t, s, p, 8)
+		_, all[p] = mountedOn(t, s, p, 8)
 		queue <- p.UID
 	}
 	s.hang()
@@ -130,7 +130,7 @@ func TestNewAndExistingMountsOfOneHungStorageShareItsThreads(t *testing.T) {
 	t.Parallel()
 	n, s, _ := withStorage(t)
 	p, q := n.RunningPod("pod"), n.RunningPod("other")
-	targets, dead := standingOn(t, s, p, 30)
+	targets, dead := mountedOn(t, s, p, 30)
 	must(t, n.Agent.Resync(t.Context())) // it knows which filesystems there are
 	s.hang()
 	must(t, n.Agent.Resync(t.Context()))
@@ -148,8 +148,8 @@ func TestNewAndExistingMountsOfOneHungStorageShareItsThreads(t *testing.T) {
 
 // Each bucket has a process of its own: that some of them hang says nothing of another.
 func TestHungBucketsDoNotPreventProbingAnother(t *testing.T) {
-	n := newUserspaceNode(t)
-	n.StorageTimeout = shortBound
+	n := newProcessNode(t)
+	n.StorageTimeout = shortTimeout
 	n.Restart()
 	n.folder("one", "a.txt")
 	n.folder("two", "a.txt")
@@ -178,8 +178,8 @@ func TestHungBucketsDoNotPreventProbingAnother(t *testing.T) {
 }
 
 func TestACanceledProbeChangesNothing(t *testing.T) {
-	n := newUserspaceNode(t)
-	n.StorageTimeout = shortBound
+	n := newProcessNode(t)
+	n.StorageTimeout = shortTimeout
 	n.Restart()
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)

@@ -32,8 +32,8 @@ func privateHome(t testing.TB, n *agenttest.Node, rel string) string {
 	return dir
 }
 
-// portrait is every file's owner and mode, as text to compare.
-func portrait(t testing.TB, dir string) string {
+// permissionListing is every file's owner and mode, as text to compare.
+func permissionListing(t testing.TB, dir string) string {
 	t.Helper()
 	var s string
 	must(t, filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
@@ -56,7 +56,7 @@ func TestKubeletsWalkForFsGroupNeverReachesAHomeFolder(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	dir := privateHome(t, n, "home/users/u1")
-	before := portrait(t, dir)
+	before := permissionListing(t, dir)
 	for i := range 20 {
 		p := n.NewPod(fmt.Sprintf("pod-%d", i))
 		p.Grant(home("home/users/u1", "u1"), home(fmt.Sprintf("home/users/new-%d", i), "new"))
@@ -75,13 +75,13 @@ func TestKubeletsWalkForFsGroupNeverReachesAHomeFolder(t *testing.T) {
 			}
 		}
 		p.Reconcile()
-		if ms := standing(t, p.VolumePath()); len(ms) != 1 || p.Status() != nil {
+		if ms := mountsAt(t, p.VolumePath()); len(ms) != 1 || p.Status() != nil {
 			t.Fatalf("before a process of the Pod exists, its volume has %+v", ms)
 		}
 		pause, err := p.StartContainer(simnode.ContainerOptions{Sandbox: true})
 		must(t, err)
 		p.Reconcile()
-		if ms := standing(t, p.VolumePath()); len(ms) != 2 {
+		if ms := mountsAt(t, p.VolumePath()); len(ms) != 2 {
 			t.Fatalf("with the sandbox started, the volume has %+v", ms)
 		}
 		if i%10 == 0 {
@@ -93,7 +93,7 @@ func TestKubeletsWalkForFsGroupNeverReachesAHomeFolder(t *testing.T) {
 		n.API.Delete(p.UID)
 		p.Reconcile()
 		tearDown(t, p)
-		if now := portrait(t, dir); now != before {
+		if now := permissionListing(t, dir); now != before {
 			t.Fatalf("after %d walks:\n%swas\n%s", i+1, now, before)
 		}
 	}
@@ -107,12 +107,12 @@ func TestAWalkAcrossAPublicationRuinsAHomeFolder(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	dir := privateHome(t, n, "home/users/u1")
-	before := portrait(t, dir)
+	before := permissionListing(t, dir)
 	p := n.RunningPod("pod")
 	p.Grant(home("home/users/u1", "u1"))
 	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	_ = p.ChownWalk(fsGroup) // it fails at the read-only publication and goes on
-	if portrait(t, dir) == before {
+	if permissionListing(t, dir) == before {
 		t.Error("the walk changed nothing")
 	}
 }
@@ -121,7 +121,7 @@ func TestKubeletsTeardownFailsWhileGrantsAreMountedAndSucceedsAfterTheRelease(t 
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	dir := privateHome(t, n, "home/users/u1")
-	before := portrait(t, dir)
+	before := permissionListing(t, dir)
 	p := n.RunningPod("pod")
 	p.Grant(home("home/users/u1", "u1"))
 	p.MustReport(grant.StateReady, []string{"u1"}, nil)
@@ -134,7 +134,7 @@ func TestKubeletsTeardownFailsWhileGrantsAreMountedAndSucceedsAfterTheRelease(t 
 			t.Fatalf("kubelet took the branch %q: %v", how, err)
 		}
 	}
-	if now := portrait(t, dir); now != before {
+	if now := permissionListing(t, dir); now != before {
 		t.Fatalf("the home is\n%swas\n%s", now, before)
 	}
 	n.Restart()
@@ -146,7 +146,7 @@ func TestKubeletsTeardownFailsWhileGrantsAreMountedAndSucceedsAfterTheRelease(t 
 		t.Errorf("released %v, leaked %v", n.Metric("released_total"), n.Metric("leaked_total"))
 	}
 	clean(t, n, p)
-	if now := portrait(t, dir); now != before {
+	if now := permissionListing(t, dir); now != before {
 		t.Errorf("the home is\n%swas\n%s", now, before)
 	}
 }
@@ -165,7 +165,7 @@ func TestKubeletsFirstTeardownWithoutGrantsTakesThePublicationAndItsSecondItsOwn
 	if how, err := p.TearDownVolume(); how != "tmpfs" || !errors.Is(err, unix.EBUSY) {
 		t.Fatalf("the first attempt took the branch %q: %v", how, err)
 	}
-	if ms := standing(t, p.VolumePath()); len(ms) != 1 {
+	if ms := mountsAt(t, p.VolumePath()); len(ms) != 1 {
 		t.Fatalf("on the volume: %+v", ms)
 	}
 	tearDown(t, p)
@@ -181,7 +181,7 @@ func TestAReleaseAndKubeletsTeardownMayRace(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
 	dir := privateHome(t, n, "home/users/u1")
-	before := portrait(t, dir)
+	before := permissionListing(t, dir)
 	for i := range 20 {
 		p := n.RunningPod(fmt.Sprintf("pod-%d", i))
 		p.Grant(home("home/users/u1", "u1"), dataset("home/users/u1", "u2"))
@@ -199,7 +199,7 @@ func TestAReleaseAndKubeletsTeardownMayRace(t *testing.T) {
 			}
 		}()
 		// Its unmounts are busy while kubelet looks at the same moment.
-		for late := time.Now().Add(patience); ; {
+		for late := time.Now().Add(testTimeout); ; {
 			_, err := n.Agent.Reconcile(t.Context(), p.UID)
 			if err == nil {
 				break
@@ -210,7 +210,7 @@ func TestAReleaseAndKubeletsTeardownMayRace(t *testing.T) {
 		}
 		must(t, <-done)
 		absent(t, p.VolumePath())
-		if now := portrait(t, dir); now != before {
+		if now := permissionListing(t, dir); now != before {
 			t.Fatalf("the home is\n%swas\n%s", now, before)
 		}
 	}

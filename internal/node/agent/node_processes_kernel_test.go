@@ -11,9 +11,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
-// standsIn starts a process of the node, and of no Pod, with its working directory
+// chdirProcess starts a process of the node, and of no Pod, with its working directory
 // in a grant. leave ends it.
-func standsIn(t testing.TB, dir string) (leave func()) {
+func chdirProcess(t testing.TB, dir string) (leave func()) {
 	t.Helper()
 	cmd := exec.Command("sleep", "600")
 	cmd.Dir = dir
@@ -40,7 +40,7 @@ func TestANodeProcessInAGrantHoldsItUntilThePodsProcessesExit(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			n, p := granted(t)
-			leave := standsIn(t, where(n, p))
+			leave := chdirProcess(t, where(n, p))
 			p.Grant(home("h/u2", "u2"))
 			st := p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
 			if !strings.Contains(st.Messages["u1"], "no process of the Pod was found using it") {

@@ -99,7 +99,7 @@ func TestRecoveringAStuckPodWithoutAnAgentSetsItFree(t *testing.T) {
 			t.Parallel()
 			n := agenttest.NewNode(t)
 			dir := privateHome(t, n, "home/users/u1")
-			before := portrait(t, dir)
+			before := permissionListing(t, dir)
 			p := stuck(t, n)
 			damage(t, n, p)
 			o, done := offline(t, n)
@@ -118,7 +118,7 @@ func TestRecoveringAStuckPodWithoutAnAgentSetsItFree(t *testing.T) {
 			}
 			done()
 			clean(t, n, p)
-			if now := portrait(t, dir); now != before {
+			if now := permissionListing(t, dir); now != before {
 				t.Errorf("the home is\n%swas\n%s", now, before)
 			}
 			n.Restart() // the agent that returns finds nothing to do
@@ -207,7 +207,7 @@ func TestRecoveryRefusesAPodWhoseProcessesItCannotSee(t *testing.T) {
 	if len(seenBy(t, p.Ctr)) != 1 {
 		t.Errorf("the container sees %v", seenBy(t, p.Ctr))
 	}
-	n.Processes = blind{n.Processes}
+	n.Processes = unknownProcesses{n.Processes}
 	n.Restart()
 	n.StopAgent()
 	o, _ := offline(t, n)
@@ -218,10 +218,10 @@ func TestRecoveryRefusesAPodWhoseProcessesItCannotSee(t *testing.T) {
 	}
 }
 
-// blind cannot tell whether a Pod has processes.
-type blind struct{ agent.Processes }
+// unknownProcesses cannot tell whether a Pod has processes.
+type unknownProcesses struct{ agent.Processes }
 
-func (blind) HasProcesses(string) (bool, error) { return false, procs.ErrIncomplete }
+func (unknownProcesses) HasProcesses(string) (bool, error) { return false, procs.ErrIncomplete }
 
 // A mount of somebody else's is not the agent's to take. It is told of.
 func TestRecoveryNamesTheMountsThatRemain(t *testing.T) {

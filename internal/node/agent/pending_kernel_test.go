@@ -22,11 +22,11 @@ type slowNode struct {
 	held     *stall
 	stalling atomic.Bool
 	clock    *clocktesting.FakeClock
-	events   *toldEvents
+	events   *recordedEvents
 }
 
 func newSlowNode(t *testing.T) *slowNode {
-	n := &slowNode{held: newStall(), clock: clocktesting.NewFakeClock(time.Now()), events: &toldEvents{}}
+	n := &slowNode{held: newStall(), clock: clocktesting.NewFakeClock(time.Now()), events: &recordedEvents{}}
 	n.stalling.Store(true)
 	n.gitNode = newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: func(r *http.Request) {
 		if n.stalling.Load() {

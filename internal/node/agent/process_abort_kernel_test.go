@@ -16,20 +16,20 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 )
 
-// attentive is a supervisor that does something before it stops a process, once.
-type attentive struct {
+// stopHook is a supervisor that does something before it stops a process, once.
+type stopHook struct {
 	delivery.Supervisor
 	mu     sync.Mutex
 	before func()
 }
 
-func (a *attentive) set(before func()) {
+func (a *stopHook) set(before func()) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.before = before
 }
 
-func (a *attentive) Stop(ctx context.Context, id string, grace time.Duration) error {
+func (a *stopHook) Stop(ctx context.Context, id string, grace time.Duration) error {
 	a.mu.Lock()
 	before := a.before
 	a.before = nil
@@ -80,8 +80,8 @@ func TestARevocationNeverAbortsAConnectionByDeviceNumber(t *testing.T) {
 		must(t, err)
 		return func() { must(t, p.Ctr.Drop(h)) }
 	}
-	for name, prepare := range map[string]func(n *userspaceNode, p *agenttest.Pod) (gone func()){
-		"it hangs": func(n *userspaceNode, p *agenttest.Pod) func() {
+	for name, prepare := range map[string]func(n *processNode, p *agenttest.Pod) (gone func()){
+		"it hangs": func(n *processNode, p *agenttest.Pod) func() {
 			pause(t, n.supervisor.PID(p.UID+"/data"))
 			within(t, "a sweep has found it", func() bool {
 				must(t, n.Agent.Resync(t.Context()))
@@ -91,14 +91,14 @@ func TestARevocationNeverAbortsAConnectionByDeviceNumber(t *testing.T) {
 			})
 			return func() {}
 		},
-		"it is in use": func(_ *userspaceNode, p *agenttest.Pod) func() { return hold(p) },
-		"it is in use, and was taken over": func(n *userspaceNode, p *agenttest.Pod) func() {
+		"it is in use": func(_ *processNode, p *agenttest.Pod) func() { return hold(p) },
+		"it is in use, and was taken over": func(n *processNode, p *agenttest.Pod) func() {
 			drop := hold(p)
 			n.Restart()
 			p.Reconcile()
 			return drop
 		},
-		"it is in use, and was restored": func(n *userspaceNode, p *agenttest.Pod) func() {
+		"it is in use, and was restored": func(n *processNode, p *agenttest.Pod) func() {
 			must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 			p.AwaitStatus(isDead("data"))
 			p.AwaitStatus(isReady)
@@ -106,9 +106,9 @@ func TestARevocationNeverAbortsAConnectionByDeviceNumber(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := newUserspaceNode(t)
+			n := newProcessNode(t)
 			n.StorageTimeout = time.Second
-			supervisor := &attentive{Supervisor: n.supervisor.Client()}
+			supervisor := &stopHook{Supervisor: n.supervisor.Client()}
 			table := &connections{Table: n.AgentTable}
 			n.Supervisor, n.AgentTable = supervisor, table
 			n.Restart()

@@ -18,8 +18,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// withheld is a supervisor whose next answers for a process to be taken over are errors.
-type withheld struct {
+// failingPidfd is a supervisor whose next answers for a process to be taken over are errors.
+type failingPidfd struct {
 	delivery.Supervisor
 	mu     sync.Mutex
 	errs   []error
@@ -27,7 +27,7 @@ type withheld struct {
 	gave   int // answers without an error
 }
 
-func (w *withheld) Pidfd(ctx context.Context, id string) (*os.File, error) {
+func (w *failingPidfd) Pidfd(ctx context.Context, id string) (*os.File, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.always != nil {
@@ -42,20 +42,20 @@ func (w *withheld) Pidfd(ctx context.Context, id string) (*os.File, error) {
 	return w.Supervisor.Pidfd(ctx, id)
 }
 
-func (w *withheld) given() int {
+func (w *failingPidfd) given() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return w.gave
 }
 
-// resuming is a runner that fails to resume, some times.
-type resuming struct {
+// failingResume is a runner that fails to resume, some times.
+type failingResume struct {
 	*folders
 	mu   sync.Mutex
 	errs []error
 }
 
-func (r *resuming) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.RunEnvironment, tell func(error)) (func(), error) {
+func (r *failingResume) Resume(ctx context.Context, note []byte, ref secret.Ref, at delivery.RunEnvironment, tell func(error)) (func(), error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.errs) > 0 {
@@ -74,15 +74,15 @@ func TestALostSupervisorResponseDuringARolloutDoesNotAffectTheTenant(t *testing.
 		"the runner's":            {resume: []error{errors.New("there is no listener")}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			n := newUserspaceNode(t)
+			n := newProcessNode(t)
 			n.folder("bucket", "a.txt")
 			p, c := n.running("bucket", grant.ReadWrite)
 			h, err := c.Hold(in + "data/a.txt")
 			must(t, err)
 			pid, answers := n.supervisor.PID(p.UID+"/data"), n.API.StatusWrites()
-			kept := &withheld{Supervisor: n.supervisor.Client(), errs: fails.pidfd}
+			kept := &failingPidfd{Supervisor: n.supervisor.Client(), errs: fails.pidfd}
 			n.Supervisor = kept
-			n.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: &resuming{folders: n.folders, errs: fails.resume}}
+			n.Runners = map[grant.Kind]delivery.Runner{grant.KindCloudStorage: &failingResume{folders: n.folders, errs: fails.resume}}
 			n.Restart()
 			p.Reconcile()
 			must(t, n.Agent.Resync(t.Context()))
@@ -108,11 +108,11 @@ func TestALostSupervisorResponseDuringARolloutDoesNotAffectTheTenant(t *testing.
 
 func TestAProcessThatExitedBeforeItsAdoptionIsReplaced(t *testing.T) {
 	for _, gone := range []error{supervisor.ErrExited, supervisor.ErrUnknownChild} {
-		n := newUserspaceNode(t)
+		n := newProcessNode(t)
 		n.folder("bucket", "a.txt")
 		p, c := n.running("bucket", grant.ReadWrite)
 		before := n.supervisor.Children()[0].ID
-		n.Supervisor = &withheld{Supervisor: n.supervisor.Client(), errs: []error{gone}}
+		n.Supervisor = &failingPidfd{Supervisor: n.supervisor.Client(), errs: []error{gone}}
 		n.Restart()
 		p.AwaitStatus(func(st *grant.Status) bool {
 			return isReady(st) && slices.ContainsFunc(n.supervisor.Children(), func(c supervisor.Child) bool { return c.ID != before })
@@ -125,11 +125,11 @@ func TestAProcessThatExitedBeforeItsAdoptionIsReplaced(t *testing.T) {
 }
 
 func TestARevocationStopsAProcessThatIsNotAdoptedYet(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
 	pause(t, n.supervisor.PID(p.UID+"/data")) // it does not notice the end of its mount
-	kept := &attentive{Supervisor: &withheld{Supervisor: n.supervisor.Client(), always: supervisor.ErrUnavailable}}
+	kept := &stopHook{Supervisor: &failingPidfd{Supervisor: n.supervisor.Client(), always: supervisor.ErrUnavailable}}
 	n.Supervisor = kept
 	n.Restart()
 	stopped := n.supervisor.PID(p.UID + "/data")

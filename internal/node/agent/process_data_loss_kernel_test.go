@@ -17,16 +17,16 @@ import (
 )
 
 // listening has the agent of the node tell its events, in place of nobody.
-func (n *userspaceNode) listening() *toldEvents {
-	events := &toldEvents{}
+func (n *processNode) listening() *recordedEvents {
+	events := &recordedEvents{}
 	n.Events = events
 	n.Restart()
 	return events
 }
 
-// mustTellNothingLost revokes what p has, and waits until its process has ended and been
+// mustReportNoDataLoss revokes what p has, and waits until its process has ended and been
 // asked how.
-func (n *userspaceNode) mustTellNothingLost(p *agenttest.Pod, events *toldEvents, end func()) {
+func (n *processNode) mustReportNoDataLoss(p *agenttest.Pod, events *recordedEvents, end func()) {
 	t := n.T
 	t.Helper()
 	ended := n.folders.ended()
@@ -48,17 +48,17 @@ func (n *userspaceNode) mustTellNothingLost(p *agenttest.Pod, events *toldEvents
 
 // Nothing can be lost of a bucket that nobody could write to.
 func TestNothingIsLostOfAReadOnlyMount(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	events := n.listening()
 	p, _ := n.running("bucket", grant.ReadOnly)
 	stopped := n.supervisor.PID(p.UID + "/data")
 	pause(t, stopped)
-	n.mustTellNothingLost(p, events, func() { must(t, unix.Kill(stopped, unix.SIGKILL)) })
+	n.mustReportNoDataLoss(p, events, func() { must(t, unix.Kill(stopped, unix.SIGKILL)) })
 }
 
 func TestDataLossIsReportedForADeletedPod(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt", unstorableName)
 	events := n.listening()
 	p, c := n.running("bucket", grant.ReadWrite)
@@ -68,20 +68,20 @@ func TestDataLossIsReportedForADeletedPod(t *testing.T) {
 	within(t, "it is told", func() bool { return strings.Contains(events.String(), agent.ReasonContentLost+" data ") })
 }
 
-// tended is a supervisor that has the agent sweep between the end of a process and the
+// slowExitStatus is a supervisor that has the agent sweep between the end of a process and the
 // question how it ended.
-type tended struct {
+type slowExitStatus struct {
 	delivery.Supervisor
 	sweep atomic.Value // of func()
 	lists atomic.Int64
 }
 
-func (w *tended) List(ctx context.Context) (supervisor.Info, []supervisor.Child, error) {
+func (w *slowExitStatus) List(ctx context.Context) (supervisor.Info, []supervisor.Child, error) {
 	defer w.lists.Add(1)
 	return w.Supervisor.List(ctx)
 }
 
-func (w *tended) Child(ctx context.Context, id string) (supervisor.Child, error) {
+func (w *slowExitStatus) Child(ctx context.Context, id string) (supervisor.Child, error) {
 	if sweep, ok := w.sweep.Load().(func()); ok {
 		sweep()
 	}
@@ -89,9 +89,9 @@ func (w *tended) Child(ctx context.Context, id string) (supervisor.Child, error)
 }
 
 func TestAResyncJustAfterAProcessExitsKeepsItsExitStatus(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
-	w := &tended{Supervisor: n.Supervisor}
+	w := &slowExitStatus{Supervisor: n.Supervisor}
 	n.Supervisor = w
 	events := n.listening()
 	p, _ := n.running("bucket", grant.ReadWrite)
@@ -103,5 +103,5 @@ func TestAResyncJustAfterAProcessExitsKeepsItsExitStatus(t *testing.T) {
 			within(t, "the supervisor was asked what runs", func() bool { return w.lists.Load() > before })
 		}
 	}))
-	n.mustTellNothingLost(p, events, func() {})
+	n.mustReportNoDataLoss(p, events, func() {})
 }

@@ -27,7 +27,7 @@ func isDead(target string) func(st *grant.Status) bool {
 }
 
 // running is a Pod whose container runs, with one bucket granted and ready.
-func (n *userspaceNode) running(source string, mode grant.Mode) (*agenttest.Pod, *simnode.Container) {
+func (n *processNode) running(source string, mode grant.Mode) (*agenttest.Pod, *simnode.Container) {
 	n.T.Helper()
 	p := n.RunningPod(source)
 	c := p.Start(simnode.ContainerOptions{})
@@ -37,7 +37,7 @@ func (n *userspaceNode) running(source string, mode grant.Mode) (*agenttest.Pod,
 }
 
 func TestAFUSEMountIsGrantedAndRevoked(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	for _, mode := range []grant.Mode{grant.ReadWrite, grant.ReadOnly} {
 		p := n.RunningPod("sandbox-" + string(mode))
@@ -75,7 +75,7 @@ func TestAFUSEMountIsGrantedAndRevoked(t *testing.T) {
 }
 
 func TestAProcessThatFailsToStartIsAFailureAndLeavesNothing(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	for source, want := range map[string]struct{ code, says string }{
 		"wrong":      {"INVALID_SOURCE", "there is no such bucket"},
 		"refused":    {"SECRET_REFUSED", "the key was refused"},
@@ -95,10 +95,10 @@ func TestAProcessThatFailsToStartIsAFailureAndLeavesNothing(t *testing.T) {
 }
 
 func TestAProcessOutlivesTheAgent(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
-	before, child := standing(t, filepath.Join(treeOf(n.Node, p), "data")), n.supervisor.Children()[0]
+	before, child := mountsAt(t, filepath.Join(treeOf(n.Node, p), "data")), n.supervisor.Children()[0]
 	held, err := c.Hold(in + "data/a.txt")
 	must(t, err)
 	for range 3 {
@@ -112,7 +112,7 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 		t.Errorf("reading on: %q, %v", got, err)
 	}
 	must(t, c.Drop(held))
-	after := standing(t, filepath.Join(treeOf(n.Node, p), "data"))
+	after := mountsAt(t, filepath.Join(treeOf(n.Node, p), "data"))
 	if len(after) != 1 || len(before) != 1 || after[0].ID != before[0].ID || n.supervisor.Children()[0].ID != child.ID {
 		t.Errorf("it was made anew: %+v, %+v", before, after)
 	}
@@ -122,9 +122,9 @@ func TestAProcessOutlivesTheAgent(t *testing.T) {
 	p.AwaitStatus(isReady)
 }
 
-// pauses makes passes until the Pod is ready, and lets pass between two of them the
+// sumBackoffs makes passes until the Pod is ready, and lets pass between two of them the
 // time that the first has asked for. It returns how much that was.
-func pauses(t *testing.T, clock *clocktesting.FakeClock, p *agenttest.Pod) (all time.Duration) {
+func sumBackoffs(t *testing.T, clock *clocktesting.FakeClock, p *agenttest.Pod) (all time.Duration) {
 	t.Helper()
 	for range 100 {
 		after := p.Reconcile()
@@ -139,7 +139,7 @@ func pauses(t *testing.T, clock *clocktesting.FakeClock, p *agenttest.Pod) (all 
 }
 
 func TestADeadProcessIsReplacedWithoutAnEmptyDirectory(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	clock := clocktesting.NewFakeClock(time.Now())
 	n.Clock = clock
 	n.Restart()
@@ -160,7 +160,7 @@ func TestADeadProcessIsReplacedWithoutAnEmptyDirectory(t *testing.T) {
 		// pass before it starts another process is seconds. How quick the machine is has no
 		// part in it: the agent's clock stands still.
 		p.AwaitEnqueuedStatus(isDead("data"))
-		if paused := pauses(t, clock, p); paused > 5*time.Second {
+		if paused := sumBackoffs(t, clock, p); paused > 5*time.Second {
 			t.Errorf("kill %d: restored after %v", i, paused)
 		}
 		if got, err := c.ReadFile(in + "data/a.txt"); err != nil || string(got) != "a.txt\n" {
@@ -183,11 +183,11 @@ func TestADeadProcessIsReplacedWithoutAnEmptyDirectory(t *testing.T) {
 
 func TestADeadProcessIsNotReplacedByAnUnresponsiveOne(t *testing.T) {
 	t.Parallel()
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	point := filepath.Join(treeOf(n.Node, p), "data")
-	before := standing(t, point)
+	before := mountsAt(t, point)
 	silent := filepath.Join(n.folders.root, "bucket", silentName)
 	must(t, os.WriteFile(silent, nil, 0o644))
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
@@ -198,7 +198,7 @@ func TestADeadProcessIsNotReplacedByAnUnresponsiveOne(t *testing.T) {
 	if !isDead("data")(st) {
 		t.Fatalf("the answer is %+v", st)
 	}
-	if after := standing(t, point); len(after) != 1 || len(before) != 1 || after[0].ID != before[0].ID {
+	if after := mountsAt(t, point); len(after) != 1 || len(before) != 1 || after[0].ID != before[0].ID {
 		t.Errorf("one that does not answer stands in its place: %+v, was %+v", after, before)
 	}
 	if names, err := c.ReadDir(in + "data"); err == nil {
@@ -213,7 +213,7 @@ func TestADeadProcessIsNotReplacedByAnUnresponsiveOne(t *testing.T) {
 }
 
 func TestASupervisorThatIsReplacedCostsItsMountsASecond(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	n.supervisor.Kill()
@@ -241,7 +241,7 @@ func TestASupervisorThatIsReplacedCostsItsMountsASecond(t *testing.T) {
 }
 
 func TestAnAgentThatCannotReachTheSupervisorReportsNothingAboutUnknownProcesses(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	answer := n.API.StatusWrites()
@@ -264,8 +264,8 @@ func TestAnAgentThatCannotReachTheSupervisorReportsNothingAboutUnknownProcesses(
 }
 
 func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
-	n := newUserspaceNode(t)
-	n.StorageTimeout = shortBound
+	n := newProcessNode(t)
+	n.StorageTimeout = shortTimeout
 	n.Restart()
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
@@ -316,7 +316,7 @@ func TestAHungProcessIsFoundAndItsRevocationAbortsIt(t *testing.T) {
 
 func TestARevocationUnblocksCallersOfAProcessWhoseHangIsUndetected(t *testing.T) {
 	t.Parallel()
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	pid := n.supervisor.PID(p.UID + "/data")
@@ -344,7 +344,7 @@ func TestARevocationUnblocksCallersOfAProcessWhoseHangIsUndetected(t *testing.T)
 }
 
 func TestOpenFilesOfARevokedFUSEMountFail(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	held, err := c.Hold(in + "data/a.txt")
@@ -361,11 +361,11 @@ func TestOpenFilesOfARevokedFUSEMountFail(t *testing.T) {
 }
 
 func TestDataLossInARevokedMountIsReported(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("good", "a.txt")
 	n.folder("bad", "a.txt", unstorableName)
 	n.folder("killed", "a.txt")
-	events := &toldEvents{}
+	events := &recordedEvents{}
 	n.Events = events
 	n.Restart()
 	told := func(words ...string) bool {
@@ -408,7 +408,7 @@ func TestDataLossInARevokedMountIsReported(t *testing.T) {
 }
 
 func TestAnOrphanedProcessIsStopped(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
 	n.StopAgent()
@@ -420,7 +420,7 @@ func TestAnOrphanedProcessIsStopped(t *testing.T) {
 }
 
 func TestAProcessThatNeverHadAMountIsStopped(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	n.folder("orphan", silentName)
 	p, c := n.running("bucket", grant.ReadWrite)
@@ -470,7 +470,7 @@ func TestAProcessThatNeverHadAMountIsStopped(t *testing.T) {
 }
 
 func TestTheProcessesOfAPodAreDifferentUsers(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	n.folder("other", "b.txt")
 	p := n.RunningPod("pod")
@@ -495,7 +495,7 @@ func TestTheProcessesOfAPodAreDifferentUsers(t *testing.T) {
 }
 
 func TestAnUnusableCredentialIsReported(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
 	n.folders.tell["data"](&secret.RefusedError{Reason: "the Secret does not belong to this Pod"})
@@ -514,7 +514,7 @@ func TestAnUnusableCredentialIsReported(t *testing.T) {
 }
 
 func TestADeletedPodLeavesNoProcess(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	must(t, c.WriteFile(in+"data/b.txt", []byte("b"), 0o644))
@@ -529,7 +529,7 @@ func TestADeletedPodLeavesNoProcess(t *testing.T) {
 }
 
 func TestAnExternalUnmountStopsTheMountsProcess(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
 	must(t, unix.Unmount(filepath.Join(treeOf(n.Node, p), "data"), 0))
@@ -541,7 +541,7 @@ func TestAnExternalUnmountStopsTheMountsProcess(t *testing.T) {
 
 func TestAPodDeletedWhileTheSupervisorIsUnreachableLeavesNoProcess(t *testing.T) {
 	t.Parallel() // its grace passes
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	// One that runs notices the end of its mount by itself.

@@ -13,7 +13,7 @@ import (
 )
 
 func TestAServerOutageUnderAMountIsReported(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	pid := n.supervisor.PID(p.UID + "/data")
@@ -41,7 +41,7 @@ func TestAServerOutageUnderAMountIsReported(t *testing.T) {
 }
 
 func TestAProcessWhoseServerIsDownIsNotMounted(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", downName)
 	p := n.RunningPod("pod")
 	p.Grant(bucketGrant("bucket", "data", grant.ReadWrite))
@@ -52,7 +52,7 @@ func TestAProcessWhoseServerIsDownIsNotMounted(t *testing.T) {
 }
 
 func TestAReadOnlyBucketCannotBeWrittenThroughAnotherMountOfItEither(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	for _, mode := range []grant.Mode{grant.ReadOnly, grant.ReadWrite} {
 		p := n.RunningPod("pod-" + string(mode))

@@ -31,7 +31,7 @@ func (s *unswappable) Swap(m mnt.Detached, dir *beneath.Dir, name string) (mnt.R
 }
 
 func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	s := &unswappable{Table: n.AgentTable}
 	s.full.Store(true)
 	n.AgentTable = s
@@ -39,7 +39,7 @@ func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
 	n.folder("bucket", "a.txt")
 	p, c := n.running("bucket", grant.ReadWrite)
 	point := filepath.Join(treeOf(n.Node, p), "data")
-	before := standing(t, point)
+	before := mountsAt(t, point)
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.AwaitStatus(isDead("data"))
 	// Each of the first failures at least doubles the pause.
@@ -55,7 +55,7 @@ func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
 		}
 	}
 	within(t, "no process is left", func() bool { return len(n.supervisor.Children()) == 0 })
-	if after := standing(t, point); len(after) != 1 || after[0].ID != before[0].ID {
+	if after := mountsAt(t, point); len(after) != 1 || after[0].ID != before[0].ID {
 		t.Errorf("at the target stand %+v, were %+v", after, before)
 	}
 	s.full.Store(false)
@@ -66,7 +66,7 @@ func TestAFailedSwapIsRetriedWithBackoff(t *testing.T) {
 }
 
 func TestARemountWithoutASupervisorIsRetriedSoon(t *testing.T) {
-	n := newUserspaceNode(t)
+	n := newProcessNode(t)
 	n.folder("bucket", "a.txt")
 	p, _ := n.running("bucket", grant.ReadWrite)
 	n.supervisor.Kill()

@@ -158,19 +158,19 @@ func (*folders) ExplainExit(status int, words string) delivery.ExitResult {
 	return (*bucket.Runner)(nil).ExplainExit(status, words)
 }
 
-// userspaceNode is a node that serves buckets, with its supervisor.
-type userspaceNode struct {
+// processNode is a node that serves buckets, with its supervisor.
+type processNode struct {
 	*agenttest.Node
 	supervisor *supervisortest.Process
 	folders    *folders
 }
 
-func newUserspaceNode(t testing.TB) *userspaceNode {
+func newProcessNode(t testing.TB) *processNode {
 	t.Helper()
 	root := t.TempDir()
 	must(t, os.Chmod(filepath.Dir(root), 0o755))
 	must(t, os.Chmod(root, 0o755))
-	n := &userspaceNode{supervisor: supervisortest.Start(t), folders: &folders{root: root, tell: map[string]func(error){}}}
+	n := &processNode{supervisor: supervisortest.Start(t), folders: &folders{root: root, tell: map[string]func(error){}}}
 	n.Node = agenttest.NewNode(t)
 	n.Policy.EnabledKinds[grant.KindCloudStorage] = true
 	n.Supervisor = n.supervisor.Client()
@@ -180,7 +180,7 @@ func newUserspaceNode(t testing.TB) *userspaceNode {
 }
 
 // folder makes what a bucket shows.
-func (n *userspaceNode) folder(name string, files ...string) {
+func (n *processNode) folder(name string, files ...string) {
 	n.T.Helper()
 	dir := filepath.Join(n.folders.root, name)
 	must(n.T, os.Mkdir(dir, 0o755))
@@ -233,7 +233,7 @@ func pause(t testing.TB, pid int) {
 // calls is how many calls into the filesystem at a mount point have no answer yet.
 func calls(t testing.TB, point string) int {
 	t.Helper()
-	ms := standing(t, point)
+	ms := mountsAt(t, point)
 	if len(ms) != 1 {
 		t.Fatalf("at %s stand %+v", point, ms)
 	}

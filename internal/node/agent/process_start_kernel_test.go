@@ -73,8 +73,8 @@ func (g *gated) Start(ctx context.Context, s supervisor.Start) (supervisor.Info,
 }
 
 // gatedNode is a node whose supervisor has a gate, with a folder "bucket".
-func gatedNode(t *testing.T) (*userspaceNode, *gated) {
-	n := newUserspaceNode(t)
+func gatedNode(t *testing.T) (*processNode, *gated) {
+	n := newProcessNode(t)
 	g := &gated{Supervisor: n.supervisor.Client()}
 	n.Supervisor = g
 	n.Restart()
@@ -151,23 +151,23 @@ func TestTheStatusWaitsForAProcessThatStartsUntilItsTimeout(t *testing.T) {
 }
 
 func TestACanceledProcessStartLeavesNothing(t *testing.T) {
-	for name, end := range map[string]func(n *userspaceNode, p *agenttest.Pod){
-		"it is revoked": func(_ *userspaceNode, p *agenttest.Pod) {
+	for name, end := range map[string]func(n *processNode, p *agenttest.Pod){
+		"it is revoked": func(_ *processNode, p *agenttest.Pod) {
 			p.Grant()
 			p.AwaitStatus(isReady)
 		},
-		"another one is asked for": func(_ *userspaceNode, p *agenttest.Pod) {
+		"another one is asked for": func(_ *processNode, p *agenttest.Pod) {
 			p.Grant(bucketGrant("none", "other", grant.ReadWrite))
 			p.Reconcile()
 			p.Grant()
 			p.AwaitStatus(isReady)
 		},
-		"the Pod is deleted": func(n *userspaceNode, p *agenttest.Pod) {
+		"the Pod is deleted": func(n *processNode, p *agenttest.Pod) {
 			must(t, p.Ctr.Stop())
 			n.API.Delete(p.UID)
 			p.Reconcile()
 		},
-		"the agent ends": func(n *userspaceNode, _ *agenttest.Pod) { n.StopAgent() },
+		"the agent ends": func(n *processNode, _ *agenttest.Pod) { n.StopAgent() },
 	} {
 		for _, begun := range []string{"not begun", "silent", "ready"} {
 			t.Run(name+", "+begun, func(t *testing.T) {
@@ -212,7 +212,7 @@ func TestARemountBlocksNoOtherMount(t *testing.T) {
 	p := n.RunningPod("pod")
 	p.Grant(bucketGrant("bucket", "data", grant.ReadWrite))
 	p.AwaitStatus(isReady)
-	before := standing(t, filepath.Join(treeOf(n.Node, p), "data"))
+	before := mountsAt(t, filepath.Join(treeOf(n.Node, p), "data"))
 	g.shut()
 	must(t, unix.Kill(n.supervisor.PID(p.UID+"/data"), unix.SIGKILL))
 	p.AwaitStatus(isDead("data"))
@@ -232,7 +232,7 @@ func TestARemountBlocksNoOtherMount(t *testing.T) {
 	if st == nil || st.Failed["data"] != grant.CodeMountDead || len(st.Mounted) != 2 {
 		t.Errorf("the answer is %+v", st)
 	}
-	if after := standing(t, filepath.Join(treeOf(n.Node, p), "data")); len(after) != 1 || after[0].ID != before[0].ID {
+	if after := mountsAt(t, filepath.Join(treeOf(n.Node, p), "data")); len(after) != 1 || after[0].ID != before[0].ID {
 		t.Errorf("at the target stand %+v, were %+v", after, before)
 	}
 	g.open()

@@ -10,8 +10,8 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// back puts a storage with the folder u1 in the place of one that has died.
-func back(t testing.TB, s *storage) {
+// restoreStorage puts a storage with the folder u1 in the place of one that has died.
+func restoreStorage(t testing.TB, s *storage) {
 	t.Helper()
 	s.unmount(t)
 	serve(t, s.dir, rules{})
@@ -33,7 +33,7 @@ func TestADeadMountIsReplacedWhenItsStorageIsBack(t *testing.T) {
 			s.die(t)
 			must(t, n.Agent.Resync(t.Context()))
 			p.MustReport(grant.StateDegraded, []string{"gone", "u1", "u2"}, codes("gone", "MOUNT_DEAD", "u1", "MOUNT_DEAD"))
-			back(t, s)
+			restoreStorage(t, s)
 			if restart {
 				n.Restart()
 			} else {
@@ -64,7 +64,7 @@ func TestAHealthyMountIsKeptWhenItsClaimIsRemounted(t *testing.T) {
 	p.Grant(dataset("remote/u1", "u1"))
 	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	before := ids(t, n, p)
-	back(t, s)
+	restoreStorage(t, s)
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, []string{"u1"}, nil)
 	undisturbed(t, n, p, before)
@@ -81,7 +81,7 @@ func TestADeadMountWithAnOpenDirectoryIsReplacedAndHeld(t *testing.T) {
 	s.die(t)
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateDegraded, []string{"u1"}, codes("u1", "MOUNT_DEAD"))
-	back(t, s)
+	restoreStorage(t, s)
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateDegraded, []string{"u1"}, codes("u1", "HELD"))
 	if text, err := p.Ctr.ReadFile(in + "u1/f"); err != nil || string(text) != "again" {

@@ -236,8 +236,8 @@ func TestAResyncRepairsExternalUnmounts(t *testing.T) {
 	sweep()
 	must(t, unix.Unmount(treeOf(n, p), unix.MNT_DETACH))
 	sweep()
-	if seen := seenBy(t, p.Ctr); len(seen["u1"]) != 1 || len(seen["u2"]) != 1 || len(standing(t, p.VolumePath())) != 2 {
-		t.Errorf("the container sees %v, the volume has %v", seen, standing(t, p.VolumePath()))
+	if seen := seenBy(t, p.Ctr); len(seen["u1"]) != 1 || len(seen["u2"]) != 1 || len(mountsAt(t, p.VolumePath())) != 2 {
+		t.Errorf("the container sees %v, the volume has %v", seen, mountsAt(t, p.VolumePath()))
 	}
 }
 
@@ -260,7 +260,7 @@ func TestATreeWhosePodIsGoneIsReleasedWithoutAJournal(t *testing.T) {
 func TestStackedPublicationsAreUnmountedAndKubeletsVolumeStays(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
-	own := standing(t, p.VolumePath())[0]
+	own := mountsAt(t, p.VolumePath())[0]
 	func() {
 		tree, err := beneath.OpenRoot(treeOf(n, p))
 		must(t, err)
@@ -271,14 +271,14 @@ func TestStackedPublicationsAreUnmountedAndKubeletsVolumeStays(t *testing.T) {
 		_, err = (&mnt.Kernel{}).Publish(tree, volume)
 		must(t, err)
 	}()
-	if ms := standing(t, p.VolumePath()); len(ms) != 3 {
+	if ms := mountsAt(t, p.VolumePath()); len(ms) != 3 {
 		t.Fatalf("on the volume: %+v", ms)
 	}
 	n.Restart()
 	p.MustReport(grant.StateReady, []string{"u1", "u2"}, nil)
 	p.Annotate(nil)
 	p.Reconcile()
-	if ms := standing(t, p.VolumePath()); len(ms) != 1 || ms[0].ID != own.ID {
+	if ms := mountsAt(t, p.VolumePath()); len(ms) != 1 || ms[0].ID != own.ID {
 		t.Errorf("on the volume: %+v, want kubelet's own %+v", ms, own)
 	}
 	must(t, p.Ctr.Stop())
@@ -306,7 +306,7 @@ func TestAPublicationThatIsNotAReadOnlySlaveIsReplaced(t *testing.T) {
 			n, p := granted(t)
 			p.Grant()
 			p.MustReport(grant.StateReady, nil, nil)
-			before := standing(t, p.VolumePath())
+			before := mountsAt(t, p.VolumePath())
 			must(t, unix.Unmount(p.VolumePath(), 0))
 			fd, err := unix.OpenTree(unix.AT_FDCWD, treeOf(n, p), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
 			must(t, err)
@@ -325,7 +325,7 @@ func TestAPublicationThatIsNotAReadOnlySlaveIsReplaced(t *testing.T) {
 			repair(t, n, p)
 			p.MustHaveStatus(grant.StateReady, []string{"u1"}, nil)
 			wants(t, "a folder in the volume", p.Ctr.Mkdir(in+"planted", 0o755), unix.EROFS)
-			now, tree := standing(t, p.VolumePath()), standing(t, treeOf(n, p))
+			now, tree := mountsAt(t, p.VolumePath()), mountsAt(t, treeOf(n, p))
 			if top := now[len(now)-1]; len(now) != len(before) || top.Flags != mnt.PublicationFlags || top.Master != tree[0].Peer {
 				t.Errorf("on the volume: %+v, before there was %+v", now, before)
 			}
@@ -353,7 +353,7 @@ func TestAfterARebootMountsAreRecreatedOnceKubeletHasRestartedThePod(t *testing.
 	n.Restart()
 	must(t, p.SetUpVolume(false))
 	p.Reconcile()
-	if ms := standing(t, p.VolumePath()); len(ms) != 1 {
+	if ms := mountsAt(t, p.VolumePath()); len(ms) != 1 {
 		t.Errorf("before the Pod's first process the volume has %+v", ms)
 	}
 	p.Start(simnode.ContainerOptions{})

@@ -19,9 +19,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// revokeBound tells a pass that ends from one that waits for the tenant. On a busy
+// revokeTimeout tells a pass that ends from one that waits for the tenant. On a busy
 // machine each of its two looks through the processes may take its whole 5 s.
-const revokeBound = 30 * time.Second
+const revokeTimeout = 30 * time.Second
 
 // granted is a running Pod whose home and a second folder are mounted.
 func granted(t testing.TB) (*agenttest.Node, *agenttest.Pod) {
@@ -40,7 +40,7 @@ func mustBeQuick(t testing.TB, p *agenttest.Pod) {
 	t.Helper()
 	began := time.Now()
 	p.Reconcile()
-	if took := time.Since(began); took > revokeBound {
+	if took := time.Since(began); took > revokeTimeout {
 		t.Errorf("the pass took %s", took)
 	}
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 )
 
-// tellAudit lists the audit lines since it was last called. A mount is identified by its time.
-func (w *world) tellAudit() []string {
+// formatAudit lists the audit lines since it was last called. A mount is identified by its time.
+func (w *world) formatAudit() []string {
 	all := w.audit.String()
 	var lines []string
 	for line := range strings.Lines(all[w.audited:]) {

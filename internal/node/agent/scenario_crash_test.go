@@ -11,13 +11,13 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
 )
 
-// errDead is what a dead agent gets from everything it touches.
-var errDead = errors.New("the agent is dead")
+// errCrashed is what a dead agent gets from everything it touches.
+var errCrashed = errors.New("the agent is dead")
 
-// death strikes the agent immediately before or after one thing it does. From
+// crash strikes the agent immediately before or after one thing it does. From
 // then on nothing it does has an effect: neither on mounts nor on the API, and
 // the journal is put back to what it was at that moment.
-type death struct {
+type crash struct {
 	journal string
 
 	mu       sync.Mutex
@@ -27,32 +27,32 @@ type death struct {
 }
 
 // await orders the next death: when is "before" or "after".
-func (d *death) await(when, op string) {
+func (d *crash) await(when, op string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	d.when, d.op = when, op
 }
 
-func (d *death) struck() bool {
+func (d *crash) struck() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.dead
 }
 
-func (d *death) at(op string, do func() error) error {
+func (d *crash) at(op string, do func() error) error {
 	if d.strikes("before", op) {
-		return errDead
+		return errCrashed
 	}
 	err := do()
 	if d.strikes("after", op) {
-		return errDead
+		return errCrashed
 	}
 	return err
 }
 
 // strikes tells whether the agent is dead. Between the begin and the end of an
 // operation only that operation's own death strikes.
-func (d *death) strikes(when, op string) bool {
+func (d *crash) strikes(when, op string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.dead {
@@ -71,7 +71,7 @@ func (d *death) strikes(when, op string) bool {
 	return true
 }
 
-func (d *death) restoreJournal() error {
+func (d *crash) restoreJournal() error {
 	files, err := filepath.Glob(filepath.Join(d.journal, "*"))
 	for _, f := range files {
 		err = errors.Join(err, os.Remove(f))
@@ -82,24 +82,24 @@ func (d *death) restoreJournal() error {
 	return err
 }
 
-// mortal is the mount table as an agent has it that may die.
-type mortal struct {
+// crashingTable is the mount table as an agent has it that may die.
+type crashingTable struct {
 	*mnttest.Table
-	death *death
+	death *crash
 	moved func(place string)
 }
 
-func (m mortal) NewTree(on *beneath.Dir) (rec mnt.Record, err error) {
+func (m crashingTable) NewTree(on *beneath.Dir) (rec mnt.Record, err error) {
 	err = m.death.at("newtree", func() error { rec, err = m.Table.NewTree(on); return err })
 	return rec, err
 }
 
-func (m mortal) Publish(tree, volume *beneath.Dir) (rec mnt.Record, err error) {
+func (m crashingTable) Publish(tree, volume *beneath.Dir) (rec mnt.Record, err error) {
 	err = m.death.at("publish", func() error { rec, err = m.Table.Publish(tree, volume); return err })
 	return rec, err
 }
 
-func (m mortal) Attach(made mnt.Detached, target *beneath.Dir) (rec mnt.Record, err error) {
+func (m crashingTable) Attach(made mnt.Detached, target *beneath.Dir) (rec mnt.Record, err error) {
 	err = m.death.at("bind", func() error {
 		if rec, err = m.Table.Attach(made, target); err == nil {
 			m.moved(target.Path())
@@ -109,7 +109,7 @@ func (m mortal) Attach(made mnt.Detached, target *beneath.Dir) (rec mnt.Record, 
 	return rec, err
 }
 
-func (m mortal) Unmount(dir *beneath.Dir, name string, lazy bool) error {
+func (m crashingTable) Unmount(dir *beneath.Dir, name string, lazy bool) error {
 	return m.death.at("unmount", func() error {
 		err := m.Table.Unmount(dir, name, lazy)
 		if err == nil {

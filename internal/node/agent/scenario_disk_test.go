@@ -50,17 +50,17 @@ func (d *disk) remove(do func() error) error {
 	return do()
 }
 
-// paper is a journal on such a disk.
-type paper struct {
+// faultyJournal is a journal on such a disk.
+type faultyJournal struct {
 	*journal.Store
 	disk *disk
 }
 
-func (p paper) Save(j *journal.Pod) error {
+func (p faultyJournal) Save(j *journal.Pod) error {
 	return p.disk.write(func() error { return p.Store.Save(j) })
 }
-func (p paper) CheckWritable() error { return p.disk.write(p.Store.CheckWritable) }
-func (p paper) Remove(uid string) error {
+func (p faultyJournal) CheckWritable() error { return p.disk.write(p.Store.CheckWritable) }
+func (p faultyJournal) Remove(uid string) error {
 	return p.disk.remove(func() error { return p.Store.Remove(uid) })
 }
 
@@ -71,18 +71,18 @@ func disks() map[string]error {
 	}
 }
 
-// logbook has the warnings and errors that the agent has logged.
-type logbook struct {
+// warningLog has the warnings and errors that the agent has logged.
+type warningLog struct {
 	mu    sync.Mutex
 	lines []string
 }
 
-func (*logbook) Enabled(_ context.Context, l slog.Level) bool { return l >= slog.LevelWarn }
-func (b *logbook) WithAttrs([]slog.Attr) slog.Handler         { return b }
-func (b *logbook) WithGroup(string) slog.Handler              { return b }
+func (*warningLog) Enabled(_ context.Context, l slog.Level) bool { return l >= slog.LevelWarn }
+func (b *warningLog) WithAttrs([]slog.Attr) slog.Handler         { return b }
+func (b *warningLog) WithGroup(string) slog.Handler              { return b }
 
 // Handle implements slog.Handler.
-func (b *logbook) Handle(_ context.Context, r slog.Record) error {
+func (b *warningLog) Handle(_ context.Context, r slog.Record) error {
 	line := r.Message
 	r.Attrs(func(a slog.Attr) bool {
 		if a.Key == "fault" {
@@ -97,7 +97,7 @@ func (b *logbook) Handle(_ context.Context, r slog.Record) error {
 }
 
 // take is what was logged since it was last asked.
-func (b *logbook) take(paths func(string) string) []string {
+func (b *warningLog) take(paths func(string) string) []string {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	lines := b.lines

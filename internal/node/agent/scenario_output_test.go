@@ -23,11 +23,11 @@ import (
 
 const codePrefix = "NODE_MOUNT_GATEWAY_"
 
-// tellPass says what a pass did and when there is to be another.
-func (w *world) tellPass(again time.Duration, err error) []string {
-	lines := w.tellNews()
+// formatReconcile says what a pass did and when there is to be another.
+func (w *world) formatReconcile(again time.Duration, err error) []string {
+	lines := w.formatChanges()
 	switch {
-	case errors.Is(err, errDead):
+	case errors.Is(err, errCrashed):
 		return append(lines, "the agent dies")
 	case err != nil:
 		return append(lines, "error: "+w.paths(err.Error()))
@@ -37,22 +37,22 @@ func (w *world) tellPass(again time.Duration, err error) []string {
 	return append(lines, "done")
 }
 
-// tellNews says what the agent has mounted, unmounted and answered since.
-func (w *world) tellNews() []string {
-	lines := w.tellMounting()
+// formatChanges says what the agent has mounted, unmounted and answered since.
+func (w *world) formatChanges() []string {
+	lines := w.formatMountCalls()
 	for _, uid := range w.api.take() {
-		lines = append(lines, w.tellAnswer(uid)...)
+		lines = append(lines, w.formatStatus(uid)...)
 	}
 	return lines
 }
 
-// tellMounting lists what the mount table was asked. The grants of a pass are made
+// formatMountCalls lists what the mount table was asked. The grants of a pass are made
 // in parallel, so between two steps that have an order they are sorted by target.
 // An unmount that is tried again and again is told once.
-func (w *world) tellMounting() []string {
+func (w *world) formatMountCalls() []string {
 	all := w.table.Log()
-	lines := slices.Clone(all[w.told:])
-	w.told = len(all)
+	lines := slices.Clone(all[w.printed:])
+	w.printed = len(all)
 	for i := range lines {
 		lines[i] = w.paths(lines[i])
 	}
@@ -91,8 +91,8 @@ func grantOf(line string) string {
 	return at
 }
 
-// tellAnswer says what the Pod's answer is.
-func (w *world) tellAnswer(uid string) []string {
+// formatStatus says what the Pod's answer is.
+func (w *world) formatStatus(uid string) []string {
 	st := w.api.Status(w.t, uid)
 	if st == nil {
 		return []string{"no status"}
@@ -113,14 +113,14 @@ func (w *world) tellAnswer(uid string) []string {
 	}
 	lines := []string{head}
 	for _, key := range slices.Sorted(maps.Keys(st.Failed)) {
-		lines = append(lines, fmt.Sprintf("  %s %s: %s", key, strings.TrimPrefix(string(st.Failed[key]), codePrefix), w.tellMessage(st.Messages[key])))
+		lines = append(lines, fmt.Sprintf("  %s %s: %s", key, strings.TrimPrefix(string(st.Failed[key]), codePrefix), w.formatMessage(st.Messages[key])))
 	}
 	return lines
 }
 
-// tellMessage leaves out which process could not be looked into, and why: that is
+// formatMessage leaves out which process could not be looked into, and why: that is
 // the finder's to say.
-func (w *world) tellMessage(m string) string {
+func (w *world) formatMessage(m string) string {
 	doubt := procs.ErrIncomplete.Error()
 	if before, _, ok := strings.Cut(m, doubt); ok {
 		m = before + doubt
@@ -128,15 +128,15 @@ func (w *world) tellMessage(m string) string {
 	return w.paths(m)
 }
 
-// tellMounts lists the mounts on the claim, in trees and on volumes.
-func (w *world) tellMounts() []string {
+// formatMounts lists the mounts on the claim, in trees and on volumes.
+func (w *world) formatMounts() []string {
 	mounts := w.table.Mounts()
 	var lines []string
 	for _, m := range mounts {
 		if m.Point == "/" || m.Point == w.claim {
 			continue
 		}
-		lines = append(lines, w.paths(m.Point)+" "+w.tellMount(m, mounts))
+		lines = append(lines, w.paths(m.Point)+" "+w.formatMount(m, mounts))
 	}
 	// By place; what stands on one place stays in its order, the topmost last.
 	slices.SortStableFunc(lines, func(a, b string) int {
@@ -145,8 +145,8 @@ func (w *world) tellMounts() []string {
 	return orNothing(lines)
 }
 
-// tellMount says what is mounted: a folder of which filesystem, with which flags.
-func (w *world) tellMount(m mnt.Mount, mounts []mnt.Mount) string {
+// formatMount says what is mounted: a folder of which filesystem, with which flags.
+func (w *world) formatMount(m mnt.Mount, mounts []mnt.Mount) string {
 	what := m.FSType
 	for _, first := range mounts { // a filesystem is called by where it was mounted first
 		if first.Dev == m.Dev {
@@ -160,22 +160,22 @@ func (w *world) tellMount(m mnt.Mount, mounts []mnt.Mount) string {
 	return "= " + what + " " + m.Flags.String()
 }
 
-// tellView lists what a container sees in its volume.
-func (w *world) tellView(a *actor) []string {
+// formatView lists what a container sees in its volume.
+func (w *world) formatView(a *fakeProcess) []string {
 	mounts := w.table.Mounts()
 	var lines []string
 	for _, m := range a.view.Mounts() {
 		if name, ok := strings.CutPrefix(m.Point, mnttest.MountPath+"/"); ok {
-			lines = append(lines, name+" "+w.tellMount(m, mounts))
+			lines = append(lines, name+" "+w.formatMount(m, mounts))
 		}
 	}
 	slices.Sort(lines)
 	return orNothing(lines)
 }
 
-// tellFolders lists the folders in the Pod's tree that nothing is mounted on: the
+// formatEmptyDirs lists the folders in the Pod's tree that nothing is mounted on: the
 // sandbox sees them, and they are empty.
-func (w *world) tellFolders(uid string) []string {
+func (w *world) formatEmptyDirs(uid string) []string {
 	entries, err := os.ReadDir(w.tree(uid))
 	if err != nil {
 		return []string{"no tree"}
@@ -190,8 +190,8 @@ func (w *world) tellFolders(uid string) []string {
 	return orNothing(lines)
 }
 
-// tellJournal is the Pod's record in short.
-func (w *world) tellJournal(uid string) []string {
+// formatJournal is the Pod's record in short.
+func (w *world) formatJournal(uid string) []string {
 	b, err := os.ReadFile(filepath.Join(w.root, "journal", uid+".json"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return []string{"no record"}
@@ -219,8 +219,8 @@ func (w *world) tellJournal(uid string) []string {
 	return lines
 }
 
-// tellMetrics lists the agent's own counters and gauges that are not 0.
-func (w *world) tellMetrics() []string {
+// formatMetrics lists the agent's own counters and gauges that are not 0.
+func (w *world) formatMetrics() []string {
 	families, err := w.metrics.Gatherer().Gather()
 	w.must(err)
 	var lines []string

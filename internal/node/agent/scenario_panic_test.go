@@ -21,7 +21,7 @@ import (
 
 // buggy is a mount table with a bug that one target brings out, in one of its calls.
 type buggy struct {
-	mortal
+	crashingTable
 	call  string
 	fixed *atomic.Bool
 	hit   *atomic.Int32
@@ -36,17 +36,17 @@ func (b buggy) at(call, place string) {
 
 func (b buggy) Attach(m mnt.Detached, target *beneath.Dir) (mnt.Record, error) {
 	b.at("bind", target.Path())
-	return b.mortal.Attach(m, target)
+	return b.crashingTable.Attach(m, target)
 }
 
 func (b buggy) Unmount(dir *beneath.Dir, name string, lazy bool) error {
 	b.at("unmount", name)
-	return b.mortal.Unmount(dir, name, lazy)
+	return b.crashingTable.Unmount(dir, name, lazy)
 }
 
 func (b buggy) Stat(dir *beneath.Dir) (mnt.DirInfo, error) {
 	b.at("look", dir.Path())
-	return b.mortal.Stat(dir)
+	return b.crashingTable.Stat(dir)
 }
 
 // lines is a log that tests read.
@@ -73,12 +73,12 @@ func (w *world) runFor(d time.Duration) {
 	w.t.Helper()
 	for end := w.clock.Now().Add(d); w.clock.Now().Before(end); w.clock.Step(time.Second) {
 		for uid := range w.pods {
-			_, _ = w.pass(uid) // what it could not do is seen in the answer
+			_, _ = w.reconcile(uid) // what it could not do is seen in the answer
 		}
 	}
 }
 
-func (w *world) answerOf(uid string) grant.Status {
+func (w *world) statusOf(uid string) grant.Status {
 	w.t.Helper()
 	p, _ := w.api.Pod(uid)
 	if p.Ready == nil {
@@ -113,7 +113,7 @@ func TestAPanicInOneGrantFailsOnlyThatGrant(t *testing.T) {
 			var log lines
 			ctx, cancel := context.WithCancel(t.Context())
 			w.stop, w.metrics = cancel, telemetry.NewRecorder("story", "story")
-			table := buggy{mortal{Table: w.table, death: w.death, moved: w.moved}, call, &fixed, &hit}
+			table := buggy{crashingTable{Table: w.table, death: w.death, moved: w.moved}, call, &fixed, &hit}
 			a, err := agent.New(ctx, w.agentConfig(table, slog.New(slog.NewTextHandler(&log, nil))))
 			must(t, err)
 			w.agent = a
@@ -127,17 +127,17 @@ func TestAPanicInOneGrantFailsOnlyThatGrant(t *testing.T) {
 			w.annotate("u1", files("bad", "good"))
 			w.annotate("u2", files("ada"))
 			w.runFor(3 * time.Second)
-			if st := w.answerOf("u1"); call == "bind" && (st.Failed["bad"] != grant.CodeMountFailed || !strings.Contains(st.Messages["bad"], "internal error in the agent")) {
+			if st := w.statusOf("u1"); call == "bind" && (st.Failed["bad"] != grant.CodeMountFailed || !strings.Contains(st.Messages["bad"], "internal error in the agent")) {
 				t.Errorf("the grant itself: %+v", st)
 			}
-			w.sweep()
+			w.resync()
 			w.runFor(3 * time.Second)
 			w.annotate("u1", files("good"))
 			w.runFor(3 * time.Second)
-			if st := w.answerOf("u2"); st.State != grant.StateReady {
+			if st := w.statusOf("u2"); st.State != grant.StateReady {
 				t.Errorf("the other Pod: %+v", st)
 			}
-			if st := w.answerOf("u1"); !slices.Contains(st.Mounted, "good") {
+			if st := w.statusOf("u1"); !slices.Contains(st.Mounted, "good") {
 				t.Errorf("the other grant: %+v", st)
 			}
 			if hit.Load() == 0 || !log.has("scenario_panic_test.go") {
@@ -145,7 +145,7 @@ func TestAPanicInOneGrantFailsOnlyThatGrant(t *testing.T) {
 			}
 			fixed.Store(true)
 			w.runFor(time.Minute)
-			if st := w.answerOf("u1"); st.State != grant.StateReady || !slices.Equal(st.Mounted, []string{"good"}) {
+			if st := w.statusOf("u1"); st.State != grant.StateReady || !slices.Equal(st.Mounted, []string{"good"}) {
 				t.Errorf("without the bug: %+v", st)
 			}
 		})

@@ -13,11 +13,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent"
 )
 
-// cast are the processes of a story's Pods. What a process sees is a view of the
+// fakeProcesses are the processes of a story's Pods. What a process sees is a view of the
 // mount table in memory; what it holds open is noted beside it.
-type cast struct {
+type fakeProcesses struct {
 	mu      sync.Mutex
-	actors  []*actor
+	actors  []*fakeProcess
 	lastPID int
 	// blind: the processes are found, but nobody may look into them. lost: they are
 	// not even found.
@@ -25,11 +25,11 @@ type cast struct {
 	changed     chan struct{} // closed when a process ends, or can be seen again
 }
 
-var _ agent.Processes = (*cast)(nil)
+var _ agent.Processes = (*fakeProcesses)(nil)
 
-// actor is one process. Its view is nil where it has none of the Pod's mounts:
+// fakeProcess is one process. Its view is nil where it has none of the Pod's mounts:
 // the Pod's sandbox.
-type actor struct {
+type fakeProcess struct {
 	procs.Process
 	uid, name string
 	view      *mnttest.View
@@ -44,30 +44,32 @@ type openFile struct {
 }
 
 // sees tells whether the process has a mount at target.
-func sees(a *actor, target string) bool {
+func sees(a *fakeProcess, target string) bool {
 	return slices.ContainsFunc(a.view.Mounts(), func(m mnt.Mount) bool {
 		return m.Point == path.Join(mnttest.MountPath, target)
 	})
 }
 
-func newCast() *cast { return &cast{lastPID: 100, changed: make(chan struct{})} }
+func newFakeProcesses() *fakeProcesses {
+	return &fakeProcesses{lastPID: 100, changed: make(chan struct{})}
+}
 
 // enter starts a process.
-func (c *cast) enter(uid, name, container string, view *mnttest.View) {
+func (c *fakeProcesses) enter(uid, name, container string, view *mnttest.View) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.lastPID++
-	c.actors = append(c.actors, &actor{
+	c.actors = append(c.actors, &fakeProcess{
 		Process: procs.Process{PID: c.lastPID, Container: container, MountNS: uint64(c.lastPID), Start: uint64(c.lastPID)},
 		uid:     uid, name: name, view: view, open: map[string]openFile{},
 	})
 }
 
 // exit ends the processes that match.
-func (c *cast) exit(match func(a *actor) bool) {
+func (c *fakeProcesses) exit(match func(a *fakeProcess) bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.actors = slices.DeleteFunc(c.actors, func(a *actor) bool {
+	c.actors = slices.DeleteFunc(c.actors, func(a *fakeProcess) bool {
 		if !match(a) {
 			return false
 		}
@@ -80,13 +82,13 @@ func (c *cast) exit(match func(a *actor) bool) {
 }
 
 // signal wakes who waits for processes to end. c.mu is held.
-func (c *cast) signal() {
+func (c *fakeProcesses) signal() {
 	close(c.changed)
 	c.changed = make(chan struct{})
 }
 
 // find is the Pod's process of that name, the first one for "".
-func (c *cast) find(uid, name string) (*actor, bool) {
+func (c *fakeProcesses) find(uid, name string) (*fakeProcess, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, a := range c.actors {
@@ -98,7 +100,7 @@ func (c *cast) find(uid, name string) (*actor, bool) {
 }
 
 // hold opens a file in the Pod's mount at target.
-func (c *cast) hold(a *actor, target string) {
+func (c *fakeProcesses) hold(a *fakeProcess, target string) {
 	release := a.view.Hold(target)
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -111,14 +113,14 @@ func (c *cast) hold(a *actor, target string) {
 }
 
 // letGo closes it.
-func (c *cast) letGo(a *actor, target string) {
+func (c *fakeProcesses) letGo(a *fakeProcess, target string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	a.open[target].release()
 	delete(a.open, target)
 }
 
-func (c *cast) setBlind(blind, lost bool) {
+func (c *fakeProcesses) setBlind(blind, lost bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.blind, c.lost = blind, lost
@@ -126,7 +128,7 @@ func (c *cast) setBlind(blind, lost bool) {
 }
 
 // doubt is what the real finder answers beside what it could read. c.mu is held.
-func (c *cast) doubt() error {
+func (c *fakeProcesses) doubt() error {
 	if c.blind || c.lost {
 		return fmt.Errorf("%w: permission denied", procs.ErrIncomplete)
 	}
@@ -134,10 +136,10 @@ func (c *cast) doubt() error {
 }
 
 // HasContainerLabel implements agent.Processes: on no node of a story is SELinux on.
-func (c *cast) HasContainerLabel(procs.Process) (bool, error) { return false, nil }
+func (c *fakeProcesses) HasContainerLabel(procs.Process) (bool, error) { return false, nil }
 
 // List implements agent.Processes.
-func (c *cast) List(uid string) ([]procs.Process, error) {
+func (c *fakeProcesses) List(uid string) ([]procs.Process, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var found []procs.Process
@@ -150,7 +152,7 @@ func (c *cast) List(uid string) ([]procs.Process, error) {
 }
 
 // HasProcesses implements agent.Processes.
-func (c *cast) HasProcesses(uid string) (bool, error) {
+func (c *fakeProcesses) HasProcesses(uid string) (bool, error) {
 	ps, err := c.List(uid)
 	if len(ps) > 0 {
 		return true, nil
@@ -159,10 +161,10 @@ func (c *cast) HasProcesses(uid string) (bool, error) {
 }
 
 // ListCached implements agent.Processes. Nothing is, so that every look is a fresh one.
-func (c *cast) ListCached(string) []procs.Process { return nil }
+func (c *fakeProcesses) ListCached(string) []procs.Process { return nil }
 
 // Mounts implements agent.Processes.
-func (c *cast) Mounts(p procs.Process) ([]mnt.Mount, error) {
+func (c *fakeProcesses) Mounts(p procs.Process) ([]mnt.Mount, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, a := range c.actors {
@@ -180,7 +182,7 @@ func (c *cast) Mounts(p procs.Process) ([]mnt.Mount, error) {
 }
 
 // FindUses implements agent.Processes.
-func (c *cast) FindUses(_ context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
+func (c *fakeProcesses) FindUses(_ context.Context, ps []procs.Process, devs map[mnt.Dev]bool, shown map[int]bool) ([]procs.Use, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var found []procs.Use
@@ -195,7 +197,7 @@ func (c *cast) FindUses(_ context.Context, ps []procs.Process, devs map[mnt.Dev]
 }
 
 // WaitPodExit implements agent.Processes.
-func (c *cast) WaitPodExit(ctx context.Context, uid string) error {
+func (c *fakeProcesses) WaitPodExit(ctx context.Context, uid string) error {
 	for {
 		c.mu.Lock()
 		changed := c.changed

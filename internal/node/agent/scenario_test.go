@@ -140,7 +140,7 @@ type command struct {
 
 // commands is what a story can tell.
 func commands() []command {
-	return slices.Concat(podCommands(), containerCommands(), nodeCommands(), agentCommands(), questions())
+	return slices.Concat(podCommands(), containerCommands(), nodeCommands(), agentCommands(), queries())
 }
 
 // quiet is a command that prints nothing.
@@ -221,30 +221,30 @@ func (w *world) annotate(uid string, text *string) {
 func containerCommands() []command {
 	return []command{
 		quiet("start", func(w *world, a args) { w.start(a.uid(), a.word(1), a.use(), a.has("isolated")) }),
-		quiet("sandbox", func(w *world, a args) { w.cast.enter(a.uid(), "sandbox", "", nil) }),
+		quiet("sandbox", func(w *world, a args) { w.processes.enter(a.uid(), "sandbox", "", nil) }),
 		quiet("stop", func(w *world, a args) {
-			w.cast.exit(func(x *actor) bool { return x.uid == a.uid() && x.name == a.word(1) })
+			w.processes.exit(func(x *fakeProcess) bool { return x.uid == a.uid() && x.name == a.word(1) })
 			w.change(a.uid(), func(p *plan.Pod) { p.VolumeMounts[a.use()].ContainerID = "" })
 		}),
 		quiet("exit", func(w *world, a args) { w.end(a.uid()) }),
 		quiet("await", func(w *world, a args) { w.await(a.uid()) }),
-		quiet("open", func(w *world, a args) { w.cast.hold(w.actor(a.uid()), a.word(1)) }),
-		quiet("close", func(w *world, a args) { w.cast.letGo(w.actor(a.uid()), a.word(1)) }),
+		quiet("open", func(w *world, a args) { w.processes.hold(w.actor(a.uid()), a.word(1)) }),
+		quiet("close", func(w *world, a args) { w.processes.letGo(w.actor(a.uid()), a.word(1)) }),
 		quiet("pin", func(w *world, a args) {
 			x := w.actor(a.uid())
-			w.cast.enter(a.uid(), "pin", x.Container, x.view.UnsharePrivate())
+			w.processes.enter(a.uid(), "pin", x.Container, x.view.UnsharePrivate())
 		}),
 		quiet("unpin", func(w *world, a args) {
-			w.cast.exit(func(x *actor) bool { return x.uid == a.uid() && x.name == "pin" })
+			w.processes.exit(func(x *fakeProcess) bool { return x.uid == a.uid() && x.name == "pin" })
 		}),
-		quiet("hide-processes", func(w *world, a args) { w.cast.setBlind(a.word(0) == "on", a.word(0) == "lost") }),
+		quiet("hide-processes", func(w *world, a args) { w.processes.setBlind(a.word(0) == "on", a.word(0) == "lost") }),
 	}
 }
 
 // actor is the Pod's first process.
-func (w *world) actor(uid string) *actor {
+func (w *world) actor(uid string) *fakeProcess {
 	w.t.Helper()
-	x, ok := w.cast.find(uid, "")
+	x, ok := w.processes.find(uid, "")
 	if !ok {
 		w.t.Fatalf("no container of %s runs", uid)
 	}
@@ -262,7 +262,7 @@ func (w *world) await(uid string) {
 		}
 		select {
 		case <-asked:
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			w.t.Fatalf("nobody asks for a pass over %s", uid)
 		}
 	}
@@ -347,11 +347,11 @@ func (w *world) place(p string) string {
 
 func agentCommands() []command {
 	return []command{
-		{"reconcile", func(w *world, a args) []string { return w.tellPass(w.pass(a.uid())) }},
+		{"reconcile", func(w *world, a args) []string { return w.formatReconcile(w.reconcile(a.uid())) }},
 		{"run", func(w *world, a args) []string { return w.run(a.duration(a.word(0)), a.has("resyncing")) }},
 		{"resync", func(w *world, _ args) []string {
-			w.sweep()
-			return w.tellNews()
+			w.resync()
+			return w.formatChanges()
 		}},
 		quiet("agent", func(w *world, a args) {
 			switch a.word(0) {
@@ -373,12 +373,12 @@ func agentCommands() []command {
 	}
 }
 
-// tooManyPasses in one run are an agent that never rests.
-const tooManyPasses = 5000
+// maxReconciles in one run are an agent that never rests.
+const maxReconciles = 5000
 
 // run lets time pass, and the agent work as its queue tells it to. It tells every
 // pass in which something happened.
-func (w *world) run(d time.Duration, sweeping bool) []string {
+func (w *world) run(d time.Duration, resyncing bool) []string {
 	w.t.Helper()
 	var lines []string
 	begin, answers, passes := w.clock.Now(), w.api.StatusWrites(), 0
@@ -388,12 +388,12 @@ func (w *world) run(d time.Duration, sweeping bool) []string {
 			lines = append(lines, fmt.Sprintf("+%v %s", w.clock.Since(begin).Round(time.Millisecond), l))
 		}
 	}
-	for passes < tooManyPasses {
+	for passes < maxReconciles {
 		uid, at, ok := w.queue.next()
-		if sweeping && !sweep.After(end) && (!ok || at.After(sweep)) {
+		if resyncing && !sweep.After(end) && (!ok || at.After(sweep)) {
 			w.clock.SetTime(sweep)
-			w.sweep()
-			tell(w.tellNews())
+			w.resync()
+			tell(w.formatChanges())
 			sweep = sweep.Add(agent.ResyncInterval)
 			continue
 		}
@@ -404,9 +404,9 @@ func (w *world) run(d time.Duration, sweeping bool) []string {
 		if at.After(w.clock.Now()) {
 			w.clock.SetTime(at)
 		}
-		_, err := w.pass(uid)
+		_, err := w.reconcile(uid)
 		passes++
-		tell(w.tellNews())
+		tell(w.formatChanges())
 		if err != nil {
 			tell([]string{"error: " + w.paths(err.Error())})
 		}
@@ -415,28 +415,28 @@ func (w *world) run(d time.Duration, sweeping bool) []string {
 	return nil
 }
 
-// questions change nothing.
-func questions() []command {
+// queries change nothing.
+func queries() []command {
 	return []command{
-		{"status", func(w *world, a args) []string { return w.tellAnswer(a.uid()) }},
-		{"table", func(w *world, _ args) []string { return w.tellMounts() }},
+		{"status", func(w *world, a args) []string { return w.formatStatus(a.uid()) }},
+		{"table", func(w *world, _ args) []string { return w.formatMounts() }},
 		{"sees", func(w *world, a args) []string {
 			name := ""
 			if len(a.d.CmdArgs) > 1 {
 				name = a.word(1)
 			}
-			x, ok := w.cast.find(a.uid(), name)
+			x, ok := w.processes.find(a.uid(), name)
 			if !ok {
 				return []string{"not running"}
 			}
-			return w.tellView(x)
+			return w.formatView(x)
 		}},
-		{"empty-dirs", func(w *world, a args) []string { return w.tellFolders(a.uid()) }},
-		{"journal", func(w *world, a args) []string { return w.tellJournal(a.uid()) }},
-		{"metrics", func(w *world, _ args) []string { return w.tellMetrics() }},
+		{"empty-dirs", func(w *world, a args) []string { return w.formatEmptyDirs(a.uid()) }},
+		{"journal", func(w *world, a args) []string { return w.formatJournal(a.uid()) }},
+		{"metrics", func(w *world, _ args) []string { return w.formatMetrics() }},
 		{"readyz", func(w *world, _ args) []string { return []string{cmp.Or(w.paths(w.agent.Fault()), "ready")} }},
 		{"log", func(w *world, _ args) []string { return orNothing(w.log.take(w.paths)) }},
-		{"audit", func(w *world, _ args) []string { return w.tellAudit() }},
+		{"audit", func(w *world, _ args) []string { return w.formatAudit() }},
 		{"patches", func(w *world, _ args) []string { return []string{strconv.Itoa(w.api.StatusWrites())} }},
 	}
 }

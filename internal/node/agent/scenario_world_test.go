@@ -37,12 +37,12 @@ type world struct {
 	root, kubelet, claim string
 	boots                int
 	table                *mnttest.Table
-	cast                 *cast
-	api                  *storyAPI
+	processes            *fakeProcesses
+	api                  *scenarioAPI
 	clock                *clocktesting.FakeClock
 	policy               plan.Policy
 	disk                 disk
-	log                  logbook
+	log                  warningLog
 	audit                textlog.Log
 	audited              int // bytes of audit that the story has shown
 	queue                queue
@@ -51,21 +51,21 @@ type world struct {
 	// Of the agent that runs, nil when none does.
 	agent   *agent.Agent
 	stop    context.CancelFunc
-	death   *death
+	death   *crash
 	metrics *telemetry.Recorder
 
-	told int // lines of the table's log that the story has told
+	printed int // lines of the table's log that the story has told
 }
 
 func newWorld(t testing.TB) *world {
 	dir := t.TempDir()
 	w := &world{
 		t: t, root: filepath.Join(dir, "agent"), kubelet: filepath.Join(dir, "kubelet"), claim: filepath.Join(dir, "claim"),
-		cast: newCast(), clock: clocktesting.NewFakeClock(time.Date(2026, 1, 1, 9, 0, 0, 0, time.UTC)),
+		processes: newFakeProcesses(), clock: clocktesting.NewFakeClock(time.Date(2026, 1, 1, 9, 0, 0, 0, time.UTC)),
 		policy: agent.DefaultPolicy(agenttest.NodeName), pods: map[string]bool{},
 	}
 	w.queue = queue{now: w.clock.Now}
-	w.api = &storyAPI{API: agenttest.NewAPI(), w: w}
+	w.api = &scenarioAPI{API: agenttest.NewAPI(), w: w}
 	for _, d := range []string{w.root, w.kubelet, filepath.Join(w.kubelet, "pods"), w.claim} {
 		w.must(os.Mkdir(d, 0o755))
 	}
@@ -85,8 +85,8 @@ func (w *world) must(err error) {
 func (w *world) boot() {
 	w.stopAgent()
 	w.boots++
-	w.cast.exit(func(*actor) bool { return true })
-	w.table, w.told = mnttest.New(), 0
+	w.processes.exit(func(*fakeProcess) bool { return true })
+	w.table, w.printed = mnttest.New(), 0
 	w.table.MountDisk(w.claim)
 	trees, err := filepath.Glob(filepath.Join(w.root, "pods", "*"))
 	w.must(err)
@@ -132,7 +132,7 @@ func (w *world) agentConfig(table mnt.Table, log *slog.Logger) agent.Config {
 			Table: table, Budget: budget, Log: log, StorageTimeout: agent.DefaultStorageTimeout,
 			ClaimPath: w.claim, ClaimOwner: beneath.Owner{UID: userID, GID: groupID},
 		}),
-		Table: table, Processes: w.cast, API: w.api, Budget: budget, Metrics: w.metrics, Clock: w.clock, Log: log,
+		Table: table, Processes: w.processes, API: w.api, Budget: budget, Metrics: w.metrics, Clock: w.clock, Log: log,
 	}
 }
 
@@ -141,11 +141,11 @@ func (w *world) startAgent() {
 	w.stopAgent()
 	ctx, cancel := context.WithCancel(context.Background())
 	w.stop, w.metrics = cancel, telemetry.NewRecorder("story", "story")
-	w.death = &death{journal: filepath.Join(w.root, "journal")}
+	w.death = &crash{journal: filepath.Join(w.root, "journal")}
 	store, err := journal.Open(filepath.Join(w.root, "journal"))
 	w.must(err)
-	cfg := w.agentConfig(mortal{Table: w.table, death: w.death, moved: w.moved}, slog.New(&w.log))
-	cfg.Journal, cfg.AuditLog = paper{store, &w.disk}, slog.New(slog.NewJSONHandler(&w.audit, nil))
+	cfg := w.agentConfig(crashingTable{Table: w.table, death: w.death, moved: w.moved}, slog.New(&w.log))
+	cfg.Journal, cfg.AuditLog = faultyJournal{store, &w.disk}, slog.New(slog.NewJSONHandler(&w.audit, nil))
 	a, err := agent.New(ctx, cfg)
 	w.must(err)
 	w.agent = a
@@ -224,15 +224,15 @@ func (w *world) start(uid, name string, use int, isolated bool) {
 		view = w.table.IsolatedContainer
 	}
 	id := uid + "/" + name
-	w.cast.enter(uid, name, id, view(w.volume(uid)))
+	w.processes.enter(uid, name, id, view(w.volume(uid)))
 	w.change(uid, func(p *plan.Pod) { p.VolumeMounts[use].ContainerID = id })
 }
 
 // end ends all of the Pod's processes.
-func (w *world) end(uid string) { w.cast.exit(func(a *actor) bool { return a.uid == uid }) }
+func (w *world) end(uid string) { w.processes.exit(func(a *fakeProcess) bool { return a.uid == uid }) }
 
-// pass makes one pass over the Pod, as the queue would.
-func (w *world) pass(uid string) (time.Duration, error) {
+// reconcile makes one pass over the Pod, as the queue would.
+func (w *world) reconcile(uid string) (time.Duration, error) {
 	w.queue.begin(uid)
 	again, err := w.agent.Reconcile(w.t.Context(), uid)
 	w.queue.done(uid, again, err)
@@ -241,14 +241,14 @@ func (w *world) pass(uid string) (time.Duration, error) {
 	}
 	w.stopAgent()
 	w.must(w.death.restoreJournal())
-	return 0, errDead
+	return 0, errCrashed
 }
 
-// sweep makes one sweep.
-func (w *world) sweep() {
+// resync makes one sweep.
+func (w *world) resync() {
 	w.t.Helper()
-	w.api.sweeping.Store(true)
-	defer w.api.sweeping.Store(false)
+	w.api.resyncing.Store(true)
+	defer w.api.resyncing.Store(false)
 	w.must(w.agent.Resync(w.t.Context()))
 }
 
@@ -320,22 +320,22 @@ func (q *queue) next() (uid string, at time.Time, ok bool) {
 	return uid, at, ok
 }
 
-// storyAPI is the API with an ear: it remembers the answers, and tells the queue
+// scenarioAPI is the API with an ear: it remembers the answers, and tells the queue
 // of them, as the watch does.
-type storyAPI struct {
+type scenarioAPI struct {
 	*agenttest.API
 	w  *world
 	mu sync.Mutex
 	// wrote are the Pods whose answer was written or removed since the story last
 	// told it.
-	wrote    []string
-	sweeping atomic.Bool
+	wrote     []string
+	resyncing atomic.Bool
 }
 
 // WriteStatus implements agent.API.
-func (a *storyAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
+func (a *scenarioAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
 	return a.w.death.at("status", func() error {
-		a.judge(pod, ready)
+		a.checkStatus(pod, ready)
 		if err := a.API.WriteStatus(ctx, pod, ready); err != nil {
 			return err
 		}
@@ -347,9 +347,9 @@ func (a *storyAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string)
 	})
 }
 
-// judge holds every answer against the truth, in every story: what it calls mounted
+// checkStatus holds every answer against the truth, in every story: what it calls mounted
 // stands, once, and a Pod that is called ready sees it.
-func (a *storyAPI) judge(pod plan.Pod, ready *string) {
+func (a *scenarioAPI) checkStatus(pod plan.Pod, ready *string) {
 	if ready == nil {
 		return
 	}
@@ -365,7 +365,7 @@ func (a *storyAPI) judge(pod plan.Pod, ready *string) {
 		if n := times[filepath.Join(a.w.tree(pod.UID), target)]; n != 1 {
 			a.w.t.Errorf("%s is answered as mounted and is %d times", target, n)
 		}
-		if x, ok := a.w.cast.find(pod.UID, ""); ok && st.State == grant.StateReady && !sees(x, target) {
+		if x, ok := a.w.processes.find(pod.UID, ""); ok && st.State == grant.StateReady && !sees(x, target) {
 			a.w.t.Errorf("%s is answered as ready and %s does not see it", target, x.name)
 		}
 	}
@@ -373,8 +373,8 @@ func (a *storyAPI) judge(pod plan.Pod, ready *string) {
 
 // Enqueue implements agent.API. What a sweep asks for is in the queue at once. What
 // else asks does so when it comes to it: a story awaits it, or it never happens.
-func (a *storyAPI) Enqueue(uid string) {
-	if a.sweeping.Load() {
+func (a *scenarioAPI) Enqueue(uid string) {
+	if a.resyncing.Load() {
 		a.w.queue.event(uid)
 		return
 	}
@@ -382,7 +382,7 @@ func (a *storyAPI) Enqueue(uid string) {
 }
 
 // take is what was written since it was last asked.
-func (a *storyAPI) take() []string {
+func (a *scenarioAPI) take() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	wrote := a.wrote

@@ -19,8 +19,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
 
-// shortBound is how long an agent waits for storage in these tests.
-const shortBound = 2 * time.Second
+// shortTimeout is how long an agent waits for storage in these tests.
+const shortTimeout = 2 * time.Second
 
 // withStorage is a node with a storage at "remote" on its claim, with two homes
 // in it, and a fake clock for the retries.
@@ -28,7 +28,7 @@ func withStorage(t testing.TB) (*agenttest.Node, *storage, *clocktesting.FakeClo
 	t.Helper()
 	n := agenttest.NewNode(t)
 	clock := clocktesting.NewFakeClock(time.Now())
-	n.Clock, n.StorageTimeout = clock, shortBound
+	n.Clock, n.StorageTimeout = clock, shortTimeout
 	n.Restart()
 	s := serve(t, filepath.Join(n.Claim, "remote"), rules{})
 	must(t, os.Mkdir(filepath.Join(s.dir, "u1"), 0o777))
@@ -116,7 +116,7 @@ func TestStorageThatHangsUnderOnePodDelaysNoOtherAndNoneOfItsOtherGrants(t *test
 					t.Fatalf("the sandbox sees %v", seen)
 				}
 			}
-			if took := time.Since(began); took > 25*shortBound {
+			if took := time.Since(began); took > 25*shortTimeout {
 				t.Errorf("50 tries took %s", took)
 			}
 			if lost := n.Budget.Abandoned(); lost != 1 || n.API.StatusWrites() != answers {

@@ -227,7 +227,7 @@ func forking(t *testing.T, n *agenttest.Node, p *agenttest.Pod, what string) (le
 		select {
 		case text := <-said:
 			return text
-		case <-time.After(patience):
+		case <-time.After(testTimeout):
 			t.Fatal("the child says nothing")
 			return ""
 		}
@@ -249,7 +249,7 @@ func forking(t *testing.T, n *agenttest.Node, p *agenttest.Pod, what string) (le
 		if text := says(); text != "" {
 			t.Errorf("the child could not read any more, this held nothing: %s", text)
 		}
-		end := time.After(patience)
+		end := time.After(testTimeout)
 		for processes(t, n, p) != before { // its program lies in u2
 			select {
 			case <-time.After(time.Millisecond):
@@ -260,8 +260,8 @@ func forking(t *testing.T, n *agenttest.Node, p *agenttest.Pod, what string) (le
 	}
 }
 
-// patience is how long a test waits for what takes milliseconds.
-const patience = 30 * time.Second
+// testTimeout is how long a test waits for what takes milliseconds.
+const testTimeout = 30 * time.Second
 
 func processes(t *testing.T, n *agenttest.Node, p *agenttest.Pod) int {
 	t.Helper()

@@ -36,7 +36,7 @@ func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessExits(t *
 	n.API.TakeQueued(p.UID)
 	must(t, p.Ctr.Stop())
 	p.Reconcile()
-	if seen := standing(t, filepath.Join(treeOf(n, p), "u1")); len(seen) != 1 {
+	if seen := mountsAt(t, filepath.Join(treeOf(n, p), "u1")); len(seen) != 1 {
 		t.Errorf("with a process left, the tree has %+v", seen)
 	}
 	// No event of the API is needed: the end of the last process asks for a pass.
@@ -47,7 +47,7 @@ func TestATerminatingPodSavesIntoItsHomeAndIsReleasedWhenItsLastProcessExits(t *
 	must(t, pause.Stop())
 	select {
 	case <-enqueued:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("nobody noticed the end of the last process")
 	}
 	if !n.API.TakeQueued(p.UID) {
@@ -155,7 +155,7 @@ func TestARestartedAgentKeepsTheMountsOfATerminatingPod(t *testing.T) {
 	must(t, p.Ctr.Stop())
 	select {
 	case <-enqueued:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		t.Fatal("nobody noticed the end of the last process")
 	}
 	p.Reconcile()

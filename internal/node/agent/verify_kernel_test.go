@@ -15,9 +15,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// furnish puts into dir a program, the same one with the set-uid bit, and a
+// populate puts into dir a program, the same one with the set-uid bit, and a
 // device, all open to everybody.
-func furnish(t testing.TB, dir string) {
+func populate(t testing.TB, dir string) {
 	t.Helper()
 	program, err := os.ReadFile("/proc/self/exe")
 	must(t, err)
@@ -69,8 +69,8 @@ func TestFlagsHoldInsideContainersStartedBeforeAndAfterTheGrant(t *testing.T) {
 	for _, name := range []string{"rw", "ro", "noexec"} {
 		dir := n.MakeClaimDir("home/"+name, 0o777)
 		mountFS(t, filepath.Join(dir, "nested"))
-		furnish(t, dir)
-		furnish(t, filepath.Join(dir, "nested"))
+		populate(t, dir)
+		populate(t, filepath.Join(dir, "nested"))
 	}
 	p := n.RunningPod("pod")
 	early := p.Ctr

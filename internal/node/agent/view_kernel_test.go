@@ -121,7 +121,7 @@ func TestAHeldMountIsReportedAsHeldAndNotAsLeaked(t *testing.T) {
 func TestAHungClaimDelaysDescribeByItsTimeoutAndCostsOneThread(t *testing.T) {
 	t.Parallel()
 	n := agenttest.NewNode(t)
-	n.StorageTimeout = shortBound
+	n.StorageTimeout = shortTimeout
 	s := serve(t, n.Claim, rules{})
 	n.Restart()
 	facts, _ := n.Agent.Describe(t.Context())
@@ -137,7 +137,7 @@ func TestAHungClaimDelaysDescribeByItsTimeoutAndCostsOneThread(t *testing.T) {
 		if facts.Claim != want {
 			t.Errorf("while it hangs: %+v", facts.Claim)
 		}
-		if took := time.Since(began); took > 3*shortBound {
+		if took := time.Since(began); took > 3*shortTimeout {
 			t.Errorf("a look took %s", took)
 		}
 	}
