@@ -42,8 +42,8 @@ var ErrTimeout = cmdline.Timeout(errors.New("timed out"), "")
 // Row is the result of one check.
 type Row = verify.Result
 
-func newRow(check, node string, status verify.Status, detail, hint string) Row {
-	return Row{Check: check, Node: node, Status: status, Detail: detail, Hint: hint}
+func newRow(check string, status verify.Status, detail, hint string) Row {
+	return Row{Check: check, Status: status, Detail: detail, Hint: hint}
 }
 
 // Cluster is the target of an install or uninstall.

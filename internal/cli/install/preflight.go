@@ -92,7 +92,7 @@ func (c Cluster) checkClaims(ctx context.Context, pl *plan, nodes int) ([]Row, e
 // served namespaces, where the reference deployment has the claim.
 func (c Cluster) missingClaim(ctx context.Context, pl *plan, name string) Row {
 	releaseNamespace := pl.agent.Namespace
-	row := newRow(rowClaim, "", verify.Fail, fmt.Sprintf("%s does not exist in namespace %s", name, releaseNamespace),
+	row := newRow(rowClaim, verify.Fail, fmt.Sprintf("%s does not exist in namespace %s", name, releaseNamespace),
 		"a Pod mounts only claims of its own namespace: create the claim in "+releaseNamespace+" (and first the namespace, if it is missing), or choose the claim's namespace with -n")
 	for _, namespace := range servedNamespaces(pl.allValues) {
 		// An error only costs the better hint.

@@ -100,7 +100,7 @@ func (c Cluster) waitForAgentsDeleted(ctx context.Context, timeout time.Duration
 			return false, err
 		}
 		if err != nil {
-			return false, nil //nolint:nilerr // retry while the API server is unavailable
+			return false, nil // retry while the API server is unavailable
 		}
 		current := []string{}
 		for _, p := range list.Items {

@@ -72,7 +72,7 @@ func (c Cluster) checkGrants(ctx context.Context, r Request, pl *plan) ([]Row, e
 	}
 	pods, err := c.listPods(ctx, servedNamespaces(pl.allValues))
 	if apierrors.IsForbidden(err) {
-		return []Row{newRow(rowGrants, "", verify.Fail, "could not be checked: "+err.Error(), "you need list on pods in the served namespaces")}, nil
+		return []Row{newRow(rowGrants, verify.Fail, "could not be checked: "+err.Error(), "you need list on pods in the served namespaces")}, nil
 	}
 	if err != nil {
 		return nil, fmt.Errorf("listing Pods to find their grants: %w", err)
@@ -97,6 +97,6 @@ func (c Cluster) checkGrants(ctx context.Context, r Request, pl *plan) ([]Row, e
 	if r.KeepGrants {
 		return []Row{{Check: rowGrants, Status: verify.OK, Detail: detail + "; --keep-grants accepts them"}}, nil
 	}
-	return []Row{newRow(rowGrants, "", verify.Fail, detail,
+	return []Row{newRow(rowGrants, verify.Fail, detail,
 		"any tenant may have written them: review them (`node-mounts status POD -n NAMESPACE`), then delete those Pods, or accept them with --keep-grants")}, nil
 }

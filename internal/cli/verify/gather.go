@@ -346,10 +346,10 @@ func (c Cluster) automount(ctx context.Context, a Account) (*bool, error) {
 
 // reviewPermissions fills f.Allowed, with a few requests in parallel.
 func (c Cluster) reviewPermissions(ctx context.Context, f Facts) {
-	const together = 8
+	const maxConcurrent = 8
 	var mu sync.Mutex
 	var group errgroup.Group
-	group.SetLimit(together)
+	group.SetLimit(maxConcurrent)
 	for _, q := range f.permissionsToReview() {
 		group.Go(func() error {
 			result := fetched(c.reviewPermission(ctx, q))

@@ -139,11 +139,11 @@ func CanProbe(f Facts, node string) error {
 // Run probes the nodes, a few at a time, and returns a result for each step, sorted by node. If ctx
 // is canceled, it still cleans up, and reports unfinished steps as skipped.
 func (p Probe) Run(ctx context.Context, nodes []string) []Result {
-	const together = 4
+	const maxConcurrent = 4
 	var mu sync.Mutex
 	var all []Result
 	var group errgroup.Group
-	group.SetLimit(together)
+	group.SetLimit(maxConcurrent)
 	for _, node := range nodes {
 		group.Go(func() error {
 			results := p.runOnNode(ctx, node, func(r Result) {

@@ -312,8 +312,8 @@ func (np *nodeProbe) removeCanary(ctx context.Context) error {
 // cleanUp removes the canary file after a failed step. If that fails too, a few bytes stay under
 // probeDir.
 func (np *nodeProbe) cleanUp(ctx context.Context) {
-	const patience = 10 * time.Second
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	const timeout = 10 * time.Second
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	if np.pod != nil {
 		_ = np.removeCanary(ctx) // the failed step is already reported
