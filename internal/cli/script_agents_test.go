@@ -141,6 +141,7 @@ func (a *agents) leaky(ts *testscript.TestScript, _ bool, args []string) {
 			Annotations: map[string]string{
 				"example.org/note": "CANARY-annotation",
 				names.Mounts: `{"hash":"h","extra":"CANARY-field","mounts":[{"source":"home/users/ada","target":"ada","password":"CANARY-field"},` +
+					`{"kind":"files","source":"https://u:CANARY-kind@example.org/x","revision":"CANARY-revision","target":"wrong-kind"},` +
 					`{"kind":"git","source":"https://u:CANARY-userinfo@example.org/r?k=CANARY-query","revision":"0123456789abcdef0123456789abcdef01234567","target":"r"}]}`,
 			},
 		},

@@ -253,7 +253,7 @@ func (s *session) snapshotBeforeDeadline(ctx context.Context, req client.Request
 	})
 }
 
-// progress returns the agent's last Event about why the set has no status yet, or "" if there is
+// progress returns the agent's last Event about why the grant has no status yet, or "" if there is
 // none or Events cannot be listed.
 func (s *session) progress(ctx context.Context, req client.Request) string {
 	events, err := s.core.Events(req.Namespace).List(ctx, metav1.ListOptions{

@@ -168,11 +168,11 @@ func (n *node) grant(ctx context.Context, s *Step, visible string, mounts ...gra
 	if visible != "" {
 		go n.waitVisible(ctx, visible, started, seen)
 	}
-	asked, err := n.writer.Grant(ctx, client.PodRef{Namespace: namespace, Name: podName}, mounts...)
+	req, err := n.writer.Grant(ctx, client.PodRef{Namespace: namespace, Name: podName}, mounts...)
 	if err != nil {
 		return grant.Status{}, err
 	}
-	st, err := n.writer.Wait(ctx, asked)
+	st, err := n.writer.Wait(ctx, req)
 	if err != nil {
 		return st, err
 	}

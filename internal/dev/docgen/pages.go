@@ -79,11 +79,10 @@ func codesPage(codes []grant.CodeInfo) string {
 		}
 		row(&b, code(string(c.Code)), c.Meaning, c.Remedy, final)
 	}
-	b.WriteString("\nA wait (`node-mounts wait`, `--wait`, or `Wait` in the `client` package) ends when the status has no failures, or has one\n" +
-		"with a final code. A code that is not final means that work is in progress, and the agent will update the status. The\n" +
-		"agent also retries after some final codes, as the table describes, and updates the status if a retry succeeds. They end\n" +
-		"a wait because a retry may never succeed. A code from a newer agent that is not in this table\n" +
-		"counts as final.\n")
+	b.WriteString("\nA wait (`node-mounts wait`, `--wait`, or `Wait` in the `client` package) ends when the status has no failures, or\n" +
+		"has one with a final code. A code that is not final means that work is in progress and the agent will update the\n" +
+		"status. The agent also retries after some final codes, as the table describes; they still end a wait, because a retry\n" +
+		"may never succeed. A code from a newer agent that is not in this table counts as final.\n")
 	return b.String()
 }
 
