@@ -32,7 +32,7 @@ arguments it lists all codes.`,
 				for _, c := range grant.Codes() {
 					rows = append(rows, []string{shortCode(c.Code), c.Meaning})
 				}
-				return writeTable(cmd.OutOrStdout(), []string{"CODE", "WHAT HAPPENED"}, rows)
+				return cmdline.WriteTable(cmd.OutOrStdout(), []string{"CODE", "WHAT HAPPENED"}, rows)
 			}
 			codes, err := findCodes(args)
 			for i, c := range codes {

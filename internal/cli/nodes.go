@@ -94,7 +94,7 @@ func writeNodes(w io.Writer, nodes []nodeRow) error {
 	for _, n := range nodes {
 		rows = append(rows, []string{n.Node, n.Agent, n.Version, formatCount(n.Pods), formatCount(n.Mounts), formatCount(n.Leaked), n.Reason})
 	}
-	return writeTable(w, []string{"NODE", "AGENT", "VERSION", "PODS", "MOUNTS", "LEAKED", "REASON"}, rows)
+	return cmdline.WriteTable(w, []string{"NODE", "AGENT", "VERSION", "PODS", "MOUNTS", "LEAKED", "REASON"}, rows)
 }
 
 // writeGateway writes one row per mount, including held mounts.
@@ -126,5 +126,5 @@ func writeGateway(w io.Writer, responses []agentclient.Response, wide bool) erro
 			}
 		}
 	}
-	return writeTable(w, head, rows)
+	return cmdline.WriteTable(w, head, rows)
 }

@@ -5,8 +5,6 @@ import (
 	"io"
 
 	"sigs.k8s.io/yaml"
-
-	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 // writeDocument writes v as JSON or YAML. Both use the JSON field names.
@@ -22,8 +20,4 @@ func writeDocument(w io.Writer, format outputFormat, v any) error {
 	enc.SetEscapeHTML(false)
 	enc.SetIndent("", "  ")
 	return enc.Encode(v)
-}
-
-func writeTable(w io.Writer, head []string, rows [][]string) error {
-	return cmdline.WriteTable(w, head, rows)
 }

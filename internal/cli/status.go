@@ -217,7 +217,7 @@ func writePods(w io.Writer, pods []podSummary, wide, namespaces bool) error {
 		}
 		rows = append(rows, row)
 	}
-	return writeTable(w, head, rows)
+	return cmdline.WriteTable(w, head, rows)
 }
 
 // writeTargets writes one row per target. detailed adds the columns that only the status command
@@ -254,7 +254,7 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) err
 		}
 		rows = append(rows, append(row, shortCode(t.Code), t.Reason))
 	}
-	return writeTable(w, head, rows)
+	return cmdline.WriteTable(w, head, rows)
 }
 
 // yesNo formats *b, or returns "" if b is nil.

@@ -38,7 +38,7 @@ func writeResults(out io.Writer, title string, results []resultGroup) error {
 	for _, r := range results {
 		rows = append(rows, []string{r.Check, string(r.Status), r.nodeList(), r.Detail})
 	}
-	return writeTable(out, []string{title, "STATUS", "NODE", "DETAIL"}, rows)
+	return cmdline.WriteTable(out, []string{title, "STATUS", "NODE", "DETAIL"}, rows)
 }
 
 func (f *verifyReport) write(out, errOut io.Writer, form outputFormat) error {
@@ -55,7 +55,7 @@ func (f *verifyReport) write(out, errOut io.Writer, form outputFormat) error {
 			rows = append(rows, []string{r.Node, r.Check, string(r.Status), r.Detail})
 		}
 		fmt.Fprintln(out)
-		if err := writeTable(out, []string{"NODE", "PROBE", "STATUS", "DETAIL"}, rows); err != nil {
+		if err := cmdline.WriteTable(out, []string{"NODE", "PROBE", "STATUS", "DETAIL"}, rows); err != nil {
 			return err
 		}
 	}
