@@ -139,11 +139,6 @@ func (p *Pod) Find(target string) *Entry {
 	return &p.Mounts[i]
 }
 
-// Drop removes the entry for target.
-func (p *Pod) Drop(target string) {
-	p.Mounts = slices.DeleteFunc(p.Mounts, func(e Entry) bool { return e.Target == target })
-}
-
 // ActualMounts returns the entries as input for plan.Diff.
 func (p *Pod) ActualMounts() []plan.ActualMount {
 	out := make([]plan.ActualMount, len(p.Mounts))

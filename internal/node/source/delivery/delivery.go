@@ -1,4 +1,4 @@
-// Package delivery creates the mounts that grants ask for.
+// Package delivery creates the mount for each grant.
 //
 // Every kind of grant has a delivery (see grant.KindInfo), and every delivery has a Mounter:
 //

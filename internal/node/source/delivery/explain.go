@@ -26,8 +26,8 @@ func Explain(err error) (grant.Code, string) {
 	if code, text := explainProcess(err); text != "" {
 		return code, text
 	}
-	if lost, ok := errors.AsType[*beneath.UnexpectedModeError](err); ok {
-		return grant.CodeMountFailed, lost.Error() + ": the storage drops the sticky bit or sets its own modes, so the sandbox user could not write there: " +
+	if modeErr, ok := errors.AsType[*beneath.UnexpectedModeError](err); ok {
+		return grant.CodeMountFailed, modeErr.Error() + ": the storage drops the sticky bit or sets its own modes, so the sandbox user could not write there: " +
 			"create the directory on the claim and chown it to that user, or use storage that keeps modes"
 	}
 	switch {

@@ -96,8 +96,8 @@ func (n NFS) resolve(ctx context.Context, host string, timeout time.Duration) ([
 	reason := "has no address"
 	for _, a := range addresses {
 		a = a.Unmap()
-		if why := n.Servers.refusal(host, a); why != "" {
-			reason = why
+		if refusal := n.Servers.refusal(host, a); refusal != "" {
+			reason = refusal
 		} else if !slices.Contains(allowed, a) {
 			allowed = append(allowed, a)
 		}

@@ -65,8 +65,8 @@ func (s Servers) refusal(host string, a netip.Addr) string {
 	if s.containsAddress(a) {
 		return ""
 	}
-	if why := specialAddressRefusal(a); why != "" {
-		return why
+	if reason := specialAddressRefusal(a); reason != "" {
+		return reason
 	}
 	if s.unrestricted() || slices.Contains(s.names, canonical(host)) {
 		return ""
