@@ -21,8 +21,8 @@ const (
 			Summary:    "a folder that nobody changes any more",
 			SourceForm: "path beneath the claim",
 			ReadOnly:   true,
-			Switch:     claimValue,
-			source:     relativeSource, spaces: true,
+			ChartValue: claimValue,
+			source:     relativeSource, keepsSpaces: true,
 		},
 	}
 }
