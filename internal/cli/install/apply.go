@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/fluxcd/cli-utils/pkg/kstatus/polling/statusreaders"
@@ -13,11 +14,13 @@ import (
 	"helm.sh/helm/v4/pkg/release/common"
 	release "helm.sh/helm/v4/pkg/release/v1"
 	"helm.sh/helm/v4/pkg/storage/driver"
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/cli-runtime/pkg/resource"
 
+	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
@@ -31,6 +34,9 @@ func (c Cluster) apply(ctx context.Context, r Request, pl *plan, report *Report)
 		report.Revision, report.Change = pl.last.Version, Unchanged
 	} else {
 		c.progressf("applying %s and waiting up to %s for the Pods", cmdline.Plural(len(pl.objects), "object", "objects"), r.Timeout)
+	}
+	if pl.nodesDown = c.countNodesDown(ctx, pl); pl.nodesDown > 0 {
+		c.progressf("not waiting for %s whose status is not Ready", cmdline.Plural(int(pl.nodesDown), "node", "nodes"))
 	}
 	stopEvents := c.reportEvents(ctx, pl.agent)
 	rel, err := c.Helm.applyAndWait(ctx, r, pl)
@@ -72,7 +78,7 @@ func (h *Helm) applyAndWait(ctx context.Context, r Request, pl *plan) (*release.
 	if err != nil {
 		return nil, err
 	}
-	waiter, err := h.cfg.KubeClient.(kube.InterfaceWaitOptions).GetWaiterWithOptions(kube.StatusWatcherStrategy, waitOptions(ctx)...)
+	waiter, err := h.cfg.KubeClient.(kube.InterfaceWaitOptions).GetWaiterWithOptions(kube.StatusWatcherStrategy, waitOptions(ctx, pl)...)
 	if err != nil {
 		return nil, err
 	}
@@ -91,19 +97,46 @@ func applyError(err error) error {
 	return cmdline.WithHint(fmt.Errorf("applying the release: %w", err), hint)
 }
 
-// waitOptions configures Helm's wait, which ends when ctx is canceled.
-func waitOptions(ctx context.Context) []kube.WaitOption {
-	// The watcher passes objects to the reader, so the reader needs no RESTMapper.
-	return []kube.WaitOption{kube.WithWaitContext(ctx), kube.WithKStatusReaders(statusreaders.NewGenericStatusReader(nil, computeStatus))}
+// countNodesDown counts the nodes that should run an agent and are not Ready. It returns 0 if the
+// nodes cannot be listed, so that the wait is then for all of them.
+func (c Cluster) countNodesDown(ctx context.Context, pl *plan) (down int64) {
+	nodes, err := c.Client.CoreV1().Nodes().List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return 0
+	}
+	for _, node := range nodes.Items {
+		ready := slices.ContainsFunc(node.Status.Conditions, func(c corev1.NodeCondition) bool {
+			return c.Type == corev1.NodeReady && c.Status == corev1.ConditionTrue
+		})
+		if !ready && agentclient.Covers(pl.agent.Spec.Template.Spec, &node) {
+			down++
+		}
+	}
+	return down
 }
 
-// computeStatus is Helm's readiness rule, except that the Pods of an OnDelete DaemonSet
-// (supervisor, claim holder) need not be up to date. No upgrade replaces those Pods, so
-// Helm would wait for them until the timeout.
-func computeStatus(u *unstructured.Unstructured) (*status.Result, error) {
-	if u.GetKind() == "DaemonSet" && stringValue(u.Object, "spec.updateStrategy.type") == "OnDelete" {
-		u = u.DeepCopy()
-		setValue(u.Object, "status.updatedNumberScheduled", lookupValue(u.Object, "status.desiredNumberScheduled"))
+// waitOptions configures Helm's wait, which ends when ctx is canceled.
+func waitOptions(ctx context.Context, pl *plan) []kube.WaitOption {
+	// The watcher passes objects to the reader, so the reader needs no RESTMapper.
+	reader := statusreaders.NewGenericStatusReader(nil, pl.computeStatus)
+	return []kube.WaitOption{kube.WithWaitContext(ctx), kube.WithKStatusReaders(reader)}
+}
+
+// computeStatus is Helm's readiness rule, without two waits that would always time out: for a
+// DaemonSet's Pods on nodes that are down, and for the Pods of an OnDelete DaemonSet (supervisor,
+// claim holder) to be replaced.
+func (pl *plan) computeStatus(u *unstructured.Unstructured) (*status.Result, error) {
+	if u.GetKind() != "DaemonSet" {
+		return status.Compute(u)
+	}
+	u = u.DeepCopy()
+	desired, _, _ := unstructured.NestedInt64(u.Object, "status", "desiredNumberScheduled")
+	for _, field := range []string{"numberReady", "numberAvailable", "updatedNumberScheduled"} {
+		count, _, _ := unstructured.NestedInt64(u.Object, "status", field)
+		setValue(u.Object, "status."+field, count+pl.nodesDown)
+	}
+	if stringValue(u.Object, "spec.updateStrategy.type") == "OnDelete" {
+		setValue(u.Object, "status.updatedNumberScheduled", desired)
 	}
 	return status.Compute(u)
 }

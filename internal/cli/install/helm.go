@@ -78,6 +78,7 @@ type plan struct {
 	unchanged   bool
 	objects     []unstructured.Unstructured
 	agent       *appsv1.DaemonSet
+	nodesDown   int64                         // nodes that should run an agent and are not Ready
 	orphanedCRD *metav1.PartialObjectMetadata // the CRD, if it is to be adopted
 }
 
@@ -228,7 +229,7 @@ func (h *Helm) run(ctx context.Context, r Request, pl *plan, dry action.DryRunSt
 	if err != nil {
 		return nil, err
 	}
-	waitOpts := waitOptions(ctx)
+	waitOpts := waitOptions(ctx, pl)
 	if dry == action.DryRunNone {
 		// Ctrl-C ends only the wait. Applying takes seconds, and must not stop halfway.
 		ctx = context.WithoutCancel(ctx)

@@ -334,6 +334,7 @@ func TestOnAServer(t *testing.T) {
 		{"warnings and crashes of the release's Pods are printed once", testPodEvents},
 		{"an interrupt reports the state of the release, and the next install works", testInterrupt},
 		{"an upgrade that times out is rolled back unless that could leave mounts behind", testRollback},
+		{"a node that is down neither blocks nor rolls back an upgrade", testNodeDown},
 		{"an upgrade does not wait for OnDelete Pods to be replaced", testOnDelete},
 		{"a forbidden install leaves no agents, keeps the claims and has a hint", testForbidden},
 		{"a killed install does not block the next one", testKilledInstall},

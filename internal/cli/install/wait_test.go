@@ -146,6 +146,33 @@ func testInterrupt(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	p.mustInstall(t)
 }
 
+func testNodeDown(t *testing.T, _ *apiserver.Server, p *testEnv) {
+	setReady := func(status corev1.ConditionStatus) {
+		node, err := p.api.CoreV1().Nodes().Get(context.Background(), "two", metav1.GetOptions{})
+		must(t, err)
+		node.Status.Conditions = []corev1.NodeCondition{{Type: corev1.NodeReady, Status: status}}
+		_, err = p.api.CoreV1().Nodes().UpdateStatus(context.Background(), node, metav1.UpdateOptions{})
+		must(t, err)
+	}
+	p.mustInstall(t)
+	setReady(corev1.ConditionUnknown)
+	defer setReady(corev1.ConditionTrue)
+	p.failOn(waiting("ContainerCreating", ""), "two")
+	p.request.Values["nodeMountGateway"].(map[string]any)["nfs"] = true
+	p.mustInstall(t)
+	if !strings.Contains(p.progress(), "not waiting for 1 node") {
+		t.Errorf("the skipped node is not mentioned:\n%s", p.progress())
+	}
+
+	// The allowance covers only the nodes that are down.
+	p.failOn(waiting("ContainerCreating", ""), "one", "two")
+	p.request.Values["nodeMountGateway"].(map[string]any)["nfs"] = false
+	p.request.Timeout = shortTimeout
+	if _, err := p.cluster.Install(t.Context(), p.request); !errors.Is(err, install.ErrTimeout) {
+		t.Errorf("got %v, want a timeout", err)
+	}
+}
+
 func testRollback(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	const nfs = "DATALAYER_NODE_MOUNT_GATEWAY_NFS"
 	p.request.Operator = nil
