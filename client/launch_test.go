@@ -9,7 +9,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// docs/tasks/environment-contents.md has the same table.
+// docs/tasks/build-a-pool.md describes these cases.
 func TestEachLaunchGetsTheExpectedMounts(t *testing.T) {
 	attached := func(kind, delivery, target string) client.Attachment {
 		return client.Attachment{Kind: kind, Delivery: delivery, Source: "some/" + target, Target: target, Bridge: "b7"}

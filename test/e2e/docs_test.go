@@ -38,7 +38,7 @@ func TestDocumentedCommandsWork(t *testing.T) {
 	if out := r.follow(t, "docs/tasks/first-mount.md", ""); !strings.Contains(out, "\nhello\n") {
 		t.Errorf("the read-only folder does not show the file:\n%s", out)
 	}
-	r.follow(t, "docs/tasks/grant-by-hand.md", "")
+	r.follow(t, "docs/tasks/grant.md", "")
 	r.acceptsYAML(t)
 	movesAClaim(t, n, r)
 }

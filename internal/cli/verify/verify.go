@@ -121,7 +121,7 @@ func accessChecks() []Check {
 		{
 			Name:     "No leaked mounts",
 			Impact:   "A Pod with a leaked mount will hang in Terminating.",
-			Remedy:   "`node-mounts status` shows the Pods; to free them, see docs/tasks/recover-a-stuck-pod.md.",
+			Remedy:   "`node-mounts status` shows the Pods; to free them, see docs/tasks/troubleshoot.md.",
 			evaluate: checkLeakedMounts,
 		},
 	}
