@@ -26,10 +26,10 @@ func TestMain(m *testing.M) {
 
 func TestAnArchiveIsMountedReadOnly(t *testing.T) {
 	n := agenttest.NewNode(t)
-	n.Home("archive/2024", 0o777, "thesis")
+	n.MakeClaimDir("archive/2024", 0o777, "thesis")
 	p := n.RunningPod("pod")
 	p.Grant(grant.Mount{Kind: "archive", Source: "archive/2024", Target: "old", Mode: grant.ReadWrite})
-	p.MustAnswer(grant.StateReady, []string{"old"}, nil)
+	p.MustReport(grant.StateReady, []string{"old"}, nil)
 	if _, err := p.Ctr.ReadFile(simnode.DefaultMountPath + "/old/thesis"); err != nil {
 		t.Error(err)
 	}
