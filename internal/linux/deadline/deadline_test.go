@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -139,13 +140,10 @@ func TestManyPathsOnHungStorageCostAtMostItsLimitAndTwoTimeouts(t *testing.T) {
 		var b deadline.Budget
 		const places, limit, bound = 100, 4, time.Second
 		hangs := make(chan struct{})
-		asked := 0
-		var mu sync.Mutex
+		var asked atomic.Int32
 		ask := func(place int) error {
 			_, err := deadline.Do(t.Context(), &b, bound, func() (int, error) {
-				mu.Lock()
-				asked++
-				mu.Unlock()
+				asked.Add(1)
 				<-hangs
 				return 0, nil
 			}, nil, deadline.Key{Name: "storage", Limit: limit, Shared: true}, deadline.Key{Name: strconv.Itoa(place), Limit: 1})
@@ -161,8 +159,8 @@ func TestManyPathsOnHungStorageCostAtMostItsLimitAndTwoTimeouts(t *testing.T) {
 			})
 		}
 		all.Wait()
-		if took := time.Since(began); asked != limit || b.Abandoned() != limit || took > 2*bound {
-			t.Errorf("%d calls were made, %d are lost, and it took %s", asked, b.Abandoned(), took)
+		if took := time.Since(began); asked.Load() != limit || b.Abandoned() != limit || took > 2*bound {
+			t.Errorf("%d calls were made, %d are lost, and it took %s", asked.Load(), b.Abandoned(), took)
 		}
 		began = time.Now()
 		if err := ask(places); !errors.Is(err, deadline.ErrHung) || time.Since(began) != 0 {
