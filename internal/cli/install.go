@@ -77,7 +77,7 @@ Run it again to upgrade; it does nothing if the release is up to date.
 
 While it waits, it prints the warning events of the Pods and the events of an unbound
 claim. Ctrl-C stops the wait and leaves the release applied. An upgrade that is not
-ready within --timeout is rolled back, unless that could leave mounts behind. A first
+ready within --timeout is rolled back, unless that would be unsafe. A first
 install stays in place, so that you can inspect it.
 
 With --operator, the gateway is enabled in the Operator last, after all checks pass.

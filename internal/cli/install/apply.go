@@ -170,16 +170,38 @@ func (h *Helm) rollBack(failed *release.Release, pl *plan, applied bool) error {
 	if err != nil {
 		return err
 	}
-	if applied && len(unsafeChanges(pl.allValues, targetValues))+len(servedNamespaces(pl.allValues).without(servedNamespaces(targetValues))) > 0 {
-		return keep("after a rollback, the agents would not find the mounts created during the wait")
+	if pl.last.Version != target.Version {
+		// That revision was interrupted or kept, and may have been in effect for weeks.
+		return keep(fmt.Sprintf("a rollback to revision %d would also undo revision %d", target.Version, pl.last.Version))
+	}
+	if risk := rollbackRisk(pl.allValues, targetValues); applied && risk != "" {
+		return keep(risk)
 	}
 	rollback := action.NewRollback(h.cfg)
 	rollback.Version, rollback.MaxHistory, rollback.WaitStrategy = target.Version, maxHistory, kube.HookOnlyStrategy
 	if err := rollback.Run(ReleaseName); err != nil {
 		return fmt.Errorf("rolling back to revision %d: %w", target.Version, err)
 	}
-	return cmdline.WithHint(fmt.Errorf("the release was rolled back to revision %d", target.Version),
+	restored := ""
+	if changes := diffValues(pl.allValues, targetValues, ""); len(changes) > 0 { // such as a removed writer
+		restored = ", which changes " + strings.Join(changes, ", ")
+	}
+	return cmdline.WithHint(fmt.Errorf("the release was rolled back to revision %d%s", target.Version, restored),
 		"fix the cause and run this command again with the same values")
+}
+
+// rollbackRisk returns why the values that were in effect during the wait must not be replaced by
+// those of target, or "". A rollback runs neither checkSafeToChange nor checkGrants.
+func rollbackRisk(current, target map[string]any) string {
+	served, targetServed := servedNamespaces(current), servedNamespaces(target)
+	unguardedLabel := func(key string) bool { return !slices.Contains(userLabels(current), key) }
+	switch {
+	case len(unsafeChanges(current, target)) > 0, len(served.without(targetServed)) > 0:
+		return "after a rollback, the agents would not find the mounts created during the wait"
+	case len(targetServed.without(served)) > 0, slices.ContainsFunc(userLabels(target), unguardedLabel):
+		return "a rollback would trust grants or user labels that no admission policy checked during the wait"
+	}
+	return ""
 }
 
 // deletePartialInstall deletes the objects of a first install that the API server rejected

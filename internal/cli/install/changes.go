@@ -11,7 +11,8 @@ import (
 // diffValues lists the values that an upgrade changes, each as "name: old -> new".
 func diffValues(before, after map[string]any, prefix string) []string {
 	var out []string
-	both := maps.Clone(before)
+	both := map[string]any{}
+	maps.Copy(both, before)
 	maps.Copy(both, after)
 	for _, key := range slices.Sorted(maps.Keys(both)) {
 		name := prefix + key

@@ -352,6 +352,8 @@ func TestOnAServer(t *testing.T) {
 		{"a claim in a served namespace is pointed out, and the shared layout warns", testSharedNamespace},
 		{"the first installer may grant, and no later one", testInstalledBy},
 		{"namespaces are added unless they hold unchecked grants, and removed when unused", testNamespaceList},
+		{"a rollback lists what it restores, and does not undo an earlier upgrade", testRollbackSkipsNoRevision},
+		{"a rollback does not serve a namespace that was unguarded during the wait", testRollbackTrustsNoUncheckedGrant},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			// A fake kubelet needs more than client-go's default of five requests a second.

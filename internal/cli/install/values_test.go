@@ -201,3 +201,10 @@ func TestAnUnknownValueKeyGetsASuggestion(t *testing.T) {
 		}
 	}
 }
+
+func TestDiffValuesListsANewSection(t *testing.T) {
+	limits := map[string]any{"limits": map[string]any{"cpu": 1}}
+	if got := diffValues(map[string]any{}, limits, ""); len(got) != 1 || got[0] != "limits.cpu: (none) -> 1" {
+		t.Errorf("got %q", got)
+	}
+}

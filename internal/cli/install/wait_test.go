@@ -185,7 +185,7 @@ func testRollback(t *testing.T, _ *apiserver.Server, p *testEnv) {
 	if cmdline.ExitCode(err) != cmdline.ExitTimeout || p.setting(t, nfs) != "false" || len(report.Checks) == 0 {
 		t.Errorf("got %v, nfs=%s, checks %v; want a timeout, the old value and the checks", err, p.setting(t, nfs), report.Checks)
 	}
-	wantPrinted(t, err, "error: the release was rolled back to revision 1\n", "error: the gateway is enabled in the Operator ("+p.namespace+"/datalayer-operator)")
+	wantPrinted(t, err, "error: the release was rolled back to revision 1, which changes nodeMountGateway.nfs: true -> false\n", "error: the gateway is enabled in the Operator ("+p.namespace+"/datalayer-operator)")
 
 	p.with(t, "kubeletDir=/data/kubelet") // the agent on node two may have mounts there
 	_, err = p.cluster.Install(t.Context(), p.request)
@@ -227,4 +227,37 @@ func testForbidden(t *testing.T, s *apiserver.Server, p *testEnv) {
 	if report := p.mustInstall(t); report.Change != install.Installed {
 		t.Errorf("the next install: %s", report.Change)
 	}
+}
+
+func testRollbackSkipsNoRevision(t *testing.T, _ *apiserver.Server, p *testEnv) {
+	p.request.Operator = nil
+	p.with(t, "admission.grants.writers={mallory}")
+	p.mustInstall(t)
+	p.failOn(waiting("ImagePullBackOff", ""), "one")
+	p.with(t, "admission.grants.writers={ada}", "nodeMountGateway.nfs=true")
+	p.request.Timeout = shortTimeout
+	_, err := p.cluster.Install(t.Context(), p.request)
+	wantPrinted(t, err, "rolled back to revision 1", `admission.grants.writers: ["ada"] -> ["mallory"]`)
+
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	p.onProgress("applying ", interrupt)
+	_, err = p.cluster.Install(ctx, p.request)
+	wantPrinted(t, err, "revision 4 of "+install.ReleaseName+" is applied")
+
+	p.with(t, "image.tag=next")
+	_, err = p.cluster.Install(t.Context(), p.request)
+	wantPrinted(t, err, "revision 5 stays applied", "also undo revision 4")
+}
+
+func testRollbackTrustsNoUncheckedGrant(t *testing.T, _ *apiserver.Server, p *testEnv) {
+	p.request.Operator, p.request.CreateNamespace = nil, true
+	delete(p.request.Values["nodeMountGateway"].(map[string]any), "namespace")
+	p.with(t, "nodeMountGateway.namespaces={"+p.namespace+","+p.namespace+"-dropped}")
+	p.mustInstall(t)
+	p.failOn(waiting("ImagePullBackOff", ""), "one")
+	p.request.Timeout = shortTimeout
+	p.with(t, "nodeMountGateway.namespaces={"+p.namespace+"}")
+	_, err := p.cluster.Install(t.Context(), p.request)
+	wantPrinted(t, err, "revision 2 stays applied", "no admission policy")
 }
