@@ -59,14 +59,25 @@ func (c Cluster) apply(ctx context.Context, r Request, pl *plan, report *Report)
 	errs := cmdline.ErrorList{applyError(err)}
 	if notReady {
 		reason := strings.TrimSuffix(err.Error(), "\n"+context.DeadlineExceeded.Error())
-		errs = append(cmdline.ErrorList{fmt.Errorf("%w (--timeout %s): %s", ErrTimeout, r.Timeout, reason)}, problems...)
+		errs = append(problems, fmt.Errorf("%w (--timeout %s): %s", ErrTimeout, r.Timeout, reason))
 		// Only the checks show why a running agent is not ready, and a rollback replaces it.
-		_ = c.verify(ctx, r, pl, report)
+		// Without a running agent, they would only bury the events.
+		if len(problems) == 0 || c.anyAgentRuns(ctx, pl) {
+			_ = c.verify(ctx, r, pl, report)
+		}
 	}
 	if rel != nil && rel.Info.Status == common.StatusFailed {
 		errs = append(errs, c.Helm.rollBack(rel, pl, notReady))
 	}
 	return errs
+}
+
+// anyAgentRuns reports whether a Pod of the agents' DaemonSet is in the phase Running.
+func (c Cluster) anyAgentRuns(ctx context.Context, pl *plan) bool {
+	pods, err := c.Client.CoreV1().Pods(pl.agent.Namespace).List(ctx, metav1.ListOptions{
+		LabelSelector: metav1.FormatLabelSelector(pl.agent.Spec.Selector), FieldSelector: "status.phase=Running",
+	})
+	return err == nil && len(pods.Items) > 0
 }
 
 // applyAndWait returns the new revision, or nil if none was created.

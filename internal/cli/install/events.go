@@ -36,20 +36,23 @@ func (c Cluster) reportEvents(ctx context.Context, agent *appsv1.DaemonSet) (sto
 		for _, e := range events {
 			if !printed[eventKey(e)] {
 				printed[eventKey(e)] = true
-				c.progressf("%s", strings.TrimSuffix(formatEvent(e)+"; hint: "+eventHint(e), "; hint: "))
+				c.progressf("%s", formatEvent(e))
+				if hint := eventHint(e); hint != "" {
+					c.progressf("hint: %s", hint)
+				}
 			}
 		}
 		return events
 	}
 	pollCtx, cancel := context.WithCancel(ctx)
-	report := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		defer close(report)
+		defer close(done)
 		wait.UntilWithContext(pollCtx, func(ctx context.Context) { poll(ctx) }, c.interval())
 	}()
 	return func() []error {
 		cancel()
-		<-report
+		<-done
 		events := poll(ctx)
 		var errs []error
 		for _, e := range events[max(0, len(events)-maxEventsInError):] {

@@ -24,7 +24,7 @@ func (h *Helm) ownershipError(err error) error {
 	}
 	name, namespace := currentValue("release-name"), currentValue("release-namespace")
 	if name+namespace == "" {
-		return cmdline.WithHint(errors.New("Node Mounts is already installed, but not by Helm"),
+		return cmdline.WithHint(errors.New("the agents are already installed, but not by Helm"),
 			"upgrade it with the tool that installed it, such as GitOps or `kubectl apply`, or remove it first")
 	}
 	name, namespace = cmp.Or(name, ReleaseName), cmp.Or(namespace, h.namespace)

@@ -124,7 +124,7 @@ func checkClaim(claim *corev1.PersistentVolumeClaim, nodes int) Row {
 	case claim.Status.Phase == corev1.ClaimLost:
 		row.Status, row.Hint = verify.Fail, "the claim's volume no longer exists: create a new claim"
 	case !many && one && nodes <= 1:
-		row.Status, row.Hint = verify.Warn, "this works on a single node; more nodes need ReadWriteMany"
+		row.Status, row.Hint = verify.Warn, "before you add a second node, move to a ReadWriteMany claim"
 	case !many:
 		row.Status, row.Hint = verify.Fail, "every node mounts the claim for writing, so it must be ReadWriteMany"
 	}

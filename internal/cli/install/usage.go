@@ -54,9 +54,9 @@ func (u usage) revokeCommand() string {
 
 // hint returns the hint for a refused uninstall.
 func (u usage) hint() string {
-	const keep = "; with --force the mounts stay, and their Pods hang in Terminating when they are deleted"
+	const keep = "; with --force any mounts stay, and their Pods hang in Terminating when they are deleted"
 	if len(u.pods) == 0 {
-		return "restore those agents, or delete the Pods on those nodes: `node-mounts status` shows them" + keep
+		return "restore those agents, or delete the Pods on those nodes: `node-mounts status` shows them" + keep + ". It is safe if no agent has ever run there"
 	}
 	return "revoke them (" + u.revokeCommand() + ") or delete the Pods" + keep
 }
@@ -169,10 +169,11 @@ func (c Cluster) checkSafeToChange(ctx context.Context, pl *plan) error {
 	if err != nil || u.empty() {
 		return err
 	}
-	return cmdline.WithHint(
-		fmt.Errorf("nothing was changed: %s, while %w", strings.Join(changes, ", "), u.err()),
-		"revoke everything first ("+u.revokeCommand()+", for each Pod) and run this command again: the new agents would leave those mounts behind",
-	)
+	hint := "revoke everything first (" + u.revokeCommand() + ", for each Pod) and run this command again: the new agents would leave those mounts behind"
+	if len(u.pods) == 0 {
+		hint = "restore those agents, or delete the Pods with the gateway volume on those nodes; if no agent has ever run there, `node-mounts uninstall --force` is safe"
+	}
+	return cmdline.WithHint(fmt.Errorf("nothing was changed: %s, while %w", strings.Join(changes, ", "), u.err()), hint)
 }
 
 // unsafeChanges describes the changes to values by which the agents locate their mounts.
