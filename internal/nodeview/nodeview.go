@@ -35,7 +35,7 @@ type Node struct {
 
 // Supervisor is the state of the node's supervisor, which runs the FUSE processes.
 type Supervisor struct {
-	Reachable bool   `json:"there"`
+	Reachable bool   `json:"reachable"`
 	Reason    string `json:"reason,omitempty"` // set if not Reachable
 	Version   string `json:"version,omitempty"`
 	Instance  string `json:"instance,omitempty"` // changes at each start
@@ -90,7 +90,7 @@ type Claim struct {
 	Mounted    bool    `json:"mounted"`              // Path is a mount point
 	Filesystem string  `json:"filesystem,omitempty"` // nfs4, ext4, fuse.juicefs, …
 	Backing    Backing `json:"backing"`
-	Responsive bool    `json:"answers"` // a read succeeded within the timeout
+	Responsive bool    `json:"responsive"` // a read succeeded within the timeout
 }
 
 // Pod is a Pod for which the agent has state on the node.
@@ -103,7 +103,7 @@ type Pod struct {
 	Tree   string        `json:"tree,omitempty"`
 	Mounts []Mount       `json:"mounts"`
 	Held   []Held        `json:"held,omitempty"`
-	Status *grant.Status `json:"answer,omitempty"`
+	Status *grant.Status `json:"status,omitempty"`
 	Phase  string        `json:"phase,omitempty"`
 	// Leaked is the number of mounts that cannot be unmounted and keep the Pod in Terminating.
 	Leaked int `json:"leaked"`
@@ -128,7 +128,7 @@ const StateFetching = "fetching"
 
 // Progress is the progress of a fetch.
 type Progress struct {
-	Phase string    `json:"phase"` // waiting, resolving, proving, fetching, measuring, writing or publishing
+	Phase string    `json:"phase"` // waiting, resolving, verifying, fetching, measuring, writing or publishing
 	Bytes int64     `json:"bytes"` // written to the node's disk so far
 	Since time.Time `json:"since"`
 }
@@ -136,7 +136,7 @@ type Progress struct {
 // Held is a revoked mount that a process still uses.
 type Held struct {
 	Target string `json:"target"`
-	Reason string `json:"why"`
+	Reason string `json:"reason"`
 }
 
 // ReasonPending is the reason of the Event that explains why a Pod has no status yet. Its message

@@ -237,7 +237,7 @@ func TestAResponseOfANewerProtocolIsAccepted(t *testing.T) {
 		text string
 		want error
 	}{
-		"more fields":     {`{"protocol":9,"instance":"i","x":{},"children":[{"id":"a","y":1,"ended":{"code":4,"z":[]}}]}`, nil},
+		"more fields":     {`{"protocol":9,"instance":"i","x":{},"children":[{"id":"a","y":1,"exit":{"code":4,"z":[]}}]}`, nil},
 		"unknown failure": {`{"protocol":9,"instance":"i","failure":{"code":"new","message":"m"}}`, &supervisor.RemoteError{}},
 		"known failure":   {`{"protocol":9,"instance":"i","failure":{"code":"unknown-child","message":"m"}}`, supervisor.ErrUnknownChild},
 		"nonsense":        {`{"protocol":`, supervisor.ErrUnavailable},

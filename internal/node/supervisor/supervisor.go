@@ -54,21 +54,21 @@ type Start struct {
 
 // Child is a process that the supervisor started.
 type Child struct {
-	ID      string    `json:"id"` // random
-	Use     string    `json:"use"`
+	ID      string    `json:"id"`  // random
+	Use     string    `json:"use"` // from Start.Use
 	Note    []byte    `json:"note,omitempty"`
 	UID     int       `json:"uid"`
 	Started time.Time `json:"started"`
-	Exit    *Exit     `json:"ended,omitempty"` // nil while it is running
+	Exit    *Exit     `json:"exit,omitempty"` // nil while it is running
 }
 
 // Exit describes how a child exited.
 type Exit struct {
-	Code        int            `json:"code"`             // -1 if killed by a signal
-	Signal      syscall.Signal `json:"signal,omitempty"` // 0 if none
-	OutOfMemory bool           `json:"memory,omitempty"` // killed for exceeding its memory limit
+	Code        int            `json:"code"`                  // -1 if killed by a signal
+	Signal      syscall.Signal `json:"signal,omitempty"`      // 0 if none
+	OutOfMemory bool           `json:"outOfMemory,omitempty"` // killed for exceeding its memory limit
 	// Output is the last MaxOutput bytes of its standard output and error.
-	Output string    `json:"words,omitempty"`
+	Output string    `json:"output,omitempty"`
 	At     time.Time `json:"at"`
 }
 

@@ -77,8 +77,8 @@ type failure struct {
 // Failure codes. asError maps them to the client's errors.
 const (
 	codeUnknownChild = "unknown-child"
-	codeExited       = "ended"
-	codeShuttingDown = "ending"
+	codeExited       = "exited"
+	codeShuttingDown = "shutting-down"
 	codeRefused      = "refused"
 	codeFailed       = "failed"
 )
