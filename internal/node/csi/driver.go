@@ -76,8 +76,8 @@ func New(ctx context.Context, o Options) (*Driver, error) {
 		Owner: "csi", Table: o.Table, Supervisor: o.Supervisor, Runners: map[grant.Kind]delivery.Runner{grant.KindLocalBridge: o.Bridges},
 		StartTimeout: startTimeout, Budget: &d.budget, Log: o.Log, Lifetime: ctx,
 		OnChange: func(bridge string) { go d.handleProcessExit(bridge) },
-		OnDataLoss: func(s delivery.Attachment, why string) {
-			o.Log.Warn("writes to a volume were lost", "bridge", s.Pod.UID, "reason", why)
+		OnDataLoss: func(s delivery.Attachment, reason string) {
+			o.Log.Warn("writes to a volume were lost", "bridge", s.Pod.UID, "reason", reason)
 		},
 	}
 	return d, nil

@@ -132,8 +132,8 @@ func (d *Driver) createMount(ctx context.Context, v volume, g delivery.Grant) (d
 	}
 	mount, err := d.process.Mount(ctx, g)
 	if err != nil {
-		_, why := delivery.Explain(err)
-		return mount, status.Error(codes.Unavailable, why)
+		_, message := delivery.Explain(err)
+		return mount, status.Error(codes.Unavailable, message)
 	}
 	return mount, nil
 }
@@ -263,8 +263,8 @@ func (d *Driver) handleProcessExit(bridge string) {
 		}
 		d.auditUnmounted(v)
 		v.ExitReason = "its process has exited"
-		if why := d.process.Health(v.Record.Dev); why != nil {
-			v.ExitReason = strings.TrimSuffix(why.Error(), ": a new one is being started") // only kubelet restarts a volume's process
+		if err := d.process.Health(v.Record.Dev); err != nil {
+			v.ExitReason = strings.TrimSuffix(err.Error(), delivery.RestartSuffix) // only kubelet restarts a volume's process
 		}
 		parent, name, err := d.openParent(v.Target)
 		if err == nil {

@@ -165,8 +165,8 @@ func (d *Driver) View() any {
 	}
 	for _, v := range d.volumes.all() {
 		reason := v.ExitReason
-		if why := d.process.Health(v.Record.Dev); reason == "" && why != nil {
-			reason = why.Error()
+		if err := d.process.Health(v.Record.Dev); reason == "" && err != nil {
+			reason = err.Error()
 		}
 		all = append(all, View{v.ID, v.Target, v.Bridge, v.Mode, reason})
 	}

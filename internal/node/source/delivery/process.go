@@ -139,6 +139,10 @@ type ProcessError struct {
 
 func (e *ProcessError) Error() string { return e.Reason }
 
+// RestartSuffix ends a ProcessError.Reason that announces a restart. Callers that do not restart
+// processes trim it.
+const RestartSuffix = ": a new one is being started"
+
 // firstUID is the UID of the first process. It is far from the UIDs of users and services, and from
 // the ranges allocated to user namespaces.
 const firstUID = 2_000_000_000

@@ -83,7 +83,7 @@ func (d *Process) fetchExit(p *process) ExitResult {
 	child, err := d.Supervisor.Child(ctx, p.childID)
 	if err != nil || child.Exit == nil {
 		return ExitResult{
-			Err:      &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited together with its supervisor: a new one is being started"},
+			Err:      &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited together with its supervisor" + RestartSuffix},
 			DataLoss: "the exit status of its process is unknown, because the supervisor also exited or does not respond: any pending writes are lost",
 		}
 	}

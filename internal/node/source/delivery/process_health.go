@@ -91,7 +91,7 @@ func (d *Process) Health(dev mnt.Dev) error {
 	case p == nil && !d.recovered:
 		return ErrNotRecovered
 	case p == nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited while no agent was watching it: a new one is being started"}
+		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited while no agent was watching it" + RestartSuffix}
 	case p.exit != nil:
 		return p.exit.Err
 	case !p.adopted:
