@@ -1,4 +1,4 @@
-# What the first mount needs: a place to keep folders, and a Pod that can receive them.
+# Prerequisites of the first mount: storage for the folders, and a Pod that can receive mounts.
 apiVersion: v1
 kind: Namespace
 metadata:

@@ -118,7 +118,7 @@ func soonerThanNew(t *testing.T, w *world, r *report) {
 	r.say(`
 ### A claim of agent-sandbox with a home folder
 
-From the request that makes the object until a program in the sandbox reads the file. *New*: a Sandbox with the folder as its
+From the request that creates the object until a program in the sandbox reads the file. *New*: a Sandbox with the folder as its
 volume. *Warm*: a SandboxClaim and its PodMounts. *Given*: until agent-sandbox has given the claim its Pod, which is a part of
 *warm*. Milliseconds, of %d turns each.
 `, turns)
@@ -131,7 +131,7 @@ volume. *Warm*: a SandboxClaim and its PodMounts. *Given*: until agent-sandbox h
 		r.row(which.name, a.Milliseconds(), quantile(given, which.of).Milliseconds(), b.Milliseconds(), fmt.Sprintf("%.1f times", float64(a)/float64(b)))
 	}
 	r.say(`
-The target, 20 times, is out of reach: *given* alone takes more than a twentieth of *new*. At the same moment the pool makes its
+The target, 20 times, is out of reach: *given* alone takes more than a twentieth of *new*. At the same moment the pool creates its
 next Pod, on the same cores.
 `)
 }

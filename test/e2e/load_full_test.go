@@ -145,7 +145,7 @@ func fullNode(t *testing.T, w *world, r *report, log string) {
 		t.Errorf("%d changes of sets took %d patches", 2*len(pods), n)
 	}
 
-	r.say("\n### %d Pods, %d grants each\n\nAll sets are written at once, and the clock stops at the last answer. Processor seconds and memory (RSS) are the agent's own metrics.\n", len(pods), grantsPerPod)
+	r.say("\n### %d Pods, %d grants each\n\nAll sets are written at once, and the clock stops at the last status. Processor seconds and memory (RSS) are the agent's own metrics.\n", len(pods), grantsPerPod)
 	r.table("Step", "took, s", "agent's processor, s", "agent's memory, MB", "patches accepted", "patches refused (409)")
 	row := func(what string, took time.Duration, from, to burden, a, b map[string]int) {
 		r.row(what, fmt.Sprintf("%.1f", took.Seconds()), fmt.Sprintf("%.2f", to.cpuSeconds-from.cpuSeconds), fmt.Sprintf("%.0f", to.bytes/1e6), b[accepted]-a[accepted], b[refused]-a[refused])

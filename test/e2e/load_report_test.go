@@ -40,7 +40,7 @@ func others() string {
 	if err != nil || len(fields) == 0 {
 		return "What else ran there is not known"
 	}
-	return "Tasks that wanted a core in the minute before, on average: " + fields[0]
+	return "Load average in the minute before: " + fields[0]
 }
 
 func (r *report) say(format string, args ...any) { fmt.Fprintf(r, format, args...) }

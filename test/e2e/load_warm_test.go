@@ -46,11 +46,11 @@ func coldAndWarm(t *testing.T, w *world, r *report) {
 
 Until the same program, in the same image, can read a file in the same folder. *New*: a Pod is created with the folder as a
 volume; the image is on the node, and nothing has to be attached. *Warm*: the Pod runs, and is granted the folder. Nothing
-else runs on the node. Milliseconds, the median of %d turns (least to most); the times are the kernel's, to its tick.
+else runs on the node. Milliseconds, the median of %d turns (minimum to maximum); the times are the kernel's, to its tick.
 `, warmTurns)
 	r.table("What", "new Pod", "warm Pod", "new / warm")
 	r.row("the program reads the file", spread(cold), spread(warm), fmt.Sprintf("**%.0f times** (target: 20)", ratio))
-	r.row("a watcher has the Pod Ready, and the answer", spread(started), spread(answered), fmt.Sprintf("%.0f times", float64(median(started))/float64(median(answered))))
+	r.row("a watcher has the Pod Ready, and the status", spread(started), spread(answered), fmt.Sprintf("%.0f times", float64(median(started))/float64(median(answered))))
 }
 
 // runcAndGVisor measures, in turns, what gVisor costs a warm Pod.
@@ -83,8 +83,8 @@ func runcAndGVisor(t *testing.T, w *world, r *report) {
 	r.say(`
 ### runc and gVisor
 
-A warm Pod as above, with each runtime, and `+"`ls -l`"+` of a granted folder with %d files. gVisor has its cache of open folders.
-Milliseconds, the median of %d turns (least to most).
+A warm Pod as above, with each runtime, and `+"`ls -l`"+` of a granted folder with %d files. gVisor has its directory cache enabled.
+Milliseconds, the median of %d turns (minimum to maximum).
 `, files, warmTurns)
 	r.table("What", "runc", "gVisor")
 	r.row("the program reads the file", spread(seen[""]), spread(seen[gvisor]))
