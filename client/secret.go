@@ -22,13 +22,14 @@ var ErrNotOwned = errors.New("the Secret exists and is not owned solely by this 
 
 var (
 	errNoOwner = errors.New("the owning Pod's namespace, name and uid are required")
-	// Any JSON object decodes as a Secret without a name, so responses are verified.
+	// client-go decodes any JSON object, such as a proxy's reply, as an empty Secret, so the name in
+	// each response is checked.
 	errUnexpectedSecret = errors.New("the response is not the requested Secret: the server may not be a Kubernetes API server")
 )
 
 // EnsureSecret creates a Secret that is owned by the Pod, or replaces the data of one that the Pod
 // already owns. Updated credentials take effect without a remount. pod.UID must be set. The garbage
-// collector deletes the Secret with the Pod, or at once if there is no such Pod.
+// collector deletes the Secret with the Pod, or immediately if no Pod has that UID.
 //
 // It needs the create, get and update permissions on secrets, and none on pods. Agents use a Secret
 // only for its owner, so a Secret with any other owner is left unchanged and [ErrNotOwned] is

@@ -31,7 +31,7 @@ const (
 	maxContainerID = 128 // one ID; containerd's have 77 bytes
 )
 
-// Status is the content of the ready annotation: the agent's report on one set.
+// Status is the content of the ready annotation: the agent's report on one [Set] of grants.
 type Status struct {
 	Hash    string          // the hash of the set that this status describes
 	State   State           // an unknown state is encoded as StateFailed
@@ -62,7 +62,7 @@ func (s Status) IsStale(running []string) bool {
 // Each message is truncated to 512 bytes. If the status is still too large, Encode drops the
 // longest messages first, then entries of Mounted, and only then entries of Failed, keeping one
 // entry per code as long as possible. The number of dropped entries is reported in the message for
-// WholeSet, unless that already has one.
+// WholeSet, unless Messages already has that key.
 func (s Status) Encode() string {
 	state := s.State
 	if state != StateReady && state != StateDegraded {
@@ -72,11 +72,11 @@ func (s Status) Encode() string {
 	containers := s.containerParts()
 	room := maxStatus - len(appendStatus(nil, hash, state, containers, nil, nil, []part{})) - maxOmissionNote
 
-	failed, room, failedLeft := fit(s.failedParts(), room)
-	mounted, room, mountedLeft := fit(s.mountedParts(), room)
+	failed, room, failedDropped := fit(s.failedParts(), room)
+	mounted, room, mountedDropped := fit(s.mountedParts(), room)
 	messages := s.messageParts()
-	if _, taken := s.Messages[WholeSet]; !taken && failedLeft+mountedLeft > 0 {
-		note := fmt.Sprintf("The status is too long: %d failures and %d mounts are not listed.", failedLeft, mountedLeft)
+	if _, exists := s.Messages[WholeSet]; !exists && failedDropped+mountedDropped > 0 {
+		note := fmt.Sprintf("The status is too long: %d failures and %d mounts are not listed.", failedDropped, mountedDropped)
 		messages = slices.Insert(messages, 0, memberPart(WholeSet, note))
 		room += maxOmissionNote
 	}
@@ -102,7 +102,7 @@ func byKey(a, b part) int { return strings.Compare(a.key, b.key) }
 
 // fit returns the parts that fit into room bytes, counting a comma for each, and preserves their
 // order.
-func fit(parts []part, room int) (kept []part, left, dropped int) {
+func fit(parts []part, room int) (kept []part, remaining, dropped int) {
 	for _, p := range parts {
 		if len(p.text)+1 > room {
 			dropped++

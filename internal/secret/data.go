@@ -27,10 +27,10 @@ var (
 	_ slog.LogValuer = Data{}
 )
 
-// NewData returns a Data with a deep copy of from.
-func NewData(from map[string][]byte) Data {
-	values := make(map[string][]byte, len(from))
-	for k, v := range from {
+// NewData returns a Data with a deep copy of src.
+func NewData(src map[string][]byte) Data {
+	values := make(map[string][]byte, len(src))
+	for k, v := range src {
 		values[k] = slices.Clone(v)
 	}
 	return Data{values: func() map[string][]byte { return values }}

@@ -28,8 +28,8 @@ func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	truncates := in.Flags&syscall.O_TRUNC != 0
 	if err == nil && (!truncates || len(f.bucket.inDoubtETags(relPath)) > 0) {
 		// Check that the key is free. Without O_TRUNC, the caller expects the content of a file
-		// that another client may have created since our listing. And after a rename with an
-		// in-doubt delete, the old object may still exist.
+		// that another client may have created since our listing. And if a rename's delete is in
+		// doubt (it was sent, but its outcome is unknown), the old object may still exist.
 		var version object
 		if version, _, err = f.bucket.headObject(relPath); version.etag != "" {
 			dir.dirState.invalidate()
@@ -70,6 +70,7 @@ func (f *filesystem) newHandle(n *inode, writable bool) uint64 {
 		n.writers++
 	}
 	reader := f.newReader(n)
+	// Programs use mkdir as a lock, so data that was prefetched before the last mkdir is not used.
 	if n.prefetched != nil && n.prefetched.object == n.object && n.prefetched.created.After(f.lastMkdir) {
 		reader, n.prefetched = n.prefetched, nil
 	}
@@ -87,7 +88,8 @@ func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 	truncates := in.Flags&syscall.O_TRUNC != 0
 	writable := truncates || in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY
 	if _, ok := f.path(n); !ok {
-		// The inode that now has the name may be outdated too, so make the next lookup refresh it.
+		// n was unlinked or replaced. Its replacement may be outdated too, so make the next lookup
+		// refresh it.
 		if current := n.parent.dirState.children[n.name]; current != nil {
 			current.validated = time.Time{}
 		}
@@ -189,11 +191,11 @@ func (f *filesystem) prefetchSiblings(n *inode) {
 
 func (f *filesystem) newReader(n *inode) *reader {
 	r := &reader{object: n.object, created: time.Now(), buffers: &f.bufferPool}
-	r.fetch = func(ctx context.Context, off int64, to []byte) error {
+	r.fetch = func(ctx context.Context, off int64, dst []byte) error {
 		var relPath string
 		var version object
 		f.withLock(func() { relPath, _ = f.path(n); version = n.object })
-		return f.bucket.getRange(ctx, relPath, version, off, to)
+		return f.bucket.getRange(ctx, relPath, version, off, dst)
 	}
 	return r
 }
@@ -204,12 +206,12 @@ func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 	defer f.mu.Unlock()
 	h := f.handles[in.Fh]
 	h.inode.pagesCached = true
-	got, err := f.read(h, buf[:in.Size], int64(in.Offset))
+	result, err := f.read(h, buf[:in.Size], int64(in.Offset))
 	if errors.Is(err, errReplaced) {
 		f.logError("read", err)
 		err = syscall.EIO
 	}
-	return got, f.status("read", err)
+	return result, f.status("read", err)
 }
 
 // read reads from the file's write buffer if it has one, and otherwise from its object.
@@ -222,11 +224,12 @@ func (f *filesystem) read(h *handle, buf []byte, off int64) (fuse.ReadResult, er
 		if wb != nil {
 			return fuse.ReadResultFd(wb.file.Fd(), off, int(max(0, min(int64(len(buf)), n.length-off)))), nil
 		}
-		var got int
+		var count int
 		var err error
-		f.withoutLock(func() { got, err = h.reader.ReadAt(buf, off) })
-		if n.buffer == nil && (!errors.Is(err, errReplaced) || f.discardIfReplaced(n, start)) { // otherwise the file changed during the read: retry
-			return fuse.ReadResultData(buf[:got]), err
+		f.withoutLock(func() { count, err = h.reader.ReadAt(buf, off) })
+		// Retry if this mount wrote, renamed or uploaded the file during the read.
+		if n.buffer == nil && (!errors.Is(err, errReplaced) || f.discardIfReplaced(n, start)) {
+			return fuse.ReadResultData(buf[:count]), err
 		}
 	}
 }
@@ -256,8 +259,8 @@ func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	return f.status("upload", f.upload(h.inode))
 }
 
-// Fsync implements [fuse.RawFileSystem]. It also works on a read-only descriptor, as sync(1) uses,
-// and there reports once that earlier writes to the file were lost. Scripts can use this after a
+// Fsync implements [fuse.RawFileSystem]. On a read-only descriptor, it also reports, once, that
+// earlier writes to the file were lost. A script can therefore run sync(1) on the file after a
 // program that ignores the result of close(2).
 func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	f.mu.Lock()

@@ -30,12 +30,12 @@ type settings struct {
 }
 
 // Command returns the command, for generating the reference documentation.
-func Command() *cobra.Command { return command("", new(settings), nil) }
+func Command() *cobra.Command { return newCommand("", new(settings), nil) }
 
 // Main runs the command and returns its exit status.
 func Main(version string, args []string, stdout, stderr io.Writer) int {
 	s := &settings{token: os.Getenv(admin.TokenVariable), mount: bridgefs.Options{Log: stderr}}
-	cmd := command(version, s, func(cmd *cobra.Command) error { return s.run(cmd.Context(), stdout) })
+	cmd := newCommand(version, s, func(cmd *cobra.Command) error { return s.run(cmd.Context(), stdout) })
 	return exitStatus(cmdline.Run(cmd, args, stdout, stderr))
 }
 
@@ -52,7 +52,7 @@ func exitStatus(err error) int {
 	return cmdline.ExitCode(err)
 }
 
-func command(version string, s *settings, run func(*cobra.Command) error) *cobra.Command {
+func newCommand(version string, s *settings, run func(*cobra.Command) error) *cobra.Command {
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-bridge --relay-url URL --bridge-uid UID FOLDER",
 		Short: "Mount a folder shared from a user's computer",
@@ -118,7 +118,7 @@ func (s *settings) validate(args []string) error {
 var errNoClient = errors.New("the computer that shares the folder is not connected")
 
 func (s *settings) run(ctx context.Context, stdout io.Writer) error {
-	client, err := conn.NewHTTPClient(s.caFile)
+	httpClient, err := conn.NewHTTPClient(s.caFile)
 	if err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ func (s *settings) run(ctx context.Context, stdout io.Writer) error {
 		if err != nil {
 			return nil, err
 		}
-		return conn.Dial(ctx, client, s.relayURL, token, conn.RoleMount)
+		return conn.Dial(ctx, httpClient, s.relayURL, token, conn.RoleMount)
 	}
 	err = bridgefs.Serve(ctx, s.mount)
 	switch {

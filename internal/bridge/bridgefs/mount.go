@@ -24,7 +24,7 @@ func (f *filesystem) mount(o *Options) error {
 		FsName: "bridge", Name: "node-mounts", Options: o.mountOptions(),
 		MaxWrite: maxWriteSize, MaxReadAhead: maxWriteSize, MaxBackground: 48,
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC, DisableXAttrs: true,
-		Logger: log.Logger, PanicHandler: func(c any) fuse.Status { log.Recovered(c); return fuse.EIO },
+		Logger: log.Logger, PanicHandler: func(value any) fuse.Status { log.Recovered(value); return fuse.EIO },
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoFUSE, err)
@@ -43,8 +43,9 @@ func mountID(mountPoint string) uint64 {
 	return stat.Mnt_id
 }
 
-// mountTarget returns the mount point argument for go-fuse: /dev/fd/N if the kernel mount exists,
-// or else the directory. The directory must be empty or hold a dead FUSE mount.
+// mountTarget returns the mount point argument for go-fuse: /dev/fd/N if FuseFD is set or this
+// process can mount the directory itself, and otherwise the directory, for fusermount3. The
+// directory must be empty or hold a dead FUSE mount.
 func (o *Options) mountTarget() (string, error) {
 	if o.MountPoint == "" {
 		return fmt.Sprintf("/dev/fd/%d", o.FuseFD), nil
@@ -107,8 +108,8 @@ func (o *Options) mountOver() (fd int, err error) {
 func unmount(mountPoint string, id uint64) error {
 	for mountID(mountPoint) == id {
 		if exec.Command("umount", "-l", mountPoint).Run() != nil { // works only for root
-			if text, err := exec.Command("fusermount3", "-u", "-z", mountPoint).CombinedOutput(); err != nil {
-				return fmt.Errorf("unmount %s: %w: %s", mountPoint, err, text)
+			if output, err := exec.Command("fusermount3", "-u", "-z", mountPoint).CombinedOutput(); err != nil {
+				return fmt.Errorf("unmount %s: %w: %s", mountPoint, err, output)
 			}
 		}
 		if _, err := os.ReadDir(mountPoint); errors.Is(err, syscall.ENOTCONN) {

@@ -13,7 +13,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// maxInFlightBytes limits the written bytes that the client has not acknowledged.
+// maxInFlightBytes limits the written bytes that the client (the user's computer) has not
+// acknowledged.
 const maxInFlightBytes = 8 << 20
 
 // writeQueue holds the asynchronous writes to one file. A failure is reported once by the next
@@ -22,7 +23,7 @@ type writeQueue struct {
 	mu       sync.Mutex  // guards the fields below, writeError.synced, and the handles' error state
 	done     sync.Cond   // signaled when a chunk completes
 	inFlight []*chunk    // sent, not yet acknowledged
-	next     *chunk      // coalesces writes until a chunk completes or it is full
+	next     *chunk      // not yet sent; collects adjacent writes until it is full or a chunk in flight completes
 	lastErr  *writeError // nil if no write has failed since the file was last truncated to 0
 }
 
@@ -42,29 +43,29 @@ type chunk struct {
 func (c *chunk) end() uint64 { return c.offset + uint64(len(c.data)) }
 
 // overlapsLocked reports whether a chunk in flight overlaps the range. w.mu must be held.
-func (w *writeQueue) overlapsLocked(from, to uint64) bool {
-	return slices.ContainsFunc(w.inFlight, func(c *chunk) bool { return from < c.end() && c.offset < to })
+func (w *writeQueue) overlapsLocked(start, end uint64) bool {
+	return slices.ContainsFunc(w.inFlight, func(c *chunk) bool { return start < c.end() && c.offset < end })
 }
 
 // add queues data. It returns a chunk that the caller must send now, if any. If added is false, the
 // caller must call add again after sending it.
-func (w *writeQueue) add(h *handle, from uint64, data []byte) (toSend *chunk, added bool) {
+func (w *writeQueue) add(h *handle, start uint64, data []byte) (toSend *chunk, added bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for {
-		if n := w.next; n != nil && n.handle == h && n.end() == from && len(n.data)+len(data) <= maxWriteSize && !w.overlapsLocked(from, from+uint64(len(data))) {
+		if n := w.next; n != nil && n.handle == h && n.end() == start && len(n.data)+len(data) <= maxWriteSize && !w.overlapsLocked(start, start+uint64(len(data))) {
 			n.data = append(n.data, data...)
 			return nil, true
 		}
 		if w.next != nil {
 			return w.dequeueLocked(), false
 		}
-		if !w.overlapsLocked(from, from+uint64(len(data))) {
+		if !w.overlapsLocked(start, start+uint64(len(data))) {
 			break
 		}
 		w.done.Wait() // the client may execute overlapping writes in either order
 	}
-	w.next = &chunk{h, from, bytes.Clone(data)}
+	w.next = &chunk{h, start, bytes.Clone(data)}
 	if len(w.inFlight) == 0 {
 		return w.dequeueLocked(), true
 	}
@@ -182,7 +183,7 @@ func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 }
 
 // write queues a write. O_APPEND writes are synchronous, because only the client knows where the
-// file ends. The writeback of mmapped pages always uses its offset.
+// file ends. The writeback of an mmapped page ignores O_APPEND.
 func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
 	sess := f.remote.current()
 	w := &h.node.writes
@@ -224,7 +225,7 @@ func (f *filesystem) send(c *chunk) {
 	wait := func() (*wire.Reply, error) { return nil, syscall.EIO }
 	// Deferred so that it also runs after a panic: every later operation on the file waits for this
 	// chunk.
-	defer func() { go f.finish(c, sess, wait) }()
+	defer func() { go f.awaitWrite(c, sess, wait) }()
 	wait = f.beginWrite(c, sess)
 }
 
@@ -240,8 +241,8 @@ func (f *filesystem) beginWrite(c *chunk, sess *session) (wait func() (*wire.Rep
 	return wait
 }
 
-// finish records the result of a chunk, and sends the next one.
-func (f *filesystem) finish(c *chunk, sess *session, wait func() (*wire.Reply, error)) {
+// awaitWrite waits for the result of a chunk, records it, and sends the next chunk.
+func (f *filesystem) awaitWrite(c *chunk, sess *session, wait func() (*wire.Reply, error)) {
 	r, err := wait()
 	f.writeBudget.Release(int64(len(c.data)))
 	if err != nil {
@@ -270,12 +271,14 @@ func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
 	w := &h.node.writes
 	w.wait()
 	sess := w.takeUnflushed(h)
-	isUnflushed := sess != nil
-	if !isUnflushed {
+	hasUnflushed := sess != nil
+	if !hasUnflushed {
 		sess = f.remote.current()
 	}
 	r, err := f.callHandle(h, sess, &wire.Request{Operation: wire.OpSync})
-	if isUnflushed || !errors.Is(err, errDisconnected) { // otherwise no data is lost: the client has it, and a later fsync can succeed
+	// A disconnect is not a write error if everything was flushed: the client has the data, and a
+	// later fsync can succeed.
+	if hasUnflushed || !errors.Is(err, errDisconnected) {
 		w.recordResult(h, sess, r, err)
 	}
 	if writeErr := w.checkErrorForSync(h); writeErr != nil {

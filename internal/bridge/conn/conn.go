@@ -116,7 +116,7 @@ func (c *Conn) Send(m wire.Message) error {
 
 // writeLoop encrypts and sends the queued frames, those of small messages first.
 func (c *Conn) writeLoop() {
-	var sealed []byte
+	var ciphertext []byte
 	for {
 		var frame []byte
 		select {
@@ -131,10 +131,10 @@ func (c *Conn) writeLoop() {
 		}
 		err := c.checkAlive()
 		if err == nil {
-			sealed, err = c.sendCipher.Encrypt(sealed[:0], nil, frame)
+			ciphertext, err = c.sendCipher.Encrypt(ciphertext[:0], nil, frame)
 		}
 		if err == nil {
-			err = c.socket.Write(context.Background(), websocket.MessageBinary, sealed)
+			err = c.socket.Write(context.Background(), websocket.MessageBinary, ciphertext)
 		}
 		if err != nil {
 			c.fail(err)

@@ -15,10 +15,11 @@ import (
 // file is read.
 const maxUnsent = 128 << 10
 
+// limitUnsent applies maxUnsent to a new connection, on a best-effort basis.
 func limitUnsent(info httptrace.GotConnInfo) {
 	conn := info.Conn
-	if sealed, ok := conn.(*tls.Conn); ok {
-		conn = sealed.NetConn()
+	if tlsConn, ok := conn.(*tls.Conn); ok {
+		conn = tlsConn.NetConn()
 	}
 	if raw, ok := conn.(syscall.Conn); ok {
 		if c, err := raw.SyscallConn(); err == nil {

@@ -158,7 +158,7 @@ func releaseSettings(last *release.Release) (s Serving, all map[string]any, err 
 
 // hasMounts reports whether a Pod's annotations show that it has or may have mounts. The status
 // lists the mounts, and a grant without a status may be partly mounted. A finished Pod has none,
-// although its status annotation stays.
+// although its ready annotation stays.
 func hasMounts(p *corev1.Pod, names grant.Names) bool {
 	if p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed {
 		return false

@@ -43,7 +43,7 @@ func (u usage) err() error {
 }
 
 // revokeCommand returns the command to suggest. It needs --wait, because revoking removes the
-// status annotation before the mounts are unmounted.
+// ready annotation before the mounts are unmounted.
 func (u usage) revokeCommand() string {
 	namespace, pod := "NAMESPACE", "POD"
 	if len(u.pods) == 1 {

@@ -55,7 +55,7 @@ func grantPermissions(a Account) []Permission {
 // namespaces, and those that it must not have.
 func (f Facts) secretPermissions(a Account) []Permission {
 	var all []Permission
-	ask := func(verb, ns string) {
+	add := func(verb, ns string) {
 		q := Permission{Account: a, Verb: verb, Resource: "secrets", In: ns}
 		if !slices.Contains(all, q) {
 			all = append(all, q)
@@ -63,12 +63,12 @@ func (f Facts) secretPermissions(a Account) []Permission {
 	}
 	for _, ns := range f.checkedNamespaces() {
 		for _, verb := range []string{"get", "list", "watch"} {
-			ask(verb, ns)
+			add(verb, ns)
 		}
 	}
 	for _, ns := range unservedNamespaces(a, slices.Concat(f.checkedNamespaces(), f.servedNamespaces())) {
-		ask("get", ns)
-		ask("list", ns)
+		add("get", ns)
+		add("list", ns)
 	}
 	return all
 }

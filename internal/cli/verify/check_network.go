@@ -44,10 +44,10 @@ func checkNetworkPolicy(f Facts) []Result {
 				blocked = append(blocked, netip.AddrPortFrom(a.IP, uint16(a.Port)).String()) //nolint:gosec // the API keeps ports within 16 bits
 			}
 		}
-		partly := len(blocked) < len(f.APIAddresses.Value)
-		if len(blocked) > 0 && (!partly || !anyAgentReady(f)) {
+		someAllowed := len(blocked) < len(f.APIAddresses.Value)
+		if len(blocked) > 0 && (!someAllowed || !anyAgentReady(f)) {
 			r := Result{Status: Fail, Detail: fmt.Sprintf("%s does not let the agents reach %s", policyNames(selecting), joinFirst(blocked, ", "))}
-			if partly || anyAgentReady(f) {
+			if someAllowed || anyAgentReady(f) {
 				r.Status = Warn
 			}
 			return []Result{r}

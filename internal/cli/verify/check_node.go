@@ -9,8 +9,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// perNode evaluates each agent's view. It skips nodes without a view, which checkEveryNodeQueried
-// reports.
+// perNode evaluates each agent's view of its node, the document that it serves at /gateway. It
+// skips nodes without a view, which checkEveryNodeQueried reports.
 func perNode(f Facts, evaluate func(nodeview.Node) Result) []Result {
 	if f.Responses.Err != nil || len(f.Responses.Value) == 0 {
 		return single(Skip, "no agent was queried")
@@ -35,11 +35,11 @@ func checkPropagation(f Facts) []Result {
 		kubelet, root := n.Facts.KubeletPropagation, n.Facts.RootPropagation
 		var problems []string
 		for _, p := range []struct {
-			what string
-			is   nodeview.Propagation
+			dir         string
+			propagation nodeview.Propagation
 		}{{"kubelet's directory " + n.KubeletDir, kubelet}, {"the agent's root " + n.Root, root}} {
-			if p.is != nodeview.Shared {
-				problems = append(problems, fmt.Sprintf("%s is %s", p.what, cmp.Or(string(p.is), string(nodeview.Unknown))))
+			if p.propagation != nodeview.Shared {
+				problems = append(problems, fmt.Sprintf("%s is %s", p.dir, cmp.Or(string(p.propagation), string(nodeview.Unknown))))
 			}
 		}
 		if len(problems) > 0 {
@@ -174,33 +174,33 @@ func checkGVisorCache(f Facts) []Result {
 }
 
 func checkClaimOutlivesAgent(f Facts) []Result {
-	held, partly := findClaimHolder(f)
+	holder, warning := findClaimHolder(f)
 	return perNode(f, func(n nodeview.Node) Result {
 		c := n.Facts.Claim
-		var what string
+		var backing string
 		switch {
 		case !c.Mounted:
 			return Result{Status: Skip, Detail: "no claim is mounted: see \"Shared filesystem claim\""}
 		case c.Backing == nodeview.BackedByKernel:
 			return Result{Status: OK, Detail: cmp.Or(c.Filesystem, "the filesystem") + ", served by the kernel"}
 		case c.Backing == nodeview.BackedByProcess:
-			what = cmp.Or(c.Filesystem, "the filesystem") + " is served by a process"
+			backing = cmp.Or(c.Filesystem, "the filesystem") + " is served by a process"
 		default:
-			what = cmp.Or(c.Filesystem, "the filesystem") + " may be served by a process"
+			backing = cmp.Or(c.Filesystem, "the filesystem") + " may be served by a process"
 		}
 		switch {
-		case held == "":
-			return Result{Status: Warn, Detail: what + " and may be unmounted with the agent's Pod (claimHolder.enabled prevents that)"}
-		case partly != "":
-			return Result{Status: Warn, Detail: what + "; " + partly, Hint: "Check the Pods of that DaemonSet."}
+		case holder == "":
+			return Result{Status: Warn, Detail: backing + " and may be unmounted with the agent's Pod (claimHolder.enabled prevents that)"}
+		case warning != "":
+			return Result{Status: Warn, Detail: backing + "; " + warning, Hint: "Check the Pods of that DaemonSet."}
 		}
-		return Result{Status: OK, Detail: what + " and held by the DaemonSet " + held}
+		return Result{Status: OK, Detail: backing + " and held by the DaemonSet " + holder}
 	})
 }
 
 // findClaimHolder returns the name of an OnDelete DaemonSet that mounts the agents' claim, or "".
-// partly is a message if it is not ready on all nodes.
-func findClaimHolder(f Facts) (name, partly string) {
+// warning is set if that DaemonSet is not ready on all nodes.
+func findClaimHolder(f Facts) (name, warning string) {
 	for _, ds := range f.DaemonSets.Value {
 		claim := f.claimName(ds)
 		for _, o := range f.OtherDaemonSets.Value {

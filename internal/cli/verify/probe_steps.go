@@ -329,14 +329,14 @@ func deletePod(ctx context.Context, np *nodeProbe) (string, error) {
 	seen := "still exists"
 	err = wait.PollUntilContextCancel(ctx, probeInterval, true, func(ctx context.Context) (bool, error) {
 		p, err := notfound.GetPod(ctx, np.API.CoreV1(), np.pod.Namespace, np.pod.Name)
-		gone := notfound.IsPodConfirmed(err, np.pod.Name)
+		deleted := notfound.IsPodConfirmed(err, np.pod.Name)
 		switch {
 		case err == nil:
 			seen = "still exists"
-		case !gone && ctx.Err() == nil && !notfound.IsThrottled(err):
+		case !deleted && ctx.Err() == nil && !notfound.IsThrottled(err):
 			seen = "cannot be read: " + err.Error()
 		}
-		return gone || err == nil && p.UID != np.pod.UID, nil
+		return deleted || err == nil && p.UID != np.pod.UID, nil
 	})
 	if err != nil {
 		return "", fmt.Errorf("the Pod %s/%s %s", np.pod.Namespace, np.pod.Name, seen)

@@ -8,7 +8,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// rebootedNode: the status annotation outlives the mounts, and the agent is not back yet.
+// rebootedNode: the ready annotation outlives the mounts, and the agent is not back yet.
 func rebootedNode(c cluster) {
 	p := c.pod("rebooted", nil)
 	o := c.mounts("rebooted", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"})

@@ -81,7 +81,8 @@ type podResult struct {
 }
 
 // rank sorts Pods that are not ready before ready ones, and within each group those with a failure first.
-func (p podResult) rank() (rank int) {
+func (p podResult) rank() int {
+	rank := 0
 	if p.Ready {
 		rank += 2
 	}

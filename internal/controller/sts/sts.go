@@ -96,11 +96,11 @@ func (i *Issuer) Session(ctx context.Context, pod client.PodRef, role string, m 
 		err = errors.New("the response has no credentials with an expiration")
 	}
 	if err != nil {
-		why := "the request to STS failed"
+		reason := "the request to STS failed"
 		if api, ok := errors.AsType[smithy.APIError](err); ok {
-			why = "STS returned " + api.ErrorCode()
+			reason = "STS returned " + api.ErrorCode()
 		}
-		refusal := &grant.Refusal{Key: m.Target, Code: grant.CodeSecretRefused, Message: fmt.Sprintf("cannot assume the role %s: %s; see the controller's log", role, why)}
+		refusal := &grant.Refusal{Key: m.Target, Code: grant.CodeSecretRefused, Message: fmt.Sprintf("cannot assume the role %s: %s; see the controller's log", role, reason)}
 		return nil, time.Time{}, fmt.Errorf("%w: %w", refusal, err)
 	}
 	data = map[string][]byte{}

@@ -115,11 +115,11 @@ func executablePath() string {
 	if err != nil {
 		return self
 	}
-	there, err := os.Stat(path)
+	onDisk, err := os.Stat(path)
 	if err != nil {
 		return self
 	}
-	if running, err := os.Stat(self); err != nil || !os.SameFile(there, running) {
+	if running, err := os.Stat(self); err != nil || !os.SameFile(onDisk, running) {
 		return self
 	}
 	return path

@@ -41,7 +41,7 @@ func (f *failure) nextAction() time.Time {
 	return f.retryAt
 }
 
-// recordFailure ends the attempt res at the mount m with err, and schedules the retry.
+// recordFailure records that an attempt to mount m failed with err, and schedules the retry.
 func (r *reconciler) recordFailure(m *mountState, res jobResult, err error) {
 	now := r.cfg.Clock.Now()
 	f := failure{identity: res.job.mount.Identity(), count: 1, since: now}

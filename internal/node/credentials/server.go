@@ -127,12 +127,12 @@ func (s *Server) Open(token string, ref secret.Ref, parse Parse, notify func(err
 // find returns the registration of token, or nil. It compares the hash with every registration in
 // constant time, so timing reveals nothing about any token.
 func (s *Server) find(token string) *registration {
-	asked := sha256.Sum256([]byte(token))
+	presented := sha256.Sum256([]byte(token))
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	at := -1
 	for i, o := range s.registrations {
-		at = subtle.ConstantTimeSelect(subtle.ConstantTimeCompare(asked[:], o.tokenHash[:]), i, at)
+		at = subtle.ConstantTimeSelect(subtle.ConstantTimeCompare(presented[:], o.tokenHash[:]), i, at)
 	}
 	if at < 0 || token == "" {
 		return nil
@@ -160,10 +160,12 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		DisableGeneralOptionsHandler: true,
 	}
 	server.SetKeepAlivesEnabled(false)
-	ended := make(chan error, 1)
-	go func() { ended <- server.Serve(&evictingListener{Listener: l, max: maxConnections, open: list.New()}) }()
+	serveErr := make(chan error, 1)
+	go func() {
+		serveErr <- server.Serve(&evictingListener{Listener: l, max: maxConnections, open: list.New()})
+	}()
 	select {
-	case err := <-ended:
+	case err := <-serveErr:
 		_ = server.Close() // the listener's error is the one to report
 		return err
 	case <-ctx.Done():
@@ -173,7 +175,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	if server.Shutdown(last) != nil {
 		_ = server.Close() // the shutdown timeout has passed
 	}
-	if err := <-ended; !errors.Is(err, http.ErrServerClosed) {
+	if err := <-serveErr; !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
 	return nil

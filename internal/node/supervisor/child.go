@@ -49,12 +49,12 @@ func (k *child) exited() bool {
 	if err != nil {
 		return true
 	}
-	ended := false
+	readable := false
 	err = raw.Control(func(fd uintptr) {
 		n, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
-		ended = n > 0
+		readable = n > 0
 	})
-	return ended || err != nil
+	return readable || err != nil
 }
 
 // awaitExitRecord waits until finish has recorded the exit, if the process has exited. That takes

@@ -13,7 +13,8 @@ import (
 )
 
 const (
-	// maxQueued is the capacity of the write queue. Children's lines may fill half of it.
+	// maxQueued is the capacity of the write queue. Children's lines may fill only half of it,
+	// which leaves room for the supervisor's own.
 	maxQueued = 256
 	// maxLine is the length in bytes at which a child's line is split.
 	maxLine = 2 << 10
@@ -22,16 +23,16 @@ const (
 // Output is a non-blocking writer in front of one that may stall, such as standard error while the
 // container runtime restarts. When its queue is full, writes are counted and dropped.
 type Output struct {
-	queue   chan []byte // nil stops the writer goroutine
-	lost    atomic.Int64
-	written chan struct{} // closed when the writer goroutine returns
+	queue chan []byte // nil stops the writer goroutine
+	lost  atomic.Int64
+	done  chan struct{} // closed when the writer goroutine returns
 }
 
 // NewOutput returns an Output that writes to w until it is closed.
 func NewOutput(w io.Writer) *Output {
-	o := &Output{queue: make(chan []byte, maxQueued), written: make(chan struct{})}
+	o := &Output{queue: make(chan []byte, maxQueued), done: make(chan struct{})}
 	go func() {
-		defer close(o.written)
+		defer close(o.done)
 		for line := range o.queue {
 			if line == nil {
 				return
@@ -64,17 +65,17 @@ func (o *Output) put(line []byte, limit int) {
 	}
 }
 
-// Close flushes the queue, waiting at most the given duration.
-func (o *Output) Close(within time.Duration) {
-	late := time.After(within)
+// Close flushes the queue, waiting at most timeout.
+func (o *Output) Close(timeout time.Duration) {
+	expired := time.After(timeout)
 	select {
 	case o.queue <- nil:
-	case <-late:
+	case <-expired:
 		return
 	}
 	select {
-	case <-o.written:
-	case <-late:
+	case <-o.done:
+	case <-expired:
 	}
 }
 

@@ -120,8 +120,8 @@ func (a *API) Pod(uid string) (plan.Pod, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	p, ok := a.pods[uid]
-	if late, is := a.cached[uid]; is {
-		p = late
+	if stale, is := a.cached[uid]; is {
+		p = stale
 	}
 	return p, ok && !a.hidden[uid]
 }

@@ -222,7 +222,7 @@ func (p *Pod) Reconcile() time.Duration { p.N.T.Helper(); return p.N.Reconcile(p
 func (p *Pod) AwaitEnqueuedStatus(matches func(st *grant.Status) bool) *grant.Status {
 	n := p.N
 	n.T.Helper()
-	for late := time.After(time.Minute); ; {
+	for expired := time.After(time.Minute); ; {
 		enqueued := n.API.Enqueued()
 		if n.API.TakeQueued(p.UID) {
 			p.Reconcile()
@@ -233,7 +233,7 @@ func (p *Pod) AwaitEnqueuedStatus(matches func(st *grant.Status) bool) *grant.St
 		}
 		select {
 		case <-enqueued:
-		case <-late:
+		case <-expired:
 			n.T.Fatalf("the Pod was not enqueued; its status is still %+v", p.Status())
 		}
 	}
@@ -244,7 +244,7 @@ func (p *Pod) AwaitEnqueuedStatus(matches func(st *grant.Status) bool) *grant.St
 func (p *Pod) AwaitStatus(matches func(st *grant.Status) bool) *grant.Status {
 	n := p.N
 	n.T.Helper()
-	late := time.After(time.Minute)
+	expired := time.After(time.Minute)
 	for {
 		enqueued := n.API.Enqueued()
 		after := p.Reconcile()
@@ -261,7 +261,7 @@ func (p *Pod) AwaitStatus(matches func(st *grant.Status) bool) *grant.Status {
 		select {
 		case <-enqueued:
 		case <-timer.C:
-		case <-late:
+		case <-expired:
 			n.T.Fatalf("the status is %+v", p.Status())
 		}
 		timer.Stop()

@@ -122,14 +122,14 @@ func (k *Process) Start() {
 	}
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	late := time.After(time.Minute)
+	expired := time.After(time.Minute)
 	for {
 		if _, err := k.Client().Info(k.t.Context()); err == nil {
 			return
 		}
 		select {
 		case <-tick.C:
-		case <-late:
+		case <-expired:
 			k.t.Fatal("the supervisor does not respond")
 		}
 	}
