@@ -36,7 +36,7 @@ var _ Supervisor = (*supervisor.Client)(nil)
 // Runner describes how to run the FUSE process of one kind.
 type Runner interface {
 	// Prepare validates a grant and its Secret, before anything is mounted, and returns the process
-	// to spec. The runner calls onCredential whenever the credential's state changes later: with nil
+	// to run. The runner calls onCredential whenever the credential's state changes later: with nil
 	// if it is usable, otherwise with the reason.
 	Prepare(ctx context.Context, m plan.Mount, c Credential, env RunEnvironment, onCredential func(error)) (*ProcessSpec, error)
 	// Resume resumes serving credentials to a process that an earlier agent started. resumeData is
@@ -52,7 +52,7 @@ type OutageExplainer interface {
 	ExplainOutage() string
 }
 
-// RunEnvironment describes where a process will spec.
+// RunEnvironment describes where a process will run.
 type RunEnvironment struct {
 	supervisor.Info
 	// CacheDir is a private directory that the process may write to, or "" if there is none.
