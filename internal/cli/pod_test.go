@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -13,6 +14,7 @@ import (
 // What something else than the API server answers says nothing of the Pod: neither
 // that it does not exist, nor what is in it.
 func TestA404FromAProxyDoesNotMeanThatThePodWasDeleted(t *testing.T) {
+	notAPIServer := regexp.MustCompile(`is not (from )?a Kubernetes API server`)
 	for name, answer := range map[string]http.HandlerFunc{
 		"a page that is not found": http.NotFound,
 		"an empty document": func(w http.ResponseWriter, _ *http.Request) {
@@ -28,7 +30,7 @@ func TestA404FromAProxyDoesNotMeanThatThePodWasDeleted(t *testing.T) {
 			{"revoke", "sandbox", "photos"},
 		} {
 			got := run(t, append(args, "--kubeconfig", kubeconfig)...)
-			if got.status != 1 || strings.Contains(got.err, "does not exist") || !strings.Contains(got.err, "is not a Kubernetes API server") {
+			if got.status != 1 || strings.Contains(got.err, "does not exist") || !notAPIServer.MatchString(got.err) {
 				t.Errorf("%s, %s: %d\n%s%s", name, args[0], got.status, got.out, got.err)
 			}
 		}
