@@ -299,8 +299,7 @@ func (p *Pod) MustHaveStatus(state grant.State, mounted []string, failed map[str
 	st := p.Status()
 	if st == nil {
 		t.Fatal("there is no status")
-	}
-	if st.State != state || !slices.Equal(st.Mounted, mounted) || !maps.Equal(st.Failed, failed) {
+	} else if st.State != state || !slices.Equal(st.Mounted, mounted) || !maps.Equal(st.Failed, failed) {
 		t.Fatalf("status %s %v %v %v, want %s %v %v", st.State, st.Mounted, st.Failed, st.Messages, state, mounted, failed)
 	}
 	return st
