@@ -392,3 +392,9 @@ services, and the nodes and the API server if the values specify them.
     cidr: {{ . }}
 {{- end }}
 {{- end -}}
+
+{{/*
+For every workload with a readiness probe. kubelet can report a new Pod as ready, not ready and
+ready again within a second, and `helm --wait` would return at the first report.
+*/}}
+{{- define "node-mounts.minReadySeconds" -}}2{{- end -}}

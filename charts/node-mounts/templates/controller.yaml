@@ -10,6 +10,7 @@ metadata:
     {{- include "node-mounts.labels" . | nindent 4 }}
     app.kubernetes.io/component: controller
 spec:
+  minReadySeconds: {{ include "node-mounts.minReadySeconds" . }}
   replicas: {{ .Values.controller.replicas }}
   selector:
     matchLabels:

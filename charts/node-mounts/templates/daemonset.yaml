@@ -12,6 +12,7 @@ metadata:
     {{- include "node-mounts.labels" . | nindent 4 }}
     app.kubernetes.io/component: agent
 spec:
+  minReadySeconds: {{ include "node-mounts.minReadySeconds" . }}
   selector:
     matchLabels:
       {{- include "node-mounts.selector" . | nindent 6 }}

@@ -11,6 +11,7 @@ metadata:
     {{- include "node-mounts.labels" . | nindent 4 }}
     app.kubernetes.io/component: relay
 spec:
+  minReadySeconds: {{ include "node-mounts.minReadySeconds" . }}
   replicas: 1
   strategy:
     type: Recreate

@@ -221,6 +221,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: agent
 spec:
+  minReadySeconds: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts

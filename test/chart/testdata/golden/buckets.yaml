@@ -311,6 +311,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: agent
 spec:
+  minReadySeconds: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
@@ -548,6 +549,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: supervisor
 spec:
+  minReadySeconds: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts

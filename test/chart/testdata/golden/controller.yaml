@@ -1140,6 +1140,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: agent
 spec:
+  minReadySeconds: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
@@ -1377,6 +1378,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: supervisor
 spec:
+  minReadySeconds: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
@@ -1470,6 +1472,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: controller
 spec:
+  minReadySeconds: 2
   replicas: 1
   selector:
     matchLabels:

@@ -254,6 +254,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: agent
 spec:
+  minReadySeconds: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
@@ -489,6 +490,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: relay
 spec:
+  minReadySeconds: 2
   replicas: 1
   strategy:
     type: Recreate

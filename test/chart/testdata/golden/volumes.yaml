@@ -292,6 +292,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: agent
 spec:
+  minReadySeconds: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
@@ -559,6 +560,7 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
     app.kubernetes.io/component: supervisor
 spec:
+  minReadySeconds: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
