@@ -105,10 +105,15 @@ func (e tenant) adasPod(t *testing.T) *corev1.Pod {
 }
 
 func (e tenant) claims(t *testing.T, field, key, value string) bool {
-	return succeeds(t, postAs(t.Context(), e.api, "/apis/extensions.agents.x-k8s.io/v1beta1/namespaces/"+e.served+"/sandboxclaims", map[string]any{
+	return succeeds(t, createClaim(t.Context(), e.api, e.served, field, key, value))
+}
+
+// createClaim creates a SandboxClaim that sets one label or annotation of its Pod.
+func createClaim(ctx context.Context, api kubernetes.Interface, namespace, field, key, value string) error {
+	return postAs(ctx, api, "/apis/extensions.agents.x-k8s.io/v1beta1/namespaces/"+namespace+"/sandboxclaims", map[string]any{
 		"apiVersion": "extensions.agents.x-k8s.io/v1beta1", "kind": "SandboxClaim", "metadata": map[string]any{"generateName": "claim-"},
 		"spec": map[string]any{"additionalPodMetadata": map[string]any{field: map[string]any{key: value}}},
-	}))
+	})
 }
 
 func patchesPod(p patch) attack {
@@ -342,8 +347,12 @@ func deploy(t *testing.T, j *judge, served string, values ...string) map[string]
 			return err
 		})
 	}
-	// The API server reloads all policies at once, so waiting for one is enough.
-	j.await(t, "the policies", func(ctx context.Context) error {
+	// The API server reloads its policies every second, so it may load only those that were applied first.
+	// The sandboxes' policy is applied last.
+	j.await(t, "the sandboxes' policy", func(ctx context.Context) error {
+		return createClaim(ctx, j.admin, served, "annotations", names.Ready, "{}")
+	})
+	j.await(t, "the policies for Pods", func(ctx context.Context) error {
 		p := gatewayPod()
 		if strings.Contains(r.text, userLabel) {
 			p.Labels[userLabel] = "ada"
