@@ -20,6 +20,9 @@ const (
 	CodePodUnsupported     Code = "NODE_MOUNT_GATEWAY_POD_UNSUPPORTED"
 	CodeNotReady           Code = "NODE_MOUNT_GATEWAY_NOT_READY"
 	CodeHeld               Code = "NODE_MOUNT_GATEWAY_HELD"
+	CodeNotWritable        Code = "NODE_MOUNT_GATEWAY_NOT_WRITABLE"
+	CodeVolumeNotEmpty     Code = "NODE_MOUNT_GATEWAY_VOLUME_NOT_EMPTY"
+	CodeStartedEarly       Code = "NODE_MOUNT_GATEWAY_STARTED_EARLY"
 
 	// These apply to attachments that could not be turned into a grant.
 	CodeBridgeNotPrepared Code = "BRIDGE_NOT_PREPARED"
@@ -59,7 +62,7 @@ func Codes() []CodeInfo {
 			Remedy: "Use a name of at most 127 letters, digits, '.', '_' and '-' that starts with a letter, a digit or '_', or up to three such names separated by slashes.",
 		},
 		{
-			Code: CodeSecretRefused, Meaning: "The Secret in the grant cannot be used: its name is invalid, it does not exist, the Pod does not own it, the agent may not read it, its bridge is bound to another sandbox, or the server rejects its credentials.",
+			Code: CodeSecretRefused, Meaning: "The Secret in the grant cannot be used: its name is invalid, it does not exist, it is neither owned by the Pod nor labelled for PodMounts, the agent may not read it, its bridge is bound to another sandbox, or the server rejects its credentials.",
 			Remedy: "Read the message for the cause; `node-mounts secret` creates a Secret that the Pod owns.",
 		},
 		{
@@ -94,6 +97,18 @@ func Codes() []CodeInfo {
 		{
 			Code: CodeHeld, Meaning: "The mount was revoked and unmounted, but a process in the Pod still uses it, or the agent cannot rule that out.",
 			Remedy: "Stop the process that has an open file or its working directory there, or delete the Pod to be certain.",
+		},
+		{
+			Code: CodeNotWritable, Meaning: "The directory is mounted read-write, but its permissions do not let the Pod's user write to it.",
+			Remedy: "Change the directory's owner or mode, give the Pod its group with supplementalGroups, or grant it read-only.",
+		},
+		{
+			Code: CodeVolumeNotEmpty, Meaning: "A container wrote to the Pod's volume before the agent had prepared it, and mounting there would hide those files.",
+			Remedy: "Move the files out of the volume, or save them and delete the Pod; the init container `node-mounts-sandbox wait` prevents this.",
+		},
+		{
+			Code: CodeStartedEarly, Meaning: "A gVisor container started before the agent had prepared the Pod's volume, so no mount can reach it.",
+			Remedy: "Restart the container or delete the Pod; the init container `node-mounts-sandbox wait` prevents this.",
 		},
 		{
 			Code: CodeBridgeNotPrepared, Meaning: "The sandbox started without a folder from a user's computer, because its bridge does not exist yet.",

@@ -96,7 +96,7 @@ func SetFields() []string { return []string{"hash", "mounts"} }
 // MountFields returns the keys of an entry. Decode ignores other keys, but refuses variant
 // spellings of these, such as "allowExec".
 func MountFields() []string {
-	return []string{"uid", "kind", "source", "target", "mode", "allow_exec", "revision", "secret"}
+	return []string{"uid", "kind", "source", "target", "mode", "allow_exec", "revision", "secret", "owner"}
 }
 
 func unreadable(message string) Set {
@@ -137,7 +137,7 @@ func decodeEntry(raw json.RawMessage) entry {
 		uid: fields["uid"].text(""), kind: fields["kind"].text(""),
 		source: fields["source"].text(""), target: fields["target"].text(""),
 		mode:     fields["mode"].text(string(ReadWrite)),
-		revision: fields["revision"].text(""), secret: fields["secret"].text(""),
+		revision: fields["revision"].text(""), secret: fields["secret"].text(""), owner: fields["owner"].text(""),
 	}
 	e.allowExec, e.allowExecFault = fields["allow_exec"].boolean(true)
 	return e

@@ -66,6 +66,7 @@ func Hash(mounts []Mount) string {
 		}
 		b = appendAccess(append(b, '{'), m.AllowExec)
 		b = appendNext(b, "mode", string(m.Mode))
+		b = appendIfSet(b, "owner", m.Owner) // so that the hash of a set without owners is Datalayer's
 		b = appendNext(b, "revision", m.Revision)
 		b = appendNext(b, "secret", m.Secret)
 		b = appendNext(b, "source", m.Source)
@@ -76,18 +77,14 @@ func Hash(mounts []Mount) string {
 	return hex.EncodeToString(sum[:8])
 }
 
-// appendMount appends the JSON of one mount, with sorted keys. Revision and secret are omitted if
-// empty.
+// appendMount appends the JSON of one mount, with sorted keys.
 func appendMount(b []byte, m Mount) []byte {
 	b = appendAccess(append(b, '{'), m.AllowExec)
 	b = appendNext(b, "kind", string(m.Kind))
 	b = appendNext(b, "mode", string(m.Mode))
-	if m.Revision != "" {
-		b = appendNext(b, "revision", m.Revision)
-	}
-	if m.Secret != "" {
-		b = appendNext(b, "secret", m.Secret)
-	}
+	b = appendIfSet(b, "owner", m.Owner)
+	b = appendIfSet(b, "revision", m.Revision)
+	b = appendIfSet(b, "secret", m.Secret)
 	b = appendNext(b, "source", m.Source)
 	b = appendNext(b, "target", m.Target)
 	b = appendNext(b, "uid", m.UID)
@@ -101,6 +98,14 @@ func appendAccess(b []byte, allowExec bool) []byte {
 // appendNext appends a comma and an object member.
 func appendNext(b []byte, key, text string) []byte {
 	return appendMember(append(b, ','), key, text)
+}
+
+// appendIfSet is appendNext, unless text is empty.
+func appendIfSet(b []byte, key, text string) []byte {
+	if text == "" {
+		return b
+	}
+	return appendNext(b, key, text)
 }
 
 func appendMember(b []byte, key, text string) []byte {

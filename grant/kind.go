@@ -12,6 +12,7 @@ const (
 	KindGit          Kind = "git"
 	KindCloudStorage Kind = "cloud-storage"
 	KindLocalBridge  Kind = "local-bridge"
+	KindSecret       Kind = "secret"
 )
 
 // Delivery is the mechanism that the agent uses to create a mount. Several kinds can share one.
@@ -26,6 +27,8 @@ const (
 	DeliveryProcess Delivery = "process"
 	// DeliveryMaterialize first downloads the content to the node, then bind-mounts it.
 	DeliveryMaterialize Delivery = "materialize"
+	// DeliveryMemory writes the content to a tmpfs, and keeps it up to date.
+	DeliveryMemory Delivery = "memory"
 )
 
 // KindInfo describes a Kind.
@@ -106,6 +109,14 @@ func Kinds() []KindInfo {
 			SourceForm: "bridge uid",
 			ChartValue: "nodeMountGateway.localBridges", NeedsCredentials: true,
 			source: bridgeSource,
+		},
+		{
+			Kind: KindSecret, Delivery: DeliveryMemory,
+			Summary:    "the keys of a Secret, as files in memory",
+			SourceForm: "name of the Secret",
+			ReadOnly:   true,
+			ChartValue: "nodeMountGateway.secrets", NeedsCredentials: true,
+			source: secretSource,
 		},
 	}
 }

@@ -26,7 +26,12 @@ type Mount struct {
 	Mode      Mode   // Clean and Encode treat "" as ReadWrite
 	AllowExec bool   // files in the mount may be executed
 	Revision  string // git: commit id, 40 lower-case hex digits
-	Secret    string // name of a Secret that the Pod owns; "" if none is needed
+	// Secret is the name of a Secret that the Pod owns, or "" if none is needed. For KindSecret it is
+	// the Secret to read in place of Source, such as a copy of it.
+	Secret string
+	// Owner is "UID:GID" in decimal, or "" for the user and group that the Pod runs as. It owns a home
+	// folder that the grant creates, and the files of a bucket or bridge.
+	Owner string
 
 	// exact is a copy of Source if that is cleaned but starts or ends with white space ("/home/u /"
 	// cleans to "home/u "). Trimming it again would name a different directory.
@@ -64,7 +69,7 @@ type field struct {
 
 // entry is an unvalidated mount, from an annotation or a caller.
 type entry struct {
-	uid, kind, source, target, mode, revision, secret field
+	uid, kind, source, target, mode, revision, secret, owner field
 
 	allowExec      bool
 	allowExecFault string
@@ -84,7 +89,7 @@ func entryOf(m Mount) entry {
 	}
 	return entry{
 		uid: text(m.UID), kind: text(string(m.Kind)), source: text(m.Source), target: text(m.Target),
-		mode: text(string(m.Mode)), revision: text(m.Revision), secret: text(m.Secret),
+		mode: text(string(m.Mode)), revision: text(m.Revision), secret: text(m.Secret), owner: text(m.Owner),
 		allowExec: m.AllowExec, exact: m.exact != "" && m.exact == m.Source,
 	}
 }
@@ -134,9 +139,13 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 	if problem != "" {
 		return refuse(target, CodeSecretRefused, problem)
 	}
+	owner, problem := e.cleanOwner()
+	if problem != "" {
+		return refuse(target, CodeInvalidGrant, problem)
+	}
 	m := Mount{
 		UID: sanitizeUID(e.uid.text), Kind: info.Kind, Source: source, Target: target,
-		Mode: mode, AllowExec: e.allowExec, Revision: revision, Secret: secret,
+		Mode: mode, AllowExec: e.allowExec, Revision: revision, Secret: secret, Owner: owner,
 	}
 	if trimSpace(source) != source {
 		m.exact = source
@@ -184,10 +193,13 @@ func (e entry) cleanSource(info KindInfo) (string, string) {
 		text = trimSpace(text)
 	}
 	cleaned, problem := info.source(text)
-	if problem != "" {
-		return "", describeField("source", text) + " " + problem
+	switch {
+	case problem == "":
+		return cleaned, ""
+	case info.Kind == KindSecret: // see cleanSecret
+		return "", "source " + problem
 	}
-	return cleaned, ""
+	return "", describeField("source", text) + " " + problem
 }
 
 // cleanRevision requires a full commit id for git. Other kinds do not use the revision, but it is
@@ -216,4 +228,19 @@ func (e entry) cleanSecret() (string, string) {
 		return "", "secret is not the name of a Kubernetes Secret: use lower-case letters, digits, '-' and '.'"
 	}
 	return secret, ""
+}
+
+func (e entry) cleanOwner() (string, string) {
+	if e.owner.fault != "" {
+		return "", "owner " + e.owner.fault
+	}
+	text := trimSpace(e.owner.text)
+	if text == "" {
+		return "", ""
+	}
+	owner, err := ParseOwner(text)
+	if err != nil {
+		return "", "owner " + err.Error()
+	}
+	return owner.String(), ""
 }

@@ -87,6 +87,14 @@ func bridgeSource(text string) (cleaned, problem string) {
 	return cleaned, ""
 }
 
+// secretSource validates the name of a Secret.
+func secretSource(text string) (cleaned, problem string) {
+	if !validSecretName(text) {
+		return "", "is not the name of a Kubernetes Secret: use lower-case letters, digits, '-' and '.'"
+	}
+	return text, ""
+}
+
 // nfsSource cleans host:/export. Empty segments are dropped ("h:/a//b/" becomes "h:/a/b"), but an
 // export that starts with "//" is refused. So is a comma, which could inject a mount option.
 func nfsSource(text string) (cleaned, problem string) {
