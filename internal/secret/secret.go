@@ -83,7 +83,10 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 		return Data{}, refuse(nil, "the Secret %q cannot be read: the requesting Pod is unknown", ref.Name)
 	}
 	obj, err := r.Source.Secret(ctx, ref.Namespace, ref.Name)
+	original, isCopy := OriginalName(ref.PodUID, ref.Name)
 	switch {
+	case errors.Is(err, ErrNotFound) && isCopy:
+		return Data{}, refuse(err, "the Pod has no copy of the Secret %q: it must exist and have the label mounts.datalayer.io/mountable=true; the status of the PodMounts has details", original)
 	case errors.Is(err, ErrNotFound):
 		return Data{}, refuse(err, "the Secret %q does not exist in the Pod's namespace: create it with `node-mounts secret`", ref.Name)
 	case errors.Is(err, ErrForbidden):
@@ -95,7 +98,7 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 	}
 	for _, k := range keys {
 		if _, ok := obj.Data.Value(k); !ok {
-			return Data{}, refuse(nil, "the Secret %q has no %q: add that key", ref.Name, k)
+			return Data{}, refuse(nil, "the Secret %q has no %q: add that key", original, k)
 		}
 	}
 	return obj.Data, nil

@@ -67,6 +67,7 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 	} {
 		refused(t, name, r, ref(name), says)
 	}
+	refused(t, "an absent copy", r, ref(secret.CopyName("uid-1", "keys")), `no copy of the Secret "keys": it must exist and have the label`)
 	refused(t, "a missing key", r, ref("mine"), `has no "other"`, "token", "other")
 	refused(t, "an empty key", r, ref("mine"), `has no "empty"`, "empty")
 	asked := a.asks
