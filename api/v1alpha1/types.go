@@ -27,6 +27,10 @@ var GroupVersion = schema.GroupVersion{Group: "mounts.datalayer.io", Version: "v
 // [PodMounts.Origin].
 const OriginPrefix = "podmounts/"
 
+// MountableLabel, with the value "true", lets every PodMounts of a Secret's namespace name that Secret. The
+// controller then copies it for the selected Pods.
+const MountableLabel = "mounts.datalayer.io/mountable"
+
 // TemplatePattern matches sources that look like a template but would be mounted literally, and so give
 // every user the same directory: {user}, {{ .User }}, ${USER}, $USER, $(user, %s, %(user)s, %USER%, <user>,
 // [user] and :user. The CRD's validation rules repeat it.
@@ -156,27 +160,32 @@ func (p PodSelector) Matches(pod metav1.Object) bool {
 //
 // +kubebuilder:validation:XValidation:rule="!has(self.role) || self.kind == 'cloud-storage' && !has(self.secret)",message="role requires the kind cloud-storage, and cannot be combined with secret"
 // +kubebuilder:validation:XValidation:rule="!self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
+// +kubebuilder:validation:XValidation:rule="!has(self.secret) || !self.secret.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the secret looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".secret"
+// +kubebuilder:validation:XValidation:rule="self.kind != 'secret' || !has(self.secret)",message="the kind secret takes the Secret's name in source: remove secret"
+// +kubebuilder:validation:XValidation:rule="!has(self.owner) || self.kind in ['files', 'cloud-storage', 'local-bridge']",message="owner requires the kind files, cloud-storage or local-bridge"
 type Mount struct {
 	// The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
-	// dataset), "nfs", "git", "cloud-storage" or "local-bridge".
+	// dataset), "nfs", "git", "cloud-storage", "local-bridge" or "secret" (the keys of a Secret, as files).
 	//
-	// +kubebuilder:validation:Enum=files;shared-folder;nfs;git;cloud-storage;local-bridge
+	// +kubebuilder:validation:Enum=files;shared-folder;nfs;git;cloud-storage;local-bridge;secret
 	// +kubebuilder:default=files
 	// +optional
 	Kind string `json:"kind,omitempty"`
 	// The source, in the format of its kind: "home/users/ada", "nas:/export",
-	// "https://github.com/…". $(metadata.labels['KEY']) expands to a label of the Pod.
+	// "https://github.com/…", or the name of a Secret as in the field secret.
+	// $(metadata.labels['KEY']) expands to a label of the Pod.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=4096
 	Source string `json:"source"`
-	// The path beneath /mnt/datalayer in the Pod: one to three segments, as in models/nlp/bert.
+	// The path beneath the mount path of the Pod's gateway volume, such as /mnt/datalayer or /home:
+	// one to three segments, as in models/nlp/bert.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=383
 	Target string `json:"target"`
-	// "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder and git, and to
-	// "rw" for other kinds.
+	// "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder, git and secret,
+	// and to "rw" for other kinds.
 	//
 	// +kubebuilder:validation:Enum=ro;rw
 	// +optional
@@ -189,11 +198,20 @@ type Mount struct {
 	//
 	// +optional
 	Revision string `json:"revision,omitempty"`
-	// The name of a Secret with credentials. The Pod must own it. If it is unset for a
-	// "local-bridge", the token comes from the Secret "bridge-SOURCE".
+	// The name of a Secret with credentials. It must have the label
+	// mounts.datalayer.io/mountable=true, or be owned by the Pod. Labels are expanded as in source.
+	// If it is unset for a "local-bridge", the token comes from the Secret "bridge-SOURCE".
 	//
+	// +kubebuilder:validation:MaxLength=1024
 	// +optional
 	Secret string `json:"secret,omitempty"`
+	// The "uid:gid" of a new home folder, or of the files of a bucket or bridge. Defaults to the Pod's
+	// runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An existing
+	// directory keeps its owner.
+	//
+	// +kubebuilder:validation:Pattern=`^[0-9]{1,10}:[0-9]{1,10}$`
+	// +optional
+	Owner string `json:"owner,omitempty"`
 	// The role used to access a bucket, by its name in the chart's controller.roles. Cannot be
 	// combined with secret.
 	//

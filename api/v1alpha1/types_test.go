@@ -47,7 +47,7 @@ func TestTemplatePatternMatchesOnlyWhatIsNotExpanded(t *testing.T) {
 		}
 	}
 	text, err := os.ReadFile("types.go")
-	if n := strings.Count(string(text), "matches('"+TemplatePattern+"')"); err != nil || n != 2 {
-		t.Errorf("%d validation rules have the pattern, want those of mounts and attachments: %v", n, err)
+	if n := strings.Count(string(text), "matches('"+TemplatePattern+"')"); err != nil || n != 3 {
+		t.Errorf("%d validation rules have the pattern, want those of a mount's source and secret, and of attachments: %v", n, err)
 	}
 }
