@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -9,6 +10,7 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/wait"
 )
 
 // TestPodMountsObjectGrantsMounts follows docs/tasks/pod-mounts.md.
@@ -39,6 +41,15 @@ func TestPodMountsObjectGrantsMounts(t *testing.T) {
 	apply()
 	if got := w.in(t, p, "cat", inPod+"/home/name", inPod+"/penguins/name"); got != "home/users/ada\ndatasets/penguins\n" {
 		t.Errorf("the Pod reads %q", got)
+	}
+	// The chart's Role lets the controller report a refusal on the Pod.
+	do("", "patch", "-n", runtimes, "podmounts/ada", "--type=json", "-p", `[{"op": "add", "path": "/spec/mounts/-", "value": {"source": "../etc", "target": "etc"}}]`)
+	err = wait.PollUntilContextCancel(within(t, time.Minute), 100*time.Millisecond, true, func(ctx context.Context) (bool, error) {
+		events, err := w.api.CoreV1().Events(runtimes).List(ctx, metav1.ListOptions{FieldSelector: "reason=NodeMountRefused,involvedObject.name=sandbox"})
+		return err == nil && len(events.Items) > 0, err
+	})
+	if err != nil {
+		t.Errorf("no Event for the refused mount: %v", err)
 	}
 	do(object, "delete", "-f", "-")
 	w.insideOnce(t, p)

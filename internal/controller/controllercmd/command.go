@@ -24,7 +24,9 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/client-go/kubernetes"
 	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
+	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/record"
 	"k8s.io/utils/clock"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/cache"
@@ -53,7 +55,7 @@ type settings struct {
 	roles                                        map[string]sts.Role
 	releaseNamespace                             string
 	gracePeriod                                  time.Duration
-	leaderElect                                  bool
+	leaderElect, copySecrets, events             bool
 	timing
 }
 
@@ -109,8 +111,10 @@ annotations of the Pods that they select. The agents mount them.`,
 	f := cmd.Flags()
 	f.StringVar(&s.namespace, "namespace", "datalayer-runtimes", "comma-separated `namespaces` whose Pods and PodMounts are served; empty: all")
 	f.StringVar(&s.prefix, "annotation-prefix", grant.DefaultPrefix, "`domain` of the annotations and the label")
-	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources may use; admission must guard them")
+	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources and Secret names may use; admission must guard them")
 	f.StringSliceVar(&s.kinds, "kinds", allKinds(), "`kinds` of mounts that are enabled in the agents")
+	f.BoolVar(&s.copySecrets, "copy-secrets", true, "let mounts name Secrets with the label "+v1alpha1.MountableLabel+"=true, and copy them for their Pods")
+	f.BoolVar(&s.events, "events", true, "emit an Event on the Pod for each refused mount")
 	f.StringVar(&roles, "roles", "{}", "roles that bucket mounts may use, as `JSON` in the format of the chart's controller.roles")
 	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases that freeze a Pod whose constant writes starve a revocation; empty: never freeze")
 	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long a Pod keeps revoked mounts after it or its claim was deleted, to save its files")
@@ -194,7 +198,13 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 	cfg := podmounts.Config{
 		Names: names, Labels: s.labels, Roles: slices.Collect(maps.Keys(s.roles)), ReleaseNamespace: s.releaseNamespace,
 		RevocationGracePeriod: s.gracePeriod, SecretRetention: s.secretRetention, StatusDelay: s.statusDelay,
+		CopySecrets: s.copySecrets, Namespaces: slices.Collect(maps.Keys(o.Cache.DefaultNamespaces)),
 		Issuer: issuer, Secrets: api.CoreV1(), AuditLog: log, Clock: clock.RealClock{},
+	}
+	if s.events {
+		broadcaster := record.NewBroadcaster(record.WithContext(ctx))
+		broadcaster.StartRecordingToSink(&corev1client.EventSinkImpl{Interface: api.CoreV1().Events(metav1.NamespaceAll)})
+		cfg.Events = broadcaster.NewRecorder(known, corev1.EventSource{Component: "node-mounts-controller"})
 	}
 	for _, k := range s.kinds {
 		cfg.EnabledKinds = append(cfg.EnabledKinds, grant.Kind(k))

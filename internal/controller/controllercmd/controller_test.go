@@ -511,6 +511,10 @@ func wrong(c cluster) {
 		"Duplicate value":              {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}, {Source: "b", Target: "a"}}},
 		"supported values":             {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "ftp", Source: "a", Target: "a"}}},
 		"role requires the kind":       {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a", Role: "a"}}},
+		"secret looks like a template": {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "git", Secret: "keys-{user}", Source: "a", Target: "a"}}},
+		"name in source":               {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "secret", Secret: "b", Source: "a", Target: "a"}}},
+		"owner requires the kind":      {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "secret", Owner: "1:1", Source: "a", Target: "a"}}},
+		"owner in body should match":   {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Owner: "ada", Source: "a", Target: "a"}}},
 		"combined with secret":         {Pods: v1alpha1.PodSelector{Name: "a"}, Mounts: []v1alpha1.Mount{{Kind: "cloud-storage", Source: "a", Target: "a", Role: "a", Secret: "a"}}},
 	} {
 		err := c.Create(c.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "wrong"}, Spec: spec})

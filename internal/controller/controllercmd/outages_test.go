@@ -50,6 +50,7 @@ func TestControllers(t *testing.T) {
 	}{
 		{"it is killed after each step", killedAfterEachStep}, // first: it counts all Secrets
 		{"plain mounts need no access to Secrets", noRightToReadSecrets},
+		{"hanging requests for Secrets delay no revocation", secretRequestsHang},
 		{"an object is recreated while the watch is down", recreatedDuringOutage},
 		{"a claim names its sandbox during a lookup", claimStatusChangesDuringLookup},
 		{"a Pod that changes before each write loses its mounts", podChangesBeforeEachWrite},
@@ -66,9 +67,10 @@ func TestControllers(t *testing.T) {
 // A controller that serves all namespaces may not read Secrets.
 func noRightToReadSecrets(c cluster) {
 	p := c.pod("elsewhere", nil)
-	o := c.mounts("elsewhere", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Kind: "local-bridge", Source: "b7", Target: "thesis"})
+	o := c.mounts("elsewhere", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Source: "home", Target: "home"}, v1alpha1.Mount{Kind: "local-bridge", Source: "b7", Target: "thesis"},
+		v1alpha1.Mount{Kind: "secret", Source: "own", Target: "keys"})
 	startController(c.T, c.server, slices.DeleteFunc(slices.Clone(rights), func(r rbacv1.PolicyRule) bool { return r.Resources[0] == "secrets" })...)
-	c.waitForGrants(p, map[string]string{"home": "home"})
+	c.waitForGrants(p, map[string]string{"home": "home", "keys": "own"})
 	c.waitForCondition(o, "NODE_MOUNT_GATEWAY_SECRET_REFUSED", "thesis: ")
 }
 

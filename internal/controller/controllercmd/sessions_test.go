@@ -50,7 +50,8 @@ var rights = []rbacv1.PolicyRule{
 	{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
 	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"podmounts"}, Verbs: []string{"get", "list", "watch"}},
 	{APIGroups: []string{"mounts.datalayer.io"}, Resources: []string{"podmounts/status"}, Verbs: []string{"update"}},
-	{APIGroups: []string{""}, Resources: []string{"secrets"}, Verbs: []string{"get", "list", "create", "update", "delete"}},
+	{APIGroups: []string{""}, Resources: []string{"secrets"}, Verbs: []string{"get", "list", "watch", "create", "update", "delete"}},
+	{APIGroups: []string{""}, Resources: []string{"events"}, Verbs: []string{"create", "patch"}},
 }
 
 // issuing is a cluster whose controller has a role, and an STS server for it.
@@ -139,6 +140,8 @@ func TestRoles(t *testing.T) {
 		{"an STS error is reported and retried, and delays no other mount", refused},
 		{"a terminating Pod's session is renewed", renewedWhileTerminating},
 		{"each refusal is audited once, without credentials", refusalsAreAudited},
+		{"a copy follows its original", copyFollowsOriginal},
+		{"a tenant's Secret with a copy's name is never granted", tenantCreatesTheCopy},
 		{"sessions are issued in each listed namespace", severalNamespaces},
 	} {
 		t.Run(story.name, func(t *testing.T) {

@@ -52,7 +52,7 @@ func (r *claimReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl
 	}
 	if !known || claim != previous {
 		r.claims.set(&pod, claim)
-		notify(ctx, &pod, r.grantTrigger, r.statusTrigger, r.credentialTrigger)
+		notify(ctx, &pod, r.grantTrigger, r.statusTrigger, r.credentialTrigger, r.copyTrigger)
 	}
 	if claim.name != "" || isTerminating(&pod) {
 		return ctrl.Result{}, nil

@@ -1,12 +1,13 @@
-// Package podmounts is the controller for PodMounts objects. It runs four reconcilers:
+// Package podmounts is the controller for PodMounts objects. It runs five reconcilers:
 //
 //   - grantReconciler writes the mounts of all objects that select a Pod into the Pod's grant
 //     annotation, and revokes the ones that are no longer desired.
 //   - statusReconciler writes an object's status from the ready annotations of its Pods.
 //   - credentialReconciler keeps STS sessions and bridge tokens in Secrets that the Pod owns.
+//   - copyReconciler keeps Pod-owned copies of the opted-in Secrets that mounts name.
 //   - claimReconciler looks up the SandboxClaim of a Pod.
 //
-// The last two are separate so that their slow or failing calls never delay a revocation: the desired
+// The last three are separate so that their slow or failing calls never delay a revocation: the desired
 // state is computed from the informer cache and from memory only (docs/adr/0024).
 //
 // Each grant entry carries the UID of its object, so the entries of a deleted object can still be found
@@ -18,10 +19,12 @@ import (
 	"errors"
 	"log/slog"
 	"reflect"
+	"slices"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/client-go/tools/record"
 	"k8s.io/client-go/util/workqueue"
 	"k8s.io/utils/clock"
 	ctrl "sigs.k8s.io/controller-runtime"
@@ -43,12 +46,16 @@ const podWorkers = 16
 type Config struct {
 	// Names are the keys of the annotations and of the gateway label.
 	Names grant.Names
-	// Labels are the keys of the Pod labels that a source may reference.
+	// Labels are the keys of the Pod labels that a source or a secret may reference.
 	Labels []string
 	// Roles are the names that a mount may use in its role field.
 	Roles []string
 	// EnabledKinds are the kinds that the agents can mount.
 	EnabledKinds []grant.Kind
+	// CopySecrets lets mounts name Secrets with v1alpha1.MountableLabel. They are watched in Namespaces, or in
+	// all namespaces if that is empty.
+	CopySecrets bool
+	Namespaces  []string
 	// ReleaseNamespace holds the Leases that freeze Pods. If it is empty, no Pod is frozen.
 	ReleaseNamespace string
 
@@ -57,12 +64,13 @@ type Config struct {
 	// SecretRetention is how long a Secret is kept after its mount was unmounted, so that pending uploads
 	// can finish.
 	SecretRetention time.Duration
-	// StatusDelay is how long Pod events are batched before an object's status is recomputed.
+	// StatusDelay is the longest that Pod events are batched before an object's status is recomputed.
 	StatusDelay time.Duration
 
 	Issuer   Issuer
 	Secrets  corev1client.SecretsGetter // uncached
 	AuditLog *slog.Logger
+	Events   record.EventRecorder // nil emits none
 	Clock    clock.PassiveClock
 }
 
@@ -73,11 +81,12 @@ type shared struct {
 	client    client.Client // reads from the informer cache
 	apiReader client.Reader // reads from the API server
 
-	claims      podMap[claimRef] // written by claimReconciler
-	credentials credentialStore  // written by credentialReconciler
+	claims      podMap[claimRef]             // written by claimReconciler
+	credentials credentialStore              // written by credentialReconciler
+	copies      podMap[map[string]copyState] // by the original's name; written by copyReconciler
 
-	// A change of claims or credentials causes no watch event, so the writer triggers the others.
-	grantTrigger, statusTrigger, credentialTrigger trigger
+	// A change of these causes no watch event, so the writer triggers the others.
+	grantTrigger, statusTrigger, credentialTrigger, copyTrigger trigger
 }
 
 // SetupWithManager registers the reconcilers and their indexes. The manager's cache must contain only
@@ -94,6 +103,7 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 		(&grantReconciler{shared: s}).SetupWithManager(mgr),
 		(&statusReconciler{shared: s}).SetupWithManager(mgr),
 		(&credentialReconciler{shared: s}).SetupWithManager(mgr),
+		(&copyReconciler{shared: s}).SetupWithManager(mgr),
 	)
 }
 
@@ -136,14 +146,19 @@ func ignoreStatusUpdates() builder.Predicates {
 	}})
 }
 
-// enqueueAfter is like handler.EnqueueRequestsFromMapFunc, but delays the requests, so that a burst of
-// events causes one reconcile. It ignores the initial list, because everything is reconciled at startup.
-func enqueueAfter(delay time.Duration, mapFunc handler.MapFunc) handler.Funcs {
+// enqueue is like handler.EnqueueRequestsFromMapFunc, but ignores the initial list, because everything is
+// reconciled at startup.
+func enqueue(mapFunc handler.MapFunc) handler.Funcs {
+	return enqueueAfter(func(ctrl.Request) time.Duration { return 0 }, mapFunc)
+}
+
+// enqueueAfter is like enqueue, but delays the requests, so that a burst of events causes one reconcile.
+func enqueueAfter(delay func(ctrl.Request) time.Duration, mapFunc handler.MapFunc) handler.Funcs {
 	type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]
 	add := func(ctx context.Context, q queue, objects ...client.Object) {
 		for _, o := range objects {
 			for _, req := range mapFunc(ctx, o) {
-				q.AddAfter(req, delay)
+				q.AddAfter(req, delay(req))
 			}
 		}
 	}
@@ -157,6 +172,15 @@ func enqueueAfter(delay time.Duration, mapFunc handler.MapFunc) handler.Funcs {
 		DeleteFunc:  func(ctx context.Context, e event.DeleteEvent, q queue) { add(ctx, q, e.Object) },
 		GenericFunc: func(ctx context.Context, e event.GenericEvent, q queue) { add(ctx, q, e.Object) },
 	}
+}
+
+// requeueAtFirst returns the result that reconciles again at the earliest of the deadlines, if there is one.
+func (s *shared) requeueAtFirst(deadlines []time.Time) ctrl.Result {
+	if len(deadlines) == 0 {
+		return ctrl.Result{}
+	}
+	next := slices.MinFunc(deadlines, time.Time.Compare)
+	return ctrl.Result{RequeueAfter: max(next.Sub(s.Clock.Now()), time.Millisecond)}
 }
 
 func requestFor(o client.Object) ctrl.Request {

@@ -28,6 +28,9 @@ type credential struct {
 type credentialStore struct {
 	mu    sync.Mutex // guards byPod; no other lock is taken under it
 	byPod map[types.NamespacedName]map[string]credential
+
+	adoptMu sync.Mutex      // guards adopted; held while listing, and taken before mu
+	adopted map[string]bool // the namespaces whose Secrets have been listed
 }
 
 // forPod returns a copy of a Pod's credentials, by Secret name.

@@ -8,7 +8,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -45,7 +44,7 @@ const (
 	// bridgeLifetime is the longest that a relay keeps a bridge. A bridge's token is never renewed.
 	bridgeLifetime = 30 * 24 * time.Hour
 
-	// secretPrefix, followed by the Pod's UID, starts the name of every Secret that the controller writes or deletes.
+	// secretPrefix, followed by the Pod's UID, starts the name of every Secret that credentialReconciler writes or deletes.
 	secretPrefix = "session-"
 )
 
@@ -58,12 +57,7 @@ func secretName(pod *corev1.Pod, role string, m grant.Mount) string {
 
 // credentialReconciler keeps valid credentials in a Pod-owned Secret for each mount that needs an STS session
 // or a bridge token, and deletes the Secrets that are no longer used.
-type credentialReconciler struct {
-	*shared
-
-	adoptMu sync.Mutex      // guards adopted; held while listing, and taken before credentialStore.mu
-	adopted map[string]bool // the namespaces whose Secrets have been listed
-}
+type credentialReconciler struct{ *shared }
 
 // SetupWithManager registers the reconciler, unless no mount can need credentials.
 func (r *credentialReconciler) SetupWithManager(mgr ctrl.Manager) error {
@@ -72,7 +66,7 @@ func (r *credentialReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	}
 	return ctrl.NewControllerManagedBy(mgr).Named("sessions").For(&corev1.Pod{}).
 		WithOptions(controllerOptions(podWorkers)).
-		Watches(&v1alpha1.PodMounts{}, enqueueAfter(0, r.mapObjectToPods), ignoreStatusUpdates()).
+		Watches(&v1alpha1.PodMounts{}, enqueue(r.mapObjectToPods), ignoreStatusUpdates()).
 		WatchesRawSource(r.credentialTrigger.source(&handler.EnqueueRequestForObject{})).
 		Complete(r)
 }
@@ -90,10 +84,14 @@ func (r *credentialReconciler) Reconcile(ctx context.Context, req ctrl.Request) 
 	if err != nil {
 		return ctrl.Result{}, err
 	}
-	if err := r.adoptSecrets(ctx, pod.Namespace); err != nil {
+	if err := r.adoptSecrets(ctx, &r.credentials, secretPrefix, pod.Namespace); err != nil {
 		return ctrl.Result{}, err
 	}
-	deadlines, err := r.deleteUnused(ctx, &pod, desired.mounts)
+	var used []string
+	for _, m := range desired.mounts {
+		used = append(used, m.Secret)
+	}
+	deadlines, err := r.deleteUnused(ctx, &r.credentials, &pod, used)
 	if err != nil {
 		return ctrl.Result{}, err
 	}
@@ -102,26 +100,22 @@ func (r *credentialReconciler) Reconcile(ctx context.Context, req ctrl.Request) 
 			deadlines = append(deadlines, r.refreshIfDue(ctx, &pod, m))
 		}
 	}
-	if len(deadlines) == 0 {
-		return ctrl.Result{}, nil
-	}
-	next := slices.MinFunc(deadlines, time.Time.Compare)
-	return ctrl.Result{RequeueAfter: max(next.Sub(r.Clock.Now()), time.Millisecond)}, nil
+	return r.requeueAtFirst(deadlines), nil
 }
 
-// adoptSecrets records the Secrets that a previous controller process created, once per namespace, so that
-// they are reused or deleted.
-func (r *credentialReconciler) adoptSecrets(ctx context.Context, namespace string) error {
-	r.adoptMu.Lock()
-	defer r.adoptMu.Unlock()
-	if r.adopted[namespace] {
+// adoptSecrets records the Secrets with a prefix that a previous controller process created, once per
+// namespace, so that they are reused or deleted.
+func (s *shared) adoptSecrets(ctx context.Context, store *credentialStore, prefix, namespace string) error {
+	store.adoptMu.Lock()
+	defer store.adoptMu.Unlock()
+	if store.adopted[namespace] {
 		return nil
 	}
 	const pageSize = 100
 	for next := ""; ; {
 		// Metadata only: a tenant can make each Secret a megabyte.
 		list := &metav1.PartialObjectMetadataList{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "SecretList"}}
-		err := r.apiReader.List(ctx, list, client.InNamespace(namespace), client.Limit(pageSize), client.Continue(next))
+		err := s.apiReader.List(ctx, list, client.InNamespace(namespace), client.Limit(pageSize), client.Continue(next))
 		if apierrors.IsForbidden(err) {
 			break // the chart grants access to Secrets only in the namespaces that it lists
 		}
@@ -129,49 +123,49 @@ func (r *credentialReconciler) adoptSecrets(ctx context.Context, namespace strin
 			return err
 		}
 		for _, secret := range list.Items {
-			if owners := secret.OwnerReferences; len(owners) == 1 && strings.HasPrefix(secret.Name, secretPrefix+string(owners[0].UID)+"-") {
-				r.credentials.set(types.NamespacedName{Namespace: namespace, Name: owners[0].Name}, secret.Name, credential{exists: true})
+			if owners := secret.OwnerReferences; len(owners) == 1 && strings.HasPrefix(secret.Name, prefix+string(owners[0].UID)+"-") {
+				store.set(types.NamespacedName{Namespace: namespace, Name: owners[0].Name}, secret.Name, credential{exists: true})
 			}
 		}
 		if next = list.Continue; next == "" {
 			break
 		}
 	}
-	if r.adopted == nil {
-		r.adopted = map[string]bool{}
+	if store.adopted == nil {
+		store.adopted = map[string]bool{}
 	}
-	r.adopted[namespace] = true
+	store.adopted[namespace] = true
 	return nil
 }
 
-// deleteUnused deletes the Secrets of a Pod that have been unused for SecretRetention, and returns the
-// times at which the other unused ones are due.
-func (r *credentialReconciler) deleteUnused(ctx context.Context, pod *corev1.Pod, desired []desiredMount) (pending []time.Time, err error) {
-	if _, upToDate := r.agentStatus(pod); !upToDate {
+// deleteUnused deletes the Secrets of a Pod that have been neither in used nor in its grant for SecretRetention,
+// and returns the times at which the other unused ones are due.
+func (s *shared) deleteUnused(ctx context.Context, store *credentialStore, pod *corev1.Pod, used []string) (pending []time.Time, err error) {
+	if _, upToDate := s.agentStatus(pod); !upToDate {
 		return nil, nil // the unmount is not confirmed yet; the agent's status triggers another reconcile
 	}
-	key, used := client.ObjectKeyFromObject(pod), r.managedMounts(pod)
-	for _, m := range desired {
-		used = append(used, m.Mount)
+	key := client.ObjectKeyFromObject(pod)
+	for _, m := range s.managedMounts(pod) {
+		used = append(used, m.Secret)
 	}
-	for name, c := range r.credentials.forPod(pod) {
-		if slices.ContainsFunc(used, func(m grant.Mount) bool { return m.Secret == name }) {
+	for name, c := range store.forPod(pod) {
+		if slices.Contains(used, name) {
 			continue
 		}
 		if c.exists && c.deleteAt.IsZero() {
-			c = credential{exists: true, deleteAt: r.Clock.Now().Add(r.SecretRetention)}
-			r.credentials.set(key, name, c)
+			c = credential{exists: true, deleteAt: s.Clock.Now().Add(s.SecretRetention)}
+			store.set(key, name, c)
 		}
-		if r.Clock.Now().Before(c.deleteAt) {
+		if s.Clock.Now().Before(c.deleteAt) {
 			pending = append(pending, c.deleteAt)
 			continue
 		}
 		if c.exists {
-			if err := r.Secrets.Secrets(pod.Namespace).Delete(ctx, name, metav1.DeleteOptions{}); client.IgnoreNotFound(err) != nil {
+			if err := s.Secrets.Secrets(pod.Namespace).Delete(ctx, name, metav1.DeleteOptions{}); client.IgnoreNotFound(err) != nil {
 				return nil, err
 			}
 		}
-		r.credentials.delete(key, name)
+		store.delete(key, name)
 	}
 	return pending, nil
 }

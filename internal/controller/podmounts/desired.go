@@ -33,12 +33,13 @@ func (spec mountSpec) mode() grant.Mode {
 // problem explains why a Pod does not have one of an object's mounts. An empty message means that the mount
 // was skipped on purpose (onlyWithHome).
 type problem struct {
-	objectUID types.UID
-	target    string
-	code      grant.Code
-	message   string
-	optional  bool        // the Pod is ready without the mount
-	mount     grant.Mount // for the audit log; it has a source only if the source is valid
+	objectUID  types.UID
+	objectName string
+	target     string
+	code       grant.Code
+	message    string
+	optional   bool        // the Pod is ready without the mount
+	mount      grant.Mount // for the audit log; it has a source only if the source is valid
 }
 
 // problem returns a problem for spec. m is its cleaned mount, or the zero value if it is invalid.
@@ -46,7 +47,7 @@ func (spec mountSpec) problem(m grant.Mount, code grant.Code, message string) pr
 	if m.Target == "" {
 		m = grant.Mount{UID: spec.object.Origin(), Kind: grant.Kind(spec.Kind), Target: spec.Target, Mode: spec.mode()}
 	}
-	return problem{spec.object.UID, spec.Target, code, message, spec.optional, m}
+	return problem{spec.object.UID, spec.object.Name, spec.Target, code, message, spec.optional, m}
 }
 
 // desiredMount is a mountSpec resolved for one Pod.
@@ -54,6 +55,10 @@ type desiredMount struct {
 	grant.Mount
 	spec          mountSpec
 	managedSecret bool // credentialReconciler creates the mount's Secret
+
+	// original is the Secret that the spec names, if copyReconciler decides how it is used.
+	original string
+	use      secretUse
 }
 
 // desiredState is the combined effect of all objects on one Pod.
@@ -90,7 +95,7 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desired des
 		}
 	}
 	for _, spec := range specs {
-		if source, err := s.expandLabels(spec.Source, pod); err == nil && spec.Kind == string(grant.KindFiles) && !spec.OnlyWithHome {
+		if source, err := s.expandLabels("source", spec.Source, pod); err == nil && spec.Kind == string(grant.KindFiles) && !spec.OnlyWithHome {
 			homes = append(homes, strings.Trim(source, "/"))
 		}
 	}
@@ -142,13 +147,17 @@ func (s *shared) mountSpecs(o *v1alpha1.PodMounts) (specs []mountSpec, attachmen
 
 // resolve expands and validates a spec for one Pod.
 func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[string]string) (desiredMount, *grant.Refusal) {
-	source, err := s.expandLabels(spec.Source, pod)
+	source, err := s.expandLabels("source", spec.Source, pod)
 	if err != nil {
 		return desiredMount{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: err.Error()}
 	}
+	secret, err := s.expandLabels("secret", spec.Secret, pod)
+	if err != nil {
+		return desiredMount{}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: err.Error()}
+	}
 	m, err := grant.Clean(grant.Mount{
 		UID: spec.object.Origin(), Kind: grant.Kind(spec.Kind), Source: source, Target: spec.Target, Mode: spec.mode(),
-		AllowExec: spec.AllowExec == nil || *spec.AllowExec, Revision: spec.Revision, Secret: spec.Secret,
+		AllowExec: spec.AllowExec == nil || *spec.AllowExec, Revision: spec.Revision, Secret: secret, Owner: spec.Owner,
 	})
 	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
 		return desiredMount{}, refusal
@@ -161,38 +170,45 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 		return desiredMount{Mount: m}, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: fmt.Sprintf("the target belongs to %s: choose another one", targetOwners[targets[i]])}
 	}
 	needsBridgeToken := m.Kind == grant.KindLocalBridge && m.Secret == "" && slices.Contains(s.EnabledKinds, m.Kind)
-	managedSecret := spec.Role != "" || needsBridgeToken
-	if managedSecret {
-		m.Secret = secretName(pod, spec.Role, m)
+	desired := desiredMount{Mount: m, spec: spec}
+	switch {
+	case spec.Role != "" || needsBridgeToken:
+		desired.managedSecret, desired.Secret = true, secretName(pod, spec.Role, m)
+	case s.mayNeedCopy(pod, m):
+		state, _ := s.copyStateOf(pod, secretOf(m))
+		desired.original, desired.use = secretOf(m), state.secretUse
+		if !state.direct {
+			desired.Secret = copyName(pod, desired.original)
+		}
 	}
-	return desiredMount{m, spec, managedSecret}, nil
+	return desired, nil
 }
 
 var (
-	referencePattern = regexp.MustCompile(`\$\(([^)]*)\)`) // $(...) in a source
+	referencePattern = regexp.MustCompile(`\$\(([^)]*)\)`) // $(...)
 	templatePattern  = regexp.MustCompile(v1alpha1.TemplatePattern)
 )
 
-// expandLabels replaces each $(metadata.labels['KEY']) in a source with the Pod's label. A Pod does not
+// expandLabels replaces each $(metadata.labels['KEY']) in a field's text with the Pod's label. A Pod does not
 // record who set a label, so only the keys in Config.Labels are allowed, which admission must protect.
 // A missing or empty label is an error: the source would name a different directory, such as the parent of
 // all home folders.
-func (s *shared) expandLabels(source string, pod *corev1.Pod) (string, error) {
-	if templatePattern.MatchString(source) {
-		return "", errors.New("the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form")
+func (s *shared) expandLabels(field, text string, pod *corev1.Pod) (string, error) {
+	if templatePattern.MatchString(text) {
+		return "", fmt.Errorf("the %s looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form", field)
 	}
 	var err error
-	expanded := referencePattern.ReplaceAllStringFunc(source, func(reference string) string {
+	expanded := referencePattern.ReplaceAllStringFunc(text, func(reference string) string {
 		inner := reference[2 : len(reference)-1]
 		key, isLabel := strings.CutPrefix(strings.TrimSuffix(inner, "']"), "metadata.labels['")
 		switch value := pod.Labels[key]; {
 		case !isLabel || !strings.HasSuffix(inner, "']"):
-			if strings.ContainsAny(source, "@:?#=&%") { // in a URL, the reference may be part of a password
+			if strings.ContainsAny(text, "@:?#=&%") { // in a URL, the reference may be part of a password
 				reference = "$(…)"
 			}
 			err = fmt.Errorf("unknown reference %s: write a label as $(metadata.labels['KEY'])", reference)
 		case !slices.Contains(s.Labels, key):
-			err = fmt.Errorf("the label %s may not be used in a source: it is not listed in the chart's controller.labels", key)
+			err = fmt.Errorf("the label %s may not be used in a %s: it is not listed in the chart's controller.labels", key, field)
 		case value == "":
 			err = fmt.Errorf("the Pod has no label %s", key)
 		default:
@@ -203,13 +219,14 @@ func (s *shared) expandLabels(source string, pod *corev1.Pod) (string, error) {
 	return expanded, err
 }
 
-// grantable returns the desired mounts whose Secret, if they need one, exists. A mount that is already
+// grantable returns the desired mounts whose Secret, if they need one, is in place. A mount that is already
 // granted counts as having its Secret, because after a restart the Secrets have not been listed yet.
 func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) []grant.Mount {
 	var mounts []grant.Mount
 	credentials, current := s.credentials.forPod(pod), s.managedMounts(pod)
 	for _, m := range desired {
-		if !m.managedSecret || credentials[m.Secret].exists || containsMount(current, m.Mount) {
+		waiting := m.managedSecret && !credentials[m.Secret].exists || m.original != "" && !m.use.synced
+		if !m.use.revoked && (!waiting || containsMount(current, m.Mount)) {
 			mounts = append(mounts, m.Mount)
 		}
 	}
@@ -221,13 +238,16 @@ func (s *shared) allProblems(pod *corev1.Pod, desired desiredState) []problem {
 	return slices.Concat(desired.problems, s.credentialProblems(pod, desired.mounts), s.mergeProblems(pod, desired.mounts))
 }
 
-// credentialProblems returns a problem for each mount whose credentials could not be obtained, unless its
-// previous credentials are still valid.
+// credentialProblems returns a problem for each mount whose Secret could not be copied, or whose credentials
+// could not be obtained, unless its previous ones are still valid.
 func (s *shared) credentialProblems(pod *corev1.Pod, desired []desiredMount) (problems []problem) {
 	credentials := s.credentials.forPod(pod)
 	for _, m := range desired {
 		if c := credentials[m.Secret]; m.managedSecret && c.refusal != nil && s.Clock.Now().After(c.expires) {
 			problems = append(problems, m.spec.problem(m.Mount, c.refusal.Code, c.refusal.Message))
+		}
+		if m.use.problem != "" {
+			problems = append(problems, m.spec.problem(m.Mount, grant.CodeSecretRefused, m.use.problem))
 		}
 	}
 	return problems

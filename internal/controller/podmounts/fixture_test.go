@@ -20,6 +20,8 @@ import (
 	"k8s.io/apimachinery/pkg/util/uuid"
 	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
 	clienttesting "k8s.io/client-go/testing"
+	toolscache "k8s.io/client-go/tools/cache"
+	"k8s.io/client-go/tools/record"
 	clocktesting "k8s.io/utils/clock/testing"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/client/fake"
@@ -38,6 +40,7 @@ const (
 	releaseNamespace = "node-mounts"
 	gracePeriod      = 40 * time.Second
 	secretRetention  = 30 * time.Second
+	statusDelay      = 5 * time.Millisecond
 	sessionLifetime  = time.Hour
 )
 
@@ -52,16 +55,20 @@ type fixture struct {
 	clock   *clocktesting.FakeClock
 	issuer  *fakeIssuer
 	audit   bytes.Buffer
+	events  *record.FakeRecorder
+	watched toolscache.Store // the Secrets that the watch has reported
 
 	claims      *claimReconciler
 	grants      *grantReconciler
 	credentials *credentialReconciler
+	copies      *copyReconciler
 	statuses    *statusReconciler
 }
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{T: t, clock: clocktesting.NewFakeClock(time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC))}
 	f.issuer = &fakeIssuer{clock: f.clock}
+	f.events, f.watched = record.NewFakeRecorder(100), toolscache.NewStore(toolscache.MetaNamespaceKeyFunc)
 	scheme := runtime.NewScheme()
 	f.must(errors.Join(corev1.AddToScheme(scheme), coordinationv1.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)))
 	f.tracker = clienttesting.NewObjectTracker(scheme, serializer.NewCodecFactory(scheme).UniversalDecoder())
@@ -84,12 +91,14 @@ func newFixture(t *testing.T) *fixture {
 func (f *fixture) restart(funcs interceptor.Funcs) {
 	c := interceptor.NewClient(f.api, funcs)
 	s := &shared{client: c, apiReader: c, Config: Config{
-		Names: names, Roles: []string{"reader"}, EnabledKinds: []grant.Kind{grant.KindFiles, grant.KindCloudStorage, grant.KindLocalBridge},
+		Names: names, Roles: []string{"reader"}, EnabledKinds: []grant.Kind{grant.KindFiles, grant.KindCloudStorage, grant.KindLocalBridge, grant.KindSecret},
+		CopySecrets: true, Events: f.events, StatusDelay: statusDelay,
 		ReleaseNamespace: releaseNamespace, RevocationGracePeriod: gracePeriod, SecretRetention: secretRetention,
 		Issuer: f.issuer, Secrets: secrets{api: c}, AuditLog: slog.New(slog.NewJSONHandler(&f.audit, nil)), Clock: f.clock,
 	}}
 	f.claims, f.grants = &claimReconciler{shared: s}, &grantReconciler{shared: s}
 	f.credentials, f.statuses = &credentialReconciler{shared: s}, &statusReconciler{shared: s}
+	f.copies = &copyReconciler{shared: s, watch: secretWatch{f.watched}}
 }
 
 func (f *fixture) must(err error) {

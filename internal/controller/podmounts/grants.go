@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -24,14 +25,21 @@ import (
 	"github.com/datalayer/node-mounts/internal/k8s/revocation"
 )
 
+const (
+	// reasonRefused is the reason of the Event for a refusal.
+	reasonRefused = "NodeMountRefused"
+	// maxEventLength limits the refusal's message in an Event, in characters. It may quote a long source.
+	maxEventLength = 700
+)
+
 // errStale means that a revocation was computed from an outdated annotation.
 var errStale = errors.New("the Pod's grants have changed since they were read")
 
 // grantReconciler writes the grant and attachments annotations of Pods.
 type grantReconciler struct {
 	*shared
-	graceStart podMap[time.Time]      // when the Pod or its claim was deleted; set by the first revocation
-	audited    podMap[[]audit.Record] // the current refusals that are already in the audit log
+	graceStart podMap[time.Time] // when the Pod or its claim was deleted; set by the first revocation
+	reported   podMap[[]problem] // the current refusals that are already in the audit log and in Events
 }
 
 // SetupWithManager registers the reconciler, and the removal of stale freeze Leases at startup.
@@ -41,7 +49,7 @@ func (r *grantReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	}
 	return ctrl.NewControllerManagedBy(mgr).Named("pods").For(&corev1.Pod{}).
 		WithOptions(controllerOptions(podWorkers)).
-		Watches(&v1alpha1.PodMounts{}, enqueueAfter(0, r.mapObjectToPods), ignoreStatusUpdates()).
+		Watches(&v1alpha1.PodMounts{}, enqueue(r.mapObjectToPods), ignoreStatusUpdates()).
 		WatchesRawSource(r.grantTrigger.source(&handler.EnqueueRequestForObject{})).
 		Complete(r)
 }
@@ -52,7 +60,7 @@ func (r *grantReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl
 	err := r.client.Get(ctx, req.NamespacedName, &pod)
 	if apierrors.IsNotFound(err) {
 		r.graceStart.delete(req.NamespacedName)
-		r.audited.delete(req.NamespacedName)
+		r.reported.delete(req.NamespacedName)
 		return ctrl.Result{}, r.revokeUnlabelled(ctx, req.NamespacedName)
 	}
 	if err != nil {
@@ -72,7 +80,7 @@ func (r *grantReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl
 		return ctrl.Result{RequeueAfter: time.Second}, nil
 	}
 	if !isTerminating(&pod) {
-		r.auditRefusals(&pod, r.allProblems(&pod, desired))
+		r.reportRefusals(&pod, r.allProblems(&pod, desired))
 		err = errors.Join(err, r.writeAttachments(ctx, &pod, desired))
 	}
 	return ctrl.Result{}, err
@@ -240,20 +248,21 @@ func (r *grantReconciler) patch(ctx context.Context, pod *corev1.Pod, patchType 
 	return nil
 }
 
-// auditRefusals logs each refusal that is new since the previous reconcile.
-func (r *grantReconciler) auditRefusals(pod *corev1.Pod, problems []problem) {
-	previous, _ := r.audited.get(pod)
-	var current []audit.Record
+// reportRefusals audits each refusal that is new since the previous reconcile, and emits an Event for it. A
+// refusal that only has a new message gets only an Event.
+func (r *grantReconciler) reportRefusals(pod *corev1.Pod, problems []problem) {
+	previous, _ := r.reported.get(pod)
+	problems = slices.DeleteFunc(problems, func(p problem) bool { return p.message == "" })
 	for _, p := range problems {
-		if p.message == "" {
-			continue
+		if !slices.ContainsFunc(previous, func(old problem) bool { return old.mount == p.mount && old.code == p.code }) {
+			audit.Log(r.AuditLog, audit.Record{
+				Action: audit.Refuse, Node: pod.Spec.NodeName, Namespace: pod.Namespace, Pod: pod.Name, PodUID: string(pod.UID), Mount: p.mount, Code: p.code,
+			})
 		}
-		record := audit.Record{Action: audit.Refuse, Namespace: pod.Namespace, Pod: pod.Name, PodUID: string(pod.UID), Mount: p.mount, Code: p.code}
-		current = append(current, record)
-		if !slices.Contains(previous, record) {
-			record.Node = pod.Spec.NodeName // set after the comparison, so that scheduling the Pod does not repeat the line
-			audit.Log(r.AuditLog, record)
+		if r.Events != nil && !slices.Contains(previous, p) {
+			message := fmt.Sprintf("%.*s", maxEventLength, p.target+": "+p.message)
+			r.Events.Eventf(pod, corev1.EventTypeWarning, reasonRefused, "%s (%s, PodMounts %s)", message, p.code, p.objectName)
 		}
 	}
-	r.audited.set(pod, current)
+	r.reported.set(pod, problems)
 }

@@ -38,6 +38,18 @@ func (m *podMap[T]) set(p *corev1.Pod, value T) {
 	m.values[client.ObjectKeyFromObject(p)] = podValue[T]{p.UID, value}
 }
 
+// find returns the names of the Pods whose value matches.
+func (m *podMap[T]) find(matches func(T) bool) (pods []types.NamespacedName) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for name, v := range m.values {
+		if matches(v.value) {
+			pods = append(pods, name)
+		}
+	}
+	return pods
+}
+
 func (m *podMap[T]) delete(pod types.NamespacedName) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

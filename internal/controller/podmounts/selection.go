@@ -24,6 +24,7 @@ import (
 const (
 	podsByName         = "metadata.name"
 	podsByOrigin       = "origin"      // by the UIDs of the objects that their grant entries come from
+	podsBySecret       = "secret"      // by the Secrets that their grant entries read, directly or through a copy
 	objectsBySelector  = "selector"    // by selectorKey and by uidKey
 	objectsByStatusPod = "status.pods" // by the names of the Pods in their status
 )
@@ -49,6 +50,15 @@ func (s *shared) indexes() []index {
 				uids = append(uids, string(v1alpha1.OriginUID(m.UID)))
 			}
 			return uids
+		}},
+		{&corev1.Pod{}, podsBySecret, func(o client.Object) (names []string) {
+			pod := o.(*corev1.Pod)
+			for _, m := range s.managedMounts(pod) {
+				if name := originalOf(pod, m); name != "" {
+					names = append(names, name)
+				}
+			}
+			return names
 		}},
 		{&v1alpha1.PodMounts{}, objectsBySelector, func(o client.Object) []string {
 			return []string{selectorKey(o.(*v1alpha1.PodMounts).Spec.Pods), uidKey(o.GetUID())}
@@ -104,25 +114,29 @@ func selectsClaim(o *v1alpha1.PodMounts, claim claimRef) bool {
 
 // podsFor returns the Pods that an object selects, and those that still have grant entries from it.
 func (s *shared) podsFor(ctx context.Context, o *v1alpha1.PodMounts) ([]corev1.Pod, error) {
-	options := []client.ListOption{client.InNamespace(o.Namespace), readOnly}
+	var candidates []corev1.Pod
+	var err error
+	list := func(filter client.ListOption) []corev1.Pod {
+		var found corev1.PodList
+		err = errors.Join(err, s.client.List(ctx, &found, client.InNamespace(o.Namespace), filter, readOnly))
+		return found.Items
+	}
 	switch {
 	case o.Spec.Pods.Name != "":
-		options = append(options, client.MatchingFields{podsByName: o.Spec.Pods.Name})
-	case o.Spec.Pods.SandboxClaim != "":
-		options = append(options, client.HasLabels{agentsandbox.ClaimUIDLabel})
+		candidates = list(client.MatchingFields{podsByName: o.Spec.Pods.Name})
+	case o.Spec.Pods.SandboxClaim != "": // a Pod whose claim is not known yet is selected only if it has an entry
+		for _, pod := range s.claims.find(func(claim claimRef) bool { return claim.name == o.Spec.Pods.SandboxClaim }) {
+			candidates = append(candidates, list(client.MatchingFields{podsByName: pod.Name})...)
+		}
 	default:
-		selector, err := metav1.LabelSelectorAsSelector(o.Spec.Pods.Selector)
-		if err != nil {
+		selector, invalid := metav1.LabelSelectorAsSelector(o.Spec.Pods.Selector)
+		if invalid != nil {
 			selector = labels.Nothing()
 		}
-		options = append(options, client.MatchingLabelsSelector{Selector: selector})
+		candidates = list(client.MatchingLabelsSelector{Selector: selector})
 	}
-	var candidates, granted corev1.PodList
-	err := errors.Join(
-		s.client.List(ctx, &candidates, options...),
-		s.client.List(ctx, &granted, client.InNamespace(o.Namespace), client.MatchingFields{podsByOrigin: string(o.UID)}, readOnly),
-	)
-	pods := append(slices.DeleteFunc(candidates.Items, func(p corev1.Pod) bool { return !s.selects(o, &p) }), granted.Items...)
+	pods := slices.DeleteFunc(candidates, func(p corev1.Pod) bool { return !s.selects(o, &p) })
+	pods = append(pods, list(client.MatchingFields{podsByOrigin: string(o.UID)})...)
 	seen := make(map[string]bool, len(pods))
 	return slices.DeleteFunc(pods, func(p corev1.Pod) bool {
 		duplicate := seen[p.Name]
@@ -184,6 +198,17 @@ func (s *shared) mapPodToObjects(ctx context.Context, pod client.Object) (reques
 	_ = s.client.List(ctx, &reporting, client.InNamespace(pod.GetNamespace()), client.MatchingFields{objectsByStatusPod: pod.GetName()}, readOnly)
 	for _, o := range append(objects, reporting.Items...) {
 		requests = append(requests, requestFor(&o))
+	}
+	return requests
+}
+
+// mapSecretToPods is a handler.MapFunc from a Secret to the Pods whose grant depends on it. A Pod that has
+// no such entry yet is reconciled when it gets one.
+func (s *shared) mapSecretToPods(ctx context.Context, o client.Object) (requests []ctrl.Request) {
+	var pods corev1.PodList
+	_ = s.client.List(ctx, &pods, client.InNamespace(o.GetNamespace()), client.MatchingFields{podsBySecret: o.GetName()}, readOnly) // reads only the cache
+	for i := range pods.Items {
+		requests = append(requests, requestFor(&pods.Items[i]))
 	}
 	return requests
 }

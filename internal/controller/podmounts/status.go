@@ -8,8 +8,11 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -25,6 +28,12 @@ const (
 	maxStatusPods = 20
 	// maxMessageLength limits a Pod's message, in characters. The API server rejects very long ones.
 	maxMessageLength = 2000
+
+	// statusWorkers is more than one, so that an object with thousands of Pods does not delay the others.
+	statusWorkers = 4
+	// statusDelayPerPod is how long events are batched for each Pod of an object after the first, because
+	// computing the status takes time for each. An object with 50 Pods waits for 25 ms.
+	statusDelayPerPod = 500 * time.Microsecond
 )
 
 // The Ready condition. Its reason is one of these, or a grant.Code.
@@ -41,37 +50,50 @@ var validReason = regexp.MustCompile(`^[A-Z][A-Z0-9_]{0,126}[A-Z0-9]$`)
 // statusReconciler writes the status of PodMounts objects.
 type statusReconciler struct {
 	*shared
-	tracked map[types.NamespacedName]trackedTargets // needs no lock: there is one worker
+
+	mu      sync.Mutex // guards tracked; no other lock is taken under it
+	tracked map[types.NamespacedName]trackedTargets
 }
 
 // SetupWithManager registers the reconciler.
 func (r *statusReconciler) SetupWithManager(mgr ctrl.Manager) error {
-	onPodEvent := enqueueAfter(r.StatusDelay, r.mapPodToObjects)
-	return ctrl.NewControllerManagedBy(mgr).Named("podmounts").For(&v1alpha1.PodMounts{}).
-		WithOptions(controllerOptions(1)).
+	onPodEvent := enqueueAfter(r.delay, r.mapPodToObjects)
+	// The controller's own status writes are batched too, or each would cause the next while Pods change.
+	onObjectEvent := enqueueAfter(r.delay, func(_ context.Context, o client.Object) []ctrl.Request { return []ctrl.Request{requestFor(o)} })
+	return ctrl.NewControllerManagedBy(mgr).Named("podmounts").For(&v1alpha1.PodMounts{}, ignoreStatusUpdates()).
+		WithOptions(controllerOptions(statusWorkers)).
+		Watches(&v1alpha1.PodMounts{}, onObjectEvent).
 		Watches(&corev1.Pod{}, onPodEvent).
 		WatchesRawSource(r.statusTrigger.source(onPodEvent)).
 		Complete(r)
+}
+
+// delay returns how long to batch events before an object's status is recomputed.
+func (r *statusReconciler) delay(req ctrl.Request) time.Duration {
+	return min(time.Duration(max(r.trackedOf(req.NamespacedName).pods-1, 0))*statusDelayPerPod, r.StatusDelay)
 }
 
 // Reconcile computes an object's status from its Pods, and writes it if it has changed.
 func (r *statusReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
 	var o v1alpha1.PodMounts
 	if err := r.client.Get(ctx, req.NamespacedName, &o); err != nil {
-		delete(r.tracked, req.NamespacedName)
+		r.untrack(req.NamespacedName)
 		return ctrl.Result{}, client.IgnoreNotFound(err)
 	}
 	results, targets, err := r.evaluatePods(ctx, &o)
 	if err != nil {
 		return ctrl.Result{}, err
 	}
-	r.track(&o, targets)
+	r.track(&o, targets, len(results))
 	status := computeStatus(&o, results, metav1.NewTime(r.Clock.Now()))
 	if reflect.DeepEqual(status, o.Status) {
 		return ctrl.Result{}, nil
 	}
 	o.Status = status
-	return ctrl.Result{}, client.IgnoreNotFound(r.client.Status().Update(ctx, &o))
+	if err := r.client.Status().Update(ctx, &o); !apierrors.IsConflict(err) { // the newer version triggers another reconcile
+		return ctrl.Result{}, client.IgnoreNotFound(err)
+	}
+	return ctrl.Result{}, nil
 }
 
 // podResult is an entry of status.pods with the code of its first failure.

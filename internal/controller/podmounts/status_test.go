@@ -96,3 +96,40 @@ func TestAnObjectIsNotReadyUntilARemovedMountIsReleased(t *testing.T) {
 	f.report(pod, nil)
 	f.expectReady(o, metav1.ConditionTrue, reasonMounted, "")
 }
+
+func TestEventsAreBatchedLongerForMorePods(t *testing.T) {
+	f := newFixture(t)
+	o := f.createObject("o", v1alpha1.PodSelector{Selector: metav1.SetAsLabelSelector(map[string]string{"team": "a"})}, home("home"))
+	want := map[int]time.Duration{1: 0, 3: 2 * statusDelayPerPod, 20: statusDelay}
+	for pods := 1; pods <= 20; pods++ {
+		f.createPod(fmt.Sprint("pod-", pods))
+		if delay, ok := want[pods]; ok {
+			f.reconcile(f.statuses, o)
+			if got := f.statuses.delay(requestFor(o)); got != delay {
+				t.Errorf("with %d Pods the delay is %s, want %s", pods, got, delay)
+			}
+		}
+	}
+}
+
+func TestAPodThatStartedBeforeItsAgentIsGrantedAndReported(t *testing.T) {
+	f := newFixture(t)
+	pod := f.createPod("pod")
+	report := func(status grant.Status) {
+		status.Hash = f.grantOf(pod).Hash
+		f.update(pod, func() { metav1.SetMetaDataAnnotation(&pod.ObjectMeta, names.Ready, status.Encode()) })
+	}
+	early := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{grant.WholeSet: grant.CodeVolumeNotEmpty}}
+	report(early)
+	if f.expectGrant(pod); pod.Annotations[names.Ready] == "" {
+		t.Error("the status of a Pod without a grant was removed")
+	}
+	o := f.createObject("o", byName(pod), home("home"))
+	f.expectReady(o, metav1.ConditionFalse, reasonWaiting, "home: not mounted yet")
+	f.expectGrant(pod, "home")
+	report(early)
+	f.expectReady(o, metav1.ConditionFalse, string(grant.CodeVolumeNotEmpty), "pod: home: ")
+
+	report(grant.Status{State: grant.StateDegraded, Mounted: []string{"home"}, Failed: map[string]grant.Code{"home": grant.CodeNotWritable}})
+	f.expectReady(o, metav1.ConditionFalse, string(grant.CodeNotWritable), "pod: home: ")
+}

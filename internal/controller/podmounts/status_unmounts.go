@@ -18,18 +18,33 @@ import (
 type trackedTargets struct {
 	objectUID types.UID
 	byPod     map[string][]string
+	pods      int // the number of Pods in the summary
 }
 
-func (r *statusReconciler) track(o *v1alpha1.PodMounts, byPod map[string][]string) {
+func (r *statusReconciler) track(o *v1alpha1.PodMounts, byPod map[string][]string, pods int) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
 	if r.tracked == nil {
 		r.tracked = map[types.NamespacedName]trackedTargets{}
 	}
-	r.tracked[client.ObjectKeyFromObject(o)] = trackedTargets{o.UID, byPod}
+	r.tracked[client.ObjectKeyFromObject(o)] = trackedTargets{o.UID, byPod, pods}
+}
+
+func (r *statusReconciler) untrack(object types.NamespacedName) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.tracked, object)
+}
+
+func (r *statusReconciler) trackedOf(object types.NamespacedName) trackedTargets {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.tracked[object]
 }
 
 // previousTargets returns the targets from the previous reconcile or, after a restart, from the object's status.
 func (r *statusReconciler) previousTargets(o *v1alpha1.PodMounts) map[string][]string {
-	if t := r.tracked[client.ObjectKeyFromObject(o)]; t.objectUID == o.UID {
+	if t := r.trackedOf(client.ObjectKeyFromObject(o)); t.objectUID == o.UID {
 		return t.byPod
 	}
 	byPod := map[string][]string{}
