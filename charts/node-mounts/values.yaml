@@ -62,8 +62,10 @@ nodeMountGateway:
   maxMountsPerPod: 32
   # Maximum number of mounts per node.
   maxMountsPerNode: 512
-  # Allow the agent to read a Secret that a grant names and its Pod owns. Adds a Role with `secrets: get` in each served namespace. Cannot be combined with serving all namespaces.
+  # Allow the agent to read a Secret that a grant names and its Pod owns. Adds a Role with `secrets: get` in each served namespace, and lets the controller read and write Secrets there, to copy those that have opted in. Cannot be combined with serving all namespaces.
   credentials: false
+  # Enable the kind `secret`: the keys of a Secret as read-only files in memory. Requires `credentials`.
+  secrets: false
   # Enable the kind `local-bridge`: users' local folders, each served by a process in the supervisor. Requires `credentials` and `relay.host`.
   localBridges: false
   # Enable the kind `cloud-storage`: S3 buckets, each served by a process in the supervisor. Requires `credentials`.
@@ -130,7 +132,7 @@ nodeMountGateway:
     ports: [443]
     # NetworkPolicy peers for those ports. Empty allows everything except link-local addresses, metadata services, `networkPolicy.nodeCidrs` and `apiServer.cidr`.
     egressTo: []
-  # Emit Kubernetes events on Pods when their mounts change. Adds a Role.
+  # Emit Kubernetes events on Pods when their mounts change, or the controller refuses one. Adds Roles.
   events: true
   # Domain prefix of the annotations and the label.
   annotationPrefix: runtime-pools.datalayer.io
@@ -138,7 +140,7 @@ nodeMountGateway:
   volumeName: node-mount-gateway
   # Path at which Pods mount the gateway volume.
   mountPath: /mnt/datalayer
-  # `uid:gid` of the home folders that the agent creates.
+  # Fallback `uid:gid` of new home folders and of the files of buckets and bridges, where neither the grant's `owner` nor the Pod's `runAsUser`, `runAsGroup` or `fsGroup` gives one.
   owner: "1000:100"
   # Name prefixes of runtime classes that run Pods in virtual machines, which the node's mounts do not reach.
   sandboxedRuntimes: [kata]
@@ -220,7 +222,7 @@ controller:
   enabled: false
   # Install the CRD, unless another release owns it. Uninstalling keeps the CRD and its objects.
   crds: true
-  # Pod labels that sources may refer to, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
+  # Pod labels that sources and Secret names may refer to, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
   labels: {}
   # IAM roles that bucket mounts may use instead of a Secret: `{taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}`. `region` is optional. For servers other than AWS, add `endpointURL` and `stsEndpointURL`.
   roles: {}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
 	"k8s.io/apimachinery/pkg/runtime"
@@ -86,9 +87,24 @@ func TestTheControllerWritesSecretsInEachServedNamespace(t *testing.T) {
 	got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool {
 		return !strings.Contains(right, "-controller: ") || !strings.Contains(right, " secrets ")
 	})
-	const may = namespace + "/" + fullname + "-controller: get,list,create,update,delete secrets in "
+	const may = namespace + "/" + fullname + "-controller: get,list,watch,create,update,delete secrets in "
 	if want := []string{may + "blue", may + "red"}; !slices.Equal(got, want) {
 		t.Errorf("it may %q, want %q", got, want)
+	}
+}
+
+func TestTheControllersAccessToSecretsAndEventsFollowsTheValues(t *testing.T) {
+	for _, on := range []bool{false, true} {
+		r := must(t, least, fmt.Sprintf("{nodeMountGateway: {credentials: %t, events: %t}, controller: {enabled: true}}", on, on))
+		args := all[*appsv1.Deployment](r.objects)[0].Spec.Template.Spec.Containers[0].Args
+		for resource, flag := range map[string]string{"secrets": "--copy-secrets", "events": "--events"} {
+			allowed := slices.ContainsFunc(rights(t, r.objects), func(right string) bool {
+				return strings.Contains(right, "-controller: ") && strings.HasSuffix(right, " "+resource+" in "+runtimes)
+			})
+			if allowed != on || !slices.Contains(args, fmt.Sprintf("%s=%t", flag, on)) {
+				t.Errorf("with the value %t, access to %s is %t, and the arguments are %q", on, resource, allowed, args)
+			}
+		}
 	}
 }
 

@@ -24,6 +24,7 @@ func TestWhatCannotWorkIsRefusedInOneSentence(t *testing.T) {
 		"bridges without Secrets":              {"{nodeMountGateway: {localBridges: true}, relay: {host: relay.example.org}}", "nodeMountGateway.localBridges needs nodeMountGateway.credentials"},
 		"bridges without a relay":              {"nodeMountGateway: {localBridges: true, credentials: true}", "nodeMountGateway.localBridges needs relay.host"},
 		"a way to no relay":                    {"relay: {ingress: {enabled: true}}", "relay.ingress exposes the relay of this release"},
+		"the kind secret without credentials":  {"nodeMountGateway: {secrets: true}", "nodeMountGateway.secrets needs nodeMountGateway.credentials"},
 		"buckets without Secrets":              {"nodeMountGateway: {buckets: true}", "nodeMountGateway.buckets needs nodeMountGateway.credentials"},
 		"buckets of root":                      {`nodeMountGateway: {buckets: true, credentials: true, owner: "0:100"}`, "nodeMountGateway.owner (0:100) is root"},
 		"buckets of root's group":              {`nodeMountGateway: {buckets: true, credentials: true, owner: "100:0"}`, "nodeMountGateway.owner (100:0) is root"},

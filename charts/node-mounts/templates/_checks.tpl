@@ -9,7 +9,7 @@ sentence that ends with the fix.
 {{- fail "there is nothing to run: leave nodeMountGateway.enabled at true; to remove the agents, revoke all grants and uninstall the release (without agents, existing mounts are never unmounted)" -}}
 {{- end -}}
 {{- if and $gateway.enabled (not (include "node-mounts.kinds" .)) -}}
-{{- fail "there is nothing to mount: set nodeMountGateway.sharedFilesystemClaim to the claim with the directories to grant (`node-mounts install --claim NAME`), or enable repositories, nfs, buckets or localBridges" -}}
+{{- fail "there is nothing to mount: set nodeMountGateway.sharedFilesystemClaim to the claim with the directories to grant (`node-mounts install --claim NAME`), or enable repositories, nfs, buckets, localBridges or secrets" -}}
 {{- end -}}
 {{- if and .Values.claimHolder.enabled (not $gateway.sharedFilesystemClaim) -}}
 {{- fail "claimHolder.enabled requires nodeMountGateway.sharedFilesystemClaim: set both or neither" -}}
@@ -60,7 +60,7 @@ Checks the prerequisites of bridges and of the kinds that read a Secret.
 */ -}}
 {{- define "node-mounts.checkBridges" -}}
 {{- $gateway := .Values.nodeMountGateway -}}
-{{- range $name := list "localBridges" "buckets" -}}
+{{- range $name := list "localBridges" "buckets" "secrets" -}}
 {{- if and (get $gateway $name) (not $gateway.credentials) -}}
 {{- fail (printf "nodeMountGateway.%s needs nodeMountGateway.credentials: grants of that kind refer to a Secret" $name) -}}
 {{- end -}}

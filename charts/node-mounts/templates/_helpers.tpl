@@ -55,7 +55,7 @@ subjects:
 {{- define "node-mounts.kinds" -}}
 {{- $on := list -}}
 {{- with .Values.nodeMountGateway -}}
-{{- range $kind, $value := dict "files" .sharedFilesystemClaim "shared-folder" .sharedFilesystemClaim "nfs" .nfs "git" .repositories "cloud-storage" .buckets "local-bridge" .localBridges -}}
+{{- range $kind, $value := dict "files" .sharedFilesystemClaim "shared-folder" .sharedFilesystemClaim "nfs" .nfs "git" .repositories "cloud-storage" .buckets "local-bridge" .localBridges "secret" .secrets -}}
 {{- if $value -}}{{- $on = append $on $kind -}}{{- end -}}
 {{- end -}}
 {{- end -}}

@@ -54,6 +54,8 @@ spec:
             - --annotation-prefix={{ .Values.nodeMountGateway.annotationPrefix }}
             - --labels={{ keys .Values.controller.labels | sortAlpha | join "," }}
             - --kinds={{ include "node-mounts.kinds" . }}
+            - --copy-secrets={{ .Values.nodeMountGateway.credentials }}
+            - --events={{ .Values.nodeMountGateway.events }}
             {{- with .Values.controller.roles }}
             - {{ printf "--roles=%s" (toJson .) | quote }}
             {{- end }}
@@ -144,12 +146,22 @@ subjects:
   - kind: ServiceAccount
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
-{{- if or .Values.controller.roles .Values.nodeMountGateway.localBridges }}
-{{- /* The controller writes STS sessions and bridge tokens into Secrets for the agents to read. */}}
-{{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-sessions") "account" $name "rules" `
+{{- if .Values.nodeMountGateway.events }}
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-events") "account" $name "rules" `
+- apiGroups: [""]
+  resources: [events]
+  verbs: [create, patch]
+`) }}
+{{- end }}
+{{- if .Values.nodeMountGateway.credentials }}
+{{- /*
+The controller writes STS sessions, bridge tokens and copies of opted-in Secrets into Secrets for the agents to read.
+Never a ClusterRole: _checks.tpl refuses credentials while all namespaces are served.
+*/}}
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-secrets") "account" $name "rules" `
 - apiGroups: [""]
   resources: [secrets]
-  verbs: [get, list, create, update, delete]
+  verbs: [get, list, watch, create, update, delete]
 `) }}
 {{- end }}
 {{- if and .Values.controller.roles .Values.networkPolicy.enabled }}

@@ -149,6 +149,8 @@ spec:
               value: {{ $gateway.s3.proxy | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE
               value: {{ ternary "/etc/node-mounts/s3-ca/ca.crt" "" (ne $gateway.s3.caConfigMap "") | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SECRETS
+              value: {{ $gateway.secrets | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
               value: {{ $gateway.localBridges | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
