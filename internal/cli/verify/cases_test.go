@@ -185,6 +185,17 @@ func podCases() map[string]testCase {
 		"a privileged container":            {checkSeccomp, spec(func(p *corev1.PodSpec) { privileged(&p.Containers[0]) }), verify.Fail, `container "runtime" is privileged`},
 		"a privileged init container":       {checkSeccomp, spec(func(p *corev1.PodSpec) { privileged(&p.InitContainers[0]) }), verify.OK, "filtered"},
 		"a privileged sidecar":              {checkSeccomp, spec(privilegedSidecar), verify.Fail, `container "sidecar" is privileged`},
+		"a Pod that wrote early":            {checkStartedEarly, reported(grant.WholeSet, grant.CodeVolumeNotEmpty), verify.Warn, "datalayer-runtimes/sandbox: it wrote to the volume"},
+		"a gVisor Pod that started early":   {checkStartedEarly, reported("home", grant.CodeStartedEarly), verify.Warn, "datalayer-runtimes/sandbox: a gVisor container"},
+		"a Pod with another failure":        {checkStartedEarly, reported("home", grant.CodeMountFailed), verify.OK, "none reported"},
+	}
+}
+
+// reported gives the Pod a status with one failure.
+func reported(key string, code grant.Code) func(*verify.Facts) {
+	return func(f *verify.Facts) {
+		status := grant.Status{State: grant.StateFailed, Failed: map[string]grant.Code{key: code}}
+		metav1.SetMetaDataAnnotation(&f.Pods.Value[0].ObjectMeta, f.Settings.Names.Ready, status.Encode())
 	}
 }
 

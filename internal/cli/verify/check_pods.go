@@ -3,10 +3,13 @@ package verify
 import (
 	"cmp"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
@@ -152,6 +155,22 @@ func checkSeccomp(f Facts) []Result {
 			}
 		}
 		return unset, false
+	})
+}
+
+// checkStartedEarly only warns, because the installation works: Pods that are older than it must not fail
+// `install`.
+func checkStartedEarly(f Facts) []Result {
+	return perPod(f, "none reported", func(p corev1.Pod) (string, bool) {
+		status, err := grant.DecodeStatus(p.Annotations[f.Settings.Names.Ready])
+		switch codes := slices.Collect(maps.Values(status.Failed)); {
+		case err != nil || client.IsStale(&p, status):
+		case slices.Contains(codes, grant.CodeVolumeNotEmpty):
+			return "it wrote to the volume before the agent had prepared it", false
+		case slices.Contains(codes, grant.CodeStartedEarly):
+			return "a gVisor container started before the agent had prepared the volume", false
+		}
+		return "", false
 	})
 }
 

@@ -76,6 +76,7 @@ const (
 	checkVolumeMounts          = "Gateway volume reaches the containers"
 	checkRuntimeClass          = "Runtime class supported"
 	checkSeccomp               = "Seccomp"
+	checkStartedEarly          = "No Pod started before its agent"
 	checkTrees                 = "Trees are tmpfs"
 	checkKubeletRoot           = "kubelet root found"
 	checkSELinux               = "SELinux relabels nothing"

@@ -127,7 +127,7 @@ func accessChecks() []Check {
 	}
 }
 
-// podChecks cover the specs of the gateway Pods.
+// podChecks cover the gateway Pods.
 func podChecks() []Check {
 	return []Check{
 		{
@@ -153,6 +153,13 @@ func podChecks() []Check {
 			Impact:   "Without a seccomp profile a tenant can hide a mount from revocation, in a mount namespace of its own.",
 			Remedy:   "Set seccompProfile.type: RuntimeDefault on the Pod; only an init container may be privileged.",
 			evaluate: checkSeccomp,
+		},
+		{
+			Name:   "No Pod started before its agent",
+			Impact: "The Pod gets no mounts, although it may be Ready in a warm pool: it wrote to the gateway volume before the agent had prepared it, or it runs in gVisor.",
+			Remedy: "Save any files that the Pod has in the volume, and delete it; `node-mounts status -A` lists all such Pods as failed. " +
+				"To prevent this, make `node-mounts-sandbox wait` the first init container.",
+			evaluate: checkStartedEarly,
 		},
 	}
 }
