@@ -53,6 +53,9 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 		if info.OnClaim() && strings.Contains(source, "://") {
 			return nil, nil, fmt.Errorf("%s: the source is a URL, not a directory on the shared volume: set kind to git, cloud-storage or nfs", m.Target)
 		}
+		if m.Owner != "" && !hasOwner(info) {
+			return nil, nil, fmt.Errorf("%s: owner requires the kind files, cloud-storage or local-bridge", m.Target)
+		}
 		if entry["mode"] == nil {
 			set.Mounts[i].Mode = info.DefaultMode()
 		}

@@ -20,7 +20,7 @@ type grantOptions struct {
 	format outputFormat
 
 	source, target, kind, mode string
-	revision, secret           string
+	revision, secret, owner    string
 	noExec                     bool
 
 	file    string
@@ -42,22 +42,24 @@ the same target, which is replaced. If a flag or the file is invalid, nothing is
 With --wait it waits until the mounts are ready, or reports why they failed.
 
 The file is JSON or YAML: a list of mounts, or an object with a "mounts" list. Each mount
-has "source" and "target", and optionally "kind", "mode", "allow_exec", "revision" and
-"secret". Without a kind, the source is an existing directory on the shared volume.`,
+has "source" and "target", and optionally "kind", "mode", "allow_exec", "revision", "secret"
+and "owner". Without a kind, the source is an existing directory on the shared volume.`,
 		Example: `  node-mounts grant sandbox --source home/users/ada --target ada --wait
   node-mounts grant sandbox --kind shared-folder --source datasets/penguins --target penguins
+  node-mounts grant sandbox --kind secret --source sandbox-keys --target keys
   echo '[{"kind": "files", "source": "home/users/ada", "target": "ada"}]' | node-mounts grant sandbox -f - --replace`,
 		Args: argsBetween(1, 1, "a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error { return g.run(cmd, args[0]) },
 	}
 	f := cmd.Flags()
-	f.StringVar(&g.source, "source", "", "what to mount: a directory on the shared volume, or the address that the kind requires")
+	f.StringVar(&g.source, "source", "", "what to mount: a directory on the shared volume, or the address or name that the kind requires")
 	f.StringVar(&g.target, "target", "", "name of the directory in the Pod")
 	f.StringVar(&g.kind, "kind", string(grant.KindFiles), `kind: `+kindNames())
-	f.StringVar(&g.mode, "mode", "", "rw or ro (default: ro for shared-folder and git, otherwise rw)")
+	f.StringVar(&g.mode, "mode", "", "rw or ro (default: ro for shared-folder, git and secret, otherwise rw)")
 	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
 	f.StringVar(&g.revision, "revision", "", "commit ID, for kind git")
 	f.StringVar(&g.secret, "secret", "", "name of a Secret owned by the Pod, for kinds that need credentials")
+	f.StringVar(&g.owner, "owner", "", "UID:GID of a new home folder, or of the files of a bucket or bridge (default: the Pod's user and group)")
 	f.StringVarP(&g.file, "filename", "f", "", "file with the mounts, - for standard input")
 	f.BoolVar(&g.replace, "replace", false, "replace the whole grant, revoking the Pod's other mounts")
 	g.wait.addFlags(cmd)
@@ -156,7 +158,7 @@ func (g *grantOptions) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 		return g.mountFromFlags()
 	}
 	var given []string
-	for _, name := range []string{"source", "target", "kind", "mode", "no-exec", "revision", "secret"} {
+	for _, name := range []string{"source", "target", "kind", "mode", "no-exec", "revision", "secret", "owner"} {
 		if cmd.Flags().Changed(name) {
 			given = append(given, "--"+name)
 		}
@@ -193,7 +195,7 @@ func (g *grantOptions) mountFromFlags() ([]grant.Mount, error) {
 	}
 	m := grant.Mount{
 		Kind: kind, Source: g.source, Target: g.target, Mode: cmp.Or(grant.Mode(g.mode), info.DefaultMode()),
-		AllowExec: !g.noExec, Revision: g.revision, Secret: g.secret,
+		AllowExec: !g.noExec, Revision: g.revision, Secret: g.secret, Owner: g.owner,
 	}
 	if problem := g.flagConflict(info); problem != "" {
 		return nil, cmdline.Usage(errors.New(problem), "")
@@ -216,8 +218,17 @@ func (g *grantOptions) flagConflict(kind grant.KindInfo) string {
 		return fmt.Sprintf("--mode rw: %s is always mounted read-only", kind.Kind)
 	case kind.Delivery != grant.DeliveryMaterialize && g.revision != "":
 		return "--revision requires --kind git"
-	case kind.NeedsCredentials && g.secret == "":
+	case g.owner != "" && !hasOwner(kind):
+		return "--owner requires --kind files, cloud-storage or local-bridge"
+	case kind.Kind == grant.KindSecret && g.secret != "":
+		return "--kind secret takes the Secret's name in --source: omit --secret"
+	case kind.Kind != grant.KindSecret && kind.NeedsCredentials && g.secret == "":
 		return fmt.Sprintf("--secret is missing: %s needs the name of a Secret; `node-mounts secret` creates one", kind.Kind)
 	}
 	return ""
+}
+
+// hasOwner reports whether a grant of this kind can choose the owner of its files.
+func hasOwner(kind grant.KindInfo) bool {
+	return kind.CreatesSource || kind.Delivery == grant.DeliveryProcess
 }

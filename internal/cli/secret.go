@@ -25,18 +25,21 @@ import (
 type secretOptions struct {
 	clusterFlags
 	credentialFlags
+	keyFlags
 	source, name string
 }
 
 func newSecretCommand() *cobra.Command {
 	var k secretOptions
 	cmd := &cobra.Command{
-		Use:   "secret POD --source SOURCE",
-		Short: "Create the Secret for a bucket or a private repository",
+		Use:   "secret POD (--source SOURCE | --from-file FILE | --from-env-file FILE)",
+		Short: "Create a Secret to mount, or one for a bucket or a private repository",
 		Long: `secret stores a credential in a Secret owned by the Pod, and prints the command that
-mounts the bucket or repository with it. Run it again to renew the credential; existing
-mounts stay in place. The Secret is deleted with the Pod. An existing Secret of the same
-name is not changed unless this Pod is its only owner.
+mounts it, or the bucket or repository that it is for. Run it again to renew the credential;
+existing mounts stay in place. The Secret is deleted with the Pod. An existing Secret of the
+same name is not changed unless this Pod is its only owner.
+
+For the kind secret, give all keys with --from-file and --from-env-file, as in kubectl.
 
 For a bucket, the keys come from AWS_ACCESS_KEY_ID and its related variables, or else from
 the AWS_PROFILE profile in ~/.aws/credentials. For other login methods, pipe in the output
@@ -46,7 +49,8 @@ For an HTTPS repository, paste the token at the prompt, or pipe in the token or 
 of ` + "`git credential fill`" + `. For an SSH repository, pass a key without a passphrase.
 
 No flag takes a credential, because it would end up in your shell's history.`,
-		Example: `  node-mounts secret sandbox --source photos/2026 --region eu-west-1
+		Example: `  node-mounts secret sandbox --from-env-file .env --from-file config.json
+  node-mounts secret sandbox --source photos/2026 --region eu-west-1
   aws configure export-credentials | node-mounts secret sandbox --source photos/2026 -f -
   node-mounts secret sandbox --source https://git.example.org/team/tutorial.git
   node-mounts secret sandbox --source git@git.example.org:team/tutorial.git --ssh-key deploy_key`,
@@ -61,25 +65,39 @@ No flag takes a credential, because it would end up in your shell's history.`,
 	f.StringVar(&k.endpoint, "endpoint-url", "", "S3 endpoint, if not AWS (default: AWS_ENDPOINT_URL)")
 	f.StringVar(&k.sshKey, "ssh-key", "", "file with the private key")
 	f.StringVar(&k.knownHosts, "known-hosts", "", "file with the SSH server's host key (default: ~/.ssh/known_hosts)")
-	completeFilename(cmd, "filename", "ssh-key", "known-hosts")
+	f.StringArrayVar(&k.files, "from-file", nil, "`[KEY=]FILE` to store as one key, by default the file's name; - for standard input; repeatable")
+	f.StringVar(&k.envFile, "from-env-file", "", "file with one KEY=VALUE per line, - for standard input")
+	completeFilename(cmd, "filename", "ssh-key", "known-hosts", "from-file", "from-env-file")
 	k.addFlags(cmd)
 	cmd.ValidArgsFunction = k.completePod(anyPod, nil)
 	return cmd
 }
 
-func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
-	if k.source == "" {
-		return cmdline.Usage(errors.New("--source is missing: the bucket or repository that the credential is for"), "")
+// purpose returns the mount that the Secret is for, and the function that reads its data. The source of
+// the kind secret is left empty.
+func (k *secretOptions) purpose() (m grant.Mount, read func(*cobra.Command, string) (map[string][]byte, error), err error) {
+	switch hasKeys := len(k.files) > 0 || k.envFile != ""; {
+	case hasKeys && (k.source != "" || k.credentialFlags != credentialFlags{}):
+		return m, nil, cmdline.Usage(errors.New("--from-file and --from-env-file cannot be combined with the flags for a bucket or repository"), "")
+	case hasKeys:
+		return grant.Mount{Kind: grant.KindSecret}, k.readKeys, nil
+	case k.source == "":
+		return m, nil, cmdline.Usage(errors.New("nothing to store: pass --source with a bucket or repository, or --from-file or --from-env-file"), "")
 	}
-	m := grant.Mount{Kind: grant.KindCloudStorage, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
-	read := k.readBucket
+	m = grant.Mount{Kind: grant.KindCloudStorage, Source: strings.TrimPrefix(k.source, "s3://"), Target: "x", Mode: grant.ReadOnly}
+	read = k.readBucket
 	if strings.Contains(m.Source, ":") { // bucket names have no colon
 		m.Kind, m.Revision, read = grant.KindGit, strings.Repeat("0", 40), k.readRepository
 	}
-	m, err := grant.Clean(m)
+	m, err = grant.Clean(m)
 	if refusal, ok := errors.AsType[*grant.Refusal](err); ok { // the target is only a placeholder
 		refusal.Key = "--source"
 	}
+	return m, read, err
+}
+
+func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
+	m, read, err := k.purpose()
 	if err != nil {
 		return err
 	}
@@ -87,7 +105,7 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 	if err != nil {
 		return err
 	}
-	name := cmp.Or(k.name, pod.Name+"-"+slugify(m.Source))
+	name := cmp.Or(k.name, pod.Name+"-"+cmp.Or(slugify(m.Source), keysTarget))
 	if problems := validation.IsDNS1123Subdomain(name); len(problems) > 0 {
 		return cmdline.Usage(fmt.Errorf("%.80q is not a valid Secret name: %s", name, problems[0]), "choose another with --name")
 	}
@@ -100,19 +118,19 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 	if err != nil {
 		return err
 	}
-	renewed, err := k.writeSecret(cmd.Context(), s, pod, name, data)
+	renewed, err := k.writeSecret(cmd.Context(), s, pod, m.Kind, name, data)
 	if err != nil {
 		return err
 	}
 	return printSecret(cmd.OutOrStdout(), s.podArgs(pod), m, name, renewed, data)
 }
 
-// writeSecret creates or updates the Secret and reports whether it already existed. It keeps the
-// existing region and endpoint unless a flag sets them.
-func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.PodRef, name string, data map[string][]byte) (renewed bool, err error) {
+// writeSecret creates or updates the Secret and reports whether it already existed. It keeps a
+// bucket's existing region and endpoint unless a flag sets them.
+func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.PodRef, kind grant.Kind, name string, data map[string][]byte) (renewed bool, err error) {
 	before, getErr := s.core.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
 	for key, flagValue := range map[string]string{awscreds.KeyRegion: k.region, awscreds.KeyEndpointURL: k.endpoint} {
-		if getErr == nil && flagValue == "" && before.Data[key] != nil {
+		if kind == grant.KindCloudStorage && getErr == nil && flagValue == "" && before.Data[key] != nil {
 			data[key] = before.Data[key]
 		}
 	}
@@ -128,10 +146,17 @@ func printSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bo
 	keys := strings.Join(slices.Sorted(maps.Keys(data)), ", ")
 	if renewed {
 		fmt.Fprintf(w, "secret/%s renewed (%s)\n", name, keys)
-		if m.Kind == grant.KindCloudStorage {
+		switch m.Kind {
+		case grant.KindCloudStorage:
 			fmt.Fprintln(w, "If the bucket is mounted, it uses the new credential within a minute.")
+		case grant.KindSecret:
+			fmt.Fprintln(w, "If it is mounted, its files change within a minute.")
 		}
 		return nil
+	}
+	if m.Kind == grant.KindSecret {
+		_, err := fmt.Fprintf(w, "secret/%s created (%s)\nNow mount it:\n  %s grant %s --kind secret --source %[1]s --target %[5]s --wait\n", name, keys, programName, pod, keysTarget)
+		return err
 	}
 	revision := ""
 	if m.Kind == grant.KindGit {

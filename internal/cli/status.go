@@ -225,7 +225,7 @@ func writePods(w io.Writer, pods []podSummary, wide, namespaces bool) error {
 func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) error {
 	head := []string{"TARGET", "KIND", "SOURCE", "MODE"}
 	if wide {
-		head = append(head, "EXEC", "REVISION", "SECRET")
+		head = append(head, "EXEC", "REVISION", "SECRET", "OWNER")
 	}
 	if wide && detailed {
 		head = append(head, "PODMOUNTS")
@@ -243,7 +243,7 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) err
 			if t.AllowExec != nil {
 				exec = strconv.FormatBool(*t.AllowExec)
 			}
-			row = append(row, exec, t.Revision, t.Secret)
+			row = append(row, exec, t.Revision, t.Secret, t.Owner)
 		}
 		if wide && detailed {
 			row = append(row, t.PodMounts)

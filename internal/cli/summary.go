@@ -35,13 +35,14 @@ const (
 
 // Target states.
 const (
-	targetMounted  = "mounted"
-	targetFailed   = "failed"
-	targetDead     = "dead"     // mounted, but the storage does not respond
-	targetHeld     = "held"     // revoked, but a process may still have it open
-	targetPending  = "pending"  // no status yet
-	targetFetching = "fetching" // the agent is fetching the content
-	targetUnknown  = "unknown"  // missing from the status
+	targetMounted    = "mounted"
+	targetFailed     = "failed"
+	targetDead       = "dead"       // mounted, but the storage does not respond
+	targetUnwritable = "unwritable" // mounted read-write, but the Pod's user may not write to it
+	targetHeld       = "held"       // revoked, but a process may still have it open
+	targetPending    = "pending"    // no status yet
+	targetFetching   = "fetching"   // the agent is fetching the content
+	targetUnknown    = "unknown"    // missing from the status
 )
 
 // podSummary is one Pod in the output of the status command.
@@ -57,7 +58,8 @@ type podSummary struct {
 	Status string `json:"status"`
 	Hash   string `json:"hash,omitempty"`
 	// Desired counts the grant's entries. Mounted, Failed and Held count targets. A target that was
-	// granted again while its previous mount is held counts as both mounted and held.
+	// granted again while its previous mount is held counts as both mounted and held, and an
+	// unwritable one as both mounted and failed.
 	Desired int `json:"desired"`
 	Mounted int `json:"mounted"`
 	Failed  int `json:"failed"`
@@ -69,7 +71,7 @@ type podSummary struct {
 	Targets   []targetSummary `json:"targets"`
 }
 
-// targetSummary is the state of one target. Kind through Secret come from the grant, and are empty
+// targetSummary is the state of one target. Kind through Owner come from the grant, and are empty
 // if the grant has no valid entry for the target.
 type targetSummary struct {
 	Target    string  `json:"target"`
@@ -79,6 +81,7 @@ type targetSummary struct {
 	AllowExec *bool   `json:"allow_exec,omitempty"`
 	Revision  string  `json:"revision,omitempty"`
 	Secret    string  `json:"secret,omitempty"`
+	Owner     string  `json:"owner,omitempty"`
 	PodMounts string  `json:"podmounts,omitempty"` // the PodMounts that granted it, if looked up
 	State     string  `json:"state"`
 	Flags     string  `json:"flags,omitempty"` // mount flags, from the agent
@@ -146,6 +149,9 @@ func (s *podSummary) count() {
 			s.Mounted++
 		case targetDead, targetFailed:
 			s.Failed++
+		case targetUnwritable:
+			s.Mounted++
+			s.Failed++
 		}
 		if t.Code == string(grant.CodeHeld) {
 			s.Held++
@@ -161,7 +167,7 @@ func targetSummaries(set grant.Set, status *grant.Status) []targetSummary {
 		kind, exec := string(m.Kind), m.AllowExec
 		rows = append(rows, applyStatus(targetSummary{
 			Target: m.Target, Kind: &kind, Source: m.Source, Mode: string(m.Mode), AllowExec: &exec,
-			Revision: m.Revision, Secret: m.Secret,
+			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner,
 		}, status))
 	}
 	for _, r := range set.Refused {
@@ -205,6 +211,8 @@ func applyStatus(t targetSummary, status *grant.Status) targetSummary {
 		t.State = targetMounted // granted again; the previous mount is the held one
 	case failed && code == grant.CodeHeld:
 		t.State = targetHeld
+	case code == grant.CodeNotWritable && mounted:
+		t.State = targetUnwritable
 	case failed && mounted:
 		t.State = targetDead
 	case failed, t.Code != "":

@@ -12,8 +12,11 @@ import (
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
-// agentComponent is the source component of the agent's Events.
-const agentComponent = "node-mounts-agent"
+// The source components of our own Events.
+const (
+	agentComponent      = "node-mounts-agent"
+	controllerComponent = "node-mounts-controller"
+)
 
 // Fields holds the allow-listed fields of an object, for encoding as JSON.
 type Fields map[string]any
@@ -86,13 +89,13 @@ func containerState(s corev1.ContainerState) Fields {
 	return nil
 }
 
-// Events returns the fields of events. Only the agent's Events keep their message: kubelet's
+// Events returns the fields of events. Only our own Events keep their message: kubelet's
 // quote command lines and the output of probes and hooks.
 func Events(events []corev1.Event) []Fields {
 	return each(events, func(e corev1.Event) Fields {
 		from := cmp.Or(e.ReportingController, e.Source.Component)
 		out := Fields{"type": e.Type, "reason": e.Reason, "from": from, "count": e.Count, "first": e.FirstTimestamp, "last": e.LastTimestamp, "time": e.EventTime}
-		if from == agentComponent {
+		if from == agentComponent || from == controllerComponent {
 			out["message"] = Message(e.Message)
 		} else {
 			out["causes"] = causes(e.Message)
@@ -109,7 +112,7 @@ func PodMounts(objects []v1alpha1.PodMounts, pod string) []Fields {
 			"metadata": metadata(o.ObjectMeta), "pods": o.Spec.Pods,
 			// These sources have not passed grant.Clean, so Mount does not apply.
 			"mounts": each(o.Spec.Mounts, func(m v1alpha1.Mount) Fields {
-				return Fields{"kind": m.Kind, "source": Message(m.Source), "target": m.Target, "mode": m.Mode, "secret": m.Secret}
+				return Fields{"kind": m.Kind, "source": Message(m.Source), "target": m.Target, "mode": m.Mode, "secret": m.Secret, "owner": m.Owner}
 			}),
 			"attachments": each(o.Spec.Attachments, func(a v1alpha1.Attachment) Fields {
 				return Fields{"kind": a.Kind, "delivery": a.Delivery, "source": Message(a.Source), "target": a.Target, "mode": a.Mode}

@@ -45,6 +45,7 @@ func Variables() []Variable {
 		{"DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS", "nodeMountGateway.buckets", true, "serve cloud-storage"},
 		{"DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES", "nodeMountGateway.localBridges", true, "serve local-bridge; needs relay.host"},
 		{"DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES", "nodeMountGateway.repositories", true, "serve git"},
+		{"DATALAYER_NODE_MOUNT_GATEWAY_SECRETS", "nodeMountGateway.secrets", true, "serve secret"},
 	}
 }
 
