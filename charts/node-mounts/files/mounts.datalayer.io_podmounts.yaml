@@ -153,7 +153,7 @@ spec:
                       default: files
                       description: |-
                         The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
-                        dataset), "nfs", "git", "cloud-storage" or "local-bridge".
+                        dataset), "nfs", "git", "cloud-storage", "local-bridge" or "secret" (the keys of a Secret, as files).
                       enum:
                       - files
                       - shared-folder
@@ -161,11 +161,12 @@ spec:
                       - git
                       - cloud-storage
                       - local-bridge
+                      - secret
                       type: string
                     mode:
                       description: |-
-                        "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder and git, and to
-                        "rw" for other kinds.
+                        "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder, git and secret,
+                        and to "rw" for other kinds.
                       enum:
                       - ro
                       - rw
@@ -175,6 +176,13 @@ spec:
                         If true, mount only in Pods that also get another home folder (kind "files"). Use it to add a
                         user's own home folder to the sandboxes that mount a team's.
                       type: boolean
+                    owner:
+                      description: |-
+                        The "uid:gid" of a new home folder, or of the files of a bucket or bridge. Defaults to the Pod's
+                        runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An existing
+                        directory keeps its owner.
+                      pattern: ^[0-9]{1,10}:[0-9]{1,10}$
+                      type: string
                     revision:
                       description: 'The commit to mount, for the kind "git": 40 hexadecimal
                         digits.'
@@ -188,19 +196,23 @@ spec:
                       type: string
                     secret:
                       description: |-
-                        The name of a Secret with credentials. The Pod must own it. If it is unset for a
-                        "local-bridge", the token comes from the Secret "bridge-SOURCE".
+                        The name of a Secret with credentials. It must have the label
+                        mounts.datalayer.io/mountable=true, or be owned by the Pod. Labels are expanded as in source.
+                        If it is unset for a "local-bridge", the token comes from the Secret "bridge-SOURCE".
+                      maxLength: 1024
                       type: string
                     source:
                       description: |-
                         The source, in the format of its kind: "home/users/ada", "nas:/export",
-                        "https://github.com/…". $(metadata.labels['KEY']) expands to a label of the Pod.
+                        "https://github.com/…", or the name of a Secret as in the field secret.
+                        $(metadata.labels['KEY']) expands to a label of the Pod.
                       maxLength: 4096
                       minLength: 1
                       type: string
                     target:
-                      description: 'The path beneath /mnt/datalayer in the Pod: one
-                        to three segments, as in models/nlp/bert.'
+                      description: |-
+                        The path beneath the mount path of the Pod's gateway volume, such as /mnt/datalayer or /home:
+                        one to three segments, as in models/nlp/bert.
                       maxLength: 383
                       minLength: 1
                       type: string
@@ -217,6 +229,17 @@ spec:
                       is expanded: write a label in that form'
                     rule: '!self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
                       -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
+                  - fieldPath: .secret
+                    message: 'the secret looks like a template, but only $(metadata.labels[''KEY''])
+                      is expanded: write a label in that form'
+                    rule: '!has(self.secret) || !self.secret.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
+                      -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
+                  - message: 'the kind secret takes the Secret''s name in source:
+                      remove secret'
+                    rule: self.kind != 'secret' || !has(self.secret)
+                  - message: owner requires the kind files, cloud-storage or local-bridge
+                    rule: '!has(self.owner) || self.kind in [''files'', ''cloud-storage'',
+                      ''local-bridge'']'
                 maxItems: 32
                 minItems: 1
                 type: array
