@@ -240,7 +240,7 @@ func (e entry) cleanOwner() (string, string) {
 	}
 	owner, err := ParseOwner(text)
 	if err != nil {
-		return "", "owner " + err.Error()
+		return "", "owner: " + err.Error()
 	}
 	return owner.String(), ""
 }

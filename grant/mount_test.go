@@ -173,6 +173,9 @@ func TestABridgeSourceIsOneUID(t *testing.T) {
 		{KindLocalBridge, "..", ""},
 		{KindLocalBridge, "a b", ""},
 		{KindLocalBridge, "", ""},
+		{KindSecret, " ada.keys-1 ", "ada.keys-1"},
+		{KindSecret, "other/keys", ""},
+		{KindSecret, "Keys", ""},
 	})
 }
 

@@ -19,7 +19,7 @@ func ParseOwner(text string) (Owner, error) {
 	uid, uidErr := strconv.ParseUint(user, 10, 31)
 	gid, gidErr := strconv.ParseUint(group, 10, 31)
 	if uidErr != nil || gidErr != nil {
-		return Owner{}, errors.New("must be uid:gid in numbers, such as 1000:100")
+		return Owner{}, errors.New("want uid:gid in numbers, such as 1000:100")
 	}
 	return Owner{UID: int(uid), GID: int(gid)}, nil
 }

@@ -3,6 +3,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -19,6 +20,7 @@ type Identity struct {
 	AllowExec bool       `json:"allow_exec"`
 	Revision  string     `json:"revision,omitempty"`
 	Secret    string     `json:"secret,omitempty"`
+	Owner     string     `json:"owner,omitempty"` // as the grant names it
 }
 
 // Mount is a grant that has passed validation and the policy. Only Build creates one, so an
@@ -27,6 +29,7 @@ type Mount struct {
 	target   string
 	origin   string
 	identity Identity
+	owner    grant.Owner
 	info     grant.KindInfo
 }
 
@@ -41,6 +44,9 @@ func (m Mount) Identity() Identity { return m.identity }
 
 // Source returns the source, in the format of m's kind.
 func (m Mount) Source() string { return m.identity.Source }
+
+// Owner returns the owner of a directory that m creates, and of the files of a FUSE mount.
+func (m Mount) Owner() grant.Owner { return m.owner }
 
 // Kind returns m's kind.
 func (m Mount) Kind() grant.Kind { return m.identity.Kind }
@@ -92,6 +98,13 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	refuse := func(code grant.Code, format string, args ...any) (Mount, *grant.Refusal) {
 		return Mount{}, &grant.Refusal{Key: m.Target, Code: code, Message: fmt.Sprintf(format, args...)}
 	}
+	if m.Kind == grant.KindSecret {
+		m.Secret = cmp.Or(m.Secret, m.Source)
+	}
+	owner, err := grant.ParseOwner(m.Owner)
+	if err != nil { // the grant names none
+		owner = pol.Owner
+	}
 	info, known := m.Kind.Info()
 	switch {
 	case !known:
@@ -104,16 +117,17 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	return Mount{
 		target: m.Target,
 		origin: m.UID,
+		owner:  owner,
 		info:   info,
 		identity: Identity{
 			Kind: m.Kind, Source: m.Source, Mode: m.Mode, AllowExec: m.AllowExec,
-			Revision: m.Revision, Secret: m.Secret,
+			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner,
 		},
 	}, nil
 }
 
 // enableHint returns the suffix of a refusal that names the command to enable what the grant needs:
-// its kind, and access to Secrets, which the chart requires for buckets.
+// its kind, and access to Secrets, which the chart requires for the kinds that read them.
 func enableHint(m grant.Mount, info grant.KindInfo, pol Policy) string {
 	var set string
 	if !pol.EnabledKinds[m.Kind] {

@@ -27,6 +27,7 @@ type Pod struct {
 	Volume          *Volume       // the gateway volume, or nil if the Pod has none
 	VolumeMounts    []VolumeMount // every volumeMount of the gateway volume, in every container
 	OtherMountPaths []string      // mount paths of the containers' other volumes
+	SecurityContext SecurityContext
 	RuntimeClass    string
 	HostUsers       bool // false: the Pod has a user namespace of its own
 	Mirror          bool // the mirror of a static Pod
@@ -46,10 +47,14 @@ type VolumeMount struct {
 	// container is not running. It changes when the container restarts.
 	ContainerID     string
 	Init            bool // an init container or a sidecar
+	Sidecar         bool // an init container that keeps running
 	Path            string
 	SubPath         bool
 	HostToContainer bool // mountPropagation HostToContainer or Bidirectional
 }
+
+// RunsOnce reports whether the container exits before the Pod's application starts.
+func (m VolumeMount) RunsOnce() bool { return m.Init && !m.Sidecar }
 
 // Unsupported returns the reason why the Pod cannot receive mounts, as a sentence for the Pod's
 // author, or "" if it can. It checks only the spec; the agent checks the node's side when it opens

@@ -20,6 +20,14 @@ type Policy struct {
 	// ReleaseNamespace is the namespace of the Helm release, or "" if `node-mounts install` finds
 	// it without -n.
 	ReleaseNamespace string
+	// Owner is the owner of files if the grant names none.
+	Owner grant.Owner
 	// EnabledKinds are the kinds that this agent mounts.
 	EnabledKinds map[grant.Kind]bool
+}
+
+// ForPod returns the policy with the Pod's user and group as the default owner.
+func (p Policy) ForPod(pod Pod) Policy {
+	p.Owner = pod.SecurityContext.Owner(p.Owner)
+	return p
 }

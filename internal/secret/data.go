@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"slices"
 )
 
@@ -49,6 +50,9 @@ func (d Data) Value(key string) ([]byte, bool) {
 	v := d.all()[key]
 	return slices.Clone(v), len(v) > 0
 }
+
+// Keys returns the sorted keys.
+func (d Data) Keys() []string { return slices.Sorted(maps.Keys(d.all())) }
 
 // Equal reports whether d and o have the same keys and values.
 func (d Data) Equal(o Data) bool {

@@ -17,7 +17,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
@@ -66,7 +65,7 @@ func newWorld(t *testing.T) *world {
 	reader := &secret.Reader{Source: w.secrets}
 	w.Secrets, w.Supervisor = reader, supervisor
 	w.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
-		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100},
+		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owners: owners,
 		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: log}, Listener: supervisor.Listener, Log: log, Context: life},
 	}}
 	w.Restart()

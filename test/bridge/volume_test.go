@@ -23,7 +23,6 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/csi"
 	"github.com/datalayer/node-mounts/internal/node/source/localbridge"
@@ -54,8 +53,8 @@ func (k *kubelet) startDriver() {
 	ctx, cancel := context.WithCancel(context.Background())
 	driver, err := csi.New(ctx, csi.Options{
 		Version: "test", Node: "node", Kubelet: k.Kubelet, File: filepath.Join(filepath.Dir(k.socket), "volumes.json"), Table: &mnt.Kernel{}, Supervisor: k.Supervisor,
-		Bridges: &localbridge.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: owners, Owner: beneath.Owner{UID: 1000, GID: 100}},
-		Log:     slog.New(slog.NewJSONHandler(&k.log, nil)),
+		Bridges: &localbridge.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: owners}, Owner: grant.Owner{UID: 1000, GID: 100},
+		Log: slog.New(slog.NewJSONHandler(&k.log, nil)),
 	})
 	must(k.t, err)
 	ended := make(chan error, 1)

@@ -16,7 +16,6 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
@@ -114,7 +113,7 @@ func (w *world) restart() {
 	log := slog.New(slog.NewTextHandler(io.MultiWriter(w.log, os.Stderr), &slog.HandlerOptions{Level: slog.LevelInfo}))
 	settings := bucket.Settings{
 		Program: filesystemProgram, Region: w.s3.Region, EndpointURL: w.s3.Endpoint, PathStyle: true, CA: []byte(w.s3.CA),
-		Owner: beneath.Owner{UID: userID, GID: groupID}, CacheSize: 256 << 20, Memory: 512 << 20,
+		CacheSize: 256 << 20, Memory: 512 << 20,
 	}
 	w.set(&settings)
 	var life context.Context

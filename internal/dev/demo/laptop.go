@@ -17,7 +17,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
@@ -114,7 +113,7 @@ func (l *laptop) configureAgent(ctx context.Context, cfg *agent.Config, sources 
 	sources.Supervisor, cfg.Secrets = client, reader
 	cfg.Policy.EnabledKinds[grant.KindLocalBridge], cfg.Policy.Credentials = true, true
 	sources.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
-		Program: program, RelayHost: "127.0.0.1", Insecure: true, Owner: beneath.Owner{UID: 1000, GID: 100},
+		Program: program, RelayHost: "127.0.0.1", Insecure: true,
 		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: cfg.Log}, Listener: client.Listener, Log: cfg.Log, Context: ctx},
 	}}
 	return nil

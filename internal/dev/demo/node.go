@@ -19,7 +19,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/kubetest"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
@@ -121,7 +120,7 @@ func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 	}
 	sources := delivery.Config{
 		Table: cfg.Table, Budget: cfg.Budget, Log: log, StorageTimeout: agent.DefaultStorageTimeout,
-		ClaimPath: n.sim.Claim, ClaimOwner: beneath.Owner{UID: 1000, GID: 100},
+		ClaimPath: n.sim.Claim,
 	}
 	if err := n.laptop.configureAgent(ctx, &cfg, &sources, n.sim.Dir); err != nil {
 		cancel()

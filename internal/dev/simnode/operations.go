@@ -3,6 +3,9 @@ package simnode
 import (
 	"errors"
 	"io/fs"
+	"slices"
+
+	"github.com/datalayer/node-mounts/internal/statusfile"
 )
 
 // Handle identifies an open file or a mapping in a container.
@@ -20,10 +23,11 @@ func (c *Container) WriteFile(path string, data []byte, perm fs.FileMode) error 
 	return err
 }
 
-// ReadDir lists the names in a directory, sorted.
+// ReadDir lists the names in a directory, sorted. It omits the agent's own files, which every prepared
+// volume has.
 func (c *Container) ReadDir(path string) ([]string, error) {
 	resp, err := c.do(request{Op: opReadDir, Path: path})
-	return resp.Names, err
+	return slices.DeleteFunc(resp.Names, func(name string) bool { return name == statusfile.Name || name == statusfile.CoveredName }), err
 }
 
 // Stat is like os.Stat; it follows symlinks.

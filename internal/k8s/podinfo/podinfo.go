@@ -2,7 +2,9 @@
 package podinfo
 
 import (
+	"cmp"
 	"math"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -30,6 +32,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		Ready:           annotation(p, names.Ready),
 		Volume:          gatewayVolume(p, volume),
 		Containers:      RunningContainers(p.Status),
+		SecurityContext: securityContext(p.Spec, volume),
 		HostUsers:       p.Spec.HostUsers == nil || *p.Spec.HostUsers,
 	}
 	if p.DeletionTimestamp != nil {
@@ -52,6 +55,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 					Container:       c.name,
 					ContainerID:     c.id,
 					Init:            c.init,
+					Sidecar:         c.sidecar,
 					Path:            m.MountPath,
 					SubPath:         m.SubPath != "" || m.SubPathExpr != "",
 					HostToContainer: propagates(m),
@@ -62,10 +66,26 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 	return pod
 }
 
+// securityContext returns the IDs of the first regular container that mounts the volume. Its own settings
+// override the Pod's.
+func securityContext(spec corev1.PodSpec, volume string) plan.SecurityContext {
+	pod := ptr.Deref(spec.SecurityContext.DeepCopy(), corev1.PodSecurityContext{})
+	ids := plan.SecurityContext{RunAsUser: pod.RunAsUser, RunAsGroup: pod.RunAsGroup, FSGroup: pod.FSGroup, SupplementalGroups: pod.SupplementalGroups}
+	for _, c := range spec.Containers {
+		if slices.ContainsFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool { return m.Name == volume }) {
+			own := ptr.Deref(c.SecurityContext.DeepCopy(), corev1.SecurityContext{})
+			ids.RunAsUser, ids.RunAsGroup = cmp.Or(own.RunAsUser, ids.RunAsUser), cmp.Or(own.RunAsGroup, ids.RunAsGroup)
+			break
+		}
+	}
+	return ids
+}
+
 // container holds the common fields of init, regular and ephemeral containers.
 type container struct {
 	name, id string
 	init     bool
+	sidecar  bool
 	// ephemeral marks a debug container that was added to a running Pod. If it mounts the volume
 	// without propagation, Read ignores it: it sees no grants, but must not make the Pod
 	// unsupported.
@@ -77,7 +97,8 @@ func containers(p *corev1.Pod) []container {
 	var all []container
 	ids := runningIDs(p.Status.InitContainerStatuses)
 	for _, c := range p.Spec.InitContainers {
-		all = append(all, container{name: c.Name, id: ids[c.Name], init: true, mounts: c.VolumeMounts})
+		sidecar := ptr.Deref(c.RestartPolicy, "") == corev1.ContainerRestartPolicyAlways
+		all = append(all, container{name: c.Name, id: ids[c.Name], init: true, sidecar: sidecar, mounts: c.VolumeMounts})
 	}
 	ids = runningIDs(p.Status.ContainerStatuses)
 	for _, c := range p.Spec.Containers {
@@ -158,8 +179,13 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 			s.Spec.Volumes = append(s.Spec.Volumes, v)
 		}
 	}
+	if ids := securityContext(p.Spec, volume); !reflect.ValueOf(ids).IsZero() {
+		s.Spec.SecurityContext = &corev1.PodSecurityContext{
+			RunAsUser: ids.RunAsUser, RunAsGroup: ids.RunAsGroup, FSGroup: ids.FSGroup, SupplementalGroups: ids.SupplementalGroups,
+		}
+	}
 	for _, c := range p.Spec.InitContainers {
-		s.Spec.InitContainers = append(s.Spec.InitContainers, corev1.Container{Name: c.Name, VolumeMounts: c.VolumeMounts})
+		s.Spec.InitContainers = append(s.Spec.InitContainers, corev1.Container{Name: c.Name, RestartPolicy: c.RestartPolicy, VolumeMounts: c.VolumeMounts})
 	}
 	for _, c := range p.Spec.Containers {
 		s.Spec.Containers = append(s.Spec.Containers, corev1.Container{Name: c.Name, VolumeMounts: c.VolumeMounts})

@@ -119,7 +119,7 @@ func (d *Dir) initOwnership(owner Owner, created bool) error {
 		if !created {
 			return nil
 		}
-		if err := d.checkWritable(owner); err != nil {
+		if err := d.CheckWritable(owner); err != nil {
 			return &fs.PathError{Op: "mkdirat", Path: d.path, Err: fmt.Errorf("%w: access: %w", &UnexpectedModeError{Mode: st.Mode & 0o7777}, err)}
 		}
 		return nil
@@ -133,18 +133,19 @@ func (d *Dir) initOwnership(owner Owner, created bool) error {
 	}
 	// An NFS export with root_squash, or an access point that assigns the owner itself, rejects the
 	// chown. That is acceptable as long as the user can write.
-	if err := d.checkWritable(owner); err != nil {
+	if err := d.CheckWritable(owner); err != nil {
 		return &fs.PathError{Op: "fchown", Path: d.path, Err: fmt.Errorf("%w: chown: %w; access: %w", ErrNotWritable, chownErr, err)}
 	}
 	return nil
 }
 
-// checkWritable checks that owner has write and search permission on d. It calls faccessat2(2) as
-// that user, because mode bits do not predict what an NFS server allows.
-func (d *Dir) checkWritable(owner Owner) error {
+// CheckWritable checks that owner, with these supplementary groups, has write and search permission
+// on d. It calls faccessat2(2) as that user, because mode bits do not predict what an NFS server
+// allows.
+func (d *Dir) CheckWritable(owner Owner, groups ...int) error {
 	return thread.RunAsUser(owner.UID, owner.GID, func() error {
 		return IgnoringEINTR(func() error {
 			return unix.Faccessat2(d.fd, "", unix.W_OK|unix.X_OK, unix.AT_EACCESS|unix.AT_EMPTY_PATH)
 		})
-	})
+	}, groups...)
 }

@@ -1,6 +1,7 @@
 package mnt
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"strings"
@@ -23,6 +24,9 @@ type Filesystem struct {
 	// ReadOnly makes the superblock read-only, not only this mount, so that no other mount of the
 	// same superblock is writable either.
 	ReadOnly bool
+	// Populate, if not nil, writes the first files of a new filesystem. It is called before the mount
+	// becomes read-only.
+	Populate func(root *beneath.Dir) error
 }
 
 // Option is a filesystem option for fsconfig(2). An empty Value makes it a flag.
@@ -82,21 +86,45 @@ func (k *Kernel) Mount(fs Filesystem, flags Flags) (Detached, error) {
 		return nil, fmt.Errorf("mount %s: %w", fs.Type, err)
 	}
 	defer unix.Close(fd)
-	mfd, err := unix.Fsmount(fd, unix.FSMOUNT_CLOEXEC, int(flags.attrs()))
+	initial := flags
+	if fs.Populate != nil {
+		initial &^= ReadOnly
+	}
+	mfd, err := unix.Fsmount(fd, unix.FSMOUNT_CLOEXEC, int(initial.attrs()))
 	if err != nil {
 		return nil, fmt.Errorf("mount %s: %w", fs.Type, kernelError(fd, "fsmount", err))
 	}
 	d := newDetached(mfd, flags)
 	d.isFUSE = fs.Type == "fuse"
 	err = checkRootIsDir(mfd)
+	if err == nil && fs.Populate != nil {
+		err = d.populate(fs.Populate)
+	}
 	if err == nil && fs.ReadOnly {
-		err = setSuperblockReadOnly(mfd)
+		// Passing "ro" at creation is not enough: if the path to an NFS export crosses filesystems on the
+		// server, the client creates another superblock, which does not inherit "ro" (fixed in Linux 6.18
+		// and in stable backports).
+		err = reconfigure(mfd, "ro")
 	}
 	if err != nil {
 		d.Close()
 		return nil, fmt.Errorf("mount %s: %w", fs.Type, err)
 	}
 	return d, nil
+}
+
+// populate calls write with the mount's root, and then sets the mount's flags.
+func (d *detached) populate(write func(root *beneath.Dir) error) error {
+	root, err := d.Root()
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if err := write(root); err != nil {
+		return err
+	}
+	// A child that another goroutine has forked shares the written files until it calls exec.
+	return RetryWhileBusy(context.Background(), func() error { return markBusy(setattr(d.fd, 0, d.flags, 0)) })
 }
 
 // checkRootIsDir returns ENOTDIR if the root of the mount is not a directory. An NFS server may
@@ -148,18 +176,15 @@ func setOption(fd int, s Option) error {
 	return unix.FsconfigSetString(fd, s.Key, s.Value)
 }
 
-// setSuperblockReadOnly reconfigures the superblock of a detached mount as read-only. Passing "ro"
-// at creation is not enough: if the path to an NFS export crosses filesystems on the server, the
-// client creates another superblock, which does not inherit "ro" (fixed in Linux 6.18 and in stable
-// backports).
-func setSuperblockReadOnly(mfd int) error {
+// reconfigure sets the flag mode, "ro" or "rw", on the superblock of the mount whose root is mfd.
+func reconfigure(mfd int, mode string) error {
 	fd, err := unix.Fspick(mfd, "", unix.FSPICK_CLOEXEC|unix.FSPICK_EMPTY_PATH)
 	if err != nil {
 		return &KernelError{Step: "fspick", Err: err}
 	}
 	defer unix.Close(fd)
-	if err := unix.FsconfigSetFlag(fd, "ro"); err != nil {
-		return kernelError(fd, "ro", err)
+	if err := unix.FsconfigSetFlag(fd, mode); err != nil {
+		return kernelError(fd, mode, err)
 	}
 	if err := unix.FsconfigReconfigure(fd); err != nil {
 		return kernelError(fd, "reconfigure", err)

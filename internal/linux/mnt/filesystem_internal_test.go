@@ -35,7 +35,7 @@ func TestAWritableSuperblockIsReconfiguredReadOnly(t *testing.T) {
 	if err := write("before"); err != nil {
 		t.Fatal(err)
 	}
-	if err := setSuperblockReadOnly(mfd); err != nil {
+	if err := reconfigure(mfd, "ro"); err != nil {
 		t.Fatal(err)
 	}
 	if err := write("after"); !errors.Is(err, unix.EROFS) {

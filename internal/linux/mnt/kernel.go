@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// A tree contains only mount points, one directory per grant, so it can be small.
+	// A tree contains only mount points, one directory per grant, and a status file, so it can be small.
 	treeSize   = "1m"
 	treeInodes = "4096"
 	treeMode   = "0755"
@@ -113,6 +113,40 @@ func (k *Kernel) Clone(source *beneath.Dir, flags Flags) (Detached, error) {
 	return d, nil
 }
 
+// CloneWritable implements Table.
+func (k *Kernel) CloneWritable(root *beneath.Dir) (Detached, error) {
+	fd, err := unix.OpenTree(root.Fd(), "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+	if err != nil {
+		return nil, wrap("clone", root, err)
+	}
+	d := newDetached(fd, 0)
+	if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_clr: unix.MOUNT_ATTR_RDONLY}); err != nil {
+		d.Close()
+		return nil, wrap("make writable", root, err)
+	}
+	return d, nil
+}
+
+// Reconfigure implements Table.
+func (k *Kernel) Reconfigure(root *beneath.Dir, readOnly bool) error {
+	mode := "rw"
+	if readOnly {
+		mode = "ro"
+	}
+	if err := reconfigure(root.Fd(), mode); err != nil {
+		return wrap("make "+mode, root, markBusy(err))
+	}
+	return nil
+}
+
+// markBusy adds ErrBusy to EBUSY.
+func markBusy(err error) error {
+	if errors.Is(err, unix.EBUSY) {
+		return fmt.Errorf("%w: %w", ErrBusy, err)
+	}
+	return err
+}
+
 // Unmount implements Table.
 func (k *Kernel) Unmount(dir *beneath.Dir, rel string, lazy bool) error {
 	if err := beneath.ValidatePath(rel); err != nil {
@@ -136,14 +170,11 @@ func (k *Kernel) Unmount(dir *beneath.Dir, rel string, lazy bool) error {
 	// umount2(2) accepts no descriptor. Going through /proc/self/fd means that only the last
 	// component is looked up again.
 	err := unix.Unmount(fmt.Sprintf("/proc/self/fd/%d/%s", dir.Fd(), rel), flags)
-	switch {
-	case errors.Is(err, unix.EBUSY):
-		err = fmt.Errorf("%w: %w", ErrBusy, err)
-	case errors.Is(err, unix.EINVAL), errors.Is(err, unix.ENOENT):
+	if errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
 		err = fmt.Errorf("%w: %w", ErrNotMounted, err)
 	}
 	if err != nil {
-		return fmt.Errorf("umount %s: %w", path.Join(dir.Path(), rel), err)
+		return fmt.Errorf("umount %s: %w", path.Join(dir.Path(), rel), markBusy(err))
 	}
 	return nil
 }

@@ -13,13 +13,13 @@ const (
 	busyTimeout    = time.Second
 )
 
-// RetryWhileBusy calls unmount with exponential backoff while it returns ErrBusy, for up to one
+// RetryWhileBusy calls attempt with exponential backoff while it returns ErrBusy, for up to one
 // second or until ctx is done. It returns the result of the last call.
-func RetryWhileBusy(ctx context.Context, unmount func() error) error {
+func RetryWhileBusy(ctx context.Context, attempt func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, busyTimeout)
 	defer cancel()
 	for backoff := initialBackoff; ; backoff *= 2 {
-		err := unmount()
+		err := attempt()
 		if !errors.Is(err, ErrBusy) {
 			return err
 		}

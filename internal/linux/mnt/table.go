@@ -32,8 +32,8 @@ var ErrNotMounted = errors.New("not a mount point")
 // safely.
 var ErrUnsupported = errors.New("this kernel cannot set mount attributes before a mount is attached (mount_setattr, Linux 5.12)")
 
-// Flags are the per-mount attributes of a grant. Every flag is a restriction, and this package only
-// sets attributes and never clears them, so it cannot weaken a mount.
+// Flags are the per-mount attributes of a grant. Every flag is a restriction, and this package never
+// clears one on a mount that a Pod can reach.
 type Flags uint8
 
 // The attributes, as in mount_setattr(2).
@@ -211,6 +211,13 @@ type Table interface {
 	// callers must apply a timeout. A network filesystem keeps using the network namespace of the
 	// calling thread. Errors: ErrNoFilesystem, *KernelError.
 	Mount(fs Filesystem, flags Flags) (Detached, error)
+
+	// CloneWritable returns a detached, writable bind mount of the mount whose root is given, without its
+	// submounts. It is for changing the files of a read-only mount, and must not be attached.
+	CloneWritable(root *beneath.Dir) (Detached, error)
+	// Reconfigure makes the superblock of the mount whose root is given read-only or writable, for all
+	// its mounts in all namespaces. Errors: ErrBusy if a file is open for writing, or deleted but open.
+	Reconfigure(root *beneath.Dir, readOnly bool) error
 
 	// Attach attaches a mount from Clone or Mount on target.
 	Attach(m Detached, target *beneath.Dir) (Record, error)

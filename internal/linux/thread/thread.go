@@ -32,13 +32,13 @@ func RunDisposable(call func() error) error {
 	return <-done
 }
 
-// RunAsUser runs call with the given filesystem user and group ID and no supplementary groups, and
+// RunAsUser runs call with the given filesystem user and group ID and supplementary groups, and
 // so without root's file privileges. The real and effective IDs remain root's, so that user's
 // processes cannot signal the thread and thereby kill this process.
-func RunAsUser(uid, gid int, call func() error) error {
+func RunAsUser(uid, gid int, call func() error, groups ...int) error {
 	return RunDisposable(func() error {
 		// These affect only the calling thread; syscall.Setgroups would affect all threads.
-		if err := errors.Join(unix.Setgroups(nil), unix.Setfsgid(gid), unix.Setfsuid(uid)); err != nil {
+		if err := errors.Join(unix.Setgroups(groups), unix.Setfsgid(gid), unix.Setfsuid(uid)); err != nil {
 			return err
 		}
 		return call()

@@ -11,10 +11,12 @@
 //     exited (release.go).
 //  2. Unmount what is no longer desired, before any limit or error can end the reconcile (revoke.go).
 //  3. Check the Pod's spec and the limits (apply.go).
-//  4. Create and publish the tree (tree.go).
+//  4. Create and publish the tree (tree.go), unless that would hide files (early.go).
 //  5. Have a delivery.Mounter create each missing mount (jobs.go), and attach it (attach.go).
 //  6. Verify that the containers see the mounts (verify.go).
 //  7. Write the status (status.go), unless a mount is still pending (pending.go).
+//
+// The status file in the tree, which containers wait on, is updated along the way (status_file.go).
 //
 // mount_state.go defines the phases of a mount and all transitions between them. Resync finds the
 // changes that cause no event (resync.go).

@@ -26,7 +26,8 @@ func (e notReadyError) Error() string { return string(e) }
 
 // apply reconciles a live Pod that has a grant annotation, and writes its status at most once.
 func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
-	r.desired, r.problems = plan.Build(grant.Decode(*r.pod.Grant), r.cfg.Policy), problems{}
+	r.desired, r.problems = plan.Build(grant.Decode(*r.pod.Grant), r.cfg.Policy.ForPod(r.pod)), problems{}
+	r.state.user = r.pod.SecurityContext.User(r.cfg.Policy.Owner)
 	r.clearUndesiredFailures()
 	r.cancelUndesiredJobs(r.desired.Mounts)
 	if r.state.request.observe(r.pod, r.cfg.Clock.Now()) {
@@ -39,16 +40,19 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	// Revoke first: no limit or error may keep a revoked mount in the Pod.
 	revokeErr := r.revoke(ctx, steps.Revoke)
 	requeueAfter, err := r.finish(ctx, r.ensureMounts(ctx, steps))
-	return requeueAfter, errors.Join(revokeErr, err)
+	return earliest(requeueAfter, r.treePoll), errors.Join(revokeErr, err)
 }
 
 // ensureMounts mounts what is missing and verifies the result. It returns only errors that affect
 // the whole Pod; the failure of one mount is recorded in its mountState.
-func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) error {
+func (r *reconciler) ensureMounts(ctx context.Context, steps plan.Steps) (err error) {
 	refusal := r.admitSet(steps)
 	r.problems.addRefusals(refusal, r.desired.Refused)
 	if r.state.mounts.count() == 0 && (refusal != nil || len(steps.Grant) == 0) {
-		return nil
+		if needsEarlyTree(r.pod, r.cfg.Policy) {
+			r.treePoll, err = r.ensureEmptyTree(ctx)
+		}
+		return err
 	}
 	tree, err := r.ensureTree(ctx)
 	if err != nil {
@@ -99,6 +103,7 @@ func (r *reconciler) finish(ctx context.Context, err error) (time.Duration, erro
 	code, message := grant.CodeMountFailed, ""
 	var retryErr error // returned to the caller, which retries with backoff
 	notReady, _ := errors.AsType[notReadyError](err)
+	refusal, _ := errors.AsType[*grant.Refusal](err)
 	switch {
 	case err == nil:
 	case notReady != "":
@@ -108,8 +113,8 @@ func (r *reconciler) finish(ctx context.Context, err error) (time.Duration, erro
 	case errors.Is(err, errTreeLost):
 		r.log.Warn("preparing the Pod's tree", "error", err)
 		return minPollInterval, nil
-	case errors.Is(err, errRelabels):
-		code, message = grant.CodePodUnsupported, err.Error()
+	case refusal != nil:
+		code, message = refusal.Code, refusal.Message
 	case isJournalError(err):
 		message = err.Error()
 	default:
@@ -117,15 +122,17 @@ func (r *reconciler) finish(ctx context.Context, err error) (time.Duration, erro
 		retryErr = err
 		r.log.Warn("preparing the Pod's tree", "error", err)
 	}
-	r.addMountProblems()
+	r.addMountProblems(r.problems)
 	defer r.auditRefusals()
 	if err == nil || notReady != "" {
+		r.updateStatusFile(ctx)
 		if requeueAfter, err := r.withholdStatus(ctx, notReady); requeueAfter > 0 {
 			return requeueAfter, err
 		}
 	}
 	if message != "" {
 		r.problems.add(grant.WholeSet, code, message)
+		r.updateStatusFile(ctx)
 	}
 	if err := r.writeStatus(ctx, r.state.buildStatus(r.desired.Hash, r.problems)); err != nil {
 		return 0, errors.Join(retryErr, err)
@@ -147,29 +154,34 @@ func (r *reconciler) kubeletPollInterval() time.Duration {
 	return min(max(minPollInterval, waited/4), maxPollInterval)
 }
 
-// addMountProblems adds the dead, failed, timed-out and held mounts to r.problems.
-func (r *reconciler) addMountProblems() {
+// addMountProblems adds the dead, failed, timed-out, held and unwritable mounts to found.
+func (r *reconciler) addMountProblems(found problems) {
 	for _, m := range r.state.mounts.all() {
 		switch f := m.failure; {
 		case m.isDead() && f != nil && f.message != m.deadReason:
-			r.problems.add(m.target, grant.CodeMountDead, m.deadReason+"; remounting failed: "+f.message)
+			found.add(m.target, grant.CodeMountDead, m.deadReason+"; remounting failed: "+f.message)
 		case m.isDead():
-			r.problems.add(m.target, grant.CodeMountDead, m.deadReason)
+			found.add(m.target, grant.CodeMountDead, m.deadReason)
 		case f != nil && f.code.Transient(): // reported only after its timeout, and then as final
-			r.problems.add(m.target, grant.CodeMountFailed, f.message)
+			found.add(m.target, grant.CodeMountFailed, f.message)
 		case f != nil:
-			r.problems.add(m.target, f.code, f.message)
+			found.add(m.target, f.code, f.message)
 		case m.job != nil && r.timeLeft(m.job) <= 0:
-			r.problems.add(m.target, grant.CodeMountFailed, "timed out: "+m.job.traits.WaitingFor+": the agent keeps trying")
+			found.add(m.target, grant.CodeMountFailed, "timed out: "+m.job.traits.WaitingFor+": the agent keeps trying")
 		}
 	}
 	for _, want := range r.desired.Mounts {
 		if !r.state.mounts.get(want.Target()).inJournal() && r.blockedByGVisorCache(want) {
-			r.problems.add(want.Target(), grant.CodeHeld,
+			found.add(want.Target(), grant.CodeHeld,
 				"gVisor still caches this directory with other permissions: stop the processes that use it, then list its old path once (ls)")
 		}
 	}
-	r.problems.addHeld(r.state)
+	found.addHeld(r.state)
+	for _, m := range r.state.mounts.attached() {
+		if m.unwritableReason != "" {
+			found.add(m.target, grant.CodeNotWritable, m.unwritableReason)
+		}
+	}
 }
 
 // requeueAfter returns the delay until the next retry or remount is due, or 0 if only an event can

@@ -58,6 +58,7 @@ func (r *reconciler) attachAll(ctx context.Context, tree *beneath.Dir, results [
 	for _, res := range ready {
 		r.attachOne(ctx, tree, mounts.get(res.job.mount.Target()), res)
 	}
+	r.updateStatusFile(ctx)
 	r.trySave()
 	return nil
 }
@@ -85,14 +86,15 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 		return
 	}
 	rec.Note = res.Note
-	old := m.entry
+	old, sourceDeleted := m.entry, m.sourceDeleted
 	m.attached(rec, r.cfg.Clock.Now())
+	m.recordAccess(res.access)
 	r.audit(audit.Mount, m.entry, "")
 	r.cfg.Metrics.Granted(want.Kind(), res.took)
 	r.log.Info("granted", "target", m.target, "kind", want.Kind(), "flags", rec.Flags.String(), "took", res.took, "remount", isRemount)
 	switch {
 	case !isRemount:
-	case res.job.traits.AbortsOnRelease:
+	case res.job.traits.AbortsOnRelease, sourceDeleted: // the old mount leads to no files
 		r.auditUnmounted(old)
 	default:
 		r.recordHeld(ctx, []journal.Held{{Target: old.Target, Entry: old, Record: *res.job.replaces}})

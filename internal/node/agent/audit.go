@@ -51,7 +51,7 @@ func (r *reconciler) auditRefusals() {
 	var current []auditedRefusal
 	for _, key := range slices.Sorted(maps.Keys(r.problems)) {
 		p := r.problems[key]
-		wasMounted := p.code == grant.CodeHeld || p.code == grant.CodeMountDead || p.invisible
+		wasMounted := p.code == grant.CodeHeld || p.code == grant.CodeMountDead || p.code == grant.CodeNotWritable || p.invisible
 		if wasMounted || p.code.Transient() || pending[key] != "" {
 			continue
 		}

@@ -136,7 +136,7 @@ func DefaultPolicy(node string) plan.Policy {
 	pol := plan.Policy{
 		Node: node, MaxPerPod: DefaultMaxPerPod, MaxPerNode: DefaultMaxPerNode,
 		VolumeName: grant.DefaultVolumeName, SandboxedRuntimes: grant.DefaultSandboxedRuntimes(),
-		EnabledKinds: make(map[grant.Kind]bool),
+		Owner: grant.Owner{UID: 1000, GID: 100}, EnabledKinds: make(map[grant.Kind]bool),
 	}
 	for _, k := range grant.Kinds() {
 		pol.EnabledKinds[k.Kind] = k.OnClaim()

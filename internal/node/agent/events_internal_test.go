@@ -58,7 +58,7 @@ func TestARemountThatFailsForTheSameReasonIsExplainedOnce(t *testing.T) {
 		m.markDead(reason)
 		m.startJob(newTestJob())
 		m.fail(failure{message: remountErr})
-		r.addMountProblems()
+		r.addMountProblems(r.problems)
 		if got := r.problems["thesis"].message; got != want {
 			t.Errorf("%q", got)
 		}
@@ -75,7 +75,7 @@ func TestATransientFailureIsPendingUntilItsTimeout(t *testing.T) {
 		t.Errorf("pending %v for %s", pending, timeout)
 	}
 	fake.Step(mountTimeout)
-	r.addMountProblems()
+	r.addMountProblems(r.problems)
 	if pending, _ := r.pendingMounts(); len(pending) != 0 || r.problems["data"].code != grant.CodeMountFailed {
 		t.Errorf("after the timeout: pending %v, failed %v", pending, r.problems)
 	}

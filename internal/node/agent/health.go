@@ -7,7 +7,9 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/panics"
 )
@@ -47,6 +49,7 @@ func setHealth(m *mountState, err error) {
 	}
 	_, reason := delivery.Explain(err)
 	m.markDead(reason)
+	m.markSourceDeleted(errors.Is(err, mountcheck.ErrDeleted))
 }
 
 // probeAll probes the storage of every attached mount. Dead mounts stay in place: an I/O error shows
@@ -66,9 +69,21 @@ func (r *reconciler) probeAll(ctx context.Context) {
 			if skipped := errors.Is(err, deadline.ErrQueueTimeout) || err != nil && ctx.Err() != nil; !skipped {
 				setHealth(m, err)
 			}
+			if err == nil {
+				r.recheckAccess(ctx, tree, m)
+			}
 		})
 	}
 	probes.Wait()
+}
+
+// recheckAccess checks a mount that the Pod's user is not known to be able to write to: an adopted one,
+// or one whose permissions an administrator may have corrected.
+func (r *reconciler) recheckAccess(ctx context.Context, tree *beneath.Dir, m *mountState) {
+	if user := r.state.user; user != nil && !m.writable && m.entry.Record.Flags&mnt.ReadOnly == 0 {
+		_, err := r.fs.inspect(ctx, tree, m.target, r.budgetKeys(m.entry), func(root *beneath.Dir) error { return mountcheck.Writable(root, *user) })
+		m.recordAccess(err)
+	}
 }
 
 func (r *reconciler) probe(ctx context.Context, tree *beneath.Dir, e journal.Entry) error {

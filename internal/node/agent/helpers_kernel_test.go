@@ -121,6 +121,10 @@ func clean(t testing.TB, n *agenttest.Node, p *agenttest.Pod) {
 	tearDown(t, p)
 }
 
+// stillMounted reports whether kubelet's teardown failed at a mount that its next attempt may remove: a
+// busy one, or its own tmpfs, which the agent has made read-only.
+func stillMounted(err error) bool { return errors.Is(err, unix.EBUSY) || errors.Is(err, unix.EROFS) }
+
 // tearDown has kubelet try until the volume is gone. Once is not enough: a
 // process that another test is starting has our descriptors for an instant, and
 // what they are open on is busy.
@@ -129,7 +133,7 @@ func tearDown(t testing.TB, p *agenttest.Pod) {
 	tick := time.NewTicker(time.Millisecond)
 	defer tick.Stop()
 	how, err := p.TearDownVolume()
-	for end := time.Now().Add(testTimeout); errors.Is(err, unix.EBUSY) && time.Now().Before(end); {
+	for end := time.Now().Add(testTimeout); stillMounted(err) && time.Now().Before(end); {
 		<-tick.C
 		how, err = p.TearDownVolume()
 	}

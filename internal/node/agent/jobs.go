@@ -11,9 +11,11 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/panics"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -37,6 +39,7 @@ type job struct {
 	mount    plan.Mount
 	traits   delivery.Traits
 	replaces *mnt.Record // the dead mount, or nil
+	user     *plan.User  // the Pod's user, or nil
 	started  time.Time
 	cancel   context.CancelFunc
 	// fetchReported is true once an Event has announced the download.
@@ -54,6 +57,7 @@ type jobResult struct {
 	delivery.Mount
 	job    *job
 	secret secret.Data // the content of the grant's Secret during this attempt
+	access error       // the result of checkAccess
 	took   time.Duration
 	err    error
 }
@@ -80,11 +84,12 @@ type jobRunner struct {
 func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 	ctx, cancel := context.WithCancel(jr.lifetime)
 	j := &job{
-		mount: want, traits: jr.cfg.Mounters.For(want.Kind()).Traits(), replaces: m.entry.Record,
+		mount: want, traits: jr.cfg.Mounters.For(want.Kind()).Traits(), replaces: m.entry.Record, user: s.user,
 		started: jr.cfg.Clock.Now(), cancel: cancel,
 		finished: make(chan struct{}), result: make(chan jobResult), exited: make(chan struct{}),
 	}
 	uid, ref, previous := s.ref.UID, s.secretRef(want.Identity()), m.canceledJob
+	g := delivery.Grant{Mount: want, UID: uid, Dead: j.replaces, SourceDeleted: m.sourceDeleted}
 	m.startJob(j)
 	jr.running.Go(func() {
 		defer close(j.exited)
@@ -92,7 +97,7 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 		if previous != nil {
 			<-previous // two jobs for one target would release each other's resources
 		}
-		res := jr.run(ctx, j, uid, ref)
+		res := jr.run(ctx, j, g, ref)
 		close(j.finished)
 		select {
 		case s.jobFinished <- struct{}{}:
@@ -111,9 +116,8 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 
 // run reads the grant's Secret and calls the mounter. It reads the Secret even if the kind does not
 // use one, so that naming a forbidden Secret never appears to work.
-func (jr *jobRunner) run(ctx context.Context, j *job, uid string, ref secret.Ref) jobResult {
+func (jr *jobRunner) run(ctx context.Context, j *job, g delivery.Grant, ref secret.Ref) jobResult {
 	started, res := jr.cfg.Clock.Now(), jobResult{job: j}
-	g := delivery.Grant{Mount: j.mount, UID: uid, Dead: j.replaces}
 	res.err = panics.CatchAndLog(jr.cfg.Log, func() (err error) {
 		if ref.Name != "" {
 			res.secret, err = jr.cfg.Secrets.Read(ctx, ref)
@@ -123,9 +127,24 @@ func (jr *jobRunner) run(ctx context.Context, j *job, uid string, ref secret.Ref
 			res.Mount, err = jr.cfg.Mounters.For(g.Kind()).Mount(ctx, g)
 		}
 		return err
-	}, "uid", uid, "target", g.Target())
+	}, "uid", g.UID, "target", g.Target())
+	if res.err == nil && j.user != nil && !g.ReadOnly() {
+		res.access = jr.checkAccess(ctx, res.Mount, g, *j.user)
+	}
 	res.took = jr.cfg.Clock.Since(started)
 	return res
+}
+
+// checkAccess calls mountcheck.Writable for a mount that is not attached yet, with a timeout.
+func (jr *jobRunner) checkAccess(ctx context.Context, m delivery.Mount, g delivery.Grant, user plan.User) error {
+	root, err := m.Root()
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return deadline.DoWithDup(ctx, jr.cfg.Budget, jr.cfg.StorageTimeout, root, func(root *beneath.Dir) error {
+		return mountcheck.Writable(root, user)
+	}, deadline.Key{Name: "access:" + g.UID + "/" + g.Target(), Limit: 1})
 }
 
 // startJobs starts a job for each missing or dead mount that is due.

@@ -162,7 +162,7 @@ func TestKubeletsFirstTeardownWithoutGrantsTakesThePublicationAndItsSecondItsOwn
 	p.MustReport(grant.StateReady, nil, nil)
 	n.StopAgent()
 	must(t, p.Ctr.Stop())
-	if how, err := p.TearDownVolume(); how != "tmpfs" || !errors.Is(err, unix.EBUSY) {
+	if how, err := p.TearDownVolume(); how != "tmpfs" || !errors.Is(err, unix.EROFS) { // its own tmpfs is sealed
 		t.Fatalf("the first attempt took the branch %q: %v", how, err)
 	}
 	if ms := mountsAt(t, p.VolumePath()); len(ms) != 1 {
@@ -192,7 +192,7 @@ func TestAReleaseAndKubeletsTeardownMayRace(t *testing.T) {
 		go func() {
 			for t.Context().Err() == nil {
 				_, err := p.TearDownVolume()
-				if !errors.Is(err, unix.EBUSY) {
+				if !stillMounted(err) {
 					done <- err
 					return
 				}

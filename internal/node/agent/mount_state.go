@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -8,6 +9,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 )
 
 // mountPhase is the phase of one target of a Pod. The labels are methods of mountState.
@@ -87,8 +89,15 @@ type mountState struct {
 	// that the status reports the death first and a user who saw an I/O error can find the reason.
 	deadReason string
 	justDied   bool
+	// sourceDeleted is true if the mount is dead because its directory was deleted.
+	sourceDeleted bool
 	// remountedAt is when a dead mount was last replaced.
 	remountedAt time.Time
+
+	// writable is true once the Pod's user was found to have write access. unwritableReason is set
+	// while it has none.
+	writable         bool
+	unwritableReason string
 
 	// seenBy holds the IDs of the running containers that were verified to see the mount.
 	seenBy map[string]bool
@@ -129,7 +138,7 @@ func (m *mountState) move(transition string, allowed edges) {
 		m.job = nil
 	}
 	if !m.isDead() {
-		m.deadReason, m.justDied = "", false
+		m.deadReason, m.justDied, m.sourceDeleted = "", false, false
 	}
 	if !m.inJournal() {
 		m.entry, m.order, m.seenBy, m.remountedAt = journal.Entry{}, 0, nil, time.Time{}
@@ -192,7 +201,7 @@ func (m *mountState) attached(rec mnt.Record, now time.Time) {
 		m.remountedAt, m.seenBy = now, nil
 	}
 	m.move("attached", edges{phaseAttaching: phaseMounted, phaseRemounting: phaseMounted})
-	m.entry.Record, m.failure = &rec, nil
+	m.entry.Record, m.failure, m.writable, m.unwritableReason = &rec, nil, false, ""
 }
 
 // markDead records that the mount does not work, or updates the reason.
@@ -200,6 +209,18 @@ func (m *mountState) markDead(reason string) {
 	wasHealthy := m.phase == phaseMounted
 	m.move("markDead", edges{phaseMounted: phaseDead, phaseDead: phaseDead, phaseRemounting: phaseRemounting})
 	m.deadReason, m.justDied = reason, m.justDied || wasHealthy
+}
+
+// markSourceDeleted records whether the mount is dead because its directory was deleted.
+func (m *mountState) markSourceDeleted(deleted bool) { m.sourceDeleted = deleted }
+
+// recordAccess records the result of mountcheck.Writable. An error of the storage changes nothing.
+func (m *mountState) recordAccess(err error) {
+	if denied, ok := errors.AsType[*mountcheck.NotWritableError](err); ok {
+		m.writable, m.unwritableReason = false, denied.Error()
+	} else if err == nil {
+		m.writable, m.unwritableReason = true, ""
+	}
 }
 
 // allowRemount clears justDied.

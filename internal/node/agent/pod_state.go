@@ -27,6 +27,8 @@ type podState struct {
 	termination terminationState
 	journal     journalState
 
+	// user is the user that the Pod runs as, or nil if that is unknown.
+	user *plan.User
 	// jobFinished wakes a reconcile that waits for the Pod's jobs.
 	jobFinished chan struct{}
 	// probed is true once this agent has probed the mounts that it adopted.
@@ -43,6 +45,10 @@ type treeState struct {
 	staleDevices       []mnt.Dev
 	// stuck is true if the Pod has no processes left but its publication cannot be unmounted.
 	stuck bool
+	// statusFile is the content that this agent last wrote to the tree's status file, or nil.
+	statusFile []byte
+	// seenBy holds the IDs of the running containers that checkEarlyStart has found to be in order.
+	seenBy []string
 }
 
 // heldState lists the revoked mounts that a process of the Pod can still access.

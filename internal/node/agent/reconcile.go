@@ -1,12 +1,12 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -32,6 +32,7 @@ type reconciler struct {
 	// Set by apply.
 	desired  plan.Plan
 	problems problems
+	treePoll time.Duration // the result of ensureEmptyTree
 }
 
 func (a *Agent) newReconciler(s *podState, pod plan.Pod) *reconciler {
@@ -92,9 +93,8 @@ func needsEarlyTree(pod plan.Pod, pol plan.Policy) bool {
 	return pod.Pooled && pod.Unsupported(pol) == ""
 }
 
-// reconcileIdle handles a pooled Pod without a grant. It unmounts everything, and publishes the
-// empty tree as soon as the Pod has a process: gVisor opens the volume once, when the container
-// starts, and never sees a later publication.
+// reconcileIdle handles a pooled Pod without a grant. It unmounts everything and publishes the empty
+// tree. The Pod has a status only while it could not receive mounts, so that it need not be handed out.
 func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 	s := r.state
 	r.cancelUndesiredJobs(nil)
@@ -103,21 +103,19 @@ func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 		return 0, errors.Join(err, r.reportUnreleased(ctx, true))
 	}
 	r.pods.reserve(s, 0)
-	if err := r.removeStatus(ctx); err != nil || r.node.cannotMount() != "" {
-		return 0, err
-	}
 	if s.request.since.IsZero() {
 		s.request.since = r.cfg.Clock.Now()
 	}
-	tree, err := r.ensureTree(ctx)
+	poll, err := r.ensureEmptyTree(ctx)
+	r.updateStatusFile(ctx)
+	if refusal, ok := errors.AsType[*grant.Refusal](err); ok {
+		found := problems{}
+		found.addRefusals(refusal, nil)
+		return 0, r.writeStatus(ctx, s.buildStatus("", found))
+	}
+	r.pods.clearStatus(s)
 	r.updateView(viewWaiting, nil)
-	if _, notReady := errors.AsType[notReadyError](err); notReady || errors.Is(err, errTreeLost) {
-		return cmp.Or(r.kubeletPollInterval(), maxPollInterval), nil
-	}
-	if err == nil {
-		tree.Close()
-	}
-	return 0, err
+	return poll, errors.Join(err, r.removeStatus(ctx))
 }
 
 // mounter returns the mounter for a grant.

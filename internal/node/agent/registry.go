@@ -76,6 +76,13 @@ func (r *podRegistry) setView(s *podState, v nodeview.Pod) {
 	r.updateGauges()
 }
 
+// clearStatus removes the status from the Pod's view.
+func (r *podRegistry) clearStatus(s *podState) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s.summary.view.Status = nil
+}
+
 // views returns the view of every Pod, in no particular order.
 func (r *podRegistry) views() []nodeview.Pod {
 	r.mu.Lock()

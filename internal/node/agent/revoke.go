@@ -45,6 +45,7 @@ func (r *reconciler) revoke(ctx context.Context, targets []string) error {
 		revoked[i] = &revocation{mount: m, inUse: m.isDead()}
 		m.beginUnmount()
 	}
+	r.updateStatusFile(ctx)
 	r.identifyMounts(tree, revoked)
 	r.unmountRecorded(ctx, tree, revoked)
 	var errs []error

@@ -183,7 +183,7 @@ func (w *world) formatEmptyDirs(uid string) []string {
 	var lines []string
 	for _, e := range entries {
 		at := filepath.Join(w.tree(uid), e.Name())
-		if !slices.ContainsFunc(w.table.Mounts(), func(m mnt.Mount) bool { return m.Point == at }) {
+		if e.IsDir() && !slices.ContainsFunc(w.table.Mounts(), func(m mnt.Mount) bool { return m.Point == at }) {
 			lines = append(lines, e.Name()+" is an empty directory")
 		}
 	}

@@ -17,7 +17,6 @@ import (
 	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
@@ -130,7 +129,7 @@ func (w *world) agentConfig(table mnt.Table, log *slog.Logger) agent.Config {
 		Policy: w.policy, Root: w.root, Kubelet: w.kubelet, ClaimPath: w.claim, BootID: fmt.Sprintf("boot-%d", w.boots),
 		Mounters: delivery.NewMounters(delivery.Config{
 			Table: table, Budget: budget, Log: log, StorageTimeout: agent.DefaultStorageTimeout,
-			ClaimPath: w.claim, ClaimOwner: beneath.Owner{UID: userID, GID: groupID},
+			ClaimPath: w.claim,
 		}),
 		Table: table, Processes: w.processes, API: w.api, Budget: budget, Metrics: w.metrics, Clock: w.clock, Log: log,
 	}

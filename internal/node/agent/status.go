@@ -32,8 +32,8 @@ func (p problems) add(key string, code grant.Code, message string) {
 }
 
 // addInvisible records that a container does not see the mount at target.
-func (p problems) addInvisible(target, message string) {
-	p.add(target, grant.CodeMountFailed, message)
+func (p problems) addInvisible(target string, code grant.Code, message string) {
+	p.add(target, code, message)
 	entry := p[target]
 	entry.invisible = true
 	p[target] = entry

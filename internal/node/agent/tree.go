@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -21,8 +22,11 @@ import (
 var errTreeLost = errors.New("the Pod's tree is gone and will be recreated")
 
 // errRelabels refuses a Pod permanently.
-var errRelabels = errors.New("the container runtime relabels volumes for SELinux on this node, and would change the labels of the granted directories at each start of a container: " +
-	"run the Pod on a node where it does not (containerd: enable_selinux = false)")
+var errRelabels = &grant.Refusal{
+	Key: grant.WholeSet, Code: grant.CodePodUnsupported,
+	Message: "the container runtime relabels volumes for SELinux on this node, and would change the labels of the granted directories at each start of a container: " +
+		"run the Pod on a node where it does not (containerd: enable_selinux = false)",
+}
 
 const errNoProcess = notReadyError("no process of the Pod runs on this node")
 
@@ -100,7 +104,7 @@ func (r *reconciler) checkSELinuxLabel() error {
 // mountTree mounts a new, empty tree.
 func (r *reconciler) mountTree() error {
 	t, uid := &r.state.tree, r.state.ref.UID
-	t.mount = &journal.TreeMount{}
+	t.mount, t.statusFile, t.seenBy = &journal.TreeMount{}, nil, nil
 	if err := r.save(); err != nil {
 		return err
 	}
@@ -181,6 +185,10 @@ func (r *reconciler) publish(ctx context.Context, tree, volume *beneath.Dir, ali
 	if !isTmpfs || !info.MountRoot {
 		return notReadyError("kubelet has not mounted the Pod's memory-backed volume")
 	}
+	if err := r.fs.sealVolume(ctx, r.state.ref.UID, volume); err != nil {
+		return err
+	}
+	r.updateStatusFile(ctx)
 	t.publication = &journal.TreeMount{}
 	if err := r.save(); err != nil {
 		return err

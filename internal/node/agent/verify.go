@@ -40,6 +40,10 @@ func (r *reconciler) verify(ctx context.Context, tree *beneath.Dir) error {
 	if err != nil {
 		return unverifiable(fmt.Sprintf("the container's mounts cannot be read: %v", err))
 	}
+	// `node-mounts-sandbox wait` exits and is restarted if it has started early, which is no failure.
+	if views = slices.DeleteFunc(views, func(v mountcheck.View) bool { return v.Use.RunsOnce() && r.startedEarly(v) }); len(views) == 0 {
+		return unverifiable("an init container started before the agent, and has to be restarted")
+	}
 	for _, m := range attached {
 		if slices.ContainsFunc(views, func(v mountcheck.View) bool { return !v.HasMount(m.target, *m.entry.Record) }) {
 			m.updateRecord(r.currentRecord(ctx, tree, m.entry)) // the source may have been renamed
@@ -100,8 +104,8 @@ func (r *reconciler) compareViews(views []mountcheck.View, mounts []*mountState)
 				changed = changed || !m.entry.Verified
 				m.markSeen(id)
 			default:
-				r.problems.addInvisible(m.target,
-					fmt.Sprintf("the mount exists on the node but container %q does not see it: %s", v.Use.Container, r.explainInvisible(v)))
+				code, reason := r.explainInvisible(v)
+				r.problems.addInvisible(m.target, code, fmt.Sprintf("the mount exists on the node but container %q does not see it: %s", v.Use.Container, reason))
 			}
 		}
 	}
@@ -111,13 +115,13 @@ func (r *reconciler) compareViews(views []mountcheck.View, mounts []*mountState)
 }
 
 // explainInvisible returns the likely reason why a container does not see a mount, with a remedy.
-func (r *reconciler) explainInvisible(v mountcheck.View) string {
+func (r *reconciler) explainInvisible(v mountcheck.View) (grant.Code, string) {
 	switch {
-	case !v.Gofer:
-		return "mountPropagation must be HostToContainer and kubelet's directory shared"
-	case !slices.ContainsFunc(v.Mounts, func(m mnt.Mount) bool { return m.Point == v.Use.Path }):
-		return fmt.Sprintf("gVisor does not share the volume with the node: create the Pod with the annotation %s: \"true\", and do not set overlay2 or file-access-mounts for runsc",
+	case r.startedEarly(v):
+		return grant.CodeStartedEarly, startedEarlyMessage
+	case v.Gofer && !slices.ContainsFunc(v.Mounts, func(m mnt.Mount) bool { return m.Point == v.Use.Path }):
+		return grant.CodeMountFailed, fmt.Sprintf("gVisor does not share the volume with the node: create the Pod with the annotation %s: \"true\", and do not set overlay2 or file-access-mounts for runsc",
 			grant.GVisorForceSharedAnnotation(r.cfg.Policy.VolumeName))
 	}
-	return "gVisor opened the volume before the agent had prepared it: restart the container, or use another Pod"
+	return grant.CodeMountFailed, "mountPropagation must be HostToContainer and kubelet's directory shared"
 }

@@ -169,8 +169,8 @@ func TestAMountThatAContainerSeesWithWeakerFlagsIsNotReady(t *testing.T) {
 	n.MakeClaimDir("data", 0o777, "f")
 	p := n.NewPod("pod")
 	must(t, p.SetUpVolume(false))
-	// The container has the folder there in another way, and nothing arrives.
-	p.Start(simnode.ContainerOptions{Private: true, ExtraBinds: map[string]string{filepath.Join(n.Claim, "data"): in + "t"}})
+	// At the volume's path, the container has only a bind mount of its own.
+	p.Start(simnode.ContainerOptions{MountPath: "/elsewhere", ExtraBinds: map[string]string{filepath.Join(n.Claim, "data"): in + "t"}})
 	p.Grant(dataset("data", "t"))
 	p.MustReport(grant.StateFailed, nil, codes("t", "MOUNT_FAILED"))
 }

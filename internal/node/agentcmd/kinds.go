@@ -23,6 +23,11 @@ func kindOptions() []Option {
 			set:  func(s *settings, v string) error { return parseBool(&s.credentials, v) },
 		},
 		{
+			Flag: "secrets", Env: "DATALAYER_NODE_MOUNT_GATEWAY_SECRETS", Default: "false", Type: "true|false",
+			Help: "enable the kind secret (requires --credentials)",
+			set:  func(s *settings, v string) error { return parseBool(&s.secrets, v) },
+		},
+		{
 			Flag: "nfs", Env: "DATALAYER_NODE_MOUNT_GATEWAY_NFS", Default: "false", Type: "true|false",
 			Help: "enable the kind nfs; requires hostPID",
 			set:  func(s *settings, v string) error { return parseBool(&s.nfs, v) },

@@ -58,7 +58,7 @@ func bridgeOptions() []Option {
 func (s settings) bridgeRunner(c *credentials.Endpoint) (*localbridge.Runner, error) {
 	r := &localbridge.Runner{
 		Program: bridgeProgram, RelayHost: s.bridges.relayHost, Insecure: s.bridges.insecure,
-		Owner: s.owner, Memory: bridgeMemory, Credentials: c, Owners: s.bridges.owners,
+		Memory: bridgeMemory, Credentials: c, Owners: s.bridges.owners,
 	}
 	if s.bridges.caFile == "" {
 		return r, nil

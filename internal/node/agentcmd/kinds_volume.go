@@ -46,7 +46,7 @@ func (n *node) serveVolumes(ctx context.Context, group *errgroup.Group, r *telem
 	}
 	driver, err := csi.New(ctx, csi.Options{
 		Version: n.version, Node: s.node, Kubelet: s.kubelet, File: filepath.Join(filepath.Dir(strings.TrimPrefix(s.endpoint, "unix://")), "volumes.json"),
-		Table: cfg.Table, Supervisor: n.supervisor, Bridges: bridges, Log: cfg.Log,
+		Table: cfg.Table, Supervisor: n.supervisor, Bridges: bridges, Owner: cfg.Policy.Owner, Log: cfg.Log,
 	})
 	if err != nil {
 		return err

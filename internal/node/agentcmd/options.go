@@ -48,7 +48,7 @@ type settings struct {
 	owner                                beneath.Owner
 	kubeconfig                           string
 	sandboxed                            []string
-	credentials, nfs                     bool
+	credentials, secrets, nfs            bool
 	nfsServers                           delivery.Servers
 	nfsTimeout                           time.Duration
 	git                                  gitSettings
@@ -157,7 +157,7 @@ func podOptions() []Option {
 		},
 		{
 			Flag: "owner", Default: "1000:100", Type: "uid:gid",
-			Help: "owner of the home folders that the agent creates",
+			Help: "owner of new home folders and of the files of buckets and bridges, if neither the grant nor the Pod names one",
 			set:  func(s *settings, v string) error { return parseOwner(&s.owner, v) },
 		},
 		{
@@ -189,6 +189,8 @@ func (s settings) checkDependencies() error {
 	switch {
 	case s.buckets.enabled && s.supervisor == "":
 		return usageError(errors.New("--buckets needs --supervisor"), "buckets are served by processes in the supervisor: set --supervisor")
+	case s.secrets && !s.credentials:
+		return usageError(errors.New("--secrets needs --credentials"), "the agent has to read the Secrets that it mounts")
 	case s.buckets.enabled && !s.credentials:
 		return usageError(errors.New("--buckets needs --credentials"), "buckets are accessed with credentials from a Secret that the Pod owns")
 	case s.bridges.enabled && (s.supervisor == "" || !s.credentials || s.bridges.relayHost == ""):
@@ -323,17 +325,10 @@ func optional[T any](read func(to *T, v string) error, to *T, v string) error {
 	return read(to, v)
 }
 
-// parseOwner parses uid:gid. It rejects -1 and its unsigned equivalent, which mean "unchanged" to
-// chown.
 func parseOwner(to *beneath.Owner, v string) error {
-	const most = 1<<31 - 1
-	u, g, ok := strings.Cut(v, ":")
-	var o beneath.Owner
-	if !ok || parseInt(&o.UID, u, 0, most) != nil || parseInt(&o.GID, g, 0, most) != nil {
-		return errors.New("want uid:gid in numbers, such as 1000:100")
-	}
-	*to = o
-	return nil
+	owner, err := grant.ParseOwner(v)
+	*to = beneath.Owner(owner)
+	return err
 }
 
 func splitList(v string) []string {

@@ -66,6 +66,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		"DATALAYER_KUBELET_DIR": "/env/kubelet", "DATALAYER_RUNTIMES_NAMESPACE": "env-ns, b,env-ns", "DATALAYER_MAX_MOUNTS_PER_POD": "3",
 		"DATALAYER_MAX_MOUNTS_PER_NODE": "4", "DATALAYER_LOCAL_CSI_HEALTH_PORT": "5", "DATALAYER_LOG_LEVEL": "warn", "KUBECONFIG": "/env/config",
 		"DATALAYER_NODE_MOUNT_GATEWAY_EVENTS": "false", "DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS": "true", "DATALAYER_NODE_MOUNT_GATEWAY_NFS": "true",
+		"DATALAYER_NODE_MOUNT_GATEWAY_SECRETS":     "true",
 		"DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS": "filer", "DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT": "1m",
 		"CSI_ENDPOINT": "unix:///csi/csi.sock", "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED": "false",
 	}
@@ -76,7 +77,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		"node-id": "flag-node", "shared-root": "/flag/shared/", "root": "/flag/root", "kubelet-dir": "/flag/kubelet", "namespace": "flag-ns",
 		"max-mounts-per-pod": "6", "max-mounts-per-node": "7", "health-port": "0", "log-level": "ERROR", "annotation-prefix": "example.org",
 		"volume-name": "gateway", "mount-path": "/mnt/x", "owner": "0:0", "kubeconfig": "/flag/config", "sandboxed-runtimes": " a, ,b",
-		"events": "1", "credentials": "0", "nfs": "1", "nfs-servers": "10.0.0.0/8, Filer.example.org., [fd00::1]", "nfs-timeout": "5s",
+		"events": "1", "credentials": "0", "secrets": "0", "nfs": "1", "nfs-servers": "10.0.0.0/8, Filer.example.org., [fd00::1]", "nfs-timeout": "5s",
 		"endpoint": "unix:///flag.sock", "gateway": "true",
 	}
 	maps.Copy(flags, gitFlags())
@@ -86,7 +87,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		node: "env-node", sharedRoot: "/env/shared", root: "/env/root", kubelet: "/env/kubelet", mountPath: "/mnt/datalayer", namespaces: []string{"b", "env-ns"},
 		maxPerPod: 3, maxPerNode: 4, healthPort: 5, logLevel: "warn", prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, kubeconfig: "/env/config", sandboxed: []string{"kata"},
-		credentials: true, nfs: true, nfsServers: servers(t, "filer"), nfsTimeout: time.Minute, git: gitOfVariables(),
+		credentials: true, secrets: true, nfs: true, nfsServers: servers(t, "filer"), nfsTimeout: time.Minute, git: gitOfVariables(),
 		supervisor: "mounts/app=supervisor,x=y", buckets: bucketsOfVariables(), bridges: bridgeSettings{enabled: true, relayHost: "relay.example.org", insecure: true, caFile: "/etc/ca.pem"},
 		endpoint: "unix:///csi/csi.sock",
 	}
@@ -145,6 +146,7 @@ func TestInvalidValuesAreRejectedWithAHint(t *testing.T) {
 		"log-level":           {"", "verbose", "info+1"},
 		"events":              {"", "yes", "on"},
 		"credentials":         {"", "yes"},
+		"secrets":             {"", "on"},
 		"nfs":                 {"", "on"},
 		"nfs-servers":         {"10.0.0.1/8", "10.0.0.0/33", "*.example.org", "a b", "http://x", "fe80::1%eth0"},
 		"nfs-timeout":         {"", "30", "0s", "999ms", "11m", "-1s"},

@@ -93,7 +93,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 			return err
 		}
 	}
-	sources.Table, sources.Budget = cfg.Table, cfg.Budget // after the hooks, which may wrap them
+	sources.Table, sources.Budget, sources.Secrets = cfg.Table, cfg.Budget, cfg.Secrets // after the hooks, which may wrap them
 	cfg.Mounters = delivery.NewMounters(sources)
 	n := &node{settings: s, version: version, config: cfg, supervisor: sources.Supervisor, controller: controller, startTime: time.Now()}
 	if err := n.serveVolumes(ctx, group, recorder); err != nil {
@@ -124,7 +124,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 // mounterConfig returns the mounters' settings, except for those of configureProcessMounts.
 func (s settings) mounterConfig(bootID string, log *slog.Logger) delivery.Config {
 	return delivery.Config{
-		Log: log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: s.sharedRoot, ClaimOwner: s.owner,
+		Log: log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: s.sharedRoot,
 		NFS: s.nfsConfig(), Checkouts: s.checkoutOpener(bootID, log), CloneTimeout: s.git.Limits.Timeout,
 	}
 }
@@ -175,11 +175,12 @@ func policy(s settings) (plan.Policy, error) {
 	enabled := map[string]bool{
 		"nodeMountGateway.sharedFilesystemClaim": s.sharedRoot != "", "nodeMountGateway.nfs": s.nfs,
 		"nodeMountGateway.repositories": s.git.enabled, "nodeMountGateway.buckets": s.buckets.enabled, "nodeMountGateway.localBridges": s.bridges.enabled,
+		"nodeMountGateway.secrets": s.secrets,
 	}
 	for _, k := range grant.Kinds() {
 		pol.EnabledKinds[k.Kind] = enabled[k.ChartValue]
 	}
-	pol.Credentials = s.credentials
+	pol.Credentials, pol.Owner = s.credentials, grant.Owner(s.owner)
 	if home := os.Getenv("POD_NAMESPACE"); home != nodeview.DefaultReleaseNamespace {
 		pol.ReleaseNamespace = home
 	}

@@ -46,6 +46,7 @@ type Options struct {
 	Table         mnt.Table
 	Supervisor    delivery.Supervisor
 	Bridges       *localbridge.Runner // reads no Secrets, because kubelet passes the token
+	Owner         grant.Owner         // of the files; a CSI request does not name the Pod's user
 	Log           *slog.Logger
 }
 

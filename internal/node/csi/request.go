@@ -81,7 +81,7 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 	if named := attributes[attributeSandbox]; sandbox != "" && named != "" && named != path.Base(sandbox) {
 		return refuse(status.Errorf(codes.PermissionDenied, "the bridge is bound to another sandbox than %s: use that sandbox's bridge, or correct the attribute", attributeSandbox))
 	}
-	policy := plan.Policy{EnabledKinds: map[grant.Kind]bool{grant.KindLocalBridge: true}}
+	policy := plan.Policy{Owner: d.Owner, EnabledKinds: map[grant.Kind]bool{grant.KindLocalBridge: true}}
 	v := volume{ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req), Bridge: desired.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
 	return v, delivery.Grant{
 		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{desired}}, policy).Mounts[0],

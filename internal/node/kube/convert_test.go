@@ -177,6 +177,20 @@ func conversions() []conversion {
 			func(w *plan.Pod) { w.Containers[0] = "c0ffee" },
 		},
 		{
+			"a container's user overrides the Pod's",
+			func(p *corev1.Pod) {
+				p.Spec.SecurityContext = &corev1.PodSecurityContext{
+					RunAsUser: ptr.To[int64](1), RunAsGroup: ptr.To[int64](2), FSGroup: ptr.To[int64](3), SupplementalGroups: []int64{4},
+				}
+				p.Spec.Containers[0].SecurityContext = &corev1.SecurityContext{RunAsUser: ptr.To[int64](0)}
+			},
+			func(w *plan.Pod) {
+				w.SecurityContext = plan.SecurityContext{
+					RunAsUser: ptr.To[int64](0), RunAsGroup: ptr.To[int64](2), FSGroup: ptr.To[int64](3), SupplementalGroups: []int64{4},
+				}
+			},
+		},
+		{
 			"a sidecar that has the volume",
 			func(p *corev1.Pod) {
 				p.Spec.InitContainers = append(p.Spec.InitContainers, corev1.Container{
@@ -189,7 +203,7 @@ func conversions() []conversion {
 				}}
 			},
 			func(w *plan.Pod) {
-				w.VolumeMounts = append([]plan.VolumeMount{{Container: "sidecar", ContainerID: "51de", Init: true, Path: "/gateway"}}, w.VolumeMounts...)
+				w.VolumeMounts = append([]plan.VolumeMount{{Container: "sidecar", ContainerID: "51de", Init: true, Sidecar: true, Path: "/gateway"}}, w.VolumeMounts...)
 				w.Containers = append(w.Containers, "containerd://51de")
 			},
 		},

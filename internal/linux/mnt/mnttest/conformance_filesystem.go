@@ -19,6 +19,7 @@ func filesystemCases() []conformanceCase {
 		{"an unknown filesystem type returns ErrNoFilesystem", filesystemUnknown},
 		{"a filesystem is unmounted like a grant", filesystemUnmounted},
 		{"Swap replaces a mount that is in use", filesystemSwapped},
+		{"Reconfigure and CloneWritable leave a mount's own flags unchanged", filesystemKeepsFlags},
 		{"Swap fails if the target is not a mount point", swapWithoutMount},
 	}
 }
@@ -147,4 +148,20 @@ func swapWithoutMount(t *testing.T, p *pod) {
 	_, err = p.table.Swap(m, p.tree, "plain")
 	isErr(t, err, mnt.ErrNotMounted)
 	equal(t, "mounts", len(at(p.list(t), p.inTree("plain"))), 0)
+}
+
+func filesystemKeepsFlags(t *testing.T, p *pod) {
+	c := p.Container(t)
+	p.publish(t)
+	rec := p.mounted(t, "ro", mnt.ReadOnly)
+	root, err := p.tree.Open("ro")
+	noErr(t, err)
+	defer root.Close()
+	noErr(t, p.table.Reconfigure(root, true))
+	noErr(t, p.table.Reconfigure(root, false))
+	writable, err := p.table.CloneWritable(root)
+	noErr(t, err)
+	defer writable.Close()
+	p.checkCounts(t, c, "ro", 1, 1, 1)
+	matches(t, rec, one(t, c.Mounts(t), p.inside("ro")))
 }

@@ -49,8 +49,19 @@ func (t *Table) Mount(fs mnt.Filesystem, flags mnt.Flags) (mnt.Detached, error) 
 	if !slices.Contains(drivers[:], fs.Type) {
 		return nil, t.logFailure(fmt.Errorf("mount %s: %w", fs.Type, mnt.ErrNoFilesystem))
 	}
+	if fs.Populate != nil {
+		return nil, t.logFailure(errNoRoot)
+	}
 	return &detached{fs: fs, flags: flags}, nil
 }
+
+// CloneWritable implements mnt.Table. The fake does not enforce flags, so this is the directory itself.
+func (*Table) CloneWritable(root *beneath.Dir) (mnt.Detached, error) {
+	return &detached{source: root.Path()}, nil
+}
+
+// Reconfigure implements mnt.Table. The fake does not enforce flags, so it has no effect.
+func (*Table) Reconfigure(*beneath.Dir, bool) error { return nil }
 
 // Attach implements mnt.Table. It returns beneath.ErrMounted if target is a mount point, because
 // OpenTarget cannot detect in-memory mounts.

@@ -13,6 +13,7 @@ package mnttest
 
 import (
 	"fmt"
+	"os"
 	"path"
 	"slices"
 	"strings"
@@ -124,7 +125,20 @@ func (t *Table) unmount(point string, lazy bool) error {
 		return fmt.Errorf("umount %s: %w: %w", point, mnt.ErrBusy, unix.EBUSY)
 	}
 	t.remove(m)
+	if m.fs.source == mnt.TreeSource && m.fs.backing == path.Clean(point) {
+		removeFiles(point)
+	}
 	return nil
+}
+
+// removeFiles removes the regular files in dir, as unmounting its tmpfs would.
+func removeFiles(dir string) {
+	entries, _ := os.ReadDir(dir) // the test may have removed it
+	for _, entry := range entries {
+		if entry.Type().IsRegular() {
+			_ = os.Remove(path.Join(dir, entry.Name()))
+		}
+	}
 }
 
 // Stat implements mnt.Table. It describes whatever is currently mounted at dir's path. The inode

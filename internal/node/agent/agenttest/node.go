@@ -19,7 +19,6 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
@@ -113,7 +112,7 @@ func (n *Node) Restart() {
 	log := slog.New(slog.NewTextHandler(logWriter{n.T}, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	mounters := delivery.NewMounters(delivery.Config{
 		Table: n.AgentTable, Budget: n.Budget, Log: log, StorageTimeout: n.StorageTimeout,
-		ClaimPath: n.Claim, ClaimOwner: beneath.Owner{UID: 1000, GID: 100}, NFS: n.NFS,
+		ClaimPath: n.Claim, NFS: n.NFS, Secrets: n.Secrets,
 		Checkouts: n.Checkouts, CloneTimeout: 5 * time.Minute, Supervisor: n.Supervisor, Runners: n.Runners,
 	})
 	maps.Copy(mounters, n.Mounters)

@@ -54,6 +54,7 @@ type mountOptions struct {
 	region, endpoint string // region: "" to autodetect; endpoint: "" for AWS
 	pathStyle        bool
 	readOnly         bool
+	owner            grant.Owner
 }
 
 // Command builds the command for a grant and the session from its Secret. Errors:
@@ -84,7 +85,7 @@ func (s Settings) mountOptions(m plan.Mount, session awscreds.Session) (mountOpt
 	if m.Kind() != grant.KindCloudStorage {
 		return mountOptions{}, &SourceError{fmt.Sprintf("the kind %q is not a bucket kind", m.Kind())}
 	}
-	a := mountOptions{readOnly: m.ReadOnly()}
+	a := mountOptions{readOnly: m.ReadOnly(), owner: m.Owner()}
 	a.bucket, a.prefix, _ = strings.Cut(m.Source(), "/")
 	if a.prefix != "" {
 		a.prefix += "/"
@@ -181,7 +182,7 @@ func (s Settings) builtInArgs(a mountOptions, proc ProcessConfig) []string {
 	if a.pathStyle {
 		args = append(args, "--path-style")
 	}
-	args = append(args, "--uid="+strconv.Itoa(s.Owner.UID), "--gid="+strconv.Itoa(s.Owner.GID))
+	args = append(args, "--uid="+strconv.Itoa(a.owner.UID), "--gid="+strconv.Itoa(a.owner.GID))
 	if proc.Cache != "" {
 		args = append(args, "--cache-dir="+proc.Cache)
 		if s.CacheSize > 0 {
@@ -211,7 +212,13 @@ func (s Settings) mountS3Args(a mountOptions, proc ProcessConfig) []string {
 	if !a.readOnly {
 		args = append(args, "--allow-delete", "--allow-overwrite")
 	}
-	args = append(args, "--uid="+strconv.Itoa(s.Owner.UID), "--gid="+strconv.Itoa(s.Owner.GID))
+	// mount-s3 rejects the ID 0. Without the flag it uses its own, whose permissions root overrides.
+	if a.owner.UID != 0 {
+		args = append(args, "--uid="+strconv.Itoa(a.owner.UID))
+	}
+	if a.owner.GID != 0 {
+		args = append(args, "--gid="+strconv.Itoa(a.owner.GID))
+	}
 	if proc.Cache != "" {
 		args = append(args, "--cache="+proc.Cache)
 		if s.CacheSize > 0 {

@@ -16,7 +16,6 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/awscreds"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/source/bucket"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/secret"
@@ -25,7 +24,7 @@ import (
 const canary = "canary-91f0d3"
 
 func settings() bucket.Settings {
-	return bucket.Settings{Program: "/usr/lib/node-mounts/node-mounts-s3", Region: "eu-west-1", Owner: beneath.Owner{UID: 1000, GID: 100}}
+	return bucket.Settings{Program: "/usr/lib/node-mounts/node-mounts-s3", Region: "eu-west-1"}
 }
 
 // mount is a grant as a plan has it.
@@ -35,7 +34,7 @@ func mount(t *testing.T, kind grant.Kind, source string, mode grant.Mode) plan.M
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := plan.Build(grant.Set{Mounts: []grant.Mount{m}}, plan.Policy{EnabledKinds: map[grant.Kind]bool{kind: true}, Credentials: true})
+	p := plan.Build(grant.Set{Mounts: []grant.Mount{m}}, plan.Policy{Owner: grant.Owner{UID: 1000, GID: 100}, EnabledKinds: map[grant.Kind]bool{kind: true}, Credentials: true})
 	if len(p.Mounts) != 1 {
 		t.Fatalf("%+v", p)
 	}
@@ -331,16 +330,14 @@ func TestCertificatesArePassedAsASealedFile(t *testing.T) {
 func TestValidateRejectsInvalidSettings(t *testing.T) {
 	ca := certificate(t)
 	for what, change := range map[string]func(*bucket.Settings){
-		"no program":        func(s *bucket.Settings) { s.Program = "" },
-		"root":              func(s *bucket.Settings) { s.Owner = beneath.Owner{} },
-		"the group of root": func(s *bucket.Settings) { s.Owner.GID = 0 },
-		"a tiny cache":      func(s *bucket.Settings) { s.CacheSize = 1 },
-		"little memory":     func(s *bucket.Settings) { s.MountS3, s.Memory = true, 682<<20 },
-		"a region":          func(s *bucket.Settings) { s.Region = "eu west" },
-		"an endpoint":       func(s *bucket.Settings) { s.EndpointURL = "ftp://" + canary },
-		"a proxy":           func(s *bucket.Settings) { s.Proxy = canary },
-		"mount-s3's proxy":  func(s *bucket.Settings) { s.MountS3, s.Proxy = true, "http://proxy" },
-		"no certificate":    func(s *bucket.Settings) { s.CA = []byte("x") },
+		"no program":       func(s *bucket.Settings) { s.Program = "" },
+		"a tiny cache":     func(s *bucket.Settings) { s.CacheSize = 1 },
+		"little memory":    func(s *bucket.Settings) { s.MountS3, s.Memory = true, 682<<20 },
+		"a region":         func(s *bucket.Settings) { s.Region = "eu west" },
+		"an endpoint":      func(s *bucket.Settings) { s.EndpointURL = "ftp://" + canary },
+		"a proxy":          func(s *bucket.Settings) { s.Proxy = canary },
+		"mount-s3's proxy": func(s *bucket.Settings) { s.MountS3, s.Proxy = true, "http://proxy" },
+		"no certificate":   func(s *bucket.Settings) { s.CA = []byte("x") },
 		"a private key": func(s *bucket.Settings) {
 			s.CA = append([]byte("-----BEGIN PRIVATE KEY-----\nAA==\n-----END PRIVATE KEY-----\n"), ca...)
 		},

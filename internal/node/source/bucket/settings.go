@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 )
 
@@ -27,8 +26,6 @@ type Settings struct {
 	// other than AWS need. It is ignored for AWS endpoints.
 	PathStyle bool
 
-	// Owner owns the files as seen in the Pod. It must not be root.
-	Owner beneath.Owner
 	// CA holds PEM certificates to trust. The built-in program adds them to the system's; mount-s3
 	// uses them instead. If empty, only the system's are trusted.
 	CA []byte
@@ -58,8 +55,6 @@ func (s Settings) Validate() error {
 	switch {
 	case s.Program == "":
 		return errors.New("no program is configured for buckets")
-	case s.Owner.UID <= 0 || s.Owner.GID <= 0:
-		return fmt.Errorf("files of buckets cannot belong to %d:%d: choose another owner than root", s.Owner.UID, s.Owner.GID)
 	case s.CacheSize < 0 || s.CacheSize > 0 && s.CacheSize < mebibyte:
 		return errors.New("the cache of buckets is smaller than 1 MiB")
 	case s.Memory < 0:

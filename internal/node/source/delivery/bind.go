@@ -20,8 +20,6 @@ type Bind struct {
 	Table mnt.Table
 	// Claim is the mount point of the shared claim on this node, or "" if there is none.
 	Claim string
-	// Owner is the owner of the directories that Mount creates.
-	Owner beneath.Owner
 	// Timeout is how long resolving a source on the claim may take.
 	Timeout time.Duration
 	// Budget limits the threads that are blocked on the claim.
@@ -44,8 +42,8 @@ func SourceKeys(table []mnt.Mount, path string) []deadline.Key {
 	return []deadline.Key{{Name: "source:" + path, Limit: 1}, mountcheck.FilesystemKey(fsys.Dev)}
 }
 
-// Mount implements Mounter. It replaces a dead mount only if the source is now on a different,
-// responsive filesystem, which means that the claim has been remounted.
+// Mount implements Mounter. It replaces a dead mount only if its deleted source has been restored, or if
+// the source is now on a different, responsive filesystem, which means that the claim has been remounted.
 func (b *Bind) Mount(ctx context.Context, g Grant) (Mount, error) {
 	var mounts []mnt.Mount
 	if cached := b.claimMounts.Load(); cached != nil {
@@ -80,13 +78,13 @@ func (b *Bind) clone(g Grant) (Mount, error) {
 func (b *Bind) openSource(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
 	open := claim.Open
 	if g.CreatesSource() && g.Dead == nil {
-		open = func(rel string) (*beneath.Dir, error) { return claim.Create(rel, b.Owner) }
+		open = func(rel string) (*beneath.Dir, error) { return claim.Create(rel, beneath.Owner(g.Owner())) }
 	}
 	source, err := open(g.Source())
 	if err != nil {
 		return nil, err
 	}
-	if g.Dead != nil {
+	if g.Dead != nil && !g.SourceDeleted {
 		var info mnt.DirInfo
 		if info, err = b.Table.Stat(source); err == nil && info.Dev == g.Dead.Dev {
 			err = ErrSameStorage

@@ -6,6 +6,7 @@
 //	filesystem   Filesystem   an NFS export
 //	materialize  Materialize  a git checkout on the node's disk
 //	process      Process      a FUSE filesystem: buckets and bridges, each with a Runner
+//	memory       Memory       the keys of a Secret in a tmpfs
 //
 // A Mounter returns a detached mount. Attaching, replacing and unmounting it is the caller's job,
 // and is the same for all of them. A new kind that uses an existing delivery needs only an entry
@@ -28,6 +29,9 @@ type Grant struct {
 	// Dead is the dead mount that the new one is to replace, or nil. If a new mount would use the
 	// same storage, Mount returns ErrSameStorage.
 	Dead *mnt.Record
+	// SourceDeleted is true if Dead failed because its directory was deleted. A directory that has been
+	// restored is another one, although it is on the same storage.
+	SourceDeleted bool
 }
 
 // Flags returns the mount flags that the grant requires.

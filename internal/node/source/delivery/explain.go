@@ -52,7 +52,7 @@ func Explain(err error) (grant.Code, string) {
 	case errors.Is(err, deadline.ErrHung):
 		return grant.CodeMountFailed, "the storage does not respond: the agent keeps retrying"
 	case errors.Is(err, mountcheck.ErrDeleted):
-		return grant.CodeMountFailed, mountcheck.ErrDeleted.Error() + ": revoke it, and grant it again"
+		return grant.CodeMountFailed, mountcheck.ErrDeleted.Error() + ": the agent mounts it again when it is restored; for a new, empty one, revoke it and grant it again"
 	case errors.Is(err, fs.ErrNotExist):
 		return grant.CodeMountFailed, "the source does not exist: create it, or grant another one"
 	}

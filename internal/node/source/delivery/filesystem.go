@@ -59,10 +59,10 @@ func (e export) key(prefix string) deadline.Key {
 	return deadline.Key{Name: prefix + e.host, Limit: threadsPerServer, Shared: true}
 }
 
-// Mount implements Mounter. It never replaces a dead mount: the kernel's client resumes when the
-// server is back.
+// Mount implements Mounter. It replaces a dead mount only if its directory was deleted: otherwise the
+// kernel's client resumes when the server is back.
 func (f *Filesystem) Mount(ctx context.Context, g Grant) (Mount, error) {
-	if g.Dead != nil {
+	if g.Dead != nil && !g.SourceDeleted {
 		return Mount{}, ErrSameStorage
 	}
 	export, err := parseExport(g.Source())

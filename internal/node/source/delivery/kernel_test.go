@@ -82,7 +82,7 @@ func newBench(t *testing.T) *bench {
 	budget := &deadline.Budget{}
 	const bound = 5 * time.Second
 	b.bind = &delivery.Bind{
-		Table: b.table, Claim: b.claim, Owner: beneath.Owner{UID: userID, GID: groupID}, Timeout: bound,
+		Table: b.table, Claim: b.claim, Timeout: bound,
 		Budget: budget,
 	}
 	return b
@@ -96,7 +96,7 @@ func folder(t testing.TB, source string) plan.Mount { return planned(t, "", sour
 func planned(t testing.TB, kind grant.Kind, source string) plan.Mount {
 	t.Helper()
 	set := grant.Set{Mounts: []grant.Mount{{Kind: kind, Source: source, Target: "target", Mode: grant.ReadWrite}}}
-	p := plan.Build(set, plan.Policy{EnabledKinds: map[grant.Kind]bool{kind: true}})
+	p := plan.Build(set, plan.Policy{Owner: grant.Owner{UID: userID, GID: groupID}, EnabledKinds: map[grant.Kind]bool{kind: true}})
 	if len(p.Mounts) != 1 {
 		t.Fatalf("no plan: %+v", p)
 	}

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
@@ -22,12 +21,11 @@ type Config struct {
 	// StorageTimeout is how long the claim or an NFS server may take to respond.
 	StorageTimeout time.Duration
 
-	// ClaimPath is the mount point of the shared claim, or "" if there is none. ClaimOwner is the
-	// owner of new directories on it.
-	ClaimPath  string
-	ClaimOwner beneath.Owner
+	// ClaimPath is the mount point of the shared claim, or "" if there is none.
+	ClaimPath string
 
-	NFS NFS
+	NFS     NFS
+	Secrets SecretReader
 
 	// Checkouts opens the store of git checkouts. It is called only after the agent has locked its
 	// root directory. CloneTimeout is that store's timeout for one checkout.
@@ -46,9 +44,10 @@ type Mounters map[grant.Delivery]Mounter
 // from an earlier configuration must still be probed and released.
 func NewMounters(c Config) Mounters {
 	return Mounters{
-		grant.DeliveryBind:        &Bind{Table: c.Table, Claim: c.ClaimPath, Owner: c.ClaimOwner, Timeout: c.StorageTimeout, Budget: c.Budget},
+		grant.DeliveryBind:        &Bind{Table: c.Table, Claim: c.ClaimPath, Timeout: c.StorageTimeout, Budget: c.Budget},
 		grant.DeliveryFilesystem:  &Filesystem{Table: c.Table, NFS: c.NFS, Timeout: c.StorageTimeout, Budget: c.Budget},
 		grant.DeliveryMaterialize: &Materialize{Table: c.Table, Open: c.Checkouts, Timeout: c.CloneTimeout, Log: c.Log},
+		grant.DeliveryMemory:      &Memory{Table: c.Table, Secrets: c.Secrets},
 		grant.DeliveryProcess: &Process{
 			Table: c.Table, Supervisor: c.Supervisor, Runners: c.Runners, StartTimeout: processStartTimeout, Budget: c.Budget, Log: c.Log,
 		},

@@ -15,7 +15,6 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
-	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -26,10 +25,9 @@ import (
 // time it connects, so a renewed token takes effect without a remount.
 type Runner struct {
 	Program     string
-	RelayHost   string // HOST or HOST:PORT; the only relay that a Secret may name
-	Insecure    bool   // allow ws:// without TLS
-	CA          []byte // PEM certificates to trust for the relay, in addition to the system's
-	Owner       beneath.Owner
+	RelayHost   string                // HOST or HOST:PORT; the only relay that a Secret may name
+	Insecure    bool                  // allow ws:// without TLS
+	CA          []byte                // PEM certificates to trust for the relay, in addition to the system's
 	Memory      int64                 // bytes, 0 for no limit
 	Credentials *credentials.Endpoint // if nil, the process gets its token once, at startup
 	Owners      Owners                // if nil, a bridge can be bound only to a Pod's UID or name
@@ -72,7 +70,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 		Name: "bridge", Executable: r.Program, MemoryLimit: r.Memory,
 		Args: []string{
 			filepath.Base(r.Program), "--fuse-fd=3", "--relay-url=" + relay, "--bridge-uid=" + m.Source(), "--mode=" + string(mode),
-			"--uid=" + strconv.Itoa(r.Owner.UID), "--gid=" + strconv.Itoa(r.Owner.GID), "--wait=" + connectTimeout.String(),
+			"--uid=" + strconv.Itoa(m.Owner().UID), "--gid=" + strconv.Itoa(m.Owner().GID), "--wait=" + connectTimeout.String(),
 		},
 		Cleanup: func() {},
 	}

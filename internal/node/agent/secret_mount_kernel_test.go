@@ -1,0 +1,181 @@
+package agent_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+// secretPod is a Pod that has the Secret "keys" mounted at the target "k".
+type secretPod struct {
+	*agenttest.Pod
+	secrets agenttest.Secrets
+	apiDown atomic.Bool
+	t       *testing.T
+}
+
+func (p *secretPod) Secret(ctx context.Context, namespace, name string) (secret.Object, error) {
+	if p.apiDown.Load() {
+		return secret.Object{}, errors.New("connection refused")
+	}
+	return p.secrets.Secret(ctx, namespace, name)
+}
+
+func keysMount(target string) grant.Mount {
+	return grant.Mount{Kind: grant.KindSecret, Source: "keys", Target: target, Mode: grant.ReadWrite}
+}
+
+func newSecretPod(t *testing.T) *secretPod {
+	n := agenttest.NewNode(t)
+	p := &secretPod{Pod: n.RunningPod("pod"), t: t}
+	n.Secrets, n.Policy.Credentials, n.Policy.EnabledKinds[grant.KindSecret] = &secret.Reader{Source: p}, true, true
+	n.Restart()
+	p.put("a", "1", "b", "1")
+	p.Grant(keysMount("k"))
+	p.MustReport(grant.StateReady, []string{"k"}, nil)
+	return p
+}
+
+// put replaces the Secret by pairs of keys and values.
+func (p *secretPod) put(pairs ...string) {
+	data := map[string][]byte{}
+	for i := 0; i < len(pairs); i += 2 {
+		data[pairs[i]] = []byte(pairs[i+1])
+	}
+	p.secrets.Put(p.Pod, "keys", data)
+}
+
+// hasAfterResync checks the files that an unprivileged user reads, as pairs of names and contents.
+func (p *secretPod) hasAfterResync(want ...string) {
+	p.t.Helper()
+	must(p.t, p.N.Agent.Resync(p.t.Context()))
+	user := p.Ctr.AsUser(4321, 4321)
+	names, err := user.ReadDir(in + "k")
+	must(p.t, err)
+	var got []string
+	for _, name := range names {
+		if !strings.HasPrefix(name, "..") {
+			value, err := user.ReadFile(in + "k/" + name)
+			must(p.t, err)
+			got = append(got, name, string(value))
+		}
+	}
+	if hidden := len(names) - len(got)/2; !slices.Equal(got, want) || hidden > 2 || len(want) == 0 && hidden > 0 {
+		p.t.Errorf("the mount has %q in %q, want %q", got, names, want)
+	}
+}
+
+func TestASecretIsMountedReadOnlyInMemoryAndUpdatedInPlace(t *testing.T) {
+	t.Parallel()
+	p := newSecretPod(t)
+	p.hasAfterResync("a", "1", "b", "1")
+	wants(t, "a write by root", p.Ctr.WriteFile(in+"k/new", nil, 0o644), unix.EROFS)
+	before := seenBy(t, p.Ctr)["k"][0]
+
+	p.put("a", "2", "c", "2")
+	p.hasAfterResync("a", "2", "c", "2")
+	p.N.Restart()
+	p.put(".hidden", "3")
+	p.hasAfterResync(".hidden", "3")
+	p.MustReport(grant.StateReady, []string{"k"}, nil)
+	if after := seenBy(t, p.Ctr)["k"][0]; after != before || after.FSType != "tmpfs" {
+		t.Errorf("the mount was %+v and is %+v", before, after)
+	}
+	p.Annotate(nil)
+	p.Reconcile()
+	clean(t, p.N, p.Pod)
+}
+
+func TestTheFilesOfADeletedSecretAreRemovedButSurviveAnOutage(t *testing.T) {
+	t.Parallel()
+	p := newSecretPod(t)
+	p.apiDown.Store(true)
+	p.hasAfterResync("a", "1", "b", "1")
+	p.MustReport(grant.StateReady, []string{"k"}, nil)
+
+	p.apiDown.Store(false)
+	p.secrets.Delete(p.Pod, "keys")
+	p.hasAfterResync()
+	p.MustReport(grant.StateDegraded, []string{"k"}, codes("k", "MOUNT_DEAD"))
+	p.apiDown.Store(true)
+	p.hasAfterResync()
+	p.MustReport(grant.StateDegraded, []string{"k"}, codes("k", "MOUNT_DEAD")) // not ready and empty
+
+	p.apiDown.Store(false)
+	p.put("a", "2")
+	p.hasAfterResync("a", "2")
+	p.MustReport(grant.StateReady, []string{"k"}, nil)
+}
+
+func TestAReaderNeverSeesAPartialValue(t *testing.T) {
+	t.Parallel()
+	p := newSecretPod(t)
+	const size = 64 << 10
+	p.put("a", strings.Repeat("0", size))
+	must(t, p.N.Agent.Resync(t.Context()))
+	ctx, stop := context.WithCancel(t.Context())
+	done := make(chan error)
+	go func() {
+		var err error
+		for ctx.Err() == nil && err == nil {
+			var value []byte
+			// As with kubelet, a lookup can race with the removal of the previous version.
+			if value, err = os.ReadFile(p.VolumePath() + "/k/a"); errors.Is(err, fs.ErrNotExist) {
+				err = nil
+			} else if err == nil && strings.Count(string(value), string(value[:min(1, len(value))])) != size {
+				err = fmt.Errorf("read %d bytes", len(value))
+			}
+		}
+		done <- err
+	}()
+	for i := range 30 {
+		p.put("a", strings.Repeat(fmt.Sprint(i%10), size))
+		must(t, p.N.Agent.Resync(t.Context()))
+	}
+	stop()
+	must(t, <-done)
+}
+
+func TestASecretOfAnotherPodOrWithTooManyKeysIsRefused(t *testing.T) {
+	t.Parallel()
+	p := newSecretPod(t)
+	p.secrets.Set(p.Pod, "foreign", secret.Object{Data: secret.NewData(map[string][]byte{"a": {1}})})
+	many := map[string][]byte{}
+	for i := range 257 {
+		many[fmt.Sprint(i)] = nil
+	}
+	p.secrets.Put(p.Pod, "many", many)
+	p.Grant(grant.Mount{Kind: grant.KindSecret, Source: "foreign", Target: "f"}, grant.Mount{Kind: grant.KindSecret, Source: "many", Target: "m"})
+	p.MustReport(grant.StateFailed, nil, codes("f", "SECRET_REFUSED", "m", "SECRET_REFUSED"))
+}
+
+func TestSecretsCannotExhaustTheAgentsMemory(t *testing.T) {
+	t.Parallel()
+	p := newSecretPod(t)
+	p.N.Policy.MaxPerPod = 200
+	p.N.Restart()
+	p.put("a", strings.Repeat("x", 1<<20))
+	var mounts []grant.Mount
+	for i := range 130 {
+		mounts = append(mounts, keysMount(fmt.Sprint("k", i)))
+	}
+	p.Grant(mounts...)
+	st := p.AwaitStatus(func(*grant.Status) bool { return true })
+	if len(st.Mounted) < 120 || len(st.Mounted) > 128 || !strings.Contains(fmt.Sprint(st.Messages), "would exceed 128 MiB") {
+		t.Errorf("%d are mounted: %v", len(st.Mounted), st.Messages)
+	}
+	p.Grant(keysMount("again"), keysMount("and-again"))
+	p.MustReport(grant.StateReady, []string{"again", "and-again"}, nil)
+}

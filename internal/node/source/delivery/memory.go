@@ -1,0 +1,168 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/secret"
+)
+
+// Limits of mounted Secrets. The kernel charges a tmpfs page to the process that writes it, so they keep
+// the agent within its memory limit.
+const (
+	// maxKeys limits the files of one Secret, each of which takes at least a page.
+	maxKeys = 256
+	// secretSize and secretInodes hold two versions of the largest Secret, and old versions that are
+	// still open.
+	secretSize, secretInodes = "8m", "4096"
+	// maxSecretBytes limits all Secrets of the node together.
+	maxSecretBytes = 128 << 20
+)
+
+// SecretReader reads the Secrets that a Pod owns. *secret.Reader implements it.
+type SecretReader interface {
+	Read(ctx context.Context, ref secret.Ref, keys ...string) (secret.Data, error)
+}
+
+// Memory is the mounter for Secrets. Each gets its own read-only tmpfs with one file per key.
+//
+// Probe keeps the files up to date, so a change arrives with the agent's next resync, and a new agent
+// has nothing to adopt.
+type Memory struct {
+	Defaults
+	Table   mnt.Table
+	Secrets SecretReader // nil if the agent may not read Secrets
+
+	mu   sync.Mutex       // guards used
+	used map[string]int64 // bytes by Attachment.Key
+}
+
+var _ Mounter = (*Memory)(nil)
+
+// Traits implements Mounter.
+func (*Memory) Traits() Traits { return Traits{WaitingFor: "the Secret is being read"} }
+
+// Mount implements Mounter.
+func (d *Memory) Mount(_ context.Context, g Grant) (Mount, error) {
+	key := mountKey(g.UID, g.Target())
+	fs := mnt.Filesystem{
+		Type: "tmpfs", Source: "secret",
+		Options:  []mnt.Option{{Key: "size", Value: secretSize}, {Key: "nr_inodes", Value: secretInodes}, {Key: "mode", Value: "0755"}, {Key: "noswap"}},
+		Populate: func(root *beneath.Dir) error { return d.write(key, root, g.Credential.Data) },
+	}
+	detached, err := d.Table.Mount(fs, g.Flags())
+	if rejected, ok := errors.AsType[*mnt.KernelError](err); ok && rejected.Step == "noswap" { // before Linux 6.4
+		fs.Options = fs.Options[:len(fs.Options)-1]
+		detached, err = d.Table.Mount(fs, g.Flags())
+	}
+	done := func(attached bool) {
+		if !attached {
+			d.forget(key)
+		}
+	}
+	if err != nil {
+		done(false)
+		return Mount{}, err
+	}
+	return Mount{Detached: detached, Done: done}, nil
+}
+
+// Probe implements Mounter. It reads the Secret and updates the files. If the Secret is now refused,
+// for example because it was deleted, Probe removes them and the mount is dead. While the API server is
+// unreachable, they stay.
+func (d *Memory) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error {
+	if d.Secrets == nil {
+		return nil // the next reconcile revokes the mount
+	}
+	data, readErr := d.Secrets.Read(ctx, a.Secret)
+	_, refused := errors.AsType[*secret.RefusedError](readErr)
+	return inRoot(func(root *beneath.Dir) error {
+		if readErr != nil && !refused && hasKeys(root) {
+			return nil
+		}
+		writable, err := d.Table.CloneWritable(root)
+		if err != nil {
+			return err
+		}
+		defer writable.Close()
+		dir, err := writable.Root()
+		if err != nil {
+			return err
+		}
+		defer dir.Close()
+		if readErr != nil {
+			return errors.Join(readErr, removeKeys(dir))
+		}
+		return d.write(a.Key(), dir, data)
+	})
+}
+
+// Release implements Mounter.
+func (d *Memory) Release(a Attachment, _ bool) error {
+	d.forget(a.Key())
+	return nil
+}
+
+// write makes the files in dir equal to data, within the limits.
+func (d *Memory) write(key string, dir *beneath.Dir, data secret.Data) error {
+	if n := len(data.Keys()); n > maxKeys {
+		return &secret.RefusedError{Reason: fmt.Sprintf("the Secret has %d keys, and at most %d can be mounted: split it", n, maxKeys)}
+	}
+	err := writeKeys(dir, data, func() error { return d.reserve(key, usedBytes(dir)+pageBytes(data)) })
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.setUsed(key, usedBytes(dir))
+	return err
+}
+
+// reserve records that a mount is about to use size bytes, unless the node's limit forbids it.
+func (d *Memory) reserve(key string, size int64) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	total := size - d.used[key]
+	for _, n := range d.used {
+		total += n
+	}
+	if total > maxSecretBytes {
+		return fmt.Errorf("the Secrets that are mounted on this node would exceed %d MiB", maxSecretBytes>>20)
+	}
+	d.setUsed(key, size)
+	return nil
+}
+
+// setUsed requires d.mu.
+func (d *Memory) setUsed(key string, size int64) {
+	if d.used == nil {
+		d.used = map[string]int64{}
+	}
+	d.used[key] = size
+}
+
+func (d *Memory) forget(key string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.used, key)
+}
+
+// usedBytes returns the size of all files in dir's tmpfs, including deleted ones that are still open.
+func usedBytes(dir *beneath.Dir) int64 {
+	var fs unix.Statfs_t
+	_ = unix.Fstatfs(dir.Fd(), &fs) // cannot fail on a tmpfs
+	return int64(fs.Blocks-fs.Bfree) * fs.Bsize
+}
+
+// pageBytes returns an upper limit for the memory that data takes as files.
+func pageBytes(data secret.Data) (size int64) {
+	for _, key := range data.Keys() {
+		value, _ := data.Value(key)
+		size += int64(len(value) + os.Getpagesize())
+	}
+	return size
+}

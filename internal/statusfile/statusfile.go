@@ -1,0 +1,60 @@
+// Package statusfile defines the files through which the agent reports to node-mounts-sandbox, which
+// runs in the Pod. The container's mount table cannot serve for that: gVisor lists no submounts in
+// it, and it shows no failures.
+//
+// The two binaries may be of different versions, so names and fields can only be added.
+package statusfile
+
+import (
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// File names. A target cannot start with a dot, so no mount can collide with them.
+const (
+	// Name is the status file, in the root of the Pod's tree. It exists before the tree is published.
+	Name = ".node-mounts-status"
+	// CoveredName is an empty file that the agent creates in kubelet's tmpfs, just before it publishes
+	// the tree on top of it. A container that keeps seeing this file will never see the tree.
+	CoveredName = ".node-mounts-covered"
+)
+
+// Status is the content of the status file. The tenant can read it, so it has no messages, which may
+// name sources and Secrets.
+type Status struct {
+	// Mounted are the sorted targets. A target is added after its mount, and removed before its unmount.
+	Mounted []string `json:"mounted,omitempty"`
+	// Failed is keyed like grant.Status.Failed.
+	Failed map[string]grant.Code `json:"failed,omitempty"`
+}
+
+// Encode returns the file's content, which is never empty.
+func (s Status) Encode() []byte {
+	text, _ := json.Marshal(s) // cannot fail: only strings
+	return append(text, '\n')
+}
+
+// ErrCovered means that the directory is kubelet's tmpfs, and that the agent has published the tree on
+// top of it or is about to.
+var ErrCovered = errors.New("the agent's mounts cover the volume that this container sees")
+
+// Read reads the status file of the volume at dir. Until the tree is visible there, it returns
+// ErrCovered or fs.ErrNotExist.
+func Read(dir string) (Status, error) {
+	var s Status
+	text, err := os.ReadFile(filepath.Join(dir, Name))
+	if errors.Is(err, fs.ErrNotExist) {
+		if _, err := os.Lstat(filepath.Join(dir, CoveredName)); err == nil {
+			return s, ErrCovered
+		}
+	}
+	if err == nil {
+		err = json.Unmarshal(text, &s)
+	}
+	return s, err
+}
