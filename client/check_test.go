@@ -21,11 +21,12 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-// template is a pooled Pod with everything that PodTemplate knows.
+// template is a pooled Pod with a companion, and with the blocker as its only init container.
 func template(t testing.TB) *corev1.PodTemplateSpec {
 	t.Helper()
 	created, err := client.PodTemplate(client.Runtime{
 		Image:     "jupyter",
+		SkipWait:  true,
 		Env:       []corev1.EnvVar{{Name: "A", Value: "b"}},
 		Companion: &client.Companion{Image: "companion"},
 	})

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"strings"
@@ -17,7 +18,7 @@ import (
 // Defaults for the fields of [Runtime].
 const (
 	DefaultRuntime = "runtime"
-	// DefaultUser and DefaultGroup own the home folders that the agent creates.
+	// DefaultUser and DefaultGroup are the IDs of jovyan, the user of Jupyter's images.
 	DefaultUser  = 1000
 	DefaultGroup = 100
 	// DefaultBlockerImage has a shell and an ip command that supports blackhole routes.
@@ -49,7 +50,7 @@ type Runtime struct {
 	// Container is the container's name; empty means DefaultRuntime.
 	Container string
 	// User and Group are the IDs that the container runs as; zero means DefaultUser and
-	// DefaultGroup. User code never runs as root.
+	// DefaultGroup. User code never runs as root. They own the home folders that the agent creates.
 	User, Group int64
 	// FSGroup is the Pod's fsGroup; zero means none. It does not affect granted mounts.
 	FSGroup int64
@@ -71,12 +72,23 @@ type Runtime struct {
 	// Use it if the cluster's network blocks the address, or outside a cloud.
 	AllowMetadataAccess bool
 
-	// LinkImage is the Node Mounts image. If it is set, node-mounts-link is copied from it and runs
-	// in the runtime container, where it creates a symlink in Home for each mount.
-	LinkImage string
-	// Home is the home directory in Image, which User must be able to write to; empty means
-	// /home/jovyan.
+	// NodeMountsImage is the image of the init container that runs `node-mounts-sandbox wait`, so that
+	// no container starts before the node's agent has prepared the volume; empty means
+	// DefaultNodeMountsImage.
+	NodeMountsImage string
+	// SkipWait omits that init container. A Pod that starts before its node's agent may then be unable
+	// to receive mounts: see grant.CodeVolumeNotEmpty and grant.CodeStartedEarly.
+	SkipWait bool
+	// StartAfter lists targets that must be mounted before Command starts. The Pod is ready meanwhile.
+	StartAfter []string
+	// EnvFromTargets lists further such targets, of grant.KindSecret. Their keys become environment
+	// variables of Command.
+	EnvFromTargets []string
+	// Home is the container's $HOME; empty means the image's. If it is beneath MountPath, as with
+	// "/home/jovyan" and "/home", it is a mount: Command starts there, once it is mounted.
 	Home string
+	// Links keeps a symlink in $HOME for each mount. User must be able to write there.
+	Links bool
 
 	// Volumes and Mounts are additional volumes of the runtime container.
 	Volumes []corev1.Volume
@@ -129,7 +141,7 @@ func (r Runtime) Rules() Rules {
 // r.Rules(). The template shares no memory with r. If r violates a rule, the error wraps a
 // [*TemplateError]; other errors name a missing or invalid field.
 func PodTemplate(r Runtime) (*corev1.PodTemplateSpec, error) {
-	if err := r.validate(); err != nil {
+	if err := cmp.Or(r.validate(), r.withDefaults().validateStart()); err != nil {
 		return nil, fmt.Errorf("build Pod template: %w", err)
 	}
 	r = r.withDefaults()
@@ -187,6 +199,7 @@ func (r Runtime) withDefaults() Runtime {
 	setDefault(&r.User, DefaultUser)
 	setDefault(&r.Group, DefaultGroup)
 	setDefault(&r.BlockerImage, DefaultBlockerImage)
+	setDefault(&r.NodeMountsImage, DefaultNodeMountsImage)
 	setDefault(&r.ServiceAccount, "default")
 	if r.Companion != nil {
 		c := *r.Companion
@@ -238,15 +251,19 @@ func (r Runtime) spec() corev1.PodSpec {
 		spec.Containers = append(spec.Containers, r.companion())
 		spec.Volumes = append(spec.Volumes, r.tokenVolume())
 	}
-	if r.LinkImage != "" {
-		r.addLinker(&spec)
+	if !r.SkipWait {
+		r.addSandboxCommands(&spec)
 	}
 	return spec
 }
 
 func (r Runtime) container() corev1.Container {
+	env := r.Env
+	if r.Home != "" {
+		env = append([]corev1.EnvVar{{Name: "HOME", Value: r.Home}}, env...)
+	}
 	return corev1.Container{
-		Name: r.Container, Image: r.Image, Command: r.Command, Args: r.Args, Env: r.Env, Resources: r.Resources,
+		Name: r.Container, Image: r.Image, Command: r.Command, Args: r.Args, Env: env, Resources: r.Resources,
 		SecurityContext: unprivileged(r.User, r.Group),
 		VolumeMounts:    append([]corev1.VolumeMount{r.mount()}, r.Mounts...),
 	}

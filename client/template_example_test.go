@@ -34,6 +34,7 @@ func ExamplePodTemplate() {
 	}
 	// Output:
 	// first: block-cloud-metadata
+	// first: wait-for-mounts
 	// runtime: node-mount-gateway at /mnt/datalayer
 	// companion: companion-token at /var/run/secrets/kubernetes.io/serviceaccount
 }

@@ -34,7 +34,7 @@ func full() client.Runtime {
 			Image: "helper", Command: []string{"help"}, Args: []string{"all"}, Env: []corev1.EnvVar{{Name: "C", Value: "d"}},
 			Name: "helper", User: 3000, Group: 3001, Audience: "vault", TokenLifetime: 20 * time.Minute, MountGateway: true,
 		},
-		BlockerImage: "registry.example.org/busybox:1", LinkImage: "node-mounts", Home: "/home/ada",
+		BlockerImage: "registry.example.org/busybox:1", NodeMountsImage: "node-mounts", Links: true, Home: "/home/ada",
 		Volumes: []corev1.Volume{{Name: "scratch", VolumeSource: disk()}},
 		Mounts:  []corev1.VolumeMount{{Name: "scratch", MountPath: "/scratch"}},
 		Labels:  map[string]string{"pool": "a"}, Annotations: map[string]string{"note": "b"},
@@ -47,7 +47,7 @@ func full() client.Runtime {
 func TestAnImageIsEnoughForAPooledPod(t *testing.T) {
 	created, err := client.PodTemplate(client.Runtime{Image: "jupyter"})
 	must(t, err)
-	if created.Labels[names.Label] != "true" || len(created.Spec.Volumes) != 1 || len(created.Spec.Containers) != 1 || len(created.Spec.InitContainers) != 1 {
+	if created.Labels[names.Label] != "true" || len(created.Spec.Volumes) != 1 || len(created.Spec.Containers) != 1 || len(created.Spec.InitContainers) != 2 {
 		t.Fatalf("made %+v", created)
 	}
 	v, limit := created.Spec.Volumes[0], resource.MustParse("1Mi")
@@ -90,13 +90,13 @@ func TestEveryRuntimeFieldReachesTheTemplate(t *testing.T) {
 		t.Errorf("the Pod is %+v", p)
 	}
 	k := p.Containers[0]
-	if k.Name != "notebook" || k.Command[0] != "start" || k.Args[0] != "--now" || k.Env[0].Name != "A" || *k.SecurityContext.RunAsUser != 2000 ||
+	if k.Name != "notebook" || k.Command[0] != "start" || k.Args[0] != "--now" || k.Env[0].Value != "/home/ada" || k.Env[1].Name != "A" || *k.SecurityContext.RunAsUser != 2000 ||
 		*k.SecurityContext.RunAsGroup != 2001 || k.Resources.Limits.Memory().String() != "1Gi" || k.VolumeMounts[0].MountPath != "/granted" ||
 		k.VolumeMounts[0].Name != "folders" || k.VolumeMounts[1].MountPath != "/scratch" {
 		t.Errorf("the runtime is %+v", k)
 	}
-	if p.InitContainers[0].Image != "registry.example.org/busybox:1" {
-		t.Errorf("the blocker is %+v", p.InitContainers[0])
+	if p.InitContainers[0].Image != "registry.example.org/busybox:1" || p.InitContainers[1].Image != "node-mounts" {
+		t.Errorf("the init containers are %+v", p.InitContainers)
 	}
 	c := p.Containers[1]
 	if c.Name != "helper" || c.Image != "helper" || c.Command[0] != "help" || c.Args[0] != "all" || c.Env[0].Name != "C" ||
@@ -157,9 +157,11 @@ func TestARuntimeThatBreaksARuleIsRefused(t *testing.T) {
 		"a volume of the token's name": {client.ReasonDuplicateName, func(r *client.Runtime) {
 			r.Volumes[0].Name, r.Mounts = "companion-token", nil
 		}},
-		"the blocker's name":         {client.ReasonDuplicateName, func(r *client.Runtime) { r.Container = client.DefaultBlocker }},
-		"a mount of no volume":       {client.ReasonUnknownVolume, func(r *client.Runtime) { r.Mounts[0].Name = "gone" }},
-		"the kernel's folder":        {client.ReasonMountPath, func(r *client.Runtime) { r.MountPath, r.Companion.MountGateway = "/proc/x", false }},
+		"the blocker's name":   {client.ReasonDuplicateName, func(r *client.Runtime) { r.Container = client.DefaultBlocker }},
+		"a mount of no volume": {client.ReasonUnknownVolume, func(r *client.Runtime) { r.Mounts[0].Name = "gone" }},
+		"the kernel's folder": {client.ReasonMountPath, func(r *client.Runtime) {
+			r.MountPath, r.Companion.MountGateway, r.SkipWait, r.Links = "/proc/x", false, true, false
+		}},
 		"a grant that is no JSON":    {client.ReasonGrantInvalid, func(r *client.Runtime) { r.Annotations[r.Names.Mounts] = "ada" }},
 		"an answer before the grant": {client.ReasonStatusInTemplate, func(r *client.Runtime) { r.Annotations[r.Names.Ready] = "{}" }},
 	} {
@@ -176,15 +178,20 @@ func TestARuntimeThatBreaksARuleIsRefused(t *testing.T) {
 
 func TestAnIncompleteRuntimeIsRefused(t *testing.T) {
 	for name, change := range map[string]func(*client.Runtime){
-		"no image":                      func(r *client.Runtime) { r.Image = "" },
-		"no image of the companion":     func(r *client.Runtime) { r.Companion.Image = "" },
-		"a user below zero":             func(r *client.Runtime) { r.User = -1 },
-		"a group of the companion":      func(r *client.Runtime) { r.Companion.Group = -1 },
-		"less than no time to end":      func(r *client.Runtime) { r.TerminationGracePeriod = -5 * time.Second },
-		"a relative path":               func(r *client.Runtime) { r.MountPath = "granted" },
-		"the companion's name":          func(r *client.Runtime) { r.Container = "helper" },
-		"a token that ends too soon":    func(r *client.Runtime) { r.Companion.TokenLifetime = time.Minute },
-		"a companion named as the rest": func(r *client.Runtime) { r.Container, r.Companion.Name = "", client.DefaultRuntime },
+		"no image":                         func(r *client.Runtime) { r.Image = "" },
+		"links without the init container": func(r *client.Runtime) { r.SkipWait = true },
+		"a wait without a command":         func(r *client.Runtime) { r.Command, r.StartAfter = nil, []string{"ada"} },
+		"a wait for a path":                func(r *client.Runtime) { r.StartAfter = []string{"/granted/ada"} },
+		"links in a mounted home":          func(r *client.Runtime) { r.Home = "/granted/ada" },
+		"the volume as the home":           func(r *client.Runtime) { r.Home = "/granted" },
+		"no image of the companion":        func(r *client.Runtime) { r.Companion.Image = "" },
+		"a user below zero":                func(r *client.Runtime) { r.User = -1 },
+		"a group of the companion":         func(r *client.Runtime) { r.Companion.Group = -1 },
+		"less than no time to end":         func(r *client.Runtime) { r.TerminationGracePeriod = -5 * time.Second },
+		"a relative path":                  func(r *client.Runtime) { r.MountPath = "granted" },
+		"the companion's name":             func(r *client.Runtime) { r.Container = "helper" },
+		"a token that ends too soon":       func(r *client.Runtime) { r.Companion.TokenLifetime = time.Minute },
+		"a companion named as the rest":    func(r *client.Runtime) { r.Container, r.Companion.Name = "", client.DefaultRuntime },
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := full()
@@ -234,30 +241,34 @@ func TestTheDocsShowTheGeneratedTemplate(t *testing.T) {
 func TestTheRuntimeContainerStartsTheLinker(t *testing.T) {
 	created, err := client.PodTemplate(full())
 	must(t, err)
-	want := []string{"/opt/node-mounts/node-mounts-link", "--background", "--folders=/granted", "--home=/home/ada"}
+	want := []string{"/opt/node-mounts/node-mounts-sandbox", "link", "--volume=/granted", "--background"}
 	if got := created.Spec.Containers[0].Lifecycle.PostStart.Exec.Command; !slices.Equal(got, want) {
 		t.Errorf("it starts %q, want %q", got, want)
 	}
 }
 
-func TestTheDocsShowTheLinkerConfiguration(t *testing.T) {
-	page, err := os.ReadFile("../docs/tasks/build-a-pool.md")
+func TestTheCommandStartsAfterItsMounts(t *testing.T) {
+	created, err := client.PodTemplate(client.Runtime{
+		Image: "jupyter", Command: []string{"jupyter", "lab"},
+		MountPath: "/home", Home: "/home/jovyan", StartAfter: []string{"data"}, EnvFromTargets: []string{"keys"},
+	})
 	must(t, err)
-	text, _, _ := strings.Cut(strings.Split(string(page), "```yaml\n")[2], "```")
-	shown := &corev1.PodTemplateSpec{}
-	must(t, yaml.UnmarshalStrict([]byte(text), shown))
-	created, err := client.PodTemplate(client.Runtime{Image: "jupyter", LinkImage: "ghcr.io/datalayer/node-mounts:0.1.0"})
+	wait, runtime := created.Spec.InitContainers[1], created.Spec.Containers[0]
+	if got := strings.Join(wait.Command, " "); got != "node-mounts-sandbox wait --volume=/home --copy-to=/opt/node-mounts" {
+		t.Errorf("the init container runs %s", got)
+	}
+	if got := strings.Join(runtime.Command, " "); got != "/opt/node-mounts/node-mounts-sandbox exec --volume=/home --env-from=keys jovyan data -- jupyter lab" || runtime.WorkingDir != "/" {
+		t.Errorf("the runtime container runs %s in %q", got, runtime.WorkingDir)
+	}
+}
+
+func TestTheDefaultImageIsTheCharts(t *testing.T) {
+	chart, err := os.ReadFile("../charts/node-mounts/Chart.yaml")
 	must(t, err)
-	is, want := shown.Spec, created.Spec
-	for _, c := range [][2]any{
-		{is.InitContainers[0], want.InitContainers[1]},
-		{is.Containers[0].Lifecycle, want.Containers[0].Lifecycle},
-		{is.Containers[0].VolumeMounts[0], want.Containers[0].VolumeMounts[1]},
-		{is.Volumes[0], want.Volumes[1]},
-	} {
-		if !equality.Semantic.DeepEqual(c[0], c[1]) {
-			t.Errorf("it shows\n%+v\nand not\n%+v", c[0], c[1])
-		}
+	var shipped struct{ AppVersion string }
+	must(t, yaml.Unmarshal(chart, &shipped))
+	if !strings.HasSuffix(client.DefaultNodeMountsImage, ":"+shipped.AppVersion) {
+		t.Errorf("the image is %s, but the chart's version is %s", client.DefaultNodeMountsImage, shipped.AppVersion)
 	}
 }
 
@@ -278,7 +289,8 @@ func some(random *rand.Rand) client.Runtime {
 		func() { r.Companion = all.Companion },
 		func() { r.BlockerImage = all.BlockerImage },
 		func() { r.AllowMetadataAccess = true },
-		func() { r.LinkImage, r.Home = all.LinkImage, all.Home },
+		func() { r.Links, r.Home = true, all.Home },
+		func() { r.Command, r.StartAfter, r.EnvFromTargets = all.Command, []string{"a"}, []string{"b"} },
 		func() { r.Volumes, r.Mounts = all.Volumes, all.Mounts },
 		func() { r.Labels, r.Annotations = all.Labels, all.Annotations },
 		func() { r.ServiceAccount = all.ServiceAccount },

@@ -123,7 +123,7 @@ func examples() []example {
 		{"shared", "internal/linux/mnt/a.go", true, imports("internal/node/agent")},
 		{"shared", "internal/k8s/podinfo/a.go", true, imports("internal/controller/podmounts")},
 		{"shared", "internal/bridge/relay/a.go", true, imports("internal/cli")},
-		{"shared", "internal/sandbox/link/a.go", true, imports("internal/node/agent")},
+		{"shared", "internal/sandbox/a.go", true, imports("internal/node/agent")},
 		{"shared", "client/a.go", true, imports("internal/node/kube")},
 		{"shared", "client/a_test.go", false, imports("internal/node/kube")},
 		{"shared", "cmd/node-mounts/main.go", false, imports("internal/cli")},

@@ -331,7 +331,7 @@ func operatorsTemplates(t *testing.T, j *judge) {
 	for name, r := range map[string]client.Runtime{
 		"alone":            {Image: "sandbox"},
 		"with a companion": {Image: "sandbox", Companion: &client.Companion{Image: "companion"}},
-		"with links":       {Image: "sandbox", LinkImage: "node-mounts"},
+		"with links":       {Image: "sandbox", Links: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			template, err := client.PodTemplate(r)

@@ -74,6 +74,7 @@ func (np *nodeProbe) shell(ctx context.Context, script string, args ...string) (
 func runPod(ctx context.Context, np *nodeProbe) (string, error) {
 	template, err := client.PodTemplate(client.Runtime{
 		Image: np.Image, Command: []string{"sh", "-c", idleScript}, Names: np.Names, Volume: np.Volume, MountPath: np.MountPath,
+		SkipWait:            true, // the node's agent is running, and the probe's own steps explain a failure better
 		AllowMetadataAccess: true, TerminationGracePeriod: 5 * time.Second,
 		Tolerations: []corev1.Toleration{{Operator: corev1.TolerationOpExists}},
 		Labels:      map[string]string{agentclient.NameLabel: agentclient.Name, agentclient.ComponentLabel: "probe"},

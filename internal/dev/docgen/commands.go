@@ -91,6 +91,9 @@ func programPage(title, source string, cmd *cobra.Command) string {
 	fmt.Fprintf(&b, generated, source)
 	b.WriteString(strings.TrimSpace(cmd.Long) + "\n")
 	flagTable(&b, cmd.NonInheritedFlags())
+	for _, sub := range visibleCommands(cmd) {
+		section(&b, sub)
+	}
 	return b.String()
 }
 

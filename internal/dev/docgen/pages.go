@@ -14,7 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
 	"github.com/datalayer/node-mounts/internal/node/agentcmd"
 	"github.com/datalayer/node-mounts/internal/node/supervisorcmd"
-	"github.com/datalayer/node-mounts/internal/sandbox/link"
+	"github.com/datalayer/node-mounts/internal/sandbox"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
@@ -33,7 +33,7 @@ func pages() []page {
 		{"relay-flags.md", programPage("Flags of the relay", "internal/bridge/relaycmd/command.go", relaycmd.Command())},
 		{"controller-flags.md", programPage("Flags of the controller", "internal/controller/controllercmd/command.go", controllercmd.Command())},
 		{"bridge-flags.md", programPage("Flags of node-mounts-bridge", "internal/bridge/bridgecmd/command.go", bridgecmd.Command())},
-		{"link-flags.md", programPage("Flags of node-mounts-link", "internal/sandbox/link/command.go", link.Command())},
+		{"sandbox-flags.md", programPage("node-mounts-sandbox", "internal/sandbox", sandbox.Command())},
 		{"metrics.md", metricsPage(telemetry.Metrics(), telemetry.RelayMetrics())},
 		{"cli.md", cliPage(cli.Command(), cli.ExitStatuses())},
 		{"checks.md", checksPage(nodechecks.Checks(), nodechecks.ProbeSteps())},

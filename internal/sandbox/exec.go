@@ -1,0 +1,127 @@
+package sandbox
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/datalayer/node-mounts/internal/cmdline"
+)
+
+func newExec(o *options) *cobra.Command {
+	var timeout time.Duration
+	var envFrom []string
+	var chdir string
+	cmd := &cobra.Command{
+		Use:   "exec [TARGET...] -- COMMAND [ARG...]",
+		Short: "Wait for the targets, then run a command",
+		Long: `Wait like wait, then replace this process with a command. Use it as a container's command
+in a warm pool, whose Pods must be ready before their mounts are granted.
+
+If $HOME is in one of the targets, the command starts there. Set the container's
+workingDir to /, because a runtime cannot start in a directory that is not mounted yet.`,
+		Example: `  node-mounts-sandbox exec --volume=/home --env-from=keys jovyan -- jupyter lab`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			dash := cmd.ArgsLenAtDash()
+			if dash < 0 || dash == len(args) {
+				return cmdline.FlagError(cmd, errors.New("a command is required after --"))
+			}
+			w := waiter{volume: o.volume, targets: slices.Concat(args[:dash], envFrom), timeout: timeout, log: cmd.ErrOrStderr()}
+			if err := w.wait(cmd.Context()); err != nil {
+				return err
+			}
+			for _, target := range envFrom {
+				if err := loadEnv(filepath.Join(o.volume, target)); err != nil {
+					return fmt.Errorf("--env-from %s: %w", target, err)
+				}
+			}
+			if chdir == "" && w.waitsFor(os.Getenv("HOME")) {
+				chdir = os.Getenv("HOME")
+			}
+			return execIn(chdir, args[dash:])
+		},
+	}
+	f := cmd.Flags()
+	f.DurationVar(&timeout, "timeout", 0, "fail after this long; 0 waits forever")
+	f.StringArrayVar(&envFrom, "env-from", nil, "also wait for this `target` of the kind secret, and set its keys as environment variables; repeatable")
+	f.StringVar(&chdir, "chdir", "", "the command's working `directory`")
+	return cmd
+}
+
+// waitsFor reports whether dir is in one of the targets.
+func (w waiter) waitsFor(dir string) bool {
+	return slices.ContainsFunc(w.targets, func(target string) bool {
+		return strings.HasPrefix(dir+"/", filepath.Join(w.volume, target)+"/")
+	})
+}
+
+// loadEnv sets an environment variable for each key of the Secret that is mounted at dir.
+func loadEnv(dir string) error {
+	keys, err := readSecret(dir)
+	if err != nil {
+		return err
+	}
+	for key, value := range keys {
+		if strings.Contains(value, "\x00") {
+			return cmdline.WithHint(fmt.Errorf("the value of %s is binary", key), "put keys that are meant as files into another Secret")
+		}
+		if err := os.Setenv(key, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// readSecret reads one version of a mounted Secret. The agent updates it by pointing the symlink ..data
+// to a new directory, and then deletes the old one.
+func readSecret(dir string) (map[string]string, error) {
+	link := filepath.Join(dir, "..data")
+	for {
+		version, err := os.Readlink(link)
+		if err != nil {
+			return nil, cmdline.WithHint(errors.New("no Secret is mounted there"), "grant the target with the kind secret")
+		}
+		keys, err := readFiles(filepath.Join(dir, version))
+		if current, _ := os.Readlink(link); current == version {
+			return keys, err
+		}
+	}
+}
+
+// readFiles returns the contents of a directory's files by name.
+func readFiles(dir string) (map[string]string, error) {
+	entries, err := os.ReadDir(dir)
+	files := map[string]string{}
+	for _, entry := range entries {
+		content, readErr := os.ReadFile(filepath.Join(dir, entry.Name()))
+		files[entry.Name()], err = string(content), errors.Join(err, readErr)
+	}
+	return files, err
+}
+
+// execIn replaces this process with argv, in dir unless that is "".
+func execIn(dir string, argv []string) error {
+	if dir != "" {
+		if err := os.Chdir(dir); err != nil {
+			return err
+		}
+		os.Unsetenv("PWD") // it is outdated; shells set it again
+	}
+	program, err := exec.LookPath(argv[0])
+	if err != nil {
+		return err
+	}
+	err = syscall.Exec(program, argv, os.Environ())
+	if errors.Is(err, syscall.E2BIG) {
+		err = cmdline.WithHint(err, "an environment variable holds at most 128 KiB: put larger keys into another Secret")
+	}
+	return fmt.Errorf("exec %s: %w", program, err)
+}

@@ -1,0 +1,171 @@
+package sandbox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/statusfile"
+)
+
+const (
+	// waitInterval is the longest time between two reads of the status file. Under gVisor it adds half
+	// of this to a claim, and every warm Pod pays for each read.
+	waitInterval = 50 * time.Millisecond
+	// coveredTimeout is how long after statusfile.CoveredName the tree may take to appear.
+	coveredTimeout = 2 * time.Second
+)
+
+func newWait(o *options) *cobra.Command {
+	var timeout time.Duration
+	var copyTo string
+	cmd := &cobra.Command{
+		Use:   "wait [TARGET...]",
+		Short: "Wait until the agent has prepared the volume and mounted the targets",
+		Long: `Wait until the node's agent has prepared the Pod's volume, and has mounted the targets.
+
+Run it as an init container, before any other container that mounts the volume. Those
+then never write to the bare emptyDir, also on a new node or after a reboot.
+
+It fails with the agent's code if a target cannot be mounted. Under gVisor, a container
+that has started before the agent must be restarted: wait fails once the agent is there,
+so the Pod's restartPolicy must not be Never.`,
+		Example: `  node-mounts-sandbox wait
+  node-mounts-sandbox wait jovyan datasets/penguins`,
+		RunE: func(cmd *cobra.Command, targets []string) error {
+			if copyTo != "" {
+				if err := copySelf(copyTo); err != nil {
+					return cmdline.WithHint(fmt.Errorf("copy this binary: %w", err), "set --copy-to to the mountPath of a writable emptyDir")
+				}
+			}
+			return waiter{volume: o.volume, targets: targets, timeout: timeout, log: cmd.ErrOrStderr()}.wait(cmd.Context())
+		},
+	}
+	cmd.Flags().DurationVar(&timeout, "timeout", 2*time.Minute, "fail after this long; 0 waits forever")
+	cmd.Flags().StringVar(&copyTo, "copy-to", "", "first copy this binary into a directory, for exec or link in another container")
+	return cmd
+}
+
+// copySelf copies the running binary into dir. It replaces the file by a rename, because an init
+// container may run again while the previous copy is being executed.
+func copySelf(dir string) error {
+	binary, err := os.ReadFile("/proc/self/exe")
+	if err != nil {
+		return err
+	}
+	temp := filepath.Join(dir, "."+binaryName)
+	if err := errors.Join(os.WriteFile(temp, binary, 0o755), os.Chmod(temp, 0o755)); err != nil { // regardless of the umask
+		return err
+	}
+	return os.Rename(temp, filepath.Join(dir, binaryName))
+}
+
+// waiter waits for the tree and for targets in it.
+type waiter struct {
+	volume  string
+	targets []string
+	timeout time.Duration // 0 means none
+	log     io.Writer
+}
+
+// wait returns nil once all targets are mounted. It logs what is missing whenever that changes.
+func (w waiter) wait(ctx context.Context) error {
+	if err := w.validate(); err != nil {
+		return err
+	}
+	started, logged := time.Now(), ""
+	uncovered := started // when the volume was last seen without the marker
+	for status, err := range watchStatus(ctx, w.volume, waitInterval) {
+		missing, hint := "the agent has not prepared "+w.volume, noTreeHint
+		switch covered := errors.Is(err, statusfile.ErrCovered); {
+		case covered && time.Since(uncovered) > coveredTimeout:
+			return cmdline.WithHint(fmt.Errorf("%s: this container started before the agent, and does not see its mounts", grant.CodeStartedEarly),
+				"kubelet restarts the container, unless the Pod's restartPolicy is Never")
+		case covered:
+		case errors.Is(err, fs.ErrNotExist):
+			uncovered = time.Now()
+		case err != nil:
+			return fmt.Errorf("read the agent's status: %w", err)
+		default:
+			if missing, err = w.findMissing(status); missing == "" {
+				return err
+			}
+			hint = notGrantedHint
+		}
+		if w.timeout > 0 && time.Since(started) >= w.timeout {
+			return cmdline.Timeout(fmt.Errorf("timed out after %s: %s", w.timeout, missing), hint)
+		}
+		if missing != logged {
+			fmt.Fprintln(w.log, "waiting:", missing)
+			logged = missing
+		}
+	}
+	return errors.New("interrupted while waiting for mounts")
+}
+
+const (
+	noTreeHint = "see the Pod's events; check that the Pod has the gateway label, and with `node-mounts verify` " +
+		"that its node has a ready agent that serves its namespace"
+	notGrantedHint = "see the Pod's events for a mount that is slow or refused; otherwise grant the target, or check `kubectl get podmounts -o wide`"
+)
+
+func (w waiter) validate() error {
+	if w.timeout < 0 {
+		return cmdline.Usage(errors.New("--timeout is negative"), "use 0 to wait forever")
+	}
+	for _, target := range w.targets {
+		if m, err := grant.Clean(grant.Mount{Source: "any", Target: target}); err != nil || m.Target != target {
+			return cmdline.Usage(fmt.Errorf("%s: %q is not a target", grant.CodeInvalidTarget, target),
+				"write the target as in the grant, relative to the volume: jovyan, not /home/jovyan")
+		}
+	}
+	return nil
+}
+
+// findMissing describes the targets that are not mounted yet. It returns "" if there are none, and ""
+// with an error if one has failed.
+func (w waiter) findMissing(status statusfile.Status) (string, error) {
+	var missing []string
+	for _, target := range w.targets {
+		code, mounted := status.Failed[target], slices.Contains(status.Mounted, target)
+		if code == "" && !mounted {
+			code = status.Failed[grant.WholeSet]
+		}
+		// CodeHeld is about an earlier mount at this target.
+		if code != "" && code != grant.CodeHeld && !code.Transient() {
+			return "", mountError(target, code)
+		}
+		if !mounted {
+			missing = append(missing, target)
+		}
+	}
+	switch {
+	case len(missing) == 0:
+		return "", nil
+	case len(status.Mounted) == 0:
+		return "not mounted: " + strings.Join(missing, ", "), nil
+	}
+	return fmt.Sprintf("not mounted: %s (mounted: %s)", strings.Join(missing, ", "), strings.Join(status.Mounted, ", ")), nil
+}
+
+// mountError explains a code. The agent's own message is not in the status file.
+func mountError(target string, code grant.Code) error {
+	err := fmt.Errorf("%s: %s", target, code)
+	for _, info := range grant.Codes() {
+		if info.Code == code {
+			err = fmt.Errorf("%w: %s", err, info.Meaning)
+		}
+	}
+	return cmdline.WithHint(err, "the Pod's events have the cause, and `node-mounts explain "+string(code)+"` the remedy")
+}

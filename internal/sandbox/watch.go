@@ -1,0 +1,35 @@
+package sandbox
+
+import (
+	"context"
+	"iter"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/statusfile"
+)
+
+// watchStatus yields the result of statusfile.Read at once, and then at least every maxInterval, until
+// ctx is done.
+//
+// It polls, because gVisor does not forward the node's inotify events, and because all Pods of a user
+// ID share the node's 128 inotify instances. With runc, the kernel signals POLLPRI on the mount table
+// (proc_pid_mounts(5)) just before the agent updates the file, and the interval then starts again at
+// one millisecond.
+func watchStatus(ctx context.Context, volume string, maxInterval time.Duration) iter.Seq2[statusfile.Status, error] {
+	return func(yield func(statusfile.Status, error) bool) {
+		// os.Open would register the file with Go's poller, which would consume the events. After an
+		// error, fd is -1, which poll(2) ignores.
+		fd, err := unix.Open("/proc/self/mountinfo", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		if err == nil {
+			defer unix.Close(fd)
+		}
+		for interval := time.Millisecond; ctx.Err() == nil && yield(statusfile.Read(volume)); {
+			events, _ := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLPRI}}, int(interval.Milliseconds())) // EINTR only shortens the wait
+			if interval = min(2*interval, maxInterval); events > 0 {
+				interval = time.Millisecond
+			}
+		}
+	}
+}
