@@ -121,6 +121,8 @@ RUNTIMES  := $(CACHE)/runtimes-$(shell { cat tools/runtimes; $(GO) env GOVERSION
 NFS_DEBS  := $(CACHE)/debs-nfs
 # JupyterHub's KubeSpawner in a Python virtual environment.
 KUBESPAWNER := $(CACHE)/kubespawner-$(shell sha256sum test/e2e/testdata/kubespawner.txt | cut -c1-12)
+# The image of a Jupyter server.
+JUPYTER   := $(CACHE)/jupyter-$(shell cat test/e2e/testdata/jupyter.txt tools/jupyter-image | sha256sum | cut -c1-12).tar
 # Kernels of other releases, for virtual machines.
 KERNELS   := $(CACHE)/kernels
 
@@ -130,7 +132,7 @@ downloads: test-debs e2e-downloads
 	@for m in . $(MODULES); do $(GO) -C $$m mod download || exit; done
 	@tools/agent-image $(ARCH) $(CACHE)
 
-e2e-downloads: $(KUBESPAWNER)/installed
+e2e-downloads: $(KUBESPAWNER)/installed $(JUPYTER)
 	@tools/debs $(NODE_DEBS) runc containernetworking-plugins
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs -r $(NFS_DEBS) nfs-kernel-server
@@ -144,7 +146,7 @@ e2e: e2e-downloads e2e-build ## run the tests on real nodes (root; E2E="-run GVi
 	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_DEBS=$(NODE_DEBS) NODE_MOUNTS_RUNTIMES=$(RUNTIMES) NODE_MOUNTS_IMAGES=$(CURDIR)/bin/test-images \
 		NODE_MOUNTS_AGENT_ARCHIVE=$(CURDIR)/bin/image-$(ARCH).tar NODE_MOUNTS_AGENT_IMAGE=$(IMAGE):$(TAG) \
 		NODE_MOUNTS_COMMANDS=$(CURDIR)/bin/linux-$(ARCH) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) NODE_MOUNTS_PROMETHEUS=$(PROMETHEUS) \
-		NODE_MOUNTS_KUBESPAWNER=$(KUBESPAWNER) \
+		NODE_MOUNTS_KUBESPAWNER=$(KUBESPAWNER) NODE_MOUNTS_JUPYTER=$(JUPYTER) \
 		tools/e2e $(TOOLS)/gotestsum $(E2E)
 
 $(KUBESPAWNER)/installed:
@@ -152,6 +154,10 @@ $(KUBESPAWNER)/installed:
 	@python3 -m venv --clear $(KUBESPAWNER)
 	@$(KUBESPAWNER)/bin/pip install -q -r test/e2e/testdata/kubespawner.txt
 	@touch $@
+
+$(JUPYTER):
+	@echo "building a Jupyter image (once; cached in $@)"
+	@tools/jupyter-image $@
 
 $(RUNTIMES):
 	@echo "building containerd and gVisor (once, about 5 minutes on two cores; cached in $@)"
@@ -225,7 +231,7 @@ soak: kubernetes ## run the long and full-size tests, `make race` and `make cros
 	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m ./test/buckets ./internal/bridge/...
 	NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -count=1 -timeout 60m -run 'ManyPods|System' ./internal/controller/controllercmd ./test/system
 	NODE_MOUNTS_SOAK=1 $(GO) -C runners/s3 test -count=1 -parallel 4 -timeout 2h .
-	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad'" E2E_JOBS=1
+	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad|JupyterHub'" E2E_JOBS=1
 	$(MAKE) race cross
 
 .PHONY: clean

@@ -182,7 +182,7 @@ func pooled(t testing.TB, name string, change func(*client.Runtime)) *corev1.Pod
 	t.Helper()
 	r := client.Runtime{
 		Image: sandboxImage, Command: []string{"tenant", "wait"},
-		AllowMetadataAccess: true, ServiceAccount: "datalayer-runtimes-sa", TerminationGracePeriod: 2 * time.Second,
+		SkipWait: true, AllowMetadataAccess: true, ServiceAccount: "datalayer-runtimes-sa", TerminationGracePeriod: 2 * time.Second,
 	}
 	if change != nil {
 		change(&r)

@@ -36,6 +36,7 @@ func TestMountsInGVisorPods(t *testing.T) {
 		"are added to and removed from a running Pod": warmInGVisor,
 		"are never writable when they are read-only":  weakerInGVisor,
 		"are restored when the container restarts":    restartInGVisor,
+		"are linked into the home directory":          func(t *testing.T, w *world) { showsLinks(t, w, gvisor) },
 		"reach Pods that start under load":            startsInGVisor,
 		"work where the platform keeps the volume":    hintsForGVisor,
 		"are refused where gVisor would lose files":   overlaidInGVisor,
@@ -174,4 +175,5 @@ func overlaidInGVisor(t *testing.T, w *world) {
 	if got.State != grant.StateFailed || !strings.Contains(got.Messages["kay"], "overlay2") {
 		t.Errorf("the answer is %+v", got)
 	}
+	w.awaitTermination(t, w.create(t, pooled(t, "overlaid-waits", func(r *client.Runtime) { inGVisor(r); withWait(r) })), "overlay2")
 }

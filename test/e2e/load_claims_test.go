@@ -6,13 +6,17 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/watch"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/client-go/dynamic"
 
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -48,7 +52,10 @@ func (w *world) unmake(t *testing.T, kind, name string) {
 // pool has a warm pool of sandboxes that wait for a home.
 func (w *world) pool(t *testing.T, size int) {
 	t.Helper()
-	p := pooled(t, "", func(r *client.Runtime) { r.Command = watching(inPod + "/home") })
+	p := pooled(t, "", func(r *client.Runtime) {
+		withWait(r)
+		r.StartAfter, r.Command = []string{"home"}, watching(inPod+"/home")
+	})
 	name := fmt.Sprint("homes-", size)
 	w.make(t, "SandboxTemplate", name, fields{"podTemplate": fields{"metadata": fields{"labels": p.Labels}, "spec": p.Spec}})
 	w.make(t, "SandboxWarmPool", name, fields{"replicas": size, "sandboxTemplateRef": fields{"name": name}, "updateStrategy": fields{"type": "Recreate"}})
@@ -91,7 +98,7 @@ func soonerThanNew(t *testing.T, w *world, r *report) {
 	}
 	const size = 2
 	w.pool(t, size)
-	var cold, given, warm []time.Duration
+	var cold, claimed, started, status, ready, lag []time.Duration
 	for turn := range turns {
 		name := fmt.Sprintf("new-%d", turn)
 		dir, p := w.folder(t, name), pooled(t, name, func(r *client.Runtime) { r.Command = watching(inPod + "/home") })
@@ -105,57 +112,82 @@ func soonerThanNew(t *testing.T, w *world, r *report) {
 
 		name = fmt.Sprintf("warm-%d", turn)
 		dir = w.folder(t, name)
-		gets := w.nextClaimed(t)
+		claimReady := w.firstSeen(t, "SandboxClaim", isReady)
+		statusWritten := w.firstSeen(t, "Pod", func(p *unstructured.Unstructured) bool {
+			annotations, names := p.GetAnnotations(), grant.NamesFor("")
+			return strings.Contains(annotations[names.Mounts], `/`+name+`"`) && annotations[names.Ready] != ""
+		})
+		mountsReady := w.firstSeen(t, "PodMounts", isReady)
 		begin = time.Now()
 		w.claimHome(t, size, name)
-		warm = append(warm, seen(t, dir, begin))
-		given = append(given, (<-gets).Sub(begin))
+		started, claimed = append(started, seen(t, dir, begin)), append(claimed, claimReady().Sub(begin))
+		status, ready = append(status, statusWritten().Sub(begin)), append(ready, mountsReady().Sub(begin))
+		lag = append(lag, ready[turn]-status[turn])
 		w.unmake(t, "SandboxClaim", name)
 		w.unmake(t, "PodMounts", name)
 	}
 	w.unmake(t, "SandboxWarmPool", fmt.Sprint("homes-", size))
-	t.Logf("cold %v, given %v, warm %v", cold, given, warm)
+	t.Logf("cold %v, claim ready %v, started %v, status %v, PodMounts ready %v", cold, claimed, started, status, ready)
 	r.say(`
 ### A claim of agent-sandbox with a home folder
 
-From the request that creates the object until a program in the sandbox reads the file. *New*: a Sandbox with the folder as its
-volume. *Warm*: a SandboxClaim and its PodMounts. *Given*: until agent-sandbox has given the claim its Pod, which is a part of
-*warm*. Milliseconds, of %d turns each.
-`, turns)
-	r.table("", "new sandbox", "given", "warm sandbox", "new / warm")
-	for _, which := range []struct {
-		name string
-		of   float64
-	}{{"half of them within (p50)", 0.5}, {"99 of 100 within (p99)", 0.99}} {
-		a, b := quantile(cold, which.of), quantile(warm, which.of)
-		r.row(which.name, a.Milliseconds(), quantile(given, which.of).Milliseconds(), b.Milliseconds(), fmt.Sprintf("%.1f times", float64(a)/float64(b)))
+From the request that creates a SandboxClaim, followed by its PodMounts. The warm Pod's application waits in
+%[1]snode-mounts-sandbox exec%[1]s. Meanwhile the pool creates its next Pod, on the same cores. Milliseconds, of %[2]d turns.
+`, "`", turns)
+	r.table("Until", "p50", "p99")
+	for _, row := range []struct {
+		name  string
+		times []time.Duration
+	}{
+		{"the claim alone is Ready", claimed},
+		{"the application's first instruction, in its home folder", started},
+		{"the agent's status", status},
+		{"the PodMounts is Ready", ready},
+		{"of that, after the agent's status (target: 50)", lag},
+		{"*for comparison:* a cold Sandbox with the folder as its volume reads it", cold},
+	} {
+		r.row(row.name, quantile(row.times, 0.5).Milliseconds(), quantile(row.times, 0.99).Milliseconds())
 	}
-	r.say(`
-The target, 20 times, is out of reach: *given* alone takes more than a twentieth of *new*. At the same moment the pool creates its
-next Pod, on the same cores.
-`)
 }
 
-// nextClaimed tells when agent-sandbox has given the next claim its Pod: this label is its last step.
-func (w *world) nextClaimed(t *testing.T) <-chan time.Time {
+// isReady reports whether an object has the condition Ready.
+func isReady(o *unstructured.Unstructured) bool {
+	conditions, _, _ := unstructured.NestedSlice(o.Object, "status", "conditions")
+	return slices.ContainsFunc(conditions, func(c any) bool { return c.(fields)["type"] == "Ready" && c.(fields)["status"] == "True" })
+}
+
+// firstSeen starts to watch a kind. The result waits for the first change that matches, and returns when
+// it arrived.
+func (w *world) firstSeen(t *testing.T, kind string, matches func(*unstructured.Unstructured) bool) func() time.Time {
 	t.Helper()
-	of := metav1.ListOptions{LabelSelector: "agents.x-k8s.io/claim-uid"}
-	have, err := w.api.CoreV1().Pods(runtimes).List(t.Context(), of)
+	resource := schema.GroupVersionResource{Version: "v1", Resource: "pods"}
+	if group, version, found := strings.Cut(resources[kind][0], "/"); found {
+		resource = schema.GroupVersionResource{Group: group, Version: version, Resource: resources[kind][1]}
+	}
+	objects, ctx := dynamic.NewForConfigOrDie(w.Config()).Resource(resource).Namespace(runtimes), within(t, time.Minute)
+	existing, err := objects.List(ctx, metav1.ListOptions{})
 	must(t, err)
-	of.ResourceVersion = have.ResourceVersion
-	pods, err := w.api.CoreV1().Pods(runtimes).Watch(t.Context(), of)
+	changes, err := objects.Watch(ctx, metav1.ListOptions{ResourceVersion: existing.GetResourceVersion()})
 	must(t, err)
 	at := make(chan time.Time, 1)
 	go func() {
-		defer pods.Stop()
-		for e := range pods.ResultChan() {
-			if e.Type == watch.Added {
+		defer close(at)
+		defer changes.Stop()
+		for e := range changes.ResultChan() {
+			if o, ok := e.Object.(*unstructured.Unstructured); ok && matches(o) {
 				at <- time.Now()
 				return
 			}
 		}
 	}()
-	return at
+	return func() time.Time {
+		t.Helper()
+		arrived, ok := <-at
+		if !ok {
+			t.Fatalf("no %s has matched", kind)
+		}
+		return arrived
+	}
 }
 
 func quantile(all []time.Duration, of float64) time.Duration {

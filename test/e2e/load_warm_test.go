@@ -45,7 +45,7 @@ func coldAndWarm(t *testing.T, w *world, r *report) {
 ### A new Pod and a warm one
 
 Until the same program, in the same image, can read a file in the same folder. *New*: a Pod is created with the folder as a
-volume; the image is on the node, and nothing has to be attached. *Warm*: the Pod runs, and is granted the folder. Nothing
+volume; the image is on the node, and nothing has to be attached. *Warm*: the Pod runs, waits in `+"`node-mounts-sandbox exec`"+`, and is granted the folder. Nothing
 else runs on the node. Milliseconds, the median of %d turns (minimum to maximum); the times are the kernel's, to its tick.
 `, warmTurns)
 	r.table("What", "new Pod", "warm Pod", "new / warm")
@@ -140,7 +140,8 @@ func (w *world) warm(t *testing.T, name, class string) (read, answered time.Dura
 	t.Helper()
 	dir := w.folder(t, name)
 	p := w.run(t, pooled(t, name, func(r *client.Runtime) {
-		r.RuntimeClass, r.Command = class, watching("/mnt/datalayer/"+name)
+		withWait(r)
+		r.RuntimeClass, r.StartAfter, r.Command = class, []string{name}, watching("/mnt/datalayer/"+name)
 	}))
 	begin := time.Now()
 	w.mustGrant(t, p, home(name))

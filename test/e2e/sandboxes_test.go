@@ -2,9 +2,12 @@ package e2e_test
 
 import (
 	"context"
+	"crypto/rand"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -13,6 +16,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -44,68 +49,171 @@ func (w *world) agentSandbox(t *testing.T) {
 // guardClaims is what that page says where people may create Pods.
 const guardClaims = `controller.labels.agents\.x-k8s\.io/claim-uid={system:serviceaccount:agent-sandbox-system:agent-sandbox-controller}`
 
+const agentSandboxPage = "docs/tasks/agent-sandbox.md"
+
+// guideUser follows the agent-sandbox page under its own name and with its own runtime class.
+type guideUser struct {
+	w           *world
+	name, class string
+}
+
+// kubectl runs kubectl in the runtimes' namespace, and fails the test on an error.
+func (u guideUser) kubectl(t *testing.T, input string, args ...string) string {
+	t.Helper()
+	out, err := u.w.kubectl(t, input, append([]string{"-n", runtimes}, args...)...)
+	if err != nil {
+		t.Fatalf("kubectl %q: %v: %s", args, err, out)
+	}
+	return out
+}
+
+// block returns the page's code block that contains text, adapted to the user.
+func (u guideUser) block(t *testing.T, text string) string {
+	t.Helper()
+	page, err := os.ReadFile(filepath.Join("../..", agentSandboxPage))
+	must(t, err)
+	for _, match := range regexp.MustCompile("(?s)```(?:yaml|sh)\n(.*?)```").FindAllStringSubmatch(string(page), -1) {
+		if block := match[1]; strings.Contains(block, text) {
+			podSpec := "    spec:\n      terminationGracePeriodSeconds: 1\n" // sleep ignores SIGTERM
+			if u.class != "" {
+				podSpec += "      runtimeClassName: " + u.class + "\n"
+			}
+			block = strings.Replace(block, "    spec:\n", podSpec, 1)
+			return regexp.MustCompile(`\bada\b`).ReplaceAllString(strings.ReplaceAll(block, "name: assistant", "name: "+u.name+"-assistant"), u.name)
+		}
+	}
+	t.Fatalf("%s has no block with %q", agentSandboxPage, text)
+	return ""
+}
+
+// claim creates a pool and the user's Secret, and claims a warm sandbox. It returns the Pod.
+func (u guideUser) claim(t *testing.T, key string) *corev1.Pod {
+	t.Helper()
+	u.kubectl(t, u.block(t, "SandboxWarmPool"), "apply", "-f", "-")
+	u.kubectl(t, "", "wait", "--for=jsonpath={.status.readyReplicas}=2", "--timeout=120s", "sandboxwarmpool/"+u.name+"-assistants")
+	r := reader{dir: t.TempDir(), kubeconfig: u.w.Kubeconfig()}
+	if out, err := r.run(t, "API_KEY="+key+"\n"+u.block(t, "create secret"), ""); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	u.kubectl(t, u.block(t, "kind: SandboxClaim"), "apply", "-f", "-")
+	u.kubectl(t, "", "wait", "--for=condition=Ready", "--timeout=60s", "podmounts/"+u.name)
+	return u.awaitApplication(t, key)
+}
+
+// awaitApplication waits until the application runs in the user's home folder, with the key in its environment.
+func (u guideUser) awaitApplication(t *testing.T, key string) *corev1.Pod {
+	t.Helper()
+	name := strings.TrimSpace(u.kubectl(t, "", "get", "sandboxclaim", u.name, "-o", "jsonpath={.status.sandbox.name}"))
+	u.awaitOutput(t, name, time.Minute, `cat /proc/1/cwd/name; tr '\0' '\n' </proc/1/environ | grep -E '^(API_KEY|HOME)=' | sort`,
+		u.name+"\nAPI_KEY="+key+"\nHOME=/home/agent\n")
+	p, err := u.w.api.CoreV1().Pods(runtimes).Get(t.Context(), name, metav1.GetOptions{})
+	must(t, err)
+	return p
+}
+
+// awaitOutput repeats a script in a Pod until it prints want.
+func (u guideUser) awaitOutput(t *testing.T, pod string, timeout time.Duration, script, want string) {
+	t.Helper()
+	tick := time.NewTicker(500 * time.Millisecond) // each attempt starts a process in the Pod
+	defer tick.Stop()
+	must(t, node.Until(within(t, timeout), script+" in "+pod, func(ctx context.Context) error {
+		out, stderr, _, err := u.w.Exec(ctx, runtimes, pod, "sandbox", []string{"sh", "-c", script}, nil)
+		if err != nil || out != want {
+			<-tick.C
+			return fmt.Errorf("it prints %q, %s, %w", out, stderr, err)
+		}
+		return nil
+	}))
+}
+
 // TestMountsFollowASandboxClaim follows docs/tasks/agent-sandbox.md, with the controller of that project.
 func TestMountsFollowASandboxClaim(t *testing.T) {
-	w := newWorld(t, setup{set: []string{"controller.enabled=true", guardClaims}})
+	var disk string
+	w := newWorld(t, setup{
+		node: func(o *node.Options) { disk = o.Dir },
+		set:  []string{"controller.enabled=true", "nodeMountGateway.secrets=true", "nodeMountGateway.credentials=true", guardClaims},
+	})
 	tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
+	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
+	w.offerGVisor(t)
 	w.agentSandbox(t)
-	must(t, os.MkdirAll(w.claim("home/users/ada"), 0o777))
-	must(t, os.WriteFile(w.claim("home/users/ada/name"), []byte("ada\n"), 0o644))
-	do := func(input string, args ...string) string {
-		t.Helper()
-		out, err := w.kubectl(t, input, append([]string{"-n", runtimes}, args...)...)
-		if err != nil {
-			t.Fatalf("kubectl %q: %v: %s", args, err, out)
-		}
-		return out
+	ada, grace := guideUser{w, "ada", ""}, guideUser{w, "grace", gvisor}
+	key, pods := rand.Text(), map[guideUser]*corev1.Pod{}
+	for _, u := range []guideUser{ada, grace} {
+		must(t, os.WriteFile(filepath.Join(w.folder(t, u.name), "name"), []byte(u.name+"\n"), 0o644))
+		pods[u] = u.claim(t, key+"-first")
+		u.kubectl(t, "", "patch", "secret", u.name+"-keys", "-p", `{"stringData": {"API_KEY": "`+key+`-second"}}`)
 	}
-	text, err := os.ReadFile("../../docs/tasks/agent-sandbox.md")
-	must(t, err)
-	for _, block := range strings.Split(string(text), "\n```yaml\n")[1:] {
-		block, _, _ = strings.Cut(block, "\n```")
-		do(block, "apply", "-f", "-")
-		if strings.Contains(block, "SandboxWarmPool") {
-			must(t, node.Until(within(t, 2*time.Minute), "warm Pods", func(ctx context.Context) error {
-				pods, err := w.api.CoreV1().Pods(runtimes).List(ctx, metav1.ListOptions{FieldSelector: "status.phase=Running"})
-				if err == nil && len(pods.Items) < 2 {
-					err = fmt.Errorf("%d run", len(pods.Items))
-				}
-				return err
-			}))
-		}
+	rotated := time.Now()
+	badInputEndsWait(t, ada)
+	for u, p := range pods {
+		u.awaitOutput(t, p.Name, 2*time.Minute, "cat /home/keys/API_KEY", key+"-second")
 	}
-	do("", "wait", "--for=condition=Ready", "--timeout=60s", "podmounts/ada")
-	name := strings.TrimSpace(do("", "get", "sandboxclaim", "ada", "-o", "jsonpath={.status.sandbox.name}"))
-	reads := func() *corev1.Pod {
-		t.Helper()
-		var p *corev1.Pod
-		must(t, node.Until(within(t, time.Minute), "the folder in the sandbox", func(ctx context.Context) (err error) {
-			if p, err = w.api.CoreV1().Pods(runtimes).Get(ctx, name, metav1.GetOptions{}); err != nil {
-				return err
-			}
-			out, problem, _, err := w.Exec(ctx, runtimes, name, "sandbox", []string{"cat", inPod + "/home/name"}, nil)
-			if err == nil && out != "ada\n" {
-				err = fmt.Errorf("it reads %q, %s", out, problem)
-			}
-			return err
-		}))
-		return p
-	}
-	first := reads()
+	t.Logf("both Pods had the rotated key after at most %s", time.Since(rotated).Round(time.Second))
+	keyIsOnlyInSecrets(t, ada, disk, key)
 
+	name := pods[ada].Name
 	mode := func(is string) {
-		do("", "patch", "sandboxes.agents.x-k8s.io", name, "--type=merge", "-p", `{"spec":{"operatingMode":"`+is+`"}}`)
+		ada.kubectl(t, "", "patch", "sandboxes.agents.x-k8s.io", name, "--type=merge", "-p", `{"spec":{"operatingMode":"`+is+`"}}`)
 	}
 	mode("Suspended")
-	do("", "wait", "--for=delete", "--timeout=60s", "pod/"+name)
-	w.leftNothing(t, first)
+	ada.kubectl(t, "", "wait", "--for=delete", "--timeout=60s", "pod/"+name)
+	w.leftNothing(t, pods[ada])
 	mode("Running")
-	if again := reads(); again.UID == first.UID {
+	if again := ada.awaitApplication(t, key+"-second"); again.UID == pods[ada].UID {
 		t.Error("it is the same Pod")
 	}
-	do("", "delete", "sandboxclaim", "ada")
-	do("", "wait", "--for=delete", "--timeout=60s", "pod/"+name)
+	ada.kubectl(t, "", "delete", "sandboxclaim", "ada")
+	ada.kubectl(t, "", "wait", "--for=delete", "--timeout=60s", "pod/"+name)
 	if _, err := os.Stat(w.claim("home/users/ada/name")); err != nil {
 		t.Errorf("the files are gone with the claim: %v", err)
+	}
+}
+
+// badInputEndsWait checks that `kubectl describe pod` shows why an application does not start.
+func badInputEndsWait(t *testing.T, u guideUser) {
+	u.kubectl(t, "", "create", "secret", "generic", "private", "--from-literal=KEY=value")
+	cases := []struct {
+		pod, secret string
+		shows       []string
+	}{
+		{"missing", "absent", []string{string(grant.CodeSecretRefused), "absent"}},
+		{"not-opted-in", "private", []string{string(grant.CodeSecretRefused), v1alpha1.MountableLabel}},
+		{"never-granted", "", []string{"timed out after 1s: not mounted: keys"}},
+	}
+	var pods []*corev1.Pod
+	for _, c := range cases {
+		p := pooled(t, c.pod, withWait)
+		wait := &p.Spec.InitContainers[0]
+		if wait.Command = append(wait.Command, "keys"); c.secret == "" {
+			wait.Command = append(wait.Command, "--timeout=1s")
+		} else {
+			u.w.make(t, "PodMounts", c.pod, fields{"pods": fields{"name": c.pod}, "mounts": []fields{{"kind": "secret", "source": c.secret, "target": "keys"}}})
+		}
+		pods = append(pods, u.w.create(t, p))
+	}
+	for i, c := range cases {
+		u.w.awaitTermination(t, pods[i], c.shows...)
+		u.w.remove(t, pods[i])
+	}
+}
+
+// keyIsOnlyInSecrets searches the node's disk, which has all logs, and the objects that could repeat a key.
+func keyIsOnlyInSecrets(t *testing.T, u guideUser, disk, key string) {
+	must(t, os.WriteFile(u.w.Path(agentRoot, "control"), []byte(key), 0o600)) // shows that the search works
+	// The control plane shares the disk: etcd stores the Secret itself.
+	found, _ := exec.CommandContext(within(t, 2*time.Minute), "grep", "-rlF", "--devices=skip", "--exclude-dir=etcd", key, disk).Output()
+	if files := strings.Fields(string(found)); len(files) != 1 || filepath.Base(files[0]) != "control" {
+		t.Errorf("the key is in the files %q", files)
+	}
+	objects := u.kubectl(t, "", "get", "pods,events,podmounts,sandboxclaims", "-A", "-o", "yaml")
+	if strings.Contains(objects+u.kubectl(t, "", "get", "secrets", "-o", "jsonpath={.items[*].metadata}"), key) {
+		t.Error("the key is in a Pod, an Event, a PodMounts or a Secret's metadata")
+	}
+	agent := "system:serviceaccount:" + system + ":" + u.w.agentPod(within(t, time.Minute), t).Spec.ServiceAccountName
+	for verb, want := range map[string]string{"get": "yes\n", "list": "no\n", "watch": "no\n"} {
+		if got, _ := u.w.kubectl(t, "", "auth", "can-i", verb, "secrets", "-n", runtimes, "--as", agent); got != want {
+			t.Errorf("may the agent %s Secrets? %s", verb, got)
+		}
 	}
 }

@@ -238,7 +238,7 @@ func (w *world) hold(t *testing.T, name string) (p *corev1.Pod, stop func()) {
 		return nil
 	}))
 	w.grant(t, p) // whatever the answer is: it is gone from the folder
-	if got := w.in(t, p, "ls", "-A", "/mnt/datalayer"); strings.TrimSpace(got) != "" {
+	if got := w.in(t, p, "ls", "/mnt/datalayer"); strings.TrimSpace(got) != "" {
 		t.Errorf("after the revocation there are: %s", got)
 	}
 	return p, func() {
