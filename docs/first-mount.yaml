@@ -35,6 +35,12 @@ spec:
     runAsUser: 1000
     runAsGroup: 100
     seccompProfile: {type: RuntimeDefault}
+  initContainers:
+  - name: wait-for-mounts         # holds the Pod back until its node has an agent
+    image: ghcr.io/datalayer/node-mounts:0.1.0
+    command: [node-mounts-sandbox, wait]
+    volumeMounts:
+    - {name: node-mount-gateway, mountPath: /mnt/datalayer, mountPropagation: HostToContainer}
   containers:
   - name: sandbox
     image: busybox:1.37
