@@ -67,8 +67,10 @@ type Facts struct {
 	SELinux  bool `json:"selinux"`
 	Relabels bool `json:"selinux_relabels,omitempty"`
 	// GVisorCaches reports whether a gVisor container keeps unused directories open.
-	GVisorCaches bool  `json:"gvisor_caches,omitempty"`
-	Claim        Claim `json:"claim"`
+	GVisorCaches bool `json:"gvisor_caches,omitempty"`
+	// Claim is the first claim. Its Path is "" if there is none.
+	Claim       Claim   `json:"claim"`
+	ExtraClaims []Claim `json:"extra_claims,omitempty"`
 }
 
 // Backing identifies what serves a filesystem.
@@ -83,15 +85,6 @@ const (
 	BackedByProcess Backing = "process"
 	BackingUnknown  Backing = "unknown"
 )
-
-// Claim is the shared filesystem claim on the node.
-type Claim struct {
-	Path       string  `json:"path"`
-	Mounted    bool    `json:"mounted"`              // Path is a mount point
-	Filesystem string  `json:"filesystem,omitempty"` // nfs4, ext4, fuse.juicefs, …
-	Backing    Backing `json:"backing"`
-	Responsive bool    `json:"responsive"` // a read succeeded within the timeout
-}
 
 // Pod is a Pod for which the agent has state on the node.
 type Pod struct {

@@ -32,6 +32,11 @@ const (
 	panicsTotal   = prefix + "filesystem_panics_total"
 	buildInfo     = prefix + "build_info"
 
+	claimSize       = prefix + "claim_size_bytes"
+	claimFreeBytes  = prefix + "claim_free_bytes"
+	claimInodes     = prefix + "claim_inodes"
+	claimFreeInodes = prefix + "claim_free_inodes"
+
 	bridges      = "datalayer_local_csi_bridges"
 	disconnected = "datalayer_local_csi_disconnected"
 )
@@ -47,8 +52,8 @@ const (
 // Info.
 type Info struct {
 	Name, Type, Help string
-	// Labels are the label names. Their values come from fixed tables and never contain a UID, a
-	// path or a URL.
+	// Labels are the label names. Their values come from fixed tables or the configuration, and never
+	// contain a UID, a path or a URL.
 	Labels []string
 }
 
@@ -67,6 +72,10 @@ func Metrics() []Info {
 		{grantDuration, histogram, "Time to mount one grant, by kind.", []string{"kind"}},
 		{readySeconds, histogram, "Time from when the agent first sees a new grant annotation until it reports all its mounts ready. Each annotation counts once; remounts after a failure do not count.", nil},
 		{panicsTotal, counter, "Total number of panics in the FUSE processes of buckets and bridges since the supervisor started. Each is a bug that failed a request with EIO or crashed a process; the supervisor's log has the stack. Absent while the supervisor is unreachable.", nil},
+		{claimSize, gauge, "Size of a claim's filesystem. The first claim is called default. Updated every 30 seconds, and absent while the claim does not respond.", []string{"claim"}},
+		{claimFreeBytes, gauge, "Bytes that users can still write to a claim.", []string{"claim"}},
+		{claimInodes, gauge, "Number of inodes of a claim's filesystem. Absent if the filesystem reports none.", []string{"claim"}},
+		{claimFreeInodes, gauge, "Number of free inodes of a claim's filesystem. Absent if the filesystem reports none.", []string{"claim"}},
 		{bridges, gauge, "Number of mounted bridges (users' local folders).", nil},
 		{disconnected, gauge, "Number of mounted bridges that are unreachable.", nil},
 		{buildInfo, gauge, "Always 1. The labels give the agent, Go and kernel versions.", []string{"version", "goversion", "kernel"}},
@@ -98,6 +107,7 @@ type Recorder struct {
 	leaked, held, mounts, pods              prometheus.Gauge
 	bridges, disconnected                   gaugeSum
 	panics                                  remoteCounter
+	capacity                                *capacityCollector
 	ready                                   prometheus.Observer
 	failed                                  map[grant.Code]prometheus.Counter
 	durations                               map[grant.Kind]prometheus.Observer
@@ -112,6 +122,7 @@ func NewRecorder(version, kernel string) *Recorder {
 	}
 	r := &Recorder{
 		registry:  prometheus.NewRegistry(),
+		capacity:  newCapacityCollector(help),
 		failed:    make(map[grant.Code]prometheus.Counter),
 		durations: make(map[grant.Kind]prometheus.Observer),
 	}
@@ -132,7 +143,7 @@ func NewRecorder(version, kernel string) *Recorder {
 		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: disconnected, Help: help[disconnected].Help}, r.disconnected.value))
 
 	r.panics.desc = prometheus.NewDesc(panicsTotal, help[panicsTotal].Help, nil, nil)
-	r.registry.MustRegister(&r.panics)
+	r.registry.MustRegister(&r.panics, r.capacity)
 
 	failed := prometheus.NewCounterVec(prometheus.CounterOpts{Name: failedTotal, Help: help[failedTotal].Help}, help[failedTotal].Labels)
 	for _, c := range grant.Codes() {

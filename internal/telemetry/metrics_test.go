@@ -16,6 +16,7 @@ import (
 	"github.com/prometheus/common/expfmt"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 // families gathers the metrics, by name.
@@ -54,8 +55,14 @@ func exercise(r *Recorder) {
 }
 
 func TestTheTableOfMetricsIsWhatIsServed(t *testing.T) {
-	checkTable(t, "datalayer_", Metrics(), families(t, NewRecorder("v1", "6.1.0")))
+	checkTable(t, "datalayer_", Metrics(), families(t, newRecorderWithClaim()))
 	checkTable(t, relayPrefix, RelayMetrics(), families(t, newRelay()))
+}
+
+func newRecorderWithClaim() *Recorder {
+	r := NewRecorder("v1", "6.1.0")
+	r.SetClaims([]nodeview.Claim{{Bytes: nodeview.Capacity{Total: 2, Free: 1}, Inodes: nodeview.Capacity{Total: 2, Free: 1}}})
+	return r
 }
 
 func newRelay() *Relay { return NewRelay(func() int { return 3 }) }
@@ -95,7 +102,7 @@ func checkTable(t *testing.T, prefix string, table []Info, got map[string]*dto.M
 }
 
 func TestTheExpositionPassesTheLinter(t *testing.T) {
-	r := NewRecorder("v1", "6.1.0")
+	r := newRecorderWithClaim()
 	exercise(r)
 	for _, served := range []map[string]*dto.MetricFamily{families(t, r), families(t, newRelay())} {
 		problems, err := promlint.NewWithMetricFamilies(slices.Collect(maps.Values(served))).Lint()

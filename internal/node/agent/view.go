@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/hostinfo"
 	"github.com/datalayer/node-mounts/internal/node/journal"
@@ -49,7 +48,7 @@ func (a *Agent) withProgress(mounts []nodeview.Mount) []nodeview.Mount {
 }
 
 // Describe returns the current state of the node and its Pods, except for the kernel release. It
-// reads the mount table once and probes the claim with a timeout. Callers must not call it
+// reads the mount table once and probes the claims with a timeout. Callers must not call it
 // concurrently, so that a hung claim blocks only one thread.
 func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
 	cfg, pods := a.cfg, a.Views()
@@ -64,12 +63,19 @@ func (a *Agent) Describe(ctx context.Context) (nodeview.Facts, []nodeview.Pod) {
 			pods[i].Tree = m.FSType
 		}
 	}
-	// The extra key keeps repeated calls from blocking more than one thread.
-	keys := append(delivery.SourceKeys(a.node.cachedTable(), cfg.ClaimPath), deadline.Key{Name: "describe:" + cfg.ClaimPath, Limit: 1})
 	return hostinfo.Gather(ctx, hostinfo.Node{
 		Table: cfg.Table, Mounts: table, Host: a.hostMounts(), Probe: a.fs.trees, Root: cfg.Root, Kubelet: cfg.Kubelet, SELinux: cfg.Policy.SELinux,
-		Claim: cfg.ClaimPath, Timeout: cfg.StorageTimeout, Budget: cfg.Budget, Keys: keys,
+		Claim: cfg.ClaimPath, ExtraClaims: cfg.ExtraClaims, Timeout: cfg.StorageTimeout, Budget: cfg.Budget,
 	}), pods
+}
+
+// Claims probes the claims with a timeout, and returns their state and capacity. It must be called
+// after Start.
+func (a *Agent) Claims(ctx context.Context) []nodeview.Claim {
+	cfg := a.cfg
+	return hostinfo.Claims(ctx, hostinfo.Node{
+		Table: cfg.Table, Mounts: a.node.cachedTable(), Claim: cfg.ClaimPath, ExtraClaims: cfg.ExtraClaims, Timeout: cfg.StorageTimeout, Budget: cfg.Budget,
+	})
 }
 
 // updateView updates the Pod's entry in /gateway, and the gauges. A nil status keeps the last one.

@@ -27,7 +27,8 @@ func TestDescribeReportsTheNodeAndItsMounts(t *testing.T) {
 		MountSetattr: true, KubeletPropagation: nodeview.Shared, RootPropagation: nodeview.Shared, KubeletFound: true,
 		Claim: nodeview.Claim{Path: n.Claim, Mounted: true, Filesystem: "tmpfs", Backing: nodeview.BackedByKernel, Responsive: true},
 	}
-	if facts != want {
+	want.Claim.Bytes, want.Claim.Inodes = facts.Claim.Bytes, facts.Claim.Inodes // these depend on the machine's memory
+	if !reflect.DeepEqual(facts, want) || facts.Claim.Bytes.Free == 0 {
 		t.Errorf("facts %+v\nwant  %+v", facts, want)
 	}
 	if len(pods) != 1 {

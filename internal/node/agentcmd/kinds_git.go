@@ -270,6 +270,9 @@ func (s settings) checkoutConfig(ctx context.Context, boot string, log *slog.Log
 	if s.sharedRoot != "" {
 		c.Hide = append(c.Hide, s.sharedRoot)
 	}
+	if dir := s.extraClaimsDir(); dir != "" {
+		c.Hide = append(c.Hide, dir)
+	}
 	user := s.git.user
 	if user == (beneath.Owner{}) {
 		var err error

@@ -88,12 +88,12 @@ func TestGitSeesNothingOfTheNodeAndReachesNeitherNodeNorAPIServer(t *testing.T) 
 	if err := os.WriteFile(ca, []byte("PEM"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	s := settle(t, map[string]string{"node-id": "a", "checkouts-kept": "0", "checkouts-free": "0", "git-ca-file": ca, "git-deny": "10.9.0.0/16", "clone-timeout": "60"}, nil)
+	s := settle(t, map[string]string{"node-id": "a", "extra-claims": "shard-2", "checkouts-kept": "0", "checkouts-free": "0", "git-ca-file": ca, "git-deny": "10.9.0.0/16", "clone-timeout": "60"}, nil)
 	c, err := s.checkoutConfig(t.Context(), "boot", slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, dir := range []string{"/var/run/secrets", s.kubelet, s.sharedRoot, s.root + "/pods", s.root + "/journal"} {
+	for _, dir := range []string{"/var/run/secrets", s.kubelet, s.sharedRoot, s.sharedRoot + ".d", s.root + "/pods", s.root + "/journal"} {
 		if !slices.Contains(c.Hide, dir) {
 			t.Errorf("git sees %s", dir)
 		}

@@ -39,6 +39,7 @@ type Option struct {
 type settings struct {
 	node                                 string
 	sharedRoot, root, kubelet, mountPath string
+	extraClaims                          []string
 	namespaces                           []string // empty means all
 	maxPerPod, maxPerNode                int
 	healthPort                           int
@@ -82,6 +83,11 @@ func nodeOptions() []Option {
 			Flag: "shared-root", Env: "DATALAYER_SHARED_FS_MOUNT_PATH", Default: nodeview.DefaultSharedRoot, Type: "path", AllowEmpty: true,
 			Help: "path at which the shared claim is mounted; empty disables the kinds that need the claim",
 			set:  func(s *settings, v string) error { return optional(parseAbsPath, &s.sharedRoot, v) },
+		},
+		{
+			Flag: "extra-claims", Env: "DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS", Type: "list",
+			Help: "comma-separated names of further claims; each is mounted at SHARED-ROOT.d/NAME and holds the sources that begin with NAME/",
+			set:  func(s *settings, v string) error { return optional(parseClaimNames, &s.extraClaims, v) },
 		},
 		{
 			Flag: "root", Env: "DATALAYER_NODE_MOUNT_GATEWAY_ROOT", Default: nodeview.DefaultRoot, Type: "path",
@@ -197,6 +203,8 @@ func (s settings) checkDependencies() error {
 		return usageError(errors.New("--local-bridges needs --supervisor, --credentials and --relay-host"), "a bridge is served by a process in the supervisor, which connects to the relay with a token from a Secret")
 	case s.endpoint != "" && (s.supervisor == "" || s.bridges.relayHost == ""):
 		return usageError(errors.New("--endpoint needs --supervisor and --relay-host"), "a CSI volume is served by a process in the supervisor, which connects to the relay")
+	case len(s.extraClaims) > 0 && s.sharedRoot == "":
+		return usageError(errors.New("--extra-claims needs --shared-root"), "the extra claims are mounted beside the first one: set --shared-root")
 	case s.endpoint == "" && !s.gateway:
 		return usageError(errors.New("there is nothing to serve"), "remove --gateway=false, or enable the CSI driver (--endpoint)")
 	}
@@ -237,6 +245,8 @@ func orEnv(o Option) string {
 func checkNoOverlap(s settings) error {
 	for _, c := range []struct{ inner, innerFlag, outer, outerFlag string }{
 		{s.root, "root", s.sharedRoot, "shared-root"},
+		{s.root, "root", s.extraClaimsDir(), "extra-claims"},
+		{s.kubelet, "kubelet-dir", s.extraClaimsDir(), "extra-claims"},
 		{s.root, "root", s.kubelet, "kubelet-dir"},
 		{s.sharedRoot, "shared-root", s.root, "root"},
 		{s.kubelet, "kubelet-dir", s.root, "root"},

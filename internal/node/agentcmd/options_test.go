@@ -63,7 +63,7 @@ func TestTheDefaultsAreThoseOfTheEarlierAgent(t *testing.T) {
 func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 	env := map[string]string{
 		"NODE_ID": "env-node", "DATALAYER_SHARED_FS_MOUNT_PATH": "/env/shared", "DATALAYER_NODE_MOUNT_GATEWAY_ROOT": "/env/root",
-		"DATALAYER_KUBELET_DIR": "/env/kubelet", "DATALAYER_RUNTIMES_NAMESPACE": "env-ns, b,env-ns", "DATALAYER_MAX_MOUNTS_PER_POD": "3",
+		"DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS": "c,b", "DATALAYER_KUBELET_DIR": "/env/kubelet", "DATALAYER_RUNTIMES_NAMESPACE": "env-ns, b,env-ns", "DATALAYER_MAX_MOUNTS_PER_POD": "3",
 		"DATALAYER_MAX_MOUNTS_PER_NODE": "4", "DATALAYER_LOCAL_CSI_HEALTH_PORT": "5", "DATALAYER_LOG_LEVEL": "warn", "KUBECONFIG": "/env/config",
 		"DATALAYER_NODE_MOUNT_GATEWAY_EVENTS": "false", "DATALAYER_NODE_MOUNT_GATEWAY_CREDENTIALS": "true", "DATALAYER_NODE_MOUNT_GATEWAY_NFS": "true",
 		"DATALAYER_NODE_MOUNT_GATEWAY_SECRETS":     "true",
@@ -74,7 +74,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 	maps.Copy(env, bucketVariables())
 	maps.Copy(env, bridgeVariables())
 	flags := map[string]string{
-		"node-id": "flag-node", "shared-root": "/flag/shared/", "root": "/flag/root", "kubelet-dir": "/flag/kubelet", "namespace": "flag-ns",
+		"node-id": "flag-node", "shared-root": "/flag/shared/", "extra-claims": "shard-2", "root": "/flag/root", "kubelet-dir": "/flag/kubelet", "namespace": "flag-ns",
 		"max-mounts-per-pod": "6", "max-mounts-per-node": "7", "health-port": "0", "log-level": "ERROR", "annotation-prefix": "example.org",
 		"volume-name": "gateway", "mount-path": "/mnt/x", "owner": "0:0", "kubeconfig": "/flag/config", "sandboxed-runtimes": " a, ,b",
 		"events": "1", "credentials": "0", "secrets": "0", "nfs": "1", "nfs-servers": "10.0.0.0/8, Filer.example.org., [fd00::1]", "nfs-timeout": "5s",
@@ -84,7 +84,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 	maps.Copy(flags, bucketFlags())
 	maps.Copy(flags, bridgeFlags())
 	fromEnv := settings{
-		node: "env-node", sharedRoot: "/env/shared", root: "/env/root", kubelet: "/env/kubelet", mountPath: "/mnt/datalayer", namespaces: []string{"b", "env-ns"},
+		node: "env-node", sharedRoot: "/env/shared", extraClaims: []string{"b", "c"}, root: "/env/root", kubelet: "/env/kubelet", mountPath: "/mnt/datalayer", namespaces: []string{"b", "env-ns"},
 		maxPerPod: 3, maxPerNode: 4, healthPort: 5, logLevel: "warn", prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, kubeconfig: "/env/config", sandboxed: []string{"kata"},
 		credentials: true, secrets: true, nfs: true, nfsServers: servers(t, "filer"), nfsTimeout: time.Minute, git: gitOfVariables(),
@@ -92,7 +92,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		endpoint: "unix:///csi/csi.sock",
 	}
 	fromFlags := settings{
-		node: "flag-node", sharedRoot: "/flag/shared", root: "/flag/root", kubelet: "/flag/kubelet", mountPath: "/mnt/x", namespaces: []string{"flag-ns"},
+		node: "flag-node", sharedRoot: "/flag/shared", extraClaims: []string{"shard-2"}, root: "/flag/root", kubelet: "/flag/kubelet", mountPath: "/mnt/x", namespaces: []string{"flag-ns"},
 		maxPerPod: 6, maxPerNode: 7, healthPort: 0, logLevel: "ERROR", events: true, prefix: "example.org", volume: "gateway",
 		owner: beneath.Owner{}, kubeconfig: "/flag/config", sandboxed: []string{"a", "b"},
 		nfs: true, nfsServers: servers(t, "10.0.0.0/8", "filer.example.org", "fd00::1"), nfsTimeout: 5 * time.Second, git: gitOfFlags(),
@@ -138,6 +138,7 @@ func TestInvalidValuesAreRejectedWithAHint(t *testing.T) {
 		"node-id":             {"", "Node", "a_b", "a b", ".a", "a.", "a..b", "-a", "a\n", strings.Repeat("a.", 127) + "aa", "a,b", "a=b"},
 		"shared-root":         {"relative", "/", "//", "/a/..", "a/../b", "/\x00"},
 		"root":                {"", ".", "/", "/mnt/shared-fs", "/mnt/shared-fs/x", "/var/lib/kubelet", "/var/lib/kubelet/pods", "/var/lib", "/mnt"},
+		"extra-claims":        {"default", "a/b", "..", "a,", "a=b"},
 		"kubelet-dir":         {"", "/", "/mnt/shared-fs/kubelet", "/var/lib/datalayer/node-mount-gateway/kubelet"},
 		"namespace":           {"A", "a.b", long, "a/b", " ", ",", "a,", "a,B"},
 		"max-mounts-per-pod":  {"", "0", "-1", "1001", "abc", "1.5", "1e3", "99999999999999999999"},

@@ -78,7 +78,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	recorder := telemetry.NewRecorder(version, telemetry.KernelRelease())
 	group, ctx := errgroup.WithContext(ctx)
 	cfg := agent.Config{
-		Policy: pol, Root: s.root, Kubelet: s.kubelet, ClaimPath: s.sharedRoot, BootID: boot,
+		Policy: pol, Root: s.root, Kubelet: s.kubelet, ClaimPath: s.sharedRoot, ExtraClaims: s.extraClaims, BootID: boot,
 		Table: &mnt.Kernel{}, Processes: procs.New(procDir), API: controller, Budget: &deadline.Budget{},
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
@@ -114,8 +114,8 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 		return err
 	}
 	log.Info("starting", "version", version, "node", s.node, "namespaces", s.namespaces, "kernel", telemetry.KernelRelease(),
-		"annotation", names.Mounts, "shared_root", s.sharedRoot, "root", s.root, "kubelet_dir", s.kubelet)
-	group.Go(func() error { return n.serve(ctx, group) })
+		"annotation", names.Mounts, "shared_root", s.sharedRoot, "extra_claims", s.extraClaims, "root", s.root, "kubelet_dir", s.kubelet)
+	group.Go(func() error { return n.serve(ctx, group, recorder) })
 	err = group.Wait()
 	log.Info("stopped: all mounts are left in place")
 	return err
@@ -125,7 +125,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 func (s settings) mounterConfig(bootID string, log *slog.Logger) delivery.Config {
 	return delivery.Config{
 		Log: log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: s.sharedRoot,
-		NFS: s.nfsConfig(), Checkouts: s.checkoutOpener(bootID, log), CloneTimeout: s.git.Limits.Timeout,
+		ExtraClaims: s.extraClaims, NFS: s.nfsConfig(), Checkouts: s.checkoutOpener(bootID, log), CloneTimeout: s.git.Limits.Timeout,
 	}
 }
 
@@ -190,7 +190,7 @@ func policy(s settings) (plan.Policy, error) {
 }
 
 // serve discovers existing mounts, then reconciles and resyncs until ctx is canceled.
-func (n *node) serve(ctx context.Context, group *errgroup.Group) error {
+func (n *node) serve(ctx context.Context, group *errgroup.Group, r *telemetry.Recorder) error {
 	uids, err := n.gateway.Start(ctx)
 	if err != nil {
 		return fmt.Errorf("discover existing mounts: %w", err)
@@ -199,6 +199,7 @@ func (n *node) serve(ctx context.Context, group *errgroup.Group) error {
 	for _, uid := range uids {
 		n.controller.Enqueue(uid) // reconciled after the first list, like all Pods
 	}
+	group.Go(func() error { n.exportCapacity(ctx, r); return nil })
 	group.Go(func() error { return ignoreCanceled(ctx, n.gateway.Run(ctx)) })
 	return ignoreCanceled(ctx, n.controller.Run(ctx, n.gateway))
 }

@@ -1,5 +1,5 @@
 // Package hostinfo inspects the node: whether its kernel supports the required mount calls, whether
-// mounts propagate to Pods, and the state of the shared claim. It changes nothing on the node.
+// mounts propagate to Pods, and the state of the shared claims. It changes nothing on the node.
 package hostinfo
 
 import (
@@ -11,7 +11,10 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
@@ -32,12 +35,12 @@ type Node struct {
 	// Root and Kubelet are the agent's state directory and kubelet's root directory.
 	Root, Kubelet string
 	SELinux       bool
-	// Claim is the path of the shared claim, and Timeout limits the probe of it.
-	Claim   string
-	Timeout time.Duration
-	Budget  *deadline.Budget
-	// Keys are charged for a thread that blocks on the claim.
-	Keys []deadline.Key
+	// Claim is the path of the first claim, and ExtraClaims are the names of the others. Timeout
+	// limits the probe of each.
+	Claim       string
+	ExtraClaims []string
+	Timeout     time.Duration
+	Budget      *deadline.Budget
 }
 
 // localTimeout limits calls on the node's local disk. They only block if a dead filesystem is
@@ -47,14 +50,21 @@ const localTimeout = 2 * time.Second
 // Gather returns the node's facts within n.Timeout plus localTimeout. It leaves the kernel release
 // for the caller to set.
 func Gather(ctx context.Context, n Node) nodeview.Facts {
-	return nodeview.Facts{
+	f := nodeview.Facts{
 		MountSetattr:       n.Probe != nil && n.Table.Probe(n.Probe) == nil,
 		KubeletPropagation: Propagation(n.Mounts, n.Host, n.Kubelet),
 		RootPropagation:    Propagation(n.Mounts, n.Host, n.Root),
 		KubeletFound:       n.kubeletFound(ctx),
 		SELinux:            n.SELinux,
-		Claim:              n.claim(ctx),
 	}
+	for _, c := range Claims(ctx, n) {
+		if c.Name == "" {
+			f.Claim = c
+		} else {
+			f.ExtraClaims = append(f.ExtraClaims, c)
+		}
+	}
+	return f
 }
 
 // Propagation returns the propagation type of dir according to own, the caller's mount table. A
@@ -129,35 +139,68 @@ func NoPodsDirMessage(kubelet string) string {
 	return kubelet + ` has no directory "pods", so it is not kubelet's --root-dir: set the chart's kubeletDir, or --kubelet-dir, to that directory`
 }
 
-// claim describes the filesystem at the claim's path and probes it. The description comes from the
-// mount table, so it is available even if the storage hangs.
-func (n Node) claim(ctx context.Context) nodeview.Claim {
-	c := nodeview.Claim{Path: n.Claim, Backing: nodeview.BackingUnknown}
-	if m, ok := mnt.FindMount(n.Mounts, n.Claim); ok && m.Point == filepath.Clean(n.Claim) {
-		c.Mounted, c.Filesystem, c.Backing = true, m.FSType, Backing(m)
+// Claims probes all claims in parallel, and returns them within n.Timeout, beginning with the first.
+func Claims(ctx context.Context, n Node) []nodeview.Claim {
+	if n.Claim == "" {
+		return nil
 	}
-	if n.Budget == nil || n.Claim == "" {
-		return c
+	claims := make([]nodeview.Claim, 1+len(n.ExtraClaims))
+	var probes sync.WaitGroup
+	for i, name := range append([]string{""}, n.ExtraClaims...) {
+		probes.Go(func() { claims[i] = n.claim(ctx, name) })
 	}
-	mounted, err := deadline.Do(ctx, n.Budget, n.Timeout, n.probeClaim, nil, n.Keys...)
-	if err == nil {
-		c.Responsive = mounted
-		c.Mounted = mounted // the path may be a symlink, which the table lookup misses
-	}
-	return c
+	probes.Wait()
+	return claims
 }
 
-// probeClaim reports whether the claim's path is a mount point, and reads it in a way that reaches
-// the storage. It may block indefinitely.
-func (n Node) probeClaim() (mounted bool, err error) {
-	dir, err := beneath.OpenRoot(n.Claim)
+// claim describes the filesystem at a claim's path and probes it. The description comes from the
+// mount table, so it is available even if the storage hangs.
+func (n Node) claim(ctx context.Context, name string) nodeview.Claim {
+	c := nodeview.Claim{Name: name, Path: nodeview.ClaimPath(n.Claim, name), Backing: nodeview.BackingUnknown}
+	m, ok := mnt.FindMount(n.Mounts, c.Path)
+	if ok && m.Point == filepath.Clean(c.Path) {
+		c.Mounted, c.Filesystem, c.Backing = true, m.FSType, Backing(m)
+	}
+	if n.Budget == nil {
+		return c
+	}
+	// The first key keeps repeated probes from blocking more threads.
+	keys := []deadline.Key{{Name: "probe:" + c.Path, Limit: 1}, mountcheck.FilesystemKey(m.Dev)}
+	probed, err := deadline.Do(ctx, n.Budget, n.Timeout, func() (nodeview.Claim, error) { return n.probeClaim(c) }, nil, keys...)
 	if err != nil {
-		return false, err
+		return c
+	}
+	return probed
+}
+
+// probeClaim completes c with what only the storage knows. It may block indefinitely.
+func (n Node) probeClaim(c nodeview.Claim) (nodeview.Claim, error) {
+	dir, err := beneath.OpenRoot(c.Path)
+	if err != nil {
+		return c, err
 	}
 	defer dir.Close()
 	place, err := n.Table.Stat(dir)
-	if err != nil || !place.MountRoot {
-		return false, err
+	c.Mounted = place.MountRoot // the path may be a symlink, which the table lookup misses
+	if err != nil || !c.Mounted {
+		return c, err
 	}
-	return true, mountcheck.ReadDir(dir)
+	if err := mountcheck.ReadDir(dir); err != nil {
+		return c, err
+	}
+	c.Responsive = true
+	var st unix.Statfs_t
+	if beneath.IgnoringEINTR(func() error { return unix.Fstatfs(dir.Fd(), &st) }) == nil { // FUSE need not support it
+		c.Bytes, c.Inodes = capacity(st.Blocks, st.Bavail, uint64(st.Frsize)), capacity(st.Files, st.Ffree, 1)
+	}
+	return c, nil
+}
+
+// capacity converts two counts of statfs(2). A filesystem without a limit reports a total of 0 or,
+// like CephFS for inodes, -1 as the free count.
+func capacity(total, free, unit uint64) nodeview.Capacity {
+	if free > total {
+		return nodeview.Capacity{}
+	}
+	return nodeview.Capacity{Total: total * unit, Free: free * unit}
 }

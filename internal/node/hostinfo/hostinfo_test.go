@@ -2,6 +2,7 @@ package hostinfo
 
 import (
 	"errors"
+	"math"
 	"os"
 	"path/filepath"
 	"strings"
@@ -118,7 +119,7 @@ func TestAHungClaimCostsOneThreadHoweverOftenItIsProbed(t *testing.T) {
 	budget := &deadline.Budget{}
 	n := Node{
 		Table: mnttest.New(), Claim: claim, Mounts: table(t, "1 0 8:1 / "+claim+" rw - fuse.test storage rw\n"), Kubelet: "/none",
-		Timeout: 20 * time.Millisecond, Budget: budget, Keys: []deadline.Key{{Name: "look", Limit: 1}},
+		Timeout: 20 * time.Millisecond, Budget: budget,
 	}
 	n.Table = stuck{n.Table, hanging}
 	for range 5 {
@@ -139,5 +140,11 @@ func TestAHungClaimCostsOneThreadHoweverOftenItIsProbed(t *testing.T) {
 		case <-late:
 			t.Fatal("the thread does not come back")
 		}
+	}
+}
+
+func TestAFreeCountAboveTheTotalMeansNoLimit(t *testing.T) {
+	if got := capacity(1234, math.MaxUint64, 1); got != (nodeview.Capacity{}) {
+		t.Errorf("the inodes of CephFS: %+v", got)
 	}
 }

@@ -14,19 +14,24 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
 )
 
-// Bind is the mounter for directories on the shared claim.
+// Bind is the mounter for directories on the shared claims.
 type Bind struct {
 	Defaults
 	Table mnt.Table
-	// Claim is the mount point of the shared claim on this node, or "" if there is none.
+	// Claim is the mount point of the first claim on this node, or "" if there is none.
 	Claim string
+	// ExtraClaims are the names of further claims; see nodeview.SplitSource.
+	ExtraClaims []string
 	// Timeout is how long resolving a source on the claim may take.
 	Timeout time.Duration
 	// Budget limits the threads that are blocked on the claim.
 	Budget *deadline.Budget
 
-	// claimMounts caches the mounts of the claim and beneath it, from the last CheckNode.
+	// claimMounts caches the mounts of the claims and beneath them, from the last CheckNode.
 	claimMounts atomic.Pointer[[]mnt.Mount]
+	// ambiguous caches the ExtraClaims that are also directories of the first claim, so that a mount
+	// from one claim never waits for another.
+	ambiguous atomic.Pointer[[]string]
 }
 
 var _ Mounter = (*Bind)(nil)
@@ -34,10 +39,10 @@ var _ Mounter = (*Bind)(nil)
 // Traits implements Mounter.
 func (*Bind) Traits() Traits { return Traits{WaitingFor: "the shared volume has not responded yet"} }
 
-// SourceKeys returns the budget keys for a call on a path of the claim: the path itself, so that
+// sourceKeys returns the budget keys for a call on a path of the claim: the path itself, so that
 // retries block no further threads, and its filesystem, so that one dead server does not affect
 // others. table must contain the claim's mounts.
-func SourceKeys(table []mnt.Mount, path string) []deadline.Key {
+func sourceKeys(table []mnt.Mount, path string) []deadline.Key {
 	fsys, _ := mnt.FindMount(table, path)
 	return []deadline.Key{{Name: "source:" + path, Limit: 1}, mountcheck.FilesystemKey(fsys.Dev)}
 }
@@ -49,20 +54,25 @@ func (b *Bind) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if cached := b.claimMounts.Load(); cached != nil {
 		mounts = *cached
 	}
-	mount, err := deadline.Do(ctx, b.Budget, b.Timeout, func() (Mount, error) { return b.clone(g) }, Mount.Close, SourceKeys(mounts, b.Claim+"/"+g.Source())...)
+	var mount Mount
+	claimPath, rel, err := b.locate(g.Source())
+	if err == nil {
+		clone := func() (Mount, error) { return b.clone(g, claimPath, rel) }
+		mount, err = deadline.Do(ctx, b.Budget, b.Timeout, clone, Mount.Close, sourceKeys(mounts, claimPath+"/"+rel)...)
+	}
 	if err != nil && g.Dead != nil {
 		err = errors.Join(ErrSameStorage, err)
 	}
 	return mount, err
 }
 
-func (b *Bind) clone(g Grant) (Mount, error) {
-	claim, err := b.openClaim()
+func (b *Bind) clone(g Grant, claimPath, rel string) (Mount, error) {
+	claim, err := b.openClaim(claimPath)
 	if err != nil {
 		return Mount{}, err
 	}
 	defer claim.Close()
-	source, err := b.openSource(claim, g)
+	source, err := b.openSource(claim, rel, g)
 	if err != nil {
 		return Mount{}, err
 	}
@@ -71,16 +81,16 @@ func (b *Bind) clone(g Grant) (Mount, error) {
 	if err != nil {
 		return Mount{}, err
 	}
-	return Mount{Detached: mount, Note: newDirectoryNote(claim, source.FirstCreated(), g.Source())}, nil
+	return Mount{Detached: mount, Note: newDirectoryNote(claim, source.FirstCreated(), rel, claimPath == b.Claim)}, nil
 }
 
-// openSource resolves a grant's source beneath the claim and checks that its storage responds.
-func (b *Bind) openSource(claim *beneath.Dir, g Grant) (*beneath.Dir, error) {
+// openSource resolves rel, a grant's source within its claim, and checks that its storage responds.
+func (b *Bind) openSource(claim *beneath.Dir, rel string, g Grant) (*beneath.Dir, error) {
 	open := claim.Open
 	if g.CreatesSource() && g.Dead == nil {
 		open = func(rel string) (*beneath.Dir, error) { return claim.Create(rel, beneath.Owner(g.Owner())) }
 	}
-	source, err := open(g.Source())
+	source, err := open(rel)
 	if err != nil {
 		return nil, err
 	}
@@ -117,36 +127,4 @@ func checkWritable(source *beneath.Dir) error {
 		return ErrReadOnly
 	}
 	return nil
-}
-
-// openClaim opens the claim. The result is not cached, because the claim may be mounted or
-// remounted after the agent has started.
-func (b *Bind) openClaim() (*beneath.Dir, error) {
-	claim, err := beneath.OpenRoot(b.Claim)
-	if err != nil {
-		return nil, errors.Join(ErrClaimMissing, err)
-	}
-	info, err := b.Table.Stat(claim)
-	if err == nil && !info.MountRoot {
-		err = ErrClaimMissing
-	}
-	if err != nil {
-		claim.Close()
-		return nil, err
-	}
-	return claim, nil
-}
-
-// CheckNode implements Mounter. It checks that the claim, if one is configured, is mounted.
-func (b *Bind) CheckNode(ctx context.Context, table []mnt.Mount) error {
-	if b.Claim == "" {
-		return nil
-	}
-	b.claimMounts.Store(new(mnt.Subtree(table, b.Claim)))
-	_, err := deadline.Do(ctx, b.Budget, b.Timeout, func() (struct{}, error) {
-		claim, err := b.openClaim()
-		claim.Close()
-		return struct{}{}, err
-	}, nil, deadline.Key{Name: "claim", Limit: 1})
-	return err
 }

@@ -11,12 +11,13 @@ import (
 // newDirectoryNote returns the status note for a source directory that was just created, with a
 // suggestion if the name looks like a typo: a mistyped dataset is created just like a new user's
 // home folder. created is the first directory that was missing, or "" if the source existed.
-func newDirectoryNote(claim *beneath.Dir, created, source string) string {
+func newDirectoryNote(claim *beneath.Dir, created, source string, firstClaim bool) string {
 	const note = "new, empty folder"
 	switch {
 	case created == "":
 		return ""
-	case strings.HasPrefix(source, "home/"): // these names identify people, and other users can read the status
+	case !firstClaim, strings.HasPrefix(source, "home/"):
+		// These names may identify people, and other users can read the status.
 		return note
 	}
 	if similar := similarSource(claim, created, source); similar != "" {

@@ -17,6 +17,10 @@ import (
 
 // Explain maps an error of a mounter to the code and message for the Pod's status.
 func Explain(err error) (grant.Code, string) {
+	if claim, ok := errors.AsType[*claimError](err); ok {
+		code, text := Explain(claim.err)
+		return code, "claim " + claim.name + ": " + text
+	}
 	if code, text := explainFilesystem(err); text != "" {
 		return code, text
 	}
@@ -39,6 +43,10 @@ func Explain(err error) (grant.Code, string) {
 		return grant.CodeInvalidSource, "the source is not a directory"
 	case errors.Is(err, unix.ENAMETOOLONG):
 		return grant.CodeInvalidSource, "a name in the source is too long for the filesystem"
+	case errors.Is(err, ErrWholeClaim):
+		return grant.CodeInvalidSource, ErrWholeClaim.Error() + ": name a directory on it"
+	case errors.Is(err, ErrClaimAmbiguous):
+		return grant.CodeMountFailed, ErrClaimAmbiguous.Error() + ": move that directory away, or choose another name in nodeMountGateway.extraClaims"
 	case errors.Is(err, ErrClaimMissing):
 		return grant.CodeMountFailed, ErrClaimMissing.Error() + ": check the agent's volume and --shared-root"
 	case errors.Is(err, ErrReadOnly), errors.Is(err, unix.EROFS):

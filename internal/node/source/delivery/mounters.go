@@ -20,6 +20,8 @@ type Config struct {
 	Log    *slog.Logger
 	// StorageTimeout is how long the claim or an NFS server may take to respond.
 	StorageTimeout time.Duration
+	// ExtraClaims are the names of the claims besides the one at ClaimPath.
+	ExtraClaims []string
 
 	// ClaimPath is the mount point of the shared claim, or "" if there is none.
 	ClaimPath string
@@ -44,7 +46,7 @@ type Mounters map[grant.Delivery]Mounter
 // from an earlier configuration must still be probed and released.
 func NewMounters(c Config) Mounters {
 	return Mounters{
-		grant.DeliveryBind:        &Bind{Table: c.Table, Claim: c.ClaimPath, Timeout: c.StorageTimeout, Budget: c.Budget},
+		grant.DeliveryBind:        &Bind{Table: c.Table, Claim: c.ClaimPath, ExtraClaims: c.ExtraClaims, Timeout: c.StorageTimeout, Budget: c.Budget},
 		grant.DeliveryFilesystem:  &Filesystem{Table: c.Table, NFS: c.NFS, Timeout: c.StorageTimeout, Budget: c.Budget},
 		grant.DeliveryMaterialize: &Materialize{Table: c.Table, Open: c.Checkouts, Timeout: c.CloneTimeout, Log: c.Log},
 		grant.DeliveryMemory:      &Memory{Table: c.Table, Secrets: c.Secrets},

@@ -1,0 +1,118 @@
+package delivery
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/nodeview"
+)
+
+// ErrClaimAmbiguous means that the first claim has a directory with the name of an extra claim. A
+// source could then mean either, and a user would get an empty home folder in place of theirs.
+var ErrClaimAmbiguous = errors.New("the first claim has a directory with the name of this claim")
+
+// ErrWholeClaim means that a source is only the name of an extra claim. As with the first claim, the
+// root directory cannot be granted.
+var ErrWholeClaim = errors.New("the source is a whole claim")
+
+// claimError is an error of an extra claim.
+type claimError struct {
+	name string
+	err  error
+}
+
+func (e *claimError) Error() string { return "claim " + e.name + ": " + e.err.Error() }
+func (e *claimError) Unwrap() error { return e.err }
+
+// locate returns the mount point of the claim that a source is on, and the source's path within it.
+func (b *Bind) locate(source string) (claimPath, rel string, err error) {
+	name, rel := nodeview.SplitSource(source, b.ExtraClaims)
+	switch {
+	case b.isAmbiguous(name):
+		return "", "", &claimError{name, ErrClaimAmbiguous}
+	case rel == "":
+		return "", "", ErrWholeClaim
+	}
+	return nodeview.ClaimPath(b.Claim, name), rel, nil
+}
+
+func (b *Bind) isAmbiguous(name string) bool {
+	names := b.ambiguous.Load()
+	return names != nil && slices.Contains(*names, name)
+}
+
+// openClaim opens a claim. The result is not cached, because the claim may be mounted or
+// remounted after the agent has started.
+func (b *Bind) openClaim(path string) (*beneath.Dir, error) {
+	claim, err := beneath.OpenRoot(path)
+	if err != nil {
+		return nil, errors.Join(ErrClaimMissing, err)
+	}
+	info, err := b.Table.Stat(claim)
+	if err == nil && !info.MountRoot {
+		err = ErrClaimMissing
+	}
+	if err != nil {
+		claim.Close()
+		return nil, err
+	}
+	return claim, nil
+}
+
+// CheckNode implements Mounter. It checks that every configured claim is mounted and has an
+// unambiguous name. The checks run in parallel, so they take one timeout.
+func (b *Bind) CheckNode(ctx context.Context, table []mnt.Mount) error {
+	if b.Claim == "" {
+		return nil
+	}
+	names := append([]string{""}, b.ExtraClaims...)
+	var mounts []mnt.Mount
+	for _, name := range names {
+		mounts = append(mounts, mnt.Subtree(table, nodeview.ClaimPath(b.Claim, name))...)
+	}
+	b.claimMounts.Store(&mounts)
+	errs := make([]error, len(names))
+	var checks sync.WaitGroup
+	for i, name := range names {
+		checks.Go(func() {
+			_, errs[i] = deadline.Do(ctx, b.Budget, b.Timeout, func() (struct{}, error) {
+				return struct{}{}, b.checkClaim(name)
+			}, nil, deadline.Key{Name: "claim:" + name, Limit: 1})
+		})
+	}
+	checks.Wait()
+	for i, name := range names {
+		if b.isAmbiguous(name) {
+			errs[i] = ErrClaimAmbiguous
+		}
+		if errs[i] != nil && name != "" {
+			errs[i] = &claimError{name, errs[i]}
+		}
+	}
+	return cmp.Or(errs...)
+}
+
+// checkClaim checks that a claim is mounted. On the first claim it also looks for directories with
+// the names of the others. It may block indefinitely.
+func (b *Bind) checkClaim(name string) error {
+	claim, err := b.openClaim(nodeview.ClaimPath(b.Claim, name))
+	defer claim.Close()
+	if err != nil || name != "" {
+		return err
+	}
+	var found []string
+	for _, extra := range b.ExtraClaims {
+		if dir, err := claim.Open(extra); err == nil {
+			dir.Close()
+			found = append(found, extra)
+		}
+	}
+	b.ambiguous.Store(&found)
+	return nil
+}
