@@ -50,7 +50,9 @@ nodeMountGateway:
   enabled: true
   # ReadWriteMany claim in the release's namespace that holds the directories to grant. Without one, the kinds `files`, `shared-folder` and `""` are disabled, and another kind must be enabled.
   sharedFilesystemClaim: ""
-  # Path at which the agent mounts the claim.
+  # Further ReadWriteMany claims, by name: with `{shard-2: homes-2}`, the source `shard-2/users/ada` is `users/ada` on the claim `homes-2`. A name has up to 32 lower-case letters, digits and dashes, and is not `default`. `null` removes one. Requires `sharedFilesystemClaim`.
+  extraClaims: {}
+  # Path at which the agent mounts the claim. The extra claims are at this path plus `.d/NAME`.
   sharedFilesystemMountPath: /mnt/shared-fs
   # The agent's state directory on the node, for trees and the journal.
   root: /var/lib/datalayer/node-mount-gateway
@@ -145,7 +147,7 @@ nodeMountGateway:
   # Name prefixes of runtime classes that run Pods in virtual machines, which the node's mounts do not reach.
   sandboxedRuntimes: [kata]
 
-# A Pod on each node that keeps the claim mounted. Use it with CSI drivers that serve a mount
+# A Pod on each node, for each claim, that keeps it mounted. Use it with CSI drivers that serve a mount
 # from a process that exits with the last Pod using the claim.
 claimHolder:
   # Run the claim holder.

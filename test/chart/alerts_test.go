@@ -14,6 +14,7 @@ import (
 
 	"sigs.k8s.io/yaml"
 
+	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
@@ -67,7 +68,9 @@ func TestPrometheusAcceptsTheAgentsMetrics(t *testing.T) {
 
 func exposition(t *testing.T) string {
 	t.Helper()
-	handler := telemetry.Handler(telemetry.Deps{Registry: telemetry.NewRecorder("v1.2.3", "6.1").Gatherer()})
+	r := telemetry.NewRecorder("v1.2.3", "6.1")
+	r.SetClaims([]nodeview.Claim{{Bytes: nodeview.Capacity{Total: 2, Free: 1}, Inodes: nodeview.Capacity{Total: 2, Free: 1}}})
+	handler := telemetry.Handler(telemetry.Deps{Registry: r.Gatherer()})
 	answer := httptest.NewRecorder()
 	handler.ServeHTTP(answer, httptest.NewRequest(http.MethodGet, "/metrics", nil))
 	return answer.Body.String()

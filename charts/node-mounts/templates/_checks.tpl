@@ -14,6 +14,7 @@ sentence that ends with the fix.
 {{- if and .Values.claimHolder.enabled (not $gateway.sharedFilesystemClaim) -}}
 {{- fail "claimHolder.enabled requires nodeMountGateway.sharedFilesystemClaim: set both or neither" -}}
 {{- end -}}
+{{- include "node-mounts.checkClaims" . -}}
 {{- include "node-mounts.checkAccess" . -}}
 {{- include "node-mounts.checkPaths" . -}}
 {{- include "node-mounts.checkMemory" . -}}
@@ -31,6 +32,23 @@ sentence that ends with the fix.
 {{- end -}}
 {{- if and .Values.monitoring.prometheusRule (not (hasPrefix "http" .Values.monitoring.runbookBaseUrl)) -}}
 {{- fail "monitoring.prometheusRule needs monitoring.runbookBaseUrl: set it to the URL of docs/runbooks" -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "node-mounts.checkClaims" -}}
+{{- $first := .Values.nodeMountGateway.sharedFilesystemClaim -}}
+{{- $seen := list $first -}}
+{{- range $name, $claim := include "node-mounts.extraClaims" . | fromJson -}}
+{{- if not $first -}}
+{{- fail "nodeMountGateway.extraClaims requires nodeMountGateway.sharedFilesystemClaim: set that to the first claim" -}}
+{{- end -}}
+{{- if eq $name "default" -}}
+{{- fail "nodeMountGateway.extraClaims has the name default, which means the first claim in metrics and reports: choose another name" -}}
+{{- end -}}
+{{- if has $claim $seen -}}
+{{- fail (printf "nodeMountGateway.extraClaims.%s repeats the claim %s, and kubelet may never start a Pod that has one claim twice: give each name its own claim" $name $claim) -}}
+{{- end -}}
+{{- $seen = append $seen $claim -}}
 {{- end -}}
 {{- end -}}
 
@@ -122,6 +140,8 @@ agent rejects them at startup too.
   (list "nodeMountGateway.root" $root "nodeMountGateway.sharedFilesystemMountPath" $shared)
   (list "nodeMountGateway.root" $root "kubeletDir" $kubelet)
   (list "nodeMountGateway.sharedFilesystemMountPath" $shared "kubeletDir" $kubelet)
+  (list "nodeMountGateway.root" $root "the directory of nodeMountGateway.extraClaims" (printf "%s.d" $shared))
+  (list "kubeletDir" $kubelet "the directory of nodeMountGateway.extraClaims" (printf "%s.d" $shared))
 -}}
 {{- /* A volume at one of these paths would hide the container's files, such as the agent's binary, or expose the node's. */ -}}
 {{- $system := list "/bin" "/boot" "/dev" "/etc" "/lib" "/lib64" "/proc" "/sbin" "/sys" "/tmp" "/usr" -}}

@@ -51,6 +51,15 @@ subjects:
 {{- end }}
 {{- end -}}
 
+{{- /* nodeMountGateway.extraClaims as JSON, without the names that were removed with null. */ -}}
+{{- define "node-mounts.extraClaims" -}}
+{{- $claims := dict -}}
+{{- range $name, $claim := .Values.nodeMountGateway.extraClaims -}}
+{{- if $claim -}}{{- $_ := set $claims $name $claim -}}{{- end -}}
+{{- end -}}
+{{- toJson $claims -}}
+{{- end -}}
+
 {{- /* The enabled kinds, comma-separated. Empty if nothing can be mounted. */ -}}
 {{- define "node-mounts.kinds" -}}
 {{- $on := list -}}

@@ -1,27 +1,35 @@
 {{- if .Values.claimHolder.enabled }}
+{{- /* One DaemonSet per claim: with OnDelete, running Pods would not get a claim that is added later. */}}
+{{- $holders := dict "claim-holder" .Values.nodeMountGateway.sharedFilesystemClaim }}
+{{- range $name, $claim := include "node-mounts.extraClaims" . | fromJson }}
+{{- $_ := set $holders (printf "claim-holder-%s" $name) $claim }}
+{{- end }}
+{{- range $component, $claim := $holders }}
+{{- with $ }}
+---
 # Some CSI drivers serve the claim from a process that runs only while a Pod on the node uses the
 # claim. Replacing the agent would stop that process and break every grant, so this Pod keeps the
 # claim in use. OnDelete: it must not roll together with the agents.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: {{ include "node-mounts.fullname" . }}-claim-holder
+  name: {{ include "node-mounts.fullname" . }}-{{ $component }}
   namespace: {{ .Release.Namespace | quote }}
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
-    app.kubernetes.io/component: claim-holder
+    app.kubernetes.io/component: {{ $component }}
 spec:
   selector:
     matchLabels:
       {{- include "node-mounts.selector" . | nindent 6 }}
-      app.kubernetes.io/component: claim-holder
+      app.kubernetes.io/component: {{ $component }}
   updateStrategy:
     type: OnDelete
   template:
     metadata:
       labels:
         {{- include "node-mounts.selector" . | nindent 8 }}
-        app.kubernetes.io/component: claim-holder
+        app.kubernetes.io/component: {{ $component }}
     spec:
       {{- include "node-mounts.placement" . | trim | nindent 6 }}
       automountServiceAccountToken: false
@@ -56,5 +64,7 @@ spec:
       volumes:
         - name: shared
           persistentVolumeClaim:
-            claimName: {{ .Values.nodeMountGateway.sharedFilesystemClaim | quote }}
+            claimName: {{ $claim | quote }}
+{{- end }}
+{{- end }}
 {{- end }}

@@ -2,6 +2,7 @@
 {{- $gateway := .Values.nodeMountGateway -}}
 {{- $kubelet := clean .Values.kubeletDir -}}
 {{- $root := clean $gateway.root -}}
+{{- $extraClaims := include "node-mounts.extraClaims" . | fromJson -}}
 {{- $fields := include "node-mounts.hasProfileField" . -}}
 apiVersion: apps/v1
 kind: DaemonSet
@@ -73,6 +74,8 @@ spec:
               value: {{ .Release.Namespace | quote }}
             - name: DATALAYER_SHARED_FS_MOUNT_PATH
               value: {{ ternary $gateway.sharedFilesystemMountPath "" (ne $gateway.sharedFilesystemClaim "") | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS
+              value: {{ keys $extraClaims | sortAlpha | join "," | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_ROOT
               value: {{ $root | quote }}
             - name: DATALAYER_KUBELET_DIR
@@ -213,6 +216,11 @@ spec:
               mountPath: {{ $gateway.sharedFilesystemMountPath }}
               mountPropagation: HostToContainer
             {{- end }}
+            {{- range $name, $_ := $extraClaims }}
+            - name: shared-{{ $name }}
+              mountPath: {{ clean $gateway.sharedFilesystemMountPath }}.d/{{ $name }}
+              mountPropagation: HostToContainer
+            {{- end }}
             {{- if not .Values.driver.gatewayOnly }}
             - name: csi
               mountPath: /csi
@@ -285,6 +293,11 @@ spec:
         - name: shared
           persistentVolumeClaim:
             claimName: {{ . | quote }}
+        {{- end }}
+        {{- range $name, $claim := $extraClaims }}
+        - name: shared-{{ $name }}
+          persistentVolumeClaim:
+            claimName: {{ $claim | quote }}
         {{- end }}
         - name: tmp
           emptyDir:

@@ -38,6 +38,20 @@ spec:
             summary: Grants are failing on {{`{{ $labels.instance }}`}} ({{`{{ $labels.code }}`}})
             description: Sandboxes are running without requested mounts. The code label gives the reason.
             runbook_url: {{ $runbooks }}/NodeMountGrantsFailing.md
+        # Every agent reports the same filesystem, so there is one alert per claim and resource.
+        - alert: NodeMountClaimFillingUp
+          expr: |-
+            min by (namespace, claim, resource) (
+              label_replace(datalayer_mount_gateway_claim_free_bytes / datalayer_mount_gateway_claim_size_bytes, "resource", "bytes", "", "")
+              or label_replace(datalayer_mount_gateway_claim_free_inodes / datalayer_mount_gateway_claim_inodes, "resource", "inodes", "", "")
+            ) < 0.1
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: The claim {{`{{ $labels.claim }} has {{ $value | humanizePercentage }} of its {{ $labels.resource }}`}} free
+            description: When it is full, writes fail for all its users, and no home folder can be created on it.
+            runbook_url: {{ $runbooks }}/NodeMountClaimFillingUp.md
         # The NotReady alerts need kube-state-metrics. Without it, only NodeMountAgentsAbsent
         # fires.
         - alert: NodeMountAgentNotReady

@@ -18,6 +18,7 @@ nodeMountGateway:
   maxMountsPerPod: 1000
   maxMountsPerNode: 20000
   events: false
+  extraClaims: {shard-2: homes-2, removed: null}
   repositories: true
   cloneTimeoutSeconds: 60
   git: {checkoutSize: 512Mi, checkoutFiles: 5000, checkoutsTotal: 20Gi, checkoutsFree: 0, checkoutsKept: "0", memory: 1Gi, user: "4321:4322", caConfigMap: roots, proxy: "http://proxy.example.org:3128", allow: ["10.0.0.7:8443"], deny: [10.0.0.0/8], ports: [3128, 22]}
