@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -147,20 +145,7 @@ func (t *targetSummary) setFetchProgress(m nodeview.Mount) {
 		return
 	}
 	t.State = targetFetching
-	t.Reason = fmt.Sprintf("%s, %s so far", cmp.Or(m.Progress.Phase, "starting"), formatBytes(m.Progress.Bytes))
-}
-
-// formatBytes formats n with a binary unit, such as "1.5 MiB".
-func formatBytes(n int64) string {
-	const ki = 1 << 10
-	unit, size := "B", float64(n)
-	for _, next := range []string{"KiB", "MiB", "GiB"} {
-		if size < ki {
-			break
-		}
-		unit, size = next, size/ki
-	}
-	return strconv.FormatFloat(math.Round(10*size)/10, 'f', -1, 64) + " " + unit
+	t.Reason = fmt.Sprintf("%s, %s so far", cmp.Or(m.Progress.Phase, "starting"), cmdline.FormatBytes(m.Progress.Bytes))
 }
 
 // nodesOf returns the sorted names of the Pods' nodes.

@@ -20,7 +20,7 @@ type nodeRow struct {
 	Pods   *int   `json:"pods,omitempty"`
 	Mounts *int   `json:"mounts,omitempty"`
 	Leaked *int   `json:"leaked,omitempty"`
-	Reason string `json:"reason,omitempty"` // why the agent is not ready or did not respond
+	Reason string `json:"reason,omitempty"` // why the agent is not ready or did not respond, or a claim's problem
 	// View is the agent's full response.
 	View *nodeview.Node `json:"view,omitempty"`
 }
@@ -74,6 +74,11 @@ func nodeRowOf(a agentclient.Response) nodeRow {
 		mounts += len(p.Mounts)
 	}
 	row.Version, row.Pods, row.Mounts, row.Leaked = a.View.Version, &pods, &mounts, &a.View.Leaked
+	for _, c := range a.View.Facts.Claims() {
+		if row.Reason == "" && c.Problem() != "" {
+			row.Reason = "the claim " + c.DisplayName() + " " + c.Problem()
+		}
+	}
 	if !a.View.Ready {
 		row.Agent, row.Reason = "not ready", a.View.Reason
 	}

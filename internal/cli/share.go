@@ -258,7 +258,7 @@ func activityLine(before, now share.Activity) string {
 	if now.RTT > 0 {
 		line += fmt.Sprintf(", %d ms away", now.RTT.Milliseconds())
 	}
-	return fmt.Sprintf("%s, read %s/s, written %s/s  %s", line, formatBytes(int64(now.Read-before.Read)), formatBytes(int64(now.Written-before.Written)), now.LastOpened)
+	return fmt.Sprintf("%s, read %s/s, written %s/s  %s", line, cmdline.FormatBytes(int64(now.Read-before.Read)), cmdline.FormatBytes(int64(now.Written-before.Written)), now.LastOpened)
 }
 
 func mountCountText(n int) string {

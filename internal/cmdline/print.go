@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
+	"strconv"
 	"strings"
 	"text/tabwriter"
 	"unicode"
@@ -72,6 +74,19 @@ func Plural(n int, one, many string) string {
 		return "1 " + one
 	}
 	return fmt.Sprintf("%d %s", n, many)
+}
+
+// FormatBytes formats n with a binary unit, such as "1.5 MiB".
+func FormatBytes[T int64 | uint64](n T) string {
+	const ki = 1 << 10
+	unit, size := "B", float64(n)
+	for _, next := range []string{"KiB", "MiB", "GiB", "TiB", "PiB", "EiB"} {
+		if size < ki {
+			break
+		}
+		unit, size = next, size/ki
+	}
+	return strconv.FormatFloat(math.Round(10*size)/10, 'f', -1, 64) + " " + unit
 }
 
 // WriteTable writes a header and rows in aligned columns. Cells are sanitized, and an empty

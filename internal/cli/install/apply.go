@@ -209,6 +209,8 @@ func rollbackRisk(current, target map[string]any) string {
 	switch {
 	case len(unsafeChanges(current, target)) > 0, len(served.without(targetServed)) > 0:
 		return "after a rollback, the agents would not find the mounts created during the wait"
+	case replacesExtraClaim(current, target):
+		return "after a rollback, home folders created during the wait would be on another claim"
 	case len(targetServed.without(served)) > 0, slices.ContainsFunc(userLabels(target), unguardedLabel):
 		return "a rollback would trust grants or user labels that no admission policy checked during the wait"
 	}

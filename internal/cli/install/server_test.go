@@ -344,6 +344,7 @@ func TestOnAServer(t *testing.T) {
 		{"uninstall refuses while Pods have mounts", testUninstallInUse},
 		{"uninstall queries the agents in addition to the annotations", testUninstallQueriesAgents},
 		{"values that locate mounts cannot change while there are mounts", testUnsafeChange},
+		{"extra claims change only if no grant uses their names, and a full claim only warns", testExtraClaims},
 		{"manual changes are detected, and overwritten with force-conflicts", testDrift},
 		{"an upgrade keeps earlier values and lists the changes", testValuesAreKept},
 		{"a release in another namespace is named", testOtherNamespace},

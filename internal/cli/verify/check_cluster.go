@@ -6,12 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	appsv1 "k8s.io/api/apps/v1"
-	corev1 "k8s.io/api/core/v1"
-
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cmdline"
-	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
 func checkDaemonSet(f Facts) []Result {
@@ -137,73 +133,4 @@ func operatorState(f Facts) (h gatewayState, reason string, err error) {
 	}
 	return gatewayUnknown, fmt.Sprintf("cannot determine whether the Operator's half is on: there is no Deployment %s%s and no Pod with the label %s",
 		f.Settings.Operator, inNamespace(f.Settings.OperatorNamespace), f.Settings.Names.Label), nil
-}
-
-func checkClaim(f Facts) []Result {
-	if len(f.DaemonSets.Value) == 0 && len(f.views()) == 0 {
-		return single(Skip, "no agent was found that mounts one")
-	}
-	cluster := checkClaimObject(f)
-	var nodes []Result
-	for _, r := range perNode(f, func(n nodeview.Node) Result { return checkClaimOnNode(n, cluster.Detail) }) {
-		if r.Status == Fail {
-			nodes = append(nodes, r)
-		}
-	}
-	if cluster.Status == OK && len(nodes) > 0 {
-		return nodes
-	}
-	return append([]Result{cluster}, nodes...)
-}
-
-// checkClaimOnNode checks the claim's mount on a node, which can be missing even if the claim is
-// bound.
-func checkClaimOnNode(n nodeview.Node, name string) Result {
-	c := n.Facts.Claim
-	switch {
-	case c.Path == "": // no claim is configured
-	case !c.Mounted:
-		return Result{Status: Fail, Detail: fmt.Sprintf("no filesystem is mounted at %s: directories would be on the node's disk (%s)", c.Path, name)}
-	case !c.Responsive:
-		return Result{Status: Fail, Detail: fmt.Sprintf("%s at %s does not respond (%s)", cmp.Or(c.Filesystem, "the filesystem"), c.Path, name)}
-	}
-	return Result{Status: OK}
-}
-
-// checkClaimObject checks the PersistentVolumeClaim object.
-func checkClaimObject(f Facts) Result {
-	if f.Claim.Err != nil {
-		return readFailure("the claim", f.Claim.Err)[0]
-	}
-	if len(f.DaemonSets.Value) == 0 {
-		return Result{Status: Skip, Detail: "the agents' DaemonSet could not be read"}
-	}
-	ds := f.DaemonSets.Value[0]
-	volume, path := f.claimVolume(ds), f.claimPath(ds)
-	pvc := f.Claim.Value
-	switch {
-	case path == "":
-		return Result{Status: OK, Detail: "none: the kinds that need a claim are disabled"}
-	case volume == nil:
-		return Result{Status: Fail, Detail: fmt.Sprintf("%s/%s mounts no volume at %s", ds.Namespace, ds.Name, path)}
-	case volume.HostPath != nil:
-		return Result{Status: OK, Detail: "no claim: the host path " + volume.HostPath.Path}
-	case volume.PersistentVolumeClaim == nil:
-		return Result{Status: OK, Detail: "no claim: the volume " + volume.Name}
-	case pvc == nil:
-		return Result{Status: Fail, Detail: fmt.Sprintf("%s does not exist in namespace %s", volume.PersistentVolumeClaim.ClaimName, ds.Namespace)}
-	case pvc.Status.Phase != corev1.ClaimBound:
-		return Result{Status: Fail, Detail: fmt.Sprintf("%s is %s, not Bound", pvc.Name, cmp.Or(string(pvc.Status.Phase), "new"))}
-	case pvc.DeletionTimestamp != nil:
-		return Result{Status: Warn, Detail: pvc.Name + " is being deleted: it will be removed once no Pod mounts it"}
-	case !slices.Contains(pvc.Spec.AccessModes, corev1.ReadWriteMany) && ds.Status.DesiredNumberScheduled > 1:
-		return Result{Status: Warn, Detail: fmt.Sprintf("%s is not ReadWriteMany and %d nodes need it", pvc.Name, ds.Status.DesiredNumberScheduled)}
-	}
-	return Result{Status: OK, Detail: pvc.Name}
-}
-
-func mountsClaim(ds appsv1.DaemonSet, name string) bool {
-	return slices.ContainsFunc(ds.Spec.Template.Spec.Volumes, func(v corev1.Volume) bool {
-		return v.PersistentVolumeClaim != nil && v.PersistentVolumeClaim.ClaimName == name
-	})
 }

@@ -106,9 +106,10 @@ func testCases() map[string]map[string]testCase {
 	return map[string]map[string]testCase{
 		"cluster": clusterCases(), "node": nodeCases(), "claim": claimCases(), "access": accessCases(),
 		"pod": podCases(), "network": networkCases(), "nodes": coverageCases(), "supervisor": supervisorCases(),
-		"controller": controllerCases(),
-		"relay":      relayCases(),
-		"writers":    writerCases(), "tenants": tenantCases(),
+		"controller":   controllerCases(),
+		"relay":        relayCases(),
+		"extra claims": extraClaimCases(), "capacity": capacityCases(),
+		"writers": writerCases(), "tenants": tenantCases(),
 	}
 }
 
@@ -259,7 +260,7 @@ func claimless(f *verify.Facts) {
 	for i := range f.Responses.Value {
 		f.Responses.Value[i].View.Facts.Claim = nodeview.Claim{}
 	}
-	f.Claim.Value = nil
+	f.Claims = nil
 }
 
 func otherClaim(f *verify.Facts) {
@@ -268,14 +269,16 @@ func otherClaim(f *verify.Facts) {
 
 func claimCases() map[string]testCase {
 	return map[string]testCase{
-		"the claim does not exist": {checkClaim, func(f *verify.Facts) { f.Claim.Value = nil }, verify.Fail, "datalayer-shared-fs does not exist"},
+		"the claim does not exist": {checkClaim, func(f *verify.Facts) { f.Claims = nil }, verify.Fail, "datalayer-shared-fs does not exist"},
 		"there is no claim":        {checkClaim, claimless, verify.OK, "none: the kinds that need a claim are disabled"},
-		"the claim is pending":     {checkClaim, func(f *verify.Facts) { f.Claim.Value.Status.Phase = corev1.ClaimPending }, verify.Fail, "is Pending"},
+		"the claim is pending":     {checkClaim, func(f *verify.Facts) { firstClaim(f).Status.Phase = corev1.ClaimPending }, verify.Fail, "is Pending"},
 		"the claim is for one node": {checkClaim, func(f *verify.Facts) {
-			f.Claim.Value.Spec.AccessModes = []corev1.PersistentVolumeAccessMode{corev1.ReadWriteOnce}
+			firstClaim(f).Spec.AccessModes = []corev1.PersistentVolumeAccessMode{corev1.ReadWriteOnce}
 		}, verify.Warn, "not ReadWriteMany"},
-		"the claim is being deleted":      {checkClaim, func(f *verify.Facts) { f.Claim.Value.DeletionTimestamp = &metav1.Time{} }, verify.Warn, "being deleted"},
-		"the claim cannot be read":        {checkClaim, func(f *verify.Facts) { f.Claim = verify.Fetched[*corev1.PersistentVolumeClaim]{Err: errForbidden} }, verify.Fail, "forbidden"},
+		"the claim is being deleted": {checkClaim, func(f *verify.Facts) { firstClaim(f).DeletionTimestamp = &metav1.Time{} }, verify.Warn, "being deleted"},
+		"the claim cannot be read": {checkClaim, func(f *verify.Facts) {
+			f.Claims["datalayer-shared-fs"] = verify.Fetched[*corev1.PersistentVolumeClaim]{Err: errForbidden}
+		}, verify.Fail, "forbidden"},
 		"nothing is at the claim's path":  {checkClaim, func(f *verify.Facts) { f.DaemonSets.Value[0].Spec.Template.Spec.Containers[0].VolumeMounts = nil }, verify.Fail, "mounts no volume at /mnt/shared-fs"},
 		"the claim is not on a node":      {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Mounted = false }), verify.Fail, "no filesystem is mounted at /mnt/shared-fs"},
 		"the claim does not answer there": {checkClaim, gatewayOn(func(n *nodeview.Node) { n.Facts.Claim.Responsive = false }), verify.Fail, "does not respond"},

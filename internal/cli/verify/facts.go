@@ -116,8 +116,8 @@ type Facts struct {
 	Nodes           Fetched[[]corev1.Node]
 	// Operators are the Deployments named Settings.Operator.
 	Operators Fetched[[]appsv1.Deployment]
-	// Claim is the claim that the agents mount, or nil if there is none.
-	Claim Fetched[*corev1.PersistentVolumeClaim]
+	// Claims are the claims that the agents mount, by their object names. One that does not exist is nil.
+	Claims map[string]Fetched[*corev1.PersistentVolumeClaim]
 	// Pods are the unfinished Pods that have the gateway's label or volume.
 	Pods Fetched[[]corev1.Pod]
 	// Handlers maps the name of each runtime class to its handler.
@@ -291,7 +291,7 @@ func flagValue(args []string, flag string) (string, bool) {
 	return "", false
 }
 
-// claimPath returns the claim's mount point in the agent, or "" if no claim is configured.
+// claimPath returns the first claim's mount point in the agent, or "" if no claim is configured.
 func (f Facts) claimPath(ds appsv1.DaemonSet) string {
 	if views := f.views(); len(views) > 0 {
 		return views[0].Facts.Claim.Path
@@ -302,9 +302,15 @@ func (f Facts) claimPath(ds appsv1.DaemonSet) string {
 	return nodeview.DefaultSharedRoot
 }
 
-// claimVolume returns the volume mounted at claimPath, or nil.
-func (f Facts) claimVolume(ds appsv1.DaemonSet) *corev1.Volume {
-	path := f.claimPath(ds)
+// claimNames returns "", for the first claim, and the names of the extra claims.
+func claimNames(ds appsv1.DaemonSet) []string {
+	extra, _ := agentSetting(ds, "DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS", "extra-claims")
+	return append([]string{""}, strings.Fields(strings.ReplaceAll(extra, ",", " "))...)
+}
+
+// claimVolume returns the volume that is mounted for the claim with this name, or nil.
+func (f Facts) claimVolume(ds appsv1.DaemonSet, name string) *corev1.Volume {
+	path := nodeview.ClaimPath(f.claimPath(ds), name)
 	for _, m := range agentContainer(ds).VolumeMounts {
 		if m.MountPath != path {
 			continue
@@ -318,9 +324,9 @@ func (f Facts) claimVolume(ds appsv1.DaemonSet) *corev1.Volume {
 	return nil
 }
 
-// claimName returns the name of claimVolume's PersistentVolumeClaim, or "".
-func (f Facts) claimName(ds appsv1.DaemonSet) string {
-	if v := f.claimVolume(ds); v != nil && v.PersistentVolumeClaim != nil {
+// claimObjectName returns the name of claimVolume's PersistentVolumeClaim, or "".
+func (f Facts) claimObjectName(ds appsv1.DaemonSet, name string) string {
+	if v := f.claimVolume(ds, name); v != nil && v.PersistentVolumeClaim != nil {
 		return v.PersistentVolumeClaim.ClaimName
 	}
 	return ""

@@ -74,7 +74,7 @@ func Gather(ctx context.Context, c Cluster) Facts {
 	f.NetworkPolicies = fetched(c.networkPolicies(ctx, f.agentNamespaces()))
 	f.APIAddresses = fetched(c.apiAddresses(ctx))
 	f.OtherDaemonSets = fetched(c.otherDaemonSets(ctx, f))
-	f.Claim = fetched(c.claim(ctx, f))
+	f.Claims = c.claims(ctx, f)
 	f.Controllers = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.ControllerSelector))
 	f.Relays = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.RelaySelector))
 	f.AdmissionPolicies = fetched(c.admissionPolicies(ctx))
@@ -234,19 +234,23 @@ func (c Cluster) apiAddresses(ctx context.Context) ([]Address, error) {
 	return all, nil
 }
 
-func (c Cluster) claim(ctx context.Context, f Facts) (*corev1.PersistentVolumeClaim, error) {
-	for _, ds := range f.DaemonSets.Value {
-		name := f.claimName(ds)
-		if name == "" {
+// claims reads the claims of the first DaemonSet, which is the one that perClaim checks.
+func (c Cluster) claims(ctx context.Context, f Facts) map[string]Fetched[*corev1.PersistentVolumeClaim] {
+	if len(f.DaemonSets.Value) == 0 {
+		return nil
+	}
+	ds, all := f.DaemonSets.Value[0], map[string]Fetched[*corev1.PersistentVolumeClaim]{}
+	for _, name := range claimNames(ds) {
+		object := f.claimObjectName(ds, name)
+		if object == "" {
 			continue
 		}
-		pvc, err := c.API.CoreV1().PersistentVolumeClaims(ds.Namespace).Get(ctx, name, metav1.GetOptions{})
-		if notfound.IsConfirmed(err, "persistentvolumeclaims", name) {
-			return nil, nil
+		pvc, err := c.API.CoreV1().PersistentVolumeClaims(ds.Namespace).Get(ctx, object, metav1.GetOptions{})
+		if !notfound.IsConfirmed(err, "persistentvolumeclaims", object) {
+			all[object] = fetched(pvc, err)
 		}
-		return pvc, err
 	}
-	return nil, nil
+	return all
 }
 
 // deployments lists the Deployments that match selector.

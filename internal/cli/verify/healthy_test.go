@@ -44,11 +44,11 @@ func healthy() verify.Facts {
 		Operators:    verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.OperatorDeployment()}},
 		Pods:         verify.Fetched[[]corev1.Pod]{Value: []corev1.Pod{verifytest.Sandbox()}},
 		APIAddresses: verify.Fetched[[]verify.Address]{Value: addresses()},
-		Claim: verify.Fetched[*corev1.PersistentVolumeClaim]{Value: &corev1.PersistentVolumeClaim{
+		Claims: map[string]verify.Fetched[*corev1.PersistentVolumeClaim]{"datalayer-shared-fs": {Value: &corev1.PersistentVolumeClaim{
 			ObjectMeta: metav1.ObjectMeta{Namespace: agentNamespace, Name: "datalayer-shared-fs"},
 			Spec:       corev1.PersistentVolumeClaimSpec{AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany}},
 			Status:     corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimBound},
-		}},
+		}}},
 		Controllers: verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
 		Relays:      verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
 		CRD: verify.Fetched[*metav1.PartialObjectMetadata]{Value: &metav1.PartialObjectMetadata{

@@ -47,7 +47,7 @@ type Check struct {
 // table.
 func Checks() []Check {
 	var all []Check
-	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), relayChecks(), nodeChecks()} {
+	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), relayChecks(), capacityChecks(), nodeChecks()} {
 		all = append(all, part...)
 	}
 	return all
@@ -90,8 +90,8 @@ func basicChecks() []Check {
 		{
 			Name:     "Shared filesystem claim",
 			Impact:   "There is nothing to bind: home folders cannot be granted, or would be on the node's disk.",
-			Remedy:   "Create the claim that nodeMountGateway.sharedFilesystemClaim names, ReadWriteMany and bound, in the agent's namespace; check the storage if it does not respond.",
-			evaluate: checkClaim,
+			Remedy:   "Create the claim that nodeMountGateway.sharedFilesystemClaim or extraClaims names, ReadWriteMany and bound, in the agent's namespace; check the storage if it does not respond.",
+			evaluate: perClaim(checkClaim),
 		},
 	}
 }
@@ -219,6 +219,16 @@ func relayChecks() []Check {
 	}}
 }
 
+// capacityChecks cover the free space of the claims.
+func capacityChecks() []Check {
+	return []Check{{
+		Name:     CapacityCheck,
+		Impact:   "A claim has less than 10% of its bytes or inodes free (warn), or is full (fail): writes then fail for all its users.",
+		Remedy:   "Find the largest home folders with `node-mounts usage`, then delete files, expand the volume or add a claim: docs/tasks/manage-capacity.md.",
+		evaluate: perClaim(checkCapacity),
+	}}
+}
+
 // nodeChecks cover the configuration of the nodes and their components.
 func nodeChecks() []Check {
 	return []Check{
@@ -256,7 +266,7 @@ func nodeChecks() []Check {
 			Name:     "Claim outlives the agent",
 			Impact:   "A process serves the claim's filesystem and may exit when the agent's Pod is replaced, which breaks every home folder on the node.",
 			Remedy:   "Set claimHolder.enabled in the chart: a DaemonSet that mounts the claim and is not restarted by upgrades.",
-			evaluate: checkClaimOutlivesAgent,
+			evaluate: perClaim(checkClaimOutlivesAgent),
 		},
 		{
 			Name:     "Supervisor reachable",
