@@ -106,7 +106,7 @@ requests and reports the status in a second annotation.`,
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
 	root.AddCommand(
 		newGrant(), newRevoke(), newWait(), newStatus(), newDebug(version),
-		newExplain(), newVerify(),
+		newExplain(), newVerify(), newUsage(),
 		newInstall(), newUninstall(), newSecretCommand(), newShare(),
 	)
 	// Complete file names only for flags that opt in with completeFilename.

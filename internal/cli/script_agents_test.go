@@ -35,6 +35,8 @@ type agents struct {
 	mu sync.Mutex
 	// views and logs are what the container of a Pod answers, by its namespace and name.
 	views, logs map[string]string
+	// scans holds the output of usage commands, by namespace, Pod and arguments.
+	scans map[string]string
 }
 
 func newAgents(w *world, user *rest.Config) (*agents, error) {
@@ -46,7 +48,7 @@ func newAgents(w *world, user *rest.Config) (*agents, error) {
 	if err != nil {
 		return nil, err
 	}
-	a := &agents{w: w, views: map[string]string{}, logs: map[string]string{}}
+	a := &agents{w: w, views: map[string]string{}, logs: map[string]string{}, scans: map[string]string{}}
 	through := &httputil.ReverseProxy{Transport: transport, Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(server) }}
 	a.proxy = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		at := regexp.MustCompile(`\A/api/v1/namespaces/([^/]+)/pods/([^/]+)/(exec|log)\z`).FindStringSubmatch(r.URL.Path)
@@ -56,7 +58,10 @@ func newAgents(w *world, user *rest.Config) (*agents, error) {
 		case at[3] == "log":
 			_, _ = w.Write([]byte(a.text(a.logs, at[1]+"/"+at[2])))
 		default:
-			agentclienttest.Exec(w, r, func(string, string, []string) agentclienttest.Result {
+			agentclienttest.Exec(w, r, func(_, _ string, command []string) agentclienttest.Result {
+				if command[1] == "usage" {
+					return agentclienttest.Result{Stdout: a.text(a.scans, at[1]+"/"+at[2]+" "+strings.Join(command[2:], " "))}
+				}
 				if view := a.text(a.views, at[1]+"/"+at[2]); view != "" {
 					return agentclienttest.Result{Stdout: view}
 				}
@@ -103,6 +108,13 @@ func (a *agents) driver(ts *testscript.TestScript, _ bool, args []string) {
 	if len(args) > 2 {
 		a.logs[ns+"/"+p.Name] = a.fill(ts, args[2])
 	}
+}
+
+// scan NODE FILE ARG...: the usage command of the node's agent prints the file for these arguments.
+func (a *agents) scan(ts *testscript.TestScript, _ bool, args []string) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.scans[namespaceOf(ts)+"/agent-"+args[0]+" "+strings.Join(args[2:], " ")] = ts.ReadFile(args[1])
 }
 
 // component is a command "NAME NODE LOG": a supervisor or a controller runs on the node, and the file is its log.

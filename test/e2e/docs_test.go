@@ -41,6 +41,7 @@ func TestDocumentedCommandsWork(t *testing.T) {
 	r.follow(t, "docs/tasks/grant.md", "")
 	r.acceptsYAML(t)
 	movesAClaim(t, n, r)
+	addsAClaim(t, n, r)
 }
 
 // tenantsClaim is a claim in the served namespace whose volume is deleted with it.
