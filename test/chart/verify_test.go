@@ -42,8 +42,8 @@ func testsAccount(t *testing.T, j *judge) {
 	if len(facts.DaemonSets.Value) != 1 {
 		t.Errorf("verify finds %d DaemonSets by the chart's labels", len(facts.DaemonSets.Value))
 	}
-	if facts.Claim.Value == nil || len(facts.Allowed) == 0 {
-		t.Errorf("it does not get as far as the claim (%v) and the rights (%d)", facts.Claim, len(facts.Allowed))
+	if facts.Claims["shared-fs"].Value == nil || len(facts.Allowed) == 0 {
+		t.Errorf("it does not get as far as the claim (%v) and the rights (%d)", facts.Claims, len(facts.Allowed))
 	}
 	said := map[string]string{}
 	for _, result := range verify.Evaluate(facts) {

@@ -206,6 +206,92 @@ spec:
             claimName: "shared-fs"
 
 ---
+# Source: node-mounts/templates/claim-holder.yaml
+# Some CSI drivers serve the claim from a process that runs only while a Pod on the node uses the
+# claim. Replacing the agent would stop that process and break every grant, so this Pod keeps the
+# claim in use. OnDelete: it must not roll together with the agents.
+apiVersion: apps/v1
+kind: DaemonSet
+metadata:
+  name: other-mounts-claim-holder-shard-2
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: claim-holder-shard-2
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+      app.kubernetes.io/component: claim-holder-shard-2
+  updateStrategy:
+    type: OnDelete
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/instance: "nm"
+        app.kubernetes.io/component: claim-holder-shard-2
+    spec:
+      nodeSelector:
+        kubernetes.io/os: linux
+        pool: sandboxes
+      tolerations:
+        - effect: NoSchedule
+          key: sandbox
+          operator: Equal
+          value: "true"
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions:
+              - key: gpu
+                operator: DoesNotExist
+      imagePullSecrets:
+        - name: registry
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 5
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65534
+        runAsGroup: 65534
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: holder
+          image: "registry.example.org/mounts/agent@sha256:0000000000000000000000000000000000000000000000000000000000000000"
+          imagePullPolicy: Always
+          terminationMessagePolicy: FallbackToLogsOnError
+          # As PID 1, a bare sleep would ignore SIGTERM.
+          command: [/bin/sh, -c, "trap 'exit 0' TERM INT; while :; do sleep 86400 & wait $!; done"]
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            limits:
+              memory: 32Mi
+            requests:
+              cpu: 1m
+              memory: 8Mi
+          volumeMounts:
+            - name: shared
+              mountPath: /claim
+              readOnly: true
+      volumes:
+        - name: shared
+          persistentVolumeClaim:
+            claimName: "homes-2"
+
+---
 # Source: node-mounts/templates/daemonset.yaml
 apiVersion: apps/v1
 kind: DaemonSet
@@ -301,6 +387,8 @@ spec:
               value: "datalayer-system"
             - name: DATALAYER_SHARED_FS_MOUNT_PATH
               value: "/claim"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS
+              value: "shard-2"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_ROOT
               value: "/data/mounts"
             - name: DATALAYER_KUBELET_DIR
@@ -377,6 +465,8 @@ spec:
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE
               value: ""
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SECRETS
+              value: "false"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
               value: "false"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
@@ -436,6 +526,9 @@ spec:
             - name: shared
               mountPath: /claim
               mountPropagation: HostToContainer
+            - name: shared-shard-2
+              mountPath: /claim.d/shard-2
+              mountPropagation: HostToContainer
             - name: tmp
               mountPath: /tmp
             - name: git-ca
@@ -453,6 +546,9 @@ spec:
         - name: shared
           persistentVolumeClaim:
             claimName: "shared-fs"
+        - name: shared-shard-2
+          persistentVolumeClaim:
+            claimName: "homes-2"
         - name: tmp
           emptyDir:
             sizeLimit: 64Mi
@@ -502,6 +598,20 @@ spec:
             summary: Grants are failing on {{ $labels.instance }} ({{ $labels.code }})
             description: Sandboxes are running without requested mounts. The code label gives the reason.
             runbook_url: https://books.example.org/NodeMountGrantsFailing.md
+        # Every agent reports the same filesystem, so there is one alert per claim and resource.
+        - alert: NodeMountClaimFillingUp
+          expr: |-
+            min by (namespace, claim, resource) (
+              label_replace(datalayer_mount_gateway_claim_free_bytes / datalayer_mount_gateway_claim_size_bytes, "resource", "bytes", "", "")
+              or label_replace(datalayer_mount_gateway_claim_free_inodes / datalayer_mount_gateway_claim_inodes, "resource", "inodes", "", "")
+            ) < 0.1
+          for: 5m
+          labels:
+            severity: warning
+          annotations:
+            summary: The claim {{ $labels.claim }} has {{ $value | humanizePercentage }} of its {{ $labels.resource }} free
+            description: When it is full, writes fail for all its users, and no home folder can be created on it.
+            runbook_url: https://books.example.org/NodeMountClaimFillingUp.md
         # The NotReady alerts need kube-state-metrics. Without it, only NodeMountAgentsAbsent
         # fires.
         - alert: NodeMountAgentNotReady
@@ -1424,6 +1534,7 @@ spec:
 ---
 # NOTES.txt
 # Agents of node-mounts 0.1.0 serve the Pods of all namespaces from the claim shared-fs.
+# Sources that begin with shard-2/ are on the claim homes-2.
 # 
 # WARNING: admission.grants denies nothing. Every account that can create or patch a Pod can mount any directory.
 # 

@@ -332,7 +332,7 @@ spec:
                       default: files
                       description: |-
                         The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
-                        dataset), "nfs", "git", "cloud-storage" or "local-bridge".
+                        dataset), "nfs", "git", "cloud-storage", "local-bridge" or "secret" (the keys of a Secret, as files).
                       enum:
                       - files
                       - shared-folder
@@ -340,11 +340,12 @@ spec:
                       - git
                       - cloud-storage
                       - local-bridge
+                      - secret
                       type: string
                     mode:
                       description: |-
-                        "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder and git, and to
-                        "rw" for other kinds.
+                        "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder, git and secret,
+                        and to "rw" for other kinds.
                       enum:
                       - ro
                       - rw
@@ -354,6 +355,13 @@ spec:
                         If true, mount only in Pods that also get another home folder (kind "files"). Use it to add a
                         user's own home folder to the sandboxes that mount a team's.
                       type: boolean
+                    owner:
+                      description: |-
+                        The "uid:gid" of a new home folder, or of the files of a bucket or bridge. Defaults to the Pod's
+                        runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An existing
+                        directory keeps its owner.
+                      pattern: ^[0-9]{1,10}:[0-9]{1,10}$
+                      type: string
                     revision:
                       description: 'The commit to mount, for the kind "git": 40 hexadecimal
                         digits.'
@@ -367,19 +375,23 @@ spec:
                       type: string
                     secret:
                       description: |-
-                        The name of a Secret with credentials. The Pod must own it. If it is unset for a
-                        "local-bridge", the token comes from the Secret "bridge-SOURCE".
+                        The name of a Secret with credentials. It must have the label
+                        mounts.datalayer.io/mountable=true, or be owned by the Pod. Labels are expanded as in source.
+                        If it is unset for a "local-bridge", the token comes from the Secret "bridge-SOURCE".
+                      maxLength: 1024
                       type: string
                     source:
                       description: |-
                         The source, in the format of its kind: "home/users/ada", "nas:/export",
-                        "https://github.com/…". $(metadata.labels['KEY']) expands to a label of the Pod.
+                        "https://github.com/…", or the name of a Secret as in the field secret.
+                        $(metadata.labels['KEY']) expands to a label of the Pod.
                       maxLength: 4096
                       minLength: 1
                       type: string
                     target:
-                      description: 'The path beneath /mnt/datalayer in the Pod: one
-                        to three segments, as in models/nlp/bert.'
+                      description: |-
+                        The path beneath the mount path of the Pod's gateway volume, such as /mnt/datalayer or /home:
+                        one to three segments, as in models/nlp/bert.
                       maxLength: 383
                       minLength: 1
                       type: string
@@ -396,6 +408,17 @@ spec:
                       is expanded: write a label in that form'
                     rule: '!self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
                       -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
+                  - fieldPath: .secret
+                    message: 'the secret looks like a template, but only $(metadata.labels[''KEY''])
+                      is expanded: write a label in that form'
+                    rule: '!has(self.secret) || !self.secret.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
+                      -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
+                  - message: 'the kind secret takes the Secret''s name in source:
+                      remove secret'
+                    rule: self.kind != 'secret' || !has(self.secret)
+                  - message: owner requires the kind files, cloud-storage or local-bridge
+                    rule: '!has(self.owner) || self.kind in [''files'', ''cloud-storage'',
+                      ''local-bridge'']'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -688,12 +711,12 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-controller-sessions
+  name: datalayer-node-mounts-controller-events
   namespace: datalayer-runtimes
 rules:
   - apiGroups: [""]
-    resources: [secrets]
-    verbs: [get, list, create, update, delete]
+    resources: [events]
+    verbs: [create, patch]
 
 ---
 # Source: node-mounts/templates/controller.yaml
@@ -707,12 +730,50 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-controller-sessions
+  name: datalayer-node-mounts-controller-events
+  namespace: elsewhere
+rules:
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create, patch]
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-secrets
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [get, list, watch, create, update, delete]
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-secrets
   namespace: elsewhere
 rules:
   - apiGroups: [""]
     resources: [secrets]
-    verbs: [get, list, create, update, delete]
+    verbs: [get, list, watch, create, update, delete]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
@@ -929,12 +990,12 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-controller-sessions
+  name: datalayer-node-mounts-controller-events
   namespace: datalayer-runtimes
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: "datalayer-node-mounts-controller-sessions"
+  name: "datalayer-node-mounts-controller-events"
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-controller"
@@ -952,12 +1013,58 @@ metadata:
     app.kubernetes.io/part-of: node-mounts
     app.kubernetes.io/version: 0.1.0
     helm.sh/chart: node-mounts-0.1.0
-  name: datalayer-node-mounts-controller-sessions
+  name: datalayer-node-mounts-controller-events
   namespace: elsewhere
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
-  name: "datalayer-node-mounts-controller-sessions"
+  name: "datalayer-node-mounts-controller-events"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-controller"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-secrets
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-controller-secrets"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-controller"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-secrets
+  namespace: elsewhere
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-controller-secrets"
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-controller"
@@ -1208,6 +1315,8 @@ spec:
               value: "datalayer-system"
             - name: DATALAYER_SHARED_FS_MOUNT_PATH
               value: "/mnt/shared-fs"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS
+              value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_ROOT
               value: "/var/lib/datalayer/node-mount-gateway"
             - name: DATALAYER_KUBELET_DIR
@@ -1284,6 +1393,8 @@ spec:
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE
               value: ""
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SECRETS
+              value: "true"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
               value: "false"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
@@ -1511,7 +1622,9 @@ spec:
             - --namespace=datalayer-runtimes,elsewhere
             - --annotation-prefix=runtime-pools.datalayer.io
             - --labels=hub.jupyter.org/username
-            - --kinds=cloud-storage,files,shared-folder
+            - --kinds=cloud-storage,files,secret,shared-folder
+            - --copy-secrets=true
+            - --events=true
             - "--roles={\"taxi-reader\":{\"arn\":\"arn:aws:iam::111122223333:role/taxi-reader\",\"region\":\"eu-west-1\"}}"
             - --release-namespace=datalayer-system
             - --leader-elect

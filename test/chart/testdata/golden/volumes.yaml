@@ -360,6 +360,8 @@ spec:
               value: "datalayer-system"
             - name: DATALAYER_SHARED_FS_MOUNT_PATH
               value: ""
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_EXTRA_CLAIMS
+              value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_ROOT
               value: "/var/lib/datalayer/node-mount-gateway"
             - name: DATALAYER_KUBELET_DIR
@@ -436,6 +438,8 @@ spec:
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE
               value: ""
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SECRETS
+              value: "false"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
               value: "false"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
