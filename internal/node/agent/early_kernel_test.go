@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/dev/simnode"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/statusfile"
@@ -104,4 +105,17 @@ func TestTheStatusFileHasOnlyTargetsAndCodes(t *testing.T) {
 	reads(both)
 	p.Annotate(nil)
 	reads(statusfile.Status{})
+}
+
+// A runtime mounts a temporary directory on each VOLUME of an image.
+func TestAHomeFolderThatAnImageVolumeCoversIsReported(t *testing.T) {
+	t.Parallel()
+	_, p := earlyPod(t)
+	p.Grant(home("h", "jovyan"))
+	p.MustReport(grant.StateReady, []string{"jovyan"}, nil)
+	must(t, p.Ctr.Stop())
+	p.Start(simnode.ContainerOptions{ExtraBinds: map[string]string{t.TempDir(): in + "jovyan"}})
+	if st := p.MustReport(grant.StateFailed, nil, codes("jovyan", "MOUNT_FAILED")); !strings.Contains(st.Messages["jovyan"], "VOLUME") {
+		t.Errorf("the message is %q", st.Messages["jovyan"])
+	}
 }

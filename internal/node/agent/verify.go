@@ -104,7 +104,7 @@ func (r *reconciler) compareViews(views []mountcheck.View, mounts []*mountState)
 				changed = changed || !m.entry.Verified
 				m.markSeen(id)
 			default:
-				code, reason := r.explainInvisible(v)
+				code, reason := r.explainInvisible(v, m)
 				r.problems.addInvisible(m.target, code, fmt.Sprintf("the mount exists on the node but container %q does not see it: %s", v.Use.Container, reason))
 			}
 		}
@@ -115,11 +115,13 @@ func (r *reconciler) compareViews(views []mountcheck.View, mounts []*mountState)
 }
 
 // explainInvisible returns the likely reason why a container does not see a mount, with a remedy.
-func (r *reconciler) explainInvisible(v mountcheck.View) (grant.Code, string) {
+func (r *reconciler) explainInvisible(v mountcheck.View, m *mountState) (grant.Code, string) {
 	switch {
+	case v.IsCovered(m.target, *m.entry.Record):
+		return grant.CodeMountFailed, "another mount covers it, so files written there are not stored: remove the VOLUME at that path from the image, or use another target"
 	case r.startedEarly(v):
 		return grant.CodeStartedEarly, startedEarlyMessage
-	case v.Gofer && !slices.ContainsFunc(v.Mounts, func(m mnt.Mount) bool { return m.Point == v.Use.Path }):
+	case v.Gofer && !slices.ContainsFunc(v.Mounts, func(other mnt.Mount) bool { return other.Point == v.Use.Path }):
 		return grant.CodeMountFailed, fmt.Sprintf("gVisor does not share the volume with the node: create the Pod with the annotation %s: \"true\", and do not set overlay2 or file-access-mounts for runsc",
 			grant.GVisorForceSharedAnnotation(r.cfg.Policy.VolumeName))
 	}

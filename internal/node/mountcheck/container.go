@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
@@ -66,13 +67,28 @@ func containerView(views MountReader, u plan.VolumeMount, ps []procs.Process) (V
 }
 
 // HasMount reports whether the container has the mount that rec describes at target, with the
-// recorded flags.
+// recorded flags, and with no other mount on top of it.
 func (v View) HasMount(target string, rec mnt.Record) bool {
+	found, covered := v.find(target, rec)
+	return found && !covered
+}
+
+// IsCovered reports whether the container has the mount, but another one on top of it.
+func (v View) IsCovered(target string, rec mnt.Record) bool {
+	_, covered := v.find(target, rec)
+	return covered
+}
+
+func (v View) find(target string, rec mnt.Record) (found, covered bool) {
 	point := path.Join(v.Use.Path, target)
 	for _, m := range v.Mounts {
-		if m.Point == point && rec.Matches(m) {
-			return true
+		if m.Point != point || !rec.Matches(m) {
+			continue
 		}
+		if !slices.ContainsFunc(v.Mounts, func(top mnt.Mount) bool { return top.Parent == m.ID && top.ID != m.ID && top.Point == point }) {
+			return true, false
+		}
+		found = true
 	}
-	return false
+	return found, found
 }
