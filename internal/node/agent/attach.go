@@ -86,7 +86,7 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 		return
 	}
 	rec.Note = res.Note
-	old, sourceDeleted := m.entry, m.sourceDeleted
+	old := m.entry
 	m.attached(rec, r.cfg.Clock.Now())
 	m.recordAccess(res.access)
 	r.audit(audit.Mount, m.entry, "")
@@ -94,7 +94,7 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 	r.log.Info("granted", "target", m.target, "kind", want.Kind(), "flags", rec.Flags.String(), "took", res.took, "remount", isRemount)
 	switch {
 	case !isRemount:
-	case res.job.traits.AbortsOnRelease, sourceDeleted: // the old mount leads to no files
+	case res.job.traits.AbortsOnRelease:
 		r.auditUnmounted(old)
 	default:
 		r.recordHeld(ctx, []journal.Held{{Target: old.Target, Entry: old, Record: *res.job.replaces}})

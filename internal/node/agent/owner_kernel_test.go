@@ -100,10 +100,12 @@ func TestADeletedSourceIsMountedAgainOnceItIsRestored(t *testing.T) {
 			n.MakeClaimDir("h", 0o755, "restored")
 			must(t, n.Agent.Resync(t.Context()))
 			p.Reconcile()
-			p.MustReport(grant.StateReady, []string{"u"}, nil)
+			p.MustReport(grant.StateDegraded, []string{"u"}, codes("u", "HELD")) // its working directory is still the deleted one
 			if _, err := p.Ctr.ReadFile(in + "u/restored"); err != nil {
 				t.Error(err)
 			}
+			must(t, p.Ctr.Chdir(in+"u"))
+			p.MustReport(grant.StateReady, []string{"u"}, nil)
 		})
 	}
 }
