@@ -32,6 +32,7 @@ func (r *reconciler) attachAll(ctx context.Context, tree *beneath.Dir, results [
 		switch {
 		case errors.Is(res.err, delivery.ErrSameStorage):
 			m.abort() // not a failure: the dead mount waits for its storage
+			m.clearFailure()
 		case res.err != nil:
 			r.recordFailure(m, res, res.err)
 		case m.phase == phaseRemounting:

@@ -114,9 +114,20 @@ func TestTheFilesOfADeletedSecretAreRemovedButSurviveAnOutage(t *testing.T) {
 	p.MustReport(grant.StateDegraded, []string{"k"}, codes("k", "MOUNT_DEAD")) // not ready and empty
 
 	p.apiDown.Store(false)
+	before := seenBy(t, p.Ctr)["k"][0]
 	p.put("a", "2")
+	p.N.Restart() // forgets the backoff
+	p.Reconcile()
+	p.secrets.Delete(p.Pod, "keys")
+	p.hasAfterResync()
+	p.Reconcile()
+	p.put("a", "2")
+	p.Reconcile() // attempts a remount before the next probe
 	p.hasAfterResync("a", "2")
 	p.MustReport(grant.StateReady, []string{"k"}, nil)
+	if after := seenBy(t, p.Ctr)["k"][0]; after != before {
+		t.Errorf("the mount was %+v and is %+v", before, after)
+	}
 }
 
 func TestAReaderNeverSeesAPartialValue(t *testing.T) {
