@@ -22,9 +22,9 @@ import (
 const ResyncInterval = 30 * time.Second
 
 const (
-	// faultResyncInterval replaces ResyncInterval while the node cannot mount, because every Pod is
+	// faultCheckInterval is how often the node is checked while it cannot mount, because Pods are
 	// waiting for the fault to clear.
-	faultResyncInterval = 2 * time.Second
+	faultCheckInterval = 2 * time.Second
 	// resyncParallelism is how many Pods are probed at once. Shared storage has its own limit; this
 	// one matters for FUSE processes, each of which may be slow independently.
 	resyncParallelism = 32
@@ -100,19 +100,23 @@ func (a *Agent) attachments(d grant.Delivery) []delivery.Attachment {
 	return out
 }
 
-// Run calls Resync periodically until ctx is canceled.
+// Run calls Resync periodically, and as soon as a fault of the node changes, until ctx is canceled.
 func (a *Agent) Run(ctx context.Context) error {
-	for {
+	for last := a.cfg.Clock.Now(); ; {
 		interval := ResyncInterval
 		if a.Fault() != "" {
-			interval = faultResyncInterval
+			interval = faultCheckInterval
 		}
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-a.cfg.Clock.After(interval):
 		}
-		if err := panics.CatchAndLog(a.cfg.Log, func() error { return a.Resync(ctx) }); err != nil {
+		due := a.cfg.Clock.Since(last) >= ResyncInterval
+		if due {
+			last = a.cfg.Clock.Now()
+		}
+		if err := panics.CatchAndLog(a.cfg.Log, func() error { return a.resync(ctx, due) }); err != nil {
 			a.cfg.Log.Error("resync failed", "error", err)
 		}
 	}
@@ -121,12 +125,16 @@ func (a *Agent) Run(ctx context.Context) error {
 // Resync detects changes that cause no event: mounts that another process created or unmounted,
 // storage that stopped responding, and faults of the node. It reads the mount table once, and
 // enqueues every Pod.
-func (a *Agent) Resync(ctx context.Context) error {
-	round, hadFault := resyncRound{reconciles: a.reconciles.Load()}, a.Fault() != ""
-	if err := a.checkNode(ctx); err != nil {
+func (a *Agent) Resync(ctx context.Context) error { return a.resync(ctx, true) }
+
+// resync checks the node. It goes on to the Pods only if that is due or the node's fault has changed,
+// because their probes contact every server and read every mounted Secret.
+func (a *Agent) resync(ctx context.Context, due bool) error {
+	round, fault := resyncRound{reconciles: a.reconciles.Load()}, a.Fault()
+	if err := a.checkNode(ctx); err != nil || !due && a.Fault() == fault {
 		return err
 	}
-	round.table, round.faultCleared = a.node.cachedTable(), hadFault && a.Fault() == ""
+	round.table, round.faultCleared = a.node.cachedTable(), fault != "" && a.Fault() == ""
 	probeCtx, cancel := context.WithTimeout(ctx, resyncProbeTimeout)
 	defer cancel()
 	var group errgroup.Group
