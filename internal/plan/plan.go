@@ -20,7 +20,7 @@ type Identity struct {
 	AllowExec bool       `json:"allow_exec"`
 	Revision  string     `json:"revision,omitempty"`
 	Secret    string     `json:"secret,omitempty"`
-	Owner     string     `json:"owner,omitempty"` // as the grant names it
+	Owner     string     `json:"owner,omitempty"` // of a FUSE mount, as the grant names it
 }
 
 // Mount is a grant that has passed validation and the policy. Only Build creates one, so an
@@ -106,6 +106,9 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 		owner = pol.Owner
 	}
 	info, known := m.Kind.Info()
+	if info.Delivery != grant.DeliveryProcess {
+		m.Owner = "" // it changes no existing directory, so a new one is no reason to remount
+	}
 	switch {
 	case !known:
 		return refuse(grant.CodeUnsupportedKind, "no agent serves the kind %q", m.Kind)

@@ -49,8 +49,13 @@ func TestANewHomeFolderBelongsToThePodsUser(t *testing.T) {
 			m.Owner = c.named
 			p.Grant(m)
 			p.MustReport(grant.StateReady, []string{"ada"}, nil)
-			if got := ownerOf(t, filepath.Join(n.Claim, m.Source)); got != c.want {
-				t.Errorf("it belongs to %s, want %s", got, c.want)
+			before := seenBy(t, p.Ctr)["ada"][0]
+			must(t, p.Ctr.Chdir(in+"ada")) // keeps the mount's ID from being reused
+			m.Owner = "9:9"
+			p.Grant(m)
+			p.MustReport(grant.StateReady, []string{"ada"}, nil)
+			if got := ownerOf(t, filepath.Join(n.Claim, m.Source)); got != c.want || seenBy(t, p.Ctr)["ada"][0] != before {
+				t.Errorf("it belongs to %s, want %s, and must not have been remounted", got, c.want)
 			}
 		})
 	}
