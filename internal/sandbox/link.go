@@ -46,7 +46,8 @@ of that name is left alone.`,
 			if l.home == "" {
 				return cmdline.Usage(errors.New("$HOME is not set"), "set it, or pass --home")
 			}
-			if err := unix.Access(l.home+"/", unix.W_OK|unix.X_OK); err != nil {
+			// As a postStart hook, a failure would keep a user out of the container in which to fix the mode.
+			if err := unix.Access(l.home+"/", unix.W_OK|unix.X_OK); err != nil && !l.isMounted() {
 				return cmdline.WithHint(fmt.Errorf("cannot create links in %s: %w", l.home, err), "set $HOME or --home to a directory that this user can write to")
 			}
 			if background {
@@ -68,6 +69,9 @@ type linker struct {
 	createdDirs  map[string]bool // the parent directories that this process has created
 }
 
+// isMounted reports whether the home directory is in the volume, and so outlives the container.
+func (l linker) isMounted() bool { return strings.HasPrefix(l.home, l.volume+"/") }
+
 // daemonize re-executes the binary in a new session without this process's output streams, because
 // a container runtime waits until those are closed.
 func (l linker) daemonize() error {
@@ -79,7 +83,11 @@ func (l linker) daemonize() error {
 // run creates and removes links as mounts appear and disappear, until ctx is done. It continues after
 // errors: a full disk may have space at the next change.
 func (l linker) run(ctx context.Context, stderr io.Writer) {
-	previous, first := l.findLinks("."), true // such as those restored from a checkpoint
+	var previous []string
+	if !l.isMounted() { // the links in a mounted home may belong to another Pod
+		previous = l.findLinks(".") // such as those restored from a checkpoint
+	}
+	first := true
 	for status, err := range watchStatus(ctx, l.volume, linkInterval) {
 		if err != nil || !first && slices.Equal(status.Mounted, previous) {
 			continue

@@ -151,16 +151,18 @@ func TestLinkUsesHOMEAndKeepsItsLinksAfterASignal(t *testing.T) {
 	volume := volumeWith(t, statusfile.Status{Mounted: []string{"a", "home"}})
 	home := filepath.Join(volume, "home") // a mount itself, which gets no link
 	must(t, os.Mkdir(home, 0o755))
+	other := filepath.Join(volume, "b") // mounted only in another Pod with this home
+	must(t, os.Symlink(other, filepath.Join(home, "b")))
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "link", "--volume", volume)
 	cmd.Args[0], cmd.Env = program, []string{"HOME=" + home}
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	must(t, cmd.Start())
 	s := pod{t: t, home: home}
-	s.shows("a -> " + filepath.Join(volume, "a"))
+	s.shows("a -> "+filepath.Join(volume, "a"), "b -> "+other)
 	must(t, cmd.Process.Signal(unix.SIGTERM))
 	if err := cmd.Wait(); err != nil || out.Len() > 0 {
 		t.Errorf("it exits with %v: %s", err, &out)
 	}
-	s.shows("a -> " + filepath.Join(volume, "a"))
+	s.shows("a -> "+filepath.Join(volume, "a"), "b -> "+other)
 }
