@@ -193,6 +193,9 @@ func (g *grantOptions) mountFromFlags() ([]grant.Mount, error) {
 	if mode := strings.ToLower(strings.TrimSpace(g.mode)); mode != "" && mode != string(grant.ReadOnly) && mode != string(grant.ReadWrite) {
 		return nil, cmdline.Usage(fmt.Errorf("--mode %.80q: must be one of %s, %s", g.mode, grant.ReadWrite, grant.ReadOnly), "")
 	}
+	if _, err := grant.ParseOwner(g.owner); g.owner != "" && err != nil {
+		return nil, cmdline.Usage(fmt.Errorf("--owner %.80q: %w", g.owner, err), "")
+	}
 	m := grant.Mount{
 		Kind: kind, Source: g.source, Target: g.target, Mode: cmp.Or(grant.Mode(g.mode), info.DefaultMode()),
 		AllowExec: !g.noExec, Revision: g.revision, Secret: g.secret, Owner: g.owner,
