@@ -177,7 +177,12 @@ func TestARevokedGrantBoundOverAnotherGrantIsHeldUntilThatIsUnmounted(t *testing
 	t.Parallel()
 	n, p := granted(t)
 	must(t, p.Ctr.BindMount(in+"u1", in+"u2"))
-	mustHold(t, n, p, func() { must(t, p.Ctr.Unmount(in+"u2")) })
+	p.Grant(home("h/u2", "u2"))
+	p.MustReport(grant.StateDegraded, []string{"u2"}, codes("u1", "HELD"))
+	n.Restart() // verifies u2 again, and finds it covered
+	p.MustReport(grant.StateDegraded, nil, codes("u1", "HELD", "u2", "MOUNT_FAILED"))
+	must(t, p.Ctr.Unmount(in+"u2"))
+	p.MustReport(grant.StateReady, []string{"u2"}, nil)
 }
 
 // The kernel takes a tenant's mounts in and over a grant away with the folder
