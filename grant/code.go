@@ -47,7 +47,9 @@ func (c Code) Transient() bool {
 }
 
 // Codes returns a description of every Code. The caller owns the returned slice.
-func Codes() []CodeInfo {
+func Codes() []CodeInfo { return slices.Concat(agentCodes(), attachmentCodes()) }
+
+func agentCodes() []CodeInfo {
 	return []CodeInfo{
 		{
 			Code: CodeUnsupportedKind, Meaning: "The kind does not exist, or is not enabled in this deployment.",
@@ -110,6 +112,11 @@ func Codes() []CodeInfo {
 			Code: CodeStartedEarly, Meaning: "A gVisor container started before the agent had prepared the Pod's volume, so no mount can reach it.",
 			Remedy: "Restart the container or delete the Pod; the init container `node-mounts-sandbox wait` prevents this.",
 		},
+	}
+}
+
+func attachmentCodes() []CodeInfo {
+	return []CodeInfo{
 		{
 			Code: CodeBridgeNotPrepared, Meaning: "The sandbox started without a folder from a user's computer, because its bridge does not exist yet.",
 			Remedy: "Create the bridge and its Secret, and attach the folder with the bridge's uid.",
