@@ -35,9 +35,8 @@ func openNodeFS(cfg *Config) (*nodeFS, error) {
 	f := &nodeFS{cfg: cfg}
 	err := os.MkdirAll(f.treesPath(), 0o755)
 	if err == nil {
-		err = os.Chmod(f.treesPath(), 0o700) // the trees lead to every Pod's files and Secrets
-	}
-	if err == nil {
+		// The trees lead to every Pod's files and Secrets. A read-only disk must not prevent unmounting.
+		_ = os.Chmod(f.treesPath(), 0o700)
 		f.trees, err = beneath.OpenRoot(f.treesPath())
 	}
 	return f, err
