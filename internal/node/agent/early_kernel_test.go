@@ -119,3 +119,24 @@ func TestAHomeFolderThatAnImageVolumeCoversIsReported(t *testing.T) {
 		t.Errorf("the message is %q", st.Messages["jovyan"])
 	}
 }
+
+// A container that waits for a failed mount exits, and readers ignore a stale status.
+func TestAFailureStaysCurrentWhileNoContainerRuns(t *testing.T) {
+	t.Parallel()
+	n, p := earlyPod(t)
+	running := func(ids ...string) grant.Status {
+		n.API.Update(p.UID, func(api *plan.Pod) { api.Containers = ids })
+		p.Reconcile()
+		return *p.Status()
+	}
+	p.Grant(home("h", "a"), dataset("missing", "b"))
+	running("containerd://1")
+	if st := running(grant.NoContainer); st.IsStale([]string{grant.NoContainer}) {
+		t.Errorf("the failure is stale: %+v", st)
+	}
+	p.Grant(home("h", "a"))
+	running("containerd://2")
+	if st := running(grant.NoContainer); !st.IsStale([]string{grant.NoContainer}) {
+		t.Errorf("the ready status is current: %+v", st)
+	}
+}

@@ -109,7 +109,9 @@ func (r *reconciler) writeStatus(ctx context.Context, st grant.Status) error {
 	if len(st.Mounted) > 0 {
 		st.Containers = r.pod.Containers
 		// While no container runs, a stale status must stay stale: the node may be shutting down.
-		if reported && old.Containers != nil && (!old.IsStale(st.Containers) || slices.Contains(st.Containers, grant.NoContainer)) {
+		// A failure is kept current, because it may be the reason why the container exits.
+		staysStale := slices.Contains(st.Containers, grant.NoContainer) && len(st.Failed) == 0
+		if reported && old.Containers != nil && (!old.IsStale(st.Containers) || staysStale) {
 			st.Containers = old.Containers
 		}
 	}

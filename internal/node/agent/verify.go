@@ -35,7 +35,7 @@ func (r *reconciler) verify(ctx context.Context, tree *beneath.Dir) error {
 	}
 	views, err := r.readViews(unchecked)
 	if errors.Is(err, mountcheck.ErrUnknown) {
-		return unverifiable("the container's processes are not visible (the agent needs hostPID)")
+		return unverifiable("the container has exited, or its processes are not visible (the agent needs hostPID)")
 	}
 	if err != nil {
 		return unverifiable(fmt.Sprintf("the container's mounts cannot be read: %v", err))
