@@ -21,7 +21,7 @@ func newExec(o *options) *cobra.Command {
 	var envFrom []string
 	var chdir string
 	cmd := &cobra.Command{
-		Use:   "exec [TARGET...] -- COMMAND [ARG...]",
+		Use:   "exec [flags] [TARGET...] -- COMMAND [ARG...]",
 		Short: "Wait for the targets, then run a command",
 		Long: `Wait like wait, then replace this process with a command. Use it as a container's command
 in a warm pool, whose Pods must be ready before their mounts are granted.
