@@ -70,6 +70,15 @@ func crossings(t *testing.T) map[grant.Kind][]crossing {
 			"laptop",
 			plan.Identity{Kind: grant.KindLocalBridge, Source: "01HBRIDGE", Mode: "rw", Secret: "bridge-01hbridge"},
 		}},
+		grant.KindSecret: {{
+			grant.Mount{Kind: grant.KindSecret, Source: "ada-keys", Target: "keys", Mode: grant.ReadOnly},
+			"keys",
+			plan.Identity{Kind: grant.KindSecret, Source: "ada-keys", Mode: "ro", Secret: "ada-keys"},
+		}, {
+			grant.Mount{Kind: grant.KindSecret, Source: "ada-keys", Target: "copied", Mode: grant.ReadOnly, Secret: "copy-1"},
+			"copied",
+			plan.Identity{Kind: grant.KindSecret, Source: "ada-keys", Mode: "ro", Secret: "copy-1"},
+		}},
 	}
 }
 
@@ -137,9 +146,9 @@ func buckets(t *testing.T) []crossing {
 		content(t, client.Content{Target: "spaced", Type: client.ContentS3, Bucket: "b", Prefix: "a /"},
 			"spaced", plan.Identity{Kind: grant.KindCloudStorage, Source: "b/a ", Mode: "ro", Secret: client.SecretName(owner(), "spaced")}),
 		{
-			grant.Mount{Kind: grant.KindCloudStorage, Source: "b/p", Target: "tools", Mode: grant.ReadOnly, AllowExec: true, Secret: "s3-session.abc"},
+			grant.Mount{Kind: grant.KindCloudStorage, Source: "b/p", Target: "tools", Mode: grant.ReadOnly, AllowExec: true, Secret: "s3-session.abc", Owner: "2000:50"},
 			"tools",
-			plan.Identity{Kind: grant.KindCloudStorage, Source: "b/p", Mode: "ro", AllowExec: true, Secret: "s3-session.abc"},
+			plan.Identity{Kind: grant.KindCloudStorage, Source: "b/p", Mode: "ro", AllowExec: true, Secret: "s3-session.abc", Owner: "2000:50"},
 		},
 	}
 }

@@ -323,7 +323,7 @@ func (p *pod) tornDown() time.Duration {
 		switch {
 		case how == "disk" && len(grants) > 0:
 			p.n.t.Fatalf("kubelet deletes recursively what is in the volume, with %v: %v", grants, err)
-		case errors.Is(err, unix.EBUSY):
+		case errors.Is(err, unix.EBUSY), errors.Is(err, unix.EROFS): // a mount, or the sealed volume beneath it
 			return err.Error()
 		case err != nil:
 			p.n.t.Fatal(err)
