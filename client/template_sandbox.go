@@ -45,7 +45,7 @@ func (r Runtime) validateStart() error {
 	case r.waitsInContainer() && len(r.Command) == 0:
 		return errors.New("StartAfter, EnvFromTargets and a mounted Home replace the image's entrypoint: set Command")
 	case r.Links && r.homeTarget() != "":
-		return errors.New("Links needs a home directory that exists when the container starts, not a mounted one")
+		return errors.New("the field Links needs a home directory that exists when the container starts, not a mounted one")
 	}
 	for _, target := range slices.Concat(r.startTargets(), r.EnvFromTargets) {
 		if _, err := grant.Clean(grant.Mount{Source: "any", Target: target}); err != nil {
@@ -80,6 +80,7 @@ func (r Runtime) addSandboxCommands(spec *corev1.PodSpec) {
 		// The same as the runtime's, so that the Pod's requests, quota and QoS class do not change.
 		Resources:       r.Resources,
 		SecurityContext: unprivileged(r.User, r.Group), VolumeMounts: []corev1.VolumeMount{r.mount()},
+		TerminationMessagePolicy: corev1.TerminationMessageFallbackToLogsOnError, // gVisor's overlay hides the termination log
 	}
 	runtime, copied := &spec.Containers[0], sandboxDir+"/"+sandboxBinary
 	if r.Links || r.waitsInContainer() {

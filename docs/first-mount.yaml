@@ -29,6 +29,8 @@ metadata:
   namespace: datalayer-runtimes
   labels:
     runtime-pools.datalayer.io/node-mount-gateway: "true"
+  annotations:
+    kubectl.kubernetes.io/default-container: sandbox
 spec:
   automountServiceAccountToken: false
   securityContext:

@@ -217,6 +217,7 @@ func TestAnUnsupportedPodHasAReason(t *testing.T) {
 		"mirror":    func(p *plan.Pod, _ *plan.Policy) { p.Mirror = true },
 		"no volume": func(p *plan.Pod, _ *plan.Policy) { p.Volume = nil },
 		"disk":      func(p *plan.Pod, _ *plan.Policy) { p.Volume = &plan.Volume{} },
+		"gVisor":    func(p *plan.Pod, _ *plan.Policy) { p.Volume = &plan.Volume{Memory: true, KeptByGVisor: true} },
 		"user ns":   func(p *plan.Pod, _ *plan.Policy) { p.HostUsers = false },
 		"runtime":   func(p *plan.Pod, _ *plan.Policy) { p.RuntimeClass = "kata-qemu" },
 		"subPath": func(p *plan.Pod, _ *plan.Policy) {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/datalayer/node-mounts/grant"
 )
 
 // Pod holds the fields of a Kubernetes Pod that the agent uses.
@@ -38,6 +40,9 @@ type Volume struct {
 	// Memory is true for an emptyDir with medium Memory. kubelet deletes any other emptyDir
 	// recursively when the Pod is deleted, including the contents of anything mounted in it.
 	Memory bool
+	// KeptByGVisor is true if the Pod's annotations make gVisor replace the volume with a filesystem of
+	// its own. It stores that in the volume, so no container could start on the read-only tree.
+	KeptByGVisor bool
 }
 
 // VolumeMount is one container's mount of the gateway volume.
@@ -67,6 +72,8 @@ func (p Pod) Unsupported(pol Policy) string {
 		return fmt.Sprintf("the Pod has no emptyDir volume named %q: docs/tasks/first-mount.md explains how to create a Pod with it", pol.VolumeName)
 	case !p.Volume.Memory:
 		return fmt.Sprintf("the volume %q is not memory-backed (emptyDir.medium: Memory): kubelet would delete the mounted files along with the Pod", pol.VolumeName)
+	case p.Volume.KeptByGVisor:
+		return fmt.Sprintf("gVisor does not share the volume with the node: create the Pod with the annotation %s: \"true\"", grant.GVisorForceSharedAnnotation(pol.VolumeName))
 	case !p.HostUsers:
 		return "the Pod runs in its own user namespace (hostUsers: false), where mounts would have the wrong owners"
 	case slices.ContainsFunc(pol.SandboxedRuntimes, func(s string) bool { return s != "" && strings.HasPrefix(p.RuntimeClass, s) }):

@@ -113,7 +113,7 @@ func execIn(dir string, argv []string) error {
 		if err := os.Chdir(dir); err != nil {
 			return err
 		}
-		os.Unsetenv("PWD") // it is outdated; shells set it again
+		_ = os.Unsetenv("PWD") // it is outdated; shells set it again
 	}
 	program, err := exec.LookPath(argv[0])
 	if err != nil {

@@ -168,7 +168,6 @@ func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	}
 
 	// A folder of the same name that the Pod has already stays.
-	must(t, os.MkdirAll(w.claim("home/users/ada"), 0o777))
 	w.mustGrant(t, p, grant.Mount{Kind: grant.KindFiles, Source: "home/users/ada", Target: "thesis"})
 	taken := l.program(t, "node-mounts", "share", l.dir, "--pod", p.Name, "-n", p.Namespace)
 	if err := taken.Run(); exitCode(err) != 2 {

@@ -175,7 +175,7 @@ func supervisorVerified(t *testing.T, w *world, s3 *s3test.Server) {
 		if strings.Contains(strings.ToLower(r.Check), "supervisor") {
 			seen++
 		}
-		if r.Status != "ok" && !r.isOff() && !r.admitsPrivileged() {
+		if r.Status != "ok" && !r.isOff() && !r.admitsPrivileged() && !r.isLowOnSpace() {
 			t.Errorf("%+v", r)
 		}
 	}

@@ -214,6 +214,10 @@ func (w *world) create(t *testing.T, p *corev1.Pod) *corev1.Pod {
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
+		if t.Failed() {
+			description, _ := exec.CommandContext(ctx, filepath.Join(os.Getenv(assetsEnv), "kubectl"), "--kubeconfig", w.Kubeconfig(), "describe", "pod", "-n", p.Namespace, p.Name).CombinedOutput()
+			t.Logf("%s", description)
+		}
 		_ = w.api.CoreV1().Pods(p.Namespace).Delete(ctx, p.Name, metav1.DeleteOptions{}) // most tests have done so
 		if err := w.WaitDeleted(ctx, p.Namespace, p.Name); err != nil {
 			t.Errorf("at the end of the test: %v", err)

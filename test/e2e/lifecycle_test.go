@@ -98,6 +98,9 @@ func (r row) admitsPrivileged() bool {
 	return r.Status == "warn" && r.Check == "Pod Security in served namespaces"
 }
 
+// isLowOnSpace is a warning about the disk of the machine that runs the test.
+func (r row) isLowOnSpace() bool { return r.Status == "warn" && r.Check == "Claims have free space" }
+
 // verify runs verify, which has to end with this status, and returns its rows.
 func (w *world) verify(t *testing.T, status int, more ...string) []row {
 	t.Helper()
@@ -130,7 +133,7 @@ func verified(t *testing.T, w *world) {
 	for _, r := range rows {
 		// No kind that is served here needs a supervisor.
 		without := r.Status == "skip" && strings.Contains(strings.ToLower(r.Check), "supervisor")
-		if r.Status != "ok" && !without && !r.admitsPrivileged() && !r.isOff() {
+		if r.Status != "ok" && !without && !r.admitsPrivileged() && !r.isOff() && !r.isLowOnSpace() {
 			t.Errorf("%+v", r)
 		}
 	}

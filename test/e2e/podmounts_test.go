@@ -18,6 +18,7 @@ func TestPodMountsObjectGrantsMounts(t *testing.T) {
 	w := newWorld(t, setup{set: []string{"controller.enabled=true"}})
 	for _, dir := range []string{"home/users/ada", "datasets/penguins"} {
 		must(t, os.MkdirAll(w.claim(dir), 0o777))
+		must(t, os.Chown(w.claim(dir), 1000, 100))
 		must(t, os.WriteFile(w.claim(dir, "name"), []byte(dir+"\n"), 0o644))
 	}
 	text, err := os.ReadFile("../../docs/tasks/pod-mounts.md")

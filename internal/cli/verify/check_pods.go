@@ -117,7 +117,7 @@ func checkRuntimeClass(f Facts) []Result {
 			return "it has its own user namespace (hostUsers: false)", true
 		}
 		shared := grant.GVisorForceSharedAnnotation(f.Settings.Volume)
-		if _, own := p.Annotations["dev.gvisor.spec.mount."+f.Settings.Volume+".type"]; own && p.Annotations[shared] != "true" {
+		if v := podinfo.Read(&p, f.Settings.Names, f.Settings.Volume).Volume; v != nil && v.KeptByGVisor {
 			return fmt.Sprintf("gVisor does not share the volume with the node: it needs the annotation %s: \"true\"", shared), true
 		}
 		if p.Spec.RuntimeClassName == nil {

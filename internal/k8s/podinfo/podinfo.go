@@ -138,11 +138,18 @@ func propagates(m corev1.VolumeMount) bool {
 func gatewayVolume(p *corev1.Pod, name string) *plan.Volume {
 	for _, v := range p.Spec.Volumes {
 		if v.Name == name && v.EmptyDir != nil {
-			return &plan.Volume{Memory: v.EmptyDir.Medium == corev1.StorageMediumMemory}
+			_, hinted := p.Annotations[gVisorMountHint(name)]
+			return &plan.Volume{
+				Memory:       v.EmptyDir.Medium == corev1.StorageMediumMemory,
+				KeptByGVisor: hinted && p.Annotations[grant.GVisorForceSharedAnnotation(name)] != "true",
+			}
 		}
 	}
 	return nil
 }
+
+// gVisorMountHint returns the key of the annotation with which GKE lets gVisor replace a volume.
+func gVisorMountHint(volume string) string { return "dev.gvisor.spec.mount." + volume + ".type" }
 
 func annotation(p *corev1.Pod, name string) *string {
 	if v, ok := p.Annotations[name]; ok {
@@ -166,7 +173,7 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 		},
 		Status: StripStatus(p.Status),
 	}
-	for _, name := range []string{names.Mounts, names.Ready, corev1.MirrorPodAnnotationKey} {
+	for _, name := range []string{names.Mounts, names.Ready, corev1.MirrorPodAnnotationKey, gVisorMountHint(volume), grant.GVisorForceSharedAnnotation(volume)} {
 		if v, ok := p.Annotations[name]; ok {
 			s.Annotations[name] = v
 		}

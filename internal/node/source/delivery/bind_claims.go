@@ -102,9 +102,12 @@ func (b *Bind) CheckNode(ctx context.Context, table []mnt.Mount) error {
 // the names of the others. It may block indefinitely.
 func (b *Bind) checkClaim(name string) error {
 	claim, err := b.openClaim(nodeview.ClaimPath(b.Claim, name))
-	defer claim.Close()
-	if err != nil || name != "" {
+	if err != nil {
 		return err
+	}
+	defer claim.Close()
+	if name != "" {
+		return nil
 	}
 	var found []string
 	for _, extra := range b.ExtraClaims {
