@@ -1,10 +1,10 @@
 package relay
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
-	"io"
 	"sync/atomic"
 	"time"
 
@@ -32,8 +32,8 @@ type endpoint struct {
 	peer       chan *endpoint // receives the paired endpoint, once
 	done       chan struct{}  // closed when this endpoint is unregistered
 	revoked    atomic.Bool    // stops forwarding
-	countBytes func(bytes int)
-	buffer     []byte // holds one message; allocated on first use
+	countBytes func(n int)
+	buffer     bytes.Buffer // holds one message; allocated on first use
 }
 
 // forward waits for the peer and then copies this endpoint's messages to it. It buffers one message
@@ -43,7 +43,7 @@ func (e *endpoint) forward(ctx context.Context) {
 	defer cancel()
 	paired := make(chan *endpoint, 1)
 	go func() { paired <- e.waitForPeer(ctx) }()
-	typ, message, err := e.read(ctx)
+	message, err := e.read(ctx)
 	if err != nil {
 		cancel()
 	}
@@ -56,30 +56,31 @@ func (e *endpoint) forward(ctx context.Context) {
 		// A healthy peer sends a heartbeat every second and always reads.
 		timeoutCtx, done := context.WithTimeout(ctx, idleTimeout)
 		e.countBytes(len(message))
-		if err = peer.socket.Write(timeoutCtx, typ, message); err == nil {
-			typ, message, err = e.read(timeoutCtx)
+		// A revocation closes the client first, which must not disconnect the mount.
+		if err = peer.socket.Write(timeoutCtx, websocket.MessageBinary, message); err == nil || e.revoked.Load() {
+			message, err = e.read(timeoutCtx)
 		}
 		done()
 	}
 	for err == nil { // revoked: wait for the mount to drop its caches and disconnect
-		_, _, err = e.read(ctx)
+		_, err = e.read(ctx)
 	}
 }
 
-// read returns the next message, which is valid until the next call.
-func (e *endpoint) read(ctx context.Context) (websocket.MessageType, []byte, error) {
+// read returns the next message, which is valid until the next call. It fails if the message
+// exceeds the socket's read limit or is cut off.
+func (e *endpoint) read(ctx context.Context) ([]byte, error) {
 	typ, from, err := e.socket.Reader(ctx)
 	if err != nil {
-		return typ, nil, err
+		return nil, err
 	}
-	if e.buffer == nil {
-		e.buffer = make([]byte, maxMessageSize+1)
+	if typ != websocket.MessageBinary {
+		return nil, errors.New("a text message would reach the peer as an event of the relay")
 	}
-	n, err := io.ReadFull(from, e.buffer)
-	if errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) {
-		err = nil
-	}
-	return typ, e.buffer[:n], err
+	e.buffer.Reset()
+	e.buffer.Grow(maxMessageSize + 1 + bytes.MinRead) // otherwise ReadFrom doubles it
+	_, err = e.buffer.ReadFrom(from)
+	return e.buffer.Bytes(), err
 }
 
 // waitForPeer returns the paired endpoint, or nil if ctx is canceled first.

@@ -51,6 +51,24 @@ func bridge(t *testing.T, c admin.Client) admin.CreateResponse {
 	return m
 }
 
+// testContext returns a context that turns a hang into a failure.
+func testContext(t *testing.T) context.Context {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	t.Cleanup(cancel)
+	return ctx
+}
+
+// readEvent reads until the relay sends the given event.
+func readEvent(ctx context.Context, socket *websocket.Conn, event string) error {
+	for {
+		typ, text, err := socket.Read(ctx)
+		if err != nil || typ == websocket.MessageText && strings.Contains(string(text), `"`+event+`"`) {
+			return err
+		}
+	}
+}
+
 // connectBoth connects both ends of a bridge.
 func connectBoth(t *testing.T, b admin.CreateResponse) (client, mount *conn.Conn) {
 	t.Helper()
