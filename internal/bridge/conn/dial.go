@@ -159,13 +159,17 @@ func pair(ctx context.Context, socket *websocket.Conn, auth AuthMessage, bridge 
 	return newConn(socket, sendCipher, recvCipher), nil
 }
 
-// readMessage reads one WebSocket message, which must be of type typ, and passes it to do.
+// readMessage reads one WebSocket message, which must be of type typ, and passes it to do. It
+// returns a revocation as the error that a new connection would get.
 func readMessage(ctx context.Context, socket *websocket.Conn, timeout time.Duration, typ websocket.MessageType, do func([]byte) error) error {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	info, text, err := socket.Read(ctx)
 	if err != nil {
 		return err
+	}
+	if e := (Event{}); info == websocket.MessageText && json.Unmarshal(text, &e) == nil && e.Event == EventRevoked {
+		return websocket.CloseError{Code: StatusRevoked, Reason: "the bridge was revoked"}
 	}
 	if info != typ {
 		return fmt.Errorf("got a %v, expected a %v", info, typ)

@@ -106,9 +106,27 @@ func (e *endpoint) waitForPeer(ctx context.Context) *endpoint {
 
 // closePeerLeft notifies an endpoint that its peer has disconnected, and closes it.
 func (e *endpoint) closePeerLeft() {
-	if !e.revoked.Load() { // otherwise Revoke notifies and closes it
+	if !e.revoked.Load() { // otherwise closeRevoked notifies and closes it
 		e.trySend(conn.Event{Event: conn.EventPeerLeft})
 		_ = e.socket.CloseNow()
+	}
+}
+
+// closeRevoked notifies an endpoint that its bridge was revoked, and closes it. A mount has until
+// the deadline to drop its caches and disconnect.
+func (e *endpoint) closeRevoked(deadline time.Time) {
+	e.trySend(conn.Event{Event: conn.EventRevoked})
+	if e.role == conn.RoleMount {
+		e.waitDone(deadline)
+	}
+	_ = e.socket.CloseNow()
+}
+
+// waitDone waits until the endpoint has disconnected or the deadline has passed.
+func (e *endpoint) waitDone(deadline time.Time) {
+	select {
+	case <-e.done:
+	case <-time.After(time.Until(deadline)):
 	}
 }
 

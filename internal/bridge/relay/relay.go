@@ -216,30 +216,34 @@ func (r *Relay) Revoke(bridge string) error {
 	if err := r.bridges.remove(bridge); err != nil {
 		return err
 	}
+	r.disconnect(bridge)
+	return nil
+}
+
+// disconnect notifies all endpoints of deleted bridges concurrently, and waits for the mounts to
+// disconnect, for at most revokeTimeout in total.
+func (r *Relay) disconnect(bridges ...string) {
+	var endpoints []*endpoint
 	r.mu.Lock()
-	var mounts []*endpoint
-	for e := range r.endpoints[bridge] {
-		e.revoked.Store(true)
-		if e.role == conn.RoleMount {
-			mounts = append(mounts, e)
-		} else {
-			defer func() { _ = e.socket.CloseNow() }()
+	for _, bridge := range bridges {
+		for e := range r.endpoints[bridge] {
+			e.revoked.Store(true) // before any is closed, or its peer would report a mere disconnect
+			endpoints = append(endpoints, e)
 		}
 	}
 	r.mu.Unlock()
-	deadline := time.After(revokeTimeout)
-	for _, e := range mounts {
-		e.trySend(conn.Event{Event: conn.EventRevoked})
+	deadline := time.Now().Add(revokeTimeout)
+	for _, e := range endpoints {
+		go e.closeRevoked(deadline)
 	}
-	for _, e := range mounts {
-		select {
-		case <-e.done:
-		case <-deadline:
+	for _, e := range endpoints {
+		if e.role == conn.RoleMount {
+			e.waitDone(deadline)
 		}
-		_ = e.socket.CloseNow()
 	}
-	r.settings.Log.Info("revoked bridge", "bridge", bridge)
-	return nil
+	for _, bridge := range bridges {
+		r.settings.Log.Info("revoked bridge", "bridge", bridge)
+	}
 }
 
 // Close disconnects all endpoints. They will try to reconnect.
