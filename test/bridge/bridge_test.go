@@ -11,7 +11,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -283,30 +282,6 @@ func TestAMountRecoversAfterTheRelayIsReplaced(t *testing.T) {
 			t.Fatalf("the sandbox reads %q, %v", text, err)
 		}
 	}
-}
-
-// Whoever has no token can take the places of strangers, and no more.
-func TestUnauthenticatedConnectionsAreLimited(t *testing.T) {
-	_, relay := startRelay(t, "--max-connections 1")
-	var all []net.Conn
-	for range 101 {
-		c, err := net.Dial("tcp", relay.Address)
-		must(t, err)
-		defer func() { _ = c.Close() }()
-		all = append(all, c)
-	}
-	ask := func(patience time.Duration) error {
-		a, err := (&http.Client{Timeout: patience}).Get("http://" + relay.Address)
-		if err == nil {
-			err = a.Body.Close()
-		}
-		return err
-	}
-	if ask(time.Second) == nil {
-		t.Error("one more is served")
-	}
-	must(t, all[0].Close())
-	must(t, ask(20*time.Second))
 }
 
 func TestARelayServesHealthAndMetrics(t *testing.T) {

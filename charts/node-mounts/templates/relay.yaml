@@ -78,10 +78,10 @@ spec:
             httpGet:
               path: /healthz
               port: metrics
+          # Not /readyz: a relay that is full must stay in its Service, so that bridges can be revoked.
           readinessProbe:
-            httpGet:
-              path: /readyz
-              port: metrics
+            tcpSocket:
+              port: relay
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -116,6 +116,7 @@ func (r *Relay) handleRevoke(w http.ResponseWriter, req *http.Request) {
 		writeJSON(w, http.StatusNotFound, errNoBridge)
 		return
 	}
+	defer protect(req)()
 	if err := r.Revoke(uid); err != nil {
 		r.settings.Log.Error("failed to revoke bridge", "bridge", uid, "error", err)
 		writeJSON(w, http.StatusInternalServerError, errors.New("the relay failed to save the revocation: see its log"))

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -71,6 +72,26 @@ func New(s Settings) (*Relay, error) {
 // Metrics returns the relay's Prometheus metrics.
 func (r *Relay) Metrics() prometheus.Gatherer { return r.metrics.Gatherer() }
 
+// Ready returns why the relay cannot serve a new share, or nil if it can.
+func (r *Relay) Ready() error {
+	if err := r.bridges.checkWritable(); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	total := 0
+	for _, endpoints := range r.endpoints {
+		total += len(endpoints)
+	}
+	switch limits := r.settings.Limits; {
+	case reached(total, limits.Connections):
+		return fmt.Errorf("the limit of %d connections is reached", limits.Connections)
+	case reached(r.bridges.count(), limits.Bridges):
+		return fmt.Errorf("the limit of %d bridges is reached", limits.Bridges)
+	}
+	return nil
+}
+
 // ServeHTTP implements [http.Handler].
 func (r *Relay) ServeHTTP(w http.ResponseWriter, req *http.Request) { r.mux.ServeHTTP(w, req) }
 
@@ -93,6 +114,7 @@ func (r *Relay) handleConnect(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	defer r.unregister(claims.Bridge, e)
+	defer protect(req)()
 	if sendEvent(req.Context(), socket, conn.Event{Event: conn.EventAccepted, Role: claims.Role, Bridge: claims.Bridge}) != nil {
 		return
 	}

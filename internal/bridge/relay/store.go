@@ -18,9 +18,10 @@ import (
 type store struct {
 	path string // the state file; "" keeps the bridges in memory only
 
-	// mu guards byUID and the state file. It may be acquired while Relay.mu is held.
-	mu    sync.Mutex
-	byUID map[string]admin.Bridge
+	// mu guards the fields below and the state file. It may be acquired while Relay.mu is held.
+	mu         sync.Mutex
+	byUID      map[string]admin.Bridge
+	saveFailed bool // the last save
 }
 
 func openStore(path string) (*store, error) {
@@ -29,16 +30,13 @@ func openStore(path string) (*store, error) {
 		return s, nil
 	}
 	text, err := os.ReadFile(path)
-	if errors.Is(err, fs.ErrNotExist) {
-		return s, s.update(func() error { return nil }) // fail at startup if the file is not writable
-	}
 	if err == nil {
 		err = json.Unmarshal(text, &s.byUID)
 	}
-	if err != nil {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read the state file: %w", err)
 	}
-	return s, nil
+	return s, s.save() // fail at startup if the file is not writable
 }
 
 // get returns a bridge, and whether it exists and has not expired.
@@ -86,9 +84,21 @@ func (s *store) update(change func() error) error {
 	err := change()
 	if err == nil {
 		err = s.save()
+		s.saveFailed = err != nil
 	}
 	if err != nil {
 		s.byUID = before
+	}
+	return err
+}
+
+// checkWritable retries the last save if it failed, and returns the error.
+func (s *store) checkWritable() (err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.saveFailed {
+		err = s.save()
+		s.saveFailed = err != nil
 	}
 	return err
 }

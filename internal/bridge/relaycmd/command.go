@@ -13,7 +13,6 @@ import (
 	"os"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/net/netutil"
 
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
 	"github.com/datalayer/node-mounts/internal/cmdline"
@@ -25,10 +24,6 @@ const (
 	keyVariable   = "NODE_MOUNTS_RELAY_KEY"
 	adminVariable = "NODE_MOUNTS_RELAY_TOKEN"
 )
-
-// maxUnauthenticated is how many connections the listener accepts beyond --max-connections, as
-// headroom for those that have not authenticated yet.
-const maxUnauthenticated = 100
 
 // minSecretLen is in bytes.
 const minSecretLen = 16
@@ -122,10 +117,8 @@ func (s *settings) serve(ctx context.Context, log *slog.Logger) error {
 	if err != nil {
 		return cmdline.WithHint(err, "choose another address with --listen")
 	}
-	if s.Limits.Connections > 0 {
-		l = netutil.LimitListener(l, s.Limits.Connections+maxUnauthenticated)
-	}
 	server := telemetry.NewServer(s.listen, r)
+	l = relay.LimitPending(server, l)
 	server.TLSConfig, server.ErrorLog = config, slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	serveErr := make(chan error, 2)
 	metrics, err := s.serveMetrics(ctx, r, serveErr)
@@ -167,10 +160,11 @@ func (s *settings) serveMetrics(ctx context.Context, r *relay.Relay, serveErr ch
 			if ctx.Err() != nil {
 				return errors.New("the relay is shutting down")
 			}
-			return nil
+			return r.Ready()
 		},
 		Registry: r.Metrics(),
 	}))
+	l = relay.LimitPending(server, l) // both servers share the process's file descriptors
 	go func() { serveErr <- server.Serve(l) }()
 	return l.Addr().String(), nil
 }
