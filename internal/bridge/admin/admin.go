@@ -59,6 +59,9 @@ type CreateRequest struct {
 	Sandbox    string `json:"sandbox_uid"`
 	Mode       string `json:"mode"`       // ro or rw; "": rw
 	TTLSeconds int64  `json:"expires_in"` // 0 means one day
+	// BaseURL is the address at which the caller reaches the relay, which a proxy may hide from the
+	// relay. [Client.Create] sets it.
+	BaseURL string `json:"base_url,omitempty"`
 }
 
 // CreateResponse is a new bridge, with the tokens and the URL that its peers connect with.
@@ -90,6 +93,7 @@ const maxResponseSize = 64 << 10
 // so the relay never sees it.
 func (c Client) Create(ctx context.Context, request CreateRequest) (CreateResponse, error) {
 	var created CreateResponse
+	request.BaseURL = c.URL
 	if err := c.do(ctx, http.MethodPost, "", request, &created); err != nil {
 		return created, fmt.Errorf("create a bridge: %w", err)
 	}

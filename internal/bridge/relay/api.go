@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/subtle"
 	"encoding/json"
@@ -74,19 +75,22 @@ func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request) {
 	}
 	r.settings.Log.Info("created bridge", "bridge", b.UID, "mode", b.Mode, "expires", b.Expires)
 	writeJSON(w, http.StatusCreated, admin.CreateResponse{
-		Bridge: b, ClientToken: token(conn.RoleClient), MountToken: token(conn.RoleMount), RelayURL: r.baseURL(req) + "/bridges/" + b.UID,
+		Bridge: b, ClientToken: token(conn.RoleClient), MountToken: token(conn.RoleMount), RelayURL: r.baseURL(req, want.BaseURL) + "/bridges/" + b.UID,
 	})
 }
 
-// baseURL returns the WebSocket URL at which peers reach this relay.
-func (r *Relay) baseURL(req *http.Request) string {
-	switch {
-	case r.settings.URL != "":
-		return strings.TrimRight(r.settings.URL, "/")
-	case req.TLS != nil:
-		return "wss://" + req.Host
+// baseURL returns the WebSocket URL at which peers reach this relay: the configured one, or else the
+// one that the caller used. Only the caller receives it, so its request can be trusted.
+func (r *Relay) baseURL(req *http.Request, callers string) string {
+	seen := "ws://" + req.Host
+	if req.TLS != nil || strings.HasPrefix(req.Header.Get("X-Forwarded-Proto"), "https") {
+		seen = "wss://" + req.Host
 	}
-	return "ws://" + req.Host
+	base := strings.TrimRight(cmp.Or(r.settings.URL, callers, seen), "/")
+	if rest, ok := strings.CutPrefix(base, "http"); ok {
+		return "ws" + rest
+	}
+	return base
 }
 
 func (r *Relay) handleGet(w http.ResponseWriter, req *http.Request) {

@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"regexp"
 
 	"github.com/spf13/cobra"
 
@@ -68,7 +69,7 @@ bridges; without it, they become invalid when this process exits.`,
 	f := cmd.Flags()
 	f.StringVar(&s.listen, "listen", ":9402", "`address` to listen on")
 	f.StringVar(&s.metricsListen, "metrics-listen", ":9403", "`address` of /metrics, /healthz and /readyz; empty disables them")
-	f.StringVar(&s.URL, "url", "", "URL at which clients and mounts reach this relay, such as wss://relay.example.org; if empty, the host of the request that creates a bridge")
+	f.StringVar(&s.URL, "url", "", "URL at which clients and mounts reach this relay, such as wss://relay.example.org; if empty, the address that the creator of a bridge used")
 	f.StringVar(&s.StateFile, "state", "", "`file` that persists the bridges; if empty, they are lost when this process exits")
 	f.StringVar(&s.certificate, "tls-cert", "", "`file` with the certificate, in PEM; empty disables TLS, for use behind an ingress")
 	f.StringVar(&s.certificateKey, "tls-key", "", "`file` with the certificate's key, in PEM")
@@ -91,6 +92,8 @@ func (s *settings) complete(env func(string) (string, bool)) error {
 		return fmt.Errorf("%s is shorter than %d characters", keyVariable, minSecretLen)
 	case key == "" && s.StateFile != "":
 		return fmt.Errorf("with --state, %s must be set: otherwise the bridges' tokens are invalid after a restart", keyVariable)
+	case s.URL != "" && !regexp.MustCompile(`^(ws|http)s?://[^/]`).MatchString(s.URL):
+		return fmt.Errorf("--url %q must have the form wss://HOST", s.URL)
 	case (s.certificate == "") != (s.certificateKey == ""):
 		return errors.New("--tls-cert and --tls-key must be set together")
 	}
