@@ -1,5 +1,5 @@
-// Package admin is the client of a relay's admin API, which creates and revokes bridges. It also
-// holds the constants that node-mounts-bridge shares with the node agent.
+// Package admin is the client of a relay's admin API, which manages bridges and user tokens. It
+// also holds the constants that node-mounts-bridge shares with the node agent.
 package admin
 
 import (
@@ -12,12 +12,16 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/url"
 	"strings"
 	"time"
 )
 
-// Path is the URL path of the bridges in the admin API.
-const Path = "/api/contents/v1/bridges"
+// The URL paths of the bridges and of the users in the admin API.
+const (
+	Path      = "/api/contents/v1/bridges"
+	UsersPath = "/api/contents/v1/users"
+)
 
 // Keys of the Secret that the grant of a bridge refers to.
 const (
@@ -53,7 +57,9 @@ type Bridge struct {
 // CreateRequest describes the bridge to create.
 type CreateRequest struct {
 	Folder string `json:"folder"`
-	Owner  string `json:"owner,omitempty"` // for the relay's per-person limits; all bridges without an owner count as one person's
+	// Owner is the user who may list and revoke the bridge, and whose limits it counts against. All
+	// bridges without one count as one person's. With a user token it is always the token's user.
+	Owner string `json:"owner,omitempty"`
 	// Sandbox binds the bridge: the uid of a Pod, a Sandbox or a SandboxClaim, or a Pod's NAMESPACE/NAME.
 	// "": any Pod that has the token can mount it.
 	Sandbox    string `json:"sandbox_uid"`
@@ -67,6 +73,7 @@ type CreateRequest struct {
 // CreateResponse is a new bridge, with the tokens and the URL that its peers connect with.
 type CreateResponse struct {
 	Bridge
+	TTLSeconds  int64  `json:"expires_in"` // less than requested if the user token expires earlier
 	ClientToken string `json:"client_token"`
 	MountToken  string `json:"mount_token"`
 	RelayURL    string `json:"relay_url"`
@@ -79,22 +86,39 @@ type State struct {
 	Mounts  int `json:"mounts"`  // from mounts
 }
 
+// List holds the bridges that the caller may see, sorted by owner and folder.
+type List struct {
+	Bridges []State `json:"bridges"`
+}
+
+// TokenRequest describes the user token to issue.
+type TokenRequest struct {
+	TTLSeconds int64 `json:"expires_in"` // 0 means 90 days
+}
+
+// UserToken is a token that creates, lists and revokes the bridges of one user.
+type UserToken struct {
+	User    string    `json:"user"`
+	Token   string    `json:"token"`
+	Expires time.Time `json:"expires"`
+}
+
 // Client calls the admin API of a relay. A nil HTTP means [http.DefaultClient].
 type Client struct {
 	URL   string // https://HOST
-	Token string
+	Token string // a user token or the admin token
 	HTTP  *http.Client
 }
 
-// maxResponseSize is in bytes.
-const maxResponseSize = 64 << 10
+// maxResponseSize is in bytes. It allows for the list of all bridges.
+const maxResponseSize = 64 << 20
 
 // Create creates a bridge. It generates the pre-shared key locally and appends it to both tokens,
 // so the relay never sees it.
 func (c Client) Create(ctx context.Context, request CreateRequest) (CreateResponse, error) {
 	var created CreateResponse
 	request.BaseURL = c.URL
-	if err := c.do(ctx, http.MethodPost, "", request, &created); err != nil {
+	if err := c.do(ctx, http.MethodPost, Path, request, &created); err != nil {
 		return created, fmt.Errorf("create a bridge: %w", err)
 	}
 	key := make([]byte, 32)
@@ -107,7 +131,7 @@ func (c Client) Create(ctx context.Context, request CreateRequest) (CreateRespon
 
 // Revoke revokes a bridge. When it returns nil, no file can be read through the bridge.
 func (c Client) Revoke(ctx context.Context, uid string) error {
-	if err := c.do(ctx, http.MethodDelete, "/"+uid, nil, nil); err != nil {
+	if err := c.do(ctx, http.MethodDelete, Path+"/"+url.PathEscape(uid), nil, nil); err != nil {
 		return fmt.Errorf("revoke the bridge: %w", err)
 	}
 	return nil
@@ -115,8 +139,37 @@ func (c Client) Revoke(ctx context.Context, uid string) error {
 
 // State returns a bridge and its connection counts.
 func (c Client) State(ctx context.Context, uid string) (s State, err error) {
-	return s, c.do(ctx, http.MethodGet, "/"+uid, nil, &s)
+	err = c.do(ctx, http.MethodGet, Path+"/"+url.PathEscape(uid), nil, &s)
+	return s, err
 }
+
+// List returns the bridges of the token's user, or all for the admin token.
+func (c Client) List(ctx context.Context) (List, error) {
+	var list List
+	if err := c.do(ctx, http.MethodGet, Path, nil, &list); err != nil {
+		return list, fmt.Errorf("list the bridges: %w", err)
+	}
+	return list, nil
+}
+
+// IssueToken issues a token for a user, whose earlier tokens stay valid. It needs the admin token.
+func (c Client) IssueToken(ctx context.Context, user string, request TokenRequest) (UserToken, error) {
+	var issued UserToken
+	if err := c.do(ctx, http.MethodPost, tokensPath(user), request, &issued); err != nil {
+		return issued, fmt.Errorf("issue a token: %w", err)
+	}
+	return issued, nil
+}
+
+// RevokeTokens revokes all tokens and bridges of a user. It needs the admin token.
+func (c Client) RevokeTokens(ctx context.Context, user string) error {
+	if err := c.do(ctx, http.MethodDelete, tokensPath(user), nil, nil); err != nil {
+		return fmt.Errorf("revoke the tokens: %w", err)
+	}
+	return nil
+}
+
+func tokensPath(user string) string { return UsersPath + "/" + url.PathEscape(user) + "/tokens" }
 
 // do sends in as JSON, and decodes the response into out unless out is nil.
 func (c Client) do(ctx context.Context, method, path string, in, out any) error {
@@ -124,7 +177,7 @@ func (c Client) do(ctx context.Context, method, path string, in, out any) error 
 	if err != nil {
 		return err
 	}
-	req, err := http.NewRequestWithContext(ctx, method, strings.TrimRight(c.URL, "/")+Path+path, bytes.NewReader(text))
+	req, err := http.NewRequestWithContext(ctx, method, strings.TrimRight(c.URL, "/")+path, bytes.NewReader(text))
 	if err != nil {
 		return err
 	}

@@ -3,10 +3,11 @@ package relay
 import (
 	"cmp"
 	"crypto/rand"
-	"crypto/subtle"
 	"encoding/json"
 	"errors"
+	"io"
 	"net/http"
+	"slices"
 	"strings"
 	"time"
 
@@ -24,58 +25,74 @@ const (
 	maxRequestSize = 4 << 10
 )
 
-// registerAPI registers the routes of the admin API, all of which require the admin token.
+// apiHandler handles an authenticated request.
+type apiHandler func(http.ResponseWriter, *http.Request, caller)
+
+// registerAPI registers the routes of the admin API, all of which require a token.
 func (r *Relay) registerAPI() {
-	for pattern, handle := range map[string]http.HandlerFunc{
-		"POST " + admin.Path: r.handleCreate, "GET " + admin.Path + "/{bridge}": r.handleGet, "DELETE " + admin.Path + "/{bridge}": r.handleRevoke,
+	const bridge, tokens = admin.Path + "/{bridge}", admin.UsersPath + "/{user}/tokens"
+	for pattern, handle := range map[string]apiHandler{
+		"POST " + admin.Path: r.handleCreate,
+		"GET " + admin.Path:  r.handleList,
+		"GET " + bridge:      r.handleGet,
+		"DELETE " + bridge:   r.handleRevoke,
+		"POST " + tokens:     adminOnly(r.handleIssueToken),
+		"DELETE " + tokens:   adminOnly(r.handleRevokeTokens),
 	} {
 		r.mux.HandleFunc(pattern, func(w http.ResponseWriter, req *http.Request) {
-			token, ok := strings.CutPrefix(req.Header.Get("Authorization"), "Bearer ")
-			if r.settings.AdminToken == "" || !ok || subtle.ConstantTimeCompare([]byte(token), []byte(r.settings.AdminToken)) != 1 {
+			c, err := r.identify(req)
+			if err != nil {
 				r.metrics.Refused(telemetry.RefusedToken)
-				writeJSON(w, http.StatusUnauthorized, errors.New("the relay's admin token is missing or wrong (Authorization: Bearer TOKEN)"))
+				writeJSON(w, http.StatusUnauthorized, err)
 				return
 			}
-			handle(w, req)
+			handle(w, req, c)
 		})
 	}
 }
 
-func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request) {
+// lifetime converts a request's expires_in, and reports whether it is valid.
+func lifetime(seconds int64, byDefault, longest time.Duration) (time.Duration, bool) {
+	return cmp.Or(time.Duration(seconds)*time.Second, byDefault), seconds >= 0 && seconds <= int64(longest/time.Second)
+}
+
+func (r *Relay) handleCreate(w http.ResponseWriter, req *http.Request, c caller) {
 	var want admin.CreateRequest
-	if err := json.NewDecoder(http.MaxBytesReader(w, req.Body, maxRequestSize)).Decode(&want); err != nil {
+	if err := readJSON(w, req, &want); err != nil {
 		writeJSON(w, http.StatusBadRequest, errors.New("the request must be a JSON object of at most 4 KiB with folder, owner, sandbox_uid, mode and expires_in"))
 		return
 	}
-	ttl := time.Duration(want.TTLSeconds) * time.Second
-	if want.TTLSeconds == 0 {
-		ttl = defaultTTL
-	}
-	if want.Mode == "" {
-		want.Mode = "rw"
-	}
-	if want.Mode != "ro" && want.Mode != "rw" || ttl <= 0 || ttl > maxTTL {
+	ttl, ok := lifetime(want.TTLSeconds, defaultTTL, maxTTL)
+	want.Mode = cmp.Or(want.Mode, "rw")
+	if want.Mode != "ro" && want.Mode != "rw" || !ok {
 		writeJSON(w, http.StatusBadRequest, errors.New("mode must be ro or rw, and expires_in between 1 and 2592000 seconds"))
 		return
 	}
-	b := admin.Bridge{UID: strings.ToLower(rand.Text()), Folder: want.Folder, Owner: want.Owner, Sandbox: want.Sandbox, Mode: want.Mode, Expires: time.Now().Add(ttl).UTC()}
-	err := r.bridges.add(b, r.settings.Limits)
-	if refused, ok := errors.AsType[*conn.RefusedError](err); ok {
+	now := time.Now()
+	if !c.admin {
+		want.Owner, ttl = c.User, min(ttl, time.Unix(c.Expires, 0).Sub(now))
+	}
+	b := admin.Bridge{UID: strings.ToLower(rand.Text()), Folder: want.Folder, Owner: want.Owner, Sandbox: want.Sandbox, Mode: want.Mode, Expires: now.Add(ttl).UTC()}
+	err := r.bridges.add(b, c, r.settings.Limits)
+	switch refused, overLimit := errors.AsType[*conn.RefusedError](err); {
+	case overLimit:
 		r.countRefusal(refused)
 		writeJSON(w, http.StatusTooManyRequests, errors.New(refused.Reason))
 		return
-	}
-	if err != nil {
-		r.settings.Log.Error("failed to create bridge", "error", err)
-		writeJSON(w, http.StatusInternalServerError, errors.New("the relay failed to save the bridge: see its log"))
+	case errors.Is(err, errTokenRevoked):
+		writeJSON(w, http.StatusUnauthorized, err)
+		return
+	case err != nil:
+		r.writeSaveError(w, "bridge", err)
 		return
 	}
 	token := func(role conn.Role) string {
 		return Sign(r.settings.Key, Claims{Bridge: b.UID, Role: role, Expires: b.Expires.Unix(), Sandbox: b.Sandbox})
 	}
-	r.settings.Log.Info("created bridge", "bridge", b.UID, "mode", b.Mode, "expires", b.Expires)
+	r.settings.Log.Info("created bridge", "bridge", b.UID, "owner", b.Owner, "mode", b.Mode, "expires", b.Expires)
 	writeJSON(w, http.StatusCreated, admin.CreateResponse{
-		Bridge: b, ClientToken: token(conn.RoleClient), MountToken: token(conn.RoleMount), RelayURL: r.baseURL(req, want.BaseURL) + "/bridges/" + b.UID,
+		Bridge: b, TTLSeconds: int64(ttl / time.Second), ClientToken: token(conn.RoleClient), MountToken: token(conn.RoleMount),
+		RelayURL: r.baseURL(req, want.BaseURL) + "/bridges/" + b.UID,
 	})
 }
 
@@ -93,12 +110,29 @@ func (r *Relay) baseURL(req *http.Request, callers string) string {
 	return base
 }
 
-func (r *Relay) handleGet(w http.ResponseWriter, req *http.Request) {
+func (r *Relay) handleList(w http.ResponseWriter, _ *http.Request, c caller) {
+	list := admin.List{Bridges: []admin.State{}}
+	for _, b := range r.bridges.list() {
+		if c.manages(b) {
+			list.Bridges = append(list.Bridges, r.stateOf(b))
+		}
+	}
+	slices.SortFunc(list.Bridges, func(a, b admin.State) int {
+		return cmp.Or(cmp.Compare(a.Owner, b.Owner), cmp.Compare(a.Folder, b.Folder), cmp.Compare(a.UID, b.UID))
+	})
+	writeJSON(w, http.StatusOK, list)
+}
+
+func (r *Relay) handleGet(w http.ResponseWriter, req *http.Request, c caller) {
 	b, ok := r.bridges.get(req.PathValue("bridge"))
-	if !ok {
+	if !ok || !c.manages(b) {
 		writeJSON(w, http.StatusNotFound, errNoBridge)
 		return
 	}
+	writeJSON(w, http.StatusOK, r.stateOf(b))
+}
+
+func (r *Relay) stateOf(b admin.Bridge) admin.State {
 	s := admin.State{Bridge: b}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -109,24 +143,38 @@ func (r *Relay) handleGet(w http.ResponseWriter, req *http.Request) {
 			s.Mounts++
 		}
 	}
-	writeJSON(w, http.StatusOK, s)
+	return s
 }
 
 var errNoBridge = errors.New("no such bridge: it was revoked or has expired")
 
-func (r *Relay) handleRevoke(w http.ResponseWriter, req *http.Request) {
-	uid := req.PathValue("bridge")
-	if _, ok := r.bridges.get(uid); !ok {
+func (r *Relay) handleRevoke(w http.ResponseWriter, req *http.Request, c caller) {
+	b, ok := r.bridges.get(req.PathValue("bridge"))
+	if !ok || !c.manages(b) {
 		writeJSON(w, http.StatusNotFound, errNoBridge)
 		return
 	}
 	defer protect(req)()
-	if err := r.Revoke(uid); err != nil {
-		r.settings.Log.Error("failed to revoke bridge", "bridge", uid, "error", err)
-		writeJSON(w, http.StatusInternalServerError, errors.New("the relay failed to save the revocation: see its log"))
+	if err := r.Revoke(b.UID); err != nil {
+		r.writeSaveError(w, "revocation", err)
 		return
 	}
 	w.WriteHeader(http.StatusNoContent)
+}
+
+// writeSaveError logs a failure to write the state file, and responds without its details.
+func (r *Relay) writeSaveError(w http.ResponseWriter, what string, err error) {
+	r.settings.Log.Error("failed to save state", "change", what, "error", err)
+	writeJSON(w, http.StatusInternalServerError, errors.New("the relay failed to save the "+what+": see its log"))
+}
+
+// readJSON decodes a request's body.
+func readJSON(w http.ResponseWriter, req *http.Request, body any) error {
+	text, err := io.ReadAll(http.MaxBytesReader(w, req.Body, maxRequestSize))
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, body)
 }
 
 // writeJSON writes a JSON response. An error is written as {"error": "..."}.

@@ -31,9 +31,9 @@ const (
 // Settings configure a [Relay].
 type Settings struct {
 	Key        []byte // signs the tokens; relays with the same key accept each other's
-	AdminToken string // authorizes creating and revoking bridges; "" disables the admin API
+	AdminToken string // authorizes every API request; "" disables the admin API
 	URL        string // where peers reach the relay, wss://HOST; "" uses the address that a bridge's creator used
-	StateFile  string // persists the bridges; "" keeps them in memory only
+	StateFile  string // persists the bridges and users; "" keeps them in memory only
 	Limits     Limits
 	Log        *slog.Logger
 }

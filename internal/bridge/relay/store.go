@@ -1,6 +1,8 @@
 package relay
 
 import (
+	"cmp"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,25 +15,40 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 )
 
-// store holds the bridges that have not been revoked, and persists them so that they survive a
-// restart.
+// store holds the bridges and users that have not been revoked, and persists them so that they
+// survive a restart.
 type store struct {
-	path string // the state file; "" keeps the bridges in memory only
+	path string // the state file; "" keeps the state in memory only
 
 	// mu guards the fields below and the state file. It may be acquired while Relay.mu is held.
-	mu         sync.Mutex
-	byUID      map[string]admin.Bridge
+	mu sync.Mutex
+	state
 	saveFailed bool // the last save
 }
 
+// state is the content of the state file.
+type state struct {
+	Bridges map[string]admin.Bridge `json:"bridges"` // by UID
+	Users   map[string]user         `json:"users"`   // by name
+}
+
+// user is the record without which a user's tokens are refused. A list of revoked users instead
+// would make their tokens valid again when the state is lost.
+type user struct {
+	// ID is random, and is in each token. A user who is added again gets another one, so revoked
+	// tokens stay invalid.
+	ID      string    `json:"id"`
+	Expires time.Time `json:"expires"` // of the token that expires last
+}
+
 func openStore(path string) (*store, error) {
-	s := &store{path: path, byUID: map[string]admin.Bridge{}}
+	s := &store{path: path, state: state{map[string]admin.Bridge{}, map[string]user{}}}
 	if path == "" {
 		return s, nil
 	}
 	text, err := os.ReadFile(path)
 	if err == nil {
-		err = json.Unmarshal(text, &s.byUID)
+		err = json.Unmarshal(text, &s.state)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read the state file: %w", err)
@@ -43,51 +60,103 @@ func openStore(path string) (*store, error) {
 func (s *store) get(uid string) (admin.Bridge, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	found, ok := s.byUID[uid]
+	found, ok := s.Bridges[uid]
 	return found, ok && time.Now().Before(found.Expires)
 }
 
-// count returns the number of bridges that have not expired.
-func (s *store) count() (n int) {
+// list returns the bridges that have not expired.
+func (s *store) list() (bridges []admin.Bridge) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, bridge := range s.byUID {
+	for _, bridge := range s.Bridges {
 		if time.Now().Before(bridge.Expires) {
-			n++
+			bridges = append(bridges, bridge)
 		}
 	}
-	return n
+	return bridges
 }
 
-// add adds a bridge. It returns a *conn.RefusedError if that would exceed a limit.
-func (s *store) add(bridge admin.Bridge, l Limits) error {
+// count returns the number of bridges that have not expired.
+func (s *store) count() int { return len(s.list()) }
+
+// add adds a bridge. It returns a *conn.RefusedError if that would exceed a limit, and
+// errTokenRevoked if the creator's token was revoked during the request.
+func (s *store) add(bridge admin.Bridge, creator caller, l Limits) error {
 	return s.update(func() error {
-		if refused := l.checkBridge(s.byUID, bridge.Owner); refused != nil {
+		if !s.state.accepts(creator) {
+			return errTokenRevoked
+		}
+		if refused := l.checkBridge(s.Bridges, bridge.Owner); refused != nil {
 			return refused
 		}
-		s.byUID[bridge.UID] = bridge
+		s.Bridges[bridge.UID] = bridge
 		return nil
 	})
 }
 
 func (s *store) remove(uid string) error {
-	return s.update(func() error { delete(s.byUID, uid); return nil })
+	return s.update(func() error { delete(s.Bridges, uid); return nil })
 }
 
-// update removes expired bridges, applies a change and saves the result. On error it rolls back.
+// accepts reports whether the caller's token has not been revoked.
+func (s *store) accepts(c caller) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state.accepts(c)
+}
+
+func (s state) accepts(c caller) bool {
+	u, ok := s.Users[c.User]
+	return c.admin || ok && u.ID == c.ID
+}
+
+// addUser records that a user has a token until expires, and returns the ID for that token.
+func (s *store) addUser(name string, expires time.Time) (id string, err error) {
+	err = s.update(func() error {
+		u := s.Users[name]
+		id = cmp.Or(u.ID, rand.Text())
+		if expires.After(u.Expires) {
+			s.Users[name] = user{ID: id, Expires: expires}
+		}
+		return nil
+	})
+	return id, err
+}
+
+// removeUser removes a user and their bridges, and returns the UIDs of those. It returns errNoUser
+// if there is nothing to remove.
+func (s *store) removeUser(name string) (bridges []string, err error) {
+	err = s.update(func() error {
+		for uid, bridge := range s.Bridges {
+			if bridge.Owner == name {
+				bridges = append(bridges, uid)
+				delete(s.Bridges, uid)
+			}
+		}
+		if _, ok := s.Users[name]; !ok && len(bridges) == 0 {
+			return errNoUser
+		}
+		delete(s.Users, name)
+		return nil
+	})
+	return bridges, err
+}
+
+// update removes what has expired, applies a change and saves the result. On error it rolls back.
 func (s *store) update(change func() error) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	before := maps.Clone(s.byUID)
+	before := state{maps.Clone(s.Bridges), maps.Clone(s.Users)}
 	now := time.Now()
-	maps.DeleteFunc(s.byUID, func(_ string, bridge admin.Bridge) bool { return now.After(bridge.Expires) })
+	maps.DeleteFunc(s.Bridges, func(_ string, bridge admin.Bridge) bool { return now.After(bridge.Expires) })
+	maps.DeleteFunc(s.Users, func(_ string, u user) bool { return now.After(u.Expires) })
 	err := change()
 	if err == nil {
 		err = s.save()
 		s.saveFailed = err != nil
 	}
 	if err != nil {
-		s.byUID = before
+		s.state = before
 	}
 	return err
 }
@@ -107,7 +176,7 @@ func (s *store) save() error {
 	if s.path == "" {
 		return nil
 	}
-	text, err := json.Marshal(s.byUID)
+	text, err := json.Marshal(s.state)
 	if err != nil {
 		return err
 	}

@@ -22,28 +22,50 @@ type Claims struct {
 	Sandbox string `json:"sandbox_uid,omitempty"`
 }
 
-var errInvalidToken = errors.New("the token is not valid")
+// userClaims are the signed content of a user token, which authorizes API requests for the bridges
+// of one owner.
+type userClaims struct {
+	User    string `json:"user"`
+	ID      string `json:"id"`      // see user.ID
+	Expires int64  `json:"expires"` // in Unix seconds
+}
+
+// userKey derives the key that signs user tokens. With separate keys, neither kind of token
+// verifies as the other.
+func userKey(key []byte) []byte { return mac(key, []byte("user tokens")) }
+
+var (
+	errInvalidToken = errors.New("the token is not valid")
+	errExpiredToken = errors.New("the token has expired")
+)
 
 // Sign returns a token that relays with the same key accept: the claims as JSON, a dot, and their
 // HMAC-SHA256, both in base64url.
-func Sign(key []byte, claims Claims) string {
+func Sign(key []byte, claims Claims) string { return sign(key, claims) }
+
+func sign(key []byte, claims any) string {
 	text, err := json.Marshal(claims)
 	if err != nil {
-		panic(err) // Claims always marshal
+		panic(err) // claims always marshal
 	}
 	return encoding.EncodeToString(text) + "." + encoding.EncodeToString(mac(key, text))
 }
 
-func verify(key []byte, token string, now time.Time) (Claims, error) {
+// decode reports whether key signed the token, and if so stores its content in claims.
+func decode(key []byte, token string, claims any) bool {
 	first, second, _ := strings.Cut(token, ".")
 	text, err1 := encoding.DecodeString(first)
 	signature, err2 := encoding.DecodeString(second)
+	return err1 == nil && err2 == nil && hmac.Equal(signature, mac(key, text)) && json.Unmarshal(text, claims) == nil
+}
+
+func verify(key []byte, token string, now time.Time) (Claims, error) {
 	var claims Claims
-	if err1 != nil || err2 != nil || !hmac.Equal(signature, mac(key, text)) || json.Unmarshal(text, &claims) != nil {
+	if !decode(key, token, &claims) {
 		return Claims{}, errInvalidToken
 	}
 	if now.Unix() >= claims.Expires {
-		return Claims{}, errors.New("the token has expired")
+		return Claims{}, errExpiredToken
 	}
 	return claims, nil
 }

@@ -50,9 +50,10 @@ func command(version string, env func(string) (string, bool)) *cobra.Command {
 		Long: `node-mounts-relay connects "node-mounts share" with the mount in a sandbox. Both
 dial out to it. It forwards their encrypted traffic and cannot read it.
 
-` + adminVariable + ` is the admin token for creating and revoking bridges: set it here
-and for "node-mounts share". ` + keyVariable + ` signs the tokens of the
-bridges; without it, they become invalid when this process exits.`,
+` + adminVariable + ` is the admin token, which manages all bridges. Use it with
+"node-mounts relay issue-token" to give each user a token of their own.
+` + keyVariable + ` signs the tokens of users and bridges. Without it and --state,
+they become invalid when this process exits.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := s.complete(env); err != nil {
 				return cmdline.FlagError(cmd, err)
@@ -70,7 +71,7 @@ bridges; without it, they become invalid when this process exits.`,
 	f.StringVar(&s.listen, "listen", ":9402", "`address` to listen on")
 	f.StringVar(&s.metricsListen, "metrics-listen", ":9403", "`address` of /metrics, /healthz and /readyz; empty disables them")
 	f.StringVar(&s.URL, "url", "", "URL at which clients and mounts reach this relay, such as wss://relay.example.org; if empty, the address that the creator of a bridge used")
-	f.StringVar(&s.StateFile, "state", "", "`file` that persists the bridges; if empty, they are lost when this process exits")
+	f.StringVar(&s.StateFile, "state", "", "`file` that persists the bridges and users; if empty, they are lost when this process exits")
 	f.StringVar(&s.certificate, "tls-cert", "", "`file` with the certificate, in PEM; empty disables TLS, for use behind an ingress")
 	f.StringVar(&s.certificateKey, "tls-key", "", "`file` with the certificate's key, in PEM")
 	f.IntVar(&s.Limits.Bridges, "max-bridges", 1000, "maximum `number` of bridges; 0 means unlimited, as for the other limits")
