@@ -107,7 +107,7 @@ func (e *endpoint) waitForPeer(ctx context.Context) *endpoint {
 // closePeerLeft notifies an endpoint that its peer has disconnected, and closes it.
 func (e *endpoint) closePeerLeft() {
 	if !e.revoked.Load() { // otherwise closeRevoked notifies and closes it
-		e.trySend(conn.Event{Event: conn.EventPeerLeft})
+		e.trySend(conn.Event{Event: conn.EventPeerLeft}, time.Now().Add(time.Second))
 		_ = e.socket.CloseNow()
 	}
 }
@@ -115,7 +115,7 @@ func (e *endpoint) closePeerLeft() {
 // closeRevoked notifies an endpoint that its bridge was revoked, and closes it. A mount has until
 // the deadline to drop its caches and disconnect.
 func (e *endpoint) closeRevoked(deadline time.Time) {
-	e.trySend(conn.Event{Event: conn.EventRevoked})
+	e.trySend(conn.Event{Event: conn.EventRevoked}, deadline)
 	if e.role == conn.RoleMount {
 		e.waitDone(deadline)
 	}
@@ -130,9 +130,9 @@ func (e *endpoint) waitDone(deadline time.Time) {
 	}
 }
 
-// trySend sends an event on a best-effort basis, with a short timeout.
-func (e *endpoint) trySend(event conn.Event) {
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+// trySend sends an event on a best-effort basis.
+func (e *endpoint) trySend(event conn.Event, deadline time.Time) {
+	ctx, cancel := context.WithDeadline(context.Background(), deadline)
 	defer cancel()
 	_ = sendEvent(ctx, e.socket, event)
 }

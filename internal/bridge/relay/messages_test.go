@@ -39,7 +39,7 @@ func TestAnInvalidMessageClosesTheConnectionAndIsNotForwarded(t *testing.T) {
 			if _, text, err := client.Read(ctx); string(text) != `{"event":"peer-left"}` {
 				t.Fatalf("the peer received %d bytes, %.20q: %v", len(text), text, err)
 			}
-			if _, _, err := mount.Read(ctx); err == nil || ctx.Err() != nil {
+			if err := readEvent(ctx, mount, "none"); ctx.Err() != nil {
 				t.Errorf("the sender is still connected: %v", err)
 			}
 		})
