@@ -107,7 +107,7 @@ requests and reports the status in a second annotation.`,
 	root.AddCommand(
 		newGrant(), newRevoke(), newWait(), newStatus(), newDebug(version),
 		newExplain(), newVerify(), newUsage(),
-		newInstall(), newUninstall(), newSecretCommand(), newShare(),
+		newInstall(), newUninstall(), newSecretCommand(), newShare(), newRelayCommand(),
 	)
 	// Complete file names only for flags that opt in with completeFilename.
 	root.CompletionOptions.SetDefaultShellCompDirective(cobra.ShellCompDirectiveNoFileComp)

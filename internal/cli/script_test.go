@@ -71,6 +71,9 @@ func TestScripts(t *testing.T) {
 	_, secretary := s.User(t, "secretary",
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "patch"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"secrets"}, Verbs: []string{"get", "create", "patch", "update"}})
+	_, sharer := s.User(t, "sharer",
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"secrets"}, Verbs: []string{"get", "create", "patch", "update", "delete"}})
 	_, namespaced := s.User(t, "namespaced")
 	w := &world{api: s.Client(t)}
 	drivers, err := newAgents(w, asker)
@@ -101,12 +104,14 @@ func TestScripts(t *testing.T) {
 				writeKubeconfig(user, ns, env.Getenv("KUBECONFIG")),
 				writeKubeconfig(stranger, ns, filepath.Join(env.WorkDir, "stranger")),
 				writeKubeconfig(secretary, ns, filepath.Join(env.WorkDir, "secretary")),
+				writeKubeconfig(sharer, ns, filepath.Join(env.WorkDir, "sharer")),
 				writeKubeconfig(reader, ns, filepath.Join(env.WorkDir, "stranger-reader")),
 				drivers.kubeconfig(ns, filepath.Join(env.WorkDir, "asker")))
 		},
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": exits, "shows": shows, "pod": w.pod, "agent": w.agent, "annotate": w.annotate, "finish": w.finish, "end": w.end, "delete": w.delete, "granted": w.granted,
 			"scan": drivers.scan, "driver": drivers.driver, "supervisor": drivers.component("supervisor"), "controller": drivers.component("controller"), "leaky": drivers.leaky, "pending": w.pending, "nowhere": nowhere,
+			"relay": startRelay, "capture": capture,
 		},
 	})
 }

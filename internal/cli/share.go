@@ -22,7 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
-// Environment variables of the share command.
+// Environment variables of the share and relay commands.
 const (
 	relayVariable      = "NODE_MOUNTS_RELAY"
 	relayTokenVariable = "NODE_MOUNTS_RELAY_TOKEN"
@@ -53,7 +53,7 @@ the command that mounts the folder in a sandbox. The sandbox loses access when s
 exits. It cannot see files outside the folder or files that match --exclude.
 
 Both sides connect to a relay, which cannot decrypt their traffic. Set ` + relayVariable + `
-to its address and ` + relayTokenVariable + ` to its admin token.`,
+to its address and ` + relayTokenVariable + ` to your token (see "node-mounts relay").`,
 		Example: `  ` + relayVariable + `=https://relay.example.org ` + relayTokenVariable + `=… node-mounts share ~/thesis --pod sandbox
   node-mounts share ~/thesis --exclude .env --exclude '*.key' --exclude node_modules/`,
 		Args: argsBetween(1, 1, "a FOLDER"),
@@ -86,7 +86,8 @@ func folderName(dir string) string {
 	return "folder"
 }
 
-// shareOwner identifies the user and the computer, such as "ada-laptop".
+// shareOwner identifies the user and the computer, such as "ada-laptop". The relay uses it only
+// with the admin token: a user token names the owner itself.
 func shareOwner() string {
 	name, _ := os.Hostname()
 	if u, err := user.Current(); err == nil {
@@ -96,23 +97,17 @@ func shareOwner() string {
 }
 
 func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
-	token := os.Getenv(relayTokenVariable)
 	switch {
-	case s.relay == "":
-		return cmdline.Usage(errors.New("no relay is configured"), "set "+relayVariable+" or --relay to its address; `node-mounts-relay --help` explains how to run one")
-	case !strings.HasPrefix(s.relay, "http://") && !strings.HasPrefix(s.relay, "https://"):
-		return cmdline.Usage(fmt.Errorf("the relay's address %.200q must start with https://", s.relay), "use http:// for a relay without TLS")
 	case s.pod.name == "" && s.pod.target != "":
 		return cmdline.Usage(errors.New("--target requires --pod"), "")
 	case s.pod.name != "" && s.sandbox != "":
 		return cmdline.Usage(errors.New("--pod cannot be combined with --sandbox: it already restricts the folder to that Pod"), "")
-	case token == "":
-		return cmdline.Usage(errors.New(relayTokenVariable+" is not set"), "set it to the relay's admin token")
 	}
-	var err error
-	if s.client, err = conn.NewHTTPClient(s.caFile); err != nil {
+	relay, err := newRelayClient(s.relay, s.caFile)
+	if err != nil {
 		return err
 	}
+	s.client = relay.HTTP
 	folder, err := share.New(dir, s.readOnly)
 	if err != nil {
 		return err
@@ -121,7 +116,6 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 	if err := s.exclude(folder); err != nil {
 		return err
 	}
-	relay := admin.Client{URL: s.relay, Token: token, HTTP: s.client}
 	want := admin.CreateRequest{Folder: folderName(dir), Owner: shareOwner(), Mode: "rw", TTLSeconds: int64((s.duration + shutdownTimeout) / time.Second)}
 	if s.readOnly {
 		want.Mode = "ro"
@@ -137,6 +131,10 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 	}
 	if err != nil {
 		return cmdline.WithHint(err, "check "+relayVariable+" and "+relayTokenVariable)
+	}
+	if b.TTLSeconds < want.TTLSeconds {
+		s.duration = max(0, time.Duration(b.TTLSeconds)*time.Second-shutdownTimeout)
+		fmt.Fprintf(cmd.ErrOrStderr(), "your token expires soon: sharing stops after %s\n", s.duration)
 	}
 	err = s.serve(cmd, relay, folder, b)
 	if refused, ok := errors.AsType[*conn.RefusedError](err); ok {
