@@ -193,7 +193,7 @@ relay:
   deploy: false
   # Secret with the relay's `key` and admin `token`, each at least 16 characters. If empty, the chart generates one and keeps it across upgrades. Set it if manifests are rendered without a cluster, as by Argo CD: otherwise each rendering generates new values.
   existingSecret: ""
-  # Size of the claim that persists the bridges. If empty, there is no claim, and all bridges are lost when the relay's Pod is replaced.
+  # Size of the claim that persists the bridges and users. If empty, there is no claim, and all bridges and user tokens are lost when the relay's Pod is replaced.
   stateSize: 1Gi
   # StorageClass of that claim. Empty uses the cluster's default.
   storageClass: ""

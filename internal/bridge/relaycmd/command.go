@@ -52,8 +52,8 @@ dial out to it. It forwards their encrypted traffic and cannot read it.
 
 ` + adminVariable + ` is the admin token, which manages all bridges. Use it with
 "node-mounts relay issue-token" to give each user a token of their own.
-` + keyVariable + ` signs the tokens of users and bridges. Without it and --state,
-they become invalid when this process exits.`,
+` + keyVariable + ` signs the tokens of users and bridges. They outlive this
+process only if both it and --state are set.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := s.complete(env); err != nil {
 				return cmdline.FlagError(cmd, err)
@@ -69,7 +69,7 @@ they become invalid when this process exits.`,
 
 	f := cmd.Flags()
 	f.StringVar(&s.listen, "listen", ":9402", "`address` to listen on")
-	f.StringVar(&s.metricsListen, "metrics-listen", ":9403", "`address` of /metrics, /healthz and /readyz; empty disables them")
+	f.StringVar(&s.metricsListen, "metrics-listen", ":9403", "`address` of /metrics, /healthz and /readyz, which fails while the relay is full or cannot write --state; empty disables them")
 	f.StringVar(&s.URL, "url", "", "URL at which clients and mounts reach this relay, such as wss://relay.example.org; if empty, the address that the creator of a bridge used")
 	f.StringVar(&s.StateFile, "state", "", "`file` that persists the bridges and users; if empty, they are lost when this process exits")
 	f.StringVar(&s.certificate, "tls-cert", "", "`file` with the certificate, in PEM; empty disables TLS, for use behind an ingress")

@@ -27,6 +27,11 @@ func cliPage(root *cobra.Command, statuses []cli.ExitStatus) string {
 	}
 	for _, cmd := range visibleCommands(root) {
 		section(&b, cmd)
+		if cmd.Name() != "completion" { // cobra's, with a long text for each shell
+			for _, sub := range visibleCommands(cmd) {
+				section(&b, sub)
+			}
+		}
 	}
 	return b.String()
 }
@@ -43,7 +48,8 @@ func visibleCommands(root *cobra.Command) []*cobra.Command {
 }
 
 func section(b *strings.Builder, cmd *cobra.Command) {
-	fmt.Fprintf(b, "\n## %s\n\n```\n%s\n```\n\n", cmd.Name(), cmd.UseLine())
+	title := strings.TrimPrefix(cmd.CommandPath(), cmd.Root().Name()+" ")
+	fmt.Fprintf(b, "\n## %s\n\n```\n%s\n```\n\n", title, cmd.UseLine())
 	description := cmd.Long
 	if description == "" {
 		description = cmd.Short + "."

@@ -555,10 +555,10 @@ spec:
             httpGet:
               path: /healthz
               port: metrics
+          # Not /readyz: a relay that is full must stay in its Service, so that bridges can be revoked.
           readinessProbe:
-            httpGet:
-              path: /readyz
-              port: metrics
+            tcpSocket:
+              port: relay
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -1519,7 +1519,7 @@ spec:
 # 
 # Grants may be written by cluster admins. Add accounts to admission.grants.writers.
 # 
-# The relay is at https://relay.example.org:8443. Sharing a folder requires its token:
+# The relay is at https://relay.example.org:8443. Each user needs a token from `node-mounts relay issue-token USER`, which takes the admin token:
 # 
 #   kubectl -n datalayer-system get secret relay-secrets -o jsonpath='{.data.token}' | base64 -d
 # 
