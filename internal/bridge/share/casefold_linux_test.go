@@ -44,7 +44,7 @@ type anyCase struct {
 
 func (a *anyCase) Lookup(ctx context.Context, name string, _ *fuse.EntryOut) (*fs.Inode, syscall.Errno) {
 	for i, listed := range a.names {
-		if strings.EqualFold(name, listed) || name == "1~"+listed[:1] {
+		if strings.EqualFold(strings.TrimRight(name, ". "), listed) || name == "1~"+listed[:1] {
 			return a.NewInode(ctx, &fs.MemRegularFile{Data: []byte(listed)}, fs.StableAttr{Ino: uint64(i + 2)}), 0
 		}
 	}
@@ -59,13 +59,18 @@ func (a *anyCase) Readdir(context.Context) (fs.DirStream, syscall.Errno) {
 	return fs.NewListDirStream(all), 0
 }
 
+func mountAnyCase(t *testing.T, dir string, names ...string) {
+	t.Helper()
+	_, err := fs.Mount(dir, &anyCase{names: names}, &fs.Options{MountOptions: fuse.MountOptions{DirectMount: true}})
+	must(t, err)
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+}
+
 // shareAnyCase shares a folder with such files, without some.
 func shareAnyCase(t *testing.T, exclude string, names ...string) *session {
 	t.Helper()
 	dir := t.TempDir()
-	_, err := fs.Mount(dir, &anyCase{names: names}, &fs.Options{MountOptions: fuse.MountOptions{DirectMount: true}})
-	must(t, err)
-	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	mountAnyCase(t, dir, names...)
 	f := open(t, dir, false)
 	must(t, f.Exclude(exclude))
 	s := &session{folder: f, files: map[uint64]*os.File{}}
@@ -97,9 +102,22 @@ func TestNoOtherSpellingReachesAnExcludedFile(t *testing.T) {
 	}
 }
 
-func TestCaseInsensitivityIsDetectedWithUppercaseNames(t *testing.T) {
-	s := shareAnyCase(t, "key", "2026", "KEY")
-	if err := s.opens("KEY"); !errors.Is(err, syscall.ENOENT) {
-		t.Errorf("what is excluded is opened: %v", err)
-	}
+func TestExcludesHoldOnACaseInsensitiveDiskBelowTheFolder(t *testing.T) {
+	dir := runScript(t, t.TempDir(), "mkdir disk")
+	mountAnyCase(t, dir+"/disk", ".env", "secret", "Plan.txt", "Notes.md", "a.pyc", "file")
+	f := open(t, dir, false)
+	must(t, f.Exclude(".env\nsecret\n[[:upper:]]*.txt\n[!a-z]*.md\n*.py[cod]"))
+	p := newHostilePeer(t, f)
+	stat := func(name string) wire.Request { return entryRequest(wire.OpStat, "disk/"+name) }
+	p.refused(stat(".ENV"), stat(".env."), stat("1~s"), stat("\u017fecret"), stat("plan.txt"), stat("notes.md"), stat("A.PYC"))
+	p.allowed(stat("file"))
+}
+
+func TestANegatedPatternExposesOnlyItsOwnSpelling(t *testing.T) {
+	f := open(t, runScript(t, t.TempDir(), "touch public.key Public.key ID.KEY a.c a.C a.py a~1 a."), false)
+	must(t, f.Exclude("*.key\n!public.key\n*.[cC]\n!*.[ch]\n*.py[cod]"))
+	p := newHostilePeer(t, f)
+	stat := func(name string) wire.Request { return entryRequest(wire.OpStat, name) }
+	p.refused(stat("Public.key"), stat("ID.KEY"), stat("a.C"))
+	p.allowed(stat("public.key"), stat("a.c"), stat("a.py"), stat("a~1"), stat("a."))
 }

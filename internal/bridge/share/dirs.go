@@ -33,7 +33,7 @@ func (s *session) lookup(at string) (string, wire.Attributes, error) {
 		return "", wire.Attributes{}, syscall.ENOENT // without a stat, as in readEntries
 	}
 	attr, err := lstat(s.folder.root, local)
-	if s.folder.isExcluded(local, attr.Type == wire.TypeDir) || !s.folder.isCanonical(local) {
+	if s.folder.isExcluded(local, attr.Type == wire.TypeDir) || s.folder.excluded != nil && !s.folder.isCanonical(local) {
 		return "", wire.Attributes{}, syscall.ENOENT // before checking err, which could reveal that the file exists
 	}
 	if err != nil {

@@ -4,29 +4,58 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"runtime"
-	"slices"
+	"regexp"
 	"strings"
 	"syscall"
 
 	"github.com/git-pkgs/gitignore"
-	"golang.org/x/text/unicode/norm"
 
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// Exclude hides from mounts every path that a .gitignore file with these lines would ignore. It
-// returns an error for an invalid pattern. Call it before serving the folder.
+// excludes matches paths against .gitignore patterns. Any directory may be on a filesystem that
+// ignores case, so a path is excluded if it matches in either way. A negated pattern therefore
+// exposes only the spelling that it names.
+type excludes struct {
+	exact, folded *gitignore.Matcher
+}
+
+// Exclude hides from mounts every path that a .gitignore file with these lines would ignore, in any
+// case. It returns an error for an invalid pattern. Call it before serving the folder.
 func (f *Folder) Exclude(lines string) error {
-	if f.caseInsensitive = isCaseInsensitive(f.root); f.caseInsensitive {
-		lines = foldCase(lines)
-	}
-	f.excluded = gitignore.New("")
-	f.excluded.AddPatterns([]byte(lines), "")
-	if errs := f.excluded.Errors(); len(errs) > 0 {
+	f.excluded = &excludes{exact: newMatcher(lines), folded: newMatcher(patternToken.ReplaceAllStringFunc(lines, foldToken))}
+	if errs := f.excluded.exact.Errors(); len(errs) > 0 {
 		return errs[0]
 	}
 	return nil
+}
+
+func newMatcher(lines string) *gitignore.Matcher {
+	m := gitignore.New("")
+	m.AddPatterns([]byte(lines), "")
+	return m
+}
+
+// patternToken matches a character class, or the text between two classes.
+var patternToken = regexp.MustCompile(`\[[!^]?\]?(?:\[:[a-z]+:\]|\\.|[^\]\n])*\]|(?:\\.|[^\[])+`)
+
+// foldToken rewrites a part of a pattern to match folded names. A class is rewritten to the list of
+// its members, because folding its text would lose some: [[:upper:]] and [!a-z] must match "a".
+func foldToken(token string) string {
+	if token[0] != '[' {
+		return foldCase(token)
+	}
+	class, folded := newMatcher("x"+token), []byte{'['}
+	for i := 1; i <= 0xff; i++ {
+		c, upper := byte(i), byte(i)
+		if 'a' <= c && c <= 'z' {
+			upper -= 'a' - 'A'
+		}
+		if c != '\n' && (class.MatchPath(string([]byte{'x', c}), false) || class.MatchPath(string([]byte{'x', upper}), false)) {
+			folded = append(folded, '\\', c)
+		}
+	}
+	return string(folded) + "]"
 }
 
 // isExcluded reports whether a path or one of its parent directories is excluded.
@@ -34,28 +63,8 @@ func (f *Folder) isExcluded(local string, isDir bool) bool {
 	if f.excluded == nil || local == "." {
 		return false
 	}
-	if f.caseInsensitive {
-		local = foldCase(local)
-	}
-	return f.excluded.MatchPath(filepath.ToSlash(local), isDir)
-}
-
-// isCanonical reports whether a path traverses no symlinks and spells each name as its directory
-// lists it. Any other path could reach an excluded file without matching a pattern. It returns true
-// if nothing is excluded.
-func (f *Folder) isCanonical(local string) bool {
-	for f.excluded != nil && local != "." {
-		parent, name := filepath.Split(local)
-		parent = filepath.Clean(parent)
-		if attr, err := lstat(f.root, parent); err != nil || attr.Type != wire.TypeDir {
-			return false
-		}
-		if f.caseInsensitive && !slices.Contains(readDirNames(f.root, parent), name) {
-			return false
-		}
-		local = parent
-	}
-	return true
+	at := filepath.ToSlash(local)
+	return f.excluded.exact.MatchPath(at, isDir) || f.excluded.folded.MatchPath(foldCase(at), isDir)
 }
 
 // checkDirRename returns EACCES if renaming a directory would change whether any file in it is
@@ -85,35 +94,4 @@ func (f *Folder) checkDirRename(from, to string) error {
 func (f *Folder) locate(file *os.File, typ wire.FileType) (at string, isShared bool) {
 	at, isInside := pathOf(f.root, file)
 	return at, isInside && !f.isExcluded(at, typ == wire.TypeDir)
-}
-
-// isCaseInsensitive probes whether the filesystem ignores case, by looking up an existing name in
-// another case.
-func isCaseInsensitive(root *os.Root) bool {
-	names := readDirNames(root, ".")
-	for _, name := range names {
-		for _, other := range []string{strings.ToUpper(name), strings.ToLower(name)} {
-			if other != name {
-				_, err := root.Lstat(other)
-				return err == nil && !slices.Contains(names, other)
-			}
-		}
-	}
-	return runtime.GOOS != "linux" // no name to probe with: assume the platform's default
-}
-
-// foldCase maps all spellings of a name to one, as case-insensitive filesystems do: they treat "ſ"
-// as "s", and composed and decomposed "é" as equal.
-func foldCase(name string) string {
-	return strings.ToLower(strings.ToUpper(norm.NFC.String(name)))
-}
-
-func readDirNames(root *os.Root, local string) []string {
-	dir, err := root.Open(local)
-	if err != nil {
-		return nil
-	}
-	defer dir.Close()
-	names, _ := dir.Readdirnames(-1) // names missing after an error are hidden from mounts, which is safe
-	return names
 }

@@ -12,8 +12,6 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/git-pkgs/gitignore"
-
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
@@ -36,8 +34,7 @@ type Folder struct {
 	// mount can then change what a path resolves to between its check and its use.
 	renameMu sync.RWMutex
 
-	excluded        *gitignore.Matcher // nil if nothing is excluded
-	caseInsensitive bool               // set by Exclude
+	excluded *excludes // nil if nothing is excluded
 
 	clock atomic.Uint64 // the logical clock of wire.Interval
 
