@@ -35,6 +35,7 @@ type shareOptions struct {
 	caFile   string
 	client   *http.Client // trusts caFile
 	readOnly bool
+	unsafe   bool // allows changes to protected files
 	sandbox  string
 	duration time.Duration
 	patterns []string
@@ -63,6 +64,7 @@ to its address and ` + relayTokenVariable + ` to your token (see "node-mounts re
 	f.StringVar(&s.relay, "relay", os.Getenv(relayVariable), "address of the relay, https://HOST")
 	f.StringVar(&s.caFile, "relay-ca-file", os.Getenv(relayCAVariable), "PEM file with additional CA certificates for the relay")
 	f.BoolVar(&s.readOnly, "read-only", false, "share the folder read-only")
+	f.BoolVar(&s.unsafe, share.AllowProtectedFlag, false, "let the sandbox change files that Git and editors on this computer execute, such as .git/config and .vscode; needed for git init and git clone")
 	f.StringArrayVar(&s.patterns, "exclude", nil, "hide paths that match this .gitignore pattern, relative to FOLDER; may be repeated")
 	f.StringArrayVar(&s.files, "exclude-from", nil, "file of .gitignore patterns, which --exclude overrides; may be repeated")
 	f.DurationVar(&s.duration, "for", 24*time.Hour, "stop sharing after this duration")
@@ -113,6 +115,8 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 		return err
 	}
 	defer func() { _ = folder.Close() }()
+	folder.AllowProtected = s.unsafe
+	folder.OnRefusal = func(message string) { printAboveActivity(cmd.ErrOrStderr(), message) }
 	if err := s.exclude(folder); err != nil {
 		return err
 	}
@@ -248,6 +252,17 @@ func printActivity(ctx context.Context, to io.Writer, folder *share.Folder) {
 		}
 		before = now
 	}
+}
+
+// printAboveActivity prints a line. On a terminal it overwrites the line of printActivity, which
+// continues below.
+func printAboveActivity(to io.Writer, line string) {
+	line = cmdline.Sanitize(line)
+	if file, ok := to.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
+		columns, _, _ := term.GetSize(int(file.Fd())) // 0 if unknown
+		line = fmt.Sprintf("\r%-*s", max(78, columns-1), line)
+	}
+	fmt.Fprintln(to, line)
 }
 
 // activityLine describes the activity between two samples taken one second apart.

@@ -121,3 +121,10 @@ func TestANegatedPatternExposesOnlyItsOwnSpelling(t *testing.T) {
 	p.refused(stat("Public.key"), stat("ID.KEY"), stat("a.C"))
 	p.allowed(stat("public.key"), stat("a.c"), stat("a.py"), stat("a~1"), stat("a."))
 }
+
+func TestAShortNameDoesNotReachAProtectedFile(t *testing.T) {
+	dir := t.TempDir()
+	mountAnyCase(t, dir, "a.code-workspace")
+	p := newHostilePeer(t, open(t, dir, false))
+	p.refused(setAttrRequest(at("1~a"), wire.AttrMode))
+}

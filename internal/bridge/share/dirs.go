@@ -125,9 +125,10 @@ func (s *session) stat(req *wire.Request, reply *wire.Reply) error {
 }
 
 func (s *session) mkdir(req *wire.Request, reply *wire.Reply) error {
-	s.folder.renameMu.RLock()
-	defer s.folder.renameMu.RUnlock()
-	local, err := s.newPath(req.At, req.Name, wire.TypeDir)
+	lock := s.folder.lockerFor(req.Name)
+	lock.Lock()
+	defer lock.Unlock()
+	local, err := s.newEntry(req.Operation, req.At, req.Name, wire.TypeDir)
 	if err != nil {
 		return err
 	}
@@ -162,7 +163,10 @@ func (s *session) remove(req *wire.Request) error {
 	case req.Operation == wire.OpRmdir && attr.Type != wire.TypeDir:
 		return syscall.ENOTDIR
 	}
-	return s.folder.root.Remove(local)
+	if err := s.folder.checkProtected(req.Operation, local, attr.Type); err != nil {
+		return err
+	}
+	return s.folder.dropLink(local, func() error { return s.folder.root.Remove(local) })
 }
 
 func (s *session) rename(req *wire.Request, reply *wire.Reply) error {
@@ -185,10 +189,13 @@ func (s *session) rename(req *wire.Request, reply *wire.Reply) error {
 			return err
 		}
 	}
+	if err := s.folder.prepareRename(from, to, attr.Type); err != nil {
+		return err
+	}
 	if err := s.removeTargetDir(from, to); err != nil {
 		return err
 	}
-	if err := s.folder.root.Rename(from, to); err != nil {
+	if err := s.folder.dropLink(to, func() error { return s.folder.root.Rename(from, to) }); err != nil {
 		return err
 	}
 	_, reply.Attributes, err = s.resolve(wire.FileRef{Path: path.Join(req.To.Path, req.NewName)})
@@ -215,17 +222,20 @@ func (s *session) removeTargetDir(from, to string) error {
 }
 
 func (s *session) hardLink(req *wire.Request, reply *wire.Reply) error {
-	s.folder.renameMu.RLock()
-	defer s.folder.renameMu.RUnlock()
+	s.folder.renameMu.Lock()
+	defer s.folder.renameMu.Unlock()
 	from, attr, err := s.resolve(req.At)
 	if err != nil {
 		return err
 	}
-	to, err := s.newPath(req.To, req.NewName, attr.Type)
+	if err := s.folder.checkProtected(req.Operation, from, attr.Type); err != nil {
+		return err
+	}
+	to, err := s.newEntry(req.Operation, req.To, req.NewName, attr.Type)
 	if err != nil {
 		return err
 	}
-	if err := s.folder.root.Link(from, to); err != nil {
+	if err := s.folder.addLink(from, to, attr); err != nil {
 		return err
 	}
 	_, reply.Attributes, err = s.resolve(wire.FileRef{Path: path.Join(req.To.Path, req.NewName)})
@@ -235,9 +245,10 @@ func (s *session) hardLink(req *wire.Request, reply *wire.Reply) error {
 // symlink creates a symbolic link. Its target is not checked: the sandbox's kernel resolves it, and
 // this side follows no links.
 func (s *session) symlink(req *wire.Request, reply *wire.Reply) error {
-	s.folder.renameMu.RLock()
-	defer s.folder.renameMu.RUnlock()
-	local, err := s.newPath(req.At, req.Name, wire.TypeSymlink)
+	lock := s.folder.lockerFor(req.Name)
+	lock.Lock()
+	defer lock.Unlock()
+	local, err := s.newEntry(req.Operation, req.At, req.Name, wire.TypeSymlink)
 	if err != nil {
 		return err
 	}

@@ -26,6 +26,11 @@ func (s *session) open(req *wire.Request, reply *wire.Reply) error {
 	if attr.Type != wire.TypeRegular {
 		return syscall.EISDIR
 	}
+	if req.Flags&(wire.FlagWrite|wire.FlagTruncate) != 0 {
+		if err := s.folder.checkModify(req.Operation, local, attr); err != nil {
+			return err
+		}
+	}
 	f, err := s.folder.root.OpenFile(local, openFlags(req.Flags)|openNonblock|openNoAtime, 0)
 	if errors.Is(err, syscall.EPERM) {
 		f, err = s.folder.root.OpenFile(local, openFlags(req.Flags)|openNonblock, 0)
@@ -49,9 +54,10 @@ func (s *session) open(req *wire.Request, reply *wire.Reply) error {
 
 // create creates a new file. It never opens an existing one: that goes through open and its checks.
 func (s *session) create(req *wire.Request, reply *wire.Reply) error {
-	s.folder.renameMu.RLock()
-	defer s.folder.renameMu.RUnlock()
-	local, err := s.newPath(req.At, req.Name, wire.TypeRegular)
+	lock := s.folder.lockerFor(req.Name)
+	lock.Lock()
+	defer lock.Unlock()
+	local, err := s.newEntry(req.Operation, req.At, req.Name, wire.TypeRegular)
 	if err != nil {
 		return err
 	}
@@ -163,7 +169,7 @@ func isRacyTimestamp(changed int64) bool {
 }
 
 func (s *session) write(req *wire.Request, reply *wire.Reply) error {
-	f, err := s.file(req.At.Handle)
+	f, err := s.writableFile(req.At.Handle)
 	if err != nil {
 		return err
 	}
@@ -182,7 +188,7 @@ func (s *session) write(req *wire.Request, reply *wire.Reply) error {
 }
 
 func (s *session) allocate(req *wire.Request, reply *wire.Reply) error {
-	f, err := s.file(req.At.Handle)
+	f, err := s.writableFile(req.At.Handle)
 	if err == nil {
 		err = allocate(f, int64(req.Offset), int64(req.Size), req.Flags&wire.FlagKeepSize != 0)
 	}
@@ -224,13 +230,14 @@ func (s *session) flush(req *wire.Request) error {
 // setAttr changes attributes. It uses the descriptor if the file is open, because the file may have
 // been unlinked.
 func (s *session) setAttr(req *wire.Request, reply *wire.Reply) error {
-	s.folder.renameMu.RLock()
-	defer s.folder.renameMu.RUnlock()
-	local, attr, err := s.resolve(req.At)
 	f, _ := s.file(req.At.Handle)
-	if f != nil {
-		attr, err = fstat(f)
+	lock := s.folder.renameMu.RLocker()
+	if f == nil && req.Mask&wire.AttrMode != 0 {
+		lock = &s.folder.renameMu // a directory must not become unreadable during another request's checks
 	}
+	lock.Lock()
+	defer lock.Unlock()
+	local, attr, err := s.setAttrTarget(req, f)
 	if err != nil {
 		return err
 	}

@@ -27,6 +27,13 @@ const (
 // Folder is a directory that is shared with mounts. Its locks are acquired in this order: renameMu,
 // then any one of mu, session.mu and watcher.mu.
 type Folder struct {
+	// AllowProtected lets mounts change the files that Git and editors execute unasked. Set it
+	// before serving the folder.
+	AllowProtected bool
+	// OnRefusal, if set before serving the folder, receives one line for the user when a request is
+	// refused for their safety. Calls are rate-limited, may be concurrent, and must not block.
+	OnRefusal func(message string)
+
 	root     *os.Root
 	readOnly bool
 
@@ -34,7 +41,10 @@ type Folder struct {
 	// mount can then change what a path resolves to between its check and its use.
 	renameMu sync.RWMutex
 
-	excluded *excludes // nil if nothing is excluded
+	excluded  *excludes // nil if nothing is excluded
+	links     linkTable
+	referents referentCache
+	refusals  refusalLimiter
 
 	clock atomic.Uint64 // the logical clock of wire.Interval
 

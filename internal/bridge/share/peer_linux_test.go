@@ -116,7 +116,7 @@ func setAttrRequest(file wire.FileRef, mask wire.AttrMask) wire.Request {
 // modifications returns the requests that change a file in place.
 func modifications(file string) []wire.Request {
 	return []wire.Request{
-		openRequest(file, wire.FlagWrite), openRequest(file, wire.FlagRead|wire.FlagTruncate),
+		openRequest(file, wire.FlagWrite), openRequest(file, wire.FlagWrite|wire.FlagTruncate),
 		setAttrRequest(at(file), wire.AttrSize), setAttrRequest(at(file), wire.AttrMode), setAttrRequest(at(file), wire.AttrMtime),
 	}
 }

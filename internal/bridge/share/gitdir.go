@@ -1,0 +1,83 @@
+package share
+
+import (
+	"io"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/datalayer/node-mounts/internal/bridge/wire"
+)
+
+// maxGitFileSize limits the todo lists and configuration files that are read, in bytes.
+const maxGitFileSize = 4 << 20
+
+// gitMarker returns the folded last name of a path if Git recognizes its directories by that name,
+// and "" otherwise.
+func gitMarker(local string) string {
+	if names := foldPath(local); len(names) > 0 && matchesAny("head objects refs commondir", names[len(names)-1]) {
+		return names[len(names)-1]
+	}
+	return ""
+}
+
+// isGitDir reports whether Git may take a directory of any name for a repository, once it also has
+// the marker added. See is_git_directory in Git's setup.c.
+func (f *Folder) isGitDir(dir, added string) bool {
+	has := func(name string) bool {
+		return strings.EqualFold(name, added) || f.mayExist(filepath.Join(dir, name))
+	}
+	return has("HEAD") && (has("commondir") || has("objects") && has("refs"))
+}
+
+// completesGitDir reports whether creating a path would turn its parent into a Git directory. Git
+// would then use the config file beside it, which was an ordinary file until now.
+func (f *Folder) completesGitDir(local string) bool {
+	marker, dir := gitMarker(local), filepath.Dir(local)
+	return marker != "" && f.isGitDir(dir, marker) && !f.isGitDir(dir, "")
+}
+
+// forbidsInGitDir is [protection.forbids] for a path relative to a Git directory.
+func forbidsInGitDir(op wire.Operation, names []string, typ wire.FileType) bool {
+	isRemoval := op == wire.OpUnlink || op == wire.OpRmdir
+	switch {
+	case typ == wire.TypeSymlink: // Git would write through it
+		return true
+	case len(names) == 1 && isRemoval && gitMarker(names[0]) != "": // it would no longer be recognized
+		return true
+	case len(names) == 1 && op == wire.OpMkdir && names[0] == "info":
+		return false
+	case matchesAny(gitTodoLists, names...):
+		return !isRemoval
+	case matchesAny(gitDataExceptions, names...):
+		return true
+	}
+	names = slices.Clone(names)
+	names[len(names)-1] = strings.TrimSuffix(names[len(names)-1], ".lock")
+	return !matchesAny(gitData, names...)
+}
+
+// execCommand matches the lines of a todo list that run a shell command.
+var execCommand = regexp.MustCompile(`(?m)^\s*(x|exec)`)
+
+// replaceTodoList checks the file that is about to become a todo list, and replaces it with a copy:
+// the mount may still have the original open, or another link to it.
+func (f *Folder) replaceTodoList(from, to string) error {
+	file, err := f.root.Open(from)
+	if err != nil {
+		return err
+	}
+	text, err := io.ReadAll(io.LimitReader(file, maxGitFileSize))
+	_ = file.Close()
+	if err != nil {
+		return err
+	}
+	if len(text) == maxGitFileSize || execCommand.Match(text) {
+		return f.refuseProtected(to)
+	}
+	if err := f.dropLink(from, func() error { return f.root.Remove(from) }); err != nil {
+		return err
+	}
+	return f.root.WriteFile(from, text, 0o666)
+}

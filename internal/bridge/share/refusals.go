@@ -1,0 +1,45 @@
+package share
+
+import (
+	"fmt"
+	"slices"
+	"sync"
+	"syscall"
+	"time"
+)
+
+// At most maxRefusals different messages are reported per refusalInterval.
+const (
+	maxRefusals     = 5
+	refusalInterval = 10 * time.Second
+)
+
+// refusalLimiter keeps a mount from flooding the user's terminal.
+type refusalLimiter struct {
+	// mu guards the start of the current interval, and the messages reported in it.
+	mu       sync.Mutex
+	start    time.Time
+	reported []string
+}
+
+func (l *refusalLimiter) allow(message string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if time.Since(l.start) > refusalInterval {
+		l.start, l.reported = time.Now(), nil
+	}
+	if len(l.reported) == maxRefusals || slices.Contains(l.reported, message) {
+		return false
+	}
+	l.reported = append(l.reported, message)
+	return true
+}
+
+// refuse reports to the user why a request fails, because the mount receives only an errno. It
+// returns EACCES. Format names from the mount with %.200q, which escapes control characters.
+func (f *Folder) refuse(format string, args ...any) error {
+	if message := fmt.Sprintf(format, args...); f.OnRefusal != nil && f.refusals.allow(message) {
+		f.OnRefusal(message)
+	}
+	return syscall.EACCES
+}
