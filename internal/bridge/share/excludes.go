@@ -23,6 +23,7 @@ type excludes struct {
 // Exclude hides from mounts every path that a .gitignore file with these lines would ignore, in any
 // case. It returns an error for an invalid pattern. Call it before serving the folder.
 func (f *Folder) Exclude(lines string) error {
+	f.excludeLines, lines = lines, f.withSandboxOnly(lines)
 	f.excluded = &excludes{exact: newMatcher(lines), folded: newMatcher(patternToken.ReplaceAllStringFunc(lines, foldToken))}
 	if errs := f.excluded.exact.Errors(); len(errs) > 0 {
 		return errs[0]

@@ -46,6 +46,9 @@ type Folder struct {
 	referents referentCache
 	refusals  refusalLimiter
 
+	excludeLines string   // the argument of Exclude
+	sandboxOnly  []string // see wire.Reply.SandboxOnly
+
 	clock atomic.Uint64 // the logical clock of wire.Interval
 
 	// mu guards sessions, which is keyed by mount ID, and activity.
@@ -60,6 +63,7 @@ type Activity struct {
 	RTT           time.Duration // the highest round-trip time of any mount; 0 until measured
 	Read, Written uint64        // bytes
 	LastOpened    string        // path of the most recently opened file
+	Requests      uint64        // executed so far
 }
 
 // Activity returns the current statistics.
@@ -79,6 +83,7 @@ func (f *Folder) Activity() Activity {
 func (f *Folder) recordActivity(req *wire.Request, reply *wire.Reply) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.activity.Requests++
 	f.activity.Read += uint64(len(reply.Data))
 	f.activity.Written += uint64(len(req.Data))
 	if reply.Error == 0 && (req.Operation == wire.OpOpen || req.Operation == wire.OpCreate) {
@@ -284,6 +289,7 @@ func (s *session) closeFile(handle uint64) error {
 func (s *session) dispatch(req *wire.Request, reply *wire.Reply) error {
 	switch req.Operation {
 	case wire.OpHello:
+		reply.SandboxOnly = s.folder.sandboxOnly
 		if s.folder.readOnly {
 			reply.ReadOnly = 1
 		}

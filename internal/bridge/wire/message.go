@@ -162,6 +162,7 @@ type Reply struct {
 	ReadOnly       uint64     // OpHello: 1 if the share is read-only
 	DeferredErrors uint64     // OpWrite: 1 if the filesystem may report a write error only at flush, sync or close
 	Parent         Attributes // the directory whose entries the request changed; saves the stat that usually follows
+	SandboxOnly    []string   // OpHello: what the mount stores itself: a name at any depth, or a path that starts with "/"
 }
 
 // Notification reports changes in watched directories.
@@ -208,6 +209,7 @@ func (r *Reply) fields() []any {
 	return []any{
 		(*uint64)(&r.Error), &r.Interval, &r.Attributes, &r.Handle, &r.Listings, &r.Data, &r.Text,
 		&r.Blocks, &r.BlocksFree, &r.Files, &r.FilesFree, &r.NameMax, &r.ReadOnly, &r.DeferredErrors, &r.Parent,
+		&r.SandboxOnly,
 	}
 }
 
