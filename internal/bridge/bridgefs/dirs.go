@@ -227,7 +227,7 @@ func (f *filesystem) snapshotDir(h *handle) fuse.Status {
 	}
 	dir := wire.Attributes{ID: h.node.fileID, Type: wire.TypeDir}
 	slices.SortFunc(entries, func(a, b wire.Entry) int { return strings.Compare(a.Name, b.Name) }) // the order that prefetchCandidates assumes
-	h.entries = append([]wire.Entry{{Name: ".", Attributes: dir}, {Name: "..", Attributes: dir}}, entries...)
+	h.entries = append([]wire.Entry{{Name: ".", Attributes: dir}, {Name: "..", Attributes: dir}}, f.withoutShadowed(h.node, entries)...)
 	h.listEnd = time.Now()
 	return fuse.OK
 }

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
+	"github.com/datalayer/node-mounts/internal/bridge/sandboxonly"
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
@@ -43,6 +44,8 @@ type Options struct {
 	// Connected, if not nil, is called once, after the first connection to the client.
 	Connected      func()
 	MaxCachedFiles int // limits the files with cached metadata; 0 selects a default that fits the memory limit
+
+	SandboxOnly sandboxonly.Storage
 }
 
 // errUnmounted means that another process unmounted the filesystem.
@@ -56,6 +59,7 @@ var ErrNoFUSE = errors.New("cannot mount a FUSE filesystem here")
 type filesystem struct {
 	fuse.RawFileSystem // returns ENOSYS for all other operations
 
+	sandboxOnly *sandboxonly.FS // wraps this filesystem, and receives the kernel's requests
 	server      *fuse.Server
 	mountID     uint64 // the kernel's ID of the mount on Options.MountPoint
 	remote      remote
@@ -80,6 +84,7 @@ func newFilesystem(o *Options) *filesystem {
 		uid: uint32(o.UID), gid: uint32(o.GID), writeBudget: semaphore.NewWeighted(maxInFlightBytes), handles: map[uint64]*handle{},
 		blocks: blockCache{blocks: map[blockKey]*block{}}, stale: map[wire.FileID]bool{}, staleSignal: make(chan struct{}, 1),
 	}
+	f.sandboxOnly = sandboxonly.New(f, o.SandboxOnly, fuse.Owner{Uid: f.uid, Gid: f.gid}, o.Log)
 	f.remote.notify = func(n *wire.Notification, changed []wire.FileID) {
 		f.nodes.applyNotification(n)
 		f.invalidate(changed)
@@ -92,6 +97,7 @@ func newFilesystem(o *Options) *filesystem {
 // refuses the connection. It unmounts MountPoint only if ctx was canceled.
 func Serve(ctx context.Context, o Options) error {
 	f := newFilesystem(&o)
+	defer f.sandboxOnly.Close()
 	parent := ctx
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -109,7 +115,7 @@ func Serve(ctx context.Context, o Options) error {
 		return nil
 	})
 	err := f.remote.run(ctx, hooks{
-		hello:     func(hello *wire.Reply) { f.nodes.setRoot(hello.Attributes.ID) },
+		hello:     func(hello *wire.Reply) { f.nodes.setRoot(hello.Attributes.ID); f.sandboxOnly.Configure(hello) },
 		connected: mount, closing: f.waitForWrites, disconnected: f.dropCaches,
 	})
 	switch {

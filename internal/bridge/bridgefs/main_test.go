@@ -72,7 +72,7 @@ func start(t testing.TB, delay time.Duration) *chain {
 }
 
 // startIn is start for a folder that is there.
-func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
+func startIn(t testing.TB, laptop string, delay time.Duration, configure ...func(*chain, *bridgefs.Options)) *chain {
 	t.Helper()
 	key := []byte(rand.Text())
 	r, err := relay.New(relay.Settings{Key: key, AdminToken: "admin", Log: slog.New(slog.DiscardHandler)})
@@ -105,7 +105,6 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(cancel)
-	go func() { _ = c.folder.Run(ctx, dial(c.far, conn.RoleClient, c.bridge.ClientToken)) }()
 	device := newMount(t, c.mount)
 	cached := defaultMaxCachedFiles
 	if _, isBenchmark := t.(*testing.B); isBenchmark {
@@ -115,9 +114,14 @@ func startIn(t testing.TB, laptop string, delay time.Duration) *chain {
 	c.end = func() { cancel(); <-ended }
 	var log textlog.Log
 	t.Cleanup(func() { c.end(); textlog.FailOnCrash(t, log.String()) })
+	o := bridgefs.Options{FuseFD: device, Log: &log, Dial: dial(c.near, conn.RoleMount, c.bridge.MountToken), Connected: func() { close(connected) }, MaxCachedFiles: cached}
+	for _, apply := range configure {
+		apply(c, &o)
+	}
+	go func() { _ = c.folder.Run(ctx, dial(c.far, conn.RoleClient, c.bridge.ClientToken)) }()
 	go func() {
 		defer close(ended)
-		err := bridgefs.Serve(ctx, bridgefs.Options{FuseFD: device, Log: &log, Dial: dial(c.near, conn.RoleMount, c.bridge.MountToken), Connected: func() { close(connected) }, MaxCachedFiles: cached})
+		err := bridgefs.Serve(ctx, o)
 		t.Log("the filesystem has ended:", err)
 	}()
 	select {

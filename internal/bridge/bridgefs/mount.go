@@ -20,7 +20,7 @@ func (f *filesystem) mount(o *Options) error {
 		return err
 	}
 	log := fuselog.New(o.Log)
-	f.server, err = fuse.NewServer(f, target, &fuse.MountOptions{
+	f.server, err = fuse.NewServer(f.sandboxOnly, target, &fuse.MountOptions{
 		FsName: "bridge", Name: "node-mounts", Options: o.mountOptions(),
 		MaxWrite: maxWriteSize, MaxReadAhead: maxWriteSize, MaxBackground: 48,
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC, DisableXAttrs: true,
