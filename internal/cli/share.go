@@ -41,6 +41,8 @@ type shareOptions struct {
 	patterns []string
 	files    []string
 	pod      podShare
+
+	sandboxOnly []string
 }
 
 func newShare() *cobra.Command {
@@ -56,7 +58,7 @@ exits. It cannot see files outside the folder or files that match --exclude.
 Both sides connect to a relay, which cannot decrypt their traffic. Set ` + relayVariable + `
 to its address and ` + relayTokenVariable + ` to your token (see "node-mounts relay").`,
 		Example: `  ` + relayVariable + `=https://relay.example.org ` + relayTokenVariable + `=… node-mounts share ~/thesis --pod sandbox
-  node-mounts share ~/thesis --exclude .env --exclude '*.key' --exclude node_modules/`,
+  node-mounts share ~/thesis --exclude .env --exclude '*.key' --sandbox-only node_modules`,
 		Args: argsBetween(1, 1, "a FOLDER"),
 		RunE: func(cmd *cobra.Command, args []string) error { return s.run(cmd, args[0]) },
 	}
@@ -67,6 +69,7 @@ to its address and ` + relayTokenVariable + ` to your token (see "node-mounts re
 	f.BoolVar(&s.unsafe, share.AllowProtectedFlag, false, "let the sandbox change files that Git and editors on this computer execute, such as .git/config and .vscode; needed for git init and git clone")
 	f.StringArrayVar(&s.patterns, "exclude", nil, "hide paths that match this .gitignore pattern, relative to FOLDER; may be repeated")
 	f.StringArrayVar(&s.files, "exclude-from", nil, "file of .gitignore patterns, which --exclude overrides; may be repeated")
+	f.StringArrayVar(&s.sandboxOnly, "sandbox-only", nil, "give the sandbox its own `DIR`, which is discarded with the mount: a name at any depth, or a path relative to FOLDER; may be repeated")
 	f.DurationVar(&s.duration, "for", 24*time.Hour, "stop sharing after this duration")
 	f.StringVar(&s.sandbox, "sandbox", "", "without --pod, let only this sandbox mount the folder: a Pod's NAMESPACE/NAME, or the uid of a Pod, Sandbox or SandboxClaim")
 	s.pod.addFlags(cmd)
@@ -208,6 +211,9 @@ func (s *shareOptions) serve(cmd *cobra.Command, relay admin.Client, folder *sha
 }
 
 func (s *shareOptions) exclude(folder *share.Folder) error {
+	if err := folder.SandboxOnly(s.sandboxOnly); err != nil {
+		return cmdline.Usage(fmt.Errorf("--sandbox-only: %w", err), "use a name such as node_modules, or a path such as web/dist")
+	}
 	if len(s.files)+len(s.patterns) == 0 {
 		return nil
 	}

@@ -82,6 +82,8 @@ computer cannot be reached, every access to the folder fails.`,
 	f.IntVar(&s.mount.GID, "gid", os.Getgid(), "group that owns the files in the sandbox")
 	f.StringVar(&s.tokenURL, "token-url", "", "URL to fetch the token from before each connection; "+admin.TokenVariable+" is sent as the Authorization header")
 	f.IntVar(&s.mount.FuseFD, "fuse-fd", 0, "file descriptor of /dev/fuse for an existing mount, instead of FOLDER")
+	f.StringVar(&s.mount.SandboxOnly.Dir, "sandbox-only-dir", "", "directory under which sandbox-only files are stored until the folder is unmounted, instead of $TMPDIR")
+	f.Uint64Var(&s.mount.SandboxOnly.Size, "sandbox-only-size", 5<<30, "size limit of all sandbox-only directories, in `bytes`")
 	f.DurationVar(&s.wait, "wait", 30*time.Second, "how long to wait at startup for the computer that shares the folder")
 	return cmd
 }
@@ -102,6 +104,11 @@ func (s *settings) validate(args []string) error {
 		return errors.New("specify exactly one FOLDER as the mount point")
 	case s.mount.FuseFD != 0 && len(args) != 0:
 		return errors.New("--fuse-fd and FOLDER are mutually exclusive")
+	}
+	if dir := s.mount.SandboxOnly.Dir; dir != "" {
+		if info, err := os.Stat(dir); err != nil || !info.IsDir() {
+			return fmt.Errorf("--sandbox-only-dir %q: not a directory", dir)
+		}
 	}
 	if s.tokenURL == "" {
 		if _, _, err := conn.SplitToken(s.token); err != nil {
