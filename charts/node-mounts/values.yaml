@@ -70,6 +70,8 @@ nodeMountGateway:
   secrets: false
   # Enable the kind `local-bridge`: users' local folders, each served by a process in the supervisor. Requires `credentials` and `relay.host`.
   localBridges: false
+  # Maximum disk usage of one bridge's sandbox-only directories (`share --sandbox-only`) in the supervisor's cache, also for inline volumes. `"0"` allows none.
+  sandboxOnlySize: 5Gi
   # Enable the kind `cloud-storage`: S3 buckets, each served by a process in the supervisor. Requires `credentials`.
   buckets: false
   # Enable the kind `git`: a repository at a commit, fetched once per node and mounted read-only. Private repositories require `credentials`.
@@ -165,7 +167,7 @@ claimHolder:
 supervisor:
   # Log level: `debug`, `info`, `warn` or `error`.
   logLevel: info
-  # Maximum disk usage of all mounts' caches on a node. kubelet evicts a supervisor that exceeds it, unless `priorityClassName` is a system class, which is the default.
+  # Maximum disk usage of all mounts' caches and sandbox-only directories on a node. kubelet evicts a supervisor that exceeds it, unless `priorityClassName` is a system class, which is the default.
   cacheSizeLimit: 50Gi
   # Seconds that the processes get to upload pending writes when the supervisor shuts down.
   graceSeconds: 25

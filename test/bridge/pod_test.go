@@ -65,7 +65,7 @@ func newWorld(t *testing.T) *world {
 	reader := &secret.Reader{Source: w.secrets}
 	w.Secrets, w.Supervisor = reader, supervisor
 	w.Runners = map[grant.Kind]delivery.Runner{grant.KindLocalBridge: &localbridge.Runner{
-		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owners: owners,
+		Program: bridgeProgram(t), RelayHost: relayHost, CA: w.ca, Owners: owners, SandboxOnlySize: 1 << 20,
 		Credentials: &credentials.Endpoint{Server: &credentials.Server{Secrets: reader, Log: log}, Listener: supervisor.Listener, Log: log, Context: life},
 	}}
 	w.Restart()
@@ -86,6 +86,7 @@ func bridgeProgram(t *testing.T) string {
 func (w *world) share() {
 	folder, err := share.New(w.dir, false)
 	must(w.t, err)
+	must(w.t, folder.SandboxOnly([]string{".venv"}))
 	ctx, cancel := context.WithCancel(context.Background())
 	w.stop = func() { cancel(); _ = folder.Close() }
 	w.t.Cleanup(w.stop)

@@ -171,6 +171,7 @@ func places() []place {
 		{"s3.pathStyle", gateway("s3: {pathStyle: false}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_PATH_STYLE"), "true", "false"},
 		{"s3.caConfigMap", gateway("s3: {caConfigMap: roots}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CA_FILE"), "", "/etc/node-mounts/s3-ca/ca.crt"},
 		{"relay.caConfigMap", "relay: {caConfigMap: roots}", ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE"), "", "/etc/node-mounts/relay-ca/ca.crt"},
+		{"sandboxOnlySize", gateway(`sandboxOnlySize: "0"`), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE"), "5Gi", "0"},
 		{"s3.cacheSize", gateway("s3: {cacheSize: 3Gi}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_CACHE"), "1Gi", "3Gi"},
 		{"s3.memory", gateway("s3: {memory: 1Gi}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_MEMORY"), "512Mi", "1Gi"},
 		{"s3.insecure", gateway("s3: {insecure: true}"), ofEnv("DATALAYER_NODE_MOUNT_GATEWAY_BUCKET_INSECURE"), "false", "true"},

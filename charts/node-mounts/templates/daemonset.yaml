@@ -156,6 +156,8 @@ spec:
               value: {{ $gateway.secrets | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
               value: {{ $gateway.localBridges | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE
+              value: {{ $gateway.sandboxOnlySize | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
               value: {{ .Values.relay.host | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY

@@ -15,6 +15,7 @@ type bridgeSettings struct {
 	enabled, insecure bool
 	relayHost         string
 	caFile            string
+	sandboxOnlySize   int64              // bytes
 	owners            localbridge.Owners // set once the Kubernetes client exists
 }
 
@@ -52,13 +53,18 @@ func bridgeOptions() []Option {
 			Help: "PEM certificates to trust for the relay in addition to the system's; read at startup",
 			set:  func(s *settings, v string) error { return optional(parseAbsPath, &s.bridges.caFile, v) },
 		},
+		{
+			Flag: "sandbox-only-size", Env: "DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE", Default: "5Gi", Type: "size",
+			Help: "maximum disk usage of one bridge's sandbox-only directories in the supervisor's cache; 0 allows none",
+			set:  func(s *settings, v string) error { return parseSize(&s.bridges.sandboxOnlySize, v, 0) },
+		},
 	}
 }
 
 func (s settings) bridgeRunner(c *credentials.Endpoint) (*localbridge.Runner, error) {
 	r := &localbridge.Runner{
 		Program: bridgeProgram, RelayHost: s.bridges.relayHost, Insecure: s.bridges.insecure,
-		Memory: bridgeMemory, Credentials: c, Owners: s.bridges.owners,
+		Memory: bridgeMemory, Credentials: c, Owners: s.bridges.owners, SandboxOnlySize: s.bridges.sandboxOnlySize,
 	}
 	if s.bridges.caFile == "" {
 		return r, nil

@@ -15,11 +15,12 @@ func bridgeVariables() map[string]string {
 	return map[string]string{
 		"DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES": "true", "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST": "Relay.example.org",
 		"DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY": "true", "DATALAYER_NODE_MOUNT_GATEWAY_RELAY_CA_FILE": "/etc/ca.pem",
+		"DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE": "1Gi",
 	}
 }
 
 func bridgeFlags() map[string]string {
-	return map[string]string{"local-bridges": "false", "relay-host": "other:9402", "allow-insecure-relay": "false", "relay-ca-file": "/other.pem"}
+	return map[string]string{"local-bridges": "false", "relay-host": "other:9402", "allow-insecure-relay": "false", "relay-ca-file": "/other.pem", "sandbox-only-size": "0"}
 }
 
 func TestLocalBridgesNeedASupervisorSecretsAndARelay(t *testing.T) {

@@ -53,7 +53,7 @@ func TestTheDefaultsAreThoseOfTheEarlierAgent(t *testing.T) {
 		prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, sandboxed: []string{"kata"},
 		nfsTimeout: 30 * time.Second,
-		git:        gitDefaults(), buckets: bucketDefaults(), gateway: true,
+		git:        gitDefaults(), buckets: bucketDefaults(), bridges: bridgeSettings{sandboxOnlySize: 5 << 30}, gateway: true,
 	}
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got  %+v\nwant %+v", got, want)
@@ -88,7 +88,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		maxPerPod: 3, maxPerNode: 4, healthPort: 5, logLevel: "warn", prefix: grant.DefaultPrefix, volume: "node-mount-gateway",
 		owner: beneath.Owner{UID: 1000, GID: 100}, kubeconfig: "/env/config", sandboxed: []string{"kata"},
 		credentials: true, secrets: true, nfs: true, nfsServers: servers(t, "filer"), nfsTimeout: time.Minute, git: gitOfVariables(),
-		supervisor: "mounts/app=supervisor,x=y", buckets: bucketsOfVariables(), bridges: bridgeSettings{enabled: true, relayHost: "relay.example.org", insecure: true, caFile: "/etc/ca.pem"},
+		supervisor: "mounts/app=supervisor,x=y", buckets: bucketsOfVariables(), bridges: bridgeSettings{enabled: true, relayHost: "relay.example.org", insecure: true, caFile: "/etc/ca.pem", sandboxOnlySize: 1 << 30},
 		endpoint: "unix:///csi/csi.sock",
 	}
 	fromFlags := settings{
@@ -175,6 +175,7 @@ func TestInvalidValuesAreRejectedWithAHint(t *testing.T) {
 		"bucket-cache":        {"", "0", "63Mi", "much"},
 		"bucket-memory":       {"", "127Mi"},
 		"local-bridges":       {"", "on"},
+		"sandbox-only-size":   {"", "-1", "much"},
 		"relay-ca-file":       {"ca.pem"},
 		"relay-host":          {"https://relay.example.org", "ada@relay"},
 		"annotation-prefix":   {"", "Example.org", "a/b", "a..b"},

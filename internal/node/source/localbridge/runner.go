@@ -24,13 +24,14 @@ import (
 // Runner runs one node-mounts-bridge process for each mount. The process fetches its token each
 // time it connects, so a renewed token takes effect without a remount.
 type Runner struct {
-	Program     string
-	RelayHost   string                // HOST or HOST:PORT; the only relay that a Secret may name
-	Insecure    bool                  // allow ws:// without TLS
-	CA          []byte                // PEM certificates to trust for the relay, in addition to the system's
-	Memory      int64                 // bytes, 0 for no limit
-	Credentials *credentials.Endpoint // if nil, the process gets its token once, at startup
-	Owners      Owners                // if nil, a bridge can be bound only to a Pod's UID or name
+	Program         string
+	RelayHost       string                // HOST or HOST:PORT; the only relay that a Secret may name
+	Insecure        bool                  // allow ws:// without TLS
+	CA              []byte                // PEM certificates to trust for the relay, in addition to the system's
+	Memory          int64                 // bytes, 0 for no limit
+	SandboxOnlySize int64                 // bytes of sandbox-only files that one mount may store in its cache directory
+	Credentials     *credentials.Endpoint // if nil, the process gets its token once, at startup
+	Owners          Owners                // if nil, a bridge can be bound only to a Pod's UID or name
 }
 
 var _ delivery.Runner = (*Runner)(nil)
@@ -74,6 +75,7 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 		},
 		Cleanup: func() {},
 	}
+	run.Args = append(run.Args, r.sandboxOnlyArgs(at)...)
 	if r.Memory > 0 {
 		run.Env = []string{"GOMEMLIMIT=" + strconv.FormatInt(r.Memory/4*3, 10)} // the process is killed if it exceeds Memory
 	}
@@ -101,6 +103,15 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	run.Env, run.ResumeData = append(run.Env, admin.TokenVariable+"="+authToken), []byte(authToken)
 	run.Cleanup = r.Credentials.Open(authToken, c.Ref, parseBoundTo(sandboxOf(c.Data)), report)
 	return run, nil
+}
+
+// sandboxOnlyArgs confines sandbox-only files to the cache directory. Without one, none can be
+// created.
+func (r *Runner) sandboxOnlyArgs(at delivery.RunEnvironment) []string {
+	if at.CacheDir == "" {
+		return []string{"--sandbox-only-size=0"}
+	}
+	return []string{"--sandbox-only-dir=" + at.CacheDir, "--sandbox-only-size=" + strconv.FormatInt(r.SandboxOnlySize, 10)}
 }
 
 // Resume implements delivery.Runner. note is the process's authorization for the token endpoint.

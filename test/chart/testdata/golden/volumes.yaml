@@ -442,6 +442,8 @@ spec:
               value: "false"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES
               value: "false"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_SANDBOX_ONLY_SIZE
+              value: "5Gi"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_RELAY_HOST
               value: "relay.example.org"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_INSECURE_RELAY
