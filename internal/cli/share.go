@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/user"
 	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"time"
 
@@ -19,6 +20,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
+	"github.com/datalayer/node-mounts/internal/bridge/wire"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
@@ -42,7 +44,9 @@ type shareOptions struct {
 	files    []string
 	pod      podShare
 
-	sandboxOnly []string
+	sandboxOnly  []string
+	stallTimeout time.Duration
+	poll         bool
 }
 
 func newShare() *cobra.Command {
@@ -71,6 +75,8 @@ to its address and ` + relayTokenVariable + ` to your token (see "node-mounts re
 	f.StringArrayVar(&s.files, "exclude-from", nil, "file of .gitignore patterns, which --exclude overrides; may be repeated")
 	f.StringArrayVar(&s.sandboxOnly, "sandbox-only", nil, "give the sandbox its own `DIR`, which is discarded with the mount: a name at any depth, or a path relative to FOLDER; may be repeated")
 	f.DurationVar(&s.duration, "for", 24*time.Hour, "stop sharing after this duration")
+	f.DurationVar(&s.stallTimeout, "stall-timeout", share.DefaultStallTimeout, "how long calls in the sandbox wait during a network outage before they fail, up to 1h")
+	f.BoolVar(&s.poll, "poll", false, "scan for changes instead of using inotify, as on macOS and Windows")
 	f.StringVar(&s.sandbox, "sandbox", "", "without --pod, let only this sandbox mount the folder: a Pod's NAMESPACE/NAME, or the uid of a Pod, Sandbox or SandboxClaim")
 	s.pod.addFlags(cmd)
 	cmd.ValidArgsFunction = cobra.FixedCompletions(nil, cobra.ShellCompDirectiveFilterDirs)
@@ -107,7 +113,10 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 		return cmdline.Usage(errors.New("--target requires --pod"), "")
 	case s.pod.name != "" && s.sandbox != "":
 		return cmdline.Usage(errors.New("--pod cannot be combined with --sandbox: it already restricts the folder to that Pod"), "")
+	case s.stallTimeout < 0 || s.stallTimeout > wire.MaxStallTimeout:
+		return cmdline.Usage(errors.New("--stall-timeout must be between 0 and 1h"), "")
 	}
+	debug.SetMemoryLimit(share.MemoryLimit)
 	relay, err := newRelayClient(s.relay, s.caFile)
 	if err != nil {
 		return err
@@ -118,7 +127,7 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 		return err
 	}
 	defer func() { _ = folder.Close() }()
-	folder.AllowProtected = s.unsafe
+	folder.AllowProtected, folder.StallTimeout, folder.Poll = s.unsafe, s.stallTimeout, s.poll
 	folder.OnRefusal = func(message string) { printAboveActivity(cmd.ErrOrStderr(), message) }
 	if err := s.exclude(folder); err != nil {
 		return err

@@ -6,19 +6,35 @@ func (r *report) bridge(m map[string]measured) {
 	r.say(`
 ## A laptop's folder
 
-Seconds for three runs (speedup over sshfs, which caches attributes for 20 s). All components share the cores.
-
-- *read*, *write*: a 32 MiB file.
-- *find*: 1,000 files.
-- *status*: %[1]sgit status%[1]s twice, on 100 files.
-- *read small*: %[1]star%[1]s of 100 files. *write small*: create and remove 50 files.
-`, "`")
-	r.table("RTT", "read", "write", "find", "status", "read small", "write small")
-	for _, distance := range []string{"0ms", "40ms"} {
-		cells := []any{distance}
-		for _, job := range []string{"read", "write", "find", "status", "read-small", "write-small"} {
-			v := m[distance+"/"+job]
-			cells = append(cells, fmt.Sprintf("%.2f (%.1f)", v["s"], v["speed/sshfs"]))
+Seconds at 40 ms and 100 Mbit/s (speedup over sshfs, which caches attributes for 20 s). Without a watcher, as on macOS
+and Windows, the laptop scans for changes.
+`)
+	r.table("", "with a watcher", "without", "sshfs")
+	sides := []string{"notified", "polled", "sshfs"}
+	for _, job := range []struct{ name, label string }{
+		{"read", "read 32 MiB"},
+		{"read-parallel", "16 readers of 24 MiB each"},
+		{"write", "write 32 MiB"},
+		{"read-small", "read 100 small files"},
+		{"status", "`git status` of 1,000 files"},
+		{"status-again", "the same again (target: under 1 s)"},
+		{"untar", "untar 300 files as root (target: 3 times)"},
+	} {
+		peer := m["sshfs/"+job.name]["s"]
+		cells := []any{job.label}
+		for _, side := range sides[:2] {
+			seconds := m[side+"/"+job.name]["s"]
+			cells = append(cells, fmt.Sprintf("%.2f (%.1f)", seconds, peer/seconds))
+		}
+		r.row(append(cells, fmt.Sprintf("%.2f", peer))...)
+	}
+	for _, ratio := range []struct{ unit, label string }{
+		{"of-link", "16 readers: share of the link (target: 0.9)"},
+		{"sent/data", "16 readers: bytes sent per byte read (target: 1.1)"},
+	} {
+		cells := []any{ratio.label}
+		for _, side := range sides {
+			cells = append(cells, fmt.Sprintf("%.2f", m[side+"/read-parallel"][ratio.unit]))
 		}
 		r.row(cells...)
 	}

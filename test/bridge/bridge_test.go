@@ -334,7 +334,7 @@ func TestStoppingAnOldMountLeavesTheNewOne(t *testing.T) {
 	at := relayAt(t)
 	mount := func() (share, bridge *program) {
 		t.Helper()
-		share = run(t, "node-mounts share "+thesis, at, token)
+		share = run(t, "node-mounts share --stall-timeout 0 "+thesis, at, token)
 		_, command, _ := strings.Cut(share.until("node-mounts-bridge"), "\n\n")
 		bridge = run(t, "env "+strings.TrimSpace(command))
 		if said := bridge.until("status"); !strings.Contains(said, "connected") {

@@ -11,8 +11,10 @@ const largest = 6 << 20
 
 // length returns how much to write: mostly little, sometimes around the sizes at which
 // the kernel and stores cut.
-func length(r *rand.Rand) int {
+func (c *crew) length() int {
+	r := c.rand
 	switch k := r.IntN(100); {
+	case c.LargeFiles && k%2 == 0:
 	case k < 70:
 		return 1 + r.IntN(300)
 	case k < 93:
@@ -67,7 +69,7 @@ func (c *crew) read(d *descriptor) {
 	if !d.read {
 		return
 	}
-	q := call{Do: "read", Offset: place(c.rand, len(d.file.bytes)), Length: 2 * length(c.rand)}
+	q := call{Do: "read", Offset: place(c.rand, len(d.file.bytes)), Length: 2 * c.length()}
 	if c.rand.IntN(4) == 0 {
 		q.Offset, q.Length = 0, 2*largest
 	}
@@ -80,7 +82,7 @@ func (c *crew) mapRead(d *descriptor) {
 		return
 	}
 	at := c.rand.IntN(size)
-	c.hold(d, call{Do: "map", Offset: int64(at), Length: min(length(c.rand), size-at)})
+	c.hold(d, call{Do: "map", Offset: int64(at), Length: min(c.length(), size-at)})
 }
 
 // hold reads and holds it against what the file has.
@@ -99,7 +101,7 @@ func (c *crew) hold(d *descriptor, q call) {
 
 func (c *crew) write(d *descriptor) {
 	f := d.file
-	q := call{Do: "write", Offset: place(c.rand, len(f.bytes)), Length: length(c.rand)}
+	q := call{Do: "write", Offset: place(c.rand, len(f.bytes)), Length: c.length()}
 	if d.append {
 		q.Flags, q.Offset = appends, int64(len(f.bytes))
 	}
@@ -114,7 +116,7 @@ func (c *crew) mapWrite(d *descriptor) {
 		return
 	}
 	at := c.rand.IntN(size)
-	q := call{Do: "map", Offset: int64(at), Length: min(length(c.rand), size-at), Flags: writes}
+	q := call{Do: "map", Offset: int64(at), Length: min(c.length(), size-at), Flags: writes}
 	if c.rand.IntN(2) == 0 {
 		q.Flags |= syncs
 	}

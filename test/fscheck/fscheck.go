@@ -29,6 +29,7 @@
 package fscheck
 
 import (
+	"cmp"
 	"math/rand/v2"
 	"path/filepath"
 	"runtime"
@@ -41,11 +42,13 @@ import (
 
 // Options configure [Check], and declare what the filesystem is allowed to do.
 type Options struct {
-	Dir       string        // an empty directory on the filesystem
-	Seed      uint64        // the same seed gives the same operations, as long as the results are the same
-	Duration  time.Duration // excluding the final check of all files
-	Processes int           // how many processes make system calls; 0 means 3
-	UID, GID  int           // their identity, which needs access to all parents of Dir; 0 means this process's
+	Dir        string        // an empty directory on the filesystem
+	Seed       uint64        // the same seed gives the same operations, as long as the results are the same
+	Duration   time.Duration // excluding the final check of all files
+	Processes  int           // how many processes make system calls; 0 means 3
+	Workers    int           // how many sets of files are worked on concurrently; 0 means 3
+	LargeFiles bool          // make half of all reads and writes megabytes long
+	UID, GID   int           // their identity, which needs access to all parents of Dir; 0 means this process's
 
 	// MayRefuse reports whether an operation may fail with err at any time, without effect. If nil,
 	// none may. The operations are open, read, write, truncate, fsync, close, map, stat, look
@@ -87,9 +90,6 @@ type Options struct {
 // GracePeriod is how long after a fault operations may still fail, and abandoned uploads may still
 // be applied.
 const GracePeriod = 5 * time.Second
-
-// crews is how many sets of files are worked on at the same time.
-const crews = 3
 
 // caller makes system calls, one after the other.
 type caller interface {
@@ -134,6 +134,7 @@ func Check(t testing.TB, o Options) {
 func check(t testing.TB, o Options, processes []caller, second time.Duration) {
 	t.Helper()
 	t.Logf("fscheck: seed %d, %s for %s", o.Seed, o.Dir, o.Duration)
+	o.Workers = cmp.Or(o.Workers, 3)
 	c := &checker{
 		Options: o, t: t, processes: processes, second: second, story: newStory(), stop: make(chan struct{}),
 		weather: weather{grace: GracePeriod * second / time.Second}, known: map[string]bool{shared: true},
@@ -142,7 +143,7 @@ func check(t testing.TB, o Options, processes []caller, second time.Duration) {
 		t.Errorf("fscheck: make a first folder: %v, %v", a.Errno, err)
 		return
 	}
-	all := make([]*crew, crews)
+	all := make([]*crew, c.Workers)
 	for i := range all {
 		all[i] = newCrew(c, i)
 		all[i].tell(c.known)
@@ -197,7 +198,7 @@ func (c *checker) troubles() {
 	if c.InjectFault == nil && c.Restart == nil {
 		return
 	}
-	r := rand.New(rand.NewPCG(c.Seed, crews))
+	r := rand.New(rand.NewPCG(c.Seed, uint64(c.Workers)))
 	pause := min(c.Duration/8, 15*c.second)
 	for c.wait(pause/2 + time.Duration(r.Int64N(int64(pause)+1))) {
 		if c.Restart != nil && (c.InjectFault == nil || r.IntN(3) == 0) {

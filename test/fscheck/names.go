@@ -238,7 +238,7 @@ func (c *crew) edit(n *name) {
 		return
 	}
 	inPlace := c.rand.IntN(2) == 0
-	q := call{Do: "write", Length: length(c.rand)} // for the story: it tells bytes by it
+	q := call{Do: "write", Length: c.length()} // for the story: it tells bytes by it
 	e := c.story.add(&entry{process: -1, call: q, result: "from behind", names: []*name{n}, files: []*file{n.file}})
 	data := stamped(e.number, 0, q.Length)
 	if err := c.WriteBackend(n.path, data, inPlace); err != nil {

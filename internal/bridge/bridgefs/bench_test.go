@@ -6,6 +6,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -15,61 +16,72 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
 )
 
-// what a folder has that is measured, and what is done with it. SIDE is another one for each
-// program: git writes down what it has seen.
-const content = `head -c 32M /dev/urandom >large
-	mkdir many small
-	for d in $(seq 20); do mkdir many/$d; for i in $(seq 50); do echo $i >many/$d/$i; done; done
+// benchContent fills the shared folder. Each mount has its own repository, because git writes to it.
+// core.checkStat keeps git from hashing every file again because its owner or inode number differs.
+const benchContent = `head -c 32M /dev/urandom >large
+	mkdir parallel small repo; for i in $(seq 16); do head -c 24M /dev/urandom >parallel/$i; done
 	for i in $(seq 100); do head -c 3000 /dev/urandom >small/$i; done
-	mkdir repo1; cp -r small repo1/a; git -C repo1 init -q; git -C repo1 add .
-	git -C repo1 -c user.name=a -c user.email=a@example.org commit -qm a; cp -r repo1 repo2`
+	for d in $(seq 20); do mkdir repo/$d; for i in $(seq 50); do echo $i >repo/$d/$i; done; done
+	tar cf "$ARCHIVE" -C repo 1 2 3 4 5 6; touch -d '1 minute ago' repo/*/*
+	cd repo; git init -q; git config core.checkStat minimal; git add .; git commit -qm all; cd ..
+	for side in notified polled sshfs; do cp -a repo repo-$side; git -C repo-$side status >/dev/null; done`
 
+const (
+	benchRTT           = 40 * time.Millisecond
+	benchRate          = 100_000_000 / 8 // bytes per second
+	benchParallelBytes = 16 * 24 << 20
+)
+
+// benchJobs run once on each mount, in this order.
 var benchJobs = []struct{ name, command string }{
 	{"read", "cat large >/dev/null"},
-	{"write", "head -c 32M /dev/zero >new$SIDE"},
-	{"find", "find many -size +100 | wc -l"},
-	{"status", "git -c safe.directory='*' -C repo$SIDE status --short; git -c safe.directory='*' -C repo$SIDE status --short"},
+	{"read-parallel", `test "$(for f in parallel/*; do cat $f & done | wc -c)" = ` + strconv.Itoa(benchParallelBytes)},
+	{"write", "head -c 32M /dev/zero >new-$SIDE"},
 	{"read-small", "tar cf - small | wc -c"},
-	{"write-small", "mkdir n$SIDE; for i in $(seq 50); do echo $i >n$SIDE/$i; done; rm -r n$SIDE"},
+	{"status", "git -C repo-$SIDE status --short"},
+	{"status-again", "git -C repo-$SIDE status --short"},
+	{"untar", `mkdir untar-$SIDE; tar xf "$ARCHIVE" -C untar-$SIDE`},
 }
 
-// BenchmarkBridge measures this filesystem and sshfs, if that and sshd are installed, at two
-// distances. They take turns, three each; numbers are the sums. speed/sshfs is how many times
-// as fast this one is.
+// BenchmarkBridge measures this filesystem with and without a watcher, and sshfs if that and sshd are
+// installed, on the same link. For parallel reads it also reports the share of the link that the data
+// fills, and the bytes on the link for each byte of data.
 func BenchmarkBridge(b *testing.B) {
-	for _, distance := range []time.Duration{0, 40 * time.Millisecond} {
-		b.Run(fmt.Sprintf("%dms", distance.Milliseconds()), func(b *testing.B) {
-			c := start(b, distance)
-			shell(b, c.laptop, "", content)
-			peer := sshfs(b, c.laptop, distance)
-			for _, job := range benchJobs {
-				b.Run(job.name, func(b *testing.B) { compare(b, c.mount, peer, job.command) })
-			}
-		})
+	laptop := b.TempDir()
+	b.Setenv("ARCHIVE", filepath.Join(b.TempDir(), "files.tar"))
+	shell(b, laptop, "SIDE=", benchContent)
+	type side struct {
+		name, dir string
+		link      *bridgetest.Proxy
 	}
-}
-
-func compare(b *testing.B, mount, peer, command string) {
-	var ours, theirs time.Duration
-	for range 3 {
-		ours += shell(b, mount, "SIDE=1", command)
-		if peer != "" {
-			theirs += shell(b, peer, "SIDE=2", command)
+	notified, polled := startIn(b, laptop, benchRTT, manyCachedFiles), startIn(b, laptop, benchRTT, manyCachedFiles, polling)
+	sides := []side{{"notified", notified.mount, notified.far}, {"polled", polled.mount, polled.far}}
+	if dir, link := sshfs(b, laptop, benchRTT); dir != "" {
+		sides = append(sides, side{"sshfs", dir, link})
+	}
+	for _, s := range sides {
+		s.link.Throttle(benchRate)
+		for _, job := range benchJobs {
+			b.Run(s.name+"/"+job.name, func(b *testing.B) {
+				before := s.link.Bytes()
+				seconds := shell(b, s.dir, "SIDE="+s.name, job.command).Seconds()
+				b.ReportMetric(seconds, "s")
+				if job.name == "read-parallel" {
+					b.ReportMetric(benchParallelBytes/seconds/benchRate, "of-link")
+					b.ReportMetric(float64(s.link.Bytes()-before)/benchParallelBytes, "sent/data")
+				}
+			})
 		}
-	}
-	b.ReportMetric(ours.Seconds(), "s")
-	if peer != "" {
-		b.ReportMetric(theirs.Seconds()/ours.Seconds(), "speed/sshfs")
 	}
 }
 
 // shell says how long a script took in a folder.
 func shell(b *testing.B, dir, variable, script string) time.Duration {
 	b.Helper()
-	ctx, cancel := context.WithTimeout(b.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(b.Context(), 5*time.Minute)
 	defer cancel()
 	cmd := shellIn(ctx, dir, script)
-	cmd.Env = append(os.Environ(), variable)
+	cmd.Env = append(shellEnv(), variable)
 	begun := time.Now()
 	if out, err := cmd.CombinedOutput(); err != nil {
 		b.Fatalf("%s: %v\n%s", script, err, out)
@@ -78,13 +90,13 @@ func shell(b *testing.B, dir, variable, script string) time.Duration {
 }
 
 // sshfs mounts a folder over an sshd of its own, "" where one of them is not installed.
-func sshfs(b *testing.B, folder string, distance time.Duration) string {
+func sshfs(b *testing.B, folder string, distance time.Duration) (mount string, link *bridgetest.Proxy) {
 	b.Helper()
 	program, err := exec.LookPath("sshfs")
 	server, err2 := exec.LookPath("/usr/sbin/sshd")
 	if err != nil || err2 != nil {
 		b.Log("without sshfs and sshd there is nothing to compare with")
-		return ""
+		return "", nil
 	}
 	dir := b.TempDir()
 	shell(b, dir, "", `mkdir -p /run/sshd mnt; for k in host user; do ssh-keygen -q -t ed25519 -N '' -f $k; done`)
@@ -97,17 +109,18 @@ func sshfs(b *testing.B, folder string, distance time.Duration) string {
 		b.Fatal(err)
 	}
 	b.Cleanup(func() { _ = d.Process.Kill(); _ = d.Wait() })
-	_, port, _ := strings.Cut(bridgetest.NewProxy(b, "127.0.0.1:22022", distance/2).Address(), ":")
+	link = bridgetest.NewProxy(b, "127.0.0.1:22022", distance/2)
+	_, port, _ := strings.Cut(link.Address(), ":")
 	at := filepath.Join(dir, "mnt")
 	var out []byte
 	for range 50 {
 		options := "StrictHostKeyChecking=no,UserKnownHostsFile=/dev/null,IdentityFile=" + dir + "/user"
 		if out, err = exec.Command(program, "-p", port, "-o", options, "root@127.0.0.1:"+folder, at).CombinedOutput(); err == nil {
 			b.Cleanup(func() { _ = unix.Unmount(at, unix.MNT_DETACH) })
-			return at
+			return at, link
 		}
 		<-time.After(100 * time.Millisecond) // it does not listen yet
 	}
 	b.Fatalf("sshfs does not mount: %s", out)
-	return ""
+	return "", nil
 }

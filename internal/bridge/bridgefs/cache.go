@@ -3,29 +3,45 @@ package bridgefs
 import (
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
 // metadataCache caches the entries and attributes of the directories that the client watches.
-// Notifications keep it current, so it is valid for one session only. Its times are on the client's
-// logical clock, see [wire.Interval].
+// Notifications keep it current, so it is valid for one connection only. Its times are on the
+// client's logical clock, see [wire.Interval].
 type metadataCache struct {
 	mu         sync.Mutex // guards the fields below and the values in the maps
 	dirs       map[wire.FileID]*cachedDir
 	files      map[wire.FileID]*cachedFile
-	validAfter uint64 // observations up to this time are ignored
-	latest     uint64 // the time of the newest observation
+	validAfter uint64    // observations up to this time are ignored
+	latest     uint64    // the time of the newest observation
+	scanned    time.Time // when the client began its last complete scan of the polled directories
 }
+
+const (
+	// maxPollLag is how old the attributes and entries of a polled directory may be. It is documented.
+	maxPollLag = 3 * time.Second
+	// relistInterval is how long a directory that the client did not watch is not listed again for
+	// the cache.
+	relistInterval = 2 * time.Minute
+)
 
 // cachedDir is the cached state of one directory.
 type cachedDir struct {
-	listMu    sync.Mutex // held during a listing request, to avoid duplicates
-	names     map[string]*cachedName
-	watched   bool // names is complete, and the client reports changes
-	unwatched bool // the client does not watch it, for example because it is too large
+	listing  lock // held during a listing request, to avoid duplicates
+	names    map[string]*cachedName
+	watch    wire.Watch    // unless it is NotWatched, names is complete, and the client reports changes
+	listed   wire.Interval // of the latest listing, which shows that other names did not exist then
+	dropped  uint64        // when the client last stopped watching it
+	received time.Time     // when the latest listing arrived
+	// spellings maps the lower-case form of each name in a polled directory to that name. Such a
+	// directory is often on a case-insensitive filesystem.
+	spellings map[string]string
 
 	subdirsListed  int  // how many of its subdirectories have been listed
 	subtreeFetched bool // its subtree has been prefetched
@@ -76,8 +92,18 @@ func newMetadataCache() *metadataCache {
 func (c *metadataCache) dirLocked(id wire.FileID) *cachedDir {
 	f := c.dirs[id]
 	if f == nil {
-		f = &cachedDir{names: map[string]*cachedName{}}
+		f = &cachedDir{listing: newLock(), names: map[string]*cachedName{}}
 		c.dirs[id] = f
+	}
+	return f
+}
+
+// validDirLocked returns the state of a directory if its entries may be used, and nil otherwise. c.mu
+// must be held.
+func (c *metadataCache) validDirLocked(id wire.FileID) *cachedDir {
+	f := c.dirs[id]
+	if f == nil || f.watch == wire.NotWatched || f.watch == wire.Polled && min(time.Since(f.received), time.Since(c.scanned)) > maxPollLag {
+		return nil
 	}
 	return f
 }
@@ -109,10 +135,24 @@ func sameVersion(a, b *wire.Attributes) bool {
 func (c *metadataCache) updateNameLocked(f *cachedDir, name string, target wire.FileID, when wire.Interval) {
 	entry := f.names[name]
 	if entry == nil {
-		f.names[name] = &cachedName{observation{when: when}, target}
-	} else if entry.merge(when, entry.target == target) {
+		entry = &cachedName{observation: observation{when: f.listed}}
+		f.names[name] = entry
+	}
+	if entry.merge(when, entry.target == target) {
 		entry.target = target
 	}
+	if f.spellings != nil && target != (wire.FileID{}) {
+		f.spellings[strings.ToLower(name)] = name
+	}
+}
+
+// hasOtherSpelling reports whether a name that the directory does not list may still refer to a file.
+func (f *cachedDir) hasOtherSpelling(name string) bool {
+	if f.spellings == nil {
+		return false
+	}
+	other := f.names[f.spellings[strings.ToLower(name)]]
+	return other != nil && other.target != wire.FileID{}
 }
 
 // applyReply updates the cache from the reply to a request.
@@ -127,7 +167,7 @@ func (c *metadataCache) applyReply(req *wire.Request, r *wire.Reply) {
 	case errno == syscall.ENOENT && req.Operation == wire.OpStat && req.Name != "":
 		c.updateNameLocked(c.dirLocked(req.At.ID), req.Name, wire.FileID{}, r.Interval)
 	case errno == syscall.EFBIG && req.Operation == wire.OpList:
-		c.dirLocked(req.At.ID).unwatched = true
+		c.applyListingLocked(&wire.Listing{Dir: wire.Attributes{ID: req.At.ID}}, r.Interval)
 	}
 	if r.Error != 0 {
 		return
@@ -136,16 +176,20 @@ func (c *metadataCache) applyReply(req *wire.Request, r *wire.Reply) {
 		c.updateFileLocked(&r.Attributes, r.Interval)
 	}
 	switch req.Operation {
-	case wire.OpList:
-		c.applyListingsLocked(r)
+	case wire.OpList, wire.OpMkdir:
+		for i := range r.Listings {
+			c.applyListingLocked(&r.Listings[i], r.Interval)
+		}
 	case wire.OpReadFiles:
 		for i := range r.Listings[0].Entries {
 			c.updateFileLocked(&r.Listings[0].Entries[i].Attributes, r.Interval)
 		}
 	case wire.OpStat:
-		if req.Name != "" {
-			c.updateNameLocked(c.dirLocked(req.At.ID), req.Name, r.Attributes.ID, r.Interval)
+		if dir := c.dirLocked(req.At.ID); req.Name != "" && (!dir.hasOtherSpelling(req.Name) || dir.spellings[strings.ToLower(req.Name)] == req.Name) {
+			c.updateNameLocked(dir, req.Name, r.Attributes.ID, r.Interval)
 		}
+	}
+	switch req.Operation {
 	case wire.OpCreate, wire.OpMkdir, wire.OpSymlink:
 		c.applyDirChangeLocked(req.At.ID, req.Name, r.Attributes.ID, r)
 	case wire.OpUnlink, wire.OpRmdir:
@@ -169,34 +213,38 @@ func (c *metadataCache) applyDirChangeLocked(dir wire.FileID, name string, targe
 	}
 }
 
-// applyListingsLocked caches the listings in a reply. c.mu must be held.
-func (c *metadataCache) applyListingsLocked(r *wire.Reply) {
-	for _, l := range r.Listings {
-		f := c.dirLocked(l.Dir.ID)
-		f.watched = l.Watched != 0 && r.Interval.Start > c.validAfter
-		f.unwatched = l.Watched == 0
-		if f.unwatched {
-			for i := range l.Entries {
-				c.updateFileLocked(&l.Entries[i].Attributes, r.Interval)
-			}
-		}
-		if !f.watched {
-			continue
-		}
-		c.updateFileLocked(&l.Dir, r.Interval)
-		listed := make(map[string]bool, len(l.Entries))
-		for i := range l.Entries {
-			e := &l.Entries[i]
-			listed[e.Name] = true
-			c.updateNameLocked(f, e.Name, e.Attributes.ID, r.Interval)
-			c.updateFileLocked(&e.Attributes, r.Interval)
-		}
-		for name := range f.names {
-			if !listed[name] {
-				c.updateNameLocked(f, name, wire.FileID{}, r.Interval)
-			}
+// applyListingLocked caches a listing, and returns the files whose attributes it has changed. c.mu must
+// be held.
+func (c *metadataCache) applyListingLocked(l *wire.Listing, when wire.Interval) (changed []wire.FileID) {
+	for i := range l.Entries {
+		if attr := &l.Entries[i].Attributes; c.updateFileLocked(attr, when) {
+			changed = append(changed, attr.ID)
 		}
 	}
+	f := c.dirLocked(l.Dir.ID)
+	if l.Watch != wire.NotWatched && when.Start <= max(c.validAfter, f.dropped) {
+		return changed // changes since then may not have been reported
+	}
+	f.watch, f.received, f.spellings = l.Watch, time.Now(), nil
+	if f.watch == wire.NotWatched {
+		return changed
+	}
+	if f.watch == wire.Polled {
+		f.spellings = make(map[string]string, len(l.Entries))
+	}
+	c.updateFileLocked(&l.Dir, when)
+	listed := make(map[string]bool, len(l.Entries))
+	for i := range l.Entries {
+		listed[l.Entries[i].Name] = true
+		c.updateNameLocked(f, l.Entries[i].Name, l.Entries[i].Attributes.ID, when)
+	}
+	for name := range f.names {
+		if !listed[name] {
+			c.updateNameLocked(f, name, wire.FileID{}, when)
+		}
+	}
+	f.listed = wire.Interval{Start: max(f.listed.Start, when.Start), End: max(f.listed.End, when.End)}
+	return changed
 }
 
 // reset empties the cache, and makes it ignore observations up to the given time. It returns the
@@ -204,11 +252,16 @@ func (c *metadataCache) applyListingsLocked(r *wire.Reply) {
 func (c *metadataCache) reset(before uint64) []wire.FileID {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.validAfter, c.latest = before, 0
+	return c.clearLocked()
+}
+
+// clearLocked empties the cache, and returns the files that were in it. c.mu must be held.
+func (c *metadataCache) clearLocked() []wire.FileID {
 	all := slices.Collect(maps.Keys(c.files))
-	c.validAfter = max(c.validAfter, before)
 	maps.DeleteFunc(c.dirs, func(_ wire.FileID, f *cachedDir) bool {
 		clear(f.names)
-		return !f.unwatched // remember unwatched directories, or they would be listed again
+		return f.watch != wire.NotWatched || f.needsListing() // keep the others, or they would be listed again
 	})
 	clear(c.files)
 	return all
@@ -217,23 +270,27 @@ func (c *metadataCache) reset(before uint64) []wire.FileID {
 // trim resets the cache if it holds more than limit files, and returns the evicted files.
 func (c *metadataCache) trim(limit int) []wire.FileID {
 	c.mu.Lock()
-	cached, last := len(c.files), c.latest
-	c.mu.Unlock()
-	if cached <= limit {
+	defer c.mu.Unlock()
+	if len(c.files) <= limit {
 		return nil
 	}
-	return c.reset(last)
+	c.validAfter = max(c.validAfter, c.latest)
+	return c.clearLocked()
 }
 
 // applyNotification updates the cache, and returns the files that changed on the client.
 func (c *metadataCache) applyNotification(n *wire.Notification) []wire.FileID {
-	if n.Overflow != 0 {
-		return c.reset(n.Interval.End)
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if n.ScanMillis != 0 {
+		c.scanned = time.Now().Add(-time.Duration(n.ScanMillis) * time.Millisecond)
+	}
 	if n.Interval.End <= c.validAfter {
 		return nil
+	}
+	if n.Overflow != 0 {
+		c.validAfter = n.Interval.End
+		return c.clearLocked()
 	}
 	c.latest = max(c.latest, n.Interval.End)
 	var changed []wire.FileID
@@ -247,8 +304,14 @@ func (c *metadataCache) applyNotification(n *wire.Notification) []wire.FileID {
 		case event.Name != "":
 			c.updateNameLocked(c.dirLocked(event.Dir), event.Name, attr.ID, n.Interval)
 		case attr.Type == 0: // the directory is no longer watched
-			delete(c.dirs, event.Dir)
+			if c.dirLocked(event.Dir).watch != wire.NotWatched {
+				delete(c.dirs, event.Dir)
+			}
+			c.dirLocked(event.Dir).dropped = n.Interval.End // this event may have overtaken a listing
 		}
+	}
+	for i := range n.Listings {
+		changed = append(changed, c.applyListingLocked(&n.Listings[i], n.Interval)...)
 	}
 	return changed
 }
@@ -258,9 +321,11 @@ func (c *metadataCache) markUncertain(names []dentry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, d := range names {
-		if entry := c.dirLocked(d.dir.fileID).names[d.name]; entry != nil {
-			entry.uncertain = true
+		f := c.dirLocked(d.dir.fileID)
+		if f.names[d.name] == nil {
+			f.names[d.name] = &cachedName{observation: observation{when: f.listed}}
 		}
+		f.names[d.name].uncertain = true
 	}
 }
 
@@ -269,7 +334,19 @@ func (c *metadataCache) needsListing(id wire.FileID) (*cachedDir, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	f := c.dirLocked(id)
-	return f, !f.watched && !f.unwatched
+	return f, f.needsListing()
+}
+
+func (f *cachedDir) needsListing() bool {
+	return f.watch == wire.NotWatched && time.Since(f.received) > relistInterval
+}
+
+// isNotified reports whether the client reports each change in a directory as it happens.
+func (c *metadataCache) isNotified(dir wire.FileID) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	f := c.dirs[dir]
+	return f != nil && f.watch == wire.Notified
 }
 
 // shouldPrefetchSubtree counts the listing of a subdirectory of id. It returns true once, for the
@@ -300,10 +377,10 @@ func (c *metadataCache) prefetchCandidates(dir wire.FileID, name string) (names 
 	}
 	f.sequentialOpens++
 	f.lastOpened = name
-	if f.sequentialOpens < 3 || !f.watched || f.lastPrefetched > name && f.sequentialOpens%8 != 0 {
+	if f.sequentialOpens < 3 || f.lastPrefetched > name && f.sequentialOpens%8 != 0 {
 		return nil, nil
 	}
-	count := min(2*f.sequentialOpens, 256)
+	count := min(2*f.sequentialOpens, wire.MaxNames)
 	for _, other := range slices.Sorted(maps.Keys(f.names)) {
 		if other <= max(name, f.lastPrefetched) {
 			continue
@@ -326,18 +403,19 @@ func (c *metadataCache) prefetchCandidates(dir wire.FileID, name string) (names 
 func (c *metadataCache) lookup(dir wire.FileID, name string) (attr wire.Attributes, cached bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.dirs[dir]
-	if f == nil || !f.watched {
+	f := c.validDirLocked(dir)
+	if f == nil {
 		return attr, false
 	}
 	entry := f.names[name]
 	switch {
-	case entry == nil:
-		return attr, true
-	case entry.uncertain:
+	case entry != nil && entry.uncertain:
 		return attr, false
-	case entry.target == wire.FileID{}:
-		return attr, true
+	case entry == nil || entry.target == wire.FileID{}:
+		return attr, !f.hasOtherSpelling(name)
+	}
+	if file := c.files[entry.target]; file != nil && f.watch == wire.Polled {
+		return file.attr, !file.uncertain // a scan sees every change
 	}
 	return c.attrLocked(entry.target)
 }
@@ -359,8 +437,7 @@ func (c *metadataCache) attrLocked(id wire.FileID) (wire.Attributes, bool) {
 		return wire.Attributes{}, false
 	}
 	if f.attr.Type == wire.TypeDir {
-		dir := c.dirs[id]
-		return f.attr, dir != nil && dir.watched
+		return f.attr, c.validDirLocked(id) != nil
 	}
 	return f.attr, f.attr.Links == 1
 }
@@ -377,8 +454,8 @@ func (c *metadataCache) dirAttr(id wire.FileID) (wire.Attributes, bool) {
 func (c *metadataCache) entries(dir wire.FileID) ([]wire.Entry, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	f := c.dirs[dir]
-	if f == nil || !f.watched {
+	f := c.validDirLocked(dir)
+	if f == nil {
 		return nil, false
 	}
 	var all []wire.Entry

@@ -1,15 +1,18 @@
 package bridgefs_test
 
 import (
+	"context"
 	"errors"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/bridge/bridgetest"
 	"github.com/datalayer/node-mounts/test/fscheck"
 )
 
@@ -40,6 +43,9 @@ func (c *chain) options(t *testing.T) fscheck.Options {
 // notifyDelay is after how long the other side sees an edit, on a busy machine too.
 const notifyDelay = 200 * time.Millisecond
 
+// pollDelay is the documented bound for a laptop without a watcher, and a little more.
+const pollDelay = 3*time.Second + notifyDelay
+
 // saving is how the file is called that an editor gives the name of the old one.
 const saving = ".new"
 
@@ -61,27 +67,65 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 		c := start(t, 2*time.Millisecond)
 		fscheck.Check(t, c.options(t))
 	})
-	t.Run("a link that is cut and frozen", func(t *testing.T) {
+	t.Run("outages that outlast the stall timeout", func(t *testing.T) {
 		t.Parallel()
-		c := start(t, 2*time.Millisecond)
+		c := start(t, 2*time.Millisecond, stallTimeout(time.Second))
 		o := c.options(t)
-		// The laptop closes its files when the link breaks, and one that was removed is gone then.
+		// The laptop closes its files after the stall timeout, and one that was removed is gone then.
 		o.MayRefuse = func(operation string, err syscall.Errno) bool {
 			return strings.HasSuffix(operation, " removed") && err == syscall.ESTALE
 		}
-		o.InjectFault = func(r *rand.Rand) (end func()) {
-			cable := []interface {
-				Cut()
-				Freeze()
-				Restore()
-			}{c.near, c.far}[r.IntN(2)]
-			if r.IntN(2) == 0 {
-				cable.Cut()
-			} else {
-				cable.Freeze()
-			}
-			return cable.Restore
+		o.InjectFault = c.interrupt
+		fscheck.Check(t, o)
+	})
+	t.Run("without a watcher", func(t *testing.T) {
+		t.Parallel()
+		c := start(t, 2*time.Millisecond, polling, manyCachedFiles)
+		o := c.options(t)
+		o.WriteBackend = func(name string, content []byte, inPlace bool) error {
+			defer func() { <-time.After(pollDelay - notifyDelay) }()
+			return c.edit(name, content, inPlace)
 		}
 		fscheck.Check(t, o)
 	})
+}
+
+// The checker does not know of the stalls, so no operation may fail.
+func TestManyProcessesWithLargeFilesNoticeNoStall(t *testing.T) {
+	for name, watch := range map[string]option{"with a watcher": manyCachedFiles, "without": polling} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := start(t, 40*time.Millisecond, watch, manyCachedFiles)
+			c.far.Throttle(100_000_000 / 8)
+			o := c.options(t)
+			o.Workers, o.Processes, o.LargeFiles, o.WriteBackend = 32, 32, true, nil
+			if os.Getenv("NODE_MOUNTS_SOAK") == "" {
+				o.Duration = 10 * time.Second
+			}
+			ctx, stop := context.WithTimeout(t.Context(), o.Duration)
+			var stalls sync.WaitGroup
+			stalls.Go(func() {
+				for r := rand.New(rand.NewPCG(o.Seed, 0)); ctx.Err() == nil; {
+					<-time.After(4 * time.Second)
+					end := c.interrupt(r)
+					<-time.After(time.Duration(r.Int64N(int64(5 * time.Second))))
+					end()
+				}
+			})
+			fscheck.Check(t, o)
+			stop()
+			stalls.Wait()
+		})
+	}
+}
+
+// interrupt cuts or freezes one side's network.
+func (c *chain) interrupt(r *rand.Rand) (end func()) {
+	proxy := []*bridgetest.Proxy{c.near, c.far}[r.IntN(2)]
+	if r.IntN(2) == 0 {
+		proxy.Cut()
+	} else {
+		proxy.Freeze()
+	}
+	return proxy.Restore
 }

@@ -32,7 +32,7 @@ func writeOnFullDisk(t *testing.T) (*chain, *os.File) {
 	_, err = fs.Mount(disk, fullDisk{root.(*fs.LoopbackNode)}, &fs.Options{MountOptions: fuse.MountOptions{DirectMount: true}})
 	must(t, err)
 	t.Cleanup(func() { _ = unix.Unmount(disk, unix.MNT_DETACH) })
-	c := startIn(t, disk, 0)
+	c := startIn(t, disk, 0, stallTimeout(0))
 	f := c.create(t, "thesis")
 	_, err = f.WriteString("a year of work")
 	must(t, err)
@@ -71,7 +71,7 @@ func TestACloseThatFailsWhileDisconnectedIsReportedLater(t *testing.T) {
 // loseNote has a program write a file that does not arrive, and then mends the link.
 func loseNote(t *testing.T) *chain {
 	t.Helper()
-	c := start(t, 20*time.Millisecond)
+	c := start(t, 20*time.Millisecond, stallTimeout(0))
 	f := c.create(t, "note")
 	c.near.Freeze()
 	_, err := f.WriteString("important")
@@ -115,7 +115,7 @@ func TestTruncatingAFileClearsItsWriteError(t *testing.T) {
 
 // Linux 7.3 keeps the bytes of a failed write in its pages; 6.18 drops them itself.
 func TestTheBytesOfAFailedWriteDoNotStay(t *testing.T) {
-	c := start(t, 0)
+	c := start(t, 0, stallTimeout(0))
 	page := make([]byte, os.Getpagesize())
 	write(t, filepath.Join(c.laptop, "file"), string(page))
 	f, err := os.OpenFile(filepath.Join(c.mount, "file"), os.O_RDWR, 0)

@@ -1,6 +1,7 @@
 package bridgefs
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -24,10 +25,10 @@ func (f *filesystem) fillEntry(dir *node, name string, attr *wire.Attributes, ou
 }
 
 // createEntry sends a request that creates a name in a directory.
-func (f *filesystem) createEntry(dirID uint64, name string, req *wire.Request, out *fuse.EntryOut) fuse.Status {
+func (f *filesystem) createEntry(from caller, dirID uint64, name string, req *wire.Request, out *fuse.EntryOut) fuse.Status {
 	dir := f.nodes.get(dirID)
 	req.Name = name
-	r, err := f.call(dir, req)
+	r, err := f.call(from, dir, req)
 	if err != nil {
 		return status(err)
 	}
@@ -36,13 +37,17 @@ func (f *filesystem) createEntry(dirID uint64, name string, req *wire.Request, o
 }
 
 // Lookup implements [fuse.RawFileSystem].
-func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	dir, sess := f.nodes.get(in.NodeId), f.remote.current()
-	if sess == nil || dir == nil {
-		return fuse.Status(errDisconnected)
+func (f *filesystem) Lookup(cancel <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
+	from, dir := f.caller(cancel, in), f.nodes.get(in.NodeId)
+	if dir == nil {
+		return fuse.Status(syscall.ESTALE)
 	}
-	f.ensureListed(sess, dir)
-	attr, err := f.lookup(sess, dir, name)
+	sess, err := f.remote.ready(from)
+	if err != nil {
+		return status(err)
+	}
+	f.ensureListed(from, sess, dir)
+	attr, err := f.lookup(from, sess, dir, name)
 	if err != nil {
 		return status(err)
 	}
@@ -57,15 +62,15 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 // lookup returns the attributes of a name in a directory, with a zero Type if it does not exist. It
 // first waits for the file's pending writes: the kernel would otherwise adopt a size that lacks
 // them.
-func (f *filesystem) lookup(sess *session, dir *node, name string) (wire.Attributes, error) {
+func (f *filesystem) lookup(from caller, sess *session, dir *node, name string) (wire.Attributes, error) {
 	n := f.nodes.child(dir, name)
 	for {
-		if n != nil {
-			n.writes.wait()
+		if err := n.sync(from); err != nil {
+			return wire.Attributes{}, err
 		}
 		attr, cached := sess.cache.lookup(dir.fileID, name)
 		if !cached {
-			r, err := f.call(dir, &wire.Request{Operation: wire.OpStat, Name: name})
+			r, err := f.call(from, dir, &wire.Request{Operation: wire.OpStat, Name: name})
 			if errors.Is(err, syscall.ENOENT) {
 				return wire.Attributes{}, nil
 			}
@@ -83,39 +88,41 @@ func (f *filesystem) lookup(sess *session, dir *node, name string) (wire.Attribu
 }
 
 // ensureListed lists a directory into the cache, unless it is already cached or cannot be watched.
-func (f *filesystem) ensureListed(sess *session, n *node) {
+func (f *filesystem) ensureListed(from caller, sess *session, n *node) {
 	if _, needed := sess.cache.needsListing(n.fileID); !needed {
 		return
 	}
 	if names := f.nodes.dentriesOf(n); len(names) > 0 && sess.cache.shouldPrefetchSubtree(names[0].dir.fileID) {
-		_, _ = f.call(names[0].dir, &wire.Request{Operation: wire.OpList, Size: maxPrefetchEntries}) // best effort, as below
+		_, _ = f.call(from, names[0].dir, &wire.Request{Operation: wire.OpList, Size: maxPrefetchEntries}) // best effort, as below
 	}
 	dir, _ := sess.cache.needsListing(n.fileID)
-	dir.listMu.Lock()
-	defer dir.listMu.Unlock()
+	if dir.listing.acquire(from) != nil {
+		return
+	}
+	defer dir.listing.release()
 	if _, needed := sess.cache.needsListing(n.fileID); needed {
 		// Ignore the error: the caller falls back to its own request, which reports it.
-		_, _ = f.call(n, &wire.Request{Operation: wire.OpList})
+		_, _ = f.call(from, n, &wire.Request{Operation: wire.OpList})
 	}
 }
 
 // Mkdir implements [fuse.RawFileSystem].
-func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
-	return f.createEntry(in.NodeId, name, &wire.Request{Operation: wire.OpMkdir, Mode: uint64(in.Mode)}, out)
+func (f *filesystem) Mkdir(cancel <-chan struct{}, in *fuse.MkdirIn, name string, out *fuse.EntryOut) fuse.Status {
+	return f.createEntry(f.caller(cancel, &in.InHeader), in.NodeId, name, &wire.Request{Operation: wire.OpMkdir, Mode: uint64(in.Mode)}, out)
 }
 
 // Symlink implements [fuse.RawFileSystem].
-func (f *filesystem) Symlink(_ <-chan struct{}, in *fuse.InHeader, to, name string, out *fuse.EntryOut) fuse.Status {
-	return f.createEntry(in.NodeId, name, &wire.Request{Operation: wire.OpSymlink, Text: to}, out)
+func (f *filesystem) Symlink(cancel <-chan struct{}, in *fuse.InHeader, to, name string, out *fuse.EntryOut) fuse.Status {
+	return f.createEntry(f.caller(cancel, in), in.NodeId, name, &wire.Request{Operation: wire.OpSymlink, Text: to}, out)
 }
 
 // Mknod implements [fuse.RawFileSystem]. It supports only regular files.
-func (f *filesystem) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
+func (f *filesystem) Mknod(cancel <-chan struct{}, in *fuse.MknodIn, name string, out *fuse.EntryOut) fuse.Status {
 	if in.Mode&syscall.S_IFMT != syscall.S_IFREG {
 		return fuse.EPERM
 	}
 	var created fuse.CreateOut
-	s := f.Create(nil, &fuse.CreateIn{InHeader: in.InHeader, Flags: syscall.O_EXCL, Mode: in.Mode}, name, &created)
+	s := f.Create(cancel, &fuse.CreateIn{InHeader: in.InHeader, Flags: syscall.O_EXCL, Mode: in.Mode}, name, &created)
 	if s == fuse.OK {
 		*out = created.EntryOut
 		f.Release(nil, &fuse.ReleaseIn{Fh: created.Fh})
@@ -124,13 +131,15 @@ func (f *filesystem) Mknod(_ <-chan struct{}, in *fuse.MknodIn, name string, out
 }
 
 // Link implements [fuse.RawFileSystem].
-func (f *filesystem) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
-	n, to := f.nodes.get(in.Oldnodeid), f.nodes.get(in.NodeId)
+func (f *filesystem) Link(cancel <-chan struct{}, in *fuse.LinkIn, name string, out *fuse.EntryOut) fuse.Status {
+	from, n, to := f.caller(cancel, &in.InHeader), f.nodes.get(in.Oldnodeid), f.nodes.get(in.NodeId)
 	if n == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
-	n.writes.wait()
-	r, err := f.callWithTarget(n, to, &wire.Request{Operation: wire.OpLink, NewName: name})
+	if err := n.sync(from); err != nil {
+		return status(err)
+	}
+	r, err := f.callWithTarget(from, n, to, &wire.Request{Operation: wire.OpLink, NewName: name})
 	if err != nil {
 		return status(err)
 	}
@@ -139,17 +148,17 @@ func (f *filesystem) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *
 }
 
 // callWithTarget is like call, for requests that also have a target directory.
-func (f *filesystem) callWithTarget(at, to *node, req *wire.Request) (*wire.Reply, error) {
+func (f *filesystem) callWithTarget(from caller, at, to *node, req *wire.Request) (*wire.Reply, error) {
 	var err error
 	if req.To, err = f.nodes.fileRef(to, nil); err != nil {
 		return nil, err
 	}
-	return f.call(at, req)
+	return f.call(from, at, req)
 }
 
 // Readlink implements [fuse.RawFileSystem].
-func (f *filesystem) Readlink(_ <-chan struct{}, in *fuse.InHeader) ([]byte, fuse.Status) {
-	r, err := f.call(f.nodes.get(in.NodeId), &wire.Request{Operation: wire.OpReadlink})
+func (f *filesystem) Readlink(cancel <-chan struct{}, in *fuse.InHeader) ([]byte, fuse.Status) {
+	r, err := f.call(f.caller(cancel, in), f.nodes.get(in.NodeId), &wire.Request{Operation: wire.OpReadlink})
 	if err != nil {
 		return nil, status(err)
 	}
@@ -157,49 +166,61 @@ func (f *filesystem) Readlink(_ <-chan struct{}, in *fuse.InHeader) ([]byte, fus
 }
 
 // Unlink implements [fuse.RawFileSystem].
-func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
-	return f.remove(in.NodeId, name, wire.OpUnlink)
+func (f *filesystem) Unlink(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
+	return f.remove(f.caller(cancel, in), in.NodeId, name, wire.OpUnlink)
 }
 
 // Rmdir implements [fuse.RawFileSystem].
-func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
-	return f.remove(in.NodeId, name, wire.OpRmdir)
+func (f *filesystem) Rmdir(cancel <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
+	return f.remove(f.caller(cancel, in), in.NodeId, name, wire.OpRmdir)
 }
 
-func (f *filesystem) remove(dirID uint64, name string, op wire.Operation) fuse.Status {
+func (f *filesystem) remove(from caller, dirID uint64, name string, op wire.Operation) fuse.Status {
 	dir := f.nodes.get(dirID)
-	f.openLazyHandles(f.nodes.child(dir, name))
-	_, err := f.call(dir, &wire.Request{Operation: op, Name: name})
+	if err := f.prepareUnlink(from, f.nodes.child(dir, name)); err != nil {
+		return status(err)
+	}
+	_, err := f.call(from, dir, &wire.Request{Operation: op, Name: name})
 	if err == nil || errors.Is(err, syscall.ENOENT) {
 		f.nodes.unlink(dir, name)
 	}
 	return status(err)
 }
 
+// prepareUnlink does what needs a node's name on the client, before that is removed.
+func (f *filesystem) prepareUnlink(from caller, n *node) error {
+	f.openLazyHandles(from, n)
+	return n.sync(from)
+}
+
 // Rename implements [fuse.RawFileSystem].
-func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
+func (f *filesystem) Rename(cancel <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
 	if in.Flags != 0 {
 		return fuse.EINVAL // not every client platform supports the flags; callers fall back
 	}
-	from, to := f.nodes.get(in.NodeId), f.nodes.get(in.Newdir)
-	f.openLazyHandles(f.nodes.child(to, newName))
-	if _, err := f.callWithTarget(from, to, &wire.Request{Operation: wire.OpRename, Name: name, NewName: newName}); err != nil {
+	from, oldDir, newDir := f.caller(cancel, &in.InHeader), f.nodes.get(in.NodeId), f.nodes.get(in.Newdir)
+	// Send the writes first, so that the new name never has partial content.
+	err := cmp.Or(f.nodes.child(oldDir, name).sync(from), f.prepareUnlink(from, f.nodes.child(newDir, newName)))
+	if err == nil {
+		_, err = f.callWithTarget(from, oldDir, newDir, &wire.Request{Operation: wire.OpRename, Name: name, NewName: newName})
+	}
+	if err != nil {
 		return status(err)
 	}
-	f.nodes.rename(from, name, to, newName)
+	f.nodes.rename(oldDir, name, newDir, newName)
 	return fuse.OK
 }
 
 // OpenDir implements [fuse.RawFileSystem]. It lists the directory, so that errors surface at open.
 // BusyBox treats a directory that it can open but not read as empty, and its mv would then delete
 // files that it has not copied.
-func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+func (f *filesystem) OpenDir(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
 	n := f.nodes.get(in.NodeId)
 	if n == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
 	h := &handle{node: n}
-	if s := f.snapshotDir(h); !s.Ok() {
+	if s := f.snapshotDir(f.caller(cancel, &in.InHeader), h); !s.Ok() {
 		return s
 	}
 	out.Fh = f.addHandle(h)
@@ -207,16 +228,16 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 }
 
 // snapshotDir stores the directory's current entries in the handle.
-func (f *filesystem) snapshotDir(h *handle) fuse.Status {
-	sess := f.remote.current()
-	if sess == nil {
-		return fuse.Status(errDisconnected)
+func (f *filesystem) snapshotDir(from caller, h *handle) fuse.Status {
+	sess, err := f.remote.ready(from)
+	if err != nil {
+		return status(err)
 	}
 	h.listStart = time.Now()
-	f.ensureListed(sess, h.node)
+	f.ensureListed(from, sess, h.node)
 	entries, cached := sess.cache.entries(h.node.fileID)
 	if !cached {
-		r, err := f.call(h.node, &wire.Request{Operation: wire.OpList})
+		r, err := f.call(from, h.node, &wire.Request{Operation: wire.OpList})
 		if errors.Is(err, syscall.ENOENT) {
 			return fuse.Status(syscall.ESTALE) // readdir(3) treats ENOENT as the end of the directory
 		}
@@ -244,23 +265,24 @@ func (f *filesystem) isOutdated(h *handle) bool {
 func (f *filesystem) ReleaseDir(in *fuse.ReleaseIn) { f.removeHandle(in.Fh) }
 
 // FsyncDir implements [fuse.RawFileSystem].
-func (f *filesystem) FsyncDir(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	_, err := f.call(f.nodes.get(in.NodeId), &wire.Request{Operation: wire.OpSync})
+func (f *filesystem) FsyncDir(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	_, err := f.call(f.caller(cancel, &in.InHeader), f.nodes.get(in.NodeId), &wire.Request{Operation: wire.OpSync})
 	return status(err)
 }
 
 // ReadDir implements [fuse.RawFileSystem].
-func (f *filesystem) ReadDir(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	return f.readDir(in, func(e fuse.DirEntry, _ *node, _ *wire.Attributes) bool { return out.AddDirEntry(e) })
+func (f *filesystem) ReadDir(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+	return f.readDir(f.caller(cancel, &in.InHeader), in, func(e fuse.DirEntry, _ *node, _ *wire.Attributes) bool { return out.AddDirEntry(e) })
 }
 
 // ReadDirPlus implements [fuse.RawFileSystem].
-func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
-	sess := f.remote.current()
-	if sess == nil {
-		return fuse.Status(errDisconnected)
+func (f *filesystem) ReadDirPlus(cancel <-chan struct{}, in *fuse.ReadIn, out *fuse.DirEntryList) fuse.Status {
+	from := f.caller(cancel, &in.InHeader)
+	sess, err := f.remote.ready(from)
+	if err != nil {
+		return status(err)
 	}
-	return f.readDir(in, func(e fuse.DirEntry, dir *node, attr *wire.Attributes) bool {
+	return f.readDir(from, in, func(e fuse.DirEntry, dir *node, attr *wire.Attributes) bool {
 		to := out.AddDirLookupEntry(e)
 		n := f.nodes.getByFileID(attr.ID)
 		if to != nil && e.Off > 2 && (n == nil || n.writes.idle()) && sess.cache.isCurrent(attr) {
@@ -272,10 +294,10 @@ func (f *filesystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 
 // readDir calls add for each entry until the buffer is full. Reading from offset 0 refreshes the
 // snapshot.
-func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *node, *wire.Attributes) bool) fuse.Status {
+func (f *filesystem) readDir(from caller, in *fuse.ReadIn, add func(fuse.DirEntry, *node, *wire.Attributes) bool) fuse.Status {
 	h := f.handle(in.Fh)
 	if in.Offset == 0 && (h.readStarted || f.isOutdated(h)) {
-		if s := f.snapshotDir(h); !s.Ok() && h.readStarted { // the first read can fall back to OpenDir's snapshot
+		if s := f.snapshotDir(from, h); !s.Ok() && h.readStarted { // the first read can fall back to OpenDir's snapshot
 			return s
 		}
 	}

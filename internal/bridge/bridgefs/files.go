@@ -2,12 +2,11 @@ package bridgefs
 
 import (
 	"errors"
-	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
@@ -23,8 +22,11 @@ type handle struct {
 
 	pattern  readPattern
 	flags    wire.Flags
-	openMu   sync.Mutex // serializes opening and closing the remote handle
-	released bool       // guarded by openMu
+	opening  lock // serializes opening and closing the remote handle
+	released bool // guarded by opening
+	// isCreating is set from the file's creation until the first close, if the client will permit
+	// changing its mode and times.
+	isCreating atomic.Bool
 
 	// Guarded by writeQueue.mu.
 
@@ -32,7 +34,7 @@ type handle struct {
 	errReported *writeError // the last write error that this handle has reported
 	unflushed   *session    // the session with writes that the client's filesystem may still fail at flush; nil if none
 
-	// Written with both openMu and nodeTable.mu held; read with either.
+	// Written with both opening and nodeTable.mu held; read with either.
 
 	session  *session // the session in which remoteFh is valid; nil for a lazy handle
 	remoteFh uint64   // the client's handle for the file
@@ -63,7 +65,8 @@ func (f *filesystem) removeHandle(fh uint64) *handle {
 // newHandle registers a handle for a file that was just opened, and returns its number. writeErr is
 // the file's last write error from before the open.
 func (f *filesystem) newHandle(n *node, flags wire.Flags, writeErr *writeError, sess *session, r *wire.Reply) uint64 {
-	h := &handle{node: n, flags: flags & (wire.FlagRead | wire.FlagWrite), errAtOpen: writeErr, session: sess, remoteFh: r.Handle}
+	h := &handle{node: n, flags: flags & (wire.FlagRead | wire.FlagWrite), errAtOpen: writeErr, session: sess, remoteFh: r.Handle, opening: newLock()}
+	h.isCreating.Store(r.CanSetAttr != 0 && flags&wire.FlagWrite != 0)
 	if flags&wire.FlagTruncate != 0 {
 		n.writes.clearError(writeErr)
 	}
@@ -83,9 +86,9 @@ func wireFlags(flags uint32) wire.Flags {
 }
 
 // Create implements [fuse.RawFileSystem].
-func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
+func (f *filesystem) Create(cancel <-chan struct{}, in *fuse.CreateIn, name string, out *fuse.CreateOut) fuse.Status {
 	dir, sess, flags := f.nodes.get(in.NodeId), f.remote.current(), wireFlags(in.Flags)
-	r, err := f.callIn(sess, dir, &wire.Request{Operation: wire.OpCreate, Name: name, Flags: flags, Mode: uint64(in.Mode)})
+	r, err := f.callIn(f.caller(cancel, &in.InHeader), sess, dir, &wire.Request{Operation: wire.OpCreate, Name: name, Flags: flags, Mode: uint64(in.Mode)})
 	if err != nil {
 		return status(err)
 	}
@@ -95,54 +98,64 @@ func (f *filesystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 }
 
 // Open implements [fuse.RawFileSystem].
-func (f *filesystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	n, sess, flags := f.nodes.get(in.NodeId), f.remote.current(), wireFlags(in.Flags)
+func (f *filesystem) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	from, n, flags := f.caller(cancel, &in.InHeader), f.nodes.get(in.NodeId), wireFlags(in.Flags)
 	if n == nil {
 		return fuse.Status(syscall.ESTALE)
 	}
-	writeErr := n.writes.wait()
-	if flags == wire.FlagRead && f.nodes.hasNoWriters(n) && f.pinCachedContent(sess, n) {
+	sess, err := f.remote.ready(from)
+	if err == nil {
+		err = n.sync(from)
+	}
+	if err != nil {
+		return status(err)
+	}
+	writeErr := n.writes.lastError()
+	if flags == wire.FlagRead && f.nodes.hasNoWriters(n) && f.pinCachedContent(from, sess, n) {
 		out.Fh = f.newHandle(n, flags, writeErr, nil, &wire.Reply{})
-		go f.openLazyHandles(n) // open it on the client in the background, so that the handle survives an unlink there
+		go f.openLazyHandles(caller{}, n) // open it on the client in the background, so that the handle survives an unlink there
 		return fuse.OK
 	}
 	if flags != wire.FlagRead {
-		f.openLazyHandles(n)
+		f.openLazyHandles(from, n)
 	}
-	r, err := f.callIn(sess, n, &wire.Request{Operation: wire.OpOpen, Flags: flags, Size: blockSize})
+	r, err := f.callIn(from, sess, n, &wire.Request{Operation: wire.OpOpen, Flags: flags, Size: blockSize})
 	if err != nil {
 		return status(err)
 	}
 	if len(r.Data) > 0 {
 		f.blocks.add(&r.Attributes, r.Data)
 	}
+	_ = f.server.InodeNotify(n.nodeID, -1, 0) // drop the kernel's attributes, or it would read up to an outdated size
 	out.Fh = f.newHandle(n, flags, writeErr, sess, r)
 	return fuse.OK
 }
 
-// pinCachedContent reports whether the whole file is cached, so that it can be opened without a
-// round trip. If so, it pins the content to the node. It also prefetches the next small files when
-// a directory is being read in order.
-func (f *filesystem) pinCachedContent(sess *session, n *node) bool {
+// pinCachedContent reports whether the whole file is cached and the client would have reported a change,
+// so that it can be opened without a round trip. If so, it pins the content to the node. It also
+// prefetches the next small files when a directory is being read in order.
+func (f *filesystem) pinCachedContent(from caller, sess *session, n *node) bool {
 	attr, cached := f.cachedAttr(sess, n)
 	if !cached || attr.Size == 0 || attr.Size > maxPrefetchFileSize {
 		return false
 	}
 	dentries := f.nodes.dentriesOf(n)
-	if len(dentries) == 0 { // it was unlinked just now
+	if len(dentries) == 0 || !sess.cache.isNotified(dentries[0].dir.fileID) { // none if it was unlinked just now
 		return false
 	}
 	d := dentries[0]
 	if names, files := sess.cache.prefetchCandidates(d.dir.fileID, d.name); len(names) > 0 {
 		f.blocks.prefetch(files, func() (*wire.Reply, error) {
-			return f.callIn(sess, d.dir, &wire.Request{Operation: wire.OpReadFiles, Names: names, Size: maxPrefetchFileSize})
+			return f.callIn(caller{}, sess, d.dir, &wire.Request{Operation: wire.OpReadFiles, Names: names, Size: maxPrefetchFileSize})
 		})
 	}
 	b := f.blocks.get(blockKey{n.fileID, 0}, nil)
 	if b == nil {
 		return false
 	}
-	<-b.ready
+	if _, err := receive(from, b.ready); err != nil {
+		return false
+	}
 	current, cached := f.cachedAttr(sess, n)
 	if !cached || !sameVersion(&current, &b.attr) || uint64(len(b.data)) != current.Size {
 		return false
@@ -157,7 +170,7 @@ func (f *filesystem) pinCachedContent(sess *session, n *node) bool {
 // was deleted or replaced on the client before it could be opened there. It returns nil otherwise,
 // or if the content is outdated.
 func (f *filesystem) replacedContent(sess *session, n *node, err error) *block {
-	if sess == nil || !errors.Is(err, syscall.ESTALE) {
+	if !errors.Is(err, syscall.ESTALE) {
 		return nil
 	}
 	b := f.nodes.pinnedContent(n)
@@ -169,12 +182,12 @@ func (f *filesystem) replacedContent(sess *session, n *node, err error) *block {
 
 // openLazyHandles opens a file on the client for each of its handles that is not open there. Call
 // it before the file is unlinked or modified.
-func (f *filesystem) openLazyHandles(n *node) {
+func (f *filesystem) openLazyHandles(from caller, n *node) {
 	if n == nil {
 		return
 	}
 	for _, h := range f.nodes.handles(n) {
-		_, _ = f.remoteHandle(h, f.remote.current()) // the next read reports any error
+		_, _ = f.remoteHandle(from, h, f.remote.current()) // the next read reports any error
 	}
 }
 
@@ -182,12 +195,13 @@ func (f *filesystem) openLazyHandles(n *node) {
 func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	h := f.removeHandle(in.Fh)
 	f.nodes.removeHandle(h)
+	f.blocks.release(&h.pattern)
 	go func() { // close(2) does not wait for Release
-		h.node.writes.wait() // including the writeback of mmapped pages
-		h.openMu.Lock()
-		defer h.openMu.Unlock()
+		_ = h.node.sync(caller{}) // including the writeback of mmapped pages
+		_ = h.opening.acquire(caller{})
+		defer h.opening.release()
 		h.released = true
-		r, err := h.session.call(&wire.Request{Operation: wire.OpClose, At: wire.FileRef{Handle: h.remoteFh}})
+		r, err := h.session.call(caller{}, &wire.Request{Operation: wire.OpClose, At: wire.FileRef{Handle: h.remoteFh}})
 		if unflushed := h.node.writes.takeUnflushed(h); unflushed != nil {
 			h.node.writes.recordResult(h, unflushed, r, err)
 		}
@@ -196,38 +210,37 @@ func (f *filesystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 
 // callHandleAfterWrites waits for the file's pending writes, and then sends a request on its
 // handle.
-func (f *filesystem) callHandleAfterWrites(fh uint64, req *wire.Request) (*wire.Reply, error) {
-	h := f.handle(fh)
-	h.node.writes.wait()
-	return f.callHandle(h, f.remote.current(), req)
-}
-
-func (f *filesystem) callHandle(h *handle, sess *session, req *wire.Request) (r *wire.Reply, err error) {
-	if req.At.Handle, err = f.remoteHandle(h, sess); err != nil {
+func (f *filesystem) callHandleAfterWrites(from caller, h *handle, req *wire.Request) (*wire.Reply, error) {
+	if err := h.node.sync(from); err != nil {
 		return nil, err
 	}
-	return sess.call(req)
+	return f.callHandle(from, h, f.remote.current(), req)
+}
+
+func (f *filesystem) callHandle(from caller, h *handle, sess *session, req *wire.Request) (r *wire.Reply, err error) {
+	if req.At.Handle, err = f.remoteHandle(from, h, sess); err != nil {
+		return nil, err
+	}
+	return sess.call(from, req)
 }
 
 // remoteHandle returns the client's handle for h in the given session. It opens the file if h is
 // lazy or from an earlier session, and fails with ESTALE if the file has been replaced.
-func (f *filesystem) remoteHandle(h *handle, sess *session) (uint64, error) {
+func (f *filesystem) remoteHandle(from caller, h *handle, sess *session) (uint64, error) {
 	if sess == nil {
 		return 0, errDisconnected
 	}
-	h.openMu.Lock()
-	defer h.openMu.Unlock()
+	if err := h.opening.acquire(from); err != nil {
+		return 0, err
+	}
+	defer h.opening.release()
 	switch {
 	case h.session == sess:
 		return h.remoteFh, nil
 	case h.released:
 		return 0, syscall.EBADF
 	}
-	return f.reopen(h, sess)
-}
-
-func (f *filesystem) reopen(h *handle, sess *session) (uint64, error) {
-	r, err := f.callIn(sess, h.node, &wire.Request{Operation: wire.OpOpen, Flags: h.flags})
+	r, err := f.callIn(from, sess, h.node, &wire.Request{Operation: wire.OpOpen, Flags: h.flags})
 	if err != nil {
 		return 0, err
 	}
@@ -237,16 +250,13 @@ func (f *filesystem) reopen(h *handle, sess *session) (uint64, error) {
 	return r.Handle, nil
 }
 
-// Fallocate implements [fuse.RawFileSystem].
-func (f *filesystem) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
-	req := &wire.Request{Operation: wire.OpAllocate, Offset: in.Offset, Size: in.Length}
-	switch in.Mode {
-	case 0:
-	case unix.FALLOC_FL_KEEP_SIZE:
-		req.Flags = wire.FlagKeepSize
-	default:
-		return fuse.ENOTSUP // for example, punching holes
+// Fallocate implements [fuse.RawFileSystem]. It supports no flags: with FALLOC_FL_KEEP_SIZE, a file
+// that looks empty could fill the user's disk.
+func (f *filesystem) Fallocate(cancel <-chan struct{}, in *fuse.FallocateIn) fuse.Status {
+	if in.Mode != 0 {
+		return fuse.ENOTSUP
 	}
-	_, err := f.callHandleAfterWrites(in.Fh, req)
+	req := &wire.Request{Operation: wire.OpAllocate, Offset: in.Offset, Size: in.Length}
+	_, err := f.callHandleAfterWrites(f.caller(cancel, &in.InHeader), f.handle(in.Fh), req)
 	return status(err)
 }

@@ -1,14 +1,15 @@
 // Package bridgefs is the mount side of a bridge: a FUSE filesystem that forwards requests to the
 // client, the computer that shares the folder. It caches only in memory.
 //
-// Locks that are held across a request to the client, handle.openMu and cachedDir.listMu, are
-// acquired first and never together. Of the others, only nodeTable.mu is held while another is
-// acquired: writeQueue.mu.
+// Locks that are held across a request to the client, handle.opening and cachedDir.listing, are
+// acquired first and never together. Of the others, nodeTable.mu is acquired before writeQueue.mu,
+// and session.mu before metadataCache.mu.
 package bridgefs
 
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"io"
 	"sync"
@@ -25,7 +26,7 @@ import (
 
 const (
 	// maxWriteSize is the size in bytes of the largest FUSE request.
-	maxWriteSize = 1 << 20
+	maxWriteSize = wire.MaxDataSize
 	// kernelCacheTTL is how long the kernel caches entries and attributes.
 	kernelCacheTTL = 20 * time.Millisecond
 	// defaultMaxCachedFiles limits the files with cached metadata. Each uses about 700 bytes, and a
@@ -59,14 +60,15 @@ var ErrNoFUSE = errors.New("cannot mount a FUSE filesystem here")
 type filesystem struct {
 	fuse.RawFileSystem // returns ENOSYS for all other operations
 
-	sandboxOnly *sandboxonly.FS // wraps this filesystem, and receives the kernel's requests
-	server      *fuse.Server
-	mountID     uint64 // the kernel's ID of the mount on Options.MountPoint
-	remote      remote
-	nodes       *nodeTable
-	blocks      blockCache
-	uid, gid    uint32
-	writeBudget *semaphore.Weighted // limits the bytes of writes in flight
+	sandboxOnly        *sandboxonly.FS // wraps this filesystem, and receives the kernel's requests
+	server             *fuse.Server
+	mountID            uint64 // the kernel's ID of the mount on Options.MountPoint
+	sharesPIDNamespace bool   // the PIDs in FUSE requests are valid in /proc
+	remote             remote
+	nodes              *nodeTable
+	blocks             blockCache
+	uid, gid           uint32
+	writeBudget        *semaphore.Weighted // limits the bytes of writes in flight
 
 	// mu guards lastFh, handles, lastDirChange and stale.
 	mu            sync.Mutex
@@ -80,9 +82,10 @@ type filesystem struct {
 
 func newFilesystem(o *Options) *filesystem {
 	f := &filesystem{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), remote: remote{dial: o.Dial, mountID: newID()}, nodes: newNodeTable(),
-		uid: uint32(o.UID), gid: uint32(o.GID), writeBudget: semaphore.NewWeighted(maxInFlightBytes), handles: map[uint64]*handle{},
-		blocks: blockCache{blocks: map[blockKey]*block{}}, stale: map[wire.FileID]bool{}, staleSignal: make(chan struct{}, 1),
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), remote: remote{dial: o.Dial, mountID: rand.Text()}, nodes: newNodeTable(),
+		sharesPIDNamespace: o.MountPoint != "",
+		uid:                uint32(o.UID), gid: uint32(o.GID), writeBudget: semaphore.NewWeighted(maxInFlightBytes), handles: map[uint64]*handle{},
+		blocks: blockCache{blocks: map[blockKey]*block{}, readers: map[*readPattern]bool{}}, stale: map[wire.FileID]bool{}, staleSignal: make(chan struct{}, 1),
 	}
 	f.sandboxOnly = sandboxonly.New(f, o.SandboxOnly, fuse.Owner{Uid: f.uid, Gid: f.gid}, o.Log)
 	f.remote.notify = func(n *wire.Notification, changed []wire.FileID) {
@@ -116,7 +119,7 @@ func Serve(ctx context.Context, o Options) error {
 	})
 	err := f.remote.run(ctx, hooks{
 		hello:     func(hello *wire.Reply) { f.nodes.setRoot(hello.Attributes.ID); f.sandboxOnly.Configure(hello) },
-		connected: mount, closing: f.waitForWrites, disconnected: f.dropCaches,
+		connected: mount, closing: f.waitForWrites, stalled: f.dropMappedPages, ended: f.dropCaches,
 	})
 	switch {
 	case errors.Is(err, errUnmounted):
@@ -129,11 +132,11 @@ func Serve(ctx context.Context, o Options) error {
 	return err
 }
 
-// waitForWrites blocks until the client has acknowledged all writes, or the connection has failed.
-func (f *filesystem) waitForWrites() {
+// waitForWrites blocks until the client has acknowledged all writes, or the caller is interrupted.
+func (f *filesystem) waitForWrites(from caller) {
 	for _, nodeID := range f.nodes.nodeIDs() {
-		if n := f.nodes.get(nodeID); n != nil {
-			n.writes.wait()
+		if f.nodes.get(nodeID).sync(from) != nil {
+			return
 		}
 	}
 }
@@ -163,7 +166,7 @@ func (f *filesystem) invalidateLoop(ctx context.Context) {
 			f.mu.Unlock()
 			for id := range stale {
 				if n := f.nodes.getByFileID(id); n != nil {
-					f.openLazyHandles(n)
+					f.openLazyHandles(caller{}, n)
 					_ = f.server.InodeNotify(n.nodeID, 0, 0) // see dropCaches
 				}
 			}
@@ -190,11 +193,20 @@ func (f *filesystem) evictLoop(ctx context.Context, limit int) {
 	}
 }
 
-// dropCaches drops the kernel's caches of all files. They cannot be validated while the client is
-// disconnected.
+// dropCaches drops the kernel's caches of all files. They cannot be validated without a session.
 func (f *filesystem) dropCaches() {
 	for _, nodeID := range f.nodes.nodeIDs() {
 		_ = f.server.InodeNotify(nodeID, 0, 0) // fails if the kernel has already forgotten the node
+	}
+}
+
+// dropMappedPages drops the cached pages of open files, which a mapping reads without a request. Each
+// file has its own goroutine, because InodeNotify blocks on a page whose read waits for the client.
+func (f *filesystem) dropMappedPages() {
+	for _, nodeID := range f.nodes.nodeIDs() {
+		if n := f.nodes.get(nodeID); n != nil && len(f.nodes.handles(n)) > 0 {
+			go f.server.InodeNotify(nodeID, 0, 0)
+		}
 	}
 }
 
@@ -202,12 +214,12 @@ func (f *filesystem) dropCaches() {
 func (f *filesystem) String() string { return "node-mounts-bridge" }
 
 // call sends a request about a node in the current session, and waits for the reply.
-func (f *filesystem) call(n *node, req *wire.Request) (*wire.Reply, error) {
-	return f.callIn(f.remote.current(), n, req)
+func (f *filesystem) call(from caller, n *node, req *wire.Request) (*wire.Reply, error) {
+	return f.callIn(from, f.remote.current(), n, req)
 }
 
 // callIn is like call, but in the given session.
-func (f *filesystem) callIn(sess *session, n *node, req *wire.Request) (*wire.Reply, error) {
+func (f *filesystem) callIn(from caller, sess *session, n *node, req *wire.Request) (*wire.Reply, error) {
 	if sess == nil {
 		return nil, errDisconnected
 	}
@@ -215,7 +227,7 @@ func (f *filesystem) callIn(sess *session, n *node, req *wire.Request) (*wire.Re
 	if req.At, err = f.nodes.fileRef(n, sess); err != nil {
 		return nil, err
 	}
-	r, err := sess.call(req)
+	r, err := sess.call(from, req)
 	switch req.Operation {
 	case wire.OpCreate, wire.OpMkdir, wire.OpSymlink, wire.OpLink, wire.OpRename, wire.OpUnlink, wire.OpRmdir:
 		f.mu.Lock()
@@ -223,12 +235,16 @@ func (f *filesystem) callIn(sess *session, n *node, req *wire.Request) (*wire.Re
 		f.mu.Unlock()
 	}
 	if errors.Is(err, syscall.EBADF) {
-		return f.callIn(sess, n, req) // the remote handle was closed concurrently
+		return f.callIn(from, sess, n, req) // the remote handle was closed concurrently
 	}
-	if errors.Is(err, syscall.ESTALE) || errors.Is(err, syscall.ENOENT) {
-		// The file was moved on the client and the notification has not arrived yet. Bypass the
-		// cache when the kernel repeats the lookup.
-		sess.cache.markUncertain(f.nodes.ancestry(n))
+	if errors.Is(err, syscall.ESTALE) || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.EEXIST) {
+		// The client has changed a name, and the notification has not arrived yet. Bypass the cache
+		// when the kernel repeats the lookup.
+		suspect := f.nodes.ancestry(n)
+		if req.Name != "" && req.Operation != wire.OpStat {
+			suspect = append(suspect, dentry{n, req.Name})
+		}
+		sess.cache.markUncertain(suspect)
 	}
 	return r, err
 }
@@ -274,108 +290,22 @@ func splitTime(nanoseconds int64) (uint64, uint32) {
 // Forget implements [fuse.RawFileSystem].
 func (f *filesystem) Forget(nodeID, nlookup uint64) { f.nodes.forget(nodeID, nlookup) }
 
-// GetAttr implements [fuse.RawFileSystem].
-func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.AttrOut) fuse.Status {
-	attr, err := f.stat(f.nodes.get(in.NodeId))
-	if err != nil {
-		return status(err)
-	}
-	out.SetTimeout(kernelCacheTTL)
-	f.fillAttr(&attr, &out.Attr)
-	return fuse.OK
-}
-
-// stat returns a node's attributes, from the cache if possible.
-func (f *filesystem) stat(n *node) (wire.Attributes, error) {
-	sess := f.remote.current()
-	if n == nil || sess == nil {
-		return wire.Attributes{}, errDisconnected
-	}
-	n.writes.wait()
-	if n.typ == wire.TypeDir {
-		f.ensureListed(sess, n)
-		if attr, cached := sess.cache.dirAttr(n.fileID); cached {
-			return attr, nil
-		}
-	}
-	if attr, cached := f.cachedAttr(sess, n); cached {
-		return attr, nil
-	}
-	r, err := f.call(n, &wire.Request{Operation: wire.OpStat})
-	if b := f.replacedContent(sess, n, err); b != nil {
-		attr := b.attr
-		attr.Links = 0
-		return attr, nil
-	}
-	if err != nil {
-		return wire.Attributes{}, err
-	}
-	return r.Attributes, nil
-}
-
-// SetAttr implements [fuse.RawFileSystem].
-func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
-	uid, hasUID := in.GetUID()
-	gid, hasGID := in.GetGID()
-	if hasUID && uid != f.uid || hasGID && gid != f.gid {
-		return fuse.EPERM
-	}
-	req := &wire.Request{Operation: wire.OpSetAttr}
-	if size, ok := in.GetSize(); ok {
-		req.Mask, req.Size = wire.AttrSize, size
-	}
-	if mode, ok := in.GetMode(); ok {
-		req.Mask, req.Mode = req.Mask|wire.AttrMode, uint64(mode)&0o7777
-	}
-	if mtime, ok := in.GetMTime(); ok {
-		req.Mask, req.Mtime = req.Mask|wire.AttrMtime, mtime.UnixNano()
-	}
-	if atime, ok := in.GetATime(); ok {
-		req.Mask, req.Atime = req.Mask|wire.AttrAtime, atime.UnixNano()
-	}
-	if in.Valid&fuse.FATTR_MTIME_NOW != 0 {
-		req.Mtime = wire.TimeNow
-	}
-	if in.Valid&fuse.FATTR_ATIME_NOW != 0 {
-		req.Atime = wire.TimeNow
-	}
-	n := f.nodes.get(in.NodeId)
-	if n == nil {
-		return fuse.Status(syscall.ESTALE)
-	}
-	writeErr := n.writes.wait()
-	f.openLazyHandles(n)
-	r, err := f.call(n, req)
-	if err != nil {
-		return status(err)
-	}
-	if req.Mask&wire.AttrSize != 0 && req.Size == 0 {
-		n.writes.clearError(writeErr)
-	}
-	f.fillAttr(&r.Attributes, &out.Attr)
-	return fuse.OK
-}
-
-// cachedAttr returns a node's attributes if the metadata cache has valid ones.
-func (f *filesystem) cachedAttr(sess *session, n *node) (attr wire.Attributes, cached bool) {
-	if sess == nil {
-		return attr, false
-	}
-	for _, d := range f.nodes.dentriesOf(n) {
-		if attr, cached := sess.cache.lookup(d.dir.fileID, d.name); cached && attr.ID == n.fileID {
-			return attr, true
-		}
-	}
-	return attr, false
-}
-
-// StatFs implements [fuse.RawFileSystem].
+// StatFs implements [fuse.RawFileSystem]. The agent's health check calls it, so it fails with the
+// connection, instead of waiting for the next one.
 func (f *filesystem) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.StatfsOut) fuse.Status {
-	r, err := f.remote.current().call(&wire.Request{Operation: wire.OpStatFS})
+	sess := f.remote.current()
+	c := sess.connection()
+	if c == nil {
+		return status(errDisconnected)
+	}
+	r, err := sess.call(until(c.Done()), &wire.Request{Operation: wire.OpStatFS})
+	if errors.Is(err, syscall.EINTR) {
+		err = errDisconnected
+	}
 	if err != nil {
 		return status(err)
 	}
-	out.Bsize, out.Frsize, out.NameLen = 4096, 4096, uint32(r.NameMax)
+	out.Bsize, out.Frsize, out.NameLen = wire.BlockSize, wire.BlockSize, uint32(r.NameMax)
 	out.Blocks, out.Bfree, out.Bavail = r.Blocks, r.BlocksFree, r.BlocksFree
 	out.Files, out.Ffree = r.Files, r.FilesFree
 	return fuse.OK

@@ -66,13 +66,26 @@ type chain struct {
 	end           func() // ends the mount's program
 }
 
-func start(t testing.TB, delay time.Duration) *chain {
+// option configures the two peers of a chain before they connect.
+type option func(*chain, *bridgefs.Options)
+
+func stallTimeout(d time.Duration) option {
+	return func(c *chain, _ *bridgefs.Options) { c.folder.StallTimeout = d }
+}
+
+// polling makes the laptop work as on macOS and Windows.
+func polling(c *chain, _ *bridgefs.Options) { c.folder.Poll = true }
+
+// manyCachedFiles selects the limit that users have.
+func manyCachedFiles(_ *chain, o *bridgefs.Options) { o.MaxCachedFiles = 0 }
+
+func start(t testing.TB, delay time.Duration, options ...option) *chain {
 	t.Helper()
-	return startIn(t, t.TempDir(), delay)
+	return startIn(t, t.TempDir(), delay, options...)
 }
 
 // startIn is start for a folder that is there.
-func startIn(t testing.TB, laptop string, delay time.Duration, configure ...func(*chain, *bridgefs.Options)) *chain {
+func startIn(t testing.TB, laptop string, delay time.Duration, options ...option) *chain {
 	t.Helper()
 	key := []byte(rand.Text())
 	r, err := relay.New(relay.Settings{Key: key, AdminToken: "admin", Log: slog.New(slog.DiscardHandler)})
@@ -105,24 +118,21 @@ func startIn(t testing.TB, laptop string, delay time.Duration, configure ...func
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	t.Cleanup(cancel)
-	device := newMount(t, c.mount)
-	cached := defaultMaxCachedFiles
-	if _, isBenchmark := t.(*testing.B); isBenchmark {
-		cached = 0 // as many as users have
-	}
 	connected, ended := make(chan struct{}), make(chan struct{})
-	c.end = func() { cancel(); <-ended }
 	var log textlog.Log
-	t.Cleanup(func() { c.end(); textlog.FailOnCrash(t, log.String()) })
-	o := bridgefs.Options{FuseFD: device, Log: &log, Dial: dial(c.near, conn.RoleMount, c.bridge.MountToken), Connected: func() { close(connected) }, MaxCachedFiles: cached}
-	for _, apply := range configure {
-		apply(c, &o)
+	o := bridgefs.Options{
+		FuseFD: newMount(t, c.mount), Log: &log, MaxCachedFiles: defaultMaxCachedFiles,
+		Dial: dial(c.near, conn.RoleMount, c.bridge.MountToken), Connected: func() { close(connected) },
+	}
+	for _, configure := range options {
+		configure(c, &o)
 	}
 	go func() { _ = c.folder.Run(ctx, dial(c.far, conn.RoleClient, c.bridge.ClientToken)) }()
+	c.end = func() { cancel(); <-ended }
+	t.Cleanup(func() { c.end(); textlog.FailOnCrash(t, log.String()) })
 	go func() {
 		defer close(ended)
-		err := bridgefs.Serve(ctx, o)
-		t.Log("the filesystem has ended:", err)
+		t.Log("the filesystem has ended:", bridgefs.Serve(ctx, o))
 	}()
 	select {
 	case <-connected:

@@ -43,7 +43,7 @@ func flush(path string) error {
 }
 
 func TestALostMmapWriteIsAnErrorAtEachFsync(t *testing.T) {
-	c := start(t, 2*time.Millisecond)
+	c := start(t, 2*time.Millisecond, stallTimeout(0))
 	must(t, os.WriteFile(filepath.Join(c.laptop, "array"), bytes.Repeat([]byte("0"), os.Getpagesize()), 0o644))
 	<-time.After(notifyDelay)
 	cmd := exec.Command("/proc/self/exe")

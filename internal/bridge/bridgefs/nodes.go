@@ -31,7 +31,6 @@ func newNode(nodeID uint64, id wire.FileID, typ wire.FileType) *node {
 	if typ == wire.TypeDir {
 		n.children = map[string]*node{}
 	}
-	n.writes.done.L = &n.writes.mu
 	return n
 }
 
@@ -210,11 +209,18 @@ func (t *nodeTable) inodeNumber(id wire.FileID) uint64 {
 func (t *nodeTable) applyNotification(notification *wire.Notification) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for i := range notification.Events {
-		event := &notification.Events[i]
-		dir, n := t.byFileID[event.Dir], t.byFileID[event.Attributes.ID]
-		if event.Name != "" && dir != nil && dir.typ == wire.TypeDir && n != nil && n.nodeID != 1 && dir.children[event.Name] != n {
-			t.linkLocked(n, dir, event.Name)
+	update := func(in wire.FileID, name string, file wire.FileID) {
+		dir, n := t.byFileID[in], t.byFileID[file]
+		if name != "" && dir != nil && dir.typ == wire.TypeDir && n != nil && n.nodeID != 1 && dir.children[name] != n {
+			t.linkLocked(n, dir, name)
+		}
+	}
+	for _, event := range notification.Events {
+		update(event.Dir, event.Name, event.Attributes.ID)
+	}
+	for _, l := range notification.Listings {
+		for _, e := range l.Entries {
+			update(l.Dir.ID, e.Name, e.Attributes.ID)
 		}
 	}
 }

@@ -116,7 +116,7 @@ func (h *holder) waitReconnected(want string) {
 	h.t.Errorf("after the outage reading comes to %s, want %s", got, want)
 }
 
-func TestWhileDisconnectedEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
+func TestAfterTheStallTimeoutEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
 	for name, o := range map[string]struct {
 		begin func(*chain)
 		limit time.Duration
@@ -128,7 +128,7 @@ func TestWhileDisconnectedEveryCallFailsAndNothingStaleIsRead(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			c := start(t, 2*time.Millisecond)
+			c := start(t, 2*time.Millisecond, stallTimeout(0))
 			write(t, filepath.Join(c.laptop, "f"), "a")
 			h := c.hold(t, "f")
 			h.want(allWork)
@@ -183,7 +183,7 @@ func TestShutdownDoesNotWaitForAnUnreachableLaptop(t *testing.T) {
 // What a mount had open does not stay open on a laptop that hears nothing of it any more.
 func TestTheLaptopClosesTheFilesOfADisconnectedMount(t *testing.T) {
 	t.Parallel()
-	c := start(t, 0)
+	c := start(t, 0, stallTimeout(0))
 	c.create(t, "f")
 	isOpen := func() error {
 		fds, err := os.ReadDir("/proc/self/fd")
@@ -256,7 +256,7 @@ func write(t *testing.T, path, content string) {
 // What was written and cannot be stored is an error at the next chance, and not a file that
 // seems to be there.
 func TestAnUnacknowledgedWriteIsAnErrorAtClose(t *testing.T) {
-	c := start(t, 2*time.Millisecond)
+	c := start(t, 2*time.Millisecond, stallTimeout(0))
 	f, err := os.Create(filepath.Join(c.mount, "f"))
 	if err != nil {
 		t.Fatal(err)

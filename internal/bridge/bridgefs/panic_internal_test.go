@@ -16,13 +16,13 @@ import (
 
 // oneFile is a filesystem that is not mounted, whose root has one small file, "a".
 func oneFile() (f *filesystem, t *session, root, file *node) {
-	f, t = newFilesystem(&Options{}), &session{cache: newMetadataCache()}
+	f, t = newFilesystem(&Options{}), newSession(&wire.Reply{}, nil) // without a connection, so that using it panics
 	dir := wire.Attributes{ID: wire.FileID{Inode: 1}, Type: wire.TypeDir}
 	attr := wire.Attributes{ID: wire.FileID{Inode: 2}, Type: wire.TypeRegular, Size: 1, Links: 1}
 	f.nodes.setRoot(dir.ID)
 	t.cache.applyReply(&wire.Request{Operation: wire.OpList}, &wire.Reply{
 		Interval: wire.Interval{Start: 1, End: 2},
-		Listings: []wire.Listing{{Dir: dir, Watched: 1, Entries: []wire.Entry{{Name: "a", Attributes: attr}}}},
+		Listings: []wire.Listing{{Dir: dir, Watch: wire.Notified, Entries: []wire.Entry{{Name: "a", Attributes: attr}}}},
 	})
 	root = f.nodes.get(1)
 	return f, t, root, f.nodes.addLookup(root, "a", &attr)
@@ -46,16 +46,7 @@ func TestAFileCanBeUnlinkedWhileItIsOpened(*testing.T) {
 		}
 	})
 	for range 200_000 {
-		f.pinCachedContent(session, file)
-	}
-}
-
-// Read looks up the session, finds none, and its request then goes over the next one.
-func TestAReadThatBeganWithoutAConnectionCanFindItsFileReplaced(t *testing.T) {
-	f, _, _, file := oneFile()
-	file.pinned = &block{}
-	if b := f.replacedContent(nil, file, syscall.ESTALE); b != nil {
-		t.Error("content of an earlier connection is served")
+		f.pinCachedContent(caller{}, session, file)
 	}
 }
 
@@ -72,21 +63,22 @@ func TestAChangeInADirectoryWithTheIDOfAKnownFileIsIgnored(t *testing.T) {
 func TestAResponseWithoutItsListingIsAnError(t *testing.T) {
 	for _, op := range []wire.Operation{wire.OpList, wire.OpReadFiles} {
 		_, session, _, _ := oneFile()
-		if _, err := session.result(&wire.Request{Operation: op}, &wire.Reply{Interval: wire.Interval{Start: 3, End: 4}}); status(err) != fuse.EIO {
-			t.Errorf("operation %d: %v", op, err)
+		id, pending := <-session.slots, &call{req: &wire.Request{Operation: op}, done: make(chan struct{})}
+		session.pending[id] = pending
+		if session.deliver(id, &wire.Reply{Interval: wire.Interval{Start: 3, End: 4}}); status(pending.err) != fuse.EIO {
+			t.Errorf("operation %d: %v", op, pending.err)
 		}
 	}
 }
 
 func TestAPanicInAHandlerLeavesNothingLocked(t *testing.T) {
 	f, session, _, file := oneFile()
-	session.pending = map[uint64]chan *wire.Reply{} // and no link: sending panics
-	f.remote.setSession(session)
+	f.remote.session.Store(session)
 	fh := f.newHandle(file, wire.FlagWrite, nil, session, &wire.Reply{Handle: 1})
 	for name, handler := range map[string]func(){
 		"release": func() { f.Release(nil, &fuse.ReleaseIn{Fh: fh + 1}) },
 		"create":  func() { f.newHandle(nil, wire.FlagRead, nil, session, &wire.Reply{}) },
-		"write":   func() { f.Write(nil, &fuse.WriteIn{Fh: fh}, []byte("x")) },
+		"read":    func() { f.Read(nil, &fuse.ReadIn{Fh: fh}, nil) },
 	} {
 		func() {
 			defer func() {
@@ -101,15 +93,14 @@ func TestAPanicInAHandlerLeavesNothingLocked(t *testing.T) {
 		}
 		f.nodes.mu.Unlock()
 	}
-	if status := f.Flush(nil, &fuse.FlushIn{Fh: fh}); status != fuse.EIO {
-		t.Errorf("close after a write that panicked: %v", status)
+	if session.hasEnded() { // also blocks if the session is locked
+		t.Error("the session has ended")
 	}
 }
 
 func TestAPanicInAHandlerIsLoggedAndFailsOnlyItsRequest(t *testing.T) {
 	f, session, _, _ := oneFile()
-	session.pending = map[uint64]chan *wire.Reply{} // and no link: sending panics
-	f.remote.setSession(session)
+	f.remote.session.Store(session)
 	var log textlog.Log
 	dir := t.TempDir()
 	if err := f.mount(&Options{MountPoint: dir, Log: &log}); err != nil {
@@ -123,7 +114,8 @@ func TestAPanicInAHandlerIsLoggedAndFailsOnlyItsRequest(t *testing.T) {
 	if !fuselog.IsPanic(log.String()) || !strings.Contains(log.String(), "(*filesystem).StatFs") {
 		t.Errorf("the log is %q", log.String())
 	}
-	if err := syscall.Stat(dir+"/a", &syscall.Stat_t{}); err != nil {
+	session.end()
+	if err := syscall.Stat(dir+"/a", &syscall.Stat_t{}); !errors.Is(err, errDisconnected) {
 		t.Errorf("the next request: %v", err)
 	}
 }

@@ -12,6 +12,7 @@ import (
 // leftOut are tests that say nothing here.
 var leftOut = []string{
 	"FcntlFlockLocksFile", "OpenSymlinkRace", // they fail on a disk too
+	"FallocateKeepSize",                               // refused, see Fallocate
 	"RenameOpenDir", "Tmpfile", "XAttr", "XAttrLarge", // not offered: they would skip themselves
 }
 

@@ -1,6 +1,7 @@
 package bridgefs
 
 import (
+	"maps"
 	"sync"
 	"time"
 
@@ -12,8 +13,14 @@ import (
 const (
 	// blockSize is the unit of caching and read-ahead, in bytes.
 	blockSize = 256 << 10
-	// maxReadAheadBlocks limits the read-ahead for one handle.
-	maxReadAheadBlocks = 32
+	// readAheadBlocks is the read-ahead of a mount, which its active readers share. It covers the
+	// bandwidth-delay product of 1 Gbit/s at 60 ms.
+	readAheadBlocks = 32
+	// maxUnreadBlocks limits the blocks that were read ahead and not used yet, including those of
+	// readers that have paused. More would be evicted before their use, and fetched twice.
+	maxUnreadBlocks = maxCacheBytes / blockSize / 2
+	// readerTimeout is how long after a read its handle still counts as an active reader.
+	readerTimeout = time.Second
 	// maxCacheBytes limits the total size of the cached blocks.
 	maxCacheBytes = 64 << 20
 )
@@ -21,10 +28,12 @@ const (
 // blockCache caches file content. A block is valid only while the file's cached attributes equal
 // those that the block was read with.
 type blockCache struct {
-	mu     sync.Mutex // guards the fields below, and every readPattern
-	blocks map[blockKey]*block
-	order  []blockKey // insertion order, for eviction
-	size   int        // total bytes
+	mu      sync.Mutex // guards the fields below, and every readPattern
+	blocks  map[blockKey]*block
+	order   []blockKey            // insertion order, for eviction
+	size    int                   // total bytes
+	unread  int                   // the blocks with isUnread set
+	readers map[*readPattern]bool // the active sequential readers
 }
 
 type blockKey struct {
@@ -33,20 +42,25 @@ type blockKey struct {
 }
 
 type block struct {
-	size  int           // bytes charged to the cache; at least len(data)
-	ready chan struct{} // closed when attr and data are set, or the fetch has failed
-	attr  wire.Attributes
-	data  []byte
+	size     int           // bytes charged to the cache; at least len(data)
+	isUnread bool          // read ahead, and not used yet; guarded by blockCache.mu
+	ready    chan struct{} // closed when attr and data are set, or the fetch has failed
+	attr     wire.Attributes
+	data     []byte
 }
 
-// readPattern detects sequential reads on a handle: end is where the last read ended, and
-// sequential counts the bytes read in sequence. blockCache.mu guards it.
-type readPattern struct{ end, sequential uint64 }
+// readPattern detects sequential reads on a handle. blockCache.mu guards it.
+type readPattern struct {
+	end        uint64 // where the last read ended
+	sequential uint64 // the bytes read in sequence
+	inProgress int
+	lastRead   time.Time
+}
 
-// trackRead records a read. It returns whether the read is sequential, and how many blocks to read
-// ahead: as much as has been read in sequence. It tolerates some reordering, because the kernel
-// issues reads concurrently.
-func (c *blockCache) trackRead(r *readPattern, offset, size uint64) (bool, uint64) {
+// beginRead records a read, and returns whether to fetch whole blocks for it, and how many to read ahead:
+// as much as has been read in sequence, up to the reader's share. It tolerates some reordering, because
+// the kernel issues reads concurrently. The caller must call endRead.
+func (c *blockCache) beginRead(r *readPattern, offset, size uint64) (fetchBlocks bool, ahead uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	const near = 1 << 20
@@ -54,9 +68,29 @@ func (c *blockCache) trackRead(r *readPattern, offset, size uint64) (bool, uint6
 	if !sequential {
 		r.sequential = 0
 	}
-	r.end = offset + size
-	r.sequential += size
-	return sequential, min(r.sequential/blockSize, maxReadAheadBlocks)
+	r.end, r.sequential, r.inProgress = offset+size, r.sequential+size, r.inProgress+1
+	if r.sequential < blockSize {
+		return sequential, 0
+	}
+	maps.DeleteFunc(c.readers, func(other *readPattern, _ bool) bool {
+		return other.inProgress == 0 && time.Since(other.lastRead) > readerTimeout
+	})
+	c.readers[r] = true
+	share := uint64(readAheadBlocks / len(c.readers))
+	return sequential && share > 0, min(r.sequential/blockSize, share) // with more readers, the kernel's read-ahead fills the link
+}
+
+func (c *blockCache) endRead(r *readPattern) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	r.inProgress, r.lastRead = r.inProgress-1, time.Now()
+}
+
+// release returns a closed handle's share of the read-ahead.
+func (c *blockCache) release(r *readPattern) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.readers, r)
 }
 
 // get returns a block, which may not be ready yet. On a miss it starts fetch in the background, or
@@ -65,10 +99,27 @@ func (c *blockCache) get(key blockKey, fetch func() (*wire.Reply, error)) *block
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	b := c.blocks[key]
-	if b != nil || fetch == nil {
-		return b
+	if b != nil {
+		c.markReadLocked(b)
+	} else if fetch != nil {
+		b = c.fetchLocked(key, fetch)
 	}
-	b = &block{size: blockSize, ready: make(chan struct{})}
+	return b
+}
+
+// readAhead starts fetching a block, unless it is cached or too many are unused.
+func (c *blockCache) readAhead(key blockKey, fetch func() (*wire.Reply, error)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.blocks[key] == nil && c.unread < maxUnreadBlocks {
+		c.fetchLocked(key, fetch).isUnread = true
+		c.unread++
+	}
+}
+
+// fetchLocked inserts a block, and fetches it in the background. c.mu must be held.
+func (c *blockCache) fetchLocked(key blockKey, fetch func() (*wire.Reply, error)) *block {
+	b := &block{size: blockSize, ready: make(chan struct{})}
 	c.putLocked(key, b)
 	go func() {
 		defer close(b.ready)
@@ -77,6 +128,13 @@ func (c *blockCache) get(key blockKey, fetch func() (*wire.Reply, error)) *block
 		}
 	}()
 	return b
+}
+
+// markReadLocked stops counting a block as unread. c.mu must be held.
+func (c *blockCache) markReadLocked(b *block) {
+	if b.isUnread {
+		b.isUnread, c.unread = false, c.unread-1
+	}
 }
 
 // prefetch starts one background fetch of several small files, and caches those that are not
@@ -122,6 +180,7 @@ func (c *blockCache) putLocked(key blockKey, b *block) {
 // removeLocked removes a block. c.mu must be held.
 func (c *blockCache) removeLocked(key blockKey) {
 	if b := c.blocks[key]; b != nil {
+		c.markReadLocked(b)
 		c.size -= b.size
 		delete(c.blocks, key)
 	}
@@ -145,17 +204,24 @@ func (c *blockCache) drop(key blockKey, b *block) {
 }
 
 // Read implements [fuse.RawFileSystem].
-func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fuse.ReadResult, fuse.Status) {
-	h, sess := f.handle(in.Fh), f.remote.current()
-	h.node.writes.wait()
-	sequential, ahead := f.blocks.trackRead(&h.pattern, in.Offset, uint64(in.Size))
-	if data, ok := f.readCached(sess, h, in.Offset, buffer[:in.Size], sequential, ahead); ok {
+func (f *filesystem) Read(cancel <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fuse.ReadResult, fuse.Status) {
+	from, h := f.caller(cancel, &in.InHeader), f.handle(in.Fh)
+	sess, err := f.remote.ready(from)
+	if err == nil {
+		err = h.node.sync(from)
+	}
+	if err != nil {
+		return nil, status(err)
+	}
+	fetchBlocks, ahead := f.blocks.beginRead(&h.pattern, in.Offset, uint64(in.Size))
+	defer f.blocks.endRead(&h.pattern)
+	if data, ok := f.readCached(from, sess, h, in.Offset, buffer[:in.Size], fetchBlocks, ahead); ok {
 		return fuse.ReadResultData(data), fuse.OK
 	}
-	r, err := f.callHandleAfterWrites(in.Fh, &wire.Request{Operation: wire.OpRead, Offset: in.Offset, Size: uint64(in.Size)})
+	r, err := f.callHandleAfterWrites(from, h, &wire.Request{Operation: wire.OpRead, Offset: in.Offset, Size: uint64(in.Size)})
 	if b := f.replacedContent(sess, h.node, err); b != nil {
-		from := min(in.Offset, uint64(len(b.data)))
-		return fuse.ReadResultData(b.data[from:min(uint64(len(b.data)), from+uint64(in.Size))]), fuse.OK
+		rest := b.data[min(in.Offset, uint64(len(b.data))):]
+		return fuse.ReadResultData(rest[:min(len(rest), int(in.Size))]), fuse.OK
 	}
 	if err != nil {
 		return nil, status(err)
@@ -168,8 +234,14 @@ func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fu
 
 // readCached serves a read from the block cache, fetching missing blocks if fetchMissing is set. It
 // returns false unless all blocks match the file's cached attributes.
-func (f *filesystem) readCached(sess *session, h *handle, offset uint64, buffer []byte, fetchMissing bool, ahead uint64) ([]byte, bool) {
+func (f *filesystem) readCached(from caller, sess *session, h *handle, offset uint64, buffer []byte, fetchMissing bool, ahead uint64) ([]byte, bool) {
 	attr, cached := f.cachedAttr(sess, h.node)
+	if !cached && fetchMissing && ahead > 0 { // a reconnect or an eviction has emptied the cache
+		for _, d := range f.nodes.dentriesOf(h.node) {
+			f.ensureListed(from, sess, d.dir)
+		}
+		attr, cached = f.cachedAttr(sess, h.node)
+	}
 	if !cached || offset >= attr.Size {
 		return nil, false
 	}
@@ -179,28 +251,33 @@ func (f *filesystem) readCached(sess *session, h *handle, offset uint64, buffer 
 			return nil
 		}
 		return func() (*wire.Reply, error) {
-			return f.callHandle(h, sess, &wire.Request{Operation: wire.OpRead, Offset: index * blockSize, Size: blockSize})
+			return f.callHandle(caller{}, h, sess, &wire.Request{Operation: wire.OpRead, Offset: index * blockSize, Size: blockSize})
 		}
 	}
 	first, last := offset/blockSize, (offset+uint64(len(want))-1)/blockSize
-	for index := first; index <= last+ahead && index*blockSize < attr.Size; index++ {
-		f.blocks.get(blockKey{h.node.fileID, index}, fetch(index))
+	var blocks []*block
+	for index := first; index <= last; index++ {
+		blocks = append(blocks, f.blocks.get(blockKey{h.node.fileID, index}, fetch(index)))
+	}
+	for index := last + 1; fetchMissing && index <= last+ahead && index*blockSize < attr.Size; index++ {
+		f.blocks.readAhead(blockKey{h.node.fileID, index}, fetch(index))
 	}
 	got := want[:0]
-	for index := first; index <= last; index++ {
-		key := blockKey{h.node.fileID, index}
-		b := f.blocks.get(key, fetch(index))
+	for i, b := range blocks {
 		if b == nil {
 			return nil, false
 		}
-		<-b.ready
-		current, cached := f.cachedAttr(sess, h.node)
-		from := offset + uint64(len(got)) - index*blockSize
-		if !cached || !sameVersion(&current, &attr) || !sameVersion(&current, &b.attr) || from >= uint64(len(b.data)) {
-			f.blocks.drop(key, b)
+		if _, err := receive(from, b.ready); err != nil {
 			return nil, false
 		}
-		got = append(got, b.data[from:min(uint64(len(b.data)), from+uint64(len(want)-len(got)))]...)
+		index := first + uint64(i)
+		current, cached := f.cachedAttr(sess, h.node)
+		start := offset + uint64(len(got)) - index*blockSize
+		if !cached || !sameVersion(&current, &attr) || !sameVersion(&current, &b.attr) || start >= uint64(len(b.data)) {
+			f.blocks.drop(blockKey{h.node.fileID, index}, b)
+			return nil, false
+		}
+		got = append(got, b.data[start:min(uint64(len(b.data)), start+uint64(len(want)-len(got)))]...)
 	}
 	return got, len(got) == len(want)
 }

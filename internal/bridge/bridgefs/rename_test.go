@@ -139,7 +139,7 @@ func TestAFileCanBeOpenedByItsRemainingHardLink(t *testing.T) {
 
 // BusyBox does not look at what readdir returns: its mv copies nothing then, and removes all.
 func TestADirectoryThatCannotBeReadCannotBeOpened(t *testing.T) {
-	c := start(t, 0)
+	c := start(t, 0, stallTimeout(0))
 	must(t, os.Mkdir(filepath.Join(c.laptop, "dir"), 0o755))
 	write(t, filepath.Join(c.laptop, "dir/file"), "content")
 	dir := filepath.Join(c.mount, "dir")

@@ -21,11 +21,11 @@ func startOnCoarseTimeFS(t *testing.T) *chain {
 	for _, command := range [][]string{{"mkfs.ext4", "-q", "-I", "128", image}, {"mount", "-o", "loop", image, disk}} {
 		if text, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
 			t.Logf("this machine's own disk is used: %v: %v: %s", command, err, text)
-			return startIn(t, t.TempDir(), 0)
+			return startIn(t, t.TempDir(), 0, stallTimeout(0))
 		}
 	}
 	t.Cleanup(func() { _ = unix.Unmount(disk, unix.MNT_DETACH) })
-	return startIn(t, disk, 0)
+	return startIn(t, disk, 0, stallTimeout(0))
 }
 
 // A program keeps a number in a file, and adds to it.

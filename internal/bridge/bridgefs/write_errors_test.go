@@ -51,7 +51,7 @@ func TestTheLastOfTwoOverlappingWritesWins(t *testing.T) {
 
 // The program does only the write again that has told it of an error.
 func TestAWriteThatWasLostIsAnErrorAtEachFsyncAndAtClose(t *testing.T) {
-	c := start(t, 20*time.Millisecond)
+	c := start(t, 20*time.Millisecond, stallTimeout(0))
 	f := c.create(t, "f")
 	c.near.Freeze() // so that it never arrives
 	_, err := f.WriteString("lost")
@@ -120,7 +120,7 @@ func TestMmapWritesAfterCloseReachTheClient(t *testing.T) {
 
 // The network was away, and what the sandbox was told has failed arrives with it.
 func TestAFailedRequestIsNotExecutedLater(t *testing.T) {
-	c := start(t, 2*time.Millisecond)
+	c := start(t, 2*time.Millisecond, stallTimeout(0))
 	on := filepath.Join(c.laptop, "thesis")
 	must(t, c.edit("thesis", []byte("one"), false))
 	_, err := os.Stat(filepath.Join(c.mount, "thesis"))
@@ -143,7 +143,7 @@ func TestAFailedRequestIsNotExecutedLater(t *testing.T) {
 
 // A disk gives the number of a file that is gone to the next one that is made.
 func TestADescriptorOfARemovedFileReachesNoOther(t *testing.T) {
-	c := start(t, 2*time.Millisecond)
+	c := start(t, 2*time.Millisecond, stallTimeout(0))
 	old := c.create(t, "old")
 	number := inode(t, filepath.Join(c.laptop, "old"))
 	must(t, os.Remove(filepath.Join(c.mount, "old")))
@@ -192,7 +192,7 @@ func (c *chain) eventually(t *testing.T, do func() error) {
 
 // Who opens a file after a write to it was lost, before anybody was told, stands for it.
 func TestALostWriteIsReportedToTheFirstFsync(t *testing.T) {
-	c := start(t, 20*time.Millisecond)
+	c := start(t, 20*time.Millisecond, stallTimeout(0))
 	f := c.create(t, "f")
 	c.near.Freeze() // so that it never arrives
 	_, err := f.WriteString("lost")
@@ -213,7 +213,7 @@ func TestALostWriteIsReportedToTheFirstFsync(t *testing.T) {
 
 // What is known of a file is of before the write that is lost.
 func TestAStatInterruptedByADisconnectReturnsNoStaleAttributes(t *testing.T) {
-	c := start(t, 20*time.Millisecond)
+	c := start(t, 20*time.Millisecond, stallTimeout(0))
 	f := c.create(t, "f")
 	_, err := f.WriteString("kept")
 	must(t, errors.Join(err, f.Sync()))

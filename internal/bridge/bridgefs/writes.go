@@ -7,24 +7,29 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// maxInFlightBytes limits the written bytes that the client (the user's computer) has not
-// acknowledged.
-const maxInFlightBytes = 8 << 20
+const (
+	// maxInFlightBytes limits the written bytes that the client (the user's computer) has not
+	// acknowledged. Each chunk counts chunkOverhead more, so that small ones leave slots for reads.
+	maxInFlightBytes = 8 << 20
+	chunkOverhead    = maxInFlightBytes / (wire.Slots * 3 / 4)
+
+	// writeDelay is how long a chunk collects adjacent writes, unless a call waits for it.
+	writeDelay = 10 * time.Millisecond
+)
 
 // writeQueue holds the asynchronous writes to one file. A failure is reported once by the next
 // write, and then by every fsync and close.
 type writeQueue struct {
-	mu       sync.Mutex  // guards the fields below, writeError.synced, and the handles' error state
-	done     sync.Cond   // signaled when a chunk completes
-	inFlight []*chunk    // sent, not yet acknowledged
-	next     *chunk      // not yet sent; collects adjacent writes until it is full or a chunk in flight completes
-	lastErr  *writeError // nil if no write has failed since the file was last truncated to 0
+	mu      sync.Mutex  // guards the fields below, writeError.synced, and the handles' error state
+	chunks  []*chunk    // not yet acknowledged, oldest first; only the last can be open
+	lastErr *writeError // nil if no write has failed since the file was last truncated to 0
 }
 
 // writeError is the failure of an asynchronous write.
@@ -33,62 +38,94 @@ type writeError struct {
 	synced bool // an fsync has reported it; close does not count, because many programs ignore its result
 }
 
-// chunk is a contiguous range of written data.
+// chunk is a contiguous range of written data, followed by a change of attributes. Either may be empty.
 type chunk struct {
 	handle *handle
 	offset uint64
 	data   []byte
+	change attrChange
+
+	isOpen bool          // more can be added; guarded by writeQueue.mu, as are the fields above until then
+	sealed chan struct{} // closed when isOpen is cleared
+	sent   chan struct{} // closed when it has been sent, or has failed
+	done   chan struct{} // closed when its result has been recorded
 }
 
 func (c *chunk) end() uint64 { return c.offset + uint64(len(c.data)) }
 
-// overlapsLocked reports whether a chunk in flight overlaps the range. w.mu must be held.
-func (w *writeQueue) overlapsLocked(start, end uint64) bool {
-	return slices.ContainsFunc(w.inFlight, func(c *chunk) bool { return start < c.end() && c.offset < end })
+// conflicts reports whether the order of two chunks matters. The client executes requests concurrently.
+func (c *chunk) conflicts(other *chunk) bool {
+	return c.change.Mask|other.change.Mask != 0 || c.offset < other.end() && other.offset < c.end()
 }
 
-// add queues data. It returns a chunk that the caller must send now, if any. If added is false, the
-// caller must call add again after sending it.
-func (w *writeQueue) add(h *handle, start uint64, data []byte) (toSend *chunk, added bool) {
+// add queues data or a change of attributes. If that needs a new chunk it returns the chunk, which the
+// caller must send.
+func (w *writeQueue) add(h *handle, offset uint64, data []byte, change attrChange) *chunk {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for {
-		if n := w.next; n != nil && n.handle == h && n.end() == start && len(n.data)+len(data) <= maxWriteSize && !w.overlapsLocked(start, start+uint64(len(data))) {
-			n.data = append(n.data, data...)
-			return nil, true
+	if n := len(w.chunks); n > 0 {
+		last := w.chunks[n-1]
+		isAdjacent := last.change.Mask == 0 && last.end() == offset && len(last.data)+len(data) <= maxWriteSize
+		if last.isOpen && last.handle == h && (isAdjacent || len(data) == 0) {
+			last.data, last.change = append(last.data, data...), last.change.then(change)
+			return nil
 		}
-		if w.next != nil {
-			return w.dequeueLocked(), false
-		}
-		if !w.overlapsLocked(start, start+uint64(len(data))) {
-			break
-		}
-		w.done.Wait() // the client may execute overlapping writes in either order
+		last.sealLocked()
 	}
-	w.next = &chunk{h, start, bytes.Clone(data)}
-	if len(w.inFlight) == 0 {
-		return w.dequeueLocked(), true
+	c := &chunk{
+		handle: h, offset: offset, data: bytes.Clone(data), change: change,
+		isOpen: true, sealed: make(chan struct{}), sent: make(chan struct{}), done: make(chan struct{}),
 	}
-	return nil, true
-}
-
-// dequeueLocked marks the next chunk as in flight and returns it, or nil if there is none. w.mu
-// must be held.
-func (w *writeQueue) dequeueLocked() *chunk {
-	c := w.next
-	if c != nil {
-		w.next, w.inFlight = nil, append(w.inFlight, c)
-	}
+	w.chunks = append(w.chunks, c)
 	return c
 }
 
-// complete removes a finished chunk, and returns the next chunk to send, if any.
-func (w *writeQueue) complete(c *chunk) *chunk {
+// sealLocked stops adding to a chunk, so that it is sent. writeQueue.mu must be held.
+func (c *chunk) sealLocked() {
+	if c.isOpen {
+		c.isOpen = false
+		close(c.sealed)
+	}
+}
+
+// awaitTurn blocks until a chunk is complete, the earlier ones have been sent, and those that conflict
+// with it have been executed.
+func (w *writeQueue) awaitTurn(c *chunk) {
+	select {
+	case <-c.sealed:
+	case <-time.After(writeDelay):
+	}
+	w.mu.Lock()
+	c.sealLocked()
+	earlier := slices.Clone(w.chunks[:slices.Index(w.chunks, c)])
+	w.mu.Unlock()
+	for _, other := range earlier {
+		if <-other.sent; c.conflicts(other) {
+			<-other.done
+		}
+	}
+}
+
+// complete removes a chunk whose result has been recorded.
+func (w *writeQueue) complete(c *chunk) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.inFlight = slices.DeleteFunc(w.inFlight, func(other *chunk) bool { return other == c })
-	w.done.Broadcast()
-	return w.dequeueLocked()
+	w.chunks = slices.DeleteFunc(w.chunks, func(other *chunk) bool { return other == c })
+	close(c.done)
+}
+
+// queued returns the effect that the queue will have on the file's attributes, as far as it is known.
+// Size is the end of the last written byte.
+func (w *writeQueue) queued() (all attrChange) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, c := range w.chunks {
+		if len(c.data) > 0 {
+			all.Mask, all.Size = all.Mask&^wire.AttrMtime, max(all.Size, c.end())
+		}
+		all = all.then(c.change)
+	}
+	return all
 }
 
 // recordResult records the outcome of a write, flush, sync or close, for later calls to report.
@@ -96,6 +133,8 @@ func (w *writeQueue) recordResult(h *handle, sess *session, r *wire.Reply, err e
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
+	case errors.Is(err, syscall.EINTR): // a program would repeat the call forever
+		w.lastErr = &writeError{err: errDisconnected}
 	case err != nil:
 		w.lastErr = &writeError{err: err}
 	case r.DeferredErrors != 0 && h.unflushed == nil:
@@ -113,23 +152,37 @@ func (w *writeQueue) clearError(writeErr *writeError) {
 	}
 }
 
-// wait blocks until all writes queued before the call have completed, so that the client's
-// attributes reflect them. It does not block later writes. It returns the last write error.
-func (w *writeQueue) wait() *writeError {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	for _, c := range append(slices.Clone(w.inFlight), w.next) {
-		for c != nil && (c == w.next || slices.Contains(w.inFlight, c)) {
-			w.done.Wait()
+// sync sends the node's queued writes and blocks until they have completed, so that the client's
+// attributes reflect them. It does not block later writes. It fails only with EINTR, and does nothing for
+// a nil node.
+func (n *node) sync(from caller) error {
+	if n == nil {
+		return nil
+	}
+	n.writes.mu.Lock()
+	all := slices.Clone(n.writes.chunks)
+	for _, c := range all {
+		c.sealLocked()
+	}
+	n.writes.mu.Unlock()
+	for _, c := range all {
+		if _, err := receive(from, c.done); err != nil {
+			return err
 		}
 	}
+	return nil
+}
+
+func (w *writeQueue) lastError() *writeError {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	return w.lastErr
 }
 
 func (w *writeQueue) idle() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return len(w.inFlight) == 0
+	return len(w.chunks) == 0
 }
 
 // checkError returns the last write error since h was opened. If isWrite is set, it returns each
@@ -173,9 +226,9 @@ func (w *writeQueue) takeUnflushed(h *handle) *session {
 }
 
 // Write implements [fuse.RawFileSystem].
-func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
+func (f *filesystem) Write(cancel <-chan struct{}, in *fuse.WriteIn, data []byte) (uint32, fuse.Status) {
 	h := f.handle(in.Fh)
-	if err := f.write(h, in, data); err != nil {
+	if err := f.write(f.caller(cancel, &in.InHeader), h, in, data); err != nil {
 		f.invalidate([]wire.FileID{h.node.fileID}) // the page cache may hold the data that was not written
 		return 0, status(err)
 	}
@@ -184,7 +237,7 @@ func (f *filesystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 
 // write queues a write. O_APPEND writes are synchronous, because only the client knows where the
 // file ends. The writeback of an mmapped page ignores O_APPEND.
-func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
+func (f *filesystem) write(from caller, h *handle, in *fuse.WriteIn, data []byte) error {
 	sess := f.remote.current()
 	w := &h.node.writes
 	isPage := in.WriteFlags&fuse.WRITE_CACHE != 0 // writeback of an mmapped page: no process sees the result
@@ -200,85 +253,120 @@ func (f *filesystem) write(h *handle, in *fuse.WriteIn, data []byte) error {
 		return errDisconnected
 	}
 	if in.Flags&syscall.O_APPEND != 0 && !isPage {
-		w.wait()
-		r, err := f.callHandle(h, sess, &wire.Request{Operation: wire.OpWrite, Flags: wire.FlagAppend, Data: data})
-		if err == nil {
-			w.recordResult(h, sess, r, nil)
-		}
+		return f.append(from, h, sess, data)
+	}
+	return f.enqueue(from, h, in.Offset, data, attrChange{})
+}
+
+func (f *filesystem) append(from caller, h *handle, sess *session, data []byte) error {
+	if err := h.node.sync(from); err != nil {
 		return err
 	}
-	_ = f.writeBudget.Acquire(context.Background(), int64(len(data))) // cannot fail with this context
-	for added := false; !added; {
-		var toSend *chunk
-		toSend, added = w.add(h, in.Offset, data)
-		f.send(toSend)
+	if err := f.reserve(from, len(data)); err != nil {
+		return err
+	}
+	defer f.writeBudget.Release(int64(len(data)))
+	// Copy the data: go-fuse reuses the buffer, and a canceled request can outlive this call.
+	r, err := f.callHandle(from, h, sess, &wire.Request{Operation: wire.OpWrite, Flags: wire.FlagAppend, Data: bytes.Clone(data)})
+	if err == nil {
+		h.node.writes.recordResult(h, sess, r, nil)
+	}
+	return err
+}
+
+// reserve takes size bytes from the write budget. It fails only with EINTR.
+func (f *filesystem) reserve(from caller, size int) error {
+	if f.writeBudget.TryAcquire(int64(size)) {
+		return nil
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	acquired := make(chan error, 1)
+	go func() { acquired <- f.writeBudget.Acquire(ctx, int64(size)) }()
+	_, err := receive(from, acquired)
+	cancel()
+	if err != nil && <-acquired == nil {
+		return nil
+	}
+	return err
+}
+
+// enqueue queues data or a change of attributes, and sends it in the background. It fails only with
+// EINTR.
+func (f *filesystem) enqueue(from caller, h *handle, offset uint64, data []byte, change attrChange) error {
+	if err := f.reserve(from, len(data)+chunkOverhead); err != nil {
+		return err
+	}
+	if c := h.node.writes.add(h, offset, data, change); c != nil {
+		go f.writeChunk(c)
+	} else {
+		f.writeBudget.Release(chunkOverhead)
 	}
 	return nil
 }
 
-// send sends a chunk, if it is not nil, and completes it in the background.
-func (f *filesystem) send(c *chunk) {
-	if c == nil {
-		return
-	}
+// writeChunk sends a chunk when it is its turn, and records the result.
+func (f *filesystem) writeChunk(c *chunk) {
+	n := c.handle.node
+	n.writes.awaitTurn(c)
 	sess := f.remote.current()
-	wait := func() (*wire.Reply, error) { return nil, syscall.EIO }
-	// Deferred so that it also runs after a panic: every later operation on the file waits for this
-	// chunk.
-	defer func() { go f.awaitWrite(c, sess, wait) }()
-	wait = f.beginWrite(c, sess)
-}
-
-// beginWrite sends a chunk, and returns a function that waits for the result.
-func (f *filesystem) beginWrite(c *chunk, sess *session) (wait func() (*wire.Reply, error)) {
-	remoteFh, err := f.remoteHandle(c.handle, sess)
+	var r *wire.Reply
+	pending, err := f.startWrite(c, sess)
+	close(c.sent)
 	if err == nil {
-		wait, err = sess.send(&wire.Request{Operation: wire.OpWrite, At: wire.FileRef{Handle: remoteFh}, Offset: c.offset, Data: c.data})
+		r, err = sess.wait(caller{}, pending)
 	}
+	f.writeBudget.Release(int64(len(c.data)) + chunkOverhead)
 	if err != nil {
-		return func() (*wire.Reply, error) { return nil, err }
+		f.invalidate([]wire.FileID{n.fileID}) // the page cache holds data that was not written
 	}
-	return wait
+	n.writes.recordResult(c.handle, sess, r, err)
+	n.writes.complete(c)
 }
 
-// awaitWrite waits for the result of a chunk, records it, and sends the next chunk.
-func (f *filesystem) awaitWrite(c *chunk, sess *session, wait func() (*wire.Reply, error)) {
-	r, err := wait()
-	f.writeBudget.Release(int64(len(c.data)))
+func (f *filesystem) startWrite(c *chunk, sess *session) (*call, error) {
+	remoteFh, err := f.remoteHandle(caller{}, c.handle, sess)
 	if err != nil {
-		f.invalidate([]wire.FileID{c.handle.node.fileID}) // the page cache holds data that was not written
+		return nil, err
 	}
-	w := &c.handle.node.writes
-	w.recordResult(c.handle, sess, r, err)
-	f.send(w.complete(c))
+	req := c.change.request(wire.OpWrite)
+	if c.change.Mask != 0 {
+		req.At, _ = f.nodes.fileRef(c.handle.node, sess) // setting times needs the path; the client reports if there is none
+	}
+	req.At.Handle, req.Offset, req.Data = remoteFh, c.offset, c.data
+	return sess.start(caller{}, req)
 }
 
-// Flush implements [fuse.RawFileSystem].
-func (f *filesystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
-	h := f.handle(in.Fh)
+// Flush implements [fuse.RawFileSystem]. It does not return EINTR, which most programs take for success.
+func (f *filesystem) Flush(cancel <-chan struct{}, in *fuse.FlushIn) fuse.Status {
+	from, h := f.caller(cancel, &in.InHeader), f.handle(in.Fh)
 	w := &h.node.writes
-	w.wait()
+	h.isCreating.Store(false)
+	if h.node.sync(from) != nil {
+		return status(errDisconnected)
+	}
 	if sess := w.takeUnflushed(h); sess != nil {
-		r, err := f.callHandle(h, sess, &wire.Request{Operation: wire.OpFlush})
+		r, err := f.callHandle(from, h, sess, &wire.Request{Operation: wire.OpFlush})
 		w.recordResult(h, sess, r, err)
 	}
 	return status(w.checkError(h, false))
 }
 
 // Fsync implements [fuse.RawFileSystem].
-func (f *filesystem) Fsync(_ <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
-	h := f.handle(in.Fh)
+func (f *filesystem) Fsync(cancel <-chan struct{}, in *fuse.FsyncIn) fuse.Status {
+	from, h := f.caller(cancel, &in.InHeader), f.handle(in.Fh)
 	w := &h.node.writes
-	w.wait()
+	if err := h.node.sync(from); err != nil {
+		return status(err)
+	}
 	sess := w.takeUnflushed(h)
 	hasUnflushed := sess != nil
 	if !hasUnflushed {
 		sess = f.remote.current()
 	}
-	r, err := f.callHandle(h, sess, &wire.Request{Operation: wire.OpSync})
+	r, err := f.callHandle(from, h, sess, &wire.Request{Operation: wire.OpSync})
 	// A disconnect is not a write error if everything was flushed: the client has the data, and a
 	// later fsync can succeed.
-	if hasUnflushed || !errors.Is(err, errDisconnected) {
+	if hasUnflushed || !errors.Is(err, errDisconnected) && !errors.Is(err, syscall.EINTR) {
 		w.recordResult(h, sess, r, err)
 	}
 	if writeErr := w.checkErrorForSync(h); writeErr != nil {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -16,6 +17,7 @@ type Proxy struct {
 	target   string
 	delay    time.Duration // one way
 	listener net.Listener
+	received atomic.Int64 // bytes, from both sides
 
 	// mu guards conns, isCut, rate, frozen and blackholed.
 	mu         sync.Mutex
@@ -43,6 +45,9 @@ func NewProxy(t testing.TB, to string, delay time.Duration) *Proxy {
 
 // Address returns the address that the proxy listens on.
 func (p *Proxy) Address() string { return p.listener.Addr().String() }
+
+// Bytes returns how many bytes the proxy has received, in both directions together.
+func (p *Proxy) Bytes() int64 { return p.received.Load() }
 
 // Cut closes all connections, and closes new ones until Restore is called.
 func (p *Proxy) Cut() {
@@ -131,30 +136,41 @@ type chunk struct {
 	due  time.Time
 }
 
+// receive reads from a connection at the throttled rate, and closes inFlight at its end.
+func (p *Proxy) receive(from net.Conn, inFlight chan<- chunk) {
+	defer close(inFlight)
+	const slack = 5 * time.Millisecond // read ahead of the link, so that a late timer does not leave it idle
+	var linkFree time.Time
+	for buffer := make([]byte, 64<<10); ; {
+		n, err := from.Read(buffer)
+		p.received.Add(int64(n))
+		if now := time.Now(); linkFree.Before(now) {
+			linkFree = now
+		}
+		p.mu.Lock()
+		if p.rate > 0 {
+			linkFree = linkFree.Add(time.Duration(n) * time.Second / time.Duration(p.rate))
+		}
+		p.mu.Unlock()
+		if n > 0 {
+			inFlight <- chunk{bytes.Clone(buffer[:n]), linkFree.Add(p.delay)}
+		}
+		if err != nil {
+			return
+		}
+		if wait := time.Until(linkFree) - slack; wait > 0 {
+			<-time.After(wait)
+		}
+	}
+}
+
 // forward copies one direction of a connection, applying the delay and the faults.
 func (p *Proxy) forward(from, to net.Conn, blackholed <-chan struct{}) {
 	inFlight := make(chan chunk, 1024)
-	go func() {
-		defer close(inFlight)
-		for buffer := make([]byte, 64<<10); ; {
-			n, err := from.Read(buffer)
-			if n > 0 {
-				inFlight <- chunk{bytes.Clone(buffer[:n]), time.Now().Add(p.delay)}
-			}
-			p.mu.Lock()
-			rate := p.rate
-			p.mu.Unlock()
-			if rate > 0 {
-				<-time.After(time.Duration(n) * time.Second / time.Duration(rate))
-			}
-			if err != nil {
-				return
-			}
-		}
-	}()
+	go p.receive(from, inFlight)
 	for next := range inFlight {
-		if p.delay > 0 {
-			<-time.After(time.Until(next.due))
+		if wait := time.Until(next.due); wait > 0 {
+			<-time.After(wait)
 		}
 		p.mu.Lock()
 		frozen := p.frozen

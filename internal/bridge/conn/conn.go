@@ -22,11 +22,14 @@ import (
 const (
 	// heartbeatInterval is how often a peer sends a heartbeat. A connection fails when no frame has
 	// arrived for heartbeatTimeout.
-	heartbeatInterval = time.Second
+	heartbeatInterval = 500 * time.Millisecond
 	heartbeatTimeout  = 3 * time.Second
 
 	// sendQueueLen is how many frames can be queued before Send blocks.
-	sendQueueLen = 16
+	sendQueueLen = 4
+
+	// shutdownTimeout is how long Shutdown waits for the peer to disconnect.
+	shutdownTimeout = time.Second
 )
 
 // ErrPeerTimeout means that no frame arrived from the peer in time.
@@ -34,6 +37,9 @@ var ErrPeerTimeout = errors.New("the peer is not responding")
 
 // ErrPeerLeft means that the peer disconnected from the relay.
 var ErrPeerLeft = errors.New("the peer disconnected")
+
+// ErrShutdown means that the peer has called [Conn.Shutdown].
+var ErrShutdown = errors.New("the peer ended the session")
 
 // ErrRevoked means that the bridge was revoked. The relay waits for [Conn.Close] before it confirms
 // the revocation.
@@ -43,11 +49,12 @@ var ErrRevoked = errors.New("the folder is no longer shared")
 var ErrClosed = errors.New("the connection was closed")
 
 // Conn is an encrypted connection between the two peers. It delivers whole messages, but not always
-// in order: small messages overtake large ones.
+// in order: small messages overtake large ones, which are sent one after the other.
 type Conn struct {
 	socket                   *websocket.Conn
 	sendCipher, recvCipher   *noise.CipherState
 	smallFrames, largeFrames chan []byte
+	largeMu                  sync.Mutex // held while the frames of a large message are queued
 	reassembler              wire.Reassembler
 	readBuf                  []byte
 	peerTimer                *time.Timer
@@ -57,7 +64,9 @@ type Conn struct {
 
 	lastAwake atomic.Int64 // when heartbeatLoop last ran, in Unix nanoseconds: unlike the monotonic clock, these advance during suspend
 
-	lastActivity atomic.Int64 // when a frame other than a heartbeat was last sent or received, on the clock of now
+	// On the clock of now.
+	lastReceived atomic.Int64 // when a frame last arrived
+	lastActivity atomic.Int64 // when a frame of a request or a reply was last sent or received
 
 	start       time.Time    // each peer counts microseconds from its own start
 	clockOffset atomic.Int64 // the peer's clock minus ours, as of its last heartbeat; 0 before the first
@@ -67,7 +76,7 @@ type Conn struct {
 func newConn(socket *websocket.Conn, sendCipher, recvCipher *noise.CipherState) *Conn {
 	c := &Conn{
 		socket: socket, sendCipher: sendCipher, recvCipher: recvCipher, smallFrames: make(chan []byte, sendQueueLen), largeFrames: make(chan []byte, sendQueueLen),
-		readBuf: make([]byte, wire.MaxFrameSize+17), start: time.Now(),
+		readBuf: make([]byte, wire.MaxFrameSize+17), start: time.Now(), reassembler: wire.Reassembler{Limit: wire.MaxMessageSize},
 	}
 	c.lastAwake.Store(time.Now().UnixNano())
 	c.ctx, c.cancel = context.WithCancelCause(context.Background())
@@ -90,6 +99,22 @@ func (c *Conn) Close() {
 	c.writer.Wait()
 }
 
+// Shutdown is like Close, but first tells the peer not to wait for another connection.
+func (c *Conn) Shutdown() {
+	timer := time.AfterFunc(shutdownTimeout, c.Close)
+	defer timer.Stop()
+	_ = c.Send(wire.Message{Type: wire.MsgShutdown})
+	<-c.Done()
+	c.Close()
+}
+
+// SetReceiveLimit sets the size in bytes of the largest message that the peer may send. Call it
+// before Receive.
+func (c *Conn) SetReceiveLimit(size int) { c.reassembler.Limit = size }
+
+// Context returns a context that is canceled when the connection has failed or was closed.
+func (c *Conn) Context() context.Context { return c.ctx }
+
 // Done returns a channel that is closed when the connection has failed or was closed.
 func (c *Conn) Done() <-chan struct{} { return c.ctx.Done() }
 
@@ -102,6 +127,8 @@ func (c *Conn) Send(m wire.Message) error {
 	queue := c.smallFrames
 	if len(m.Body) > wire.MaxFrameSize/2 {
 		queue = c.largeFrames
+		c.largeMu.Lock()
+		defer c.largeMu.Unlock()
 	}
 	for frame := range wire.Frames(m) {
 		select {
@@ -161,8 +188,8 @@ func (c *Conn) heartbeatLoop() {
 }
 
 // checkAlive returns an error if the connection has failed, or if this process was suspended for
-// longer than heartbeatTimeout. In both cases the peer has abandoned its pending requests, so they
-// must not be executed.
+// longer than heartbeatTimeout. In both cases the peer may have reported its pending requests as
+// failed, so they must not be executed.
 func (c *Conn) checkAlive() error {
 	if time.Now().UnixNano()-c.lastAwake.Load() > int64(heartbeatTimeout) {
 		c.fail(ErrPeerTimeout)
@@ -199,7 +226,12 @@ func (c *Conn) RTT() time.Duration {
 	return time.Duration(c.rtt.Load()) * time.Microsecond
 }
 
-// IdleTime returns how long only heartbeats have been sent or received.
+// Silence returns how long ago the last frame arrived.
+func (c *Conn) Silence() time.Duration {
+	return time.Duration(c.now()-c.lastReceived.Load()) * time.Microsecond
+}
+
+// IdleTime returns how long nothing was sent but heartbeats, and no request or reply has arrived.
 func (c *Conn) IdleTime() time.Duration {
 	return time.Duration(c.now()-c.lastActivity.Load()) * time.Microsecond
 }
@@ -213,12 +245,14 @@ func (c *Conn) Receive() (wire.Message, error) {
 			var m wire.Message
 			var complete bool
 			m, complete, err = c.reassembler.Add(frame)
-			if !complete || m.Type != wire.MsgHeartbeat {
+			if !complete || m.Type == wire.MsgRequest || m.Type == wire.MsgReply {
 				c.lastActivity.Store(c.now())
 			}
 			switch {
 			case complete && m.Type == wire.MsgHeartbeat:
 				c.updateRTT(m)
+			case complete && m.Type == wire.MsgShutdown:
+				err = ErrShutdown
 			case complete:
 				if err = c.checkAlive(); err == nil {
 					return m, nil
@@ -250,5 +284,6 @@ func (c *Conn) readFrame() ([]byte, error) {
 		return nil, errors.Join(wire.ErrInvalidFrame, err)
 	}
 	c.peerTimer.Reset(heartbeatTimeout)
+	c.lastReceived.Store(c.now())
 	return c.recvCipher.Decrypt(nil, nil, c.readBuf[:n])
 }

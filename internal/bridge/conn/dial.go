@@ -72,8 +72,9 @@ const (
 // keySize is the size in bytes of the pre-shared key. Both peers have the key; the relay does not.
 const keySize = 32
 
-// handshakeTimeout limits the Noise handshake.
-const handshakeTimeout = 10 * time.Second
+// handshakeTimeout limits the Noise handshake. It is short, because the relay may pair a mount with a
+// connection that died when the client's address changed, and calls wait meanwhile.
+const handshakeTimeout = heartbeatTimeout
 
 // relayTimeout is how long Dial waits for the relay's next event. The relay sends a keepalive every
 // 10 seconds.

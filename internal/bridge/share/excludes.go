@@ -75,15 +75,12 @@ func (f *Folder) checkDirRename(from, to string) error {
 		return nil
 	}
 	from, to = filepath.ToSlash(from), filepath.ToSlash(to)
-	return fs.WalkDir(f.root.FS(), from, func(at string, e fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		excluded := f.isExcluded(at, e.IsDir())
+	return f.walk(from, true, func(at string, isDir bool) error {
+		excluded := f.isExcluded(at, isDir)
 		switch {
-		case excluded != f.isExcluded(to+strings.TrimPrefix(at, from), e.IsDir()):
+		case excluded != f.isExcluded(to+strings.TrimPrefix(at, from), isDir):
 			return syscall.EACCES
-		case excluded && e.IsDir():
+		case excluded && isDir:
 			return fs.SkipDir
 		}
 		return nil

@@ -45,7 +45,7 @@ func (s *session) open(req *wire.Request, reply *wire.Reply) error {
 		if req.Flags&wire.FlagTruncate != 0 {
 			return f.Truncate(0)
 		}
-		if req.Flags&wire.FlagRead != 0 && current.Size <= min(req.Size, maxReadSize) {
+		if req.Flags&wire.FlagRead != 0 && current.Size <= min(req.Size, wire.MaxDataSize) {
 			return readAt(f, 0, current.Size, reply)
 		}
 		return nil
@@ -69,7 +69,9 @@ func (s *session) create(req *wire.Request, reply *wire.Reply) error {
 		return err
 	}
 	return s.finishOpen(f, reply, func(wire.Attributes) error {
-		_ = f.Chmod(fs.FileMode(req.Mode & 0o777)) // bypass the umask, as in mkdir
+		if f.Chmod(fs.FileMode(req.Mode&0o777)) == nil && isOnLocalFS(f) { // bypass the umask, as in mkdir
+			reply.CanSetAttr = 1
+		}
 		return nil
 	})
 }
@@ -114,7 +116,7 @@ func (s *session) read(req *wire.Request, reply *wire.Reply) error {
 	if err != nil {
 		return err
 	}
-	return readAt(f, req.Offset, min(req.Size, maxReadSize), reply)
+	return readAt(f, req.Offset, min(req.Size, wire.MaxDataSize), reply)
 }
 
 // readFiles returns the content of several small files, for the mount's prefetching.
@@ -123,10 +125,10 @@ func (s *session) readFiles(req *wire.Request, reply *wire.Reply) error {
 		return err
 	}
 	reply.Listings = make([]wire.Listing, 1)
-	for budget := uint64(maxReadSize); len(req.Names) > 0 && budget > 0; req.Names = req.Names[1:] {
+	for budget := uint64(wire.MaxDataSize); len(req.Names) > 0 && budget > 0; req.Names = req.Names[1:] {
 		var one wire.Reply
 		at := wire.FileRef{Path: path.Join(req.At.Path, req.Names[0])}
-		if s.open(&wire.Request{At: at, Flags: wire.FlagRead, Size: min(req.Size, budget)}, &one) != nil {
+		if s.newHandle(s.open, &wire.Request{At: at, Flags: wire.FlagRead, Size: min(req.Size, budget)}, &one) != nil {
 			continue // a real open of this file will report the error
 		}
 		_ = s.closeFile(one.Handle) // read-only, so no data can be lost
@@ -170,6 +172,9 @@ func isRacyTimestamp(changed int64) bool {
 
 func (s *session) write(req *wire.Request, reply *wire.Reply) error {
 	f, err := s.writableFile(req.At.Handle)
+	if err == nil {
+		err = s.folder.checkSpace(f, uint64(len(req.Data)))
+	}
 	if err != nil {
 		return err
 	}
@@ -184,13 +189,19 @@ func (s *session) write(req *wire.Request, reply *wire.Reply) error {
 	if !isOnLocalFS(f) {
 		reply.DeferredErrors = 1
 	}
+	if err == nil && req.Mask != 0 {
+		return s.setAttr(req, reply)
+	}
 	return err
 }
 
 func (s *session) allocate(req *wire.Request, reply *wire.Reply) error {
 	f, err := s.writableFile(req.At.Handle)
 	if err == nil {
-		err = allocate(f, int64(req.Offset), int64(req.Size), req.Flags&wire.FlagKeepSize != 0)
+		err = s.folder.checkSpace(f, req.Size)
+	}
+	if err == nil {
+		err = allocate(f, int64(req.Offset), int64(req.Size))
 	}
 	if err == nil {
 		reply.Attributes, err = fstat(f)

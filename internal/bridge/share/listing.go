@@ -2,6 +2,7 @@ package share
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path"
@@ -35,39 +36,47 @@ type watchedDir struct {
 
 func (w *watchedDir) close() { _ = w.root.Close() }
 
-// list lists a directory, and then its subdirectories breadth-first, up to req.Size entries. This
-// saves a recursive walk one round trip per directory.
-func (s *session) list(req *wire.Request, reply *wire.Reply) error {
+// errTooManyEntries means that a directory is too large to list. It is not EOVERFLOW, which makes ls
+// loop forever.
+var errTooManyEntries = fmt.Errorf("too many entries: %w", syscall.EFBIG)
+
+func (s *session) list(req *wire.Request, reply *wire.Reply) (err error) {
+	reply.Listings, err = s.listTree(req.At, maxDirEntries, int(min(req.Size, maxPrefetchEntries)))
+	return err
+}
+
+// listTree lists a directory of up to limit entries, and then its subdirectories breadth-first, up to
+// budget entries. This saves a recursive walk one round trip per directory.
+func (s *session) listTree(at wire.FileRef, limit, budget int) ([]wire.Listing, error) {
 	s.folder.renameMu.RLock()
 	defer s.folder.renameMu.RUnlock()
-	local, attr, err := s.resolve(req.At)
+	local, attr, err := s.resolve(at)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if attr.Type != wire.TypeDir {
-		return syscall.ENOTDIR
+		return nil, syscall.ENOTDIR
 	}
-	first, err := s.listDir(local)
+	first, err := s.listAndWatch(local, limit)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	reply.Listings = []wire.Listing{first}
-	budget := int(min(req.Size, maxPrefetchEntries))
+	all := []wire.Listing{first}
 	for paths, i := []string{local}, 0; i < len(paths) && budget > 0; i++ {
-		for _, e := range reply.Listings[i].Entries {
+		for _, e := range all[i].Entries {
 			if e.Attributes.Type != wire.TypeDir || skipPrefetch(paths[i], e.Name) || budget <= 0 {
 				continue
 			}
 			at := filepath.Join(paths[i], e.Name)
-			sub, err := s.listDir(at)
-			if err != nil || len(sub.Entries) > budget {
+			sub, err := s.listAndWatch(at, budget)
+			if err != nil {
 				continue // the mount lists it separately if needed
 			}
 			budget -= len(sub.Entries) + 1
-			reply.Listings, paths = append(reply.Listings, sub), append(paths, at)
+			all, paths = append(all, sub), append(paths, at)
 		}
 	}
-	return nil
+	return all, nil
 }
 
 // skipPrefetch reports whether a directory typically holds many files that a walk of its parent
@@ -76,21 +85,14 @@ func skipPrefetch(in, name string) bool {
 	return name == "node_modules" || name == "objects" && path.Base(filepath.ToSlash(in)) == ".git"
 }
 
-// listDir lists one directory. It adds the watch before reading, so that no change is missed.
-func (s *session) listDir(local string) (wire.Listing, error) {
-	root, err := s.folder.root.OpenRoot(local)
+// listAndWatch lists one directory of up to limit entries, and watches it in the best available way.
+// It adds the watch before reading, so that no change is missed.
+func (s *session) listAndWatch(local string, limit int) (wire.Listing, error) {
+	root, dir, attr, err := s.openDir(local)
 	if err != nil {
 		return wire.Listing{}, err
 	}
-	dir, err := root.Open(".")
-	if err != nil {
-		return wire.Listing{}, errors.Join(err, root.Close())
-	}
 	defer dir.Close()
-	attr, err := fstat(dir)
-	if err != nil {
-		return wire.Listing{}, errors.Join(err, root.Close())
-	}
 	w := &watchedDir{id: attr.ID, root: root}
 	isWatched, isKept := false, false
 	if s.watcher != nil {
@@ -100,25 +102,57 @@ func (s *session) listDir(local string) (wire.Listing, error) {
 	if !isKept {
 		defer w.close()
 	}
-	var l wire.Listing
-	if l.Entries, err = s.readEntries(local, root, dir); err == nil {
-		l.Dir, err = fstat(dir)
+	l := wire.Listing{Dir: attr}
+	if l.Entries, err = s.readEntries(local, root, dir, limit); err == nil && isWatched {
+		l.Dir, err = fstat(dir) // it may have changed before the watch was added
 	}
 	switch {
-	case isWatched && (err != nil || len(l.Entries) > maxWatchedEntries):
-		s.watcher.remove(w)
+	case err != nil || len(l.Entries) > maxWatchedEntries:
+		if isKept {
+			s.watcher.remove(w)
+		}
 	case isWatched:
-		l.Watched = 1
+		l.Watch = wire.Notified
+	case s.poller.add(filepath.ToSlash(local), &l, s.folder.limits.polledEntries):
+		l.Watch = wire.Polled
 	}
 	return l, err
 }
 
-func (s *session) readEntries(local string, root *os.Root, dir *os.File) ([]wire.Entry, error) {
-	names, err := dir.Readdirnames(-1)
+// openDir opens a directory twice: as a root for its entries, and for reading. The caller closes both.
+func (s *session) openDir(local string) (root *os.Root, dir *os.File, attr wire.Attributes, err error) {
+	if root, err = s.folder.root.OpenRoot(local); err != nil {
+		return nil, nil, attr, err
+	}
+	if dir, err = root.Open("."); err != nil {
+		return nil, nil, attr, errors.Join(err, root.Close())
+	}
+	if attr, err = fstat(dir); err != nil {
+		return nil, nil, attr, errors.Join(err, dir.Close(), root.Close())
+	}
+	return root, dir, attr, nil
+}
+
+// readNames returns the names in a directory, or errTooManyEntries if there are more than limit.
+func readNames(dir *os.File, limit int) (all []string, err error) {
+	size := 0
+	for name, err := range dirNames(dir) {
+		if err != nil {
+			return nil, err
+		}
+		if all, size = append(all, name), size+len(name); len(all) > limit || size > maxDirNameBytes {
+			return nil, errTooManyEntries
+		}
+	}
+	return all, nil
+}
+
+func (s *session) readEntries(local string, root *os.Root, dir *os.File, limit int) ([]wire.Entry, error) {
+	names, err := readNames(dir, limit)
 	if err != nil {
 		return nil, err
 	}
-	var all []wire.Entry
+	all := make([]wire.Entry, 0, len(names))
 	for _, name := range names {
 		if s.folder.isExcluded(filepath.Join(local, name), false) {
 			continue // skip without a stat: it may be an unresponsive mount point
@@ -171,11 +205,14 @@ func (s *session) notifyLoop() {
 			}
 		}
 		notification.Interval.End = s.folder.tick()
-		if s.conn.Send(wire.Message{Type: wire.MsgNotification, Body: notification.Encode(nil)}) != nil {
-			return
-		}
+		s.notify(&notification)
 		<-time.After(notifyInterval)
 	}
+}
+
+func (s *session) notify(n *wire.Notification) {
+	// Send fails only if the connection has failed, which serve detects.
+	_ = s.conn.Send(wire.Message{Type: wire.MsgNotification, Body: n.Encode(nil)})
 }
 
 // locate is [Folder.locate] for a watched directory.

@@ -1,10 +1,14 @@
 package share
 
 import (
+	"errors"
+	"io"
+	"io/fs"
+	"iter"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
+	"syscall"
 	"unicode"
 
 	"golang.org/x/text/cases"
@@ -44,7 +48,7 @@ func (f *Folder) isCanonical(local string) bool {
 		if attr, err := lstat(f.root, parent); err != nil || attr.Type != wire.TypeDir {
 			return false
 		}
-		if mayBeAlias(name) && f.mayExist(local) && !slices.Contains(readDirNames(f.root, parent), name) {
+		if mayBeAlias(name) && f.mayExist(local) && !f.hasEntry(parent, func(other string) bool { return other == name }) {
 			return false
 		}
 		local = parent
@@ -58,12 +62,68 @@ func (f *Folder) mayExist(local string) bool {
 	return !os.IsNotExist(err)
 }
 
-func readDirNames(root *os.Root, local string) []string {
-	dir, err := root.Open(local)
+// hasEntry reports whether a directory lists a name that matches. It returns false after an error.
+func (f *Folder) hasEntry(local string, matches func(name string) bool) bool {
+	dir, err := f.root.Open(local)
 	if err != nil {
-		return nil
+		return false
 	}
 	defer dir.Close()
-	names, _ := dir.Readdirnames(-1) // names missing after an error are hidden from mounts, which is safe
-	return names
+	for name, err := range dirNames(dir) {
+		if err == nil && matches(name) {
+			return true
+		}
+	}
+	return false
+}
+
+// dirNames iterates over the names in a directory, in constant memory: a mount can make it huge.
+func dirNames(dir *os.File) iter.Seq2[string, error] {
+	return func(yield func(string, error) bool) {
+		for {
+			names, err := dir.Readdirnames(64)
+			for _, name := range names {
+				if !yield(name, nil) {
+					return
+				}
+			}
+			if err != nil {
+				_ = errors.Is(err, io.EOF) || yield("", err)
+				return
+			}
+		}
+	}
+}
+
+// walk calls visit for a directory and everything below it, in constant memory for each level. Paths
+// are slash-separated. visit may return [fs.SkipDir].
+func (f *Folder) walk(at string, isDir bool, visit func(at string, isDir bool) error) error {
+	if err := visit(at, isDir); err != nil || !isDir {
+		if errors.Is(err, fs.SkipDir) {
+			return nil
+		}
+		return err
+	}
+	if strings.Count(at, "/") > maxDepth {
+		return syscall.ENAMETOOLONG
+	}
+	dir, err := f.root.Open(filepath.FromSlash(at))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	for {
+		entries, err := dir.ReadDir(64)
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		for _, e := range entries {
+			if err := f.walk(at+"/"+e.Name(), e.IsDir(), visit); err != nil {
+				return err
+			}
+		}
+	}
 }

@@ -119,7 +119,7 @@ func TestFilesCanBeOpenedWhereThereAreVeryManyDirectories(t *testing.T) {
 	t.Cleanup(func() { must(t, unix.Setrlimit(unix.RLIMIT_NOFILE, &most)) })
 	s := &session{folder: open(t, dir, false), files: map[uint64]*os.File{}}
 	var err error
-	s.watcher, err = newWatcher()
+	s.watcher, err = newWatcher(s.folder.limits.watches)
 	must(t, err)
 	t.Cleanup(s.watcher.close)
 	must(t, s.dispatch(&wire.Request{Operation: wire.OpList, Size: 1000}, &wire.Reply{}))

@@ -132,7 +132,7 @@ func (f *Folder) checkProtected(op wire.Operation, local string, typ wire.FileTy
 	switch {
 	case err != nil || !p.forbids(op, local, typ) && !f.completesGitDir(local):
 		return err
-	case op == wire.OpRmdir && len(readDirNames(f.root, local)) > 0:
+	case op == wire.OpRmdir && f.hasEntry(local, func(string) bool { return true }):
 		return syscall.ENOTEMPTY // not worth a message: Git tries to remove the parents of a file that it removed
 	}
 	return f.refuseProtected(local)
@@ -170,15 +170,12 @@ func (f *Folder) prepareRename(from, to string, typ wire.FileType) error {
 		return f.refuseProtected(to) // it may contain symlinks, or files that are still open
 	}
 	from = filepath.ToSlash(from)
-	return fs.WalkDir(f.root.FS(), from, func(at string, e fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		if f.isExcluded(at, e.IsDir()) && e.IsDir() {
+	return f.walk(from, true, func(at string, isDir bool) error {
+		if isDir && f.isExcluded(at, isDir) {
 			return fs.SkipDir // no mount has changed it, and it may be unresponsive
 		}
 		if source.forbids(wire.OpRename, at, 0) || target.forbids(wire.OpRename, to+strings.TrimPrefix(at, from), 0) ||
-			foldCase(e.Name()) == "head" && f.isGitDir(filepath.FromSlash(path.Dir(at)), "") {
+			foldCase(path.Base(at)) == "head" && f.isGitDir(filepath.FromSlash(path.Dir(at)), "") {
 			return f.refuseProtected(at)
 		}
 		return nil

@@ -60,17 +60,15 @@ func (f *Folder) scanReferents(dir string) ([][]string, error) {
 		return nil, err
 	}
 	defer file.Close()
-	names, err := file.Readdirnames(-1)
-	if err != nil {
-		return nil, err
-	}
 	scan, at := referentScan{top: foldPath(top), configs: map[string]bool{}}, filepath.Join(top, dir)
 	if f.isGitDir(dir, "") && filepath.Base(at) != ".git" {
 		scan.gitDir(at, at)
 	}
 	isPackage := slices.ContainsFunc(foldPath(dir), func(name string) bool { return matchesAny(packageDirs, name) })
-	for _, name := range names {
+	for name, err := range dirNames(file) {
 		switch folded := foldCase(name); {
+		case err != nil:
+			return nil, err
 		case folded == ".git":
 			scan.gitDir(filepath.Join(at, name), at)
 		case !isPackage && matchesAny(protectedNames, folded):

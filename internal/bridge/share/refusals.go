@@ -35,11 +35,16 @@ func (l *refusalLimiter) allow(message string) bool {
 	return true
 }
 
-// refuse reports to the user why a request fails, because the mount receives only an errno. It
-// returns EACCES. Format names from the mount with %.200q, which escapes control characters.
-func (f *Folder) refuse(format string, args ...any) error {
+// report tells the user why a request fails, because the mount receives only an errno. Format names
+// from the mount with %.200q, which escapes control characters.
+func (f *Folder) report(format string, args ...any) {
 	if message := fmt.Sprintf(format, args...); f.OnRefusal != nil && f.refusals.allow(message) {
 		f.OnRefusal(message)
 	}
+}
+
+// refuse is like report, and returns EACCES.
+func (f *Folder) refuse(format string, args ...any) error {
+	f.report(format, args...)
 	return syscall.EACCES
 }

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/datalayer/node-mounts/internal/bridge/conn"
 )
 
@@ -17,8 +19,12 @@ const redialInterval = time.Second
 // times out, Run redials the waiting one too: this computer's address may have changed, which
 // breaks connections silently.
 func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*conn.Conn, error)) error {
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	go f.limitUnlinkedLoop(ctx)
 	timedOut := make(chan struct{})
-	for ctx.Err() == nil {
+	connections := semaphore.NewWeighted(maxMounts + 1) // one more, for a mount that reconnects
+	for connections.Acquire(ctx, 1) == nil {
 		dialCtx, cancel := context.WithCancel(ctx)
 		go func() {
 			select {
@@ -28,19 +34,26 @@ func (f *Folder) Run(ctx context.Context, dial func(context.Context) (*conn.Conn
 			}
 		}()
 		c, err := dial(dialCtx)
+		wasCanceled := dialCtx.Err() != nil
 		cancel()
 		var refused *conn.RefusedError
 		if errors.As(err, &refused) {
 			return err
 		}
 		if err != nil {
-			select {
-			case <-time.After(redialInterval):
-			case <-ctx.Done():
+			connections.Release(1)
+			if !wasCanceled {
+				select {
+				case <-time.After(redialInterval):
+				case <-ctx.Done():
+				}
 			}
 			continue
 		}
-		go func() { _ = f.Serve(c) }()
+		go func() {
+			_ = f.Serve(c)
+			connections.Release(1)
+		}()
 		go func() {
 			<-c.Done()
 			c.Close() // unblocks Serve

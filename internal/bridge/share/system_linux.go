@@ -94,12 +94,8 @@ func timespec(when int64) unix.Timespec {
 	return unix.NsecToTimespec(when)
 }
 
-func allocate(f *os.File, offset, size int64, keepSize bool) error {
-	var mode uint32
-	if keepSize {
-		mode = unix.FALLOC_FL_KEEP_SIZE
-	}
-	return unix.Fallocate(int(f.Fd()), mode, offset, size)
+func allocate(f *os.File, offset, size int64) error {
+	return unix.Fallocate(int(f.Fd()), 0, offset, size)
 }
 
 // flush returns the errors that close(2) would report, by closing a duplicate of the descriptor.

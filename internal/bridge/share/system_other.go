@@ -8,22 +8,24 @@ import (
 	"os"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/datalayer/node-mounts/internal/bridge/wire"
 )
 
-// watcher is a stub: change notifications are implemented only on Linux. Without them the mount
-// sends every lookup to the client.
+// watcher is a stub: change notifications are implemented only on Linux. Elsewhere directories
+// are polled.
 type watcher struct{}
 
 var errOverflow = errors.New("change events were lost")
 
-func newWatcher() (*watcher, error) { return nil, errors.ErrUnsupported }
+func newWatcher(*semaphore.Weighted) (*watcher, error) { return nil, errors.ErrUnsupported }
 
 func (*watcher) add(*os.File, *watchedDir) (bool, error)        { return false, errors.ErrUnsupported }
 func (*watcher) remove(*watchedDir)                             {}
 func (*watcher) next() (map[*watchedDir]map[string]bool, error) { return nil, errors.ErrUnsupported }
 func (*watcher) close()                                         {}
-func allocate(_ *os.File, _, _ int64, _ bool) error             { return errors.ErrUnsupported }
+func allocate(_ *os.File, _, _ int64) error                     { return errors.ErrUnsupported }
 func flush(f *os.File) error                                    { return f.Sync() }
 
 // lstatAt is lstat for a name in an open directory.

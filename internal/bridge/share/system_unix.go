@@ -3,6 +3,7 @@
 package share
 
 import (
+	"math"
 	"os"
 	"path/filepath"
 
@@ -17,18 +18,27 @@ func openParent(root *os.Root, local string) (*os.File, error) {
 	return root.OpenFile(filepath.Dir(local), os.O_RDONLY|unix.O_DIRECTORY, 0)
 }
 
-func statFS(root *os.Root, reply *wire.Reply) error {
-	f, err := root.Open(".")
-	if err != nil {
-		return err
+// descriptorLimit returns RLIMIT_NOFILE.
+func descriptorLimit() int64 {
+	limit := unix.Rlimit{Cur: 1024}
+	_ = unix.Getrlimit(unix.RLIMIT_NOFILE, &limit) // cannot fail with these arguments
+	return int64(min(limit.Cur, math.MaxInt32))
+}
+
+// statFS describes the filesystem of f, or of root if f is nil.
+func statFS(root *os.Root, f *os.File, reply *wire.Reply) (err error) {
+	if f == nil {
+		if f, err = root.Open("."); err != nil {
+			return err
+		}
+		defer f.Close()
 	}
-	defer f.Close()
 	var s unix.Statfs_t
 	if err := unix.Fstatfs(int(f.Fd()), &s); err != nil {
 		return err
 	}
 	size := uint64(s.Bsize)
-	reply.Blocks, reply.BlocksFree = s.Blocks*size/4096, s.Bavail*size/4096
+	reply.Blocks, reply.BlocksFree = s.Blocks*size/wire.BlockSize, s.Bavail*size/wire.BlockSize
 	reply.Files, reply.FilesFree, reply.NameMax = s.Files, s.Ffree, nameMax(&s)
 	return nil
 }

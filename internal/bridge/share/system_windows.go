@@ -85,7 +85,11 @@ func setTimes(root *os.Root, local string, req *wire.Request) error {
 	return root.Chtimes(local, atime, mtime)
 }
 
-func statFS(root *os.Root, reply *wire.Reply) error {
+// descriptorLimit returns how many handles a process may have.
+func descriptorLimit() int64 { return 1 << 24 }
+
+// statFS describes the volume of root.
+func statFS(root *os.Root, _ *os.File, reply *wire.Reply) error {
 	path, err := windows.UTF16PtrFromString(root.Name())
 	if err != nil {
 		return err
@@ -94,6 +98,6 @@ func statFS(root *os.Root, reply *wire.Reply) error {
 	if err := windows.GetDiskFreeSpaceEx(path, &free, &all, &allFree); err != nil {
 		return err
 	}
-	reply.Blocks, reply.BlocksFree, reply.NameMax = all/4096, free/4096, 255
+	reply.Blocks, reply.BlocksFree, reply.NameMax = all/wire.BlockSize, free/wire.BlockSize, 255
 	return nil
 }

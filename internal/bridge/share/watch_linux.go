@@ -9,13 +9,14 @@ import (
 	"strings"
 	"sync"
 
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 )
 
 // watcher reports changes in directories, using inotify.
 type watcher struct {
 	inotify *os.File
-	maxDirs int // further directories are not watched
+	quota   *semaphore.Weighted // one for each of dirs
 
 	// mu guards dirs, which is keyed by watch descriptor.
 	mu   sync.Mutex
@@ -42,16 +43,12 @@ func isOnLocalFS(f *os.File) bool {
 	return err == nil && slices.Contains(localFilesystems, int64(stat.Type)) //nolint:unconvert // Type is 32 bits on 386
 }
 
-func newWatcher() (*watcher, error) {
+func newWatcher(quota *semaphore.Weighted) (*watcher, error) {
 	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
 	if err != nil {
 		return nil, fmt.Errorf("inotify: %w", err)
 	}
-	var open unix.Rlimit // each watched directory holds a file descriptor
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &open); err != nil {
-		return nil, errors.Join(err, unix.Close(fd))
-	}
-	return &watcher{inotify: os.NewFile(uintptr(fd), "inotify"), maxDirs: int(open.Cur / 8), dirs: map[int32]*watchedDir{}}, nil
+	return &watcher{inotify: os.NewFile(uintptr(fd), "inotify"), quota: quota, dirs: map[int32]*watchedDir{}}, nil
 }
 
 // add watches the open directory dir. kept reports whether the watcher took ownership of f; it does
@@ -71,7 +68,7 @@ func (w *watcher) add(dir *os.File, f *watchedDir) (kept bool, err error) {
 	if err != nil || w.dirs[f.wd] != nil {
 		return false, err
 	}
-	if len(w.dirs) >= w.maxDirs {
+	if !w.quota.TryAcquire(1) {
 		w.remove(f)
 		return false, errors.ErrUnsupported
 	}
@@ -134,6 +131,7 @@ func (w *watcher) next() (map[*watchedDir]map[string]bool, error) {
 		if f != nil && mask&unix.IN_IGNORED != 0 {
 			f.removed = true
 			delete(w.dirs, wd)
+			w.quota.Release(1)
 		}
 	}
 	return changes, nil
@@ -146,4 +144,6 @@ func (w *watcher) close() {
 	for _, f := range w.dirs {
 		f.close()
 	}
+	w.quota.Release(int64(len(w.dirs)))
+	clear(w.dirs)
 }

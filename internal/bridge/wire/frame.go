@@ -14,8 +14,11 @@ const (
 	// MaxMessageSize is in bytes. It fits the listing of a directory with about 100,000 entries.
 	MaxMessageSize = 16 << 20
 
-	// maxBuffered limits the bytes of incomplete messages that a Reassembler holds.
-	maxBuffered = 4 * MaxMessageSize
+	// MaxDataSize is the most bytes that one request reads or writes.
+	MaxDataSize = 1 << 20
+
+	// MaxRequestSize is in bytes.
+	MaxRequestSize = MaxDataSize + MaxFrameSize
 )
 
 // MessageType identifies what the body of a [Message] encodes.
@@ -31,10 +34,14 @@ const (
 	MsgRequest                         // a [Request]
 	MsgReply                           // the [Reply] to the request with the same ID
 	MsgNotification                    // a [Notification]
+	MsgShutdown                        // the sender has ended the session, and will not resume it
 )
 
-// flagMore is set in the type byte of every frame of a message but the last.
-const flagMore = 0x80
+// Flags in the type byte of the frames of one message.
+const (
+	flagMore      = 0x80 // on every frame but the last
+	flagContinued = 0x40 // on every frame but the first
+)
 
 // Message is an encoded message body with its type and ID.
 type Message struct {
@@ -43,13 +50,14 @@ type Message struct {
 	Body []byte
 }
 
-// Frames splits a message into frames. A frame consists of one byte (the type and flagMore), the
-// message ID as a uvarint, and a part of the body. Frames of different messages may be interleaved.
+// Frames splits a message into frames. A frame consists of one byte (the type and the flags), the
+// message ID as a uvarint, and a part of the body. Only messages of a single frame may be sent
+// between the frames of another.
 func Frames(m Message) iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
-		for body := m.Body; ; {
+		for body, typ := m.Body, byte(m.Type); ; typ |= flagContinued {
 			frame := make([]byte, 0, min(MaxFrameSize, len(body)+1+binary.MaxVarintLen64))
-			frame = binary.AppendUvarint(append(frame, byte(m.Type)), m.ID)
+			frame = binary.AppendUvarint(append(frame, typ), m.ID)
 			n := min(len(body), MaxFrameSize-len(frame))
 			frame, body = append(frame, body[:n]...), body[n:]
 			if len(body) > 0 {
@@ -62,16 +70,10 @@ func Frames(m Message) iter.Seq[[]byte] {
 	}
 }
 
-// Reassembler rebuilds messages from frames. The zero value is ready to use. It is not safe for
-// concurrent use.
+// Reassembler rebuilds messages from frames. It is not safe for concurrent use.
 type Reassembler struct {
-	partial  map[messageKey][]byte
-	buffered int
-}
-
-type messageKey struct {
-	typ MessageType
-	id  uint64
+	Limit   int    // the size in bytes of the largest body
+	partial []byte // the start of the message whose last frame has not arrived
 }
 
 // Errors for a peer that violates the protocol.
@@ -86,28 +88,24 @@ func (r *Reassembler) Add(frame []byte) (m Message, complete bool, err error) {
 	if len(frame) == 0 {
 		return m, false, ErrInvalidFrame
 	}
-	number, n := binary.Uvarint(frame[1:])
+	id, n := binary.Uvarint(frame[1:])
 	if n <= 0 {
 		return m, false, ErrInvalidFrame
 	}
-	k, part := messageKey{MessageType(frame[0] &^ flagMore), number}, frame[1+n:]
-	before, started := r.partial[k]
-	if frame[0]&flagMore == 0 && !started {
-		return Message{k.typ, number, part}, true, nil
+	m = Message{MessageType(frame[0] &^ (flagMore | flagContinued)), id, frame[1+n:]}
+	more, continued := frame[0]&flagMore != 0, frame[0]&flagContinued != 0
+	switch {
+	case !more && !continued:
+		return m, true, nil
+	case continued != (len(r.partial) > 0):
+		return Message{}, false, ErrInvalidFrame
+	case len(r.partial)+len(m.Body) > r.Limit:
+		return Message{}, false, ErrTooLarge
 	}
-	if len(before)+len(part) > MaxMessageSize || r.buffered+len(part) > maxBuffered {
-		return m, false, ErrTooLarge
+	r.partial = append(r.partial, m.Body...)
+	if more {
+		return Message{}, false, nil
 	}
-	body := append(before, part...)
-	if frame[0]&flagMore == 0 {
-		delete(r.partial, k)
-		r.buffered -= len(before)
-		return Message{k.typ, number, body}, true, nil
-	}
-	if r.partial == nil {
-		r.partial = map[messageKey][]byte{}
-	}
-	r.partial[k] = body
-	r.buffered += len(part)
-	return m, false, nil
+	m.Body, r.partial = r.partial, nil
+	return m, true, nil
 }

@@ -8,6 +8,10 @@
 // needs no new [Version]. Signed integers are zigzag varints.
 //
 // Messages are sent in frames, see [Frames].
+//
+// A session lasts across connections, and executes each request at most once. As in NFSv4.1 (RFC
+// 8881, section 2.10.6), a request occupies a slot, its ID modulo [Slots], until the mount has the
+// reply. The client remembers the last reply in each slot, and returns it for a repeated ID.
 package wire
 
 import (
@@ -15,23 +19,36 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"time"
 )
 
 // Version is the protocol version. Peers with different versions cannot connect.
 const Version = 1
+
+// Slots is how many requests a mount may have outstanding.
+const Slots = 256
+
+// BlockSize is the unit of the sizes in the reply to OpStatFS, in bytes.
+const BlockSize = 4096
+
+// MaxStallTimeout limits Reply.StallMillis.
+const MaxStallTimeout = time.Hour
+
+// MaxNames limits Request.Names.
+const MaxNames = 256
 
 // Operation is the type of a [Request].
 type Operation uint64
 
 // The operations. The comments list the [Request] fields that each uses besides At.
 const (
-	OpHello     Operation = iota + 1 // Offset: the protocol version; Text: the ID of the mount
+	OpHello     Operation = iota + 1 // Offset: the protocol version; Text: the ID of the mount; Handle: the session to resume, if any
 	OpStat                           // Name
 	OpList                           // Size: how many entries of subdirectories to prefetch
 	OpOpen                           // Flags; Size: also return the content if the file is no larger
 	OpCreate                         // Name, Flags, Mode
 	OpRead                           // Handle, Offset, Size; the reply has attributes only if the data is safe to cache
-	OpWrite                          // Handle, Offset, Flags, Data
+	OpWrite                          // Handle, Offset, Flags, Data; then as OpSetAttr, if Mask is set
 	OpSync                           // Handle
 	OpClose                          // Handle
 	OpSetAttr                        // Mask, and Mode, Size, Mtime, Atime
@@ -43,12 +60,13 @@ const (
 	OpSymlink                        // Name, Text: the link's target
 	OpReadlink                       //
 	OpStatFS                         //
-	OpAllocate                       // Handle, Offset, Size, Flags
+	OpAllocate                       // Handle, Offset, Size
 	OpReadFiles                      // Names: files in the directory At to read whole; Size: skip larger files
 	OpFlush                          // Handle: report the errors that OpClose would, but keep the file open
+	OpNoop                           // takes the ID of a canceled request after a reconnect, to free its slot
 )
 
-// Flags modify OpOpen, OpCreate, OpWrite and OpAllocate.
+// Flags modify OpOpen, OpCreate and OpWrite.
 type Flags uint64
 
 // The flags.
@@ -58,7 +76,6 @@ const (
 	FlagTruncate  // O_TRUNC
 	FlagExclusive // O_EXCL
 	FlagAppend    // OpWrite: ignore Offset and write at the current end of the file
-	FlagKeepSize  // OpAllocate: FALLOC_FL_KEEP_SIZE
 )
 
 // AttrMask selects the attributes that OpSetAttr changes.
@@ -106,6 +123,15 @@ type Request struct {
 	Data         []byte
 }
 
+// IsReadOnly reports whether executing the request changes no file.
+func (r *Request) IsReadOnly() bool {
+	switch r.Operation {
+	case OpStat, OpList, OpRead, OpReadFiles, OpReadlink, OpStatFS, OpNoop:
+		return true
+	}
+	return r.Operation == OpOpen && r.Flags&FlagTruncate == 0
+}
+
 // FileType is the type of a file. In [Attributes], 0 means that there is no file.
 type FileType uint64
 
@@ -137,8 +163,18 @@ type Entry struct {
 type Listing struct {
 	Dir     Attributes
 	Entries []Entry
-	Watched uint64 // 1 if the client sends notifications for this directory
+	Watch   Watch
 }
+
+// Watch is how the client learns of changes in a directory.
+type Watch uint64
+
+// The client sends notifications for a directory unless it is NotWatched.
+const (
+	NotWatched Watch = iota
+	Notified         // the operating system reports each change
+	Polled           // the client scans the directory periodically, see Notification.ScanMillis
+)
 
 // Interval brackets an observation or operation on the client's logical clock: it happened at some
 // point between Start and End. An observation with a later interval is newer. The order of
@@ -150,11 +186,11 @@ type Reply struct {
 	Error          Error
 	Interval       Interval
 	Attributes     Attributes
-	Handle         uint64
-	Listings       []Listing // OpList: the directory, then prefetched subdirectories; OpReadFiles: the files that fit
+	Handle         uint64    // of the opened file; for OpHello, of the session
+	Listings       []Listing // OpList, OpMkdir: the directory, then prefetched subdirectories; OpReadFiles: the files that fit
 	Data           []byte
 	Text           string
-	Blocks         uint64 // OpStatFS: in blocks of 4096 bytes
+	Blocks         uint64 // OpStatFS: in units of BlockSize
 	BlocksFree     uint64
 	Files          uint64
 	FilesFree      uint64
@@ -163,17 +199,24 @@ type Reply struct {
 	DeferredErrors uint64     // OpWrite: 1 if the filesystem may report a write error only at flush, sync or close
 	Parent         Attributes // the directory whose entries the request changed; saves the stat that usually follows
 	SandboxOnly    []string   // OpHello: what the mount stores itself: a name at any depth, or a path that starts with "/"
+	StallMillis    uint64     // OpHello: how long calls wait for the next connection
+	CanSetAttr     uint64     // OpCreate: 1 if the filesystem permits changing the file's mode and times
 }
 
 // Notification reports changes in watched directories.
 type Notification struct {
 	Interval Interval
 	Events   []Event
-	Overflow uint64 // 1 if events were lost: any file may have changed
+	Overflow uint64    // 1 if events were lost: any file may have changed
+	Listings []Listing // of polled directories whose entries have changed
+	// ScanMillis, if not 0, means that all polled directories were scanned, and their changes sent,
+	// within the last so many milliseconds.
+	ScanMillis uint64
 }
 
 // Event reports the current state of a directory entry. Zero Attributes mean that the entry was
-// removed. An empty Name refers to the directory itself.
+// removed. An empty Name refers to the directory itself, which with zero Attributes is no longer
+// watched.
 type Event struct {
 	Dir        FileID
 	Name       string
@@ -184,13 +227,15 @@ type Event struct {
 // 1. Never reuse a number or change a field's type.
 type message interface{ fields() []any }
 
-func (i *FileID) fields() []any       { return []any{&i.Device, &i.Inode, &i.Btime} }
-func (p *FileRef) fields() []any      { return []any{&p.Handle, &p.Path, &p.ID} }
-func (e *Entry) fields() []any        { return []any{&e.Name, &e.Attributes, &e.Data} }
-func (l *Listing) fields() []any      { return []any{&l.Dir, &l.Entries, &l.Watched} }
-func (i *Interval) fields() []any     { return []any{&i.Start, &i.End} }
-func (n *Notification) fields() []any { return []any{&n.Interval, &n.Events, &n.Overflow} }
-func (n *Event) fields() []any        { return []any{&n.Dir, &n.Name, &n.Attributes} }
+func (i *FileID) fields() []any   { return []any{&i.Device, &i.Inode, &i.Btime} }
+func (p *FileRef) fields() []any  { return []any{&p.Handle, &p.Path, &p.ID} }
+func (e *Entry) fields() []any    { return []any{&e.Name, &e.Attributes, &e.Data} }
+func (l *Listing) fields() []any  { return []any{&l.Dir, &l.Entries, (*uint64)(&l.Watch)} }
+func (i *Interval) fields() []any { return []any{&i.Start, &i.End} }
+func (n *Notification) fields() []any {
+	return []any{&n.Interval, &n.Events, &n.Overflow, &n.Listings, &n.ScanMillis}
+}
+func (n *Event) fields() []any { return []any{&n.Dir, &n.Name, &n.Attributes} }
 
 func (r *Request) fields() []any {
 	return []any{
@@ -209,7 +254,7 @@ func (r *Reply) fields() []any {
 	return []any{
 		(*uint64)(&r.Error), &r.Interval, &r.Attributes, &r.Handle, &r.Listings, &r.Data, &r.Text,
 		&r.Blocks, &r.BlocksFree, &r.Files, &r.FilesFree, &r.NameMax, &r.ReadOnly, &r.DeferredErrors, &r.Parent,
-		&r.SandboxOnly,
+		&r.SandboxOnly, &r.StallMillis, &r.CanSetAttr,
 	}
 }
 

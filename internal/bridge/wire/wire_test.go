@@ -1,13 +1,13 @@
 package wire_test
 
 import (
-	"bytes"
+	"crypto/rand"
 	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"reflect"
+	"slices"
 	"syscall"
 	"testing"
 
@@ -72,63 +72,43 @@ func normalize(q wire.Request) wire.Request {
 	return q
 }
 
-func TestInterleavedFramesAreReassembled(t *testing.T) {
-	sent := map[uint64][]byte{}
-	var queues [][][]byte
-	for i := range uint64(50) {
-		body := make([]byte, rand.IntN(3*wire.MaxFrameSize))
-		for r := range body {
-			body[r] = byte(i)
-		}
-		sent[i] = body
-		var frames [][]byte
-		for frame := range wire.Frames(wire.Message{Type: wire.MsgRequest, ID: i, Body: body}) {
-			if len(frame) > wire.MaxFrameSize {
-				t.Fatalf("a frame of %d bytes", len(frame))
+func TestASmallMessageCanOvertakeALargeOneWithTheSameID(t *testing.T) {
+	large := wire.Message{Type: wire.MsgNotification, Body: make([]byte, 3*wire.MaxFrameSize)}
+	_, _ = rand.Read(large.Body)
+	small := wire.Message{Type: wire.MsgNotification, Body: []byte("small")}
+	r := wire.Reassembler{Limit: len(large.Body)}
+	var got []wire.Message
+	for frame := range wire.Frames(large) {
+		for _, frame := range append(slices.Collect(wire.Frames(small)), frame) {
+			m, complete, err := r.Add(frame)
+			if err != nil || len(frame) > wire.MaxFrameSize {
+				t.Fatalf("a frame of %d bytes: %v", len(frame), err)
 			}
-			frames = append(frames, frame)
+			if complete {
+				got = append(got, m)
+			}
 		}
-		queues = append(queues, frames)
 	}
-	var joiner wire.Reassembler
-	for len(queues) > 0 {
-		i := rand.IntN(len(queues))
-		m, complete, err := joiner.Add(queues[i][0])
-		if err != nil {
-			t.Fatal(err)
-		}
-		if queues[i] = queues[i][1:]; complete != (len(queues[i]) == 0) {
-			t.Fatal("a message is whole too early or too late")
-		}
-		if complete {
-			if m.Type != wire.MsgRequest || !bytes.Equal(m.Body, sent[m.ID]) {
-				t.Errorf("message %d is altered", m.ID)
-			}
-			queues = append(queues[:i], queues[i+1:]...)
-		}
+	if !reflect.DeepEqual(got, []wire.Message{small, small, small, small, large}) {
+		t.Errorf("%d messages arrived, or they were altered", len(got))
 	}
 }
 
 func TestReassemblyMemoryIsLimited(t *testing.T) {
-	var joiner wire.Reassembler
-	frame := make([]byte, wire.MaxFrameSize)
-	frame[0] = 0x81 // of a request that goes on
-	for i := range 2000 {
-		frame[1] = byte(i % 8)
-		if _, _, err := joiner.Add(frame); err != nil {
-			if !errors.Is(err, wire.ErrTooLarge) || i < wire.MaxMessageSize/wire.MaxFrameSize {
-				t.Errorf("after %d frames: %v", i, err)
-			}
-			return
+	frames := slices.Collect(wire.Frames(wire.Message{Type: wire.MsgRequest, Body: make([]byte, 2*wire.MaxFrameSize)}))
+	for want, sequence := range map[error][][]byte{wire.ErrTooLarge: frames[:2], wire.ErrInvalidFrame: {frames[0], frames[0]}} {
+		r := wire.Reassembler{Limit: wire.MaxFrameSize}
+		_, _, first := r.Add(sequence[0])
+		if _, _, second := r.Add(sequence[1]); first != nil || !errors.Is(second, want) {
+			t.Errorf("got %v and %v, want %v", first, second, want)
 		}
 	}
-	t.Error("it keeps all")
 }
 
 func FuzzFrames(f *testing.F) {
 	f.Add([]byte{0x81, 1, 'a'}, []byte{1, 1, 'b'})
 	f.Fuzz(func(_ *testing.T, a, b []byte) {
-		var joiner wire.Reassembler
+		joiner := wire.Reassembler{Limit: 10}
 		_, _, _ = joiner.Add(a)
 		_, _, _ = joiner.Add(b)
 	})
