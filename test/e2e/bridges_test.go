@@ -129,7 +129,7 @@ func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	l.ingress(t)
 	p := w.run(t, pooled(t, "sandbox", nil))
 
-	shared := l.share(t, p)
+	shared := l.share(t, p, "--stall-timeout=5s")
 	w.in(t, p, "sh", "-c", "echo two >"+inPod+"/thesis/next")
 	if got, err := os.ReadFile(filepath.Join(l.dir, "next")); err != nil || string(got) != "two\n" {
 		t.Errorf("the laptop has %q, %v", got, err)

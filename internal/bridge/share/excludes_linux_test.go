@@ -51,7 +51,7 @@ func TestExcludedFilesDoNotExistForAnyOperation(t *testing.T) {
 	}
 	none, refused := syscall.ENOENT, syscall.EACCES
 	tries := map[wire.Operation][]try{
-		wire.OpHello:     {{wire.Request{At: at(".env")}, none}},
+		wire.OpHello:     {{wire.Request{At: at(".env")}, nil}}, // it describes the root
 		wire.OpStat:      {{wire.Request{At: at("secret/plan")}, none}, {wire.Request{Name: ".env"}, none}, {wire.Request{At: at("link"), Name: "plan"}, syscall.ENOTDIR}, {wire.Request{At: open}, refused}},
 		wire.OpList:      {{wire.Request{At: at("secret")}, none}, {wire.Request{At: at("link")}, syscall.ENOTDIR}},
 		wire.OpOpen:      {{wire.Request{At: at(".env")}, none}, {wire.Request{At: at("secret/plan")}, none}, {wire.Request{At: at("link/plan")}, none}},
@@ -70,6 +70,7 @@ func TestExcludedFilesDoNotExistForAnyOperation(t *testing.T) {
 		wire.OpSymlink:   {{wire.Request{Name: ".env", Text: "file"}, refused}},
 		wire.OpReadlink:  {{wire.Request{At: at("secret/link")}, none}},
 		wire.OpStatFS:    {{wire.Request{}, nil}}, // it names nothing
+		wire.OpNoop:      {{wire.Request{}, nil}},
 		wire.OpAllocate:  {{wire.Request{At: open, Size: 9}, refused}},
 		wire.OpReadFiles: {{wire.Request{At: at("secret"), Names: []string{"plan"}, Size: 9}, none}, {wire.Request{Names: []string{".env"}, Size: 9}, nil}},
 	}

@@ -135,7 +135,7 @@ func (s *session) dispatch(req *wire.Request, reply *wire.Reply) error {
 			reply.ReadOnly = 1
 		}
 		reply.Handle, reply.StallMillis = s.id, uint64(s.folder.StallTimeout.Milliseconds())
-		return s.stat(&wire.Request{}, reply)
+		return s.stat(&wire.Request{}, reply) // the root; req.At has the session
 	case wire.OpNoop:
 		return nil
 	case wire.OpRead:

@@ -37,8 +37,10 @@ func notifications(t *testing.T, f *Folder) *conn.Conn {
 	t.Cleanup(l.Close)
 	for i, req := range []wire.Request{{Operation: wire.OpHello, Offset: wire.Version, Text: "m"}, {Operation: wire.OpList, Size: 100}} {
 		must(t, l.Send(wire.Message{Type: wire.MsgRequest, ID: uint64(i), Body: req.Encode(nil)}))
-		_, err := l.Receive()
-		must(t, err)
+		for m := (wire.Message{}); m.Type != wire.MsgReply; {
+			m, err = l.Receive()
+			must(t, err)
+		}
 	}
 	return l
 }
