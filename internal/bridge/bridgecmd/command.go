@@ -62,7 +62,8 @@ environment variable ` + admin.TokenVariable + `.
 
 The first line it prints is {"status":"connected"}, or {"status":"failed"} with a
 reason. It then runs until the folder is unmounted or no longer shared. While the
-computer cannot be reached, every access to the folder fails.`,
+computer cannot be reached, calls wait for the share's --stall-timeout, and then
+fail.`,
 		Example: `  ` + admin.TokenVariable + `=… node-mounts-bridge --relay-url wss://relay.example.org/bridges/b7 --bridge-uid b7 /mnt/thesis`,
 		Args:    cobra.ArbitraryArgs, // checked by validate
 		RunE: func(cmd *cobra.Command, args []string) error {
