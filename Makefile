@@ -45,6 +45,10 @@ PROMETHEUS := $(CACHE)/debs-prometheus
 SQLITE := $(CACHE)/debs-sqlite
 PYTHON := $(CACHE)/debs-python
 
+# conda-forge's builds of the S3 stores that `make stores` tests.
+STORE_PACKAGES := minio-server==2025.01.20.14.49.07 garage==2.2.0 seaweedfs==4.18
+STORES         := $(CACHE)/stores-$(shell echo $(STORE_PACKAGES) | sha256sum | cut -c1-12)
+
 # Seconds each fuzz target runs for in `make fuzz`.
 FUZZTIME ?= 10s
 
@@ -226,8 +230,19 @@ bench: kubernetes ## compare a grant with the bare calls and a bare round trip: 
 fuzz: ## run every fuzz target for a few seconds (FUZZTIME=10s)
 	@tools/fuzz $(FUZZTIME)
 
+.PHONY: stores
+stores: $(STORES)/installed ## test buckets on MinIO, Garage and SeaweedFS (root, micromamba)
+	NODE_MOUNTS_STORES=$(STORES) $(GO) -C runners/s3 test -count=1 -timeout 20m -run '^TestStores' .
+
+$(STORES)/installed:
+	@command -v micromamba >/dev/null || { echo "make stores: the stores are installed with micromamba, which is not in PATH." >&2; \
+		echo "hint: see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html" >&2; exit 1; }
+	@echo "installing $(STORE_PACKAGES) (once; cached in $(STORES))"
+	@micromamba create -q -y -p $(STORES) --override-channels -c conda-forge $(STORE_PACKAGES)
+	@touch $@
+
 .PHONY: soak
-soak: kubernetes ## run the long and full-size tests, `make race` and `make cross` (root; hours)
+soak: kubernetes stores ## run the long and full-size tests, `make race` and `make cross` (root; hours)
 	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m ./test/buckets ./internal/bridge/...
 	NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -count=1 -timeout 60m -run 'ManyPods|System' ./internal/controller/controllercmd ./test/system
 	NODE_MOUNTS_SOAK=1 $(GO) -C runners/s3 test -count=1 -parallel 4 -timeout 2h .
