@@ -2,13 +2,11 @@ package main
 
 import (
 	"context"
-	"crypto/md5"
-	"errors"
 	"fmt"
-	"io"
-	"net/http"
+	"maps"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -16,121 +14,96 @@ import (
 	"testing"
 	"time"
 
-	"github.com/aws/aws-sdk-go-v2/aws"
-	awshttp "github.com/aws/aws-sdk-go-v2/aws/transport/http"
-	"github.com/aws/aws-sdk-go-v2/feature/s3/transfermanager"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
-	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 )
 
-// benchmark is a server and what it holds.
-type benchmark struct {
-	*server
-	local string // a file on a local disk, of as many bytes as the large object
-	bytes int64
-	files int // of 1 KiB, in one folder
-}
-
-const (
-	largeKey   = "large"
-	writtenKey = "written"
-	folderKey  = "many"
-)
-
-// BenchmarkBucket measures this filesystem, the SDK alone, and what else is installed
-// (rclone mount, s3fs), each against the same server:
+// BenchmarkBucket measures the SDK alone, this filesystem and, if it is installed, rclone mount,
+// behind a [slowStore]:
 //
-//	go test -run '^$' -bench . -benchtime 1x
-//	NODE_MOUNTS_BENCH_QUICK=1 go test -run '^$' -bench Bucket/read -benchtime 1x
+//	go test -run '^$' -bench Bucket -benchtime 1x
+//	NODE_MOUNTS_BENCH_QUICK=1 go test -run '^$' -bench Bucket/write -benchtime 1x
 //
-// In each round every program has one turn, on a mount made for it, so that a machine
-// which gets slower hurts all alike. Numbers are medians of the rounds, MB-peak is the
-// most. speed/sdk is how many times as fast as the SDK a program is. s-own and s-calls
-// are processor time: of the program's own code and of its system calls. s-reader and
-// s-server are all that the process which uses the files took, and the server.
+// In each round every program has one turn, on a fresh mount, so that a machine that slows down
+// affects all alike. Values are medians of the rounds; the peaks are maxima.
+//
+//	s, MB/s, speed/sdk  the duration, the throughput, and the speed relative to the SDK
+//	requests, GETs      all requests, and those that download an object
+//	MB-down, MB-up      the object data transferred
+//	down/size           MB-down relative to the data that the workload reads
+//	MB-peak, MiB-disk   the daemon's peak RSS, and the peak size of its cache during a write
+//	cores               the CPU time of the daemon, the workload and the store, per second
 func BenchmarkBucket(b *testing.B) {
-	x := benchmark{server: startServer(b), local: filepath.Join(b.TempDir(), "local"), bytes: 1 << 30, files: 10_000}
-	quick := os.Getenv("NODE_MOUNTS_BENCH_QUICK") != ""
-	if quick {
-		x.bytes, x.files = 32<<20, 200
-	}
-	if err := errors.Join(writeBlocks(x.local, x.bytes), x.upload(b.Context(), x.client(), largeKey)); err != nil {
-		b.Fatal(err)
-	}
-	for i := range x.files {
-		x.store(b, fmt.Sprintf("%s/file-%05d", folderKey, i), pattern(1<<10))
-	}
-	unix.Sync() // what was stored is not to be written to the disk while programs are measured
-	for _, t := range []task{
-		{name: "read", rounds: 5, bytes: x.bytes, beside: "sdk", sdk: x.download, mounted: x.read},
-		{name: "small", rounds: 3, beside: "s3fs", sdk: x.readObjects, mounted: x.readAll},
-		{name: "list", rounds: 9, beside: "sdk", sdk: x.list, mounted: x.listLong},
-		{name: "write", rounds: 3, bytes: x.bytes, beside: "sdk", sdk: x.uploadNew, mounted: x.write},
-	} {
-		if quick {
-			t.rounds = 1
-		}
-		b.Run(t.name, func(b *testing.B) { x.measure(b, t) })
+	x := benchmark{workloads: newWorkloads(os.Getenv("NODE_MOUNTS_BENCH_QUICK") != "")}
+	x.store, x.server = startSlowStore(b, startServer(b))
+	x.populate(x.server)
+	for _, w := range x.all() {
+		b.Run(w.name, func(b *testing.B) { x.measure(b, w) })
 	}
 }
 
-// store makes a small object, as the server itself would have.
-func (x benchmark) store(b *testing.B, key string, content []byte) {
-	b.Helper()
-	x.put(key, content)
-	// Without an ETag no conditional request finds it, and rclone compares it with the content.
-	if err := unix.Setxattr(filepath.Join(x.dir, key), "user.etag", fmt.Appendf(nil, `"%x"`, md5.Sum(content)), 0); err != nil {
-		b.Fatal(err)
-	}
+type benchmark struct {
+	workloads
+	store  *slowStore
+	server *server // behind store
 }
 
-// task is what is measured: done by the SDK alone, and on a mount.
-type task struct {
-	name    string
-	rounds  int    // more of what is short
-	bytes   int64  // that it moves, where MB/s are of interest
-	beside  string // the program that all are compared with
+// workload is a sequence of steps on one mount.
+type workload struct {
+	name      string
+	rounds    int
+	readOnly  bool
+	cacheSize int64 // in bytes
+	rereads   bool  // whether rclone needs its disk cache, which slows its sequential transfers
+	steps     []workloadStep
+}
+
+// workloadStep is what is timed: once with the SDK alone, and once on each mount.
+type workloadStep struct {
+	name    string // "" if it is the only one
+	bytes   int64  // that it reads or writes
 	sdk     func(context.Context, *s3.Client) error
 	mounted func(dir string) error
 }
 
 type program struct {
 	name  string
-	mount func(t testing.TB, s *server) (dir string, pid int) // nil for the SDK
+	mount func(t testing.TB, s *server, w workload, cache string) (dir string, pid int) // nil for the SDK
 }
 
-func (x benchmark) measure(b *testing.B, t task) {
-	programs := []program{{"sdk", nil}, {"node-mounts-s3", mountOurs}, {"rclone", mountRclone}, {"s3fs", mountS3FS}}
-	programs = slices.DeleteFunc(programs, func(p program) bool {
-		_, err := exec.LookPath(p.name)
-		return (p.name == "rclone" || p.name == "s3fs") && err != nil
-	})
-	turns := map[string]map[string][]float64{} // by program and unit
-	for _, p := range programs {
-		turns[p.name] = map[string][]float64{}
+func (x benchmark) measure(b *testing.B, w workload) {
+	programs := []program{{"sdk", nil}, {"node-mounts-s3", mountOurs}}
+	if _, err := exec.LookPath("rclone"); err == nil {
+		programs = append(programs, program{"rclone", mountRclone})
 	}
-	for range t.rounds {
+	samples := map[[3]string][]float64{} // by step, program and unit
+	for range w.rounds {
 		for _, p := range programs {
-			for unit, value := range x.turn(b, t, p) {
-				turns[p.name][unit] = append(turns[p.name][unit], value)
+			for i, result := range x.turn(b, w, p) {
+				for unit, value := range result {
+					key := [3]string{w.steps[i].name, p.name, unit}
+					samples[key] = append(samples[key], value)
+				}
 			}
 		}
 	}
-	for _, p := range programs {
-		b.Run(p.name, func(b *testing.B) {
-			b.ReportMetric(0, "ns/op") // not printed
-			for unit, values := range turns[p.name] {
-				value := median(values)
-				if unit == "MB-peak" {
-					value = slices.Max(values)
+	for _, step := range w.steps {
+		seconds := func(name string) float64 { return median(samples[[3]string{step.name, name, "s"}]) }
+		for _, p := range programs {
+			b.Run(path.Join(step.name, p.name), func(b *testing.B) {
+				b.ReportMetric(0, "ns/op") // not printed
+				b.ReportMetric(seconds("sdk")/seconds(p.name), "speed/sdk")
+				for key, values := range samples {
+					switch unit := key[2]; {
+					case key[0] != step.name || key[1] != p.name:
+					case unit == "MB-peak" || unit == "MiB-disk":
+						b.ReportMetric(slices.Max(values), unit)
+					default:
+						b.ReportMetric(median(values), unit)
+					}
 				}
-				b.ReportMetric(value, unit)
-			}
-			if other := turns[t.beside]["s"]; other != nil && p.name != t.beside {
-				b.ReportMetric(median(other)/median(turns[p.name]["s"]), "speed/"+t.beside)
-			}
-		})
+			})
+		}
 	}
 }
 
@@ -138,39 +111,51 @@ func median(values []float64) float64 {
 	return slices.Sorted(slices.Values(values))[len(values)/2]
 }
 
-// turn has one program do the task once, and returns what that took by units.
-func (x benchmark) turn(b *testing.B, t task, p program) map[string]float64 {
+// turn runs a workload once with one program, and returns each step's values by unit.
+func (x benchmark) turn(b *testing.B, w workload, p program) (results []map[string]float64) {
 	b.Helper()
-	_ = os.Remove(filepath.Join(x.dir, writtenKey))
+	_ = os.Remove(filepath.Join(x.server.dir, writtenKey))
 	started := &scope{TB: b}
 	defer started.end()
-	self, pid := os.Getpid(), os.Getpid()
-	do := func() error { return t.sdk(b.Context(), x.client()) }
+	client, cache, pids := x.server.sdkClient(), cacheDir(started), []int{os.Getpid(), x.server.pid}
+	var dir string
+	var daemon int
 	if p.mount != nil {
-		var dir string
-		dir, pid = p.mount(started, x.server)
-		do = func() error { return t.mounted(dir) }
+		dir, daemon = p.mount(started, x.server, w, cache)
+		pids = append(pids, daemon)
 	}
-	user, system := processorTime(b, pid)
-	reader, served := allTime(b, self), allTime(b, x.pid)
-	began := time.Now()
-	if err := do(); err != nil {
-		b.Fatalf("%s: %v", p.name, err)
+	x.store.takeCounts() // of the startup
+	for _, step := range w.steps {
+		do, result := func() error { return step.mounted(dir) }, map[string]float64{}
+		switch {
+		case p.mount == nil:
+			do = func() error { return step.sdk(b.Context(), client) }
+		case w.name == "write": // sampling a cache of many files would slow the other workloads
+			do = func() error {
+				stop := watchCacheSize(daemon, cache)
+				defer func() { result["MiB-disk"] = float64(stop()) / (1 << 20) }()
+				return step.mounted(dir)
+			}
+		}
+		cpu, began := cpuSeconds(b, pids), time.Now()
+		if err := do(); err != nil {
+			b.Fatalf("%s: %v", p.name, err)
+		}
+		took := time.Since(began).Seconds()
+		maps.Copy(result, x.store.takeCounts())
+		result["s"], result["cores"] = took, (cpuSeconds(b, pids)-cpu)/took
+		if size := float64(step.bytes) / 1e6; size > 0 {
+			result["MB/s"], result["down/size"] = size/took, result["MB-down"]/size
+		}
+		if p.mount != nil {
+			result["MB-peak"] = float64(peak(daemon)) / 1e6
+		}
+		results = append(results, result)
 	}
-	took := time.Since(began).Seconds()
-	userNow, systemNow := processorTime(b, pid)
-	result := map[string]float64{"s": took, "s-own": userNow - user, "s-calls": systemNow - system, "s-server": allTime(b, x.pid) - served}
-	if p.mount != nil {
-		result["s-reader"] = allTime(b, self) - reader
-		result["MB-peak"] = float64(peak(pid)) / 1e6
-	}
-	if t.bytes > 0 {
-		result["MB/s"] = float64(t.bytes) / 1e6 / took
-	}
-	return result
+	return results
 }
 
-// scope ends what a turn has started when the turn ends, not the benchmark.
+// scope runs cleanups at the end of a turn instead of the benchmark.
 type scope struct {
 	testing.TB
 	ends []func()
@@ -184,33 +169,24 @@ func (s *scope) end() {
 	}
 }
 
-// processorTime is what a process and its finished children have used, in seconds: in their
-// own code, and in the kernel.
-func processorTime(b *testing.B, pid int) (user, system float64) {
+// cpuSeconds returns the user and system time of processes and their finished children.
+func cpuSeconds(b *testing.B, pids []int) (seconds float64) {
 	b.Helper()
-	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
-	if err != nil {
-		b.Fatal(err)
-	}
-	// After the name, which may have spaces in it, come the 3rd field and the others.
-	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
-	seconds := func(field int) float64 {
-		n, err := strconv.Atoi(fields[field-3])
-		if err != nil {
-			b.Fatal(err)
+	for _, pid := range pids {
+		stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+		must(b, err)
+		// The name may contain spaces. Field 3 follows it, and the times are fields 14 to 17.
+		fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
+		for _, field := range fields[14-3 : 18-3] {
+			ticks, err := strconv.Atoi(field)
+			must(b, err)
+			seconds += float64(ticks) / 100 // USER_HZ
 		}
-		return float64(n) / 100 // USER_HZ is 100 everywhere
 	}
-	return seconds(14) + seconds(16), seconds(15) + seconds(17)
+	return seconds
 }
 
-func allTime(b *testing.B, pid int) float64 {
-	b.Helper()
-	user, system := processorTime(b, pid)
-	return user + system
-}
-
-// peak is the most memory that a process had resident, in bytes.
+// peak returns the peak RSS of a process, in bytes.
 func peak(pid int) int {
 	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	_, rest, _ := strings.Cut(string(status), "VmHWM:")
@@ -219,218 +195,81 @@ func peak(pid int) int {
 	return kibibytes << 10
 }
 
-// client has the SDK's settings, and keeps as many connections as are used.
-func (x benchmark) client() *s3.Client {
-	return s3.New(s3.Options{
-		BaseEndpoint: &x.Endpoint, Region: x.Region, UsePathStyle: true,
-		HTTPClient:                 awshttp.NewBuildableClient().WithTransportOptions(func(t *http.Transport) { t.MaxIdleConnsPerHost = 64 }),
-		RequestChecksumCalculation: aws.RequestChecksumCalculationWhenSupported, ResponseChecksumValidation: aws.ResponseChecksumValidationWhenSupported,
-		Credentials: aws.CredentialsProviderFunc(func(context.Context) (aws.Credentials, error) {
-			return aws.Credentials{AccessKeyID: x.Credentials.AccessKeyID, SecretAccessKey: x.Credentials.SecretAccessKey}, nil
-		}),
-	})
-}
-
-type nowhere struct{}
-
-func (nowhere) WriteAt(p []byte, _ int64) (int, error) { return len(p), nil }
-
-func (x benchmark) download(ctx context.Context, client *s3.Client) error {
-	out, err := transfermanager.New(client).DownloadObject(ctx, &transfermanager.DownloadObjectInput{
-		Bucket: aws.String(bucketName), Key: aws.String(largeKey), WriterAt: nowhere{},
-	})
-	if err != nil {
-		return err
-	}
-	return wantCount(*out.ContentLength, x.bytes)
-}
-
-func (x benchmark) read(dir string) error {
-	f, err := os.Open(filepath.Join(dir, largeKey))
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	block, all := make([]byte, 1<<20), int64(0)
-	for {
-		n, err := f.Read(block)
-		all += int64(n)
-		if err == io.EOF {
-			return wantCount(all, x.bytes)
-		}
-		if err != nil {
-			return err
-		}
-	}
-}
-
-func (x benchmark) upload(ctx context.Context, client *s3.Client, key string) error {
-	f, err := os.Open(x.local)
-	if err != nil {
-		return err
-	}
-	defer f.Close()
-	_, err = transfermanager.New(client).UploadObject(ctx, &transfermanager.UploadObjectInput{
-		Bucket: aws.String(bucketName), Key: aws.String(key), Body: f,
-	})
-	return err
-}
-
-func (x benchmark) uploadNew(ctx context.Context, client *s3.Client) error {
-	return x.upload(ctx, client, writtenKey)
-}
-
-func (x benchmark) write(dir string) error {
-	if err := writeBlocks(filepath.Join(dir, writtenKey), x.bytes); err != nil {
-		return err
-	}
-	return x.stored()
-}
-
-func writeBlocks(name string, bytes int64) error {
-	f, err := os.Create(name)
-	if err != nil {
-		return err
-	}
-	block := pattern(1 << 20)
-	for range bytes >> 20 {
-		if _, err := f.Write(block); err != nil {
-			return errors.Join(err, f.Close())
-		}
-	}
-	return f.Close()
-}
-
-// stored waits for the object that was written: rclone stores it after close(2) has returned.
-func (x benchmark) stored() error {
-	for began := time.Now(); ; <-time.After(5 * time.Millisecond) {
-		info, err := os.Stat(filepath.Join(x.dir, writtenKey))
-		if err == nil && info.Size() == x.bytes {
-			return nil
-		}
-		if time.Since(began) > time.Minute {
-			return errors.New("what was written is not stored a minute later")
-		}
-	}
-}
-
-// readObjects lists and reads what readAll does, many at a time.
-func (x benchmark) readObjects(ctx context.Context, client *s3.Client) error {
-	if err := x.list(ctx, client); err != nil {
-		return err
-	}
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(prefetchFiles)
-	for i := range x.files {
-		group.Go(func() error {
-			out, err := client.GetObject(ctx, &s3.GetObjectInput{Bucket: aws.String(bucketName), Key: aws.String(fmt.Sprintf("%s/file-%05d", folderKey, i))})
-			if err != nil {
-				return err
+// watchCacheSize samples allocatedBytes until stop is called, which returns the maximum.
+func watchCacheSize(pid int, cache string) (stop func() int64) {
+	most := make(chan int64)
+	go func() {
+		var size int64
+		for {
+			size = max(size, allocatedBytes(pid, cache))
+			select {
+			case most <- size:
+				return
+			case <-time.After(20 * time.Millisecond):
 			}
-			defer out.Body.Close()
-			n, err := io.Copy(io.Discard, out.Body)
-			return errors.Join(err, wantCount(n, 1<<10))
-		})
-	}
-	return group.Wait()
-}
-
-// readAll is `cat folder/*`.
-func (x benchmark) readAll(dir string) error {
-	folder := filepath.Join(dir, folderKey)
-	entries, err := os.ReadDir(folder)
-	if err != nil {
-		return err
-	}
-	all := 0
-	for _, entry := range entries {
-		content, err := os.ReadFile(filepath.Join(folder, entry.Name()))
-		if err != nil {
-			return err
 		}
-		all += len(content)
-	}
-	return wantCount(all, x.files<<10)
+	}()
+	return func() int64 { return <-most }
 }
 
-func (x benchmark) list(ctx context.Context, client *s3.Client) error {
-	pages, n := s3.NewListObjectsV2Paginator(client, &s3.ListObjectsV2Input{
-		Bucket: aws.String(bucketName), Prefix: aws.String(folderKey + "/"), Delimiter: aws.String("/"),
-	}), 0
-	for pages.HasMorePages() {
-		page, err := pages.NextPage(ctx)
-		if err != nil {
-			return err
+// allocatedBytes returns the disk space of a daemon's cache. Write buffers are unlinked and sparse,
+// so it also follows the daemon's descriptors, and counts blocks.
+func allocatedBytes(pid int, cache string) (size int64) {
+	seen := map[uint64]bool{}
+	add := func(name string) {
+		var stat unix.Stat_t
+		if unix.Stat(name, &stat) == nil && stat.Mode&unix.S_IFMT == unix.S_IFREG && !seen[stat.Ino] {
+			seen[stat.Ino] = true
+			size += stat.Blocks * 512
 		}
-		n += len(page.Contents)
 	}
-	return wantCount(n, x.files)
+	_ = filepath.WalkDir(cache, func(name string, _ os.DirEntry, _ error) error { add(name); return nil })
+	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
+	for _, name := range descriptors {
+		if target, _ := os.Readlink(name); strings.HasPrefix(target, cache+"/") {
+			add(name)
+		}
+	}
+	return size
 }
 
-func (x benchmark) listLong(dir string) error {
-	out, err := exec.Command("ls", "-l", filepath.Join(dir, folderKey)).Output()
-	if err != nil {
-		return err
-	}
-	return wantCount(strings.Count(string(out), "file-"), x.files)
-}
-
-func wantCount[N int | int64](got, want N) error {
-	if got != want {
-		return fmt.Errorf("got %d, want %d", got, want)
-	}
-	return nil
-}
-
-func mountOurs(t testing.TB, s *server) (string, int) {
-	m := start(t, s, startEndpoint(t, s.Credentials), "--cache-size", fmt.Sprint(4<<30))
-	var is unix.Stat_t
-	must(t, unix.Stat(m.dir, &is))
-	// As the agent does with a mount that is served.
-	must(t, os.WriteFile(fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", unix.Major(is.Dev), unix.Minor(is.Dev)), []byte("1024"), 0o644))
+func mountOurs(t testing.TB, s *server, w workload, cache string) (string, int) {
+	// Not start: its readdir would fill the cache of listings.
+	m := launch(t, s, startEndpoint(t, s.Credentials), "--cache-dir", cache, "--cache-size", fmt.Sprint(w.cacheSize), fmt.Sprint("--read-only=", w.readOnly))
+	var stat unix.Stat_t
+	must(t, unix.Stat(m.dir, &stat))
+	// As the agent does once a mount is served.
+	must(t, os.WriteFile(fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", unix.Major(stat.Dev), unix.Minor(stat.Dev)), []byte("1024"), 0o644))
 	return m.dir, m.command.Process.Pid
 }
 
-func mountRclone(t testing.TB, s *server) (string, int) {
-	dir := t.TempDir()
-	command := exec.Command("rclone", "mount", "--config", "", "--use-server-modtime", "--vfs-cache-mode", "writes", "--vfs-write-back", "0", "--cache-dir", cacheDir(t), ":s3:"+bucketName, dir)
+func mountRclone(t testing.TB, s *server, w workload, cache string) (string, int) {
+	dir, mode := t.TempDir(), "off"
+	if w.rereads {
+		mode = "full"
+	}
+	before, err := os.Stat(dir)
+	must(t, err)
+	command := exec.Command("rclone", "mount", "--config", "", "--use-server-modtime", "--vfs-cache-mode", mode, "--cache-dir", cache,
+		fmt.Sprint("--read-only=", w.readOnly), ":s3:"+bucketName, dir)
 	command.Env = []string{
 		"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "RCLONE_S3_PROVIDER=Other", "RCLONE_S3_ENDPOINT=" + s.Endpoint, "RCLONE_S3_REGION=" + s.Region,
 		"RCLONE_EXPECT_CONTINUE_TIMEOUT=0", // without it an upload takes a second longer
 		"RCLONE_S3_ACCESS_KEY_ID=" + s.Credentials.AccessKeyID, "RCLONE_S3_SECRET_ACCESS_KEY=" + s.Credentials.SecretAccessKey,
-	}
-	return dir, startMounter(t, command, dir)
-}
-
-func mountS3FS(t testing.TB, s *server) (string, int) {
-	dir := t.TempDir()
-	command := exec.Command("s3fs", bucketName, dir, "-f", "-o", "url="+s.Endpoint, "-o", "use_path_request_style", "-o", "complement_stat")
-	command.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=" + t.TempDir(), "AWSACCESSKEYID=" + s.Credentials.AccessKeyID, "AWSSECRETACCESSKEY=" + s.Credentials.SecretAccessKey}
-	return dir, startMounter(t, command, dir)
-}
-
-// startMounter starts a program that mounts by itself, and waits until it has.
-func startMounter(t testing.TB, command *exec.Cmd, dir string) (pid int) {
-	t.Helper()
-	before, err := os.Stat(dir)
-	if err != nil {
-		t.Fatal(err)
+		"RCLONE_LOG_LEVEL=ERROR",
 	}
 	command.Stderr = os.Stderr
-	if err := command.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, command.Start())
 	t.Cleanup(func() {
 		_ = unix.Unmount(dir, unix.MNT_DETACH)
 		_ = command.Process.Kill()
 		_ = command.Wait()
 	})
-	for began := time.Now(); ; <-time.After(10 * time.Millisecond) {
+	for began := time.Now(); time.Since(began) < time.Minute; <-time.After(10 * time.Millisecond) {
 		if after, err := os.Stat(dir); err == nil && !os.SameFile(before, after) {
-			return command.Process.Pid
-		}
-		if time.Since(began) > 20*time.Second {
-			t.Fatalf("%s does not mount", command.Path)
+			return dir, command.Process.Pid
 		}
 	}
+	t.Fatal("rclone did not mount within a minute")
+	return "", 0
 }

@@ -49,9 +49,9 @@ func TestMain(m *testing.M) {
 
 // BenchmarkReport makes one run, whatever b.N is, and reports it.
 func BenchmarkReport(b *testing.B) {
-	for _, peer := range []string{"rclone", "s3fs", "sshfs", "/usr/sbin/sshd"} {
+	for _, peer := range []string{"rclone", "sshfs", "/usr/sbin/sshd"} {
 		if _, err := exec.LookPath(peer); err != nil {
-			b.Fatalf("the report compares with %s, which is not installed. On Debian: apt-get install rclone s3fs sshfs openssh-server", peer)
+			b.Fatalf("the report compares with %s, which is not installed. On Debian: apt-get install rclone sshfs openssh-server", peer)
 		}
 	}
 	began := time.Now()

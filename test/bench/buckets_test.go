@@ -3,6 +3,7 @@ package bench
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"regexp"
@@ -17,7 +18,7 @@ type measured map[string]float64
 
 // bucketResult is what other packages measured of buckets in this run.
 type bucketResult struct {
-	programs map[string]measured // "read/rclone", "list/sdk" and so on; the benchmark explains the units
+	programs map[string]measured // "write/rclone", "epoch/first/sdk" and so on; the benchmark explains the units
 	grant    measured
 }
 
@@ -86,81 +87,73 @@ PASS
 	}
 }
 
+// ourDaemon is the name of the built-in filesystem in the bucket benchmark.
+const ourDaemon = "node-mounts-s3"
+
 func (r *report) buckets(m bucketResult) {
-	const ours = "node-mounts-s3"
-	tasks, programs := []string{"read", "write", "small", "list"}, []string{"sdk", ours, "rclone", "s3fs"}
 	r.say(`
 ## A bucket
 
-Medians of 3 to 9 runs on fresh mounts, against a local versitygw.
-
-- *read*: a 1 GiB object, sequentially.
-- *write*: a 1 GiB file, until it is uploaded. It is buffered on disk first.
-- *small*: %[1]scat%[1]s of 10,000 files of 1 KiB. *list*: %[1]sls -l%[1]s of them.
-- *sdk*: the AWS SDK for Go, in parallel, without a filesystem.
-`, "`")
-	r.table("Target", "Met", "This run")
-	read, write, small, list := m.programs["read/"+ours], m.programs["write/"+ours], m.programs["small/"+ours], m.programs["list/"+ours]
-	r.row("reading at 90 % of the SDK's speed", yes(read["speed/sdk"] >= 0.9), fmt.Sprintf("%.0f %%", 100*read["speed/sdk"]))
-	r.row("writing at 80 % of the SDK's speed", yes(write["speed/sdk"] >= 0.8), fmt.Sprintf("%.0f %%", 100*write["speed/sdk"]))
-	r.row("small files 5 times as fast as s3fs", yes(small["speed/s3fs"] >= 5),
-		fmt.Sprintf("%.1f times; the SDK alone: %.1f", small["speed/s3fs"], m.programs["small/sdk"]["speed/s3fs"]))
-	r.row("a listing within 1.3 times the SDK's", yes(1/list["speed/sdk"] <= 1.3), fmt.Sprintf("%.2f times", 1/list["speed/sdk"]))
-	peaks := make(map[string]float64)
-	for _, program := range programs {
-		for _, task := range tasks {
-			peaks[program] = max(peaks[program], m.programs[task+"/"+program]["MB-peak"])
+On fresh mounts, against a simulated store on this machine: 30 ms per request, and 80 MB/s per connection. Sequential
+reads are medians of 3 runs; the rest ran once. The SDK is the AWS SDK for Go without a filesystem, by default with 5
+connections per file. rclone uses its disk cache for the epochs and the shuffled load, and streams otherwise.
+`)
+	r.bucketTargets(m)
+	r.say(`
+Each cell has the time, the requests, and the MB transferred. In parentheses are the busy cores, including the store's:
+near %d, the CPU was the limit.
+`, runtime.NumCPU())
+	programs := []string{"sdk", ourDaemon, "rclone"}
+	r.table("Workload", "SDK", ourDaemon, "rclone")
+	for _, w := range [][2]string{
+		{"write", "write 4 GiB, with a cache of 512 MiB"},
+		{"read1", "read 1 GiB"},
+		{"read16", "16 readers of 64 MiB each"},
+		{"epoch/first", "read-only: 8 workers read 1,000 files of 100 KiB in random order"},
+		{"epoch/second", "the second epoch"},
+		{"epoch/evicted", "the third, without the page cache"},
+		{"shuffled", "read-only: load the tensors of a mapped 134 MB file in random order"},
+		{"find", "read-only: `find` over 306 directories"},
+	} {
+		cells := []any{w[1]}
+		for _, program := range programs {
+			v := m.programs[w[0]+"/"+program]
+			cells = append(cells, fmt.Sprintf("%.2f s, %.0f, %.0f MB (%.1f)", v["s"], v["requests"], v["MB-down"]+v["MB-up"], v["cores"]))
 		}
+		r.row(cells...)
 	}
-	r.row("under 100 MB of RSS", yes(peaks[ours] < 100), fmt.Sprintf("%.0f MB at most", peaks[ours]))
-
-	r.say("\nIn parentheses: speed relative to the SDK. Memory is peak RSS.\n")
-	r.table("Program", "read, MB/s", "write, MB/s", "small, s", "list, s", "memory, MB")
-	for _, program := range programs {
-		cells := []any{program}
-		for _, task := range tasks {
-			cells = append(cells, m.programs[task+"/"+program].speed())
-		}
-		r.row(append(cells, unlessZero("%.0f", peaks[program]))...)
-	}
-	r.processors(m, tasks, programs)
 	r.say(`
 Granting a bucket, without API latency, in milliseconds, median (maximum): ready %.0f (%.0f), first byte %.0f (%.0f),
 revoked %.0f (%.0f).
 `, m.grant["ready-p50-ms"], m.grant["ready-max-ms"], m.grant["first-byte-p50-ms"], m.grant["first-byte-max-ms"], m.grant["revoked-p50-ms"], m.grant["revoked-max-ms"])
 }
 
-// processors reports the CPU time of each task, and the lower bound that it implies.
-func (r *report) processors(m bucketResult, tasks, programs []string) {
-	r.say(`
-CPU seconds per task. *At least* is their sum divided by %d cores; time beyond that was spent waiting.
-`, runtime.NumCPU())
-	r.table("", "own code", "system calls", "reader or writer", "server", "at least", "took")
-	for _, task := range tasks {
-		for _, program := range programs {
-			v := m.programs[task+"/"+program]
-			own, calls, reader, server := v["s-own"], v["s-calls"], v["s-reader"], v["s-server"]
-			cells := []any{task + ", " + program}
-			for _, seconds := range []float64{own, calls, reader, server, (own + calls + reader + server) / float64(runtime.NumCPU()), v["s"]} {
-				cells = append(cells, unlessZero("%.2f", seconds))
-			}
-			r.row(cells...)
-		}
+// bucketTargets compares the run with the targets. A value that was not measured misses its target.
+func (r *report) bucketTargets(m bucketResult) {
+	r.table("Target", "Met", "This run", "rclone")
+	for _, t := range []struct {
+		text, workload, unit, format string
+		least, most                  float64
+	}{
+		{"a 4 GiB write at 85 % of the SDK's speed", "write", "speed/sdk", "%.2f times", 0.85, math.Inf(1)},
+		{"with at most 512 MiB of disk", "write", "MiB-disk", "%.0f MiB", 0, 512},
+		{"and 150 MB of RSS", "write", "MB-peak", "%.0f MB", 0, 150},
+		{"one reader at 85 % of the SDK's speed", "read1", "speed/sdk", "%.2f times", 0.85, math.Inf(1)},
+		{"16 readers at 85 % of the SDK's speed", "read16", "speed/sdk", "%.2f times", 0.85, math.Inf(1)},
+		{"no GET in the second epoch", "epoch/second", "GETs", "%.0f", 0, 0},
+		{"nor without the page cache", "epoch/evicted", "GETs", "%.0f", 0, 0},
+		{"the shuffled load downloads at most 1.2 times the file", "shuffled", "down/size", "%.2f times", 0, 1.2},
+		{"`find` in at most 10 requests", "find", "requests", "%.0f", 0, 10},
+	} {
+		v, ok := m.programs[t.workload+"/"+ourDaemon][t.unit]
+		r.row(t.text, yes(ok && t.least <= v && v <= t.most), fmt.Sprintf(t.format, v), fmt.Sprintf(t.format, m.programs[t.workload+"/rclone"][t.unit]))
 	}
 }
 
-// speed is in MB/s, or in seconds where the task is not about bytes.
-func (m measured) speed() string {
-	text := unlessZero("%.0f", m["MB/s"])
-	if text == "" {
-		text = unlessZero("%.2f", m["s"])
+func TestABucketTargetThatWasNotMeasuredIsMissed(t *testing.T) {
+	var r report
+	r.bucketTargets(bucketResult{programs: map[string]measured{"epoch/second/" + ourDaemon: {"GETs": 0}, "find/" + ourDaemon: {"requests": 11}}})
+	if got := r.String(); strings.Count(got, "| yes |") != 1 || !strings.Contains(got, "second epoch | yes |") {
+		t.Errorf("want only the second epoch's target met:%s", got)
 	}
-	return text + unlessZero(" (%.2f)", m["speed/sdk"])
-}
-
-func unlessZero(format string, v float64) string {
-	if v == 0 {
-		return ""
-	}
-	return fmt.Sprintf(format, v)
 }
