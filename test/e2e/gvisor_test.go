@@ -158,7 +158,7 @@ func hintsForGVisor(t *testing.T, w *world) {
 			delete(p.Annotations, grant.GVisorForceSharedAnnotation(grant.DefaultVolumeName))
 		}
 		got := w.grant(t, w.run(t, p), home("kim"))
-		if told := strings.Contains(got.Messages["kim"], grant.GVisorForceSharedAnnotation(grant.DefaultVolumeName)); told == shared || shared != (got.State == grant.StateReady) {
+		if told := strings.Contains(got.Messages["*"], grant.GVisorForceSharedAnnotation(grant.DefaultVolumeName)); told == shared || shared != (got.State == grant.StateReady) {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}
