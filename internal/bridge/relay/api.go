@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/bridge/admin"
@@ -45,6 +46,11 @@ func (r *Relay) registerAPI() {
 				r.metrics.Refused(telemetry.RefusedToken)
 				writeJSON(w, http.StatusUnauthorized, err)
 				return
+			}
+			if !c.admin && req.Method != http.MethodGet { // each change rewrites the state file, while other users wait
+				turn, _ := r.turns.LoadOrStore(c.User, &sync.Mutex{})
+				turn.(*sync.Mutex).Lock()
+				defer turn.(*sync.Mutex).Unlock()
 			}
 			handle(w, req, c)
 		})

@@ -44,6 +44,7 @@ type Relay struct {
 	bridges  *store
 	metrics  *telemetry.Relay
 	mux      *http.ServeMux
+	turns    sync.Map // a *sync.Mutex by user, who makes one change at a time
 
 	// mu guards the fields below. Lock order: mu, then store.mu.
 	mu        sync.Mutex

@@ -20,10 +20,13 @@ import (
 type store struct {
 	path string // the state file; "" keeps the state in memory only
 
-	// mu guards the fields below and the state file. It may be acquired while Relay.mu is held.
+	// updateMu serializes updates, and guards the state file and saveFailed. It is acquired before mu.
+	updateMu   sync.Mutex
+	saveFailed bool // the last save
+
+	// mu guards the state, and is not held during a save. It may be acquired while Relay.mu is held.
 	mu sync.Mutex
 	state
-	saveFailed bool // the last save
 }
 
 // state is the content of the state file.
@@ -53,7 +56,7 @@ func openStore(path string) (*store, error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("read the state file: %w", err)
 	}
-	return s, s.save() // fail at startup if the file is not writable
+	return s, s.save(s.state) // fail at startup if the file is not writable
 }
 
 // get returns a bridge, and whether it exists and has not expired.
@@ -82,8 +85,8 @@ func (s *store) count() int { return len(s.list()) }
 // add adds a bridge. It returns a *conn.RefusedError if that would exceed a limit, and
 // errTokenRevoked if the creator's token was revoked during the request.
 func (s *store) add(bridge admin.Bridge, creator caller, l Limits) error {
-	return s.update(func() error {
-		if !s.state.accepts(creator) {
+	return s.update(func(s state) error {
+		if !s.accepts(creator) {
 			return errTokenRevoked
 		}
 		if refused := l.checkBridge(s.Bridges, bridge.Owner); refused != nil {
@@ -95,7 +98,7 @@ func (s *store) add(bridge admin.Bridge, creator caller, l Limits) error {
 }
 
 func (s *store) remove(uid string) error {
-	return s.update(func() error { delete(s.Bridges, uid); return nil })
+	return s.update(func(s state) error { delete(s.Bridges, uid); return nil })
 }
 
 // accepts reports whether the caller's token has not been revoked.
@@ -112,7 +115,7 @@ func (s state) accepts(c caller) bool {
 
 // addUser records that a user has a token until expires, and returns the ID for that token.
 func (s *store) addUser(name string, expires time.Time) (id string, err error) {
-	err = s.update(func() error {
+	err = s.update(func(s state) error {
 		u := s.Users[name]
 		id = cmp.Or(u.ID, rand.Text())
 		if expires.After(u.Expires) {
@@ -126,7 +129,7 @@ func (s *store) addUser(name string, expires time.Time) (id string, err error) {
 // removeUser removes a user and their bridges, and returns the UIDs of those. It returns errNoUser
 // if there is nothing to remove.
 func (s *store) removeUser(name string) (bridges []string, err error) {
-	err = s.update(func() error {
+	err = s.update(func(s state) error {
 		for uid, bridge := range s.Bridges {
 			if bridge.Owner == name {
 				bridges = append(bridges, uid)
@@ -142,41 +145,43 @@ func (s *store) removeUser(name string) (bridges []string, err error) {
 	return bridges, err
 }
 
-// update removes what has expired, applies a change and saves the result. On error it rolls back.
-func (s *store) update(change func() error) error {
+// update applies a change to a copy of the state without what has expired. The copy takes effect once
+// it is saved.
+func (s *store) update(change func(state) error) error {
+	s.updateMu.Lock()
+	defer s.updateMu.Unlock()
+	next, now := state{maps.Clone(s.Bridges), maps.Clone(s.Users)}, time.Now()
+	maps.DeleteFunc(next.Bridges, func(_ string, bridge admin.Bridge) bool { return now.After(bridge.Expires) })
+	maps.DeleteFunc(next.Users, func(_ string, u user) bool { return now.After(u.Expires) })
+	if err := change(next); err != nil {
+		return err
+	}
+	err := s.save(next)
+	if s.saveFailed = err != nil; err != nil {
+		return err
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	before := state{maps.Clone(s.Bridges), maps.Clone(s.Users)}
-	now := time.Now()
-	maps.DeleteFunc(s.Bridges, func(_ string, bridge admin.Bridge) bool { return now.After(bridge.Expires) })
-	maps.DeleteFunc(s.Users, func(_ string, u user) bool { return now.After(u.Expires) })
-	err := change()
-	if err == nil {
-		err = s.save()
-		s.saveFailed = err != nil
-	}
-	if err != nil {
-		s.state = before
-	}
-	return err
+	s.state = next
+	return nil
 }
 
 // checkWritable retries the last save if it failed, and returns the error.
 func (s *store) checkWritable() (err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+	s.updateMu.Lock()
+	defer s.updateMu.Unlock()
 	if s.saveFailed {
-		err = s.save()
+		err = s.save(s.state)
 		s.saveFailed = err != nil
 	}
 	return err
 }
 
-func (s *store) save() error {
+func (s *store) save(content state) error {
 	if s.path == "" {
 		return nil
 	}
-	text, err := json.Marshal(s.state)
+	text, err := json.Marshal(content)
 	if err != nil {
 		return err
 	}
