@@ -142,7 +142,7 @@ func (p *Proxy) receive(from net.Conn, inFlight chan<- chunk) {
 	const slack = 5 * time.Millisecond // read ahead of the link, so that a late timer does not leave it idle
 	var linkFree time.Time
 	for buffer := make([]byte, 64<<10); ; {
-		n, err := from.Read(buffer)
+		n, err := from.Read(buffer[:p.chunkSize(len(buffer))])
 		p.received.Add(int64(n))
 		if now := time.Now(); linkFree.Before(now) {
 			linkFree = now
@@ -162,6 +162,17 @@ func (p *Proxy) receive(from net.Conn, inFlight chan<- chunk) {
 			<-time.After(wait)
 		}
 	}
+}
+
+// chunkSize returns what the link carries in 20 ms, up to a limit. A chunk arrives all at once, which a
+// large one on a slow link would not.
+func (p *Proxy) chunkSize(limit int) int {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.rate == 0 {
+		return limit
+	}
+	return min(limit, p.rate/50+1)
 }
 
 // forward copies one direction of a connection, applying the delay and the faults.
