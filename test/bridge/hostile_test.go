@@ -186,6 +186,15 @@ func TestAMountCannotFillTheDiskUnseen(t *testing.T) {
 	}
 }
 
+func TestNewEntriesDoNotUseTheReservedSpace(t *testing.T) {
+	s := shareDisk(t, "10m", "")
+	mount := s.mount()
+	must(t, os.WriteFile(filepath.Join(s.dir, "large"), make([]byte, 10<<20*99/100), 0o644))
+	if err := os.Symlink(strings.Repeat("x", 1000), filepath.Join(mount, "link")); !errors.Is(err, syscall.ENOSPC) {
+		t.Errorf("symlink: %v, want ENOSPC", err)
+	}
+}
+
 // Outside a Pod the mount can see which signal a process has received.
 func TestOnlyATerminatingSignalEndsACallDuringAStall(t *testing.T) {
 	s := shareDisk(t, "1m", "--stall-timeout 1h")

@@ -13,7 +13,10 @@ func (s *session) newEntry(op wire.Operation, in wire.FileRef, name string, typ 
 	if err != nil {
 		return "", err
 	}
-	return local, s.folder.checkProtected(op, local, typ)
+	if err := s.folder.checkProtected(op, local, typ); err != nil {
+		return "", err
+	}
+	return local, s.folder.checkReserve(nil, 1)
 }
 
 // checkModify returns an error if the file at a path must not be changed in place. The caller holds
@@ -43,7 +46,7 @@ func (s *session) setAttrTarget(req *wire.Request, file *os.File) (string, wire.
 			if req.Mask&wire.AttrMode != 0 && current.Links > 0 {
 				return "", current, syscall.ESTALE // fchmod works on a read-only descriptor, and the file may be protected
 			}
-			return "", current, s.folder.checkOpenLinks(file)
+			return "", current, s.folder.checkOpenFile(file)
 		}
 	}
 	if err != nil || req.Mask == 0 {

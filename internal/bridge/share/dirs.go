@@ -3,6 +3,7 @@ package share
 import (
 	"errors"
 	"io/fs"
+	"os"
 	"path"
 	"path/filepath"
 	"runtime"
@@ -198,6 +199,9 @@ func (s *session) rename(req *wire.Request, reply *wire.Reply) error {
 	if err := s.folder.dropLink(to, func() error { return s.folder.root.Rename(from, to) }); err != nil {
 		return err
 	}
+	if s.folder.moveLinks(from, to, attr); attr.Type == wire.TypeDir {
+		s.folder.referents.clear()
+	}
 	_, reply.Attributes, err = s.resolve(wire.FileRef{Path: path.Join(req.To.Path, req.NewName)})
 	return err
 }
@@ -215,6 +219,8 @@ func (s *session) removeTargetDir(from, to string) error {
 		return err
 	case !attr.IsDir():
 		return syscall.EISDIR
+	case os.SameFile(attr, target): // only the case of the name changes
+		return nil
 	case strings.HasPrefix(to, from+string(filepath.Separator)):
 		return syscall.EINVAL
 	}

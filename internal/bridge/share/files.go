@@ -196,6 +196,8 @@ func (s *session) write(req *wire.Request, reply *wire.Reply) error {
 }
 
 func (s *session) allocate(req *wire.Request, reply *wire.Reply) error {
+	s.folder.limits.allocating.Lock()
+	defer s.folder.limits.allocating.Unlock()
 	f, err := s.writableFile(req.At.Handle)
 	if err == nil {
 		err = s.folder.checkSpace(f, req.Size)

@@ -42,7 +42,7 @@ type Folder struct {
 	renameMu sync.RWMutex
 
 	excluded  *excludes // nil if nothing is excluded
-	links     linkTable
+	links     *linkTable
 	referents referentCache
 	refusals  refusalLimiter
 
@@ -104,7 +104,7 @@ func New(dir string, readOnly bool) (*Folder, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Folder{StallTimeout: DefaultStallTimeout, root: root, readOnly: readOnly, limits: newLimits(), sessions: map[string]*session{}}, nil
+	return &Folder{StallTimeout: DefaultStallTimeout, root: root, readOnly: readOnly, limits: newLimits(), links: newLinkTable(), sessions: map[string]*session{}}, nil
 }
 
 // Close ends all sessions, waits for their requests to finish, and closes the directory. Calls in

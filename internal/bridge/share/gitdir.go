@@ -2,6 +2,7 @@ package share
 
 import (
 	"io"
+	"io/fs"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -46,7 +47,7 @@ func forbidsInGitDir(op wire.Operation, names []string, typ wire.FileType) bool 
 		return true
 	case len(names) == 1 && isRemoval && gitMarker(names[0]) != "": // it would no longer be recognized
 		return true
-	case len(names) == 1 && op == wire.OpMkdir && names[0] == "info":
+	case len(names) == 1 && op == wire.OpMkdir && names[0] == "info", len(names) == 1 && names[0] == "config.lock":
 		return false
 	case matchesAny(gitTodoLists, names...):
 		return !isRemoval
@@ -61,9 +62,39 @@ func forbidsInGitDir(op wire.Operation, names []string, typ wire.FileType) bool 
 // execCommand matches the lines of a todo list that run a shell command.
 var execCommand = regexp.MustCompile(`(?m)^\s*(x|exec)`)
 
-// replaceTodoList checks the file that is about to become a todo list, and replaces it with a copy:
-// the mount may still have the original open, or another link to it.
-func (f *Folder) replaceTodoList(from, to string) error {
+// upstreamSection matches a section of a Git configuration, without its first bracket and its last
+// newline, that only names a branch's upstream. The remote cannot be a URL.
+var upstreamSection = regexp.MustCompile(`^branch "[^"\\\pC]+"\](\n\t(remote = [\w.-]+|merge = refs/[^"\\\pC]+|rebase = true))*$`)
+
+// changesOnlyUpstreams reports whether two Git configurations differ in nothing but upstreams, which
+// `git checkout` sets for a remote branch.
+func changesOnlyUpstreams(before, after string) bool {
+	others := func(config string) []string {
+		return slices.DeleteFunc(strings.Split("\n"+strings.TrimSpace(config), "\n["), upstreamSection.MatchString)
+	}
+	hasContinuation := strings.Contains(after, "\\\n") || strings.Contains(after, "\\\r") // a section could be part of a value
+	return before != "" && !hasContinuation && slices.Equal(others(before), others(after))
+}
+
+// contentCheck returns the check for a file that may be replaced with harmless content, or nil for any
+// other. inside is its path relative to its Git directory.
+func (f *Folder) contentCheck(local string, inside []string) (isHarmless func(text []byte) bool) {
+	switch {
+	case len(inside) == 2 && matchesAny(gitTodoLists, inside...):
+		return func(text []byte) bool { return !execCommand.Match(text) }
+	case slices.Equal(inside, []string{"config"}):
+		return func(text []byte) bool {
+			attr, statErr := lstat(f.root, local)
+			before, err := f.root.ReadFile(local)
+			return statErr == nil && attr.Type == wire.TypeRegular && err == nil && changesOnlyUpstreams(string(before), string(text))
+		}
+	}
+	return nil
+}
+
+// replaceChecked checks the file that is about to be renamed to a protected one, and replaces it with
+// a copy: the mount may still have the original open, or another link to it.
+func (f *Folder) replaceChecked(from, to string, isHarmless func(text []byte) bool) error {
 	file, err := f.root.Open(from)
 	if err != nil {
 		return err
@@ -73,11 +104,15 @@ func (f *Folder) replaceTodoList(from, to string) error {
 	if err != nil {
 		return err
 	}
-	if len(text) == maxGitFileSize || execCommand.Match(text) {
+	if len(text) == maxGitFileSize || !isHarmless(text) {
 		return f.refuseProtected(to)
 	}
 	if err := f.dropLink(from, func() error { return f.root.Remove(from) }); err != nil {
 		return err
 	}
-	return f.root.WriteFile(from, text, 0o666)
+	mode := fs.FileMode(0o666)
+	if old, err := f.root.Lstat(to); err == nil {
+		mode = old.Mode().Perm()
+	}
+	return f.root.WriteFile(from, text, mode)
 }

@@ -69,3 +69,27 @@ func TestHardLinksThatTheSandboxMadeAreWritable(t *testing.T) {
 	p.allowed(entryRequest(wire.OpUnlink, "pair"))
 	p.allowed(writeRequest(p.allowed(openRequest("file", wire.FlagWrite)), "the only link"))
 }
+
+func TestLinksThatTheUserMovesOutsideAreNoticed(t *testing.T) {
+	for name, script := range map[string]string{"moved": "mv file ../out", "replaced": "rm file; ln second ../out"} {
+		t.Run(name, func(t *testing.T) {
+			p, dir := shareBesideCache(t)
+			handle := p.allowed(linkRequest("file", "second"), openRequest("second", wire.FlagWrite))
+			runScript(t, dir, script)
+			p.refused(modifications("second")...)
+			p.refused(handleModifications(handle)...)
+		})
+	}
+	p, dir := shareBesideCache(t)
+	handle := p.allowed(openRequest("file", wire.FlagWrite))
+	runScript(t, dir, "ln file ../out; rm file")
+	p.refused(handleModifications(handle)...)
+}
+
+func TestOwnLinksStayWritableWhenTheyAreMovedOrRemoved(t *testing.T) {
+	p, _ := shareBesideCache(t)
+	handle := p.allowed(entryRequest(wire.OpMkdir, "a"), linkRequest("file", "a/x"), openRequest("file", wire.FlagWrite))
+	for _, change := range []wire.Request{renameRequest("a/x", "a/y"), renameRequest("a", "b"), entryRequest(wire.OpUnlink, "file")} {
+		p.allowed(change, writeRequest(handle, "new"))
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 
@@ -41,9 +42,10 @@ const (
 	// neither see nor free.
 	maxUnlinkedBytes = 256 << 20
 
-	// Mounts must leave 1/reservedFraction of the disk free, up to maxReservedBytes.
-	reservedFraction = 50
-	maxReservedBytes = 1 << 30
+	// Mounts must leave 1/reservedFraction of the disk's space and inodes free, up to these amounts.
+	reservedFraction  = 50
+	maxReservedBytes  = 1 << 30
+	maxReservedInodes = 100_000
 )
 
 // MemoryLimit is a soft limit in bytes for the Go runtime that the limits of a folder fit into.
@@ -56,6 +58,7 @@ type limits struct {
 	openFiles         *semaphore.Weighted
 	watches           *semaphore.Weighted
 	polledEntries     *semaphore.Weighted
+	allocating        sync.Mutex // held from the check for space to the end of fallocate(2)
 }
 
 func newLimits() *limits {
@@ -95,6 +98,7 @@ func (l *limits) reserveReply(ctx context.Context, req *wire.Request) (release f
 func (f *Folder) statFS(file *os.File, reply *wire.Reply) error {
 	err := statFS(f.root, file, reply)
 	reply.BlocksFree -= min(reply.BlocksFree, reply.Blocks/reservedFraction, maxReservedBytes/wire.BlockSize)
+	reply.FilesFree -= min(reply.FilesFree, reply.Files/reservedFraction, maxReservedInodes)
 	return err
 }
 
@@ -108,8 +112,14 @@ func (f *Folder) checkSpace(file *os.File, size uint64) error {
 		f.report("refused to grow a deleted file beyond %d MiB", maxUnlinkedBytes>>20)
 		return syscall.ENOSPC
 	}
-	var disk wire.Reply
-	if f.statFS(file, &disk) == nil && disk.Blocks > 0 && size > disk.BlocksFree*wire.BlockSize { // some filesystems report no size
+	return f.checkReserve(file, size)
+}
+
+// checkReserve returns ENOSPC if size more bytes in a file would use reserved space. A nil file is a
+// new directory entry, which also needs an inode.
+func (f *Folder) checkReserve(file *os.File, size uint64) error {
+	var disk wire.Reply // some filesystems report no totals
+	if f.statFS(file, &disk) == nil && (disk.Blocks > 0 && size > disk.BlocksFree*wire.BlockSize || file == nil && disk.Files > 0 && disk.FilesFree == 0) {
 		f.report("refused a write that would leave the disk nearly full; free some space")
 		return syscall.ENOSPC
 	}

@@ -30,7 +30,7 @@ const (
 		"index index.* next-index-* sharedindex* packed-refs* shallow* gc.pid gc.log info/refs* info/exclude info/sparse-checkout"
 	// gitDataExceptions name other repositories or programs.
 	gitDataExceptions = "objects/info/*alternates rebase-merge/strategy sequencer/opts"
-	// gitTodoLists can contain commands. They are changed only by a rename, see replaceTodoList.
+	// gitTodoLists can contain commands. They are changed only by a rename, see contentCheck.
 	gitTodoLists = "rebase-merge/git-rebase-todo sequencer/todo"
 )
 
@@ -54,7 +54,9 @@ func foldPath(local string) []string {
 	}
 	names := strings.FieldsFunc(local, func(r rune) bool { return r == '/' || r == '\\' })
 	for i, name := range names {
-		name, _, _ = strings.Cut(foldCase(name), ":")
+		if name = foldCase(name); !matchesAny(protectedNames, name) { // elsewhere, a colon is part of the name
+			name, _, _ = strings.Cut(name, ":")
+		}
 		names[i] = strings.TrimRight(name, ". ")
 	}
 	return names
@@ -157,11 +159,11 @@ func (f *Folder) prepareRename(from, to string, typ wire.FileType) error {
 	if err != nil {
 		return err
 	}
-	switch inside := target.inGitDir(foldPath(to)); {
+	switch isHarmless := f.contentCheck(to, target.inGitDir(foldPath(to))); {
 	case source.forbids(wire.OpUnlink, from, typ) || source.forbids(wire.OpRename, from, typ):
 		return f.refuseProtected(from)
-	case typ == wire.TypeRegular && len(inside) == 2 && matchesAny(gitTodoLists, inside...):
-		return f.replaceTodoList(from, to)
+	case typ == wire.TypeRegular && isHarmless != nil:
+		return f.replaceChecked(from, to, isHarmless)
 	case target.forbids(wire.OpRename, to, typ) || f.completesGitDir(to):
 		return f.refuseProtected(to)
 	case typ != wire.TypeDir:
@@ -171,12 +173,12 @@ func (f *Folder) prepareRename(from, to string, typ wire.FileType) error {
 	}
 	from = filepath.ToSlash(from)
 	return f.walk(from, true, func(at string, isDir bool) error {
-		if isDir && f.isExcluded(at, isDir) {
-			return fs.SkipDir // no mount has changed it, and it may be unresponsive
-		}
 		if source.forbids(wire.OpRename, at, 0) || target.forbids(wire.OpRename, to+strings.TrimPrefix(at, from), 0) ||
 			foldCase(path.Base(at)) == "head" && f.isGitDir(filepath.FromSlash(path.Dir(at)), "") {
 			return f.refuseProtected(at)
+		}
+		if isDir && f.isExcluded(at, isDir) {
+			return fs.SkipDir // no mount has changed it, and it may be unresponsive
 		}
 		return nil
 	})

@@ -159,3 +159,47 @@ func TestTheGuideListsTheProtectedFiles(t *testing.T) {
 		}
 	}
 }
+
+func TestAnExcludedRepositoryCannotBeMovedAwayFromItsReferents(t *testing.T) {
+	dir := runScript(t, t.TempDir(), "git init -q project; cd project; git config core.hooksPath hooks; mkdir hooks; touch hooks/pre-commit")
+	f := open(t, dir, false)
+	must(t, f.Exclude(".git"))
+	newHostilePeer(t, f).refused(renameRequest("project", "moved"))
+}
+
+func TestAnOpenFileThatTheUserGivesAProtectedNameIsNotChanged(t *testing.T) {
+	p, dir := shareRepository(t, "")
+	handle := p.allowed(openRequest("file", wire.FlagWrite))
+	runScript(t, dir, "mv file .envrc")
+	p.refused(handleModifications(handle)...)
+}
+
+func TestAColonDoesNotHideAProtectedSuffix(t *testing.T) {
+	p, _ := shareRepository(t, "")
+	p.cannotCreate("a:b.code-workspace")
+}
+
+func TestOnlyUpstreamsCanBeChangedInTheConfiguration(t *testing.T) {
+	const core, branch = "[core]\n\thooksPath = /dev/null\n", "[branch \"a/b\"]\n\tremote = origin\n\tmerge = refs/heads/a/b\n"
+	p, dir := shareRepository(t, "")
+	for text, isHarmless := range map[string]bool{
+		core + branch: true, branch + core: true, core: true,
+		core + branch + "[core]\n\tfsmonitor = x\n":                    false,
+		core + branch + " [core] fsmonitor = x\n":                      false,
+		core + branch + "\tmergeOptions = -s x\n":                      false,
+		core + "[branch \"a\"] [core] fsmonitor = \"]\n":               false,
+		core + "[branch \"a\"]\n\tremote = ssh://example.org/x\n":      false,
+		"[core]\n[branch \"a\"]\n\thooksPath = /dev/null\n":            false,
+		core + "[branch \"a\"]\n\tmerge = refs/a\r[core]fsmonitor=x\n": false,
+		branch: false,
+	} {
+		must(t, os.WriteFile(filepath.Join(dir, ".git/config"), []byte(core), 0o600))
+		lock := p.allowed(entryRequest(wire.OpCreate, ".git/config.lock"))
+		p.allowed(writeRequest(lock, text))
+		if err := p.try(renameRequest(".git/config.lock", ".git/config")); (err == nil) != isHarmless {
+			t.Errorf("%q: %v", text, err)
+		}
+		_ = p.try(writeRequest(lock, "[core]fsmonitor=x"))
+		runScript(t, dir, "rm -f .git/config.lock; ! grep fsmonitor .git/config")
+	}
+}

@@ -28,6 +28,13 @@ type referentCache struct {
 	byDir   map[string][][]string
 }
 
+// clear empties the cache, whose paths are wrong after a directory was renamed.
+func (c *referentCache) clear() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clear(c.byDir)
+}
+
 // referentsOf returns the folded paths of the referents of the protected files in a directory.
 func (f *Folder) referentsOf(dir string) ([][]string, error) {
 	c := &f.referents
