@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/test/fscheck"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // sample is how much of something is done that only shows after many tries: all of it in
@@ -155,7 +157,7 @@ func TestTwoNodesThatWriteTheSameFiles(t *testing.T) {
 				for i := 0; time.Now().Before(end); i++ {
 					size := 1 + rand.IntN(100_000)
 					if i%20 == 19 {
-						size += partSize // stored in parts
+						size += objectstore.PartSize // stored in parts
 					}
 					if err := os.WriteFile(m.path(key), bytes.Repeat([]byte(writer), size), 0o644); err != nil {
 						t.Errorf("%s writes %s: %v", writer, key, err)

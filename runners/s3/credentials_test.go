@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // sessions are how long a session lasts, and how many are followed by another while a
@@ -126,7 +128,7 @@ func TestAnExpiredSessionFailsAtOnceAndTheNextWorksAtOnce(t *testing.T) {
 		t.Error("an expired session wrote")
 	}
 	e.set(s.session(time.Hour))
-	if err := within(t, credentialBackoff, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
+	if err := within(t, objectstore.CredentialBackoff, "a read", func() error { return readAt(f, content[off:off+4096], off) }); err != nil {
 		t.Errorf("after the refresh: %v", err)
 	}
 	m.wantContent("other/file", "x")
@@ -200,7 +202,7 @@ func TestAnUnresponsiveEndpointCausesNoDelayWhileTheSessionIsValid(t *testing.T)
 	e.silence(until)
 	defer close(until)
 	// One read waits for the endpoint, and not each.
-	err = within(t, 5*credentialTimeout, "ten reads", func() (err error) {
+	err = within(t, 5*objectstore.CredentialTimeout, "ten reads", func() (err error) {
 		for off := int64(0); off < 30<<20 && err == nil; off += 3 << 20 {
 			err = readAt(f, content[off:off+4096], off)
 		}
@@ -322,7 +324,7 @@ func TestConcurrentRequestsShareOneWaitForAnUnresponsiveEndpoint(t *testing.T) {
 	var all sync.WaitGroup
 	for i := range calls {
 		all.Go(func() {
-			_ = within(t, 4*credentialTimeout, "open", func() error { _, err := os.ReadFile(m.path(fmt.Sprint("f", i))); return err })
+			_ = within(t, 4*objectstore.CredentialTimeout, "open", func() error { _, err := os.ReadFile(m.path(fmt.Sprint("f", i))); return err })
 		})
 	}
 	all.Wait()

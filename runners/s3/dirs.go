@@ -2,7 +2,6 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"crypto/rand"
 	"errors"
 	"maps"
@@ -12,27 +11,28 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/aws/aws-sdk-go-v2/aws"
-	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // Lookup implements [fuse.RawFileSystem].
 func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, out *fuse.EntryOut) fuse.Status {
-	if checkName(name) != nil {
+	if objectstore.CheckName(name) != nil {
 		return fuse.ENOENT // creating the name returns the specific error
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	defer f.invalidateStale() // after leave: it may wait for a read, and that for a rename
 	dir, ttl := f.inodes[in.NodeId], listingTTL
+	f.enter(dir)
+	defer f.leave(dir)
 	// The kernel repeats the lookup of a cached name when a process tries to create it. The name
 	// may be a lock that another Pod has just released, so use the short TTL.
 	if n := dir.dirState.children[name]; n != nil && n.lookups > 0 {
 		ttl = negativeTTL
 	}
 	n, err := f.lookup(dir, name, ttl)
-	f.invalidateStale()
 	if err != nil && (n == nil || n.dirState == nil) { // keep a known directory despite the error, or processes would lose it as their working directory
 		return f.status("lookup", err)
 	}
@@ -46,16 +46,17 @@ func (f *filesystem) Lookup(_ <-chan struct{}, in *fuse.InHeader, name string, o
 func (f *filesystem) invalidateStale() {
 	stale := f.stale
 	f.stale = nil
-	f.mu.Unlock()
-	defer f.mu.Lock()
 	for _, id := range stale {
-		_ = f.server.InodeNotify(id, 0, 0)
+		f.withoutLock(func() { _ = f.server.InodeNotify(id, 0, 0) })
 	}
 }
 
 // newPath validates a new name in a directory, and returns its path.
 func (f *filesystem) newPath(dir *inode, name string) (relPath string, err error) {
-	if err := checkName(name); err != nil {
+	if f.readOnly {
+		return "", syscall.EROFS
+	}
+	if err := objectstore.CheckName(name); err != nil {
 		return "", err
 	}
 	dirPath, ok := f.path(dir)
@@ -63,7 +64,7 @@ func (f *filesystem) newPath(dir *inode, name string) (relPath string, err error
 		return "", syscall.ESTALE
 	}
 	relPath = path.Join(dirPath, name)
-	if len(f.bucket.prefix)+len(relPath) > maxKeyLen {
+	if len(f.store.Prefix)+len(relPath) > objectstore.MaxKeyLen {
 		return "", syscall.ENAMETOOLONG
 	}
 	return relPath, nil
@@ -74,28 +75,13 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
+	f.enter(dir)
+	defer f.leave(dir)
 	relPath, err := f.newPath(dir, name)
 	if err != nil {
 		return f.status("mkdir", err)
 	}
-	// A directory is an empty marker object whose key ends in a slash. Create it exclusively:
-	// processes on several nodes use mkdir(2) as a lock.
-	writer := rand.Text()
-	err = f.bucket.retryConditionalWrite(relPath+"/", object{}, func(version object) error {
-		if file, _, err := f.bucket.headObject(relPath); err != nil || file.etag != "" { // the directory would hide this file
-			return cmp.Or(err, error(syscall.EEXIST))
-		}
-		_, err := f.bucket.putObject(relPath+"/", strings.NewReader(""), 0, version, writer)
-		return err
-	}, func(c writeConflict) error {
-		switch {
-		case c.writer == writer:
-			return errAlreadyApplied
-		case c.current.etag != "":
-			return syscall.EEXIST
-		}
-		return nil
-	})
+	f.withoutLock(func() { err = createMarker(f.store, relPath) })
 	if err != nil {
 		dir.dirState.invalidate() // after EEXIST the caller will look the name up
 		return f.status("mkdir", err)
@@ -107,11 +93,34 @@ func (f *filesystem) Mkdir(_ <-chan struct{}, in *fuse.MkdirIn, name string, out
 	return fuse.OK
 }
 
+// createMarker creates a directory, which is an empty object whose key ends in a slash. It returns EEXIST
+// if the marker or a file of that name exists: processes on several nodes use mkdir(2) as a lock.
+func createMarker(store *objectstore.Store, relPath string) error {
+	writer := rand.Text()
+	return store.RetryConditional(relPath+"/", objectstore.Version{}, func(version objectstore.Version) error {
+		if file, _, err := store.Head(relPath); err != nil || file.ETag != "" { // the directory would hide this file
+			return cmp.Or(err, error(syscall.EEXIST))
+		}
+		_, err := store.Put(relPath+"/", strings.NewReader(""), 0, version, writer)
+		return err
+	}, func(c objectstore.Conflict) error {
+		switch {
+		case c.Writer == writer:
+			return objectstore.ErrAlreadyApplied
+		case c.Current.ETag != "":
+			return syscall.EEXIST
+		}
+		return nil
+	})
+}
+
 // Rmdir implements [fuse.RawFileSystem].
 func (f *filesystem) Rmdir(_ <-chan struct{}, in *fuse.InHeader, name string) fuse.Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
+	f.enter(dir)
+	defer f.leave(dir)
 	n, err := f.lookup(dir, name, listingTTL)
 	switch {
 	case errors.Is(err, syscall.ENOENT):
@@ -136,6 +145,8 @@ func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) f
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	dir := f.inodes[in.NodeId]
+	f.enter(dir)
+	defer f.leave(dir)
 	n, err := f.lookup(dir, name, listingTTL)
 	if err == nil && n.dirState != nil {
 		err = syscall.EISDIR
@@ -147,19 +158,22 @@ func (f *filesystem) Unlink(_ <-chan struct{}, in *fuse.InHeader, name string) f
 }
 
 func (f *filesystem) remove(n, dir *inode) (err error) {
+	if f.readOnly {
+		return syscall.EROFS
+	}
 	unlock := f.lockInode(n)
 	defer unlock()
 	f.ensureDirMarker(dir)
 	relPath, _ := f.path(n)
-	version := n.object
+	version := n.version
 	if n.dirState != nil {
 		relPath += "/"
 	}
 	if n.dirState != nil || n.buffer != nil && n.buffer.writerID != "" { // only the server has the current version
-		version, _, err = f.bucket.headObject(relPath)
+		version, err = f.head(relPath)
 	}
 	if err == nil {
-		err = f.bucket.deleteAnyVersion(relPath, version)
+		f.withoutLock(func() { err = f.store.DeleteAnyVersion(relPath, version) })
 	}
 	if err == nil {
 		n.detach()
@@ -175,119 +189,17 @@ func (f *filesystem) ensureDirMarker(dir *inode) {
 	if !ok || relPath == "" || dir.dirState.hasMarker && len(dir.dirState.children) > 1 {
 		return
 	}
-	var first *s3.ListObjectsV2Output
-	var err error
-	f.withoutLock(func() { first, err = f.bucket.listFirst(context.Background(), relPath+"/", "") })
-	if err != nil || len(first.Contents) == 0 { // another client may have removed the whole directory
+	var first string
+	f.withoutLock(func() {
+		// Ignore errors: deleting must still work in a full bucket.
+		if first, _ = f.store.FirstPath(relPath + "/"); first != "" && first != relPath+"/" {
+			_, _ = f.store.Put(relPath+"/", strings.NewReader(""), 0, objectstore.Version{}, "")
+		}
+	})
+	if first == "" { // another client may have removed the whole directory
 		return
 	}
-	if aws.ToString(first.Contents[0].Key) != f.bucket.prefix+relPath+"/" {
-		_, _ = f.bucket.putObject(relPath+"/", strings.NewReader(""), 0, object{}, "") // best effort: deleting must still work in a full bucket
-	}
 	dir.dirState.hasMarker = true
-}
-
-// Rename implements [fuse.RawFileSystem], as a server-side copy and a delete. Renaming a directory
-// would need that for each object and could fail halfway, so it returns EXDEV and mv copies
-// instead.
-func (f *filesystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, name, newName string) fuse.Status {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	from, dir, allowReplace := f.inodes[in.NodeId], f.inodes[in.Newdir], in.Flags&unix.RENAME_NOREPLACE == 0
-	to, err := f.newPath(dir, newName)
-	var n, target *inode
-	if err == nil {
-		n, err = f.lookup(from, name, listingTTL)
-	}
-	if err == nil {
-		if target, err = f.lookup(dir, newName, listingTTL); errors.Is(err, syscall.ENOENT) {
-			err = nil
-		}
-	}
-	switch {
-	case err != nil, n == target: // renaming a file to itself does nothing
-	case in.Flags&^unix.RENAME_NOREPLACE != 0:
-		err = syscall.EINVAL
-	case target != nil && !allowReplace:
-		err = syscall.EEXIST
-	case n.dirState != nil:
-		err = syscall.EXDEV
-	case target != nil && target.dirState != nil:
-		err = syscall.EISDIR
-	default:
-		if from != dir {
-			f.ensureDirMarker(from)
-		}
-		err = f.rename(n, target, dir, newName, to, allowReplace)
-	}
-	return f.status("rename", err)
-}
-
-// rename moves n to a name in dir. target is the inode that has that name, or nil.
-func (f *filesystem) rename(n, target, dir *inode, name, to string, allowReplace bool) error {
-	unlock := f.lockInode(n)
-	defer unlock()
-	var replaced object
-	if target != nil {
-		unlockTarget := f.lockInode(target) // cannot deadlock: the kernel serializes renames in these directories
-		defer unlockTarget()
-		replaced = target.object
-	}
-	if err := f.uploadLocked(n); err != nil {
-		return err
-	}
-	from, _ := f.path(n)
-	version, copied := n.object, object{}
-	err := f.bucket.retryConditionalWrite(to, replaced, func(target object) (err error) {
-		copied, err = f.bucket.copyObject(from, version, to, target)
-		if errors.Is(err, errReplaced) { // either the source or the target
-			if current, _, headErr := f.bucket.headObject(from); headErr != nil {
-				return headErr
-			} else if current.etag != version.etag {
-				return f.discard(n, syscall.ESTALE) // the kernel repeats the lookup
-			}
-		}
-		return err
-	}, func(c writeConflict) error {
-		switch {
-		case c.inDoubt && c.current.etag == version.etag:
-			copied = c.current
-			return errAlreadyApplied
-		case !allowReplace && c.current.etag != "":
-			return syscall.EEXIST
-		case c.inDoubt && c.current.etag != c.expected.etag: // the copy may have succeeded and been overwritten since
-			return syscall.EIO
-		}
-		return nil
-	})
-	if err == nil {
-		// If the delete is in doubt, both names may exist for a while. Reporting failure would be
-		// worse: a caller that then removes the new name could lose both.
-		if err = f.bucket.deleteObject(from, version); err == nil || errors.Is(err, errReplaced) || isInDoubt(err) {
-			f.move(n, target, dir, name, copied)
-			return nil
-		}
-		f.bucket.inDoubt[inDoubtWrite{to, replaced.etag, copied.etag}] = time.Now() // the copy exists, but the kernel sees a failed rename
-	}
-	dir.dirState.invalidate()
-	return err
-}
-
-// move updates the inode tree after a rename. target is the inode that is replaced, or nil.
-func (f *filesystem) move(n, target, dir *inode, name string, version object) {
-	from, _ := f.path(n)
-	n.detach()
-	if target != nil {
-		target.detach()
-	}
-	n.attach(dir, name)
-	n.object, n.validated = version, time.Now()
-	to, _ := f.path(n)
-	delete(f.lostWrites, to)
-	if errno := f.lostWrites[from]; errno != 0 { // Fsync will look for it under the new name
-		f.lostWrites[to] = errno
-		delete(f.lostWrites, from)
-	}
 }
 
 // OpenDir implements [fuse.RawFileSystem]. For a removed directory it returns ESTALE, and the
@@ -301,12 +213,14 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.inodes[in.NodeId]
+	f.enter(n)
+	defer f.leave(n)
 	if _, ok := f.path(n); !ok {
 		return fuse.Status(syscall.ESTALE)
 	}
 	lists := in.Flags&syscall.O_DIRECTORY != 0
 	if lists {
-		if err := f.refresh(n, ""); err != nil {
+		if err := f.refreshAll(n); err != nil {
 			return f.status("opendir", err)
 		}
 	}
@@ -317,13 +231,22 @@ func (f *filesystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenO
 	return fuse.OK
 }
 
+// refreshAll lists a directory for readdir. Only a read-only mount uses a cached listing: elsewhere, mv
+// would delete files that it has not copied.
+func (f *filesystem) refreshAll(dir *inode) error {
+	if f.readOnly && time.Since(dir.dirState.listed) < listingTTL {
+		return nil
+	}
+	return f.refresh(dir, "")
+}
+
 // rewind stores the directory's current names in the handle. A process that copies and then deletes
 // a directory must not miss a file. OpenDir's snapshot is not enough: the kernel blocks renames
 // during readdir, but not between opendir and the first readdir.
 func (f *filesystem) rewind(h *handle) error {
 	dir, wasListed := h.inode.dirState, !h.listed.IsZero()
 	if time.Since(h.listed) > negativeTTL {
-		if err := f.refresh(h.inode, ""); err != nil && !wasListed { // see OpenDir
+		if err := f.refreshAll(h.inode); err != nil && !wasListed { // see OpenDir
 			return err
 		}
 	}
@@ -361,6 +284,8 @@ func (f *filesystem) readDir(in *fuse.ReadIn, add func(fuse.DirEntry, *inode) bo
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	h := f.handles[in.Fh]
+	f.enter(h.inode)
+	defer f.leave(h.inode)
 	dir := h.inode.dirState
 	if in.Offset == 0 {
 		if err := f.rewind(h); err != nil {

@@ -9,10 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // mountFakeS3 mounts a flat bucket twice. Its keys have the content "work". The first mount's
@@ -23,7 +26,13 @@ func mountFakeS3(t *testing.T, serve func(*fakeS3, http.ResponseWriter, *http.Re
 	for _, key := range keys {
 		f.put(key, []byte("work"), "")
 	}
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { serve(f, w, r) }))
+	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, objectstore.ProbePrefix) {
+			f.ServeHTTP(w, r)
+		} else {
+			serve(f, w, r)
+		}
+	}))
 	t.Cleanup(proxy.Close)
 	e := startEndpoint(t, s.Credentials)
 	return start(t, s, e, "--endpoint-url", proxy.URL), start(t, s, e)

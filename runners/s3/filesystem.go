@@ -10,6 +10,8 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/datalayer/node-mounts/internal/fuselog"
+	"github.com/datalayer/node-mounts/runners/s3/internal/blockcache"
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 const (
@@ -25,39 +27,40 @@ const (
 	shutdownRetryInterval = 100 * time.Millisecond
 )
 
-// filesystem implements the FUSE operations: those on directories in dirs.go, and those on files in
-// files.go. inode.go has the inode tree that both use.
+// filesystem implements the FUSE operations: those on directories in dirs.go and rename.go, and those
+// on files in files.go. inode.go has the inode tree that they use.
 //
-// One mutex, mu, guards the filesystem, its inodes, handles and write buffers, and the bucket's
-// maps. A handler holds it throughout, except while it waits for the server or the disk, so state
-// may change across any such call. Unexported methods expect it to be held, unless they lock it
-// themselves. Always unlock and relock it with defer: go-fuse recovers a handler's panic, and the
-// filesystem keeps running.
+// One mutex, mu, guards the filesystem, its inodes, handles and write buffers. A handler holds it
+// throughout, except in withoutLock and while it waits for changed, so state may change across any call
+// that reaches those. Unexported methods expect it to be held, unless they lock it themselves. Always
+// unlock it with defer: go-fuse recovers a handler's panic, and the filesystem keeps running.
 //
-// Lock order: the inode lock (see lockInode), mu, reader.mu, bufferPool.mu.
+// Lock order: enter, the inode lock (see lockInode), mu, the locks of the block cache and the store.
 type filesystem struct {
 	fuse.RawFileSystem // returns ENOSYS for all other operations
+	options
 
-	mu *sync.Mutex // points to bucket.mu
+	server *fuse.Server
+	store  *objectstore.Store // call it in withoutLock
+	blocks *blockcache.Cache
+	trees  *treeScanner  // only for a read-only mount
+	parts  chan struct{} // has an element for each part of a stream that is being uploaded
 
-	server        *fuse.Server
-	bucket        *bucket
-	inodeUnlocked sync.Cond // signaled when an inode's busy flag is cleared
-	bufferPool    bufferPool
-	transport     *transport
-	lastLog       time.Time // when logError last logged
-	lastHealthy   time.Time // when the health check of statfs(2) last succeeded
-	uid, gid      uint32
-	cacheDir      string
-	cacheFree     int64 // unreserved bytes of the cache
+	mu          sync.Mutex
+	changed     sync.Cond // signaled when an inode is unlocked or left, and when a part has been uploaded
+	lastLog     time.Time // when logError last logged
+	lastHealthy time.Time // when the health check of statfs(2) last succeeded
+	cacheFree   int64     // bytes of the cache that no write buffer has reserved; the block cache uses them
 
 	lastID     uint64
 	root       *inode
-	inodes     map[uint64]*inode        // those that the kernel references, by node ID
-	handles    map[uint64]*handle       // by handle number
-	buffered   map[*inode]struct{}      // inodes that have a write buffer
-	lostWrites map[string]syscall.Errno // by path: why writes were discarded, for Fsync to report
-	stale      []uint64                 // replaced inodes with writers, for invalidateStale
+	inodes     map[uint64]*inode         // those that the kernel references, by node ID
+	handles    map[uint64]*handle        // by handle number
+	buffers    map[*writeBuffer]struct{} // all that have reserved space
+	entered    map[*inode]int            // how many requests work on each inode, see enter
+	aborting   int                       // streams whose multipart upload is being aborted
+	lostWrites map[string]syscall.Errno  // by path: why writes were discarded, for Fsync to report
+	stale      []uint64                  // replaced inodes with writers, for invalidateStale
 	// lastMkdir is when this mount last created a directory. Programs use mkdir as a lock, so data
 	// that was prefetched before it must not be used.
 	lastMkdir time.Time
@@ -77,24 +80,39 @@ func (f *filesystem) withoutLock(do func()) {
 	do()
 }
 
-// serve serves the filesystem until it is unmounted or ctx is canceled, and then uploads the
-// remaining dirty files.
-func serve(ctx context.Context, o options, b *bucket, httpClient *transport, log *fuselog.Log) error {
+// head is [objectstore.Store.Head] without f.mu.
+func (f *filesystem) head(relPath string) (version objectstore.Version, err error) {
+	f.withoutLock(func() { version, _, err = f.store.Head(relPath) })
+	return version, err
+}
+
+func newFilesystem(o options, store *objectstore.Store) (*filesystem, error) {
 	f := &filesystem{
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), mu: &b.mu, bucket: b, transport: httpClient,
-		uid: uint32(o.uid), gid: uint32(o.gid), cacheDir: o.cacheDir, cacheFree: o.cacheSize,
-		inodes: map[uint64]*inode{}, handles: map[uint64]*handle{}, buffered: map[*inode]struct{}{}, lostWrites: map[string]syscall.Errno{},
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), options: o, store: store, trees: newTreeScanner(store),
+		parts: make(chan struct{}, objectstore.UploadConcurrency), inodes: map[uint64]*inode{}, handles: map[uint64]*handle{},
+		buffers: map[*writeBuffer]struct{}{}, entered: map[*inode]int{}, lostWrites: map[string]syscall.Errno{},
 	}
-	f.inodeUnlocked.L = f.mu
+	f.changed.L = &f.mu
 	f.root = f.newInode(true)
 	f.inodes[f.root.id] = f.root // FUSE requires the root to have ID 1
-	f.mu.Lock()
-	wb, err := f.newWriteBuffer()
+	file, err := f.createCacheFile()
 	if err != nil {
-		return fmt.Errorf("--cache-dir %s is not writable: %w", o.cacheDir, err)
+		return nil, fmt.Errorf("--cache-dir %s is not writable: %w", o.cacheDir, err)
 	}
-	f.freeBuffer(wb)
-	f.mu.Unlock()
+	if f.blocks, err = blockcache.New(file); err != nil {
+		return nil, fmt.Errorf("create the block cache in --cache-dir %s, which must support sparse files: %w", o.cacheDir, err)
+	}
+	f.addFreeSpace(o.cacheSize)
+	return f, nil
+}
+
+// serve serves the filesystem until it is unmounted or ctx is canceled, and then uploads the
+// remaining dirty files.
+func serve(ctx context.Context, o options, store *objectstore.Store, log *fuselog.Log) error {
+	f, err := newFilesystem(o, store)
+	if err != nil {
+		return err
+	}
 	f.server, err = fuse.NewServer(f, fmt.Sprintf("/dev/fd/%d", o.fuseFD), &fuse.MountOptions{
 		MaxWrite: 1 << 20, MaxReadAhead: 1 << 20, MaxBackground: 64,
 		// A changed object gets a new inode, so the kernel need not invalidate pages by itself.
@@ -107,6 +125,7 @@ func serve(ctx context.Context, o options, b *bucket, httpClient *transport, log
 	}
 	unmounted := make(chan struct{})
 	go func() { f.server.Serve(); close(unmounted) }()
+	go store.AbortAbandoned(ctx)
 	writebackTicker, pruneTicker := time.NewTicker(writebackInterval), time.NewTicker(listingTTL)
 	for {
 		select {
@@ -114,7 +133,9 @@ func serve(ctx context.Context, o options, b *bucket, httpClient *transport, log
 			f.startWriteback(false)
 		case <-pruneTicker.C:
 			f.withLock(func() { f.root.prune() })
-			f.bufferPool.trim()
+			f.trees.prune()
+			f.blocks.TrimMemory()
+			go store.AbortAbandoned(ctx)
 		case <-unmounted:
 			return f.shutdown()
 		case <-ctx.Done():
@@ -125,28 +146,30 @@ func serve(ctx context.Context, o options, b *bucket, httpClient *transport, log
 
 // startWriteback starts background uploads of the dirty files that are scheduled for writeback, or
 // of all dirty files. It returns their number. It locks f.mu.
-func (f *filesystem) startWriteback(all bool) (dirty int) {
+func (f *filesystem) startWriteback(all bool) (count int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for n := range f.buffered {
-		if wb := n.buffer; wb.dirty && n.isLinked() && (all || wb.writeback) {
-			dirty++
-			wb.writeback = true
+	for wb := range f.buffers {
+		if n := wb.inode; n.buffer == wb && n.isDirty() && n.isLinked() && (all || wb.state == writeback) {
+			count++
 			if !n.busy { // do not queue up behind a write or upload in progress
+				wb.state = writeback
 				go f.writeback(n)
 			}
 		}
 	}
-	return dirty
+	return count
 }
 
 // writeback uploads a file if it is scheduled for writeback, and logs any error. It locks f.mu.
 func (f *filesystem) writeback(n *inode) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	f.enter(n)
+	defer f.leave(n)
 	unlock := f.lockInode(n)
 	defer unlock()
-	if n.buffer != nil && n.buffer.writeback && n.isLinked() {
+	if n.buffer != nil && n.buffer.state == writeback && n.isLinked() {
 		if err := f.uploadLocked(n); err != nil {
 			f.logError("upload", err)
 		}
@@ -156,20 +179,21 @@ func (f *filesystem) writeback(n *inode) {
 // shutdown uploads all dirty files, retrying until shutdownTimeout. This is the last chance to save
 // them.
 func (f *filesystem) shutdown() error {
+	defer f.abortStreams()
 	for start := time.Now(); ; {
-		dirty := f.startWriteback(true)
+		left := f.startWriteback(true)
 		time.Sleep(shutdownRetryInterval) // also lets a pending close(2) receive its response
-		if dirty == 0 {
+		if left == 0 {
 			return nil
 		}
 		if time.Since(start) > shutdownTimeout {
-			return exitErrorf(exitUploadFailed, "%d file(s) could not be uploaded", dirty)
+			return exitErrorf(exitUploadFailed, "%d file(s) could not be uploaded", left)
 		}
 	}
 }
 
 func (f *filesystem) fillAttr(n *inode, out *fuse.Attr) {
-	out.Ino, out.Nlink, out.Uid, out.Gid, out.Blksize = n.id, 1, f.uid, f.gid, 1<<20
+	out.Ino, out.Nlink, out.Uid, out.Gid, out.Blksize = n.id, 1, uint32(f.uid), uint32(f.gid), 1<<20
 	if n.dirState != nil {
 		out.Mode = syscall.S_IFDIR | 0o775
 	} else {
@@ -177,8 +201,9 @@ func (f *filesystem) fillAttr(n *inode, out *fuse.Attr) {
 		out.Size = uint64(n.length)
 		out.Blocks = (out.Size + 511) / 512
 	}
-	when := uint64(max(n.mtime.Unix(), 0))
-	out.Atime, out.Mtime, out.Ctime = when, when, when
+	seconds, nanoseconds := uint64(max(n.mtime.Unix(), 0)), uint32(n.mtime.Nanosecond())
+	out.Atime, out.Mtime, out.Ctime = seconds, seconds, seconds
+	out.Atimensec, out.Mtimensec, out.Ctimensec = nanoseconds, nanoseconds, nanoseconds
 }
 
 // fillEntry fills in a lookup response, and counts the kernel's new reference to the inode.
@@ -216,15 +241,18 @@ func (f *filesystem) GetAttr(_ <-chan struct{}, in *fuse.GetAttrIn, out *fuse.At
 	return fuse.OK
 }
 
-// SetAttr implements [fuse.RawFileSystem]. It ignores changes of mode and times, which S3 does not
-// store.
+// SetAttr implements [fuse.RawFileSystem]. S3 stores neither modes nor times. Only the current time is
+// kept, in memory, so that make(1) notices touch(1).
 func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.AttrOut) fuse.Status {
+	process := f.processes.resolve(in.Pid)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	n := f.inodes[in.NodeId]
+	f.enter(n)
+	defer f.leave(n)
 	uid, hasUID := in.GetUID()
 	gid, hasGID := in.GetGID()
-	if hasUID && uid != f.uid || hasGID && gid != f.gid {
+	if hasUID && uint(uid) != f.uid || hasGID && uint(gid) != f.gid {
 		return fuse.EPERM
 	}
 	if size, ok := in.GetSize(); ok {
@@ -232,9 +260,13 @@ func (f *filesystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 		if _, isOpen := in.GetFh(); !isOpen {
 			truncate = f.truncateAndUpload
 		}
+		n.addAuthor(process)
 		if err := truncate(n, int64(size)); err != nil {
 			return f.status("truncate", err)
 		}
+	}
+	if in.Valid&fuse.FATTR_MTIME_NOW != 0 {
+		n.mtime = time.Now()
 	}
 	out.SetTimeout(minKernelTTL)
 	f.fillAttr(n, &out.Attr)
@@ -248,14 +280,14 @@ func (f *filesystem) StatFs(_ <-chan struct{}, _ *fuse.InHeader, out *fuse.Statf
 	defer f.mu.Unlock()
 	if time.Since(f.lastHealthy) > healthTTL {
 		var err error
-		f.withoutLock(func() { err = f.transport.probe(healthTimeout) })
+		f.withoutLock(func() { err = f.store.CheckHealth() })
 		if err != nil {
 			f.logError("statfs", err)
 			return fuse.EIO
 		}
 		f.lastHealthy = time.Now()
 	}
-	out.Bsize, out.Frsize, out.NameLen = 1<<20, 1<<20, maxNameLen
+	out.Bsize, out.Frsize, out.NameLen = 1<<20, 1<<20, objectstore.MaxNameLen
 	out.Blocks, out.Bfree, out.Bavail = 1<<40, 1<<40, 1<<40
 	out.Files, out.Ffree = 1<<40, 1<<40
 	return fuse.OK

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 func (m *mount) statfs() error { return statfs(m.dir) }
@@ -29,7 +31,7 @@ func (m *mount) until(want error, limit time.Duration) {
 	m.t.Helper()
 	deadline := time.Now().Add(limit)
 	for {
-		err := within(m.t, 2*healthTimeout, "statfs", m.statfs)
+		err := within(m.t, 2*objectstore.HealthTimeout, "statfs", m.statfs)
 		if errors.Is(err, want) {
 			return
 		}
@@ -69,7 +71,7 @@ func TestStatfsReportsWhetherTheServerResponds(t *testing.T) {
 	for _, kind := range []string{"refuse", "hang", "unavailable"} {
 		s.fault(kind)
 		m.until(syscall.EIO, 3*healthTTL)
-		must(t, within(t, healthTimeout, "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
+		must(t, within(t, objectstore.HealthTimeout, "stat of the root", func() error { _, err := os.Stat(m.dir); return err }))
 		if err := m.statfs(); !errors.Is(err, syscall.EIO) {
 			t.Errorf("%s: got %v", kind, err)
 		}
@@ -118,7 +120,7 @@ func TestErrorsAreRedacted(t *testing.T) {
 		errors.Join(errors.New(name), &os.PathError{Op: "open", Path: name, Err: syscall.EACCES}),
 		&os.PathError{Op: "open", Path: name, Err: errors.New(name)},
 	} {
-		if detail := redact(err); detail == "" || strings.Contains(detail, name) {
+		if detail := objectstore.Redact(err); detail == "" || strings.Contains(detail, name) {
 			t.Errorf("%v: it says %q", err, detail)
 		}
 	}

@@ -4,6 +4,8 @@ import (
 	"path"
 	"syscall"
 	"time"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // listingTTL is how long the result of a listing is cached. Tests shorten it.
@@ -29,19 +31,24 @@ type inode struct {
 	partialWriter bool      // a writer opened the file without truncating it
 	validated     time.Time // when the server last confirmed it
 
-	object            // the last known version in the bucket; no etag if there is none
-	length      int64 // of the content, including buffered writes
+	version     objectstore.Version // the last known one in the bucket; zero if there is none
+	cacheKey    string              // of version in the block cache; "" until it is first read
+	length      int64               // of the content, including buffered writes
 	mtime       time.Time
-	buffer      *writeBuffer  // nil unless the file has been written through this mount
-	pagesCached bool          // the kernel may have pages of it
-	prefetched  *reader       // started before the file is opened, see prefetchSiblings
-	staleErr    syscall.Errno // why the inode was unlinked and its writes discarded; 0 if it is usable
+	buffer      *writeBuffer       // nil unless the file has been written through this mount
+	authors     map[processID]bool // the processes that have changed it since it was opened for writing
+	pagesCached bool               // the kernel may have pages of it
+	prefetched  *prefetch          // started before the file is opened, see prefetchSiblings
+	staleErr    syscall.Errno      // why the inode was unlinked and its writes discarded; 0 if it is usable
 }
 
 // dirState is the cached state of a directory inode.
 type dirState struct {
 	children  map[string]*inode
 	listed    time.Time // when the last complete listing started; zero if invalidated
+	requested time.Time // when the last listing of any name started, or the last invalidate
+	renaming  bool      // see enter
+	probes    int       // lookups of single names since the last complete listing
 	large     bool      // the listing exceeds one page
 	hasMarker bool      // ensureDirMarker has run
 	order     []string  // the sorted names of the last readdir
@@ -74,6 +81,29 @@ func (f *filesystem) path(n *inode) (relPath string, linked bool) {
 
 func (n *inode) isLinked() bool { return n.parent != nil && n.parent.dirState.children[n.name] == n }
 
+// setVersion records that the file's object has other content now.
+func (n *inode) setVersion(version objectstore.Version) { n.version, n.cacheKey = version, "" }
+
+// lockInode waits for exclusive access to an inode's content, name and object. Unlike f.mu, this
+// lock is held across requests. The returned function releases it, and frees the write buffer if
+// it is no longer needed. f.mu must be held for both calls.
+func (f *filesystem) lockInode(n *inode) (unlock func()) {
+	for n.busy {
+		f.changed.Wait()
+	}
+	n.busy = true
+	return func() {
+		defer func() { n.busy = false; f.changed.Broadcast() }()
+		switch wb := n.buffer; {
+		case wb == nil:
+		case n.handles == 0 && (wb.state == clean || !n.isLinked()):
+			f.freeBuffer(wb)
+		case n.staleErr != 0:
+			f.stopStream(wb)
+		}
+	}
+}
+
 // lookup returns the inode of a name in a directory, or ENOENT. It refreshes a cached entry that is
 // older than ttl. If that fails, it returns the cached inode with the error.
 func (f *filesystem) lookup(dir *inode, name string, ttl time.Duration) (n *inode, err error) {
@@ -92,7 +122,7 @@ func (f *filesystem) lookup(dir *inode, name string, ttl time.Duration) (n *inod
 // Listings do not override a dirty inode.
 func (n *inode) isDirty() bool {
 	if n.dirState == nil {
-		return n.buffer != nil && n.buffer.dirty
+		return n.buffer != nil && n.buffer.state != clean
 	}
 	for _, child := range n.dirState.children {
 		if child.isDirty() {
@@ -115,9 +145,8 @@ func (f *filesystem) refresh(dir *inode, name string) error {
 		if d.listings == 0 {
 			clear(d.changed)
 		}
-		start := time.Now()
 		d.listings++
-		entries, complete, err := f.bucket.listDir(relPath, name, d.large)
+		entries, complete, start, err := f.list(dir, relPath, name)
 		d.listings--
 		if err != nil {
 			return err
@@ -126,12 +155,12 @@ func (f *filesystem) refresh(dir *inode, name string) error {
 		for name, e := range entries {
 			f.applyEntry(dir, name, e, start)
 		}
-		if d.large = !complete || len(entries) > pageSize; !complete {
+		if d.large = !complete || len(entries) > objectstore.PageSize; !complete {
 			continue
 		}
 		for name := range d.children {
 			if _, listed := entries[name]; !listed {
-				f.applyEntry(dir, name, entry{}, start)
+				f.applyEntry(dir, name, objectstore.Entry{}, start)
 			}
 		}
 		if upToDate {
@@ -141,15 +170,43 @@ func (f *filesystem) refresh(dir *inode, name string) error {
 	return nil
 }
 
+// maxProbes is how many names of a large directory are looked up one by one, in addition to one for each
+// of its pages, before a read-only mount lists it again.
+const maxProbes = 16
+
+// list returns the entries of a directory as [objectstore.Store.ListDir] does, and when their request
+// started.
+func (f *filesystem) list(dir *inode, relPath, name string) (entries map[string]objectstore.Entry, complete bool, start time.Time, err error) {
+	d, start := dir.dirState, time.Now()
+	large, previous := d.large, d.requested
+	if d.requested, d.probes = start, d.probes+1; f.readOnly && len(d.order) > 0 && d.probes > maxProbes+len(d.order)/objectstore.PageSize {
+		name = ""
+	}
+	if name == "" {
+		d.probes = 0
+	}
+	isWalk := dir.parent != nil && len(dir.parent.dirState.order) > 0 && time.Since(dir.parent.dirState.listed) < listingTTL
+	f.withoutLock(func() {
+		if f.readOnly && name == "" && !large {
+			if l := f.trees.list(relPath, isWalk); l.started.After(previous) {
+				entries, complete, start = l.entries, true, l.started
+				return
+			}
+		}
+		entries, complete, err = f.store.ListDir(relPath, name, large)
+	})
+	return entries, complete, start, err
+}
+
 // applyEntry updates one name from a listing that began at start. A zero entry means that the name
 // does not exist.
-func (f *filesystem) applyEntry(dir *inode, name string, e entry, start time.Time) {
+func (f *filesystem) applyEntry(dir *inode, name string, e objectstore.Entry, start time.Time) {
 	cached := dir.dirState.children[name]
 	if !dir.dirState.changed[name].Before(start) || cached != nil && (cached.isDirty() || cached.busy) {
 		return // the local state is newer, or is changing right now
 	}
-	exists := e != entry{}
-	if cached != nil && exists && cached.etag == e.etag && (cached.dirState != nil) == e.isDir {
+	exists := e != objectstore.Entry{}
+	if cached != nil && exists && cached.version.ETag == e.ETag && (cached.dirState != nil) == e.IsDir {
 		cached.validated = start
 		return
 	}
@@ -157,11 +214,11 @@ func (f *filesystem) applyEntry(dir *inode, name string, e entry, start time.Tim
 		f.markStale(cached, syscall.ESTALE) // writers get this error
 	}
 	if exists {
-		n := f.newInode(e.isDir)
+		n := f.newInode(e.IsDir)
 		n.attach(dir, name)
-		n.object, n.length, n.validated = e.object, e.size, start
-		if !e.isDir { // directories have no mtime in S3; they keep the current time, so that cleanup scripts do not see them as old
-			n.mtime = e.modified
+		n.version, n.length, n.validated = e.Version, e.Size, start
+		if !e.IsDir { // directories have no mtime in S3; they keep the current time, so that cleanup scripts do not see them as old
+			n.mtime = e.Modified
 		}
 	} else if dir.dirState.listings > 0 {
 		dir.dirState.changed[name] = start // only a listing that started later may bring it back
@@ -194,7 +251,7 @@ func (n *inode) touch() {
 
 // invalidate expires the directory's listing, including any that is in progress.
 func (f *dirState) invalidate() {
-	f.listed, f.changed[""] = time.Time{}, time.Now()
+	f.listed, f.changed[""], f.requested = time.Time{}, time.Now(), time.Now()
 }
 
 // markStale unlinks an inode that no longer matches the object under its key.

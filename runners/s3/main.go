@@ -1,7 +1,7 @@
 // Command node-mounts-s3 serves an S3 bucket as a FUSE filesystem, on a mount that the node agent
 // has created.
 //
-// It runs without capabilities, takes only its credential endpoint and proxy from the environment,
+// It runs without capabilities, takes only the agent's endpoint and a proxy from the environment,
 // and exits when the filesystem is unmounted. README.md describes the design, and
 // docs/reference/buckets.md the behaviour of each system call.
 package main
@@ -16,6 +16,7 @@ import (
 	"syscall"
 
 	"github.com/datalayer/node-mounts/internal/fuselog"
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // Exit statuses.
@@ -33,24 +34,31 @@ const maxErrorLen = 1024
 // exitError is an error with an exit status.
 type exitError struct {
 	status int
-	safeError
+	error
 }
 
-func (e exitError) Unwrap() error { return e.safeError }
-
 func exitErrorf(status int, format string, args ...any) error {
-	return exitError{status, safeError(fmt.Sprintf(format, args...))}
+	return exitError{status, fmt.Errorf(format, args...)}
+}
+
+func exitStatus(err error) int {
+	exitErr, ok := errors.AsType[exitError](err)
+	switch {
+	case ok:
+		return exitErr.status
+	case errors.Is(err, objectstore.ErrBadBucket):
+		return exitBadBucket
+	case errors.Is(err, objectstore.ErrCredentialRefused):
+		return exitCredentialRefused
+	}
+	return exitFailed
 }
 
 func main() {
-	err := run(os.Args[1:])
-	if err == nil {
-		return
+	if err := run(os.Args[1:]); err != nil {
+		fmt.Fprintln(os.Stderr, "error:", objectstore.Sanitize(err.Error(), maxErrorLen))
+		os.Exit(exitStatus(err))
 	}
-	exitErr := exitError{status: exitFailed}
-	errors.As(err, &exitErr)
-	fmt.Fprintln(os.Stderr, "error:", sanitize(err.Error(), maxErrorLen))
-	os.Exit(exitErr.status)
 }
 
 func run(args []string) error {
@@ -61,16 +69,17 @@ func run(args []string) error {
 	debug.SetGCPercent(400) // the live heap is small, and each request produces much garbage
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
-	if o.proxy, err = parseProxy(os.Getenv("NODE_MOUNTS_S3_PROXY")); err != nil {
+	if err := o.readEnvironment(); err != nil {
 		return err
 	}
-	httpClient, err := newTransport(o)
+	store, err := objectstore.Open(ctx, o.store)
 	if err != nil {
 		return err
 	}
-	b, err := openBucket(ctx, o, newCredentialCache(os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"), os.Getenv("AWS_CONTAINER_AUTHORIZATION_TOKEN")), httpClient)
-	if err != nil {
-		return err
+	if !o.readOnly {
+		if warning := store.ProbeConditions(); warning != "" {
+			fmt.Fprintln(os.Stderr, "warning:", warning) // the agent reports it on the Pod
+		}
 	}
-	return serve(ctx, o, b, httpClient, fuselog.New(os.Stderr))
+	return serve(ctx, o, store, fuselog.New(os.Stderr))
 }

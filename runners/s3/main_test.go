@@ -39,6 +39,11 @@ const (
 	forgetsVariable = "NODE_MOUNTS_S3_TEST_FORGETS"
 	// Where this is set, it waits for a second where it waits for ten.
 	hurriesVariable = "NODE_MOUNTS_S3_TEST_HURRIES"
+	// Unless this is set, it retries throttled requests for two seconds instead of a minute.
+	fullBackoffVariable = "NODE_MOUNTS_S3_TEST_FULL_BACKOFF"
+	// Where this is set, streams have parts of smallPart bytes, and a window of two parts.
+	smallPartsVariable = "NODE_MOUNTS_S3_TEST_SMALL_PARTS"
+	smallPart          = 256 << 10
 )
 
 func TestMain(m *testing.M) {
@@ -52,6 +57,12 @@ func TestMain(m *testing.M) {
 		}
 		if os.Getenv(hurriesVariable) != "" {
 			idleTimeout = time.Second
+		}
+		if os.Getenv(fullBackoffVariable) == "" {
+			throttleTimeout = 2 * time.Second
+		}
+		if os.Getenv(smallPartsVariable) != "" {
+			streamPartSize, streamWindow = smallPart, 2*smallPart
 		}
 		main()
 		return

@@ -19,6 +19,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/test/unpacked"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // What several nodes and ordinary programs do, and what a user has afterwards. A second
@@ -846,7 +848,7 @@ func TestAListingFinishesDespiteConstantReplacements(t *testing.T) {
 		}
 	}
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Query().Get("max-keys") == fmt.Sprint(pageSize) {
+		if r.URL.Query().Get("max-keys") == fmt.Sprint(objectstore.PageSize) {
 			replace()
 		}
 		p.ServeHTTP(w, r)

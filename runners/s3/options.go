@@ -4,36 +4,48 @@ import (
 	"errors"
 	"flag"
 	"net/url"
+	"os"
 	"strings"
+	"time"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
+)
+
+// Tests shorten these; see objectstore.Config.
+var (
+	idleTimeout     = 10 * time.Second
+	throttleTimeout = time.Minute
 )
 
 type options struct {
+	store               objectstore.Config
 	fuseFD              int
-	bucket, prefix      string // prefix is "" or ends in "/"
-	region, endpointURL string
-	pathStyle           bool
+	readOnly, anonymous bool
 	uid, gid            uint
 	cacheDir            string
 	cacheSize           int64
-	caFile              string
-	proxy               *url.URL
+	processes           *processResolver
 }
 
 // parseFlags parses and validates the command line.
 func parseFlags(args []string) (options, error) {
-	var o options
+	o := options{store: objectstore.Config{IdleTimeout: idleTimeout, ThrottleTimeout: throttleTimeout}}
 	flags := flag.NewFlagSet("node-mounts-s3", flag.ContinueOnError)
 	flags.IntVar(&o.fuseFD, "fuse-fd", 0, "the file `descriptor` of /dev/fuse for a mount that has no server yet")
-	flags.StringVar(&o.bucket, "bucket", "", "the bucket's `name`")
-	flags.StringVar(&o.prefix, "prefix", "", "serve the keys that begin with this `prefix` and a slash")
-	flags.StringVar(&o.region, "region", "", "the bucket's `region`; detected from the server's response if empty")
-	flags.StringVar(&o.endpointURL, "endpoint-url", "", "the `URL` of an S3 server other than AWS")
-	flags.BoolVar(&o.pathStyle, "path-style", false, "address the bucket as ENDPOINT/BUCKET instead of BUCKET.ENDPOINT")
+	flags.StringVar(&o.store.Bucket, "bucket", "", "the bucket's `name`")
+	flags.StringVar(&o.store.Prefix, "prefix", "", "serve the keys that begin with this `prefix` and a slash")
+	flags.StringVar(&o.store.Region, "region", "", "the bucket's `region`; detected from the server's response if empty")
+	flags.StringVar(&o.store.EndpointURL, "endpoint-url", "", "the `URL` of an S3 server other than AWS")
+	flags.BoolVar(&o.store.PathStyle, "path-style", false, "address the bucket as ENDPOINT/BUCKET instead of BUCKET.ENDPOINT")
 	flags.UintVar(&o.uid, "uid", 0, "the user `ID` that owns all files")
 	flags.UintVar(&o.gid, "gid", 0, "the group `ID` that owns all files")
-	flags.StringVar(&o.cacheDir, "cache-dir", "", "the `directory` that buffers written files until they are uploaded")
-	flags.Int64Var(&o.cacheSize, "cache-size", 1<<30, "the size limit of --cache-dir in `bytes`, including files that are open for writing")
-	flags.StringVar(&o.caFile, "ca-file", "", "trust the certificates in this `file` (PEM) in addition to the system's")
+	flags.StringVar(&o.cacheDir, "cache-dir", "", "the `directory` that buffers written files and caches read ones")
+	flags.Int64Var(&o.cacheSize, "cache-size", 1<<30, "the size limit of --cache-dir in `bytes`; larger files are streamed")
+	flags.StringVar(&o.store.CAFile, "ca-file", "", "trust the certificates in this `file` (PEM) in addition to the system's")
+	flags.BoolVar(&o.readOnly, "read-only", false, "refuse changes, and trust listings and versions for a minute")
+	flags.BoolVar(&o.anonymous, "anonymous", false, "send unsigned requests, to a public bucket")
+	flags.StringVar(&o.store.KMSKeyID, "sse-kms-key-id", "", "encrypt new objects with the KMS key of this `ID`")
+	flags.BoolVar(&o.store.RequesterPays, "requester-pays", false, "accept the charges of a Requester Pays bucket")
 	err := flags.Parse(args)
 	if errors.Is(err, flag.ErrHelp) {
 		return o, exitErrorf(exitUsage, "the node agent starts this program; see its README to run it by hand")
@@ -46,12 +58,24 @@ func parseFlags(args []string) (options, error) {
 			return o, exitErrorf(exitUsage, "--%s is required and must not be 0", name)
 		}
 	}
-	if o.prefix = strings.Trim(o.prefix, "/"); o.prefix == "" {
+	o.store.StateDir = o.cacheDir
+	if o.store.Prefix = strings.Trim(o.store.Prefix, "/"); o.store.Prefix == "" {
 		return o, nil
 	}
-	err = checkPrefix(o.prefix)
-	o.prefix += "/"
+	err = objectstore.CheckPrefix(o.store.Prefix)
+	o.store.Prefix += "/"
 	return o, err
+}
+
+// readEnvironment adds the options that may contain secrets, and so cannot be flags.
+func (o *options) readEnvironment() (err error) {
+	token := os.Getenv("AWS_CONTAINER_AUTHORIZATION_TOKEN")
+	if !o.anonymous {
+		o.store.Credentials = objectstore.EndpointCredentials(os.Getenv("AWS_CONTAINER_CREDENTIALS_FULL_URI"), token)
+	}
+	o.processes = newProcessResolver(os.Getenv("NODE_MOUNTS_PROCESS_URI"), token)
+	o.store.Proxy, err = parseProxy(os.Getenv("NODE_MOUNTS_S3_PROXY"))
+	return err
 }
 
 // parseProxy parses a proxy URL. Its error omits the URL, which may contain a password.

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/fuselog"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // Where panicsVariable is set, the runner has no S3 client: every request that needs the server panics,
@@ -21,7 +23,8 @@ func serveWithoutClient() error {
 	if err != nil {
 		return err
 	}
-	return serve(context.Background(), o, &bucket{}, nil, fuselog.New(os.Stderr))
+	o.processes = newProcessResolver("", "")
+	return serve(context.Background(), o, &objectstore.Store{}, fuselog.New(os.Stderr))
 }
 
 func TestAPanicInAHandlerIsLoggedAndFailsOnlyItsRequest(t *testing.T) {

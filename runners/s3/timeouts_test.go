@@ -12,11 +12,13 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // callLimit is for a call while the server is silent, with those that the kernel has come
 // before it, because they change the same folder: README.md.
-var callLimit = idleTimeout + healthTimeout + callsBefore*reprobeTimeout
+var callLimit = idleTimeout + objectstore.HealthTimeout + callsBefore*objectstore.ReprobeTimeout
 
 const callsBefore = 10
 
@@ -136,7 +138,7 @@ func TestASlowServerIsUsedAgainAfterAnOutage(t *testing.T) {
 	if _, err := os.ReadFile(m.path("file")); err == nil {
 		t.Error("it was read")
 	}
-	wait.Store(int64(reprobeTimeout * 3 / 2))
+	wait.Store(int64(objectstore.ReprobeTimeout * 3 / 2))
 	eventually(t, "it is read", func() error { _, err := os.ReadFile(m.path("file")); return err }, nil)
 }
 

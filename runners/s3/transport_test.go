@@ -24,6 +24,8 @@ import (
 	"unicode"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // proxy is one that tunnels and forwards, and keeps what it was asked.
@@ -321,7 +323,7 @@ func TestUntrustedTextIsSanitized(t *testing.T) {
 		"0123456789a":       "0123456789…",
 		"012345678é":        "012345678…",
 	} {
-		if got := sanitize(text, 10); got != want {
+		if got := objectstore.Sanitize(text, 10); got != want {
 			t.Errorf("%q became %q, want %q", text, got, want)
 		}
 	}

@@ -10,17 +10,38 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/blockcache"
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
-// writeBuffer holds the whole content of a file that is being written, in an unlinked file in the
-// cache directory. It is always uploaded as a whole, and exists while the file is open or dirty.
+// writeState is the state of a write buffer:
+//
+//	any              write, truncate                      → dirty
+//	dirty            close by an author, fsync, rename    → uploading
+//	dirty            last writer is released, shutdown    → writeback
+//	uploading        the upload fails                     → writeback
+//	uploading        the upload succeeds                  → clean
+//	writeback        a later upload succeeds              → clean
+type writeState int
+
+const (
+	clean     writeState = iota // it equals the object
+	dirty                       // it has changes, and waits for close(2) or fsync(2)
+	uploading                   // the first attempt to upload these changes is in progress
+	writeback                   // it is uploaded in the background, every writebackInterval
+)
+
+// writeBuffer holds the content of a file that is being written, in an unlinked file in the cache
+// directory. It exists while the file is open or has changes. It has the whole content, unless that does
+// not fit: see stream.
 type writeBuffer struct {
+	inode    *inode // which points back to it once it has content
 	file     *os.File
-	reserved int64 // bytes of the cache reserved for it
-	dirty    bool  // it has changes that are not uploaded
-	// writeback schedules a background upload. It is set after an upload has failed, or when the
-	// last writer has closed the file.
-	writeback bool
+	state    writeState
+	extent   int64   // the file occupies no space beyond this offset
+	reserved int64   // bytes of the cache reserved for it
+	stream   *stream // nil unless parts of it are no longer in file
 	// overwrite allows the upload to replace any version of the object. It is set if the content
 	// does not derive from an object, no process has opened the file for a partial update, and no
 	// upload has failed. Otherwise the upload replaces only the version that the content is based
@@ -32,86 +53,50 @@ type writeBuffer struct {
 	writerID string
 }
 
-// releaseTimeout is how long reserve waits for cache space. The kernel sends RELEASE asynchronously
-// after close(2), so space may be about to be freed.
-const releaseTimeout = time.Second
+// awaitsRetry reports whether the buffer has content whose upload has failed. A later write that fails
+// must not destroy it.
+func (wb *writeBuffer) awaitsRetry() bool { return wb.writerID != "" && !wb.overwrite }
 
-// cacheBlockSize is the unit of cache accounting. Sizes are rounded up to it, and each file is
-// charged one extra block.
-const cacheBlockSize = 4 << 10
-
-func (f *filesystem) newWriteBuffer() (*writeBuffer, error) {
-	wb := &writeBuffer{}
-	var err error
-	f.withoutLock(func() {
-		if wb.file, err = os.CreateTemp(f.cacheDir, "edit-"); err == nil {
-			_ = os.Remove(wb.file.Name()) // so that a killed process leaves no file behind
-		}
-	})
-	if err != nil {
-		return nil, err
-	}
-	if err := f.reserve(wb, 0); err != nil {
-		f.freeBuffer(wb)
-		return nil, err
-	}
-	return wb, nil
+// change is a write to the range from off to end, or a truncation if that is empty.
+type change struct {
+	off, end int64
+	length   int64 // of the file afterwards
 }
 
-func (f *filesystem) truncateBuffer(wb *writeBuffer, size int64) error {
-	f.mu.Unlock()
-	defer f.mu.Lock()
-	return wb.file.Truncate(size)
+// maxFileSize is S3's limit for an object, in bytes.
+const maxFileSize = 5 << 40
+
+func (f *filesystem) truncateBuffer(wb *writeBuffer, size int64) (err error) {
+	f.withoutLock(func() { err = wb.file.Truncate(size) })
+	return err
 }
 
-func (f *filesystem) freeBuffer(wb *writeBuffer) {
-	f.withoutLock(func() { _ = wb.file.Close() })
-	f.cacheFree += wb.reserved
-}
-
-// reserve adjusts a buffer's cache reservation to fit size bytes. It returns ENOSPC if the cache
-// stays full.
-func (f *filesystem) reserve(wb *writeBuffer, size int64) error {
-	extra := (size+cacheBlockSize-1)/cacheBlockSize*cacheBlockSize + cacheBlockSize - wb.reserved
-	for start := time.Now(); extra > f.cacheFree; {
-		if time.Since(start) > releaseTimeout {
-			return syscall.ENOSPC
-		}
-		f.withoutLock(func() { time.Sleep(10 * time.Millisecond) })
-	}
-	f.cacheFree -= extra
-	wb.reserved += extra
-	return nil
-}
-
-// lockInode waits for exclusive access to an inode's content, name and object. Unlike f.mu, this
-// lock is held across requests. The returned function releases it, and frees the write buffer if
-// the file is closed and either clean or unlinked. f.mu must be held for both calls.
-func (f *filesystem) lockInode(n *inode) (unlock func()) {
-	for n.busy {
-		f.inodeUnlocked.Wait()
-	}
-	n.busy = true
-	return func() {
-		defer func() { n.busy = false; f.inodeUnlocked.Broadcast() }()
-		if wb := n.buffer; wb != nil && n.handles == 0 && (!wb.dirty || !n.isLinked()) {
-			n.buffer = nil
-			delete(f.buffered, n)
-			f.freeBuffer(wb)
-		}
-	}
-}
-
-// modify applies do to the file's write buffer, and sets the file's length to size. If there is no
-// buffer, it creates one and downloads the existing content. If it fails, the file keeps its
-// previous buffer and length. The inode must be locked.
-func (f *filesystem) modify(n *inode, size int64, do func(*writeBuffer) error) (err error) {
-	if n.staleErr != 0 {
+// modify makes a change by applying do to the file's write buffer. If there is no buffer, it creates one
+// with the existing content. If it fails, the file keeps its previous content and length, or is
+// discarded. The inode must be locked.
+func (f *filesystem) modify(n *inode, c change, do func(*writeBuffer) error) (err error) {
+	switch {
+	case f.readOnly:
+		return syscall.EROFS
+	case n.staleErr != 0:
 		return n.staleErr
+	case c.length > maxFileSize:
+		return syscall.EFBIG
+	case n.buffer != nil && n.buffer.stream != nil && c.length <= streamPartSize:
+		f.stopStream(n.buffer) // all that remains is in the file
+		defer func() {
+			if err != nil {
+				_ = f.discard(n, syscall.EIO)
+			}
+		}()
+	case n.buffer != nil && n.buffer.stream != nil:
+		if err := f.prepareStream(n, c); err != nil {
+			return err
+		}
 	}
-	wb, bufferSize := n.buffer, n.length
+	wb := n.buffer
 	if wb == nil {
-		if wb, err = f.newWriteBuffer(); err != nil {
+		if wb, err = f.newWriteBuffer(n); err != nil {
 			return err
 		}
 		defer func() {
@@ -119,35 +104,75 @@ func (f *filesystem) modify(n *inode, size int64, do func(*writeBuffer) error) (
 				f.freeBuffer(wb)
 			}
 		}()
-		bufferSize = 0
+		err = f.fill(wb, c)
 	}
-	err = f.reserve(wb, max(bufferSize, size))
-	if keep := min(n.length, size); err == nil && n.buffer == nil && keep > 0 {
-		err = f.download(n, keep, wb.file)
+	if err == nil {
+		err = f.grow(wb, c)
 	}
 	if err == nil {
 		err = do(wb)
 	}
 	if err == nil {
-		n.buffer, n.length, n.mtime = wb, size, time.Now()
-		wb.dirty, wb.writeback = true, false
-		f.buffered[n] = struct{}{}
-		err = f.reserve(wb, size) // only shrinks the reservation
+		n.buffer, n.length, n.mtime = wb, c.length, time.Now()
+		wb.state, wb.extent = dirty, min(wb.extent, c.length)
+		f.adjustReservation(wb)
 	}
-	if errors.Is(err, errReplaced) {
+	if errors.Is(err, objectstore.ErrReplaced) {
 		err = f.discard(n, syscall.ESTALE)
 	}
 	return err
 }
 
-// download copies the first size bytes of a file's object to a local file.
-func (f *filesystem) download(n *inode, size int64, to io.WriterAt) error {
-	r := f.newReader(n)
-	f.mu.Unlock()
-	defer f.mu.Lock()
-	defer r.close()
-	_, err := io.CopyBuffer(io.NewOffsetWriter(to, 0), io.NewSectionReader(r, 0, size), make([]byte, initialReadSize))
+// fill copies the part of the object that a change keeps into a new buffer. If that does not fit, the
+// server copies its middle into a stream.
+func (f *filesystem) fill(wb *writeBuffer, c change) error {
+	size := min(wb.inode.length, c.length)
+	err := f.reserve(wb, size, 0)
+	if errors.Is(err, syscall.ENOSPC) && f.canStream(wb, size) {
+		if err = f.streamFromObject(wb, size, c); err == nil {
+			err = f.reserve(wb, size, 0)
+		}
+	}
+	switch {
+	case err != nil:
+		return err
+	case wb.stream == nil:
+		return f.download(wb, 0, size)
+	}
+	return cmp.Or(f.download(wb, 0, streamPartSize), f.download(wb, wb.stream.end, size))
+}
+
+// download copies a range of a file's object to its buffer.
+func (f *filesystem) download(wb *writeBuffer, off, end int64) (err error) {
+	if off == end {
+		return nil
+	}
+	object, data := f.cachedObject(wb.inode), make([]byte, min(end-off, blockcache.InitialReadSize))
+	f.withoutLock(func() {
+		for reader, count := new(blockcache.Reader), 0; off < end && err == nil; off += int64(count) {
+			if count, err = f.blocks.ReadAt(reader, object, data[:min(int64(len(data)), end-off)], off); err == nil && count == 0 {
+				err = io.ErrUnexpectedEOF
+			}
+			if err == nil {
+				_, err = wb.file.WriteAt(data[:count], off)
+			}
+		}
+	})
 	return err
+}
+
+// grow reserves the space for a change. A hole at the end is charged only once it is written, so a
+// program may set the size of a file first, and then stream it.
+func (f *filesystem) grow(wb *writeBuffer, c change) error {
+	if f.cacheSize < minStreamCache() {
+		return f.reserve(wb, max(wb.extent, c.length), 0)
+	}
+	if c.off > wb.inode.length { // a stream may have to read the gap
+		if err := f.truncateBuffer(wb, c.off); err != nil {
+			return err
+		}
+	}
+	return f.reserve(wb, max(wb.extent, c.end), c.off)
 }
 
 // write writes data to the file's write buffer.
@@ -157,20 +182,25 @@ func (f *filesystem) write(n *inode, data [][]byte, off int64) (written int, err
 	for _, d := range data {
 		written += len(d)
 	}
-	return written, f.failWrite(n, f.modify(n, max(n.length, off+int64(written)), func(wb *writeBuffer) error {
-		f.mu.Unlock()
-		defer f.mu.Lock()
-		if wb.writerID != "" && unix.Fallocate(int(wb.file.Fd()), unix.FALLOC_FL_KEEP_SIZE, off, int64(written)) == unix.ENOSPC {
-			return syscall.ENOSPC // a partial write would corrupt content that still awaits its upload
-		}
-		for _, d := range data {
-			if _, err := wb.file.WriteAt(d, off); err != nil {
-				return err
-			}
-			off += int64(len(d))
-		}
-		return nil
+	c := change{off: off, end: off + int64(written), length: max(n.length, off+int64(written))}
+	return written, f.failWrite(n, f.modify(n, c, func(wb *writeBuffer) (err error) {
+		allocate := wb.writerID != "" // a partial write would corrupt content that still awaits its upload
+		f.withoutLock(func() { err = writeAll(wb.file, data, c, allocate) })
+		return err
 	}))
+}
+
+func writeAll(file *os.File, data [][]byte, c change, allocate bool) error {
+	if allocate && unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_KEEP_SIZE, c.off, c.end-c.off) == unix.ENOSPC {
+		return syscall.ENOSPC
+	}
+	for _, d := range data {
+		if _, err := file.WriteAt(d, c.off); err != nil {
+			return err
+		}
+		c.off += int64(len(d))
+	}
+	return nil
 }
 
 // failWrite handles the error of a write or truncate. It discards the buffer, whose content is no
@@ -182,7 +212,7 @@ func (f *filesystem) failWrite(n *inode, err error) error {
 	}
 	errno := syscall.Errno(f.status("write", err))
 	f.recordLostWrite(n, errno)
-	if wb := n.buffer; wb == nil || wb.writerID == "" || wb.overwrite {
+	if wb := n.buffer; wb == nil || !wb.awaitsRetry() {
 		return f.discard(n, errno)
 	}
 	return errno
@@ -192,10 +222,10 @@ func (f *filesystem) failWrite(n *inode, err error) error {
 func (f *filesystem) truncate(n *inode, size int64) error {
 	unlock := f.lockInode(n)
 	defer unlock()
-	return f.failWrite(n, f.modify(n, size, func(wb *writeBuffer) error {
+	return f.failWrite(n, f.modify(n, change{length: size}, func(wb *writeBuffer) error {
 		// Truncating a file that was just created does not allow overwriting: it may have been
 		// created with O_EXCL.
-		wb.overwrite = wb.overwrite || size == 0 && (n.etag != "" || wb.writerID != "")
+		wb.overwrite = wb.overwrite || size == 0 && (n.version.ETag != "" || wb.writerID != "")
 		return f.truncateBuffer(wb, size)
 	}))
 }
@@ -206,12 +236,17 @@ func (f *filesystem) truncate(n *inode, size int64) error {
 func (f *filesystem) truncateAndUpload(n *inode, size int64) error {
 	unlock := f.lockInode(n)
 	defer unlock()
-	var uploaded object
-	err := f.modify(n, size, func(wb *writeBuffer) (err error) {
+	if n.buffer != nil && n.buffer.stream != nil && size > streamPartSize { // its parts must match its length
+		if err := f.uploadLocked(n); err != nil {
+			return err
+		}
+	}
+	var uploaded objectstore.Version
+	err := f.modify(n, change{length: size}, func(wb *writeBuffer) (err error) {
 		if err = f.truncateBuffer(wb, max(size, n.length)); err == nil {
 			// If another client has replaced the object, truncate that version instead of
 			// overwriting it with ours.
-			uploaded, err = f.putBuffer(n, wb, size, size == 0 || wb.overwrite && wb.dirty)
+			uploaded, err = f.putBuffer(n, wb, size, size == 0 || wb.overwrite && wb.state != clean)
 		}
 		if err == nil {
 			err = f.truncateBuffer(wb, size)
@@ -243,6 +278,9 @@ func (f *filesystem) uploadLocked(n *inode) error {
 	}
 	// Once the last writer has closed the file, do not overwrite what another client has uploaded
 	// since.
+	if n.buffer.state == dirty {
+		n.buffer.state = uploading
+	}
 	uploaded, err := f.putBuffer(n, n.buffer, n.length, n.buffer.overwrite && n.writers > 0)
 	if err == nil {
 		f.markUploaded(n, uploaded)
@@ -251,49 +289,86 @@ func (f *filesystem) uploadLocked(n *inode) error {
 }
 
 // markUploaded records a successful upload.
-func (f *filesystem) markUploaded(n *inode, version object) {
+func (f *filesystem) markUploaded(n *inode, version objectstore.Version) {
 	wb := n.buffer
-	n.object, n.validated, n.pagesCached = version, time.Now(), true
-	wb.dirty, wb.writeback, wb.writerID = false, false, ""
+	n.setVersion(version)
+	n.validated, n.pagesCached = time.Now(), true
+	wb.state, wb.writerID = clean, ""
 	if relPath, _ := f.path(n); wb.overwrite {
 		delete(f.lostWrites, relPath) // the file was rewritten from scratch, so earlier lost writes no longer matter
 	}
 	wb.overwrite = wb.overwrite && !n.partialWriter
 	n.touch()
+	if wb.stream != nil { // the buffer lacks the middle, so reads and later writes start from the object
+		wb.stream.cancel()
+		wb.stream = nil
+		f.freeBuffer(wb)
+	}
 }
 
 // putBuffer uploads the first size bytes of a buffer. It replaces only the version that the buffer
 // is based on, or any version if overwrite is set.
-func (f *filesystem) putBuffer(n *inode, wb *writeBuffer, size int64, overwrite bool) (uploaded object, err error) {
+func (f *filesystem) putBuffer(n *inode, wb *writeBuffer, size int64, overwrite bool) (uploaded objectstore.Version, err error) {
 	relPath, ok := f.path(n)
 	if !ok {
-		return object{}, f.discard(n, syscall.ESTALE)
+		return objectstore.Version{}, f.discard(n, syscall.ESTALE)
 	}
-	from, inDoubt := n.object, false
-	wb.writerID = cmp.Or(wb.writerID, rand.Text())
-	err = f.bucket.retryConditionalWrite(relPath, from, func(version object) error {
-		uploaded, err = f.bucket.putObject(relPath, wb.file, size, version, wb.writerID)
-		return err
-	}, func(c writeConflict) error {
-		inDoubt = inDoubt || c.inDoubt
+	from, inDoubt := n.version, false
+	put := func(version objectstore.Version) (objectstore.Version, error) {
+		return f.store.Put(relPath, wb.file, size, version, wb.writerID)
+	}
+	writer := cmp.Or(wb.writerID, rand.Text())
+	if s := wb.stream; s != nil {
+		writer, err = s.writerID, f.uploadRemainingParts(wb, size)
+		put = func(version objectstore.Version) (objectstore.Version, error) {
+			return s.upload.Complete(size, version)
+		}
+	}
+	wb.writerID = cmp.Or(wb.writerID, writer)
+	onConflict := func(c objectstore.Conflict) error {
+		inDoubt = inDoubt || c.InDoubt
 		switch {
-		case c.writer == wb.writerID, c.current.etag == c.expected.etag, f.bucket.isInDoubtResult(relPath, c.current.etag), overwrite && !inDoubt:
+		case c.Writer == wb.writerID, c.Writer == writer, c.Current.ETag == c.Expected.ETag, f.store.IsInDoubtResult(relPath, c.Current), overwrite && !inDoubt:
 			return nil // the current object is our own, or may be overwritten
-		case from.etag == "" && !overwrite:
-			return f.discard(n, syscall.EEXIST)
+		case from.ETag == "" && !overwrite:
+			return lostRaceError{syscall.EEXIST}
 		}
-		return f.discard(n, syscall.ESTALE) // the other client's version may be based on our upload
-	})
+		return lostRaceError{syscall.ESTALE} // the other client's version may be based on our upload
+	}
 	if err == nil {
-		return uploaded, nil
+		f.withoutLock(func() {
+			err = f.store.RetryConditional(relPath, from, func(version objectstore.Version) (err error) {
+				uploaded, err = put(version)
+				return err
+			}, onConflict)
+		})
 	}
-	// The server may have applied the upload despite the error, so the object may differ even from
-	// a clean buffer.
-	wb.dirty, wb.writeback, wb.overwrite = true, true, false
-	if overwrite && !inDoubt && !isInDoubt(err) && n.buffer == wb {
-		if current, _, err := f.bucket.headObject(relPath); err == nil { // the retry may replace this version, but no newer one
-			n.object = current
+	if err != nil {
+		return objectstore.Version{}, f.failUpload(wb, err, overwrite && !inDoubt && !objectstore.IsInDoubt(err))
+	}
+	return uploaded, nil
+}
+
+// lostRaceError means that the object is another client's, which a buffer must not replace.
+type lostRaceError struct{ syscall.Errno }
+
+// failUpload schedules a buffer for writeback, or discards it if it can never be uploaded. If rebase is
+// set, the retry may replace the version that is current now, but no newer one.
+func (f *filesystem) failUpload(wb *writeBuffer, err error, rebase bool) error {
+	// The server may have applied the upload despite the error, so the object may differ even from a
+	// clean buffer.
+	n := wb.inode
+	wb.state, wb.overwrite = writeback, false
+	if lost, ok := errors.AsType[lostRaceError](err); ok {
+		return f.discard(n, lost.Errno)
+	}
+	if errors.Is(err, objectstore.ErrUploadLost) || wb.stream != nil && wb.stream.isLost() {
+		return f.discard(n, syscall.Errno(f.status("upload", err)))
+	}
+	if relPath, _ := f.path(n); rebase && n.buffer == wb {
+		if current, err := f.head(relPath); err == nil {
+			n.setVersion(current)
 		}
 	}
-	return object{}, err
+	return err
 }

@@ -1,4 +1,4 @@
-package main
+package objectstore
 
 import (
 	"context"
@@ -16,11 +16,11 @@ const (
 	// credentialTTL is how long credentials are cached. It is short because they may be replaced
 	// before they expire.
 	credentialTTL = time.Second
-	// credentialTimeout limits a request to the endpoint. After a failed one, valid cached
-	// credentials are used for credentialBackoff without another request: the endpoint is down
+	// CredentialTimeout limits a request to the endpoint. After a failed one, valid cached
+	// credentials are used for CredentialBackoff without another request: the endpoint is down
 	// while the agent restarts.
-	credentialTimeout = 2 * time.Second
-	credentialBackoff = 5 * time.Second
+	CredentialTimeout = 2 * time.Second
+	CredentialBackoff = 5 * time.Second
 )
 
 // credentialCache fetches credentials from the agent's endpoint. Unlike the SDK's cache, it keeps
@@ -35,7 +35,8 @@ type credentialCache struct {
 	nextRefresh time.Time
 }
 
-func newCredentialCache(endpoint, token string) *credentialCache {
+// EndpointCredentials returns the credentials that the agent serves at a URL, to callers with the token.
+func EndpointCredentials(endpoint, token string) aws.CredentialsProvider {
 	return &credentialCache{endpoint: endpointcreds.New(endpoint, func(o *endpointcreds.Options) {
 		o.AuthorizationToken, o.Retryer, o.HTTPClient = token, aws.NopRetryer{}, &http.Client{Transport: &http.Transport{DisableKeepAlives: true}}
 	})}
@@ -49,7 +50,7 @@ func (c *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
 	if time.Now().Before(c.nextRefresh) && (valid || c.err != nil) {
 		return c.cached, c.err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), credentialTimeout)
+	ctx, cancel := context.WithTimeout(context.Background(), CredentialTimeout)
 	defer cancel()
 	creds, err := c.endpoint.Retrieve(ctx)
 	c.nextRefresh = time.Now().Add(credentialTTL)
@@ -59,11 +60,11 @@ func (c *credentialCache) Retrieve(context.Context) (aws.Credentials, error) {
 		c.cached, c.err = creds, nil
 	case errors.As(err, &refused) && refused.ErrorFault() == smithy.FaultClient:
 		c.cached, c.nextRefresh = aws.Credentials{}, time.Time{} // do not cache the refusal: new credentials may appear at any time
-		c.err = exitErrorf(exitCredentialRefused, "the credential endpoint refused the request: %s", refused.ErrorMessage())
+		c.err = configErrorf(ErrCredentialRefused, "the credential endpoint refused the request: %s", refused.ErrorMessage())
 	case valid:
-		c.nextRefresh = time.Now().Add(credentialBackoff)
+		c.nextRefresh = time.Now().Add(CredentialBackoff)
 	default:
-		c.cached, c.err = aws.Credentials{}, safeError("the credential endpoint is not responding")
+		c.cached, c.err = aws.Credentials{}, SafeError("the credential endpoint is not responding")
 	}
 	return c.cached, c.err
 }

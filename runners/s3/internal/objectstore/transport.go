@@ -1,4 +1,4 @@
-package main
+package objectstore
 
 import (
 	"bytes"
@@ -17,9 +17,6 @@ import (
 	"time"
 )
 
-// idleTimeout is how long a request may go without sending or receiving a byte. Tests shorten it.
-var idleTimeout = 10 * time.Second
-
 // maxWriteTimeouts is how many idleTimeout periods a write may wait, as long as the server responds
 // to probes. Assembling a large object can take that long.
 const maxWriteTimeouts = 6
@@ -27,30 +24,31 @@ const maxWriteTimeouts = 6
 // transport is the SDK's HTTP client. It adds idle timeouts, fails fast while the server is
 // unresponsive, and detects responses that do not come from S3.
 type transport struct {
-	base *http.Transport
-	list func(context.Context) error // lists one key, for probe
+	base        *http.Transport
+	idleTimeout time.Duration
+	list        func(context.Context) error // lists one key, for probe
 	// unresponsive is set when a request times out, and cleared when a probe gets a response.
-	// Meanwhile requests fail after reprobeTimeout. The kernel serializes some operations, so full
+	// Meanwhile requests fail after ReprobeTimeout. The kernel serializes some operations, so full
 	// timeouts would add up.
 	unresponsive atomic.Bool
 }
 
-func newTransport(o options) (*transport, error) {
+func newTransport(c Config) (*transport, error) {
 	base := &http.Transport{
 		DialContext:         (&net.Dialer{Timeout: 5 * time.Second}).DialContext,
 		TLSHandshakeTimeout: 5 * time.Second,
 		IdleConnTimeout:     time.Minute,
-		MaxIdleConnsPerHost: 16,
-		Proxy:               http.ProxyURL(o.proxy),
+		MaxIdleConnsPerHost: 64,
+		Proxy:               http.ProxyURL(c.Proxy),
 		OnProxyConnectResponse: func(_ context.Context, _ *url.URL, _ *http.Request, response *http.Response) error {
 			if response.StatusCode != http.StatusOK {
-				return &net.OpError{Op: "proxyconnect", Err: safeError(fmt.Sprintf("the proxy responded with status %d", response.StatusCode))}
+				return &net.OpError{Op: "proxyconnect", Err: SafeError(fmt.Sprintf("the proxy responded with status %d", response.StatusCode))}
 			}
 			return nil
 		},
 	}
-	if o.caFile != "" {
-		pem, err := os.ReadFile(o.caFile)
+	if c.CAFile != "" {
+		pem, err := os.ReadFile(c.CAFile)
 		if err != nil {
 			return nil, fmt.Errorf("read --ca-file: %w", err)
 		}
@@ -63,14 +61,14 @@ func newTransport(o options) (*transport, error) {
 		}
 		base.TLSClientConfig = &tls.Config{RootCAs: roots}
 	}
-	return &transport{base: base}, nil
+	return &transport{base: base, idleTimeout: c.IdleTimeout}, nil
 }
 
 // Do implements [s3.HTTPClient]. It never follows redirects, which would send the session token to
 // an unchecked host. S3's redirect to another region is reported to the user.
 func (t *transport) Do(request *http.Request) (*http.Response, error) {
 	// Only probes have a deadline, and they must not trigger another probe.
-	if _, hasDeadline := request.Context().Deadline(); !hasDeadline && t.unresponsive.Load() && errors.Is(t.probe(reprobeTimeout), errTimeout) {
+	if _, hasDeadline := request.Context().Deadline(); !hasDeadline && t.unresponsive.Load() && errors.Is(t.probe(ReprobeTimeout), errTimeout) {
 		return nil, errTimeout
 	}
 	isWrite := request.Method != http.MethodGet && request.Method != http.MethodHead
@@ -126,7 +124,7 @@ func checkResponse(request *http.Request, isWrite bool, response *http.Response)
 	case !failed && (len(body) > 0 || isDelete && response.StatusCode != http.StatusNoContent), response.StatusCode == http.StatusNotFound && !isFromS3:
 		return errNotS3
 	case isWrite && response.StatusCode >= http.StatusInternalServerError && !isRefused:
-		return inDoubtError{safeError(fmt.Sprintf("the server responded with status %d", response.StatusCode))}
+		return inDoubtError{SafeError(fmt.Sprintf("the server responded with status %d", response.StatusCode))}
 	}
 	return nil
 }
@@ -137,11 +135,11 @@ func (t *transport) withIdleTimeout(request context.Context, isWrite bool) (ctx 
 	ctx, cancel := context.WithCancelCause(request)
 	var waits atomic.Int32
 	var timer *time.Timer
-	timer = time.AfterFunc(idleTimeout, func() {
+	timer = time.AfterFunc(t.idleTimeout, func() {
 		switch {
 		case ctx.Err() != nil: // the request has finished
-		case isWrite && waits.Add(1) < maxWriteTimeouts && !errors.Is(t.probe(healthTimeout), errTimeout):
-			timer.Reset(idleTimeout)
+		case isWrite && waits.Add(1) < maxWriteTimeouts && !errors.Is(t.probe(HealthTimeout), errTimeout):
+			timer.Reset(t.idleTimeout)
 		default:
 			t.unresponsive.Store(true)
 			cancel(errTimeout)
@@ -149,7 +147,7 @@ func (t *transport) withIdleTimeout(request context.Context, isWrite bool) (ctx 
 	})
 	progress = func() {
 		waits.Store(0)
-		timer.Reset(idleTimeout)
+		timer.Reset(t.idleTimeout)
 	}
 	done = func() {
 		timer.Stop()
@@ -182,17 +180,18 @@ type inDoubtError struct{ error }
 func (e inDoubtError) Unwrap() error     { return e.error }
 func (inDoubtError) CanceledError() bool { return true } // stops the SDK's retries
 
-func isInDoubt(err error) bool {
+// IsInDoubt reports whether a failed write may have been executed, or may still be.
+func IsInDoubt(err error) bool {
 	_, ok := errors.AsType[inDoubtError](err)
 	return ok
 }
 
 const (
-	// healthTimeout limits a probe, and so statfs(2), which the agent uses as a health check.
-	healthTimeout = 4 * time.Second
-	// reprobeTimeout is how long a request waits for a probe while the server is marked
+	// HealthTimeout limits a probe, and so statfs(2), which the agent uses as a health check.
+	HealthTimeout = 4 * time.Second
+	// ReprobeTimeout is how long a request waits for a probe while the server is marked
 	// unresponsive.
-	reprobeTimeout = time.Second
+	ReprobeTimeout = time.Second
 )
 
 // probe lists one key, and returns the error or errTimeout. After a timeout the request continues
@@ -200,7 +199,7 @@ const (
 func (t *transport) probe(timeout time.Duration) error {
 	result := make(chan error, 1)
 	go func() {
-		ctx, cancel := context.WithTimeout(context.Background(), healthTimeout)
+		ctx, cancel := context.WithTimeout(context.Background(), HealthTimeout)
 		defer cancel()
 		err := t.list(ctx)
 		if ctx.Err() != nil {

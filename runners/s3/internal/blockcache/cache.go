@@ -1,0 +1,282 @@
+// Package blockcache caches blocks of immutable objects in memory and on disk, and reads ahead. Both
+// are bounded, for all objects together.
+//
+// A block is fetched into memory, and then copied to the disk if there is room. Reading never depends
+// on the disk: without it, less is read ahead and less is kept.
+package blockcache
+
+import (
+	"container/list"
+	"io"
+	"os"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// BlockSize is the unit of fetching and eviction, in bytes.
+	BlockSize = 256 << 10
+	// memorySize is the memory for blocks, in bytes. It is mapped outside the Go heap, where the garbage
+	// collector would hold several times as much.
+	memorySize = 64 << 20
+	// diskUnit is the unit of disk accounting, in bytes. It also bounds the number of blocks, and so the
+	// memory of the index.
+	diskUnit = 16 << 10
+)
+
+// Object is content that never changes.
+type Object struct {
+	Key  string // equal keys mean equal content
+	Size int64  // in bytes
+	// Open returns a reader for a range. It must not block.
+	Open func(off, size int64) io.ReadCloser
+}
+
+// Cache is safe for concurrent use.
+type Cache struct {
+	file      *os.File // sparse, with one slot of BlockSize for each block on disk
+	diskLimit atomic.Int64
+
+	// mu guards the fields below, and those of blocks and Readers. It is released while data is copied.
+	mu       sync.Mutex
+	unpinned sync.Cond // signaled when a buffer may have become available
+	blocks   map[blockID]*block
+	readers  map[*Reader]time.Time // when each last read ahead
+
+	// The lists hold blocks, least recently used first. Those in memory are spare if they are on disk or
+	// have been read to their end, and needed otherwise.
+	spare, needed, onDisk list.List
+	freeBuffers           [][]byte
+	freeSlots             []int64
+	slots, diskUsed       int64
+}
+
+type blockID struct {
+	key   string
+	index int64
+}
+
+// block is in the index while it is being fetched, in memory or on disk.
+type block struct {
+	id     blockID
+	size   int64
+	loaded chan struct{} // closed when the fetch has ended
+	err    error
+	owner  *call // that started the fetch
+	pins   int   // it is not evicted while it is copied or awaited
+
+	data       []byte // nil unless it is in memory
+	memoryList *list.List
+	inMemory   *list.Element
+	onDisk     *list.Element // nil unless it is in slot
+	slot       int64
+}
+
+func (b *block) diskSize() int64 { return (b.size + diskUnit - 1) / diskUnit * diskUnit }
+
+// New returns a cache that stores blocks in an empty file, whose filesystem must support punching holes.
+// It uses no disk space until [Cache.SetDiskLimit] is called.
+func New(file *os.File) (*Cache, error) {
+	memory, err := unix.Mmap(-1, 0, memorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE)
+	if err != nil {
+		return nil, os.NewSyscallError("mmap", err)
+	}
+	c := &Cache{file: file, blocks: map[blockID]*block{}, readers: map[*Reader]time.Time{}}
+	c.unpinned.L = &c.mu
+	for off := 0; off < memorySize; off += BlockSize {
+		c.freeBuffers = append(c.freeBuffers, memory[off:off+BlockSize:off+BlockSize])
+	}
+	return c, PunchHole(file, 0, BlockSize)
+}
+
+// PunchHole frees the disk space of a range of a file.
+func PunchHole(file *os.File, off, size int64) error {
+	return os.NewSyscallError("fallocate", unix.Fallocate(int(file.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, off, size))
+}
+
+// SetDiskLimit sets how many bytes of disk the cache may use. It does not block; [Cache.TrimDisk] enforces
+// a lower limit.
+func (c *Cache) SetDiskLimit(bytes int64) { c.diskLimit.Store(bytes) }
+
+// TrimDisk evicts blocks until the disk limit is met.
+func (c *Cache) TrimDisk() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.diskUsed > c.diskLimit.Load() {
+		victim := oldestUnpinned(&c.onDisk)
+		if victim == nil {
+			return
+		}
+		c.evictFromDisk(victim)
+		c.freeSlot(victim)
+	}
+}
+
+// TrimMemory returns the memory of spare blocks to the system.
+func (c *Cache) TrimMemory() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for b := oldestUnpinned(&c.spare); b != nil; b = oldestUnpinned(&c.spare) {
+		c.evictFromMemory(b)
+	}
+	for _, buffer := range c.freeBuffers {
+		_ = unix.Madvise(buffer, unix.MADV_DONTNEED)
+	}
+}
+
+// HasStart reports whether the first block of an object is cached, or is being fetched.
+func (c *Cache) HasStart(key string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.blocks[blockID{key, 0}] != nil
+}
+
+// startFetch fetches count blocks with one request, in the background. Each block can be read as soon
+// as it has arrived. c.mu must be held.
+func (c *Cache) startFetch(by *call, first, count int64) {
+	blocks := make([]*block, count)
+	for i := range blocks {
+		index := first + int64(i)
+		b := &block{id: blockID{by.Key, index}, size: min(BlockSize, by.Size-index*BlockSize), loaded: make(chan struct{}), owner: by}
+		blocks[i], c.blocks[b.id] = b, b
+	}
+	go func() {
+		body := by.Open(first*BlockSize, min(count*BlockSize, by.Size-first*BlockSize))
+		defer body.Close()
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		var err error
+		for _, b := range blocks {
+			if err == nil {
+				err = c.load(b, body)
+			}
+			if b.err = err; err != nil { // errors are not cached
+				delete(c.blocks, b.id)
+			}
+			if close(b.loaded); err == nil && by.useDisk {
+				c.copyToDisk(b)
+			}
+		}
+	}()
+}
+
+// load reads a block into memory. c.mu must be held.
+func (c *Cache) load(b *block, from io.Reader) (err error) {
+	defer c.unpinned.Broadcast()
+	buffer := c.takeBuffer()
+	c.withoutLock(func() { _, err = io.ReadFull(from, buffer[:b.size]) })
+	if err != nil {
+		c.freeBuffers = append(c.freeBuffers, buffer)
+		return err
+	}
+	b.data, b.owner = buffer[:b.size], nil
+	b.moveTo(&c.needed)
+	return nil
+}
+
+func (c *Cache) withoutLock(do func()) {
+	c.mu.Unlock()
+	defer c.mu.Lock()
+	do()
+}
+
+// takeBuffer evicts a block if necessary, and waits while all buffers are in use. c.mu must be held.
+func (c *Cache) takeBuffer() []byte {
+	for len(c.freeBuffers) == 0 {
+		if b := oldestUnpinned(&c.spare, &c.needed); b != nil {
+			c.evictFromMemory(b)
+		} else {
+			c.unpinned.Wait()
+		}
+	}
+	buffer := c.freeBuffers[len(c.freeBuffers)-1]
+	c.freeBuffers = c.freeBuffers[:len(c.freeBuffers)-1]
+	return buffer
+}
+
+// copyToDisk does nothing if there is no room, or the disk fails. c.mu must be held.
+func (c *Cache) copyToDisk(b *block) {
+	if !c.takeSlot(b) {
+		return
+	}
+	var err error
+	b.pins++
+	c.withoutLock(func() { _, err = c.file.WriteAt(b.data, b.slot*BlockSize) })
+	c.unpin(b)
+	if err != nil {
+		c.freeSlot(b)
+		return
+	}
+	b.onDisk = c.onDisk.PushBack(b)
+	b.moveTo(&c.spare)
+}
+
+// takeSlot assigns a slot to a block, and reports whether there is room for it. c.mu must be held.
+func (c *Cache) takeSlot(b *block) bool {
+	for limit := c.diskLimit.Load(); c.diskUsed+b.diskSize() > limit; {
+		victim := oldestUnpinned(&c.onDisk)
+		if victim == nil {
+			return false
+		}
+		if c.evictFromDisk(victim); victim.diskSize() == b.diskSize() && c.diskUsed <= limit {
+			b.slot = victim.slot // overwriting is cheaper than punching a hole
+			return true
+		}
+		c.freeSlot(victim)
+	}
+	if last := len(c.freeSlots) - 1; last >= 0 {
+		b.slot, c.freeSlots = c.freeSlots[last], c.freeSlots[:last]
+	} else {
+		b.slot, c.slots = c.slots, c.slots+1
+	}
+	c.diskUsed += b.diskSize()
+	return true
+}
+
+func (c *Cache) freeSlot(b *block) {
+	_ = PunchHole(c.file, b.slot*BlockSize, BlockSize) // New has checked that it is supported
+	c.freeSlots, c.diskUsed = append(c.freeSlots, b.slot), c.diskUsed-b.diskSize()
+}
+
+// evictFromDisk leaves the block's slot to the caller.
+func (c *Cache) evictFromDisk(b *block) {
+	c.onDisk.Remove(b.onDisk)
+	if b.onDisk = nil; b.data == nil {
+		delete(c.blocks, b.id)
+	}
+}
+
+func (c *Cache) evictFromMemory(b *block) {
+	b.memoryList.Remove(b.inMemory)
+	c.freeBuffers = append(c.freeBuffers, b.data[:BlockSize])
+	if b.data, b.memoryList, b.inMemory = nil, nil, nil; b.onDisk == nil {
+		delete(c.blocks, b.id)
+	}
+}
+
+// moveTo makes a block that is in memory the most recently used one of a list.
+func (b *block) moveTo(to *list.List) {
+	if b.memoryList != nil {
+		b.memoryList.Remove(b.inMemory)
+	}
+	b.memoryList, b.inMemory = to, to.PushBack(b)
+}
+
+func (c *Cache) unpin(b *block) {
+	b.pins--
+	c.unpinned.Broadcast()
+}
+
+func oldestUnpinned(lists ...*list.List) *block {
+	for _, l := range lists {
+		for e := l.Front(); e != nil; e = e.Next() {
+			if b := e.Value.(*block); b.pins == 0 {
+				return b
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,194 @@
+package objectstore
+
+import (
+	"errors"
+	"syscall"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+)
+
+// condition holds the If-Match or If-None-Match header of a conditional write.
+type condition struct{ match, noneMatch *string }
+
+// operation is a kind of write. Servers support conditions for each of them separately.
+type operation string
+
+const (
+	opPut       operation = "PutObject"
+	opComplete  operation = "CompleteMultipartUpload"
+	opCopy      operation = "CopyObject"
+	opDelete    operation = "DeleteObject"
+	opPutMarker operation = "directory markers"
+)
+
+var operations = []operation{opPut, opComplete, opCopy, opDelete, opPutMarker}
+
+// EnforcesExclusiveCopies reports whether only one of several clients can create a directory marker, or
+// copy to a free key.
+func (s *Store) EnforcesExclusiveCopies() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.enforced[opCopy] && s.enforced[opComplete] && s.enforced[opPutMarker]
+}
+
+// conditionalWrite runs a put, copy or delete on condition that the given version is current, and
+// returns ErrReplaced if it is not. result identifies the object that the write would leave, and is
+// recorded if the outcome is in doubt. Unless the server is known to enforce the condition, it compares
+// the version first.
+func (s *Store) conditionalWrite(op operation, relPath string, version Version, result string, do func(condition) error) error {
+	s.mu.Lock()
+	enforced, rejected := s.enforced[op], s.rejected[op]
+	s.mu.Unlock()
+	if !enforced {
+		if current, _, err := s.Head(relPath); err != nil {
+			return err
+		} else if current.ETag != version.ETag {
+			return ErrReplaced
+		}
+	}
+	var cond condition
+	switch {
+	case rejected:
+	case version.ETag == "":
+		cond.noneMatch = aws.String("*")
+	default:
+		cond.match = &version.ETag
+	}
+	err := mapConflict(do(cond))
+	if IsInDoubt(err) {
+		s.RecordInDoubt(relPath, version, result)
+	}
+	if codeOf(err) == "NotImplemented" && !rejected {
+		s.mu.Lock()
+		s.enforced[op], s.rejected[op] = false, true
+		s.mu.Unlock()
+		return s.conditionalWrite(op, relPath, version, result, do)
+	}
+	return err
+}
+
+// mapConflict converts the S3 errors that mean "not the expected version" to ErrReplaced.
+func mapConflict(err error) error {
+	switch codeOf(err) {
+	case "PreconditionFailed", "ConditionalRequestConflict", "NoSuchKey", "NotFound", "NoSuchUpload":
+		return ErrReplaced
+	}
+	return err
+}
+
+// maxConflictRetries limits the attempts of RetryConditional.
+const maxConflictRetries = 100
+
+// Conflict describes a conditional write that failed its condition, or whose outcome is
+// unknown.
+type Conflict struct {
+	Expected, Current Version // the version in the condition, and the one that exists now
+	Writer            string  // the writer ID of Current
+	InDoubt           bool
+}
+
+// ErrAlreadyApplied is returned by a conflict handler if the write turns out to have succeeded.
+const ErrAlreadyApplied = SafeError("the write was already applied")
+
+// RetryConditional calls write with the expected version. After a conflict or an unknown
+// outcome, it fetches the current version and calls onConflict. That returns nil to retry against
+// the current version, ErrAlreadyApplied to succeed, or another error to fail.
+func (s *Store) RetryConditional(relPath string, expected Version, write func(Version) error, onConflict func(Conflict) error) error {
+	for range maxConflictRetries {
+		writeErr := write(expected)
+		c := Conflict{Expected: expected, InDoubt: IsInDoubt(writeErr)}
+		if !c.InDoubt && !errors.Is(writeErr, ErrReplaced) {
+			return writeErr
+		}
+		var err error
+		if c.Current, c.Writer, err = s.Head(relPath); err != nil {
+			return writeErr
+		}
+		if c.InDoubt || c.Current.ETag != expected.ETag { // otherwise concurrent requests collided, and S3 expects a plain retry
+			err = onConflict(c)
+		}
+		switch {
+		case errors.Is(err, ErrAlreadyApplied):
+			return nil
+		case err != nil:
+			return err
+		case errors.Is(writeErr, errTimeout): // the caller has already waited for a full timeout
+			return writeErr
+		}
+		expected = c.Current
+	}
+	return ErrReplaced
+}
+
+// DeleteAnyVersion deletes whichever version is current. It does not retry an in-doubt delete,
+// which could remove an object that was created since.
+func (s *Store) DeleteAnyVersion(relPath string, version Version) error {
+	return s.RetryConditional(relPath, version, func(version Version) error {
+		if version.ETag == "" {
+			return nil
+		}
+		return s.Delete(relPath, version)
+	}, func(c Conflict) error {
+		switch {
+		case !c.InDoubt:
+			return nil
+		case c.Current.ETag == c.Expected.ETag: // not deleted, or recreated with the same content
+			return syscall.EIO
+		}
+		return ErrAlreadyApplied
+	})
+}
+
+// inDoubtWrite is a write that got no definite response. The server may have executed it, or may
+// still do so.
+type inDoubtWrite struct{ path, from, to string } // from is the ETag in its condition, to the ETag or writer ID of its result; "" means no object
+
+const (
+	// inDoubtWindow is how long after its connection closed a request may still be executed.
+	// inDoubtRetention is how long its result is remembered, because the file may still be open.
+	inDoubtWindow    = time.Minute
+	inDoubtRetention = time.Hour
+)
+
+// errWriteInDoubt means that content cannot be uploaded yet: an in-doubt write is conditional on
+// the same ETag, and would replace or delete the new object.
+const errWriteInDoubt = SafeError("an earlier write to this file may still be executed: retry the upload in a minute")
+
+// RecordInDoubt remembers a write that replaces a version, and that the server may have executed or may
+// still execute. result is the ETag or writer ID of the object that it leaves.
+func (s *Store) RecordInDoubt(relPath string, replaced Version, result string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.inDoubt[inDoubtWrite{relPath, replaced.ETag, result}] = time.Now()
+}
+
+// HasInDoubtWrite reports whether the server may still execute an earlier write to a path.
+func (s *Store) HasInDoubtWrite(relPath string) bool { return len(s.inDoubtETags(relPath)) > 0 }
+
+// inDoubtETags returns the ETags that in-doubt writes to a path may still match. Objects with equal
+// content have equal ETags. It also prunes expired records.
+func (s *Store) inDoubtETags(relPath string) (etags []string) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c, since := range s.inDoubt {
+		if time.Since(since) > inDoubtRetention {
+			delete(s.inDoubt, c)
+		} else if c.path == relPath && time.Since(since) < inDoubtWindow {
+			etags = append(etags, c.from)
+		}
+	}
+	return etags
+}
+
+// IsInDoubtResult reports whether a version may be the result of one of our in-doubt writes.
+func (s *Store) IsInDoubtResult(relPath string, version Version) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.inDoubt {
+		if c.path == relPath && c.to == version.ETag {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,155 @@
+package objectstore
+
+import (
+	"context"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"golang.org/x/sync/errgroup"
+)
+
+// PageSize is the number of keys in one page of a listing.
+const PageSize = 1000
+
+// Entry is a directory entry from a listing. The zero value means that the name does not exist.
+type Entry struct {
+	Version
+	IsDir    bool
+	Modified time.Time
+}
+
+// Object is an entry of a recursive listing. Directory markers are objects too.
+type Object struct {
+	Path string
+	Entry
+}
+
+func entryOf(o types.Object) Entry {
+	return Entry{Version: Version{quoteETag(o.ETag), aws.ToInt64(o.Size)}, Modified: aws.ToTime(o.LastModified)}
+}
+
+// listPage returns one page of the keys with a prefix, URL-decoded. It returns errNotS3 if the
+// response lacks the mandatory fields, as a proxy's or web server's page does.
+func (s *Store) listPage(ctx context.Context, keyPrefix, delimiter string, limit int32, token *string) (*s3.ListObjectsV2Output, error) {
+	in := &s3.ListObjectsV2Input{Bucket: &s.Bucket, Prefix: aws.String(s.Prefix + keyPrefix), MaxKeys: &limit, ContinuationToken: token, EncodingType: types.EncodingTypeUrl}
+	if delimiter != "" {
+		in.Delimiter = &delimiter
+	}
+	out, err := s.client.ListObjectsV2(ctx, in)
+	if err != nil {
+		return nil, err
+	}
+	if out.IsTruncated == nil || *out.IsTruncated && (out.NextContinuationToken == nil || token != nil && *out.NextContinuationToken == *token) {
+		return nil, errNotS3
+	}
+	texts := []*string{out.Prefix}
+	for i := range out.Contents {
+		texts = append(texts, out.Contents[i].Key)
+	}
+	for i := range out.CommonPrefixes {
+		texts = append(texts, out.CommonPrefixes[i].Prefix)
+	}
+	for _, text := range texts {
+		if out.EncodingType == types.EncodingTypeUrl && text != nil {
+			if *text, err = url.QueryUnescape(*text); err != nil {
+				return nil, errNotS3
+			}
+		}
+	}
+	if out.Prefix != nil && *out.Prefix != *in.Prefix {
+		return nil, errNotS3
+	}
+	return out, nil
+}
+
+// listFirst returns a page with the first key that has a prefix, if there is one. It skips empty
+// pages, which a versioned bucket with many delete markers can return.
+func (s *Store) listFirst(ctx context.Context, keyPrefix, delimiter string) (*s3.ListObjectsV2Output, error) {
+	page, err := s.listPage(ctx, keyPrefix, delimiter, 1, nil)
+	for err == nil && *page.IsTruncated && len(page.Contents)+len(page.CommonPrefixes) == 0 {
+		page, err = s.listPage(ctx, keyPrefix, delimiter, 1, page.NextContinuationToken)
+	}
+	return page, err
+}
+
+// ListDir returns the entries of a directory, and whether they are complete. If name is set and the
+// directory is large (large is set, or it exceeds one page), it returns only the entry for name.
+// Otherwise it returns all entries, which saves later lookups.
+func (s *Store) ListDir(dir, name string, large bool) (entries map[string]Entry, complete bool, err error) {
+	keyPrefix, entries := strings.TrimPrefix(dir+"/", "/"), map[string]Entry{}
+	for token := (*string)(nil); name == "" || !large; large = true {
+		page, err := s.listPage(context.Background(), keyPrefix, "/", PageSize, token)
+		if err != nil {
+			return nil, false, err
+		}
+		s.addEntries(entries, keyPrefix, page)
+		if !*page.IsTruncated {
+			return entries, true, nil
+		}
+		token = page.NextContinuationToken
+	}
+	var asFile, asDir *s3.ListObjectsV2Output
+	group, ctx := errgroup.WithContext(context.Background())
+	group.Go(func() (err error) { asFile, err = s.listFirst(ctx, keyPrefix+name, "/"); return err })
+	group.Go(func() (err error) { asDir, err = s.listFirst(ctx, keyPrefix+name+"/", ""); return err })
+	if err := group.Wait(); err != nil {
+		return nil, false, err
+	}
+	clear(entries)
+	s.addEntries(entries, keyPrefix, asFile)
+	if len(asDir.Contents) > 0 {
+		entries[name] = Entry{IsDir: true}
+	}
+	return map[string]Entry{name: entries[name]}, false, nil
+}
+
+// addEntries adds the entries in a page to a map. If a name is both an object and a prefix, the
+// directory wins.
+func (s *Store) addEntries(entries map[string]Entry, keyPrefix string, page *s3.ListObjectsV2Output) {
+	keyPrefix = s.Prefix + keyPrefix
+	for _, p := range page.CommonPrefixes {
+		name := strings.TrimSuffix(strings.TrimPrefix(aws.ToString(p.Prefix), keyPrefix), "/")
+		if IsValidName(name) {
+			entries[name] = Entry{IsDir: true}
+		}
+	}
+	for _, o := range page.Contents {
+		name := strings.TrimPrefix(aws.ToString(o.Key), keyPrefix)
+		if IsValidName(name) && !entries[name].IsDir {
+			entries[name] = entryOf(o)
+		}
+	}
+}
+
+// ListTree returns one page of all objects below a directory, including those with invalid names. token
+// is nil for the first page, and next is nil after the last.
+func (s *Store) ListTree(dir string, token *string) (objects []Object, next *string, err error) {
+	keyPrefix := strings.TrimPrefix(dir+"/", "/")
+	page, err := s.listPage(context.Background(), keyPrefix, "", PageSize, token)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, o := range page.Contents {
+		if !strings.HasPrefix(aws.ToString(o.Key), s.Prefix+keyPrefix) {
+			return nil, nil, errNotS3
+		}
+		objects = append(objects, Object{strings.TrimPrefix(*o.Key, s.Prefix), entryOf(o)})
+	}
+	if *page.IsTruncated {
+		next = page.NextContinuationToken
+	}
+	return objects, next, nil
+}
+
+// FirstPath returns the first path that starts with a prefix, or "" if there is none.
+func (s *Store) FirstPath(prefix string) (string, error) {
+	page, err := s.listFirst(context.Background(), prefix, "")
+	if err != nil || len(page.Contents) == 0 {
+		return "", err
+	}
+	return strings.TrimPrefix(aws.ToString(page.Contents[0].Key), s.Prefix), nil
+}

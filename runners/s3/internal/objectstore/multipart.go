@@ -1,0 +1,207 @@
+package objectstore
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/s3"
+	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+)
+
+// Upload is a multipart upload. It must be completed or aborted: its parts are billed until then.
+type Upload struct {
+	store *Store
+	uploadRecord
+	writer     string
+	recordFile string
+
+	mu    sync.Mutex       // guards parts
+	parts map[int32]string // ETags by part number
+}
+
+// uploadRecord is the content of a file in Config.StateDir whose name starts with recordPrefix.
+type uploadRecord struct {
+	Path string `json:"path"`
+	ID   string `json:"id"`
+}
+
+const recordPrefix = "upload-"
+
+// CreateUpload starts a multipart upload. writer is as for [Store.Put], and must be new.
+func (s *Store) CreateUpload(relPath, writer string) (*Upload, error) {
+	return s.createUpload(context.Background(), relPath, &s3.CreateMultipartUploadInput{Metadata: map[string]string{writerKey: writer}})
+}
+
+func (s *Store) createUpload(ctx context.Context, relPath string, in *s3.CreateMultipartUploadInput) (*Upload, error) {
+	in.Bucket, in.Key = &s.Bucket, s.key(relPath)
+	out, err := s.client.CreateMultipartUpload(ctx, in)
+	if err != nil {
+		return nil, err
+	}
+	if aws.ToString(out.UploadId) == "" {
+		return nil, errNotS3
+	}
+	u := &Upload{
+		store: s, uploadRecord: uploadRecord{relPath, *out.UploadId}, writer: in.Metadata[writerKey],
+		recordFile: filepath.Join(s.StateDir, recordPrefix+rand.Text()), parts: map[int32]string{},
+	}
+	if record, err := json.Marshal(u.uploadRecord); err == nil {
+		_ = os.WriteFile(u.recordFile, record, 0o600) // a full disk must not prevent the upload that frees it
+	}
+	return u, nil
+}
+
+// PutPart uploads a part, and may be repeated after any error. Numbers start at 1. It returns
+// [ErrUploadLost] if the server no longer has the upload.
+func (u *Upload) PutPart(ctx context.Context, number int32, content *io.SectionReader) error {
+	out, err := u.store.client.UploadPart(ctx, &s3.UploadPartInput{
+		Bucket: &u.store.Bucket, Key: u.store.key(u.Path), UploadId: &u.ID, PartNumber: &number, Body: content, ContentLength: aws.Int64(content.Size()),
+	})
+	if err != nil {
+		return mapUploadError(err)
+	}
+	return u.addPart(number, out.ETag)
+}
+
+// CopyPart is PutPart for a range of an existing object. It returns [ErrReplaced] if that version is
+// not current.
+func (u *Upload) CopyPart(ctx context.Context, number int32, from string, version Version, off, size int64) error {
+	out, err := u.store.client.UploadPartCopy(ctx, &s3.UploadPartCopyInput{
+		Bucket: &u.store.Bucket, Key: u.store.key(u.Path), UploadId: &u.ID, PartNumber: &number,
+		CopySource: u.store.copySource(from), CopySourceIfMatch: &version.ETag, CopySourceRange: byteRange(off, size),
+	})
+	switch {
+	case err != nil:
+		return mapUploadError(err)
+	case out.CopyPartResult == nil:
+		return errNotS3
+	}
+	return u.addPart(number, out.CopyPartResult.ETag)
+}
+
+func mapUploadError(err error) error {
+	if codeOf(err) == "NoSuchUpload" {
+		return ErrUploadLost
+	}
+	return mapConflict(err)
+}
+
+func (u *Upload) addPart(number int32, etag *string) error {
+	part, err := newVersion(etag, 0)
+	if err == nil {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		u.parts[number] = part.ETag
+	}
+	return err
+}
+
+// Complete makes the parts an object of size bytes, which replaces the given version. It may be repeated
+// after any error but [ErrUploadLost]: with another version after [ErrReplaced], and it succeeds if an
+// earlier attempt turns out to have been executed.
+func (u *Upload) Complete(size int64, replaced Version) (Version, error) {
+	// Compare first, because a server may discard the parts when a condition fails.
+	switch current, writer, err := u.store.Head(u.Path); {
+	case err != nil:
+		return Version{}, err
+	case writer == u.writer:
+		_ = os.Remove(u.recordFile)
+		return current, nil
+	case current.ETag != replaced.ETag:
+		return Version{}, ErrReplaced
+	}
+	var sums []byte
+	for _, part := range u.completedParts() {
+		sum, _ := hex.DecodeString(strings.Trim(*part.ETag, `"`)) // other ETags cannot be predicted, but are unique
+		sums = append(sums, sum...)
+	}
+	if slices.Contains(u.store.inDoubtETags(u.Path), multipartETag(sums)) {
+		return Version{}, errWriteInDoubt
+	}
+	uploaded, err := u.complete(size, replaced)
+	if errors.Is(err, ErrUploadLost) { // an earlier attempt may have finished just now
+		if current, writer, headErr := u.store.Head(u.Path); headErr != nil || writer == u.writer {
+			return current, headErr
+		}
+	}
+	return uploaded, err
+}
+
+func (u *Upload) completedParts() (parts []types.CompletedPart) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	for _, number := range slices.Sorted(maps.Keys(u.parts)) {
+		parts = append(parts, types.CompletedPart{PartNumber: &number, ETag: aws.String(u.parts[number])})
+	}
+	return parts
+}
+
+func (u *Upload) complete(size int64, replaced Version) (uploaded Version, err error) {
+	err = u.store.conditionalWrite(opComplete, u.Path, replaced, u.writer, func(cond condition) error {
+		uploaded, err = u.sendComplete(context.Background(), size, cond)
+		return err
+	})
+	return uploaded, err
+}
+
+func (u *Upload) sendComplete(ctx context.Context, size int64, cond condition) (Version, error) {
+	out, err := u.store.client.CompleteMultipartUpload(ctx, &s3.CompleteMultipartUploadInput{
+		Bucket: &u.store.Bucket, Key: u.store.key(u.Path), UploadId: &u.ID, IfMatch: cond.match, IfNoneMatch: cond.noneMatch,
+		MultipartUpload: &types.CompletedMultipartUpload{Parts: u.completedParts()},
+	})
+	if err != nil {
+		return Version{}, mapUploadError(err)
+	}
+	uploaded, err := newVersion(out.ETag, size)
+	if err == nil {
+		_ = os.Remove(u.recordFile)
+	}
+	return uploaded, err
+}
+
+// Abort deletes the parts. If that fails, the upload is left to [Store.AbortAbandoned].
+func (u *Upload) Abort(ctx context.Context) {
+	_, err := u.store.client.AbortMultipartUpload(ctx, &s3.AbortMultipartUploadInput{Bucket: &u.store.Bucket, Key: u.store.key(u.Path), UploadId: &u.ID})
+	if err == nil || codeOf(err) == "NoSuchUpload" || IsAccessDenied(err) {
+		_ = os.Remove(u.recordFile)
+		return
+	}
+	u.store.mu.Lock()
+	defer u.store.mu.Unlock()
+	u.store.abandoned = append(u.store.abandoned, u)
+}
+
+// loadAbandoned adopts the uploads that an earlier process left in StateDir.
+func (s *Store) loadAbandoned() {
+	entries, _ := os.ReadDir(s.StateDir) // the caller reports an unusable directory
+	for _, entry := range entries {
+		if strings.HasPrefix(entry.Name(), recordPrefix) {
+			u := &Upload{store: s, recordFile: filepath.Join(s.StateDir, entry.Name())}
+			if record, err := os.ReadFile(u.recordFile); err == nil && json.Unmarshal(record, &u.uploadRecord) == nil {
+				s.abandoned = append(s.abandoned, u)
+			}
+		}
+	}
+}
+
+// AbortAbandoned aborts the uploads of an earlier process, and those for which [Upload.Abort] failed.
+func (s *Store) AbortAbandoned(ctx context.Context) {
+	s.mu.Lock()
+	uploads := s.abandoned
+	s.abandoned = nil
+	s.mu.Unlock()
+	for _, u := range uploads {
+		u.Abort(ctx)
+	}
+}

@@ -1,0 +1,48 @@
+package objectstore
+
+import (
+	"strings"
+	"syscall"
+	"unicode/utf8"
+)
+
+// Limits of a name and of a key, in bytes.
+const (
+	MaxNameLen = 255
+	MaxKeyLen  = 1024
+)
+
+// CheckName validates a file name from the kernel. It returns ENAMETOOLONG or EILSEQ.
+func CheckName(name string) error {
+	switch {
+	case len(name) > MaxNameLen:
+		return syscall.ENAMETOOLONG
+	case !IsValidName(name):
+		return syscall.EILSEQ
+	}
+	return nil
+}
+
+// IsValidName reports whether a string can be both a file name and a segment of a key. Names are
+// not escaped, so this excludes the characters that XML listings cannot represent. It also hides
+// the objects of [Store.ProbeConditions].
+func IsValidName(segment string) bool {
+	return segment != "" && segment != "." && segment != ".." && len(segment) <= MaxNameLen && utf8.ValidString(segment) &&
+		!strings.HasPrefix(segment, ProbePrefix) && !strings.ContainsFunc(segment, func(r rune) bool {
+		return r == '/' || r < ' ' && r != '\t' && r != '\n' && r != '\r' || r >= utf8.RuneError && r <= '\uffff'
+	})
+}
+
+// CheckPrefix validates a prefix that has no leading or trailing slash. Its errors match
+// [ErrBadBucket].
+func CheckPrefix(prefix string) error {
+	for segment := range strings.SplitSeq(prefix, "/") {
+		if !IsValidName(segment) {
+			return configErrorf(ErrBadBucket, "the prefix %.64q has a segment that is not a valid directory name: empty, \".\", \"..\", longer than %d bytes, not UTF-8, or with a control character", prefix, MaxNameLen)
+		}
+	}
+	if len(prefix) >= MaxKeyLen {
+		return configErrorf(ErrBadBucket, "the prefix is too long: it has %d bytes, and a key can have at most %d", len(prefix), MaxKeyLen)
+	}
+	return nil
+}

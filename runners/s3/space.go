@@ -1,0 +1,136 @@
+package main
+
+import (
+	"os"
+	"syscall"
+	"time"
+)
+
+const (
+	// releaseTimeout is how long reserve waits for cache space that no upload is about to free. The
+	// kernel sends RELEASE asynchronously after close(2).
+	releaseTimeout = time.Second
+	// pollInterval is how often a wait with a timeout checks its condition.
+	pollInterval = 2 * time.Millisecond
+	// cacheBlockSize is the unit of cache accounting. Sizes are rounded up to it, and each file is
+	// charged one extra block.
+	cacheBlockSize = 4 << 10
+)
+
+// createCacheFile returns a file that is already unlinked, so that a killed process leaves nothing behind.
+func (f *filesystem) createCacheFile() (*os.File, error) {
+	file, err := os.CreateTemp(f.cacheDir, "cache-")
+	if err == nil {
+		_ = os.Remove(file.Name())
+	}
+	return file, err
+}
+
+func (f *filesystem) newWriteBuffer(n *inode) (wb *writeBuffer, err error) {
+	wb = &writeBuffer{inode: n}
+	if f.withoutLock(func() { wb.file, err = f.createCacheFile() }); err != nil {
+		return nil, err
+	}
+	f.buffers[wb] = struct{}{}
+	return wb, nil
+}
+
+// freeBuffer removes a buffer from its inode, which must be locked, and frees its space.
+func (f *filesystem) freeBuffer(wb *writeBuffer) {
+	if wb.inode.buffer == wb {
+		wb.inode.buffer = nil
+	}
+	f.stopStream(wb)
+	f.withoutLock(func() { _ = wb.file.Close() })
+	delete(f.buffers, wb)
+	f.addFreeSpace(wb.reserved)
+}
+
+// addFreeSpace changes f.cacheFree, and with it the limit of the block cache: writes take precedence.
+func (f *filesystem) addFreeSpace(bytes int64) {
+	f.cacheFree += bytes
+	f.blocks.SetDiskLimit(f.cacheFree)
+}
+
+// shortfall returns how many more bytes a buffer needs than it has reserved.
+func (wb *writeBuffer) shortfall() int64 {
+	size := wb.extent
+	if wb.stream != nil {
+		size -= wb.stream.released
+	}
+	return (size+cacheBlockSize-1)/cacheBlockSize*cacheBlockSize + cacheBlockSize - wb.reserved
+}
+
+func (f *filesystem) adjustReservation(wb *writeBuffer) {
+	extra := wb.shortfall()
+	wb.reserved += extra
+	f.addFreeSpace(-extra)
+}
+
+// reserve raises a buffer's extent, and reserves the space for it. If the cache is full, it streams what
+// lies before the offset keep, and waits for uploads. It returns ENOSPC if the cache stays full. The
+// inode must be locked.
+func (f *filesystem) reserve(wb *writeBuffer, extent, keep int64) (err error) {
+	before := wb.extent
+	wb.extent = extent
+	for lastProgress := time.Now(); wb.shortfall() > 0 && err == nil; {
+		var isFreeing bool
+		switch isFreeing, err = f.makeRoom(wb, keep); {
+		case err != nil:
+		case wb.shortfall() <= f.cacheFree:
+			f.adjustReservation(wb)
+			f.withoutLock(f.blocks.TrimDisk)
+		case !isFreeing && time.Since(lastProgress) > releaseTimeout:
+			err = syscall.ENOSPC
+		default:
+			if isFreeing {
+				lastProgress = time.Now()
+			}
+			f.withoutLock(func() { time.Sleep(pollInterval) })
+		}
+	}
+	if err != nil {
+		wb.extent = before
+	}
+	return err
+}
+
+// makeRoom starts uploading parts if the cache is too full for a buffer to grow, and reports whether any
+// upload is about to free space. The buffer becomes a stream only if no other stream can make room,
+// because it then loses random access.
+func (f *filesystem) makeRoom(wb *writeBuffer, keep int64) (isFreeing bool, err error) {
+	// Streams stay ahead by this much, so that writing and uploading overlap.
+	headroom := min(f.cacheSize/4, maxHeadroom)
+	missing := wb.shortfall() - f.cacheFree
+	if missing+headroom <= 0 {
+		return false, nil
+	}
+	var streams []*writeBuffer
+	for other := range f.buffers {
+		if other.stream != nil && other.stream.stalled() == nil {
+			streams, missing = append(streams, other), missing-other.stream.releasing
+		}
+		isFreeing = isFreeing || other.state == uploading
+	}
+	for _, other := range streams {
+		if other != wb && !other.inode.busy && other.inode.isLinked() {
+			missing -= f.shed(other, other.extent, missing+headroom)
+		}
+	}
+	if wb.stream == nil && missing > 0 && f.canStream(wb, keep) {
+		if err := f.startStream(wb); err != nil {
+			return false, err
+		}
+		streams = append(streams, wb)
+	}
+	if wb.stream != nil {
+		if err := wb.stream.stalled(); err != nil && (wb.stream.isLost() || wb.shortfall() > f.cacheFree) {
+			return false, err
+		}
+		f.shed(wb, keep, missing+headroom)
+	}
+	for _, other := range streams {
+		isFreeing = isFreeing || other.stream != nil && other.stream.releasing > 0
+	}
+	return isFreeing, nil
+}
