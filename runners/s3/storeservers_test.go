@@ -33,7 +33,7 @@ const storesVariable = "NODE_MOUNTS_STORES"
 type realStore struct {
 	*server
 	name    string
-	version string // "" for test/s3server, whose go.mod pins it
+	version string // as the table of stores shows it
 	sdk     *s3.Client
 }
 
@@ -43,7 +43,7 @@ func forEachStore(t *testing.T, test func(*testing.T, *realStore)) {
 		name  string
 		start func(*testing.T) (s *server, version string)
 	}{
-		{"versitygw", func(t *testing.T) (*server, string) { return startServer(t), "" }},
+		{"versitygw", startVersityGW},
 		{"MinIO", startMinIO},
 		{"Garage", startGarage},
 		{"SeaweedFS", startSeaweedFS},
@@ -57,6 +57,10 @@ func forEachStore(t *testing.T, test func(*testing.T, *realStore)) {
 			test(t, &realStore{server: s, name: each.name, version: version, sdk: s.sdkClient()})
 		})
 	}
+}
+
+func startVersityGW(t *testing.T) (*server, string) {
+	return startServer(t), "(with our additions for copies and deletes)"
 }
 
 // newStoreServer chooses the address and key of a store. Garage prescribes the key's format.

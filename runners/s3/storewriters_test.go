@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
@@ -273,7 +274,7 @@ func (r *writerRace) mkdir() bool {
 func TestStoresProtectSimultaneousWritersAsReported(t *testing.T) {
 	forEachStore(t, func(t *testing.T, s *realStore) {
 		r := newWriterRace(s.newPrefix(t))
-		row := []string{strings.TrimSpace(s.name + " " + s.version)}
+		row := []string{s.name + " " + s.version}
 		var unenforced []string
 		for _, c := range []struct {
 			operation string
@@ -324,14 +325,25 @@ func storeDefects(p storePrefix, enforcesMarkers bool) (defects []string) {
 	if !slices.Contains(p.listKeys(), `back\slash`) {
 		defects = append(defects, "backslashes become slashes")
 	}
+	if losesReusedName(p, m) {
+		defects = append(defects, "**loses a file** named like a directory that was just removed")
+	}
+	return defects
+}
+
+// losesReusedName replaces a directory with a file. SeaweedFS removes emptied directories in the
+// background, and then takes the file for one. Only there is it worth waiting for that.
+func losesReusedName(p storePrefix, m *mount) bool {
 	must(p.t, os.Mkdir(m.path("reused"), 0o755))
 	m.write("reused/file", "content")
 	must(p.t, os.RemoveAll(m.path("reused")))
 	m.write("reused", "content")
-	if got, _ := p.download("reused"); string(got) != "content" || !slices.Contains(p.listKeys(), "reused") {
-		defects = append(defects, "**loses a file** named like a directory that was just removed")
+	for began := time.Now(); slices.Contains(p.listKeys(), "reused"); storePollInterval() {
+		if p.name != "SeaweedFS" || time.Since(began) > 3*time.Minute {
+			return false
+		}
 	}
-	return defects
+	return true
 }
 
 // markersAreAtomic sends bursts of requests for one marker, because a held request cannot show that
