@@ -54,10 +54,7 @@ func checkSeed(t *testing.T) uint64 {
 
 // refuses is what a bucket cannot do.
 func refuses(operation string, err syscall.Errno) bool {
-	switch operation {
-	case "rename folder":
-		return err == syscall.EXDEV
-	case "link", "symlink":
+	if operation == "link" || operation == "symlink" {
 		return err == syscall.EPERM
 	}
 	// The object has gone, and what of it is not here.
@@ -67,23 +64,35 @@ func refuses(operation string, err syscall.Errno) bool {
 // Random operations of several processes, held against what they must come to.
 func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 	for _, c := range []struct {
-		name                 string
-		flat, faults, killed bool
-	}{{name: "a server that works", flat: true}, {name: "a server with faults", faults: true}, {name: "a runner that is killed", faults: true, killed: true}} {
+		name                          string
+		flat, faults, killed, streams bool
+	}{
+		{name: "a server that works", flat: true},
+		{name: "a server with faults", faults: true},
+		{name: "a runner that is killed", faults: true, killed: true},
+		{name: "streams and evictions", flat: true, streams: true},
+		{name: "streams with faults", flat: true, faults: true, streams: true},
+	} {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			s := startServer(t)
 			stored := func(name string) ([]byte, error) { return os.ReadFile(filepath.Join(s.dir, name)) }
+			disturb := s.disturb
+			var fake *fakeS3
 			if c.flat {
-				var f *fakeS3
-				s, f = startFakeS3(t)
-				stored = f.object
+				s, fake = startFakeS3(t)
+				stored, disturb = fake.object, fake.disturb
 			}
 			e := startEndpoint(t, s.Credentials)
-			m := start(t, s, e)
+			var m *mount
+			if c.streams {
+				m = startWithSmallParts(t, s, e, 24*smallPart)
+			} else {
+				m = start(t, s, e)
+			}
 			o := fscheck.Options{
 				Dir: m.dir, Seed: checkSeed(t), Duration: checkTime(t), UID: owner, GID: group, MayRefuse: refuses,
-				ReadBackend: stored,
+				ReadBackend: stored, CloseNeedsWrite: true, LargeFiles: c.streams,
 				// versitygw lists what it is about to rename.
 				IsTemporary: func(name string) bool { return strings.Contains(name, ".sgwtmp.") },
 			}
@@ -93,10 +102,11 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 				}
 			}
 			if c.faults {
-				o.InjectFault = s.disturb
+				o.InjectFault = disturb
 				// See errAwaited: little files are often equal here.
 				o.MayFail = func(operation string, err syscall.Errno) bool {
-					return err == syscall.EIO && slices.Contains([]string{"close", "fsync", "truncate", "rename", "mkdir"}, operation)
+					return err == syscall.EIO && slices.Contains([]string{"close", "fsync", "truncate", "rename", "mkdir", "rename folder"}, operation) ||
+						err == syscall.EBUSY && operation == "rename folder"
 				}
 				// An equal object under that name may still be removed by a late request.
 				o.MayRefuse = func(operation string, err syscall.Errno) bool {
@@ -106,8 +116,27 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 			if c.killed {
 				o.Restart = func() { m = m.replace(s, e) }
 			}
+			if c.streams {
+				allowFullCache(&o)
+			}
 			fscheck.Check(t, o)
+			if c.streams && !c.faults && fake.completedUploads() == 0 {
+				t.Error("no file was streamed")
+			}
 		})
+	}
+}
+
+// allowFullCache adds the errors of files that do not fit into the cache. They may fail, but must not be
+// stored or read with a wrong byte.
+func allowFullCache(o *fscheck.Options) {
+	mayRefuse, mayFail := o.MayRefuse, o.MayFail
+	o.MayRefuse = func(operation string, err syscall.Errno) bool {
+		isRead := slices.Contains([]string{"read", "look"}, operation) && (err == syscall.EFBIG || err == syscall.EIO)
+		return isRead || mayRefuse(operation, err)
+	}
+	o.MayFail = func(operation string, err syscall.Errno) bool {
+		return err == syscall.EFBIG || err == syscall.ENOSPC || operation == "map" || mayFail != nil && mayFail(operation, err)
 	}
 }
 

@@ -30,11 +30,11 @@ func sessions() (ttl time.Duration, count int) {
 func TestAnOpenDescriptorOutlivesSessions(t *testing.T) {
 	ttl, count := sessions()
 	s := startServer(t)
-	content := pattern(64 << 20)
+	content := pattern(256 << 20) // more than the block cache keeps
 	s.put("file", content)
 	// One that lasts, until everything runs.
 	e := startEndpoint(t, s.session(time.Hour))
-	m := start(t, s, e)
+	m := start(t, s, e, "--cache-size", "1048576")
 	before, err := os.Stat(m.dir)
 	must(t, err)
 	f, err := os.Open(m.path("file"))

@@ -127,7 +127,7 @@ func TestALargeFileIsReadOverShortConnections(t *testing.T) {
 	content := pattern(20 << 20)
 	s.put("large", content)
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		p.ServeHTTP(&cutting{w, 1 << 20}, r)
 	}))
 	t.Cleanup(proxy.Close)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"bytes"
 	"crypto/md5"
 	"crypto/rand"
 	"encoding/xml"
@@ -9,6 +10,7 @@ import (
 	"io"
 	"io/fs"
 	"maps"
+	mathrand "math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -16,6 +18,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 )
@@ -27,6 +30,9 @@ type fakeS3 struct {
 	objects map[string]fakeObject
 	uploads map[string]map[string][]byte
 	plain   bool // it knows no conditions on changes
+	// completed counts the multipart uploads that became objects.
+	completed int
+	fault     atomic.Pointer[http.HandlerFunc] // serves requests instead, see disturb
 }
 
 type fakeObject struct {
@@ -93,7 +99,53 @@ func (f *fakeS3) put(key string, content []byte, writer string) string {
 	return etag
 }
 
+func (f *fakeS3) completedUploads() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.completed
+}
+
+func (f *fakeS3) openUploads() int {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return len(f.uploads)
+}
+
+// disturb makes a share of the requests be throttled, or lose their connection before or after they are
+// executed.
+func (f *fakeS3) disturb(random *mathrand.Rand) (end func()) {
+	kind, share := random.IntN(3), []float64{0.1, 0.5, 1}[random.IntN(3)]
+	var fault http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case mathrand.Float64() >= share:
+			f.serve(w, r)
+		case kind == 0:
+			f.slowDown(w, r)
+		case kind == 1:
+			f.serve(httptest.NewRecorder(), r)
+			fallthrough
+		default:
+			panic(http.ErrAbortHandler)
+		}
+	}
+	f.fault.Store(&fault)
+	return func() { f.fault.Store(nil) }
+}
+
+func (f *fakeS3) slowDown(w http.ResponseWriter, r *http.Request) {
+	_, _ = io.Copy(io.Discard, r.Body)
+	f.refuse(w, http.StatusServiceUnavailable, "SlowDown")
+}
+
 func (f *fakeS3) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if fault := f.fault.Load(); fault != nil {
+		(*fault)(w, r)
+	} else {
+		f.serve(w, r)
+	}
+}
+
+func (f *fakeS3) serve(w http.ResponseWriter, r *http.Request) {
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		return
@@ -116,6 +168,13 @@ func (f *fakeS3) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case u == nil:
 			f.refuse(w, 404, "NoSuchUpload")
+		case r.Header.Get("X-Amz-Copy-Source") != "":
+			var first, last int
+			_, _ = fmt.Sscanf(r.Header.Get("X-Amz-Copy-Source-Range"), "bytes=%d-%d", &first, &last)
+			if source, ok := f.copySource(w, r); ok {
+				u[query.Get("partNumber")] = source.content[first : last+1]
+				fmt.Fprintf(w, `<CopyPartResult><ETag>"%x"</ETag></CopyPartResult>`, md5.Sum(source.content[first:last+1]))
+			}
 		case r.Method == http.MethodPut:
 			u[query.Get("partNumber")] = body
 			w.Header().Set("ETag", fmt.Sprintf(`"%x"`, md5.Sum(body)))
@@ -129,6 +188,7 @@ func (f *fakeS3) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			}
 			delete(f.uploads, query.Get("uploadId"))
 			etag := f.put(key, all, string(u[""]))
+			f.completed++
 			fmt.Fprintf(w, "<CompleteMultipartUploadResult><ETag>%s</ETag></CompleteMultipartUploadResult>", etag)
 		}
 	case r.Method == http.MethodGet || r.Method == http.MethodHead:
@@ -149,19 +209,9 @@ func (f *fakeS3) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if is.writer != "" {
 			w.Header().Set("X-Amz-Meta-Node-Mounts-Writer", is.writer)
 		}
-		http.ServeContent(w, r, "", is.at, strings.NewReader(string(is.content)))
+		http.ServeContent(w, r, "", is.at, bytes.NewReader(is.content))
 	case r.Method == http.MethodPut && r.Header.Get("X-Amz-Copy-Source") != "":
-		from, _ := url.PathUnescape(r.Header.Get("X-Amz-Copy-Source"))
-		is, there := f.objects[strings.TrimPrefix(strings.TrimPrefix(from, "/"), bucketName+"/")]
-		if !there {
-			f.refuse(w, 404, "NoSuchKey")
-			return
-		}
-		if match := r.Header.Get("X-Amz-Copy-Source-If-Match"); match != "" && match != is.etag {
-			f.refuse(w, 412, "PreconditionFailed")
-			return
-		}
-		if f.holds(w, r, key) {
+		if is, ok := f.copySource(w, r); ok && f.holds(w, r, key) {
 			fmt.Fprintf(w, "<CopyObjectResult><ETag>%s</ETag></CopyObjectResult>", f.put(key, is.content, is.writer))
 		}
 	case r.Method == http.MethodPut:
@@ -177,6 +227,20 @@ func (f *fakeS3) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		w.WriteHeader(http.StatusNotImplemented)
 	}
+}
+
+func (f *fakeS3) copySource(w http.ResponseWriter, r *http.Request) (fakeObject, bool) {
+	from, _ := url.PathUnescape(r.Header.Get("X-Amz-Copy-Source"))
+	is, there := f.objects[strings.TrimPrefix(strings.TrimPrefix(from, "/"), bucketName+"/")]
+	switch match := r.Header.Get("X-Amz-Copy-Source-If-Match"); {
+	case !there:
+		f.refuse(w, 404, "NoSuchKey")
+	case match != "" && match != is.etag:
+		f.refuse(w, 412, "PreconditionFailed")
+	default:
+		return is, true
+	}
+	return is, false
 }
 
 func (f *fakeS3) list(w http.ResponseWriter, query url.Values) {

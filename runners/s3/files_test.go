@@ -309,11 +309,7 @@ func TestRenames(t *testing.T) {
 	must(t, os.MkdirAll(m.path("dir/sub/hollow"), 0o755))
 	m.write("dir/sub/file", "deep")
 	m.write("dir/top", "top")
-	// One object would be here and the next there: who moves a folder copies it.
-	if err := os.Rename(m.path("dir"), m.path("moved")); !errors.Is(err, syscall.EXDEV) {
-		t.Errorf("a folder: got %v", err)
-	}
-	must(t, m.shell("mv dir moved"))
+	must(t, os.Rename(m.path("dir"), m.path("moved")))
 	if string(s.object("moved/sub/file")) != "deep" || string(s.object("moved/top")) != "top" || !s.has("moved/sub/hollow") || s.has("dir") {
 		t.Error("a folder was not moved whole")
 	}
@@ -378,5 +374,12 @@ func TestPrefixes(t *testing.T) {
 				t.Error("it was stored elsewhere")
 			}
 		})
+	}
+}
+
+func TestMakeSeesChangesWithinOneSecond(t *testing.T) {
+	_, m := whole(t)
+	for range 10 {
+		must(t, m.shell("echo a >target; echo b >source; test source -nt target; touch target; test target -nt source"))
 	}
 }

@@ -117,8 +117,8 @@ func serve(ctx context.Context, o options, store *objectstore.Store, log *fuselo
 		MaxWrite: 1 << 20, MaxReadAhead: 1 << 20, MaxBackground: 64,
 		// A changed object gets a new inode, so the kernel need not invalidate pages by itself.
 		ExplicitDataCacheControl: true, ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC,
-		DisableXAttrs: true,
-		Logger:        log.Logger, PanicHandler: func(v any) fuse.Status { log.Recovered(v); return fuse.EIO },
+		DisableXAttrs: true, DisableSplice: true, // a read does not fit into a pipe, and go-fuse would log each one
+		Logger: log.Logger, PanicHandler: func(v any) fuse.Status { log.Recovered(v); return fuse.EIO },
 	})
 	if err != nil {
 		return fmt.Errorf("start the FUSE server on file descriptor %d: %w", o.fuseFD, err)

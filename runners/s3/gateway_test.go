@@ -179,7 +179,7 @@ func TestLoseNoBackupToAGatewayTimeout(t *testing.T) {
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var isSlow atomic.Bool
 	var late []*http.Request
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPut || !isSlow.Load() {
 			p.ServeHTTP(w, r)
 			return
@@ -251,7 +251,7 @@ func TestLoseNoRemovalToAnEmptyResponse(t *testing.T) {
 	s.put("f", []byte("secret"))
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var away atomic.Bool
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		if !away.Load() {
 			p.ServeHTTP(w, r)
 		}

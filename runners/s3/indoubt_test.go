@@ -37,7 +37,7 @@ func replacesResponse(t *testing.T, s *server, means func(*http.Request) bool, d
 	t.Helper()
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var once sync.Once
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		isMeant := false
 		if means(r) {
 			once.Do(func() { isMeant = true })
@@ -100,7 +100,7 @@ func executesLate(t *testing.T, s *server, means func(*http.Request) bool) (url 
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	late := make(chan *http.Request, 1)
 	var once sync.Once
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		isMeant := false
 		if means(r) {
 			once.Do(func() { isMeant = true })
@@ -254,7 +254,7 @@ func TestALateDeleteDoesNotMatchAFileTruncatedAgain(t *testing.T) {
 	s.put("y", nil)
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var late *http.Request
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		switch truncates := r.Method == http.MethodPut && r.ContentLength == 0; {
 		case r.Method == http.MethodDelete && late == nil:
 			late = r.Clone(context.Background())
@@ -287,7 +287,7 @@ func TestAnUnsafeUploadFailsWithoutBlockingOthers(t *testing.T) {
 	s := startServer(t)
 	s.put("y", nil)
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodPut || r.ContentLength != int64(len("lost")) {
 			p.ServeHTTP(w, r)
 		} else if conn, _, err := w.(http.Hijacker).Hijack(); err == nil {
@@ -404,7 +404,7 @@ func TestAFileStaysWritableAfterItsRenameDespiteLookups(t *testing.T) {
 	s.put("other", []byte("x"))
 	var m *mount
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodDelete {
 			answer := httptest.NewRecorder()
 			p.ServeHTTP(answer, r)

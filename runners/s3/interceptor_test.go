@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
 // interceptor is a proxy between a runner and the server.
@@ -85,6 +87,17 @@ func (p *interceptor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	w.WriteHeader(answer.StatusCode)
 	_, _ = io.Copy(w, answer.Body)
+}
+
+// exceptProbes keeps the requests with which a mount starts away from a handler that injects faults.
+func (p *interceptor) exceptProbes(handler http.HandlerFunc) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, objectstore.ProbePrefix) {
+			p.ServeHTTP(w, r)
+		} else {
+			handler(w, r)
+		}
+	}
 }
 
 func (p *interceptor) serveErrorPages(methods ...string) {

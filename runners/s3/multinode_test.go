@@ -415,7 +415,7 @@ func TestADirectoryWhoseOnlyFileIsReplacedStays(t *testing.T) {
 func refusesOnce(t *testing.T, s *server, method string, status int, code string) (url string) {
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	var once sync.Once
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		refuses := false
 		if r.Method == method {
 			once.Do(func() { refuses = true })
@@ -719,7 +719,7 @@ func TestOpeningAFileDoesNotDisturbItsWriter(t *testing.T) {
 func far(t *testing.T, s *server) (url string) {
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
 	wait := func() { <-time.After(time.Duration(rand.IntN(30)) * time.Millisecond) }
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		wait()
 		p.ServeHTTP(w, r)
 		wait()
@@ -847,7 +847,7 @@ func TestAListingFinishesDespiteConstantReplacements(t *testing.T) {
 			}
 		}
 	}
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Query().Get("max-keys") == fmt.Sprint(objectstore.PageSize) {
 			replace()
 		}

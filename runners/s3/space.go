@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"os"
 	"syscall"
 	"time"
@@ -44,6 +45,16 @@ func (f *filesystem) freeBuffer(wb *writeBuffer) {
 	f.withoutLock(func() { _ = wb.file.Close() })
 	delete(f.buffers, wb)
 	f.addFreeSpace(wb.reserved)
+}
+
+// retryIfDiskFull repeats a write after emptying the block cache: the disk may fill up before the cache
+// does. It does not need f.mu.
+func (f *filesystem) retryIfDiskFull(write func() error) error {
+	if err := write(); !errors.Is(err, syscall.ENOSPC) {
+		return err
+	}
+	f.blocks.ClearDisk()
+	return write()
 }
 
 // addFreeSpace changes f.cacheFree, and with it the limit of the block cache: writes take precedence.

@@ -79,8 +79,7 @@ func (s *stream) stalled() error {
 
 // canStream reports whether a buffer may become a stream, and has a part to freeze before an offset.
 func (f *filesystem) canStream(wb *writeBuffer, off int64) bool {
-	_, linked := f.path(wb.inode)
-	return off >= 2*streamPartSize+streamWindow && f.cacheSize >= minStreamCache() && linked && !wb.awaitsRetry()
+	return off >= 2*streamPartSize+streamWindow && f.cacheSize >= minStreamCache() && wb.inode.isLinked() && !wb.awaitsRetry()
 }
 
 func (f *filesystem) startStream(wb *writeBuffer) (err error) {

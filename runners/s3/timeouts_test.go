@@ -128,7 +128,7 @@ func TestASlowServerIsUsedAgainAfterAnOutage(t *testing.T) {
 	s.put("file", []byte("x"))
 	var wait atomic.Int64
 	p := &interceptor{to: strings.TrimPrefix(s.Endpoint, "http://"), pages: map[string]bool{}, holds: map[string]*held{}}
-	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	proxy := httptest.NewServer(p.exceptProbes(func(w http.ResponseWriter, r *http.Request) {
 		<-time.After(time.Duration(wait.Load()))
 		p.ServeHTTP(w, r)
 	}))

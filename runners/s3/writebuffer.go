@@ -126,7 +126,13 @@ func (f *filesystem) modify(n *inode, c change, do func(*writeBuffer) error) (er
 // fill copies the part of the object that a change keeps into a new buffer. If that does not fit, the
 // server copies its middle into a stream.
 func (f *filesystem) fill(wb *writeBuffer, c change) error {
-	size := min(wb.inode.length, c.length)
+	n, size := wb.inode, min(wb.inode.length, c.length)
+	if size > 0 && f.blocks.HasStart(n.cacheKey) { // as a download would, fail now and not at close
+		relPath, _ := f.path(n)
+		if current, err := f.head(relPath); err != nil || current.ETag != n.version.ETag {
+			return cmp.Or(err, error(objectstore.ErrReplaced))
+		}
+	}
 	err := f.reserve(wb, size, 0)
 	if errors.Is(err, syscall.ENOSPC) && f.canStream(wb, size) {
 		if err = f.streamFromObject(wb, size, c); err == nil {
@@ -154,7 +160,7 @@ func (f *filesystem) download(wb *writeBuffer, off, end int64) (err error) {
 				err = io.ErrUnexpectedEOF
 			}
 			if err == nil {
-				_, err = wb.file.WriteAt(data[:count], off)
+				err = f.retryIfDiskFull(func() error { _, err := wb.file.WriteAt(data[:count], off); return err })
 			}
 		}
 	})
@@ -185,7 +191,7 @@ func (f *filesystem) write(n *inode, data [][]byte, off int64) (written int, err
 	c := change{off: off, end: off + int64(written), length: max(n.length, off+int64(written))}
 	return written, f.failWrite(n, f.modify(n, c, func(wb *writeBuffer) (err error) {
 		allocate := wb.writerID != "" // a partial write would corrupt content that still awaits its upload
-		f.withoutLock(func() { err = writeAll(wb.file, data, c, allocate) })
+		f.withoutLock(func() { err = f.retryIfDiskFull(func() error { return writeAll(wb.file, data, c, allocate) }) })
 		return err
 	}))
 }

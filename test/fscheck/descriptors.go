@@ -141,7 +141,7 @@ func (c *crew) written(d *descriptor, q call) bool {
 	}
 	whole := overlay(f.bytes, q.Offset, a.Data)
 	if a.N > 0 {
-		f.bytes, f.dirty = overlay(f.bytes, q.Offset, a.Data[:a.N]), true
+		f.bytes, f.dirty, d.changed = overlay(f.bytes, q.Offset, a.Data[:a.N]), true, true
 	}
 	if a.ok() && a.N == q.Length {
 		return true
@@ -157,6 +157,7 @@ func (c *crew) truncate(d *descriptor) {
 	f := d.file
 	size := c.size(f)
 	a := c.through(d, call{Do: "truncate", Offset: size})
+	d.changed = d.changed || a.ok()
 	c.truncated(f, size, a)
 }
 
@@ -275,7 +276,7 @@ func (c *crew) flushed(d *descriptor, a result) {
 			c.storeFailed(f)
 		}
 	case !f.dirty || n == nil:
-	case !d.write:
+	case !d.write, c.CloseNeedsWrite && !d.changed && a.entry.call.Do == "close":
 		n.add(content{bytes: f.bytes})
 	default:
 		f.dirty, f.broken = false, false

@@ -78,6 +78,10 @@ type Options struct {
 	// Nothing is applied later.
 	InPlace bool
 
+	// CloseNeedsWrite declares that closing a descriptor acknowledges nothing, and need not upload, unless
+	// the file was created, truncated or written through it.
+	CloseNeedsWrite bool
+
 	// WriteBackend, if not nil, changes a file directly in the backend, in place or by renaming a
 	// new file over it. It returns once the filesystem must show the change.
 	WriteBackend func(name string, content []byte, inPlace bool) error

@@ -63,6 +63,7 @@ type descriptor struct {
 	fd          int
 	read, write bool
 	append      bool
+	changed     bool // the file was created, truncated or written through it
 }
 
 // inPlace is what the store has of a file whose changes are made there at once.

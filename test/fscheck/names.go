@@ -108,7 +108,7 @@ func (c *crew) create(n *name, flags int) {
 		n.doubt = false
 		n.add(content{})
 		c.placed(n.file)
-		c.opened(n.file, a, flags)
+		c.opened(n.file, a, flags|os.O_TRUNC) // creating is a change too
 	case !a.refused:
 		n.add(content{late: true})
 		n.doubt = true
@@ -118,6 +118,7 @@ func (c *crew) create(n *name, flags int) {
 func (c *crew) opened(f *file, a result, flags int) {
 	mode := flags & syscall.O_ACCMODE
 	d := &descriptor{file: f, process: a.process, fd: a.N, read: mode != os.O_WRONLY, write: mode != os.O_RDONLY, append: flags&os.O_APPEND != 0}
+	d.changed = flags&os.O_TRUNC != 0
 	c.story.concerns(a.entry, f)
 	f.open = append(f.open, d)
 	c.open = append(c.open, d)

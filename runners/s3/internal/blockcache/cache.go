@@ -102,10 +102,15 @@ func PunchHole(file *os.File, off, size int64) error {
 func (c *Cache) SetDiskLimit(bytes int64) { c.diskLimit.Store(bytes) }
 
 // TrimDisk evicts blocks until the disk limit is met.
-func (c *Cache) TrimDisk() {
+func (c *Cache) TrimDisk() { c.trimDisk(c.diskLimit.Load()) }
+
+// ClearDisk evicts all blocks from the disk that are not in use.
+func (c *Cache) ClearDisk() { c.trimDisk(0) }
+
+func (c *Cache) trimDisk(limit int64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.diskUsed > c.diskLimit.Load() {
+	for c.diskUsed > limit {
 		victim := oldestUnpinned(&c.onDisk)
 		if victim == nil {
 			return

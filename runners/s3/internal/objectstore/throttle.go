@@ -24,6 +24,8 @@ const (
 	// briefRetryTime replaces Config.ThrottleTimeout for probes, and once the server has refused every
 	// request for that long. The kernel serializes some operations, so full timeouts would add up.
 	briefRetryTime = time.Second
+	// maxRefusalGap is how far apart two refusals of one episode can be. The agent's health checks are closer.
+	maxRefusalGap = time.Minute
 )
 
 // newRetryer returns the SDK's retryer for everything but throttling: it counts attempts, not time.
@@ -87,7 +89,7 @@ func (t *throttle) record(throttled bool) {
 	switch now := time.Now(); {
 	case !throttled:
 		t.first, t.last = time.Time{}, time.Time{}
-	case now.Sub(t.last) > t.timeout:
+	case now.Sub(t.last) > maxRefusalGap:
 		t.first, t.last = now, now
 	default:
 		t.last = now

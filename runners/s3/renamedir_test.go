@@ -1,0 +1,152 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+)
+
+func isCopy(r *http.Request) bool { return r.Header.Get("X-Amz-Copy-Source") != "" }
+
+func (m *mount) wantTree(want string) {
+	m.t.Helper()
+	if got := strings.Join(walk(m.t.(*testing.T), m.dir, "", false), " "); got != want {
+		m.t.Errorf("the tree is %q, want %q", got, want)
+	}
+}
+
+func TestRenamingADirectoryFollowsPOSIX(t *testing.T) {
+	m, other := mountFakeS3(t, (*fakeS3).ServeHTTP, "tmp/a", "tmp/sub/b", "tmp.txt", "full/c", "empty/")
+	rename := func(from, to string) error { return syscall.Rename(m.path(from), m.path(to)) }
+	for to, want := range map[string]error{"full": syscall.ENOTEMPTY, "tmp.txt": syscall.ENOTDIR, "tmp/sub/in": syscall.EINVAL} {
+		if err := rename("tmp", to); !errors.Is(err, want) {
+			t.Errorf("to %s: %v, want %v", to, err, want)
+		}
+	}
+	if err := unix.Renameat2(unix.AT_FDCWD, m.path("tmp"), unix.AT_FDCWD, m.path("empty"), unix.RENAME_NOREPLACE); !errors.Is(err, syscall.EEXIST) {
+		t.Errorf("RENAME_NOREPLACE: %v", err)
+	}
+	must(t, errors.Join(rename("tmp", "empty"), os.Mkdir(m.path("new"), 0o755), rename("new", "full/hollow")))
+	for _, m := range []*mount{m, other} {
+		m.wantTree("empty empty/a empty/sub empty/sub/b full full/c full/hollow tmp.txt")
+		m.wantContent("empty/sub/b", "work")
+	}
+}
+
+func TestWritersFollowARenamedDirectory(t *testing.T) {
+	m, other := mountFakeS3(t, (*fakeS3).ServeHTTP, "0/sub/old")
+	dir, err := os.OpenRoot(m.path("0/sub"))
+	must(t, err)
+	defer dir.Close()
+	log, err := dir.Create("log")
+	must(t, err)
+	var writers errgroup.Group
+	writers.Go(func() (err error) {
+		for i := 0; i < 50 && err == nil; i++ {
+			_, err = log.WriteString("x")
+			err = errors.Join(err, dir.WriteFile(fmt.Sprint(i), []byte("y"), 0o644))
+		}
+		return err
+	})
+	for i := range 10 {
+		must(t, os.Rename(m.path(fmt.Sprint(i)), m.path(fmt.Sprint(i+1))))
+	}
+	must(t, errors.Join(writers.Wait(), log.Close()))
+	if got := other.names(""); got != "10" {
+		t.Errorf("the root has %q", got)
+	}
+	other.wantContent("10/sub/log", strings.Repeat("x", 50))
+	for i := range 50 {
+		other.wantContent(fmt.Sprint("10/sub/", i), "y")
+	}
+}
+
+func TestAFailedDirectoryRenameDeletesNothing(t *testing.T) {
+	m, other := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
+		if isCopy(r) && strings.HasSuffix(r.URL.Path, "/b") {
+			f.refuse(w, http.StatusForbidden, "AccessDenied")
+			return
+		}
+		f.ServeHTTP(w, r)
+	}, "old/a", "old/b", "old/sub/", "old/sub/c")
+	if err := os.Rename(m.path("old"), m.path("new")); !errors.Is(err, syscall.EACCES) {
+		t.Errorf("rename: %v", err)
+	}
+	other.wantTree("old old/a old/b old/sub old/sub/c")
+}
+
+func TestADirectoryRenameKeepsWhatAnotherPodWritesMeanwhile(t *testing.T) {
+	var once sync.Once
+	m, other := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodDelete {
+			once.Do(func() {
+				f.mu.Lock()
+				defer f.mu.Unlock()
+				f.put("old/a", []byte("newer"), "")
+				f.put("old/late", []byte("late"), "")
+			})
+		}
+		f.ServeHTTP(w, r)
+	}, "old/a", "old/b")
+	must(t, os.Rename(m.path("old"), m.path("new")))
+	m.wantTree("new new/a new/b old old/a old/late")
+	other.wantContent("old/a", "newer")
+}
+
+func TestTwoPodsThatRenameOneDirectoryLoseNoFile(t *testing.T) {
+	a, b := mountFakeS3(t, (*fakeS3).ServeHTTP)
+	for round := range sample(50) {
+		from, to := fmt.Sprint("tmp", round), fmt.Sprint("final", round)
+		must(t, a.shell(fmt.Sprintf("mkdir %[1]s; for i in 1 2 3 4 5; do echo $i >%[1]s/$i; done", from)))
+		b.names("")
+		var ranks sync.WaitGroup
+		for _, m := range []*mount{a, b} {
+			ranks.Go(func() { _ = syscall.Rename(m.path(from), m.path(to)) })
+		}
+		ranks.Wait()
+		must(t, a.shell(fmt.Sprintf("ls . >/dev/null; for i in 1 2 3 4 5; do grep -q $i %s/$i || grep -q $i %s/$i; done", to, from)))
+	}
+}
+
+func TestADirectoryWithTooManyObjectsIsLeftToMv(t *testing.T) {
+	keys := make([]string, maxRenamedObjects+1)
+	for i := range keys {
+		keys[i] = fmt.Sprint("old/", i)
+	}
+	m, _ := mountFakeS3(t, (*fakeS3).ServeHTTP, keys...)
+	if err := os.Rename(m.path("old"), m.path("new")); !errors.Is(err, syscall.EXDEV) || m.names("") != "old" {
+		t.Errorf("rename: %v", err)
+	}
+}
+
+func TestAServerThatIgnoresConditionsIsReportedAndCompared(t *testing.T) {
+	s, f := startFakeS3(t)
+	var ignore http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
+		if r.Method != http.MethodGet {
+			r.Header.Del("If-Match")
+			r.Header.Del("If-None-Match")
+		}
+		f.serve(w, r)
+	}
+	e := startEndpoint(t, s.Credentials)
+	if strict := start(t, s, e); strict.stderr.String() != "" {
+		t.Errorf("a server that enforces them: %s", strict.stderr)
+	}
+	f.fault.Store(&ignore)
+	a, b := start(t, s, e), start(t, s, e)
+	if want := "conditions on: PutObject, CompleteMultipartUpload, CopyObject, DeleteObject, directory markers\n"; !strings.HasSuffix(a.stderr.String(), want) || len(f.objects)+f.openUploads() > 0 {
+		t.Errorf("it leaves %d objects, and reports %q", len(f.objects), a.stderr)
+	}
+	b.names("")
+	if first, second := os.Mkdir(a.path("lock"), 0o755), os.Mkdir(b.path("lock"), 0o755); first != nil || !errors.Is(second, syscall.EEXIST) {
+		t.Errorf("mkdir: %v and %v", first, second)
+	}
+}

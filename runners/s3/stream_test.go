@@ -1,0 +1,241 @@
+package main
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"sync"
+	"syscall"
+	"testing"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+)
+
+// streamCache holds a third of largeFile, both in bytes.
+const streamCache, largeFile = 16 * smallPart, 48*smallPart + 12345
+
+func startWithSmallParts(t *testing.T, s *server, e *endpoint, cacheSize int, args ...string) *mount {
+	t.Helper()
+	m := prepare(t, s, e, append(args, "--cache-size", fmt.Sprint(cacheSize))...)
+	m.command.Env = append(m.command.Env, smallPartsVariable+"=1")
+	m.begin()
+	m.names("")
+	return m
+}
+
+// startStream writes most of a large file over the object "file", and leaves it open.
+func startStream(t *testing.T, args ...string) (*fakeS3, *mount, *os.File) {
+	t.Helper()
+	s, f := startFakeS3(t)
+	f.put("file", []byte("old"), "")
+	m := startWithSmallParts(t, s, startEndpoint(t, s.Credentials), streamCache, args...)
+	file, err := os.Create(m.path("file"))
+	must(t, err)
+	t.Cleanup(func() { _ = file.Close() })
+	_, err = file.Write(pattern(largeFile))
+	must(t, err)
+	return f, m, file
+}
+
+func (f *fakeS3) want(t *testing.T, key string, want []byte) {
+	t.Helper()
+	if got, err := f.object(key); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("the object %s has %d bytes, %v; want %d others", key, len(got), err, len(want))
+	}
+}
+
+func (f *fakeS3) wantNoUploads(t *testing.T) {
+	t.Helper()
+	eventually(t, "all multipart uploads have ended", func() error {
+		if n := f.openUploads(); n > 0 {
+			return fmt.Errorf("%d are open", n)
+		}
+		return nil
+	}, nil)
+}
+
+// The cache is a disk of exactly its size.
+func TestACheckpointLargerThanTheCacheIsStored(t *testing.T) {
+	const cacheSize = 48 << 20
+	dir := cacheDir(t)
+	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, fmt.Sprintf("size=%d,mode=0777", cacheSize+64<<10)))
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	s, m := whole(t, "--cache-dir", dir, "--cache-size", fmt.Sprint(cacheSize))
+	content := pattern(130<<20 + 5)
+	file, err := os.Create(m.path("checkpoint"))
+	must(t, err)
+	_, err = file.Write(content)
+	must(t, err)
+	for _, off := range []int{0, 8<<20 - 5, len(content) - 16<<20} {
+		writeAt(t, file, "patch", int64(off))
+		copy(content[off:], "patch")
+	}
+	must(t, file.Close())
+	if !bytes.Equal(s.object("checkpoint"), content) {
+		t.Error("the object is not what was written")
+	}
+}
+
+func TestTheObjectChangesOnlyWhenAStreamIsClosed(t *testing.T) {
+	f, m, file := startStream(t)
+	must(t, m.shell("true"))
+	f.want(t, "file", []byte("old"))
+	must(t, file.Close())
+	f.want(t, "file", pattern(largeFile))
+	m.wantContent("file", string(pattern(largeFile)))
+	f.wantNoUploads(t)
+}
+
+func TestChangingUploadedPartsFailsAndKeepsTheOldObject(t *testing.T) {
+	for name, change := range map[string]func(*os.File) error{
+		"write":    func(f *os.File) error { _, err := f.WriteAt([]byte("x"), 2*smallPart); return err },
+		"truncate": func(f *os.File) error { return f.Truncate(2 * smallPart) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			f, m, file := startStream(t)
+			if changed, closed := change(file), file.Close(); !errors.Is(changed, syscall.EFBIG) || !errors.Is(closed, syscall.EFBIG) {
+				t.Errorf("got %v, and at close %v", changed, closed)
+			}
+			m.wantContent("file", "old")
+			f.wantNoUploads(t)
+		})
+	}
+}
+
+func TestReadingUploadedPartsFailsWithoutHarm(t *testing.T) {
+	f, _, file := startStream(t)
+	content := pattern(largeFile)
+	must(t, unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED))
+	if _, err := file.ReadAt(make([]byte, 10), 2*smallPart); err == nil {
+		t.Error("a part that is not in the cache was read")
+	}
+	must(t, errors.Join(readAt(file, content[:100], 0), readAt(file, content[largeFile-100:], largeFile-100), file.Close()))
+	f.want(t, "file", content)
+}
+
+func TestAStreamContinuesAfterFsyncAndReopening(t *testing.T) {
+	f, m, file := startStream(t)
+	must(t, file.Sync())
+	f.want(t, "file", pattern(largeFile))
+	_, err := file.Write(pattern(largeFile))
+	must(t, errors.Join(err, file.Close(), m.add("file", "end", os.O_WRONLY|os.O_APPEND, 0)))
+	want := append(append(pattern(largeFile), pattern(largeFile)...), "end"...)
+	f.want(t, "file", want)
+	must(t, os.Truncate(m.path("file"), largeFile))
+	f.want(t, "file", pattern(largeFile))
+	f.wantNoUploads(t)
+}
+
+func TestAStreamCanStartAgainOrBeSizedFirst(t *testing.T) {
+	f, _, file := startStream(t)
+	must(t, errors.Join(file.Truncate(0), file.Truncate(2*largeFile)))
+	_, err := file.WriteAt(pattern(largeFile), largeFile/2)
+	must(t, errors.Join(err, file.Close()))
+	want := make([]byte, 2*largeFile)
+	copy(want[largeFile/2:], pattern(largeFile))
+	f.want(t, "file", want)
+	f.wantNoUploads(t)
+}
+
+func TestSeveralStreamsShareTheCache(t *testing.T) {
+	s, f := startFakeS3(t)
+	m := startWithSmallParts(t, s, startEndpoint(t, s.Credentials), 4*streamCache)
+	var ranks errgroup.Group
+	for rank := range 6 {
+		ranks.Go(func() error { return os.WriteFile(m.path(fmt.Sprint(rank)), pattern(2*largeFile+rank), 0o644) })
+	}
+	must(t, ranks.Wait())
+	for rank := range 6 {
+		f.want(t, fmt.Sprint(rank), pattern(2*largeFile+rank))
+	}
+}
+
+func TestAnIdleStreamMakesRoomForAFileThatFits(t *testing.T) {
+	f, m, _ := startStream(t)
+	content := pattern(streamCache / 2)
+	file, err := os.Create(m.path("database"))
+	must(t, err)
+	_, err = file.Write(content)
+	must(t, err)
+	writeAt(t, file, "middle", smallPart)
+	copy(content[smallPart:], "middle")
+	must(t, file.Close())
+	f.want(t, "database", content)
+}
+
+func TestAStreamSurvivesLostResponses(t *testing.T) {
+	f, _, file := startStream(t)
+	var seen sync.Map
+	var lose http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
+		if _, again := seen.LoadOrStore(r.Method+r.URL.RawQuery, true); !again && r.URL.Query().Has("uploadId") {
+			w = httptest.NewRecorder()
+			defer panic(http.ErrAbortHandler)
+		}
+		f.serve(w, r)
+	}
+	f.fault.Store(&lose)
+	must(t, file.Close())
+	f.want(t, "file", pattern(largeFile))
+}
+
+func TestAStreamIsCompletedAfterAnOutage(t *testing.T) {
+	f, m, file := startStream(t)
+	var down http.HandlerFunc = f.slowDown
+	f.fault.Store(&down)
+	if err := file.Close(); !errors.Is(err, syscall.EIO) {
+		t.Errorf("close: %v", err)
+	}
+	f.fault.Store(nil)
+	f.wantNoUploads(t)
+	m.wantContent("file", string(pattern(largeFile)))
+	f.want(t, "file", pattern(largeFile))
+}
+
+func TestAnAppendingStreamDoesNotReplaceAnotherPodsObject(t *testing.T) {
+	f, m, file := startStream(t)
+	must(t, file.Close())
+	file, err := os.OpenFile(m.path("file"), os.O_WRONLY|os.O_APPEND, 0)
+	must(t, err)
+	_, err = file.WriteString("more")
+	must(t, err)
+	f.reset("file")
+	if err := file.Close(); !errors.Is(err, syscall.ESTALE) {
+		t.Errorf("close: %v", err)
+	}
+	f.want(t, "file", nil)
+	f.wantNoUploads(t)
+}
+
+func TestAbandonedUploadsAreAborted(t *testing.T) {
+	t.Run("unlink", func(t *testing.T) {
+		f, m, file := startStream(t)
+		must(t, errors.Join(os.Remove(m.path("file")), file.Close()))
+		f.wantNoUploads(t)
+	})
+	t.Run("kill", func(t *testing.T) {
+		s, f := startFakeS3(t)
+		dir, e := cacheDir(t), startEndpoint(t, s.Credentials)
+		m := startWithSmallParts(t, s, e, streamCache, "--cache-dir", dir)
+		file, err := os.Create(m.path("file"))
+		must(t, err)
+		defer file.Close()
+		_, err = file.Write(pattern(largeFile))
+		must(t, errors.Join(err, m.command.Process.Kill()))
+		if <-m.ended; f.openUploads() != 1 {
+			t.Fatalf("%d uploads are open", f.openUploads())
+		}
+		start(t, s, e, "--cache-dir", dir)
+		f.wantNoUploads(t)
+		eventually(t, "the record is removed", func() error {
+			if left, _ := filepath.Glob(dir + "/*"); len(left) > 0 {
+				return fmt.Errorf("left: %q", left)
+			}
+			return nil
+		}, nil)
+	})
+}
