@@ -32,7 +32,7 @@ func TestASubprocessDoesNotUploadItsParentsFile(t *testing.T) {
 
 // The shell keeps the file open, so only the close by the command can have uploaded it.
 func TestARedirectedCommandUploadsAtItsExit(t *testing.T) {
-	m, other := mountFakeS3(t, (*fakeS3).ServeHTTP)
+	m, other := mountFakeS3(t, (*fakeS3).ServeHTTP, "log")
 	must(t, m.shell(`exec 3>log; /bin/echo line >&3; test "$(cat `+other.path("log")+`)" = line`))
 }
 

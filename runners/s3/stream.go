@@ -211,11 +211,15 @@ func (f *filesystem) uploadRemainingParts(wb *writeBuffer, size int64) error {
 		f.shed(wb, size, size)
 		s.sealed = true
 		// The header and the window stay readable, in case the upload fails.
-		for number, off := int32(1), int64(0); off < size; {
-			part := io.NewSectionReader(wb.file, off, min(partSize(number), size-off))
-			current := number
-			f.startPart(s, func(ctx context.Context) error { return s.upload.PutPart(ctx, current, part) }, func() {})
-			number, off = max(number+1, s.nextPart), max(off+part.Size(), s.end)
+		send := func(number int32, off int64) {
+			f.startPart(s, func(ctx context.Context) error {
+				return s.upload.PutPart(ctx, number, io.NewSectionReader(wb.file, off, min(partSize(number), size-off)))
+			}, func() {})
+		}
+		send(1, 0)
+		for rest := *s; rest.end < size; {
+			number, off, _ := rest.advance()
+			send(number, off)
 		}
 	}
 	for s.pending > 0 && s.stalled() == nil {

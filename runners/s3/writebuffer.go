@@ -84,6 +84,7 @@ func (f *filesystem) modify(n *inode, c change, do func(*writeBuffer) error) (er
 		return syscall.EFBIG
 	case n.buffer != nil && n.buffer.stream != nil && c.length <= streamPartSize:
 		f.stopStream(n.buffer) // all that remains is in the file
+		n.buffer.extent = c.length
 		defer func() {
 			if err != nil {
 				_ = f.discard(n, syscall.EIO)

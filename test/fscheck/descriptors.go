@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math/rand/v2"
 	"slices"
+	"syscall"
 )
 
 // largest is how long a file becomes.
@@ -146,7 +147,7 @@ func (c *crew) written(d *descriptor, q call) bool {
 	if a.ok() && a.N == q.Length {
 		return true
 	}
-	if a.ok() && !f.broken && !c.weather.mayFail(a.start) {
+	if a.ok() && !f.broken && !c.weather.mayFail(a.start) && (c.MayFail == nil || !c.MayFail("write", syscall.ENOSPC)) {
 		c.fail(f.name, f, "%s: only %d bytes were written", a.entry.call, a.N)
 	}
 	c.perhaps(f, whole)
