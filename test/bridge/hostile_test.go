@@ -98,6 +98,7 @@ func TestShareStaysUnder200MBAgainstAHostileMount(t *testing.T) {
 	}
 	var attackers sync.WaitGroup
 	var all []*rawMount
+	connected := make(chan struct{}) // an attack could make the later handshakes time out
 	for i := range 16 {
 		m := s.connect(strconv.Itoa(i))
 		opened, err := m.call(&wire.Request{Operation: wire.OpOpen, At: wire.FileRef{Path: "large"}, Flags: wire.FlagRead | wire.FlagWrite})
@@ -111,6 +112,7 @@ func TestShareStaysUnder200MBAgainstAHostileMount(t *testing.T) {
 			{Operation: wire.OpOpen, At: wire.FileRef{Path: "large"}, Flags: wire.FlagRead, Size: 1 << 20},
 		}[i/4]
 		attackers.Go(func() {
+			<-connected
 			for n := 0; n < 1024 && m.send(req) == nil; n++ {
 			}
 		})
@@ -120,6 +122,7 @@ func TestShareStaysUnder200MBAgainstAHostileMount(t *testing.T) {
 			}
 		})
 	}
+	close(connected)
 	<-time.After(4 * time.Second)
 	for _, m := range all {
 		m.Close()

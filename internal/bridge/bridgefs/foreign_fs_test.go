@@ -66,6 +66,7 @@ func TestAFileThatIsSlowToDownloadFromCloudStorageIsRead(t *testing.T) {
 	}
 	c := startOnForeignFS(t, fetching)
 	c.onLaptop(t, "echo one >f")
+	c.waitForName(t, "f")
 	if got := sh(t, c.mount, "cat f"); got != "one\n" {
 		t.Errorf("it is %q", got)
 	}

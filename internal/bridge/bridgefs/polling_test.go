@@ -52,6 +52,7 @@ func TestWithoutAWatcherTheLaptopsChangesAppearWithinTheBound(t *testing.T) {
 	t.Parallel()
 	c := start(t, 0, polling, manyCachedFiles)
 	c.onLaptop(t, "mkdir -p kept moved/sub; echo a | tee kept/grown kept/removed kept/renamed moved/sub/f")
+	c.waitForName(t, "kept")
 	const list = "find . -printf '%p %s %m\n' | sort"
 	sh(t, c.mount, list+"; touch kept/brief")
 	// "brief" is in no scan, and only the mount has seen it.
