@@ -14,6 +14,7 @@ import (
 	"os/signal"
 	"runtime/debug"
 	"syscall"
+	"time"
 
 	"github.com/datalayer/node-mounts/internal/fuselog"
 	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
@@ -77,9 +78,25 @@ func run(args []string) error {
 		return err
 	}
 	if !o.readOnly {
+		probeConditions(store)
+	}
+	return serve(ctx, o, store, fuselog.New(os.Stderr))
+}
+
+// probeWait is how long the probe may delay the mount. The agent gives a daemon 15 s to start.
+const probeWait = 3 * time.Second
+
+// probeConditions lets a slow probe finish in the background. Until then, writes compare versions first.
+func probeConditions(store *objectstore.Store) {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
 		if warning := store.ProbeConditions(); warning != "" {
 			fmt.Fprintln(os.Stderr, "warning:", warning) // the agent reports it on the Pod
 		}
+	}()
+	select {
+	case <-done:
+	case <-time.After(probeWait):
 	}
-	return serve(ctx, o, store, fuselog.New(os.Stderr))
 }

@@ -172,7 +172,11 @@ func (u *Upload) sendComplete(ctx context.Context, size int64, cond condition) (
 
 // Abort deletes the parts. If that fails, the upload is left to [Store.AbortAbandoned].
 func (u *Upload) Abort(ctx context.Context) {
-	_, err := u.store.client.AbortMultipartUpload(ctx, &s3.AbortMultipartUploadInput{Bucket: &u.store.Bucket, Key: u.store.key(u.Path), UploadId: &u.ID})
+	input := &s3.AbortMultipartUploadInput{Bucket: &u.store.Bucket, Key: u.store.key(u.Path), UploadId: &u.ID}
+	_, err := u.store.client.AbortMultipartUpload(ctx, input)
+	if IsInDoubt(err) && !errors.Is(err, errTimeout) { // the connection may have been stale
+		_, err = u.store.client.AbortMultipartUpload(ctx, input)
+	}
 	if err == nil || codeOf(err) == "NoSuchUpload" || IsAccessDenied(err) {
 		_ = os.Remove(u.recordFile)
 		return

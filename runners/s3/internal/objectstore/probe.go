@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"io"
 	"net/url"
 	"strings"
@@ -18,8 +19,12 @@ import (
 const (
 	// ProbePrefix starts the names of the temporary objects of [Store.ProbeConditions].
 	ProbePrefix = ".node-mounts-probe-"
-	// probeTimeout limits the writes of a probe, and then the removal of its objects.
-	probeTimeout = 3 * time.Second
+	// probeTimeout limits the writes of a probe, and then the removal of its objects. A write that is
+	// cancelled can still be executed after the removal, so a busy server must not reach the limit.
+	probeTimeout = time.Minute
+	// probeAttempts limits how often a probe, or its removal, is tried while it is in doubt. During
+	// probes MinIO closes connections without notice, which fails the next request on them.
+	probeAttempts = 5
 )
 
 // ProbeConditions finds out for which writes the server enforces conditions, by sending some that must
@@ -33,7 +38,14 @@ func (s *Store) ProbeConditions() (warning string) {
 	var probes sync.WaitGroup
 	for i, op := range operations {
 		if !s.isAWS() {
-			probes.Go(func() { results[i] = s.probeOperation(op, name+strings.Fields(string(op))[0]) })
+			probes.Go(func() {
+				for attempt := range probeAttempts {
+					results[i] = s.probeOperation(op, fmt.Sprint(name, strings.Fields(string(op))[0], attempt))
+					if !IsInDoubt(results[i]) || errors.Is(results[i], errTimeout) {
+						return
+					}
+				}
+			})
 		}
 	}
 	probes.Wait()
@@ -77,7 +89,7 @@ func (s *Store) probeOperation(op operation, relPath string) error {
 	defer func() { undoAll(undo) }()
 	content := func(size int64) *io.SectionReader { return io.NewSectionReader(strings.NewReader("x"), 0, size) }
 	put := func(relPath string) (Version, error) {
-		undo = append(undo, func(ctx context.Context) { _ = s.deleteObject(ctx, relPath, condition{}) })
+		undo = append(undo, func(ctx context.Context) { s.deleteProbe(ctx, relPath) })
 		return s.putObject(ctx, relPath, content(0), nil, condition{})
 	}
 	conditions := []condition{{match: aws.String(`"` + strings.Repeat("0", 32) + `"`)}, {noneMatch: aws.String("*")}}
@@ -113,6 +125,15 @@ func (s *Store) probeOperation(op operation, relPath string) error {
 		return cmp.Or(timeoutOf(ctx), err)
 	}
 	return nil
+}
+
+// deleteProbe repeats a delete that is in doubt, which is safe because no other client uses the name.
+func (s *Store) deleteProbe(ctx context.Context, relPath string) {
+	for range probeAttempts {
+		if !IsInDoubt(s.deleteObject(ctx, relPath, condition{})) {
+			return
+		}
+	}
 }
 
 // expectRefusal converts the result of a request whose condition is false.
