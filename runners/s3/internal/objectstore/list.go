@@ -46,7 +46,10 @@ func (s *Store) listPage(ctx context.Context, keyPrefix, delimiter string, limit
 	if out.IsTruncated == nil || *out.IsTruncated && (out.NextContinuationToken == nil || token != nil && *out.NextContinuationToken == *token) {
 		return nil, errNotS3
 	}
-	texts := []*string{out.Prefix}
+	var texts []*string
+	if aws.ToString(out.Prefix) != *in.Prefix { // SeaweedFS encodes the keys, but not the prefix
+		texts = append(texts, out.Prefix)
+	}
 	for i := range out.Contents {
 		texts = append(texts, out.Contents[i].Key)
 	}

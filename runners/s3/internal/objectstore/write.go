@@ -173,6 +173,10 @@ func (s *Store) copySource(relPath string) *string {
 // Delete deletes one version of an object, and returns [ErrReplaced] if that is not current.
 func (s *Store) Delete(relPath string, version Version) error {
 	return s.conditionalWrite(opDelete, relPath, version, "", func(cond condition) error {
+		// SeaweedFS invents a marker for a directory that has none, with an ETag that never matches.
+		if strings.HasSuffix(relPath, "/") && strings.HasSuffix(version.ETag, `-0"`) {
+			cond = condition{}
+		}
 		return s.deleteObject(context.Background(), relPath, cond)
 	})
 }
