@@ -59,12 +59,14 @@ func (p storePrefix) wantEverywhere(name, want string, mounts ...*mount) {
 // wantFileKeys compares the keys that are not directory markers.
 func (p storePrefix) wantFileKeys(want ...string) {
 	p.t.Helper()
-	got := slices.DeleteFunc(p.listKeys(), func(key string) bool { return key == "" || strings.HasSuffix(key, "/") })
+	got := slices.DeleteFunc(p.listKeys(), func(key string) bool {
+		return key == "" || strings.HasSuffix(key, "/") || isProbeKey(key) // see wantNoLeftovers
+	})
 	wantSamePaths(p.t, "the store", got, want)
 }
 
-// wantTree walks a mount. The paths of directories end in a slash.
-func (m *mount) wantTree(want ...string) {
+// wantWalk walks a mount. The paths of directories end in a slash.
+func (m *mount) wantWalk(want ...string) {
 	m.t.Helper()
 	var got []string
 	must(m.t, filepath.WalkDir(m.dir, func(name string, d fs.DirEntry, err error) error {
@@ -107,7 +109,7 @@ func storeEdits(p storePrefix) {
 	must(p.t, p.upload("file", []byte("SDK!")))
 	p.wantEverywhere("file", "SDK!", a, b)
 	must(p.t, os.Remove(a.path("file")))
-	b.wantTree()
+	b.wantWalk()
 	p.wantFileKeys()
 }
 
@@ -116,15 +118,15 @@ func storeDirectories(p storePrefix) {
 	a, b := p.mount(), p.mount()
 	must(p.t, os.MkdirAll(a.path("made/empty"), 0o755))
 	a.write("made/file", "content")
-	b.wantTree("implicit/", "implicit/deep/", "implicit/deep/file", "made/", "made/empty/", "made/file")
+	b.wantWalk("implicit/", "implicit/deep/", "implicit/deep/file", "made/", "made/empty/", "made/file")
 	if err := os.Remove(b.path("made")); !os.IsExist(err) {
 		p.t.Errorf("rmdir: got %v, want ENOTEMPTY", err)
 	}
 	must(p.t, os.Remove(b.path("implicit/deep/file")))
 	must(p.t, os.RemoveAll(b.path("made")))
-	a.wantTree("implicit/", "implicit/deep/")
+	a.wantWalk("implicit/", "implicit/deep/")
 	must(p.t, os.RemoveAll(a.path("implicit")))
-	b.wantTree()
+	b.wantWalk()
 }
 
 // Backslashes are left to storeDefects.
@@ -141,8 +143,8 @@ func storeOddNames(p storePrefix) {
 		keys, tree = append(keys, file), append(tree, name+"/", file)
 	}
 	p.wantFileKeys(keys...)
-	b.wantTree(tree...)
-	p.mount("--read-only").wantTree(tree...)
+	b.wantWalk(tree...)
+	p.mount("--read-only").wantWalk(tree...)
 }
 
 func storePartSizes(p storePrefix) {
@@ -162,7 +164,7 @@ func storeStreaming(p storePrefix) {
 	f := a.openWith("checkpoint", os.O_WRONLY|os.O_TRUNC)
 	_, err := f.WriteString(content[:synced])
 	must(p.t, err)
-	if got := p.pendingUploads(); !slices.Equal(got, []string{"checkpoint"}) {
+	if got := slices.DeleteFunc(p.pendingUploads(), isProbeKey); !slices.Equal(got, []string{"checkpoint"}) {
 		p.t.Errorf("multipart uploads while the file is written: got %q, want one", got)
 	}
 	p.wantObject("checkpoint", "old")
@@ -192,7 +194,7 @@ func storeFileRenames(p storePrefix) {
 	a.write("dir/replaced", "old")
 	must(p.t, os.Rename(a.path("small"), a.path("dir/replaced")))
 	must(p.t, a.renameNoReplace("large", "dir/large"))
-	b.wantTree("dir/", "dir/large", "dir/replaced")
+	b.wantWalk("dir/", "dir/large", "dir/replaced")
 	p.wantEverywhere("dir/replaced", "content", a, b)
 	p.wantEverywhere("dir/large", large, a, b)
 	// The copy of a multipart object can have another ETag than its source.
@@ -213,7 +215,7 @@ func storeDirectoryRenames(p storePrefix) {
 	must(p.t, os.Rename(a.path("tmp"), a.path("step-1")))
 	must(p.t, os.Rename(a.path("empty"), a.path("still empty")))
 	for _, m := range []*mount{a, b} {
-		m.wantTree("step-1/", "step-1/done", "step-1/empty/", "step-1/implicit/", "step-1/implicit/shard", "step-1/weights", "still empty/", "tmp.log")
+		m.wantWalk("step-1/", "step-1/done", "step-1/empty/", "step-1/implicit/", "step-1/implicit/shard", "step-1/weights", "still empty/", "tmp.log")
 	}
 	p.wantEverywhere("step-1/weights", large, a, b)
 	p.wantEverywhere("step-1/implicit/shard", "shard", a, b)
@@ -244,6 +246,6 @@ func storeTreeWalk(p storePrefix) {
 	must(p.t, uploads.Wait())
 	m := p.mount("--read-only")
 	for range 2 { // the second walk is served from the cache
-		m.wantTree(slices.Concat(keys, implicit)...)
+		m.wantWalk(slices.Concat(keys, implicit)...)
 	}
 }

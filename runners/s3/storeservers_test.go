@@ -311,6 +311,8 @@ func (p storePrefix) pendingUploads() (keys []string) {
 	return keys
 }
 
+func isProbeKey(key string) bool { return strings.HasPrefix(key, ".node-mounts-probe-") }
+
 // wantNoLeftovers checks for probe keys and multipart uploads, which a mount may remove in the background.
 func (p storePrefix) wantNoLeftovers() {
 	p.t.Helper()
@@ -319,7 +321,7 @@ func (p storePrefix) wantNoLeftovers() {
 			return fmt.Errorf("multipart uploads are left: %q", keys)
 		}
 		for _, key := range p.listKeys() {
-			if strings.Contains(key, ".node-mounts-probe-") {
+			if isProbeKey(key) {
 				return fmt.Errorf("the probe key %q is left", key)
 			}
 		}

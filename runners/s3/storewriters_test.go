@@ -293,10 +293,13 @@ func TestStoresProtectSimultaneousWritersAsReported(t *testing.T) {
 			row = append(row, cell)
 		}
 		slices.Sort(unenforced)
-		if warned := r.fast.warnedOperations(); !slices.Equal(warned, unenforced) {
-			t.Errorf("the mount warns of %q, but the races were lost for %q", warned, unenforced)
-		}
 		r.wantNoLeftovers()
+		eventually(t, "the warning matches", func() error {
+			if warned := r.fast.warnedOperations(); !slices.Equal(warned, unenforced) {
+				return fmt.Errorf("the mount warns of %q, but the store did not enforce %q", warned, unenforced)
+			}
+			return nil
+		}, storePollInterval)
 		defects := storeDefects(r.storePrefix, !slices.Contains(unenforced, "directory markers"))
 		wantStoreRow(t, s.name, append(row, strings.Join(defects, "; ")))
 	})
