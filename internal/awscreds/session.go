@@ -14,7 +14,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
-// Keys of the Secret. The first two are required.
+// Keys of the Secret. The first two are required, unless KeyAnonymous is "true".
 const (
 	KeyAccessKeyID     = "access-key-id"
 	KeySecretAccessKey = "secret-access-key"
@@ -22,11 +22,20 @@ const (
 	KeyExpiration      = "expiration"
 	KeyRegion          = "region"
 	KeyEndpointURL     = "endpoint-url"
+	KeyAnonymous       = "anonymous"
+	KeySSEKMSKeyID     = "sse-kms-key-id"
+	KeyRequesterPays   = "requester-pays"
 )
 
 // maxValue is the maximum size of one value in bytes. A session token with few policies is about 2
 // KiB, and some issuers' tokens are several times larger.
 const maxValue = 32 << 10
+
+// Maximum lengths in bytes. That of a key ID is from the KMS API.
+const (
+	maxRegion   = 64
+	maxKMSKeyID = 2048
+)
 
 const redacted = "[redacted]"
 
@@ -37,6 +46,12 @@ type Session struct {
 	Expiration time.Time
 	// Region and EndpointURL are "" if the Secret omits them. Parse does not validate the URL.
 	Region, EndpointURL string
+	// Anonymous selects unsigned requests. The session then has no credentials.
+	Anonymous bool
+	// SSEKMSKeyID is the KMS key that encrypts new objects, or "" for the bucket's default encryption.
+	SSEKMSKeyID string
+	// RequesterPays accepts the charges of a Requester Pays bucket.
+	RequesterPays bool
 
 	keys secret.Data
 }
@@ -67,7 +82,7 @@ func requiredKeys() []string { return []string{KeyAccessKeyID, KeySecretAccessKe
 // *secret.RefusedError that names the invalid key and never includes its value.
 func Parse(data secret.Data, name string) (Session, error) {
 	values := map[string]string{}
-	for _, key := range append(requiredKeys(), KeySessionToken, KeyExpiration, KeyRegion, KeyEndpointURL) {
+	for _, key := range append(requiredKeys(), KeySessionToken, KeyExpiration, KeyRegion, KeyEndpointURL, KeyAnonymous, KeySSEKMSKeyID, KeyRequesterPays) {
 		b, _ := data.Value(key)
 		value := strings.TrimSpace(string(b))
 		if problem := valueProblem(value); problem != "" {
@@ -75,20 +90,24 @@ func Parse(data secret.Data, name string) (Session, error) {
 		}
 		values[key] = value
 	}
-	for _, key := range requiredKeys() {
-		if values[key] == "" {
-			return Session{}, refuse("the Secret %q has no %q: add that key", name, key)
-		}
+	if err := checkKeys(values, name); err != nil {
+		return Session{}, err
 	}
-	s := Session{Region: values[KeyRegion], EndpointURL: values[KeyEndpointURL]}
+	s := Session{
+		Region: values[KeyRegion], EndpointURL: values[KeyEndpointURL], SSEKMSKeyID: values[KeySSEKMSKeyID],
+		Anonymous: values[KeyAnonymous] == "true", RequesterPays: values[KeyRequesterPays] == "true",
+	}
 	if at := values[KeyExpiration]; at != "" {
 		var err error
 		if s.Expiration, err = time.Parse(time.RFC3339, at); err != nil || s.Expiration.IsZero() {
 			return Session{}, refuse(`the %q of the Secret %q is not an RFC 3339 time: write it as 2026-01-31T09:30:00Z`, KeyExpiration, name)
 		}
 	}
-	if !isRegion(s.Region) {
+	if !isName(s.Region, maxRegion, "._-") {
 		return Session{}, refuse("the %q of the Secret %q is not a valid region name: use letters, digits, '.', '_' and '-'", KeyRegion, name)
+	}
+	if !isName(s.SSEKMSKeyID, maxKMSKeyID, ":/._-") {
+		return Session{}, refuse("the %q of the Secret %q is not the ID, alias or ARN of a KMS key: use letters, digits, ':', '/', '.', '_' and '-'", KeySSEKMSKeyID, name)
 	}
 	keys := map[string][]byte{}
 	for _, key := range append(requiredKeys(), KeySessionToken) {
@@ -96,6 +115,30 @@ func Parse(data secret.Data, name string) (Session, error) {
 	}
 	s.keys = secret.NewData(keys)
 	return s, nil
+}
+
+// checkKeys checks the boolean values, and that the keys that are set belong together.
+func checkKeys(values map[string]string, name string) error {
+	for _, key := range []string{KeyAnonymous, KeyRequesterPays} {
+		if v := values[key]; v != "" && v != "true" && v != "false" {
+			return refuse(`the %q of the Secret %q is neither "true" nor "false"`, key, name)
+		}
+	}
+	if values[KeyAnonymous] != "true" {
+		for _, key := range requiredKeys() {
+			if values[key] == "" {
+				return refuse("the Secret %q has no %q: add that key", name, key)
+			}
+		}
+		return nil
+	}
+	// S3 rejects unsigned requests that use KMS or Requester Pays.
+	for _, key := range append(requiredKeys(), KeySessionToken, KeyExpiration, KeySSEKMSKeyID, KeyRequesterPays) {
+		if v := values[key]; v != "" && v != "false" {
+			return refuse("the Secret %q has both %q and %q, which is for signed requests: remove one of them", name, KeyAnonymous, key)
+		}
+	}
+	return nil
 }
 
 func refuse(format string, args ...any) error {
@@ -114,12 +157,13 @@ func valueProblem(value string) string {
 	return ""
 }
 
-func isRegion(name string) bool {
-	if len(name) > 64 || strings.HasPrefix(name, "-") {
+// isName reports whether name has at most limit ASCII letters, digits and others, and no leading dash.
+func isName(name string, limit int, others string) bool {
+	if len(name) > limit || strings.HasPrefix(name, "-") {
 		return false
 	}
 	return !strings.ContainsFunc(name, func(r rune) bool {
-		return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune("._-", r)
+		return r > unicode.MaxASCII || !unicode.IsLetter(r) && !unicode.IsDigit(r) && !strings.ContainsRune(others, r)
 	})
 }
 

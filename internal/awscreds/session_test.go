@@ -57,21 +57,24 @@ func TestParseAcceptsSecretsAsKubectlAndIssuersWriteThem(t *testing.T) {
 
 func TestAnInvalidSecretIsRejectedWithoutRevealingItsValues(t *testing.T) {
 	for what, c := range map[string]struct{ key, value, says string }{
-		"no id":             {"access-key-id", "", "add that key"},
-		"an id of spaces":   {"access-key-id", " \n", "add that key"},
-		"no key":            {"secret-access-key", "", "add that key"},
-		"two lines":         {"secret-access-key", canary + "\nx", "white space"},
-		"a header":          {"access-key-id", canary + "\r\nX: y", "white space"},
-		"a NUL":             {"session-token", canary + "\x00", "control character"},
-		"no text":           {"session-token", canary + "\xff", "invalid UTF-8"},
-		"a book":            {"session-token", canary + strings.Repeat("x", 32<<10), "longer"},
-		"a day":             {"expiration", "2026-03-01", "RFC 3339"},
-		"a number":          {"expiration", "1772366400", "RFC 3339"},
-		"something else":    {"expiration", canary, "RFC 3339"},
-		"no time":           {"expiration", "0001-01-01T00:00:00Z", "RFC 3339"},
-		"a flag":            {"region", "-" + canary, "valid region name"},
-		"a path":            {"region", canary + "/x", "valid region name"},
-		"letters of others": {"region", canary + "é", "valid region name"},
+		"no id":                {"access-key-id", "", "add that key"},
+		"an id of spaces":      {"access-key-id", " \n", "add that key"},
+		"no key":               {"secret-access-key", "", "add that key"},
+		"two lines":            {"secret-access-key", canary + "\nx", "white space"},
+		"a header":             {"access-key-id", canary + "\r\nX: y", "white space"},
+		"a NUL":                {"session-token", canary + "\x00", "control character"},
+		"no text":              {"session-token", canary + "\xff", "invalid UTF-8"},
+		"a book":               {"session-token", canary + strings.Repeat("x", 32<<10), "longer"},
+		"a day":                {"expiration", "2026-03-01", "RFC 3339"},
+		"a number":             {"expiration", "1772366400", "RFC 3339"},
+		"something else":       {"expiration", canary, "RFC 3339"},
+		"no time":              {"expiration", "0001-01-01T00:00:00Z", "RFC 3339"},
+		"not a boolean":        {"requester-pays", canary, `neither "true" nor "false"`},
+		"anonymous, with keys": {"anonymous", "true", "remove one of them"},
+		"not a KMS key":        {"sse-kms-key-id", canary + ";x", "KMS key"},
+		"a flag":               {"region", "-" + canary, "valid region name"},
+		"a path":               {"region", canary + "/x", "valid region name"},
+		"letters of others":    {"region", canary + "é", "valid region name"},
 	} {
 		_, err := awscreds.Parse(data(with(c.key, c.value)), "the-secret")
 		refused, ok := errors.AsType[*secret.RefusedError](err)
@@ -107,5 +110,20 @@ func TestASessionIsRedactedInEveryFormat(t *testing.T) {
 		if strings.Contains(text, canary) || strings.Contains(text, fmt.Sprintf("%x", canary)) || !strings.Contains(text, "redacted") {
 			t.Errorf("printed: %s", text)
 		}
+	}
+}
+
+func TestAnAnonymousSecretHasNothingThatNeedsASignature(t *testing.T) {
+	s, err := awscreds.Parse(data(map[string]string{"anonymous": "true\n", "region": "eu-west-1", "requester-pays": "false"}), "s")
+	if err != nil || !s.Anonymous || s.RequesterPays || s.Region != "eu-west-1" {
+		t.Errorf("anonymous %v, requester pays %v, region %q: %v", s.Anonymous, s.RequesterPays, s.Region, err)
+	}
+	for _, key := range []string{"secret-access-key", "session-token", "sse-kms-key-id", "requester-pays"} {
+		if _, err := awscreds.Parse(data(map[string]string{"anonymous": "true", key: "true"}), "s"); err == nil || !strings.Contains(err.Error(), key) {
+			t.Errorf("with %s: %v", key, err)
+		}
+	}
+	if _, err := awscreds.Parse(data(map[string]string{"anonymous": "false"}), "s"); err == nil {
+		t.Error("a Secret that is not anonymous needs no keys")
 	}
 }
