@@ -22,6 +22,13 @@
 // The bodies of 400 and 503 are JSON with a code and a message, which SDKs include in their errors.
 // SDKs retry on 503 and fail the request on any status below 500.
 //
+// # Thread groups
+//
+// A FUSE request names the calling thread by its ID on the node, which the process cannot look up
+// from the supervisor's PID namespace. GET [ProcessPath]/TID with the same token returns the thread's
+// process ID (Tgid) in decimal, or 404. It uses neither the Secret nor the API server. It is on the
+// write path, so only its connections are kept alive.
+//
 // # When a change takes effect
 //
 // The served Expiration is at most [Server.Lifetime] ahead, even if the Secret has a later expiry

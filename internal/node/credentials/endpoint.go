@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"strings"
 	"sync"
 )
 
@@ -21,6 +22,11 @@ type Endpoint struct {
 	instance string     // the supervisor instance whose listener is being served
 	url      string
 	stop     context.CancelFunc
+}
+
+// ProcessURL returns the URL of ProcessPath on the same server as a result of [Endpoint.URL].
+func ProcessURL(credentialsURL string) string {
+	return strings.TrimSuffix(credentialsURL, Path) + ProcessPath
 }
 
 // URL returns the credentials URL for the children of the given supervisor instance. When the

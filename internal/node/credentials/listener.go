@@ -6,9 +6,10 @@ import (
 	"sync"
 )
 
-// evictingListener limits open connections to max by closing the oldest. Legitimate connections
-// last milliseconds, and a client cannot be identified before it sends a token, so this is how idle
-// connections are kept from starving other processes.
+// evictingListener limits open connections to max by closing the oldest. Requests last
+// milliseconds, and a client cannot be identified before it sends a token, so this is how idle
+// connections are kept from starving other processes. Those that are kept alive for ProcessPath are
+// older than any request for credentials, so they are closed first, and their clients reconnect.
 type evictingListener struct {
 	net.Listener
 	max int

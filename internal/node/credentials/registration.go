@@ -39,7 +39,7 @@ type readResult struct {
 type registration struct {
 	tokenHash [sha256.Size]byte
 	ref       secret.Ref
-	parse     Parse
+	parse     Parse // nil if the token has no Secret; then only tokenHash is set
 	secrets   Secrets
 	clock     clock.WithTicker
 	notify    func(error)

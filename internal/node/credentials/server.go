@@ -14,28 +14,34 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
 	"k8s.io/utils/clock"
 
+	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
 // Path is the URL path of the credentials.
 const Path = "/credentials"
 
+// ProcessPath, followed by "/" and a thread ID, is the URL path of that thread's process ID.
+const ProcessPath = "/process"
+
 // DefaultLifetime is the default of [Server.Lifetime]. The Go SDK refreshes on every request during
 // the last five minutes, so six minutes makes it refresh once per minute.
 const DefaultLifetime = 6 * time.Minute
 
-// Limits on the resources that a client can tie up. Each connection carries one request, which is
-// handled within readWaitTimeout.
+// Limits on the resources that a client can tie up. A request is handled within readWaitTimeout.
 const (
 	maxConnections = 512
 	maxHeader      = 8 << 10 // bytes; net/http reads 4 KiB more
 	headerTimeout  = 2 * time.Second
 	writeTimeout   = headerTimeout + readWaitTimeout + 5*time.Second
+	idleTimeout    = time.Minute
 	closeTimeout   = readWaitTimeout + time.Second
 )
 
@@ -109,18 +115,30 @@ func (s *Server) Open(token string, ref secret.Ref, parse Parse, notify func(err
 		tokenHash: sha256.Sum256([]byte(token)), ref: ref, parse: parse, secrets: s.Secrets, clock: s.clock(), notify: notify, log: s.log(),
 		refresh: make(chan struct{}, 1), done: ctx.Done(), readDone: make(chan struct{}),
 	}
-	s.mu.Lock()
-	s.registrations = append(s.registrations, o)
-	s.mu.Unlock()
+	unregister := s.register(o)
 	go o.watch(ctx)
 	return func() {
 		o.mu.Lock()
 		o.stopped, o.cached = true, nil
 		o.mu.Unlock()
 		cancel()
+		unregister()
+	}
+}
+
+// OpenWithoutSecret accepts a token for ProcessPath only, until close is called.
+func (s *Server) OpenWithoutSecret(token string) (close func()) {
+	return s.register(&registration{tokenHash: sha256.Sum256([]byte(token))})
+}
+
+func (s *Server) register(o *registration) (unregister func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.registrations = append(s.registrations, o)
+	return func() {
 		s.mu.Lock()
+		defer s.mu.Unlock()
 		s.registrations = slices.DeleteFunc(s.registrations, func(other *registration) bool { return other == o })
-		s.mu.Unlock()
 	}
 }
 
@@ -155,11 +173,11 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 		ReadHeaderTimeout: headerTimeout,
 		ReadTimeout:       headerTimeout,
 		WriteTimeout:      writeTimeout,
+		IdleTimeout:       idleTimeout,
 		ErrorLog:          slog.NewLogLogger(s.log().Handler(), slog.LevelDebug),
 		// Otherwise net/http would respond to "OPTIONS *" itself.
 		DisableGeneralOptionsHandler: true,
 	}
-	server.SetKeepAlivesEnabled(false)
 	serveErr := make(chan error, 1)
 	go func() {
 		serveErr <- server.Serve(&evictingListener{Listener: l, max: maxConnections, open: list.New()})
@@ -183,7 +201,9 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 
 func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 	w.Header().Set("Cache-Control", "no-store")
-	if r.URL.Path != Path {
+	w.Header().Set("Connection", "close")
+	tid, isProcess := strings.CutPrefix(r.URL.Path, ProcessPath+"/")
+	if r.URL.Path != Path && !isProcess {
 		w.WriteHeader(http.StatusNotFound)
 		return
 	}
@@ -192,7 +212,7 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 	if len(given) == 1 {
 		o = s.find(given[0])
 	}
-	if o == nil {
+	if o == nil || o.parse == nil && !isProcess {
 		w.WriteHeader(http.StatusForbidden)
 		return
 	}
@@ -201,12 +221,29 @@ func (s *Server) handle(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusMethodNotAllowed)
 		return
 	}
+	if isProcess {
+		w.Header().Del("Connection")
+		writeThreadGroup(w, tid)
+		return
+	}
 	status, body := s.reply(r.Context(), o)
 	if body != nil {
 		w.Header().Set("Content-Type", "application/json") // no charset: the Go SDK compares the exact value
 	}
 	w.WriteHeader(status)
 	_, _ = w.Write(body) // the client may have disconnected
+}
+
+func writeThreadGroup(w http.ResponseWriter, thread string) {
+	id, err := strconv.Atoi(thread)
+	if err == nil {
+		id, err = procs.ThreadGroup(id)
+	}
+	if err != nil {
+		w.WriteHeader(http.StatusNotFound)
+		return
+	}
+	_, _ = fmt.Fprint(w, id) // the client may have disconnected
 }
 
 func (s *Server) reply(ctx context.Context, o *registration) (status int, body []byte) {
