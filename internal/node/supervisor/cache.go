@@ -11,6 +11,18 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
 
+// cache is a cache directory that is in use, kept, or being removed. service.mu guards it.
+type cache struct {
+	creator *startRequest
+	refs    int  // the child that is running or starting, plus the exited ones that keep it
+	idle    bool // only exited children refer to it
+}
+
+// canPassTo reports whether the child o may take over the cache.
+func (c *cache) canPassTo(o *startRequest) bool {
+	return c.idle && o.KeepCache && o.Use == c.creator.Use && o.UID == c.creator.UID && o.GID == c.creator.GID
+}
+
 // openCaches prepares the cache root and removes the caches of an earlier instance in the
 // background.
 //
@@ -41,7 +53,9 @@ func (s *service) openCaches() error {
 		}
 		// Entries owned by root, such as lost+found, are not caches.
 		if st, ok := info.Sys().(*syscall.Stat_t); ok && st.Uid != 0 {
-			s.caches[e.Name()] = true
+			s.mu.Lock()
+			s.caches[e.Name()] = &cache{}
+			s.mu.Unlock()
 			s.work.Go(func() { s.removeCache(e.Name(), int(st.Uid), int(st.Gid)) })
 		}
 	}
@@ -67,12 +81,27 @@ func (s *service) createCache(name string, uid, gid int) error {
 	return nil
 }
 
+// releaseCache drops a child's reference to its cache, and removes the cache with the last one.
+func (s *service) releaseCache(o *startRequest) {
+	if o.CacheName == "" {
+		return
+	}
+	s.mu.Lock()
+	c := s.caches[o.CacheName]
+	c.refs--
+	unused := c.refs == 0
+	if unused {
+		c.idle = false
+	}
+	s.mu.Unlock()
+	if unused {
+		s.removeCache(o.CacheName, o.UID, o.GID)
+	}
+}
+
 // removeCache removes a cache and frees its name. After a failure, the next child with that name or
 // the next supervisor instance retries.
 func (s *service) removeCache(name string, uid, gid int) {
-	if name == "" {
-		return
-	}
 	if err := thread.RunAsUser(uid, gid, func() error { return removeAll(s.root, name) }); err != nil {
 		s.Log.Warn("a cache could not be removed", "cache", name, "error", err)
 	}

@@ -28,7 +28,7 @@ type child struct {
 	cmd     *exec.Cmd
 	wait    func() error
 	pidfd   *os.File // closed once exit is set
-	output  *childOutput
+	output  *outputPipe
 
 	overMemory atomic.Bool   // set when the supervisor kills it for exceeding its memory limit
 	done       chan struct{} // closed once exit is set
@@ -74,16 +74,20 @@ func (s *service) start(o *startRequest, files receivedFiles) (*child, error) {
 	if err := checkProgram(files[0]); err != nil {
 		return nil, err
 	}
-	if err := s.reserve(o.CacheName); err != nil {
+	inherited, err := s.reserve(o)
+	if err != nil {
 		return nil, err
 	}
-	k, err := s.launch(o, files)
+	k, err := s.launch(o, files, inherited)
 	if err != nil {
 		s.Log.Warn("starting a child failed", "use", o.Use, "error", err)
-		s.removeCache(o.CacheName, o.UID, o.GID)
 		s.mu.Lock()
 		s.running--
+		if inherited {
+			s.caches[o.CacheName].idle = true
+		}
 		s.mu.Unlock()
+		s.releaseCache(o)
 		s.work.Done()
 		return nil, err
 	}
@@ -109,45 +113,51 @@ func checkProgram(f *os.File) error {
 	return nil
 }
 
-// reserve claims a child slot and the cache name, and adds one to s.work.
-func (s *service) reserve(cache string) error {
+// reserve claims a child slot and the cache name, and adds one to s.work. inherited is true if an
+// exited child has kept the cache.
+func (s *service) reserve(o *startRequest) (inherited bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	c, inherited := s.caches[o.CacheName]
 	switch {
 	case s.shuttingDown:
-		return &failure{codeShuttingDown, "shutting down"}
+		return false, &failure{codeShuttingDown, "shutting down"}
 	case s.running >= s.MaxChildren:
-		return refuse("the limit of %d running children is reached", s.running)
-	case cache != "" && s.CacheRoot == "":
-		return refuse("this supervisor has no cache root: start it with --cache-root")
-	case s.caches[cache]:
-		return refuse("the cache %s is in use, or is being removed: choose another name", cache)
-	}
-	if cache != "" {
-		s.caches[cache] = true
+		return false, refuse("the limit of %d running children is reached", s.running)
+	case o.CacheName != "" && s.CacheRoot == "":
+		return false, refuse("this supervisor has no cache root: start it with --cache-root")
+	case inherited && !c.canPassTo(o):
+		return false, refuse("the cache %s is in use, or is being removed: choose another name", o.CacheName)
+	case inherited:
+		c.refs, c.idle = c.refs+1, false
+	case o.CacheName != "":
+		s.caches[o.CacheName] = &cache{creator: o, refs: 1}
 	}
 	s.running++
 	s.work.Add(1)
-	return nil
+	return inherited, nil
 }
 
 // launch starts the process of a child.
-func (s *service) launch(o *startRequest, files receivedFiles) (*child, error) {
-	if o.CacheName != "" {
+func (s *service) launch(o *startRequest, files receivedFiles, cacheExists bool) (*child, error) {
+	if o.CacheName != "" && !cacheExists {
 		if err := s.createCache(o.CacheName, o.UID, o.GID); err != nil {
 			return nil, err
 		}
 	}
 	k := &child{id: rand.Text(), spec: o, started: time.Now(), done: make(chan struct{})}
-	k.output = &childOutput{prefix: o.Use + " " + k.id + ": ", to: s.Output, panics: &s.panics}
+	output, writeEnd, err := newOutputPipe(&childOutput{prefix: o.Use + " " + k.id + ": ", to: s.Output, panics: &s.panics})
+	if err != nil {
+		return nil, err
+	}
+	defer writeEnd.Close()
+	k.output = output
 	k.cmd = &exec.Cmd{
-		Args: asStrings(o.Args), Env: asStrings(o.Env), Dir: "/", Stdout: k.output, Stderr: k.output,
+		Args: asStrings(o.Args), Env: asStrings(o.Env), Dir: "/", Stdout: writeEnd, Stderr: writeEnd,
 		ExtraFiles: append(slices.Clone(files[1:]), files[0]),
-		WaitDelay:  outputTimeout,
 	}
 	ctx, stop := context.WithTimeoutCause(context.Background(), startTimeout, errors.New("the start timed out"))
 	defer stop()
-	var err error
 	if k.wait, err = confined.Start(ctx, k.cmd, confined.Spec{UID: o.UID, GID: o.GID, ExecLastFile: true}); err != nil {
 		return nil, err
 	}
@@ -162,7 +172,7 @@ func (s *service) launch(o *startRequest, files receivedFiles) (*child, error) {
 	return k, nil
 }
 
-// finish waits for a child to exit, records the exit and removes its cache.
+// finish waits for a child to exit, records the exit and releases its cache, unless that is kept.
 func (s *service) finish(k *child) {
 	defer s.work.Done()
 	_ = k.wait() // ProcessState has the result
@@ -174,22 +184,40 @@ func (s *service) finish(k *child) {
 	s.mu.Lock()
 	k.exit = &exit
 	s.running--
-	s.dropOldest()
+	if k.spec.KeepCache {
+		s.caches[k.spec.CacheName].idle = true
+	}
+	dropped := s.dropOldest()
 	s.mu.Unlock()
 	close(k.done)
 	k.pidfd.Close()
 	s.Log.Info("a child exited", "use", k.spec.Use, "id", k.id, "exit", exit.String())
-	s.removeCache(k.spec.CacheName, k.spec.UID, k.spec.GID)
+	if !k.spec.KeepCache {
+		s.releaseCache(k.spec)
+	}
+	if dropped != nil && dropped.spec.KeepCache {
+		s.releaseCache(dropped.spec)
+	}
 }
 
-// dropOldest keeps at most MaxChildren exited children. The caller holds s.mu.
-func (s *service) dropOldest() {
+// dropOldest keeps at most MaxChildren exited children, and returns the one that it dropped, or nil.
+// The caller holds s.mu.
+func (s *service) dropOldest() *child {
 	if len(s.children)-s.running <= s.MaxChildren {
-		return
+		return nil
 	}
-	if i := slices.IndexFunc(s.children, func(k *child) bool { return k.exit != nil }); i >= 0 {
-		s.children = slices.Delete(s.children, i, i+1)
+	return s.dropFirst(func(k *child) bool { return k.exit != nil })
+}
+
+// dropFirst removes and returns the first child that matches, or nil. The caller holds s.mu.
+func (s *service) dropFirst(match func(*child) bool) *child {
+	i := slices.IndexFunc(s.children, match)
+	if i < 0 {
+		return nil
 	}
+	k := s.children[i]
+	s.children = slices.Delete(s.children, i, i+1)
+	return k
 }
 
 // snapshot returns a copy of s.children.
@@ -210,9 +238,14 @@ func (s *service) find(id string) *child {
 
 // view returns the client's representation of a child.
 func (s *service) view(k *child) Child {
+	c := Child{ID: k.id, Use: k.spec.Use, Note: k.spec.Note, UID: k.spec.UID, Started: k.started, Warning: k.output.warning()}
+	if k.spec.KeepCache {
+		c.KeptCache = k.spec.CacheName
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return Child{ID: k.id, Use: k.spec.Use, Note: k.spec.Note, UID: k.spec.UID, Started: k.started, Exit: k.exit}
+	c.Exit = k.exit
+	return c
 }
 
 func (s *service) list() (all []Child) {
@@ -223,7 +256,7 @@ func (s *service) list() (all []Child) {
 	return all
 }
 
-// forget removes an exited child from the list.
+// forget removes an exited child from the list, and releases its kept cache.
 func (s *service) forget(id string) *failure {
 	k := s.find(id)
 	if k == nil {
@@ -231,11 +264,15 @@ func (s *service) forget(id string) *failure {
 	}
 	k.awaitExitRecord()
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	if k.exit == nil {
+		s.mu.Unlock()
 		return refuse("the child %s is running: stop it first", id)
 	}
-	s.children = slices.DeleteFunc(s.children, func(other *child) bool { return other == k })
+	dropped := s.dropFirst(func(other *child) bool { return other == k })
+	s.mu.Unlock()
+	if dropped != nil && k.spec.KeepCache {
+		s.releaseCache(k.spec)
+	}
 	return nil
 }
 

@@ -47,7 +47,7 @@ func (c *Client) Start(ctx context.Context, s Start) (Info, Child, *os.File, err
 	}
 	o := startRequest{
 		Use: s.Use, Note: s.Note, Args: asBytes(s.Args), Env: asBytes(s.Env), UID: s.UID, GID: s.GID,
-		Memory: s.Memory, CacheName: s.CacheName, Files: len(s.Files),
+		Memory: s.Memory, CacheName: s.CacheName, KeepCache: s.KeepCache, Files: len(s.Files),
 	}
 	if err := o.check(); err != nil {
 		return Info{}, Child{}, nil, fmt.Errorf("start a child: %w", err)
@@ -101,8 +101,8 @@ func (c *Client) Stop(ctx context.Context, id string, grace time.Duration) error
 	return err
 }
 
-// Forget removes an exited child from the list. It succeeds for an unknown child and fails for a
-// running one.
+// Forget removes an exited child from the list, and releases its kept cache. It succeeds for an
+// unknown child and fails for a running one.
 func (c *Client) Forget(ctx context.Context, id string) error {
 	_, _, err := c.call(ctx, request{Op: opForget, ID: id})
 	return err

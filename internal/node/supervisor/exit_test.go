@@ -147,6 +147,55 @@ func TestACacheIsPrivateAndRemovedWithItsChild(t *testing.T) {
 	})
 }
 
+func TestAKeptCacheGoesOnlyToASuccessorAndIsRemovedWithTheLastChild(t *testing.T) {
+	w := newWorld(t)
+	kept := func(s *supervisor.Start) { s.CacheName, s.KeepCache = "kept", true }
+	refused := func(what string, change func(*supervisor.Start)) {
+		t.Helper()
+		if _, err := w.tryStart(func(s *supervisor.Start) { kept(s); change(s) }, "exit", "0", ""); err == nil || !strings.Contains(err.Error(), "in use") {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+	first := w.start(kept, "cache", w.caches+"/kept")
+	hear[string](t, first)
+	refused("while its child runs", func(*supervisor.Start) {})
+	if err := w.Stop(t.Context(), first.ID, 0); err != nil {
+		t.Fatal(err)
+	}
+	w.waitFor(first)
+	refused("another use", func(s *supervisor.Start) { s.Use = "other/target" })
+	refused("another user", func(s *supervisor.Start) { s.UID++ })
+	second := w.start(kept, "exit", "1", "")
+	w.waitFor(second)
+	for _, k := range []*kid{second, first} {
+		if got := names(t, w.caches+"/kept"); len(got) != 2 || k.KeptCache != "kept" {
+			t.Errorf("the cache %q has %v", k.KeptCache, got)
+		}
+		if err := errors.Join(w.Forget(t.Context(), k.ID), w.Forget(t.Context(), k.ID)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := names(t, w.caches); len(got) != 0 {
+		t.Errorf("caches are left: %v", got)
+	}
+}
+
+func TestAWarningIsSanitizedAndKnownAsSoonAsItIsWritten(t *testing.T) {
+	w := newWorld(t)
+	for output, want := range map[string]string{
+		"":                                      "",
+		"warning: one\nwarning: two\n":          "one",
+		"warning: \x1b[31mred\r\xff\n":          ".[31mred..",
+		"warning: " + strings.Repeat("x", 5000): strings.Repeat("x", supervisor.MaxWarning),
+	} {
+		k := w.start(nil, "warn", output)
+		hear[int](t, k)
+		if c, err := w.Child(t.Context(), k.ID); err != nil || c.Warning != want {
+			t.Errorf("%.40q: the warning is %q, %v", output, c.Warning, err)
+		}
+	}
+}
+
 func TestShutdownStopsAllChildren(t *testing.T) {
 	w := newWorld(t)
 	w.stop()

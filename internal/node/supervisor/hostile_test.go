@@ -96,7 +96,7 @@ func TestAMalformedRequestIsRefusedAndItsDescriptorsAreClosed(t *testing.T) {
 		"nothing":              {"", 7, ""},
 		"hardly anything":      {" ", 7, "malformed"},
 		"no protocol":          {`{"op":"list"}`, 1, "no protocol"},
-		"an unknown operation": {`{"protocol":9,"op":"dance"}`, 1, "protocol 1"},
+		"an unknown operation": {`{"protocol":9,"op":"dance"}`, 1, "protocol 2"},
 		"no start":             {`{"protocol":1,"op":"start"}`, 1, "nothing to start"},
 		"no descriptor":        {start, 0, "got 0 file descriptors, want 2"},
 		"too few descriptors":  {start, 1, "got 1 file descriptors, want 2"},

@@ -93,6 +93,11 @@ func child(args []string) int {
 		<-signals
 		fmt.Fprintln(os.Stderr, "stopped in order")
 		return 7
+	case "warn":
+		signal.Notify(signals, unix.SIGTERM)
+		fmt.Fprint(os.Stderr, strings.Repeat("not a warning: x\n", 3000)+args[1])
+		tell(unix.Getpid())
+		<-signals
 	case "stubborn":
 		signal.Notify(signals, unix.SIGTERM)
 		tell(unix.Getpid())

@@ -85,8 +85,9 @@ type childOutput struct {
 	to     *Output
 	panics *atomic.Uint64 // counts lines that report a panic; may be nil
 
-	line []byte // the incomplete line
-	tail []byte // the last MaxOutput bytes
+	line    []byte // the incomplete line
+	tail    []byte // the last MaxOutput bytes
+	warning string // see Child.Warning
 }
 
 // Write implements [io.Writer].
@@ -114,6 +115,9 @@ func (w *childOutput) flush() {
 	}
 	if w.panics != nil && fuselog.IsPanic(string(w.line)) {
 		w.panics.Add(1)
+	}
+	if text, ok := bytes.CutPrefix(w.line, []byte(WarningPrefix)); ok && w.warning == "" {
+		w.warning = string(bytes.Map(printable, text[:min(len(text), MaxWarning)]))
 	}
 	line := make([]byte, 0, len(w.prefix)+len(w.line)+1)
 	line = append(line, w.prefix...)

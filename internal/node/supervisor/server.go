@@ -52,10 +52,10 @@ type service struct {
 	work     sync.WaitGroup // cache removals, and children whose exit is not recorded yet
 	panics   atomic.Uint64  // see Info.Panics
 
-	mu           sync.Mutex      // guards the fields below and each child's exit
-	children     []*child        // oldest first
-	running      int             // running children, plus starts in progress
-	caches       map[string]bool // names in use or being removed
+	mu           sync.Mutex        // guards the fields below and each child's exit
+	children     []*child          // oldest first
+	running      int               // running children, plus starts in progress
+	caches       map[string]*cache // names in use or being removed
 	shuttingDown bool
 }
 
@@ -64,7 +64,7 @@ type service struct {
 // starts no children. It returns an error if setup or the listener fails.
 func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 	defer func() { _ = l.Close() }()
-	v := &service{Server: *s, caches: map[string]bool{}}
+	v := &service{Server: *s, caches: map[string]*cache{}}
 	if v.Log == nil {
 		v.Log = slog.New(slog.DiscardHandler)
 	}
@@ -232,6 +232,7 @@ func (s *service) handle(c *net.UnixConn, b []byte, files receivedFiles) error {
 			return nil
 		}
 		k.awaitExitRecord()
+		k.output.catchUp()
 		s.respond(c, response{Children: []Child{s.view(k)}})
 		return nil
 	}

@@ -10,7 +10,7 @@ import (
 )
 
 // Protocol is the protocol version. Increment it with each addition.
-const Protocol = 1
+const Protocol = 2
 
 // Info describes the supervisor. Every response includes it.
 type Info struct {
@@ -29,6 +29,7 @@ const (
 	MaxNote    = 16 << 10 // bytes
 	MaxUse     = 512      // bytes
 	MaxOutput  = 4 << 10  // bytes of Exit.Output
+	MaxWarning = 400      // bytes of Child.Warning
 	maxStrings = 48 << 10 // bytes of Args and Env together
 	maxGrace   = 10 * time.Minute
 )
@@ -45,6 +46,9 @@ type Start struct {
 	// CacheName, if not empty, creates the directory CacheRoot/CacheName with mode 0700 and owner
 	// UID. It is removed when the child exits. Running children cannot share a name.
 	CacheName string
+	// KeepCache keeps the cache after the exit, until every child that used it is forgotten. Until then, a
+	// child with the same Use, UID, GID, CacheName and KeepCache gets it with its content. Since protocol 2.
+	KeepCache bool
 	// Program is the binary to execute: a regular file that UID may execute and that is not open
 	// for writing. Scripts do not work, because the interpreter could not open them.
 	Program *os.File
@@ -60,7 +64,15 @@ type Child struct {
 	UID     int       `json:"uid"`
 	Started time.Time `json:"started"`
 	Exit    *Exit     `json:"exit,omitempty"` // nil while it is running
+	// KeptCache is Start.CacheName if Start.KeepCache was set. Since protocol 2.
+	KeptCache string `json:"keptCache,omitempty"`
+	// Warning is the rest of the first line of its output that starts with WarningPrefix, in printable
+	// characters. Client.Child covers all that the child wrote before the call. Since protocol 2.
+	Warning string `json:"warning,omitempty"`
 }
+
+// WarningPrefix starts the line of a child's output that becomes Child.Warning.
+const WarningPrefix = "warning: "
 
 // Exit describes how a child exited.
 type Exit struct {

@@ -56,6 +56,7 @@ type startRequest struct {
 	GID       int      `json:"gid"`
 	Memory    int64    `json:"memory,omitempty"`
 	CacheName string   `json:"cacheName,omitempty"`
+	KeepCache bool     `json:"keepCache,omitempty"`
 	Files     int      `json:"files"`
 }
 
@@ -170,6 +171,8 @@ func (o *startRequest) check() *failure {
 		return refuse("%d files, at most %d are allowed", o.Files, MaxFiles)
 	case o.CacheName != "" && !cacheName.MatchString(o.CacheName):
 		return refuse("the cache name must consist of letters, digits, dots, dashes and underscores")
+	case o.KeepCache && o.CacheName == "":
+		return refuse("a cache to keep needs a name")
 	}
 	return nil
 }
