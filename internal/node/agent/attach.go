@@ -87,6 +87,10 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 		return
 	}
 	rec.Note = res.Note
+	if res.Warning != "" {
+		rec.Note = "warning: " + res.Warning
+		r.cfg.Events.Event(r.pod, true, ReasonWarning, m.target+": "+res.Warning)
+	}
 	old := m.entry
 	m.attached(rec, r.cfg.Clock.Now())
 	m.recordAccess(res.access)

@@ -22,6 +22,7 @@ const (
 	ReasonHeld        = "NodeMountHeld"
 	ReasonFetching    = "NodeMountFetching"
 	ReasonContentLost = "NodeMountContentLost"
+	ReasonWarning     = "NodeMountWarning"
 )
 
 // Events emits Kubernetes Events, on a best-effort basis. *kube.Events implements it.

@@ -58,6 +58,9 @@ type Mount struct {
 	mnt.Detached
 	// Note is an optional remark for the Pod's status.
 	Note string
+	// Warning describes a guarantee that the mount lacks although it works, or is "". It replaces Note,
+	// and is also emitted as an Event.
+	Warning string
 	// Done, if not nil, must be called once, after the attach attempt. If the attach failed, it
 	// releases the mount's resources.
 	Done func(attached bool)

@@ -1,14 +1,13 @@
 package delivery
 
 import (
+	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"log/slog"
 	"os"
-	"strings"
 	"sync"
 	"time"
 
@@ -62,12 +61,17 @@ type RunEnvironment struct {
 // ProcessSpec describes a FUSE process to start. Its file descriptor 3 is the FUSE device. The
 // process must not respond to any request before it has found its source. It must handle STATFS by
 // contacting its server, and respond within seconds, with an error if the server is unreachable.
+// A line "warning: TEXT" that it prints before its first response becomes a writable mount's Warning.
 type ProcessSpec struct {
 	Name        string   // the filesystem type is fuse.NAME
 	Executable  string   // a path in the agent's image
 	Args, Env   []string // Args[0] is the process name
 	Files       []*os.File
 	MemoryLimit int64 // resident bytes; 0 means no limit
+	// KeepCache passes the content of RunEnvironment.CacheDir on to the process that replaces this one.
+	KeepCache bool
+	// RefusedHint is appended to the reason if the process fails to start with CodeSecretRefused.
+	RefusedHint string
 	// ResumeData is passed to Runner.Resume by a later agent. It may contain a secret that is
 	// useless outside this node.
 	ResumeData []byte
@@ -155,6 +159,8 @@ type process struct {
 	childID     string             // the supervisor's ID; "" until the process has started
 	conn        mnt.FUSEConnection // nil if it could not be opened
 	cleanup     func()             // ProcessSpec.Cleanup
+	refusedHint string             // ProcessSpec.RefusedHint
+	keepsCache  bool               // the supervisor keeps its cache until it is forgotten there
 	adopted     bool               // this agent started or adopted it
 	exited      chan struct{}      // closed when exit is set
 	exit        *ExitResult
@@ -180,13 +186,17 @@ func (d *Process) Mount(ctx context.Context, g Grant) (Mount, error) {
 		d.discard(p)
 		return Mount{}, err
 	}
-	if err := d.awaitFirstResponse(ctx, detached, p); err != nil {
+	var warning string
+	if err = d.awaitFirstResponse(ctx, detached, p); err == nil && !g.ReadOnly() {
+		warning, err = d.fetchWarning(ctx, p)
+	}
+	if err != nil {
 		err = p.explainStartFailure(ctx, err)
 		d.discard(p)
 		detached.Close()
 		return Mount{}, err
 	}
-	return Mount{Detached: detached, Done: func(attached bool) {
+	return Mount{Detached: detached, Warning: warning, Done: func(attached bool) {
 		if !attached {
 			d.discard(p)
 		} else if g.Dead != nil {
@@ -196,21 +206,21 @@ func (d *Process) Mount(ctx context.Context, g Grant) (Mount, error) {
 }
 
 func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant) (mnt.Detached, error) {
-	info, _, err := d.Supervisor.List(ctx)
+	info, children, err := d.Supervisor.List(ctx)
 	if err != nil {
 		return nil, supervisorError(err)
 	}
 	env := RunEnvironment{Info: info}
-	cache := ""
+	var cache processCache
 	if info.CacheRoot != "" {
-		cache = strings.ToLower(rand.Text())
-		env.CacheDir = info.CacheRoot + "/" + cache
+		cache = d.cacheFor(g, children)
+		env.CacheDir = info.CacheRoot + "/" + cache.name
 	}
 	spec, err := runner.Prepare(ctx, g.Mount, g.Credential, env, func(err error) { d.setCredentialError(p, err) })
 	if err != nil {
 		return nil, err
 	}
-	p.cleanup = sync.OnceFunc(spec.Cleanup)
+	p.cleanup, p.refusedHint = sync.OnceFunc(spec.Cleanup), spec.RefusedHint
 	defer closeAll(spec.Files)
 	fs, device, err := mnt.OpenFUSE(spec.Name, g.Source())
 	if err != nil {
@@ -230,7 +240,7 @@ func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant)
 }
 
 // startChild has the supervisor start the process, and passes it the mount's FUSE device.
-func (d *Process) startChild(ctx context.Context, p *process, detached mnt.Detached, spec *ProcessSpec, device *os.File, cache string) error {
+func (d *Process) startChild(ctx context.Context, p *process, detached mnt.Detached, spec *ProcessSpec, device *os.File, cache processCache) error {
 	root, err := detached.Root()
 	if err != nil {
 		return err
@@ -244,7 +254,7 @@ func (d *Process) startChild(ctx context.Context, p *process, detached mnt.Detac
 	if err != nil {
 		return err
 	}
-	uid := d.register(p, info.Dev, conn)
+	uid := cmp.Or(cache.uid, d.register(p, info.Dev, conn))
 	executable, err := os.Open(spec.Executable)
 	if err != nil {
 		return &ProcessError{Code: grant.CodeProcessUnsupported, Reason: "the agent's image has no " + spec.Executable}
@@ -252,12 +262,13 @@ func (d *Process) startChild(ctx context.Context, p *process, detached mnt.Detac
 	defer executable.Close()
 	_, child, pidfd, err := d.Supervisor.Start(ctx, supervisor.Start{
 		Use: p.key, Note: childNote{Owner: d.Owner, Dev: info.Dev, Runner: spec.ResumeData}.encode(), Args: spec.Args, Env: spec.Env, UID: uid, GID: uid,
-		Memory: spec.MemoryLimit, CacheName: cache, Program: executable, Files: append([]*os.File{device}, spec.Files...),
+		Memory: spec.MemoryLimit, Program: executable, Files: append([]*os.File{device}, spec.Files...),
+		CacheName: cache.name, KeepCache: cache.uid != 0 || spec.KeepCache && cache.name != "",
 	})
 	if err != nil {
 		return supervisorError(err)
 	}
-	d.watch(p, child.ID, pidfd)
+	d.watch(p, child, pidfd)
 	return nil
 }
 
@@ -290,6 +301,15 @@ func (d *Process) awaitFirstResponse(ctx context.Context, detached mnt.Detached,
 		err = &ProcessError{Code: grant.CodeMountFailed, Reason: fmt.Sprintf("the filesystem did not respond within %s", d.StartTimeout)}
 	}
 	return err
+}
+
+// fetchWarning returns the warning that a process printed before its first response, or "".
+func (d *Process) fetchWarning(ctx context.Context, p *process) (string, error) {
+	child, err := d.Supervisor.Child(ctx, p.childID)
+	if err != nil {
+		return "", supervisorError(err)
+	}
+	return child.Warning, nil
 }
 
 // setCredentialError is the onCredential callback of a Runner.

@@ -32,12 +32,12 @@ type ExitResult struct {
 }
 
 // watch starts a goroutine that waits for the process to exit.
-func (d *Process) watch(p *process, id string, pidfd *os.File) {
+func (d *Process) watch(p *process, c supervisor.Child, pidfd *os.File) {
 	d.mu.Lock()
 	if d.watched == nil {
 		d.watched = make(map[string]bool)
 	}
-	p.childID, d.watched[id] = id, true
+	p.childID, p.keepsCache, d.watched[c.ID] = c.ID, c.KeptCache != "", true
 	d.mu.Unlock()
 	go func() {
 		err := procs.WaitExit(d.Lifetime, pidfd)
@@ -64,6 +64,8 @@ func (d *Process) recordExit(p *process, exit ExitResult) {
 	if current {
 		d.Log.Warn("a filesystem's process has exited", "use", p.key, "kind", p.kind, "reason", exit.Err)
 		d.OnChange(p.podUID)
+	} else {
+		d.releaseCache(p)
 	}
 	if released != nil && exit.DataLoss != "" {
 		d.reportDataLoss(*released, exit.DataLoss)
@@ -87,10 +89,19 @@ func (d *Process) fetchExit(p *process) ExitResult {
 			DataLoss: "the exit status of its process is unknown, because the supervisor also exited or does not respond: any pending writes are lost",
 		}
 	}
-	if err := d.Supervisor.Forget(ctx, p.childID); err != nil {
-		d.Log.Warn("removing an exited process from the supervisor", "child", p.childID, "error", err)
+	if !p.keepsCache {
+		d.forgetChild(p.childID)
 	}
 	return d.explainExit(p.kind, *child.Exit)
+}
+
+// forgetChild removes an exited process from the supervisor. After a failure, StopOrphans does so.
+func (d *Process) forgetChild(id string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.Lifetime), exitTimeout)
+	defer cancel()
+	if err := d.Supervisor.Forget(ctx, id); err != nil {
+		d.Log.Warn("removing an exited process from the supervisor", "child", id, "error", err)
+	}
 }
 
 // explainExit interprets an exit. The kind's Runner interprets the process's own exit codes.
@@ -110,9 +121,11 @@ func (d *Process) explainExit(kind grant.Kind, e supervisor.Exit) ExitResult {
 }
 
 // lastError returns the text of the last "error: " line of a process's output, or else its last
-// line. It ignores lines of the FUSE log.
+// line. It ignores warnings and lines of the FUSE log.
 func lastError(output string) string {
-	lines := slices.DeleteFunc(strings.Split(strings.TrimSpace(output), "\n"), func(line string) bool { return strings.HasPrefix(line, fuselog.Prefix) })
+	lines := slices.DeleteFunc(strings.Split(strings.TrimSpace(output), "\n"), func(line string) bool {
+		return strings.HasPrefix(line, fuselog.Prefix) || strings.HasPrefix(line, supervisor.WarningPrefix)
+	})
 	if len(lines) == 0 {
 		return ""
 	}
@@ -140,6 +153,9 @@ func (p *process) explainStartFailure(ctx context.Context, err error) error {
 	reason := *p.exit.Err
 	if reason.Code == grant.CodeMountDead { // nothing was mounted
 		reason.Code = grant.CodeMountFailed
+	}
+	if reason.Code == grant.CodeSecretRefused && p.refusedHint != "" {
+		reason.Reason += "; " + p.refusedHint
 	}
 	return &reason
 }
@@ -178,6 +194,7 @@ func (d *Process) unregister(dev mnt.Dev, key string) *process {
 func (d *Process) forget(dev mnt.Dev, key string) {
 	if p := d.unregister(dev, key); p != nil {
 		_ = d.closeConnection(p, false) // only an abort can fail
+		d.releaseCache(p)
 	}
 }
 
@@ -192,7 +209,7 @@ func (d *Process) discard(p *process) {
 	}
 }
 
-// stop asks the supervisor to stop a process, unless it has already exited.
+// stop asks the supervisor to stop an unregistered process, unless it has already exited.
 func (d *Process) stop(p *process, grace time.Duration) error {
 	d.mu.Lock()
 	id, exited := p.childID, p.exit != nil
@@ -202,6 +219,7 @@ func (d *Process) stop(p *process, grace time.Duration) error {
 		return nil
 	}
 	if exited {
+		d.releaseCache(p)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(d.Lifetime), exitTimeout)

@@ -91,7 +91,7 @@ func (d *Process) Health(dev mnt.Dev) error {
 	case p == nil && !d.recovered:
 		return ErrNotRecovered
 	case p == nil:
-		return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited while no agent was watching it" + RestartSuffix}
+		return unwatchedExit()
 	case p.exit != nil:
 		return p.exit.Err
 	case !p.adopted:
@@ -108,4 +108,8 @@ func (d *Process) Health(dev mnt.Dev) error {
 			": check that the server is running and the credential is valid; the mount then recovers automatically"}
 	}
 	return nil
+}
+
+func unwatchedExit() *ProcessError {
+	return &ProcessError{Code: grant.CodeMountDead, Reason: "the filesystem's process exited while no agent was watching it" + RestartSuffix}
 }

@@ -83,8 +83,9 @@ func (d *Process) Recover(ctx context.Context, attached func() []Attachment) err
 		i := slices.IndexFunc(children, func(c supervisor.Child) bool {
 			return c.Exit == nil && c.Use == a.Key() && d.servesDevice(c, a.Record.Dev)
 		})
-		if i < 0 {
-			continue // it has no process
+		if i < 0 { // it has no process
+			d.adoptCache(a, children)
+			continue
 		}
 		err := d.adopt(ctx, a, children[i], info)
 		if errors.Is(err, supervisor.ErrUnavailable) {
@@ -157,7 +158,7 @@ func (d *Process) adopt(ctx context.Context, a Attachment, c supervisor.Child, i
 		cleanup()
 		return nil
 	}
-	d.watch(p, p.childID, pidfd)
+	d.watch(p, c, pidfd)
 	d.Log.Info("adopted a filesystem's process", "use", p.key, "child", p.childID)
 	return nil
 }
