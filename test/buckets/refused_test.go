@@ -112,14 +112,20 @@ func (w *world) ask(token string) (status int, answer string) {
 // tokenOf is what the process of a mount asks with.
 func (w *world) tokenOf(use string) string {
 	w.t.Helper()
-	environ, err := os.ReadFile(filepath.Join("/proc", itoa(w.supervisor.PID(use)), "environ"))
+	return w.setting(use, "environ", "AWS_CONTAINER_AUTHORIZATION_TOKEN")
+}
+
+// setting returns the value of a variable ("environ") or a flag ("cmdline") of a mount's process.
+func (w *world) setting(use, file, name string) string {
+	w.t.Helper()
+	all, err := os.ReadFile(filepath.Join("/proc", itoa(w.supervisor.PID(use)), file))
 	must(w.t, err)
-	for v := range strings.SplitSeq(string(environ), "\x00") {
-		if token, ok := strings.CutPrefix(v, "AWS_CONTAINER_AUTHORIZATION_TOKEN="); ok {
-			return token
+	for v := range strings.SplitSeq(string(all), "\x00") {
+		if value, ok := strings.CutPrefix(v, name+"="); ok {
+			return value
 		}
 	}
-	w.t.Fatalf("the process of %s has no token", use)
+	w.t.Fatalf("the process of %s has no %s", use, name)
 	return ""
 }
 

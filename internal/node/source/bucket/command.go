@@ -11,6 +11,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/awscreds"
+	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/secret"
@@ -55,6 +56,9 @@ type mountOptions struct {
 	pathStyle        bool
 	readOnly         bool
 	owner            grant.Owner
+
+	anonymous, requesterPays bool
+	sseKMSKeyID              string
 }
 
 // Command builds the command for a grant and the session from its Secret. Errors:
@@ -85,7 +89,10 @@ func (s Settings) mountOptions(m plan.Mount, session awscreds.Session) (mountOpt
 	if m.Kind() != grant.KindCloudStorage {
 		return mountOptions{}, &SourceError{fmt.Sprintf("the kind %q is not a bucket kind", m.Kind())}
 	}
-	a := mountOptions{readOnly: m.ReadOnly(), owner: m.Owner()}
+	a := mountOptions{
+		readOnly: m.ReadOnly(), owner: m.Owner(),
+		anonymous: session.Anonymous, requesterPays: session.RequesterPays, sseKMSKeyID: session.SSEKMSKeyID,
+	}
 	a.bucket, a.prefix, _ = strings.Cut(m.Source(), "/")
 	if a.prefix != "" {
 		a.prefix += "/"
@@ -153,6 +160,9 @@ func (s Settings) environment(a mountOptions, proc ProcessConfig) []string {
 		// TLS.
 		env = append(env, "AWS_CA_BUNDLE="+caPath)
 	}
+	if !s.MountS3 {
+		env = append(env, "NODE_MOUNTS_PROCESS_URI="+credentials.ProcessURL(proc.CredentialsURL))
+	}
 	if !s.MountS3 && s.Memory > 0 {
 		// The supervisor kills a process that exceeds Memory, so make Go collect garbage earlier.
 		env = append(env, "GOMEMLIMIT="+strconv.FormatInt(s.Memory/10*8, 10))
@@ -165,8 +175,8 @@ func (s Settings) environment(a mountOptions, proc ProcessConfig) []string {
 	return env
 }
 
-// Both functions below write flags as --name=value, because a value may start with a dash. Neither
-// passes a read-only flag, because the mount itself is read-only.
+// Both functions below write flags as --name=value, because a value may start with a dash. The
+// kernel enforces a read-only mount; the built-in program's --read-only lets it cache metadata.
 
 func (s Settings) builtInArgs(a mountOptions, proc ProcessConfig) []string {
 	args := []string{"--fuse-fd=3", "--bucket=" + a.bucket}
@@ -181,6 +191,18 @@ func (s Settings) builtInArgs(a mountOptions, proc ProcessConfig) []string {
 	}
 	if a.pathStyle {
 		args = append(args, "--path-style")
+	}
+	if a.readOnly {
+		args = append(args, "--read-only")
+	}
+	if a.anonymous {
+		args = append(args, "--anonymous")
+	}
+	if a.sseKMSKeyID != "" {
+		args = append(args, "--sse-kms-key-id="+a.sseKMSKeyID)
+	}
+	if a.requesterPays {
+		args = append(args, "--requester-pays")
 	}
 	args = append(args, "--uid="+strconv.Itoa(a.owner.UID), "--gid="+strconv.Itoa(a.owner.GID))
 	if proc.Cache != "" {
@@ -208,6 +230,15 @@ func (s Settings) mountS3Args(a mountOptions, proc ProcessConfig) []string {
 	}
 	if a.pathStyle {
 		args = append(args, "--force-path-style")
+	}
+	if a.anonymous {
+		args = append(args, "--no-sign-request")
+	}
+	if a.sseKMSKeyID != "" {
+		args = append(args, "--sse=aws:kms", "--sse-kms-key-id="+a.sseKMSKeyID)
+	}
+	if a.requesterPays {
+		args = append(args, "--requester-pays")
 	}
 	if !a.readOnly {
 		args = append(args, "--allow-delete", "--allow-overwrite")

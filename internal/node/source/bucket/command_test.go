@@ -109,7 +109,7 @@ func TestEachProgramGetsItsOwnFlags(t *testing.T) {
 		"everything": {
 			base(all), "photos/2026/spring", grant.ReadOnly, session(t), place(),
 			"node-mounts-s3 --fuse-fd=3 --bucket=photos --prefix=2026/spring/ --region=eu-west-1 --endpoint-url=https://minio.example.org:9000 --path-style" +
-				" --uid=1000 --gid=100 --cache-dir=/cache/one --cache-size=3221225477",
+				" --read-only --uid=1000 --gid=100 --cache-dir=/cache/one --cache-size=3221225477",
 		},
 		"the Secret's region and endpoint come first": {
 			base(all), "photos", grant.ReadWrite, session(t, "region", "us-west-2", "endpoint-url", "https://S3.Example.com"),
@@ -130,6 +130,29 @@ func TestEachProgramGetsItsOwnFlags(t *testing.T) {
 			base(func(s *bucket.Settings) { s.Region = "" }), "photos", grant.ReadWrite, session(t, "endpoint-url", "https://s3.example.com/storage/v1"),
 			bucket.ProcessConfig{},
 			"node-mounts-s3 --fuse-fd=3 --bucket=photos --endpoint-url=https://s3.example.com/storage/v1 --uid=1000 --gid=100",
+		},
+		"anonymous": {
+			base(nil), "photos", grant.ReadWrite,
+			awscreds.Session{Anonymous: true},
+			bucket.ProcessConfig{},
+			"node-mounts-s3 --fuse-fd=3 --bucket=photos --region=eu-west-1 --anonymous --uid=1000 --gid=100",
+		},
+		"KMS and Requester Pays": {
+			base(nil), "photos", grant.ReadWrite, session(t, "sse-kms-key-id", "alias/k", "requester-pays", "true"),
+			bucket.ProcessConfig{},
+			"node-mounts-s3 --fuse-fd=3 --bucket=photos --region=eu-west-1 --sse-kms-key-id=alias/k --requester-pays --uid=1000 --gid=100",
+		},
+		"mount-s3, anonymous": {
+			mountS3(nil), "photos", grant.ReadOnly,
+			awscreds.Session{Anonymous: true},
+			bucket.ProcessConfig{},
+			"mount-s3 photos /dev/fd/3 --foreground --allow-other --region=eu-west-1 --no-sign-request --uid=1000 --gid=100",
+		},
+		"mount-s3, KMS and Requester Pays": {
+			mountS3(nil), "photos", grant.ReadWrite, session(t, "sse-kms-key-id", "arn:aws:kms:eu-west-1:1:key/k", "requester-pays", "true"),
+			bucket.ProcessConfig{},
+			"mount-s3 photos /dev/fd/3 --foreground --allow-other --region=eu-west-1 --sse=aws:kms --sse-kms-key-id=arn:aws:kms:eu-west-1:1:key/k" +
+				" --requester-pays --allow-delete --allow-overwrite --uid=1000 --gid=100",
 		},
 		"mount-s3, the least": {
 			mountS3(nil), "photos", grant.ReadWrite, session(t),
@@ -170,6 +193,7 @@ func TestTheEnvironmentInheritsNothing(t *testing.T) {
 	want := []string{
 		"AWS_CONTAINER_CREDENTIALS_FULL_URI=http://127.0.0.1:4567/credentials", "AWS_CONTAINER_AUTHORIZATION_TOKEN=the-token",
 		"AWS_EC2_METADATA_DISABLED=true", "AWS_CONFIG_FILE=/dev/null", "AWS_SHARED_CREDENTIALS_FILE=/dev/null", "AWS_REGION=us-west-2",
+		"NODE_MOUNTS_PROCESS_URI=http://127.0.0.1:4567/process",
 	}
 	if !slices.Equal(got.Env, want) {
 		t.Errorf("%q", got.Env)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -26,10 +27,7 @@ var _ delivery.Runner = (*Runner)(nil)
 
 // Prepare implements delivery.Runner.
 func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credential, proc delivery.RunEnvironment, report func(error)) (*delivery.ProcessSpec, error) {
-	if c.Ref.Name == "" {
-		return nil, &delivery.ProcessError{Code: grant.CodeSecretRefused, Reason: "a bucket needs a Secret with its credentials: name one in the grant"}
-	}
-	session, err := awscreds.Parse(c.Data, c.Ref.Name)
+	session, err := sessionOf(m, c)
 	if err != nil {
 		return nil, err
 	}
@@ -45,17 +43,55 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	if err != nil {
 		return nil, err
 	}
-	return &delivery.ProcessSpec{
+	spec := &delivery.ProcessSpec{
 		Name: "s3", Executable: r.Settings.Program, Args: command.Args, Env: command.Env, Files: command.Files, MemoryLimit: r.Settings.Memory,
-		ResumeData: []byte(token), Cleanup: r.Credentials.Open(token, c.Ref, parse, report),
-	}, nil
+		ResumeData: []byte(token),
+		// The built-in program records its multipart uploads there, and aborts those that it finds.
+		KeepCache: !r.Settings.MountS3 && !m.ReadOnly(),
+	}
+	if session.Anonymous {
+		spec.ResumeData = []byte(anonymousPrefix + token)
+		spec.RefusedHint = "the mount is anonymous: unless the bucket is public, name a Secret with its credentials in the grant"
+	}
+	spec.Cleanup = r.open(spec.ResumeData, c.Ref, report)
+	return spec, nil
 }
 
+// sessionOf returns the session of a grant. A read-only grant without a Secret is anonymous.
+func sessionOf(m plan.Mount, c delivery.Credential) (awscreds.Session, error) {
+	switch {
+	case c.Ref.Name != "":
+		return awscreds.Parse(c.Data, c.Ref.Name)
+	case m.ReadOnly():
+		return awscreds.Session{Anonymous: true}, nil
+	}
+	return awscreds.Session{}, &delivery.ProcessError{
+		Code: grant.CodeSecretRefused, Reason: "a writable bucket needs a Secret with its credentials: name one in the grant, or use the mode ro for a public bucket",
+	}
+}
+
+// anonymousPrefix precedes the token in the ResumeData of a process that fetches no credentials.
+const anonymousPrefix = "anonymous:"
+
+// open registers the token in resumeData. An anonymous process does not depend on its Secret once it runs.
+func (r *Runner) open(resumeData []byte, ref secret.Ref, report func(error)) (release func()) {
+	token, anonymous := strings.CutPrefix(string(resumeData), anonymousPrefix)
+	if anonymous {
+		return r.Credentials.OpenWithoutSecret(token)
+	}
+	return r.Credentials.Open(token, ref, parse, report)
+}
+
+// parse parses the Secret of a running process that signs its requests.
 func parse(data secret.Data, name string) (credentials.Credential, error) {
-	return awscreds.Parse(data, name)
+	session, err := awscreds.Parse(data, name)
+	if err == nil && session.Anonymous {
+		err = refuse("the Secret %q has become anonymous: restore its keys, or revoke the grant and grant it again", name)
+	}
+	return session, err
 }
 
-// Resume implements delivery.Runner. note holds the token that Prepare generated.
+// Resume implements delivery.Runner. note is the ResumeData from Prepare.
 func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, proc delivery.RunEnvironment, report func(error)) (release func(), err error) {
 	if len(note) == 0 {
 		return nil, errors.New("the process has no token: it was started by another program")
@@ -63,7 +99,7 @@ func (r *Runner) Resume(ctx context.Context, note []byte, ref secret.Ref, proc d
 	if _, err := r.Credentials.URL(ctx, proc.Instance); err != nil {
 		return nil, err
 	}
-	return r.Credentials.Open(string(note), ref, parse, report), nil
+	return r.open(note, ref, report), nil
 }
 
 // Exit statuses of the built-in program, in addition to 0 and 1.
