@@ -58,7 +58,7 @@ and "owner". Without a kind, the source is an existing directory on the shared v
 	f.StringVar(&g.mode, "mode", "", "rw or ro (default: ro for shared-folder, git and secret, otherwise rw)")
 	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
 	f.StringVar(&g.revision, "revision", "", "commit ID, for kind git")
-	f.StringVar(&g.secret, "secret", "", "name of a Secret owned by the Pod, for kinds that need credentials")
+	f.StringVar(&g.secret, "secret", "", "name of a Secret owned by the Pod, for kinds that need credentials; omit it for a public bucket with --mode ro")
 	f.StringVar(&g.owner, "owner", "", "UID:GID of a new home folder, or of the files of a bucket or bridge (default: the Pod's user and group)")
 	f.StringVarP(&g.file, "filename", "f", "", "file with the mounts, - for standard input")
 	f.BoolVar(&g.replace, "replace", false, "replace the whole grant, revoking the Pod's other mounts")
@@ -225,6 +225,10 @@ func (g *grantOptions) flagConflict(kind grant.KindInfo) string {
 		return "--owner requires --kind files, cloud-storage or local-bridge"
 	case kind.Kind == grant.KindSecret && g.secret != "":
 		return "--kind secret takes the Secret's name in --source: omit --secret"
+	case kind.Kind == grant.KindCloudStorage && g.secret == "":
+		if !strings.EqualFold(strings.TrimSpace(g.mode), string(grant.ReadOnly)) {
+			return "--secret is missing: a writable bucket needs the name of a Secret; `node-mounts secret` creates one. For a public bucket, pass --mode ro"
+		}
 	case kind.Kind != grant.KindSecret && kind.NeedsCredentials && g.secret == "":
 		return fmt.Sprintf("--secret is missing: %s needs the name of a Secret; `node-mounts secret` creates one", kind.Kind)
 	}

@@ -43,7 +43,8 @@ For the kind secret, give all keys with --from-file and --from-env-file, as in k
 
 For a bucket, the keys come from AWS_ACCESS_KEY_ID and its related variables, or else from
 the AWS_PROFILE profile in ~/.aws/credentials. For other login methods, pipe in the output
-of the AWS CLI, as in the examples.
+of the AWS CLI, as in the examples. A renewal keeps the region, endpoint, KMS key and
+--requester-pays unless you pass their flags.
 
 For an HTTPS repository, paste the token at the prompt, or pipe in the token or the output
 of ` + "`git credential fill`" + `. For an SSH repository, pass a key without a passphrase.
@@ -52,6 +53,7 @@ No flag takes a credential, because it would end up in your shell's history.`,
 		Example: `  node-mounts secret sandbox --from-env-file .env --from-file config.json
   node-mounts secret sandbox --source photos/2026 --region eu-west-1
   aws configure export-credentials | node-mounts secret sandbox --source photos/2026 -f -
+  node-mounts secret sandbox --source open-data --anonymous --endpoint-url https://s3.example.org
   node-mounts secret sandbox --source https://git.example.org/team/tutorial.git
   node-mounts secret sandbox --source git@git.example.org:team/tutorial.git --ssh-key deploy_key`,
 		Args: argsBetween(1, 1, "a POD"),
@@ -63,6 +65,9 @@ No flag takes a credential, because it would end up in your shell's history.`,
 	f.StringVarP(&k.file, "filename", "f", "", "file with the credential, - for standard input")
 	f.StringVar(&k.region, "region", "", "region of the bucket (default: from your AWS configuration)")
 	f.StringVar(&k.endpoint, "endpoint-url", "", "S3 endpoint, if not AWS (default: AWS_ENDPOINT_URL)")
+	f.BoolVar(&k.anonymous, "anonymous", false, "store no keys, and send unsigned requests to a public bucket")
+	f.StringVar(&k.sseKMSKeyID, "sse-kms-key-id", "", "KMS key that encrypts new objects (default: the bucket's encryption)")
+	f.BoolVar(&k.requesterPays, "requester-pays", false, "accept the charges of a Requester Pays bucket")
 	f.StringVar(&k.sshKey, "ssh-key", "", "file with the private key")
 	f.StringVar(&k.knownHosts, "known-hosts", "", "file with the SSH server's host key (default: ~/.ssh/known_hosts)")
 	f.StringArrayVar(&k.files, "from-file", nil, "`[KEY=]FILE` to store as one key, by default the file's name; - for standard input; repeatable")
@@ -118,19 +123,32 @@ func (k *secretOptions) run(cmd *cobra.Command, arg string) error {
 	if err != nil {
 		return err
 	}
-	renewed, err := k.writeSecret(cmd.Context(), s, pod, m.Kind, name, data)
+	var keep []string
+	if m.Kind == grant.KindCloudStorage {
+		keep = k.keptBucketKeys(cmd)
+	}
+	renewed, err := writeSecret(cmd.Context(), s, pod, name, data, keep)
 	if err != nil {
 		return err
 	}
 	return printSecret(cmd.OutOrStdout(), s.podArgs(pod), m, name, renewed, data)
 }
 
-// writeSecret creates or updates the Secret and reports whether it already existed. It keeps a
-// bucket's existing region and endpoint unless a flag sets them.
-func (k *secretOptions) writeSecret(ctx context.Context, s *session, pod client.PodRef, kind grant.Kind, name string, data map[string][]byte) (renewed bool, err error) {
+// keptBucketKeys returns the settings in a bucket's Secret that a renewal keeps, because no flag sets them.
+func (k *secretOptions) keptBucketKeys(cmd *cobra.Command) []string {
+	keys := []string{awscreds.KeyRegion, awscreds.KeyEndpointURL}
+	if !k.anonymous {
+		keys = append(keys, awscreds.KeySSEKMSKeyID, awscreds.KeyRequesterPays)
+	}
+	return slices.DeleteFunc(keys, cmd.Flags().Changed) // each flag is named after its key
+}
+
+// writeSecret creates or updates the Secret and reports whether it already existed. The keys in keep
+// retain their existing values.
+func writeSecret(ctx context.Context, s *session, pod client.PodRef, name string, data map[string][]byte, keep []string) (renewed bool, err error) {
 	before, getErr := s.core.Secrets(pod.Namespace).Get(ctx, name, metav1.GetOptions{})
-	for key, flagValue := range map[string]string{awscreds.KeyRegion: k.region, awscreds.KeyEndpointURL: k.endpoint} {
-		if kind == grant.KindCloudStorage && getErr == nil && flagValue == "" && before.Data[key] != nil {
+	for _, key := range keep {
+		if getErr == nil && before.Data[key] != nil {
 			data[key] = before.Data[key]
 		}
 	}
@@ -146,10 +164,12 @@ func printSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bo
 	keys := strings.Join(slices.Sorted(maps.Keys(data)), ", ")
 	if renewed {
 		fmt.Fprintf(w, "secret/%s renewed (%s)\n", name, keys)
-		switch m.Kind {
-		case grant.KindCloudStorage:
+		switch {
+		case m.Kind == grant.KindCloudStorage && data[awscreds.KeyAnonymous] != nil:
+			fmt.Fprintln(w, "If the bucket is mounted, revoke it and grant it again.")
+		case m.Kind == grant.KindCloudStorage:
 			fmt.Fprintln(w, "If the bucket is mounted, it uses the new credential within a minute.")
-		case grant.KindSecret:
+		case m.Kind == grant.KindSecret:
 			fmt.Fprintln(w, "If it is mounted, its files change within a minute.")
 		}
 		return nil

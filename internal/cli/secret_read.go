@@ -28,6 +28,9 @@ const exportCredentialsHint = "`aws configure export-credentials | node-mounts s
 // credentialFlags holds the flags that locate a credential.
 type credentialFlags struct {
 	file, region, endpoint, sshKey, knownHosts string
+
+	anonymous, requesterPays bool
+	sseKMSKeyID              string
 }
 
 func (c *credentialFlags) read(cmd *cobra.Command, file string) ([]byte, error) {
@@ -44,7 +47,13 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 	if c.sshKey+c.knownHosts != "" {
 		return nil, cmdline.Usage(errors.New("--ssh-key and --known-hosts do not apply to a bucket"), "")
 	}
-	found := awsProfile()
+	if c.anonymous && (c.file != "" || c.sseKMSKeyID != "" || c.requesterPays) {
+		return nil, cmdline.Usage(errors.New("--anonymous cannot be combined with -f, --sse-kms-key-id or --requester-pays, which are for signed requests"), "")
+	}
+	found := map[string]string{awscreds.KeyAnonymous: "true"} // the profile's region says nothing about a public bucket
+	if !c.anonymous {
+		found = awsProfile()
+	}
 	if c.file != "" {
 		text, err := c.read(cmd, c.file)
 		if err != nil {
@@ -56,7 +65,11 @@ func (c *credentialFlags) readBucket(cmd *cobra.Command, _ string) (map[string][
 	}
 	found[awscreds.KeyRegion] = cmp.Or(c.region, found[awscreds.KeyRegion])
 	found[awscreds.KeyEndpointURL] = cmp.Or(c.endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"))
-	if found[awscreds.KeyAccessKeyID] == "" || found[awscreds.KeySecretAccessKey] == "" {
+	found[awscreds.KeySSEKMSKeyID] = c.sseKMSKeyID
+	if c.requesterPays {
+		found[awscreds.KeyRequesterPays] = "true"
+	}
+	if !c.anonymous && (found[awscreds.KeyAccessKeyID] == "" || found[awscreds.KeySecretAccessKey] == "") {
 		return nil, cmdline.WithHint(errors.New("no credentials found in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in ~/.aws/credentials"), exportCredentialsHint)
 	}
 	data := map[string][]byte{}
@@ -137,8 +150,8 @@ func parseAWSCredentials(text []byte, found map[string]string) error {
 
 // readRepository returns the Secret data for a git repository.
 func (c *credentialFlags) readRepository(cmd *cobra.Command, source string) (map[string][]byte, error) {
-	if c.region+c.endpoint != "" {
-		return nil, cmdline.Usage(errors.New("--region and --endpoint-url do not apply to a repository"), "")
+	if c.region+c.endpoint+c.sseKMSKeyID != "" || c.anonymous || c.requesterPays {
+		return nil, cmdline.Usage(errors.New("--region, --endpoint-url, --anonymous, --sse-kms-key-id and --requester-pays do not apply to a repository"), "")
 	}
 	if !strings.HasPrefix(source, "https://") {
 		return c.readSSH(cmd)
