@@ -228,7 +228,7 @@ controller:
   crds: true
   # Pod labels that sources and Secret names may refer to, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
   labels: {}
-  # IAM roles that bucket mounts may use instead of a Secret: `{taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}`. `region` is optional. For servers other than AWS, add `endpointURL` and `stsEndpointURL`.
+  # IAM roles that bucket mounts may use instead of a Secret: `{taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}`. `region`, `sseKMSKeyID` and `requesterPays` are optional. For servers other than AWS, add `endpointURL` and `stsEndpointURL`.
   roles: {}
   serviceAccount:
     # Annotations of the controller's service account, such as the IAM role that may assume `roles`.

@@ -35,6 +35,9 @@ type Role struct {
 	// ARN, STSEndpointURL defaults to EndpointURL, because MinIO serves both.
 	EndpointURL    string `json:"endpointURL,omitempty"`
 	STSEndpointURL string `json:"stsEndpointURL,omitempty"`
+	// SSEKMSKeyID and RequesterPays are passed on in each session's Secret; see package awscreds.
+	SSEKMSKeyID   string `json:"sseKMSKeyID,omitempty"`
+	RequesterPays bool   `json:"requesterPays,omitempty"`
 }
 
 // partition returns the AWS partition of the role, such as "aws" or "aws-cn", and false for another server's
@@ -107,11 +110,14 @@ func (i *Issuer) Session(ctx context.Context, pod client.PodRef, role string, m 
 	for key, value := range map[string]string{
 		awscreds.KeyAccessKeyID: aws.ToString(out.Credentials.AccessKeyId), awscreds.KeySecretAccessKey: aws.ToString(out.Credentials.SecretAccessKey),
 		awscreds.KeySessionToken: aws.ToString(out.Credentials.SessionToken), awscreds.KeyExpiration: out.Credentials.Expiration.UTC().Format(time.RFC3339),
-		awscreds.KeyRegion: r.Region, awscreds.KeyEndpointURL: r.EndpointURL,
+		awscreds.KeyRegion: r.Region, awscreds.KeyEndpointURL: r.EndpointURL, awscreds.KeySSEKMSKeyID: r.SSEKMSKeyID,
 	} {
 		if value != "" {
 			data[key] = []byte(value)
 		}
+	}
+	if r.RequesterPays {
+		data[awscreds.KeyRequesterPays] = []byte("true")
 	}
 	return data, *out.Credentials.Expiration, nil
 }

@@ -35,6 +35,7 @@ func start(t *testing.T, region string) (*ststest.Server, *sts.Issuer) {
 	})
 	i, err := sts.New(t.Context(), map[string]sts.Role{
 		"reader": {ARN: reader, Region: region, EndpointURL: "https://s3.example.org", STSEndpointURL: s.URL},
+		"payer":  {ARN: reader, STSEndpointURL: s.URL, SSEKMSKeyID: "alias/k", RequesterPays: true},
 		"amazon": {ARN: strings.Replace(reader, "aws", "aws-cn", 1), Region: region}, // the environment says where it is
 	})
 	if err != nil {
@@ -58,6 +59,17 @@ func TestASessionHasTheKeysOfABucketSecret(t *testing.T) {
 	}
 	if asked := s.Requests()[0]; asked.Get("RoleArn") != reader || asked.Get("RoleSessionName") != "sandbox@agents" {
 		t.Errorf("STS is asked %q", asked)
+	}
+}
+
+func TestASessionHasTheKMSKeyAndRequesterPaysOfItsRole(t *testing.T) {
+	_, i := start(t, "")
+	data, _, err := i.Session(t.Context(), pod, "payer", bucket("datasets", grant.ReadWrite))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if got, err := awscreds.Parse(secret.NewData(data), "s"); err != nil || got.SSEKMSKeyID != "alias/k" || !got.RequesterPays {
+		t.Errorf("%q %v, %v", got.SSEKMSKeyID, got.RequesterPays, err)
 	}
 }
 
