@@ -51,7 +51,6 @@ func (r *Runner) Prepare(ctx context.Context, m plan.Mount, c delivery.Credentia
 	}
 	if session.Anonymous {
 		spec.ResumeData = []byte(anonymousPrefix + token)
-		spec.RefusedHint = "the mount is anonymous: unless the bucket is public, name a Secret with its credentials in the grant"
 	}
 	spec.Cleanup = r.open(spec.ResumeData, c.Ref, report)
 	return spec, nil

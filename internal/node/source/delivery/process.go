@@ -70,8 +70,6 @@ type ProcessSpec struct {
 	MemoryLimit int64 // resident bytes; 0 means no limit
 	// KeepCache passes the content of RunEnvironment.CacheDir on to the process that replaces this one.
 	KeepCache bool
-	// RefusedHint is appended to the reason if the process fails to start with CodeSecretRefused.
-	RefusedHint string
 	// ResumeData is passed to Runner.Resume by a later agent. It may contain a secret that is
 	// useless outside this node.
 	ResumeData []byte
@@ -159,7 +157,6 @@ type process struct {
 	childID     string             // the supervisor's ID; "" until the process has started
 	conn        mnt.FUSEConnection // nil if it could not be opened
 	cleanup     func()             // ProcessSpec.Cleanup
-	refusedHint string             // ProcessSpec.RefusedHint
 	keepsCache  bool               // the supervisor keeps its cache until it is forgotten there
 	adopted     bool               // this agent started or adopted it
 	exited      chan struct{}      // closed when exit is set
@@ -220,7 +217,7 @@ func (d *Process) start(ctx context.Context, p *process, runner Runner, g Grant)
 	if err != nil {
 		return nil, err
 	}
-	p.cleanup, p.refusedHint = sync.OnceFunc(spec.Cleanup), spec.RefusedHint
+	p.cleanup = sync.OnceFunc(spec.Cleanup)
 	defer closeAll(spec.Files)
 	fs, device, err := mnt.OpenFUSE(spec.Name, g.Source())
 	if err != nil {

@@ -154,9 +154,6 @@ func (p *process) explainStartFailure(ctx context.Context, err error) error {
 	if reason.Code == grant.CodeMountDead { // nothing was mounted
 		reason.Code = grant.CodeMountFailed
 	}
-	if reason.Code == grant.CodeSecretRefused && p.refusedHint != "" {
-		reason.Reason += "; " + p.refusedHint
-	}
 	return &reason
 }
 
