@@ -119,8 +119,10 @@ func TestEveryDaemonCanLookUpAThreadsProcessAfterAnAgentRestart(t *testing.T) {
 	w.makePublic()
 	signed, _ := w.granted("signed", bucketName, grant.ReadWrite, w.s3.Key())
 	unsigned, _ := w.pod("unsigned")
-	w.secrets.Put(unsigned, "session", anonymous())
-	unsigned.Grant(bucketGrant(bucketName, grant.ReadWrite))
+	m := bucketGrant(bucketName, grant.ReadWrite)
+	m.Secret = "public"
+	w.secrets.Put(unsigned, m.Secret, anonymous())
+	unsigned.Grant(m)
 	unsigned.AwaitStatus(isReady)
 	w.restart()
 	signed.AwaitStatus(isReady)
