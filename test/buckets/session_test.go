@@ -48,17 +48,11 @@ func TestAnOpenFileStaysReadableAcrossSessionExpiry(t *testing.T) {
 	defer long.Close()
 	pid, mounts := w.supervisor.PID(p.UID+"/data"), w.mountIDs(p)
 
-	// Until now the machine has taken its time.
-	w.secrets.Put(p, "session", w.s3.Session(sessionLength).Data())
+	w.renewing(p) // in the background, so that a slow read does not let the session expire
 	began, ended := time.Now(), 0
-	refresh := time.Now().Add(sessionLength * 3 / 4)
 	load := w.readers(c, func(i int) string { return "unread/" + itoa(unread+i%unread) })
 	reads := 0
 	for ended < ends {
-		if time.Now().After(refresh) {
-			w.secrets.Put(p, "session", w.s3.Session(sessionLength).Data())
-			refresh = time.Now().Add(sessionLength * 3 / 4)
-		}
 		got, err := c.HeldRead(held)
 		if err != nil || !bytes.HasPrefix(content, got) || len(got) == 0 {
 			t.Fatalf("read %d: %d bytes, %v", reads, len(got), err)
