@@ -132,7 +132,10 @@ func (f *filesystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 		f.logError("read", err)
 		err = syscall.EIO
 	}
-	return fuse.ReadResultData(buf[:count]), f.status("read", err)
+	if err != nil {
+		return nil, f.status("read", err) // with a result, go-fuse would report success
+	}
+	return fuse.ReadResultData(buf[:count]), fuse.OK
 }
 
 // read reads from the file's write buffer if it has one, and otherwise from its object.

@@ -90,6 +90,9 @@ func (f *FS) Read(cancel <-chan struct{}, in *fuse.ReadIn, buffer []byte) (fuse.
 		return f.Bridge.Read(cancel, in, buffer)
 	}
 	data, s := f.store.read(in.NodeId, in.Offset, buffer[:in.Size])
+	if !s.Ok() {
+		return nil, s // with a result, go-fuse would report success
+	}
 	return fuse.ReadResultData(data), s
 }
 
