@@ -87,7 +87,10 @@ func (f *filesystem) renameDir(n, target, dir *inode, name, to string, allowRepl
 	if target != nil {
 		unlockTarget := f.lockTree(target) // the kernel has checked that neither contains the other
 		defer unlockTarget()
-		if target.isDirty() {
+		if err := f.refresh(target, ""); err != nil {
+			return err
+		}
+		if len(target.dirState.children) > 0 { // before an unfinished file is uploaded for nothing
 			return syscall.ENOTEMPTY
 		}
 	}
