@@ -4,13 +4,18 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime/debug"
+	"slices"
 	"strconv"
 	"testing"
 	"time"
 )
 
 func TestParallelReadersFetchEachByteOnce(t *testing.T) {
-	const mebibytes = 200 // three times the cache
+	mebibytes := 200 // three times the cache
+	if info, _ := debug.ReadBuildInfo(); slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"}) {
+		mebibytes = 50 // encryption is ten times as slow
+	}
 	for _, readers := range []int{10, 50} {
 		t.Run(strconv.Itoa(readers), func(t *testing.T) {
 			c := start(t, 10*time.Millisecond, manyCachedFiles)
@@ -19,7 +24,7 @@ func TestParallelReadersFetchEachByteOnce(t *testing.T) {
 			if got := sh(t, c.mount, "for f in *; do cat $f & done | wc -c"); got != fmt.Sprintln(mebibytes<<20) {
 				t.Errorf("the readers got %s", got)
 			}
-			if sent := c.far.Bytes() >> 20; sent > mebibytes*11/10 {
+			if sent := int(c.far.Bytes() >> 20); sent > mebibytes*11/10 {
 				t.Errorf("%d MiB were sent for %d", sent, mebibytes)
 			}
 		})

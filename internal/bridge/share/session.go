@@ -277,6 +277,19 @@ func (s *session) closeFile(handle uint64) error {
 	return f.Close()
 }
 
+// withDescriptor keeps a file's descriptor open while it calls do. Another request may close the file,
+// and with [os.File.Fd] the number could then belong to a different one.
+func withDescriptor(f *os.File, do func(fd int) error) error {
+	raw, err := f.SyscallConn()
+	if err != nil {
+		return err
+	}
+	if closedErr := raw.Control(func(fd uintptr) { err = do(int(fd)) }); closedErr != nil {
+		return syscall.EBADF
+	}
+	return err
+}
+
 // revokeFile closes a file, and makes its handle fail with ESTALE until the mount closes it.
 func (s *session) revokeFile(handle uint64) {
 	s.mu.Lock()

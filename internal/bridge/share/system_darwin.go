@@ -69,7 +69,7 @@ func setTimes(root *os.Root, local string, req *wire.Request) error {
 // write errors only at close.
 func isOnLocalFS(f *os.File) bool {
 	var stat unix.Statfs_t
-	err := unix.Fstatfs(int(f.Fd()), &stat)
+	err := withDescriptor(f, func(fd int) error { return unix.Fstatfs(fd, &stat) })
 	return err == nil && stat.Flags&unix.MNT_LOCAL != 0
 }
 

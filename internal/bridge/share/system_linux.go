@@ -35,15 +35,20 @@ func lstatAt(_ *os.Root, dir *os.File, name string) (wire.Attributes, error) {
 
 func fstat(f *os.File) (wire.Attributes, error) { return statx(f, "", unix.AT_EMPTY_PATH) }
 
-func statx(at *os.File, name string, flags int) (wire.Attributes, error) {
+func statx(at *os.File, name string, flags int) (attr wire.Attributes, err error) {
+	err = withDescriptor(at, func(fd int) error { attr, err = statxAt(fd, name, flags); return err })
+	return attr, err
+}
+
+func statxAt(fd int, name string, flags int) (wire.Attributes, error) {
 	var s unix.Statx_t
-	if err := unix.Statx(int(at.Fd()), name, flags, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &s); err != nil {
+	if err := unix.Statx(fd, name, flags, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &s); err != nil {
 		return wire.Attributes{}, err
 	}
 	nanoseconds := func(t unix.StatxTimestamp) int64 { return t.Sec*1e9 + int64(t.Nsec) }
 	btime := nanoseconds(s.Btime)
 	if s.Mask&unix.STATX_BTIME == 0 { // the file handle also distinguishes files that reuse an inode number
-		if h, _, err := unix.NameToHandleAt(int(at.Fd()), name, flags&unix.AT_EMPTY_PATH); err == nil {
+		if h, _, err := unix.NameToHandleAt(fd, name, flags&unix.AT_EMPTY_PATH); err == nil {
 			sum := fnv.New64()
 			_, _ = sum.Write(h.Bytes())
 			btime = int64(sum.Sum64() >> 1)
@@ -58,14 +63,16 @@ func statx(at *os.File, name string, flags int) (wire.Attributes, error) {
 }
 
 func appendTo(f *os.File, data []byte) error {
-	for len(data) > 0 {
-		n, err := unix.Pwritev2(int(f.Fd()), [][]byte{data}, 0, unix.RWF_APPEND)
-		if err != nil {
-			return err
+	return withDescriptor(f, func(fd int) error {
+		for len(data) > 0 {
+			n, err := unix.Pwritev2(fd, [][]byte{data}, 0, unix.RWF_APPEND)
+			if err != nil {
+				return err
+			}
+			data = data[n:]
 		}
-		data = data[n:]
-	}
-	return nil
+		return nil
+	})
 }
 
 // setTimes sets the timestamps that req.Mask selects, without following symlinks.
@@ -95,16 +102,18 @@ func timespec(when int64) unix.Timespec {
 }
 
 func allocate(f *os.File, offset, size int64) error {
-	return unix.Fallocate(int(f.Fd()), 0, offset, size)
+	return withDescriptor(f, func(fd int) error { return unix.Fallocate(fd, 0, offset, size) })
 }
 
 // flush returns the errors that close(2) would report, by closing a duplicate of the descriptor.
 func flush(f *os.File) error {
-	other, err := unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	return unix.Close(other)
+	return withDescriptor(f, func(fd int) error {
+		other, err := unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		return unix.Close(other)
+	})
 }
 
 func nameMax(s *unix.Statfs_t) uint64 { return uint64(s.Namelen) }
@@ -118,7 +127,8 @@ func pathOf(root *os.Root, f *os.File) (at string, isInside bool) {
 	}
 	defer dir.Close()
 	top, err1 := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", dir.Fd()))
-	file, err2 := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", f.Fd()))
+	var file string
+	err2 := withDescriptor(f, func(fd int) (err error) { file, err = os.Readlink(fmt.Sprintf("/proc/self/fd/%d", fd)); return err })
 	at, isInside = strings.CutPrefix(strings.TrimSuffix(file, " (deleted)")+"/", strings.TrimSuffix(top, "/")+"/")
 	return filepath.Clean(at), isInside && err1 == nil && err2 == nil
 }

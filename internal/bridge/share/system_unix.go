@@ -34,7 +34,7 @@ func statFS(root *os.Root, f *os.File, reply *wire.Reply) (err error) {
 		defer f.Close()
 	}
 	var s unix.Statfs_t
-	if err := unix.Fstatfs(int(f.Fd()), &s); err != nil {
+	if err := withDescriptor(f, func(fd int) error { return unix.Fstatfs(fd, &s) }); err != nil {
 		return err
 	}
 	size := uint64(s.Bsize)

@@ -54,7 +54,7 @@ func fstat(f *os.File) (wire.Attributes, error) {
 		return wire.Attributes{}, err
 	}
 	var d windows.ByHandleFileInformation
-	if err := windows.GetFileInformationByHandle(windows.Handle(f.Fd()), &d); err != nil {
+	if err := withDescriptor(f, func(fd int) error { return windows.GetFileInformationByHandle(windows.Handle(fd), &d) }); err != nil {
 		return wire.Attributes{}, err
 	}
 	attr := attributes(info)

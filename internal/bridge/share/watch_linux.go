@@ -39,7 +39,7 @@ var localFilesystems = []int64{
 
 func isOnLocalFS(f *os.File) bool {
 	var stat unix.Statfs_t
-	err := unix.Fstatfs(int(f.Fd()), &stat)
+	err := withDescriptor(f, func(fd int) error { return unix.Fstatfs(fd, &stat) })
 	return err == nil && slices.Contains(localFilesystems, int64(stat.Type)) //nolint:unconvert // Type is 32 bits on 386
 }
 
