@@ -97,6 +97,7 @@ func probeConditions(store *objectstore.Store) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(probeWait):
+	case <-time.After(probeWait): // the agent reads the warning only once
+		fmt.Fprintln(os.Stderr, "warning: the object store is slow to respond, so it is unknown whether it enforces conditional writes")
 	}
 }

@@ -137,7 +137,7 @@ func TestAServerThatIgnoresConditionsIsReportedAndCompared(t *testing.T) {
 		f.serve(w, r)
 	}
 	e := startEndpoint(t, s.Credentials)
-	if strict := start(t, s, e); strict.stderr.String() != "" {
+	if strict := start(t, s, e); strings.Contains(strict.stderr.String(), "does not enforce") {
 		t.Errorf("a server that enforces them: %s", strict.stderr)
 	}
 	f.fault.Store(&ignore)
