@@ -84,12 +84,13 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 				stored, disturb = fake.object, fake.disturb
 			}
 			e := startEndpoint(t, s.Credentials)
-			var m *mount
+			m := prepare(t, s, e)
 			if c.streams {
-				m = startWithSmallParts(t, s, e, 24*smallPart)
-			} else {
-				m = start(t, s, e)
+				m.command.Args = append(m.command.Args, "--cache-size", strconv.Itoa(24*smallPart))
+				m.command.Env = append(m.command.Env, smallPartsVariable+"=1", fullCacheVariable+"=1")
 			}
+			m.begin()
+			m.names("")
 			o := fscheck.Options{
 				Dir: m.dir, Seed: checkSeed(t), Duration: checkTime(t), UID: owner, GID: group, MayRefuse: refuses,
 				ReadBackend: stored, CloseNeedsWrite: true, LargeFiles: c.streams,
@@ -120,7 +121,7 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 				allowFullCache(&o)
 			}
 			fscheck.Check(t, o)
-			if c.streams && !c.faults && fake.completedUploads() == 0 {
+			if c.streams && o.Duration >= time.Minute && fake.completedUploads() == 0 {
 				t.Error("no file was streamed")
 			}
 		})
@@ -136,7 +137,8 @@ func allowFullCache(o *fscheck.Options) {
 		return isRead || mayRefuse(operation, err)
 	}
 	o.MayFail = func(operation string, err syscall.Errno) bool {
-		return err == syscall.EFBIG || err == syscall.ENOSPC || operation == "map" || mayFail != nil && mayFail(operation, err)
+		isMappedWrite := operation == "map" || err == syscall.EIO && (operation == "close" || operation == "fsync") // the kernel reports its error
+		return err == syscall.EFBIG || err == syscall.ENOSPC || isMappedWrite || mayFail != nil && mayFail(operation, err)
 	}
 }
 

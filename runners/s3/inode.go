@@ -99,7 +99,7 @@ func (f *filesystem) lockInode(n *inode) (unlock func()) {
 		case n.handles == 0 && (wb.state == clean || !n.isLinked()):
 			f.freeBuffer(wb)
 		case n.staleErr != 0:
-			f.stopStream(wb)
+			f.emptyBuffer(wb)
 		}
 	}
 }

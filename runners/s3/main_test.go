@@ -41,6 +41,8 @@ const (
 	hurriesVariable = "NODE_MOUNTS_S3_TEST_HURRIES"
 	// Unless this is set, it retries throttled requests for two seconds instead of a minute.
 	fullBackoffVariable = "NODE_MOUNTS_S3_TEST_FULL_BACKOFF"
+	// Where this is set, it hardly waits for space in the cache.
+	fullCacheVariable = "NODE_MOUNTS_S3_TEST_FULL_CACHE"
 	// Where this is set, streams have parts of smallPart bytes, and a window of two parts.
 	smallPartsVariable = "NODE_MOUNTS_S3_TEST_SMALL_PARTS"
 	smallPart          = 256 << 10
@@ -63,6 +65,9 @@ func TestMain(m *testing.M) {
 		}
 		if os.Getenv(smallPartsVariable) != "" {
 			streamPartSize, streamWindow = smallPart, 2*smallPart
+		}
+		if os.Getenv(fullCacheVariable) != "" {
+			releaseTimeout = 20 * time.Millisecond
 		}
 		main()
 		return

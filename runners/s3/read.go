@@ -163,6 +163,9 @@ func (f *filesystem) read(h *handle, buf []byte, off int64) (count int, err erro
 // readBuffer returns a result that is valid only if wb is still the file's buffer.
 func (f *filesystem) readBuffer(wb *writeBuffer, buf []byte, off int64) (count int, err error) {
 	n := wb.inode
+	for wb.shrinking {
+		f.changed.Wait()
+	}
 	buf = buf[:max(0, min(int64(len(buf)), n.length-off))]
 	s := wb.stream
 	f.withoutLock(func() { count, err = wb.file.ReadAt(buf, off) })

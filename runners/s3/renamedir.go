@@ -170,7 +170,7 @@ func (r *dirRename) listSources() error {
 		}
 		for _, listed := range page {
 			o := renamedObject{Object: listed}
-			isHidden := slices.ContainsFunc(strings.Split(strings.TrimSuffix(o.Path, "/"), "/"), func(name string) bool { return !objectstore.IsValidName(name) })
+			isHidden := o.isMarker() && o.Size > 0 || slices.ContainsFunc(strings.Split(strings.TrimSuffix(o.Path, "/"), "/"), func(name string) bool { return !objectstore.IsValidName(name) })
 			if r.objects = append(r.objects, o); isHidden || len(r.objects) > maxRenamedObjects {
 				return syscall.EXDEV // a proxy might resolve ".." in a hidden key
 			}

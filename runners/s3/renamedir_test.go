@@ -24,7 +24,8 @@ func (m *mount) wantTree(want string) {
 }
 
 func TestRenamingADirectoryFollowsPOSIX(t *testing.T) {
-	m, other := mountFakeS3(t, (*fakeS3).ServeHTTP, "tmp/a", "tmp/sub/b", "tmp.txt", "full/c", "empty/")
+	m, other := mountFakeS3(t, (*fakeS3).ServeHTTP, "tmp/a", "tmp/sub/b", "tmp.txt", "full/c")
+	must(t, os.Mkdir(m.path("empty"), 0o755))
 	rename := func(from, to string) error { return syscall.Rename(m.path(from), m.path(to)) }
 	for to, want := range map[string]error{"full": syscall.ENOTEMPTY, "tmp.txt": syscall.ENOTDIR, "tmp/sub/in": syscall.EINVAL} {
 		if err := rename("tmp", to); !errors.Is(err, want) {
@@ -76,7 +77,8 @@ func TestAFailedDirectoryRenameDeletesNothing(t *testing.T) {
 			return
 		}
 		f.ServeHTTP(w, r)
-	}, "old/a", "old/b", "old/sub/", "old/sub/c")
+	}, "old/a", "old/b")
+	must(t, m.shell("mkdir old/sub; echo >old/sub/c"))
 	if err := os.Rename(m.path("old"), m.path("new")); !errors.Is(err, syscall.EACCES) {
 		t.Errorf("rename: %v", err)
 	}
@@ -148,5 +150,12 @@ func TestAServerThatIgnoresConditionsIsReportedAndCompared(t *testing.T) {
 	b.names("")
 	if first, second := os.Mkdir(a.path("lock"), 0o755), os.Mkdir(b.path("lock"), 0o755); first != nil || !errors.Is(second, syscall.EEXIST) {
 		t.Errorf("mkdir: %v and %v", first, second)
+	}
+}
+
+func TestAMarkerWithContentIsNotReplacedByAnEmptyOne(t *testing.T) {
+	m, _ := mountFakeS3(t, (*fakeS3).ServeHTTP, "old/file", "old/sub/")
+	if err := os.Rename(m.path("old"), m.path("new")); !errors.Is(err, syscall.EXDEV) {
+		t.Errorf("rename: %v", err)
 	}
 }

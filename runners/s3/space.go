@@ -2,21 +2,27 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"syscall"
 	"time"
+
+	"github.com/datalayer/node-mounts/runners/s3/internal/objectstore"
 )
 
+// releaseTimeout is how long reserve waits for cache space that no upload is about to free. The kernel
+// sends RELEASE asynchronously after close(2). Tests shorten it.
+var releaseTimeout = time.Second
+
 const (
-	// releaseTimeout is how long reserve waits for cache space that no upload is about to free. The
-	// kernel sends RELEASE asynchronously after close(2).
-	releaseTimeout = time.Second
 	// pollInterval is how often a wait with a timeout checks its condition.
 	pollInterval = 2 * time.Millisecond
 	// cacheBlockSize is the unit of cache accounting. Sizes are rounded up to it, and each file is
 	// charged one extra block.
 	cacheBlockSize = 4 << 10
 )
+
+var errCacheFull = fmt.Errorf("%w: %w", objectstore.SafeError("the files that are being written do not fit into the cache: write fewer at a time, or raise its size"), syscall.ENOSPC)
 
 // createCacheFile returns a file that is already unlinked, so that a killed process leaves nothing behind.
 func (f *filesystem) createCacheFile() (*os.File, error) {
@@ -45,6 +51,15 @@ func (f *filesystem) freeBuffer(wb *writeBuffer) {
 	f.withoutLock(func() { _ = wb.file.Close() })
 	delete(f.buffers, wb)
 	f.addFreeSpace(wb.reserved)
+}
+
+// emptyBuffer frees the space of a buffer whose inode is stale, and so can no longer be read. The inode
+// must be locked.
+func (f *filesystem) emptyBuffer(wb *writeBuffer) {
+	if f.stopStream(wb); wb.extent > 0 && f.truncateBuffer(wb, 0) == nil {
+		wb.extent = 0
+		f.adjustReservation(wb)
+	}
 }
 
 // retryIfDiskFull repeats a write after emptying the block cache: the disk may fill up before the cache
@@ -82,17 +97,17 @@ func (f *filesystem) adjustReservation(wb *writeBuffer) {
 // lies before the offset keep, and waits for uploads. It returns ENOSPC if the cache stays full. The
 // inode must be locked.
 func (f *filesystem) reserve(wb *writeBuffer, extent, keep int64) (err error) {
-	before := wb.extent
+	before, start := wb.extent, time.Now()
 	wb.extent = extent
-	for lastProgress := time.Now(); wb.shortfall() > 0 && err == nil; {
+	for lastProgress := start; wb.shortfall() > 0 && err == nil; {
 		var isFreeing bool
-		switch isFreeing, err = f.makeRoom(wb, keep); {
+		switch isFreeing, err = f.makeRoom(wb, keep, start); {
 		case err != nil:
 		case wb.shortfall() <= f.cacheFree:
 			f.adjustReservation(wb)
 			f.withoutLock(f.blocks.TrimDisk)
 		case !isFreeing && time.Since(lastProgress) > releaseTimeout:
-			err = syscall.ENOSPC
+			err = errCacheFull
 		default:
 			if isFreeing {
 				lastProgress = time.Now()
@@ -109,7 +124,7 @@ func (f *filesystem) reserve(wb *writeBuffer, extent, keep int64) (err error) {
 // makeRoom starts uploading parts if the cache is too full for a buffer to grow, and reports whether any
 // upload is about to free space. The buffer becomes a stream only if no other stream can make room,
 // because it then loses random access.
-func (f *filesystem) makeRoom(wb *writeBuffer, keep int64) (isFreeing bool, err error) {
+func (f *filesystem) makeRoom(wb *writeBuffer, keep int64, waitingSince time.Time) (isFreeing bool, err error) {
 	// Streams stay ahead by this much, so that writing and uploading overlap.
 	headroom := min(f.cacheSize/4, maxHeadroom)
 	missing := wb.shortfall() - f.cacheFree
@@ -121,7 +136,8 @@ func (f *filesystem) makeRoom(wb *writeBuffer, keep int64) (isFreeing bool, err 
 		if other.stream != nil && other.stream.stalled() == nil {
 			streams, missing = append(streams, other), missing-other.stream.releasing
 		}
-		isFreeing = isFreeing || other.state == uploading
+		// Later uploads do not count: a log that is synced again and again never frees its space.
+		isFreeing = isFreeing || other.state == uploading && other.uploadStarted.Sub(waitingSince) < releaseTimeout
 	}
 	for _, other := range streams {
 		if other != wb && !other.inode.busy && other.inode.isLinked() {

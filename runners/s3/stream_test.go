@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -11,6 +12,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
@@ -238,4 +240,61 @@ func TestAbandonedUploadsAreAborted(t *testing.T) {
 			return nil
 		}, nil)
 	})
+}
+
+func TestALogThatIsSyncedAgainAndAgainDelaysNoOtherWriter(t *testing.T) {
+	f, m, file := startStream(t)
+	log, err := os.Create(m.path("log"))
+	must(t, errors.Join(err, file.Sync()))
+	defer log.Close()
+	ctx, stop := context.WithCancel(t.Context())
+	var logging sync.WaitGroup
+	defer logging.Wait()
+	defer stop()
+	logging.Go(func() {
+		for ctx.Err() == nil {
+			_, _ = log.WriteString("x")
+			_ = log.Sync()
+		}
+	})
+	must(t, m.add("file", "more", os.O_WRONLY|os.O_APPEND, 0))
+	f.want(t, "file", append(pattern(largeFile), "more"...))
+	// An unlinked file cannot be streamed.
+	must(t, m.shell("exec 3>scratch; rm scratch; ! head -c 10M /dev/zero >&3"))
+}
+
+func TestAStreamThatIsBeingTruncatedHasNoHoles(t *testing.T) {
+	f, m, file := startStream(t)
+	must(t, unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED))
+	read := make(chan int, 1)
+	var readMeanwhile http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPut && !r.URL.Query().Has("uploadId") {
+			go func() { n, _ := file.ReadAt(make([]byte, 16), 2*smallPart); read <- n }()
+			<-time.After(300 * time.Millisecond)
+		}
+		f.serve(w, r)
+	}
+	f.fault.Store(&readMeanwhile)
+	must(t, os.Truncate(m.path("file"), 10))
+	if n := <-read; n > 0 {
+		t.Errorf("%d bytes of an uploaded part were read", n)
+	}
+}
+
+func TestAFailedTruncateKeepsAStreamThatAwaitsItsRetry(t *testing.T) {
+	f, m, file := startStream(t)
+	var deny http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
+		if r.Method == http.MethodPost || r.Method == http.MethodPut && !r.URL.Query().Has("uploadId") {
+			f.refuse(w, http.StatusForbidden, "AccessDenied")
+			return
+		}
+		f.serve(w, r)
+	}
+	f.fault.Store(&deny)
+	if file.Close() == nil || os.Truncate(m.path("file"), 10) == nil {
+		t.Error("a denied upload succeeds")
+	}
+	f.fault.Store(nil)
+	f.wantNoUploads(t)
+	f.want(t, "file", pattern(largeFile))
 }

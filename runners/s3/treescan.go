@@ -112,6 +112,7 @@ func (t *treeScanner) fetch(s *scan) {
 	objects, next, err := t.store.ListTree(s.root, s.token)
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	isFirst := s.token == nil
 	if s.token, s.ended = next, true; err != nil {
 		return
 	}
@@ -123,7 +124,7 @@ func (t *treeScanner) fetch(s *scan) {
 	completed := 0
 	for dir, l := range s.partial {
 		// Only in a sorted listing does a later key prove that a directory is complete.
-		if next == nil || !s.unsorted && dir != s.root && !isBelow(s.last, dir) {
+		if next == nil && isFirst || !s.unsorted && (next == nil || dir != s.root && !isBelow(s.last, dir)) {
 			t.listings[dir], completed = l, completed+1
 			delete(s.partial, dir)
 		}

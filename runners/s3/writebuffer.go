@@ -42,6 +42,9 @@ type writeBuffer struct {
 	extent   int64   // the file occupies no space beyond this offset
 	reserved int64   // bytes of the cache reserved for it
 	stream   *stream // nil unless parts of it are no longer in file
+	// shrinking is set while a truncation ends the stream. The file then has holes that must not be read.
+	shrinking     bool
+	uploadStarted time.Time // when state last became uploading
 	// overwrite allows the upload to replace any version of the object. It is set if the content
 	// does not derive from an object, no process has opened the file for a partial update, and no
 	// upload has failed. Otherwise the upload replaces only the version that the content is based
@@ -83,10 +86,12 @@ func (f *filesystem) modify(n *inode, c change, do func(*writeBuffer) error) (er
 	case c.length > maxFileSize:
 		return syscall.EFBIG
 	case n.buffer != nil && n.buffer.stream != nil && c.length <= streamPartSize:
-		f.stopStream(n.buffer) // all that remains is in the file
-		n.buffer.extent = c.length
+		wb := n.buffer
+		wb.shrinking = true
+		f.stopStream(wb) // all that remains is in the file
+		wb.extent = c.length
 		defer func() {
-			if err != nil {
+			if wb.shrinking = false; err != nil {
 				_ = f.discard(n, syscall.EIO)
 			}
 		}()
@@ -134,7 +139,10 @@ func (f *filesystem) fill(wb *writeBuffer, c change) error {
 			return cmp.Or(err, error(objectstore.ErrReplaced))
 		}
 	}
-	err := f.reserve(wb, size, 0)
+	err := errCacheFull
+	if size < f.cacheSize {
+		err = f.reserve(wb, size, 0)
+	}
 	if errors.Is(err, syscall.ENOSPC) && f.canStream(wb, size) {
 		if err = f.streamFromObject(wb, size, c); err == nil {
 			err = f.reserve(wb, size, 0)
@@ -243,7 +251,8 @@ func (f *filesystem) truncate(n *inode, size int64) error {
 func (f *filesystem) truncateAndUpload(n *inode, size int64) error {
 	unlock := f.lockInode(n)
 	defer unlock()
-	if n.buffer != nil && n.buffer.stream != nil && size > streamPartSize { // its parts must match its length
+	// A stream cannot be restored if the upload below fails.
+	if wb := n.buffer; wb != nil && wb.stream != nil && (size > streamPartSize || wb.awaitsRetry()) {
 		if err := f.uploadLocked(n); err != nil {
 			return err
 		}
@@ -286,7 +295,7 @@ func (f *filesystem) uploadLocked(n *inode) error {
 	// Once the last writer has closed the file, do not overwrite what another client has uploaded
 	// since.
 	if n.buffer.state == dirty {
-		n.buffer.state = uploading
+		n.buffer.state, n.buffer.uploadStarted = uploading, time.Now()
 	}
 	uploaded, err := f.putBuffer(n, n.buffer, n.length, n.buffer.overwrite && n.writers > 0)
 	if err == nil {
@@ -318,7 +327,7 @@ func (f *filesystem) markUploaded(n *inode, version objectstore.Version) {
 func (f *filesystem) putBuffer(n *inode, wb *writeBuffer, size int64, overwrite bool) (uploaded objectstore.Version, err error) {
 	relPath, ok := f.path(n)
 	if !ok {
-		return objectstore.Version{}, f.discard(n, syscall.ESTALE)
+		return objectstore.Version{}, f.failUpload(wb, lostRaceError{syscall.ESTALE}, false)
 	}
 	from, inDoubt := n.version, false
 	put := func(version objectstore.Version) (objectstore.Version, error) {

@@ -80,8 +80,8 @@ func (c *Cache) ReadAt(r *Reader, o Object, p []byte, off int64) (n int, err err
 			if b.owner == this || retried {
 				return 0, err
 			}
-			retried = true
 		}
+		retried = err != nil
 	}
 	return n, nil
 }
