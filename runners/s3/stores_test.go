@@ -214,12 +214,16 @@ func storeDirectoryRenames(p storePrefix) {
 	a.write("tmp.log", "sibling")
 	must(p.t, os.Rename(a.path("tmp"), a.path("step-1")))
 	must(p.t, os.Rename(a.path("empty"), a.path("still empty")))
+	p.wantFileKeys("step-1/done", "step-1/implicit/shard", "step-1/weights", "tmp.log")
+	if p.name == "SeaweedFS" { // it lists emptied directories for a while; see storeDefects
+		b.names("")
+		must(p.t, os.RemoveAll(b.path("tmp")))
+	}
 	for _, m := range []*mount{a, b} {
 		m.wantWalk("step-1/", "step-1/done", "step-1/empty/", "step-1/implicit/", "step-1/implicit/shard", "step-1/weights", "still empty/", "tmp.log")
 	}
 	p.wantEverywhere("step-1/weights", large, a, b)
 	p.wantEverywhere("step-1/implicit/shard", "shard", a, b)
-	p.wantFileKeys("step-1/done", "step-1/implicit/shard", "step-1/weights", "tmp.log")
 }
 
 // The tree has three pages of keys. In S3's order "d1-x" and "d1.x/" precede "d1/", and "d10/"

@@ -328,6 +328,12 @@ func storeDefects(p storePrefix, enforcesMarkers bool) (defects []string) {
 	if !slices.Contains(p.listKeys(), `back\slash`) {
 		defects = append(defects, "backslashes become slashes")
 	}
+	must(p.t, p.upload("emptied/file", nil))
+	_, err := p.sdk.DeleteObject(p.t.Context(), &s3.DeleteObjectInput{Bucket: aws.String(bucketName), Key: aws.String(p.prefix + "emptied/file")})
+	must(p.t, err)
+	if strings.Contains(m.names(""), "emptied") {
+		defects = append(defects, "a renamed directory can stay listed, empty")
+	}
 	if losesReusedName(p, m) {
 		defects = append(defects, "**loses a file** named like a directory that was just removed")
 	}
