@@ -114,6 +114,14 @@ func TestAFileThatIsReadOutOfOrderIsDownloadedOnce(t *testing.T) {
 	}
 }
 
+func TestASequentialReaderSendsLargeRequests(t *testing.T) {
+	content := pattern(128 << 20)
+	_, m, counts := mountCounted(t, map[string][]byte{"large": content})
+	if must(t, m.readUncached("large", content)); counts.gets.Load() > 45 {
+		t.Errorf("%d requests for 128 MiB", counts.gets.Load())
+	}
+}
+
 func TestSequentialReadersDoNotEvictEachOthersReadAhead(t *testing.T) {
 	content, objects := pattern(24<<20), map[string][]byte{}
 	for i := range 16 {

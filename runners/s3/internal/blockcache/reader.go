@@ -51,7 +51,8 @@ func (r *Reader) advance(off, size int64) (before run) {
 		distance := min(reorderDistance, run.end-run.start)
 		return off >= run.end-distance && off <= run.end+distance
 	}); i >= 0 {
-		before, r.runs = r.runs[i], slices.Delete(r.runs, i, i+1)
+		before = r.runs[i]
+		r.runs = slices.Delete(r.runs, i, i+1)
 	}
 	r.runs = slices.Insert(r.runs[:min(len(r.runs), maxRuns-1)], 0, run{before.start, max(before.end, off+size)})
 	return before
