@@ -292,11 +292,11 @@ func (f *filesystem) uploadLocked(n *inode) error {
 	if !n.isDirty() || !n.isLinked() {
 		return nil
 	}
-	// Once the last writer has closed the file, do not overwrite what another client has uploaded
-	// since.
 	if n.buffer.state == dirty {
 		n.buffer.state, n.buffer.uploadStarted = uploading, time.Now()
 	}
+	// Once the last writer has closed the file, do not overwrite what another client has uploaded
+	// since.
 	uploaded, err := f.putBuffer(n, n.buffer, n.length, n.buffer.overwrite && n.writers > 0)
 	if err == nil {
 		f.markUploaded(n, uploaded)

@@ -101,7 +101,7 @@ connections per file. rclone uses its disk cache for the epochs and the shuffled
 	r.bucketTargets(m)
 	r.say(`
 Each cell has the time, the requests, and the MB transferred. In parentheses are the busy cores, including the store's:
-near %d, the CPU was the limit.
+near %d, the CPU was the limit. The SDK discards what it reads, while a mount fills the page cache and its own.
 `, runtime.NumCPU())
 	programs := []string{"sdk", ourDaemon, "rclone"}
 	r.table("Workload", "SDK", ourDaemon, "rclone")

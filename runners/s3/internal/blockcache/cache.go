@@ -39,6 +39,7 @@ type Object struct {
 type Cache struct {
 	file      *os.File // sparse, with one slot of BlockSize for each block on disk
 	diskLimit atomic.Int64
+	writing   sync.Mutex // held without mu; concurrent writes would spin on the lock of the file's inode
 
 	// mu guards the fields below, and those of blocks and Readers. It is released while data is copied.
 	mu       sync.Mutex
@@ -209,7 +210,11 @@ func (c *Cache) copyToDisk(b *block) {
 	}
 	var err error
 	b.pins++
-	c.withoutLock(func() { _, err = c.file.WriteAt(b.data, b.slot*BlockSize) })
+	c.withoutLock(func() {
+		c.writing.Lock()
+		defer c.writing.Unlock()
+		_, err = c.file.WriteAt(b.data, b.slot*BlockSize)
+	})
 	c.unpin(b)
 	if err != nil {
 		c.freeSlot(b)

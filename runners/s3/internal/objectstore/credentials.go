@@ -16,10 +16,10 @@ const (
 	// credentialTTL is how long credentials are cached. It is short because they may be replaced
 	// before they expire.
 	credentialTTL = time.Second
-	// CredentialTimeout limits a request to the endpoint. After a failed one, valid cached
-	// credentials are used for CredentialBackoff without another request: the endpoint is down
-	// while the agent restarts.
+	// CredentialTimeout limits a request to the endpoint.
 	CredentialTimeout = 2 * time.Second
+	// CredentialBackoff is how long valid cached credentials are used after a failed request, without
+	// another one: the endpoint is down while the agent restarts.
 	CredentialBackoff = 5 * time.Second
 )
 
