@@ -75,7 +75,17 @@ func TestNoByteIsLostAlteredOrInAnotherFile(t *testing.T) {
 		o.MayRefuse = func(operation string, err syscall.Errno) bool {
 			return strings.HasSuffix(operation, " removed") && err == syscall.ESTALE
 		}
-		o.InjectFault = c.interrupt
+		// A failed handshake and the backoff can delay the reconnect by more than the checker's grace
+		// period. Other tests limit that delay.
+		o.InjectFault = func(r *rand.Rand) (end func()) {
+			restore := c.interrupt(r)
+			return func() {
+				restore()
+				for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline) && syscall.Statfs(c.mount, &syscall.Statfs_t{}) != nil; {
+					<-time.After(50 * time.Millisecond)
+				}
+			}
+		}
 		fscheck.Check(t, o)
 	})
 	t.Run("without a watcher", func(t *testing.T) {
