@@ -25,7 +25,7 @@ func (f *filesystem) mount(o *Options) error {
 		MaxWrite: maxWriteSize, MaxReadAhead: maxWriteSize, MaxBackground: 48,
 		ExtraCapabilities: fuse.CAP_ATOMIC_O_TRUNC, DisableXAttrs: true,
 		DisableSplice: true, // a large read does not fit into a pipe, and go-fuse would log each one
-		Logger: log.Logger, PanicHandler: func(value any) fuse.Status { log.Recovered(value); return fuse.EIO },
+		Logger:        log.Logger, PanicHandler: func(value any) fuse.Status { log.Recovered(value); return fuse.EIO },
 	})
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrNoFUSE, err)
