@@ -266,19 +266,22 @@ func TestALogThatIsSyncedAgainAndAgainDelaysNoOtherWriter(t *testing.T) {
 func TestAStreamThatIsBeingTruncatedHasNoHoles(t *testing.T) {
 	f, m, file := startStream(t)
 	must(t, unix.Fadvise(int(file.Fd()), 0, 0, unix.FADV_DONTNEED))
-	read := make(chan int, 1)
 	var readMeanwhile http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
 		if r.Method == http.MethodPut && !r.URL.Query().Has("uploadId") {
+			read := make(chan int, 1)
 			go func() { n, _ := file.ReadAt(make([]byte, 16), 2*smallPart); read <- n }()
-			<-time.After(300 * time.Millisecond)
+			select {
+			case n := <-read:
+				if n > 0 {
+					t.Errorf("%d bytes of an uploaded part were read", n)
+				}
+			case <-time.After(300 * time.Millisecond): // it waits for the truncation
+			}
 		}
 		f.serve(w, r)
 	}
 	f.fault.Store(&readMeanwhile)
 	must(t, os.Truncate(m.path("file"), 10))
-	if n := <-read; n > 0 {
-		t.Errorf("%d bytes of an uploaded part were read", n)
-	}
 }
 
 func TestAFailedTruncateKeepsAStreamThatAwaitsItsRetry(t *testing.T) {
