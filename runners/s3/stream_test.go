@@ -21,21 +21,21 @@ import (
 // streamCache holds a third of largeFile, both in bytes.
 const streamCache, largeFile = 16 * smallPart, 48*smallPart + 12345
 
-func startWithSmallParts(t *testing.T, s *server, e *endpoint, cacheSize int, args ...string) *mount {
+func startWithSmallParts(t *testing.T, s *server, e *endpoint, cacheSize int, cacheDir string, env ...string) *mount {
 	t.Helper()
-	m := prepare(t, s, e, append(args, "--cache-size", fmt.Sprint(cacheSize))...)
-	m.command.Env = append(m.command.Env, smallPartsVariable+"=1")
+	m := prepare(t, s, e, "--cache-dir", cacheDir, "--cache-size", fmt.Sprint(cacheSize))
+	m.command.Env = append(append(m.command.Env, smallPartsVariable+"=1"), env...)
 	m.begin()
 	m.names("")
 	return m
 }
 
 // startStream writes most of a large file over the object "file", and leaves it open.
-func startStream(t *testing.T, args ...string) (*fakeS3, *mount, *os.File) {
+func startStream(t *testing.T, env ...string) (*fakeS3, *mount, *os.File) {
 	t.Helper()
 	s, f := startFakeS3(t)
 	f.put("file", []byte("old"), "")
-	m := startWithSmallParts(t, s, startEndpoint(t, s.Credentials), streamCache, args...)
+	m := startWithSmallParts(t, s, startEndpoint(t, s.Credentials), streamCache, cacheDir(t), env...)
 	file, err := os.Create(m.path("file"))
 	must(t, err)
 	t.Cleanup(func() { _ = file.Close() })
@@ -146,7 +146,7 @@ func TestAStreamCanStartAgainOrBeSizedFirst(t *testing.T) {
 
 func TestSeveralStreamsShareTheCache(t *testing.T) {
 	s, f := startFakeS3(t)
-	m := startWithSmallParts(t, s, startEndpoint(t, s.Credentials), 4*streamCache)
+	m := startWithSmallParts(t, s, startEndpoint(t, s.Credentials), 4*streamCache, cacheDir(t))
 	var ranks errgroup.Group
 	for rank := range 6 {
 		ranks.Go(func() error { return os.WriteFile(m.path(fmt.Sprint(rank)), pattern(2*largeFile+rank), 0o644) })
@@ -171,7 +171,7 @@ func TestAnIdleStreamMakesRoomForAFileThatFits(t *testing.T) {
 }
 
 func TestAStreamSurvivesLostResponses(t *testing.T) {
-	f, _, file := startStream(t)
+	f, _, file := startStream(t, fullBackoffVariable+"=1")
 	var seen sync.Map
 	var lose http.HandlerFunc = func(w http.ResponseWriter, r *http.Request) {
 		if _, again := seen.LoadOrStore(r.Method+r.URL.RawQuery, true); !again && r.URL.Query().Has("uploadId") {
@@ -222,7 +222,7 @@ func TestAbandonedUploadsAreAborted(t *testing.T) {
 	t.Run("kill", func(t *testing.T) {
 		s, f := startFakeS3(t)
 		dir, e := cacheDir(t), startEndpoint(t, s.Credentials)
-		m := startWithSmallParts(t, s, e, streamCache, "--cache-dir", dir)
+		m := startWithSmallParts(t, s, e, streamCache, dir)
 		file, err := os.Create(m.path("file"))
 		must(t, err)
 		defer file.Close()
