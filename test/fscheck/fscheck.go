@@ -143,6 +143,9 @@ func check(t testing.TB, o Options, processes []caller, second time.Duration) {
 		Options: o, t: t, processes: processes, second: second, story: newStory(), stop: make(chan struct{}),
 		weather: weather{grace: GracePeriod * second / time.Second}, known: map[string]bool{shared: true},
 	}
+	if o.LargeFiles {
+		c.story.limit = rememberedLarge
+	}
 	if a, err := processes[0].do(call{Do: "mkdir", Path: filepath.Join(o.Dir, shared)}); err != nil || a.Errno != 0 {
 		t.Errorf("fscheck: make a first folder: %v, %v", a.Errno, err)
 		return

@@ -17,6 +17,8 @@ import (
 const (
 	told       = 60    // operations of one file that a failure prints
 	remembered = 50000 // of all files; the older half is forgotten then
+	// rememberedLarge replaces it for Options.LargeFiles: each entry keeps its file's content in memory.
+	rememberedLarge = 3000
 )
 
 // entry is one operation, or an event that concerns all files.
@@ -44,18 +46,19 @@ type story struct {
 	start    time.Time
 	last     uint32
 	entries  []*entry
+	limit    int               // of entries
 	contents map[uint64]string // where a whole content was, by its sum
 }
 
 func newStory() *story {
-	return &story{start: time.Now(), contents: map[uint64]string{}}
+	return &story{start: time.Now(), limit: remembered, contents: map[uint64]string{}}
 }
 
 func (s *story) add(e *entry) *entry {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.entries) == remembered {
-		s.entries = slices.Clone(s.entries[remembered/2:])
+	if len(s.entries) == s.limit {
+		s.entries = slices.Clone(s.entries[s.limit/2:])
 	}
 	s.last++
 	e.number, e.at = s.last, time.Since(s.start)
