@@ -14,7 +14,7 @@ import (
 // processID is a thread group ID, in the PID namespace of the process that created the mount.
 type processID uint32
 
-// anyProcess stands for a process that is unknown.
+// anyProcess is the ID of an unknown process.
 const anyProcess processID = 0
 
 // maxAuthors limits inode.authors, for a log that short-lived processes append to.

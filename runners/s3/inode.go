@@ -44,15 +44,15 @@ type inode struct {
 
 // dirState is the cached state of a directory inode.
 type dirState struct {
-	children  map[string]*inode
-	listed    time.Time // when the last complete listing started; zero if invalidated
-	requested time.Time // when the last listing of any name started, or the last invalidate
-	renaming  bool      // see enter
-	probes    int       // lookups of single names since the last complete listing
-	large     bool      // the listing exceeds one page
-	hasMarker bool      // ensureDirMarker has run
-	order     []string  // the sorted names of the last readdir
-	next      int       // the index in order after the file that was opened last
+	children    map[string]*inode
+	listed      time.Time // when the last complete listing started; zero if invalidated
+	requested   time.Time // when the last listing of any name started, or the last invalidate
+	renaming    bool      // see enter
+	nameLookups int       // lookups of single names since the last complete listing
+	large       bool      // the listing exceeds one page
+	hasMarker   bool      // ensureDirMarker has run
+	order       []string  // the sorted names of the last readdir
+	next        int       // the index in order after the file that was opened last
 
 	listings int // listing requests in progress
 	// changed records when each name changed locally during a listing, whose result is then
@@ -170,20 +170,20 @@ func (f *filesystem) refresh(dir *inode, name string) error {
 	return nil
 }
 
-// maxProbes is how many names of a large directory are looked up one by one, in addition to one for each
+// maxNameLookups is how many names of a large directory are looked up one by one, in addition to one for each
 // of its pages, before a read-only mount lists it again.
-const maxProbes = 16
+const maxNameLookups = 16
 
 // list returns the entries of a directory as [objectstore.Store.ListDir] does, and when their request
 // started.
 func (f *filesystem) list(dir *inode, relPath, name string) (entries map[string]objectstore.Entry, complete bool, start time.Time, err error) {
 	d, start := dir.dirState, time.Now()
 	large, previous := d.large, d.requested
-	if d.requested, d.probes = start, d.probes+1; f.readOnly && len(d.order) > 0 && d.probes > maxProbes+len(d.order)/objectstore.PageSize {
+	if d.requested, d.nameLookups = start, d.nameLookups+1; f.readOnly && len(d.order) > 0 && d.nameLookups > maxNameLookups+len(d.order)/objectstore.PageSize {
 		name = ""
 	}
 	if name == "" {
-		d.probes = 0
+		d.nameLookups = 0
 	}
 	isWalk := dir.parent != nil && len(dir.parent.dirState.order) > 0 && time.Since(dir.parent.dirState.listed) < listingTTL
 	f.withoutLock(func() {

@@ -44,7 +44,7 @@ func newTreeScanner(store *objectstore.Store) *treeScanner {
 	return &treeScanner{store: store, scans: map[string]*scan{}, listings: map[string]listing{}}
 }
 
-func parentOf(relPath string) string { return strings.TrimSuffix(path.Dir("/" + relPath)[1:], "/") }
+func parentOf(relPath string) string { return path.Dir("/" + relPath)[1:] }
 
 func isBelow(relPath, dir string) bool { return dir == "" || strings.HasPrefix(relPath, dir+"/") }
 
