@@ -53,7 +53,7 @@ func (e *endpoint) forward(ctx context.Context) {
 	}
 	defer peer.closePeerLeft()
 	for err == nil && !e.revoked.Load() {
-		// A healthy peer sends a heartbeat every second and always reads.
+		// A healthy peer sends frequent heartbeats and always reads.
 		timeoutCtx, done := context.WithTimeout(ctx, idleTimeout)
 		e.countBytes(len(message))
 		// A revocation closes the client first, which must not disconnect the mount.
