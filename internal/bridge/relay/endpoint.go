@@ -90,7 +90,8 @@ func (e *endpoint) waitForPeer(ctx context.Context) *endpoint {
 	for {
 		select {
 		case peer := <-e.peer:
-			_ = sendEvent(ctx, peer.socket, conn.Event{Event: conn.EventPaired}) // the next write reports any error
+			// Not with ctx: canceling a write closes its socket, and the peer would miss why it was closed.
+			peer.trySend(conn.Event{Event: conn.EventPaired}, time.Now().Add(idleTimeout))
 			return peer
 		case <-alive.C:
 			timeoutCtx, done := context.WithTimeout(ctx, idleTimeout)
