@@ -24,6 +24,12 @@ const (
 	CodeVolumeNotEmpty     Code = "NODE_MOUNT_GATEWAY_VOLUME_NOT_EMPTY"
 	CodeStartedEarly       Code = "NODE_MOUNT_GATEWAY_STARTED_EARLY"
 
+	// These apply to copy-on-write mounts and their snapshots.
+	CodeNoSpace         Code = "NODE_MOUNT_GATEWAY_NO_SPACE"
+	CodeHasChanges      Code = "NODE_MOUNT_GATEWAY_HAS_CHANGES"
+	CodeSnapshotRefused Code = "NODE_MOUNT_GATEWAY_SNAPSHOT_REFUSED"
+	CodeSnapshotFailed  Code = "NODE_MOUNT_GATEWAY_SNAPSHOT_FAILED"
+
 	// These apply to attachments that could not be turned into a grant.
 	CodeBridgeNotPrepared Code = "BRIDGE_NOT_PREPARED"
 	CodeGatewayKindOff    Code = "GATEWAY_KIND_OFF"
@@ -47,12 +53,12 @@ func (c Code) Transient() bool {
 }
 
 // Codes returns a description of every Code. The caller owns the returned slice.
-func Codes() []CodeInfo { return slices.Concat(agentCodes(), attachmentCodes()) }
+func Codes() []CodeInfo { return slices.Concat(agentCodes(), copyOnWriteCodes(), attachmentCodes()) }
 
 func agentCodes() []CodeInfo {
 	return []CodeInfo{
 		{
-			Code: CodeUnsupportedKind, Meaning: "The kind does not exist, or is not enabled in this deployment.",
+			Code: CodeUnsupportedKind, Meaning: "The kind does not exist, or the kind or the mode is not enabled in this deployment.",
 			Remedy: "Use a documented kind, and enable it with its chart value.",
 		},
 		{
@@ -111,6 +117,27 @@ func agentCodes() []CodeInfo {
 		{
 			Code: CodeStartedEarly, Meaning: "A gVisor container started before the agent had prepared the Pod's volume, so no mount can reach it.",
 			Remedy: "Restart the container or delete the Pod; the init container `node-mounts-sandbox wait` prevents this.",
+		},
+	}
+}
+
+func copyOnWriteCodes() []CodeInfo {
+	return []CodeInfo{
+		{
+			Code: CodeNoSpace, Meaning: "The node's budget for copy-on-write mounts, its disk, or the shared claim has no room for the mount or the snapshot.",
+			Remedy: "Ask for a smaller size, revoke other copy-on-write mounts or delete snapshots, or raise nodeMountGateway.cow.budget.",
+		},
+		{
+			Code: CodeHasChanges, Meaning: "The entry of a copy-on-write mount now has another base, snapshot or owner, so mounting it would discard the changes, which are kept instead.",
+			Remedy: "Restore the entry to get the changes back, or discard them with `node-mounts reset` or by revoking the target.",
+		},
+		{
+			Code: CodeSnapshotRefused, Meaning: "The snapshot that the mount starts from does not exist in the Pod's namespace, is not ready, has another base, or is damaged.",
+			Remedy: "Check `kubectl get mountsnapshots`, and give the mount the snapshot's base.",
+		},
+		{
+			Code: CodeSnapshotFailed, Meaning: "The snapshot was not taken; the mount and its changes are unaffected.",
+			Remedy: "Read the message for the cause, then delete the MountSnapshot and create it again.",
 		},
 	}
 }

@@ -67,8 +67,10 @@ func Hash(mounts []Mount) string {
 		b = appendAccess(append(b, '{'), m.AllowExec)
 		b = appendNext(b, "mode", string(m.Mode))
 		b = appendIfSet(b, "owner", m.Owner) // so that the hash of a set without owners is Datalayer's
+		b = appendIfSet(b, "reset_at", m.ResetAt)
 		b = appendNext(b, "revision", m.Revision)
 		b = appendNext(b, "secret", m.Secret)
+		b = appendIfSet(appendSize(b, m.Size), "snapshot", m.Snapshot)
 		b = appendNext(b, "source", m.Source)
 		b = appendNext(b, "target", m.Target)
 		b = append(b, '}')
@@ -83,8 +85,10 @@ func appendMount(b []byte, m Mount) []byte {
 	b = appendNext(b, "kind", string(m.Kind))
 	b = appendNext(b, "mode", string(m.Mode))
 	b = appendIfSet(b, "owner", m.Owner)
+	b = appendIfSet(b, "reset_at", m.ResetAt)
 	b = appendIfSet(b, "revision", m.Revision)
 	b = appendIfSet(b, "secret", m.Secret)
+	b = appendIfSet(appendSize(b, m.Size), "snapshot", m.Snapshot)
 	b = appendNext(b, "source", m.Source)
 	b = appendNext(b, "target", m.Target)
 	b = appendNext(b, "uid", m.UID)
@@ -93,6 +97,13 @@ func appendMount(b []byte, m Mount) []byte {
 
 func appendAccess(b []byte, allowExec bool) []byte {
 	return fmt.Appendf(b, `"allow_exec":%t`, allowExec)
+}
+
+func appendSize(b []byte, size int64) []byte {
+	if size == 0 {
+		return b
+	}
+	return appendNext(b, "size", FormatSize(size))
 }
 
 // appendNext appends a comma and an object member.

@@ -13,6 +13,7 @@ const (
 	KindCloudStorage Kind = "cloud-storage"
 	KindLocalBridge  Kind = "local-bridge"
 	KindSecret       Kind = "secret"
+	KindEmpty        Kind = "empty"
 )
 
 // Delivery is the mechanism that the agent uses to create a mount. Several kinds can share one.
@@ -29,6 +30,9 @@ const (
 	DeliveryMaterialize Delivery = "materialize"
 	// DeliveryMemory writes the content to a tmpfs, and keeps it up to date.
 	DeliveryMemory Delivery = "memory"
+	// DeliveryOverlay mounts an overlayfs whose upper directory is on the node's disk. Every mount with
+	// the mode CopyOnWrite has it, whatever its kind.
+	DeliveryOverlay Delivery = "overlay"
 )
 
 // KindInfo describes a Kind.
@@ -40,7 +44,9 @@ type KindInfo struct {
 	SourceForm string // the format of a source, as a phrase
 
 	CreatesSource    bool   // a missing source directory is created
-	ReadOnly         bool   // always mounted read-only, regardless of the grant's mode
+	ReadOnly         bool   // the mode ReadWrite is mounted read-only
+	CopyOnWrite      bool   // allows the mode CopyOnWrite, because its content does not change
+	Snapshots        bool   // a copy-on-write mount of it can have snapshots
 	Shared           bool   // used by many users, so the default mode is read-only
 	ChartValue       string // the chart value that enables the kind: a bool, or the claim's name
 	NeedsCredentials bool   // the agent must be allowed to read Secrets
@@ -55,8 +61,13 @@ type KindInfo struct {
 // claimValue is the chart value that names the shared claim.
 const claimValue = "nodeMountGateway.sharedFilesystemClaim"
 
+// CopyOnWriteValue is the chart value that enables the mode [CopyOnWrite], and with it [KindEmpty].
+const CopyOnWriteValue = "nodeMountGateway.copyOnWrite"
+
 // Kinds returns a description of every Kind. The caller owns the returned slice.
-func Kinds() []KindInfo {
+func Kinds() []KindInfo { return append(claimKinds(), otherKinds()...) }
+
+func claimKinds() []KindInfo {
 	return []KindInfo{
 		{
 			Kind: KindPlain, Delivery: DeliveryBind,
@@ -77,10 +88,15 @@ func Kinds() []KindInfo {
 			Kind: KindSharedFolder, Delivery: DeliveryBind,
 			Summary:    "a dataset that an administrator put on the claim",
 			SourceForm: "path beneath the claim",
-			Shared:     true,
+			Shared:     true, CopyOnWrite: true,
 			ChartValue: claimValue,
 			source:     relativeSource, keepsSpaces: true,
 		},
+	}
+}
+
+func otherKinds() []KindInfo {
+	return []KindInfo{
 		{
 			Kind: KindNFS, Delivery: DeliveryFilesystem,
 			Summary:    "an NFS export other than the claim",
@@ -92,7 +108,7 @@ func Kinds() []KindInfo {
 			Kind: KindGit, Delivery: DeliveryMaterialize,
 			Summary:    "a repository at a pinned commit",
 			SourceForm: "https://host/path, ssh://git@host/path or git@host:path, with the full commit id as revision",
-			ReadOnly:   true,
+			ReadOnly:   true, CopyOnWrite: true, Snapshots: true,
 			ChartValue: "nodeMountGateway.repositories",
 			source:     gitSource,
 		},
@@ -118,6 +134,14 @@ func Kinds() []KindInfo {
 			ChartValue: "nodeMountGateway.secrets", NeedsCredentials: true,
 			source: secretSource,
 		},
+		{
+			Kind: KindEmpty, Delivery: DeliveryOverlay,
+			Summary:     "an empty directory of limited size on the node's disk",
+			SourceForm:  "none",
+			CopyOnWrite: true, Snapshots: true,
+			ChartValue: CopyOnWriteValue,
+			source:     noSource,
+		},
 	}
 }
 
@@ -126,7 +150,10 @@ func (i KindInfo) OnClaim() bool { return i.Delivery == DeliveryBind }
 
 // DefaultMode returns the mode that tools should grant if the user did not specify one.
 func (i KindInfo) DefaultMode() Mode {
-	if i.ReadOnly || i.Shared {
+	switch {
+	case i.Kind == KindEmpty:
+		return CopyOnWrite
+	case i.ReadOnly || i.Shared:
 		return ReadOnly
 	}
 	return ReadWrite

@@ -14,6 +14,9 @@ const (
 	ReadOnly Mode = "ro"
 	// ReadWrite allows writes, subject to file permissions.
 	ReadWrite Mode = "rw"
+	// CopyOnWrite gives the Pod a private, writable view of a source that stays unchanged. The changes are
+	// on the node's disk, and are discarded when the target is revoked or the Pod ends.
+	CopyOnWrite Mode = "cow"
 )
 
 // Mount is one entry of a grant. Mounts returned by [Decode] and [Clean] are cleaned and valid;
@@ -30,8 +33,19 @@ type Mount struct {
 	// the Secret to read in place of Source, such as a copy of it.
 	Secret string
 	// Owner is "UID:GID" in decimal, or "" for the user and group that the Pod runs as. It owns a home
-	// folder that the grant creates, and the files of a bucket or bridge.
+	// folder that the grant creates, and the files of a bucket, a bridge or a copy-on-write mount.
 	Owner string
+
+	// The remaining exported fields require the mode CopyOnWrite.
+
+	// Size is the size in bytes of the filesystem that holds the changes, from MinSize to MaxSize. Clean
+	// rounds it up to a multiple of 1 MiB, and treats 0 as DefaultSize. It is "10Gi" or the like in JSON.
+	Size int64
+	// Snapshot is "NAME@UID" of the MountSnapshot that the mount starts from, or "". See [SnapshotRef].
+	Snapshot string
+	// ResetAt is a time in RFC 3339, or "". The agent discards the mount's changes whenever it is later than
+	// any earlier value. See [Mount.Reset].
+	ResetAt string
 
 	// exact is a copy of Source if that is cleaned but starts or ends with white space ("/home/u /"
 	// cleans to "home/u "). Trimming it again would name a different directory.
@@ -70,6 +84,7 @@ type field struct {
 // entry is an unvalidated mount, from an annotation or a caller.
 type entry struct {
 	uid, kind, source, target, mode, revision, secret, owner field
+	size, snapshot, resetAt                                  field
 
 	allowExec      bool
 	allowExecFault string
@@ -87,7 +102,12 @@ func entryOf(m Mount) entry {
 	if m.Mode == "" {
 		m.Mode = ReadWrite
 	}
+	size := ""
+	if m.Size != 0 {
+		size = fmt.Sprint(m.Size>>20+min(m.Size&(1<<20-1), 1), "Mi")
+	}
 	return entry{
+		size: text(size), snapshot: text(m.Snapshot), resetAt: text(m.ResetAt),
 		uid: text(m.UID), kind: text(string(m.Kind)), source: text(m.Source), target: text(m.Target),
 		mode: text(string(m.Mode)), revision: text(m.Revision), secret: text(m.Secret), owner: text(m.Owner),
 		allowExec: m.AllowExec, exact: m.exact != "" && m.exact == m.Source,
@@ -147,6 +167,9 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 		UID: sanitizeUID(e.uid.text), Kind: info.Kind, Source: source, Target: target,
 		Mode: mode, AllowExec: e.allowExec, Revision: revision, Secret: secret, Owner: owner,
 	}
+	if problem := e.cleanCopyOnWrite(&m, info); problem != "" {
+		return refuse(target, CodeInvalidGrant, problem)
+	}
 	if trimSpace(source) != source {
 		m.exact = source
 	}
@@ -175,8 +198,8 @@ func (e entry) access() (Mode, string) {
 		return "", "mode " + e.mode.fault
 	}
 	mode := Mode(strings.ToLower(trimSpace(e.mode.text)))
-	if mode != ReadOnly && mode != ReadWrite {
-		return "", describeField("mode", e.mode.text) + ` is neither "ro" nor "rw"`
+	if mode != ReadOnly && mode != ReadWrite && mode != CopyOnWrite {
+		return "", describeField("mode", e.mode.text) + ` is not "ro", "rw" or "cow"`
 	}
 	if e.allowExecFault != "" {
 		return "", "allow_exec " + e.allowExecFault

@@ -40,6 +40,9 @@ type Names struct {
 	Mounts string // the grant annotation, written by clients and the controller
 	Ready  string // the ready annotation, written by the agent
 	Label  string // the label of Pods that have the gateway volume
+
+	SnapshotRequests string // the annotation with SnapshotRequests, written by the controller
+	SnapshotStatus   string // the annotation with SnapshotStatuses, written by the agent
 }
 
 // NamesFor returns the keys for a prefix such as "example.org". A trailing slash is ignored, and an
@@ -50,5 +53,8 @@ func NamesFor(prefix string) Names {
 		prefix = DefaultPrefix
 	}
 	base := prefix + "/node-mount-gateway"
-	return Names{Mounts: base + "-mounts", Ready: base + "-ready", Label: base}
+	return Names{
+		Mounts: base + "-mounts", Ready: base + "-ready", Label: base,
+		SnapshotRequests: base + "-snapshot-requests", SnapshotStatus: base + "-snapshot-status",
+	}
 }

@@ -87,6 +87,14 @@ func bridgeSource(text string) (cleaned, problem string) {
 	return cleaned, ""
 }
 
+// noSource accepts only the empty source.
+func noSource(text string) (cleaned, problem string) {
+	if text != "" {
+		return "", "is set, but this kind has none: remove it"
+	}
+	return "", ""
+}
+
 // secretSource validates the name of a Secret.
 func secretSource(text string) (cleaned, problem string) {
 	if !validSecretName(text) {

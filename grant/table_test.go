@@ -113,6 +113,9 @@ func TestNamesFollowThePrefix(t *testing.T) {
 		Mounts: "runtime-pools.datalayer.io/node-mount-gateway-mounts",
 		Ready:  "runtime-pools.datalayer.io/node-mount-gateway-ready",
 		Label:  "runtime-pools.datalayer.io/node-mount-gateway",
+
+		SnapshotRequests: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests",
+		SnapshotStatus:   "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status",
 	}
 	if got := NamesFor(""); got != want {
 		t.Errorf("default names: %+v", got)

@@ -64,7 +64,7 @@ func OriginUID(origin string) types.UID {
 
 // AddToScheme registers the types of this package with a scheme.
 func AddToScheme(s *runtime.Scheme) error {
-	s.AddKnownTypes(GroupVersion, &PodMounts{}, &PodMountsList{})
+	s.AddKnownTypes(GroupVersion, &PodMounts{}, &PodMountsList{}, &MountSnapshot{}, &MountSnapshotList{})
 	metav1.AddToGroupVersion(s, GroupVersion)
 	return nil
 }
@@ -212,6 +212,18 @@ type Mount struct {
 	// +kubebuilder:validation:Pattern=`^[0-9]{1,10}:[0-9]{1,10}$`
 	// +optional
 	Owner string `json:"owner,omitempty"`
+	// The size of the filesystem that holds the changes of a mount with the mode "cow", from 16Mi to 4Ti.
+	// It is reserved on the node's disk. Defaults to 4Gi.
+	//
+	// +kubebuilder:validation:Pattern=`^[0-9]{1,7}[MGT]i?$`
+	// +optional
+	Size string `json:"size,omitempty"`
+	// The name of a MountSnapshot in this namespace that a mount with the mode "cow" starts from. The mount
+	// must have the snapshot's base.
+	//
+	// +kubebuilder:validation:MaxLength=253
+	// +optional
+	Snapshot string `json:"snapshot,omitempty"`
 	// The role used to access a bucket, by its name in the chart's controller.roles. Cannot be
 	// combined with secret.
 	//

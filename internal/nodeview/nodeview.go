@@ -26,6 +26,8 @@ type Node struct {
 	Facts Facts `json:"facts"`
 	// Supervisor is nil if no enabled kind needs a supervisor.
 	Supervisor *Supervisor `json:"supervisor,omitempty"`
+	// CopyOnWrite is nil if that mode is not enabled.
+	CopyOnWrite *CopyOnWrite `json:"copy_on_write,omitempty"`
 	// LostThreads is the number of threads blocked in calls to unresponsive storage.
 	LostThreads int `json:"lost_threads"`
 	// Leaked is the number of mounts that currently cannot be unmounted. It excludes held mounts.
@@ -111,6 +113,8 @@ type Mount struct {
 	AllowExec bool       `json:"allow_exec"`
 	Revision  string     `json:"revision,omitempty"`
 	Secret    string     `json:"secret,omitempty"`
+	Size      int64      `json:"size,omitempty"` // of a copy-on-write mount, in bytes
+	Snapshot  string     `json:"snapshot,omitempty"`
 	State     string     `json:"state"` // granting, mounted, revoking, or StateFetching
 	Flags     string     `json:"flags,omitempty"`
 	Progress  *Progress  `json:"progress,omitempty"`

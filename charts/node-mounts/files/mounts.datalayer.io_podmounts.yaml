@@ -201,6 +201,18 @@ spec:
                         If it is unset for a "local-bridge", the token comes from the Secret "bridge-SOURCE".
                       maxLength: 1024
                       type: string
+                    size:
+                      description: |-
+                        The size of the filesystem that holds the changes of a mount with the mode "cow", from 16Mi to 4Ti.
+                        It is reserved on the node's disk. Defaults to 4Gi.
+                      pattern: ^[0-9]{1,7}[MGT]i?$
+                      type: string
+                    snapshot:
+                      description: |-
+                        The name of a MountSnapshot in this namespace that a mount with the mode "cow" starts from. The mount
+                        must have the snapshot's base.
+                      maxLength: 253
+                      type: string
                     source:
                       description: |-
                         The source, in the format of its kind: "home/users/ada", "nas:/export",

@@ -1,0 +1,135 @@
+package grant
+
+import (
+	"encoding/json"
+	"errors"
+	"strings"
+)
+
+// SnapshotRef identifies a MountSnapshot in the Pod's namespace. The UID pins it, as a commit ID pins
+// a repository: a later snapshot of the same name is another one.
+type SnapshotRef struct {
+	Name, UID string
+}
+
+// ParseSnapshotRef parses "NAME@UID".
+func ParseSnapshotRef(text string) (SnapshotRef, error) {
+	name, uid, _ := strings.Cut(text, "@")
+	if !validSecretName(name) || !consistsOf(uid, 64, func(c byte) bool { return isLower(c) || isDigit(c) || c == '-' }) {
+		return SnapshotRef{}, errors.New("want NAME@UID of a MountSnapshot, which `node-mounts grant` and PodMounts look up by its name")
+	}
+	return SnapshotRef{Name: name, UID: uid}, nil
+}
+
+// String returns "NAME@UID".
+func (r SnapshotRef) String() string { return r.Name + "@" + r.UID }
+
+// Base identifies the content beneath a copy-on-write mount, to which a snapshot's changes apply.
+type Base struct {
+	Kind     Kind   `json:"kind"`
+	Source   string `json:"source,omitempty"`
+	Revision string `json:"revision,omitempty"`
+}
+
+// Base returns the base of a copy-on-write mount.
+func (m Mount) Base() Base {
+	base := Base{Kind: m.Kind, Source: m.Source}
+	if m.Kind == KindGit { // other kinds ignore the revision
+		base.Revision = m.Revision
+	}
+	return base
+}
+
+// SameContent reports whether both bases have the same files. A commit has them under any URL.
+func (b Base) SameContent(other Base) bool {
+	return b.Kind == other.Kind && b.Revision == other.Revision && (b.Revision != "" || b.Source == other.Source)
+}
+
+// String returns "empty", a source, or "SOURCE@REVISION" with the first 12 digits of a commit ID.
+func (b Base) String() string {
+	switch {
+	case b.Source == "":
+		return string(b.Kind)
+	case b.Revision == "":
+		return b.Source
+	}
+	return b.Source + "@" + b.Revision[:min(len(b.Revision), 12)]
+}
+
+// MaxSnapshotRequests is the maximum number of entries in [SnapshotRequests].
+const MaxSnapshotRequests = 16
+
+// SnapshotRequests is the content of the annotation Names.SnapshotRequests: the target to take each
+// snapshot of, by "NAME@UID". The controller writes it, and removes an entry once it has the result.
+type SnapshotRequests map[string]string
+
+// DecodeSnapshotRequests parses the annotation, and drops invalid entries. It returns no requests if the
+// annotation is malformed or has more than [MaxSnapshotRequests] entries.
+func DecodeSnapshotRequests(annotation string) SnapshotRequests {
+	var all SnapshotRequests
+	valid := SnapshotRequests{}
+	if json.Unmarshal([]byte(annotation), &all) != nil || len(all) > MaxSnapshotRequests {
+		return valid
+	}
+	for ref, target := range all {
+		if _, err := ParseSnapshotRef(ref); err == nil && validTarget(target) {
+			valid[ref] = target
+		}
+	}
+	return valid
+}
+
+// Encode returns the annotation, or nil if there are no requests and it is to be removed.
+func (r SnapshotRequests) Encode() *string { return encodeMap(r) }
+
+// SnapshotStatuses is the content of the annotation Names.SnapshotStatus: the agent's report on each
+// entry of [SnapshotRequests], under the same key.
+type SnapshotStatuses map[string]SnapshotStatus
+
+// SnapshotStatus is the progress or the result of one snapshot.
+type SnapshotStatus struct {
+	// Written and Total are the bytes of the snapshot's file that are on the claim, and its size. Total
+	// is 0 until the changes have been captured, and an estimate until Digest is set.
+	Written int64 `json:"written,omitempty"`
+	Total   int64 `json:"total,omitempty"`
+	// Digest is "sha256:HEX" of the file. It is set, together with Base, once the snapshot is stored durably.
+	Digest string `json:"digest,omitempty"`
+	Base   Base   `json:"base,omitzero"`
+	// PausedMillis is how long writes to the mount were blocked.
+	PausedMillis int64 `json:"paused_ms,omitempty"`
+	// Code and Message are set if the snapshot has failed. It is not retried, because a later attempt
+	// would capture other content.
+	Code    Code   `json:"code,omitempty"`
+	Message string `json:"message,omitempty"`
+}
+
+// Done reports whether the snapshot is stored or has failed.
+func (s SnapshotStatus) Done() bool { return s.Digest != "" || s.Code != "" }
+
+// DecodeSnapshotStatuses parses the annotation. It returns no statuses if that is malformed.
+func DecodeSnapshotStatuses(annotation string) SnapshotStatuses {
+	var all SnapshotStatuses
+	if json.Unmarshal([]byte(annotation), &all) != nil || all == nil {
+		return SnapshotStatuses{}
+	}
+	return all
+}
+
+// Encode returns the annotation, or nil if there are no statuses and it is to be removed. Each message
+// is truncated to 512 bytes.
+func (s SnapshotStatuses) Encode() *string {
+	short := make(SnapshotStatuses, len(s))
+	for ref, status := range s {
+		status.Message = truncate(strings.ToValidUTF8(status.Message, "\uFFFD"), maxMessage)
+		short[ref] = status
+	}
+	return encodeMap(short)
+}
+
+func encodeMap[V string | SnapshotStatus](m map[string]V) *string {
+	if len(m) == 0 {
+		return nil
+	}
+	encoded, _ := json.Marshal(m) // cannot fail for these types
+	return new(string(encoded))
+}

@@ -1,0 +1,31 @@
+// Package snapshotdir defines where snapshots are stored on the first shared claim:
+//
+//	.node-mounts/snapshots/NAMESPACE/UID/sha256-HEX.tar
+//
+// The snapshot controller creates the directory of a MountSnapshot before it asks an agent to take it,
+// and removes it when the object is deleted. An agent only writes into a directory that exists, so a
+// snapshot that is deleted while it is being taken leaves nothing behind (docs/adr/0037).
+package snapshotdir
+
+import (
+	"path"
+	"strings"
+)
+
+const (
+	// Reserved is the directory of a claim that no grant may name.
+	Reserved = ".node-mounts"
+	// Root is the directory of all snapshots, relative to the claim.
+	Root = Reserved + "/snapshots"
+)
+
+// Dir returns the directory of one snapshot, relative to Root.
+func Dir(namespace, uid string) string { return path.Join(namespace, uid) }
+
+// IsReserved reports whether a cleaned path, relative to a claim, is in the directory Reserved. It also
+// matches the spellings that an SMB server resolves to it: another case, trailing dots and spaces, and
+// the 8.3 short name.
+func IsReserved(rel string) bool {
+	first, _, _ := strings.Cut(rel, "/")
+	return strings.EqualFold(strings.TrimRight(first, ". "), Reserved) || strings.HasPrefix(strings.ToUpper(first), "NODE-M~")
+}
