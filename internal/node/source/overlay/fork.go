@@ -1,0 +1,91 @@
+package overlay
+
+import (
+	"bufio"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/node/source/layer"
+)
+
+// snapshotKey returns the key of a view's snapshot in the cache, or "" if it has none.
+func (rec record) snapshotKey() string {
+	if rec.Snapshot.UID == "" {
+		return ""
+	}
+	return fmt.Sprintf("%s.%d.%d", rec.Snapshot.UID, rec.Owner.UID, rec.Owner.GID)
+}
+
+// unpackSnapshot returns the directory with the unpacked snapshot of rec, and keeps it for consumer. All
+// views of one snapshot and owner share it.
+//
+// A new view always looks for the snapshot in its own namespace on the claim, even if the node has it:
+// that is what authorizes the Pod, and what makes a deletion effective.
+func (s *Store) unpackSnapshot(ctx context.Context, consumer string, rec record) (dir string, err error) {
+	snapshots, err := s.openSnapshots()
+	if err != nil {
+		return "", err
+	}
+	if rec.SnapshotDir != "" {
+		if dir, ok := snapshots.Acquire(rec.snapshotKey(), consumer); ok {
+			return dir, nil
+		}
+	}
+	file, err := inSnapshotDir(ctx, s, rec.Pod.Namespace, rec.Snapshot, findStored)
+	if err == nil && !file.base.SameContent(rec.Base) {
+		return "", refuse(grant.CodeSnapshotRefused, "the snapshot %s has the base %s, not %s: give the mount that base", rec.Snapshot.Name, file.base, rec.Base)
+	}
+	if err == nil {
+		dir, err = snapshots.Get(ctx, rec.snapshotKey(), consumer, func(ctx context.Context, dir string) (int64, error) {
+			return s.unpack(ctx, rec, file, dir)
+		})
+	}
+	if err != nil {
+		return "", explainUnpack(rec.Snapshot.Name, err)
+	}
+	return dir, snapshots.Persist(rec.snapshotKey())
+}
+
+// unpack unpacks the file into dir, verifies its digest, and returns the bytes used on the disk.
+func (s *Store) unpack(ctx context.Context, rec record, file stored, dir string) (int64, error) {
+	s.cfg.Log.Info("unpacking a snapshot", "namespace", rec.Pod.Namespace, "snapshot", rec.Snapshot.String(), "bytes", file.size)
+	space := reservation{space: s.space}
+	defer space.set(0) // the cache counts the result
+	if err := space.grow(ctx, file.size, nil); err != nil {
+		return 0, err
+	}
+	opened, err := inSnapshotDir(ctx, s, rec.Pod.Namespace, rec.Snapshot, func(dir *beneath.Dir) (*os.File, error) {
+		return openFile(dir, file.name, os.O_RDONLY)
+	})
+	if err != nil {
+		return 0, err
+	}
+	from, digest := claimFile{ctx, s, opened}, sha256.New()
+	defer from.close()
+	bytes, err := layer.Unpack(ctx, bufio.NewReaderSize(io.TeeReader(from, digest), chunkSize), dir,
+		layer.UnpackOptions{Owner: rec.Owner, Reserve: space.growInSteps(ctx)})
+	if err == nil && hex.EncodeToString(digest.Sum(nil)) != file.digest {
+		err = fmt.Errorf("%w: its content does not match its digest", layer.ErrDamaged)
+	}
+	return bytes, err
+}
+
+func explainUnpack(name string, err error) error {
+	switch {
+	case errors.Is(err, layer.ErrDamaged):
+		return errors.Join(ErrDamaged, refuse(grant.CodeSnapshotRefused, "the snapshot %s cannot be used: %v: take another one", name, err))
+	case errors.Is(err, errNotStored):
+		return refuse(grant.CodeSnapshotRefused, "the snapshot %s is not ready: see `kubectl describe mountsnapshot %[1]s`", name)
+	case errors.Is(err, fs.ErrNotExist):
+		return refuse(grant.CodeSnapshotRefused, "the Pod's namespace has no snapshot %s with this UID: it has been deleted, or belongs to another namespace", name)
+	}
+	return err
+}

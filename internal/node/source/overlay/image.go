@@ -1,0 +1,127 @@
+package overlay
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/loop"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+)
+
+const (
+	mkfsPath  = "/sbin/mkfs.ext4"
+	blockSize = 4096
+
+	// From the kernel's include/uapi/linux/ext4.h.
+	ext4ResizeFS           = 0x40086610
+	ext4Shutdown           = 0x8004587d
+	ext4ShutdownNoLogFlush = 2
+)
+
+// mkfsArguments list every feature, so that no release of e2fsprogs enables one that an old kernel lacks.
+// The journal keeps the filesystem consistent through a power cut. Nothing is zeroed and there are no
+// backup superblocks, so that mkfs writes only some 50 kB. One inode per 8 KiB suits node_modules.
+func mkfsArguments(image string) []string {
+	return []string{
+		"-q", "-F", "-b", fmt.Sprint(blockSize), "-I", "256", "-i", "8192", "-m", "0",
+		"-O", "none,has_journal,extent,64bit,flex_bg,metadata_csum,sparse_super,sparse_super2,filetype,dir_index,dir_nlink,ext_attr,extra_isize,large_file,huge_file",
+		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard,num_backup_sb=0",
+		image,
+	}
+}
+
+// format creates an empty filesystem in a file that contains only zeros.
+func format(ctx context.Context, image string) error {
+	cmd := exec.CommandContext(ctx, mkfsPath, mkfsArguments(image)...)
+	cmd.Env = []string{}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("mkfs.ext4: %w: %s", err, bytes.ReplaceAll(bytes.TrimSpace(out), []byte(image), []byte(imageFile)))
+	}
+	return nil
+}
+
+// allocate gives the file at least size bytes, all of which have blocks on the disk. A write into a hole
+// would fail, after it was acknowledged, once something else has filled the disk.
+func allocate(path string, size int64) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if err := beneath.IgnoringEINTR(func() error { return unix.Fallocate(int(f.Fd()), 0, 0, size) }); err != nil {
+		return &fs.PathError{Op: "fallocate", Path: path, Err: err}
+	}
+	return nil
+}
+
+// mountImage returns a detached mount of the image.
+func mountImage(ctx context.Context, table mnt.Table, image string) (mnt.Detached, error) {
+	var device *os.File
+	// A loop device is detached a moment after its unmount.
+	err := mnt.RetryWhileBusy(ctx, func() (err error) {
+		if device, err = loop.Attach(image); errors.Is(err, loop.ErrAttached) {
+			return fmt.Errorf("%w: %w", err, mnt.ErrBusy)
+		}
+		return err
+	})
+	if errors.Is(err, loop.ErrAttached) {
+		return nil, errors.New("its filesystem is still in use by a mount from before: the agent keeps retrying")
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer device.Close()
+	// Initializing the inode tables would punch holes into the image.
+	options := []mnt.Option{{Key: "noinit_itable"}, {Key: "errors", Value: "remount-ro"}}
+	return table.Mount(mnt.Filesystem{Type: "ext4", Source: device.Name(), Options: options}, 0)
+}
+
+// shutDown makes all further I/O on the ext4 filesystem of dir fail, and drops what it has not written.
+func shutDown(dir *beneath.Dir) error {
+	return ioctl(dir, ext4Shutdown, new(uint32(ext4ShutdownNoLogFlush)))
+}
+
+// resizeFilesystem grows the mounted ext4 filesystem of dir. It needs CAP_SYS_RESOURCE.
+func resizeFilesystem(dir *beneath.Dir, size int64) error {
+	return ioctl(dir, ext4ResizeFS, new(uint64(size/blockSize)))
+}
+
+func ioctl[T uint32 | uint64](dir *beneath.Dir, request uintptr, arg *T) error {
+	// Reopen the directory, because an O_PATH descriptor accepts no ioctl.
+	f, err := os.Open(fdPath(dir))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), request, uintptr(unsafe.Pointer(arg))); errno != 0 {
+		return &fs.PathError{Op: "ioctl", Path: dir.Path(), Err: errno}
+	}
+	return nil
+}
+
+func fdPath(dir *beneath.Dir) string { return fmt.Sprintf("/proc/self/fd/%d", dir.Fd()) }
+
+// Problem returns why this node cannot create views, with a remedy, or "".
+func Problem() string {
+	if _, err := os.Stat(mkfsPath); err != nil {
+		return "the agent's image has no " + mkfsPath + ": install e2fsprogs in it"
+	}
+	if loop.Probe() != nil {
+		return "the node's kernel has no loop devices: load the module loop on the node"
+	}
+	for _, name := range []string{"ext4", "overlay"} {
+		if !mnt.HasFilesystem(name) {
+			return fmt.Sprintf("the node's kernel has no %s filesystem: load the module %[1]s on the node", name)
+		}
+	}
+	return ""
+}

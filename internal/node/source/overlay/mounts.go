@@ -1,0 +1,241 @@
+package overlay
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/loop"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/node/source/layer"
+	"github.com/datalayer/node-mounts/internal/nodeview"
+)
+
+// Names in a view's directory, and on its disk.
+const (
+	imageFile = "disk.img"
+	spoolFile = "spool"
+	diskDir   = "disk"
+	baseDir   = "base"
+	mergedDir = "merged"
+
+	upperDir = "upper"
+	workDir  = "work"
+)
+
+// mountTimeout limits the calls that access a base, which may be on a server.
+const mountTimeout = 30 * time.Second
+
+// directory is the directory of a view.
+type directory struct {
+	table mnt.Table
+	path  string
+}
+
+func (d directory) join(name string) string { return filepath.Join(d.path, name) }
+
+// openMount opens the root of the mount at name. It returns ErrNoView if nothing is mounted there.
+func (d directory) openMount(name string) (*beneath.Dir, error) {
+	dir, err := beneath.OpenRoot(d.join(name))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, ErrNoView
+	}
+	if err != nil {
+		return nil, err
+	}
+	info, err := d.table.Stat(dir)
+	if err == nil && (!info.MountRoot || name == diskDir && info.Dev.Major != loop.Major) {
+		err = ErrNoView
+	}
+	if err != nil {
+		dir.Close()
+		return nil, err
+	}
+	return dir, nil
+}
+
+// openDisk is the only way to the view's filesystem. Through the bare mount point, freezing it or shutting
+// it down would hit the node's own.
+func (d directory) openDisk() (*beneath.Dir, error) { return d.openMount(diskDir) }
+
+// isMounted reports whether something may be mounted at name.
+func (d directory) isMounted(name string) bool {
+	dir, err := d.openMount(name)
+	dir.Close()
+	return !errors.Is(err, ErrNoView)
+}
+
+// attach attaches a mount at name, and creates that directory. With a nil mount it does only the latter.
+func (d directory) attach(mount mnt.Detached, name string) error {
+	dir, err := beneath.OpenRoot(d.path)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := dir.Mkdir(name, 0o755); err != nil || mount == nil {
+		return err
+	}
+	point, err := dir.OpenTarget(name)
+	if err != nil {
+		return err
+	}
+	defer point.Close()
+	_, err = d.table.Attach(mount, point)
+	return err
+}
+
+// unmountAll detaches the view's mounts. The kernel then frees the loop device, unless a process still
+// has a file open.
+func (d directory) unmountAll(ctx context.Context, threads *deadline.Budget) error {
+	_, err := deadline.Do(ctx, threads, mountTimeout, func() (none struct{}, err error) {
+		dir, err := beneath.OpenRoot(d.path)
+		if err != nil {
+			return none, ignoreMissing(err)
+		}
+		defer dir.Close()
+		for _, name := range []string{mergedDir, baseDir, diskDir} {
+			if err := d.table.Unmount(dir, name, true); err != nil && !errors.Is(err, mnt.ErrNotMounted) {
+				return none, err
+			}
+		}
+		return none, nil
+	}, nil, deadline.Key{Name: "view:" + d.path, Limit: 1})
+	return err
+}
+
+// mountAll mounts the image, the base and the overlay, in this order.
+func (v *view) mountAll(ctx context.Context, lower lowerLayers) error {
+	disk, err := mountImage(ctx, v.table, v.join(imageFile))
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	if err := errors.Join(v.attach(disk, diskDir), v.attach(lower.base, baseDir)); err != nil {
+		return err
+	}
+	merged, err := deadline.Do(ctx, v.store.cfg.Threads, mountTimeout, func() (mnt.Detached, error) { return v.newOverlay(lower.record) },
+		mnt.Detached.Close, deadline.Key{Name: "view:" + v.path, Limit: 1})
+	if err != nil {
+		return err
+	}
+	defer merged.Close()
+	return v.attach(merged, mergedDir)
+}
+
+// newOverlay returns a detached overlay of the view's layers.
+func (d directory) newOverlay(rec record) (mnt.Detached, error) {
+	disk, err := d.openDisk()
+	if err != nil {
+		return nil, err
+	}
+	defer disk.Close()
+	if err := errors.Join(disk.Mkdir(upperDir, 0o755), disk.Mkdir(workDir, 0o700)); err != nil {
+		return nil, err
+	}
+	stack, err := d.openStack(rec)
+	if err != nil {
+		return nil, err
+	}
+	defer closeStack(stack)
+	if err := d.checkNoSubmounts(stack.Base); err != nil {
+		return nil, err
+	}
+	// The root of an overlay has the attributes of its upper directory.
+	if err := unix.Fchownat(stack.Upper.Fd(), "", rec.Owner.UID, rec.Owner.GID, unix.AT_EMPTY_PATH); err != nil {
+		return nil, os.NewSyscallError("fchownat", err)
+	}
+	// Descriptors need no escaping, and keep the node's paths out of the tenant's mountinfo.
+	lowerdir := fdPath(stack.Base)
+	if stack.Snapshot != nil {
+		lowerdir = fdPath(stack.Snapshot) + ":" + lowerdir
+	}
+	return d.table.Mount(mnt.Filesystem{Type: "overlay", Source: "cow", Options: []mnt.Option{
+		{Key: "lowerdir", Value: lowerdir}, {Key: "upperdir", Value: fdPath(stack.Upper)}, {Key: "workdir", Value: fdPath(disk) + "/" + workDir},
+		// Otherwise renaming a directory of the base fails with EXDEV.
+		{Key: "redirect_dir", Value: "on"},
+		// All files get one st_dev and stable inode numbers, by which gVisor and the search for holders identify them.
+		{Key: "xino", Value: "on"},
+		// Package layer reads the upper directory, which must therefore hold whole files under all their names.
+		{Key: "index", Value: "off"}, {Key: "metacopy", Value: "off"},
+	}}, 0)
+}
+
+// checkNoSubmounts refuses a base that has mounts in it: an overlay would show their mount points as empty.
+func (d directory) checkNoSubmounts(base *beneath.Dir) error {
+	if !d.isMounted(baseDir) {
+		return nil
+	}
+	children, err := d.table.Children(base)
+	if err == nil && len(children) > 0 {
+		return refuse(grant.CodeInvalidSource, "the source contains other mounts, which a copy-on-write mount cannot show: grant it ro, or name a directory without them")
+	}
+	return err
+}
+
+// openStack opens the layers of the mounted view.
+func (d directory) openStack(rec record) (s layer.Stack, err error) {
+	disk, err := d.openDisk()
+	if err != nil {
+		return s, err
+	}
+	defer disk.Close()
+	if s.Upper, err = disk.Open(upperDir); err == nil {
+		s.Base, err = beneath.OpenRoot(d.join(baseDir))
+	}
+	if err == nil && rec.SnapshotDir != "" {
+		s.Snapshot, err = beneath.OpenRoot(rec.SnapshotDir)
+	}
+	if err != nil {
+		closeStack(s)
+	}
+	return s, err
+}
+
+func closeStack(s layer.Stack) {
+	s.Upper.Close()
+	s.Snapshot.Close()
+	s.Base.Close()
+}
+
+// Probe reads the root directory of each layer of a view. It avoids the overlay, whose locks a writer can
+// hold while a snapshot has it blocked. It may block indefinitely.
+func (s *Store) Probe(podUID, target string) error {
+	v := s.find(podUID, target)
+	if v == nil {
+		return ErrNoView
+	}
+	stack, err := v.openStack(v.current())
+	if err != nil {
+		return err
+	}
+	defer closeStack(stack)
+	return errors.Join(mountcheck.ReadDir(stack.Upper), mountcheck.ReadDir(stack.Base))
+}
+
+// Diff reports how a mounted view differs from what it started with. It needs no Store, so it can run
+// beside the agent. root is Settings.Root. Errors: ErrNoView.
+func Diff(ctx context.Context, root, podUID, target string, report func(nodeview.Change) error) error {
+	d := directory{table: &mnt.Kernel{}, path: filepath.Join(root, viewsDir, viewID(podUID, target))}
+	rec, err := readRecord(d.path)
+	if errors.Is(err, fs.ErrNotExist) || !d.isMounted(mergedDir) {
+		return ErrNoView
+	}
+	if err != nil {
+		return err
+	}
+	stack, err := d.openStack(rec)
+	if err != nil {
+		return err
+	}
+	defer closeStack(stack)
+	return layer.Diff(ctx, stack, report)
+}

@@ -1,0 +1,108 @@
+package overlay
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+const recordFile = "view.json"
+
+// record describes a view. Unlike the agent's journal it is synced, because it must survive a power cut.
+type record struct {
+	Pod      plan.Ref          `json:"pod"`
+	Target   string            `json:"target"` // "" if the view does not exist
+	Base     grant.Base        `json:"base"`
+	Snapshot grant.SnapshotRef `json:"snapshot,omitzero"`
+	Owner    grant.Owner       `json:"owner"`
+	Size     int64             `json:"size"`
+	ResetAt  string            `json:"reset_at,omitempty"`
+	// BaseKey is the result of Request.OpenBase, and SnapshotDir is the unpacked snapshot.
+	BaseKey     string `json:"base_key,omitempty"`
+	SnapshotDir string `json:"snapshot_dir,omitempty"`
+}
+
+// difference returns what r would change about the layers beneath the view, as the object of a sentence,
+// or "" if the view's changes still apply.
+func (rec record) difference(r Request) string {
+	switch {
+	case rec.Base != r.Base:
+		return "the base " + rec.Base.String()
+	case rec.Snapshot != r.Snapshot && rec.Snapshot.UID == "":
+		return "no snapshot"
+	case rec.Snapshot != r.Snapshot:
+		return "the snapshot " + rec.Snapshot.String()
+	case rec.Owner != r.Owner && r.OwnerIsExplicit:
+		return "the owner " + rec.Owner.String()
+	}
+	return ""
+}
+
+func readRecord(dir string) (record, error) {
+	var rec record
+	content, err := os.ReadFile(filepath.Join(dir, recordFile))
+	if err == nil {
+		err = json.Unmarshal(content, &rec)
+	}
+	if err == nil && viewID(rec.Pod.UID, rec.Target) != filepath.Base(dir) {
+		err = fmt.Errorf("%s describes another view", recordFile)
+	}
+	if err != nil {
+		return record{}, err
+	}
+	return rec, nil
+}
+
+// writeRecord replaces the record atomically, once the image is on the disk.
+func writeRecord(dir string, rec record) error {
+	content, err := json.MarshalIndent(rec, "", "  ")
+	if err != nil {
+		return err
+	}
+	temp := filepath.Join(dir, recordFile+".new")
+	if err := os.WriteFile(temp, content, 0o600); err != nil {
+		return err
+	}
+	if err := syncPaths(temp, filepath.Join(dir, imageFile)); err != nil {
+		return err
+	}
+	if err := os.Rename(temp, filepath.Join(dir, recordFile)); err != nil {
+		return err
+	}
+	return syncPaths(dir, filepath.Dir(dir))
+}
+
+// removeRecord syncs the removal, so that discarded changes cannot return after a power cut.
+func removeRecord(dir string) error {
+	err := os.Remove(filepath.Join(dir, recordFile))
+	if err == nil {
+		return syncPaths(dir)
+	}
+	return ignoreMissing(err)
+}
+
+func syncPaths(paths ...string) error {
+	for _, path := range paths {
+		f, err := os.Open(path)
+		if err != nil {
+			return err
+		}
+		if err := errors.Join(f.Sync(), f.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func ignoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}

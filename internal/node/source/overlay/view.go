@@ -1,0 +1,315 @@
+package overlay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
+	"github.com/datalayer/node-mounts/internal/linux/loop"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// Request describes a desired view. The fields are those of grant.Mount.
+type Request struct {
+	Pod      plan.Ref
+	Target   string
+	Base     grant.Base
+	Snapshot grant.SnapshotRef // the zero value for none
+	Size     int64
+	ResetAt  string
+	// Owner owns a new view. A default never conflicts with the owner of an existing one.
+	Owner           grant.Owner
+	OwnerIsExplicit bool
+	// OpenBase is nil for an empty base.
+	OpenBase BaseOpener
+}
+
+// BaseOpener returns a detached, read-only mount of a view's base, whose files belong to owner where that
+// is possible. It keeps the base on the node, through reboots, until Config.ReleaseBase is called for
+// consumer. The view passes key again when it needs the same base; it is "" the first time.
+type BaseOpener func(ctx context.Context, consumer, key string, owner grant.Owner) (_ mnt.Detached, newKey string, err error)
+
+// view is one view, or what is left of one.
+type view struct {
+	directory
+	store *Store
+	id    string
+	// record is nil unless the view exists. It is replaced only while mu is held.
+	record atomic.Pointer[record]
+	// snapshotting admits one snapshot at a time, because a filesystem can be frozen only once.
+	snapshotting chan struct{}
+
+	mu          sync.Mutex // held while the view is changed; guards the fields below
+	reservation reservation
+	// unreadable is why an existing record could not be read. The view is then kept until it is discarded.
+	unreadable error
+	// lifetime is canceled before the changes are discarded.
+	lifetime context.Context //nolint:containedctx // it ends the snapshots that run without mu
+	cancel   context.CancelCauseFunc
+	removed  bool // the directory is gone, and the store no longer has this view
+}
+
+var errDiscarded = errors.New("the mount was revoked or reset")
+
+func (s *Store) newView(id string) *view {
+	v := &view{
+		directory: directory{table: s.cfg.Table, path: filepath.Join(s.cfg.Root, viewsDir, id)},
+		store:     s, id: id, reservation: reservation{space: s.space}, snapshotting: make(chan struct{}, 1),
+	}
+	v.lifetime, v.cancel = context.WithCancelCause(context.Background())
+	return v
+}
+
+// current returns the view's record, or the zero value if it does not exist.
+func (v *view) current() record {
+	if rec := v.record.Load(); rec != nil {
+		return *rec
+	}
+	return record{}
+}
+
+// load adopts what is in the view's directory.
+func (v *view) load() {
+	log := v.store.cfg.Log.With("view", v.id)
+	if info, err := os.Stat(v.join(imageFile)); err == nil {
+		v.reservation.set(info.Size())
+	}
+	switch rec, err := readRecord(v.path); {
+	case err == nil:
+		v.record.Store(&rec)
+	case !errors.Is(err, fs.ErrNotExist):
+		v.unreadable = err
+		log.Error("the record of a copy-on-write mount cannot be read", "error", err)
+	}
+	if disk, err := v.openDisk(); err == nil {
+		defer disk.Close()
+		if err := fsfreeze.Thaw(disk); err != nil {
+			log.Error("thawing a copy-on-write mount", "error", err)
+		}
+	}
+}
+
+// ensure makes the view exist and be mounted. It discards changes only if r resets the view.
+func (v *view) ensure(ctx context.Context, r Request) error {
+	old := v.current()
+	switch {
+	case v.unreadable != nil:
+		return refuse(grant.CodeMountFailed, "the node's record of this mount is damaged, and its changes are kept: revoke the target to discard them")
+	case old.Target == "" || r.ResetAt > old.ResetAt:
+		return v.create(ctx, r)
+	case old.difference(r) != "":
+		return refuse(grant.CodeHasChanges, "the target was created with %s, and its changes are kept: "+
+			"restore the entry, or discard them with `node-mounts reset`", old.difference(r))
+	case v.isMounted(mergedDir):
+		return nil
+	}
+	lower, err := v.openLower(ctx, r, old)
+	if err != nil {
+		return err
+	}
+	defer lower.close()
+	if err := v.unmountAll(ctx, v.store.cfg.Threads); err != nil {
+		return err
+	}
+	if err := v.mountAll(ctx, lower); err != nil || lower.record == old {
+		return err
+	}
+	return v.save(lower.record) // a layer was missing, and has been fetched again
+}
+
+// create creates an empty view, in place of the existing one if there is one.
+func (v *view) create(ctx context.Context, r Request) (err error) {
+	rec := record{Pod: r.Pod, Target: r.Target, Base: r.Base, Snapshot: r.Snapshot, Owner: r.Owner}
+	if old := v.current(); old.Target != "" && old.difference(r) == "" {
+		rec = old // a reset keeps the layers, although the snapshot may have been deleted or a token expired
+	} else if err := v.discard(ctx); err != nil {
+		return err
+	}
+	rec.Size, rec.ResetAt = r.Size, r.ResetAt
+	defer func() {
+		if err != nil && v.record.Load() == nil {
+			err = errors.Join(err, v.discard(context.WithoutCancel(ctx)))
+		}
+	}()
+	lower, err := v.openLower(ctx, r, rec)
+	if err != nil {
+		return err
+	}
+	defer lower.close()
+	if err := v.discardChanges(ctx); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(v.path, 0o700); err != nil {
+		return err
+	}
+	if err := v.reservation.grow(ctx, r.Size, func() error { return allocate(v.join(imageFile), r.Size) }); err != nil {
+		return err
+	}
+	if err := format(ctx, v.join(imageFile)); err != nil {
+		return err
+	}
+	if err := v.mountAll(ctx, lower); err != nil {
+		return err
+	}
+	return v.save(lower.record)
+}
+
+func (v *view) save(rec record) error {
+	if err := writeRecord(v.path, rec); err != nil {
+		return err
+	}
+	v.record.Store(&rec)
+	return nil
+}
+
+// lowerLayers are the read-only layers of a view, and the record that names them.
+type lowerLayers struct {
+	record
+	base mnt.Detached // nil for an empty base
+}
+
+func (l lowerLayers) close() {
+	if l.base != nil {
+		l.base.Close()
+	}
+}
+
+// openLower brings the layers of rec to the node, unless they are there.
+func (v *view) openLower(ctx context.Context, r Request, rec record) (l lowerLayers, err error) {
+	if rec.Snapshot.UID != "" {
+		if rec.SnapshotDir, err = v.store.unpackSnapshot(ctx, v.id, rec); err != nil {
+			return l, err
+		}
+	}
+	if r.OpenBase != nil {
+		l.base, rec.BaseKey, err = r.OpenBase(ctx, v.id, rec.BaseKey, rec.Owner)
+	}
+	l.record = rec
+	return l, err
+}
+
+// resize grows the mounted view to size. If it cannot, it returns a warning.
+func (v *view) resize(ctx context.Context, size int64) (warning string) {
+	rec := v.current()
+	reason := "it cannot shrink"
+	if size == rec.Size {
+		return ""
+	}
+	if size > rec.Size {
+		err := v.grow(ctx, rec, size)
+		if err == nil {
+			return ""
+		}
+		v.store.cfg.Log.Warn("growing a copy-on-write mount", "view", v.id, "error", err)
+		reason = "the node cannot grow a mounted filesystem"
+		if refusal, ok := errors.AsType[*grant.Refusal](err); ok {
+			reason = refusal.Message
+		}
+	}
+	return fmt.Sprintf("the size stays %s until the mount is reset, because %s", grant.FormatSize(rec.Size), reason)
+}
+
+// grow can be repeated after an interruption at any step, because it changes the record last.
+func (v *view) grow(ctx context.Context, rec record, size int64) error {
+	disk, err := v.openDisk()
+	if err != nil {
+		return err
+	}
+	defer disk.Close()
+	info, err := v.table.Stat(disk)
+	if err != nil {
+		return err
+	}
+	image, allocated := v.join(imageFile), v.reservation.bytes
+	if allocated == rec.Size { // reserve nothing if the node lacks the permission
+		if err := resizeFilesystem(disk, rec.Size); err != nil {
+			return err
+		}
+	}
+	if err := v.reservation.grow(ctx, size, func() error { return allocate(image, size) }); err != nil {
+		return errors.Join(err, os.Truncate(image, allocated))
+	}
+	if err := loop.SetCapacity(info.Dev.Minor); err != nil {
+		return err
+	}
+	if err := resizeFilesystem(disk, size); err != nil {
+		return err
+	}
+	rec.Size = size
+	return errors.Join(allocate(image, size), v.save(rec))
+}
+
+// maintain removes the remains of a view that does not exist. In one that does, it fills the small holes
+// that the loop driver punches when ext4 zeroes a range.
+func (v *view) maintain(ctx context.Context) error {
+	switch {
+	case v.removed || v.unreadable != nil:
+		return nil
+	case v.record.Load() == nil:
+		return v.discard(ctx)
+	}
+	return allocate(v.join(imageFile), v.current().Size)
+}
+
+// discardChanges removes the record, the mounts and the image.
+func (v *view) discardChanges(ctx context.Context) error {
+	if err := removeRecord(v.path); err != nil {
+		return err
+	}
+	v.record.Store(nil)
+	v.unreadable = nil
+	v.cancel(errDiscarded)
+	v.lifetime, v.cancel = context.WithCancelCause(context.Background())
+	// A process may still have files open. It must get errors instead of writing what is already lost,
+	// and must not keep the disk space, so the image is also truncated.
+	if disk, err := v.openDisk(); err == nil {
+		err = shutDown(disk)
+		disk.Close()
+		if err != nil {
+			return err
+		}
+	}
+	if err := v.unmountAll(ctx, v.store.cfg.Threads); err != nil {
+		return err
+	}
+	if err := errors.Join(ignoreMissing(os.Truncate(v.join(imageFile), 0)), ignoreMissing(os.Remove(v.join(imageFile)))); err != nil {
+		return err
+	}
+	v.reservation.set(0)
+	return nil
+}
+
+// discard removes everything of the view, and releases its layers.
+func (v *view) discard(ctx context.Context) error {
+	if err := v.discardChanges(ctx); err != nil {
+		return err
+	}
+	v.store.cfg.ReleaseBase(v.id)
+	if snapshots, err := v.store.openSnapshots(); err == nil { // otherwise it has no consumers
+		snapshots.Release(v.id)
+	}
+	// Not recursively: base/ would lead to a user's files if it were still mounted.
+	var errs []error
+	for _, name := range []string{mergedDir, baseDir, diskDir, spoolFile, recordFile + ".new", ""} {
+		errs = append(errs, ignoreMissing(os.Remove(v.join(name))))
+	}
+	return errors.Join(errs...)
+}
+
+// remove is discard for a view that the store is about to forget.
+func (v *view) remove(ctx context.Context) error {
+	if v.removed {
+		return nil
+	}
+	err := v.discard(ctx)
+	v.removed = err == nil
+	return err
+}
