@@ -41,7 +41,10 @@ func (j *job) clone(ctx context.Context) error {
 		return err
 	}
 	j.setPhase(PhaseWriting)
-	return j.git(ctx, nil, "-C", "tree", "checkout", "--quiet", "--detach", "--force", "--no-recurse-submodules", j.revision, "--")
+	if err := j.git(ctx, nil, "-C", "tree", "checkout", "--quiet", "--detach", "--force", "--no-recurse-submodules", j.revision, "--"); err != nil {
+		return err
+	}
+	return j.normalizeTimes(ctx)
 }
 
 // fetch fetches the commit by its ID. Some servers allow that only for the tips of refs. For those,

@@ -11,12 +11,9 @@
 //     acts as ssh-agent (credential.go, sshagent.go).
 //   - The fetched tree is measured before it is checked out, and inspected through directory
 //     descriptors after all git processes have exited (clone.go, publish.go).
-//   - A checkout enters the store by one atomic rename. It then belongs to the sandbox user,
+//   - A checkout enters the cache by one atomic rename. It then belongs to the sandbox user,
 //     so no later git process can modify it.
 //
-// The layout of a store on disk is:
-//
-//	Root/lock          locked by the Store that uses the directory
-//	Root/jobs/NAME     a job in progress, or garbage awaiting deletion
-//	Root/ready/KEY     a published checkout: checkout.json and tree/
+// A checkout also serves as the base of writable copies (stat.go). Package cache stores the
+// checkouts, tracks their consumers and evicts them.
 package checkout

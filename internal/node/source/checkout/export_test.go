@@ -28,16 +28,12 @@ func RunForTest(t *testing.T, c Config, args ...string) string {
 // printed.
 func RunJobForTest(t *testing.T, s *Store, args ...string) string {
 	t.Helper()
-	j := &job{store: s, remote: remote{overHTTPS, "https://127.0.0.1/r", "127.0.0.1", 443}}
+	j := &job{store: s, content: content{remote: remote{overHTTPS, "https://127.0.0.1/r", "127.0.0.1", 443}}}
 	var err error
-	if j.path, err = os.MkdirTemp(filepath.Join(s.config.Root, jobsDir), "job-"); err != nil {
+	if j.path, err = s.cache.TempDir(); err != nil {
 		t.Fatal(err)
 	}
-	defer func() {
-		if err := j.discard(); err != nil {
-			t.Error(err)
-		}
-	}()
+	defer j.discard()
 	if err := j.writeFiles(); err != nil {
 		t.Fatal(err)
 	}
@@ -52,17 +48,22 @@ func RunJobForTest(t *testing.T, s *Store, args ...string) string {
 // made and nobody has claimed it.
 func GetForTest(t *testing.T, s *Store, r Request, between func()) (*Checkout, error) {
 	t.Helper()
-	repo, err := parseRemote(r.URL)
+	want, err := s.parseRequest(r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	f, err := s.joinFlight(repo, r)
+	flight, leave, err := s.join(want, r)
 	if err != nil {
 		t.Fatal(err)
 	}
-	<-f.done
+	defer leave()
+	s.workers.Wait()
 	between()
-	return s.awaitFlight(t.Context(), f, r)
+	key, dir, err := flight.Wait(t.Context(), r.Consumer)
+	if dir == "" {
+		return nil, err
+	}
+	return &Checkout{Path: dir, Key: key}, err
 }
 
 // ConfinedName is the first argument of the process that becomes git.

@@ -1,81 +1,77 @@
 package checkout
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
+	"slices"
+	"strings"
 	"time"
 
-	"github.com/datalayer/node-mounts/internal/panics"
+	"github.com/datalayer/node-mounts/internal/node/source/cache"
 )
-
-// flightKey identifies requests that can share one flight.
-type flightKey struct {
-	url, revision string
-	credential    string // digest of the credential, or "" for none
-}
-
-// flight is a job in progress that concurrent Get calls share, as in singleflight.
-type flight struct {
-	job       *job
-	ticket    *ticket
-	startedAt time.Time
-	waiters   int // guarded by Store.mu
-	cancel    context.CancelCauseFunc
-	done      chan struct{}
-	// result and err are set before done is closed. result is nil if the job failed or the checkout
-	// was evicted immediately.
-	result *published
-	err    error
-}
-
-var errNoWaiters = errors.New("no caller is waiting for the checkout")
 
 // Get returns the checkout of a commit, cloning it if necessary, and registers r.Consumer as using
 // it until Release. Concurrent identical requests share one clone, which is cancelled when its last
 // caller is. The error is an *Error or the cause of ctx.
 func (s *Store) Get(ctx context.Context, r Request) (*Checkout, error) {
-	repo, err := parseRemote(r.URL)
+	want, err := s.parseRequest(r)
 	if err != nil {
 		return nil, err
 	}
-	if !fullSHA.MatchString(r.Revision) {
-		return nil, newError(Invalid, "the revision is not a full commit id of 40 hex digits in lower case")
-	}
-	if r.Consumer == "" {
-		return nil, newError(Invalid, "the request has no consumer")
-	}
-	if err := r.Credential.validate(repo.transport); err != nil {
-		return nil, err
-	}
 	for {
-		if found := s.find(repo, r); found != nil {
+		if found := s.find(want, r); found != nil {
 			return found, nil
 		}
-		f, err := s.joinFlight(repo, r)
+		flight, leave, err := s.join(want, r)
 		if err != nil {
-			return nil, err
+			return nil, &Error{Class: Failed, Message: err.Error(), Err: err}
 		}
-		if found, err := s.awaitFlight(ctx, f, r); found != nil || err != nil {
-			return found, err
+		key, dir, err := flight.Wait(ctx, r.Consumer)
+		leave()
+		switch {
+		case errors.Is(err, cache.ErrClosed):
+			return nil, &Error{Class: Failed, Message: err.Error(), Err: err}
+		case err != nil:
+			return nil, err
+		case dir != "":
+			return &Checkout{Path: dir, Key: key}, nil
 		}
 	}
+}
+
+func (s *Store) parseRequest(r Request) (content, error) {
+	repo, err := parseRemote(r.URL)
+	switch {
+	case err != nil:
+		return content{}, err
+	case !fullSHA.MatchString(r.Revision):
+		return content{}, newError(Invalid, "the revision is not a full commit id of 40 hex digits in lower case")
+	case r.Consumer == "":
+		return content{}, newError(Invalid, "the request has no consumer")
+	}
+	owner := *cmp.Or(r.Owner, &s.config.Owner)
+	return content{repo, r.Revision, owner}, cmp.Or(owner.validate(s.config.User), r.Credential.validate(repo.transport))
 }
 
 // find acquires a cached checkout if the request may use it without contacting the server: the
 // checkout is public, or the credential was verified within verificationTTL. Otherwise it returns
 // nil.
-func (s *Store) find(repo remote, r Request) *Checkout {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if found := s.acquireLocked(contentKey(repo, r.Revision, false), r.Consumer); found != nil {
+func (s *Store) find(want content, r Request) *Checkout {
+	if found := s.Acquire(want.key(false), r.Consumer); found != nil {
 		return found
 	}
-	private := s.ready[contentKey(repo, r.Revision, true)]
-	if r.Credential == nil || private == nil || !s.config.Now().Before(private.verifiedUntil[r.Credential.digest(s.salt)]) {
-		return nil
+	if private := want.key(true); r.Credential != nil && s.isVerified(private, r.Credential) {
+		return s.Acquire(private, r.Consumer)
 	}
-	return s.acquireLocked(private.key, r.Consumer)
+	return nil
+}
+
+func (s *Store) isVerified(key string, c *Credential) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.config.Now().Before(s.verifiedUntil[verification{key, c.digest(s.salt)}])
 }
 
 // markVerified records that the server accepted the credential for the checkout.
@@ -83,120 +79,99 @@ func (s *Store) markVerified(key string, c *Credential) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := s.config.Now()
-	if p := s.ready[key]; p != nil {
-		maps.DeleteFunc(p.verifiedUntil, func(_ string, until time.Time) bool { return !now.Before(until) })
-		p.verifiedUntil[c.digest(s.salt)] = now.Add(verificationTTL)
-	}
+	maps.DeleteFunc(s.verifiedUntil, func(_ verification, until time.Time) bool { return !now.Before(until) })
+	s.verifiedUntil[verification{key, c.digest(s.salt)}] = now.Add(verificationTTL)
 }
 
-// joinFlight adds the caller as a waiter to the flight for the request, starting one if necessary.
-func (s *Store) joinFlight(repo remote, r Request) (*flight, error) {
-	key := flightKey{repo.url, r.Revision, r.Credential.digest(s.salt)}
+// join adds the caller to the flight for the request, starting a job if there is none, and tells the
+// scheduler that the Pod waits for that job until leave is called.
+func (s *Store) join(want content, r Request) (flight *cache.Flight, leave func(), err error) {
+	// Only requests with the same credential may share a result.
+	id := want.key(false) + r.Credential.digest(s.salt)
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f := s.flights[key]; f != nil && f.waiters > 0 {
-		f.waiters++
-		s.slots.addWaiter(f.ticket, r.Pod)
-		return f, nil
+	started := false
+	flight, err = s.cache.Join(id, func() cache.Work {
+		started = true
+		return s.newJobLocked(id, want, r)
+	})
+	j := s.jobs[id]
+	if err != nil || j == nil { // without a job, the flight is about to finish
+		return flight, func() {}, err
 	}
-	if s.ctx.Err() != nil {
-		return nil, newError(Failed, "the agent is stopping")
+	if !started {
+		s.slots.addWaiter(j.ticket, r.Pod)
 	}
-	ctx, cancel := context.WithCancelCause(s.ctx)
-	f := &flight{
-		job: &job{store: s, remote: repo, revision: r.Revision, credential: r.Credential, order: s.flightCount},
-		// The content key omits the credential, because only the clone reveals whether the
-		// repository is private. Requests with and without one are serialized together.
-		ticket:    s.slots.enqueue(repo.host, repo.url+" "+r.Revision, r.Pod),
-		startedAt: s.config.Now(), waiters: 1, cancel: cancel, done: make(chan struct{}),
-	}
-	s.flightCount++
-	f.job.setPhase(PhaseWaiting)
-	s.flights[key] = f
-	s.workers.Go(func() {
-		ctx, stop := context.WithTimeoutCause(ctx, s.config.Limits.Timeout,
-			newError(Timeout, "the checkout was not complete within "+s.config.Limits.Timeout.String()))
-		defer stop()
-		var resultKey string
-		err := panics.CatchAndLog(s.config.Log, func() (err error) {
-			resultKey, err = s.runFlight(ctx, f)
-			return err
-		})
-		cancel(nil)
+	return flight, func() {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		if f.result, f.err = s.ready[resultKey], err; f.result != nil {
-			f.result.waiters += f.waiters
-		}
-		if s.flights[key] == f {
-			delete(s.flights, key)
-		}
-		s.slots.release(f.ticket)
-		close(f.done)
-	})
-	return f, nil
+		s.slots.removeWaiter(j.ticket, r.Pod)
+	}, nil
 }
 
-// awaitFlight waits until f finishes or ctx is done, and acquires the resulting checkout. It
-// returns nil, nil if the checkout has been removed in the meantime.
-func (s *Store) awaitFlight(ctx context.Context, f *flight, r Request) (*Checkout, error) {
-	select {
-	case <-f.done:
-	case <-ctx.Done():
+// newJobLocked queues a job and returns the function that runs it. The caller must hold s.mu.
+func (s *Store) newJobLocked(id string, want content, r Request) cache.Work {
+	j := &job{
+		store: s, content: want, credential: r.Credential, order: s.jobCount, startedAt: s.config.Now(),
+		// Only the clone reveals whether the repository is private, so requests with and without a
+		// credential are serialized together.
+		ticket: s.slots.enqueue(want.remote.host, want.key(false), r.Pod),
 	}
+	j.setPhase(PhaseWaiting)
+	s.jobs[id] = j
+	s.jobCount++
+	s.workers.Add(1)
+	return func(ctx context.Context, flight *cache.Flight) (string, error) {
+		defer s.workers.Done()
+		defer s.finishJob(id, j)
+		return s.runJob(ctx, j, flight)
+	}
+}
+
+func (s *Store) finishJob(id string, j *job) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.slots.removeWaiter(f.ticket, r.Pod)
-	if f.waiters--; f.waiters == 0 {
-		f.cancel(errNoWaiters) // no effect if the flight has finished
+	if s.jobs[id] == j { // a cancelled job may have been replaced
+		delete(s.jobs, id)
 	}
-	select {
-	case <-f.done:
-	default:
-		return nil, context.Cause(ctx)
-	}
-	if f.result == nil {
-		return nil, f.err
-	}
-	f.result.waiters--
-	return s.acquireLocked(f.result.key, r.Consumer), nil
+	s.slots.release(j.ticket)
 }
 
-// runFlight waits for a slot and runs the flight's job. Jobs for the same repository and commit
-// never run concurrently, so a later one finds the checkout and at most has to verify its
-// credential.
-func (s *Store) runFlight(ctx context.Context, f *flight) (key string, err error) {
+// runJob waits for a slot and runs the job. Jobs for the same content never run concurrently, so a
+// later one finds the checkout and at most has to verify its credential.
+func (s *Store) runJob(ctx context.Context, j *job, flight *cache.Flight) (key string, err error) {
+	ctx, stop := context.WithTimeoutCause(ctx, s.config.Limits.Timeout,
+		newError(Timeout, "the checkout was not complete within "+s.config.Limits.Timeout.String()))
+	defer stop()
 	select {
-	case <-f.ticket.started:
+	case <-j.ticket.started:
 	case <-ctx.Done():
 		return "", context.Cause(ctx)
 	}
-	key, err = s.attempt(ctx, f.job)
-	if ClassOf(err) == DiskFull && s.evictIdle(ctx, 0) > 0 {
-		return s.attempt(ctx, f.job)
+	key, err = s.attempt(ctx, j, flight)
+	if ClassOf(err) == DiskFull && s.cache.Evict(ctx, 0) > 0 {
+		return s.attempt(ctx, j, flight)
 	}
 	return key, err
 }
 
 // attempt clones the job's commit, or verifies the job's credential if a private checkout already
 // exists. It returns the checkout's key.
-func (s *Store) attempt(ctx context.Context, j *job) (key string, err error) {
-	if public := contentKey(j.remote, j.revision, false); s.isReady(public) {
+func (s *Store) attempt(ctx context.Context, j *job, flight *cache.Flight) (key string, err error) {
+	if public := j.key(false); s.cache.Has(public) {
 		return public, nil
 	}
-	defer func() {
-		if err := j.discard(); err != nil {
-			s.config.Log.Error("failed to remove the job directory of a checkout", "dir", j.path, "error", err)
-		}
-	}()
+	defer j.discard()
 	if err := j.prepare(ctx); err != nil {
 		return "", err
 	}
-	key = contentKey(j.remote, j.revision, true)
-	if j.credential != nil && s.isReady(key) {
+	key = j.key(true)
+	if j.credential != nil && s.cache.Has(key) {
 		err = j.verifyCredential(ctx)
-	} else {
-		key, err = j.cloneAndPublish(ctx)
+	} else if err = j.clone(ctx); err == nil {
+		// If the server never requested the credential, the commit is public.
+		key = j.key(j.credentialUsed.Load())
+		err = j.publish(flight, key)
 	}
 	if err != nil {
 		return "", err
@@ -207,28 +182,30 @@ func (s *Store) attempt(ctx context.Context, j *job) (key string, err error) {
 	return key, nil
 }
 
-// cloneAndPublish clones the commit and adds it to the store.
-func (j *job) cloneAndPublish(ctx context.Context) (key string, err error) {
-	if err := j.clone(ctx); err != nil {
-		return "", err
-	}
-	// If the server never requested the credential, the commit is public.
-	private := j.credentialUsed.Load()
-	key = contentKey(j.remote, j.revision, private)
-	r, err := j.publish(key, private)
-	if err != nil {
-		return "", err
-	}
-	s := j.store
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.ready[key] = &published{key: key, record: *r, idleSince: s.config.Now(), verifiedUntil: map[string]time.Time{}}
-	j.bytes.Store(0) // counted through the record from now on
-	return key, nil
+// Progress describes a clone in progress.
+type Progress struct {
+	URL       string
+	Revision  string
+	Phase     string // one of the Phase constants
+	Bytes     int64  // on disk so far
+	StartedAt time.Time
+	Waiters   int // number of Get calls waiting for it
 }
 
-func (s *Store) isReady(key string) bool {
+// Progress returns the clones in progress, oldest first.
+func (s *Store) Progress() []Progress {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.ready[key] != nil
+	var all []Progress
+	for _, j := range s.jobs {
+		p := Progress{URL: j.remote.url, Revision: j.revision, Phase: *j.phase.Load(), Bytes: j.bytes.Load(), StartedAt: j.startedAt}
+		for _, n := range j.ticket.pods {
+			p.Waiters += n
+		}
+		all = append(all, p)
+	}
+	slices.SortFunc(all, func(a, b Progress) int {
+		return cmp.Or(a.StartedAt.Compare(b.StartedAt), strings.Compare(a.URL, b.URL), strings.Compare(a.Revision, b.Revision))
+	})
+	return all
 }

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync/atomic"
+	"time"
 
 	"github.com/datalayer/node-mounts/internal/linux/thread"
 )
@@ -23,16 +24,18 @@ import (
 //	  work         owned by git's user; holds temporary files
 //	  work/tree    the repository
 type job struct {
+	content
+
 	store          *Store
 	path           string
-	remote         remote
-	revision       string
+	ticket         *ticket
+	startedAt      time.Time
 	credential     *Credential
 	url            string // remote.url, with ".git" appended if the server needs it
 	addresses      []netip.Addr
 	credentialUsed atomic.Bool // the server requested the credential
 	sawDiskFull    atomic.Bool // the disk was full at some point during the job
-	order          int         // sequence number among the store's flights
+	order          int         // sequence number among the store's jobs
 	phase          atomic.Pointer[string]
 	bytes          atomic.Int64
 }
@@ -56,10 +59,16 @@ func (j *job) prepare(ctx context.Context) error {
 			return err
 		}
 	}
-	if j.path, err = os.MkdirTemp(filepath.Join(c.Root, jobsDir), "job-"); err != nil {
+	if j.path, err = j.store.cache.TempDir(); err != nil {
 		return storageError("create a directory for the checkout", err)
 	}
 	return storageError("prepare the checkout", j.writeFiles())
+}
+
+// discard deletes the job's directory.
+func (j *job) discard() {
+	j.bytes.Store(0)
+	j.store.cache.Discard(j.path)
 }
 
 func (j *job) writeFiles() error {
@@ -114,7 +123,7 @@ func (j *job) gitConfig() string {
 	c := &j.store.config
 	var b strings.Builder
 	set := func(section, name, value string) {
-		_, _ = fmt.Fprintf(&b, "[%s]\n\t%s = \"%s\"\n", section, name, value)
+		_, _ = fmt.Fprintf(&b, "[%s]\n\t%s = %s\n", section, name, quoteConfig(value))
 	}
 	b.WriteString(fixedConfig)
 	if j.remote.transport == overHTTPS && j.credential != nil {
@@ -149,6 +158,11 @@ func (j *job) gitConfig() string {
 	return b.String()
 }
 
+// quoteConfig returns value in the syntax of git-config(1).
+func quoteConfig(value string) string {
+	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`).Replace(value) + `"`
+}
+
 // fixedConfig holds the settings that differ from git's defaults. git reads no system or user
 // configuration.
 const fixedConfig = `
@@ -160,6 +174,8 @@ const fixedConfig = `
 	# Stream larger files instead of loading them into memory. Otherwise only files much smaller
 	# than Limits.Memory could be fetched.
 	bigFileThreshold = 16m
+	# The stack of each thread counts against Limits.Memory.
+	preloadIndex = false
 [http]
 	# A redirect would bypass the address check. This also disables the alternates that a
 	# server can name in the dumb HTTP protocol.

@@ -5,6 +5,8 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
 )
 
 // exceeded returns a TooLarge error if u exceeds a per-checkout limit.
@@ -19,7 +21,7 @@ func (l Limits) exceeded(u usage) error {
 }
 
 func (l Limits) tooManyBytes() string {
-	return "the repository needs more disk space than this node allows for one checkout, .git included: " + sizeText(l.Bytes) + " (git.checkoutSize)"
+	return "the repository needs more disk space than this node allows for one checkout, .git included: " + grant.FormatSize(l.Bytes) + " (git.checkoutSize)"
 }
 
 func (l Limits) tooManyFiles() string {
@@ -27,18 +29,8 @@ func (l Limits) tooManyFiles() string {
 }
 
 func (l Limits) tooManyInUse() string {
-	return "the checkouts in use on this node have reached their total disk limit: " + sizeText(l.TotalBytes) +
+	return "the checkouts in use on this node have reached their total disk limit: " + grant.FormatSize(l.TotalBytes) +
 		" (git.checkoutsTotal): revoke git grants on this node"
-}
-
-// sizeText formats a byte count as a Kubernetes quantity, as in the chart's values.
-func sizeText(n int64) string {
-	units := []string{"", "Ki", "Mi", "Gi", "Ti"}
-	i := 0
-	for ; i < len(units)-1 && n > 0 && n%1024 == 0; i++ {
-		n /= 1024
-	}
-	return fmt.Sprint(n, units[i])
 }
 
 // admit returns a DiskFull error if the job may not use more disk space. It first tries to free
@@ -52,7 +44,7 @@ func (s *Store) admit(ctx context.Context, j *job) error {
 		if full {
 			j.sawDiskFull.Store(true)
 		}
-		if s.evictOldest(0) != nil {
+		if s.cache.EvictOldest() {
 			continue
 		}
 		if full {
@@ -68,13 +60,11 @@ func (s *Store) admit(ctx context.Context, j *job) error {
 func (s *Store) overTotal(j *job) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	total := j.bytes.Load()
-	for _, p := range s.ready {
-		total += p.record.Bytes
-	}
-	for _, f := range s.flights {
-		if f.job.order < j.order {
-			total += f.job.bytes.Load()
+	inUse, idle := s.cache.Usage()
+	total := inUse + idle + j.bytes.Load()
+	for _, other := range s.jobs {
+		if other.order < j.order {
+			total += other.bytes.Load()
 		}
 	}
 	return total > s.config.Limits.TotalBytes

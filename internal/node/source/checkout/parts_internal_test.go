@@ -108,7 +108,7 @@ func TestACredentialIsScopedToItsServer(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		j := &job{store: &Store{}, remote: r, credential: &Credential{Token: `t\n%s "`, Username: "u"}}
+		j := &job{store: &Store{}, content: content{remote: r}, credential: &Credential{Token: `t\n%s "`, Username: "u"}}
 		config := filepath.Join(t.TempDir(), "config")
 		if err := os.WriteFile(config, []byte(j.gitConfig()), 0o600); err != nil {
 			t.Fatal(err)

@@ -2,7 +2,6 @@ package checkout
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"io"
 	"io/fs"
@@ -10,59 +9,42 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/thread"
+	"github.com/datalayer/node-mounts/internal/node/source/cache"
 )
 
-// record is the content of checkout.json, which describes the tree next to it.
-type record struct {
-	URL       string    `json:"url"`
-	Revision  string    `json:"revision"`
-	Private   bool      `json:"private"`
-	BootID    string    `json:"boot"`
-	CreatedAt time.Time `json:"made"`
-	usage
-}
-
-// publish inspects git's output and moves it into the store. All git processes have exited, but the
+// publish inspects git's output and moves it into the cache. All git processes have exited, but the
 // files are untrusted, because git may have been compromised.
-func (j *job) publish(key string, private bool) (*record, error) {
+func (j *job) publish(flight *cache.Flight, key string) error {
 	j.setPhase(PhasePublishing)
-	c := &j.store.config
-	// Move the tree into a directory owned by root, where git's user cannot replace it. If the tree
-	// is a symlink, os.Root does not follow it out of that directory.
+	// Move the tree into a directory owned by root, where git's user cannot replace it.
 	if err := errors.Join(os.Mkdir(j.dir("out"), 0o755), os.Rename(j.dir("work/tree"), j.dir("out/tree"))); err != nil {
-		return nil, storageError("open the checkout", err)
+		return storageError("open the checkout", err)
 	}
-	out, err := os.OpenRoot(j.dir("out"))
+	tree, err := openTree(j.dir("out"))
 	if err != nil {
-		return nil, storageError("open the checkout", err)
-	}
-	defer out.Close()
-	tree, err := out.OpenRoot(treeDir)
-	if err != nil {
-		return nil, storageError("open the checkout", err)
+		return storageError("open the checkout", err)
 	}
 	defer tree.Close()
 	if err := j.checkHead(tree); err != nil {
-		return nil, err
+		return err
 	}
 	if err := j.sanitizeGitDir(); err != nil {
-		return nil, storageError("clean up the checkout's .git directory", err)
+		return storageError("clean up the checkout's .git directory", err)
 	}
-	r := record{URL: j.remote.url, Revision: j.revision, Private: private, BootID: c.BootID, CreatedAt: c.Now()}
-	r.usage, err = j.chownTree(tree)
+	used, err := j.chownTree(tree)
 	if err != nil {
-		return nil, storageError("change the owner of the checkout", err)
+		return storageError("change the owner of the checkout", err)
 	}
-	j.bytes.Store(r.Bytes)
+	j.bytes.Store(used.Bytes)
 	if err := j.store.admit(context.Background(), j); err != nil {
-		return nil, err
+		return err
 	}
-	return &r, storageError("publish the checkout", j.move(key, &r))
+	j.bytes.Store(0) // the cache counts them from now on
+	return storageError("publish the checkout", flight.Publish(key, j.dir("out/tree"), used.Bytes))
 }
 
 // checkHead checks that HEAD is the requested revision. They differ if the revision is the ID of an
@@ -83,8 +65,21 @@ func (j *job) checkHead(tree *os.Root) error {
 	return nil
 }
 
-// repositoryConfig is the complete content of .git/config.
-const repositoryConfig = "[core]\n\trepositoryformatversion = 0\n\tfilemode = true\n\tbare = false\n"
+// repositoryConfig is the content of .git/config while the job runs. With checkStat and trustctime,
+// git compares only a file's size and mtime with the index. Its inode number, ctime and owner differ
+// in an overlay, and between nodes.
+const repositoryConfig = `[core]
+	repositoryformatversion = 0
+	filemode = true
+	bare = false
+	checkStat = minimal
+	trustctime = false
+`
+
+// publishedConfig returns the complete content of .git/config in a published checkout.
+func (j *job) publishedConfig() string {
+	return repositoryConfig + "[remote \"origin\"]\n\turl = " + quoteConfig(j.remote.url) + "\n\tfetch = +refs/heads/*:refs/remotes/origin/*\n"
+}
 
 // sanitizeGitDir reduces .git to what a detached checkout needs. It removes the server's refs, and
 // anything that could make git in a sandbox run a program or read another directory. It runs as
@@ -108,17 +103,17 @@ func (j *job) sanitizeGitDir() error {
 		return errors.Join(
 			os.RemoveAll(git+"/objects/info"), // alternates, which point to other object directories
 			os.Mkdir(git+"/refs", 0o755),
-			os.WriteFile(git+"/config", []byte(repositoryConfig), 0o644))
+			os.WriteFile(git+"/config", []byte(j.publishedConfig()), 0o644))
 	})
 }
 
-// chownTree gives every file to the sandbox user, so that git in the sandbox accepts the
-// repository's ownership. That grants no write access, because the checkout is mounted read-only.
-// It normalizes the modes, rejects files that a git checkout cannot contain, and returns the disk
-// usage.
+// chownTree gives every file to the checkout's owner, so that git in the sandbox accepts the
+// repository's ownership. That grants no write access to the checkout, which is mounted read-only or
+// as the lower layer of an overlay. It normalizes the modes, rejects files that a git checkout cannot
+// contain, and returns the disk usage.
 func (j *job) chownTree(tree *os.Root) (u usage, err error) {
 	c := &j.store.config
-	if err := errors.Join(tree.Chmod(".", 0o755), tree.Chown(".", c.Owner.UID, c.Owner.GID)); err != nil {
+	if err := errors.Join(tree.Chmod(".", 0o755), tree.Chown(".", j.owner.UID, j.owner.GID)); err != nil {
 		return u, err
 	}
 	err = walk(tree, func(dir *os.Root, name string, stat *syscall.Stat_t) error {
@@ -131,7 +126,7 @@ func (j *job) chownTree(tree *os.Root) (u usage, err error) {
 		case stat.Uid != uint32(c.User):
 			return newError(Invalid, "the checkout contains a file that git's user does not own")
 		case kind == unix.S_IFLNK:
-			return dir.Lchown(name, c.Owner.UID, c.Owner.GID)
+			return dir.Lchown(name, j.owner.UID, j.owner.GID)
 		case kind == unix.S_IFDIR:
 			mode = 0o755
 		case kind != unix.S_IFREG:
@@ -142,54 +137,7 @@ func (j *job) chownTree(tree *os.Root) (u usage, err error) {
 		case stat.Mode&0o100 != 0:
 			mode = 0o755
 		}
-		return errors.Join(dir.Lchown(name, c.Owner.UID, c.Owner.GID), dir.Chmod(name, mode))
+		return errors.Join(dir.Lchown(name, j.owner.UID, j.owner.GID), dir.Chmod(name, mode))
 	})
 	return u, err
-}
-
-// move writes the record and atomically renames the checkout into ready/.
-func (j *job) move(key string, r *record) error {
-	out := j.dir("out")
-	content, err := json.MarshalIndent(r, "", "  ")
-	if err != nil {
-		return err
-	}
-	if err := os.WriteFile(filepath.Join(out, recordFile), append(content, '\n'), 0o600); err != nil {
-		return err
-	}
-	// The key is not in the index, so anything at its path is left over from a checkout that was
-	// partly deleted by hand.
-	garbage, err := j.store.withdraw(key)
-	if err != nil {
-		return err
-	}
-	if err := os.Rename(out, j.store.readyPath(key)); err != nil {
-		return err
-	}
-	return j.store.removeJob(garbage)
-}
-
-// discard deletes the job's directory. If that fails, the next Open retries.
-func (j *job) discard() error {
-	if j.path == "" {
-		return nil
-	}
-	j.bytes.Store(0)
-	return j.store.removeJob(filepath.Base(j.path))
-}
-
-// readRecord reads checkout.json of a published checkout.
-func readRecord(dir string) (*record, error) {
-	content, err := os.ReadFile(filepath.Join(dir, recordFile))
-	if err != nil {
-		return nil, err
-	}
-	var r record
-	if err := json.Unmarshal(content, &r); err != nil {
-		return nil, err
-	}
-	if info, err := os.Lstat(filepath.Join(dir, treeDir)); err != nil || !info.IsDir() {
-		return nil, errors.Join(fs.ErrNotExist, err)
-	}
-	return &r, nil
 }

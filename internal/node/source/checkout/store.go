@@ -8,29 +8,20 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"io/fs"
 	"log/slog"
-	"maps"
+	"math"
 	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/datalayer/node-mounts/internal/linux/confined"
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
-)
-
-const (
-	jobsDir    = "jobs"
-	readyDir   = "ready"
-	treeDir    = "tree"
-	recordFile = "checkout.json"
-	lockFile   = "lock"
+	"github.com/datalayer/node-mounts/internal/node/source/cache"
 )
 
 // Limits are the resource limits of a Store. Zero never means unlimited, and only MinFreePercent
@@ -64,14 +55,27 @@ const MaxGitProcesses = 4
 // Owner is the user and group that own the files of a published checkout.
 type Owner struct{ UID, GID int }
 
+// validate checks that o can own a checkout, given the uid that runs git.
+func (o Owner) validate(gitUser int) error {
+	switch {
+	// chown(2) interprets the largest ID as "no change".
+	case min(o.UID, o.GID) < 0 || int64(max(o.UID, o.GID)) >= math.MaxUint32:
+		return newError(Invalid, "the owner's user or group ID is out of range")
+	// Otherwise git could modify published checkouts.
+	case o.UID == gitUser:
+		return newError(Invalid, fmt.Sprintf("user %d runs git on this node and cannot own a checkout: use another user", gitUser))
+	}
+	return nil
+}
+
 // Config configures a Store.
 type Config struct {
 	Root   string // dedicated directory on a node disk; set to root, mode 0711
-	BootID string // identifies this boot; checkouts from other boots are discarded
+	BootID string // identifies this boot; checkouts from other boots are discarded unless persisted
 	Git    string // path of git 2.37 or newer; defaults to /usr/bin/git
 	User   int    // dedicated uid that runs git; ssh requires it in /etc/passwd
 	Group  int
-	Owner  Owner // the sandbox user; must differ from User
+	Owner  Owner // the default for Request.Owner; must differ from User
 	// Hide lists directories that appear empty to git; nil means /var/run/secrets. The agent adds
 	// every node directory that it can read and git does not need.
 	Hide    []string
@@ -87,34 +91,21 @@ type Config struct {
 type Store struct {
 	config Config
 	salt   []byte // for Credential.digest; random per Store
-	lock   *os.File
-	ctx    context.Context //nolint:containedctx // the store's lifetime; jobs outlive their callers' contexts
-	cancel context.CancelFunc
-	slots  *slots
+	cache  *cache.Cache
 
-	// mu guards ready, consumers, flights, flightCount and recovered, the state of slots, every
-	// published, and flight.waiters. It is never held while git runs.
-	mu          sync.Mutex
-	ready       map[string]*published // by key
-	consumers   map[string]string     // checkout key by consumer
-	flights     map[flightKey]*flight
-	flightCount int // flights started so far
-	recovered   bool
-	workers     sync.WaitGroup
+	workers sync.WaitGroup // the running jobs
+
+	// mu guards the fields below. It is taken before the cache's lock, and never held while git runs.
+	mu       sync.Mutex
+	slots    *slots
+	jobs     map[string]*job // by flight ID
+	jobCount int             // jobs started so far
+	// verifiedUntil holds the time at which each successful check of a credential expires.
+	verifiedUntil map[verification]time.Time
 }
 
-// published is a checkout in the store. Its fields are guarded by Store.mu.
-type published struct {
-	key    string
-	record record
-	// waiters is the number of Get calls that have yet to acquire this new checkout. It is not
-	// evicted until they have.
-	waiters   int
-	idleSince time.Time // when its last consumer released it
-	// verifiedUntil maps the digest of each credential that the server accepted for this checkout
-	// to the time at which that result expires.
-	verifiedUntil map[string]time.Time
-}
+// verification identifies a credential that the server accepted for a checkout.
+type verification struct{ key, digest string }
 
 // verificationTTL is how long an accepted credential is cached. Pods that start together then cause
 // one request to the server, and a revoked token soon stops working.
@@ -125,6 +116,7 @@ type Request struct {
 	URL        string // a valid source of a git grant
 	Revision   string // 40 hex digits
 	Credential *Credential
+	Owner      *Owner // owns the files; nil means Config.Owner. Each owner has its own checkout.
 	Consumer   string // identifies the mount (Pod and target); pass it to Release
 	Pod        string // the requesting Pod, for fair scheduling
 }
@@ -132,7 +124,7 @@ type Request struct {
 // Checkout is a directory with the working tree of a commit and its .git directory.
 type Checkout struct {
 	Path string
-	Key  string // identifies the checkout in Recover
+	Key  string // identifies the checkout in Acquire, Persist and Recover
 }
 
 // Open locks the store's directory, cleans up after an earlier agent, and checks that git runs. No
@@ -141,14 +133,16 @@ func Open(ctx context.Context, c Config) (*Store, error) {
 	if err := c.complete(); err != nil {
 		return nil, err
 	}
-	s := &Store{
-		config: c, salt: []byte(rand.Text()), ready: map[string]*published{}, consumers: map[string]string{},
-		flights: map[flightKey]*flight{}, slots: newSlots(c.Limits.Jobs, c.Limits.PerHost),
+	checkouts, err := cache.Open(cache.Config{Root: c.Root, BootID: c.BootID, Now: c.Now, Log: c.Log})
+	if errors.Is(err, lockfile.ErrLocked) {
+		return nil, &Error{Class: Failed, Message: "another agent is using the checkout directory", Detail: c.Root, Err: err, Internal: true}
 	}
-	s.ctx, s.cancel = context.WithCancel(context.WithoutCancel(ctx))
-	if err := s.openRoot(); err != nil {
-		s.Close()
-		return nil, err
+	if err != nil {
+		return nil, storageError("open the checkout directory", err)
+	}
+	s := &Store{
+		config: c, salt: []byte(rand.Text()), cache: checkouts, slots: newSlots(c.Limits.Jobs, c.Limits.PerHost),
+		jobs: map[string]*job{}, verifiedUntil: map[verification]time.Time{},
 	}
 	if err := s.checkGit(ctx); err != nil {
 		s.Close()
@@ -189,37 +183,11 @@ func (c *Config) complete() error {
 		return errors.New("checkout: the store directory's path has a character other than letters, digits and ./_-")
 	case c.User <= 0 || c.Group <= 0:
 		return errors.New("checkout: git needs a user and a group that are not root's")
-	case c.User == c.Owner.UID:
-		// Otherwise git could modify every published checkout.
-		return errors.New("checkout: the files' owner and git's user are the same")
 	// A Unix socket path is limited to 108 bytes, and a job's name takes 14 of them.
 	case len(c.Root) > 70:
 		return errors.New("checkout: the store directory's path is longer than 70 bytes")
 	}
-	return c.Limits.validate()
-}
-
-func (s *Store) openRoot() error {
-	root := s.config.Root
-	for _, f := range []struct {
-		path string
-		mode fs.FileMode
-	}{{root, 0o711}, {filepath.Join(root, jobsDir), 0o711}, {filepath.Join(root, readyDir), 0o700}} {
-		if err := os.MkdirAll(f.path, f.mode); err != nil {
-			return storageError("create the checkout directory", err)
-		}
-		if err := errors.Join(os.Lchown(f.path, 0, 0), os.Chmod(f.path, f.mode)); err != nil {
-			return storageError("create the checkout directory", err)
-		}
-	}
-	var err error
-	if s.lock, err = lockfile.Acquire(filepath.Join(root, lockFile)); errors.Is(err, lockfile.ErrLocked) {
-		return &Error{Class: Failed, Message: "another agent is using the checkout directory", Detail: root, Err: err, Internal: true}
-	}
-	if err != nil {
-		return storageError("lock the checkout directory", err)
-	}
-	return s.loadExisting()
+	return cmp.Or(c.Owner.validate(c.User), c.Limits.validate())
 }
 
 // checkGit runs a confined `git version`, so that a problem with the node shows at startup and not
@@ -239,73 +207,55 @@ func (s *Store) checkGit(ctx context.Context) error {
 	return nil
 }
 
-// Close cancels the running jobs, waits for them and unlocks the directory. Published checkouts
+// Close unlocks the directory, cancels the running jobs and waits for them. Published checkouts
 // stay on disk.
 func (s *Store) Close() {
-	s.cancel()
+	s.cache.Close()
 	s.workers.Wait()
-	if s.lock != nil {
-		lockfile.Release(s.lock)
-	}
 }
 
-func (s *Store) readyPath(key string) string {
-	return filepath.Join(s.config.Root, readyDir, key)
+// content describes what a checkout holds.
+type content struct {
+	remote   remote
+	revision string
+	owner    Owner
 }
 
-// contentKey returns the name of a checkout in ready/. A checkout that needed a credential has a
-// different key than a public checkout of the same commit.
-func contentKey(r remote, revision string, private bool) string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%t", r.url, revision, private))
+// key returns the content's key in the cache. A checkout that needed a credential has a different
+// key than a public checkout of the same commit.
+func (c content) key(private bool) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%t\x00%d:%d", c.remote.url, c.revision, private, c.owner.UID, c.owner.GID))
 	return hex.EncodeToString(sum[:16])
 }
 
-// acquireLocked registers consumer for the checkout and returns it, or nil if it does not exist.
-// The caller must hold s.mu.
-func (s *Store) acquireLocked(key, consumer string) *Checkout {
-	p := s.ready[key]
-	if p == nil {
+// Acquire returns the checkout with this key, or nil if it does not exist, and registers consumer
+// as using it until Release. It checks no credential, so the key must come from an earlier Get for
+// the same mount.
+func (s *Store) Acquire(key, consumer string) *Checkout {
+	dir, ok := s.cache.Acquire(key, consumer)
+	if !ok {
 		return nil
 	}
-	tree := filepath.Join(s.readyPath(key), treeDir)
-	if _, err := os.Lstat(tree); err != nil {
-		// The checkout was deleted by hand. Its current consumers keep their mounts.
-		s.config.Log.Warn("a checkout is missing from the disk", "key", key)
-		delete(s.ready, key)
-		return nil
-	}
-	s.registerLocked(consumer, key)
-	return &Checkout{Path: tree, Key: key}
+	return &Checkout{Path: dir, Key: key}
 }
 
-// registerLocked records that consumer uses the checkout, and releases its previous one. The caller
-// must hold s.mu.
-func (s *Store) registerLocked(consumer, key string) {
-	if s.consumers[consumer] != key {
-		s.unregisterLocked(consumer)
-	}
-	s.consumers[consumer] = key
-}
-
-func (s *Store) unregisterLocked(consumer string) {
-	key := s.consumers[consumer]
-	delete(s.consumers, consumer)
-	if p := s.ready[key]; p != nil && !s.inUseLocked(key) {
-		p.idleSince = s.config.Now()
-		// Store the time as mtime, so that the eviction order survives a restart. A failure only
-		// makes the checkout look older.
-		_ = os.Chtimes(s.readyPath(key), p.idleSince, p.idleSince)
-	}
-}
-
-func (s *Store) inUseLocked(key string) bool {
-	return slices.Contains(slices.Collect(maps.Values(s.consumers)), key)
+// Persist makes a checkout survive a reboot and a power cut; see cache.Cache.Persist. The error is
+// an *Error.
+func (s *Store) Persist(key string) error {
+	return storageError("write the checkout to disk", s.cache.Persist(key))
 }
 
 // Release records that consumer no longer has its checkout mounted. A checkout without consumers
 // can be evicted.
-func (s *Store) Release(consumer string) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.unregisterLocked(consumer)
+func (s *Store) Release(consumer string) { s.cache.Release(consumer) }
+
+// Recover registers the consumers that existed before a restart; uses maps each consumer to its
+// Checkout.Key. It returns, sorted, the consumers whose checkout no longer exists. No checkout is
+// evicted until Recover has been called.
+func (s *Store) Recover(uses map[string]string) (missing []string) { return s.cache.Recover(uses) }
+
+// CollectGarbage evicts unused checkouts, least recently used first, until the remaining unused
+// ones fit in Limits.IdleBytes. It returns the number of bytes freed.
+func (s *Store) CollectGarbage(ctx context.Context) int64 {
+	return s.cache.Evict(ctx, s.config.Limits.IdleBytes)
 }

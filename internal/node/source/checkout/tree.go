@@ -2,25 +2,21 @@ package checkout
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
-	"slices"
 	"syscall"
-
-	"github.com/datalayer/node-mounts/internal/linux/mnt"
 )
 
 // walk calls visit for every entry below dir, parents first. It cannot escape dir, even if git
-// creates symlinks concurrently. Entries that are deleted during the walk are skipped.
+// creates symlinks concurrently. Entries that are deleted during the walk are skipped, and so is
+// the content of one for which visit returns fs.SkipDir.
 func walk(dir *os.Root, visit func(dir *os.Root, name string, stat *syscall.Stat_t) error) error {
 	found, err := fs.ReadDir(dir.FS(), ".")
 	if err != nil {
 		return err
 	}
 	for _, entry := range found {
-		if err := visitEntry(dir, entry, visit); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := visitEntry(dir, entry, visit); err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, fs.SkipDir) {
 			return err
 		}
 	}
@@ -48,13 +44,24 @@ func visitEntry(dir *os.Root, entry fs.DirEntry, visit func(*os.Root, string, *s
 
 // usage is the disk usage of a directory: allocated bytes and inodes.
 type usage struct {
-	Bytes  int64 `json:"bytes"`
-	Inodes int64 `json:"inodes"`
+	Bytes  int64
+	Inodes int64
 }
 
 func (u *usage) add(stat *syscall.Stat_t) {
 	u.Inodes++
 	u.Bytes += stat.Blocks * 512
+}
+
+// openTree opens the repository in dir. If git replaced it with a symlink, os.Root does not follow
+// that out of dir.
+func openTree(dir string) (*os.Root, error) {
+	parent, err := os.OpenRoot(dir)
+	if err != nil {
+		return nil, err
+	}
+	defer parent.Close()
+	return parent.OpenRoot("tree")
 }
 
 func measure(dir string) (u usage, err error) {
@@ -68,22 +75,4 @@ func measure(dir string) (u usage, err error) {
 		return nil
 	})
 	return u, err
-}
-
-// removeJob recursively deletes a directory in jobs/. It deletes nothing if the directory contains
-// a mount point, because the mounted files do not belong to the store.
-func (s *Store) removeJob(name string) error {
-	jobs, err := filepath.EvalSymlinks(filepath.Join(s.config.Root, jobsDir)) // mountinfo has resolved paths
-	if err != nil {
-		return err
-	}
-	mounts, err := new(mnt.Kernel).List()
-	if err != nil {
-		return err
-	}
-	path := filepath.Join(jobs, name)
-	if slices.ContainsFunc(mounts, func(m mnt.Mount) bool { return mnt.Within(path, m.Point) }) {
-		return fmt.Errorf("something is mounted in %s", path)
-	}
-	return os.RemoveAll(path)
 }

@@ -42,7 +42,7 @@ func laidOut(t *testing.T, ca string) *job {
 		t.Fatal(err)
 	}
 	c := Config{User: os.Getuid(), Group: os.Getgid(), CA: []byte(ca)}
-	j := &job{store: &Store{config: c}, path: filepath.Join(t.TempDir(), "job"), remote: repo}
+	j := &job{store: &Store{config: c}, path: filepath.Join(t.TempDir(), "job"), content: content{remote: repo}}
 	if err := os.Mkdir(j.path, 0o755); err != nil {
 		t.Fatal(err)
 	}
