@@ -128,7 +128,7 @@ func copyOnWriteCodes() []CodeInfo {
 			Remedy: "Ask for a smaller size, revoke other copy-on-write mounts or delete snapshots, or raise nodeMountGateway.cow.budget.",
 		},
 		{
-			Code: CodeHasChanges, Meaning: "The entry of a copy-on-write mount now has another base, snapshot or owner, so mounting it would discard the changes, which are kept instead.",
+			Code: CodeHasChanges, Meaning: "The entry of a copy-on-write mount now has another base, snapshot or owner, so mounting it would discard any changes, which are kept instead.",
 			Remedy: "Restore the entry to get the changes back, or discard them with `node-mounts reset` or by revoking the target.",
 		},
 		{

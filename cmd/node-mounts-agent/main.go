@@ -6,14 +6,18 @@ import (
 	"os"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/agentcmd"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 )
 
 func main() {
-	// This must come first: the agent re-executes this binary to confine git, and git runs it as
-	// its credential helper.
+	// This must come first: the agent re-executes this binary to confine git, and as the
+	// watchdog of a frozen filesystem.
 	if code, ours := checkout.Main(os.Args); ours {
+		os.Exit(code)
+	}
+	if code, ours := fsfreeze.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	os.Exit(agentcmd.Main(cmdline.Version(), os.Args[1:], os.Stdout, os.Stderr))

@@ -47,6 +47,9 @@ func Log(log *slog.Logger, r Record) {
 	if r.Mount.Kind == grant.KindGit { // other kinds accept any text there
 		line.Add("revision", r.Mount.Revision)
 	}
+	if r.Mount.Snapshot != "" {
+		line.Add("snapshot", r.Mount.Snapshot)
+	}
 	if !r.MountedAt.IsZero() {
 		line.Add("mounted_at", r.MountedAt.UTC())
 	}

@@ -20,7 +20,19 @@ type Identity struct {
 	AllowExec bool       `json:"allow_exec"`
 	Revision  string     `json:"revision,omitempty"`
 	Secret    string     `json:"secret,omitempty"`
-	Owner     string     `json:"owner,omitempty"` // of a FUSE mount, as the grant names it
+	Owner     string     `json:"owner,omitempty"` // of a FUSE or copy-on-write mount, as the grant names it
+	Size      int64      `json:"size,omitempty"`
+	Snapshot  string     `json:"snapshot,omitempty"`
+	ResetAt   string     `json:"reset_at,omitempty"`
+}
+
+// Delivery returns the delivery, which selects the mounter, or "" for an unknown kind.
+func (id Identity) Delivery() grant.Delivery {
+	if id.Mode == grant.CopyOnWrite {
+		return grant.DeliveryOverlay
+	}
+	info, _ := id.Kind.Info()
+	return info.Delivery
 }
 
 // Mount is a grant that has passed validation and the policy. Only Build creates one, so an
@@ -45,20 +57,26 @@ func (m Mount) Identity() Identity { return m.identity }
 // Source returns the source, in the format of m's kind.
 func (m Mount) Source() string { return m.identity.Source }
 
-// Owner returns the owner of a directory that m creates, and of the files of a FUSE mount.
+// Owner returns the owner of a directory that m creates, and of the files of a FUSE or copy-on-write mount.
 func (m Mount) Owner() grant.Owner { return m.owner }
 
 // Kind returns m's kind.
 func (m Mount) Kind() grant.Kind { return m.identity.Kind }
 
-// Delivery returns the delivery of m's kind, which selects the mounter.
-func (m Mount) Delivery() grant.Delivery { return m.info.Delivery }
+// AsReadOnly returns the grant that mounts m's source read-only, such as the base of a copy-on-write mount.
+func (m Mount) AsReadOnly() Mount {
+	m.identity.Mode = grant.ReadOnly
+	return m
+}
 
 // CreatesSource reports whether a missing source is created rather than refused.
 func (m Mount) CreatesSource() bool { return m.info.CreatesSource }
 
 // ReadOnly reports whether m is read-only, because of its mode or its kind.
-func (m Mount) ReadOnly() bool { return m.info.ReadOnly || m.identity.Mode != grant.ReadWrite }
+func (m Mount) ReadOnly() bool {
+	mode := m.identity.Mode
+	return mode != grant.CopyOnWrite && (m.info.ReadOnly || mode != grant.ReadWrite)
+}
 
 // NoExec reports whether m is mounted noexec.
 func (m Mount) NoExec() bool { return !m.identity.AllowExec }
@@ -106,7 +124,7 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 		owner = pol.Owner
 	}
 	info, known := m.Kind.Info()
-	if info.Delivery != grant.DeliveryProcess {
+	if info.Delivery != grant.DeliveryProcess && m.Mode != grant.CopyOnWrite {
 		m.Owner = "" // it changes no existing directory, so a new one is no reason to remount
 	}
 	switch {
@@ -114,6 +132,8 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 		return refuse(grant.CodeUnsupportedKind, "no agent serves the kind %q", m.Kind)
 	case !pol.EnabledKinds[m.Kind]:
 		return refuse(info.UnsupportedCode(), "this agent does not serve the kind %q%s", m.Kind, enableHint(m, info, pol))
+	case m.Mode == grant.CopyOnWrite && !pol.CopyOnWrite():
+		return refuse(grant.CodeUnsupportedKind, "this agent does not serve the mode %q%s", m.Mode, enableHint(m, info, pol))
 	case m.Secret != "" && !pol.Credentials:
 		return refuse(grant.CodeSecretRefused, "this agent may not read Secrets, and the grant names %q%s", m.Secret, enableHint(m, info, pol))
 	}
@@ -124,17 +144,20 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 		info:   info,
 		identity: Identity{
 			Kind: m.Kind, Source: m.Source, Mode: m.Mode, AllowExec: m.AllowExec,
-			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner,
+			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: m.Size, Snapshot: m.Snapshot, ResetAt: m.ResetAt,
 		},
 	}, nil
 }
 
 // enableHint returns the suffix of a refusal that names the command to enable what the grant needs:
-// its kind, and access to Secrets, which the chart requires for the kinds that read them.
+// its kind, its mode, and access to Secrets, which the chart requires for the kinds that read them.
 func enableHint(m grant.Mount, info grant.KindInfo, pol Policy) string {
 	var set string
 	if !pol.EnabledKinds[m.Kind] {
 		set += " --set " + info.HelmSetting()
+	}
+	if m.Mode == grant.CopyOnWrite && m.Kind != grant.KindEmpty && !pol.CopyOnWrite() {
+		set += " --set " + grant.CopyOnWriteValue + "=true"
 	}
 	if !pol.Credentials && (m.Secret != "" || info.NeedsCredentials) {
 		set += " --set nodeMountGateway.credentials=true"

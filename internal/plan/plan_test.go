@@ -49,7 +49,7 @@ func TestEveryKindIsServedOrRefusedByItsDelivery(t *testing.T) {
 		p := plan.Build(set(grant.Mount{Kind: k.Kind, Source: "s", Target: "t"}), policy())
 		switch {
 		case policy().EnabledKinds[k.Kind]:
-			if len(p.Mounts) != 1 || p.Mounts[0].Delivery() != k.Delivery || p.Mounts[0].CreatesSource() != k.CreatesSource {
+			if len(p.Mounts) != 1 || p.Mounts[0].Identity().Delivery() != k.Delivery || p.Mounts[0].CreatesSource() != k.CreatesSource {
 				t.Errorf("%q: %+v", k.Kind, p)
 			}
 		case k.Delivery == grant.DeliveryProcess:

@@ -23,6 +23,8 @@ type Pod struct {
 	GracePeriod time.Duration
 	// Grant and Ready are the values of the grant and ready annotations, or nil if absent.
 	Grant, Ready *string
+	// SnapshotRequests and SnapshotStatus are the values of those annotations, or nil if absent.
+	SnapshotRequests, SnapshotStatus *string
 	// Containers identifies the running containers, in the format of grant.Status.Containers.
 	Containers []string
 

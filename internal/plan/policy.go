@@ -26,6 +26,9 @@ type Policy struct {
 	EnabledKinds map[grant.Kind]bool
 }
 
+// CopyOnWrite reports whether the mode cow is enabled. One setting enables it and the kind empty.
+func (p Policy) CopyOnWrite() bool { return p.EnabledKinds[grant.KindEmpty] }
+
 // ForPod returns the policy with the Pod's user and group as the default owner.
 func (p Policy) ForPod(pod Pod) Policy {
 	p.Owner = pod.SecurityContext.Owner(p.Owner)

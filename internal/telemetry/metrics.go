@@ -37,6 +37,9 @@ const (
 	claimInodes     = prefix + "claim_inodes"
 	claimFreeInodes = prefix + "claim_free_inodes"
 
+	cowBudget = prefix + "cow_budget_bytes"
+	cowUsed   = prefix + "cow_used_bytes"
+
 	bridges      = "datalayer_local_csi_bridges"
 	disconnected = "datalayer_local_csi_disconnected"
 )
@@ -76,6 +79,8 @@ func Metrics() []Info {
 		{claimFreeBytes, gauge, "Bytes that users can still write to a claim.", []string{"claim"}},
 		{claimInodes, gauge, "Number of inodes of a claim's filesystem. Absent if the filesystem reports none.", []string{"claim"}},
 		{claimFreeInodes, gauge, "Number of free inodes of a claim's filesystem. Absent if the filesystem reports none.", []string{"claim"}},
+		{cowBudget, gauge, "Disk space that the node's copy-on-write mounts may reserve. Absent if that mode is not enabled.", nil},
+		{cowUsed, gauge, "Part of that budget that is reserved: the mounts' sizes, the unpacked snapshots that they use, and temporary copies.", nil},
 		{bridges, gauge, "Number of mounted bridges (users' local folders).", nil},
 		{disconnected, gauge, "Number of mounted bridges that are unreachable.", nil},
 		{buildInfo, gauge, "Always 1. The labels give the agent, Go and kernel versions.", []string{"version", "goversion", "kernel"}},

@@ -226,8 +226,8 @@ func agentWithoutClient(s source) []string {
 }
 
 // mounterContract matches the names in package delivery that are common to all mounters.
-var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Host|Fetcher|Grant|Credential|Mount|Attachment|` +
-	`Explain|Backoff|ErrSameStorage|ErrTargetOccupied)\z`)
+var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Host|Fetcher|Persistent|Snapshotter|Grant|Credential|Mount|Attachment|` +
+	`Explain|ExplainSnapshot|Backoff|ErrSameStorage|ErrTargetOccupied)\z`)
 
 func agentWithoutMounters(s source) []string {
 	const sources = modulePath + "/internal/node/source"

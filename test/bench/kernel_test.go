@@ -99,7 +99,7 @@ func (l *local) binds(others int) bind {
 		{&out.raw, true, rawBind},
 		{&out.mnt, true, l.mntBind},
 		{&out.delivery, false, func(p place) error {
-			made, err := d.Mount(l.b.Context(), delivery.Grant{Mount: p.pod.mount, UID: p.pod.UID})
+			made, err := d.Mount(l.b.Context(), delivery.Grant{Mount: p.pod.mount, Pod: plan.Ref{UID: p.pod.UID}})
 			if err != nil {
 				return err
 			}

@@ -398,7 +398,7 @@ func mountAndEnd(args []string) error {
 	}
 	set := grant.Set{Mounts: []grant.Mount{export(address, "/", "data", grant.ReadWrite)}}
 	for _, m := range plan.Build(set, plan.Policy{EnabledKinds: map[grant.Kind]bool{grant.KindNFS: true}}).Mounts {
-		made, err := f.Mount(context.Background(), delivery.Grant{Mount: m, UID: "pod"})
+		made, err := f.Mount(context.Background(), delivery.Grant{Mount: m, Pod: plan.Ref{UID: "pod"}})
 		if err != nil {
 			return err
 		}

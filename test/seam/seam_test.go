@@ -208,7 +208,7 @@ func arrives(t *testing.T, cases []crossing, annotation, hash string) {
 			t.Errorf("%s arrived as %#v, want %#v", c.target, m.Identity(), c.want)
 		}
 		if m.NoExec() == c.want.AllowExec || m.ReadOnly() != (info.ReadOnly || c.want.Mode == grant.ReadOnly) ||
-			m.Delivery() != info.Delivery || m.CreatesSource() != info.CreatesSource || m.Source() != c.want.Source {
+			m.Identity().Delivery() != info.Delivery || m.CreatesSource() != info.CreatesSource || m.Source() != c.want.Source {
 			t.Errorf("%s is mounted otherwise than it was granted", c.target)
 		}
 	}

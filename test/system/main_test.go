@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
 )
 
@@ -26,6 +27,9 @@ func isTried(nth int) bool { return nth%3 == 0 || os.Getenv("NODE_MOUNTS_SOAK") 
 
 func TestMain(m *testing.M) {
 	if code, ours := checkout.Main(os.Args); ours {
+		os.Exit(code)
+	}
+	if code, ours := fsfreeze.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	simnode.Main()

@@ -35,6 +35,7 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		SecurityContext: securityContext(p.Spec, volume),
 		HostUsers:       p.Spec.HostUsers == nil || *p.Spec.HostUsers,
 	}
+	pod.SnapshotRequests, pod.SnapshotStatus = annotation(p, names.SnapshotRequests), annotation(p, names.SnapshotStatus)
 	if p.DeletionTimestamp != nil {
 		pod.Terminating = true
 		pod.GracePeriod = time.Duration(min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32)) * time.Second // avoid overflow
@@ -173,7 +174,10 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 		},
 		Status: StripStatus(p.Status),
 	}
-	for _, name := range []string{names.Mounts, names.Ready, corev1.MirrorPodAnnotationKey, gVisorMountHint(volume), grant.GVisorForceSharedAnnotation(volume)} {
+	for _, name := range []string{
+		names.Mounts, names.Ready, names.SnapshotRequests, names.SnapshotStatus,
+		corev1.MirrorPodAnnotationKey, gVisorMountHint(volume), grant.GVisorForceSharedAnnotation(volume),
+	} {
 		if v, ok := p.Annotations[name]; ok {
 			s.Annotations[name] = v
 		}

@@ -28,3 +28,12 @@ func probeError(dir *beneath.Dir, err error) error {
 	}
 	return nil
 }
+
+// HasFilesystem reports whether the kernel has a driver for the filesystem type, and loads it if necessary.
+func HasFilesystem(fsType string) bool {
+	fd, err := unix.Fsopen(fsType, unix.FSOPEN_CLOEXEC)
+	if err == nil {
+		_ = unix.Close(fd)
+	}
+	return !errors.Is(err, unix.ENODEV)
+}

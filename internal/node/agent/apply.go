@@ -26,7 +26,8 @@ func (e notReadyError) Error() string { return string(e) }
 
 // apply reconciles a live Pod that has a grant annotation, and writes its status at most once.
 func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
-	r.desired, r.problems = plan.Build(grant.Decode(*r.pod.Grant), r.cfg.Policy.ForPod(r.pod)), problems{}
+	set := grant.Decode(*r.pod.Grant)
+	r.desired, r.problems = plan.Build(set, r.cfg.Policy.ForPod(r.pod)), problems{}
 	r.state.user = r.pod.SecurityContext.User(r.cfg.Policy.Owner)
 	r.clearUndesiredFailures()
 	r.cancelUndesiredJobs(r.desired.Mounts)
@@ -38,7 +39,7 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	}
 	steps := plan.Diff(r.state.record().ActualMounts(), r.desired)
 	// Revoke first: no limit or error may keep a revoked mount in the Pod.
-	revokeErr := r.revoke(ctx, steps.Revoke)
+	revokeErr := errors.Join(r.revoke(ctx, steps.Revoke), r.discardRevoked(ctx, set))
 	requeueAfter, err := r.finish(ctx, r.ensureMounts(ctx, steps))
 	return earliest(requeueAfter, r.treePoll), errors.Join(revokeErr, err)
 }

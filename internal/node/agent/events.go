@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -22,6 +23,7 @@ const (
 	ReasonHeld        = "NodeMountHeld"
 	ReasonFetching    = "NodeMountFetching"
 	ReasonContentLost = "NodeMountContentLost"
+	ReasonDiscarded   = "NodeMountChangesDiscarded"
 	ReasonWarning     = "NodeMountWarning"
 )
 
@@ -51,7 +53,7 @@ func (s *podState) describe(st grant.Status) string {
 	}
 	for _, target := range st.Mounted {
 		id := s.mounts.get(target).entry.Identity
-		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, audit.RedactSource(id.Kind, id.Source)))
+		mounted = append(mounted, fmt.Sprintf("%s (%s)", target, cmp.Or(audit.RedactSource(id.Kind, id.Source), string(id.Kind))))
 	}
 	if len(mounted) == 0 {
 		return strings.Join(append(parts, "nothing is mounted"), "; ")

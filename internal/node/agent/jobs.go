@@ -84,12 +84,12 @@ type jobRunner struct {
 func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 	ctx, cancel := context.WithCancel(jr.lifetime)
 	j := &job{
-		mount: want, traits: jr.cfg.Mounters.For(want.Kind()).Traits(), replaces: m.entry.Record, user: s.user,
+		mount: want, traits: jr.cfg.Mounters.For(want.Identity()).Traits(), replaces: m.entry.Record, user: s.user,
 		started: jr.cfg.Clock.Now(), cancel: cancel,
 		finished: make(chan struct{}), result: make(chan jobResult), exited: make(chan struct{}),
 	}
 	uid, ref, previous := s.ref.UID, s.secretRef(want.Identity()), m.canceledJob
-	g := delivery.Grant{Mount: want, UID: uid, Dead: j.replaces, SourceDeleted: m.sourceDeleted}
+	g := delivery.Grant{Mount: want, Pod: s.ref, Dead: j.replaces, SourceDeleted: m.sourceDeleted}
 	m.startJob(j)
 	jr.running.Go(func() {
 		defer close(j.exited)
@@ -124,10 +124,10 @@ func (jr *jobRunner) run(ctx context.Context, j *job, g delivery.Grant, ref secr
 			g.Credential = delivery.Credential{Ref: ref, Data: res.secret}
 		}
 		if err == nil {
-			res.Mount, err = jr.cfg.Mounters.For(g.Kind()).Mount(ctx, g)
+			res.Mount, err = jr.cfg.Mounters.For(g.Identity()).Mount(ctx, g)
 		}
 		return err
-	}, "uid", g.UID, "target", g.Target())
+	}, "uid", g.Pod.UID, "target", g.Target())
 	if res.err == nil && j.user != nil && !g.ReadOnly() {
 		res.access = jr.checkAccess(ctx, res.Mount, g, *j.user)
 	}
@@ -144,7 +144,7 @@ func (jr *jobRunner) checkAccess(ctx context.Context, m delivery.Mount, g delive
 	defer root.Close()
 	return deadline.DoWithDup(ctx, jr.cfg.Budget, jr.cfg.StorageTimeout, root, func(root *beneath.Dir) error {
 		return mountcheck.Writable(root, user)
-	}, deadline.Key{Name: "access:" + g.UID + "/" + g.Target(), Limit: 1})
+	}, deadline.Key{Name: "access:" + g.Pod.UID + "/" + g.Target(), Limit: 1})
 }
 
 // startJobs starts a job for each missing or dead mount that is due.
@@ -261,9 +261,9 @@ func containsMount(mounts []plan.Mount, target string, id plan.Identity) bool {
 	return slices.ContainsFunc(mounts, func(m plan.Mount) bool { return m.Target() == target && m.Identity() == id })
 }
 
-// isFetch reports whether the job downloads content.
+// isFetch reports whether the job downloads content. That depends on its source, and not on its mode.
 func (r *reconciler) isFetch(j *job) bool {
-	_, ok := r.mounter(j.mount.Identity()).(delivery.Fetcher)
+	_, ok := r.mounter(plan.Identity{Kind: j.mount.Kind()}).(delivery.Fetcher)
 	return ok
 }
 

@@ -27,6 +27,8 @@ type podState struct {
 	termination terminationState
 	journal     journalState
 
+	// snapshots holds the job of each requested snapshot, by "NAME@UID".
+	snapshots map[string]*snapshotJob
 	// user is the user that the Pod runs as, or nil if that is unknown.
 	user *plan.User
 	// jobFinished wakes a reconcile that waits for the Pod's jobs.
@@ -71,7 +73,9 @@ type journalState struct {
 }
 
 func newPodState(uid, bootID string) *podState {
-	return &podState{ref: plan.Ref{UID: uid}, journal: journalState{bootID: bootID}, jobFinished: make(chan struct{}, 1)}
+	return &podState{
+		ref: plan.Ref{UID: uid}, journal: journalState{bootID: bootID}, snapshots: map[string]*snapshotJob{}, jobFinished: make(chan struct{}, 1),
+	}
 }
 
 // record returns the Pod's journal record.

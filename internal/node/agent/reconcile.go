@@ -70,7 +70,7 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	if errors.Is(err, ErrConflict) {
 		return conflictBackoff, nil
 	}
-	return earliest(requeueAfter, s.held.recheckInterval()), err
+	return earliest(requeueAfter, s.held.recheckInterval()), errors.Join(err, r.reconcileSnapshots(ctx))
 }
 
 // dispatch selects what to do from the Pod's lifecycle. cached is false if the watch cache lacks it.
@@ -99,7 +99,7 @@ func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 	s := r.state
 	r.cancelUndesiredJobs(nil)
 	s.request.refusals = nil
-	if err := errors.Join(r.removeInvalidTree(ctx), r.revoke(ctx, s.mounts.targets())); err != nil || len(s.held.mounts) > 0 {
+	if err := errors.Join(r.removeInvalidTree(ctx), r.revoke(ctx, s.mounts.targets()), r.discardAll(ctx)); err != nil || len(s.held.mounts) > 0 {
 		return 0, errors.Join(err, r.reportUnreleased(ctx, true))
 	}
 	r.pods.reserve(s, 0)
@@ -119,7 +119,7 @@ func (r *reconciler) reconcileIdle(ctx context.Context) (time.Duration, error) {
 }
 
 // mounter returns the mounter for a grant.
-func (r *reconciler) mounter(id plan.Identity) delivery.Mounter { return r.cfg.Mounters.For(id.Kind) }
+func (r *reconciler) mounter(id plan.Identity) delivery.Mounter { return r.cfg.Mounters.For(id) }
 
 // earliest returns the shorter of two delays, where 0 means never.
 func earliest(a, b time.Duration) time.Duration {

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"os"
 	"slices"
@@ -43,7 +44,7 @@ func (a *Agent) Start(ctx context.Context) (uids []string, err error) {
 	if err != nil {
 		a.cfg.Log.Error("some records cannot be read: the mounts of those Pods will be recreated", "error", err)
 	}
-	if err := a.loadPods(records); err != nil {
+	if err := errors.Join(a.loadPods(records), a.loadPersistent()); err != nil {
 		return nil, err
 	}
 	if err := a.checkNode(ctx); err != nil {
@@ -91,7 +92,7 @@ func (a *Agent) attachments(d grant.Delivery) []delivery.Attachment {
 	for _, s := range a.pods.all() {
 		s.mu.Lock()
 		for _, m := range s.mounts.attached() {
-			if m.entry.Delivery() == d {
+			if m.entry.Identity.Delivery() == d {
 				out = append(out, s.attachment(m.entry))
 			}
 		}

@@ -38,7 +38,7 @@ func (a *Agent) Views() []nodeview.Pod {
 func (a *Agent) withProgress(mounts []nodeview.Mount) []nodeview.Mount {
 	out := append([]nodeview.Mount{}, mounts...)
 	for i, m := range out {
-		if fetcher, ok := a.cfg.Mounters.For(m.Kind).(delivery.Fetcher); ok && m.Progress != nil {
+		if fetcher, ok := a.cfg.Mounters.For(plan.Identity{Kind: m.Kind}).(delivery.Fetcher); ok && m.Progress != nil {
 			progress := *m.Progress
 			progress.Phase, progress.Bytes = fetcher.Progress(plan.Identity{Kind: m.Kind, Source: m.Source, Revision: m.Revision})
 			out[i].Progress = &progress
@@ -106,7 +106,7 @@ func (r *reconciler) updateView(phase string, status *grant.Status) {
 func mountView(e journal.Entry) nodeview.Mount {
 	m := nodeview.Mount{
 		Target: e.Target, Kind: e.Identity.Kind, Source: e.Identity.Source, Mode: e.Identity.Mode, AllowExec: e.Identity.AllowExec,
-		Revision: e.Identity.Revision, Secret: e.Identity.Secret, State: string(e.State),
+		Revision: e.Identity.Revision, Secret: e.Identity.Secret, Size: e.Identity.Size, Snapshot: e.Identity.Snapshot, State: string(e.State),
 	}
 	if e.Record != nil {
 		m.Flags = e.Record.Flags.String()

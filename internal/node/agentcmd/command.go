@@ -44,7 +44,7 @@ mounts in place.`,
 		Args: noArguments,
 	}, version)
 	addFlags(cmd, Options())
-	cmd.AddCommand(newGateway(env), newRecover(), newUsage())
+	cmd.AddCommand(newGateway(env), newRecover(), newUsage(), newDiff())
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 		s, err := resolve(flagLookup(cmd), env)
 		if err != nil {

@@ -53,6 +53,7 @@ type settings struct {
 	nfsServers                           delivery.Servers
 	nfsTimeout                           time.Duration
 	git                                  gitSettings
+	cow                                  cowSettings
 	supervisor                           string // NAMESPACE/SELECTOR or a socket path
 	buckets                              bucketSettings
 	bridges                              bridgeSettings
@@ -63,7 +64,8 @@ type settings struct {
 // Options returns all settings of the agent. The flags and the reference page are generated from
 // them.
 func Options() []Option {
-	return slices.Concat(nodeOptions(), limitOptions(), kindOptions(), gitOptions(), gitServerOptions(), bucketOptions(), bucketServerOptions(), bridgeOptions(), volumeOptions(), podOptions())
+	return slices.Concat(nodeOptions(), limitOptions(), kindOptions(), gitOptions(), gitServerOptions(), cowOptions(),
+		bucketOptions(), bucketServerOptions(), bridgeOptions(), volumeOptions(), podOptions())
 }
 
 // selectOptions returns the options with the given flag names.

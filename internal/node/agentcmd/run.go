@@ -110,6 +110,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	defer gateway.Close()
 	n.gateway = gateway
 	recorder.CountBridges(cfg.Mounters.Bridges)
+	recorder.ExportCopyOnWrite(n.cowUsage)
 	if err := n.listen(ctx, group, recorder); err != nil {
 		return err
 	}
@@ -126,6 +127,7 @@ func (s settings) mounterConfig(bootID string, log *slog.Logger) delivery.Config
 	return delivery.Config{
 		Log: log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: s.sharedRoot,
 		ExtraClaims: s.extraClaims, NFS: s.nfsConfig(), Checkouts: s.checkoutOpener(bootID, log), CloneTimeout: s.git.Limits.Timeout,
+		Overlay: s.overlaySettings(bootID),
 	}
 }
 
@@ -175,7 +177,7 @@ func policy(s settings) (plan.Policy, error) {
 	enabled := map[string]bool{
 		"nodeMountGateway.sharedFilesystemClaim": s.sharedRoot != "", "nodeMountGateway.nfs": s.nfs,
 		"nodeMountGateway.repositories": s.git.enabled, "nodeMountGateway.buckets": s.buckets.enabled, "nodeMountGateway.localBridges": s.bridges.enabled,
-		"nodeMountGateway.secrets": s.secrets,
+		"nodeMountGateway.secrets": s.secrets, grant.CopyOnWriteValue: s.cow.enabled,
 	}
 	for _, k := range grant.Kinds() {
 		pol.EnabledKinds[k.Kind] = enabled[k.ChartValue]

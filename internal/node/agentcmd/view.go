@@ -5,6 +5,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/procs"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/telemetry"
@@ -26,6 +27,9 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 	_, v.Facts.Relabels, _ = procs.New(procDir).SELinux() // already read successfully at startup
 	v.Facts.GVisorCaches = procs.New(procDir).GVisorDentryCacheEnabled()
 	v.Supervisor = n.supervisorView(ctx)
+	if v.CopyOnWrite = n.cowUsage(); v.CopyOnWrite != nil {
+		v.CopyOnWrite.Problem = overlay.Problem()
+	}
 	v.LostThreads = n.config.Budget.Abandoned()
 	for _, p := range v.Pods {
 		v.Leaked += p.Leaked

@@ -85,7 +85,7 @@ func (d *Driver) parseRequest(req *csi.NodePublishVolumeRequest) (volume, delive
 	v := volume{ID: req.GetVolumeId(), Target: req.GetTargetPath(), Pod: podOf(req), Bridge: desired.Source, Mode: mode, Sandbox: sandbox, Key: fmt.Sprintf("%x", sha256.Sum256(key))}
 	return v, delivery.Grant{
 		Mount: plan.Build(grant.Set{Mounts: []grant.Mount{desired}}, policy).Mounts[0],
-		UID:   desired.Source, // the process belongs to the bridge, not to a Pod
+		Pod:   plan.Ref{UID: desired.Source}, // the process belongs to the bridge, not to a Pod
 		Credential: delivery.Credential{
 			Ref:  secret.Ref{Namespace: v.Pod.Namespace, PodName: v.Pod.Name, PodUID: v.Pod.UID, Name: "nodePublishSecretRef"},
 			Data: secret.NewData(map[string][]byte{admin.KeyMountToken: []byte(token), admin.KeyRelayURL: []byte(relay)}),

@@ -17,7 +17,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -84,12 +83,6 @@ type Entry struct {
 	// Origin and MountedAt appear in the mount's audit line and again in that of its unmount.
 	Origin    string    `json:"origin,omitempty"`
 	MountedAt time.Time `json:"mounted_at,omitzero"`
-}
-
-// Delivery returns the delivery of the entry's kind, or "" for an unknown kind.
-func (e Entry) Delivery() grant.Delivery {
-	info, _ := e.Identity.Kind.Info()
-	return info.Delivery
 }
 
 // Held is a mount that was unmounted from the tree but that a process can still access.

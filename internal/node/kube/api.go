@@ -102,12 +102,12 @@ func (c *Controller) searchIn(ctx context.Context, namespace string, ref plan.Re
 	return nil, nil
 }
 
-// statusPatch is the merge patch that writes the ready annotation. The UID and the resource version
+// statusPatch is the merge patch that writes one of the agent's annotations. The UID and the resource version
 // make it conditional.
 type statusPatch struct {
 	Metadata struct {
 		UID             string             `json:"uid"`
-		ResourceVersion string             `json:"resourceVersion"`
+		ResourceVersion string             `json:"resourceVersion,omitempty"`
 		Annotations     map[string]*string `json:"annotations"`
 	} `json:"metadata"`
 }
@@ -120,10 +120,22 @@ func (c *Controller) WriteStatus(ctx context.Context, pod plan.Pod, ready *strin
 		// The API server would treat an empty value as no precondition.
 		return fmt.Errorf("kube: write the status of pod %s/%s: its uid or resource version is unknown", pod.Namespace, pod.Name)
 	}
+	return c.annotate(ctx, pod, c.cfg.Names.Ready, ready)
+}
+
+// WriteSnapshotStatus sets the snapshot status annotation of pod, or removes it if value is nil. It does
+// not depend on the Pod's version, because each entry names its snapshot. It returns agent.ErrPodNotFound
+// if the Pod has been deleted.
+func (c *Controller) WriteSnapshotStatus(ctx context.Context, pod plan.Pod, value *string) error {
+	pod.ResourceVersion = ""
+	return c.annotate(ctx, pod, c.cfg.Names.SnapshotStatus, value)
+}
+
+func (c *Controller) annotate(ctx context.Context, pod plan.Pod, key string, value *string) error {
 	var a statusPatch
 	a.Metadata.UID = pod.UID
 	a.Metadata.ResourceVersion = pod.ResourceVersion
-	a.Metadata.Annotations = map[string]*string{c.cfg.Names.Ready: ready}
+	a.Metadata.Annotations = map[string]*string{key: value}
 	body, err := json.Marshal(a)
 	if err != nil {
 		return fmt.Errorf("kube: write the status of pod %s: %w", pod.UID, err)

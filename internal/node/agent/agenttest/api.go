@@ -165,6 +165,23 @@ func (a *API) WriteStatus(_ context.Context, pod plan.Pod, ready *string) error 
 	return nil
 }
 
+// WriteSnapshotStatus implements agent.API.
+func (a *API) WriteSnapshotStatus(_ context.Context, pod plan.Pod, value *string) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	p, ok := a.pods[pod.UID]
+	switch {
+	case a.err != nil:
+		return a.err
+	case !ok:
+		return agent.ErrPodNotFound
+	}
+	a.version++
+	p.ResourceVersion, p.SnapshotStatus = strconv.Itoa(a.version), value
+	a.pods[pod.UID] = p
+	return nil
+}
+
 // Enqueue implements agent.API. TakeQueued reports its calls.
 func (a *API) Enqueue(uid string) {
 	a.mu.Lock()

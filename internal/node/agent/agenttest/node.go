@@ -24,6 +24,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
@@ -51,6 +52,8 @@ type Node struct {
 	HostMounts func() ([]mnt.Mount, error)
 	Secrets    agent.Secrets
 	Checkouts  func(ctx context.Context) (delivery.Checkouts, error)
+	// Overlay lacks the BootID, which Restart sets. The mode cow also needs Policy to enable the kind empty.
+	Overlay    overlay.Settings
 	Supervisor delivery.Supervisor
 	Runners    map[grant.Kind]delivery.Runner
 	Events     agent.Events
@@ -83,7 +86,7 @@ func NewNodeWith(t testing.TB, o simnode.Options) *Node {
 		BootID: "boot-1", Policy: agent.DefaultPolicy(NodeName), StorageTimeout: 5 * time.Second,
 		Processes: enrolled{procs.New("/proc"), sim}, salt: fmt.Sprintf("-%08x", rand.Uint32()),
 	}
-	n.AgentTable = n.Table
+	n.AgentTable, n.Overlay = n.Table, overlay.Settings{Root: filepath.Join(sim.Root, "cow"), Budget: 1 << 30}
 	t.Cleanup(func() {
 		n.StopAgent()
 		if err := sim.Close(); err != nil {
@@ -110,9 +113,10 @@ func (n *Node) Restart() {
 	ctx, cancel := context.WithCancel(context.Background())
 	n.Metrics, n.Budget = telemetry.NewRecorder("test", "test"), &deadline.Budget{}
 	log := slog.New(slog.NewTextHandler(logWriter{n.T}, &slog.HandlerOptions{Level: slog.LevelDebug}))
+	n.Overlay.BootID = n.BootID
 	mounters := delivery.NewMounters(delivery.Config{
 		Table: n.AgentTable, Budget: n.Budget, Log: log, StorageTimeout: n.StorageTimeout,
-		ClaimPath: n.Claim, NFS: n.NFS, Secrets: n.Secrets,
+		ClaimPath: n.Claim, NFS: n.NFS, Secrets: n.Secrets, Overlay: n.Overlay,
 		Checkouts: n.Checkouts, CloneTimeout: 5 * time.Minute, Supervisor: n.Supervisor, Runners: n.Runners,
 	})
 	maps.Copy(mounters, n.Mounters)

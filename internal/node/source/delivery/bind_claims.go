@@ -11,6 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/snapshotdir"
 )
 
 // ErrClaimAmbiguous means that the first claim has a directory with the name of an extra claim. A
@@ -20,6 +21,9 @@ var ErrClaimAmbiguous = errors.New("the first claim has a directory with the nam
 // ErrWholeClaim means that a source is only the name of an extra claim. As with the first claim, the
 // root directory cannot be granted.
 var ErrWholeClaim = errors.New("the source is a whole claim")
+
+// ErrReserved means that a source is in the directory that holds the snapshots of all namespaces.
+var ErrReserved = errors.New("the directory " + snapshotdir.Reserved + " is reserved")
 
 // claimError is an error of an extra claim.
 type claimError struct {
@@ -38,6 +42,8 @@ func (b *Bind) locate(source string) (claimPath, rel string, err error) {
 		return "", "", &claimError{name, ErrClaimAmbiguous}
 	case rel == "":
 		return "", "", ErrWholeClaim
+	case snapshotdir.IsReserved(rel): // on any claim, because two can be the same volume
+		return "", "", ErrReserved
 	}
 	return nodeview.ClaimPath(b.Claim, name), rel, nil
 }

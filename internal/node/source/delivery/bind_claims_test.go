@@ -31,7 +31,7 @@ func (b *bench) addClaim(t *testing.T, name string) string {
 // mountHome mounts a home folder, discards the mount, and returns its note.
 func (b *bench) mountHome(t *testing.T, source string) (string, error) {
 	t.Helper()
-	m, err := b.bind.Mount(t.Context(), delivery.Grant{Mount: home(t, source), UID: "pod"})
+	m, err := b.bind.Mount(t.Context(), delivery.Grant{Mount: home(t, source), Pod: plan.Ref{UID: "pod"}})
 	if err == nil {
 		m.Close()
 	}

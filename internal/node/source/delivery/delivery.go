@@ -7,6 +7,7 @@
 //	materialize  Materialize  a git checkout on the node's disk
 //	process      Process      a FUSE filesystem: buckets and bridges, each with a Runner
 //	memory       Memory       the keys of a Secret in a tmpfs
+//	overlay      Overlay      a private, writable view of a base: every grant with the mode cow
 //
 // A Mounter returns a detached mount. Attaching, replacing and unmounting it is the caller's job,
 // and is the same for all of them. A new kind that uses an existing delivery needs only an entry
@@ -24,7 +25,7 @@ import (
 // Grant is the input of Mounter.Mount: one desired mount of one Pod.
 type Grant struct {
 	plan.Mount
-	UID        string // of the Pod
+	Pod        plan.Ref
 	Credential Credential
 	// Dead is the dead mount that the new one is to replace, or nil. If a new mount would use the
 	// same storage, Mount returns ErrSameStorage.

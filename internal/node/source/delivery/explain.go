@@ -17,6 +17,9 @@ import (
 
 // Explain maps an error of a mounter to the code and message for the Pod's status.
 func Explain(err error) (grant.Code, string) {
+	if refusal, ok := errors.AsType[*grant.Refusal](err); ok {
+		return refusal.Code, refusal.Message
+	}
 	if claim, ok := errors.AsType[*claimError](err); ok {
 		code, text := Explain(claim.err)
 		return code, "claim " + claim.name + ": " + text
@@ -45,6 +48,8 @@ func Explain(err error) (grant.Code, string) {
 		return grant.CodeInvalidSource, "a name in the source is too long for the filesystem"
 	case errors.Is(err, ErrWholeClaim):
 		return grant.CodeInvalidSource, ErrWholeClaim.Error() + ": name a directory on it"
+	case errors.Is(err, ErrReserved):
+		return grant.CodeInvalidSource, ErrReserved.Error() + ": name another one"
 	case errors.Is(err, ErrClaimAmbiguous):
 		return grant.CodeMountFailed, ErrClaimAmbiguous.Error() + ": move that directory away, or choose another name in nodeMountGateway.extraClaims"
 	case errors.Is(err, ErrClaimMissing):
@@ -65,6 +70,14 @@ func Explain(err error) (grant.Code, string) {
 		return grant.CodeMountFailed, "the source does not exist: create it, or grant another one"
 	}
 	return grant.CodeMountFailed, "the mount failed: " + errorText(err)
+}
+
+// ExplainSnapshot maps an error of Snapshotter.Snapshot to the code and message for the snapshot's status.
+func ExplainSnapshot(err error) (grant.Code, string) {
+	if refusal, ok := errors.AsType[*grant.Refusal](err); ok {
+		return refusal.Code, refusal.Message
+	}
+	return grant.CodeSnapshotFailed, errorText(err)
 }
 
 // errorText returns the text of a system error without the node's paths. Every system error in a

@@ -148,7 +148,7 @@ func (b *bench) mounted(t testing.TB) []mnt.Mount {
 // deliver makes a mount, and attaches it at the target as the agent does.
 func (b *bench) deliver(t testing.TB, maker delivery.Mounter, m plan.Mount) (mnt.Record, error) {
 	t.Helper()
-	made, err := maker.Mount(t.Context(), delivery.Grant{Mount: m, UID: "pod"})
+	made, err := maker.Mount(t.Context(), delivery.Grant{Mount: m, Pod: plan.Ref{UID: "pod"}})
 	if err != nil {
 		return mnt.Record{}, err
 	}
@@ -235,7 +235,7 @@ func TestADeadMountIsReplacedOnceItsClaimIsRemounted(t *testing.T) {
 	must(t, err)
 	m := home(t, "users/ada")
 	again := func() error {
-		made, err := b.bind.Mount(t.Context(), delivery.Grant{Mount: m, UID: "pod", Dead: &rec})
+		made, err := b.bind.Mount(t.Context(), delivery.Grant{Mount: m, Pod: plan.Ref{UID: "pod"}, Dead: &rec})
 		if err == nil {
 			made.Close()
 		}

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
@@ -18,6 +19,8 @@ import (
 // Checkouts is the node's cache of git checkouts. *checkout.Store implements it.
 type Checkouts interface {
 	Get(ctx context.Context, r checkout.Request) (*checkout.Checkout, error)
+	Acquire(key, consumer string) *checkout.Checkout
+	Persist(key string) error
 	Release(consumer string)
 	Recover(keys map[string]string) (missing []string)
 	CollectGarbage(ctx context.Context) int64
@@ -42,8 +45,10 @@ type Materialize struct {
 	Log     *slog.Logger
 
 	attachments func() []Attachment // set by Start
-	opening     sync.Mutex          // held by openStore
-	collecting  sync.Mutex          // held during garbage collection
+	// otherConsumers, if set before Start, returns the checkouts that openBase has acquired, by consumer.
+	otherConsumers func() map[string]string
+	opening        sync.Mutex // held by openStore
+	collecting     sync.Mutex // held during garbage collection
 
 	mu      sync.Mutex // guards the fields below
 	store   Checkouts
@@ -86,6 +91,9 @@ func (d *Materialize) openStore(ctx context.Context) {
 		return
 	}
 	keys := map[string]string{}
+	if d.otherConsumers != nil {
+		keys = d.otherConsumers()
+	}
 	for _, a := range d.attachments() {
 		keys[a.Key()] = checkoutKey(a.Record)
 	}
@@ -126,12 +134,8 @@ func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 	if err != nil {
 		return Mount{}, &contentError{err: err}
 	}
-	key := mountKey(g.UID, g.Target())
-	request := checkout.Request{URL: g.Source(), Revision: g.Identity().Revision, Consumer: key, Pod: g.UID}
-	if g.Identity().Secret != "" {
-		request.Credential = credential(g.Credential.Data)
-	}
-	content, err := store.Get(ctx, request)
+	key := mountKey(g.Pod.UID, g.Target())
+	content, err := store.Get(ctx, checkoutRequest(g, key))
 	if err != nil {
 		return Mount{}, &contentError{err: err}
 	}
@@ -145,6 +149,36 @@ func (d *Materialize) Mount(ctx context.Context, g Grant) (Mount, error) {
 			store.Release(key)
 		}
 	}}, nil
+}
+
+func checkoutRequest(g Grant, consumer string) checkout.Request {
+	request := checkout.Request{URL: g.Source(), Revision: g.Identity().Revision, Consumer: consumer, Pod: g.Pod.UID}
+	if g.Identity().Secret != "" {
+		request.Credential = credential(g.Credential.Data)
+	}
+	return request
+}
+
+// openBase is an overlay.BaseOpener for the commit of g. With a key it contacts no server: the view's
+// changes must stay accessible after a reboot although a token has expired.
+func (d *Materialize) openBase(ctx context.Context, g Grant, consumer, key string, owner grant.Owner) (mnt.Detached, string, error) {
+	store, err := d.currentStore()
+	if err != nil {
+		return nil, "", &contentError{err: err}
+	}
+	content := store.Acquire(key, consumer)
+	if content == nil {
+		request := checkoutRequest(g, consumer)
+		request.Owner = new(checkout.Owner(owner))
+		if content, err = store.Get(ctx, request); err != nil {
+			return nil, "", &contentError{err: err}
+		}
+	}
+	if err := store.Persist(content.Key); err != nil {
+		return nil, "", err
+	}
+	base, err := d.clone(content.Path, mnt.ReadOnly)
+	return base, content.Key, err
 }
 
 func (d *Materialize) clone(dir string, flags mnt.Flags) (mnt.Detached, error) {
@@ -161,10 +195,14 @@ func (d *Materialize) clone(dir string, flags mnt.Flags) (mnt.Detached, error) {
 
 // Release implements Mounter. The checkout stays cached until it is garbage-collected.
 func (d *Materialize) Release(a Attachment, _ bool) error {
-	if store, err := d.currentStore(); err == nil {
-		store.Release(a.Key())
-	}
+	d.release(a.Key())
 	return nil
+}
+
+func (d *Materialize) release(consumer string) {
+	if store, err := d.currentStore(); err == nil {
+		store.Release(consumer)
+	}
 }
 
 // Progress implements Fetcher. It matches by commit ID alone: two repositories with the same commit

@@ -6,6 +6,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/source/checkout"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/secret"
 )
 
@@ -70,6 +71,9 @@ func Backoff(err error, count int) time.Duration {
 	}
 	if failed, ok := errors.AsType[*contentError](err); ok {
 		first, last = contentBackoff(failed.err)
+	}
+	if errors.Is(err, overlay.ErrDamaged) { // each attempt reads the whole snapshot
+		first, last = time.Minute, time.Hour
 	}
 	return min(first<<min(max(count-1, 0), 10), last)
 }

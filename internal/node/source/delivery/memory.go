@@ -55,7 +55,7 @@ func (d *Memory) Mount(_ context.Context, g Grant) (Mount, error) {
 	if g.Dead != nil {
 		return Mount{}, ErrSameStorage
 	}
-	key := mountKey(g.UID, g.Target())
+	key := mountKey(g.Pod.UID, g.Target())
 	fs := mnt.Filesystem{
 		Type: "tmpfs", Source: "secret",
 		Options:  []mnt.Option{{Key: "size", Value: secretSize}, {Key: "nr_inodes", Value: secretInodes}, {Key: "mode", Value: "0755"}, {Key: "noswap"}},

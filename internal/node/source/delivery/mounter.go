@@ -6,6 +6,7 @@ import (
 
 	"k8s.io/utils/clock"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -105,6 +106,24 @@ type Host struct {
 type Fetcher interface {
 	// Progress returns the phase and the size so far of a running download, or zero values.
 	Progress(id plan.Identity) (phase string, bytes int64)
+}
+
+// Persistent is implemented by a Mounter that keeps a Pod's data on the node. The data belongs to a target
+// and outlives its mounts, so Release must not discard it.
+type Persistent interface {
+	// Load adopts the data that an earlier agent left, and returns its Pods. It is called once, before
+	// any mounter is started.
+	Load() ([]plan.Ref, error)
+	// Retain discards the Pod's data, except that of the targets, and returns the targets that it
+	// discarded. Calls of Mount for the others have been canceled. After an error it is called again.
+	Retain(ctx context.Context, podUID string, targets []string) (discarded []string, err error)
+}
+
+// Snapshotter is implemented by a Mounter that can take snapshots of its mounts.
+type Snapshotter interface {
+	// Snapshot stores a snapshot of the mount and returns its final status. It calls progress often, but
+	// not concurrently, and must return when ctx is canceled. ExplainSnapshot maps its errors to codes.
+	Snapshot(ctx context.Context, a Attachment, ref grant.SnapshotRef, progress func(written, total int64)) (grant.SnapshotStatus, error)
 }
 
 // Defaults implements the optional methods of Mounter, for mounts that need no resources and are

@@ -8,6 +8,9 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
+	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // processStartTimeout covers starting a FUSE process and its first request to a distant server.
@@ -34,6 +37,9 @@ type Config struct {
 	Checkouts    func(ctx context.Context) (Checkouts, error)
 	CloneTimeout time.Duration
 
+	// Overlay configures the mode cow.
+	Overlay overlay.Settings
+
 	// Supervisor runs FUSE processes, and Runners describe them for each kind.
 	Supervisor Supervisor
 	Runners    map[grant.Kind]Runner
@@ -45,10 +51,13 @@ type Mounters map[grant.Delivery]Mounter
 // NewMounters returns the mounters of all deliveries. That includes disabled ones, because mounts
 // from an earlier configuration must still be probed and released.
 func NewMounters(c Config) Mounters {
+	bind := &Bind{Table: c.Table, Claim: c.ClaimPath, ExtraClaims: c.ExtraClaims, Timeout: c.StorageTimeout, Budget: c.Budget}
+	git := &Materialize{Table: c.Table, Open: c.Checkouts, Timeout: c.CloneTimeout, Log: c.Log}
 	return Mounters{
-		grant.DeliveryBind:        &Bind{Table: c.Table, Claim: c.ClaimPath, ExtraClaims: c.ExtraClaims, Timeout: c.StorageTimeout, Budget: c.Budget},
+		grant.DeliveryBind:        bind,
 		grant.DeliveryFilesystem:  &Filesystem{Table: c.Table, NFS: c.NFS, Timeout: c.StorageTimeout, Budget: c.Budget},
-		grant.DeliveryMaterialize: &Materialize{Table: c.Table, Open: c.Checkouts, Timeout: c.CloneTimeout, Log: c.Log},
+		grant.DeliveryMaterialize: git,
+		grant.DeliveryOverlay:     &Overlay{Table: c.Table, Budget: c.Budget, Log: c.Log, Settings: c.Overlay, Bind: bind, Git: git},
 		grant.DeliveryMemory:      &Memory{Table: c.Table, Secrets: c.Secrets},
 		grant.DeliveryProcess: &Process{
 			Table: c.Table, Supervisor: c.Supervisor, Runners: c.Runners, StartTimeout: processStartTimeout, Budget: c.Budget, Log: c.Log,
@@ -56,11 +65,10 @@ func NewMounters(c Config) Mounters {
 	}
 }
 
-// For returns the mounter of a kind. An unknown kind, from a newer agent's journal or a damaged
+// For returns the mounter of a grant. An unknown kind, from a newer agent's journal or a damaged
 // one, is treated as a bind mount so that it can be unmounted.
-func (m Mounters) For(kind grant.Kind) Mounter {
-	info, _ := kind.Info()
-	if mounter, ok := m[info.Delivery]; ok {
+func (m Mounters) For(id plan.Identity) Mounter {
+	if mounter, ok := m[id.Delivery()]; ok {
 		return mounter
 	}
 	return m[grant.DeliveryBind]
@@ -72,4 +80,12 @@ func (m Mounters) Bridges() (mounted, unreachable int) {
 		return p.Count(grant.KindLocalBridge)
 	}
 	return 0, 0
+}
+
+// CopyOnWrite returns the node's budget for the mode cow and its use. The agent must have been started.
+func (m Mounters) CopyOnWrite() (usage nodeview.CopyOnWrite) {
+	if o, ok := m[grant.DeliveryOverlay].(*Overlay); ok && o.store != nil {
+		usage.Budget, usage.Used = o.store.Usage()
+	}
+	return usage
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
-	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
@@ -72,12 +71,13 @@ func (d *Overlay) openClaim() (*beneath.Dir, error) {
 
 // Mount implements Mounter. It never replaces a dead mount, whose overlay would still use the changes.
 func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
-	switch problem := overlay.Problem(); {
+	switch {
 	case g.Dead != nil:
 		return Mount{}, ErrSameStorage
 	case d.store == nil:
 		return Mount{}, errNoViews
-	case problem != "":
+	}
+	if problem := overlay.Problem(); problem != "" {
 		return Mount{}, &grant.Refusal{Code: grant.CodePodUnsupported, Message: problem}
 	}
 	id := g.Identity()
@@ -99,7 +99,7 @@ func (d *Overlay) baseOpener(g Grant) overlay.BaseOpener {
 		}
 	}
 	return func(ctx context.Context, _, _ string, _ grant.Owner) (mnt.Detached, string, error) {
-		base, err := d.Bind.Mount(ctx, Grant{Mount: g.Base(), Pod: g.Pod})
+		base, err := d.Bind.Mount(ctx, Grant{Mount: g.AsReadOnly(), Pod: g.Pod})
 		return base.Detached, "", err
 	}
 }
@@ -123,7 +123,7 @@ func (d *Overlay) Retain(ctx context.Context, podUID string, targets []string) (
 // Snapshot implements Snapshotter.
 func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.SnapshotRef, progress func(written, total int64)) (grant.SnapshotStatus, error) {
 	if info, _ := a.Identity.Kind.Info(); !info.Snapshots {
-		return grant.SnapshotStatus{}, fmt.Errorf("the kind %s has no snapshots", a.Identity.Kind)
+		return grant.SnapshotStatus{}, &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: fmt.Sprintf("the kind %s has no snapshots", a.Identity.Kind)}
 	}
 	return d.store.Snapshot(ctx, a.Pod, a.Target, ref, progress)
 }
@@ -140,10 +140,4 @@ func (d *Overlay) Close() {
 	if d.store != nil {
 		d.store.Close()
 	}
-}
-
-// Usage returns the node's budget and how much of it is used. It must be called after Load.
-func (d *Overlay) Usage() (usage nodeview.CopyOnWrite) {
-	usage.Budget, usage.Used = d.store.Usage()
-	return usage
 }

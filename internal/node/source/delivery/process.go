@@ -177,7 +177,7 @@ func (d *Process) Mount(ctx context.Context, g Grant) (Mount, error) {
 	case !d.isRecovered():
 		return Mount{}, ErrNotRecovered
 	}
-	p := &process{key: mountKey(g.UID, g.Target()), podUID: g.UID, kind: g.Kind(), cleanup: func() {}, adopted: true, exited: make(chan struct{})}
+	p := &process{key: mountKey(g.Pod.UID, g.Target()), podUID: g.Pod.UID, kind: g.Kind(), cleanup: func() {}, adopted: true, exited: make(chan struct{})}
 	detached, err := d.start(ctx, p, runner, g)
 	if err != nil {
 		d.discard(p)

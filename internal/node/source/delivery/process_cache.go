@@ -25,7 +25,7 @@ type processCache struct {
 // a dead mount only by one of the same Pod, target and plan.Identity.
 func (d *Process) cacheFor(g Grant, children []supervisor.Child) processCache {
 	if g.Dead != nil {
-		if c, ok := d.findKeptCache(children, mountKey(g.UID, g.Target()), g.Dead.Dev); ok {
+		if c, ok := d.findKeptCache(children, mountKey(g.Pod.UID, g.Target()), g.Dead.Dev); ok {
 			return processCache{name: c.KeptCache, uid: c.UID}
 		}
 	}
