@@ -1,0 +1,100 @@
+package fsfreeze
+
+import (
+	"encoding/json"
+	"os"
+	"os/signal"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+)
+
+// Argv0 is the argv[0] that identifies the watchdog.
+const Argv0 = "node-mounts-fsfreeze"
+
+// From linux/fs.h: _IOWR('X', 119, int) and _IOWR('X', 120, int).
+const (
+	fiFreeze = 0xc0045877
+	fiThaw   = 0xc0045878
+)
+
+// request is a line of the watchdog's stdin. One request freezes; if that succeeds, the next thaws.
+type request struct {
+	Limit time.Duration
+}
+
+// response is a line of the watchdog's stdout, one for each request. After a timeout, the response
+// for the thaw precedes its request.
+type response struct {
+	Errno    unix.Errno
+	TimedOut bool
+	Paused   time.Duration
+}
+
+// Main runs the watchdog and returns its exit code if args, which are os.Args, are a watchdog's.
+// Call it first in main.
+func Main(args []string) (code int, ours bool) {
+	if len(args) == 0 || args[0] != Argv0 {
+		return 0, false
+	}
+	// Only the end of stdin ends the watchdog. SIGPIPE would kill it if its parent died during FIFREEZE.
+	signal.Ignore(unix.SIGPIPE, unix.SIGTERM, unix.SIGINT, unix.SIGHUP)
+	// The OOM killer of the node should choose it last. That needs CAP_SYS_RESOURCE, and is optional.
+	_ = os.WriteFile("/proc/self/oom_score_adj", []byte("-1000"), 0)
+
+	requests := make(chan request)
+	go func() {
+		defer close(requests)
+		for lines := json.NewDecoder(os.Stdin); ; {
+			var r request
+			if lines.Decode(&r) != nil {
+				return
+			}
+			requests <- r
+		}
+	}()
+	for r := range requests {
+		freezeOnce(r.Limit, requests)
+	}
+	return 0, true
+}
+
+func freezeOnce(limit time.Duration, requests <-chan request) {
+	const dir = 3 // the first of exec.Cmd.ExtraFiles
+	respond := func(r response) { _ = json.NewEncoder(os.Stdout).Encode(r) }
+
+	// The lock makes Freezers take turns. Without it, the later one fails with EBUSY.
+	_ = lock(dir, unix.LOCK_EX)
+	start := time.Now()
+	if errno := ioctl(dir, fiFreeze); errno != 0 {
+		_ = lock(dir, unix.LOCK_UN)
+		respond(response{Errno: errno})
+		return
+	}
+	respond(response{})
+
+	var result response
+	select {
+	case <-requests:
+	case <-time.After(limit - time.Since(start)):
+		result.TimedOut = true
+	}
+	result.Errno = ioctl(dir, fiThaw)
+	result.Paused = time.Since(start)
+	_ = lock(dir, unix.LOCK_UN)
+	respond(result)
+	if result.TimedOut {
+		<-requests
+	}
+}
+
+func lock(fd, how int) error {
+	return os.NewSyscallError("flock", beneath.IgnoringEINTR(func() error { return unix.Flock(fd, how) }))
+}
+
+func ioctl(fd int, op uintptr) unix.Errno {
+	_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), op, 0)
+	return errno
+}
