@@ -1,0 +1,258 @@
+package layer
+
+import (
+	"archive/tar"
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// WriteOptions configures [Write]. Reserve, Progress and Log may be nil.
+type WriteOptions struct {
+	// Base is recorded in the archive.
+	Base grant.Base
+	// Spool is an empty temporary file, open for reading and writing, on another filesystem than Upper.
+	// It grows to the size of Upper's files, plus that of the files which change meanwhile.
+	Spool *os.File
+	// Reserve is called with the spool's new total size, in steps of at least 1 MiB, before it grows.
+	// Its error aborts Write. It must not block, because Upper may be frozen.
+	Reserve func(bytes int64) error
+	// MaxBytes limits the sum of the apparent sizes of Upper's files. Hard links count once.
+	MaxBytes int64
+	// MaxPause limits each of the two periods in which writes to the mount are blocked.
+	MaxPause time.Duration
+	// Progress is called after each write to w. total is an estimate, except in the last call.
+	Progress func(written, total int64)
+	Log      *slog.Logger
+}
+
+// Write writes all changes since Base, those of Snapshot included, to w as an OCI image layer. They
+// are those of one instant, as after a power cut that lost no completed write. It returns for how
+// long writes to the mount were blocked, and does not write to w during that time.
+//
+// The archive has no owners, extended attributes, set-user-ID or set-group-ID bits, devices, sockets
+// or FIFOs. A renamed directory of a lower layer is stored with all its content.
+//
+// Upper's filesystem must support FIFREEZE, and the program must call [fsfreeze.Main]. Errors:
+// ErrTooLarge, [fsfreeze.ErrTimeout], and those of Reserve and w.
+func Write(ctx context.Context, w io.Writer, s Stack, o WriteOptions) (paused time.Duration, err error) {
+	var c capture
+	if err := c.take(ctx, s.Upper, o); err != nil {
+		return c.paused, err
+	}
+	m, err := newMerger(s, c.upper, c.used)
+	if err != nil {
+		return c.paused, err
+	}
+	defer m.root.close()
+
+	// A dry run finds the total, and fails before anything is written if a limit is exceeded.
+	out := &progressWriter{w: w, report: o.Progress, total: 4 * tarBlock}
+	err = walkChanges(ctx, m, func(h *tar.Header, _ entry) error {
+		out.total += tarBlock + roundUp(h.Size, tarBlock)
+		if h.ModTime.Nanosecond() != 0 { // the most common reason for an extended header
+			out.total += 2 * tarBlock
+		}
+		return nil
+	})
+	if err != nil {
+		return c.paused, err
+	}
+	return c.paused, writeArchive(ctx, out, m, c.spool, o.Base)
+}
+
+func writeArchive(ctx context.Context, out *progressWriter, m *merger, spool *spool, base grant.Base) error {
+	buffered := bufio.NewWriterSize(out, bufferSize)
+	archive := tar.NewWriter(buffered)
+	if err := archive.WriteHeader(manifestHeader(base)); err != nil {
+		return err
+	}
+	err := walkChanges(ctx, m, func(h *tar.Header, e entry) error {
+		if err := archive.WriteHeader(h); err != nil || h.Size == 0 {
+			return err
+		}
+		if e.inUpper() {
+			return copyContent(ctx, archive, spool.content(e.node), h, m.buf)
+		}
+		f, err := openFile(e.dir, e.name, new(unix.Stat_t))
+		if err != nil {
+			return pathError("open", h.Name, err)
+		}
+		defer f.close()
+		return copyContent(ctx, archive, f, h, m.buf)
+	})
+	if err != nil {
+		return err
+	}
+	if err := archive.Close(); err != nil {
+		return err
+	}
+	out.total = out.written + int64(buffered.Buffered())
+	if err := buffered.Flush(); err != nil {
+		return err
+	}
+	out.reportProgress()
+	return nil
+}
+
+func copyContent(ctx context.Context, w io.Writer, r io.Reader, h *tar.Header, buf []byte) error {
+	for left := h.Size; left > 0; left -= int64(len(buf)) {
+		if err := context.Cause(ctx); err != nil {
+			return err
+		}
+		chunk := buf[:min(left, int64(len(buf)))]
+		if _, err := io.ReadFull(r, chunk); err != nil {
+			return fileError("read "+quote(h.Name), err)
+		}
+		if _, err := w.Write(chunk); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+type progressWriter struct {
+	w              io.Writer
+	report         func(written, total int64)
+	written, total int64
+}
+
+func (p *progressWriter) Write(data []byte) (int, error) {
+	n, err := p.w.Write(data)
+	p.written += int64(n)
+	p.reportProgress()
+	return n, fileError("write the snapshot", err)
+}
+
+func (p *progressWriter) reportProgress() {
+	if p.report != nil {
+		p.report(p.written, max(p.written, p.total))
+	}
+}
+
+// changeWalker produces the entries of an archive.
+type changeWalker struct {
+	merger
+	visit   func(*tar.Header, entry) error
+	links   map[inode]string // the first path of each file with several hard links
+	entries int
+}
+
+type inode struct{ dev, ino uint64 }
+
+// walkChanges calls visit for each entry of the archive, with the file that has its content.
+func walkChanges(ctx context.Context, m *merger, visit func(*tar.Header, entry) error) error {
+	w := changeWalker{merger: *m, visit: visit, links: map[inode]string{}}
+	return w.walkDir(ctx, "", m.root, true)
+}
+
+// walkDir walks the entries of d. If overBase is set, a fork will merge them with d.base, so only the
+// differences are needed. Otherwise they are the whole content.
+func (w *changeWalker) walkDir(ctx context.Context, path string, d directory, overBase bool) error {
+	listed, below := d.base, emptyDirectory()
+	if overBase {
+		listed, below.base = noFD, d.base
+	}
+	names, release, err := w.names(d.upper, d.snapshot, listed)
+	if err != nil {
+		return pathError("list", path, err)
+	}
+	defer release()
+	for _, name := range names {
+		if err := context.Cause(ctx); err != nil {
+			return err
+		}
+		if err := w.walkEntry(ctx, join(path, name), d, below); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// walkEntry walks one entry of parent. below is what a fork will merge parent with.
+func (w *changeWalker) walkEntry(ctx context.Context, path string, parent, below directory) error {
+	if err := checkPath(path); err != nil {
+		return err
+	}
+	dir, name := split(path)
+	e, err := w.lookup(parent, name)
+	if err != nil {
+		return pathError("stat", path, err)
+	}
+	if e.isRegular() || e.isSymlink() {
+		return w.emitEntry(path, e)
+	}
+	covered, err := w.lookup(below, name)
+	switch {
+	case err != nil:
+		return pathError("stat", path, err)
+	case !e.isDir() && covered.exists():
+		return w.emitMarker(join(dir, whiteoutPrefix+name), roleWhiteout)
+	case !e.isDir():
+		// overlayfs would list a whiteout in a directory that is not merged with another.
+		return nil
+	}
+
+	d, err := w.open(parent, e)
+	if err != nil {
+		return pathError("open", path, err)
+	}
+	defer d.close()
+	if err := w.emitEntry(path, e); err != nil {
+		return err
+	}
+	overBase := covered.isDir() && d.base != noFD && d.lowerPath == path
+	if covered.isDir() && !overBase {
+		if err := w.emitMarker(join(path, opaqueMarker), roleOpaque); err != nil {
+			return err
+		}
+	}
+	return w.walkDir(ctx, path, d, overBase)
+}
+
+func (w *changeWalker) emitEntry(path string, e entry) error {
+	h := &tar.Header{Name: path, Mode: int64(e.mode & permissionBits), ModTime: time.Unix(e.seconds, int64(e.nanos))}
+	id := inode{e.dev, e.ino}
+	switch first := w.links[id]; {
+	case e.isDir():
+		h.Typeflag, h.Name = tar.TypeDir, path+"/"
+	case first != "":
+		h.Typeflag, h.Linkname = tar.TypeLink, first
+	case e.isSymlink():
+		h.Typeflag, h.Linkname = tar.TypeSymlink, e.link
+	default:
+		h.Typeflag, h.Size = tar.TypeReg, e.size
+	}
+	if e.linked && !e.isDir() && h.Typeflag != tar.TypeLink {
+		const itemMemory = 64
+		if err := w.used.add(itemMemory + len(path)); err != nil {
+			return err
+		}
+		w.links[id] = path
+	}
+	return w.emit(h, e, roleLiteral)
+}
+
+func (w *changeWalker) emitMarker(path, role string) error {
+	return w.emit(&tar.Header{Typeflag: tar.TypeReg, Name: path, ModTime: time.Unix(0, 0)}, entry{}, role)
+}
+
+func (w *changeWalker) emit(h *tar.Header, e entry, role string) error {
+	if w.entries++; w.entries > maxEntries {
+		return fmt.Errorf("%w: the snapshot would have more than %d files; delete some", ErrTooLarge, maxEntries)
+	}
+	h.Format = tar.FormatPAX
+	if _, name := split(strings.TrimSuffix(h.Name, "/")); impliedRole(name) != role {
+		h.PAXRecords = map[string]string{recordRole: role}
+	}
+	return w.visit(h, e)
+}
