@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -145,6 +146,17 @@ func letters(r rune) rune {
 	return -1
 }
 
+var ownConfig = regexp.MustCompile(`\A\[core\]
+	repositoryformatversion = 0
+	filemode = true
+	bare = false
+	checkStat = minimal
+	trustctime = false
+\[remote "origin"\]
+	url = "[\w@:/.-]+"
+	fetch = \+refs/heads/\*:refs/remotes/origin/\*
+\z`)
+
 // inspect sees that a published tree has plain things only, and a repository that
 // names no program.
 func inspect(t *testing.T, c *checkout.Checkout) {
@@ -165,7 +177,7 @@ func inspect(t *testing.T, c *checkout.Checkout) {
 	if err != nil && !strings.Contains(err.Error(), "too long") {
 		t.Error(err)
 	}
-	if got := content(t, c, ".git/config"); strings.Count(got, "\n") != 4 || !strings.HasPrefix(got, "[core]") {
+	if got := content(t, c, ".git/config"); !ownConfig.MatchString(got) {
 		t.Errorf("the repository's configuration is not ours: %q", got)
 	}
 	for _, name := range list(t, filepath.Join(c.Path, ".git")) {

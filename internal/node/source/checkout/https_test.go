@@ -67,7 +67,8 @@ func TestTheSandboxUserCanRunGitInTheCheckout(t *testing.T) {
 		if err != nil {
 			t.Errorf("git %v: %v: %s", args, err, out)
 		}
-		if want := map[string]string{"log": sha + "\n"}[args[0]]; args[0] != "fsck" && string(out) != want {
+		origin := fmt.Sprintf("origin\t%s (fetch)\norigin\t%[1]s (push)\n", server.URL(repo.Name))
+		if want := map[string]string{"log": sha + "\n", "remote": origin}[args[0]]; args[0] != "fsck" && string(out) != want {
 			t.Errorf("git %v says %q, expected %q", args, out, want)
 		}
 	}

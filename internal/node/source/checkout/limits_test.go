@@ -214,7 +214,7 @@ func TestCheckoutsFromAnEarlierBootAreDeletedInTheBackground(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := os.WriteFile(filepath.Join(at, "checkout.json"), []byte(`{"boot":"before"}`), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(at, "entry.json"), []byte(`{"boot":"before"}`), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// Nothing is removed as long as its line is not in the log.

@@ -154,34 +154,37 @@ func TestTheOutputOfACompromisedGitIsNotTrusted(t *testing.T) {
 			"echo / >tree/.git/objects/info/alternates; echo / >tree/.git/commondir; echo x >tree/.git/refs/y", ""},
 		"closes a folder": {"mkdir tree/closed; chmod 0 tree/closed", ""},
 	} {
-		t.Run(name, func(t *testing.T) {
-			w := &world{t: t, repos: w.repos, root: filepath.Join(shortDir(t), "s"), log: w.log, clock: w.clock}
-			git := filepath.Join(shortDir(t), "git")
-			script := "#!/bin/sh\n/usr/bin/git \"$@\" || exit\ncase \" $* \" in *' checkout '*) " + c.does + " ;; esac\n"
-			if err := os.WriteFile(git, []byte(script), 0o755); err != nil {
-				t.Fatal(err)
-			}
-			w.open([]*gitserver.HTTPS{server}, func(config *checkout.Config) {
-				config.Git, config.Limits.Bytes, config.Limits.Inodes = git, 4<<20, 500
+		// The first command writes the files, and the second is the last that runs.
+		for _, command := range []string{"checkout", "update-index"} {
+			t.Run(name+" in "+command, func(t *testing.T) {
+				w := &world{t: t, repos: w.repos, root: filepath.Join(shortDir(t), "s"), log: w.log, clock: w.clock}
+				git := filepath.Join(shortDir(t), "git")
+				script := "#!/bin/sh\n/usr/bin/git \"$@\" || exit\ncase \" $* \" in *' " + command + " '*) " + c.does + " ;; esac\n"
+				if err := os.WriteFile(git, []byte(script), 0o755); err != nil {
+					t.Fatal(err)
+				}
+				w.open([]*gitserver.HTTPS{server}, func(config *checkout.Config) {
+					config.Git, config.Limits.Bytes, config.Limits.Inodes = git, 4<<20, 500
+				})
+				ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha}
+				if c.class != "" {
+					t.Log(w.failure(ask, c.class))
+				} else {
+					got := w.mustGet(ask)
+					inspect(t, got)
+					if info, err := os.Stat(got.Path + "/README"); err != nil || info.Mode() != 0o644 && name != "sets a bit" {
+						t.Errorf("README: %v %v", info, err)
+					}
+					if info, err := os.Stat(got.Path + "/closed"); err == nil && info.Mode().Perm() != 0o755 {
+						t.Errorf("a folder is closed: %v", info.Mode())
+					}
+				}
+				if n := confinedProcesses(t, w.root); len(n) != 0 {
+					t.Errorf("processes are left: %v", n)
+				}
+				w.nothingLeft()
 			})
-			ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha}
-			if c.class != "" {
-				t.Log(w.failure(ask, c.class))
-			} else {
-				got := w.mustGet(ask)
-				inspect(t, got)
-				if info, err := os.Stat(got.Path + "/README"); err != nil || info.Mode() != 0o644 && name != "sets a bit" {
-					t.Errorf("README: %v %v", info, err)
-				}
-				if info, err := os.Stat(got.Path + "/closed"); err == nil && info.Mode().Perm() != 0o755 {
-					t.Errorf("a folder is closed: %v", info.Mode())
-				}
-			}
-			if n := confinedProcesses(t, w.root); len(n) != 0 {
-				t.Errorf("processes are left: %v", n)
-			}
-			w.nothingLeft()
-		})
+		}
 	}
 }
 
