@@ -1,0 +1,200 @@
+package agent_test
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"k8s.io/utils/ptr"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
+	"github.com/datalayer/node-mounts/internal/plan"
+	"github.com/datalayer/node-mounts/internal/snapshotdir"
+	"github.com/datalayer/node-mounts/test/gitserver"
+)
+
+// snapshotDir returns the directory of the snapshot "NAME@UID" in the namespace of the tests' Pods.
+func snapshotDir(n *agenttest.Node, ref string) string {
+	_, uid, _ := strings.Cut(ref, "@")
+	return filepath.Join(n.Claim, snapshotdir.Root, snapshotdir.Dir("sandboxes", uid))
+}
+
+// requestSnapshot acts as the controller, until the agent has reported the result.
+func requestSnapshot(p *agenttest.Pod, target, ref string) (status grant.SnapshotStatus) {
+	n := p.N
+	n.T.Helper()
+	must(n.T, os.MkdirAll(snapshotDir(n, ref), 0o700))
+	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: target}.Encode() })
+	p.AwaitStatus(func(*grant.Status) bool {
+		api, _ := n.API.Pod(p.UID)
+		status = grant.DecodeSnapshotStatuses(ptr.Deref(api.SnapshotStatus, ""))[ref]
+		return status.Done()
+	})
+	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = nil })
+	p.Reconcile()
+	if api, _ := n.API.Pod(p.UID); api.SnapshotStatus != nil {
+		n.T.Errorf("the status outlives its request: %s", *api.SnapshotStatus)
+	}
+	return status
+}
+
+// mustSnapshot returns the path of the snapshot's file.
+func mustSnapshot(p *agenttest.Pod, target, ref string) string {
+	p.N.T.Helper()
+	status := requestSnapshot(p, target, ref)
+	file := filepath.Join(snapshotDir(p.N, ref), strings.Replace(status.Digest, ":", "-", 1)+".tar")
+	if info, err := os.Stat(file); err != nil || info.Size() != status.Total {
+		p.N.T.Fatalf("the status is %+v: %v", status, err)
+	}
+	return file
+}
+
+func forkOf(m grant.Mount, ref string) grant.Mount {
+	m.Snapshot = ref
+	return m
+}
+
+func unpackedSnapshots(n *agenttest.Node) []string {
+	found, _ := filepath.Glob(filepath.Join(n.Overlay.Root, "snapshots/ready/*"))
+	return found
+}
+
+func TestForksStartFromASnapshotAndAreIndependentOfItAndOfEachOther(t *testing.T) {
+	t.Parallel()
+	n := newGitNode(t, &gitserver.HTTPS{})
+	enableCopyOnWrite(n.Node)
+	app := copyOf(n.repository("app"))
+	origin, first, second := n.RunningPod("origin"), n.RunningPod("first"), n.RunningPod("second")
+	mustMount(origin, app)
+	write(origin, "app/deps", "installed")
+	must(t, origin.Ctr.Remove(in+"app/run.sh"))
+	mustSnapshot(origin, "app", "deps@1")
+	write(origin, "app/deps", "later")
+
+	first.Grant(forkOf(app, "deps@1"))
+	first.Reconcile()
+	mustMount(second, forkOf(app, "deps@1"))
+	n.ready(first)
+	if found := unpackedSnapshots(n.Node); len(found) != 1 {
+		t.Errorf("two forks have unpacked %v", found)
+	}
+	write(first, "app/deps", "upgraded")
+	write(first, "app/more", "more")
+	mustRead(second, "app/deps", "installed")
+	mustRead(second, "app/run.sh", "")
+	if got, want := changes(first, "app"), []string{"M deps", "A more"}; !slices.Equal(got, want) {
+		t.Errorf("the changes since the snapshot are %q, want %q", got, want)
+	}
+
+	mustSnapshot(first, "app", "more@2")
+	must(t, os.RemoveAll(snapshotDir(n.Node, "deps@1")))
+	mustMount(origin, forkOf(app, "more@2").Reset(time.Now()))
+	for path, want := range map[string]string{"deps": "upgraded", "more": "more", "run.sh": "", "README.md": "read me\n"} {
+		mustRead(origin, "app/"+path, want)
+	}
+
+	// The deleted snapshot gives no new fork, and its forks survive a reset and a reboot.
+	mustRefuse(n.RunningPod("late"), forkOf(app, "deps@1"), grant.CodeSnapshotRefused, "has been deleted")
+	mustMount(first, forkOf(app, "deps@1").Reset(time.Now()))
+	mustRead(first, "app/deps", "installed")
+	write(second, "app/work", "kept")
+	reboot(t, n.Node, origin, first, second)
+	startAgain(second)
+	mustRead(second, "app/deps", "installed")
+	mustRead(second, "app/work", "kept")
+}
+
+func TestAForkBelongsToItsPodsUser(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	origin, fork := n.RunningPod("origin"), n.RunningPod("fork")
+	n.API.Update(fork.UID, func(api *plan.Pod) { api.SecurityContext.RunAsUser = new(int64(2000)) })
+	mustMount(origin, scratch("s"))
+	write(origin, "s/file", "origin")
+	mustSnapshot(origin, "s", "a@1")
+	mustMount(origin, scratch("s"), forkOf(scratch("own"), "a@1"))
+	mustMount(fork, forkOf(scratch("s"), "a@1"))
+	must(t, fork.Ctr.AsUser(2000, groupID).WriteFile(in+"s/file", []byte("fork"), 0o644))
+	write(origin, "own/file", "own")
+}
+
+func TestASnapshotThatDoesNotFitTheMountIsRefused(t *testing.T) {
+	t.Parallel()
+	n := newGitNode(t, &gitserver.HTTPS{})
+	enableCopyOnWrite(n.Node)
+	origin, p, stranger := n.RunningPod("origin"), n.RunningPod("pod"), n.RunningPod("stranger")
+	n.API.Update(stranger.UID, func(api *plan.Pod) { api.Namespace = "other" })
+	mustMount(origin, scratch("s"))
+	write(origin, "s/file", "precious content")
+	mustSnapshot(origin, "s", "good@1")
+	mustMount(origin, scratch("s"), forkOf(scratch("cached"), "good@1"))
+
+	mustRefuse(stranger, forkOf(scratch("s"), "good@1"), grant.CodeSnapshotRefused, "another namespace")
+	mustRefuse(p, forkOf(copyOf(n.repository("s")), "good@1"), grant.CodeSnapshotRefused, "has the base empty")
+	must(t, os.MkdirAll(snapshotDir(n.Node, "pending@2"), 0o700))
+	mustRefuse(p, forkOf(scratch("s"), "pending@2"), grant.CodeSnapshotRefused, "is not ready")
+	for ref, damage := range map[string]func(string) string{
+		"flipped@3":   func(s string) string { return strings.Replace(s, "precious", "previous", 1) },
+		"truncated@4": func(s string) string { return s[:len(s)-1024] },
+		"emptied@5":   func(string) string { return "" },
+	} {
+		file := mustSnapshot(origin, "s", ref)
+		content, err := os.ReadFile(file)
+		must(t, err)
+		must(t, os.WriteFile(file, []byte(damage(string(content))), 0o600))
+		mustRefuse(p, forkOf(scratch("s"), ref), grant.CodeSnapshotRefused, "damaged")
+	}
+	if found := unpackedSnapshots(n.Node); len(found) != 1 {
+		t.Errorf("the node has unpacked %v", found)
+	}
+}
+
+func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.Overlay.Budget = 2*grant.MinSize + 4*mebibyte
+	enableCopyOnWrite(n).MakeClaimDir("data", 0o755)
+	p := n.RunningPod("pod")
+	mustMount(p, scratch("s"), copyOf(dataset("data", "d")), dataset("data", "ro"))
+	mustFail := func(target, ref string, code grant.Code, reason string) {
+		t.Helper()
+		if st := requestSnapshot(p, target, ref); st.Code != code || !strings.Contains(st.Message, reason) {
+			t.Errorf("%s: the status is %+v, want %s with %q", ref, st, code, reason)
+		}
+		if complete, _ := filepath.Glob(snapshotDir(n, ref) + "/*.tar"); len(complete) > 0 {
+			t.Errorf("%s: stored %v", ref, complete)
+		}
+		write(p, "s/after", ref)
+	}
+	mustFail("missing", "a@1", grant.CodeSnapshotFailed, "no copy-on-write mount at missing")
+	mustFail("ro", "a@2", grant.CodeSnapshotFailed, "no copy-on-write mount at ro")
+	mustFail("d", "a@3", grant.CodeSnapshotFailed, "has no snapshots")
+
+	write(p, "s/file", strings.Repeat("x", 2*mebibyte))
+	must(t, os.MkdirAll(snapshotDir(n, "full@4"), 0o700))
+	must(t, unix.Mount("tmpfs", snapshotDir(n, "full@4"), "tmpfs", 0, "size=1m"))
+	mustFail("s", "full@4", grant.CodeNoSpace, "the shared claim is full")
+
+	must(t, os.Truncate(filepath.Join(p.VolumePath(), "s/file"), 1<<40))
+	mustFail("s", "sparse@5", grant.CodeSnapshotFailed, "too large")
+	must(t, p.Ctr.Remove(in+"s/file"))
+	mustSnapshot(p, "s", "good@6")
+}
+
+func TestAStoredSnapshotIsNotReplacedWhenItsRequestIsRepeated(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p := n.RunningPod("pod")
+	p.Grant(scratch("s")) // the request arrives while the mount is pending
+	first := mustSnapshot(p, "s", "a@1")
+	write(p, "s/file", "later")
+	n.Restart()
+	if again := mustSnapshot(p, "s", "a@1"); again != first {
+		t.Errorf("the snapshot was %s, and is now %s", first, again)
+	}
+}
