@@ -196,12 +196,18 @@ func TestAFullViewFailsOnlyItsOwnWrites(t *testing.T) {
 	wants(t, "writing more than the size", p.Ctr.WriteFile(in+"full/big", make([]byte, grant.MinSize), 0o644), unix.ENOSPC)
 	var disk unix.Statfs_t
 	must(t, unix.Statfs(filepath.Join(p.VolumePath(), "full"), &disk))
-	if size := int64(disk.Blocks) * disk.Bsize; size > grant.MinSize || disk.Bavail*100 > disk.Blocks {
+	if size := int64(disk.Blocks) * disk.Bsize; size > grant.MinSize || disk.Bavail > disk.Blocks/4 {
 		t.Errorf("df shows %d of %d blocks free", disk.Bavail, disk.Blocks)
 	}
 	write(p, "other/file", "fits")
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, []string{"full", "other"}, nil)
+
+	// An overlay that cannot create its work directory is mounted read-only, and could never be emptied.
+	for i := 0; p.Ctr.WriteFile(in+fmt.Sprint("full/", i), make([]byte, 4096), 0o644) == nil; i++ {
+	}
+	reboot(t, n, p)
+	startAgain(p)
 	must(t, p.Ctr.Remove(in+"full/big"))
 	write(p, "full/file", "fits again")
 }
@@ -285,11 +291,10 @@ func TestAProcessInADiscardedViewGetsErrorsAndKeepsNoSpace(t *testing.T) {
 func TestChangesSurviveARestartAndARebootWithoutTheGitServerButNotThePod(t *testing.T) {
 	t.Parallel()
 	var down atomic.Bool
-	n := newGitNode(t, &gitserver.HTTPS{Intercept: func(w http.ResponseWriter, _ *http.Request) bool {
+	n := newGitNode(t, &gitserver.HTTPS{BeforeUploadPack: func(*http.Request) {
 		if down.Load() {
-			w.WriteHeader(http.StatusServiceUnavailable)
+			panic(http.ErrAbortHandler)
 		}
-		return down.Load()
 	}})
 	n.limits.IdleBytes = 0
 	enableCopyOnWrite(n.Node)

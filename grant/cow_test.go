@@ -1,0 +1,79 @@
+package grant
+
+import (
+	"maps"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestACopyOnWriteEntryIsCleanedOrRefusedWithAReason(t *testing.T) {
+	const git = `"kind":"git","source":"https://example.org/a","revision":"0123456789012345678901234567890123456789",`
+	for fields, want := range map[string]struct {
+		mount  Mount
+		reason string
+	}{
+		`"kind":"empty","mode":"COW"`:                                        {mount: Mount{Size: DefaultSize}},
+		`"kind":"empty","mode":"cow","size":" 1G "`:                          {mount: Mount{Size: 954 << 20}},
+		git + `"mode":"cow","size":"16Mi","snapshot":"deps@0a-1"`:            {mount: Mount{Size: MinSize, Snapshot: "deps@0a-1"}},
+		`"kind":"empty","mode":"cow","reset_at":"2026-01-31T10:30:00+01:00"`: {mount: Mount{Size: DefaultSize, ResetAt: "2026-01-31T09:30:00.000Z"}},
+
+		`"kind":"empty"`: {reason: `requires the mode "cow"`},
+		`"kind":"empty","mode":"cow","source":"a"`:                          {reason: "this kind has none"},
+		`"kind":"files","source":"home/ada","mode":"cow"`:                   {reason: "does not change while it is mounted"},
+		`"source":"home/ada","mode":"cow"`:                                  {reason: "does not change while it is mounted"},
+		git + `"mode":"ro","snapshot":"deps@1"`:                             {reason: `snapshot requires the mode "cow"`},
+		git + `"size":"1Gi"`:                                                {reason: `size requires the mode "cow"`},
+		git + `"mode":"cow","snapshot":"deps"`:                              {reason: "want NAME@UID"},
+		git + `"mode":"cow","snapshot":"deps@../1"`:                         {reason: "want NAME@UID"},
+		`"kind":"shared-folder","source":"a","mode":"cow","snapshot":"a@1"`: {reason: "has no snapshots"},
+		`"kind":"empty","mode":"cow","size":1073741824`:                     {reason: "size is not a string"},
+		`"kind":"empty","mode":"cow","size":"15Mi"`:                         {reason: "from 16Mi to 4Ti"},
+		`"kind":"empty","mode":"cow","size":"-1Gi"`:                         {reason: "from 16Mi to 4Ti"},
+		`"kind":"empty","mode":"cow","size":"17179869185Gi"`:                {reason: "from 16Mi to 4Ti"},
+		`"kind":"empty","mode":"cow","reset_at":"now"`:                      {reason: "RFC 3339"},
+		`"kind":"empty","mode":"cow","resetAt":"2026-01-31T09:30:00Z"`:      {reason: "misspelled"},
+	} {
+		set := Decode(`[{"target":"t",` + fields + `}]`)
+		if want.reason != "" {
+			if len(set.Refused) != 1 || set.Refused[0].Key != "t" || !strings.Contains(set.Refused[0].Message, want.reason) {
+				t.Errorf("%s: %+v, want a refusal with %q", fields, set, want.reason)
+			}
+			continue
+		}
+		if len(set.Mounts) != 1 {
+			t.Fatalf("%s: %+v", fields, set)
+		}
+		m := set.Mounts[0]
+		if got := (Mount{Size: m.Size, Snapshot: m.Snapshot, ResetAt: m.ResetAt}); got != want.mount {
+			t.Errorf("%s: %+v, want %+v", fields, got, want.mount)
+		}
+		if encoded, err := Encode(set.Mounts); err != nil || Decode(encoded).Mounts[0] != m {
+			t.Errorf("%s: encoded as %s, %v", fields, encoded, err)
+		}
+	}
+}
+
+func TestEveryResetIsLaterThanTheLastAndChangesTheHash(t *testing.T) {
+	now := time.Date(2026, 1, 31, 9, 30, 0, 500, time.UTC)
+	m := Mount{Kind: KindEmpty, Target: "t", Mode: CopyOnWrite}
+	for _, clock := range []time.Time{now, now, now.Add(-time.Hour), now.Add(time.Hour)} {
+		reset := m.Reset(clock)
+		if reset.ResetAt <= m.ResetAt || Hash([]Mount{reset}) == Hash([]Mount{m}) {
+			t.Errorf("a reset at %s has changed %q to %q", clock, m.ResetAt, reset.ResetAt)
+		}
+		m = reset
+	}
+}
+
+func TestInvalidSnapshotRequestsAreDropped(t *testing.T) {
+	got := DecodeSnapshotRequests(`{"good@1":"app","no-uid":"app","a@../2":"app","bad-target@3":"../app"}`)
+	if want := (SnapshotRequests{"good@1": "app"}); !maps.Equal(got, want) || !maps.Equal(DecodeSnapshotRequests(*got.Encode()), want) {
+		t.Errorf("the requests are %v, want %v", got, want)
+	}
+	for _, malformed := range []string{"", "null", "[]", `{"a@1":1}`} {
+		if DecodeSnapshotRequests(malformed).Encode() != nil || DecodeSnapshotStatuses(malformed).Encode() != nil {
+			t.Errorf("%q is not treated as absent", malformed)
+		}
+	}
+}
