@@ -49,6 +49,10 @@ func chapters() []testing.InternalTest {
 		{Name: "a server that stops is EIO and not a hang, and comes back", F: stops},
 		{Name: "a mount of a server that is gone is revoked", F: revokedWhileGone},
 		{Name: "a network outage is EIO too, and the mount recovers", F: unplugged},
+		{Name: "a copy of a directory on NFS leaves it unchanged", F: copiedFromNFS},
+		{Name: "a snapshot on NFS is forked on another node", F: forkedThroughNFS},
+		{Name: "a copy grows and keeps its changes", F: grown},
+		{Name: "a copy whose server is gone is dead and can be revoked", F: copiedWhileGone},
 		{Name: "a server of version 3 alone is read-only", F: onlyVersion3},
 	}
 }

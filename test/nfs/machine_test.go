@@ -19,11 +19,13 @@ const (
 )
 
 func TestNFSExportsAreMountedSurviveOutagesAndAreRevoked(t *testing.T) {
-	run(t, roleServed, server(t), "nfsd", "nfsv4")
+	run(t, roleServed, server(t), "nfsd", "nfsv4", "loop", "overlay")
 }
 
-func TestKernelWithoutNFSClientRejectsOnlyNFSGrants(t *testing.T) {
-	run(t, roleBare, map[string]string{})
+func TestKernelWithoutModulesRejectsOnlyTheGrantsThatNeedThem(t *testing.T) {
+	files := map[string]string{loopModule: module(t, "drivers/block/loop.ko")}
+	add(t, files, "/", mkfs)
+	run(t, roleBare, files)
 }
 
 func folder(t *testing.T, env string) string {
@@ -74,16 +76,23 @@ func server(t *testing.T) map[string]string {
 		must(t, os.WriteFile(filepath.Join(etc, name), []byte(text), 0o644))
 	}
 	files := map[string]string{"/etc": etc}
+	add(t, files, "/", mkfs)
 	for _, program := range []string{"/usr/sbin/rpc.nfsd", "/usr/sbin/" + exporter, "/usr/sbin/rpc.mountd", "/sbin/rpcbind"} {
 		add(t, files, debs, program)
 	}
-	modules, err := filepath.Glob(filepath.Join(kernel(t), "lib/modules/*/kernel/fs/nfs/nfsv3.ko"))
+	files[client3] = module(t, "fs/nfs/nfsv3.ko")
+	return files
+}
+
+// module returns the file of one of the kernel's modules.
+func module(t *testing.T, name string) string {
+	t.Helper()
+	modules, err := filepath.Glob(filepath.Join(kernel(t), "lib/modules/*/kernel", name))
 	must(t, err)
 	if len(modules) != 1 {
-		t.Fatalf("the kernel has %d modules nfsv3", len(modules))
+		t.Fatalf("the kernel has %d modules %s", len(modules), name)
 	}
-	files[client3] = modules[0]
-	return files
+	return modules[0]
 }
 
 // add puts a program, or a library, and all that it is linked with into files.

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/test/vm"
 )
 
@@ -37,6 +38,9 @@ const (
 
 func TestMain(m *testing.M) {
 	vm.Init()
+	if code, ours := fsfreeze.Main(os.Args); ours {
+		os.Exit(code)
+	}
 	simnode.Main()
 	role := ""
 	if len(os.Args) > 1 {
@@ -51,7 +55,7 @@ func TestMain(m *testing.M) {
 	case roleStory:
 		err = tell(chapters())
 	case roleRefusal:
-		err = tell([]testing.InternalTest{{Name: "a node without the client", F: withoutClient}})
+		err = tell([]testing.InternalTest{{Name: "a node without the client", F: withoutClient}, {Name: "a node without loop devices or overlayfs", F: withoutOverlay}})
 	case roleAgent:
 		err = mountAndEnd(os.Args[2:])
 	default:

@@ -144,9 +144,9 @@ func socket(host string, port int) (fd int, at unix.Sockaddr, err error) {
 	return fd, at, err
 }
 
-// loadClient3 does what modprobe does on a node.
-func loadClient3() error {
-	f, err := os.Open(client3)
+// loadModule does what modprobe does on a node.
+func loadModule(path string) error {
+	f, err := os.Open(path)
 	if err != nil {
 		return err
 	}

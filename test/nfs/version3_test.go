@@ -32,7 +32,7 @@ func onlyVersion3(t *testing.T) {
 
 	refuses(t, n, "writer", address, grant.ReadWrite, "none of NFS 4.2, 4.1, 4.0 in common, and NFS 3 is for read-only grants only", "grant it read-only, or turn NFS 4 on")
 	refuses(t, n, "module", address, grant.ReadOnly, "this node's kernel has no NFS 3: load its module (modprobe nfsv3)")
-	must(t, loadClient3())
+	must(t, loadModule(client3))
 	refuses(t, n, "writer-still", address, grant.ReadWrite, "NFS 3 is for read-only grants only")
 
 	p := withExport(t, n, "three", "/srv", grant.ReadOnly)

@@ -28,13 +28,14 @@ const (
 )
 
 // mkfsArguments list every feature, so that no release of e2fsprogs enables one that an old kernel lacks.
-// The journal keeps the filesystem consistent through a power cut. Nothing is zeroed and there are no
-// backup superblocks, so that mkfs writes only some 50 kB. One inode per 8 KiB suits node_modules.
+// The journal keeps the filesystem consistent through a power cut. Nothing is zeroed, so that mkfs writes
+// little. sparse_super2 would save the backup superblocks too, but the kernel refuses to grow such a
+// filesystem. One inode per 8 KiB suits node_modules.
 func mkfsArguments(image string) []string {
 	return []string{
 		"-q", "-F", "-b", fmt.Sprint(blockSize), "-I", "256", "-i", "8192", "-m", "0",
-		"-O", "none,has_journal,extent,64bit,flex_bg,metadata_csum,sparse_super,sparse_super2,filetype,dir_index,dir_nlink,ext_attr,extra_isize,large_file,huge_file",
-		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard,num_backup_sb=0",
+		"-O", "none,has_journal,extent,64bit,flex_bg,metadata_csum,sparse_super,filetype,dir_index,dir_nlink,ext_attr,extra_isize,large_file,huge_file",
+		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard",
 		image,
 	}
 }

@@ -146,7 +146,7 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 		return nil, err
 	}
 	defer closeStack(stack)
-	if err := d.checkNoSubmounts(stack.Base); err != nil {
+	if err := d.checkBase(stack.Base); err != nil {
 		return nil, err
 	}
 	// The root of an overlay has the attributes of its upper directory.
@@ -169,10 +169,15 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 	}}, 0)
 }
 
-// checkNoSubmounts refuses a base that has mounts in it: an overlay would show their mount points as empty.
-func (d directory) checkNoSubmounts(base *beneath.Dir) error {
+// checkBase refuses a base that an overlay cannot show. It reads its layers with the agent's credentials
+// instead of the tenant's, and shows the mount points in them as empty.
+func (d directory) checkBase(base *beneath.Dir) error {
 	if !d.isMounted(baseDir) {
 		return nil
+	}
+	if errors.Is(unix.Access(fdPath(base), unix.R_OK|unix.X_OK), unix.EACCES) {
+		return refuse(grant.CodeInvalidSource, "the storage does not let the agent read the source, which a copy-on-write mount needs: "+
+			"make it readable by all users, or export it without root_squash")
 	}
 	children, err := d.table.Children(base)
 	if err == nil && len(children) > 0 {
