@@ -38,7 +38,7 @@ func Mount(t testing.TB, size string, mkfsOptions ...string) *beneath.Dir {
 	t.Helper()
 	image, point := filepath.Join(t.TempDir(), "image"), t.TempDir()
 	run(t, "mkfs.ext4", append(mkfsOptions, "-q", "-E", "lazy_journal_init=1", image, size)...)
-	run(t, "mount", "-o", "loop,noinit_itable", image, point)
+	run(t, "mount", "-o", "loop,nodev,noinit_itable", image, point)
 	dir, err := beneath.OpenRoot(point)
 	if err != nil {
 		t.Fatal(err)

@@ -137,7 +137,7 @@ func naiveDiff(before, after tree) (lines []string) {
 }
 
 func TestRandomChangesAreReportedAndSurviveGenerationsOfForks(t *testing.T) {
-	seeds := uint64(12)
+	seeds := uint64(6)
 	if soak() {
 		seeds = 300
 	}

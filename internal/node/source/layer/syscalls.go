@@ -52,6 +52,8 @@ func vanished(err error) bool {
 // the poller, which adds up over many small files.
 type file int
 
+const readFlags = unix.O_RDONLY | unix.O_NONBLOCK | unix.O_NOATIME
+
 // openFile opens a regular file and fills st. Any other type is ENOENT, and is not opened: the
 // tenant can swap in a FIFO or a device at any time, and opening those has side effects.
 func openFile(dir int, path string, st *unix.Stat_t) (file, error) {
@@ -68,7 +70,7 @@ func openFile(dir int, path string, st *unix.Stat_t) (file, error) {
 	}
 	var fd int
 	err = beneath.IgnoringEINTR(func() error {
-		fd, err = unix.Open("/proc/self/fd/"+strconv.Itoa(handle), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_NOATIME|unix.O_CLOEXEC, 0)
+		fd, err = unix.Open("/proc/self/fd/"+strconv.Itoa(handle), readFlags|unix.O_CLOEXEC, 0)
 		return err
 	})
 	return file(fd), err

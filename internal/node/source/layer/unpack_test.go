@@ -132,7 +132,7 @@ func hostileArchives(t testing.TB) map[string][]byte {
 // unpackBeside unpacks r, and checks that neither its result nor the files next to it are harmful.
 func unpackBeside(t *testing.T, r io.Reader) error {
 	t.Helper()
-	const limit = 8 << 20
+	const limit = 2 << 20
 	root := t.TempDir()
 	create(t, root, "layer/", "outside/secret")
 	before := readTree(t, root)

@@ -49,9 +49,10 @@ func findNode(sorted []node, name string) (node, bool) {
 	return sorted[i], true
 }
 
-// scanner reads the metadata of the upper directory into memory. If that changes meanwhile, the
-// result lacks the entries that vanished.
+// scanner reads the metadata of the upper directory into memory.
 type scanner struct {
+	// frozen makes it an error if an entry vanishes during the scan. Otherwise the result lacks it.
+	frozen bool
 	// visit, if not nil, is called for each regular file.
 	visit func(dir int, path string, st *unix.Stat_t) error
 	// discard makes scan return no nodes, for a walk that only visits.
@@ -93,7 +94,7 @@ func (s *scanner) scanDir(ctx context.Context, parent int, path string, n *node)
 	}
 	for _, name := range sortUnique(names) {
 		child, err := s.scanEntry(ctx, dir, join(path, name), name)
-		if err != nil && !vanished(err) {
+		if err != nil && (s.frozen || !vanished(err)) {
 			return err
 		}
 		if err == nil && !s.discard {

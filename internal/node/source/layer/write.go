@@ -20,7 +20,7 @@ import (
 type WriteOptions struct {
 	// Base is recorded in the archive.
 	Base grant.Base
-	// Spool is an empty temporary file, open for reading and writing, on another filesystem than Upper.
+	// Spool is an empty temporary file, opened with O_RDWR and without O_APPEND, outside Upper's filesystem.
 	// It grows to the size of Upper's files, plus that of the files which change meanwhile.
 	Spool *os.File
 	// Reserve is called with the spool's new total size, in steps of at least 1 MiB, before it grows.
@@ -42,8 +42,8 @@ type WriteOptions struct {
 // The archive has no owners, extended attributes, set-user-ID or set-group-ID bits, devices, sockets
 // or FIFOs. A renamed directory of a lower layer is stored with all its content.
 //
-// Upper's filesystem must support FIFREEZE, and the program must call [fsfreeze.Main]. Errors:
-// ErrTooLarge, [fsfreeze.ErrTimeout], and those of Reserve and w.
+// Upper's filesystem must support FIFREEZE, and is read faster if it is mounted with nodev. The
+// program must call fsfreeze.Main. Errors: ErrTooLarge, fsfreeze.ErrTimeout, and those of Reserve and w.
 func Write(ctx context.Context, w io.Writer, s Stack, o WriteOptions) (paused time.Duration, err error) {
 	var c capture
 	if err := c.take(ctx, s.Upper, o); err != nil {
