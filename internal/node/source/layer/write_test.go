@@ -54,6 +54,13 @@ func TestChangesAreListedAndStoredAsAnOCILayer(t *testing.T) {
 	}
 }
 
+func TestADirectoryInThePlaceOfAnotherOfTheBaseIsStoredWhole(t *testing.T) {
+	v := newView(t, "a/sub/1", "b/sub/2")
+	check(t, unix.Renameat2(unix.AT_FDCWD, v.path+"/a", unix.AT_FDCWD, v.path+"/b", unix.RENAME_EXCHANGE))
+	wantLines(t, v.diff(), "D a/sub/1", "A a/sub/2", "A b/sub/1", "D b/sub/2")
+	wantFork(t, readTree(t, v.path), readTree(t, v.fork(v.write(v.options())).path))
+}
+
 // A snapshot of the writer's files is consistent if each has the counter of its predecessor, or all
 // from some point on have one less.
 func TestASnapshotIsOfOneInstantDespiteWritersAndMappedFiles(t *testing.T) {
