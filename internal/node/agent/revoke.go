@@ -107,8 +107,10 @@ func (r *reconciler) unmountRecorded(ctx context.Context, tree *beneath.Dir, rev
 	// an entry may also be from an earlier mount of the same directory.
 	others := slices.DeleteFunc(held.mounts, func(h journal.Held) bool {
 		for _, rev := range revoked {
-			if rev.held != nil && rev.held.Target == h.Target && rev.held.Record == h.Record {
-				rev.held.Busy, rev.held.BusyExplained = h.Busy, h.BusyExplained
+			if rev.held != nil && rev.held.Target == h.Target && mayBeSameMount(rev.held.Record, h.Record) {
+				if h.Busy {
+					rev.held.Busy, rev.held.BusyExplained = true, h.BusyExplained
+				}
 				return true
 			}
 		}
@@ -132,6 +134,12 @@ func (r *reconciler) unmountRecorded(ctx context.Context, tree *beneath.Dir, rev
 		r.unmountAll(ctx, tree, busy, true)
 	}
 	held.mounts = others
+}
+
+// mayBeSameMount allows for a record from the mount table, which has neither an ID nor an inode. A mount
+// has such a record if an agent was killed while it revoked it.
+func mayBeSameMount(a, b mnt.Record) bool {
+	return a.Dev == b.Dev && a.Root == b.Root && a.Flags == b.Flags && (a.ID == b.ID || a.ID == 0 || b.ID == 0)
 }
 
 // unmountAll unmounts in parallel and sets each revocation's err.
