@@ -71,8 +71,8 @@ type Store struct {
 	views map[string]*view // by ID
 }
 
-// Open adopts the views that an earlier agent left, and thaws any that are frozen. It writes nothing, so
-// it also works on a full disk.
+// Open adopts the views that an earlier agent left, and thaws any that are frozen. It also works on a
+// full disk.
 func Open(c Config) (*Store, error) {
 	s := &Store{cfg: c, views: map[string]*view{}, snapshotSlots: make(chan struct{}, concurrentSnapshots)}
 	s.space = &space{settings: c.Settings, snapshots: s.openSnapshots}
@@ -84,6 +84,11 @@ func Open(c Config) (*Store, error) {
 		v := s.newView(entry.Name())
 		v.load()
 		s.views[v.id] = v
+	}
+	if err == nil {
+		// Usage now counts the snapshots of forks, and a half-unpacked one is deleted. Every later use
+		// of the cache retries and reports an error.
+		_, _ = s.openSnapshots()
 	}
 	return s, nil
 }
