@@ -90,6 +90,9 @@ func TestSystem(t *testing.T) {
 		"a rebooted node":                            rebootedNode,
 		"state from before a reboot is not trusted":  rebootedAroundATree,
 		"without a claim it serves the other kinds":  withoutClaim,
+		"a kill loses no view and no snapshot":       killedWhileChangingViews,
+		"a frozen view is thawed without an agent":   killedWhileFrozen,
+		"views are in diff, metrics and gateway":     viewsAreReported,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()

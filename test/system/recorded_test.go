@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 )
@@ -50,7 +51,11 @@ func (v written) publication(tree *beneath.Dir) {
 	v.must("publication", filepath.Base(tree.Path()), func(p journal.Pod) bool { return p.Publication != nil })
 }
 
+// grant is told of every attach, and ignores those of a view's layers, which have a record of their own.
 func (v written) grant(target *beneath.Dir) {
+	if mnt.Within(filepath.Join(v.root, "cow"), target.Path()) {
+		return
+	}
 	name := filepath.Base(target.Path())
 	v.must("grant "+name, filepath.Base(filepath.Dir(target.Path())), func(p journal.Pod) bool {
 		e := p.Find(name)

@@ -23,7 +23,7 @@ import (
 // The environment of a process that is an agent.
 const (
 	roleEnv  = "NODE_MOUNTS_TEST_AGENT" // this process is one
-	dieEnv   = "NODE_MOUNTS_DIE"        // "before:Attach:2": where it kills itself, "" nowhere
+	dieEnv   = "NODE_MOUNTS_DIE"        // "before:Attach:2": where it kills itself ("hang:…": blocks), "" nowhere
 	armEnv   = "NODE_MOUNTS_DIE_WHEN"   // a file: calls count for that once it exists, "" always
 	traceEnv = "NODE_MOUNTS_TRACE"      // a file that gets a line for each call
 	bootEnv  = "NODE_MOUNTS_BOOT_ID"    // "" for the node's
@@ -125,6 +125,9 @@ func (w *tracer) around(op string, call func() error) error {
 	if here && w.when == "before" {
 		die()
 	}
+	if here && w.when == "hang" {
+		select {}
+	}
 	err = errors.Join(err, call())
 	if here && w.when == "after" {
 		die()
@@ -201,6 +204,10 @@ type tracedAPI struct {
 
 func (a tracedAPI) WriteStatus(ctx context.Context, pod plan.Pod, ready *string) error {
 	return a.w.around("Answer", func() error { return a.API.WriteStatus(ctx, pod, ready) })
+}
+
+func (a tracedAPI) WriteSnapshotStatus(ctx context.Context, pod plan.Pod, status *string) error {
+	return a.w.around("SnapshotStatus", func() error { return a.API.WriteSnapshotStatus(ctx, pod, status) })
 }
 
 func (a tracedAPI) LivePod(ctx context.Context, ref plan.Ref) (pod plan.Pod, found bool, err error) {

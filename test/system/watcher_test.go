@@ -1,6 +1,7 @@
 package system_test
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -25,10 +26,17 @@ func watchedCalls() map[uintptr]string {
 	}
 }
 
-// Lines of the trace about mount tables that were opened.
+// viewCalls are the further system calls that change a view or a snapshot. ioctl(2) is not among them:
+// the watchdog of a freeze inherits the filter, and its watched calls fail once the agent is dead.
+func viewCalls() map[uintptr]string {
+	return map[uintptr]string{unix.SYS_FALLOCATE: "fallocate", unix.SYS_TRUNCATE: "truncate", unix.SYS_FSYNC: "fsync", unix.SYS_SYNCFS: "syncfs"}
+}
+
+// Lines of the trace about files that were opened.
 const (
-	wholeTable   = "opens the node's mount table"
-	processTable = "opens a process's mount table"
+	wholeTable     = "opens the node's mount table"
+	processTable   = "opens a process's mount table"
+	opensTracedDir = "opens " + tracedDir
 )
 
 // watchCalls has the kernel stop every thread of this process at the watched calls,
@@ -39,7 +47,7 @@ func watchCalls(w *tracer) error {
 	if err != nil {
 		return err
 	}
-	listener, err := notifyOf(append(numbers(watchedCalls()), unix.SYS_OPENAT, unix.SYS_OPENAT2))
+	listener, err := notifyOf(slices.Concat(numbers(watchedCalls()), numbers(viewCalls()), []uintptr{unix.SYS_OPENAT, unix.SYS_OPENAT2}))
 	if err != nil {
 		return fmt.Errorf("watching system calls: %w", err)
 	}
@@ -136,8 +144,11 @@ func nextCall(listener int, memory *os.File, w *tracer) error {
 }
 
 func tellOf(n notification, memory *os.File, w *tracer) error {
-	if name, watched := watchedCalls()[uintptr(n.Nr)]; watched {
+	if name := cmp.Or(watchedCalls()[uintptr(n.Nr)], viewCalls()[uintptr(n.Nr)]); name != "" {
 		return w.around(name, func() error { return nil })
+	}
+	if unix.Tgkill(os.Getpid(), int(n.PID), 0) != nil { // a child process, whose memory is another
+		return nil
 	}
 	var text [256]byte
 	size, err := unix.Pread(int(memory.Fd()), text[:], int64(n.Args[1]))
@@ -146,6 +157,8 @@ func tellOf(n notification, memory *os.File, w *tracer) error {
 	}
 	name, _, _ := strings.Cut(string(text[:size]), "\x00")
 	switch file := path.Base(name); {
+	case name == tracedDir:
+		return w.around(opensTracedDir, func() error { return nil })
 	case file != "mountinfo" && file != "mounts" && file != "mountstats":
 		return nil
 	case name == "/proc/self/mountinfo", name == "/proc/1/mountinfo", name == "/proc/mounts", name == "/proc/self/mounts":

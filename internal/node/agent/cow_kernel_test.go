@@ -115,8 +115,8 @@ func awaitNoLoopDevices(t *testing.T, n *agenttest.Node) {
 	})
 }
 
-// reboot stops the agent and the Pods' containers, and removes every mount of the agent.
-func reboot(t *testing.T, n *agenttest.Node, pods ...*agenttest.Pod) {
+// powerOff stops the agent and the Pods' containers, and removes every mount of the agent.
+func powerOff(t *testing.T, n *agenttest.Node, pods ...*agenttest.Pod) {
 	t.Helper()
 	n.StopAgent()
 	for _, p := range pods {
@@ -130,6 +130,11 @@ func reboot(t *testing.T, n *agenttest.Node, pods ...*agenttest.Pod) {
 		tearDown(t, p)
 	}
 	awaitNoLoopDevices(t, n)
+}
+
+func reboot(t *testing.T, n *agenttest.Node, pods ...*agenttest.Pod) {
+	t.Helper()
+	powerOff(t, n, pods...)
 	must(t, os.RemoveAll(filepath.Join(n.Root, "journal"))) // it is not synced
 	n.BootID += "+"
 	n.Restart()

@@ -1,0 +1,261 @@
+package system_test
+
+import (
+	"archive/tar"
+	"bytes"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/nodeview"
+	"github.com/datalayer/node-mounts/internal/snapshotdir"
+	"github.com/datalayer/node-mounts/test/ports"
+)
+
+const (
+	snapshotRef = "deps@1"
+	// tracedDir is the name of a directory that the tracer reports when it is opened.
+	tracedDir = "traced"
+	// From linux/fs.h.
+	fiFreeze, fiThaw = 0xc0045877, 0xc0045878
+)
+
+// cowPod is the only Pod of a node that has the mode cow. It always has the view "kept", with one file.
+type cowPod struct {
+	*pod
+	t    *testing.T
+	port string
+	arm  string // see agentOptions
+}
+
+func scratch(target string) grant.Mount {
+	return grant.Mount{Kind: grant.KindEmpty, Target: target, Mode: grant.CopyOnWrite, Size: grant.MinSize}
+}
+
+// newCowPod starts an agent that dies at point, counted from the call of start.
+func newCowPod(t *testing.T, c *cluster, point string) *cowPod {
+	t.Helper()
+	n := c.node(t)
+	n.made = filepath.Join(n.Claim, snapshotdir.Reserved)
+	p := &cowPod{pod: n.run("sandbox"), t: t, arm: filepath.Join(t.TempDir(), "arm")}
+	p.startAgent(agentOptions{die: point, arm: p.arm, watch: true})
+	p.grant(scratch("kept"))
+	p.write("kept/" + tracedDir + "/file")
+	return p
+}
+
+func (p *cowPod) start() { must(p.t, os.WriteFile(p.arm, nil, 0o600)) }
+
+func (p *cowPod) startAgent(o agentOptions) {
+	p.port = ports.Free(p.t, "")
+	o.flags = []string{"--copy-on-write", "true", "--cow-budget", "1Gi", "--cow-min-free", "0", "--health-port", p.port}
+	p.n.startAgent(o)
+}
+
+// write creates and syncs a file that contains its base name.
+func (p *cowPod) write(path string) {
+	p.t.Helper()
+	path = filepath.Join(p.VolumePath(), path)
+	must(p.t, os.MkdirAll(filepath.Dir(path), 0o755))
+	f, err := os.Create(path)
+	must(p.t, err)
+	_, err = f.WriteString(filepath.Base(path))
+	must(p.t, errors.Join(err, f.Sync(), f.Close()))
+}
+
+// mustFind checks whether the container has the file that write creates.
+func (p *cowPod) mustFind(path string, want bool) {
+	p.t.Helper()
+	got, err := p.ctr.ReadFile(in + path)
+	if want && string(got) != filepath.Base(path) || !want && !errors.Is(err, fs.ErrNotExist) {
+		p.t.Errorf("%s has %q, %v; want it to exist: %v", path, got, err, want)
+	}
+}
+
+func (p *cowPod) snapshotDir() string {
+	return filepath.Join(p.n.Claim, snapshotdir.Root, snapshotdir.Dir(p.n.namespace, "1"))
+}
+
+// requestSnapshot acts as the controller.
+func (p *cowPod) requestSnapshot() {
+	must(p.t, os.MkdirAll(p.snapshotDir(), 0o700))
+	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: grant.SnapshotRequests{snapshotRef: "kept"}.Encode()})
+}
+
+func (p *cowPod) snapshotStatus() grant.SnapshotStatus {
+	now, err := p.get()
+	must(p.t, err)
+	return grant.DecodeSnapshotStatuses(now.Annotations[p.n.c.names.SnapshotStatus])[snapshotRef]
+}
+
+func (p *cowPod) awaitSnapshot() {
+	p.t.Helper()
+	eventually(p.t, "the snapshot", func() string { return unless(p.snapshotStatus().Done(), "it is pending") })
+	status := p.snapshotStatus()
+	files, err := os.ReadDir(p.snapshotDir())
+	if err != nil || len(files) != 1 || files[0].Name() != strings.Replace(status.Digest, ":", "-", 1)+".tar" {
+		p.t.Fatalf("the status is %+v, and the claim has %v, %v", status, files, err)
+	}
+	p.mustHaveNoHalfSnapshot()
+}
+
+func (p *cowPod) mustHaveNoHalfSnapshot() {
+	p.t.Helper()
+	files, _ := filepath.Glob(filepath.Join(p.snapshotDir(), "*.tar"))
+	for _, file := range files {
+		content, err := os.ReadFile(file)
+		must(p.t, err)
+		if want := fmt.Sprintf("sha256-%x.tar", sha256.Sum256(content)); filepath.Base(file) != want {
+			p.t.Errorf("%s has the content of %s", file, want)
+		}
+		var names []string
+		for archive := tar.NewReader(bytes.NewReader(content)); err == nil; {
+			var h *tar.Header
+			if h, err = archive.Next(); err == nil {
+				names = append(names, h.Name)
+			}
+		}
+		if !errors.Is(err, io.EOF) || !slices.Contains(names, tracedDir+"/file") {
+			p.t.Errorf("%s has %v, %v", file, names, err)
+		}
+	}
+}
+
+// ioctl acts on the filesystem of the view "kept".
+func (p *cowPod) ioctl(request uint) error {
+	p.t.Helper()
+	uppers, _ := filepath.Glob(filepath.Join(p.n.Root, "cow/views/*/disk/upper", tracedDir))
+	if len(uppers) != 1 {
+		p.t.Fatalf("the view is at %v", uppers)
+	}
+	dir, err := os.Open(uppers[0])
+	must(p.t, err)
+	defer dir.Close()
+	return unix.IoctlSetInt(int(dir.Fd()), request, 0)
+}
+
+// isFrozen briefly freezes the view, so no snapshot may be about to do that.
+func (p *cowPod) isFrozen() bool {
+	p.t.Helper()
+	err := p.ioctl(fiFreeze)
+	if errors.Is(err, unix.EBUSY) {
+		return true
+	}
+	must(p.t, errors.Join(err, p.ioctl(fiThaw)))
+	return false
+}
+
+// fetch returns a page of the agent, or "" while it does not respond.
+func (p *cowPod) fetch(path string) string {
+	r, err := http.Get("http://127.0.0.1:" + p.port + path)
+	if err != nil {
+		return ""
+	}
+	defer r.Body.Close()
+	body, _ := io.ReadAll(r.Body)
+	return string(body)
+}
+
+func (p *cowPod) hasMetric(name string, value int64) bool {
+	return strings.Contains(p.fetch("/metrics"), fmt.Sprintf("\ndatalayer_mount_gateway_%s %g\n", name, float64(value)))
+}
+
+// awaitViews waits until the node has the directories, loop devices and budget of count views, none of
+// them a fork, and nothing of any other.
+func (p *cowPod) awaitViews(count int) {
+	p.t.Helper()
+	root := filepath.Join(p.n.Root, "cow")
+	eventually(p.t, fmt.Sprint(count, " views"), func() string {
+		dirs, _ := filepath.Glob(root + "/views/*")
+		temporary, _ := filepath.Glob(root + "/snapshots/jobs/*")
+		devices, _ := filepath.Glob("/sys/block/loop*/loop/backing_file")
+		devices = slices.DeleteFunc(devices, func(path string) bool {
+			backing, _ := os.ReadFile(path)
+			// The path lacks the node's directory if the agent's mount namespace has ended.
+			return !strings.Contains(string(backing), p.UID)
+		})
+		mounts, err := p.n.Mounts()
+		must(p.t, err)
+		mounts = slices.DeleteFunc(mounts, func(m mnt.Mount) bool { return !mnt.Within(root, m.Point) })
+		if len(dirs) != count || len(temporary) > 0 || len(devices) != count || len(mounts) != 2*count {
+			return fmt.Sprintf("the node has %v, %v, %v and %v", dirs, temporary, devices, mounts)
+		}
+		return unless(p.hasMetric("cow_used_bytes", int64(count)*grant.MinSize), "another budget is used")
+	})
+}
+
+func unless(ok bool, problem string) string {
+	if ok {
+		return ""
+	}
+	return problem
+}
+
+func viewsAreReported(t *testing.T, c *cluster) {
+	p := newCowPod(t, c, "")
+	p.awaitViews(1)
+	if !p.hasMetric("cow_budget_bytes", 1<<30) {
+		t.Errorf("the metrics lack the budget:\n%s", p.fetch("/metrics"))
+	}
+	var view nodeview.Node
+	must(t, json.Unmarshal([]byte(p.fetch("/gateway")), &view))
+	if got := view.CopyOnWrite; got == nil || *got != (nodeview.CopyOnWrite{Budget: 1 << 30, Used: grant.MinSize}) {
+		t.Errorf("/gateway has %+v", got)
+	}
+
+	diff := func(target string) (string, error) {
+		cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "diff", "--root", p.n.Root, p.UID, target)
+		cmd.Env = []string{roleEnv + "=1", traceEnv + "=" + os.DevNull}
+		out, err := cmd.CombinedOutput()
+		return string(out), err
+	}
+	var want strings.Builder
+	for _, change := range []nodeview.Change{
+		{Type: nodeview.Added, Path: []byte(tracedDir + "/")}, {Type: nodeview.Added, Path: []byte(tracedDir + "/file")}, {Finished: true},
+	} {
+		must(t, json.NewEncoder(&want).Encode(change))
+	}
+	if out, err := diff("kept"); out != want.String() || err != nil {
+		t.Errorf("diff printed %s, %v; want %s", out, err, &want)
+	}
+	if out, err := diff("missing"); err == nil || !strings.Contains(out, "no copy-on-write mount") {
+		t.Errorf("diff of a missing target printed %s, %v", out, err)
+	}
+	p.delete()
+	p.awaitViews(0)
+}
+
+func killedWhileFrozen(t *testing.T, c *cluster) {
+	// A snapshot reads the view twice, and the second time it is frozen.
+	p := newCowPod(t, c, "hang:"+opensTracedDir+":2")
+	p.start()
+	p.requestSnapshot()
+	eventually(t, "the agent to hang", func() string { return unless(p.n.agent.calls()[armedCall+opensTracedDir] == 2, "it does not") })
+	if !p.isFrozen() {
+		t.Fatal("the view is not frozen")
+	}
+	p.n.agent.Kill()
+	eventually(t, "the view to be thawed without an agent", func() string { return unless(!p.isFrozen(), "it is frozen") })
+	p.write("kept/after")
+
+	// If the watchdog is killed too, the next agent thaws the view.
+	must(t, p.ioctl(fiFreeze))
+	p.startAgent(agentOptions{})
+	p.awaitSnapshot()
+	p.delete()
+	p.awaitViews(0)
+}

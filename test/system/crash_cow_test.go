@@ -1,0 +1,180 @@
+package system_test
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// cowChange is a change of the target "work", or a snapshot of "kept", during which an agent is killed.
+type cowChange struct {
+	from, to []grant.Mount // besides "kept"; the file work/old is written before the change
+	snapshot bool          // the change is to take a snapshot
+	files    map[string]bool
+}
+
+func cowChanges() map[string]cowChange {
+	work := scratch("work")
+	work.Kind, work.Source = grant.KindSharedFolder, "datasets/cats"
+	remounted, fork := work, scratch("work")
+	remounted.AllowExec, fork.Snapshot = true, snapshotRef
+	only := func(m grant.Mount) []grant.Mount { return []grant.Mount{m} }
+	return map[string]cowChange{
+		"create":   {to: only(work)},
+		"remount":  {from: only(work), to: only(remounted), files: map[string]bool{"work/old": true}},
+		"reset":    {from: only(work), to: only(work.Reset(time.Now())), files: map[string]bool{"work/old": false}},
+		"discard":  {from: only(work)},
+		"snapshot": {snapshot: true},
+		"fork":     {to: only(fork), files: map[string]bool{"work/" + tracedDir + "/file": true}},
+	}
+}
+
+func withKept(mounts []grant.Mount) []grant.Mount {
+	return append(slices.Clone(mounts), scratch("kept"))
+}
+
+// isSampled selects a few of the 10 to 100 points of a change, and in make soak all of them.
+func isSampled(points []string, point, next string) bool {
+	n := len(points)
+	// Before the first unmount, the journal calls a mount held that is still mounted.
+	sample := map[string][]string{"finished": {points[n/4], points[n*3/4]}, "withdrawn": {points[n/2], "before:umount2:1"}}
+	return slices.Contains(sample[next], point) || os.Getenv("NODE_MOUNTS_SOAK") != ""
+}
+
+// killedWhileChangingViews makes each change once to count the agent's calls, and then again for each
+// call, before which the agent is killed. Then the next agent finishes the change, or finds it withdrawn.
+func killedWhileChangingViews(t *testing.T, c *cluster) {
+	for name, change := range cowChanges() {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			whole := change.run(t, c, "")
+			points := cowPoints(whole.n.agent.calls())
+			whole.delete()
+			var killed atomic.Int64
+			t.Cleanup(func() {
+				if t.Logf("killed %d agents at %d points", killed.Load(), len(points)); killed.Load() == 0 {
+					t.Error("no agent was killed")
+				}
+			})
+			for _, point := range points {
+				for _, next := range []string{"finished", "withdrawn"} {
+					if !isSampled(points, point, next) {
+						continue
+					}
+					t.Run(point+" "+next, func(t *testing.T) {
+						t.Parallel()
+						p := change.run(t, c, point)
+						if !p.n.agent.Alive() && p.n.agent.Killed() {
+							killed.Add(1)
+						}
+						p.n.agent.Kill()
+						p.mustHaveNoHalfSnapshot()
+						if next == "finished" {
+							change.finish(p)
+						} else {
+							change.withdraw(p)
+						}
+					})
+				}
+			}
+		})
+	}
+}
+
+func cowPoints(calls map[string]int) (points []string) {
+	ops := slices.Concat(slices.Collect(maps.Values(watchedCalls())), slices.Collect(maps.Values(viewCalls())), []string{opensTracedDir, "Answer", "SnapshotStatus"})
+	for _, op := range slices.Sorted(slices.Values(ops)) {
+		for nth := range calls[armedCall+op] {
+			points = append(points, fmt.Sprintf("before:%s:%d", op, nth+1))
+		}
+	}
+	return points
+}
+
+// run returns when the change is complete or the agent has died.
+func (ch cowChange) run(t *testing.T, c *cluster, point string) *cowPod {
+	t.Helper()
+	p := newCowPod(t, c, point)
+	if len(ch.from) > 0 {
+		p.grant(withKept(ch.from)...)
+		p.write("work/old")
+	}
+	if len(ch.to) > 0 && ch.to[0].Snapshot != "" {
+		p.requestSnapshot()
+		p.awaitSnapshot()
+	}
+	p.start()
+	done := func() bool { return p.ready() != nil }
+	if ch.snapshot {
+		p.requestSnapshot()
+		done = func() bool { return p.snapshotStatus().Done() }
+	} else {
+		p.ask(withKept(ch.to)...)
+	}
+	eventually(t, "the agent to die or to finish", func() string { return unless(!p.n.agent.Alive() || done(), "neither") })
+	return p
+}
+
+// finish lets another agent complete the change.
+func (ch cowChange) finish(p *cowPod) {
+	p.t.Helper()
+	kept := p.ids()["kept"]
+	wasMounted := len(ch.to) > 0 && p.ids()["work"] != 0 && !slices.Contains(p.listWork(), "old")
+	if wasMounted { // the tenant need not wait for the status
+		p.write("work/early")
+	}
+	p.startAgent(agentOptions{})
+	p.grant(withKept(ch.to)...)
+	if ch.snapshot {
+		p.awaitSnapshot()
+	}
+	for path, want := range ch.files {
+		p.mustFind(path, want)
+	}
+	p.mustFind("work/early", wasMounted)
+	if now := p.ids()["kept"]; now != kept {
+		p.t.Errorf("the unchanged view is mount %d, and was %d", now, kept)
+	}
+	p.grant(scratch("kept"))
+	p.end(ch)
+}
+
+// listWork returns the names in the target "work".
+func (p *cowPod) listWork() []string {
+	p.t.Helper()
+	names, err := p.ctr.ReadDir(in + "work")
+	must(p.t, err)
+	return names
+}
+
+// withdraw revokes the target and deletes the snapshot while no agent runs.
+func (ch cowChange) withdraw(p *cowPod) {
+	p.t.Helper()
+	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: nil})
+	must(p.t, os.RemoveAll(p.snapshotDir()))
+	asked := p.ask(scratch("kept"))
+	p.startAgent(agentOptions{})
+	p.mustBeReady(p.answered(asked), withKept(nil))
+	p.mustHave(withKept(nil))
+	p.end(ch)
+}
+
+// end checks that only "kept" is left, that it is intact, and that the revoked changes do not return.
+func (p *cowPod) end(ch cowChange) {
+	p.t.Helper()
+	p.awaitViews(1)
+	eventually(p.t, "the view to be thawed", func() string { return unless(!p.isFrozen(), "it is frozen") })
+	p.mustFind("kept/"+tracedDir+"/file", true)
+	if len(ch.from) > 0 {
+		p.grant(withKept(ch.from)...)
+		p.mustFind("work/old", false)
+	}
+	p.delete()
+	p.awaitViews(0)
+}
