@@ -152,6 +152,11 @@ func (c *checker) checkNoStatus() {
 	if _, ok := c.meta.Annotations[c.rules.Names.Ready]; ok {
 		c.add(ReasonStatusInTemplate, mapKeyPath("metadata.annotations", c.rules.Names.Ready), "the template has the ready annotation")
 	}
+	for _, key := range []string{c.rules.Names.SnapshotRequests, c.rules.Names.SnapshotStatus} {
+		if _, ok := c.meta.Annotations[key]; ok {
+			c.add(ReasonStatusInTemplate, mapKeyPath("metadata.annotations", key), "the template has another Pod's annotation about snapshots")
+		}
+	}
 }
 
 func (c *checker) checkMetadata() {
@@ -271,15 +276,16 @@ func (c *checker) checkDownwardAPI(field string, items []corev1.DownwardAPIVolum
 	}
 }
 
-// projectsGrant reports whether a downward API field path exposes the grant or the ready
-// annotation.
+// projectsGrant reports whether a downward API field path exposes the grant, its status or
+// the annotations of snapshots.
 func (c *checker) projectsGrant(path string) bool {
 	rest, ok := strings.CutPrefix(path, "metadata.annotations")
 	if !ok {
 		return false
 	}
 	key := strings.TrimSuffix(strings.TrimPrefix(rest, "['"), "']")
-	return key == "" || key == c.rules.Names.Mounts || key == c.rules.Names.Ready
+	names := c.rules.Names
+	return slices.Contains([]string{"", names.Mounts, names.Ready, names.SnapshotRequests, names.SnapshotStatus}, key)
 }
 
 // mapKeyPath returns the field path of one key of a map.

@@ -15,6 +15,13 @@
 // validates an existing one. [ResolveLaunch] computes the mounts of a sandbox, and [EnsureSecret]
 // creates the Secrets that they need.
 //
+// # Copy-on-write mounts
+//
+// A mount with the mode [grant.CopyOnWrite] is granted like any other. Revoking its target discards
+// its changes, and so does [Client.Reset]. Granting the target with another base, snapshot or owner
+// does not: the status then has [grant.CodeHasChanges]. [Snapshots] saves the changes, and starts
+// other mounts from them.
+//
 // # Concurrent writers
 //
 // Several writers can share a Pod, and Pod names can be reused:
@@ -129,7 +136,7 @@ func (c *Client) Grant(ctx context.Context, pod PodRef, mounts ...grant.Mount) (
 	if err != nil {
 		return Request{}, err
 	}
-	e := mutation{op: opGrant, apply: func(*string) (*string, error) { return &text, nil }}
+	e := mutation{op: opGrant, apply: func(*corev1.Pod, *string) (*string, error) { return &text, nil }}
 	if len(mounts) == 0 {
 		e.op, e.allowTerminating = opRevoke, true
 	}
@@ -142,7 +149,22 @@ func (c *Client) Add(ctx context.Context, pod PodRef, mounts ...grant.Mount) (Re
 	if _, err := grant.Encode(mounts); err != nil {
 		return Request{}, err
 	}
-	return c.update(ctx, pod, mutation{op: opGrant, apply: func(current *string) (*string, error) { return merge(current, mounts) }})
+	return c.update(ctx, pod, mutation{op: opGrant, apply: func(_ *corev1.Pod, current *string) (*string, error) {
+		return merge(current, mounts)
+	}})
+}
+
+// Update writes the grant annotation that edit computes from the current Pod, typically with
+// [grant.Merge]. edit is called again after each conflict. Update returns edit's error, or those of
+// [Client.Add].
+func (c *Client) Update(ctx context.Context, pod PodRef, edit func(*corev1.Pod) (string, error)) (Request, error) {
+	return c.update(ctx, pod, mutation{op: opGrant, apply: func(p *corev1.Pod, current *string) (*string, error) {
+		text, err := edit(p)
+		if err != nil && current != nil && *current != "" && grant.Decode(*current).Invalid != nil {
+			err = fmt.Errorf("%w: %w", ErrUnreadableGrant, err)
+		}
+		return &text, err
+	}})
 }
 
 // ReplaceOwned replaces the caller's own entries in the Pod's grant with mounts. owns reports
@@ -150,7 +172,7 @@ func (c *Client) Add(ctx context.Context, pod PodRef, mounts ...grant.Mount) (Re
 // kept, and a mount whose target overlaps one of theirs is skipped. If the grant would not change,
 // nothing is written. It returns the errors of [Client.Add].
 func (c *Client) ReplaceOwned(ctx context.Context, pod PodRef, owns func(uid string) bool, mounts ...grant.Mount) (Request, error) {
-	return c.update(ctx, pod, mutation{op: opGrant, allowTerminating: len(mounts) == 0, skipUnchanged: true, apply: func(current *string) (*string, error) {
+	return c.update(ctx, pod, mutation{op: opGrant, allowTerminating: len(mounts) == 0, skipUnchanged: true, apply: func(_ *corev1.Pod, current *string) (*string, error) {
 		var remove []string
 		add := slices.Clone(mounts)
 		if current != nil {
@@ -169,7 +191,7 @@ func (c *Client) ReplaceOwned(ctx context.Context, pod PodRef, owns func(uid str
 // Remove revokes the given targets. If one of them is not granted, it writes nothing and returns a
 // [*NotGrantedError]. Otherwise it returns the errors of [Client.Add], except [ErrPodTerminating].
 func (c *Client) Remove(ctx context.Context, pod PodRef, targets ...string) (Request, error) {
-	return c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(current *string) (*string, error) {
+	return c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(_ *corev1.Pod, current *string) (*string, error) {
 		if missing := notGranted(current, targets); len(missing) > 0 {
 			return nil, &NotGrantedError{Targets: missing}
 		}
@@ -180,7 +202,7 @@ func (c *Client) Remove(ctx context.Context, pod PodRef, targets ...string) (Req
 // Clear removes the grant and ready annotations, which makes the agent unmount everything and
 // release the Pod. No status follows; to wait for the unmounts, use [Client.Grant] with no mounts.
 func (c *Client) Clear(ctx context.Context, pod PodRef) error {
-	_, err := c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(*string) (*string, error) { return nil, nil }})
+	_, err := c.update(ctx, pod, mutation{op: opRevoke, allowTerminating: true, apply: func(*corev1.Pod, *string) (*string, error) { return nil, nil }})
 	return err
 }
 
@@ -225,13 +247,14 @@ func (c *Client) getPod(ctx context.Context, pod PodRef) (*corev1.Pod, error) {
 const (
 	opGrant  = "grant on"
 	opRevoke = "revoke on"
+	opReset  = "reset on"
 )
 
 // mutation is one change to the grant annotation.
 type mutation struct {
 	op string
 	// apply computes the new annotation from the current one. nil means no annotation.
-	apply func(current *string) (*string, error)
+	apply func(p *corev1.Pod, current *string) (*string, error)
 	// allowTerminating is set for revocations, which also apply to a terminating Pod.
 	allowTerminating bool
 	// skipUnchanged skips the write, and so keeps the status, if the annotation would not change.
@@ -276,7 +299,7 @@ func (c *Client) tryUpdate(ctx context.Context, pod *PodRef, e mutation, conflic
 	}
 	pod.UID = p.UID
 	before := p.Annotations[c.names.Mounts]
-	text, err := e.apply(annotation(p, c.names.Mounts))
+	text, err := e.apply(p, annotation(p, c.names.Mounts))
 	revokes := err == nil && before != "" && (text == nil || *text != before && addsNothing(before, *text))
 	switch {
 	case isTerminating(p) && !e.allowTerminating && !revokes:

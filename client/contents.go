@@ -43,8 +43,11 @@ type Content struct {
 	Bucket string // s3
 	Prefix string // s3: the key prefix; empty means the whole bucket
 
-	// Mode is the most permissive mode that the environment allows; empty means read-only.
+	// Mode is the most permissive mode that the environment allows; empty means read-only. With
+	// grant.CopyOnWrite, each sandbox gets a private copy of a repository or a directory of the claim.
 	Mode grant.Mode
+	// Size is the [grant.Mount.Size] of such a copy.
+	Size int64
 	// NoExec forbids executing files from a repository. Other types are never executable.
 	NoExec bool
 }
@@ -88,8 +91,8 @@ func (w *resolver) addContent(i int, c Content) {
 		return
 	}
 	w.checkUnusedFields(field, c)
-	if !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite}, normalizeMode(c.Mode)) {
-		w.addProblem(field+"mode", grant.CodeInvalidGrant, `mode is neither "ro" nor "rw"`)
+	if !slices.Contains([]grant.Mode{"", grant.ReadOnly, grant.ReadWrite, grant.CopyOnWrite}, normalizeMode(c.Mode)) {
+		w.addProblem(field+"mode", grant.CodeInvalidGrant, `mode is not "ro", "rw" or "cow"`)
 	}
 	if c.Private && c.Type == ContentNFS {
 		w.addProblem(field+"private", grant.CodeSecretRefused, "NFS uses no credentials: the server authorizes the node's address")
@@ -100,6 +103,9 @@ func (w *resolver) addContent(i int, c Content) {
 	info, _ := m.Kind.Info()
 	m.UID, m.Target = c.Name, target
 	m.Mode = effectiveMode(info, c.Mode, w.launch.Mode)
+	if m.Mode == grant.CopyOnWrite || normalizeMode(c.Mode) != grant.CopyOnWrite { // Clean refuses a size without that mode
+		m.Size = c.Size
+	}
 	// Only a repository is executable, because its commit pins the code.
 	m.AllowExec = m.Kind == grant.KindGit && !c.NoExec
 	if c.Private || info.NeedsCredentials {
@@ -119,10 +125,11 @@ func (w *resolver) addContent(i int, c Content) {
 
 // effectiveMode returns the most restrictive of the kind's, the content's and the launch's modes.
 func effectiveMode(info grant.KindInfo, content, launch grant.Mode) grant.Mode {
-	if info.ReadOnly || normalizeMode(content) != grant.ReadWrite || normalizeMode(launch) == grant.ReadOnly {
+	content = normalizeMode(content)
+	if content == "" || content == grant.ReadWrite && info.ReadOnly || normalizeMode(launch) == grant.ReadOnly {
 		return grant.ReadOnly
 	}
-	return grant.ReadWrite
+	return content
 }
 
 func normalizeMode(m grant.Mode) grant.Mode {
@@ -137,6 +144,11 @@ func (w *resolver) checkSupported(info grant.KindInfo, m grant.Mount) *grant.Ref
 		return &grant.Refusal{
 			Key: m.Target, Code: info.UnsupportedCode(),
 			Message: fmt.Sprintf("the kind %q is not enabled in this deployment: set %s", info.Kind, info.ChartValue),
+		}
+	case m.Mode == grant.CopyOnWrite && !slices.Contains(w.launch.EnabledKinds, grant.KindEmpty):
+		return &grant.Refusal{
+			Key: m.Target, Code: grant.CodeUnsupportedKind,
+			Message: `the mode "cow" is not enabled in this deployment: set ` + grant.CopyOnWriteValue,
 		}
 	case m.Secret != "" && !w.launch.Credentials:
 		return &grant.Refusal{

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/kubernetes"
 	"k8s.io/client-go/tools/clientcmd"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 )
@@ -46,4 +48,26 @@ func Example() {
 	for target, code := range answer.Failed {
 		fmt.Println(target, code, answer.Messages[target])
 	}
+}
+
+// This example takes a snapshot of one Pod's copy of a repository, and forks it into another Pod.
+func ExampleSnapshots() {
+	var api kubernetes.Interface // as in the package's example
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Minute)
+	defer cancel()
+	snapshots := client.NewSnapshots(api.CoreV1().RESTClient())
+	_, err := snapshots.Create(ctx, metav1.ObjectMeta{Namespace: "sandboxes", Name: "deps"}, v1alpha1.MountSnapshotSpec{Pod: "builder", Target: "app"})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	fork, err := snapshots.Fork(ctx, "sandboxes", "deps", grant.Mount{Target: "app", AllowExec: true}, func(written, total int64) {
+		fmt.Printf("%d of %d bytes\n", written, total)
+	})
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	c := client.New(api.CoreV1(), grant.NamesFor(grant.DefaultPrefix))
+	fmt.Println(c.Add(ctx, client.PodRef{Namespace: "sandboxes", Name: "agent-1"}, fork))
 }

@@ -18,11 +18,13 @@ type Launch struct {
 	// ContentsInSpec means that the Pod's spec already has the environment's contents as volumes,
 	// so they are not granted again. It is false for pooled Pods.
 	ContentsInSpec bool
-	// EnabledKinds are the kinds that the deployment's agents can mount.
+	// EnabledKinds are the kinds that the deployment's agents can mount. grant.KindEmpty is among them
+	// if the mode grant.CopyOnWrite is enabled.
 	EnabledKinds []grant.Kind
 	// Credentials means that the agents may read the Secrets that grants name.
 	Credentials bool
-	// Mode restricts the mode of all contents; empty keeps each content's own.
+	// Mode, if it is grant.ReadOnly, restricts all contents; empty or grant.ReadWrite keeps each
+	// content's own mode.
 	Mode grant.Mode
 	// Mounts are the explicitly requested mounts, such as a team's home folder.
 	Mounts []grant.Mount

@@ -48,6 +48,8 @@ func suite() map[string]func(*testing.T, *pod) {
 		"a recreated Pod is a different Pod":                      recreatedPodIsAnotherPod,
 		"a wait lasts as long as its context":                     waitLastsAsLongAsItsContext,
 		"a Pod without a grant has nothing to wait for":           nothingToWaitFor,
+		"Reset advances reset_at and changes nothing else":        resetAdvancesOnlyResetAt,
+		"Update retries with the current Pod":                     updateRetriesWithTheCurrentPod,
 		"a Pod lists its attachments without their sources":       aPodListsItsAttachments,
 	}
 }

@@ -1,0 +1,153 @@
+package client_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	corev1client "k8s.io/client-go/kubernetes/typed/core/v1"
+	"k8s.io/client-go/rest"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// responses is a transport that returns its elements in order, and repeats the last one. Each is a
+// MountSnapshot, an API error, or the code of a response in plain text.
+type responses []any
+
+func (r *responses) RoundTrip(*http.Request) (*http.Response, error) {
+	next, w := (*r)[0], httptest.NewRecorder()
+	if len(*r) > 1 {
+		*r = (*r)[1:]
+	}
+	w.Header().Set("Content-Type", "application/json")
+	switch v := next.(type) {
+	case int:
+		http.Error(w, "text", v)
+		return w.Result(), nil
+	case *apierrors.StatusError:
+		status := v.Status()
+		status.TypeMeta, next = metav1.TypeMeta{Kind: "Status", APIVersion: "v1"}, &status
+		w.WriteHeader(int(status.Code))
+	}
+	err := json.NewEncoder(w).Encode(next)
+	return w.Result(), err
+}
+
+func snapshotsWith(t *testing.T, all ...any) *client.Snapshots {
+	t.Helper()
+	core, err := corev1client.NewForConfig(&rest.Config{Host: "http://api", Transport: new(responses(all))})
+	must(t, err)
+	return client.NewSnapshots(core.RESTClient())
+}
+
+func snapshot(ready metav1.ConditionStatus, reason string, written int64) *v1alpha1.MountSnapshot {
+	return &v1alpha1.MountSnapshot{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: "deps", UID: "uid-1"},
+		Status: v1alpha1.MountSnapshotStatus{
+			Conditions:   []metav1.Condition{{Type: "Ready", Status: ready, Reason: reason}},
+			WrittenBytes: written, TotalBytes: 100,
+			Base: &v1alpha1.SnapshotBase{Kind: "git", Source: "https://example.org/app", Revision: commit},
+		},
+	}
+}
+
+func inProgress(written int64) *v1alpha1.MountSnapshot {
+	return snapshot(metav1.ConditionFalse, v1alpha1.SnapshotInProgress, written)
+}
+
+func stored() *v1alpha1.MountSnapshot {
+	return snapshot(metav1.ConditionTrue, v1alpha1.SnapshotStored, 100)
+}
+
+func snapshotNotFound() error {
+	return apierrors.NewNotFound(v1alpha1.GroupVersion.WithResource("mountsnapshots").GroupResource(), "deps")
+}
+
+func wantsCode(t *testing.T, err error, code grant.Code) {
+	t.Helper()
+	if refusal, ok := errors.AsType[*grant.Refusal](err); !ok || refusal.Code != code {
+		t.Errorf("%v, want %s", err, code)
+	}
+}
+
+func TestWaitingForASnapshotReportsProgressAndSurvivesAnOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var seen []int64
+		s := snapshotsWith(t, inProgress(10), http.StatusBadGateway, inProgress(60), stored())
+		got, err := s.Wait(t.Context(), snapshot(metav1.ConditionUnknown, "", 0), func(written, _ int64) { seen = append(seen, written) })
+		if err != nil || got.Status.WrittenBytes != 100 || !slices.Equal(slices.Compact(seen), []int64{10, 60}) {
+			t.Errorf("%+v, %v, after %v", got, err, seen)
+		}
+	})
+}
+
+func TestWaitingForASnapshotEndsIfItCannotBeStored(t *testing.T) {
+	recreated := stored()
+	recreated.UID = "uid-2"
+	synctest.Test(t, func(t *testing.T) {
+		wait := func(response any) error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			_, err := snapshotsWith(t, response).Wait(ctx, inProgress(0), nil)
+			return err
+		}
+		wantsCode(t, wait(snapshot(metav1.ConditionFalse, string(grant.CodeNoSpace), 0)), grant.CodeNoSpace)
+		wants(t, wait(snapshotNotFound()), client.ErrSnapshotNotFound)
+		wants(t, wait(recreated), client.ErrSnapshotNotFound)
+		wants(t, wait(inProgress(1)), context.DeadlineExceeded)
+		if err := wait(snapshot(metav1.ConditionUnknown, "", 0)); !errors.Is(err, client.ErrSnapshotNotStarted) || errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("without a controller: %v", err)
+		}
+		if err := wait(http.StatusForbidden); !apierrors.IsForbidden(err) {
+			t.Errorf("without permission: %v", err)
+		}
+	})
+}
+
+func TestAForkWaitsForItsSnapshotAndTakesItsBase(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		want := grant.Mount{
+			Kind: grant.KindGit, Source: "https://example.org/app", Revision: commit, Target: "app",
+			Mode: grant.CopyOnWrite, Size: grant.DefaultSize, Snapshot: "deps@uid-1",
+		}
+		s := snapshotsWith(t, inProgress(0), stored())
+		if got, err := s.Fork(t.Context(), namespace, "deps", grant.Mount{Target: "app"}, nil); err != nil || got != want {
+			t.Errorf("%+v, %v", got, err)
+		}
+		want.Source = "https://mirror.example.org/app"
+		if got, err := s.Fork(t.Context(), namespace, "deps", grant.Mount{Source: want.Source, Target: "app"}, nil); err != nil || got != want {
+			t.Errorf("from a mirror: %+v, %v", got, err)
+		}
+	})
+}
+
+func TestAForkOfAnUnusableSnapshotIsRefused(t *testing.T) {
+	fork := func(response any, m grant.Mount) error {
+		m.Target = "app"
+		_, err := snapshotsWith(t, response).Fork(t.Context(), namespace, "deps", m, nil)
+		return err
+	}
+	deleting := stored()
+	deleting.DeletionTimestamp = new(metav1.Now())
+	for _, err := range []error{
+		fork(snapshotNotFound(), grant.Mount{}),
+		fork(deleting, grant.Mount{}),
+		fork(snapshot(metav1.ConditionFalse, string(grant.CodeSnapshotFailed), 0), grant.Mount{}),
+		fork(stored(), grant.Mount{Kind: grant.KindEmpty}),
+		fork(stored(), grant.Mount{Revision: "0" + commit[1:]}),
+	} {
+		wantsCode(t, err, grant.CodeSnapshotRefused)
+	}
+	wants(t, fork(http.StatusNotFound, grant.Mount{}), client.ErrSnapshotsDisabled)
+}
