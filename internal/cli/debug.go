@@ -183,6 +183,8 @@ func (c *collector) collectNode(ctx context.Context, node string, summary *podSu
 	c.collectComponent(ctx, agent.Namespace, "supervisor", agentclient.SupervisorContainer,
 		metav1.ListOptions{LabelSelector: agentclient.SupervisorSelector, FieldSelector: "spec.nodeName=" + node})
 	c.collectComponent(ctx, agent.Namespace, "controller", agentclient.ControllerContainer, metav1.ListOptions{LabelSelector: agentclient.ControllerSelector})
+	c.collectComponent(ctx, agent.Namespace, "snapshot-controller", agentclient.ControllerContainer,
+		metav1.ListOptions{LabelSelector: agentclient.SnapshotControllerSelector})
 }
 
 // collectComponent adds the selected Pods and their logs as COMPONENT.json, COMPONENT.log,

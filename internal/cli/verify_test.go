@@ -128,7 +128,7 @@ func healthyIsOK(t *testing.T, v *verified) {
 		"\nA runtime may NOT grant itself a mount  warn  -  datalayer-runtimes-sa can patch pods: yes; its token is not in any container that runs user code\n",
 		"\nAgent Secret access matches config  ok  -  can-i get secrets: no; credentials off\n",
 		"\nNo leaked mounts  ok  2 nodes  0 mounts would not unmount\n",
-		"\n31 checks: 28 ok, 1 warn, 0 fail, 2 skip\n",
+		"\n33 checks: 29 ok, 1 warn, 0 fail, 3 skip\n",
 	} {
 		if !strings.Contains(got.out, part) {
 			t.Errorf("no %q in\n%s", part, got.out)
@@ -138,7 +138,7 @@ func healthyIsOK(t *testing.T, v *verified) {
 		t.Errorf("on standard error: %s", got.err)
 	}
 	v.documents(t, 0, func(d newResult) {
-		if !d.OK || d.Summary["ok"] != 28 || d.Summary["warn"] != 1 {
+		if !d.OK || d.Summary["ok"] != 29 || d.Summary["warn"] != 1 {
 			t.Errorf("%+v", d)
 		}
 	})

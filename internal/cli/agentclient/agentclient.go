@@ -33,6 +33,9 @@ const (
 	SupervisorContainer = "supervisor"
 	// ControllerSelector selects the PodMounts controller.
 	ControllerSelector = NameLabel + "=" + Name + "," + ComponentLabel + "=controller"
+	// SnapshotControllerLabel and SnapshotControllerSelector select the MountSnapshot controller.
+	SnapshotControllerLabel    = ComponentLabel + "=snapshots"
+	SnapshotControllerSelector = NameLabel + "=" + Name + "," + SnapshotControllerLabel
 	// RelaySelector selects the bridge relay.
 	RelaySelector       = NameLabel + "=" + Name + "," + ComponentLabel + "=relay"
 	ControllerContainer = "controller"

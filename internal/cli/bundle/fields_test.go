@@ -87,7 +87,7 @@ func TestTextFromOtherProgramsNeverReachesTheBundle(t *testing.T) {
 func TestAURLWithACredentialIsOmittedFromSourcesAndOurOwnMessages(t *testing.T) {
 	for _, source := range []string{"https://ada:CANARY@example.org/x", "https://s3.example.org/b?X-Amz-Signature=CANARY", "bucket/key?sig=CANARY"} {
 		message := "cannot mount " + source
-		view := &nodeview.Node{Reason: message, Supervisor: &nodeview.Supervisor{Reason: message}, Pods: []nodeview.Pod{{
+		view := &nodeview.Node{Reason: message, Supervisor: &nodeview.Supervisor{Reason: message}, CopyOnWrite: &nodeview.CopyOnWrite{Problem: message}, Pods: []nodeview.Pod{{
 			UID: "uid-1", Held: []nodeview.Held{{Reason: message}}, Status: &grant.Status{Messages: map[string]string{"x": message}},
 			Mounts: []nodeview.Mount{{Kind: grant.KindFiles, Source: source, Revision: "CANARY"}},
 		}}}
@@ -95,7 +95,7 @@ func TestAURLWithACredentialIsOmittedFromSourcesAndOurOwnMessages(t *testing.T) 
 			AgentView(view, "uid-1"),
 			Events([]corev1.Event{{ReportingController: agentComponent, Message: message}}),
 			PodMounts([]v1alpha1.PodMounts{{
-				Spec:   v1alpha1.PodMountsSpec{Mounts: []v1alpha1.Mount{{Source: source}}, Attachments: []v1alpha1.Attachment{{Source: source}}},
+				Spec:   v1alpha1.PodMountsSpec{Mounts: []v1alpha1.Mount{{Source: source, Snapshot: source}}, Attachments: []v1alpha1.Attachment{{Source: source}}},
 				Status: v1alpha1.PodMountsStatus{Pods: []v1alpha1.PodStatus{{Name: "sandbox", Message: message}}},
 			}}, "sandbox"),
 			string(Log([]byte(encode(t, map[string]string{"msg": message, "source": source})), leakyPod(""), nil)),

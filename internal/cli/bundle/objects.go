@@ -112,7 +112,10 @@ func PodMounts(objects []v1alpha1.PodMounts, pod string) []Fields {
 			"metadata": metadata(o.ObjectMeta), "pods": o.Spec.Pods,
 			// These sources have not passed grant.Clean, so Mount does not apply.
 			"mounts": each(o.Spec.Mounts, func(m v1alpha1.Mount) Fields {
-				return Fields{"kind": m.Kind, "source": Message(m.Source), "target": m.Target, "mode": m.Mode, "secret": m.Secret, "owner": m.Owner}
+				return Fields{
+					"kind": m.Kind, "source": Message(m.Source), "target": m.Target, "mode": m.Mode, "secret": m.Secret, "owner": m.Owner,
+					"size": m.Size, "snapshot": Message(m.Snapshot),
+				}
 			}),
 			"attachments": each(o.Spec.Attachments, func(a v1alpha1.Attachment) Fields {
 				return Fields{"kind": a.Kind, "delivery": a.Delivery, "source": Message(a.Source), "target": a.Target, "mode": a.Mode}
@@ -163,11 +166,14 @@ func AgentView(v *nodeview.Node, uid string) Fields {
 					source, revision := Mount(m.Kind, m.Source, m.Revision)
 					return Fields{
 						"target": m.Target, "kind": m.Kind, "source": source, "revision": revision, "mode": m.Mode,
-						"state": m.State, "flags": m.Flags, "progress": m.Progress,
+						"size": m.Size, "snapshot": m.Snapshot, "state": m.State, "flags": m.Flags, "progress": m.Progress,
 					}
 				}),
 			}
 		}),
+	}
+	if c := v.CopyOnWrite; c != nil {
+		out["copy_on_write"] = Fields{"problem": Message(c.Problem), "budget": c.Budget, "used": c.Used}
 	}
 	if s := v.Supervisor; s != nil {
 		out["supervisor"] = Fields{"reachable": s.Reachable, "reason": Message(s.Reason), "version": s.Version, "children": s.Children}

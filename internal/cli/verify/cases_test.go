@@ -370,3 +370,15 @@ func relayCases() map[string]testCase {
 		"a relay that cannot be seen": {relay, func(f *verify.Facts) { f.Relays.Err = errForbidden }, verify.Skip, "could not list"},
 	}
 }
+
+func copyOnWriteCases() map[string]testCase {
+	return map[string]testCase{
+		"a kernel without overlayfs":        {copyOnWrite, gatewayOn(func(n *nodeview.Node) { n.CopyOnWrite.Problem = "no overlayfs" }), verify.Fail, "no overlayfs"},
+		"a budget that is nearly exhausted": {copyOnWrite, gatewayOn(func(n *nodeview.Node) { n.CopyOnWrite.Used = 60 << 30 }), verify.Warn, "60 GiB of 64 GiB"},
+		"copy-on-write is off":              {copyOnWrite, gatewayOn(func(n *nodeview.Node) { n.CopyOnWrite = nil }), verify.Skip, "copyOnWrite is off"},
+		"a snapshot controller that crashes": {snapshotController, func(f *verify.Facts) {
+			f.SnapshotControllers.Value[0].Status = appsv1.DeploymentStatus{Replicas: 1}
+		}, verify.Fail, "0/1 ready"},
+		"no snapshot controller": {snapshotController, func(f *verify.Facts) { f.SnapshotControllers.Value = nil }, verify.Skip, "snapshots are off"},
+	}
+}

@@ -37,14 +37,19 @@ func checkController(f Facts) []Result {
 }
 
 func checkRelay(f Facts) []Result {
+	return checkOptionalDeployments(f.Relays, "relay", "relay.deploy is off")
+}
+
+// checkOptionalDeployments checks the Deployments of a component, or skips with the detail absent.
+func checkOptionalDeployments(found Fetched[[]appsv1.Deployment], component, absent string) []Result {
 	switch {
-	case f.Relays.Err != nil:
-		return single(Skip, "could not list the relay's Deployment: "+oneLine(f.Relays.Err))
-	case len(f.Relays.Value) == 0:
-		return single(Skip, "relay.deploy is off")
+	case found.Err != nil:
+		return single(Skip, "could not list the "+component+"'s Deployment: "+oneLine(found.Err))
+	case len(found.Value) == 0:
+		return single(Skip, absent)
 	}
 	var all []Result
-	for _, d := range f.Relays.Value {
+	for _, d := range found.Value {
 		all = append(all, checkDeploymentReady(d))
 	}
 	return all

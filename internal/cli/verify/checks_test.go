@@ -89,6 +89,8 @@ const (
 	controller                 = "Controller of PodMounts"
 	writers                    = "Only named writers may grant"
 	relay                      = "Relay ready"
+	copyOnWrite                = "Copy-on-write mounts"
+	snapshotController         = "Snapshot controller"
 	checkOwnNamespace          = "Release has its own namespace"
 	trusted                    = "No trusted account among tenants"
 	checkPodSecurity           = "Pod Security in served namespaces"
@@ -108,6 +110,7 @@ func testCases() map[string]map[string]testCase {
 		"pod": podCases(), "network": networkCases(), "nodes": coverageCases(), "supervisor": supervisorCases(),
 		"controller":   controllerCases(),
 		"relay":        relayCases(),
+		"cow":          copyOnWriteCases(),
 		"extra claims": extraClaimCases(), "capacity": capacityCases(),
 		"writers": writerCases(), "tenants": tenantCases(),
 	}

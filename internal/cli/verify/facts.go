@@ -136,6 +136,8 @@ type Facts struct {
 	Accounts    Fetched[[]Account]
 	// Relays are the Deployments of the bridge relay.
 	Relays Fetched[[]appsv1.Deployment]
+	// SnapshotControllers are the Deployments of the MountSnapshot controller.
+	SnapshotControllers Fetched[[]appsv1.Deployment]
 	// Automount is automountServiceAccountToken of each runtime account: true if unset, and nil if
 	// the account does not exist.
 	Automount map[Account]Fetched[*bool]

@@ -77,6 +77,7 @@ func Gather(ctx context.Context, c Cluster) Facts {
 	f.Claims = c.claims(ctx, f)
 	f.Controllers = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.ControllerSelector))
 	f.Relays = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.RelaySelector))
+	f.SnapshotControllers = fetched(c.deployments(ctx, f.agentNamespaces(), agentclient.SnapshotControllerSelector))
 	f.AdmissionPolicies = fetched(c.admissionPolicies(ctx))
 	f.Namespaces = fetched(c.namespaces(ctx, f.checkedNamespaces()))
 	if len(f.Controllers.Value) > 0 {

@@ -49,8 +49,9 @@ func healthy() verify.Facts {
 			Spec:       corev1.PersistentVolumeClaimSpec{AccessModes: []corev1.PersistentVolumeAccessMode{corev1.ReadWriteMany}},
 			Status:     corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimBound},
 		}}},
-		Controllers: verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
-		Relays:      verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
+		Controllers:         verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
+		Relays:              verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
+		SnapshotControllers: verify.Fetched[[]appsv1.Deployment]{Value: []appsv1.Deployment{verifytest.ControllerDeployment()}},
 		CRD: verify.Fetched[*metav1.PartialObjectMetadata]{Value: &metav1.PartialObjectMetadata{
 			ObjectMeta: metav1.ObjectMeta{Labels: verifytest.ControllerDeployment().Labels},
 		}},

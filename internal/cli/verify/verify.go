@@ -47,7 +47,7 @@ type Check struct {
 // table.
 func Checks() []Check {
 	var all []Check
-	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), relayChecks(), capacityChecks(), nodeChecks()} {
+	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), relayChecks(), capacityChecks(), copyOnWriteChecks(), nodeChecks()} {
 		all = append(all, part...)
 	}
 	return all

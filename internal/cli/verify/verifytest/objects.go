@@ -50,9 +50,10 @@ func View(node string) *nodeview.Node {
 				Bytes: nodeview.Capacity{Total: 1 << 40, Free: 1 << 39}, Inodes: nodeview.Capacity{Total: 1_000_000, Free: 900_000},
 			},
 		},
-		Serves:     []grant.Kind{grant.KindPlain, grant.KindFiles, grant.KindSharedFolder, grant.KindCloudStorage},
-		Supervisor: &nodeview.Supervisor{Reachable: true, Version: "v1.2.3", Instance: "SUPERVISOR", Children: 1},
-		Pods:       []nodeview.Pod{{UID: "u", Namespace: RuntimesNamespace, Name: "sandbox", Published: true, Tree: "tmpfs"}},
+		Serves:      []grant.Kind{grant.KindPlain, grant.KindFiles, grant.KindSharedFolder, grant.KindCloudStorage, grant.KindEmpty},
+		CopyOnWrite: &nodeview.CopyOnWrite{Budget: 64 << 30, Used: 4 << 30},
+		Supervisor:  &nodeview.Supervisor{Reachable: true, Version: "v1.2.3", Instance: "SUPERVISOR", Children: 1},
+		Pods:        []nodeview.Pod{{UID: "u", Namespace: RuntimesNamespace, Name: "sandbox", Published: true, Tree: "tmpfs"}},
 	}
 }
 
