@@ -106,6 +106,7 @@ requests and reports the status in a second annotation.`,
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
 	root.AddCommand(
 		newGrant(), newRevoke(), newWait(), newStatus(), newDebug(version),
+		newDiff(), newReset(), newSnapshot(),
 		newExplain(), newVerify(), newUsage(),
 		newInstall(), newUninstall(), newSecretCommand(), newShare(), newRelayCommand(),
 	)

@@ -192,6 +192,30 @@ func TestUsageErrorsAreReportedWithoutACluster(t *testing.T) {
 	}
 }
 
+func TestABranchNameNeedsGit(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	got := run(t, "grant", "sandbox", "--kind", "git", "--source", "https://example.org/app", "--revision", "main", "--target", "app", "--kubeconfig", api(t, nil))
+	if got.status != 1 || !strings.Contains(got.err, "git is not installed\nhint: install git; a full commit ID") {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestASnapshotWithoutTheCRDSaysHowToEnableIt(t *testing.T) {
+	kubeconfig := serve(t, func(w http.ResponseWriter, r *http.Request, next http.Handler) {
+		if strings.Contains(r.URL.Path, "mountsnapshots") {
+			next = http.NotFoundHandler()
+		}
+		next.ServeHTTP(w, r)
+	})
+	run(t, "grant", "sandbox", "--kind", "empty", "--target", "tmp", "--kubeconfig", kubeconfig)
+	for _, args := range [][]string{{"snapshot", "sandbox", "tmp"}, {"grant", "sandbox", "--snapshot", "deps", "--target", "app"}} {
+		got := run(t, append(args, "--kubeconfig", kubeconfig)...)
+		if got.status != 1 || !strings.Contains(got.err, "snapshots are not enabled") || !strings.Contains(got.err, "copyOnWrite=true") {
+			t.Errorf("%q: %+v", args, got)
+		}
+	}
+}
+
 func TestEveryCommandAndFlagHasHelp(t *testing.T) {
 	for _, cmd := range commands(cli.Command()) {
 		if cmd.Short == "" || cmd.RunE == nil && cmd.Run == nil {

@@ -73,6 +73,17 @@ func (c *clusterFlags) completePod(include func(podSummary) bool, more func(podS
 	}
 }
 
+// completeCopyOnWriteTarget completes the arguments POD TARGET with copy-on-write mounts.
+func (c *clusterFlags) completeCopyOnWriteTarget() cobra.CompletionFunc {
+	next := c.completePod(func(p podSummary) bool { return len(copyOnWriteTargets(p)) > 0 }, copyOnWriteTargets)
+	return func(cmd *cobra.Command, args []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		if len(args) > 1 {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		return next(cmd, args, prefix)
+	}
+}
+
 // anyPod and grantedPod are filters for completePod.
 func anyPod(podSummary) bool       { return true }
 func grantedPod(p podSummary) bool { return p.Desired > 0 }

@@ -19,6 +19,8 @@ type expectation struct {
 	// mounted lists the targets that must be mounted, and revoked those that must not be. If both
 	// are empty, the status must match the whole grant.
 	mounted, revoked []string
+	// reset lists the targets whose changes the command discards.
+	reset []string
 	// revokesOnFailure is set if the command revokes failed mounts itself, so no hint needs to
 	// suggest it.
 	revokesOnFailure bool
@@ -96,7 +98,11 @@ func (s *session) checkStatus(w expectation, st grant.Status) error {
 		return nil
 	}
 	if len(failed) > 0 && !w.revokesOnFailure {
-		addHint("`node-mounts revoke " + s.podArgs(w.request.PodRef) + " " + strings.Join(failed, " ") + "` removes the failed grant.")
+		effect := "removes the failed grant."
+		if slices.ContainsFunc(grant.Decode(w.request.Annotation).Mounts, func(m grant.Mount) bool { return isCopyOnWrite(m) && slices.Contains(failed, m.Target) }) {
+			effect = "removes the failed grant, and discards any changes in it."
+		}
+		addHint("`node-mounts revoke " + s.podArgs(w.request.PodRef) + " " + strings.Join(failed, " ") + "` " + effect)
 	}
 	return cmdline.WithHint(
 		fmt.Errorf("the Pod %s/%s is %s (%s)", w.request.Namespace, w.request.Name, st.State, strings.Join(what, ", ")),
@@ -109,7 +115,7 @@ func (s *session) checkStatus(w expectation, st grant.Status) error {
 func (f mismatch) remedy(message string) string {
 	switch f.code {
 	case grant.CodeSecretRefused, grant.CodeUnsupportedKind, grant.CodeProcessUnsupported,
-		grant.CodeInvalidSource, grant.CodeMountFailed, grant.CodePodUnsupported:
+		grant.CodeInvalidSource, grant.CodeMountFailed, grant.CodePodUnsupported, grant.CodeSnapshotRefused:
 		if message != "" {
 			return f.key + ": " + cmdline.Sanitize(strings.TrimSuffix(message, ".")) + "."
 		}

@@ -35,7 +35,7 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 	if err != nil {
 		return nil, nil, err
 	}
-	set := grant.Decode(string(docs[0]))
+	set := grant.Decode(string(insertPlaceholders(docs[0])))
 	if set.Invalid != nil {
 		return nil, nil, set.Invalid
 	}
@@ -53,15 +53,55 @@ func parseMounts(text []byte) (mounts []grant.Mount, notes []string, err error) 
 		if info.OnClaim() && strings.Contains(source, "://") {
 			return nil, nil, fmt.Errorf("%s: the source is a URL, not a directory on the shared volume: set kind to git, cloud-storage or nfs", m.Target)
 		}
-		if m.Owner != "" && !hasOwner(info) {
-			return nil, nil, fmt.Errorf("%s: owner requires the kind files, cloud-storage or local-bridge", m.Target)
+		if m.Owner != "" && !hasOwner(info, m.Mode) {
+			return nil, nil, fmt.Errorf("%s: owner requires the kind files, cloud-storage or local-bridge, or the mode cow", m.Target)
 		}
-		if entry["mode"] == nil {
-			set.Mounts[i].Mode = info.DefaultMode()
+		if entry["mode"] == nil && !isCopyOnWrite(m) {
+			m.Mode = info.DefaultMode()
 		}
+		set.Mounts[i] = withoutPlaceholders(m, writtenFields(entry))
 		notes = noteAbsoluteSource(notes, source, m)
 	}
 	return set.Mounts, notes, nil
+}
+
+// writtenFields returns the fields of a raw mount that withPlaceholders depends on.
+func writtenFields(entry map[string]any) grant.Mount {
+	text := func(key string) string {
+		s, _ := entry[key].(string)
+		return strings.TrimSpace(s)
+	}
+	return grant.Mount{Kind: grant.Kind(text("kind")), Source: text("source"), Mode: grant.Mode(text("mode")), Revision: text("revision"), Snapshot: text("snapshot")}
+}
+
+// insertPlaceholders applies withPlaceholders to the mounts of a document. It leaves everything else
+// as it is written, for grant.Decode to accept or reject.
+func insertPlaceholders(doc json.RawMessage) json.RawMessage {
+	var set struct{ Mounts []json.RawMessage }
+	if json.Unmarshal(doc, &set.Mounts) != nil && json.Unmarshal(doc, &set) != nil {
+		return doc
+	}
+	changed := false
+	for i, item := range set.Mounts {
+		var entry map[string]any
+		_ = json.Unmarshal(item, &entry) // stays empty unless it is an object
+		written := writtenFields(entry)
+		m := withPlaceholders(written)
+		if m == written {
+			continue
+		}
+		for key, value := range map[string]string{"kind": string(m.Kind), "source": m.Source, "mode": string(m.Mode), "revision": m.Revision, "snapshot": m.Snapshot} {
+			if _, isText := entry[key].(string); value != "" && (isText || entry[key] == nil) {
+				entry[key] = value
+			}
+		}
+		set.Mounts[i], _ = json.Marshal(entry) // decoded JSON always encodes
+		changed = true
+	}
+	if changed {
+		doc, _ = json.Marshal(set.Mounts)
+	}
+	return doc
 }
 
 // readDocuments returns the JSON values or non-empty YAML documents in text, as JSON.

@@ -16,14 +16,19 @@ import (
 
 // listPodMounts returns the PodMounts in a namespace.
 func (s *session) listPodMounts(ctx context.Context, namespace string) ([]v1alpha1.PodMounts, error) {
-	response := s.core.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", namespace, "podmounts").Do(ctx)
+	var all v1alpha1.PodMountsList
+	err := s.listCustom(ctx, namespace, "podmounts", &all)
+	return all.Items, err
+}
+
+// listCustom decodes the objects of one of our custom resources into list.
+func (s *session) listCustom(ctx context.Context, namespace, resource string, list any) error {
+	response := s.core.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", namespace, resource).Do(ctx)
 	if err := response.Error(); err != nil { // more detailed than the error from Raw
-		return nil, err
+		return err
 	}
 	text, _ := response.Raw()
-	var all v1alpha1.PodMountsList
-	err := json.Unmarshal(text, &all)
-	return all.Items, err
+	return json.Unmarshal(text, list)
 }
 
 // podMountsByTarget maps each target in a grant annotation to the name of the PodMounts that
@@ -50,7 +55,11 @@ func (s *session) warnPodMounts(ctx context.Context, cmd *cobra.Command, req cli
 	current, objects := grant.Decode(req.Annotation), s.podMountsByTarget(ctx, req.Namespace, req.Previous)
 	for _, m := range grant.Decode(req.Previous).Mounts {
 		name := objects[m.Target]
-		if name == "" || slices.Contains(current.Mounts, m) {
+		kept := func(now grant.Mount) bool {
+			now.ResetAt = m.ResetAt // the controller preserves a reset
+			return now == m
+		}
+		if name == "" || slices.ContainsFunc(current.Mounts, kept) {
 			continue
 		}
 		consequence := "will mount it again"

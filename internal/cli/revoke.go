@@ -27,8 +27,9 @@ func newRevoke() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "revoke POD (TARGET... | --all | --release)",
 		Short: "Unmount directories from a running Pod",
-		Long: `revoke unmounts directories from a running Pod. It deletes no files. If one of the
-targets is not granted, nothing is changed.
+		Long: `revoke unmounts directories from a running Pod. It deletes no files of a source, but it
+discards the changes in a mount with the mode cow. If one of the targets is not granted,
+nothing is changed.
 
 --all revokes every mount. --release also removes the grant annotation, after which
 the agent reports no status.
@@ -138,7 +139,9 @@ func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *se
 	if err := s.grants.Clear(ctx, pod); err != nil {
 		return err
 	}
-	s.warnPodMounts(ctx, cmd, client.Request{PodRef: pod, Previous: before.Annotation})
+	released := client.Request{PodRef: pod, Previous: before.Annotation}
+	noteLostChanges(cmd.ErrOrStderr(), released)
+	s.warnPodMounts(ctx, cmd, released)
 	return r.printNoGrant(cmd, pod, "released")
 }
 

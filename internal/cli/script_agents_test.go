@@ -35,7 +35,7 @@ type agents struct {
 	mu sync.Mutex
 	// views and logs are what the container of a Pod answers, by its namespace and name.
 	views, logs map[string]string
-	// scans holds the output of usage commands, by namespace, Pod and arguments.
+	// scans holds the output of usage and diff commands, by namespace, Pod and arguments.
 	scans map[string]string
 }
 
@@ -59,7 +59,7 @@ func newAgents(w *world, user *rest.Config) (*agents, error) {
 			_, _ = w.Write([]byte(a.text(a.logs, at[1]+"/"+at[2])))
 		default:
 			agentclienttest.Exec(w, r, func(_, _ string, command []string) agentclienttest.Result {
-				if command[1] == "usage" {
+				if command[1] == "usage" || command[1] == "diff" {
 					return agentclienttest.Result{Stdout: a.text(a.scans, at[1]+"/"+at[2]+" "+strings.Join(command[2:], " "))}
 				}
 				if view := a.text(a.views, at[1]+"/"+at[2]); view != "" {
@@ -110,11 +110,12 @@ func (a *agents) driver(ts *testscript.TestScript, _ bool, args []string) {
 	}
 }
 
-// scan NODE FILE ARG...: the usage command of the node's agent prints the file for these arguments.
+// scan NODE FILE ARG...: the usage or diff command of the node's agent prints the file for these
+// arguments, in which UID(NAME) is the uid of a Pod.
 func (a *agents) scan(ts *testscript.TestScript, _ bool, args []string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.scans[namespaceOf(ts)+"/agent-"+args[0]+" "+strings.Join(args[2:], " ")] = ts.ReadFile(args[1])
+	a.scans[namespaceOf(ts)+"/agent-"+args[0]+" "+a.expandUIDs(ts, strings.Join(args[2:], " "))] = ts.ReadFile(args[1])
 }
 
 // component is a command "NAME NODE LOG": a supervisor or a controller runs on the node, and the file is its log.
@@ -135,7 +136,10 @@ func (a *agents) component(name string) func(*testscript.TestScript, bool, []str
 }
 
 func (a *agents) fill(ts *testscript.TestScript, file string) string {
-	text := strings.ReplaceAll(ts.ReadFile(file), "NAMESPACE", namespaceOf(ts))
+	return a.expandUIDs(ts, strings.ReplaceAll(ts.ReadFile(file), "NAMESPACE", namespaceOf(ts)))
+}
+
+func (a *agents) expandUIDs(ts *testscript.TestScript, text string) string {
 	return regexp.MustCompile(`UID\(([a-z-]+)\)`).ReplaceAllStringFunc(text, func(m string) string {
 		p, err := a.w.api.CoreV1().Pods(namespaceOf(ts)).Get(context.Background(), m[4:len(m)-1], metav1.GetOptions{})
 		ts.Check(err)

@@ -58,7 +58,7 @@ func TestScripts(t *testing.T) {
 	if _, err := envtest.InstallCRDs(s.Admin, envtest.CRDInstallOptions{Paths: []string{"../../charts/node-mounts/files"}, ErrorIfPathMissing: true}); err != nil {
 		t.Fatal(err)
 	}
-	objects := rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"podmounts"}, Verbs: []string{"get", "list", "create"}}
+	objects := rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"podmounts", "mountsnapshots"}, Verbs: []string{"get", "list", "create", "delete"}}
 	_, user := s.User(t, "writer", objects,
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"namespaces", "events"}, Verbs: []string{"list"}})
@@ -111,7 +111,7 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": exits, "shows": shows, "pod": w.pod, "agent": w.agent, "annotate": w.annotate, "finish": w.finish, "end": w.end, "delete": w.delete, "granted": w.granted,
 			"scan": drivers.scan, "driver": drivers.driver, "supervisor": drivers.component("supervisor"), "controller": drivers.component("controller"), "leaky": drivers.leaky, "pending": w.pending, "nowhere": nowhere,
-			"relay": startRelay, "capture": capture,
+			"relay": startRelay, "capture": capture, "report": w.report,
 		},
 	})
 }
@@ -223,15 +223,18 @@ func (w *world) annotate(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(err)
 }
 
-// granted NAME POD TARGET: the controller has granted a folder of the PodMounts.
+// granted NAME POD TARGET [cow]: the controller has granted a folder of the PodMounts.
 func (w *world) granted(ts *testscript.TestScript, _ bool, args []string) {
 	ctx, ns := context.Background(), namespaceOf(ts)
 	text, err := w.api.Discovery().RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", ns, "podmounts", args[0]).DoRaw(ctx)
 	ts.Check(err)
 	var o v1alpha1.PodMounts
 	ts.Check(json.Unmarshal(text, &o))
-	_, err = client.New(w.api.CoreV1(), grant.NamesFor("")).Add(ctx, client.PodRef{Namespace: ns, Name: args[1]},
-		grant.Mount{UID: o.Origin(), Source: "of/" + args[0], Target: args[2]})
+	m := grant.Mount{UID: o.Origin(), Source: "of/" + args[0], Target: args[2]}
+	if len(args) > 3 {
+		m.Kind, m.Mode = grant.KindSharedFolder, grant.CopyOnWrite
+	}
+	_, err = client.New(w.api.CoreV1(), grant.NamesFor("")).Add(ctx, client.PodRef{Namespace: ns, Name: args[1]}, m)
 	ts.Check(err)
 }
 
@@ -276,7 +279,7 @@ const fetching = 500 * time.Millisecond
 
 // Reconcile answers what the Pod asks for: a source with "missing" in its name
 // fails, one with "penguns" is made, one with "fetched" is there after a first answer
-// that it is not, the others are mounted.
+// that it is not, "busy" is held after a reset, the others are mounted.
 func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, error) {
 	p, ok := a.api.Pod(uid)
 	if !ok || p.Finished || p.Terminating || p.Grant == nil && p.Ready == nil {
@@ -303,6 +306,9 @@ func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, erro
 			continue
 		}
 		st.Mounted = append(st.Mounted, m.Target)
+		if m.Source == "busy" && m.ResetAt != "" {
+			fail(m.Target, grant.CodeHeld, "a process uses it")
+		}
 		if strings.Contains(m.Source, "penguns") {
 			st.Messages[m.Target] = "new, empty folder: did you mean datasets/penguins?"
 		}

@@ -180,7 +180,7 @@ func printSecret(w io.Writer, pod string, m grant.Mount, name string, renewed bo
 	}
 	revision := ""
 	if m.Kind == grant.KindGit {
-		revision = " --revision COMMIT"
+		revision = " --revision HEAD"
 	}
 	target := strings.TrimSuffix(path.Base(m.Source), ".git")
 	_, err := fmt.Fprintf(w, "secret/%s created (%s)\nNow mount it:\n  %s grant %s --kind %s --source %s%s --secret %s --target %s --mode ro --wait\n",

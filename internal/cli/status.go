@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -224,6 +226,10 @@ func writePods(w io.Writer, pods []podSummary, wide, namespaces bool) error {
 // fills in.
 func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) error {
 	head := []string{"TARGET", "KIND", "SOURCE", "MODE"}
+	copies := slices.ContainsFunc(targets, func(t targetSummary) bool { return t.Size != "" })
+	if copies {
+		head = append(head, "SIZE", "SNAPSHOT")
+	}
 	if wide {
 		head = append(head, "EXEC", "REVISION", "SECRET", "OWNER")
 	}
@@ -238,6 +244,10 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) err
 	var rows [][]string
 	for _, t := range targets {
 		row := []string{t.Target, kindCell(t.Kind), t.Source, t.Mode}
+		if copies {
+			name, _, _ := strings.Cut(t.Snapshot, "@")
+			row = append(row, t.Size, name)
+		}
 		if wide {
 			exec := ""
 			if t.AllowExec != nil {

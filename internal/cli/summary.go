@@ -71,7 +71,7 @@ type podSummary struct {
 	Targets   []targetSummary `json:"targets"`
 }
 
-// targetSummary is the state of one target. Kind through Owner come from the grant, and are empty
+// targetSummary is the state of one target. Kind through ResetAt come from the grant, and are empty
 // if the grant has no valid entry for the target.
 type targetSummary struct {
 	Target    string  `json:"target"`
@@ -82,6 +82,9 @@ type targetSummary struct {
 	Revision  string  `json:"revision,omitempty"`
 	Secret    string  `json:"secret,omitempty"`
 	Owner     string  `json:"owner,omitempty"`
+	Size      string  `json:"size,omitempty"`
+	Snapshot  string  `json:"snapshot,omitempty"`
+	ResetAt   string  `json:"reset_at,omitempty"`
 	PodMounts string  `json:"podmounts,omitempty"` // the PodMounts that granted it, if looked up
 	State     string  `json:"state"`
 	Flags     string  `json:"flags,omitempty"` // mount flags, from the agent
@@ -165,9 +168,13 @@ func targetSummaries(set grant.Set, status *grant.Status) []targetSummary {
 	rows := []targetSummary{}
 	for _, m := range set.Mounts {
 		kind, exec := string(m.Kind), m.AllowExec
+		size := ""
+		if isCopyOnWrite(m) {
+			size = grant.FormatSize(m.Size)
+		}
 		rows = append(rows, applyStatus(targetSummary{
 			Target: m.Target, Kind: &kind, Source: m.Source, Mode: string(m.Mode), AllowExec: &exec,
-			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner,
+			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: size, Snapshot: m.Snapshot, ResetAt: m.ResetAt,
 		}, status))
 	}
 	for _, r := range set.Refused {

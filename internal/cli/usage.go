@@ -173,7 +173,7 @@ func measureClaim(ctx context.Context, agents *agentclient.Cluster, agent agentc
 	case claim.Problem() != "":
 		return nil, errors.New("it " + claim.Problem())
 	}
-	progress := newUsageProgress(errOut, claim.DisplayName())
+	progress := newProgressBar(errOut, "claim", claim.DisplayName())
 	defer progress.clear()
 	var folders []nodeview.FolderUsage
 	err := agents.Usage(ctx, agent.Agent, query, func(update nodeview.UsageUpdate) {
@@ -181,7 +181,7 @@ func measureClaim(ctx context.Context, agents *agentclient.Cluster, agent agentc
 			f.Source = path.Join(claim.Name, f.Source)
 			folders = append(folders, *f)
 		}
-		progress.show(update)
+		progress.showUsage(update)
 	})
 	if err != nil {
 		return nil, err

@@ -9,9 +9,9 @@ import (
 
 func TestTheProgressBarOverwritesOneLineAndIsErased(t *testing.T) {
 	var out strings.Builder
-	p := &usageProgress{to: &out, claim: "default", width: 50}
-	p.show(nodeview.UsageUpdate{})
-	p.show(nodeview.UsageUpdate{Done: 1, Total: 4, Files: 9})
+	p := &progressBar{to: &out, name: "default", width: 50}
+	p.showUsage(nodeview.UsageUpdate{})
+	p.showUsage(nodeview.UsageUpdate{Done: 1, Total: 4, Files: 9})
 	p.clear()
 	want := "\rdefault [                        ] 0/0 folders, 0 " +
 		"\rdefault [======                  ] 1/4 folders, 9 " +

@@ -1,15 +1,9 @@
 package cli
 
 import (
-	"cmp"
 	"fmt"
 	"io"
-	"os"
 	"strconv"
-	"strings"
-	"time"
-
-	"golang.org/x/term"
 
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/nodeview"
@@ -61,43 +55,7 @@ func capacityCells(c nodeview.Capacity, format func(uint64) string) []string {
 	return []string{format(c.Total), fmt.Sprintf("%s (%d%%)", format(c.Free), int(c.PercentFree()))}
 }
 
-// usageProgress shows the progress of one claim's scan: as a bar on a terminal, otherwise as a line
-// every ten seconds and at the end.
-type usageProgress struct {
-	to       io.Writer
-	claim    string
-	width    int // of the bar's line, or 0 without a terminal
-	interval time.Duration
-	shown    time.Time
-}
-
-func newUsageProgress(to io.Writer, claim string) *usageProgress {
-	p := &usageProgress{to: to, claim: cmdline.Sanitize(claim), interval: 10 * time.Second}
-	if file, ok := to.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
-		columns, _, _ := term.GetSize(int(file.Fd())) // 0 if unknown
-		p.width, p.interval = cmp.Or(columns, 80)-1, 100*time.Millisecond
-	}
-	return p
-}
-
-func (p *usageProgress) show(u nodeview.UsageUpdate) {
-	if !u.Finished && time.Since(p.shown) < p.interval {
-		return
-	}
-	p.shown = time.Now()
-	counts := fmt.Sprintf("%d/%d folders, %d files", u.Done, u.Total, u.Files)
-	if p.width == 0 {
-		fmt.Fprintf(p.to, "claim %s: %s\n", p.claim, counts)
-		return
-	}
-	const cells = 24
-	filled := strings.Repeat("=", cells*u.Done/max(1, u.Total))
-	fmt.Fprintf(p.to, "\r%-[1]*.[1]*[2]s", p.width, fmt.Sprintf("%s [%-*s] %s", p.claim, cells, filled, counts))
-}
-
-// clear erases the bar.
-func (p *usageProgress) clear() {
-	if p.width > 0 {
-		fmt.Fprintf(p.to, "\r%*s\r", p.width, "")
-	}
+// showUsage shows the progress of one claim's scan.
+func (p *progressBar) showUsage(u nodeview.UsageUpdate) {
+	p.show(int64(u.Done), int64(u.Total), fmt.Sprintf("%d/%d folders, %d files", u.Done, u.Total, u.Files), u.Finished)
 }

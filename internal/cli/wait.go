@@ -80,6 +80,12 @@ func (w *waitFlags) addFlags(cmd *cobra.Command) {
 	cmd.Flags().DurationVar(&w.timeout, "timeout", defaultWait, "timeout for the whole command, with --wait")
 }
 
+// addFlagsWaiting is addFlags for a command that waits by default, like kubectl delete.
+func (w *waitFlags) addFlagsWaiting(cmd *cobra.Command, until string, timeout time.Duration) {
+	cmd.Flags().BoolVar(&w.wait, "wait", true, "wait until "+until+"; --wait=false returns at once")
+	cmd.Flags().DurationVar(&w.timeout, "timeout", timeout, "timeout for the whole command, with --wait")
+}
+
 func (w *waitFlags) validate(cmd *cobra.Command) error {
 	if !w.wait && cmd.Flags().Changed("timeout") {
 		return cmdline.Usage(fmt.Errorf("--timeout requires --wait"), "")
@@ -122,7 +128,7 @@ func timedOut(parent, waitCtx context.Context, err error) bool {
 		err != nil && strings.Contains(err.Error(), "would exceed context deadline")) // from client-go's rate limiter
 }
 
-// result is the output of grant, revoke and wait.
+// result is the output of grant, revoke, reset and wait.
 type result struct {
 	Namespace string          `json:"namespace"`
 	Name      string          `json:"name"`
@@ -172,6 +178,7 @@ func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, format o
 	if err := newResult(req, &st).write(out, format); err != nil {
 		return err
 	}
+	noteHeldResets(cmd.ErrOrStderr(), w.reset, st)
 	verdict := s.checkStatus(w, st)
 	if expired {
 		return cmdline.Timeout(

@@ -2,10 +2,7 @@ package agentclient
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
-	"io"
 
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
@@ -22,35 +19,9 @@ type UsageQuery struct {
 // Usage runs a scan in the agent's container, and calls update for each line of its output.
 // Canceling ctx closes the scan's standard input, which stops it.
 func (c *Cluster) Usage(ctx context.Context, a Agent, q UsageQuery, update func(nodeview.UsageUpdate)) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	argv := append([]string{"node-mounts-agent", "usage", "--claim=" + q.ClaimPath, fmt.Sprint("--ignore-missing=", q.IgnoreMissing), "--"}, q.Parents...)
-	stdin, keepOpen := io.Pipe()
-	defer func() { _ = keepOpen.Close() }()
-	lines, stdout := io.Pipe()
-	defer func() { _ = lines.Close() }()
-	go func() {
-		stderr := &LimitedBuffer{Limit: maxStderr, Drop: true}
-		in := Executor{Client: c.Client, Config: c.Config}
-		err := in.Exec(ctx, ContainerRef{a.Namespace, a.Pod, Container}, argv, Streams{In: stdin, Out: stdout, Err: stderr})
-		if err != nil && ctx.Err() == nil { // after a cancellation, stderr may still be written to
-			err = execError(err, stderr.String())
-		}
-		stdout.CloseWithError(err)
-	}()
-	// Read until the command has exited, because the next scan on this node needs its lock.
-	var last nodeview.UsageUpdate
-	for decoder := json.NewDecoder(lines); ; {
-		var next nodeview.UsageUpdate
-		switch err := decoder.Decode(&next); {
-		case errors.Is(err, io.EOF) && last.Finished:
-			return nil
-		case errors.Is(err, io.EOF):
-			return errors.New("the agent's output ended before the scan was finished")
-		case err != nil:
-			return err
-		}
-		last = next
-		update(next)
-	}
+	return stream(ctx, c, a, argv, func(line nodeview.UsageUpdate) bool {
+		update(line)
+		return line.Finished
+	})
 }

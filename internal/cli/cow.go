@@ -1,0 +1,104 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cmdline"
+)
+
+func isCopyOnWrite(m grant.Mount) bool { return m.Mode == grant.CopyOnWrite }
+
+// copyOnWriteTargets returns the targets of a Pod's copy-on-write mounts.
+func copyOnWriteTargets(s podSummary) []string {
+	var names []string
+	for _, t := range s.Targets {
+		if t.Mode == string(grant.CopyOnWrite) {
+			names = append(names, t.Target)
+		}
+	}
+	return names
+}
+
+// withTargetHint adds advice to an error of client.CopyOnWriteMount.
+func (s *session) withTargetHint(pod client.PodRef, err error) error {
+	if _, missing := errors.AsType[*client.NotGrantedError](err); missing || errors.Is(err, client.ErrNotCopyOnWrite) {
+		return cmdline.WithHint(err, "this needs a target that was granted with --mode cow: `node-mounts status "+s.podArgs(pod)+"` shows the modes")
+	}
+	return s.withReplaceHint(pod, err)
+}
+
+// keepChanges returns m as it must be written to keep the changes of the Pod's copy-on-write mount
+// at its target, if there is one, or to discard them if reset is set. It refuses an edit after
+// which the agent would unmount the changes.
+func (s *session) keepChanges(p *corev1.Pod, m grant.Mount, reset bool) (grant.Mount, error) {
+	old, _ := client.CopyOnWriteMount(p.Annotations[s.names.Mounts], m.Target) // the zero value if there is none
+	if isCopyOnWrite(m) {
+		explicit := m.ResetAt > old.ResetAt // from a file
+		m.ResetAt = max(m.ResetAt, old.ResetAt)
+		if reset {
+			return m.Reset(time.Now()), nil
+		}
+		if explicit {
+			return m, nil
+		}
+	}
+	// A failed entry may be corrected: that is also how HAS_CHANGES is undone without a loss.
+	failed := slices.ContainsFunc(summarize(p, s.names).Targets, func(t targetSummary) bool { return t.Target == m.Target && t.State == targetFailed })
+	change := baseChange(old, m)
+	if !isCopyOnWrite(old) || failed || change == "" {
+		return m, nil
+	}
+	hint := "`node-mounts revoke " + s.podArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name}) + " " + m.Target + "` discards the changes; or use another target"
+	if isCopyOnWrite(m) {
+		hint = "add --reset to discard the changes and start from the new base; " + hint
+	}
+	return m, cmdline.WithHint(fmt.Errorf("%s is a copy-on-write mount, and this would change its %s; nothing was changed", m.Target, change), hint)
+}
+
+// baseChange describes a difference between two entries that makes the changes in old unusable for
+// m, or returns "".
+func baseChange(old, m grant.Mount) string {
+	switch {
+	case old.Base() != m.Base():
+		return fmt.Sprintf("base from %s to %s", old.Base(), m.Base())
+	case !isCopyOnWrite(m): // the agent keeps the changes until the target has the mode cow again
+		return ""
+	case old.Snapshot != m.Snapshot:
+		return fmt.Sprintf("snapshot from %q to %q", old.Snapshot, m.Snapshot)
+	case old.Owner != m.Owner:
+		return fmt.Sprintf("owner from %q to %q", old.Owner, m.Owner)
+	}
+	return ""
+}
+
+// noteLostChanges reports each copy-on-write mount that a write has revoked or given another mode.
+func noteLostChanges(errOut io.Writer, req client.Request) {
+	for _, m := range grant.Decode(req.Previous).Mounts {
+		if !isCopyOnWrite(m) {
+			continue
+		}
+		switch _, err := client.CopyOnWriteMount(req.Annotation, m.Target); {
+		case errors.Is(err, client.ErrNotCopyOnWrite):
+			fmt.Fprintf(errOut, "%s: its changes are hidden until it is granted with --mode cow again\n", m.Target)
+		case err != nil:
+			fmt.Fprintf(errOut, "%s: its changes are discarded\n", m.Target)
+		}
+	}
+}
+
+// noteHeldResets explains HELD for targets that were just reset.
+func noteHeldResets(errOut io.Writer, targets []string, st grant.Status) {
+	for _, target := range targets {
+		if st.Failed[target] == grant.CodeHeld {
+			fmt.Fprintf(errOut, "warning: %s was reset, but a process is still in the old directory: it gets I/O errors until it changes directory again and reopens its files\n", target)
+		}
+	}
+}
