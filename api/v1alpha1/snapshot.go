@@ -1,6 +1,7 @@
 package v1alpha1
 
 import (
+	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
@@ -34,13 +35,22 @@ type MountSnapshot struct {
 	metav1.TypeMeta   `json:",inline"`
 	metav1.ObjectMeta `json:"metadata,omitempty"`
 
-	Spec   MountSnapshotSpec   `json:"spec"`
+	Spec MountSnapshotSpec `json:"spec"`
+	// +kubebuilder:default={conditions: {{type: "Ready", status: "Unknown", reason: "InProgress", message: "waiting for the snapshot controller, which runs if the chart has nodeMountGateway.copyOnWrite, nodeMountGateway.sharedFilesystemClaim and controller.enabled, and serves this namespace", lastTransitionTime: "1970-01-01T00:00:00Z"}}}
 	Status MountSnapshotStatus `json:"status,omitempty"`
 }
 
 // Ref returns the value of [grant.Mount.Snapshot] that starts a mount from this snapshot.
 func (s *MountSnapshot) Ref() string {
 	return grant.SnapshotRef{Name: s.Name, UID: string(s.UID)}.String()
+}
+
+// ReadyCondition returns the Ready condition. Its reason is SnapshotInProgress if there is none yet.
+func (s *MountSnapshot) ReadyCondition() metav1.Condition {
+	if c := meta.FindStatusCondition(s.Status.Conditions, "Ready"); c != nil {
+		return *c
+	}
+	return metav1.Condition{Type: "Ready", Status: metav1.ConditionUnknown, Reason: SnapshotInProgress}
 }
 
 // MountSnapshotList is a list of MountSnapshots.

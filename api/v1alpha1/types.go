@@ -1,4 +1,5 @@
-// Package v1alpha1 defines the PodMounts resource, which mounts directories into running Pods.
+// Package v1alpha1 defines the PodMounts resource, which mounts directories into running Pods, and the
+// MountSnapshot resource, which stores the changes in a copy-on-write mount.
 //
 // Register the types with [AddToScheme], and create objects with a controller-runtime client. The
 // controller writes each object's mounts into the grant annotations of the selected Pods, and
@@ -60,6 +61,12 @@ func OriginUID(origin string) types.UID {
 	}
 	uid, _, _ := strings.Cut(rest, "/")
 	return types.UID(uid)
+}
+
+// OriginName returns the object's name in an origin, where it may be truncated.
+func OriginName(origin string) string {
+	name, _, _ := strings.Cut(origin[strings.LastIndex(origin, "/")+1:], "@")
+	return name
 }
 
 // AddToScheme registers the types of this package with a scheme.
@@ -159,35 +166,45 @@ func (p PodSelector) Matches(pod metav1.Object) bool {
 // Mount is one directory to mount.
 //
 // +kubebuilder:validation:XValidation:rule="!has(self.role) || self.kind == 'cloud-storage' && !has(self.secret)",message="role requires the kind cloud-storage, and cannot be combined with secret"
-// +kubebuilder:validation:XValidation:rule="!self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
+// +kubebuilder:validation:XValidation:rule="!has(self.source) || !self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
 // +kubebuilder:validation:XValidation:rule="!has(self.secret) || !self.secret.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the secret looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".secret"
 // +kubebuilder:validation:XValidation:rule="self.kind != 'secret' || !has(self.secret)",message="the kind secret takes the Secret's name in source: remove secret"
-// +kubebuilder:validation:XValidation:rule="!has(self.owner) || self.kind in ['files', 'cloud-storage', 'local-bridge']",message="owner requires the kind files, cloud-storage or local-bridge"
+// +kubebuilder:validation:XValidation:rule="!has(self.owner) || self.kind in ['files', 'cloud-storage', 'local-bridge'] || (self.kind == 'empty' || has(self.mode) && self.mode == 'cow')",message="owner requires the kind files, cloud-storage or local-bridge, or the mode cow"
+// +kubebuilder:validation:XValidation:rule="self.kind == 'empty' || has(self.source)",message="source is required, except for the kind empty"
+// +kubebuilder:validation:XValidation:rule="self.kind != 'empty' || !has(self.source) && !has(self.revision) && !has(self.secret)",message="the kind empty has no source, revision or secret: remove them"
+// +kubebuilder:validation:XValidation:rule="self.kind != 'empty' || !has(self.mode) || self.mode == 'cow'",message="the kind empty requires the mode cow, which is its default"
+// +kubebuilder:validation:XValidation:rule="!has(self.mode) || self.mode != 'cow' || self.kind in ['git', 'shared-folder', 'empty']",message="the mode cow needs a source that does not change while it is mounted: use the kind git, shared-folder or empty"
+// +kubebuilder:validation:XValidation:rule="!has(self.size) && !has(self.snapshot) || (self.kind == 'empty' || has(self.mode) && self.mode == 'cow')",message="size and snapshot require the mode cow"
+// +kubebuilder:validation:XValidation:rule="!has(self.snapshot) || self.kind != 'shared-folder'",message="the kind shared-folder has no snapshots, because nothing identifies its content: use the kind git or empty"
+// +kubebuilder:validation:XValidation:rule="!(oldSelf.kind == 'empty' || has(oldSelf.mode) && oldSelf.mode == 'cow') || (self.kind == 'empty' || has(self.mode) && self.mode == 'cow') && self.kind == oldSelf.kind && (has(self.source) ? self.source : ”) == (has(oldSelf.source) ? oldSelf.source : ”) && (has(self.revision) ? self.revision : ”) == (has(oldSelf.revision) ? oldSelf.revision : ”) && (has(self.snapshot) ? self.snapshot : ”) == (has(oldSelf.snapshot) ? oldSelf.snapshot : ”) && (has(self.owner) ? self.owner : ”) == (has(oldSelf.owner) ? oldSelf.owner : ”)",message="kind, source, revision, snapshot, owner and mode of a cow mount cannot be edited: remove the mount and add it again, which discards its changes"
 type Mount struct {
 	// The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
-	// dataset), "nfs", "git", "cloud-storage", "local-bridge" or "secret" (the keys of a Secret, as files).
+	// dataset), "nfs", "git", "cloud-storage", "local-bridge", "secret" (the keys of a Secret, as files)
+	// or "empty" (a scratch directory of limited size).
 	//
-	// +kubebuilder:validation:Enum=files;shared-folder;nfs;git;cloud-storage;local-bridge;secret
+	// +kubebuilder:validation:Enum=files;shared-folder;nfs;git;cloud-storage;local-bridge;secret;empty
 	// +kubebuilder:default=files
 	// +optional
 	Kind string `json:"kind,omitempty"`
 	// The source, in the format of its kind: "home/users/ada", "nas:/export",
 	// "https://github.com/…", or the name of a Secret as in the field secret.
-	// $(metadata.labels['KEY']) expands to a label of the Pod.
+	// $(metadata.labels['KEY']) expands to a label of the Pod. Every kind but "empty" requires it.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=4096
-	Source string `json:"source"`
+	// +optional
+	Source string `json:"source,omitempty"`
 	// The path beneath the mount path of the Pod's gateway volume, such as /mnt/datalayer or /home:
 	// one to three segments, as in models/nlp/bert.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=383
 	Target string `json:"target"`
-	// "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder, git and secret,
-	// and to "rw" for other kinds.
+	// "rw" (read-write), "ro" (read-only) or "cow" (copy-on-write: each Pod gets a private, writable view
+	// of a git, shared-folder or empty source, whose changes are discarded when the mount is removed).
+	// Defaults to "ro" for shared-folder, git and secret, to "cow" for empty, and to "rw" for other kinds.
 	//
-	// +kubebuilder:validation:Enum=ro;rw
+	// +kubebuilder:validation:Enum=ro;rw;cow
 	// +optional
 	Mode string `json:"mode,omitempty"`
 	// Whether files in the mount may be executed. Defaults to true.
@@ -196,6 +213,7 @@ type Mount struct {
 	AllowExec *bool `json:"allowExec,omitempty"`
 	// The commit to mount, for the kind "git": 40 hexadecimal digits.
 	//
+	// +kubebuilder:validation:MaxLength=128
 	// +optional
 	Revision string `json:"revision,omitempty"`
 	// The name of a Secret with credentials. It must have the label
@@ -205,22 +223,26 @@ type Mount struct {
 	// +kubebuilder:validation:MaxLength=1024
 	// +optional
 	Secret string `json:"secret,omitempty"`
-	// The "uid:gid" of a new home folder, or of the files of a bucket or bridge. Defaults to the Pod's
-	// runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An existing
-	// directory keeps its owner.
+	// The "uid:gid" of a new home folder, or of the files of a bucket, a bridge or a "cow" mount. Defaults
+	// to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An
+	// existing home folder keeps its owner.
 	//
+	// +kubebuilder:validation:MaxLength=21
 	// +kubebuilder:validation:Pattern=`^[0-9]{1,10}:[0-9]{1,10}$`
 	// +optional
 	Owner string `json:"owner,omitempty"`
 	// The size of the filesystem that holds the changes of a mount with the mode "cow", from 16Mi to 4Ti.
 	// It is reserved on the node's disk. Defaults to 4Gi.
 	//
-	// +kubebuilder:validation:Pattern=`^[0-9]{1,7}[MGT]i?$`
+	// +kubebuilder:validation:MaxLength=32
+	// +kubebuilder:validation:XValidation:rule="self.matches('^[0-9]{1,7}[MGT]i?$') && int(self.find('[0-9]+')) >= (self.endsWith('Mi') ? 16 : self.endsWith('M') ? 17 : 1) && int(self.find('[0-9]+')) <= {'Mi': 4194304, 'Gi': 4096, 'Ti': 4, 'M': 4398046, 'G': 4398, 'T': 4}[self.find('[MGT]i?')]",message="size must be a whole number with a unit, from 16Mi to 4Ti, such as 500Mi or 10Gi"
 	// +optional
 	Size string `json:"size,omitempty"`
 	// The name of a MountSnapshot in this namespace that a mount with the mode "cow" starts from. The mount
-	// must have the snapshot's base.
+	// must have the snapshot's base. It is mounted once the snapshot is ready, and is not affected when that is
+	// deleted or replaced.
 	//
+	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=253
 	// +optional
 	Snapshot string `json:"snapshot,omitempty"`

@@ -94,6 +94,15 @@ spec:
             - target
             type: object
           status:
+            default:
+              conditions:
+              - lastTransitionTime: "1970-01-01T00:00:00Z"
+                message: waiting for the snapshot controller, which runs if the chart
+                  has nodeMountGateway.copyOnWrite, nodeMountGateway.sharedFilesystemClaim
+                  and controller.enabled, and serves this namespace
+                reason: InProgress
+                status: Unknown
+                type: Ready
             description: MountSnapshotStatus is the progress or the result of a snapshot.
             properties:
               base:

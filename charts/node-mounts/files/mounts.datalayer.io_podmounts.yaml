@@ -153,7 +153,8 @@ spec:
                       default: files
                       description: |-
                         The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
-                        dataset), "nfs", "git", "cloud-storage", "local-bridge" or "secret" (the keys of a Secret, as files).
+                        dataset), "nfs", "git", "cloud-storage", "local-bridge", "secret" (the keys of a Secret, as files)
+                        or "empty" (a scratch directory of limited size).
                       enum:
                       - files
                       - shared-folder
@@ -162,14 +163,17 @@ spec:
                       - cloud-storage
                       - local-bridge
                       - secret
+                      - empty
                       type: string
                     mode:
                       description: |-
-                        "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder, git and secret,
-                        and to "rw" for other kinds.
+                        "rw" (read-write), "ro" (read-only) or "cow" (copy-on-write: each Pod gets a private, writable view
+                        of a git, shared-folder or empty source, whose changes are discarded when the mount is removed).
+                        Defaults to "ro" for shared-folder, git and secret, to "cow" for empty, and to "rw" for other kinds.
                       enum:
                       - ro
                       - rw
+                      - cow
                       type: string
                     onlyWithHome:
                       description: |-
@@ -178,14 +182,16 @@ spec:
                       type: boolean
                     owner:
                       description: |-
-                        The "uid:gid" of a new home folder, or of the files of a bucket or bridge. Defaults to the Pod's
-                        runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An existing
-                        directory keeps its owner.
+                        The "uid:gid" of a new home folder, or of the files of a bucket, a bridge or a "cow" mount. Defaults
+                        to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An
+                        existing home folder keeps its owner.
+                      maxLength: 21
                       pattern: ^[0-9]{1,10}:[0-9]{1,10}$
                       type: string
                     revision:
                       description: 'The commit to mount, for the kind "git": 40 hexadecimal
                         digits.'
+                      maxLength: 128
                       type: string
                     role:
                       description: |-
@@ -205,19 +211,29 @@ spec:
                       description: |-
                         The size of the filesystem that holds the changes of a mount with the mode "cow", from 16Mi to 4Ti.
                         It is reserved on the node's disk. Defaults to 4Gi.
-                      pattern: ^[0-9]{1,7}[MGT]i?$
+                      maxLength: 32
                       type: string
+                      x-kubernetes-validations:
+                      - message: size must be a whole number with a unit, from 16Mi
+                          to 4Ti, such as 500Mi or 10Gi
+                        rule: 'self.matches(''^[0-9]{1,7}[MGT]i?$'') && int(self.find(''[0-9]+''))
+                          >= (self.endsWith(''Mi'') ? 16 : self.endsWith(''M'') ?
+                          17 : 1) && int(self.find(''[0-9]+'')) <= {''Mi'': 4194304,
+                          ''Gi'': 4096, ''Ti'': 4, ''M'': 4398046, ''G'': 4398, ''T'':
+                          4}[self.find(''[MGT]i?'')]'
                     snapshot:
                       description: |-
                         The name of a MountSnapshot in this namespace that a mount with the mode "cow" starts from. The mount
-                        must have the snapshot's base.
+                        must have the snapshot's base. It is mounted once the snapshot is ready, and is not affected when that is
+                        deleted or replaced.
                       maxLength: 253
+                      minLength: 1
                       type: string
                     source:
                       description: |-
                         The source, in the format of its kind: "home/users/ada", "nas:/export",
                         "https://github.com/…", or the name of a Secret as in the field secret.
-                        $(metadata.labels['KEY']) expands to a label of the Pod.
+                        $(metadata.labels['KEY']) expands to a label of the Pod. Every kind but "empty" requires it.
                       maxLength: 4096
                       minLength: 1
                       type: string
@@ -229,7 +245,6 @@ spec:
                       minLength: 1
                       type: string
                   required:
-                  - source
                   - target
                   type: object
                   x-kubernetes-validations:
@@ -239,7 +254,7 @@ spec:
                   - fieldPath: .source
                     message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
                       is expanded: write a label in that form'
-                    rule: '!self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
+                    rule: '!has(self.source) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
                       -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
                   - fieldPath: .secret
                     message: 'the secret looks like a template, but only $(metadata.labels[''KEY''])
@@ -249,9 +264,42 @@ spec:
                   - message: 'the kind secret takes the Secret''s name in source:
                       remove secret'
                     rule: self.kind != 'secret' || !has(self.secret)
-                  - message: owner requires the kind files, cloud-storage or local-bridge
+                  - message: owner requires the kind files, cloud-storage or local-bridge,
+                      or the mode cow
                     rule: '!has(self.owner) || self.kind in [''files'', ''cloud-storage'',
-                      ''local-bridge'']'
+                      ''local-bridge''] || (self.kind == ''empty'' || has(self.mode)
+                      && self.mode == ''cow'')'
+                  - message: source is required, except for the kind empty
+                    rule: self.kind == 'empty' || has(self.source)
+                  - message: 'the kind empty has no source, revision or secret: remove
+                      them'
+                    rule: self.kind != 'empty' || !has(self.source) && !has(self.revision)
+                      && !has(self.secret)
+                  - message: the kind empty requires the mode cow, which is its default
+                    rule: self.kind != 'empty' || !has(self.mode) || self.mode ==
+                      'cow'
+                  - message: 'the mode cow needs a source that does not change while
+                      it is mounted: use the kind git, shared-folder or empty'
+                    rule: '!has(self.mode) || self.mode != ''cow'' || self.kind in
+                      [''git'', ''shared-folder'', ''empty'']'
+                  - message: size and snapshot require the mode cow
+                    rule: '!has(self.size) && !has(self.snapshot) || (self.kind ==
+                      ''empty'' || has(self.mode) && self.mode == ''cow'')'
+                  - message: 'the kind shared-folder has no snapshots, because nothing
+                      identifies its content: use the kind git or empty'
+                    rule: '!has(self.snapshot) || self.kind != ''shared-folder'''
+                  - message: 'kind, source, revision, snapshot, owner and mode of
+                      a cow mount cannot be edited: remove the mount and add it again,
+                      which discards its changes'
+                    rule: '!(oldSelf.kind == ''empty'' || has(oldSelf.mode) && oldSelf.mode
+                      == ''cow'') || (self.kind == ''empty'' || has(self.mode) &&
+                      self.mode == ''cow'') && self.kind == oldSelf.kind && (has(self.source)
+                      ? self.source : '''') == (has(oldSelf.source) ? oldSelf.source
+                      : '''') && (has(self.revision) ? self.revision : '''') == (has(oldSelf.revision)
+                      ? oldSelf.revision : '''') && (has(self.snapshot) ? self.snapshot
+                      : '''') == (has(oldSelf.snapshot) ? oldSelf.snapshot : '''')
+                      && (has(self.owner) ? self.owner : '''') == (has(oldSelf.owner)
+                      ? oldSelf.owner : '''')'
                 maxItems: 32
                 minItems: 1
                 type: array
