@@ -12,6 +12,9 @@
 //
 // Each grant entry carries the UID of its object, so the entries of a deleted object can still be found
 // and revoked. PodMounts therefore need no finalizer (docs/adr/0021).
+//
+// Revoking a copy-on-write entry discards the tenant's changes, so such an entry stays for as long as its
+// object has the mount and selects the Pod, whatever else goes wrong (cow.go).
 package podmounts
 
 import (
@@ -37,6 +40,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/source"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/informers"
 )
 
 // podWorkers is the number of workers of each reconciler whose requests are Pods.
@@ -56,6 +60,8 @@ type Config struct {
 	// all namespaces if that is empty.
 	CopySecrets bool
 	Namespaces  []string
+	// Snapshots lets mounts start from MountSnapshots. They are watched in Namespaces too.
+	Snapshots bool
 	// ReleaseNamespace holds the Leases that freeze Pods. If it is empty, no Pod is frozen.
 	ReleaseNamespace string
 
@@ -85,6 +91,8 @@ type shared struct {
 	credentials credentialStore              // written by credentialReconciler
 	copies      podMap[map[string]copyState] // by the original's name; written by copyReconciler
 
+	snapshots informers.Set // MountSnapshots; empty unless Config.Snapshots
+
 	// A change of these causes no watch event, so the writer triggers the others.
 	grantTrigger, statusTrigger, credentialTrigger, copyTrigger trigger
 }
@@ -97,6 +105,9 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 		if err := mgr.GetFieldIndexer().IndexField(context.Background(), index.object, index.name, index.keys); err != nil {
 			return err
 		}
+	}
+	if err := s.addSnapshotInformers(mgr); err != nil {
+		return err
 	}
 	return errors.Join(
 		(&claimReconciler{shared: s}).SetupWithManager(mgr),

@@ -98,10 +98,11 @@ func (r *copyReconciler) SetupWithManager(mgr ctrl.Manager) error {
 		Watches(&v1alpha1.PodMounts{}, enqueue(r.mapObjectToPods), ignoreStatusUpdates()).
 		WatchesRawSource(r.copyTrigger.source(&handler.EnqueueRequestForObject{}))
 	var err error
-	if r.watch, err = watchSecrets(mgr, r.Namespaces, b, enqueue(r.mapSecretToPods)); err != nil {
+	if r.watch, err = watchSecrets(mgr, r.Namespaces); err != nil {
 		return err
 	}
-	return b.Complete(r)
+	r.snapshots.Watch(b, handler.EnqueueRequestsFromMapFunc(r.mapSnapshotToPods))
+	return r.watch.Watch(b, enqueue(r.mapSecretToPods)).Complete(r)
 }
 
 // Reconcile syncs the copies of a Pod that are due, and deletes those that it no longer uses.

@@ -251,12 +251,3 @@ func TestADeletedCopyIsRestoredWhenTheAgentRefusesIt(t *testing.T) {
 	f.clock.Step(f.expectCopy(pod, "keys", ""))
 	f.expectCopy(pod, "keys", "one")
 }
-
-func TestTheWatchCachesNoAnnotation(t *testing.T) {
-	s := &metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{
-		Name: "keys", ResourceVersion: "7", Annotations: map[string]string{corev1.LastAppliedConfigAnnotation: `{"stringData": {"key": "one"}}`},
-	}}
-	if _, err := stripSecret(s); err != nil || s.Annotations != nil || s.ResourceVersion != "7" {
-		t.Errorf("%v: the cache holds %+v", err, s)
-	}
-}

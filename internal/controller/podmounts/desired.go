@@ -23,11 +23,19 @@ type mountSpec struct {
 	v1alpha1.Mount
 	object   *v1alpha1.PodMounts
 	optional bool // true for an attachment: a Pod is ready without it
+
+	// pinned is the copy-on-write entry that the Pod has from this spec, or nil. See pinEntries.
+	pinned *grant.Mount
 }
 
 func (spec mountSpec) mode() grant.Mode {
 	info, _ := grant.Kind(spec.Kind).Info()
 	return cmp.Or(grant.Mode(spec.Mode), info.DefaultMode())
+}
+
+// describeOwner returns how error messages refer to spec as the owner of its cleaned target.
+func (spec mountSpec) describeOwner(target string) string {
+	return fmt.Sprintf("the PodMounts %q, which has %s already", spec.object.Name, target)
 }
 
 // problem explains why a Pod does not have one of an object's mounts. An empty message means that the mount
@@ -69,7 +77,8 @@ type desiredState struct {
 }
 
 // desiredState computes a Pod's mounts from the objects that select it, without calling the API server.
-// If two targets overlap, another writer's grant wins over an object, and an older object over a newer one.
+// If two targets overlap, a pinned entry or another writer's grant wins over an object, and an older object
+// over a newer one.
 // A terminating Pod gets no new mounts.
 func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desired desiredState, err error) {
 	objects, err := s.objectsFor(ctx, pod)
@@ -94,7 +103,11 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desired des
 			}
 		}
 	}
+	pinEntries(specs, granted)
 	for _, spec := range specs {
+		if spec.pinned != nil {
+			targetOwners[spec.pinned.Target] = spec.describeOwner(spec.pinned.Target)
+		}
 		if source, err := s.expandLabels("source", spec.Source, pod); err == nil && spec.Kind == string(grant.KindFiles) && !spec.OnlyWithHome {
 			homes = append(homes, strings.Trim(source, "/"))
 		}
@@ -102,12 +115,20 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desired des
 	for _, spec := range specs {
 		m, refusal := s.resolve(pod, spec, targetOwners)
 		switch {
+		case spec.pinned != nil:
+			if refusal != nil {
+				desired.problems = append(desired.problems, spec.problem(m.Mount, refusal.Code, refusal.Message+" (the Pod keeps the mount as it was)"))
+			}
+			if refusal != nil || isTerminating(pod) {
+				m = s.keepPinned(pod, spec)
+			}
+			desired.mounts = append(desired.mounts, m)
 		case spec.OnlyWithHome && (len(homes) == 0 || slices.Contains(homes, m.Source)):
 			desired.problems = append(desired.problems, problem{objectUID: spec.object.UID, target: spec.Target})
 		case refusal != nil:
 			desired.problems = append(desired.problems, spec.problem(m.Mount, refusal.Code, refusal.Message))
 		case !isTerminating(pod) || containsMount(granted, m.Mount):
-			targetOwners[m.Target] = fmt.Sprintf("the PodMounts %q, which has %s already", spec.object.Name, m.Target)
+			targetOwners[m.Target] = spec.describeOwner(m.Target)
 			desired.mounts = append(desired.mounts, m)
 		}
 	}
@@ -162,11 +183,16 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
 		return desiredMount{}, refusal
 	}
+	if m.Mode == grant.CopyOnWrite {
+		if refusal := s.resolveCopyOnWrite(pod, spec, &m); refusal != nil {
+			return desiredMount{Mount: m}, refusal
+		}
+	}
 	if spec.Role != "" && !slices.Contains(s.Roles, spec.Role) {
 		return desiredMount{Mount: m}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: fmt.Sprintf("the role %s is not defined in the chart's controller.roles", spec.Role)}
 	}
 	targets := slices.Sorted(maps.Keys(targetOwners))
-	if i := slices.IndexFunc(targets, func(other string) bool { return grant.Overlap(other, m.Target) }); i >= 0 {
+	if i := slices.IndexFunc(targets, func(other string) bool { return grant.Overlap(other, m.Target) }); i >= 0 && spec.pinned == nil {
 		return desiredMount{Mount: m}, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: fmt.Sprintf("the target belongs to %s: choose another one", targetOwners[targets[i]])}
 	}
 	needsBridgeToken := m.Kind == grant.KindLocalBridge && m.Secret == "" && slices.Contains(s.EnabledKinds, m.Kind)
@@ -220,14 +246,22 @@ func (s *shared) expandLabels(field, text string, pod *corev1.Pod) (string, erro
 }
 
 // grantable returns the desired mounts whose Secret, if they need one, is in place. A mount that is already
-// granted counts as having its Secret, because after a restart the Secrets have not been listed yet.
+// granted counts as having its Secret, because after a restart the Secrets have not been listed yet. A pinned
+// entry is never left out.
 func (s *shared) grantable(pod *corev1.Pod, desired []desiredMount) []grant.Mount {
 	var mounts []grant.Mount
 	credentials, current := s.credentials.forPod(pod), s.managedMounts(pod)
 	for _, m := range desired {
 		waiting := m.managedSecret && !credentials[m.Secret].exists || m.original != "" && !m.use.synced
-		if !m.use.revoked && (!waiting || containsMount(current, m.Mount)) {
+		switch {
+		case !m.use.revoked && (!waiting || containsMount(current, m.Mount)):
 			mounts = append(mounts, m.Mount)
+		case m.spec.pinned != nil:
+			entry := *m.spec.pinned
+			if m.use.revoked { // the Pod loses the credentials, and the agent keeps the changes
+				entry.Secret = ""
+			}
+			mounts = append(mounts, entry)
 		}
 	}
 	return mounts

@@ -32,6 +32,7 @@ import (
 	nodemounts "github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/awscreds"
+	"github.com/datalayer/node-mounts/internal/controller/informers"
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
 )
 
@@ -50,13 +51,14 @@ var names = grant.NamesFor("")
 // reconcile.
 type fixture struct {
 	*testing.T
-	api     client.WithWatch
-	tracker clienttesting.ObjectTracker
-	clock   *clocktesting.FakeClock
-	issuer  *fakeIssuer
-	audit   bytes.Buffer
-	events  *record.FakeRecorder
-	watched toolscache.Store // the Secrets that the watch has reported
+	api       client.WithWatch
+	tracker   clienttesting.ObjectTracker
+	clock     *clocktesting.FakeClock
+	issuer    *fakeIssuer
+	audit     bytes.Buffer
+	events    *record.FakeRecorder
+	watched   toolscache.Store // the Secrets that the watch has reported
+	snapshots toolscache.Store // the same for MountSnapshots
 
 	claims      *claimReconciler
 	grants      *grantReconciler
@@ -69,6 +71,7 @@ func newFixture(t *testing.T) *fixture {
 	f := &fixture{T: t, clock: clocktesting.NewFakeClock(time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC))}
 	f.issuer = &fakeIssuer{clock: f.clock}
 	f.events, f.watched = record.NewFakeRecorder(100), toolscache.NewStore(toolscache.MetaNamespaceKeyFunc)
+	f.snapshots = toolscache.NewStore(toolscache.MetaNamespaceKeyFunc)
 	scheme := runtime.NewScheme()
 	f.must(errors.Join(corev1.AddToScheme(scheme), coordinationv1.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)))
 	f.tracker = clienttesting.NewObjectTracker(scheme, serializer.NewCodecFactory(scheme).UniversalDecoder())
@@ -90,15 +93,15 @@ func newFixture(t *testing.T) *fixture {
 // restart replaces the reconcilers with ones that remember nothing, and whose requests go through funcs.
 func (f *fixture) restart(funcs interceptor.Funcs) {
 	c := interceptor.NewClient(f.api, funcs)
-	s := &shared{client: c, apiReader: c, Config: Config{
-		Names: names, Roles: []string{"reader"}, EnabledKinds: []grant.Kind{grant.KindFiles, grant.KindCloudStorage, grant.KindLocalBridge, grant.KindSecret},
-		CopySecrets: true, Events: f.events, StatusDelay: statusDelay,
+	s := &shared{client: c, apiReader: c, snapshots: informers.ForStore(f.snapshots), Config: Config{
+		Names: names, Roles: []string{"reader"}, EnabledKinds: []grant.Kind{grant.KindFiles, grant.KindCloudStorage, grant.KindLocalBridge, grant.KindSecret, grant.KindGit},
+		CopySecrets: true, Snapshots: true, Events: f.events, StatusDelay: statusDelay,
 		ReleaseNamespace: releaseNamespace, RevocationGracePeriod: gracePeriod, SecretRetention: secretRetention,
 		Issuer: f.issuer, Secrets: secrets{api: c}, AuditLog: slog.New(slog.NewJSONHandler(&f.audit, nil)), Clock: f.clock,
 	}}
 	f.claims, f.grants = &claimReconciler{shared: s}, &grantReconciler{shared: s}
 	f.credentials, f.statuses = &credentialReconciler{shared: s}, &statusReconciler{shared: s}
-	f.copies = &copyReconciler{shared: s, watch: secretWatch{f.watched}}
+	f.copies = &copyReconciler{shared: s, watch: secretWatch{informers.ForStore(f.watched)}}
 }
 
 func (f *fixture) must(err error) {

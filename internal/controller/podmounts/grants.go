@@ -47,11 +47,11 @@ func (r *grantReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	if err := mgr.Add(manager.RunnableFunc(r.unfreezeAll)); err != nil {
 		return err
 	}
-	return ctrl.NewControllerManagedBy(mgr).Named("pods").For(&corev1.Pod{}).
+	b := ctrl.NewControllerManagedBy(mgr).Named("pods").For(&corev1.Pod{}).
 		WithOptions(controllerOptions(podWorkers)).
 		Watches(&v1alpha1.PodMounts{}, enqueue(r.mapObjectToPods), ignoreStatusUpdates()).
-		WatchesRawSource(r.grantTrigger.source(&handler.EnqueueRequestForObject{})).
-		Complete(r)
+		WatchesRawSource(r.grantTrigger.source(&handler.EnqueueRequestForObject{}))
+	return r.snapshots.Watch(b, handler.EnqueueRequestsFromMapFunc(r.mapSnapshotToPods)).Complete(r)
 }
 
 // Reconcile makes a Pod's annotations match the objects that select it.
@@ -70,9 +70,12 @@ func (r *grantReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl
 	if err != nil {
 		return ctrl.Result{}, err
 	}
-	if len(r.toRevoke(&pod, desired.mounts)) > 0 {
+	if entries := r.toRevoke(&pod, desired.mounts); len(entries) > 0 {
 		if remaining := r.remainingGrace(ctx, &pod); remaining > 0 {
 			return ctrl.Result{RequeueAfter: remaining}, nil
+		}
+		if err := r.confirmDiscard(ctx, &pod, entries); err != nil {
+			return ctrl.Result{}, err
 		}
 	}
 	err = r.writeGrant(ctx, &pod, desired.mounts)
@@ -86,9 +89,15 @@ func (r *grantReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl
 	return ctrl.Result{}, err
 }
 
-// toRevoke returns the managed entries of a Pod's grant that are no longer desired.
+// toRevoke returns the managed entries of a Pod's grant that are no longer desired. A pinned entry that is
+// out of date is not among them: it stays until it can be replaced.
 func (r *grantReconciler) toRevoke(pod *corev1.Pod, desired []desiredMount) []grant.Mount {
 	keep := r.grantable(pod, desired)
+	for _, m := range desired {
+		if m.spec.pinned != nil {
+			keep = append(keep, *m.spec.pinned)
+		}
+	}
 	return slices.DeleteFunc(r.managedMounts(pod), func(m grant.Mount) bool { return containsMount(keep, m) })
 }
 

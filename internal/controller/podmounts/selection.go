@@ -27,6 +27,7 @@ const (
 	podsBySecret       = "secret"      // by the Secrets that their grant entries read, directly or through a copy
 	objectsBySelector  = "selector"    // by selectorKey and by uidKey
 	objectsByStatusPod = "status.pods" // by the names of the Pods in their status
+	objectsBySnapshot  = "snapshot"    // by the names of the MountSnapshots that their mounts start from
 )
 
 // maxIndexedLabels is the number of Pod labels up to which each is looked up in the index. Above it, all
@@ -66,6 +67,14 @@ func (s *shared) indexes() []index {
 		{&v1alpha1.PodMounts{}, objectsByStatusPod, func(o client.Object) (names []string) {
 			for _, p := range o.(*v1alpha1.PodMounts).Status.Pods {
 				names = append(names, p.Name)
+			}
+			return names
+		}},
+		{&v1alpha1.PodMounts{}, objectsBySnapshot, func(o client.Object) (names []string) {
+			for _, m := range o.(*v1alpha1.PodMounts).Spec.Mounts {
+				if m.Snapshot != "" {
+					names = append(names, m.Snapshot)
+				}
 			}
 			return names
 		}},

@@ -18,6 +18,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -60,12 +61,12 @@ func (r *statusReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	onPodEvent := enqueueAfter(r.delay, r.mapPodToObjects)
 	// The controller's own status writes are batched too, or each would cause the next while Pods change.
 	onObjectEvent := enqueueAfter(r.delay, func(_ context.Context, o client.Object) []ctrl.Request { return []ctrl.Request{requestFor(o)} })
-	return ctrl.NewControllerManagedBy(mgr).Named("podmounts").For(&v1alpha1.PodMounts{}, ignoreStatusUpdates()).
+	b := ctrl.NewControllerManagedBy(mgr).Named("podmounts").For(&v1alpha1.PodMounts{}, ignoreStatusUpdates()).
 		WithOptions(controllerOptions(statusWorkers)).
 		Watches(&v1alpha1.PodMounts{}, onObjectEvent).
 		Watches(&corev1.Pod{}, onPodEvent).
-		WatchesRawSource(r.statusTrigger.source(onPodEvent)).
-		Complete(r)
+		WatchesRawSource(r.statusTrigger.source(onPodEvent))
+	return r.snapshots.Watch(b, handler.EnqueueRequestsFromMapFunc(r.mapSnapshotToObjects)).Complete(r)
 }
 
 // delay returns how long to batch events before an object's status is recomputed.

@@ -1,0 +1,113 @@
+// Package informers runs informers outside a manager's cache. A manager starts no reconciler until its cache
+// has synced, so a missing Role or CRD for one resource would stop revocations and deletions for all.
+package informers
+
+import (
+	"context"
+	"errors"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/watch"
+	"k8s.io/client-go/metadata"
+	toolscache "k8s.io/client-go/tools/cache"
+	"sigs.k8s.io/controller-runtime/pkg/builder"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
+	"sigs.k8s.io/controller-runtime/pkg/manager"
+	"sigs.k8s.io/controller-runtime/pkg/source"
+)
+
+// Set holds one informer per namespace for one resource. The zero value has no objects and no events.
+type Set struct {
+	informers []toolscache.SharedIndexInformer
+	stores    []toolscache.Store
+}
+
+// ForStore returns a Set with the objects of store, and without events.
+func ForStore(store toolscache.Store) Set { return Set{stores: []toolscache.Store{store}} }
+
+// Resource describes what to watch.
+type Resource struct {
+	// Example has the type of the objects that ListWatch returns.
+	Example   runtime.Object
+	ListWatch func(namespace string) *toolscache.ListWatch
+	// Transform returns what is stored of an object. It may be given its own result.
+	Transform toolscache.TransformFunc
+}
+
+// Add returns informers that run with mgr. No namespaces means all.
+func Add(mgr manager.Manager, namespaces []string, r Resource) (Set, error) {
+	if len(namespaces) == 0 {
+		namespaces = []string{metav1.NamespaceAll}
+	}
+	var set Set
+	for _, namespace := range namespaces {
+		informer := toolscache.NewSharedIndexInformer(r.ListWatch(namespace), r.Example, 0, toolscache.Indexers{})
+		run := manager.RunnableFunc(func(ctx context.Context) error {
+			informer.RunWithContext(ctx)
+			return nil
+		})
+		if err := errors.Join(informer.SetTransform(r.Transform), mgr.Add(run)); err != nil {
+			return Set{}, err
+		}
+		set.informers, set.stores = append(set.informers, informer), append(set.stores, informer.GetStore())
+	}
+	return set, nil
+}
+
+// AddMetadata is like Add for the objects that match a label selector, as *metav1.PartialObjectMetadata. Only
+// their names, their resource versions and the given annotations are stored.
+func AddMetadata(mgr manager.Manager, namespaces []string, resource schema.GroupVersionResource, selector string, annotations ...string) (Set, error) {
+	api, err := metadata.NewForConfigAndClient(mgr.GetConfig(), mgr.GetHTTPClient())
+	if err != nil {
+		return Set{}, err
+	}
+	listWatch := func(namespace string) *toolscache.ListWatch {
+		objects := api.Resource(resource).Namespace(namespace)
+		return &toolscache.ListWatch{
+			ListWithContextFunc: func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+				o.LabelSelector = selector
+				return objects.List(ctx, o)
+			},
+			WatchFuncWithContext: func(ctx context.Context, o metav1.ListOptions) (watch.Interface, error) {
+				o.LabelSelector = selector
+				return objects.Watch(ctx, o)
+			},
+		}
+	}
+	return Add(mgr, namespaces, Resource{Example: &metav1.PartialObjectMetadata{}, ListWatch: listWatch, Transform: stripMetadata(annotations)})
+}
+
+func stripMetadata(annotations []string) toolscache.TransformFunc {
+	return func(o any) (any, error) {
+		if m, ok := o.(*metav1.PartialObjectMetadata); ok {
+			all := m.Annotations
+			m.ObjectMeta = metav1.ObjectMeta{Namespace: m.Namespace, Name: m.Name, ResourceVersion: m.ResourceVersion}
+			for _, key := range annotations {
+				if value, set := all[key]; set {
+					metav1.SetMetaDataAnnotation(&m.ObjectMeta, key, value)
+				}
+			}
+		}
+		return o, nil
+	}
+}
+
+// Watch makes b send the events of the informers to h, and returns b.
+func (s Set) Watch(b *builder.Builder, h handler.EventHandler) *builder.Builder {
+	for _, informer := range s.informers {
+		b.WatchesRawSource(&source.Informer{Informer: informer, Handler: h})
+	}
+	return b
+}
+
+// Get returns an object, which must not be modified, or nil if no informer has reported it.
+func (s Set) Get(namespace, name string) any {
+	for _, store := range s.stores {
+		if o, exists, _ := store.GetByKey(toolscache.NewObjectName(namespace, name).String()); exists { // a Store returns no error
+			return o
+		}
+	}
+	return nil
+}
