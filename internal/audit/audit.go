@@ -22,6 +22,9 @@ const (
 	// Adopt records an existing mount that the agent found at startup, so that its own log is
 	// complete.
 	Adopt Action = "adopt"
+	// StoreSnapshot and DeleteSnapshot record a MountSnapshot, which Record.Mount.Snapshot names.
+	StoreSnapshot  Action = "store-snapshot"
+	DeleteSnapshot Action = "delete-snapshot"
 )
 
 // Record is one line of the audit trail.
@@ -46,6 +49,9 @@ func Log(log *slog.Logger, r Record) {
 		"kind", r.Mount.Kind, "source", RedactSource(r.Mount.Kind, r.Mount.Source), "target", r.Mount.Target, "mode", r.Mount.Mode, "origin", r.Mount.UID)
 	if r.Mount.Kind == grant.KindGit { // other kinds accept any text there
 		line.Add("revision", r.Mount.Revision)
+	}
+	if r.Mount.Snapshot != "" {
+		line.Add("snapshot", r.Mount.Snapshot)
 	}
 	if !r.MountedAt.IsZero() {
 		line.Add("mounted_at", r.MountedAt.UTC())

@@ -55,7 +55,7 @@ type settings struct {
 	roles                                        map[string]sts.Role
 	releaseNamespace                             string
 	gracePeriod                                  time.Duration
-	leaderElect, copySecrets, events             bool
+	leaderElect, copySecrets, events, snapshots  bool
 	timing
 }
 
@@ -91,38 +91,56 @@ func command(version string, t timing) *cobra.Command {
 		Long: `node-mounts-controller watches PodMounts, and writes their mounts into the grant
 annotations of the Pods that they select. The agents mount them.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			log, err := telemetry.NewLogger(cmd.ErrOrStderr(), s.logLevel)
-			if err != nil {
-				return cmdline.FlagError(cmd, fmt.Errorf("--log-level %q: %w", s.logLevel, err))
-			}
+			var err error
 			if s.roles, err = sts.ParseRoles(roles); err != nil {
 				return cmdline.FlagError(cmd, fmt.Errorf("--roles: %w", err))
 			}
-			if s.namespace != "" && len(s.namespaces()) == 0 {
-				return cmdline.FlagError(cmd, fmt.Errorf("--namespace %q names no namespace", s.namespace))
-			}
-			rest, err := config.GetConfig()
+			rest, log, err := s.load(cmd)
 			if err != nil {
-				return cmdline.WithHint(err, "run it in a Pod with a service account, or set KUBECONFIG")
+				return err
 			}
 			return s.run(cmd.Context(), rest, log)
 		},
 	}, version)
+	cmd.AddCommand(snapshotsCommand())
+	s.addCommonFlags(cmd)
 	f := cmd.Flags()
-	f.StringVar(&s.namespace, "namespace", "datalayer-runtimes", "comma-separated `namespaces` whose Pods and PodMounts are served; empty: all")
-	f.StringVar(&s.prefix, "annotation-prefix", grant.DefaultPrefix, "`domain` of the annotations and the label")
 	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources and Secret names may use; admission must guard them")
 	f.StringSliceVar(&s.kinds, "kinds", allKinds(), "`kinds` of mounts that are enabled in the agents")
 	f.BoolVar(&s.copySecrets, "copy-secrets", true, "let mounts name Secrets with the label "+v1alpha1.MountableLabel+"=true, and copy them for their Pods")
+	f.BoolVar(&s.snapshots, "snapshots", false, "let mounts start from MountSnapshots")
 	f.BoolVar(&s.events, "events", true, "emit an Event on the Pod for each refused mount")
 	f.StringVar(&roles, "roles", "{}", "roles that bucket mounts may use, as `JSON` in the format of the chart's controller.roles")
 	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases that freeze a Pod whose constant writes starve a revocation; empty: never freeze")
 	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long a Pod keeps revoked mounts after it or its claim was deleted, to save its files")
+	f.BoolVar(&s.leaderElect, "leader-elect", false, "use leader election, so that only one replica is active")
+	return cmd
+}
+
+// addCommonFlags adds the flags that both controllers have.
+func (s *settings) addCommonFlags(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringVar(&s.namespace, "namespace", "datalayer-runtimes", "comma-separated `namespaces` whose Pods and objects are served; empty: all")
+	f.StringVar(&s.prefix, "annotation-prefix", grant.DefaultPrefix, "`domain` of the annotations and the label")
 	f.StringVar(&s.metrics, "metrics-listen", ":9404", "`address` of /metrics; 0: none")
 	f.StringVar(&s.health, "health-listen", ":9405", "`address` of /healthz and /readyz; 0: none")
-	f.BoolVar(&s.leaderElect, "leader-elect", false, "use leader election, so that only one replica is active")
 	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
-	return cmd
+}
+
+// load validates the common flags, and returns the cluster's configuration and the logger.
+func (s settings) load(cmd *cobra.Command) (*rest.Config, *slog.Logger, error) {
+	log, err := telemetry.NewLogger(cmd.ErrOrStderr(), s.logLevel)
+	if err != nil {
+		return nil, nil, cmdline.FlagError(cmd, fmt.Errorf("--log-level %q: %w", s.logLevel, err))
+	}
+	if s.namespace != "" && len(s.namespaces()) == 0 {
+		return nil, nil, cmdline.FlagError(cmd, fmt.Errorf("--namespace %q names no namespace", s.namespace))
+	}
+	restConfig, err := config.GetConfig()
+	if err != nil {
+		return nil, nil, cmdline.WithHint(err, "run it in a Pod with a service account, or set KUBECONFIG")
+	}
+	return restConfig, log, nil
 }
 
 func allKinds() (all []string) {
@@ -198,7 +216,7 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 	cfg := podmounts.Config{
 		Names: names, Labels: s.labels, Roles: slices.Collect(maps.Keys(s.roles)), ReleaseNamespace: s.releaseNamespace,
 		RevocationGracePeriod: s.gracePeriod, SecretRetention: s.secretRetention, StatusDelay: s.statusDelay,
-		CopySecrets: s.copySecrets, Namespaces: slices.Collect(maps.Keys(o.Cache.DefaultNamespaces)),
+		CopySecrets: s.copySecrets, Snapshots: s.snapshots, Namespaces: slices.Collect(maps.Keys(o.Cache.DefaultNamespaces)),
 		Issuer: issuer, Secrets: api.CoreV1(), AuditLog: log, Clock: clock.RealClock{},
 	}
 	if s.events {

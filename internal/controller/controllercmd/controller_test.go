@@ -81,7 +81,7 @@ func startCluster(t *testing.T) cluster {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: allKinds(), gracePeriod: gracePeriod, timing: shortTiming}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: allKinds(), snapshots: true, gracePeriod: gracePeriod, timing: shortTiming}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	}()
 	t.Cleanup(func() {
 		cancel()
@@ -228,6 +228,10 @@ func TestPodMounts(t *testing.T) {
 		"removing a label revokes":                         labelsRemoved,
 		"an invalid code freezes no status":                invalidCodeInStatus,
 		"templates are refused":                            templates,
+		"invalid copy-on-write mounts are rejected":        invalidCopyOnWrite,
+		"a copy-on-write mount's base is immutable":        immutableCopyOnWrite,
+		"snapshots are taken and deleted":                  snapshotCommand,
+		"a fork waits for its snapshot":                    forkWaitsForSnapshot,
 		"a grant names its object":                         originNamesTheObject,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t)) })

@@ -29,11 +29,17 @@ import (
 // runBehind runs a controller whose API server is a handler.
 func (c cluster) runBehind(api http.Handler, args ...string) (kill func()) {
 	c.Helper()
+	return c.runWith(api, append([]string{"--revocation-grace-period=0"}, args...)...)
+}
+
+// runWith is like runBehind, with only the flags that all subcommands have.
+func (c cluster) runWith(api http.Handler, args ...string) (kill func()) {
+	c.Helper()
 	proxy := httptest.NewServer(api)
 	kubeconfig := filepath.Join(c.TempDir(), "kubeconfig")
 	c.must(os.WriteFile(kubeconfig, fmt.Appendf(nil, `{"apiVersion": "v1", "kind": "Config", "current-context": "it", "clusters": [{"name": "it", "cluster": {"server": %q}}],
 "contexts": [{"name": "it", "context": {"cluster": "it", "user": "it"}}], "users": [{"name": "it", "user": {}}]}`, proxy.URL), 0o600))
-	cmd := exec.Command(os.Args[0], "--namespace="+namespace, "--metrics-listen=0", "--health-listen=0", "--revocation-grace-period=0")
+	cmd := exec.Command(os.Args[0], "--namespace="+namespace, "--metrics-listen=0", "--health-listen=0")
 	cmd.Args = append(cmd.Args, args...)
 	cmd.Env, cmd.Stderr = append(os.Environ(), runVariable+"=1", "KUBECONFIG="+kubeconfig), os.Stderr
 	c.must(cmd.Start())
@@ -47,9 +53,15 @@ func (c cluster) runBehind(api http.Handler, args ...string) (kill func()) {
 // handler passes requests on to the API server.
 func (c cluster) handler() http.Handler {
 	c.Helper()
+	return c.handlerFor(c.server.Admin)
+}
+
+// handlerFor passes requests on as a user.
+func (c cluster) handlerFor(user *rest.Config) http.Handler {
+	c.Helper()
 	to, _, err := rest.DefaultServerURL(c.server.Admin.Host, "", schema.GroupVersion{}, true)
 	c.must(err)
-	transport, err := rest.TransportFor(c.server.Admin)
+	transport, err := rest.TransportFor(user)
 	c.must(err)
 	return &httputil.ReverseProxy{Transport: transport, FlushInterval: -1, Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(to) }}
 }

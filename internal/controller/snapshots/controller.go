@@ -1,0 +1,123 @@
+// Package snapshots is the controller for MountSnapshot objects. A snapshot goes through these steps:
+//
+//  1. The object gets a finalizer, and status.podUID, which ties it to one Pod.
+//  2. Its directory is created on the shared claim (package snapshotdir).
+//  3. A request is added to the Pod's annotation. The agent writes the file, and reports in another annotation.
+//  4. The progress, and then the result, are copied to the object's status.
+//  5. requestReconciler removes the request. After a failure, the directory is removed too.
+//
+// Nothing is kept in memory and every step can be repeated, so the controller may be killed at any point.
+//
+// The informers only trigger reconciles. Decisions are based on reads from the API server: from an outdated
+// object the controller would request a finished snapshot again, and from an outdated Pod it would report
+// a failure, which is final.
+package snapshots
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/client-go/util/workqueue"
+	"k8s.io/utils/clock"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/controller"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/informers"
+)
+
+const (
+	// workers exceeds maxClaimCalls, so that a slow claim leaves some for the snapshots in progress.
+	workers = 16
+
+	// inProgressByPod indexes the snapshots that are in progress by the name of their Pod.
+	inProgressByPod = "spec.pod"
+)
+
+// Config configures the controller.
+type Config struct {
+	// Names are the keys of the annotations and of the gateway label.
+	Names grant.Names
+	// Namespaces are the served namespaces; none means all.
+	Namespaces []string
+	// Root is where snapshotdir.Root of the shared claim is mounted.
+	Root string
+
+	AuditLog *slog.Logger
+	Clock    clock.PassiveClock
+}
+
+// cluster is the reconcilers' access to the API server.
+type cluster struct {
+	names  grant.Names
+	reader client.Reader // uncached
+	writer client.Client
+}
+
+// SetupWithManager registers the reconcilers. The manager's cache must be limited to cfg.Namespaces.
+func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
+	err := mgr.GetFieldIndexer().IndexField(context.Background(), &v1alpha1.MountSnapshot{}, inProgressByPod, func(o client.Object) []string {
+		if s := o.(*v1alpha1.MountSnapshot); inProgress(s) {
+			return []string{s.Spec.Pod}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	// Not in the manager's cache: a namespace that is being deleted loses the Role for its Pods, and then waits
+	// for the finalizers of its snapshots.
+	pods, err := informers.AddMetadata(mgr, cfg.Namespaces, corev1.SchemeGroupVersion.WithResource("pods"), cfg.Names.Label, cfg.Names.SnapshotRequests)
+	if err != nil {
+		return err
+	}
+	c := cluster{names: cfg.Names, reader: mgr.GetAPIReader(), writer: mgr.GetClient()}
+
+	snapshots := ctrl.NewControllerManagedBy(mgr).Named("snapshots").WithOptions(options()).For(&v1alpha1.MountSnapshot{})
+	pods.Watch(snapshots, handler.EnqueueRequestsFromMapFunc(func(ctx context.Context, pod client.Object) (requests []ctrl.Request) {
+		var list v1alpha1.MountSnapshotList
+		_ = mgr.GetCache().List(ctx, &list, client.InNamespace(pod.GetNamespace()), client.MatchingFields{inProgressByPod: pod.GetName()}) // fails only at shutdown
+		for i := range list.Items {
+			requests = append(requests, ctrl.Request{NamespacedName: client.ObjectKeyFromObject(&list.Items[i])})
+		}
+		return requests
+	}))
+
+	requests := ctrl.NewControllerManagedBy(mgr).Named("requests").WithOptions(options()).
+		Watches(&v1alpha1.MountSnapshot{}, handler.EnqueueRequestsFromMapFunc(func(_ context.Context, o client.Object) []ctrl.Request {
+			return []ctrl.Request{{NamespacedName: podKey(o.(*v1alpha1.MountSnapshot))}}
+		}))
+	pods.Watch(requests, handler.EnqueueRequestsFromMapFunc(func(_ context.Context, pod client.Object) []ctrl.Request {
+		if pod.GetAnnotations()[cfg.Names.SnapshotRequests] == "" {
+			return nil
+		}
+		return []ctrl.Request{{NamespacedName: client.ObjectKeyFromObject(pod)}}
+	}))
+
+	return errors.Join(
+		snapshots.Complete(&snapshotReconciler{cluster: c, store: &store{root: cfg.Root, timeout: claimTimeout}, auditLog: cfg.AuditLog, clock: cfg.Clock}),
+		requests.Complete(&requestReconciler{c}),
+	)
+}
+
+// options caps the retry backoff, so that work resumes soon after an outage of the claim.
+func options() controller.Options {
+	return controller.Options{
+		MaxConcurrentReconciles: workers,
+		RateLimiter:             workqueue.NewTypedItemExponentialFailureRateLimiter[ctrl.Request](5*time.Millisecond, 30*time.Second),
+	}
+}
+
+func podKey(s *v1alpha1.MountSnapshot) client.ObjectKey {
+	return client.ObjectKey{Namespace: s.Namespace, Name: s.Spec.Pod}
+}
+
+func inProgress(s *v1alpha1.MountSnapshot) bool {
+	return s.ReadyCondition().Reason == v1alpha1.SnapshotInProgress
+}

@@ -1,0 +1,186 @@
+package snapshots
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	clocktesting "k8s.io/utils/clock/testing"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/client/interceptor"
+	"sigs.k8s.io/controller-runtime/pkg/envtest"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/snapshotdir"
+	"github.com/datalayer/node-mounts/test/apiserver"
+)
+
+const namespace = "default"
+
+var names = grant.NamesFor("")
+
+func startAPI(t *testing.T) client.WithWatch {
+	t.Helper()
+	server, scheme := apiserver.Start(t), runtime.NewScheme()
+	_, err := envtest.InstallCRDs(server.Admin, envtest.CRDInstallOptions{Paths: []string{"../../../charts/node-mounts/files"}, ErrorIfPathMissing: true})
+	if err = errors.Join(err, corev1.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)); err != nil {
+		t.Fatal(err)
+	}
+	server.Admin.QPS = -1
+	api, err := client.NewWithWatch(server.Admin, client.Options{Scheme: scheme})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return api
+}
+
+// fixture is a Pod and a claim. Nothing happens until a test calls reconcile or settle.
+type fixture struct {
+	*testing.T
+	api   client.WithWatch
+	pod   *corev1.Pod
+	store *store
+	clock *clocktesting.FakeClock
+	audit bytes.Buffer
+
+	// write runs each write of the reconcilers to the API server.
+	write func(send func() error) error
+}
+
+func newFixture(t *testing.T, api client.WithWatch) *fixture {
+	f := &fixture{T: t, api: api, store: &store{root: t.TempDir(), timeout: time.Minute}, clock: clocktesting.NewFakeClock(time.Now())}
+	f.write = func(send func() error) error { return send() }
+	f.must(os.Chmod(f.store.root, 0o777))
+	f.createPod(metav1.ObjectMeta{GenerateName: "pod-"})
+	return f
+}
+
+func (f *fixture) must(err error) {
+	f.Helper()
+	if err != nil {
+		f.Fatal(err)
+	}
+}
+
+func (f *fixture) createPod(m metav1.ObjectMeta) {
+	f.Helper()
+	text, err := grant.Encode([]grant.Mount{
+		{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite},
+		{Kind: grant.KindSharedFolder, Source: "data", Target: "data", Mode: grant.CopyOnWrite},
+		{Kind: grant.KindFiles, Source: "home", Target: "home"},
+	})
+	f.must(err)
+	m.Namespace, m.Annotations = namespace, map[string]string{names.Mounts: text}
+	f.pod = &corev1.Pod{ObjectMeta: m, Spec: corev1.PodSpec{NodeName: "node-a", Containers: []corev1.Container{{Name: "main", Image: "image"}}}}
+	f.must(f.api.Create(f.Context(), f.pod))
+}
+
+func (f *fixture) deletePod(gracePeriod int64) {
+	f.Helper()
+	f.must(f.api.Delete(f.Context(), f.pod, client.GracePeriodSeconds(gracePeriod)))
+}
+
+func (f *fixture) createSnapshot(target string) *v1alpha1.MountSnapshot {
+	f.Helper()
+	s := &v1alpha1.MountSnapshot{
+		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, GenerateName: "snapshot-"},
+		Spec:       v1alpha1.MountSnapshotSpec{Pod: f.pod.Name, Target: target, TTL: &metav1.Duration{Duration: time.Hour}},
+	}
+	f.must(f.api.Create(f.Context(), s))
+	return s
+}
+
+// reload reads o again, and reports whether it exists.
+func (f *fixture) reload(o client.Object) bool {
+	f.Helper()
+	err := f.api.Get(f.Context(), client.ObjectKeyFromObject(o), o)
+	f.must(client.IgnoreNotFound(err))
+	return !apierrors.IsNotFound(err)
+}
+
+// reconcile runs both reconcilers once.
+func (f *fixture) reconcile(s *v1alpha1.MountSnapshot) (ctrl.Result, error) {
+	c := cluster{names: names, reader: f.api, writer: interceptor.NewClient(f.api, interceptor.Funcs{
+		Patch: func(ctx context.Context, c client.WithWatch, o client.Object, p client.Patch, _ ...client.PatchOption) error {
+			return f.write(func() error { return c.Patch(ctx, o, p) })
+		},
+		SubResourceUpdate: func(ctx context.Context, c client.Client, _ string, o client.Object, _ ...client.SubResourceUpdateOption) error {
+			return f.write(func() error { return c.Status().Update(ctx, o) })
+		},
+	})}
+	r := &snapshotReconciler{cluster: c, store: f.store, auditLog: slog.New(slog.NewTextHandler(&f.audit, nil)), clock: f.clock}
+	result, err := r.Reconcile(f.Context(), ctrl.Request{NamespacedName: client.ObjectKeyFromObject(s)})
+	_, requestErr := (&requestReconciler{c}).Reconcile(f.Context(), ctrl.Request{NamespacedName: podKey(s)})
+	return result, errors.Join(err, requestErr)
+}
+
+// settle reconciles until the object stops changing, and returns the last result.
+func (f *fixture) settle(s *v1alpha1.MountSnapshot) (ctrl.Result, error) {
+	f.Helper()
+	for {
+		version := s.ResourceVersion
+		result, err := f.reconcile(s)
+		if !f.reload(s) || s.ResourceVersion == version {
+			return result, err
+		}
+	}
+}
+
+// expect settles a snapshot, and checks its Ready condition.
+func (f *fixture) expect(s *v1alpha1.MountSnapshot, reason, text string) {
+	f.Helper()
+	_, err := f.settle(s)
+	ready := s.ReadyCondition()
+	if ready.Reason != reason || !strings.Contains(ready.Message, text) || (ready.Status == metav1.ConditionTrue) != (reason == v1alpha1.SnapshotStored) {
+		f.Fatalf("the condition is %+v (%v), want %s and %q", ready, err, reason, text)
+	}
+}
+
+func (f *fixture) dir(s *v1alpha1.MountSnapshot) string {
+	return filepath.Join(f.store.root, snapshotdir.Dir(s.Namespace, string(s.UID)))
+}
+
+func (f *fixture) hasDir(s *v1alpha1.MountSnapshot) bool {
+	_, err := os.Stat(f.dir(s))
+	return !errors.Is(err, fs.ErrNotExist)
+}
+
+func (f *fixture) isRequested(s *v1alpha1.MountSnapshot) bool {
+	f.Helper()
+	var pod corev1.Pod
+	f.must(client.IgnoreNotFound(f.api.Get(f.Context(), podKey(s), &pod)))
+	return grant.DecodeSnapshotRequests(pod.Annotations[names.SnapshotRequests])[s.Ref()] != ""
+}
+
+func (f *fixture) expectNothingLeft(s *v1alpha1.MountSnapshot) {
+	f.Helper()
+	if f.hasDir(s) || f.isRequested(s) {
+		f.Errorf("the directory exists: %t; the request exists: %t", f.hasDir(s), f.isRequested(s))
+	}
+}
+
+// report acts as the agent: it writes a file into the snapshot's directory, and then its status.
+func (f *fixture) report(s *v1alpha1.MountSnapshot, status grant.SnapshotStatus) {
+	f.Helper()
+	f.must(os.WriteFile(filepath.Join(f.dir(s), "file.tar"), nil, 0o600))
+	f.reload(f.pod)
+	f.pod.Annotations[names.SnapshotStatus] = *grant.SnapshotStatuses{s.Ref(): status}.Encode()
+	f.must(f.api.Update(f.Context(), f.pod))
+}
+
+func stored() grant.SnapshotStatus {
+	return grant.SnapshotStatus{Written: 50<<20 + 1, Total: 50<<20 + 1, Digest: "sha256:" + strings.Repeat("0", 64), Base: grant.Base{Kind: grant.KindEmpty}, PausedMillis: 12}
+}

@@ -1,0 +1,214 @@
+package snapshots
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/equality"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/utils/clock"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/audit"
+)
+
+const (
+	// pollInterval is how often a snapshot in progress is reconciled without an event. A Pod that loses the
+	// gateway label causes none.
+	pollInterval = 15 * time.Second
+	// conflictDelay is the wait before a write is retried that lost a race.
+	conflictDelay = 50 * time.Millisecond
+)
+
+// snapshotReconciler takes and deletes snapshots.
+type snapshotReconciler struct {
+	cluster
+	store    *store
+	auditLog *slog.Logger
+	clock    clock.PassiveClock
+}
+
+// Reconcile takes the next step for a snapshot. A write to the object triggers the one after.
+func (r *snapshotReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
+	s := &v1alpha1.MountSnapshot{}
+	if err := r.reader.Get(ctx, req.NamespacedName, s); err != nil {
+		return ctrl.Result{}, client.IgnoreNotFound(err)
+	}
+	var result ctrl.Result
+	if s.Spec.TTL != nil && s.DeletionTimestamp == nil {
+		if result.RequeueAfter = s.CreationTimestamp.Add(s.Spec.TTL.Duration).Sub(r.clock.Now()); result.RequeueAfter <= 0 {
+			err := r.writer.Delete(ctx, s, client.Preconditions{UID: &s.UID, ResourceVersion: &s.ResourceVersion})
+			return resultOf(ctrl.Result{}, client.IgnoreNotFound(err))
+		}
+	}
+	var err error
+	switch {
+	case s.DeletionTimestamp != nil:
+		err = r.finalize(ctx, s)
+	case !controllerutil.ContainsFinalizer(s, v1alpha1.SnapshotFinalizer):
+		err = r.patchFinalizer(ctx, s, controllerutil.AddFinalizer)
+	case inProgress(s):
+		err = r.updateStatus(ctx, s, r.advance)
+		if result.RequeueAfter == 0 || result.RequeueAfter > pollInterval {
+			result.RequeueAfter = pollInterval
+		}
+	case s.Status.Digest == "": // it has failed, and may have left a partial file
+		err = r.store.remove(ctx, s)
+	}
+	return resultOf(result, err)
+}
+
+// resultOf turns a conflict, which is routine, into a retry that is not logged.
+func resultOf(result ctrl.Result, err error) (ctrl.Result, error) {
+	switch {
+	case apierrors.IsConflict(err):
+		return ctrl.Result{RequeueAfter: conflictDelay}, nil
+	case err != nil:
+		return ctrl.Result{}, err
+	}
+	return result, nil
+}
+
+// updateStatus calls step, and writes the changes that it made to the status. An error of step is retried, and
+// becomes the message of the Ready condition.
+func (r *snapshotReconciler) updateStatus(ctx context.Context, s *v1alpha1.MountSnapshot, step func(context.Context, *v1alpha1.MountSnapshot) error) error {
+	before := s.Status.DeepCopy()
+	err := step(ctx, s)
+	if err != nil && !apierrors.IsConflict(err) {
+		r.setReady(s, s.ReadyCondition().Reason, "retrying after an error: "+err.Error())
+	}
+	if equality.Semantic.DeepEqual(before, &s.Status) {
+		return err
+	}
+	return errors.Join(err, client.IgnoreNotFound(r.writer.Status().Update(ctx, s)))
+}
+
+// advance takes the next step for a snapshot in progress, and records it in s.Status.
+func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	pod := &corev1.Pod{}
+	err := r.reader.Get(ctx, podKey(s), pod)
+	switch {
+	case client.IgnoreNotFound(err) != nil:
+		return fmt.Errorf("getting the Pod: %w", err)
+	case s.Status.PodUID != "" && pod.UID != s.Status.PodUID:
+		r.setFailed(s, grant.CodeSnapshotFailed, "the Pod "+s.Spec.Pod+" was deleted before the snapshot was stored: keep it until the snapshot is ready")
+		return nil
+	case err != nil:
+		r.setFailed(s, grant.CodeSnapshotFailed, "the Pod "+s.Spec.Pod+" does not exist in this namespace: create the snapshot while it runs")
+		return nil
+	}
+	requests := r.requestsOf(pod)
+	_, requested := requests[s.Ref()]
+	report, reported := grant.DecodeSnapshotStatuses(pod.Annotations[r.names.SnapshotStatus])[s.Ref()]
+	switch problem := r.whyNotPossible(pod, s.Spec.Target, requested); {
+	case s.Status.PodUID != "" && report.Done():
+		r.setResult(s, report)
+		if s.Status.Digest != "" {
+			r.audit(audit.StoreSnapshot, s, pod.Spec.NodeName)
+		}
+	case problem != "":
+		r.setFailed(s, grant.CodeSnapshotFailed, problem)
+	case s.Status.PodUID == "": // stored before anything is requested, so that a later Pod of this name is never used
+		s.Status.PodUID = pod.UID
+		r.setReady(s, v1alpha1.SnapshotInProgress, "creating the snapshot's directory on the shared claim")
+	case requested && reported:
+		r.setProgress(s, report)
+	case requested:
+		r.setWaitingForAgent(s, pod)
+	case len(requests) >= grant.MaxSnapshotRequests:
+		r.setReady(s, v1alpha1.SnapshotInProgress, fmt.Sprintf("waiting for one of %d other snapshots of the Pod to finish", len(requests)))
+	default:
+		return r.request(ctx, s, pod)
+	}
+	return nil
+}
+
+// whyNotPossible explains why a Pod cannot deliver a snapshot of target, or returns "". Once the snapshot is
+// requested, the agent may have captured the changes, so only the end of the Pod rules it out.
+func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, target string, requested bool) string {
+	mounts := grant.Decode(pod.Annotations[r.names.Mounts]).Mounts
+	i := slices.IndexFunc(mounts, func(m grant.Mount) bool { return m.Target == target })
+	switch {
+	case pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed:
+		return "the Pod " + pod.Name + " has finished, which discards its changes: keep it running until the snapshot is ready"
+	case requested:
+		return ""
+	case pod.DeletionTimestamp != nil:
+		return "the Pod " + pod.Name + " is being deleted: keep it until the snapshot is ready"
+	case i < 0:
+		return fmt.Sprintf("the Pod has no mount with the target %q: `node-mounts status %s -n %s` lists its mounts", target, pod.Name, pod.Namespace)
+	case mounts[i].Mode != grant.CopyOnWrite:
+		return fmt.Sprintf("the mount %s has the mode %s: only a mount with the mode cow has snapshots", target, mounts[i].Mode)
+	}
+	if info, _ := mounts[i].Kind.Info(); !info.Snapshots {
+		return fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git or empty", info.Kind)
+	}
+	return ""
+}
+
+// request creates a snapshot's directory, and then asks the Pod's agent to fill it.
+func (r *snapshotReconciler) request(ctx context.Context, s *v1alpha1.MountSnapshot, pod *corev1.Pod) error {
+	if err := r.store.create(ctx, s); isNoSpace(err) {
+		r.setFailed(s, grant.CodeNoSpace, fmt.Sprintf("the shared claim is full (%v): delete snapshots or other files, or enlarge it", err))
+		return nil
+	} else if err != nil {
+		return fmt.Errorf("creating the snapshot's directory on the shared claim: %w", err)
+	}
+	requests := r.requestsOf(pod)
+	requests[s.Ref()] = s.Spec.Target
+	if err := r.writeRequests(ctx, pod, requests); err != nil {
+		return err
+	}
+	r.setWaitingForAgent(s, pod)
+	return nil
+}
+
+// finalize removes a deleted snapshot's request, directory and finalizer.
+func (r *snapshotReconciler) finalize(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	if !controllerutil.ContainsFinalizer(s, v1alpha1.SnapshotFinalizer) {
+		return nil
+	}
+	if err := r.updateStatus(ctx, s, r.removeFiles); err != nil {
+		return err
+	}
+	if s.Status.Digest != "" {
+		r.audit(audit.DeleteSnapshot, s, "")
+	}
+	return r.patchFinalizer(ctx, s, controllerutil.RemoveFinalizer)
+}
+
+func (r *snapshotReconciler) removeFiles(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	if inProgress(s) { // so that the agent stops writing
+		if err := r.pruneRequests(ctx, podKey(s)); err != nil {
+			return err
+		}
+	}
+	if err := r.store.remove(ctx, s); err != nil {
+		return fmt.Errorf("removing the snapshot's directory from the shared claim: %w", err)
+	}
+	return nil
+}
+
+func (r *snapshotReconciler) patchFinalizer(ctx context.Context, s *v1alpha1.MountSnapshot, change func(client.Object, string) bool) error {
+	patch := client.MergeFromWithOptions(s.DeepCopy(), client.MergeFromWithOptimisticLock{})
+	change(s, v1alpha1.SnapshotFinalizer)
+	return client.IgnoreNotFound(r.writer.Patch(ctx, s, patch))
+}
+
+// audit logs a stored snapshot. It is called before the object is written, so a line may repeat but is never lost.
+func (r *snapshotReconciler) audit(action audit.Action, s *v1alpha1.MountSnapshot, node string) {
+	m := grant.Mount{Target: s.Spec.Target, Mode: grant.CopyOnWrite, Snapshot: s.Ref()}
+	if base := s.Status.Base; base != nil {
+		m.Kind, m.Source, m.Revision = grant.Kind(base.Kind), base.Source, base.Revision
+	}
+	audit.Log(r.auditLog, audit.Record{Action: action, Node: node, Namespace: s.Namespace, Pod: s.Spec.Pod, PodUID: string(s.Status.PodUID), Mount: m})
+}

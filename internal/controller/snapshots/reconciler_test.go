@@ -1,0 +1,249 @@
+package snapshots
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+)
+
+const (
+	waiting = v1alpha1.SnapshotInProgress
+	failed  = string(grant.CodeSnapshotFailed)
+)
+
+func TestSnapshots(t *testing.T) {
+	api := startAPI(t)
+	for name, test := range map[string]func(*fixture){
+		"a snapshot is stored, outlives its Pod and expires":    storedAndExpired,
+		"a mount that has no snapshots is a failure":            wrongTargets,
+		"a Pod that ends is a failure":                          podEnds,
+		"a terminating Pod may finish a requested snapshot":     podTerminates,
+		"a later Pod of the same name is not used":              podIsRecreated,
+		"the agent's failure is final":                          agentFails,
+		"requests beyond the limit wait":                        tooManyRequests,
+		"errors of the claim are reported and retried":          claimFails,
+		"a full claim is a failure":                             claimIsFull,
+		"a killed controller completes a snapshot":              func(f *fixture) { killedAtEachStep(f, stored()) },
+		"a killed controller cleans up after a failure":         func(f *fixture) { killedAtEachStep(f, grant.SnapshotStatus{Code: grant.CodeNoSpace}) },
+		"a killed controller deletes a snapshot before its end": func(f *fixture) { killedAtEachStep(f, grant.SnapshotStatus{Total: 1}) },
+	} {
+		t.Run(name, func(t *testing.T) { test(newFixture(t, api)) })
+	}
+}
+
+func storedAndExpired(f *fixture) {
+	s := f.createSnapshot("scratch")
+	f.expect(s, waiting, "waiting for the agent of the node node-a")
+	for _, dir := range []string{f.store.root, filepath.Dir(f.dir(s)), f.dir(s)} {
+		if info, err := os.Stat(dir); err != nil || info.Mode().Perm() != 0o700 {
+			f.Errorf("%s: %v, %v", dir, info, err)
+		}
+	}
+	f.report(s, grant.SnapshotStatus{Written: 1, Total: 3})
+	if f.expect(s, waiting, "writing"); s.Status.WrittenBytes != 1 || s.Status.TotalBytes != 3 {
+		f.Errorf("the status is %+v", s.Status)
+	}
+	f.report(s, stored())
+	f.expect(s, v1alpha1.SnapshotStored, "")
+	if got := s.Status; got.Digest != stored().Digest || got.Size.String() != "51Mi" || got.Base.Summary != "empty" || got.Paused.Milliseconds() != 12 || f.isRequested(s) {
+		f.Errorf("the status is %+v; the request exists: %t", got, f.isRequested(s))
+	}
+
+	f.deletePod(0)
+	f.clock.SetTime(s.CreationTimestamp.Add(time.Hour - time.Second))
+	if result, err := f.settle(s); err != nil || result.RequeueAfter != time.Second || !f.hasDir(s) {
+		f.Fatalf("just before the TTL: %+v, %v", result, err)
+	}
+	f.clock.Step(time.Second)
+	if _, err := f.settle(s); err != nil || f.reload(s) {
+		f.Errorf("it has not expired: %v", err)
+	}
+	f.expectNothingLeft(s)
+	if log := f.audit.String(); strings.Count(log, "snapshot="+s.Ref()) != 2 || !strings.Contains(log, "store-snapshot") || !strings.Contains(log, "delete-snapshot") {
+		f.Errorf("the audit log is %s", log)
+	}
+}
+
+func wrongTargets(f *fixture) {
+	for target, says := range map[string]string{"absent": "no mount with the target", "home": "has the mode rw", "data": "shared-folder has no snapshots"} {
+		s := f.createSnapshot(target)
+		f.expect(s, failed, says)
+		f.expectNothingLeft(s)
+	}
+}
+
+func podEnds(f *fixture) {
+	s := f.createSnapshot("scratch")
+	f.expect(s, waiting, "agent")
+	f.report(s, grant.SnapshotStatus{Written: 1, Total: 3})
+	f.pod.Status.Phase = corev1.PodSucceeded
+	f.must(f.api.Status().Update(f.Context(), f.pod))
+	f.expect(s, failed, "has finished")
+	f.expectNothingLeft(s)
+	f.deletePod(0)
+	f.expect(f.createSnapshot("scratch"), failed, "does not exist")
+}
+
+func podTerminates(f *fixture) {
+	s := f.createSnapshot("scratch")
+	f.expect(s, waiting, "agent")
+	f.deletePod(3600)
+	f.expect(f.createSnapshot("scratch"), failed, "is being deleted")
+	f.expect(s, waiting, "agent")
+	f.report(s, stored())
+	f.expect(s, v1alpha1.SnapshotStored, "")
+}
+
+func podIsRecreated(f *fixture) {
+	s := f.createSnapshot("scratch")
+	f.expect(s, waiting, "agent")
+	f.deletePod(0)
+	f.createPod(metav1.ObjectMeta{Name: f.pod.Name})
+	f.report(s, stored())
+	f.expect(s, failed, "was deleted before")
+	f.expectNothingLeft(s)
+}
+
+func agentFails(f *fixture) {
+	for code, reason := range map[grant.Code]string{grant.CodeNoSpace: string(grant.CodeNoSpace), "not a code": failed, v1alpha1.SnapshotStored: failed} {
+		s := f.createSnapshot("scratch")
+		f.expect(s, waiting, "agent")
+		f.report(s, grant.SnapshotStatus{Code: code, Message: "the cause"})
+		f.expect(s, reason, "the cause")
+		f.expectNothingLeft(s)
+	}
+}
+
+func tooManyRequests(f *fixture) {
+	var first *v1alpha1.MountSnapshot
+	for range grant.MaxSnapshotRequests {
+		first = f.createSnapshot("scratch")
+		f.expect(first, waiting, "agent")
+	}
+	last := f.createSnapshot("scratch")
+	f.expect(last, waiting, "other snapshots")
+	f.report(first, stored())
+	f.expect(first, v1alpha1.SnapshotStored, "")
+	f.expect(last, waiting, "agent")
+}
+
+func claimFails(f *fixture) {
+	s, root := f.createSnapshot("scratch"), f.store.root
+	f.store.root = filepath.Join(root, "absent")
+	if f.expect(s, waiting, "creating the snapshot's directory on the shared claim: open"); f.isRequested(s) {
+		f.Error("it is requested without a directory")
+	}
+	f.store.root = root
+	f.expect(s, waiting, "agent")
+
+	f.must(f.api.Delete(f.Context(), s))
+	f.store.root = filepath.Join(root, "absent")
+	f.expect(s, waiting, "removing the snapshot's directory")
+	f.store.root = root
+	if _, err := f.settle(s); err != nil || f.reload(s) {
+		f.Errorf("it is not deleted: %v", err)
+	}
+}
+
+// The claim is a tmpfs with one inode, in the mount namespace of a thread that ends with its goroutine. Other
+// threads reach it through /proc.
+func claimIsFull(f *fixture) {
+	mounted, done := make(chan error), make(chan struct{})
+	defer close(done)
+	go func() {
+		runtime.LockOSThread()
+		err := syscall.Unshare(syscall.CLONE_NEWNS)
+		if err == nil {
+			err = syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, "")
+		}
+		if err == nil {
+			err = syscall.Mount("claim", f.store.root, "tmpfs", 0, "nr_inodes=1")
+		}
+		f.store.root = filepath.Join("/proc", strconv.Itoa(syscall.Gettid()), "root", f.store.root)
+		mounted <- err
+		<-done
+	}()
+	f.must(<-mounted)
+	f.expect(f.createSnapshot("scratch"), string(grant.CodeNoSpace), "the shared claim is full")
+}
+
+// killedAtEachStep takes and deletes a snapshot with a controller that is killed just before each of its writes,
+// and at the next attempt just after it.
+func killedAtEachStep(f *fixture, report grant.SnapshotStatus) {
+	s := f.createSnapshot("scratch")
+	kills, requests, wasRequested := 0, 0, false
+	f.write = func(send func() error) error {
+		if kills++; kills%2 == 0 {
+			f.must(send())
+		}
+		runtime.Goexit()
+		return nil
+	}
+	run := func() {
+		for before := -1; before != kills; {
+			before = kills
+			ended := make(chan struct{})
+			go func() {
+				defer close(ended)
+				_, _ = f.reconcile(s) // the state is checked instead
+			}()
+			<-ended
+			exists, requested := f.reload(s), f.isRequested(s)
+			switch {
+			case (requested || f.hasDir(s)) && (!exists || len(s.Finalizers) == 0 || s.Status.PodUID == ""):
+				f.Fatalf("after %d kills, the request or the directory could leak: %+v", kills, s)
+			case requested && !wasRequested:
+				requests++
+				f.report(s, report)
+				before = -1
+			case wasRequested && !requested && inProgress(s) && s.DeletionTimestamp == nil:
+				f.Fatalf("after %d kills, the request is removed before the result is recorded", kills)
+			}
+			wasRequested = requested
+		}
+	}
+	run()
+	if requests != 1 || inProgress(s) == report.Done() || f.isRequested(s) == report.Done() || f.hasDir(s) != (report.Code == "") {
+		f.Fatalf("requested %d times; the directory exists: %t; the status is %+v", requests, f.hasDir(s), s.Status)
+	}
+	f.must(f.api.Delete(f.Context(), s))
+	if run(); f.reload(s) {
+		f.Error("it is not deleted")
+	}
+	f.expectNothingLeft(s)
+}
+
+func TestAHungClaimBlocksALimitedNumberOfThreads(t *testing.T) {
+	st, release := &store{root: t.TempDir(), timeout: time.Millisecond}, make(chan struct{})
+	defer close(release)
+	var calls atomic.Int32
+	for i := range 4 * maxClaimCalls {
+		s := &v1alpha1.MountSnapshot{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, UID: types.UID(strconv.Itoa(i))}}
+		err := st.do(t.Context(), s, func(*os.Root, string) error {
+			calls.Add(1)
+			<-release
+			return nil
+		})
+		if !errors.Is(err, deadline.ErrHung) {
+			t.Fatal(err)
+		}
+	}
+	if n := calls.Load(); n > maxClaimCalls {
+		t.Errorf("%d threads are blocked", n)
+	}
+}
