@@ -33,7 +33,7 @@ driver:
   healthPort: 9808
   # Log level: `debug`, `info`, `warn` or `error`.
   logLevel: info
-  # Requests and limits. Reaching the memory limit restarts the agent and leaves mounts in place. An empty memory limit means `512Mi`, plus 16 times `git.memory` with `repositories` (the most that tenants can make git use). `null` removes the limit.
+  # Requests and limits. Reaching the memory limit restarts the agent and leaves mounts in place. An empty memory limit means `512Mi`, plus `128Mi` with `copyOnWrite`, plus 16 times `git.memory` with `repositories` (the most that tenants can make git use). `null` removes the limit.
   resources:
     requests:
       cpu: 20m
@@ -76,6 +76,8 @@ nodeMountGateway:
   buckets: false
   # Enable the kind `git`: a repository at a commit, fetched once per node and mounted read-only. Private repositories require `credentials`.
   repositories: false
+  # Enable the mode `cow`, a private writable view of a repository or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With `sharedFilesystemClaim` and `controller.enabled`, this also enables MountSnapshots, which are stored on that claim.
+  copyOnWrite: false
   # Enable the kind `nfs`: NFS exports that the nodes can reach.
   nfs: false
   # Hosts, addresses and CIDRs of the allowed NFS servers. Empty allows any server except the node itself and link-local addresses.
@@ -109,6 +111,11 @@ nodeMountGateway:
     deny: []
     # Ports that the NetworkPolicy opens for git. Include the proxy's port.
     ports: [443, 22]
+  cow:
+    # Maximum sum of the sizes of the copy-on-write mounts on a node. Each mount reserves its size on the disk of `root`.
+    budget: 64Gi
+    # Percentage of that disk that copy-on-write mounts must leave free. By default, kubelet evicts Pods below 10.
+    minFree: 15
   s3:
     # Path in the image of the filesystem binary for buckets. A binary named `mount-s3` is run as Mountpoint for Amazon S3.
     program: /usr/local/bin/node-mounts-s3
@@ -224,7 +231,7 @@ relay:
 controller:
   # Run the controller. It may write grants, so every account that may create PodMounts can mount any directory.
   enabled: false
-  # Install the CRD, unless another release owns it. Uninstalling keeps the CRD and its objects.
+  # Install the CRDs of PodMounts and MountSnapshots, unless another release owns them. Uninstalling keeps the CRDs and their objects.
   crds: true
   # Pod labels that sources and Secret names may refer to, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
   labels: {}
@@ -235,7 +242,7 @@ controller:
     annotations: {}
   # Number of replicas. Only the elected leader is active.
   replicas: 1
-  # Requests and limits.
+  # Requests and limits, also of the snapshot controller.
   resources:
     requests:
       cpu: 10m

@@ -59,6 +59,10 @@ const (
 	onlyReady    = "and nothing else"
 	onlyOwnNode  = "may only report on Pods of its own node"
 	onlyPatches  = "may only patch existing Pods"
+
+	mayNotRequest = "only the snapshot controller requests snapshots"
+	mayNotReport  = "only the agent of the Pod's node reports on snapshots"
+	onlyRequests  = "of an existing Pod and nothing else"
 )
 
 // request is one line of the table: who patches what, and how that ends.
@@ -134,6 +138,7 @@ func TestThePoliciesOnARealAPIServer(t *testing.T) {
 	t.Run("only writers grant, and only the node's agent writes the status", func(t *testing.T) { patches(t, j) })
 	t.Run("a Pod cannot be created with a grant", func(t *testing.T) { grantsAtCreation(t, j) })
 	t.Run("subresources and Bindings cannot grant", func(t *testing.T) { grantsByTheSideDoors(t, j) })
+	t.Run("only the snapshot controller requests snapshots, and only the node's agent reports", func(t *testing.T) { snapshotAnnotations(t, j) })
 	t.Run("a sandbox's account touches no agent", func(t *testing.T) { agentsAreNotTouched(t, j) })
 	t.Run("a claim of agent-sandbox grants nothing", func(t *testing.T) { claimsGrantNothing(t, j) })
 	t.Run("a claim, a Pod or a label gives no access to another user's folder", func(t *testing.T) { nobodysFolder(t, j) })

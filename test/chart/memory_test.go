@@ -35,6 +35,7 @@ func TestTheMemoryLimitCoversWhatTenantsCanMakeTheAgentUse(t *testing.T) {
 		want   string
 	}{
 		"without repositories":        {nil, "512Mi"},
+		"with copy-on-write mounts":   {[]string{"nodeMountGateway: {copyOnWrite: true}"}, "640Mi"},
 		"git's memory alone":          {[]string{"nodeMountGateway: {git: {memory: 1Gi}}"}, "512Mi"},
 		"with repositories":           {[]string{repositories}, needed(t, "256Mi")},
 		"with less for git":           {[]string{repositories, "nodeMountGateway: {git: {memory: 128Mi}}"}, needed(t, "128Mi")},

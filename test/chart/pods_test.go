@@ -356,7 +356,7 @@ func operatorsTemplates(t *testing.T, j *judge) {
 // request would pass, and its test be red.
 func TestEveryRuleOfThePoliciesRefusesSomething(t *testing.T) {
 	said := map[string][]string{"grants": {}, "pods": {"the runtime class "}}
-	for _, r := range requests() {
+	for _, r := range slices.Concat(requests(), snapshotRequests()) {
 		said["grants"] = append(said["grants"], r.says)
 	}
 	for _, s := range shapes() {

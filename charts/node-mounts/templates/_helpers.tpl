@@ -64,7 +64,7 @@ subjects:
 {{- define "node-mounts.kinds" -}}
 {{- $on := list -}}
 {{- with .Values.nodeMountGateway -}}
-{{- range $kind, $value := dict "files" .sharedFilesystemClaim "shared-folder" .sharedFilesystemClaim "nfs" .nfs "git" .repositories "cloud-storage" .buckets "local-bridge" .localBridges "secret" .secrets -}}
+{{- range $kind, $value := dict "files" .sharedFilesystemClaim "shared-folder" .sharedFilesystemClaim "nfs" .nfs "git" .repositories "cloud-storage" .buckets "local-bridge" .localBridges "secret" .secrets "empty" .copyOnWrite -}}
 {{- if $value -}}{{- $on = append $on $kind -}}{{- end -}}
 {{- end -}}
 {{- end -}}
@@ -79,6 +79,11 @@ subjects:
 {{- /* "true" if bridges are enabled, as grants or as CSI volumes, otherwise empty. */ -}}
 {{- define "node-mounts.hasBridges" -}}
 {{- if or .Values.nodeMountGateway.localBridges (not .Values.driver.gatewayOnly) -}}true{{- end -}}
+{{- end -}}
+
+{{- /* "true" if snapshots of copy-on-write mounts can be taken, otherwise empty. */ -}}
+{{- define "node-mounts.hasSnapshots" -}}
+{{- if and .Values.nodeMountGateway.copyOnWrite .Values.nodeMountGateway.sharedFilesystemClaim .Values.controller.enabled -}}true{{- end -}}
 {{- end -}}
 
 {{- /* The directory of the CSI driver's socket on the node. */ -}}
@@ -135,12 +140,15 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 {{- end -}}
 
-{{- /* The label and the two annotation keys. They must match grant.NamesFor. */ -}}
+{{- /* The label and the annotation keys. They must match grant.NamesFor. */ -}}
 {{- define "node-mounts.label" -}}{{ .Values.nodeMountGateway.annotationPrefix }}/node-mount-gateway{{- end -}}
 {{- define "node-mounts.grant" -}}{{ include "node-mounts.label" . }}-mounts{{- end -}}
 {{- define "node-mounts.ready" -}}{{ include "node-mounts.label" . }}-ready{{- end -}}
+{{- define "node-mounts.snapshotRequests" -}}{{ include "node-mounts.label" . }}-snapshot-requests{{- end -}}
+{{- define "node-mounts.snapshotStatus" -}}{{ include "node-mounts.label" . }}-snapshot-status{{- end -}}
 
 {{- define "node-mounts.controller" -}}{{ include "node-mounts.fullname" . }}-controller{{- end -}}
+{{- define "node-mounts.snapshots" -}}{{ include "node-mounts.fullname" . }}-snapshots{{- end -}}
 
 {{- define "node-mounts.agentUser" -}}
 system:serviceaccount:{{ .Release.Namespace }}:{{ include "node-mounts.fullname" . }}
@@ -201,11 +209,12 @@ true
 
 {{- /*
 The agent's peak memory in bytes with N concurrent git fetches. Takes `list . N`. Each fetch runs up to
-four git processes, in addition to the agent's own 512Mi.
+four git processes, in addition to the agent's own 512Mi, and 128Mi for copy-on-write mounts and snapshots.
 */ -}}
 {{- define "node-mounts.memoryFor" -}}
 {{- $git := include "node-mounts.bytes" (index . 0).Values.nodeMountGateway.git.memory -}}
-{{- printf "%.0f" (addf 536870912.0 (mulf (index . 1) 4.0 (float64 $git))) -}}
+{{- $cow := ternary 134217728.0 0.0 (index . 0).Values.nodeMountGateway.copyOnWrite -}}
+{{- printf "%.0f" (addf 536870912.0 $cow (mulf (index . 1) 4.0 (float64 $git))) -}}
 {{- end -}}
 
 {{- /* Formats bytes as mebibytes, rounded up. */ -}}

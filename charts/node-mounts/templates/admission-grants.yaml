@@ -5,9 +5,12 @@
 {{- $grant := include "node-mounts.grant" . | toJson }}
 {{- $ready := include "node-mounts.ready" . | toJson }}
 {{- $label := include "node-mounts.label" . | toJson }}
-# Restricts who may write the grant, the status and the label. RBAC cannot distinguish between
-# patches of a Pod, so without this policy any account that may patch Pods could mount any
-# directory of the claim. That includes the agent of every node.
+{{- $requests := include "node-mounts.snapshotRequests" . | toJson }}
+{{- $results := include "node-mounts.snapshotStatus" . | toJson }}
+{{- $snapshotter := printf "system:serviceaccount:%s:%s" .Release.Namespace (include "node-mounts.snapshots" .) | toJson }}
+# Restricts who may write the grant, the status, the annotations of snapshots and the label. RBAC
+# cannot distinguish between patches of a Pod, so without this policy any account that may patch
+# Pods could mount any directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -33,18 +36,23 @@ spec:
     # Unrelated requests cost only this expression.
     - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
-        request.userInfo.username == {{ include "node-mounts.agentUser" . | toJson }} ||
+        request.userInfo.username in [{{ include "node-mounts.agentUser" . | toJson }}, {{ $snapshotter }}] ||
         ((object.metadata.?labels[?{{ $label }}].hasValue() || object.metadata.?annotations[?{{ $grant }}].hasValue()) &&
         object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > {{ $maxEntries }}) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?{{ $grant }}].hasValue() || object.metadata.?annotations[?{{ $ready }}].hasValue() ||
+        object.metadata.?annotations[?{{ $requests }}].hasValue() || object.metadata.?annotations[?{{ $results }}].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?{{ $label }}].hasValue())
         : object.metadata.?annotations[?{{ $grant }}] != oldObject.metadata.?annotations[?{{ $grant }}] ||
         object.metadata.?annotations[?{{ $ready }}] != oldObject.metadata.?annotations[?{{ $ready }}] ||
+        object.metadata.?annotations[?{{ $requests }}] != oldObject.metadata.?annotations[?{{ $requests }}] ||
+        object.metadata.?annotations[?{{ $results }}] != oldObject.metadata.?annotations[?{{ $results }}] ||
         object.metadata.?labels[?{{ $label }}] != oldObject.metadata.?labels[?{{ $label }}])
   variables:
     - name: isAgent
       expression: request.userInfo.username == {{ include "node-mounts.agentUser" . | toJson }}
+    - name: isSnapshotter
+      expression: request.userInfo.username == {{ $snapshotter }}
     - name: isRuntime
       expression: >-
         request.userInfo.username.startsWith("system:serviceaccount:") &&
@@ -71,6 +79,20 @@ spec:
       expression: "variables.creates ? {} : oldObject.metadata.?labels.orValue({})"
     - name: newLabels
       expression: "object.metadata.?labels.orValue({})"
+    - name: patchesPod
+      expression: request.operation == "UPDATE" && request.?subResource.orValue("") == ""
+    # The annotations that the agent, or else the snapshot controller, may change.
+    - name: ownKeys
+      expression: >-
+        variables.isAgent ? [{{ $ready }}, {{ $results }}] : [{{ $requests }}]
+    - name: changesOnlyOwnKeys
+      expression: >-
+        dyn(object).spec == dyn(oldObject).spec &&
+        variables.newLabels == variables.oldLabels &&
+        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
+        object.metadata.?finalizers == oldObject.metadata.?finalizers &&
+        variables.newAnnotations.all(k, k in variables.ownKeys || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
+        variables.oldAnnotations.all(k, k in variables.ownKeys || k in variables.newAnnotations)
     # The node that the agent's token is bound to.
     - name: node
       expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([""])[0]
@@ -80,7 +102,7 @@ spec:
     - expression: >-
         variables.newLabels.size() + variables.newAnnotations.size() <= {{ $maxEntries }} ||
         variables.newLabels.size() + variables.newAnnotations.size() <= variables.oldLabels.size() + variables.oldAnnotations.size() ||
-        variables.isAgent || variables.isWriter
+        variables.isAgent || variables.isSnapshotter || variables.isWriter
       reason: Forbidden
       message: "a Pod that receives mounts may have at most {{ $maxEntries }} labels and annotations together: remove some"
     - expression: >-
@@ -103,18 +125,28 @@ spec:
       messageExpression: >-
         request.userInfo.username + " may not write {{ include "node-mounts.ready" . }}: only the agent of the Pod's node reports the status. Omit the annotation; accounts that may write grants may also remove it."
     - expression: >-
-        !variables.isAgent || (request.operation == "UPDATE" && request.?subResource.orValue("") == "")
+        variables.isSnapshotter || variables.newAnnotations[?{{ $requests }}] == variables.oldAnnotations[?{{ $requests }}] ||
+        (variables.isWriter && !variables.newAnnotations[?{{ $requests }}].hasValue())
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write {{ include "node-mounts.snapshotRequests" . }}: only the snapshot controller requests snapshots. Omit the annotation, and create a MountSnapshot."
+    - expression: >-
+        variables.isAgent || variables.newAnnotations[?{{ $results }}] == variables.oldAnnotations[?{{ $results }}]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write {{ include "node-mounts.snapshotStatus" . }}: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
+    - expression: >-
+        !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
+      reason: Forbidden
+      message: "the snapshot controller of node-mounts may change {{ include "node-mounts.snapshotRequests" . }} of an existing Pod and nothing else: this request needs another account"
+    - expression: >-
+        !variables.isAgent || variables.patchesPod
       reason: Forbidden
       message: "an agent of node-mounts may only patch existing Pods: this request needs another account"
     - expression: >-
-        !variables.isAgent || variables.creates || (dyn(object).spec == dyn(oldObject).spec &&
-        variables.newLabels == variables.oldLabels &&
-        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
-        object.metadata.?finalizers == oldObject.metadata.?finalizers &&
-        variables.newAnnotations.all(k, k == {{ $ready }} || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
-        variables.oldAnnotations.all(k, k == {{ $ready }} || k in variables.newAnnotations))
+        !variables.isAgent || variables.creates || variables.changesOnlyOwnKeys
       reason: Forbidden
-      message: "an agent of node-mounts may change {{ include "node-mounts.ready" . }} and nothing else: this request needs another account"
+      message: "an agent of node-mounts may change {{ include "node-mounts.ready" . }}, {{ include "node-mounts.snapshotStatus" . }} and nothing else: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates ||
         (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))

@@ -1,7 +1,6 @@
 {{- if and .Values.admission.sandboxes.enabled (include "node-mounts.hasPolicies" .) }}
 {{- $policy := .Values.admission.sandboxes }}
-{{- $grant := include "node-mounts.grant" . }}
-{{- $ready := include "node-mounts.ready" . }}
+{{- $annotations := list (include "node-mounts.grant" .) (include "node-mounts.ready" .) (include "node-mounts.snapshotRequests" .) (include "node-mounts.snapshotStatus" .) }}
 {{- $label := include "node-mounts.label" . }}
 # agent-sandbox copies annotations and labels from these objects onto running Pods with its own
 # service account, so any account that may create a SandboxClaim could mount any directory of the
@@ -20,9 +19,9 @@ spec:
   # is allowed in a podTemplate.
   validations:
     {{- range $field, $keys := dict
-      "spec.additionalPodMetadata.annotations" (list $grant $ready)
+      "spec.additionalPodMetadata.annotations" $annotations
       "spec.additionalPodMetadata.labels" (list $label)
-      "spec.podTemplate.metadata.annotations" (list $grant $ready) }}
+      "spec.podTemplate.metadata.annotations" $annotations }}
     {{- range $key := $keys }}
     {{- $value := printf "%s[?%s]" (replace "." ".?" $field) (toJson $key) }}
     # An unchanged value is allowed, so that finalizers can still be removed.

@@ -55,6 +55,9 @@ spec:
             - --labels={{ keys .Values.controller.labels | sortAlpha | join "," }}
             - --kinds={{ include "node-mounts.kinds" . }}
             - --copy-secrets={{ .Values.nodeMountGateway.credentials }}
+            {{- if include "node-mounts.hasSnapshots" . }}
+            - --snapshots
+            {{- end }}
             - --events={{ .Values.nodeMountGateway.events }}
             {{- with .Values.controller.roles }}
             - {{ printf "--roles=%s" (toJson .) | quote }}
@@ -225,18 +228,21 @@ spec:
         mounts.datalayer.io/frozen-pod: "true"
     parameterNotFoundAction: Allow
 {{- end }}
-{{- $crd := .Files.Get "files/mounts.datalayer.io_podmounts.yaml" | fromYaml }}
+{{- /* MountSnapshots too, even if they are not enabled: the default of their status then says what to enable. */}}
+{{- range $resource := list "podmounts" "mountsnapshots" }}
+{{- $crd := $.Files.Get (printf "files/mounts.datalayer.io_%s.yaml" $resource) | fromYaml }}
 {{- /*
 Helm refuses to install over an object of another release, and an uninstalled release leaves this one behind.
 In that case `node-mounts install` adopts it.
 */}}
 {{- $owner := dig "metadata" "annotations" dict (lookup $crd.apiVersion $crd.kind "" $crd.metadata.name) }}
-{{- $isOurs := and (eq (dig "meta.helm.sh/release-name" .Release.Name $owner) .Release.Name) (eq (dig "meta.helm.sh/release-namespace" .Release.Namespace $owner) .Release.Namespace) }}
-{{- if and .Values.controller.crds $isOurs }}
+{{- $isOurs := and (eq (dig "meta.helm.sh/release-name" $.Release.Name $owner) $.Release.Name) (eq (dig "meta.helm.sh/release-namespace" $.Release.Namespace $owner) $.Release.Namespace) }}
+{{- if and $.Values.controller.crds $isOurs }}
 {{- $_ := set $crd.metadata.annotations "helm.sh/resource-policy" "keep" }}
-{{- $_ := set $crd.metadata "labels" (include "node-mounts.labels" . | fromYaml) }}
+{{- $_ := set $crd.metadata "labels" (include "node-mounts.labels" $ | fromYaml) }}
 ---
-# Kept on uninstall, because deleting the CRD would delete all PodMounts.
+# Kept on uninstall, because deleting the CRD would delete all its objects.
 {{ toYaml $crd }}
+{{- end }}
 {{- end }}
 {{- end }}

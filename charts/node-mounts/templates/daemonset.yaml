@@ -126,6 +126,12 @@ spec:
               value: {{ join "," $gateway.git.allow | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
               value: {{ join "," (concat $gateway.git.deny .Values.networkPolicy.nodeCidrs) | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
+              value: {{ $gateway.copyOnWrite | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_BUDGET
+              value: {{ $gateway.cow.budget | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE
+              value: {{ $gateway.cow.minFree | int64 | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
               value: {{ include "node-mounts.supervisor" . | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS

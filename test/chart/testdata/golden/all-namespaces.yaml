@@ -439,6 +439,12 @@ spec:
               value: "10.0.0.7:8443"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
               value: "10.0.0.0/8,10.1.0.0/16,fd00::/64"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
+              value: "false"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_BUDGET
+              value: "64Gi"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE
+              value: "15"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
@@ -728,9 +734,9 @@ spec:
 
 ---
 # Source: node-mounts/templates/admission-grants.yaml
-# Restricts who may write the grant, the status and the label. RBAC cannot distinguish between
-# patches of a Pod, so without this policy any account that may patch Pods could mount any
-# directory of the claim. That includes the agent of every node.
+# Restricts who may write the grant, the status, the annotations of snapshots and the label. RBAC
+# cannot distinguish between patches of a Pod, so without this policy any account that may patch
+# Pods could mount any directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -761,18 +767,23 @@ spec:
     # Unrelated requests cost only this expression.
     - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
-        request.userInfo.username == "system:serviceaccount:datalayer-system:other-mounts" ||
+        request.userInfo.username in ["system:serviceaccount:datalayer-system:other-mounts", "system:serviceaccount:datalayer-system:other-mounts-snapshots"] ||
         ((object.metadata.?labels[?"example.org/node-mount-gateway"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-mounts"].hasValue()) &&
         object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > 256) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?"example.org/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-ready"].hasValue() ||
+        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue() || object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?"example.org/node-mount-gateway"].hasValue())
         : object.metadata.?annotations[?"example.org/node-mount-gateway-mounts"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-mounts"] ||
         object.metadata.?annotations[?"example.org/node-mount-gateway-ready"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-ready"] ||
+        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] ||
+        object.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] != oldObject.metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] ||
         object.metadata.?labels[?"example.org/node-mount-gateway"] != oldObject.metadata.?labels[?"example.org/node-mount-gateway"])
   variables:
     - name: isAgent
       expression: request.userInfo.username == "system:serviceaccount:datalayer-system:other-mounts"
+    - name: isSnapshotter
+      expression: request.userInfo.username == "system:serviceaccount:datalayer-system:other-mounts-snapshots"
     - name: isRuntime
       expression: >-
         request.userInfo.username.startsWith("system:serviceaccount:") &&
@@ -799,6 +810,20 @@ spec:
       expression: "variables.creates ? {} : oldObject.metadata.?labels.orValue({})"
     - name: newLabels
       expression: "object.metadata.?labels.orValue({})"
+    - name: patchesPod
+      expression: request.operation == "UPDATE" && request.?subResource.orValue("") == ""
+    # The annotations that the agent, or else the snapshot controller, may change.
+    - name: ownKeys
+      expression: >-
+        variables.isAgent ? ["example.org/node-mount-gateway-ready", "example.org/node-mount-gateway-snapshot-status"] : ["example.org/node-mount-gateway-snapshot-requests"]
+    - name: changesOnlyOwnKeys
+      expression: >-
+        dyn(object).spec == dyn(oldObject).spec &&
+        variables.newLabels == variables.oldLabels &&
+        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
+        object.metadata.?finalizers == oldObject.metadata.?finalizers &&
+        variables.newAnnotations.all(k, k in variables.ownKeys || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
+        variables.oldAnnotations.all(k, k in variables.ownKeys || k in variables.newAnnotations)
     # The node that the agent's token is bound to.
     - name: node
       expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([""])[0]
@@ -808,7 +833,7 @@ spec:
     - expression: >-
         variables.newLabels.size() + variables.newAnnotations.size() <= 256 ||
         variables.newLabels.size() + variables.newAnnotations.size() <= variables.oldLabels.size() + variables.oldAnnotations.size() ||
-        variables.isAgent || variables.isWriter
+        variables.isAgent || variables.isSnapshotter || variables.isWriter
       reason: Forbidden
       message: "a Pod that receives mounts may have at most 256 labels and annotations together: remove some"
     - expression: >-
@@ -831,18 +856,28 @@ spec:
       messageExpression: >-
         request.userInfo.username + " may not write example.org/node-mount-gateway-ready: only the agent of the Pod's node reports the status. Omit the annotation; accounts that may write grants may also remove it."
     - expression: >-
-        !variables.isAgent || (request.operation == "UPDATE" && request.?subResource.orValue("") == "")
+        variables.isSnapshotter || variables.newAnnotations[?"example.org/node-mount-gateway-snapshot-requests"] == variables.oldAnnotations[?"example.org/node-mount-gateway-snapshot-requests"] ||
+        (variables.isWriter && !variables.newAnnotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue())
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write example.org/node-mount-gateway-snapshot-requests: only the snapshot controller requests snapshots. Omit the annotation, and create a MountSnapshot."
+    - expression: >-
+        variables.isAgent || variables.newAnnotations[?"example.org/node-mount-gateway-snapshot-status"] == variables.oldAnnotations[?"example.org/node-mount-gateway-snapshot-status"]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write example.org/node-mount-gateway-snapshot-status: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
+    - expression: >-
+        !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
+      reason: Forbidden
+      message: "the snapshot controller of node-mounts may change example.org/node-mount-gateway-snapshot-requests of an existing Pod and nothing else: this request needs another account"
+    - expression: >-
+        !variables.isAgent || variables.patchesPod
       reason: Forbidden
       message: "an agent of node-mounts may only patch existing Pods: this request needs another account"
     - expression: >-
-        !variables.isAgent || variables.creates || (dyn(object).spec == dyn(oldObject).spec &&
-        variables.newLabels == variables.oldLabels &&
-        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
-        object.metadata.?finalizers == oldObject.metadata.?finalizers &&
-        variables.newAnnotations.all(k, k == "example.org/node-mount-gateway-ready" || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
-        variables.oldAnnotations.all(k, k == "example.org/node-mount-gateway-ready" || k in variables.newAnnotations))
+        !variables.isAgent || variables.creates || variables.changesOnlyOwnKeys
       reason: Forbidden
-      message: "an agent of node-mounts may change example.org/node-mount-gateway-ready and nothing else: this request needs another account"
+      message: "an agent of node-mounts may change example.org/node-mount-gateway-ready, example.org/node-mount-gateway-snapshot-status and nothing else: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates ||
         (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))
@@ -1090,6 +1125,18 @@ spec:
       message: "example.org/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"])
+      reason: Forbidden
+      message: "example.org/node-mount-gateway-snapshot-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"])
+      reason: Forbidden
+      message: "example.org/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?labels[?"example.org/node-mount-gateway"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"example.org/node-mount-gateway"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"example.org/node-mount-gateway"])
       reason: Forbidden
@@ -1106,6 +1153,18 @@ spec:
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-ready"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-ready"])
       reason: Forbidden
       message: "example.org/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-requests"])
+      reason: Forbidden
+      message: "example.org/node-mount-gateway-snapshot-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"example.org/node-mount-gateway-snapshot-status"])
+      reason: Forbidden
+      message: "example.org/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
 
 ---
 # Source: node-mounts/templates/admission-agents.yaml

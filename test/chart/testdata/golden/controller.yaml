@@ -168,8 +168,24 @@ metadata:
 automountServiceAccountToken: false
 
 ---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: "datalayer-node-mounts-snapshots"
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+automountServiceAccountToken: false
+
+---
 # Source: node-mounts/templates/controller.yaml
-# Kept on uninstall, because deleting the CRD would delete all PodMounts.
+# Kept on uninstall, because deleting the CRD would delete all its objects.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -332,7 +348,8 @@ spec:
                       default: files
                       description: |-
                         The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
-                        dataset), "nfs", "git", "cloud-storage", "local-bridge" or "secret" (the keys of a Secret, as files).
+                        dataset), "nfs", "git", "cloud-storage", "local-bridge", "secret" (the keys of a Secret, as files)
+                        or "empty" (a scratch directory of limited size).
                       enum:
                       - files
                       - shared-folder
@@ -341,14 +358,17 @@ spec:
                       - cloud-storage
                       - local-bridge
                       - secret
+                      - empty
                       type: string
                     mode:
                       description: |-
-                        "rw" (read-write) or "ro" (read-only). Defaults to "ro" for shared-folder, git and secret,
-                        and to "rw" for other kinds.
+                        "rw" (read-write), "ro" (read-only) or "cow" (copy-on-write: each Pod gets a private, writable view
+                        of a git, shared-folder or empty source, whose changes are discarded when the mount is removed).
+                        Defaults to "ro" for shared-folder, git and secret, to "cow" for empty, and to "rw" for other kinds.
                       enum:
                       - ro
                       - rw
+                      - cow
                       type: string
                     onlyWithHome:
                       description: |-
@@ -357,14 +377,16 @@ spec:
                       type: boolean
                     owner:
                       description: |-
-                        The "uid:gid" of a new home folder, or of the files of a bucket or bridge. Defaults to the Pod's
-                        runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An existing
-                        directory keeps its owner.
+                        The "uid:gid" of a new home folder, or of the files of a bucket, a bridge or a "cow" mount. Defaults
+                        to the Pod's runAsUser and runAsGroup, else its fsGroup, else the chart's nodeMountGateway.owner. An
+                        existing home folder keeps its owner.
+                      maxLength: 21
                       pattern: ^[0-9]{1,10}:[0-9]{1,10}$
                       type: string
                     revision:
                       description: 'The commit to mount, for the kind "git": 40 hexadecimal
                         digits.'
+                      maxLength: 128
                       type: string
                     role:
                       description: |-
@@ -380,11 +402,33 @@ spec:
                         If it is unset for a "local-bridge", the token comes from the Secret "bridge-SOURCE".
                       maxLength: 1024
                       type: string
+                    size:
+                      description: |-
+                        The size of the filesystem that holds the changes of a mount with the mode "cow", from 16Mi to 4Ti.
+                        It is reserved on the node's disk. Defaults to 4Gi.
+                      maxLength: 32
+                      type: string
+                      x-kubernetes-validations:
+                      - message: size must be a whole number with a unit, from 16Mi
+                          to 4Ti, such as 500Mi or 10Gi
+                        rule: 'self.matches(''^[0-9]{1,7}[MGT]i?$'') && int(self.find(''[0-9]+''))
+                          >= (self.endsWith(''Mi'') ? 16 : self.endsWith(''M'') ?
+                          17 : 1) && int(self.find(''[0-9]+'')) <= {''Mi'': 4194304,
+                          ''Gi'': 4096, ''Ti'': 4, ''M'': 4398046, ''G'': 4398, ''T'':
+                          4}[self.find(''[MGT]i?'')]'
+                    snapshot:
+                      description: |-
+                        The name of a MountSnapshot in this namespace that a mount with the mode "cow" starts from. The mount
+                        must have the snapshot's base. It is mounted once the snapshot is ready, and is not affected when that is
+                        deleted or replaced.
+                      maxLength: 253
+                      minLength: 1
+                      type: string
                     source:
                       description: |-
                         The source, in the format of its kind: "home/users/ada", "nas:/export",
                         "https://github.com/…", or the name of a Secret as in the field secret.
-                        $(metadata.labels['KEY']) expands to a label of the Pod.
+                        $(metadata.labels['KEY']) expands to a label of the Pod. Every kind but "empty" requires it.
                       maxLength: 4096
                       minLength: 1
                       type: string
@@ -396,7 +440,6 @@ spec:
                       minLength: 1
                       type: string
                   required:
-                  - source
                   - target
                   type: object
                   x-kubernetes-validations:
@@ -406,7 +449,7 @@ spec:
                   - fieldPath: .source
                     message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
                       is expanded: write a label in that form'
-                    rule: '!self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
+                    rule: '!has(self.source) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
                       -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
                   - fieldPath: .secret
                     message: 'the secret looks like a template, but only $(metadata.labels[''KEY''])
@@ -416,9 +459,42 @@ spec:
                   - message: 'the kind secret takes the Secret''s name in source:
                       remove secret'
                     rule: self.kind != 'secret' || !has(self.secret)
-                  - message: owner requires the kind files, cloud-storage or local-bridge
+                  - message: owner requires the kind files, cloud-storage or local-bridge,
+                      or the mode cow
                     rule: '!has(self.owner) || self.kind in [''files'', ''cloud-storage'',
-                      ''local-bridge'']'
+                      ''local-bridge''] || (self.kind == ''empty'' || has(self.mode)
+                      && self.mode == ''cow'')'
+                  - message: source is required, except for the kind empty
+                    rule: self.kind == 'empty' || has(self.source)
+                  - message: 'the kind empty has no source, revision or secret: remove
+                      them'
+                    rule: self.kind != 'empty' || !has(self.source) && !has(self.revision)
+                      && !has(self.secret)
+                  - message: the kind empty requires the mode cow, which is its default
+                    rule: self.kind != 'empty' || !has(self.mode) || self.mode ==
+                      'cow'
+                  - message: 'the mode cow needs a source that does not change while
+                      it is mounted: use the kind git, shared-folder or empty'
+                    rule: '!has(self.mode) || self.mode != ''cow'' || self.kind in
+                      [''git'', ''shared-folder'', ''empty'']'
+                  - message: size and snapshot require the mode cow
+                    rule: '!has(self.size) && !has(self.snapshot) || (self.kind ==
+                      ''empty'' || has(self.mode) && self.mode == ''cow'')'
+                  - message: 'the kind shared-folder has no snapshots, because nothing
+                      identifies its content: use the kind git or empty'
+                    rule: '!has(self.snapshot) || self.kind != ''shared-folder'''
+                  - message: 'kind, source, revision, snapshot, owner and mode of
+                      a cow mount cannot be edited: remove the mount and add it again,
+                      which discards its changes'
+                    rule: '!(oldSelf.kind == ''empty'' || has(oldSelf.mode) && oldSelf.mode
+                      == ''cow'') || (self.kind == ''empty'' || has(self.mode) &&
+                      self.mode == ''cow'') && self.kind == oldSelf.kind && (has(self.source)
+                      ? self.source : '''') == (has(oldSelf.source) ? oldSelf.source
+                      : '''') && (has(self.revision) ? self.revision : '''') == (has(oldSelf.revision)
+                      ? oldSelf.revision : '''') && (has(self.snapshot) ? self.snapshot
+                      : '''') == (has(oldSelf.snapshot) ? oldSelf.snapshot : '''')
+                      && (has(self.owner) ? self.owner : '''') == (has(oldSelf.owner)
+                      ? oldSelf.owner : '''')'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -611,6 +687,285 @@ spec:
     storage: true
     subresources:
       status: {}
+
+---
+# Source: node-mounts/templates/controller.yaml
+# Kept on uninstall, because deleting the CRD would delete all its objects.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    controller-gen.kubebuilder.io/version: v0.23.0
+    helm.sh/resource-policy: keep
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: mountsnapshots.mounts.datalayer.io
+spec:
+  group: mounts.datalayer.io
+  names:
+    kind: MountSnapshot
+    listKind: MountSnapshotList
+    plural: mountsnapshots
+    shortNames:
+    - msnap
+    singular: mountsnapshot
+  scope: Namespaced
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.base.summary
+      name: Base
+      type: string
+    - jsonPath: .status.size
+      name: Size
+      type: string
+    - jsonPath: .spec.pod
+      name: Pod
+      priority: 1
+      type: string
+    - jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: |-
+          MountSnapshot is a crash-consistent copy of the changes in a copy-on-write mount, taken once, while
+          the Pod runs. Any Pod of the namespace can start a mount from it. Deleting it frees its storage, and
+          does not affect such mounts.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          spec:
+            description: MountSnapshotSpec names the mount to take a snapshot of.
+            properties:
+              pod:
+                description: The name of a running Pod in this namespace.
+                maxLength: 253
+                minLength: 1
+                type: string
+                x-kubernetes-validations:
+                - message: 'a snapshot is taken once: create another one'
+                  rule: self == oldSelf
+              target:
+                description: The target of a mount of that Pod, with the mode "cow"
+                  and the kind "git" or "empty".
+                maxLength: 383
+                minLength: 1
+                type: string
+                x-kubernetes-validations:
+                - message: 'a snapshot is taken once: create another one'
+                  rule: self == oldSelf
+              ttl:
+                description: How long after its creation the snapshot is deleted,
+                  such as "24h". By default it is kept.
+                type: string
+                x-kubernetes-validations:
+                - message: ttl must be a positive duration, such as 24h
+                  rule: duration(self) > duration('0s')
+            required:
+            - pod
+            - target
+            type: object
+          status:
+            default:
+              conditions:
+              - lastTransitionTime: "1970-01-01T00:00:00Z"
+                message: waiting for the snapshot controller, which runs if the chart
+                  has nodeMountGateway.copyOnWrite, nodeMountGateway.sharedFilesystemClaim
+                  and controller.enabled, and serves this namespace
+                reason: InProgress
+                status: Unknown
+                type: Ready
+            description: MountSnapshotStatus is the progress or the result of a snapshot.
+            properties:
+              base:
+                description: What the changes apply to. A mount that starts from the
+                  snapshot must have this base.
+                properties:
+                  kind:
+                    description: '"git" or "empty".'
+                    type: string
+                  revision:
+                    description: The commit ID.
+                    type: string
+                  source:
+                    description: The URL of the repository.
+                    type: string
+                  summary:
+                    description: The other fields in short, for kubectl get.
+                    type: string
+                required:
+                - kind
+                - summary
+                type: object
+              conditions:
+                description: |-
+                  The Ready condition is true once the snapshot is stored. Until then its reason is InProgress.
+                  Any other reason is the code of a failure, which is final.
+                items:
+                  description: Condition contains details for one aspect of the current
+                    state of this API Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: |-
+                        lastTransitionTime is the last time the condition transitioned from one status to another.
+                        This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: |-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      description: |-
+                        observedGeneration represents the .metadata.generation that the condition was set based upon.
+                        For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date
+                        with respect to the current state of the instance.
+                      format: int64
+                      minimum: 0
+                      type: integer
+                    reason:
+                      description: |-
+                        reason contains a programmatic identifier indicating the reason for the condition's last transition.
+                        Producers of specific condition types may define expected values and meanings for this field,
+                        and whether the values are considered a guaranteed API.
+                        The value should be a CamelCase string.
+                        This field may not be empty.
+                      maxLength: 1024
+                      minLength: 1
+                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      maxLength: 316
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              digest:
+                description: The file's digest, "sha256:HEX".
+                type: string
+              paused:
+                description: How long writes to the mount were blocked.
+                type: string
+              podUID:
+                description: The UID of the Pod that the snapshot is taken of.
+                type: string
+              size:
+                anyOf:
+                - type: integer
+                - type: string
+                description: The size of the snapshot's file on the shared claim,
+                  rounded up for display.
+                pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
+                x-kubernetes-int-or-string: true
+              totalBytes:
+                description: The size of that file in bytes. While the snapshot is
+                  in progress, it is 0 or an estimate.
+                format: int64
+                type: integer
+              writtenBytes:
+                description: How many of those bytes have been written.
+                format: int64
+                type: integer
+            type: object
+        required:
+        - spec
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+# Not a Role: a namespace that is being deleted loses its Roles, and then waits for the finalizers of its
+# snapshots. The controller watches only the served namespaces.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: datalayer-node-mounts-snapshots-objects
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountsnapshots]
+    verbs: [get, list, watch, patch, delete]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountsnapshots/status]
+    verbs: [update]
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: datalayer-node-mounts-snapshots-objects
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: datalayer-node-mounts-snapshots-objects
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-snapshots"
+    namespace: "datalayer-system"
 
 ---
 # Source: node-mounts/templates/controller.yaml
@@ -888,6 +1243,82 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get]
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-snapshots
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list, watch, patch]
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-snapshots
+  namespace: elsewhere
+rules:
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list, watch, patch]
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-snapshots
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountsnapshots]
+    verbs: [list, watch]
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-snapshots
+  namespace: elsewhere
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountsnapshots]
+    verbs: [list, watch]
 
 ---
 # Source: node-mounts/templates/supervisor.yaml
@@ -1209,6 +1640,98 @@ subjects:
     namespace: "datalayer-system"
 
 ---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-snapshots
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-snapshots"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-snapshots"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-snapshots
+  namespace: elsewhere
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-snapshots"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-snapshots"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-snapshots
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-controller-snapshots"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-controller"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-controller-snapshots
+  namespace: elsewhere
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-controller-snapshots"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-controller"
+    namespace: "datalayer-system"
+
+---
 # Source: node-mounts/templates/supervisor.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
@@ -1367,6 +1890,12 @@ spec:
               value: ""
             - name: DATALAYER_NODE_MOUNT_GATEWAY_GIT_DENY
               value: ""
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE
+              value: "true"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_BUDGET
+              value: "64Gi"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE
+              value: "15"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
               value: "datalayer-system/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
@@ -1439,7 +1968,7 @@ spec:
             failureThreshold: 2
           resources:
             limits:
-              memory: 512Mi
+              memory: 640Mi
             requests:
               cpu: 20m
               memory: 64Mi
@@ -1624,8 +2153,9 @@ spec:
             - --namespace=datalayer-runtimes,elsewhere
             - --annotation-prefix=runtime-pools.datalayer.io
             - --labels=hub.jupyter.org/username
-            - --kinds=cloud-storage,files,secret,shared-folder
+            - --kinds=cloud-storage,empty,files,secret,shared-folder
             - --copy-secrets=true
+            - --snapshots
             - --events=true
             - "--roles={\"taxi-reader\":{\"arn\":\"arn:aws:iam::111122223333:role/taxi-reader\",\"region\":\"eu-west-1\"}}"
             - --release-namespace=datalayer-system
@@ -1654,6 +2184,101 @@ spec:
             requests:
               cpu: 10m
               memory: 64Mi
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+# Takes and deletes MountSnapshots. It is separate from the controller of PodMounts, so that a hung claim never
+# delays a revocation.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: "datalayer-node-mounts-snapshots"
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: snapshots
+spec:
+  minReadySeconds: 2
+  # There is no leader election.
+  replicas: 1
+  strategy:
+    type: Recreate
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+      app.kubernetes.io/component: snapshots
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: node-mounts
+        app.kubernetes.io/instance: "nm"
+        app.kubernetes.io/component: snapshots
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "9404"
+        prometheus.io/path: /metrics
+    spec:
+      nodeSelector:
+        kubernetes.io/os: linux
+      serviceAccountName: "datalayer-node-mounts-snapshots"
+      automountServiceAccountToken: true
+      enableServiceLinks: false
+      # The agents write into its directories, which have the mode 0700. An NFS server must see both as the same
+      # user, whether or not it squashes root.
+      securityContext:
+        runAsUser: 0
+        runAsGroup: 0
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: controller
+          image: "ghcr.io/datalayer/node-mounts:0.1.0"
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          command: [/usr/local/bin/node-mounts-controller]
+          args:
+            - snapshots
+            - --namespace=datalayer-runtimes,elsewhere
+            - --annotation-prefix=runtime-pools.datalayer.io
+            - --root=/snapshots
+          ports:
+            - name: metrics
+              containerPort: 9404
+            - name: health
+              containerPort: 9405
+          livenessProbe:
+            httpGet:
+              path: /healthz
+              port: health
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: health
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          resources:
+            limits:
+              memory: 256Mi
+            requests:
+              cpu: 10m
+              memory: 64Mi
+          volumeMounts:
+            - name: shared
+              mountPath: /snapshots
+              subPath: .node-mounts/snapshots
+      volumes:
+        - name: shared
+          persistentVolumeClaim:
+            claimName: "shared-fs"
 
 ---
 # Source: node-mounts/templates/admission-agents.yaml
@@ -1741,9 +2366,9 @@ spec:
 
 ---
 # Source: node-mounts/templates/admission-grants.yaml
-# Restricts who may write the grant, the status and the label. RBAC cannot distinguish between
-# patches of a Pod, so without this policy any account that may patch Pods could mount any
-# directory of the claim. That includes the agent of every node.
+# Restricts who may write the grant, the status, the annotations of snapshots and the label. RBAC
+# cannot distinguish between patches of a Pod, so without this policy any account that may patch
+# Pods could mount any directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -1778,18 +2403,23 @@ spec:
     # Unrelated requests cost only this expression.
     - name: touches-a-grant-is-oversized-or-comes-from-an-agent
       expression: >-
-        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts" ||
+        request.userInfo.username in ["system:serviceaccount:datalayer-system:datalayer-node-mounts", "system:serviceaccount:datalayer-system:datalayer-node-mounts-snapshots"] ||
         ((object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue()) &&
         object.metadata.?labels.orValue({}).size() + object.metadata.?annotations.orValue({}).size() > 256) ||
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
         : object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] ||
         object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] != oldObject.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
   variables:
     - name: isAgent
       expression: request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts"
+    - name: isSnapshotter
+      expression: request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-snapshots"
     - name: isRuntime
       expression: >-
         request.userInfo.username.startsWith("system:serviceaccount:") &&
@@ -1816,6 +2446,20 @@ spec:
       expression: "variables.creates ? {} : oldObject.metadata.?labels.orValue({})"
     - name: newLabels
       expression: "object.metadata.?labels.orValue({})"
+    - name: patchesPod
+      expression: request.operation == "UPDATE" && request.?subResource.orValue("") == ""
+    # The annotations that the agent, or else the snapshot controller, may change.
+    - name: ownKeys
+      expression: >-
+        variables.isAgent ? ["runtime-pools.datalayer.io/node-mount-gateway-ready", "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] : ["runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"]
+    - name: changesOnlyOwnKeys
+      expression: >-
+        dyn(object).spec == dyn(oldObject).spec &&
+        variables.newLabels == variables.oldLabels &&
+        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
+        object.metadata.?finalizers == oldObject.metadata.?finalizers &&
+        variables.newAnnotations.all(k, k in variables.ownKeys || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
+        variables.oldAnnotations.all(k, k in variables.ownKeys || k in variables.newAnnotations)
     # The node that the agent's token is bound to.
     - name: node
       expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"].orValue([""])[0]
@@ -1825,7 +2469,7 @@ spec:
     - expression: >-
         variables.newLabels.size() + variables.newAnnotations.size() <= 256 ||
         variables.newLabels.size() + variables.newAnnotations.size() <= variables.oldLabels.size() + variables.oldAnnotations.size() ||
-        variables.isAgent || variables.isWriter
+        variables.isAgent || variables.isSnapshotter || variables.isWriter
       reason: Forbidden
       message: "a Pod that receives mounts may have at most 256 labels and annotations together: remove some"
     - expression: >-
@@ -1848,18 +2492,28 @@ spec:
       messageExpression: >-
         request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-ready: only the agent of the Pod's node reports the status. Omit the annotation; accounts that may write grants may also remove it."
     - expression: >-
-        !variables.isAgent || (request.operation == "UPDATE" && request.?subResource.orValue("") == "")
+        variables.isSnapshotter || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] ||
+        (variables.isWriter && !variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue())
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests: only the snapshot controller requests snapshots. Omit the annotation, and create a MountSnapshot."
+    - expression: >-
+        variables.isAgent || variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"]
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-snapshot-status: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
+    - expression: >-
+        !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
+      reason: Forbidden
+      message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of an existing Pod and nothing else: this request needs another account"
+    - expression: >-
+        !variables.isAgent || variables.patchesPod
       reason: Forbidden
       message: "an agent of node-mounts may only patch existing Pods: this request needs another account"
     - expression: >-
-        !variables.isAgent || variables.creates || (dyn(object).spec == dyn(oldObject).spec &&
-        variables.newLabels == variables.oldLabels &&
-        object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences &&
-        object.metadata.?finalizers == oldObject.metadata.?finalizers &&
-        variables.newAnnotations.all(k, k == "runtime-pools.datalayer.io/node-mount-gateway-ready" || variables.oldAnnotations[?k] == variables.newAnnotations[?k]) &&
-        variables.oldAnnotations.all(k, k == "runtime-pools.datalayer.io/node-mount-gateway-ready" || k in variables.newAnnotations))
+        !variables.isAgent || variables.creates || variables.changesOnlyOwnKeys
       reason: Forbidden
-      message: "an agent of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-ready and nothing else: this request needs another account"
+      message: "an agent of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-ready, runtime-pools.datalayer.io/node-mount-gateway-snapshot-status and nothing else: this request needs another account"
     - expression: >-
         !variables.isAgent || variables.creates ||
         (variables.node != "" && variables.node == dyn(oldObject).spec.?nodeName.orValue(""))
@@ -2240,6 +2894,18 @@ spec:
       message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
       reason: Forbidden
@@ -2256,6 +2922,18 @@ spec:
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"])
       reason: Forbidden
       message: "runtime-pools.datalayer.io/node-mount-gateway-ready of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
 
 ---
 # Source: node-mounts/templates/controller.yaml

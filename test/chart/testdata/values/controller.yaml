@@ -1,5 +1,5 @@
-# The controller of PodMounts, with labels that sources use, and a role for buckets.
-nodeMountGateway: {sharedFilesystemClaim: shared-fs, namespaces: [datalayer-runtimes, elsewhere], credentials: true, buckets: true, secrets: true}
+# The controller of PodMounts, with labels that sources use, a role for buckets, and snapshots.
+nodeMountGateway: {sharedFilesystemClaim: shared-fs, namespaces: [datalayer-runtimes, elsewhere], credentials: true, buckets: true, secrets: true, copyOnWrite: true}
 controller:
   enabled: true
   labels: {hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}

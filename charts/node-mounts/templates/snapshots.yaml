@@ -1,0 +1,144 @@
+{{- if include "node-mounts.hasSnapshots" . }}
+{{- $name := include "node-mounts.snapshots" . }}
+# Takes and deletes MountSnapshots. It is separate from the controller of PodMounts, so that a hung claim never
+# delays a revocation.
+apiVersion: apps/v1
+kind: Deployment
+metadata:
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+    app.kubernetes.io/component: snapshots
+spec:
+  minReadySeconds: {{ include "node-mounts.minReadySeconds" . }}
+  # There is no leader election.
+  replicas: 1
+  strategy:
+    type: Recreate
+  selector:
+    matchLabels:
+      {{- include "node-mounts.selector" . | nindent 6 }}
+      app.kubernetes.io/component: snapshots
+  template:
+    metadata:
+      labels:
+        {{- include "node-mounts.selector" . | nindent 8 }}
+        app.kubernetes.io/component: snapshots
+      {{- if .Values.monitoring.annotations }}
+      annotations:
+        prometheus.io/scrape: "true"
+        prometheus.io/port: "9404"
+        prometheus.io/path: /metrics
+      {{- end }}
+    spec:
+      {{- with .Values.imagePullSecrets }}
+      imagePullSecrets:
+        {{- toYaml . | nindent 8 }}
+      {{- end }}
+      nodeSelector:
+        kubernetes.io/os: linux
+      serviceAccountName: {{ $name | quote }}
+      automountServiceAccountToken: true
+      enableServiceLinks: false
+      # The agents write into its directories, which have the mode 0700. An NFS server must see both as the same
+      # user, whether or not it squashes root.
+      securityContext:
+        runAsUser: 0
+        runAsGroup: 0
+        seccompProfile:
+          type: RuntimeDefault
+      containers:
+        - name: controller
+          image: {{ include "node-mounts.image" . | quote }}
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          terminationMessagePolicy: FallbackToLogsOnError
+          command: [/usr/local/bin/node-mounts-controller]
+          args:
+            - snapshots
+            - --namespace={{ include "node-mounts.namespaces" . | fromJsonArray | join "," }}
+            - --annotation-prefix={{ .Values.nodeMountGateway.annotationPrefix }}
+            - --root=/snapshots
+          ports:
+            - name: metrics
+              containerPort: 9404
+            - name: health
+              containerPort: 9405
+          livenessProbe:
+            httpGet:
+              path: /healthz
+              port: health
+          readinessProbe:
+            httpGet:
+              path: /readyz
+              port: health
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities:
+              drop: [ALL]
+          {{- with .Values.controller.resources }}
+          resources:
+            {{- toYaml . | nindent 12 }}
+          {{- end }}
+          volumeMounts:
+            - name: shared
+              mountPath: /snapshots
+              subPath: .node-mounts/snapshots
+      volumes:
+        - name: shared
+          persistentVolumeClaim:
+            claimName: {{ .Values.nodeMountGateway.sharedFilesystemClaim | quote }}
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $name | quote }}
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+automountServiceAccountToken: false
+{{- include "node-mounts.servedRole" (dict "root" . "name" $name "account" $name "rules" `
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [get, list, watch, patch]
+`) }}
+---
+# Not a Role: a namespace that is being deleted loses its Roles, and then waits for the finalizers of its
+# snapshots. The controller watches only the served namespaces.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $name }}-objects
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountsnapshots]
+    verbs: [get, list, watch, patch, delete]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountsnapshots/status]
+    verbs: [update]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $name }}-objects
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: {{ $name }}-objects
+subjects:
+  - kind: ServiceAccount
+    name: {{ $name | quote }}
+    namespace: {{ .Release.Namespace | quote }}
+{{- /* For the controller of PodMounts, which resolves the snapshots that mounts name. */}}
+{{- $controller := include "node-mounts.controller" . }}
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $controller "-snapshots") "account" $controller "rules" `
+- apiGroups: [mounts.datalayer.io]
+  resources: [mountsnapshots]
+  verbs: [list, watch]
+`) }}
+{{- end }}

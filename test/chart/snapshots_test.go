@@ -1,0 +1,108 @@
+package chart
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/internal/snapshotdir"
+)
+
+const withSnapshots = "{nodeMountGateway: {copyOnWrite: true}, controller: {enabled: true}}"
+
+func TestTheSnapshotControllerNeedsCopyOnWriteAClaimAndTheController(t *testing.T) {
+	for values, want := range map[string]bool{
+		"{}":                                     true,
+		"nodeMountGateway: {copyOnWrite: false}": false,
+		`nodeMountGateway: {sharedFilesystemClaim: ""}`: false,
+		"controller: {enabled: false}":                  false,
+	} {
+		r := must(t, least, withSnapshots, values)
+		deployed := slices.ContainsFunc(all[*appsv1.Deployment](r.objects), func(d *appsv1.Deployment) bool { return d.Name == fullname+"-snapshots" })
+		if resolved := strings.Contains(r.text, "- --snapshots\n"); deployed != want || resolved != want {
+			t.Errorf("%s: it is deployed: %t; PodMounts may name snapshots: %t", values, deployed, resolved)
+		}
+	}
+}
+
+func TestTheSnapshotControllerHasOnlyItsDirectoryAndTheseRights(t *testing.T) {
+	r := must(t, least, withSnapshots)
+	mounts := named[*appsv1.Deployment](t, r.objects, fullname+"-snapshots").Spec.Template.Spec.Containers[0].VolumeMounts
+	if len(mounts) != 1 || mounts[0].SubPath != snapshotdir.Root {
+		t.Errorf("it mounts %+v", mounts)
+	}
+	const account = namespace + "/" + fullname
+	want := []string{
+		account + "-controller: list,watch mountsnapshots.mounts.datalayer.io in " + runtimes,
+		account + "-snapshots: get,list,watch,patch pods in " + runtimes,
+		account + "-snapshots: get,list,watch,patch,delete mountsnapshots.mounts.datalayer.io in all namespaces",
+		account + "-snapshots: update mountsnapshots/status.mounts.datalayer.io in all namespaces",
+	}
+	if got := slices.DeleteFunc(rights(t, r.objects), func(right string) bool { return !strings.Contains(right, "snapshots") }); !slices.Equal(got, want) {
+		t.Errorf("the rights are\n%s", strings.Join(got, "\n"))
+	}
+}
+
+func TestABudgetWithoutRoomForAMountIsRefused(t *testing.T) {
+	if _, err := render(t, least, `nodeMountGateway: {copyOnWrite: true, cow: {budget: "64"}}`); err == nil || !strings.Contains(err.Error(), "16Mi or more") {
+		t.Errorf("got %v", err)
+	}
+}
+
+// snapshotRequests are patches of a Pod that has both annotations of snapshots.
+func snapshotRequests() []request {
+	snapshotter, writer := serviceAccount(namespace, fullname+"-snapshots", nodeTwo), serviceAccount("ops", "operator", "")
+	tenant, agent := serviceAccount(runtimes, "datalayer-runtimes-sa", nodeOne), agentOn(nodeOne)
+	ask, report := annotations(names.SnapshotRequests, "new"), annotations(names.SnapshotStatus, "new")
+	return []request{
+		{"the snapshot controller requests", snapshotter, ask, ""},
+		{"the snapshot controller removes its requests", snapshotter, annotations(names.SnapshotRequests, nil), ""},
+		{"the snapshot controller reports", snapshotter, report, mayNotReport},
+		{"the snapshot controller grants", snapshotter, annotations(names.Mounts, "[]"), mayNotGrant},
+		{"the snapshot controller annotates", snapshotter, annotations("example.org/note", "x"), onlyRequests},
+		{"the snapshot controller labels", snapshotter, labels("a", "b"), onlyRequests},
+		{"the snapshot controller ends the Pod", snapshotter, patch{"", map[string]any{"spec": map[string]any{"activeDeadlineSeconds": 1}}}, onlyRequests},
+		{"the snapshot controller requests through the status", snapshotter, ask.through("status"), onlyRequests},
+		{"an account of that name elsewhere requests", serviceAccount(runtimes, fullname+"-snapshots", ""), ask, mayNotRequest},
+		{"an administrator requests", user{}, ask, mayNotRequest},
+		{"a writer removes the requests", writer, annotations(names.SnapshotRequests, nil), ""},
+		{"a writer reports", writer, report, mayNotReport},
+		{"a companion requests through the status", tenant, ask.through("status"), mayNotRequest},
+		{"a companion removes the requests", tenant, annotations(names.SnapshotRequests, nil), mayNotRequest},
+		{"a companion removes the report", tenant, annotations(names.SnapshotStatus, nil), mayNotReport},
+		{"the agent reports", agent, report, ""},
+		{"the agent removes its report", agent, annotations(names.SnapshotStatus, nil), ""},
+		{"the agent requests", agent, ask, mayNotRequest},
+		{"another node's agent reports", agentOn(nodeTwo), report, onlyOwnNode},
+	}
+}
+
+func snapshotAnnotations(t *testing.T, j *judge) {
+	snapshotter, writer, agent := serviceAccount(namespace, fullname+"-snapshots", ""), serviceAccount("ops", "operator", ""), agentOn(nodeOne)
+	for _, r := range snapshotRequests() {
+		t.Run(r.what, func(t *testing.T) {
+			p := j.put(t, runtimes, gatewayPod(), "")
+			ok(t, j.patch(t.Context(), j.as(t, snapshotter), p, annotations(names.SnapshotRequests, "old")))
+			ok(t, j.patch(t.Context(), j.as(t, agent), p, annotations(names.SnapshotStatus, "old")))
+			verdict(t, j.patch(t.Context(), j.as(t, r.who), p, r.patch), r.says)
+		})
+	}
+	for key, says := range map[string]string{names.SnapshotRequests: mayNotRequest, names.SnapshotStatus: mayNotReport} {
+		p := gatewayPod()
+		p.Spec.NodeName = ""
+		p = j.put(t, runtimes, p, "")
+		binding := &corev1.Binding{
+			ObjectMeta: metav1.ObjectMeta{Name: p.Name, Annotations: map[string]string{key: "{}"}},
+			Target:     corev1.ObjectReference{Kind: "Node", Name: nodeOne},
+		}
+		verdict(t, j.as(t, writer).CoreV1().Pods(runtimes).Bind(t.Context(), binding, metav1.CreateOptions{}), says)
+		p = gatewayPod()
+		p.Annotations = binding.Annotations
+		verdict(t, j.create(t.Context(), j.as(t, writer), runtimes, p, true), says)
+	}
+	verdict(t, j.create(t.Context(), j.as(t, snapshotter), runtimes, gatewayPod(), true), onlyRequests)
+}
