@@ -7,8 +7,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/cli/install"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/snapshotdir"
 )
 
 func newUninstall() *cobra.Command {
@@ -23,8 +25,9 @@ every agent first, and refuses if Pods have mounts, if an agent that may have mo
 does not respond, or if the gateway would stay enabled in an Operator.
 
 The agents' directory stays on the nodes, with their journals and an empty tmpfs for
-each running Pod that had mounts. The namespace, the shared claim and the PodMounts
-CRD stay in the cluster.`,
+each running Pod that had mounts. The namespace, the shared claim and the CRDs stay
+in the cluster. So do MountSnapshots and their files: delete them first, because only
+the release's snapshot controller can complete their deletion.`,
 		Example: `  node-mounts uninstall
   node-mounts uninstall --operator datalayer/datalayer-operator`,
 		Args: argsBetween(0, 0, ""),
@@ -69,6 +72,10 @@ func (r *releaseOptions) writeUninstallReport(cmd *cobra.Command, report install
 	}
 	if len(report.UnreachableNodes) > 0 {
 		printf("Mounts may remain on nodes where no agent responded: %s.\n", cmdline.Sanitize(strings.Join(report.UnreachableNodes, ", ")))
+	}
+	if n := len(report.Snapshots); n > 0 {
+		printf("%s, with files in %s on the shared claim. Deleting one, or its namespace, now waits for the snapshot controller. To delete them, install again and run `kubectl delete mountsnapshots --all -n NAMESPACE`; or remove that directory, and the finalizer %s from each.\n",
+			cmdline.Plural(n, "MountSnapshot remains", "MountSnapshots remain"), snapshotdir.Root, v1alpha1.SnapshotFinalizer)
 	}
 	printf("%[1]s stays on the nodes: it holds the agents' journals, and a tmpfs in %[1]s/pods for each running Pod that had mounts. A new install reuses it. To remove it after those Pods are deleted, run `umount %[1]s/pods/*` and `rm -r --one-file-system %[1]s` on the node.\n", report.StateDir)
 	return errors.Join(errs...)

@@ -11,11 +11,11 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/metadata"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
 const (
-	crdName               = "podmounts.mounts.datalayer.io"
 	crdGroup              = "apiextensions.k8s.io"
 	crdResource           = "customresourcedefinitions"
 	releaseNameAnnotation = "meta.helm.sh/release-name"
@@ -29,13 +29,26 @@ func (h *Helm) crds() (metadata.ResourceInterface, error) {
 	return client.Resource(schema.GroupVersionResource{Group: crdGroup, Version: "v1", Resource: crdResource}), nil
 }
 
-// orphanedCRD returns the CRD if this release should install it and an uninstalled one
-// still owns it, and nil otherwise. The chart leaves another release's CRD alone, so it
-// would never be upgraded again.
-func (c Cluster) orphanedCRD(ctx context.Context, pl *plan) (*metav1.PartialObjectMetadata, error) {
+// orphanedCRDs returns the CRDs that this release should install and an uninstalled one still owns. The chart
+// leaves another release's CRD alone, so it would never be upgraded again.
+func (c Cluster) orphanedCRDs(ctx context.Context, pl *plan) (orphans []*metav1.PartialObjectMetadata, err error) {
 	if lookupValue(pl.allValues, "controller.enabled") != true || lookupValue(pl.allValues, "controller.crds") != true {
 		return nil, nil
 	}
+	for _, resource := range []string{"podmounts", "mountsnapshots"} {
+		crd, err := c.orphanedCRD(ctx, resource+"."+v1alpha1.GroupVersion.Group)
+		if err != nil {
+			return nil, err
+		}
+		if crd != nil {
+			orphans = append(orphans, crd)
+		}
+	}
+	return orphans, nil
+}
+
+// orphanedCRD returns a CRD if an uninstalled release owns it, and nil otherwise.
+func (c Cluster) orphanedCRD(ctx context.Context, crdName string) (*metav1.PartialObjectMetadata, error) {
 	crds, err := c.Helm.crds()
 	if err != nil {
 		return nil, err
@@ -57,7 +70,7 @@ func (c Cluster) orphanedCRD(ctx context.Context, pl *plan) (*metav1.PartialObje
 	})
 	switch {
 	case apierrors.IsForbidden(err):
-		c.progressf("warning: the CRD is not upgraded: it belongs to release %s in namespace %s, which you may not read", name, namespace)
+		c.progressf("warning: the CRD %s is not upgraded: it belongs to release %s in namespace %s, which you may not read", crdName, name, namespace)
 		return nil, nil
 	case err != nil:
 		return nil, fmt.Errorf("reading release %s in namespace %s, which owns the CRD: %w", name, namespace, err)
@@ -67,19 +80,36 @@ func (c Cluster) orphanedCRD(ctx context.Context, pl *plan) (*metav1.PartialObje
 	return crd, nil
 }
 
-// adoptCRD makes this release the owner of an orphaned CRD. Its objects are not touched.
-func (c Cluster) adoptCRD(ctx context.Context, pl *plan) error {
-	if pl.orphanedCRD == nil {
-		return nil
-	}
-	crds, err := c.Helm.crds()
-	if err != nil {
-		return err
-	}
-	c.progressf("adopting the CRD of the uninstalled release in %s", pl.orphanedCRD.Annotations[agentclient.ReleaseNamespaceAnnotation])
-	patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: %q, %q: %q}}}`, releaseNameAnnotation, ReleaseName, agentclient.ReleaseNamespaceAnnotation, c.Helm.namespace)
-	if _, err := crds.Patch(ctx, crdName, types.MergePatchType, []byte(patch), metav1.PatchOptions{FieldManager: kube.ManagedFieldsManager}); err != nil {
-		return fmt.Errorf("adopting the CRD %s: %w", crdName, err)
+// adoptCRDs makes this release the owner of the orphaned CRDs. Their objects are not touched.
+func (c Cluster) adoptCRDs(ctx context.Context, pl *plan) error {
+	for _, crd := range pl.orphanedCRDs {
+		crds, err := c.Helm.crds()
+		if err != nil {
+			return err
+		}
+		c.progressf("adopting the CRD %s of the uninstalled release in %s", crd.Name, crd.Annotations[agentclient.ReleaseNamespaceAnnotation])
+		patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: %q, %q: %q}}}`, releaseNameAnnotation, ReleaseName, agentclient.ReleaseNamespaceAnnotation, c.Helm.namespace)
+		if _, err := crds.Patch(ctx, crd.Name, types.MergePatchType, []byte(patch), metav1.PatchOptions{FieldManager: kube.ManagedFieldsManager}); err != nil {
+			return fmt.Errorf("adopting the CRD %s: %w", crd.Name, err)
+		}
 	}
 	return nil
+}
+
+// listSnapshots returns the MountSnapshots in some namespaces, as NAMESPACE/NAME. It returns none if there is no
+// such CRD, and warns if it cannot list them.
+func (c Cluster) listSnapshots(ctx context.Context, in namespaces) (names []string) {
+	client, err := metadata.NewForConfig(c.Helm.getter.config)
+	for i := 0; i < len(in) && err == nil; i++ {
+		var list *metav1.PartialObjectMetadataList
+		if list, err = client.Resource(v1alpha1.GroupVersion.WithResource("mountsnapshots")).Namespace(in[i]).List(ctx, metav1.ListOptions{}); err == nil {
+			for _, s := range list.Items {
+				names = append(names, s.Namespace+"/"+s.Name)
+			}
+		}
+	}
+	if err != nil && !apierrors.IsNotFound(err) {
+		c.progressf("warning: cannot list the MountSnapshots, which remain: %v", err)
+	}
+	return names
 }

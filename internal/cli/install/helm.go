@@ -68,18 +68,18 @@ func NewHelm(cfg *rest.Config, namespace string, logs io.Writer) (*Helm, error) 
 
 // plan describes what an install would do.
 type plan struct {
-	values      map[string]any // stored with the release
-	allValues   map[string]any // values merged with the chart's defaults
-	settings    Serving
-	last        *release.Release
-	oldSettings Serving        // settings of last
-	oldValues   map[string]any // allValues of last
-	changes     []string       // changed values, as "name: old -> new"
-	unchanged   bool
-	objects     []unstructured.Unstructured
-	agent       *appsv1.DaemonSet
-	nodesDown   int64                         // nodes that should run an agent and are not Ready
-	orphanedCRD *metav1.PartialObjectMetadata // the CRD, if it is to be adopted
+	values       map[string]any // stored with the release
+	allValues    map[string]any // values merged with the chart's defaults
+	settings     Serving
+	last         *release.Release
+	oldSettings  Serving        // settings of last
+	oldValues    map[string]any // allValues of last
+	changes      []string       // changed values, as "name: old -> new"
+	unchanged    bool
+	objects      []unstructured.Unstructured
+	agent        *appsv1.DaemonSet
+	nodesDown    int64                           // nodes that should run an agent and are not Ready
+	orphanedCRDs []*metav1.PartialObjectMetadata // the CRDs to adopt
 }
 
 // prepare renders the chart for this cluster and compares it with the installed release.
@@ -127,10 +127,10 @@ func (c Cluster) prepare(ctx context.Context, r Request) (*plan, error) {
 	if pl.agent, err = findAgent(pl.objects); err != nil {
 		return nil, err
 	}
-	if pl.orphanedCRD, err = c.orphanedCRD(ctx, pl); err != nil {
+	if pl.orphanedCRDs, err = c.orphanedCRDs(ctx, pl); err != nil {
 		return nil, err
 	}
-	if len(pl.changes) == 0 && pl.orphanedCRD == nil {
+	if len(pl.changes) == 0 && len(pl.orphanedCRDs) == 0 {
 		pl.unchanged, err = h.upToDate(ctx, pl.last, result)
 	}
 	return pl, err

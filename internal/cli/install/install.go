@@ -176,7 +176,7 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 	if err := c.createNamespaces(ctx, r, pl); err != nil {
 		return err
 	}
-	if err := c.adoptCRD(ctx, pl); err != nil {
+	if err := c.adoptCRDs(ctx, pl); err != nil {
 		return err
 	}
 	if err := c.apply(ctx, r, pl, report); err != nil {

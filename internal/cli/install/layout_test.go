@@ -93,6 +93,8 @@ func testCRDAdoption(t *testing.T, s *apiserver.Server, p *testEnv) {
 		return true, err
 	}))
 
+	createSnapshot(t, client, p.namespace)
+
 	releaseNamespace := p.namespace + "-system"
 	p.releaseIn(t, s.Admin, releaseNamespace)
 	p.with(t, "fullnameOverride="+releaseNamespace, "allowSharedNamespace=false", "nodeMountGateway.sharedFilesystemClaim=", "nodeMountGateway.repositories=true")
@@ -106,8 +108,9 @@ func testCRDAdoption(t *testing.T, s *apiserver.Server, p *testEnv) {
 	}
 
 	removal := install.UninstallRequest{Timeout: time.Minute, Force: true} // operators of other stories are on
-	_, err = first.Uninstall(ctx, removal)
-	must(t, err)
+	if report, err := first.Uninstall(ctx, removal); err != nil || !slices.Equal(report.Snapshots, []string{p.namespace + "/kept"}) {
+		t.Fatalf("the remaining snapshots are %q: %v", report.Snapshots, err)
+	}
 	outdated := crd()
 	unstructured.RemoveNestedField(outdated.Object, "metadata", "labels", "app.kubernetes.io/version")
 	_, err = crds.Update(ctx, outdated, metav1.UpdateOptions{})
@@ -115,6 +118,9 @@ func testCRDAdoption(t *testing.T, s *apiserver.Server, p *testEnv) {
 	p.mustInstall(t)
 	if current := crd(); current.GetAnnotations()["meta.helm.sh/release-namespace"] != releaseNamespace || current.GetLabels()["app.kubernetes.io/version"] == "" {
 		t.Errorf("the CRD was not adopted and upgraded: %v, %v", current.GetAnnotations(), current.GetLabels())
+	}
+	if other, err := crds.Get(ctx, "mountsnapshots.mounts.datalayer.io", metav1.GetOptions{}); err != nil || other.GetAnnotations()["meta.helm.sh/release-namespace"] != releaseNamespace {
+		t.Errorf("the CRD of MountSnapshots was not adopted: %v", err)
 	}
 	_, err = p.cluster.Uninstall(ctx, removal)
 	must(t, err)
@@ -127,6 +133,21 @@ func testCRDAdoption(t *testing.T, s *apiserver.Server, p *testEnv) {
 	if n, err := p.api.CoreV1().Namespaces().Get(ctx, releaseNamespace, metav1.GetOptions{}); err != nil || n.DeletionTimestamp != nil {
 		t.Errorf("the namespace did not survive: %v", err)
 	}
+}
+
+func createSnapshot(t *testing.T, client dynamic.Interface, namespace string) {
+	t.Helper()
+	snapshots := client.Resource(schema.GroupVersionResource{Group: "mounts.datalayer.io", Version: "v1alpha1", Resource: "mountsnapshots"}).Namespace(namespace)
+	var object unstructured.Unstructured
+	must(t, object.UnmarshalJSON([]byte(`{"apiVersion": "mounts.datalayer.io/v1alpha1", "kind": "MountSnapshot", "metadata": {"name": "kept"},
+		"spec": {"pod": "sandbox", "target": "x"}}`)))
+	must(t, wait.PollUntilContextTimeout(t.Context(), 50*time.Millisecond, time.Minute, true, func(ctx context.Context) (bool, error) {
+		_, err := snapshots.Create(ctx, &object, metav1.CreateOptions{})
+		if apierrors.IsNotFound(err) { // until the CRD is established
+			return false, nil
+		}
+		return true, err
+	}))
 }
 
 func testSharedNamespace(t *testing.T, s *apiserver.Server, p *testEnv) {

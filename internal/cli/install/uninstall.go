@@ -50,6 +50,8 @@ type UninstallReport struct {
 	Operator string `json:"operator,omitempty"`
 	// StateDir is the agents' directory, which stays on the nodes.
 	StateDir string `json:"stays"`
+	// Snapshots lists the MountSnapshots that remain, as NAMESPACE/NAME.
+	Snapshots []string `json:"snapshots,omitempty"`
 }
 
 // Uninstall disables the gateway in the Operator and then deletes the release. Unless r.Force is
@@ -81,6 +83,9 @@ func (c Cluster) Uninstall(ctx context.Context, r UninstallRequest) (UninstallRe
 	}
 	if report.Operator, err = c.disableOperator(ctx, r); err != nil {
 		return report, err
+	}
+	if lookupValue(all, "controller.enabled") == true {
+		report.Snapshots = c.listSnapshots(ctx, servedNamespaces(all))
 	}
 	c.progressf("deleting the release")
 	if err := c.Helm.uninstall(r.Timeout); err != nil {
