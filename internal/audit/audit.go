@@ -22,6 +22,9 @@ const (
 	// Adopt records an existing mount that the agent found at startup, so that its own log is
 	// complete.
 	Adopt Action = "adopt"
+	// StoreSnapshot and DeleteSnapshot record a MountSnapshot, which Record.Mount.Snapshot names.
+	StoreSnapshot  Action = "store-snapshot"
+	DeleteSnapshot Action = "delete-snapshot"
 )
 
 // Record is one line of the audit trail.
