@@ -74,6 +74,11 @@ func newDiff() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			lock, err := lockCommand("diff", 0)
+			if err != nil {
+				return err
+			}
+			defer lock.Close()
 			lowerPriority()
 			out := bufio.NewWriter(cmd.OutOrStdout())
 			lines := json.NewEncoder(out)

@@ -33,8 +33,10 @@ that the client of an exec has disconnected.`,
 			if len(parents) == 0 {
 				return usageError(errors.New("no directory to measure"), "name one, relative to --claim, or run `node-mounts usage`")
 			}
-			lock, err := lockUsage()
-			if err != nil {
+			lock, err := lockCommand("usage", unix.LOCK_NB)
+			if errors.Is(err, unix.EWOULDBLOCK) {
+				return errors.New("another scan is running on this node")
+			} else if err != nil {
 				return err
 			}
 			defer lock.Close()
@@ -48,15 +50,16 @@ that the client of an exec has disconnected.`,
 	return cmd
 }
 
-// lockUsage admits one scan per container, because all would share the agent's memory limit.
-func lockUsage() (*os.File, error) {
-	lock, err := os.OpenFile(filepath.Join(os.TempDir(), "node-mounts-usage.lock"), os.O_RDWR|os.O_CREATE, 0o600)
+// lockCommand admits one process of a subcommand per container, because all would share the agent's memory
+// limit. It waits, unless flags has LOCK_NB.
+func lockCommand(name string, flags int) (*os.File, error) {
+	lock, err := os.OpenFile(filepath.Join(os.TempDir(), "node-mounts-"+name+".lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|flags); err != nil {
 		lock.Close()
-		return nil, fmt.Errorf("another scan is running on this node: %w", err)
+		return nil, err
 	}
 	return lock, nil
 }

@@ -67,13 +67,11 @@ func (v *view) snapshot(ctx context.Context, ref grant.SnapshotRef, progress fun
 			err = errDiscarded
 		}
 	}()
-	for _, slots := range []chan struct{}{v.snapshotting, v.store.snapshotSlots} {
-		select {
-		case slots <- struct{}{}:
-			defer func() { <-slots }()
-		case <-ctx.Done():
-			return file, 0, ctx.Err()
-		}
+	select {
+	case v.store.snapshotting <- struct{}{}:
+		defer func() { <-v.store.snapshotting }()
+	case <-ctx.Done():
+		return file, 0, ctx.Err()
 	}
 	file, err = v.store.writeStored(ctx, rec.Pod.Namespace, ref, func(w io.Writer) (err error) {
 		paused, err = v.writeLayer(ctx, w, rec, stack, progress)

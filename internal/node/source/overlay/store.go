@@ -23,14 +23,9 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-const (
-	// idleSnapshotTTL is how long an unpacked snapshot stays on the node after its last fork. It is also how
-	// long the content of a deleted snapshot can remain there.
-	idleSnapshotTTL = 30 * time.Minute
-	// concurrentSnapshots limits the snapshots that are taken at once, each of which has its file list in
-	// the agent's memory.
-	concurrentSnapshots = 2
-)
+// idleSnapshotTTL is how long an unpacked snapshot stays on the node after its last fork. It is also how
+// long the content of a deleted snapshot can remain there.
+const idleSnapshotTTL = 30 * time.Minute
 
 // Settings are the part of a store's configuration that an administrator chooses.
 type Settings struct {
@@ -60,9 +55,10 @@ type Config struct {
 //
 // Lock order: view.mu, then space.mu, then opening, then mu.
 type Store struct {
-	cfg           Config
-	space         *space
-	snapshotSlots chan struct{}
+	cfg   Config
+	space *space
+	// snapshotting admits one snapshot at a time: its file list can take 100 MB of the agent's memory.
+	snapshotting chan struct{}
 
 	opening   sync.Mutex   // guards snapshots
 	snapshots *cache.Cache // nil until it could be opened
@@ -74,7 +70,7 @@ type Store struct {
 // Open adopts the views that an earlier agent left, and thaws any that are frozen. It writes nothing, so
 // it also works on a full disk.
 func Open(c Config) (*Store, error) {
-	s := &Store{cfg: c, views: map[string]*view{}, snapshotSlots: make(chan struct{}, concurrentSnapshots)}
+	s := &Store{cfg: c, views: map[string]*view{}, snapshotting: make(chan struct{}, 1)}
 	s.space = &space{settings: c.Settings, snapshots: s.openSnapshots}
 	found, err := os.ReadDir(filepath.Join(c.Root, viewsDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

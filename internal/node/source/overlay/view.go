@@ -44,8 +44,6 @@ type view struct {
 	id    string
 	// record is nil unless the view exists. It is replaced only while mu is held.
 	record atomic.Pointer[record]
-	// snapshotting admits one snapshot at a time, because a filesystem can be frozen only once.
-	snapshotting chan struct{}
 
 	mu          sync.Mutex // held while the view is changed; guards the fields below
 	reservation reservation
@@ -62,7 +60,7 @@ var errDiscarded = errors.New("the mount was revoked or reset")
 func (s *Store) newView(id string) *view {
 	v := &view{
 		directory: directory{table: s.cfg.Table, path: filepath.Join(s.cfg.Root, viewsDir, id)},
-		store:     s, id: id, reservation: reservation{space: s.space}, snapshotting: make(chan struct{}, 1),
+		store:     s, id: id, reservation: reservation{space: s.space},
 	}
 	v.lifetime, v.cancel = context.WithCancelCause(context.Background())
 	return v
