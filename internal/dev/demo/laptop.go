@@ -17,6 +17,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/bridge/relay"
 	"github.com/datalayer/node-mounts/internal/bridge/share"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/credentials"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
@@ -33,6 +34,9 @@ const bridgeProgram = "node-mounts-bridge"
 func Main() {
 	simnode.Main()
 	if code, ours := supervisor.Main(os.Args); ours {
+		os.Exit(code)
+	}
+	if code, ours := fsfreeze.Main(os.Args); ours {
 		os.Exit(code)
 	}
 	if filepath.Base(os.Args[0]) == bridgeProgram {

@@ -25,6 +25,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/kube"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
@@ -38,14 +39,20 @@ const (
 // node is a simulated node with an agent and one Pod from a warm pool.
 type node struct {
 	sim     *simnode.Node
-	pod     *simnode.Pod
-	sandbox *simnode.Container
+	sandbox *sandbox
 	client  *kubetest.Client
 	writer  *client.Client
 	names   grant.Names
 	table   *mnt.Kernel
 	laptop  *laptop
 	stop    func() error
+}
+
+// sandbox is a running Pod. Its file operations run as uid 1000.
+type sandbox struct {
+	*simnode.Container
+	name string
+	pod  *simnode.Pod
 }
 
 // start creates the node and the Pod's volume and container, as kubelet would, and starts the
@@ -56,7 +63,11 @@ func start(ctx context.Context, log io.Writer) (*node, error) {
 		return nil, err
 	}
 	n := &node{sim: sim, names: grant.NamesFor(grant.DefaultPrefix), table: &mnt.Kernel{}, stop: func() error { return nil }}
-	if err := n.startPod(); err != nil {
+	if n.client, err = kubetest.NewClient(); err != nil {
+		return nil, errors.Join(err, n.Close())
+	}
+	n.writer = client.New(n.client.CoreV1(), n.names)
+	if n.sandbox, err = n.startPod(ctx, podName, podUID); err != nil {
 		return nil, errors.Join(err, n.Close())
 	}
 	if err := n.startAgent(ctx, slog.New(slog.NewTextHandler(log, nil))); err != nil {
@@ -65,19 +76,18 @@ func start(ctx context.Context, log io.Writer) (*node, error) {
 	return n, nil
 }
 
-func (n *node) startPod() error {
-	n.pod = n.sim.NewPod(podUID)
-	if err := n.pod.SetUpVolume(false); err != nil {
-		return err
+func (n *node) startPod(ctx context.Context, name, uid string) (*sandbox, error) {
+	pod := n.sim.NewPod(uid)
+	if err := pod.SetUpVolume(false); err != nil {
+		return nil, err
 	}
-	c, err := n.pod.StartContainer(simnode.ContainerOptions{})
+	c, err := pod.StartContainer(simnode.ContainerOptions{})
 	if err != nil {
-		return err
+		return nil, err
 	}
-	n.sandbox = c.AsUser(1000, 100)
 	hostToContainer := corev1.MountPropagationHostToContainer
-	n.client, err = kubetest.NewClient(&corev1.Pod{
-		ObjectMeta: metav1.ObjectMeta{Name: podName, Namespace: namespace, UID: types.UID(podUID), Labels: map[string]string{n.names.Label: "true"}},
+	_, err = n.client.CoreV1().Pods(namespace).Create(ctx, &corev1.Pod{
+		ObjectMeta: metav1.ObjectMeta{Name: name, Namespace: namespace, UID: types.UID(uid), Labels: map[string]string{n.names.Label: "true"}},
 		Spec: corev1.PodSpec{
 			NodeName: nodeName,
 			Volumes: []corev1.Volume{{Name: grant.DefaultVolumeName, VolumeSource: corev1.VolumeSource{
@@ -91,12 +101,8 @@ func (n *node) startPod() error {
 			Name: "runtime", ContainerID: "containerd://" + c.ID(),
 			State: corev1.ContainerState{Running: &corev1.ContainerStateRunning{StartedAt: metav1.Now()}},
 		}}},
-	})
-	if err != nil {
-		return err
-	}
-	n.writer = client.New(n.client.CoreV1(), n.names)
-	return nil
+	}, metav1.CreateOptions{})
+	return &sandbox{Container: c.AsUser(1000, 100), name: name, pod: pod}, err
 }
 
 func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
@@ -120,8 +126,9 @@ func (n *node) startAgent(ctx context.Context, log *slog.Logger) error {
 	}
 	sources := delivery.Config{
 		Table: cfg.Table, Budget: cfg.Budget, Log: log, StorageTimeout: agent.DefaultStorageTimeout,
-		ClaimPath: n.sim.Claim,
+		ClaimPath: n.sim.Claim, Overlay: overlay.Settings{Root: n.overlayRoot(), BootID: cfg.BootID, Budget: copiesBudget},
 	}
+	cfg.Policy.EnabledKinds[grant.KindEmpty] = true // also enables the mode cow
 	if err := n.laptop.configureAgent(ctx, &cfg, &sources, n.sim.Dir); err != nil {
 		cancel()
 		return err
@@ -153,16 +160,19 @@ func (n *node) Close() error {
 	return errors.Join(n.stop(), n.sim.Close())
 }
 
-// deletePod deletes the Pod and, like kubelet, retries tearing down its volume until the agent has
-// unmounted everything in it.
-func (n *node) deletePod(ctx context.Context) error {
-	if err := n.client.CoreV1().Pods(namespace).Delete(ctx, podName, metav1.DeleteOptions{}); err != nil {
+// deletePod stops and deletes the Pod and, like kubelet, retries tearing down its volume until the
+// agent has unmounted everything in it.
+func (n *node) deletePod(ctx context.Context, box *sandbox) error {
+	if err := box.Stop(); err != nil {
+		return err
+	}
+	if err := n.client.CoreV1().Pods(namespace).Delete(ctx, box.name, metav1.DeleteOptions{}); err != nil {
 		return err
 	}
 	var err error
 	for ctx.Err() == nil {
 		var how string
-		if how, err = n.pod.TearDownVolume(); err == nil || how == "gone" {
+		if how, err = box.pod.TearDownVolume(); err == nil || how == "gone" {
 			return nil
 		}
 		if serr := sleep(ctx, 5*time.Millisecond); serr != nil {

@@ -20,6 +20,8 @@ type Report struct {
 // Step is one change to the Pod and its observed effects.
 type Step struct {
 	Title string `json:"title"`
+	// Skipped is why this machine cannot run the step, with a remedy.
+	Skipped string `json:"skipped,omitempty"`
 	// Visible and Ready are the microseconds from writing the grant until the mount appeared in the
 	// sandbox and until the status arrived.
 	Visible int64   `json:"visible_us,omitempty"`
@@ -71,6 +73,9 @@ func (p *printer) line(format string, args ...any) {
 func (p *printer) title(n int, title string) { p.line("\n%d. %s", n, title) }
 
 func (p *printer) step(s Step) {
+	if s.Skipped != "" {
+		p.line("   skipped: %s", s.Skipped)
+	}
 	if s.Ready > 0 {
 		p.line("   %s", timing(s))
 	}

@@ -36,6 +36,7 @@ func (n *node) runSteps(ctx context.Context, text *printer, report *Report) erro
 		{"Change the grant: make the home folder read-only and revoke the dataset", n.stepChange},
 		{"Grant one valid mount and three invalid ones", n.stepRefuse},
 		{"Grant a folder on a user's laptop, through a relay", n.stepShare},
+		{"Grant writable copies, take a snapshot, and fork it into a second sandbox", n.stepCopy},
 		{"Revoke everything", n.stepRevoke},
 		{"Delete the Pod", n.stepDelete},
 	} {
@@ -124,15 +125,14 @@ func (n *node) stepRevoke(ctx context.Context, s *Step) error {
 	s.add("mounts in the sandbox", fmt.Sprint(len(names)), err == nil && len(names) == 0)
 	b, err := os.ReadFile(filepath.Join(n.sim.Claim, home.Source, "notes.txt"))
 	s.add("ada/notes.txt on the claim", strings.TrimSpace(string(b)), err == nil && len(b) > 0)
+	copies, err := filepath.Glob(filepath.Join(n.overlayRoot(), "views", "*"))
+	s.add("writable copies on the node", fmt.Sprint(len(copies)), err == nil && len(copies) == 0)
 	return nil
 }
 
 func (n *node) stepDelete(ctx context.Context, s *Step) error {
 	started := time.Now()
-	if err := n.sandbox.Stop(); err != nil {
-		return err
-	}
-	if err := n.deletePod(ctx); err != nil {
+	if err := n.deletePod(ctx, n.sandbox); err != nil {
 		return err
 	}
 	s.add("the volume is removed", "after "+time.Since(started).Round(100*time.Microsecond).String(), true)

@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"syscall"
 	"testing"
@@ -212,5 +213,25 @@ func TestTheJSONReportShowsThatAllChecksPassed(t *testing.T) {
 	var report demo.Report
 	if err := json.Unmarshal(out.Bytes(), &report); err != nil || !report.OK || len(report.Steps) == 0 {
 		t.Errorf("%v: %s", err, out.String())
+	}
+	for _, step := range report.Steps {
+		if step.Skipped != "" || len(step.Checks) == 0 {
+			t.Errorf("a step has checked nothing: %+v", step)
+		}
+	}
+}
+
+func TestWithoutMkfsTheDemoSkipsTheWritableCopiesAndNamesTheRemedy(t *testing.T) {
+	p := newProcess(t)
+	exe, err := os.Executable()
+	must(t, err)
+	p.Path, p.Args = "/bin/sh", []string{"sh", "-c", `mount -t tmpfs empty /sbin/ && exec "$0"`, exe}
+	p.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS} // os/exec also makes all mounts private
+	var out strings.Builder
+	p.Stdout = &out
+	must(t, p.Start())
+	p.mustEnd(t, 0, "")
+	if !regexp.MustCompile(`skipped: .*install e2fsprogs`).MatchString(out.String()) {
+		t.Errorf("the output is %s", out.String())
 	}
 }
