@@ -161,7 +161,7 @@ func (w *fetcher) clone(settings string) func(*repository) (tree string, err err
 }
 
 // byHand is what a checkout has git do: fetch the commit by its id, list what is in
-// it, write that.
+// it, write that, give the files the commit's time, and record that in the index.
 func (w *fetcher) byHand(r *repository) (tree string, err error) {
 	tree = filepath.Join(w.dir, "by-hand")
 	for _, dir := range []string{"objects", "refs"} {
@@ -176,12 +176,26 @@ func (w *fetcher) byHand(r *repository) (tree string, err error) {
 		{"fetch", "--depth=1", "--no-tags", "--no-write-fetch-head", "--no-auto-maintenance", "--progress", "--", r.url(), r.commit},
 		{"ls-tree", "-r", "-l", "-z", "--full-tree", r.commit},
 		{"checkout", "--quiet", "--detach", "--force", r.commit, "--"},
+		{"rev-list", "--max-count=1", "--timestamp", r.commit, "--"},
 	} {
 		if err := w.git(w.settings, append([]string{"-C", tree}, args...)...); err != nil {
 			return "", err
 		}
 	}
-	return tree, nil
+	if err := backdate(tree); err != nil {
+		return "", err
+	}
+	return tree, w.git(w.settings, "-C", tree, "-c", "core.bigFileThreshold=1024g", "update-index", "-q", "--refresh")
+}
+
+// backdate changes the times of a working tree's files, so that refreshing the index must read them all.
+func backdate(tree string) error {
+	files, err := filepath.Glob(tree + "/folder*/*")
+	past := time.Now().Add(-time.Hour)
+	for _, file := range files {
+		err = errors.Join(err, os.Chtimes(file, past, past))
+	}
+	return err
 }
 
 // checkout has the program make a checkout, which measures it.

@@ -107,7 +107,7 @@ Fetching one commit from a local https server, in milliseconds: median (maximum)
 - *clone*: %[1]sgit clone --depth 1%[1]s.
 - *verified*: adds %[1]stransfer.fsckObjects%[1]s.
 - *settings*: adds the agent's other git settings.
-- *by hand*: the agent's three git commands instead of a clone.
+- *by hand*: the agent's five git commands instead of a clone. The last reads every file again, to refresh the index.
 - *checkout*: adds confinement, inspection and chown.
 `, "`")
 	for _, f := range fetches {
