@@ -222,8 +222,9 @@ docs: ## generate docs/reference/ from the code
 	$(GO) run ./internal/dev/docgen
 
 .PHONY: bench
-bench: kubernetes ## compare a grant with the bare calls and a bare round trip: docs/performance.md (root)
-	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -run '^$$' -bench '^BenchmarkReport$$' -benchtime 1x -timeout 90m \
+BENCH ?= Report
+bench: kubernetes ## compare a grant with the bare calls and a bare round trip: docs/performance.md (root; BENCH=Copies for one section)
+	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -run '^$$' -bench '^Benchmark$(BENCH)$$' -benchtime 1x -timeout 90m \
 		./test/bench -args -report "$(CURDIR)/docs/performance.md"
 
 .PHONY: fuzz

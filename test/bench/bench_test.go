@@ -1,9 +1,9 @@
 // Package bench measures the cost of a grant relative to three baselines: the raw system
 // calls, a bare round trip through the API server, and a plain git clone.
 //
-// BenchmarkReport does one run and writes docs/performance.md. Timings vary between
-// machines and over time, so both sides of each comparison are measured alternately and
-// reported as a ratio.
+// BenchmarkReport does one run and writes docs/performance.md, and BenchmarkCopies replaces one
+// section of it. Timings vary between machines and over time, so both sides of each comparison are
+// measured alternately and reported as a ratio.
 package bench
 
 import (
@@ -58,10 +58,16 @@ func BenchmarkReport(b *testing.B) {
 	r := newReport()
 	// First: all parts measure the same source.
 	path, fetch := build(b, "cmd/node-mounts-agent"), build(b, "test/bench/fetch")
-	repositories := newRepositories(b)
+	repositories := newRepositories(b, repositorySizes())
 	checkouts := measureCheckouts(b, fetch, repositories)
 	unix.Sync() // what was written is not to be written while the rest is measured
 	kernel := measureKernel(b)
+	var copies copiesResult
+	// A sub-benchmark stops its cluster and frees its disk space before the rest is measured.
+	if !b.Run("copies", func(b *testing.B) { copies = measureCopies(b, path) }) {
+		b.FailNow()
+	}
+	unix.Sync()
 	api := measureAPI(b, path, repositories)
 	buckets := measureBuckets(b)
 	bridge := benchmarks(b, "../../internal/bridge/bridgefs", "BenchmarkBridge/", "1x")
@@ -71,6 +77,7 @@ func BenchmarkReport(b *testing.B) {
 	r.latency(api)
 	r.process(api)
 	r.repositories(checkouts, api)
+	r.copies(copies)
 	r.buckets(buckets)
 	r.bridge(bridge)
 	r.end(time.Since(began))
@@ -86,6 +93,26 @@ func BenchmarkReport(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+}
+
+// BenchmarkCopies measures only writable copies, and replaces only their section of the report. With
+// -short it uses small sizes, to check the benchmark itself.
+func BenchmarkCopies(b *testing.B) {
+	var r report
+	r.copies(measureCopies(b, build(b, "cmd/node-mounts-agent")))
+	fmt.Print(r.String())
+	file := flag.Lookup(reportFlag).Value.String()
+	if file == "" {
+		return
+	}
+	page, err := os.ReadFile(file)
+	must(b, err)
+	before, after, ok := strings.Cut(string(page), bucketsHeading)
+	if !ok {
+		b.Fatalf("%s lacks the heading %q, which follows the section: run the whole benchmark", file, bucketsHeading)
+	}
+	before, _, _ = strings.Cut(before, copiesHeading)
+	must(b, os.WriteFile(file, []byte(before+r.String()+bucketsHeading+after), 0o644))
 }
 
 // must ends the benchmark on an error: a number that was measured while something

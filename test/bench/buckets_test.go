@@ -91,9 +91,7 @@ PASS
 const ourDaemon = "node-mounts-s3"
 
 func (r *report) buckets(m bucketResult) {
-	r.say(`
-## A bucket
-
+	r.say(bucketsHeading + `
 On fresh mounts, against a simulated store on this machine: 30 ms per request, and 80 MB/s per connection. Sequential
 reads are medians of 3 runs; the rest ran once. The SDK is the AWS SDK for Go without a filesystem, by default with 5
 connections per file. rclone uses its disk cache for the epochs and the shuffled load, and streams otherwise.

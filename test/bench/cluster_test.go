@@ -145,6 +145,11 @@ func (p *remotePod) patch(set *string) error {
 	if set != nil {
 		change[p.c.names.Ready] = nil
 	}
+	return p.annotate(change)
+}
+
+// annotate sets annotations of the Pod, and removes those that are nil.
+func (p *remotePod) annotate(change map[string]any) error {
 	body, err := json.Marshal(map[string]any{"metadata": map[string]any{"annotations": change}})
 	if err != nil {
 		return err

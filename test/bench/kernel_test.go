@@ -13,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/mnt/mnttest"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/node/source/delivery"
+	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 // How often one bind is measured in each way, at each size of the node.

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -24,6 +25,8 @@ type process struct {
 	cmd   *exec.Cmd
 	begun chan struct{} // it said so
 	done  chan struct{} // it has ended
+
+	unpacks atomic.Int64 // the snapshots that its log says it has unpacked
 
 	mu   sync.Mutex
 	last bytes.Buffer // what it has said
@@ -104,6 +107,9 @@ func (p *process) run(begun string, started chan<- error) {
 		if waiting && strings.Contains(lines.Text(), begun) {
 			waiting = false
 			close(p.begun)
+		}
+		if strings.Contains(lines.Text(), `"msg":"unpacking a snapshot"`) {
+			p.unpacks.Add(1)
 		}
 		// The agent tells of every grant; only what went wrong is worth keeping.
 		if strings.Contains(lines.Text(), `"level":"INFO"`) {

@@ -52,11 +52,11 @@ func folder(b *testing.B) string {
 }
 
 // newRepositories makes a repository of each size and a server for them.
-func newRepositories(b *testing.B) []*repository {
+func newRepositories(b *testing.B, sizes []repositorySize) []*repository {
 	b.Helper()
 	root, server := folder(b), &gitserver.HTTPS{}
 	var all []*repository
-	for _, size := range repositorySizes() {
+	for _, size := range sizes {
 		r := &repository{size: size, server: server, served: gitserver.NewRepository(b, root, size.name+".git")}
 		r.served.GitWithStdin(size.history(), "fast-import", "--quiet")
 		// One pack, as servers keep what is not new.

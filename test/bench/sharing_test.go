@@ -32,10 +32,7 @@ func (w *world) sharing(repositories []*repository) []sharing {
 	checkouts := filepath.Join(w.node.Root, "checkouts")
 	must(w.b, os.Mkdir(checkouts, 0o755))
 	must(w.b, unix.Mount(folder(w.b), checkouts, "", unix.MS_BIND, ""))
-	ca := filepath.Join(w.b.TempDir(), "ca.pem")
-	server := repositories[0].server
-	must(w.b, os.WriteFile(ca, server.CA(), 0o644))
-	w.agent = startAgent(w.b, w.path, w.node, w.config, "--repositories", "true", "--git-ca-file", ca, "--git-allow", server.Address().String())
+	w.startGitAgent(repositories[0])
 	// A node at rest: what was granted to be many mounts goes.
 	for _, p := range w.pods[len(w.pods)-fullPods:] {
 		must(w.b, p.clear())
@@ -48,6 +45,15 @@ func (w *world) sharing(repositories []*repository) []sharing {
 	// What is mounted from the disk goes before the folder there does.
 	must(w.b, unix.Unmount(checkouts, unix.UMOUNT_NOFOLLOW))
 	return all
+}
+
+// startGitAgent starts an agent that may fetch from the server of r.
+func (w *world) startGitAgent(r *repository, more ...string) {
+	w.b.Helper()
+	ca := filepath.Join(w.b.TempDir(), "ca.pem")
+	must(w.b, os.WriteFile(ca, r.server.CA(), 0o644))
+	args := []string{"--repositories", "true", "--git-ca-file", ca, "--git-allow", r.server.Address().String()}
+	w.agent = startAgent(w.b, w.path, w.node, w.config, append(args, more...)...)
 }
 
 func (w *world) shared(r *repository) sharing {

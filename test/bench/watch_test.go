@@ -19,6 +19,8 @@ type event struct {
 	at      time.Time
 	granted bool          // it has a grant annotation
 	answer  *grant.Status // nil where it has none that can be read
+	// snapshots is nil where it has no status of snapshots.
+	snapshots grant.SnapshotStatuses
 }
 
 // follower watches all Pods and hands each Pod's events on.
@@ -76,6 +78,9 @@ func (f *follower) hand(p *corev1.Pod, at time.Time, names grant.Names) {
 		if st, err := grant.DecodeStatus(text); err == nil {
 			e.answer = &st
 		}
+	}
+	if text, ok := p.Annotations[names.SnapshotStatus]; ok {
+		e.snapshots = grant.DecodeSnapshotStatuses(text)
 	}
 	select {
 	case f.channel(p.Name) <- e:

@@ -1,0 +1,77 @@
+package bench
+
+import (
+	"fmt"
+	"time"
+)
+
+// The headings between which BenchmarkCopies replaces the text.
+const (
+	copiesHeading  = "\n## Writable copies\n"
+	bucketsHeading = "\n## A bucket\n"
+)
+
+func (r *report) copies(c copiesResult) {
+	r.say(copiesHeading+`
+In milliseconds: median (maximum). The agent's root and the claim are on one local disk. This section can be
+measured alone (%[1]smake bench BENCH=Copies%[1]s), and took %[2]s on %[3]s.
+`, "`", c.took.Round(time.Second), machine())
+	r.copyTargets(c)
+
+	r.say("\nFrom the grant until it is ready, with the commit in the node's cache and the default size:\n")
+	r.table("What", "took", "measurements")
+	r.row("local `git clone`: "+c.large.String(), c.clone.few(), len(c.clone))
+	r.row("copy: "+c.large.String(), c.largeCopy.few(), len(c.largeCopy))
+	r.row("copy: "+c.tiny.String(), c.tinyCopy.few(), len(c.tinyCopy))
+	r.row("bind of a home folder", c.bind.few(), len(c.bind))
+
+	r.say("\nIn a new copy of the large repository, and in a new clone on the plain disk; %s:\n", count(len(c.inCopy.untar), "round"))
+	r.table("What", "copy", "plain disk", "copy / plain disk")
+	row := func(what string, inCopy, onDisk samples) {
+		r.row(what, inCopy.few(), onDisk.few(), fmt.Sprintf("%.2f", ratio(inCopy.p50(), onDisk.p50())))
+	}
+	row("first `git status`", c.inCopy.firstStatus, c.onDisk.firstStatus)
+	row("second `git status`", c.inCopy.secondStatus, c.onDisk.secondStatus)
+	row(fmt.Sprintf("untar %d files, without a sync", c.large.size.files), c.inCopy.untar, c.onDisk.untar)
+
+	r.snapshots(c.snapshots)
+	r.say("\n%d Pods in turn forked the snapshot of %s. The first was ready after %.0f ms, the others after %s.\n",
+		len(c.forks), c.snapshots[0], ms(c.forks[0]), c.forks[1:].few())
+}
+
+func (r *report) copyTargets(c copiesResult) {
+	r.table("Target", "Met", "This run")
+	faster := ratio(c.clone.p50(), c.largeCopy.p50())
+	r.row(fmt.Sprintf("a copy of %d files ready 20 times as fast as a local `git clone`", c.large.size.files), yes(faster >= 20), fmt.Sprintf("%.1f times", faster))
+	within := func(what string, limit float64, took, base samples) {
+		n := ratio(took.p50(), base.p50())
+		r.row(what, yes(n <= limit), fmt.Sprintf("%.2f times", n))
+	}
+	within(fmt.Sprintf("independent of the size: within 1.5 times a copy of %d files", c.tiny.size.files), 1.5, c.largeCopy, c.tinyCopy)
+	within("a copy ready within 2 times a bind", 2, c.largeCopy, c.bind)
+	r.row(fmt.Sprintf("%d forks of a snapshot on a node unpack it once", len(c.forks)), yes(c.unpacks == 1), count(int(c.unpacks), "unpack"))
+	for _, s := range c.snapshots {
+		plain, synced := ratio(s.snapshot.p50(), s.tar.p50()), ratio(s.snapshot.p50(), s.tarAndSync.p50())
+		r.row(fmt.Sprintf("a snapshot within 2 times `tar` and a sync: %s", s), yes(synced <= 2), fmt.Sprintf("%.2f times; %.2f times `tar` alone", synced, plain))
+	}
+}
+
+func (r *report) snapshots(all []snapshotResult) {
+	r.say(`
+Snapshots:
+
+- *tar*: %[1]star -cf%[1]s of the same files to the claim, which leaves the archive in memory.
+- *and sync*: adds writing it to the disk.
+- *snapshot*: from the request until a watcher has the result. The file is then consistent, hashed and on the disk.
+- *longest write*: of a process that writes every millisecond, during a snapshot of changes that were just written.
+- *reported pause*: the sum of that snapshot's pauses, from its status.
+`, "`")
+	r.table("Changes", "rounds", "tar", "and sync", "snapshot", "longest write", "reported pause")
+	for _, s := range all {
+		r.row(s, len(s.snapshot), s.tar.few(), s.tarAndSync.few(), s.snapshot.few(), s.longestWrite.few(), s.reportedPause.few())
+	}
+}
+
+func (s snapshotResult) String() string {
+	return fmt.Sprintf("%s MB in %s", mb(int64(s.bytes)), count(s.files, "file"))
+}
