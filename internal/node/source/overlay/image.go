@@ -1,13 +1,11 @@
 package overlay
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -26,28 +24,6 @@ const (
 	ext4Shutdown           = 0x8004587d
 	ext4ShutdownNoLogFlush = 2
 )
-
-// mkfsArguments list every feature, so that no release of e2fsprogs enables one that an old kernel lacks.
-// The journal keeps the filesystem consistent through a power cut. Nothing is zeroed and there are no
-// backup superblocks, so that mkfs writes only some 50 kB. One inode per 8 KiB suits node_modules.
-func mkfsArguments(image string) []string {
-	return []string{
-		"-q", "-F", "-b", fmt.Sprint(blockSize), "-I", "256", "-i", "8192", "-m", "0",
-		"-O", "none,has_journal,extent,64bit,flex_bg,metadata_csum,sparse_super,sparse_super2,filetype,dir_index,dir_nlink,ext_attr,extra_isize,large_file,huge_file",
-		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard,num_backup_sb=0",
-		image,
-	}
-}
-
-// format creates an empty filesystem in a file that contains only zeros.
-func format(ctx context.Context, image string) error {
-	cmd := exec.CommandContext(ctx, mkfsPath, mkfsArguments(image)...)
-	cmd.Env = []string{}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("mkfs.ext4: %w: %s", err, bytes.ReplaceAll(bytes.TrimSpace(out), []byte(image), []byte(imageFile)))
-	}
-	return nil
-}
 
 // allocate gives the file at least size bytes, all of which have blocks on the disk. A write into a hole
 // would fail, after it was acknowledged, once something else has filled the disk.

@@ -12,7 +12,10 @@ import (
 	"github.com/datalayer/node-mounts/internal/plan"
 )
 
-const recordFile = "view.json"
+const (
+	recordFile       = "view.json"
+	stagedRecordFile = recordFile + ".new"
+)
 
 // record describes a view. Unlike the agent's journal it is synced, because it must survive a power cut.
 type record struct {
@@ -59,23 +62,25 @@ func readRecord(dir string) (record, error) {
 	return rec, nil
 }
 
-// writeRecord replaces the record atomically, once the image is on the disk.
-func writeRecord(dir string, rec record) error {
+// stageRecord writes a record that is not yet in effect, and syncs everything that it depends on.
+func stageRecord(dir string, rec record) error {
 	content, err := json.MarshalIndent(rec, "", "  ")
 	if err != nil {
 		return err
 	}
-	temp := filepath.Join(dir, recordFile+".new")
+	temp := filepath.Join(dir, stagedRecordFile)
 	if err := os.WriteFile(temp, content, 0o600); err != nil {
 		return err
 	}
-	if err := syncPaths(temp, filepath.Join(dir, imageFile)); err != nil {
+	return syncPaths(filepath.Join(dir, imageFile), temp, filepath.Dir(dir))
+}
+
+// commitRecord atomically replaces the record with the staged one.
+func commitRecord(dir string) error {
+	if err := os.Rename(filepath.Join(dir, stagedRecordFile), filepath.Join(dir, recordFile)); err != nil {
 		return err
 	}
-	if err := os.Rename(temp, filepath.Join(dir, recordFile)); err != nil {
-		return err
-	}
-	return syncPaths(dir, filepath.Dir(dir))
+	return syncPaths(dir)
 }
 
 // removeRecord syncs the removal, so that discarded changes cannot return after a power cut.

@@ -55,8 +55,9 @@ type Config struct {
 //
 // Lock order: view.mu, then space.mu, then opening, then mu.
 type Store struct {
-	cfg   Config
-	space *space
+	cfg       Config
+	space     *space
+	formatter formatter
 	// snapshotting admits one snapshot at a time: its file list can take 100 MB of the agent's memory.
 	snapshotting chan struct{}
 

@@ -151,17 +151,28 @@ func (v *view) create(ctx context.Context, r Request) (err error) {
 	if err := v.reservation.grow(ctx, r.Size, func() error { return allocate(v.join(imageFile), r.Size) }); err != nil {
 		return err
 	}
-	if err := format(ctx, v.join(imageFile)); err != nil {
+	if err := v.store.formatter.format(ctx, v.join(imageFile), r.Size); err != nil {
 		return err
 	}
-	if err := v.mountAll(ctx, lower); err != nil {
+	// Both wait for the disk, so they run concurrently.
+	staged := make(chan error, 1)
+	go func() { staged <- stageRecord(v.path, lower.record) }()
+	if err := errors.Join(v.mountAll(ctx, lower), <-staged); err != nil {
 		return err
 	}
-	return v.save(lower.record)
+	return v.commit(lower.record)
 }
 
 func (v *view) save(rec record) error {
-	if err := writeRecord(v.path, rec); err != nil {
+	if err := stageRecord(v.path, rec); err != nil {
+		return err
+	}
+	return v.commit(rec)
+}
+
+// commit puts rec, which must be staged, into effect.
+func (v *view) commit(rec record) error {
+	if err := commitRecord(v.path); err != nil {
 		return err
 	}
 	v.record.Store(&rec)
@@ -296,7 +307,7 @@ func (v *view) discard(ctx context.Context) error {
 	}
 	// Not recursively: base/ would lead to a user's files if it were still mounted.
 	var errs []error
-	for _, name := range []string{mergedDir, baseDir, diskDir, spoolFile, recordFile + ".new", ""} {
+	for _, name := range []string{mergedDir, baseDir, diskDir, spoolFile, stagedRecordFile, ""} {
 		errs = append(errs, ignoreMissing(os.Remove(v.join(name))))
 	}
 	return errors.Join(errs...)

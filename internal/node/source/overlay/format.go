@@ -1,0 +1,103 @@
+package overlay
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+)
+
+// mkfsArguments list every feature, so that no release of e2fsprogs enables one that an old kernel lacks.
+// The journal keeps the filesystem consistent through a power cut. Nothing is zeroed and there are no
+// backup superblocks, so that mkfs writes only some 50 kB. One inode per 8 KiB suits node_modules.
+func mkfsArguments(image string) []string {
+	return []string{
+		"-q", "-F", "-b", fmt.Sprint(blockSize), "-I", "256", "-i", "8192", "-m", "0",
+		"-O", "none,has_journal,extent,64bit,flex_bg,metadata_csum,sparse_super,sparse_super2,filetype,dir_index,dir_nlink,ext_attr,extra_isize,large_file,huge_file",
+		"-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard,num_backup_sb=0",
+		image,
+	}
+}
+
+// formatter creates empty filesystems. It is safe for concurrent use.
+//
+// mkfs would be the slowest step of a grant, and syncs its file four times. It therefore runs on a file in
+// memory, and the result is reused while the size stays the same. Such filesystems have one UUID, which ext4
+// permits.
+type formatter struct{ last atomic.Pointer[template] }
+
+// template is an empty filesystem.
+type template struct {
+	size   int64
+	blocks []block // everything else is zeros
+}
+
+type block struct {
+	offset int64
+	data   [blockSize]byte
+}
+
+// format creates a filesystem in a file that contains size zeros. It does not sync the file.
+func (f *formatter) format(ctx context.Context, image string, size int64) (err error) {
+	t := f.last.Load()
+	if t == nil || t.size != size {
+		if t, err = newTemplate(ctx, size); err != nil {
+			return err
+		}
+		f.last.Store(t)
+	}
+	file, err := os.OpenFile(image, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	for _, b := range t.blocks {
+		if _, err = file.WriteAt(b.data[:], b.offset); err != nil {
+			break
+		}
+	}
+	return errors.Join(err, file.Close())
+}
+
+func newTemplate(ctx context.Context, size int64) (*template, error) {
+	fd, err := unix.MemfdCreate(imageFile, unix.MFD_CLOEXEC)
+	if err != nil {
+		return nil, os.NewSyscallError("memfd_create", err)
+	}
+	file := os.NewFile(uintptr(fd), imageFile)
+	defer file.Close()
+	if err := file.Truncate(size); err != nil {
+		return nil, err
+	}
+	cmd := exec.CommandContext(ctx, mkfsPath, mkfsArguments("/proc/self/fd/3")...)
+	cmd.Env, cmd.ExtraFiles = []string{}, []*os.File{file}
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("mkfs.ext4: %w: %s", err, bytes.TrimSpace(out))
+	}
+	blocks, err := readBlocks(file)
+	return &template{size: size, blocks: blocks}, err
+}
+
+// readBlocks returns the blocks of a sparse file that are not all zeros. SEEK_DATA alone would return whole
+// huge pages on some nodes.
+func readBlocks(file *os.File) (blocks []block, _ error) {
+	for offset := int64(0); ; offset += blockSize {
+		var err error
+		if offset, err = file.Seek(offset, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
+			return blocks, nil
+		} else if err != nil {
+			return nil, err
+		}
+		b := block{offset: offset}
+		if _, err := file.ReadAt(b.data[:], offset); err != nil {
+			return nil, err
+		}
+		if b.data != [blockSize]byte{} {
+			blocks = append(blocks, b)
+		}
+	}
+}
