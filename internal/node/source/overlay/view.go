@@ -44,8 +44,6 @@ type view struct {
 	id    string
 	// record is nil unless the view exists. It is replaced only while mu is held.
 	record atomic.Pointer[record]
-	// snapshotting admits one snapshot at a time, because a filesystem can be frozen only once.
-	snapshotting chan struct{}
 
 	mu          sync.Mutex // held while the view is changed; guards the fields below
 	reservation reservation
@@ -62,7 +60,7 @@ var errDiscarded = errors.New("the mount was revoked or reset")
 func (s *Store) newView(id string) *view {
 	v := &view{
 		directory: directory{table: s.cfg.Table, path: filepath.Join(s.cfg.Root, viewsDir, id)},
-		store:     s, id: id, reservation: reservation{space: s.space}, snapshotting: make(chan struct{}, 1),
+		store:     s, id: id, reservation: reservation{space: s.space},
 	}
 	v.lifetime, v.cancel = context.WithCancelCause(context.Background())
 	return v
@@ -153,17 +151,28 @@ func (v *view) create(ctx context.Context, r Request) (err error) {
 	if err := v.reservation.grow(ctx, r.Size, func() error { return allocate(v.join(imageFile), r.Size) }); err != nil {
 		return err
 	}
-	if err := format(ctx, v.join(imageFile)); err != nil {
+	if err := v.store.formatter.format(ctx, v.join(imageFile), r.Size); err != nil {
 		return err
 	}
-	if err := v.mountAll(ctx, lower); err != nil {
+	// Both wait for the disk, so they run concurrently.
+	staged := make(chan error, 1)
+	go func() { staged <- stageRecord(v.path, lower.record) }()
+	if err := errors.Join(v.mountAll(ctx, lower), <-staged); err != nil {
 		return err
 	}
-	return v.save(lower.record)
+	return v.commit(lower.record)
 }
 
 func (v *view) save(rec record) error {
-	if err := writeRecord(v.path, rec); err != nil {
+	if err := stageRecord(v.path, rec); err != nil {
+		return err
+	}
+	return v.commit(rec)
+}
+
+// commit puts rec, which must be staged, into effect.
+func (v *view) commit(rec record) error {
+	if err := commitRecord(v.path); err != nil {
 		return err
 	}
 	v.record.Store(&rec)
@@ -298,7 +307,7 @@ func (v *view) discard(ctx context.Context) error {
 	}
 	// Not recursively: base/ would lead to a user's files if it were still mounted.
 	var errs []error
-	for _, name := range []string{mergedDir, baseDir, diskDir, spoolFile, recordFile + ".new", ""} {
+	for _, name := range []string{mergedDir, baseDir, diskDir, spoolFile, stagedRecordFile, ""} {
 		errs = append(errs, ignoreMissing(os.Remove(v.join(name))))
 	}
 	return errors.Join(errs...)
