@@ -67,10 +67,6 @@ func (f claimFile) Read(p []byte) (int, error) {
 	return onClaim(f.ctx, f.store, func() (int, error) { return f.file.Read(p) })
 }
 
-func (f claimFile) Write(p []byte) (int, error) {
-	return onClaim(f.ctx, f.store, func() (int, error) { return f.file.Write(p) })
-}
-
 func (f claimFile) sync() error {
 	_, err := onClaim(f.ctx, f.store, func() (struct{}, error) { return struct{}{}, f.file.Sync() })
 	return err

@@ -6,9 +6,11 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"hash"
 	"io"
 	"io/fs"
 	"os"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -106,9 +108,9 @@ func (s *Store) writeStored(ctx context.Context, namespace string, ref grant.Sna
 	if err != nil {
 		return file, markClaimFull(err)
 	}
-	to, digest := &syncingWriter{claimFile: claimFile{ctx, s, opened}}, sha256.New()
+	to := &storedWriter{claimFile: claimFile{ctx, s, opened}, digest: sha256.New()}
 	defer to.close()
-	buffered := bufio.NewWriterSize(io.MultiWriter(to, digest), chunkSize)
+	buffered := bufio.NewWriterSize(to, chunkSize)
 	if err = write(buffered); err == nil {
 		err = buffered.Flush()
 	}
@@ -118,7 +120,7 @@ func (s *Store) writeStored(ctx context.Context, namespace string, ref grant.Sna
 	if err != nil {
 		return file, err // the controller removes the partial file
 	}
-	file = stored{digest: fmt.Sprintf("%x", digest.Sum(nil)), size: to.written}
+	file = stored{digest: fmt.Sprintf("%x", to.digest.Sum(nil)), size: to.written}
 	return inSnapshotDir(ctx, s, namespace, ref, func(dir *beneath.Dir) (stored, error) {
 		if err := unix.Renameat(dir.Fd(), partialFile, dir.Fd(), "sha256-"+file.digest+".tar"); err != nil {
 			return file, markClaimFull(os.NewSyscallError("renameat", err))
@@ -130,14 +132,25 @@ func (s *Store) writeStored(ctx context.Context, namespace string, ref grant.Sna
 	})
 }
 
-// syncingWriter syncs a file after every syncInterval bytes.
-type syncingWriter struct {
+// storedWriter writes the file of a snapshot and computes its digest.
+type storedWriter struct {
 	claimFile
+	digest          hash.Hash
 	written, synced int64
 }
 
-func (w *syncingWriter) Write(p []byte) (int, error) {
-	n, err := w.claimFile.Write(p)
+// Write overlaps hashing, writing and writeback, which take similar times.
+func (w *storedWriter) Write(p []byte) (int, error) {
+	var hashing sync.WaitGroup
+	hashing.Go(func() { w.digest.Write(p) })
+	defer hashing.Wait()
+	n, err := onClaim(w.ctx, w.store, func() (int, error) {
+		n, err := w.file.Write(p)
+		if err == nil {
+			_ = unix.SyncFileRange(int(w.file.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE) // the next sync reports any error
+		}
+		return n, err
+	})
 	if w.written += int64(n); err == nil && w.written-w.synced >= syncInterval {
 		w.synced, err = w.written, w.sync()
 	}
