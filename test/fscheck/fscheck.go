@@ -31,6 +31,7 @@ package fscheck
 import (
 	"cmp"
 	"math/rand/v2"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"sync"
@@ -49,6 +50,11 @@ type Options struct {
 	Workers    int           // how many sets of files are worked on concurrently; 0 means 3
 	LargeFiles bool          // make half of all reads and writes megabytes long
 	UID, GID   int           // their identity, which needs access to all parents of Dir; 0 means this process's
+
+	// Command, if not nil, returns the command for such a process, for example one that enters a
+	// container. It must run a program that calls [Main], with the variables env, and pass on standard
+	// input and output. Dir is then a path of that program.
+	Command func(env []string) *exec.Cmd
 
 	// MayRefuse reports whether an operation may fail with err at any time, without effect. If nil,
 	// none may. The operations are open, read, write, truncate, fsync, close, map, stat, look
@@ -124,7 +130,7 @@ func Check(t testing.TB, o Options) {
 	}
 	var processes []caller
 	for range o.Processes {
-		p, err := startProcess(o.UID, o.GID)
+		p, err := startProcess(o.command())
 		if err != nil {
 			t.Errorf("fscheck: start a process: %v", err)
 			return

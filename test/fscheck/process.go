@@ -101,7 +101,23 @@ type process struct {
 	answers  *gob.Decoder
 }
 
-func startProcess(uid, gid int) (*process, error) {
+func (o Options) command() *exec.Cmd {
+	// Without the signals by which Go interrupts its threads, no call ends with EINTR.
+	env := []string{processEnv + "=1", "GODEBUG=asyncpreemptoff=1"}
+	if o.Command != nil {
+		return o.Command(env)
+	}
+	// A program of go test lies in a folder that other users may not enter; this link
+	// leads there all the same.
+	cmd := exec.Command("/proc/self/exe", "-test.run", "^$")
+	cmd.Env, cmd.Dir = append(os.Environ(), env...), "/"
+	if o.UID != 0 || o.GID != 0 {
+		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(o.UID), Gid: uint32(o.GID)}}
+	}
+	return cmd
+}
+
+func startProcess(cmd *exec.Cmd) (*process, error) {
 	in, to, err := os.Pipe()
 	if err != nil {
 		return nil, err
@@ -113,16 +129,7 @@ func startProcess(uid, gid int) (*process, error) {
 		return nil, err
 	}
 	defer out.Close()
-	// A program of go test lies in a folder that other users may not enter; this link
-	// leads there all the same.
-	cmd := exec.Command("/proc/self/exe", "-test.run", "^$")
-	// Without the signals by which Go interrupts its threads, no call ends with EINTR.
-	cmd.Env = append(os.Environ(), processEnv+"=1", "GODEBUG=asyncpreemptoff=1")
-	cmd.Dir = "/"
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = in, out, os.Stderr
-	if uid != 0 || gid != 0 {
-		cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}}
-	}
 	if err := cmd.Start(); err != nil {
 		to.Close()
 		from.Close()
