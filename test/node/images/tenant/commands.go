@@ -44,6 +44,10 @@ func run(args []string, stop <-chan os.Signal, out io.Writer) error {
 		return crashAfter(rest, stop, out)
 	case "listen":
 		return listen(rest, stop, out)
+	case "mutate":
+		return mutate(rest, out)
+	case "tree":
+		return printTree(rest, out)
 	}
 	return usageError("unknown command " + name)
 }

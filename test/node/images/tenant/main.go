@@ -9,6 +9,8 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+
+	"github.com/datalayer/node-mounts/test/fscheck"
 )
 
 const usage = `usage: tenant COMMAND
@@ -22,9 +24,12 @@ const usage = `usage: tenant COMMAND
   stat PATH...                    owner, mode and the mount's flags of each
   crash-after D                   end by SIGKILL after D
   listen SOCKET                   say "connected" of each that connects
+  mutate [-seed N] [-count N] DIR SHADOW    apply the same random operations to both, and compare the results
+  tree DIR                        mode, content and links of every path beneath DIR
 `
 
 func main() {
+	fscheck.Main()
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, syscall.SIGTERM, os.Interrupt)
 	err := run(os.Args[1:], stop, os.Stdout)
