@@ -47,13 +47,27 @@ func newGitNode(t testing.TB, server *gitserver.HTTPS) *gitNode {
 	n := &gitNode{Node: agenttest.NewNode(t), server: server, repo: gitserver.NewRepository(t, root, "team/tutorial.git"), limits: checkouttest.Limits()}
 	n.commit = n.repo.CommitFiles("main", map[string]string{"README.md": "read me\n", "run.sh*": "#!/bin/sh\necho ran\n"})
 	server.Start(t, root)
+	n.enableGit()
+	return n
+}
+
+// neighbor returns another node with the same claim and Git server.
+func (n *gitNode) neighbor() *gitNode {
+	other := *n
+	other.Node = agenttest.NewNode(n.T)
+	other.Claim = n.Claim
+	other.enableGit()
+	return &other
+}
+
+func (n *gitNode) enableGit() {
 	n.Policy.EnabledKinds[grant.KindGit] = true
 	n.Checkouts = func(ctx context.Context) (delivery.Checkouts, error) {
 		s, err := checkout.Open(ctx, checkout.Config{
 			Root: filepath.Join(n.Root, "checkouts"), BootID: n.BootID, User: 65534, Group: 65534,
-			Owner: checkout.Owner{UID: userID, GID: groupID}, Limits: n.limits, CA: server.CA(),
-			Network: checkout.AddressPolicy{Allow: []netip.AddrPort{server.Address()}},
-			Log:     slog.New(slog.NewTextHandler(testLog{t}, nil)),
+			Owner: checkout.Owner{UID: userID, GID: groupID}, Limits: n.limits, CA: n.server.CA(),
+			Network: checkout.AddressPolicy{Allow: []netip.AddrPort{n.server.Address()}},
+			Log:     slog.New(slog.NewTextHandler(testLog{n.T}, nil)),
 		})
 		if err != nil {
 			return nil, err
@@ -61,7 +75,6 @@ func newGitNode(t testing.TB, server *gitserver.HTTPS) *gitNode {
 		return s, nil
 	}
 	n.Restart()
-	return n
 }
 
 type testLog struct{ t testing.TB }

@@ -109,6 +109,30 @@ func TestForksStartFromASnapshotAndAreIndependentOfItAndOfEachOther(t *testing.T
 	mustRead(second, "app/work", "kept")
 }
 
+func TestAnotherNodeForksASnapshotWithItsOwnCheckoutAndCache(t *testing.T) {
+	t.Parallel()
+	first := newGitNode(t, &gitserver.HTTPS{})
+	second := first.neighbor()
+	origin, fork := enableCopyOnWrite(first.Node).RunningPod("origin"), enableCopyOnWrite(second.Node).RunningPod("fork")
+	app := copyOf(first.repository("app"))
+	mustMount(origin, app)
+	write(origin, "app/deps", "installed")
+	must(t, origin.Ctr.Remove(in+"app/run.sh"))
+	mustSnapshot(origin, "app", "deps@1")
+
+	mustMount(fork, forkOf(app, "deps@1"))
+	if here, there, fetches := unpackedSnapshots(first.Node), unpackedSnapshots(second.Node), first.server.Count("objects"); len(here) != 0 || len(there) != 1 || fetches != 2 {
+		t.Errorf("the nodes have unpacked %v and %v, after %d fetches", here, there, fetches)
+	}
+	write(fork, "app/more", "more")
+	mustSnapshot(fork, "app", "more@2")
+	mustMount(origin, forkOf(app, "more@2").Reset(time.Now()))
+	for path, want := range map[string]string{"deps": "installed", "more": "more", "run.sh": "", "README.md": "read me\n"} {
+		mustRead(fork, "app/"+path, want)
+		mustRead(origin, "app/"+path, want)
+	}
+}
+
 func TestAForkBelongsToItsPodsUser(t *testing.T) {
 	t.Parallel()
 	n := newCopyNode(t)
