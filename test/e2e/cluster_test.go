@@ -294,7 +294,7 @@ func (w *world) remove(t *testing.T, p *corev1.Pod) time.Duration {
 }
 
 // leftNothing fails unless the node has nothing any more of a Pod that is gone:
-// no mount, no folder, no record.
+// no mount, no loop device, no folder, no record.
 func (w *world) leftNothing(t *testing.T, p *corev1.Pod) {
 	t.Helper()
 	must(t, node.Until(within(t, time.Minute), "the node to forget "+p.Name, func(context.Context) error {
@@ -302,7 +302,7 @@ func (w *world) leftNothing(t *testing.T, p *corev1.Pod) {
 		if err != nil {
 			return err
 		}
-		var left []string
+		left := loopDevices(p)
 		for line := range strings.Lines(info) {
 			if strings.Contains(line, string(p.UID)) {
 				left = append(left, line)
@@ -311,6 +311,7 @@ func (w *world) leftNothing(t *testing.T, p *corev1.Pod) {
 		for _, pattern := range []string{
 			path.Join(w.KubeletDir(), "pods", string(p.UID)),
 			path.Join(agentRoot, "*", string(p.UID)+"*"),
+			path.Join(viewsDir, string(p.UID)+"*"),
 		} {
 			found, err := filepath.Glob(w.Path(pattern))
 			if err != nil {

@@ -89,7 +89,10 @@ func movesAClaim(t *testing.T, n *node.Node, r reader) {
 const releasedImage = "ghcr.io/datalayer/node-mounts:0.1.0"
 
 // reader is somebody with a shell and a cluster.
-type reader struct{ dir, kubeconfig string }
+type reader struct {
+	dir, kubeconfig string
+	env             []string
+}
 
 // standIns are what a reader has and this machine has not: their cluster is there,
 // their image is built. kind gives the node no image but the one that the chart runs.
@@ -135,6 +138,7 @@ func (r reader) run(t *testing.T, script, input string) (string, error) {
 	cmd.Dir, cmd.Stdin = r.dir, strings.NewReader(input)
 	cmd.Env = append(os.Environ(), "KUBECONFIG="+r.kubeconfig, "PATH="+commands+":"+assets+":"+os.Getenv("PATH"),
 		"REPOSITORY="+repository, "COMMANDS="+commands, "IMAGE="+releasedImage, "CLUSTER="+r.kubeconfig)
+	cmd.Env = append(cmd.Env, r.env...)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

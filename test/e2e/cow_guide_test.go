@@ -1,0 +1,165 @@
+package e2e_test
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"sigs.k8s.io/yaml"
+
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/snapshotdir"
+	"github.com/datalayer/node-mounts/test/node"
+)
+
+const copyGuide = "docs/tasks/copy-a-repository.md"
+
+// firstMountManifest is the file that the guide creates its Pods from, with the tests' images.
+func firstMountManifest(t *testing.T) []byte {
+	text, err := os.ReadFile("../../docs/first-mount.yaml")
+	must(t, err)
+	return []byte(strings.NewReplacer(releasedImage, os.Getenv(imageEnv), "busybox:1.37", sandboxImage).Replace(string(text)))
+}
+
+// gVisorManifest replaces that file with a Pod under gVisor.
+func gVisorManifest(t *testing.T) []byte {
+	p := pooled(t, "sandbox", func(r *client.Runtime) { r.RuntimeClass, r.User, r.Group = gvisor, tenantUID, tenantGID })
+	p.APIVersion, p.Kind = "v1", "Pod"
+	text, err := yaml.Marshal(p)
+	must(t, err)
+	return text
+}
+
+// followCopyGuide runs all commands of the guide, and checks its claims between the sections.
+func followCopyGuide(t *testing.T, w *cowWorld, manifest []byte) {
+	r := w.newGuideReader(t, manifest)
+	follow := func(section string, patterns ...string) {
+		t.Helper()
+		out := r.follow(t, copyGuide, section)
+		for _, pattern := range patterns {
+			if !regexp.MustCompile("(?m)" + pattern).MatchString(out) {
+				t.Errorf("the output of %q does not match %q", section, pattern)
+			}
+		}
+	}
+	follow("1. Enable it")
+	sandbox := w.waitReady(t, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: "sandbox"}})
+	follow("2. Grant a copy", w.commit[:7])
+	w.wantOutput(t, sandbox, `[ "$(stat -c %u:%g `+appDir+` `+appDir+`/README.md | uniq)" = "$(id -u):$(id -g)" ]`, "")
+	follow("3. Install dependencies once, and take a snapshot", `^NAME +READY +BASE +SIZE +AGE$`, `^deps +True +\S*app.*`+w.commit[:7]+`\S* +\d+Ki +\d+\w+$`)
+	follow("4. Fork it into warm sandboxes", "^installed$")
+	agents := map[string]*corev1.Pod{}
+	for _, name := range []string{"agent-1", "agent-2", "agent-3"} {
+		agents[name] = w.waitReady(t, &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: name}})
+	}
+	follow("5. Compare, and keep the best", "^M\tREADME.md\nA\ttest.txt\nD\tREADME.md$")
+
+	const files = "cd " + appDir + "; cat README.md node_modules/left-pad"
+	w.wantOutput(t, agents["agent-2"], files, "read me\ninstalled\n")
+	w.wantStored(t, 2)
+	w.mustKubectl(t, "patch", "mountsnapshot/best", "--type=merge", "-p", `{"spec": {"ttl": "1s"}}`)
+	w.mustKubectl(t, "wait", "--for=delete", "--timeout=2m", "mountsnapshot/best")
+	w.wantStored(t, 1)
+
+	// The guide deletes the forks together with their snapshot, so check first that they outlive it.
+	w.mustKubectl(t, "delete", "mountsnapshot/deps")
+	w.wantStored(t, 0)
+	w.wantOutput(t, agents["agent-1"], files, "read me\nfixed\ninstalled\n")
+	w.ok(t, 0, "reset", "agent-1", "app", "-n", runtimes)
+	for _, p := range agents {
+		w.wantOutput(t, p, "echo more >"+appDir+"/more; "+files, "read me\ninstalled\n")
+	}
+	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=2m", "podmounts/app")
+	w.ok(t, 0, "snapshot", "agent-3", "app", "deps", "-n", runtimes)
+
+	follow("6. Clean up")
+	w.wantStored(t, 0)
+	follow("Other bases")
+	w.removeAll(t, sandbox, agents["agent-1"], agents["agent-2"], agents["agent-3"])
+}
+
+// newGuideReader returns a reader who has followed "Mount your first folder".
+func (w *cowWorld) newGuideReader(t *testing.T, manifest []byte) reader {
+	dir := t.TempDir()
+	must(t, os.Mkdir(dir+"/docs", 0o755))
+	must(t, os.WriteFile(dir+"/docs/first-mount.yaml", manifest, 0o644))
+	must(t, os.WriteFile(dir+"/ca.crt", w.server.CA(), 0o644))
+	must(t, os.MkdirAll(w.claim("datasets/penguins"), 0o755))
+	if out, err := w.kubectl(t, string(manifest), "apply", "-f", "-"); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return reader{dir: dir, kubeconfig: w.Kubeconfig(), env: []string{"REPO=" + w.server.URL(w.repo.Name), "GIT_SSL_CAINFO=" + dir + "/ca.crt"}}
+}
+
+func (w *cowWorld) mustKubectl(t *testing.T, args ...string) {
+	t.Helper()
+	if out, err := w.kubectl(t, "", append(args, "-n", runtimes)...); err != nil {
+		t.Fatalf("kubectl %q: %v: %s", args, err, out)
+	}
+}
+
+// wantStored checks how many snapshots have a directory on the claim.
+func (w *cowWorld) wantStored(t *testing.T, count int) {
+	t.Helper()
+	if found, err := filepath.Glob(w.claim(snapshotdir.Root, runtimes, "*")); err != nil || len(found) != count {
+		t.Errorf("the claim has the snapshots %q, %v; want %d", found, err, count)
+	}
+}
+
+// gitWorksInACopy uses the agent's image for the sandboxes, because it has git.
+func gitWorksInACopy(t *testing.T, w *cowWorld, _ tenants) {
+	pods := w.runTenants(t, "git", func(r *client.Runtime) {
+		r.Image, r.Command = os.Getenv(imageEnv), []string{"sh", "-c", `echo "$CA" >/tmp/ca.crt; trap exit TERM; sleep infinity & wait`}
+		r.Env = []corev1.EnvVar{{Name: "CA", Value: string(w.server.CA())}, {Name: "GIT_SSL_CAINFO", Value: "/tmp/ca.crt"}}
+	})
+	upstream := w.repo.CommitFiles("next", map[string]string{"NEWS": "news\n"}, w.commit)
+	pods.each(t, func(t *testing.T, p *corev1.Pod) {
+		const git = "git -C " + appDir + " -c user.name=Ada -c user.email=ada@example.org "
+		w.mustGrant(t, p, w.app())
+		w.wantOutput(t, p, git+"status --porcelain; "+git+"rev-parse HEAD; "+appDir+"/run.sh", w.commit+"\nran\n")
+		w.wantOutput(t, p, git+"mv a moved; echo fixed >>"+appDir+"/README.md; "+git+"switch -qc "+p.Name+"; "+git+"commit -qam fix; "+git+"push -q origin "+p.Name, "")
+		if got := w.repo.Git("show", p.Name+":README.md", p.Name+":moved/a/a/file0"); got != "read me\nfixed\na/a/a/file0" {
+			t.Errorf("the pushed files have %q", got)
+		}
+		w.wantOutput(t, p, git+"fetch -q; "+git+"rev-parse origin/next; "+git+"status --porcelain", upstream+"\n")
+
+		w.mustGrant(t, p, w.app(), w.fork(t, w.requestSnapshot(t, p, "app"), "fork"))
+		w.wantOutput(t, p, "cd "+inPod+"/fork; git fsck; git status --porcelain; git branch --show-current", p.Name+"\n")
+	})
+	w.removeAll(t, pods[:]...)
+}
+
+func resetUnderAProcess(t *testing.T, w *cowWorld, pods tenants) {
+	pods.each(t, func(t *testing.T, p *corev1.Pod) {
+		w.mustGrant(t, p, w.app())
+		w.in(t, p, "sh", "-ec", "mkfifo /tmp/command /tmp/result; cd "+appDir+"; echo lost >README.md; "+
+			"(read -r _ </tmp/command; set +e; touch late >/tmp/result 2>&1; read -r _ </tmp/command) </dev/null >/dev/null 2>&1 &")
+
+		w.ok(t, 0, "reset", p.Name, "app", "-n", runtimes)
+		if status, err := w.answer(within(t, time.Minute), p); err != nil || status.Failed["app"] != grant.CodeHeld {
+			t.Errorf("the status is %+v, %v", status, err)
+		}
+		w.wantOutput(t, p, "echo >/tmp/command; cat /tmp/result", "touch: late: Input/output error\n")
+		w.wantOutput(t, p, "cd "+appDir+"; echo kept >new; cat README.md", "read me\n")
+
+		w.in(t, p, "sh", "-c", "echo >/tmp/command")
+		w.awaitReady(t, p)
+		if got := w.ok(t, 0, "diff", p.Name, "app", "-n", runtimes); got != "A\tnew\n" {
+			t.Errorf("the changes are %q", got)
+		}
+		must(t, node.Until(within(t, time.Minute), "the discarded view's loop device to be detached", func(context.Context) error {
+			if devices := loopDevices(p); len(devices) != 1 {
+				return fmt.Errorf("the Pod has %q", devices)
+			}
+			return nil
+		}))
+	})
+}

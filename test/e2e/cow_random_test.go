@@ -1,0 +1,84 @@
+package e2e_test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/fscheck"
+)
+
+// fscheckPasses makes the checker's system calls inside the sandbox.
+func fscheckPasses(t *testing.T, w *cowWorld, pods tenants) {
+	pods.each(t, func(t *testing.T, p *corev1.Pod) {
+		m := scratch("scratch")
+		m.Size = 256 << 20
+		w.mustGrant(t, p, m)
+		fscheck.Check(t, fscheck.Options{
+			Dir: inPod + "/scratch", Seed: rand.Uint64(), Duration: time.Duration(scaled(2, 60)) * time.Second, Processes: 2,
+			Command: func(env []string) *exec.Cmd {
+				kubectl := []string{"--kubeconfig", w.Kubeconfig(), "exec", "-i", "-n", p.Namespace, p.Name, "--", "env"}
+				return exec.Command(filepath.Join(os.Getenv(assetsEnv), "kubectl"), slices.Concat(kubectl, env, []string{"tenant"})...)
+			},
+		})
+	})
+}
+
+// copiesEqualTheirShadows applies the same random operations to a copy of the repository and to a plain
+// directory. It forks each snapshot only at the end, under the other runtime.
+func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
+	type checkpoint struct {
+		fork grant.Mount
+		tree string // of the shadow copy
+	}
+	for range scaled(1, 8) {
+		var checkpoints [len(pods)][]checkpoint
+		pods.each(t, func(t *testing.T, p *corev1.Pod) {
+			shadow := home(fmt.Sprint("shadow-", rand.Uint32()))
+			shadowDir := inPod + "/" + shadow.Target
+			w.mustGrant(t, p, w.app(), shadow)
+			base := filepath.Join(w.viewDir(t, p), "base")
+			before := snapshot(t, base)
+			w.in(t, p, "cp", "-a", appDir+"/.", shadowDir)
+			for range scaled(2, 5) {
+				// The first operations remove most of the base, so snapshots come early.
+				seed, count := rand.Uint64(), 10+rand.IntN(100)
+				t.Logf("seed %d, %d operations", seed, count)
+				w.in(t, p, "tenant", "mutate", fmt.Sprint("-seed=", seed), fmt.Sprint("-count=", count), appDir, shadowDir)
+				want := w.in(t, p, "tenant", "tree", shadowDir)
+				w.wantTree(t, p, "app", want)
+				i := slices.Index(pods[:], p)
+				checkpoints[i] = append(checkpoints[i], checkpoint{w.fork(t, w.requestSnapshot(t, p, "app"), "fork"), want})
+			}
+			untouched(t, before, base)
+		})
+		pods.each(t, func(t *testing.T, p *corev1.Pod) {
+			for _, c := range checkpoints[1-slices.Index(pods[:], p)] {
+				w.revokeAll(t, p)
+				w.mustGrant(t, p, c.fork)
+				w.wantTree(t, p, "fork", c.tree)
+			}
+			w.revokeAll(t, p)
+		})
+	}
+}
+
+// wantTree compares a mount with the output of `tenant tree`.
+func (w *cowWorld) wantTree(t *testing.T, p *corev1.Pod, target, tree string) {
+	t.Helper()
+	got, want := strings.Split(w.in(t, p, "tenant", "tree", inPod+"/"+target), "\n"), strings.Split(tree, "\n")
+	for i := range min(len(got), len(want)) { // both end with an empty line
+		if got[i] != want[i] {
+			t.Fatalf("%s differs from the shadow copy:\n got %s\nwant %s", target, got[i], want[i])
+		}
+	}
+}

@@ -1,0 +1,227 @@
+package e2e_test
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/gitserver"
+	"github.com/datalayer/node-mounts/test/node"
+)
+
+const (
+	viewsDir = agentRoot + "/cow/views"
+	appDir   = inPod + "/app"
+	viewSize = 64 << 20
+	// The tenants' IDs are not the default ones.
+	tenantUID, tenantGID = 4321, 765
+)
+
+func soak() bool { return os.Getenv("NODE_MOUNTS_SOAK") != "" }
+
+// cowWorld is a world with a Git server, for mounts with the mode cow.
+type cowWorld struct {
+	*world
+	snapshots *client.Snapshots
+	server    *gitserver.HTTPS
+	repo      *gitserver.Repository
+	commit    string
+}
+
+// tenants are a Pod under runc and one under gVisor.
+type tenants [2]*corev1.Pod
+
+// TestCopyOnWriteMounts runs its subtests in order, on one node and mostly in the same two Pods.
+func TestCopyOnWriteMounts(t *testing.T) {
+	w := newCowWorld(t)
+	if !t.Run("the guide works", func(t *testing.T) { followCopyGuide(t, w, firstMountManifest(t)) }) {
+		return // it enables the mode
+	}
+	if soak() {
+		t.Run("the guide works under gVisor", func(t *testing.T) { followCopyGuide(t, w, gVisorManifest(t)) })
+	}
+	pods := w.runTenants(t, "tenant", nil)
+	run := func(name string, test func(*testing.T, *cowWorld, tenants)) {
+		t.Run(name, func(t *testing.T) {
+			for _, p := range pods {
+				w.revokeAll(t, p)
+			}
+			test(t, w, pods)
+		})
+	}
+	run("git commits, fetches and pushes", gitWorksInACopy)
+	run("a reset fails a process that is in the directory", resetUnderAProcess)
+	run("fscheck passes", fscheckPasses)
+	run("a copy and its forks equal a shadow copy", copiesEqualTheirShadows)
+	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)
+	run("a snapshot completes when its controller is killed", controllerKilledDuringSnapshot)
+	run("changes survive a new agent", func(t *testing.T, w *cowWorld, pods tenants) {
+		changesSurvive(t, w, pods, func() { w.replaceAgent(t) })
+	})
+	run("the agent creates the nodes of new loop devices", moreViewsThanLoopDevices)
+	if soak() {
+		run("changes survive a reboot", changesSurviveAReboot)
+	}
+	t.Run("deleted Pods leave nothing", func(t *testing.T) {
+		for _, p := range pods {
+			w.mustGrant(t, p, w.app(), scratch("scratch"))
+		}
+		w.removeAll(t, pods[:]...)
+	})
+}
+
+func newCowWorld(t *testing.T) *cowWorld {
+	w := &cowWorld{world: newWorld(t, setup{bare: true})}
+	w.snapshots = client.NewSnapshots(w.api.CoreV1().RESTClient())
+	w.offerGVisor(t)
+
+	files := map[string]string{"README.md": "read me\n", "run.sh*": "#!/bin/sh\necho ran\n"}
+	for i := range 54 { // with the names that package mutator uses, so that they collide
+		name := fmt.Sprintf("%c/%c/%c/file%d", "abc"[i%3], "abc"[i/3%3], "abc"[i/9%3], i)
+		files[name] = name
+	}
+	root := t.TempDir()
+	w.repo = gitserver.NewRepository(t, root, "app.git")
+	w.repo.Git("config", "http.receivepack", "true")
+	w.commit = w.repo.CommitFiles("main", files)
+	w.server = &gitserver.HTTPS{ListenAddr: netip.MustParseAddrPort(w.Address() + ":" + freePort(t, w.Address()))}
+	w.server.Start(t, root)
+	_, err := w.api.CoreV1().ConfigMaps(system).Create(within(t, time.Minute), &corev1.ConfigMap{
+		ObjectMeta: metav1.ObjectMeta{Name: "git-ca"}, Data: map[string]string{"ca.crt": string(w.server.CA())},
+	}, metav1.CreateOptions{})
+	must(t, err)
+	// The machine's disk may be nearly full.
+	w.install(t, "nodeMountGateway.cow.minFree=0", "nodeMountGateway.git.caConfigMap=git-ca", "nodeMountGateway.git.allow={"+w.server.ListenAddr.String()+"}")
+	return w
+}
+
+// runTenants starts two Pods that end with the test. change may be nil.
+func (w *cowWorld) runTenants(t *testing.T, prefix string, change func(*client.Runtime)) (pods tenants) {
+	t.Helper()
+	for i, class := range []string{"", gvisor} {
+		pods[i] = w.create(t, pooled(t, prefix+"-"+[]string{"runc", gvisor}[i], func(r *client.Runtime) {
+			r.RuntimeClass, r.User, r.Group = class, tenantUID, tenantGID
+			if change != nil {
+				change(r)
+			}
+		}))
+	}
+	for i, p := range pods {
+		pods[i] = w.waitReady(t, p)
+	}
+	return pods
+}
+
+// each runs a subtest for each Pod, concurrently, and waits for them.
+func (pods tenants) each(t *testing.T, test func(t *testing.T, p *corev1.Pod)) {
+	t.Run("in", func(t *testing.T) {
+		for _, p := range pods {
+			t.Run(p.Name, func(t *testing.T) {
+				t.Parallel()
+				test(t, p)
+			})
+		}
+	})
+}
+
+// revokeAll revokes a Pod's mounts, and waits until the node has discarded its views.
+func (w *cowWorld) revokeAll(t *testing.T, p *corev1.Pod) {
+	t.Helper()
+	w.grant(t, p)
+	w.awaitReady(t, p)
+}
+
+// awaitReady waits for the state ready. Unlike answered, it waits until no mount is HELD any more.
+func (w *cowWorld) awaitReady(t *testing.T, p *corev1.Pod) {
+	t.Helper()
+	must(t, node.Until(within(t, 2*time.Minute), "the mounts of "+p.Name, func(ctx context.Context) error {
+		status, err := w.answer(ctx, p)
+		if err == nil && status.State != grant.StateReady {
+			err = fmt.Errorf("the status is %+v", status)
+		}
+		return err
+	}))
+}
+
+// removeAll deletes Pods, and checks that the node keeps nothing of them.
+func (w *cowWorld) removeAll(t *testing.T, pods ...*corev1.Pod) {
+	t.Helper()
+	ctx := within(t, 3*time.Minute)
+	for _, p := range pods {
+		if err := w.api.CoreV1().Pods(p.Namespace).Delete(ctx, p.Name, *metav1.NewDeleteOptions(1)); !apierrors.IsNotFound(err) {
+			must(t, err)
+		}
+	}
+	for _, p := range pods {
+		must(t, w.WaitDeleted(ctx, p.Namespace, p.Name))
+		w.leftNothing(t, p)
+	}
+}
+
+// app is a copy of the repository.
+func (w *cowWorld) app() grant.Mount {
+	return grant.Mount{
+		Kind: grant.KindGit, Source: w.server.URL(w.repo.Name), Revision: w.commit, Target: "app", Mode: grant.CopyOnWrite, Size: viewSize, AllowExec: true,
+	}
+}
+
+func scratch(target string) grant.Mount {
+	return grant.Mount{Kind: grant.KindEmpty, Target: target, Mode: grant.CopyOnWrite, Size: grant.MinSize}
+}
+
+func (w *cowWorld) requestSnapshot(t *testing.T, p *corev1.Pod, target string) *v1alpha1.MountSnapshot {
+	t.Helper()
+	s, err := w.snapshots.Create(within(t, time.Minute),
+		metav1.ObjectMeta{Namespace: p.Namespace, GenerateName: p.Name + "-"}, v1alpha1.MountSnapshotSpec{Pod: p.Name, Target: target})
+	must(t, err)
+	return s
+}
+
+// fork waits until the snapshot is stored, and returns a mount that starts from it.
+func (w *cowWorld) fork(t *testing.T, s *v1alpha1.MountSnapshot, target string) grant.Mount {
+	t.Helper()
+	m, err := w.snapshots.Fork(within(t, 3*time.Minute), s.Namespace, s.Name, grant.Mount{Target: target, Size: viewSize}, nil)
+	must(t, err)
+	return m
+}
+
+// viewDir returns the node's directory of a Pod's only view.
+func (w *cowWorld) viewDir(t *testing.T, p *corev1.Pod) string {
+	t.Helper()
+	found, err := filepath.Glob(w.Path(viewsDir, string(p.UID)+".*"))
+	if err != nil || len(found) != 1 {
+		t.Fatalf("%s has the views %q, %v", p.Name, found, err)
+	}
+	return found[0]
+}
+
+// wantOutput runs a script in a Pod and checks what it prints.
+func (w *cowWorld) wantOutput(t *testing.T, p *corev1.Pod, script, want string) {
+	t.Helper()
+	if got := w.in(t, p, "sh", "-ec", script); got != want {
+		t.Fatalf("in %s, %q prints %q, want %q", p.Name, script, got, want)
+	}
+}
+
+// loopDevices returns the names of the loop devices that are attached to a Pod's views.
+func loopDevices(p *corev1.Pod) (names []string) {
+	files, _ := filepath.Glob("/sys/block/loop*/loop/backing_file") // the pattern is valid
+	for _, file := range files {
+		if path, _ := os.ReadFile(file); strings.Contains(string(path), string(p.UID)) {
+			names = append(names, strings.Split(file, "/")[3])
+		}
+	}
+	return names
+}
