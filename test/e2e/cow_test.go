@@ -50,7 +50,10 @@ func TestCopyOnWriteMounts(t *testing.T) {
 		return // it enables the mode
 	}
 	if soak() {
-		t.Run("the guide works under gVisor", func(t *testing.T) { followCopyGuide(t, w, gVisorManifest(t)) })
+		t.Run("the guide works under gVisor", func(t *testing.T) {
+			w.configureGVisor(t, `dcache = "0"`) // as docs/tasks/gvisor.md does; the other subtests have the default
+			followCopyGuide(t, w, gVisorManifest(t))
+		})
 	}
 	pods := w.runTenants(t, "tenant", nil)
 	run := func(name string, test func(*testing.T, *cowWorld, tenants)) {
@@ -148,6 +151,9 @@ func (w *cowWorld) awaitReady(t *testing.T, p *corev1.Pod) {
 	t.Helper()
 	must(t, node.Until(within(t, 2*time.Minute), "the mounts of "+p.Name, func(ctx context.Context) error {
 		status, err := w.answer(ctx, p)
+		for target := range status.Failed { // gVisor's dentry cache holds a mount until its path is accessed
+			w.in(t, p, "sh", "-c", "ls "+inPod+"/"+target+" || true")
+		}
 		if err == nil && status.State != grant.StateReady {
 			err = fmt.Errorf("the status is %+v", status)
 		}

@@ -29,6 +29,16 @@ func (w *world) offerGVisor(t *testing.T) {
 	must(t, err)
 }
 
+// configureGVisor adds a setting for the Pods that start during the test.
+func (w *world) configureGVisor(t *testing.T, setting string) {
+	t.Helper()
+	file := w.Path("/etc/containerd/gvisor.toml")
+	before, err := os.ReadFile(file)
+	must(t, err)
+	must(t, os.WriteFile(file, fmt.Appendf(nil, "%s  %s\n", before, setting), 0o644))
+	t.Cleanup(func() { must(t, os.WriteFile(file, before, 0o644)) })
+}
+
 func TestMountsInGVisorPods(t *testing.T) {
 	w := newWorld(t, setup{})
 	w.offerGVisor(t)
@@ -166,11 +176,7 @@ func hintsForGVisor(t *testing.T, w *world) {
 
 // overlaidInGVisor has gVisor keep in the sandbox what is written to volumes.
 func overlaidInGVisor(t *testing.T, w *world) {
-	file := w.Path("/etc/containerd/gvisor.toml")
-	before, err := os.ReadFile(file)
-	must(t, err)
-	must(t, os.WriteFile(file, append(before, "  overlay2 = \"all:memory\"\n"...), 0o644))
-	defer func() { must(t, os.WriteFile(file, before, 0o644)) }()
+	w.configureGVisor(t, `overlay2 = "all:memory"`)
 	got := w.grant(t, w.run(t, pooled(t, "overlaid", inGVisor)), home("kay"))
 	if got.State != grant.StateFailed || !strings.Contains(got.Messages["kay"], "overlay2") {
 		t.Errorf("the answer is %+v", got)
