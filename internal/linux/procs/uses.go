@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -30,7 +31,7 @@ func (u Use) String() string {
 
 // FindUses finds the processes in ps that still use a detached mount, which stays alive as long as
 // it is referenced. It checks the working directory, root directory, executable, open files and
-// mapped files, and returns at most one Use per process.
+// mapped files, and returns at most one Use per process and device.
 //
 // A mount counts if its device is in devs and its mountinfo ID is not in attached. Mounts of the
 // node's own namespace do not count: the container runtime opens files there and passes them to the
@@ -44,11 +45,9 @@ func (f *Finder) FindUses(ctx context.Context, ps []Process, devs map[mnt.Dev]bo
 	var found []Use
 	var readErrs readErrors
 	for _, p := range ps {
-		u, err := f.firstUse(ctx, p, isDetached, &readErrs)
+		uses, err := f.firstUses(ctx, p, isDetached, &readErrs)
 		readErrs.add(p.PID, err)
-		if u.Description != "" {
-			found = append(found, u)
-		}
+		found = append(found, uses...)
 	}
 	return found, readErrs.err("users of a mount")
 }
@@ -66,12 +65,12 @@ func (f *Finder) nodeMountIDs() map[int]bool {
 	return ids
 }
 
-// firstUse returns the first reference that p holds to a detached mount, or the zero Use if there
-// is none. Errors for individual references are added to readErrs.
-func (f *Finder) firstUse(ctx context.Context, p Process, isDetached func(dev mnt.Dev, mount int) bool, readErrs *readErrors) (Use, error) {
+// firstUses returns, for each device, the first reference that p holds to a detached mount of it.
+// Errors for individual references are added to readErrs.
+func (f *Finder) firstUses(ctx context.Context, p Process, isDetached func(dev mnt.Dev, mount int) bool, readErrs *readErrors) (uses []Use, err error) {
 	d, err := f.reopen(p)
 	if err != nil {
-		return Use{}, err
+		return nil, err
 	}
 	defer d.Close()
 	links := []struct{ path, what string }{{"cwd", "working directory"}, {"root", "root directory"}, {"exe", "running program"}}
@@ -84,19 +83,21 @@ func (f *Finder) firstUse(ctx context.Context, p Process, isDetached func(dev mn
 	}
 	for _, link := range links {
 		if err := ctx.Err(); err != nil {
-			return Use{}, err
+			return uses, err
 		}
 		var stx unix.Statx_t
 		err := unix.Statx(int(d.Fd()), link.path, unix.AT_STATX_DONT_SYNC|unix.AT_NO_AUTOMOUNT, unix.STATX_MNT_ID, &stx)
 		readErrs.add(p.PID, err)
-		if dev := (mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}); err == nil && isDetached(dev, int(stx.Mnt_id)) {
-			if d.goferContainer() != "" {
-				return Use{Description: "for one of its processes, or in its cache until the path is accessed again", Dev: dev}, nil
-			}
-			return Use{PID: d.namespacePID(p.PID), Description: link.what, Dev: dev}, nil
+		dev := mnt.Dev{Major: stx.Dev_major, Minor: stx.Dev_minor}
+		switch {
+		case err != nil || !isDetached(dev, int(stx.Mnt_id)) || slices.ContainsFunc(uses, func(u Use) bool { return u.Dev == dev }):
+		case d.goferContainer() != "":
+			uses = append(uses, Use{Description: "for one of its processes, or in its cache until the path is accessed again", Dev: dev})
+		default:
+			uses = append(uses, Use{PID: d.namespacePID(p.PID), Description: link.what, Dev: dev})
 		}
 	}
-	return Use{}, nil
+	return uses, nil
 }
 
 // namespacePID returns the pid of the process in its innermost PID namespace, falling back to pid.

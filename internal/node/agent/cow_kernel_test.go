@@ -288,6 +288,23 @@ func TestAProcessInADiscardedViewGetsErrorsAndKeepsNoSpace(t *testing.T) {
 	mustHaveNoViews(t, n)
 }
 
+// Each view has a device of its own, and under gVisor one process has the files of all of them open.
+func TestTwoViewsThatOneProcessHoldsAreBothReleasedWithItsFiles(t *testing.T) {
+	t.Parallel()
+	p := newCopyNode(t).RunningPod("pod")
+	mustMount(p, scratch("a"), scratch("b"))
+	write(p, "a/open", "a")
+	write(p, "b/open", "b")
+	a, errA := p.Ctr.Hold(in + "a/open")
+	b, errB := p.Ctr.Hold(in + "b/open")
+	must(t, errors.Join(errA, errB))
+	if st := settle(p); !strings.Contains(st.Messages["a"], "open file") || !strings.Contains(st.Messages["b"], "open file") {
+		t.Errorf("the status is %+v", st)
+	}
+	must(t, errors.Join(p.Ctr.Drop(a), p.Ctr.Drop(b)))
+	mustMount(p)
+}
+
 func TestChangesSurviveARestartAndARebootWithoutTheGitServerButNotThePod(t *testing.T) {
 	t.Parallel()
 	var down atomic.Bool
