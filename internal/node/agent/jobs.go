@@ -186,6 +186,9 @@ func (r *reconciler) blockedByGVisorCache(want plan.Mount) bool {
 	conflicts := func(h journal.Held) bool {
 		source := h.Entry.Identity.Source
 		sameFiles := grant.Overlap(source, want.Source()) || source == "" && h.Target == want.Target()
+		if h.Entry.Identity.Mode == grant.CopyOnWrite || want.Identity().Mode == grant.CopyOnWrite {
+			sameFiles = h.Target == want.Target() // each view is a filesystem of its own, whatever its base
+		}
 		return sameFiles && (h.Record.Flags^flags)&(mnt.ReadOnly|mnt.NoExec) != 0
 	}
 	return slices.ContainsFunc(r.state.held.mounts, conflicts) &&

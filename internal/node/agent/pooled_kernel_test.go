@@ -54,6 +54,23 @@ func TestADirectoryThatGVisorStillCachesIsNotMountedWithOtherPermissions(t *test
 	}
 }
 
+func TestAViewThatGVisorStillCachesDoesNotBlockAnotherOfItsBase(t *testing.T) {
+	t.Parallel()
+	n := agenttest.NewNode(t)
+	n.MakeClaimDir("data", 0o755, "file")
+	n.Processes = inGVisor{n.Processes}
+	p := enableCopyOnWrite(n).RunningPod("pod")
+	mustMount(p, copyOf(dataset("data", "old")))
+	h, err := p.Ctr.Hold(in + "old")
+	must(t, err)
+	next := copyOf(dataset("data", "next"))
+	next.AllowExec = !next.AllowExec
+	if st := settle(p, next, dataset("data", "plain")); !slices.Equal(st.Mounted, []string{"next", "plain"}) {
+		t.Errorf("the status is %+v", st)
+	}
+	must(t, p.Ctr.Drop(h))
+}
+
 // gVisor opens the volume when the container starts, and everything in it from there.
 func TestAProcessThatOpensAPooledPodsVolumeEarlySeesTheFirstGrant(t *testing.T) {
 	t.Parallel()
