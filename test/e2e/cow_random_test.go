@@ -24,7 +24,7 @@ func fscheckPasses(t *testing.T, w *cowWorld, pods tenants) {
 		m.Size = 256 << 20
 		w.mustGrant(t, p, m)
 		fscheck.Check(t, fscheck.Options{
-			Dir: inPod + "/scratch", Seed: rand.Uint64(), Duration: time.Duration(scaled(2, 60)) * time.Second, Processes: 2,
+			Dir: inPod + "/scratch", Seed: rand.Uint64(), Duration: time.Duration(scaled(3, 60)) * time.Second, Processes: 2,
 			Command: func(env []string) *exec.Cmd {
 				kubectl := []string{"--kubeconfig", w.Kubeconfig(), "exec", "-i", "-n", p.Namespace, p.Name, "--", "env"}
 				return exec.Command(filepath.Join(os.Getenv(assetsEnv), "kubectl"), slices.Concat(kubectl, env, []string{"tenant"})...)
@@ -50,7 +50,7 @@ func copiesEqualTheirShadows(t *testing.T, w *cowWorld, pods tenants) {
 			before := snapshot(t, base)
 			w.in(t, p, "cp", "-a", appDir+"/.", shadowDir)
 			for range scaled(2, 5) {
-				// The first operations remove most of the base, so snapshots come early.
+				// Few operations at a time, so that much of the base is left for the snapshots.
 				seed, count := rand.Uint64(), 10+rand.IntN(100)
 				t.Logf("seed %d, %d operations", seed, count)
 				w.in(t, p, "tenant", "mutate", fmt.Sprint("-seed=", seed), fmt.Sprint("-count=", count), appDir, shadowDir)

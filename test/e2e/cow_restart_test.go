@@ -184,7 +184,9 @@ func changesSurvive(t *testing.T, w *cowWorld, pods tenants, event func()) {
 		w.wantTree(t, p, "app", trees[i].app)
 		w.wantTree(t, p, "fork", trees[i].fork)
 		w.in(t, p, "sh", "-c", "echo more >>"+inPod+"/fork/work")
-		w.mustGrant(t, p, w.fork(t, w.requestSnapshot(t, p, "fork"), "second"))
+		second := w.fork(t, w.requestSnapshot(t, p, "fork"), "second")
+		w.revokeAll(t, p)
+		w.mustGrant(t, p, second)
 		w.wantOutput(t, p, "cd "+inPod+"/second; cat deps work", "installed\nwork\nmore\n")
 	}
 }

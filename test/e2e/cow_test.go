@@ -27,6 +27,8 @@ const (
 	viewSize = 64 << 20
 	// The tenants' IDs are not the default ones.
 	tenantUID, tenantGID = 4321, 765
+	// noDentryCache is the setting of docs/tasks/gvisor.md.
+	noDentryCache = `dcache = "0"`
 )
 
 func soak() bool { return os.Getenv("NODE_MOUNTS_SOAK") != "" }
@@ -51,9 +53,12 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	}
 	if soak() {
 		t.Run("the guide works under gVisor", func(t *testing.T) {
-			w.configureGVisor(t, `dcache = "0"`) // as docs/tasks/gvisor.md does; the other subtests have the default
+			w.configureGVisor(t, noDentryCache)
 			followCopyGuide(t, w, gVisorManifest(t))
 		})
+	} else {
+		// With the cache, as on GKE, each revocation is HELD for seconds, so only the soak test has it.
+		w.configureGVisor(t, noDentryCache)
 	}
 	pods := w.runTenants(t, "tenant", nil)
 	run := func(name string, test func(*testing.T, *cowWorld, tenants)) {
@@ -79,6 +84,7 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	}
 	t.Run("deleted Pods leave nothing", func(t *testing.T) {
 		for _, p := range pods {
+			w.revokeAll(t, p)
 			w.mustGrant(t, p, w.app(), scratch("scratch"))
 		}
 		w.removeAll(t, pods[:]...)
