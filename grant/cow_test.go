@@ -67,8 +67,8 @@ func TestEveryResetIsLaterThanTheLastAndChangesTheHash(t *testing.T) {
 }
 
 func TestInvalidSnapshotRequestsAreDropped(t *testing.T) {
-	got := DecodeSnapshotRequests(`{"good@1":"app","no-uid":"app","a@../2":"app","bad-target@3":"../app"}`)
-	if want := (SnapshotRequests{"good@1": "app"}); !maps.Equal(got, want) || !maps.Equal(DecodeSnapshotRequests(*got.Encode()), want) {
+	got := DecodeSnapshotRequests(`{"good@1":{"target":"app"},"no-uid":{"target":"app"},"a@../2":{"target":"app"},"bad-target@3":{"target":"../app"}}`)
+	if want := (SnapshotRequests{"good@1": {Target: "app"}}); !maps.Equal(got, want) || !maps.Equal(DecodeSnapshotRequests(*got.Encode()), want) {
 		t.Errorf("the requests are %v, want %v", got, want)
 	}
 	for _, malformed := range []string{"", "null", "[]", `{"a@1":1}`} {

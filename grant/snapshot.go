@@ -59,9 +59,17 @@ func (b Base) String() string {
 // MaxSnapshotRequests is the maximum number of entries in [SnapshotRequests].
 const MaxSnapshotRequests = 16
 
-// SnapshotRequests is the content of the annotation Names.SnapshotRequests: the target to take each
-// snapshot of, by "NAME@UID". The controller writes it, and removes an entry once it has the result.
-type SnapshotRequests map[string]string
+// SnapshotRequests is the content of the annotation Names.SnapshotRequests, by "NAME@UID". The controller
+// writes it, and removes an entry once it has the result.
+type SnapshotRequests map[string]SnapshotRequest
+
+// SnapshotRequest names the mount to take a snapshot of.
+type SnapshotRequest struct {
+	Target string `json:"target"`
+	// ResetAt is the mount's at the time of the request. If it changes first, the snapshot fails instead of
+	// being empty.
+	ResetAt string `json:"reset_at,omitempty"`
+}
 
 // DecodeSnapshotRequests parses the annotation, and drops invalid entries. It returns no requests if the
 // annotation is malformed or has more than [MaxSnapshotRequests] entries.
@@ -71,9 +79,9 @@ func DecodeSnapshotRequests(annotation string) SnapshotRequests {
 	if json.Unmarshal([]byte(annotation), &all) != nil || len(all) > MaxSnapshotRequests {
 		return valid
 	}
-	for ref, target := range all {
-		if _, err := ParseSnapshotRef(ref); err == nil && validTarget(target) {
-			valid[ref] = target
+	for ref, request := range all {
+		if _, err := ParseSnapshotRef(ref); err == nil && validTarget(request.Target) {
+			valid[ref] = request
 		}
 	}
 	return valid
@@ -126,7 +134,7 @@ func (s SnapshotStatuses) Encode() *string {
 	return encodeMap(short)
 }
 
-func encodeMap[V string | SnapshotStatus](m map[string]V) *string {
+func encodeMap[V SnapshotRequest | SnapshotStatus](m map[string]V) *string {
 	if len(m) == 0 {
 		return nil
 	}

@@ -133,7 +133,7 @@ func (w *copiesWorld) snapshot(p *remotePod, minBytes int) takenSnapshot {
 	s := takenSnapshot{ref: "bench@" + uid, dir: filepath.Join(w.node.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, uid))}
 	must(w.b, os.MkdirAll(s.dir, 0o700))
 	began := time.Now()
-	must(w.b, p.annotate(map[string]any{w.names.SnapshotRequests: grant.SnapshotRequests{s.ref: target}.Encode()}))
+	must(w.b, p.annotate(map[string]any{w.names.SnapshotRequests: grant.SnapshotRequests{s.ref: {Target: target}}.Encode()}))
 	var status grant.SnapshotStatus
 	for !status.Done() { // each report of progress restarts the timeout
 		e, err := p.until(func(e event) bool { return e.snapshots != nil })

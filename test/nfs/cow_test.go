@@ -133,7 +133,7 @@ func requestSnapshot(t *testing.T, p *agenttest.Pod, onServer, target string) (r
 	dir := filepath.Join(onServer, snapshotdir.Root, snapshotdir.Dir("sandboxes", p.UID))
 	must(t, errors.Join(os.MkdirAll(dir, 0o755), os.Chown(dir, nobody, nobody)))
 	ref = "deps@" + p.UID
-	p.N.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: target}.Encode() })
+	p.N.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: target}}.Encode() })
 	p.Reconcile()
 	return ref
 }

@@ -93,7 +93,7 @@ func (p *cowPod) snapshotDir() string {
 // requestSnapshot acts as the controller.
 func (p *cowPod) requestSnapshot() {
 	must(p.t, os.MkdirAll(p.snapshotDir(), 0o700))
-	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: grant.SnapshotRequests{snapshotRef: "kept"}.Encode()})
+	p.annotate(map[string]*string{p.n.c.names.SnapshotRequests: grant.SnapshotRequests{snapshotRef: {Target: "kept"}}.Encode()})
 }
 
 func (p *cowPod) snapshotStatus() grant.SnapshotStatus {

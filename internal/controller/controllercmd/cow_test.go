@@ -128,7 +128,7 @@ func snapshotCommand(c cluster) {
 	p := c.pod("snapshotted", nil)
 	c.mounts("snapshotted", v1alpha1.PodSelector{Name: p.Name}, v1alpha1.Mount{Kind: "empty", Target: "scratch"})
 	c.waitForGrants(p, map[string]string{"scratch": ""})
-	c.annotate(p, names.SnapshotRequests, grant.SnapshotRequests{"gone@1": "scratch"}.Encode())
+	c.annotate(p, names.SnapshotRequests, grant.SnapshotRequests{"gone@1": {Target: "scratch"}}.Encode())
 	waitForRequests(p, 0)
 
 	s := c.snapshot("taken", p.Name, "scratch")

@@ -162,7 +162,7 @@ func (f *fixture) isRequested(s *v1alpha1.MountSnapshot) bool {
 	f.Helper()
 	var pod corev1.Pod
 	f.must(client.IgnoreNotFound(f.api.Get(f.Context(), podKey(s), &pod)))
-	return grant.DecodeSnapshotRequests(pod.Annotations[names.SnapshotRequests])[s.Ref()] != ""
+	return grant.DecodeSnapshotRequests(pod.Annotations[names.SnapshotRequests])[s.Ref()].Target != ""
 }
 
 func (f *fixture) expectNothingLeft(s *v1alpha1.MountSnapshot) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"slices"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -135,8 +134,7 @@ func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnaps
 // whyNotPossible explains why a Pod cannot deliver a snapshot of target, or returns "". Once the snapshot is
 // requested, the agent may have captured the changes, so only the end of the Pod rules it out.
 func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, target string, requested bool) string {
-	mounts := grant.Decode(pod.Annotations[r.names.Mounts]).Mounts
-	i := slices.IndexFunc(mounts, func(m grant.Mount) bool { return m.Target == target })
+	m, found := r.findMount(pod, target)
 	switch {
 	case pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed:
 		return "the Pod " + pod.Name + " has finished, which discards its changes: keep it running until the snapshot is ready"
@@ -144,15 +142,24 @@ func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, target string, requ
 		return ""
 	case pod.DeletionTimestamp != nil:
 		return "the Pod " + pod.Name + " is being deleted: keep it until the snapshot is ready"
-	case i < 0:
+	case !found:
 		return fmt.Sprintf("the Pod has no mount with the target %q: `node-mounts status %s -n %s` lists its mounts", target, pod.Name, pod.Namespace)
-	case mounts[i].Mode != grant.CopyOnWrite:
-		return fmt.Sprintf("the mount %s has the mode %s: only a mount with the mode cow has snapshots", target, mounts[i].Mode)
+	case m.Mode != grant.CopyOnWrite:
+		return fmt.Sprintf("the mount %s has the mode %s: only a mount with the mode cow has snapshots", target, m.Mode)
 	}
-	if info, _ := mounts[i].Kind.Info(); !info.Snapshots {
+	if info, _ := m.Kind.Info(); !info.Snapshots {
 		return fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git or empty", info.Kind)
 	}
 	return ""
+}
+
+func (r *snapshotReconciler) findMount(pod *corev1.Pod, target string) (grant.Mount, bool) {
+	for _, m := range grant.Decode(pod.Annotations[r.names.Mounts]).Mounts {
+		if m.Target == target {
+			return m, true
+		}
+	}
+	return grant.Mount{}, false
 }
 
 // request creates a snapshot's directory, and then asks the Pod's agent to fill it.
@@ -164,7 +171,8 @@ func (r *snapshotReconciler) request(ctx context.Context, s *v1alpha1.MountSnaps
 		return fmt.Errorf("creating the snapshot's directory on the shared claim: %w", err)
 	}
 	requests := r.requestsOf(pod)
-	requests[s.Ref()] = s.Spec.Target
+	m, _ := r.findMount(pod, s.Spec.Target)
+	requests[s.Ref()] = grant.SnapshotRequest{Target: m.Target, ResetAt: m.ResetAt}
 	if err := r.writeRequests(ctx, pod, requests); err != nil {
 		return err
 	}

@@ -32,14 +32,14 @@ func (c cluster) pruneRequests(ctx context.Context, key client.ObjectKey) error 
 		return fmt.Errorf("getting the Pod: %w", err)
 	}
 	requests, needed := c.requestsOf(&pod), grant.SnapshotRequests{}
-	for text, target := range requests {
+	for text, request := range requests {
 		ref, _ := grant.ParseSnapshotRef(text) // validated by requestsOf
 		var s v1alpha1.MountSnapshot
 		switch err := c.reader.Get(ctx, client.ObjectKey{Namespace: pod.Namespace, Name: ref.Name}, &s); {
 		case client.IgnoreNotFound(err) != nil:
 			return fmt.Errorf("getting the MountSnapshot %s: %w", ref.Name, err)
 		case err == nil && s.Ref() == text && inProgress(&s) && s.DeletionTimestamp == nil:
-			needed[text] = target
+			needed[text] = request
 		}
 	}
 	if len(needed) == len(requests) {

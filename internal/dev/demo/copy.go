@@ -126,7 +126,7 @@ func (n *node) takeSnapshot(ctx context.Context, target string) (status grant.Sn
 	if err := os.MkdirAll(filepath.Join(n.sim.Claim, snapshotdir.Root, snapshotdir.Dir(namespace, snapshotUID)), 0o700); err != nil {
 		return status, err
 	}
-	if err := n.requestSnapshots(ctx, grant.SnapshotRequests{snapshotRef: target}); err != nil {
+	if err := n.requestSnapshots(ctx, grant.SnapshotRequests{snapshotRef: {Target: target}}); err != nil {
 		return status, err
 	}
 	for !status.Done() {

@@ -208,8 +208,10 @@ func TestAFullViewFailsOnlyItsOwnWrites(t *testing.T) {
 	must(t, n.Agent.Resync(t.Context()))
 	p.MustReport(grant.StateReady, []string{"full", "other"}, nil)
 
-	// An overlay that cannot create its work directory is mounted read-only, and could never be emptied.
-	for i := 0; p.Ctr.WriteFile(in+fmt.Sprint("full/", i), make([]byte, 4096), 0o644) == nil; i++ {
+	// It must be mountable again without any free block or inode.
+	for _, size := range []int{4096, 0} {
+		for i := 0; os.WriteFile(filepath.Join(p.VolumePath(), "full", fmt.Sprint(size, "-", i)), make([]byte, size), 0o644) == nil; i++ {
+		}
 	}
 	reboot(t, n, p)
 	startAgain(p)
@@ -257,6 +259,12 @@ func TestNoEditOfTheSetDiscardsChangesExceptARevocationOrAReset(t *testing.T) {
 		mustMount(p, m)
 		mustRead(p, "d/work", "again")
 	}
+	tooLarge := original.Reset(time.Now().Add(time.Minute))
+	tooLarge.Size = grant.DefaultSize
+	mustRefuse(p, tooLarge, grant.CodeNoSpace, "budget")
+	mustRefuse(p, copyOf(dataset("data/typo", "d")).Reset(time.Now().Add(time.Minute)), grant.CodeMountFailed, "does not exist")
+	mustMount(p, reset)
+	mustRead(p, "d/work", "again")
 	mustMount(p, copyOf(dataset("data/b", "d")).Reset(time.Now().Add(time.Second)))
 	mustRead(p, "d/base", "")
 	write(p, "d/work", "third")
@@ -390,6 +398,18 @@ func TestABaseThatAnOverlayCannotShowIsRefused(t *testing.T) {
 	}
 	mustMount(p)
 	mustHaveNoViews(t, n)
+}
+
+func TestACopyDoesNotOpenAFolderThatThePodsUserMayNotEnter(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	must(t, os.Chown(n.MakeClaimDir("data/private", 0o750, "file"), 4242, 4242))
+	p := n.RunningPod("pod")
+	mustMount(p, copyOf(dataset("data/private", "d")))
+	_, err := p.Ctr.AsUser(userID, groupID).ReadFile(in + "d/file")
+	wants(t, "reading as another user", err, unix.EACCES)
+	_, err = p.Ctr.AsUser(userID, 4242).ReadFile(in + "d/file")
+	must(t, err)
 }
 
 func TestAViewWhoseBaseWasDeletedIsReportedDead(t *testing.T) {

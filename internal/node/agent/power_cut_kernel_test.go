@@ -171,7 +171,7 @@ func TestAPowerCutLosesNoSyncedWriteAndLeavesNoHalfSnapshot(t *testing.T) {
 		ref, earlier := fmt.Sprint("cut@", round), slices.Clone(synced)
 		must(t, os.MkdirAll(snapshotDir(n.Node, ref), 0o700))
 		runProgram(t, "sync", "--file-system", n.Claim)
-		n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: "app"}.Encode() })
+		n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: "app"}}.Encode() })
 		p.Reconcile()
 		synced = append(synced, cutWhileWriting(t, p, []string{"app", "fork"}, 2+rand.IntN(60), cut)...)
 		rebootDisks(t, p, root, claim)

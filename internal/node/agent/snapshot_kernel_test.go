@@ -29,7 +29,7 @@ func requestSnapshot(p *agenttest.Pod, target, ref string) (status grant.Snapsho
 	n := p.N
 	n.T.Helper()
 	must(n.T, os.MkdirAll(snapshotDir(n, ref), 0o700))
-	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: target}.Encode() })
+	n.API.Update(p.UID, func(api *plan.Pod) { api.SnapshotRequests = grant.SnapshotRequests{ref: {Target: target}}.Encode() })
 	p.AwaitStatus(func(*grant.Status) bool {
 		api, _ := n.API.Pod(p.UID)
 		status = grant.DecodeSnapshotStatuses(ptr.Deref(api.SnapshotStatus, ""))[ref]
@@ -100,6 +100,9 @@ func TestForksStartFromASnapshotAndAreIndependentOfItAndOfEachOther(t *testing.T
 
 	// The deleted snapshot gives no new fork, and its forks survive a reset and a reboot.
 	mustRefuse(n.RunningPod("late"), forkOf(app, "deps@1"), grant.CodeSnapshotRefused, "has been deleted")
+	tooLarge := forkOf(app, "deps@1").Reset(time.Now())
+	tooLarge.Size = grant.DefaultSize
+	mustRefuse(first, tooLarge, grant.CodeNoSpace, "budget")
 	mustMount(first, forkOf(app, "deps@1").Reset(time.Now()))
 	mustRead(first, "app/deps", "installed")
 	write(second, "app/work", "kept")
@@ -208,6 +211,9 @@ func TestAFailedSnapshotHasACodeAndLeavesTheMountWritable(t *testing.T) {
 	mustFail("s", "sparse@5", grant.CodeSnapshotFailed, "too large")
 	must(t, p.Ctr.Remove(in+"s/file"))
 	mustSnapshot(p, "s", "good@6")
+
+	mustMount(p, scratch("s").Reset(time.Now()))
+	mustFail("s", "overtaken@7", grant.CodeSnapshotFailed, "was reset before")
 }
 
 func TestAStoredSnapshotIsNotReplacedWhenItsRequestIsRepeated(t *testing.T) {

@@ -42,9 +42,9 @@ func (r *reconciler) reconcileSnapshots(ctx context.Context) error {
 		return !requested
 	})
 	reported, statuses := grant.DecodeSnapshotStatuses(ptr.Deref(r.pod.SnapshotStatus, "")), grant.SnapshotStatuses{}
-	for ref, target := range requests {
+	for ref, request := range requests {
 		if statuses[ref] = reported[ref]; !reported[ref].Done() {
-			statuses[ref] = r.ensureSnapshot(ref, target)
+			statuses[ref] = r.ensureSnapshot(ref, request)
 		}
 	}
 	value := statuses.Encode()
@@ -58,13 +58,16 @@ func (r *reconciler) reconcileSnapshots(ctx context.Context) error {
 }
 
 // ensureSnapshot starts a snapshot once its mount is attached, and returns its status.
-func (r *reconciler) ensureSnapshot(ref, target string) grant.SnapshotStatus {
-	s := r.state
+func (r *reconciler) ensureSnapshot(ref string, request grant.SnapshotRequest) grant.SnapshotStatus {
+	s, target := r.state, request.Target
 	if j := s.snapshots[ref]; j != nil {
 		return *j.status.Load()
 	}
 	m := s.mounts.get(target)
 	if mounter, ok := r.mounter(m.entry.Identity).(delivery.Snapshotter); ok && m.isAttached() {
+		if m.entry.Identity.ResetAt != request.ResetAt {
+			return grant.SnapshotStatus{Code: grant.CodeSnapshotFailed, Message: "the mount was reset before the snapshot was taken"}
+		}
 		r.startSnapshot(mounter, s.attachment(m.entry), ref)
 		return grant.SnapshotStatus{}
 	}

@@ -16,26 +16,23 @@ import (
 	"github.com/datalayer/node-mounts/internal/node/source/layer"
 )
 
-// snapshotKey returns the key of a view's snapshot in the cache, or "" if it has none.
+// snapshotKey returns the key of a view's snapshot in the cache.
 func (rec record) snapshotKey() string {
-	if rec.Snapshot.UID == "" {
-		return ""
-	}
 	return fmt.Sprintf("%s.%d.%d", rec.Snapshot.UID, rec.Owner.UID, rec.Owner.GID)
 }
 
-// unpackSnapshot returns the directory with the unpacked snapshot of rec, and keeps it for consumer. All
+// unpackSnapshot returns the directory with the unpacked snapshot of rec, and keeps it for the view. All
 // views of one snapshot and owner share it.
 //
 // A new view always looks for the snapshot in its own namespace on the claim, even if the node has it:
 // that is what authorizes the Pod, and what makes a deletion effective.
-func (s *Store) unpackSnapshot(ctx context.Context, consumer string, rec record) (dir string, err error) {
+func (s *Store) unpackSnapshot(ctx context.Context, rec record) (dir string, err error) {
 	snapshots, err := s.openSnapshots()
 	if err != nil {
 		return "", err
 	}
 	if rec.SnapshotDir != "" {
-		if dir, ok := snapshots.Acquire(rec.snapshotKey(), consumer); ok {
+		if dir, ok := snapshots.Acquire(rec.snapshotKey(), rec.consumer()); ok {
 			return dir, nil
 		}
 	}
@@ -44,7 +41,7 @@ func (s *Store) unpackSnapshot(ctx context.Context, consumer string, rec record)
 		return "", refuse(grant.CodeSnapshotRefused, "the snapshot %s has the base %s, not %s: give the mount that base", rec.Snapshot.Name, file.base, rec.Base)
 	}
 	if err == nil {
-		dir, err = snapshots.Get(ctx, rec.snapshotKey(), consumer, func(ctx context.Context, dir string) (int64, error) {
+		dir, err = snapshots.Get(ctx, rec.snapshotKey(), rec.consumer(), func(ctx context.Context, dir string) (int64, error) {
 			return s.unpack(ctx, rec, file, dir)
 		})
 	}

@@ -3,6 +3,7 @@ package overlay
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -149,9 +150,17 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 	if err := d.checkBase(stack.Base); err != nil {
 		return nil, err
 	}
-	// The root of an overlay has the attributes of its upper directory.
-	if err := unix.Fchownat(stack.Upper.Fd(), "", rec.Owner.UID, rec.Owner.GID, unix.AT_EMPTY_PATH); err != nil {
-		return nil, os.NewSyscallError("fchownat", err)
+	if err := setRootAttributes(stack, rec.Owner); err != nil {
+		return nil, err
+	}
+	// Overlayfs creates files in its work directory when it is mounted, which must succeed although the tenant has
+	// used every block and inode. Spare directories keep some of both.
+	const spares = 8
+	for i := range spares {
+		if err := disk.Rmdir(fmt.Sprint("spare", i)); err != nil {
+			return nil, err
+		}
+		defer func() { _ = disk.Mkdir(fmt.Sprint("spare", i), 0o700) }() // as many as fit
 	}
 	// Descriptors need no escaping, and keep the node's paths out of the tenant's mountinfo.
 	lowerdir := fdPath(stack.Base)
@@ -167,6 +176,21 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 		// Package layer reads the upper directory, which must therefore hold whole files under all their names.
 		{Key: "index", Value: "off"}, {Key: "metacopy", Value: "off"},
 	}}, 0)
+}
+
+// setRootAttributes sets the attributes of the overlay's root, which are those of its upper directory. It
+// belongs to owner, unless the base's root restricts who may enter: then it restricts access in the same way.
+func setRootAttributes(stack layer.Stack, owner grant.Owner) error {
+	const publicRead = unix.S_IROTH | unix.S_IXOTH
+	var base unix.Stat_t
+	if err := unix.Fstat(stack.Base.Fd(), &base); err != nil {
+		return os.NewSyscallError("fstat", err)
+	}
+	upper := fdPath(stack.Upper)
+	if base.Mode&publicRead == publicRead {
+		return os.Chown(upper, owner.UID, owner.GID)
+	}
+	return errors.Join(os.Chown(upper, int(base.Uid), int(base.Gid)), os.Chmod(upper, fs.FileMode(base.Mode).Perm()))
 }
 
 // checkBase refuses a base that an overlay cannot show. It reads its layers with the agent's credentials

@@ -31,6 +31,12 @@ type record struct {
 	SnapshotDir string `json:"snapshot_dir,omitempty"`
 }
 
+// consumer names the view to the caches of its layers. A reset can briefly need two sets of layers, so it
+// includes them.
+func (rec record) consumer() string {
+	return fmt.Sprint(viewID(rec.Pod.UID, rec.Target), " ", rec.Base.Source, " ", rec.Base.Revision, " ", rec.Snapshot, " ", rec.Owner)
+}
+
 // difference returns what r would change about the layers beneath the view, as the object of a sentence,
 // or "" if the view's changes still apply.
 func (rec record) difference(r Request) string {

@@ -36,22 +36,18 @@ const (
 // Snapshot stores the changes of a mounted view on the claim, and returns a status with the digest. If
 // the snapshot is stored already, it only returns that. An error with a code of its own is a *grant.Refusal.
 func (s *Store) Snapshot(ctx context.Context, pod plan.Ref, target string, ref grant.SnapshotRef, progress func(written, total int64)) (grant.SnapshotStatus, error) {
-	file, err := inSnapshotDir(ctx, s, pod.Namespace, ref, findStored)
-	var paused time.Duration
-	if errors.Is(err, errNotStored) {
-		v := s.find(pod.UID, target)
-		if v == nil {
-			return grant.SnapshotStatus{}, ErrNoView
-		}
-		file, paused, err = v.snapshot(ctx, ref, progress)
+	v := s.find(pod.UID, target)
+	if v == nil {
+		return grant.SnapshotStatus{}, ErrNoView
 	}
+	file, paused, err := v.snapshot(ctx, ref, progress)
 	if err != nil {
 		return grant.SnapshotStatus{}, explainSnapshot(err)
 	}
 	return grant.SnapshotStatus{Written: file.size, Total: file.size, Digest: "sha256:" + file.digest, Base: file.base, PausedMillis: paused.Milliseconds()}, nil
 }
 
-// snapshot waits for its turn and takes the snapshot. Discarding the view cancels it.
+// snapshot waits for its turn and takes the snapshot, unless it is stored. Discarding the view cancels it.
 func (v *view) snapshot(ctx context.Context, ref grant.SnapshotRef, progress func(written, total int64)) (file stored, paused time.Duration, err error) {
 	v.mu.Lock()
 	rec, lifetime := v.current(), v.lifetime
@@ -69,6 +65,9 @@ func (v *view) snapshot(ctx context.Context, ref grant.SnapshotRef, progress fun
 			err = errDiscarded
 		}
 	}()
+	if file, err = inSnapshotDir(ctx, v.store, rec.Pod.Namespace, ref, findStored); !errors.Is(err, errNotStored) {
+		return file, 0, err
+	}
 	select {
 	case v.store.snapshotting <- struct{}{}:
 		defer func() { <-v.store.snapshotting }()

@@ -137,8 +137,8 @@ func (s *Store) Pods() []plan.Ref {
 func (s *Store) BaseKeys() map[string]string {
 	keys := map[string]string{}
 	for _, v := range s.all() {
-		if key := v.current().BaseKey; key != "" {
-			keys[v.id] = key
+		if rec := v.current(); rec.BaseKey != "" {
+			keys[rec.consumer()] = rec.BaseKey
 		}
 	}
 	return keys
@@ -160,8 +160,8 @@ func (s *Store) openSnapshots() (*cache.Cache, error) {
 	}
 	uses := map[string]string{}
 	for _, v := range s.all() {
-		if key := v.current().snapshotKey(); key != "" {
-			uses[v.id] = key
+		if rec := v.current(); rec.Snapshot.UID != "" {
+			uses[rec.consumer()] = rec.snapshotKey()
 		}
 	}
 	if missing := opened.Recover(uses); len(missing) > 0 {

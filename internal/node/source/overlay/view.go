@@ -123,17 +123,16 @@ func (v *view) ensure(ctx context.Context, r Request) error {
 	return v.save(lower.record) // a layer was missing, and has been fetched again
 }
 
-// create creates an empty view, in place of the existing one if there is one.
+// create creates an empty view. It discards the existing one only when the new one has its layers, and fits.
 func (v *view) create(ctx context.Context, r Request) (err error) {
-	rec := record{Pod: r.Pod, Target: r.Target, Base: r.Base, Snapshot: r.Snapshot, Owner: r.Owner}
-	if old := v.current(); old.Target != "" && old.difference(r) == "" {
+	old, rec := v.current(), record{Pod: r.Pod, Target: r.Target, Base: r.Base, Snapshot: r.Snapshot, Owner: r.Owner}
+	if old.Target != "" && old.difference(r) == "" {
 		rec = old // a reset keeps the layers, although the snapshot may have been deleted or a token expired
-	} else if err := v.discard(ctx); err != nil {
-		return err
 	}
 	rec.Size, rec.ResetAt = r.Size, r.ResetAt
 	defer func() {
-		if err != nil && v.record.Load() == nil {
+		v.releaseUnused(old, rec)
+		if v.record.Load() == nil {
 			err = errors.Join(err, v.discard(context.WithoutCancel(ctx)))
 		}
 	}()
@@ -142,6 +141,11 @@ func (v *view) create(ctx context.Context, r Request) (err error) {
 		return err
 	}
 	defer lower.close()
+	increase := reservation{space: v.store.space}
+	if err := increase.grow(ctx, r.Size-v.reservation.bytes, nil); err != nil {
+		return err
+	}
+	increase.set(0)
 	if err := v.discardChanges(ctx); err != nil {
 		return err
 	}
@@ -194,15 +198,28 @@ func (l lowerLayers) close() {
 // openLower brings the layers of rec to the node, unless they are there.
 func (v *view) openLower(ctx context.Context, r Request, rec record) (l lowerLayers, err error) {
 	if rec.Snapshot.UID != "" {
-		if rec.SnapshotDir, err = v.store.unpackSnapshot(ctx, v.id, rec); err != nil {
+		if rec.SnapshotDir, err = v.store.unpackSnapshot(ctx, rec); err != nil {
 			return l, err
 		}
 	}
 	if r.OpenBase != nil {
-		l.base, rec.BaseKey, err = r.OpenBase(ctx, v.id, rec.BaseKey, rec.Owner)
+		l.base, rec.BaseKey, err = r.OpenBase(ctx, rec.consumer(), rec.BaseKey, rec.Owner)
 	}
 	l.record = rec
 	return l, err
+}
+
+// releaseUnused releases the layers of the records, except those that the view has now.
+func (v *view) releaseUnused(records ...record) {
+	for _, rec := range records {
+		if rec.consumer() == v.current().consumer() {
+			continue
+		}
+		v.store.cfg.ReleaseBase(rec.consumer())
+		if snapshots, err := v.store.openSnapshots(); err == nil { // otherwise it has no consumers
+			snapshots.Release(rec.consumer())
+		}
+	}
 }
 
 // resize grows the mounted view to size. If it cannot, it returns a warning.
@@ -298,12 +315,9 @@ func (v *view) discardChanges(ctx context.Context) error {
 
 // discard removes everything of the view, and releases its layers.
 func (v *view) discard(ctx context.Context) error {
+	defer v.releaseUnused(v.current())
 	if err := v.discardChanges(ctx); err != nil {
 		return err
-	}
-	v.store.cfg.ReleaseBase(v.id)
-	if snapshots, err := v.store.openSnapshots(); err == nil { // otherwise it has no consumers
-		snapshots.Release(v.id)
 	}
 	// Not recursively: base/ would lead to a user's files if it were still mounted.
 	var errs []error
