@@ -74,12 +74,12 @@ func TestCopyOnWriteMounts(t *testing.T) {
 	run("fscheck passes", fscheckPasses)
 	run("a copy and its forks equal a shadow copy", copiesEqualTheirShadows)
 	run("writers continue when the agent is killed during a freeze", agentKilledWhileFrozen)
-	run("a snapshot completes when its controller is killed", controllerKilledDuringSnapshot)
-	run("changes survive a new agent", func(t *testing.T, w *cowWorld, pods tenants) {
-		changesSurvive(t, w, pods, func() { w.replaceAgent(t) })
-	})
 	run("the agent creates the nodes of new loop devices", moreViewsThanLoopDevices)
 	if soak() {
+		run("a snapshot completes when its controller is killed", controllerKilledDuringSnapshot)
+		run("changes survive a new agent", func(t *testing.T, w *cowWorld, pods tenants) {
+			changesSurvive(t, w, pods, func() { w.replaceAgent(t) })
+		})
 		run("changes survive a reboot", changesSurviveAReboot)
 	}
 	t.Run("deleted Pods leave nothing", func(t *testing.T) {
