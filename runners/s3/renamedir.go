@@ -114,6 +114,9 @@ func (f *filesystem) renameDir(n, target, dir *inode, name, to string, allowRepl
 	})
 	dir.dirState.invalidate()
 	if err != nil {
+		if target != nil {
+			target.dirState.invalidate() // it may have some of the copies
+		}
 		return err
 	}
 	if deleteErr != nil { // the caller must not think that the old directory is intact, and remove the new one

@@ -85,6 +85,26 @@ func TestAFailedDirectoryRenameDeletesNothing(t *testing.T) {
 	other.wantTree("old old/a old/b old/sub old/sub/c")
 }
 
+func TestTheCopiesThatAFailedRenameLeavesInAnExistingDirectoryAreVisibleAtOnce(t *testing.T) {
+	copying := make(chan struct{})
+	m, _ := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
+		switch {
+		case isCopy(r) && strings.HasSuffix(r.URL.Path, "/existing/b"):
+			<-copying
+			f.refuse(w, http.StatusForbidden, "AccessDenied")
+			return
+		case isCopy(r) && strings.HasSuffix(r.URL.Path, "/existing/a"):
+			close(copying)
+		}
+		f.ServeHTTP(w, r)
+	}, "old/a", "old/b")
+	must(t, os.Mkdir(m.path("existing"), 0o755))
+	if err := syscall.Rename(m.path("old"), m.path("existing")); !errors.Is(err, syscall.EACCES) {
+		t.Errorf("rename: %v", err)
+	}
+	m.wantContent("existing/a", "work")
+}
+
 func TestADirectoryRenameKeepsWhatAnotherPodWritesMeanwhile(t *testing.T) {
 	var once sync.Once
 	m, other := mountFakeS3(t, func(f *fakeS3, w http.ResponseWriter, r *http.Request) {
