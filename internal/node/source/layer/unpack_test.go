@@ -209,7 +209,7 @@ func TestLargeFilesAndEndlessEntriesStopAtTheReservation(t *testing.T) {
 	}
 
 	r, pipe := io.Pipe()
-	defer r.Close()
+	defer func() { _ = r.Close() }()
 	go func() {
 		w := tar.NewWriter(pipe)
 		for i, h := 0, validManifest(); w.WriteHeader(&h) == nil; i++ {
