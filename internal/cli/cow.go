@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -9,6 +10,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
@@ -40,6 +42,9 @@ func (s *session) withTargetHint(pod client.PodRef, err error) error {
 // which the agent would unmount the changes.
 func (s *session) keepChanges(p *corev1.Pod, m grant.Mount, reset bool) (grant.Mount, error) {
 	old, _ := client.CopyOnWriteMount(p.Annotations[s.names.Mounts], m.Target) // the zero value if there is none
+	if name := v1alpha1.OriginName(old.UID); name != "" {
+		return m, s.managedCopyError(p.Namespace, name, m.Target)
+	}
 	if isCopyOnWrite(m) {
 		explicit := m.ResetAt > old.ResetAt // from a file
 		m.ResetAt = max(m.ResetAt, old.ResetAt)
@@ -57,10 +62,50 @@ func (s *session) keepChanges(p *corev1.Pod, m grant.Mount, reset bool) (grant.M
 		return m, nil
 	}
 	hint := "`node-mounts revoke " + s.podArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name}) + " " + m.Target + "` discards the changes; or use another target"
-	if isCopyOnWrite(m) {
+	switch {
+	case !isCopyOnWrite(m) && old.Base() == m.Base():
+		hint = "add --mode cow to keep the changes; " + hint
+	case isCopyOnWrite(m) && old.Source == m.Source && old.Revision != m.Revision:
+		hint = "--revision " + old.Revision + " keeps the changes; add --reset to discard them and start from the new commit"
+	case isCopyOnWrite(m):
 		hint = "add --reset to discard the changes and start from the new base; " + hint
 	}
 	return m, cmdline.WithHint(fmt.Errorf("%s is a copy-on-write mount, and this would change its %s; nothing was changed", m.Target, change), hint)
+}
+
+// managedCopyError refuses to change a copy of a PodMounts. Its controller would put a new, empty one in its place.
+func (s *session) managedCopyError(namespace, podMounts, target string) error {
+	return cmdline.WithHint(fmt.Errorf("%s is a copy-on-write mount of the PodMounts %s; nothing was changed", target, podMounts),
+		fmt.Sprintf("change or delete that object: `kubectl edit podmounts %s -n %s%s`; `node-mounts reset` discards only the changes", podMounts, namespace, s.clusterArgs))
+}
+
+// refuseManagedCopies returns an error if one of the targets is a copy of an existing PodMounts.
+func (s *session) refuseManagedCopies(ctx context.Context, pod client.PodRef, targets []string) error {
+	current, _ := s.grants.CurrentRequest(ctx, pod) // the write reports any error
+	objects := s.podMountsByTarget(ctx, pod.Namespace, current.Annotation)
+	for _, target := range targets {
+		if _, err := client.CopyOnWriteMount(current.Annotation, target); err == nil && objects[target] != "" {
+			return s.managedCopyError(pod.Namespace, objects[target], target)
+		}
+	}
+	return nil
+}
+
+// refusePendingSnapshots returns an error if resetting the targets would lose changes that a snapshot is
+// about to store.
+func (s *session) refusePendingSnapshots(ctx context.Context, pod client.PodRef, targets []string) error {
+	if len(targets) == 0 {
+		return nil
+	}
+	var all v1alpha1.MountSnapshotList
+	_ = s.listCustom(ctx, pod.Namespace, "mountsnapshots", &all) // they may be disabled, or hidden from this user
+	for _, o := range all.Items {
+		if o.Spec.Pod == pod.Name && slices.Contains(targets, o.Spec.Target) && o.ReadyCondition().Reason == v1alpha1.SnapshotInProgress && o.DeletionTimestamp == nil {
+			return cmdline.WithHint(fmt.Errorf("the snapshot %s of %s is not stored yet; nothing was changed", o.Name, o.Spec.Target),
+				fmt.Sprintf("wait for it with `kubectl wait --for=condition=Ready mountsnapshot/%s -n %s%s`, or delete it", o.Name, pod.Namespace, s.clusterArgs))
+		}
+	}
+	return nil
 }
 
 // baseChange describes a difference between two entries that makes the changes in old unusable for
@@ -69,8 +114,8 @@ func baseChange(old, m grant.Mount) string {
 	switch {
 	case old.Base() != m.Base():
 		return fmt.Sprintf("base from %s to %s", old.Base(), m.Base())
-	case !isCopyOnWrite(m): // the agent keeps the changes until the target has the mode cow again
-		return ""
+	case !isCopyOnWrite(m):
+		return fmt.Sprintf("mode to %s", m.Mode)
 	case old.Snapshot != m.Snapshot:
 		return fmt.Sprintf("snapshot from %q to %q", old.Snapshot, m.Snapshot)
 	case old.Owner != m.Owner:

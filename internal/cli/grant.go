@@ -74,7 +74,7 @@ directory on the shared volume.`,
 	f.StringVar(&g.mode, "mode", "", "rw, ro or cow (default: cow for empty and with --snapshot, ro for shared-folder, git and secret, otherwise rw)")
 	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
 	f.StringVar(&g.revision, "revision", "", "commit ID, branch, tag or HEAD, for kind git")
-	f.StringVar(&g.size, "size", "", "disk space for the changes, with --mode cow (default "+grant.FormatSize(grant.DefaultSize)+")")
+	f.StringVar(&g.size, "size", "", "disk space for the changes, with --mode cow (default: the current size, or "+grant.FormatSize(grant.DefaultSize)+")")
 	f.StringVar(&g.snapshot, "snapshot", "", "name of a MountSnapshot in the Pod's namespace to start from")
 	f.BoolVar(&g.reset, "reset", false, "discard the changes in the granted copy-on-write mounts, so that their base may change")
 	f.StringVar(&g.secret, "secret", "", "name of a Secret owned by the Pod, for kinds that need credentials; omit it for a public bucket with --mode ro")
@@ -128,17 +128,20 @@ func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
 	} else if err != nil {
 		return s.wrapTimeout(cmd.Context(), ctx, pod, g.wait.timeout, err)
 	}
-	req, err := s.grants.Update(ctx, pod, func(p *corev1.Pod) (string, error) { return g.annotation(s, p, mounts) })
-	if err != nil {
-		return s.wrapTimeout(cmd.Context(), ctx, pod, g.wait.timeout, s.withReplaceHint(pod, err))
-	}
 	var targets []string
-	w := expectation{request: req, timeout: g.wait.timeout}
+	w := expectation{timeout: g.wait.timeout}
 	for _, m := range mounts {
 		targets = append(targets, m.Target)
 		if g.reset && isCopyOnWrite(m) {
 			w.reset = append(w.reset, m.Target)
 		}
+	}
+	if err := s.refusePendingSnapshots(ctx, pod, w.reset); err != nil {
+		return err
+	}
+	w.request, err = s.grants.Update(ctx, pod, func(p *corev1.Pod) (string, error) { return g.annotation(s, p, mounts) })
+	if err != nil {
+		return s.wrapTimeout(cmd.Context(), ctx, pod, g.wait.timeout, s.withReplaceHint(pod, err))
 	}
 	if !g.replace {
 		w.mounted = targets
@@ -150,6 +153,9 @@ func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
 func (g *grantOptions) annotation(s *session, p *corev1.Pod, mounts []grant.Mount) (text string, err error) {
 	entries := make([]grant.Mount, len(mounts))
 	for i, m := range mounts {
+		if old, err := client.CopyOnWriteMount(p.Annotations[s.names.Mounts], m.Target); err == nil && isCopyOnWrite(m) && g.file+g.size == "" {
+			m.Size = old.Size
+		}
 		if entries[i], err = s.keepChanges(p, m, g.reset); err != nil {
 			return "", err
 		}

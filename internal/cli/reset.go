@@ -28,6 +28,9 @@ and the status reports HELD until then.`,
 			}
 			ctx, cancel := wait.withTimeout(cmd.Context())
 			defer cancel()
+			if err := s.refusePendingSnapshots(ctx, pod, args[1:]); err != nil {
+				return err
+			}
 			req, err := s.grants.Reset(ctx, pod, args[1])
 			if err != nil {
 				return s.wrapTimeout(cmd.Context(), ctx, pod, wait.timeout, s.withTargetHint(pod, err))

@@ -98,6 +98,9 @@ func (r *revokeOptions) run(cmd *cobra.Command, arg string, targets []string) er
 // revokeTargets removes targets from the grant. With --ignore-not-found it drops the missing ones
 // and retries in a loop, because the grant may change concurrently.
 func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, targets []string) error {
+	if err := s.refuseManagedCopies(ctx, pod, targets); err != nil {
+		return err
+	}
 	all := slices.Clone(targets)
 	for {
 		req, err := s.grants.Remove(ctx, pod, targets...)

@@ -282,6 +282,10 @@ spec:
                       it is mounted: use the kind git, shared-folder or empty'
                     rule: '!has(self.mode) || self.mode != ''cow'' || self.kind in
                       [''git'', ''shared-folder'', ''empty'']'
+                  - message: revision must be a commit ID of 40 hexadecimal digits,
+                      not a branch or a tag
+                    rule: self.kind != 'git' || !has(self.mode) || self.mode != 'cow'
+                      || has(self.revision) && size(self.revision) == 40
                   - message: size and snapshot require the mode cow
                     rule: '!has(self.size) && !has(self.snapshot) || (self.kind ==
                       ''empty'' || has(self.mode) && self.mode == ''cow'')'

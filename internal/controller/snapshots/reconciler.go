@@ -108,7 +108,7 @@ func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnaps
 	requests := r.requestsOf(pod)
 	_, requested := requests[s.Ref()]
 	report, reported := grant.DecodeSnapshotStatuses(pod.Annotations[r.names.SnapshotStatus])[s.Ref()]
-	switch problem := r.whyNotPossible(pod, s.Spec.Target, requested); {
+	switch problem := r.whyNotPossible(pod, s, requested); {
 	case s.Status.PodUID != "" && report.Done():
 		r.setResult(s, report)
 		if s.Status.Digest != "" {
@@ -131,9 +131,10 @@ func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnaps
 	return nil
 }
 
-// whyNotPossible explains why a Pod cannot deliver a snapshot of target, or returns "". Once the snapshot is
+// whyNotPossible explains why a Pod cannot deliver the snapshot, or returns "". Once the snapshot is
 // requested, the agent may have captured the changes, so only the end of the Pod rules it out.
-func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, target string, requested bool) string {
+func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, s *v1alpha1.MountSnapshot, requested bool) string {
+	target := s.Spec.Target
 	m, found := r.findMount(pod, target)
 	switch {
 	case pod.Status.Phase == corev1.PodSucceeded || pod.Status.Phase == corev1.PodFailed:
@@ -146,11 +147,19 @@ func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, target string, requ
 		return fmt.Sprintf("the Pod has no mount with the target %q: `node-mounts status %s -n %s` lists its mounts", target, pod.Name, pod.Namespace)
 	case m.Mode != grant.CopyOnWrite:
 		return fmt.Sprintf("the mount %s has the mode %s: only a mount with the mode cow has snapshots", target, m.Mode)
+	case r.wasResetSince(m, s.CreationTimestamp.Add(time.Second)): // the timestamp is rounded down
+		return "the mount was reset before the snapshot was taken"
 	}
 	if info, _ := m.Kind.Info(); !info.Snapshots {
 		return fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git or empty", info.Kind)
 	}
 	return ""
+}
+
+// wasResetSince ignores a time in the future, which shows that the writer's clock is ahead.
+func (r *snapshotReconciler) wasResetSince(m grant.Mount, since time.Time) bool {
+	at, err := time.Parse(time.RFC3339, m.ResetAt)
+	return err == nil && at.After(since) && !at.After(r.clock.Now())
 }
 
 func (r *snapshotReconciler) findMount(pod *corev1.Pod, target string) (grant.Mount, bool) {

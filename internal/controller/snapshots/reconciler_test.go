@@ -31,6 +31,7 @@ func TestSnapshots(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"a snapshot is stored, outlives its Pod and expires":    storedAndExpired,
 		"a mount that has no snapshots is a failure":            wrongTargets,
+		"a reset that comes first is a failure":                 resetComesFirst,
 		"a Pod that ends is a failure":                          podEnds,
 		"a terminating Pod may finish a requested snapshot":     podTerminates,
 		"a later Pod of the same name is not used":              podIsRecreated,
@@ -44,6 +45,16 @@ func TestSnapshots(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) { test(newFixture(t, api)) })
 	}
+}
+
+func resetComesFirst(f *fixture) {
+	s := f.createSnapshot("scratch")
+	f.clock.SetTime(s.CreationTimestamp.Add(time.Minute))
+	text, err := grant.Encode([]grant.Mount{grant.Mount{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite}.Reset(f.clock.Now())})
+	f.must(err)
+	f.pod.Annotations[names.Mounts] = text
+	f.must(f.api.Update(f.Context(), f.pod))
+	f.expect(s, failed, "was reset before")
 }
 
 func storedAndExpired(f *fixture) {

@@ -240,7 +240,7 @@ func (v *view) resize(ctx context.Context, size int64) (warning string) {
 			reason = refusal.Message
 		}
 	}
-	return fmt.Sprintf("the size stays %s until the mount is reset, because %s", grant.FormatSize(rec.Size), reason)
+	return fmt.Sprintf("the size stays %s, because %s; a reset applies the new one, so take a snapshot and fork it to keep the changes", grant.FormatSize(rec.Size), reason)
 }
 
 // grow can be repeated after an interruption at any step, because it changes the record last.
