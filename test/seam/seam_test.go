@@ -70,6 +70,11 @@ func crossings(t *testing.T) map[grant.Kind][]crossing {
 			"laptop",
 			plan.Identity{Kind: grant.KindLocalBridge, Source: "01HBRIDGE", Mode: "rw", Secret: "bridge-01hbridge"},
 		}},
+		grant.KindEmpty: {{
+			grant.Mount{Kind: grant.KindEmpty, Target: "scratch", Mode: grant.CopyOnWrite},
+			"scratch",
+			plan.Identity{Kind: grant.KindEmpty, Mode: "cow", Size: 4 << 30},
+		}},
 		grant.KindSecret: {{
 			grant.Mount{Kind: grant.KindSecret, Source: "ada-keys", Target: "keys", Mode: grant.ReadOnly},
 			"keys",
@@ -132,6 +137,17 @@ func repositories(t *testing.T) []crossing {
 			grant.Mount{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "short", Mode: grant.ReadWrite, AllowExec: true, Revision: commit},
 			"short",
 			plan.Identity{Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "rw", AllowExec: true, Revision: commit},
+		},
+		{
+			grant.Mount{
+				Kind: grant.KindGit, Source: "git@git.example.org:o/r", Target: "fork", Mode: grant.CopyOnWrite, Revision: commit,
+				Owner: "2000:50", Size: 1e9, Snapshot: "deps@0a-1", ResetAt: "2026-01-31T10:30:00+01:00",
+			},
+			"fork",
+			plan.Identity{
+				Kind: grant.KindGit, Source: "git@git.example.org:o/r", Mode: "cow", Revision: commit,
+				Owner: "2000:50", Size: 954 << 20, Snapshot: "deps@0a-1", ResetAt: "2026-01-31T09:30:00.000Z",
+			},
 		},
 	}
 }
@@ -204,6 +220,9 @@ func arrives(t *testing.T, cases []crossing, annotation, hash string) {
 		}
 		m := p.Mounts[i]
 		info, _ := c.want.Kind.Info()
+		if c.want.Mode == grant.CopyOnWrite {
+			info.ReadOnly, info.Delivery = false, grant.DeliveryOverlay
+		}
 		if m.Identity() != c.want {
 			t.Errorf("%s arrived as %#v, want %#v", c.target, m.Identity(), c.want)
 		}

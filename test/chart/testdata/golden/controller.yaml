@@ -477,6 +477,10 @@ spec:
                       it is mounted: use the kind git, shared-folder or empty'
                     rule: '!has(self.mode) || self.mode != ''cow'' || self.kind in
                       [''git'', ''shared-folder'', ''empty'']'
+                  - message: revision must be a commit ID of 40 hexadecimal digits,
+                      not a branch or a tag
+                    rule: self.kind != 'git' || !has(self.mode) || self.mode != 'cow'
+                      || has(self.revision) && size(self.revision) == 40
                   - message: size and snapshot require the mode cow
                     rule: '!has(self.size) && !has(self.snapshot) || (self.kind ==
                       ''empty'' || has(self.mode) && self.mode == ''cow'')'
@@ -489,12 +493,12 @@ spec:
                     rule: '!(oldSelf.kind == ''empty'' || has(oldSelf.mode) && oldSelf.mode
                       == ''cow'') || (self.kind == ''empty'' || has(self.mode) &&
                       self.mode == ''cow'') && self.kind == oldSelf.kind && (has(self.source)
-                      ? self.source : '''') == (has(oldSelf.source) ? oldSelf.source
-                      : '''') && (has(self.revision) ? self.revision : '''') == (has(oldSelf.revision)
-                      ? oldSelf.revision : '''') && (has(self.snapshot) ? self.snapshot
-                      : '''') == (has(oldSelf.snapshot) ? oldSelf.snapshot : '''')
-                      && (has(self.owner) ? self.owner : '''') == (has(oldSelf.owner)
-                      ? oldSelf.owner : '''')'
+                      ? has(oldSelf.source) && self.source == oldSelf.source : !has(oldSelf.source))
+                      && (has(self.revision) ? has(oldSelf.revision) && self.revision
+                      == oldSelf.revision : !has(oldSelf.revision)) && (has(self.snapshot)
+                      ? has(oldSelf.snapshot) && self.snapshot == oldSelf.snapshot
+                      : !has(oldSelf.snapshot)) && (has(self.owner) ? has(oldSelf.owner)
+                      && self.owner == oldSelf.owner : !has(oldSelf.owner))'
                 maxItems: 32
                 minItems: 1
                 type: array
