@@ -379,6 +379,6 @@ func copyOnWriteCases() map[string]testCase {
 		"a snapshot controller that crashes": {snapshotController, func(f *verify.Facts) {
 			f.SnapshotControllers.Value[0].Status = appsv1.DeploymentStatus{Replicas: 1}
 		}, verify.Fail, "0/1 ready"},
-		"no snapshot controller": {snapshotController, func(f *verify.Facts) { f.SnapshotControllers.Value = nil }, verify.Skip, "snapshots are off"},
+		"no snapshot controller": {snapshotController, func(f *verify.Facts) { f.SnapshotControllers.Value = nil }, verify.Skip, "controller.enabled is off"},
 	}
 }

@@ -45,5 +45,5 @@ func checkCopyOnWrite(f Facts) []Result {
 }
 
 func checkSnapshotController(f Facts) []Result {
-	return checkOptionalDeployments(f.SnapshotControllers, "snapshot controller", "snapshots are off: they need "+grant.CopyOnWriteValue+", controller.enabled and a claim")
+	return checkOptionalDeployments(f.SnapshotControllers, "snapshot controller", "there is no claim, or "+grant.CopyOnWriteValue+" or controller.enabled is off")
 }
