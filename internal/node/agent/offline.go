@@ -203,6 +203,8 @@ func (emptyAPI) Pod(string) (plan.Pod, bool) { return plan.Pod{}, false }
 func (emptyAPI) LivePod(context.Context, plan.Ref) (plan.Pod, bool, error) {
 	return plan.Pod{}, false, nil
 }
-func (emptyAPI) WriteStatus(context.Context, plan.Pod, *string) error         { return ErrPodNotFound }
+
+func (emptyAPI) WriteStatus(context.Context, plan.Pod, *string) error { return ErrPodNotFound }
+
 func (emptyAPI) WriteSnapshotStatus(context.Context, plan.Pod, *string) error { return ErrPodNotFound }
 func (emptyAPI) Enqueue(string)                                               {}

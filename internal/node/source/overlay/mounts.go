@@ -168,13 +168,16 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 		lowerdir = fdPath(stack.Snapshot) + ":" + lowerdir
 	}
 	return d.table.Mount(mnt.Filesystem{Type: "overlay", Source: "cow", Options: []mnt.Option{
-		{Key: "lowerdir", Value: lowerdir}, {Key: "upperdir", Value: fdPath(stack.Upper)}, {Key: "workdir", Value: fdPath(disk) + "/" + workDir},
+		{Key: "lowerdir", Value: lowerdir},
+		{Key: "upperdir", Value: fdPath(stack.Upper)},
+		{Key: "workdir", Value: fdPath(disk) + "/" + workDir},
 		// Otherwise renaming a directory of the base fails with EXDEV.
 		{Key: "redirect_dir", Value: "on"},
 		// All files get one st_dev and stable inode numbers, by which gVisor and the search for holders identify them.
 		{Key: "xino", Value: "on"},
 		// Package layer reads the upper directory, which must therefore hold whole files under all their names.
-		{Key: "index", Value: "off"}, {Key: "metacopy", Value: "off"},
+		{Key: "index", Value: "off"},
+		{Key: "metacopy", Value: "off"},
 	}}, 0)
 }
 
