@@ -25,7 +25,8 @@ func TestRevocationDoesNotDependOnMountsDisconnecting(t *testing.T) {
 		if err := readEvent(ctx, socket, conn.EventRevoked); err != nil {
 			t.Errorf("%s was not notified: %v", name, err)
 		}
-		if _, _, err := socket.Read(ctx); err == nil || ctx.Err() != nil {
+		// Pairing is concurrent with the revocation, so its event may still follow.
+		if err := readEvent(ctx, socket, "none"); ctx.Err() != nil {
 			t.Errorf("%s is still connected: %v", name, err)
 		}
 	}
