@@ -147,8 +147,11 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 		return nil, err
 	}
 	defer closeStack(stack)
-	if err := d.checkBase(stack.Base); err != nil {
-		return nil, err
+	// Other bases are the agent's own directories. Before Linux 6.8 the check reads the whole mount table.
+	if rec.Base.Kind == grant.KindSharedFolder {
+		if err := d.checkBase(stack.Base); err != nil {
+			return nil, err
+		}
 	}
 	if err := setRootAttributes(stack, rec.Owner); err != nil {
 		return nil, err
@@ -196,12 +199,9 @@ func setRootAttributes(stack layer.Stack, owner grant.Owner) error {
 	return errors.Join(os.Chown(upper, int(base.Uid), int(base.Gid)), os.Chmod(upper, fs.FileMode(base.Mode).Perm()))
 }
 
-// checkBase refuses a base that an overlay cannot show. It reads its layers with the agent's credentials
+// checkBase refuses a base that an overlay cannot show. Overlayfs reads its layers with the agent's credentials
 // instead of the tenant's, and shows the mount points in them as empty.
 func (d directory) checkBase(base *beneath.Dir) error {
-	if !d.isMounted(baseDir) {
-		return nil
-	}
 	if errors.Is(unix.Access(fdPath(base), unix.R_OK|unix.X_OK), unix.EACCES) {
 		return refuse(grant.CodeInvalidSource, "the storage does not let the agent read the source, which a copy-on-write mount needs: "+
 			"make it readable by all users, or export it without root_squash")
