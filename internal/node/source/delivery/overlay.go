@@ -125,7 +125,7 @@ func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.Snapshot
 	if info, _ := a.Identity.Kind.Info(); !info.Snapshots {
 		return grant.SnapshotStatus{}, &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: fmt.Sprintf("the kind %s has no snapshots", a.Identity.Kind)}
 	}
-	return d.store.Snapshot(ctx, a.Pod, a.Target, ref, progress)
+	return d.store.Snapshot(ctx, a.Pod.UID, a.Target, ref, progress)
 }
 
 // Resync implements Mounter.

@@ -19,7 +19,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/node/source/layer"
-	"github.com/datalayer/node-mounts/internal/plan"
 )
 
 const (
@@ -35,8 +34,8 @@ const (
 
 // Snapshot stores the changes of a mounted view on the claim, and returns a status with the digest. If
 // the snapshot is stored already, it only returns that. An error with a code of its own is a *grant.Refusal.
-func (s *Store) Snapshot(ctx context.Context, pod plan.Ref, target string, ref grant.SnapshotRef, progress func(written, total int64)) (grant.SnapshotStatus, error) {
-	v := s.find(pod.UID, target)
+func (s *Store) Snapshot(ctx context.Context, podUID, target string, ref grant.SnapshotRef, progress func(written, total int64)) (grant.SnapshotStatus, error) {
+	v := s.find(podUID, target)
 	if v == nil {
 		return grant.SnapshotStatus{}, ErrNoView
 	}
