@@ -30,6 +30,11 @@ const (
 	CodeSnapshotRefused Code = "NODE_MOUNT_GATEWAY_SNAPSHOT_REFUSED"
 	CodeSnapshotFailed  Code = "NODE_MOUNT_GATEWAY_SNAPSHOT_FAILED"
 
+	// These apply to the kinds volume and image.
+	CodeVolumeRefused Code = "NODE_MOUNT_GATEWAY_VOLUME_REFUSED"
+	CodePullFailed    Code = "NODE_MOUNT_GATEWAY_PULL_FAILED"
+	CodeHolderFailed  Code = "NODE_MOUNT_GATEWAY_HOLDER_FAILED"
+
 	// These apply to attachments that could not be turned into a grant.
 	CodeBridgeNotPrepared Code = "BRIDGE_NOT_PREPARED"
 	CodeGatewayKindOff    Code = "GATEWAY_KIND_OFF"
@@ -53,7 +58,9 @@ func (c Code) Transient() bool {
 }
 
 // Codes returns a description of every Code. The caller owns the returned slice.
-func Codes() []CodeInfo { return slices.Concat(agentCodes(), copyOnWriteCodes(), attachmentCodes()) }
+func Codes() []CodeInfo {
+	return slices.Concat(agentCodes(), copyOnWriteCodes(), holderCodes(), attachmentCodes())
+}
 
 func agentCodes() []CodeInfo {
 	return []CodeInfo{
@@ -138,6 +145,23 @@ func copyOnWriteCodes() []CodeInfo {
 		{
 			Code: CodeSnapshotFailed, Meaning: "The snapshot was not taken; the mount and its changes are unaffected.",
 			Remedy: "Read the message for the cause, then delete the MountSnapshot and create it again.",
+		},
+	}
+}
+
+func holderCodes() []CodeInfo {
+	return []CodeInfo{
+		{
+			Code: CodeVolumeRefused, Meaning: "The PersistentVolumeClaim does not exist in the Pod's namespace, is being deleted, is on another node, is a block device or a disk that must be attached, is in use as ReadWriteOncePod, or is a shared claim of this deployment.",
+			Remedy: "Read the message for the cause; the mount appears as soon as the claim can be used on the Pod's node.",
+		},
+		{
+			Code: CodePullFailed, Meaning: "kubelet could not pull the image with the Pod's imagePullSecrets.",
+			Remedy: "Check the reference; a private image needs its Secret in the imagePullSecrets of the Pod's template or service account.",
+		},
+		{
+			Code: CodeHolderFailed, Meaning: "The holder Pod of the volume or image was not admitted, scheduled or started, for example because of a ResourceQuota, a full node, a CSI driver's error, or a cluster without image volumes.",
+			Remedy: "Read the message for the reason of the API server, the scheduler or kubelet; the controller keeps retrying.",
 		},
 	}
 }

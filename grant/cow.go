@@ -72,7 +72,7 @@ func (e entry) cleanCopyOnWrite(m *Mount, info KindInfo) (problem string) {
 		return ""
 	case !info.CopyOnWrite:
 		return fmt.Sprintf(`the mode "cow" needs a source that does not change while it is mounted, and one of the kind %q can: `+
-			"use the kind git, shared-folder or empty", info.Kind)
+			"use the kind git, image, shared-folder or empty", info.Kind)
 	}
 	if m.Size, problem = e.cleanSize(); problem != "" {
 		return problem
@@ -102,7 +102,7 @@ func (e entry) cleanSnapshot(info KindInfo) (string, string) {
 		return "", ""
 	}
 	if !info.Snapshots {
-		return "", fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git or empty", info.Kind)
+		return "", fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git, image or empty", info.Kind)
 	}
 	if _, err := ParseSnapshotRef(text); err != nil {
 		return "", describeField("snapshot", text) + ": " + err.Error()

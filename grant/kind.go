@@ -1,5 +1,7 @@
 package grant
 
+import "slices"
+
 // Kind is the type of a mount. It determines the format of the source and the [Delivery].
 type Kind string
 
@@ -14,6 +16,8 @@ const (
 	KindLocalBridge  Kind = "local-bridge"
 	KindSecret       Kind = "secret"
 	KindEmpty        Kind = "empty"
+	KindVolume       Kind = "volume"
+	KindImage        Kind = "image"
 )
 
 // Delivery is the mechanism that the agent uses to create a mount. Several kinds can share one.
@@ -33,6 +37,9 @@ const (
 	// DeliveryOverlay mounts an overlayfs whose upper directory is on the node's disk. Every mount with
 	// the mode CopyOnWrite has it, whatever its kind.
 	DeliveryOverlay Delivery = "overlay"
+	// DeliveryHolder bind-mounts a volume that kubelet has mounted for a holder: a small Pod that the
+	// controller creates on the same node.
+	DeliveryHolder Delivery = "holder"
 )
 
 // KindInfo describes a Kind.
@@ -65,7 +72,7 @@ const claimValue = "nodeMountGateway.sharedFilesystemClaim"
 const CopyOnWriteValue = "nodeMountGateway.copyOnWrite"
 
 // Kinds returns a description of every Kind. The caller owns the returned slice.
-func Kinds() []KindInfo { return append(claimKinds(), otherKinds()...) }
+func Kinds() []KindInfo { return slices.Concat(claimKinds(), otherKinds(), holderKinds()) }
 
 func claimKinds() []KindInfo {
 	return []KindInfo{
@@ -141,6 +148,26 @@ func otherKinds() []KindInfo {
 			CopyOnWrite: true, Snapshots: true,
 			ChartValue: CopyOnWriteValue,
 			source:     noSource,
+		},
+	}
+}
+
+func holderKinds() []KindInfo {
+	return []KindInfo{
+		{
+			Kind: KindVolume, Delivery: DeliveryHolder,
+			Summary:    "a PersistentVolumeClaim of the Pod's namespace, or a directory in it",
+			SourceForm: "claim or claim/path",
+			ChartValue: VolumesValue,
+			source:     volumeSource, keepsSpaces: true,
+		},
+		{
+			Kind: KindImage, Delivery: DeliveryHolder,
+			Summary:    "the files of an OCI image",
+			SourceForm: "[registry/]repository[:tag][@sha256:digest]",
+			ReadOnly:   true, CopyOnWrite: true, Snapshots: true,
+			ChartValue: ImagesValue,
+			source:     imageSource,
 		},
 	}
 }

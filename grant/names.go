@@ -43,6 +43,8 @@ type Names struct {
 
 	SnapshotRequests string // the annotation with SnapshotRequests, written by the controller
 	SnapshotStatus   string // the annotation with SnapshotStatuses, written by the agent
+
+	HolderProblems string // the annotation with the reasons why volumes and images have no holder, written by the controller
 }
 
 // NamesFor returns the keys for a prefix such as "example.org". A trailing slash is ignored, and an
@@ -56,5 +58,6 @@ func NamesFor(prefix string) Names {
 	return Names{
 		Mounts: base + "-mounts", Ready: base + "-ready", Label: base,
 		SnapshotRequests: base + "-snapshot-requests", SnapshotStatus: base + "-snapshot-status",
+		HolderProblems: base + "-holder-problems",
 	}
 }

@@ -115,7 +115,9 @@ type Mount struct {
 	Secret    string     `json:"secret,omitempty"`
 	Size      int64      `json:"size,omitempty"` // of a copy-on-write mount, in bytes
 	Snapshot  string     `json:"snapshot,omitempty"`
-	State     string     `json:"state"` // granting, mounted, revoking, or StateFetching
+	Holder    string     `json:"holder,omitempty"` // the name of the holder Pod of a volume or an image
+	Digest    string     `json:"digest,omitempty"` // "sha256:HEX" of an image, if the node reveals it
+	State     string     `json:"state"`            // granting, mounted, revoking, or StateFetching
 	Flags     string     `json:"flags,omitempty"`
 	Progress  *Progress  `json:"progress,omitempty"`
 }

@@ -25,6 +25,11 @@ type Pod struct {
 	Grant, Ready *string
 	// SnapshotRequests and SnapshotStatus are the values of those annotations, or nil if absent.
 	SnapshotRequests, SnapshotStatus *string
+	// HolderProblems is the value of that annotation, or nil if absent.
+	HolderProblems *string
+	// ServiceAccount and PullSecrets are spec.serviceAccountName and the names in spec.imagePullSecrets.
+	ServiceAccount string
+	PullSecrets    []string
 	// Containers identifies the running containers, in the format of grant.Status.Containers.
 	Containers []string
 

@@ -36,6 +36,10 @@ func Read(p *corev1.Pod, names grant.Names, volume string) plan.Pod {
 		HostUsers:       p.Spec.HostUsers == nil || *p.Spec.HostUsers,
 	}
 	pod.SnapshotRequests, pod.SnapshotStatus = annotation(p, names.SnapshotRequests), annotation(p, names.SnapshotStatus)
+	pod.HolderProblems, pod.ServiceAccount = annotation(p, names.HolderProblems), p.Spec.ServiceAccountName
+	for _, secret := range p.Spec.ImagePullSecrets {
+		pod.PullSecrets = append(pod.PullSecrets, secret.Name)
+	}
 	if p.DeletionTimestamp != nil {
 		pod.Terminating = true
 		pod.GracePeriod = time.Duration(min(ptr.Deref(p.DeletionGracePeriodSeconds, 0), math.MaxInt32)) * time.Second // avoid overflow
@@ -159,7 +163,7 @@ func annotation(p *corev1.Pod, name string) *string {
 	return nil
 }
 
-// Strip returns only the fields that Read uses, for an informer's store. A full Pod is 5 to 20 kB,
+// Strip returns only the fields that Read and ReadHolder use, for an informer's store. A full Pod is 5 to 20 kB,
 // mostly managedFields, environment and probes, and environment values should not be in the agent's
 // memory.
 func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
@@ -171,11 +175,12 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 		},
 		Spec: corev1.PodSpec{
 			NodeName: p.Spec.NodeName, RuntimeClassName: p.Spec.RuntimeClassName, HostUsers: p.Spec.HostUsers,
+			ServiceAccountName: p.Spec.ServiceAccountName, ImagePullSecrets: p.Spec.ImagePullSecrets,
 		},
 		Status: StripStatus(p.Status),
 	}
 	for _, name := range []string{
-		names.Mounts, names.Ready, names.SnapshotRequests, names.SnapshotStatus,
+		names.Mounts, names.Ready, names.SnapshotRequests, names.SnapshotStatus, names.HolderProblems,
 		corev1.MirrorPodAnnotationKey, gVisorMountHint(volume), grant.GVisorForceSharedAnnotation(volume),
 	} {
 		if v, ok := p.Annotations[name]; ok {
@@ -205,6 +210,9 @@ func Strip(p *corev1.Pod, names grant.Names, volume string) *corev1.Pod {
 		s.Spec.EphemeralContainers = append(s.Spec.EphemeralContainers, corev1.EphemeralContainer{
 			EphemeralContainerCommon: corev1.EphemeralContainerCommon{Name: c.Name, VolumeMounts: c.VolumeMounts},
 		})
+	}
+	if IsHolder(p) {
+		keepHolder(s, p)
 	}
 	return s
 }

@@ -1,0 +1,64 @@
+package grant
+
+import (
+	"regexp"
+	"strings"
+)
+
+// Chart values that enable the kinds with [DeliveryHolder].
+const (
+	VolumesValue = "nodeMountGateway.volumes"
+	ImagesValue  = "nodeMountGateway.images"
+)
+
+// SplitVolume splits a cleaned source of [KindVolume] into the name of the PersistentVolumeClaim and the
+// path beneath its root, which is "" for the whole claim.
+func SplitVolume(source string) (claim, path string) {
+	claim, path, _ = strings.Cut(source, "/")
+	return claim, path
+}
+
+// volumeSource cleans CLAIM[/path].
+func volumeSource(text string) (cleaned, problem string) {
+	cleaned, problem = relativeSource(text)
+	if claim, _ := SplitVolume(cleaned); problem == "" && !validSecretName(claim) { // both are DNS subdomains
+		return "", "does not start with the name of a PersistentVolumeClaim: use lower-case letters, digits, '-' and '.'"
+	}
+	return cleaned, problem
+}
+
+// The grammar of repository names and tags is that of the OCI distribution specification.
+const (
+	registryPattern  = `(?:[a-zA-Z0-9][a-zA-Z0-9.-]*|\[[a-fA-F0-9:]+\])(?::[0-9]{1,5})?`
+	componentPattern = `[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*`
+	maxRepository    = 255
+)
+
+// imageReference has the groups repository and digest.
+var imageReference = regexp.MustCompile(`^((?:` + registryPattern + `/)?` + componentPattern + `(?:/` + componentPattern + `)*)` +
+	`(?::\w[\w.-]{0,127})?(?:@(sha256:[a-f0-9]{64}))?$`)
+
+// imageSource validates an image reference. It does not add a registry or a tag, because the container
+// runtime chooses their defaults.
+func imageSource(text string) (cleaned, problem string) {
+	if match := imageReference.FindStringSubmatch(text); match == nil || len(match[1]) > maxRepository {
+		return "", "is not an image reference: write [registry/]repository[:tag][@sha256:digest], with a lower-case repository and without a scheme or credentials"
+	}
+	return text, ""
+}
+
+// ImageDigest returns "sha256:HEX" of an image reference, or "" if it has none or is invalid.
+func ImageDigest(reference string) string {
+	if match := imageReference.FindStringSubmatch(reference); match != nil {
+		return match[2]
+	}
+	return ""
+}
+
+// PinImage returns "REPOSITORY@DIGEST" for a cleaned source of [KindImage], without its tag.
+func PinImage(reference, digest string) string {
+	if match := imageReference.FindStringSubmatch(reference); match != nil {
+		reference = match[1]
+	}
+	return reference + "@" + digest
+}

@@ -1,0 +1,101 @@
+// Package holder defines the contract between the controller, which creates holders, and the agent, which
+// mounts from them.
+//
+// A holder is a small Pod on the node and in the namespace of its tenants. kubelet mounts one
+// PersistentVolumeClaim or image volume in it, and the agent clones that mount. Kubernetes keeps the volume
+// only while the holder runs, so a deleted holder does not exit while the agent has it pinned: see [Script].
+// docs/adr/0038 gives the reasons for this design.
+package holder
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"slices"
+	"strings"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// The metadata of a holder. Admission reserves the name prefix for the controller.
+const (
+	NamePrefix = "node-mounts-holder-"
+	// Label has the ID of the holder's Key.
+	Label = "mounts.datalayer.io/holder"
+	// TenantAnnotation has the UID of the only Pod that may use the holder of a ReadWriteOncePod claim.
+	TenantAnnotation = "mounts.datalayer.io/holder-tenant"
+)
+
+// The spec of a holder.
+const (
+	Container = "holder"
+	Volume    = "source"
+	MountPath = "/source"
+	// PinDir is the directory in which the agent creates a file while a mount comes from the holder.
+	PinDir = "/dev/shm/pins"
+
+	// Script is the holder's program, for /bin/sh -c. After SIGTERM it exits as soon as it can remove PinDir.
+	// rmdir(2) fails while the directory has a pin, and no pin can be created afterwards, so the two cannot race.
+	//
+	// The Pod must set shareProcessNamespace: process 1 would ignore a SIGTERM that arrives before the trap.
+	Script = `trap 'while [ -d ` + PinDir + ` ] && ! rmdir ` + PinDir + ` 2>/dev/null; do sleep 0.5; done; exit 0' TERM
+mkdir ` + PinDir + `
+while :; do sleep 86400 & wait; done`
+)
+
+// Key identifies the holders that are interchangeable. A holder has its tenants' service account and pull
+// Secrets, so that a CSI driver or a registry authorizes it as it would them.
+type Key struct {
+	Namespace, Node, ServiceAccount string
+	// Kind is grant.KindVolume or grant.KindImage, and Name is the claim or the image reference.
+	Kind grant.Kind
+	Name string
+	// PullSecrets are the names of the tenants' imagePullSecrets, sorted and separated by commas. They are
+	// empty for a claim.
+	PullSecrets string
+}
+
+// KeyFor returns the key of the holder that a Pod needs for a cleaned source, or false if its kind has no holders.
+func KeyFor(pod plan.Pod, kind grant.Kind, source string) (Key, bool) {
+	key := Key{Namespace: pod.Namespace, Node: pod.Node, ServiceAccount: pod.ServiceAccount, Kind: kind, Name: source}
+	switch kind {
+	case grant.KindVolume:
+		key.Name, _ = grant.SplitVolume(source)
+	case grant.KindImage:
+		key.PullSecrets = strings.Join(slices.Compact(slices.Sorted(slices.Values(pod.PullSecrets))), ",")
+	default:
+		return Key{}, false
+	}
+	return key, true
+}
+
+// ID returns 32 hex digits that identify the key.
+func (k Key) ID() string {
+	encoded, _ := json.Marshal([]string{k.Namespace, k.Node, k.ServiceAccount, string(k.Kind), k.Name, k.PullSecrets}) // cannot fail
+	digest := sha256.Sum256(encoded)
+	return hex.EncodeToString(digest[:16])
+}
+
+// Source returns "volume/CLAIM" or "image/REFERENCE".
+func (k Key) Source() string { return string(k.Kind) + "/" + k.Name }
+
+// Pod holds the fields of a holder that the agent uses.
+type Pod struct {
+	UID, Name string
+	// KeyID is the value of Label, and Tenant that of TenantAnnotation.
+	KeyID, Tenant string
+	// Source is what the spec mounts at MountPath, in the format of Key.Source.
+	Source string
+	// ContainerID is the ID of Container without the runtime's scheme, or "" if it is not running.
+	ContainerID string
+	// Digest is "sha256:HEX" of the image volume, or "" if kubelet does not report it.
+	Digest string
+	// Ending is true if the Pod has been deleted or has finished.
+	Ending bool
+}
+
+// Serves reports whether the holder may be used, now or once it runs, for new mounts of a Pod with this key.
+func (p Pod) Serves(key Key, tenantUID string) bool {
+	return !p.Ending && p.KeyID == key.ID() && p.Source == key.Source() && (p.Tenant == "" || p.Tenant == tenantUID)
+}

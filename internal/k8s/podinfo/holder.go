@@ -1,0 +1,68 @@
+package podinfo
+
+import (
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
+)
+
+// IsHolder reports whether a Pod has the name and the label of a holder.
+func IsHolder(p *corev1.Pod) bool {
+	return strings.HasPrefix(p.Name, holder.NamePrefix) && p.Labels[holder.Label] != ""
+}
+
+// ReadHolder converts a Pod for which IsHolder is true.
+func ReadHolder(p *corev1.Pod) holder.Pod {
+	return holder.Pod{
+		UID: string(p.UID), Name: p.Name, KeyID: p.Labels[holder.Label], Tenant: p.Annotations[holder.TenantAnnotation],
+		Source:      heldSource(p.Spec),
+		ContainerID: runningIDs(p.Status.ContainerStatuses)[holder.Container],
+		Digest:      imageDigest(p.Status),
+		Ending:      p.DeletionTimestamp != nil || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed,
+	}
+}
+
+// heldSource returns what the holder's container has at holder.MountPath, or "" unless that is one whole
+// claim, or one whole image that the registry has authorized. The content of a mount therefore never depends on
+// metadata, even in a Pod that admission has not checked.
+func heldSource(spec corev1.PodSpec) string {
+	c := slices.IndexFunc(spec.Containers, func(c corev1.Container) bool { return c.Name == holder.Container })
+	v := slices.IndexFunc(spec.Volumes, func(v corev1.Volume) bool { return v.Name == holder.Volume })
+	if c < 0 || v < 0 || len(spec.Containers[c].VolumeMounts) != 1 {
+		return ""
+	}
+	mount, volume := spec.Containers[c].VolumeMounts[0], spec.Volumes[v]
+	switch {
+	case mount.Name != holder.Volume || mount.MountPath != holder.MountPath || mount.SubPath != "" || mount.SubPathExpr != "":
+	case volume.PersistentVolumeClaim != nil:
+		return holder.Key{Kind: grant.KindVolume, Name: volume.PersistentVolumeClaim.ClaimName}.Source()
+	case volume.Image != nil && volume.Image.PullPolicy == corev1.PullAlways:
+		return holder.Key{Kind: grant.KindImage, Name: volume.Image.Reference}.Source()
+	}
+	return ""
+}
+
+// imageDigest returns the digest that kubelet reports with the feature gate ImageVolumeWithDigest, or "".
+func imageDigest(st corev1.PodStatus) string {
+	for _, c := range st.ContainerStatuses {
+		for _, m := range c.VolumeMounts {
+			if c.Name == holder.Container && m.Name == holder.Volume && m.VolumeStatus != nil && m.VolumeStatus.Image != nil {
+				return grant.ImageDigest(m.VolumeStatus.Image.ImageRef)
+			}
+		}
+	}
+	return ""
+}
+
+// keepHolder copies the fields that only ReadHolder uses to the stripped Pod.
+func keepHolder(stripped, p *corev1.Pod) {
+	stripped.Labels = map[string]string{holder.Label: p.Labels[holder.Label]}
+	if tenant, ok := p.Annotations[holder.TenantAnnotation]; ok {
+		stripped.Annotations[holder.TenantAnnotation] = tenant
+	}
+	stripped.Spec.Volumes, stripped.Status.ContainerStatuses = p.Spec.Volumes, p.Status.ContainerStatuses
+}
