@@ -39,6 +39,8 @@ type Record struct {
 	// MountedAt is when the mount was attached, and pairs it with its unmount. It is zero for a
 	// refusal.
 	MountedAt time.Time
+	// Holder is the name of the holder Pod of a volume or an image, and Digest is "sha256:HEX" of the image.
+	Holder, Digest string
 }
 
 // Log writes r to log with the message "audit". It ignores the log level, so that raising the level
@@ -52,6 +54,12 @@ func Log(log *slog.Logger, r Record) {
 	}
 	if r.Mount.Snapshot != "" {
 		line.Add("snapshot", r.Mount.Snapshot)
+	}
+	if r.Holder != "" {
+		line.Add("holder", r.Holder)
+	}
+	if r.Digest != "" {
+		line.Add("digest", r.Digest)
 	}
 	if !r.MountedAt.IsZero() {
 		line.Add("mounted_at", r.MountedAt.UTC())
@@ -67,7 +75,7 @@ func Log(log *slog.Logger, r Record) {
 // query of a presigned URL is redacted too.
 func RedactSource(kind grant.Kind, source string) string {
 	first, _, _ := strings.Cut(source, "/")
-	if kind != grant.KindGit && kind != grant.KindNFS && strings.Contains(first, ":") {
+	if kind != grant.KindGit && kind != grant.KindNFS && kind != grant.KindImage && strings.Contains(first, ":") {
 		return "(redacted)"
 	}
 	if path, _, presigned := strings.Cut(source, "?"); presigned {

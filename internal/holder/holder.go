@@ -95,6 +95,15 @@ type Pod struct {
 	Ending bool
 }
 
+// Ref identifies the holder that a mount comes from. It is the zero value for other mounts.
+type Ref struct {
+	// ID is "POD-UID.CONTAINER-ID", which is never reused.
+	ID   string `json:"id"`
+	Name string `json:"name"`
+	// Digest is "sha256:HEX" of an image, or "" if the node does not reveal it.
+	Digest string `json:"digest,omitempty"`
+}
+
 // Serves reports whether the holder may be used, now or once it runs, for new mounts of a Pod with this key.
 func (p Pod) Serves(key Key, tenantUID string) bool {
 	return !p.Ending && p.KeyID == key.ID() && p.Source == key.Source() && (p.Tenant == "" || p.Tenant == tenantUID)

@@ -226,7 +226,7 @@ func agentWithoutClient(s source) []string {
 }
 
 // mounterContract matches the names in package delivery that are common to all mounters.
-var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Host|Fetcher|Persistent|Snapshotter|Grant|Credential|Mount|Attachment|` +
+var mounterContract = regexp.MustCompile(`\A(Mounters?|Traits|Status|Host|Fetcher|Persistent|HolderUser|Snapshotter|Grant|Credential|Mount|Attachment|` +
 	`Explain|ExplainSnapshot|Backoff|ErrSameStorage|ErrTargetOccupied)\z`)
 
 func agentWithoutMounters(s source) []string {

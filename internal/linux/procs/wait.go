@@ -37,7 +37,7 @@ func (f *Finder) WaitPodExit(ctx context.Context, podUID string) error {
 		case len(ps) > 0:
 			empty = 0
 			for _, p := range ps { // all must exit, so the order does not matter
-				if err := f.waitOne(ctx, p); err != nil {
+				if err := f.WaitProcessExit(ctx, p); err != nil {
 					return fmt.Errorf("waiting for process %d of pod %s to exit: %w", p.PID, podUID, err)
 				}
 			}
@@ -55,7 +55,8 @@ func (f *Finder) WaitPodExit(ctx context.Context, podUID string) error {
 	return nil
 }
 
-func (f *Finder) waitOne(ctx context.Context, p Process) error {
+// WaitProcessExit blocks until the process has exited or ctx is done.
+func (f *Finder) WaitProcessExit(ctx context.Context, p Process) error {
 	fd, err := unix.PidfdOpen(p.PID, unix.PIDFD_NONBLOCK)
 	if errors.Is(err, unix.ESRCH) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
 		return nil // the process has exited, or a thread has reused its pid

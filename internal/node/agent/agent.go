@@ -17,6 +17,7 @@
 //  6. Verify that the containers see the mounts (verify.go).
 //  7. Write the status (status.go), unless a mount is still pending (pending.go).
 //  8. Start the requested snapshots and report on them (snapshots.go).
+//  9. Release the holders of volumes and images that the Pod no longer uses (holders.go).
 //
 // The status file in the tree, which containers wait on, is updated along the way (status_file.go).
 //

@@ -30,6 +30,7 @@ func (r *reconciler) apply(ctx context.Context) (time.Duration, error) {
 	r.desired, r.problems = plan.Build(set, r.cfg.Policy.ForPod(r.pod)), problems{}
 	r.state.user = r.pod.SecurityContext.User(r.cfg.Policy.Owner)
 	r.clearUndesiredFailures()
+	r.observeHolderProblems()
 	r.cancelUndesiredJobs(r.desired.Mounts)
 	if r.state.request.observe(r.pod, r.cfg.Clock.Now()) {
 		r.startRequest()

@@ -35,10 +35,15 @@ func (r *reconciler) attachAll(ctx context.Context, tree *beneath.Dir, results [
 			m.clearFailure()
 		case res.err != nil:
 			r.recordFailure(m, res, res.err)
+		case res.SameAsDead:
+			res.done(true)
+			m.recovered(res.Holder)
+			r.trySave()
+			r.log.Info("the mount works again", "target", m.target, "holder", res.Holder.Name)
 		case m.phase == phaseRemounting:
 			ready = append(ready, res)
 		default:
-			m.beginAttach(mounts.nextOrder(), r.cfg.Clock.Now())
+			m.beginAttach(mounts.nextOrder(), res.Holder, r.cfg.Clock.Now())
 			ready, anyNew = append(ready, res), true
 		}
 	}
@@ -92,7 +97,7 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 		r.cfg.Events.Event(r.pod, true, ReasonWarning, m.target+": "+res.Warning)
 	}
 	old := m.entry
-	m.attached(rec, r.cfg.Clock.Now())
+	m.attached(rec, res.Holder, r.cfg.Clock.Now())
 	m.recordAccess(res.access)
 	r.audit(audit.Mount, m.entry, "")
 	r.cfg.Metrics.Granted(want.Kind(), res.took)

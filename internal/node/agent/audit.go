@@ -22,7 +22,7 @@ func (r *reconciler) auditRecord(action audit.Action, m grant.Mount, code grant.
 func (r *reconciler) audit(action audit.Action, e journal.Entry, code grant.Code) {
 	id := e.Identity
 	rec := r.auditRecord(action, grant.Mount{UID: e.Origin, Kind: id.Kind, Source: id.Source, Target: e.Target, Mode: id.Mode, Revision: id.Revision, Snapshot: id.Snapshot}, code)
-	rec.MountedAt = e.MountedAt
+	rec.MountedAt, rec.Holder, rec.Digest = e.MountedAt, e.Holder.Name, e.Holder.Digest
 	audit.Log(r.cfg.AuditLog, rec)
 }
 

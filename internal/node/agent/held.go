@@ -21,7 +21,7 @@ import (
 // the mount in its own mount namespace.
 
 const (
-	// searchTimeout ends a slow search for holders with a partial result. It is shorter than
+	// searchTimeout ends a slow search for uses with a partial result. It is shorter than
 	// localTimeout, which abandons a search that is blocked.
 	searchTimeout = localTimeout * 4 / 5
 	// Range of the interval between searches. A search costs more the more mounts a tenant has
@@ -64,7 +64,7 @@ func (r *reconciler) recheckHeld(ctx context.Context) {
 
 // stillHeld returns the candidates that are held, each with its Reason, and reports the others as revoked.
 func (r *reconciler) stillHeld(ctx context.Context, candidates []journal.Held) []journal.Held {
-	q := holderSearch{
+	q := useSearch{
 		cfg: r.cfg, uid: r.state.ref.UID, otherVolumes: r.pod.OtherMountPaths,
 		candidates: slices.Clone(candidates), alreadyHeld: slices.Clone(r.state.held.mounts),
 	}
@@ -74,7 +74,7 @@ func (r *reconciler) stillHeld(ctx context.Context, candidates []journal.Held) [
 	searchCtx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	found, err := deadline.Do(ctx, r.cfg.Budget, localTimeout, func() ([]journal.Held, error) { return q.run(searchCtx), nil }, nil,
-		deadline.Key{Name: "holders:" + q.uid, Limit: 2})
+		deadline.Key{Name: "uses:" + q.uid, Limit: 2})
 	if err != nil {
 		found = slices.Clone(candidates)
 		for i := range found {
@@ -90,9 +90,9 @@ func (r *reconciler) stillHeld(ctx context.Context, candidates []journal.Held) [
 	})
 }
 
-// holderSearch searches a Pod's processes for unmounted mounts. It holds copies of the Pod's state,
+// useSearch searches a Pod's processes for unmounted mounts. It holds copies of the Pod's state,
 // because a blocked search outlives its reconcile.
-type holderSearch struct {
+type useSearch struct {
 	cfg          *Config
 	uid          string
 	candidates   []journal.Held
@@ -103,7 +103,7 @@ type holderSearch struct {
 
 // run returns the candidates with Reason set, or with Reason "" if they are not held. If the search
 // is incomplete, all of them count as held.
-func (q *holderSearch) run(ctx context.Context) []journal.Held {
+func (q *useSearch) run(ctx context.Context) []journal.Held {
 	ps, err := q.cfg.Processes.List(q.uid)
 	for i := range q.candidates {
 		q.candidates[i].Reason = ""
@@ -139,14 +139,14 @@ func (q *holderSearch) run(ctx context.Context) []journal.Held {
 
 // attributes reports whether u is a use of h. A use identifies only the filesystem, so it is
 // attributed to the busy mounts of that filesystem, or to all of them if none was busy.
-func (q *holderSearch) attributes(u procs.Use, h journal.Held) bool {
+func (q *useSearch) attributes(u procs.Use, h journal.Held) bool {
 	busyOnDevice := func(other journal.Held) bool { return other.Busy && other.OnDevice(u.Dev) }
 	return h.OnDevice(u.Dev) && (h.Busy || !slices.ContainsFunc(slices.Concat(q.candidates, q.alreadyHeld), busyOnDevice))
 }
 
 // findCopies sets the Reason of each candidate that has a copy in a mount namespace of the
 // processes. It returns the IDs of all mounts in those namespaces.
-func (q *holderSearch) findCopies(ctx context.Context, ps []procs.Process) (visible map[int]bool, err error) {
+func (q *useSearch) findCopies(ctx context.Context, ps []procs.Process) (visible map[int]bool, err error) {
 	visible = map[int]bool{}
 	seenNamespaces, seenContainers := map[uint64]bool{}, map[string]bool{}
 	for _, p := range ps { // sorted by start time
@@ -183,7 +183,7 @@ func (q *holderSearch) findCopies(ctx context.Context, ps []procs.Process) (visi
 }
 
 // inconclusive returns the Reason for a search that failed with err.
-func (q *holderSearch) inconclusive(err error) string {
+func (q *useSearch) inconclusive(err error) string {
 	cause := strings.NewReplacer(q.cfg.Root, "", "\n", "; ").Replace(err.Error())
 	switch {
 	case errors.Is(err, procs.ErrTooLarge):

@@ -89,7 +89,7 @@ func (jr *jobRunner) start(s *podState, m *mountState, want plan.Mount) {
 		finished: make(chan struct{}), result: make(chan jobResult), exited: make(chan struct{}),
 	}
 	uid, ref, previous := s.ref.UID, s.secretRef(want.Identity()), m.canceledJob
-	g := delivery.Grant{Mount: want, Pod: s.ref, Dead: j.replaces, SourceDeleted: m.sourceDeleted}
+	g := delivery.Grant{Mount: want, Pod: s.ref, Dead: j.replaces, DeadHolder: m.entry.Holder, SourceDeleted: m.sourceDeleted}
 	m.startJob(j)
 	jr.running.Go(func() {
 		defer close(j.exited)

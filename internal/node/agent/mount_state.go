@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
@@ -29,6 +30,7 @@ import (
 // Not drawn:
 //   - beginUnmount leads from Attaching, Mounted, Dead and Remounting to Unmounting.
 //   - abort and cancelJob undo startJob or beginAttach without recording a failure.
+//   - recovered leads from Remounting to Mounted without replacing the mount.
 //   - lost leads to Unmounted when another process has unmounted the mount or its tree.
 //   - adopt takes the phase from the journal and the mount table.
 //   - A target with a recorded failure rests in Failed instead of Unmounted.
@@ -187,21 +189,29 @@ func (m *mountState) clearFailure() {
 }
 
 // beginAttach creates the journal entry for the mount that the job has returned.
-func (m *mountState) beginAttach(order int, now time.Time) {
+func (m *mountState) beginAttach(order int, from holder.Ref, now time.Time) {
 	j := m.job
 	m.move("beginAttach", edges{phaseMounting: phaseAttaching})
 	m.order = order
-	m.entry = journal.Entry{Target: m.target, Identity: j.mount.Identity(), State: m.entry.State, Origin: j.mount.Origin(), MountedAt: now.UTC()}
+	m.entry = journal.Entry{
+		Target: m.target, Identity: j.mount.Identity(), State: m.entry.State, Holder: from, Origin: j.mount.Origin(), MountedAt: now.UTC(),
+	}
 }
 
 // attached records that the new mount, or the replacement of the dead one, is in the tree.
-func (m *mountState) attached(rec mnt.Record, now time.Time) {
+func (m *mountState) attached(rec mnt.Record, from holder.Ref, now time.Time) {
 	if m.phase == phaseRemounting {
 		m.entry.Origin, m.entry.MountedAt = m.job.mount.Origin(), now.UTC()
 		m.remountedAt, m.seenBy = now, nil
 	}
 	m.move("attached", edges{phaseAttaching: phaseMounted, phaseRemounting: phaseMounted})
-	m.entry.Record, m.failure, m.writable, m.unwritableReason = &rec, nil, false, ""
+	m.entry.Record, m.entry.Holder, m.failure, m.writable, m.unwritableReason = &rec, from, nil, false, ""
+}
+
+// recovered records that the job has found the dead mount to work again, possibly through another holder.
+func (m *mountState) recovered(from holder.Ref) {
+	m.move("recovered", edges{phaseRemounting: phaseMounted})
+	m.entry.Holder, m.failure = from, nil
 }
 
 // markDead records that the mount does not work, or updates the reason.

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 )
@@ -21,8 +22,9 @@ func transitions() map[string]func(*mountState) {
 		"fail":           func(m *mountState) { m.fail(failure{message: "failed"}) },
 		"restoreFailure": func(m *mountState) { m.restoreFailure(failure{message: "failed"}) },
 		"clearFailure":   (*mountState).clearFailure,
-		"beginAttach":    func(m *mountState) { m.beginAttach(1, now) },
-		"attached":       func(m *mountState) { m.attached(mnt.Record{}, now) },
+		"beginAttach":    func(m *mountState) { m.beginAttach(1, holder.Ref{}, now) },
+		"attached":       func(m *mountState) { m.attached(mnt.Record{}, holder.Ref{}, now) },
+		"recovered":      func(m *mountState) { m.recovered(holder.Ref{}) },
 		"markDead":       func(m *mountState) { m.markDead("dead") },
 		"markHealthy":    (*mountState).markHealthy,
 		"beginUnmount":   (*mountState).beginUnmount,
@@ -76,7 +78,7 @@ func TestEachPhaseAllowsExactlyItsTransitions(t *testing.T) {
 			"cancelJob": phaseDead, "clearFailure": phaseDead, "adoptMounted": phaseDead, "adoptRevoking": phaseUnmounting,
 		}},
 		phaseRemounting: {toMounted + "markDead startJob", next{
-			"attached": phaseMounted, "fail": phaseDead, "abort": phaseDead, "cancelJob": phaseDead,
+			"recovered": phaseMounted, "attached": phaseMounted, "fail": phaseDead, "abort": phaseDead, "cancelJob": phaseDead,
 			"markDead": phaseRemounting, "markHealthy": phaseMounted, "beginUnmount": phaseUnmounting, "lost": phaseUnmounted,
 			"clearFailure": phaseRemounting, "adoptMounted": phaseRemounting, "adoptRevoking": phaseUnmounting,
 		}},
@@ -190,7 +192,7 @@ func TestAReplacedMountMustBeVerifiedAgain(t *testing.T) {
 	m.markDead("dead")
 	m.startJob(newTestJob())
 	now := time.Unix(2, 0)
-	if m.attached(mnt.Record{}, now); m.seenBy["c1"] || !m.remountedAt.Equal(now) || !m.entry.MountedAt.Equal(now) {
+	if m.attached(mnt.Record{}, holder.Ref{}, now); m.seenBy["c1"] || !m.remountedAt.Equal(now) || !m.entry.MountedAt.Equal(now) {
 		t.Errorf("%+v", m)
 	}
 }

@@ -33,8 +33,10 @@ func openOfflineAt(t testing.TB, n *agenttest.Node, root string) (*agent.Offline
 	t.Helper()
 	return agent.OpenOffline(t.Context(), agent.Config{
 		Policy: plan.Policy{VolumeName: n.Policy.VolumeName}, Root: root, Kubelet: n.Kubelet, BootID: n.BootID,
-		Mounters: delivery.NewMounters(delivery.Config{}),
-		Table:    n.Table, Processes: n.Processes, Budget: &deadline.Budget{}, Metrics: n.Metrics, Clock: n.Clock, Log: slog.New(slog.DiscardHandler),
+		Mounters: delivery.NewMounters(delivery.Config{
+			Table: n.Table, Budget: &deadline.Budget{}, StorageTimeout: n.StorageTimeout, Holders: n.HolderSettings(),
+		}),
+		Table: n.Table, Processes: n.Processes, Budget: &deadline.Budget{}, Metrics: n.Metrics, Clock: n.Clock, Log: slog.New(slog.DiscardHandler),
 	})
 }
 

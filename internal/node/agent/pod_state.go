@@ -29,6 +29,8 @@ type podState struct {
 
 	// snapshots holds the job of each requested snapshot, by "NAME@UID".
 	snapshots map[string]*snapshotJob
+	// holderProblems is the last value of that annotation.
+	holderProblems string
 	// user is the user that the Pod runs as, or nil if that is unknown.
 	user *plan.User
 	// jobFinished wakes a reconcile that waits for the Pod's jobs.
@@ -107,7 +109,7 @@ func (s *podState) restore(j *journal.Pod) {
 
 // attachment describes a mount to its mounter. e.Record must not be nil.
 func (s *podState) attachment(e journal.Entry) delivery.Attachment {
-	return delivery.Attachment{Pod: s.ref, Target: e.Target, Identity: e.Identity, Record: *e.Record, Secret: s.secretRef(e.Identity)}
+	return delivery.Attachment{Pod: s.ref, Target: e.Target, Identity: e.Identity, Record: *e.Record, Secret: s.secretRef(e.Identity), Holder: e.Holder}
 }
 
 // secretRef returns the Secret that a grant names. Its Name is "" if the grant names none.

@@ -55,6 +55,7 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	defer func() {
+		a.retainHolders(ctx, s)
 		s.mounts.prune()
 		s.lastReconcile = a.reconciles.Add(1)
 	}()

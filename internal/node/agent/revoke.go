@@ -67,7 +67,7 @@ func (r *reconciler) revoke(ctx context.Context, targets []string) error {
 // revocation is the progress of one target during revoke.
 type revocation struct {
 	mount *mountState
-	// held identifies the mount for the search for holders. It is nil if nothing was mounted.
+	// held identifies the mount for the search for uses. It is nil if nothing was mounted.
 	held *journal.Held
 	// inUse is true if the mount was busy, or dead: a process may be blocked in it.
 	inUse bool
@@ -188,7 +188,7 @@ func (r *reconciler) reportStuck(m *mountState, err error) {
 }
 
 // recordUnmounted records a successful unmount and releases the mount's resources. It returns true
-// if that also cut off open files, which completes the revocation without a search for holders.
+// if that also cut off open files, which completes the revocation without a search for uses.
 func (r *reconciler) recordUnmounted(m *mountState, inUse bool) (aborted bool) {
 	r.releaseResources(m.entry, inUse)
 	aborted = r.mounter(m.entry.Identity).Traits().AbortsOnRelease

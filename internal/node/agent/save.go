@@ -23,7 +23,7 @@ func (r *reconciler) save() error {
 // trySave writes the Pod's record after a mount or unmount. A failure stops nothing, and every
 // reconcile starts by retrying the write. If the agent is killed first, the outdated record is safe:
 //   - It may list a mount that was unmounted. The next agent finds it missing, removes its mount
-//     point, and searches for holders again.
+//     point, and searches for uses again.
 //   - It may list an attached mount as granting. The next agent unmounts and recreates it.
 //   - It may lack the IDs that identify open files of an unmounted mount. The next agent then misses
 //     a process that holds such a file; the mount is still unreachable by path, and the Pod is released.

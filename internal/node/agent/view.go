@@ -107,6 +107,7 @@ func mountView(e journal.Entry) nodeview.Mount {
 	m := nodeview.Mount{
 		Target: e.Target, Kind: e.Identity.Kind, Source: e.Identity.Source, Mode: e.Identity.Mode, AllowExec: e.Identity.AllowExec,
 		Revision: e.Identity.Revision, Secret: e.Identity.Secret, Size: e.Identity.Size, Snapshot: e.Identity.Snapshot, State: string(e.State),
+		Holder: e.Holder.Name, Digest: e.Holder.Digest,
 	}
 	if e.Record != nil {
 		m.Flags = e.Record.Flags.String()

@@ -37,10 +37,13 @@ func openOffline(ctx context.Context, cmd *cobra.Command, log *slog.Logger) (*ag
 	if err != nil {
 		return nil, withHint(err, "mount /proc")
 	}
+	table, budget := &mnt.Kernel{}, &deadline.Budget{}
+	mounters := delivery.NewMounters(delivery.Config{ // only to release: nothing is mounted
+		Table: table, Budget: budget, StorageTimeout: agent.DefaultStorageTimeout, Holders: s.holderSettings(), Log: log,
+	})
 	o, err := agent.OpenOffline(ctx, agent.Config{
 		Policy: plan.Policy{VolumeName: s.volume}, Root: s.root, Kubelet: s.kubelet, BootID: boot,
-		Mounters: delivery.NewMounters(delivery.Config{Log: log}), // only to release: nothing is mounted
-		Table:    &mnt.Kernel{}, Processes: procs.New(procDir), Budget: &deadline.Budget{},
+		Mounters: mounters, Table: table, Processes: procs.New(procDir), Budget: budget,
 		Metrics: telemetry.NewRecorder("", ""), Clock: clock.RealClock{}, Log: log, AuditLog: slog.New(slog.NewJSONHandler(cmd.ErrOrStderr(), nil)),
 	})
 	switch {

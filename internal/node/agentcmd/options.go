@@ -54,6 +54,7 @@ type settings struct {
 	nfsTimeout                           time.Duration
 	git                                  gitSettings
 	cow                                  cowSettings
+	volumes, images                      bool
 	supervisor                           string // NAMESPACE/SELECTOR or a socket path
 	buckets                              bucketSettings
 	bridges                              bridgeSettings
@@ -64,7 +65,7 @@ type settings struct {
 // Options returns all settings of the agent. The flags and the reference page are generated from
 // them.
 func Options() []Option {
-	return slices.Concat(nodeOptions(), limitOptions(), kindOptions(), gitOptions(), gitServerOptions(), cowOptions(),
+	return slices.Concat(nodeOptions(), limitOptions(), kindOptions(), gitOptions(), gitServerOptions(), cowOptions(), holderOptions(),
 		bucketOptions(), bucketServerOptions(), bridgeOptions(), volumeOptions(), podOptions())
 }
 

@@ -83,7 +83,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 		Metrics: recorder, Clock: clock.RealClock{}, Log: log, HostMounts: hostMounts(procDir),
 		Secrets: &secret.Reader{Source: kube.Secrets{Client: client}},
 	}
-	sources := s.mounterConfig(boot, log)
+	sources := s.mounterConfig(boot, controller, log)
 	dial := kube.NewSupervisor(client, s.supervisor, s.node, s.kubelet).Dial
 	if err := errors.Join(s.configureProcessMounts(ctx, &sources, cfg.Secrets, dial), s.configureEvents(ctx, &cfg, version)); err != nil {
 		return err
@@ -123,11 +123,11 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 }
 
 // mounterConfig returns the mounters' settings, except for those of configureProcessMounts.
-func (s settings) mounterConfig(bootID string, log *slog.Logger) delivery.Config {
+func (s settings) mounterConfig(bootID string, pods delivery.Pods, log *slog.Logger) delivery.Config {
 	return delivery.Config{
 		Log: log, StorageTimeout: agent.DefaultStorageTimeout, ClaimPath: s.sharedRoot,
 		ExtraClaims: s.extraClaims, NFS: s.nfsConfig(), Checkouts: s.checkoutOpener(bootID, log), CloneTimeout: s.git.Limits.Timeout,
-		Overlay: s.overlaySettings(bootID),
+		Overlay: s.overlaySettings(bootID), Holders: s.holderSettings(), Pods: pods,
 	}
 }
 
@@ -177,7 +177,7 @@ func policy(s settings) (plan.Policy, error) {
 	enabled := map[string]bool{
 		"nodeMountGateway.sharedFilesystemClaim": s.sharedRoot != "", "nodeMountGateway.nfs": s.nfs,
 		"nodeMountGateway.repositories": s.git.enabled, "nodeMountGateway.buckets": s.buckets.enabled, "nodeMountGateway.localBridges": s.bridges.enabled,
-		"nodeMountGateway.secrets": s.secrets, grant.CopyOnWriteValue: s.cow.enabled,
+		"nodeMountGateway.secrets": s.secrets, grant.CopyOnWriteValue: s.cow.enabled, grant.VolumesValue: s.volumes, grant.ImagesValue: s.images,
 	}
 	for _, k := range grant.Kinds() {
 		pol.EnabledKinds[k.Kind] = enabled[k.ChartValue]

@@ -17,6 +17,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/lockfile"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -77,6 +78,8 @@ type Entry struct {
 	State    State         `json:"state"`
 	// Record is nil until the mount is attached.
 	Record *mnt.Record `json:"record,omitempty"`
+	// Holder is set for a volume or an image.
+	Holder holder.Ref `json:"holder,omitzero"`
 	// Verified is true once the mount has been found in the mount table of one of the Pod's
 	// containers.
 	Verified bool `json:"proven,omitempty"`

@@ -60,6 +60,7 @@ type Controller struct {
 	queue workqueue.TypedRateLimitingInterface[string]
 
 	denials denialTracker
+	changes broadcast
 }
 
 // New returns a Controller, which starts watching in Run. It fails if cfg is incomplete.

@@ -78,6 +78,7 @@ func (c *Controller) handler() cache.ResourceEventHandler {
 		}
 		if p, ok := obj.(*corev1.Pod); ok {
 			c.queue.Add(string(p.UID))
+			c.changes.notify()
 		}
 	}
 	return cache.ResourceEventHandlerFuncs{

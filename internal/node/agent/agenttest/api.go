@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/node/agent"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -27,13 +28,18 @@ type API struct {
 	queue       map[string]bool
 	enqueued    chan struct{}
 	beforeWrite func(uid string)
+	holders     map[string]holder.Pod
+	changed     chan struct{}
 }
 
 var _ agent.API = (*API)(nil)
 
 // NewAPI returns an API without Pods.
 func NewAPI() *API {
-	return &API{pods: map[string]plan.Pod{}, hidden: map[string]bool{}, cached: map[string]plan.Pod{}, queue: map[string]bool{}, enqueued: make(chan struct{})}
+	return &API{
+		pods: map[string]plan.Pod{}, hidden: map[string]bool{}, cached: map[string]plan.Pod{}, holders: map[string]holder.Pod{},
+		queue: map[string]bool{}, enqueued: make(chan struct{}), changed: make(chan struct{}),
+	}
 }
 
 // Put creates or replaces a Pod.
@@ -44,6 +50,7 @@ func (a *API) Put(p plan.Pod) {
 	p.ResourceVersion = strconv.Itoa(a.version)
 	a.pods[p.UID] = p
 	delete(a.cached, p.UID)
+	a.notify()
 }
 
 // Update applies edit to a Pod.

@@ -116,7 +116,7 @@ func (n *Node) Restart() {
 	n.Overlay.BootID = n.BootID
 	mounters := delivery.NewMounters(delivery.Config{
 		Table: n.AgentTable, Budget: n.Budget, Log: log, StorageTimeout: n.StorageTimeout,
-		ClaimPath: n.Claim, NFS: n.NFS, Secrets: n.Secrets, Overlay: n.Overlay,
+		ClaimPath: n.Claim, NFS: n.NFS, Secrets: n.Secrets, Overlay: n.Overlay, Holders: n.HolderSettings(), Pods: n.API,
 		Checkouts: n.Checkouts, CloneTimeout: 5 * time.Minute, Supervisor: n.Supervisor, Runners: n.Runners,
 	})
 	maps.Copy(mounters, n.Mounters)

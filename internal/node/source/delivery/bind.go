@@ -101,18 +101,22 @@ func (b *Bind) openSource(claim *beneath.Dir, rel string, g Grant) (*beneath.Dir
 		}
 	}
 	if err == nil {
-		// Opening the root of a mount does not contact its server. A hung mount must not reach the
-		// sandbox, where every access to it would hang too.
-		err = mountcheck.ReadDir(source)
-	}
-	if err == nil && !g.ReadOnly() {
-		err = checkWritable(source)
+		err = checkSource(source, g)
 	}
 	if err != nil {
 		source.Close()
 		return nil, err
 	}
 	return source, nil
+}
+
+// checkSource checks that a directory responds, and allows the grant's mode. Opening the root of a mount does not
+// contact its server. A hung mount must not reach the sandbox, where every access to it would hang too.
+func checkSource(source *beneath.Dir, g Grant) error {
+	if err := mountcheck.ReadDir(source); err != nil || g.ReadOnly() {
+		return err
+	}
+	return checkWritable(source)
 }
 
 // checkWritable rejects a source on a read-only mount or filesystem: a bind mount of it would be

@@ -7,6 +7,7 @@
 //	materialize  Materialize  a git checkout on the node's disk
 //	process      Process      a FUSE filesystem: buckets and bridges, each with a Runner
 //	memory       Memory       the keys of a Secret in a tmpfs
+//	holder       Holder       a PersistentVolumeClaim or an image, which kubelet mounts in a holder Pod
 //	overlay      Overlay      a private, writable view of a base: every grant with the mode cow
 //
 // A Mounter returns a detached mount. Attaching, replacing and unmounting it is the caller's job,
@@ -17,6 +18,7 @@ package delivery
 import (
 	"errors"
 
+	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/plan"
 	"github.com/datalayer/node-mounts/internal/secret"
@@ -30,6 +32,8 @@ type Grant struct {
 	// Dead is the dead mount that the new one is to replace, or nil. If a new mount would use the
 	// same storage, Mount returns ErrSameStorage.
 	Dead *mnt.Record
+	// DeadHolder is the holder of Dead, if it has one.
+	DeadHolder holder.Ref
 	// SourceDeleted is true if Dead failed because its directory was deleted. A directory that has been
 	// restored is another one, although it is on the same storage.
 	SourceDeleted bool
@@ -62,6 +66,11 @@ type Mount struct {
 	// Warning describes a guarantee that the mount lacks although it works, or is "". It replaces Note,
 	// and is also emitted as an Event.
 	Warning string
+	// Holder is the holder that the mount comes from, if any.
+	Holder holder.Ref
+	// SameAsDead is true if the mount has the same directory as Grant.Dead, which therefore works again. The caller
+	// keeps that one, with the files that are open in it, and calls Done as if it had attached this one.
+	SameAsDead bool
 	// Done, if not nil, must be called once, after the attach attempt. If the attach failed, it
 	// releases the mount's resources.
 	Done func(attached bool)
@@ -74,6 +83,7 @@ type Attachment struct {
 	Identity plan.Identity
 	Record   mnt.Record
 	Secret   secret.Ref // Name is "" if the grant names no Secret
+	Holder   holder.Ref
 }
 
 // Key identifies the mount on this node: "POD-UID/TARGET".

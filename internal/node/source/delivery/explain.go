@@ -13,6 +13,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/mountcheck"
+	"github.com/datalayer/node-mounts/internal/node/source/anchor"
 )
 
 // Explain maps an error of a mounter to the code and message for the Pod's status.
@@ -40,8 +41,10 @@ func Explain(err error) (grant.Code, string) {
 	switch {
 	case errors.Is(err, ErrTargetOccupied):
 		return grant.CodeMountFailed, ErrTargetOccupied.Error()
+	case errors.Is(err, anchor.ErrNoVolume):
+		return grant.CodeHolderFailed, anchor.ErrNoVolume.Error() + ": image volumes need containerd 2.1 or CRI-O 1.31"
 	case errors.Is(err, beneath.ErrEscapes):
-		return grant.CodeInvalidSource, "the source leads outside the shared claim or through a symbolic link: name the real directory"
+		return grant.CodeInvalidSource, "the source leads outside the claim or through a symbolic link: name the real directory"
 	case errors.Is(err, unix.ENOTDIR):
 		return grant.CodeInvalidSource, "the source is not a directory"
 	case errors.Is(err, unix.ENAMETOOLONG):

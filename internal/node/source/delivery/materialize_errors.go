@@ -66,6 +66,9 @@ func Backoff(err error, count int) time.Duration {
 	if errors.Is(err, ErrNoSupervisor) { // replacing a supervisor takes a second or two
 		return 300 * time.Millisecond
 	}
+	if errors.Is(err, errNoHolder) { // each attempt waits for one
+		return time.Second
+	}
 	if cause, ok := errors.AsType[*ProcessError](err); ok {
 		first = max(time.Second, cause.MinBackoff)
 	}

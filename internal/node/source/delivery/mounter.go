@@ -7,6 +7,7 @@ import (
 	"k8s.io/utils/clock"
 
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -117,6 +118,16 @@ type Persistent interface {
 	// Retain discards the Pod's data, except that of the targets, and returns the targets that it
 	// discarded. Calls of Mount for the others have been canceled. After an error it is called again.
 	Retain(ctx context.Context, podUID string, targets []string) (discarded []string, err error)
+}
+
+// HolderUser is implemented by the Mounter that keeps holders running. A holder outlives Release, because its
+// mount may still be held.
+type HolderUser interface {
+	// LoadHolders adopts the holders that an earlier agent used. It is called once, before any other method.
+	LoadHolders() error
+	// RetainHolders reports all holders that a Pod's mounts of any delivery come from. It is called for every
+	// known Pod before Start, and after each reconcile.
+	RetainHolders(ctx context.Context, podUID string, used []holder.Ref)
 }
 
 // Snapshotter is implemented by a Mounter that can take snapshots of its mounts.

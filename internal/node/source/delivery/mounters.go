@@ -8,6 +8,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/source/anchor"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -40,9 +41,20 @@ type Config struct {
 	// Overlay configures the mode cow.
 	Overlay overlay.Settings
 
+	// Holders and Pods configure the kinds volume and image.
+	Holders HolderSettings
+	Pods    Pods
+
 	// Supervisor runs FUSE processes, and Runners describe them for each kind.
 	Supervisor Supervisor
 	Runners    map[grant.Kind]Runner
+}
+
+// HolderSettings are the fields of anchor.Config that Config lacks.
+type HolderSettings struct {
+	Root       string
+	Processes  anchor.Processes
+	HostMounts func() ([]mnt.Mount, error)
 }
 
 // Mounters holds one Mounter per delivery. It can be used by only one agent.
@@ -53,11 +65,16 @@ type Mounters map[grant.Delivery]Mounter
 func NewMounters(c Config) Mounters {
 	bind := &Bind{Table: c.Table, Claim: c.ClaimPath, ExtraClaims: c.ExtraClaims, Timeout: c.StorageTimeout, Budget: c.Budget}
 	git := &Materialize{Table: c.Table, Open: c.Checkouts, Timeout: c.CloneTimeout, Log: c.Log}
+	holders := &Holder{Pods: c.Pods, Config: anchor.Config{
+		Root: c.Holders.Root, Processes: c.Holders.Processes, HostMounts: c.Holders.HostMounts,
+		Table: c.Table, Threads: c.Budget, Timeout: c.StorageTimeout, Log: c.Log,
+	}}
 	return Mounters{
+		grant.DeliveryHolder:      holders,
 		grant.DeliveryBind:        bind,
 		grant.DeliveryFilesystem:  &Filesystem{Table: c.Table, NFS: c.NFS, Timeout: c.StorageTimeout, Budget: c.Budget},
 		grant.DeliveryMaterialize: git,
-		grant.DeliveryOverlay:     &Overlay{Table: c.Table, Budget: c.Budget, Log: c.Log, Settings: c.Overlay, Bind: bind, Git: git},
+		grant.DeliveryOverlay:     &Overlay{Table: c.Table, Budget: c.Budget, Log: c.Log, Settings: c.Overlay, Bind: bind, Git: git, Holder: holders},
 		grant.DeliveryMemory:      &Memory{Table: c.Table, Secrets: c.Secrets},
 		grant.DeliveryProcess: &Process{
 			Table: c.Table, Supervisor: c.Supervisor, Runners: c.Runners, StartTimeout: processStartTimeout, Budget: c.Budget, Log: c.Log,

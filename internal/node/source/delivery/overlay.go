@@ -11,6 +11,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/source/anchor"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -29,6 +30,7 @@ type Overlay struct {
 	Settings overlay.Settings
 	Bind     *Bind
 	Git      *Materialize
+	Holder   *Holder
 
 	store *overlay.Store // set by Load
 }
@@ -69,10 +71,10 @@ func (d *Overlay) openClaim() (*beneath.Dir, error) {
 	return claim, nil
 }
 
-// Mount implements Mounter. It never replaces a dead mount, whose overlay would still use the changes.
+// Mount implements Mounter. It replaces a dead mount only if the base is an image that now has another holder.
 func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 	switch {
-	case g.Dead != nil:
+	case g.Dead != nil && g.Kind() != grant.KindImage:
 		return Mount{}, ErrSameStorage
 	case d.store == nil:
 		return Mount{}, errNoViews
@@ -82,11 +84,43 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 	}
 	id := g.Identity()
 	snapshot, _ := grant.ParseSnapshotRef(id.Snapshot) // the zero value for none
-	mount, warning, err := d.store.Mount(ctx, overlay.Request{
+	r := overlay.Request{
 		Pod: g.Pod, Target: g.Target(), Base: grant.Mount{Kind: id.Kind, Source: id.Source, Revision: id.Revision}.Base(),
-		Snapshot: snapshot, Size: id.Size, ResetAt: id.ResetAt, Owner: g.Owner(), OwnerIsExplicit: id.Owner != "", OpenBase: d.baseOpener(g),
-	}, g.Flags())
+		Snapshot: snapshot, Size: id.Size, ResetAt: id.ResetAt, Owner: g.Owner(), OwnerIsExplicit: id.Owner != "",
+	}
+	if g.Kind() == grant.KindImage {
+		return d.Holder.fromAnchor(ctx, g, func(a *anchor.Anchor) (Mount, error) { return d.mountImage(ctx, g, r, a) })
+	}
+	r.OpenBase = d.baseOpener(g)
+	return d.mount(ctx, g, r)
+}
+
+func (d *Overlay) mount(ctx context.Context, g Grant, r overlay.Request) (Mount, error) {
+	mount, warning, err := d.store.Mount(ctx, r, g.Flags())
 	return Mount{Detached: mount, Warning: warning}, err
+}
+
+// mountImage mounts a view whose base is the anchor's image. The base is named by its digest, because changes
+// must never be applied to the other content that a tag may stand for later.
+func (d *Overlay) mountImage(ctx context.Context, g Grant, r overlay.Request, a *anchor.Anchor) (_ Mount, err error) {
+	switch ref := a.Ref(); {
+	case ref.ID == g.DeadHolder.ID:
+		return Mount{}, ErrSameStorage
+	case ref.Digest == "":
+		return Mount{}, &grant.Refusal{
+			Code:    grant.CodeInvalidSource,
+			Message: "the node does not reveal which digest the tag stands for, and a copy-on-write mount needs one: write the source as repository@sha256:…",
+		}
+	}
+	r.Base.Source = grant.PinImage(g.Source(), a.Ref().Digest)
+	if r.BaseRoot, err = d.Holder.rootOf(a); err != nil {
+		return Mount{}, err
+	}
+	r.OpenBase = func(ctx context.Context, _, _ string, _ grant.Owner) (mnt.Detached, string, error) {
+		base, err := d.Holder.clone(ctx, a, Grant{Mount: g.AsReadOnly(), Pod: g.Pod})
+		return base.Detached, "", err
+	}
+	return d.mount(ctx, g, r)
 }
 
 func (d *Overlay) baseOpener(g Grant) overlay.BaseOpener {
@@ -104,10 +138,16 @@ func (d *Overlay) baseOpener(g Grant) overlay.BaseOpener {
 	}
 }
 
+// Status implements Mounter. A view dies with the holder of its base.
+func (d *Overlay) Status(a Attachment) Status { return d.Holder.Status(a) }
+
 // Probe implements Mounter.
 func (d *Overlay) Probe(_ context.Context, a Attachment, inRoot RootFunc) error {
 	if d.store == nil {
 		return errNoViews
+	}
+	if err := d.Status(a).Err; err != nil {
+		return err
 	}
 	return inRoot(func(*beneath.Dir) error { return d.store.Probe(a.Pod.UID, a.Target) })
 }
@@ -125,7 +165,16 @@ func (d *Overlay) Snapshot(ctx context.Context, a Attachment, ref grant.Snapshot
 	if info, _ := a.Identity.Kind.Info(); !info.Snapshots {
 		return grant.SnapshotStatus{}, &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: fmt.Sprintf("the kind %s has no snapshots", a.Identity.Kind)}
 	}
-	return d.store.Snapshot(ctx, a.Pod.UID, a.Target, ref, progress)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if a.Holder.ID != "" { // a renamed directory is read from the base, which would seem empty without its holder
+		defer context.AfterFunc(d.Holder.anchors.Running(a.Holder), cancel)()
+	}
+	status, err := d.store.Snapshot(ctx, a.Pod.UID, a.Target, ref, progress)
+	if err != nil && d.Status(a).Err != nil {
+		err = &grant.Refusal{Code: grant.CodeSnapshotFailed, Message: "the holder Pod of the image was killed: take another snapshot once the mount is ready again"}
+	}
+	return status, err
 }
 
 // Resync implements Mounter.

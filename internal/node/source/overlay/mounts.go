@@ -75,6 +75,20 @@ func (d directory) isMounted(name string) bool {
 	return !errors.Is(err, ErrNoView)
 }
 
+// hasBase reports whether the view's base is the directory root. Any base matches the zero value.
+func (d directory) hasBase(root mnt.DirInfo) bool {
+	if root == (mnt.DirInfo{}) {
+		return true
+	}
+	base, err := d.openMount(baseDir)
+	if err != nil {
+		return false
+	}
+	defer base.Close()
+	info, err := d.table.Stat(base)
+	return err == nil && info.Dev == root.Dev && info.Inode == root.Inode
+}
+
 // attach attaches a mount at name, and creates that directory. With a nil mount it does only the latter.
 func (d directory) attach(mount mnt.Detached, name string) error {
 	dir, err := beneath.OpenRoot(d.path)
@@ -94,16 +108,16 @@ func (d directory) attach(mount mnt.Detached, name string) error {
 	return err
 }
 
-// unmountAll detaches the view's mounts. The kernel then frees the loop device, unless a process still
-// has a file open.
-func (d directory) unmountAll(ctx context.Context, threads *deadline.Budget) error {
+// unmount detaches the view's mounts at names. The kernel frees the loop device after the last of them, unless a
+// process still has a file open.
+func (d directory) unmount(ctx context.Context, threads *deadline.Budget, names ...string) error {
 	_, err := deadline.Do(ctx, threads, mountTimeout, func() (none struct{}, err error) {
 		dir, err := beneath.OpenRoot(d.path)
 		if err != nil {
 			return none, ignoreMissing(err)
 		}
 		defer dir.Close()
-		for _, name := range []string{mergedDir, baseDir, diskDir} {
+		for _, name := range names {
 			if err := d.table.Unmount(dir, name, true); err != nil && !errors.Is(err, mnt.ErrNotMounted) {
 				return none, err
 			}
@@ -113,14 +127,19 @@ func (d directory) unmountAll(ctx context.Context, threads *deadline.Budget) err
 	return err
 }
 
-// mountAll mounts the image, the base and the overlay, in this order.
+// mountAll mounts the image unless it is mounted, then the base, then the overlay.
 func (v *view) mountAll(ctx context.Context, lower lowerLayers) error {
-	disk, err := mountImage(ctx, v.table, v.join(imageFile))
-	if err != nil {
-		return err
+	if !v.isMounted(diskDir) {
+		disk, err := mountImage(ctx, v.table, v.join(imageFile))
+		if err != nil {
+			return err
+		}
+		defer disk.Close()
+		if err := v.attach(disk, diskDir); err != nil {
+			return err
+		}
 	}
-	defer disk.Close()
-	if err := errors.Join(v.attach(disk, diskDir), v.attach(lower.base, baseDir)); err != nil {
+	if err := v.attach(lower.base, baseDir); err != nil {
 		return err
 	}
 	merged, err := deadline.Do(ctx, v.store.cfg.Threads, mountTimeout, func() (mnt.Detached, error) { return v.newOverlay(lower.record) },
@@ -147,7 +166,7 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 		return nil, err
 	}
 	defer closeStack(stack)
-	// Other bases are the agent's own directories. Before Linux 6.8 the check reads the whole mount table.
+	// Other bases are the agent's own directories, or images. Before Linux 6.8 the check reads the whole mount table.
 	if rec.Base.Kind == grant.KindSharedFolder {
 		if err := d.checkBase(stack.Base); err != nil {
 			return nil, err
@@ -176,7 +195,7 @@ func (d directory) newOverlay(rec record) (mnt.Detached, error) {
 		{Key: "workdir", Value: fdPath(disk) + "/" + workDir},
 		// Otherwise renaming a directory of the base fails with EXDEV.
 		{Key: "redirect_dir", Value: "on"},
-		// All files get one st_dev and stable inode numbers, by which gVisor and the search for holders identify them.
+		// All files get one st_dev and stable inode numbers, by which gVisor and the search for uses identify them.
 		{Key: "xino", Value: "on"},
 		// Package layer reads the upper directory, which must therefore hold whole files under all their names.
 		{Key: "index", Value: "off"},

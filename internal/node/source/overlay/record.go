@@ -41,6 +41,8 @@ func (rec record) consumer() string {
 // or "" if the view's changes still apply.
 func (rec record) difference(r Request) string {
 	switch {
+	case rec.Base != r.Base && rec.Base.Kind == grant.KindImage:
+		return "the base " + rec.Base.String() + " (name it by this digest if its tag has moved)"
 	case rec.Base != r.Base:
 		return "the base " + rec.Base.String()
 	case rec.Snapshot != r.Snapshot && rec.Snapshot.UID == "":

@@ -30,6 +30,9 @@ type Request struct {
 	OwnerIsExplicit bool
 	// OpenBase is nil for an empty base.
 	OpenBase BaseOpener
+	// BaseRoot is the directory that OpenBase mounts, if the same content can move to another one, as an image does
+	// when its holder is replaced. The view is then mounted again on the new one. Otherwise it is the zero value.
+	BaseRoot mnt.DirInfo
 }
 
 // BaseOpener returns a detached, read-only mount of a view's base, whose files belong to owner where that
@@ -106,7 +109,7 @@ func (v *view) ensure(ctx context.Context, r Request) error {
 	case old.difference(r) != "":
 		return refuse(grant.CodeHasChanges, "the target was created with %s, and its changes are kept: "+
 			"restore the entry, or discard them with `node-mounts reset`", old.difference(r))
-	case v.isMounted(mergedDir):
+	case v.isMounted(mergedDir) && v.hasBase(r.BaseRoot):
 		return nil
 	}
 	lower, err := v.openLower(ctx, r, old)
@@ -114,7 +117,9 @@ func (v *view) ensure(ctx context.Context, r Request) error {
 		return err
 	}
 	defer lower.close()
-	if err := v.unmountAll(ctx, v.store.cfg.Threads); err != nil {
+	// The disk stays mounted: the old overlay may still be in use, and an image can have only one loop device. Files
+	// that are open there remain those of the upper directory, so what is written to them is not lost.
+	if err := v.unmount(ctx, v.store.cfg.Threads, mergedDir, baseDir); err != nil {
 		return err
 	}
 	if err := v.mountAll(ctx, lower); err != nil || lower.record == old {
@@ -303,7 +308,7 @@ func (v *view) discardChanges(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := v.unmountAll(ctx, v.store.cfg.Threads); err != nil {
+	if err := v.unmount(ctx, v.store.cfg.Threads, mergedDir, baseDir, diskDir); err != nil {
 		return err
 	}
 	if err := errors.Join(ignoreMissing(os.Truncate(v.join(imageFile), 0)), ignoreMissing(os.Remove(v.join(imageFile)))); err != nil {

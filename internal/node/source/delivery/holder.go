@@ -1,0 +1,186 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/node/source/anchor"
+)
+
+// pullTimeout is how long a mount may be pending while its holder starts. Images of models take that long.
+const pullTimeout = 30 * time.Minute
+
+// Holder is the mounter for PersistentVolumeClaims and images. Its mounts are bind mounts of anchors.
+type Holder struct {
+	Defaults
+	Pods   Pods
+	Config anchor.Config
+
+	anchors *anchor.Store // set by LoadHolders
+	host    Host          // set by Start
+}
+
+var (
+	_ Mounter    = (*Holder)(nil)
+	_ HolderUser = (*Holder)(nil)
+)
+
+var errHolderLost = &grant.Refusal{
+	Code:    grant.CodeMountDead,
+	Message: "its holder Pod was killed, so Kubernetes no longer keeps the volume mounted: the agent restores the mount once a new holder runs",
+}
+
+// Traits implements Mounter.
+func (*Holder) Traits() Traits {
+	return Traits{WaitingFor: "its holder Pod is starting", Slow: true, ExtraTimeout: pullTimeout}
+}
+
+// LoadHolders implements HolderUser.
+func (d *Holder) LoadHolders() (err error) {
+	if d.anchors, err = anchor.Open(d.Config); err != nil {
+		return fmt.Errorf("read the holders in use: %w", err)
+	}
+	return nil
+}
+
+// RetainHolders implements HolderUser.
+func (d *Holder) RetainHolders(ctx context.Context, podUID string, used []holder.Ref) {
+	d.anchors.Retain(ctx, podUID, used)
+}
+
+// Start implements Mounter.
+func (d *Holder) Start(_ context.Context, host Host) {
+	d.host = host
+	d.anchors.Start(host.Lifetime, host.Enqueue)
+}
+
+// Resync implements Mounter.
+func (d *Holder) Resync(ctx context.Context) { d.anchors.Resync(ctx) }
+
+// Mount implements Mounter.
+func (d *Holder) Mount(ctx context.Context, g Grant) (Mount, error) {
+	return d.fromAnchor(ctx, g, func(a *anchor.Anchor) (Mount, error) {
+		mount, err := d.clone(ctx, a, g)
+		if err != nil && g.DeadHolder.ID == a.Ref().ID {
+			err = errors.Join(ErrSameStorage, err)
+		}
+		return mount, err
+	})
+}
+
+// fromAnchor waits for the grant's holder, and returns the mount that create makes of its volume.
+func (d *Holder) fromAnchor(ctx context.Context, g Grant, create func(*anchor.Anchor) (Mount, error)) (Mount, error) {
+	a, err := d.awaitAnchor(ctx, g)
+	if err != nil {
+		return Mount{}, err
+	}
+	mount, err := create(a)
+	if err != nil {
+		a.Done("")
+		return Mount{}, err
+	}
+	if mount.Holder = a.Ref(); mount.Holder.Digest != "" {
+		mount.Note = "image " + mount.Holder.Digest
+	}
+	mount.Done = func(attached bool) {
+		if attached {
+			a.Done(g.Pod.UID)
+		} else {
+			a.Done("")
+		}
+	}
+	return mount, nil
+}
+
+// clone returns a bind mount of the grant's directory in the volume.
+func (d *Holder) clone(ctx context.Context, a *anchor.Anchor, g Grant) (Mount, error) {
+	var path string
+	if g.Kind() == grant.KindVolume {
+		_, path = grant.SplitVolume(g.Source())
+	}
+	return deadline.Do(ctx, d.Config.Threads, d.Config.Timeout, func() (mount Mount, err error) {
+		source, err := openBeneath(a, path)
+		if err != nil {
+			return mount, err
+		}
+		defer source.Close()
+		if err := checkSource(source, g); err != nil {
+			return mount, err
+		}
+		if path == "" && !g.ReadOnly() && chownIfNew(source, g.Owner()) {
+			mount.Note = fmt.Sprintf("the volume was empty and belonged to root: its owner is now %s", g.Owner())
+		}
+		if g.Dead != nil && !g.SourceDeleted {
+			info, err := d.Config.Table.Stat(source)
+			mount.SameAsDead = err == nil && info.Dev == g.Dead.Dev && info.Inode == g.Dead.Inode
+		}
+		mount.Detached, err = d.Config.Table.Clone(source, g.Flags())
+		return mount, err
+	}, Mount.Close, deadline.Key{Name: "volume:" + a.Ref().ID, Limit: threadsPerVolume, Shared: true})
+}
+
+// threadsPerVolume limits the calls in progress or hung on one holder's volume.
+const threadsPerVolume = 8
+
+// openBeneath opens a directory of the volume, or its root if path is "".
+func openBeneath(a *anchor.Anchor, path string) (*beneath.Dir, error) {
+	root, err := a.Open()
+	if err != nil || path == "" {
+		return root, err
+	}
+	defer root.Close()
+	return root.Open(path)
+}
+
+// chownIfNew gives the root of a newly provisioned volume to owner, and reports whether it did. Unlike fsGroup,
+// it never changes the owner or the mode of a user's files. Where the storage refuses, the agent's check for
+// write access reports the consequence.
+func chownIfNew(root *beneath.Dir, owner grant.Owner) bool {
+	var st unix.Stat_t
+	if unix.Fstat(root.Fd(), &st) != nil || st.Uid != 0 || st.Gid != 0 || st.Mode&unix.S_IWOTH != 0 || owner.UID == 0 {
+		return false
+	}
+	names, err := root.ReadDirNames(2)
+	if err != nil && !errors.Is(err, io.EOF) || slices.ContainsFunc(names, func(name string) bool { return name != "lost+found" }) {
+		return false
+	}
+	return unix.Fchownat(root.Fd(), "", owner.UID, owner.GID, unix.AT_EMPTY_PATH) == nil
+}
+
+// rootOf describes the root of the anchor's volume.
+func (d *Holder) rootOf(a *anchor.Anchor) (mnt.DirInfo, error) {
+	root, err := a.Open()
+	if err != nil {
+		return mnt.DirInfo{}, err
+	}
+	defer root.Close()
+	return d.Config.Table.Stat(root)
+}
+
+// Status implements Mounter. A mount is dead as soon as its holder has exited, although it may still respond:
+// an image that the runtime has removed lists as empty, without an error.
+func (d *Holder) Status(a Attachment) Status {
+	if a.Holder.ID == "" || d.anchors.Running(a.Holder).Err() == nil {
+		return Status{}
+	}
+	return Status{Monitored: true, Err: errHolderLost, NeedsRemount: true}
+}
+
+// Probe implements Mounter.
+func (d *Holder) Probe(ctx context.Context, a Attachment, inRoot RootFunc) error {
+	if err := d.Status(a).Err; err != nil {
+		return err
+	}
+	return d.Defaults.Probe(ctx, a, inRoot)
+}

@@ -1,0 +1,99 @@
+package delivery
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/node/source/anchor"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+const (
+	// noHolderTimeout is how long a mount waits while no holder is starting and the controller reports no reason.
+	noHolderTimeout = 45 * time.Second
+	// pinRetryInterval is the delay before the next attempt at a holder that is reported as running, but is not.
+	pinRetryInterval = 50 * time.Millisecond
+)
+
+// Pods is the watch cache of the node's Pods.
+type Pods interface {
+	Pod(uid string) (plan.Pod, bool)
+	Holders(namespace string) []holder.Pod
+	// Changed returns a channel that is closed after the next change of any Pod.
+	Changed() <-chan struct{}
+}
+
+var (
+	errNoHolder = &grant.Refusal{
+		Code:    grant.CodeHolderFailed,
+		Message: "no holder Pod for it has reached the node, and the controller has reported no reason: `node-mounts verify` checks the controller",
+	}
+	errHolderUnreachable = &grant.Refusal{
+		Code:    grant.CodeHolderFailed,
+		Message: "the agent cannot enter its holder Pod: holders need a default runtime such as runc, without a virtual machine, gVisor or a user namespace",
+	}
+	errHolderStarting = errors.New("the holder is starting")
+)
+
+// awaitAnchor waits until the grant has a running holder, or the controller reports why it has none.
+func (d *Holder) awaitAnchor(ctx context.Context, g Grant) (*anchor.Anchor, error) {
+	timeout := d.host.Clock.NewTimer(noHolderTimeout)
+	defer timeout.Stop()
+	for {
+		changed := d.Pods.Changed()
+		a, err := d.acquire(ctx, g)
+		var retry <-chan time.Time
+		expired := timeout.C()
+		switch {
+		case errors.Is(err, errHolderStarting):
+			expired = nil
+		case errors.Is(err, errHolderUnreachable):
+			retry = time.After(pinRetryInterval)
+		case !errors.Is(err, errNoHolder):
+			return a, err
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-expired:
+			return nil, err
+		case <-changed:
+		case <-retry:
+		}
+		if expired == nil {
+			timeout.Reset(noHolderTimeout)
+		}
+	}
+}
+
+// acquire returns the anchor of a running holder, or the reason why there is none now.
+func (d *Holder) acquire(ctx context.Context, g Grant) (*anchor.Anchor, error) {
+	pod, _ := d.Pods.Pod(g.Pod.UID) // if it is gone, no holder matches and the agent cancels ctx
+	key, _ := holder.KeyFor(pod, g.Kind(), g.Source())
+	problem, hasProblem := holder.DecodeProblems(pod.HolderProblems)[key.Source()]
+	reported := &grant.Refusal{Code: problem.Code, Message: problem.Message}
+	if problem.Code == grant.CodeVolumeRefused { // it may have become known only after a holder had started
+		return nil, reported
+	}
+	var reason error = errNoHolder
+	for _, h := range d.Pods.Holders(pod.Namespace) {
+		switch {
+		case !h.Serves(key, pod.UID):
+		case h.ContainerID == "":
+			reason = errHolderStarting
+		default:
+			a, err := d.anchors.Acquire(ctx, h)
+			if !errors.Is(err, anchor.ErrNotRunning) {
+				return a, err
+			}
+			reason, hasProblem = errHolderUnreachable, false
+		}
+	}
+	if hasProblem {
+		return nil, reported
+	}
+	return nil, reason
+}
