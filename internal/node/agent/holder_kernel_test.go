@@ -71,8 +71,6 @@ func (h imageHolder) destroy() {
 	must(h.t, errors.Join(unix.Unmount(h.point, unix.MNT_DETACH), os.RemoveAll(h.upper)))
 }
 
-func isReady(st *grant.Status) bool { return st.State == grant.StateReady }
-
 func fails(target string, code grant.Code) func(*grant.Status) bool {
 	return func(st *grant.Status) bool { return st.Failed[target] == code }
 }

@@ -40,10 +40,11 @@ func (rec record) consumer() string {
 // difference returns what r would change about the layers beneath the view, as the object of a sentence,
 // or "" if the view's changes still apply.
 func (rec record) difference(r Request) string {
+	isImage := rec.Base.Kind == grant.KindImage
 	switch {
-	case rec.Base != r.Base && rec.Base.Kind == grant.KindImage:
+	case isImage && !rec.Base.SameContent(r.Base):
 		return "the base " + rec.Base.String() + " (name it by this digest if its tag has moved)"
-	case rec.Base != r.Base:
+	case !isImage && rec.Base != r.Base:
 		return "the base " + rec.Base.String()
 	case rec.Snapshot != r.Snapshot && rec.Snapshot.UID == "":
 		return "no snapshot"
