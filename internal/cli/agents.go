@@ -122,7 +122,7 @@ func (s agentViews) mergeInto(sum *podSummary) {
 	sum.Published, sum.Leaked = &view.Published, &view.Leaked
 	for _, m := range view.Mounts {
 		if i := slices.IndexFunc(sum.Targets, func(t targetSummary) bool { return t.Target == m.Target }); i >= 0 {
-			sum.Targets[i].Flags = m.Flags
+			sum.Targets[i].Flags, sum.Targets[i].Holder, sum.Targets[i].Digest = m.Flags, m.Holder, m.Digest
 			sum.Targets[i].setFetchProgress(m)
 		}
 	}

@@ -112,7 +112,7 @@ func (s *session) refusePendingSnapshots(ctx context.Context, pod client.PodRef,
 // m, or returns "".
 func baseChange(old, m grant.Mount) string {
 	switch {
-	case old.Base() != m.Base():
+	case old.Base() != m.Base() && !pinsImage(old, m):
 		return fmt.Sprintf("base from %s to %s", old.Base(), m.Base())
 	case !isCopyOnWrite(m):
 		return fmt.Sprintf("mode to %s", m.Mode)
@@ -122,6 +122,13 @@ func baseChange(old, m grant.Mount) string {
 		return fmt.Sprintf("owner from %q to %q", old.Owner, m.Owner)
 	}
 	return ""
+}
+
+// pinsImage reports whether m names by its digest an image that may be that of old. Only the agent
+// knows what old's tag stood for, and it keeps the changes if that was another digest. A new tag
+// does not count: it usually has other files.
+func pinsImage(old, m grant.Mount) bool {
+	return isImage(m) && grant.ImageDigest(m.Source) != "" && old.Base().SameContent(m.Base())
 }
 
 // noteLostChanges reports each copy-on-write mount that a write has revoked or given another mode.

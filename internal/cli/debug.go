@@ -22,6 +22,7 @@ import (
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/cli/bundle"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/holder"
 )
 
 // Limits on the tail of each log.
@@ -42,9 +43,9 @@ func newDebug(version string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "debug POD",
 		Short: "Collect diagnostics about a Pod's mounts into one archive",
-		Long: `debug collects diagnostics for a bug report: the Pod, its Events and PodMounts, its node,
-the agent's view of it, the logs of the agent, the supervisor and the controller, and
-version numbers. Anything you are not allowed to read is skipped with a warning.
+		Long: `debug collects diagnostics for a bug report: the Pod, its Events, PodMounts and holders,
+its node, the agent's view of it, the logs of the agent, the supervisor and the controller,
+and version numbers. Anything you are not allowed to read is skipped with a warning.
 
 It copies only a fixed list of fields, and reads no Secrets. It omits environment
 variables, commands, arguments, annotations, other Pods, and text that other programs
@@ -119,6 +120,7 @@ func (c *collector) collect(ctx context.Context, version string) {
 		c.bundle.AddJSON("events.json", "the Pod's Events", bundle.Events(events.Items))
 	}
 	c.collectPodMounts(ctx)
+	c.collectHolders(ctx)
 
 	summary := summarize(c.pod, c.names)
 	if node := c.pod.Spec.NodeName; node != "" {
@@ -126,7 +128,7 @@ func (c *collector) collect(ctx context.Context, version string) {
 	}
 	for i := range summary.Targets {
 		t := &summary.Targets[i]
-		if t.Reason = bundle.Message(t.Reason); t.Kind != nil {
+		if t.Reason = bundle.Reason(grant.Code(t.Code), t.Reason); t.Kind != nil {
 			t.Source, t.Revision = bundle.Mount(grant.Kind(*t.Kind), t.Source, t.Revision)
 		}
 	}
@@ -160,6 +162,32 @@ func (c *collector) collectPodMounts(ctx context.Context) {
 		}
 	}
 	c.bundle.AddJSON("podmounts.json", "the PodMounts that apply to the Pod", bundle.PodMounts(found, c.pod.Name))
+}
+
+// collectHolders adds the holders of the Pod's volumes and images, if it has any such grants.
+func (c *collector) collectHolders(ctx context.Context) {
+	if text, ok := c.pod.Annotations[c.names.HolderProblems]; ok {
+		c.bundle.AddJSON("holder-problems.json", "why the controller has no holder for a source", bundle.HolderProblems(holder.DecodeProblems(&text)))
+	}
+	mounts := slices.DeleteFunc(grant.Decode(c.pod.Annotations[c.names.Mounts]).Mounts, func(m grant.Mount) bool { return !hasHolder(m) })
+	if len(mounts) == 0 {
+		return
+	}
+	found := map[string]bundle.Fields{} // by name, because mounts can share a holder
+	for _, m := range mounts {
+		holders, err := c.listHolders(ctx, c.pod, m)
+		if c.skip("holders.json", err) {
+			return
+		}
+		for _, h := range holders {
+			found[h.Name] = bundle.Pod(&h)
+			events, err := c.core.Events(h.Namespace).List(ctx, metav1.ListOptions{FieldSelector: "involvedObject.uid=" + string(h.UID)})
+			if !c.skip("the Events of "+h.Name, err) {
+				found[h.Name]["events"] = bundle.Events(events.Items)
+			}
+		}
+	}
+	c.bundle.AddJSON("holders.json", "the holders of the Pod's volumes and images, with their Events", found)
 }
 
 // collectNode adds the node and the components that serve it, and merges the agent's view into summary.

@@ -119,6 +119,10 @@ func (f mismatch) remedy(message string) string {
 		if message != "" {
 			return f.key + ": " + cmdline.Sanitize(strings.TrimSuffix(message, ".")) + "."
 		}
+	case grant.CodeVolumeRefused, grant.CodePullFailed, grant.CodeHolderFailed:
+		if message != "" {
+			return f.key + ": " + cmdline.Sanitize(strings.TrimSuffix(message, ".")) + ". " + holderHint(f.code)
+		}
 	}
 	return remedy(f.code)
 }

@@ -46,10 +46,15 @@ the same target, which is replaced. If a flag or the file is invalid, nothing is
 
 With --wait it waits until the mounts are ready, or reports why they failed.
 
-With --mode cow the Pod gets a private, writable copy of a repository or a shared-folder,
-or with --kind empty a scratch directory. The changes last until the target is revoked or
-the Pod ends. --snapshot starts from a snapshot, whose base is the default source. Granting
-the same again keeps the changes; another base, snapshot or owner needs --reset.
+--kind volume mounts a PersistentVolumeClaim of the Pod's namespace (CLAIM or CLAIM/PATH).
+--kind image mounts the files of an OCI image, pulled with the Pod's imagePullSecrets. Both
+wait for a holder Pod to start on the node; for an image, --timeout defaults to 10m.
+
+With --mode cow the Pod gets a private, writable copy of a repository, an image or a
+shared-folder, or with --kind empty a scratch directory. The changes last until the target
+is revoked or the Pod ends. --snapshot starts from a snapshot, whose base is the default
+source. Granting the same again keeps the changes, and so does replacing an image's tag with
+its digest; another base, snapshot or owner needs --reset.
 
 A branch or tag in --revision is resolved to a commit with your own git and credentials.
 
@@ -60,6 +65,8 @@ directory on the shared volume.`,
 		Example: `  node-mounts grant sandbox --source home/users/ada --target ada --wait
   node-mounts grant sandbox --kind shared-folder --source datasets/penguins --target penguins
   node-mounts grant sandbox --kind secret --source sandbox-keys --target keys
+  node-mounts grant sandbox --kind volume --source ada-data/projects --target projects --wait
+  node-mounts grant sandbox --kind image --source ghcr.io/acme/tools:v1 --target tools --wait
   node-mounts grant sandbox --kind git --source https://github.com/acme/app --revision main --mode cow --target app
   node-mounts grant sandbox --snapshot deps-installed --target app
   node-mounts grant sandbox --kind empty --size 10Gi --target scratch
@@ -71,7 +78,7 @@ directory on the shared volume.`,
 	f.StringVar(&g.source, "source", "", "what to mount: a directory on the shared volume, or the address or name that the kind requires")
 	f.StringVar(&g.target, "target", "", "name of the directory in the Pod")
 	f.StringVar(&g.kind, "kind", string(grant.KindFiles), `kind: `+kindNames())
-	f.StringVar(&g.mode, "mode", "", "rw, ro or cow (default: cow for empty and with --snapshot, ro for shared-folder, git and secret, otherwise rw)")
+	f.StringVar(&g.mode, "mode", "", "rw, ro or cow (default: cow for empty and with --snapshot, ro for shared-folder, git, image and secret, otherwise rw)")
 	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
 	f.StringVar(&g.revision, "revision", "", "commit ID, branch, tag or HEAD, for kind git")
 	f.StringVar(&g.size, "size", "", "disk space for the changes, with --mode cow (default: the current size, or "+grant.FormatSize(grant.DefaultSize)+")")
@@ -87,9 +94,18 @@ directory on the shared volume.`,
 	completeFilename(cmd, "filename")
 	complete(cmd, "kind", strings.Split(kindNames(), ", ")...)
 	complete(cmd, "mode", string(grant.ReadOnly), string(grant.ReadWrite), string(grant.CopyOnWrite))
+	completeWith(cmd, "source", g.sourceNames)
 	completeWith(cmd, "snapshot", g.snapshotNames)
 	cmd.ValidArgsFunction = g.completePod(anyPod, nil)
 	return cmd
+}
+
+// sourceNames completes --source, for the one kind whose sources can be listed.
+func (g *grantOptions) sourceNames(ctx context.Context) []string {
+	if g.kind != string(grant.KindVolume) {
+		return nil
+	}
+	return g.claimNames(ctx)
 }
 
 // kindNames returns the comma-separated kinds that --kind offers.
@@ -120,6 +136,9 @@ func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
 	s, pod, err := g.connectToPod(arg)
 	if err != nil {
 		return err
+	}
+	if !cmd.Flags().Changed("timeout") && slices.ContainsFunc(mounts, isImage) {
+		g.wait.timeout = defaultPullWait
 	}
 	ctx, cancel := g.wait.withTimeout(cmd.Context())
 	defer cancel()
@@ -207,6 +226,9 @@ func (g *grantOptions) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 		}
 		if !cmd.Flags().Changed("kind") && g.snapshot == "" && strings.Contains(g.source, ":/") {
 			return nil, cmdline.Usage(errors.New("--source is a URL, not a directory on the shared volume: pass --kind git, cloud-storage or nfs"), "")
+		}
+		if !cmd.Flags().Changed("kind") && looksLikeImage(g.source) {
+			return nil, cmdline.Usage(errors.New("--source looks like an image: pass --kind image, or --kind files for a directory on the shared volume"), "")
 		}
 		return g.mountFromFlags()
 	}
@@ -303,6 +325,10 @@ func (g *grantOptions) flagConflict(kind grant.KindInfo, m grant.Mount) string {
 		return "--owner requires --kind files, cloud-storage or local-bridge, or --mode cow"
 	case kind.Kind == grant.KindSecret && g.secret != "":
 		return "--kind secret takes the Secret's name in --source: omit --secret"
+	case kind.Kind == grant.KindImage && g.secret != "":
+		return "--kind image pulls with the Pod's imagePullSecrets: omit --secret"
+	case kind.Kind == grant.KindVolume && g.secret != "":
+		return "--kind volume uses the credentials of its PersistentVolume: omit --secret"
 	case kind.Kind == grant.KindCloudStorage && g.secret == "":
 		if m.Mode != grant.ReadOnly {
 			return "--secret is missing: a writable bucket needs the name of a Secret; `node-mounts secret` creates one. For a public bucket, pass --mode ro"

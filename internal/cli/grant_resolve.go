@@ -33,6 +33,9 @@ func withPlaceholders(written grant.Mount) grant.Mount {
 		if m.Kind == grant.KindGit {
 			m.Source, m.Revision = cmp.Or(m.Source, "https://host/path"), cmp.Or(m.Revision, commit)
 		}
+		if isImage(m) {
+			m.Source = cmp.Or(m.Source, "image")
+		}
 	}
 	if m.Kind == grant.KindGit && written.Source != "" && hasRevisionName(m) {
 		m.Revision = commit

@@ -107,13 +107,13 @@ func writeGateway(w io.Writer, responses []agentclient.Response, wide bool) erro
 	fmt.Fprintln(w, "\nNode Mount Gateway")
 	head := []string{"NAMESPACE", "POD", "TARGET", "KIND", "SOURCE", "MODE", "STATE"}
 	if wide {
-		head = append(head, "FLAGS", "NODE", "UID")
+		head = append(head, "FLAGS", "NODE", "UID", "HOLDER")
 	}
 	var rows [][]string
 	line := func(a agentclient.Response, p nodeview.Pod, cells ...string) {
 		row := append([]string{p.Namespace, p.Name}, cells[:5]...)
 		if wide {
-			row = append(row, cells[5], a.Node, p.UID)
+			row = append(row, cells[5], a.Node, p.UID, cells[6])
 		}
 		rows = append(rows, row)
 	}
@@ -124,10 +124,10 @@ func writeGateway(w io.Writer, responses []agentclient.Response, wide bool) erro
 		for _, p := range a.View.Pods {
 			for _, m := range p.Mounts {
 				kind := string(m.Kind)
-				line(a, p, m.Target, kindCell(&kind), m.Source, string(m.Mode), m.State, m.Flags)
+				line(a, p, m.Target, kindCell(&kind), m.Source, string(m.Mode), m.State, m.Flags, m.Holder)
 			}
 			for _, h := range p.Held {
-				line(a, p, h.Target, "", "", "", targetHeld, "")
+				line(a, p, h.Target, "", "", "", targetHeld, "", "")
 			}
 		}
 	}

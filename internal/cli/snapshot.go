@@ -37,8 +37,8 @@ func newSnapshot() *cobra.Command {
 		Use:   "snapshot POD TARGET [NAME]",
 		Short: "Save the changes in a copy-on-write mount, so that other Pods can start from them",
 		Long: `snapshot creates a MountSnapshot: a crash-consistent copy of the changes in a mount with
-the mode cow and the kind git or empty, stored on the shared claim. The Pod keeps running,
-and its writes pause briefly. Without a NAME, one is generated.
+the mode cow and the kind git, image or empty, stored on the shared claim. The Pod keeps
+running, and its writes pause briefly. Without a NAME, one is generated.
 
 Any Pod of the namespace can then start from it with grant --snapshot, and so read all of it.
 List and delete snapshots with kubectl, as mountsnapshots.`,
@@ -119,7 +119,7 @@ func (s *session) snapshotSource(ctx context.Context, pod client.PodRef, target 
 	}
 	if info, _ := m.Kind.Info(); !info.Snapshots {
 		return m, cmdline.WithHint(fmt.Errorf("%s is a %s, which has no snapshots, because nothing identifies its content", target, m.Kind),
-			"snapshots need the kind git or empty")
+			"snapshots need the kind git, image or empty")
 	}
 	return m, nil
 }

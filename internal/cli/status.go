@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -37,8 +38,8 @@ func newStatus() *cobra.Command {
 		Use:   "status [POD]",
 		Short: "Show the desired and actual mounts of Pods",
 		Long: `status lists the Pods that have mounts or can receive them. Given a Pod, it shows each
-mount and the reason for any failure. A stale status is for an earlier grant, or was
-written before the node went down or the containers stopped.
+mount, the digest of an image, and the reason for any failure. A stale status is for an
+earlier grant, or was written before the node went down or the containers stopped.
 
 It also queries the agents on the Pods' nodes, which requires create on pods/exec in their
 namespace. Unavailable values are shown as -, with the reason on standard error.
@@ -175,6 +176,12 @@ func (s *statusOptions) showPod(ctx context.Context, out, errOut io.Writer, arg 
 		}
 	}
 	s.addAgentViews(ctx, errOut, c, sums)
+	starting := c.startingHolders(ctx, p)
+	for i, t := range sums[0].Targets {
+		if t.State == targetPending {
+			sums[0].Targets[i].Reason = cmp.Or(starting[t.Target], t.Reason)
+		}
+	}
 	if s.format.structured() {
 		return writeDocument(out, s.format, sums[0])
 	}
@@ -236,6 +243,10 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) err
 	if wide && detailed {
 		head = append(head, "PODMOUNTS")
 	}
+	holders := slices.ContainsFunc(targets, func(t targetSummary) bool { return t.Holder != "" })
+	if holders {
+		head = append(head, "HOLDER")
+	}
 	head = append(head, "STATE")
 	if detailed {
 		head = append(head, "FLAGS")
@@ -257,6 +268,9 @@ func writeTargets(w io.Writer, targets []targetSummary, wide, detailed bool) err
 		}
 		if wide && detailed {
 			row = append(row, t.PodMounts)
+		}
+		if holders {
+			row = append(row, t.Holder)
 		}
 		row = append(row, t.State)
 		if detailed {

@@ -87,7 +87,9 @@ type targetSummary struct {
 	ResetAt   string  `json:"reset_at,omitempty"`
 	PodMounts string  `json:"podmounts,omitempty"` // the PodMounts that granted it, if looked up
 	State     string  `json:"state"`
-	Flags     string  `json:"flags,omitempty"` // mount flags, from the agent
+	Flags     string  `json:"flags,omitempty"`  // mount flags, from the agent
+	Holder    string  `json:"holder,omitempty"` // of a volume or an image, from the agent
+	Digest    string  `json:"digest,omitempty"` // of an image, from the agent
 	Code      string  `json:"code,omitempty"`
 	Reason    string  `json:"reason,omitempty"`
 }

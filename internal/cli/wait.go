@@ -42,7 +42,8 @@ func newWait() *cobra.Command {
 		Short: "Wait until the agent reports the status of a Pod's grant",
 		Long: `wait waits until everything in the Pod's grant is mounted and everything revoked is
 unmounted. The agent reports when every mount has succeeded or failed, so a slow
-repository delays the result. If the Pod has not started yet (` + shortCode(grant.CodeNotReady) + `), it keeps waiting.`,
+repository or image pull delays the result. If the Pod has not started yet (` + shortCode(grant.CodeNotReady) + `),
+it keeps waiting.`,
 		Example: `  node-mounts wait sandbox --timeout 10s`,
 		Args:    argsBetween(1, 1, "a POD"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -159,7 +160,9 @@ func (s *session) waitAndPrint(ctx context.Context, cmd *cobra.Command, format o
 	}
 	snapshot := make(chan podSnapshot, 1)
 	defer s.snapshotBeforeDeadline(ctx, w.request, snapshot).Stop()
+	stopProgress := s.printHolderProgress(ctx, cmd.ErrOrStderr(), w.request)
 	req, st, err := s.waitForStatus(ctx, w.request, w.targets())
+	stopProgress()
 	expired := timedOut(cmd.Context(), ctx, err)
 	switch {
 	case expired && st.State == "":
@@ -245,7 +248,7 @@ func (r result) write(out io.Writer, format outputFormat) error {
 // podSnapshot is the state of a Pod shortly before a wait timed out.
 type podSnapshot struct {
 	pod      *corev1.Pod
-	progress string // the agent's last Event about the grant, or ""
+	progress string // what its holders wait for, the agent's last Event about the grant, or ""
 	err      error
 }
 
@@ -256,7 +259,11 @@ func (s *session) snapshotBeforeDeadline(ctx context.Context, req client.Request
 	left := time.Until(deadline)
 	return time.AfterFunc(left-min(left/2, snapshotLead), func() {
 		p, err := s.core.Pods(req.Namespace).Get(ctx, req.Name, metav1.GetOptions{})
-		snapshot <- podSnapshot{p, s.progress(ctx, req), err}
+		progress := s.progress(ctx, req)
+		if err == nil {
+			progress = cmp.Or(strings.Join(s.holderProgress(ctx, p), "; "), progress)
+		}
+		snapshot <- podSnapshot{p, progress, err}
 	})
 }
 

@@ -39,7 +39,7 @@ func Log(log []byte, pod *corev1.Pod, podMounts []string) []byte {
 func allowedAttributes(record map[string]any) map[string]any {
 	keys := []string{
 		"time", "level", "msg", "version", "kernel", "node", "controller", "action", "target", "kind", "mode", "flags",
-		"code", "state", "hash", "use", "id", "took",
+		"code", "state", "hash", "use", "id", "took", "holder", "digest",
 	}
 	out := map[string]any{}
 	for key, value := range record {

@@ -9,6 +9,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
@@ -63,12 +64,16 @@ func podSpec(s corev1.PodSpec) Fields {
 	return Fields{
 		"nodeName": s.NodeName, "nodeSelector": s.NodeSelector, "tolerations": s.Tolerations, "serviceAccountName": s.ServiceAccountName,
 		"hostPID": s.HostPID, "hostUsers": s.HostUsers, "securityContext": s.SecurityContext, "runtimeClassName": s.RuntimeClassName,
+		"priorityClassName": s.PriorityClassName, "imagePullSecrets": s.ImagePullSecrets,
 		"restartPolicy": s.RestartPolicy, "initContainers": each(s.InitContainers, container), "containers": each(s.Containers, container),
 		"ephemeralContainers": each(s.EphemeralContainers, func(e corev1.EphemeralContainer) Fields {
 			return container(corev1.Container(e.EphemeralContainerCommon))
 		}),
 		"volumes": each(s.Volumes, func(v corev1.Volume) Fields {
 			source := corev1.VolumeSource{EmptyDir: v.EmptyDir, HostPath: v.HostPath, PersistentVolumeClaim: v.PersistentVolumeClaim, Secret: v.Secret}
+			if v.Image != nil {
+				source.Image = &corev1.ImageVolumeSource{Reference: Message(v.Image.Reference), PullPolicy: v.Image.PullPolicy}
+			}
 			if v.CSI != nil {
 				source.CSI = &corev1.CSIVolumeSource{Driver: v.CSI.Driver} // the attributes are free text
 			}
@@ -96,7 +101,7 @@ func Events(events []corev1.Event) []Fields {
 		from := cmp.Or(e.ReportingController, e.Source.Component)
 		out := Fields{"type": e.Type, "reason": e.Reason, "from": from, "count": e.Count, "first": e.FirstTimestamp, "last": e.LastTimestamp, "time": e.EventTime}
 		if from == agentComponent || from == controllerComponent {
-			out["message"] = Message(e.Message)
+			out["message"] = Reason("", e.Message)
 		} else {
 			out["causes"] = causes(e.Message)
 		}
@@ -124,10 +129,19 @@ func PodMounts(objects []v1alpha1.PodMounts, pod string) []Fields {
 				return Fields{"type": c.Type, "status": c.Status, "reason": c.Reason, "observedGeneration": c.ObservedGeneration}
 			}),
 			"status": each(rows, func(r v1alpha1.PodStatus) Fields {
-				return Fields{"ready": r.Ready, "targets": r.Targets, "message": Message(r.Message)}
+				return Fields{"ready": r.Ready, "targets": r.Targets, "message": Reason("", r.Message)}
 			}),
 		}
 	})
+}
+
+// HolderProblems returns the code of each problem, and the causes in its message, which quotes other programs.
+func HolderProblems(problems holder.Problems) Fields {
+	out := Fields{}
+	for source, p := range problems {
+		out[Message(source)] = Fields{"code": Message(string(p.Code)), "causes": causes(p.Message)}
+	}
+	return out
 }
 
 // Node returns the fields of n.
@@ -167,6 +181,7 @@ func AgentView(v *nodeview.Node, uid string) Fields {
 					return Fields{
 						"target": m.Target, "kind": m.Kind, "source": source, "revision": revision, "mode": m.Mode,
 						"size": m.Size, "snapshot": m.Snapshot, "state": m.State, "flags": m.Flags, "progress": m.Progress,
+						"holder": m.Holder, "digest": m.Digest,
 					}
 				}),
 			}
