@@ -32,8 +32,8 @@ type Attachment struct {
 	// "datasource" and others. It is not a [grant.Kind].
 	Kind     string `json:"kind,omitempty"`
 	Delivery string `json:"delivery,omitempty"`
-	// Source is the home folder's path beneath the shared claim, or the bucket and prefix. It is
-	// not written to the annotation.
+	// Source is the home folder's path beneath the shared claim, the bucket and prefix, or a volume's
+	// PersistentVolumeClaim in the Pod's namespace, as CLAIM or CLAIM/path. It is not written to the annotation.
 	Source string     `json:"-"`
 	Target string     `json:"target,omitempty"`
 	Mode   grant.Mode `json:"mode,omitempty"`
@@ -46,8 +46,7 @@ type Attachment struct {
 	Code grant.Code `json:"code,omitempty"`
 }
 
-// Mount returns the mount for an attachment, or false if it is not delivered as a mount. A volume
-// is not, because it has its own claim, which cannot be added to a running Pod.
+// Mount returns the mount for an attachment, or false if it is not delivered as a mount.
 func (a Attachment) Mount() (grant.Mount, bool) {
 	m := grant.Mount{UID: a.UID, Source: a.Source, Target: a.Target}
 	switch {
@@ -58,6 +57,8 @@ func (a Attachment) Mount() (grant.Mount, bool) {
 		m.Kind, m.AllowExec = grant.KindFiles, true
 	case a.Delivery == DeliveryMount && a.Kind == string(grant.KindCloudStorage):
 		m.Kind = grant.KindCloudStorage
+	case a.Delivery == DeliveryMount && a.Kind == string(grant.KindVolume):
+		m.Kind, m.AllowExec = grant.KindVolume, true
 	default:
 		return grant.Mount{}, false
 	}

@@ -59,7 +59,7 @@ func TestEachLaunchGetsTheExpectedMounts(t *testing.T) {
 }
 
 func TestAnAttachmentBecomesAMountOfItsKind(t *testing.T) {
-	want := map[string]grant.Kind{"files mount": grant.KindFiles, "cloud-storage mount": grant.KindCloudStorage}
+	want := map[string]grant.Kind{"files mount": grant.KindFiles, "cloud-storage mount": grant.KindCloudStorage, "volume mount": grant.KindVolume}
 	for _, kind := range []string{"files", "dataset", "volume", "cloud-storage", "datasource", "data-server", "mcp", "environment"} {
 		want[kind+" local-bridge"] = grant.KindLocalBridge
 		for _, delivery := range []string{"mount", "local-bridge", "materialize", "client", "environment"} {
@@ -99,6 +99,24 @@ func TestASandboxStartsWithoutAnUnavailableAttachment(t *testing.T) {
 		if len(got.Secrets) == 1 && (got.Secrets[0].Name != c.secret || got.Mounts[0].Secret != c.secret) {
 			t.Errorf("%s: the Secret is %+v, want %s", name, got.Secrets, c.secret)
 		}
+	}
+}
+
+func TestAVolumeAttachmentIsGrantedIfItsKindIsEnabled(t *testing.T) {
+	l := everything()
+	l.Credentials = false
+	l.Attachments = []client.Attachment{{UID: "a1", Kind: "volume", Delivery: "mount", Source: "ada-data/projects", Target: "data"}}
+	got, err := client.ResolveLaunch(nil, l)
+	must(t, err)
+	want := grant.Mount{UID: "a1", Kind: grant.KindVolume, Source: "ada-data/projects", Target: "data", Mode: grant.ReadWrite, AllowExec: true}
+	if !slices.Equal(got.Mounts, []grant.Mount{want}) || got.Attachments[0].Code != "" {
+		t.Errorf("enabled: %+v", got)
+	}
+	l.EnabledKinds = []grant.Kind{grant.KindFiles}
+	got, err = client.ResolveLaunch(nil, l)
+	must(t, err)
+	if len(got.Mounts) > 0 || got.Attachments[0].Code != grant.CodeGatewayKindOff {
+		t.Errorf("disabled: %+v", got)
 	}
 }
 

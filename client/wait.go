@@ -23,9 +23,9 @@ import (
 
 // Wait blocks until the agent reports a final status for req: everything is mounted, or something
 // has failed. A failed mount is not an error; check the State of the status. The agent reports
-// nothing while a mount is pending, so one slow repository delays the whole set. Wait keeps waiting
-// after a transient code ([grant.Code.Transient]) and ignores a stale status ([IsStale]). If
-// targets are given, it also ignores failures of other targets.
+// nothing while a mount is pending, so one slow repository or image pull delays the whole set. Wait
+// keeps waiting after a transient code ([grant.Code.Transient]) and ignores a stale status
+// ([IsStale]). If targets are given, it also ignores failures of other targets.
 //
 // Wait survives closed watches and API server outages until ctx is done. Give ctx a deadline,
 // because no status ever arrives from a node without an agent.
