@@ -60,6 +60,7 @@ func TestScripts(t *testing.T) {
 	}
 	objects := rbacv1.PolicyRule{APIGroups: []string{v1alpha1.GroupVersion.Group}, Resources: []string{"podmounts", "mountsnapshots"}, Verbs: []string{"get", "list", "create", "delete"}}
 	_, user := s.User(t, "writer", objects,
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"persistentvolumeclaims"}, Verbs: []string{"list", "create"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"get", "list", "watch", "patch"}},
 		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"namespaces", "events"}, Verbs: []string{"list"}})
 	_, stranger := s.User(t, "stranger")
@@ -111,7 +112,7 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"exits": exits, "shows": shows, "pod": w.pod, "agent": w.agent, "annotate": w.annotate, "finish": w.finish, "end": w.end, "delete": w.delete, "granted": w.granted,
 			"scan": drivers.scan, "driver": drivers.driver, "supervisor": drivers.component("supervisor"), "controller": drivers.component("controller"), "leaky": drivers.leaky, "pending": w.pending, "nowhere": nowhere,
-			"relay": startRelay, "capture": capture, "report": w.report,
+			"relay": startRelay, "capture": capture, "report": w.report, "holder": w.holder,
 		},
 	})
 }
@@ -208,11 +209,11 @@ func (w *world) delete(ts *testscript.TestScript, _ bool, args []string) {
 	ts.Check(w.api.CoreV1().Pods(namespaceOf(ts)).Delete(context.Background(), args[0], metav1.DeleteOptions{GracePeriodSeconds: &now}))
 }
 
-// annotate NAME mounts|ready TEXT: somebody writes an annotation by hand, and
+// annotate NAME mounts|ready|holder-problems TEXT: somebody writes an annotation by hand, and
 // removes it with "-".
 func (w *world) annotate(ts *testscript.TestScript, _ bool, args []string) {
 	names := grant.NamesFor("")
-	key := map[string]string{"mounts": names.Mounts, "ready": names.Ready}[args[1]]
+	key := map[string]string{"mounts": names.Mounts, "ready": names.Ready, "holder-problems": names.HolderProblems}[args[1]]
 	var text *string
 	if args[2] != "-" {
 		text = &args[2]
@@ -279,7 +280,8 @@ const fetching = 500 * time.Millisecond
 
 // Reconcile answers what the Pod asks for: a source with "missing" in its name
 // fails, one with "penguns" is made, one with "fetched" is there after a first answer
-// that it is not, "busy" is held after a reset, the others are mounted.
+// that it is not, "busy" is held after a reset, a "private" image cannot be pulled,
+// the others are mounted.
 func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, error) {
 	p, ok := a.api.Pod(uid)
 	if !ok || p.Finished || p.Terminating || p.Grant == nil && p.Ready == nil {
@@ -303,6 +305,10 @@ func (a standIn) Reconcile(ctx context.Context, uid string) (time.Duration, erro
 		}
 		if strings.Contains(m.Source, "missing") {
 			fail(m.Target, grant.CodeMountFailed, "the source does not exist: create it, or grant another one")
+			continue
+		}
+		if m.Kind == grant.KindImage && strings.Contains(m.Source, "private") {
+			fail(m.Target, grant.CodePullFailed, "401 Unauthorized from the registry")
 			continue
 		}
 		st.Mounted = append(st.Mounted, m.Target)

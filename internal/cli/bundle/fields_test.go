@@ -12,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
@@ -72,6 +73,8 @@ func TestTextFromOtherProgramsNeverReachesTheBundle(t *testing.T) {
 			"Node":      Node(&corev1.Node{ObjectMeta: pod.ObjectMeta, Status: corev1.NodeStatus{Conditions: []corev1.NodeCondition{{Message: text}}}}),
 			"Event":     Events([]corev1.Event{{ObjectMeta: pod.ObjectMeta, ReportingController: "kubelet", Reason: "Unhealthy", Message: text}}),
 			"PodMounts": PodMounts([]v1alpha1.PodMounts{{ObjectMeta: pod.ObjectMeta, Status: v1alpha1.PodMountsStatus{Conditions: []metav1.Condition{{Message: text}}}}}, pod.Name),
+			"problems":  HolderProblems(holder.Problems{"image/app": {Code: grant.CodePullFailed, Message: text}}),
+			"reason":    Reason(grant.CodeHolderFailed, text) + Reason("", "tools: PULL_FAILED: "+text),
 			"log":       string(Log([]byte(record+"\n"+text+"\npanic: "+text+"\nuid-1/photos ID: "+text+"\n"), pod, nil)),
 		} {
 			if out := encode(t, got); strings.Contains(out, "CANARY") {
@@ -103,6 +106,16 @@ func TestAURLWithACredentialIsOmittedFromSourcesAndOurOwnMessages(t *testing.T) 
 		if strings.Contains(out, "CANARY") {
 			t.Errorf("%q: %s", source, out)
 		}
+	}
+}
+
+func TestAPinnedImageIsNotMistakenForACredential(t *testing.T) {
+	image := "registry.example.org:5000/tools:v1@sha256:" + strings.Repeat("a", 64)
+	if got := Message(image); got != image {
+		t.Errorf("got %q", got)
+	}
+	if got := Message("ada:CANARY@" + image); got != Omitted {
+		t.Errorf("with a password: %q", got)
 	}
 }
 
