@@ -75,7 +75,11 @@ func TestTextFromOtherProgramsNeverReachesTheBundle(t *testing.T) {
 			"PodMounts": PodMounts([]v1alpha1.PodMounts{{ObjectMeta: pod.ObjectMeta, Status: v1alpha1.PodMountsStatus{Conditions: []metav1.Condition{{Message: text}}}}}, pod.Name),
 			"problems":  HolderProblems(holder.Problems{"image/app": {Code: grant.CodePullFailed, Message: text}}),
 			"reason":    Reason(grant.CodeHolderFailed, text) + Reason("", "tools: PULL_FAILED: "+text),
-			"log":       string(Log([]byte(record+"\n"+text+"\npanic: "+text+"\nuid-1/photos ID: "+text+"\n"), pod, nil)),
+			"PodMounts of an image": PodMounts([]v1alpha1.PodMounts{{
+				Spec:   v1alpha1.PodMountsSpec{Mounts: []v1alpha1.Mount{{Kind: "image"}}},
+				Status: v1alpha1.PodMountsStatus{Pods: []v1alpha1.PodStatus{{Name: pod.Name, Message: text}}},
+			}}, pod.Name),
+			"log": string(Log([]byte(record+"\n"+text+"\npanic: "+text+"\nuid-1/photos ID: "+text+"\n"), pod, nil)),
 		} {
 			if out := encode(t, got); strings.Contains(out, "CANARY") {
 				t.Errorf("%s with %q: %s", name, text, out)

@@ -9,6 +9,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
@@ -129,10 +130,19 @@ func PodMounts(objects []v1alpha1.PodMounts, pod string) []Fields {
 				return Fields{"type": c.Type, "status": c.Status, "reason": c.Reason, "observedGeneration": c.ObservedGeneration}
 			}),
 			"status": each(rows, func(r v1alpha1.PodStatus) Fields {
-				return Fields{"ready": r.Ready, "targets": r.Targets, "message": Reason("", r.Message)}
+				if !r.Ready && needsHolders(o.Spec) { // the message may quote kubelet, and does not name its code
+					return Fields{"ready": r.Ready, "targets": r.Targets, "message": Omitted, "causes": causes(r.Message)}
+				}
+				return Fields{"ready": r.Ready, "targets": r.Targets, "message": Message(r.Message)}
 			}),
 		}
 	})
+}
+
+func needsHolders(spec v1alpha1.PodMountsSpec) bool {
+	needs := func(kind grant.Kind) bool { return kind == grant.KindVolume || kind == grant.KindImage }
+	return slices.ContainsFunc(spec.Mounts, func(m v1alpha1.Mount) bool { return needs(grant.Kind(m.Kind)) }) ||
+		slices.ContainsFunc(spec.Attachments, func(a v1alpha1.Attachment) bool { return needs(grant.Kind(a.Kind)) })
 }
 
 // HolderProblems returns the code of each problem, and the causes in its message, which quotes other programs.
