@@ -116,6 +116,8 @@ func TestNamesFollowThePrefix(t *testing.T) {
 
 		SnapshotRequests: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests",
 		SnapshotStatus:   "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status",
+
+		HolderProblems: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems",
 	}
 	if got := NamesFor(""); got != want {
 		t.Errorf("default names: %+v", got)

@@ -75,6 +75,16 @@ func crossings(t *testing.T) map[grant.Kind][]crossing {
 			"scratch",
 			plan.Identity{Kind: grant.KindEmpty, Mode: "cow", Size: 4 << 30},
 		}},
+		grant.KindVolume: {{
+			grant.Mount{Kind: grant.KindVolume, Source: "ada//papers/", Target: "papers", Mode: grant.ReadWrite},
+			"papers",
+			plan.Identity{Kind: grant.KindVolume, Source: "ada/papers", Mode: "rw"},
+		}},
+		grant.KindImage: {{
+			grant.Mount{Kind: grant.KindImage, Source: "registry.example:5000/tools:1", Target: "tools", Mode: grant.ReadOnly, AllowExec: true},
+			"tools",
+			plan.Identity{Kind: grant.KindImage, Source: "registry.example:5000/tools:1", Mode: "ro", AllowExec: true},
+		}},
 		grant.KindSecret: {{
 			grant.Mount{Kind: grant.KindSecret, Source: "ada-keys", Target: "keys", Mode: grant.ReadOnly},
 			"keys",

@@ -37,7 +37,7 @@ func TestMountsOfAnExitedProcessReturnsErrExited(t *testing.T) {
 		t.Errorf("a reused pid: %v", err)
 	}
 	check(t, c.cmd.Process.Kill())
-	if err := f.waitOne(t.Context(), c.Process); err != nil { // a zombie: it was not waited for
+	if err := f.WaitProcessExit(t.Context(), c.Process); err != nil { // a zombie: it was not waited for
 		t.Fatal(err)
 	}
 	if _, err := f.Mounts(c.Process); !errors.Is(err, ErrExited) {

@@ -90,7 +90,7 @@ func TestAReusedPidIsNotWaitedFor(t *testing.T) {
 	old := c.Process
 	old.Start--
 	done := make(chan error, 1)
-	go func() { done <- New("/proc").waitOne(t.Context(), old) }()
+	go func() { done <- New("/proc").WaitProcessExit(t.Context(), old) }()
 	check(t, within20s(t, "the end of the process before", done))
 }
 

@@ -70,6 +70,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		"DATALAYER_NODE_MOUNT_GATEWAY_NFS_SERVERS": "filer", "DATALAYER_NODE_MOUNT_GATEWAY_NFS_TIMEOUT": "1m",
 		"CSI_ENDPOINT": "unix:///csi/csi.sock", "DATALAYER_NODE_MOUNT_GATEWAY_ENABLED": "false",
 		"DATALAYER_NODE_MOUNT_GATEWAY_COPY_ON_WRITE": "true", "DATALAYER_NODE_MOUNT_GATEWAY_COW_BUDGET": "1Ti", "DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE": "20",
+		"DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES": "true", "DATALAYER_NODE_MOUNT_GATEWAY_IMAGES": "false",
 	}
 	maps.Copy(env, gitVariables())
 	maps.Copy(env, bucketVariables())
@@ -80,6 +81,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		"volume-name": "gateway", "mount-path": "/mnt/x", "owner": "0:0", "kubeconfig": "/flag/config", "sandboxed-runtimes": " a, ,b",
 		"events": "1", "credentials": "0", "secrets": "0", "nfs": "1", "nfs-servers": "10.0.0.0/8, Filer.example.org., [fd00::1]", "nfs-timeout": "5s",
 		"endpoint": "unix:///flag.sock", "gateway": "true", "copy-on-write": "false", "cow-budget": "1Gi", "cow-min-free": "0",
+		"volumes": "false", "images": "true",
 	}
 	maps.Copy(flags, gitFlags())
 	maps.Copy(flags, bucketFlags())
@@ -90,7 +92,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		owner: beneath.Owner{UID: 1000, GID: 100}, kubeconfig: "/env/config", sandboxed: []string{"kata"},
 		credentials: true, secrets: true, nfs: true, nfsServers: servers(t, "filer"), nfsTimeout: time.Minute, git: gitOfVariables(),
 		supervisor: "mounts/app=supervisor,x=y", buckets: bucketsOfVariables(), bridges: bridgeSettings{enabled: true, relayHost: "relay.example.org", insecure: true, caFile: "/etc/ca.pem", sandboxOnlySize: 1 << 30},
-		endpoint: "unix:///csi/csi.sock", cow: cowSettings{enabled: true, budget: 1 << 40, minFreePercent: 20},
+		endpoint: "unix:///csi/csi.sock", cow: cowSettings{enabled: true, budget: 1 << 40, minFreePercent: 20}, volumes: true,
 	}
 	fromFlags := settings{
 		node: "flag-node", sharedRoot: "/flag/shared", extraClaims: []string{"shard-2"}, root: "/flag/root", kubelet: "/flag/kubelet", mountPath: "/mnt/x", namespaces: []string{"flag-ns"},
@@ -98,7 +100,7 @@ func TestAFlagWinsOverItsVariableAndThatOverTheDefault(t *testing.T) {
 		owner: beneath.Owner{}, kubeconfig: "/flag/config", sandboxed: []string{"a", "b"},
 		nfs: true, nfsServers: servers(t, "10.0.0.0/8", "filer.example.org", "fd00::1"), nfsTimeout: 5 * time.Second, git: gitOfFlags(),
 		supervisor: "/run/supervisor.sock", buckets: bucketsOfFlags(), bridges: bridgeSettings{relayHost: "other:9402", caFile: "/other.pem"},
-		endpoint: "unix:///flag.sock", gateway: true, cow: cowSettings{budget: 1 << 30},
+		endpoint: "unix:///flag.sock", gateway: true, cow: cowSettings{budget: 1 << 30}, images: true,
 	}
 	if got := settle(t, nil, env); !reflect.DeepEqual(got, fromEnv) {
 		t.Errorf("from variables: got  %+v\nwant %+v", got, fromEnv)
