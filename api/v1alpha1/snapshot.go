@@ -71,7 +71,7 @@ type MountSnapshotSpec struct {
 	// +kubebuilder:validation:MaxLength=253
 	// +kubebuilder:validation:XValidation:rule="self == oldSelf",message="a snapshot is taken once: create another one"
 	Pod string `json:"pod"`
-	// The target of a mount of that Pod, with the mode "cow" and the kind "git" or "empty".
+	// The target of a mount of that Pod, with the mode "cow" and the kind "git", "image" or "empty".
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=383
@@ -125,9 +125,9 @@ type MountSnapshotStatus struct {
 
 // SnapshotBase is the base of a copy-on-write mount.
 type SnapshotBase struct {
-	// "git" or "empty".
+	// "git", "image" or "empty".
 	Kind string `json:"kind"`
-	// The URL of the repository.
+	// The URL of the git repository, or "REPOSITORY@sha256:HEX" of the image.
 	//
 	// +optional
 	Source string `json:"source,omitempty"`

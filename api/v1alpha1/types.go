@@ -170,25 +170,28 @@ func (p PodSelector) Matches(pod metav1.Object) bool {
 // +kubebuilder:validation:XValidation:rule="!has(self.secret) || !self.secret.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the secret looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".secret"
 // +kubebuilder:validation:XValidation:rule="self.kind != 'secret' || !has(self.secret)",message="the kind secret takes the Secret's name in source: remove secret"
 // +kubebuilder:validation:XValidation:rule="!has(self.owner) || self.kind in ['files', 'cloud-storage', 'local-bridge'] || (self.kind == 'empty' || has(self.mode) && self.mode == 'cow')",message="owner requires the kind files, cloud-storage or local-bridge, or the mode cow"
+// +kubebuilder:validation:XValidation:rule="!(self.kind in ['volume', 'image']) || !has(self.secret)",message="the kinds volume and image take no secret: an image is pulled with the Pod's imagePullSecrets"
+// +kubebuilder:validation:XValidation:rule="self.kind != 'image' || !has(self.mode) || self.mode != 'rw'",message="an image cannot be written: use the mode ro or cow"
 // +kubebuilder:validation:XValidation:rule="self.kind == 'empty' || has(self.source)",message="source is required, except for the kind empty"
 // +kubebuilder:validation:XValidation:rule="self.kind != 'empty' || !has(self.source) && !has(self.revision) && !has(self.secret)",message="the kind empty has no source, revision or secret: remove them"
 // +kubebuilder:validation:XValidation:rule="self.kind != 'empty' || !has(self.mode) || self.mode == 'cow'",message="the kind empty requires the mode cow, which is its default"
-// +kubebuilder:validation:XValidation:rule="!has(self.mode) || self.mode != 'cow' || self.kind in ['git', 'shared-folder', 'empty']",message="the mode cow needs a source that does not change while it is mounted: use the kind git, shared-folder or empty"
+// +kubebuilder:validation:XValidation:rule="!has(self.mode) || self.mode != 'cow' || self.kind in ['git', 'image', 'shared-folder', 'empty']",message="the mode cow needs a source that does not change while it is mounted: use the kind git, image, shared-folder or empty"
 // +kubebuilder:validation:XValidation:rule="self.kind != 'git' || !has(self.mode) || self.mode != 'cow' || has(self.revision) && size(self.revision) == 40",message="revision must be a commit ID of 40 hexadecimal digits, not a branch or a tag"
 // +kubebuilder:validation:XValidation:rule="!has(self.size) && !has(self.snapshot) || (self.kind == 'empty' || has(self.mode) && self.mode == 'cow')",message="size and snapshot require the mode cow"
-// +kubebuilder:validation:XValidation:rule="!has(self.snapshot) || self.kind != 'shared-folder'",message="the kind shared-folder has no snapshots, because nothing identifies its content: use the kind git or empty"
+// +kubebuilder:validation:XValidation:rule="!has(self.snapshot) || self.kind != 'shared-folder'",message="the kind shared-folder has no snapshots, because nothing identifies its content: use the kind git, image or empty"
 // +kubebuilder:validation:XValidation:rule="!(oldSelf.kind == 'empty' || has(oldSelf.mode) && oldSelf.mode == 'cow') || (self.kind == 'empty' || has(self.mode) && self.mode == 'cow') && self.kind == oldSelf.kind && (has(self.source) ? has(oldSelf.source) && self.source == oldSelf.source : !has(oldSelf.source)) && (has(self.revision) ? has(oldSelf.revision) && self.revision == oldSelf.revision : !has(oldSelf.revision)) && (has(self.snapshot) ? has(oldSelf.snapshot) && self.snapshot == oldSelf.snapshot : !has(oldSelf.snapshot)) && (has(self.owner) ? has(oldSelf.owner) && self.owner == oldSelf.owner : !has(oldSelf.owner))",message="kind, source, revision, snapshot, owner and mode of a cow mount cannot be edited: remove the mount and add it again, which discards its changes"
 type Mount struct {
 	// The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
-	// dataset), "nfs", "git", "cloud-storage", "local-bridge", "secret" (the keys of a Secret, as files)
-	// or "empty" (a scratch directory of limited size).
+	// dataset), "nfs", "git", "cloud-storage", "local-bridge", "secret" (the keys of a Secret, as files),
+	// "empty" (a scratch directory of limited size), "volume" (a PersistentVolumeClaim of this namespace) or
+	// "image" (the files of an OCI image).
 	//
-	// +kubebuilder:validation:Enum=files;shared-folder;nfs;git;cloud-storage;local-bridge;secret;empty
+	// +kubebuilder:validation:Enum=files;shared-folder;nfs;git;cloud-storage;local-bridge;secret;empty;volume;image
 	// +kubebuilder:default=files
 	// +optional
 	Kind string `json:"kind,omitempty"`
 	// The source, in the format of its kind: "home/users/ada", "nas:/export",
-	// "https://github.com/…", or the name of a Secret as in the field secret.
+	// "https://github.com/…", "CLAIM/path", "ghcr.io/org/tools:1.2", or the name of a Secret as in the field secret.
 	// $(metadata.labels['KEY']) expands to a label of the Pod. Every kind but "empty" requires it.
 	//
 	// +kubebuilder:validation:MinLength=1
@@ -202,8 +205,8 @@ type Mount struct {
 	// +kubebuilder:validation:MaxLength=383
 	Target string `json:"target"`
 	// "rw" (read-write), "ro" (read-only) or "cow" (copy-on-write: each Pod gets a private, writable view
-	// of a git, shared-folder or empty source, whose changes are discarded when the mount is removed).
-	// Defaults to "ro" for shared-folder, git and secret, to "cow" for empty, and to "rw" for other kinds.
+	// of a git, image, shared-folder or empty source, whose changes are discarded when the mount is removed).
+	// Defaults to "ro" for shared-folder, git, image and secret, to "cow" for empty, and to "rw" for other kinds.
 	//
 	// +kubebuilder:validation:Enum=ro;rw;cow
 	// +optional
@@ -262,12 +265,12 @@ type Mount struct {
 }
 
 // Attachment describes a source of the Contents service and how it is delivered to the Pod. With
-// the delivery "mount", a home folder (kind "files") or a bucket ("cloud-storage") is mounted. With
-// "local-bridge", a folder of a user's computer is mounted. Other attachments are only listed in an
-// annotation of the Pod.
+// the delivery "mount", a home folder (kind "files"), a bucket ("cloud-storage") or a
+// PersistentVolumeClaim ("volume") is mounted. With "local-bridge", a folder of a user's computer is
+// mounted. Other attachments are only listed in an annotation of the Pod.
 //
-// +kubebuilder:validation:XValidation:rule="has(self.target) || !(self.delivery == 'local-bridge' || self.delivery == 'mount' && self.kind in ['files', 'cloud-storage'])",message="an attachment that is mounted needs a target"
-// +kubebuilder:validation:XValidation:rule="!has(self.source) || self.delivery != 'mount' || !(self.kind in ['files', 'cloud-storage']) || !self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
+// +kubebuilder:validation:XValidation:rule="has(self.target) || !(self.delivery == 'local-bridge' || self.delivery == 'mount' && self.kind in ['files', 'cloud-storage', 'volume'])",message="an attachment that is mounted needs a target"
+// +kubebuilder:validation:XValidation:rule="!has(self.source) || self.delivery != 'mount' || !(self.kind in ['files', 'cloud-storage', 'volume']) || !self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
 type Attachment struct {
 	// The attachment's uid in the Contents service.
 	//
@@ -282,7 +285,7 @@ type Attachment struct {
 	//
 	// +kubebuilder:validation:Enum=mount;local-bridge;materialize;client;environment
 	Delivery string `json:"delivery"`
-	// The home folder's path on the shared claim, or the bucket and prefix.
+	// The home folder's path on the shared claim, the bucket and prefix, or a volume's CLAIM or CLAIM/path.
 	//
 	// +kubebuilder:validation:MaxLength=4096
 	// +optional

@@ -75,7 +75,7 @@ spec:
                   rule: self == oldSelf
               target:
                 description: The target of a mount of that Pod, with the mode "cow"
-                  and the kind "git" or "empty".
+                  and the kind "git", "image" or "empty".
                 maxLength: 383
                 minLength: 1
                 type: string
@@ -110,13 +110,14 @@ spec:
                   snapshot must have this base.
                 properties:
                   kind:
-                    description: '"git" or "empty".'
+                    description: '"git", "image" or "empty".'
                     type: string
                   revision:
                     description: The commit ID.
                     type: string
                   source:
-                    description: The URL of the repository.
+                    description: The URL of the git repository, or "REPOSITORY@sha256:HEX"
+                      of the image.
                     type: string
                   summary:
                     description: The other fields in short, for kubectl get.

@@ -53,7 +53,7 @@ func (s *shared) resolveSnapshot(namespace, name string, base grant.Base) (strin
 	case ready.Status != metav1.ConditionTrue || stored == nil:
 		return "", fmt.Errorf("the MountSnapshot %s has failed (%s): delete it and create it again", name, ready.Reason)
 	case !base.SameContent(grant.Base{Kind: grant.Kind(stored.Kind), Source: stored.Source, Revision: stored.Revision}):
-		return "", fmt.Errorf("the MountSnapshot %s has the base %s, not %s: give the mount the kind and the revision in its status.base", name, stored.Summary, base)
+		return "", fmt.Errorf("the MountSnapshot %s has the base %s, not %s: give the mount the kind, source and revision in its status.base", name, stored.Summary, base)
 	}
 	return snapshot.Ref(), nil
 }

@@ -151,7 +151,7 @@ func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, s *v1alpha1.MountSn
 		return "the mount was reset before the snapshot was taken"
 	}
 	if info, _ := m.Kind.Info(); !info.Snapshots {
-		return fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git or empty", info.Kind)
+		return fmt.Sprintf("the kind %s has no snapshots, because nothing identifies its content: use the kind git, image or empty", info.Kind)
 	}
 	return ""
 }
