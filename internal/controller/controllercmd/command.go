@@ -33,12 +33,14 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/client/config"
 	"sigs.k8s.io/controller-runtime/pkg/healthz"
+	"sigs.k8s.io/controller-runtime/pkg/metrics"
 	"sigs.k8s.io/controller-runtime/pkg/metrics/server"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	nodemounts "github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
+	"github.com/datalayer/node-mounts/internal/controller/holders"
 	"github.com/datalayer/node-mounts/internal/controller/podmounts"
 	"github.com/datalayer/node-mounts/internal/controller/sts"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
@@ -56,16 +58,18 @@ type settings struct {
 	releaseNamespace                             string
 	gracePeriod                                  time.Duration
 	leaderElect, copySecrets, events, snapshots  bool
+	holders                                      holders.Config
 	timing
 }
 
-// timing holds the delays that have no flag. See podmounts.Config.
-type timing struct{ secretRetention, statusDelay time.Duration }
+// timing holds the delays that have no flag. See podmounts.Config and holders.Config.
+type timing struct{ secretRetention, statusDelay, holderWait time.Duration }
 
 func defaultTiming() timing {
 	return timing{
 		secretRetention: 40 * time.Second, // a bucket may upload for 30 seconds after its unmount, plus a margin
 		statusDelay:     500 * time.Millisecond,
+		holderWait:      40 * time.Second, // longer than a Pod's default grace period, and shorter than the agent's wait for a holder
 	}
 }
 
@@ -85,15 +89,20 @@ func execute(cmd *cobra.Command, args []string, stdout, stderr io.Writer) int {
 func command(version string, t timing) *cobra.Command {
 	s := settings{timing: t}
 	var roles string
+	var holding holderFlags
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-controller",
 		Short: "Grant the mounts of PodMounts objects to running Pods",
 		Long: `node-mounts-controller watches PodMounts, and writes their mounts into the grant
-annotations of the Pods that they select. The agents mount them.`,
+annotations of the Pods that they select. The agents mount them. It also runs the
+holder Pods that grants of the kinds volume and image need.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
 			if s.roles, err = sts.ParseRoles(roles); err != nil {
 				return cmdline.FlagError(cmd, fmt.Errorf("--roles: %w", err))
+			}
+			if s.holders, err = holding.parse(s); err != nil {
+				return cmdline.FlagError(cmd, err)
 			}
 			rest, log, err := s.load(cmd)
 			if err != nil {
@@ -104,9 +113,10 @@ annotations of the Pods that they select. The agents mount them.`,
 	}, version)
 	cmd.AddCommand(snapshotsCommand())
 	s.addCommonFlags(cmd)
+	holding.add(cmd)
 	f := cmd.Flags()
 	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources and Secret names may use; admission must guard them")
-	f.StringSliceVar(&s.kinds, "kinds", allKinds(), "`kinds` of mounts that are enabled in the agents")
+	f.StringSliceVar(&s.kinds, "kinds", defaultKinds(), "`kinds` of mounts that are enabled in the agents")
 	f.BoolVar(&s.copySecrets, "copy-secrets", true, "let mounts name Secrets with the label "+v1alpha1.MountableLabel+"=true, and copy them for their Pods")
 	f.BoolVar(&s.snapshots, "snapshots", false, "let mounts start from MountSnapshots")
 	f.BoolVar(&s.events, "events", true, "emit an Event on the Pod for each refused mount")
@@ -143,11 +153,19 @@ func (s settings) load(cmd *cobra.Command) (*rest.Config, *slog.Logger, error) {
 	return restConfig, log, nil
 }
 
-func allKinds() (all []string) {
+// defaultKinds leaves out the kinds with holders, which need more flags and permissions.
+func defaultKinds() (all []string) {
 	for _, k := range grant.Kinds() {
-		if k.Kind != grant.KindPlain {
+		if k.Kind != grant.KindPlain && k.Delivery != grant.DeliveryHolder {
 			all = append(all, string(k.Kind))
 		}
+	}
+	return all
+}
+
+func (s settings) enabledKinds() (all []grant.Kind) {
+	for _, k := range s.kinds {
+		all = append(all, grant.Kind(k))
 	}
 	return all
 }
@@ -214,7 +232,7 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 		return err
 	}
 	cfg := podmounts.Config{
-		Names: names, Labels: s.labels, Roles: slices.Collect(maps.Keys(s.roles)), ReleaseNamespace: s.releaseNamespace,
+		Names: names, EnabledKinds: s.enabledKinds(), Labels: s.labels, Roles: slices.Collect(maps.Keys(s.roles)), ReleaseNamespace: s.releaseNamespace,
 		RevocationGracePeriod: s.gracePeriod, SecretRetention: s.secretRetention, StatusDelay: s.statusDelay,
 		CopySecrets: s.copySecrets, Snapshots: s.snapshots, Namespaces: slices.Collect(maps.Keys(o.Cache.DefaultNamespaces)),
 		Issuer: issuer, Secrets: api.CoreV1(), AuditLog: log, Clock: clock.RealClock{},
@@ -224,8 +242,11 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 		broadcaster.StartRecordingToSink(&corev1client.EventSinkImpl{Interface: api.CoreV1().Events(metav1.NamespaceAll)})
 		cfg.Events = broadcaster.NewRecorder(known, corev1.EventSource{Component: "node-mounts-controller"})
 	}
-	for _, k := range s.kinds {
-		cfg.EnabledKinds = append(cfg.EnabledKinds, grant.Kind(k))
+	if h := s.holders; h.Enabled() {
+		h.Names, h.Namespaces, h.API, h.Metrics, h.Clock = names, cfg.Namespaces, api, metrics.Registry, cfg.Clock
+		if err := holders.SetupWithManager(m, h); err != nil {
+			return err
+		}
 	}
 	if err := errors.Join(podmounts.SetupWithManager(m, cfg), m.AddHealthzCheck("ping", healthz.Ping), m.AddReadyzCheck("ping", healthz.Ping)); err != nil {
 		return err
@@ -244,7 +265,7 @@ func transform(names grant.Names) func(any) (any, error) {
 	return func(o any) (any, error) {
 		if p, ok := o.(*corev1.Pod); ok {
 			maps.DeleteFunc(p.Annotations, func(key, value string) bool {
-				return key != names.Mounts && key != names.Ready && (key != nodemounts.AttachmentsAnnotation || len(value) > maxAttachments)
+				return key != names.Mounts && key != names.Ready && key != names.HolderProblems && (key != nodemounts.AttachmentsAnnotation || len(value) > maxAttachments)
 			})
 			p.Annotations, p.Finalizers = maps.Collect(maps.All(p.Annotations)), nil // copied, because a map keeps the memory of deleted keys
 			owner := metav1.GetControllerOf(p)
@@ -253,7 +274,7 @@ func transform(names grant.Names) func(any) (any, error) {
 				p.OwnerReferences = []metav1.OwnerReference{*owner}
 			}
 			p.ManagedFields = nil
-			p.Spec = corev1.PodSpec{NodeName: p.Spec.NodeName}
+			p.Spec = holders.TenantSpec(p, names)
 			p.Status = podinfo.StripStatus(p.Status)
 		}
 		return o, nil

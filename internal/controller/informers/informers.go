@@ -20,8 +20,9 @@ import (
 
 // Set holds one informer per namespace for one resource. The zero value has no objects and no events.
 type Set struct {
-	informers []toolscache.SharedIndexInformer
-	stores    []toolscache.Store
+	informers  []toolscache.SharedIndexInformer
+	stores     []toolscache.Store
+	namespaces []string // of informers
 }
 
 // ForStore returns a Set with the objects of store, and without events.
@@ -34,6 +35,22 @@ type Resource struct {
 	ListWatch func(namespace string) *toolscache.ListWatch
 	// Transform returns what is stored of an object. It may be given its own result.
 	Transform toolscache.TransformFunc
+	// Index returns the values by which Find finds a stored object. It may be nil.
+	Index func(any) []string
+}
+
+const indexName = "values"
+
+func (r Resource) indexers() toolscache.Indexers {
+	if r.Index == nil {
+		return toolscache.Indexers{}
+	}
+	return toolscache.Indexers{indexName: func(o any) (keys []string, _ error) {
+		for _, value := range r.Index(o) {
+			keys = append(keys, o.(metav1.Object).GetNamespace()+"/"+value)
+		}
+		return keys, nil
+	}}
 }
 
 // Add returns informers that run with mgr. No namespaces means all.
@@ -41,9 +58,9 @@ func Add(mgr manager.Manager, namespaces []string, r Resource) (Set, error) {
 	if len(namespaces) == 0 {
 		namespaces = []string{metav1.NamespaceAll}
 	}
-	var set Set
+	set := Set{namespaces: namespaces}
 	for _, namespace := range namespaces {
-		informer := toolscache.NewSharedIndexInformer(r.ListWatch(namespace), r.Example, 0, toolscache.Indexers{})
+		informer := toolscache.NewSharedIndexInformer(r.ListWatch(namespace), r.Example, 0, r.indexers())
 		run := manager.RunnableFunc(func(ctx context.Context) error {
 			informer.RunWithContext(ctx)
 			return nil
@@ -100,6 +117,25 @@ func (s Set) Watch(b *builder.Builder, h handler.EventHandler) *builder.Builder 
 		b.WatchesRawSource(&source.Informer{Informer: informer, Handler: h})
 	}
 	return b
+}
+
+// Synced reports whether the objects of a namespace have been listed.
+func (s Set) Synced(namespace string) bool {
+	for i, watched := range s.namespaces {
+		if watched == namespace || watched == metav1.NamespaceAll {
+			return s.informers[i].HasSynced()
+		}
+	}
+	return false
+}
+
+// Find returns the objects of a namespace for which Resource.Index returned value. They must not be modified.
+func (s Set) Find(namespace, value string) (all []any) {
+	for _, informer := range s.informers {
+		found, _ := informer.GetIndexer().ByIndex(indexName, namespace+"/"+value) // fails only without an Index
+		all = append(all, found...)
+	}
+	return all
 }
 
 // Get returns an object, which must not be modified, or nil if no informer has reported it.

@@ -18,6 +18,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 )
 
 // Cache indexes. They keep the cost of an event independent of the number of Pods and objects.
@@ -102,6 +103,9 @@ func uidKey(uid types.UID) string { return "uid " + string(uid) }
 // restart, an object for a claim applies only if the Pod already has an entry from it. The entry's uid
 // includes a digest of the claim's name, so it stops matching when spec.pods.sandboxClaim changes.
 func (s *shared) selects(o *v1alpha1.PodMounts, pod *corev1.Pod) bool {
+	if podinfo.IsHolder(pod) { // in case a webhook has given it the gateway label
+		return false
+	}
 	if o.Spec.Pods.SandboxClaim == "" {
 		return o.Spec.Pods.Matches(pod)
 	}

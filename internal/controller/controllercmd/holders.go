@@ -1,0 +1,65 @@
+package controllercmd
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/datalayer/node-mounts/internal/controller/holders"
+)
+
+const (
+	defaultHolderLinger    = 5 * time.Minute
+	defaultHolderResources = `{"requests":{"cpu":"1m","memory":"8Mi"},"limits":{"memory":"32Mi"}}`
+	defaultMaxMountsPerPod = 32 // as in the agent
+)
+
+// holderFlags holds the flags that configure holders.
+type holderFlags struct {
+	config                         holders.Config
+	resources, labels, annotations string // JSON
+}
+
+func (h *holderFlags) add(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringVar(&h.config.Image, "holder-image", "", "`image` of the holder Pods, with sh, mkdir, rmdir and sleep; required for the kinds volume and image")
+	f.DurationVar(&h.config.Linger, "holder-linger", defaultHolderLinger, "how long a holder is kept after its last grant is gone")
+	f.StringVar(&h.resources, "holder-resources", defaultHolderResources, "requests and limits of a holder, as `JSON`")
+	f.StringVar(&h.labels, "holder-labels", "{}", "additional labels of the holders, as `JSON`")
+	f.StringVar(&h.annotations, "holder-annotations", "{}", "additional annotations of the holders, as `JSON`")
+	f.StringSliceVar(&h.config.AllowAttach, "holder-allow-attach", nil, "CSI `drivers` of shared filesystems whose volumes are accepted although they must be attached")
+	f.StringSliceVar(&h.config.SharedClaims, "shared-claims", nil, "`names` of the shared claims in --release-namespace, which the kind volume refuses")
+	f.IntVar(&h.config.MaxMountsPerPod, "max-mounts-per-pod", defaultMaxMountsPerPod, "the agents' limit; a grant with more mounts gets no holders")
+}
+
+// parse validates the flags, and returns the part of the configuration that they determine.
+func (h *holderFlags) parse(s settings) (holders.Config, error) {
+	cfg := h.config
+	cfg.EnabledKinds, cfg.ReleaseNamespace, cfg.WaitTimeout = s.enabledKinds(), s.releaseNamespace, s.holderWait
+	switch {
+	case !cfg.Enabled():
+	case cfg.Image == "":
+		return cfg, errors.New("the kinds volume and image need --holder-image")
+	case len(cfg.SharedClaims) > 0 && cfg.ReleaseNamespace == "":
+		return cfg, errors.New("--shared-claims needs --release-namespace")
+	}
+	err := errors.Join(
+		decodeFlag("holder-resources", h.resources, &cfg.Resources),
+		decodeFlag("holder-labels", h.labels, &cfg.Labels),
+		decodeFlag("holder-annotations", h.annotations, &cfg.Annotations),
+	)
+	return cfg, err
+}
+
+func decodeFlag(name, text string, into any) error {
+	decoder := json.NewDecoder(strings.NewReader(text))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(into); err != nil {
+		return fmt.Errorf("--%s: %w", name, err)
+	}
+	return nil
+}

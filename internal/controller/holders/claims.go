@@ -1,0 +1,149 @@
+package holders
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	storagev1 "k8s.io/api/storage/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/utils/ptr"
+
+	"github.com/datalayer/node-mounts/internal/holder"
+)
+
+// selectedNodeAnnotation is set by the scheduler to the node for which a claim is provisioned.
+const selectedNodeAnnotation = "volume.kubernetes.io/selected-node"
+
+// admitClaim completes the demand for a claim, or sets c.blocked if the claim must have no holder.
+func (c *reconciliation) admitClaim(ctx context.Context, d *demand) (err error) {
+	claim := c.cachedClaim(c.key.Namespace, c.key.Source())
+	if claim == nil { // it may have been created together with the grant
+		claim, err = c.API.CoreV1().PersistentVolumeClaims(c.key.Namespace).Get(ctx, c.key.Name, metav1.GetOptions{})
+		if apierrors.IsNotFound(err) {
+			c.blocked = refused("the PersistentVolumeClaim %s does not exist in the namespace %s: create it, or correct the source", c.key.Name, c.key.Namespace)
+			return nil
+		} else if err != nil {
+			return fmt.Errorf("reading the claim: %w", err)
+		}
+	}
+	d.claim = claim
+	if c.blocked, err = c.checkClaim(ctx, claim); err != nil || c.blocked.Code != "" || !isExclusive(claim) {
+		return err
+	}
+	return c.assignExclusive(ctx, d)
+}
+
+func (c *reconciliation) checkClaim(ctx context.Context, claim *corev1.PersistentVolumeClaim) (obstacle, error) {
+	switch {
+	case claim.Namespace == c.ReleaseNamespace && slices.Contains(c.SharedClaims, claim.Name):
+		return refusedAsShared(claim.Name), nil
+	case claim.DeletionTimestamp != nil:
+		return refused("the claim %s is being deleted: revoke its mounts, so that the deletion can finish", claim.Name), nil
+	case claim.Status.Phase == corev1.ClaimLost:
+		return refused("the claim %s has lost its PersistentVolume %s: restore that, or use another claim", claim.Name, claim.Spec.VolumeName), nil
+	case ptr.Deref(claim.Spec.VolumeMode, "") == corev1.PersistentVolumeBlock:
+		return refused("the claim %s has the volumeMode Block: use a claim with a filesystem", claim.Name), nil
+	case claim.Spec.VolumeName == "":
+		return c.checkUnbound(ctx, claim)
+	case c.current != nil && c.accepted == claim.UID:
+		return obstacle{}, nil
+	}
+	volume, err := c.API.CoreV1().PersistentVolumes().Get(ctx, claim.Spec.VolumeName, metav1.GetOptions{})
+	if apierrors.IsNotFound(err) {
+		return refused("the PersistentVolume %s of the claim %s does not exist: create it, or use another claim", claim.Spec.VolumeName, claim.Name), nil
+	} else if err != nil {
+		return obstacle{}, fmt.Errorf("reading the claim's volume: %w", err)
+	}
+	why, err := c.checkVolume(ctx, volume)
+	switch {
+	case err != nil || why.Code != "":
+		return why, err
+	case claim.Status.Phase != corev1.ClaimBound && c.current == nil:
+		return c.explainUnbound(claim), nil
+	}
+	c.accepted = claim.UID
+	return obstacle{}, nil
+}
+
+// checkUnbound judges a claim by its StorageClass. The agent mounts from any holder that runs, so a claim gets
+// one before its volume can be checked only if it is not bound otherwise.
+func (c *reconciliation) checkUnbound(ctx context.Context, claim *corev1.PersistentVolumeClaim) (obstacle, error) {
+	if storageClassOf(claim) == "" {
+		return c.explainUnbound(claim), nil
+	}
+	class, err := c.API.StorageV1().StorageClasses().Get(ctx, storageClassOf(claim), metav1.GetOptions{})
+	if apierrors.IsNotFound(err) { // the name may still match that of a static volume
+		return c.explainUnbound(claim), nil
+	} else if err != nil {
+		return obstacle{}, fmt.Errorf("reading the claim's StorageClass: %w", err)
+	}
+	// A provisioner without a CSIDriver need not be a CSI driver at all.
+	if why, err := c.checkDriver(ctx, class.Provisioner, isDiskProvisioner(class.Provisioner)); err != nil || why.Code != "" {
+		return why, err
+	}
+	if node := claim.Annotations[selectedNodeAnnotation]; node != "" && node != c.key.Node {
+		why := refused("the claim %s is being provisioned for the node %s, and the Pod is on %s: use a Pod on that node", claim.Name, node, c.key.Node)
+		why.transient = slices.Contains(claim.Spec.AccessModes, corev1.ReadWriteMany) || slices.Contains(claim.Spec.AccessModes, corev1.ReadOnlyMany)
+		return why, nil
+	}
+	if ptr.Deref(class.VolumeBindingMode, "") != storagev1.VolumeBindingWaitForFirstConsumer {
+		return c.explainUnbound(claim), nil
+	}
+	return obstacle{}, nil
+}
+
+// assignExclusive gives a ReadWriteOncePod claim to one tenant. The tenants may have different keys, so the
+// choice depends only on what all reconciles see.
+func (c *reconciliation) assignExclusive(ctx context.Context, d *demand) error {
+	candidates, err := c.tenantsOf(ctx, c.key.Namespace, c.key.Source())
+	if err != nil {
+		return err
+	}
+	others := without(c.holdersOf(c.key.Namespace, c.key.Source()), func(h *corev1.Pod) bool { return h.Labels[holder.Label] == c.id })
+	holders := without(slices.Concat(c.all, others), isFinished)
+	slices.SortFunc(holders, byProgress)
+	owner := ownerOf(candidates, holders)
+
+	d.tenants = without(d.tenants, func(t *corev1.Pod) bool { return t.UID != owner.UID })
+	c.excluded = map[types.UID]obstacle{}
+	for _, tenant := range c.tenants {
+		if tenant.UID == owner.UID {
+			d.owner = owner.UID
+		} else if !isEnding(tenant) {
+			why := refused("the claim %s is ReadWriteOncePod, and the Pod %s uses it: revoke it there, or delete that Pod", c.key.Name, owner.Name)
+			why.transient = isEnding(owner)
+			c.excluded[tenant.UID] = why
+		}
+	}
+	if len(holders) > 0 { // the scheduler would hold back a second one, or preempt the first
+		d.busy = refused("the claim %s is ReadWriteOncePod, and its previous holder has not ended: unmount it from the Pod that had it, and close its files there", c.key.Name)
+		d.busy.transient = true
+	}
+	return nil
+}
+
+// ownerOf returns the tenant that has a holder, or else the oldest one that is not ending, or else an empty Pod.
+func ownerOf(tenants, holders []*corev1.Pod) *corev1.Pod {
+	for _, h := range holders {
+		if i := slices.IndexFunc(tenants, func(t *corev1.Pod) bool { return string(t.UID) == h.Annotations[holder.TenantAnnotation] }); i >= 0 {
+			return tenants[i]
+		}
+	}
+	if live := without(tenants, isEnding); len(live) > 0 {
+		return live[0]
+	}
+	return &corev1.Pod{}
+}
+
+func isExclusive(claim *corev1.PersistentVolumeClaim) bool {
+	return slices.Contains(claim.Spec.AccessModes, corev1.ReadWriteOncePod)
+}
+
+func storageClassOf(claim *corev1.PersistentVolumeClaim) string {
+	return cmp.Or(claim.Annotations[corev1.BetaStorageClassAnnotation], ptr.Deref(claim.Spec.StorageClassName, ""))
+}

@@ -1,0 +1,129 @@
+// Package holders creates and deletes the holders (package holder) that the grants of Pods need, whoever wrote
+// those grants. It runs two reconcilers:
+//
+//   - holderReconciler handles one holder.Key. It keeps one holder while a tenant names the key, and finds out
+//     why there is none that runs.
+//   - problemReconciler writes those reasons into a tenant's annotation. It is separate so that the annotation,
+//     which covers several keys, has a single writer.
+//
+// A holder is always deleted gracefully. It then runs on for as long as the agent has it pinned, so no decision
+// of this package can take a volume from under a mount.
+//
+// What is kept in memory only delays things: after a restart, the linger and the backoff start again.
+package holders
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/client-go/kubernetes"
+	"k8s.io/client-go/util/workqueue"
+	"k8s.io/utils/clock"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/builder"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/controller"
+	"sigs.k8s.io/controller-runtime/pkg/event"
+	"sigs.k8s.io/controller-runtime/pkg/handler"
+	"sigs.k8s.io/controller-runtime/pkg/predicate"
+	"sigs.k8s.io/controller-runtime/pkg/source"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/informers"
+)
+
+const workers = 16
+
+// Config configures the reconcilers.
+type Config struct {
+	// Names are the keys of the annotations and of the gateway label.
+	Names grant.Names
+	// Namespaces are the served namespaces; none means all.
+	Namespaces []string
+	// EnabledKinds are the kinds that the agents can mount.
+	EnabledKinds []grant.Kind
+	// MaxMountsPerPod is the size above which the agents refuse a grant as a whole.
+	MaxMountsPerPod int
+
+	// Image, Resources, Labels and Annotations are those of every holder.
+	Image               string
+	Resources           corev1.ResourceRequirements
+	Labels, Annotations map[string]string
+
+	// AllowAttach names the CSI drivers whose volumes are accepted although they must be attached.
+	AllowAttach []string
+	// SharedClaims are the claims of ReleaseNamespace that hold the files of all users.
+	SharedClaims     []string
+	ReleaseNamespace string
+
+	// Linger is how long a running holder is kept after its last grant is gone.
+	Linger time.Duration
+	// WaitTimeout is how long a tenant waits for something that normally ends by itself, such as provisioning,
+	// before that is reported as a problem.
+	WaitTimeout time.Duration
+
+	API     kubernetes.Interface // uncached
+	Metrics prometheus.Registerer
+	Clock   clock.PassiveClock
+}
+
+// Enabled reports whether one of the enabled kinds has holders.
+func (c Config) Enabled() bool { return slices.ContainsFunc(c.EnabledKinds, hasHolders) }
+
+func hasHolders(kind grant.Kind) bool {
+	info, _ := kind.Info()
+	return info.Delivery == grant.DeliveryHolder
+}
+
+// shared holds the caches and the in-memory state that both reconcilers use.
+type shared struct {
+	Config
+
+	pods                      client.Reader // the manager's cache
+	holders, claims, warnings informers.Set // claims is empty unless the kind volume is enabled
+
+	states states
+	// outdated receives the tenants whose annotation differs from their key's state.
+	outdated chan event.GenericEvent
+}
+
+// SetupWithManager registers the reconcilers. The manager's cache must contain the Pods with the gateway
+// label, with their grant and problems annotations and at least the spec that TenantSpec returns.
+func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
+	s := &shared{Config: cfg, pods: mgr.GetCache(), outdated: make(chan event.GenericEvent)}
+	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{
+		Name: "node_mounts_holders",
+		Help: "Holder Pods, by kind and by state: starting, failing, used, idle or ending.",
+	}, []string{"kind", "state"})
+	err := errors.Join(
+		mgr.GetFieldIndexer().IndexField(context.Background(), &corev1.Pod{}, tenantIndex, s.indexTenant),
+		s.addInformers(mgr),
+		cfg.Metrics.Register(gauge),
+	)
+	if err != nil {
+		return err
+	}
+
+	keys := ctrl.NewControllerManagedBy(mgr).Named("holders").WithOptions(options()).
+		Watches(&corev1.Pod{}, handler.EnqueueRequestsFromMapFunc(s.mapTenant), builder.WithPredicates(predicate.Funcs{UpdateFunc: s.tenantChanged}))
+	s.holders.Watch(keys, handler.EnqueueRequestsFromMapFunc(s.mapHolder))
+	s.claims.Watch(keys, handler.EnqueueRequestsFromMapFunc(s.mapClaim))
+	s.warnings.Watch(keys, handler.EnqueueRequestsFromMapFunc(s.mapWarning))
+
+	problems := ctrl.NewControllerManagedBy(mgr).Named("holder-problems").WithOptions(options()).For(&corev1.Pod{}).
+		WatchesRawSource(source.Channel(s.outdated, &handler.EnqueueRequestForObject{}))
+
+	return errors.Join(keys.Complete(&holderReconciler{shared: s, gauge: gauge}), problems.Complete(&problemReconciler{s}))
+}
+
+// options caps the retry backoff, so that work resumes soon after an outage of the API server.
+func options() controller.Options {
+	return controller.Options{
+		MaxConcurrentReconciles: workers,
+		RateLimiter:             workqueue.NewTypedItemExponentialFailureRateLimiter[ctrl.Request](5*time.Millisecond, pollInterval),
+	}
+}

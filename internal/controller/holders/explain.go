@@ -1,0 +1,220 @@
+package holders
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
+)
+
+// obstacle is why a tenant has no running holder. The zero value means that none is known.
+type obstacle struct {
+	holder.Problem
+	// transient is true if it normally ends by itself. It is then reported only after Config.WaitTimeout.
+	transient bool
+}
+
+func newObstacle(code grant.Code, format string, args ...any) obstacle {
+	return obstacle{Problem: holder.Problem{Code: code, Message: fmt.Sprintf(format, args...)}}
+}
+
+func refused(format string, args ...any) obstacle {
+	return newObstacle(grant.CodeVolumeRefused, format, args...)
+}
+
+func failed(format string, args ...any) obstacle {
+	return newObstacle(grant.CodeHolderFailed, format, args...)
+}
+
+const needsImageVolumes = "the kind image needs the Kubernetes feature ImageVolume, and containerd 2.1 or CRI-O 1.31"
+
+// isRejection reports whether the API server refused a holder, as opposed to being busy or unreachable. A
+// webhook chooses its own status code, and one that cannot be called causes an internal error.
+func isRejection(err error) bool {
+	_, responded := errors.AsType[*apierrors.StatusError](err)
+	return responded && !apierrors.IsAlreadyExists(err) && !apierrors.IsConflict(err) && !apierrors.IsTooManyRequests(err) &&
+		!apierrors.IsTimeout(err) && !apierrors.IsServerTimeout(err) && !apierrors.IsServiceUnavailable(err) &&
+		(!apierrors.IsInternalError(err) || strings.Contains(err.Error(), "webhook"))
+}
+
+func explainRejection(err error, key holder.Key) obstacle {
+	text, remedy := err.Error(), "allow holders in this namespace, or adapt them with the chart's holders values"
+	switch {
+	case strings.Contains(text, "quota"):
+		remedy = "raise the ResourceQuota, or change the chart's holders.resources"
+	case key.Kind == grant.KindImage && (strings.Contains(text, "spec.volumes[") || strings.Contains(text, "volumeMounts[") || strings.Contains(text, "volume type")):
+		remedy = needsImageVolumes
+	}
+	return failed("the API server refused the holder Pod: %s; %s", quote(text), remedy)
+}
+
+// explainAltered explains a holder that the agent would not accept.
+func explainAltered(h *corev1.Pod, key holder.Key) obstacle {
+	if key.Kind == grant.KindImage && !slices.ContainsFunc(h.Spec.Volumes, func(v corev1.Volume) bool { return v.Image != nil }) {
+		return failed("the API server dropped the holder Pod's image volume: %s", needsImageVolumes)
+	}
+	return failed("admission changed the holder Pod's volume or added a volumeMount: exempt Pods with the label %s from mutating webhooks", holder.Label)
+}
+
+// hasRun reports whether a finished holder's program was started.
+func hasRun(h *corev1.Pod) bool {
+	end := containerState(h).Terminated
+	return end != nil && end.ContainerID != "" && end.Reason != "StartError"
+}
+
+func explainFinished(h *corev1.Pod) obstacle {
+	if end := containerState(h).Terminated; end != nil && h.Status.Reason == "" {
+		return failed("the holder Pod exited with status %d (%s): check that the chart's holders.image has sh, mkdir, rmdir and sleep, and that holders.resources suffice",
+			end.ExitCode, quote(end.Reason, end.Message))
+	}
+	return failed("kubelet rejected or stopped the holder Pod: %s; make room on the node, or use a Pod on another one", quote(h.Status.Reason, h.Status.Message))
+}
+
+// explainPending returns what keeps a holder from running, if anything. claim is nil for an image.
+func (c *reconciliation) explainPending(h *corev1.Pod, claim *corev1.PersistentVolumeClaim) obstacle {
+	if h.Spec.NodeName == "" {
+		return c.explainUnscheduled(h, claim)
+	}
+	if waiting := containerState(h).Waiting; waiting != nil && !slices.Contains([]string{"", "ContainerCreating", "PodInitializing"}, waiting.Reason) {
+		return c.explainWaiting(h, waiting)
+	}
+	if condition(h, corev1.PodReadyToStartContainers).Status == corev1.ConditionTrue { // the events below are outdated
+		return obstacle{}
+	}
+	if e := c.lastWarning(h, "FailedCreatePodSandBox", "FailedCreatePodContainer", "NetworkNotReady"); e != nil {
+		return failed("kubelet cannot start the holder Pod: %s; check the node's network plugin and container runtime", quote(e.Reason, e.Message))
+	}
+	if e := c.lastWarning(h, "FailedMount", "FailedAttachVolume"); e != nil {
+		return failed("kubelet cannot mount the volume: %s; check the PersistentVolume and its driver on the node", quote(e.Reason, e.Message))
+	}
+	return obstacle{}
+}
+
+func (c *reconciliation) explainUnscheduled(h *corev1.Pod, claim *corev1.PersistentVolumeClaim) obstacle {
+	scheduled := condition(h, corev1.PodScheduled)
+	// The scheduler's view of a claim may be behind ours.
+	aboutClaim := strings.Contains(strings.ToLower(scheduled.Message), "persistentvolumeclaim")
+	if scheduled.Reason == corev1.PodReasonUnschedulable && !aboutClaim {
+		why := failed("the holder Pod cannot be scheduled on the node %s: %s; make room on the node or uncordon it, or use a Pod on another one", c.key.Node, schedulerReason(scheduled.Message))
+		why.transient = h.Status.NominatedNodeName != "" // it is preempting
+		return why
+	}
+	if claim != nil && claim.Status.Phase != corev1.ClaimBound {
+		return c.explainUnbound(claim)
+	}
+	why := failed("the holder Pod has not been scheduled on the node %s: %s; check the scheduler, and which Pods use the volume",
+		c.key.Node, cmp.Or(schedulerReason(scheduled.Message), "no reason is given"))
+	why.transient = true
+	return why
+}
+
+func (c *reconciliation) explainUnbound(claim *corev1.PersistentVolumeClaim) obstacle {
+	if e := c.lastWarning(claim, "ProvisioningFailed", "VolumeMismatch", "FailedBinding"); e != nil {
+		return failed("the claim %s gets no volume: %s; check its StorageClass and provisioner", claim.Name, quote(e.Reason, e.Message))
+	}
+	why := failed("the claim %s is still not bound: `kubectl describe pvc %s -n %s` shows what it waits for", claim.Name, claim.Name, claim.Namespace)
+	why.transient = true
+	return why
+}
+
+// pullBackOff matches what kubelet puts before the last pull's error while it backs off.
+var pullBackOff = regexp.MustCompile(`^Back-off pulling image "[^"]*"(: \w+: )?`)
+
+func (c *reconciliation) explainWaiting(h *corev1.Pod, waiting *corev1.ContainerStateWaiting) obstacle {
+	pullReasons := []string{"ErrImagePull", "ImagePullBackOff", "InvalidImageName", "ImageInspectError", "RegistryUnavailable", "SignatureValidationFailed"}
+	if !slices.Contains(pullReasons, waiting.Reason) {
+		remedy := "check the node's container runtime"
+		if c.key.Kind == grant.KindImage {
+			remedy = needsImageVolumes
+		}
+		return failed("kubelet cannot start the holder's container: %s; %s", quote(waiting.Reason, waiting.Message), remedy)
+	}
+	cause := quote(pullBackOff.ReplaceAllString(waiting.Message, ""))
+	if cause == "" && c.pending.Code != "" { // an older kubelet does not repeat the error
+		return c.pending
+	}
+	cause = cmp.Or(cause, waiting.Reason)
+	if c.key.Kind != grant.KindImage || isAboutOwnImage(waiting.Message, imageOf(h), c.key.Name) {
+		return failed("kubelet cannot pull the holder's own image %s: %s; set the chart's holders.image to one that nodes can pull without a Secret", imageOf(h), cause)
+	}
+	return newObstacle(grant.CodePullFailed, "kubelet cannot pull %s: %s; check the reference and the Pod's imagePullSecrets", c.key.Name, cause)
+}
+
+// isAboutOwnImage tells the two images of a holder apart: kubelet reports both as the container's reason. The
+// runtime may have added a registry or a tag, and one repository's name may contain the other's.
+func isAboutOwnImage(message, own, volume string) bool {
+	repository := func(reference string) string { return strings.TrimSuffix(grant.PinImage(reference, ""), "@") }
+	if repository(own) != repository(volume) {
+		own, volume = repository(own), repository(volume)
+	}
+	return strings.Contains(message, own) && (!strings.Contains(message, volume) || len(own) > len(volume))
+}
+
+func condition(p *corev1.Pod, kind corev1.PodConditionType) corev1.PodCondition {
+	for _, c := range p.Status.Conditions {
+		if c.Type == kind {
+			return c
+		}
+	}
+	return corev1.PodCondition{}
+}
+
+// lastWarning returns the newest event about an object with one of the reasons, or nil. A repeated event keeps
+// its creation time, so two that alternate do not change the result.
+func (s *shared) lastWarning(o client.Object, reasons ...string) (last *corev1.Event) {
+	for _, found := range s.warnings.Find(o.GetNamespace(), string(o.GetUID())) {
+		e := found.(*corev1.Event)
+		if slices.Contains(reasons, e.Reason) && (last == nil || cmp.Or(e.CreationTimestamp.Compare(last.CreationTimestamp.Time), strings.Compare(e.Name, last.Name)) > 0) {
+			last = e
+		}
+	}
+	return last
+}
+
+// maxQuote limits the text of another component in a message, in characters.
+const maxQuote = 500
+
+// Every change of a message is a write to the tenant and a retry by the agent, so what differs between
+// attempts is removed (noise) or replaced with an ellipsis (identifiers).
+var (
+	noise = regexp.MustCompile(`\(combined from similar events\): |rpc error: code = \w+ desc = |` +
+		`(?i:pods?) "` + holder.NamePrefix + `[^"]*" is (forbidden|invalid): |, used: [^ ]*[^ ,]`)
+	identifiers = regexp.MustCompile(holder.NamePrefix + `[0-9a-f]+-\d+|(sha256:)?\b[0-9a-f]{64}\b|(pvc-)?\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b|` +
+		`[0-9.]+:\d+->|\d{4}-\d\d-\d\dT[0-9:.]+Z`)
+	// schedulerNoise matches the counts of nodes, the other nodes, and the report on preemption.
+	schedulerNoise = regexp.MustCompile(`^0/\d+ nodes are available: |(no new claims to deallocate, )?preemption: .*|` +
+		`(, )?\d+ node\(s\) didn't (satisfy plugin\(s\) \[NodeAffinity\]|match Pod's node affinity/selector)`)
+)
+
+// quote joins the parts of another component's report, and makes it stable and short.
+func quote(parts ...string) string {
+	text := noise.ReplaceAllString(strings.Join(slices.DeleteFunc(parts, func(p string) bool { return p == "" }), ": "), "")
+	text = identifiers.ReplaceAllStringFunc(text, func(id string) string {
+		if strings.HasPrefix(id, "sha256:") || strings.HasPrefix(id, "pvc-") { // these name the image or the volume
+			return id
+		}
+		return "…"
+	})
+	return truncate(strings.Trim(strings.Join(strings.Fields(text), " "), ".,; "))
+}
+
+func schedulerReason(message string) string {
+	return strings.TrimPrefix(quote(schedulerNoise.ReplaceAllString(message, "")), "1 ")
+}
+
+// truncate removes the middle of a long text: the cause of a wrapped error is at its end.
+func truncate(text string) string {
+	if runes := []rune(text); len(runes) > maxQuote {
+		return string(runes[:maxQuote/2]) + "…" + string(runes[len(runes)-maxQuote/2:])
+	}
+	return text
+}

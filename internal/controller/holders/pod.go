@@ -1,0 +1,136 @@
+package holders
+
+import (
+	"maps"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
+)
+
+const (
+	// gracePeriodSeconds is a year: kubelet must not kill a deleted holder that is still pinned.
+	gracePeriodSeconds = 365 * 24 * 60 * 60
+	// nobody is the holder's user and group. It never opens a file of its volume.
+	nobody = 65534
+)
+
+// demand describes the holder that a key needs.
+type demand struct {
+	// tenants are those for which a holder may be created, oldest first.
+	tenants []*corev1.Pod
+	// claim is nil for an image.
+	claim *corev1.PersistentVolumeClaim
+	// owner is the tenant that may use a ReadWriteOncePod claim, if that is one of this key.
+	owner types.UID
+	// busy is why no holder may be created yet.
+	busy obstacle
+}
+
+// tolerations returns the union of the tenants' tolerations.
+func (d demand) tolerations() (all []corev1.Toleration) {
+	for _, tenant := range d.tenants {
+		for _, t := range tenant.Spec.Tolerations {
+			if !hasToleration(all, t) {
+				all = append(all, t)
+			}
+		}
+	}
+	return all
+}
+
+func hasToleration(all []corev1.Toleration, t corev1.Toleration) bool {
+	return slices.ContainsFunc(all, func(other corev1.Toleration) bool { return other.MatchToleration(&t) })
+}
+
+// newHolder returns a holder without a name. It has no fsGroup, with which kubelet would change the modes of
+// the volume's files.
+func (s *shared) newHolder(key holder.Key, node *corev1.Node, d demand) *corev1.Pod {
+	volume, readOnly := volumeOf(key, d.claim)
+	h := &corev1.Pod{
+		ObjectMeta: s.holderMetadata(key, node, d.owner),
+		Spec: corev1.PodSpec{
+			Containers: []corev1.Container{{
+				Name: holder.Container, Image: s.Image, ImagePullPolicy: corev1.PullIfNotPresent,
+				Command:      []string{"/bin/sh", "-c", holder.Script},
+				Resources:    s.Resources,
+				VolumeMounts: []corev1.VolumeMount{{Name: holder.Volume, MountPath: holder.MountPath, ReadOnly: readOnly}},
+				SecurityContext: &corev1.SecurityContext{
+					AllowPrivilegeEscalation: new(false), ReadOnlyRootFilesystem: new(true),
+					Capabilities: &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}},
+				},
+			}},
+			Volumes: []corev1.Volume{{Name: holder.Volume, VolumeSource: volume}},
+			SecurityContext: &corev1.PodSecurityContext{
+				RunAsNonRoot: new(true), RunAsUser: new(int64(nobody)), RunAsGroup: new(int64(nobody)),
+				SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault},
+			},
+			// Not nodeName: only the scheduler binds a claim that waits for its first consumer.
+			Affinity: &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{
+				RequiredDuringSchedulingIgnoredDuringExecution: &corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{{
+					MatchFields: []corev1.NodeSelectorRequirement{{Key: metav1.ObjectNameField, Operator: corev1.NodeSelectorOpIn, Values: []string{key.Node}}},
+				}}},
+			}},
+			Tolerations:                   d.tolerations(),
+			PriorityClassName:             d.tenants[0].Spec.PriorityClassName,
+			ServiceAccountName:            key.ServiceAccount,
+			AutomountServiceAccountToken:  new(false),
+			EnableServiceLinks:            new(false),
+			ShareProcessNamespace:         new(true),
+			RestartPolicy:                 corev1.RestartPolicyNever,
+			TerminationGracePeriodSeconds: new(int64(gracePeriodSeconds)),
+		},
+	}
+	for name := range strings.SplitSeq(key.PullSecrets, ",") {
+		if name != "" {
+			h.Spec.ImagePullSecrets = append(h.Spec.ImagePullSecrets, corev1.LocalObjectReference{Name: name})
+		}
+	}
+	return h
+}
+
+func volumeOf(key holder.Key, claim *corev1.PersistentVolumeClaim) (volume corev1.VolumeSource, readOnly bool) {
+	if key.Kind == grant.KindImage {
+		// Always makes the registry check the pull Secrets, even if the node has the image.
+		return corev1.VolumeSource{Image: &corev1.ImageVolumeSource{Reference: key.Name, PullPolicy: corev1.PullAlways}}, true
+	}
+	readOnly = !slices.ContainsFunc(claim.Spec.AccessModes, func(m corev1.PersistentVolumeAccessMode) bool { return m != corev1.ReadOnlyMany })
+	return corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: key.Name, ReadOnly: readOnly}}, readOnly
+}
+
+func (s *shared) holderMetadata(key holder.Key, node *corev1.Node, tenant types.UID) metav1.ObjectMeta {
+	m := metav1.ObjectMeta{
+		Namespace: key.Namespace,
+		Labels:    map[string]string{},
+		Annotations: map[string]string{
+			"cluster-autoscaler.kubernetes.io/safe-to-evict": "true",
+			// EKS would add a volumeMount for a service account with an IAM role, and the agent accepts only one.
+			"eks.amazonaws.com/skip-containers": holder.Container,
+		},
+		// Without a controller, kubectl drain would need --force.
+		OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Node", Name: node.Name, UID: node.UID, Controller: new(true)}},
+	}
+	maps.Copy(m.Labels, s.Labels)
+	maps.Copy(m.Annotations, s.Annotations)
+	m.Labels[holder.Label] = key.ID()
+	delete(m.Labels, s.Names.Label)
+	delete(m.Annotations, holder.TenantAnnotation)
+	if tenant != "" {
+		m.Annotations[holder.TenantAnnotation] = string(tenant)
+	}
+	return m
+}
+
+func imageOf(h *corev1.Pod) string {
+	for _, c := range h.Spec.Containers {
+		if c.Name == holder.Container {
+			return c.Image
+		}
+	}
+	return ""
+}

@@ -1,0 +1,105 @@
+package holders
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/event"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
+	"github.com/datalayer/node-mounts/internal/plan"
+)
+
+// tenantIndex finds tenants by the ID and by the Source of each of their keys.
+const tenantIndex = "holder"
+
+// TenantSpec returns the part of a Pod's spec to keep in the cache. Most Pods need no holder, and keep only
+// their node.
+func TenantSpec(p *corev1.Pod, names grant.Names) corev1.PodSpec {
+	if !slices.ContainsFunc(grant.Decode(p.Annotations[names.Mounts]).Mounts, func(m grant.Mount) bool { return hasHolders(m.Kind) }) {
+		return corev1.PodSpec{NodeName: p.Spec.NodeName}
+	}
+	return corev1.PodSpec{
+		NodeName: p.Spec.NodeName, ServiceAccountName: p.Spec.ServiceAccountName, ImagePullSecrets: p.Spec.ImagePullSecrets,
+		Tolerations: p.Spec.Tolerations, PriorityClassName: p.Spec.PriorityClassName,
+	}
+}
+
+// keysOf returns the keys of the holders that a Pod's grant needs. A grant that is unreadable or too large
+// needs none: the agent mounts nothing new from it, and the mounts that it keeps have their holders pinned.
+func (s *shared) keysOf(p *corev1.Pod) (keys []holder.Key) {
+	if p.Spec.NodeName == "" || isFinished(p) || p.Labels[s.Names.Label] != "true" || podinfo.IsHolder(p) {
+		return nil
+	}
+	mounts := grant.Decode(p.Annotations[s.Names.Mounts]).Mounts
+	if len(mounts) > s.MaxMountsPerPod {
+		return nil
+	}
+	tenant := plan.Pod{Namespace: p.Namespace, Node: p.Spec.NodeName, ServiceAccount: p.Spec.ServiceAccountName}
+	for _, secret := range p.Spec.ImagePullSecrets {
+		tenant.PullSecrets = append(tenant.PullSecrets, secret.Name)
+	}
+	for _, m := range mounts {
+		if key, ok := holder.KeyFor(tenant, m.Kind, m.Source); ok && slices.Contains(s.EnabledKinds, m.Kind) && !slices.Contains(keys, key) {
+			keys = append(keys, key)
+		}
+	}
+	return keys
+}
+
+func (s *shared) indexTenant(o client.Object) (values []string) {
+	for _, key := range s.keysOf(o.(*corev1.Pod)) {
+		values = append(values, key.ID(), key.Source())
+	}
+	return values
+}
+
+// tenantsOf returns the tenants of a key's ID or Source, oldest first. They must not be modified.
+func (s *shared) tenantsOf(ctx context.Context, namespace, idOrSource string) (tenants []*corev1.Pod, err error) {
+	var list corev1.PodList
+	err = s.pods.List(ctx, &list, client.InNamespace(namespace), client.MatchingFields{tenantIndex: idOrSource}, client.UnsafeDisableDeepCopy)
+	for i := range list.Items {
+		tenants = append(tenants, &list.Items[i])
+	}
+	slices.SortFunc(tenants, byAge)
+	return tenants, err
+}
+
+// tenantChanged filters out the updates that cannot affect a holder, such as the agent's status.
+func (s *shared) tenantChanged(e event.UpdateEvent) bool {
+	before, after := e.ObjectOld.(*corev1.Pod), e.ObjectNew.(*corev1.Pod)
+	return before.UID != after.UID || isEnding(before) != isEnding(after) || len(before.Spec.Tolerations) != len(after.Spec.Tolerations) ||
+		!slices.Equal(s.keysOf(before), s.keysOf(after))
+}
+
+func byAge(a, b *corev1.Pod) int {
+	return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp.Time), strings.Compare(a.Name, b.Name))
+}
+
+func isFinished(p *corev1.Pod) bool {
+	return p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
+}
+
+func isEnding(p *corev1.Pod) bool { return p.DeletionTimestamp != nil || isFinished(p) }
+
+func isRunning(h *corev1.Pod) bool { return containerState(h).Running != nil }
+
+func containerState(h *corev1.Pod) corev1.ContainerState {
+	for _, c := range h.Status.ContainerStatuses {
+		if c.Name == holder.Container {
+			return c.State
+		}
+	}
+	return corev1.ContainerState{}
+}
+
+// without returns a copy of pods without those that match.
+func without(pods []*corev1.Pod, match func(*corev1.Pod) bool) []*corev1.Pod {
+	return slices.DeleteFunc(slices.Clone(pods), match)
+}

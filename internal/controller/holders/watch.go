@@ -1,0 +1,188 @@
+package holders
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/types"
+	toolscache "k8s.io/client-go/tools/cache"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/informers"
+	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
+)
+
+const claimKind = "PersistentVolumeClaim"
+
+// addInformers watches holders, Warning events and claims. Holders are indexed like tenants, and events by the
+// UID of their object.
+func (s *shared) addInformers(mgr ctrl.Manager) error {
+	var errs []error
+	add := func(resource string, example runtime.Object, selectors metav1.ListOptions, strip toolscache.TransformFunc, index func(any) []string) informers.Set {
+		set, err := informers.Add(mgr, s.Namespaces, informers.Resource{
+			Example: example, Transform: strip, Index: index,
+			ListWatch: func(namespace string) *toolscache.ListWatch {
+				return toolscache.NewFilteredListWatchFromClient(s.API.CoreV1().RESTClient(), resource, namespace, func(o *metav1.ListOptions) {
+					o.LabelSelector, o.FieldSelector = selectors.LabelSelector, selectors.FieldSelector
+				})
+			},
+		})
+		errs = append(errs, err)
+		return set
+	}
+	s.holders = add("pods", &corev1.Pod{}, metav1.ListOptions{LabelSelector: holder.Label}, stripHolder, indexHolder)
+	s.warnings = add("events", &corev1.Event{}, metav1.ListOptions{FieldSelector: "type=" + corev1.EventTypeWarning}, stripWarning, indexWarning)
+	if slices.Contains(s.EnabledKinds, grant.KindVolume) {
+		s.claims = add("persistentvolumeclaims", &corev1.PersistentVolumeClaim{}, metav1.ListOptions{}, stripClaim, nil)
+	}
+	return errors.Join(errs...)
+}
+
+func identity(m metav1.ObjectMeta) metav1.ObjectMeta {
+	return metav1.ObjectMeta{
+		Namespace: m.Namespace, Name: m.Name, UID: m.UID, ResourceVersion: m.ResourceVersion,
+		CreationTimestamp: m.CreationTimestamp, DeletionTimestamp: m.DeletionTimestamp,
+	}
+}
+
+func stripHolder(o any) (any, error) {
+	p, ok := o.(*corev1.Pod)
+	if !ok {
+		return o, nil
+	}
+	if !podinfo.IsHolder(p) { // anyone may be able to set the label
+		return &corev1.Pod{ObjectMeta: identity(p.ObjectMeta)}, nil
+	}
+	p.ManagedFields, p.OwnerReferences = nil, nil
+	p.Spec = corev1.PodSpec{NodeName: p.Spec.NodeName, Tolerations: p.Spec.Tolerations, Volumes: p.Spec.Volumes, Containers: p.Spec.Containers}
+	for i, c := range p.Spec.Containers {
+		p.Spec.Containers[i] = corev1.Container{Name: c.Name, Image: c.Image, VolumeMounts: c.VolumeMounts}
+	}
+	return p, nil
+}
+
+func indexHolder(o any) []string {
+	if p := o.(*corev1.Pod); podinfo.IsHolder(p) {
+		return []string{p.Labels[holder.Label], podinfo.ReadHolder(p).Source}
+	}
+	return nil
+}
+
+// stripWarning keeps only the name of an event about something else: no field selector matches a prefix.
+func stripWarning(o any) (any, error) {
+	e, ok := o.(*corev1.Event)
+	if !ok {
+		return o, nil
+	}
+	stripped := &corev1.Event{ObjectMeta: identity(e.ObjectMeta)}
+	if about := e.InvolvedObject; about.Kind == claimKind || about.Kind == "Pod" && strings.HasPrefix(about.Name, holder.NamePrefix) {
+		stripped.InvolvedObject, stripped.Reason, stripped.Message = about, e.Reason, e.Message
+	}
+	return stripped, nil
+}
+
+func indexWarning(o any) []string {
+	if uid := o.(*corev1.Event).InvolvedObject.UID; uid != "" {
+		return []string{string(uid)}
+	}
+	return nil
+}
+
+func stripClaim(o any) (any, error) {
+	if c, ok := o.(*corev1.PersistentVolumeClaim); ok {
+		node, class := c.Annotations[selectedNodeAnnotation], storageClassOf(c)
+		c.ObjectMeta, c.Status = identity(c.ObjectMeta), corev1.PersistentVolumeClaimStatus{Phase: c.Status.Phase}
+		c.Spec = corev1.PersistentVolumeClaimSpec{AccessModes: c.Spec.AccessModes, VolumeName: c.Spec.VolumeName, VolumeMode: c.Spec.VolumeMode, StorageClassName: &class}
+		if node != "" {
+			c.Annotations = map[string]string{selectedNodeAnnotation: node}
+		}
+	}
+	return o, nil
+}
+
+// holdersOf returns the holders of a key's ID or Source. They must not be modified.
+func (s *shared) holdersOf(namespace, idOrSource string) (all []*corev1.Pod) {
+	for _, o := range s.holders.Find(namespace, idOrSource) {
+		all = append(all, o.(*corev1.Pod))
+	}
+	return all
+}
+
+// cachedClaim returns the claim that a key's Source names, or nil.
+func (s *shared) cachedClaim(namespace, source string) *corev1.PersistentVolumeClaim {
+	name, isVolume := strings.CutPrefix(source, claimSource(""))
+	if !isVolume {
+		return nil
+	}
+	claim, _ := s.claims.Get(namespace, name).(*corev1.PersistentVolumeClaim)
+	return claim
+}
+
+func claimSource(name string) string { return holder.Key{Kind: grant.KindVolume, Name: name}.Source() }
+
+// requestFor returns the request of holderReconciler for a key's ID.
+func requestFor(namespace, id string) ctrl.Request {
+	return ctrl.Request{NamespacedName: types.NamespacedName{Namespace: namespace, Name: id}}
+}
+
+func (s *shared) mapTenant(ctx context.Context, o client.Object) (requests []ctrl.Request) {
+	for _, key := range s.keysOf(o.(*corev1.Pod)) {
+		requests = append(requests, requestFor(key.Namespace, key.ID()))
+		requests = append(requests, s.competingKeys(ctx, key.Namespace, key.Source())...)
+	}
+	return requests
+}
+
+func (s *shared) mapHolder(ctx context.Context, o client.Object) []ctrl.Request {
+	p := o.(*corev1.Pod)
+	if !podinfo.IsHolder(p) {
+		return nil
+	}
+	return append(s.competingKeys(ctx, p.Namespace, podinfo.ReadHolder(p).Source), requestFor(p.Namespace, p.Labels[holder.Label]))
+}
+
+func (s *shared) mapClaim(ctx context.Context, o client.Object) []ctrl.Request {
+	return s.keysOfSource(ctx, o.GetNamespace(), claimSource(o.GetName()))
+}
+
+func (s *shared) mapWarning(ctx context.Context, o client.Object) []ctrl.Request {
+	about := o.(*corev1.Event).InvolvedObject
+	if about.Kind == claimKind {
+		return s.keysOfSource(ctx, o.GetNamespace(), claimSource(about.Name))
+	}
+	if p, ok := s.holders.Get(o.GetNamespace(), about.Name).(*corev1.Pod); ok {
+		return s.mapHolder(ctx, p)
+	}
+	return nil
+}
+
+// competingKeys returns all keys of a ReadWriteOncePod claim. The keys of other sources are independent.
+func (s *shared) competingKeys(ctx context.Context, namespace, source string) []ctrl.Request {
+	if claim := s.cachedClaim(namespace, source); claim != nil && isExclusive(claim) {
+		return s.keysOfSource(ctx, namespace, source)
+	}
+	return nil
+}
+
+func (s *shared) keysOfSource(ctx context.Context, namespace, source string) (requests []ctrl.Request) {
+	tenants, _ := s.tenantsOf(ctx, namespace, source) // reads only the cache
+	for _, tenant := range tenants {
+		for _, key := range s.keysOf(tenant) {
+			if key.Source() == source {
+				requests = append(requests, requestFor(namespace, key.ID()))
+			}
+		}
+	}
+	for _, h := range s.holdersOf(namespace, source) {
+		requests = append(requests, requestFor(namespace, h.Labels[holder.Label]))
+	}
+	return requests
+}
