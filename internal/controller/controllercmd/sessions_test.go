@@ -32,7 +32,7 @@ const runVariable = "CONTROLLER_TEST_RUN"
 const defaultTimingVariable = "CONTROLLER_TEST_DEFAULT_TIMING"
 
 // The tests of package podmounts check the delays themselves, with a fake clock.
-var shortTiming = timing{secretRetention: 200 * time.Millisecond, statusDelay: 10 * time.Millisecond}
+var shortTiming = timing{secretRetention: 200 * time.Millisecond, statusDelay: 10 * time.Millisecond, holderWait: 300 * time.Millisecond}
 
 func TestMain(m *testing.M) {
 	if os.Getenv(runVariable) != "" {

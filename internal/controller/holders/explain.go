@@ -104,7 +104,11 @@ func (c *reconciliation) explainUnscheduled(h *corev1.Pod, claim *corev1.Persist
 	// The scheduler's view of a claim may be behind ours.
 	aboutClaim := strings.Contains(strings.ToLower(scheduled.Message), "persistentvolumeclaim")
 	if scheduled.Reason == corev1.PodReasonUnschedulable && !aboutClaim {
-		why := failed("the holder Pod cannot be scheduled on the node %s: %s; make room on the node or uncordon it, or use a Pod on another one", c.key.Node, schedulerReason(scheduled.Message))
+		remedy := "make room on the node or uncordon it"
+		if strings.Contains(scheduled.Message, "persistent volumes") {
+			remedy = "create a PersistentVolume for the claim there"
+		}
+		why := failed("the holder Pod cannot be scheduled on the node %s: %s; %s, or use a Pod on another node", c.key.Node, schedulerReason(scheduled.Message), remedy)
 		why.transient = h.Status.NominatedNodeName != "" // it is preempting
 		return why
 	}

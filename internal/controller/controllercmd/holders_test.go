@@ -1,0 +1,312 @@
+package controllercmd
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"testing"
+
+	corev1 "k8s.io/api/core/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
+)
+
+// holding is a namespace of a cluster whose controller runs holders. Tests play the scheduler and kubelet.
+type holding struct {
+	cluster
+	ns string
+}
+
+// startHolders runs the controller with the chart's permissions, until the returned function is called.
+func (c cluster) startHolders(kubeconfig string, args ...string) (kill func()) {
+	cmd := exec.Command(os.Args[0], append([]string{
+		"--namespace=", "--metrics-listen=0", "--health-listen=0", "--log-level=error", "--holder-image=busybox:1",
+		"--release-namespace=default", "--shared-claims=shared", "--holder-allow-attach=cephfs", "--max-mounts-per-pod=20",
+	}, args...)...)
+	cmd.Env, cmd.Stderr = append(os.Environ(), runVariable+"=1", "KUBECONFIG="+kubeconfig), os.Stderr
+	c.must(cmd.Start())
+	kill = func() { _ = cmd.Process.Kill(); _ = cmd.Wait() }
+	c.Cleanup(kill)
+	return kill
+}
+
+func TestHolders(t *testing.T) {
+	t.Parallel()
+	s, c := startAPI(t)
+	s.User(t, "controller", append(slices.Clone(rights),
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"pods"}, Verbs: []string{"create", "delete"}},
+		rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"events", "persistentvolumeclaims"}, Verbs: []string{"get", "list", "watch"}},
+		rbacv1.PolicyRule{APIGroups: []string{"", "storage.k8s.io"}, Resources: []string{"nodes", "persistentvolumes", "storageclasses", "csidrivers"}, Verbs: []string{"get"}},
+		rbacv1.PolicyRule{APIGroups: []string{"coordination.k8s.io"}, Resources: []string{"leases"}, Verbs: []string{"*"}},
+	)...)
+	for _, name := range []string{"a", "b"} {
+		c.must(c.Create(c.Context(), &corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: name, Labels: map[string]string{corev1.LabelHostname: name}}}))
+	}
+	kubeconfig := s.Kubeconfig(t, "controller")
+	kill := c.startHolders(kubeconfig, "--kinds=volume,image")
+	for name, test := range map[string]func(holding){
+		"tenants share a restricted holder":               sharedHolder,
+		"an ending holder is replaced":                    replacedHolder,
+		"a pending holder follows its tenants":            pendingHolder,
+		"kubelet's reasons are reported and withdrawn":    kubeletReasons,
+		"a quota is reported":                             quotaReported,
+		"unusable claims are refused":                     refusedClaims,
+		"an unbound claim is checked again once bound":    unboundClaim,
+		"a deleted claim ends its holder":                 deletedClaim,
+		"a ReadWriteOncePod claim has one tenant at once": exclusiveClaim,
+		"PodMounts grant volumes and images":              holderKindsInPodMounts,
+	} {
+		t.Run(name, func(t *testing.T) { test(c.on(t).newHolding()) })
+	}
+	t.Run("a restart cleans up and duplicates nothing", func(t *testing.T) {
+		h := c.on(t).newHolding()
+		h.claim("data", hostPath("/data"))
+		kept, revoked := h.tenant("kept", "a", "volume/data", "image/tools"), h.tenant("revoked", "b", "volume/absent", "volume/data")
+		before := h.run(h.waitForHolders("volume/data", 2)...)
+		h.run(h.waitForHolders("image/tools", 1)...)
+		h.waitForProblem(revoked, "volume/absent", grant.CodeVolumeRefused, "does not exist")
+		kill()
+		h.grant(revoked)
+		h.startHolders(kubeconfig, "--kinds=volume", "--holder-linger=50ms")
+		h.waitForProblem(revoked, "volume/absent", "", "")
+		h.waitForHolders("image/tools", 0)
+		if after := h.waitForHolders("volume/data", 1)[0]; after.Spec.NodeName != kept.Spec.NodeName || after.UID != before[0].UID && after.UID != before[1].UID {
+			t.Errorf("the holder is %s on %s", after.Name, after.Spec.NodeName)
+		}
+	})
+}
+
+func (c cluster) newHolding() holding {
+	ns := &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{GenerateName: "holders-", Labels: map[string]string{"pod-security.kubernetes.io/enforce": "restricted"}}}
+	c.must(c.Create(c.Context(), ns))
+	return holding{c, ns.Name}
+}
+
+func (h holding) newTenant(name, node string) *corev1.Pod {
+	p := newPod(name, nil)
+	p.Namespace, p.Spec.NodeName = h.ns, node
+	p.Spec.SecurityContext = &corev1.PodSecurityContext{RunAsNonRoot: new(true), SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault}}
+	p.Spec.Containers[0].SecurityContext = &corev1.SecurityContext{AllowPrivilegeEscalation: new(false), Capabilities: &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}}}
+	return p
+}
+
+func (h holding) tenant(name, node string, sources ...string) *corev1.Pod {
+	h.Helper()
+	return h.launch(h.newTenant(name, node), sources...)
+}
+
+func (h holding) launch(p *corev1.Pod, sources ...string) *corev1.Pod {
+	h.Helper()
+	h.must(h.Create(h.Context(), p))
+	h.grant(p, sources...)
+	return p
+}
+
+// grant replaces a Pod's grant. Sources have the format of holder.Key.Source.
+func (h holding) grant(p *corev1.Pod, sources ...string) {
+	h.Helper()
+	var mounts []grant.Mount
+	for i, source := range sources {
+		kind, name, _ := strings.Cut(source, "/")
+		mounts = append(mounts, grant.Mount{Kind: grant.Kind(kind), Source: name, Target: fmt.Sprint("t", i), Mode: grant.ReadOnly})
+	}
+	text, err := grant.Merge("", mounts)
+	h.must(err)
+	h.must(h.Patch(h.Context(), p, client.RawPatch(types.MergePatchType, fmt.Appendf(nil, `{"metadata":{"annotations":{%q:%q}}}`, names.Mounts, text))))
+}
+
+func (h holding) waitForHolder(source string, matches func(*corev1.Pod) bool) (found *corev1.Pod) {
+	h.Helper()
+	h.eventually("the holder of "+source, func() error {
+		if found = h.waitForHolders(source, 1)[0]; !matches(found) {
+			return fmt.Errorf("it is %v", found)
+		}
+		return nil
+	})
+	return found
+}
+
+// waitForHolders waits until a source has n holders that are not ending.
+func (h holding) waitForHolders(source string, n int) (found []*corev1.Pod) {
+	h.Helper()
+	h.eventually("the holders of "+source, func() error {
+		var list corev1.PodList
+		h.must(h.List(h.Context(), &list, client.InNamespace(h.ns), client.HasLabels{holder.Label}))
+		found = nil
+		for _, p := range list.Items {
+			if read := podinfo.ReadHolder(&p); read.Source == source && !read.Ending {
+				found = append(found, &p)
+			}
+		}
+		if len(found) != n {
+			return fmt.Errorf("there are %d, not %d", len(found), n)
+		}
+		return nil
+	})
+	return found
+}
+
+func (h holding) waitForProblem(p *corev1.Pod, source string, code grant.Code, text string) {
+	h.Helper()
+	h.eventually("the problem with "+source, func() error {
+		var now corev1.Pod
+		h.must(h.Get(h.Context(), client.ObjectKeyFromObject(p), &now))
+		if got := holder.DecodeProblems(new(now.Annotations[names.HolderProblems]))[source]; got.Code != code || !strings.Contains(got.Message, text) {
+			return fmt.Errorf("it is %+v", got)
+		}
+		return nil
+	})
+}
+
+func (h holding) schedule(p *corev1.Pod) {
+	h.Helper()
+	node := p.Spec.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms[0].MatchFields[0].Values[0]
+	binding := &corev1.Binding{ObjectMeta: metav1.ObjectMeta{Name: p.Name}, Target: corev1.ObjectReference{Name: node}}
+	h.must(h.SubResource("binding").Create(h.Context(), p, binding))
+}
+
+func (h holding) setStatus(p *corev1.Pod, status corev1.PodStatus) {
+	h.Helper()
+	before := p.DeepCopy()
+	status.QOSClass = p.Status.QOSClass
+	p.Status = status
+	h.must(h.Status().Patch(h.Context(), p, client.MergeFrom(before)))
+}
+
+func inState(phase corev1.PodPhase, state corev1.ContainerState) corev1.PodStatus {
+	return corev1.PodStatus{Phase: phase, ContainerStatuses: []corev1.ContainerStatus{{Name: holder.Container, ContainerID: "containerd://1", State: state}}}
+}
+
+func (h holding) run(holders ...*corev1.Pod) []*corev1.Pod {
+	h.Helper()
+	for _, p := range holders {
+		h.schedule(p)
+		h.setStatus(p, inState(corev1.PodRunning, corev1.ContainerState{Running: &corev1.ContainerStateRunning{}}))
+	}
+	return holders
+}
+
+func (h holding) warn(kind string, o client.Object, reason, message string) {
+	h.Helper()
+	h.must(h.Create(h.Context(), &corev1.Event{
+		ObjectMeta: metav1.ObjectMeta{Namespace: h.ns, GenerateName: "event-"}, Type: corev1.EventTypeWarning, Reason: reason, Message: message,
+		InvolvedObject: corev1.ObjectReference{Kind: kind, Namespace: h.ns, Name: o.GetName(), UID: o.GetUID()},
+	}))
+}
+
+func sharedHolder(h holding) {
+	first := h.newTenant("first", "a")
+	first.Spec.ServiceAccountName, first.Spec.ImagePullSecrets = "sandbox", []corev1.LocalObjectReference{{Name: "registry"}}
+	second := first.DeepCopy()
+	second.Name = "second"
+	h.launch(first, "image/tools")
+	p := h.run(h.waitForHolders("image/tools", 1)...)[0]
+	key := holder.Key{Namespace: h.ns, Node: "a", ServiceAccount: "sandbox", Kind: grant.KindImage, Name: "tools", PullSecrets: "registry"}
+	if !podinfo.IsHolder(p) || !podinfo.ReadHolder(p).Serves(key, "") || p.Spec.ServiceAccountName != "sandbox" ||
+		!slices.Equal(p.Spec.ImagePullSecrets, first.Spec.ImagePullSecrets) || metav1.GetControllerOf(p).Kind != "Node" {
+		h.Errorf("the holder is %v", p)
+	}
+	h.launch(second, "image/tools")
+	h.tenant("unscheduled", "", "image/tools")
+	h.tenant("greedy", "b", slices.Repeat([]string{"image/tools"}, 21)...)
+	h.tenant("without-secret", "a", "image/tools")
+	h.waitForHolders("image/tools", 2)
+}
+
+func replacedHolder(h holding) {
+	tenant := h.tenant("tenant", "a", "image/tools")
+	first := h.run(h.waitForHolders("image/tools", 1)...)[0]
+	h.must(h.Delete(h.Context(), first))
+	second := h.waitForHolders("image/tools", 1)[0]
+	h.schedule(second)
+	h.setStatus(second, corev1.PodStatus{Phase: corev1.PodFailed, Reason: "OutOfpods", Message: "Pod was rejected"})
+	h.waitForProblem(tenant, "image/tools", grant.CodeHolderFailed, "OutOfpods: Pod was rejected")
+	h.run(h.waitForHolders("image/tools", 1)...)
+	h.waitForProblem(tenant, "image/tools", "", "")
+}
+
+func pendingHolder(h holding) {
+	first := h.tenant("first", "a", "image/tools")
+	h.setStatus(h.waitForHolders("image/tools", 1)[0], corev1.PodStatus{Phase: corev1.PodPending, Conditions: []corev1.PodCondition{{
+		Type: corev1.PodScheduled, Status: corev1.ConditionFalse, Reason: corev1.PodReasonUnschedulable, Message: "0/2 nodes are available: 1 node(s) had untolerated taint(s).",
+	}}})
+	h.waitForProblem(first, "image/tools", grant.CodeHolderFailed, "untolerated taint")
+	second, gpu := h.newTenant("second", "a"), corev1.Toleration{Key: "gpu", Operator: corev1.TolerationOpExists}
+	second.Spec.Tolerations = []corev1.Toleration{gpu}
+	h.launch(second, "image/tools")
+	h.waitForHolder("image/tools", func(p *corev1.Pod) bool { return slices.Contains(p.Spec.Tolerations, gpu) })
+	h.grant(first)
+	h.must(h.Delete(h.Context(), second)) // it stays, terminating
+	h.waitForHolders("image/tools", 0)
+}
+
+func kubeletReasons(h holding) {
+	h.claim("data", hostPath("/data"))
+	tenant := h.tenant("tenant", "a", "image/tools", "volume/data/path")
+	image, volume := h.waitForHolders("image/tools", 1)[0], h.waitForHolders("volume/data", 1)[0]
+	h.schedule(image)
+	h.schedule(volume)
+	h.setStatus(image, inState(corev1.PodPending, corev1.ContainerState{Waiting: &corev1.ContainerStateWaiting{Reason: "ErrImagePull", Message: "401 Unauthorized"}}))
+	h.warn("Pod", volume, "FailedMount", "access denied by server")
+	h.waitForProblem(tenant, "image/tools", grant.CodePullFailed, "401 Unauthorized")
+	h.waitForProblem(tenant, "volume/data", grant.CodeHolderFailed, "access denied by server")
+	h.setStatus(volume, inState(corev1.PodRunning, corev1.ContainerState{Running: &corev1.ContainerStateRunning{}}))
+	h.waitForProblem(tenant, "volume/data", "", "")
+	h.waitForProblem(tenant, "image/tools", grant.CodePullFailed, "")
+	h.grant(tenant)
+	h.waitForProblem(tenant, "image/tools", "", "")
+	h.waitForHolders("image/tools", 0)
+	h.waitForHolders("volume/data", 1) // it lingers
+}
+
+func quotaReported(h holding) {
+	tenant, one := h.tenant("tenant", "a"), corev1.ResourceList{corev1.ResourcePods: resource.MustParse("1")}
+	quota := &corev1.ResourceQuota{ObjectMeta: metav1.ObjectMeta{Namespace: h.ns, Name: "q"}, Spec: corev1.ResourceQuotaSpec{Hard: one}}
+	h.must(h.Create(h.Context(), quota))
+	quota.Status = corev1.ResourceQuotaStatus{Hard: one, Used: one}
+	h.must(h.Status().Update(h.Context(), quota))
+	h.eventually("the quota", func() error {
+		if h.Create(h.Context(), h.newTenant("probe", "a"), client.DryRunAll) == nil {
+			return errors.New("it is not enforced")
+		}
+		return nil
+	})
+	h.grant(tenant, "image/tools")
+	h.waitForProblem(tenant, "image/tools", grant.CodeHolderFailed, "exceeded quota: q")
+	h.must(h.Delete(h.Context(), quota))
+	h.waitForHolders("image/tools", 1)
+	h.waitForProblem(tenant, "image/tools", "", "")
+}
+
+func holderKindsInPodMounts(h holding) {
+	create := func(mounts ...v1alpha1.Mount) error {
+		spec := v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{Name: "tenant"}, Mounts: mounts}
+		return h.Create(h.Context(), &v1alpha1.PodMounts{ObjectMeta: metav1.ObjectMeta{Namespace: h.ns, Name: "mounts"}, Spec: spec})
+	}
+	for says, m := range map[string]v1alpha1.Mount{
+		"cannot be written": {Kind: "image", Mode: "rw"},
+		"take no secret":    {Kind: "image", Secret: "registry"},
+		"does not change":   {Kind: "volume", Mode: "cow"},
+	} {
+		m.Source, m.Target = "a", "a"
+		if err := create(m); err == nil || !strings.Contains(err.Error(), says) {
+			h.Errorf("%s: %v", says, err)
+		}
+	}
+	h.claim("data", hostPath("/data"))
+	h.tenant("tenant", "a")
+	h.must(create(v1alpha1.Mount{Kind: "volume", Source: "data/a", Target: "data"}, v1alpha1.Mount{Kind: "image", Source: "example.org/tools:1", Target: "tools", Mode: "cow"}))
+	h.waitForHolders("volume/data", 1)
+	h.waitForHolders("image/example.org/tools:1", 1)
+}
