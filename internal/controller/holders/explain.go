@@ -53,6 +53,8 @@ func explainRejection(err error, key holder.Key) obstacle {
 		remedy = "raise the ResourceQuota, or change the chart's holders.resources"
 	case key.Kind == grant.KindImage && (strings.Contains(text, "spec.volumes[") || strings.Contains(text, "volumeMounts[") || strings.Contains(text, "volume type")):
 		remedy = needsImageVolumes
+	case key.Kind == grant.KindImage && strings.Contains(text, "-holder-spec"): // the chart's policy sees the Pod without its image volume
+		remedy = "otherwise the API server dropped its image volume: " + needsImageVolumes
 	}
 	return failed("the API server refused the holder Pod: %s; %s", quote(text), remedy)
 }
