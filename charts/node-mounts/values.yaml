@@ -76,8 +76,12 @@ nodeMountGateway:
   buckets: false
   # Enable the kind `git`: a repository at a commit, fetched once per node and mounted read-only. Private repositories require `credentials`.
   repositories: false
-  # Enable the mode `cow`, a private writable view of a repository or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With `sharedFilesystemClaim` and `controller.enabled`, this also enables MountSnapshots, which are stored on that claim.
+  # Enable the mode `cow`, a private writable view of a repository, an image or a shared folder, and the kind `empty`. The nodes need overlayfs and loop devices. With `sharedFilesystemClaim` and `controller.enabled`, this also enables MountSnapshots, which are stored on that claim.
   copyOnWrite: false
+  # Enable the kind `volume`: a PersistentVolumeClaim of the Pod's namespace. Requires `controller.enabled`, and lets the controller create holder Pods in the served namespaces: see `holders`.
+  volumes: false
+  # Enable the kind `image`: the files of an OCI image. Requires `controller.enabled` and a cluster with image volumes, and lets the controller create holder Pods in the served namespaces: see `holders`.
+  images: false
   # Enable the kind `nfs`: NFS exports that the nodes can reach.
   nfs: false
   # Hosts, addresses and CIDRs of the allowed NFS servers. Empty allows any server except the node itself and link-local addresses.
@@ -156,10 +160,31 @@ nodeMountGateway:
   # Name prefixes of runtime classes that run Pods in virtual machines, which the node's mounts do not reach.
   sandboxedRuntimes: [kata]
 
-# A Pod on each node, for each claim, that keeps it mounted. Use it with CSI drivers that serve a mount
-# from a process that exits with the last Pod using the claim.
+# The kinds `volume` and `image` are mounted from holders: small Pods that the controller creates in the
+# tenant's namespace and on its node, for which kubelet mounts the claim or the image.
+holders:
+  # How long an unused holder stays, so that the next grant of its volume or image need not wait for a Pod to start.
+  linger: 5m
+  # Image of the holders' container: any image with `sh`, `mkdir`, `rmdir` and `sleep`. Defaults to `image`. The served namespaces must be able to pull it without the release's `imagePullSecrets`.
+  image: ""
+  # Requests and limits. A ResourceQuota on `limits.cpu` requires a CPU limit.
+  resources:
+    requests:
+      cpu: 1m
+      memory: 8Mi
+    limits:
+      memory: 32Mi
+  # Additional labels of the holders, such as `sidecar.istio.io/inject: "false"`.
+  podLabels: {}
+  # Additional annotations of the holders, such as `gke-gcsfuse/volumes: "true"`.
+  podAnnotations: {}
+  # CSI drivers of shared filesystems whose volumes are allowed although the driver declares `attachRequired`, such as `cephfs.csi.ceph.com`. Do not list drivers of disks.
+  allowAttach: []
+
+# A DaemonSet for each shared claim that keeps it mounted on every node. Use it with CSI drivers that serve a
+# mount from a process that exits with the last Pod using the claim. It is unrelated to `holders`.
 claimHolder:
-  # Run the claim holder.
+  # Keep the shared claims mounted while an agent is replaced. The kinds `volume` and `image` do not need this: see `holders`.
   enabled: false
   # Requests and limits.
   resources:
@@ -227,7 +252,7 @@ relay:
       nginx.ingress.kubernetes.io/proxy-read-timeout: "3600"
       nginx.ingress.kubernetes.io/proxy-send-timeout: "3600"
 
-# The controller that turns PodMounts objects into grants.
+# The controller that turns PodMounts objects into grants, and manages holders.
 controller:
   # Run the controller. It may write grants, so every account that may create PodMounts can mount any directory.
   enabled: false
@@ -286,7 +311,7 @@ monitoring:
 admission:
   # Restricts who may write grants and their status.
   grants:
-    # Install the policy. Without it, every account that can create or patch a Pod, even through a Job, can mount any directory.
+    # Install the policy. Without it, every account that can create or patch a Pod, even through a Job, can mount any directory. This also installs the policies that protect holders, as `nodeMountGateway.volumes` and `images` do.
     enabled: true
     # Validation actions: `Deny`, or `Warn` and `Audit`.
     actions: [Deny]

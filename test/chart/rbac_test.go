@@ -20,12 +20,15 @@ func rights(t testing.TB, objects []runtime.Object) []string {
 	give := func(subjects []rbacv1.Subject, where string, rules []rbacv1.PolicyRule) {
 		for _, s := range subjects {
 			for _, r := range rules {
-				if len(r.NonResourceURLs)+len(r.ResourceNames) > 0 || len(r.APIGroups) != 1 {
+				if len(r.NonResourceURLs) > 0 || len(r.APIGroups) != 1 {
 					t.Errorf("an unusual rule: %+v", r)
 				}
 				group := ""
 				if r.APIGroups[0] != "" {
 					group = "." + r.APIGroups[0]
+				}
+				if len(r.ResourceNames) > 0 {
+					group += fmt.Sprint(r.ResourceNames)
 				}
 				list = append(list, fmt.Sprintf("%s/%s: %s %s%s in %s", s.Namespace, s.Name, strings.Join(r.Verbs, ","),
 					strings.Join(r.Resources, ","), group, where))

@@ -9,7 +9,7 @@ sentence that ends with the fix.
 {{- fail "there is nothing to run: leave nodeMountGateway.enabled at true; to remove the agents, revoke all grants and uninstall the release (without agents, existing mounts are never unmounted)" -}}
 {{- end -}}
 {{- if and $gateway.enabled (not (include "node-mounts.kinds" .)) -}}
-{{- fail "there is nothing to mount: set nodeMountGateway.sharedFilesystemClaim to the claim with the directories to grant (`node-mounts install --claim NAME`), or enable repositories, nfs, buckets, localBridges or secrets" -}}
+{{- fail "there is nothing to mount: set nodeMountGateway.sharedFilesystemClaim to the claim with the directories to grant (`node-mounts install --claim NAME`), or enable repositories, nfs, buckets, localBridges, secrets, volumes or images" -}}
 {{- end -}}
 {{- if and .Values.claimHolder.enabled (not $gateway.sharedFilesystemClaim) -}}
 {{- fail "claimHolder.enabled requires nodeMountGateway.sharedFilesystemClaim: set both or neither" -}}
@@ -19,6 +19,7 @@ sentence that ends with the fix.
 {{- end -}}
 {{- include "node-mounts.checkClaims" . -}}
 {{- include "node-mounts.checkAccess" . -}}
+{{- include "node-mounts.checkHolders" . -}}
 {{- include "node-mounts.checkPaths" . -}}
 {{- include "node-mounts.checkMemory" . -}}
 {{- include "node-mounts.checkBuckets" . -}}
@@ -52,6 +53,29 @@ sentence that ends with the fix.
 {{- fail (printf "nodeMountGateway.extraClaims.%s repeats the claim %s, and kubelet may never start a Pod that has one claim twice: give each name its own claim" $name $claim) -}}
 {{- end -}}
 {{- $seen = append $seen $claim -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "node-mounts.checkHolders" -}}
+{{- range $name := list "volumes" "images" -}}
+{{- if get $.Values.nodeMountGateway $name -}}
+{{- if not $.Values.controller.enabled -}}
+{{- fail (printf "nodeMountGateway.%s needs controller.enabled: the controller creates the holder Pods that they are mounted from" $name) -}}
+{{- end -}}
+{{- if not (include "node-mounts.hasPolicies" $) -}}
+{{- fail (printf "nodeMountGateway.%s needs Kubernetes 1.30 or newer: without an admission policy, every account that can create a Pod could forge a holder" $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- range $field := list "podLabels" "podAnnotations" -}}
+{{- range $key, $_ := get $.Values.holders $field -}}
+{{- if or (hasPrefix "mounts.datalayer.io/" $key) (hasPrefix (include "node-mounts.label" $) $key) -}}
+{{- fail (printf "holders.%s has the key %s, which node-mounts reserves: remove it" $field $key) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- if hasPrefix "node-mounts-holder-" (printf "%s-" (include "node-mounts.fullname" .)) -}}
+{{- fail "fullnameOverride would give the release's Pods the names of holders: choose one that does not begin with node-mounts-holder" -}}
 {{- end -}}
 {{- end -}}
 

@@ -60,11 +60,16 @@ subjects:
 {{- toJson $claims -}}
 {{- end -}}
 
+{{- /* The object names of all shared claims, as a JSON list. */ -}}
+{{- define "node-mounts.sharedClaims" -}}
+{{- append (include "node-mounts.extraClaims" . | fromJson | values) .Values.nodeMountGateway.sharedFilesystemClaim | compact | sortAlpha | toJson -}}
+{{- end -}}
+
 {{- /* The enabled kinds, comma-separated. Empty if nothing can be mounted. */ -}}
 {{- define "node-mounts.kinds" -}}
 {{- $on := list -}}
 {{- with .Values.nodeMountGateway -}}
-{{- range $kind, $value := dict "files" .sharedFilesystemClaim "shared-folder" .sharedFilesystemClaim "nfs" .nfs "git" .repositories "cloud-storage" .buckets "local-bridge" .localBridges "secret" .secrets "empty" .copyOnWrite -}}
+{{- range $kind, $value := dict "files" .sharedFilesystemClaim "shared-folder" .sharedFilesystemClaim "nfs" .nfs "git" .repositories "cloud-storage" .buckets "local-bridge" .localBridges "secret" .secrets "empty" .copyOnWrite "volume" .volumes "image" .images -}}
 {{- if $value -}}{{- $on = append $on $kind -}}{{- end -}}
 {{- end -}}
 {{- end -}}
@@ -84,6 +89,11 @@ subjects:
 {{- /* "true" if snapshots of copy-on-write mounts can be taken, otherwise empty. */ -}}
 {{- define "node-mounts.hasSnapshots" -}}
 {{- if and .Values.nodeMountGateway.copyOnWrite .Values.nodeMountGateway.sharedFilesystemClaim .Values.controller.enabled -}}true{{- end -}}
+{{- end -}}
+
+{{- /* "true" if an enabled kind is mounted from holders, otherwise empty. */ -}}
+{{- define "node-mounts.hasHolders" -}}
+{{- if or .Values.nodeMountGateway.volumes .Values.nodeMountGateway.images -}}true{{- end -}}
 {{- end -}}
 
 {{- /* The directory of the CSI driver's socket on the node. */ -}}
@@ -146,12 +156,22 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- define "node-mounts.ready" -}}{{ include "node-mounts.label" . }}-ready{{- end -}}
 {{- define "node-mounts.snapshotRequests" -}}{{ include "node-mounts.label" . }}-snapshot-requests{{- end -}}
 {{- define "node-mounts.snapshotStatus" -}}{{ include "node-mounts.label" . }}-snapshot-status{{- end -}}
+{{- define "node-mounts.holderProblems" -}}{{ include "node-mounts.label" . }}-holder-problems{{- end -}}
 
 {{- define "node-mounts.controller" -}}{{ include "node-mounts.fullname" . }}-controller{{- end -}}
 {{- define "node-mounts.snapshots" -}}{{ include "node-mounts.fullname" . }}-snapshots{{- end -}}
 
 {{- define "node-mounts.agentUser" -}}
 system:serviceaccount:{{ .Release.Namespace }}:{{ include "node-mounts.fullname" . }}
+{{- end -}}
+
+{{- /* A CEL expression: whether the controller sent the request. */ -}}
+{{- define "node-mounts.isController" -}}
+{{- if .Values.controller.enabled -}}
+request.userInfo.username == {{ printf "system:serviceaccount:%s:%s" .Release.Namespace (include "node-mounts.controller" .) | toJson }}
+{{- else -}}
+false
+{{- end -}}
 {{- end -}}
 
 {{- /* The user names that may write grants, as a JSON list. */ -}}

@@ -7,9 +7,10 @@
 {{- $label := include "node-mounts.label" . | toJson }}
 {{- $requests := include "node-mounts.snapshotRequests" . | toJson }}
 {{- $results := include "node-mounts.snapshotStatus" . | toJson }}
+{{- $problems := include "node-mounts.holderProblems" . | toJson }}
 {{- $snapshotter := printf "system:serviceaccount:%s:%s" .Release.Namespace (include "node-mounts.snapshots" .) | toJson }}
-# Restricts who may write the grant, the status, the annotations of snapshots and the label. RBAC
-# cannot distinguish between patches of a Pod, so without this policy any account that may patch
+# Restricts who may write the grant, the status, the annotations of snapshots and holders, and the label.
+# RBAC cannot distinguish between patches of a Pod, so without this policy any account that may patch
 # Pods could mount any directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -42,11 +43,13 @@ spec:
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?{{ $grant }}].hasValue() || object.metadata.?annotations[?{{ $ready }}].hasValue() ||
         object.metadata.?annotations[?{{ $requests }}].hasValue() || object.metadata.?annotations[?{{ $results }}].hasValue() ||
+        object.metadata.?annotations[?{{ $problems }}].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?{{ $label }}].hasValue())
         : object.metadata.?annotations[?{{ $grant }}] != oldObject.metadata.?annotations[?{{ $grant }}] ||
         object.metadata.?annotations[?{{ $ready }}] != oldObject.metadata.?annotations[?{{ $ready }}] ||
         object.metadata.?annotations[?{{ $requests }}] != oldObject.metadata.?annotations[?{{ $requests }}] ||
         object.metadata.?annotations[?{{ $results }}] != oldObject.metadata.?annotations[?{{ $results }}] ||
+        object.metadata.?annotations[?{{ $problems }}] != oldObject.metadata.?annotations[?{{ $problems }}] ||
         object.metadata.?labels[?{{ $label }}] != oldObject.metadata.?labels[?{{ $label }}])
   variables:
     - name: isAgent
@@ -135,6 +138,13 @@ spec:
       reason: Forbidden
       messageExpression: >-
         request.userInfo.username + " may not write {{ include "node-mounts.snapshotStatus" . }}: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
+    - expression: >-
+        {{ include "node-mounts.isController" . }} ||
+        variables.newAnnotations[?{{ $problems }}] == variables.oldAnnotations[?{{ $problems }}] ||
+        (variables.isWriter && !variables.newAnnotations[?{{ $problems }}].hasValue())
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write {{ include "node-mounts.holderProblems" . }}: only the controller reports on holders. Omit the annotation, or leave it unchanged."
     - expression: >-
         !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
       reason: Forbidden

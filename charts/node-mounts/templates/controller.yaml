@@ -1,6 +1,6 @@
 {{- if .Values.controller.enabled }}
 {{- $name := include "node-mounts.controller" . }}
-# Writes the grants that PodMounts specify. Replicas elect a leader.
+# Writes the grants that PodMounts specify, and manages holders. Replicas elect a leader.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -61,6 +61,16 @@ spec:
             - --events={{ .Values.nodeMountGateway.events }}
             {{- with .Values.controller.roles }}
             - {{ printf "--roles=%s" (toJson .) | quote }}
+            {{- end }}
+            {{- if include "node-mounts.hasHolders" . }}
+            - {{ printf "--holder-image=%s" (.Values.holders.image | default (include "node-mounts.image" .)) | quote }}
+            - --holder-linger={{ .Values.holders.linger }}
+            - {{ printf "--holder-resources=%s" (toJson (.Values.holders.resources | default dict)) | quote }}
+            - {{ printf "--holder-labels=%s" (toJson .Values.holders.podLabels) | quote }}
+            - {{ printf "--holder-annotations=%s" (toJson .Values.holders.podAnnotations) | quote }}
+            - --holder-allow-attach={{ join "," .Values.holders.allowAttach }}
+            - --shared-claims={{ include "node-mounts.sharedClaims" . | fromJsonArray | join "," }}
+            - --max-mounts-per-pod={{ .Values.nodeMountGateway.maxMountsPerPod | int64 }}
             {{- end }}
             - --release-namespace={{ .Release.Namespace }}
             - --leader-elect

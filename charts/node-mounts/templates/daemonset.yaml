@@ -132,6 +132,10 @@ spec:
               value: {{ $gateway.cow.budget | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE
               value: {{ $gateway.cow.minFree | int64 | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
+              value: {{ $gateway.volumes | quote }}
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_IMAGES
+              value: {{ $gateway.images | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
               value: {{ include "node-mounts.supervisor" . | quote }}
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS

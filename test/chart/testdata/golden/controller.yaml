@@ -1900,6 +1900,10 @@ spec:
               value: "64Gi"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_COW_MIN_FREE
               value: "15"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES
+              value: "false"
+            - name: DATALAYER_NODE_MOUNT_GATEWAY_IMAGES
+              value: "false"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_SUPERVISOR
               value: "datalayer-system/app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts"
             - name: DATALAYER_NODE_MOUNT_GATEWAY_BUCKETS
@@ -2103,7 +2107,7 @@ spec:
 
 ---
 # Source: node-mounts/templates/controller.yaml
-# Writes the grants that PodMounts specify. Replicas elect a leader.
+# Writes the grants that PodMounts specify, and manages holders. Replicas elect a leader.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -2370,8 +2374,8 @@ spec:
 
 ---
 # Source: node-mounts/templates/admission-grants.yaml
-# Restricts who may write the grant, the status, the annotations of snapshots and the label. RBAC
-# cannot distinguish between patches of a Pod, so without this policy any account that may patch
+# Restricts who may write the grant, the status, the annotations of snapshots and holders, and the label.
+# RBAC cannot distinguish between patches of a Pod, so without this policy any account that may patch
 # Pods could mount any directory of the claim. That includes the agent of every node.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -2413,11 +2417,13 @@ spec:
         (request.operation == "CREATE"
         ? object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"].hasValue() ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"].hasValue() || object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"].hasValue() ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() ||
         (request.kind.kind == "Binding" && object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue())
         : object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-ready"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests"] ||
         object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] ||
+        object.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] != oldObject.metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] ||
         object.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] != oldObject.metadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
   variables:
     - name: isAgent
@@ -2507,6 +2513,13 @@ spec:
       messageExpression: >-
         request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-snapshot-status: only the agent of the Pod's node reports on snapshots. Omit the annotation, or leave it unchanged."
     - expression: >-
+        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller" ||
+        variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] ||
+        (variables.isWriter && !variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue())
+      reason: Forbidden
+      messageExpression: >-
+        request.userInfo.username + " may not write runtime-pools.datalayer.io/node-mount-gateway-holder-problems: only the controller reports on holders. Omit the annotation, or leave it unchanged."
+    - expression: >-
         !variables.isSnapshotter || (variables.patchesPod && variables.changesOnlyOwnKeys)
       reason: Forbidden
       message: "the snapshot controller of node-mounts may change runtime-pools.datalayer.io/node-mount-gateway-snapshot-requests of an existing Pod and nothing else: this request needs another account"
@@ -2530,6 +2543,146 @@ spec:
     - key: grant-changed
       valueExpression: >-
         variables.newAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] == variables.oldAnnotations[?"runtime-pools.datalayer.io/node-mount-gateway-mounts"] ? "" : "true"
+
+---
+# Source: node-mounts/templates/admission-holders.yaml
+# The agents mount from holders, so only the controller may create one, and it cannot be changed.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-holders
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: holders-policy
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    resourceRules:
+      # A Binding's labels and annotations are copied to its Pod.
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [pods, pods/status, pods/ephemeralcontainers, pods/resize, pods/binding, bindings]
+  matchConditions:
+    # The API server expands generateName before it validates.
+    - name: looks-like-a-holder
+      expression: >-
+        object.metadata.name.startsWith("node-mounts-holder-") ||
+        object.metadata.?labels[?"mounts.datalayer.io/holder"].hasValue() || object.metadata.?annotations[?"mounts.datalayer.io/holder-tenant"].hasValue()
+  variables:
+    - name: hasName
+      expression: object.metadata.name.startsWith("node-mounts-holder-")
+    - name: creates
+      expression: request.operation == "CREATE"
+    - name: createsHolder
+      expression: variables.hasName && variables.creates && request.kind.kind == "Pod"
+    - name: updatesHolder
+      expression: variables.hasName && !variables.creates
+  validations:
+    - expression: >-
+        !variables.createsHolder || request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller"
+      reason: Forbidden
+      message: "Pods named node-mounts-holder-* are reserved for the controller of node-mounts: choose another name"
+    - expression: >-
+        variables.createsHolder || variables.updatesHolder ||
+        ((!object.metadata.?labels[?"mounts.datalayer.io/holder"].hasValue() ||
+        (!variables.creates && object.metadata.?labels[?"mounts.datalayer.io/holder"] == oldObject.metadata.?labels[?"mounts.datalayer.io/holder"])) &&
+        (!object.metadata.?annotations[?"mounts.datalayer.io/holder-tenant"].hasValue() ||
+        (!variables.creates && object.metadata.?annotations[?"mounts.datalayer.io/holder-tenant"] == oldObject.metadata.?annotations[?"mounts.datalayer.io/holder-tenant"])))
+      reason: Forbidden
+      message: "the label mounts.datalayer.io/holder and the annotation mounts.datalayer.io/holder-tenant are reserved for the holders of node-mounts: omit them"
+    # Network plugins add annotations of their own, and the garbage collector orphans Pods.
+    - expression: >-
+        !variables.updatesHolder || (dyn(object).spec == dyn(oldObject).spec &&
+        object.metadata.?labels == oldObject.metadata.?labels &&
+        ["cluster-autoscaler.kubernetes.io/safe-to-evict","mounts.datalayer.io/holder-tenant"].all(k, object.metadata.?annotations[?k] == oldObject.metadata.?annotations[?k]) &&
+        object.metadata.?finalizers.orValue([]).all(f, f in oldObject.metadata.?finalizers.orValue([])) &&
+        (object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences ||
+        request.userInfo.username in ["system:serviceaccount:kube-system:generic-garbage-collector", "system:kube-controller-manager"]))
+      reason: Forbidden
+      message: "a holder of node-mounts cannot be changed, because other Pods' mounts come from it: delete it, and the controller replaces it"
+
+---
+# Source: node-mounts/templates/admission-holders.yaml
+# A holder serves several Pods, so rights in its namespace are not enough to enter, kill or move it.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-holder-access
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: holder-access-policy
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    namespaceSelector:
+      matchExpressions:
+        - key: kubernetes.io/metadata.name
+          operator: In
+          values: ["datalayer-runtimes","elsewhere"]
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CONNECT, DELETE]
+        resources: [pods, pods/*]
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE, UPDATE]
+        resources: [pods/eviction, pods/binding, bindings, pods/status]
+  matchConditions:
+    # A deletecollection request has no name, and that of a proxy request is [SCHEME:]NAME[:PORT].
+    - name: is-about-a-holder
+      expression: >-
+        (":" + (oldObject == null ? request.?name.orValue("") : oldObject.metadata.name)).contains(":" + "node-mounts-holder-")
+  variables:
+    - name: subresource
+      expression: request.?subResource.orValue("")
+    # Whether the user may do the same in every namespace, as the scheduler, the controller manager,
+    # autoscalers and cluster admins may.
+    - name: isSystem
+      expression: >-
+        "system:nodes" in request.userInfo.?groups.orValue([]) ||
+        (request.operation == "UPDATE" ? ["patch", "update"] : [request.operation.lowerAscii()]).exists(verb,
+        authorizer.group("").resource(request.resource.resource).subresource(variables.subresource).check(verb).allowed())
+  validations:
+    - expression: request.operation != "CONNECT"
+      reason: Forbidden
+      message: "a holder of node-mounts accepts no exec, attach, port-forward or proxy: use a Pod that has its volume or image mounted"
+    # The API server itself sets the grace period of an unscheduled or finished Pod to 0.
+    - expression: >-
+        request.operation != "DELETE" || !has(dyn(oldObject).spec.nodeName) ||
+        dyn(oldObject).status.?phase.orValue("") in ["Succeeded", "Failed"] ||
+        !has(request.options.gracePeriodSeconds) || request.options.gracePeriodSeconds >= dyn(oldObject).spec.terminationGracePeriodSeconds ||
+        request.userInfo.username == "system:serviceaccount:datalayer-system:datalayer-node-mounts-controller" || variables.isSystem
+      reason: Forbidden
+      message: "killing a holder of node-mounts breaks the mounts of other Pods: delete it without --force, --now or --grace-period, and it exits when its last mount is gone"
+    - expression: >-
+        variables.subresource != "eviction" || !dyn(object).?deleteOptions.?gracePeriodSeconds.hasValue() || variables.isSystem
+      reason: Forbidden
+      message: "killing a holder of node-mounts breaks the mounts of other Pods: evict it without a grace period, and it exits when its last mount is gone"
+    - expression: request.kind.kind != "Binding" || variables.isSystem
+      reason: Forbidden
+      message: "only a scheduler may bind a holder of node-mounts: leave it to the scheduler"
+    # The agent finds the volume through the container's ID.
+    - expression: >-
+        variables.subresource != "status" || dyn(object).status == dyn(oldObject).status || variables.isSystem
+      reason: Forbidden
+      message: "only kubelet and the control plane may report the status of a holder of node-mounts: leave it unchanged"
 
 ---
 # Source: node-mounts/templates/admission-labels.yaml
@@ -2910,6 +3063,12 @@ spec:
       message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
     # An unchanged value is allowed, so that finalizers can still be removed.
     - expression: >-
+        !dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == dyn(object).?spec.?additionalPodMetadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.additionalPodMetadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
         !dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"].hasValue() ||
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"] == dyn(object).?spec.?additionalPodMetadata.?labels[?"runtime-pools.datalayer.io/node-mount-gateway"])
       reason: Forbidden
@@ -2938,6 +3097,12 @@ spec:
         (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-snapshot-status"])
       reason: Forbidden
       message: "runtime-pools.datalayer.io/node-mount-gateway-snapshot-status of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
+    # An unchanged value is allowed, so that finalizers can still be removed.
+    - expression: >-
+        !dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"].hasValue() ||
+        (request.operation == "UPDATE" && dyn(oldObject).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"] == dyn(object).?spec.?podTemplate.?metadata.?annotations[?"runtime-pools.datalayer.io/node-mount-gateway-holder-problems"])
+      reason: Forbidden
+      message: "runtime-pools.datalayer.io/node-mount-gateway-holder-problems of spec.podTemplate.metadata.annotations would be copied onto a running Pod, where it controls mounts of the shared claim: remove it, and use an account that may write grants to grant to the Pod"
 
 ---
 # Source: node-mounts/templates/controller.yaml
@@ -3032,6 +3197,40 @@ metadata:
     helm.sh/chart: node-mounts-0.1.0
 spec:
   policyName: datalayer-node-mounts-grants
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-holders.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-holders
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-holders
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-holders.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-holder-access
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-holder-access
   validationActions: ["Deny"]
 
 ---

@@ -1,0 +1,90 @@
+{{- /* The rights that the controller needs for holders. admission-holders.yaml confines them. */ -}}
+{{- if include "node-mounts.hasHolders" . }}
+{{- $account := include "node-mounts.controller" . }}
+{{- $volumes := .Values.nodeMountGateway.volumes }}
+{{- $labels := include "node-mounts.labels" . }}
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $account "-holders") "account" $account "rules" `
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [create, delete]
+# kubelet reports a failed mount only in an event.
+- apiGroups: [""]
+  resources: [events]
+  verbs: [get, list, watch]
+`) }}
+{{- if $volumes }}
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $account "-volumes") "account" $account "rules" `
+- apiGroups: [""]
+  resources: [persistentvolumeclaims]
+  verbs: [get, list, watch]
+`) }}
+{{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $account }}-nodes
+  labels:
+    {{- $labels | nindent 4 }}
+rules:
+  # A holder is owned by its Node.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get]
+  {{- if $volumes }}
+  # To learn whether a claim can be used on a node without attaching a disk.
+  - apiGroups: [""]
+    resources: [persistentvolumes]
+    verbs: [get]
+  - apiGroups: [storage.k8s.io]
+    resources: [storageclasses, csidrivers]
+    verbs: [get]
+  {{- end }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $account }}-nodes
+  labels:
+    {{- $labels | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: {{ $account }}-nodes
+subjects:
+  - kind: ServiceAccount
+    name: {{ $account | quote }}
+    namespace: {{ .Release.Namespace | quote }}
+{{- if and $volumes .Values.nodeMountGateway.sharedFilesystemClaim }}
+---
+# To refuse a tenant's claim that is bound to the storage of a shared claim.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: {{ $account }}-shared-claims
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- $labels | nindent 4 }}
+rules:
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames: {{ include "node-mounts.sharedClaims" . }}
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: {{ $account }}-shared-claims
+  namespace: {{ .Release.Namespace | quote }}
+  labels:
+    {{- $labels | nindent 4 }}
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: {{ $account }}-shared-claims
+subjects:
+  - kind: ServiceAccount
+    name: {{ $account | quote }}
+    namespace: {{ .Release.Namespace | quote }}
+{{- end }}
+{{- end }}
