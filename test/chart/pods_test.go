@@ -355,7 +355,7 @@ func operatorsTemplates(t *testing.T, j *judge) {
 // Each rule of a policy is one that some request breaks: without the rule that
 // request would pass, and its test be red.
 func TestEveryRuleOfThePoliciesRefusesSomething(t *testing.T) {
-	said := map[string][]string{"grants": {}, "pods": {"the runtime class "}}
+	said := map[string][]string{"grants": {onlyController}, "pods": {"the runtime class "}}
 	for _, r := range slices.Concat(requests(), snapshotRequests()) {
 		said["grants"] = append(said["grants"], r.says)
 	}

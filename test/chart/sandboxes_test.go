@@ -98,6 +98,7 @@ func claimsGrantNothing(t *testing.T, j *judge) {
 		{"a claim with a grant", "SandboxClaim", pod("annotations", names.Mounts), copied},
 		{"a claim with an answer", "SandboxClaim", pod("annotations", names.Ready), copied},
 		{"a claim with a snapshot request", "SandboxClaim", pod("annotations", names.SnapshotRequests), copied},
+		{"a claim with holder problems", "SandboxClaim", pod("annotations", names.HolderProblems), copied},
 		{"a template with a snapshot status", "SandboxTemplate", template("annotations", names.SnapshotStatus), copied},
 		{"a claim with the label", "SandboxClaim", pod("labels", names.Label), copied},
 		{"a template with a grant", "SandboxTemplate", template("annotations", names.Mounts), copied},

@@ -120,6 +120,15 @@ subjects:
   - kind: ServiceAccount
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
+{{- if include "node-mounts.hasHolders" . }}
+{{- $hook := dict "helm.sh/hook" "test" "helm.sh/hook-weight" "-1" "helm.sh/hook-delete-policy" $deletePolicy }}
+{{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-holders") "account" $name "annotations" $hook "rules" `
+# For dry runs.
+- apiGroups: [""]
+  resources: [pods]
+  verbs: [create]
+`) }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Pod

@@ -2731,6 +2731,30 @@ rules:
 ---
 # hook
 apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-verify-holders
+  namespace: datalayer-runtimes
+rules:
+  # For dry runs.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [create]
+
+---
+# hook
+apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
@@ -2804,6 +2828,33 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: "datalayer-node-mounts-verify"
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-verify"
+    namespace: "datalayer-system"
+
+---
+# hook
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  annotations:
+    helm.sh/hook: test
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-weight: "-1"
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-verify-holders
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-verify-holders"
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-verify"
