@@ -16,13 +16,15 @@ import (
 func newUninstall() *cobra.Command {
 	var r releaseOptions
 	var force bool
+	var onlyHolders string
 	cmd := &cobra.Command{
 		Use:   "uninstall",
 		Short: "Remove the agents from a cluster",
 		Long: `uninstall disables the gateway in the Operator that --operator names, and then deletes
 the release. Without agents, grants are neither mounted nor unmounted. So it queries
 every agent first, and refuses if Pods have mounts, if an agent that may have mounts
-does not respond, or if the gateway would stay enabled in an Operator.
+does not respond, or if the gateway would stay enabled in an Operator. It also deletes
+the holders of volumes and images.
 
 The agents' directory stays on the nodes, with their journals and an empty tmpfs for
 each running Pod that had mounts. The namespace, the shared claim and the CRDs stay
@@ -40,6 +42,9 @@ the release's snapshot controller can complete their deletion.`,
 			if err != nil {
 				return err
 			}
+			if cmd.Flags().Changed("only-holders") {
+				return c.DeleteHolders(cmd.Context(), strings.Split(onlyHolders, ","))
+			}
 			report, err := c.Uninstall(cmd.Context(), install.UninstallRequest{Force: force, Timeout: r.timeout, Operator: operator})
 			if err != nil {
 				return err
@@ -49,6 +54,7 @@ the release's snapshot controller can complete their deletion.`,
 	}
 	r.addFlags(cmd, "NAMESPACE/DEPLOYMENT[/CONTAINER] in which to disable the gateway first")
 	cmd.Flags().BoolVar(&force, "force", false, "uninstall even if Pods have or may have mounts, or the gateway is enabled in the Operator")
+	cmd.Flags().StringVar(&onlyHolders, "only-holders", "", "only delete the holders of volumes and images in these comma-separated `namespaces` (empty for all), as the chart's post-delete hook does")
 	return cmd
 }
 

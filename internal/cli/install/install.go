@@ -183,6 +183,9 @@ func (c Cluster) install(ctx context.Context, r Request, report *Report) error {
 		return err
 	}
 	report.Writers = pl.writers()
+	if err := c.deleteOrphanedHolders(ctx, pl); err != nil {
+		return err
+	}
 	if err := c.verify(ctx, r, pl, report); err != nil {
 		return err
 	}

@@ -343,6 +343,7 @@ func TestOnAServer(t *testing.T) {
 		{"uninstall disables the Operator and deletes the release", testUninstall},
 		{"uninstall refuses while Pods have mounts", testUninstallInUse},
 		{"uninstall queries the agents in addition to the annotations", testUninstallQueriesAgents},
+		{"no holder stays after its kind, its namespace or the release is removed", testHoldersAreDeleted},
 		{"values that locate mounts cannot change while there are mounts", testUnsafeChange},
 		{"extra claims change only if no grant uses their names, and a full claim only warns", testExtraClaims},
 		{"manual changes are detected, and overwritten with force-conflicts", testDrift},

@@ -54,8 +54,8 @@ type UninstallReport struct {
 	Snapshots []string `json:"snapshots,omitempty"`
 }
 
-// Uninstall disables the gateway in the Operator and then deletes the release. Unless r.Force is
-// set, it returns ErrInUse or ErrMountsUnknown if Pods have or may have mounts.
+// Uninstall disables the gateway in the Operator and then deletes the release and its holders.
+// Unless r.Force is set, it returns ErrInUse or ErrMountsUnknown if Pods have or may have mounts.
 func (c Cluster) Uninstall(ctx context.Context, r UninstallRequest) (UninstallReport, error) {
 	report := UninstallReport{Release: ReleaseName, Namespace: c.Helm.namespace, PodsWithMounts: []string{}, UnreachableNodes: []string{}}
 	last, err := c.Helm.lastRevision()
@@ -90,6 +90,12 @@ func (c Cluster) Uninstall(ctx context.Context, r UninstallRequest) (UninstallRe
 	c.progressf("deleting the release")
 	if err := c.Helm.uninstall(r.Timeout); err != nil {
 		return report, err
+	}
+	// Only now can the controller no longer replace them.
+	if hasHolders(all) {
+		if err := c.DeleteHolders(ctx, servedNamespaces(all)); err != nil {
+			return report, err
+		}
 	}
 	return report, c.waitForAgentsDeleted(ctx, r.Timeout)
 }
@@ -196,7 +202,7 @@ func joinNames(pods []string) string {
 func (h *Helm) uninstall(timeout time.Duration) error {
 	un := action.NewUninstall(h.cfg)
 	un.Timeout, un.WaitStrategy, un.DeletionPropagation = timeout, kube.StatusWatcherStrategy, "background"
-	un.DisableHooks = true // the caller has already checked for mounts
+	un.DisableHooks = true // the caller checks for mounts and deletes the holders
 	if _, err := un.Run(ReleaseName); err != nil {
 		return cmdline.WithHint(fmt.Errorf("deleting the release: %w", err), "run this command again; `helm uninstall "+ReleaseName+" -n "+h.namespace+"` does the same")
 	}

@@ -8,6 +8,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/verify"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
@@ -46,6 +47,8 @@ func Variables() []Variable {
 		{"DATALAYER_NODE_MOUNT_GATEWAY_LOCAL_BRIDGES", "nodeMountGateway.localBridges", true, "serve local-bridge; needs relay.host"},
 		{"DATALAYER_NODE_MOUNT_GATEWAY_REPOSITORIES", "nodeMountGateway.repositories", true, "serve git"},
 		{"DATALAYER_NODE_MOUNT_GATEWAY_SECRETS", "nodeMountGateway.secrets", true, "serve secret"},
+		{"DATALAYER_NODE_MOUNT_GATEWAY_VOLUMES", grant.VolumesValue, true, "serve volume; needs controller.enabled"},
+		{"DATALAYER_NODE_MOUNT_GATEWAY_IMAGES", grant.ImagesValue, true, "serve image; needs controller.enabled"},
 	}
 }
 
