@@ -25,7 +25,7 @@ func (f Facts) permissionsToReview() []Permission {
 	for _, a := range f.Accounts.Value {
 		all = append(all, f.podMountsPermissions(a)...)
 	}
-	return all
+	return append(all, f.holderPermissions()...)
 }
 
 // agentPodPermissions returns the permissions on Pods that the agent needs.

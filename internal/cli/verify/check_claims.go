@@ -164,7 +164,7 @@ func findClaimHolder(f Facts, claimName string) (name, warning string) {
 			}
 			name := o.Namespace + "/" + o.Name
 			if o.Status.NumberReady < ds.Status.DesiredNumberScheduled {
-				return name, fmt.Sprintf("the holder %s is ready on %d of %s", name, o.Status.NumberReady, cmdline.Plural(int(ds.Status.DesiredNumberScheduled), "node", "nodes"))
+				return name, fmt.Sprintf("the claim holder %s is ready on %d of %s", name, o.Status.NumberReady, cmdline.Plural(int(ds.Status.DesiredNumberScheduled), "node", "nodes"))
 			}
 			return name, ""
 		}

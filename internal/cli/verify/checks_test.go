@@ -111,6 +111,7 @@ func testCases() map[string]map[string]testCase {
 		"controller":   controllerCases(),
 		"relay":        relayCases(),
 		"cow":          copyOnWriteCases(),
+		"holders":      holderCases(),
 		"extra claims": extraClaimCases(), "capacity": capacityCases(),
 		"writers": writerCases(), "tenants": tenantCases(),
 	}

@@ -138,6 +138,8 @@ type Facts struct {
 	Relays Fetched[[]appsv1.Deployment]
 	// SnapshotControllers are the Deployments of the MountSnapshot controller.
 	SnapshotControllers Fetched[[]appsv1.Deployment]
+	// Holders is the state of the holders of volumes and images.
+	Holders HolderFacts
 	// Automount is automountServiceAccountToken of each runtime account: true if unset, and nil if
 	// the account does not exist.
 	Automount map[Account]Fetched[*bool]

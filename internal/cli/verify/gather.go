@@ -25,6 +25,7 @@ import (
 
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 	"github.com/datalayer/node-mounts/internal/k8s/notfound"
+	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
 
@@ -84,6 +85,7 @@ func Gather(ctx context.Context, c Cluster) Facts {
 		f.CRD = fetched(c.crd(ctx))
 		f.Accounts = fetched(c.accounts(ctx, f))
 	}
+	f.Holders = c.holderFacts(ctx, f)
 	for _, a := range f.runtimeAccounts() {
 		f.Automount[a] = fetched(c.automount(ctx, a))
 	}
@@ -165,7 +167,7 @@ func (c Cluster) pods(ctx context.Context, namespaces []string) ([]corev1.Pod, e
 		}
 		for _, p := range all {
 			finished := p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
-			if !finished && (hasGatewayLabel(p, c.Settings.Names.Label) || findVolume(p, c.Settings.Volume) != nil) {
+			if !finished && !podinfo.IsHolder(&p) && (hasGatewayLabel(p, c.Settings.Names.Label) || findVolume(p, c.Settings.Volume) != nil) {
 				gateway = append(gateway, p)
 			}
 		}

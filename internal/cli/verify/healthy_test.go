@@ -74,5 +74,6 @@ func healthy() verify.Facts {
 		may(runtimeAccount, verb, "pods", "status", runtimes, false)(&f)
 		may(runtimeAccount, verb, podMounts, "", runtimes, false)(&f)
 	}
+	enableImages(&f)
 	return f
 }

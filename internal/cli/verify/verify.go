@@ -47,7 +47,7 @@ type Check struct {
 // table.
 func Checks() []Check {
 	var all []Check
-	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), relayChecks(), capacityChecks(), copyOnWriteChecks(), nodeChecks()} {
+	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), relayChecks(), capacityChecks(), copyOnWriteChecks(), holderChecks(), nodeChecks()} {
 		all = append(all, part...)
 	}
 	return all
