@@ -35,6 +35,9 @@ const (
 	CodePullFailed    Code = "NODE_MOUNT_GATEWAY_PULL_FAILED"
 	CodeHolderFailed  Code = "NODE_MOUNT_GATEWAY_HOLDER_FAILED"
 
+	// CodePolicyDenied applies to the mounts of a PodMounts, and to snapshots.
+	CodePolicyDenied Code = "NODE_MOUNT_GATEWAY_POLICY_DENIED"
+
 	// These apply to attachments that could not be turned into a grant.
 	CodeBridgeNotPrepared Code = "BRIDGE_NOT_PREPARED"
 	CodeGatewayKindOff    Code = "GATEWAY_KIND_OFF"
@@ -59,7 +62,7 @@ func (c Code) Transient() bool {
 
 // Codes returns a description of every Code. The caller owns the returned slice.
 func Codes() []CodeInfo {
-	return slices.Concat(agentCodes(), copyOnWriteCodes(), holderCodes(), attachmentCodes())
+	return slices.Concat(agentCodes(), copyOnWriteCodes(), holderCodes(), policyCodes(), attachmentCodes())
 }
 
 func agentCodes() []CodeInfo {
@@ -164,6 +167,13 @@ func holderCodes() []CodeInfo {
 			Remedy: "Read the message for the reason of the API server, the scheduler or kubelet; the controller keeps retrying.",
 		},
 	}
+}
+
+func policyCodes() []CodeInfo {
+	return []CodeInfo{{
+		Code: CodePolicyDenied, Meaning: "The object's MountPolicy does not exist, does not select its namespace or does not allow the mount, or its author may no longer use that policy or exec into the Pod.",
+		Remedy: "`node-mounts can-i` lists what you may mount; a copy-on-write mount keeps its changes, and returns once it is allowed again.",
+	}}
 }
 
 func attachmentCodes() []CodeInfo {

@@ -65,7 +65,7 @@ func Hash(mounts []Mount) string {
 			b = append(b, ',')
 		}
 		b = appendAccess(append(b, '{'), m.AllowExec)
-		b = appendNext(b, "mode", string(m.Mode))
+		b = appendNext(b, "mode", m.encodedMode())
 		b = appendIfSet(b, "owner", m.Owner) // so that the hash of a set without owners is Datalayer's
 		b = appendIfSet(b, "reset_at", m.ResetAt)
 		b = appendNext(b, "revision", m.Revision)
@@ -83,7 +83,7 @@ func Hash(mounts []Mount) string {
 func appendMount(b []byte, m Mount) []byte {
 	b = appendAccess(append(b, '{'), m.AllowExec)
 	b = appendNext(b, "kind", string(m.Kind))
-	b = appendNext(b, "mode", string(m.Mode))
+	b = appendNext(b, "mode", m.encodedMode())
 	b = appendIfSet(b, "owner", m.Owner)
 	b = appendIfSet(b, "reset_at", m.ResetAt)
 	b = appendIfSet(b, "revision", m.Revision)

@@ -17,6 +17,10 @@ const (
 	// CopyOnWrite gives the Pod a private, writable view of a source that stays unchanged. The changes are
 	// on the node's disk, and are discarded when the target is revoked or the Pod ends.
 	CopyOnWrite Mode = "cow"
+
+	// suspended stands for CopyOnWrite in the JSON of a Mount that is Suspended. It has the same length, so the
+	// size limit of annotations cannot block a suspension.
+	suspended Mode = "off"
 )
 
 // Mount is one entry of a grant. Mounts returned by [Decode] and [Clean] are cleaned and valid;
@@ -46,10 +50,20 @@ type Mount struct {
 	// ResetAt is a time in RFC 3339, or "". The agent discards the mount's changes whenever it is later than
 	// any earlier value. See [Mount.Reset].
 	ResetAt string
+	// Suspended makes the agent unmount the target, but keep its changes. The controller sets it while a
+	// MountPolicy does not allow the mount. In JSON, the mode is then "off".
+	Suspended bool
 
 	// exact is a copy of Source if that is cleaned but starts or ends with white space ("/home/u /"
 	// cleans to "home/u "). Trimming it again would name a different directory.
 	exact string
+}
+
+func (m Mount) encodedMode() string {
+	if m.Suspended && m.Mode == CopyOnWrite {
+		return string(suspended)
+	}
+	return string(m.Mode)
 }
 
 // Refusal is the error for an entry, or a whole set, that is not mounted.
@@ -109,7 +123,7 @@ func entryOf(m Mount) entry {
 	return entry{
 		size: text(size), snapshot: text(m.Snapshot), resetAt: text(m.ResetAt),
 		uid: text(m.UID), kind: text(string(m.Kind)), source: text(m.Source), target: text(m.Target),
-		mode: text(string(m.Mode)), revision: text(m.Revision), secret: text(m.Secret), owner: text(m.Owner),
+		mode: text(m.encodedMode()), revision: text(m.Revision), secret: text(m.Secret), owner: text(m.Owner),
 		allowExec: m.AllowExec, exact: m.exact != "" && m.exact == m.Source,
 	}
 }
@@ -167,6 +181,9 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 		UID: sanitizeUID(e.uid.text), Kind: info.Kind, Source: source, Target: target,
 		Mode: mode, AllowExec: e.allowExec, Revision: revision, Secret: secret, Owner: owner,
 	}
+	if mode == suspended {
+		m.Mode, m.Suspended = CopyOnWrite, true
+	}
 	if problem := e.cleanCopyOnWrite(&m, info); problem != "" {
 		return refuse(target, CodeInvalidGrant, problem)
 	}
@@ -198,7 +215,7 @@ func (e entry) access() (Mode, string) {
 		return "", "mode " + e.mode.fault
 	}
 	mode := Mode(strings.ToLower(trimSpace(e.mode.text)))
-	if mode != ReadOnly && mode != ReadWrite && mode != CopyOnWrite {
+	if mode != ReadOnly && mode != ReadWrite && mode != CopyOnWrite && mode != suspended {
 		return "", describeField("mode", e.mode.text) + ` is not "ro", "rw" or "cow"`
 	}
 	if e.allowExecFault != "" {

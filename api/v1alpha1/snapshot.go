@@ -64,13 +64,25 @@ type MountSnapshotList struct {
 }
 
 // MountSnapshotSpec names the mount to take a snapshot of.
+//
+// +kubebuilder:validation:XValidation:rule="!has(self.author) || has(self.podUID)",message="an object with an author needs podUID, which `kubectl get pod NAME -o jsonpath={.metadata.uid}` prints"
+// +kubebuilder:validation:XValidation:rule="self.?policy == oldSelf.?policy && self.?user == oldSelf.?user && self.?podUID == oldSelf.?podUID",message="a snapshot is taken once: create another one"
 type MountSnapshotSpec struct {
+	Access `json:",inline"`
+
 	// The name of a running Pod in this namespace.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=253
 	// +kubebuilder:validation:XValidation:rule="self == oldSelf",message="a snapshot is taken once: create another one"
 	Pod string `json:"pod"`
+	// The UID that the Pod must have.
+	//
+	// +kubebuilder:validation:MaxLength=64
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:Type=string
+	// +optional
+	PodUID types.UID `json:"podUID,omitempty"`
 	// The target of a mount of that Pod, with the mode "cow" and the kind "git", "image" or "empty".
 	//
 	// +kubebuilder:validation:MinLength=1

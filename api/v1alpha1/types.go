@@ -1,5 +1,5 @@
-// Package v1alpha1 defines the PodMounts resource, which mounts directories into running Pods, and the
-// MountSnapshot resource, which stores the changes in a copy-on-write mount.
+// Package v1alpha1 defines the resources PodMounts, which mounts directories into running Pods, MountSnapshot,
+// which stores the changes in a copy-on-write mount, and MountPolicy, which limits both.
 //
 // Register the types with [AddToScheme], and create objects with a controller-runtime client. The
 // controller writes each object's mounts into the grant annotations of the selected Pods, and
@@ -71,7 +71,7 @@ func OriginName(origin string) string {
 
 // AddToScheme registers the types of this package with a scheme.
 func AddToScheme(s *runtime.Scheme) error {
-	s.AddKnownTypes(GroupVersion, &PodMounts{}, &PodMountsList{}, &MountSnapshot{}, &MountSnapshotList{})
+	s.AddKnownTypes(GroupVersion, &PodMounts{}, &PodMountsList{}, &MountSnapshot{}, &MountSnapshotList{}, &MountPolicy{}, &MountPolicyList{})
 	metav1.AddToGroupVersion(s, GroupVersion)
 	return nil
 }
@@ -84,6 +84,8 @@ func AddToScheme(s *runtime.Scheme) error {
 // +kubebuilder:resource:path=podmounts,singular=podmounts,shortName=pm
 // +kubebuilder:printcolumn:name=Ready,type=string,JSONPath=`.status.conditions[?(@.type=="Ready")].status`
 // +kubebuilder:printcolumn:name=Pods,type=string,JSONPath=`.status.summary`
+// +kubebuilder:printcolumn:name=Policy,type=string,JSONPath=`.spec.policy`
+// +kubebuilder:printcolumn:name=Author,type=string,priority=1,JSONPath=`.spec.author.name`
 // +kubebuilder:printcolumn:name=Message,type=string,priority=1,JSONPath=`.status.conditions[?(@.type=="Ready")].message`
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=`.metadata.creationTimestamp`
 type PodMounts struct {
@@ -107,7 +109,10 @@ type PodMountsList struct {
 // PodMountsSpec defines what to mount, and into which Pods.
 //
 // +kubebuilder:validation:XValidation:rule="has(self.mounts) || has(self.attachments)",message="at least one of mounts and attachments is required"
+// +kubebuilder:validation:XValidation:rule="!has(self.author) || has(self.pods.uid)",message="an object with an author needs pods.name and pods.uid, which `kubectl get pod NAME -o jsonpath={.metadata.uid}` prints"
 type PodMountsSpec struct {
+	Access `json:",inline"`
+
 	// Selects the Pods, in this namespace, that receive the mounts.
 	Pods PodSelector `json:"pods"`
 	// The directories to mount. Targets must be unique.
@@ -132,6 +137,7 @@ type PodMountsSpec struct {
 // PodSelector selects Pods. Exactly one field must be set.
 //
 // +kubebuilder:validation:XValidation:rule="(has(self.name) ? 1 : 0) + (has(self.selector) ? 1 : 0) + (has(self.sandboxClaim) ? 1 : 0) == 1",message="exactly one of name, selector and sandboxClaim is required"
+// +kubebuilder:validation:XValidation:rule="!has(self.uid) || has(self.name)",message="uid requires name"
 type PodSelector struct {
 	// Selects the Pod with this name, even if it is created later.
 	//
@@ -139,6 +145,13 @@ type PodSelector struct {
 	// +kubebuilder:validation:MinLength=1
 	// +optional
 	Name string `json:"name,omitempty"`
+	// Selects the Pod of that name only if it has this UID, and so no later one.
+	//
+	// +kubebuilder:validation:MaxLength=64
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:Type=string
+	// +optional
+	UID types.UID `json:"uid,omitempty"`
 	// Selects all Pods with these labels.
 	//
 	// +kubebuilder:validation:XValidation:rule="has(self.matchLabels) && size(self.matchLabels) > 0 || has(self.matchExpressions) && size(self.matchExpressions) > 0",message="the selector must not be empty: it would select every Pod"
@@ -157,7 +170,7 @@ type PodSelector struct {
 // which takes API requests to resolve.
 func (p PodSelector) Matches(pod metav1.Object) bool {
 	if p.Selector == nil {
-		return p.Name != "" && p.Name == pod.GetName()
+		return p.Name != "" && p.Name == pod.GetName() && (p.UID == "" || p.UID == pod.GetUID())
 	}
 	selector, err := metav1.LabelSelectorAsSelector(p.Selector)
 	return err == nil && selector.Matches(labels.Set(pod.GetLabels()))

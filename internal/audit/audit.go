@@ -41,6 +41,8 @@ type Record struct {
 	MountedAt time.Time
 	// Holder is the name of the holder Pod of a volume or an image, and Digest is "sha256:HEX" of the image.
 	Holder, Digest string
+	// Policy and User are those of the PodMounts or MountSnapshot, in the lines of the controllers.
+	Policy, User string
 }
 
 // Log writes r to log with the message "audit". It ignores the log level, so that raising the level
@@ -54,6 +56,9 @@ func Log(log *slog.Logger, r Record) {
 	}
 	if r.Mount.Snapshot != "" {
 		line.Add("snapshot", r.Mount.Snapshot)
+	}
+	if r.Policy != "" {
+		line.Add("policy", r.Policy, "user", r.User)
 	}
 	if r.Holder != "" {
 		line.Add("holder", r.Holder)

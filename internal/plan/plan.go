@@ -130,6 +130,8 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 	switch {
 	case !known:
 		return refuse(grant.CodeUnsupportedKind, "no agent serves the kind %q", m.Kind)
+	case m.Suspended:
+		return refuse(grant.CodePolicyDenied, "its MountPolicy no longer allows the mount, and its changes are kept: `kubectl get podmounts -o wide` shows the reason")
 	case !pol.EnabledKinds[m.Kind]:
 		return refuse(info.UnsupportedCode(), "this agent does not serve the kind %q%s", m.Kind, enableHint(m, info, pol))
 	case m.Mode == grant.CopyOnWrite && !pol.CopyOnWrite():

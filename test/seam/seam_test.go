@@ -267,7 +267,7 @@ func TestEveryFieldOfAGrantIsInTheTableAndInTheIdentity(t *testing.T) {
 	cases := all(t)
 	for i := range of.NumField() {
 		field := of.Field(i)
-		if !field.IsExported() {
+		if !field.IsExported() || field.Name == "Suspended" { // such a mount is refused, and so has no identity
 			continue
 		}
 		values := map[any]bool{}

@@ -65,6 +65,27 @@ spec:
           spec:
             description: MountSnapshotSpec names the mount to take a snapshot of.
             properties:
+              author:
+                description: |-
+                  The requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the author
+                  or an administrator may then change or delete the object.
+                properties:
+                  groups:
+                    description: The user's groups. Those that grant the rights suffice.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  name:
+                    description: The user name.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
               pod:
                 description: The name of a running Pod in this namespace.
                 maxLength: 253
@@ -73,6 +94,18 @@ spec:
                 x-kubernetes-validations:
                 - message: 'a snapshot is taken once: create another one'
                   rule: self == oldSelf
+              podUID:
+                description: The UID that the Pod must have.
+                maxLength: 64
+                minLength: 1
+                type: string
+              policy:
+                default: default
+                description: The name of the MountPolicy. The requester needs the
+                  verb "use" or "delegate" on it in this namespace.
+                maxLength: 253
+                minLength: 1
+                type: string
               target:
                 description: The target of a mount of that Pod, with the mode "cow"
                   and the kind "git", "image" or "empty".
@@ -89,10 +122,29 @@ spec:
                 x-kubernetes-validations:
                 - message: ttl must be a positive duration, such as 24h
                   rule: duration(self) > duration('0s')
+              user:
+                description: The user that a service acts for, which $(user) stands
+                  for. Defaults to the author's name.
+                maxLength: 255
+                minLength: 1
+                type: string
             required:
             - pod
             - target
             type: object
+            x-kubernetes-validations:
+            - message: an object with an author needs podUID, which `kubectl get pod
+                NAME -o jsonpath={.metadata.uid}` prints
+              rule: '!has(self.author) || has(self.podUID)'
+            - message: 'a snapshot is taken once: create another one'
+              rule: self.?policy == oldSelf.?policy && self.?user == oldSelf.?user
+                && self.?podUID == oldSelf.?podUID
+            - message: 'user must be the author''s name: remove it'
+              rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
+            - message: 'the author cannot be added, removed or replaced: create another
+                object'
+              rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
+                || self.author.name == oldSelf.author.name)
           status:
             default:
               conditions:

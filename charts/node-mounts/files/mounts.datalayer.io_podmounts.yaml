@@ -23,6 +23,13 @@ spec:
     - jsonPath: .status.summary
       name: Pods
       type: string
+    - jsonPath: .spec.policy
+      name: Policy
+      type: string
+    - jsonPath: .spec.author.name
+      name: Author
+      priority: 1
+      type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].message
       name: Message
       priority: 1
@@ -141,6 +148,27 @@ spec:
                 x-kubernetes-list-map-keys:
                 - uid
                 x-kubernetes-list-type: map
+              author:
+                description: |-
+                  The requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the author
+                  or an administrator may then change or delete the object.
+                properties:
+                  groups:
+                    description: The user's groups. Those that grant the rights suffice.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  name:
+                    description: The user name.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
               mounts:
                 description: The directories to mount. Targets must be unique.
                 items:
@@ -389,17 +417,47 @@ spec:
                       rule: has(self.matchLabels) && size(self.matchLabels) > 0 ||
                         has(self.matchExpressions) && size(self.matchExpressions)
                         > 0
+                  uid:
+                    description: Selects the Pod of that name only if it has this
+                      UID, and so no later one.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
                 type: object
                 x-kubernetes-validations:
                 - message: exactly one of name, selector and sandboxClaim is required
                   rule: '(has(self.name) ? 1 : 0) + (has(self.selector) ? 1 : 0) +
                     (has(self.sandboxClaim) ? 1 : 0) == 1'
+                - message: uid requires name
+                  rule: '!has(self.uid) || has(self.name)'
+              policy:
+                default: default
+                description: The name of the MountPolicy. The requester needs the
+                  verb "use" or "delegate" on it in this namespace.
+                maxLength: 253
+                minLength: 1
+                type: string
+              user:
+                description: The user that a service acts for, which $(user) stands
+                  for. Defaults to the author's name.
+                maxLength: 255
+                minLength: 1
+                type: string
             required:
             - pods
             type: object
             x-kubernetes-validations:
             - message: at least one of mounts and attachments is required
               rule: has(self.mounts) || has(self.attachments)
+            - message: an object with an author needs pods.name and pods.uid, which
+                `kubectl get pod NAME -o jsonpath={.metadata.uid}` prints
+              rule: '!has(self.author) || has(self.pods.uid)'
+            - message: 'user must be the author''s name: remove it'
+              rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
+            - message: 'the author cannot be added, removed or replaced: create another
+                object'
+              rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
+                || self.author.name == oldSelf.author.name)
           status:
             description: PodMountsStatus is the observed state of the mounts.
             properties:

@@ -437,3 +437,18 @@ func TestDisablingTheModeUnmountsViewsButKeepsTheirChanges(t *testing.T) {
 	mustMount(p, m)
 	mustRead(p, "d/work", "kept")
 }
+
+func TestASuspendedCopyIsUnmountedAndKeepsItsChanges(t *testing.T) {
+	t.Parallel()
+	n := newCopyNode(t)
+	p, suspended := n.RunningPod("pod"), scratch("app")
+	suspended.Suspended = true
+	mustMount(p, scratch("app"))
+	write(p, "app/notes", "kept")
+	mustRefuse(p, suspended, grant.CodePolicyDenied, "its changes are kept")
+	mustRead(p, "app/notes", "")
+	n.Restart()
+	p.Reconcile()
+	mustMount(p, scratch("app"))
+	mustRead(p, "app/notes", "kept")
+}

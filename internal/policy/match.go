@@ -1,0 +1,158 @@
+package policy
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// A pattern and a source are split into segments by the same function, which also gives equivalent spellings one
+// form. Policies only allow, so a spelling that is not recognized here is refused.
+
+const anySegments = "**"
+
+// matchSource reports whether a rule's pattern matches a cleaned source.
+func matchSource(pattern v1alpha1.Pattern, vars Variables, kind grant.Kind, source string) bool {
+	switch {
+	case pattern == anySegments, kind == grant.KindEmpty:
+		return true
+	case kind == grant.KindGit:
+		return matchRepository(pattern, vars, source)
+	}
+	expanded, ok := vars.Expand(pattern)
+	switch {
+	case !ok:
+		return false
+	case kind == grant.KindImage:
+		return matchImage(expanded, source)
+	case kind == grant.KindNFS:
+		return matchSegments(exportSegments(expanded), exportSegments(source))
+	}
+	return matchSegments(segments(expanded), segments(source))
+}
+
+// matchName reports whether one of the patterns matches the name of an object.
+func matchName(patterns []v1alpha1.Pattern, vars Variables, name string) bool {
+	return slices.ContainsFunc(patterns, func(pattern v1alpha1.Pattern) bool {
+		expanded, ok := vars.Expand(pattern)
+		return ok && matchSegments(segments(expanded), []string{name})
+	})
+}
+
+func segments(path string) []string {
+	return strings.FieldsFunc(path, func(r rune) bool { return r == '/' })
+}
+
+func matchSegments(pattern, path []string) bool {
+	if last := len(pattern) - 1; last >= 0 && pattern[last] == anySegments && len(path) >= last {
+		pattern, path = pattern[:last], path[:last]
+	}
+	return slices.EqualFunc(pattern, path, matchSegment)
+}
+
+func matchSegment(pattern, segment string) bool {
+	prefix, suffix, wildcard := strings.Cut(pattern, "*")
+	rest, hasPrefix := strings.CutPrefix(segment, prefix)
+	return hasPrefix && (rest == "" && !wildcard || wildcard && strings.HasSuffix(rest, suffix))
+}
+
+// exportSegments splits host:/export.
+func exportSegments(export string) []string {
+	host, path, _ := strings.Cut(export, ":/")
+	return append([]string{canonicalHost(host)}, segments(path)...)
+}
+
+// canonicalHost keeps a trailing dot, because a name without one is also looked up in the search domains.
+func canonicalHost(host string) string {
+	if address, err := netip.ParseAddr(strings.Trim(host, "[]")); err == nil && address.Is6() {
+		return "[" + address.String() + "]"
+	}
+	return strings.ToLower(host)
+}
+
+// matchRepository matches a Git URL, with or without the suffix ".git". Servers decode percent escapes and some
+// ignore what follows a semicolon, so only the policy's own text may match a segment that has either.
+func matchRepository(pattern v1alpha1.Pattern, vars Variables, source string) bool {
+	literal := strings.TrimSuffix(strings.TrimSuffix(string(pattern), "/"), ".git")
+	expanded, ok := vars.Expand(v1alpha1.Pattern(literal))
+	if !ok || strings.Count(expanded, "%") != strings.Count(literal, "%") {
+		return false
+	}
+	want := repositorySegments(expanded)
+	matches := func(url string) bool {
+		path := repositorySegments(url)
+		for i, segment := range path {
+			if strings.ContainsAny(strings.ReplaceAll(segment, "%20", ""), "%;") && (i >= len(want) || want[i] != segment) {
+				return false
+			}
+		}
+		return matchSegments(want, path)
+	}
+	source = strings.TrimSuffix(source, "/")
+	return matches(source) || matches(strings.TrimSuffix(source, ".git"))
+}
+
+// repositorySegments splits a Git URL into its transport, its host and its path. The transports are not
+// equivalent: a server may have other directories behind each.
+func repositorySegments(url string) []string {
+	for transport, defaultPort := range map[string]string{"https://": ":443", "ssh://git@": ":22"} {
+		if rest, ok := strings.CutPrefix(url, transport); ok {
+			if rest == anySegments {
+				return []string{transport, anySegments}
+			}
+			host, path, _ := strings.Cut(rest, "/")
+			return append([]string{transport, canonicalHost(strings.TrimSuffix(host, defaultPort))}, segments(path)...)
+		}
+	}
+	rest, isSCP := strings.CutPrefix(url, "git@")
+	brackets := strings.IndexByte(rest, ']') + 1
+	if !strings.HasPrefix(rest, "[") {
+		brackets = 0
+	}
+	host, path, hasPath := strings.Cut(rest[brackets:], ":")
+	if !isSCP || !hasPath {
+		return nil
+	}
+	transport := "relative to the home directory"
+	if strings.HasPrefix(path, "/") {
+		transport = "absolute"
+	}
+	return append([]string{transport, canonicalHost(rest[:brackets] + host)}, segments(path)...)
+}
+
+// matchImage matches an image reference. A digest replaces the tag, which the runtime then ignores.
+func matchImage(pattern, source string) bool {
+	wantPath, wantVersion := imageSegments(pattern)
+	path, version := imageSegments(source)
+	if version == "" {
+		version = ":latest"
+	}
+	return matchSegments(wantPath, path) && (wantVersion == "" || matchSegment(wantVersion, version))
+}
+
+// imageSegments splits a reference into its registry and repository, completed as containerd does it, and
+// ":TAG", "@DIGEST" or "".
+func imageSegments(reference string) (path []string, version string) {
+	const hub = "docker.io"
+	name, digest, hasDigest := strings.Cut(reference, "@")
+	if i := strings.LastIndexByte(name, ':'); i > strings.LastIndexByte(name, '/') {
+		name, version = name[:i], name[i:]
+	}
+	if hasDigest {
+		version = "@" + digest
+	}
+	path = segments(name)
+	if len(path) < 2 || !strings.ContainsAny(path[0], ".:") && path[0] != "localhost" && path[0] == strings.ToLower(path[0]) {
+		path = slices.Insert(path, 0, hub)
+	}
+	if path[0] = strings.ToLower(path[0]); path[0] == "index."+hub {
+		path[0] = hub
+	}
+	if path[0] == hub && len(path) == 2 && path[1] != anySegments {
+		path = slices.Insert(path, 1, "library")
+	}
+	return path, version
+}

@@ -1,0 +1,201 @@
+package policy_test
+
+import (
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/policy"
+)
+
+func policyOf(rules ...v1alpha1.Rule) *v1alpha1.MountPolicy {
+	p := &v1alpha1.MountPolicy{Spec: v1alpha1.MountPolicySpec{Allow: rules}}
+	p.Name = "researchers"
+	return p
+}
+
+// allows reports whether a source is valid, and allowed by a rule with the pattern.
+func allows(kind grant.Kind, pattern, source string, vars policy.Variables) bool {
+	m, err := grant.Clean(grant.Mount{Kind: kind, Source: source, Target: "t", Mode: grant.ReadOnly, Revision: strings.Repeat("a", 40)})
+	_, refusal := policy.Check(policyOf(v1alpha1.Rule{Kind: string(kind), Source: v1alpha1.Pattern(pattern)}), vars, policy.Request{Mount: m})
+	return err == nil && refusal == nil
+}
+
+func TestAPatternMatchesItsSourcesInAnySpellingAndNoOthers(t *testing.T) {
+	digest := "@sha256:" + strings.Repeat("a", 64)
+	vars := policy.Variables{User: "ada", Namespace: "red", Labels: map[string]string{"example.org/team": "owls"}}
+	for _, c := range []struct {
+		kind                      grant.Kind
+		pattern, allowed, refused string
+	}{
+		{grant.KindFiles, "teams/$(namespace)/**", "teams/red /teams//red/ teams/red/a/b teams/red/%2e%2e", "teams teams/red-2 teams/Red teams/red/../blue teams/red%2F..%2Fblue teams/re"},
+		{grant.KindFiles, "home/users/$(user)", "home/users/ada", "home/users home/users/ada2 home/users/ada/notes home/users/$(user) home/users/*"},
+		{grant.KindFiles, "teams/$(metadata.labels['example.org/team'])", "teams/owls", "teams/red"},
+		{grant.KindFiles, "teams/$(metadata.labels['unset'])/**", "", "teams teams/red"},
+		{grant.KindFiles, "keys-$(user)-*", "", "keys-ada-1 keys-ada-smith-1"},
+		{grant.KindFiles, "**/public", "", "a/public"},
+		{grant.KindSharedFolder, "data/a*a", "data/aa data/aba", "data/a data/a/a data/aba/b"},
+		{grant.KindCloudStorage, "lake/red/**", "lake/red lake/red/2026", "lake lake/red-2 lake-2/red"},
+		{grant.KindVolume, "data-$(user)/**", "data-ada data-ada/papers", "data-ada2 data-bob/data-ada"},
+		{grant.KindSecret, "keys-$(user)", "keys-ada", "keys-ada.2 keys-"},
+		{grant.KindNFS, "nas.example:/red/**", "NAS.example:/red nas.example:/red//a/", "nas.example:/ nas.example:/red-2 nas.example.evil:/red nas.example:/red/../blue"},
+		{grant.KindNFS, "[fd00::1]:/red", "[FD00:0::0001]:/red", "[fd00::10]:/red"},
+		{grant.KindNFS, "*.example:/**", "a.example:/ a.example:/b", "evil:/a.example"},
+		{
+			grant.KindGit, "https://git.example/acme/**", "https://GIT.example:443/acme/app.git/ https://git.example/acme/My%20Project/app",
+			"https://git.example/acme-2/app https://git.example.evil/acme/app https://git.example:8443/acme/app https://git.example@evil/acme/app git@git.example:acme/app " +
+				"https://git.example/acme/%2e%2e/evil https://git.example/acme/%252e%252e/evil https://git.example/acme/..;/evil https://git.example/acme/.%20%2e/evil",
+		},
+		{grant.KindGit, "https://git.example/a%2Bb/app.git", "https://git.example/a%2Bb/app https://git.example/a%2Bb/app.git", "https://git.example/a%2Bb/app2"},
+		{grant.KindGit, "git@git.example:acme/*", "git@Git.example:acme/app.git", "git@git.example:/acme/app git@git.example:acme/a/b git@evil:git.example:acme/app ssh://git@git.example/acme/app"},
+		{grant.KindGit, "ssh://git@[fd00::1]/acme/*", "ssh://git@[fd00::1]:22/acme/app", "ssh://git@[fd00::1]:2222/acme/app"},
+		{grant.KindGit, "https://**", "https://a/b", "git@a:b"},
+		{grant.KindGit, "git.example/**", "", "https://git.example/a"},
+		{grant.KindImage, "python", "python:3 docker.io/library/python index.docker.io/python" + digest, "python3 evil/python evil.example/library/python Docker/python"},
+		{grant.KindImage, "docker.io/**", "python acme/tools", "ghcr.io/acme/tools localhost/tools"},
+		{grant.KindImage, "ghcr.io/acme/**", "GHCR.io/acme/a/b:1", "ghcr.io/acme-2/a ghcr.io:5000/acme/a acme/a ghcr.io.evil/acme/a"},
+		{grant.KindImage, "localhost:5000/tools:v*", "localhost:5000/tools:v1", "localhost:5000/tools localhost:5000/tools:v1" + digest},
+		{grant.KindImage, "tools" + digest, "tools:any" + digest, "tools:latest"},
+	} {
+		for want, sources := range map[bool]string{true: c.allowed, false: c.refused} {
+			for source := range strings.FieldsSeq(sources) {
+				if allows(c.kind, c.pattern, source, vars) != want {
+					t.Errorf("%s %s allows %s: %v", c.kind, c.pattern, source, !want)
+				}
+			}
+		}
+	}
+}
+
+func TestAUserNameCannotReachAnotherUsersSource(t *testing.T) {
+	for _, user := range []string{"", "*", "**", ".", "..", "ada/", "/ada", "bob/../ada", "Ada", "ada.", "ada ", "%61da", "$(namespace)", "ada:latest", "ada@x", "ada.git"} {
+		vars := policy.Variables{User: user, Namespace: "ada", Labels: map[string]string{"user": user}}
+		for _, variable := range []string{"$(user)", "$(metadata.labels['user'])"} {
+			for kind, parent := range map[grant.Kind]string{grant.KindFiles: "home/", grant.KindGit: "https://git.example/", grant.KindImage: "ghcr.io/acme/"} {
+				for _, rest := range []string{"", "/**"} {
+					if allows(kind, parent+variable+rest, parent+"ada", vars) || allows(kind, parent+variable+rest, parent, vars) {
+						t.Errorf("%q gets Ada's source from %s", user, parent+variable+rest)
+					}
+				}
+			}
+		}
+	}
+	if allows(grant.KindGit, "https://git.example/$(user)", "https://git.example/%41da", policy.Variables{User: "Ada"}) {
+		t.Error("an escaped name matches a URL, which the server decodes")
+	}
+}
+
+func TestOneRuleMustAllowAllOfAMount(t *testing.T) {
+	p := policyOf(
+		v1alpha1.Rule{Kind: "cloud-storage", Source: "lake/**", Roles: []string{"reader"}},
+		v1alpha1.Rule{Kind: "cloud-storage", Source: "lake/red", Mode: "rw", Secrets: []v1alpha1.Pattern{"keys-$(user)"}, Owners: []string{"7:7"}},
+		v1alpha1.Rule{Kind: "shared-folder", Source: "data", AllowExec: new(false), MaxSize: "0"},
+		v1alpha1.Rule{Kind: "empty", MaxSize: "1Gi", Snapshots: []v1alpha1.Pattern{"base-*"}},
+		v1alpha1.Rule{Kind: "local-bridge", Source: "*", Mode: "rw", Secrets: []v1alpha1.Pattern{"bridge-a"}},
+	)
+	request := func(kind grant.Kind, source string, mode grant.Mode, edit func(r *policy.Request)) policy.Request {
+		r := policy.Request{Mount: grant.Mount{Kind: kind, Source: source, Mode: mode}}
+		edit(&r)
+		return r
+	}
+	for _, c := range []struct {
+		policy.Request
+		want string
+	}{
+		{request("cloud-storage", "lake/red", "ro", func(r *policy.Request) { r.Role = "reader" }), ""},
+		{request("cloud-storage", "lake/red", "rw", func(r *policy.Request) { r.Secret, r.Owner = "keys-ada", "7:7" }), ""},
+		{request("cloud-storage", "lake/red", "rw", func(r *policy.Request) { r.Role = "reader" }), "mode rw"},
+		{request("cloud-storage", "lake/red", "ro", func(r *policy.Request) { r.Role = "writer" }), "role writer"},
+		{request("cloud-storage", "lake/red", "ro", func(r *policy.Request) { r.Secret = "keys-bob" }), "Secret keys-bob"},
+		{request("cloud-storage", "lake/red", "ro", func(r *policy.Request) { r.Owner = "0:0" }), "owner 0:0"},
+		{request("shared-folder", "data", "ro", func(r *policy.Request) { r.AllowExec = true }), "allowExec"},
+		{request("shared-folder", "data", "cow", func(r *policy.Request) { r.Size = grant.MinSize }), "mode cow"},
+		{request("files", "data", "ro", func(*policy.Request) {}), `researchers does not allow the files source "data"`},
+		{request("empty", "", "cow", func(r *policy.Request) { r.Size, r.Snapshot = 1<<30, "base-1" }), ""},
+		{request("empty", "", "cow", func(r *policy.Request) { r.Size = 2 << 30 }), "above 1Gi"},
+		{request("empty", "", "cow", func(r *policy.Request) { r.Snapshot = "bobs" }), "snapshot bobs"},
+		{request("local-bridge", "a", "rw", func(r *policy.Request) { r.Secret = "bridge-a" }), ""},
+		{request("local-bridge", "b", "rw", func(r *policy.Request) { r.Secret = "bridge-b" }), "owned"},
+	} {
+		decision, refusal := policy.Check(p, policy.Variables{User: "ada"}, c.Request)
+		got := ""
+		if refusal != nil {
+			got = refusal.Message
+		} else if decision.OwnedSecretOnly {
+			got = "owned"
+		}
+		if !strings.Contains(got, c.want) || (got == "") != (c.want == "") {
+			t.Errorf("%+v: %q, want %q", c.Request, got, c.want)
+		}
+	}
+}
+
+func TestTheCRDHasTheSyntaxOfPatterns(t *testing.T) {
+	if text, err := os.ReadFile("../../api/v1alpha1/policy.go"); strings.Count(string(text), v1alpha1.SourcePattern) != 2 {
+		t.Errorf("the validation rule differs from SourcePattern: %v", err)
+	}
+}
+
+// naiveMatch is the model of a valid pattern for a path: one regular expression.
+func naiveMatch(pattern, path, user string) bool {
+	expression := ""
+	for segment := range strings.SplitSeq(pattern, "/") {
+		switch {
+		case segment == "":
+		case segment == "**":
+			expression += "(/[^/]+)*"
+		case strings.Contains(segment, "$(user)") && user == "":
+			return false
+		default:
+			segment = regexp.QuoteMeta(strings.ReplaceAll(segment, "$(user)", policy.EscapeUser(user)))
+			expression += "/" + strings.ReplaceAll(segment, `\*`, "[^/]*")
+		}
+	}
+	return regexp.MustCompile(`\A` + expression + `\z`).MatchString("/" + path)
+}
+
+func FuzzAPatternMatchesWhatItsModelMatches(f *testing.F) {
+	f.Add("teams/red/**", "teams/red-2", "")
+	f.Add("home/$(user)/**", "home/a%2Fb/c", "a/b")
+	f.Add("/a*a//x-$(user).y/", "aba/x-%2A.y", "*")
+	f.Add("**", "a", "")
+	valid := regexp.MustCompile(v1alpha1.SourcePattern)
+	f.Fuzz(func(t *testing.T, pattern, source, user string) {
+		m, err := grant.Clean(grant.Mount{Kind: grant.KindFiles, Source: source, Target: "t"})
+		if err != nil || pattern != strings.ToValidUTF8(pattern, "") || len(pattern) > 512 {
+			return
+		}
+		onlyUser := !strings.Contains(strings.ReplaceAll(pattern, "$(user)", ""), "$(")
+		want := valid.MatchString(pattern) && onlyUser && naiveMatch(pattern, m.Source, user)
+		if got := allows(grant.KindFiles, pattern, source, policy.Variables{User: user}); got != want {
+			t.Errorf("%q allows %q for %q: %v", pattern, source, user, got)
+		}
+	})
+}
+
+func FuzzTwoUsersNeverShareASource(f *testing.F) {
+	f.Add("ada", "Ada", "ada")
+	f.Add("a/b", "a%2Fb", "a%2Fb/c")
+	f.Add("ada", "ada@x", "ada:x")
+	f.Fuzz(func(t *testing.T, a, b, rest string) {
+		if a == b {
+			return
+		}
+		if strings.EqualFold(policy.EscapeUser(a), policy.EscapeUser(b)) {
+			t.Errorf("%q and %q have one directory", a, b)
+		}
+		for kind, parent := range map[grant.Kind]string{
+			grant.KindFiles: "home/", grant.KindNFS: "nas:/home/", grant.KindGit: "https://git.example/", grant.KindImage: "ghcr.io/", grant.KindVolume: "data-",
+		} {
+			if rest != "" && kind == grant.KindGit {
+				rest += "/app"
+			}
+			if pattern := parent + "$(user)/**"; allows(kind, pattern, parent+rest, policy.Variables{User: a}) && allows(kind, pattern, parent+rest, policy.Variables{User: b}) {
+				t.Errorf("%q and %q may both mount %s", a, b, parent+rest)
+			}
+		}
+	})
+}
