@@ -29,7 +29,7 @@ type Pods interface {
 var (
 	errNoHolder = &grant.Refusal{
 		Code:    grant.CodeHolderFailed,
-		Message: "no holder Pod for it has reached the node, and the controller has reported no reason: `node-mounts verify` checks the controller",
+		Message: "no holder Pod for it has reached the node, and the controller has reported no reason: check that the Pod has the gateway label, and run `node-mounts verify`",
 	}
 	errHolderUnreachable = &grant.Refusal{
 		Code:    grant.CodeHolderFailed,

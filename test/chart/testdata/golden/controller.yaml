@@ -259,9 +259,9 @@ spec:
                 items:
                   description: |-
                     Attachment describes a source of the Contents service and how it is delivered to the Pod. With
-                    the delivery "mount", a home folder (kind "files") or a bucket ("cloud-storage") is mounted. With
-                    "local-bridge", a folder of a user's computer is mounted. Other attachments are only listed in an
-                    annotation of the Pod.
+                    the delivery "mount", a home folder (kind "files"), a bucket ("cloud-storage") or a
+                    PersistentVolumeClaim ("volume") is mounted. With "local-bridge", a folder of a user's computer is
+                    mounted. Other attachments are only listed in an annotation of the Pod.
                   properties:
                     bridge:
                       description: The uid of the bridge to a user's computer. Its
@@ -300,8 +300,8 @@ spec:
                       maxLength: 63
                       type: string
                     source:
-                      description: The home folder's path on the shared claim, or
-                        the bucket and prefix.
+                      description: The home folder's path on the shared claim, the
+                        bucket and prefix, or a volume's CLAIM or CLAIM/path.
                       maxLength: 4096
                       type: string
                     target:
@@ -322,12 +322,13 @@ spec:
                   x-kubernetes-validations:
                   - message: an attachment that is mounted needs a target
                     rule: has(self.target) || !(self.delivery == 'local-bridge' ||
-                      self.delivery == 'mount' && self.kind in ['files', 'cloud-storage'])
+                      self.delivery == 'mount' && self.kind in ['files', 'cloud-storage',
+                      'volume'])
                   - fieldPath: .source
                     message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
                       is expanded: write a label in that form'
                     rule: '!has(self.source) || self.delivery != ''mount'' || !(self.kind
-                      in [''files'', ''cloud-storage'']) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
+                      in [''files'', ''cloud-storage'', ''volume'']) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
                       -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
                 maxItems: 32
                 minItems: 1
@@ -348,8 +349,9 @@ spec:
                       default: files
                       description: |-
                         The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
-                        dataset), "nfs", "git", "cloud-storage", "local-bridge", "secret" (the keys of a Secret, as files)
-                        or "empty" (a scratch directory of limited size).
+                        dataset), "nfs", "git", "cloud-storage", "local-bridge", "secret" (the keys of a Secret, as files),
+                        "empty" (a scratch directory of limited size), "volume" (a PersistentVolumeClaim of this namespace) or
+                        "image" (the files of an OCI image).
                       enum:
                       - files
                       - shared-folder
@@ -359,12 +361,14 @@ spec:
                       - local-bridge
                       - secret
                       - empty
+                      - volume
+                      - image
                       type: string
                     mode:
                       description: |-
                         "rw" (read-write), "ro" (read-only) or "cow" (copy-on-write: each Pod gets a private, writable view
-                        of a git, shared-folder or empty source, whose changes are discarded when the mount is removed).
-                        Defaults to "ro" for shared-folder, git and secret, to "cow" for empty, and to "rw" for other kinds.
+                        of a git, image, shared-folder or empty source, whose changes are discarded when the mount is removed).
+                        Defaults to "ro" for shared-folder, git, image and secret, to "cow" for empty, and to "rw" for other kinds.
                       enum:
                       - ro
                       - rw
@@ -427,7 +431,7 @@ spec:
                     source:
                       description: |-
                         The source, in the format of its kind: "home/users/ada", "nas:/export",
-                        "https://github.com/…", or the name of a Secret as in the field secret.
+                        "https://github.com/…", "CLAIM/path", "ghcr.io/org/tools:1.2", or the name of a Secret as in the field secret.
                         $(metadata.labels['KEY']) expands to a label of the Pod. Every kind but "empty" requires it.
                       maxLength: 4096
                       minLength: 1
@@ -464,6 +468,12 @@ spec:
                     rule: '!has(self.owner) || self.kind in [''files'', ''cloud-storage'',
                       ''local-bridge''] || (self.kind == ''empty'' || has(self.mode)
                       && self.mode == ''cow'')'
+                  - message: 'the kinds volume and image take no secret: an image
+                      is pulled with the Pod''s imagePullSecrets'
+                    rule: '!(self.kind in [''volume'', ''image'']) || !has(self.secret)'
+                  - message: 'an image cannot be written: use the mode ro or cow'
+                    rule: self.kind != 'image' || !has(self.mode) || self.mode !=
+                      'rw'
                   - message: source is required, except for the kind empty
                     rule: self.kind == 'empty' || has(self.source)
                   - message: 'the kind empty has no source, revision or secret: remove
@@ -474,9 +484,9 @@ spec:
                     rule: self.kind != 'empty' || !has(self.mode) || self.mode ==
                       'cow'
                   - message: 'the mode cow needs a source that does not change while
-                      it is mounted: use the kind git, shared-folder or empty'
+                      it is mounted: use the kind git, image, shared-folder or empty'
                     rule: '!has(self.mode) || self.mode != ''cow'' || self.kind in
-                      [''git'', ''shared-folder'', ''empty'']'
+                      [''git'', ''image'', ''shared-folder'', ''empty'']'
                   - message: revision must be a commit ID of 40 hexadecimal digits,
                       not a branch or a tag
                     rule: self.kind != 'git' || !has(self.mode) || self.mode != 'cow'
@@ -485,7 +495,7 @@ spec:
                     rule: '!has(self.size) && !has(self.snapshot) || (self.kind ==
                       ''empty'' || has(self.mode) && self.mode == ''cow'')'
                   - message: 'the kind shared-folder has no snapshots, because nothing
-                      identifies its content: use the kind git or empty'
+                      identifies its content: use the kind git, image or empty'
                     rule: '!has(self.snapshot) || self.kind != ''shared-folder'''
                   - message: 'kind, source, revision, snapshot, owner and mode of
                       a cow mount cannot be edited: remove the mount and add it again,
@@ -779,7 +789,7 @@ spec:
                   rule: self == oldSelf
               target:
                 description: The target of a mount of that Pod, with the mode "cow"
-                  and the kind "git" or "empty".
+                  and the kind "git", "image" or "empty".
                 maxLength: 383
                 minLength: 1
                 type: string
@@ -814,13 +824,14 @@ spec:
                   snapshot must have this base.
                 properties:
                   kind:
-                    description: '"git" or "empty".'
+                    description: '"git", "image" or "empty".'
                     type: string
                   revision:
                     description: The commit ID.
                     type: string
                   source:
-                    description: The URL of the repository.
+                    description: The URL of the git repository, or "REPOSITORY@sha256:HEX"
+                      of the image.
                     type: string
                   summary:
                     description: The other fields in short, for kubectl get.
