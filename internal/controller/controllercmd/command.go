@@ -51,12 +51,14 @@ import (
 // collector's lag, and keeps every revocation under a minute.
 const defaultGracePeriod = 40 * time.Second
 
+const defaultRecheckInterval = 2 * time.Minute
+
 type settings struct {
 	namespace, prefix, metrics, health, logLevel string
 	labels, kinds                                []string
 	roles                                        map[string]sts.Role
 	releaseNamespace                             string
-	gracePeriod                                  time.Duration
+	gracePeriod, recheckInterval                 time.Duration
 	leaderElect, copySecrets, events, snapshots  bool
 	holders                                      holders.Config
 	timing
@@ -101,6 +103,9 @@ holder Pods that grants of the kinds volume and image need.`,
 			if s.roles, err = sts.ParseRoles(roles); err != nil {
 				return cmdline.FlagError(cmd, fmt.Errorf("--roles: %w", err))
 			}
+			if s.recheckInterval <= 0 {
+				return cmdline.FlagError(cmd, errors.New("--recheck-interval must be positive, such as 2m"))
+			}
 			if s.holders, err = holding.parse(s); err != nil {
 				return cmdline.FlagError(cmd, err)
 			}
@@ -123,6 +128,7 @@ holder Pods that grants of the kinds volume and image need.`,
 	f.StringVar(&roles, "roles", "{}", "roles that bucket mounts may use, as `JSON` in the format of the chart's controller.roles")
 	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases that freeze a Pod whose constant writes starve a revocation; empty: never freeze")
 	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long a Pod keeps revoked mounts after it or its claim was deleted, to save its files")
+	f.DurationVar(&s.recheckInterval, "recheck-interval", defaultRecheckInterval, "how often to check that the author of a PodMounts may still use its MountPolicy and exec into its Pod")
 	f.BoolVar(&s.leaderElect, "leader-elect", false, "use leader election, so that only one replica is active")
 	return cmd
 }
@@ -233,7 +239,7 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 	}
 	cfg := podmounts.Config{
 		Names: names, EnabledKinds: s.enabledKinds(), Labels: s.labels, Roles: slices.Collect(maps.Keys(s.roles)), ReleaseNamespace: s.releaseNamespace,
-		RevocationGracePeriod: s.gracePeriod, SecretRetention: s.secretRetention, StatusDelay: s.statusDelay,
+		RevocationGracePeriod: s.gracePeriod, SecretRetention: s.secretRetention, StatusDelay: s.statusDelay, RecheckInterval: s.recheckInterval,
 		CopySecrets: s.copySecrets, Snapshots: s.snapshots, Namespaces: slices.Collect(maps.Keys(o.Cache.DefaultNamespaces)),
 		Issuer: issuer, Secrets: api.CoreV1(), AuditLog: log, Clock: clock.RealClock{},
 	}

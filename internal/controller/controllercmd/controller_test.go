@@ -23,6 +23,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/policytest"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
@@ -72,7 +73,9 @@ func startAPI(t *testing.T) (*apiserver.Server, cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return s, cluster{t, api, s}
+	c := cluster{t, api, s}
+	c.must(c.Create(t.Context(), policytest.AllowAll()))
+	return s, c
 }
 
 func startCluster(t *testing.T) cluster {
@@ -81,7 +84,7 @@ func startCluster(t *testing.T) cluster {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: defaultKinds(), snapshots: true, gracePeriod: gracePeriod, timing: shortTiming}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: defaultKinds(), snapshots: true, gracePeriod: gracePeriod, recheckInterval: time.Second, timing: shortTiming}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	}()
 	t.Cleanup(func() {
 		cancel()

@@ -46,7 +46,7 @@ func (s *shared) keysOf(p *corev1.Pod) (keys []holder.Key) {
 		tenant.PullSecrets = append(tenant.PullSecrets, secret.Name)
 	}
 	for _, m := range mounts {
-		if key, ok := holder.KeyFor(tenant, m.Kind, m.Source); ok && slices.Contains(s.EnabledKinds, m.Kind) && !slices.Contains(keys, key) {
+		if key, ok := holder.KeyFor(tenant, m.Kind, m.Source); ok && !m.Suspended && slices.Contains(s.EnabledKinds, m.Kind) && !slices.Contains(keys, key) {
 			keys = append(keys, key)
 		}
 	}

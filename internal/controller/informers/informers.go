@@ -7,12 +7,15 @@ import (
 	"errors"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/fields"
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/runtime/serializer"
 	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/metadata"
 	toolscache "k8s.io/client-go/tools/cache"
 	"sigs.k8s.io/controller-runtime/pkg/builder"
+	"sigs.k8s.io/controller-runtime/pkg/client/apiutil"
 	"sigs.k8s.io/controller-runtime/pkg/handler"
 	"sigs.k8s.io/controller-runtime/pkg/manager"
 	"sigs.k8s.io/controller-runtime/pkg/source"
@@ -25,7 +28,7 @@ type Set struct {
 	namespaces []string // of informers
 }
 
-// ForStore returns a Set with the objects of store, and without events.
+// ForStore returns a synced Set with the objects of store, and without events.
 func ForStore(store toolscache.Store) Set { return Set{stores: []toolscache.Store{store}} }
 
 // Resource describes what to watch.
@@ -71,6 +74,22 @@ func Add(mgr manager.Manager, namespaces []string, r Resource) (Set, error) {
 		set.informers, set.stores = append(set.informers, informer), append(set.stores, informer.GetStore())
 	}
 	return set, nil
+}
+
+// AddTyped is like Add for all objects of a resource whose type is in the manager's scheme. namespaces must be
+// empty for a cluster-scoped one.
+func AddTyped(mgr manager.Manager, namespaces []string, resource string, example runtime.Object, transform toolscache.TransformFunc) (Set, error) {
+	kind, err := apiutil.GVKForObject(example, mgr.GetScheme())
+	if err != nil {
+		return Set{}, err
+	}
+	api, err := apiutil.RESTClientForGVK(kind, true, false, mgr.GetConfig(), serializer.NewCodecFactory(mgr.GetScheme()), mgr.GetHTTPClient())
+	if err != nil {
+		return Set{}, err
+	}
+	return Add(mgr, namespaces, Resource{Example: example, Transform: transform, ListWatch: func(namespace string) *toolscache.ListWatch {
+		return toolscache.NewListWatchFromClient(api, resource, namespace, fields.Everything())
+	}})
 }
 
 // AddMetadata is like Add for the objects that match a label selector, as *metav1.PartialObjectMetadata. Only
@@ -126,7 +145,7 @@ func (s Set) Synced(namespace string) bool {
 			return s.informers[i].HasSynced()
 		}
 	}
-	return false
+	return len(s.informers) < len(s.stores) // see ForStore
 }
 
 // Find returns the objects of a namespace for which Resource.Index returned value. They must not be modified.
@@ -134,6 +153,14 @@ func (s Set) Find(namespace, value string) (all []any) {
 	for _, informer := range s.informers {
 		found, _ := informer.GetIndexer().ByIndex(indexName, namespace+"/"+value) // fails only without an Index
 		all = append(all, found...)
+	}
+	return all
+}
+
+// List returns all objects. They must not be modified.
+func (s Set) List() (all []any) {
+	for _, store := range s.stores {
+		all = append(all, store.List()...)
 	}
 	return all
 }

@@ -1,20 +1,23 @@
-// Package podmounts is the controller for PodMounts objects. It runs five reconcilers:
+// Package podmounts is the controller for PodMounts objects. It runs these reconcilers:
 //
 //   - grantReconciler writes the mounts of all objects that select a Pod into the Pod's grant
 //     annotation, and revokes the ones that are no longer desired.
 //   - statusReconciler writes an object's status from the ready annotations of its Pods.
+//   - policyStatusReconciler writes the status of MountPolicies.
 //   - credentialReconciler keeps STS sessions and bridge tokens in Secrets that the Pod owns.
 //   - copyReconciler keeps Pod-owned copies of the opted-in Secrets that mounts name.
 //   - claimReconciler looks up the SandboxClaim of a Pod.
+//   - authorReconciler rechecks the rights of an object's author.
 //
-// The last three are separate so that their slow or failing calls never delay a revocation: the desired
+// The last four are separate so that their slow or failing calls never delay a revocation: the desired
 // state is computed from the informer cache and from memory only (docs/adr/0024).
 //
 // Each grant entry carries the UID of its object, so the entries of a deleted object can still be found
 // and revoked. PodMounts therefore need no finalizer (docs/adr/0021).
 //
 // Revoking a copy-on-write entry discards the tenant's changes, so such an entry stays for as long as its
-// object has the mount and selects the Pod, whatever else goes wrong (cow.go).
+// object has the mount and selects the Pod, whatever else goes wrong (cow.go). While the object's MountPolicy
+// does not allow it (policy.go), it is suspended.
 package podmounts
 
 import (
@@ -72,6 +75,8 @@ type Config struct {
 	SecretRetention time.Duration
 	// StatusDelay is the longest that Pod events are batched before an object's status is recomputed.
 	StatusDelay time.Duration
+	// RecheckInterval is the longest time between two checks of an author's rights.
+	RecheckInterval time.Duration
 
 	Issuer   Issuer
 	Secrets  corev1client.SecretsGetter // uncached
@@ -90,8 +95,10 @@ type shared struct {
 	claims      podMap[claimRef]             // written by claimReconciler
 	credentials credentialStore              // written by credentialReconciler
 	copies      podMap[map[string]copyState] // by the original's name; written by copyReconciler
+	authors     authorAnswers                // written by authorReconciler
 
-	snapshots informers.Set // MountSnapshots; empty unless Config.Snapshots
+	snapshots            informers.Set // MountSnapshots; empty unless Config.Snapshots
+	policies, namespaces informers.Set
 
 	// A change of these causes no watch event, so the writer triggers the others.
 	grantTrigger, statusTrigger, credentialTrigger, copyTrigger trigger
@@ -106,11 +113,13 @@ func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 			return err
 		}
 	}
-	if err := s.addSnapshotInformers(mgr); err != nil {
+	if err := errors.Join(s.addSnapshotInformers(mgr), s.addPolicyInformers(mgr)); err != nil {
 		return err
 	}
 	return errors.Join(
 		(&claimReconciler{shared: s}).SetupWithManager(mgr),
+		(&authorReconciler{shared: s}).SetupWithManager(mgr),
+		(&policyStatusReconciler{shared: s}).SetupWithManager(mgr),
 		(&grantReconciler{shared: s}).SetupWithManager(mgr),
 		(&statusReconciler{shared: s}).SetupWithManager(mgr),
 		(&credentialReconciler{shared: s}).SetupWithManager(mgr),
@@ -148,6 +157,13 @@ func notify(ctx context.Context, pod *corev1.Pod, triggers ...trigger) {
 	}
 }
 
+// notifyAll reconciles everything that depends on the desired state of the Pods.
+func (s *shared) notifyAll(ctx context.Context, pods []corev1.Pod) {
+	for i := range pods {
+		notify(ctx, &pods[i], s.grantTrigger, s.statusTrigger, s.credentialTrigger, s.copyTrigger)
+	}
+}
+
 // ignoreStatusUpdates filters out the updates of a PodMounts that cannot change any Pod's mounts.
 func ignoreStatusUpdates() builder.Predicates {
 	return builder.WithPredicates(predicate.Funcs{UpdateFunc: func(e event.UpdateEvent) bool {
@@ -157,6 +173,8 @@ func ignoreStatusUpdates() builder.Predicates {
 	}})
 }
 
+type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]
+
 // enqueue is like handler.EnqueueRequestsFromMapFunc, but ignores the initial list, because everything is
 // reconciled at startup.
 func enqueue(mapFunc handler.MapFunc) handler.Funcs {
@@ -165,7 +183,6 @@ func enqueue(mapFunc handler.MapFunc) handler.Funcs {
 
 // enqueueAfter is like enqueue, but delays the requests, so that a burst of events causes one reconcile.
 func enqueueAfter(delay func(ctrl.Request) time.Duration, mapFunc handler.MapFunc) handler.Funcs {
-	type queue = workqueue.TypedRateLimitingInterface[ctrl.Request]
 	add := func(ctx context.Context, q queue, objects ...client.Object) {
 		for _, o := range objects {
 			for _, req := range mapFunc(ctx, o) {
@@ -192,6 +209,11 @@ func (s *shared) requeueAtFirst(deadlines []time.Time) ctrl.Result {
 	}
 	next := slices.MinFunc(deadlines, time.Time.Compare)
 	return ctrl.Result{RequeueAfter: max(next.Sub(s.Clock.Now()), time.Millisecond)}
+}
+
+// mapToSelf is a handler.MapFunc from an object to itself.
+func mapToSelf(_ context.Context, o client.Object) []ctrl.Request {
+	return []ctrl.Request{requestFor(o)}
 }
 
 func requestFor(o client.Object) ctrl.Request {

@@ -45,7 +45,7 @@ func TestAnUnconfirmedClaimGrantsNothingAndIsPolled(t *testing.T) {
 
 // The installed CRD may be older than the controller, and lack the validation rule.
 func TestTheControllerRefusesTemplatesItself(t *testing.T) {
-	_, err := new(shared).expandLabels("source", "home/users/{username}", &corev1.Pod{})
+	_, err := new(shared).expand("source", "home/users/{username}", &corev1.Pod{}, "")
 	if err == nil || !strings.Contains(err.Error(), "$(metadata.labels['KEY'])") {
 		t.Errorf("got %v", err)
 	}

@@ -101,6 +101,7 @@ func (r *copyReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	if r.watch, err = watchSecrets(mgr, r.Namespaces); err != nil {
 		return err
 	}
+	r.watchPolicies(b, r.mapObjectToPods)
 	r.snapshots.Watch(b, handler.EnqueueRequestsFromMapFunc(r.mapSnapshotToPods))
 	return r.watch.Watch(b, enqueue(r.mapSecretToPods)).Complete(r)
 }
@@ -251,6 +252,8 @@ func whyNotMountable(namespace, name string, original *corev1.Secret) string {
 		return "the Secret " + name + " does not exist: create it, and run " + label
 	case slices.ContainsFunc(original.OwnerReferences, isPod):
 		return "the Secret " + name + " belongs to another Pod: name one that no Pod owns"
+	case original.Type == corev1.SecretTypeServiceAccountToken:
+		return "the Secret " + name + " holds the token of a service account, which is never copied: name another one"
 	case original.Labels[v1alpha1.MountableLabel] != "true":
 		return "the Secret " + name + " is not labelled as mountable: run " + label
 	}

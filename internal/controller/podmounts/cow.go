@@ -31,6 +31,39 @@ func pinEntries(specs []mountSpec, granted []grant.Mount) {
 	}
 }
 
+// startedFrom reports whether the spec's pinned entry starts from a snapshot of this name.
+func (spec mountSpec) startedFrom(snapshot string) bool {
+	return spec.pinned != nil && strings.HasPrefix(spec.pinned.Snapshot, snapshot+"@")
+}
+
+// resolvePinned returns the mount for a spec with a pinned entry, and the problem to report, if any. An entry that
+// is not allowed is suspended even if the spec could replace it, because a tenant can block the replacement. It
+// returns only by such a replacement, which also gives it its Secret back.
+func (s *shared) resolvePinned(pod *corev1.Pod, spec mountSpec) (desiredMount, []problem) {
+	m, refusal := s.resolve(pod, spec, nil)
+	if denial := s.checkPinned(pod, spec); denial != nil {
+		entry := *spec.pinned
+		entry.Suspended, entry.Secret = true, ""
+		spec.pinned, spec.suspend = &entry, entry != *spec.pinned
+		m.spec = spec
+		if refusal != nil && refusal.Code != grant.CodePolicyDenied {
+			refusal = denial
+		}
+	}
+	kept := s.keepPinned(pod, spec)
+	switch {
+	case refusal != nil && kept.Suspended:
+		return kept, []problem{spec.problem(m.Mount, refusal.Code, refusal.Message+" (the mount is suspended, and its changes are kept)")}
+	case refusal != nil:
+		return kept, []problem{spec.problem(m.Mount, refusal.Code, refusal.Message+" (the Pod keeps the mount as it was)")}
+	case spec.permission.pending != "" && !containsMount([]grant.Mount{kept.Mount}, m.Mount):
+		return kept, []problem{spec.waiting()}
+	case spec.permission.pending != "" || isTerminating(pod):
+		return kept, nil
+	}
+	return m, nil
+}
+
 // keepPinned returns a spec's pinned entry as it is, for when the spec cannot be applied.
 func (s *shared) keepPinned(pod *corev1.Pod, spec mountSpec) desiredMount {
 	m := desiredMount{Mount: *spec.pinned, spec: spec}
@@ -41,15 +74,8 @@ func (s *shared) keepPinned(pod *corev1.Pod, spec mountSpec) desiredMount {
 	return m
 }
 
-// resolveCopyOnWrite sets the fields of m that only the mode CopyOnWrite has.
+// resolveCopyOnWrite sets the snapshot and the time of the last reset of m.
 func (s *shared) resolveCopyOnWrite(pod *corev1.Pod, spec mountSpec, m *grant.Mount) *grant.Refusal {
-	if spec.Size != "" {
-		size, err := grant.ParseSize(spec.Size)
-		if err != nil {
-			return &grant.Refusal{Code: grant.CodeInvalidGrant, Message: "size: " + err.Error()}
-		}
-		m.Size = size
-	}
 	for _, entry := range s.managedMounts(pod) {
 		if entry.Target == m.Target {
 			m.ResetAt = entry.ResetAt // `node-mounts reset` writes it
@@ -57,12 +83,16 @@ func (s *shared) resolveCopyOnWrite(pod *corev1.Pod, spec mountSpec, m *grant.Mo
 	}
 	switch {
 	case spec.Snapshot == "":
-	case spec.pinned != nil && strings.HasPrefix(spec.pinned.Snapshot, spec.Snapshot+"@"):
+	case spec.startedFrom(spec.Snapshot):
 		m.Snapshot = spec.pinned.Snapshot // even if it was deleted or recreated
 	default:
 		ref, err := s.resolveSnapshot(pod.Namespace, spec.Snapshot, m.Base())
 		if err != nil {
 			return &grant.Refusal{Code: grant.CodeSnapshotRefused, Message: err.Error()}
+		}
+		// The snapshot may have been recreated since the policy was applied. That event causes another reconcile.
+		if spec.ownSnapshot != "" && ref != spec.ownSnapshot {
+			return &grant.Refusal{Code: grant.CodeSnapshotRefused, Message: "the MountSnapshot " + spec.Snapshot + " has just been replaced"}
 		}
 		m.Snapshot = ref
 	}

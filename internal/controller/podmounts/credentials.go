@@ -64,11 +64,11 @@ func (r *credentialReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	if len(r.Roles) == 0 && !slices.Contains(r.EnabledKinds, grant.KindLocalBridge) {
 		return nil
 	}
-	return ctrl.NewControllerManagedBy(mgr).Named("sessions").For(&corev1.Pod{}).
+	b := ctrl.NewControllerManagedBy(mgr).Named("sessions").For(&corev1.Pod{}).
 		WithOptions(controllerOptions(podWorkers)).
 		Watches(&v1alpha1.PodMounts{}, enqueue(r.mapObjectToPods), ignoreStatusUpdates()).
-		WatchesRawSource(r.credentialTrigger.source(&handler.EnqueueRequestForObject{})).
-		Complete(r)
+		WatchesRawSource(r.credentialTrigger.source(&handler.EnqueueRequestForObject{}))
+	return r.watchPolicies(b, r.mapObjectToPods).Complete(r)
 }
 
 // Reconcile refreshes and deletes the Secrets of a Pod that are due, and requeues for the next one.

@@ -16,6 +16,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	nodemounts "github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/policy"
 )
 
 // mountSpec is a mount from an object's spec.mounts, or one derived from its spec.attachments.
@@ -26,6 +27,19 @@ type mountSpec struct {
 
 	// pinned is the copy-on-write entry that the Pod has from this spec, or nil. See pinEntries.
 	pinned *grant.Mount
+	// suspend means that pinned is suspended, but the Pod's entry not yet.
+	suspend bool
+
+	permission permission // of object
+	admission             // set by admit
+}
+
+// admission is the result of validating a spec for one Pod, and applying its policy.
+type admission struct {
+	cleaned     grant.Mount // the zero value if the spec is invalid
+	refusal     *grant.Refusal
+	decision    policy.Decision
+	ownSnapshot string // "NAME@UID" if the mount starts from a snapshot of its own user
 }
 
 func (spec mountSpec) mode() grant.Mode {
@@ -41,13 +55,14 @@ func (spec mountSpec) describeOwner(target string) string {
 // problem explains why a Pod does not have one of an object's mounts. An empty message means that the mount
 // was skipped on purpose (onlyWithHome).
 type problem struct {
-	objectUID  types.UID
-	objectName string
-	target     string
-	code       grant.Code
-	message    string
-	optional   bool        // the Pod is ready without the mount
-	mount      grant.Mount // for the audit log; it has a source only if the source is valid
+	objectUID    types.UID
+	objectName   string
+	target       string
+	code         grant.Code
+	message      string
+	optional     bool        // the Pod is ready without the mount
+	mount        grant.Mount // for the audit log; it has a source only if the source is valid
+	policy, user string      // for the audit log
 }
 
 // problem returns a problem for spec. m is its cleaned mount, or the zero value if it is invalid.
@@ -55,7 +70,12 @@ func (spec mountSpec) problem(m grant.Mount, code grant.Code, message string) pr
 	if m.Target == "" {
 		m = grant.Mount{UID: spec.object.Origin(), Kind: grant.Kind(spec.Kind), Target: spec.Target, Mode: spec.mode()}
 	}
-	return problem{spec.object.UID, spec.object.Name, spec.Target, code, message, spec.optional, m}
+	return problem{spec.object.UID, spec.object.Name, spec.Target, code, message, spec.optional, m, spec.object.Spec.PolicyName(), spec.object.Spec.UserName()}
+}
+
+// waiting returns the problem of a spec whose permission is pending. It has no code, because it is no refusal.
+func (spec mountSpec) waiting() problem {
+	return problem{objectUID: spec.object.UID, target: spec.Target, message: "waiting for " + spec.permission.pending}
 }
 
 // desiredMount is a mountSpec resolved for one Pod.
@@ -79,7 +99,7 @@ type desiredState struct {
 // desiredState computes a Pod's mounts from the objects that select it, without calling the API server.
 // If two targets overlap, a pinned entry or another writer's grant wins over an object, and an older object
 // over a newer one.
-// A terminating Pod gets no new mounts.
+// A terminating Pod gets no new mounts, and neither does an object whose permission is pending.
 func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desired desiredState, err error) {
 	objects, err := s.objectsFor(ctx, pod)
 	if err != nil {
@@ -93,53 +113,72 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desired des
 		desired.problems = append(desired.problems, problems...)
 	}
 	targetOwners := map[string]string{} // described for error messages
-	var homes []string                  // sources of the Pod's home folders, apart from onlyWithHome mounts
 	granted := grant.Decode(pod.Annotations[s.Names.Mounts]).Mounts
 	for _, m := range granted {
 		if !isManaged(m.UID) {
 			targetOwners[m.Target] = "a grant that was written directly, with the CLI or as an annotation"
-			if m.Kind == grant.KindFiles {
-				homes = append(homes, m.Source)
-			}
 		}
 	}
 	pinEntries(specs, granted)
-	for _, spec := range specs {
+	for i, spec := range specs {
+		specs[i].admission = s.admit(pod, spec)
 		if spec.pinned != nil {
 			targetOwners[spec.pinned.Target] = spec.describeOwner(spec.pinned.Target)
 		}
-		if source, err := s.expandLabels("source", spec.Source, pod); err == nil && spec.Kind == string(grant.KindFiles) && !spec.OnlyWithHome {
-			homes = append(homes, strings.Trim(source, "/"))
-		}
 	}
+	homes, homesPending := homesOf(specs, granted)
 	for _, spec := range specs {
+		if spec.pinned != nil {
+			m, problems := s.resolvePinned(pod, spec)
+			desired.mounts, desired.problems = append(desired.mounts, m), append(desired.problems, problems...)
+			continue
+		}
+		if spec.OnlyWithHome {
+			spec.permission.pending = cmp.Or(spec.permission.pending, homesPending)
+		}
 		m, refusal := s.resolve(pod, spec, targetOwners)
 		switch {
-		case spec.pinned != nil:
-			if refusal != nil {
-				desired.problems = append(desired.problems, spec.problem(m.Mount, refusal.Code, refusal.Message+" (the Pod keeps the mount as it was)"))
-			}
-			if refusal != nil || isTerminating(pod) {
-				m = s.keepPinned(pod, spec)
-			}
-			desired.mounts = append(desired.mounts, m)
 		case spec.OnlyWithHome && (len(homes) == 0 || slices.Contains(homes, m.Source)):
 			desired.problems = append(desired.problems, problem{objectUID: spec.object.UID, target: spec.Target})
 		case refusal != nil:
 			desired.problems = append(desired.problems, spec.problem(m.Mount, refusal.Code, refusal.Message))
-		case !isTerminating(pod) || containsMount(granted, m.Mount):
+		case containsMount(granted, m.Mount) || !isTerminating(pod) && spec.permission.pending == "":
 			targetOwners[m.Target] = spec.describeOwner(m.Target)
 			desired.mounts = append(desired.mounts, m)
+		case !isTerminating(pod):
+			desired.problems = append(desired.problems, spec.waiting())
 		}
 	}
 	return desired, nil
 }
 
+// homesOf returns the sources of a Pod's home folders, apart from onlyWithHome mounts. If all of them may yet be
+// refused, pending is what one of them waits for.
+func homesOf(specs []mountSpec, granted []grant.Mount) (homes []string, pending string) {
+	var certain bool
+	for _, m := range granted {
+		if !isManaged(m.UID) && m.Kind == grant.KindFiles {
+			homes, certain = append(homes, m.Source), true
+		}
+	}
+	for _, spec := range specs {
+		if spec.refusal == nil && spec.cleaned.Kind == grant.KindFiles && !spec.OnlyWithHome {
+			homes, pending = append(homes, spec.cleaned.Source), spec.permission.pending
+			certain = certain || pending == ""
+		}
+	}
+	if certain {
+		return homes, ""
+	}
+	return homes, pending
+}
+
 // mountSpecs returns an object's mounts including its mountable attachments, all of its attachments in the
 // form of the Pod's annotation, and a problem for each attachment that should be mounted but cannot be.
 func (s *shared) mountSpecs(o *v1alpha1.PodMounts) (specs []mountSpec, attachments []nodemounts.Attachment, problems []problem) {
+	permission := s.permissionOf(o)
 	for _, m := range o.Spec.Mounts {
-		specs = append(specs, mountSpec{Mount: m, object: o})
+		specs = append(specs, mountSpec{Mount: m, object: o, permission: permission})
 	}
 	for _, a := range o.Spec.Attachments {
 		attachment := nodemounts.Attachment{
@@ -148,7 +187,7 @@ func (s *shared) mountSpecs(o *v1alpha1.PodMounts) (specs []mountSpec, attachmen
 		}
 		m, mountable := attachment.Mount()
 		attachment.Source = ""
-		spec := mountSpec{object: o, optional: true, Mount: v1alpha1.Mount{
+		spec := mountSpec{object: o, permission: permission, optional: true, Mount: v1alpha1.Mount{
 			Kind: string(m.Kind), Source: m.Source, Target: a.Target, Mode: string(m.Mode), AllowExec: &m.AllowExec, Role: a.Role,
 		}}
 		switch {
@@ -166,22 +205,54 @@ func (s *shared) mountSpecs(o *v1alpha1.PodMounts) (specs []mountSpec, attachmen
 	return specs, attachments, problems
 }
 
-// resolve expands and validates a spec for one Pod.
-func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[string]string) (desiredMount, *grant.Refusal) {
-	source, err := s.expandLabels("source", spec.Source, pod)
-	if err != nil {
-		return desiredMount{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: err.Error()}
+// admit expands and validates a spec for one Pod, and applies its policy. Its refusals do not depend on whether a
+// Secret or another user's snapshot exists.
+func (s *shared) admit(pod *corev1.Pod, spec mountSpec) (a admission) {
+	if a.cleaned, a.refusal = s.clean(pod, spec); a.refusal != nil {
+		return a
 	}
-	secret, err := s.expandLabels("secret", spec.Secret, pod)
+	snapshot := spec.Snapshot
+	if a.ownSnapshot = s.ownSnapshot(spec, snapshot); a.ownSnapshot != "" {
+		snapshot, a.cleaned.UID = "", ownForkOrigin(spec.object)
+	}
+	a.decision, a.refusal = s.check(pod, spec, a.cleaned, snapshot)
+	return a
+}
+
+// clean expands and validates a spec for one Pod.
+func (s *shared) clean(pod *corev1.Pod, spec mountSpec) (grant.Mount, *grant.Refusal) {
+	user := spec.object.Spec.UserName()
+	source, err := s.expand("source", spec.Source, pod, user)
 	if err != nil {
-		return desiredMount{}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: err.Error()}
+		return grant.Mount{}, &grant.Refusal{Code: grant.CodeInvalidSource, Message: err.Error()}
+	}
+	secret, err := s.expand("secret", spec.Secret, pod, user)
+	if err != nil {
+		return grant.Mount{}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: err.Error()}
 	}
 	m, err := grant.Clean(grant.Mount{
 		UID: spec.object.Origin(), Kind: grant.Kind(spec.Kind), Source: source, Target: spec.Target, Mode: spec.mode(),
 		AllowExec: spec.AllowExec == nil || *spec.AllowExec, Revision: spec.Revision, Secret: secret, Owner: spec.Owner,
 	})
 	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
-		return desiredMount{}, refusal
+		return grant.Mount{}, refusal
+	}
+	if isControllerSecret(pod, secretOf(m)) {
+		return m, &grant.Refusal{Code: grant.CodeSecretRefused, Message: "the name of the Secret " + secretOf(m) + " is reserved for the controller: name another one"}
+	}
+	if m.Mode == grant.CopyOnWrite && spec.Size != "" {
+		if m.Size, err = grant.ParseSize(spec.Size); err != nil {
+			return m, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: "size: " + err.Error()}
+		}
+	}
+	return m, nil
+}
+
+// resolve returns the grant entry for an admitted spec.
+func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[string]string) (desiredMount, *grant.Refusal) {
+	m := spec.cleaned
+	if spec.refusal != nil {
+		return desiredMount{Mount: m}, spec.refusal
 	}
 	if m.Mode == grant.CopyOnWrite {
 		if refusal := s.resolveCopyOnWrite(pod, spec, &m); refusal != nil {
@@ -192,7 +263,7 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 		return desiredMount{Mount: m}, &grant.Refusal{Code: grant.CodeSecretRefused, Message: fmt.Sprintf("the role %s is not defined in the chart's controller.roles", spec.Role)}
 	}
 	targets := slices.Sorted(maps.Keys(targetOwners))
-	if i := slices.IndexFunc(targets, func(other string) bool { return grant.Overlap(other, m.Target) }); i >= 0 && spec.pinned == nil {
+	if i := slices.IndexFunc(targets, func(other string) bool { return grant.Overlap(other, m.Target) }); i >= 0 {
 		return desiredMount{Mount: m}, &grant.Refusal{Code: grant.CodeInvalidGrant, Message: fmt.Sprintf("the target belongs to %s: choose another one", targetOwners[targets[i]])}
 	}
 	needsBridgeToken := m.Kind == grant.KindLocalBridge && m.Secret == "" && slices.Contains(s.EnabledKinds, m.Kind)
@@ -200,7 +271,7 @@ func (s *shared) resolve(pod *corev1.Pod, spec mountSpec, targetOwners map[strin
 	switch {
 	case spec.Role != "" || needsBridgeToken:
 		desired.managedSecret, desired.Secret = true, secretName(pod, spec.Role, m)
-	case s.mayNeedCopy(pod, m):
+	case s.mayNeedCopy(pod, m) && !spec.decision.OwnedSecretOnly:
 		state, _ := s.copyStateOf(pod, secretOf(m))
 		desired.original, desired.use = secretOf(m), state.secretUse
 		if !state.direct {
@@ -215,24 +286,30 @@ var (
 	templatePattern  = regexp.MustCompile(v1alpha1.TemplatePattern)
 )
 
-// expandLabels replaces each $(metadata.labels['KEY']) in a field's text with the Pod's label. A Pod does not
+// expand replaces $(user), $(namespace) and each $(metadata.labels['KEY']) in a field's text. A Pod does not
 // record who set a label, so only the keys in Config.Labels are allowed, which admission must protect.
-// A missing or empty label is an error: the source would name a different directory, such as the parent of
+// A missing or empty value is an error: the source would name a different directory, such as the parent of
 // all home folders.
-func (s *shared) expandLabels(field, text string, pod *corev1.Pod) (string, error) {
+func (s *shared) expand(field, text string, pod *corev1.Pod, user string) (string, error) {
 	if templatePattern.MatchString(text) {
-		return "", fmt.Errorf("the %s looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form", field)
+		return "", fmt.Errorf("the %s looks like a template, but only $(user), $(namespace) and $(metadata.labels['KEY']) are expanded: write it in that form", field)
 	}
 	var err error
 	expanded := referencePattern.ReplaceAllStringFunc(text, func(reference string) string {
 		inner := reference[2 : len(reference)-1]
 		key, isLabel := strings.CutPrefix(strings.TrimSuffix(inner, "']"), "metadata.labels['")
 		switch value := pod.Labels[key]; {
+		case inner == "namespace":
+			return pod.Namespace
+		case inner == "user" && user != "":
+			return policy.EscapeUser(user)
+		case inner == "user":
+			err = fmt.Errorf("the %s has $(user), but the object has no user: set spec.user", field)
 		case !isLabel || !strings.HasSuffix(inner, "']"):
 			if strings.ContainsAny(text, "@:?#=&%") { // in a URL, the reference may be part of a password
 				reference = "$(…)"
 			}
-			err = fmt.Errorf("unknown reference %s: write a label as $(metadata.labels['KEY'])", reference)
+			err = fmt.Errorf("unknown reference %s: write $(user), $(namespace), or a label as $(metadata.labels['KEY'])", reference)
 		case !slices.Contains(s.Labels, key):
 			err = fmt.Errorf("the label %s may not be used in a %s: it is not listed in the chart's controller.labels", key, field)
 		case value == "":

@@ -33,6 +33,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/awscreds"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
+	"github.com/datalayer/node-mounts/internal/controller/policytest"
 	"github.com/datalayer/node-mounts/internal/k8s/agentsandbox"
 )
 
@@ -42,6 +43,7 @@ const (
 	gracePeriod      = 40 * time.Second
 	secretRetention  = 30 * time.Second
 	statusDelay      = 5 * time.Millisecond
+	recheckInterval  = 2 * time.Minute
 	sessionLifetime  = time.Hour
 )
 
@@ -51,20 +53,22 @@ var names = grant.NamesFor("")
 // reconcile.
 type fixture struct {
 	*testing.T
-	api       client.WithWatch
-	tracker   clienttesting.ObjectTracker
-	clock     *clocktesting.FakeClock
-	issuer    *fakeIssuer
-	audit     bytes.Buffer
-	events    *record.FakeRecorder
-	watched   toolscache.Store // the Secrets that the watch has reported
-	snapshots toolscache.Store // the same for MountSnapshots
+	api                  client.WithWatch
+	tracker              clienttesting.ObjectTracker
+	clock                *clocktesting.FakeClock
+	issuer               *fakeIssuer
+	audit                bytes.Buffer
+	events               *record.FakeRecorder
+	watched              toolscache.Store // the Secrets that the watch has reported
+	snapshots            toolscache.Store // the same for MountSnapshots
+	policies, namespaces toolscache.Store
 
 	claims      *claimReconciler
 	grants      *grantReconciler
 	credentials *credentialReconciler
 	copies      *copyReconciler
 	statuses    *statusReconciler
+	authors     *authorReconciler
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -72,6 +76,8 @@ func newFixture(t *testing.T) *fixture {
 	f.issuer = &fakeIssuer{clock: f.clock}
 	f.events, f.watched = record.NewFakeRecorder(100), toolscache.NewStore(toolscache.MetaNamespaceKeyFunc)
 	f.snapshots = toolscache.NewStore(toolscache.MetaNamespaceKeyFunc)
+	f.policies, f.namespaces = toolscache.NewStore(toolscache.MetaNamespaceKeyFunc), toolscache.NewStore(toolscache.MetaNamespaceKeyFunc)
+	f.must(errors.Join(f.policies.Add(policytest.AllowAll()), f.namespaces.Add(&corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: namespace}})))
 	scheme := runtime.NewScheme()
 	f.must(errors.Join(corev1.AddToScheme(scheme), coordinationv1.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)))
 	f.tracker = clienttesting.NewObjectTracker(scheme, serializer.NewCodecFactory(scheme).UniversalDecoder())
@@ -95,10 +101,12 @@ func (f *fixture) restart(funcs interceptor.Funcs) {
 	c := interceptor.NewClient(f.api, funcs)
 	s := &shared{client: c, apiReader: c, snapshots: informers.ForStore(f.snapshots), Config: Config{
 		Names: names, Roles: []string{"reader"}, EnabledKinds: []grant.Kind{grant.KindFiles, grant.KindCloudStorage, grant.KindLocalBridge, grant.KindSecret, grant.KindGit},
-		CopySecrets: true, Snapshots: true, Events: f.events, StatusDelay: statusDelay,
+		CopySecrets: true, Snapshots: true, Events: f.events, StatusDelay: statusDelay, RecheckInterval: recheckInterval,
 		ReleaseNamespace: releaseNamespace, RevocationGracePeriod: gracePeriod, SecretRetention: secretRetention,
 		Issuer: f.issuer, Secrets: secrets{api: c}, AuditLog: slog.New(slog.NewJSONHandler(&f.audit, nil)), Clock: f.clock,
 	}}
+	s.policies, s.namespaces = informers.ForStore(f.policies), informers.ForStore(f.namespaces)
+	f.authors = &authorReconciler{shared: s}
 	f.claims, f.grants = &claimReconciler{shared: s}, &grantReconciler{shared: s}
 	f.credentials, f.statuses = &credentialReconciler{shared: s}, &statusReconciler{shared: s}
 	f.copies = &copyReconciler{shared: s, watch: secretWatch{informers.ForStore(f.watched)}}

@@ -51,6 +51,7 @@ func (r *grantReconciler) SetupWithManager(mgr ctrl.Manager) error {
 		WithOptions(controllerOptions(podWorkers)).
 		Watches(&v1alpha1.PodMounts{}, enqueue(r.mapObjectToPods), ignoreStatusUpdates()).
 		WatchesRawSource(r.grantTrigger.source(&handler.EnqueueRequestForObject{}))
+	r.watchPolicies(b, r.mapObjectToPods)
 	return r.snapshots.Watch(b, handler.EnqueueRequestsFromMapFunc(r.mapSnapshotToPods)).Complete(r)
 }
 
@@ -70,7 +71,7 @@ func (r *grantReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl
 	if err != nil {
 		return ctrl.Result{}, err
 	}
-	if entries := r.toRevoke(&pod, desired.mounts); len(entries) > 0 {
+	if entries := r.toRevoke(&pod, desired.mounts); len(entries) > 0 || len(toSuspend(desired.mounts)) > 0 {
 		if remaining := r.remainingGrace(ctx, &pod); remaining > 0 {
 			return ctrl.Result{RequeueAfter: remaining}, nil
 		}
@@ -90,15 +91,23 @@ func (r *grantReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl
 }
 
 // toRevoke returns the managed entries of a Pod's grant that are no longer desired. A pinned entry that is
-// out of date is not among them: it stays until it can be replaced.
+// out of date is not among them: it stays until it can be replaced, or is suspended.
 func (r *grantReconciler) toRevoke(pod *corev1.Pod, desired []desiredMount) []grant.Mount {
 	keep := r.grantable(pod, desired)
+	return slices.DeleteFunc(r.managedMounts(pod), func(entry grant.Mount) bool {
+		return containsMount(keep, entry) ||
+			slices.ContainsFunc(desired, func(m desiredMount) bool { return m.spec.pinned != nil && m.spec.pinned.Target == entry.Target })
+	})
+}
+
+// toSuspend returns the suspended form of the pinned entries that are mounted although they are not allowed.
+func toSuspend(desired []desiredMount) (entries []grant.Mount) {
 	for _, m := range desired {
-		if m.spec.pinned != nil {
-			keep = append(keep, *m.spec.pinned)
+		if m.spec.suspend {
+			entries = append(entries, *m.spec.pinned)
 		}
 	}
-	return slices.DeleteFunc(r.managedMounts(pod), func(m grant.Mount) bool { return containsMount(keep, m) })
+	return entries
 }
 
 // remainingGrace returns how long a revocation must still wait for a Pod that is shutting down. An object is
@@ -137,11 +146,11 @@ func (r *grantReconciler) revokeUnlabelled(ctx context.Context, name types.Names
 	if _, labelled := pod.Labels[r.Names.Label]; labelled {
 		return nil
 	}
-	return r.revoke(ctx, &pod, r.managedMounts(&pod))
+	return r.revoke(ctx, &pod, r.managedMounts(&pod), nil)
 }
 
 // writeGrant replaces the managed entries of a Pod's grant. A tenant can make adding entries fail in many
-// ways; the entries that are no longer desired are then revoked in a separate write.
+// ways; the entries that are no longer desired are then revoked or suspended in a separate write.
 func (r *grantReconciler) writeGrant(ctx context.Context, pod *corev1.Pod, desired []desiredMount) (err error) {
 	current := r.managedMounts(pod)
 	if !isTerminating(pod) && slices.ContainsFunc(r.grantable(pod, desired), func(m grant.Mount) bool { return !slices.Contains(current, m) }) {
@@ -150,7 +159,7 @@ func (r *grantReconciler) writeGrant(ctx context.Context, pod *corev1.Pod, desir
 			return nil
 		}
 	}
-	return errors.Join(err, r.revoke(ctx, pod, r.toRevoke(pod, desired)))
+	return errors.Join(err, r.revoke(ctx, pod, r.toRevoke(pod, desired), toSuspend(desired)))
 }
 
 // replaceGrant writes the full desired set, unless the Pod has changed since it was read.
@@ -178,13 +187,14 @@ func (r *grantReconciler) replaceGrant(ctx context.Context, pod *corev1.Pod, des
 	return written, err
 }
 
-// revoke removes entries from a Pod's grant. The patch does not conflict with other writes to the Pod, and
-// it only shrinks the annotations, so their size limit cannot block it either.
-func (r *grantReconciler) revoke(ctx context.Context, pod *corev1.Pod, entries []grant.Mount) error {
-	if len(entries) == 0 {
+// revoke removes entries from a Pod's grant, and replaces others with their suspended form. The patch does not
+// conflict with other writes to the Pod, and it never grows the annotations, so their size limit cannot block it
+// either.
+func (r *grantReconciler) revoke(ctx context.Context, pod *corev1.Pod, entries, suspended []grant.Mount) error {
+	if len(entries) == 0 && len(suspended) == 0 {
 		return nil
 	}
-	text, err := grant.Merge(pod.Annotations[r.Names.Mounts], nil, targetsOf(entries)...)
+	text, err := grant.Merge(pod.Annotations[r.Names.Mounts], suspended, targetsOf(entries)...)
 	if err != nil {
 		return err
 	}
@@ -261,11 +271,12 @@ func (r *grantReconciler) patch(ctx context.Context, pod *corev1.Pod, patchType 
 // refusal that only has a new message gets only an Event.
 func (r *grantReconciler) reportRefusals(pod *corev1.Pod, problems []problem) {
 	previous, _ := r.reported.get(pod)
-	problems = slices.DeleteFunc(problems, func(p problem) bool { return p.message == "" })
+	problems = slices.DeleteFunc(problems, func(p problem) bool { return p.code == "" })
 	for _, p := range problems {
 		if !slices.ContainsFunc(previous, func(old problem) bool { return old.mount == p.mount && old.code == p.code }) {
 			audit.Log(r.AuditLog, audit.Record{
 				Action: audit.Refuse, Node: pod.Spec.NodeName, Namespace: pod.Namespace, Pod: pod.Name, PodUID: string(pod.UID), Mount: p.mount, Code: p.code,
+				Policy: p.policy, User: p.user,
 			})
 		}
 		if r.Events != nil && !slices.Contains(previous, p) {

@@ -29,6 +29,7 @@ const (
 	objectsBySelector  = "selector"    // by selectorKey and by uidKey
 	objectsByStatusPod = "status.pods" // by the names of the Pods in their status
 	objectsBySnapshot  = "snapshot"    // by the names of the MountSnapshots that their mounts start from
+	objectsByPolicy    = "policy"      // by the name of their MountPolicy
 )
 
 // maxIndexedLabels is the number of Pod labels up to which each is looked up in the index. Above it, all
@@ -64,6 +65,9 @@ func (s *shared) indexes() []index {
 		}},
 		{&v1alpha1.PodMounts{}, objectsBySelector, func(o client.Object) []string {
 			return []string{selectorKey(o.(*v1alpha1.PodMounts).Spec.Pods), uidKey(o.GetUID())}
+		}},
+		{&v1alpha1.PodMounts{}, objectsByPolicy, func(o client.Object) []string {
+			return []string{o.(*v1alpha1.PodMounts).Spec.PolicyName()}
 		}},
 		{&v1alpha1.PodMounts{}, objectsByStatusPod, func(o client.Object) (names []string) {
 			for _, p := range o.(*v1alpha1.PodMounts).Status.Pods {
@@ -112,9 +116,11 @@ func (s *shared) selects(o *v1alpha1.PodMounts, pod *corev1.Pod) bool {
 	if claim, known := s.claimOf(pod); known {
 		return selectsClaim(o, claim)
 	}
-	origin := o.Origin()
+	_, digest, _ := strings.Cut(o.Origin(), "@")
 	return selectsClaim(o, claimRef{o.Spec.Pods.SandboxClaim, types.UID(pod.Labels[agentsandbox.ClaimUIDLabel])}) &&
-		slices.ContainsFunc(s.managedMounts(pod), func(m grant.Mount) bool { return m.UID == origin })
+		slices.ContainsFunc(s.managedMounts(pod), func(m grant.Mount) bool {
+			return v1alpha1.OriginUID(m.UID) == o.UID && strings.HasSuffix(m.UID, "@"+digest)
+		})
 }
 
 // selectsClaim reports whether an object names a claim. An object that is owned by a claim never applies

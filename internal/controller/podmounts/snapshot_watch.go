@@ -5,13 +5,9 @@ import (
 	"fmt"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/fields"
-	"k8s.io/apimachinery/pkg/runtime/serializer"
-	toolscache "k8s.io/client-go/tools/cache"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/cache"
 	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/client/apiutil"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -23,17 +19,8 @@ func (s *shared) addSnapshotInformers(mgr ctrl.Manager) error {
 	if !s.Snapshots {
 		return nil
 	}
-	kind := v1alpha1.GroupVersion.WithKind("MountSnapshot")
-	api, err := apiutil.RESTClientForGVK(kind, true, false, mgr.GetConfig(), serializer.NewCodecFactory(mgr.GetScheme()), mgr.GetHTTPClient())
-	if err != nil {
-		return err
-	}
-	s.snapshots, err = informers.Add(mgr, s.Namespaces, informers.Resource{
-		Example: &v1alpha1.MountSnapshot{}, Transform: cache.TransformStripManagedFields(),
-		ListWatch: func(namespace string) *toolscache.ListWatch {
-			return toolscache.NewListWatchFromClient(api, "mountsnapshots", namespace, fields.Everything())
-		},
-	})
+	var err error
+	s.snapshots, err = informers.AddTyped(mgr, s.Namespaces, "mountsnapshots", &v1alpha1.MountSnapshot{}, cache.TransformStripManagedFields())
 	return err
 }
 

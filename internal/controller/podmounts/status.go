@@ -60,12 +60,13 @@ type statusReconciler struct {
 func (r *statusReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	onPodEvent := enqueueAfter(r.delay, r.mapPodToObjects)
 	// The controller's own status writes are batched too, or each would cause the next while Pods change.
-	onObjectEvent := enqueueAfter(r.delay, func(_ context.Context, o client.Object) []ctrl.Request { return []ctrl.Request{requestFor(o)} })
+	onObjectEvent := enqueueAfter(r.delay, mapToSelf)
 	b := ctrl.NewControllerManagedBy(mgr).Named("podmounts").For(&v1alpha1.PodMounts{}, ignoreStatusUpdates()).
 		WithOptions(controllerOptions(statusWorkers)).
 		Watches(&v1alpha1.PodMounts{}, onObjectEvent).
 		Watches(&corev1.Pod{}, onPodEvent).
 		WatchesRawSource(r.statusTrigger.source(onPodEvent))
+	r.watchPolicies(b, mapToSelf)
 	return r.snapshots.Watch(b, handler.EnqueueRequestsFromMapFunc(r.mapSnapshotToObjects)).Complete(r)
 }
 

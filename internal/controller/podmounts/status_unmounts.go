@@ -74,12 +74,12 @@ func (r *statusReconciler) podsToEvaluate(ctx context.Context, o *v1alpha1.PodMo
 }
 
 // pendingUnmounts returns the object's targets to track for a Pod from now on, and a problem for each mount
-// that was removed from the object but that the Pod may still have.
+// that was removed from the object, or suspended, but that the Pod may still have.
 func (r *statusReconciler) pendingUnmounts(o *v1alpha1.PodMounts, pod *corev1.Pod, desired []desiredMount, previous []string) (targets []string, unmounting []problem) {
 	var mounts []grant.Mount
 	for _, m := range desired {
 		mounts = append(mounts, m.Mount)
-		if m.spec.object.UID == o.UID {
+		if m.spec.object.UID == o.UID && !m.Suspended {
 			targets = append(targets, m.Target)
 		}
 	}

@@ -1,6 +1,7 @@
 // Package snapshots is the controller for MountSnapshot objects. A snapshot goes through these steps:
 //
-//  1. The object gets a finalizer, and status.podUID, which ties it to one Pod.
+//  1. The object gets a finalizer. If its MountPolicy and its author allow it, it gets status.podUID, which ties
+//     it to one Pod.
 //  2. Its directory is created on the shared claim (package snapshotdir).
 //  3. A request is added to the Pod's annotation. The agent writes the file, and reports in another annotation.
 //  4. The progress, and then the result, are copied to the object's status.

@@ -16,6 +16,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime"
+	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
 	clocktesting "k8s.io/utils/clock/testing"
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
@@ -24,6 +25,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/policytest"
 	"github.com/datalayer/node-mounts/internal/snapshotdir"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
@@ -36,12 +38,15 @@ func startAPI(t *testing.T) client.WithWatch {
 	t.Helper()
 	server, scheme := apiserver.Start(t), runtime.NewScheme()
 	_, err := envtest.InstallCRDs(server.Admin, envtest.CRDInstallOptions{Paths: []string{"../../../charts/node-mounts/files"}, ErrorIfPathMissing: true})
-	if err = errors.Join(err, corev1.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)); err != nil {
+	if err = errors.Join(err, clientgoscheme.AddToScheme(scheme), v1alpha1.AddToScheme(scheme)); err != nil {
 		t.Fatal(err)
 	}
 	server.Admin.QPS = -1
 	api, err := client.NewWithWatch(server.Admin, client.Options{Scheme: scheme})
 	if err != nil {
+		t.Fatal(err)
+	}
+	if err := api.Create(t.Context(), policytest.AllowAll()); err != nil {
 		t.Fatal(err)
 	}
 	return api

@@ -1,6 +1,7 @@
 package snapshots
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/audit"
+	"github.com/datalayer/node-mounts/internal/controller/access"
 )
 
 const (
@@ -93,6 +95,16 @@ func (r *snapshotReconciler) updateStatus(ctx context.Context, s *v1alpha1.Mount
 
 // advance takes the next step for a snapshot in progress, and records it in s.Status.
 func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnapshot) error {
+	if s.Status.PodUID == "" { // first, so that a refusal reveals nothing about the Pod
+		switch denial, err := r.authorize(ctx, s); {
+		case err != nil:
+			return err
+		case denial != nil:
+			r.audit(audit.Refuse, s, "", denial.Code)
+			r.setFailed(s, denial.Code, s.Spec.Target+": "+denial.Message)
+			return nil
+		}
+	}
 	pod := &corev1.Pod{}
 	err := r.reader.Get(ctx, podKey(s), pod)
 	switch {
@@ -104,6 +116,10 @@ func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnaps
 	case err != nil:
 		r.setFailed(s, grant.CodeSnapshotFailed, "the Pod "+s.Spec.Pod+" does not exist in this namespace: create the snapshot while it runs")
 		return nil
+	case s.Spec.PodUID != "" && pod.UID != s.Spec.PodUID:
+		r.audit(audit.Refuse, s, "", grant.CodeSnapshotFailed)
+		r.setFailed(s, grant.CodeSnapshotFailed, "the Pod "+s.Spec.Pod+" does not have the UID in spec.podUID: create the snapshot while that Pod runs")
+		return nil
 	}
 	requests := r.requestsOf(pod)
 	_, requested := requests[s.Ref()]
@@ -112,7 +128,7 @@ func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnaps
 	case s.Status.PodUID != "" && report.Done():
 		r.setResult(s, report)
 		if s.Status.Digest != "" {
-			r.audit(audit.StoreSnapshot, s, pod.Spec.NodeName)
+			r.audit(audit.StoreSnapshot, s, pod.Spec.NodeName, "")
 		}
 	case problem != "":
 		r.setFailed(s, grant.CodeSnapshotFailed, problem)
@@ -131,6 +147,26 @@ func (r *snapshotReconciler) advance(ctx context.Context, s *v1alpha1.MountSnaps
 	return nil
 }
 
+// authorize returns a refusal unless the snapshot's policy applies in its namespace, and its author has the rights
+// that admission required.
+func (r *snapshotReconciler) authorize(ctx context.Context, s *v1alpha1.MountSnapshot) (*grant.Refusal, error) {
+	var policy v1alpha1.MountPolicy
+	switch err := r.reader.Get(ctx, client.ObjectKey{Name: s.Spec.PolicyName()}, &policy); {
+	case apierrors.IsNotFound(err):
+		return access.MissingPolicy(s.Spec.PolicyName()), nil
+	case err != nil:
+		return nil, fmt.Errorf("getting the MountPolicy: %w", err)
+	}
+	var namespace corev1.Namespace
+	if err := r.reader.Get(ctx, client.ObjectKey{Name: s.Namespace}, &namespace); err != nil {
+		return nil, fmt.Errorf("getting the namespace: %w", err)
+	}
+	if denial := access.CheckNamespace(&policy, namespace.Name, namespace.Labels); denial != nil {
+		return denial, nil
+	}
+	return access.CheckAuthor(ctx, r.writer, s.Spec.Access, podKey(s))
+}
+
 // whyNotPossible explains why a Pod cannot deliver the snapshot, or returns "". Once the snapshot is
 // requested, the agent may have captured the changes, so only the end of the Pod rules it out.
 func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, s *v1alpha1.MountSnapshot, requested bool) string {
@@ -147,6 +183,8 @@ func (r *snapshotReconciler) whyNotPossible(pod *corev1.Pod, s *v1alpha1.MountSn
 		return fmt.Sprintf("the Pod has no mount with the target %q: `node-mounts status %s -n %s` lists its mounts", target, pod.Name, pod.Namespace)
 	case m.Mode != grant.CopyOnWrite:
 		return fmt.Sprintf("the mount %s has the mode %s: only a mount with the mode cow has snapshots", target, m.Mode)
+	case m.Suspended:
+		return "the mount " + target + " is suspended: take the snapshot once its MountPolicy allows it again"
 	case r.wasResetSince(m, s.CreationTimestamp.Add(time.Second)): // the timestamp is rounded down
 		return "the mount was reset before the snapshot was taken"
 	}
@@ -198,7 +236,7 @@ func (r *snapshotReconciler) finalize(ctx context.Context, s *v1alpha1.MountSnap
 		return err
 	}
 	if s.Status.Digest != "" {
-		r.audit(audit.DeleteSnapshot, s, "")
+		r.audit(audit.DeleteSnapshot, s, "", "")
 	}
 	return r.patchFinalizer(ctx, s, controllerutil.RemoveFinalizer)
 }
@@ -221,11 +259,14 @@ func (r *snapshotReconciler) patchFinalizer(ctx context.Context, s *v1alpha1.Mou
 	return client.IgnoreNotFound(r.writer.Patch(ctx, s, patch))
 }
 
-// audit logs a stored snapshot. It is called before the object is written, so a line may repeat but is never lost.
-func (r *snapshotReconciler) audit(action audit.Action, s *v1alpha1.MountSnapshot, node string) {
+// audit logs what happened to a snapshot. It is called before the object is written, so a line may repeat but is never lost.
+func (r *snapshotReconciler) audit(action audit.Action, s *v1alpha1.MountSnapshot, node string, code grant.Code) {
 	m := grant.Mount{Target: s.Spec.Target, Mode: grant.CopyOnWrite, Snapshot: s.Ref()}
 	if base := s.Status.Base; base != nil {
 		m.Kind, m.Source, m.Revision = grant.Kind(base.Kind), base.Source, base.Revision
 	}
-	audit.Log(r.auditLog, audit.Record{Action: action, Node: node, Namespace: s.Namespace, Pod: s.Spec.Pod, PodUID: string(s.Status.PodUID), Mount: m})
+	audit.Log(r.auditLog, audit.Record{
+		Action: action, Node: node, Namespace: s.Namespace, Pod: s.Spec.Pod, PodUID: string(cmp.Or(s.Status.PodUID, s.Spec.PodUID)), Mount: m, Code: code,
+		Policy: s.Spec.PolicyName(), User: s.Spec.UserName(),
+	})
 }
