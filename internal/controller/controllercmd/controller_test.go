@@ -235,6 +235,9 @@ func TestPodMounts(t *testing.T) {
 		"a copy-on-write mount's base is immutable":        immutableCopyOnWrite,
 		"snapshots are taken and deleted":                  snapshotCommand,
 		"a fork waits for its snapshot":                    forkWaitsForSnapshot,
+		"narrowing or deleting a policy revokes":           policyIsNarrowedAndDeleted,
+		"a namespace's labels suspend and restore":         namespaceIsRelabelled,
+		"an author needs rights and the same Pod":          authorLosesRights,
 		"a grant names its object":                         originNamesTheObject,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t)) })

@@ -49,6 +49,7 @@ func TestControllers(t *testing.T) {
 		test func(cluster)
 	}{
 		{"it is killed after each step", killedAfterEachStep}, // first: it counts all Secrets
+		{"a restart between check and grant checks again", restartBetweenCheckAndGrant},
 		{"plain mounts need no access to Secrets", noRightToReadSecrets},
 		{"hanging requests for Secrets delay no revocation", secretRequestsHang},
 		{"an object is recreated while the watch is down", recreatedDuringOutage},

@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sync/errgroup"
 	rbacv1 "k8s.io/api/rbac/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/test/apiserver"
@@ -44,7 +43,15 @@ func startController(t *testing.T, s *apiserver.Server, rights ...rbacv1.PolicyR
 }
 
 // requests are those that it has sent so far.
-func (c controller) requests() (all int) {
+func (c controller) requests() int { return c.sum("rest_client_requests_total{") }
+
+// reconciles counts those of Pods' grants.
+func (c controller) reconciles() int {
+	return c.sum(`controller_runtime_reconcile_total{controller="pods"`)
+}
+
+// sum adds the metrics that start with prefix.
+func (c controller) sum(prefix string) (all int) {
 	c.Helper()
 	r, err := http.Get("http://" + c.metrics + "/metrics")
 	if err != nil {
@@ -52,7 +59,7 @@ func (c controller) requests() (all int) {
 	}
 	defer r.Body.Close()
 	for lines := bufio.NewScanner(r.Body); lines.Scan(); {
-		if strings.HasPrefix(lines.Text(), "rest_client_requests_total{") {
+		if strings.HasPrefix(lines.Text(), prefix) {
 			n, _ := strconv.Atoi(lines.Text()[strings.LastIndex(lines.Text(), " ")+1:])
 			all += n
 		}
@@ -75,66 +82,97 @@ func (c controller) memory() int {
 	return kB / 1000
 }
 
-func TestAChangeCostsTheSameAmongManyPods(t *testing.T) {
-	pods, objects := 200, 20
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
-		pods, objects = 10_000, 1_000
-	}
-	s, c := startAPI(t)
+// waitUntilIdle waits for a second without requests and reconciles.
+func (c controller) waitUntilIdle(in cluster) {
+	c.Helper()
+	in.within(10*time.Minute, 0, "the controller", func() error {
+		before := c.requests() + c.reconciles()
+		<-time.After(time.Second)
+		if now := c.requests() + c.reconciles(); now != before {
+			return fmt.Errorf("%d requests and reconciles more", now-before)
+		}
+		return nil
+	})
+}
+
+// waitForCount waits until want of all Pods have a source in their grant.
+func (c cluster) waitForCount(pods int, source string, want int) {
+	c.Helper()
+	// To list them all costs the API server as much as hundreds of changes.
+	c.within(time.Duration(2+pods/400)*time.Minute, time.Duration(100+pods)*time.Millisecond, source, func() error {
+		all := metav1.PartialObjectMetadataList{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "PodList"}}
+		c.must(c.List(c.Context(), &all))
+		has := 0
+		for _, p := range all.Items {
+			if strings.Contains(p.Annotations[names.Mounts], source) {
+				has++
+			}
+		}
+		if has != want {
+			return fmt.Errorf("%d of %d Pods have it", has, want)
+		}
+		return nil
+	})
+}
+
+// populate spreads Pods evenly over objects, and those over policies. It returns the last object and its policy,
+// whose last rule allows only that object's mount.
+func (c cluster) populate(pods, objects, policies int) (last *v1alpha1.PodMounts, policy *v1alpha1.MountPolicy) {
 	var making errgroup.Group
 	making.SetLimit(8)
 	for i := range pods {
 		making.Go(func() error {
-			return c.Create(t.Context(), newPod(fmt.Sprint("pod-", i), map[string]string{"group": fmt.Sprint(i % objects)}))
+			return c.Create(c.Context(), newPod(fmt.Sprint("pod-", i), map[string]string{"group": fmt.Sprint(i % objects)}))
 		})
 	}
 	c.must(making.Wait())
-	group := func(i int) v1alpha1.PodSelector {
-		return v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"group": fmt.Sprint(i)}}}
-	}
-	var last *v1alpha1.PodMounts
-	for i := range objects {
-		last = c.mounts(fmt.Sprint("group-", i), group(i), v1alpha1.Mount{Source: fmt.Sprint("home/", i), Target: "home"})
-	}
-	began, is := time.Now(), startController(t, s, rights...)
-	granted := func(source string, want int) {
-		// To list them all costs the API server as much as hundreds of changes.
-		c.within(time.Duration(2+pods/400)*time.Minute, time.Duration(1+pods/1000)*time.Second, source, func() error {
-			all := metav1.PartialObjectMetadataList{TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "PodList"}}
-			c.must(c.List(c.Context(), &all))
-			has := 0
-			for _, p := range all.Items {
-				if strings.Contains(p.Annotations[names.Mounts], source) {
-					has++
-				}
-			}
-			if has != want {
-				return fmt.Errorf("%d of %d Pods have it", has, want)
-			}
-			return nil
-		})
-	}
-	granted(`"home/`, pods)
-	t.Logf("%d Pods with %d objects are granted %s after the start", pods, objects, time.Since(began).Round(time.Second))
-	c.within(10*time.Minute, 0, "the statuses", func() error {
-		before := is.requests()
-		<-time.After(time.Second)
-		if now := is.requests(); now != before {
-			return fmt.Errorf("%d requests more", now-before)
+	for i := range policies {
+		access := v1alpha1.Access{Policy: fmt.Sprint("policy-", i)}
+		var rules []v1alpha1.Rule
+		for j := i; j < objects; j += policies {
+			group := v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: map[string]string{"group": fmt.Sprint(j)}}}
+			last = c.mountsWith(access, fmt.Sprint("group-", j), group, v1alpha1.Mount{Source: fmt.Sprint("home/", j), Target: "home"})
+			rules = append(rules, folders(v1alpha1.Pattern(fmt.Sprint("home/", j, "/**"))))
 		}
-		return nil
-	})
-
-	before := is.requests()
-	was := last.DeepCopy()
-	last.Spec.Mounts[0].Source = "another"
-	c.must(c.Patch(c.Context(), last, client.MergeFrom(was)))
-	granted(`"another"`, pods/objects)
-	<-time.After(time.Second)
-	// Each of its Pods is read and patched, and perhaps read once more; and the object's status is written.
-	if sent, most := is.requests()-before, 3*pods/objects+5; sent > most {
-		t.Errorf("a change for %d Pods costs %d requests, want %d at most", pods/objects, sent, most)
+		policy = c.policy(access.Policy, rules...)
 	}
+	return last, policy
+}
+
+func TestAChangeCostsTheSameAmongManyPods(t *testing.T) {
+	pods, objects, policies := 200, 20, 4
+	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
+		pods, objects, policies = 10_000, 1_000, 100
+	}
+	s, c := startAPI(t)
+	last, policy := c.populate(pods, objects, policies)
+	began, is := time.Now(), startController(t, s, rights...)
+	c.waitForCount(pods, `"home/`, pods)
+	t.Logf("%d Pods with %d objects and %d policies are granted %s after the start", pods, objects, policies, time.Since(began).Round(time.Second))
+	is.waitUntilIdle(c)
+
+	changed := pods / objects
+	measure := func(what string, mostRequests int, change func()) {
+		requests, reconciles := is.requests(), is.reconciles()
+		change()
+		is.waitUntilIdle(c)
+		requests, reconciles = is.requests()-requests, is.reconciles()-reconciles
+		t.Logf("%s for %d Pods costs %d requests and %d reconciles", what, changed, requests, reconciles)
+		// An update names a Pod twice, and each write to a Pod causes another reconcile.
+		if mostReconciles := 2 * (pods/policies + changed); requests > mostRequests || reconciles > mostReconciles {
+			t.Errorf("%s: want %d requests and %d reconciles at most", what, mostRequests, mostReconciles)
+		}
+	}
+	// Each of its Pods is read and patched, and perhaps read once more; and the object's status is written.
+	measure("an object's change", 3*changed+5, func() {
+		c.edit(last, func() { last.Spec.Mounts[0].Source += "/another" })
+		c.waitForCount(pods, `/another"`, changed)
+	})
+	// Each affected Pod gets a patch, perhaps twice, and an Event; and the statuses are written.
+	measure("a policy's change", 3*changed+10, func() {
+		c.edit(policy, func() { policy.Spec.Allow = policy.Spec.Allow[:len(policy.Spec.Allow)-1] })
+		c.waitForCount(pods, `"home/`, pods-changed)
+	})
 	t.Logf("%d MB of memory at most", is.memory())
 	if is.memory() > 150 {
 		t.Errorf("it takes %d MB of memory, want 150 at most", is.memory())

@@ -31,6 +31,7 @@ func TestSnapshots(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"a snapshot is stored, outlives its Pod and expires":    storedAndExpired,
 		"a mount that has no snapshots is a failure":            wrongTargets,
+		"the policy, the author and the Pod's UID are checked":  accessIsChecked,
 		"a reset that comes first is a failure":                 resetComesFirst,
 		"a Pod that ends is a failure":                          podEnds,
 		"a terminating Pod may finish a requested snapshot":     podTerminates,
