@@ -158,7 +158,7 @@ func TestAChangeCostsTheSameAmongManyPods(t *testing.T) {
 		is.waitUntilIdle(c)
 		requests, reconciles = is.requests()-requests, is.reconciles()-reconciles
 		t.Logf("%s for %d Pods costs %d requests and %d reconciles", what, changed, requests, reconciles)
-		// An update names a Pod twice, and each write to a Pod causes another reconcile.
+		// Each write to a Pod causes another reconcile. The rest is a margin for retries.
 		if mostReconciles := 2 * (pods/policies + changed); requests > mostRequests || reconciles > mostReconciles {
 			t.Errorf("%s: want %d requests and %d reconciles at most", what, mostRequests, mostReconciles)
 		}

@@ -48,14 +48,19 @@ func (s *shared) notifyOnceSynced(ctx context.Context) error {
 // watchPolicies makes b reconcile what mapObject returns for each object whose policy or namespace changes.
 func (s *shared) watchPolicies(b *builder.Builder, mapObject handler.MapFunc) *builder.Builder {
 	forObjects := func(filter func(name string) client.ListOption) handler.Funcs {
-		return onPolicyChange(enqueue(func(ctx context.Context, changed client.Object) (requests []ctrl.Request) {
+		h := enqueue(func(ctx context.Context, changed client.Object) (requests []ctrl.Request) {
 			var list v1alpha1.PodMountsList
 			_ = s.client.List(ctx, &list, filter(changed.GetName()), readOnly) // reads only the cache
 			for i := range list.Items {
 				requests = append(requests, mapObject(ctx, &list.Items[i])...)
 			}
 			return requests
-		}))
+		})
+		// Both versions have the same name. Enqueuing for each would reconcile Pods twice, perhaps from a stale cache.
+		h.UpdateFunc = func(ctx context.Context, e event.UpdateEvent, q queue) {
+			h.Generic(ctx, event.GenericEvent{Object: e.ObjectNew}, q)
+		}
+		return onPolicyChange(h)
 	}
 	s.policies.Watch(b, forObjects(func(name string) client.ListOption { return client.MatchingFields{objectsByPolicy: name} }))
 	return s.namespaces.Watch(b, forObjects(func(name string) client.ListOption { return client.InNamespace(name) }))
