@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -19,6 +20,9 @@ import (
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
 )
+
+// maxPolicyWait is how long statuses are not written after a start, while the policies are unknown.
+const maxPolicyWait = 10 * time.Second
 
 // addPolicyInformers sets s.policies and s.namespaces.
 func (s *shared) addPolicyInformers(mgr ctrl.Manager) error {
@@ -42,6 +46,15 @@ func (s *shared) notifyOnceSynced(ctx context.Context) error {
 		_ = s.client.List(ctx, &pods, readOnly) // reads only the cache
 		s.notifyAll(ctx, pods.Items)
 	}
+	return nil
+}
+
+// waitForPolicies is a source without events that delays the start of a reconciler, so that a restart does not
+// turn statuses into "waiting" and back. It gives up, so that a missing ClusterRole or CRD shows in them.
+func (s *shared) waitForPolicies(ctx context.Context, _ queue) error {
+	ctx, cancel := context.WithTimeout(ctx, maxPolicyWait)
+	defer cancel()
+	toolscache.WaitForCacheSync(ctx.Done(), s.policiesSynced)
 	return nil
 }
 

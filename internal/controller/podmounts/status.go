@@ -19,6 +19,7 @@ import (
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/handler"
+	"sigs.k8s.io/controller-runtime/pkg/source"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -65,6 +66,7 @@ func (r *statusReconciler) SetupWithManager(mgr ctrl.Manager) error {
 		WithOptions(controllerOptions(statusWorkers)).
 		Watches(&v1alpha1.PodMounts{}, onObjectEvent).
 		Watches(&corev1.Pod{}, onPodEvent).
+		WatchesRawSource(source.Func(r.waitForPolicies)).
 		WatchesRawSource(r.statusTrigger.source(onPodEvent))
 	r.watchPolicies(b, mapToSelf)
 	return r.snapshots.Watch(b, handler.EnqueueRequestsFromMapFunc(r.mapSnapshotToObjects)).Complete(r)
