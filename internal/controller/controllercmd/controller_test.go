@@ -23,6 +23,7 @@ import (
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/controller/policytest"
 	"github.com/datalayer/node-mounts/test/apiserver"
 )
 
@@ -72,7 +73,9 @@ func startAPI(t *testing.T) (*apiserver.Server, cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return s, cluster{t, api, s}
+	c := cluster{t, api, s}
+	c.must(c.Create(t.Context(), policytest.AllowAll()))
+	return s, c
 }
 
 func startCluster(t *testing.T) cluster {
@@ -81,7 +84,7 @@ func startCluster(t *testing.T) cluster {
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: defaultKinds(), snapshots: true, gracePeriod: gracePeriod, timing: shortTiming}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
+		ended <- settings{namespace: namespace, prefix: grant.DefaultPrefix, metrics: "0", health: "0", labels: []string{userLabel}, kinds: defaultKinds(), snapshots: true, gracePeriod: gracePeriod, recheckInterval: time.Second, timing: shortTiming}.run(ctx, s.Admin, slog.New(slog.NewTextHandler(os.Stderr, nil)))
 	}()
 	t.Cleanup(func() {
 		cancel()
@@ -232,6 +235,9 @@ func TestPodMounts(t *testing.T) {
 		"a copy-on-write mount's base is immutable":        immutableCopyOnWrite,
 		"snapshots are taken and deleted":                  snapshotCommand,
 		"a fork waits for its snapshot":                    forkWaitsForSnapshot,
+		"narrowing or deleting a policy revokes":           policyIsNarrowedAndDeleted,
+		"a namespace's labels suspend and restore":         namespaceIsRelabelled,
+		"an author needs rights and the same Pod":          authorLosesRights,
 		"a grant names its object":                         originNamesTheObject,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t)) })

@@ -19,6 +19,7 @@ import (
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/handler"
+	"sigs.k8s.io/controller-runtime/pkg/source"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -60,12 +61,14 @@ type statusReconciler struct {
 func (r *statusReconciler) SetupWithManager(mgr ctrl.Manager) error {
 	onPodEvent := enqueueAfter(r.delay, r.mapPodToObjects)
 	// The controller's own status writes are batched too, or each would cause the next while Pods change.
-	onObjectEvent := enqueueAfter(r.delay, func(_ context.Context, o client.Object) []ctrl.Request { return []ctrl.Request{requestFor(o)} })
+	onObjectEvent := enqueueAfter(r.delay, mapToSelf)
 	b := ctrl.NewControllerManagedBy(mgr).Named("podmounts").For(&v1alpha1.PodMounts{}, ignoreStatusUpdates()).
 		WithOptions(controllerOptions(statusWorkers)).
 		Watches(&v1alpha1.PodMounts{}, onObjectEvent).
 		Watches(&corev1.Pod{}, onPodEvent).
+		WatchesRawSource(source.Func(r.waitForPolicies)).
 		WatchesRawSource(r.statusTrigger.source(onPodEvent))
+	r.watchPolicies(b, mapToSelf)
 	return r.snapshots.Watch(b, handler.EnqueueRequestsFromMapFunc(r.mapSnapshotToObjects)).Complete(r)
 }
 
