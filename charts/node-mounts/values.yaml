@@ -254,10 +254,16 @@ relay:
 
 # The controller that turns PodMounts objects into grants, and manages holders.
 controller:
-  # Run the controller. It may write grants, so every account that may create PodMounts can mount any directory.
+  # Run the controller. A MountPolicy limits what each PodMounts may mount, and an admission policy that is always installed limits who may use it. Requires Kubernetes 1.30.
   enabled: false
-  # Install the CRDs of PodMounts and MountSnapshots, unless another release owns them. Uninstalling keeps the CRDs and their objects.
+  # Install the CRDs of PodMounts, MountSnapshots and MountPolicies, unless another release owns them. Uninstalling keeps the CRDs and their objects.
   crds: true
+  # Let the controller create the MountPolicy `default` at startup if there is none. It allows everything in the served namespaces, and only cluster admins and the writers in `admission.grants` may use it. An existing policy is never changed or deleted.
+  defaultPolicy: true
+  # Groups that may read all MountPolicies, which `node-mounts can-i` requires.
+  policyReaders: ["system:authenticated"]
+  # How often the controller checks that the author of a PodMounts may still use its policy and exec into its Pod.
+  recheckInterval: 2m
   # Pod labels that sources and Secret names may refer to, each with the accounts that may set it: `{hub.jupyter.org/username: ["system:serviceaccount:hub:hub"]}`. An admission policy enforces this regardless of `admission`, and makes each label immutable once set.
   labels: {}
   # IAM roles that bucket mounts may use instead of a Secret: `{taxi-reader: {arn: "arn:aws:iam::111122223333:role/taxi-reader", region: eu-west-1}}`. `region`, `sseKMSKeyID` and `requesterPays` are optional. For servers other than AWS, add `endpointURL` and `stsEndpointURL`.

@@ -62,9 +62,6 @@ sentence that ends with the fix.
 {{- if not $.Values.controller.enabled -}}
 {{- fail (printf "nodeMountGateway.%s needs controller.enabled: the controller creates the holder Pods that they are mounted from" $name) -}}
 {{- end -}}
-{{- if not (include "node-mounts.hasPolicies" $) -}}
-{{- fail (printf "nodeMountGateway.%s needs Kubernetes 1.30 or newer: without an admission policy, every account that can create a Pod could forge a holder" $name) -}}
-{{- end -}}
 {{- end -}}
 {{- end -}}
 {{- range $field := list "podLabels" "podAnnotations" -}}
@@ -96,6 +93,9 @@ Rejects values that would give tenants access to more than their grants.
 {{- end -}}
 {{- if .Values.controller.labels -}}
 {{- fail "controller.labels needs Kubernetes 1.30 or newer: without an admission policy, every account that can label a Pod can choose whose home folder it gets" -}}
+{{- end -}}
+{{- if .Values.controller.enabled -}}
+{{- fail "controller.enabled needs Kubernetes 1.30 or newer: without an admission policy, every account that can create a PodMounts could use any MountPolicy in any user's name" -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

@@ -21,6 +21,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- /*
 Binds rules to a service account of the release: with a Role in each served namespace, or a ClusterRole if
 all are served. Takes `dict "root" . "name" ROLE "account" NAME "rules" YAML`, and optionally "annotations".
+"subjects" may replace "account".
 */ -}}
 {{- define "node-mounts.servedRole" -}}
 {{- range $namespace := include "node-mounts.namespaces" .root | fromJsonArray | default (list "") }}
@@ -45,10 +46,26 @@ roleRef:
   kind: {{ $kind }}
   name: {{ $.name | quote }}
 subjects:
+  {{- with $.subjects }}
+  {{- toYaml . | nindent 2 }}
+  {{- else }}
   - kind: ServiceAccount
     name: {{ $.account | quote }}
     namespace: {{ $.root.Release.Namespace | quote }}
+  {{- end }}
 {{- end }}
+{{- end -}}
+
+{{- /*
+"true" unless a cluster-scoped object belongs to another release, which Helm refuses to install over. Takes
+`list . APIVERSION KIND NAME`.
+*/ -}}
+{{- define "node-mounts.mayOwn" -}}
+{{- $release := (first .).Release -}}
+{{- $owner := dig "metadata" "annotations" dict (lookup (index . 1) (index . 2) "" (index . 3)) -}}
+{{- if and (eq (dig "meta.helm.sh/release-name" $release.Name $owner) $release.Name) (eq (dig "meta.helm.sh/release-namespace" $release.Namespace $owner) $release.Namespace) -}}
+true
+{{- end -}}
 {{- end -}}
 
 {{- /* nodeMountGateway.extraClaims as JSON, without the names that were removed with null. */ -}}

@@ -58,6 +58,8 @@ spec:
             {{- if include "node-mounts.hasSnapshots" . }}
             - --snapshots
             {{- end }}
+            - --default-policy={{ .Values.controller.defaultPolicy }}
+            - --recheck-interval={{ .Values.controller.recheckInterval }}
             - --events={{ .Values.nodeMountGateway.events }}
             {{- with .Values.controller.roles }}
             - {{ printf "--roles=%s" (toJson .) | quote }}
@@ -196,7 +198,6 @@ spec:
   egress:
     - {}
 {{- end }}
-{{- if include "node-mounts.hasPolicies" . }}
 ---
 # Constant writes to a Pod can starve the controller's revocation. It then creates a Lease that names the Pod, and
 # this policy denies all other writers until the revocation is stored.
@@ -237,17 +238,11 @@ spec:
       matchLabels:
         mounts.datalayer.io/frozen-pod: "true"
     parameterNotFoundAction: Allow
-{{- end }}
 {{- /* MountSnapshots too, even if they are not enabled: the default of their status then says what to enable. */}}
-{{- range $resource := list "podmounts" "mountsnapshots" }}
+{{- range $resource := list "podmounts" "mountsnapshots" "mountpolicies" }}
 {{- $crd := $.Files.Get (printf "files/mounts.datalayer.io_%s.yaml" $resource) | fromYaml }}
-{{- /*
-Helm refuses to install over an object of another release, and an uninstalled release leaves this one behind.
-In that case `node-mounts install` adopts it.
-*/}}
-{{- $owner := dig "metadata" "annotations" dict (lookup $crd.apiVersion $crd.kind "" $crd.metadata.name) }}
-{{- $isOurs := and (eq (dig "meta.helm.sh/release-name" $.Release.Name $owner) $.Release.Name) (eq (dig "meta.helm.sh/release-namespace" $.Release.Namespace $owner) $.Release.Namespace) }}
-{{- if and $.Values.controller.crds $isOurs }}
+{{- /* An uninstalled release leaves its CRDs behind. `node-mounts install` then adopts them. */}}
+{{- if and $.Values.controller.crds (include "node-mounts.mayOwn" (list $ $crd.apiVersion $crd.kind $crd.metadata.name)) }}
 {{- $_ := set $crd.metadata.annotations "helm.sh/resource-policy" "keep" }}
 {{- $_ := set $crd.metadata "labels" (include "node-mounts.labels" $ | fromYaml) }}
 ---

@@ -113,12 +113,22 @@ metadata:
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
 rules:
+  # Admission requires manage to set the finalizer of other authors' objects, and to delete them when they expire.
   - apiGroups: [mounts.datalayer.io]
     resources: [mountsnapshots]
-    verbs: [get, list, watch, patch, delete]
+    verbs: [get, list, watch, patch, delete, manage]
   - apiGroups: [mounts.datalayer.io]
     resources: [mountsnapshots/status]
     verbs: [update]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountpolicies]
+    verbs: [get]
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get]
+  - apiGroups: [authorization.k8s.io]
+    resources: [subjectaccessreviews]
+    verbs: [create]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding

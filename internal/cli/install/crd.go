@@ -35,7 +35,7 @@ func (c Cluster) orphanedCRDs(ctx context.Context, pl *plan) (orphans []*metav1.
 	if lookupValue(pl.allValues, "controller.enabled") != true || lookupValue(pl.allValues, "controller.crds") != true {
 		return nil, nil
 	}
-	for _, resource := range []string{"podmounts", "mountsnapshots"} {
+	for _, resource := range []string{"podmounts", "mountsnapshots", "mountpolicies"} {
 		crd, err := c.orphanedCRD(ctx, resource+"."+v1alpha1.GroupVersion.Group)
 		if err != nil {
 			return nil, err

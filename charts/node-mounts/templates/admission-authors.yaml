@@ -1,0 +1,143 @@
+{{- /*
+Both policies cover all namespaces and name no account of the release. An object is thus checked even if its namespace
+is served only later, and the policies of two releases agree.
+
+A check of the authorizer costs over a third of an expression's budget, so each has a variable of its own. Variables
+are evaluated only when they are needed.
+*/ -}}
+{{- if .Values.controller.enabled }}
+# Decides who may use a MountPolicy, and in whose name. The controller decides what the policy allows.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "node-mounts.fullname" . }}-authors
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+    app.kubernetes.io/component: authors-policy
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [podmounts, mountsnapshots]
+  variables:
+    - name: requester
+      expression: request.userInfo.username
+    - name: creates
+      expression: request.operation == "CREATE"
+    - name: spec
+      expression: dyn(object).spec
+    - name: oldSpec
+      expression: dyn(oldObject).spec
+    - name: writesSpec
+      expression: variables.creates || (request.operation == "UPDATE" && variables.spec != variables.oldSpec)
+    - name: policy
+      expression: variables.spec.?policy.orValue("default")
+    - name: oldPolicy
+      expression: variables.oldSpec.?policy.orValue("default")
+    # Empty unless the object is pinned to one Pod.
+    - name: pod
+      expression: >-
+        request.resource.resource == "podmounts"
+        ? (has(variables.spec.pods.uid) ? variables.spec.pods.?name.orValue("") : "")
+        : (has(variables.spec.podUID) ? variables.spec.pod : "")
+    - name: mayDelegate
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.policy).check("delegate").allowed()
+    - name: mayDelegateOld
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.oldPolicy).check("delegate").allowed()
+    - name: mayUse
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.policy).check("use").allowed()
+    - name: mayExec
+      expression: >-
+        authorizer.group("").resource("pods").subresource("exec").namespace(request.namespace).name(variables.pod).check("create").allowed()
+    # A deletecollection request is evaluated for each object, and has no name.
+    - name: mayManage
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource(request.resource.resource).namespace(request.namespace).name(oldObject.metadata.name).check("manage").allowed()
+    # The garbage collector and the namespace controller, with or without --use-service-account-credentials.
+    - name: isKubernetes
+      expression: >-
+        variables.requester in ["system:serviceaccount:kube-system:generic-garbage-collector",
+        "system:serviceaccount:kube-system:namespace-controller", "system:kube-controller-manager"]
+  validations:
+    - expression: >-
+        variables.creates || variables.isKubernetes || !has(variables.oldSpec.author) ||
+        variables.oldSpec.author.name == variables.requester || variables.mayManage
+      reason: Forbidden
+      messageExpression: >-
+        oldObject.metadata.name + " belongs to another user: only its author, or an administrator with the verb manage on " + request.resource.resource + ", may change or delete it"
+    - expression: >-
+        variables.creates || variables.isKubernetes || has(variables.oldSpec.author) || variables.mayDelegateOld || variables.mayManage
+      reason: Forbidden
+      messageExpression: >-
+        oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + ", or manage on " + request.resource.resource
+    - expression: "!variables.writesSpec || variables.mayDelegate || variables.mayUse"
+      reason: Forbidden
+      messageExpression: >-
+        variables.requester + " may not use the MountPolicy " + variables.policy + " in the namespace " + request.namespace + ": name one that `node-mounts can-i` lists, or ask an administrator for the verb use or delegate on it"
+    - expression: "!variables.writesSpec || variables.mayDelegate || has(variables.spec.author)"
+      reason: Forbidden
+      messageExpression: >-
+        "spec.author is required without the verb delegate on the MountPolicy " + variables.policy + ": set spec.author.name to " + variables.requester + ", or use `node-mounts grant`"
+    # An administrator's change keeps the author, whose rights the controller still rechecks.
+    - expression: >-
+        !variables.writesSpec || !has(variables.spec.author) ||
+        (variables.spec.author.name == variables.requester &&
+        variables.spec.author.?groups.orValue([]).all(g, g in request.userInfo.?groups.orValue([]))) ||
+        (!variables.creates && variables.spec.?author == variables.oldSpec.?author && variables.mayManage && variables.mayDelegate)
+      reason: Forbidden
+      messageExpression: >-
+        "spec.author must have the name " + variables.requester + " and only groups that `kubectl auth whoami` shows"
+    - expression: "!variables.writesSpec || variables.mayDelegate || (variables.pod != '' && variables.mayExec)"
+      reason: Forbidden
+      messageExpression: >-
+        variables.requester + " may only name one Pod, with its UID, that they may exec into: name your own Pod, or ask an administrator for create on its pods/exec"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "authors" "actions" (list "Deny")) }}
+---
+# RBAC cannot limit which Secrets the ClusterRole node-mounts-user creates, wherever it is bound.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: {{ include "node-mounts.fullname" . }}-bridge-secrets
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+    app.kubernetes.io/component: bridge-secrets-policy
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [secrets]
+  matchConditions:
+    # Only that role has the verb create-for-bridge. An account that may update every Secret has its rights
+    # from another role.
+    - name: has-only-the-rights-of-node-mounts-user
+      expression: >-
+        authorizer.group("").resource("secrets").namespace(request.namespace).check("create-for-bridge").allowed() &&
+        !authorizer.group("").resource("secrets").namespace(request.namespace).check("update").allowed()
+  variables:
+    - name: owners
+      expression: object.metadata.?ownerReferences.orValue([])
+  validations:
+    # Labels and annotations instruct controllers, ours and others, to copy or fill a Secret.
+    - expression: >-
+        object.metadata.name.startsWith("bridge-") && object.type == "Opaque" &&
+        object.?data.orValue({}).all(key, key in ["mount-token", "relay-url"]) &&
+        !has(object.metadata.labels) && !has(object.metadata.annotations) && !has(object.metadata.finalizers)
+      reason: Forbidden
+      message: "the role node-mounts-user may only create the Secret of a bridge (named bridge-*, Opaque, with the keys mount-token and relay-url, and without labels, annotations and finalizers): for other Secrets, you also need the verb update on secrets"
+    # The controller copies only those bridge Secrets that have no owner.
+    - expression: >-
+        variables.owners.size() == 1 && variables.owners[0].apiVersion == "v1" && variables.owners[0].kind == "Pod" &&
+        authorizer.group("").resource("pods").subresource("exec").namespace(request.namespace).name(variables.owners[0].name).check("create").allowed()
+      reason: Forbidden
+      message: "the Secret of a bridge must be owned by one Pod that you may exec into: use `node-mounts share --pod` with your own Pod"
+{{ include "node-mounts.policyBinding" (dict "root" . "name" "bridge-secrets" "actions" (list "Deny")) }}
+{{- end }}
