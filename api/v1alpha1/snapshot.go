@@ -66,7 +66,7 @@ type MountSnapshotList struct {
 // MountSnapshotSpec names the mount to take a snapshot of.
 //
 // +kubebuilder:validation:XValidation:rule="!has(self.author) || has(self.podUID)",message="an object with an author needs podUID, which `kubectl get pod NAME -o jsonpath={.metadata.uid}` prints"
-// +kubebuilder:validation:XValidation:rule="self.?policy == oldSelf.?policy && self.?user == oldSelf.?user && self.?podUID == oldSelf.?podUID",message="a snapshot is taken once: create another one"
+// +kubebuilder:validation:XValidation:rule="self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user) && self.user == oldSelf.user : !has(oldSelf.user)) && (has(self.podUID) ? has(oldSelf.podUID) && self.podUID == oldSelf.podUID : !has(oldSelf.podUID))",message="a snapshot is taken once: create another one"
 type MountSnapshotSpec struct {
 	Access `json:",inline"`
 

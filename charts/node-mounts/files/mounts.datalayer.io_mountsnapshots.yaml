@@ -137,8 +137,9 @@ spec:
                 NAME -o jsonpath={.metadata.uid}` prints
               rule: '!has(self.author) || has(self.podUID)'
             - message: 'a snapshot is taken once: create another one'
-              rule: self.?policy == oldSelf.?policy && self.?user == oldSelf.?user
-                && self.?podUID == oldSelf.?podUID
+              rule: 'self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user)
+                && self.user == oldSelf.user : !has(oldSelf.user)) && (has(self.podUID)
+                ? has(oldSelf.podUID) && self.podUID == oldSelf.podUID : !has(oldSelf.podUID))'
             - message: 'user must be the author''s name: remove it'
               rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
             - message: 'the author cannot be added, removed or replaced: create another
