@@ -90,6 +90,7 @@ func command(version string, t timing) *cobra.Command {
 	s := settings{timing: t}
 	var roles string
 	var holding holderFlags
+	var withDefaultPolicy bool
 	cmd := cmdline.SetupRoot(&cobra.Command{
 		Use:   "node-mounts-controller",
 		Short: "Grant the mounts of PodMounts objects to running Pods",
@@ -108,6 +109,11 @@ holder Pods that grants of the kinds volume and image need.`,
 			if err != nil {
 				return err
 			}
+			if withDefaultPolicy {
+				if err := createDefaultPolicy(cmd.Context(), rest, log); err != nil {
+					return err
+				}
+			}
 			return s.run(cmd.Context(), rest, log)
 		},
 	}, version)
@@ -118,6 +124,7 @@ holder Pods that grants of the kinds volume and image need.`,
 	f.StringSliceVar(&s.labels, "labels", nil, "`keys` of the Pods' labels that sources and Secret names may use; admission must guard them")
 	f.StringSliceVar(&s.kinds, "kinds", defaultKinds(), "`kinds` of mounts that are enabled in the agents")
 	f.BoolVar(&s.copySecrets, "copy-secrets", true, "let mounts name Secrets with the label "+v1alpha1.MountableLabel+"=true, and copy them for their Pods")
+	f.BoolVar(&withDefaultPolicy, "default-policy", false, "at startup, create the MountPolicy default, which allows everything, unless it exists")
 	f.BoolVar(&s.snapshots, "snapshots", false, "let mounts start from MountSnapshots")
 	f.BoolVar(&s.events, "events", true, "emit an Event on the Pod for each refused mount")
 	f.StringVar(&roles, "roles", "{}", "roles that bucket mounts may use, as `JSON` in the format of the chart's controller.roles")
