@@ -96,19 +96,32 @@ func (c Cluster) adoptCRDs(ctx context.Context, pl *plan) error {
 	return nil
 }
 
-// listSnapshots returns the MountSnapshots in some namespaces, as NAMESPACE/NAME. It returns none if there is no
-// such CRD, and warns if it cannot list them.
-func (c Cluster) listSnapshots(ctx context.Context, in namespaces) (names []string) {
+// listObjects returns the objects of one of our resources in some namespaces, as NAMESPACE/NAME. It returns none if
+// there is no such CRD.
+func (c Cluster) listObjects(ctx context.Context, resource string, in namespaces) (names []string, err error) {
 	client, err := metadata.NewForConfig(c.Helm.getter.config)
-	for i := 0; i < len(in) && err == nil; i++ {
-		var list *metav1.PartialObjectMetadataList
-		if list, err = client.Resource(v1alpha1.GroupVersion.WithResource("mountsnapshots")).Namespace(in[i]).List(ctx, metav1.ListOptions{}); err == nil {
-			for _, s := range list.Items {
-				names = append(names, s.Namespace+"/"+s.Name)
-			}
+	if err != nil {
+		return nil, err
+	}
+	for _, namespace := range in {
+		list, err := client.Resource(v1alpha1.GroupVersion.WithResource(resource)).Namespace(namespace).List(ctx, metav1.ListOptions{})
+		if apierrors.IsNotFound(err) {
+			return nil, nil
+		}
+		if err != nil {
+			return names, err
+		}
+		for _, o := range list.Items {
+			names = append(names, o.Namespace+"/"+o.Name)
 		}
 	}
-	if err != nil && !apierrors.IsNotFound(err) {
+	return names, nil
+}
+
+// listSnapshots returns the MountSnapshots in some namespaces, and warns if it cannot list them.
+func (c Cluster) listSnapshots(ctx context.Context, in namespaces) []string {
+	names, err := c.listObjects(ctx, "mountsnapshots", in)
+	if err != nil {
 		c.progressf("warning: cannot list the MountSnapshots, which remain: %v", err)
 	}
 	return names

@@ -119,9 +119,13 @@ func testCRDAdoption(t *testing.T, s *apiserver.Server, p *testEnv) {
 	if current := crd(); current.GetAnnotations()["meta.helm.sh/release-namespace"] != releaseNamespace || current.GetLabels()["app.kubernetes.io/version"] == "" {
 		t.Errorf("the CRD was not adopted and upgraded: %v, %v", current.GetAnnotations(), current.GetLabels())
 	}
-	if other, err := crds.Get(ctx, "mountsnapshots.mounts.datalayer.io", metav1.GetOptions{}); err != nil || other.GetAnnotations()["meta.helm.sh/release-namespace"] != releaseNamespace {
-		t.Errorf("the CRD of MountSnapshots was not adopted: %v", err)
+	for _, resource := range []string{"mountsnapshots", "mountpolicies"} {
+		if other, err := crds.Get(ctx, resource+".mounts.datalayer.io", metav1.GetOptions{}); err != nil || other.GetAnnotations()["meta.helm.sh/release-namespace"] != releaseNamespace {
+			t.Errorf("the CRD of %s was not adopted: %v", resource, err)
+		}
 	}
+	_, err = p.api.RbacV1().ClusterRoles().Get(ctx, "node-mounts-user", metav1.GetOptions{})
+	must(t, err)
 	_, err = p.cluster.Uninstall(ctx, removal)
 	must(t, err)
 	if kept, err := objects.Get(ctx, "kept", metav1.GetOptions{}); err != nil || kept.GetDeletionTimestamp() != nil || crd().GetDeletionTimestamp() != nil {

@@ -22,6 +22,7 @@ const (
 	rowRuntimes  = "Runtimes namespace"
 	rowClaim     = "Shared filesystem claim"
 	rowGrants    = "Existing grants"
+	rowObjects   = "Existing PodMounts"
 )
 
 // preflight runs the checks that precede any change to the cluster.
@@ -36,6 +37,7 @@ func (c Cluster) preflight(ctx context.Context, r Request, pl *plan, report *Rep
 		func() ([]Row, error) { return c.checkNamespaces(ctx, r, pl) },
 		func() ([]Row, error) { return c.checkClaims(ctx, pl, len(nodes)) },
 		func() ([]Row, error) { return c.checkGrants(ctx, r, pl) },
+		func() ([]Row, error) { return c.checkPodMounts(ctx, r, pl) },
 	} {
 		rows, err := check()
 		report.Preflight = append(report.Preflight, rows...)

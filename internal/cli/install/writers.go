@@ -100,3 +100,34 @@ func (c Cluster) checkGrants(ctx context.Context, r Request, pl *plan) ([]Row, e
 	return []Row{newRow(rowGrants, verify.Fail, detail,
 		"any tenant may have written them: review them (`node-mounts status POD -n NAMESPACE`), then delete those Pods, or accept them with --keep-grants")}, nil
 }
+
+// checkPodMounts finds PodMounts that may have been written while no release checked their authors. The CRD outlives
+// a release, and the controller trusts an object without an author.
+func (c Cluster) checkPodMounts(ctx context.Context, r Request, pl *plan) ([]Row, error) {
+	if lookupValue(pl.allValues, "controller.enabled") != true || lookupValue(pl.oldValues, "controller.enabled") == true {
+		return nil, nil
+	}
+	found, err := c.listObjects(ctx, "podmounts", servedNamespaces(pl.allValues))
+	if err != nil {
+		return nil, fmt.Errorf("listing the existing PodMounts: %w", err)
+	}
+	if len(found) == 0 {
+		return nil, nil
+	}
+	// The policy of another release covers all namespaces.
+	policies, err := c.Client.AdmissionregistrationV1().ValidatingAdmissionPolicies().List(ctx, metav1.ListOptions{
+		LabelSelector: agentclient.ComponentLabel + "=" + verify.AuthorsPolicy,
+	})
+	if err != nil {
+		return nil, fmt.Errorf("listing the admission policies: %w", err)
+	}
+	if len(policies.Items) > 0 {
+		return nil, nil
+	}
+	detail := "no admission policy has guarded the PodMounts " + joinNames(found)
+	if r.KeepGrants {
+		return []Row{{Check: rowObjects, Status: verify.OK, Detail: detail + "; --keep-grants accepts them"}}, nil
+	}
+	return []Row{newRow(rowObjects, verify.Fail, detail,
+		"they may name any policy and any user: review them (`kubectl get podmounts -A -o yaml`), then delete them, or accept them with --keep-grants")}, nil
+}
