@@ -128,7 +128,7 @@ func healthyIsOK(t *testing.T, v *verified) {
 		"\nA runtime may NOT grant itself a mount  warn  -  datalayer-runtimes-sa can patch pods: yes; its token is not in any container that runs user code\n",
 		"\nAgent Secret access matches config  ok  -  can-i get secrets: no; credentials off\n",
 		"\nNo leaked mounts  ok  2 nodes  0 mounts would not unmount\n",
-		"\n34 checks: 29 ok, 1 warn, 0 fail, 4 skip\n",
+		"\n36 checks: 29 ok, 1 warn, 0 fail, 6 skip\n",
 	} {
 		if !strings.Contains(got.out, part) {
 			t.Errorf("no %q in\n%s", part, got.out)

@@ -14,6 +14,10 @@ metadata:
   labels:
     {{- include "node-mounts.labels" . | nindent 4 }}
     app.kubernetes.io/component: authors-policy
+  # For `node-mounts verify`: the accounts that may use the default MountPolicy.
+  annotations:
+    mounts.datalayer.io/trusted-users: {{ include "node-mounts.writers" . | quote }}
+    mounts.datalayer.io/trusted-groups: {{ toJson .Values.admission.grants.writerGroups | quote }}
 spec:
   failurePolicy: Fail
   matchConstraints:

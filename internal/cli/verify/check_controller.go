@@ -5,35 +5,76 @@ import (
 	"fmt"
 	"slices"
 
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
 )
 
-// crdName is the name of the PodMounts CRD.
-const crdName = "podmounts.mounts.datalayer.io"
+// The names of the CRDs of PodMounts and MountPolicies.
+const (
+	crdName       = "podmounts.mounts.datalayer.io"
+	policyCRDName = "mountpolicies.mounts.datalayer.io"
+)
 
 func checkController(f Facts) []Result {
 	if r := f.skipWithoutController(); r != nil {
 		return r
 	}
-	if f.CRD.Err != nil {
-		return readFailure("the CRD of PodMounts", f.CRD.Err)
-	}
-	if f.CRD.Value == nil {
+	switch err := cmp.Or(f.CRD.Err, f.PolicyCRD.Err, f.MountPolicies.Err, f.AdmissionPolicies.Err); {
+	case err != nil:
+		return readFailure("the CRDs and the policies", err)
+	case f.CRD.Value == nil:
 		return single(Fail, "there is no CRD "+crdName)
+	case f.PolicyCRD.Value == nil:
+		return single(Fail, "there is no CRD "+policyCRDName)
+	case f.authorsPolicy() == nil:
+		return []Result{{
+			Status: Fail, Detail: "no admission policy checks who uses a MountPolicy: anyone who may create PodMounts can use any, in any user's name",
+			Hint: "Run `node-mounts install` again to restore the policy and its binding, then review the existing PodMounts.",
+		}}
 	}
 	var all []Result
 	for _, d := range f.Controllers.Value {
-		r := checkDeploymentReady(d)
-		crd, controller := f.CRD.Value.Labels[agentclient.VersionLabel], d.Labels[agentclient.VersionLabel]
-		if r.Status == OK && crd != controller {
-			r.Status, r.Detail = Warn, fmt.Sprintf("the controller's version is %s, but the CRD's is %s", controller, cmp.Or(crd, "unknown"))
-		}
-		all = append(all, r)
+		all = append(all, f.checkControllerDeployment(d))
 	}
 	return all
+}
+
+func (f Facts) checkControllerDeployment(d appsv1.Deployment) Result {
+	r := checkDeploymentReady(d)
+	if r.Status != OK {
+		return r
+	}
+	version := d.Labels[agentclient.VersionLabel]
+	for _, crd := range []*metav1.PartialObjectMetadata{f.CRD.Value, f.PolicyCRD.Value} {
+		if other := crd.Labels[agentclient.VersionLabel]; other != version {
+			return Result{Status: Warn, Detail: fmt.Sprintf("the controller's version is %s, but the CRD's is %s", version, cmp.Or(other, "unknown"))}
+		}
+	}
+	createsDefault := slices.ContainsFunc(d.Spec.Template.Spec.Containers, func(c corev1.Container) bool { return slices.Contains(c.Args, "--default-policy=true") })
+	if createsDefault && !slices.ContainsFunc(f.MountPolicies.Value, func(p v1alpha1.MountPolicy) bool { return p.Name == v1alpha1.DefaultPolicy }) {
+		return Result{
+			Status: Warn, Detail: "there is no MountPolicy default, so PodMounts that name no policy are refused",
+			Hint: "The controller creates one that allows everything when it next starts. Restart it, create your own, or set controller.defaultPolicy=false.",
+		}
+	}
+	return r
+}
+
+// authorsPolicy returns the denying admission policy for PodMounts and MountSnapshots, or nil. That of any release
+// covers all namespaces; the checked release's own is preferred.
+func (f Facts) authorsPolicy() (found *admissionv1.ValidatingAdmissionPolicy) {
+	for i, p := range f.AdmissionPolicies.Value {
+		isOwn := slices.Contains(f.agentNamespaces(), p.Annotations[agentclient.ReleaseNamespaceAnnotation])
+		if p.Labels[agentclient.ComponentLabel] == AuthorsPolicy && (found == nil || isOwn) {
+			found = &f.AdmissionPolicies.Value[i]
+		}
+	}
+	return found
 }
 
 func checkRelay(f Facts) []Result {

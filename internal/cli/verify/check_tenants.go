@@ -19,6 +19,7 @@ import (
 // trusted users and groups as JSON.
 const (
 	GrantsPolicy            = "grants-policy"
+	AuthorsPolicy           = "authors-policy"
 	LabelsPolicy            = "labels-policy"
 	TrustedUsersAnnotation  = "mounts.datalayer.io/trusted-users"
 	TrustedGroupsAnnotation = "mounts.datalayer.io/trusted-groups"

@@ -109,6 +109,7 @@ func testCases() map[string]map[string]testCase {
 		"cluster": clusterCases(), "node": nodeCases(), "claim": claimCases(), "access": accessCases(),
 		"pod": podCases(), "network": networkCases(), "nodes": coverageCases(), "supervisor": supervisorCases(),
 		"controller":   controllerCases(),
+		"policies":     mountPolicyCases(),
 		"relay":        relayCases(),
 		"cow":          copyOnWriteCases(),
 		"holders":      holderCases(),

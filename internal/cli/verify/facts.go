@@ -13,6 +13,7 @@ import (
 	networkingv1 "k8s.io/api/networking/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cli/agentclient"
@@ -129,11 +130,15 @@ type Facts struct {
 	AdmissionPolicies Fetched[[]admissionv1.ValidatingAdmissionPolicy]
 	// Namespaces are the served namespaces that exist.
 	Namespaces Fetched[[]corev1.Namespace]
-	// Controllers are the PodMounts controllers. Only if there is one, Gather also reads the CRD
-	// (nil if it does not exist) and the service accounts of the served namespaces.
-	Controllers Fetched[[]appsv1.Deployment]
-	CRD         Fetched[*metav1.PartialObjectMetadata]
-	Accounts    Fetched[[]Account]
+	// Controllers are the PodMounts controllers. Only if there is one, Gather also reads the CRDs
+	// (nil if they do not exist), the MountPolicies, and the service accounts and role bindings of the
+	// served namespaces.
+	Controllers   Fetched[[]appsv1.Deployment]
+	CRD           Fetched[*metav1.PartialObjectMetadata]
+	PolicyCRD     Fetched[*metav1.PartialObjectMetadata]
+	MountPolicies Fetched[[]v1alpha1.MountPolicy]
+	Accounts      Fetched[[]Account]
+	Bindings      Fetched[[]Binding]
 	// Relays are the Deployments of the bridge relay.
 	Relays Fetched[[]appsv1.Deployment]
 	// SnapshotControllers are the Deployments of the MountSnapshot controller.

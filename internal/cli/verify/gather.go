@@ -82,7 +82,10 @@ func Gather(ctx context.Context, c Cluster) Facts {
 	f.AdmissionPolicies = fetched(c.admissionPolicies(ctx))
 	f.Namespaces = fetched(c.namespaces(ctx, f.checkedNamespaces()))
 	if len(f.Controllers.Value) > 0 {
-		f.CRD = fetched(c.crd(ctx))
+		f.CRD = fetched(c.crd(ctx, crdName))
+		f.PolicyCRD = fetched(c.crd(ctx, policyCRDName))
+		f.MountPolicies = fetched(c.mountPolicies(ctx))
+		f.Bindings = fetched(c.bindings(ctx, f.checkedNamespaces()))
 		f.Accounts = fetched(c.accounts(ctx, f))
 	}
 	f.Holders = c.holderFacts(ctx, f)
@@ -269,11 +272,11 @@ func (c Cluster) deployments(ctx context.Context, namespaces []string, selector 
 	return all, nil
 }
 
-func (c Cluster) crd(ctx context.Context) (*metav1.PartialObjectMetadata, error) {
+func (c Cluster) crd(ctx context.Context, name string) (*metav1.PartialObjectMetadata, error) {
 	const resource = "customresourcedefinitions"
-	result := c.API.CoreV1().RESTClient().Get().AbsPath("/apis/apiextensions.k8s.io/v1", resource, crdName).Do(ctx)
+	result := c.API.CoreV1().RESTClient().Get().AbsPath("/apis/apiextensions.k8s.io/v1", resource, name).Do(ctx)
 	err := result.Error() // more detailed than the error of Raw
-	if notfound.IsConfirmed(err, resource, crdName) {
+	if notfound.IsConfirmed(err, resource, name) {
 		return nil, nil
 	}
 	if err != nil {

@@ -33,7 +33,7 @@ func testGather(t *testing.T, api testAPI) {
 	_, err := api.admin.AppsV1().DaemonSets(runtimes).Create(t.Context(), &forged, metav1.CreateOptions{})
 	must(t, err)
 	f := verify.Gather(t.Context(), c)
-	expect(t, verify.Evaluate(f), map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip, snapshotController: verify.Skip, holders: verify.Skip})
+	expect(t, verify.Evaluate(f), map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip, snapshotController: verify.Skip, holders: verify.Skip, homesApart: verify.Skip, execPerPod: verify.Skip})
 	silent := verify.Gather(t.Context(), verify.Cluster{API: api.admin, Agents: fakeAgents{responses: []verify.AgentResponse{{Node: "one"}}}})
 	if found := of(verify.Evaluate(silent), checkGatewayEnabled); verify.Worst(found) != verify.Fail {
 		t.Errorf("an agent that tells nothing, without an error: %+v", found)
@@ -46,7 +46,7 @@ func testGather(t *testing.T, api testAPI) {
 	}
 
 	must(t, verifytest.Allow(t.Context(), api.admin, "secrets", agentAccount.Namespace, agentAccount.Name, "secrets", "get"))
-	rest := map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip, snapshotController: verify.Skip, holders: verify.Skip, checkSecretAccess: verify.Fail}
+	rest := map[string]verify.Status{runtimeGrants: verify.Warn, controller: verify.Skip, relay: verify.Skip, snapshotController: verify.Skip, holders: verify.Skip, homesApart: verify.Skip, execPerPod: verify.Skip, checkSecretAccess: verify.Fail}
 	expect(t, verify.Evaluate(verify.Gather(t.Context(), c)), rest)
 
 	must(t, api.admin.RbacV1().RoleBindings(runtimes).Delete(t.Context(), "agent", metav1.DeleteOptions{}))
@@ -64,7 +64,7 @@ func testGather(t *testing.T, api testAPI) {
 	alone := verifytest.ControllerDeployment() // without its CRD
 	_, err = api.admin.AppsV1().Deployments(alone.Namespace).Create(t.Context(), &alone, metav1.CreateOptions{})
 	must(t, err)
-	rest[controller] = verify.Fail
+	rest[controller], rest[homesApart], rest[execPerPod] = verify.Fail, verify.OK, verify.OK
 	results := verify.Evaluate(verify.Gather(t.Context(), c))
 	expect(t, results, rest)
 	if says := of(results, controller)[0].Detail; !strings.HasPrefix(says, "there is no CRD") {

@@ -75,5 +75,7 @@ func healthy() verify.Facts {
 		may(runtimeAccount, verb, podMounts, "", runtimes, false)(&f)
 	}
 	enableImages(&f)
+	f.PolicyCRD.Value = f.CRD.Value.DeepCopy()
+	f.AdmissionPolicies.Value = append(f.AdmissionPolicies.Value, authorsPolicy("installer"))
 	return f
 }

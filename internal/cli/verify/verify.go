@@ -47,7 +47,7 @@ type Check struct {
 // table.
 func Checks() []Check {
 	var all []Check
-	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), relayChecks(), capacityChecks(), copyOnWriteChecks(), holderChecks(), nodeChecks()} {
+	for _, part := range [][]Check{basicChecks(), accessChecks(), podChecks(), tenantChecks(), controllerChecks(), mountPolicyChecks(), relayChecks(), capacityChecks(), copyOnWriteChecks(), holderChecks(), nodeChecks()} {
 		all = append(all, part...)
 	}
 	return all
@@ -201,9 +201,9 @@ func controllerChecks() []Check {
 	return []Check{
 		{
 			Name:   "Controller of PodMounts",
-			Impact: "PodMounts are neither granted nor revoked. If the CRD has another version, it may lack fields.",
+			Impact: "PodMounts are neither granted nor revoked. If a CRD has another version, it may lack fields. Without the admission policy, anyone who may create PodMounts can use any MountPolicy.",
 			Remedy: "Find out why the controller is not ready: run `kubectl describe` and `kubectl logs` on the Pod with the label app.kubernetes.io/component=controller. " +
-				"To update the CRD, run `node-mounts install` with --set controller.crds=true.",
+				"To update the CRDs, run `node-mounts install` with --set controller.crds=true.",
 			evaluate: checkController,
 		},
 	}

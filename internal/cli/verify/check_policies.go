@@ -1,0 +1,187 @@
+package verify
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	rbacv1 "k8s.io/api/rbac/v1"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/policy"
+)
+
+// mountPolicyChecks cover what MountPolicies and RBAC together give to ordinary users.
+func mountPolicyChecks() []Check {
+	return []Check{
+		{
+			Name:     "Policies keep home folders apart",
+			Impact:   "A MountPolicy lets users who are neither named writers nor cluster administrators mount other users' home folders.",
+			Remedy:   "Narrow the rule's source to home/users/$(user), or remove the verb use on that policy from those users.",
+			evaluate: checkHomesApart,
+		},
+		{
+			Name:     "Policy users exec only into own Pods",
+			Impact:   "A user of a MountPolicy may exec into every Pod of a namespace, and so can read its mounts, mount into it and take snapshots of it.",
+			Remedy:   "Limit create on pods/exec to each user's own Pods with resourceNames, or give each user a namespace.",
+			evaluate: checkExecIsPerPod,
+		},
+	}
+}
+
+// subject is a user or a group. A service account is its user.
+type subject struct {
+	name    string
+	isGroup bool
+}
+
+func (s subject) String() string {
+	if s.isGroup {
+		return "group " + s.name
+	}
+	return s.name
+}
+
+// includes reports whether other is s or a member of it. Only the members of Kubernetes' own groups are known.
+func (s subject) includes(other subject) bool {
+	rest, isAccount := strings.CutPrefix(other.name, accountPrefix)
+	namespace, _, _ := strings.Cut(rest, ":")
+	return s == other || s.isGroup && (s.name == "system:authenticated" || isAccount && slices.Contains(Account{Namespace: namespace}.groups(), s.name))
+}
+
+// subjectsAllowed returns the subjects that may do something in a namespace. An empty name means all objects.
+func (f Facts) subjectsAllowed(namespace, verb, group, resource, name string) (all []subject) {
+	has := func(values []string, value string) bool {
+		return slices.Contains(values, value) || slices.Contains(values, "*")
+	}
+	_, subresource, _ := strings.Cut(resource, "/")
+	allows := func(r rbacv1.PolicyRule) bool {
+		return has(r.Verbs, verb) && has(r.APIGroups, group) && (has(r.Resources, resource) || has(r.Resources, "*/"+subresource)) &&
+			(len(r.ResourceNames) == 0 || slices.Contains(r.ResourceNames, name))
+	}
+	for _, b := range f.Bindings.Value {
+		if b.Namespace != "" && b.Namespace != namespace || !slices.ContainsFunc(b.Rules, allows) {
+			continue
+		}
+		for _, s := range b.Subjects {
+			if s.Kind == rbacv1.ServiceAccountKind {
+				s.Name = Account{cmp.Or(s.Namespace, b.Namespace), s.Name}.user()
+			}
+			all = append(all, subject{s.Name, s.Kind == rbacv1.GroupKind})
+		}
+	}
+	return all
+}
+
+// policyUse is the right of an ordinary user to use a policy in a namespace.
+type policyUse struct {
+	subject   subject
+	policy    *v1alpha1.MountPolicy
+	namespace string
+}
+
+// ordinaryUses returns who may use which policy where, except for named writers and cluster administrators.
+func (f Facts) ordinaryUses() (all []policyUse) {
+	trusted := f.trustedSubjects()
+	for _, ns := range f.Namespaces.Value {
+		for i := range f.MountPolicies.Value {
+			p := &f.MountPolicies.Value[i]
+			if !policy.Selects(p, ns.Labels) {
+				continue
+			}
+			for _, s := range f.subjectsAllowed(ns.Name, v1alpha1.VerbUse, v1alpha1.GroupVersion.Group, "mountpolicies", p.Name) {
+				if !anyIncludes(trusted, s) {
+					all = append(all, policyUse{s, p, ns.Name})
+				}
+			}
+		}
+	}
+	return all
+}
+
+// trustedSubjects returns the cluster administrators and the named writers.
+func (f Facts) trustedSubjects() []subject {
+	all := f.subjectsAllowed("", "*", "*", "*", "")
+	if p := f.authorsPolicy(); p != nil {
+		users, groups := TrustedSubjects(p.Annotations)
+		for i, name := range slices.Concat(users, groups) {
+			all = append(all, subject{name, i >= len(users)})
+		}
+	}
+	return all
+}
+
+func anyIncludes(subjects []subject, other subject) bool {
+	return slices.ContainsFunc(subjects, func(s subject) bool { return s.includes(other) })
+}
+
+// checkUses warns about the uses of policies for which describe returns a finding.
+func (f Facts) checkUses(describe func(policyUse) string) []Result {
+	if r := f.skipWithoutController(); r != nil {
+		return r
+	}
+	if err := cmp.Or(f.MountPolicies.Err, f.Bindings.Err, f.Namespaces.Err, f.AdmissionPolicies.Err); err != nil {
+		return readFailure("who may use the MountPolicies", err)
+	}
+	var findings []string
+	for _, use := range f.ordinaryUses() {
+		if finding := describe(use); finding != "" && !slices.Contains(findings, finding) {
+			findings = append(findings, finding)
+		}
+	}
+	if len(findings) > 0 {
+		return single(Warn, joinFirst(findings, "; "))
+	}
+	return single(OK, "yes")
+}
+
+func checkHomesApart(f Facts) []Result {
+	parents := []string{"home/users"}
+	for _, ds := range f.DaemonSets.Value {
+		for _, claim := range claimNames(ds)[1:] {
+			parents = append(parents, claim+"/users", claim+"/home/users")
+		}
+	}
+	return f.checkUses(func(use policyUse) string {
+		for _, rule := range use.policy.Spec.Allow {
+			onClaim := rule.Kind == string(grant.KindFiles) || rule.Kind == string(grant.KindSharedFolder)
+			if onClaim && slices.ContainsFunc(parents, func(parent string) bool { return reachesChildren(rule.Source, parent) }) {
+				return fmt.Sprintf("%s may use the policy %s in %s, which allows %s", use.subject, use.policy.Name, use.namespace, rule.Source)
+			}
+		}
+		return ""
+	})
+}
+
+// reachesChildren reports whether a pattern matches a directory, one above it, or its children by a wildcard.
+func reachesChildren(pattern v1alpha1.Pattern, directory string) bool {
+	segments := strings.FieldsFunc(string(pattern), func(r rune) bool { return r == '/' })
+	for name := range strings.SplitSeq(directory, "/") {
+		if len(segments) == 0 || segments[0] == "**" {
+			return true
+		}
+		if matches, _ := path.Match(segments[0], name); !matches {
+			return false
+		}
+		segments = segments[1:]
+	}
+	return len(segments) == 0 || strings.Contains(segments[0], "*")
+}
+
+func checkExecIsPerPod(f Facts) []Result {
+	trusted := f.trustedSubjects()
+	return f.checkUses(func(use policyUse) string {
+		for _, s := range f.subjectsAllowed(use.namespace, "create", "", "pods/exec", "") {
+			if s.includes(use.subject) {
+				s = use.subject
+			}
+			if use.subject.includes(s) && !anyIncludes(trusted, s) {
+				return fmt.Sprintf("%s may use a policy and exec into every Pod in %s", s, use.namespace)
+			}
+		}
+		return ""
+	})
+}
