@@ -124,6 +124,13 @@ spec:
     - jsonPath: .status.summary
       name: Pods
       type: string
+    - jsonPath: .spec.policy
+      name: Policy
+      type: string
+    - jsonPath: .spec.author.name
+      name: Author
+      priority: 1
+      type: string
     - jsonPath: .status.conditions[?(@.type=="Ready")].message
       name: Message
       priority: 1
@@ -242,6 +249,27 @@ spec:
                 x-kubernetes-list-map-keys:
                 - uid
                 x-kubernetes-list-type: map
+              author:
+                description: |-
+                  The requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the author
+                  or an administrator may then change or delete the object.
+                properties:
+                  groups:
+                    description: The user's groups. Those that grant the rights suffice.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  name:
+                    description: The user name.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
               mounts:
                 description: The directories to mount. Targets must be unique.
                 items:
@@ -490,17 +518,47 @@ spec:
                       rule: has(self.matchLabels) && size(self.matchLabels) > 0 ||
                         has(self.matchExpressions) && size(self.matchExpressions)
                         > 0
+                  uid:
+                    description: Selects the Pod of that name only if it has this
+                      UID, and so no later one.
+                    maxLength: 64
+                    minLength: 1
+                    type: string
                 type: object
                 x-kubernetes-validations:
                 - message: exactly one of name, selector and sandboxClaim is required
                   rule: '(has(self.name) ? 1 : 0) + (has(self.selector) ? 1 : 0) +
                     (has(self.sandboxClaim) ? 1 : 0) == 1'
+                - message: uid requires name
+                  rule: '!has(self.uid) || has(self.name)'
+              policy:
+                default: default
+                description: The name of the MountPolicy. The requester needs the
+                  verb "use" or "delegate" on it in this namespace.
+                maxLength: 253
+                minLength: 1
+                type: string
+              user:
+                description: The user that a service acts for, which $(user) stands
+                  for. Defaults to the author's name.
+                maxLength: 255
+                minLength: 1
+                type: string
             required:
             - pods
             type: object
             x-kubernetes-validations:
             - message: at least one of mounts and attachments is required
               rule: has(self.mounts) || has(self.attachments)
+            - message: an object with an author needs pods.name and pods.uid, which
+                `kubectl get pod NAME -o jsonpath={.metadata.uid}` prints
+              rule: '!has(self.author) || has(self.pods.uid)'
+            - message: 'user must be the author''s name: remove it'
+              rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
+            - message: 'the author cannot be added, removed or replaced: create another
+                object'
+              rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
+                || self.author.name == oldSelf.author.name)
           status:
             description: PodMountsStatus is the observed state of the mounts.
             properties:
@@ -685,6 +743,27 @@ spec:
           spec:
             description: MountSnapshotSpec names the mount to take a snapshot of.
             properties:
+              author:
+                description: |-
+                  The requester, as `kubectl auth whoami` shows it. It is required without the verb "delegate". Only the author
+                  or an administrator may then change or delete the object.
+                properties:
+                  groups:
+                    description: The user's groups. Those that grant the rights suffice.
+                    items:
+                      maxLength: 512
+                      type: string
+                    maxItems: 256
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  name:
+                    description: The user name.
+                    maxLength: 255
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
               pod:
                 description: The name of a running Pod in this namespace.
                 maxLength: 253
@@ -693,6 +772,18 @@ spec:
                 x-kubernetes-validations:
                 - message: 'a snapshot is taken once: create another one'
                   rule: self == oldSelf
+              podUID:
+                description: The UID that the Pod must have.
+                maxLength: 64
+                minLength: 1
+                type: string
+              policy:
+                default: default
+                description: The name of the MountPolicy. The requester needs the
+                  verb "use" or "delegate" on it in this namespace.
+                maxLength: 253
+                minLength: 1
+                type: string
               target:
                 description: The target of a mount of that Pod, with the mode "cow"
                   and the kind "git", "image" or "empty".
@@ -709,10 +800,30 @@ spec:
                 x-kubernetes-validations:
                 - message: ttl must be a positive duration, such as 24h
                   rule: duration(self) > duration('0s')
+              user:
+                description: The user that a service acts for, which $(user) stands
+                  for. Defaults to the author's name.
+                maxLength: 255
+                minLength: 1
+                type: string
             required:
             - pod
             - target
             type: object
+            x-kubernetes-validations:
+            - message: an object with an author needs podUID, which `kubectl get pod
+                NAME -o jsonpath={.metadata.uid}` prints
+              rule: '!has(self.author) || has(self.podUID)'
+            - message: 'a snapshot is taken once: create another one'
+              rule: 'self.policy == oldSelf.policy && (has(self.user) ? has(oldSelf.user)
+                && self.user == oldSelf.user : !has(oldSelf.user)) && (has(self.podUID)
+                ? has(oldSelf.podUID) && self.podUID == oldSelf.podUID : !has(oldSelf.podUID))'
+            - message: 'user must be the author''s name: remove it'
+              rule: '!has(self.author) || !has(self.user) || self.user == self.author.name'
+            - message: 'the author cannot be added, removed or replaced: create another
+                object'
+              rule: has(self.author) == has(oldSelf.author) && (!has(self.author)
+                || self.author.name == oldSelf.author.name)
           status:
             default:
               conditions:
@@ -844,6 +955,363 @@ spec:
       status: {}
 
 ---
+# Source: node-mounts/templates/controller.yaml
+# Kept on uninstall, because deleting the CRD would delete all its objects.
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata:
+  annotations:
+    controller-gen.kubebuilder.io/version: v0.23.0
+    helm.sh/resource-policy: keep
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: mountpolicies.mounts.datalayer.io
+spec:
+  group: mounts.datalayer.io
+  names:
+    kind: MountPolicy
+    listKind: MountPolicyList
+    plural: mountpolicies
+    shortNames:
+    - mpol
+    singular: mountpolicy
+  scope: Cluster
+  versions:
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
+      type: string
+    - jsonPath: .status.namespaces
+      name: Namespaces
+      type: integer
+    - jsonPath: .status.podMounts
+      name: PodMounts
+      type: integer
+    - jsonPath: .status.users
+      name: Users
+      type: integer
+    - jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
+      type: string
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
+    schema:
+      openAPIV3Schema:
+        description: |-
+          MountPolicy defines what may be mounted, and in which namespaces. RBAC defines who may use it, with the verbs
+          "use" and "delegate". Mounts that it no longer allows are unmounted.
+        properties:
+          apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
+            type: string
+          kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
+            type: string
+          metadata:
+            type: object
+          spec:
+            description: MountPolicySpec lists what is allowed. Everything else is
+              refused.
+            properties:
+              allow:
+                description: A mount is allowed if one of these rules allows all of
+                  it.
+                items:
+                  description: Rule allows some mounts of one kind.
+                  properties:
+                    allowExec:
+                      description: If false, the mount must set allowExec to false.
+                        Defaults to true.
+                      type: boolean
+                    kind:
+                      description: The kind of the mount.
+                      enum:
+                      - files
+                      - shared-folder
+                      - nfs
+                      - git
+                      - cloud-storage
+                      - local-bridge
+                      - secret
+                      - empty
+                      - volume
+                      - image
+                      type: string
+                    maxSize:
+                      description: The largest size of a mount with the mode cow,
+                        from 16Mi to 4Ti, or "0" to forbid that mode. Defaults to
+                        4Gi.
+                      maxLength: 32
+                      type: string
+                      x-kubernetes-validations:
+                      - message: maxSize must be 0, or a whole number with a unit,
+                          from 16Mi to 4Ti, such as 10Gi
+                        rule: 'self == ''0'' || self.matches(''^[0-9]{1,7}[MGT]i?$'')
+                          && int(self.find(''[0-9]+'')) >= (self.endsWith(''Mi'')
+                          ? 16 : self.endsWith(''M'') ? 17 : 1) && int(self.find(''[0-9]+''))
+                          <= {''Mi'': 4194304, ''Gi'': 4096, ''Ti'': 4, ''M'': 4398046,
+                          ''G'': 4398, ''T'': 4}[self.find(''[MGT]i?'')]'
+                    mode:
+                      default: ro
+                      description: '"ro" allows the modes ro and cow, and "rw" allows
+                        all modes.'
+                      enum:
+                      - ro
+                      - rw
+                      type: string
+                    owners:
+                      description: |-
+                        The "uid:gid" that the mount may name as its owner, or "*" for any. By default it may name none, and its
+                        files belong to the Pod's user.
+                      items:
+                        pattern: ^([*]|(0|[1-9][0-9]{0,9}):(0|[1-9][0-9]{0,9}))$
+                        type: string
+                      maxItems: 16
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    roles:
+                      description: The bucket roles that the mount may name, or "*"
+                        for any. By default it may name none.
+                      items:
+                        maxLength: 63
+                        type: string
+                      maxItems: 16
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    secrets:
+                      description: |-
+                        The Secrets that the mount may take credentials from. By default none, except that a bridge may use a Secret
+                        that its Pod owns.
+                      items:
+                        description: |-
+                          Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
+                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) stand for the object's user, its
+                          namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: a path segment may have one of *, $(user), $(namespace)
+                            and $(metadata.labels['KEY']); ** must be the whole last
+                            segment
+                          rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                        - message: write the path without . and .. segments
+                          rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      maxItems: 16
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    snapshots:
+                      description: The MountSnapshots that the mount may start from,
+                        besides those of its own user.
+                      items:
+                        description: |-
+                          Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
+                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) stand for the object's user, its
+                          namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
+                        maxLength: 512
+                        minLength: 1
+                        type: string
+                        x-kubernetes-validations:
+                        - message: a path segment may have one of *, $(user), $(namespace)
+                            and $(metadata.labels['KEY']); ** must be the whole last
+                            segment
+                          rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                        - message: write the path without . and .. segments
+                          rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                      maxItems: 16
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    source:
+                      description: |-
+                        The allowed sources, such as "teams/$(namespace)/**", "https://github.com/acme/*" or "ghcr.io/acme/**".
+                        An image without a tag allows all its tags and digests.
+                      maxLength: 512
+                      minLength: 1
+                      type: string
+                      x-kubernetes-validations:
+                      - message: a path segment may have one of *, $(user), $(namespace)
+                          and $(metadata.labels['KEY']); ** must be the whole last
+                          segment
+                        rule: self.matches(r"^([^*$/{}<>]*([*]|[$][(](user|namespace|metadata[.]labels[[]'[A-Za-z0-9./_-]+'[]])[)])?[^*$/{}<>]*[$]?(/|$))*([*][*])?$")
+                      - message: write the path without . and .. segments
+                        rule: '!self.matches(''(^|/)[.][.]?(/|$)'')'
+                  required:
+                  - kind
+                  type: object
+                  x-kubernetes-validations:
+                  - message: source is required, except for the kind empty, which
+                      has none
+                    rule: has(self.source) != (self.kind == 'empty')
+                  - message: roles requires the kind cloud-storage
+                    rule: '!has(self.roles) || self.kind == ''cloud-storage'''
+                  - message: secrets requires the kind git, cloud-storage or local-bridge;
+                      the kind secret takes its names in source
+                    rule: '!has(self.secrets) || self.kind in [''git'', ''cloud-storage'',
+                      ''local-bridge'']'
+                  - message: 'maxSize requires a kind with the mode cow: git, image,
+                      shared-folder or empty'
+                    rule: '!has(self.maxSize) || self.kind in [''git'', ''image'',
+                      ''shared-folder'', ''empty'']'
+                  - message: snapshots requires the kind git, image or empty
+                    rule: '!has(self.snapshots) || self.kind in [''git'', ''image'',
+                      ''empty'']'
+                maxItems: 64
+                type: array
+                x-kubernetes-list-type: atomic
+              namespaceSelector:
+                description: Selects the namespaces in which the policy applies. An
+                  empty selector selects all served namespaces.
+                properties:
+                  matchExpressions:
+                    description: matchExpressions is a list of label selector requirements.
+                      The requirements are ANDed.
+                    items:
+                      description: |-
+                        A label selector requirement is a selector that contains values, a key, and an operator that
+                        relates the key and values.
+                      properties:
+                        key:
+                          description: key is the label key that the selector applies
+                            to.
+                          type: string
+                        operator:
+                          description: |-
+                            operator represents a key's relationship to a set of values.
+                            Valid operators are In, NotIn, Exists and DoesNotExist.
+                          type: string
+                        values:
+                          description: |-
+                            values is an array of string values. If the operator is In or NotIn,
+                            the values array must be non-empty. If the operator is Exists or DoesNotExist,
+                            the values array must be empty. This array is replaced during a strategic
+                            merge patch.
+                          items:
+                            type: string
+                          type: array
+                          x-kubernetes-list-type: atomic
+                      required:
+                      - key
+                      - operator
+                      type: object
+                    type: array
+                    x-kubernetes-list-type: atomic
+                  matchLabels:
+                    additionalProperties:
+                      type: string
+                    description: |-
+                      matchLabels is a map of {key,value} pairs. A single {key,value} in the matchLabels
+                      map is equivalent to an element of matchExpressions, whose key field is "key", the
+                      operator is "In", and the values array contains only "value". The requirements are ANDed.
+                    type: object
+                type: object
+                x-kubernetes-map-type: atomic
+            required:
+            - namespaceSelector
+            type: object
+          status:
+            description: MountPolicyStatus counts the users of a policy.
+            properties:
+              conditions:
+                description: |-
+                  The Ready condition is false if a part of the policy can never match, such as an invalid selector or a label
+                  that is not listed in the chart's controller.labels.
+                items:
+                  description: Condition contains details for one aspect of the current
+                    state of this API Resource.
+                  properties:
+                    lastTransitionTime:
+                      description: |-
+                        lastTransitionTime is the last time the condition transitioned from one status to another.
+                        This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
+                      format: date-time
+                      type: string
+                    message:
+                      description: |-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      maxLength: 32768
+                      type: string
+                    observedGeneration:
+                      description: |-
+                        observedGeneration represents the .metadata.generation that the condition was set based upon.
+                        For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date
+                        with respect to the current state of the instance.
+                      format: int64
+                      minimum: 0
+                      type: integer
+                    reason:
+                      description: |-
+                        reason contains a programmatic identifier indicating the reason for the condition's last transition.
+                        Producers of specific condition types may define expected values and meanings for this field,
+                        and whether the values are considered a guaranteed API.
+                        The value should be a CamelCase string.
+                        This field may not be empty.
+                      maxLength: 1024
+                      minLength: 1
+                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
+                      type: string
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      maxLength: 316
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              namespaces:
+                description: The number of served namespaces that the policy selects.
+                format: int32
+                type: integer
+              podMounts:
+                description: The number of PodMounts that name the policy.
+                format: int32
+                type: integer
+              users:
+                description: The number of different users of those objects.
+                format: int32
+                type: integer
+            type: object
+        required:
+        - spec
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}
+
+---
 # Source: node-mounts/templates/holders.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
@@ -870,6 +1338,108 @@ rules:
     verbs: [get]
 
 ---
+# Source: node-mounts/templates/policy-roles.yaml
+# For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and pods/exec on a user's Pod.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: node-mounts-user
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [podmounts, mountsnapshots]
+    verbs: [get, list, watch, create, update, patch, delete]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list, watch]
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [get, list, watch]
+  # A RoleBinding limits this to its own namespace, whose labels policies select.
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get]
+  # The second verb subjects the holder to the admission policy datalayer-node-mounts-bridge-secrets.
+  - apiGroups: [""]
+    resources: [secrets]
+    verbs: [create, create-for-bridge]
+
+---
+# Source: node-mounts/templates/policy-roles.yaml
+# For RoleBindings. An administrator also grants `use` or `delegate` on a MountPolicy, and pods/exec on a user's Pod.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: node-mounts-service
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [podmounts, mountsnapshots]
+    verbs: [get, list, watch, create, update, patch, delete]
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [get, list, watch]
+
+---
+# Source: node-mounts/templates/policy-roles.yaml
+# For `node-mounts can-i`.
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: datalayer-node-mounts-policy-readers
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountpolicies]
+    verbs: [get, list]
+
+---
+# Source: node-mounts/templates/policy-roles.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: datalayer-node-mounts-controller-policies
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountpolicies]
+    verbs: [get, list, watch, create]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountpolicies/status]
+    verbs: [update, patch]
+  - apiGroups: [""]
+    resources: [namespaces]
+    verbs: [get, list, watch]
+  # To recheck the rights of authors.
+  - apiGroups: [authorization.k8s.io]
+    resources: [subjectaccessreviews]
+    verbs: [create]
+
+---
 # Source: node-mounts/templates/holders.yaml
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRoleBinding
@@ -886,6 +1456,50 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
   name: datalayer-node-mounts-controller-nodes
+subjects:
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-controller"
+    namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/policy-roles.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: datalayer-node-mounts-policy-readers
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: datalayer-node-mounts-policy-readers
+subjects:
+  - apiGroup: rbac.authorization.k8s.io
+    kind: Group
+    name: "system:authenticated"
+
+---
+# Source: node-mounts/templates/policy-roles.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: datalayer-node-mounts-controller-policies
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: datalayer-node-mounts-controller-policies
 subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-controller"
@@ -1006,6 +1620,26 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch]
+
+---
+# Source: node-mounts/templates/policy-roles.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-default-policy
+  namespace: datalayer-runtimes
+rules:
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountpolicies]
+    resourceNames: [default]
+    verbs: [use, delegate]
 
 ---
 # Source: node-mounts/templates/rbac.yaml
@@ -1159,6 +1793,32 @@ subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-controller"
     namespace: "datalayer-system"
+
+---
+# Source: node-mounts/templates/policy-roles.yaml
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  labels:
+    app.kubernetes.io/instance: nm
+    app.kubernetes.io/managed-by: Helm
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/version: 0.1.0
+    helm.sh/chart: node-mounts-0.1.0
+  name: datalayer-node-mounts-default-policy
+  namespace: datalayer-runtimes
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: Role
+  name: "datalayer-node-mounts-default-policy"
+subjects:
+  - apiGroup: rbac.authorization.k8s.io
+    kind: Group
+    name: system:masters
+  - apiGroup: rbac.authorization.k8s.io
+    kind: Group
+    name: kubeadm:cluster-admins
 
 ---
 # Source: node-mounts/templates/rbac.yaml
@@ -1509,6 +2169,8 @@ spec:
             - --labels=
             - --kinds=image,volume
             - --copy-secrets=false
+            - --default-policy=true
+            - --recheck-interval=2m
             - --events=true
             - "--holder-image=ghcr.io/datalayer/node-mounts:0.1.0"
             - --holder-linger=5m
@@ -1628,6 +2290,157 @@ spec:
         authorizer.group("admissionregistration.k8s.io").resource("validatingadmissionpolicies").name("datalayer-node-mounts-roles").check("delete").allowed()
       reason: Forbidden
       message: "node-mounts needs this object to revoke mounts in this namespace: a cluster admin can remove the namespace from the chart's nodeMountGateway.namespaces"
+
+---
+# Source: node-mounts/templates/admission-authors.yaml
+# Decides who may use a MountPolicy, and in whose name. The controller decides what the policy allows.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-authors
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: authors-policy
+  # For `node-mounts verify`: the accounts that may use the default MountPolicy.
+  annotations:
+    mounts.datalayer.io/trusted-users: "[\"system:serviceaccount:datalayer-system:datalayer-node-mounts-controller\"]"
+    mounts.datalayer.io/trusted-groups: "[\"system:masters\",\"kubeadm:cluster-admins\"]"
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [mounts.datalayer.io]
+        apiVersions: ["*"]
+        operations: [CREATE, UPDATE, DELETE]
+        resources: [podmounts, mountsnapshots]
+  variables:
+    - name: requester
+      expression: request.userInfo.username
+    - name: creates
+      expression: request.operation == "CREATE"
+    - name: spec
+      expression: dyn(object).spec
+    - name: oldSpec
+      expression: dyn(oldObject).spec
+    - name: writesSpec
+      expression: variables.creates || (request.operation == "UPDATE" && variables.spec != variables.oldSpec)
+    - name: policy
+      expression: variables.spec.?policy.orValue("default")
+    - name: oldPolicy
+      expression: variables.oldSpec.?policy.orValue("default")
+    # Empty unless the object is pinned to one Pod.
+    - name: pod
+      expression: >-
+        request.resource.resource == "podmounts"
+        ? (has(variables.spec.pods.uid) ? variables.spec.pods.?name.orValue("") : "")
+        : (has(variables.spec.podUID) ? variables.spec.pod : "")
+    - name: mayDelegate
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.policy).check("delegate").allowed()
+    - name: mayDelegateOld
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.oldPolicy).check("delegate").allowed()
+    - name: mayUse
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource("mountpolicies").namespace(request.namespace).name(variables.policy).check("use").allowed()
+    - name: mayExec
+      expression: >-
+        authorizer.group("").resource("pods").subresource("exec").namespace(request.namespace).name(variables.pod).check("create").allowed()
+    # A deletecollection request is evaluated for each object, and has no name.
+    - name: mayManage
+      expression: >-
+        authorizer.group("mounts.datalayer.io").resource(request.resource.resource).namespace(request.namespace).name(oldObject.metadata.name).check("manage").allowed()
+    # The garbage collector and the namespace controller, with or without --use-service-account-credentials.
+    - name: isKubernetes
+      expression: >-
+        variables.requester in ["system:serviceaccount:kube-system:generic-garbage-collector",
+        "system:serviceaccount:kube-system:namespace-controller", "system:kube-controller-manager"]
+  validations:
+    - expression: >-
+        variables.creates || variables.isKubernetes || !has(variables.oldSpec.author) ||
+        variables.oldSpec.author.name == variables.requester || variables.mayManage
+      reason: Forbidden
+      messageExpression: >-
+        oldObject.metadata.name + " belongs to another user: only its author, or an administrator with the verb manage on " + request.resource.resource + ", may change or delete it"
+    - expression: >-
+        variables.creates || variables.isKubernetes || has(variables.oldSpec.author) || variables.mayDelegateOld || variables.mayManage
+      reason: Forbidden
+      messageExpression: >-
+        oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + ", or manage on " + request.resource.resource
+    - expression: "!variables.writesSpec || variables.mayDelegate || variables.mayUse"
+      reason: Forbidden
+      messageExpression: >-
+        variables.requester + " may not use the MountPolicy " + variables.policy + " in the namespace " + request.namespace + ": name one that `node-mounts can-i` lists, or ask an administrator for the verb use or delegate on it"
+    - expression: "!variables.writesSpec || variables.mayDelegate || has(variables.spec.author)"
+      reason: Forbidden
+      messageExpression: >-
+        "spec.author is required without the verb delegate on the MountPolicy " + variables.policy + ": set spec.author.name to " + variables.requester + ", or use `node-mounts grant`"
+    # An administrator's change keeps the author, whose rights the controller still rechecks.
+    - expression: >-
+        !variables.writesSpec || !has(variables.spec.author) ||
+        (variables.spec.author.name == variables.requester &&
+        variables.spec.author.?groups.orValue([]).all(g, g in request.userInfo.?groups.orValue([]))) ||
+        (!variables.creates && variables.spec.?author == variables.oldSpec.?author && variables.mayManage && variables.mayDelegate)
+      reason: Forbidden
+      messageExpression: >-
+        "spec.author must have the name " + variables.requester + " and only groups that `kubectl auth whoami` shows"
+    - expression: "!variables.writesSpec || variables.mayDelegate || (variables.pod != '' && variables.mayExec)"
+      reason: Forbidden
+      messageExpression: >-
+        variables.requester + " may only name one Pod, with its UID, that they may exec into: name your own Pod, or ask an administrator for create on its pods/exec"
+
+---
+# Source: node-mounts/templates/admission-authors.yaml
+# RBAC cannot limit which Secrets the ClusterRole node-mounts-user creates, wherever it is bound.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: datalayer-node-mounts-bridge-secrets
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    app.kubernetes.io/component: bridge-secrets-policy
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [CREATE]
+        resources: [secrets]
+  matchConditions:
+    # Only that role has the verb create-for-bridge. An account that may update every Secret has its rights
+    # from another role.
+    - name: has-only-the-rights-of-node-mounts-user
+      expression: >-
+        authorizer.group("").resource("secrets").namespace(request.namespace).check("create-for-bridge").allowed() &&
+        !authorizer.group("").resource("secrets").namespace(request.namespace).check("update").allowed()
+  variables:
+    - name: owners
+      expression: object.metadata.?ownerReferences.orValue([])
+  validations:
+    # Labels and annotations instruct controllers, ours and others, to copy or fill a Secret.
+    - expression: >-
+        object.metadata.name.startsWith("bridge-") && object.type == "Opaque" &&
+        object.?data.orValue({}).all(key, key in ["mount-token", "relay-url"]) &&
+        !has(object.metadata.labels) && !has(object.metadata.annotations) && !has(object.metadata.finalizers)
+      reason: Forbidden
+      message: "the role node-mounts-user may only create the Secret of a bridge (named bridge-*, Opaque, with the keys mount-token and relay-url, and without labels, annotations and finalizers): for other Secrets, you also need the verb update on secrets"
+    # The controller copies only those bridge Secrets that have no owner.
+    - expression: >-
+        variables.owners.size() == 1 && variables.owners[0].apiVersion == "v1" && variables.owners[0].kind == "Pod" &&
+        authorizer.group("").resource("pods").subresource("exec").namespace(request.namespace).name(variables.owners[0].name).check("create").allowed()
+      reason: Forbidden
+      message: "the Secret of a bridge must be owned by one Pod that you may exec into: use `node-mounts share --pod` with your own Pod"
 
 ---
 # Source: node-mounts/templates/admission-grants.yaml
@@ -2394,6 +3207,40 @@ spec:
   validationActions: ["Deny"]
 
 ---
+# Source: node-mounts/templates/admission-authors.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-authors
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-authors
+  validationActions: ["Deny"]
+
+---
+# Source: node-mounts/templates/admission-authors.yaml
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: datalayer-node-mounts-bridge-secrets
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  policyName: datalayer-node-mounts-bridge-secrets
+  validationActions: ["Deny"]
+
+---
 # Source: node-mounts/templates/admission-grants.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
@@ -2634,6 +3481,12 @@ rules:
   - apiGroups: [apiextensions.k8s.io]
     resources: [customresourcedefinitions]
     verbs: [get]
+  - apiGroups: [mounts.datalayer.io]
+    resources: [mountpolicies]
+    verbs: [list]
+  - apiGroups: [rbac.authorization.k8s.io]
+    resources: [clusterroles, clusterrolebindings, roles, rolebindings]
+    verbs: [list]
   - apiGroups: [admissionregistration.k8s.io]
     resources: [validatingadmissionpolicies, validatingadmissionpolicybindings]
     verbs: [list]
