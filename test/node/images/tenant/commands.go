@@ -38,6 +38,8 @@ func run(args []string, stop <-chan os.Signal, out io.Writer) error {
 		return through(os.O_RDONLY, readAgain, rest, stop, out)
 	case "list-loop":
 		return repeat(rest, stop, out, listFromWithin)
+	case "report":
+		return report(rest, stop, out)
 	case "stat":
 		return stat(rest, out)
 	case "crash-after":
