@@ -123,6 +123,8 @@ NODE_DEBS := $(CACHE)/debs-runc
 RUNTIMES  := $(CACHE)/runtimes-$(shell { cat tools/runtimes; $(GO) env GOVERSION; } | sha256sum | cut -c1-12)
 # An NFS server for one of the virtual machines.
 NFS_DEBS  := $(CACHE)/debs-nfs
+# The CNCF Distribution registry, for image mounts.
+REGISTRY  := $(CACHE)/debs-registry
 # JupyterHub's KubeSpawner in a Python virtual environment.
 KUBESPAWNER := $(CACHE)/kubespawner-$(shell sha256sum test/e2e/testdata/kubespawner.txt | cut -c1-12)
 # The image of a Jupyter server.
@@ -139,6 +141,7 @@ downloads: test-debs e2e-downloads
 e2e-downloads: $(KUBESPAWNER)/installed $(JUPYTER)
 	@tools/debs $(NODE_DEBS) runc containernetworking-plugins
 	@tools/debs $(PROMETHEUS) prometheus
+	@tools/debs $(REGISTRY) docker-registry
 	@tools/debs -r $(NFS_DEBS) nfs-kernel-server
 	@test/vm/kernels $(KERNELS)
 
@@ -150,7 +153,7 @@ e2e: e2e-downloads e2e-build ## run the tests on real nodes (root; E2E="-run GVi
 	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_DEBS=$(NODE_DEBS) NODE_MOUNTS_RUNTIMES=$(RUNTIMES) NODE_MOUNTS_IMAGES=$(CURDIR)/bin/test-images \
 		NODE_MOUNTS_AGENT_ARCHIVE=$(CURDIR)/bin/image-$(ARCH).tar NODE_MOUNTS_AGENT_IMAGE=$(IMAGE):$(TAG) \
 		NODE_MOUNTS_COMMANDS=$(CURDIR)/bin/linux-$(ARCH) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) NODE_MOUNTS_PROMETHEUS=$(PROMETHEUS) \
-		NODE_MOUNTS_KUBESPAWNER=$(KUBESPAWNER) NODE_MOUNTS_JUPYTER=$(JUPYTER) \
+		NODE_MOUNTS_KUBESPAWNER=$(KUBESPAWNER) NODE_MOUNTS_JUPYTER=$(JUPYTER) NODE_MOUNTS_REGISTRY=$(REGISTRY)/usr/bin/docker-registry \
 		tools/e2e $(TOOLS)/gotestsum $(E2E)
 
 $(KUBESPAWNER)/installed:
@@ -223,9 +226,13 @@ docs: ## generate docs/reference/ from the code
 
 .PHONY: bench
 BENCH ?= Report
-bench: kubernetes ## compare a grant with the bare calls and a bare round trip: docs/performance.md (root; BENCH=Copies for one section)
+bench: kubernetes ## compare a grant with the bare calls and a bare round trip: docs/performance.md (root; BENCH=Copies or Holders for one section)
+ifeq ($(BENCH),Holders)
+	NODE_MOUNTS_REPORT="$(CURDIR)/docs/performance.md" $(MAKE) e2e E2E="-run TestVolumesAndImages/costs"
+else
 	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -run '^$$' -bench '^Benchmark$(BENCH)$$' -benchtime 1x -timeout 90m \
 		./test/bench -args -report "$(CURDIR)/docs/performance.md"
+endif
 
 .PHONY: fuzz
 fuzz: ## run every fuzz target for a few seconds (FUZZTIME=10s)
@@ -248,7 +255,7 @@ soak: kubernetes stores ## run the long and full-size tests, `make race` and `ma
 	NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -count=1 -timeout 60m -run 'ManyPods|System' ./internal/controller/controllercmd ./test/system
 	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m -run 'PowerCut|Random' ./internal/node/agent ./internal/node/source/layer
 	NODE_MOUNTS_SOAK=1 $(GO) -C runners/s3 test -count=1 -parallel 4 -timeout 2h .
-	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad|JupyterHub|CopyOnWrite'" E2E_JOBS=1
+	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad|JupyterHub|CopyOnWrite|VolumesAndImages'" E2E_JOBS=1
 	$(MAKE) race cross
 
 .PHONY: clean

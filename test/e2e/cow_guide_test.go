@@ -31,7 +31,9 @@ func firstMountManifest(t *testing.T) []byte {
 
 // gVisorManifest replaces that file with a Pod under gVisor.
 func gVisorManifest(t *testing.T) []byte {
-	p := pooled(t, "sandbox", func(r *client.Runtime) { r.RuntimeClass, r.User, r.Group = gvisor, tenantUID, tenantGID })
+	p := pooled(t, "sandbox", func(r *client.Runtime) {
+		r.RuntimeClass, r.User, r.Group, r.ServiceAccount = gvisor, tenantUID, tenantGID, "default"
+	})
 	p.APIVersion, p.Kind = "v1", "Pod"
 	text, err := yaml.Marshal(p)
 	must(t, err)

@@ -36,7 +36,7 @@ func scaled(quick, full int) int {
 // TestLoad is one node for several stories: the first wants it empty, and the last leaves it full.
 func TestLoad(t *testing.T) {
 	audit := t.TempDir()
-	r := newReport()
+	r := newReport("On a real node", `NODE_MOUNTS_REPORT=$PWD/docs/performance.md make e2e E2E="-run TestLoad"`)
 	w := newWorld(t, setup{set: []string{"controller.enabled=true"}, node: func(o *node.Options) { auditAgent(t, o, audit) }})
 	t.Run("a warm Pod gets its mount sooner than a new one", func(t *testing.T) { coldAndWarm(t, w, r) })
 	t.Run("gVisor beside runc", func(t *testing.T) { runcAndGVisor(t, w, r) })

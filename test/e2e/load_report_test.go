@@ -15,21 +15,20 @@ import (
 // such as docs/performance.md; without it nothing is written.
 const reportEnv = "NODE_MOUNTS_REPORT"
 
-const section = "## On a real node"
-
 // report is what a run has measured, in Markdown.
 type report struct{ strings.Builder }
 
-func newReport() *report {
+// newReport starts a section, which command regenerates.
+func newReport(heading, command string) *report {
 	r := &report{}
 	var u unix.Utsname
 	_ = unix.Uname(&u) // the page is the same without it
-	r.say(section+`
+	r.say("## "+heading+`
 
-From one run of %[1]sNODE_MOUNTS_REPORT=$PWD/docs/performance.md make e2e E2E="-run TestLoad"%[1]s, which writes this section: kubelet,
+From one run of %[1]s%[6]s%[1]s, which writes this section: kubelet,
 containerd and runc, with the API server and etcd on the same cores. Linux %[2]s, %[3]d cores, %[4]s.
 %[5]s.
-`, "`", unix.ByteSliceToString(u.Release[:]), runtime.NumCPU(), time.Now().UTC().Format(time.DateOnly), others())
+`, "`", unix.ByteSliceToString(u.Release[:]), runtime.NumCPU(), time.Now().UTC().Format(time.DateOnly), others(), command)
 	return r
 }
 
@@ -58,7 +57,7 @@ func (r *report) row(cells ...any) {
 	r.say("\n")
 }
 
-// write replaces the section, which is the last of its file.
+// write replaces the section that has the report's heading, or appends it.
 func (r *report) write(t *testing.T) {
 	t.Helper()
 	file := os.Getenv(reportEnv)
@@ -69,9 +68,14 @@ func (r *report) write(t *testing.T) {
 	if err != nil && !os.IsNotExist(err) {
 		t.Fatal(err)
 	}
-	before, _, _ := strings.Cut(string(page), section)
+	heading, _, _ := strings.Cut(r.String(), "\n")
+	before, old, _ := strings.Cut(string(page), heading+"\n")
 	if before = strings.TrimRight(before, "\n"); before != "" {
 		before += "\n\n"
 	}
-	must(t, os.WriteFile(file, []byte(before+r.String()), 0o644))
+	after := ""
+	if next := strings.Index(old, "\n## "); next >= 0 {
+		after = old[next:]
+	}
+	must(t, os.WriteFile(file, []byte(before+r.String()+after), 0o644))
 }

@@ -1,0 +1,282 @@
+package e2e_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	policyv1 "k8s.io/api/policy/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/test/node"
+)
+
+const (
+	cowTarget = "cow"
+	// faultHolders is the number of holders of a faultRun: two claims and one image.
+	faultHolders = 3
+)
+
+// faultRun has a Pod under each runtime with every type of mount, so that one fault tests all of them.
+type faultRun struct {
+	*holderWorld
+	pods      tenants
+	mounts    []grant.Mount
+	workloads []*workload
+}
+
+func faultsLoseNothing(t *testing.T, w *holderWorld) {
+	w.createClaims(t, testClaim{name: "on-disk"}, testClaim{name: "on-fuse", driver: fuseDriver})
+	w.seed(t, "on-disk")
+	w.seed(t, "on-fuse")
+	pods := w.runTenants(t, "faults", withPullSecret)
+	run := func(name string, fault func(*testing.T, *faultRun)) {
+		r := &faultRun{holderWorld: w, pods: pods, mounts: []grant.Mount{
+			claimMount("on-disk"), claimMount("on-fuse"),
+			imageMount(w.tools.reference, "ro", grant.ReadOnly), imageMount(w.tools.reference, cowTarget, grant.CopyOnWrite),
+		}}
+		if !t.Run(name, func(t *testing.T) { r.start(t); fault(t, r); r.finish(t) }) {
+			t.FailNow() // the next fault would start from an unknown state
+		}
+	}
+	run("holders are deleted, evicted and killed", holdersEndFirst)
+	// Over all rotations, each component is killed at each step.
+	components := []string{"controller", node.Kubelet, "agent", node.Containerd}
+	for i := range scaled(1, len(components)) {
+		order := slices.Concat(components[i:], components[:i])
+		run(fmt.Sprint("kill ", order), func(t *testing.T, r *faultRun) { killAtEachStep(t, r, order) })
+	}
+	if soak() {
+		for _, component := range components {
+			run("holders are killed without the "+component, func(t *testing.T, r *faultRun) { holdersAreKilledWithout(t, r, component) })
+		}
+		run("the node reboots", nodeReboots)
+	}
+	t.Run("a held mount keeps its holder", func(t *testing.T) { heldMountKeepsItsHolder(t, w, pods) })
+	w.removeAll(t, pods[:]...)
+	w.noHolderLeft(t)
+}
+
+func (r *faultRun) start(t *testing.T) {
+	r.workloads = nil
+	for _, p := range r.pods {
+		r.workloads = append(r.workloads, r.startWorkload(t, p, r.mounts))
+	}
+}
+
+func (r *faultRun) grantAll(t *testing.T) {
+	for _, p := range r.pods {
+		r.request(t, p, r.mounts...)
+	}
+}
+
+// awaitWorking waits until all mounts are reported ready, and each has served count more operations.
+func (r *faultRun) awaitWorking(t *testing.T, count int) {
+	t.Helper()
+	r.awaitHolders(t, faultHolders, isServing)
+	for _, p := range r.pods {
+		r.awaitStatus(t, p, isMounted)
+	}
+	for _, l := range r.workloads {
+		l.awaitProgress(t, count)
+	}
+}
+
+// undisturbed checks that the workloads notice nothing of an event.
+func (r *faultRun) undisturbed(t *testing.T, event func()) {
+	t.Helper()
+	since := time.Now()
+	event()
+	r.awaitWorking(t, 10)
+	for _, l := range r.workloads {
+		l.wantNoErrorSince(t, since)
+	}
+}
+
+// revoke checks the records first, because it discards those of the cow mount.
+func (r *faultRun) revoke(t *testing.T) {
+	t.Helper()
+	for _, l := range r.workloads {
+		l.wantRecordsInPod(t)
+	}
+	for _, l := range r.workloads {
+		l.expectRevocation()
+		r.request(t, l.pod)
+	}
+}
+
+// finish follows revoke.
+func (r *faultRun) finish(t *testing.T) {
+	for _, l := range r.workloads {
+		l.stop(t)
+		r.awaitStatus(t, l.pod, isMounted)
+	}
+	r.noHolderLeft(t)
+	for _, l := range r.workloads {
+		l.wantHonestStatus(t)
+		l.wantRecordsInVolumes(t, r.holderWorld)
+	}
+}
+
+// deleteHolders deletes every holder, ending ones included, and returns them.
+func (w *holderWorld) deleteHolders(t *testing.T, options metav1.DeleteOptions) []corev1.Pod {
+	t.Helper()
+	all, err := w.api.CoreV1().Pods(runtimes).List(t.Context(), metav1.ListOptions{LabelSelector: holder.Label})
+	must(t, err)
+	for _, p := range all.Items {
+		if err := w.api.CoreV1().Pods(runtimes).Delete(t.Context(), p.Name, options); !apierrors.IsNotFound(err) {
+			must(t, err)
+		}
+	}
+	return all.Items
+}
+
+// awaitTeardown waits until containerd has removed the sandboxes of Pods, and with them their image volumes.
+func (w *holderWorld) awaitTeardown(t *testing.T, pods []corev1.Pod) {
+	t.Helper()
+	for _, p := range pods {
+		must(t, node.Until(within(t, 3*time.Minute), "the teardown of "+p.Name, func(ctx context.Context) error {
+			ids, err := w.Run(ctx, "ctr", "-n", "k8s.io", "containers", "list", "-q", `labels."io.kubernetes.pod.uid"==`+string(p.UID))
+			if err == nil && len(ids) > 0 {
+				err = errors.New("it has containers")
+			}
+			return err
+		}))
+	}
+}
+
+func holdersEndFirst(t *testing.T, r *faultRun) {
+	r.grantAll(t)
+	r.awaitWorking(t, 1)
+	r.undisturbed(t, func() {
+		r.deleteHolders(t, metav1.DeleteOptions{})
+		r.kill(t, node.Kubelet)() // a new kubelet forgets the volumes of Pods that have exited
+	})
+	r.undisturbed(t, func() {
+		for _, p := range r.awaitHolders(t, faultHolders, isServing) {
+			must(t, r.api.CoreV1().Pods(runtimes).EvictV1(t.Context(), &policyv1.Eviction{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: p.Name}}))
+		}
+	})
+	r.awaitTeardown(t, r.deleteHolders(t, *metav1.NewDeleteOptions(0)))
+	r.awaitWorking(t, 10)
+	r.revoke(t)
+}
+
+// killAtEachStep kills a component before the holders exist, while they start, when mounted, and during the revocation.
+func killAtEachStep(t *testing.T, r *faultRun, components []string) {
+	restart := r.kill(t, components[0])
+	r.grantAll(t)
+	restart()
+	r.awaitWorking(t, 1)
+	r.undisturbed(t, func() { r.kill(t, components[2])() })
+	r.revoke(t)
+	r.kill(t, components[3])()
+	r.finish(t)
+
+	// The holders may have started during the first restart, so that step needs another grant.
+	r.start(t)
+	r.grantAll(t)
+	r.awaitHolders(t, faultHolders, anyHolder)
+	r.kill(t, components[1])()
+	r.awaitWorking(t, 1)
+	r.revoke(t)
+}
+
+// holdersAreKilledWithout force-deletes the holders while a component is down.
+func holdersAreKilledWithout(t *testing.T, r *faultRun, component string) {
+	r.grantAll(t)
+	r.awaitWorking(t, 1)
+	restart := r.kill(t, component)
+	killed := r.deleteHolders(t, *metav1.NewDeleteOptions(0))
+	restart()
+	r.awaitTeardown(t, killed)
+	r.awaitWorking(t, 10)
+	r.revoke(t)
+}
+
+func nodeReboots(t *testing.T, r *faultRun) {
+	r.grantAll(t)
+	r.awaitWorking(t, 10)
+	before := r.workloads
+	for _, l := range before {
+		l.expectRevocation() // the FUSE server may be killed before the workload
+	}
+	ctx := within(t, 10*time.Minute)
+	must(t, r.Reboot(ctx))
+	for _, p := range r.pods {
+		_, err := r.WaitPod(ctx, p.Namespace, p.Name, node.Restarted(p))
+		must(t, err)
+	}
+	r.start(t)
+	r.awaitWorking(t, 10)
+	for _, l := range before {
+		l.wantHonestStatus(t)
+		l.wantRecordsInPod(t)
+	}
+	r.revoke(t)
+}
+
+// kill sends SIGKILL to kubelet, containerd, the agent or the controller, and returns a function that waits for the next one.
+func (w *holderWorld) kill(t *testing.T, component string) (restart func()) {
+	t.Helper()
+	ctx := within(t, 5*time.Minute)
+	if component == node.Kubelet || component == node.Containerd {
+		must(t, w.KillComponent(ctx, component))
+		return func() {
+			must(t, w.StartComponent(ctx, component))
+			must(t, w.WaitReady(ctx))
+		}
+	}
+	victim := w.componentPod(t, component)
+	w.signalContainer(t, victim, "--signal=KILL", "--all")
+	// A new Pod avoids kubelet's restart backoff.
+	must(t, w.api.CoreV1().Pods(system).Delete(ctx, victim.Name, metav1.DeleteOptions{}))
+	return func() {
+		must(t, w.WaitDeleted(ctx, system, victim.Name))
+		w.componentPod(t, component)
+	}
+}
+
+// componentPod waits for a Pod of the release that is Ready.
+func (w *holderWorld) componentPod(t *testing.T, component string) (found *corev1.Pod) {
+	t.Helper()
+	must(t, node.Until(within(t, 2*time.Minute), "the "+component, func(ctx context.Context) error {
+		pods, err := w.api.CoreV1().Pods(system).List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=" + component})
+		if err != nil {
+			return err
+		}
+		for _, p := range pods.Items {
+			if found = &p; isServing(found) {
+				return nil
+			}
+		}
+		return errors.New("no Pod is Ready")
+	}))
+	return found
+}
+
+func heldMountKeepsItsHolder(t *testing.T, w *holderWorld, pods tenants) {
+	for _, p := range pods[:scaled(1, 2)] {
+		w.mustGrant(t, p, claimMount("on-fuse"))
+		writer := w.begin(t, p, "append-through", "-record", "/tmp/record", inPod+"/on-fuse/held-"+p.Name)
+		w.request(t, p)
+		w.awaitFailure(t, p, "on-fuse", grant.CodeHeld, "")
+		w.awaitHolders(t, 1, func(p *corev1.Pod) bool { return p.DeletionTimestamp != nil })
+		for range 60 { // 3 s of writes: longer than kubelet takes to unstage the volume of a Pod that has exited
+			awaitAppends(t, w.backing("on-fuse", "held-"+p.Name))
+		}
+		w.awaitHolders(t, 1, func(p *corev1.Pod) bool { return p.Status.Phase == corev1.PodRunning })
+		if seen := writer.endLoop(t); seen.Error != "" {
+			t.Errorf("the writer in %s saw %+v", p.Name, seen)
+		}
+		w.awaitStatus(t, p, isMounted)
+		w.noHolderLeft(t)
+	}
+}

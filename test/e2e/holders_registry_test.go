@@ -1,0 +1,119 @@
+package e2e_test
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/crypto/bcrypt"
+
+	"github.com/datalayer/node-mounts/test/node"
+)
+
+// registryEnv is the program of the CNCF Distribution registry.
+const registryEnv = "NODE_MOUNTS_REGISTRY"
+
+const (
+	// The lab and the machine share their network, and containerd accepts plain HTTP on localhost.
+	registryHost, publicRegistryHost = "localhost:5000", "localhost:5001"
+	registryUser, registryPassword   = "ada", "correct-horse"
+)
+
+// startRegistries serves one set of images with a password at registryHost, and without one at publicRegistryHost.
+// The registries run in the lab, and so survive a reboot.
+func startRegistries(t *testing.T) {
+	t.Helper()
+	dir := t.TempDir()
+	hash, err := bcrypt.GenerateFromPassword([]byte(registryPassword), bcrypt.MinCost)
+	must(t, err)
+	must(t, os.WriteFile(dir+"/htpasswd", fmt.Appendf(nil, "%s:%s\n", registryUser, hash), 0o600))
+	for host, auth := range map[string]string{registryHost: "auth: {htpasswd: {realm: test, path: " + dir + "/htpasswd}}", publicRegistryHost: ""} {
+		config := filepath.Join(dir, host+".yaml")
+		must(t, os.WriteFile(config, fmt.Appendf(nil, "version: 0.1\nstorage: {filesystem: {rootdirectory: %s/data}}\nhttp: {addr: %q}\n%s\n", dir, host, auth), 0o600))
+		cmd := exec.CommandContext(t.Context(), os.Getenv(registryEnv), "serve", config)
+		cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+		must(t, cmd.Start())
+		t.Cleanup(func() { _ = cmd.Wait() }) // killed by its context
+		must(t, node.Until(within(t, time.Minute), "the registry "+host, func(ctx context.Context) error {
+			_, err := callRegistry(ctx, http.MethodGet, "http://"+host+"/v2/", "", nil)
+			return err
+		}))
+	}
+}
+
+func registryURL(path string) string { return "http://" + registryHost + "/v2/" + path }
+
+func callRegistry(ctx context.Context, method, url, mediaType string, body []byte) (http.Header, error) {
+	request, err := http.NewRequestWithContext(ctx, method, url, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	request.SetBasicAuth(registryUser, registryPassword)
+	request.Header.Set("Content-Type", mediaType)
+	response, err := http.DefaultClient.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	if text, _ := io.ReadAll(response.Body); response.StatusCode >= http.StatusMultipleChoices {
+		return nil, fmt.Errorf("%s %s: %s: %s", method, url, response.Status, text)
+	}
+	return response.Header, nil
+}
+
+// pushedImage is an image in the registry. Its digest is the one that the registry computed.
+type pushedImage struct{ reference, digest string }
+
+// pushTools pushes an image that no Pod runs. It has the program bin/busybox, the file VERSION, and the directory
+// work, which belongs to the tenants' user.
+func pushTools(t *testing.T, repository, version string) pushedImage {
+	t.Helper()
+	busybox, err := os.ReadFile(filepath.Join(programsDir(), "busybox"))
+	must(t, err)
+	var layer bytes.Buffer
+	archive := tar.NewWriter(&layer)
+	add := func(name string, mode int64, uid int, content []byte) {
+		must(t, archive.WriteHeader(&tar.Header{Name: name, Mode: mode, Uid: uid, Size: int64(len(content))}))
+		_, err := archive.Write(content)
+		must(t, err)
+	}
+	add("bin/", 0o755, 0, nil)
+	add("bin/busybox", 0o755, 0, busybox)
+	add("VERSION", 0o644, 0, []byte(version+"\n"))
+	add("work/", 0o755, tenantUID, nil)
+	add("work/settings", 0o644, tenantUID, []byte("default\n"))
+	must(t, archive.Close())
+	return pushImage(t, repository, "v1", layer.Bytes())
+}
+
+// pushImage pushes an image of one uncompressed layer, as the OCI distribution specification describes.
+func pushImage(t *testing.T, repository, tag string, layer []byte) pushedImage {
+	t.Helper()
+	ctx := within(t, time.Minute)
+	digest := func(blob []byte) string { return fmt.Sprintf("sha256:%x", sha256.Sum256(blob)) }
+	upload := func(kind string, blob []byte) (descriptor string) {
+		started, err := callRegistry(ctx, http.MethodPost, registryURL(repository+"/blobs/uploads/"), "", nil)
+		must(t, err)
+		_, err = callRegistry(ctx, http.MethodPut, started.Get("Location")+"&digest="+digest(blob), "application/octet-stream", blob)
+		must(t, err)
+		return fmt.Sprintf(`{"mediaType": "application/vnd.oci.image.%s", "digest": %q, "size": %d}`, kind, digest(blob), len(blob))
+	}
+	const mediaType = "application/vnd.oci.image.manifest.v1+json"
+	config := fmt.Appendf(nil, `{"os": "linux", "architecture": %q, "rootfs": {"type": "layers", "diff_ids": [%q]}}`, runtime.GOARCH, digest(layer))
+	manifest := fmt.Appendf(nil, `{"schemaVersion": 2, "mediaType": %q, "config": %s, "layers": [%s]}`,
+		mediaType, upload("config.v1+json", config), upload("layer.v1.tar", layer))
+	stored, err := callRegistry(ctx, http.MethodPut, registryURL(repository+"/manifests/"+tag), mediaType, manifest)
+	must(t, err)
+	return pushedImage{registryHost + "/" + repository + ":" + tag, stored.Get("Docker-Content-Digest")}
+}
