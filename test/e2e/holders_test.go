@@ -3,7 +3,6 @@ package e2e_test
 import (
 	"context"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -42,7 +41,7 @@ func TestVolumesAndImages(t *testing.T) {
 	w.ok(t, 0, "install", "--set", "controller.enabled=true,nodeMountGateway.volumes=true,nodeMountGateway.images=true,nodeMountGateway.copyOnWrite=true")
 	w.mustKubectl(t, "label", "namespace", runtimes, "pod-security.kubernetes.io/enforce=restricted")
 
-	if soak() || os.Getenv(reportEnv) != "" {
+	if fullSize() {
 		run("costs", measureHolders)
 	}
 	run("the next sandbox finds the files of a claim", claimsOutliveSandboxes)

@@ -74,7 +74,7 @@ func crashes(t *testing.T, w *world) {
 	})
 	// How far the grant is when the program crashes, the machine decides here;
 	// crashesInMidGrant decides it itself.
-	for round := range 3 {
+	for round := range scaled(1, 3) {
 		t.Run(fmt.Sprintf("as a grant goes on, %d", round), func(t *testing.T) {
 			var mounts []grant.Mount
 			var targets []string

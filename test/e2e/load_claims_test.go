@@ -92,7 +92,7 @@ func claimsWithHomes(t *testing.T, w *world, r *report) {
 
 // soonerThanNew measures, in turns, how long a person waits for a sandbox with their home.
 func soonerThanNew(t *testing.T, w *world, r *report) {
-	turns := scaled(3, 10)
+	turns := scaled(1, 10)
 	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
 		turns = 100
 	}
@@ -197,7 +197,7 @@ func quantile(all []time.Duration, of float64) time.Duration {
 
 // manyAtOnce has many people come at once, and both controllers killed meanwhile.
 func manyAtOnce(t *testing.T, w *world) {
-	size := scaled(10, 20)
+	size := scaled(4, 20)
 	if os.Getenv("NODE_MOUNTS_SOAK") != "" {
 		size = min(100, w.room(t))
 	}

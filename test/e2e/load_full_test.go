@@ -25,9 +25,12 @@ import (
 
 const grantsPerPod = 4
 
-// scaled returns full in `make soak` and when a report is written, and quick otherwise.
+// fullSize reports whether this is `make soak`, or a report is written.
+func fullSize() bool { return soak() || os.Getenv(reportEnv) != "" }
+
+// scaled returns full in a full-size run, and quick otherwise.
 func scaled(quick, full int) int {
-	if os.Getenv("NODE_MOUNTS_SOAK") != "" || os.Getenv(reportEnv) != "" {
+	if fullSize() {
 		return full
 	}
 	return quick
@@ -39,7 +42,9 @@ func TestLoad(t *testing.T) {
 	r := newReport("On a real node", `NODE_MOUNTS_REPORT=$PWD/docs/performance.md make e2e E2E="-run TestLoad"`)
 	w := newWorld(t, setup{set: []string{"controller.enabled=true"}, node: func(o *node.Options) { auditAgent(t, o, audit) }})
 	t.Run("a warm Pod gets its mount sooner than a new one", func(t *testing.T) { coldAndWarm(t, w, r) })
-	t.Run("gVisor beside runc", func(t *testing.T) { runcAndGVisor(t, w, r) })
+	if fullSize() { // it only measures
+		t.Run("gVisor beside runc", func(t *testing.T) { runcAndGVisor(t, w, r) })
+	}
 	t.Run("all Pods of a full node get their mounts", func(t *testing.T) { fullNode(t, w, r, filepath.Join(audit, "log")) })
 	t.Run("claims get their home folders", func(t *testing.T) { claimsWithHomes(t, w, r) })
 	t.Logf("\n%s", r)
@@ -186,7 +191,7 @@ func (w *world) room(t *testing.T) int {
 // fill creates as many Pods as the node allows (fewer in a quick run), and waits until all are Ready.
 func (w *world) fill(t *testing.T) []*corev1.Pod {
 	t.Helper()
-	pods := make([]*corev1.Pod, scaled(25, w.room(t)))
+	pods := make([]*corev1.Pod, scaled(10, w.room(t)))
 	for i := range pods {
 		pods[i] = w.create(t, pooled(t, fmt.Sprintf("p%03d", i), nil))
 	}

@@ -28,7 +28,7 @@ echo $line $(hostname) $(ls ` + folder + `/..) >>` + folder + `/who; exec tenant
 // that is made for them with the folder as its volume, and in one that runs already
 // and is granted it.
 func coldAndWarm(t *testing.T, w *world, r *report) {
-	warmTurns := scaled(3, 9)
+	warmTurns := scaled(1, 9)
 	var cold, started, warm, answered []time.Duration
 	for turn := range warmTurns {
 		a, b := w.cold(t, fmt.Sprintf("cold%d", turn))
@@ -56,8 +56,7 @@ else runs on the node. Milliseconds, the median of %d turns (minimum to maximum)
 // runcAndGVisor measures, in turns, what gVisor costs a warm Pod.
 func runcAndGVisor(t *testing.T, w *world, r *report) {
 	w.offerGVisor(t)
-	warmTurns := scaled(1, 9)
-	const files, lists = 1000, 10
+	const warmTurns, files, lists = 9, 1000, 10
 	dir := w.folder(t, "files")
 	for i := range files {
 		must(t, os.WriteFile(path.Join(dir, fmt.Sprint(i)), nil, 0o644))

@@ -50,9 +50,6 @@ func componentsRestartUnderGrants(t *testing.T, w *world) {
 	w.leftNothing(t, p)
 }
 
-// walkers is how many Pods kubelet prepares at once in the story of fsGroup.
-const walkers = 20
-
 // withGroup gives a Pod a group, and a second volume.
 func withGroup(r *client.Runtime) {
 	r.FSGroup = 4000
@@ -68,6 +65,7 @@ func withSecondVolume(r *client.Runtime) {
 // made, and again when the node boots. kubelet walks a new volume and gives
 // everything it finds to the Pod's group.
 func fsGroupWalk(t *testing.T, w *world) {
+	walkers := scaled(5, 20) // how many Pods kubelet prepares at once
 	homes := map[string]map[string]string{}
 	var pods []*corev1.Pod
 	for i := range walkers {

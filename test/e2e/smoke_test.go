@@ -38,8 +38,10 @@ func TestARealNodeBehavesAsTheAgentExpects(t *testing.T) {
 			})
 		}
 	})
-	t.Run("components restart one by one", func(t *testing.T) { componentsRestart(t, n) })
-	t.Run("after a reboot the same Pods run", func(t *testing.T) { reboots(t, n) })
+	if soak() { // other tests restart components and reboot, with mounts
+		t.Run("components restart one by one", func(t *testing.T) { componentsRestart(t, n) })
+		t.Run("after a reboot the same Pods run", func(t *testing.T) { reboots(t, n) })
+	}
 }
 
 // sandbox is a Pod with a memory volume at /mnt/v. Its program writes one line and
