@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -138,11 +139,18 @@ func (w *holderWorld) deleteHolders(t *testing.T, options metav1.DeleteOptions) 
 	return all.Items
 }
 
-// awaitTeardown waits until containerd has removed the sandboxes of Pods, and with them their image volumes.
+// awaitTeardown waits until kubelet has stopped Pods and unmounted their volumes. The soak test also waits until it has
+// removed their sandboxes, which it does once a minute.
 func (w *holderWorld) awaitTeardown(t *testing.T, pods []corev1.Pod) {
 	t.Helper()
 	for _, p := range pods {
 		must(t, node.Until(within(t, 3*time.Minute), "the teardown of "+p.Name, func(ctx context.Context) error {
+			if _, err := os.Stat(w.Path(w.KubeletDir(), "pods", string(p.UID))); err == nil {
+				return errors.New("kubelet has its directory")
+			}
+			if !soak() {
+				return nil
+			}
 			ids, err := w.Run(ctx, "ctr", "-n", "k8s.io", "containers", "list", "-q", `labels."io.kubernetes.pod.uid"==`+string(p.UID))
 			if err == nil && len(ids) > 0 {
 				err = errors.New("it has containers")
