@@ -47,16 +47,17 @@ func faultsLoseNothing(t *testing.T, w *holderWorld) {
 			t.FailNow() // the next fault would start from an unknown state
 		}
 	}
-	run("holders are deleted, evicted and killed", holdersEndFirst)
-	// Over all rotations, each component is killed at each step.
-	components := []string{"controller", node.Kubelet, "agent", node.Containerd}
-	for i := range scaled(1, len(components)) {
-		order := slices.Concat(components[i:], components[:i])
+	run("holders are killed, and the next ones evicted", holdersAreKilledAndEvicted)
+	// kubelet is first, because a new one forgets the volumes of Pods that have exited.
+	components := []string{node.Kubelet, "agent", node.Containerd, "controller"}
+	for i, component := range components[:scaled(1, len(components))] {
+		run("holders are deleted, and then "+component+" is killed", func(t *testing.T, r *faultRun) { holdersAreDeleted(t, r, component) })
+		order := slices.Concat(components[i:], components[:i]) // over all rotations, each component is killed at each step
 		run(fmt.Sprint("kill ", order), func(t *testing.T, r *faultRun) { killAtEachStep(t, r, order) })
 	}
 	if soak() {
 		for _, component := range components {
-			run("holders are killed without the "+component, func(t *testing.T, r *faultRun) { holdersAreKilledWithout(t, r, component) })
+			run("holders are killed without "+component, func(t *testing.T, r *faultRun) { holdersAreKilledWithout(t, r, component) })
 		}
 		run("the node reboots", nodeReboots)
 	}
@@ -160,20 +161,29 @@ func (w *holderWorld) awaitTeardown(t *testing.T, pods []corev1.Pod) {
 	}
 }
 
-func holdersEndFirst(t *testing.T, r *faultRun) {
+// holdersAreKilledAndEvicted starts with the forced deletion, which does not shorten a graceful one in progress.
+func holdersAreKilledAndEvicted(t *testing.T, r *faultRun) {
 	r.grantAll(t)
 	r.awaitWorking(t, 1)
-	r.undisturbed(t, func() {
-		r.deleteHolders(t, metav1.DeleteOptions{})
-		r.kill(t, node.Kubelet)() // a new kubelet forgets the volumes of Pods that have exited
-	})
+	r.awaitTeardown(t, r.deleteHolders(t, *metav1.NewDeleteOptions(0)))
+	r.awaitWorking(t, 1)
 	r.undisturbed(t, func() {
 		for _, p := range r.awaitHolders(t, faultHolders, isServing) {
 			must(t, r.api.CoreV1().Pods(runtimes).EvictV1(t.Context(), &policyv1.Eviction{ObjectMeta: metav1.ObjectMeta{Namespace: runtimes, Name: p.Name}}))
 		}
 	})
-	r.awaitTeardown(t, r.deleteHolders(t, *metav1.NewDeleteOptions(0)))
-	r.awaitWorking(t, 10)
+	r.revoke(t)
+}
+
+// holdersAreDeleted kills a component while the deleted holders wait for their tenants.
+func holdersAreDeleted(t *testing.T, r *faultRun, component string) {
+	r.grantAll(t)
+	r.awaitWorking(t, 1)
+	r.undisturbed(t, func() {
+		r.deleteHolders(t, metav1.DeleteOptions{})
+		r.awaitHolders(t, faultHolders, isServing)
+		r.kill(t, component)()
+	})
 	r.revoke(t)
 }
 
