@@ -192,14 +192,7 @@ func changesSurvive(t *testing.T, w *cowWorld, pods tenants, event func()) {
 }
 
 func changesSurviveAReboot(t *testing.T, w *cowWorld, pods tenants) {
-	changesSurvive(t, w, pods, func() {
-		ctx := within(t, 10*time.Minute)
-		must(t, w.Reboot(ctx))
-		for _, p := range pods {
-			_, err := w.WaitPod(ctx, p.Namespace, p.Name, node.Restarted(p))
-			must(t, err)
-		}
-	})
+	changesSurvive(t, w, pods, func() { w.reboot(t, pods) })
 }
 
 // moreViewsThanLoopDevices needs loop devices that the kernel creates on demand. The /dev of the agent's

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -29,13 +30,15 @@ func (w *world) offerGVisor(t *testing.T) {
 	must(t, err)
 }
 
-// configureGVisor adds a setting for the Pods that start during the test.
+// configureGVisor adds or replaces a setting for the Pods that start during the test.
 func (w *world) configureGVisor(t *testing.T, setting string) {
 	t.Helper()
 	file := w.Path("/etc/containerd/gvisor.toml")
 	before, err := os.ReadFile(file)
 	must(t, err)
-	must(t, os.WriteFile(file, fmt.Appendf(nil, "%s  %s\n", before, setting), 0o644))
+	key, _, _ := strings.Cut(setting, " ")
+	others := regexp.MustCompile(`(?m)^  `+key+` .*\n`).ReplaceAll(before, nil)
+	must(t, os.WriteFile(file, fmt.Appendf(nil, "%s  %s\n", others, setting), 0o644))
 	t.Cleanup(func() { must(t, os.WriteFile(file, before, 0o644)) })
 }
 

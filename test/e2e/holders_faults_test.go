@@ -63,6 +63,12 @@ func faultsLoseNothing(t *testing.T, w *holderWorld) {
 	}
 	t.Run("a held mount keeps its holder", func(t *testing.T) { heldMountKeepsItsHolder(t, w, pods) })
 	w.removeAll(t, pods[:]...)
+	if soak() {
+		w.configureGVisor(t, `dcache = "-1"`) // the default
+		pods = w.runTenants(t, "cached", withPullSecret)
+		run("holders are killed under gVisor's dentry cache", holdersAreKilledAndEvicted)
+		w.removeAll(t, pods[:]...)
+	}
 	w.noHolderLeft(t)
 }
 
@@ -118,7 +124,8 @@ func (r *faultRun) revoke(t *testing.T) {
 func (r *faultRun) finish(t *testing.T) {
 	for _, l := range r.workloads {
 		l.stop(t)
-		r.awaitStatus(t, l.pod, isMounted)
+		r.awaitStatus(t, l.pod, func(s grant.Status) bool { return len(s.Mounted) == 0 })
+		r.awaitReady(t, l.pod)
 	}
 	r.noHolderLeft(t)
 	for _, l := range r.workloads {
@@ -226,12 +233,7 @@ func nodeReboots(t *testing.T, r *faultRun) {
 	for _, l := range before {
 		l.expectRevocation() // the FUSE server may be killed before the workload
 	}
-	ctx := within(t, 10*time.Minute)
-	must(t, r.Reboot(ctx))
-	for _, p := range r.pods {
-		_, err := r.WaitPod(ctx, p.Namespace, p.Name, node.Restarted(p))
-		must(t, err)
-	}
+	r.reboot(t, r.pods)
 	r.start(t)
 	r.awaitWorking(t, 10)
 	for _, l := range before {
@@ -239,6 +241,17 @@ func nodeReboots(t *testing.T, r *faultRun) {
 		l.wantRecordsInPod(t)
 	}
 	r.revoke(t)
+}
+
+// reboot returns when the containers of pods have been restarted.
+func (w *cowWorld) reboot(t *testing.T, pods tenants) {
+	t.Helper()
+	ctx := within(t, 10*time.Minute)
+	must(t, w.Reboot(ctx))
+	for _, p := range pods {
+		_, err := w.WaitPod(ctx, p.Namespace, p.Name, node.Restarted(p))
+		must(t, err)
+	}
 }
 
 // kill sends SIGKILL to kubelet, containerd, the agent or the controller, and returns a function that waits for the next one.

@@ -5,7 +5,10 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
+	"helm.sh/helm/v4/pkg/action"
+	"helm.sh/helm/v4/pkg/kube"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
@@ -74,6 +77,8 @@ func imagesAreMounted(t *testing.T, w *holderWorld) {
 		w.mustGrant(t, p, ro, cow, fork)
 		w.wantOutput(t, p, "cd "+inPod+"; echo forked >fork/new; fork/bin/busybox cat fork/work/settings fork/new cow/new", p.Name+"\nforked\nnew\n")
 	})
+
+	w.wantGreen(t)
 
 	// Holders of both references run, and containerd has the image.
 	w.request(t, w.waitReady(t, stranger), ro, imageMount(grant.PinImage(w.tools.reference, w.tools.digest), "pinned", grant.ReadOnly))
@@ -178,7 +183,14 @@ func lingeringHoldersBlockNothing(t *testing.T, w *holderWorld) {
 	w.mustKubectl(t, "uncordon", w.Name())
 
 	leaveHolders(claimMount("kept"), tools)
-	w.ok(t, 0, "uninstall", "-n", system, "--timeout", "1m")
+	if soak() { // the other way to uninstall, with the chart's hook
+		uninstall := action.NewUninstall(w.helm(t))
+		uninstall.Timeout, uninstall.WaitStrategy = 2*time.Minute, kube.StatusWatcherStrategy
+		_, err := uninstall.Run(release)
+		must(t, err)
+	} else {
+		w.ok(t, 0, "uninstall", "-n", system)
+	}
 	w.noHolderLeft(t)
 }
 
@@ -188,10 +200,31 @@ func allowedDriverAttaches(t *testing.T, w *holderWorld) {
 	w.createClaims(t, testClaim{name: "attached", driver: allowedDriver, access: "ReadWriteMany"})
 	w.seed(t, "attached")
 	p := w.run(t, pooled(t, "attached", nil))
-	w.request(t, p, claimMount("attached"))
+	w.make(t, "PodMounts", p.Name, fields{"pods": fields{"name": p.Name}, "mounts": []fields{{"kind": "volume", "source": "attached", "target": "attached", "mode": "ro"}}})
 	w.attachAll(t)
-	w.awaitStatus(t, p, isMounted)
+	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=1m", "podmounts/"+p.Name)
 	w.wantOutput(t, p, "cat "+inPod+"/attached/name", "attached\n")
 	w.removeAll(t, p)
+	w.noHolderLeft(t)
+}
+
+// movedTagKeepsTheChanges reboots, because only then is a view mounted again from a new holder's image.
+func movedTagKeepsTheChanges(t *testing.T, w *holderWorld) {
+	old := pushTools(t, "moving", "1.0")
+	pods := w.runTenants(t, "moving", withPullSecret)
+	for _, p := range pods {
+		w.mustGrant(t, p, imageMount(old.reference, "cow", grant.CopyOnWrite))
+		w.in(t, p, "sh", "-c", "echo kept >"+inPod+"/cow/new")
+	}
+	pushTools(t, "moving", "2.0")
+	w.reboot(t, pods)
+	pinned := grant.PinImage(old.reference, old.digest)
+	for _, p := range pods {
+		w.awaitFailure(t, p, "cow", grant.CodeHasChanges, pinned)
+		w.request(t, p, imageMount(pinned, "cow", grant.CopyOnWrite))
+		w.awaitStatus(t, p, isMounted)
+		w.wantOutput(t, p, "cd "+inPod+"/cow; cat VERSION new", "1.0\nkept\n")
+	}
+	w.removeAll(t, pods[:]...)
 	w.noHolderLeft(t)
 }

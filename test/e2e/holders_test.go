@@ -47,9 +47,12 @@ func TestVolumesAndImages(t *testing.T) {
 	run("the next sandbox finds the files of a claim", claimsOutliveSandboxes)
 	run("an image is run, changed and forked", imagesAreMounted)
 	run("refusals have a code and a reason", refusalsAreExplained)
+	if soak() { // before the first reboot, which ends provision
+		run("the guides work under gVisor", func(t *testing.T, w *holderWorld) { followHolderGuides(t, w, gVisorManifest(t)) })
+	}
 	run("faults lose nothing", faultsLoseNothing)
 	if soak() {
-		run("the guides work under gVisor", func(t *testing.T, w *holderWorld) { followHolderGuides(t, w, gVisorManifest(t)) })
+		run("a copy of an image survives a moved tag", movedTagKeepsTheChanges)
 		run("an allowed driver may attach", allowedDriverAttaches)
 	}
 
