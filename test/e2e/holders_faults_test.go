@@ -263,6 +263,11 @@ func (w *holderWorld) kill(t *testing.T, component string) (restart func()) {
 		return func() {
 			must(t, w.StartComponent(ctx, component))
 			must(t, w.WaitReady(ctx))
+			agent := w.componentPod(t, "agent")
+			must(t, node.Until(ctx, "kubelet to reach containerd", func(ctx context.Context) error {
+				_, _, _, err := w.Exec(ctx, system, agent.Name, agent.Spec.Containers[0].Name, []string{"true"}, nil)
+				return err
+			}))
 		}
 	}
 	victim := w.componentPod(t, component)
