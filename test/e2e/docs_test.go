@@ -227,7 +227,7 @@ func provision(t *testing.T, n *node.Node) {
 					Capacity: c.Spec.Resources.Requests, AccessModes: c.Spec.AccessModes, StorageClassName: *c.Spec.StorageClassName,
 					ClaimRef: &corev1.ObjectReference{Kind: "PersistentVolumeClaim", APIVersion: "v1", Namespace: c.Namespace, Name: c.Name, UID: c.UID},
 					PersistentVolumeSource: corev1.PersistentVolumeSource{HostPath: &corev1.HostPathVolumeSource{
-						Path: "/srv/" + string(c.UID), Type: ptr.To(corev1.HostPathDirectoryOrCreate),
+						Path: "/srv/" + c.Name, Type: ptr.To(corev1.HostPathDirectoryOrCreate),
 					}},
 				},
 			}, metav1.CreateOptions{})

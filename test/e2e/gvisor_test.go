@@ -33,13 +33,13 @@ func (w *world) offerGVisor(t *testing.T) {
 // configureGVisor adds or replaces a setting for the Pods that start during the test.
 func (w *world) configureGVisor(t *testing.T, setting string) {
 	t.Helper()
-	file := w.Path("/etc/containerd/gvisor.toml")
-	before, err := os.ReadFile(file)
+	const file = "/etc/containerd/gvisor.toml"
+	before, err := os.ReadFile(w.Path(file))
 	must(t, err)
 	key, _, _ := strings.Cut(setting, " ")
 	others := regexp.MustCompile(`(?m)^  `+key+` .*\n`).ReplaceAll(before, nil)
-	must(t, os.WriteFile(file, fmt.Appendf(nil, "%s  %s\n", others, setting), 0o644))
-	t.Cleanup(func() { must(t, os.WriteFile(file, before, 0o644)) })
+	must(t, os.WriteFile(w.Path(file), fmt.Appendf(nil, "%s  %s\n", others, setting), 0o644))
+	t.Cleanup(func() { must(t, os.WriteFile(w.Path(file), before, 0o644)) })
 }
 
 func TestMountsInGVisorPods(t *testing.T) {

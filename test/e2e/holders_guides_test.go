@@ -37,4 +37,5 @@ func followHolderGuides(t *testing.T, w *holderWorld, manifest []byte) {
 	w.mustKubectl(t, "delete", "secret/registry")
 	w.mustKubectl(t, "patch", "serviceaccount/default", "-p", `{"imagePullSecrets": null}`)
 	w.noHolderLeft(t)
+	must(t, os.RemoveAll(w.Path("/srv/ada-data"))) // provision does not reclaim volumes
 }
