@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -28,9 +29,11 @@ const (
 // faultRun has a Pod under each runtime with every type of mount, so that one fault tests all of them.
 type faultRun struct {
 	*holderWorld
-	pods      tenants
+	pods      *tenants
 	mounts    []grant.Mount
 	workloads []*workload
+	// owner is the test that the Pods end with.
+	owner *testing.T
 }
 
 func faultsLoseNothing(t *testing.T, w *holderWorld) {
@@ -39,7 +42,7 @@ func faultsLoseNothing(t *testing.T, w *holderWorld) {
 	w.seed(t, "on-fuse")
 	pods := w.runTenants(t, "faults", withPullSecret)
 	run := func(name string, fault func(*testing.T, *faultRun)) {
-		r := &faultRun{holderWorld: w, pods: pods, mounts: []grant.Mount{
+		r := &faultRun{holderWorld: w, pods: &pods, owner: t, mounts: []grant.Mount{
 			claimMount("on-disk"), claimMount("on-fuse"),
 			imageMount(w.tools.reference, "ro", grant.ReadOnly), imageMount(w.tools.reference, cowTarget, grant.CopyOnWrite),
 		}}
@@ -90,11 +93,22 @@ func (r *faultRun) awaitWorking(t *testing.T, count int) {
 	t.Helper()
 	r.awaitHolders(t, faultHolders, isServing)
 	for _, p := range r.pods {
-		r.awaitStatus(t, p, isMounted)
+		r.awaitStatus(t, p, func(s grant.Status) bool { return len(s.Mounted) == len(r.mounts) && isFinal(s) })
 	}
 	for _, l := range r.workloads {
 		l.awaitProgress(t, count)
 	}
+}
+
+// isFinal reports whether a status has no failure that ends by itself. If a write was in progress during an unmount
+// and has ended before the agent looks for it, the mount stays HELD, and keeps its holder, until the Pod ends (ADR 7).
+func isFinal(s grant.Status) bool {
+	for target, code := range s.Failed {
+		if code != grant.CodeHeld || !strings.Contains(s.Messages[target], "no process of the Pod was found using it") {
+			return false
+		}
+	}
+	return true
 }
 
 // undisturbed checks that the workloads notice nothing of an event.
@@ -122,10 +136,21 @@ func (r *faultRun) revoke(t *testing.T) {
 
 // finish follows revoke.
 func (r *faultRun) finish(t *testing.T) {
+	held := false
 	for _, l := range r.workloads {
 		l.stop(t)
-		r.awaitStatus(t, l.pod, func(s grant.Status) bool { return len(s.Mounted) == 0 })
-		r.awaitReady(t, l.pod)
+		status := r.awaitStatus(t, l.pod, func(s grant.Status) bool {
+			for target := range s.Failed { // gVisor's dentry cache holds a mount until its path is accessed
+				r.in(t, l.pod, "sh", "-c", "ls "+inPod+"/"+target+" || true")
+			}
+			return len(s.Mounted) == 0 && isFinal(s)
+		})
+		held = held || len(status.Failed) > 0
+	}
+	if held {
+		t.Log("a mount is held until its Pod ends: replacing the Pods")
+		r.removeAll(t, r.pods[:]...)
+		*r.pods = r.runTenants(r.owner, "faults", withPullSecret)
 	}
 	r.noHolderLeft(t)
 	for _, l := range r.workloads {
@@ -233,7 +258,7 @@ func nodeReboots(t *testing.T, r *faultRun) {
 	for _, l := range before {
 		l.expectRevocation() // the FUSE server may be killed before the workload
 	}
-	r.reboot(t, r.pods)
+	r.reboot(t, *r.pods)
 	r.start(t)
 	r.awaitWorking(t, 10)
 	for _, l := range before {
