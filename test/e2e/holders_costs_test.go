@@ -28,7 +28,6 @@ type holderCost struct {
 func measureHolders(t *testing.T, w *holderWorld) {
 	r := newReport("Volumes and images", "make bench BENCH=Holders")
 	w.createClaims(t, testClaim{name: "timed-local"}, testClaim{name: "timed-fuse", driver: fuseDriver})
-	w.folder(t, "ada")
 	costs := []*holderCost{
 		{what: "`local` volume", mount: claimMount("timed-local"), volume: claimSource("timed-local")},
 		{what: "CSI volume served by FUSE", mount: claimMount("timed-fuse"), volume: claimSource("timed-fuse")},
