@@ -199,6 +199,9 @@ func (i KindInfo) HelmSetting() string {
 	if i.OnClaim() {
 		return i.ChartValue + "=CLAIM"
 	}
+	if i.Delivery == DeliveryHolder {
+		return i.ChartValue + "=true,controller.enabled=true"
+	}
 	return i.ChartValue + "=true"
 }
 

@@ -7,6 +7,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/grant"
 )
 
 // followHolderGuides runs all commands of both guides. manifest replaces docs/first-mount.yaml.
@@ -32,6 +34,8 @@ func followHolderGuides(t *testing.T, w *holderWorld, manifest []byte) {
 	}
 	private := named("private")
 	w.wantOutput(t, private, "cat "+inPod+"/model/VERSION", "1.0\n")
+	w.request(t, sandbox, imageMount(w.tools.reference, "model", grant.ReadOnly)) // its service account got the Secret later
+	w.awaitFailure(t, sandbox, "model", grant.CodePullFailed, "")
 
 	w.removeAll(t, sandbox, private)
 	w.mustKubectl(t, "delete", "secret/registry")

@@ -47,6 +47,7 @@ func TestVolumesAndImages(t *testing.T) {
 	run("the next sandbox finds the files of a claim", claimsOutliveSandboxes)
 	run("an image is run, changed and forked", imagesAreMounted)
 	run("refusals have a code and a reason", refusalsAreExplained)
+	run("kubelet preempts a holder without waiting for it", preemptionBlocksNothing)
 	if soak() { // before the first reboot, which ends provision
 		run("the guides work under gVisor", func(t *testing.T, w *holderWorld) { followHolderGuides(t, w, gVisorManifest(t)) })
 	}

@@ -64,6 +64,7 @@ spec:
             {{- end }}
             {{- if include "node-mounts.hasHolders" . }}
             - {{ printf "--holder-image=%s" (.Values.holders.image | default (include "node-mounts.image" .)) | quote }}
+            - --holder-priority-class={{ include "node-mounts.fullname" . }}-holder
             - --holder-linger={{ .Values.holders.linger }}
             - {{ printf "--holder-resources=%s" (toJson (.Values.holders.resources | default dict)) | quote }}
             - {{ printf "--holder-labels=%s" (toJson .Values.holders.podLabels) | quote }}

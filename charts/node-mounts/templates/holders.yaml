@@ -88,3 +88,17 @@ subjects:
     namespace: {{ .Release.Namespace | quote }}
 {{- end }}
 {{- end }}
+{{- if include "node-mounts.hasHolders" . }}
+---
+# Preempting a holder frees nothing while its tenants run, so the scheduler should choose those instead.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: {{ include "node-mounts.fullname" . }}-holder
+  labels:
+    {{- include "node-mounts.labels" . | nindent 4 }}
+# The highest value below the system's classes.
+value: 1000000000
+preemptionPolicy: Never
+description: Holder Pods of node-mounts, which keep volumes and images mounted for other Pods.
+{{- end }}

@@ -27,6 +27,7 @@ type holderFlags struct {
 func (h *holderFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.StringVar(&h.config.Image, "holder-image", "", "`image` of the holder Pods, with sh, mkdir, rmdir and sleep; required for the kinds volume and image")
+	f.StringVar(&h.config.PriorityClass, "holder-priority-class", "", "`name` of the holders' PriorityClass, which should be above the tenants' and never preempt")
 	f.DurationVar(&h.config.Linger, "holder-linger", defaultHolderLinger, "how long a holder is kept after its last grant is gone")
 	f.StringVar(&h.resources, "holder-resources", defaultHolderResources, "requests and limits of a holder, as `JSON`")
 	f.StringVar(&h.labels, "holder-labels", "{}", "additional labels of the holders, as `JSON`")

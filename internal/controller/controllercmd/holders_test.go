@@ -65,6 +65,8 @@ func TestHolders(t *testing.T) {
 		"an unbound claim is checked again once bound":    unboundClaim,
 		"a deleted claim ends its holder":                 deletedClaim,
 		"a ReadWriteOncePod claim has one tenant at once": exclusiveClaim,
+		"a killed holder's claim stays with its tenant":   killedExclusiveHolder,
+		"a claim that vanishes ends its lingering holder": vanishedClaim,
 		"PodMounts grant volumes and images":              holderKindsInPodMounts,
 	} {
 		t.Run(name, func(t *testing.T) { test(c.on(t).newHolding()) })
@@ -221,7 +223,11 @@ func sharedHolder(h holding) {
 	h.tenant("unscheduled", "", "image/tools")
 	h.tenant("greedy", "b", slices.Repeat([]string{"image/tools"}, 21)...)
 	h.tenant("without-secret", "a", "image/tools")
-	h.waitForHolders("image/tools", 2)
+	for _, p := range h.waitForHolders("image/tools", 2) {
+		if len(p.Spec.ImagePullSecrets) == 0 {
+			h.Error("admission would give the holder the pull Secrets of its service account")
+		}
+	}
 }
 
 func replacedHolder(h holding) {
@@ -309,4 +315,29 @@ func holderKindsInPodMounts(h holding) {
 	h.must(create(v1alpha1.Mount{Kind: "volume", Source: "data/a", Target: "data"}, v1alpha1.Mount{Kind: "image", Source: "example.org/tools:1", Target: "tools", Mode: "cow"}))
 	h.waitForHolders("volume/data", 1)
 	h.waitForHolders("image/example.org/tools:1", 1)
+}
+
+func killedExclusiveHolder(h holding) {
+	h.claim("data", csiVolume("cephfs", corev1.ReadWriteOncePod))
+	older, owner := h.tenant("a-older", "a"), h.tenant("b-owner", "a", "volume/data")
+	first := h.run(h.waitForHolders("volume/data", 1)...)[0]
+	status := grant.Status{Hash: grant.Decode(owner.Annotations[names.Mounts]).Hash, State: grant.StateReady, Mounted: []string{"t0"}}
+	h.must(h.Patch(h.Context(), owner, client.RawPatch(types.MergePatchType, fmt.Appendf(nil, `{"metadata":{"annotations":{%q:%q}}}`, names.Ready, status.Encode()))))
+	h.grant(older, "volume/data")
+	h.waitForProblem(older, "volume/data", grant.CodeVolumeRefused, "b-owner uses it")
+	h.setStatus(first, corev1.PodStatus{Phase: corev1.PodFailed})
+	next := h.waitForHolder("volume/data", func(p *corev1.Pod) bool { return p.UID != first.UID })
+	if next.Annotations[holder.TenantAnnotation] != string(owner.UID) {
+		h.Error("the claim went to the other Pod, while its owner has it mounted")
+	}
+}
+
+func vanishedClaim(h holding) {
+	claim := h.claim("data", hostPath("/ada"))
+	tenant := h.tenant("ada", "a", "volume/data")
+	h.run(h.waitForHolders("volume/data", 1)...)
+	h.grant(tenant)
+	h.must(h.Patch(h.Context(), claim, client.RawPatch(types.MergePatchType, []byte(`{"metadata":{"finalizers":null}}`))))
+	h.must(h.Delete(h.Context(), claim))
+	h.waitForHolders("volume/data", 0)
 }

@@ -13,6 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/utils/ptr"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/holder"
 )
 
@@ -107,7 +108,7 @@ func (c *reconciliation) assignExclusive(ctx context.Context, d *demand) error {
 	others := without(c.holdersOf(c.key.Namespace, c.key.Source()), func(h *corev1.Pod) bool { return h.Labels[holder.Label] == c.id })
 	holders := without(slices.Concat(c.all, others), isFinished)
 	slices.SortFunc(holders, byProgress)
-	owner := ownerOf(candidates, holders)
+	owner := c.ownerOf(candidates, holders)
 
 	d.tenants = without(d.tenants, func(t *corev1.Pod) bool { return t.UID != owner.UID })
 	c.excluded = map[types.UID]obstacle{}
@@ -127,17 +128,36 @@ func (c *reconciliation) assignExclusive(ctx context.Context, d *demand) error {
 	return nil
 }
 
-// ownerOf returns the tenant that has a holder, or else the oldest one that is not ending, or else an empty Pod.
-func ownerOf(tenants, holders []*corev1.Pod) *corev1.Pod {
+// ownerOf returns the tenant that has a holder, or else the one that still has the mount of a killed holder, or else
+// the oldest one that is not ending, or else an empty Pod.
+func (c *reconciliation) ownerOf(tenants, holders []*corev1.Pod) *corev1.Pod {
 	for _, h := range holders {
 		if i := slices.IndexFunc(tenants, func(t *corev1.Pod) bool { return string(t.UID) == h.Annotations[holder.TenantAnnotation] }); i >= 0 {
 			return tenants[i]
 		}
 	}
+	if i := slices.IndexFunc(tenants, c.hasClaimMounted); i >= 0 {
+		return tenants[i]
+	}
 	if live := without(tenants, isEnding); len(live) > 0 {
 		return live[0]
 	}
 	return &corev1.Pod{}
+}
+
+func (c *reconciliation) hasClaimMounted(tenant *corev1.Pod) bool {
+	set := grant.Decode(tenant.Annotations[c.Names.Mounts])
+	status, _ := grant.DecodeStatus(tenant.Annotations[c.Names.Ready])
+	return status.Hash == set.Hash && slices.ContainsFunc(set.Mounts, func(m grant.Mount) bool {
+		claim, _ := grant.SplitVolume(m.Source)
+		return m.Kind == grant.KindVolume && claim == c.key.Name && slices.Contains(status.Mounted, m.Target)
+	})
+}
+
+// predates reports whether a holder has the volume of an earlier claim of the same name. That one can be deleted
+// under it once its finalizer has been removed.
+func predates(h *corev1.Pod, claim *corev1.PersistentVolumeClaim) bool {
+	return h.CreationTimestamp.Before(&claim.CreationTimestamp)
 }
 
 func isExclusive(claim *corev1.PersistentVolumeClaim) bool {

@@ -49,10 +49,10 @@ type Config struct {
 	// MaxMountsPerPod is the size above which the agents refuse a grant as a whole.
 	MaxMountsPerPod int
 
-	// Image, Resources, Labels and Annotations are those of every holder.
-	Image               string
-	Resources           corev1.ResourceRequirements
-	Labels, Annotations map[string]string
+	// Image, PriorityClass, Resources, Labels and Annotations are those of every holder.
+	Image, PriorityClass string
+	Resources            corev1.ResourceRequirements
+	Labels, Annotations  map[string]string
 
 	// AllowAttach names the CSI drivers whose volumes are accepted although they must be attached.
 	AllowAttach []string

@@ -14,8 +14,11 @@ import (
 )
 
 const (
-	// gracePeriodSeconds is a year: kubelet must not kill a deleted holder that is still pinned.
-	gracePeriodSeconds = 365 * 24 * 60 * 60
+	// gracePeriodSeconds keeps kubelet from killing a deleted holder that is still pinned. A year would do for that,
+	// but when kubelet preempts a Pod to admit a critical one, it handles no other Pod for up to 1.5 times the victim's
+	// grace period (killPodNow). From 195 years on, that timeout overflows and expires at once, while the grace period
+	// itself fits a time.Duration up to 292 years. TestVolumesAndImages checks it.
+	gracePeriodSeconds = 200 * 365 * 24 * 60 * 60
 	// nobody is the holder's user and group. It never opens a file of its volume.
 	nobody = 65534
 )
@@ -77,7 +80,7 @@ func (s *shared) newHolder(key holder.Key, node *corev1.Node, d demand) *corev1.
 				}}},
 			}},
 			Tolerations:                   d.tolerations(),
-			PriorityClassName:             d.tenants[0].Spec.PriorityClassName,
+			PriorityClassName:             s.PriorityClass,
 			ServiceAccountName:            key.ServiceAccount,
 			AutomountServiceAccountToken:  new(false),
 			EnableServiceLinks:            new(false),
@@ -86,8 +89,10 @@ func (s *shared) newHolder(key holder.Key, node *corev1.Node, d demand) *corev1.
 			TerminationGracePeriodSeconds: new(int64(gracePeriodSeconds)),
 		},
 	}
-	for name := range strings.SplitSeq(key.PullSecrets, ",") {
-		if name != "" {
+	if key.Kind == grant.KindImage {
+		// Without Secrets this adds one empty name, which kubelet ignores. Admission would fill an empty list with
+		// those that the service account has now, which the tenants lack.
+		for name := range strings.SplitSeq(key.PullSecrets, ",") {
 			h.Spec.ImagePullSecrets = append(h.Spec.ImagePullSecrets, corev1.LocalObjectReference{Name: name})
 		}
 	}

@@ -179,8 +179,9 @@ func (c *reconciliation) expire(ctx context.Context) error {
 		c.idleSince = c.now
 	}
 	h := podinfo.ReadHolder(c.current)
-	claim := c.cachedClaim(c.key.Namespace, h.Source)
-	reusable := isRunning(c.current) && h.Tenant == "" && slices.Contains(c.EnabledKinds, kindOf(c.current)) && (claim == nil || claim.DeletionTimestamp == nil)
+	kind, claim := kindOf(c.current), c.cachedClaim(c.key.Namespace, h.Source)
+	reusable := isRunning(c.current) && h.Tenant == "" && slices.Contains(c.EnabledKinds, kind) &&
+		(kind != grant.KindVolume || claim != nil && claim.DeletionTimestamp == nil && !predates(c.current, claim))
 	if end := c.idleSince.Add(c.Linger); reusable && c.now.Before(end) {
 		c.requeueAt(end)
 		return nil
@@ -231,7 +232,7 @@ func (c *reconciliation) serve(ctx context.Context) error {
 func (c *reconciliation) meets(d demand) bool {
 	h := c.current
 	switch {
-	case h.Annotations[holder.TenantAnnotation] != string(d.owner):
+	case h.Annotations[holder.TenantAnnotation] != string(d.owner), d.claim != nil && predates(h, d.claim):
 		return false
 	case d.claim != nil && isExclusive(d.claim) && d.owner == "":
 		return false

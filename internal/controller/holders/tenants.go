@@ -27,7 +27,7 @@ func TenantSpec(p *corev1.Pod, names grant.Names) corev1.PodSpec {
 	}
 	return corev1.PodSpec{
 		NodeName: p.Spec.NodeName, ServiceAccountName: p.Spec.ServiceAccountName, ImagePullSecrets: p.Spec.ImagePullSecrets,
-		Tolerations: p.Spec.Tolerations, PriorityClassName: p.Spec.PriorityClassName,
+		Tolerations: p.Spec.Tolerations,
 	}
 }
 

@@ -287,7 +287,19 @@ func TestAnImageWhoseHolderIsKilledIsReportedDeadAndMountedAgain(t *testing.T) {
 	}
 }
 
-func TestACopyOfAnImageKeepsItsChangesAndOpenFilesWhenItsHolderIsReplaced(t *testing.T) {
+func TestAnImageWhoseHolderIsKilledIsReportedDeadWhileItsPodTerminates(t *testing.T) {
+	t.Parallel()
+	n := newHolderNode(t)
+	p, m := n.RunningPod("pod"), image("tools:1")
+	old := startImageHolder(t, p, "a", m, "1")
+	mustMount(p, m)
+	n.API.Update(p.UID, func(api *plan.Pod) { api.Terminating, api.GracePeriod = true, time.Hour })
+	p.Reconcile()
+	old.destroy()
+	p.AwaitEnqueuedStatus(fails("tools", grant.CodeMountDead))
+}
+
+func TestACopyOfAnImageMovesToItsNextHolderOnceNothingCanWriteThroughTheOldMount(t *testing.T) {
 	t.Parallel()
 	n := newHolderNode(t)
 	p, m := n.RunningPod("pod"), copyOf(image("tools:1"))
@@ -296,14 +308,18 @@ func TestACopyOfAnImageKeepsItsChangesAndOpenFilesWhenItsHolderIsReplaced(t *tes
 	write(p, "tools/log", "1")
 	file, err := p.Ctr.Hold(in + "tools/log")
 	must(t, err)
+	must(t, p.Ctr.Chdir(in+"tools"))
 	old.destroy()
-	p.AwaitEnqueuedStatus(fails("tools", grant.CodeMountDead))
 	next := startImageHolder(t, p, "b", m, "1")
-	p.AwaitStatus(fails("tools", grant.CodeHeld))
+	p.AwaitStatus(func(st *grant.Status) bool { return strings.Contains(st.Messages["tools"], "open for writing") })
 	must(t, p.Ctr.HeldWrite(file, []byte("2")))
 	must(t, p.Ctr.Drop(file))
+	p.AwaitStatus(fails("tools", grant.CodeHeld))
+	wants(t, "writing in the old working directory", p.Ctr.WriteFile("unseen", nil, 0o644), unix.EROFS)
+	must(t, p.Ctr.Chdir("/"))
 	p.AwaitStatus(isReady)
 	mustRead(p, "tools/log", "2")
+	write(p, "tools/log", "3")
 	if names, err := p.Ctr.ReadDir(in + "tools"); strings.Join(names, " ") != "bin log" {
 		t.Errorf("the copy lists %v, %v", names, err)
 	}

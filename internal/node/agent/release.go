@@ -100,12 +100,20 @@ func (r *reconciler) reconcileTerminating(ctx context.Context) (time.Duration, e
 	return remaining, nil
 }
 
-// reportTerminating writes the status of a terminating Pod whose grants have changed, or that holds
-// or held a revoked mount, so that a revocation can be confirmed. Any other status stays as it is.
+// reportTerminating writes the status of a terminating Pod whose grants have changed, that holds or held a revoked
+// mount, or that has a dead one. Any other status stays as it is.
 func (r *reconciler) reportTerminating(ctx context.Context, desired plan.Plan, steps plan.Steps) error {
 	defer r.updateView(viewTerminating, nil)
 	s, found := r.state, problems{}
 	found.addHeld(s)
+	for _, m := range s.mounts.attached() {
+		if status := r.mountStatus(m); status.Monitored && !status.Unknown {
+			setHealth(m, status.Err)
+		}
+		if m.isDead() {
+			found.add(m.target, grant.CodeMountDead, m.deadReason)
+		}
+	}
 	var last grant.Status
 	if r.pod.Ready != nil {
 		last, _ = grant.DecodeStatus(*r.pod.Ready) // an unreadable one is replaced
@@ -120,9 +128,6 @@ func (r *reconciler) reportTerminating(ctx context.Context, desired plan.Plan, s
 	found.addRefusals(desired.SetRefusal, desired.Refused)
 	for _, m := range steps.Grant {
 		found.add(m.Target(), grant.CodeMountFailed, "the Pod is terminating and gets no new mounts")
-	}
-	for _, m := range s.mounts.filter((*mountState).isDead) {
-		found.add(m.target, grant.CodeMountDead, m.deadReason)
 	}
 	s.request.measured = true // a revocation is not a sample of the time to ready
 	return r.writeStatus(ctx, s.buildStatus(desired.Hash, found))

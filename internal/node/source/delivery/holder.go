@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"slices"
 	"time"
 
@@ -140,7 +141,11 @@ func openBeneath(a *anchor.Anchor, path string) (*beneath.Dir, error) {
 		return root, err
 	}
 	defer root.Close()
-	return root.Open(path)
+	dir, err := root.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, &grant.Refusal{Code: grant.CodeMountFailed, Message: "the directory does not exist in the claim: mount the whole claim and create it, or correct the path"}
+	}
+	return dir, err
 }
 
 // chownIfNew gives the root of a newly provisioned volume to owner, and reports whether it did. Unlike fsGroup,

@@ -127,6 +127,34 @@ func (d directory) unmount(ctx context.Context, threads *deadline.Budget, names 
 	return err
 }
 
+// retireOverlay makes the view's overlay read-only, if it is mounted. Processes can keep using it after it has been
+// replaced, and the next overlay would not see what they change in the upper directory.
+func (v *view) retireOverlay(ctx context.Context) error {
+	// A program that opens a file for each write leaves only short gaps.
+	const attempts, interval = 200, 7 * time.Millisecond
+	_, err := deadline.Do(ctx, v.store.cfg.Threads, mountTimeout, func() (none struct{}, err error) {
+		merged, err := v.openMount(mergedDir)
+		if err != nil {
+			return none, err
+		}
+		defer merged.Close()
+		for range attempts {
+			if err = v.table.Reconfigure(merged, true); !errors.Is(err, mnt.ErrBusy) {
+				break
+			}
+			time.Sleep(interval)
+		}
+		return none, err
+	}, nil, deadline.Key{Name: "view:" + v.path, Limit: 1})
+	switch {
+	case errors.Is(err, ErrNoView):
+		return nil
+	case errors.Is(err, mnt.ErrBusy):
+		return refuse(grant.CodeMountFailed, "a process has a file in it open for writing, or a deleted one open: close those, and the mount returns with its changes")
+	}
+	return err
+}
+
 // mountAll mounts the image unless it is mounted, then the base, then the overlay.
 func (v *view) mountAll(ctx context.Context, lower lowerLayers) error {
 	if !v.isMounted(diskDir) {

@@ -117,8 +117,10 @@ func (v *view) ensure(ctx context.Context, r Request) error {
 		return err
 	}
 	defer lower.close()
-	// The disk stays mounted: the old overlay may still be in use, and an image can have only one loop device. Files
-	// that are open there remain those of the upper directory, so what is written to them is not lost.
+	if err := v.retireOverlay(ctx); err != nil {
+		return err
+	}
+	// The disk stays mounted: the old overlay may still be in use, and an image can have only one loop device.
 	if err := v.unmount(ctx, v.store.cfg.Threads, mergedDir, baseDir); err != nil {
 		return err
 	}
