@@ -502,13 +502,14 @@ spec:
                       which discards its changes'
                     rule: '!(oldSelf.kind == ''empty'' || has(oldSelf.mode) && oldSelf.mode
                       == ''cow'') || (self.kind == ''empty'' || has(self.mode) &&
-                      self.mode == ''cow'') && self.kind == oldSelf.kind && (has(self.source)
-                      ? has(oldSelf.source) && self.source == oldSelf.source : !has(oldSelf.source))
-                      && (has(self.revision) ? has(oldSelf.revision) && self.revision
-                      == oldSelf.revision : !has(oldSelf.revision)) && (has(self.snapshot)
-                      ? has(oldSelf.snapshot) && self.snapshot == oldSelf.snapshot
-                      : !has(oldSelf.snapshot)) && (has(self.owner) ? has(oldSelf.owner)
-                      && self.owner == oldSelf.owner : !has(oldSelf.owner))'
+                      self.mode == ''cow'') && self.kind == oldSelf.kind && (self.kind
+                      == ''image'' || (has(self.source) ? has(oldSelf.source) && self.source
+                      == oldSelf.source : !has(oldSelf.source))) && (has(self.revision)
+                      ? has(oldSelf.revision) && self.revision == oldSelf.revision
+                      : !has(oldSelf.revision)) && (has(self.snapshot) ? has(oldSelf.snapshot)
+                      && self.snapshot == oldSelf.snapshot : !has(oldSelf.snapshot))
+                      && (has(self.owner) ? has(oldSelf.owner) && self.owner == oldSelf.owner
+                      : !has(oldSelf.owner))'
                 maxItems: 32
                 minItems: 1
                 type: array

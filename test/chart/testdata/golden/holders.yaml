@@ -1,4 +1,23 @@
 ---
+# Source: node-mounts/templates/holders.yaml
+# Preempting a holder frees nothing while its tenants run, so the scheduler should choose those instead.
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata:
+  name: datalayer-node-mounts-holder
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+# The highest value below the system's classes.
+value: 1000000000
+preemptionPolicy: Never
+description: Holder Pods of node-mounts, which keep volumes and images mounted for other Pods.
+
+---
 # Source: node-mounts/templates/networkpolicy.yaml
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -408,13 +427,14 @@ spec:
                       which discards its changes'
                     rule: '!(oldSelf.kind == ''empty'' || has(oldSelf.mode) && oldSelf.mode
                       == ''cow'') || (self.kind == ''empty'' || has(self.mode) &&
-                      self.mode == ''cow'') && self.kind == oldSelf.kind && (has(self.source)
-                      ? has(oldSelf.source) && self.source == oldSelf.source : !has(oldSelf.source))
-                      && (has(self.revision) ? has(oldSelf.revision) && self.revision
-                      == oldSelf.revision : !has(oldSelf.revision)) && (has(self.snapshot)
-                      ? has(oldSelf.snapshot) && self.snapshot == oldSelf.snapshot
-                      : !has(oldSelf.snapshot)) && (has(self.owner) ? has(oldSelf.owner)
-                      && self.owner == oldSelf.owner : !has(oldSelf.owner))'
+                      self.mode == ''cow'') && self.kind == oldSelf.kind && (self.kind
+                      == ''image'' || (has(self.source) ? has(oldSelf.source) && self.source
+                      == oldSelf.source : !has(oldSelf.source))) && (has(self.revision)
+                      ? has(oldSelf.revision) && self.revision == oldSelf.revision
+                      : !has(oldSelf.revision)) && (has(self.snapshot) ? has(oldSelf.snapshot)
+                      && self.snapshot == oldSelf.snapshot : !has(oldSelf.snapshot))
+                      && (has(self.owner) ? has(oldSelf.owner) && self.owner == oldSelf.owner
+                      : !has(oldSelf.owner))'
                 maxItems: 32
                 minItems: 1
                 type: array
@@ -1511,6 +1531,7 @@ spec:
             - --copy-secrets=false
             - --events=true
             - "--holder-image=ghcr.io/datalayer/node-mounts:0.1.0"
+            - --holder-priority-class=datalayer-node-mounts-holder
             - --holder-linger=5m
             - "--holder-resources={\"limits\":{\"memory\":\"32Mi\"},\"requests\":{\"cpu\":\"1m\",\"memory\":\"8Mi\"}}"
             - "--holder-labels={}"
