@@ -32,7 +32,8 @@ func preemptionBlocksNothing(t *testing.T, w *holderWorld) {
 	}
 	critical = w.run(t, critical)
 
-	if w.mustKubectl(t, "get", "events", "-o=name", "--field-selector=reason=Preempting,involvedObject.name="+victim.Name) == "" {
+	events, err := w.api.CoreV1().Events(runtimes).List(t.Context(), metav1.ListOptions{FieldSelector: "reason=Preempting,involvedObject.name=" + victim.Name})
+	if must(t, err); len(events.Items) == 0 {
 		t.Error("kubelet did not preempt the holder")
 	}
 	w.in(t, p, "sh", "-c", "echo still >"+inPod+"/preempted/mounted")
