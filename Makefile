@@ -76,6 +76,19 @@ binaries: ## compile the image's binaries into bin/linux-ARCH/ (ARCH=arm64)
 image: binaries ## build the container image without Docker: bin/image-ARCH.tar (root)
 	@tools/agent-image $(ARCH) $(CACHE) $(IMAGE):$(TAG) bin/image-$(ARCH).tar
 
+# Only the build frontend, so that a release does not install the test dependencies.
+PYTHON_BUILD := $(CACHE)/python-build-1.6.1
+
+.PHONY: wheel
+wheel: $(PYTHON_BUILD)/installed ## build the Python client into bin/python/ (python3-venv)
+	@rm -rf bin/python
+	$(PYTHON_BUILD)/bin/python -m build --quiet --wheel --outdir bin/python clients/python
+
+$(PYTHON_BUILD)/installed:
+	@python3 -m venv --clear $(PYTHON_BUILD)
+	@$(PYTHON_BUILD)/bin/pip install -q --disable-pip-version-check build==1.6.1
+	@touch $@
+
 .PHONY: test-images
 test-images: ## build the images of the tests' Pods into bin/test-images/
 	@tools/testimages bin/test-images $(CACHE)

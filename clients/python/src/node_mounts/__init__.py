@@ -1,0 +1,1 @@
+"""Mount folders into running Kubernetes Pods."""
