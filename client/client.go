@@ -13,7 +13,7 @@
 //
 // For a pool of Pods, [PodTemplate] builds a template that can receive mounts, and [CheckTemplate]
 // validates an existing one. [ResolveLaunch] computes the mounts of a sandbox, and [EnsureSecret]
-// creates the Secrets that they need.
+// creates the Secrets that they need. A caller that may not write grants uses [PodMounts].
 //
 // # Copy-on-write mounts
 //

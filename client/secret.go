@@ -98,14 +98,17 @@ func updateSecret(ctx context.Context, secrets corev1client.SecretInterface, pod
 func newSecret(pod PodRef, name string, data map[string][]byte) *corev1.Secret {
 	return &corev1.Secret{
 		ObjectMeta: metav1.ObjectMeta{
-			Name: name, Namespace: pod.Namespace,
-			// Neither controller nor blockOwnerDeletion is set: some clusters would then require a
-			// permission on the Pod's finalizers.
-			OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: pod.Name, UID: pod.UID}},
+			Name: name, Namespace: pod.Namespace, OwnerReferences: ownedBy(pod),
 		},
 		Type: corev1.SecretTypeOpaque,
 		Data: data,
 	}
+}
+
+// ownedBy sets neither controller nor blockOwnerDeletion: some clusters would then require a
+// permission on the Pod's finalizers.
+func ownedBy(pod PodRef) []metav1.OwnerReference {
+	return []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: pod.Name, UID: pod.UID}}
 }
 
 // isSoleOwner reports whether the Pod is the only owner. A second owning Pod could mount with the
