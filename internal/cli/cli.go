@@ -105,7 +105,7 @@ requests and reports the status in a second annotation.`,
 	root.SetVersionTemplate(fmt.Sprintf("%s %s (%s, %s/%s)\n", programName, version, runtime.Version(), runtime.GOOS, runtime.GOARCH))
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return cmdline.Usage(err, "") })
 	root.AddCommand(
-		newGrant(), newRevoke(), newWait(), newStatus(), newDebug(version),
+		newGrant(), newRevoke(), newWait(), newStatus(), newCanI(), newDebug(version),
 		newDiff(), newReset(), newSnapshot(),
 		newExplain(), newVerify(), newUsage(),
 		newInstall(), newUninstall(), newSecretCommand(), newShare(), newRelayCommand(),

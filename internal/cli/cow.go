@@ -16,6 +16,8 @@ import (
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
+var errManagedCopy = errors.New("is a copy-on-write mount of the PodMounts")
+
 func isCopyOnWrite(m grant.Mount) bool { return m.Mode == grant.CopyOnWrite }
 
 // copyOnWriteTargets returns the targets of a Pod's copy-on-write mounts.
@@ -61,7 +63,12 @@ func (s *session) keepChanges(p *corev1.Pod, m grant.Mount, reset bool) (grant.M
 	if !isCopyOnWrite(old) || failed || change == "" {
 		return m, nil
 	}
-	hint := "`node-mounts revoke " + s.podArgs(client.PodRef{Namespace: p.Namespace, Name: p.Name}) + " " + m.Target + "` discards the changes; or use another target"
+	return m, s.baseChangeError(client.PodRef{Namespace: p.Namespace, Name: p.Name}, old, m, change)
+}
+
+// baseChangeError refuses to replace the copy-on-write mount old with m.
+func (s *session) baseChangeError(pod client.PodRef, old, m grant.Mount, change string) error {
+	hint := "`node-mounts revoke " + s.podArgs(pod) + " " + m.Target + "` discards the changes; or use another target"
 	switch {
 	case !isCopyOnWrite(m) && old.Base() == m.Base():
 		hint = "add --mode cow to keep the changes; " + hint
@@ -70,18 +77,17 @@ func (s *session) keepChanges(p *corev1.Pod, m grant.Mount, reset bool) (grant.M
 	case isCopyOnWrite(m):
 		hint = "add --reset to discard the changes and start from the new base; " + hint
 	}
-	return m, cmdline.WithHint(fmt.Errorf("%s is a copy-on-write mount, and this would change its %s; nothing was changed", m.Target, change), hint)
+	return cmdline.WithHint(fmt.Errorf("%s is a copy-on-write mount, and this would change its %s; nothing was changed", m.Target, change), hint)
 }
 
 // managedCopyError refuses to change a copy of a PodMounts. Its controller would put a new, empty one in its place.
 func (s *session) managedCopyError(namespace, podMounts, target string) error {
-	return cmdline.WithHint(fmt.Errorf("%s is a copy-on-write mount of the PodMounts %s; nothing was changed", target, podMounts),
+	return cmdline.WithHint(fmt.Errorf("%s %w %s; nothing was changed", target, errManagedCopy, podMounts),
 		fmt.Sprintf("change or delete that object: `kubectl edit podmounts %s -n %s%s`; `node-mounts reset` discards only the changes", podMounts, namespace, s.clusterArgs))
 }
 
 // refuseManagedCopies returns an error if one of the targets is a copy of an existing PodMounts.
-func (s *session) refuseManagedCopies(ctx context.Context, pod client.PodRef, targets []string) error {
-	current, _ := s.grants.CurrentRequest(ctx, pod) // the write reports any error
+func (s *session) refuseManagedCopies(ctx context.Context, pod client.PodRef, current client.Request, targets []string) error {
 	objects := s.podMountsByTarget(ctx, pod.Namespace, current.Annotation)
 	for _, target := range targets {
 		if _, err := client.CopyOnWriteMount(current.Annotation, target); err == nil && objects[target] != "" {

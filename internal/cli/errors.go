@@ -62,6 +62,9 @@ func hintOf(err error, command string) string {
 		return remedy(refusal.Code)
 	case cmdline.ExitCode(err) == cmdline.ExitUsage:
 		return "see `" + command + " --help`"
+	case errors.Is(err, errNoPolicy):
+		return "ask an administrator for the ClusterRole node-mounts-user and the verb use on a policy that selects the namespace (docs/tasks/several-teams.md), " +
+			"or to add you to the chart's admission.grants.writers"
 	case errors.Is(err, client.ErrPodNotFound):
 		return "`kubectl get pods` lists the Pods; select the namespace with -n"
 	case errors.Is(err, client.ErrNoGrant):

@@ -28,6 +28,7 @@ type grantOptions struct {
 	noExec                     bool
 
 	file    string
+	policy  string
 	replace bool
 	reset   bool
 	wait    waitFlags
@@ -55,6 +56,10 @@ shared-folder, or with --kind empty a scratch directory. The changes last until 
 is revoked or the Pod ends. --snapshot starts from a snapshot, whose base is the default
 source. Granting the same again keeps the changes, and so does replacing an image's tag with
 its digest; another base, snapshot or owner needs --reset.
+
+If you may not write grants, or pass --policy, each mount becomes a PodMounts in your name,
+under a MountPolicy that allows it; "node-mounts can-i" lists those. You can then replace
+only your own mounts.
 
 A branch or tag in --revision is resolved to a commit with your own git and credentials.
 
@@ -88,6 +93,7 @@ directory on the shared volume.`,
 	f.StringVar(&g.owner, "owner", "", "UID:GID of a new home folder, or of the files of a bucket, bridge or copy (default: the Pod's user and group)")
 	f.StringVarP(&g.file, "filename", "f", "", "file with the mounts, - for standard input")
 	f.BoolVar(&g.replace, "replace", false, "replace the whole grant, revoking the Pod's other mounts")
+	addPolicyFlag(cmd, &g.policy)
 	g.wait.addFlags(cmd)
 	g.addFlags(cmd)
 	g.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
@@ -158,14 +164,33 @@ func (g *grantOptions) run(cmd *cobra.Command, arg string) error {
 	if err := s.refusePendingSnapshots(ctx, pod, w.reset); err != nil {
 		return err
 	}
-	w.request, err = s.grants.Update(ctx, pod, func(p *corev1.Pod) (string, error) { return g.annotation(s, p, mounts) })
-	if err != nil {
+	if w.request, err = g.write(ctx, s, pod, mounts); cmdline.ExitCode(err) == cmdline.ExitTimeout {
+		return err
+	} else if err != nil {
 		return s.wrapTimeout(cmd.Context(), ctx, pod, g.wait.timeout, s.withReplaceHint(pod, err))
 	}
 	if !g.replace {
 		w.mounted = targets
 	}
 	return s.printOrWait(ctx, cmd, g.format, g.wait, w, "granted "+strings.Join(targets, ", "))
+}
+
+// write grants mounts directly, or else through the caller's own objects.
+func (g *grantOptions) write(ctx context.Context, s *session, pod client.PodRef, mounts []grant.Mount) (client.Request, error) {
+	if g.policy != "" {
+		return g.grantOwn(ctx, s, pod, mounts, nil)
+	}
+	req, err := s.grants.Update(ctx, pod, func(p *corev1.Pod) (string, error) {
+		pod.UID = p.UID
+		return g.annotation(s, p, mounts)
+	})
+	if errors.Is(err, errManagedCopy) { // nothing was sent, and the copy may be the caller's own
+		err = cmp.Or(s.writeRefusal(ctx, pod), err)
+	}
+	if s.isWriteRefused(err) {
+		return g.grantOwn(ctx, s, pod, mounts, err)
+	}
+	return req, err
 }
 
 // annotation returns the Pod's grant annotation with mounts.

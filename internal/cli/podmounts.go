@@ -21,9 +21,9 @@ func (s *session) listPodMounts(ctx context.Context, namespace string) ([]v1alph
 	return all.Items, err
 }
 
-// listCustom decodes the objects of one of our custom resources into list.
+// listCustom decodes the objects of one of our custom resources into list. namespace is "" for MountPolicies.
 func (s *session) listCustom(ctx context.Context, namespace, resource string, list any) error {
-	response := s.core.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String(), "namespaces", namespace, resource).Do(ctx)
+	response := s.core.RESTClient().Get().AbsPath("/apis", v1alpha1.GroupVersion.String()).NamespaceIfScoped(namespace, namespace != "").Resource(resource).Do(ctx)
 	if err := response.Error(); err != nil { // more detailed than the error from Raw
 		return err
 	}

@@ -2,6 +2,8 @@ package cli
 
 import (
 	"github.com/spf13/cobra"
+
+	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
 func newReset() *cobra.Command {
@@ -32,6 +34,9 @@ and the status reports HELD until then.`,
 				return err
 			}
 			req, err := s.grants.Reset(ctx, pod, args[1])
+			if s.isWriteRefused(err) {
+				return cmdline.WithHint(err, "reset needs the right to write grants: for a mount of your own, repeat its `node-mounts grant` with --reset")
+			}
 			if err != nil {
 				return s.wrapTimeout(cmd.Context(), ctx, pod, wait.timeout, s.withTargetHint(pod, err))
 			}

@@ -9,7 +9,9 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 )
 
@@ -19,6 +21,7 @@ type revokeOptions struct {
 	format        outputFormat
 	all, release  bool
 	ignoreMissing bool
+	policy        string
 	wait          waitFlags
 }
 
@@ -34,6 +37,9 @@ nothing is changed.
 --all revokes every mount. --release also removes the grant annotation, after which
 the agent reports no status.
 
+If you may not write grants, or pass --policy, it revokes only the mounts that you
+requested with grant or share, by deleting their PodMounts.
+
 With --wait it waits until the directories are unmounted and no process uses them.`,
 		Example: `  node-mounts revoke sandbox penguins --wait
   node-mounts revoke sandbox --all --wait`,
@@ -44,6 +50,7 @@ With --wait it waits until the directories are unmounted and no process uses the
 	f.BoolVar(&r.all, "all", false, "revoke everything")
 	f.BoolVar(&r.release, "release", false, "revoke everything and remove the annotation")
 	f.BoolVar(&r.ignoreMissing, "ignore-not-found", false, "do not fail if a target is not granted")
+	f.StringVar(&r.policy, "policy", "", "revoke only your own mounts under this MountPolicy")
 	r.wait.addFlags(cmd)
 	r.addFlags(cmd)
 	r.format.addFlag(cmd, formatTable, formatWide, formatJSON, formatYAML)
@@ -84,23 +91,57 @@ func (r *revokeOptions) run(cmd *cobra.Command, arg string, targets []string) er
 	}
 	ctx, cancel := r.wait.withTimeout(cmd.Context())
 	defer cancel()
-	if len(targets) > 0 {
-		err = r.revokeTargets(ctx, cmd, s, pod, targets)
-	} else {
-		err = r.revokeAll(ctx, cmd, s, pod)
-	}
+	err = r.revoke(ctx, cmd, s, pod, targets)
 	if cmdline.ExitCode(err) == cmdline.ExitTimeout {
 		return err
 	}
 	return s.wrapTimeout(cmd.Context(), ctx, pod, r.wait.timeout, err)
 }
 
+// revoke changes the grant directly, or else deletes the caller's own objects.
+func (r *revokeOptions) revoke(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, targets []string) error {
+	var refusal error
+	if r.policy == "" {
+		if refusal = r.revokeDirectly(ctx, cmd, s, pod, slices.Clone(targets)); !s.isWriteRefused(refusal) {
+			return refusal
+		}
+	}
+	u, err := s.newSelfService(ctx, pod, r.policy, refusal)
+	if err != nil {
+		return err
+	}
+	return r.revokeOwn(ctx, cmd, u, targets)
+}
+
+func (r *revokeOptions) revokeDirectly(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, targets []string) error {
+	before, err := s.grants.CurrentRequest(ctx, pod)
+	noGrant, set := errors.Is(err, client.ErrNoGrant), grant.Decode(before.Annotation)
+	// These cases may end without a write, whose refusal would show that the caller has objects to delete.
+	if noGrant || err == nil && slices.ContainsFunc(targets, func(target string) bool {
+		m, _ := client.CopyOnWriteMount(before.Annotation, target)
+		return !slices.Contains(set.Targets(), target) || v1alpha1.OriginUID(m.UID) != ""
+	}) {
+		if err := s.writeRefusal(ctx, pod); err != nil {
+			return err
+		}
+	}
+	switch {
+	case len(targets) > 0: // the write reports any error
+		if err := s.refuseManagedCopies(ctx, pod, before, targets); err != nil {
+			return err
+		}
+		return r.revokeTargets(ctx, cmd, s, pod, targets)
+	case noGrant && r.ignoreMissing:
+		return r.printUnchanged(ctx, cmd, s, pod)
+	case err != nil:
+		return err
+	}
+	return r.revokeAll(ctx, cmd, s, before)
+}
+
 // revokeTargets removes targets from the grant. With --ignore-not-found it drops the missing ones
 // and retries in a loop, because the grant may change concurrently.
 func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef, targets []string) error {
-	if err := s.refuseManagedCopies(ctx, pod, targets); err != nil {
-		return err
-	}
 	all := slices.Clone(targets)
 	for {
 		req, err := s.grants.Remove(ctx, pod, targets...)
@@ -123,15 +164,8 @@ func (r *revokeOptions) revokeTargets(ctx context.Context, cmd *cobra.Command, s
 	}
 }
 
-func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *session, pod client.PodRef) error {
-	before, err := s.grants.CurrentRequest(ctx, pod)
-	if errors.Is(err, client.ErrNoGrant) && r.ignoreMissing {
-		return r.printUnchanged(ctx, cmd, s, pod)
-	}
-	if err != nil {
-		return err
-	}
-	pod.UID = before.UID
+func (r *revokeOptions) revokeAll(ctx context.Context, cmd *cobra.Command, s *session, before client.Request) error {
+	pod := before.PodRef
 	if r.all {
 		req, err := s.grants.Grant(ctx, pod)
 		if err != nil {

@@ -111,6 +111,8 @@ func (s *shareOptions) run(cmd *cobra.Command, dir string) error {
 	switch {
 	case s.pod.name == "" && s.pod.target != "":
 		return cmdline.Usage(errors.New("--target requires --pod"), "")
+	case s.pod.name == "" && s.pod.policy != "":
+		return cmdline.Usage(errors.New("--policy requires --pod"), "")
 	case s.pod.name != "" && s.sandbox != "":
 		return cmdline.Usage(errors.New("--pod cannot be combined with --sandbox: it already restricts the folder to that Pod"), "")
 	case s.stallTimeout < 0 || s.stallTimeout > wire.MaxStallTimeout:

@@ -27,6 +27,7 @@ const defaultSnapshotWait = 30 * time.Minute
 type snapshotOptions struct {
 	clusterFlags
 	format outputFormat
+	policy string
 	ttl    time.Duration
 	wait   waitFlags
 }
@@ -41,6 +42,7 @@ the mode cow and the kind git, image or empty, stored on the shared claim. The P
 running, and its writes pause briefly. Without a NAME, one is generated.
 
 Any Pod of the namespace can then start from it with grant --snapshot, and so read all of it.
+Under a MountPolicy, only its author may, unless a rule lists the snapshot. It outlives the Pod.
 List and delete snapshots with kubectl, as mountsnapshots.`,
 		Example: `  node-mounts snapshot sandbox app deps-installed
   node-mounts snapshot sandbox app --ttl 24h -o json`,
@@ -48,6 +50,7 @@ List and delete snapshots with kubectl, as mountsnapshots.`,
 		RunE: o.run,
 	}
 	cmd.Flags().DurationVar(&o.ttl, "ttl", 0, "delete the snapshot this long after its creation, such as 24h (default: keep it)")
+	addPolicyFlag(cmd, &o.policy)
 	o.wait.addFlagsWaiting(cmd, "the snapshot is stored", defaultSnapshotWait)
 	o.addFlags(cmd)
 	o.format.addFlag(cmd, formatText, formatJSON, formatYAML)
@@ -88,7 +91,7 @@ func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
 	if o.ttl > 0 {
 		spec.TTL = &metav1.Duration{Duration: o.ttl}
 	}
-	snapshot, err := s.snapshots().Create(ctx, object, spec)
+	snapshot, err := o.create(ctx, s, pod, object, spec)
 	if err == nil && o.wait.wait {
 		object.Name = snapshot.Name
 		progress := newProgressBar(cmd.ErrOrStderr(), "snapshot", snapshot.Name)
@@ -104,6 +107,38 @@ func (o *snapshotOptions) run(cmd *cobra.Command, args []string) error {
 	}
 	s.printSnapshot(cmd.OutOrStdout(), snapshot, m)
 	return nil
+}
+
+// create requests the snapshot as a delegate of the default policy, which the named writers are, or else in the
+// caller's own name. Unlike a mount's object, it is not owned by the Pod: a snapshot is taken to outlive it.
+func (o *snapshotOptions) create(ctx context.Context, s *session, pod client.PodRef, object metav1.ObjectMeta, spec v1alpha1.MountSnapshotSpec) (*v1alpha1.MountSnapshot, error) {
+	var refusal error
+	if o.policy == "" {
+		snapshot, err := s.snapshots().Create(ctx, object, spec)
+		if err == nil || !strings.Contains(err.Error(), "ValidatingAdmissionPolicy") {
+			return snapshot, err
+		}
+		refusal = err
+	}
+	u, err := s.newSelfService(ctx, pod, o.policy, refusal)
+	if err != nil {
+		return nil, err
+	}
+	policies, err := u.candidates(ctx)
+	if err != nil {
+		return nil, err
+	}
+	m, err := client.CopyOnWriteMount(u.pod.Annotations[s.names.Mounts], spec.Target)
+	if err != nil {
+		return nil, err
+	}
+	m.Secret, m.Snapshot = "", "" // the entry may name a copy of the Secret, and neither is read again
+	name, err := u.choose(ctx, policies, m)
+	if err != nil {
+		return nil, err
+	}
+	spec.Access, spec.PodUID = u.access(name), u.ref.UID
+	return s.snapshots().Create(ctx, object, spec)
 }
 
 // snapshotSource returns the Pod's entry for target, if it can have snapshots. The controller

@@ -40,6 +40,7 @@ const (
 	targetDead       = "dead"       // mounted, but the storage does not respond
 	targetUnwritable = "unwritable" // mounted read-write, but the Pod's user may not write to it
 	targetHeld       = "held"       // revoked, but a process may still have it open
+	targetSuspended  = "suspended"  // unmounted while its MountPolicy does not allow it; its changes are kept
 	targetPending    = "pending"    // no status yet
 	targetFetching   = "fetching"   // the agent is fetching the content
 	targetUnknown    = "unknown"    // missing from the status
@@ -152,7 +153,7 @@ func (s *podSummary) count() {
 		switch t.State {
 		case targetMounted:
 			s.Mounted++
-		case targetDead, targetFailed:
+		case targetDead, targetFailed, targetSuspended:
 			s.Failed++
 		case targetUnwritable:
 			s.Mounted++
@@ -174,10 +175,14 @@ func targetSummaries(set grant.Set, status *grant.Status) []targetSummary {
 		if isCopyOnWrite(m) {
 			size = grant.FormatSize(m.Size)
 		}
-		rows = append(rows, applyStatus(targetSummary{
+		row := applyStatus(targetSummary{
 			Target: m.Target, Kind: &kind, Source: m.Source, Mode: string(m.Mode), AllowExec: &exec,
 			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: size, Snapshot: m.Snapshot, ResetAt: m.ResetAt,
-		}, status))
+		}, status)
+		if m.Suspended && row.State == targetFailed {
+			row.State = targetSuspended
+		}
+		rows = append(rows, row)
 	}
 	for _, r := range set.Refused {
 		// Validation already gives the reason. Omit the source: it may be invalid because it
