@@ -75,7 +75,7 @@ func TestHolderValuesThatCannotWorkAreRefused(t *testing.T) {
 		}
 	}
 	_, err := renderFor(t, cluster{"v1.29.0"}, withHolders, "admission: {grants: {enabled: false}}")
-	if err == nil || !strings.Contains(err.Error(), "could forge a holder") {
+	if err == nil || !strings.Contains(err.Error(), "needs Kubernetes 1.30") {
 		t.Errorf("without admission policies: %v", err)
 	}
 }

@@ -119,6 +119,7 @@ func TestAClusterWithoutAdmissionPoliciesIsRefusedUnlessThatIsAccepted(t *testin
 	for values, says := range map[string]string{
 		"{}": "or accept that with admission.grants.enabled=false",
 		"{controller: {labels: {a: [b]}}, admission: {grants: {enabled: false}}}": "controller.labels needs Kubernetes 1.30",
+		"{controller: {enabled: true}, admission: {grants: {enabled: false}}}":    "controller.enabled needs Kubernetes 1.30",
 	} {
 		if _, err := renderFor(t, cluster{"v1.29.4"}, least, values); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: got %v, want %q", values, err, says)

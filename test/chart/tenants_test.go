@@ -389,6 +389,7 @@ func TestOrdinaryRightsInAServedNamespaceGainNothing(t *testing.T) {
 	t.Run("with every component", func(t *testing.T) {
 		tenants := deploy(t, j, runtimes, everyComponent)
 		runController(t, j, tenants["view"].chart)
+		t.Run("the default policy", func(t *testing.T) { defaultPolicy(t, j) })
 		try(t, tenants, nil, attacksOnTheAgent(), attacksOnOtherComponents(), attacksOnRevocation())
 	})
 	t.Run("verify warns of what we cannot prevent", func(t *testing.T) {
