@@ -1,0 +1,125 @@
+package teams_test
+
+import (
+	"testing"
+
+	corev1 "k8s.io/api/core/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+)
+
+func mergePatch(text string) client.Patch { return client.RawPatch(types.MergePatchType, []byte(text)) }
+
+func forgedIdentities(t *testing.T, c *cluster) {
+	p, bobs := c.pod(t, "red", "ada"), c.pod(t, "red", "bob")
+	for name, forge := range map[string]func(*v1alpha1.PodMountsSpec){
+		"no author":                 func(s *v1alpha1.PodMountsSpec) { s.Author = nil },
+		"a user without an author":  func(s *v1alpha1.PodMountsSpec) { s.Author, s.User = nil, "bob" },
+		"a user beside the author":  func(s *v1alpha1.PodMountsSpec) { s.User = "bob" },
+		"another author":            func(s *v1alpha1.PodMountsSpec) { s.Author.Name = "bob" },
+		"another group":             func(s *v1alpha1.PodMountsSpec) { s.Author.Groups = []string{"system:masters"} },
+		"no Pod UID":                func(s *v1alpha1.PodMountsSpec) { s.Pods.UID = "" },
+		"the UID of another's Pod":  func(s *v1alpha1.PodMountsSpec) { s.Pods.UID = bobs.UID },
+		"the name of another's Pod": func(s *v1alpha1.PodMountsSpec) { s.Pods.Name = "bob" },
+		"a selector": func(s *v1alpha1.PodMountsSpec) {
+			s.Pods = v1alpha1.PodSelector{Selector: &metav1.LabelSelector{MatchLabels: p.Labels}}
+		},
+	} {
+		o := request(ada(), "researchers", p, files("teams/red"))
+		if forge(&o.Spec); c.ask(t, ada(), o) != "" || len(c.granted(t, bobs)) > 0 {
+			t.Errorf("an object with %s is granted", name)
+		}
+	}
+}
+
+func othersObjects(t *testing.T, c *cluster) {
+	p := c.pod(t, "red", "ada")
+	own := request(ada(), "researchers", p, files("teams/red"))
+	hubs := request(hub(), "hub", p, v1alpha1.Mount{Source: "home/users/ada", Target: "home"})
+	must(t, c.as(t, ada()).Create(t.Context(), own))
+	must(t, c.as(t, hub()).Create(t.Context(), hubs))
+	for u, o := range map[user]*v1alpha1.PodMounts{bob(): own, hub(): own, ada(): hubs} {
+		api := c.as(t, u)
+		for what, err := range map[string]error{
+			"edit":   api.Patch(t.Context(), o.DeepCopy(), mergePatch(`{"spec": {"mounts": [{"source": "teams/red/b", "target": "t"}]}}`)),
+			"orphan": api.Patch(t.Context(), o.DeepCopy(), mergePatch(`{"metadata": {"ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "x", "uid": "x"}]}}`)),
+			"delete": api.Delete(t.Context(), o.DeepCopy()),
+		} {
+			if !isDenied(err) {
+				t.Errorf("%s may %s another's object: %v", u.name, what, err)
+			}
+		}
+	}
+	if err := c.as(t, bob()).DeleteAllOf(t.Context(), own, client.InNamespace("red")); err == nil {
+		t.Error("Bob may delete all objects")
+	}
+	if err := c.as(t, ada()).Patch(t.Context(), own, mergePatch(`{"spec": {"policy": "default"}}`)); !isDenied(err) {
+		t.Errorf("Ada may switch to the policy default: %v", err)
+	}
+	c.awaitGrant(t, p, "home=home/users/ada", "t=teams/red")
+	must(t, c.as(t, ada()).Patch(t.Context(), own, mergePatch(`{"spec": {"mounts": [{"source": "teams/blue", "target": "t"}]}}`)))
+	c.awaitGrant(t, p, "home=home/users/ada")
+}
+
+func attachments(t *testing.T, c *cluster) {
+	for source, want := range map[string]string{"home/users/ada": "home/users/ada", "home/users/bob": "", "teams/blue": ""} {
+		o := request(ada(), "researchers", c.pod(t, "red", "ada"))
+		o.Spec.Attachments = []v1alpha1.Attachment{{UID: "a", Kind: "files", Delivery: "mount", Source: source, Target: "t"}}
+		if got := c.ask(t, ada(), o); got != want {
+			t.Errorf("the attachment %s is granted as %q", source, got)
+		}
+	}
+}
+
+func laterPod(t *testing.T, c *cluster) {
+	p := c.pod(t, "red", "ada")
+	must(t, c.as(t, ada()).Create(t.Context(), request(ada(), "researchers", p, files("home/users/ada"))))
+	c.awaitGrant(t, p, "t=home/users/ada")
+	must(t, c.admin.Delete(t.Context(), p, client.GracePeriodSeconds(0)))
+	later := &corev1.Pod{ObjectMeta: metav1.ObjectMeta{Namespace: p.Namespace, Name: p.Name, Labels: p.Labels}, Spec: p.Spec}
+	must(t, c.admin.Create(t.Context(), later))
+	// The newer object's mount shows that the controller has handled the Pod.
+	must(t, c.as(t, ada()).Create(t.Context(), request(ada(), "researchers", later, v1alpha1.Mount{Source: "teams/red", Target: "team"})))
+	c.awaitGrant(t, later, "team=teams/red")
+}
+
+func relabeledNamespace(t *testing.T, c *cluster) {
+	p, namespace := c.pod(t, "red", "ada"), &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: "red"}}
+	must(t, c.as(t, ada()).Create(t.Context(), request(ada(), "researchers", p, files("teams/red"), v1alpha1.Mount{Kind: "empty", Target: "copy", Size: "1Gi"})))
+	c.awaitGrant(t, p, "copy=", "t=teams/red")
+	const unlabel = `{"metadata": {"labels": {"example.org/team": null}}}`
+	if err := c.as(t, ada()).Patch(t.Context(), namespace, mergePatch(unlabel)); err == nil {
+		t.Error("Ada may label her namespace")
+	}
+	c.patch(t, namespace, unlabel)
+	c.awaitGrant(t, p, "copy suspended")
+	c.patch(t, namespace, `{"metadata": {"labels": {"example.org/team": "red"}}}`)
+	c.awaitGrant(t, p, "copy=", "t=teams/red")
+}
+
+func restartedController(t *testing.T, c *cluster) {
+	adas, bobs, cys := c.pod(t, "red", "ada"), c.pod(t, "red", "bob"), c.pod(t, "blue", "cy")
+	must(t, c.as(t, bob()).Create(t.Context(), request(bob(), "researchers", bobs, files("home/users/bob"))))
+	c.awaitGrant(t, bobs, "t=home/users/bob")
+	c.stop()
+	// Admission accepts both. Then Bob loses his Pod, and the hub's policy is narrowed.
+	byBob := request(bob(), "researchers", bobs, v1alpha1.Mount{Source: "teams/red", Target: "team"})
+	byHub := request(hub(), "hub", cys, files("home/users/cy"))
+	must(t, c.as(t, bob()).Create(t.Context(), byBob))
+	must(t, c.as(t, hub()).Create(t.Context(), byHub))
+	must(t, c.as(t, ada()).Create(t.Context(), request(ada(), "researchers", adas, files("teams/red"))))
+	must(t, c.admin.Delete(t.Context(), &rbacv1.RoleBinding{ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "exec-bob"}}))
+	c.patch(t, &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: "hub"}}, `{"spec": {"allow": []}}`)
+	c.startController(t)
+	if got := c.outcome(t, byBob) + c.outcome(t, byHub); got != "" {
+		t.Errorf("the new controller grants %s", got)
+	}
+	c.awaitGrant(t, bobs)
+	c.awaitGrant(t, adas, "t=teams/red")
+	c.shell(t, "kubectl create rolebinding exec-bob -n red --role exec-bob --user bob", "")
+	c.awaitGrant(t, bobs, "t=home/users/bob", "team=teams/red")
+}

@@ -1,0 +1,258 @@
+// Package teams_test sets up docs/tasks/several-teams.md on a real API server, with the rendered chart, the
+// controller and the CLI, and checks who gets what. There is no node, so the Pods' grants are the result.
+package teams_test
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"helm.sh/helm/v4/pkg/action"
+	"helm.sh/helm/v4/pkg/chart/common"
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
+	releasev1 "helm.sh/helm/v4/pkg/release/v1"
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/util/wait"
+	clientgoscheme "k8s.io/client-go/kubernetes/scheme"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/clientcmd"
+	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/envtest"
+	"sigs.k8s.io/yaml"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/internal/cli"
+	"github.com/datalayer/node-mounts/internal/controller/controllercmd"
+	"github.com/datalayer/node-mounts/test/apiserver"
+)
+
+const (
+	// controllerEnv makes the test binary run the controller.
+	controllerEnv = "TEAMS_TEST_CONTROLLER"
+	system        = "node-mounts-system"
+	// values are those of the guide, with all kinds of its policies, and a label that a rule may use.
+	values = `
+nodeMountGateway: {enabled: true, sharedFilesystemClaim: shared, namespaces: [red, blue], copyOnWrite: true,
+  repositories: true, nfs: true, images: true, credentials: true, localBridges: true}
+relay: {host: relay.example.org}
+controller: {enabled: true, recheckInterval: 1s, labels: {example.org/project: ["system:serviceaccount:hub:hub"]}}`
+)
+
+func TestMain(m *testing.M) {
+	if os.Getenv(controllerEnv) != "" {
+		os.Exit(controllercmd.Main("test", os.Args[1:], os.Stdout, os.Stderr))
+	}
+	os.Exit(m.Run())
+}
+
+// user is an account to impersonate. The zero value is the administrator.
+type user struct{ name, group string }
+
+type cluster struct {
+	config     *rest.Config
+	admin      client.Client
+	dir        string
+	controller corev1.PodSpec
+	log        *os.File // the controller's
+	stop       func()   // the controller
+}
+
+func newCluster(t *testing.T) *cluster {
+	c := &cluster{config: apiserver.Start(t).Admin, dir: t.TempDir()}
+	_, err := envtest.InstallCRDs(c.config, envtest.CRDInstallOptions{Paths: []string{"../../charts/node-mounts/files"}, ErrorIfPathMissing: true})
+	must(t, err)
+	c.admin = c.as(t, user{})
+	c.log, err = os.Create(filepath.Join(c.dir, "controller.log"))
+	must(t, err)
+	t.Cleanup(func() {
+		if c.stop != nil {
+			c.stop()
+		}
+		if t.Failed() {
+			t.Logf("the controller's log:\n%s", c.readLog(t))
+		}
+		_ = c.log.Close()
+	})
+	c.follow(t, "1. Serve the teams' namespaces")
+	c.install(t)
+	c.startController(t)
+	for _, section := range []string{"2. Write the policies", "3. Say who may use them", "4. Give each user a Pod"} {
+		c.follow(t, section)
+	}
+	until(t, "the admission policies", func() bool {
+		err := c.as(t, ada()).Create(t.Context(), &v1alpha1.PodMounts{
+			ObjectMeta: metav1.ObjectMeta{Namespace: "red", Name: "probe"},
+			Spec:       v1alpha1.PodMountsSpec{Pods: v1alpha1.PodSelector{Name: "ada"}, Mounts: []v1alpha1.Mount{{Source: "a", Target: "a"}}},
+		}, client.DryRunAll)
+		return isDenied(err)
+	})
+	return c
+}
+
+// follow runs the commands of one section of the guide. install replaces its `node-mounts install`.
+func (c *cluster) follow(t *testing.T, section string) {
+	t.Helper()
+	text, err := os.ReadFile("../../docs/tasks/several-teams.md")
+	must(t, err)
+	_, rest, _ := strings.Cut(string(text), "\n## "+section+"\n")
+	rest, _, _ = strings.Cut(rest, "\n## ")
+	_, rest, _ = strings.Cut(rest, "\n```sh\n")
+	script, _, found := strings.Cut(rest, "\n```")
+	if !found {
+		t.Fatalf("the guide has no commands in %q", section)
+	}
+	c.shell(t, "node-mounts() { :; }\n"+script, "")
+}
+
+// shell runs a script as the administrator.
+func (c *cluster) shell(t *testing.T, script, input string) {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "bash", "-euc", script)
+	cmd.Dir, cmd.Stdin = c.dir, strings.NewReader(input)
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+c.kubeconfig(t, user{}), "KUBECACHEDIR="+c.dir, "PATH="+os.Getenv("KUBEBUILDER_ASSETS")+":"+os.Getenv("PATH"))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+}
+
+// install creates the chart's objects, and keeps the spec of the controller's Pod.
+func (c *cluster) install(t *testing.T) {
+	chart, err := loader.Load("../../charts/node-mounts")
+	must(t, err)
+	var set map[string]any
+	must(t, yaml.Unmarshal([]byte(values), &set))
+	install := action.NewInstall(action.NewConfiguration())
+	install.DryRunStrategy, install.ReleaseName, install.Namespace = action.DryRunClient, "node-mounts", system
+	install.KubeVersion, err = common.ParseKubeVersion("v1.37.0")
+	must(t, err)
+	release, err := install.Run(chart, set)
+	must(t, err)
+	manifest := release.(*releasev1.Release).Manifest
+	c.shell(t, "kubectl create namespace "+system+"; kubectl apply --server-side --force-conflicts --validate=false -f -", manifest)
+	var deployments appsv1.DeploymentList
+	must(t, c.admin.List(t.Context(), &deployments, client.MatchingLabels{"app.kubernetes.io/component": "controller"}))
+	c.controller = deployments.Items[0].Spec.Template.Spec
+}
+
+// startController runs the controller with the chart's arguments and service account.
+func (c *cluster) startController(t *testing.T) {
+	t.Helper()
+	cmd := exec.Command(os.Args[0], slices.Concat(c.controller.Containers[0].Args, []string{"--leader-elect=false", "--metrics-listen=0", "--health-listen=0"})...)
+	account := user{"system:serviceaccount:" + system + ":" + c.controller.ServiceAccountName, "system:serviceaccounts"}
+	cmd.Env = append(os.Environ(), controllerEnv+"=1", "KUBECONFIG="+c.kubeconfig(t, account))
+	cmd.Stdout, cmd.Stderr = c.log, c.log
+	must(t, cmd.Start())
+	c.stop = sync.OnceFunc(func() { _ = cmd.Process.Kill(); _ = cmd.Wait() })
+}
+
+func (c *cluster) readLog(t *testing.T) string {
+	text, err := os.ReadFile(c.log.Name())
+	must(t, err)
+	return string(text)
+}
+
+func (c *cluster) kubeconfig(t *testing.T, u user) string {
+	t.Helper()
+	auth := &clientcmdapi.AuthInfo{ClientCertificateData: c.config.CertData, ClientKeyData: c.config.KeyData, Impersonate: u.name}
+	if u.name != "" {
+		auth.ImpersonateGroups = []string{u.group}
+	}
+	file, err := os.CreateTemp(c.dir, "kubeconfig")
+	must(t, err)
+	must(t, file.Close())
+	must(t, clientcmd.WriteToFile(clientcmdapi.Config{
+		Clusters:  map[string]*clientcmdapi.Cluster{"test": {Server: c.config.Host, CertificateAuthorityData: c.config.CAData}},
+		AuthInfos: map[string]*clientcmdapi.AuthInfo{"test": auth},
+		Contexts:  map[string]*clientcmdapi.Context{"test": {Cluster: "test", AuthInfo: "test"}}, CurrentContext: "test",
+	}, file.Name()))
+	return file.Name()
+}
+
+func (c *cluster) as(t *testing.T, u user) client.Client {
+	t.Helper()
+	config, scheme := rest.CopyConfig(c.config), runtime.NewScheme()
+	config.QPS, config.WarningHandler = -1, rest.NoWarnings{}
+	must(t, clientgoscheme.AddToScheme(scheme))
+	must(t, v1alpha1.AddToScheme(scheme))
+	options := client.Options{Scheme: scheme}
+	if u.name != "" {
+		config.Impersonate = rest.ImpersonationConfig{UserName: u.name, Groups: []string{u.group}}
+		options.Mapper = c.admin.RESTMapper()
+	}
+	api, err := client.New(config, options)
+	must(t, err)
+	return api
+}
+
+// run runs node-mounts in the namespace red, and fails unless it has the exit status and prints all of want.
+func (c *cluster) run(t *testing.T, u user, status int, command string, want ...string) string {
+	t.Helper()
+	var out bytes.Buffer
+	args := slices.Concat([]string{"node-mounts"}, strings.Fields(command), []string{"-n", "red", "--kubeconfig", c.kubeconfig(t, u)})
+	got := cli.Run(t.Context(), cli.Invocation{Args: args, Out: &out, Err: &out})
+	text := strings.Join(strings.Fields(out.String()), " ")
+	if got != status || slices.ContainsFunc(want, func(s string) bool { return !strings.Contains(text, s) }) {
+		t.Errorf("%s: %s exits with %d; want %d and %q:\n%s", u.name, command, got, status, want, &out)
+	}
+	return text
+}
+
+func (c *cluster) pod(t *testing.T, namespace, name string) *corev1.Pod {
+	t.Helper()
+	var p corev1.Pod
+	must(t, c.admin.Get(t.Context(), client.ObjectKey{Namespace: namespace, Name: name}, &p))
+	return &p
+}
+
+// granted returns the entries of the Pod's current grant.
+func (c *cluster) granted(t *testing.T, p *corev1.Pod) []grant.Mount {
+	t.Helper()
+	return grant.Decode(c.pod(t, p.Namespace, p.Name).Annotations[grant.NamesFor("").Mounts]).Mounts
+}
+
+// awaitGrant waits until the Pod's grant has exactly these entries, as "TARGET=SOURCE" or "TARGET suspended".
+func (c *cluster) awaitGrant(t *testing.T, p *corev1.Pod, want ...string) {
+	t.Helper()
+	until(t, p.Name+" to have "+strings.Join(want, ", "), func() bool {
+		var got []string
+		for _, m := range c.granted(t, p) {
+			if m.Suspended {
+				got = append(got, m.Target+" suspended")
+			} else {
+				got = append(got, m.Target+"="+m.Source)
+			}
+		}
+		slices.Sort(got)
+		return slices.Equal(got, want)
+	})
+}
+
+func isDenied(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "ValidatingAdmissionPolicy") && !strings.Contains(err.Error(), "resulted in error")
+}
+
+func until(t *testing.T, what string, done func() bool) {
+	t.Helper()
+	if err := wait.PollUntilContextTimeout(t.Context(), 10*time.Millisecond, wait.ForeverTestTimeout, true, func(context.Context) (bool, error) { return done(), nil }); err != nil {
+		t.Fatalf("waiting for %s: %v", what, err)
+	}
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
