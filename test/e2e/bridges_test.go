@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -25,14 +26,15 @@ import (
 type laptop struct {
 	*world
 	dir, relay, token string
-	pid               int // of the command that shares it
+	kubeconfig        string // of its user; by default the administrator's
+	pid               int    // of the command that shares it
 }
 
 // program is one that people run on the laptop.
 func (l *laptop) program(t *testing.T, name string, args ...string) *exec.Cmd {
 	t.Helper()
 	cmd := exec.Command(filepath.Join(os.Getenv(commandsEnv), name), args...)
-	cmd.Env = append(os.Environ(), "KUBECONFIG="+l.Kubeconfig(), "NODE_MOUNTS_RELAY=http://"+l.relay, "NODE_MOUNTS_RELAY_TOKEN="+l.token)
+	cmd.Env = append(os.Environ(), "KUBECONFIG="+cmp.Or(l.kubeconfig, l.Kubeconfig()), "NODE_MOUNTS_RELAY=http://"+l.relay, "NODE_MOUNTS_RELAY_TOKEN="+l.token)
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 	return cmd
 }
@@ -124,7 +126,8 @@ func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(l.dir, "chapter"), []byte("one\n"), 0o644))
 	w.install(t, "nodeMountGateway.credentials=true", "nodeMountGateway.localBridges=true",
 		"relay.deploy=true", "relay.stateSize=", "relay.extraArgs={--url=ws://"+l.relay+"}",
-		"relay.host="+w.Address(), "relay.port="+port, "driver.allowInsecureRelay=true")
+		"relay.host="+w.Address(), "relay.port="+port, "driver.allowInsecureRelay=true",
+		"nodeMountGateway.cow.minFree=0") // the machine's disk may be nearly full
 	w.supervisorPod(within(t, 2*time.Minute), t)
 	l.ingress(t)
 	p := w.run(t, pooled(t, "sandbox", nil))
@@ -181,4 +184,6 @@ func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	w.refused(t, p, "sh", "-c", "echo x >"+inPod+"/thesis/more")
 	w.remove(t, p)
 	w.leftNothing(t, p)
+
+	t.Run("several teams", func(t *testing.T) { followTeamsGuide(t, l) })
 }
