@@ -15,7 +15,7 @@ func (c *cluster) wantObjects(t *testing.T, count int) []v1alpha1.PodMounts {
 	var list v1alpha1.PodMountsList
 	must(t, c.admin.List(t.Context(), &list))
 	if len(list.Items) != count {
-		t.Fatalf("there are %d objects, want %d: %+v", len(list.Items), count, list.Items)
+		t.Fatalf("there are %d objects, want %d", len(list.Items), count)
 	}
 	return list.Items
 }
@@ -49,8 +49,11 @@ func grantAndRevoke(t *testing.T, c *cluster) {
 		t.Errorf("the object is %+v", o)
 	}
 	c.run(t, ada(), 0, "grant ada --kind nfs --source nas.example.org:/red --mode ro --target t") // under another policy
-	c.run(t, ada(), 1, "grant ada --kind local-bridge --source b --secret bridge-missing --target b", "bridge-missing")
-	c.run(t, ada(), 4, "grant ada --source home/users/ada --target home --wait --timeout 1s") // there is no agent
+	// Only the controller knows that this label is not one of controller.labels.
+	c.allow(t, "open/$(metadata.labels['runtime-pools.datalayer.io/node-mount-gateway'])")
+	c.run(t, ada(), 1, "grant ada --source open/true --target open", "POLICY_DENIED: open: the MountPolicy red-tools")
+	c.run(t, ada(), 0, "grant ada --source home/users/ada --target home")
+	c.run(t, ada(), 4, "grant ada --source home/users/ada --target home --wait --timeout 300ms") // there is no agent
 	c.run(t, user{}, 0, "grant ada --source admins --target direct")
 	c.wantObjects(t, 2)
 	c.awaitGrant(t, p, "direct=admins", "home=home/users/ada", "t=nas.example.org:/red")

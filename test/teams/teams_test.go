@@ -9,6 +9,7 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -24,13 +25,11 @@ func hub() user { return user{"system:serviceaccount:hub:hub", "system:serviceac
 func TestSeveralTeams(t *testing.T) {
 	c := newCluster(t)
 	run := func(name string, test func(*testing.T, *cluster)) {
-		t.Run(name, func(t *testing.T) {
-			test(t, c)
-			for _, u := range []user{ada(), bob(), cy()} {
-				must(t, c.admin.DeleteAllOf(t.Context(), &v1alpha1.PodMounts{}, client.InNamespace(u.group)))
-				c.awaitGrant(t, c.pod(t, u.group, u.name))
-			}
-		})
+		t.Run(name, func(t *testing.T) { test(t, c) })
+		for _, u := range []user{ada(), bob(), cy()} {
+			must(t, c.admin.DeleteAllOf(t.Context(), &v1alpha1.PodMounts{}, client.InNamespace(u.group)))
+			c.awaitGrant(t, c.pod(t, u.group, u.name))
+		}
 	}
 	run("each gets exactly what the policies allow", matrix)
 	run("no spelling of a source leaves its rule", spellings)
@@ -220,11 +219,16 @@ func (c *cluster) patch(t *testing.T, o client.Object, patch string) {
 	must(t, c.admin.Patch(t.Context(), o, mergePatch(patch)))
 }
 
+// allow adds a rule for the kind files to the policy red-tools.
+func (c *cluster) allow(t *testing.T, source string) {
+	t.Helper()
+	patch := `[{"op": "add", "path": "/spec/allow/-", "value": {"kind": "files", "mode": "rw", "source": "` + source + `"}}]`
+	must(t, c.admin.Patch(t.Context(), &v1alpha1.MountPolicy{ObjectMeta: metav1.ObjectMeta{Name: "red-tools"}}, client.RawPatch(types.JSONPatchType, []byte(patch))))
+}
+
 func labelValues(t *testing.T, c *cluster) {
-	p, policy := c.pod(t, "red", "bob"), &v1alpha1.MountPolicy{}
-	must(t, c.admin.Get(t.Context(), client.ObjectKey{Name: "red-tools"}, policy))
-	policy.Spec.Allow = append(policy.Spec.Allow, v1alpha1.Rule{Kind: "files", Source: "projects/$(metadata.labels['example.org/project'])/**", Mode: "rw"})
-	must(t, c.admin.Update(t.Context(), policy))
+	p := c.pod(t, "red", "bob")
+	c.allow(t, "projects/$(metadata.labels['example.org/project'])/**")
 	label := func(u user, value string) error {
 		return c.as(t, u).Patch(t.Context(), p, mergePatch(`{"metadata": {"labels": {"example.org/project": "`+value+`"}}}`))
 	}
