@@ -179,8 +179,8 @@ func (p PodSelector) Matches(pod metav1.Object) bool {
 // Mount is one directory to mount.
 //
 // +kubebuilder:validation:XValidation:rule="!has(self.role) || self.kind == 'cloud-storage' && !has(self.secret)",message="role requires the kind cloud-storage, and cannot be combined with secret"
-// +kubebuilder:validation:XValidation:rule="!has(self.source) || !self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
-// +kubebuilder:validation:XValidation:rule="!has(self.secret) || !self.secret.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the secret looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".secret"
+// +kubebuilder:validation:XValidation:rule="!has(self.source) || !self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(user), $(namespace) and $(metadata.labels['KEY']) are expanded: use one of those",fieldPath=".source"
+// +kubebuilder:validation:XValidation:rule="!has(self.secret) || !self.secret.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the secret looks like a template, but only $(user), $(namespace) and $(metadata.labels['KEY']) are expanded: use one of those",fieldPath=".secret"
 // +kubebuilder:validation:XValidation:rule="self.kind != 'secret' || !has(self.secret)",message="the kind secret takes the Secret's name in source: remove secret"
 // +kubebuilder:validation:XValidation:rule="!has(self.owner) || self.kind in ['files', 'cloud-storage', 'local-bridge'] || (self.kind == 'empty' || has(self.mode) && self.mode == 'cow')",message="owner requires the kind files, cloud-storage or local-bridge, or the mode cow"
 // +kubebuilder:validation:XValidation:rule="!(self.kind in ['volume', 'image']) || !has(self.secret)",message="the kinds volume and image take no secret: an image is pulled with the Pod's imagePullSecrets"
@@ -205,7 +205,8 @@ type Mount struct {
 	Kind string `json:"kind,omitempty"`
 	// The source, in the format of its kind: "home/users/ada", "nas:/export",
 	// "https://github.com/…", "CLAIM/path", "ghcr.io/org/tools:1.2", or the name of a Secret as in the field secret.
-	// $(metadata.labels['KEY']) expands to a label of the Pod. Every kind but "empty" requires it.
+	// $(metadata.labels['KEY']) expands to a label of the Pod, $(user) to the object's percent-encoded user, and
+	// $(namespace) to its namespace. Every kind but "empty" requires it.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=4096
@@ -283,7 +284,7 @@ type Mount struct {
 // mounted. Other attachments are only listed in an annotation of the Pod.
 //
 // +kubebuilder:validation:XValidation:rule="has(self.target) || !(self.delivery == 'local-bridge' || self.delivery == 'mount' && self.kind in ['files', 'cloud-storage', 'volume'])",message="an attachment that is mounted needs a target"
-// +kubebuilder:validation:XValidation:rule="!has(self.source) || self.delivery != 'mount' || !(self.kind in ['files', 'cloud-storage', 'volume']) || !self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(metadata.labels['KEY']) is expanded: write a label in that form",fieldPath=".source"
+// +kubebuilder:validation:XValidation:rule="!has(self.source) || self.delivery != 'mount' || !(self.kind in ['files', 'cloud-storage', 'volume']) || !self.source.matches('[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_. -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels')",message="the source looks like a template, but only $(user), $(namespace) and $(metadata.labels['KEY']) are expanded: use one of those",fieldPath=".source"
 type Attachment struct {
 	// The attachment's uid in the Contents service.
 	//

@@ -144,7 +144,7 @@ func newInstall() *cobra.Command {
 	f := cmd.Flags()
 	f.BoolVar(&request.ResetValues, "reset-values", false, "discard the values of the installed release")
 	f.BoolVar(&request.CreateNamespace, "create-namespace", false, "create the served namespaces that do not exist")
-	f.BoolVar(&request.KeepGrants, "keep-grants", false, "accept grants and user labels that Pods already have, although no admission policy has checked them")
+	f.BoolVar(&request.KeepGrants, "keep-grants", false, "accept existing grants, user labels and PodMounts, although no admission policy has checked them")
 	f.BoolVar(&request.SkipPreflight, "skip-preflight", false, "skip the preflight checks")
 	f.BoolVar(&request.ForceConflicts, "force-conflicts", false, "overwrite fields of the release's objects that were changed outside Helm, for example by kubectl edit")
 	f.BoolVar(&dryRun, "dry-run", false, "write the manifests to standard output without contacting a cluster; they lack earlier values and your user name")
