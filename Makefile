@@ -37,6 +37,8 @@ IMAGE   ?= ghcr.io/datalayer/node-mounts
 VERSION  = $(or $(shell git describe --tags --always --dirty 2>/dev/null),unknown)
 TAG     ?= $(VERSION)
 ARCH    ?= $(shell $(GO) env GOARCH)
+# tools/release adds the version to these flags of the image's commands.
+IMAGE_FLAGS = -ldflags '-s -w'
 
 # Debian's Prometheus and promtool, unpacked but not installed.
 PROMETHEUS := $(CACHE)/debs-prometheus
@@ -48,6 +50,12 @@ PYTHON := $(CACHE)/debs-python
 # conda-forge's builds of the S3 stores that `make stores` tests.
 STORE_PACKAGES := minio-server==2025.01.20.14.49.07 garage==2.2.0 seaweedfs==4.18
 STORES         := $(CACHE)/stores-$(shell echo $(STORE_PACKAGES) | sha256sum | cut -c1-12)
+
+# conda-forge's builds of the tools that make a release, and of those that check the workflows.
+RELEASE_PACKAGES  := goreleaser==2.11.2 syft==1.44.0 kubernetes-helm==4.2.0 crane==0.21.6 cosign==3.0.4 jq==1.8.2
+RELEASE_TOOLS     := $(CACHE)/release-$(shell echo $(RELEASE_PACKAGES) | sha256sum | cut -c1-12)
+WORKFLOW_PACKAGES := actionlint==1.7.12 shellcheck==0.11.0
+WORKFLOW_TOOLS    := $(CACHE)/workflows-$(shell echo $(WORKFLOW_PACKAGES) | sha256sum | cut -c1-12)
 
 # Seconds each fuzz target runs for in `make fuzz`.
 FUZZTIME ?= 10s
@@ -69,7 +77,7 @@ build: ## compile the commands and the runners into bin/
 .PHONY: binaries
 binaries: ## compile the image's binaries into bin/linux-ARCH/ (ARCH=arm64)
 	@mkdir -p bin/linux-$(ARCH) && find bin/linux-$(ARCH) -type f $(PROGRAMS:%=! -name %) -delete
-	GOOS=linux GOARCH=$(ARCH) $(BUILD) -ldflags '-s -w' -o bin/linux-$(ARCH)/ $(addprefix ./cmd/,$(BINS))
+	GOOS=linux GOARCH=$(ARCH) $(BUILD) $(IMAGE_FLAGS) -o bin/linux-$(ARCH)/ $(addprefix ./cmd/,$(BINS))
 	@for r in $(RUNNERS); do GOOS=linux GOARCH=$(ARCH) $(call runner,bin/linux-$(ARCH),$$r) || exit; done
 
 .PHONY: image
@@ -210,7 +218,7 @@ prebuilt-linter:
 		ln -s conda/bin/golangci-lint $(TOOLS)/golangci-lint; } || echo "no prebuilt golangci-lint: make check will compile it"
 
 .PHONY: cross cross-quick
-cross: ## check that everything compiles for macOS, Windows and arm64; run it before a release
+cross: ## check that everything compiles for macOS, Windows and arm64
 	@tools/cross all
 
 cross-quick: ## the part of `make cross` that CI runs: the packages with platform-specific code
@@ -255,25 +263,44 @@ fuzz: ## run every fuzz target for a few seconds (FUZZTIME=10s)
 stores: $(STORES)/installed ## test buckets on MinIO, Garage and SeaweedFS (root, micromamba)
 	NODE_MOUNTS_STORES=$(STORES) $(GO) -C runners/s3 test -count=1 -timeout 20m -run '^TestStores' .
 
-$(STORES)/installed:
-	@command -v micromamba >/dev/null || { echo "make stores: the stores are installed with micromamba, which is not in PATH." >&2; \
+.PHONY: release test-release publish check-workflows
+release: $(RELEASE_TOOLS)/installed ## build a release into dist/, without publishing or signing (root, micromamba)
+	@PATH="$(RELEASE_TOOLS)/bin:$$PATH" tools/release $(IMAGE)
+
+test-release: $(RELEASE_TOOLS)/installed ## after `make release`: install a real node from dist/ alone (root)
+	@PATH="$(RELEASE_TOOLS)/bin:$$PATH" NODE_MOUNTS_DIST=$(CURDIR)/dist NODE_MOUNTS_CACHE=$(CACHE) $(MAKE) e2e E2E="-run TestRelease"
+
+# For the release workflow.
+publish: $(RELEASE_TOOLS)/installed
+	@PATH="$(RELEASE_TOOLS)/bin:$$PATH" tools/publish -sign dist $(patsubst %/,%,$(dir $(IMAGE)))
+
+check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and the release scripts (micromamba)
+	PATH="$(WORKFLOW_TOOLS)/bin:$$PATH" actionlint
+	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,emulate image-index publish release version)
+
+$(STORES)/installed:         PACKAGES = $(STORE_PACKAGES)
+$(RELEASE_TOOLS)/installed:  PACKAGES = $(RELEASE_PACKAGES)
+$(WORKFLOW_TOOLS)/installed: PACKAGES = $(WORKFLOW_PACKAGES)
+$(STORES)/installed $(RELEASE_TOOLS)/installed $(WORKFLOW_TOOLS)/installed:
+	@command -v micromamba >/dev/null || { echo "make: $(PACKAGES) are installed with micromamba, which is not in PATH." >&2; \
 		echo "hint: see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html" >&2; exit 1; }
-	@echo "installing $(STORE_PACKAGES) (once; cached in $(STORES))"
-	@micromamba create -q -y -p $(STORES) --override-channels -c conda-forge $(STORE_PACKAGES)
+	@echo "installing $(PACKAGES) (once; cached in $(@D))"
+	@micromamba create -q -y -p $(@D) --override-channels -c conda-forge $(PACKAGES)
 	@touch $@
 
 .PHONY: soak
-soak: kubernetes stores ## run the long and full-size tests, `make race` and `make cross` (root; hours)
+soak: kubernetes stores ## run the long and full-size tests, `make race`, and a release with its test (root; hours)
 	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m ./test/buckets ./internal/bridge/...
 	NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -count=1 -timeout 60m -run 'ManyPods|System' ./internal/controller/controllercmd ./test/system
 	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m -run 'PowerCut|Random' ./internal/node/agent ./internal/node/source/layer
 	NODE_MOUNTS_SOAK=1 $(GO) -C runners/s3 test -count=1 -parallel 4 -timeout 2h .
 	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad|JupyterHub|CopyOnWrite|VolumesAndImages|Lifecycle|ARealNode'" E2E_JOBS=1
-	$(MAKE) race cross
+	$(MAKE) race release
+	$(MAKE) test-release
 
 .PHONY: clean
-clean: ## remove bin/ (the tools stay in the cache)
-	rm -rf bin
+clean: ## remove bin/ and dist/ (the tools stay in the cache)
+	rm -rf bin dist
 
 .PHONY: kubernetes
 kubernetes: ## build Kubernetes for the tests (once; about 8 minutes on two cores)

@@ -210,11 +210,11 @@ func places() []place {
 		{"image", `image: {repository: r.example/n, tag: t}`, func(t testing.TB, r rendered) string {
 			t.Helper()
 			return driver(t, r).Image
-		}, "ghcr.io/datalayer/node-mounts:" + appVersion, "r.example/n:t"},
+		}, defaultImage, "r.example/n:t"},
 		{"image.digest", `image: {tag: t, digest: "sha256:` + strings.Repeat("a", 64) + `"}`, func(t testing.TB, r rendered) string {
 			t.Helper()
 			return driver(t, r).Image
-		}, "ghcr.io/datalayer/node-mounts:" + appVersion, "ghcr.io/datalayer/node-mounts@sha256:" + strings.Repeat("a", 64)},
+		}, defaultImage, "ghcr.io/datalayer/node-mounts@sha256:" + strings.Repeat("a", 64)},
 		{"claimHolder", "claimHolder: {enabled: true}", func(_ testing.TB, r rendered) string {
 			return fmt.Sprint(len(all[*appsv1.DaemonSet](r.objects)))
 		}, "1", "2"},
@@ -229,7 +229,7 @@ func places() []place {
 	}
 }
 
-const appVersion = "0.1.0"
+const defaultImage = "ghcr.io/datalayer/node-mounts:0.1.0"
 
 func TestEveryValueLandsInItsPlace(t *testing.T) {
 	for _, p := range places() {
