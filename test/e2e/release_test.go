@@ -1,0 +1,162 @@
+package e2e_test
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/grant"
+)
+
+// What `make test-release` adds. It also puts Helm and crane in PATH.
+const (
+	distEnv  = "NODE_MOUNTS_DIST"  // directory: the output of `make release`
+	cacheEnv = "NODE_MOUNTS_CACHE" // directory: where tools/emulate keeps qemu
+)
+
+// releaseUser has a shell, a cluster and the files of a release.
+type releaseUser struct {
+	dir, version string
+	env          []string
+}
+
+// The node never gets the image that the other tests import: it pulls the one that the chart names.
+func TestReleaseInstallsFromItsFilesAlone(t *testing.T) {
+	n := startNode(t, nil)
+	w := &world{Node: n, api: n.Client(), operator: client.New(n.Client().CoreV1(), grant.NamesFor(""))}
+	must(t, os.MkdirAll(w.claim(), 0o755))
+	w.makeCluster(t, nil)
+	startRegistries(t)
+	mirror := n.Path("/etc/containerd/certs.d/ghcr.io")
+	must(t, os.MkdirAll(mirror, 0o755))
+	must(t, os.WriteFile(mirror+"/hosts.toml", []byte(`server = "http://`+publicRegistryHost+`"`+"\n"), 0o644))
+
+	u := newReleaseUser(t, n.Kubeconfig())
+	u.run(t, `cd "$DIST" && sha256sum --check --strict checksums.txt`)
+	u.run(t, `tar -xzf "$DIST/node-mounts_${VERSION}_linux_`+runtime.GOARCH+`.tar.gz"`)
+	u.run(t, `REGISTRY_USER=`+registryUser+` REGISTRY_PASSWORD=`+registryPassword+` "$TOOLS/publish" "$DIST" `+registryHost+`/datalayer`)
+
+	t.Run("every file is there and has a checksum", u.hasEveryFile)
+	t.Run("the CLI installs its own version", func(t *testing.T) {
+		u.wantVersion(t, "./node-mounts --version")
+		u.run(t, "./node-mounts install -n "+system+" --claim "+claimName+" --set apiServer.port=443 --timeout 3m")
+		u.mountsAFolder(t, w, "ada")
+		u.run(t, "./node-mounts uninstall -n "+system)
+	})
+	t.Run("Helm installs the chart from the registry", func(t *testing.T) {
+		u.run(t, "helm install "+release+" oci://"+publicRegistryHost+`/datalayer/charts/node-mounts --version "$VERSION" --plain-http -n `+system+
+			" --set nodeMountGateway.enabled=true,nodeMountGateway.sharedFilesystemClaim="+claimName+",apiServer.port=443 --wait --timeout 3m")
+		u.mountsAFolder(t, w, "grace")
+	})
+	for arch, machine := range map[string]string{"amd64": "x86_64", "arm64": "aarch64"} {
+		t.Run("the programs of the "+arch+" image start", func(t *testing.T) { u.startsPrograms(t, arch, machine) })
+	}
+}
+
+func newReleaseUser(t *testing.T, kubeconfig string) releaseUser {
+	t.Helper()
+	dist := os.Getenv(distEnv)
+	charts, err := filepath.Glob(filepath.Join(dist, "node-mounts-*.tgz"))
+	if err != nil || len(charts) != 1 {
+		t.Fatalf("no chart in %s=%q: run `make release`, then `make test-release`", distEnv, dist)
+	}
+	tools, err := filepath.Abs("../../tools")
+	must(t, err)
+	u := releaseUser{dir: t.TempDir(), version: strings.TrimSuffix(strings.TrimPrefix(filepath.Base(charts[0]), "node-mounts-"), ".tgz")}
+	u.env = append(os.Environ(), "HOME="+u.dir, "KUBECONFIG="+kubeconfig, "DIST="+dist, "TOOLS="+tools, "VERSION="+u.version)
+	return u
+}
+
+// run runs a script that must succeed, and returns its standard output.
+func (u releaseUser) run(t *testing.T, script string) string {
+	t.Helper()
+	var stderr strings.Builder
+	cmd := exec.CommandContext(within(t, 10*time.Minute), "bash", "-euo", "pipefail", "-c", script)
+	cmd.Dir, cmd.Env, cmd.Stderr = u.dir, u.env, &stderr
+	out, err := cmd.Output()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s%s", script, err, out, &stderr)
+	}
+	return string(out)
+}
+
+func (u releaseUser) wantVersion(t *testing.T, script string) {
+	t.Helper()
+	if out := u.run(t, script); !strings.Contains(out, "v"+u.version) {
+		t.Errorf("%s printed %q, want the version %s", script, out, u.version)
+	}
+}
+
+func (u releaseUser) hasEveryFile(t *testing.T) {
+	// diff fails if a file has no checksum.
+	u.run(t, `diff <(ls "$DIST" | grep -vx checksums.txt | sort) <(awk '{print $2}' "$DIST/checksums.txt" | sort)`)
+	// An SBOM is useful only if the scanner found the dependencies.
+	sbom := func(name, dependency string) {
+		u.run(t, `jq -e 'any(.packages[]; .name == "`+dependency+`")' "`+name+`.spdx.json"`)
+	}
+	const prefix = "$DIST/node-mounts_${VERSION}_"
+	for _, arch := range []string{"amd64", "arm64"} {
+		sbom(prefix+"image_"+arch, "nfs-common")
+		sbom(prefix+"image_"+arch, "k8s.io/client-go")
+		for goos, format := range map[string]string{"linux": "tar.gz", "darwin": "tar.gz", "windows": "zip"} {
+			archive := prefix + goos + "_" + arch + "." + format
+			sbom(archive, "helm.sh/helm/v4")
+			module := map[string]string{"tar.gz": "tarfile", "zip": "zipfile"}[format]
+			built := u.run(t, `mkdir unpacked; python3 -m `+module+` -e "`+archive+`" unpacked; cd unpacked
+				ls LICENSE completions/node-mounts.{bash,zsh,fish,ps1}; chmod +x node-mounts*; go version -m node-mounts*; cd ..; rm -r unpacked`)
+			for _, want := range []string{"GOOS=" + goos, "GOARCH=" + arch, "version=v" + u.version} {
+				if !strings.Contains(built, want) {
+					t.Errorf("%s was not built with %s", archive, want)
+				}
+			}
+		}
+	}
+	python := strings.NewReplacer("-dev.", ".dev0+", "-alpha.", "a", "-beta.", "b", "-rc.", "rc").Replace(u.version)
+	u.run(t, `ls "$DIST/node_mounts-`+python+`-py3-none-any.whl"`)
+}
+
+// mountsAFolder also runs the init container of the client's template from the released image.
+func (u releaseUser) mountsAFolder(t *testing.T, w *world, name string) {
+	t.Helper()
+	image := "ghcr.io/datalayer/node-mounts:" + u.version
+	agent := w.agentPod(within(t, time.Minute), t)
+	if got := agent.Spec.Containers[0].Image; got != image {
+		t.Errorf("the agent runs %s, want %s", got, image)
+	}
+	if got := agent.Labels["helm.sh/chart"]; got != "node-mounts-"+u.version {
+		t.Errorf("the chart is %q, want the version %s", got, u.version)
+	}
+	p := w.run(t, pooled(t, name, func(r *client.Runtime) { r.SkipWait, r.NodeMountsImage = false, image }))
+	must(t, os.MkdirAll(w.claim("datasets", name), 0o755))
+	must(t, os.WriteFile(w.claim("datasets", name, "file"), []byte(name), 0o644))
+	u.run(t, "./node-mounts grant "+name+" -n "+runtimes+" --kind shared-folder --source datasets/"+name+" --target data --wait")
+	if got := w.in(t, p, "cat", inPod+"/data/file"); got != name {
+		t.Errorf("the Pod reads %q, want %q", got, name)
+	}
+	w.remove(t, p)
+	w.leftNothing(t, p)
+}
+
+// startsPrograms pulls one architecture through the index, and emulates it if it is not this machine's.
+func (u releaseUser) startsPrograms(t *testing.T, arch, machine string) {
+	u.run(t, "mkdir "+arch+"; crane export --platform linux/"+arch+" "+publicRegistryHost+`/datalayer/node-mounts:"$VERSION" - | tar -xC `+arch)
+	// git needs /dev/null.
+	u.run(t, "mkdir -p "+arch+"/dev; touch "+arch+"/dev/null")
+	inImage := `"$TOOLS/emulate" ` + arch + ` "$` + cacheEnv + `" chroot ` + arch + " "
+	if got := u.run(t, inImage+"/bin/uname -m"); got != machine+"\n" {
+		t.Errorf("the image is for %q, want %s", got, machine)
+	}
+	commands, err := os.ReadDir("../../cmd")
+	must(t, err)
+	for _, command := range commands {
+		u.wantVersion(t, inImage+"/usr/local/bin/"+command.Name()+" --version")
+	}
+	u.run(t, inImage+`/bin/sh -ec 'PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+		node-mounts-s3 --help 2>&1 | grep -e -bucket
+		git --version; ssh -V; curl --version; mkfs.ext4 -V; mount.nfs -V; fusermount3 -V'`)
+}
