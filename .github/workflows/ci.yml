@@ -1,0 +1,43 @@
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  workflow_call:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  ci:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    # .ci/run expects Debian 12 and root. The tests mount, attach loop devices and create cgroups.
+    # /tmp is a volume because the container's overlayfs cannot be the upper layer of another.
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init --cgroupns=host
+      volumes: [/tmp, "/dev:/dev"]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - id: go
+        run: echo "version=$(go env GOVERSION)" >>"$GITHUB_OUTPUT"
+      # Kubernetes, containerd and gVisor take longer to compile than the tests take to run.
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/node-mounts/kubernetes-*
+            ~/.cache/node-mounts/runtimes-*
+          key: tests-${{ steps.go.outputs.version }}-${{ hashFiles('test/kubernetes/go.sum', 'test/kubernetes/main.go', 'tools/runtimes') }}
+      - run: .ci/run

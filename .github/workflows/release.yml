@@ -1,0 +1,102 @@
+# CONTRIBUTING.md describes the steps, and the settings that this needs on GitHub and PyPI.
+# The jobs that compile and test cannot publish, and the jobs that publish compile nothing.
+name: Release
+
+on:
+  push:
+    tags: ["v[0-9]+.[0-9]+.[0-9]+*"]
+
+permissions: {}
+
+jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+    permissions:
+      contents: read
+
+  build:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    permissions:
+      contents: read
+    # As in ci.yml, but without a cache: a release uses nothing that another run has built.
+    container:
+      image: golang:1.26-bookworm
+      options: --privileged --init --cgroupns=host
+      volumes: [/tmp, "/dev:/dev"]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Check that the source has the tag's version
+        run: |
+          git config --global --add safe.directory "$PWD"
+          tools/version set "${GITHUB_REF_NAME#v}"
+          git diff --exit-code
+          test "v$(tools/version)" = "$GITHUB_REF_NAME"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/run packages
+      - run: make release
+      # Uploaded before the test, so that the test's many dependencies cannot change it.
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist/
+          if-no-files-found: error
+          compression-level: 0
+      - run: make test-release
+
+  publish:
+    needs: [ci, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      contents: write # the GitHub release
+      packages: write # ghcr.io
+      id-token: write # keyless signatures
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+          path: dist
+      - name: Push and sign the image and the chart, and sign the checksums
+        run: make publish
+        env:
+          REGISTRY_USER: ${{ github.actor }}
+          REGISTRY_PASSWORD: ${{ github.token }}
+      - name: Create the GitHub release
+        run: |
+          prerelease=false
+          [[ $GITHUB_REF_NAME != *-* ]] || prerelease=true
+          gh release create "$GITHUB_REF_NAME" dist/* --verify-tag --prerelease="$prerelease" --title "$GITHUB_REF_NAME" \
+            --notes "See the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
+        env:
+          GH_TOKEN: ${{ github.token }}
+
+  # Last, because PyPI never accepts a version twice.
+  pypi:
+    needs: publish
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    environment: pypi
+    permissions:
+      id-token: write # trusted publishing and attestations
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          name: dist
+          path: dist
+      - run: mkdir wheel && mv dist/*.whl wheel/
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          packages-dir: wheel
