@@ -1,6 +1,7 @@
 package e2e_test
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/node"
 )
 
 // What `make test-release` adds. It also puts Helm and crane in PATH.
@@ -32,9 +34,7 @@ func TestReleaseInstallsFromItsFilesAlone(t *testing.T) {
 	must(t, os.MkdirAll(w.claim(), 0o755))
 	w.makeCluster(t, nil)
 	startRegistries(t)
-	mirror := n.Path("/etc/containerd/certs.d/ghcr.io")
-	must(t, os.MkdirAll(mirror, 0o755))
-	must(t, os.WriteFile(mirror+"/hosts.toml", []byte(`server = "http://`+publicRegistryHost+`"`+"\n"), 0o644))
+	mirrorGHCR(t, n)
 
 	u := newReleaseUser(t, n.Kubeconfig())
 	u.run(t, `cd "$DIST" && sha256sum --check --strict checksums.txt`)
@@ -56,6 +56,19 @@ func TestReleaseInstallsFromItsFilesAlone(t *testing.T) {
 	for arch, machine := range map[string]string{"amd64": "x86_64", "arm64": "aarch64"} {
 		t.Run("the programs of the "+arch+" image start", func(t *testing.T) { u.startsPrograms(t, arch, machine) })
 	}
+}
+
+// mirrorGHCR makes containerd pull from the local registry instead of ghcr.io, so that no value overrides the image.
+func mirrorGHCR(t *testing.T, n *node.Node) {
+	t.Helper()
+	const hosts = "/etc/containerd/certs.d"
+	must(t, os.MkdirAll(n.Path(hosts, "ghcr.io"), 0o755))
+	must(t, os.WriteFile(n.Path(hosts, "ghcr.io/hosts.toml"), fmt.Appendf(nil, "server = %q\n", "http://"+publicRegistryHost), 0o644))
+	file := n.Path("/etc/containerd/config.toml")
+	config, err := os.ReadFile(file)
+	must(t, err)
+	must(t, os.WriteFile(file, fmt.Appendf(config, "[plugins.'io.containerd.cri.v1.images'.registry]\nconfig_path = %q\n", hosts), 0o644))
+	must(t, n.Restart(within(t, time.Minute), node.Containerd))
 }
 
 func newReleaseUser(t *testing.T, kubeconfig string) releaseUser {
