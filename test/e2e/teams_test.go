@@ -58,7 +58,7 @@ func followTeamsGuide(t *testing.T, l *laptop) {
 
 	const fork = "node-mounts grant ada --snapshot drafts --size 64Mi --target fork --wait"
 	if out := asAda("node-mounts snapshot ada scratch drafts; " + fork + "; kubectl exec ada -- touch /mnt/datalayer/fork/more; " +
-		fork + " --reset; kubectl exec ada -- ls /mnt/datalayer/fork; node-mounts revoke ada fork --wait"); !strings.Contains(out, "\ndraft\npod/ada") {
+		fork + " --reset; kubectl exec ada -- ls /mnt/datalayer/fork; node-mounts revoke ada fork --wait"); !strings.Contains(out, "\ndraft\nfork: its changes are discarded") {
 		t.Errorf("the reset fork does not have exactly the snapshot's file:\n%s", out)
 	}
 
