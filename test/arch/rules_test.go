@@ -305,7 +305,7 @@ func packageNames(s source) []string {
 func fileLength(s source) []string {
 	limit := 500
 	switch {
-	case s.test():
+	case s.test(), ast.IsGenerated(s.file):
 		return nil
 	case path.Base(s.path) == "main.go":
 		limit = 100
