@@ -106,7 +106,7 @@ func forbiddenHint(err error) string {
 			return "your account lacks a permission on " + what + ": " + canI
 		}
 	}
-	return "this needs get, list, watch and patch on pods: " + canI
+	return "this needs get, list, watch and patch on pods, or for your own Pod the ClusterRole node-mounts-user and a MountPolicy: " + canI
 }
 
 // tlsHint returns advice for a TLS error, or "" for other errors. Such a server is reachable, so

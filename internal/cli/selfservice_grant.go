@@ -80,9 +80,6 @@ func (u *selfService) planWrite(g ownGrant, m grant.Mount) (w ownWrite, err erro
 		return w, err
 	}
 	change := baseChange(old, w.mount)
-	if change == "" && old.Source != w.mount.Source { // an object cannot pin an image
-		change = "source"
-	}
 	switch {
 	case !granted, g.reset && isCopyOnWrite(m):
 		w.object = nil

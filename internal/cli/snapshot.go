@@ -175,7 +175,7 @@ func (s *session) printSnapshot(out io.Writer, snapshot *v1alpha1.MountSnapshot,
 	if m.Secret != "" { // each Pod needs its own
 		options += " --secret SECRET"
 	}
-	fmt.Fprintf(out, "mountsnapshot/%s %s\nFork it into any Pod of the namespace:\n  %s grant %s --snapshot %[1]s --target %[5]s%[6]s --wait\n",
+	fmt.Fprintf(out, "mountsnapshot/%s %s\nFork it into a Pod of the namespace:\n  %s grant %s --snapshot %[1]s --target %[5]s%[6]s --wait\n",
 		snapshot.Name, result, programName, s.podArgs(client.PodRef{Namespace: snapshot.Namespace, Name: "POD"}), m.Target, options)
 }
 

@@ -142,7 +142,7 @@ func (s *statusOptions) addAgentViews(ctx context.Context, errOut io.Writer, c *
 	}
 	views := queryAgents(ctx, c.agents(s.agentFlags.namespace), nodes)
 	if views.forbidden {
-		views.warnings = append(views.warnings, s.agentFlags.permissionHint())
+		views.warnings = []string{"the agents' columns are for administrators: " + s.agentFlags.permissionHint()}
 	}
 	for i := range pods {
 		views.mergeInto(&pods[i])

@@ -78,7 +78,7 @@ func canonicalHost(host string) string {
 func matchRepository(pattern v1alpha1.Pattern, vars Variables, source string) bool {
 	literal := strings.TrimSuffix(strings.TrimSuffix(string(pattern), "/"), ".git")
 	expanded, ok := vars.Expand(v1alpha1.Pattern(literal))
-	if !ok || strings.Count(expanded, "%") != strings.Count(literal, "%") {
+	if !ok || strings.Count(expanded, "%") != strings.Count(literal, "%") || strings.HasSuffix(expanded, ".git") { // bob.git is Bob's
 		return false
 	}
 	want := repositorySegments(expanded)

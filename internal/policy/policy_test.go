@@ -83,6 +83,9 @@ func TestAUserNameCannotReachAnotherUsersSource(t *testing.T) {
 			}
 		}
 	}
+	if allows(grant.KindGit, "https://git.example/$(user)", "https://git.example/ada.git", policy.Variables{User: "ada.git"}) {
+		t.Error("ada.git gets Ada's repository")
+	}
 	if allows(grant.KindGit, "https://git.example/$(user)", "https://git.example/%41da", policy.Variables{User: "Ada"}) {
 		t.Error("an escaped name matches a URL, which the server decodes")
 	}

@@ -123,3 +123,28 @@ func restartedController(t *testing.T, c *cluster) {
 	c.shell(t, "kubectl create rolebinding exec-bob -n red --role exec-bob --user bob", "")
 	c.awaitGrant(t, bobs, "t=home/users/bob", "team=teams/red")
 }
+
+func finalizers(t *testing.T, c *cluster) {
+	p := c.pod(t, "red", "ada")
+	own, hubs := request(ada(), "researchers", p, files("teams/red")), request(hub(), "hub", p, files("home/users/ada"))
+	own.Finalizers, hubs.Finalizers = []string{"example.org/keep"}, []string{"example.org/keep"}
+	if err := c.as(t, ada()).Create(t.Context(), own); !isDenied(err) {
+		t.Errorf("Ada may set a finalizer: %v", err)
+	}
+	must(t, c.as(t, hub()).Create(t.Context(), hubs))
+	c.awaitGrant(t, p, "t=home/users/ada")
+	must(t, c.admin.Delete(t.Context(), hubs.DeepCopy()))
+	c.awaitGrant(t, p)
+	c.patch(t, hubs, `{"metadata": {"finalizers": null}}`)
+}
+
+func displacedTarget(t *testing.T, c *cluster) {
+	p := c.pod(t, "red", "ada")
+	older, own := request(hub(), "hub", p, v1alpha1.Mount{Source: "home/users/ada", Target: "home"}), request(ada(), "researchers", p, files("teams/red"))
+	older.Name, own.Name = "a", "b" // within a second, the name decides which is older
+	must(t, c.as(t, hub()).Create(t.Context(), older))
+	must(t, c.as(t, ada()).Create(t.Context(), own))
+	c.awaitGrant(t, p, "home=home/users/ada", "t=teams/red")
+	must(t, c.as(t, hub()).Patch(t.Context(), older, mergePatch(`{"spec": {"user": "eve", "mounts": [{"source": "home/users/eve", "target": "t"}]}}`)))
+	c.awaitGrant(t, p, "t=teams/red")
+}

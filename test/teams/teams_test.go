@@ -38,6 +38,8 @@ func TestSeveralTeams(t *testing.T) {
 	run("nobody acts in another's name", forgedIdentities)
 	run("only the author changes an object", othersObjects)
 	run("attachments are checked", attachments)
+	run("a finalizer keeps no mount", finalizers)
+	run("an older object cannot take a target", displacedTarget)
 	run("a later Pod of the same name gets nothing", laterPod)
 	run("relabeling the namespace revokes", relabeledNamespace)
 	run("rights that are lost while the controller is down count", restartedController)
@@ -105,7 +107,7 @@ func matrix(t *testing.T, c *cluster) {
 		{Kind: "shared-folder", Source: "datasets/a", Target: "data-rw", Mode: "rw"},
 		{Kind: "empty", Target: "small", Size: "1Gi"},
 		{Kind: "empty", Target: "large", Size: "2Gi"},
-		{Kind: "nfs", Source: "nas.example.org:/red/a", Target: "nas", Mode: "ro"},
+		{Kind: "nfs", Source: "nas.example.org:/red", Target: "nas", Mode: "ro"},
 		{Kind: "secret", Source: "keys", Target: "keys"},
 	}
 	want := map[string]string{ // by requester, policy and Pod; all others get nothing
@@ -166,7 +168,7 @@ func spellings(t *testing.T, c *cluster) {
 			},
 		},
 		"nfs": {
-			[]string{"NAS.example.org:/red/a"},
+			[]string{"NAS.example.org:/red/"},
 			[]string{"nas.example.org:/red-2", "nas.example.org:/red/../blue", "nas.example.org:/", "nas.example.org.:/blue", "nas.example.org.evil.org:/red"},
 		},
 		"image": {

@@ -49,7 +49,7 @@ func (u usage) revokeCommand() string {
 	if len(u.pods) == 1 {
 		namespace, pod, _ = strings.Cut(u.pods[0], "/")
 	}
-	return fmt.Sprintf("`node-mounts revoke %s --all --wait -n %s`", pod, namespace)
+	return fmt.Sprintf("`node-mounts revoke %s --all --wait -n %s`, after deleting any PodMounts that select them", pod, namespace)
 }
 
 // hint returns the hint for a refused uninstall.

@@ -65,7 +65,7 @@ func CheckAuthor(ctx context.Context, api client.Writer, a v1alpha1.Access, pod 
 	case err != nil:
 		return nil, err
 	case !allowed:
-		return deny("the author %s may not use the MountPolicy %s in this namespace: ask an administrator for the verb use", a.Author.Name, a.PolicyName()), nil
+		return deny("the author %s may not use the MountPolicy %s in this namespace: list the group that gives the verb use in spec.author.groups, or ask an administrator for it", a.Author.Name, a.PolicyName()), nil
 	}
 	allowed, err = may(authorizationv1.ResourceAttributes{Verb: "create", Resource: "pods", Subresource: "exec", Name: pod.Name})
 	if err != nil || allowed {

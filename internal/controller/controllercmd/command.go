@@ -41,6 +41,7 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/cmdline"
 	"github.com/datalayer/node-mounts/internal/controller/holders"
+	"github.com/datalayer/node-mounts/internal/controller/informers"
 	"github.com/datalayer/node-mounts/internal/controller/podmounts"
 	"github.com/datalayer/node-mounts/internal/controller/sts"
 	"github.com/datalayer/node-mounts/internal/k8s/podinfo"
@@ -225,7 +226,8 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 		Scheme: known, LeaderElection: s.leaderElect, LeaderElectionID: s.leaseName(), LeaderElectionReleaseOnCancel: true,
 		Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health,
 		Cache: cache.Options{ByObject: map[client.Object]cache.ByObject{
-			&corev1.Pod{}: {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
+			&corev1.Pod{}:         {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
+			&v1alpha1.PodMounts{}: {Transform: informers.StripMetadata},
 		}},
 	}
 	api, err := kubernetes.NewForConfig(restConfig)

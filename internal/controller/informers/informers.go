@@ -15,6 +15,7 @@ import (
 	"k8s.io/client-go/metadata"
 	toolscache "k8s.io/client-go/tools/cache"
 	"sigs.k8s.io/controller-runtime/pkg/builder"
+	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/controller-runtime/pkg/client/apiutil"
 	"sigs.k8s.io/controller-runtime/pkg/handler"
 	"sigs.k8s.io/controller-runtime/pkg/manager"
@@ -173,4 +174,15 @@ func (s Set) Get(namespace, name string) any {
 		}
 	}
 	return nil
+}
+
+// StripMetadata is a transform that drops the metadata with which an object's author could fill the cache. An
+// update of the status subresource ignores those fields.
+func StripMetadata(o any) (any, error) {
+	if object, ok := o.(client.Object); ok {
+		object.SetAnnotations(nil)
+		object.SetLabels(nil)
+		object.SetManagedFields(nil)
+	}
+	return o, nil
 }

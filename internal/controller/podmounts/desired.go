@@ -97,8 +97,8 @@ type desiredState struct {
 }
 
 // desiredState computes a Pod's mounts from the objects that select it, without calling the API server.
-// If two targets overlap, a pinned entry or another writer's grant wins over an object, and an older object
-// over a newer one.
+// If two targets overlap, a pinned entry or another writer's grant wins over an object, the object that has the
+// target over one that does not, and otherwise an older object over a newer one.
 // A terminating Pod gets no new mounts, and neither does an object whose permission is pending.
 func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desired desiredState, err error) {
 	objects, err := s.objectsFor(ctx, pod)
@@ -120,6 +120,7 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desired des
 		}
 	}
 	pinEntries(specs, granted)
+	slices.SortStableFunc(specs, func(a, b mountSpec) int { return a.rank(granted) - b.rank(granted) })
 	for i, spec := range specs {
 		specs[i].admission = s.admit(pod, spec)
 		if spec.pinned != nil {
@@ -150,6 +151,17 @@ func (s *shared) desiredState(ctx context.Context, pod *corev1.Pod) (desired des
 		}
 	}
 	return desired, nil
+}
+
+// rank is 0 if the Pod has the spec's target from its object, and 1 otherwise. Editing an older object must not
+// redirect what a user writes to a target.
+func (spec mountSpec) rank(granted []grant.Mount) int {
+	if slices.ContainsFunc(granted, func(m grant.Mount) bool {
+		return v1alpha1.OriginUID(m.UID) == spec.object.UID && m.Target == strings.TrimSpace(spec.Target)
+	}) {
+		return 0
+	}
+	return 1
 }
 
 // homesOf returns the sources of a Pod's home folders, apart from onlyWithHome mounts. If all of them may yet be
@@ -200,7 +212,9 @@ func (s *shared) mountSpecs(o *v1alpha1.PodMounts) (specs []mountSpec, attachmen
 		default:
 			specs = append(specs, spec)
 		}
-		attachments = append(attachments, attachment)
+		if permission.denial == nil {
+			attachments = append(attachments, attachment)
+		}
 	}
 	return specs, attachments, problems
 }

@@ -31,7 +31,7 @@ func (s *shared) permissionOf(o *v1alpha1.PodMounts) permission {
 	}
 	name := o.Spec.PolicyName()
 	found, exists := s.policies.Get("", name).(*v1alpha1.MountPolicy)
-	if !exists {
+	if !exists || found.DeletionTimestamp != nil {
 		return permission{denial: access.MissingPolicy(name)}
 	}
 	p := permission{policy: found}

@@ -107,6 +107,9 @@ func uidKey(uid types.UID) string { return "uid " + string(uid) }
 // restart, an object for a claim applies only if the Pod already has an entry from it. The entry's uid
 // includes a digest of the claim's name, so it stops matching when spec.pods.sandboxClaim changes.
 func (s *shared) selects(o *v1alpha1.PodMounts, pod *corev1.Pod) bool {
+	if o.DeletionTimestamp != nil { // a finalizer must not keep the mounts
+		return false
+	}
 	if podinfo.IsHolder(pod) { // in case a webhook has given it the gateway label
 		return false
 	}

@@ -6,7 +6,6 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	ctrl "sigs.k8s.io/controller-runtime"
-	"sigs.k8s.io/controller-runtime/pkg/cache"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
@@ -20,7 +19,7 @@ func (s *shared) addSnapshotInformers(mgr ctrl.Manager) error {
 		return nil
 	}
 	var err error
-	s.snapshots, err = informers.AddTyped(mgr, s.Namespaces, "mountsnapshots", &v1alpha1.MountSnapshot{}, cache.TransformStripManagedFields())
+	s.snapshots, err = informers.AddTyped(mgr, s.Namespaces, "mountsnapshots", &v1alpha1.MountSnapshot{}, informers.StripMetadata)
 	return err
 }
 

@@ -332,8 +332,9 @@ spec:
                       self.delivery == 'mount' && self.kind in ['files', 'cloud-storage',
                       'volume'])
                   - fieldPath: .source
-                    message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
-                      is expanded: write a label in that form'
+                    message: 'the source looks like a template, but only $(user),
+                      $(namespace) and $(metadata.labels[''KEY'']) are expanded: use
+                      one of those'
                     rule: '!has(self.source) || self.delivery != ''mount'' || !(self.kind
                       in [''files'', ''cloud-storage'', ''volume'']) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
                       -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
@@ -460,7 +461,8 @@ spec:
                       description: |-
                         The source, in the format of its kind: "home/users/ada", "nas:/export",
                         "https://github.com/…", "CLAIM/path", "ghcr.io/org/tools:1.2", or the name of a Secret as in the field secret.
-                        $(metadata.labels['KEY']) expands to a label of the Pod. Every kind but "empty" requires it.
+                        $(metadata.labels['KEY']) expands to a label of the Pod, $(user) to the object's percent-encoded user, and
+                        $(namespace) to its namespace. Every kind but "empty" requires it.
                       maxLength: 4096
                       minLength: 1
                       type: string
@@ -479,13 +481,15 @@ spec:
                       with secret
                     rule: '!has(self.role) || self.kind == ''cloud-storage'' && !has(self.secret)'
                   - fieldPath: .source
-                    message: 'the source looks like a template, but only $(metadata.labels[''KEY''])
-                      is expanded: write a label in that form'
+                    message: 'the source looks like a template, but only $(user),
+                      $(namespace) and $(metadata.labels[''KEY'']) are expanded: use
+                      one of those'
                     rule: '!has(self.source) || !self.source.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
                       -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
                   - fieldPath: .secret
-                    message: 'the secret looks like a template, but only $(metadata.labels[''KEY''])
-                      is expanded: write a label in that form'
+                    message: 'the secret looks like a template, but only $(user),
+                      $(namespace) and $(metadata.labels[''KEY'']) are expanded: use
+                      one of those'
                     rule: '!has(self.secret) || !self.secret.matches(''[{}<>]|[$][^/(]|[$][(][^)]*$|%[g-zG-Z(]|%d(/|$)|%[A-Za-z_]{3,}%|(^|/)(:[A-Za-z]|[[][A-Za-z_.
                       -]+[]](/|$))|(^|[^(]|[^$][(])metadata[.]labels'')'
                   - message: 'the kind secret takes the Secret''s name in source:
