@@ -3187,6 +3187,13 @@ spec:
       reason: Forbidden
       messageExpression: >-
         oldObject.metadata.name + " belongs to a service: to change or delete it, you need the verb delegate on the MountPolicy " + variables.oldPolicy + ", or manage on " + request.resource.resource
+    # Without its finalizer, a snapshot would leave its file on the claim. Another one would block a deletion.
+    - expression: >-
+        request.operation == "DELETE" || variables.isKubernetes ||
+        object.metadata.?finalizers.orValue([]) == (variables.creates ? [] : oldObject.metadata.?finalizers.orValue([])) ||
+        (variables.creates ? variables.mayDelegate : variables.mayManage || variables.mayDelegateOld)
+      reason: Forbidden
+      message: "only a service or an administrator may change the finalizers of this object: leave them as they are"
     - expression: "!variables.writesSpec || variables.mayDelegate || variables.mayUse"
       reason: Forbidden
       messageExpression: >-
@@ -3194,7 +3201,7 @@ spec:
     - expression: "!variables.writesSpec || variables.mayDelegate || has(variables.spec.author)"
       reason: Forbidden
       messageExpression: >-
-        "spec.author is required without the verb delegate on the MountPolicy " + variables.policy + ": set spec.author.name to " + variables.requester + ", or use `node-mounts grant`"
+        "spec.author is required without the verb delegate on the MountPolicy " + variables.policy + ": set spec.author.name to " + variables.requester + " and spec.author.groups to your groups, or use `node-mounts grant`"
     # An administrator's change keeps the author, whose rights the controller still rechecks.
     - expression: >-
         !variables.writesSpec || !has(variables.spec.author) ||
