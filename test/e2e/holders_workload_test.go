@@ -79,11 +79,11 @@ func (w *holderWorld) startWorkload(t *testing.T, p *corev1.Pod, mounts []grant.
 	}()
 	listener, err := new(net.ListenConfig).Listen(t.Context(), "tcp", w.Address()+":0")
 	must(t, err)
-	defer listener.Close()
+	defer func() { _ = listener.Close() }()
 	l.program = w.begin(t, p, append(args, listener.Addr().String())...)
 	conn, err := listener.Accept()
 	must(t, err)
-	t.Cleanup(func() { conn.Close() })
+	t.Cleanup(func() { _ = conn.Close() })
 	go l.receive(json.NewDecoder(conn))
 	return l
 }

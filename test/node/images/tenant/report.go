@@ -37,7 +37,7 @@ func report(args []string, stop <-chan os.Signal, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	ready(out)
 
 	stopped := make(chan struct{})
