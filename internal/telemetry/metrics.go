@@ -23,6 +23,7 @@ const (
 	held          = prefix + "held"
 	failedTotal   = prefix + "failed_total"
 	mounts        = prefix + "mounts"
+	mountsByKind  = prefix + "mounts_by_kind"
 	pods          = prefix + "pods"
 	grantedTotal  = prefix + "granted_total"
 	revokedTotal  = prefix + "revoked_total"
@@ -68,6 +69,7 @@ func Metrics() []Info {
 		{held, gauge, "Number of revoked mounts that a process may still be using. They are unmounted and do not keep a Pod in Terminating.", nil},
 		{failedTotal, counter, "Total number of grants reported as failed, by code. Each is a sandbox running without a requested mount.", []string{"code"}},
 		{mounts, gauge, "Number of mounted grants.", nil},
+		{mountsByKind, gauge, "Number of mounted grants, by kind.", []string{"kind"}},
 		{pods, gauge, "Number of Pods that have a tree on this node.", nil},
 		{grantedTotal, counter, "Total number of grants mounted.", nil},
 		{revokedTotal, counter, "Total number of grants revoked.", nil},
@@ -116,6 +118,7 @@ type Recorder struct {
 	ready                                   prometheus.Observer
 	failed                                  map[grant.Code]prometheus.Counter
 	durations                               map[grant.Kind]prometheus.Observer
+	mountsByKind                            map[grant.Kind]prometheus.Gauge
 }
 
 // NewRecorder returns a Recorder with its own registry. The series of every code and kind start at
@@ -126,10 +129,11 @@ func NewRecorder(version, kernel string) *Recorder {
 		help[i.Name] = i
 	}
 	r := &Recorder{
-		registry:  prometheus.NewRegistry(),
-		capacity:  newCapacityCollector(help),
-		failed:    make(map[grant.Code]prometheus.Counter),
-		durations: make(map[grant.Kind]prometheus.Observer),
+		registry:     prometheus.NewRegistry(),
+		capacity:     newCapacityCollector(help),
+		failed:       make(map[grant.Code]prometheus.Counter),
+		durations:    make(map[grant.Kind]prometheus.Observer),
+		mountsByKind: make(map[grant.Kind]prometheus.Gauge),
 	}
 	count := func(name string) prometheus.Counter {
 		c := prometheus.NewCounter(prometheus.CounterOpts{Name: name, Help: help[name].Help})
@@ -157,7 +161,9 @@ func NewRecorder(version, kernel string) *Recorder {
 	durations := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name: grantDuration, Help: help[grantDuration].Help, Buckets: grantBuckets(),
 	}, help[grantDuration].Labels)
+	byKind := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: mountsByKind, Help: help[mountsByKind].Help}, help[mountsByKind].Labels)
 	for _, k := range grant.Kinds() {
+		r.mountsByKind[k.Kind] = byKind.WithLabelValues(kindLabel(k.Kind))
 		r.durations[k.Kind] = durations.WithLabelValues(kindLabel(k.Kind))
 	}
 	ready := prometheus.NewHistogram(prometheus.HistogramOpts{Name: readySeconds, Help: help[readySeconds].Help, Buckets: readyBuckets()})
@@ -165,7 +171,7 @@ func NewRecorder(version, kernel string) *Recorder {
 	info := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: buildInfo, Help: help[buildInfo].Help}, help[buildInfo].Labels)
 	info.WithLabelValues(version, runtime.Version(), kernel).Set(1)
 
-	r.registry.MustRegister(failed, durations, ready, info,
+	r.registry.MustRegister(failed, durations, byKind, ready, info,
 		collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return r
 }
@@ -208,8 +214,17 @@ func (r *Recorder) Released() { r.released.Inc() }
 // Leaked counts a mount that failed to unmount.
 func (r *Recorder) Leaked() { r.leakedTotal.Inc() }
 
-// SetMounts sets the number of mounted grants.
-func (r *Recorder) SetMounts(n int) { r.mounts.Set(float64(n)) }
+// SetMounts sets the number of mounted grants of every kind. An unknown kind counts only toward the total.
+func (r *Recorder) SetMounts(byKind map[grant.Kind]int) {
+	total := 0
+	for _, n := range byKind {
+		total += n
+	}
+	r.mounts.Set(float64(total))
+	for kind, g := range r.mountsByKind {
+		g.Set(float64(byKind[kind]))
+	}
+}
 
 // SetPods sets the number of Pods that have a tree.
 func (r *Recorder) SetPods(n int) { r.pods.Set(float64(n)) }

@@ -46,7 +46,7 @@ func exercise(r *Recorder) {
 	r.Revoked()
 	r.Released()
 	r.Leaked()
-	r.SetMounts(3)
+	r.SetMounts(map[grant.Kind]int{grant.KindFiles: 2, "unknown": 1})
 	r.SetPods(2)
 	r.SetLeaked(1)
 	r.CountBridges(func() (int, int) { return 2, 1 })
@@ -218,5 +218,20 @@ func TestRecordersShareNothing(t *testing.T) {
 func TestTheKernelReleaseIsRead(t *testing.T) {
 	if k := KernelRelease(); k == "unknown" || !strings.Contains(k, ".") || strings.ContainsRune(k, 0) {
 		t.Errorf("the release is %q", k)
+	}
+}
+
+func TestAKindReturnsToZeroWithItsLastMount(t *testing.T) {
+	r := NewRecorder("v1", "6.1.0")
+	r.SetMounts(map[grant.Kind]int{grant.KindFiles: 2, grant.KindImage: 1})
+	r.SetMounts(map[grant.Kind]int{grant.KindFiles: 3, grant.KindPlain: 1})
+	got := map[string]float64{}
+	for _, m := range families(t, r)[mountsByKind].GetMetric() {
+		if n := m.GetGauge().GetValue(); n != 0 {
+			got[m.GetLabel()[0].GetValue()] = n
+		}
+	}
+	if want := map[string]float64{"files": 3, "plain": 1}; !maps.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
 	}
 }

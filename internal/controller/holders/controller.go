@@ -34,6 +34,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/informers"
+	"github.com/datalayer/node-mounts/internal/telemetry"
 )
 
 const workers = 16
@@ -95,10 +96,8 @@ type shared struct {
 // label, with their grant and problems annotations and at least the spec that TenantSpec returns.
 func SetupWithManager(mgr ctrl.Manager, cfg Config) error {
 	s := &shared{Config: cfg, pods: mgr.GetCache(), outdated: make(chan event.GenericEvent)}
-	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{
-		Name: "node_mounts_holders",
-		Help: "Holder Pods, by kind and by state: starting, failing, used, idle or ending.",
-	}, []string{"kind", "state"})
+	metric := telemetry.HoldersMetric()
+	gauge := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: metric.Name, Help: metric.Help}, metric.Labels)
 	err := errors.Join(
 		mgr.GetFieldIndexer().IndexField(context.Background(), &corev1.Pod{}, tenantIndex, s.indexTenant),
 		s.addInformers(mgr),

@@ -122,6 +122,8 @@ func metricsPage(agent, relay []telemetry.Info) string {
 	metricsTable(&b, agent)
 	b.WriteString("\n## The relay\n\n`node-mounts-relay` serves its metrics at `/metrics` on the `--metrics-listen` address.\n\n")
 	metricsTable(&b, relay)
+	b.WriteString("\n## The controller\n\nThe leader serves this at `/metrics` on the `--metrics-listen` address, with controller-runtime's metrics.\n\n")
+	metricsTable(&b, []telemetry.Info{telemetry.HoldersMetric()})
 	return b.String()
 }
 

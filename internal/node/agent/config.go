@@ -71,7 +71,7 @@ type Metrics interface {
 	Leaked()
 	Ready(took time.Duration)
 	SetPods(n int)
-	SetMounts(n int)
+	SetMounts(byKind map[grant.Kind]int)
 	SetLeaked(n int)
 	SetHeld(n int)
 }

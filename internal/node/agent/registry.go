@@ -5,6 +5,7 @@ import (
 	"maps"
 	"sync"
 
+	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 )
@@ -98,7 +99,8 @@ func (r *podRegistry) views() []nodeview.Pod {
 
 // updateGauges requires r.mu.
 func (r *podRegistry) updateGauges() {
-	var pods, mounts, leaked, held int
+	var pods, leaked, held int
+	mounts := make(map[grant.Kind]int)
 	for _, s := range r.byUID {
 		v := &s.summary.view
 		if v.Published || len(v.Mounts) > 0 {
@@ -106,7 +108,7 @@ func (r *podRegistry) updateGauges() {
 		}
 		for _, m := range v.Mounts {
 			if m.State == string(journal.Mounted) {
-				mounts++
+				mounts[m.Kind]++
 			}
 		}
 		leaked += v.Leaked
