@@ -306,6 +306,15 @@ networkPolicy:
 monitoring:
   # Add the `prometheus.io/scrape`, `port` and `path` annotations to the Pods.
   annotations: true
+  # Install a PodMonitor for the agents, the controllers and the relay. Requires the Prometheus operator's CRD.
+  podMonitor: false
+  # Labels by which the Prometheus operator selects the PodMonitor.
+  podMonitorLabels: {}
+  # Install the Grafana dashboard as a ConfigMap, for Grafana's sidecar.
+  dashboard: false
+  # Labels by which the sidecar selects the ConfigMap.
+  dashboardLabels:
+    grafana_dashboard: "1"
   # Install the alerts. Requires the Prometheus operator's CRD.
   prometheusRule: false
   # Labels by which the Prometheus operator selects the rules.

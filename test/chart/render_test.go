@@ -66,6 +66,7 @@ type rendered struct {
 	objects []runtime.Object // the release's
 	hooks   []runtime.Object
 	rules   *prometheusRule
+	monitor *podMonitor
 	text    string
 }
 
@@ -136,6 +137,13 @@ func (r *rendered) decode(t testing.TB, manifest string) []runtime.Object {
 		if strings.Contains(text, "\nkind: PrometheusRule\n") {
 			r.rules = &prometheusRule{}
 			if err := yaml.UnmarshalStrict([]byte(text), r.rules); err != nil {
+				t.Errorf("%v in\n%s", err, text)
+			}
+			continue
+		}
+		if strings.Contains(text, "\nkind: PodMonitor\n") {
+			r.monitor = &podMonitor{}
+			if err := yaml.UnmarshalStrict([]byte(text), r.monitor); err != nil {
 				t.Errorf("%v in\n%s", err, text)
 			}
 			continue

@@ -25,14 +25,20 @@ import (
 // prometheusEnv is a folder: Prometheus as Debian has it, unpacked.
 const prometheusEnv = "NODE_MOUNTS_PROMETHEUS"
 
-// TestLeakAlertFiresUntilTheLeakIsFixed scrapes the running agent with a real Prometheus
-// that has the chart's own alerts.
+// TestLeakAlertFiresUntilTheLeakIsFixed scrapes the release with a real Prometheus that has the
+// chart's own PodMonitor and alerts. On the way, every query of the dashboard must return data.
 func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 	bin := filepath.Join(os.Getenv(prometheusEnv), "usr/bin")
 	if _, err := os.Stat(filepath.Join(bin, "prometheus")); err != nil {
 		t.Fatalf("%s: %v: run `make e2e`", prometheusEnv, err)
 	}
-	w := newWorld(t, setup{node: func(o *node.Options) { o.BindMounts = map[string]string{"/opt/prometheus": bin} }})
+	w := newWorld(t, setup{
+		node: func(o *node.Options) { o.BindMounts = map[string]string{"/opt/prometheus": bin} },
+		set: []string{
+			"controller.enabled=true", "nodeMountGateway.images=true", "nodeMountGateway.copyOnWrite=true", "nodeMountGateway.cow.minFree=0",
+			"relay.deploy=true", "relay.stateSize=", "relay.host=relay.example.org",
+		},
+	})
 	p := w.run(t, pooled(t, "watched", nil))
 	w.grant(t, p, home("ada"), dataset("none")) // something to count, and a failure
 	target := w.agentPod(within(t, time.Minute), t).Status.PodIP + ":9808"
@@ -45,9 +51,14 @@ func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 		t.Errorf("promtool check metrics: %v\n%s", err, out)
 	}
 
-	prometheus := w.prometheus(t, target)
+	prometheus := w.prometheus(t)
 	prometheus.wantValue(t, `datalayer_mount_gateway_mounts`, "1")
 	prometheus.wantValue(t, `datalayer_mount_gateway_build_info`, "1")
+	prometheus.wantValue(t, `count(datalayer_mount_gateway_build_info{node="`+w.Name()+`", instance="`+w.Name()+`"})`, "1")
+	dashboard := w.dashboard(t, prometheus)
+	dashboard.wantEmpty(t, "Holders", "Held and leaked mounts by node") // so the check can fail
+	w.fillDashboard(t, p)
+	prometheus.wantValue(t, `datalayer_mount_gateway_mounts_by_kind{kind="image"}`, "1")
 	leaky, stop := w.hold(t, "leaky")
 	prometheus.wantValue(t, `datalayer_mount_gateway_held`, "1")
 	for _, alert := range []string{chartsAlert, quickAlert} {
@@ -68,6 +79,8 @@ func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 		prometheus.wantState(t, alert, "firing")
 	}
 	prometheus.wantValue(t, `datalayer_mount_gateway_leaked`, "1")
+	dashboard.wantData(t)
+	prometheus.wantValue(t, `min(up)`, "1") // the PodMonitor selects no port without metrics
 	host(t, w.Node, "umount", foreign)
 	prometheus.wantValue(t, `datalayer_mount_gateway_leaked`, "0")
 	prometheus.wantState(t, quickAlert, "inactive")
@@ -90,7 +103,7 @@ const (
 type watcher struct{ url string }
 
 // prometheus runs one in the machine until the test ends.
-func (w *world) prometheus(t *testing.T, target string) watcher {
+func (w *world) prometheus(t *testing.T) watcher {
 	t.Helper()
 	const dir = "/tmp/prometheus"
 	must(t, os.MkdirAll(w.Path(dir), 0o755))
@@ -101,8 +114,7 @@ func (w *world) prometheus(t *testing.T, target string) watcher {
 		"rules.yaml": rules, "quick.yaml": quick,
 		"prometheus.yaml": `global: {scrape_interval: 1s, evaluation_interval: 1s}
 rule_files: [` + dir + `/rules.yaml, ` + dir + `/quick.yaml]
-scrape_configs: [{job_name: agent, static_configs: [{targets: ["` + target + `"]}]}]
-`,
+scrape_configs: ` + w.scrapeConfigs(t),
 	} {
 		must(t, os.WriteFile(w.Path(dir, name), []byte(text), 0o644))
 	}
@@ -130,24 +142,27 @@ scrape_configs: [{job_name: agent, static_configs: [{targets: ["` + target + `"]
 // rules are the chart's alerts as Prometheus reads them.
 func (w *world) rules(t *testing.T) string {
 	t.Helper()
+	var rule struct{ Spec any }
+	renderObject(t, "monitoring.prometheusRule=true", "PrometheusRule", &rule)
+	text, err := yaml.Marshal(rule.Spec)
+	must(t, err)
+	return string(text)
+}
+
+// renderObject decodes the first object of a kind that the chart has with this value.
+func renderObject(t *testing.T, value, kind string, into any) {
+	t.Helper()
 	cmd := exec.CommandContext(t.Context(), filepath.Join(os.Getenv(commandsEnv), "node-mounts"),
-		"install", "--dry-run", "--claim", claimName, "-n", system, "--set", "monitoring.prometheusRule=true")
+		"install", "--dry-run", "--claim", claimName, "-n", system, "--set", value)
 	manifests, err := cmd.Output()
 	must(t, err)
 	for document := range strings.SplitSeq(string(manifests), "\n---\n") {
-		var object struct {
-			Kind string
-			Spec any
-		}
-		must(t, yaml.Unmarshal([]byte(document), &object))
-		if object.Kind == "PrometheusRule" {
-			text, err := yaml.Marshal(object.Spec)
-			must(t, err)
-			return string(text)
+		if strings.Contains(document, "\nkind: "+kind+"\n") {
+			must(t, yaml.Unmarshal([]byte(document), into))
+			return
 		}
 	}
-	t.Fatal("the chart makes no PrometheusRule")
-	return ""
+	t.Fatalf("the chart has no %s with %s", kind, value)
 }
 
 // fetch reads a page.

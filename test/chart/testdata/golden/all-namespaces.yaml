@@ -569,6 +569,43 @@ spec:
             name: "roots"
 
 ---
+# Source: node-mounts/templates/podmonitor.yaml
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: "other-mounts"
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+    release: prometheus
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+  podMetricsEndpoints:
+    # The agents. The controllers also have a port of this name, without metrics.
+    - port: health
+      relabelings:
+        - action: keep
+          sourceLabels: [__meta_kubernetes_pod_label_app_kubernetes_io_component]
+          regex: agent
+        # The alerts name the instance, and a node's name is more useful there than a Pod's address.
+        - action: replace
+          sourceLabels: [__meta_kubernetes_pod_node_name]
+          targetLabel: instance
+        - action: replace
+          sourceLabels: [__meta_kubernetes_pod_node_name]
+          targetLabel: node
+    # The controllers and the relay.
+    - port: metrics
+
+---
 # Source: node-mounts/templates/prometheusrule.yaml
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule

@@ -34,6 +34,8 @@ networkPolicy:
   nodeCidrs: [10.1.0.0/16, "fd00::/64"]
 monitoring:
   annotations: false
+  podMonitor: true
+  podMonitorLabels: {release: prometheus}
   prometheusRule: true
   prometheusRuleLabels: {release: prometheus}
   runbookBaseUrl: https://books.example.org/
