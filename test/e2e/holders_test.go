@@ -44,6 +44,7 @@ func TestVolumesAndImages(t *testing.T) {
 	if fullSize() {
 		run("costs", measureHolders)
 	}
+	run("the session in the README is real", readmeSessionIsReal)
 	run("the next sandbox finds the files of a claim", claimsOutliveSandboxes)
 	run("an image is run, changed and forked", imagesAreMounted)
 	run("refusals have a code and a reason", refusalsAreExplained)
