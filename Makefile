@@ -226,12 +226,17 @@ docs: ## generate docs/reference/ from the code
 
 .PHONY: bench
 BENCH ?= Report
-bench: kubernetes ## compare a grant with the bare calls and a bare round trip: docs/performance.md (root; BENCH=Copies or Holders for one section)
-ifeq ($(BENCH),Holders)
-	NODE_MOUNTS_REPORT="$(CURDIR)/docs/performance.md" $(MAKE) e2e E2E="-run TestVolumesAndImages/costs"
+bench: ## measure, and draw docs/performance.md with its charts (root; BENCH=Copies, Node or Holders for one part, Draw for none)
+ifeq ($(BENCH),Draw)
+	NODE_MOUNTS_DRAW=1 $(GO) test -count=1 ./test/bench/results
+else ifeq ($(BENCH),Node)
+	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestLoad"
+else ifeq ($(BENCH),Holders)
+	NODE_MOUNTS_REPORT="$(CURDIR)/docs" $(MAKE) e2e E2E="-run TestVolumesAndImages/costs"
 else
+	@$(MAKE) -s kubernetes
 	KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -run '^$$' -bench '^Benchmark$(BENCH)$$' -benchtime 1x -timeout 90m \
-		./test/bench -args -report "$(CURDIR)/docs/performance.md"
+		./test/bench -args -docs "$(CURDIR)/docs"
 endif
 
 .PHONY: fuzz

@@ -1,8 +1,8 @@
 // Package bench measures the cost of a grant relative to three baselines: the raw system
 // calls, a bare round trip through the API server, and a plain git clone.
 //
-// BenchmarkReport does one run and writes docs/performance.md, and BenchmarkCopies replaces one
-// section of it. Timings vary between machines and over time, so both sides of each comparison are
+// BenchmarkReport does one run and stores it with package results, which draws docs/performance.md.
+// BenchmarkCopies replaces one part. Timings vary between machines and over time, so both sides of each comparison are
 // measured alternately and reported as a ratio.
 package bench
 
@@ -18,12 +18,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/test/bench/results"
 )
 
 const (
-	// reportFlag names the file that the report is written to, beside standard
-	// output; "" for none.
-	reportFlag = "report"
+	// docsFlag names the directory whose page and charts are updated; "" only prints the results.
+	docsFlag = "docs"
 	// roleEnv makes the test binary the responder that the agent is compared with.
 	roleEnv = "NODE_MOUNTS_BENCH_ROLE"
 	// patience is how long the benchmark waits for what takes milliseconds.
@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
-	flag.String(reportFlag, "", "write the report to this file too")
+	flag.String(docsFlag, "", "update the performance page in this `directory`")
 	os.Exit(m.Run())
 }
 
@@ -55,7 +55,6 @@ func BenchmarkReport(b *testing.B) {
 		}
 	}
 	began := time.Now()
-	r := newReport()
 	// First: all parts measure the same source.
 	path, fetch := build(b, "cmd/node-mounts-agent"), build(b, "test/bench/fetch")
 	repositories := newRepositories(b, repositorySizes())
@@ -71,48 +70,32 @@ func BenchmarkReport(b *testing.B) {
 	api := measureAPI(b, path, repositories)
 	buckets := measureBuckets(b)
 	bridge := benchmarks(b, "../../internal/bridge/bridgefs", "BenchmarkBridge/", "1x")
+	var r report
 	r.targets(kernel, api)
 	r.kernel(kernel)
 	r.passes(kernel)
 	r.latency(api)
 	r.process(api)
 	r.repositories(checkouts, api)
-	r.copies(copies)
-	r.buckets(buckets)
-	r.bridge(bridge)
 	r.end(time.Since(began))
-	fmt.Print("\n", r.String())
-	if file := flag.Lookup(reportFlag).Value.String(); file != "" {
-		// The last section is of another run: test/e2e measures a real node.
-		if page, err := os.ReadFile(file); err == nil {
-			if _, kept, ok := strings.Cut(string(page), "\n## On a real node\n"); ok {
-				r.say("\n## On a real node\n%s", kept)
-			}
-		}
-		if err := os.WriteFile(file, []byte(r.String()), 0o644); err != nil {
-			b.Fatal(err)
-		}
-	}
+	publish(b, copiesPart(copies), bucketsPart(buckets), bridgePart(bridge), r.part("agent", nil))
 }
 
 // BenchmarkCopies measures only writable copies, and replaces only their section of the report. With
 // -short it uses small sizes, to check the benchmark itself.
 func BenchmarkCopies(b *testing.B) {
-	var r report
-	r.copies(measureCopies(b, build(b, "cmd/node-mounts-agent")))
-	fmt.Print(r.String())
-	file := flag.Lookup(reportFlag).Value.String()
-	if file == "" {
-		return
+	publish(b, copiesPart(measureCopies(b, build(b, "cmd/node-mounts-agent"))))
+}
+
+// publish prints the parts, and stores them if docsFlag is set.
+func publish(b *testing.B, parts ...results.Part) {
+	b.Helper()
+	for _, p := range parts {
+		fmt.Printf("\n%s\n", strings.Join(p.Details, "\n"))
 	}
-	page, err := os.ReadFile(file)
-	must(b, err)
-	before, after, ok := strings.Cut(string(page), bucketsHeading)
-	if !ok {
-		b.Fatalf("%s lacks the heading %q, which follows the section: run the whole benchmark", file, bucketsHeading)
+	if docs := flag.Lookup(docsFlag).Value.String(); docs != "" {
+		must(b, results.Update(docs, parts...))
 	}
-	before, _, _ = strings.Cut(before, copiesHeading)
-	must(b, os.WriteFile(file, []byte(before+r.String()+bucketsHeading+after), 0o644))
 }
 
 // must ends the benchmark on an error: a number that was measured while something

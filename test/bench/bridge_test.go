@@ -1,6 +1,28 @@
 package bench
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/datalayer/node-mounts/test/bench/results"
+)
+
+func bridgePart(m map[string]measured) results.Part {
+	chart := &results.Chart{Title: "A laptop's folder, at 40 ms and 100 Mbit/s"}
+	for _, job := range []struct{ name, task string }{
+		{"read", "Read 32 MiB from a laptop"},
+		{"status", "Run git status on 1,000 files"},
+		{"untar", "Untar 300 files"},
+	} {
+		chart.Comparisons = append(chart.Comparisons, results.Comparison{
+			Task:   job.task,
+			Ours:   []results.Bar{m["notified/"+job.name].bar("share, with a watcher"), m["polled/"+job.name].bar("share, without")},
+			Others: []results.Bar{m["sshfs/"+job.name].bar("sshfs")},
+		})
+	}
+	var r report
+	r.bridge(m)
+	return r.part("bridge", chart)
+}
 
 func (r *report) bridge(m map[string]measured) {
 	r.say(`

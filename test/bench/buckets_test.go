@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/datalayer/node-mounts/test/bench/results"
 )
 
 // measured are the values of one benchmark by their units, as `go test` prints them.
@@ -90,8 +92,35 @@ PASS
 // ourDaemon is the name of the built-in filesystem in the bucket benchmark.
 const ourDaemon = "node-mounts-s3"
 
+// bar is the time of a benchmark that reports seconds.
+func (m measured) bar(label string) results.Bar {
+	return results.Bar{Label: label, Millis: math.Round(m["s"] * 1e3)}
+}
+
+func bucketsPart(m bucketResult) results.Part {
+	chart := &results.Chart{Title: "A simulated bucket, at 30 ms per request"}
+	for _, w := range []struct{ name, task string }{
+		{"write", "Write 4 GiB to a bucket"},
+		{"read1", "Read 1 GiB from a bucket"},
+		{"read16", "Read 64 MiB in each of 16 readers"},
+		{"epoch/second", "Read 1,000 small objects a second time"},
+		{"shuffled", "Load the tensors of a 134 MB file in random order"},
+	} {
+		chart.Comparisons = append(chart.Comparisons, results.Comparison{
+			Task:   w.task,
+			Ours:   []results.Bar{m.programs[w.name+"/"+ourDaemon].bar("bucket mount")},
+			Others: []results.Bar{m.programs[w.name+"/sdk"].bar("AWS SDK, no mount"), m.programs[w.name+"/rclone"].bar("rclone mount")},
+		})
+	}
+	var r report
+	r.buckets(m)
+	return r.part("buckets", chart)
+}
+
 func (r *report) buckets(m bucketResult) {
-	r.say(bucketsHeading + `
+	r.say(`
+## A bucket
+
 On fresh mounts, against a simulated store on this machine: 30 ms per request, and 80 MB/s per connection. Sequential
 reads are medians of 3 runs; the rest ran once. The SDK is the AWS SDK for Go without a filesystem, by default with 5
 connections per file. rclone uses its disk cache for the epochs and the shuffled load, and streams otherwise.

@@ -3,16 +3,24 @@ package bench
 import (
 	"fmt"
 	"time"
+
+	"github.com/datalayer/node-mounts/test/bench/results"
 )
 
-// The headings between which BenchmarkCopies replaces the text.
-const (
-	copiesHeading  = "\n## Writable copies\n"
-	bucketsHeading = "\n## A bucket\n"
-)
+func copiesPart(c copiesResult) results.Part {
+	var r report
+	r.copies(c)
+	return r.part("copies", &results.Chart{Title: "A writable copy of a repository", Comparisons: []results.Comparison{{
+		Task:   fmt.Sprintf("Copy %d files, %s MB, that are on the node", c.large.size.files, mb(int64(c.large.size.bytes))),
+		Ours:   []results.Bar{results.Took("copy-on-write mount", c.largeCopy.p50())},
+		Others: []results.Bar{results.Took("local git clone", c.clone.p50())},
+	}}})
+}
 
 func (r *report) copies(c copiesResult) {
-	r.say(copiesHeading+`
+	r.say(`
+## Writable copies
+
 In milliseconds: median (maximum). The agent's root and the claim are on one local disk. This section can be
 measured alone (%[1]smake bench BENCH=Copies%[1]s), and took %[2]s on %[3]s.
 `, "`", c.took.Round(time.Second), machine())

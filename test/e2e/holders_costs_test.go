@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -61,7 +62,7 @@ func measureHolders(t *testing.T, w *holderWorld) {
 	w.noHolderLeft(t)
 	r.holderCosts(costs)
 	t.Logf("\n%s", r)
-	r.write(t)
+	r.write(t, "holders", "Volumes and images, on a real node")
 }
 
 // timeColdPod returns the time from the creation of a Pod with this volume until a watcher has it Ready.
@@ -95,6 +96,8 @@ turns (minimum to maximum).
 	r.table("Source", "first grant", "new Pod", "ratio", "within 1.2")
 	for _, c := range costs {
 		compare(c.what, c.first, c.cold, 1.2)
+		r.compare("Mount: "+strings.ReplaceAll(c.what, "`", ""), medianBar("new Pod", c.cold),
+			medianBar("first grant on a node", c.first), medianBar("further grants of it", c.later))
 	}
 	r.say("\nWith the holder running, beside a bind of a home folder; %d turns.\n", laterGrantTurns)
 	r.table("Source", "grant", "bind", "ratio", "within 1.5")

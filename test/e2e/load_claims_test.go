@@ -17,6 +17,7 @@ import (
 
 	"github.com/datalayer/node-mounts/client"
 	"github.com/datalayer/node-mounts/grant"
+	"github.com/datalayer/node-mounts/test/bench/results"
 	"github.com/datalayer/node-mounts/test/node"
 )
 
@@ -134,6 +135,8 @@ func soonerThanNew(t *testing.T, w *world, r *report) {
 From the request that creates a SandboxClaim, followed by its PodMounts. The warm Pod's application waits in
 %[1]snode-mounts-sandbox exec%[1]s. Meanwhile the pool creates its next Pod, on the same cores. Milliseconds, of %[2]d turns.
 `, "`", turns)
+	r.compare("Until an application in agent-sandbox has its home folder",
+		results.Took("new Sandbox", quantile(cold, 0.5)), results.Took("claim and PodMounts", quantile(started, 0.5)))
 	r.table("Until", "p50", "p99")
 	for _, row := range []struct {
 		name  string

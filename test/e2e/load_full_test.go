@@ -39,7 +39,7 @@ func scaled(quick, full int) int {
 // TestLoad is one node for several stories: the first wants it empty, and the last leaves it full.
 func TestLoad(t *testing.T) {
 	audit := t.TempDir()
-	r := newReport("On a real node", `NODE_MOUNTS_REPORT=$PWD/docs/performance.md make e2e E2E="-run TestLoad"`)
+	r := newReport("On a real node", "make bench BENCH=Node")
 	w := newWorld(t, setup{set: []string{"controller.enabled=true"}, node: func(o *node.Options) { auditAgent(t, o, audit) }})
 	t.Run("a warm Pod gets its mount sooner than a new one", func(t *testing.T) { coldAndWarm(t, w, r) })
 	if fullSize() { // it only measures
@@ -49,7 +49,7 @@ func TestLoad(t *testing.T) {
 	t.Run("claims get their home folders", func(t *testing.T) { claimsWithHomes(t, w, r) })
 	t.Logf("\n%s", r)
 	if !t.Failed() {
-		r.write(t)
+		r.write(t, "node", "A warm Pod and a new one, on a real node")
 	}
 }
 

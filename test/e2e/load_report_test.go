@@ -9,37 +9,39 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/datalayer/node-mounts/test/bench/results"
 )
 
-// reportEnv is a file whose section about a real node is replaced by this run's,
-// such as docs/performance.md; without it nothing is written.
+// reportEnv is the directory docs, in which this run replaces its part of the performance page. Without
+// it, nothing is written.
 const reportEnv = "NODE_MOUNTS_REPORT"
 
-// report is what a run has measured, in Markdown.
-type report struct{ strings.Builder }
+// report is what a run has measured: Markdown for the page's appendix, and the comparisons of its chart.
+type report struct {
+	strings.Builder
+	machine     string
+	comparisons []results.Comparison
+}
 
 // newReport starts a section, which command regenerates.
 func newReport(heading, command string) *report {
-	r := &report{}
 	var u unix.Utsname
 	_ = unix.Uname(&u) // the page is the same without it
-	r.say("## "+heading+`
-
-From one run of %[1]s%[6]s%[1]s, which writes this section: kubelet,
-containerd and runc, with the API server and etcd on the same cores. Linux %[2]s, %[3]d cores, %[4]s.
-%[5]s.
-`, "`", unix.ByteSliceToString(u.Release[:]), runtime.NumCPU(), time.Now().UTC().Format(time.DateOnly), others(), command)
+	r := &report{machine: fmt.Sprintf("Linux %s, %d cores, load average %s before the run, %s",
+		unix.ByteSliceToString(u.Release[:]), runtime.NumCPU(), loadAverage(), time.Now().UTC().Format(time.DateOnly))}
+	r.say("## %s\n\nFrom one run of `%s`: kubelet, containerd and runc, with the API server and etcd on the same cores.\n%s.\n", heading, command, r.machine)
 	return r
 }
 
-// others says how much else the machine had to do before the node was started.
-func others() string {
+// loadAverage shows how much else the machine had to do in the last minute.
+func loadAverage() string {
 	text, err := os.ReadFile("/proc/loadavg")
 	fields := strings.Fields(string(text))
 	if err != nil || len(fields) == 0 {
-		return "What else ran there is not known"
+		return "unknown"
 	}
-	return "Load average in the minute before: " + fields[0]
+	return fields[0]
 }
 
 func (r *report) say(format string, args ...any) { fmt.Fprintf(r, format, args...) }
@@ -57,25 +59,20 @@ func (r *report) row(cells ...any) {
 	r.say("\n")
 }
 
-// write replaces the section that has the report's heading, or appends it.
-func (r *report) write(t *testing.T) {
+// compare adds a group of bars to the chart.
+func (r *report) compare(task string, other results.Bar, ours ...results.Bar) {
+	r.comparisons = append(r.comparisons, results.Comparison{Task: task, Ours: ours, Others: []results.Bar{other}})
+}
+
+func medianBar(label string, times []time.Duration) results.Bar {
+	return results.Took(label, median(times))
+}
+
+// write replaces the part of this name. title is that of its chart.
+func (r *report) write(t *testing.T, name, title string) {
 	t.Helper()
-	file := os.Getenv(reportEnv)
-	if file == "" {
-		return
+	if docs := os.Getenv(reportEnv); docs != "" {
+		chart := &results.Chart{Title: title, Comparisons: r.comparisons}
+		must(t, results.Update(docs, results.Part{Name: name, Machine: r.machine, Chart: chart, Details: results.Lines(r.String())}))
 	}
-	page, err := os.ReadFile(file)
-	if err != nil && !os.IsNotExist(err) {
-		t.Fatal(err)
-	}
-	heading, _, _ := strings.Cut(r.String(), "\n")
-	before, old, _ := strings.Cut(string(page), heading+"\n")
-	if before = strings.TrimRight(before, "\n"); before != "" {
-		before += "\n\n"
-	}
-	after := ""
-	if next := strings.Index(old, "\n## "); next >= 0 {
-		after = old[next:]
-	}
-	must(t, os.WriteFile(file, []byte(before+r.String()+after), 0o644))
 }

@@ -48,6 +48,7 @@ Until the same program, in the same image, can read a file in the same folder. *
 volume; the image is on the node, and nothing has to be attached. *Warm*: the Pod runs, waits in `+"`node-mounts-sandbox exec`"+`, and is granted the folder. Nothing
 else runs on the node. Milliseconds, the median of %d turns (minimum to maximum); the times are the kernel's, to its tick.
 `, warmTurns)
+	r.compare("Until a program reads its folder", medianBar("new Pod", cold), medianBar("grant to a warm Pod", warm))
 	r.table("What", "new Pod", "warm Pod", "new / warm")
 	r.row("the program reads the file", spread(cold), spread(warm), fmt.Sprintf("**%.0f times** (target: 20)", ratio))
 	r.row("a watcher has the Pod Ready, and the status", spread(started), spread(answered), fmt.Sprintf("%.0f times", float64(median(started))/float64(median(answered))))

@@ -1,0 +1,95 @@
+package results
+
+import (
+	"encoding/xml"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+const committed = "../../../docs"
+
+// drawEnv makes the first test draw the committed files again: `make bench BENCH=Draw`.
+const drawEnv = "NODE_MOUNTS_DRAW"
+
+func TestThePageAndTheChartsMatchTheDataFile(t *testing.T) {
+	if os.Getenv(drawEnv) != "" {
+		must(t, Update(committed))
+	}
+	parts, err := load(committed)
+	must(t, err)
+	files, err := render(parts)
+	must(t, err)
+	for name, want := range files {
+		if read(t, committed, name) != want {
+			t.Errorf("docs/%s is stale: run `make bench BENCH=Draw`", name)
+		}
+	}
+}
+
+func TestMeasuringOnePartRedrawsItAndKeepsTheOthers(t *testing.T) {
+	docs := newDocs(t)
+	must(t, Update(docs, part("first", time.Second), part("second", 2*time.Second)))
+	second := read(t, docs, "images/performance-second.svg")
+	must(t, Update(docs, part("first", 40*time.Millisecond)))
+
+	const rows = "| first | ours: 40 ms | slow: 8.0 s<br>fast: 4.0 s | 100.0 |\n| second | ours: 2.0 s | slow: 8.0 s<br>fast: 4.0 s | 2.0 |\n"
+	if page := read(t, docs, pageFile); !strings.Contains(page, rows) || strings.Count(page, "\n### first\n") != 1 {
+		t.Errorf("the page:\n%s", page)
+	}
+	if chart := read(t, docs, "images/performance-first.svg"); !strings.Contains(chart, ">40 ms<") {
+		t.Errorf("the chart:\n%s", chart)
+	}
+	if read(t, docs, "images/performance-second.svg") != second {
+		t.Error("the other part's chart has changed")
+	}
+}
+
+func TestBarsAreProportionalToTheirDurations(t *testing.T) {
+	var svg struct {
+		Rects []struct {
+			Width float64 `xml:"width,attr"`
+		} `xml:"rect"`
+	}
+	must(t, xml.Unmarshal([]byte(drawChart(part("<a> & b", 2*time.Second))), &svg))
+	if bars := svg.Rects[1:]; len(bars) != 3 || bars[0].Width*4 != longestBar || bars[1].Width != longestBar || bars[2].Width*2 != longestBar {
+		t.Errorf("2, 8 and 4 seconds have the bars %v", bars)
+	}
+}
+
+func TestAMissingMeasurementIsNotDrawn(t *testing.T) {
+	docs := newDocs(t)
+	if err := Update(docs, part("first", 0)); err == nil || read(t, docs, dataFile) != "[]" {
+		t.Errorf("got %v, and the data file %s", err, read(t, docs, dataFile))
+	}
+}
+
+func part(name string, took time.Duration) Part {
+	return Part{Name: name, Details: Lines("\n## " + name + "\n"), Chart: &Chart{name, []Comparison{
+		{name, []Bar{Took("ours", took)}, []Bar{Took("slow", 8*time.Second), Took("fast", 4*time.Second)}},
+	}}}
+}
+
+func newDocs(t *testing.T) string {
+	t.Helper()
+	docs := t.TempDir()
+	must(t, os.Mkdir(filepath.Join(docs, "images"), 0o755))
+	must(t, os.WriteFile(filepath.Join(docs, dataFile), []byte("[]"), 0o644))
+	return docs
+}
+
+func read(t *testing.T, docs, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(docs, name))
+	must(t, err)
+	return string(text)
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
