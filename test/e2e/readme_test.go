@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
+
+	"github.com/datalayer/node-mounts/client"
 )
 
 // readmeSessionIsReal runs the commands of the README's console block, and compares their output with it.
@@ -27,7 +29,7 @@ func readmeSessionIsReal(t *testing.T, w *holderWorld) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	w.createClaims(t, testClaim{name: "ada-files"})
-	must(t, os.WriteFile(w.backing("ada-files")+"/notes", nil, 0o644))
+	must(t, os.Chown(w.backing("ada-files"), client.DefaultUser, client.DefaultGroup))
 	pods := []*corev1.Pod{w.create(t, pooled(t, "sandbox-1", nil)), w.create(t, pooled(t, "sandbox-2", nil))}
 	for _, p := range pods {
 		w.waitReady(t, p)
