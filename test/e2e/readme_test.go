@@ -41,7 +41,8 @@ func readmeSessionIsReal(t *testing.T, w *holderWorld) {
 		t.Logf("$ %s\n%s", command, out)
 		must(t, err)
 		pattern := regexp.MustCompile(`\s*…\s*`).ReplaceAllString(regexp.QuoteMeta(shown), ".*")
-		if !regexp.MustCompile(`(?s)^` + pattern + `$`).MatchString(strings.TrimSpace(out)) {
+		// On a slow node, lines of progress come first.
+		if !regexp.MustCompile(`(?s)(^|\n)` + pattern + `$`).MatchString(strings.TrimSpace(out)) {
 			t.Errorf("the README shows instead:\n%s", shown)
 		}
 	}
