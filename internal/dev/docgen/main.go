@@ -1,5 +1,5 @@
-// Command docgen generates docs/reference from the tables in the code, and the chart's README from
-// its values, so that they cannot drift apart.
+// Command docgen generates docs/reference from the tables in the code, the chart's README from
+// its values, and the Python client's codes, so that they cannot drift apart.
 //
 //	go run ./internal/dev/docgen          write the pages
 //	go run ./internal/dev/docgen -check   fail if a page is stale or has prose wider than 120 columns
@@ -13,6 +13,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+
+	"github.com/datalayer/node-mounts/grant"
 )
 
 func main() {
@@ -38,12 +40,13 @@ func run(dir string, check bool) error {
 		return err
 	}
 	chart := []page{{"README.md", values}}
+	python := []page{pythonCodes(grant.Codes())}
 	if check {
 		written, err := prosePages()
 		if err != nil {
 			return err
 		}
-		return errors.Join(verify(dir, pages()), compare(chartDir, chart), checkProse(written))
+		return errors.Join(verify(dir, pages()), compare(chartDir, chart), compare(pythonDir, python), checkProse(written))
 	}
-	return errors.Join(write(dir, pages()), write(chartDir, chart))
+	return errors.Join(write(dir, pages()), write(chartDir, chart), write(pythonDir, python))
 }

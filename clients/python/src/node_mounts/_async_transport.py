@@ -1,0 +1,77 @@
+import asyncio
+import json
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from typing import Any
+
+import aiohttp
+from kubernetes_asyncio import client, config
+
+from ._api import REQUEST_TIMEOUT, T, response_error
+from ._errors import api_error
+from ._types import Json
+
+
+class AsyncTransport:
+    def __init__(self, api_client: client.ApiClient | None) -> None:
+        self._api_client = api_client
+        self._owns_api_client = api_client is None
+        self._connecting = asyncio.Lock()
+
+    async def _connect(self) -> client.ApiClient:
+        async with self._connecting:
+            if self._api_client is None:
+                configuration = client.Configuration()
+                try:
+                    config.load_incluster_config(client_configuration=configuration)
+                except config.ConfigException:
+                    await config.load_kube_config(client_configuration=configuration)
+                self._api_client = client.ApiClient(configuration)
+            return self._api_client
+
+    async def close(self) -> None:
+        if self._owns_api_client and self._api_client is not None:
+            api_client, self._api_client = self._api_client, None
+            await api_client.close()
+
+    @asynccontextmanager
+    async def _open(self, api: str, method: str, seconds: int, *args: Any, **options: Any) -> AsyncIterator[Any]:
+        call = getattr(getattr(client, api)(await self._connect()), method)
+        try:
+            async with await call(*args, _preload_content=False, _request_timeout=seconds, **options) as response:
+                if response.status >= 300:
+                    raise response_error(response.status, await response.read())
+                yield response
+        except client.ApiException as error:
+            raise response_error(error.status, error.body or error.reason) from error
+        except (aiohttp.ClientError, OSError) as error:
+            raise api_error("Unavailable", str(error) or "the request timed out") from error
+
+    async def request(self, api: str, method: str, *args: Any, **options: Any) -> Json:
+        if method.startswith("patch_"):  # the blocking client's default, and older versions of it have no such option
+            options["_content_type"] = "application/merge-patch+json"
+        async with self._open(api, method, REQUEST_TIMEOUT, *args, **options) as response:
+            return dict(json.loads(await response.read()))
+
+    async def watch(self, until: Callable[[Json], bool], seconds: int, *args: Any, **options: Any) -> None:
+        options |= {"watch": True, "timeout_seconds": seconds}
+        method = "list_namespaced_custom_object"
+        async with self._open("CustomObjectsApi", method, seconds + REQUEST_TIMEOUT, *args, **options) as response:
+            async for line in response.content:
+                if until(json.loads(line)):
+                    return
+
+    async def sleep(self, seconds: float) -> None:
+        await asyncio.sleep(seconds)
+
+    async def finish(self, work: Coroutine[Any, Any, T]) -> T:
+        task = asyncio.create_task(work)
+        cancellation = None
+        while not task.done():
+            try:
+                await asyncio.wait([task])
+            except asyncio.CancelledError as error:
+                cancellation = error
+        if cancellation:
+            raise cancellation from task.exception()
+        return task.result()
