@@ -1,0 +1,125 @@
+"""Gives the servers of a JupyterHub with KubeSpawner the folders of their users' groups.
+
+In the hub's configuration:
+
+    from node_mounts.jupyterhub import GroupFolders
+
+    GroupFolders(policy="jupyterhub").start()
+"""
+
+import asyncio
+import hashlib
+import re
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Literal
+
+from jupyterhub.app import JupyterHub
+from kubespawner import KubeSpawner
+from kubespawner.clients import shared_client
+
+from ._api import Api
+from ._async_transport import AsyncTransport
+from ._errors import ApiError
+from ._servers import Server, ServerMounts
+from ._types import Mount
+
+__all__ = ["GroupFolders", "folder_name"]
+
+# The hub has no hook for changes of membership. It keeps the groups in memory, so polling them is cheap.
+POLL_INTERVAL = 1
+RESYNC_INTERVAL = 30
+RETRY_INTERVAL = 3
+
+
+def folder_name(group: str) -> str:
+    """Returns the name of a group's folder. Different groups get different names, even if case is ignored."""
+    if len(group) <= 63 and re.fullmatch(r"[a-z0-9]+([_-][a-z0-9]+)*", group):
+        return group
+    # No name that is kept as it is contains two dashes in a row.
+    readable = "-".join(re.findall(r"[a-z0-9]+", group.lower()))[:40].rstrip("-") or "group"
+    return f"{readable}--{hashlib.sha256(group.encode(errors='surrogatepass')).hexdigest()[:20]}"
+
+
+@dataclass(frozen=True, kw_only=True)
+class GroupFolders:
+    """Mounts SOURCE/GROUP of the shared claim at TARGET/GROUP, in every server of every member."""
+
+    policy: str
+    """The MountPolicy on which the hub's service account has the verb `delegate`."""
+    source: str = "groups"
+    target: str = "groups"
+    mode: Literal["ro", "rw"] = "rw"
+    modes: Mapping[str, Literal["ro", "rw"]] = field(default_factory=dict)
+    """Overrides `mode`, by group."""
+    include: Callable[[str], bool] | None = None
+    """Selects the groups that have a folder. By default, all do."""
+    mounts: Mapping[str, Sequence[Mount]] = field(default_factory=dict)
+    """Further mounts, such as buckets, by group."""
+    max_mounts: int = 24
+    """The limit for one server. It leaves room for other mounts within nodeMountGateway.maxMountsPerPod."""
+
+    def mounts_of(self, groups: Iterable[str]) -> list[Mount]:
+        """Returns the mounts of a member of these groups. If two have one target, the first group by name wins."""
+        by_target: dict[str, Mount] = {}
+        for group in sorted(groups):
+            if self.include is None or self.include(group):
+                name = folder_name(group)
+                source, target = f"{self.source}/{name}", f"{self.target}/{name}"
+                by_target.setdefault(target, Mount(target, source=source, mode=self.modes.get(group, self.mode)))
+            for mount in self.mounts.get(group, ()):
+                by_target.setdefault(mount.target, mount)
+        return list(by_target.values())
+
+    def start(self) -> None:
+        """Starts a task in the hub's event loop. It delays no spawn, and ends with the hub."""
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:  # `jupyterhub upgrade-db` and `jupyterhub token` load the configuration too
+            return
+        hub = JupyterHub.instance()
+        hub.node_mounts_task = loop.create_task(self._run(hub))  # the loop keeps only a weak reference
+
+    async def _run(self, hub: Any) -> None:
+        server_mounts = None
+        resync_at = 0.0
+        while True:
+            await asyncio.sleep(POLL_INTERVAL)
+            # Until the hub serves requests, it may not have loaded its running servers, which would lose their mounts.
+            if not getattr(hub, "http_server", None):
+                continue
+            try:
+                servers = await self._servers(hub)
+                if server_mounts is None:
+                    if not servers:  # the first KubeSpawner configures the Kubernetes client
+                        continue
+                    api = Api(AsyncTransport(shared_client("CustomObjectsApi").api_client))
+                    server_mounts = ServerMounts(api, self.policy, self.max_mounts, hub.log)
+                if time.monotonic() >= resync_at:
+                    server_mounts.resync()
+                    resync_at = time.monotonic() + RESYNC_INTERVAL
+                await server_mounts.reconcile(servers)
+            except Exception as error:
+                hub.log.error("Node Mounts: retrying after: %s", error, exc_info=not isinstance(error, ApiError))
+                resync_at = 0
+                await asyncio.sleep(RETRY_INTERVAL)
+
+    async def _servers(self, hub: Any) -> list[Server]:
+        servers = []
+        for user in list(hub.users.values()):
+            spawners = [s for s in user.spawners.values() if s.active and isinstance(s, KubeSpawner)]
+            if spawners:
+                mounts = [mount.to_dict() for mount in self.mounts_of(group.name for group in user.groups)]
+                servers += [Server(s.namespace, s.pod_name, _pod_uid(s), user.name, mounts) for s in spawners]
+                await asyncio.sleep(0)  # the first access to a user's groups queries the database
+        return servers
+
+
+def _pod_uid(spawner: Any) -> str | None:
+    """Returns the UID of the spawner's Pod. A Pod of that name may still belong to another user."""
+    reflector = spawner.pod_reflector
+    pod = reflector.pods.get(f"{spawner.namespace}/{spawner.pod_name}") if reflector else None
+    metadata = pod["metadata"] if pod else {}
+    owner = metadata.get("annotations", {}).get("hub.jupyter.org/username")
+    return metadata["uid"] if owner == spawner.user.name and not metadata.get("deletionTimestamp") else None

@@ -1,0 +1,117 @@
+import logging
+import re
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+from cluster import Cluster
+from test_client import LosesResponse
+
+from node_mounts import ApiError, Mount
+from node_mounts._api import Api
+from node_mounts._servers import Server, ServerMounts
+from node_mounts._sync import _run
+from node_mounts.jupyterhub import GroupFolders, _pod_uid, folder_name
+
+FOLDERS = GroupFolders(policy="hub")
+NAMES = [
+    *("lab", "Lab", "LAB", "lab ", "lab\n", "lab/", "lab/a", "lab-a", "lab--a", "lab_a", "lab.a", "-lab"),
+    *("", ".", "..", "../home", "/", "\0", "{user}", "$(user)", "%s", ":user", "metadata.labels"),
+    *("\u00e9", "e\u0301", "物理", "化学", "\ud800", "a" * 255, "a" * 254 + "b", folder_name("Lab")),
+]
+
+
+def server(cluster: Cluster, *groups: str) -> Server:
+    return Server(cluster.namespace, "jupyter-ada", "uid-1", "ada", [m.to_dict() for m in FOLDERS.mounts_of(groups)])
+
+
+def start_hub(cluster: Cluster, max_mounts: int = 32, loses: str = "nothing") -> ServerMounts:
+    return ServerMounts(Api(LosesResponse(cluster, loses)), "hub", max_mounts, logging.getLogger())
+
+
+def targets(cluster: Cluster) -> list[str]:
+    return sorted(o["spec"]["mounts"][0]["target"].removeprefix("groups/") for o in cluster.objects())
+
+
+def test_every_group_gets_a_valid_folder_of_its_own(cluster: Cluster) -> None:
+    _run(start_hub(cluster).reconcile([server(cluster, *NAMES)]))
+    assert len(set(targets(cluster))) == len(NAMES)
+    assert all(re.fullmatch(r"[a-z0-9][a-z0-9_-]{0,126}", target) for target in targets(cluster))
+
+
+def test_folder_names_never_change() -> None:
+    assert folder_name("physics_2026") == "physics_2026"
+    assert folder_name("Lab 7/Optics") == "lab-7-optics--54260dc4c8a6e8921757"
+
+
+def test_the_options_select_groups_modes_and_further_mounts() -> None:
+    bucket = Mount("data", kind="cloud-storage", source="data")
+    folders = replace(FOLDERS, include=lambda g: g != "c", modes={"b": "ro"}, mounts={"b": [bucket], "c": [bucket]})
+    a, b = Mount("groups/a", source="groups/a", mode="rw"), Mount("groups/b", source="groups/b", mode="ro")
+    assert folders.mounts_of("cba") == [a, b, bucket]
+
+
+def test_start_does_nothing_outside_a_running_hub() -> None:
+    FOLDERS.start()
+
+
+def test_a_restarted_hub_revokes_but_does_not_remount_before_it_knows_the_pod(cluster: Cluster) -> None:
+    _run(start_hub(cluster).reconcile([server(cluster, "a", "b")]))
+    before = cluster.objects()
+    hub = start_hub(cluster)
+    _run(hub.reconcile([replace(server(cluster, "a", "c"), uid=None)]))
+    _run(hub.reconcile([replace(server(cluster, "a", "c"), uid=None)]))
+    assert targets(cluster) == ["a"]
+    _run(hub.reconcile([server(cluster, "a", "c")]))
+    assert targets(cluster) == ["a", "c"]
+    assert sum(o in before for o in cluster.objects()) == 1
+    _run(hub.reconcile([]))
+    assert targets(cluster) == []
+
+
+def test_a_later_pod_of_the_same_name_inherits_nothing(cluster: Cluster) -> None:
+    hub = start_hub(cluster)
+    _run(hub.reconcile([server(cluster, "a")]))
+    _run(hub.reconcile([replace(server(cluster, "b"), uid="uid-2", user="bob")]))
+    assert [(o["spec"]["user"], o["spec"]["pods"]["uid"]) for o in cluster.objects()] == [("bob", "uid-2")]
+
+
+@pytest.mark.parametrize(("user", "uid"), [("ada", "uid-1"), ("bob", None)])
+def test_only_the_users_own_pod_gets_mounts(user: str, uid: str | None) -> None:
+    pod = {"metadata": {"uid": "uid-1", "annotations": {"hub.jupyter.org/username": "ada"}}}
+    reflector = SimpleNamespace(pods={"hub/pod": pod})
+    spawner = SimpleNamespace(namespace="hub", pod_name="pod", user=SimpleNamespace(name=user), pod_reflector=reflector)
+    assert _pod_uid(spawner) == uid
+
+
+def test_at_the_limit_a_new_group_displaces_no_folder(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    hub = start_hub(cluster, max_mounts=2)
+    _run(hub.reconcile([server(cluster, "b", "c")]))
+    _run(hub.reconcile([server(cluster, "a", "b", "c")]))
+    assert targets(cluster) == ["b", "c"]
+    assert "max_mounts" in caplog.text
+
+
+def test_a_refused_mount_does_not_block_the_others(cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    ada = server(cluster, "a")
+    _run(start_hub(cluster).reconcile([replace(ada, mounts=[Mount("no-source").to_dict(), *ada.mounts])]))
+    assert targets(cluster) == ["a"]
+    assert "source is required" in caplog.text
+
+
+def test_a_mount_whose_response_was_lost_is_still_revoked(cluster: Cluster) -> None:
+    hub = start_hub(cluster, loses="create")
+    with pytest.raises(ApiError):
+        _run(hub.reconcile([server(cluster, "a")]))
+    hub.resync()
+    _run(hub.reconcile([server(cluster)]))
+    assert targets(cluster) == []
+
+
+def test_a_resync_restores_a_deleted_object(cluster: Cluster) -> None:
+    hub = start_hub(cluster)
+    _run(hub.reconcile([server(cluster, "a")]))
+    cluster.call("DELETE", cluster.path("podmounts"))
+    hub.resync()
+    _run(hub.reconcile([server(cluster, "a")]))
+    assert targets(cluster) == ["a"]
