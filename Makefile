@@ -89,6 +89,21 @@ $(PYTHON_BUILD)/installed:
 	@$(PYTHON_BUILD)/bin/pip install -q --disable-pip-version-check build==1.6.1
 	@touch $@
 
+# JupyterHub, agent-sandbox's SDK, and the tools that check the Python client.
+PYTHON_DEPS := $(CACHE)/python-deps-$(shell sha256sum clients/python/requirements-test.txt | cut -c1-12)
+
+.PHONY: check-python
+check-python: $(PYTHON_DEPS)/installed kubernetes ## lint, type-check and test the Python client (python3-venv)
+	cd clients/python && $(PYTHON_DEPS)/bin/ruff check && $(PYTHON_DEPS)/bin/ruff format --diff
+	cd clients/python && $(PYTHON_DEPS)/bin/mypy
+	cd clients/python && KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(PYTHON_DEPS)/bin/pytest -q
+
+$(PYTHON_DEPS)/installed:
+	@echo "installing the Python packages of the tests (once; cached in $(PYTHON_DEPS))"
+	@python3 -m venv --clear $(PYTHON_DEPS)
+	@$(PYTHON_DEPS)/bin/pip install -q --disable-pip-version-check --no-deps -r clients/python/requirements-test.txt
+	@touch $@
+
 .PHONY: test-images
 test-images: ## build the images of the tests' Pods into bin/test-images/
 	@tools/testimages bin/test-images $(CACHE)
@@ -138,8 +153,6 @@ RUNTIMES  := $(CACHE)/runtimes-$(shell { cat tools/runtimes; $(GO) env GOVERSION
 NFS_DEBS  := $(CACHE)/debs-nfs
 # The CNCF Distribution registry, for image mounts.
 REGISTRY  := $(CACHE)/debs-registry
-# JupyterHub's KubeSpawner in a Python virtual environment.
-KUBESPAWNER := $(CACHE)/kubespawner-$(shell sha256sum test/e2e/testdata/kubespawner.txt | cut -c1-12)
 # The image of a Jupyter server.
 JUPYTER   := $(CACHE)/jupyter-$(shell cat test/e2e/testdata/jupyter.txt tools/jupyter-image | sha256sum | cut -c1-12).tar
 # Kernels of other releases, for virtual machines.
@@ -151,7 +164,7 @@ downloads: test-debs e2e-downloads
 	@for m in . $(MODULES); do $(GO) -C $$m mod download || exit; done
 	@tools/agent-image $(ARCH) $(CACHE)
 
-e2e-downloads: $(KUBESPAWNER)/installed $(JUPYTER)
+e2e-downloads: $(PYTHON_DEPS)/installed $(JUPYTER)
 	@tools/debs $(NODE_DEBS) runc containernetworking-plugins
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs $(REGISTRY) docker-registry
@@ -159,21 +172,22 @@ e2e-downloads: $(KUBESPAWNER)/installed $(JUPYTER)
 	@test/vm/kernels $(KERNELS)
 
 .PHONY: e2e e2e-build
-e2e-build: $(TOOLS)/gotestsum $(RUNTIMES) kubernetes image test-images
+e2e-build: $(TOOLS)/gotestsum $(RUNTIMES) kubernetes image test-images e2e-venv
 	@tools/e2e-parallel -build
 
 e2e: e2e-downloads e2e-build ## run the tests on real nodes (root; E2E="-run GVisor" selects some, E2E_JOBS=1 runs one at a time)
 	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_DEBS=$(NODE_DEBS) NODE_MOUNTS_RUNTIMES=$(RUNTIMES) NODE_MOUNTS_IMAGES=$(CURDIR)/bin/test-images \
 		NODE_MOUNTS_AGENT_ARCHIVE=$(CURDIR)/bin/image-$(ARCH).tar NODE_MOUNTS_AGENT_IMAGE=$(IMAGE):$(TAG) \
 		NODE_MOUNTS_COMMANDS=$(CURDIR)/bin/linux-$(ARCH) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) NODE_MOUNTS_PROMETHEUS=$(PROMETHEUS) \
-		NODE_MOUNTS_KUBESPAWNER=$(KUBESPAWNER) NODE_MOUNTS_JUPYTER=$(JUPYTER) NODE_MOUNTS_REGISTRY=$(REGISTRY)/usr/bin/docker-registry \
+		NODE_MOUNTS_VENV=$(CURDIR)/bin/venv NODE_MOUNTS_JUPYTER=$(JUPYTER) NODE_MOUNTS_REGISTRY=$(REGISTRY)/usr/bin/docker-registry \
 		tools/e2e $(TOOLS)/gotestsum $(E2E)
 
-$(KUBESPAWNER)/installed:
-	@echo "installing KubeSpawner (once; cached in $(KUBESPAWNER))"
-	@python3 -m venv --clear $(KUBESPAWNER)
-	@$(KUBESPAWNER)/bin/pip install -q -r test/e2e/testdata/kubespawner.txt
-	@touch $@
+# A new virtual environment with the wheel. It finds the dependencies in the cache, which saves installing them again.
+.PHONY: e2e-venv
+e2e-venv: wheel $(PYTHON_DEPS)/installed
+	@python3 -m venv --clear --without-pip bin/venv
+	@echo $(PYTHON_DEPS)/lib/python3*/site-packages >"$$(echo bin/venv/lib/python3*/site-packages)/dependencies.pth"
+	@bin/venv/bin/python -m pip install -q --no-index "$$(echo bin/python/*.whl)[async,jupyterhub]"
 
 $(JUPYTER):
 	@echo "building a Jupyter image (once; cached in $@)"

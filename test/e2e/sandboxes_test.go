@@ -131,7 +131,7 @@ func TestMountsFollowASandboxClaim(t *testing.T) {
 	var disk string
 	w := newWorld(t, setup{
 		node: func(o *node.Options) { disk = o.Dir },
-		set:  []string{"controller.enabled=true", "nodeMountGateway.secrets=true", "nodeMountGateway.credentials=true", guardClaims},
+		set:  []string{"controller.enabled=true", "nodeMountGateway.secrets=true", "nodeMountGateway.credentials=true", "nodeMountGateway.copyOnWrite=true", guardClaims},
 	})
 	tag(t, w.Node, sandboxImage, "docker.io/library/busybox:1.37")
 	tag(t, w.Node, os.Getenv(imageEnv), releasedImage)
@@ -146,6 +146,7 @@ func TestMountsFollowASandboxClaim(t *testing.T) {
 	}
 	rotated := time.Now()
 	badInputEndsWait(t, ada)
+	t.Run("the Python client mounts, snapshots and forks", func(t *testing.T) { followPythonGuide(t, w) })
 	for u, p := range pods {
 		u.awaitOutput(t, p.Name, 2*time.Minute, "cat /home/keys/API_KEY", key+"-second")
 	}

@@ -1,0 +1,50 @@
+"""What the chart of Zero to JupyterHub makes of its values."""
+
+import yaml
+from traitlets.config import Config
+
+
+def load_values(*files):
+    """Merges files as Helm does."""
+
+    def merge(old, new):
+        if isinstance(old, dict) and isinstance(new, dict):
+            return old | {key: merge(old.get(key), value) for key, value in new.items()}
+        return new
+
+    values = {}
+    for file in files:
+        with open(file) as f:
+            values = merge(values, yaml.safe_load(f))
+    return values
+
+
+def spawner_config(values, image, uid):
+    """As the chart's jupyterhub_config.py, with its defaults. The server does not ask a hub, so it has a token."""
+    singleuser = values["singleuser"]
+    storage = singleuser["storage"]
+    volumes, volume_mounts = storage["extraVolumes"], storage["extraVolumeMounts"]
+    if storage.get("type") != "none":  # in place of the user's own volume
+        volumes = [*volumes, {"name": "home", "emptyDir": {}}]
+        volume_mounts = [*volume_mounts, {"name": "home", "mountPath": "/home/jovyan"}]
+    block_metadata = {
+        "name": "block-cloud-metadata",
+        "image": image,
+        "command": ["true"],
+        "securityContext": {"privileged": True, "runAsUser": 0, "capabilities": {"add": ["NET_ADMIN"]}},
+    }
+    config = Config(values["hub"]["config"])
+    config.KubeSpawner.update(
+        namespace="jhub",
+        image=image,
+        cmd=["python3", "-m", "jupyter_server", "--ip=0.0.0.0", "--IdentityProvider.token=test"],
+        uid=uid,
+        fs_gid=100,
+        extra_labels=singleuser["extraLabels"],
+        environment=singleuser.get("extraEnv", {}),
+        lifecycle_hooks=singleuser["lifecycleHooks"],
+        volumes=volumes,
+        volume_mounts=volume_mounts,
+        init_containers=[*singleuser["initContainers"], block_metadata],
+    )
+    return config
