@@ -34,7 +34,8 @@ class QueryAuthenticator(Authenticator):
 values = load_values("values.yaml")
 c = get_config()
 c.merge(spawner_config(values, os.environ["JUPYTER_IMAGE"], 1000))
-c.KubeSpawner.http_timeout = 120
+# On a busy machine, a Pod that requests no CPU can take minutes to start Jupyter.
+c.KubeSpawner.update(cpu_guarantee=0.3, http_timeout=600)
 c.JupyterHub.update(
     spawner_class="kubespawner.KubeSpawner",
     authenticator_class=QueryAuthenticator,
