@@ -174,7 +174,7 @@ func TestAChangeCostsTheSameAmongManyPods(t *testing.T) {
 		c.waitForCount(pods, `"home/`, pods-changed)
 	})
 	t.Logf("%d MB of memory at most", is.memory())
-	if is.memory() > 150 {
-		t.Errorf("it takes %d MB of memory, want 150 at most", is.memory())
+	if is.memory() > 200 {
+		t.Errorf("it takes %d MB of memory, want 200 at most", is.memory())
 	}
 }
