@@ -19,6 +19,8 @@ jobs:
     timeout-minutes: 180
     permissions:
       contents: read
+    outputs:
+      artifact: ${{ steps.upload.outputs.artifact-id }}
     # As in ci.yml, but without a cache: a release uses nothing that another run has built.
     container:
       image: golang:1.26-bookworm
@@ -40,8 +42,9 @@ jobs:
           init-shell: none
       - run: .ci/run packages
       - run: make release
-      # Uploaded before the test, so that the test's many dependencies cannot change it.
+      # Uploaded before the test and downloaded by its ID, so that the tests' many dependencies cannot replace it.
       - uses: actions/upload-artifact@v4
+        id: upload
         with:
           name: dist
           path: dist/
@@ -67,7 +70,7 @@ jobs:
           init-shell: none
       - uses: actions/download-artifact@v5
         with:
-          name: dist
+          artifact-ids: ${{ needs.build.outputs.artifact }}
           path: dist
       - name: Push and sign the image and the chart, and sign the checksums
         run: make publish
@@ -85,7 +88,7 @@ jobs:
 
   # Last, because PyPI never accepts a version twice.
   pypi:
-    needs: publish
+    needs: [build, publish]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     environment: pypi
@@ -94,7 +97,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v5
         with:
-          name: dist
+          artifact-ids: ${{ needs.build.outputs.artifact }}
           path: dist
       - run: mkdir wheel && mv dist/*.whl wheel/
       - uses: pypa/gh-action-pypi-publish@release/v1

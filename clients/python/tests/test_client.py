@@ -11,7 +11,8 @@ from k8s_agent_sandbox.sandbox import Sandbox as SyncSandbox
 from kubernetes import config
 from kubernetes_asyncio import config as async_config
 
-from node_mounts import ApiError, Client, Mount, MountError, Pod, Sandbox, Snapshot, WaitTimeoutError
+from node_mounts import ApiError, Claim, Client, Mount, MountError, Pod, Sandbox, Snapshot, WaitTimeoutError
+from node_mounts._api import CLAIMS, Api, Resource
 from node_mounts._errors import api_error
 from node_mounts._operations import Operations
 from node_mounts._sync import _run, _Transport
@@ -134,6 +135,25 @@ def test_a_fork_has_the_base_of_its_snapshot_which_no_later_call_deletes(cluster
     call.result()
     start("delete_snapshot", "deps", cluster.namespace).result()
     assert cluster.objects("mountsnapshots") == []
+
+
+def test_a_snapshot_that_may_be_stored_outlives_a_failed_wait(cluster: Cluster, start: Start) -> None:
+    with pytest.raises(WaitTimeoutError):
+        start("snapshot", cluster.add_pod(), "app", timeout=0.2).result()
+    assert len(cluster.objects("mountsnapshots")) == 1
+
+
+def test_a_claim_does_not_lead_to_a_pod_that_it_does_not_own(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    victim = cluster.add_pod()
+    claim = {"metadata": {"uid": "claim"}, "status": {"sandbox": {"name": victim.name}}}
+    sandbox = {"metadata": {"uid": "sandbox", "ownerReferences": [{"uid": "claim"}]}}
+
+    async def get(_: Api, resource: Resource, *__: str) -> Json:
+        return claim if resource is CLAIMS else sandbox
+
+    monkeypatch.setattr(Api, "get", get)
+    with pytest.raises(ApiError, match="does not belong to the SandboxClaim"):
+        sync_client(cluster).snapshot(Claim("mine", cluster.namespace), "app")
 
 
 def test_a_failed_unmount_does_not_hide_the_error_of_the_block(cluster: Cluster, pool: ThreadPoolExecutor) -> None:

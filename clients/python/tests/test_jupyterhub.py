@@ -2,6 +2,7 @@ import logging
 import re
 from dataclasses import replace
 from types import SimpleNamespace
+from typing import Any
 
 import pytest
 from cluster import Cluster
@@ -51,6 +52,20 @@ def test_the_options_select_groups_modes_and_further_mounts() -> None:
     assert folders.mounts_of("cba") == [a, b, bucket]
 
 
+def test_no_option_can_stop_the_loop_of_all_users() -> None:
+    by_prefix = replace(FOLDERS, include=lambda g: g.split(":")[1] == "lab")
+    assert len(by_prefix.mounts_of(["odd", "team:lab"])) == 1
+    wrong: list[dict[str, Any]] = [
+        {"include": ["lab"]},
+        {"modes": {"lab": "readonly"}},
+        {"mounts": {"lab": Mount("data")}},
+        {"mounts": {"lab": [Mount("work", kind="empty")]}},
+    ]
+    for options in wrong:
+        with pytest.raises((TypeError, ValueError)):
+            replace(FOLDERS, **options)
+
+
 def test_start_does_nothing_outside_a_running_hub() -> None:
     FOLDERS.start()
 
@@ -81,6 +96,11 @@ def test_only_the_users_own_pod_gets_mounts(user: str, uid: str | None) -> None:
     pod = {"metadata": {"uid": "uid-1", "annotations": {"hub.jupyter.org/username": "ada"}}}
     reflector = SimpleNamespace(pods={"hub/pod": pod})
     spawner = SimpleNamespace(namespace="hub", pod_name="pod", user=SimpleNamespace(name=user), pod_reflector=reflector)
+    spawner.pending = None
+    assert _pod_uid(spawner) == uid
+    spawner.pending = "spawn"
+    assert _pod_uid(spawner) is None
+    spawner.pod_id = "uid-1"
     assert _pod_uid(spawner) == uid
 
 

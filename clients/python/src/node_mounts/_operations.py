@@ -7,7 +7,7 @@ from datetime import timedelta
 
 from ._api import CLAIMS, POD_MOUNTS, SANDBOXES, SNAPSHOTS, Api, Resource, Transport, owner_reference, ready_condition
 from ._codes import TRANSIENT
-from ._errors import ApiError, NodeMountsError, api_error, mount_error
+from ._errors import ApiError, MountError, NodeMountsError, api_error, mount_error
 from ._types import Claim, Destination, Json, Mount, Pod, Snapshot
 
 # Marks the object of one call, so that the call recognizes it even if the response to its creation was lost.
@@ -128,19 +128,26 @@ class Operations:
 
     async def _pod(self, of: Pod | Claim) -> Json:
         """Returns the metadata of the Pod."""
-        name = of.name
-        if isinstance(of, Claim):
-            claim = await self._api.get(CLAIMS, of.namespace, of.name)
-            name = claim.get("status", {}).get("sandbox", {}).get("name")
-            if not name:
-                raise api_error("NotFound", f"the SandboxClaim {of.name} has no sandbox yet: wait until it is ready")
-            sandbox = await self._api.get(SANDBOXES, of.namespace, name)
-            name = sandbox["metadata"].get("annotations", {}).get("agents.x-k8s.io/pod-name") or name
-        pod = await self._api.transport.request("CoreV1Api", "read_namespaced_pod", name, of.namespace)
-        return dict(pod["metadata"])
+        request = self._api.transport.request
+        if isinstance(of, Pod):
+            return dict((await request("CoreV1Api", "read_namespaced_pod", of.name, of.namespace))["metadata"])
+        claim = await self._api.get(CLAIMS, of.namespace, of.name)
+        name = claim.get("status", {}).get("sandbox", {}).get("name")
+        if not name:
+            raise api_error("NotFound", f"the SandboxClaim {of.name} has no sandbox yet: wait until it is ready")
+        sandbox = (await self._api.get(SANDBOXES, of.namespace, name))["metadata"]
+        name = sandbox.get("annotations", {}).get("agents.x-k8s.io/pod-name") or name
+        pod = await self._pod(Pod(name, of.namespace))
+        # A name alone may be stale or forged, and lead to another user's Pod.
+        if not (_owns(claim["metadata"], sandbox) and _owns(sandbox, pod)):
+            raise api_error("NotFound", f"the Pod {name} does not belong to the SandboxClaim {of.name}")
+        return pod
 
     async def _create_ready(self, resource: Resource, metadata: Json, spec: Json, deadline: float) -> Json:
-        """Creates an object and waits until it is ready. After a failure or a cancellation, it deletes it."""
+        """Creates an object and waits until it is ready. After a failure or a cancellation, it deletes it.
+
+        A snapshot is deleted only if it has failed: it may be stored already, and be the only copy.
+        """
         metadata = metadata | {"annotations": {CALL_ANNOTATION: secrets.token_hex(8)}}
         o = None
         try:
@@ -149,7 +156,8 @@ class Operations:
             return await self._api.wait(resource, o, _is_ready, deadline)
         except BaseException as error:
             refused = o is None and isinstance(error, ApiError) and not error.transient
-            if not refused and not await self._api.transport.finish(self._discard(resource, metadata)):
+            keep = resource is SNAPSHOTS and not isinstance(error, MountError)
+            if not refused and (keep or not await self._api.transport.finish(self._discard(resource, metadata))):
                 error.add_note(f"The {resource.kind} {metadata['namespace']}/{metadata['name']} may remain: delete it.")
             raise
 
@@ -181,6 +189,10 @@ def _reference(destination: Destination) -> Pod | Claim:
     if not destination.claim_name:
         raise ValueError("the sandbox has been terminated: create another one")
     return Claim(destination.claim_name, destination.namespace)
+
+
+def _owns(owner: Json, metadata: Json) -> bool:
+    return any(reference["uid"] == owner["uid"] for reference in metadata.get("ownerReferences") or ())
 
 
 def _new_name(prefix: str) -> str:

@@ -48,14 +48,17 @@ class ServerMounts:
         by_namespace: dict[str, list[Server]] = {namespace: [] for namespace in self._objects}
         for server in servers:
             by_namespace.setdefault(server.namespace, []).append(server)
+        to_create: list[tuple[Server, Json]] = []
         for namespace, group in by_namespace.items():
             if namespace in self._stale or namespace not in self._objects:
                 await self._list(namespace)
             surplus, missing = self._compare(self._objects[namespace], group)
             for o in surplus:
                 await self._delete(o)
-            for server, mount in missing[:MAX_CREATES]:
-                await self._create(server, mount)
+            to_create += missing
+        # After all revocations, which a failing creation must not delay.
+        for server, mount in to_create[:MAX_CREATES]:
+            await self._create(server, mount)
 
     async def _list(self, namespace: str) -> None:
         try:

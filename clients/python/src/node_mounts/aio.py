@@ -16,7 +16,7 @@ __all__ = ["AsyncClient", "AsyncMounted", "Mounting"]
 
 
 class AsyncClient:
-    """Like `node_mounts.Client`, which documents the methods. A cancelled call deletes what it has created."""
+    """Like `node_mounts.Client`, which documents the methods. A cancelled call leaves no mount."""
 
     def __init__(self, *, policy: str = "default", api_client: ApiClient | None = None) -> None:
         self._transport = AsyncTransport(api_client)

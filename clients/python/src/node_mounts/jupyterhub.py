@@ -9,6 +9,7 @@ In the hub's configuration:
 
 import asyncio
 import hashlib
+import logging
 import re
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -54,17 +55,35 @@ class GroupFolders:
     modes: Mapping[str, Literal["ro", "rw"]] = field(default_factory=dict)
     """Overrides `mode`, by group."""
     include: Callable[[str], bool] | None = None
-    """Selects the groups that have a folder. By default, all do."""
+    """Selects the groups that have a folder. By default, all do. A group for which it raises has none."""
     mounts: Mapping[str, Sequence[Mount]] = field(default_factory=dict)
     """Further mounts, such as buckets, by group."""
     max_mounts: int = 24
     """The limit for one server. It leaves room for other mounts within nodeMountGateway.maxMountsPerPod."""
 
+    def __post_init__(self) -> None:
+        if not {self.mode, *self.modes.values()} <= {"ro", "rw"}:
+            raise ValueError('mode and the values of modes must be "ro" or "rw"')
+        if self.include is not None and not callable(self.include):
+            raise TypeError("include must be a function of the group's name")
+        for group, mounts in self.mounts.items():
+            if not isinstance(mounts, Sequence) or not all(isinstance(mount, Mount) for mount in mounts):
+                raise TypeError(f"mounts[{group!r}] must be a list of Mount")
+            if any(mount.mode == "cow" or mount.kind == "empty" for mount in mounts):
+                raise ValueError(f"mounts[{group!r}] has a cow mount, whose changes a change of groups could discard")
+
+    def _includes(self, group: str) -> bool:
+        try:
+            return self.include is None or self.include(group)
+        except Exception:  # one odd name must not stop the revocations of all users
+            logging.getLogger("JupyterHub").debug("Node Mounts: include failed for %r", group, exc_info=True)
+            return False
+
     def mounts_of(self, groups: Iterable[str]) -> list[Mount]:
         """Returns the mounts of a member of these groups. If two have one target, the first group by name wins."""
         by_target: dict[str, Mount] = {}
         for group in sorted(groups):
-            if self.include is None or self.include(group):
+            if self._includes(group):
                 name = folder_name(group)
                 source, target = f"{self.source}/{name}", f"{self.target}/{name}"
                 by_target.setdefault(target, Mount(target, source=source, mode=self.modes.get(group, self.mode)))
@@ -121,5 +140,8 @@ def _pod_uid(spawner: Any) -> str | None:
     reflector = spawner.pod_reflector
     pod = reflector.pods.get(f"{spawner.namespace}/{spawner.pod_name}") if reflector else None
     metadata = pod["metadata"] if pod else {}
+    # Until the spawn has its own Pod, one with the user's name may be that of a user who was renamed.
+    if spawner.pending == "spawn" and metadata.get("uid") != getattr(spawner, "pod_id", None):
+        return None
     owner = metadata.get("annotations", {}).get("hub.jupyter.org/username")
     return metadata["uid"] if owner == spawner.user.name and not metadata.get("deletionTimestamp") else None
