@@ -210,8 +210,11 @@ func ownership(t *testing.T, o collection) {
 		t.Run(fmt.Sprint(i, " ", c.who), func(t *testing.T) {
 			for name, says := range map[string]string{"adas": c.adas, "hubs": c.hubs} {
 				verdict(t, o.tryPatch(t, c.who, name, meta("labels", "a", "b")), says)
-				verdict(t, o.tryPatch(t, c.who, name, fields{"metadata": fields{"finalizers": []string{"example.org/x"}}}), says)
 				verdict(t, o.tryDelete(t, c.who, name), says)
+				if c.who.name == "ada" && says == "" {
+					says = "only a service or an administrator may change the finalizers"
+				}
+				verdict(t, o.tryPatch(t, c.who, name, fields{"metadata": fields{"finalizers": []string{"example.org/x"}}}), says)
 			}
 		})
 	}

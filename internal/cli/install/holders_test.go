@@ -75,7 +75,8 @@ func testHoldersAreDeleted(t *testing.T, s *apiserver.Server, p *testEnv) {
 	apply(false, p.namespace)
 	expectLive(holder.NamePrefix + "claim")
 
-	_, err := p.cluster.Uninstall(t.Context(), install.UninstallRequest{Timeout: time.Minute})
+	operator := &install.Operator{Namespace: p.namespace, Name: "datalayer-operator"} // not that of an earlier subtest
+	_, err := p.cluster.Uninstall(t.Context(), install.UninstallRequest{Operator: operator, Timeout: time.Minute})
 	must(t, err)
 	expectLive()
 }
