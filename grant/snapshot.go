@@ -42,7 +42,7 @@ func (m Mount) Base() Base {
 
 // SameContent reports whether both bases have the same files. A commit has them under any URL, and the digest
 // of an image under any name. An image without a digest matches every image, because only the agent learns what
-// its tag stands for. The agent's own bases, such as that of a snapshot, always have a digest.
+// its tag resolves to. The agent's own bases, such as that of a snapshot, always have a digest.
 func (b Base) SameContent(other Base) bool {
 	if b.Kind == KindImage && other.Kind == KindImage {
 		own, others := ImageDigest(b.Source), ImageDigest(other.Source)

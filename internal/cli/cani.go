@@ -140,11 +140,11 @@ func (c *canIOptions) run(cmd *cobra.Command, _ []string) error {
 		reason, err = choosePolicy(policies, vars, policy.Request{Mount: *question})
 		reason = "the MountPolicy " + reason + " allows it"
 	}
-	return c.answer(cmd.OutOrStdout(), reason, err)
+	return c.printVerdict(cmd.OutOrStdout(), reason, err)
 }
 
-// answer prints yes with the reason, or no if there is a refusal, which it returns.
-func (c *canIOptions) answer(out io.Writer, reason string, refusal error) error {
+// printVerdict prints yes with the reason, or no if there is a refusal, which it returns.
+func (c *canIOptions) printVerdict(out io.Writer, reason string, refusal error) error {
 	line := "yes: " + reason
 	if refusal != nil {
 		line, reason = "no", refusal.Error()

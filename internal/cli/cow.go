@@ -131,7 +131,7 @@ func baseChange(old, m grant.Mount) string {
 }
 
 // pinsImage reports whether m names by its digest an image that may be that of old. Only the agent
-// knows what old's tag stood for, and it keeps the changes if that was another digest. A new tag
+// knows what old's tag resolved to, and it keeps the changes if that was another digest. A new tag
 // does not count: it usually has other files.
 func pinsImage(old, m grant.Mount) bool {
 	return isImage(m) && grant.ImageDigest(m.Source) != "" && old.Base().SameContent(m.Base())

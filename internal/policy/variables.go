@@ -25,7 +25,7 @@ var (
 	validValue = regexp.MustCompile(`^[A-Za-z0-9%@_-][A-Za-z0-9%@._-]*$`)
 )
 
-// EscapeUser returns the text that $(user) stands for. It percent-encodes every byte except lower-case letters,
+// EscapeUser returns the text that $(user) expands to. It percent-encodes every byte except lower-case letters,
 // digits, '@', '_', '-' and inner dots: "ada@example.org" stays, and "oidc:Ada" becomes "oidc%3A%41da". Two names
 // never get the same directory, even on storage that ignores case or trailing dots, or normalizes Unicode.
 func EscapeUser(name string) string {

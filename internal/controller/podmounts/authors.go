@@ -22,40 +22,40 @@ import (
 // deniedRechecks is how many times more often a denied author is rechecked, who may be waiting for a RoleBinding.
 const deniedRechecks = 8
 
-// authorAnswer is the result of the last check of an author's rights.
-type authorAnswer struct {
+// authorReview is the result of the last check of an author's rights.
+type authorReview struct {
 	uid        types.UID
 	generation int64
 	denial     *grant.Refusal
 	recheckAt  time.Time
 }
 
-// authorAnswers holds an answer per object. The zero value is ready to use.
-type authorAnswers struct {
+// authorReviews holds a review per object. The zero value is ready to use.
+type authorReviews struct {
 	mu       sync.Mutex // guards byObject; no other lock is taken under it
-	byObject map[types.NamespacedName]authorAnswer
+	byObject map[types.NamespacedName]authorReview
 }
 
-// get returns the answer for this generation of an object.
-func (a *authorAnswers) get(o *v1alpha1.PodMounts) (answer authorAnswer, known bool) {
+// get returns the review for this generation of an object.
+func (a *authorReviews) get(o *v1alpha1.PodMounts) (review authorReview, known bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if answer := a.byObject[client.ObjectKeyFromObject(o)]; answer.uid == o.UID && answer.generation == o.Generation {
-		return answer, true
+	if review := a.byObject[client.ObjectKeyFromObject(o)]; review.uid == o.UID && review.generation == o.Generation {
+		return review, true
 	}
-	return authorAnswer{}, false
+	return authorReview{}, false
 }
 
-func (a *authorAnswers) set(o *v1alpha1.PodMounts, denial *grant.Refusal, recheckAt time.Time) {
+func (a *authorReviews) set(o *v1alpha1.PodMounts, denial *grant.Refusal, recheckAt time.Time) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.byObject == nil {
-		a.byObject = map[types.NamespacedName]authorAnswer{}
+		a.byObject = map[types.NamespacedName]authorReview{}
 	}
-	a.byObject[client.ObjectKeyFromObject(o)] = authorAnswer{o.UID, o.Generation, denial, recheckAt}
+	a.byObject[client.ObjectKeyFromObject(o)] = authorReview{o.UID, o.Generation, denial, recheckAt}
 }
 
-func (a *authorAnswers) delete(object types.NamespacedName) {
+func (a *authorReviews) delete(object types.NamespacedName) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.byObject, object)
@@ -79,7 +79,7 @@ func (r *authorReconciler) onPodUpdate(ctx context.Context, e event.UpdateEvent,
 	}
 }
 
-// Reconcile checks an object's author if that is due. After an error, the last answer stays.
+// Reconcile checks an object's author if that is due. After an error, the last review stays.
 func (r *authorReconciler) Reconcile(ctx context.Context, req ctrl.Request) (ctrl.Result, error) {
 	var o v1alpha1.PodMounts
 	if err := r.client.Get(ctx, req.NamespacedName, &o); err != nil || o.Spec.Author == nil {

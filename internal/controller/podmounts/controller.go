@@ -95,7 +95,7 @@ type shared struct {
 	claims      podMap[claimRef]             // written by claimReconciler
 	credentials credentialStore              // written by credentialReconciler
 	copies      podMap[map[string]copyState] // by the original's name; written by copyReconciler
-	authors     authorAnswers                // written by authorReconciler
+	authors     authorReviews                // written by authorReconciler
 
 	snapshots            informers.Set // MountSnapshots; empty unless Config.Snapshots
 	policies, namespaces informers.Set

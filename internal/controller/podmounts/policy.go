@@ -21,7 +21,7 @@ type permission struct {
 	policy *v1alpha1.MountPolicy // nil if it is not known, or does not exist
 	denial *grant.Refusal        // applies to all mounts
 	// pending names what is not known yet, or is "". The object then keeps its entries and gets no new ones. What
-	// is known still applies, so that a slow answer delays no revocation.
+	// is known still applies, so that a slow review delays no revocation.
 	pending string
 }
 
@@ -41,8 +41,8 @@ func (s *shared) permissionOf(o *v1alpha1.PodMounts) permission {
 		p.pending = "the controller to see the namespace"
 	}
 	if o.Spec.Author != nil && p.denial == nil {
-		answer, known := s.authors.get(o)
-		if p.denial = answer.denial; !known {
+		review, known := s.authors.get(o)
+		if p.denial = review.denial; !known {
 			p.pending = "the check of the author's rights"
 		}
 	}

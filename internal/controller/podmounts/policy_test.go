@@ -200,7 +200,7 @@ func TestNothingChangesWhileThePolicyOrTheNamespaceIsUnknown(t *testing.T) {
 	}
 }
 
-func TestAnAuthorIsRecheckedAndAnErrorKeepsTheLastAnswer(t *testing.T) {
+func TestAnAuthorIsRecheckedAndAnErrorKeepsTheLastReview(t *testing.T) {
 	f := newFixture(t)
 	var outage error
 	allowed, reviews := true, 0

@@ -101,7 +101,7 @@ func (d *Overlay) mount(ctx context.Context, g Grant, r overlay.Request) (Mount,
 }
 
 // mountImage mounts a view whose base is the anchor's image. The base is named by its digest, because changes
-// must never be applied to the other content that a tag may stand for later.
+// must never be applied to the other content that a tag may resolve to later.
 func (d *Overlay) mountImage(ctx context.Context, g Grant, r overlay.Request, a *anchor.Anchor) (_ Mount, err error) {
 	switch ref := a.Ref(); {
 	case ref.ID == g.DeadHolder.ID:
@@ -109,7 +109,7 @@ func (d *Overlay) mountImage(ctx context.Context, g Grant, r overlay.Request, a 
 	case ref.Digest == "":
 		return Mount{}, &grant.Refusal{
 			Code:    grant.CodeInvalidSource,
-			Message: "the node does not reveal which digest the tag stands for, and a copy-on-write mount needs one: write the source as repository@sha256:…",
+			Message: "the node does not reveal which digest the tag resolves to, and a copy-on-write mount needs one: write the source as repository@sha256:…",
 		}
 	}
 	r.Base.Source = grant.PinImage(g.Source(), a.Ref().Digest)
