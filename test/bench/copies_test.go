@@ -66,7 +66,7 @@ func measureCopies(b *testing.B, path string) copiesResult {
 	w.world = &world{node: newNode(b), path: path, cluster: newCluster(b)}
 	must(b, unix.Mount(root, w.node.Root, "", unix.MS_BIND, ""))
 	must(b, unix.Mount(claim, w.node.Claim, "", unix.MS_BIND, ""))
-	w.startGitAgent(out.large, "--copy-on-write", "true", "--cow-min-free", "0")
+	w.startGitAgent(out.large, "--copy-on-write", "true")
 	w.addPods(1)
 
 	w.measureGrants(&out)

@@ -126,8 +126,7 @@ func TestLocalDirectoryIsMountedInARunningPod(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(l.dir, "chapter"), []byte("one\n"), 0o644))
 	w.install(t, "nodeMountGateway.credentials=true", "nodeMountGateway.localBridges=true",
 		"relay.deploy=true", "relay.stateSize=", "relay.extraArgs={--url=ws://"+l.relay+"}",
-		"relay.host="+w.Address(), "relay.port="+port, "driver.allowInsecureRelay=true",
-		"nodeMountGateway.cow.minFree=0") // the machine's disk may be nearly full
+		"relay.host="+w.Address(), "relay.port="+port, "driver.allowInsecureRelay=true")
 	w.supervisorPod(within(t, 2*time.Minute), t)
 	l.ingress(t)
 	p := w.run(t, pooled(t, "sandbox", nil))

@@ -120,11 +120,24 @@ func (w *world) makeCluster(t *testing.T, source *corev1.PersistentVolumeSource)
 	}))
 }
 
-// install installs or upgrades the release by the command people use. It has these
-// values and no others.
+// testNodeValues are the flags of `node-mounts install` that every test node needs.
+func testNodeValues() []string {
+	image := os.Getenv(imageEnv)
+	colon := strings.LastIndex(image, ":")
+	return []string{
+		"--set", "image.repository=" + image[:colon], "--set-string", "image.tag=" + image[colon+1:], "--set", "image.pullPolicy=Never",
+		// The node has no DNS, and the API server listens on the port of its Service.
+		"--set", "apiServer.port=443",
+		// The node shares the machine's disk, which may be nearly full. kubelet's eviction thresholds are 0 too.
+		"--set", "nodeMountGateway.cow.minFree=0,nodeMountGateway.git.checkoutsFree=0",
+	}
+}
+
+// install installs or upgrades the release with the CLI. It sets these values and testNodeValues, and
+// resets all others.
 func (w *world) install(t *testing.T, set ...string) {
 	t.Helper()
-	args := append([]string{"install", "--reset-values", "--claim", claimName, "-n", system, "--timeout", "3m"}, imageValues()...)
+	args := append([]string{"install", "--reset-values", "--claim", claimName, "-n", system, "--timeout", "3m"}, testNodeValues()...)
 	for _, s := range set {
 		args = append(args, "--set", s)
 	}

@@ -112,7 +112,7 @@ func newCowWorld(t *testing.T) *cowWorld {
 	}, metav1.CreateOptions{})
 	must(t, err)
 	// The machine's disk may be nearly full.
-	w.install(t, "nodeMountGateway.cow.minFree=0", "nodeMountGateway.git.caConfigMap=git-ca", "nodeMountGateway.git.allow={"+w.server.ListenAddr.String()+"}")
+	w.install(t, "nodeMountGateway.git.caConfigMap=git-ca", "nodeMountGateway.git.allow={"+w.server.ListenAddr.String()+"}")
 	return w
 }
 

@@ -76,7 +76,7 @@ func newHolderWorld(t *testing.T) *holderWorld {
 	provision(t, w.Node)
 	w.mustKubectl(t, "create", "secret", "docker-registry", pullSecret,
 		"--docker-server="+registryHost, "--docker-username="+registryUser, "--docker-password="+registryPassword)
-	w.install(t, "nodeMountGateway.cow.minFree=0", "holders.linger=1s", "holders.allowAttach={"+allowedDriver+"}")
+	w.install(t, "holders.linger=1s", "holders.allowAttach={"+allowedDriver+"}")
 	w.awaitDriver(t, fuseDriver)
 	return w
 }

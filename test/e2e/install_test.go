@@ -40,7 +40,7 @@ func TestInstallReportsWhyItsPodsAreNotReady(t *testing.T) {
 
 	install := func(claim string, set ...string) (string, int) {
 		start := time.Now()
-		out, err := w.command(ctx, append(append([]string{"install", "--claim", claim, "-n", system}, imageValues()...), set...)...)
+		out, err := w.command(ctx, append(append([]string{"install", "--claim", claim, "-n", system}, testNodeValues()...), set...)...)
 		t.Logf("%s %v: %s\n%s", claim, set, time.Since(start).Round(time.Second), out)
 		return out, exitCode(err)
 	}

@@ -35,7 +35,7 @@ func TestLeakAlertFiresUntilTheLeakIsFixed(t *testing.T) {
 	w := newWorld(t, setup{
 		node: func(o *node.Options) { o.BindMounts = map[string]string{"/opt/prometheus": bin} },
 		set: []string{
-			"controller.enabled=true", "nodeMountGateway.images=true", "nodeMountGateway.copyOnWrite=true", "nodeMountGateway.cow.minFree=0",
+			"controller.enabled=true", "nodeMountGateway.images=true", "nodeMountGateway.copyOnWrite=true",
 			"relay.deploy=true", "relay.stateSize=", "relay.host=relay.example.org",
 		},
 	})

@@ -15,7 +15,7 @@ func TestWrongKubeletDirIsReported(t *testing.T) {
 	const elsewhere = "/data/kubelet"
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { o.KubeletDir = elsewhere }})
 	args := func(more ...string) []string {
-		return append([]string{"install", "--claim", claimName, "-n", system}, append(imageValues(), more...)...)
+		return append([]string{"install", "--claim", claimName, "-n", system}, append(testNodeValues(), more...)...)
 	}
 
 	// kubelet has made that folder all the same, for the sockets of device plugins, so the
@@ -42,22 +42,10 @@ func TestWrongKubeletDirIsReported(t *testing.T) {
 	}
 }
 
-// imageValues are the values of the chart that this lab needs.
-func imageValues() []string {
-	image := os.Getenv(imageEnv)
-	colon := strings.LastIndex(image, ":")
-	return []string{
-		"--set", "image.repository=" + image[:colon], "--set-string", "image.tag=" + image[colon+1:], "--set", "image.pullPolicy=Never",
-		// This node has no DNS and no CNI that enforces policies; the API server listens
-		// on the port of its Service.
-		"--set", "apiServer.port=443",
-	}
-}
-
 // TestPrivateMountsAreReportedWithAHint: the agent's Pod does not start there.
 func TestPrivateMountsAreReportedWithAHint(t *testing.T) {
 	w := newWorld(t, setup{bare: true, node: func(o *node.Options) { o.PrivateMounts = true }})
-	out, err := w.command(within(t, 3*time.Minute), append([]string{"install", "--claim", claimName, "-n", system, "--timeout", "30s"}, imageValues()...)...)
+	out, err := w.command(within(t, 3*time.Minute), append([]string{"install", "--claim", claimName, "-n", system, "--timeout", "30s"}, testNodeValues()...)...)
 	if exitCode(err) != 4 || !strings.Contains(out, "the node's mounts are private") || !strings.Contains(out, "mount --make-rshared /") || !strings.Contains(out, w.Name()) {
 		t.Errorf("it ends with %d:\n%s", exitCode(err), out)
 	}

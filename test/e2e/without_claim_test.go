@@ -13,7 +13,7 @@ import (
 // folder, and runs the command that the refusal names.
 func TestDisabledKindReportsHowToEnableIt(t *testing.T) {
 	w := newWorld(t, setup{bare: true})
-	first := append([]string{"install", "-n", system, "--timeout", "3m", "--set", "nodeMountGateway.repositories=true"}, imageValues()...)
+	first := append([]string{"install", "-n", system, "--timeout", "3m", "--set", "nodeMountGateway.repositories=true"}, testNodeValues()...)
 	if out, err := w.command(within(t, 5*time.Minute), first...); err != nil {
 		t.Fatalf("without a claim: %v\n%s", err, out)
 	}

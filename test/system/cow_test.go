@@ -62,7 +62,7 @@ func (p *cowPod) start() { must(p.t, os.WriteFile(p.arm, nil, 0o600)) }
 
 func (p *cowPod) startAgent(o agentOptions) {
 	p.port = ports.Free(p.t, "")
-	o.flags = []string{"--copy-on-write", "true", "--cow-budget", "1Gi", "--cow-min-free", "0", "--health-port", p.port}
+	o.flags = []string{"--copy-on-write", "true", "--cow-budget", "1Gi", "--health-port", p.port}
 	p.n.startAgent(o)
 }
 
