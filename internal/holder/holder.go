@@ -23,8 +23,11 @@ const (
 	NamePrefix = "node-mounts-holder-"
 	// Label has the ID of the holder's Key.
 	Label = "mounts.datalayer.io/holder"
-	// TenantAnnotation has the UID of the only Pod that may use the holder of a ReadWriteOncePod claim.
+	// TenantAnnotation has the UID of the only Pod that may use the holder of a ReadWriteOncePod claim, or NoTenant.
 	TenantAnnotation = "mounts.datalayer.io/holder-tenant"
+	// NoTenant marks a holder that exists only to make the scheduler bind its claim. The controller replaces it once
+	// it has checked the claim's volume.
+	NoTenant = "none"
 )
 
 // The spec of a holder.

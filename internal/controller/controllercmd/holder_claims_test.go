@@ -90,13 +90,27 @@ func unboundClaim(h holding) {
 	}))
 	claim := h.unboundClaim("data", corev1.PersistentVolumeClaimSpec{StorageClassName: new("local")})
 	tenant := h.tenant("tenant", "a", "volume/data")
-	h.waitForHolders("volume/data", 1)
+	h.waitForHolder("volume/data", servesNobody)
 	h.waitForProblem(tenant, "volume/data", grant.CodeHolderFailed, "still not bound")
 	h.warn("PersistentVolumeClaim", claim, "ProvisioningFailed", "out of space")
 	h.waitForProblem(tenant, "volume/data", grant.CodeHolderFailed, "out of space")
 	h.bind(claim, csiVolume("unknown"))
 	h.waitForProblem(tenant, "volume/data", grant.CodeVolumeRefused, "must be attached")
 	h.waitForHolders("volume/data", 0)
+
+	for name, mode := range map[string]corev1.PersistentVolumeAccessMode{"plain": corev1.ReadWriteOnce, "exclusive": corev1.ReadWriteOncePod} {
+		claim = h.unboundClaim(name, corev1.PersistentVolumeClaimSpec{StorageClassName: new("local"), AccessModes: []corev1.PersistentVolumeAccessMode{mode}})
+		source, tenant := "volume/"+name, h.tenant(name, "a", "volume/"+name)
+		h.waitForHolder(source, servesNobody)
+		h.bind(claim, csiVolume("cephfs"))
+		h.waitForHolder(source, func(p *corev1.Pod) bool {
+			return slices.Contains([]string{"", string(tenant.UID)}, p.Annotations[holder.TenantAnnotation])
+		})
+	}
+}
+
+func servesNobody(p *corev1.Pod) bool {
+	return p.Annotations[holder.TenantAnnotation] == holder.NoTenant
 }
 
 func deletedClaim(h holding) {

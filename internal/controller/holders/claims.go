@@ -71,8 +71,8 @@ func (c *reconciliation) checkClaim(ctx context.Context, claim *corev1.Persisten
 	return obstacle{}, nil
 }
 
-// checkUnbound judges a claim by its StorageClass. The agent mounts from any holder that runs, so a claim gets
-// one before its volume can be checked only if it is not bound otherwise.
+// checkUnbound judges a claim by its StorageClass. Only a claim that waits for its first consumer gets a holder
+// before it is bound: see holder.NoTenant.
 func (c *reconciliation) checkUnbound(ctx context.Context, claim *corev1.PersistentVolumeClaim) (obstacle, error) {
 	if storageClassOf(claim) == "" {
 		return c.explainUnbound(claim), nil

@@ -35,6 +35,14 @@ type demand struct {
 	busy obstacle
 }
 
+// tenantAnnotation returns the value of holder.TenantAnnotation, or "" if the holder serves every tenant.
+func (d demand) tenantAnnotation() string {
+	if d.claim != nil && d.claim.Status.Phase != corev1.ClaimBound {
+		return holder.NoTenant
+	}
+	return string(d.owner)
+}
+
 // tolerations returns the union of the tenants' tolerations.
 func (d demand) tolerations() (all []corev1.Toleration) {
 	for _, tenant := range d.tenants {
@@ -56,7 +64,7 @@ func hasToleration(all []corev1.Toleration, t corev1.Toleration) bool {
 func (s *shared) newHolder(key holder.Key, node *corev1.Node, d demand) *corev1.Pod {
 	volume, readOnly := volumeOf(key, d.claim)
 	h := &corev1.Pod{
-		ObjectMeta: s.holderMetadata(key, node, d.owner),
+		ObjectMeta: s.holderMetadata(key, node, d.tenantAnnotation()),
 		Spec: corev1.PodSpec{
 			Containers: []corev1.Container{{
 				Name: holder.Container, Image: s.Image, ImagePullPolicy: corev1.PullIfNotPresent,
@@ -108,7 +116,7 @@ func volumeOf(key holder.Key, claim *corev1.PersistentVolumeClaim) (volume corev
 	return corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: key.Name, ReadOnly: readOnly}}, readOnly
 }
 
-func (s *shared) holderMetadata(key holder.Key, node *corev1.Node, tenant types.UID) metav1.ObjectMeta {
+func (s *shared) holderMetadata(key holder.Key, node *corev1.Node, tenant string) metav1.ObjectMeta {
 	m := metav1.ObjectMeta{
 		Namespace: key.Namespace,
 		Labels:    map[string]string{},
@@ -126,7 +134,7 @@ func (s *shared) holderMetadata(key holder.Key, node *corev1.Node, tenant types.
 	delete(m.Labels, s.Names.Label)
 	delete(m.Annotations, holder.TenantAnnotation)
 	if tenant != "" {
-		m.Annotations[holder.TenantAnnotation] = string(tenant)
+		m.Annotations[holder.TenantAnnotation] = tenant
 	}
 	return m
 }

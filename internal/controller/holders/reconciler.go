@@ -232,7 +232,7 @@ func (c *reconciliation) serve(ctx context.Context) error {
 func (c *reconciliation) meets(d demand) bool {
 	h := c.current
 	switch {
-	case h.Annotations[holder.TenantAnnotation] != string(d.owner), d.claim != nil && predates(h, d.claim):
+	case h.Annotations[holder.TenantAnnotation] != d.tenantAnnotation(), d.claim != nil && predates(h, d.claim):
 		return false
 	case d.claim != nil && isExclusive(d.claim) && d.owner == "":
 		return false
