@@ -115,7 +115,7 @@ func ownedBy(pod PodRef) []metav1.OwnerReference {
 // first one's credentials.
 func isSoleOwner(owners []metav1.OwnerReference, pod PodRef) bool {
 	return len(owners) > 0 && !slices.ContainsFunc(owners, func(o metav1.OwnerReference) bool {
-		return o.APIVersion != "v1" || o.Kind != "Pod" || o.UID != pod.UID
+		return o.APIVersion != "v1" || o.Kind != "Pod" || o.Name != pod.Name || o.UID != pod.UID
 	})
 }
 

@@ -82,7 +82,7 @@ func itIsThePods(t *testing.T, o owning) {
 		t.Errorf("owners %+v, type %s", got.OwnerReferences, got.Type)
 	}
 	reader := secret.Reader{Source: kube.Secrets{Client: o.admin}}
-	ref := secret.Ref{Namespace: namespace, PodUID: string(o.pod.UID), Name: "session"}
+	ref := secret.Ref{Namespace: namespace, PodName: o.pod.Name, PodUID: string(o.pod.UID), Name: "session"}
 	data, err := reader.Read(t.Context(), ref, "token")
 	if v, _ := data.Value("token"); err != nil || string(v) != canary {
 		t.Errorf("the agent: %v", err)
@@ -116,11 +116,13 @@ func othersSecretsAreLeftAlone(t *testing.T, o owning) {
 	mine := metav1.OwnerReference{APIVersion: "v1", Kind: "Pod", Name: o.pod.Name, UID: o.pod.UID}
 	before := mine // a Pod of the same name that is gone
 	before.UID = "before"
+	forged := mine // admission lets a user name their own Pod with any UID
+	forged.Name = "theirs"
 	deployment := mine
 	deployment.APIVersion, deployment.Kind = "apps/v1", "ReplicaSet"
 	other := metav1.OwnerReference{APIVersion: "v1", Kind: "Pod", Name: "other", UID: "other"}
 	for name, owners := range map[string][]metav1.OwnerReference{
-		"nobodys": nil, "anothers": {other}, "shared": {mine, other}, "before": {before}, "kind": {deployment},
+		"nobodys": nil, "anothers": {other}, "shared": {mine, other}, "before": {before}, "forged": {forged}, "kind": {deployment},
 	} {
 		o.has(t, name, "theirs", owners...)
 		was := o.get(t, name)

@@ -13,6 +13,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 )
 
@@ -38,9 +39,16 @@ type Ref struct {
 	Name              string
 }
 
+// Owner returns the owner reference that the Secret must have. It need not be the controller. Its kind matters
+// because other API servers may assign the UIDs of other kinds, and its name because admission authorizes the
+// Secret's creator by that name.
+func (r Ref) Owner() OwnerReference {
+	return OwnerReference{APIVersion: "v1", Kind: "Pod", Name: r.PodName, UID: r.PodUID}
+}
+
 // OwnerReference holds the relevant fields of a Kubernetes owner reference.
 type OwnerReference struct {
-	APIVersion, Kind, UID string
+	APIVersion, Kind, Name, UID string
 }
 
 // Object holds the relevant fields of a Kubernetes Secret.
@@ -93,7 +101,7 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 		return Data{}, refuse(err, "the agent may not read Secrets in the namespace %s: it needs a Role with secrets: get there, which the chart creates for each of nodeMountGateway.namespaces", ref.Namespace)
 	case err != nil:
 		return Data{}, fmt.Errorf("%w %q: %w", ErrUnavailable, ref.Name, err)
-	case !ownedByPod(obj.Owners, ref.PodUID):
+	case !slices.Contains(obj.Owners, ref.Owner()):
 		return Data{}, refuse(nil, "the Secret %q does not belong to this Pod: create one with `node-mounts secret`", ref.Name)
 	}
 	for _, k := range keys {
@@ -102,16 +110,4 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 		}
 	}
 	return obj.Data, nil
-}
-
-// ownedByPod reports whether owners include the Pod with this UID. The reference need not be the
-// controller, but its kind must be Pod, because other API servers may assign the UIDs of other
-// kinds.
-func ownedByPod(owners []OwnerReference, uid string) bool {
-	for _, o := range owners {
-		if o.APIVersion == "v1" && o.Kind == "Pod" && o.UID == uid {
-			return true
-		}
-	}
-	return false
 }

@@ -35,7 +35,7 @@ func (a *api) Secret(_ context.Context, namespace, name string) (secret.Object, 
 }
 
 func pod(uid string) secret.OwnerReference {
-	return secret.OwnerReference{APIVersion: "v1", Kind: "Pod", UID: uid}
+	return secret.OwnerReference{APIVersion: "v1", Kind: "Pod", Name: "pod", UID: uid}
 }
 
 func stored(value string, owners ...secret.OwnerReference) secret.Object {
@@ -43,7 +43,7 @@ func stored(value string, owners ...secret.OwnerReference) secret.Object {
 }
 
 func ref(name string) secret.Ref {
-	return secret.Ref{Namespace: "sandboxes", PodUID: "uid-1", Name: name}
+	return secret.Ref{Namespace: "sandboxes", PodName: "pod", PodUID: "uid-1", Name: name}
 }
 
 func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
@@ -51,8 +51,9 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 		"sandboxes/mine":   stored(canary, secret.OwnerReference{APIVersion: "apps/v1", Kind: "ReplicaSet", UID: "uid-9"}, pod("uid-1")),
 		"sandboxes/theirs": stored(canary, pod("uid-2")),
 		"sandboxes/nobody": stored(canary),
-		"sandboxes/set":    stored(canary, secret.OwnerReference{APIVersion: "apps/v1", Kind: "Pod", UID: "uid-1"}),
-		"sandboxes/other":  stored(canary, secret.OwnerReference{APIVersion: "v1", Kind: "Node", UID: "uid-1"}),
+		"sandboxes/set":    stored(canary, secret.OwnerReference{APIVersion: "apps/v1", Kind: "Pod", Name: "pod", UID: "uid-1"}),
+		"sandboxes/other":  stored(canary, secret.OwnerReference{APIVersion: "v1", Kind: "Node", Name: "pod", UID: "uid-1"}),
+		"sandboxes/forged": stored(canary, secret.OwnerReference{APIVersion: "v1", Kind: "Pod", Name: "the-creators", UID: "uid-1"}),
 		"sandboxes/blank":  stored(canary, pod("")),
 		"platform/mine2":   stored(canary, pod("uid-1")),
 	}}
@@ -63,7 +64,7 @@ func TestASecretIsReadOnlyForThePodThatOwnsIt(t *testing.T) {
 	}
 	for name, says := range map[string]string{
 		"theirs": "does not belong", "nobody": "does not belong", "set": "does not belong", "other": "does not belong",
-		"blank": "does not belong", "mine2": "does not exist", "missing": "does not exist",
+		"forged": "does not belong", "blank": "does not belong", "mine2": "does not exist", "missing": "does not exist",
 	} {
 		refused(t, name, r, ref(name), says)
 	}

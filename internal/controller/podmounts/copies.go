@@ -216,7 +216,7 @@ func (r *copyReconciler) sync(ctx context.Context, pod *corev1.Pod, name string,
 			return secretUse{direct: true}, ""
 		}
 		return secretUse{problem: "cannot read the Secret " + name + ": see the controller's log"}, ""
-	case slices.ContainsFunc(original.OwnerReferences, func(o metav1.OwnerReference) bool { return isPod(o) && o.UID == pod.UID }):
+	case slices.ContainsFunc(original.OwnerReferences, func(o metav1.OwnerReference) bool { return isPod(o) && o.Name == pod.Name && o.UID == pod.UID }):
 		return secretUse{direct: true, synced: true}, ""
 	}
 	problem := whyNotMountable(pod.Namespace, name, original)

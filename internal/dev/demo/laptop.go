@@ -53,7 +53,7 @@ type laptop struct {
 // Secret implements [secret.Source]. It always returns the bridge's Secret.
 func (l *laptop) Secret(context.Context, string, string) (secret.Object, error) {
 	return secret.Object{
-		Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: podUID}},
+		Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: podName, UID: podUID}},
 		Data: secret.NewData(map[string][]byte{
 			admin.KeyMountToken: []byte(l.bridge.MountToken), admin.KeyRelayURL: []byte(l.bridge.RelayURL),
 		}),

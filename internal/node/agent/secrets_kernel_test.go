@@ -37,7 +37,7 @@ func (s *secrets) Secret(_ context.Context, namespace, name string) (secret.Obje
 		return secret.Object{}, secret.ErrNotFound
 	}
 	return secret.Object{
-		Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: uid}},
+		Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: "credentials", UID: uid}},
 		Data:   secret.NewData(map[string][]byte{"token": []byte(secretCanary)}),
 	}, nil
 }

@@ -35,7 +35,7 @@ func (s Secrets) Secret(ctx context.Context, namespace, name string) (secret.Obj
 	}
 	stored := secret.Object{Data: secret.NewData(got.Data)}
 	for _, o := range got.OwnerReferences {
-		stored.Owners = append(stored.Owners, secret.OwnerReference{APIVersion: o.APIVersion, Kind: o.Kind, UID: string(o.UID)})
+		stored.Owners = append(stored.Owners, secret.OwnerReference{APIVersion: o.APIVersion, Kind: o.Kind, Name: o.Name, UID: string(o.UID)})
 	}
 	return stored, nil
 }

@@ -30,7 +30,7 @@ func TestASecretIsReadWithItsOwnersAndErrorsAreClassified(t *testing.T) {
 	}
 	source := kube.Secrets{Client: client}
 	got, err := source.Secret(t.Context(), "sandboxes", "mine")
-	if v, _ := got.Data.Value("token"); err != nil || string(v) != "value" || len(got.Owners) != 1 || got.Owners[0] != (secret.OwnerReference{APIVersion: "v1", Kind: "Pod", UID: "uid-1"}) {
+	if v, _ := got.Data.Value("token"); err != nil || string(v) != "value" || len(got.Owners) != 1 || got.Owners[0] != (secret.OwnerReference{APIVersion: "v1", Kind: "Pod", Name: "p", UID: "uid-1"}) {
 		t.Errorf("got %+v, %v", got.Owners, err)
 	}
 	for _, where := range [][2]string{{"sandboxes", "other"}, {"other", "mine"}} {

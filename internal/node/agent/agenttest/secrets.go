@@ -26,7 +26,8 @@ func (s *Secrets) Secret(_ context.Context, namespace, name string) (secret.Obje
 
 // Put writes a Secret that a Pod owns.
 func (s *Secrets) Put(p *Pod, name string, data map[string][]byte) {
-	s.Set(p, name, secret.Object{Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", UID: p.UID}}, Data: secret.NewData(data)})
+	pod, _ := p.N.API.Pod(p.UID)
+	s.Set(p, name, secret.Object{Owners: []secret.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: pod.Name, UID: p.UID}}, Data: secret.NewData(data)})
 }
 
 // Set writes a Secret with any owner in the Pod's namespace.
