@@ -1,12 +1,14 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"path"
 	"reflect"
 	"slices"
 
 	"github.com/datalayer/node-mounts/internal/audit"
+	"github.com/datalayer/node-mounts/internal/holder"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/journal"
 )
@@ -158,6 +160,8 @@ func (c tableComparison) correctEntries(recorded []journal.Entry, tree mnt.Mount
 
 // correctEntry returns e if it describes m, and otherwise an entry that revokes m.
 func (c tableComparison) correctEntry(e journal.Entry, m mnt.Mount) journal.Entry {
+	next := e.NextHolder // if the last agent was killed during a swap, m may be the replacement
+	e.NextHolder = holder.Ref{}
 	if e.State == journal.Mounted && e.Record != nil {
 		rec := *e.Record
 		if !rec.Matches(m) {
@@ -168,6 +172,6 @@ func (c tableComparison) correctEntry(e journal.Entry, m mnt.Mount) journal.Entr
 			return e
 		}
 	}
-	e.State, e.Record = journal.Revoking, recordOf(m)
+	e.State, e.Record, e.Holder = journal.Revoking, recordOf(m), cmp.Or(next, e.Holder)
 	return e
 }

@@ -41,6 +41,7 @@ func (r *reconciler) attachAll(ctx context.Context, tree *beneath.Dir, results [
 			r.trySave()
 			r.log.Info("the mount works again", "target", m.target, "holder", res.Holder.Name)
 		case m.phase == phaseRemounting:
+			m.beginSwap(res.Holder)
 			ready = append(ready, res)
 		default:
 			m.beginAttach(mounts.nextOrder(), res.Holder, r.cfg.Clock.Now())

@@ -14,6 +14,8 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/holder"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 	"github.com/datalayer/node-mounts/internal/plan"
 )
@@ -187,11 +189,12 @@ func TestAHolderThatTheLastAgentPinnedForNothingIsReleased(t *testing.T) {
 func TestAPodGetsNothingFromAHolderThatIsNotItsOwn(t *testing.T) {
 	t.Parallel()
 	for name, edit := range map[string]func(h *agenttest.Holder){
-		"deleted":            func(h *agenttest.Holder) { h.Ending = true },
-		"of another key":     func(h *agenttest.Holder) { h.KeyID = holder.Key{PullSecrets: "other"}.ID() },
-		"with another claim": func(h *agenttest.Holder) { h.Source = "volume/bob" },
-		"of another tenant":  func(h *agenttest.Holder) { h.Tenant = "other" },
-		"that is exiting":    func(h *agenttest.Holder) { h.Delete(); h.Ending = false },
+		"deleted":             func(h *agenttest.Holder) { h.Ending = true },
+		"of another key":      func(h *agenttest.Holder) { h.KeyID = holder.Key{PullSecrets: "other"}.ID() },
+		"with another claim":  func(h *agenttest.Holder) { h.Source = "volume/bob" },
+		"of another tenant":   func(h *agenttest.Holder) { h.Tenant = "other" },
+		"of an unbound claim": func(h *agenttest.Holder) { h.Tenant = holder.NoTenant },
+		"that is exiting":     func(h *agenttest.Holder) { h.Delete(); h.Ending = false },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -285,6 +288,46 @@ func TestAnImageWhoseHolderIsKilledIsReportedDeadAndMountedAgain(t *testing.T) {
 			mustHaveNoAnchors(t, n)
 		})
 	}
+}
+
+// journalAtSwap is a mount table that copies the journal right after a swap.
+type journalAtSwap struct {
+	mnt.Table
+	journal, saved string
+}
+
+func (j journalAtSwap) Swap(m mnt.Detached, dir *beneath.Dir, name string) (mnt.Record, error) {
+	rec, err := j.Table.Swap(m, dir, name)
+	return rec, errors.Join(err, os.CopyFS(j.saved, os.DirFS(j.journal)))
+}
+
+func TestTheNextHolderStaysPinnedIfTheAgentIsKilledRightAfterASwap(t *testing.T) {
+	t.Parallel()
+	n := newHolderNode(t)
+	table := journalAtSwap{n.Table, filepath.Join(n.Root, "journal"), t.TempDir()}
+	n.AgentTable = table
+	n.Restart()
+	p := n.RunningPod("pod")
+	old := p.NewHolder("a", volume("ada")).Start(newVolume(t, n))
+	mustMount(p, volume("ada"))
+	old.Kill()
+	p.AwaitEnqueuedStatus(fails("data", grant.CodeMountDead))
+	next := p.NewHolder("b", volume("ada")).Start(newVolume(t, n))
+	p.AwaitStatus(isReady)
+	write(p, "data/open", "1")
+	file, err := p.Ctr.Hold(in + "data/open")
+	must(t, err)
+	n.StopAgent()
+	must(t, errors.Join(os.RemoveAll(table.journal), os.CopyFS(table.journal, os.DirFS(table.saved))))
+	n.Restart()
+	p.Grant()
+	p.AwaitStatus(fails("data", grant.CodeHeld))
+	if must(t, n.Agent.Resync(t.Context())); next.Delete() {
+		t.Error("the holder exits while a file of its volume is open")
+	}
+	must(t, p.Ctr.Drop(file))
+	p.AwaitStatus(isReady)
+	mustHaveNoAnchors(t, n)
 }
 
 func TestAnImageWhoseHolderIsKilledIsReportedDeadWhileItsPodTerminates(t *testing.T) {

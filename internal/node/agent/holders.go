@@ -29,7 +29,7 @@ func (a *Agent) loadHolders(ctx context.Context) error {
 func (a *Agent) retainHolders(ctx context.Context, s *podState) {
 	var used []holder.Ref
 	for _, m := range s.mounts.inJournal() {
-		used = append(used, m.entry.Holder)
+		used = append(used, m.entry.Holder, m.entry.NextHolder)
 	}
 	for _, h := range s.held.mounts {
 		used = append(used, h.Entry.Holder)

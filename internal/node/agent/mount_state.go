@@ -30,6 +30,7 @@ import (
 // Not drawn:
 //   - beginUnmount leads from Attaching, Mounted, Dead and Remounting to Unmounting.
 //   - abort and cancelJob undo startJob or beginAttach without recording a failure.
+//   - beginSwap stays in Remounting.
 //   - recovered leads from Remounting to Mounted without replacing the mount.
 //   - lost leads to Unmounted when another process has unmounted the mount or its tree.
 //   - adopt takes the phase from the journal and the mount table.
@@ -137,7 +138,7 @@ func (m *mountState) move(transition string, allowed edges) {
 	}
 	m.phase, m.entry.State = next, next.journalState()
 	if next != phaseMounting && next != phaseRemounting {
-		m.job = nil
+		m.job, m.entry.NextHolder = nil, holder.Ref{}
 	}
 	if !m.isDead() {
 		m.deadReason, m.justDied, m.sourceDeleted = "", false, false
@@ -196,6 +197,12 @@ func (m *mountState) beginAttach(order int, from holder.Ref, now time.Time) {
 	m.entry = journal.Entry{
 		Target: m.target, Identity: j.mount.Identity(), State: m.entry.State, Holder: from, Origin: j.mount.Origin(), MountedAt: now.UTC(),
 	}
+}
+
+// beginSwap adds the holder of the dead mount's replacement to the journal entry.
+func (m *mountState) beginSwap(from holder.Ref) {
+	m.move("beginSwap", edges{phaseRemounting: phaseRemounting})
+	m.entry.NextHolder = from
 }
 
 // attached records that the new mount, or the replacement of the dead one, is in the tree.

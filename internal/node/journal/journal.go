@@ -80,6 +80,8 @@ type Entry struct {
 	Record *mnt.Record `json:"record,omitempty"`
 	// Holder is set for a volume or an image.
 	Holder holder.Ref `json:"holder,omitzero"`
+	// NextHolder is the holder of the mount that is about to replace this one, if that has a holder.
+	NextHolder holder.Ref `json:"next_holder,omitzero"`
 	// Verified is true once the mount has been found in the mount table of one of the Pod's
 	// containers.
 	Verified bool `json:"proven,omitempty"`
