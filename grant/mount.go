@@ -18,7 +18,7 @@ const (
 	// on the node's disk, and are discarded when the target is revoked or the Pod ends.
 	CopyOnWrite Mode = "cow"
 
-	// suspended stands for CopyOnWrite in the JSON of a Mount that is Suspended. It has the same length, so the
+	// suspended replaces CopyOnWrite in the JSON of a Mount that is Suspended. It has the same length, so the
 	// size limit of annotations cannot block a suspension.
 	suspended Mode = "off"
 )

@@ -67,7 +67,7 @@ type MountPolicySpec struct {
 }
 
 // Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-// segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) stand for the object's user, its
+// segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
 // namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
 //
 // +kubebuilder:validation:MinLength=1
@@ -174,7 +174,7 @@ type Access struct {
 	// +kubebuilder:default=default
 	// +optional
 	Policy string `json:"policy,omitempty"`
-	// The user that a service acts for, which $(user) stands for. Defaults to the author's name.
+	// The user that a service acts for, and the value of $(user). Defaults to the author's name.
 	//
 	// +kubebuilder:validation:MinLength=1
 	// +kubebuilder:validation:MaxLength=255
@@ -206,7 +206,7 @@ type Author struct {
 // PolicyName returns the name of the MountPolicy.
 func (a Access) PolicyName() string { return cmp.Or(a.Policy, DefaultPolicy) }
 
-// UserName returns the user that $(user) stands for, or "" if there is none.
+// UserName returns the value of $(user), or "" if there is none.
 func (a Access) UserName() string {
 	if a.Author != nil {
 		return a.Author.Name

@@ -136,7 +136,7 @@ spec:
                       items:
                         description: |-
                           Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) stand for the object's user, its
+                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
                           namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
                         maxLength: 512
                         minLength: 1
@@ -157,7 +157,7 @@ spec:
                       items:
                         description: |-
                           Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) stand for the object's user, its
+                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
                           namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
                         maxLength: 512
                         minLength: 1

@@ -123,8 +123,8 @@ spec:
                 - message: ttl must be a positive duration, such as 24h
                   rule: duration(self) > duration('0s')
               user:
-                description: The user that a service acts for, which $(user) stands
-                  for. Defaults to the author's name.
+                description: The user that a service acts for, and the value of $(user).
+                  Defaults to the author's name.
                 maxLength: 255
                 minLength: 1
                 type: string

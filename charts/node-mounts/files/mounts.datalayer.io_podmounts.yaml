@@ -443,8 +443,8 @@ spec:
                 minLength: 1
                 type: string
               user:
-                description: The user that a service acts for, which $(user) stands
-                  for. Defaults to the author's name.
+                description: The user that a service acts for, and the value of $(user).
+                  Defaults to the author's name.
                 maxLength: 255
                 minLength: 1
                 type: string

@@ -638,8 +638,8 @@ spec:
                 minLength: 1
                 type: string
               user:
-                description: The user that a service acts for, which $(user) stands
-                  for. Defaults to the author's name.
+                description: The user that a service acts for, and the value of $(user).
+                  Defaults to the author's name.
                 maxLength: 255
                 minLength: 1
                 type: string
@@ -900,8 +900,8 @@ spec:
                 - message: ttl must be a positive duration, such as 24h
                   rule: duration(self) > duration('0s')
               user:
-                description: The user that a service acts for, which $(user) stands
-                  for. Defaults to the author's name.
+                description: The user that a service acts for, and the value of $(user).
+                  Defaults to the author's name.
                 maxLength: 255
                 minLength: 1
                 type: string
@@ -1201,7 +1201,7 @@ spec:
                       items:
                         description: |-
                           Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) stand for the object's user, its
+                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
                           namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
                         maxLength: 512
                         minLength: 1
@@ -1222,7 +1222,7 @@ spec:
                       items:
                         description: |-
                           Pattern matches a path by its segments. "*" matches any part of one segment, and a final "/**" any number of
-                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) stand for the object's user, its
+                          segments, even none. $(user), $(namespace) and $(metadata.labels['KEY']) expand to the object's user, its
                           namespace and a label of the Pod; an empty one matches nothing. A segment has at most one variable or "*".
                         maxLength: 512
                         minLength: 1
