@@ -216,6 +216,10 @@ check-format: $(TOOLS)/gofumpt
 	fi
 
 # golangci-lint includes the analyzers of `go vet`.
+# Cached findings have absolute paths. Those of a deleted checkout would be reported, because their nolint
+# comments cannot be read.
+export GOLANGCI_LINT_CACHE := $(CACHE)/lint-$(shell pwd -P | sha256sum | cut -c1-12)
+
 .PHONY: check-lint
 check-lint: export GOGC = 400
 check-lint: export GOMEMLIMIT = 4GiB
