@@ -24,6 +24,7 @@ func transitions() map[string]func(*mountState) {
 		"clearFailure":   (*mountState).clearFailure,
 		"beginAttach":    func(m *mountState) { m.beginAttach(1, holder.Ref{}, now) },
 		"attached":       func(m *mountState) { m.attached(mnt.Record{}, holder.Ref{}, now) },
+		"beginSwap":      func(m *mountState) { m.beginSwap(holder.Ref{}) },
 		"recovered":      func(m *mountState) { m.recovered(holder.Ref{}) },
 		"markDead":       func(m *mountState) { m.markDead("dead") },
 		"markHealthy":    (*mountState).markHealthy,
@@ -78,7 +79,7 @@ func TestEachPhaseAllowsExactlyItsTransitions(t *testing.T) {
 			"cancelJob": phaseDead, "clearFailure": phaseDead, "adoptMounted": phaseDead, "adoptRevoking": phaseUnmounting,
 		}},
 		phaseRemounting: {toMounted + "markDead startJob", next{
-			"recovered": phaseMounted, "attached": phaseMounted, "fail": phaseDead, "abort": phaseDead, "cancelJob": phaseDead,
+			"beginSwap": phaseRemounting, "recovered": phaseMounted, "attached": phaseMounted, "fail": phaseDead, "abort": phaseDead, "cancelJob": phaseDead,
 			"markDead": phaseRemounting, "markHealthy": phaseMounted, "beginUnmount": phaseUnmounting, "lost": phaseUnmounted,
 			"clearFailure": phaseRemounting, "adoptMounted": phaseRemounting, "adoptRevoking": phaseUnmounting,
 		}},
