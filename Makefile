@@ -215,11 +215,11 @@ check-format: $(TOOLS)/gofumpt
 		echo "not gofumpt-formatted; run 'make format':"; echo "$$out"; exit 1; \
 	fi
 
-# golangci-lint includes the analyzers of `go vet`.
 # Cached findings have absolute paths. Those of a deleted checkout would be reported, because their nolint
 # comments cannot be read.
 export GOLANGCI_LINT_CACHE := $(CACHE)/lint-$(shell pwd -P | sha256sum | cut -c1-12)
 
+# golangci-lint includes the analyzers of `go vet`.
 .PHONY: check-lint
 check-lint: export GOGC = 400
 check-lint: export GOMEMLIMIT = 4GiB
