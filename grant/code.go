@@ -135,7 +135,7 @@ func copyOnWriteCodes() []CodeInfo {
 	return []CodeInfo{
 		{
 			Code: CodeNoSpace, Meaning: "The node's budget for copy-on-write mounts, its disk, or the shared claim has no room for the mount or the snapshot.",
-			Remedy: "Ask for a smaller size, revoke other copy-on-write mounts or delete snapshots. An admin can free space, or change the limit that the message names.",
+			Remedy: "Ask for a smaller size, revoke other copy-on-write mounts or delete snapshots, or have an admin free space or change the limit that the message names.",
 		},
 		{
 			Code: CodeHasChanges, Meaning: "The entry of a copy-on-write mount now has another base, snapshot or owner, so mounting it would discard any changes, which are kept instead.",

@@ -16,7 +16,7 @@ REMEDIES = {
     "NODE_MOUNT_GATEWAY_NOT_WRITABLE": "Change the directory's owner or mode, give the Pod its group with supplementalGroups, or grant it read-only.",
     "NODE_MOUNT_GATEWAY_VOLUME_NOT_EMPTY": "Move the files out of the volume, or save them and delete the Pod; the init container `node-mounts-sandbox wait` prevents this.",
     "NODE_MOUNT_GATEWAY_STARTED_EARLY": "Restart the container or delete the Pod; the init container `node-mounts-sandbox wait` prevents this.",
-    "NODE_MOUNT_GATEWAY_NO_SPACE": "Ask for a smaller size, revoke other copy-on-write mounts or delete snapshots. An admin can free space, or change the limit that the message names.",
+    "NODE_MOUNT_GATEWAY_NO_SPACE": "Ask for a smaller size, revoke other copy-on-write mounts or delete snapshots, or have an admin free space or change the limit that the message names.",
     "NODE_MOUNT_GATEWAY_HAS_CHANGES": "Restore the entry to get the changes back, or discard them with `node-mounts reset` or by revoking the target.",
     "NODE_MOUNT_GATEWAY_SNAPSHOT_REFUSED": "Check `kubectl get mountsnapshots`, and give the mount the snapshot's base.",
     "NODE_MOUNT_GATEWAY_SNAPSHOT_FAILED": "Read the message for the cause, then delete the MountSnapshot and create it again.",
