@@ -22,8 +22,11 @@ func (r *reconciler) updateHealth(ctx context.Context) error {
 		r.probeAll(ctx)
 	}
 	attached := r.state.mounts.attached()
-	for _, m := range attached {
-		m.allowRemount()
+	// After a conflict, a death is still unreported. Other errors delay nothing: a remount must not need the API server.
+	if !r.state.conflicted {
+		for _, m := range attached {
+			m.allowRemount()
+		}
 	}
 	for _, m := range attached {
 		status := r.mountStatus(m)

@@ -68,7 +68,7 @@ func (a *Agent) Reconcile(ctx context.Context, uid string) (requeueAfter time.Du
 	}
 	r.recheckHeld(ctx)
 	requeueAfter, err = r.dispatch(ctx, found)
-	if errors.Is(err, ErrConflict) {
+	if s.conflicted = errors.Is(err, ErrConflict); s.conflicted {
 		return conflictBackoff, nil
 	}
 	return earliest(requeueAfter, s.held.recheckInterval()), errors.Join(err, r.reconcileSnapshots(ctx))
