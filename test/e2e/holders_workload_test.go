@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"slices"
@@ -15,6 +16,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/test/node"
@@ -156,11 +158,36 @@ func (l *workload) wantNoErrorSince(t *testing.T, since time.Time) {
 	}
 }
 
+// backdateStatuses corrects for the delay of the watch, which may exceed the time between the agent's report and its
+// next step. The agent logs a status after the API server has stored it, so that time is never too early.
+// It requires l.mu.
+func (l *workload) backdateStatuses() {
+	for line := range strings.Lines(l.w.ContainerLogs("driver")) {
+		var entry struct {
+			Time      time.Time
+			Msg, Hash string
+			Pod       struct{ UID types.UID }
+			Failed    map[string]grant.Code
+		}
+		_, text, _ := strings.Cut(line, " stderr F ")
+		if json.Unmarshal([]byte(text), &entry) != nil || entry.Msg != "wrote status" || entry.Pod.UID != l.pod.UID {
+			continue
+		}
+		for i := 1; i < len(l.statuses); i++ {
+			c := &l.statuses[i]
+			if entry.Time.After(l.statuses[i-1].at) && entry.Time.Before(c.at) && entry.Hash == c.status.Hash && maps.Equal(entry.Failed, c.status.Failed) {
+				c.at = entry.Time
+			}
+		}
+	}
+}
+
 // wantHonestStatus checks that no listing was empty, and no operation failed, while its mount was reported ready.
 func (l *workload) wantHonestStatus(t *testing.T) {
 	t.Helper()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.backdateStatuses()
 	reported := map[string]bool{}
 	for _, op := range l.operations {
 		if op.Error == "" || reported[op.Path] || !l.revoked.IsZero() && op.End.After(l.revoked) {
