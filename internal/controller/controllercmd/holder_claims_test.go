@@ -103,9 +103,11 @@ func unboundClaim(h holding) {
 		source, tenant := "volume/"+name, h.tenant(name, "a", "volume/"+name)
 		h.waitForHolder(source, servesNobody)
 		h.bind(claim, csiVolume("cephfs"))
-		h.waitForHolder(source, func(p *corev1.Pod) bool {
-			return slices.Contains([]string{"", string(tenant.UID)}, p.Annotations[holder.TenantAnnotation])
-		})
+		want := ""
+		if mode == corev1.ReadWriteOncePod {
+			want = string(tenant.UID)
+		}
+		h.waitForHolder(source, func(p *corev1.Pod) bool { return p.Annotations[holder.TenantAnnotation] == want })
 	}
 }
 

@@ -191,7 +191,10 @@ func TestEachReasonToRefuseASecretIsReportedOnce(t *testing.T) {
 	}
 	expect("the Secret keys does not exist")
 	s := newSecret("keys", "one")
+	s.OwnerReferences = []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: other.Name, UID: pod.UID}} // forged
 	f.must(f.api.Create(t.Context(), s))
+	expect("belongs to another Pod")
+	f.update(s, func() { s.OwnerReferences = nil })
 	expect("run `kubectl label secret keys -n sandboxes --overwrite mounts.datalayer.io/mountable=true`")
 	f.update(s, func() {
 		s.Labels = map[string]string{v1alpha1.MountableLabel: "true"}
