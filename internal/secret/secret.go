@@ -39,10 +39,10 @@ type Ref struct {
 	Name              string
 }
 
-// Owner returns the owner reference that the Secret must have. It need not be the controller. Its kind matters
+// owner returns the owner reference that the Secret must have. It need not be the controller. Its kind matters
 // because other API servers may assign the UIDs of other kinds, and its name because admission authorizes the
 // Secret's creator by that name.
-func (r Ref) Owner() OwnerReference {
+func (r Ref) owner() OwnerReference {
 	return OwnerReference{APIVersion: "v1", Kind: "Pod", Name: r.PodName, UID: r.PodUID}
 }
 
@@ -101,7 +101,7 @@ func (r *Reader) Read(ctx context.Context, ref Ref, keys ...string) (Data, error
 		return Data{}, refuse(err, "the agent may not read Secrets in the namespace %s: it needs a Role with secrets: get there, which the chart creates for each of nodeMountGateway.namespaces", ref.Namespace)
 	case err != nil:
 		return Data{}, fmt.Errorf("%w %q: %w", ErrUnavailable, ref.Name, err)
-	case !slices.Contains(obj.Owners, ref.Owner()):
+	case !slices.Contains(obj.Owners, ref.owner()):
 		return Data{}, refuse(nil, "the Secret %q does not belong to this Pod: create one with `node-mounts secret`", ref.Name)
 	}
 	for _, k := range keys {

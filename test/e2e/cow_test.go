@@ -111,7 +111,6 @@ func newCowWorld(t *testing.T) *cowWorld {
 		ObjectMeta: metav1.ObjectMeta{Name: "git-ca"}, Data: map[string]string{"ca.crt": string(w.server.CA())},
 	}, metav1.CreateOptions{})
 	must(t, err)
-	// The machine's disk may be nearly full.
 	w.install(t, "nodeMountGateway.git.caConfigMap=git-ca", "nodeMountGateway.git.allow={"+w.server.ListenAddr.String()+"}")
 	return w
 }
