@@ -51,6 +51,10 @@ PYTHON := $(CACHE)/debs-python
 STORE_PACKAGES := minio-server==2025.01.20.14.49.07 garage==2.2.0 seaweedfs==4.18
 STORES         := $(CACHE)/stores-$(shell echo $(STORE_PACKAGES) | sha256sum | cut -c1-12)
 
+# conda-forge's runc, for the test nodes. Debian's 1.1 treats the flags of bind mounts differently from later ones.
+RUNC_PACKAGE := runc==1.4.1
+RUNC         := $(CACHE)/$(subst ==,-,$(RUNC_PACKAGE))
+
 # conda-forge's builds of the tools that make a release, and of those that check the workflows.
 RELEASE_PACKAGES  := goreleaser==2.11.2 syft==1.44.0 kubernetes-helm==4.2.0 crane==0.21.6 cosign==3.0.4 jq==1.8.2
 RELEASE_TOOLS     := $(CACHE)/release-$(shell echo $(RELEASE_PACKAGES) | sha256sum | cut -c1-12)
@@ -123,7 +127,7 @@ demo: ## mount folders into a running sandbox, on this machine and without a clu
 	@$(GO) build -o bin/demo ./internal/dev/demo/cmd
 	@bin/demo
 
-.PHONY: test test-debs test-build
+.PHONY: test test-debs
 test: $(TOOLS)/gotestsum kubernetes test-debs ## run every test, including those on the kernel and a real API server (root)
 	@$(TEST) tools/gotest
 
@@ -134,9 +138,6 @@ test-debs:
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs -r $(SQLITE) sqlite3
 	@tools/debs -r $(PYTHON) python3-minimal
-
-test-build: $(TOOLS)/gotestsum
-	@tools/gotest build
 
 .PHONY: race race-quick race-build need-cc
 race: need-cc $(TOOLS)/gotestsum kubernetes test-debs ## test the concurrent packages with the race detector (root, gcc)
@@ -153,8 +154,8 @@ need-cc:
 		echo "make race: the race detector needs cgo, and so a C compiler and the C library's headers." >&2; \
 		echo "hint: on Debian and Ubuntu, run 'apt-get install gcc libc6-dev'." >&2; exit 1; }
 
-# Debian's runc and CNI plugins, unpacked but not installed.
-NODE_DEBS := $(CACHE)/debs-runc
+# Debian's CNI plugins, unpacked but not installed.
+NODE_DEBS := $(CACHE)/debs-cni
 # containerd and gVisor, compiled once per set of versions.
 RUNTIMES  := $(CACHE)/runtimes-$(shell { cat tools/runtimes; $(GO) env GOVERSION; } | sha256sum | cut -c1-12)
 # An NFS server for one of the virtual machines.
@@ -166,25 +167,20 @@ JUPYTER   := $(CACHE)/jupyter-$(shell cat test/e2e/testdata/jupyter.txt tools/ju
 # Kernels of other releases, for virtual machines.
 KERNELS   := $(CACHE)/kernels
 
-# Everything that the tests download, so that CI can fetch it while it compiles.
-.PHONY: downloads e2e-downloads
-downloads: test-debs e2e-downloads
-	@for m in . $(MODULES); do $(GO) -C $$m mod download || exit; done
-	@tools/agent-image $(ARCH) $(CACHE)
-
-e2e-downloads: $(PYTHON_DEPS)/installed $(JUPYTER)
-	@tools/debs $(NODE_DEBS) runc containernetworking-plugins
+.PHONY: e2e-downloads
+e2e-downloads: $(RUNC)/installed $(PYTHON_DEPS)/installed $(JUPYTER)
+	@tools/debs $(NODE_DEBS) containernetworking-plugins
 	@tools/debs $(PROMETHEUS) prometheus
 	@tools/debs $(REGISTRY) docker-registry
 	@tools/debs -r $(NFS_DEBS) nfs-kernel-server
 	@test/vm/kernels $(KERNELS)
 
 .PHONY: e2e e2e-build
-e2e-build: $(TOOLS)/gotestsum $(RUNTIMES) kubernetes image test-images e2e-venv
+e2e-build: $(RUNTIMES) image test-images e2e-venv
 	@tools/e2e-parallel -build
 
-e2e: e2e-downloads e2e-build ## run the tests on real nodes (root; E2E="-run GVisor" selects some, E2E_JOBS=1 runs one at a time)
-	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_DEBS=$(NODE_DEBS) NODE_MOUNTS_RUNTIMES=$(RUNTIMES) NODE_MOUNTS_IMAGES=$(CURDIR)/bin/test-images \
+e2e: $(TOOLS)/gotestsum kubernetes e2e-downloads e2e-build ## run the tests on real nodes (root, micromamba; E2E="-run GVisor" selects some, E2E_JOBS=1 runs one at a time)
+	@KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) NODE_MOUNTS_DEBS=$(NODE_DEBS) NODE_MOUNTS_RUNC=$(RUNC) NODE_MOUNTS_RUNTIMES=$(RUNTIMES) NODE_MOUNTS_IMAGES=$(CURDIR)/bin/test-images \
 		NODE_MOUNTS_AGENT_ARCHIVE=$(CURDIR)/bin/image-$(ARCH).tar NODE_MOUNTS_AGENT_IMAGE=$(IMAGE):$(TAG) \
 		NODE_MOUNTS_COMMANDS=$(CURDIR)/bin/linux-$(ARCH) NODE_MOUNTS_KERNELS=$(KERNELS) NODE_MOUNTS_NFS=$(NFS_DEBS) NODE_MOUNTS_PROMETHEUS=$(PROMETHEUS) \
 		NODE_MOUNTS_VENV=$(CURDIR)/bin/venv NODE_MOUNTS_JUPYTER=$(JUPYTER) NODE_MOUNTS_REGISTRY=$(REGISTRY)/usr/bin/docker-registry \
@@ -301,10 +297,11 @@ check-workflows: $(WORKFLOW_TOOLS)/installed ## lint the GitHub workflows and th
 	PATH="$(WORKFLOW_TOOLS)/bin:$$PATH" actionlint
 	$(WORKFLOW_TOOLS)/bin/shellcheck $(addprefix tools/,emulate image-index publish release version)
 
+$(RUNC)/installed:           PACKAGES = $(RUNC_PACKAGE)
 $(STORES)/installed:         PACKAGES = $(STORE_PACKAGES)
 $(RELEASE_TOOLS)/installed:  PACKAGES = $(RELEASE_PACKAGES)
 $(WORKFLOW_TOOLS)/installed: PACKAGES = $(WORKFLOW_PACKAGES)
-$(STORES)/installed $(RELEASE_TOOLS)/installed $(WORKFLOW_TOOLS)/installed:
+$(RUNC)/installed $(STORES)/installed $(RELEASE_TOOLS)/installed $(WORKFLOW_TOOLS)/installed:
 	@command -v micromamba >/dev/null || { echo "make: $(PACKAGES) are installed with micromamba, which is not in PATH." >&2; \
 		echo "hint: see https://mamba.readthedocs.io/en/latest/installation/micromamba-installation.html" >&2; exit 1; }
 	@echo "installing $(PACKAGES) (once; cached in $(@D))"

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path"
@@ -52,12 +53,23 @@ type setup struct {
 	set []string
 	// bare: nothing is installed.
 	bare bool
+	// workers: the claim is outside the node's disk, so that the nodes that join share it.
+	workers bool
 }
 
 // newWorld makes a world that ends with the test.
 func newWorld(t *testing.T, s setup) *world {
 	t.Helper()
-	n := startNode(t, s.node)
+	n := startNode(t, func(o *node.Options) {
+		if s.node != nil {
+			s.node(o)
+		}
+		if s.workers {
+			shared := map[string]string{claimPath: t.TempDir()}
+			maps.Copy(shared, o.BindMounts)
+			o.BindMounts = shared
+		}
+	})
 	w := &world{Node: n, api: n.Client(), operator: client.New(n.Client().CoreV1(), grant.NamesFor(""))}
 	must(t, os.MkdirAll(w.claim(), 0o755))
 	importAgent(t, n)
@@ -66,6 +78,22 @@ func newWorld(t *testing.T, s setup) *world {
 		w.install(t, s.set...)
 	}
 	return w
+}
+
+// join adds a worker that ends with the test, and returns the same cluster with that node as its Node.
+// The cluster needs setup.workers. Stopping the worker earlier is a power cut.
+func (w *world) join(t *testing.T) *world {
+	t.Helper()
+	n, err := w.Join(within(t, 3*time.Minute), t.TempDir(), os.Getenv(archiveEnv))
+	must(t, err)
+	stopAfter(t, n)
+	return &world{Node: n, api: w.api, operator: w.operator}
+}
+
+// here makes the scheduler place a Pod on this node.
+func (w *world) here(p *corev1.Pod) *corev1.Pod {
+	p.Spec.NodeSelector = map[string]string{corev1.LabelHostname: w.Name()}
+	return p
 }
 
 // claim is how the test reaches what lies on the claim. A reboot changes it.
@@ -128,8 +156,6 @@ func testNodeValues() []string {
 		"--set", "image.repository=" + image[:colon], "--set-string", "image.tag=" + image[colon+1:], "--set", "image.pullPolicy=Never",
 		// The node has no DNS, and the API server listens on the port of its Service.
 		"--set", "apiServer.port=443",
-		// The node shares the machine's disk, which may be nearly full. kubelet's eviction thresholds are 0 too.
-		"--set", "nodeMountGateway.cow.minFree=0,nodeMountGateway.git.checkoutsFree=0",
 	}
 }
 
@@ -168,13 +194,14 @@ func exitCode(err error) int {
 	return -1
 }
 
-// agentPod is the Pod of the agent, Ready.
+// agentPod is the Pod of this node's agent, Ready.
 func (w *world) agentPod(ctx context.Context, t *testing.T) *corev1.Pod {
 	t.Helper()
 	var found *corev1.Pod
 	must(t, node.Until(ctx, "the agent", func(ctx context.Context) error {
 		pods, err := w.api.CoreV1().Pods(system).List(ctx, metav1.ListOptions{
 			LabelSelector: "app.kubernetes.io/name=node-mounts,app.kubernetes.io/component=agent",
+			FieldSelector: "spec.nodeName=" + w.Name(),
 		})
 		if err != nil {
 			return err

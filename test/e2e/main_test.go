@@ -18,7 +18,8 @@ import (
 // What `make e2e` hands over.
 const (
 	assetsEnv  = "KUBEBUILDER_ASSETS"        // folder: Kubernetes
-	debsEnv    = "NODE_MOUNTS_DEBS"          // folder: runc and the network plugins, unpacked
+	debsEnv    = "NODE_MOUNTS_DEBS"          // folder: the network plugins, unpacked
+	runcEnv    = "NODE_MOUNTS_RUNC"          // folder: runc
 	runtimeEnv = "NODE_MOUNTS_RUNTIMES"      // folder: containerd and gVisor
 	imagesEnv  = "NODE_MOUNTS_IMAGES"        // folder: archives of the tests' own images
 	archiveEnv = "NODE_MOUNTS_AGENT_ARCHIVE" // file: the agent's image
@@ -36,7 +37,7 @@ func TestMain(m *testing.M) {
 func equipped() error {
 	var missing []string
 	for _, need := range []struct{ variable, file string }{
-		{assetsEnv, "kubelet"}, {debsEnv, "usr/sbin/runc"}, {runtimeEnv, "containerd"}, {imagesEnv, "pause.tar"}, {archiveEnv, ""},
+		{assetsEnv, "kubelet"}, {debsEnv, "usr/lib/cni"}, {runcEnv, "bin/runc"}, {runtimeEnv, "containerd"}, {imagesEnv, "pause.tar"}, {archiveEnv, ""},
 	} {
 		value := os.Getenv(need.variable)
 		if _, err := os.Stat(filepath.Join(value, need.file)); value == "" || err != nil {
@@ -66,7 +67,7 @@ func startNode(t *testing.T, change func(*node.Options)) *node.Node {
 	t.Helper()
 	images, err := filepath.Glob(filepath.Join(os.Getenv(imagesEnv), "*.tar"))
 	must(t, err)
-	o := node.Options{Dir: t.TempDir(), Assets: os.Getenv(assetsEnv), Runtimes: os.Getenv(runtimeEnv), Debs: os.Getenv(debsEnv), Images: images}
+	o := node.Options{Dir: t.TempDir(), Assets: os.Getenv(assetsEnv), Runtimes: os.Getenv(runtimeEnv), Runc: os.Getenv(runcEnv), Debs: os.Getenv(debsEnv), Images: images}
 	if change != nil {
 		change(&o)
 	}
@@ -74,16 +75,21 @@ func startNode(t *testing.T, change func(*node.Options)) *node.Node {
 	n, err := node.Start(within(t, 2*time.Minute), o)
 	must(t, err)
 	t.Logf("the node is Ready after %s", time.Since(start).Round(10*time.Millisecond))
+	stopAfter(t, n)
+	return n
+}
+
+// stopAfter stops a node at the end of the test.
+func stopAfter(t *testing.T, n *node.Node) {
 	t.Cleanup(func() {
 		textlog.FailOnCrash(t, n.ContainerLogs("supervisor")) // the filesystem processes log through it
 		if t.Failed() {
-			t.Logf("the node's logs:\n%s", n.Tail(40))
+			t.Logf("the logs of %s:\n%s", n.Name(), n.Tail(40))
 		}
 		if err := n.Stop(); err != nil {
 			t.Errorf("stopping the node: %v", err)
 		}
 	})
-	return n
 }
 
 // within is a context of the test that ends after d.

@@ -203,7 +203,7 @@ func badInputEndsWait(t *testing.T, u guideUser) {
 func keyIsOnlyInSecrets(t *testing.T, u guideUser, disk, key string) {
 	must(t, os.WriteFile(u.w.Path(agentRoot, "control"), []byte(key), 0o600)) // shows that the search works
 	// The control plane shares the disk: etcd stores the Secret itself.
-	found, _ := exec.CommandContext(within(t, 2*time.Minute), "grep", "-rlF", "--devices=skip", "--exclude-dir=etcd", key, disk).Output()
+	found, _ := exec.CommandContext(within(t, 2*time.Minute), "grep", "-rlF", "--devices=skip", "--exclude-dir=etcd", "--exclude=disk.img", key, disk).Output()
 	if files := strings.Fields(string(found)); len(files) != 1 || filepath.Base(files[0]) != "control" {
 		t.Errorf("the key is in the files %q", files)
 	}

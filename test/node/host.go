@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -43,7 +44,7 @@ func ReadHost(pid int) (Host, error) {
 	}
 	for _, name := range []string{
 		"/var/lib/kubelet", "/var/lib/containerd", "/var/lib/etcd", "/etc/cni", "/etc/kubernetes", "/run/containerd", "/run/netns",
-		"/var/log/pods", "/var/log/containers", "/usr/libexec/kubernetes", "/opt/kubernetes", "/opt/debian", "/opt/runtimes",
+		"/var/log/pods", "/var/log/containers", "/usr/libexec/kubernetes", "/opt/kubernetes", "/opt/debian", "/opt/runtimes", runcDir,
 	} {
 		h.values[name] = "absent"
 		if _, err := os.Lstat(filepath.Join(fmt.Sprintf("/proc/%d/root", pid), name)); err == nil {
@@ -87,7 +88,7 @@ func (h Host) Leftovers(run, netns string) ([]string, error) {
 		return nil, err
 	}
 	left = append(left, processes...)
-	groups, err := groupsOf(func(name string) bool { return name == run })
+	groups, err := groupsOf(func(name string) bool { return name == run || strings.HasPrefix(name, run+"-") })
 	if err != nil {
 		return nil, err
 	}
@@ -120,6 +121,7 @@ func processesOf(run, netns string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+	inRun := regexp.MustCompile("/" + regexp.QuoteMeta(run) + "[-/\n]") // a worker's cgroup has a suffix
 	var found []string
 	for _, dir := range dirs {
 		if filepath.Base(dir) == strconv.Itoa(os.Getpid()) {
@@ -130,7 +132,7 @@ func processesOf(run, netns string) ([]string, error) {
 			continue // it has exited
 		}
 		ns, _ := os.Readlink(filepath.Join(dir, "ns/net"))
-		if inRun := bytes.Contains(groups, []byte("/"+run+"/")) || bytes.Contains(groups, []byte("/"+run+"\n")); inRun || netns != "" && ns == netns {
+		if inRun.Match(groups) || netns != "" && ns == netns {
 			line, _ := os.ReadFile(filepath.Join(dir, "cmdline"))
 			found = append(found, fmt.Sprintf("process %s: %s", filepath.Base(dir), bytes.ReplaceAll(line, []byte{0}, []byte{' '})))
 		}
