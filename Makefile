@@ -314,7 +314,7 @@ soak: kubernetes stores ## run the long and full-size tests, `make race`, and a 
 	NODE_MOUNTS_SOAK=1 KUBEBUILDER_ASSETS=$(KUBEBUILDER_ASSETS) $(GO) test -count=1 -timeout 60m -run 'ManyPods|System' ./internal/controller/controllercmd ./test/system
 	NODE_MOUNTS_SOAK=1 $(GO) test -count=1 -timeout 30m -run 'PowerCut|Random' ./internal/node/agent ./internal/node/source/layer
 	NODE_MOUNTS_SOAK=1 $(GO) -C runners/s3 test -count=1 -parallel 4 -timeout 2h .
-	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad|JupyterHub|CopyOnWrite|VolumesAndImages|Lifecycle|ARealNode'" E2E_JOBS=1
+	NODE_MOUNTS_SOAK=1 $(MAKE) e2e E2E="-run 'GVisor|TestLoad|JupyterHub|CopyOnWrite|VolumesAndImages|Lifecycle|ARealNode|TwoNodes'" E2E_JOBS=1
 	$(MAKE) race release
 	$(MAKE) test-release
 

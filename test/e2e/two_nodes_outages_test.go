@@ -1,0 +1,160 @@
+package e2e_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/api/v1alpha1"
+	"github.com/datalayer/node-mounts/test/node"
+)
+
+// leadFromSecondNode gives each controller a replica on each node, and makes the second node's the leader.
+func (c twoNodes) leadFromSecondNode(t *testing.T) {
+	t.Helper()
+	for _, component := range []string{"controller", "snapshots"} {
+		for _, p := range c.first.pods(t, system, "app.kubernetes.io/component="+component, "spec.nodeName="+c.first.Name()) {
+			must(t, c.first.api.CoreV1().Pods(system).Delete(within(t, time.Minute), p.Name, metav1.DeleteOptions{}))
+		}
+		must(t, node.Until(within(t, 2*time.Minute), "the leader of the "+component, func(ctx context.Context) error {
+			standby, leader := c.first.awaitReplicas(t, component, 1)[0], c.second.awaitReplicas(t, component, 1)[0]
+			leases, err := c.first.api.CoordinationV1().Leases(system).List(ctx, metav1.ListOptions{})
+			if err != nil {
+				return err
+			}
+			for _, lease := range leases.Items {
+				switch pod, _, _ := strings.Cut(*lease.Spec.HolderIdentity, "_"); pod {
+				case leader.Name:
+					return nil
+				case standby.Name:
+					err = c.first.api.CoreV1().Pods(system).Delete(ctx, standby.Name, metav1.DeleteOptions{})
+				}
+			}
+			return errors.Join(errors.New("it is not on the second node"), err)
+		}))
+	}
+}
+
+// declareHome mounts a Pod's home folder with a PodMounts of the Pod's name.
+func (w *cowWorld) declareHome(t *testing.T, p *corev1.Pod) {
+	t.Helper()
+	object := fmt.Sprintf(`{apiVersion: mounts.datalayer.io/v1alpha1, kind: PodMounts, metadata: {name: %[1]s},
+spec: {pods: {name: %[1]s}, mounts: [{source: home/users/%[1]s, target: home}]}}`, p.Name)
+	if out, err := w.kubectl(t, "---\n"+object, "apply", "-n", runtimes, "-f", "-"); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	w.mustKubectl(t, "wait", "--for=condition=Ready", "--timeout=90s", "podmounts/"+p.Name)
+}
+
+// awaitUnmounted waits until a Pod has no mounts.
+func (w *world) awaitUnmounted(t *testing.T, p *corev1.Pod) {
+	t.Helper()
+	must(t, node.Until(within(t, 3*time.Minute), "the revocation in "+p.Name, func(context.Context) error {
+		info, err := w.MountInfo()
+		if err == nil && strings.Contains(info, string(p.UID)+"/home") {
+			err = errors.New("the home folder is mounted")
+		}
+		return err
+	}))
+	w.insideOnce(t, p)
+}
+
+func partitionDuringRevocation(t *testing.T, c twoNodes) {
+	c.leadFromSecondNode(t)
+	near, far := c.first.run(t, c.first.here(pooled(t, "near", nil))), c.second.run(t, c.second.here(pooled(t, "far", nil)))
+	c.first.declareHome(t, near)
+	c.first.declareHome(t, far)
+	writer := c.second.begin(t, far, "append-loop", "-record", "/tmp/outcome", inPod+"/home/log")
+
+	must(t, c.second.Disconnect())
+	c.first.mustKubectl(t, "delete", "podmounts", near.Name, far.Name)
+	c.first.awaitUnmounted(t, near) // by the standby
+	c.second.awaitNotReady(t)
+	// The node cannot know of the revocation, so nothing may claim that it has taken effect.
+	if out, err := c.first.command(within(t, time.Minute), "wait", far.Name, "-n", runtimes, "--timeout", "2s"); err == nil {
+		t.Errorf("node-mounts wait succeeded during the partition: %s", out)
+	}
+	c.first.mustGrant(t, near, scratch("work"))
+	c.first.fork(t, c.first.requestSnapshot(t, near, "work"), "fork") // by the snapshot controller's standby
+
+	must(t, c.second.Reconnect())
+	c.second.awaitUnmounted(t, far)
+	log, err := os.ReadFile(c.first.claim("home/users", far.Name, "log"))
+	must(t, err)
+	if got := writer.endLoop(t); got.Error == "" || got.Done != strings.Count(string(log), "\n") {
+		t.Errorf("the writer ended with %+v, and the home folder had %d of its lines", got, strings.Count(string(log), "\n"))
+	}
+	must(t, c.second.WaitReady(within(t, 2*time.Minute)))
+}
+
+// lostWork is what was on the second node when it lost power.
+type lostWork struct {
+	pod    *corev1.Pod
+	stored *v1alpha1.MountSnapshot
+}
+
+func (c twoNodes) loseSecondNode(t *testing.T) lostWork {
+	w := c.second
+	c.leadFromSecondNode(t)
+	p := w.run(t, w.here(pooled(t, "lost", nil)))
+	w.mustGrant(t, p, scratch("work"))
+	w.declareHome(t, p)
+	w.in(t, p, "sh", "-c", "echo stored >"+inPod+"/work/file")
+	s := w.requestSnapshot(t, p, "work")
+	w.fork(t, s, "work")
+	must(t, w.Stop())
+	w.awaitNotReady(t)
+	return lostWork{p, s}
+}
+
+func upgradeWithANodeDown(t *testing.T, c twoNodes) {
+	w := c.first
+	p := w.run(t, pooled(t, "upgraded", nil))
+	w.mustGrant(t, p, home("ada"))
+	mounts := w.insideOnce(t, p, "ada")
+	before := w.pods(t, system, "app.kubernetes.io/component in (agent, controller, snapshots)", "spec.nodeName="+w.Name())
+
+	tag(t, w.Node, os.Getenv(imageEnv), "example.org/node-mounts:next")
+	w.ok(t, 0, "install", "--timeout", "2m", "--set", "image.repository=example.org/node-mounts,image.tag=next")
+	for _, old := range before {
+		must(t, w.WaitDeleted(within(t, time.Minute), system, old.Name))
+	}
+	w.agentPod(within(t, time.Minute), t)
+	if now := w.insideOnce(t, p, "ada"); now[0] != mounts[0] {
+		t.Errorf("the mount was %q and is %q", mounts, now)
+	}
+	w.declareHome(t, p)
+}
+
+func nodeIsDeleted(t *testing.T, c twoNodes, lost lostWork) {
+	w := c.first
+	pending := w.requestSnapshot(t, lost.pod, "work")
+	must(t, w.api.CoreV1().Nodes().Delete(within(t, time.Minute), c.second.Name(), metav1.DeleteOptions{}))
+	must(t, node.Until(within(t, 3*time.Minute), "the node's Pods to be collected", func(context.Context) error {
+		if left := w.pods(t, "", "", "spec.nodeName="+c.second.Name()); len(left) > 0 {
+			return fmt.Errorf("%s is left", left[0].Name)
+		}
+		return nil
+	}))
+	if _, err := w.snapshots.Wait(within(t, time.Minute), pending, nil); err == nil || errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("a snapshot of the lost Pod: got %v, want a reason", err)
+	} else {
+		t.Logf("a snapshot of the lost Pod: %v", err)
+	}
+
+	// The PodMounts follows the Pod's name to the other node.
+	p := w.run(t, pooled(t, lost.pod.Name, nil))
+	w.declareHome(t, p)
+	w.mustGrant(t, p, w.fork(t, lost.stored, "work"))
+	w.wantOutput(t, p, "cat "+inPod+"/work/file", "stored\n")
+	w.mustKubectl(t, "delete", "mountsnapshots", "--all", "--timeout=60s")
+	w.wantStored(t, 0)
+	w.verify(t, 0)
+}

@@ -1,0 +1,142 @@
+package e2e_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/datalayer/node-mounts/client"
+	"github.com/datalayer/node-mounts/test/node"
+	"github.com/datalayer/node-mounts/test/s3test"
+)
+
+// twoNodes is a cluster with buckets, writable copies and the controllers. The first node also runs the
+// control plane, so only the second one is drained, partitioned and lost.
+type twoNodes struct {
+	first, second *cowWorld
+	s3            *s3test.Server
+}
+
+// TestTwoNodes runs its subtests in order. The last ones lose the second node.
+func TestTwoNodes(t *testing.T) {
+	c := newTwoNodes(t)
+	run := func(name string, test func(*testing.T, twoNodes)) {
+		t.Run(name, func(t *testing.T) {
+			defer c.logIfFailed(t)
+			test(t, c)
+		})
+	}
+	run("a copy is forked on the other node", forkOnTheOtherNode)
+	run("a Pod saves while an autoscaler evicts", autoscalerEvicts)
+	if !soak() {
+		return
+	}
+	run("a Pod saves while all Pods of its node are evicted", everyPodIsEvicted)
+	run("a Pod saves during a drain", nodeIsDrained)
+	run("revocations outlast a partition of the leader's node", partitionDuringRevocation)
+
+	lost := c.loseSecondNode(t)
+	run("an upgrade passes a node that is down", upgradeWithANodeDown)
+	run("a deleted Node leaves nothing", func(t *testing.T, c twoNodes) { nodeIsDeleted(t, c, lost) })
+}
+
+func newTwoNodes(t *testing.T) twoNodes {
+	program, _, err := s3test.Build(t.TempDir())
+	must(t, err)
+	w := newWorld(t, setup{bare: true, workers: true, node: limitSystemPriorities(t)})
+	snapshots := client.NewSnapshots(w.api.CoreV1().RESTClient())
+	c := twoNodes{first: &cowWorld{world: w, snapshots: snapshots}, second: &cowWorld{world: w.join(t), snapshots: snapshots}}
+	port := freePort(t, w.Address())
+	c.s3 = s3test.Start(t, program, []string{"--listen", net.JoinHostPort(w.Address(), port)}, bucketName)
+	w.install(t, "controller.enabled=true", "nodeMountGateway.copyOnWrite=true", "nodeMountGateway.credentials=true", "nodeMountGateway.buckets=true",
+		"nodeMountGateway.s3.endpointURL="+c.s3.Endpoint, "nodeMountGateway.s3.region="+c.s3.Region, "nodeMountGateway.s3.ports={"+port+"}")
+	return c
+}
+
+// limitSystemPriorities makes the API server admit the system priority classes only in namespaces whose
+// ResourceQuota allows them, as GKE does.
+func limitSystemPriorities(t *testing.T) func(*node.Options) {
+	const config = `apiVersion: apiserver.config.k8s.io/v1
+kind: AdmissionConfiguration
+plugins:
+- name: ResourceQuota
+  configuration:
+    apiVersion: apiserver.config.k8s.io/v1
+    kind: ResourceQuotaConfiguration
+    limitedResources:
+    - resource: pods
+      matchScopes: [{scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}]
+`
+	dir := t.TempDir()
+	must(t, os.WriteFile(filepath.Join(dir, "config.yaml"), []byte(config), 0o644))
+	return func(o *node.Options) {
+		o.BindMounts = map[string]string{"/srv/admission": dir}
+		o.APIServerFlags = []string{"--admission-control-config-file=/srv/admission/config.yaml"}
+	}
+}
+
+func (c twoNodes) logIfFailed(t *testing.T) {
+	if !t.Failed() {
+		return
+	}
+	objects, _ := c.first.kubectl(t, "", "get", "nodes,pods,podmounts,mountsnapshots", "-A", "-o", "wide")
+	t.Log(objects)
+	for _, w := range []*cowWorld{c.first, c.second} {
+		for _, container := range []string{"driver", "supervisor", "controller"} {
+			t.Logf("%s on %s:\n%s", container, w.Name(), lastLines(w.ContainerLogs(container)))
+		}
+	}
+}
+
+// pods lists the Pods of a namespace, "" for all, that match both selectors.
+func (w *world) pods(t *testing.T, namespace, labels, fields string) []corev1.Pod {
+	t.Helper()
+	list, err := w.api.CoreV1().Pods(namespace).List(within(t, time.Minute), metav1.ListOptions{LabelSelector: labels, FieldSelector: fields})
+	must(t, err)
+	return list.Items
+}
+
+// awaitReplicas waits until a component has count Ready Pods on this node, and returns them.
+func (w *world) awaitReplicas(t *testing.T, component string, count int) (ready []corev1.Pod) {
+	t.Helper()
+	must(t, node.Until(within(t, 2*time.Minute), fmt.Sprintf("%d Pods of the %s on %s", count, component, w.Name()), func(context.Context) error {
+		all := w.pods(t, system, "app.kubernetes.io/component="+component, "spec.nodeName="+w.Name())
+		if ready = slices.DeleteFunc(all, func(p corev1.Pod) bool { return !isServing(&p) }); len(ready) != count {
+			return fmt.Errorf("there are %d", len(ready))
+		}
+		return nil
+	}))
+	return ready
+}
+
+// awaitNotReady waits until the control plane has noticed that this node is unreachable, after about 50 seconds.
+func (w *world) awaitNotReady(t *testing.T) {
+	t.Helper()
+	must(t, node.Until(within(t, 3*time.Minute), w.Name()+" to be NotReady", func(ctx context.Context) error {
+		n, err := w.api.CoreV1().Nodes().Get(ctx, w.Name(), metav1.GetOptions{})
+		if err == nil && !slices.ContainsFunc(n.Spec.Taints, func(taint corev1.Taint) bool { return taint.Key == corev1.TaintNodeUnreachable }) {
+			err = errors.New("it has no taint " + corev1.TaintNodeUnreachable)
+		}
+		return err
+	}))
+}
+
+func forkOnTheOtherNode(t *testing.T, c twoNodes) {
+	from, to := c.second, c.first
+	origin, fork := from.create(t, from.here(pooled(t, "origin", nil))), to.create(t, to.here(pooled(t, "fork", nil)))
+	origin, fork = from.waitReady(t, origin), to.waitReady(t, fork)
+	from.mustGrant(t, origin, scratch("work"))
+	from.in(t, origin, "sh", "-ec", "cd "+inPod+"/work; mkdir -m 700 private; echo result >private/file; ln private/file hard; ln -s hard soft")
+	to.mustGrant(t, fork, to.fork(t, from.requestSnapshot(t, origin, "work"), "work"))
+	to.wantOutput(t, fork, "tenant tree "+inPod+"/work", from.in(t, origin, "tenant", "tree", inPod+"/work"))
+	to.wantOutput(t, fork, "cat "+inPod+"/work/soft", "result\n")
+}
