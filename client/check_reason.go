@@ -76,7 +76,7 @@ func podReasons() []ReasonInfo {
 			"remove hostUsers: false",
 		},
 		{
-			ReasonSandboxedRuntime, "the Pod is a virtual machine, which the node's mounts do not reach",
+			ReasonSandboxedRuntime, "the Pod is a virtual machine, where mounts cannot be revoked",
 			"use runc or gVisor",
 		},
 		{

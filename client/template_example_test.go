@@ -45,7 +45,7 @@ func ExamplePodTemplate_refused() {
 	fmt.Println(err)
 	// Output:
 	// build Pod template: the Pod cannot safely receive mounts:
-	//   spec.runtimeClassName: the runtime class is "kata-qemu": the Pod is a virtual machine, which the node's mounts do not reach: use runc or gVisor
+	//   spec.runtimeClassName: the runtime class is "kata-qemu": the Pod is a virtual machine, where mounts cannot be revoked: use runc or gVisor
 }
 
 // CheckTemplate reports all problems of a hand-written template in one error.

@@ -25,7 +25,7 @@ const (
 )
 
 // DefaultSandboxedRuntimes returns the name prefixes of the runtime classes that run Pods in
-// virtual machines. The node's mounts do not propagate into those.
+// virtual machines. An unmount on the node does not revoke their access.
 func DefaultSandboxedRuntimes() []string { return []string{"kata"} }
 
 // GVisorForceSharedAnnotation returns the key of the annotation that, set to "true", makes gVisor

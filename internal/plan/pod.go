@@ -84,7 +84,7 @@ func (p Pod) Unsupported(pol Policy) string {
 	case !p.HostUsers:
 		return "the Pod runs in its own user namespace (hostUsers: false), where mounts would have the wrong owners"
 	case slices.ContainsFunc(pol.SandboxedRuntimes, func(s string) bool { return s != "" && strings.HasPrefix(p.RuntimeClass, s) }):
-		return fmt.Sprintf("the runtime class %q makes the Pod a virtual machine, which the node's mounts do not reach", p.RuntimeClass)
+		return fmt.Sprintf("the runtime class %q makes the Pod a virtual machine, where mounts cannot be revoked", p.RuntimeClass)
 	}
 	return unsupportedVolumeMounts(p.VolumeMounts, pol.VolumeName)
 }

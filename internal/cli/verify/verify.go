@@ -144,7 +144,7 @@ func podChecks() []Check {
 		},
 		{
 			Name:     "Runtime class supported",
-			Impact:   "The Pod is a virtual machine, has a user namespace, or runs in gVisor without sharing the gateway volume: the node's mounts do not propagate into it.",
+			Impact:   "The Pod is a virtual machine, has a user namespace, or runs in gVisor without sharing the gateway volume: its mounts could not be revoked, would have the wrong owners, or would not appear.",
 			Remedy:   "Give pooled Pods runc or gVisor, leave hostUsers unset, and add the annotation named in the result.",
 			evaluate: checkRuntimeClass,
 		},

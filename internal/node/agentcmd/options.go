@@ -171,7 +171,7 @@ func podOptions() []Option {
 		},
 		{
 			Flag: "sandboxed-runtimes", Default: strings.Join(grant.DefaultSandboxedRuntimes(), ","), Type: "list", AllowEmpty: true,
-			Help: "name prefixes of runtime classes that run Pods in virtual machines, which the node's mounts do not reach",
+			Help: "name prefixes of runtime classes that run Pods in virtual machines, where mounts cannot be revoked",
 			set:  func(s *settings, v string) error { s.sandboxed = splitList(v); return nil },
 		},
 	}
