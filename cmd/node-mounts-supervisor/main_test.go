@@ -287,6 +287,30 @@ func TestSIGTERMReachesTheChildrenAndTheSupervisorExitsGracefully(t *testing.T) 
 	}
 }
 
+func TestAfterSIGTERMTheSupervisorServesUntilItsLastChildExits(t *testing.T) {
+	c := start(t, "now", nil, "--shutdown-delay", "1h")
+	first, _, _ := c.child("", "wait")
+	if err := c.cmd.Process.Signal(unix.SIGTERM); err != nil {
+		t.Fatal(err)
+	}
+	for tick, timeout := time.Tick(time.Millisecond), time.After(patience); !strings.Contains(c.log.String(), `"terminating"`); {
+		select {
+		case <-tick:
+		case <-timeout:
+			t.Fatal("the supervisor did not log the signal")
+		}
+	}
+	second, _, _ := c.child("", "wait")
+	for _, k := range []supervisor.Child{first, second} {
+		if err := c.Stop(t.Context(), k.ID, time.Minute); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if code := c.waitEnded(); code != 0 || !strings.Contains(c.log.String(), `"running":0`) {
+		t.Errorf("exit status %d, after:\n%s", code, c.log.String())
+	}
+}
+
 func TestNoChildOutlivesAKilledSupervisor(t *testing.T) {
 	for name, attr := range map[string]*syscall.SysProcAttr{"now": nil, "pid 1": {Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS}} {
 		t.Run(name, func(t *testing.T) {

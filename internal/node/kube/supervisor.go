@@ -85,8 +85,10 @@ func (k *Supervisor) find(ctx context.Context) (uid string, err error) {
 	if err != nil {
 		return "", fmt.Errorf("kube: list supervisors: %w", err)
 	}
+	// A terminating supervisor serves its mounts until its successor is created.
+	hasSuccessor := slices.ContainsFunc(pods.Items, func(p corev1.Pod) bool { return p.DeletionTimestamp == nil })
 	items := slices.DeleteFunc(pods.Items, func(p corev1.Pod) bool {
-		return p.DeletionTimestamp != nil || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
+		return p.DeletionTimestamp != nil && hasSuccessor || p.Status.Phase == corev1.PodSucceeded || p.Status.Phase == corev1.PodFailed
 	})
 	if len(items) == 0 {
 		return "", ErrNoSupervisorPod

@@ -81,6 +81,15 @@ func TestTheSupervisorIsTheOnlyLivePodOfItsNamespace(t *testing.T) {
 	}
 }
 
+func TestATerminatingSupervisorIsUsedUntilItHasASuccessor(t *testing.T) {
+	terminating := supervisorPod("system", "terminating", 1)
+	terminating.DeletionTimestamp, terminating.Finalizers = &metav1.Time{Time: time.Unix(600, 0)}, []string{"test/x"}
+	k := &Supervisor{Client: fake.NewClientset(terminating), Namespace: "system", Selector: "app=supervisor", Node: "node-a", Kubelet: t.TempDir()}
+	if uid, err := k.find(t.Context()); uid != "terminating" || err != nil {
+		t.Errorf("find = %q, %v", uid, err)
+	}
+}
+
 func TestAMissingSupervisorIsReported(t *testing.T) {
 	k := &Supervisor{Client: fake.NewClientset(supervisorPod("runtimes", "tenant", 1)), Namespace: "system", Selector: "app=supervisor", Node: "node-a", Kubelet: t.TempDir()}
 	if _, err := k.Dial(context.Background()); !errors.Is(err, ErrNoSupervisorPod) {

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -29,6 +30,7 @@ const (
 	killTimeout        = 5 * time.Second  // for a child to exit after SIGKILL
 	outputTimeout      = time.Second      // to drain an exited child's output, which a descendant may hold open
 	memoryPollInterval = time.Second
+	idlePollInterval   = 100 * time.Millisecond
 )
 
 // Server is a supervisor. The zero value works.
@@ -36,6 +38,8 @@ type Server struct {
 	Version   string
 	CacheRoot string        // root-owned directory for the children's caches; "" disables caches
 	Grace     time.Duration // 0 means DefaultGrace
+	// ShutdownDelay is how long Serve continues after its context is canceled, if children are running.
+	ShutdownDelay time.Duration
 	// MaxChildren limits the running children; 0 means 1024. The same number of the most recent
 	// exited children is kept.
 	MaxChildren int
@@ -59,9 +63,9 @@ type service struct {
 	shuttingDown bool
 }
 
-// Serve handles requests on l until ctx is canceled, and closes l. It then sends SIGTERM to the
-// children, and SIGKILL to those that remain after Grace. During that time it keeps responding but
-// starts no children. It returns an error if setup or the listener fails.
+// Serve handles requests on l until ctx is canceled and ShutdownDelay has passed, and closes l. It then
+// sends SIGTERM to the children, and SIGKILL to those that remain after Grace. During that time it keeps
+// responding but starts no children. It returns an error if setup or the listener fails.
 func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 	defer func() { _ = l.Close() }()
 	v := &service{Server: *s, caches: map[string]*cache{}}
@@ -96,11 +100,22 @@ func (s *Server) Serve(ctx context.Context, l *net.UnixListener) error {
 	go func() { failed <- v.accept(background, l) }()
 	select {
 	case <-ctx.Done():
-		err = nil
+		v.awaitIdle()
 	case err = <-failed:
 	}
 	v.shutdown()
 	return err
+}
+
+// awaitIdle waits until no child is running, for at most ShutdownDelay. When a node is emptied or shut down,
+// the supervisor may get SIGTERM together with the Pods that still have to save to their mounts.
+func (s *service) awaitIdle() {
+	s.Log.Info("terminating", "delay", s.ShutdownDelay.String())
+	for end := time.Now().Add(s.ShutdownDelay); time.Now().Before(end); time.Sleep(idlePollInterval) {
+		if !slices.ContainsFunc(s.snapshot(), func(k *child) bool { return !k.exited() }) {
+			return
+		}
+	}
 }
 
 // listenLoopback creates the listener that is passed to agents.

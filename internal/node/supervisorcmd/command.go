@@ -22,7 +22,7 @@ import (
 // settings are the values of the flags.
 type settings struct {
 	socket, cacheRoot, logLevel string
-	grace                       time.Duration
+	shutdownDelay, grace        time.Duration
 	checkOnly                   bool
 }
 
@@ -45,8 +45,9 @@ func command(version string, stderr io.Writer) *cobra.Command {
 		Long: `node-mounts-supervisor runs FUSE processes for the agent of its node and keeps
 them running while the agent is replaced. It accepts requests on a unix socket,
 only from root. It runs as root with only the capabilities SETUID, SETGID and
-KILL; its children run as unprivileged users. On SIGTERM it forwards the signal
-to its children and kills those that remain after --grace.`,
+KILL; its children run as unprivileged users. After SIGTERM it serves until no
+child is left, for at most --shutdown-delay. It then forwards the signal to its
+children, and kills those that remain after --grace.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := s.validate(); err != nil {
 				return cmdline.FlagError(cmd, err)
@@ -64,6 +65,7 @@ to its children and kills those that remain after --grace.`,
 	flags := cmd.Flags()
 	flags.StringVar(&s.socket, "socket", "/run/node-mounts-supervisor/supervisor.sock", "`path` of the socket to listen on; its directory is restricted to root")
 	flags.StringVar(&s.cacheRoot, "cache-root", "", "root-owned `directory` for the children's caches; its contents are deleted at startup; empty disables caches")
+	flags.DurationVar(&s.shutdownDelay, "shutdown-delay", 0, "how long running children keep serving after SIGTERM")
 	flags.DurationVar(&s.grace, "grace", supervisor.DefaultGrace, "time between SIGTERM and SIGKILL for children at shutdown")
 	flags.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
 	flags.BoolVar(&s.checkOnly, "check", false, "print the version and instance of the supervisor at --socket and exit; fails if it does not respond")
@@ -110,7 +112,7 @@ func (s *settings) serve(ctx context.Context, version string, stderr io.Writer) 
 		return fmt.Errorf("create the socket: %w", err)
 	}
 	server := supervisor.Server{
-		Version: version, Grace: s.grace, Log: log, Output: output,
+		Version: version, ShutdownDelay: s.shutdownDelay, Grace: s.grace, Log: log, Output: output,
 	}
 	if s.cacheRoot != "" {
 		server.CacheRoot = filepath.Clean(s.cacheRoot)
