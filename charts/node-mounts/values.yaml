@@ -157,7 +157,7 @@ nodeMountGateway:
   mountPath: /mnt/datalayer
   # Fallback `uid:gid` of new home folders and of the files of buckets and bridges, where neither the grant's `owner` nor the Pod's `runAsUser`, `runAsGroup` or `fsGroup` gives one.
   owner: "1000:100"
-  # Name prefixes of runtime classes that run Pods in virtual machines, which the node's mounts do not reach.
+  # Name prefixes of runtime classes that run Pods in virtual machines, where mounts cannot be revoked.
   sandboxedRuntimes: [kata]
 
 # The kinds `volume` and `image` are mounted from holders: small Pods that the controller creates in the
@@ -201,6 +201,8 @@ supervisor:
   logLevel: info
   # Maximum disk usage of all mounts' caches and sandbox-only directories on a node. kubelet evicts a supervisor that exceeds it, unless `priorityClassName` is a system class, which is the default.
   cacheSizeLimit: 50Gi
+  # Seconds that a terminating supervisor keeps serving its mounts, so that Pods that are evicted with it can save. It exits as soon as none is left. Use the grace period of your Pods.
+  shutdownDelaySeconds: 30
   # Seconds that the processes get to upload pending writes when the supervisor shuts down.
   graceSeconds: 25
   # Requests and limits. Do not set a memory limit: one process could get all of them killed. `nodeMountGateway.s3.memory` limits each process.
@@ -271,8 +273,18 @@ controller:
   serviceAccount:
     # Annotations of the controller's service account, such as the IAM role that may assume `roles`.
     annotations: {}
-  # Number of replicas. Only the elected leader is active.
-  replicas: 1
+  # Number of replicas, also of the snapshot controller. They run on different nodes if there are several, and a standby takes over within about 20 seconds. Set 1 to be able to drain a cluster's only node.
+  replicas: 2
+  # Priority class, also of the snapshot controller.
+  priorityClassName: system-cluster-critical
+  # Node selector, also of the snapshot controller, whose nodes must be able to mount the shared claim.
+  nodeSelector:
+    kubernetes.io/os: linux
+  # Tolerations, also of the snapshot controller. The default replaces the replica of a lost node after 30 seconds instead of five minutes.
+  tolerations:
+    - {key: CriticalAddonsOnly, operator: Exists}
+    - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
+    - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
   # Requests and limits, also of the snapshot controller.
   resources:
     requests:
@@ -379,8 +391,8 @@ podAnnotations: {}
 podLabels: {}
 # `maxSurge` is always 0, because a second agent on a node would block on the first one's lock.
 updateStrategy:
-  # Number or percentage of nodes that may be without an agent during an update.
-  maxUnavailable: 1
+  # Number or percentage of nodes that may be without an agent during an update, including those that are down. Empty means `10%` if the release has over ten agents, and `51%` otherwise or when rendering without a cluster.
+  maxUnavailable: ""
 # Seconds that an agent gets to shut down. Shutting down unmounts nothing.
 terminationGracePeriodSeconds: 30
 

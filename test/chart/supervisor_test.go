@@ -103,7 +103,8 @@ func TestTheSupervisorsSocketIsWhereTheAgentExpectsIt(t *testing.T) {
 func TestTheSupervisorsChildrenGetTheConfiguredGracePeriod(t *testing.T) {
 	for seconds, more := range map[int64]string{25: "{}", 600: "supervisor: {graceSeconds: 600}"} {
 		spec := supervisors(t, withBuckets(t, more)).Spec.Template.Spec
-		if !slices.Contains(spec.Containers[0].Args, fmt.Sprintf("--grace=%ds", seconds)) || *spec.TerminationGracePeriodSeconds < seconds+5 {
+		if !slices.Contains(spec.Containers[0].Args, fmt.Sprintf("--grace=%ds", seconds)) || !slices.Contains(spec.Containers[0].Args, "--shutdown-delay=30s") ||
+			*spec.TerminationGracePeriodSeconds < 30+seconds+5 {
 			t.Errorf("it is given %d s and has %v", *spec.TerminationGracePeriodSeconds, spec.Containers[0].Args)
 		}
 	}

@@ -257,7 +257,7 @@ func TestTheAgentsPodHasOnlyThePrivilegesItNeeds(t *testing.T) {
 		t.Errorf("%d containers", len(spec.Containers)+len(spec.InitContainers))
 	}
 	update := set.Spec.UpdateStrategy.RollingUpdate
-	if update.MaxSurge.IntValue() != 0 || update.MaxUnavailable.IntValue() != 1 {
+	if update.MaxSurge.IntValue() != 0 {
 		t.Errorf("it rolls with %+v", update)
 	}
 	for _, probe := range []*corev1.Probe{c.LivenessProbe, c.ReadinessProbe} {

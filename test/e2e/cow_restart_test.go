@@ -14,7 +14,6 @@ import (
 
 	"golang.org/x/sys/unix"
 	corev1 "k8s.io/api/core/v1"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/datalayer/node-mounts/api/v1alpha1"
 	"github.com/datalayer/node-mounts/grant"
@@ -155,15 +154,13 @@ func awaitAppends(t *testing.T, file string) {
 }
 
 func controllerKilledDuringSnapshot(t *testing.T, w *cowWorld, pods tenants) {
-	p, ctx := pods[0], within(t, 3*time.Minute)
+	p := pods[0]
 	w.mustGrant(t, p, scratch("scratch"))
 	w.in(t, p, "sh", "-c", "echo kept >"+inPod+"/scratch/before")
 	s := w.pauseSnapshot(t, p, "scratch")
-	controllers, err := w.api.CoreV1().Pods(system).List(ctx, metav1.ListOptions{LabelSelector: "app.kubernetes.io/component=snapshots"})
-	if err != nil || len(controllers.Items) != 1 {
-		t.Fatalf("the controllers are %v, %v", controllers, err)
+	for _, controller := range w.awaitReplicas(t, "snapshots", 2) {
+		w.signalContainer(t, &controller, "--signal=KILL", "--all")
 	}
-	w.signalContainer(t, &controllers.Items[0], "--signal=KILL", "--all")
 	s.resume(t)
 	w.wantComplete(t, p, s)
 }

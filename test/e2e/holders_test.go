@@ -76,7 +76,8 @@ func newHolderWorld(t *testing.T) *holderWorld {
 	provision(t, w.Node)
 	w.mustKubectl(t, "create", "secret", "docker-registry", pullSecret,
 		"--docker-server="+registryHost, "--docker-username="+registryUser, "--docker-password="+registryPassword)
-	w.install(t, "holders.linger=1s", "holders.allowAttach={"+allowedDriver+"}")
+	// With a standby, killing the controller would often kill the wrong replica. TestTwoNodes has one.
+	w.install(t, "controller.replicas=1", "holders.linger=1s", "holders.allowAttach={"+allowedDriver+"}")
 	w.awaitDriver(t, fuseDriver)
 	return w
 }

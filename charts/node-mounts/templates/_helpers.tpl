@@ -312,6 +312,84 @@ imagePullSecrets:
 {{- end -}}
 
 {{- /*
+For the Pods of all DaemonSets. cluster-autoscaler would otherwise evict them together with the Pods that they
+serve, which may still be saving their files.
+*/ -}}
+{{- define "node-mounts.outliveTenants" -}}
+cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
+{{- end -}}
+
+{{- /*
+The agents' maxUnavailable. A node that is down counts against it, so it must exceed the number of those. 10% does
+from 11 nodes on; for two nodes, 51% is the least. Without a cluster, the number of nodes is unknown.
+*/ -}}
+{{- define "node-mounts.maxUnavailable" -}}
+{{- $nodes := dig "status" "desiredNumberScheduled" 0 (lookup "apps/v1" "DaemonSet" .Release.Namespace (include "node-mounts.fullname" .)) -}}
+{{- .Values.updateStrategy.maxUnavailable | default (ternary "10%" "51%" (gt (int $nodes) 10)) -}}
+{{- end -}}
+
+{{- /* The fields of a Deployment's spec that both controllers share. Takes `list . COMPONENT`. */ -}}
+{{- define "node-mounts.controllerRollout" -}}
+{{- $root := first . -}}
+minReadySeconds: {{ include "node-mounts.minReadySeconds" $root }}
+replicas: {{ $root.Values.controller.replicas }}
+{{- if gt (int $root.Values.controller.replicas) 1 }}
+# Without a surge, an upgrade needs no room, for which it might preempt a tenant.
+strategy:
+  rollingUpdate:
+    maxSurge: 0
+    maxUnavailable: 1
+{{- end }}
+selector:
+  matchLabels:
+    {{- include "node-mounts.selector" $root | nindent 4 }}
+    app.kubernetes.io/component: {{ last . }}
+{{- end -}}
+
+{{- /* The scheduling fields and pull Secrets of a controller's Pods. Takes `list . COMPONENT`. */ -}}
+{{- define "node-mounts.controllerPlacement" -}}
+{{- $values := (first .).Values -}}
+{{- $fields := pick $values.controller "priorityClassName" "nodeSelector" "tolerations" | merge (pick $values "imagePullSecrets") -}}
+{{- range $name, $value := $fields }}
+{{- with $value }}
+{{ toYaml (dict $name .) }}
+{{- end }}
+{{- end }}
+# Replicas share a node only if no other can run them.
+topologySpreadConstraints:
+  {{- range $key, $otherwise := dict "kubernetes.io/hostname" "DoNotSchedule" "topology.kubernetes.io/zone" "ScheduleAnyway" }}
+  - topologyKey: {{ $key }}
+    whenUnsatisfiable: {{ $otherwise }}
+    maxSkew: 1
+    nodeTaintsPolicy: Honor
+    matchLabelKeys: [pod-template-hash]
+    labelSelector:
+      matchLabels:
+        {{- include "node-mounts.selector" (first $) | nindent 8 }}
+        app.kubernetes.io/component: {{ last $ }}
+  {{- end }}
+{{- end -}}
+
+{{- /* The disruption budget of a controller. Takes `list . COMPONENT`. */ -}}
+{{- define "node-mounts.controllerBudget" -}}
+{{- $root := first . -}}
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "node-mounts.fullname" $root }}-{{ last . }}
+  namespace: {{ $root.Release.Namespace | quote }}
+  labels:
+    {{- include "node-mounts.labels" $root | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      {{- include "node-mounts.selector" $root | nindent 6 }}
+      app.kubernetes.io/component: {{ last . }}
+{{- end -}}
+
+{{- /*
 The spec of a hook Pod that runs the CLI once in each container. Takes
 `dict "root" . "account" NAME "containers" MAP`, where MAP maps container names to arguments.
 */ -}}
@@ -394,6 +472,7 @@ resourceRules:
 {{- /* Default annotations of the agents' Pods. The value podAnnotations overrides them. */ -}}
 {{- define "node-mounts.podAnnotations" -}}
 kubectl.kubernetes.io/default-container: driver
+{{ include "node-mounts.outliveTenants" . }}
 {{- if .Values.monitoring.annotations }}
 prometheus.io/scrape: "true"
 prometheus.io/port: {{ .Values.driver.healthPort | quote }}

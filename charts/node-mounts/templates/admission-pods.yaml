@@ -128,7 +128,7 @@ spec:
     - expression: >-
         !{{ toJson .Values.nodeMountGateway.sandboxedRuntimes }}.exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
-        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, which the node's mounts do not reach: use runc or gVisor, or remove the gateway label."
+        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, where mounts cannot be revoked: use runc or gVisor, or remove the gateway label."
     - expression: >-
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-

@@ -30,6 +30,8 @@ spec:
       labels:
         {{- include "node-mounts.selector" . | nindent 8 }}
         app.kubernetes.io/component: {{ $component }}
+      annotations:
+        {{- include "node-mounts.outliveTenants" . | nindent 8 }}
     spec:
       {{- include "node-mounts.placement" . | trim | nindent 6 }}
       automountServiceAccountToken: false

@@ -10,12 +10,7 @@ metadata:
     {{- include "node-mounts.labels" . | nindent 4 }}
     app.kubernetes.io/component: controller
 spec:
-  minReadySeconds: {{ include "node-mounts.minReadySeconds" . }}
-  replicas: {{ .Values.controller.replicas }}
-  selector:
-    matchLabels:
-      {{- include "node-mounts.selector" . | nindent 6 }}
-      app.kubernetes.io/component: controller
+  {{- include "node-mounts.controllerRollout" (list . "controller") | nindent 2 }}
   template:
     metadata:
       labels:
@@ -28,12 +23,7 @@ spec:
         prometheus.io/path: /metrics
       {{- end }}
     spec:
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      nodeSelector:
-        kubernetes.io/os: linux
+      {{- include "node-mounts.controllerPlacement" (list . "controller") | trim | nindent 6 }}
       serviceAccountName: {{ $name | quote }}
       automountServiceAccountToken: true
       enableServiceLinks: false
@@ -100,6 +90,8 @@ spec:
             {{- toYaml . | nindent 12 }}
           {{- end }}
 ---
+{{ include "node-mounts.controllerBudget" (list . "controller") }}
+---
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -162,6 +154,11 @@ subjects:
   - kind: ServiceAccount
     name: {{ $name | quote }}
     namespace: {{ .Release.Namespace | quote }}
+  {{- if include "node-mounts.hasSnapshots" . }}
+  - kind: ServiceAccount
+    name: {{ include "node-mounts.snapshots" . | quote }}
+    namespace: {{ .Release.Namespace | quote }}
+  {{- end }}
 {{- if .Values.nodeMountGateway.events }}
 {{- include "node-mounts.servedRole" (dict "root" . "name" (print $name "-events") "account" $name "rules" `
 - apiGroups: [""]

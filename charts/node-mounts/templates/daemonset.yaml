@@ -21,7 +21,7 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      maxUnavailable: {{ .Values.updateStrategy.maxUnavailable }}
+      maxUnavailable: {{ include "node-mounts.maxUnavailable" . }}
       # A second agent cannot start on a node while the first holds the journal lock.
       maxSurge: 0
   template:

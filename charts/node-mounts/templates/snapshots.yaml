@@ -1,7 +1,7 @@
 {{- if include "node-mounts.hasSnapshots" . }}
 {{- $name := include "node-mounts.snapshots" . }}
 # Takes and deletes MountSnapshots. It is separate from the controller of PodMounts, so that a hung claim never
-# delays a revocation.
+# delays a revocation. Replicas elect a leader.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -11,15 +11,7 @@ metadata:
     {{- include "node-mounts.labels" . | nindent 4 }}
     app.kubernetes.io/component: snapshots
 spec:
-  minReadySeconds: {{ include "node-mounts.minReadySeconds" . }}
-  # There is no leader election.
-  replicas: 1
-  strategy:
-    type: Recreate
-  selector:
-    matchLabels:
-      {{- include "node-mounts.selector" . | nindent 6 }}
-      app.kubernetes.io/component: snapshots
+  {{- include "node-mounts.controllerRollout" (list . "snapshots") | nindent 2 }}
   template:
     metadata:
       labels:
@@ -32,12 +24,7 @@ spec:
         prometheus.io/path: /metrics
       {{- end }}
     spec:
-      {{- with .Values.imagePullSecrets }}
-      imagePullSecrets:
-        {{- toYaml . | nindent 8 }}
-      {{- end }}
-      nodeSelector:
-        kubernetes.io/os: linux
+      {{- include "node-mounts.controllerPlacement" (list . "snapshots") | trim | nindent 6 }}
       serviceAccountName: {{ $name | quote }}
       automountServiceAccountToken: true
       enableServiceLinks: false
@@ -59,6 +46,7 @@ spec:
             - --namespace={{ include "node-mounts.namespaces" . | fromJsonArray | join "," }}
             - --annotation-prefix={{ .Values.nodeMountGateway.annotationPrefix }}
             - --root=/snapshots
+            - --leader-elect
           ports:
             - name: metrics
               containerPort: 9404
@@ -89,6 +77,8 @@ spec:
         - name: shared
           persistentVolumeClaim:
             claimName: {{ .Values.nodeMountGateway.sharedFilesystemClaim | quote }}
+---
+{{ include "node-mounts.controllerBudget" (list . "snapshots") }}
 ---
 apiVersion: v1
 kind: ServiceAccount

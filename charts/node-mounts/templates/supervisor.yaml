@@ -24,12 +24,13 @@ spec:
         {{- include "node-mounts.supervisorSelector" . | nindent 8 }}
       annotations:
         kubectl.kubernetes.io/default-container: supervisor
+        {{- include "node-mounts.outliveTenants" . | nindent 8 }}
     spec:
       {{- include "node-mounts.placement" . | trim | nindent 6 }}
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The children's grace period, plus time to kill them and log the result.
-      terminationGracePeriodSeconds: {{ add .Values.supervisor.graceSeconds 10 }}
+      # The shutdown delay and the children's grace period, plus time to kill them and log the result.
+      terminationGracePeriodSeconds: {{ add .Values.supervisor.shutdownDelaySeconds .Values.supervisor.graceSeconds 10 }}
       securityContext:
         seccompProfile:
           type: RuntimeDefault
@@ -42,6 +43,7 @@ spec:
           args:
             - --socket=/run/node-mounts-supervisor/supervisor.sock
             - --cache-root=/var/cache/node-mounts-supervisor
+            - --shutdown-delay={{ .Values.supervisor.shutdownDelaySeconds | int64 }}s
             - --grace={{ .Values.supervisor.graceSeconds | int64 }}s
             - --log-level={{ .Values.supervisor.logLevel }}
           securityContext:

@@ -137,7 +137,6 @@ holder Pods that grants of the kinds volume and image need.`,
 	f.StringVar(&s.releaseNamespace, "release-namespace", "", "`namespace` of the Leases that freeze a Pod whose constant writes starve a revocation; empty: never freeze")
 	f.DurationVar(&s.gracePeriod, "revocation-grace-period", defaultGracePeriod, "how long a Pod keeps revoked mounts after it or its claim was deleted, to save its files")
 	f.DurationVar(&s.recheckInterval, "recheck-interval", defaultRecheckInterval, "how often to check that the author of a PodMounts may still use its MountPolicy and exec into its Pod")
-	f.BoolVar(&s.leaderElect, "leader-elect", false, "use leader election, so that only one replica is active")
 	return cmd
 }
 
@@ -149,6 +148,7 @@ func (s *settings) addCommonFlags(cmd *cobra.Command) {
 	f.StringVar(&s.metrics, "metrics-listen", ":9404", "`address` of /metrics; 0: none")
 	f.StringVar(&s.health, "health-listen", ":9405", "`address` of /healthz and /readyz; 0: none")
 	f.StringVar(&s.logLevel, "log-level", "info", "debug, info, warn or error")
+	f.BoolVar(&s.leaderElect, "leader-elect", false, "use leader election, so that only one replica is active")
 }
 
 // load validates the common flags, and returns the cluster's configuration and the logger.
@@ -189,10 +189,17 @@ func scheme() (*runtime.Scheme, error) {
 	return s, errors.Join(clientgoscheme.AddToScheme(s), v1alpha1.AddToScheme(s))
 }
 
-// leaseName returns the name of the leader election Lease. It depends on the served namespaces, so
-// that the controllers of different releases do not block each other.
-func (s settings) leaseName() string {
-	const name = "node-mounts-controller"
+// managerOptions returns the options that both controllers have.
+func (s settings) managerOptions(name string, known *runtime.Scheme) ctrl.Options {
+	return ctrl.Options{
+		Scheme: known, LeaderElection: s.leaderElect, LeaderElectionID: s.leaseName(name), LeaderElectionReleaseOnCancel: true,
+		Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health,
+	}
+}
+
+// leaseName returns the name of a controller's leader election Lease. It depends on the served
+// namespaces, so that the controllers of different releases do not block each other.
+func (s settings) leaseName(name string) string {
 	switch all := s.namespaces(); len(all) {
 	case 0:
 		return name
@@ -222,13 +229,10 @@ func (s settings) run(ctx context.Context, restConfig *rest.Config, log *slog.Lo
 	if err != nil {
 		return err
 	}
-	o := ctrl.Options{
-		Scheme: known, LeaderElection: s.leaderElect, LeaderElectionID: s.leaseName(), LeaderElectionReleaseOnCancel: true,
-		Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health,
-		Cache: cache.Options{ByObject: map[client.Object]cache.ByObject{
-			&corev1.Pod{}:         {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
-			&v1alpha1.PodMounts{}: {Transform: informers.StripMetadata},
-		}},
+	o := s.managerOptions("node-mounts-controller", known)
+	o.Cache.ByObject = map[client.Object]cache.ByObject{
+		&corev1.Pod{}:         {Label: labels.NewSelector().Add(*pooled), Transform: transform(names)},
+		&v1alpha1.PodMounts{}: {Transform: informers.StripMetadata},
 	}
 	api, err := kubernetes.NewForConfig(restConfig)
 	if err != nil {

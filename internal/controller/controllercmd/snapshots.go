@@ -12,7 +12,6 @@ import (
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/cache"
 	"sigs.k8s.io/controller-runtime/pkg/healthz"
-	"sigs.k8s.io/controller-runtime/pkg/metrics/server"
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/controller/snapshots"
@@ -26,7 +25,7 @@ func snapshotsCommand() *cobra.Command {
 		Use:   "snapshots",
 		Short: "Take and delete the snapshots of MountSnapshot objects",
 		Long: `snapshots watches MountSnapshots, asks the agents to take them, and deletes their files
-from the shared claim. Run only one instance.`,
+from the shared claim. Several instances need --leader-elect.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			restConfig, log, err := s.load(cmd)
@@ -47,7 +46,7 @@ func (s settings) runSnapshots(ctx context.Context, restConfig *rest.Config, roo
 	if err != nil {
 		return err
 	}
-	o := ctrl.Options{Scheme: known, Metrics: server.Options{BindAddress: s.metrics}, HealthProbeBindAddress: s.health}
+	o := s.managerOptions("node-mounts-snapshots", known)
 	o.Cache.DefaultTransform = cache.TransformStripManagedFields()
 	if served := s.namespaces(); len(served) > 0 {
 		o.Cache.DefaultNamespaces = map[string]cache.Config{}

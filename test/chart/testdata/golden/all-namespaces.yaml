@@ -151,6 +151,8 @@ spec:
         app.kubernetes.io/name: node-mounts
         app.kubernetes.io/instance: "nm"
         app.kubernetes.io/component: claim-holder
+      annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
     spec:
       nodeSelector:
         kubernetes.io/os: linux
@@ -237,6 +239,8 @@ spec:
         app.kubernetes.io/name: node-mounts
         app.kubernetes.io/instance: "nm"
         app.kubernetes.io/component: claim-holder-shard-2
+      annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
     spec:
       nodeSelector:
         kubernetes.io/os: linux
@@ -331,6 +335,7 @@ spec:
         app.kubernetes.io/component: agent
         team: storage
       annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
         kubectl.kubernetes.io/default-container: driver
         team: storage
     spec:
@@ -1179,7 +1184,7 @@ spec:
     - expression: >-
         ![].exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
-        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, which the node's mounts do not reach: use runc or gVisor, or remove the gateway label."
+        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, where mounts cannot be revoked: use runc or gVisor, or remove the gateway label."
     - expression: >-
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-

@@ -110,6 +110,31 @@ spec:
               - fd00::/64
 
 ---
+# Source: node-mounts/templates/priority-quota.yaml
+# Some clusters, such as GKE's, admit the system priority classes only where a ResourceQuota names them. This one
+# limits nothing.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: datalayer-node-mounts-critical-pods
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  hard:
+    pods: 1M
+  scopeSelector:
+    matchExpressions:
+      - scopeName: PriorityClass
+        operator: In
+        values: ["system-node-critical"]
+
+---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -320,7 +345,7 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      maxUnavailable: 1
+      maxUnavailable: 51%
       # A second agent cannot start on a node while the first holds the journal lock.
       maxSurge: 0
   template:
@@ -334,6 +359,7 @@ spec:
         helm.sh/chart: node-mounts-0.1.0
         app.kubernetes.io/component: agent
       annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
         kubectl.kubernetes.io/default-container: driver
         prometheus.io/path: /metrics
         prometheus.io/port: "9808"
@@ -581,6 +607,7 @@ spec:
         app.kubernetes.io/component: supervisor
       annotations:
         kubectl.kubernetes.io/default-container: supervisor
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
     spec:
       priorityClassName: "system-node-critical"
       nodeSelector:
@@ -589,8 +616,8 @@ spec:
         - operator: Exists
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The children's grace period, plus time to kill them and log the result.
-      terminationGracePeriodSeconds: 70
+      # The shutdown delay and the children's grace period, plus time to kill them and log the result.
+      terminationGracePeriodSeconds: 100
       securityContext:
         seccompProfile:
           type: RuntimeDefault
@@ -603,6 +630,7 @@ spec:
           args:
             - --socket=/run/node-mounts-supervisor/supervisor.sock
             - --cache-root=/var/cache/node-mounts-supervisor
+            - --shutdown-delay=30s
             - --grace=60s
             - --log-level=debug
           securityContext:
@@ -1151,7 +1179,7 @@ spec:
     - expression: >-
         !["kata"].exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
-        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, which the node's mounts do not reach: use runc or gVisor, or remove the gateway label."
+        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, where mounts cannot be revoked: use runc or gVisor, or remove the gateway label."
     - expression: >-
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-
@@ -1797,8 +1825,9 @@ spec:
 # Grants may be written by cluster admins. Add accounts to admission.grants.writers.
 # 
 # Buckets and bridges are served by processes in ds/datalayer-node-mounts-supervisor. Upgrades do not restart it, because
-# that breaks open files. To update a node's supervisor, drain the node if you can, then delete the Pod. Pending writes
-# are uploaded first. Reads fail for about a second, and files that were open must be reopened:
+# that breaks open files. To update a node's supervisor, drain the node if you can, then delete the Pod. It serves its
+# mounts for 30 more seconds, and uploads pending writes. Reads then fail for about a second, and files that
+# were open must be reopened:
 # 
 #   kubectl -n datalayer-system delete pod --field-selector spec.nodeName=NODE -l app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
 # 

@@ -133,6 +133,77 @@ spec:
               - fd20:ce::254/128
 
 ---
+# Source: node-mounts/templates/priority-quota.yaml
+# Some clusters, such as GKE's, admit the system priority classes only where a ResourceQuota names them. This one
+# limits nothing.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: datalayer-node-mounts-critical-pods
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  hard:
+    pods: 1M
+  scopeSelector:
+    matchExpressions:
+      - scopeName: PriorityClass
+        operator: In
+        values: ["system-node-critical","system-cluster-critical"]
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: datalayer-node-mounts-controller
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+      app.kubernetes.io/component: controller
+
+---
+# Source: node-mounts/templates/snapshots.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: datalayer-node-mounts-snapshots
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+      app.kubernetes.io/component: snapshots
+
+---
 # Source: node-mounts/templates/controller.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -2092,6 +2163,9 @@ subjects:
   - kind: ServiceAccount
     name: "datalayer-node-mounts-controller"
     namespace: "datalayer-system"
+  - kind: ServiceAccount
+    name: "datalayer-node-mounts-snapshots"
+    namespace: "datalayer-system"
 
 ---
 # Source: node-mounts/templates/controller.yaml
@@ -2515,7 +2589,7 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      maxUnavailable: 1
+      maxUnavailable: 51%
       # A second agent cannot start on a node while the first holds the journal lock.
       maxSurge: 0
   template:
@@ -2529,6 +2603,7 @@ spec:
         helm.sh/chart: node-mounts-0.1.0
         app.kubernetes.io/component: agent
       annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
         kubectl.kubernetes.io/default-container: driver
         prometheus.io/path: /metrics
         prometheus.io/port: "9808"
@@ -2776,6 +2851,7 @@ spec:
         app.kubernetes.io/component: supervisor
       annotations:
         kubectl.kubernetes.io/default-container: supervisor
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
     spec:
       priorityClassName: "system-node-critical"
       nodeSelector:
@@ -2784,8 +2860,8 @@ spec:
         - operator: Exists
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The children's grace period, plus time to kill them and log the result.
-      terminationGracePeriodSeconds: 35
+      # The shutdown delay and the children's grace period, plus time to kill them and log the result.
+      terminationGracePeriodSeconds: 65
       securityContext:
         seccompProfile:
           type: RuntimeDefault
@@ -2798,6 +2874,7 @@ spec:
           args:
             - --socket=/run/node-mounts-supervisor/supervisor.sock
             - --cache-root=/var/cache/node-mounts-supervisor
+            - --shutdown-delay=30s
             - --grace=25s
             - --log-level=info
           securityContext:
@@ -2855,7 +2932,12 @@ metadata:
     app.kubernetes.io/component: controller
 spec:
   minReadySeconds: 2
-  replicas: 1
+  replicas: 2
+  # Without a surge, an upgrade needs no room, for which it might preempt a tenant.
+  strategy:
+    rollingUpdate:
+      maxSurge: 0
+      maxUnavailable: 1
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
@@ -2874,6 +2956,40 @@ spec:
     spec:
       nodeSelector:
         kubernetes.io/os: linux
+      priorityClassName: system-cluster-critical
+      tolerations:
+      - key: CriticalAddonsOnly
+        operator: Exists
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 30
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 30
+      # Replicas share a node only if no other can run them.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          maxSkew: 1
+          nodeTaintsPolicy: Honor
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: node-mounts
+              app.kubernetes.io/instance: "nm"
+              app.kubernetes.io/component: controller
+        - topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          maxSkew: 1
+          nodeTaintsPolicy: Honor
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: node-mounts
+              app.kubernetes.io/instance: "nm"
+              app.kubernetes.io/component: controller
       serviceAccountName: "datalayer-node-mounts-controller"
       automountServiceAccountToken: true
       enableServiceLinks: false
@@ -2930,7 +3046,7 @@ spec:
 ---
 # Source: node-mounts/templates/snapshots.yaml
 # Takes and deletes MountSnapshots. It is separate from the controller of PodMounts, so that a hung claim never
-# delays a revocation.
+# delays a revocation. Replicas elect a leader.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -2946,10 +3062,12 @@ metadata:
     app.kubernetes.io/component: snapshots
 spec:
   minReadySeconds: 2
-  # There is no leader election.
-  replicas: 1
+  replicas: 2
+  # Without a surge, an upgrade needs no room, for which it might preempt a tenant.
   strategy:
-    type: Recreate
+    rollingUpdate:
+      maxSurge: 0
+      maxUnavailable: 1
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
@@ -2968,6 +3086,40 @@ spec:
     spec:
       nodeSelector:
         kubernetes.io/os: linux
+      priorityClassName: system-cluster-critical
+      tolerations:
+      - key: CriticalAddonsOnly
+        operator: Exists
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 30
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 30
+      # Replicas share a node only if no other can run them.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          maxSkew: 1
+          nodeTaintsPolicy: Honor
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: node-mounts
+              app.kubernetes.io/instance: "nm"
+              app.kubernetes.io/component: snapshots
+        - topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          maxSkew: 1
+          nodeTaintsPolicy: Honor
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: node-mounts
+              app.kubernetes.io/instance: "nm"
+              app.kubernetes.io/component: snapshots
       serviceAccountName: "datalayer-node-mounts-snapshots"
       automountServiceAccountToken: true
       enableServiceLinks: false
@@ -2989,6 +3141,7 @@ spec:
             - --namespace=datalayer-runtimes,elsewhere
             - --annotation-prefix=runtime-pools.datalayer.io
             - --root=/snapshots
+            - --leader-elect
           ports:
             - name: metrics
               containerPort: 9404
@@ -3807,7 +3960,7 @@ spec:
     - expression: >-
         !["kata"].exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
-        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, which the node's mounts do not reach: use runc or gVisor, or remove the gateway label."
+        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, where mounts cannot be revoked: use runc or gVisor, or remove the gateway label."
     - expression: >-
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-
@@ -4662,8 +4815,9 @@ spec:
 # Grants may be written by cluster admins, system:serviceaccount:datalayer-system:datalayer-node-mounts-controller. Add accounts to admission.grants.writers.
 # 
 # Buckets and bridges are served by processes in ds/datalayer-node-mounts-supervisor. Upgrades do not restart it, because
-# that breaks open files. To update a node's supervisor, drain the node if you can, then delete the Pod. Pending writes
-# are uploaded first. Reads fail for about a second, and files that were open must be reopened:
+# that breaks open files. To update a node's supervisor, drain the node if you can, then delete the Pod. It serves its
+# mounts for 30 more seconds, and uploads pending writes. Reads then fail for about a second, and files that
+# were open must be reopened:
 # 
 #   kubectl -n datalayer-system delete pod --field-selector spec.nodeName=NODE -l app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
 # 

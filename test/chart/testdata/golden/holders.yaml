@@ -76,6 +76,54 @@ spec:
           port: 16443
 
 ---
+# Source: node-mounts/templates/priority-quota.yaml
+# Some clusters, such as GKE's, admit the system priority classes only where a ResourceQuota names them. This one
+# limits nothing.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: datalayer-node-mounts-critical-pods
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  hard:
+    pods: 1M
+  scopeSelector:
+    matchExpressions:
+      - scopeName: PriorityClass
+        operator: In
+        values: ["system-node-critical","system-cluster-critical"]
+
+---
+# Source: node-mounts/templates/controller.yaml
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: datalayer-node-mounts-controller
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: node-mounts
+      app.kubernetes.io/instance: "nm"
+      app.kubernetes.io/component: controller
+
+---
 # Source: node-mounts/templates/controller.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -1915,7 +1963,7 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      maxUnavailable: 1
+      maxUnavailable: 51%
       # A second agent cannot start on a node while the first holds the journal lock.
       maxSurge: 0
   template:
@@ -1929,6 +1977,7 @@ spec:
         helm.sh/chart: node-mounts-0.1.0
         app.kubernetes.io/component: agent
       annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
         kubectl.kubernetes.io/default-container: driver
         prometheus.io/path: /metrics
         prometheus.io/port: "9808"
@@ -2153,7 +2202,12 @@ metadata:
     app.kubernetes.io/component: controller
 spec:
   minReadySeconds: 2
-  replicas: 1
+  replicas: 2
+  # Without a surge, an upgrade needs no room, for which it might preempt a tenant.
+  strategy:
+    rollingUpdate:
+      maxSurge: 0
+      maxUnavailable: 1
   selector:
     matchLabels:
       app.kubernetes.io/name: node-mounts
@@ -2172,6 +2226,40 @@ spec:
     spec:
       nodeSelector:
         kubernetes.io/os: linux
+      priorityClassName: system-cluster-critical
+      tolerations:
+      - key: CriticalAddonsOnly
+        operator: Exists
+      - effect: NoExecute
+        key: node.kubernetes.io/not-ready
+        operator: Exists
+        tolerationSeconds: 30
+      - effect: NoExecute
+        key: node.kubernetes.io/unreachable
+        operator: Exists
+        tolerationSeconds: 30
+      # Replicas share a node only if no other can run them.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          maxSkew: 1
+          nodeTaintsPolicy: Honor
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: node-mounts
+              app.kubernetes.io/instance: "nm"
+              app.kubernetes.io/component: controller
+        - topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          maxSkew: 1
+          nodeTaintsPolicy: Honor
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels:
+              app.kubernetes.io/name: node-mounts
+              app.kubernetes.io/instance: "nm"
+              app.kubernetes.io/component: controller
       serviceAccountName: "datalayer-node-mounts-controller"
       automountServiceAccountToken: true
       enableServiceLinks: false
@@ -2971,7 +3059,7 @@ spec:
     - expression: >-
         !["kata"].exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
-        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, which the node's mounts do not reach: use runc or gVisor, or remove the gateway label."
+        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, where mounts cannot be revoked: use runc or gVisor, or remove the gateway label."
     - expression: >-
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-

@@ -53,6 +53,31 @@ spec:
           port: 16443
 
 ---
+# Source: node-mounts/templates/priority-quota.yaml
+# Some clusters, such as GKE's, admit the system priority classes only where a ResourceQuota names them. This one
+# limits nothing.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: datalayer-node-mounts-critical-pods
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  hard:
+    pods: 1M
+  scopeSelector:
+    matchExpressions:
+      - scopeName: PriorityClass
+        operator: In
+        values: ["system-node-critical"]
+
+---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -178,7 +203,7 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      maxUnavailable: 1
+      maxUnavailable: 51%
       # A second agent cannot start on a node while the first holds the journal lock.
       maxSurge: 0
   template:
@@ -192,6 +217,7 @@ spec:
         helm.sh/chart: node-mounts-0.1.0
         app.kubernetes.io/component: agent
       annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
         kubectl.kubernetes.io/default-container: driver
         prometheus.io/path: /metrics
         prometheus.io/port: "9808"
@@ -914,7 +940,7 @@ spec:
     - expression: >-
         !["kata"].exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
-        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, which the node's mounts do not reach: use runc or gVisor, or remove the gateway label."
+        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, where mounts cannot be revoked: use runc or gVisor, or remove the gateway label."
     - expression: >-
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-

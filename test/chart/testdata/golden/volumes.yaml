@@ -88,6 +88,31 @@ spec:
           port: 443
 
 ---
+# Source: node-mounts/templates/priority-quota.yaml
+# Some clusters, such as GKE's, admit the system priority classes only where a ResourceQuota names them. This one
+# limits nothing.
+apiVersion: v1
+kind: ResourceQuota
+metadata:
+  name: datalayer-node-mounts-critical-pods
+  namespace: "datalayer-system"
+  labels:
+    app.kubernetes.io/name: node-mounts
+    app.kubernetes.io/instance: "nm"
+    app.kubernetes.io/version: "0.1.0"
+    app.kubernetes.io/part-of: node-mounts
+    app.kubernetes.io/managed-by: Helm
+    helm.sh/chart: node-mounts-0.1.0
+spec:
+  hard:
+    pods: 1M
+  scopeSelector:
+    matchExpressions:
+      - scopeName: PriorityClass
+        operator: In
+        values: ["system-node-critical"]
+
+---
 # Source: node-mounts/templates/rbac.yaml
 apiVersion: v1
 kind: ServiceAccount
@@ -301,7 +326,7 @@ spec:
   updateStrategy:
     type: RollingUpdate
     rollingUpdate:
-      maxUnavailable: 1
+      maxUnavailable: 51%
       # A second agent cannot start on a node while the first holds the journal lock.
       maxSurge: 0
   template:
@@ -315,6 +340,7 @@ spec:
         helm.sh/chart: node-mounts-0.1.0
         app.kubernetes.io/component: agent
       annotations:
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
         kubectl.kubernetes.io/default-container: driver
         prometheus.io/path: /metrics
         prometheus.io/port: "9808"
@@ -592,6 +618,7 @@ spec:
         app.kubernetes.io/component: supervisor
       annotations:
         kubectl.kubernetes.io/default-container: supervisor
+        cluster-autoscaler.kubernetes.io/enable-ds-eviction: "false"
     spec:
       priorityClassName: "system-node-critical"
       nodeSelector:
@@ -600,8 +627,8 @@ spec:
         - operator: Exists
       automountServiceAccountToken: false
       enableServiceLinks: false
-      # The children's grace period, plus time to kill them and log the result.
-      terminationGracePeriodSeconds: 35
+      # The shutdown delay and the children's grace period, plus time to kill them and log the result.
+      terminationGracePeriodSeconds: 65
       securityContext:
         seccompProfile:
           type: RuntimeDefault
@@ -614,6 +641,7 @@ spec:
           args:
             - --socket=/run/node-mounts-supervisor/supervisor.sock
             - --cache-root=/var/cache/node-mounts-supervisor
+            - --shutdown-delay=30s
             - --grace=25s
             - --log-level=info
           securityContext:
@@ -1184,7 +1212,7 @@ spec:
     - expression: >-
         !["kata"].exists(p, object.spec.?runtimeClassName.orValue("").startsWith(p))
       messageExpression: >-
-        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, which the node's mounts do not reach: use runc or gVisor, or remove the gateway label."
+        "the runtime class " + object.spec.?runtimeClassName.orValue("") + " runs the Pod in a virtual machine, where mounts cannot be revoked: use runc or gVisor, or remove the gateway label."
     - expression: >-
         !object.spec.?securityContext.?seLinuxOptions.hasValue() && variables.all.all(c, !c.?securityContext.?seLinuxOptions.hasValue())
       message: >-
@@ -1830,8 +1858,9 @@ spec:
 # Grants may be written by cluster admins. Add accounts to admission.grants.writers.
 # 
 # Buckets and bridges are served by processes in ds/datalayer-node-mounts-supervisor. Upgrades do not restart it, because
-# that breaks open files. To update a node's supervisor, drain the node if you can, then delete the Pod. Pending writes
-# are uploaded first. Reads fail for about a second, and files that were open must be reopened:
+# that breaks open files. To update a node's supervisor, drain the node if you can, then delete the Pod. It serves its
+# mounts for 30 more seconds, and uploads pending writes. Reads then fail for about a second, and files that
+# were open must be reopened:
 # 
 #   kubectl -n datalayer-system delete pod --field-selector spec.nodeName=NODE -l app.kubernetes.io/component=supervisor,app.kubernetes.io/instance=nm,app.kubernetes.io/name=node-mounts
 # 

@@ -1,0 +1,91 @@
+package chart
+
+import (
+	"slices"
+	"testing"
+	"time"
+
+	"helm.sh/helm/v4/pkg/chart/common"
+	"helm.sh/helm/v4/pkg/chart/common/util"
+	"helm.sh/helm/v4/pkg/engine"
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+	policyv1 "k8s.io/api/policy/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/intstr"
+	"sigs.k8s.io/yaml"
+)
+
+// slowestAgentUpdate is the longest time that replacing one agent took on the test node.
+const slowestAgentUpdate = 9 * time.Second
+
+// The DaemonSet controller counts a node that is down against maxUnavailable. TestTwoNodes runs the real one.
+func TestAnUpgradePassesNodesThatAreDown(t *testing.T) {
+	j, offline := startServer(t), agents(t, must(t, least))
+	sets := j.admin.AppsV1().DaemonSets(namespace)
+	live, err := sets.Create(t.Context(), offline, metav1.CreateOptions{})
+	ok(t, err)
+	for _, nodes := range []int{2, 3, 10, 11, 20, 21, 100, 1000} {
+		live.Status.DesiredNumberScheduled = int32(nodes)
+		live, err = sets.UpdateStatus(t.Context(), live, metav1.UpdateOptions{})
+		ok(t, err)
+		down := (nodes + 19) / 20 // 5%, rounded up
+		for name, set := range map[string]*appsv1.DaemonSet{"without a cluster": offline, "in the cluster": j.renderAgents(t)} {
+			limit, err := intstr.GetScaledValueFromIntOrPercent(set.Spec.UpdateStrategy.RollingUpdate.MaxUnavailable, nodes, true)
+			ok(t, err)
+			switch atOnce := limit - down; {
+			case atOnce < 1:
+				t.Errorf("%s: %d of %d nodes are down, and block the upgrade", name, down, nodes)
+			case time.Duration(nodes/atOnce)*slowestAgentUpdate > 15*time.Minute:
+				t.Errorf("%s: %d nodes are upgraded %d at a time", name, nodes, atOnce)
+			case set != offline && nodes >= 100 && limit > nodes/10:
+				t.Errorf("%s: a broken upgrade would stop %d of %d agents", name, limit, nodes)
+			}
+		}
+	}
+}
+
+// renderAgents renders the agents' DaemonSet as `helm upgrade` does, with access to the cluster.
+func (j *judge) renderAgents(t *testing.T) *appsv1.DaemonSet {
+	t.Helper()
+	chart, set := the(t), &appsv1.DaemonSet{}
+	given, err := common.ReadValues([]byte(least))
+	ok(t, err)
+	values, err := util.ToRenderValuesWithSchemaValidation(chart, given, common.ReleaseOptions{Name: "nm", Namespace: namespace}, nil, true)
+	ok(t, err)
+	files, err := engine.New(j.config).RenderWithContext(t.Context(), chart, values)
+	ok(t, err)
+	ok(t, yaml.Unmarshal([]byte(files["node-mounts/templates/daemonset.yaml"]), set))
+	return set
+}
+
+func TestTheAutoscalerEvictsNoDaemonSet(t *testing.T) {
+	sets := all[*appsv1.DaemonSet](withBuckets(t, "claimHolder: {enabled: true}").objects)
+	if len(sets) != 3 {
+		t.Fatalf("%d DaemonSets, want the agents, the supervisors and the claim holders", len(sets))
+	}
+	for _, set := range sets {
+		if set.Spec.Template.Annotations["cluster-autoscaler.kubernetes.io/enable-ds-eviction"] != "false" {
+			t.Errorf("%s has the annotations %v", set.Name, set.Spec.Template.Annotations)
+		}
+	}
+}
+
+func TestBothControllersAreHighlyAvailable(t *testing.T) {
+	r := must(t, least, "{controller: {enabled: true}, nodeMountGateway: {copyOnWrite: true}}")
+	for _, name := range []string{fullname + "-controller", fullname + "-snapshots"} {
+		d, budget := named[*appsv1.Deployment](t, r.objects, name), named[*policyv1.PodDisruptionBudget](t, r.objects, name)
+		spec := d.Spec.Template.Spec
+		if *d.Spec.Replicas != 2 || !slices.Contains(spec.Containers[0].Args, "--leader-elect") || spec.PriorityClassName != "system-cluster-critical" {
+			t.Errorf("%s has %d replicas, the priority class %q and the flags %q", name, *d.Spec.Replicas, spec.PriorityClassName, spec.Containers[0].Args)
+		}
+		if budget.Spec.Selector.String() != d.Spec.Selector.String() || budget.Spec.MaxUnavailable.IntValue() != 1 {
+			t.Errorf("%s has the disruption budget %+v", name, budget.Spec)
+		}
+		if !slices.ContainsFunc(spec.Tolerations, func(toleration corev1.Toleration) bool {
+			return toleration.Key == corev1.TaintNodeUnreachable && *toleration.TolerationSeconds <= 60
+		}) {
+			t.Errorf("%s stays on a lost node: %+v", name, spec.Tolerations)
+		}
+	}
+}
