@@ -2,6 +2,7 @@ package mnt
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -9,12 +10,13 @@ import (
 	"strings"
 )
 
-// maxLine is the number of bytes kept of each line. That is enough for a root and a mount point far
-// longer than PATH_MAX; the super options at the end may be truncated.
+// maxLine is the length beyond which the long fields of a line are shortened. That is enough for a root
+// and a mount point far longer than PATH_MAX.
 //
 // Failing on long lines would allow a denial of service: in a user namespace, any user can mount an
 // overlay of hundreds of directories whose options take 300 KiB (observed on Linux 6.18), which
-// would make that process's mount table unreadable.
+// would make that process's mount table unreadable. A tenant that renames the parents of a mount's root
+// or mount point can do the same to the node's table.
 const maxLine = 1 << 20
 
 var errFormat = errors.New("malformed mountinfo line")
@@ -40,13 +42,15 @@ func ParseMountinfo(r io.Reader) ([]Mount, error) {
 	}
 }
 
-// readLine reads one line and truncates it to maxLine. It never returns a line together with
-// io.EOF.
+// readLine reads one line, and keeps all its fields even beyond maxLine. It never returns a line together
+// with io.EOF.
 func readLine(r *bufio.Reader) (string, error) {
 	var line []byte
 	for {
 		part, err := r.ReadSlice('\n')
-		line = append(line, part[:min(len(part), maxLine-len(line))]...)
+		if len(line) < maxLine || bytes.ContainsAny(part, " \n") {
+			line = append(line, part...)
+		}
 		switch {
 		case errors.Is(err, bufio.ErrBufferFull):
 			continue

@@ -115,6 +115,11 @@ func TestALineOfAnyLengthIsRead(t *testing.T) {
 	if mounts[0].FSType != "overlay" || mounts[1].Point != deep || mounts[1].Flags != mnt.ReadOnly || mounts[2].Point != "/last" {
 		t.Error("a long line changed what was read")
 	}
+	deeper := strings.Repeat(deep, 10)
+	m := parse(t, "2 1 0:2 "+deeper+" "+deeper+" ro - tmpfs source rw\n")[0]
+	if !strings.HasPrefix(m.Root, deep) || len(m.Root+m.Point) > 2<<20 || m.Flags != mnt.ReadOnly || m.Source != "source" {
+		t.Errorf("paths of 5 MB were read as %d and %d bytes, with the source %.20q", len(m.Root), len(m.Point), m.Source)
+	}
 }
 
 func TestAMalformedLineFailsTheWholeTable(t *testing.T) {
@@ -129,7 +134,6 @@ func TestAMalformedLineFailsTheWholeTable(t *testing.T) {
 		"2 1 8 / /a rw - ext4 /dev/sda1 rw\n",
 		"2 1 8:x / /a rw - ext4 /dev/sda1 rw\n",
 		"2 1 4294967296:1 / /a rw - ext4 /dev/sda1 rw\n",
-		"2 1 0:2 / /" + strings.Repeat("x", 2<<20) + " rw - tmpfs tmpfs rw\n",
 	} {
 		mounts, err := mnt.ParseMountinfo(strings.NewReader(good + bad + good))
 		if err == nil || mounts != nil {
