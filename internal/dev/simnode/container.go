@@ -25,6 +25,7 @@ type ContainerOptions struct {
 	ID        string // 64 hex digits; random if empty
 	MountPath string // DefaultMountPath if empty
 	Private   bool   // mount the volume without HostToContainer, so later mounts do not propagate
+	ReadWrite bool   // mount the volume without readOnly, for which runc 1.2 and later clears its flags
 	UserNS    bool   // like hostUsers: false; Node.Dir must be accessible to all users
 	Sandbox   bool   // the pause container: in the Pod's cgroup, without the volume
 	// ExtraBinds maps additional host files or directories to their paths in the container.
@@ -74,7 +75,7 @@ func (p *Pod) StartContainer(o ContainerOptions) (*Container, error) {
 	if err := c.start(o.UserNS); err != nil {
 		return nil, fmt.Errorf("pod %s: starting a container: %w", p.UID, err)
 	}
-	root := rootfs{Scratch: p.node.scratch(), Mount: o.MountPath, Private: o.Private, Binds: o.ExtraBinds}
+	root := rootfs{Scratch: p.node.scratch(), Mount: o.MountPath, Private: o.Private, ReadWrite: o.ReadWrite, Binds: o.ExtraBinds}
 	if !o.Sandbox {
 		root.Volume = p.VolumePath()
 	}

@@ -15,11 +15,12 @@ import (
 
 // rootfs describes a container's root filesystem. Paths are on the host unless noted.
 type rootfs struct {
-	Scratch string            `json:"scratch"`          // an empty directory to build it on
-	Volume  string            `json:"volume,omitempty"` // "" for none
-	Mount   string            `json:"mount,omitempty"`  // the volume's path in the container
-	Private bool              `json:"private,omitempty"`
-	Binds   map[string]string `json:"binds,omitempty"` // host path to path in the container
+	Scratch   string            `json:"scratch"`          // an empty directory to build it on
+	Volume    string            `json:"volume,omitempty"` // "" for none
+	Mount     string            `json:"mount,omitempty"`  // the volume's path in the container
+	Private   bool              `json:"private,omitempty"`
+	ReadWrite bool              `json:"readWrite,omitempty"`
+	Binds     map[string]string `json:"binds,omitempty"` // host path to path in the container
 }
 
 // enter makes r the root of this process's mount namespace, in the same order as a container
@@ -46,6 +47,11 @@ func (r rootfs) enter() error {
 			propagation = unix.MS_PRIVATE // mountPropagation: None
 		}
 		if err := r.bind(r.Volume, r.Mount, propagation); err != nil {
+			return err
+		}
+	}
+	if r.ReadWrite {
+		if err := mountAll([]mountStep{{on: filepath.Join(r.Scratch, r.Mount), flags: unix.MS_BIND | unix.MS_REMOUNT}}); err != nil {
 			return err
 		}
 	}

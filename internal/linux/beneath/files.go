@@ -1,6 +1,7 @@
 package beneath
 
 import (
+	"crypto/rand"
 	"errors"
 	"io/fs"
 	"os"
@@ -9,20 +10,23 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReplaceFile atomically replaces the entry name of d by a file that everyone can read. Only the
-// caller may be able to write to d.
+// ReplaceFile atomically replaces the entry name of d by a file that everyone can read. It opens no
+// existing entry, so it is safe in a directory that a tenant can write to.
 func (d *Dir) ReplaceFile(name string, content []byte) error {
-	temp := name + ".new"
-	fd, err := unix.Openat(d.fd, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_TRUNC|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o644)
+	temp := name + "." + rand.Text()
+	fd, err := unix.Openat(d.fd, temp, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o644)
 	if err != nil {
 		return &fs.PathError{Op: "openat", Path: path.Join(d.path, temp), Err: err}
 	}
 	file := os.NewFile(uintptr(fd), path.Join(d.path, temp))
 	_, err = file.Write(content)
-	if err := errors.Join(err, file.Chmod(0o644), file.Close()); err != nil { // Chmod overrides the umask
+	if err = errors.Join(err, file.Chmod(0o644), file.Close()); err == nil { // Chmod overrides the umask
+		err = d.pathError("renameat", name, unix.Renameat(d.fd, temp, d.fd, name))
+	}
+	if err != nil {
 		return errors.Join(err, d.Unlink(temp))
 	}
-	return d.pathError("renameat", name, unix.Renameat(d.fd, temp, d.fd, name))
+	return nil
 }
 
 // Touch creates the empty file name in d, unless an entry of that name exists. It opens nothing, so

@@ -154,7 +154,7 @@ func (k *Kernel) Unmount(dir *beneath.Dir, rel string, lazy bool) error {
 	}
 	if parentPath, name := path.Split(rel); parentPath != "" {
 		in, err := dir.Open(path.Clean(parentPath))
-		if errors.Is(err, fs.ErrNotExist) {
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) || errors.Is(err, unix.ELOOP) {
 			err = fmt.Errorf("%w: %w", ErrNotMounted, err)
 		}
 		if err != nil {

@@ -162,10 +162,11 @@ type Mount struct {
 	Master     int // peer group that it is a slave of ("master:N"), or 0
 }
 
-// RelativeTo returns the mount point relative to dir, or "" if it is not strictly below dir.
+// RelativeTo returns the mount point relative to dir, or "" if it is not strictly below dir or is too long
+// for a system call.
 func (m Mount) RelativeTo(dir string) string {
 	rel, ok := strings.CutPrefix(m.Point, dir+"/")
-	if !ok {
+	if !ok || len(rel) >= unix.PathMax {
 		return ""
 	}
 	return rel
@@ -202,6 +203,11 @@ type Table interface {
 	// Publish attaches a read-only slave copy of tree, including its current grants, on the Pod's
 	// volume. Later mounts in the tree propagate to the volume, but never the other way.
 	Publish(tree, volume *beneath.Dir) (Record, error)
+
+	// SetImmutable sets or clears the immutable flag of the file or directory rel of tree, or of its root for
+	// ".". Unlike a read-only mount, the flag applies to every mount of the tree. It does nothing if rel is missing,
+	// of another type or a mount point, or if tmpfs lacks the flag (before Linux 6.0).
+	SetImmutable(tree *beneath.Dir, rel string, immutable bool) error
 
 	// Clone returns a detached, private, recursive bind mount of source. It sets flags, and always
 	// NoSUID and NoDev, on every mount in the copy.

@@ -17,9 +17,6 @@ import (
 	"github.com/datalayer/node-mounts/internal/panics"
 )
 
-// mountPointMode lets the sandbox list an empty mount point, and nothing more.
-const mountPointMode = 0o555
-
 // attachAll attaches the mounts that jobs have returned, after writing all of them to the journal.
 // A mount that fails does not affect the others. The only error is a *journalError, and then
 // nothing was attached.
@@ -78,7 +75,7 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 		if isRemount {
 			rec, err = r.swap(ctx, tree, m.target, res)
 		} else {
-			rec, err = r.attach(tree, m.target, res)
+			rec, err = r.attach(ctx, tree, m.target, res)
 		}
 		if flags := (delivery.Grant{Mount: want}).Flags(); err == nil && rec.Flags&flags != flags {
 			err = fmt.Errorf("the mount has the flags %s, but the grant requires %s", rec.Flags, flags)
@@ -114,14 +111,17 @@ func (r *reconciler) attachOne(ctx context.Context, tree *beneath.Dir, m *mountS
 
 // attach creates the mount point and attaches the mount. The mount point is not created any earlier,
 // so that the sandbox does not see an empty directory while the job runs.
-func (r *reconciler) attach(tree *beneath.Dir, target string, res jobResult) (rec mnt.Record, err error) {
+func (r *reconciler) attach(ctx context.Context, tree *beneath.Dir, target string, res jobResult) (rec mnt.Record, err error) {
 	defer func() { res.done(err == nil) }()
 	for _, other := range r.state.mounts.targets() {
 		if other != target && grant.Overlap(other, target) {
 			return mnt.Record{}, fmt.Errorf("%w: %s is not unmounted yet", delivery.ErrTargetOccupied, other)
 		}
 	}
-	if err := tree.Mkdir(target, mountPointMode); err != nil {
+	err = deadline.DoWithDup(ctx, r.cfg.Budget, localTimeout, tree, func(tree *beneath.Dir) error {
+		return r.state.tree.writer.createMountPoint(r.cfg.Table, tree, target)
+	}, treeKey(r.state.ref.UID))
+	if err != nil {
 		return mnt.Record{}, err
 	}
 	point, err := tree.OpenTarget(target)
@@ -154,7 +154,7 @@ func (r *reconciler) swap(ctx context.Context, tree *beneath.Dir, target string,
 
 // undoAttach removes what a failed attach has left. If that fails too, the next reconcile revokes it.
 func (r *reconciler) undoAttach(ctx context.Context, tree *beneath.Dir, m *mountState) {
-	if err := r.fs.unmount(ctx, tree, m.target, false); err != nil {
+	if err := r.fs.unmount(ctx, &r.state.tree.writer, tree, m.target, false); err != nil {
 		r.log.Error("undoing a failed grant", "target", m.target, "error", err)
 		return
 	}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/dev/simnode"
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
 	"github.com/datalayer/node-mounts/internal/node/agent/agenttest"
 )
@@ -84,6 +85,15 @@ func absent(t testing.TB, path string) {
 // treeOf is where the agent keeps a Pod's grants.
 func treeOf(n *agenttest.Node, p *agenttest.Pod) string {
 	return filepath.Join(n.Root, "pods", p.UID)
+}
+
+// makeTreeMutable runs `chattr -i` on the root of a Pod's tree, as root on the node can.
+func makeTreeMutable(t testing.TB, n *agenttest.Node, p *agenttest.Pod) {
+	t.Helper()
+	tree, err := beneath.OpenRoot(treeOf(n, p))
+	must(t, err)
+	defer tree.Close()
+	must(t, n.Table.SetImmutable(tree, ".", false))
 }
 
 // mountsAt are the mounts that the agent's own table has at a place.

@@ -124,11 +124,11 @@ func TestAWritableGrantOfAReadOnlyClaimIsRefusedUntilItIsWritable(t *testing.T) 
 	}
 }
 
-// Only root on the node can put anything into a tree.
 func TestAForeignFileInATreeIsNeitherMountedOnNorMistakenForAMount(t *testing.T) {
 	t.Parallel()
 	n, p := granted(t)
 	tree := treeOf(n, p)
+	makeTreeMutable(t, n, p)
 	must(t, os.Symlink("/etc", filepath.Join(tree, "link")))
 	must(t, os.WriteFile(filepath.Join(tree, "file"), nil, 0o644))
 	must(t, os.MkdirAll(filepath.Join(tree, "full", "of"), 0o755))

@@ -79,6 +79,9 @@ func (f *nodeFS) openInKubelet(ctx context.Context, uid, rel string) (*beneath.D
 // volumeKey limits the threads that are blocked on a Pod's volume.
 func volumeKey(uid string) deadline.Key { return deadline.Key{Name: "volume:" + uid, Limit: 2} }
 
+// treeKey limits the threads that are blocked on the directories of a Pod's tree.
+func treeKey(uid string) deadline.Key { return deadline.Key{Name: "tree:" + uid, Limit: 1} }
+
 // mountKey limits the threads that are blocked on one mount.
 func mountKey(tree *beneath.Dir, target string) deadline.Key {
 	return deadline.Key{Name: "mount:" + tree.Path() + "/" + target, Limit: 1}
@@ -88,17 +91,17 @@ func mountKey(tree *beneath.Dir, target string) deadline.Key {
 // mount is in use, unless lazy is set. Removing the mount point also detaches anything mounted on
 // it in other mount namespaces (since Linux 3.18). That includes a copy that a tenant made private
 // in its own namespace, which unmount propagation would not reach.
-func (f *nodeFS) unmount(ctx context.Context, tree *beneath.Dir, target string, lazy bool) error {
+func (f *nodeFS) unmount(ctx context.Context, w *treeWriter, tree *beneath.Dir, target string, lazy bool) error {
 	err := deadline.DoWithDup(ctx, f.cfg.Budget, unmountTimeout, tree, func(tree *beneath.Dir) error {
 		err := mnt.RetryWhileBusy(ctx, func() error { return f.cfg.Table.Unmount(tree, target, lazy) })
 		if err != nil && !errors.Is(err, mnt.ErrNotMounted) {
 			return err
 		}
-		if err = tree.Rmdir(target); err == nil {
+		if err = w.removeMountPoint(f.cfg.Table, tree, target); err == nil {
 			return nil
 		}
 		if _, notAMount := f.statMount(tree, target, nil); notAMount != nil {
-			// What remains is not a mount. Either root on the node put files there, which are removed
+			// What remains is not a mount. Either a process put files there, which are removed
 			// with the tree, or a foreign submount pins a copy of our mount in the publication, which
 			// the search for held mounts finds.
 			return nil

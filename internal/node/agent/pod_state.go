@@ -49,6 +49,8 @@ type podState struct {
 type treeState struct {
 	mount, publication *journal.TreeMount
 	staleDevices       []mnt.Dev
+	// writer is also used by calls that outlive a reconcile.
+	writer treeWriter
 	// stuck is true if the Pod has no processes left but its publication cannot be unmounted.
 	stuck bool
 	// statusFile is the content that this agent last wrote to the tree's status file, or nil.

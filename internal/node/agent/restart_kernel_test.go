@@ -109,6 +109,7 @@ func TestARestartedAgentRepairsItsMounts(t *testing.T) {
 		}, []string{"u2"}},
 		"a foreign mount is in the tree": {func(t *testing.T, n *agenttest.Node, p *agenttest.Pod) {
 			at := filepath.Join(treeOf(n, p), "foreign")
+			makeTreeMutable(t, n, p)
 			must(t, os.Mkdir(at, 0o755))
 			must(t, unix.Mount(n.MakeClaimDir("other", 0o755), at, "", unix.MS_BIND, ""))
 		}, []string{"u1", "u2"}},
@@ -313,6 +314,7 @@ func TestAPublicationThatIsNotAReadOnlySlaveIsReplaced(t *testing.T) {
 			must(t, unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Attr_set: planted.attrs, Propagation: planted.propagation}))
 			must(t, unix.MoveMount(fd, "", unix.AT_FDCWD, p.VolumePath(), unix.MOVE_MOUNT_F_EMPTY_PATH))
 			must(t, unix.Close(fd)) // it would keep the mount busy
+			makeTreeMutable(t, n, p)
 			err = p.Ctr.Mkdir(in+"planted", 0o755)
 			if planted.attrs&unix.MOUNT_ATTR_RDONLY == 0 {
 				must(t, err) // as bad as that

@@ -148,7 +148,7 @@ func (r *reconciler) unmountAll(ctx context.Context, tree *beneath.Dir, revoked 
 	for _, rev := range revoked {
 		target := rev.mount.target
 		unmounts.Go(func() {
-			rev.err = panics.CatchAndLog(r.log, func() error { return r.fs.unmount(ctx, tree, target, lazy) }, "target", target)
+			rev.err = panics.CatchAndLog(r.log, func() error { return r.fs.unmount(ctx, &r.state.tree.writer, tree, target, lazy) }, "target", target)
 		})
 	}
 	unmounts.Wait()

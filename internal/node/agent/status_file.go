@@ -25,7 +25,6 @@ func (r *reconciler) updateStatusFile(ctx context.Context) {
 		return
 	}
 	device := t.mount.Record.Dev
-	// A tenant's process that blocks while it lists the tree holds the directory's lock.
 	err := deadline.DoWithDup(ctx, r.cfg.Budget, localTimeout, r.fs.trees, func(trees *beneath.Dir) error {
 		tree, err := trees.Open(uid)
 		if err != nil {
@@ -35,8 +34,8 @@ func (r *reconciler) updateStatusFile(ctx context.Context) {
 		if info, err := r.cfg.Table.Stat(tree); err != nil || !info.MountRoot || info.Dev != device {
 			return errTreeLost
 		}
-		return tree.ReplaceFile(statusfile.Name, content)
-	}, deadline.Key{Name: "status:" + uid, Limit: 1})
+		return t.writer.writeStatusFile(r.cfg.Table, tree, content)
+	}, treeKey(uid))
 	if err != nil {
 		r.log.Warn("writing the status file", "error", err)
 		content = nil

@@ -227,15 +227,15 @@ func (r *reconciler) removeInvalidTree(ctx context.Context) error {
 	return r.removeTree(ctx)
 }
 
-// removeTree unmounts the publication and then the tree, which must be empty. Neither is unmounted
-// lazily: whatever keeps them busy should stay noticeable, as a Pod that is stuck in Terminating.
+// removeTree unmounts the publication and then the tree, whose targets must have been revoked. A process
+// that keeps them busy should stay noticeable, as a Pod that is stuck in Terminating.
 func (r *reconciler) removeTree(ctx context.Context) error {
 	t := &r.state.tree
 	if t.mount == nil && len(t.staleDevices) == 0 {
 		return r.removeTreeMountPoint()
 	}
 	err := r.unpublish(ctx)
-	if errors.Is(err, mnt.ErrBusy) && r.unmountOrphanedCopies(ctx) {
+	if errors.Is(err, mnt.ErrBusy) && (r.detachTreeWithMounts(ctx) || r.unmountOrphanedCopies(ctx)) {
 		err = r.unpublish(ctx)
 	}
 	if err != nil {
@@ -365,18 +365,36 @@ func (r *reconciler) unmountOrphanedCopies(ctx context.Context) bool {
 		err := mnt.RetryWhileBusy(ctx, func() error { return r.cfg.Table.Unmount(volume, target, false) })
 		if err == nil {
 			unmounted = true
-			err = r.removeMountPoint(target)
+			err = r.removeMountPoint(ctx, target)
 		}
 		r.log.Info("unmounting an orphaned copy from the publication", "target", target, "error", err)
 	}
 	return unmounted
 }
 
-func (r *reconciler) removeMountPoint(target string) error {
+func (r *reconciler) removeMountPoint(ctx context.Context, target string) error {
 	tree, err := r.fs.trees.Open(r.state.ref.UID)
 	if err != nil {
 		return err
 	}
 	defer tree.Close()
-	return tree.Rmdir(target)
+	return deadline.DoWithDup(ctx, r.cfg.Budget, localTimeout, tree, func(tree *beneath.Dir) error {
+		return r.state.tree.writer.removeMountPoint(r.cfg.Table, tree, target)
+	}, treeKey(r.state.ref.UID))
+}
+
+// detachTreeWithMounts lazily unmounts the tree if it still has mounts after all targets were revoked, and
+// reports whether it did. A tenant has then moved them, possibly to a path that no system call accepts.
+func (r *reconciler) detachTreeWithMounts(ctx context.Context) bool {
+	uid := r.state.ref.UID
+	detached, _ := deadline.Do(ctx, r.cfg.Budget, unmountTimeout, func() (bool, error) {
+		tree, err := r.fs.trees.Open(uid)
+		if err != nil {
+			return false, err
+		}
+		mounts, err := r.cfg.Table.Children(tree)
+		tree.Close()
+		return len(mounts) > 0 && r.cfg.Table.Unmount(r.fs.trees, uid, true) == nil, err
+	}, nil, volumeKey(uid))
+	return detached
 }

@@ -63,6 +63,9 @@ func (*Table) CloneWritable(root *beneath.Dir) (mnt.Detached, error) {
 // Reconfigure implements mnt.Table. The fake does not enforce flags, so it has no effect.
 func (*Table) Reconfigure(*beneath.Dir, bool) error { return nil }
 
+// SetImmutable implements mnt.Table. It has no effect, as before Linux 6.0.
+func (*Table) SetImmutable(*beneath.Dir, string, bool) error { return nil }
+
 // Attach implements mnt.Table. It returns beneath.ErrMounted if target is a mount point, because
 // OpenTarget cannot detect in-memory mounts.
 func (t *Table) Attach(m mnt.Detached, target *beneath.Dir) (mnt.Record, error) {

@@ -1,0 +1,85 @@
+package agent
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"path"
+	"sync"
+
+	"github.com/datalayer/node-mounts/internal/linux/beneath"
+	"github.com/datalayer/node-mounts/internal/linux/mnt"
+	"github.com/datalayer/node-mounts/internal/statusfile"
+)
+
+// mountPointMode lets the sandbox list an empty mount point, and nothing more.
+const mountPointMode = 0o555
+
+// treeWriter makes all changes to the files of one Pod's tree, and keeps them immutable in between: runc
+// 1.2 and later clears the read-only flag of a container's mount of the tree. A tenant can still get in
+// while a change is made, or before Linux 6.0, so no caller may trust the tree's content. See docs/adr/0003.
+//
+// Its methods can block, because a tenant's process that blocks while it lists a directory holds its lock.
+type treeWriter struct {
+	// mu ensures that a directory with mounts is never mutable while its parent is, so it cannot be renamed.
+	mu sync.Mutex
+}
+
+// change calls do while the paths are mutable. The caller must hold w.mu.
+func (w *treeWriter) change(table mnt.Table, tree *beneath.Dir, do func() error, paths ...string) (err error) {
+	for _, p := range paths {
+		err = errors.Join(err, table.SetImmutable(tree, p, false))
+	}
+	if err == nil {
+		err = do()
+	}
+	for _, p := range paths {
+		err = errors.Join(err, table.SetImmutable(tree, p, true))
+	}
+	return err
+}
+
+func (w *treeWriter) writeStatusFile(table mnt.Table, tree *beneath.Dir, content []byte) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.change(table, tree, func() error { return tree.ReplaceFile(statusfile.Name, content) }, ".", statusfile.Name)
+}
+
+// createMountPoint creates the directory target and its parents.
+func (w *treeWriter) createMountPoint(table mnt.Table, tree *beneath.Dir, target string) error {
+	if parent := path.Dir(target); parent != "." {
+		if err := w.createMountPoint(table, tree, parent); err != nil {
+			return err
+		}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.change(table, tree, func() error {
+		return errors.Join(tree.Mkdir(target, mountPointMode), table.SetImmutable(tree, target, true))
+	}, path.Dir(target))
+}
+
+// removeMountPoint removes the empty directory target, and the parents that become empty.
+func (w *treeWriter) removeMountPoint(table mnt.Table, tree *beneath.Dir, target string) error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	remove := func(dir string) error {
+		return w.change(table, tree, func() error { return tree.Rmdir(dir) }, dir, path.Dir(dir))
+	}
+	if err := remove(target); err != nil {
+		return err
+	}
+	for dir := path.Dir(target); dir != "." && isEmptyOrMissing(tree, dir); dir = path.Dir(dir) {
+		_ = remove(dir) // it is removed with the tree otherwise
+	}
+	return nil
+}
+
+func isEmptyOrMissing(tree *beneath.Dir, rel string) bool {
+	dir, err := tree.OpenTarget(rel)
+	if err == nil {
+		defer dir.Close()
+		_, err = dir.ReadDirNames(1)
+	}
+	return errors.Is(err, io.EOF) || errors.Is(err, fs.ErrNotExist)
+}
