@@ -44,7 +44,7 @@ func (j *job) clone(ctx context.Context) error {
 	if err := j.git(ctx, nil, "-C", "tree", "checkout", "--quiet", "--detach", "--force", "--no-recurse-submodules", j.revision, "--"); err != nil {
 		return err
 	}
-	return j.normalizeTimes(ctx)
+	return j.recordStat(ctx)
 }
 
 // fetch fetches the commit by its ID. Some servers allow that only for the tips of refs. For those,

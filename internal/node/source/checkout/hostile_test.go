@@ -150,8 +150,6 @@ var ownConfig = regexp.MustCompile(`\A\[core\]
 	repositoryformatversion = 0
 	filemode = true
 	bare = false
-	checkStat = minimal
-	trustctime = false
 \[remote "origin"\]
 	url = "[\w@:/.-]+"
 	fetch = \+refs/heads/\*:refs/remotes/origin/\*

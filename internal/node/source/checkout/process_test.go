@@ -142,7 +142,7 @@ func TestTheOutputOfACompromisedGitIsNotTrusted(t *testing.T) {
 		class checkout.Class // empty: a checkout without a trace of it
 	}{
 		"makes a fifo":               {"mkfifo tree/fifo", checkout.Invalid},
-		"makes a second name":        {"ln tree/README spare", checkout.Invalid},
+		"makes a second name":        {"echo >tree/mine; ln tree/mine spare", checkout.Invalid},
 		"puts a link for the tree":   {"mv tree away; ln -s / tree", checkout.Failed},
 		"puts a link for .git":       {"mv tree/.git away; ln -s ../away tree/.git", checkout.Failed},
 		"says another commit":        {"echo abababababababababababababababababababab >tree/.git/HEAD", checkout.Invalid},

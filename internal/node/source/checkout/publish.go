@@ -65,15 +65,12 @@ func (j *job) checkHead(tree *os.Root) error {
 	return nil
 }
 
-// repositoryConfig is the content of .git/config while the job runs. With checkStat and trustctime,
-// git compares only a file's size and mtime with the index. Its inode number, ctime and owner differ
-// in an overlay, and between nodes.
+// repositoryConfig is the content of .git/config while the job runs. It must not relax how git detects
+// changes: with core.checkStat or core.trustctime, a copy commits the old content of a replaced file.
 const repositoryConfig = `[core]
 	repositoryformatversion = 0
 	filemode = true
 	bare = false
-	checkStat = minimal
-	trustctime = false
 `
 
 // publishedConfig returns the complete content of .git/config in a published checkout.
@@ -109,35 +106,39 @@ func (j *job) sanitizeGitDir() error {
 
 // chownTree gives every file to the checkout's owner, so that git in the sandbox accepts the
 // repository's ownership. That grants no write access to the checkout, which is mounted read-only or
-// as the lower layer of an overlay. It normalizes the modes, rejects files that a git checkout cannot
-// contain, and returns the disk usage.
+// as the lower layer of an overlay. It returns the disk usage.
 func (j *job) chownTree(tree *os.Root) (u usage, err error) {
-	c := &j.store.config
 	if err := errors.Join(tree.Chmod(".", 0o755), tree.Chown(".", j.owner.UID, j.owner.GID)); err != nil {
 		return u, err
 	}
 	err = walk(tree, func(dir *os.Root, name string, stat *syscall.Stat_t) error {
 		u.add(stat)
-		if err := c.Limits.exceeded(u); err != nil {
+		if err := j.store.config.Limits.exceeded(u); err != nil {
 			return err
 		}
-		mode := fs.FileMode(0o644)
-		switch kind := stat.Mode & unix.S_IFMT; {
-		case stat.Uid != uint32(c.User):
-			return newError(Invalid, "the checkout contains a file that git's user does not own")
-		case kind == unix.S_IFLNK:
-			return dir.Lchown(name, j.owner.UID, j.owner.GID)
-		case kind == unix.S_IFDIR:
-			mode = 0o755
-		case kind != unix.S_IFREG:
-			return newError(Invalid, "the checkout contains an entry that is not a regular file, directory or symbolic link")
-		case stat.Nlink != 1:
-			// The other link could be anywhere on the disk, and the chown would affect it too.
-			return newError(Invalid, "the checkout contains a hard-linked file")
-		case stat.Mode&0o100 != 0:
-			mode = 0o755
-		}
-		return errors.Join(dir.Lchown(name, j.owner.UID, j.owner.GID), dir.Chmod(name, mode))
+		return j.chownEntry(dir, name, stat)
 	})
 	return u, err
+}
+
+// chownEntry sets the owner of an entry and normalizes its mode. It rejects what a git checkout cannot contain.
+func (j *job) chownEntry(dir *os.Root, name string, stat *syscall.Stat_t) error {
+	kind, mode := stat.Mode&unix.S_IFMT, fs.FileMode(0o644)
+	if kind == unix.S_IFDIR || stat.Mode&0o100 != 0 {
+		mode = 0o755
+	}
+	switch {
+	case kind != unix.S_IFDIR && kind != unix.S_IFLNK && kind != unix.S_IFREG:
+		return newError(Invalid, "the checkout contains an entry that is not a regular file, directory or symbolic link")
+	case kind != unix.S_IFDIR && stat.Nlink != 1:
+		// The other link could be anywhere on the disk, and the chown would affect it too.
+		return newError(Invalid, "the checkout contains a hard-linked file")
+	case stat.Uid == uint32(j.owner.UID) && (kind == unix.S_IFLNK || stat.Mode == unix.S_IFREG|uint32(mode)):
+		return nil // by finishFiles; the index has its ctime
+	case stat.Uid != uint32(j.store.config.User):
+		return newError(Invalid, "the checkout contains a file that git's user does not own")
+	case kind == unix.S_IFLNK:
+		return dir.Lchown(name, j.owner.UID, j.owner.GID)
+	}
+	return errors.Join(dir.Lchown(name, j.owner.UID, j.owner.GID), dir.Chmod(name, mode))
 }

@@ -11,16 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// normalizeTimes gives all files the commit's time, and records that in the index. Every node's
-// checkout of a commit then matches every other's index, so the first `git status` in a writable
-// copy reads no files, even if its index comes from a snapshot.
-func (j *job) normalizeTimes(ctx context.Context) error {
+// recordStat gives the files their final times and owner, and records those in the index. The index is then
+// up to date as after a clone, so that `git status` reads no files and `git reset --hard` rewrites none.
+func (j *job) recordStat(ctx context.Context) error {
 	var out tailBuffer
 	// Without output, fileTime uses the current time.
 	_ = j.git(ctx, &out, "-C", "tree", "rev-list", "--max-count=1", "--timestamp", j.revision, "--")
 	// This is not Config.Now, because git compares the result with the kernel's timestamps.
-	if err := j.setTimes(fileTime(string(out.buf), time.Now())); err != nil {
-		return storageError("set the times of the checkout's files", err)
+	if err := j.finishFiles(fileTime(string(out.buf), time.Now())); err != nil {
+		return storageError("set the times and the owner of the checkout's files", err)
 	}
 	// git compresses a file above bigFileThreshold even if it only needs the hash. It maps smaller
 	// ones read-only, which does not count against Limits.Memory.
@@ -34,12 +33,12 @@ func (j *job) normalizeTimes(ctx context.Context) error {
 
 // fileTime returns the mtime for the files of a commit, given untrusted text that starts with the
 // commit's time in seconds. It is the current time if that is in the future, which confuses make, or
-// before 1980, which zip cannot store.
+// before 1981, because zip cannot store a time before 1980.
 //
 // git compares whole seconds, so the result is always in an earlier second than the kernel's coarse
 // clock. Otherwise git would have to read all files to detect an immediate edit ("racy git").
 func fileTime(text string, now time.Time) time.Time {
-	earliest, latest := time.Date(1980, 1, 1, 0, 0, 0, 0, time.UTC).Unix(), now.Unix()-2
+	earliest, latest := time.Date(1981, 1, 1, 0, 0, 0, 0, time.UTC).Unix(), now.Unix()-2
 	var seconds int64
 	if _, err := fmt.Sscanf(text, "%d", &seconds); err != nil || seconds < earliest || seconds > latest {
 		seconds = latest
@@ -47,24 +46,30 @@ func fileTime(text string, now time.Time) time.Time {
 	return time.Unix(seconds, 0)
 }
 
-// setTimes sets the times of the working tree. It skips .git, because git trusts only the entries
-// of an index that are older than the index file.
-func (j *job) setTimes(t time.Time) error {
+// finishFiles sets the times of the working tree, and the owner of all but its directories. It skips .git.
+//
+// The times are the same on every node, so that build results in a snapshot stay up to date in its forks. They are
+// t, except that each further file of one size is a second older: Python, rsync and some implementations of Git
+// take a file for unchanged if its size and its mtime in seconds are, so they would miss `mv next prod`.
+func (j *job) finishFiles(t time.Time) error {
 	tree, err := openTree(j.dir("work"))
 	if err != nil {
 		return err
 	}
 	defer tree.Close()
+	seen := map[int64]time.Duration{} // number of files by size
 	err = walk(tree, func(dir *os.Root, name string, stat *syscall.Stat_t) error {
-		switch kind := stat.Mode & unix.S_IFMT; {
+		switch {
 		case dir == tree && name == ".git":
 			return fs.SkipDir
-		case stat.Uid != uint32(j.store.config.User) || kind != unix.S_IFDIR && stat.Nlink != 1:
-			return nil // it may be a link to a file elsewhere; chownTree rejects it
-		case kind == unix.S_IFLNK:
-			return setLinkTimes(dir, name, t)
+		case stat.Mode&unix.S_IFMT == unix.S_IFDIR:
+			return setTimes(dir, name, t)
 		}
-		return dir.Chtimes(name, t, t)
+		if err := j.chownEntry(dir, name, stat); err != nil {
+			return err
+		}
+		seen[stat.Size]++
+		return setTimes(dir, name, t.Add(-(seen[stat.Size]-1)*time.Second))
 	})
 	if err != nil {
 		return err
@@ -72,8 +77,8 @@ func (j *job) setTimes(t time.Time) error {
 	return tree.Chtimes(".", t, t)
 }
 
-// setLinkTimes is like dir.Chtimes, but does not follow a symlink.
-func setLinkTimes(dir *os.Root, name string, t time.Time) error {
+// setTimes is like dir.Chtimes, but does not follow a symlink.
+func setTimes(dir *os.Root, name string, t time.Time) error {
 	parent, err := dir.Open(".")
 	if err != nil {
 		return err

@@ -10,8 +10,8 @@ import (
 func TestAnImplausibleCommitTimeIsReplacedByTheCurrentTime(t *testing.T) {
 	const now, replaced = 1_800_000_000, 1_799_999_998
 	for text, want := range map[string]int64{
-		"1700000000 abab\n": 1_700_000_000, "315532800 abab\n": 315_532_800,
-		"315532799": replaced, "0": replaced, "-5": replaced, "1799999999": replaced, "1900000000": replaced,
+		"1700000000 abab\n": 1_700_000_000, "347155200 abab\n": 347_155_200,
+		"347155199": replaced, "0": replaced, "-5": replaced, "1799999999": replaced, "1900000000": replaced,
 		"99999999999999999999999": replaced, "": replaced, "text": replaced,
 	} {
 		if got := fileTime(text, time.Unix(now, 0)).Unix(); got != want {

@@ -20,7 +20,7 @@ import (
 func inOverlay(t *testing.T, c *checkout.Checkout, script string, env ...string) string {
 	t.Helper()
 	const mount = `mount -t tmpfs tmpfs "$1"; cd "$1"; mkdir upper work view; chown "$3:$4" upper
-		mount -t overlay overlay -o "lowerdir=$2,upperdir=upper,workdir=work" view; cd view
+		mount -t overlay overlay -o "lowerdir=$2,upperdir=upper,workdir=work,xino=on" view; cd view
 		exec setpriv --reuid "$3" --regid "$4" --clear-groups sh -ec "$5"`
 	cmd := exec.CommandContext(t.Context(), "sh", "-ec", mount, "sh", shortDir(t), c.Path, fmt.Sprint(ada), fmt.Sprint(users), script)
 	cmd.Env = append(env, "PATH=/usr/bin:/bin", "HOME=/nonexistent", "GIT_CONFIG_NOSYSTEM=1")
@@ -52,22 +52,7 @@ func commitAt(repo *gitserver.Repository, at time.Time) string {
 	return sha
 }
 
-// expectNoRehash changes a file of the checkout without changing its size or mtime. git can notice
-// that only by reading the file. diff-files lists the entries whose stat data is outdated.
-func expectNoRehash(t *testing.T, c *checkout.Checkout, prepare string) {
-	t.Helper()
-	path := filepath.Join(c.Path, "dir/file")
-	info, err := os.Stat(path)
-	must(t, err)
-	must(t, os.WriteFile(path, []byte("new\n"), 0o644))
-	must(t, os.Chtimes(path, info.ModTime(), info.ModTime()))
-	got := inOverlay(t, c, prepare+"git diff-files --name-only; git status --porcelain; echo touched; touch dir/file; git status --porcelain")
-	if want := "touched\n M dir/file\n"; got != want {
-		t.Errorf("git printed %q, expected %q", got, want)
-	}
-}
-
-func TestTheFirstStatusReadsNoFilesAndAnImmediateEditIsDetected(t *testing.T) {
+func TestTheIndexIsUpToDateAndAnImmediateEditIsDetected(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()
 	server := w.https(&gitserver.HTTPS{})
@@ -75,34 +60,28 @@ func TestTheFirstStatusReadsNoFilesAndAnImmediateEditIsDetected(t *testing.T) {
 	for name, age := range map[string]time.Duration{"past": time.Hour, "present": 0, "future": -time.Hour} {
 		t.Run(name, func(t *testing.T) {
 			c := w.in(t).mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: commitAt(repo, time.Now().Add(-age))})
-			if got := inOverlay(t, c, "echo new >file; git status --porcelain"); got != " M file\n" {
+			// diff-files lists the entries whose stat data is outdated.
+			if got := inOverlay(t, c, "git diff-files --name-only; echo new >file; git status --porcelain"); got != " M file\n" {
 				t.Errorf("after an edit of the same size, git printed %q", got)
 			}
-			expectNoRehash(t, c, "")
 		})
 	}
 }
 
-func TestTheIndexOfAnotherNodeMatchesTheCheckout(t *testing.T) {
-	here, there := newWorld(t), newWorld(t)
-	repo := here.repository()
-	server := here.https(&gitserver.HTTPS{})
-	here.open([]*gitserver.HTTPS{server})
-	there.open([]*gitserver.HTTPS{server})
+func TestFilesHaveTheCommitsTimeUnlessAnEarlierOneHasTheirSize(t *testing.T) {
+	w := newWorld(t)
+	repo := w.repository()
+	server := w.https(&gitserver.HTTPS{})
+	w.open([]*gitserver.HTTPS{server})
 	committed := time.Date(2020, 2, 3, 4, 5, 6, 0, time.UTC)
-	ask := checkout.Request{URL: server.URL(repo.Name), Revision: commitAt(repo, committed)}
-	c := here.mustGet(ask)
-	for _, name := range []string{".", "dir", "dir/file", "file", "link"} {
+	c := w.mustGet(checkout.Request{URL: server.URL(repo.Name), Revision: commitAt(repo, committed)})
+	for name, age := range map[string]time.Duration{".": 0, "dir": 0, "dir/file": 0, "file": time.Second, "link": 0} {
 		info, err := os.Lstat(filepath.Join(c.Path, name))
 		must(t, err)
-		if !info.ModTime().Equal(committed) {
+		if !info.ModTime().Equal(committed.Add(-age)) {
 			t.Errorf("the mtime of %s is %v", name, info.ModTime())
 		}
 	}
-	ask.Owner = &checkout.Owner{UID: 2000, GID: 2000}
-	index := filepath.Join(shortDir(t), "index")
-	must(t, os.WriteFile(index, []byte(content(t, there.mustGet(ask), ".git/index")), 0o644))
-	expectNoRehash(t, c, "cp "+index+" .git/index; ")
 }
 
 func TestABranchCanBePushedFromAWritableCopy(t *testing.T) {

@@ -170,6 +170,9 @@ func (v *view) mountAll(ctx context.Context, lower lowerLayers) error {
 	if err := v.attach(lower.base, baseDir); err != nil {
 		return err
 	}
+	if lower.Base.Kind == grant.KindGit {
+		awaitNextSecond(v.join(baseDir), lower.SnapshotDir)
+	}
 	merged, err := deadline.Do(ctx, v.store.cfg.Threads, mountTimeout, func() (mnt.Detached, error) { return v.newOverlay(lower.record) },
 		mnt.Detached.Close, deadline.Key{Name: "view:" + v.path, Limit: 1})
 	if err != nil {
