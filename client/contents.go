@@ -46,8 +46,10 @@ type Content struct {
 	// Mode is the most permissive mode that the environment allows; empty means read-only. With
 	// grant.CopyOnWrite, each sandbox gets a private copy of a repository or a directory of the claim.
 	Mode grant.Mode
-	// Size is the [grant.Mount.Size] of such a copy.
-	Size int64
+	// Size, Branch and Depth are the fields of [grant.Mount] for such a copy.
+	Size   int64
+	Branch string
+	Depth  int
 	// NoExec forbids executing files from a repository. Other types are never executable.
 	NoExec bool
 }
@@ -103,8 +105,8 @@ func (w *resolver) addContent(i int, c Content) {
 	info, _ := m.Kind.Info()
 	m.UID, m.Target = c.Name, target
 	m.Mode = effectiveMode(info, c.Mode, w.launch.Mode)
-	if m.Mode == grant.CopyOnWrite || normalizeMode(c.Mode) != grant.CopyOnWrite { // Clean refuses a size without that mode
-		m.Size = c.Size
+	if m.Mode == grant.CopyOnWrite || normalizeMode(c.Mode) != grant.CopyOnWrite { // Clean refuses these without that mode
+		m.Size, m.Branch, m.Depth = c.Size, c.Branch, c.Depth
 	}
 	// Only a repository is executable, because its commit pins the code.
 	m.AllowExec = m.Kind == grant.KindGit && !c.NoExec

@@ -89,7 +89,7 @@ func (c *PodMounts) write(ctx context.Context, r *rest.Request, access v1alpha1.
 	}
 	spec := v1alpha1.Mount{
 		Kind: string(m.Kind), Source: m.Source, Target: m.Target, Mode: string(m.Mode), AllowExec: &m.AllowExec,
-		Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Snapshot: snapshotName(m),
+		Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Snapshot: snapshotName(m), Branch: m.Branch, Depth: int32(m.Depth),
 	}
 	if m.Mode == grant.CopyOnWrite {
 		spec.Size = grant.FormatSize(m.Size)

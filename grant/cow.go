@@ -1,8 +1,10 @@
 package grant
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -83,6 +85,36 @@ func (e entry) cleanCopyOnWrite(m *Mount, info KindInfo) (problem string) {
 	m.ResetAt, problem = e.cleanResetAt()
 	return problem
 }
+
+// cleanHistory validates the branch and the depth, and sets them in m, which must have its other fields.
+func (e entry) cleanHistory(m *Mount) (problem string) {
+	branch := trimSpace(e.branch.text)
+	depth, err := strconv.ParseUint(cmp.Or(e.depth.text, "0"), 10, 31)
+	switch {
+	case e.branch.fault != "":
+		return "branch " + e.branch.fault
+	case e.depth.fault != "":
+		return "depth " + e.depth.fault
+	case err != nil:
+		return "depth is not a number of commits: write a whole number without quotes, or omit it for the whole history"
+	case branch == "" && depth == 0:
+		return ""
+	case m.Kind != KindGit || m.Mode != CopyOnWrite:
+		return `branch and depth require the kind git and the mode "cow"`
+	case m.Snapshot != "":
+		return "a fork has the branches and the history of its snapshot: omit branch and depth"
+	case len(branch) > maxBranchBytes || invalidBranch.MatchString(branch):
+		return describeField("branch", branch) + " is not a valid name of a branch, such as main or fix/typo"
+	}
+	m.Branch, m.Depth = branch, int(depth)
+	return ""
+}
+
+// maxBranchBytes is NAME_MAX, less the suffix of git's lock files.
+const maxBranchBytes = 250
+
+// invalidBranch matches what `git check-ref-format --branch` refuses.
+var invalidBranch = regexp.MustCompile(`[\x00-\x20\x7f~^:?*[\\]|\.\.|@\{|//|^[-/]|[./]$|(^|/)\.|\.lock(/|$)|^(HEAD|@)$`)
 
 func (e entry) cleanSize() (int64, string) {
 	text := trimSpace(e.size.text)

@@ -2,6 +2,7 @@ package grant
 
 import (
 	"maps"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -23,6 +24,14 @@ func TestACopyOnWriteEntryIsCleanedOrRefusedWithAReason(t *testing.T) {
 		`"kind":"files","source":"home/ada","mode":"cow"`:                   {reason: "does not change while it is mounted"},
 		`"source":"home/ada","mode":"cow"`:                                  {reason: "does not change while it is mounted"},
 		git + `"mode":"ro","snapshot":"deps@1"`:                             {reason: `snapshot requires the mode "cow"`},
+		git + `"mode":"cow","branch":" fix/a.b ","depth":5`:                 {mount: Mount{Size: DefaultSize, Branch: "fix/a.b", Depth: 5}},
+		git + `"mode":"cow","depth":"5"`:                                    {reason: "without quotes"},
+		git + `"mode":"cow","depth":-1`:                                     {reason: "not a number of commits"},
+		git + `"mode":"cow","depth":2147483648`:                             {reason: "not a number of commits"},
+		git + `"mode":"cow","branch":"../../config"`:                        {reason: "not a valid name"},
+		git + `"mode":"cow","snapshot":"deps@1","depth":1`:                  {reason: "omit branch and depth"},
+		git + `"mode":"ro","branch":"main"`:                                 {reason: "require the kind git and the mode"},
+		`"kind":"empty","mode":"cow","depth":1`:                             {reason: "require the kind git and the mode"},
 		git + `"size":"1Gi"`:                                                {reason: `size requires the mode "cow"`},
 		git + `"mode":"cow","snapshot":"deps"`:                              {reason: "want NAME@UID"},
 		git + `"mode":"cow","snapshot":"deps@../1"`:                         {reason: "want NAME@UID"},
@@ -45,12 +54,32 @@ func TestACopyOnWriteEntryIsCleanedOrRefusedWithAReason(t *testing.T) {
 			t.Fatalf("%s: %+v", fields, set)
 		}
 		m := set.Mounts[0]
-		if got := (Mount{Size: m.Size, Snapshot: m.Snapshot, ResetAt: m.ResetAt}); got != want.mount {
+		if got := (Mount{Size: m.Size, Snapshot: m.Snapshot, ResetAt: m.ResetAt, Branch: m.Branch, Depth: m.Depth}); got != want.mount {
 			t.Errorf("%s: %+v, want %+v", fields, got, want.mount)
 		}
 		if encoded, err := Encode(set.Mounts); err != nil || Decode(encoded).Mounts[0] != m {
 			t.Errorf("%s: encoded as %s, %v", fields, encoded, err)
 		}
+	}
+}
+
+func TestABranchIsValidIfGitAcceptsItAndChangesTheHashAsADepthDoes(t *testing.T) {
+	plain := Mount{Kind: KindGit, Source: "https://h/r", Revision: strings.Repeat("a", 40), Target: "t", Mode: CopyOnWrite}
+	for _, name := range []string{
+		"main", "a/b", "é", `a"b`, "a@b", "a./b", "a.locked", "a/-b", "a/HEAD", "a]",
+		"HEAD", "-a", "/a", "a/", "a//b", "a.", ".a", "a/.b", "a..b", "a.lock", "a.lock/b", "a@{b", "a b", "a\nb", `a\b`, "a[", "a*", "a?", "a:", "a~", "a^", "a\x7f",
+	} {
+		m := plain
+		m.Branch = name
+		_, err := Clean(m)
+		if byGit := exec.CommandContext(t.Context(), "git", "check-ref-format", "--branch", name).Run(); (err == nil) != (byGit == nil) {
+			t.Errorf("%q: Clean returns %v, and git %v", name, err, byGit)
+		}
+	}
+	branch, shallow := plain, plain
+	branch.Branch, shallow.Depth = "main", 1
+	if hash := Hash([]Mount{plain}); hash == Hash([]Mount{branch}) || hash == Hash([]Mount{shallow}) {
+		t.Error("the hash omits the branch or the depth")
 	}
 }
 

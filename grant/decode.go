@@ -96,7 +96,7 @@ func SetFields() []string { return []string{"hash", "mounts"} }
 // MountFields returns the keys of an entry. Decode ignores other keys, but refuses variant
 // spellings of these, such as "allowExec".
 func MountFields() []string {
-	return []string{"uid", "kind", "source", "target", "mode", "allow_exec", "revision", "secret", "owner", "size", "snapshot", "reset_at"}
+	return []string{"uid", "kind", "source", "target", "mode", "allow_exec", "revision", "secret", "owner", "size", "snapshot", "reset_at", "branch", "depth"}
 }
 
 func unreadable(message string) Set {
@@ -139,6 +139,7 @@ func decodeEntry(raw json.RawMessage) entry {
 		mode:     fields["mode"].text(string(ReadWrite)),
 		revision: fields["revision"].text(""), secret: fields["secret"].text(""), owner: fields["owner"].text(""),
 		size: fields["size"].text(""), snapshot: fields["snapshot"].text(""), resetAt: fields["reset_at"].text(""),
+		branch: fields["branch"].text(""), depth: field{text: string(fields["depth"].raw), fault: fields["depth"].fault},
 	}
 	e.allowExec, e.allowExecFault = fields["allow_exec"].boolean(true)
 	return e

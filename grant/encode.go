@@ -64,7 +64,7 @@ func Hash(mounts []Mount) string {
 		if i > 0 {
 			b = append(b, ',')
 		}
-		b = appendAccess(append(b, '{'), m.AllowExec)
+		b = appendFirstFields(append(b, '{'), m)
 		b = appendNext(b, "mode", m.encodedMode())
 		b = appendIfSet(b, "owner", m.Owner) // so that the hash of a set without owners is Datalayer's
 		b = appendIfSet(b, "reset_at", m.ResetAt)
@@ -81,7 +81,7 @@ func Hash(mounts []Mount) string {
 
 // appendMount appends the JSON of one mount, with sorted keys.
 func appendMount(b []byte, m Mount) []byte {
-	b = appendAccess(append(b, '{'), m.AllowExec)
+	b = appendFirstFields(append(b, '{'), m)
 	b = appendNext(b, "kind", string(m.Kind))
 	b = appendNext(b, "mode", m.encodedMode())
 	b = appendIfSet(b, "owner", m.Owner)
@@ -95,8 +95,13 @@ func appendMount(b []byte, m Mount) []byte {
 	return append(b, '}')
 }
 
-func appendAccess(b []byte, allowExec bool) []byte {
-	return fmt.Appendf(b, `"allow_exec":%t`, allowExec)
+// appendFirstFields appends the members whose keys sort before "kind".
+func appendFirstFields(b []byte, m Mount) []byte {
+	b = appendIfSet(fmt.Appendf(b, `"allow_exec":%t`, m.AllowExec), "branch", m.Branch)
+	if m.Depth == 0 {
+		return b
+	}
+	return fmt.Appendf(b, `,"depth":%d`, m.Depth)
 }
 
 func appendSize(b []byte, size int64) []byte {

@@ -1,7 +1,9 @@
 package grant
 
 import (
+	"cmp"
 	"fmt"
+	"strconv"
 	"strings"
 	"unicode/utf8"
 )
@@ -47,6 +49,10 @@ type Mount struct {
 	Size int64
 	// Snapshot is "NAME@UID" of the MountSnapshot that the mount starts from, or "". See [SnapshotRef].
 	Snapshot string
+	// Branch is the branch that a copy of a repository starts on, with its upstream, or "" for a detached HEAD.
+	// Depth limits the copy's history as in git-clone(1); 0 means all. A fork takes both from its Snapshot.
+	Branch string
+	Depth  int
 	// ResetAt is a time in RFC 3339, or "". The agent discards the mount's changes whenever it is later than
 	// any earlier value. See [Mount.Reset].
 	ResetAt string
@@ -98,7 +104,7 @@ type field struct {
 // entry is an unvalidated mount, from an annotation or a caller.
 type entry struct {
 	uid, kind, source, target, mode, revision, secret, owner field
-	size, snapshot, resetAt                                  field
+	size, snapshot, resetAt, branch, depth                   field
 
 	allowExec      bool
 	allowExecFault string
@@ -121,7 +127,7 @@ func entryOf(m Mount) entry {
 		size = fmt.Sprint(m.Size>>20+min(m.Size&(1<<20-1), 1), "Mi")
 	}
 	return entry{
-		size: text(size), snapshot: text(m.Snapshot), resetAt: text(m.ResetAt),
+		size: text(size), snapshot: text(m.Snapshot), resetAt: text(m.ResetAt), branch: text(m.Branch), depth: text(strconv.Itoa(m.Depth)),
 		uid: text(m.UID), kind: text(string(m.Kind)), source: text(m.Source), target: text(m.Target),
 		mode: text(m.encodedMode()), revision: text(m.Revision), secret: text(m.Secret), owner: text(m.Owner),
 		allowExec: m.AllowExec, exact: m.exact != "" && m.exact == m.Source,
@@ -184,7 +190,7 @@ func (e entry) clean(index int) (Mount, *Refusal) {
 	if mode == suspended {
 		m.Mode, m.Suspended = CopyOnWrite, true
 	}
-	if problem := e.cleanCopyOnWrite(&m, info); problem != "" {
+	if problem := cmp.Or(e.cleanCopyOnWrite(&m, info), e.cleanHistory(&m)); problem != "" {
 		return refuse(target, CodeInvalidGrant, problem)
 	}
 	if trimSpace(source) != source {

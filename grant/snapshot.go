@@ -3,6 +3,7 @@ package grant
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"strings"
 )
 
@@ -29,13 +30,14 @@ type Base struct {
 	Kind     Kind   `json:"kind"`
 	Source   string `json:"source,omitempty"`
 	Revision string `json:"revision,omitempty"`
+	Depth    int    `json:"depth,omitempty"`
 }
 
 // Base returns the base of a copy-on-write mount.
 func (m Mount) Base() Base {
 	base := Base{Kind: m.Kind, Source: m.Source}
 	if m.Kind == KindGit { // other kinds ignore the revision
-		base.Revision = m.Revision
+		base.Revision, base.Depth = m.Revision, m.Depth
 	}
 	return base
 }
@@ -51,13 +53,16 @@ func (b Base) SameContent(other Base) bool {
 	return b.Kind == other.Kind && b.Revision == other.Revision && (b.Revision != "" || b.Source == other.Source)
 }
 
-// String returns "empty", a source, or "SOURCE@REVISION" with the first 12 digits of a commit ID.
+// String returns "empty", a source, or "SOURCE@REVISION" with the first 12 digits of a commit ID, and its
+// depth if that is limited.
 func (b Base) String() string {
 	switch {
 	case b.Source == "":
 		return string(b.Kind)
 	case b.Revision == "":
 		return b.Source
+	case b.Depth != 0:
+		return fmt.Sprintf("%s@%.12s (depth %d)", b.Source, b.Revision, b.Depth)
 	}
 	return b.Source + "@" + b.Revision[:min(len(b.Revision), 12)]
 }

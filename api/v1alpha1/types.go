@@ -193,6 +193,8 @@ func (p PodSelector) Matches(pod metav1.Object) bool {
 // +kubebuilder:validation:XValidation:rule="!has(self.size) && !has(self.snapshot) || (self.kind == 'empty' || has(self.mode) && self.mode == 'cow')",message="size and snapshot require the mode cow"
 // +kubebuilder:validation:XValidation:rule="!has(self.snapshot) || self.kind != 'shared-folder'",message="the kind shared-folder has no snapshots, because nothing identifies its content: use the kind git, image or empty"
 // +kubebuilder:validation:XValidation:rule="!(oldSelf.kind == 'empty' || has(oldSelf.mode) && oldSelf.mode == 'cow') || (self.kind == 'empty' || has(self.mode) && self.mode == 'cow') && self.kind == oldSelf.kind && (self.kind == 'image' || (has(self.source) ? has(oldSelf.source) && self.source == oldSelf.source : !has(oldSelf.source))) && (has(self.revision) ? has(oldSelf.revision) && self.revision == oldSelf.revision : !has(oldSelf.revision)) && (has(self.snapshot) ? has(oldSelf.snapshot) && self.snapshot == oldSelf.snapshot : !has(oldSelf.snapshot)) && (has(self.owner) ? has(oldSelf.owner) && self.owner == oldSelf.owner : !has(oldSelf.owner))",message="kind, source, revision, snapshot, owner and mode of a cow mount cannot be edited: remove the mount and add it again, which discards its changes"
+// +kubebuilder:validation:XValidation:rule="!has(self.branch) && !has(self.depth) || self.kind == 'git' && has(self.mode) && self.mode == 'cow' && !has(self.snapshot)",message="branch and depth require the kind git and the mode cow, and a fork takes them from its snapshot"
+// +kubebuilder:validation:XValidation:rule="!has(oldSelf.mode) || oldSelf.mode != 'cow' || (has(self.depth) ? self.depth : 0) == (has(oldSelf.depth) ? oldSelf.depth : 0)",message="depth of a cow mount cannot be edited: run git fetch --deepen or --unshallow in the copy"
 type Mount struct {
 	// The type of the source: "files" (a home folder, created on first use), "shared-folder" (a
 	// dataset), "nfs", "git", "cloud-storage", "local-bridge", "secret" (the keys of a Secret, as files),
@@ -234,6 +236,19 @@ type Mount struct {
 	// +kubebuilder:validation:MaxLength=128
 	// +optional
 	Revision string `json:"revision,omitempty"`
+	// The branch that a "cow" mount of the kind "git" starts on. It points to revision, and so does its upstream
+	// origin/BRANCH. Without it, HEAD is detached.
+	//
+	// +kubebuilder:validation:MinLength=1
+	// +kubebuilder:validation:MaxLength=250
+	// +optional
+	Branch string `json:"branch,omitempty"`
+	// Limits the history of a "cow" mount of the kind "git" to this many commits, as in git clone. Defaults to
+	// the whole history of revision.
+	//
+	// +kubebuilder:validation:Minimum=1
+	// +optional
+	Depth int32 `json:"depth,omitempty"`
 	// The name of a Secret with credentials. It must have the label
 	// mounts.datalayer.io/mountable=true, or be owned by the Pod. Labels are expanded as in source.
 	// If it is unset for a "local-bridge", the token comes from the Secret "bridge-SOURCE".

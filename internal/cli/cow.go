@@ -74,6 +74,8 @@ func (s *session) baseChangeError(pod client.PodRef, old, m grant.Mount, change 
 		hint = "add --mode cow to keep the changes; " + hint
 	case isCopyOnWrite(m) && old.Source == m.Source && old.Revision != m.Revision:
 		hint = "--revision " + old.Revision + " keeps the changes; add --reset to discard them and start from the new commit"
+	case isCopyOnWrite(m) && old.Source == m.Source && old.Depth != m.Depth:
+		hint = fmt.Sprintf("--depth %d keeps the changes; add --reset to discard them and start with the new depth", old.Depth)
 	case isCopyOnWrite(m):
 		hint = "add --reset to discard the changes and start from the new base; " + hint
 	}

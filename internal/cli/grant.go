@@ -24,7 +24,8 @@ type grantOptions struct {
 
 	source, target, kind, mode string
 	revision, secret, owner    string
-	size, snapshot             string
+	size, snapshot, branch     string
+	depth                      int
 	noExec                     bool
 
 	file    string
@@ -61,12 +62,12 @@ If you may not write grants, or pass --policy, each mount becomes a PodMounts in
 under a MountPolicy that allows it; "node-mounts can-i" lists those. You can then replace
 only your own mounts.
 
-A branch or tag in --revision is resolved to a commit with your own git and credentials.
+Your own git and credentials resolve a branch or tag in --revision; a copy starts on that branch.
 
 The file is JSON or YAML: a list of mounts, or an object with a "mounts" list. Each mount
 has "source" and "target", and optionally "kind", "mode", "allow_exec", "revision", "secret",
-"owner", "size" and "snapshot". Without a kind or a snapshot, the source is an existing
-directory on the shared volume.`,
+"owner", "size", "snapshot", "branch" and "depth". Without a kind or a snapshot, the source is
+an existing directory on the shared volume.`,
 		Example: `  node-mounts grant sandbox --source home/users/ada --target ada --wait
   node-mounts grant sandbox --kind shared-folder --source datasets/penguins --target penguins
   node-mounts grant sandbox --kind secret --source sandbox-keys --target keys
@@ -85,7 +86,7 @@ directory on the shared volume.`,
 	f.StringVar(&g.kind, "kind", string(grant.KindFiles), `kind: `+kindNames())
 	f.StringVar(&g.mode, "mode", "", "rw, ro or cow (default: cow for empty and with --snapshot, ro for shared-folder, git, image and secret, otherwise rw)")
 	f.BoolVar(&g.noExec, "no-exec", false, "mount with noexec")
-	f.StringVar(&g.revision, "revision", "", "commit ID, branch, tag or HEAD, for kind git")
+	g.addGitFlags(cmd)
 	f.StringVar(&g.size, "size", "", "disk space for the changes, with --mode cow (default: the current size, or "+grant.FormatSize(grant.DefaultSize)+")")
 	f.StringVar(&g.snapshot, "snapshot", "", "name of a MountSnapshot in the Pod's namespace to start from")
 	f.BoolVar(&g.reset, "reset", false, "discard the changes in the granted copy-on-write mounts, so that their base may change")
@@ -104,6 +105,13 @@ directory on the shared volume.`,
 	completeWith(cmd, "snapshot", g.snapshotNames)
 	cmd.ValidArgsFunction = g.completePod(anyPod, nil)
 	return cmd
+}
+
+func (g *grantOptions) addGitFlags(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.StringVar(&g.revision, "revision", "", "commit ID, branch, tag or HEAD, for kind git")
+	f.StringVar(&g.branch, "branch", "", "branch that a copy of a repository starts on (default: the one in --revision)")
+	f.IntVar(&g.depth, "depth", 0, "number of commits of history in a copy of a repository (default: all)")
 }
 
 // sourceNames completes --source, for the one kind whose sources can be listed.
@@ -258,7 +266,7 @@ func (g *grantOptions) mounts(cmd *cobra.Command) ([]grant.Mount, error) {
 		return g.mountFromFlags()
 	}
 	var given []string
-	for _, name := range []string{"source", "target", "kind", "mode", "no-exec", "revision", "secret", "owner", "size", "snapshot"} {
+	for _, name := range []string{"source", "target", "kind", "mode", "no-exec", "revision", "secret", "owner", "size", "snapshot", "branch", "depth"} {
 		if cmd.Flags().Changed(name) {
 			given = append(given, "--"+name)
 		}
@@ -288,6 +296,7 @@ func (g *grantOptions) mountFromFlags() ([]grant.Mount, error) {
 	written := grant.Mount{
 		Kind: grant.Kind(strings.TrimSpace(g.kind)), Source: g.source, Target: g.target, Mode: grant.Mode(strings.ToLower(strings.TrimSpace(g.mode))),
 		AllowExec: !g.noExec, Revision: strings.TrimSpace(g.revision), Secret: g.secret, Owner: g.owner, Snapshot: strings.TrimSpace(g.snapshot),
+		Branch: g.branch, Depth: g.depth,
 	}
 	m := withPlaceholders(written)
 	info, ok := m.Kind.Info()

@@ -59,16 +59,19 @@ func withoutPlaceholders(m, written grant.Mount) grant.Mount {
 
 // resolveNames replaces the names of branches, tags and snapshots in mounts.
 func (g *grantOptions) resolveNames(ctx context.Context, errOut io.Writer, s *session, pod client.PodRef, mounts []grant.Mount) error {
-	commits := map[grant.Base]string{} // so that all mounts of one branch get the same commit
+	resolved := map[grant.Base]revision{} // so that all mounts of one branch get the same commit
 	for i, m := range mounts {
 		var err error
-		if named := m.Base(); m.Kind == grant.KindGit && hasRevisionName(m) {
-			if commits[named] == "" {
-				if commits[named], err = resolveRevision(ctx, m.Source, m.Revision); err != nil {
+		if named := (grant.Base{Source: m.Source, Revision: m.Revision}); m.Kind == grant.KindGit && hasRevisionName(m) {
+			if resolved[named].commit == "" {
+				if resolved[named], err = resolveRevision(ctx, m.Source, m.Revision); err != nil {
 					return err
 				}
 			}
-			m.Revision = commits[named]
+			m.Revision = resolved[named].commit
+			if isCopyOnWrite(m) && m.Snapshot == "" {
+				m.Branch = cmp.Or(m.Branch, resolved[named].branch)
+			}
 			fmt.Fprintf(errOut, "%s: %s is the commit %s\n", m.Target, named.Revision, m.Revision)
 		}
 		if hasSnapshotName(m) {

@@ -81,6 +81,8 @@ type targetSummary struct {
 	Mode      string  `json:"mode,omitempty"`
 	AllowExec *bool   `json:"allow_exec,omitempty"`
 	Revision  string  `json:"revision,omitempty"`
+	Branch    string  `json:"branch,omitempty"`
+	Depth     int     `json:"depth,omitempty"`
 	Secret    string  `json:"secret,omitempty"`
 	Owner     string  `json:"owner,omitempty"`
 	Size      string  `json:"size,omitempty"`
@@ -178,6 +180,7 @@ func targetSummaries(set grant.Set, status *grant.Status) []targetSummary {
 		row := applyStatus(targetSummary{
 			Target: m.Target, Kind: &kind, Source: m.Source, Mode: string(m.Mode), AllowExec: &exec,
 			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: size, Snapshot: m.Snapshot, ResetAt: m.ResetAt,
+			Branch: m.Branch, Depth: m.Depth,
 		}, status)
 		if m.Suspended && row.State == targetFailed {
 			row.State = targetSuspended

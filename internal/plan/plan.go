@@ -23,6 +23,8 @@ type Identity struct {
 	Owner     string     `json:"owner,omitempty"` // of a FUSE or copy-on-write mount, as the grant names it
 	Size      int64      `json:"size,omitempty"`
 	Snapshot  string     `json:"snapshot,omitempty"`
+	Branch    string     `json:"branch,omitempty"`
+	Depth     int        `json:"depth,omitempty"`
 	ResetAt   string     `json:"reset_at,omitempty"`
 }
 
@@ -147,6 +149,7 @@ func admit(m grant.Mount, pol Policy) (Mount, *grant.Refusal) {
 		identity: Identity{
 			Kind: m.Kind, Source: m.Source, Mode: m.Mode, AllowExec: m.AllowExec,
 			Revision: m.Revision, Secret: m.Secret, Owner: m.Owner, Size: m.Size, Snapshot: m.Snapshot, ResetAt: m.ResetAt,
+			Branch: m.Branch, Depth: m.Depth,
 		},
 	}, nil
 }

@@ -35,6 +35,8 @@ func invalidCopyOnWrite(c cluster) {
 		"size and snapshot require":      {Kind: "git", Source: "a", Size: "1Gi"},
 		"snapshot require the mode cow":  {Kind: "git", Source: "a", Mode: "ro", Snapshot: "a"},
 		"shared-folder has no snapshots": {Kind: "shared-folder", Source: "a", Mode: "cow", Snapshot: "a"},
+		"branch and depth require":       {Kind: "git", Source: "a", Branch: "main"},
+		"takes them from its snapshot":   {Kind: "git", Source: "a", Mode: "cow", Snapshot: "a", Depth: 1},
 		"or the mode cow":                {Kind: "git", Source: "a", Owner: "1:1"},
 	} {
 		if err := create(m); !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), says) {
@@ -69,7 +71,11 @@ func immutableCopyOnWrite(c cluster) {
 			c.Errorf("editing %s: %v", field, err)
 		}
 	}
+	if err := edit(func(app, _ *v1alpha1.Mount) { app.Depth = 1 }); !apierrors.IsInvalid(err) || !strings.Contains(err.Error(), "--unshallow") {
+		c.Errorf("editing depth: %v", err)
+	}
 	c.must(edit(func(app, scratch *v1alpha1.Mount) {
+		app.Branch = "main"
 		app.Size, app.Secret, app.AllowExec, scratch.Mode = "8Gi", "keys", new(false), "cow"
 		*app, *scratch = *scratch, *app
 	}))

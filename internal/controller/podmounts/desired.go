@@ -247,6 +247,7 @@ func (s *shared) clean(pod *corev1.Pod, spec mountSpec) (grant.Mount, *grant.Ref
 	m, err := grant.Clean(grant.Mount{
 		UID: spec.object.Origin(), Kind: grant.Kind(spec.Kind), Source: source, Target: spec.Target, Mode: spec.mode(),
 		AllowExec: spec.AllowExec == nil || *spec.AllowExec, Revision: spec.Revision, Secret: secret, Owner: spec.Owner,
+		Branch: spec.Branch, Depth: int(spec.Depth),
 	})
 	if refusal, refused := errors.AsType[*grant.Refusal](err); refused {
 		return grant.Mount{}, refusal

@@ -85,10 +85,13 @@ func mustRead(p *agenttest.Pod, path, want string) {
 	}
 }
 
+// changes returns what `node-mounts diff` lists without --all.
 func changes(p *agenttest.Pod, target string) (lines []string) {
 	p.N.T.Helper()
 	must(p.N.T, overlay.Diff(p.N.T.Context(), p.N.Overlay.Root, p.UID, target, func(c nodeview.Change) error {
-		lines = append(lines, fmt.Sprintf("%s %s", c.Type, c.Path))
+		if !strings.HasPrefix(string(c.Path), ".git/") {
+			lines = append(lines, fmt.Sprintf("%s %s", c.Type, c.Path))
+		}
 		return nil
 	}))
 	return lines

@@ -124,8 +124,8 @@ func TestAnotherNodeForksASnapshotWithItsOwnCheckoutAndCache(t *testing.T) {
 	mustSnapshot(origin, "app", "deps@1")
 
 	mustMount(fork, forkOf(app, "deps@1"))
-	if here, there, fetches := unpackedSnapshots(first.Node), unpackedSnapshots(second.Node), first.server.Count("objects"); len(here) != 0 || len(there) != 1 || fetches != 2 {
-		t.Errorf("the nodes have unpacked %v and %v, after %d fetches", here, there, fetches)
+	if here, there, checkouts := unpackedSnapshots(first.Node), unpackedSnapshots(second.Node), len(first.checkouts())+len(second.checkouts()); len(here) != 0 || len(there) != 1 || checkouts != 2 {
+		t.Errorf("the nodes have unpacked %v and %v, and have %d checkouts", here, there, checkouts)
 	}
 	write(fork, "app/more", "more")
 	mustSnapshot(fork, "app", "more@2")

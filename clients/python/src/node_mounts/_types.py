@@ -18,6 +18,8 @@ class Mount:
     mode: Literal["ro", "rw", "cow"] | None = None
     allow_exec: bool | None = None
     revision: str | None = None
+    branch: str | None = None
+    depth: int | None = None
     secret: str | None = None
     role: str | None = None
     owner: str | None = None

@@ -3,8 +3,6 @@ package checkout
 import (
 	"cmp"
 	"context"
-	"errors"
-	"io/fs"
 	"os"
 	"strings"
 	"time"
@@ -33,7 +31,7 @@ func (j *job) clone(ctx context.Context) error {
 		return err
 	}
 	j.setPhase(PhaseFetching)
-	if err := j.fetch(ctx); err != nil {
+	if err := j.fetchHistory(ctx); err != nil {
 		return err
 	}
 	j.setPhase(PhaseMeasuring)
@@ -47,59 +45,6 @@ func (j *job) clone(ctx context.Context) error {
 	return j.recordStat(ctx)
 }
 
-// fetch fetches the commit by its ID. Some servers allow that only for the tips of refs. For those,
-// it fetches all branches and tags with increasing depth until the commit is present. options are
-// additional arguments for git fetch, such as a filter.
-func (j *job) fetch(ctx context.Context, options ...string) error {
-	err := j.firstRequest(ctx, func(url string) []string { return fetchArguments("--depth=1", options, url, j.revision) })
-	refused, ok := errors.AsType[*Error](err)
-	if !ok || refused.Class != NotFound || !j.servesTipsOnly(refused) {
-		return err
-	}
-	for _, depth := range []string{"--depth=50", "--depth=1000", "--unshallow"} {
-		if err := j.gitRemote(ctx, fetchArguments(depth, options, j.url,
-			"+refs/heads/*:refs/fetched/heads/*", "+refs/tags/*:refs/fetched/tags/*")...); err != nil {
-			return err
-		}
-		if j.hasCommit(ctx) == nil {
-			return nil
-		}
-		if err := context.Cause(ctx); err != nil {
-			return err
-		}
-		// A repository that is not shallow already has the whole history.
-		if _, err := os.Lstat(j.dir("work/tree/.git/shallow")); errors.Is(err, fs.ErrNotExist) {
-			break
-		}
-	}
-	return newError(NotFound, "no branch or tag on the server contains this commit")
-}
-
-// servesTipsOnly reports whether the error may mean that the server refuses to serve a commit by
-// ID, as opposed to not having it.
-//
-// With protocol v0 the git client reports "unadvertised object", unless the server allows requests
-// for hidden tips. In that case a server reached over ssh responds "not our ref", as it does for a
-// missing commit (over https it also accepts reachable commits). JGit servers such as Gerrit
-// respond with refusedWant in every protocol version.
-func (j *job) servesTipsOnly(refused *Error) bool {
-	return strings.Contains(refused.Detail, "unadvertised object") ||
-		strings.Contains(refused.Detail, refusedWant) ||
-		j.remote.transport == overSSH && strings.Contains(refused.Detail, "not our ref")
-}
-
-func (j *job) hasCommit(ctx context.Context) error {
-	return j.git(ctx, nil, "-C", "tree", "cat-file", "-e", j.revision+"^{commit}")
-}
-
-func fetchArguments(depth string, options []string, url string, wants ...string) []string {
-	arguments := []string{"-C", "tree", "fetch", depth}
-	arguments = append(arguments, options...)
-	// Progress messages keep the connection active while a slow server prepares the pack.
-	arguments = append(arguments, "--no-tags", "--no-recurse-submodules", "--no-write-fetch-head", "--no-auto-maintenance", "--progress", "--", url)
-	return append(arguments, wants...)
-}
-
 // verifyCredential checks that the server serves this commit to this credential, by fetching it.
 // Listing refs would not be enough: some servers advertise refs to anonymous clients, and some
 // authorize each branch separately. A server that supports filters sends only the commit object;
@@ -108,7 +53,7 @@ func (j *job) verifyCredential(ctx context.Context) error {
 	ctx, stop := j.monitorUsage(ctx)
 	defer stop()
 	j.setPhase(PhaseVerifying)
-	if err := j.fetch(ctx, "--filter=tree:0"); err != nil {
+	if _, err := j.fetch(ctx, 1, "--filter=tree:0"); err != nil {
 		return err
 	}
 	if err := j.hasCommit(ctx); err != nil {

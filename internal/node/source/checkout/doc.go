@@ -14,6 +14,6 @@
 //   - A checkout enters the cache by one atomic rename. It then belongs to the sandbox user,
 //     so no later git process can modify it.
 //
-// A checkout also serves as the base of writable copies (stat.go). Package cache stores the
-// checkouts, tracks their consumers and evicts them.
+// A checkout also serves as the base of writable copies (fetch.go, stat.go). Package cache stores
+// the checkouts, tracks their consumers and evicts them.
 package checkout

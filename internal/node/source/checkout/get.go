@@ -52,7 +52,11 @@ func (s *Store) parseRequest(r Request) (content, error) {
 		return content{}, newError(Invalid, "the request has no consumer")
 	}
 	owner := *cmp.Or(r.Owner, &s.config.Owner)
-	return content{repo, r.Revision, owner}, cmp.Or(owner.validate(s.config.User), r.Credential.validate(repo.transport))
+	depth := 1
+	if r.Writable {
+		depth = cmp.Or(r.Depth, fullDepth)
+	}
+	return content{repo, r.Revision, owner, r.Writable, depth}, cmp.Or(owner.validate(s.config.User), r.Credential.validate(repo.transport))
 }
 
 // find acquires a cached checkout if the request may use it without contacting the server: the
@@ -124,8 +128,20 @@ func (s *Store) newJobLocked(id string, want content, r Request) cache.Work {
 	return func(ctx context.Context, flight *cache.Flight) (string, error) {
 		defer s.workers.Done()
 		defer s.finishJob(id, j)
-		return s.runJob(ctx, j, flight)
+		key, err := s.runJob(ctx, j, flight)
+		return key, j.suggestDepth(err)
 	}
+}
+
+// suggestDepth adds advice to an error that the commit's history may have caused.
+func (j *job) suggestDepth(err error) error {
+	e, ok := errors.AsType[*Error](err)
+	if !ok || j.depth == 1 || e.Class != TooLarge && e.Class != Timeout && !strings.Contains(e.Detail, "fsck error") {
+		return err
+	}
+	advised := *e
+	advised.Message += "; a copy includes the commit's history, unless the grant limits it with depth"
+	return &advised
 }
 
 func (s *Store) finishJob(id string, j *job) {

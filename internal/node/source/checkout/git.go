@@ -67,6 +67,11 @@ func (j *job) git(ctx context.Context, out io.Writer, args ...string) error {
 	return j.run(ctx, cmd, false, nil)
 }
 
+// gitFile runs a git command that fetches from another repository in the job's work directory.
+func (j *job) gitFile(ctx context.Context, args ...string) error {
+	return j.run(ctx, j.command(ctx, "file", args...), false, nil)
+}
+
 // gitRemote runs a git command that contacts the server, with access to the credential.
 func (j *job) gitRemote(ctx context.Context, args ...string) error {
 	cmd := j.command(ctx, remoteProtocols, args...)

@@ -96,13 +96,19 @@ func (j *job) writeFiles() error {
 	if err := errors.Join(os.Mkdir(j.dir("work"), 0o755), os.Lchown(j.dir("work"), c.User, c.Group)); err != nil {
 		return err
 	}
-	// Create the empty repository directly, which saves running `git init`.
-	return thread.RunAsUser(c.User, c.Group, func() error {
-		git := j.dir("work/tree/.git/")
-		return errors.Join(os.MkdirAll(git+"/objects", 0o755), os.Mkdir(git+"/refs", 0o755),
-			os.WriteFile(git+"/HEAD", []byte("ref: refs/heads/checkout\n"), 0o644),
-			os.WriteFile(git+"/config", []byte(repositoryConfig), 0o644))
-	})
+	return j.asGitUser(j.initRepository)
+}
+
+func (j *job) asGitUser(call func() error) error {
+	return thread.RunAsUser(j.store.config.User, j.store.config.Group, call)
+}
+
+// initRepository creates the empty repository directly, which saves running `git init`.
+func (j *job) initRepository() error {
+	git := j.dir("work/tree/.git/")
+	return errors.Join(os.MkdirAll(git+"/objects", 0o755), os.Mkdir(git+"/refs", 0o755),
+		os.WriteFile(git+"/HEAD", []byte("ref: refs/heads/checkout\n"), 0o644),
+		os.WriteFile(git+"/config", []byte(repositoryConfig), 0o644))
 }
 
 // systemCertificates is the system CA bundle on Debian, Alpine and others.
@@ -200,6 +206,8 @@ const fixedConfig = `
 	badDate = ignore
 	badDateOverflow = ignore
 	badEmail = ignore
+	badName = ignore
+	multipleAuthors = ignore
 	badTimezone = ignore
 	missingEmail = ignore
 	missingNameBeforeEmail = ignore

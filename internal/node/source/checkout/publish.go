@@ -12,7 +12,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/datalayer/node-mounts/internal/linux/thread"
 	"github.com/datalayer/node-mounts/internal/node/source/cache"
 )
 
@@ -36,6 +35,9 @@ func (j *job) publish(flight *cache.Flight, key string) error {
 		return storageError("clean up the checkout's .git directory", err)
 	}
 	used, err := j.chownTree(tree)
+	if err == nil {
+		err = protectHistory(tree)
+	}
 	if err != nil {
 		return storageError("change the owner of the checkout", err)
 	}
@@ -78,11 +80,11 @@ func (j *job) publishedConfig() string {
 	return repositoryConfig + "[remote \"origin\"]\n\turl = " + quoteConfig(j.remote.url) + "\n\tfetch = +refs/heads/*:refs/remotes/origin/*\n"
 }
 
-// sanitizeGitDir reduces .git to what a detached checkout needs. It removes the server's refs, and
+// sanitizeGitDir reduces .git to what a detached checkout needs. It removes all refs but tags, and
 // anything that could make git in a sandbox run a program or read another directory. It runs as
 // git's user, who owns nothing else, so a planted symlink gives it no more access than git had.
 func (j *job) sanitizeGitDir() error {
-	return thread.RunAsUser(j.store.config.User, j.store.config.Group, func() error {
+	return j.asGitUser(func() error {
 		git := j.dir("out/tree/.git")
 		found, err := os.ReadDir(git)
 		if err != nil {
@@ -90,14 +92,17 @@ func (j *job) sanitizeGitDir() error {
 		}
 		for _, f := range found {
 			switch f.Name() {
-			case "HEAD", "index", "objects", "shallow":
+			case "HEAD", "index", "objects", "packed-refs", "shallow":
 				continue
 			}
 			if err := os.RemoveAll(filepath.Join(git, f.Name())); err != nil {
 				return err
 			}
 		}
-		return errors.Join(
+		if j.writable {
+			err = setTagsAside(git)
+		}
+		return errors.Join(err,
 			os.RemoveAll(git+"/objects/info"), // alternates, which point to other object directories
 			os.Mkdir(git+"/refs", 0o755),
 			os.WriteFile(git+"/config", []byte(j.publishedConfig()), 0o644))
@@ -119,6 +124,16 @@ func (j *job) chownTree(tree *os.Root) (u usage, err error) {
 		return j.chownEntry(dir, name, stat)
 	})
 	return u, err
+}
+
+// protectHistory gives the kept packs to root. Instead of writing an object that a pack has, git sets that pack's
+// mtime if it may, and an overlay would copy the whole pack for that.
+func protectHistory(tree *os.Root) error {
+	marks, err := fs.Glob(tree.FS(), ".git/objects/pack/*.keep")
+	for _, mark := range marks {
+		err = errors.Join(err, tree.Lchown(strings.TrimSuffix(mark, "keep")+"pack", 0, 0))
+	}
+	return err
 }
 
 // chownEntry sets the owner of an entry and normalizes its mode. It rejects what a git checkout cannot contain.

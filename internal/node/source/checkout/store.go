@@ -113,8 +113,12 @@ const verificationTTL = time.Minute
 
 // Request is a request for the checkout of one commit.
 type Request struct {
-	URL        string // a valid source of a git grant
-	Revision   string // 40 hex digits
+	URL      string // a valid source of a git grant
+	Revision string // 40 hex digits
+	// Writable requests the base of writable copies, which has tags, and Depth commits of history; 0 means all.
+	// Any other checkout has one commit.
+	Writable   bool
+	Depth      int
 	Credential *Credential
 	Owner      *Owner // owns the files; nil means Config.Owner. Each owner has its own checkout.
 	Consumer   string // identifies the mount (Pod and target); pass it to Release
@@ -219,12 +223,15 @@ type content struct {
 	remote   remote
 	revision string
 	owner    Owner
+	writable bool
+	depth    int // at least 1
 }
 
 // key returns the content's key in the cache. A checkout that needed a credential has a different
 // key than a public checkout of the same commit.
 func (c content) key(private bool) string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%t\x00%d:%d", c.remote.url, c.revision, private, c.owner.UID, c.owner.GID))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s\x00%s\x00%t\x00%d:%d\x00%t\x00%d",
+		c.remote.url, c.revision, private, c.owner.UID, c.owner.GID, c.writable, c.depth))
 	return hex.EncodeToString(sum[:16])
 }
 

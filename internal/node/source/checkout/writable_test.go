@@ -102,6 +102,23 @@ func TestABranchCanBePushedFromAWritableCopy(t *testing.T) {
 	}
 }
 
+func TestAPrivateHistoryThatExceedsTheLimitFitsWithADepth(t *testing.T) {
+	w := newWorld(t)
+	repo := w.repository()
+	sha := repo.CommitFiles("main", map[string]string{"README": "small\n"}, repo.CommitFiles("main", map[string]string{"large": noise(4 << 20)}))
+	repo.Git("tag", "-am", "release", "v1", sha)
+	server := w.https(private(&gitserver.HTTPS{}))
+	w.open([]*gitserver.HTTPS{server}, func(c *checkout.Config) { c.Limits.Bytes = 1 << 20 })
+	ask := checkout.Request{URL: server.URL(repo.Name), Revision: sha, Credential: &checkout.Credential{Token: canary}, Writable: true}
+	if err := w.failure(ask, checkout.TooLarge); !strings.Contains(err.Error(), "depth") {
+		t.Errorf("the error does not suggest a depth: %v", err)
+	}
+	ask.Depth = 1
+	if got := inOverlay(t, w.mustGet(ask), "git rev-list --count HEAD; grep -c refs/tags/v1 .git/tags/packed-refs"); got != "1\n1\n" {
+		t.Errorf("the numbers of commits and tags are %q", got)
+	}
+}
+
 func TestEachOwnerHasItsOwnCheckout(t *testing.T) {
 	w := newWorld(t)
 	repo := w.repository()

@@ -161,7 +161,7 @@ func checkoutRequest(g Grant, consumer string) checkout.Request {
 
 // openBase is an overlay.BaseOpener for the commit of g. With a key it contacts no server: the view's
 // changes must stay accessible after a reboot although a token has expired.
-func (d *Materialize) openBase(ctx context.Context, g Grant, consumer, key string, owner grant.Owner) (mnt.Detached, string, error) {
+func (d *Materialize) openBase(ctx context.Context, g Grant, consumer, key string, owner grant.Owner, depth int) (mnt.Detached, string, error) {
 	store, err := d.currentStore()
 	if err != nil {
 		return nil, "", &contentError{err: err}
@@ -169,7 +169,7 @@ func (d *Materialize) openBase(ctx context.Context, g Grant, consumer, key strin
 	content := store.Acquire(key, consumer)
 	if content == nil {
 		request := checkoutRequest(g, consumer)
-		request.Owner = new(checkout.Owner(owner))
+		request.Owner, request.Writable, request.Depth = new(checkout.Owner(owner)), true, depth
 		if content, err = store.Get(ctx, request); err != nil {
 			return nil, "", &contentError{err: err}
 		}

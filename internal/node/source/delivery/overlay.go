@@ -85,8 +85,8 @@ func (d *Overlay) Mount(ctx context.Context, g Grant) (Mount, error) {
 	id := g.Identity()
 	snapshot, _ := grant.ParseSnapshotRef(id.Snapshot) // the zero value for none
 	r := overlay.Request{
-		Pod: g.Pod, Target: g.Target(), Base: grant.Mount{Kind: id.Kind, Source: id.Source, Revision: id.Revision}.Base(),
-		Snapshot: snapshot, Size: id.Size, ResetAt: id.ResetAt, Owner: g.Owner(), OwnerIsExplicit: id.Owner != "",
+		Pod: g.Pod, Target: g.Target(), Base: grant.Mount{Kind: id.Kind, Source: id.Source, Revision: id.Revision, Depth: id.Depth}.Base(),
+		Branch: id.Branch, Snapshot: snapshot, Size: id.Size, ResetAt: id.ResetAt, Owner: g.Owner(), OwnerIsExplicit: id.Owner != "",
 	}
 	if g.Kind() == grant.KindImage {
 		return d.Holder.fromAnchor(ctx, g, func(a *anchor.Anchor) (Mount, error) { return d.mountImage(ctx, g, r, a) })
@@ -116,7 +116,7 @@ func (d *Overlay) mountImage(ctx context.Context, g Grant, r overlay.Request, a 
 	if r.BaseRoot, err = d.Holder.rootOf(a); err != nil {
 		return Mount{}, err
 	}
-	r.OpenBase = func(ctx context.Context, _, _ string, _ grant.Owner) (mnt.Detached, string, error) {
+	r.OpenBase = func(ctx context.Context, _, _ string, _ grant.Owner, _ int) (mnt.Detached, string, error) {
 		base, err := d.Holder.clone(ctx, a, Grant{Mount: g.AsReadOnly(), Pod: g.Pod})
 		return base.Detached, "", err
 	}
@@ -128,11 +128,11 @@ func (d *Overlay) baseOpener(g Grant) overlay.BaseOpener {
 	case grant.KindEmpty:
 		return nil
 	case grant.KindGit:
-		return func(ctx context.Context, consumer, key string, owner grant.Owner) (mnt.Detached, string, error) {
-			return d.Git.openBase(ctx, g, consumer, key, owner)
+		return func(ctx context.Context, consumer, key string, owner grant.Owner, depth int) (mnt.Detached, string, error) {
+			return d.Git.openBase(ctx, g, consumer, key, owner, depth)
 		}
 	}
-	return func(ctx context.Context, _, _ string, _ grant.Owner) (mnt.Detached, string, error) {
+	return func(ctx context.Context, _, _ string, _ grant.Owner, _ int) (mnt.Detached, string, error) {
 		base, err := d.Bind.Mount(ctx, Grant{Mount: g.AsReadOnly(), Pod: g.Pod})
 		return base.Detached, "", err
 	}

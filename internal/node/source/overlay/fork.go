@@ -22,11 +22,12 @@ func (rec record) snapshotKey() string {
 }
 
 // unpackSnapshot returns the directory with the unpacked snapshot of rec, and keeps it for the view. All
-// views of one snapshot and owner share it.
+// views of one snapshot and owner share it. It gives rec the depth of the snapshot's base, whose objects the
+// snapshot relies on.
 //
 // A new view always looks for the snapshot in its own namespace on the claim, even if the node has it:
 // that is what authorizes the Pod, and what makes a deletion effective.
-func (s *Store) unpackSnapshot(ctx context.Context, rec record) (dir string, err error) {
+func (s *Store) unpackSnapshot(ctx context.Context, rec *record) (dir string, err error) {
 	snapshots, err := s.openSnapshots()
 	if err != nil {
 		return "", err
@@ -41,8 +42,9 @@ func (s *Store) unpackSnapshot(ctx context.Context, rec record) (dir string, err
 		return "", refuse(grant.CodeSnapshotRefused, "the snapshot %s has the base %s, not %s: give the mount that base", rec.Snapshot.Name, file.base, rec.Base)
 	}
 	if err == nil {
+		rec.Base.Depth = file.base.Depth
 		dir, err = snapshots.Get(ctx, rec.snapshotKey(), rec.consumer(), func(ctx context.Context, dir string) (int64, error) {
-			return s.unpack(ctx, rec, file, dir)
+			return s.unpack(ctx, *rec, file, dir)
 		})
 	}
 	if err != nil {

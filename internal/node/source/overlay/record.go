@@ -23,6 +23,7 @@ type record struct {
 	Target   string            `json:"target"` // "" if the view does not exist
 	Base     grant.Base        `json:"base"`
 	Snapshot grant.SnapshotRef `json:"snapshot,omitzero"`
+	Branch   string            `json:"branch,omitempty"`
 	Owner    grant.Owner       `json:"owner"`
 	Size     int64             `json:"size"`
 	ResetAt  string            `json:"reset_at,omitempty"`
@@ -34,7 +35,15 @@ type record struct {
 // consumer names the view to the caches of its layers. A reset can briefly need two sets of layers, so it
 // includes them.
 func (rec record) consumer() string {
-	return fmt.Sprint(viewID(rec.Pod.UID, rec.Target), " ", rec.Base.Source, " ", rec.Base.Revision, " ", rec.Snapshot, " ", rec.Owner)
+	return fmt.Sprint(viewID(rec.Pod.UID, rec.Target), " ", rec.requestedBase(), " ", rec.Base.Revision, " ", rec.Snapshot, " ", rec.Owner)
+}
+
+// requestedBase returns the base as the grant names it. A fork's depth comes from its snapshot.
+func (rec record) requestedBase() grant.Base {
+	if rec.Snapshot.UID != "" {
+		rec.Base.Depth = 0
+	}
+	return rec.Base
 }
 
 // difference returns what r would change about the layers beneath the view, as the object of a sentence,
@@ -44,8 +53,8 @@ func (rec record) difference(r Request) string {
 	switch {
 	case isImage && !rec.Base.SameContent(r.Base):
 		return "the base " + rec.Base.String() + " (name it by this digest if its tag has moved)"
-	case !isImage && rec.Base != r.Base:
-		return "the base " + rec.Base.String()
+	case !isImage && rec.requestedBase() != r.Base:
+		return "the base " + rec.requestedBase().String()
 	case rec.Snapshot != r.Snapshot && rec.Snapshot.UID == "":
 		return "no snapshot"
 	case rec.Snapshot != r.Snapshot:

@@ -172,8 +172,8 @@ func (s *Store) openSnapshots() (*cache.Cache, error) {
 }
 
 // Mount returns a detached bind mount of the requested view, which it creates or remounts if necessary.
-// warning is "" unless the view has another size than requested. An error with a code of its own is a
-// *grant.Refusal.
+// warning is "" unless the view has another size or branch than requested. An error with a code of its own
+// is a *grant.Refusal.
 //
 // The caller must cancel ctx before it calls Retain without this target.
 func (s *Store) Mount(ctx context.Context, r Request, flags mnt.Flags) (_ mnt.Detached, warning string, err error) {
@@ -189,6 +189,9 @@ func (s *Store) Mount(ctx context.Context, r Request, flags mnt.Flags) (_ mnt.De
 		return nil, "", explainDiskFull(err)
 	}
 	warning = v.resize(ctx, r.Size)
+	if warning == "" && r.Branch != "" && r.Branch != v.current().Branch {
+		warning = fmt.Sprintf("the branch %q applies at the next reset, which discards the changes; to keep them, run `git switch` in the copy", r.Branch)
+	}
 	merged, err := v.openMount(mergedDir)
 	if err != nil {
 		return nil, "", err

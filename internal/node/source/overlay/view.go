@@ -23,6 +23,7 @@ type Request struct {
 	Target   string
 	Base     grant.Base
 	Snapshot grant.SnapshotRef // the zero value for none
+	Branch   string
 	Size     int64
 	ResetAt  string
 	// Owner owns a new view. A default never conflicts with the owner of an existing one.
@@ -37,8 +38,9 @@ type Request struct {
 
 // BaseOpener returns a detached, read-only mount of a view's base, whose files belong to owner where that
 // is possible. It keeps the base on the node, through reboots, until Config.ReleaseBase is called for
-// consumer. The view passes key again when it needs the same base; it is "" the first time.
-type BaseOpener func(ctx context.Context, consumer, key string, owner grant.Owner) (_ mnt.Detached, newKey string, err error)
+// consumer. The view passes key again when it needs the same base; it is "" the first time. depth is
+// that of grant.Base.
+type BaseOpener func(ctx context.Context, consumer, key string, owner grant.Owner, depth int) (_ mnt.Detached, newKey string, err error)
 
 // view is one view, or what is left of one.
 type view struct {
@@ -136,7 +138,7 @@ func (v *view) create(ctx context.Context, r Request) (err error) {
 	if old.Target != "" && old.difference(r) == "" {
 		rec = old // a reset keeps the layers, although the snapshot may have been deleted or a token expired
 	}
-	rec.Size, rec.ResetAt = r.Size, r.ResetAt
+	rec.Branch, rec.Size, rec.ResetAt = r.Branch, r.Size, r.ResetAt
 	defer func() {
 		v.releaseUnused(old, rec)
 		if v.record.Load() == nil {
@@ -170,6 +172,11 @@ func (v *view) create(ctx context.Context, r Request) (err error) {
 	go func() { staged <- stageRecord(v.path, lower.record) }()
 	if err := errors.Join(v.mountAll(ctx, lower), <-staged); err != nil {
 		return err
+	}
+	if rec.Base.Kind == grant.KindGit && rec.Snapshot.UID == "" {
+		if err := initRepository(v.join(mergedDir), rec); err != nil {
+			return fmt.Errorf("set up the copy's .git directory: %w", err)
+		}
 	}
 	return v.commit(lower.record)
 }
@@ -205,12 +212,12 @@ func (l lowerLayers) close() {
 // openLower brings the layers of rec to the node, unless they are there.
 func (v *view) openLower(ctx context.Context, r Request, rec record) (l lowerLayers, err error) {
 	if rec.Snapshot.UID != "" {
-		if rec.SnapshotDir, err = v.store.unpackSnapshot(ctx, rec); err != nil {
+		if rec.SnapshotDir, err = v.store.unpackSnapshot(ctx, &rec); err != nil {
 			return l, err
 		}
 	}
 	if r.OpenBase != nil {
-		l.base, rec.BaseKey, err = r.OpenBase(ctx, rec.consumer(), rec.BaseKey, rec.Owner)
+		l.base, rec.BaseKey, err = r.OpenBase(ctx, rec.consumer(), rec.BaseKey, rec.Owner, rec.Base.Depth)
 	}
 	l.record = rec
 	return l, err
