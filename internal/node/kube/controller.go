@@ -20,8 +20,10 @@ import (
 )
 
 const (
-	// workers is the number of Pods that are reconciled concurrently.
-	workers = 8
+	// workers is the number of Pods that are reconciled concurrently. A reconcile no longer counts after
+	// slowReconcile, because a tenant can block the calls that it makes.
+	workers       = 8
+	slowReconcile = 2 * time.Second
 
 	// Limits of the per-Pod exponential backoff after a failed reconcile.
 	initialBackoff = 100 * time.Millisecond
@@ -132,7 +134,7 @@ func (c *Controller) Run(ctx context.Context, r Reconciler) error {
 	}
 	for range workers {
 		running.Go(func() {
-			for c.processNextItem(ctx, r) {
+			for c.processNextItem(ctx, r, &running) {
 			}
 		})
 	}
@@ -141,20 +143,28 @@ func (c *Controller) Run(ctx context.Context, r Reconciler) error {
 }
 
 // processNextItem reconciles one Pod from the queue. It returns false when the worker should stop.
-func (c *Controller) processNextItem(ctx context.Context, r Reconciler) bool {
+func (c *Controller) processNextItem(ctx context.Context, r Reconciler, running *sync.WaitGroup) bool {
 	uid, down := c.queue.Get()
-	if down {
+	if down || ctx.Err() != nil { // a queue that has been shut down still returns its remaining items
 		return false
 	}
-	defer c.queue.Done(uid)
-	// A queue that has been shut down still returns its remaining items.
-	if ctx.Err() != nil {
-		return false
+	done := make(chan struct{})
+	running.Go(func() {
+		defer close(done)
+		defer c.queue.Done(uid)
+		c.reconcileAndRequeue(ctx, r, uid)
+	})
+	select {
+	case <-done:
+	case <-time.After(slowReconcile):
 	}
+	return true
+}
+
+func (c *Controller) reconcileAndRequeue(ctx context.Context, r Reconciler, uid string) {
 	after, err := c.reconcileGuarded(ctx, r, uid)
 	switch {
 	case ctx.Err() != nil:
-		return false
 	case err != nil:
 		level := slog.LevelWarn
 		if errors.Is(err, agent.ErrConflict) || errors.Is(err, agent.ErrPodNotFound) {
@@ -168,7 +178,6 @@ func (c *Controller) processNextItem(ctx context.Context, r Reconciler) bool {
 	default:
 		c.queue.Forget(uid)
 	}
-	return true
 }
 
 // reconcileGuarded converts a panic to an error, so that a bug triggered by one Pod does not stop

@@ -406,6 +406,24 @@ func TestReconcilesAreSerialPerPodAndConcurrentAcrossPods(t *testing.T) {
 	})
 }
 
+func TestBlockedReconcilesDoNotKeepOtherPodsWaiting(t *testing.T) {
+	var pods []*corev1.Pod
+	for i := range 3 * workers {
+		pods = append(pods, runtimePod(fmt.Sprintf("sandbox-%d", i), fmt.Sprintf("uid-%d", i)))
+	}
+	r := &reconciler{act: func(ctx context.Context, _ string, _ int) (time.Duration, error) {
+		<-ctx.Done()
+		return 0, nil
+	}}
+	run(t, newAPI(t, pods...), io.Discard, r, func(c *Controller, _ func()) {
+		c.Enqueue("uid-0")
+		pass(time.Minute)
+		if n := len(r.uids()); n != len(pods) || r.count("uid-0") != 1 {
+			t.Errorf("%d of %d Pods were reconciled, and the first one %d times", n, len(pods), r.count("uid-0"))
+		}
+	})
+}
+
 func TestStoppingWaitsForReconcilesInFlightAndStartsNone(t *testing.T) {
 	var pods []*corev1.Pod
 	for i := range 2 * workers {
