@@ -2,11 +2,13 @@ package bridge
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"maps"
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -34,13 +36,14 @@ type kubelet struct {
 	*world
 	spec.NodeClient
 	socket, program string
+	owners          func(ctx context.Context, namespace, name, uid string) ([]string, error)
 	end             func()      // of the driver
 	log             textlog.Log // of all drivers
 }
 
 func newKubelet(t *testing.T) *kubelet {
 	t.Helper()
-	k := &kubelet{world: newWorld(t), socket: filepath.Join(t.TempDir(), "csi.sock"), program: bridgeProgram(t)}
+	k := &kubelet{world: newWorld(t), socket: filepath.Join(t.TempDir(), "csi.sock"), program: bridgeProgram(t), owners: owners}
 	k.startDriver()
 	conn, err := grpc.NewClient("unix://"+k.socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	must(t, err)
@@ -53,7 +56,7 @@ func (k *kubelet) startDriver() {
 	ctx, cancel := context.WithCancel(context.Background())
 	driver, err := csi.New(ctx, csi.Options{
 		Version: "test", Node: "node", Kubelet: k.Kubelet, File: filepath.Join(filepath.Dir(k.socket), "volumes.json"), Table: &mnt.Kernel{}, Supervisor: k.Supervisor,
-		Bridges: &localbridge.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: owners}, Owner: grant.Owner{UID: 1000, GID: 100},
+		Bridges: &localbridge.Runner{Program: k.program, RelayHost: relayHost, CA: k.ca, Owners: k.owners}, Owner: grant.Owner{UID: 1000, GID: 100},
 		Log: slog.New(slog.NewJSONHandler(&k.log, nil)),
 	})
 	must(k.t, err)
@@ -233,6 +236,38 @@ func TestAFolderOfALaptopIsAVolumeOfPods(t *testing.T) {
 		line := `"action":"` + c.action + `","node":"node","namespace":"sandboxes","pod":"` + c.pod + `","pod_uid":"uid-of-` + c.pod + `","kind":"local-bridge","source":"` + k.bridge.UID
 		if got := strings.Count(k.log.String(), line); got != c.want || strings.Contains(k.log.String(), k.bridge.MountToken) {
 			t.Errorf("%d audit lines for %+v in\n%s", got, c, &k.log)
+		}
+	}
+}
+
+func TestAVolumeThatIsBeingPublishedDelaysNoOtherBridge(t *testing.T) {
+	k := newKubelet(t)
+	bridges := runtime.NumCPU() + 1 // more than a set of hashed locks has
+	arrived := make(chan struct{}, bridges)
+	k.end()
+	k.owners = func(ctx context.Context, _, _, _ string) ([]string, error) {
+		arrived <- struct{}{}
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	k.startDriver()
+	for i := range bridges {
+		var err error
+		k.bridge, err = k.relay.Create(t.Context(), admin.CreateRequest{Folder: "thesis", Sandbox: "uid-of-a-sandbox"})
+		must(t, err)
+		q := k.volume(fmt.Sprint("pod", i), grant.ReadWrite)
+		delete(q.VolumeContext, "sandbox-uid")
+		failed := make(chan error, 1)
+		go func() {
+			_, err := k.NodePublishVolume(t.Context(), q, grpc.WaitForReady(true))
+			failed <- err
+		}()
+		select {
+		case <-arrived:
+		case err := <-failed:
+			t.Fatal(err)
+		case <-time.After(20 * time.Second):
+			t.Fatalf("bridge %d waits for another", i)
 		}
 	}
 }

@@ -11,13 +11,13 @@ import (
 	"net"
 	"os"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"k8s.io/utils/keymutex"
 	"k8s.io/utils/lru"
 
 	"github.com/datalayer/node-mounts/grant"
@@ -58,9 +58,8 @@ type Driver struct {
 
 	// process runs one FUSE process per bridge, which all its volumes share.
 	process *delivery.Process
-	// bridgeLocks serializes changes to the mounts of one bridge. It is acquired before
-	// volumeStore.mu.
-	bridgeLocks keymutex.KeyMutex
+	// bridgeLocks has a channel for each locked bridge, which is closed when it is unlocked.
+	bridgeLocks sync.Map
 	volumes     volumeStore
 	budget      deadline.Budget
 	// refusals has the last audited grant.Code by volume ID.
@@ -69,7 +68,7 @@ type Driver struct {
 
 // New returns a Driver that has loaded the volumes published by an earlier one.
 func New(ctx context.Context, o Options) (*Driver, error) {
-	d := &Driver{Options: o, bridgeLocks: keymutex.NewHashed(0), refusals: lru.New(maxRefusals)}
+	d := &Driver{Options: o, refusals: lru.New(maxRefusals)}
 	if err := d.volumes.open(o.File, o.Log); err != nil {
 		return nil, err
 	}

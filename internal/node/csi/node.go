@@ -39,8 +39,7 @@ func (d *Driver) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolu
 	if err != nil {
 		return nil, err
 	}
-	d.bridgeLocks.LockKey(v.Bridge)
-	defer func() { _ = d.bridgeLocks.UnlockKey(v.Bridge) }()
+	defer d.lockBridge(v.Bridge)()
 	existing, known := d.volumes.get(v.ID)
 	switch {
 	case ctx.Err() != nil: // kubelet may have unpublished the volume while this call waited for the lock
@@ -61,6 +60,18 @@ func (d *Driver) NodePublishVolume(ctx context.Context, req *csi.NodePublishVolu
 		return nil, err
 	}
 	return &csi.NodePublishVolumeResponse{}, nil
+}
+
+// lockBridge serializes changes to the mounts of one bridge, before volumeStore.mu. Bridges share no lock, because
+// one is held while the bridge's client has not responded.
+func (d *Driver) lockBridge(bridge string) (unlock func()) {
+	for unlocked := make(chan struct{}); ; {
+		other, locked := d.bridgeLocks.LoadOrStore(bridge, unlocked)
+		if !locked {
+			return func() { d.bridgeLocks.Delete(bridge); close(unlocked) }
+		}
+		<-other.(chan struct{})
+	}
 }
 
 // publish mounts a bridge at the target of a volume.
@@ -217,8 +228,7 @@ func (d *Driver) NodeUnpublishVolume(_ context.Context, req *csi.NodeUnpublishVo
 	}
 	v, known := d.volumes.get(req.GetVolumeId())
 	if known {
-		d.bridgeLocks.LockKey(v.Bridge)
-		defer func() { _ = d.bridgeLocks.UnlockKey(v.Bridge) }()
+		defer d.lockBridge(v.Bridge)()
 	}
 	parent, name, err := d.openParent(req.GetTargetPath())
 	if err != nil && status.Code(err) != codes.Internal { // Internal: kubelet has already removed the parent
@@ -255,8 +265,7 @@ func (d *Driver) release(removed volume) {
 // handleProcessExit checks whether a bridge's process has exited. If so, it unmounts the bridge's
 // volumes, so that no stale data is read, and keeps their records until kubelet unpublishes them.
 func (d *Driver) handleProcessExit(bridge string) {
-	d.bridgeLocks.LockKey(bridge)
-	defer func() { _ = d.bridgeLocks.UnlockKey(bridge) }()
+	defer d.lockBridge(bridge)()
 	for _, v := range d.volumes.ofBridge(bridge) {
 		if v.ExitReason != "" || !d.process.HasExited(v.Record.Dev) {
 			continue
@@ -314,10 +323,11 @@ func (d *Driver) usage(ctx context.Context, v volume) ([]*csi.VolumeUsage, error
 	if err != nil {
 		return nil, errors.New("target path is not mounted")
 	}
-	st, err := deadline.Do(ctx, &d.budget, statsTimeout, func() (st unix.Statfs_t, err error) {
-		defer root.Close()
-		return st, unix.Fstatfs(root.Fd(), &st)
-	}, nil, deadline.Key{Name: v.Bridge, Limit: 1})
+	defer root.Close()
+	var st unix.Statfs_t
+	err = deadline.DoWithDup(ctx, &d.budget, statsTimeout, root, func(root *beneath.Dir) error {
+		return unix.Fstatfs(root.Fd(), &st)
+	}, deadline.Key{Name: v.Bridge, Limit: 1})
 	d.process.RecordProbe(v.Record.Dev, err)
 	if err != nil {
 		return nil, errors.New("bridge disconnected: the computer that shares the folder is unreachable")

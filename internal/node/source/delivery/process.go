@@ -290,10 +290,8 @@ func (d *Process) awaitFirstResponse(ctx context.Context, detached mnt.Detached,
 	if err != nil {
 		return err
 	}
-	_, err = deadline.Do(ctx, d.Budget, d.StartTimeout, func() (struct{}, error) {
-		defer root.Close()
-		return struct{}{}, mountcheck.Statfs(root)
-	}, nil, deadline.Key{Name: "process:" + p.key, Limit: 1})
+	defer root.Close()
+	err = deadline.DoWithDup(ctx, d.Budget, d.StartTimeout, root, mountcheck.Statfs, deadline.Key{Name: "process:" + p.key, Limit: 1})
 	if errors.Is(err, deadline.ErrHung) {
 		err = &ProcessError{Code: grant.CodeMountFailed, Reason: fmt.Sprintf("the filesystem did not respond within %s", d.StartTimeout)}
 	}
