@@ -39,7 +39,8 @@ func isolatesVolumes(flag string) bool {
 func (f *Finder) GVisorDentryCacheEnabled() bool {
 	lines, _ := filepath.Glob(filepath.Join(f.dir, "[0-9]*/cmdline"))
 	return slices.ContainsFunc(lines, func(file string) bool {
-		line, _ := os.ReadFile(file) // empty if the process has exited
+		pid, _ := strconv.Atoi(filepath.Base(filepath.Dir(file)))
+		line, _ := inspect(f, "node", pid, func() ([]byte, error) { return os.ReadFile(file) }) // empty if the process has exited
 		args := strings.Split(string(line), "\x00")
 		return args[0] == gofer && !slices.Contains(args, "--dcache=0")
 	})

@@ -31,7 +31,7 @@ var ErrTooLarge = errors.New("the mount table is too large to inspect")
 //
 // Errors: ErrExited, ErrTooLarge.
 func (f *Finder) Mounts(p Process) ([]mnt.Mount, error) {
-	ms, err := f.mounts(p)
+	ms, err := inspect(f, p.Container, p.PID, func() ([]mnt.Mount, error) { return f.mounts(p) })
 	if err != nil {
 		return nil, fmt.Errorf("mounts of process %d: %w", p.PID, mapExited(err))
 	}

@@ -16,18 +16,22 @@ package procs
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
+	"time"
+
+	"github.com/datalayer/node-mounts/internal/linux/deadline"
 )
 
 // ErrExited is returned for a process that has exited, even if its pid has been reused.
 var ErrExited = errors.New("the process has exited")
 
 // ErrIncomplete is returned, together with the partial result, if some process could not be
-// inspected: ptrace access was denied (see ptrace(2)), or a /proc file has an unknown format.
+// inspected: ptrace access was denied (see ptrace(2)), or a /proc file blocks or has an unknown format.
 // Callers must never treat it as "nothing found".
 var ErrIncomplete = errors.New("some processes cannot be inspected")
 
@@ -50,7 +54,9 @@ type Process struct {
 
 // Finder finds processes by scanning /proc. It is safe for concurrent use.
 type Finder struct {
-	dir string
+	dir     string
+	timeout time.Duration // of inspecting one process
+	blocked deadline.Budget
 
 	// mu guards running, next and last. It is not held during a scan.
 	mu sync.Mutex
@@ -62,7 +68,15 @@ type Finder struct {
 
 // New returns a Finder that reads the procfs mounted at procDir, usually "/proc". It must be the
 // node's procfs (hostPID), or most processes are missing.
-func New(procDir string) *Finder { return &Finder{dir: procDir} }
+func New(procDir string) *Finder { return &Finder{dir: procDir, timeout: 5 * time.Second} }
+
+// inspect abandons a read of a process's files that blocks. The process can make it: stat waits while execve
+// closes a file on FUSE, and cmdline while a page of the arguments is read from there. group is the process's Pod
+// or container, and limits the blocked threads.
+func inspect[T any](f *Finder, group string, pid int, read func() (T, error)) (T, error) {
+	return deadline.Do(context.Background(), &f.blocked, f.timeout, read, nil,
+		deadline.Key{Name: fmt.Sprint("process:", pid), Limit: 1}, deadline.Key{Name: group, Limit: 3})
+}
 
 // List returns the processes of the Pod, sorted by Start and then PID. It omits zombies and CRI-O's
 // monitor, which is in the Pod's cgroup but belongs to the runtime. A Pod without processes yields
@@ -151,6 +165,10 @@ func sortByStart(ps []Process) {
 // ErrExited if the process has exited or no longer belongs to the Pod. With any other error, the
 // Process holds the fields that could be read.
 func (f *Finder) identify(pid int, pod string, s *scan) (Process, error) {
+	return inspect(f, pod, pid, func() (Process, error) { return f.readProcess(pid, pod, s) })
+}
+
+func (f *Finder) readProcess(pid int, pod string, s *scan) (Process, error) {
 	d, err := f.open(pid)
 	if err != nil {
 		return Process{}, err

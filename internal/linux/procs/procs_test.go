@@ -7,6 +7,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 func systemd(uid, id string) string {
@@ -131,6 +134,30 @@ func TestAnUnreadableProcessYieldsErrIncompleteAndAPartialResult(t *testing.T) {
 	}
 	if has, err := f.HasProcesses(uidB); has || !errors.Is(err, ErrIncomplete) {
 		t.Errorf("none was found, and Has says %v, %v", has, err)
+	}
+}
+
+// A FIFO stands for a command line that the tenant has mapped from a file whose server does not respond.
+func TestAProcessThatBlocksItsReadersHidesNoOtherAndCostsOneThread(t *testing.T) {
+	const uid = "11111111-2222-3333-4444-555555555555"
+	tr := newTree(t)
+	for _, pid := range []int{10, 11} {
+		tr.add(pid, cgroupfs(uid, strings.Repeat("a", 64)), 'S', 1)
+	}
+	cmdline := tr.dir + "/10/cmdline"
+	check(t, unix.Mkfifo(cmdline, 0o644))
+	writer, err := os.OpenFile(cmdline, os.O_RDWR, 0)
+	check(t, err)
+	defer writer.Close()
+	f := tr.finder()
+	f.timeout = time.Second
+	for range 3 {
+		if ps, err := f.List(uid); !errors.Is(err, ErrIncomplete) || !slices.Equal(pids(ps), []int{11}) {
+			t.Errorf("List returned %v, %v", ps, err)
+		}
+	}
+	if alive, err := f.HasProcesses(uid); !alive || f.blocked.Abandoned() != 1 {
+		t.Errorf("HasProcesses returned %v, %v, with %d blocked threads", alive, err, f.blocked.Abandoned())
 	}
 }
 

@@ -47,6 +47,7 @@ type node struct {
 	config     agent.Config
 	supervisor delivery.Supervisor // nil if no enabled kind needs one
 	controller *kube.Controller
+	processes  *procs.Finder
 	gateway    *agent.Agent // nil if the gateway is disabled
 	volumes    *csi.Driver  // nil if the CSI driver is disabled
 	startTime  time.Time
@@ -95,7 +96,7 @@ func run(ctx context.Context, version string, s settings, log *slog.Logger, hook
 	}
 	sources.Table, sources.Budget, sources.Secrets = cfg.Table, cfg.Budget, cfg.Secrets // after the hooks, which may wrap them
 	cfg.Mounters = delivery.NewMounters(sources)
-	n := &node{settings: s, version: version, config: cfg, supervisor: sources.Supervisor, controller: controller, startTime: time.Now()}
+	n := &node{settings: s, version: version, config: cfg, supervisor: sources.Supervisor, controller: controller, processes: procs.New(procDir), startTime: time.Now()}
 	if err := n.serveVolumes(ctx, group, recorder); err != nil {
 		return err
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/datalayer/node-mounts/grant"
-	"github.com/datalayer/node-mounts/internal/linux/procs"
 	"github.com/datalayer/node-mounts/internal/node/source/overlay"
 	"github.com/datalayer/node-mounts/internal/nodeview"
 	"github.com/datalayer/node-mounts/internal/plan"
@@ -24,8 +23,8 @@ func (n *node) view(ctx context.Context) nodeview.Node {
 	}
 	v.Facts, v.Pods = n.gateway.Describe(ctx)
 	v.Facts.Kernel = telemetry.KernelRelease()
-	_, v.Facts.Relabels, _ = procs.New(procDir).SELinux() // already read successfully at startup
-	v.Facts.GVisorCaches = procs.New(procDir).GVisorDentryCacheEnabled()
+	_, v.Facts.Relabels, _ = n.processes.SELinux() // already read successfully at startup
+	v.Facts.GVisorCaches = n.processes.GVisorDentryCacheEnabled()
 	v.Supervisor = n.supervisorView(ctx)
 	if v.CopyOnWrite = n.cowUsage(); v.CopyOnWrite != nil {
 		v.CopyOnWrite.Problem = overlay.Problem()
