@@ -4,6 +4,10 @@
 // killed until it is thawed. So a watchdog process does both the freezing and the thawing. It thaws
 // when its parent asks, exits, or exceeds a time limit. It runs in the cgroups of PID 1, and so
 // survives when all processes of its parent's container are killed at once.
+//
+// FIFREEZE waits for the writes in progress, and blocks new ones meanwhile. Nothing can cancel it, and a
+// write can last forever, as a splice(2) from an idle pipe does. The parent therefore abandons such a
+// watchdog, which thaws as soon as its freeze completes. It holds a flock(2) on the directory until then.
 package fsfreeze
 
 import (
@@ -14,6 +18,7 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"sync"
 	"syscall"
 	"time"
 
@@ -25,6 +30,12 @@ import (
 // ErrTimeout is returned if the filesystem was thawed because the time limit had passed.
 var ErrTimeout = errors.New("writes would have been blocked for longer than the limit")
 
+// ErrBlocked is returned if a freeze has not completed in time.
+var ErrBlocked = errors.New("the freeze is waiting for a write that does not return")
+
+// minFreezeTimeout leaves the watchdog the time to start, however short the limit on the pause is.
+const minFreezeTimeout = 5 * time.Second
+
 // Freezer freezes one filesystem. It is not safe for concurrent use, but several Freezers of one
 // directory take turns.
 type Freezer struct {
@@ -32,6 +43,7 @@ type Freezer struct {
 	watchdog  *exec.Cmd
 	requests  io.WriteCloser
 	responses *json.Decoder
+	freezing  sync.WaitGroup // reads the response to FIFREEZE
 	cgroupErr error
 }
 
@@ -71,11 +83,14 @@ func (f *Freezer) start() (err error) {
 // regardless, but killing such a cgroup leaves the filesystem frozen until [Thaw] is called.
 func (f *Freezer) CgroupError() error { return f.cgroupErr }
 
-// Close ends the watchdog.
+// Close ends the watchdog. It does not wait for that.
 func (f *Freezer) Close() {
 	f.requests.Close()
-	_ = f.watchdog.Wait() // While has reported any failure that matters
-	f.dir.Close()
+	go func() {
+		f.freezing.Wait()
+		_ = f.watchdog.Wait() // While has reported any failure that matters
+		f.dir.Close()
+	}()
 }
 
 // While freezes the filesystem, calls during, and thaws it. It returns for how long writes were
@@ -84,12 +99,27 @@ func (f *Freezer) Close() {
 // While succeeds only if the filesystem was frozen for all of during. After limit, it is thawed,
 // during's context is cancelled, and the error is ErrTimeout. The limit includes the writeback of
 // dirty pages with which a freeze starts, but cannot interrupt it; call syncfs(2) first.
+//
+// If the freeze itself takes that long, the error is ErrBlocked. After that error or one of ctx, the
+// caller must call Close at once.
 func (f *Freezer) While(ctx context.Context, limit time.Duration, during func(ctx context.Context) error) (paused time.Duration, err error) {
 	if err := context.Cause(ctx); err != nil {
 		return 0, err
 	}
 	f.send(request{Limit: limit})
-	if _, err := f.receive("FIFREEZE"); err != nil {
+	frozen := make(chan error, 1)
+	f.freezing.Go(func() {
+		_, err := f.receive("FIFREEZE")
+		frozen <- err
+	})
+	select {
+	case err = <-frozen:
+	case <-time.After(max(limit, minFreezeTimeout)):
+		err = ErrBlocked
+	case <-ctx.Done():
+		err = context.Cause(ctx)
+	}
+	if err != nil {
 		return 0, err
 	}
 
@@ -118,8 +148,8 @@ func (f *Freezer) receive(ioctl string) (paused time.Duration, err error) {
 	var r response
 	switch err := f.responses.Decode(&r); {
 	case err != nil:
-		// The descriptor shares the watchdog's lock, so this cannot end another Freezer's turn.
-		return 0, errors.Join(errors.New("the watchdog for the freeze was killed"), lock(int(f.dir.Fd()), unix.LOCK_EX), thaw(f.dir))
+		// The descriptor shares the watchdog's lock, if that had it.
+		return 0, errors.Join(errors.New("the watchdog for the freeze was killed"), lockAndThaw(f.dir))
 	case r.TimedOut:
 		return r.Paused, ErrTimeout
 	case r.Errno == unix.EINVAL && ioctl == "FITHAW":
@@ -130,17 +160,41 @@ func (f *Freezer) receive(ioctl string) (paused time.Duration, err error) {
 	return r.Paused, nil
 }
 
-// Thaw thaws the filesystem of dir. It is not an error if that is not frozen.
+// Thaw thaws the filesystem of dir, unless a watchdog is in charge of it. It is not an error if that is not frozen.
 func Thaw(dir *beneath.Dir) error {
+	err := WhileThawed(context.Background(), dir, 0, func() error { return nil })
+	if errors.Is(err, ErrBlocked) {
+		return nil
+	}
+	return err
+}
+
+// WhileThawed calls write while no Freezer of dir has frozen the filesystem or is about to. Any other write can
+// block its thread beyond the reach of SIGKILL. If a freeze outlasts timeout or ctx, the error is ErrBlocked.
+func WhileThawed(ctx context.Context, dir *beneath.Dir, timeout time.Duration, write func() error) error {
+	const interval = 20 * time.Millisecond
 	file, err := open(dir)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	return thaw(file)
+	for start := time.Now(); ; time.Sleep(interval) {
+		switch err := lockAndThaw(file); {
+		case err == nil:
+			return write()
+		case !errors.Is(err, unix.EWOULDBLOCK):
+			return err
+		case ctx.Err() != nil || time.Since(start) >= timeout:
+			return ErrBlocked
+		}
+	}
 }
 
-func thaw(dir *os.File) error {
+// lockAndThaw returns EWOULDBLOCK during the turn of another Freezer.
+func lockAndThaw(dir *os.File) error {
+	if err := lock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
+		return err
+	}
 	if errno := ioctl(int(dir.Fd()), fiThaw); errno != 0 && errno != unix.EINVAL {
 		return os.NewSyscallError("FITHAW", errno)
 	}

@@ -95,13 +95,15 @@ func start(t *testing.T, dir *beneath.Dir) *fsfreeze.Freezer {
 	return f
 }
 
-func freeze(dir *beneath.Dir) error {
+func freeze(dir *beneath.Dir) error { return ioctl(dir, fsfreeze.FIFREEZE) }
+
+func ioctl(dir *beneath.Dir, request uint) error {
 	file, err := os.Open(dir.Path())
 	if err != nil {
 		return err
 	}
 	defer file.Close()
-	return unix.IoctlSetInt(int(file.Fd()), fsfreeze.FIFREEZE, 0)
+	return unix.IoctlSetInt(int(file.Fd()), request, 0)
 }
 
 func wantFrozen(t *testing.T, dir *beneath.Dir) {
@@ -149,7 +151,7 @@ func TestAnEarlyThawIsAnError(t *testing.T) {
 	if _, err := f.While(t.Context(), time.Millisecond, awaitCancellation); !errors.Is(err, fsfreeze.ErrTimeout) {
 		t.Errorf("after the limit: %v", err)
 	}
-	_, err := f.While(t.Context(), time.Hour, func(context.Context) error { return fsfreeze.Thaw(dir) })
+	_, err := f.While(t.Context(), time.Hour, func(context.Context) error { return ioctl(dir, fsfreeze.FITHAW) })
 	if err == nil || !strings.Contains(err.Error(), "another process") {
 		t.Errorf("after a thaw by another process: %v", err)
 	}
@@ -173,6 +175,37 @@ func TestAFreezeByAnotherProgramIsLeftToThaw(t *testing.T) {
 	check(t, fsfreeze.Thaw(dir))
 	check(t, fsfreeze.Thaw(dir))
 	awaitWritable(t, dir)
+}
+
+func TestThawLeavesAFreezeToItsWatchdog(t *testing.T) {
+	dir := fsfreezetest.Mount(t, "16M")
+	_, err := start(t, dir).While(t.Context(), time.Hour, func(context.Context) error { return fsfreeze.Thaw(dir) })
+	check(t, err)
+}
+
+func TestAnAbandonedFreezeIsThawedWhenItCompletes(t *testing.T) {
+	for _, watchdog := range []string{"alive", "killed"} {
+		t.Run(watchdog, func(t *testing.T) {
+			dir := fsfreezetest.Mount(t, "16M")
+			endWrite := fsfreezetest.BlockWrite(t, dir.Path()+"/log")
+			f, err := fsfreeze.Start(dir)
+			check(t, err)
+			ctx, cancel := context.WithCancel(t.Context())
+			go func() {
+				defer cancel()
+				fsfreezetest.AwaitSyscall(fmt.Sprintf("/proc/%d/task/*", f.WatchdogPID()), unix.SYS_IOCTL)
+			}()
+			if _, err := f.While(ctx, time.Hour, func(context.Context) error { return nil }); !errors.Is(err, context.Canceled) {
+				t.Errorf("While returned %v", err)
+			}
+			f.Close()
+			if watchdog == "killed" {
+				check(t, f.KillWatchdog())
+			}
+			endWrite()
+			awaitWritable(t, dir)
+		})
+	}
 }
 
 func TestFreezersOfOneDirectoryTakeTurns(t *testing.T) {

@@ -66,7 +66,13 @@ func freezeOnce(limit time.Duration, requests <-chan request) {
 	respond := func(r response) { _ = json.NewEncoder(os.Stdout).Encode(r) }
 
 	// The lock makes Freezers take turns. Without it, the later one fails with EBUSY.
-	_ = lock(dir, unix.LOCK_EX)
+	locked := make(chan error, 1)
+	go func() { locked <- lock(dir, unix.LOCK_EX) }()
+	select {
+	case <-locked:
+	case <-requests: // the end of stdin: watchdogs must not pile up behind one that is blocked
+		return
+	}
 	start := time.Now()
 	if errno := ioctl(dir, fiFreeze); errno != 0 {
 		_ = lock(dir, unix.LOCK_UN)

@@ -7,8 +7,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
 	"syscall"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
@@ -52,6 +59,57 @@ func Mount(t testing.TB, size string, mkfsOptions ...string) *beneath.Dir {
 		run(t, "umount", "--lazy", point)
 	})
 	return dir
+}
+
+// BlockWrite creates a file and starts a write to it that a freeze has to wait for: a splice(2) from an empty
+// pipe. The write returns when end is called, or the test ends.
+func BlockWrite(t testing.TB, path string) (end func()) {
+	t.Helper()
+	var pipe [2]int
+	file, err := os.Create(path)
+	if err == nil {
+		err = unix.Pipe2(pipe[:], unix.O_CLOEXEC)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	var writer sync.WaitGroup
+	tid := make(chan int)
+	writer.Go(func() {
+		// A signal would restart the call, and let the freeze complete.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		var old unix.Sigset_t
+		_ = unix.PthreadSigmask(unix.SIG_SETMASK, &unix.Sigset_t{Val: [16]uint64{^uint64(0)}}, &old)
+		defer func() { _ = unix.PthreadSigmask(unix.SIG_SETMASK, &old, nil) }()
+		tid <- unix.Gettid()
+		_, _ = unix.Splice(pipe[0], nil, int(file.Fd()), nil, 1, 0)
+	})
+	end = sync.OnceFunc(func() {
+		unix.Close(pipe[1])
+		writer.Wait()
+		unix.Close(pipe[0])
+		file.Close()
+	})
+	t.Cleanup(end)
+	AwaitSyscall(fmt.Sprint("/proc/self/task/", <-tid), unix.SYS_SPLICE)
+	return end
+}
+
+// AwaitSyscall waits until InSyscall is true.
+func AwaitSyscall(pattern string, number int) {
+	for !InSyscall(pattern, number) {
+		time.Sleep(time.Millisecond)
+	}
+}
+
+// InSyscall reports whether a thread whose directory in /proc matches pattern is blocked in the system call.
+func InSyscall(pattern string, number int) bool {
+	files, _ := filepath.Glob(pattern + "/syscall")
+	return slices.ContainsFunc(files, func(file string) bool {
+		call, _ := os.ReadFile(file)
+		return strings.HasPrefix(string(call), fmt.Sprint(number, " "))
+	})
 }
 
 func run(t testing.TB, program string, args ...string) {

@@ -45,14 +45,24 @@ func (c *capture) take(ctx context.Context, upper *beneath.Dir, o WriteOptions) 
 		return err
 	}
 
-	if err := syncfs(upper); err != nil {
-		return err
-	}
 	var start unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &start); err != nil { // no ctime lags behind this clock
-		return os.NewSyscallError("clock_gettime", err)
+	noteTime := func() error {
+		if err := syncfs(upper); err != nil {
+			return err
+		}
+		if err := unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &start); err != nil { // no ctime lags behind this clock
+			return os.NewSyscallError("clock_gettime", err)
+		}
+		return whileFrozen(func(context.Context) error { return nil })
 	}
-	if err := whileFrozen(func(context.Context) error { return nil }); err != nil {
+	if err = noteTime(); err == nil && o.Admit != nil {
+		queued := time.Now()
+		// What has changed during a long wait would otherwise be copied while writers are blocked.
+		if err = o.Admit(ctx); err == nil && time.Since(queued) > time.Second {
+			err = noteTime()
+		}
+	}
+	if err != nil {
 		return err
 	}
 

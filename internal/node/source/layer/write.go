@@ -16,19 +16,21 @@ import (
 	"github.com/datalayer/node-mounts/grant"
 )
 
-// WriteOptions configures [Write]. Reserve, Progress and Log may be nil.
+// WriteOptions configures [Write]. Admit, Reserve, Progress and Log may be nil.
 type WriteOptions struct {
 	// Base is recorded in the archive.
 	Base grant.Base
 	// Spool is an empty temporary file, opened with O_RDWR and without O_APPEND, outside Upper's filesystem.
 	// It grows to the size of Upper's files, plus that of the files which change meanwhile.
 	Spool *os.File
+	// Admit is called once, and may block. Before that, Write uses little memory, and has seen a freeze complete.
+	Admit func(ctx context.Context) error
 	// Reserve is called with the spool's new total size, in steps of at least 1 MiB, before it grows.
 	// Its error aborts Write. It must not block, because Upper may be frozen.
 	Reserve func(bytes int64) error
 	// MaxBytes limits the sum of the apparent sizes of Upper's files. Hard links count once.
 	MaxBytes int64
-	// MaxPause limits each of the two periods in which writes to the mount are blocked.
+	// MaxPause limits each of the periods in which writes to the mount are blocked.
 	MaxPause time.Duration
 	// Progress is called after each write to w. total is an estimate, except in the last call.
 	Progress func(written, total int64)
@@ -43,7 +45,7 @@ type WriteOptions struct {
 // or FIFOs. A renamed directory of a lower layer is stored with all its content.
 //
 // Upper's filesystem must support FIFREEZE, and is read faster if it is mounted with nodev. The
-// program must call fsfreeze.Main. Errors: ErrTooLarge, fsfreeze.ErrTimeout, and those of Reserve and w.
+// program must call fsfreeze.Main. Errors: ErrTooLarge, those of package fsfreeze, and those of Admit, Reserve and w.
 func Write(ctx context.Context, w io.Writer, s Stack, o WriteOptions) (paused time.Duration, err error) {
 	var c capture
 	if err := c.take(ctx, s.Upper, o); err != nil {

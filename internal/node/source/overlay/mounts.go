@@ -68,6 +68,16 @@ func (d directory) openMount(name string) (*beneath.Dir, error) {
 // it down would hit the node's own.
 func (d directory) openDisk() (*beneath.Dir, error) { return d.openMount(diskDir) }
 
+// openUpper opens the upper directory, whose flock(2) orders the freezes of the view's filesystem.
+func (d directory) openUpper() (*beneath.Dir, error) {
+	disk, err := d.openDisk()
+	if err != nil {
+		return nil, err
+	}
+	defer disk.Close()
+	return disk.Open(upperDir)
+}
+
 // isMounted reports whether something may be mounted at name.
 func (d directory) isMounted(name string) bool {
 	dir, err := d.openMount(name)
@@ -265,12 +275,7 @@ func (d directory) checkBase(base *beneath.Dir) error {
 
 // openStack opens the layers of the mounted view.
 func (d directory) openStack(rec record) (s layer.Stack, err error) {
-	disk, err := d.openDisk()
-	if err != nil {
-		return s, err
-	}
-	defer disk.Close()
-	if s.Upper, err = disk.Open(upperDir); err == nil {
+	if s.Upper, err = d.openUpper(); err == nil {
 		s.Base, err = beneath.OpenRoot(d.join(baseDir))
 	}
 	if err == nil && rec.SnapshotDir != "" {

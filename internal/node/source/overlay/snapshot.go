@@ -22,9 +22,7 @@ import (
 )
 
 const (
-	// maxPause is how long a snapshot may block a view's writers. The view is thawed then, even if the
-	// agent has died.
-	maxPause = 30 * time.Second
+	defaultMaxPause = 30 * time.Second
 	// syncInterval is how many bytes are written to the claim between two syncs, so that each of them fits
 	// into claimTimeout.
 	syncInterval = 256 << 20
@@ -41,7 +39,7 @@ func (s *Store) Snapshot(ctx context.Context, podUID, target string, ref grant.S
 	}
 	file, paused, err := v.snapshot(ctx, ref, progress)
 	if err != nil {
-		return grant.SnapshotStatus{}, explainSnapshot(err)
+		return grant.SnapshotStatus{}, s.explainSnapshot(err)
 	}
 	return grant.SnapshotStatus{Written: file.size, Total: file.size, Digest: "sha256:" + file.digest, Base: file.base, PausedMillis: paused.Milliseconds()}, nil
 }
@@ -67,12 +65,11 @@ func (v *view) snapshot(ctx context.Context, ref grant.SnapshotRef, progress fun
 	if file, err = inSnapshotDir(ctx, v.store, rec.Pod.Namespace, ref, findStored); !errors.Is(err, errNotStored) {
 		return file, 0, err
 	}
-	select {
-	case v.store.snapshotting <- struct{}{}:
-		defer func() { <-v.store.snapshotting }()
-	case <-ctx.Done():
-		return file, 0, ctx.Err()
+	// Each snapshot starts a watchdog before it waits for the node's slot.
+	if err := v.snapshotTurn.Acquire(ctx, 1); err != nil {
+		return file, 0, err
 	}
+	defer v.snapshotTurn.Release(1)
 	file, err = v.store.writeStored(ctx, rec.Pod.Namespace, ref, func(w io.Writer) (err error) {
 		paused, err = v.writeLayer(ctx, w, rec, stack, progress)
 		return errors.Join(err, lifetime.Err()) // a filesystem that was shut down may have seemed empty
@@ -93,8 +90,17 @@ func (v *view) writeLayer(ctx context.Context, w io.Writer, rec record, stack la
 	if err := os.Remove(spool.Name()); err != nil {
 		return 0, err
 	}
+	// The slot is taken after the first freeze, so a mount that cannot be frozen does not occupy it.
+	release := func() {}
+	defer func() { release() }()
+	admit := func(ctx context.Context) (err error) {
+		if err = v.store.snapshotSlot.Acquire(ctx, 1); err == nil {
+			release = func() { v.store.snapshotSlot.Release(1) }
+		}
+		return err
+	}
 	return layer.Write(ctx, w, stack, layer.WriteOptions{
-		Base: rec.Base, Spool: spool, Reserve: space.growInSteps(ctx), MaxBytes: rec.Size, MaxPause: maxPause, Progress: progress, Log: v.store.cfg.Log,
+		Base: rec.Base, Spool: spool, Admit: admit, Reserve: space.growInSteps(ctx), MaxBytes: rec.Size, MaxPause: v.store.cfg.MaxPause, Progress: progress, Log: v.store.cfg.Log,
 	})
 }
 
@@ -163,12 +169,14 @@ func markClaimFull(err error) error {
 	return err
 }
 
-func explainSnapshot(err error) error {
+func (s *Store) explainSnapshot(err error) error {
 	switch {
 	case errors.Is(err, errDiscarded), errors.Is(err, layer.ErrTooLarge):
 		return refuse(grant.CodeSnapshotFailed, "%v", err)
 	case errors.Is(err, fsfreeze.ErrTimeout):
-		return refuse(grant.CodeSnapshotFailed, "the files that keep changing could not be copied within %s, for which writers may be paused: stop them and take another snapshot", maxPause)
+		return refuse(grant.CodeSnapshotFailed, "the files that keep changing could not be copied within %s, for which writers may be paused: stop them and take another snapshot", s.cfg.MaxPause)
+	case errors.Is(err, fsfreeze.ErrBlocked):
+		return refuse(grant.CodeSnapshotFailed, "a write to the mount has not returned within %s, and other writes wait for it: end the process that makes it, and take another snapshot", s.cfg.MaxPause)
 	case errors.Is(err, fs.ErrNotExist):
 		return refuse(grant.CodeSnapshotFailed, "the snapshot's directory does not exist on this node's claim: every node must see the same files there")
 	}

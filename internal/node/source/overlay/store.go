@@ -16,6 +16,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/datalayer/node-mounts/internal/linux/beneath"
 	"github.com/datalayer/node-mounts/internal/linux/deadline"
 	"github.com/datalayer/node-mounts/internal/linux/mnt"
@@ -36,6 +38,9 @@ type Settings struct {
 	Budget int64
 	// MinFreePercent is the share of the node's disk that no reservation may use.
 	MinFreePercent int
+	// MaxPause is how long a snapshot may block a view's writers. The view is thawed then, even if the agent has
+	// died. 0 means defaultMaxPause.
+	MaxPause time.Duration
 }
 
 // Config configures a Store.
@@ -58,8 +63,8 @@ type Store struct {
 	cfg       Config
 	space     *space
 	formatter formatter
-	// snapshotting admits one snapshot at a time: its file list can take 100 MB of the agent's memory.
-	snapshotting chan struct{}
+	// snapshotSlot admits one snapshot at a time: its file list can take 100 MB of the agent's memory.
+	snapshotSlot *semaphore.Weighted
 
 	opening   sync.Mutex   // guards snapshots
 	snapshots *cache.Cache // nil until it could be opened
@@ -71,7 +76,8 @@ type Store struct {
 // Open adopts the views that an earlier agent left, and thaws any that are frozen. It also works on a
 // full disk.
 func Open(c Config) (*Store, error) {
-	s := &Store{cfg: c, views: map[string]*view{}, snapshotting: make(chan struct{}, 1)}
+	c.MaxPause = cmp.Or(c.MaxPause, defaultMaxPause)
+	s := &Store{cfg: c, views: map[string]*view{}, snapshotSlot: semaphore.NewWeighted(1)}
 	s.space = &space{settings: c.Settings, snapshots: s.openSnapshots}
 	found, err := os.ReadDir(filepath.Join(c.Root, viewsDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

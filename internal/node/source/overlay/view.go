@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
+
 	"github.com/datalayer/node-mounts/grant"
 	"github.com/datalayer/node-mounts/internal/linux/fsfreeze"
 	"github.com/datalayer/node-mounts/internal/linux/loop"
@@ -49,6 +51,8 @@ type view struct {
 	id    string
 	// record is nil unless the view exists. It is replaced only while mu is held.
 	record atomic.Pointer[record]
+	// snapshotTurn admits one snapshot of the view at a time.
+	snapshotTurn *semaphore.Weighted
 
 	mu          sync.Mutex // held while the view is changed; guards the fields below
 	reservation reservation
@@ -65,7 +69,7 @@ var errDiscarded = errors.New("the mount was revoked or reset")
 func (s *Store) newView(id string) *view {
 	v := &view{
 		directory: directory{table: s.cfg.Table, path: filepath.Join(s.cfg.Root, viewsDir, id)},
-		store:     s, id: id, reservation: reservation{space: s.space},
+		store:     s, id: id, reservation: reservation{space: s.space}, snapshotTurn: semaphore.NewWeighted(1),
 	}
 	v.lifetime, v.cancel = context.WithCancelCause(context.Background())
 	return v
@@ -92,12 +96,19 @@ func (v *view) load() {
 		v.unreadable = err
 		log.Error("the record of a copy-on-write mount cannot be read", "error", err)
 	}
-	if disk, err := v.openDisk(); err == nil {
-		defer disk.Close()
-		if err := fsfreeze.Thaw(disk); err != nil {
-			log.Error("thawing a copy-on-write mount", "error", err)
-		}
+	if err := v.thaw(); err != nil {
+		log.Error("thawing a copy-on-write mount", "error", err)
 	}
+}
+
+// thaw ends a freeze whose watchdog was killed. One that was blocked can complete at any later time.
+func (v *view) thaw() error {
+	upper, err := v.openUpper()
+	if err != nil {
+		return nil // the view is not mounted
+	}
+	defer upper.Close()
+	return fsfreeze.Thaw(upper)
 }
 
 // ensure makes the view exist and be mounted. It discards changes only if r resets the view.
@@ -252,6 +263,8 @@ func (v *view) resize(ctx context.Context, size int64) (warning string) {
 		reason = "the node cannot grow a mounted filesystem"
 		if refusal, ok := errors.AsType[*grant.Refusal](err); ok {
 			reason = refusal.Message
+		} else if errors.Is(err, fsfreeze.ErrBlocked) {
+			reason = "a snapshot has paused its writes"
 		}
 	}
 	return fmt.Sprintf("the size stays %s, because %s; a reset applies the new one, so take a snapshot and fork it to keep the changes", grant.FormatSize(rec.Size), reason)
@@ -259,18 +272,21 @@ func (v *view) resize(ctx context.Context, size int64) (warning string) {
 
 // grow can be repeated after an interruption at any step, because it changes the record last.
 func (v *view) grow(ctx context.Context, rec record, size int64) error {
-	disk, err := v.openDisk()
+	upper, err := v.openUpper()
 	if err != nil {
 		return err
 	}
-	defer disk.Close()
-	info, err := v.table.Stat(disk)
+	defer upper.Close()
+	info, err := v.table.Stat(upper)
 	if err != nil {
 		return err
+	}
+	resize := func(size int64) error {
+		return fsfreeze.WhileThawed(ctx, upper, v.store.cfg.MaxPause, func() error { return resizeFilesystem(upper, size) })
 	}
 	image, allocated := v.join(imageFile), v.reservation.bytes
 	if allocated == rec.Size { // reserve nothing if the node lacks the permission
-		if err := resizeFilesystem(disk, rec.Size); err != nil {
+		if err := resize(rec.Size); err != nil {
 			return err
 		}
 	}
@@ -280,15 +296,15 @@ func (v *view) grow(ctx context.Context, rec record, size int64) error {
 	if err := loop.SetCapacity(info.Dev.Minor); err != nil {
 		return err
 	}
-	if err := resizeFilesystem(disk, size); err != nil {
+	if err := resize(size); err != nil {
 		return err
 	}
 	rec.Size = size
 	return errors.Join(allocate(image, size), v.save(rec))
 }
 
-// maintain removes the remains of a view that does not exist. In one that does, it fills the small holes
-// that the loop driver punches when ext4 zeroes a range.
+// maintain removes the remains of a view that does not exist. It thaws one that does, and fills the small
+// holes that the loop driver punches when ext4 zeroes a range.
 func (v *view) maintain(ctx context.Context) error {
 	switch {
 	case v.removed || v.unreadable != nil:
@@ -296,7 +312,7 @@ func (v *view) maintain(ctx context.Context) error {
 	case v.record.Load() == nil:
 		return v.discard(ctx)
 	}
-	return allocate(v.join(imageFile), v.current().Size)
+	return errors.Join(v.thaw(), allocate(v.join(imageFile), v.current().Size))
 }
 
 // discardChanges removes the record, the mounts and the image.
